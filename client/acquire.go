@@ -126,7 +126,7 @@ type acquisition struct {
 	session *Session
 	goal    goal
 	turn    bool           // it has the turn in the local queue, and must pass it on
-	left    *leftover      // what came with the turn and has not been used, or nil
+	left    *leftover      // unused claim inherited from the previous goroutine, or nil
 	write   *journal.Write // puts the claims; nil once its outcome is recorded
 	claims  []ownClaim     // in their queues, or about to be put there
 	at      []position     // their positions, as last known
@@ -140,32 +140,44 @@ func (s *Session) pursue(caller context.Context, g goal) (*handle, error) {
 		return nil, a.acquireError(caller, err)
 	}
 	defer done()
-	if g.queuesLocally() {
-		a.left, err = s.enter(ctx, g.names[0])
-		a.turn = err == nil
+	h, err := a.run(ctx)
+	if err != nil {
+		why := a.acquireError(caller, err) // before abandon changes a
+		a.abandon(!errors.Is(err, ErrLost))
+		return nil, why
 	}
-	if err == nil {
-		err = a.enqueue(ctx)
-	}
-	if err == nil {
-		err = a.wait(ctx)
-	}
-	if err == nil {
-		var h *handle
-		if h, err = s.hold(a); err == nil {
-			return h, nil
+	return h, nil
+}
+
+// run takes the steps in the diagram above.
+func (a *acquisition) run(ctx context.Context) (_ *handle, err error) {
+	if a.goal.queuesLocally() {
+		if a.left, err = a.session.enter(ctx, a.goal.names[0]); err != nil {
+			return nil, err
 		}
+		a.turn = true
 	}
-	why, gone := a.acquireError(caller, err), s.journal.Expect(g.names...)
-	s.work.Go(func() {
-		defer gone.Keep()
-		a.leave(!errors.Is(err, ErrLost))
+	if err := a.enqueue(ctx); err != nil {
+		return nil, err
+	}
+	if err := a.wait(ctx); err != nil {
+		return nil, err
+	}
+	return a.session.newHandle(a)
+}
+
+// abandon runs leave in the background, and waits up to abandonTime for it.
+func (a *acquisition) abandon(waits bool) {
+	done := make(chan struct{})
+	a.session.journal.Expect(done, a.goal.names...)
+	a.session.work.Go(func() {
+		defer close(done)
+		a.leave(waits)
 	})
 	select {
-	case <-gone.Done():
+	case <-done:
 	case <-time.After(abandonTime):
 	}
-	return nil, why
 }
 
 // errAgain means that the queue changed first and nothing was written. The caller retries.
@@ -174,7 +186,7 @@ var errAgain = errors.New("another claim came first")
 // enqueue puts a claim into each queue, all at one revision, unless one came with the turn.
 func (a *acquisition) enqueue(ctx context.Context) error {
 	if a.left.serves(a.goal) {
-		a.left.end.Keep()
+		a.left.end.Cancel()
 		a.claims, a.at, a.left = []ownClaim{a.left.claim}, make([]position, 1), nil
 		return nil
 	}
@@ -244,8 +256,11 @@ func (a *acquisition) recordPut() {
 		a.at = arrived(a.claims, w)
 		return
 	}
-	for _, c := range a.claims {
-		if w.Err != nil || previous != nil || a.goal.try || a.goal.kind == claims.Permit { // otherwise, the key exists: choose another one next time
+	// If the write compared nothing but the absence of its keys, one of them exists. Their
+	// slots stay taken, so that the next attempt chooses other keys.
+	keyExists := w.Err == nil && previous == nil && !a.goal.try && a.goal.kind != claims.Permit
+	if !keyExists {
+		for _, c := range a.claims {
 			s.slots.Free(c.Prefix, c.n)
 		}
 	}
@@ -289,7 +304,7 @@ func arrived(mine []ownClaim, w *journal.Write) []position {
 		if len(mine) > 1 {
 			found = found[i].GetResponseTxn().Responses
 		}
-		at[i] = position{known: true, ahead: c.Awaits(rangeOf(found[1])[1:]), at: w.Revision}
+		at[i] = position{known: true, ahead: c.Awaits(rangeOf(found[1])[1:]), revision: w.Revision}
 	}
 	return at
 }
@@ -335,7 +350,7 @@ func (a *acquisition) leave(waits bool) {
 		<-a.write.Done()
 		a.recordPut()
 	}
-	ends := s.ends(a.claims)
+	ends := s.deletions(a.claims)
 	switch {
 	case !a.turn:
 		for _, end := range ends {
@@ -366,7 +381,7 @@ func (a *acquisition) acquireError(caller context.Context, err error) error {
 	case caller.Err() != nil:
 		return fmt.Errorf("%s: %w", what, caller.Err())
 	case errors.Is(err, journal.ErrNotSent), errors.Is(err, journal.ErrUnanswered), outcome.Passing(err):
-		return fmt.Errorf("%s: %w: no answer from %v", what, ErrUnavailable, a.session.etcd.Endpoints())
+		return fmt.Errorf("%s: %w", what, a.session.client.unavailable())
 	}
 	return outcome.Refused(what, err)
 }
@@ -380,7 +395,7 @@ func (a *acquisition) timeoutError(why error) error {
 	for _, name := range a.goal.names {
 		holder, err := a.session.client.oldestClaim(ctx, name, a.goal.kind)
 		if err != nil {
-			return fmt.Errorf("%s: %w: no answer from %v in time: %w", a.goal.what(), ErrUnavailable, a.session.etcd.Endpoints(), why)
+			return fmt.Errorf("%s: %w: %w", a.goal.what(), a.session.client.unavailable(), why)
 		}
 		if holder != nil && !slices.ContainsFunc(a.claims, func(c ownClaim) bool { return c.token == holder.Token }) {
 			locked = &LockedError{Holder: *holder, what: a.goal.kind.What(name)}

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -68,6 +69,7 @@ type Client struct {
 	stop context.CancelFunc
 	work sync.WaitGroup // calls and goroutines that must end before the connection is closed
 
+	held    atomic.Int64       // handles that have not ended, in all sessions
 	opening singleflight.Group // lets callers share one attempt to open the default session
 
 	mu       sync.Mutex
@@ -90,6 +92,9 @@ func New(cfg Config) (*Client, error) {
 	}
 	cfg = cfg.withDefaults()
 	etcd, members := cfg.Etcd, outcome.NewMembers(rand.Int64())
+	members.OnUnreachable = func(reason error) {
+		cfg.Logger.Warn("cannot connect to any member, still trying", "endpoints", cfg.Endpoints, "error", reason)
+	}
 	if etcd == nil {
 		settings, err := cfg.etcd(members)
 		if err != nil {
@@ -218,6 +223,15 @@ func (c *Client) kvConfig() kv.Config {
 		Closed:    c.whyClosed,
 		Refused:   c.config.Observer.Refused,
 	}
+}
+
+// unavailable returns the error for a request that no member has answered.
+func (c *Client) unavailable() error {
+	err := fmt.Errorf("%w: no answer from %s", ErrUnavailable, strings.Join(c.etcd.Endpoints(), ", "))
+	if reason := c.members.Unreachable(); reason != nil {
+		return fmt.Errorf("%w (%v)", err, reason)
+	}
+	return err
 }
 
 // whyClosed returns nil until Close is called.

@@ -9,7 +9,7 @@ import (
 // it, and unlocks when fn returns or panics. If the lock was lost in the meantime, Do
 // returns ErrLost, joined with fn's own error, if any. This does not undo what fn has done:
 // what a fence has accepted is valid, and only work without a fence may have overlapped with
-// another holder's.
+// another holder's. An unlock that gets no answer is not an error: the session repeats it.
 func (c *Client) Do(ctx context.Context, name string, fn func(ctx context.Context, l *Lock) error) error {
 	l, err := c.Lock(ctx, name)
 	if err != nil {

@@ -57,7 +57,8 @@
 //
 //   - A lock's tokens rise in the order in which it is granted.
 //   - As long as clocks run at about the same rate, a holder learns that it has lost the
-//     lock before anyone else can get it. It notices a break within about a second.
+//     lock before anyone else can get it. It notices a break within about a second, and
+//     one more for every 2,500 locks that its client holds.
 //   - Behind a fence (see [Lock.KV] and package fencing), an acknowledged write is never
 //     lost to an older holder, no matter what pauses, dies or is cut off.
 //   - Each write is applied once or not at all, no matter what is lost, late or repeated
@@ -72,6 +73,9 @@
 //
 //   - Mutual exclusion outside a fence. A process can pause right after it has called
 //     Err, and write when it continues. No lock service can prevent that.
+//   - That a holder learns of it first if somebody else breaks its lock, deletes its claim
+//     or revokes its lease. Up to 0.2 s after the last two, a waiter may still be granted
+//     the lock, and then loses it as a holder does. Fences hold in all these cases.
 //   - Progress without a majority of the members.
 //   - That a dead holder's lock is free sooner than its TTL plus about a second. Leases
 //     start over when the leader changes, so it can take up to TTL + election + TTL.
@@ -85,16 +89,19 @@
 //	wait.go        waits until no claim is ahead
 //	handle.go      what a handle holds, and how it ends
 //	session.go     the lease, and what ends with it
+//	sessions.go    opens the default session, and replaces it
 //	update.go      changes records, with a claim only if somebody else wants the lock
 //
 // They use the packages claims (reads a lock's queue in etcd), queue (who holds, who
 // waits), lease (how long a lease can be trusted), fencing/kv/journal (applies each write
-// once) and fencing/kv/outcome (which member answers, and what an error means).
+// once) and fencing/kv/outcome (which member answers, and what an error means). Package
+// holds puts claims that belong to no process into the same queues, for the HTTP API.
 //
 // # Goroutines
 //
 // A session runs three goroutines, which renew its lease, watch the clock and check its
 // claims, and a fourth one while it has something to write. A client with several
 // endpoints runs one that follows the leader. [Session.Close] and [Client.Close] end them
-// and wait for them.
+// and wait for them. A long wait for a lock starts one for its second watch, which ends
+// with the wait.
 package client

@@ -131,7 +131,7 @@ func (c *Client) change(ctx context.Context, name string, last Claim) (Claim, er
 				return Claim{}, errors.Join(outcome.ErrWatchClosed, event.Err())
 			}
 		case <-late:
-		case <-time.After(lookEvery + rand.N(lookEvery)):
+		case <-time.After(pollEvery + rand.N(pollEvery)):
 		case <-ctx.Done():
 			return Claim{}, ctx.Err()
 		}

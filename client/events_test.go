@@ -116,7 +116,7 @@ func TestWatchTellsWhatHappens(t *testing.T) {
 			s := session(t, a, time.Minute)
 			held := hold(t, s, "x")
 			next := goLock(t.Context(), s, "x")
-			eventually(t, limit, "the next goroutine stands in line", func() bool { return s.InLine("x") == 1 })
+			eventually(t, limit, "the next goroutine stands in line", func() bool { return s.LocalWaiters("x") == 1 })
 			unlock(t, held)
 			unlock(t, granted(t, next))
 		}, []string{"acquired x a", "released x a", "acquired x a", "released x a"}},

@@ -1,7 +1,7 @@
 package client
 
-// InLine returns how many goroutines of a session wait for their turn on a lock.
-func (s *Session) InLine(lock string) int {
+// LocalWaiters returns how many goroutines of a session wait for their turn on a lock.
+func (s *Session) LocalWaiters(lock string) int {
 	s.localQueues.mu.Lock()
 	defer s.localQueues.mu.Unlock()
 	if at := s.localQueues.of[lock]; at != nil {

@@ -32,8 +32,8 @@ type handle struct {
 	err error // why it ended: ErrLost or ErrNotHeld with the reason; nil while it is held
 }
 
-// hold returns the handle of claims that hold. It fails if the session has ended.
-func (s *Session) hold(a *acquisition) (*handle, error) {
+// newHandle returns the handle of claims that hold. It fails if the session has ended.
+func (s *Session) newHandle(a *acquisition) (*handle, error) {
 	h := &handle{session: s, goal: a.goal, claims: a.claims, turn: a.turn, since: time.Now()}
 	h.ctx, h.cancel = context.WithCancelCause(h.carry(context.Background()))
 	if err := s.keeper.Err(); err != nil {
@@ -45,6 +45,8 @@ func (s *Session) hold(a *acquisition) (*handle, error) {
 		return nil, s.keeper.Err()
 	}
 	s.held[h] = struct{}{}
+	s.granted++
+	s.client.held.Add(1)
 	return h, nil
 }
 
@@ -102,7 +104,7 @@ func (h *handle) Err() error {
 	if err != nil {
 		return err
 	}
-	return ofLocks(h.session.Err())
+	return lockError(h.session.Err())
 }
 
 // Deadline returns the time until which the lock can be trusted if no further renewal
@@ -157,12 +159,12 @@ func (h *handle) deleteClaims(now bool) (ends []*journal.Write, err error) {
 	if _, done, err := s.use(context.Background()); err == nil {
 		defer done() // not earlier: a retired session could close before the journal has the deletion
 	} else {
-		h.lose(ofLocks(err))
+		h.lose(lockError(err))
 	}
 	if already := h.end(fmt.Errorf("%w: %s was released", ErrNotHeld, h.goal.what())); already != nil {
 		return nil, already
 	}
-	ends = s.ends(h.claims)
+	ends = s.deletions(h.claims)
 	if h.turn {
 		s.pass(h.claims[0].Lock, &leftover{claim: h.claims[0], end: ends[0], held: true, labels: h.goal.labels}, now)
 	} else {
@@ -215,7 +217,7 @@ func (h *handle) lose(cause error) {
 	if h.turn {
 		s.pass(h.claims[0].Lock, nil, false)
 	}
-	for _, end := range s.ends(h.claims) {
+	for _, end := range s.deletions(h.claims) {
 		s.journal.Submit(end, false)
 	}
 }
@@ -240,6 +242,7 @@ func (h *handle) end(cause error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.held, h)
+	s.client.held.Add(-1)
 	s.closeIfDone()
 	return nil
 }

@@ -41,7 +41,7 @@ func TestHeadThatLeavesPassesItsClaimOn(t *testing.T) {
 			head := goLock(ctx, s, "orders")
 			awaitQueue(t, etcd, "orders", 3)
 			next := goLock(t.Context(), s, "orders")
-			awaitLine(t, s, 1)
+			awaitLocalQueue(t, s, 1)
 			claim, before := queueOf(t, etcd, "orders")[2], revision(t, etcd)
 			leaveNow()
 			got := receive(t, head, "the head of the line")
@@ -49,8 +49,8 @@ func TestHeadThatLeavesPassesItsClaimOn(t *testing.T) {
 			if want == context.DeadlineExceeded {
 				lockedError(t, "Lock of the head", got.err, "holder", held.Token())
 			}
-			if now := revision(t, etcd); now != before || s.InLine("orders") != 0 {
-				t.Errorf("%d commits, %d in line, want none: the next one takes the claim over", now-before, s.InLine("orders"))
+			if now := revision(t, etcd); now != before || s.LocalWaiters("orders") != 0 {
+				t.Errorf("%d commits, %d in line, want none: the next one takes the claim over", now-before, s.LocalWaiters("orders"))
 			}
 			unlock(t, held)
 			unlock(t, granted(t, between))
@@ -74,7 +74,7 @@ func TestHeadKeepsAClaimWithOtherLabels(t *testing.T) {
 	head := goLock(ctx, labelled{s, "one"}, "orders")
 	awaitQueue(t, etcd, "orders", 2)
 	next := goLock(t.Context(), labelled{s, "two"}, "orders")
-	awaitLine(t, s, 1)
+	awaitLocalQueue(t, s, 1)
 	passed := queueOf(t, etcd, "orders")[1].CreateRevision
 	cancel()
 	mustBe(t, "Lock of the head", receive(t, head, "the head of the line").err, context.Canceled)
@@ -99,11 +99,11 @@ func TestTurnOfAGoroutineThatHasLeft(t *testing.T) {
 			held := hold(t, f, "orders")
 			ctx, cancel := context.WithCancel(t.Context())
 			leaver := goLock(ctx, f, "orders")
-			awaitLine(t, f.Session, 1)
+			awaitLocalQueue(t, f.Session, 1)
 			var last <-chan result
 			if waiters == 2 {
 				last = goLock(t.Context(), f, "orders")
-				awaitLine(t, f.Session, 2)
+				awaitLocalQueue(t, f.Session, 2)
 			}
 			f.faults.set(1, handOver("orders"), func(send func() error, _ context.Context) error {
 				cancel() // the turn is on its way
@@ -129,7 +129,7 @@ func TestHandOverWithoutAnAnswer(t *testing.T) {
 			f := newFaulty(t, 3*time.Second)
 			held := hold(t, f, "orders")
 			next := goLock(t.Context(), f, "orders")
-			awaitLine(t, f.Session, 1)
+			awaitLocalQueue(t, f.Session, 1)
 			lost := f.faults.set(1, handOver("orders"), treat)
 			start := time.Now()
 			unlock(t, held)
@@ -156,7 +156,7 @@ func TestHandOverThatLandsAfterItsUnlockWasGivenUp(t *testing.T) {
 	f := newFaulty(t, 2*time.Second)
 	held := hold(t, f, "orders")
 	next := goLock(t.Context(), f, "orders")
-	awaitLine(t, f.Session, 1)
+	awaitLocalQueue(t, f.Session, 1)
 	lost := f.faults.set(1, handOver("orders"), loseUnsent)
 	f.faults.set(-1, claimDelete("orders"), loseUnsent)
 	mustBe(t, "Unlock", held.Unlock(t.Context()), client.ErrUncertain)
@@ -177,7 +177,7 @@ func TestHandOverThatIsRefusedUnlocks(t *testing.T) {
 	f := newFaulty(t, 3*time.Second)
 	held := hold(t, f, "orders")
 	next := goLock(t.Context(), f, "orders")
-	awaitLine(t, f.Session, 1)
+	awaitLocalQueue(t, f.Session, 1)
 	f.faults.set(-1, claimPut("orders"), func(func() error, context.Context) error { return rpctypes.ErrGRPCNoSpace })
 	unlock(t, held)
 	mustBe(t, "Lock of the next", receive(t, next, "the next goroutine").err, rpctypes.ErrNoSpace)
@@ -190,7 +190,7 @@ func TestHandOverThatIsRefusedUnlocks(t *testing.T) {
 
 // Goroutines of two clients come and leave at random. None of them hangs, nothing is left
 // behind, and the tokens rise.
-func TestRandomCancelsInTheLine(t *testing.T) {
+func TestRandomCancelsInTheLocalQueue(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	rng := random(t)

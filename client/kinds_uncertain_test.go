@@ -276,7 +276,7 @@ func TestCloseGivesEveryKindBack(t *testing.T) {
 	}
 	awaitQueue(t, etcd, "held by b", 5)
 	awaitClaims(t, etcd, permitPrefix("jobs"), 3)
-	eventually(t, limit, "one stands in line", func() bool { return s.InLine("lock") == 1 })
+	eventually(t, limit, "one stands in line", func() bool { return s.LocalWaiters("lock") == 1 })
 	start := time.Now()
 	if err := s.Close(); err != nil {
 		t.Errorf("close: %v", err)

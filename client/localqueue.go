@@ -32,7 +32,14 @@ type localQueue struct {
 	left    *leftover        // what was left when no goroutine followed
 }
 
-// leftover is the claim that one goroutine hands to the next with the turn.
+// leftover is the claim that one goroutine hands to the next with the turn. Its deletion,
+// end, must finish in exactly one way, because Unlock may be waiting for it:
+//
+//	nobody follows               pass submits it; enter may still withdraw it
+//	the next one puts a claim    put sends both as one write; recordPut then marks it as
+//	                             applied, or submits it alone if that write failed
+//	the next one reuses it       enqueue cancels it
+//	the next one gives up first  leave passes it on
 type leftover struct {
 	claim  ownClaim
 	end    *journal.Write    // deletes the claim
@@ -105,9 +112,9 @@ func (s *Session) pass(lock string, left *leftover, now bool) {
 	s.journal.Submit(left.end, now)
 }
 
-// ends returns the writes that delete claims from their queues. Their Applied field shows
-// whether a claim was still there.
-func (s *Session) ends(claims []ownClaim) (ends []*journal.Write) {
+// deletions returns the writes that delete claims from their queues. Their Applied field
+// shows whether a claim was still there.
+func (s *Session) deletions(claims []ownClaim) (ends []*journal.Write) {
 	for _, c := range claims {
 		var end *journal.Write
 		end = journal.NewDelete(c.Lock, c.present(), c.key, func() {

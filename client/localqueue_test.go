@@ -67,7 +67,7 @@ func mostClaims(t *testing.T, etcd *clientv3.Client, lock string, since int64) i
 
 // Each of 64 goroutines gets the lock as often as it requests it, for one commit each
 // time.
-func TestLineServesEverybodyForOneCommitEach(t *testing.T) {
+func TestLocalQueueServesEverybodyForOneCommitEach(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	s := session(t, member(t, cluster, "a"), time.Minute)
@@ -85,7 +85,7 @@ func TestLineServesEverybodyForOneCommitEach(t *testing.T) {
 			}
 		})
 	}
-	eventually(t, limit, "everybody stands in line", func() bool { return s.InLine("orders") == goroutines })
+	eventually(t, limit, "everybody stands in line", func() bool { return s.LocalWaiters("orders") == goroutines })
 	if got := revision(t, etcd); got != before {
 		t.Errorf("%d commits by goroutines that stand in line, want none", got-before)
 	}
@@ -143,18 +143,18 @@ func TestProcessesTakeTurns(t *testing.T) {
 	awaitQueue(t, etcd, "orders", 0)
 }
 
-func awaitLine(t *testing.T, s *client.Session, n int) {
+func awaitLocalQueue(t *testing.T, s *client.Session, n int) {
 	t.Helper()
-	eventually(t, limit, fmt.Sprintf("%d goroutines stand in line", n), func() bool { return s.InLine("orders") == n })
+	eventually(t, limit, fmt.Sprintf("%d goroutines stand in line", n), func() bool { return s.LocalWaiters("orders") == n })
 }
 
 // A goroutine that leaves the line has sent nothing to the cluster.
-func TestLeavingTheLineSendsNothing(t *testing.T) {
+func TestLeavingTheLocalQueueSendsNothing(t *testing.T) {
 	f := newFaulty(t, 3*time.Second)
 	held := hold(t, f, "orders")
 	ctx, cancel := context.WithCancel(t.Context())
 	waiting := goLock(ctx, f, "orders")
-	awaitLine(t, f.Session, 1)
+	awaitLocalQueue(t, f.Session, 1)
 	before := f.faults.requests.Load()
 	start := time.Now()
 	cancel()
@@ -173,7 +173,7 @@ func TestLeavingTheLineSendsNothing(t *testing.T) {
 
 // If a goroutine in line times out, its error names the client that holds the lock, not
 // the goroutine at the head of the line.
-func TestTimeOutInTheLineNamesTheHolder(t *testing.T) {
+func TestTimeOutInTheLocalQueueNamesTheHolder(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	held := hold(t, member(t, cluster, "holder"), "orders")
@@ -189,7 +189,7 @@ func TestTimeOutInTheLineNamesTheHolder(t *testing.T) {
 }
 
 // The holder's claim is deleted. The next goroutine tries with a new one.
-func TestLineGoesOnAfterABrokenClaim(t *testing.T) {
+func TestLocalQueueGoesOnAfterABrokenClaim(t *testing.T) {
 	for _, how := range []string{"noticed by the watch", "noticed by Unlock"} {
 		t.Run(how, func(t *testing.T) {
 			cluster := oneMember(t)
@@ -197,7 +197,7 @@ func TestLineGoesOnAfterABrokenClaim(t *testing.T) {
 			s := session(t, member(t, cluster, "a"), time.Minute)
 			held := hold(t, s, "orders")
 			next := goLock(t.Context(), s, "orders")
-			awaitLine(t, s, 1)
+			awaitLocalQueue(t, s, 1)
 			if _, err := etcd.Delete(t.Context(), string(claimOf(t, etcd, held).Key)); err != nil {
 				t.Fatal(err)
 			}
@@ -217,7 +217,7 @@ func TestLineGoesOnAfterABrokenClaim(t *testing.T) {
 }
 
 // The claim of a waiter is deleted. It fails, and the goroutines behind it go on waiting.
-func TestLineGoesOnAfterABrokenWaiter(t *testing.T) {
+func TestLocalQueueGoesOnAfterABrokenWaiter(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	held := hold(t, member(t, cluster, "b"), "orders")
@@ -226,7 +226,7 @@ func TestLineGoesOnAfterABrokenWaiter(t *testing.T) {
 	var others []<-chan result
 	for i := range 3 {
 		others = append(others, goLock(t.Context(), s, "orders"))
-		awaitLine(t, s, i+1)
+		awaitLocalQueue(t, s, i+1)
 	}
 	if _, err := etcd.Delete(t.Context(), string(queueOf(t, etcd, "orders")[1].Key)); err != nil {
 		t.Fatal(err)
@@ -247,13 +247,13 @@ func TestHandOverAfterTheLeaseEndedIsLost(t *testing.T) {
 	s := session(t, member(t, cluster, "a"), time.Minute)
 	held := hold(t, s, "orders")
 	next := goLock(t.Context(), s, "orders")
-	awaitLine(t, s, 1)
+	awaitLocalQueue(t, s, 1)
 	revoke(t, etcd, s)
 	mustBe(t, "Unlock", held.Unlock(t.Context()), client.ErrLost)
 	mustBe(t, "Lock of the next", receive(t, next, "the next goroutine").err, client.ErrLost)
 }
 
-func TestEndOfTheSessionEndsTheLine(t *testing.T) {
+func TestEndOfTheSessionEndsTheLocalQueue(t *testing.T) {
 	for name, c := range map[string]struct {
 		end  func(*testing.T, *clientv3.Client, *client.Session)
 		want error
@@ -271,7 +271,7 @@ func TestEndOfTheSessionEndsTheLine(t *testing.T) {
 			for range waiters {
 				waiting = append(waiting, goLock(context.Background(), s, "orders"))
 			}
-			awaitLine(t, s, waiters)
+			awaitLocalQueue(t, s, waiters)
 			c.end(t, etcd, s)
 			for _, w := range waiting {
 				mustBe(t, "Lock", receiveWithin(t, soon, w, "a waiting goroutine").err, c.want)

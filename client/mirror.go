@@ -24,7 +24,7 @@ type mirror struct {
 	prefix   string
 	queues   map[string][]Claim // sorted
 	revision int64              // up to which the queues are known
-	gap      bool               // when the missing claims ended is not known
+	gap      bool               // events were compacted, so it is unknown when missing claims ended
 
 	mu      sync.Mutex    // for writes to queues, and for reads by other goroutines
 	changed chan struct{} // receives a value after changes; buffered; nil if nothing reads it

@@ -63,6 +63,42 @@ func TestRenewalsPerTTL(t *testing.T) {
 	}
 }
 
+// Idle locks cost a few requests a second, however many there are, and the loss of one is
+// still noticed. A client with a login spreads them over several sessions.
+func TestIdleLocksAreCheap(t *testing.T) {
+	cluster := oneMember(t)
+	var requests atomic.Int64
+	count := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		requests.Add(1)
+		return invoke(ctx, method, req, reply, cc, opts...)
+	}
+	etcd, err := clientv3.New(clientv3.Config{Endpoints: cluster.Endpoints(), Logger: zap.NewNop(), DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(count)}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = etcd.Close() })
+	c := connect(t, client.Config{Etcd: etcd, Username: "somebody", TTL: time.Minute, DialTimeout: limit})
+	var held []*client.Lock
+	for len(held) < 10_000 {
+		var batch [20]<-chan result
+		for i := range batch {
+			batch[i] = goLock(t.Context(), c, fmt.Sprint("idle/", len(held)+i))
+		}
+		for _, asked := range batch {
+			held = append(held, granted(t, asked))
+		}
+	}
+	breaker := member(t, cluster, "breaker")
+	before, began := requests.Load(), time.Now()
+	for _, l := range held[:3] { // each takes one round of checks
+		breakLock(t, breaker, l.Sequencer().Lock, l.Sequencer().Token)
+		receiveWithin(t, 15*time.Second, l.Done(), "the loss")
+	}
+	if rate := float64(requests.Load()-before) / time.Since(began).Seconds(); rate > 40 {
+		t.Errorf("%.0f requests a second, want about 5", rate)
+	}
+}
+
 // shortLocks returns how many locks each case of TestShortLocksLeaveNothing takes. For a
 // million, set FENCELOCK_TEST_SHORT_LOCKS=1000000.
 func shortLocks(t *testing.T) int {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"slices"
 	"sync"
 	"time"
 
@@ -58,6 +57,7 @@ type Session struct {
 
 	mu      sync.Mutex
 	held    map[*handle]struct{} // everything that was granted and has not ended; nil once the session has ended
+	granted int                  // handles so far
 	using   int                  // calls that may still get a lock
 	retired bool                 // close it as soon as nothing is held or in use
 }
@@ -110,7 +110,7 @@ func (c *Client) openSession(ctx context.Context, ttl time.Duration) (*Session, 
 		s.keeper.End(fmt.Errorf("%w: %w", ErrLost, refused))
 	}
 	s.work.Go(s.keeper.Run)
-	s.work.Go(func() { s.keeper.Guard(s.ctx, c.etcd, c.members, s.lease, s.claimsHeld) })
+	s.work.Go(func() { s.keeper.CheckKeys(s.ctx, c.etcd, c.members, s.lease, c.checkInterval, s.claimsHeld) })
 	return s, nil
 }
 
@@ -126,7 +126,7 @@ func (s *Session) lost(cause error) {
 	s.held = nil
 	s.mu.Unlock()
 	for h := range held {
-		h.lose(ofLocks(cause))
+		h.lose(lockError(cause))
 	}
 	s.cancel(cause)
 	if errors.Is(cause, ErrLost) {
@@ -134,9 +134,9 @@ func (s *Session) lost(cause error) {
 	}
 }
 
-// ofLocks returns the error of a session's locks, given why the session has ended. It
+// lockError returns the error of a session's locks, given why the session has ended. It
 // returns nil if the session has not ended.
-func ofLocks(cause error) error {
+func lockError(cause error) error {
 	if errors.Is(cause, ErrClosed) {
 		return fmt.Errorf("%w: released when its session was closed: %w", ErrNotHeld, ErrClosed)
 	}
@@ -254,6 +254,12 @@ func (s *Session) begin(ctx context.Context, g goal) (seal string, err error) {
 	return s.journal.Begin(ctx, keys.SealAt(g.names[0], g.kind == claims.Permit))
 }
 
+// checkInterval returns how often sessions check that their claims still exist. The
+// answers list all claims, so a client with thousands of them asks less often.
+func (c *Client) checkInterval() time.Duration {
+	return time.Second * time.Duration(1+c.held.Load()/2500)
+}
+
 // claimsHeld returns the keys of all held claims, each with a function that ends its
 // handle if another client has deleted the claim.
 func (s *Session) claimsHeld() map[string]func() {
@@ -270,122 +276,4 @@ func (s *Session) claimsHeld() map[string]func() {
 		}
 	}
 	return all
-}
-
-// maxClaims is how many locks a default session holds before another one replaces it.
-// With users enabled, etcd checks a user's rights on every key of a lease at each put
-// under it, so locks would get slower the more of them are held. The old session ends
-// when its last lock is released.
-const maxClaims = 50
-
-// session returns the default session. It opens a new one if there is none, or if the
-// last one was lost or holds enough locks. Several callers share one attempt, which does
-// not end with the context of any of them.
-func (c *Client) session(ctx context.Context) (*Session, error) {
-	c.mu.Lock()
-	last := c.current
-	c.mu.Unlock()
-	if last != nil && last.Err() == nil && !(c.config.asUser() && last.retire()) {
-		return last, nil
-	}
-	select {
-	case made := <-c.opening.DoChan("", func() (any, error) { return c.replace(last) }):
-		s, _ := made.Val.(*Session)
-		return s, made.Err
-	case <-ctx.Done():
-		return nil, fmt.Errorf("open a session: %w: no answer from %v yet: %w", ErrUnavailable, c.etcd.Endpoints(), ctx.Err())
-	}
-}
-
-// replace opens a default session in place of the last one, unless another caller has
-// already done so.
-func (c *Client) replace(last *Session) (s *Session, err error) {
-	c.mu.Lock()
-	now := c.current
-	c.mu.Unlock()
-	if now != nil && now != last {
-		return now, nil
-	}
-	err = c.during(context.Background(), func(ctx context.Context) error {
-		if s, err = c.openSession(ctx, c.config.TTL); err == nil {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			c.current = s
-		}
-		return err
-	})
-	return s, err
-}
-
-// asUser reports whether the client identifies itself to the members, so that etcd may
-// check its rights.
-func (cfg Config) asUser() bool {
-	return cfg.Username != "" || cfg.TLSFiles.Cert != "" || cfg.TLS != nil && (len(cfg.TLS.Certificates) > 0 || cfg.TLS.GetClientCertificate != nil)
-}
-
-// retire stops new locks from using a session that holds maxClaims, and reports whether
-// the session is retired.
-func (s *Session) retire() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.retired = s.retired || len(s.held) >= maxClaims
-	return s.retired
-}
-
-// remember registers a new session. It returns why there must be none, if the client has
-// found that out in the meantime.
-func (c *Client) remember(s *Session) (refused error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.sessions[s] = struct{}{}
-	if !c.asked && len(c.etcd.Endpoints()) > 1 {
-		c.asked = true
-		c.work.Go(func() { c.members.Follow(c.ctx, c.etcd, c.twoClusters) })
-	}
-	return c.refused
-}
-
-// forget removes a session that has ended. If it ended because no member answered, its
-// lease may still exist, with claims that are in the way. forget revokes that lease as
-// soon as a member answers.
-func (c *Client) forget(s *Session, cause error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	delete(c.sessions, s)
-	if c.current == s {
-		c.current = nil
-	}
-	if errors.Is(cause, lease.ErrDeadline) && !c.closed {
-		c.work.Go(func() {
-			for c.ctx.Err() == nil && s.revokeLease(c.ctx) != nil {
-				outcome.Pause(c.ctx, time.Second)
-			}
-		})
-	}
-}
-
-// settle waits until all claims on a lock that the client has released or given up are
-// deleted.
-func (c *Client) settle(ctx context.Context, on string) error {
-	c.mu.Lock()
-	all := slices.Collect(maps.Keys(c.sessions))
-	c.mu.Unlock()
-	for _, s := range all {
-		if err := s.journal.Settle(ctx, on); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// twoClusters ends all sessions, and prevents new ones.
-func (c *Client) twoClusters(one, other uint64) {
-	why := fmt.Errorf("%w, %x and %x: each would grant the same lock; list the endpoints of only one cluster", ErrTwoClusters, one, other)
-	c.mu.Lock()
-	c.refused = why
-	all := slices.Collect(maps.Keys(c.sessions))
-	c.mu.Unlock()
-	for _, s := range all {
-		s.keeper.End(fmt.Errorf("%w: %w", ErrLost, why))
-	}
 }

@@ -30,7 +30,7 @@ func (c *costs) unary(ctx context.Context, method string, req, reply any, cc *gr
 				count = &c.writes
 			}
 		}
-		count.Add(1)
+		defer count.Add(1)
 	}
 	return invoke(ctx, method, req, reply, cc, opts...)
 }
@@ -65,7 +65,7 @@ func (c *costs) client(t *testing.T, cluster *clustertest.Cluster) *client.Clien
 }
 
 // When a lock passes from client to client, each hand-over costs one write, which
-// contains the end of the last claim and the next claim, as well as a read and a watch.
+// contains the end of the last claim and the next claim, as well as a watch and seldom a read.
 // On a busy machine, long waits cost more, so the cheapest of several rounds counts.
 func TestCostOfAHandOver(t *testing.T) {
 	for _, clients := range []int{2, 5} {
@@ -74,11 +74,11 @@ func TestCostOfAHandOver(t *testing.T) {
 			for turns := 5; ; turns-- {
 				writes, reads, watches := costOfHandOvers(t, cluster, clients)
 				t.Logf("for each hand-over %.2f writes, %.2f reads, %.2f watches", writes, reads, watches)
-				if writes <= 1.2 && reads <= 1.6 && watches <= 1.1 {
+				if writes <= 1.2 && reads < 0.95 && watches <= 1.1 {
 					return
 				}
 				if turns == 0 {
-					t.Fatal("want one of each")
+					t.Fatal("want one write, one watch, and less than one read")
 				}
 			}
 		})
@@ -170,7 +170,7 @@ func TestWaiterBehindAWaiterThatLeaves(t *testing.T) {
 	between := goLock(ctx, labelled{s, "one"}, "orders")
 	awaitQueue(t, etcd, "orders", 2)
 	next := goLock(t.Context(), labelled{s, "two"}, "orders")
-	awaitLine(t, s, 1)
+	awaitLocalQueue(t, s, 1)
 	var f faults
 	last := waitFor(t, etcd, connect(t, client.Config{Etcd: f.client(t, cluster)}), "orders", 3)
 	looks := f.set(2, look, pass)

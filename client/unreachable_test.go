@@ -2,6 +2,8 @@ package client_test
 
 import (
 	"context"
+	"fmt"
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
@@ -116,5 +118,41 @@ func TestRefusalDoesNotWaitForAMemberThatHangs(t *testing.T) {
 		if took := time.Since(start); took > 3*time.Second {
 			t.Errorf("refused after %v, want a fraction of a second", took)
 		}
+	}
+}
+
+// lines receives what a logger writes.
+type lines chan string
+
+func (l lines) Write(p []byte) (int, error) {
+	l <- string(p)
+	return len(p), nil
+}
+
+// A refusal by every endpoint is logged at once, and callers hear of it however early they
+// give up.
+func TestRefusedConnectionsAreReportedAtOnce(t *testing.T) {
+	t.Parallel()
+	log := make(lines, 10)
+	c := connect(t, client.Config{Endpoints: []string{"127.0.0.1:1", "127.0.0.1:2"}, DialTimeout: time.Hour, Logger: slog.New(slog.NewTextHandler(log, nil))})
+	goLock(t.Context(), c, "orders")
+	got := []string{receive(t, log, "a line in the log")}
+	for _, call := range []func(context.Context) error{
+		func(ctx context.Context) error { return second(c.Lock(ctx, "orders")) },
+		func(ctx context.Context) error { return second(c.Inspect(ctx, "orders")) },
+	} {
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		err := call(ctx)
+		mustBe(t, "a call", err, client.ErrUnavailable, context.DeadlineExceeded)
+		got = append(got, fmt.Sprint(err))
+	}
+	for _, text := range got {
+		if !strings.Contains(text, "connection refused") {
+			t.Errorf("got %q, want it to say that the connection was refused", text)
+		}
+	}
+	if len(log) > 0 {
+		t.Errorf("got %q, want only one line in the log", <-log)
 	}
 }

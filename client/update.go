@@ -39,9 +39,10 @@ const maxRuns = 3
 //	})
 //
 // If nobody else wants the lock, Update does not take it. It compares the lock's fence
-// instead, and needs only one commit. If another client gets in first, Update takes the
-// lock and runs fn again, so it must be safe to run fn more than once. To work on
-// anything other than records, use [Client.Do].
+// instead, and needs only one commit. If another client gets in first, or if nothing has
+// been written behind the lock yet, Update takes the lock and runs fn again. So it must
+// be safe to run fn more than once. A read from tx may end the first run with an error,
+// which fn should just return. To work on anything other than records, use [Client.Do].
 //
 // If fn returns an error, Update writes nothing and returns that error. If ctx or the
 // session ends before the commit is answered, Update returns ErrUncertain: fn's changes
@@ -214,7 +215,7 @@ var (
 	// errOvertaken means that the function has to run again, under the lock: another
 	// client has come in between, or the lock has no fence yet that an update without a
 	// claim could compare.
-	errOvertaken = errors.New("the update begins again, under the lock")
+	errOvertaken = errors.New("the update starts over under the lock: return this error from its function")
 
 	errEnded = errors.New("the update has ended: its Tx can be used only until the function returns")
 )

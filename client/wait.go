@@ -21,19 +21,24 @@ import (
 // hand-over wakes one waiter, no matter how many there are. When the watch reports that this
 // claim is gone, the waiter reads the queue, because there may be others ahead. No read is
 // needed if the holder's session queued again in the same transaction: its new claim says
-// that the old one held, so nobody else was ahead. If the wait takes longer, a second member
-// watches, too, in case the first one hangs. The waiter also reads the queue without an
-// event, at random intervals of lookEvery to twice that, in case its own claim is gone.
-const lookEvery = 10 * time.Second
+// that the old one held, so nobody else was ahead. That does not show that the waiter's own
+// claim still exists, so it counts only after a short wait, where the read would limit the
+// rate of hand-overs. If the wait takes longer, a second member watches, too, in case the
+// first one hangs. The waiter also reads the queue without an event, at random intervals of
+// pollEvery to twice that, in case its own claim is gone.
+const (
+	shortWait = 200 * time.Millisecond
+	pollEvery = 10 * time.Second
+)
 
 // watchPause is the pause after a watch that failed at once.
 const watchPause = 100 * time.Millisecond
 
 // position is what is known of a claim's place in its queue.
 type position struct {
-	known bool   // the queue has been read
-	ahead *Claim // the claim that this one waits for; if known and nil, it holds
-	at    int64  // the revision at which this was true
+	known    bool   // the queue has been read
+	ahead    *Claim // the claim that this one waits for; if known and nil, it holds
+	revision int64  // at which this was true
 }
 
 // wait returns when every claim holds. Claims that were put together have the same order
@@ -52,7 +57,7 @@ func (a *acquisition) waitFor(ctx context.Context, c *ownClaim, at position) (er
 	s := a.session
 	for {
 		if !at.known {
-			if at, err = s.look(ctx, c, nil, 0); err != nil {
+			if at, err = s.readPosition(ctx, c, nil, 0); err != nil {
 				return err
 			}
 		}
@@ -88,20 +93,20 @@ func (a *acquisition) awaitEnd(ctx context.Context, c *ownClaim, at position) (p
 	case key == first || key == second: // a session that queues again and again uses the two in turn
 		key, opts = first, []clientv3.OpOption{clientv3.WithRange(second + "\x00")}
 	}
-	generation := s.client.members.Generation()
+	began, generation := time.Now(), s.client.members.Generation()
 	ended, since, err := s.client.members.Watch(ctx, s.etcd, key, opts...)
 	if err != nil {
 		return position{}, err
 	}
 	late := s.client.members.Backup(ctx, s.etcd, key, opts...)
-	every := lookEvery
+	every := pollEvery
 	if len(a.claims) > 1 { // if one of them is gone, the others must not be in anybody's way
 		every /= 3
 	}
-	stale := since > at.at // the claim may have ended before the watch started
+	stale := since > at.revision // the claim may have ended before the watch started
 	for ; ; stale = true {
 		if stale {
-			now, err := s.look(ctx, c, at.ahead, since)
+			now, err := s.readPosition(ctx, c, at.ahead, since)
 			if err != nil || now.ahead == nil || now.ahead.Token != at.ahead.Token || generation != s.client.members.Generation() {
 				return now, err
 			}
@@ -112,8 +117,8 @@ func (a *acquisition) awaitEnd(ctx context.Context, c *ownClaim, at position) (p
 				return position{}, errors.Join(outcome.ErrWatchClosed, event.Err())
 			}
 			since = event.Header.Revision
-			if handedOver(event, at.ahead) {
-				return position{known: true, at: since}, nil // with none ahead
+			if time.Since(began) < shortWait && handedOver(event, at.ahead) {
+				return position{known: true, revision: since}, nil // with none ahead
 			}
 		case <-late:
 			since = 0 // read with a quorum
@@ -137,14 +142,14 @@ func handedOver(event clientv3.WatchResponse, claim *Claim) bool {
 	})
 }
 
-// look reads at one revision which claim c has to wait for. ahead is the claim that it
-// has waited for so far; while that one exists, look reads only two keys. If c itself is
-// gone, look returns an error.
+// readPosition reads at one revision which claim c has to wait for. ahead is the claim that
+// it has waited for so far; while that one exists, it reads only two keys. If c itself is
+// gone, it returns an error.
 //
 // since is a revision that a watch has reported. A read at this revision or a later one
-// shows everything that matters, so look reads the data of the member that serves the
+// shows everything that matters, so it reads the data of the member that serves the
 // watch, without a quorum.
-func (s *Session) look(ctx context.Context, c *ownClaim, ahead *Claim, since int64) (position, error) {
+func (s *Session) readPosition(ctx context.Context, c *ownClaim, ahead *Claim, since int64) (position, error) {
 	var opts []clientv3.OpOption
 	if since >= int64(c.token) {
 		opts = []clientv3.OpOption{clientv3.WithSerializable()}
@@ -165,25 +170,25 @@ func (s *Session) look(ctx context.Context, c *ownClaim, ahead *Claim, since int
 	case err != nil:
 		return position{}, err
 	case resp.Header.Revision < since: // another member answered, and it is behind
-		return s.look(ctx, c, ahead, 0)
+		return s.readPosition(ctx, c, ahead, 0)
 	case len(kvs(resp, 0)) == 0 || kvs(resp, 0)[0].CreateRevision != int64(c.token):
 		s.keeper.RenewNow() // to find out whether the whole lease is gone
 		return position{}, fmt.Errorf("%w: its claim left the queue while it waited: it was broken, or the session's lease ended", ErrLost)
 	case len(resp.Responses) == 1:
-		return position{known: true, ahead: ahead, at: resp.Header.Revision}, nil
+		return position{known: true, ahead: ahead, revision: resp.Header.Revision}, nil
 	case c.Kind == claims.Permit: // the limit may have been changed
 		if now, err := strconv.Atoi(string(one(kvs(resp, 2)).GetValue())); err == nil && now != c.Limit {
 			c.Limit = now
-			return s.look(ctx, c, nil, 0)
+			return s.readPosition(ctx, c, nil, 0)
 		}
 	}
-	return position{known: true, ahead: c.Awaits(kvs(resp, 1)), at: resp.Header.Revision}, nil
+	return position{known: true, ahead: c.Awaits(kvs(resp, 1)), revision: resp.Header.Revision}, nil
 }
 
 // checkClaims returns an error unless all of several claims exist at one revision. Claims
 // that can no longer hold together must not keep others waiting.
 func (a *acquisition) checkClaims(ctx context.Context) error {
-	if len(a.claims) == 1 { // look checks it
+	if len(a.claims) == 1 { // readPosition checks it
 		return nil
 	}
 	var reads []clientv3.Op

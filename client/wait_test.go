@@ -159,6 +159,24 @@ func TestDeletedWaiterCannotWrite(t *testing.T) {
 	mustBe(t, "the deleted waiter's lock", got.lock.Err(), client.ErrLost)
 }
 
+// After more than a short wait, a waiter whose lease has ended never holds.
+func TestRevokedWaiterIsNotHandedTheLock(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd := cluster.Client(t)
+	var cost costs
+	holder, waiter := session(t, member(t, cluster, "holder"), time.Minute), session(t, cost.client(t, cluster), time.Minute)
+	held := hold(t, holder, "orders")
+	next := goLock(t.Context(), holder, "orders")
+	awaitLocalQueue(t, holder, 1)
+	waiting := waitFor(t, etcd, waiter, "orders", 2)
+	eventually(t, limit, "the read that follows the second watch, after 0.2 s", func() bool { return cost.reads.Load() > 0 })
+	revoke(t, etcd, waiter)
+	unlock(t, held)
+	mustBe(t, "Lock of the revoked waiter", receive(t, waiting, "the revoked waiter").err, client.ErrLost)
+	unlock(t, granted(t, next))
+}
+
 func TestWaitSurvivesCompaction(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
@@ -311,7 +329,7 @@ func TestBrokenWaiterNeverHolds(t *testing.T) {
 		s := session(t, breaker, time.Minute)
 		held := hold(t, s, "orders")
 		next := goLock(t.Context(), s, "orders")
-		awaitLine(t, s, 1)
+		awaitLocalQueue(t, s, 1)
 		handOver := func() {
 			breakLock(t, breaker, "orders", fencing.Token(queueOf(t, etcd, "orders")[1].CreateRevision))
 			unlock(t, held)

@@ -33,7 +33,7 @@ func AgreeOnLimit(ctx context.Context, etcd *clientv3.Client, members *outcome.M
 	now, err := strconv.Atoi(found)
 	switch {
 	case err != nil:
-		return 0, fmt.Errorf("its limit %q is no number", found)
+		return 0, fmt.Errorf("its limit %q is not a number", found)
 	case limit > 0 && now != limit && resp.Responses[1].GetResponseRange().Count == 0:
 		return 0, fmt.Errorf("%w is %d, not %d: all users must pass the same limit; SetSemaphoreLimit changes it for everyone", ErrLimit, now, limit)
 	}

@@ -22,14 +22,14 @@ import (
 )
 
 const (
-	// clockLook is how often the clock is checked. Timers stop while a machine is
+	// clockPoll is how often the clock is checked. Timers stop while a machine is
 	// suspended, so a loss is noticed up to this long after it resumes.
-	clockLook = 250 * time.Millisecond
+	clockPoll = 250 * time.Millisecond
 
-	// leastMargin is the shortest time between the local deadline and the end of the
+	// minMargin is the shortest time between the local deadline and the end of the
 	// lease. It allows for clocks that run at slightly different rates, and gives the
 	// process a moment to react to the loss.
-	leastMargin = 500 * time.Millisecond
+	minMargin = 500 * time.Millisecond
 
 	// renewPause is the shortest time between attempts that fail at once.
 	renewPause = 50 * time.Millisecond
@@ -75,31 +75,31 @@ func Keep(c Clock, renew func(context.Context) (time.Duration, error), sent, ttl
 }
 
 // trustedUntil returns the deadline that a renewal sets: 10 % of the TTL before the lease
-// can end, and at least leastMargin.
+// can end, and at least minMargin.
 func trustedUntil(sent, ttl time.Duration) time.Duration {
-	return sent + ttl - max(ttl/10, leastMargin)
+	return sent + ttl - max(ttl/10, minMargin)
 }
 
 // Run renews the lease and watches the clock until the Keeper has ended.
 func (k *Keeper) Run() {
 	ctx, cancel := context.WithCancel(context.Background())
-	var looking sync.WaitGroup
-	looking.Go(func() {
-		k.lookAtClock()
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		k.watchClock()
 		cancel() // ends a renewal that is under way
 	})
 	for k.awaitRenewal() {
 		k.attempt(ctx)
 	}
-	looking.Wait()
+	watching.Wait()
 }
 
-// lookAtClock returns when the Keeper has ended. It ends the Keeper at the deadline.
-func (k *Keeper) lookAtClock() {
+// watchClock returns when the Keeper has ended. It ends the Keeper at the deadline.
+func (k *Keeper) watchClock() {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for k.Err() == nil {
-		timer.Reset(min(clockLook, k.Left()))
+		timer.Reset(min(k.untilNext(clockPoll), k.Left()))
 		select {
 		case <-timer.C:
 		case <-k.done:
@@ -116,7 +116,7 @@ func (k *Keeper) awaitRenewal() bool {
 		if due <= 0 {
 			return true
 		}
-		timer := time.NewTimer(min(due, clockLook))
+		timer := time.NewTimer(min(due, k.untilNext(clockPoll)))
 		select {
 		case <-timer.C:
 		case <-k.nudge:
@@ -127,6 +127,12 @@ func (k *Keeper) awaitRenewal() bool {
 		timer.Stop()
 	}
 	return false
+}
+
+// untilNext returns the time until the clock shows the next multiple of period. Keepers
+// that wait this way wake their process together, instead of each on its own.
+func (k *Keeper) untilNext(period time.Duration) time.Duration {
+	return period - k.clock.Now()%period
 }
 
 func (k *Keeper) untilRenewal() time.Duration {
@@ -181,7 +187,7 @@ func (k *Keeper) late() error {
 	if k.refusal != nil {
 		return fmt.Errorf("%w: %w: the cluster refused to renew: %w", ErrLost, ErrDeadline, k.refusal)
 	}
-	return fmt.Errorf("%w: %w: no member answered", ErrLost, ErrDeadline)
+	return fmt.Errorf("%w: %w: this process was paused, or no member answered", ErrLost, ErrDeadline)
 }
 
 // Err returns nil while the lease can be trusted, and then the reason why it cannot. It

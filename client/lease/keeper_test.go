@@ -297,8 +297,8 @@ func TestSuspendIsNoticed(t *testing.T) {
 			woke := time.Now()
 			p.clock.suspend(3 * ttl)
 			<-p.done
-			if got := time.Since(woke); got > clockLook {
-				t.Errorf("loss was noticed %v after waking, want at most %v", got, clockLook)
+			if got := time.Since(woke); got > clockPoll {
+				t.Errorf("loss was noticed %v after waking, want at most %v", got, clockPoll)
 			}
 			p.lossAt(t)
 		})
@@ -320,8 +320,8 @@ func TestSuspendIsNoticed(t *testing.T) {
 			woke := time.Now()
 			p.clock.suspend(3 * ttl)
 			<-p.ran
-			if got := time.Since(woke); got > clockLook {
-				t.Errorf("it ended %v after waking, want at most %v", got, clockLook)
+			if got := time.Since(woke); got > clockPoll {
+				t.Errorf("it ended %v after waking, want at most %v", got, clockPoll)
 			}
 		})
 	})
@@ -330,10 +330,10 @@ func TestSuspendIsNoticed(t *testing.T) {
 			p := begin(t, ttl, renewing)
 			time.Sleep(time.Second)
 			p.clock.suspend(10 * time.Second)
-			time.Sleep(clockLook)
+			time.Sleep(clockPoll)
 			synctest.Wait()
 			if got := len(p.asked()); got != 1 || p.Err() != nil {
-				t.Errorf("%v after waking: %d renewals, %v, want one and nil", clockLook, got, p.Err())
+				t.Errorf("%v after waking: %d renewals, %v, want one and nil", clockPoll, got, p.Err())
 			}
 		})
 	})

@@ -13,8 +13,8 @@ import (
 
 // A service's write fails if the fence has changed since the service last saw it. So a
 // service that is far from the cluster would never get its turn while others write without
-// a break. After some attempts, it therefore asks them to pause: it puts a key that whoever
-// writes without a break looks at now and then.
+// a break. After some attempts, it therefore asks them to pause: it puts a key that busy
+// writers poll.
 const (
 	patience  = 300 * time.Millisecond // before a service asks, and before it asks again
 	lookEvery = 100 * time.Millisecond

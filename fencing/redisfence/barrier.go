@@ -7,22 +7,22 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// doubt stands for writes that got no answer and can still be applied: their holder, and
+// pending stands for writes that got no answer and can still be applied: their holder, and
 // the version with which they were sent.
-type doubt struct {
+type pending struct {
 	seq     fencing.Sequencer
 	version string
 }
 
-// settle makes sure that no write in doubt can be applied any more. Such a write can sit
+// settle makes sure that no unanswered write can be applied any more. Such a write can sit
 // in a buffer and arrive on its old connection after the holder's next write, which went
 // through a new connection with the same token, from this handle or another. So the
 // barrier changes the version, if the fence still has it. Versions never repeat.
 //
-// A write without a version leaves no doubt: it is only admitted if it raises the fence,
+// A write without a version needs no barrier: it is only admitted if it raises the fence,
 // and by then the holder's next operation has done that.
 func (h *Handle) settle(ctx context.Context) error {
-	for _, d := range h.fence.doubtsOf(h.seq) {
+	for _, d := range h.fence.pendingOf(h.seq) {
 		_, verified := h.known()
 		answer, err := h.send(ctx, operation{name: "barrier"}, d.version, verified)
 		if err != nil {
@@ -39,37 +39,37 @@ func (h *Handle) settle(ctx context.Context) error {
 	return nil
 }
 
-func (f *Fence) doubtsOf(seq fencing.Sequencer) (all []doubt) {
+func (f *Fence) pendingOf(seq fencing.Sequencer) (all []pending) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for version := range f.doubts[seq] {
-		all = append(all, doubt{seq, version})
+	for version := range f.pending[seq] {
+		all = append(all, pending{seq, version})
 	}
 	return all
 }
 
-// doubtful records a write in doubt. Its version expires after a minute, so nothing has
+// addPending records an unanswered write. Its version expires after a minute, so nothing has
 // to be remembered for long.
-func (f *Fence) doubtful(d doubt) {
+func (f *Fence) addPending(d pending) {
 	if d.version == "" {
 		return
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.doubts[d.seq] == nil {
-		f.doubts[d.seq] = map[string]bool{}
+	if f.pending[d.seq] == nil {
+		f.pending[d.seq] = map[string]bool{}
 	}
-	if !f.doubts[d.seq][d.version] {
-		f.doubts[d.seq][d.version] = true
+	if !f.pending[d.seq][d.version] {
+		f.pending[d.seq][d.version] = true
 		time.AfterFunc(2*memory, func() { f.settled(d) })
 	}
 }
 
-func (f *Fence) settled(d doubt) {
+func (f *Fence) settled(d pending) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	delete(f.doubts[d.seq], d.version)
-	if len(f.doubts[d.seq]) == 0 {
-		delete(f.doubts, d.seq)
+	delete(f.pending[d.seq], d.version)
+	if len(f.pending[d.seq]) == 0 {
+		delete(f.pending, d.seq)
 	}
 }

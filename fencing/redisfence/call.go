@@ -49,7 +49,7 @@ func (h *Handle) perform(ctx context.Context, op operation) (any, error) {
 		version, verified := h.known()
 		answer, err := h.send(ctx, op, version, verified)
 		if op.writes && (err != nil || answer.at(0) == "error" && answer.at(2) == "") {
-			h.fence.doubtful(doubt{h.seq, version}) // also if it was refused: a copy may not be
+			h.fence.addPending(pending{h.seq, version}) // also if it was refused: a copy may not be
 		}
 		if err != nil {
 			return nil, err
@@ -61,7 +61,7 @@ func (h *Handle) perform(ctx context.Context, op operation) (any, error) {
 		case "moved":
 			h.learn(version, answer.at(1))
 			if version == "" { // others have written with this token, and may have given up on a write
-				h.fence.doubtful(doubt{h.seq, answer.at(1)})
+				h.fence.addPending(pending{h.seq, answer.at(1)})
 				if err := h.settle(ctx); err != nil {
 					return nil, err
 				}

@@ -117,7 +117,7 @@ func TestCopyIsAnsweredLikeTheFirst(t *testing.T) {
 		}
 	}
 	if _, err := run("redis.call('INCR', KEYS[1]) error('no more')")(); err == nil || !strings.Contains(err.Error(), "no more") || errors.Is(err, fencing.ErrUncertain) {
-		t.Errorf("a script that fails: got %v, want its error and no doubt", err)
+		t.Errorf("a script that fails: got %v, want its error, not ErrUncertain", err)
 	}
 	if _, err := run("redis.call('INCR', KEYS[1]) return string.rep('x', 5000)")(); !errors.Is(err, fencing.ErrUncertain) {
 		t.Errorf("a long result: got %v, want ErrUncertain", err)
@@ -200,7 +200,7 @@ func TestCopyOfARefusedWrite(t *testing.T) {
 	set(t, h, "k", "before")
 	rdb.ConfigSet(t.Context(), "min-replicas-to-write", "1")
 	if err := h.Set(t.Context(), "k", []byte("refused"), 0); err == nil || errors.Is(err, fencing.ErrUncertain) {
-		t.Errorf("got %v, want an error and no doubt", err)
+		t.Errorf("got %v, want an error, not ErrUncertain", err)
 	}
 	late := r.sent[len(r.sent)-1]
 	rdb.ConfigSet(t.Context(), "min-replicas-to-write", "0")
@@ -231,7 +231,7 @@ func TestLateRefusalIsUncertain(t *testing.T) {
 				return []any{"stale", "34"}, nil
 			}}), 33)
 			if err := h.Set(t.Context(), "k", nil, 0); errors.Is(err, fencing.ErrUncertain) != uncertain || errors.Is(err, fencing.ErrStale) == uncertain {
-				t.Errorf("refused after %v: got %v, want doubt: %v", after, err, uncertain)
+				t.Errorf("refused after %v: got %v, want ErrUncertain: %v", after, err, uncertain)
 			}
 		}
 	})
@@ -254,7 +254,7 @@ func TestServerErrorThatPasses(t *testing.T) {
 			return nil, serverError(text)
 		}}), 33)
 		if err := h.Set(t.Context(), "k", nil, 0); errors.Is(err, fencing.ErrUncertain) != uncertain {
-			t.Errorf("got %v, want doubt: %v", err, uncertain)
+			t.Errorf("got %v, want ErrUncertain: %v", err, uncertain)
 		}
 	}
 }

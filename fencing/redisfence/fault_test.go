@@ -233,14 +233,14 @@ func TestReadWithoutAnAnswerIsUnavailable(t *testing.T) {
 	}
 }
 
-// What Redis itself refuses before it runs the script is no matter of doubt.
+// What Redis itself refuses before it runs the script was certainly not applied.
 func TestRefusalByTheServerIsCertain(t *testing.T) {
 	for name, client := range clients {
 		t.Run(name, func(t *testing.T) {
 			s := servers.StartRedis(t, "--rename-command", "EVAL", "", "--rename-command", "EVALSHA", "")
 			h := holder(t, newFence(t, redisfence.Config{Eval: client(t, s.DSN("0"))}), 33)
 			if err := h.Set(t.Context(), "k", nil, 0); err == nil || errors.Is(err, fencing.ErrUncertain) {
-				t.Errorf("got %v, want Redis's error and no doubt", err)
+				t.Errorf("got %v, want Redis's error, not ErrUncertain", err)
 			}
 		})
 	}
@@ -336,7 +336,7 @@ func TestEviction(t *testing.T) {
 			}
 			err := h.Set(t.Context(), "k", filler, 0)
 			if full := policy == "noeviction"; full && (err == nil || !strings.Contains(err.Error(), "OOM") || errors.Is(err, fencing.ErrUncertain)) {
-				t.Errorf("writing to a full Redis: got %v, want OOM and no doubt", err)
+				t.Errorf("writing to a full Redis: got %v, want OOM, not ErrUncertain", err)
 			}
 		})
 	}

@@ -17,8 +17,8 @@ type Fence struct {
 	config  Config
 	writers sync.Pool // of *writer
 
-	mu     sync.Mutex
-	doubts map[fencing.Sequencer]map[string]bool // see doubt
+	mu      sync.Mutex
+	pending map[fencing.Sequencer]map[string]bool // see pending
 }
 
 // writer sends one write after the other and numbers them, so that Redis can tell a new
@@ -39,7 +39,7 @@ func New(cfg Config) (*Fence, error) {
 	return &Fence{
 		config:  cfg,
 		writers: sync.Pool{New: func() any { return &writer{name: freshVersion()} }},
-		doubts:  map[fencing.Sequencer]map[string]bool{},
+		pending: map[fencing.Sequencer]map[string]bool{},
 	}, nil
 }
 

@@ -167,7 +167,7 @@ func TestRunRefuses(t *testing.T) {
 		"redis.call('SET', KEYS[1], 1) return nil + 1": "arithmetic",
 	} {
 		if _, err := h.Run(t.Context(), script, []string{"k"}, nil); err == nil || errors.Is(err, fencing.ErrUncertain) || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: got %v, want %q and no doubt", script, err, want)
+			t.Errorf("%s: got %v, want %q, not ErrUncertain", script, err, want)
 		}
 	}
 	if got := rdb.Get(t.Context(), f.Key(guard, "k")).Val(); got != "1" {
@@ -311,7 +311,7 @@ func TestBadInputIsFoundWithoutRedis(t *testing.T) {
 	why := errors.New("lock lost")
 	cancel(why)
 	if err := h.Set(gone, "k", nil, 0); !errors.Is(err, why) || errors.Is(err, fencing.ErrUncertain) {
-		t.Errorf("a context that has ended: got %v, want its cause and no doubt", err)
+		t.Errorf("a context that has ended: got %v, want its cause, not ErrUncertain", err)
 	}
 	for name, cfg := range map[string]redisfence.Config{"no Eval": {}, "braces": {Eval: viaGoRedis(nil), Prefix: "{x}"}} {
 		if _, err := redisfence.New(cfg); err == nil {

@@ -44,7 +44,7 @@ func TestReplicaIsNotRead(t *testing.T) {
 		for _, token := range []fencing.Token{33, 34} {
 			err := operation(holder(t, astray, token))
 			if err == nil || !strings.Contains(err.Error(), "READONLY") || errors.Is(err, fencing.ErrUncertain) {
-				t.Errorf("%s under %v at a replica: got %v, want READONLY and no doubt", name, token, err)
+				t.Errorf("%s under %v at a replica: got %v, want READONLY, not ErrUncertain", name, token, err)
 			}
 		}
 	}

@@ -70,7 +70,7 @@ func TestLossDuringFnRollsBack(t *testing.T) {
 			return err
 		})
 		if !errors.Is(err, lost) || !errors.Is(err, context.Canceled) || errors.Is(err, fencing.ErrUncertain) {
-			t.Errorf("got %v, want the cause and context.Canceled, and no doubt", err)
+			t.Errorf("got %v, want the cause and context.Canceled, not ErrUncertain", err)
 		}
 		if got := db.count(t); got != "0" {
 			t.Errorf("%s records, want none", got)

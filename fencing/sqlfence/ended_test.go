@@ -45,7 +45,7 @@ func TestNothingLastsAfterTheEndOfTheTransaction(t *testing.T) {
 				return nil
 			})
 			if err == nil || errors.Is(err, fencing.ErrUncertain) {
-				t.Errorf("got %v, want an error that leaves no doubt", err)
+				t.Errorf("got %v, want an error other than ErrUncertain", err)
 			}
 			if got := db.count(t); got != "1" {
 				t.Errorf("%s records, want the one that was there", got)
@@ -89,7 +89,7 @@ func TestDeadlockInFn(t *testing.T) {
 		return err
 	})
 	if err == nil || errors.Is(err, fencing.ErrUncertain) {
-		t.Errorf("got %v, want an error that leaves no doubt", err)
+		t.Errorf("got %v, want an error other than ErrUncertain", err)
 	}
 	if got := db.value(t, "SELECT value FROM records WHERE name = 'n'"); got != "110" {
 		t.Errorf("the number is %s, want 110: the newer holder's update is lost", got)

@@ -185,11 +185,11 @@ func TestCutBeforeTheCommitIsCertain(t *testing.T) {
 			return insert(db, "a")(tx)
 		})
 		if err == nil || errors.Is(err, fencing.ErrUncertain) {
-			t.Errorf("got %v, want an error that leaves no doubt", err)
+			t.Errorf("got %v, want an error other than ErrUncertain", err)
 		}
 		proxy.Refuse()
 		if err := f.Do(as(t, 33), far, guard, insert(db, "a")); err == nil || errors.Is(err, fencing.ErrUncertain) {
-			t.Errorf("without a connection: got %v, want an error that leaves no doubt", err)
+			t.Errorf("without a connection: got %v, want an error other than ErrUncertain", err)
 		}
 		proxy.Pass()
 		if got := db.count(t); got != "0" {
@@ -205,7 +205,7 @@ func TestRefusedCommitIsCertain(t *testing.T) {
 	db.exec(t, "CREATE TABLE parents (id INT PRIMARY KEY)", "CREATE TABLE children (parent INT REFERENCES parents DEFERRABLE INITIALLY DEFERRED)")
 	err := f.Do(as(t, 33), db, guard, inside("INSERT INTO children VALUES (1)"))
 	if err == nil || errors.Is(err, fencing.ErrUncertain) {
-		t.Errorf("got %v, want the constraint's error and no doubt", err)
+		t.Errorf("got %v, want the constraint's error, not ErrUncertain", err)
 	}
 }
 

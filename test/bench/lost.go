@@ -23,7 +23,7 @@ import (
 
 const (
 	pausing        = 2 * time.Second  // TTL of locks whose holders pause, the minimum that etcd allows
-	standing       = 6 * time.Second  // how long a client or a server is stopped
+	stopTime       = 6 * time.Second  // how long a client or a server is stopped
 	standingLonger = 10 * time.Second // the same with the user's own servers, because a ZooKeeper may not allow such a short TTL
 )
 
@@ -145,7 +145,7 @@ func (t *trial) client(name string, final bool) *world.Client {
 // strike is one round: it injects the faults, waits, undoes them, and lets everything
 // recover.
 func (t *trial) strike(ctx context.Context, round trouble) {
-	client, long := t.clients[t.rand.IntN(len(t.clients))], standing
+	client, long := t.clients[t.rand.IntN(len(t.clients))], stopTime
 	if round.holder {
 		// The end of the run must not interrupt this: the client could otherwise stop
 		// later, and never continue.
@@ -160,7 +160,7 @@ func (t *trial) strike(ctx context.Context, round trouble) {
 		check(server.Launch())
 	} else if round.stopped {
 		check(server.Pause())
-		rest(ctx, standing)
+		rest(ctx, stopTime)
 		check(server.Resume())
 	}
 	rest(ctx, long-history.Now().Sub(begin))

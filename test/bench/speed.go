@@ -208,7 +208,7 @@ func (s *site) leaderLast(ctx context.Context) []host {
 
 // idleLocks measures the cost of 10,000 locks that a client holds without using them.
 func idleLocks(ctx context.Context, s *site, _ options) {
-	const watched = 10 * time.Second
+	const watched = 30 * time.Second
 	used := func() (ours, theirs time.Duration) {
 		for _, h := range s.hosts {
 			theirs += cpu(h.(*member).Pid())
@@ -216,15 +216,18 @@ func idleLocks(ctx context.Context, s *site, _ options) {
 		return cpu(os.Getpid()), theirs
 	}
 	fmt.Print("\n| idle locks of one client | client | members together |\n|---|---|---|\n")
-	for _, n := range []int{1, 10_000} {
-		c := s.hold(ctx, "", n)
+	measure := func(user, note string, n int) {
+		c := s.hold(ctx, user, n)
+		defer c.close()
 		time.Sleep(3 * time.Second)
 		oursBefore, theirsBefore := used()
 		time.Sleep(watched)
 		ours, theirs := used()
-		fmt.Printf("| %d | %.1f %% of a core | %.1f %% |\n", n, 100*(ours-oursBefore).Seconds()/watched.Seconds(), 100*(theirs-theirsBefore).Seconds()/watched.Seconds())
-		c.close()
+		fmt.Printf("| %d%s | %.1f %% of a core | %.1f %% |\n", n, note, 100*(ours-oursBefore).Seconds()/watched.Seconds(), 100*(theirs-theirsBefore).Seconds()/watched.Seconds())
 	}
+	measure("", "", 1)
+	measure("", "", 10_000)
+	s.withUsers(ctx, func(user string) { measure(user, ", users enabled", 10_000) })
 }
 
 // hold takes n locks through one fencelock client.
@@ -253,26 +256,31 @@ func cpu(pid int) time.Duration {
 // users measures lock and unlock for a client that holds 1,000 other locks, alternating
 // between members without and with users.
 func users(ctx context.Context, s *site, opts options) {
-	const root, user = "root", "bench" // their passwords are their names
-	c := dialEtcd(s.at, "")
-	defer c.Close()
-	for _, name := range []string{root, user} {
-		_, add := c.UserAdd(ctx, name, name)
-		_, role := c.RoleAdd(ctx, name)
-		_, grant := c.UserGrantRole(ctx, name, name)
-		check(errors.Join(add, role, grant))
-	}
-	must(c.RoleGrantPermission(ctx, user, "\x00", "\x00", clientv3.PermissionType(clientv3.PermReadWrite)))
 	var with, without []float64
 	for range opts.rounds {
 		without = append(without, s.besideHeld(ctx, "", opts.turn))
-		must(c.AuthEnable(ctx))
-		with = append(with, s.besideHeld(ctx, user, opts.turn))
-		admin := dialEtcd(s.at, root)
-		must(admin.AuthDisable(ctx))
-		admin.Close()
+		s.withUsers(ctx, func(user string) { with = append(with, s.besideHeld(ctx, user, opts.turn)) })
 	}
 	fmt.Printf("\n1,000 locks held, users enabled: %.0f/s; against no users %s\n", median(with), ratios(with, without))
+}
+
+// withUsers enables users while f runs. Their passwords are their names.
+func (s *site) withUsers(ctx context.Context, f func(user string)) {
+	const root, user = "root", "bench"
+	c := dialEtcd(s.at, "")
+	defer c.Close()
+	for _, name := range []string{root, user} {
+		if _, err := c.UserAdd(ctx, name, name); err == nil { // otherwise an earlier call has added it
+			must(c.RoleAdd(ctx, name))
+			must(c.UserGrantRole(ctx, name, name))
+		}
+	}
+	must(c.RoleGrantPermission(ctx, user, "\x00", "\x00", clientv3.PermissionType(clientv3.PermReadWrite)))
+	must(c.AuthEnable(ctx))
+	f(user)
+	admin := dialEtcd(s.at, root)
+	defer admin.Close()
+	must(admin.AuthDisable(ctx))
 }
 
 func (s *site) besideHeld(ctx context.Context, user string, length time.Duration) float64 {

@@ -35,7 +35,7 @@ func storm(minutes, faults, targets, workloads string) []string {
 var mutants = []mutant{
 	// fencing/kv/journal: a write lands twice, or its writer is told something else than the store knows.
 	{"first transaction of a seal has writes", "./fencing/kv/journal TestNothingLandsOnceItsSealIsDeleted", nil, "fencing/kv/journal/commit.go",
-		"		if err := j.begin(); err != nil {\n			j.refuseAll(batch, err)\n			return\n		}\n", ""},
+		"		if err := j.putSeal(); err != nil {\n			j.refuseAll(batch, err)\n			return\n		}\n", ""},
 	{"key of a deleted seal used again", "./fencing/kv/journal TestNothingLandsOnceItsSealIsDeleted", nil, "fencing/kv/journal/commit.go",
 		"		j.n++\n", ""},
 	{"transaction not bound to the one before", "./fencing/kv/journal TestEachWriteLandsOnce", nil, "fencing/kv/journal/commit.go",
@@ -55,7 +55,7 @@ var mutants = []mutant{
 	{"refused end of a claim forgotten", "./fencing/kv/journal TestWhatIsTakenBackIsTriedAgain", nil, "fencing/kv/journal/commit.go",
 		"	case !errors.Is(err, rpctypes.ErrNoSpace):\n		j.sendLater(w)", "	case !errors.Is(err, rpctypes.ErrNoSpace):"},
 	{"refusal told at once", "./fencing/kv/journal TestRefusedWriteSpoilsNoOther", nil, "fencing/kv/journal/commit.go",
-		"	default:\n		j.refuseAll(batch, errors.Join(refusal, j.moveOn()))", "	default:\n		j.refuseAll(batch, refusal)"},
+		"	default:\n		j.refuseAll(batch, errors.Join(refusal, j.advanceSeal()))", "	default:\n		j.refuseAll(batch, refusal)"},
 	{"writes on one lock go together", "./fencing/kv/journal TestWritesOnOneLockSeeEachOther", nil, "fencing/kv/journal/write.go",
 		"	} else if taken {\n		at = later", "	} else if taken {\n		at = len(b.groups)"},
 	{"full store takes nothing back", "./fencing/kv/journal TestFullStore", nil, "fencing/kv/journal/commit.go",
@@ -78,8 +78,8 @@ var mutants = []mutant{
 	{"update leaves the fence where it is", "./client TestUpdateThatIsOvertakenRunsAgain", nil, "client/update.go",
 		"clientv3.OpPut(tx.client.space.Fence(tx.lock), string(fence))", "clientv3.OpGet(tx.client.space.Fence(tx.lock) + string(fence))"},
 	{"end of a claim lost with a refused one", "./client TestHandOverThatIsRefusedUnlocks", nil, "client/acquire.go",
-		"			s.journal.Submit(previous.end, true)", "			previous.end.Keep()"},
-	{"claim put beside one that was broken", "./client TestLineGoesOnAfterABrokenClaim|TestUnlockOfABrokenLockIsLost", nil, "fencing/kv/journal/write.go",
+		"			s.journal.Submit(previous.end, true)", "			previous.end.Cancel()"},
+	{"claim put beside one that was broken", "./client TestLocalQueueGoesOnAfterABrokenClaim|TestUnlockOfABrokenLockIsLost", nil, "fencing/kv/journal/write.go",
 		"	both.If = append(first.If[:1:1], w.If...)\n", ""},
 	{"end of an earlier claim taken for the holder's", "./client TestWaiterAtAMemberThatIsBehind", nil, "client/wait.go",
 		".Released == int64(claim.Token)", ".Released > 0"},
@@ -144,7 +144,7 @@ var mutants = []mutant{
 	{"first deadline counted from the reply", "./client TestFirstDeadlineCountsFromTheSend", nil, "client/lease/lease.go",
 		"	return l, nil", "	l.sent = clock.Now()\n	return l, nil"},
 	{"no margin before the lease's end", "./client/lease TestMarginIsATenthAndAtLeastHalfASecond", nil, "client/lease/keeper.go",
-		"return sent + ttl - max(ttl/10, leastMargin)", "return sent + ttl - 0*max(ttl/10, leastMargin)"},
+		"return sent + ttl - max(ttl/10, minMargin)", "return sent + ttl - 0*max(ttl/10, minMargin)"},
 	{"late renewal revives a lost session", "./client/lease TestLateReplyRevivesNothing", nil, "client/lease/keeper.go",
 		"	if k.Err() != nil {\n		return\n	}\n	k.mu.Lock()", "	k.mu.Lock()"},
 	{"suspend not counted", "./client TestFirstQuestionAfterASuspendIsAnsweredLost", nil, "client/session.go",
@@ -155,7 +155,7 @@ var mutants = []mutant{
 	{"granted after the deadline", "./client TestGrantAfterTheDeadlineIsLost", nil, "client/handle.go",
 		"	if err := s.keeper.Err(); err != nil {\n		return nil, err\n	}\n	s.mu.Lock()\n	defer s.mu.Unlock()\n	if s.held == nil { // it ended in the meantime\n		return nil, s.keeper.Err()\n	}",
 		"	s.mu.Lock()\n	defer s.mu.Unlock()\n	if s.held == nil {\n		s.held = map[*handle]struct{}{}\n	}"},
-	{"broken claim not noticed", "./client TestBrokenClaimIsNoticed", nil, "client/lease/guard.go",
+	{"broken claim not noticed", "./client TestBrokenClaimIsNoticed", nil, "client/lease/keys.go",
 		"if !there[key] {", `if !there[key] && key == "" {`},
 
 	// client: Unlock and Break end locks that they must not, or say that they did.
@@ -213,7 +213,7 @@ var mutants = []mutant{
 	{"semaphore grants one permit too many", "./client TestSemaphoreNeverExceedsItsLimit", nil, "client/claims/queue.go",
 		"q.Kind == Permit && i == q.Limit-1", "q.Kind == Permit && i == q.Limit"},
 	{"watch begun without a look", "./client TestLockThatIsFreedBeforeTheWatch", nil, "client/wait.go",
-		"	stale := since > at.at //", "	stale := since < 0 //"},
+		"	stale := since > at.revision //", "	stale := since < 0 //"},
 
 	// cluster/snapshot: after a restore, old holders are believed.
 	{"restore without a floor", "./cluster/snapshot TestRestoreTwiceRises", restores, "cluster/snapshot/clock.go",

@@ -25,7 +25,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/s3fence"
 )
 
-// viaAWS is a bucket by aws-sdk-go-v2.
+// viaAWS implements Store with aws-sdk-go-v2.
 type viaAWS struct {
 	*s3.Client
 	bucket string

@@ -187,7 +187,7 @@ func launch(k kind, durable bool, at Place) (s *Server, err error) {
 		return nil, err
 	}
 	if at.Folder == "" {
-		sweep()
+		removeOrphans()
 		if s.at.Folder, err = os.MkdirTemp("", fmt.Sprintf("%s%d-", folderPrefix, os.Getpid())); err != nil {
 			return nil, err
 		}
@@ -218,8 +218,8 @@ func launch(k kind, durable bool, at Place) (s *Server, err error) {
 
 const folderPrefix = "fencelock-server-"
 
-// sweep removes the directories of dead processes.
-func sweep() {
+// removeOrphans removes the directories of dead processes.
+func removeOrphans() {
 	folders, _ := filepath.Glob(filepath.Join(os.TempDir(), folderPrefix+"*"))
 	for _, folder := range folders {
 		owner, _, _ := strings.Cut(strings.TrimPrefix(filepath.Base(folder), folderPrefix), "-")

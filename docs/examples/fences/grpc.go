@@ -15,7 +15,7 @@ import (
 )
 
 func overGRPC(ctx context.Context, locks *client.Client, listener net.Listener) error {
-	guard := func(_ context.Context, _ string, req any) string { // the health service stands for one's own
+	guard := func(_ context.Context, _ string, req any) string { // the health service stands in for yours
 		return req.(*healthpb.HealthCheckRequest).GetService()
 	}
 	fence := memfence.New(memfence.Config{Verify: locks.Check})

@@ -31,7 +31,7 @@ func inObjectStore(ctx context.Context, locks *client.Client, bucket s3fence.Sto
 }
 
 // terraformState serves a state to the "http" backend of Terraform and OpenTofu,
-// which shows the sequencer as its password.
+// which sends the sequencer as its password.
 func terraformState(state *s3fence.Object) http.Handler {
 	shown := func(r *http.Request) fencing.Sequencer {
 		_, password, _ := r.BasicAuth()

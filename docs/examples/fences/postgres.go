@@ -17,7 +17,7 @@ func inPostgreSQL(ctx context.Context, locks *client.Client, db *sql.DB) error {
 		return err
 	}
 	// From here on a write to the row with id 42 that has not passed the fence of the
-	// lock "accounts/42" is refused, also one by hand in psql.
+	// lock "accounts/42" is refused, even a manual one in psql.
 	err = fence.Protect(ctx, db, sqlfence.Protection{Table: "accounts", Guard: "accounts/", Column: "id"})
 	if err != nil {
 		return err

@@ -35,7 +35,7 @@ func inRedis(ctx context.Context, locks *client.Client, eval redisfence.Eval) er
 	return overtaken(ctx, locks, "accounts/42", setBalance) // a *fencing.StaleError
 }
 
-// With rueidis it is this Eval.
+// viaRueidis adapts a rueidis client.
 func viaRueidis(rdb rueidis.Client) redisfence.Eval {
 	return func(ctx context.Context, script string, keys, args []string) (any, error) {
 		return rueidis.NewLuaScript(script).Exec(ctx, rdb, keys, args).ToAny()

@@ -88,16 +88,14 @@ func newService(ctx context.Context, locks *client.Client, db *sql.DB) (*service
 
 // pay takes the account's lock and books the payment.
 func (s *service) pay(ctx context.Context, account string, amount int) error {
-	booked := false
-	err := s.locks.Do(ctx, "accounts/"+account, func(ctx context.Context, _ *client.Lock) error {
-		err := s.book(ctx, account, amount)
-		booked = err == nil
+	l, err := s.locks.Lock(ctx, "accounts/"+account)
+	if err != nil {
 		return err
-	})
-	if booked { // and stays so, even if the lock was lost right afterwards
-		return nil
 	}
-	return err
+	defer l.Release()
+	ctx, cancel := l.Bind(ctx) // carries the token, and ends if the lock is lost
+	defer cancel()
+	return s.book(ctx, account, amount)
 }
 
 // book withdraws the amount if the balance covers it. The fence finds the lock's token in
@@ -132,7 +130,9 @@ func (s *service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			http.Error(w, err.Error(), http.StatusUnprocessableEntity)
 		case errors.Is(err, sql.ErrNoRows):
 			http.Error(w, "no such account", http.StatusNotFound)
-		default:
+		case errors.Is(err, client.ErrUncertain):
+			http.Error(w, "the payment may have been booked: check before you repeat it", http.StatusInternalServerError)
+		default: // nothing was booked
 			http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		}
 	})

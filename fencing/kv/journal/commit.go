@@ -48,11 +48,11 @@ func (j *Journal) write(batch []group) {
 		j.refuseAll(batch, ErrOver)
 		return
 	case batch[0][0].sealAt != "":
-		j.open(batch[0][0])
+		j.putFirstSeal(batch[0][0])
 		j.write(batch[1:])
 		return
 	case j.m == 0: // the last one was deleted because the store was full
-		if err := j.begin(); err != nil {
+		if err := j.putSeal(); err != nil {
 			j.refuseAll(batch, err)
 			return
 		}
@@ -64,12 +64,12 @@ func (j *Journal) write(batch []group) {
 	case err != nil:
 		j.divide(batch, err)
 	case resp.Succeeded:
-		j.moved(resp.Header.Revision)
+		j.setSealRevision(resp.Header.Revision)
 		for i, g := range batch {
 			t := resp.Responses[i+1].GetResponseTxn()
 			g.complete(j.m, t.Succeeded, t.Responses)
 		}
-	case j.movedOn(resp) == nil:
+	case j.sealChanged(resp) == nil:
 		j.write(batch) // what is left of it
 	default:
 		j.endWith(batch)
@@ -101,13 +101,13 @@ func (j *Journal) send(batch []group) (*clientv3.TxnResponse, error) {
 		ctx, cancel = context.WithTimeout(outcome.WithSize(j.ctx, batch[0][0].size()), stuckTime) // large writes go alone
 	}
 	defer cancel()
-	return j.ifUnmoved(ctx, then...)
+	return j.ifSealUnchanged(ctx, then...)
 }
 
-// ifUnmoved carries out operations if the seal has not changed, and otherwise reads the
+// ifSealUnchanged carries out operations if the seal has not changed, and otherwise reads the
 // seal. The request is fixed before the first attempt, because a late copy must not
 // include what the writer does next.
-func (j *Journal) ifUnmoved(ctx context.Context, then ...clientv3.Op) (*clientv3.TxnResponse, error) {
+func (j *Journal) ifSealUnchanged(ctx context.Context, then ...clientv3.Op) (*clientv3.TxnResponse, error) {
 	unmoved := clientv3.Compare(clientv3.ModRevision(j.seal), "=", j.m)
 	seal := clientv3.OpGet(j.seal, clientv3.WithPrefix())
 	return outcome.Ask(ctx, j.members, func(ctx context.Context) (*clientv3.TxnResponse, error) {
@@ -115,18 +115,18 @@ func (j *Journal) ifUnmoved(ctx context.Context, then ...clientv3.Op) (*clientv3
 	})
 }
 
-// moved records the seal's new revision. Nothing that was sent before can be applied any
+// setSealRevision records the seal's new revision. Nothing that was sent before can be applied any
 // more.
-func (j *Journal) moved(revision int64) {
+func (j *Journal) setSealRevision(revision int64) {
 	j.m = revision
 	clear(j.sent)
 }
 
-// open puts the first seal where a write wants it, unless there is one already.
-func (j *Journal) open(w *Write) {
+// putFirstSeal puts the first seal where a write wants it, unless there is one already.
+func (j *Journal) putFirstSeal(w *Write) {
 	if j.at.Load() == nil {
 		j.seal = j.sealKey(w.sealAt)
-		if err := j.begin(); err != nil {
+		if err := j.putSeal(); err != nil {
 			w.fail(err)
 			return
 		}
@@ -135,9 +135,9 @@ func (j *Journal) open(w *Write) {
 	group{w}.complete(j.m, true, nil)
 }
 
-// begin creates a seal, or changes the existing one. It sends no writes: what is sent
+// putSeal creates a seal, or changes the existing one. It sends no writes: what is sent
 // while there is no seal could be applied again after the seal was deleted.
-func (j *Journal) begin() error {
+func (j *Journal) putSeal() error {
 	resp, err := j.send(nil)
 	switch {
 	case err != nil && j.endIfLeaseGone(err):
@@ -145,22 +145,22 @@ func (j *Journal) begin() error {
 	case err != nil:
 		return err
 	case resp.Succeeded:
-		j.moved(resp.Header.Revision)
-	case j.movedOn(resp) != nil:
+		j.setSealRevision(resp.Header.Revision)
+	case j.sealChanged(resp) != nil:
 		return ErrOver
 	}
 	return nil
 }
 
-// recover handles a seal that has changed. It ends the writes that were applied, and
+// reconcile handles a seal that has changed. It ends the writes that were applied, and
 // reports whether the session continues.
-func (j *Journal) recover(found []*mvccpb.KeyValue) bool {
+func (j *Journal) reconcile(found []*mvccpb.KeyValue) bool {
 	applied, mine := j.sent[string(found[0].Value)]
 	if string(found[0].Key) != j.seal || !mine {
 		j.over(ErrCopied)
 		return false
 	}
-	j.moved(found[0].ModRevision)
+	j.setSealRevision(found[0].ModRevision)
 	j.resolve(applied, found[1:])
 	return true
 }
@@ -264,7 +264,7 @@ func (j *Journal) divide(batch []group, refusal error) {
 		for _, w := range slices.Concat(batch...) {
 			w.stuck = true
 		}
-		switch err := j.begin(); {
+		switch err := j.putSeal(); {
 		case errors.Is(err, ErrOver):
 			j.endWith(batch)
 		case err != nil:
@@ -273,7 +273,7 @@ func (j *Journal) divide(batch []group, refusal error) {
 			j.write(batch)
 		}
 	case errors.Is(refusal, rpctypes.ErrNoSpace): // none of the writes caused this
-		j.refuseAll(batch, errors.Join(refusal, j.moveOn()))
+		j.refuseAll(batch, errors.Join(refusal, j.advanceSeal()))
 	case len(batch) > 1:
 		j.write(batch[:len(batch)/2])
 		j.write(batch[len(batch)/2:])
@@ -282,39 +282,39 @@ func (j *Journal) divide(batch []group, refusal error) {
 			j.write([]group{{w}})
 		}
 	default:
-		j.refuseAll(batch, errors.Join(refusal, j.moveOn()))
+		j.refuseAll(batch, errors.Join(refusal, j.advanceSeal()))
 	}
 }
 
-// moveOn changes the seal, so that nothing sent before can be applied any more. If the
-// store refuses puts, moveOn deletes the seal. If the cluster refuses that, too, for
-// example because the user has lost a right, moveOn ends the session after some tries: the
+// advanceSeal changes the seal, so that nothing sent before can be applied any more. If the
+// store refuses puts, advanceSeal deletes the seal. If the cluster refuses that, too, for
+// example because the user has lost a right, advanceSeal ends the session after some tries: the
 // end of its lease removes what a late copy may still put.
-func (j *Journal) moveOn() error {
+func (j *Journal) advanceSeal() error {
 	for try := 1; ; try++ {
 		resp, err := j.send(nil)
 		if err == nil && resp.Succeeded {
-			j.moved(resp.Header.Revision)
+			j.setSealRevision(resp.Header.Revision)
 			return nil
 		}
 		if errors.Is(err, rpctypes.ErrNoSpace) {
-			resp, err = j.ifUnmoved(j.ctx, clientv3.OpDelete(j.seal, clientv3.WithPrefix()))
+			resp, err = j.ifSealUnchanged(j.ctx, clientv3.OpDelete(j.seal, clientv3.WithPrefix()))
 		}
 		switch {
 		case err == nil:
-			return j.movedOn(resp)
+			return j.sealChanged(resp)
 		case j.endIfLeaseGone(err):
 			return ErrUnknown
 		case try == refusals:
-			j.over(fmt.Errorf("the cluster refuses whatever it writes: %w", err))
+			j.over(fmt.Errorf("the cluster refuses all writes of this session: %w", err))
 			return ErrUnknown
 		}
 		outcome.Pause(j.ctx, againAfter)
 	}
 }
 
-// movedOn records that the seal has changed or was deleted.
-func (j *Journal) movedOn(resp *clientv3.TxnResponse) error {
+// sealChanged records that the seal has changed or was deleted.
+func (j *Journal) sealChanged(resp *clientv3.TxnResponse) error {
 	switch {
 	case resp.Succeeded, len(rangeOf(resp)) == 0: // the seal is gone: deleted now, by an earlier copy of this request, by hand, or with the lease
 		if !resp.Succeeded {
@@ -328,8 +328,8 @@ func (j *Journal) movedOn(resp *clientv3.TxnResponse) error {
 		}
 		j.n++
 		j.seal = j.sealKey(*j.at.Load())
-		j.moved(0)
-	case !j.recover(rangeOf(resp)):
+		j.setSealRevision(0)
+	case !j.reconcile(rangeOf(resp)):
 		return ErrUnknown
 	}
 	return nil

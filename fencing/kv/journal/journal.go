@@ -162,7 +162,7 @@ func (j *Journal) Do(ctx context.Context, w *Write) error {
 	}
 }
 
-// Explain returns the error for a caller whose write was not carried out, or perhaps not.
+// Explain returns the error for a write that failed or whose outcome is unknown.
 // doing describes the write, and ctx is the caller's.
 func (j *Journal) Explain(ctx context.Context, doing string, err error) error {
 	switch {
@@ -202,13 +202,11 @@ func (j *Journal) Withdraw(w *Write) bool {
 }
 
 // Expect announces a write that depends on the outcome of an earlier one. Settle waits for
-// it until the caller ends it with [Write.Keep].
-func (j *Journal) Expect(locks ...string) *Write {
+// it until the caller closes done.
+func (j *Journal) Expect(done chan struct{}, locks ...string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	w := &Write{Locks: locks, unawaited: true, done: make(chan struct{})}
-	j.expected = append(j.expected.open(), w)
-	return w
+	j.expected = append(j.expected.open(), &Write{Locks: locks, unawaited: true, done: done})
 }
 
 // Settle waits for all writes on a lock that no caller is waiting for, so that later

@@ -80,7 +80,7 @@ func newSession(t testing.TB, cluster *clustertest.Cluster) *session {
 	return s
 }
 
-// begin requests the lease and puts the seal.
+// putSeal requests the lease and puts the seal.
 func (s *session) begin() {
 	s.t.Helper()
 	lease, err := outcome.Ask(bounded(s.t), s.members, func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) { return s.wire.Grant(ctx, 600) })

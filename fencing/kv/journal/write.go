@@ -43,7 +43,7 @@ type Write struct {
 
 // NewDelete returns a write that deletes a key if it has not changed. It is applied at most
 // once even without a seal, and also in a full store. onDone is called when the outcome is
-// known, before Done is closed, unless Keep is called.
+// known, before Done is closed, unless Cancel is called.
 func NewDelete(lock string, compare clientv3.Cmp, key string, onDone func()) *Write {
 	return &Write{onDone: onDone, Locks: []string{lock}, If: []clientv3.Cmp{compare}, Then: []clientv3.Op{clientv3.OpDelete(key)}, isDelete: true, done: make(chan struct{})}
 }
@@ -65,8 +65,8 @@ func (w *Write) AppliedBy(by *Write) {
 	w.close()
 }
 
-// Keep marks a write as not sent, because what it would delete is in use again.
-func (w *Write) Keep() {
+// Cancel marks a write as not sent, because what it would delete is in use again.
+func (w *Write) Cancel() {
 	w.onDone = nil
 	w.fail(ErrNotSent)
 }

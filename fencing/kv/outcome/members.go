@@ -25,8 +25,13 @@ import (
 // By default, an etcd client sends each request to the next member in turn. If one of
 // three members hangs, every third request goes there.
 type Members struct {
-	generation atomic.Int64 // selects the member, among those that are connected
-	latency    atomic.Int64 // of recent requests, smoothed
+	// OnUnreachable, if set, is called when a request finds that no member accepts a
+	// connection, once for each outage. It must not block.
+	OnUnreachable func(reason error)
+
+	unreachable atomic.Pointer[noConnection] // nil once a request has found a connection
+	generation  atomic.Int64                 // selects the member, among those that are connected
+	latency     atomic.Int64                 // of recent requests, smoothed
 
 	mu               sync.Mutex
 	releaseStream    func() // ends the watch that keeps a stream open
@@ -68,7 +73,7 @@ func (m *Members) Options() []grpc.DialOption {
 			if ctx.Value(attemptKey{}) == nil && byLearner(err) {
 				m.Leave(generation) // etcd's client repeats the request, and must not reach the learner again
 			}
-			return withReason(err)
+			return m.withReason(err)
 		}),
 		grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 			return open(m.route(ctx), desc, cc, method, opts...)
@@ -78,13 +83,20 @@ func (m *Members) Options() []grpc.DialOption {
 
 // withReason returns why there was no connection, if a request has waited for one in
 // vain. etcd's client would only report a timeout.
-func withReason(err error) error {
+func (m *Members) withReason(err error) error {
 	if status.Code(err) == codes.DeadlineExceeded {
-		if _, reason, ok := strings.Cut(err.Error(), "Error while dialing: "); ok {
-			return noConnection(strings.TrimSuffix(reason, `"`))
-		}
+		return cmp.Or(m.Unreachable(), err)
 	}
 	return err
+}
+
+// Unreachable returns why the last request found no connection to any member, or nil if it
+// found one.
+func (m *Members) Unreachable() error {
+	if reason := m.unreachable.Load(); reason != nil {
+		return *reason
+	}
+	return nil
 }
 
 // noConnection is the reason why there was no connection.
@@ -100,6 +112,7 @@ func (e noConnection) GRPCStatus() *status.Status { return status.New(codes.Abor
 // learner refuses a request, etcd's client repeats it, and each repetition goes to the
 // next member.
 type attempt struct {
+	members    *Members
 	generation int64
 	n          atomic.Int64
 }
@@ -107,7 +120,7 @@ type attempt struct {
 type attemptKey struct{}
 
 func (m *Members) attempt(ctx context.Context, generation, n int64) context.Context {
-	a := &attempt{generation: generation}
+	a := &attempt{members: m, generation: generation}
 	a.n.Store(n)
 	return context.WithValue(ctx, attemptKey{}, a)
 }
@@ -170,6 +183,8 @@ func (c connection) UpdateState(s balancer.State) {
 	})
 	if len(ready) > 0 {
 		s.Picker = picker(ready)
+	} else if s.ConnectivityState == connectivity.TransientFailure {
+		s.Picker = failedPicker{s.Picker}
 	}
 	c.ClientConn.UpdateState(s)
 }
@@ -181,6 +196,26 @@ func (p picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 	i := int64(0)
 	if a, ok := info.Ctx.Value(attemptKey{}).(*attempt); ok {
 		i = a.generation + a.n.Add(1) - 1
+		a.members.unreachable.Store(nil)
 	}
 	return p[i%int64(len(p))].State.Picker.Pick(info)
+}
+
+// failedPicker records why no member can be dialed. gRPC itself lets requests wait for a
+// connection, and gives the reason only to those that time out.
+type failedPicker struct{ balancer.Picker }
+
+func (p failedPicker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
+	result, err := p.Picker.Pick(info)
+	a, ours := info.Ctx.Value(attemptKey{}).(*attempt)
+	if !ours || err == nil {
+		return result, err
+	}
+	if _, text, ok := strings.Cut(err.Error(), "Error while dialing: "); ok {
+		m, reason := a.members, noConnection(strings.TrimSuffix(text, `"`))
+		if m.unreachable.Swap(&reason) == nil && m.OnUnreachable != nil {
+			m.OnUnreachable(reason)
+		}
+	}
+	return result, err
 }

@@ -83,6 +83,9 @@ func lagging(err error) bool { return errors.Is(etcdError(err), rpctypes.ErrTooM
 func OfRead(ctx context.Context, doing string, err error, endpoints []string) error {
 	switch ended := ended(ctx); {
 	case errors.Is(ended, context.DeadlineExceeded):
+		if errors.As(err, new(noConnection)) {
+			ended = fmt.Errorf("%v: %w", err, ended)
+		}
 		return fmt.Errorf("%s: %w: no answer from %s in time: %w", doing, fencing.ErrUnavailable, strings.Join(endpoints, ", "), ended)
 	case ended != nil:
 		return fmt.Errorf("%s: %w", doing, ended)
@@ -123,7 +126,7 @@ func Refused(doing string, err error) error {
 		return fmt.Errorf("%s: %w: only a learner answered (%w), which serves nobody before it is promoted; add other members to the endpoints",
 			doing, fencing.ErrUnavailable, err)
 	case withoutPassword(err):
-		return fmt.Errorf("%s: the login was refused (%w): this user has no password, and is who a certificate's common name says; leave the user out, or give it a password", doing, err)
+		return fmt.Errorf("%s: the login was refused (%w): this user has no password and authenticates with a client certificate; leave the user out, or give it a password", doing, err)
 	case errors.Is(err, rpctypes.ErrUserEmpty):
 		return fmt.Errorf("%s: this cluster has users (%w): give a user name and password, in a shell with --user, or a client certificate", doing, err)
 	case errors.Is(err, rpctypes.ErrPermissionDenied):

@@ -210,8 +210,8 @@ func newFolder() (string, error) {
 	return folder, os.Chmod(folder, 0o755)
 }
 
-// sweep removes what dead runs have left, as far as it is allowed to.
-func sweep() {
+// removeOrphans removes what dead runs have left, as far as it is allowed to.
+func removeOrphans() {
 	names, _ := filepath.Glob("/run/netns/" + namespacePrefix + "*")
 	for _, path := range names {
 		if name := filepath.Base(path); orphan(name, namespacePrefix) {

@@ -116,7 +116,7 @@ func (w *World) Has(need string) bool { return w.has[need] }
 func (w *World) Scratch() string { return filepath.Join(w.folder, "scratch") }
 
 func (w *World) openFolders(context.Context) (err error) {
-	sweep()
+	removeOrphans()
 	if w.folder, err = newFolder(); err != nil {
 		return err
 	}

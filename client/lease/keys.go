@@ -9,17 +9,13 @@ import (
 	"github.com/fencelock/fencelock/fencing/kv/outcome"
 )
 
-// guardEvery is how often Guard checks the keys. It checks many keys less often, because
-// the answer lists them all.
-const guardEvery = time.Second
-
-// Guard notices when another client deletes keys that are attached to the lease. It runs
-// until ctx ends. held returns the keys that must exist, each with a function to call if
-// it does not. A single request returns all keys, so holding thousands of them is cheap.
-func (k *Keeper) Guard(ctx context.Context, etcd *clientv3.Client, members *outcome.Members, id clientv3.LeaseID, held func() map[string]func()) {
-	for pause := guardEvery; outcome.Pause(ctx, pause); {
+// CheckKeys notices when another client deletes keys that are attached to the lease. It
+// checks once per interval, until ctx ends. held returns the keys that must exist, each
+// with a function to call if it does not. A single request returns all keys, so holding
+// thousands of them is cheap.
+func (k *Keeper) CheckKeys(ctx context.Context, etcd *clientv3.Client, members *outcome.Members, id clientv3.LeaseID, interval func() time.Duration, held func() map[string]func()) {
+	for outcome.Pause(ctx, k.untilNext(interval())) {
 		keys := held()
-		pause = guardEvery + time.Duration(len(keys))*guardEvery/5000
 		if len(keys) == 0 {
 			continue
 		}

@@ -46,7 +46,7 @@ func revoked(t *testing.T, f *faulty, _ *client.Locks) { revoke(t, f.etcd, f.Ses
 
 // If the first delete has arrived, and only its answer is lost, Unlock succeeds. Otherwise
 // the lock was lost.
-func TestUnlockInDoubt(t *testing.T) {
+func TestAmbiguousUnlock(t *testing.T) {
 	t.Parallel()
 	one, several := []string{"orders"}, []string{"orders", "stock"}
 	for _, c := range []struct {

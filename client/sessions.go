@@ -1,0 +1,138 @@
+package client
+
+// The sessions of a client: which one is the default, and what happens when one ends.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/fencelock/fencelock/client/lease"
+	"github.com/fencelock/fencelock/fencing/kv/outcome"
+)
+
+// With users enabled, etcd checks a user's rights on every key of a lease at each put
+// under it, so locks would get slower the more of them are held. A default session that
+// holds crowded locks is therefore replaced, and ends with its last lock. But each
+// session has to be renewed and checked, so a client with many locks needs larger ones:
+// a session first grants as many locks as the others hold, up to maxGrants.
+const (
+	crowded   = 50
+	maxGrants = 500
+)
+
+// session returns the default session. It opens a new one if there is none, or if the
+// last one was lost or holds enough locks. Several callers share one attempt, which does
+// not end with the context of any of them.
+func (c *Client) session(ctx context.Context) (*Session, error) {
+	c.mu.Lock()
+	last := c.current
+	c.mu.Unlock()
+	if last != nil && last.Err() == nil && !(c.config.asUser() && last.retire()) {
+		return last, nil
+	}
+	select {
+	case made := <-c.opening.DoChan("", func() (any, error) { return c.replace(last) }):
+		s, _ := made.Val.(*Session)
+		return s, made.Err
+	case <-ctx.Done():
+		return nil, fmt.Errorf("open a session: %w: %w", c.unavailable(), ctx.Err())
+	}
+}
+
+// replace opens a default session in place of the last one, unless another caller has
+// already done so.
+func (c *Client) replace(last *Session) (s *Session, err error) {
+	c.mu.Lock()
+	now := c.current
+	c.mu.Unlock()
+	if now != nil && now != last {
+		return now, nil
+	}
+	err = c.during(context.Background(), func(ctx context.Context) error {
+		if s, err = c.openSession(ctx, c.config.TTL); err == nil {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			c.current = s
+		}
+		return err
+	})
+	return s, err
+}
+
+// asUser reports whether the client identifies itself to the members, so that etcd may
+// check its rights.
+func (cfg Config) asUser() bool {
+	return cfg.Username != "" || cfg.TLSFiles.Cert != "" || cfg.TLS != nil && (len(cfg.TLS.Certificates) > 0 || cfg.TLS.GetClientCertificate != nil)
+}
+
+// retire stops new locks from using a crowded session, and reports whether the session is
+// retired.
+func (s *Session) retire() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	others := int(s.client.held.Load()) - len(s.held)
+	s.retired = s.retired || len(s.held) >= crowded && s.granted >= min(others, maxGrants)
+	return s.retired
+}
+
+// remember registers a new session. It returns an error if the client no longer accepts
+// sessions.
+func (c *Client) remember(s *Session) (refused error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.sessions[s] = struct{}{}
+	if !c.asked && len(c.etcd.Endpoints()) > 1 {
+		c.asked = true
+		c.work.Go(func() { c.members.Follow(c.ctx, c.etcd, c.twoClusters) })
+	}
+	return c.refused
+}
+
+// forget removes a session that has ended. If it ended because no member answered, its
+// lease may still exist, with claims that are in the way. forget revokes that lease as
+// soon as a member answers.
+func (c *Client) forget(s *Session, cause error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.sessions, s)
+	if c.current == s {
+		c.current = nil
+	}
+	if errors.Is(cause, lease.ErrDeadline) && !c.closed {
+		c.work.Go(func() {
+			for c.ctx.Err() == nil && s.revokeLease(c.ctx) != nil {
+				outcome.Pause(c.ctx, time.Second)
+			}
+		})
+	}
+}
+
+// settle waits until all claims on a lock that the client has released or given up are
+// deleted.
+func (c *Client) settle(ctx context.Context, on string) error {
+	c.mu.Lock()
+	all := slices.Collect(maps.Keys(c.sessions))
+	c.mu.Unlock()
+	for _, s := range all {
+		if err := s.journal.Settle(ctx, on); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// twoClusters ends all sessions, and prevents new ones.
+func (c *Client) twoClusters(one, other uint64) {
+	why := fmt.Errorf("%w, %x and %x: each would grant the same lock; list the endpoints of only one cluster", ErrTwoClusters, one, other)
+	c.mu.Lock()
+	c.refused = why
+	all := slices.Collect(maps.Keys(c.sessions))
+	c.mu.Unlock()
+	for _, s := range all {
+		s.keeper.End(fmt.Errorf("%w: %w", ErrLost, why))
+	}
+}
