@@ -10,6 +10,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/fencing/kv/outcome"
 )
@@ -30,7 +31,7 @@ type State struct {
 }
 
 // Survey queries the status of all members, at their own addresses and at the client's
-// endpoints, until all have answered or ctx ends.
+// endpoints, until all have answered or failed, or ctx ends.
 func Survey(ctx context.Context, etcd *clientv3.Client, list List) []State {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -94,7 +95,7 @@ func answers(ctx context.Context, etcd *clientv3.Client, endpoints []string) <-c
 	var asking sync.WaitGroup
 	for _, endpoint := range endpoints {
 		asking.Go(func() {
-			if resp, err := etcd.Status(ctx, endpoint); err == nil {
+			if resp, err := Status(ctx, etcd, endpoint); err == nil {
 				all <- answer{endpoint, resp}
 			}
 		})
@@ -104,6 +105,18 @@ func answers(ctx context.Context, etcd *clientv3.Client, endpoints []string) <-c
 		close(all)
 	}()
 	return all
+}
+
+// Status returns the status of one endpoint. Unlike etcd.Status, it fails as soon as the
+// connection does.
+func Status(ctx context.Context, etcd *clientv3.Client, endpoint string) (*clientv3.StatusResponse, error) {
+	conn, err := etcd.Dial(endpoint)
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	resp, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{}, grpc.WaitForReady(false))
+	return (*clientv3.StatusResponse)(resp), clientv3.ContextError(ctx, err)
 }
 
 func stateOf(m Member, a answer) State {

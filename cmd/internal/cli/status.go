@@ -14,8 +14,11 @@ import (
 	"github.com/spf13/cobra"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/members"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing/kv/outcome"
 )
@@ -45,23 +48,27 @@ func askAll(ctx context.Context, c *client.Client, cfg config.Client) (clusterSt
 	each, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
 	defer cancel()
 	state, errs := clusterState{Endpoints: make([]endpointState, len(cfg.Endpoints))}, make([]error, len(cfg.Endpoints))
+	names := sync.OnceValue(func() map[uint64]string { return memberNames(each, c.Etcd()) })
 	var work sync.WaitGroup
 	for i, endpoint := range cfg.Endpoints {
 		work.Go(func() {
-			if state.Endpoints[i], errs[i] = ask(each, c.Etcd(), endpoint); errs[i] != nil {
+			state.Endpoints[i], errs[i] = ask(each, c.Etcd(), endpoint)
+			names()                                        // waits until any member answers
+			if status.Code(errs[i]) == codes.Unavailable { // it may have started since
+				state.Endpoints[i], errs[i] = ask(each, c.Etcd(), endpoint)
+			}
+			if errs[i] != nil {
 				state.Endpoints[i].Errors = []string{unanswered(ctx, cfg, endpoint, errs[i])}
 			}
 		})
 	}
-	var names map[uint64]string
-	work.Go(func() { names = memberNames(each, c.Etcd()) })
 	err := quorum(ctx, c, cfg.DialTimeout)
 	work.Wait()
 	if all := errors.Join(errs...); errors.Is(all, rpctypes.ErrUserEmpty) {
 		return state, outcome.Refused("status", rpctypes.ErrUserEmpty)
 	}
 	state.Quorum = err == nil
-	state.name(names)
+	state.name(names())
 	if mixed := state.oneCluster(); mixed != nil {
 		state.Quorum, err = false, mixed
 	}
@@ -72,7 +79,7 @@ func askAll(ctx context.Context, c *client.Client, cfg config.Client) (clusterSt
 }
 
 func ask(ctx context.Context, etcd *clientv3.Client, endpoint string) (endpointState, error) {
-	resp, err := etcd.Status(ctx, endpoint)
+	resp, err := members.Status(ctx, etcd, endpoint)
 	if err != nil {
 		return endpointState{Endpoint: endpoint}, err
 	}
@@ -96,7 +103,7 @@ func ask(ctx context.Context, etcd *clientv3.Client, endpoint string) (endpointS
 // unanswered explains why an endpoint did not answer. The error of etcd's client is often
 // only a timeout.
 func unanswered(ctx context.Context, cfg config.Client, endpoint string, err error) string {
-	if !errors.Is(err, context.DeadlineExceeded) {
+	if !errors.Is(err, context.DeadlineExceeded) && status.Code(err) != codes.Unavailable {
 		return err.Error()
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTime)
@@ -186,15 +193,20 @@ func (s clusterState) oneCluster() error {
 }
 
 func (s clusterState) table(w io.Writer) {
-	row(w, "ENDPOINT", "NAME", "ROLE", "VERSION", "REVISION", "DB SIZE", "TERM", "ERRORS")
+	row(w, "ENDPOINT", "NAME", "ROLE", "ETCD VERSION", "REVISION", "DB SIZE", "TERM", "ERRORS")
+	down := 0
 	for _, e := range s.Endpoints {
 		errors := visibleOr(strings.Join(e.Errors, "; "), "-")
 		if !e.Reachable {
+			down++
 			row(w, e.Endpoint, "-", "unreachable", "-", "-", "-", "-", errors)
 			continue
 		}
 		row(w, e.Endpoint, visibleOr(e.Name, "-"), e.role(), e.Version, strconv.FormatInt(e.Revision, 10),
 			bytesText(e.DBSize), strconv.FormatUint(e.Term, 10), errors)
+	}
+	if down > 0 && s.Quorum { // without a quorum, the error is the summary
+		fmt.Fprintf(w, "\nThe cluster has a quorum, but %d of %d endpoints did not answer.\n", down, len(s.Endpoints))
 	}
 }
 

@@ -154,7 +154,19 @@ func TestStatus(t *testing.T) {
 		t.Errorf("%d leaders, want 1", leaders)
 	}
 
+	patient, began := c.with("FENCELOCK_CLIENT_DIAL_TIMEOUT=20s"), time.Now()
+	out := patient.run("status").want(t, codeOK).stdout
+	for _, want := range []string{"ETCD VERSION", "connection refused", "has a quorum, but 1 of 4 endpoints did not answer"} {
+		if !strings.Contains(out, want) {
+			t.Errorf("table %q, want %q in it", out, want)
+		}
+	}
 	cluster.Kill(0)
+	cluster.Leader(testContext(t))
+	patient.run("member", "list").want(t, codeOK)
+	if took := time.Since(began); took >= 20*time.Second {
+		t.Errorf("status and member list took %v, want no wait for a closed port", took)
+	}
 	cluster.Kill(1)
 	r := c.run("status").want(t, codeFailure, "fencelock: status of ", "no quorum", cluster.Endpoint(2))
 	if !strings.Contains(r.stdout, "m2") || strings.Count(r.stdout, "unreachable") != 3 {
