@@ -6,6 +6,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
 )
 
 // following tracks whether the member has a leader, itself included.
@@ -59,10 +60,11 @@ func newFollowing(election time.Duration) *following {
 }
 
 // run checks whether there is a leader, until ctx ends. etcd only reports new leaders.
-func (f *following) run(ctx context.Context, every time.Duration, led func() bool) {
+func (f *following) run(ctx context.Context, every time.Duration, log *zap.Logger, led func() bool) {
 	tick := time.NewTicker(every)
 	defer tick.Stop()
 	for last := time.Now(); ; {
+		before, _, _ := f.look()
 		switch {
 		case led():
 			last = time.Now()
@@ -71,6 +73,11 @@ func (f *following) run(ctx context.Context, every time.Duration, led func() boo
 			f.become(waiting)
 		default:
 			f.become(alone)
+		}
+		if now, _, _ := f.look(); now == alone && before != alone {
+			log.Warn("no majority: this member has no leader, and cannot grant or renew locks; check the other members and the network")
+		} else if now != alone && before == alone {
+			log.Warn("the majority is back: this member has a leader again")
 		}
 		select {
 		case <-tick.C:

@@ -10,6 +10,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 )
 
 // put sends a write through g that takes d, and returns a channel with the result.
@@ -39,7 +41,8 @@ func TestGateWithoutLeader(t *testing.T) {
 		var leaderless atomic.Bool
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		go g.following.run(ctx, 100*time.Millisecond, func() bool { return !leaderless.Load() })
+		core, seen := observer.New(zap.WarnLevel)
+		go g.following.run(ctx, 100*time.Millisecond, zap.New(core), func() bool { return !leaderless.Load() })
 
 		synctest.Wait() // it has checked once
 
@@ -73,6 +76,9 @@ func TestGateWithoutLeader(t *testing.T) {
 		leaderless.Store(false)
 		if err := <-held; err != nil {
 			t.Errorf("a write during an election: %v", err)
+		}
+		if seen.Len() != 2 || seen.FilterMessageSnippet("no majority").Len() != 1 {
+			t.Errorf("logged %v, want one loss of the majority and its return", seen.All())
 		}
 	})
 }

@@ -99,7 +99,7 @@ func (m *Member) serve() {
 	m.tasks.Go(func() { m.watchDisk(ctx) })
 	m.tasks.Go(func() { m.expiry.Run(ctx) })
 	m.tasks.Go(func() {
-		m.gate.following.run(ctx, m.cfg.Heartbeat, func() bool { return m.Leader() != 0 })
+		m.gate.following.run(ctx, m.cfg.Heartbeat, m.log, func() bool { return m.Leader() != 0 })
 	})
 }
 

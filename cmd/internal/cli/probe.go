@@ -16,7 +16,11 @@ import (
 	"syscall"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/members"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv/outcome"
@@ -92,8 +96,27 @@ func probeAll(ctx context.Context, cluster config.Client) []error {
 // errNoMember: the endpoint belongs to another service.
 var errNoMember = errors.New("it answers, but not as a member does; is it another service?")
 
-// probe requests the version of an endpoint, which all members serve over HTTP.
+// probe returns what is wrong with an endpoint. HTTP has the more precise errors, but an
+// answer over gRPC overrides them, because a member with TLS serves nothing else.
 func probe(ctx context.Context, cluster config.Client, endpoint string) error {
+	fault := probeHTTP(ctx, cluster, endpoint)
+	cluster.Endpoints, cluster.User, cluster.Password = []string{endpoint}, "", "" // a login needs a majority
+	c, err := newClient(config.Config{Client: cluster})
+	if err != nil {
+		return fault
+	}
+	defer c.Close()
+	switch _, err := members.Status(clientv3.WithRequireLeader(ctx), c.Etcd(), endpoint); {
+	case errors.Is(err, rpctypes.ErrNoLeader):
+		return errors.New("it is running, but has no majority; start the other members, or check the network between them")
+	case err == nil, isAny(err, rpctypes.ErrUserEmpty, rpctypes.ErrPermissionDenied):
+		return nil
+	}
+	return fault
+}
+
+// probeHTTP requests the version of an endpoint.
+func probeHTTP(ctx context.Context, cluster config.Client, endpoint string) error {
 	secured, err := cluster.TLS()
 	if err != nil {
 		return err
@@ -127,7 +150,7 @@ func advice(err error) string {
 	late := isAny(err, context.DeadlineExceeded, os.ErrDeadlineExceeded)
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED):
-		return `connection refused: no member listens there; start one ("fencelock server"), or name those that run with --endpoints`
+		return "connection refused: no member is listening there; start it, or check --endpoints"
 	case errors.As(err, &unknownCA):
 		return fmt.Sprintf("its certificate is not trusted (%v); pass the CA that signed it with --cacert", unknownCA)
 	case errors.As(err, &wrongName):

@@ -73,7 +73,7 @@ func TestRefusalIsToldAtOnce(t *testing.T) {
 			ended <- Main(ctx, Process{Args: args, Env: []string{"FENCELOCK_CLIENT_DIAL_TIMEOUT=1m", "FENCELOCK_CLIENT_ENDPOINTS=" + dead}, Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: stderr})
 		}()
 		line, err := bufio.NewReader(said).ReadString('\n')
-		if want := "fencelock: " + dead + ": connection refused: no member listens there; start one"; err != nil || !strings.HasPrefix(line, want) {
+		if want := "fencelock: " + dead + ": connection refused: no member is listening there; start it"; err != nil || !strings.HasPrefix(line, want) {
 			t.Errorf("%v: says %q, %v, want %q", args, line, err, want)
 		}
 		go func() { _, _ = io.Copy(io.Discard, said) }()
