@@ -131,7 +131,7 @@ func clusterID(peers map[string][]url.URL, d bootstrap.Decision) string {
 func (m *Member) warnTwo() {
 	var voters []string
 	for _, member := range m.etcd.Server.Cluster().Members() {
-		if !member.IsLearner {
+		if !member.IsLearner || uint64(member.ID) == m.ID() { // a joining member is about to vote
 			voters = append(voters, cmp.Or(member.Name, strings.Join(member.PeerURLs, "|")))
 		}
 	}

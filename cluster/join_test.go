@@ -11,6 +11,7 @@ import (
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
+	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
@@ -81,6 +82,21 @@ func TestJoin(t *testing.T) {
 		t.Fatalf("second start: %v", err)
 	}
 	shut(t, again)
+}
+
+// The second member warns about a cluster of two, and the third does not.
+func TestJoinWarnsOfTwo(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 1)
+	for _, name := range []string{"second", "third"} {
+		core, seen := observer.New(zap.WarnLevel)
+		cfg := guest(t, name)
+		cfg.Logger = zap.New(core)
+		join(t, c, cfg)
+		if got, want := seen.FilterMessageSnippet("two members:").Len() > 0, name == "second"; got != want {
+			t.Errorf("the %s member warned: got %v, want %v", name, got, want)
+		}
+	}
 }
 
 // A learner was added but never started. Join continues from there, with a new ID,

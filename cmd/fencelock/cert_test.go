@@ -50,6 +50,9 @@ func joinAsPrinted(t *testing.T, added result) {
 	if err := json.Unmarshal([]byte(added.stdout), &learner); err != nil {
 		t.Fatalf("%s: %v", added.stdout, err)
 	}
+	if !strings.Contains(learner.Command, " --auth-jwt-key ") {
+		t.Errorf("command %q, want --auth-jwt-key in it", learner.Command)
+	}
 	args := strings.Fields(strings.TrimPrefix(learner.Command, "fencelock "))
 	joined := start(t, append(args, "--listen-client", clustertest.FreeAddress(t), "--data-dir", t.TempDir())...)
 	joined.await(t, "ready ")

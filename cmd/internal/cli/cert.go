@@ -137,23 +137,24 @@ func shellWord(s string) string {
 
 func (c certFiles) table(w io.Writer) {
 	row(w, "KIND", "NAME", "CERTIFICATE", "KEY", "EXPIRES", "")
+	shared := "ca.pem"
 	for _, f := range c.Files {
 		expires, note := "-", "new"
 		if !f.Expires.IsZero() {
 			expires = f.Expires.UTC().Format(time.DateOnly)
+		}
+		if f.Kind == "jwt" {
+			shared += ", jwt.key"
 		}
 		if f.Kept {
 			note = "kept"
 		}
 		row(w, f.Kind, visibleOr(f.Name, "-"), f.Cert, f.Key, expires, note)
 	}
-	for i, command := range c.Servers {
-		if i == 0 {
-			fmt.Fprint(w, "\nCopy ca.pem and a member's two files to its host, and start it there:\n\n")
-		}
-		fmt.Fprintf(w, "%s\n", command)
+	if len(c.Servers) > 0 {
+		fmt.Fprintf(w, "\nCopy %s and each member's certificate and key to its host, and start it there:\n\n%s\n", shared, strings.Join(c.Servers, "\n"))
 	}
 	if c.Client != "" {
-		fmt.Fprintf(w, "\nA client, with ca.pem and its own two files:\n\n%s\n", c.Client)
+		fmt.Fprintf(w, "\nA client needs ca.pem and its own certificate and key:\n\n%s\n", c.Client)
 	}
 }

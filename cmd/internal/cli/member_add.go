@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"net/url"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -129,6 +130,10 @@ func secureFlags(c config.Client, m members.Member) string {
 	if peer.Scheme == "https" {
 		flags += sideFlags("peer", own, cmp.Or(c.CACert, "ca.pem"))
 	}
+	jwt := filepath.Join(filepath.Dir(c.CACert), "jwt.key") // members do not report whether they use one
+	if _, err := os.Stat(jwt); err == nil && c.CACert != "" {
+		flags += " --auth-jwt-key " + shellWord(jwt)
+	}
 	return flags
 }
 
@@ -150,8 +155,9 @@ func listenable(urls []string) string {
 }
 
 func (a added) table(w io.Writer) {
-	row(w, "added learner "+a.ID+" at "+strings.Join(a.Peers, ",")+". It has no vote before it runs and has caught up: this command, on its host, says \"ready\" then.")
-	row(w, "DIR is an empty one; certificates are its own:")
+	row(w, "added learner "+a.ID+" at "+strings.Join(a.Peers, ","))
+	row(w, `Run this on the new member's host, with an empty DIR and that host's certificates. It prints "ready" once the member can vote.`)
+	row(w, "Make sure that its settings match the other members', especially --auth-jwt-key, --heartbeat and --election.")
 	row(w, a.Command+" --data-dir DIR")
 }
 
