@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"os"
 	"strings"
 	"syscall"
 	"testing"
@@ -30,8 +31,9 @@ func TestCertificatesAlone(t *testing.T) {
 	as("root", "auth", "grant", "billing", "--prefix", "orders/", "--no-password").want(t, 0)
 	as("billing", "locks", "orders/").want(t, 0)
 	as("billing", "locks", "bills/").want(t, 1, "permission denied", "bills/", "fencelock auth grant USER --prefix")
-	locked := run(t, "lock", "--endpoints", client, "--cacert", dir+"/ca.pem", "--cert", dir+"/billing.pem", "--key", dir+"/billing.key",
-		"orders/1", "--", "sh", "-c", "echo $FENCELOCK_SEQUENCER").want(t, 0)
+	t.Chdir(dir) // relative paths must work for a command that changes its directory
+	locked := run(t, "lock", "--endpoints", client, "--cacert", "ca.pem", "--cert", "billing.pem", "--key", "billing.key",
+		"orders/1", "--", "sh", "-c", `cd / && "$0" kv put orders/1 a 1 && echo $FENCELOCK_SEQUENCER`, os.Getenv(binaryVariable)).want(t, 0)
 	if !strings.HasPrefix(locked.stdout, "orders/1#") {
 		t.Errorf("the command printed %q, want a sequencer of orders/1", locked.stdout)
 	}

@@ -39,7 +39,7 @@ func (h *holding) run(a *app, signals *signals) error {
 	}
 	result, err := supervisor.Run(supervisor.Config{
 		Command: *h.plan.command,
-		Env:     environment(a.Env, h.plan.names, h.sequencers),
+		Env:     environment(slices.Concat(a.Env, h.plan.config.ConnectionEnv()), h.plan.names, h.sequencers),
 		Lock:    h.held,
 		Grace:   supervisor.Grace(h.plan.grace, h.ttl),
 		Signals: signals.c,
