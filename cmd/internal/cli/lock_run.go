@@ -144,7 +144,7 @@ func (h *holding) free() (note string, lost error) {
 	case errors.Is(err, client.ErrLost) && time.Now().Before(deadline):
 		return "", err // the claim was deleted before
 	}
-	return fmt.Sprintf("%v; the lock is free %v from now at the latest", err, h.ttl), nil
+	return fmt.Sprintf("%v; the lock expires after its TTL of %v, which only counts down while the cluster has a majority", err, h.ttl), nil
 }
 
 func (h *holding) lostError(lost error, consequence string) error {

@@ -194,7 +194,7 @@ func TestUncertainUnlock(t *testing.T) {
 	p.expect("ready")
 	proxy.Stall()
 	p.stdin.Close()
-	p.ends(4, `unlock "x"`, "at the latest")
+	p.ends(4, `unlock "x"`, "while the cluster has a majority")
 }
 
 // The lock is lost right before the command ends, and fencelock has not noticed it yet.
