@@ -123,7 +123,10 @@ func (m member) Data() string {
 
 // Certificate returns how long the certificate remains valid.
 func (m member) Certificate() string {
-	if m.Ends.IsZero() {
+	switch {
+	case m.Ends.IsZero() && !m.Up:
+		return "unknown"
+	case m.Ends.IsZero():
 		return "none"
 	}
 	return fmt.Sprintf("%d days", int(time.Until(m.Ends)/(24*time.Hour)))

@@ -28,7 +28,9 @@ members. The member on this host serves it at 127.0.0.1:2382. With --endpoints, 
 without such a member, this command serves it until SIGINT or SIGTERM, on a free port of
 this host.
 
-If the cluster has users, the page asks for a name and a password.`,
+If the cluster has users, the page asks for a name and a password; --cert does not log
+you in. If your users only have certificates, create one with a password ("fencelock auth
+grant"), or import your certificate into the browser and open a member's own console.`,
 		Args: arguments(0, 0, "no arguments"),
 		RunE: interruptible(func(cmd *cobra.Command, _ []string) error {
 			cfg, err := a.loadConfig(cmd)
