@@ -36,7 +36,7 @@ func parseAddress(address string, secure bool) (url.URL, error) {
 	case u.Hostname() == "" || u.Port() == "" || u.Port() == "0":
 		return url.URL{}, fmt.Errorf("address %q: must have a host and a port", address)
 	case u.User != nil || u.RawQuery != "" || u.Fragment != "" || strings.Trim(u.Path, "/") != "":
-		return url.URL{}, fmt.Errorf("address %q: must be no more than scheme, host and port", address)
+		return url.URL{}, fmt.Errorf("address %q: must contain only scheme, host and port", address)
 	}
 	return url.URL{Scheme: u.Scheme, Host: canonical(u.Hostname(), u.Port())}, nil
 }

@@ -53,7 +53,7 @@ func (m *Member) checkCorruption(restart bool) error {
 		return nil
 	}
 	if err := m.etcd.Server.CorruptionChecker().InitialCheck(); err != nil {
-		return fmt.Errorf("compare data with peers: %w; restore this member from the others: remove it and add it anew", err)
+		return fmt.Errorf("compare data with peers: %w; restore this member from the others: remove it and add it again", err)
 	}
 	return nil
 }
@@ -61,7 +61,7 @@ func (m *Member) checkCorruption(restart bool) error {
 func (m *Member) notReady(ctx context.Context) error {
 	state := "it has a leader, but has not caught up"
 	if m.Leader() == 0 {
-		state = "no leader: a majority of its members must run and reach each other"
+		state = "no leader: a majority of its members must be running and able to reach each other"
 	}
 	return fmt.Errorf("not ready, %s; members %s: %w", state, m.peerList(), ctx.Err())
 }

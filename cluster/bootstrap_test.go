@@ -195,7 +195,7 @@ func TestPeersDisagree(t *testing.T) {
 		{"another floor", func(c *cluster.Config) { c.TokenFloor = 7 }, "--token-floor"},
 		{"another heartbeat", func(c *cluster.Config) { c.Heartbeat, c.Election = 50*time.Millisecond, time.Second }, "--heartbeat is 100ms"},
 		{"another election", func(c *cluster.Config) { c.Election = 5 * time.Second }, "--election 1s"},
-		{"another token", func(c *cluster.Config) { c.ClusterToken = "x" }, "configure the same"},
+		{"another token", func(c *cluster.Config) { c.ClusterToken = "x" }, "use the same token"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()

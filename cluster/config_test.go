@@ -31,7 +31,7 @@ func TestValidate(t *testing.T) {
 		{"no certificate", Config{ListenPeer: []string{"https://127.0.0.1:2380"}}},
 		{"http, but a certificate", Config{ListenClient: []string{"http://127.0.0.1:2379"}, ClientTLS: TLS{CertFile: "c", KeyFile: "k"}}},
 		{"scheme", Config{ListenClient: []string{"unix://127.0.0.1:2379"}}},
-		{"no more than", Config{ListenClient: []string{"http://127.0.0.1:2379/path"}}},
+		{"must contain only", Config{ListenClient: []string{"http://127.0.0.1:2379/path"}}},
 		{"no other host can connect", Config{ListenClient: []string{"0.0.0.0:2379"}}},
 		{"no other host can connect", Config{ListenPeer: []string{"[::]:2380"}}},
 		{"no member \"d\"", Config{Name: "d", InitialCluster: three}},

@@ -85,7 +85,7 @@ func (dir *dataDir) ensureOwner(cfg Config) error {
 func warnMoved(cfg Config, stored map[string][]string) {
 	known, want := slices.Sorted(slices.Values(stored[cfg.Name])), identityOf(cfg).Peers[cfg.Name]
 	if len(known) > 0 && !slices.Equal(known, want) {
-		cfg.Logger.Warn("the other members dial this one at the address with which it became a member, not at the one of this start; "+
+		cfg.Logger.Warn("the other members dial this one at the address it joined with, not at its current one; "+
 			"to move it, let a new member join there, and remove this one", zap.Strings("known", known), zap.Strings("this start", want))
 	}
 }
@@ -97,7 +97,7 @@ func (dir *dataDir) noteTiming(cfg Config, last identity) error {
 		return nil
 	}
 	if last.timing != (timing{}) {
-		cfg.Logger.Warn("heartbeat or election are not those of the last start; they have to be the same on all members: restart the others with these, one after another",
+		cfg.Logger.Warn("--heartbeat or --election has changed since the last start; they have to be the same on all members: restart the others with the new values, one at a time",
 			zap.Stringer("last", last.timing), zap.Stringer("now", now))
 	}
 	last.timing = now
@@ -108,7 +108,7 @@ func (dir *dataDir) noteTiming(cfg Config, last identity) error {
 // etcd's own directory in it always has mode 0700.
 func makeDataDir(path string, log *zap.Logger) error {
 	if err := os.MkdirAll(path, 0o700); err != nil {
-		return fmt.Errorf("make data directory: %w", err)
+		return fmt.Errorf("create data directory: %w", err)
 	}
 	info, err := os.Stat(path)
 	if err != nil {
@@ -191,7 +191,7 @@ func (id identity) movedTo(want identity, stored map[string][]string) error {
 	for _, u := range want.Peers[id.Name] {
 		for name, urls := range members {
 			if name != id.Name && name != "" && slices.Contains(urls, u) { // this one has no name there before it has run
-				return fmt.Errorf("%w: it belongs to member %q at %s, and this start is at %s, which is the address of member %q; start each member at its own address",
+				return fmt.Errorf("%w: it belongs to member %q at %s, but is being started at %s, which is the address of member %q; start each member at its own address",
 					ErrForeignDataDir, id.Name, strings.Join(members[id.Name], ","), u, name)
 			}
 		}
@@ -226,7 +226,7 @@ func names(members ...map[string][]string) []string {
 func readIdentity(path string) (id identity, err error) {
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return id, fmt.Errorf("%w: it holds data of etcd, but no member.json; use another directory", ErrForeignDataDir)
+		return id, fmt.Errorf("%w: it holds etcd data, but no member.json; use another directory", ErrForeignDataDir)
 	}
 	if err != nil {
 		return id, fmt.Errorf("read identity: %w", err)

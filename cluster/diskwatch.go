@@ -81,7 +81,7 @@ func (m *Member) waitForDisk(ctx context.Context, written <-chan struct{}) {
 			return
 		}
 		if written = m.tryDisk(); m.inTime(written) {
-			m.log.Warn("the disk answers again", zap.Duration("after", time.Since(began)))
+			m.log.Warn("the disk is responding again", zap.Duration("after", time.Since(began)))
 			return
 		}
 	}

@@ -9,7 +9,7 @@ import (
 var (
 	// ErrInUse means that another member or tool is using the data directory, in this
 	// process or another one.
-	ErrInUse = errors.New("in use; stop the member that runs on it, or use another directory")
+	ErrInUse = errors.New("in use; stop the member that is using it, or use another directory")
 
 	// ErrForeignDataDir means that the data directory belongs to another member, cluster
 	// or program. Nothing in it was changed.

@@ -100,8 +100,8 @@ func TestTokenKeysRefused(t *testing.T) {
 		want   string
 	}{
 		"missing":      {cluster.Tokens{KeyFile: dir("none.key")}, "none.key"},
-		"certificate":  {cluster.Tokens{KeyFile: dir("ca.pem")}, "a CERTIFICATE is not what is wanted"},
-		"public alone": {cluster.Tokens{PublicKeyFile: dir("jwt.pub")}, "cannot answer a login"},
+		"certificate":  {cluster.Tokens{KeyFile: dir("ca.pem")}, "unexpected CERTIFICATE"},
+		"public alone": {cluster.Tokens{PublicKeyFile: dir("jwt.pub")}, "cannot sign logins"},
 		"public":       {cluster.Tokens{KeyFile: dir("jwt.pub")}, "no private key in it"},
 		"another":      {cluster.Tokens{KeyFile: dir("jwt.key"), PublicKeyFile: alien("jwt.pub")}, "does not belong to"},
 		"short TTL":    {cluster.Tokens{KeyFile: dir("jwt.key"), TTL: time.Millisecond}, "want whole seconds"},

@@ -25,7 +25,7 @@ func (m *Member) begin(ctx context.Context) error {
 	case m.dir.hasData():
 		return nil
 	case m.dir.ran() && (alone || m.cfg.Existing):
-		return fmt.Errorf("%w: data directory %s is marked as one in which a member ran, and the data is gone; use an empty directory, and restore a snapshot or replace the member",
+		return fmt.Errorf("%w: data directory %s has been used by a member, and the data is gone; use an empty directory, and restore a snapshot or replace the member",
 			ErrReplace, m.dir.path)
 	case m.cfg.Existing:
 		return nil
@@ -105,7 +105,7 @@ func (m *Member) answer(a addresses, origin snapshot.Origin) (bootstrap.Answer, 
 	var err error
 	self.Decision, err = m.dir.decision()
 	if d := self.Decision; err == nil && d != nil && d.Births[self.Member] != self.Birth {
-		return self, fmt.Errorf("%w: its decision.json is not about this directory; empty it", ErrInterrupted)
+		return self, fmt.Errorf("%w: its decision.json belongs to another directory; empty it", ErrInterrupted)
 	}
 	return self, err
 }
@@ -136,6 +136,6 @@ func (m *Member) warnTwo() {
 		}
 	}
 	if len(voters) == 2 {
-		m.log.Warn("two members: the cluster stops when either of them does; run one, or three", zap.Strings("members", voters))
+		m.log.Warn("two members: the cluster stops when either of them does; run one or three", zap.Strings("members", voters))
 	}
 }

@@ -34,7 +34,7 @@ func (m *Member) openMonitor() error {
 		Metrics: []prometheus.Collector{monitor.NewCollector(m.counter), m.expiry},
 	})
 	if err != nil && m.cfg.MetricsOptional {
-		m.log.Warn("no health and no metrics from this member: " + err.Error())
+		m.log.Warn("health checks and metrics are disabled on this member: " + err.Error())
 		return nil
 	}
 	m.monitor = server

@@ -115,11 +115,11 @@ func mayJoin(dir *dataDir) error {
 		return err
 	}
 	if dir.ran() {
-		return fmt.Errorf("%w: a member ran in it, and its data is gone; empty the directory, run \"fencelock member replace\" for that member, and then this command again", ErrReplace)
+		return fmt.Errorf("%w: a member ran in it, and its data is gone; empty the directory, run \"fencelock member replace\" for that member, and then repeat this command", ErrReplace)
 	}
 	decision, err := dir.decision()
 	if decision != nil {
-		return fmt.Errorf("%w: it is that of a new cluster; finish that one with --peers, or empty the directory", ErrInterrupted)
+		return fmt.Errorf("%w: it belongs to a new cluster; finish starting that cluster with --peers, or empty the directory", ErrInterrupted)
 	}
 	origin, _, staged := snapshot.ReadOrigin(dir.path)
 	if origin.Snapshot != "" {
@@ -236,7 +236,7 @@ func (j *joiner) peers() []string {
 func (j *joiner) mayBeAdded(list members.List, me members.Member, there bool) error {
 	switch other, taken := list.Named(j.cfg.Name); {
 	case there && me.Name == j.cfg.Name:
-		return fmt.Errorf("%w: %q at %s has run before, and this directory is empty: if its data is lost, run \"fencelock member replace %s\" and then this command again; else start it with its own directory (--data-dir)",
+		return fmt.Errorf("%w: %q at %s has run before, and this directory is empty: if its data is lost, run \"fencelock member replace %s\" and then repeat this command; otherwise start it with its own directory (--data-dir)",
 			ErrClash, me.Name, strings.Join(me.Peers, ","), me.Name)
 	case there && me.Name != "":
 		return fmt.Errorf("%w: %s is the address of its member %q; pass another --listen-peer or --advertise-peer", ErrClash, strings.Join(j.peers(), ","), me.Name)
@@ -244,12 +244,12 @@ func (j *joiner) mayBeAdded(list members.List, me members.Member, there bool) er
 		return fmt.Errorf("%w: %q is the name of its member at %s; pass another --name, or, if that member is dead, run \"fencelock member replace %s --peer %s\"",
 			ErrClash, other.Name, strings.Join(other.Peers, ","), other.Name, strings.Join(j.peers(), ","))
 	case there && !me.Learner:
-		return fmt.Errorf("%w: %s was added as a voter that has never run; run \"fencelock member remove %s\" and then this command again",
+		return fmt.Errorf("%w: %s was added as a voter that has never run; run \"fencelock member remove %s\" and then repeat this command",
 			ErrClash, strings.Join(me.Peers, ","), me.Hex())
 	}
 	cfg := j.startConfig(list, members.Member{ID: me.ID, Peers: j.peers()})
 	if err := cfg.validate(); err != nil {
-		return fmt.Errorf("it does not fit into the cluster: %w", err)
+		return fmt.Errorf("it is incompatible with the cluster: %w", err)
 	}
 	return nil
 }
@@ -320,7 +320,7 @@ func writeAdmission(dir *dataDir, a admission) error {
 
 // learnerStill returns the error for a member that has joined but was not promoted.
 func learnerStill(err error) error {
-	return fmt.Errorf("it has caught up and is a learner: %w; the same command goes on from there", err)
+	return fmt.Errorf("it has caught up and is a learner: %w; run the same command to continue", err)
 }
 
 // becomeVoter calls ask to promote the member, and waits until the member knows that it

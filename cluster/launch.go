@@ -40,7 +40,7 @@ func (m *Member) launch() error {
 }
 
 // errEnded means that failStop has ended the goroutine.
-var errEnded = errors.New("etcd ended its own start")
+var errEnded = errors.New("etcd aborted during startup")
 
 func (m *Member) launched(started <-chan error) error {
 	select {
@@ -67,7 +67,7 @@ func (m *Member) explainStart(err error) error {
 
 func explainListen(err error) error {
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return fmt.Errorf("%w; another process listens there: stop it, or use another port", err)
+		return fmt.Errorf("%w; another process is listening there: stop it, or use another port", err)
 	}
 	return err
 }

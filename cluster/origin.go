@@ -65,7 +65,7 @@ func decidedFloor(origin snapshot.Origin, d bootstrap.Decision, cfg Config) erro
 	if origin.Snapshot != "" || cfg.TokenFloor == FloorNow || cfg.TokenFloor == d.Floor {
 		return nil
 	}
-	return fmt.Errorf("%w: it began with token floor %d, and this start asks for %d; use the first, or empty the directories of all members",
+	return fmt.Errorf("%w: it was created with token floor %d, but is being started with %d; use the original floor, or empty the directories of all members",
 		ErrInterrupted, d.Floor, cfg.TokenFloor)
 }
 
@@ -136,7 +136,7 @@ func (dir *dataDir) noteRan() error {
 	if dir.ran() {
 		return nil
 	}
-	if err := disk.Replace(dir.ranPath(), []byte("etcd has run in this directory; do not delete this file alone, nor the data beside it\n")); err != nil {
+	if err := disk.Replace(dir.ranPath(), []byte("etcd has run in this directory; do not delete this file or the data next to it separately\n")); err != nil {
 		return fmt.Errorf("note that the member ran: %w", err)
 	}
 	return nil

@@ -90,7 +90,7 @@ func (m *Member) stop() error {
 	}
 	m.dir.close()
 	if !wait(closed, connWait) {
-		m.log.Warn("closed, but for connections that nothing was ever sent on")
+		m.log.Warn("closed, except for connections that were never used")
 		m.closeListeners()
 	}
 	return nil

@@ -139,7 +139,7 @@ func (r *rotating) config(*tls.ClientHelloInfo) (*tls.Config, error) {
 		r.last, r.broken = cfg, ""
 	} else if r.broken != err.Error() {
 		r.broken = err.Error()
-		r.log.Warn("new TLS files cannot be used; the last good ones serve on", zap.Error(err))
+		r.log.Warn("new TLS files cannot be used; the last good ones stay in use", zap.Error(err))
 	}
 	return r.last, nil
 }
@@ -202,7 +202,7 @@ func tlsInfo(t TLS) transport.TLSInfo {
 func (t TLS) check(side string) error {
 	switch {
 	case (t.CertFile == "") != (t.KeyFile == ""):
-		return fmt.Errorf("%s TLS: certificate and key go together", side)
+		return fmt.Errorf("%s TLS: certificate and key must be given together", side)
 	case t.ClientCertAuth && (t.CAFile == "" || !t.enabled()):
 		return fmt.Errorf("%s TLS: client certificates need a certificate, a key and a CA", side)
 	case t.CAFile != "" && !t.enabled():
@@ -276,7 +276,7 @@ func (t TLS) LoopbackConfig() *tls.Config {
 func (t TLS) signed(state tls.ConnectionState) error {
 	pem, err := os.ReadFile(t.CAFile)
 	if err != nil {
-		return fmt.Errorf("another certificate than the member's own, and no CA for it: %w", err)
+		return fmt.Errorf("the certificate is not the member's own, and there is no CA to verify it: %w", err)
 	}
 	roots, between := x509.NewCertPool(), x509.NewCertPool()
 	roots.AppendCertsFromPEM(pem)
@@ -300,7 +300,7 @@ func readPair(certFile, keyFile string) (tls.Certificate, error) {
 func checkTime(path string, cert *x509.Certificate) error {
 	switch now := time.Now(); {
 	case now.After(cert.NotAfter):
-		return fmt.Errorf("certificate %s: it expired at %v; put a new one in its place", path, cert.NotAfter)
+		return fmt.Errorf("certificate %s: it expired at %v; replace it", path, cert.NotAfter)
 	case now.Before(cert.NotBefore):
 		return fmt.Errorf("certificate %s: it is not valid before %v; is this host's clock right?", path, cert.NotBefore)
 	}
@@ -313,7 +313,7 @@ func parsePrivate(der []byte) (crypto.PublicKey, error) {
 	if key, err := x509.ParsePKCS8PrivateKey(der); err == nil {
 		signer, ok := key.(crypto.Signer)
 		if !ok {
-			return nil, errors.New("its key does not sign")
+			return nil, errors.New("its key cannot be used for signing")
 		}
 		return signer.Public(), nil
 	}

@@ -31,11 +31,11 @@ func (t Tokens) check() error {
 	case t == Tokens{}:
 		return nil
 	case t.KeyFile == "":
-		return errors.New("tokens: a public key without a private one cannot answer a login; give this member the private key")
+		return errors.New("tokens: a public key without a private one cannot sign logins; give this member the private key")
 	case t.TTL < time.Second || t.TTL%time.Second != 0:
 		return fmt.Errorf("tokens: TTL %v: want whole seconds, at least 1s", t.TTL)
 	case strings.ContainsAny(t.KeyFile+t.PublicKeyFile, ",="):
-		return fmt.Errorf("tokens: key %s: etcd takes no file name with ',' or '='; rename it", t.KeyFile+t.PublicKeyFile)
+		return fmt.Errorf("tokens: key %s: etcd does not accept file names with ',' or '='; rename it", t.KeyFile+t.PublicKeyFile)
 	}
 	return nil
 }
@@ -75,11 +75,11 @@ func readKey(path string, parse func(der []byte) (crypto.PublicKey, error)) (cry
 	}
 	block, _ := pem.Decode(text)
 	if block == nil {
-		return nil, fmt.Errorf("tokens: key %s: no PEM in it", path)
+		return nil, fmt.Errorf("tokens: key %s: no PEM data found", path)
 	}
 	key, err := parse(block.Bytes)
 	if err != nil {
-		return nil, fmt.Errorf("tokens: key %s: a %s is not what is wanted: %w", path, block.Type, err)
+		return nil, fmt.Errorf("tokens: key %s: unexpected %s: %w", path, block.Type, err)
 	}
 	return key, nil
 }

@@ -109,7 +109,7 @@ func (m *Member) needsDefrag() bool {
 		return false
 	}
 	if m.alone() && used > loneLimit {
-		m.log.Warn(`the only member of its cluster is worth defragmenting, and would serve nobody meanwhile: run "fencelock defrag" when it suits`,
+		m.log.Warn(`the database needs defragmenting, which blocks a single-member cluster: run "fencelock defrag" at a convenient time`,
 			zap.Int64("bytes", size), zap.Int64("free", free))
 		return false
 	}
@@ -147,7 +147,7 @@ func (m *Member) takeTurn(ctx context.Context) error {
 	case errors.Is(err, lease.ErrLeaseExists):
 		return errNoTurn
 	case err != nil:
-		return fmt.Errorf("take the turn: %w", err)
+		return fmt.Errorf("acquire the defragmentation lock: %w", err)
 	}
 	return nil
 }
@@ -157,7 +157,7 @@ func (m *Member) endTurn() {
 	ctx, cancel := context.WithTimeout(context.Background(), upkeepWait)
 	defer cancel()
 	if _, err := m.etcd.Server.LeaseRevoke(m.asRoot(ctx), &pb.LeaseRevokeRequest{ID: DefragLease}); err != nil {
-		m.log.Info("the turn to defragment was not given back", zap.Error(err))
+		m.log.Info("the defragmentation lock was not released", zap.Error(err))
 	}
 }
 
@@ -184,7 +184,7 @@ func (m *Member) stepDown(ctx context.Context) error {
 	select {
 	case err := <-done:
 		if err == nil && m.IsLeader() {
-			err = errors.New("the member still leads")
+			err = errors.New("the member is still the leader")
 		}
 		if err != nil {
 			return fmt.Errorf("move leadership away: %w", err)

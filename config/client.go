@@ -41,7 +41,7 @@ func (c Client) check() error {
 	case c.User == "" && c.Password != "":
 		return errors.New("a password without a user; set --user as well")
 	case (c.Cert == "") != (c.Key == ""):
-		return errors.New("--cert and --key go together")
+		return errors.New("--cert and --key must be given together")
 	}
 	return c.checkSchemes()
 }

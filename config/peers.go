@@ -37,7 +37,7 @@ func parsePeers(addresses []string) (peerList, error) {
 		}
 		p := peer{host: u.Hostname(), port: u.Port(), name: u.Host, address: at(u, u.Host)}
 		if slices.Contains(list.names(), p.name) {
-			return nil, fmt.Errorf("%s is there twice", p.name)
+			return nil, fmt.Errorf("%s is listed twice", p.name)
 		}
 		list = append(list, p)
 	}
@@ -88,11 +88,11 @@ func (l peerList) locate(ctx context.Context, s Server, here host) (int, error) 
 	case len(mine) == 1:
 		return slices.Index(l, mine[0]), nil
 	case len(mine) > 1:
-		return 0, fmt.Errorf("%s are all addresses of this host; pass --name with the one that this member is", strings.Join(mine.names(), ", "))
+		return 0, fmt.Errorf("%s are all addresses of this host; pass --name with this member's address", strings.Join(mine.names(), ", "))
 	case unknown != nil:
-		return 0, fmt.Errorf("none of %s is known to be an address of this host; pass --name with the one that this member is (%w)", strings.Join(l.names(), ", "), unknown)
+		return 0, fmt.Errorf("none of %s is known to be an address of this host; pass --name with this member's address (%w)", strings.Join(l.names(), ", "), unknown)
 	}
-	return 0, fmt.Errorf("none of %s is an address of this host; pass --name with the one that this member is", strings.Join(l.names(), ", "))
+	return 0, fmt.Errorf("none of %s is an address of this host; pass --name with this member's address", strings.Join(l.names(), ", "))
 }
 
 // named returns the index of the peer with this name, or with this host if only one has
@@ -252,7 +252,7 @@ func choose(name string, ips []netip.Addr, own ownAddresses) (string, error) {
 	if loopback {
 		return "", fmt.Errorf("%s is a loopback address on this host, where the other members cannot reach it; %s", name, listenAdvice)
 	}
-	return "", fmt.Errorf("%s is no address of this host; %s", name, listenAdvice)
+	return "", fmt.Errorf("%s is not an address of this host; %s", name, listenAdvice)
 }
 
 // ParseAddress parses a host:port or URL. The scheme is empty if none was given. The host

@@ -54,7 +54,7 @@ func TestPeersFindThisHost(t *testing.T) {
 
 		{"127.0.0.1:1,127.0.0.1:2,127.0.0.1:3", "", "127.0.0.1:1, 127.0.0.1:2, 127.0.0.1:3 are all addresses of this host; pass --name", ""},
 		{"b.example:2380,c.example:2380", "", "none of b.example:2380, c.example:2380 is an address of this host; pass --name", ""},
-		{"unknown:2380,c.example:2380", "", "pass --name with the one that this member is (lookup unknown: no such host)", ""},
+		{"unknown:2380,c.example:2380", "", "pass --name with this member's address (lookup unknown: no such host)", ""},
 		{"127.0.0.1:1,127.0.0.1:2", "127.0.0.1", "are all addresses of this host; pass --name", ""},
 		{"b.example:2380,c.example:2380", "x", "is an address of this host; pass --name", ""},
 		{"[FD00:0::1]:02380,[fd00::2]:2380", "", "[fd00::1]:2380", "[fd00::1]:2380"},
@@ -62,11 +62,11 @@ func TestPeersFindThisHost(t *testing.T) {
 		{"[::1]:1,[::1]:2", "[0:0::1]:2", "[0:0::1]:2", "[::1]:2"},
 		{"[::ffff:10.0.0.1]:2380,10.0.0.2:2380", "", "10.0.0.1:2380", "10.0.0.1:2380"},
 
-		{"a.example:2380,a.example:2380", "", "a.example:2380 is there twice", ""},
-		{"[fd00::1]:2380,[fd00:0:0::1]:2380", "", "[fd00::1]:2380 is there twice", ""},
+		{"a.example:2380,a.example:2380", "", "a.example:2380 is listed twice", ""},
+		{"[fd00::1]:2380,[fd00:0:0::1]:2380", "", "[fd00::1]:2380 is listed twice", ""},
 		{"fd00::1:2380,b.example:2380", "", "want an IPv6 address in brackets", ""},
 		{"self:2380,b.example:2380", "", "self is a loopback address on this host", ""},
-		{"mars:2380,b.example:2380", "mars", "mars is no address of this host; pass --listen-peer", ""},
+		{"mars:2380,b.example:2380", "mars", "mars is not an address of this host; pass --listen-peer", ""},
 	}
 	for _, test := range tests {
 		s := serverWith(t, func(s *Server) { s.Name, s.Peers = test.name, strings.Split(test.peers, ",") })

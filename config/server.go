@@ -111,7 +111,7 @@ func (s Server) check() error {
 func (t ServerTLS) check(side string) error {
 	switch {
 	case (t.Cert == "") != (t.Key == ""):
-		return fmt.Errorf("--%s-cert and --%s-key go together", side, side)
+		return fmt.Errorf("--%s-cert and --%s-key must be given together", side, side)
 	case t.CACert != "" && t.Cert == "":
 		return fmt.Errorf("--%s-cacert without --%s-cert has no effect", side, side)
 	case t.CertAuth && t.CACert == "":
@@ -127,7 +127,7 @@ func (t ServerTLS) member() cluster.TLS {
 func (t ServerTokens) check() error {
 	switch {
 	case t.Key == "" && t.PubKey != "":
-		return errors.New("--auth-jwt-pub-key without --auth-jwt-key: a member that cannot sign cannot answer a login")
+		return errors.New("--auth-jwt-pub-key without --auth-jwt-key: a member needs the private key to sign logins")
 	case t.Key != "" && t.TTL%time.Second != 0:
 		return fmt.Errorf("--auth-jwt-ttl %v: want whole seconds", t.TTL)
 	}
@@ -216,8 +216,8 @@ const peerPort = "2380"
 
 // These are the errors for flags that cannot be combined with --join.
 var (
-	errJoinPeers = errors.New("--join and --peers exclude each other: --peers makes a cluster, --join enters one that runs; pass one of them")
-	errJoinFloor = errors.New("--token-floor is for a new cluster, and --join enters one that runs; leave one of them out")
+	errJoinPeers = errors.New("--join and --peers are mutually exclusive: --peers creates a cluster, --join joins a running one; pass one of them")
+	errJoinFloor = errors.New("--token-floor is for a new cluster, and --join joins a running one; leave one of them out")
 )
 
 // joining completes cfg for a member that joins a cluster: with an address that the others

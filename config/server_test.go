@@ -62,13 +62,13 @@ func TestSettingsTogether(t *testing.T) {
 	for env, want := range map[string]string{
 		"CLIENT_USER=u":                               "set FENCELOCK_CLIENT_PASSWORD",
 		"CLIENT_PASSWORD=p":                           "a password without a user",
-		"CLIENT_CERT=x":                               "--cert and --key go together",
+		"CLIENT_CERT=x":                               "--cert and --key must be given together",
 		"CLIENT_CACERT=/none":                         "read CA: open /none",
 		"CLIENT_CACERT=server_test.go":                "no certificate in server_test.go",
 		"CLIENT_CACERT=x CLIENT_ENDPOINTS=http://a:1": "http, but TLS files are given",
 		"CLIENT_ENDPOINTS=http://a:1,https://b:1":     "one with TLS, one without",
 		"CLIENT_ENDPOINTS=a:1,https://b:1":            "one with TLS, one without",
-		"SERVER_CLIENT_CERT=x":                        "--client-cert and --client-key go together",
+		"SERVER_CLIENT_CERT=x":                        "--client-cert and --client-key must be given together",
 		"SERVER_PEER_CACERT=x":                        "--peer-cacert without --peer-cert has no effect",
 		"SERVER_PEER_CERT=x SERVER_PEER_KEY=y SERVER_PEER_CERT_AUTH=1": "--peer-cert-auth needs --peer-cacert",
 		"SERVER_AUTH_JWT_PUB_KEY=x":                                    "--auth-jwt-pub-key without --auth-jwt-key",
@@ -157,10 +157,10 @@ func TestJoinAddresses(t *testing.T) {
 
 func TestJoinSettings(t *testing.T) {
 	for env, want := range map[string]string{
-		"PEERS=a:1":              "--join and --peers exclude each other",
+		"PEERS=a:1":              "--join and --peers are mutually exclusive",
 		"TOKEN_FLOOR=5":          "--token-floor is for a new cluster",
 		"JOIN=nowhere.test:1":    "pass --advertise-peer",
-		"LISTEN_PEER=10.9.9.9:1": "10.9.9.9 is no address of this host",
+		"LISTEN_PEER=10.9.9.9:1": "10.9.9.9 is not an address of this host",
 	} {
 		from := []string{"FENCELOCK_SERVER_JOIN=10.0.0.1:2379", "FENCELOCK_SERVER_" + env}
 		c := mustLoad(t, Sources{Env: from})

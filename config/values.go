@@ -92,7 +92,7 @@ func namespace(to *string) pflag.Value {
 func user(to *string) pflag.Value {
 	return checkedText(to, func(s string) error {
 		if strings.Contains(s, ":") {
-			return errors.New("want a name alone; the password does not belong on a command line, set " + prefix + "CLIENT_PASSWORD")
+			return errors.New("want only a name; the password does not belong on a command line, set " + prefix + "CLIENT_PASSWORD")
 		}
 		return nil
 	})
@@ -102,7 +102,7 @@ func user(to *string) pflag.Value {
 func memberName(to *string) pflag.Value {
 	return checkedText(to, func(s string) error {
 		if s == "" || strings.ContainsAny(s, "=, ") {
-			return errors.New("want a name without '=', ',' and spaces")
+			return errors.New("want a name without '=', ',' or spaces")
 		}
 		return nil
 	})
@@ -129,7 +129,7 @@ func addressOrOff(to *string) pflag.Value {
 		}
 		u, err := ParseAddress(s)
 		if err == nil && (u.Scheme != "" || u.Path != "") {
-			err = fmt.Errorf("%q: want host:port alone; there is no TLS", s)
+			err = fmt.Errorf("%q: want only host:port; there is no TLS", s)
 		}
 		return err
 	}).(field[string])
@@ -240,7 +240,7 @@ func hostNames(to *[]string) pflag.Value {
 		for part := range strings.SplitSeq(s, ",") {
 			name := strings.TrimSpace(part)
 			if name == "" || strings.ContainsAny(name, ":/ ") {
-				return nil, fmt.Errorf("%q: want a host's name alone, without a port", name)
+				return nil, fmt.Errorf("%q: want only a host name, without a port", name)
 			}
 			list = append(list, name)
 		}

@@ -33,14 +33,14 @@ func (s *Console) clusterPage(r *http.Request, now *scene, f *frame) error {
 		return err // in a cluster with users, only they may see the page
 	}
 	samples := s.recorder.all()
-	p := &clusterPage{Answer: "The cluster answers.", Aside: "How its members are is not known here: see a member's own console, or fencelock status."}
+	p := &clusterPage{Answer: "The cluster is reachable.", Aside: "Member health is not available here: see a member's own console, or fencelock status."}
 	f.View, f.Page, f.Title = "cluster", p, "Cluster"
 	if len(samples) == 0 {
 		return nil
 	}
 	p.Members = samples[len(samples)-1].members
 	if now.known.Before(now.at) {
-		p.Problems = []problem{{"Locks stand still", "No majority of the members answers. Who holds a lock loses it when the session ends.", "Start the members that are down, or mend the network between them.", "fencelock status"}}
+		p.Problems = []problem{{"Locking is unavailable", "The cluster has no majority. Holders lose their locks when their sessions expire.", "Start the members that are down, or repair the network between them.", "fencelock status"}}
 	}
 	p.Problems = append(p.Problems, problems(p.Members)...)
 	switch spare := (len(p.Members) - 1) / 2; {
@@ -50,9 +50,9 @@ func (s *Console) clusterPage(r *http.Request, now *scene, f *frame) error {
 			p.Aside = fmt.Sprintf("%d more below.", n)
 		}
 	case spare == 0:
-		p.Answer, p.Aside = "The cluster is well.", "It has no member to spare: if one fails, locks stand still."
+		p.Answer, p.Aside = "The cluster is healthy.", "It has no member to spare: if one fails, locking stops."
 	default:
-		p.Answer, p.Aside = "The cluster is well.", fmt.Sprintf("It can lose %d of its %d members, and locks go on.", spare, len(p.Members))
+		p.Answer, p.Aside = "The cluster is healthy.", fmt.Sprintf("It can lose %d of its %d members and keep working.", spare, len(p.Members))
 	}
 	p.timeline = newTimeline(samples[0].at, now.at, 0)
 	p.Unknown, p.By, p.Began = p.x(samples[0].at), samples[len(samples)-1].by, clock(samples[0].at)
@@ -67,21 +67,21 @@ func problems(members []member) (list []problem) {
 	corrupt := alarmed(members, etcdserverpb.AlarmType_CORRUPT)
 	full := alarmed(members, etcdserverpb.AlarmType_NOSPACE)
 	if len(corrupt) > 0 {
-		list = append(list, problem{"The data of " + strings.Join(corrupt, ", ") + " differ from the other members’", "Until that is mended, no lock can be taken.", "Replace what is named here.", "fencelock member replace --help"})
+		list = append(list, problem{"The data of " + strings.Join(corrupt, ", ") + " differs from the other members’", "Until this is fixed, no lock can be taken.", "Replace the affected members.", "fencelock member replace --help"})
 	}
 	for _, m := range members {
 		if !m.Up {
-			list = append(list, problem{m.Name + " is down", "The cluster has fewer members to spare.", "Start it again. If its disk is lost, replace it.", "fencelock member replace " + m.Name})
+			list = append(list, problem{m.Name + " is down", "The cluster tolerates fewer failures until this member is back.", "Restart the member. If its disk is lost, replace it.", "fencelock member replace " + m.Name})
 		}
 		if m.EndsSoon() {
-			list = append(list, problem{"The certificate of " + m.Name + " ends on " + m.Ends.Format("2 January"), "After that nobody can connect to it.", "Put a new one in its place. The member takes it up by itself.", "fencelock cert create --help"})
+			list = append(list, problem{"The certificate of " + m.Name + " expires on " + m.Ends.Format("2 January"), "After that nobody can connect to it.", "Replace the certificate. The member reloads it automatically.", "fencelock cert create --help"})
 		}
 		if m.Quota > 0 && m.Size*100/m.Quota >= 80 && !slices.Contains(full, m.Name) {
 			full = append(full, m.Name)
 		}
 	}
 	if len(full) > 0 {
-		list = append(list, problem{"The store of " + strings.Join(full, ", ") + " is nearly full", "While a store is full, no lock can be taken.", "Delete what can go, then defragment; or give the members a larger --quota.", "fencelock defrag && fencelock alarm clear"})
+		list = append(list, problem{"The store of " + strings.Join(full, ", ") + " is nearly full", "While a store is full, no lock can be taken.", "Delete what you no longer need, then defragment; or give the members a larger --quota.", "fencelock defrag && fencelock alarm clear"})
 	}
 	return list
 }
@@ -116,7 +116,7 @@ func (m member) EndsSoon() bool {
 // Data returns how much of the store's quota is used.
 func (m member) Data() string {
 	if m.Quota == 0 {
-		return "not known here"
+		return "unknown"
 	}
 	return fmt.Sprintf("%d of %d MB", m.Size>>20+1, m.Quota>>20)
 }
@@ -143,9 +143,9 @@ func (p *clusterPage) lane(m member, samples []sample) lane {
 		kind := "silent"
 		for _, then := range s.members {
 			if then.Name == m.Name && then.Leads {
-				kind, row.State = "hold", "Leads"
+				kind, row.State = "hold", "Leader"
 			} else if then.Name == m.Name && then.Up {
-				kind, row.State = "wait", "Follows"
+				kind, row.State = "wait", "Follower"
 			}
 		}
 		if row.Warn = kind == "silent"; row.Warn {
@@ -170,7 +170,7 @@ func load(samples []sample) (list []curve) {
 		{"Writes", "%.0f /s", func(s, before sample) float64 {
 			return float64(s.revision-before.revision) / max(s.at.Sub(before.at).Seconds(), 1)
 		}},
-		{"An answer takes", "%.1f ms", func(s, _ sample) float64 { return s.took.Seconds() * 1000 }},
+		{"Read latency", "%.1f ms", func(s, _ sample) float64 { return s.took.Seconds() * 1000 }},
 	} {
 		list = append(list, newCurve(of.name, of.format, samples, of.value))
 	}

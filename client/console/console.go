@@ -202,7 +202,7 @@ func (s *Console) draw(v view, r *http.Request, now *scene, body bool) ([]byte, 
 	user, _, _ := r.BasicAuth()
 	f := frame{User: user, Host: r.Host, At: now.at}
 	if now.known.Before(now.at) {
-		f.Fault = "No answer from the cluster. This is how it was at " + now.known.Format("15:04:05") + "."
+		f.Fault = "No answer from the cluster. Showing the state as of " + now.known.Format("15:04:05") + "."
 	}
 	for _, l := range now.locks {
 		if l.Why != "" {
@@ -260,10 +260,10 @@ func wantsLogin(err error) bool {
 
 // refuse responds to a request for a page that cannot be drawn.
 func (s *Console) refuse(w http.ResponseWriter, err error) {
-	status, text := http.StatusServiceUnavailable, "No majority of the members answers. Reload this page to ask again."
+	status, text := http.StatusServiceUnavailable, "The cluster has no majority, or is unreachable. Reload this page to try again."
 	switch {
 	case errors.Is(err, rpctypes.ErrPermissionDenied):
-		status, text = http.StatusForbidden, "Your user's roles do not allow this page: see fencelock auth grant."
+		status, text = http.StatusForbidden, "Your roles do not give you access to this page: see fencelock auth grant."
 	case wantsLogin(err):
 		status, text = http.StatusUnauthorized, "This cluster has users: log in as one of them."
 		w.Header().Set("WWW-Authenticate", `Basic realm="fencelock"`)

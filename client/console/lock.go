@@ -112,7 +112,7 @@ func (l lock) whyStuck() string {
 	case !l.stale():
 		return ""
 	case l.Holders[0].Lease == 0:
-		return its + " claim has no session, so it never ends by itself. If nobody owns it, break it."
+		return its + " claim has no session, so it never expires. If nobody owns it, break it."
 	case l.session().State == diagnose.Ended:
 		return its + " session has ended. In a moment " + end + "."
 	}
@@ -135,7 +135,7 @@ func (s *scene) circle(start int, waits map[int64]int) string {
 		}
 		chain = append(chain, fmt.Sprintf("%s waits for %s", Who(s.locks[at].Holders[0]), s.locks[next].Name))
 		if next == start {
-			return strings.Join(chain, ", ") + ". If each of them does so in a single task, none will be done: break one of them."
+			return strings.Join(chain, ", ") + ". If each holds and waits in the same task, this is a deadlock: break one of them."
 		}
 		at = next
 	}

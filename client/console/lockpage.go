@@ -129,11 +129,11 @@ func (s *Console) fence(r *http.Request, name string) string {
 	info, err := s.client.Inspect(r.Context(), name)
 	switch {
 	case err != nil:
-		return "Not known: " + err.Error()
+		return "Unknown: " + err.Error()
 	case info.Fence == 0:
-		return "Nothing was written in fencelock’s own store. Other fences are not known here"
+		return "No writes to fencelock’s own store yet. Other fences are not shown"
 	case info.FenceClosed:
-		return fmt.Sprintf("Closed: token %v and all before it are refused", info.Fence)
+		return fmt.Sprintf("Closed: token %v and all older ones are refused", info.Fence)
 	}
 	return fmt.Sprintf("%v. Older tokens are refused", info.Fence)
 }

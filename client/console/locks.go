@@ -170,7 +170,7 @@ func (p *locksPage) group(locks []*lock) {
 		}
 		sorted[i] = append(sorted[i], l)
 	}
-	for i, title := range []string{"Stuck", "Waited for", "Held, nobody waits"} {
+	for i, title := range []string{"Stuck", "Contended", "Held, no waiters"} {
 		g := group{Title: title, Count: len(sorted[i])}
 		for prefix, part := range parts(sorted[i], p.Prefix) {
 			const few = 5

@@ -95,12 +95,12 @@ func TestAlarm(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	page := await(t, s, "/cluster", "As m0 saw it since ")
-	if n := strings.Count(page, `class="ask todo"`); n != 1 || !strings.Contains(page, "differ from the other members’") {
+	page := await(t, s, "/cluster", "As seen by m0 since ")
+	if n := strings.Count(page, `class="ask todo"`); n != 1 || !strings.Contains(page, "differs from the other members’") {
 		t.Errorf("the page has %d problems, want one: %s", n, page)
 	}
 	for _, m := range list.Members[:2] {
-		if !strings.Contains(strings.SplitN(page, "differ from", 2)[0], m.Name) {
+		if !strings.Contains(strings.SplitN(page, "differs from", 2)[0], m.Name) {
 			t.Errorf("the page does not name %s: %s", m.Name, page)
 		}
 	}

@@ -75,14 +75,14 @@ func (t *timeline) bar(kind string, from, to time.Time) mark {
 
 // add adds a row for a claim.
 func (t *timeline) add(l lock, turn *turn, at func(int64) time.Time) {
-	row := lane{Who: Who(turn.claim), Token: turn.claim.Token.String(), Past: turn.ended != 0, State: "Waits"}
+	row := lane{Who: Who(turn.claim), Token: turn.claim.Token.String(), Past: turn.ended != 0, State: "Waiting"}
 	next := len(l.Waiters) > 0 && l.Waiters[0].Token == turn.claim.Token
 	if row.Holds = slices.ContainsFunc(l.Holders, func(c client.Claim) bool { return c.Token == turn.claim.Token }); row.Holds {
 		l = l.of(turn.claim)
 	}
 	put, granted, free := at(int64(turn.claim.Token)), l.now, l.now.Add(l.Left())
 	if turn.granted != 0 {
-		granted, row.State = at(turn.granted), "Holds"
+		granted, row.State = at(turn.granted), "Holding"
 	}
 	if granted.After(put) {
 		row.Marks = append(row.Marks, t.bar("wait", put, granted))

@@ -84,11 +84,11 @@ func (r *Report) diagnoseHolder(h client.Claim) {
 	case s.State == None:
 		r.find("the holder's claim %s has no lease, so it never expires; if nobody uses it, run: fencelock break %s --token %v", Visible(h.Key), Visible(r.Name), h.Token)
 	case s.State == Ended:
-		r.find("the session of %s has ended; the lock is free within about a second", who(h))
+		r.find("the session of %s has ended; the lock will be free within about a second", who(h))
 	case s.State == Alive && s.Left < s.TTL*2/3-1:
-		r.find("%s has not renewed its session for about %d s: its process is paused, dead or cut off; if that goes on, the lock is free in about %d s", who(h), s.TTL-s.Left, s.Left)
+		r.find("%s has not renewed its session for about %d s: its process is paused, dead or cut off; if this continues, the lock will be free in about %d s", who(h), s.TTL-s.Left, s.Left)
 	case s.State == Alive && slices.ContainsFunc(r.Waiters, func(w client.Claim) bool { return !reserved(w) }):
-		r.find("%s renews its session, so its process is running; others wait until it releases the lock, or somebody breaks it", who(h))
+		r.find("%s is renewing its session, so its process is running; others wait until it releases the lock, or somebody breaks it", who(h))
 	}
 }
 
@@ -170,7 +170,7 @@ func (r *Report) report(chain []wait) {
 	for _, w := range chain[slices.IndexFunc(chain, func(w wait) bool { return w.session == end }):] {
 		r.Deadlock = append(r.Deadlock, w.owner)
 	}
-	r.find("these sessions wait for each other; if each of them does so in a single task, run: fencelock break %s --token %v",
+	r.find("these sessions wait for each other; if each holds and waits in the same task, this is a deadlock; run: fencelock break %s --token %v",
 		Visible(last.lock), last.behind[0].Token)
 	r.Why = r.Findings[len(r.Findings)-1]
 }

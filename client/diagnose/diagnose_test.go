@@ -18,11 +18,11 @@ func TestDiagnoseOfAHolder(t *testing.T) {
 		left, ttl int64
 		want      string
 	}{
-		{15, 15, "renews its session"},
-		{9, 15, "renews its session"}, // etcd rounds 9.99 s down
+		{15, 15, "is renewing its session"},
+		{9, 15, "is renewing its session"}, // etcd rounds 9.99 s down
 		{8, 15, "has not renewed its session for about 7 s"},
 		{7, 15, "has not renewed its session for about 8 s"},
-		{1, 2, "renews its session"},
+		{1, 2, "is renewing its session"},
 		{20, 60, "has not renewed its session for about 40 s"},
 	} {
 		ann, ben := client.Claim{ClaimValue: keys.ClaimValue{Owner: "ann"}, Lease: 1}, client.Claim{Lease: 2}

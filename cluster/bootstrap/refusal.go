@@ -13,11 +13,11 @@ import (
 var (
 	// ErrReplace means that the cluster exists, and this directory is not part of it.
 	// Only the running members can readmit a member with an empty directory.
-	ErrReplace = errors.New("the cluster exists already, and this directory does not belong to it")
+	ErrReplace = errors.New("the cluster already exists, and this directory does not belong to it")
 
 	// ErrExpected means that the cluster exists and has a new member that has never run,
 	// which may be this one.
-	ErrExpected = errors.New("the cluster exists already, and expects this member")
+	ErrExpected = errors.New("the cluster already exists, and expects this member")
 
 	// ErrInterrupted means that a first start was interrupted, and a directory has lost
 	// its birth ID since. The cluster has to be created again.
@@ -31,7 +31,7 @@ var (
 const replaceAdvice = "if its disk was lost, run `fencelock member replace` against the running members"
 
 func lostData(self Answer) error {
-	return fmt.Errorf("%w: member %s ran in it once, and its data is gone; %s", ErrReplace, self.Member, replaceAdvice)
+	return fmt.Errorf("%w: member %s has run in it before, and its data is gone; %s", ErrReplace, self.Member, replaceAdvice)
 }
 
 // hasRun returns an error if etcd is running, or has run, at a peer.
@@ -40,12 +40,12 @@ func hasRun(self Answer, heard map[string]Heard) error {
 		ran := h.Answer != nil && h.Answer.Ran
 		switch {
 		case self.Snapshot != "" && self.Decision == nil && (h.Cluster != "" || ran):
-			return fmt.Errorf("%w: it holds a restored snapshot, and %s has run already; if that is the old cluster, stop all its members and move their directories away before you restore; if it is the restored one, empty this directory, and %s",
+			return fmt.Errorf("%w: it holds a restored snapshot, and %s has already run; if that is the old cluster, stop all its members and move their directories away before you restore; if it is the restored one, empty this directory, and %s",
 				ErrReplace, member, replaceAdvice)
 		case h.Cluster != "" && self.Decision != nil:
-			return fmt.Errorf("%w: %s runs in cluster %s, and this directory began another; %s", ErrReplace, member, h.Cluster, replaceAdvice)
+			return fmt.Errorf("%w: %s runs in cluster %s, and this directory belongs to another; %s", ErrReplace, member, h.Cluster, replaceAdvice)
 		case h.Cluster != "":
-			return fmt.Errorf("%w: %s runs etcd cluster %s, and this directory is empty; %s; if that is no member of yours, correct --peers",
+			return fmt.Errorf("%w: %s runs etcd cluster %s, and this directory is empty; %s; if that member is not part of your cluster, correct --peers",
 				ErrReplace, member, h.Cluster, replaceAdvice)
 		case ran:
 			return fmt.Errorf("%w: %s ran once and has lost its data, and this directory is empty; start the members that have data, then %s",
@@ -86,7 +86,7 @@ func disagreement(self Answer, heard map[string]Heard) error {
 func differs(self Answer, member string, a Answer) string {
 	switch {
 	case a.Member != member:
-		return fmt.Sprintf("at %s answers %s; correct --peers, or what these addresses lead to", member, a.Member)
+		return fmt.Sprintf("the member at %s identifies itself as %s; correct --peers, or check where these addresses point", member, a.Member)
 	case !slices.Equal(a.Peers, self.Peers):
 		return fmt.Sprintf("here --peers is %s, and at %s it is %s; give all members the same list", strings.Join(self.Peers, ", "), member, strings.Join(a.Peers, ", "))
 	case a.Snapshot != self.Snapshot:
@@ -94,13 +94,13 @@ func differs(self Answer, member string, a Answer) string {
 	case a.FloorNow != self.FloorNow || !a.FloorNow && a.Floor != self.Floor:
 		return fmt.Sprintf("here the token floor is %s, and at %s it is %s; give all members the same --token-floor", floorName(self), member, floorName(a))
 	case a.Heartbeat != self.Heartbeat || a.Election != self.Election:
-		return fmt.Sprintf("here --heartbeat is %v and --election %v, and at %s they are %v and %v; give all members the same",
+		return fmt.Sprintf("here --heartbeat is %v and --election %v, and at %s they are %v and %v; give all members the same values",
 			self.Heartbeat, self.Election, member, a.Heartbeat, a.Election)
 	case clocksDiffer(self, a):
-		return fmt.Sprintf("the clock here shows %s, and that of %s %s, and both take their token floor from it; set the clocks, or give all members the same number with --token-floor",
+		return fmt.Sprintf("the clock here shows %s, and the clock of %s shows %s, and both take their token floor from it; set the clocks, or give all members the same number with --token-floor",
 			clockText(self), member, clockText(a))
 	case a.Cluster != self.Cluster:
-		return fmt.Sprintf("here the cluster's token is %q, and at %s it is %q; configure the same", self.Cluster, member, a.Cluster)
+		return fmt.Sprintf("here the cluster's token is %q, and at %s it is %q; use the same token on all members", self.Cluster, member, a.Cluster)
 	}
 	return ""
 }

@@ -120,7 +120,7 @@ func (r *run) decide(d Decision) error {
 func (r *run) warn() {
 	if now := time.Now(); now.After(r.warnAt) {
 		r.warnAt = now.Add(nextWarning)
-		r.Log.Warn("the first start needs all members, and waits", zap.String("why", missing(r.last)))
+		r.Log.Warn("the first start needs all members; still waiting", zap.String("why", missing(r.last)))
 	}
 }
 

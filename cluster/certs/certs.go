@@ -53,7 +53,7 @@ func Create(cfg Config) ([]Made, error) {
 	}
 	cfg.Days = cmp.Or(cfg.Days, DefaultDays)
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
-		return nil, fmt.Errorf("make directory: %w", err)
+		return nil, fmt.Errorf("create directory: %w", err)
 	}
 	authority, ca, err := cfg.authority()
 	if err != nil {
@@ -86,7 +86,7 @@ func (cfg Config) Check() error {
 	case cfg.Days < 1 || cfg.Days > MaxDays:
 		return fmt.Errorf("days %d: want 1 to %d", cfg.Days, MaxDays)
 	case cfg.Renew && cfg.Force:
-		return errors.New("renew and force: give one of both; force replaces what renew would, and more")
+		return errors.New("renew and force: give only one; force replaces what renew would, and more")
 	}
 	taken := map[string]string{"ca": "the CA", "jwt": "the key for logins"}
 	for _, host := range cfg.Hosts {
@@ -126,7 +126,7 @@ const maxName = 64
 func checkClient(name string) error {
 	for _, r := range name {
 		if r <= ' ' || r > '~' || strings.ContainsRune(`/\:*?"<>|`, r) {
-			return fmt.Errorf("client %q: want letters, digits and marks that file names can have", name)
+			return fmt.Errorf("client %q: want letters, digits and punctuation that is valid in file names", name)
 		}
 	}
 	if name == "" || len(name) > maxName || strings.HasPrefix(name, ".") || strings.HasPrefix(name, "-") {

@@ -136,7 +136,7 @@ func TestRefusals(t *testing.T) {
 	}{
 		"a key alone":      {func(dir string) error { return os.Remove(dir + "/a.pem") }, "a.key exists, but"},
 		"a CA without key": {func(dir string) error { return os.Remove(dir + "/ca.key") }, "put the missing one back"},
-		"garbage":          {func(dir string) error { return os.WriteFile(dir+"/a.pem", []byte("x"), 0o600) }, "no PEM in it"},
+		"garbage":          {func(dir string) error { return os.WriteFile(dir+"/a.pem", []byte("x"), 0o600) }, "no PEM data found"},
 		"another CA's": {func(dir string) error {
 			_, err := certs.Create(certs.Config{Dir: dir + "/other", Hosts: []string{"a"}})
 			if err != nil {

@@ -43,7 +43,7 @@ func readBlock(path string) ([]byte, error) {
 	}
 	block, _ := pem.Decode(text)
 	if block == nil {
-		return nil, fmt.Errorf("%s: no PEM in it", path)
+		return nil, fmt.Errorf("%s: no PEM data found", path)
 	}
 	return block.Bytes, nil
 }
@@ -71,7 +71,7 @@ func readKey(path string) (*ecdsa.PrivateKey, error) {
 	}
 	own, ok := key.(*ecdsa.PrivateKey)
 	if !ok {
-		return nil, fmt.Errorf("%s: %T; want an ECDSA key, as this command makes", path, key)
+		return nil, fmt.Errorf("%s: %T; want an ECDSA key, like those that this command creates", path, key)
 	}
 	return own, nil
 }

@@ -62,7 +62,7 @@ func (cfg Config) authority() (authority, Made, error) {
 func makeAuthority(certPath, keyPath string) (authority, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return authority{}, fmt.Errorf("make CA key: %w", err)
+		return authority{}, fmt.Errorf("generate CA key: %w", err)
 	}
 	cert := x509.Certificate{
 		Subject:               pkix.Name{CommonName: "fencelock CA"},
@@ -135,7 +135,7 @@ func (cfg Config) issue(a authority, t template) (Made, error) {
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return made, fmt.Errorf("make key: %w", err)
+		return made, fmt.Errorf("generate key: %w", err)
 	}
 	cert, err := a.sign(t.cert, key, cfg.Days)
 	if err != nil {
@@ -179,7 +179,7 @@ func (cfg Config) jwt() (Made, error) {
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return made, fmt.Errorf("make key: %w", err)
+		return made, fmt.Errorf("generate key: %w", err)
 	}
 	public, err := x509.MarshalPKIXPublicKey(&key.PublicKey)
 	if err != nil {

@@ -102,7 +102,7 @@ func (l List) TwoVoters() string {
 	if len(l.Voters()) != 2 {
 		return ""
 	}
-	return fmt.Sprintf("a cluster of two members (%s) stops when either of them does: it is safer than one only for its data; add a third", names(l.Voters()))
+	return fmt.Sprintf("a cluster of two members (%s) stops when either of them does: the second member adds durability, not availability; add a third", names(l.Voters()))
 }
 
 func names(list []Member) string {

@@ -14,16 +14,16 @@ import (
 func (c *Change) reason(list List, err error) (reason string, passing bool) {
 	switch {
 	case errors.Is(err, rpctypes.ErrTooManyLearners):
-		return "its turn: etcd takes one learner at a time, and there is " + learners(list) + "; if that one never comes, remove it (member remove)", true
+		return "its turn: etcd allows one learner at a time, and already has " + learners(list) + "; if that one never starts, remove it (member remove)", true
 	case errors.Is(err, rpctypes.ErrUnhealthy):
 		return fmt.Sprintf("the members (%s) to be connected to each other for 5 s; if one of them is down, start it, or replace it (member replace)", names(list.Voters())), true
 	case errors.Is(err, rpctypes.ErrMemberNotEnoughStarted):
-		return "members that were added to be started: " + names(idle(list)), true
+		return "newly added members to start: " + names(idle(list)), true
 	case errors.Is(err, rpctypes.ErrMemberLearnerNotReady):
 		return "the learner to run and catch up with the leader", true
 	case errors.Is(err, rpctypes.ErrPeerURLExist), errors.Is(err, rpctypes.ErrMemberExist),
 		errors.Is(err, rpctypes.ErrMemberNotLearner), errors.Is(err, rpctypes.ErrMemberNotFound):
-		return "the list of members to show what has changed", true
+		return "the member list to reflect the change", true
 	case outcome.Passing(err):
 		return "an answer from " + c.endpoints(), true
 	}

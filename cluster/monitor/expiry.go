@@ -110,9 +110,9 @@ func (e *Expiry) warn() {
 		if end.IsZero() || left > expiresSoon {
 			continue
 		}
-		text := "a certificate expires soon; put a new one in its place"
+		text := "a certificate expires soon; replace it"
 		if left <= 0 {
-			text = "a certificate has expired; put a new one in its place"
+			text = "a certificate has expired; replace it"
 		}
 		if e.files[i].Once {
 			text += ", and restart the member"

@@ -21,7 +21,7 @@ func gauges() []gauge {
 		newGauge("permits_held", "Claims that hold a semaphore.", func(c Census, _ time.Time) float64 { return float64(c.Permits) }),
 		newGauge("sessions", "Leases, one for each session.", func(c Census, _ time.Time) float64 { return float64(c.Leases) }),
 		newGauge("fences", "Guards that have admitted a token.", func(c Census, _ time.Time) float64 { return float64(c.Fences) }),
-		newGauge("oldest_claim_age_seconds", "How long the oldest claim has stood, by its owner's clock; 0 without one.", age),
+		newGauge("oldest_claim_age_seconds", "Age of the oldest claim, by its owner's clock; 0 without one.", age),
 		newGauge("revision", "Revision of the member's own data.", func(c Census, _ time.Time) float64 { return float64(c.Revision) }),
 		newGauge("ready", "Whether /readyz would answer 200: 1 or 0.", func(c Census, _ time.Time) float64 { return number(c.Ready) }),
 		newGauge("census_age_seconds", "How old these numbers are; they are counted when scraped, at most every 5 s.",

@@ -57,7 +57,7 @@ func Listen(cfg Config) (*Server, error) {
 	l, err := net.Listen("tcp", cfg.Address)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return nil, fmt.Errorf("health and metrics: %w; another process listens there: stop it, or use another port (--listen-metrics)", err)
+		return nil, fmt.Errorf("health and metrics: %w; another process is listening there: stop it, or use another port (--listen-metrics)", err)
 	case err != nil:
 		return nil, fmt.Errorf("health and metrics: %w", err)
 	}

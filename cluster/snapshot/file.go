@@ -18,7 +18,7 @@ import (
 
 // ErrDamaged means that the file is not a snapshot, or is incomplete or damaged. Use
 // another one.
-var ErrDamaged = errors.New("no whole snapshot")
+var ErrDamaged = errors.New("not a complete snapshot")
 
 const (
 	magic     = 0xED0CDAED // bbolt's magic number, in its first page
@@ -46,7 +46,7 @@ func checkSum(ctx context.Context, path string) (sum string, size int64, err err
 	}
 	size = info.Size() - sha256.Size
 	if size%sectorLen != 0 {
-		return "", 0, fmt.Errorf(`%s: %w: its size of %d bytes leaves no checksum at its end; it was cut off, or copied from a member's directory instead of taken with "snapshot save"`,
+		return "", 0, fmt.Errorf(`%s: %w: its size of %d bytes leaves no room for a checksum; it was truncated, or copied from a member's directory instead of taken with "snapshot save"`,
 			path, ErrDamaged, info.Size())
 	}
 	sum, err = compareSum(ctx, f, size)
@@ -60,7 +60,7 @@ func checkHead(f *os.File) error {
 	var head [magicAt + 4]byte
 	_, err := f.ReadAt(head[:], 0)
 	if errors.Is(err, io.EOF) || (err == nil && binary.NativeEndian.Uint32(head[magicAt:]) != magic) {
-		return fmt.Errorf("%w: it does not begin like a database of etcd", ErrDamaged)
+		return fmt.Errorf("%w: it does not look like an etcd database", ErrDamaged)
 	}
 	return err
 }
@@ -75,7 +75,7 @@ func compareSum(ctx context.Context, f *os.File, size int64) (string, error) {
 		return "", err
 	}
 	if got := h.Sum(nil); !bytes.Equal(got, want) {
-		return "", fmt.Errorf("%w: its SHA-256 is %x, and its end says %x: it was changed or cut off", ErrDamaged, got, want)
+		return "", fmt.Errorf("%w: its SHA-256 is %x, but the stored checksum is %x: it was changed or truncated", ErrDamaged, got, want)
 	}
 	return hex.EncodeToString(want), nil
 }

@@ -54,7 +54,7 @@ func ReadOrigin(dir string) (Origin, bool, error) {
 		err = o.check()
 	}
 	if err != nil {
-		return Origin{}, false, fmt.Errorf("%s is damaged: %w; empty the directory and begin again", path, err)
+		return Origin{}, false, fmt.Errorf("%s is damaged: %w; empty the directory and start over", path, err)
 	}
 	return o, true, nil
 }

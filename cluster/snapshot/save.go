@@ -86,7 +86,7 @@ func (cfg SaveConfig) checkPath() error {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		if _, err := os.Stat(filepath.Dir(cfg.Path)); err != nil {
-			return fmt.Errorf("the directory of %s: %w; make it first, or name another file", cfg.Path, err)
+			return fmt.Errorf("the directory of %s: %w; create it first, or name another file", cfg.Path, err)
 		}
 		return nil
 	case err != nil:
@@ -108,7 +108,7 @@ func (cfg SaveConfig) accept(ctx context.Context) (Info, error) {
 	case err != nil:
 		return Info{}, err
 	case info.Revision < cfg.AtLeast:
-		return Info{}, fmt.Errorf("%w: it ends at revision %d, and the cluster is at %d already: the member is cut off or far behind",
+		return Info{}, fmt.Errorf("%w: it ends at revision %d, and the cluster is already at %d: the member is cut off or far behind",
 			ErrSource, info.Revision, cfg.AtLeast)
 	}
 	return info, cfg.checkPath() // another process may have created the file

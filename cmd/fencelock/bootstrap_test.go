@@ -114,7 +114,7 @@ func TestServerWiped(t *testing.T) {
 	if err := os.RemoveAll(c.dirs[0]); err != nil {
 		t.Fatal(err)
 	}
-	run(t, c.commands[0]...).want(t, 1, "fencelock: server: ", "the cluster exists already", "fencelock member replace")
+	run(t, c.commands[0]...).want(t, 1, "fencelock: server: ", "the cluster already exists", "fencelock member replace")
 	for _, p := range running[1:] {
 		p.end(t, syscall.SIGTERM)
 	}

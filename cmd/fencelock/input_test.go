@@ -29,7 +29,7 @@ func TestBadInput(t *testing.T) {
 		code int
 		want []string
 	}{
-		{[]string{"--client-cert", file}, 2, []string{"--client-key", "go together"}},
+		{[]string{"--client-cert", file}, 2, []string{"--client-key", "must be given together"}},
 		{[]string{"--data-dir", file}, 1, []string{file, "not a directory"}},
 		{[]string{"--data-dir", "/proc/fencelock/data"}, 1, []string{"/proc/fencelock"}},
 		{[]string{"--data-dir", foreign}, 1, []string{foreign, "use another directory"}},

@@ -226,7 +226,7 @@ func TestReplaceMemberWithoutDisk(t *testing.T) {
 
 func TestJoinUsage(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
-	run(t, "server", "--join", "127.0.0.1:1", "--peers", "127.0.0.1:2", "--data-dir", dir).want(t, 2, "--join and --peers exclude each other")
+	run(t, "server", "--join", "127.0.0.1:1", "--peers", "127.0.0.1:2", "--data-dir", dir).want(t, 2, "--join and --peers are mutually exclusive")
 	run(t, "server", "--join", "127.0.0.1:1", "--token-floor", "7", "--data-dir", dir).want(t, 2, "--token-floor is for a new cluster")
 	run(t, "server", "--user", "u", "--data-dir", dir).want(t, 2, "--user is for commands that connect to members")
 	run(t, "server", "--join", "127.0.0.1:1", "--user", "u", "--data-dir", dir).want(t, 2, "FENCELOCK_CLIENT_PASSWORD")

@@ -42,7 +42,7 @@ func TestLeaderFails(t *testing.T) {
 	b.until(fmt.Sprintf(`document.querySelector("h1").textContent.startsWith("m%d is down.")`, leader))
 	b.until(`document.querySelector("code").textContent.startsWith("fencelock member replace")`)
 	s.cluster.Kill((leader + 1) % 3)
-	b.until(`document.querySelector("h1").textContent.startsWith("Locks stand still.")`)
+	b.until(`document.querySelector("h1").textContent.startsWith("Locking is unavailable.")`)
 }
 
 // A browser has six connections to a server. Tabs in the background leave them to others,
@@ -62,10 +62,10 @@ func TestTabsAndLostConnections(t *testing.T) {
 	b.open(server.URL + "/console")
 	b.until(`document.querySelector("h1").textContent.startsWith("Nothing is locked")`)
 	s.claim(s.space.Queue("a"), "ann", 0, nil, "")
-	b.until(`document.querySelector("h1").textContent.startsWith("The one lock is fine")`)
+	b.until(`document.querySelector("h1").textContent.startsWith("The only lock is fine")`)
 	must(t, server.Listener.Close())
 	server.CloseClientConnections()
-	b.until(`document.querySelector(".lost").textContent.startsWith("Not live: the connection is lost. This is how it was at ")`)
+	b.until(`document.querySelector(".lost").textContent.startsWith("Not live: the connection is lost. Showing the state as of ")`)
 	b.shoot("lost")
 }
 
@@ -122,7 +122,7 @@ func TestBreakAnyHolder(t *testing.T) {
 	address := s.serve(true)
 	for _, c := range []struct{ page, fenced string }{
 		{"name=uploads&kind=semaphore", "Nothing: permits have no tokens"},
-		{"name=prices", "Other fences do not know shared holders"},
+		{"name=prices", "Other fences do not track shared holders"},
 		{"name=deploy/search", "tell ben:2 first"},
 	} {
 		b.open(address + "/console/lock?" + c.page)

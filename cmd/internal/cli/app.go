@@ -35,7 +35,7 @@ func (a *app) env(name string) string {
 // loadConfig reads the settings for cmd. Its errors are usage errors.
 func (a *app) loadConfig(cmd *cobra.Command) (config.Config, error) {
 	if a.file == "" && cmd.Flags().Changed("config") {
-		return config.Config{}, usagef(cmd, "--config: the file's name is empty")
+		return config.Config{}, usagef(cmd, "--config: the file name is empty")
 	}
 	cfg, err := outlive(cmd.Context(), func() (config.Config, error) {
 		return config.Load(config.Sources{Flags: cmd.Flags(), Env: a.Env, File: a.file})

@@ -110,7 +110,7 @@ func (a admin) look(ctx context.Context, doing string, send func(context.Context
 func explainAuth(cause, err error) error {
 	switch {
 	case errors.Is(cause, rpctypes.ErrPermissionDenied):
-		return fmt.Errorf("only a user with the role root may: log in with --user root, or with root's certificate (%w)", cause)
+		return fmt.Errorf("only a user with the role root may do this: log in with --user root, or with root's certificate (%w)", cause)
 	case errors.Is(cause, rpctypes.ErrUserEmpty):
 		return fmt.Errorf("%w; authentication is on: log in with --user root, or with root's certificate", err)
 	case isAny(cause, rpctypes.ErrUserNotFound, rpctypes.ErrRoleNotFound, rpctypes.ErrPermissionNotGranted, rpctypes.ErrRoleNotGranted):
@@ -314,7 +314,7 @@ func (a admin) grant(ctx context.Context, user, prefix string, secret password) 
 		return err
 	}
 	if user == rootName {
-		return &usageError{err: errors.New("root may do everything already")}
+		return &usageError{err: errors.New("root already has full access")}
 	}
 	if err := a.ensureUser(ctx, user, secret); err != nil {
 		return err
@@ -329,7 +329,7 @@ func (a admin) grant(ctx context.Context, user, prefix string, secret password) 
 	if err := a.giveRole(ctx, user, role); err != nil {
 		return err
 	}
-	return a.say("user %s, by its role %s, may read and write:\n  %s\n", user, role, strings.Join(rights, "\n  "))
+	return a.say("user %s, through its role %s, may read and write:\n  %s\n", user, role, strings.Join(rights, "\n  "))
 }
 
 // rights returns the prefixes of all keys that belong to locks under prefix.
@@ -342,7 +342,7 @@ func (a admin) rights(prefix string) ([]string, error) {
 		return nil, err
 	}
 	if !strings.HasSuffix(prefix, "/") {
-		return nil, &usageError{err: fmt.Errorf("prefix %q: want one that ends with a slash, such as orders/; without one, orders2 would be meant as well", prefix)}
+		return nil, &usageError{err: fmt.Errorf("prefix %q: want one that ends with a slash, such as orders/; without one, orders2 would match as well", prefix)}
 	}
 	return space.Rights(prefix), nil
 }
@@ -374,7 +374,7 @@ on every request needs a user, by password or certificate.`,
 func (a admin) enable(ctx context.Context) error {
 	err := a.look(ctx, "look for the user root", with(a.etcd.UserGet, rootName))
 	if errors.Is(err, rpctypes.ErrUserNotFound) {
-		return errors.New(`there is no user root, who alone could turn it off again; make it first: fencelock auth user add root`)
+		return errors.New(`there is no user root, and only root can turn authentication off again; create it first: fencelock auth user add root`)
 	}
 	if err != nil {
 		return err
@@ -408,7 +408,7 @@ func newAuthDisableCommand(a *app) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return admin.say("authentication is off: whoever reaches a member may do everything\n")
+			return admin.say("authentication is off: anyone who can reach a member has full access\n")
 		}),
 	}
 }

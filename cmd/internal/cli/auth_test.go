@@ -89,15 +89,15 @@ func TestAuthWrongUsage(t *testing.T) {
 		"auth enabel":                              `did you mean "enable"?`,
 		"auth grant":                               "want USER",
 		"auth grant u":                             "want one that ends with a slash",
-		"auth grant u --prefix orders":             "orders2 would be meant as well",
+		"auth grant u --prefix orders":             "orders2 would match as well",
 		"auth grant u --prefix a//":                "invalid name",
-		"auth grant root --prefix a/":              "root may do everything already",
+		"auth grant root --prefix a/":              "root already has full access",
 		"auth grant a:b --prefix a/":               "without ':'",
 		"auth user":                                "want one of add, delete, grant, list, passwd, revoke",
 		"auth user add u":                          "the new password is empty",
 		"auth user grant u":                        "want USER and ROLE",
 		"auth role grant r --prefix x":             "ends with a slash",
-		"auth user add " + strings.Repeat("u", 65): "want 1 to 64 characters",
+		"auth user add " + strings.Repeat("u", 65): "want 1 to 64 printable characters",
 	} {
 		c.run(strings.Fields(args)...).want(t, codeUsage, want)
 	}

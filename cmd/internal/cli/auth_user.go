@@ -158,7 +158,7 @@ func (a *app) readPassword(ctx context.Context, user string) (string, error) {
 	}
 	switch {
 	case text == "":
-		return "", &usageError{err: errors.New("the new password is empty; set " + passwordVariable + ", or write it to standard input; a user that comes with a certificate has none: --no-password")}
+		return "", &usageError{err: errors.New("the new password is empty; set " + passwordVariable + ", or write it to standard input; for a user who logs in with a certificate, pass --no-password")}
 	case len(text) > maxPassword:
 		return "", &usageError{err: fmt.Errorf("the new password has %d bytes; want at most %d", len(text), maxPassword)}
 	case !utf8.ValidString(text):
@@ -205,7 +205,7 @@ func (a *app) promptPassword(ctx context.Context, file *os.File, user string) (s
 
 func (a *app) promptTwice(fd int, user string) (string, error) {
 	var texts [2]string
-	for i, prompt := range []string{"New password of " + user + ": ", "Once more: "} {
+	for i, prompt := range []string{"New password for " + user + ": ", "Repeat the password: "} {
 		fmt.Fprint(a.Stderr, prompt)
 		text, err := term.ReadPassword(fd)
 		fmt.Fprintln(a.Stderr)
@@ -215,7 +215,7 @@ func (a *app) promptTwice(fd int, user string) (string, error) {
 		texts[i] = string(text)
 	}
 	if texts[0] != texts[1] {
-		return "", errors.New("the two are not the same")
+		return "", errors.New("the passwords do not match")
 	}
 	return texts[0], nil
 }
@@ -223,7 +223,7 @@ func (a *app) promptTwice(fd int, user string) (string, error) {
 // checkAuthName returns an error for names that are hard to type or to read.
 func checkAuthName(kind, name string) error {
 	if name == "" || len(name) > 64 || name != visible(name) || strings.ContainsAny(name, ": ") {
-		return &usageError{err: fmt.Errorf("%s %q: want 1 to 64 characters that can be printed, without ':' and spaces", kind, name)}
+		return &usageError{err: fmt.Errorf("%s %q: want 1 to 64 printable characters, without ':' or spaces", kind, name)}
 	}
 	return nil
 }

@@ -109,6 +109,6 @@ func (v broken) table(w io.Writer) {
 		row(w, "fenced: the store behind the lock's fence (fencelock kv) refuses it from now on")
 	}
 	if v.Was == "holder" {
-		row(w, "not fenced: SQL, Redis, files and services learn of it with the next holder's first operation; until then it can write there")
+		row(w, "not fenced: SQL, Redis, files and services refuse it only after the next holder's first operation; until then it can write there")
 	}
 }

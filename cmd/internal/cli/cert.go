@@ -64,7 +64,7 @@ needs ca.key; keep it off the members.`,
 				return usagef(cmd, "%w", err)
 			}
 			if len(made.Hosts)+len(made.Clients) == 0 && !made.JWT {
-				return usagef(cmd, "nothing to make; pass --peers, --client or --jwt")
+				return usagef(cmd, "nothing to create; pass --peers, --client or --jwt")
 			}
 			if err := made.Check(); err != nil {
 				return usagef(cmd, "%w", err)

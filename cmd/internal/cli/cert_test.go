@@ -47,17 +47,17 @@ func TestCertCreate(t *testing.T) {
 func TestCertCreateRefusals(t *testing.T) {
 	dir := t.TempDir()
 	for args, want := range map[string]string{
-		"":                               "nothing to make",
+		"":                               "nothing to create",
 		"--client a/b":                   "want letters, digits",
 		"--client .a":                    "does not begin with",
 		"--client ca":                    "share the file ca.pem",
 		"--client a,A":                   "share the file",
 		"--client a --days 0":            "want a number, 1 to 3650",
 		"--client a --days -1":           "want a number, 1 to 3650",
-		"--client a --renew --force":     "give one of both",
+		"--client a --renew --force":     "give only one",
 		"--client a --also b:1":          "without a port",
 		"--peers a --client b":           "want a host and a port",
-		"--client x --dir /proc/nowhere": "make directory",
+		"--client x --dir /proc/nowhere": "create directory",
 	} {
 		full := append([]string{"cert", "create", "--dir", dir}, strings.Fields(args)...)
 		r := caller{}.run(full...)

@@ -74,7 +74,7 @@ func TestConfigValidate(t *testing.T) {
 	c.run("config", "validate", tab).want(t, codeFailure, "fencelock: "+tab+":2: found character")
 	twice := fileOf(t, "client:\n  ttl: 7s\n  ttl: 8s\n")
 	c.run("config", "validate", twice).want(t, codeFailure, "fencelock: "+twice+`:3: client.ttl is already set at line 2`)
-	c.run("config", "validate", fileOf(t, "client: {cert: x}\n")).want(t, codeFailure, "--cert and --key go together")
+	c.run("config", "validate", fileOf(t, "client: {cert: x}\n")).want(t, codeFailure, "--cert and --key must be given together")
 	c.with("FENCELOCK_CLIENT_KEY=/none", "FENCELOCK_CLIENT_CERT=/none").run("config", "validate", good).want(t, codeFailure, "/none")
 	c.run("config", "validate", "a", "b").want(t, codeUsage, "at most FILE")
 	c.run("config").want(t, codeUsage, "want one of show, validate")

@@ -23,7 +23,7 @@ func newConsoleCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "console",
 		Short: "See locks and members in a browser",
-		Long: `Open the console: who holds what, who waits, what is stuck, and the state of the
+		Long: `Open the console: who holds what, who is waiting, what is stuck, and the state of the
 members. The member on this host serves it at 127.0.0.1:2382. With --endpoints, or
 without such a member, this command serves it until SIGINT or SIGTERM, on a free port of
 this host.
@@ -46,7 +46,7 @@ grant"), or import your certificate into the browser and open a member's own con
 				return &usageError{err: err}
 			}
 			if settings.Username != "" {
-				return usagef(cmd, "leave --user out: the page asks who you are")
+				return usagef(cmd, "omit --user: the page asks you to log in")
 			}
 			server, err := serveHTTP(cmd.Context(), "127.0.0.1:0", httpapi.Config{Client: settings, ConsoleOnly: true}, console.Config{Break: cfg.Server.Break}, nil)
 			if err != nil {

@@ -51,7 +51,7 @@ update is lost without the fence, and none with it.
 func newDemoWorkerCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:    demoWorker,
-		Short:  "Be a worker of the demo",
+		Short:  "Run a worker of the demo",
 		Hidden: true,
 		Args:   arguments(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -97,7 +97,7 @@ func (a *app) demoVerdict(report demo.Report, format string) error {
 		printing = a.print(format, demoReport{report})
 	}
 	if err := report.Check(); err != nil {
-		err = fmt.Errorf("demo: not every run ended as it must; please report this, with the demo's output:\n%w", err)
+		err = fmt.Errorf("demo: not every run ended as expected; please report this, with the demo's output:\n%w", err)
 		return &exitError{codeFailure, errors.Join(err, printing)}
 	}
 	return printing
@@ -120,7 +120,7 @@ func (p *pictureFile) addFlag(flags *pflag.FlagSet, of string) {
 func (p pictureFile) check(cmd *cobra.Command) error {
 	if p == "" {
 		if cmd.Flags().Changed("html") {
-			return usagef(cmd, "--html: the file's name is empty")
+			return usagef(cmd, "--html: the file name is empty")
 		}
 		return nil
 	}

@@ -24,7 +24,7 @@ import (
 func newGatewayCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "gateway",
-		Short: "Serve the HTTP API and the console beside a cluster",
+		Short: "Serve the HTTP API and the console for a remote cluster",
 		Long: `Serve the HTTP API and the console for a cluster that runs elsewhere, or for an etcd without
 fencelock's members, until SIGINT or SIGTERM. Members of fencelock serve it
 themselves, at 127.0.0.1:2382.
@@ -47,7 +47,7 @@ it is served over TLS.`,
 				return &usageError{err: err}
 			}
 			if settings.Username != "" {
-				return usagef(cmd, "the gateway has no user of its own: leave --user out, callers log in as themselves")
+				return usagef(cmd, "the gateway has no user of its own: omit --user; callers log in as themselves")
 			}
 			return a.runGateway(cmd.Context(), address, httpapi.Config{Client: settings, Hosts: cfg.Server.HTTPHosts}, console.Config{Break: cfg.Server.Break}, cfg.Server.ClientTLS)
 		}),
@@ -150,7 +150,7 @@ func besideMember(ctx context.Context, m *cluster.Member, member cluster.Config,
 	server, err := serveHTTP(ctx, address, httpapi.Config{Client: toMember, Hosts: all.Server.HTTPHosts, OnBehalf: m.OnBehalf},
 		console.Config{Break: all.Server.Break, AsMember: m.AsMember}, secure)
 	if err != nil && optional {
-		member.Logger.Info("no HTTP API from this member: " + err.Error())
+		member.Logger.Info("the HTTP API is disabled on this member: " + err.Error())
 		return nil, nil
 	}
 	return server, err

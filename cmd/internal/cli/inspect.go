@@ -107,7 +107,7 @@ func (i inspection) state() string {
 	case len(i.Waiters) > 0:
 		return fmt.Sprintf("held, %d waiting", len(i.Waiters))
 	}
-	return "held, nobody waits"
+	return "held, no waiters"
 }
 
 func (f *fence) text() string {

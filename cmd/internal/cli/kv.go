@@ -87,7 +87,7 @@ func (g *guarded) sequencerFor(cmd *cobra.Command) (fencing.Sequencer, error) {
 	given := cmd.Flags().Changed("sequencer")
 	if g.peek {
 		if given {
-			return fencing.Sequencer{}, usagef(cmd, "--peek reads without a sequencer; give one of --peek and --sequencer")
+			return fencing.Sequencer{}, usagef(cmd, "--peek reads without a sequencer; give either --peek or --sequencer")
 		}
 		return fencing.Sequencer{}, nil
 	}
@@ -98,7 +98,7 @@ func (g *guarded) sequencerFor(cmd *cobra.Command) (fencing.Sequencer, error) {
 	if text == "" {
 		hint := ""
 		if cmd.Flags().Lookup("peek") != nil {
-			hint = "; --peek only looks, and needs none"
+			hint = "; to read without one, pass --peek"
 		}
 		return fencing.Sequencer{}, usagef(cmd, `no sequencer; run it under "fencelock lock %s -- COMMAND", or pass --sequencer%s`, g.guard, hint)
 	}
@@ -107,7 +107,7 @@ func (g *guarded) sequencerFor(cmd *cobra.Command) (fencing.Sequencer, error) {
 		return fencing.Sequencer{}, misuse(cmd, err)
 	}
 	if seq.Lock != g.guard {
-		return fencing.Sequencer{}, misuse(cmd, fmt.Errorf("%w: %s does not open the records of %q; take that lock", fencing.ErrWrongGuard, seq, g.guard))
+		return fencing.Sequencer{}, misuse(cmd, fmt.Errorf("%w: %s does not give access to the records of %q; take that lock", fencing.ErrWrongGuard, seq, g.guard))
 	}
 	return seq, nil
 }
@@ -153,7 +153,7 @@ is 4.`,
 				return misuse(cmd, err)
 			}
 			if g.raw && g.base64 {
-				return usagef(cmd, "--raw and --base64 exclude each other")
+				return usagef(cmd, "--raw and --base64 are mutually exclusive")
 			}
 			return g.open(cmd, func(at opened) error {
 				if g.raw && at.config.Output != "table" {
@@ -204,7 +204,7 @@ func newKVListCommand(a *app) *cobra.Command {
 		Long: `Print all records, or those whose keys begin with PREFIX, sorted by key. Unprintable
 text is quoted. With "-o json" and "-o yaml", keys and values that are not UTF-8 are in
 base64, as the fields "key_encoding" and "encoding" say.`,
-		Args: arguments(1, 2, "GUARD and perhaps PREFIX"),
+		Args: arguments(1, 2, "GUARD and an optional PREFIX"),
 		RunE: interruptible(func(cmd *cobra.Command, args []string) error {
 			g.guard = args[0]
 			if len(args) == 2 {
@@ -297,7 +297,7 @@ func readValue(ctx context.Context, in io.Reader) ([]byte, error) {
 	case err != nil:
 		return nil, fmt.Errorf("read the value: %w", err)
 	case len(read) > maxValue:
-		return nil, &usageError{err: fmt.Errorf("the value has more than %d bytes, which no member takes", maxValue)}
+		return nil, &usageError{err: fmt.Errorf("the value has more than %d bytes, which no member accepts", maxValue)}
 	}
 	return read, nil
 }
@@ -416,7 +416,7 @@ func decodeBase64(text []byte) ([]byte, error) {
 	joined := strings.TrimRight(strings.Join(strings.Fields(string(text)), ""), "=")
 	value, err := base64.RawStdEncoding.DecodeString(joined)
 	if err != nil {
-		return nil, fmt.Errorf("the value is no base64: %w", err)
+		return nil, fmt.Errorf("the value is not valid base64: %w", err)
 	}
 	return value, nil
 }

@@ -157,7 +157,7 @@ func (a *app) files() (in, out, err *os.File, fault error) {
 	out, isOut := a.Stdout.(*os.File)
 	err, isErr := a.Stderr.(*os.File)
 	if !isIn || !isOut || !isErr {
-		return nil, nil, nil, errors.New("standard input, output and error are no files of this process, so no command can have them")
+		return nil, nil, nil, errors.New("standard input, output and error are not files, so a command cannot inherit them")
 	}
 	return in, out, err, supervisor.Supported()
 }
@@ -330,7 +330,7 @@ Exit codes:
   COMMAND's own, or 128+n if signal n ended it
   123   the lock was lost before COMMAND ended
   124   somebody else holds the lock (--wait, --try); -E changes this code
-  125   fencelock failed or was used wrongly
+  125   fencelock failed or was used incorrectly
   126   COMMAND cannot be executed
   127   COMMAND was not found`
 
@@ -384,19 +384,19 @@ func shortened(text string) string {
 func (o *lockOptions) check(cmd *cobra.Command, names, command []string) error {
 	switch {
 	case cmd.Flags().Changed("wait") && cmd.Flags().Changed("timeout"):
-		return usagef(cmd, "--wait and --timeout are one setting; give one of them")
+		return usagef(cmd, "--wait and --timeout are the same setting; give only one")
 	case o.try && o.wait > 0:
-		return usagef(cmd, "--try and --wait exclude each other")
+		return usagef(cmd, "--try and --wait are mutually exclusive")
 	case o.atLeast > client.MaxTTL, cmd.Flags().Changed("at-least") && o.atLeast == 0:
 		return usagef(cmd, "--at-least: want more than 0, and at most %v", client.MaxTTL)
 	case o.atLeast > 0 && (o.wait > 0 || o.shared || o.limit > 0):
-		return usagef(cmd, "--at-least goes with neither --wait, since who waits runs the command again later, nor --shared, nor --limit")
+		return usagef(cmd, "--at-least cannot be combined with --shared, --limit or --wait (a waiter would run the command a second time)")
 	case o.shared && o.limit > 0:
-		return usagef(cmd, "--shared and --limit exclude each other: a lock is shared by all who only read, a semaphore by any --limit of them")
+		return usagef(cmd, "--shared and --limit are mutually exclusive: --shared admits any number of readers, --limit a fixed number of holders")
 	case (o.shared || o.limit > 0) && len(names) > 1:
 		return usagef(cmd, "%d names: --shared and --limit take one; several locks are held exclusively", len(names))
 	case o.hold && len(command) > 0:
-		return usagef(cmd, "--hold means to hold without a command; leave it out, or the command")
+		return usagef(cmd, "--hold holds locks without a command; omit either --hold or the command")
 	}
 	return nil
 }

@@ -57,7 +57,7 @@ func (h *holding) run(a *app, signals *signals) error {
 	a.note(append(result.Notes, note)...)
 	switch {
 	case lost != nil:
-		return h.lostError(lost, "the command was ended, and its work may be incomplete")
+		return h.lostError(lost, "the command was terminated, and its work may be incomplete")
 	case err != nil:
 		return commandError(err)
 	}
@@ -305,7 +305,7 @@ type interruption struct {
 }
 
 func (i *interruption) Error() string {
-	return fmt.Sprintf("%s: the wait was ended by a signal (%v)", i.what, i.by)
+	return fmt.Sprintf("%s: the wait was interrupted by a signal (%v)", i.what, i.by)
 }
 
 // code returns the exit code that a shell reports for a process killed by the signal.
@@ -333,7 +333,7 @@ func newKeeperCommand(a *app) *cobra.Command {
 		RunE: func(*cobra.Command, []string) error {
 			line, ok := a.Stdin.(*os.File)
 			if !ok {
-				return errors.New("standard input is no file of this process")
+				return errors.New("standard input is not a file")
 			}
 			return supervisor.Keeper(line)
 		},

@@ -93,7 +93,7 @@ func TestAtLeastOfACommandThatCannotRun(t *testing.T) {
 func TestAtLeastGoesWithoutWaiting(t *testing.T) {
 	c := at(deadEndpoint)
 	for _, args := range [][]string{{"--at-least", "1m", "--wait", "1s"}, {"--at-least", "1m", "--shared"}, {"--at-least", "1m", "--limit", "2"}} {
-		c.run(append([]string{"lock", "x"}, args...)...).want(t, codeLockFailure, "--at-least goes with neither --wait")
+		c.run(append([]string{"lock", "x"}, args...)...).want(t, codeLockFailure, "--at-least cannot be combined with")
 	}
 	c.run("lock", "x", "--at-least", "0").want(t, codeLockFailure, "--at-least: want more than 0")
 }

@@ -106,7 +106,7 @@ func (t *waitTeller) holder(ctx context.Context) string {
 		holders, waiters, err := t.queue(ctx, name)
 		switch {
 		case err != nil:
-			return ": the cluster does not say who holds it"
+			return ": the holder is unknown"
 		case len(holders) == 0 || slices.ContainsFunc(holders, own):
 			continue
 		}
@@ -123,7 +123,7 @@ func (t *waitTeller) holder(ctx context.Context) string {
 			text += fmt.Sprintf(" and %d more", more)
 		}
 		if before := slices.IndexFunc(waiters, own); before > 0 {
-			text += fmt.Sprintf("; %d waiting before this command", before)
+			text += fmt.Sprintf("; %d waiting ahead of this command", before)
 		}
 		return text
 	}

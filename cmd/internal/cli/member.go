@@ -94,7 +94,7 @@ func (r *roster) find(ctx context.Context, who string) (members.Member, members.
 	}
 	m, ok := list.Find(who)
 	if !ok {
-		return m, list, fmt.Errorf("member %q: %w; \"fencelock member list\" shows all", who, errNotFound)
+		return m, list, fmt.Errorf("member %q: %w; \"fencelock member list\" shows all members", who, errNotFound)
 	}
 	return m, list, nil
 }
@@ -168,7 +168,7 @@ func (r *roster) list(ctx context.Context) error {
 		if list, alone = members.Read(any, r.etcd, clientv3.WithSerializable()); alone != nil {
 			return err
 		}
-		err = fmt.Errorf("no quorum, this is what one member knows: %w", err)
+		err = fmt.Errorf("no quorum; showing one member's view: %w", err)
 	}
 	return errors.Join(r.app.print(r.cfg.Output, statesOf(r.survey(ctx, list))), err)
 }
@@ -271,7 +271,7 @@ func newMemberRemoveCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "remove NAME|ID",
 		Short: "Remove a member for good",
-		Long: `Remove a member for good, whether it runs or not. This is refused if the other members
+		Long: `Remove a member for good, whether or not it is running. This is refused if the other members
 would have no quorum. A leader hands over leadership first. The process of the removed
 member exits by itself, and its data directory can be deleted.`,
 		Args: arguments(1, 1, "NAME or ID"),
@@ -290,7 +290,7 @@ func (r *roster) removeOne(ctx context.Context, who string, o changeOptions) err
 	}
 	states := r.survey(ctx, list)
 	if err := members.CheckRemove(states, m.ID); err != nil {
-		return fmt.Errorf("member %s is not removed: %w", m, err)
+		return fmt.Errorf("cannot remove member %s: %w", m, err)
 	}
 	if err := r.app.confirm(ctx, o.yes, fmt.Sprintf("Remove member %s (id %s) for good?", m, m.Hex())); err != nil {
 		return err
@@ -299,5 +299,5 @@ func (r *roster) removeOne(ctx context.Context, who string, o changeOptions) err
 		return err
 	}
 	r.warn(list)
-	return r.app.print(r.cfg.Output, changed{ID: m.Hex(), Name: m.Name, Change: "removed", hint: "; its process ends by itself, and its data directory can be deleted"})
+	return r.app.print(r.cfg.Output, changed{ID: m.Hex(), Name: m.Name, Change: "removed", hint: "; its process exits by itself, and its data directory can be deleted"})
 }

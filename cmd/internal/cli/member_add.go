@@ -77,7 +77,7 @@ func peerURLs(list members.List, addresses string) ([]string, error) {
 // before is the member that it replaces, if any.
 func (r *roster) add(ctx context.Context, list members.List, peers []string, before members.Member) error {
 	if there, ok := list.At(peers); ok && there.Name != "" {
-		return fmt.Errorf("%s is the address of member %q already; to replace that one, run \"fencelock member replace %s\"", strings.Join(peers, ","), there.Name, there.Name)
+		return fmt.Errorf("%s is the address of member %q; to replace that member, run \"fencelock member replace %s\"", strings.Join(peers, ","), there.Name, there.Name)
 	}
 	m, list, err := r.change.AddLearner(ctx, peers)
 	if err != nil {
@@ -185,7 +185,7 @@ If the command is interrupted, run it again.`,
 	}
 	o.addFlags(cmd, true)
 	cmd.Flags().StringVar(&o.peer, "peer", "", "peer address of the new member (default: that of the old one)")
-	cmd.Flags().BoolVar(&o.force, "force", false, "replace a member that still runs")
+	cmd.Flags().BoolVar(&o.force, "force", false, "replace a member that is still running")
 	return cmd
 }
 
@@ -224,13 +224,13 @@ func (r *roster) retire(ctx context.Context, list members.List, old members.Memb
 	states := r.survey(ctx, list)
 	for _, s := range states {
 		if s.ID == old.ID && s.Reachable && !o.force {
-			return fmt.Errorf("member %s is alive, it answers at %s; to move it to another host, let the new one join and remove this one; --force replaces it all the same", old, s.Endpoint)
+			return fmt.Errorf("member %s is alive and answers at %s; to move it to another host, let the new one join and remove this one; --force replaces it anyway", old, s.Endpoint)
 		}
 	}
 	if err := members.CheckRemove(states, old.ID); err != nil {
-		return fmt.Errorf("member %s is not replaced: %w", old, err)
+		return fmt.Errorf("cannot replace member %s: %w", old, err)
 	}
-	if err := r.app.confirm(ctx, o.yes, fmt.Sprintf("Replace member %s (id %s) by an empty one at %s?", old, old.Hex(), strings.Join(peers, ","))); err != nil {
+	if err := r.app.confirm(ctx, o.yes, fmt.Sprintf("Replace member %s (id %s) with an empty one at %s?", old, old.Hex(), strings.Join(peers, ","))); err != nil {
 		return err
 	}
 	r.tell(fmt.Sprintf("removing %s; if this is interrupted, finish it with: fencelock member replace %s --peer %s", old, visible(old.Name), strings.Join(peers, ",")))
@@ -247,8 +247,8 @@ func (r *roster) resumeReplace(ctx context.Context, list members.List, who strin
 	}
 	peers, err := peerURLs(list, address)
 	if err != nil {
-		return fmt.Errorf("member %q: %w; \"fencelock member list\" shows all; if it was removed already, say with --peer where its successor is to be", who, errNotFound)
+		return fmt.Errorf("member %q: %w; \"fencelock member list\" shows all members; if it was already removed, pass the new member's address with --peer", who, errNotFound)
 	}
-	r.tell(fmt.Sprintf("no member %q: taken as removed already", who))
+	r.tell(fmt.Sprintf("no member %q: assuming that it was already removed", who))
 	return r.add(ctx, list, peers, members.Member{})
 }

@@ -113,7 +113,7 @@ func TestMemberRemoveKeepsQuorum(t *testing.T) {
 	c := at(cluster.Endpoints()...).with("FENCELOCK_CLIENT_DIAL_TIMEOUT=2s")
 	cluster.Kill(2)
 	cluster.Leader(testContext(t))
-	c.run("member", "remove", "m1").want(t, codeFailure, "member m1 is not removed: the cluster would lose its quorum: 2 would be left (m0, m2), 2 must answer, and 1 do (m0)")
+	c.run("member", "remove", "m1").want(t, codeFailure, "cannot remove member m1: the cluster would lose its quorum: 2 would be left (m0, m2), 2 must answer, and 1 do (m0)")
 	if r := c.run("member", "remove", "m2"); r.code != codeOK {
 		t.Errorf("remove the dead member: %+v", r)
 	}
@@ -131,7 +131,7 @@ func TestMemberListWithoutQuorum(t *testing.T) {
 	if len(list) != 3 || list["m2"]["reachable"] != true || list["m0"]["reachable"] != false {
 		t.Errorf("members %v, want three of which m2 answers", list)
 	}
-	c.run("member", "list").want(t, codeFailure, "no quorum, this is what one member knows")
+	c.run("member", "list").want(t, codeFailure, "no quorum; showing one member's view")
 }
 
 // A dead member is replaced, and the command for its successor is printed. If the command

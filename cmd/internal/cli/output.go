@@ -54,13 +54,13 @@ func (a *app) printNow(format string, v any, line func() string) error {
 	case "json":
 		text, err := json.Marshal(v)
 		if err != nil {
-			return fmt.Errorf("word the result: %w", err)
+			return fmt.Errorf("encode the result: %w", err)
 		}
 		return a.write(string(text) + "\n")
 	case "yaml":
 		text, err := yaml.Marshal(v)
 		if err != nil {
-			return fmt.Errorf("word the result: %w", err)
+			return fmt.Errorf("encode the result: %w", err)
 		}
 		return a.write("---\n" + string(text))
 	}

@@ -94,7 +94,7 @@ func probeAll(ctx context.Context, cluster config.Client) []error {
 }
 
 // errNoMember: the endpoint belongs to another service.
-var errNoMember = errors.New("it answers, but not as a member does; is it another service?")
+var errNoMember = errors.New("it answers, but is not a member; is it another service?")
 
 // probe returns what is wrong with an endpoint. HTTP has the more precise errors, but an
 // answer over gRPC overrides them, because a member with TLS serves nothing else.
@@ -160,7 +160,7 @@ func advice(err error) string {
 	case errors.As(err, &notTLS), strings.Contains(err.Error(), "HTTP response to HTTPS client"):
 		return "it does not use TLS; write http://, and leave out --cacert, --cert and --key"
 	case strings.Contains(err.Error(), "remote error: tls:"):
-		return fmt.Sprintf("it refuses this client's certificate, or the lack of one (%v); pass one with --cert and --key", err)
+		return fmt.Sprintf("it refuses this client's certificate, or none was given (%v); pass a valid one with --cert and --key", err)
 	case errors.As(err, &noHost):
 		return fmt.Sprintf("no such host (%v)", noHost)
 	case late && errors.As(err, &dialing) && dialing.Op == "dial":

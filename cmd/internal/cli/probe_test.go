@@ -47,7 +47,7 @@ func TestWhyNoAnswer(t *testing.T) {
 	dead := deadEndpoint
 	for endpoint, want := range map[string]string{
 		silent:                  silent + ": it accepts connections, but does not answer",
-		web:                     web + ": it answers, but not as a member does",
+		web:                     web + ": it answers, but is not a member",
 		rude:                    rude + ": it closes the connection",
 		dead:                    dead + ": connection refused",
 		"https://" + rude:       "https://" + rude + ": it closes the connection",

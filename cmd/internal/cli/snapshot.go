@@ -69,7 +69,7 @@ func newSnapshotSaveCommand(a *app) *cobra.Command {
 		Use:   "save FILE",
 		Short: "Save a snapshot of the cluster to a file",
 		Long: `Save a snapshot of the cluster to a file, and check it. Members that are behind the
-cluster are passed over. If authentication is on, only root may do this.
+cluster are skipped. If authentication is on, only root may do this.
 
 The file contains all data and the hashes of passwords. Its mode is 0600.`,
 		Args: arguments(1, 1, "FILE"),
@@ -196,7 +196,7 @@ with the same file and the same --floor; the command prints what to run on the o
 			}
 			if restored.ClockBehind {
 				fmt.Fprintf(a.Stderr, "fencelock: %s: warning: this host's clock, %s, is behind the tokens of the snapshot, or wrong; if it is wrong, set it and restore again. "+
-					"Tokens will be ahead of clocks from here on: give a number, not now, to a later --token-floor\n", commandName(cmd), time.Now().UTC().Format(time.RFC3339))
+					"Tokens will be ahead of clocks from here on: if you use --token-floor later, give a number instead of now\n", commandName(cmd), time.Now().UTC().Format(time.RFC3339))
 			}
 			return a.print(cfg.Output, restoredState(restored, cfg))
 		}),
@@ -270,5 +270,5 @@ func (r restored) table(w io.Writer) {
 		r.DataDir, r.Snapshot.Revision, r.Snapshot.Path, words.Count(r.Dropped, "key"), words.Count(r.Fences, "fence"))
 	fmt.Fprintf(w, "Every token will be above %d.\n\n", r.Floor)
 	fmt.Fprintf(w, "On every other host of the new cluster, with a copy of the file:\n\n  %s\n\n", r.Others)
-	fmt.Fprintf(w, "Then on every host, with the flags that it is always started with:\n\n  %s\n", r.Start)
+	fmt.Fprintf(w, "Then on every host, with its usual flags:\n\n  %s\n", r.Start)
 }

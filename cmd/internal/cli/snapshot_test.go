@@ -74,7 +74,7 @@ func TestSnapshot(t *testing.T) {
 		t.Errorf("got %q, want a table", got)
 	}
 	alone.run("snapshot", "verify", filepath.Join(dir, "none")).want(t, codeFailure, "no such file")
-	alone.run("snapshot", "verify", os.Args[0]).want(t, codeFailure, "does not begin like a database")
+	alone.run("snapshot", "verify", os.Args[0]).want(t, codeFailure, "does not look like an etcd database")
 	alone.with("FENCELOCK_CLIENT_DIAL_TIMEOUT=200ms").run("snapshot", "save", filepath.Join(dir, "t.db")).
 		want(t, codeFailure, "read the cluster's revision", "majority")
 }

@@ -134,7 +134,7 @@ func quorum(ctx context.Context, c *client.Client, within time.Duration) error {
 	_, err := c.Inspect(ctx, "any")
 	switch {
 	case errors.Is(err, client.ErrUnavailable):
-		return fmt.Errorf("no quorum: %w for %v; are a majority of the members running, and do they reach each other?", client.ErrUnavailable, within)
+		return fmt.Errorf("no quorum: %w for %v; are a majority of the members running, and can they reach each other?", client.ErrUnavailable, within)
 	case errors.Is(err, client.ErrTwoClusters), ctx.Err() != nil:
 		return err
 	}
@@ -185,7 +185,7 @@ func (s clusterState) oneCluster() error {
 		case first.Cluster == "":
 			first = e
 		default:
-			return fmt.Errorf("%s and %s belong to different clusters, %s and %s, and a lock has a holder in each; leave one out of the endpoints everywhere, and stop the cluster that is not wanted",
+			return fmt.Errorf("%s and %s belong to different clusters, %s and %s, and a lock has a holder in each; leave one out of the endpoints everywhere, and stop the cluster that you do not want",
 				first.Endpoint, e.Endpoint, first.Cluster, e.Cluster)
 		}
 	}
@@ -249,7 +249,7 @@ is not, the exit code is 1. With --live, ask only whether it is alive.`,
 			}
 			address := cfg.Server.HealthAddress()
 			if address == "" {
-				return usagef(cmd, `the member does not say: --listen-metrics is "off"`)
+				return usagef(cmd, `cannot check the member: --listen-metrics is "off"`)
 			}
 			path := "/readyz"
 			if live {
@@ -274,7 +274,7 @@ func (a *app) askHealth(ctx context.Context, url string) error {
 	transport := &http.Transport{DisableKeepAlives: true} // no proxy for this host
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
-		return fmt.Errorf("health: ask %s: %w; does the member run, and is --listen-metrics the same here?", url, err)
+		return fmt.Errorf("health: ask %s: %w; is the member running, and is --listen-metrics the same here?", url, err)
 	}
 	defer resp.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(resp.Body, healthBytes))

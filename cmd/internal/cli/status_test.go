@@ -260,6 +260,6 @@ func TestHealth(t *testing.T) {
 	if err := m.Close(); err != nil {
 		t.Error(err)
 	}
-	c.run("health").want(t, codeFailure, "fencelock: health: ask http://"+address+"/readyz", "does the member run")
+	c.run("health").want(t, codeFailure, "fencelock: health: ask http://"+address+"/readyz", "is the member running")
 	caller{}.run("health", "--listen-metrics", "off").want(t, codeUsage, `--listen-metrics is "off"`)
 }

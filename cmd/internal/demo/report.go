@@ -87,7 +87,7 @@ func (r Result) lost() string {
 func (r Report) Check() error {
 	var errs []error
 	if want := len(scenes()); len(r.Cases) != want {
-		errs = append(errs, fmt.Errorf("%d runs were played, want %d", len(r.Cases), want))
+		errs = append(errs, fmt.Errorf("%d runs finished, want %d", len(r.Cases), want))
 	}
 	for _, result := range r.Cases {
 		if err := result.check(); err != nil {

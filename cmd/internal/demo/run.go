@@ -86,7 +86,7 @@ type actor struct {
 func play(ctx context.Context, s scene, c *client.Client, command []string, dir string) (Result, error) {
 	runtime.LockOSThread() // PDEATHSIG is sent when the thread that started the process ends
 	defer runtime.UnlockOSThread()
-	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("it takes longer than %v", limit))
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("timed out after %v", limit))
 	defer cancel()
 	r := &run{ctx: ctx, start: time.Now(), command: command, job: job{Endpoints: c.Etcd().Endpoints(), Lock: "accounts/" + s.String()}}
 	if !s.fenced {

@@ -87,7 +87,7 @@ func TestWrongUsage(t *testing.T) {
 		"lock --wait -1s x -- true":          "--wait",
 		"lock -w abc x -- true":              "--wait",
 		"lock -n -w 1s x -- true":            "exclude",
-		"lock -w 1s --timeout 1s x -- true":  "one setting",
+		"lock -w 1s --timeout 1s x -- true":  "the same setting",
 		"lock --timeout abc x -- true":       "such as 30s",
 		"lock --ttl 9999999h x -- true":      "at most 250000h0m0s",
 		"lock --grace abc x -- true":         "such as 30s",

@@ -98,7 +98,7 @@ func Gate(args []string) error {
 	unix.CloseOnExec(fd)
 	line := os.NewFile(uintptr(fd), "fencelock")
 	if _, err := io.ReadFull(line, make([]byte, 1)); err != nil {
-		return errors.New("fencelock has ended before the command began")
+		return errors.New("fencelock exited before the command started")
 	}
 	err = execute(args[1], args[2:])
 	if errno := syscall.Errno(0); errors.As(err, &errno) {

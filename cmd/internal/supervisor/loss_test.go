@@ -117,7 +117,7 @@ func TestToldToEndIsLost(t *testing.T) {
 		proxy.Stall()
 		p.expect("term")
 		p.stdin.Close()
-		p.ends(123, "given up for lost", "the command was ended")
+		p.ends(123, "considered lost", "the command was terminated")
 	})
 	p, proxy = throughProxy(t, other, `trap "echo term" TERM; echo ready; while :; do sleep 0.01; done`)
 	p.expect("ready")
@@ -125,7 +125,7 @@ func TestToldToEndIsLost(t *testing.T) {
 		proxy.Stall()
 		p.expect("term")
 		proxy.Pass()
-		p.ends(123, "given up for lost")
+		p.ends(123, "considered lost")
 		other.isFree("x")
 	})
 }

@@ -28,7 +28,7 @@ func Resolve(args []string, path string) (Command, error) {
 	if path == "" {
 		path = defaultPath
 	}
-	err := fmt.Errorf("%w: %q is in no directory of PATH", ErrNotFound, name)
+	err := fmt.Errorf("%w: %q is not in PATH", ErrNotFound, name)
 	for _, folder := range filepath.SplitList(path) {
 		file := filepath.Join(folder, name)
 		fault := executable(file)
@@ -53,7 +53,7 @@ func executable(file string) error {
 	case info.IsDir():
 		return fmt.Errorf("%w: %q is a directory", ErrNotExecutable, file)
 	case unix.Access(file, unix.X_OK) != nil:
-		return fmt.Errorf("%w: no permission for %q; perhaps chmod +x", ErrNotExecutable, file)
+		return fmt.Errorf("%w: no permission for %q; try chmod +x", ErrNotExecutable, file)
 	}
 	return nil
 }

@@ -200,7 +200,7 @@ func (r *run) result(status syscall.WaitStatus) Result {
 		result.Code = 128 + int(status.Signal())
 	}
 	if r.denied {
-		result.Notes = append(result.Notes, "the command could not be killed: it has other privileges than fencelock (sudo?)")
+		result.Notes = append(result.Notes, "the command could not be killed: it runs with different privileges than fencelock (sudo?)")
 	}
 	if r.lost {
 		result.Lost = errNearEnd

@@ -21,7 +21,7 @@ var (
 	ErrNotExecutable = errors.New("command cannot be executed")
 
 	// errNearEnd is the reason for a loss that was declared before the deadline.
-	errNearEnd = errors.New("given up for lost shortly before the session's deadline, since no renewal was answered")
+	errNearEnd = errors.New("considered lost, because the session could not be renewed and was about to expire")
 )
 
 // Command is a program to run.

@@ -128,7 +128,7 @@ func takeTurn(ctx context.Context, etcd *clientv3.Client) error {
 	case errors.Is(err, rpctypes.ErrNoSpace):
 		return nil
 	case err != nil:
-		return fmt.Errorf("take the turn: %w", err)
+		return fmt.Errorf("acquire the defragmentation lock: %w", err)
 	}
 	return nil
 }
