@@ -64,20 +64,14 @@ func (f *following) run(ctx context.Context, every time.Duration, log *zap.Logge
 	tick := time.NewTicker(every)
 	defer tick.Stop()
 	for last := time.Now(); ; {
-		before, _, _ := f.look()
 		switch {
 		case led():
 			last = time.Now()
-			f.become(followed)
+			f.become(followed, log)
 		case time.Since(last) < f.patience:
-			f.become(waiting)
+			f.become(waiting, log)
 		default:
-			f.become(alone)
-		}
-		if now, _, _ := f.look(); now == alone && before != alone {
-			log.Warn("no majority: this member has no leader, and cannot grant or renew locks; check the other members and the network")
-		} else if now != alone && before == alone {
-			log.Warn("the majority is back: this member has a leader again")
+			f.become(alone, log)
 		}
 		select {
 		case <-tick.C:
@@ -87,7 +81,7 @@ func (f *following) run(ctx context.Context, every time.Duration, log *zap.Logge
 	}
 }
 
-func (f *following) become(state followState) {
+func (f *following) become(state followState, log *zap.Logger) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.state == state {
@@ -96,7 +90,9 @@ func (f *following) become(state followState) {
 	switch {
 	case state == alone:
 		f.end()
+		log.Warn("no majority: this member has no leader, and cannot grant or renew locks; check the other members and the network")
 	case f.state == alone:
+		log.Warn("the majority is back: this member has a leader again")
 		f.calls, f.end = context.WithCancel(context.Background())
 	}
 	f.state = state

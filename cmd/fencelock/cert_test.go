@@ -38,7 +38,9 @@ func TestCertificatesAlone(t *testing.T) {
 		t.Errorf("the command printed %q, want a sequencer of orders/1", locked.stdout)
 	}
 	joinAsPrinted(t, as("root", "member", "add", clustertest.FreeAddress(t), "-o", "json").want(t, 0))
-	server.await(t, "no majority") // the second of two members has stopped
+	for line := ""; !strings.Contains(line, "no majority"); { // the second of two members has stopped
+		line, _ = server.await(t, "")
+	}
 	as("root", "status", "--dial-timeout", "1s").want(t, 1, client+": it is running, but has no majority")
 	as("root", "lock", "x", "--dial-timeout", "1s").want(t, 125, client+": it is running, but has no majority")
 	server.end(t, syscall.SIGTERM)

@@ -108,7 +108,7 @@ func newAlarmListCommand(a *app) *cobra.Command {
 				names := memberNames(cmd.Context(), c.Etcd())
 				list := alarmList{}
 				for _, raised := range alarms {
-					list = append(list, alarm{raised.Alarm.String(), hex(raised.MemberID), names[raised.MemberID]})
+					list = append(list, alarm{raised.Alarm.String(), hex(raised.MemberID), names[hex(raised.MemberID)]})
 				}
 				return a.print(cfg.Output, list)
 			})

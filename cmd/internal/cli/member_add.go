@@ -241,11 +241,7 @@ func (r *roster) retire(ctx context.Context, list members.List, old members.Memb
 // resumeReplace continues an interrupted replacement: the old member is no longer in the
 // list. If its name was only misspelt, etcd refuses the new member.
 func (r *roster) resumeReplace(ctx context.Context, list members.List, who string, o replaceOptions) error {
-	address := o.peer
-	if address == "" {
-		address = who
-	}
-	peers, err := peerURLs(list, address)
+	peers, err := peerURLs(list, cmp.Or(o.peer, who))
 	if err != nil {
 		return fmt.Errorf("member %q: %w; \"fencelock member list\" shows all members; if it was already removed, pass the new member's address with --peer", who, errNotFound)
 	}

@@ -14,8 +14,6 @@ import (
 	"github.com/spf13/cobra"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/members"
@@ -48,15 +46,16 @@ func askAll(ctx context.Context, c *client.Client, cfg config.Client) (clusterSt
 	each, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
 	defer cancel()
 	state, errs := clusterState{Endpoints: make([]endpointState, len(cfg.Endpoints))}, make([]error, len(cfg.Endpoints))
-	names := sync.OnceValue(func() map[uint64]string { return memberNames(each, c.Etcd()) })
+	names := sync.OnceValue(func() map[string]string { return memberNames(each, c.Etcd()) })
 	var work sync.WaitGroup
 	for i, endpoint := range cfg.Endpoints {
 		work.Go(func() {
 			state.Endpoints[i], errs[i] = ask(each, c.Etcd(), endpoint)
-			names()                                        // waits until any member answers
-			if status.Code(errs[i]) == codes.Unavailable { // it may have started since
+			known := names()                         // waits until any member answers
+			if errs[i] != nil && each.Err() == nil { // it may have started since
 				state.Endpoints[i], errs[i] = ask(each, c.Etcd(), endpoint)
 			}
+			state.Endpoints[i].Name = known[state.Endpoints[i].ID]
 			if errs[i] != nil {
 				state.Endpoints[i].Errors = []string{unanswered(ctx, cfg, endpoint, errs[i])}
 			}
@@ -68,7 +67,6 @@ func askAll(ctx context.Context, c *client.Client, cfg config.Client) (clusterSt
 		return state, outcome.Refused("status", rpctypes.ErrUserEmpty)
 	}
 	state.Quorum = err == nil
-	state.name(names())
 	if mixed := state.oneCluster(); mixed != nil {
 		state.Quorum, err = false, mixed
 	}
@@ -103,7 +101,7 @@ func ask(ctx context.Context, etcd *clientv3.Client, endpoint string) (endpointS
 // unanswered explains why an endpoint did not answer. The error of etcd's client is often
 // only a timeout.
 func unanswered(ctx context.Context, cfg config.Client, endpoint string, err error) string {
-	if !errors.Is(err, context.DeadlineExceeded) && status.Code(err) != codes.Unavailable {
+	if !errors.Is(err, context.DeadlineExceeded) && !outcome.Passing(err) {
 		return err.Error()
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTime)
@@ -116,14 +114,14 @@ func unanswered(ctx context.Context, cfg config.Client, endpoint string, err err
 
 // memberNames returns the names of the members by ID. Any member can answer, because
 // names do not change.
-func memberNames(ctx context.Context, etcd *clientv3.Client) map[uint64]string {
-	names := map[uint64]string{}
+func memberNames(ctx context.Context, etcd *clientv3.Client) map[string]string {
+	names := map[string]string{}
 	resp, err := etcd.MemberList(ctx, clientv3.WithSerializable())
 	if err != nil {
 		return names // the members are shown without names
 	}
 	for _, m := range resp.Members {
-		names[m.ID] = m.Name
+		names[hex(m.ID)] = m.Name
 	}
 	return names
 }
@@ -163,16 +161,6 @@ type endpointState struct {
 type clusterState struct {
 	Quorum    bool            `json:"quorum"` // a majority answered a read
 	Endpoints []endpointState `json:"endpoints"`
-}
-
-// name fills in the members' names.
-func (s *clusterState) name(names map[uint64]string) {
-	for i := range s.Endpoints {
-		e := &s.Endpoints[i]
-		if id, err := strconv.ParseUint(e.ID, 16, 64); err == nil {
-			e.Name = names[id]
-		}
-	}
 }
 
 // oneCluster returns an error if the endpoints belong to several clusters, since a lock
