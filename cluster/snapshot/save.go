@@ -19,7 +19,7 @@ import (
 
 var (
 	// ErrExists means that the file exists already. It was not changed.
-	ErrExists = errors.New("exists already")
+	ErrExists = errors.New("already exists")
 
 	// ErrSource means that this member has sent no snapshot, or one that is too old.
 	// Another member may succeed.

@@ -59,7 +59,7 @@ func TestSnapshot(t *testing.T) {
 	if made["path"] != file || made["locks"] != 1.0 || made["fences"] != 1.0 || made["keys"] != 4.0 {
 		t.Errorf("got %v, want 1 lock, 1 fence, 4 keys in %s", made, file)
 	}
-	c.run("snapshot", "save", file).want(t, codeFailure, "exists already", "--force")
+	c.run("snapshot", "save", file).want(t, codeFailure, "already exists", "--force")
 	made = decode(t, c.run("snapshot", "save", file, "--force", "-o", "json").want(t, codeOK).stdout).(map[string]any)
 	c.run("snapshot", "save", dir).want(t, codeFailure, "is not a file")
 	if got := left(t, dir); got != "s.db" {
