@@ -2,7 +2,7 @@ package config
 
 import (
 	"errors"
-"path/filepath"
+	"path/filepath"
 	"time"
 )
 
@@ -115,17 +115,17 @@ func (c Config) Settings() []Setting {
 // a child process. Paths are absolute. The password is never included, and the user only
 // if the child inherits the password.
 func (c Config) ConnectionEnv() (env []string) {
-for _, s := range c.Settings() {
-file := s.Flag == "cacert" || s.Flag == "cert" || s.Flag == "key"
-if path, err := filepath.Abs(s.Value); file && s.Value != "" && err == nil {
-s.Value = path
-}
-user := s.Flag == "user" && c.Origin("client.password").Layer == Environment
-if (s.Origin.Layer == Flag || s.Origin.Layer == File) && (file || user || s.Flag == "endpoints" || s.Flag == "namespace") {
-env = append(env, s.Variable+"="+s.Value)
-}
-}
-return env
+	for _, s := range c.Settings() {
+		file := s.Flag == "cacert" || s.Flag == "cert" || s.Flag == "key"
+		if path, err := filepath.Abs(s.Value); file && s.Value != "" && err == nil {
+			s.Value = path
+		}
+		user := s.Flag == "user" && c.Origin("client.password").Layer == Environment
+		if (s.Origin.Layer == Flag || s.Origin.Layer == File) && (file || user || s.Flag == "endpoints" || s.Flag == "namespace") {
+			env = append(env, s.Variable+"="+s.Value)
+		}
+	}
+	return env
 }
 
 // Check returns an error if settings contradict each other, or if a client's TLS files
