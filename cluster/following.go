@@ -6,6 +6,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
 )
 
 // following tracks whether the member has a leader, itself included.
@@ -59,18 +60,18 @@ func newFollowing(election time.Duration) *following {
 }
 
 // run checks whether there is a leader, until ctx ends. etcd only reports new leaders.
-func (f *following) run(ctx context.Context, every time.Duration, led func() bool) {
+func (f *following) run(ctx context.Context, every time.Duration, log *zap.Logger, led func() bool) {
 	tick := time.NewTicker(every)
 	defer tick.Stop()
 	for last := time.Now(); ; {
 		switch {
 		case led():
 			last = time.Now()
-			f.become(followed)
+			f.become(followed, log)
 		case time.Since(last) < f.patience:
-			f.become(waiting)
+			f.become(waiting, log)
 		default:
-			f.become(alone)
+			f.become(alone, log)
 		}
 		select {
 		case <-tick.C:
@@ -80,7 +81,7 @@ func (f *following) run(ctx context.Context, every time.Duration, led func() boo
 	}
 }
 
-func (f *following) become(state followState) {
+func (f *following) become(state followState, log *zap.Logger) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.state == state {
@@ -89,7 +90,9 @@ func (f *following) become(state followState) {
 	switch {
 	case state == alone:
 		f.end()
+		log.Warn("no majority: this member has no leader, and cannot grant or renew locks; check the other members and the network")
 	case f.state == alone:
+		log.Warn("the majority is back: this member has a leader again")
 		f.calls, f.end = context.WithCancel(context.Background())
 	}
 	f.state = state

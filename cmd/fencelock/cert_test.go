@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"os"
 	"strings"
 	"syscall"
 	"testing"
@@ -30,12 +31,18 @@ func TestCertificatesAlone(t *testing.T) {
 	as("root", "auth", "grant", "billing", "--prefix", "orders/", "--no-password").want(t, 0)
 	as("billing", "locks", "orders/").want(t, 0)
 	as("billing", "locks", "bills/").want(t, 1, "permission denied", "bills/", "fencelock auth grant USER --prefix")
-	locked := run(t, "lock", "--endpoints", client, "--cacert", dir+"/ca.pem", "--cert", dir+"/billing.pem", "--key", dir+"/billing.key",
-		"orders/1", "--", "sh", "-c", "echo $FENCELOCK_SEQUENCER").want(t, 0)
+	t.Chdir(dir) // relative paths must work for a command that changes its directory
+	locked := run(t, "lock", "--endpoints", client, "--cacert", "ca.pem", "--cert", "billing.pem", "--key", "billing.key",
+		"orders/1", "--", "sh", "-c", `cd / && "$0" kv put orders/1 a 1 && echo $FENCELOCK_SEQUENCER`, os.Getenv(binaryVariable)).want(t, 0)
 	if !strings.HasPrefix(locked.stdout, "orders/1#") {
 		t.Errorf("the command printed %q, want a sequencer of orders/1", locked.stdout)
 	}
 	joinAsPrinted(t, as("root", "member", "add", clustertest.FreeAddress(t), "-o", "json").want(t, 0))
+	for line := ""; !strings.Contains(line, "no majority"); { // the second of two members has stopped
+		line, _ = server.await(t, "")
+	}
+	as("root", "status", "--dial-timeout", "1s").want(t, 1, client+": it is running, but has no majority")
+	as("root", "lock", "x", "--dial-timeout", "1s").want(t, 125, client+": it is running, but has no majority")
 	server.end(t, syscall.SIGTERM)
 }
 
@@ -46,6 +53,9 @@ func joinAsPrinted(t *testing.T, added result) {
 	var learner struct{ Command string }
 	if err := json.Unmarshal([]byte(added.stdout), &learner); err != nil {
 		t.Fatalf("%s: %v", added.stdout, err)
+	}
+	if !strings.Contains(learner.Command, " --auth-jwt-key ") {
+		t.Errorf("command %q, want --auth-jwt-key in it", learner.Command)
 	}
 	args := strings.Fields(strings.TrimPrefix(learner.Command, "fencelock "))
 	joined := start(t, append(args, "--listen-client", clustertest.FreeAddress(t), "--data-dir", t.TempDir())...)

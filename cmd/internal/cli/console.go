@@ -23,12 +23,14 @@ func newConsoleCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "console",
 		Short: "See locks and members in a browser",
-		Long: `Open the console: who holds what, who waits, what is stuck, and the state of the
+		Long: `Open the console: who holds what, who is waiting, what is stuck, and the state of the
 members. The member on this host serves it at 127.0.0.1:2382. With --endpoints, or
 without such a member, this command serves it until SIGINT or SIGTERM, on a free port of
 this host.
 
-If the cluster has users, the page asks for a name and a password.`,
+If the cluster has users, the page asks for a name and a password; --cert does not log
+you in. If your users only have certificates, create one with a password ("fencelock auth
+grant"), or import your certificate into the browser and open a member's own console.`,
 		Args: arguments(0, 0, "no arguments"),
 		RunE: interruptible(func(cmd *cobra.Command, _ []string) error {
 			cfg, err := a.loadConfig(cmd)
@@ -44,7 +46,7 @@ If the cluster has users, the page asks for a name and a password.`,
 				return &usageError{err: err}
 			}
 			if settings.Username != "" {
-				return usagef(cmd, "leave --user out: the page asks who you are")
+				return usagef(cmd, "omit --user: the page asks you to log in")
 			}
 			server, err := serveHTTP(cmd.Context(), "127.0.0.1:0", httpapi.Config{Client: settings, ConsoleOnly: true}, console.Config{Break: cfg.Server.Break}, nil)
 			if err != nil {

@@ -39,7 +39,7 @@ func (h *holding) run(a *app, signals *signals) error {
 	}
 	result, err := supervisor.Run(supervisor.Config{
 		Command: *h.plan.command,
-		Env:     environment(a.Env, h.plan.names, h.sequencers),
+		Env:     environment(slices.Concat(a.Env, h.plan.config.ConnectionEnv()), h.plan.names, h.sequencers),
 		Lock:    h.held,
 		Grace:   supervisor.Grace(h.plan.grace, h.ttl),
 		Signals: signals.c,
@@ -57,7 +57,7 @@ func (h *holding) run(a *app, signals *signals) error {
 	a.note(append(result.Notes, note)...)
 	switch {
 	case lost != nil:
-		return h.lostError(lost, "the command was ended, and its work may be incomplete")
+		return h.lostError(lost, "the command was terminated, and its work may be incomplete")
 	case err != nil:
 		return commandError(err)
 	}
@@ -144,7 +144,7 @@ func (h *holding) free() (note string, lost error) {
 	case errors.Is(err, client.ErrLost) && time.Now().Before(deadline):
 		return "", err // the claim was deleted before
 	}
-	return fmt.Sprintf("%v; the lock is free %v from now at the latest", err, h.ttl), nil
+	return fmt.Sprintf("%v; the lock expires after its TTL of %v, which only counts down while the cluster has a majority", err, h.ttl), nil
 }
 
 func (h *holding) lostError(lost error, consequence string) error {
@@ -305,7 +305,7 @@ type interruption struct {
 }
 
 func (i *interruption) Error() string {
-	return fmt.Sprintf("%s: the wait was ended by a signal (%v)", i.what, i.by)
+	return fmt.Sprintf("%s: the wait was interrupted by a signal (%v)", i.what, i.by)
 }
 
 // code returns the exit code that a shell reports for a process killed by the signal.
@@ -333,7 +333,7 @@ func newKeeperCommand(a *app) *cobra.Command {
 		RunE: func(*cobra.Command, []string) error {
 			line, ok := a.Stdin.(*os.File)
 			if !ok {
-				return errors.New("standard input is no file of this process")
+				return errors.New("standard input is not a file")
 			}
 			return supervisor.Keeper(line)
 		},

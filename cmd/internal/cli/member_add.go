@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"net/url"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -76,7 +77,7 @@ func peerURLs(list members.List, addresses string) ([]string, error) {
 // before is the member that it replaces, if any.
 func (r *roster) add(ctx context.Context, list members.List, peers []string, before members.Member) error {
 	if there, ok := list.At(peers); ok && there.Name != "" {
-		return fmt.Errorf("%s is the address of member %q already; to replace that one, run \"fencelock member replace %s\"", strings.Join(peers, ","), there.Name, there.Name)
+		return fmt.Errorf("%s is the address of member %q; to replace that member, run \"fencelock member replace %s\"", strings.Join(peers, ","), there.Name, there.Name)
 	}
 	m, list, err := r.change.AddLearner(ctx, peers)
 	if err != nil {
@@ -129,6 +130,10 @@ func secureFlags(c config.Client, m members.Member) string {
 	if peer.Scheme == "https" {
 		flags += sideFlags("peer", own, cmp.Or(c.CACert, "ca.pem"))
 	}
+	jwt := filepath.Join(filepath.Dir(c.CACert), "jwt.key") // members do not report whether they use one
+	if _, err := os.Stat(jwt); err == nil && c.CACert != "" {
+		flags += " --auth-jwt-key " + shellWord(jwt)
+	}
 	return flags
 }
 
@@ -150,8 +155,9 @@ func listenable(urls []string) string {
 }
 
 func (a added) table(w io.Writer) {
-	row(w, "added learner "+a.ID+" at "+strings.Join(a.Peers, ",")+". It has no vote before it runs and has caught up: this command, on its host, says \"ready\" then.")
-	row(w, "DIR is an empty one; certificates are its own:")
+	row(w, "added learner "+a.ID+" at "+strings.Join(a.Peers, ","))
+	row(w, `Run this on the new member's host, with an empty DIR and that host's certificates. It prints "ready" once the member can vote.`)
+	row(w, "Make sure that its settings match the other members', especially --auth-jwt-key, --heartbeat and --election.")
 	row(w, a.Command+" --data-dir DIR")
 }
 
@@ -179,7 +185,7 @@ If the command is interrupted, run it again.`,
 	}
 	o.addFlags(cmd, true)
 	cmd.Flags().StringVar(&o.peer, "peer", "", "peer address of the new member (default: that of the old one)")
-	cmd.Flags().BoolVar(&o.force, "force", false, "replace a member that still runs")
+	cmd.Flags().BoolVar(&o.force, "force", false, "replace a member that is still running")
 	return cmd
 }
 
@@ -218,13 +224,13 @@ func (r *roster) retire(ctx context.Context, list members.List, old members.Memb
 	states := r.survey(ctx, list)
 	for _, s := range states {
 		if s.ID == old.ID && s.Reachable && !o.force {
-			return fmt.Errorf("member %s is alive, it answers at %s; to move it to another host, let the new one join and remove this one; --force replaces it all the same", old, s.Endpoint)
+			return fmt.Errorf("member %s is alive and answers at %s; to move it to another host, let the new one join and remove this one; --force replaces it anyway", old, s.Endpoint)
 		}
 	}
 	if err := members.CheckRemove(states, old.ID); err != nil {
-		return fmt.Errorf("member %s is not replaced: %w", old, err)
+		return fmt.Errorf("cannot replace member %s: %w", old, err)
 	}
-	if err := r.app.confirm(ctx, o.yes, fmt.Sprintf("Replace member %s (id %s) by an empty one at %s?", old, old.Hex(), strings.Join(peers, ","))); err != nil {
+	if err := r.app.confirm(ctx, o.yes, fmt.Sprintf("Replace member %s (id %s) with an empty one at %s?", old, old.Hex(), strings.Join(peers, ","))); err != nil {
 		return err
 	}
 	r.tell(fmt.Sprintf("removing %s; if this is interrupted, finish it with: fencelock member replace %s --peer %s", old, visible(old.Name), strings.Join(peers, ",")))
@@ -235,14 +241,10 @@ func (r *roster) retire(ctx context.Context, list members.List, old members.Memb
 // resumeReplace continues an interrupted replacement: the old member is no longer in the
 // list. If its name was only misspelt, etcd refuses the new member.
 func (r *roster) resumeReplace(ctx context.Context, list members.List, who string, o replaceOptions) error {
-	address := o.peer
-	if address == "" {
-		address = who
-	}
-	peers, err := peerURLs(list, address)
+	peers, err := peerURLs(list, cmp.Or(o.peer, who))
 	if err != nil {
-		return fmt.Errorf("member %q: %w; \"fencelock member list\" shows all; if it was removed already, say with --peer where its successor is to be", who, errNotFound)
+		return fmt.Errorf("member %q: %w; \"fencelock member list\" shows all members; if it was already removed, pass the new member's address with --peer", who, errNotFound)
 	}
-	r.tell(fmt.Sprintf("no member %q: taken as removed already", who))
+	r.tell(fmt.Sprintf("no member %q: assuming that it was already removed", who))
 	return r.add(ctx, list, peers, members.Member{})
 }

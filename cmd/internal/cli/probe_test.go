@@ -47,7 +47,7 @@ func TestWhyNoAnswer(t *testing.T) {
 	dead := deadEndpoint
 	for endpoint, want := range map[string]string{
 		silent:                  silent + ": it accepts connections, but does not answer",
-		web:                     web + ": it answers, but not as a member does",
+		web:                     web + ": it answers, but is not a member",
 		rude:                    rude + ": it closes the connection",
 		dead:                    dead + ": connection refused",
 		"https://" + rude:       "https://" + rude + ": it closes the connection",
@@ -73,7 +73,7 @@ func TestRefusalIsToldAtOnce(t *testing.T) {
 			ended <- Main(ctx, Process{Args: args, Env: []string{"FENCELOCK_CLIENT_DIAL_TIMEOUT=1m", "FENCELOCK_CLIENT_ENDPOINTS=" + dead}, Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: stderr})
 		}()
 		line, err := bufio.NewReader(said).ReadString('\n')
-		if want := "fencelock: " + dead + ": connection refused: no member listens there; start one"; err != nil || !strings.HasPrefix(line, want) {
+		if want := "fencelock: " + dead + ": connection refused: no member is listening there; start it"; err != nil || !strings.HasPrefix(line, want) {
 			t.Errorf("%v: says %q, %v, want %q", args, line, err, want)
 		}
 		go func() { _, _ = io.Copy(io.Discard, said) }()

@@ -16,6 +16,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/members"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing/kv/outcome"
 )
@@ -45,23 +46,27 @@ func askAll(ctx context.Context, c *client.Client, cfg config.Client) (clusterSt
 	each, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
 	defer cancel()
 	state, errs := clusterState{Endpoints: make([]endpointState, len(cfg.Endpoints))}, make([]error, len(cfg.Endpoints))
+	names := sync.OnceValue(func() map[string]string { return memberNames(each, c.Etcd()) })
 	var work sync.WaitGroup
 	for i, endpoint := range cfg.Endpoints {
 		work.Go(func() {
-			if state.Endpoints[i], errs[i] = ask(each, c.Etcd(), endpoint); errs[i] != nil {
+			state.Endpoints[i], errs[i] = ask(each, c.Etcd(), endpoint)
+			known := names()                         // waits until any member answers
+			if errs[i] != nil && each.Err() == nil { // it may have started since
+				state.Endpoints[i], errs[i] = ask(each, c.Etcd(), endpoint)
+			}
+			state.Endpoints[i].Name = known[state.Endpoints[i].ID]
+			if errs[i] != nil {
 				state.Endpoints[i].Errors = []string{unanswered(ctx, cfg, endpoint, errs[i])}
 			}
 		})
 	}
-	var names map[uint64]string
-	work.Go(func() { names = memberNames(each, c.Etcd()) })
 	err := quorum(ctx, c, cfg.DialTimeout)
 	work.Wait()
 	if all := errors.Join(errs...); errors.Is(all, rpctypes.ErrUserEmpty) {
 		return state, outcome.Refused("status", rpctypes.ErrUserEmpty)
 	}
 	state.Quorum = err == nil
-	state.name(names)
 	if mixed := state.oneCluster(); mixed != nil {
 		state.Quorum, err = false, mixed
 	}
@@ -72,7 +77,7 @@ func askAll(ctx context.Context, c *client.Client, cfg config.Client) (clusterSt
 }
 
 func ask(ctx context.Context, etcd *clientv3.Client, endpoint string) (endpointState, error) {
-	resp, err := etcd.Status(ctx, endpoint)
+	resp, err := members.Status(ctx, etcd, endpoint)
 	if err != nil {
 		return endpointState{Endpoint: endpoint}, err
 	}
@@ -96,7 +101,7 @@ func ask(ctx context.Context, etcd *clientv3.Client, endpoint string) (endpointS
 // unanswered explains why an endpoint did not answer. The error of etcd's client is often
 // only a timeout.
 func unanswered(ctx context.Context, cfg config.Client, endpoint string, err error) string {
-	if !errors.Is(err, context.DeadlineExceeded) {
+	if !errors.Is(err, context.DeadlineExceeded) && !outcome.Passing(err) {
 		return err.Error()
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTime)
@@ -109,14 +114,14 @@ func unanswered(ctx context.Context, cfg config.Client, endpoint string, err err
 
 // memberNames returns the names of the members by ID. Any member can answer, because
 // names do not change.
-func memberNames(ctx context.Context, etcd *clientv3.Client) map[uint64]string {
-	names := map[uint64]string{}
+func memberNames(ctx context.Context, etcd *clientv3.Client) map[string]string {
+	names := map[string]string{}
 	resp, err := etcd.MemberList(ctx, clientv3.WithSerializable())
 	if err != nil {
 		return names // the members are shown without names
 	}
 	for _, m := range resp.Members {
-		names[m.ID] = m.Name
+		names[hex(m.ID)] = m.Name
 	}
 	return names
 }
@@ -127,7 +132,7 @@ func quorum(ctx context.Context, c *client.Client, within time.Duration) error {
 	_, err := c.Inspect(ctx, "any")
 	switch {
 	case errors.Is(err, client.ErrUnavailable):
-		return fmt.Errorf("no quorum: %w for %v; are a majority of the members running, and do they reach each other?", client.ErrUnavailable, within)
+		return fmt.Errorf("no quorum: %w for %v; are a majority of the members running, and can they reach each other?", client.ErrUnavailable, within)
 	case errors.Is(err, client.ErrTwoClusters), ctx.Err() != nil:
 		return err
 	}
@@ -158,16 +163,6 @@ type clusterState struct {
 	Endpoints []endpointState `json:"endpoints"`
 }
 
-// name fills in the members' names.
-func (s *clusterState) name(names map[uint64]string) {
-	for i := range s.Endpoints {
-		e := &s.Endpoints[i]
-		if id, err := strconv.ParseUint(e.ID, 16, 64); err == nil {
-			e.Name = names[id]
-		}
-	}
-}
-
 // oneCluster returns an error if the endpoints belong to several clusters, since a lock
 // would have a holder in each.
 func (s clusterState) oneCluster() error {
@@ -178,7 +173,7 @@ func (s clusterState) oneCluster() error {
 		case first.Cluster == "":
 			first = e
 		default:
-			return fmt.Errorf("%s and %s belong to different clusters, %s and %s, and a lock has a holder in each; leave one out of the endpoints everywhere, and stop the cluster that is not wanted",
+			return fmt.Errorf("%s and %s belong to different clusters, %s and %s, and a lock has a holder in each; leave one out of the endpoints everywhere, and stop the cluster that you do not want",
 				first.Endpoint, e.Endpoint, first.Cluster, e.Cluster)
 		}
 	}
@@ -186,15 +181,20 @@ func (s clusterState) oneCluster() error {
 }
 
 func (s clusterState) table(w io.Writer) {
-	row(w, "ENDPOINT", "NAME", "ROLE", "VERSION", "REVISION", "DB SIZE", "TERM", "ERRORS")
+	row(w, "ENDPOINT", "NAME", "ROLE", "ETCD VERSION", "REVISION", "DB SIZE", "TERM", "ERRORS")
+	down := 0
 	for _, e := range s.Endpoints {
 		errors := visibleOr(strings.Join(e.Errors, "; "), "-")
 		if !e.Reachable {
+			down++
 			row(w, e.Endpoint, "-", "unreachable", "-", "-", "-", "-", errors)
 			continue
 		}
 		row(w, e.Endpoint, visibleOr(e.Name, "-"), e.role(), e.Version, strconv.FormatInt(e.Revision, 10),
 			bytesText(e.DBSize), strconv.FormatUint(e.Term, 10), errors)
+	}
+	if down > 0 && s.Quorum { // without a quorum, the error is the summary
+		fmt.Fprintf(w, "\nThe cluster has a quorum, but %d of %d endpoints did not answer.\n", down, len(s.Endpoints))
 	}
 }
 
@@ -237,7 +237,7 @@ is not, the exit code is 1. With --live, ask only whether it is alive.`,
 			}
 			address := cfg.Server.HealthAddress()
 			if address == "" {
-				return usagef(cmd, `the member does not say: --listen-metrics is "off"`)
+				return usagef(cmd, `cannot check the member: --listen-metrics is "off"`)
 			}
 			path := "/readyz"
 			if live {
@@ -262,7 +262,7 @@ func (a *app) askHealth(ctx context.Context, url string) error {
 	transport := &http.Transport{DisableKeepAlives: true} // no proxy for this host
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
-		return fmt.Errorf("health: ask %s: %w; does the member run, and is --listen-metrics the same here?", url, err)
+		return fmt.Errorf("health: ask %s: %w; is the member running, and is --listen-metrics the same here?", url, err)
 	}
 	defer resp.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(resp.Body, healthBytes))
