@@ -34,12 +34,17 @@ func refused(err error) bool {
 	if strings.Contains(err.Error(), failedBefore) {
 		return true
 	}
-	var answer interface{ SQLState() string }
-	if !errors.As(err, &answer) {
-		return false
-	}
-	state := answer.SQLState()
+	state := sqlState(err)
 	return state != "40003" && (strings.HasPrefix(state, "40") || strings.HasPrefix(state, "23") || strings.HasPrefix(state, "P0"))
+}
+
+// sqlState returns the SQLSTATE in err, or "" if the driver reports none.
+func sqlState(err error) string {
+	var answer interface{ SQLState() string }
+	if errors.As(err, &answer) {
+		return answer.SQLState()
+	}
+	return ""
 }
 
 // ended returns ctx's error joined with its cause, for example a lost lock.

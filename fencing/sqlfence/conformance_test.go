@@ -57,18 +57,13 @@ func configured(dialect sqlfence.Dialect, run runner, cfg sqlfence.Config) fenci
 // runner is one of the ways to a fenced transaction.
 type runner func(ctx context.Context, r *table, op fencingtest.Op, fn func(tx *sql.Tx) error) error
 
-// viaDo uses one connection for each operation: with a pool, whoever has waited for a second
-// ends the session of an older holder, which gets an error of the database.
+// viaDo does not end the sessions of older holders, which the suite would take for a wrong
+// refusal.
 func viaDo(ctx context.Context, r *table, op fencingtest.Op, fn func(tx *sql.Tx) error) error {
-	conn, err := r.db.Conn(ctx)
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
 	if op.Sequencer != (fencing.Sequencer{}) {
 		ctx = fencing.NewContext(ctx, op.Sequencer)
 	}
-	return r.fence.Do(ctx, conn, op.Guard, fn)
+	return r.fence.Patient().Do(ctx, r.db, op.Guard, fn)
 }
 
 func viaAdvance(ctx context.Context, r *table, op fencingtest.Op, fn func(tx *sql.Tx) error) error {

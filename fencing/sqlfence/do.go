@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/fencelock/fencelock/fencing"
 )
@@ -95,20 +94,18 @@ func sequencers(ctx context.Context, guards []string) ([]fencing.Sequencer, erro
 const attempts = 5
 
 // begin opens a transaction and passes every fence, waiting until ctx ends. After each
-// wait it terminates the sessions of overtaken holders; if there are none, it waits
-// longer the next time.
+// wait it terminates the sessions of overtaken holders.
 func (f *Fence) begin(ctx context.Context, db DB, seqs []fencing.Sequencer) (*transaction, error) {
 	give, err := f.turns.take(ctx, db, seqs)
 	if err != nil {
 		return nil, err
 	}
 	defer give()
-	wait := f.waitLimit(db)
 	var evicted bool
 	var unable error
 	for tries := 0; tries < attempts; {
 		var tx *transaction
-		tx, err = f.tryBegin(ctx, db, seqs, wait)
+		tx, err = f.tryBegin(ctx, db, seqs)
 		switch {
 		case err == nil:
 			return tx, nil
@@ -120,9 +117,7 @@ func (f *Fence) begin(ctx context.Context, db DB, seqs []fencing.Sequencer) (*tr
 			continue
 		}
 		evicted, unable = f.evict(ctx, db, seqs)
-		if !evicted && errors.Is(err, errHeld) {
-			wait = min(2*wait, maxPatience)
-		} else if !evicted {
+		if !evicted && !lockTimeout(err) {
 			tries++
 		}
 	}
@@ -132,34 +127,31 @@ func (f *Fence) begin(ctx context.Context, db DB, seqs []fencing.Sequencer) (*tr
 // mustRestart reports whether PostgreSQL refused a transaction that was waiting at the
 // fence because another one has passed (40001), or a newer holder ended its session (57P01).
 func mustRestart(err error) bool {
-	var answer interface{ SQLState() string }
-	return errors.As(err, &answer) && (answer.SQLState() == "40001" || answer.SQLState() == "57P01")
+	return sqlState(err) == "40001" || sqlState(err) == "57P01"
 }
 
-// tryBegin waits at each fence for at most wait; 0 means no limit.
-func (f *Fence) tryBegin(ctx context.Context, db DB, seqs []fencing.Sequencer, wait time.Duration) (*transaction, error) {
+// tryBegin opens a transaction, and waits at each fence for at most f.patience.
+func (f *Fence) tryBegin(ctx context.Context, db DB, seqs []fencing.Sequencer) (*transaction, error) {
 	tx, err := f.open(ctx, db)
 	if err != nil {
 		return nil, fmt.Errorf("begin: %w", err)
 	}
-	for _, seq := range seqs {
-		if err := f.pass(ctx, tx.Tx, seq, wait); err != nil {
-			tx.close()
-			return nil, err
-		}
+	if err := f.pass(ctx, tx.Tx, seqs); err != nil {
+		tx.close()
+		return nil, err
 	}
 	return tx, nil
 }
 
-func (f *Fence) pass(ctx context.Context, tx *sql.Tx, seq fencing.Sequencer, wait time.Duration) error {
-	if wait > 0 {
-		var stop context.CancelFunc
-		ctx, stop = context.WithTimeoutCause(ctx, wait, errHeld)
-		defer stop()
+// pass passes every fence, and leaves the session with its own lock timeout.
+func (f *Fence) pass(ctx context.Context, tx *sql.Tx, seqs []fencing.Sequencer) (err error) {
+	for _, seq := range seqs {
+		if err := f.advance(ctx, tx, f.sql.marking, seq); err != nil {
+			return err
+		}
 	}
-	err := f.advance(ctx, tx, f.sql.marking, seq)
-	if err != nil && errors.Is(context.Cause(ctx), errHeld) {
-		return fmt.Errorf("%w: %w", errHeld, err)
+	if f.config.Dialect == MySQL {
+		_, err = tx.ExecContext(ctx, mysqlRestoreWait)
 	}
 	return err
 }
@@ -179,7 +171,7 @@ func (f *Fence) unmark(ctx context.Context, tx *sql.Tx, seqs []fencing.Sequencer
 			return fmt.Errorf("unmark the fence of %q: %w", seq.Lock, err)
 		}
 		if n, err := result.RowsAffected(); err != nil || n != 1 {
-			return fmt.Errorf("the transaction behind the fence of %q ended before its function did, by an error in it or by hand: %w",
+			return fmt.Errorf("the transaction behind the fence of %q ended before its function returned: the database aborted it, or the function committed or rolled back: %w",
 				seq.Lock, errors.Join(err, sql.ErrTxDone))
 		}
 	}

@@ -235,10 +235,10 @@ func TestSerializableHolderNeedsNoRetryOfItsOwn(t *testing.T) {
 		if err := f.Do(as(t, 33), db, guard, insert(db, "first")); err != nil {
 			t.Fatal(err)
 		}
-		newer, conn := make(chan error, 1), db.single(t)
+		newer := make(chan error, 1)
 		err := f.Do(as(t, 33), db, guard, func(tx *sql.Tx) error {
 			go func() {
-				newer <- f.Do(as(t, 34), conn, guard, func(tx *sql.Tx) error {
+				newer <- f.Patient().Do(as(t, 34), db, guard, func(tx *sql.Tx) error {
 					var names string
 					if err := tx.QueryRow("SELECT COUNT(*) FROM records").Scan(&names); err != nil || names != "2" {
 						return fmt.Errorf("the newer holder sees %s records, %w, want 2", names, err)

@@ -48,12 +48,9 @@
 // MySQL's CONNECTION_ADMIN. In these cases the newer holder has to wait until the server
 // ends the session:
 //
-//   - It uses [Fence.Advance], or [Fence.Do] with a *sql.Conn. Its only connection is the
-//     one that waits. Give Do the *sql.DB instead.
+//   - It uses [Fence.Advance] or the plain statements.
 //   - In MySQL, the older holder used Advance. Its session cannot be told from others.
 //   - The holder's own connection was cut, and it comes back with the same token.
-//   - In PostgreSQL, sometimes, if the older holder got its token before the lock cluster
-//     was restored from a backup.
 //
 // SQLite's lock belongs to the stopped process, and no other process can release it: kill
 // the process.

@@ -148,6 +148,13 @@ func TestConnectionComesBackAsItWas(t *testing.T) {
 	if got := db.value(t, "SELECT name FROM records WHERE name <> 'autocommit by hand'"); got != "" {
 		t.Errorf("%q was written", got)
 	}
+	db.exec(t, "SET autocommit = 0, innodb_lock_wait_timeout = 7")
+	for _, token := range []fencing.Token{34, 33} { // admitted, refused
+		_ = f.Do(as(t, token), db, guard, inside())
+		if got := db.value(t, "SELECT CONCAT(@@autocommit + 0, ' ', @@innodb_lock_wait_timeout)"); got != "0 7" {
+			t.Errorf("token %v: autocommit and lock timeout are %q, want 0 and 7", token, got)
+		}
+	}
 }
 
 // A context ends at any moment of Do, also while others wait for the same fence. What

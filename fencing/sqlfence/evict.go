@@ -5,29 +5,19 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"time"
+	"strings"
 
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// patience is how long Do waits for a fence before it checks who holds it. To check, it
-// gives up its connection, since the pool may have no other. So it checks less often
-// while the holders it finds are allowed to be there.
-const (
-	patience    = time.Second
-	maxPatience = 8 * time.Second
-)
+// defaultPatience is how many seconds Do waits for a fence before it checks who holds it.
+// The server ends the wait. If the client gave up instead, it would lose its connection,
+// and MySQL would keep the abandoned session waiting, until no connections are left.
+const defaultPatience = 1
 
-// errHeld is returned when waiting for a fence took too long.
-var errHeld = errors.New("another transaction holds the fence")
-
-// waitLimit returns how long to wait at a fence; 0 means no limit. Giving up the wait
-// costs the connection, so with a caller's *sql.Conn there is no limit.
-func (f *Fence) waitLimit(db DB) time.Duration {
-	if _, single := db.(connection); single || f.sql.evict == "" {
-		return 0
-	}
-	return patience
+// lockTimeout reports whether the server ended a wait for a row.
+func lockTimeout(err error) bool {
+	return sqlState(err) == "55P03" || strings.Contains(err.Error(), "Error 1205") || strings.Contains(err.Error(), "Lock wait timeout exceeded")
 }
 
 // evict terminates sessions that hold a fence under a lower token than ours. Those must
@@ -35,18 +25,18 @@ func (f *Fence) waitLimit(db DB) time.Duration {
 // the fence for hours. Servers let every user terminate that user's own sessions. evict
 // reports whether there were any. A session that resumes at this very moment is
 // terminated as well; its pool replaces it.
-func (f *Fence) evict(ctx context.Context, db DB, seqs []fencing.Sequencer) (any bool, err error) {
+func (f *Fence) evict(ctx context.Context, db DB, seqs []fencing.Sequencer) (evicted bool, err error) {
 	if f.sql.evict == "" {
 		return false, nil
 	}
 	for _, seq := range seqs {
 		found, err := f.evictFrom(ctx, db, seq)
 		if err != nil {
-			return any, fmt.Errorf("end the session that holds the fence of %q: %w", seq.Lock, err)
+			return evicted, fmt.Errorf("end the session that holds the fence of %q: %w", seq.Lock, err)
 		}
-		any = any || found
+		evicted = evicted || found
 	}
-	return any, nil
+	return evicted, nil
 }
 
 // evictFrom reads uncommitted data: in MySQL, the holder's mark.

@@ -125,10 +125,10 @@ func TestCommitUnderWayHoldsTheFence(t *testing.T) {
 			})
 		}()
 		<-stalled
-		next, conn := make(chan error, 1), db.single(t)
+		next := make(chan error, 1)
 		var count string
 		go func() {
-			next <- f.Do(as(t, 34), conn, guard, func(tx *sql.Tx) error {
+			next <- f.Patient().Do(as(t, 34), db, guard, func(tx *sql.Tx) error {
 				return tx.QueryRow("SELECT COUNT(*) FROM records").Scan(&count)
 			})
 		}()
@@ -154,7 +154,7 @@ func TestRefusedHolderThatIsCutOffKeepsNobodyOut(t *testing.T) {
 		late, cancel := context.WithCancel(as(t, 33))
 		var wait sync.WaitGroup
 		if db.dialect == sqlfence.MySQL {
-			conn := far.single(t) // it does not give up, which would free the row
+			conn := far.single(t)
 			set.Store(&tap{"INSERT INTO `fencelock_fence`", proxy.StallReplies})
 			wait.Go(func() { _ = f.Do(late, conn, guard, insert(db, "late")) })
 		} else if tx, err := far.BeginTx(late, nil); err != nil {
@@ -306,22 +306,70 @@ func TestDriverParameters(t *testing.T) {
 	}
 }
 
-// A session may have a lock timeout of its own, shorter than Do's patience, or be a
-// single connection, which Do does not give up. Both get past an overtaken holder.
+// A session may have a lock timeout of its own, and be the only connection that Do has.
+// It gets past an overtaken holder, and fn runs with the session's timeout.
 func TestSuccessorWithALockTimeout(t *testing.T) {
-	for dialect, option := range map[sqlfence.Dialect]string{sqlfence.PostgreSQL: "&lock_timeout=300", sqlfence.MySQL: "?innodb_lock_wait_timeout=1"} {
+	for dialect, option := range map[sqlfence.Dialect]string{sqlfence.PostgreSQL: "&lock_timeout=300001", sqlfence.MySQL: "?innodb_lock_wait_timeout=300001"} {
 		t.Run(string(dialect), func(t *testing.T) {
 			db := open(t, dialect)
 			f := db.fence(t, sqlfence.Config{})
 			conn := connect(t, dialect, db.dsn+option).single(t)
 			err := f.Do(as(t, 33), db, guard, func(tx *sql.Tx) error {
-				if err := f.Do(as(t, 34), conn, guard, insert(db, "successor")); err != nil {
-					t.Errorf("the successor: %v", err)
+				show := map[sqlfence.Dialect]string{sqlfence.PostgreSQL: "SHOW lock_timeout", sqlfence.MySQL: "SELECT @@innodb_lock_wait_timeout"}
+				ctx, cancel := context.WithTimeout(as(t, 34), 30*time.Second)
+				defer cancel()
+				var timeout string
+				err := f.Do(ctx, conn, guard, func(tx *sql.Tx) error {
+					return errors.Join(tx.QueryRow(show[dialect]).Scan(&timeout), insert(db, "successor")(tx))
+				})
+				if err != nil || strings.TrimSuffix(timeout, "ms") != "300001" {
+					t.Errorf("the successor: got %v with timeout %q, want nil with 300001", err, timeout)
 				}
 				return insert(db, "late")(tx)
 			})
 			if err == nil || db.count(t) != "1" {
 				t.Errorf("got %v and %s records, want an error and the successor's", err, db.count(t))
+			}
+		})
+	}
+}
+
+// countingDB reports each transaction that is begun to look for sessions to end.
+type countingDB struct {
+	*database
+	evicts func()
+}
+
+func (db countingDB) BeginTx(ctx context.Context, opts *sql.TxOptions) (*sql.Tx, error) {
+	if opts.Isolation == sql.LevelReadUncommitted {
+		db.evicts()
+	}
+	return db.database.BeginTx(ctx, opts)
+}
+
+// A holder from before a restore waits for a slow one from after it, whose token has lower
+// low bits. It leaves that one's session alone, and abandons none of its own.
+func TestWaitingHarmsNobody(t *testing.T) {
+	for dialect, id := range map[sqlfence.Dialect]string{sqlfence.PostgreSQL: "SELECT pg_backend_pid()", sqlfence.MySQL: "SELECT CONNECTION_ID()"} {
+		t.Run(string(dialect), func(t *testing.T) {
+			db := open(t, dialect)
+			f, pool := db.fence(t, sqlfence.Config{}), connect(t, dialect, db.dsn)
+			session := pool.value(t, id)
+			rounds, old := make(chan struct{}, 1000), make(chan error, 1)
+			err := f.Do(as(t, 1<<50+1), db, guard, func(tx *sql.Tx) error {
+				go func() {
+					defer close(rounds)
+					old <- f.Do(as(t, 33), countingDB{pool, func() { rounds <- struct{}{} }}, guard, insert(db, "old"))
+				}()
+				<-rounds
+				<-rounds
+				return insert(db, "new")(tx)
+			})
+			if refusal := <-old; err != nil || !errors.Is(refusal, fencing.ErrStale) {
+				t.Errorf("got %v for the new holder and %v for the old one, want nil and ErrStale", err, refusal)
+			}
+			if got := pool.value(t, id); got != session {
+				t.Errorf("the waiter has session %s, want still %s", got, session)
 			}
 		})
 	}

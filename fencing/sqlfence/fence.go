@@ -12,9 +12,10 @@ import (
 // Fence gives access to the fences in one table. It is safe for concurrent use and holds
 // no connection.
 type Fence struct {
-	config Config
-	sql    statements
-	turns  turns
+	config   Config
+	sql      statements
+	turns    turns
+	patience int // seconds; see defaultPatience
 }
 
 // DB is a *sql.DB, a *sql.Conn, or a type that embeds one.
@@ -29,7 +30,7 @@ func New(cfg Config) (*Fence, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, fmt.Errorf("sqlfence: %w", err)
 	}
-	return &Fence{config: cfg, sql: statementsOf(cfg.Dialect, cfg.Table)}, nil
+	return &Fence{config: cfg, sql: statementsOf(cfg.Dialect, cfg.Table, defaultPatience), patience: defaultPatience}, nil
 }
 
 // Statements returns the SQL of this fence, with the table's name filled in.

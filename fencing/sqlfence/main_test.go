@@ -62,8 +62,7 @@ func connect(t testing.TB, dialect sqlfence.Dialect, dsn string) *database {
 	return &database{pool, dialect, dsn}
 }
 
-// single returns one connection. Do waits there for as long as it takes, and does not end
-// the session of an older holder after a second.
+// single returns one connection.
 func (db *database) single(t testing.TB) *sql.Conn {
 	t.Helper()
 	conn, err := db.Conn(t.Context())

@@ -1,5 +1,12 @@
 package sqlfence
 
+// These statements change the session's settings for one Do, and restore them.
+const (
+	mysqlPrepare     = `SET @fencelock_autocommit = @@autocommit, @fencelock_wait = @@innodb_lock_wait_timeout, autocommit = 0, innodb_lock_wait_timeout = %d`
+	mysqlRestoreWait = `SET innodb_lock_wait_timeout = @fencelock_wait`
+	mysqlRestore     = mysqlRestoreWait + `, autocommit = @fencelock_autocommit`
+)
+
 // mysqlStatements returns the SQL for MySQL and MariaDB. Guards are stored as bytes,
 // because MySQL's text comparison treats "a", "A" and "a " as equal. LAST_INSERT_ID(x)
 // returns x with the answer, so one round trip tells the fence's token; the number of

@@ -63,11 +63,11 @@ func (s statements) exec(ctx context.Context, tx *sql.Tx, statement, guard strin
 }
 
 // statementsOf fills in the table's name.
-func statementsOf(dialect Dialect, table string) statements {
+func statementsOf(dialect Dialect, table string, patience int) statements {
 	table = dialect.quote(table)
 	switch dialect {
 	case PostgreSQL:
-		return postgresStatements(table)
+		return postgresStatements(table, patience)
 	case MySQL:
 		return mysqlStatements(table)
 	default:

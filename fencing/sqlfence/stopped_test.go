@@ -41,7 +41,7 @@ func TestStoppedHolderDoesNotKeepItsSuccessorOut(t *testing.T) {
 
 			db.SetMaxOpenConns(1)
 			began := time.Now()
-			ctx, cancel := context.WithTimeout(as(t, 34), 30*time.Second)
+			ctx, cancel := context.WithTimeout(as(t, 1<<50+1), 30*time.Second) // as after a restore
 			defer cancel()
 			if err := f.Do(ctx, db, guard, insert(db, "successor")); err != nil {
 				t.Errorf("the successor: %v", err)

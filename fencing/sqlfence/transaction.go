@@ -38,6 +38,9 @@ type connection interface {
 
 // open begins a transaction.
 func (f *Fence) open(ctx context.Context, db DB) (*transaction, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, err // a failed prepare would cost the connection
+	}
 	t := &transaction{dialect: f.config.Dialect}
 	if t.dialect != PostgreSQL {
 		if err := t.pin(ctx, db); err != nil {
@@ -45,7 +48,7 @@ func (f *Fence) open(ctx context.Context, db DB) (*transaction, error) {
 		}
 		db = t.conn
 	}
-	err := t.prepare(ctx)
+	err := t.prepare(ctx, f.patience)
 	if err == nil {
 		t.Tx, err = db.BeginTx(ctx, &sql.TxOptions{Isolation: f.config.Isolation})
 	}
@@ -75,10 +78,10 @@ func (t *transaction) pin(ctx context.Context, db DB) error {
 	return unsupported(fmt.Sprintf("%T is neither a *sql.DB nor a *sql.Conn, and embeds none", db))
 }
 
-func (t *transaction) prepare(ctx context.Context) error {
+func (t *transaction) prepare(ctx context.Context, patience int) error {
 	switch t.dialect {
 	case MySQL:
-		_, err := t.conn.ExecContext(ctx, "SET autocommit = 0")
+		_, err := t.conn.ExecContext(ctx, fmt.Sprintf(mysqlPrepare, patience))
 		return err
 	case SQLite:
 		return t.hook(t.mayCommit.Load)
@@ -99,7 +102,7 @@ func (t *transaction) restore(ctx context.Context) error {
 			return err
 		}
 	}
-	_, err := t.conn.ExecContext(ctx, "SET autocommit = 1")
+	_, err := t.conn.ExecContext(ctx, mysqlRestore)
 	return err
 }
 
