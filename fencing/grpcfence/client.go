@@ -14,7 +14,7 @@ import (
 
 // UnaryClient adds the context's sequencer to unary calls, and a name by which the
 // service recognizes copies of a call. It returns refusals as errors of package fencing.
-// If the outgoing metadata already has a sequencer, the call is left unchanged.
+// If the outgoing metadata already has a sequencer, only the name is added.
 //
 // If guard is nil, UnaryClient uses the only sequencer in the context. If there are
 // several, the call fails without being sent, with fencing.ErrWrongGuard. If there is
@@ -47,6 +47,9 @@ func StreamClient(guard Guard) grpc.StreamClientInterceptor {
 
 func outgoing(ctx context.Context, guard Guard, method string, req any) (context.Context, error) {
 	if md, _ := metadata.FromOutgoingContext(ctx); len(md.Get(MetadataKey)) > 0 {
+		if len(md.Get(RequestKey)) == 0 {
+			ctx = metadata.AppendToOutgoingContext(ctx, RequestKey, copies.NewName())
+		}
 		return ctx, nil
 	}
 	seq, err := choose(ctx, guard, method, req)

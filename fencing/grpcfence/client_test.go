@@ -20,6 +20,9 @@ func sends(ctx context.Context, t *testing.T, guard grpcfence.Guard) (sent strin
 	t.Helper()
 	note := func(ctx context.Context) string {
 		md, _ := metadata.FromOutgoingContext(ctx)
+		if len(md.Get(grpcfence.RequestKey)) != len(md.Get(grpcfence.MetadataKey)) {
+			t.Errorf("got %v, want a name with each sequencer", md)
+		}
 		return strings.Join(md.Get(grpcfence.MetadataKey), " ")
 	}
 	err = grpcfence.UnaryClient(guard)(ctx, unaryMethod, nil, nil, nil,

@@ -12,7 +12,7 @@ import (
 // Transport adds the sequencer in a request's context to the request, and a name by which
 // the service recognizes copies. The zero Transport is ready to use.
 //
-// If a request already has a Fencing-Token header, Transport leaves it unchanged.
+// If a request already has a Fencing-Token header, Transport only adds the name.
 type Transport struct {
 	// Base sends the requests; nil means http.DefaultTransport.
 	Base http.RoundTripper
@@ -38,12 +38,14 @@ func (t Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 		}
 		return nil, fmt.Errorf("choose a sequencer: %w", err)
 	}
-	if text != "" {
+	if text != "" || r.Header.Get(Header) != "" {
 		r = r.Clone(r.Context())
 		if r.Header == nil {
 			r.Header = http.Header{}
 		}
-		r.Header.Set(Header, text)
+		if text != "" {
+			r.Header.Set(Header, text)
+		}
 		if r.Header.Get(RequestHeader) == "" {
 			r.Header.Set(RequestHeader, copies.NewName())
 		}

@@ -23,6 +23,8 @@ func (w *wire) RoundTrip(r *http.Request) (*http.Response, error) {
 	w.sent = append(w.sent, r.Header.Values(httpfence.Header)...)
 	if len(r.Header.Values(httpfence.Header)) == 0 {
 		w.sent = append(w.sent, "none")
+	} else if r.Header.Get(httpfence.RequestHeader) == "" {
+		w.sent = append(w.sent, "without a name")
 	}
 	return &http.Response{StatusCode: 200, Body: http.NoBody, Request: r}, nil
 }
