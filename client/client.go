@@ -173,7 +173,7 @@ func (cfg Config) etcd(members *outcome.Members) (clientv3.Config, error) {
 		Logger:               zap.NewNop(), // everything that matters is returned as an error
 	}
 	if cfg.Username != "" {
-		settings.DialOptions = append(settings.DialOptions, new(logins).options()...)
+		settings.DialOptions = append(settings.DialOptions, newLogins(len(cfg.Endpoints)).options()...)
 	}
 	if cfg.TLSFiles == (TLSFiles{}) {
 		return settings, nil

@@ -12,7 +12,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/fencelock/fencelock/fencing/kv/outcome"
 )
 
 // loginTime is how long the answer to a login is reused. It is also the longest time for
@@ -24,8 +27,12 @@ const loginTime = 30 * time.Second
 // member 60 ms of CPU time (bcrypt) and a Raft entry.
 //
 // The last answer is reused until it is too old, or until a member refuses a request
-// because of it.
+// because of it. All sessions then need a new one at once, which could keep the members
+// busy until their leases expire. So only one login is sent to each member at a time. A
+// single one for all members would let one that hangs block the others.
 type logins struct {
+	turns []chan struct{} // one for each endpoint; full while a login is under way there
+
 	mu     sync.Mutex
 	last   *pb.AuthenticateResponse // nil: no valid one
 	user   string
@@ -34,6 +41,14 @@ type logins struct {
 }
 
 const authenticate = "/etcdserverpb.Auth/Authenticate"
+
+func newLogins(endpoints int) *logins {
+	l := &logins{}
+	for range endpoints {
+		l.turns = append(l.turns, make(chan struct{}, 1))
+	}
+	return l
+}
 
 func (l *logins) options() []grpc.DialOption {
 	return []grpc.DialOption{grpc.WithChainUnaryInterceptor(l.unary), grpc.WithChainStreamInterceptor(l.stream)}
@@ -46,6 +61,16 @@ func (l *logins) unary(ctx context.Context, method string, req, reply any, conn 
 		err := invoke(ctx, method, req, reply, conn, opts...)
 		l.refused(err)
 		return err
+	}
+	if l.recall(ask, answer) {
+		return nil
+	}
+	turn := l.turns[outcome.Destination(ctx, len(l.turns))]
+	select {
+	case turn <- struct{}{}:
+		defer func() { <-turn }()
+	case <-ctx.Done():
+		return status.FromContextError(ctx.Err()).Err()
 	}
 	if l.recall(ask, answer) {
 		return nil

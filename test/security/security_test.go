@@ -8,6 +8,7 @@ import (
 	"errors"
 	"os"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -215,6 +216,24 @@ func TestLoginsAreFew(t *testing.T) {
 				t.Errorf("20 hand-overs and their renewals cost %v logins, want at most 4", n)
 			}
 		})
+	}
+}
+
+// When a login expires, all sessions of a client share the next one.
+func TestSessionsShareALogin(t *testing.T) {
+	c := connect(t, withLogins(t, 1, 6*time.Second), asClerk())
+	session, err := c.NewSession(soon(t), time.Minute)
+	must(t, "open a session", err)
+	before := logins(t)
+	for logins(t) == before && !t.Failed() {
+		var renewals sync.WaitGroup
+		for range 40 {
+			renewals.Go(func() { _, _ = c.Etcd().KeepAliveOnce(soon(t), clientv3.LeaseID(session.Lease())) })
+		}
+		renewals.Wait()
+	}
+	if n := logins(t) - before; n > 3 {
+		t.Errorf("40 renewals cost %v logins, want one", n)
 	}
 }
 

@@ -125,6 +125,14 @@ func (m *Members) attempt(ctx context.Context, generation, n int64) context.Cont
 	return context.WithValue(ctx, attemptKey{}, a)
 }
 
+// Destination returns which of n connected members a request with this context goes to.
+func Destination(ctx context.Context, n int) int {
+	if a, ok := ctx.Value(attemptKey{}).(*attempt); ok {
+		return int((a.generation + a.n.Load()) % int64(n))
+	}
+	return 0
+}
+
 // route sends a request that was not made by Ask to the current member.
 func (m *Members) route(ctx context.Context) context.Context {
 	if ctx.Value(attemptKey{}) != nil {
