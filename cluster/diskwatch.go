@@ -68,10 +68,13 @@ func (m *Member) waitForDisk(ctx context.Context, written <-chan struct{}) {
 	began := time.Now()
 	m.diskHangs.Store(true)
 	defer m.diskHangs.Store(false)
-	m.log.Error("the disk hangs: clients are sent to other members until it answers", zap.String("path", m.dir.path))
-	if !m.alone() {
-		m.gate.shut()
+	alone := m.alone()
+	if !alone {
+		m.gate.shut() // before anything is logged: the log may be on the same disk
 		defer m.gate.reopen()
+	}
+	m.log.Error("the disk hangs: clients are sent to other members until it answers", zap.String("path", m.dir.path))
+	if !alone {
 		m.handOver() // succeeds only if etcd has not written since the disk hung
 	}
 	for {
@@ -85,4 +88,12 @@ func (m *Member) waitForDisk(ctx context.Context, written <-chan struct{}) {
 			return
 		}
 	}
+}
+
+// DiskErr returns an error while the member sends clients away because its disk hangs.
+func (m *Member) DiskErr() error {
+	if m.diskHangs.Load() && !m.alone() {
+		return errDisk
+	}
+	return nil
 }

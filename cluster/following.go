@@ -64,14 +64,21 @@ func (f *following) run(ctx context.Context, every time.Duration, log *zap.Logge
 	tick := time.NewTicker(every)
 	defer tick.Stop()
 	for last := time.Now(); ; {
+		was, _, _ := f.look()
 		switch {
 		case led():
 			last = time.Now()
-			f.become(followed, log)
+			f.become(followed)
 		case time.Since(last) < f.patience:
-			f.become(waiting, log)
+			f.become(waiting)
 		default:
-			f.become(alone, log)
+			f.become(alone)
+		}
+		// Log without the mutex, which requests need: a log can hang.
+		if now, _, _ := f.look(); now == alone && was != alone {
+			log.Warn("no majority: this member has no leader, and cannot grant or renew locks; check the other members and the network")
+		} else if now != alone && was == alone {
+			log.Warn("the majority is back: this member has a leader again")
 		}
 		select {
 		case <-tick.C:
@@ -81,7 +88,7 @@ func (f *following) run(ctx context.Context, every time.Duration, log *zap.Logge
 	}
 }
 
-func (f *following) become(state followState, log *zap.Logger) {
+func (f *following) become(state followState) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.state == state {
@@ -90,9 +97,7 @@ func (f *following) become(state followState, log *zap.Logger) {
 	switch {
 	case state == alone:
 		f.end()
-		log.Warn("no majority: this member has no leader, and cannot grant or renew locks; check the other members and the network")
 	case f.state == alone:
-		log.Warn("the majority is back: this member has a leader again")
 		f.calls, f.end = context.WithCancel(context.Background())
 	}
 	f.state = state

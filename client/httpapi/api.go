@@ -44,6 +44,10 @@ type Config struct {
 	// certificates do not log callers in.
 	OnBehalf func(ctx context.Context, of *x509.Certificate) context.Context
 
+	// Health, if set, returns an error while callers should ask another member. The API
+	// then answers 503 at once, instead of waiting for a timeout.
+	Health func() error
+
 	// Console is served beside the API, behind the same checks. It may be nil.
 	Console http.Handler
 
@@ -60,6 +64,7 @@ type API struct {
 	space    keys.Space
 	logins   *logins
 	onBehalf func(context.Context, *x509.Certificate) context.Context
+	health   func() error
 	waiting  atomic.Int64 // requests for a lock in progress
 	handler  http.Handler
 	doc      *huma.OpenAPI
@@ -83,7 +88,7 @@ func New(cfg Config) (*API, error) {
 		return nil, errors.Join(err, c.Close())
 	}
 	space, _ := keys.NewSpace(cfg.Client.Namespace) // client.New has checked it
-	a := &API{client: c, holds: held, space: space, logins: newLogins(c.Etcd()), onBehalf: cfg.OnBehalf}
+	a := &API{client: c, holds: held, space: space, logins: newLogins(c.Etcd()), onBehalf: cfg.OnBehalf, health: cfg.Health}
 	a.open, a.stop = context.WithCancel(context.Background())
 	protect := http.NewCrossOriginProtection()
 	protect.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -103,6 +108,12 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if a.open.Err() != nil {
 		stopping().write(w)
 		return
+	}
+	if a.health != nil && strings.HasPrefix(r.URL.Path, "/v1/") {
+		if err := a.health(); err != nil {
+			unavailable(err.Error() + "; ask another member").write(w)
+			return
+		}
 	}
 	if r.ContentLength != 0 {
 		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(bodyTime))

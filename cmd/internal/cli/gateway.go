@@ -147,7 +147,7 @@ func besideMember(ctx context.Context, m *cluster.Member, member cluster.Config,
 		endpoint = member.ListenClient[0]
 	}
 	toMember := client.Config{Endpoints: []string{endpoint}, TLS: member.ClientTLS.LoopbackConfig(), Namespace: all.Client.Namespace}
-	server, err := serveHTTP(ctx, address, httpapi.Config{Client: toMember, Hosts: all.Server.HTTPHosts, OnBehalf: m.OnBehalf},
+	server, err := serveHTTP(ctx, address, httpapi.Config{Client: toMember, Hosts: all.Server.HTTPHosts, OnBehalf: m.OnBehalf, Health: m.DiskErr},
 		console.Config{Break: all.Server.Break, AsMember: m.AsMember}, secure)
 	if err != nil && optional {
 		member.Logger.Info("the HTTP API is disabled on this member: " + err.Error())
