@@ -4,11 +4,9 @@ SHELL := bash
 # The linter's version is pinned in a module of its own.
 STATICCHECK := go tool -modfile=test/tools/lint/go.mod staticcheck
 
-# Modules of their own, for the sake of their dependencies. HEAVY ones drive a browser, or
-# first build Kubernetes' API server and an S3 server.
-LIGHT := client/oteltrace fencing/kubefence
-HEAVY := test/console test/kubernetes test/s3
-MODULES := $(LIGHT) $(HEAVY) test/bench
+# Modules of their own, for the sake of their dependencies. The last two first build an
+# S3 server and Kubernetes' API server.
+MODULES := client/oteltrace fencing/kubefence test/bench test/console test/s3 test/kubernetes
 
 # Packages that take minutes, or more than Go and databases.
 LONG := ./test/chaos/... ./test/clients ./test/deploy ./test/interop
@@ -47,7 +45,7 @@ test-all: ## the rest: chaos, other clients and servers, containers, Kubernetes,
 	@status=0; set -x; \
 	go test -p 1 $(LONG) || status=1; \
 	go test -timeout 15m $(RACE) $(CONCURRENT) || status=1; \
-	for module in $(LIGHT) $(HEAVY); do go test -C $$module -timeout 15m ./... || status=1; done; \
+	for module in $(MODULES); do go test -C $$module -timeout 20m ./... || status=1; done; \
 	exit $$status
 
 chaos: ## ten minutes of every kind of fault, and a report in chaos.html (root gets all kinds)

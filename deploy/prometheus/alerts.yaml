@@ -30,7 +30,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The store is full: no lock can be taken"
-          description: "Locks can be given back and renewed. Delete what can go, or raise --quota, then run: fencelock alarm clear"
+          description: "Locks can still be released and renewed. Delete what you no longer need, or raise --quota, then run: fencelock alarm clear"
       - alert: FencelockDataDiffers
         expr: fencelock_alarm{type="CORRUPT"} == 1
         labels: {severity: critical}
@@ -69,7 +69,7 @@ groups:
         for: 1h
         labels: {severity: info}
         annotations:
-          summary: "A claim has stood for more than a week"
+          summary: "A claim is more than a week old"
           description: "fencelock locks shows whose it is. A claim without a lease never ends by itself."
       - alert: FencelockCensusOld
         expr: fencelock_census_age_seconds > 300
@@ -77,14 +77,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Member {{ $labels.instance }} has not counted its locks for 5 minutes"
-          description: "fencelock_* are that old. Its log, at --log-level info, may say more."
+          description: "Its fencelock_* metrics are out of date. Its log, at --log-level info, may say more."
       - alert: FencelockOtherJob
         expr: fencelock_ready{job!="fencelock"}
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "Member {{ $labels.instance }} is scraped as the job {{ $labels.job }}"
-          description: "Some of these alerts are for the job fencelock alone, and do not cover it."
+          description: "Some of these alerts only apply to the job fencelock, and do not cover this member."
       - alert: FencelockCertificateExpires
         expr: fencelock_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         for: 10m
@@ -103,5 +103,5 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Clients of the job {{ $labels.job }} get no locks, since no majority of the members answers them"
-          description: "If the members are well, look at the network between, and at the clients' endpoints."
+          summary: "Clients of the job {{ $labels.job }} cannot take locks because they cannot reach a majority of the members"
+          description: "If the members are healthy, check the network and the clients' endpoints."

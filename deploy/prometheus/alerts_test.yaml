@@ -59,7 +59,7 @@ tests:
           - exp_labels: {severity: "critical", job: "fencelock", instance: "a:2381", type: "NOSPACE"}
             exp_annotations:
               summary: "The store is full: no lock can be taken"
-              description: "Locks can be given back and renewed. Delete what can go, or raise --quota, then run: fencelock alarm clear"
+              description: "Locks can still be released and renewed. Delete what you no longer need, or raise --quota, then run: fencelock alarm clear"
   - name: FencelockDataDiffers
     interval: 1m
     input_series:
@@ -148,7 +148,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "info", job: "fencelock", instance: "a:2381"}
             exp_annotations:
-              summary: "A claim has stood for more than a week"
+              summary: "A claim is more than a week old"
               description: "fencelock locks shows whose it is. A claim without a lease never ends by itself."
   - name: FencelockCensusOld
     interval: 1m
@@ -162,7 +162,7 @@ tests:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
               summary: "Member a:2381 has not counted its locks for 5 minutes"
-              description: "fencelock_* are that old. Its log, at --log-level info, may say more."
+              description: "Its fencelock_* metrics are out of date. Its log, at --log-level info, may say more."
   - name: FencelockOtherJob
     interval: 1m
     input_series:
@@ -176,7 +176,7 @@ tests:
           - exp_labels: {severity: "warning", job: "kubernetes-pods", instance: "b:2381"}
             exp_annotations:
               summary: "Member b:2381 is scraped as the job kubernetes-pods"
-              description: "Some of these alerts are for the job fencelock alone, and do not cover it."
+              description: "Some of these alerts only apply to the job fencelock, and do not cover this member."
   - name: FencelockCertificateExpires
     interval: 1m
     input_series: # at the time 0 they have 5 minutes and 5 days more than 30 days
@@ -218,5 +218,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "critical", job: "billing"}
             exp_annotations:
-              summary: "Clients of the job billing get no locks, since no majority of the members answers them"
-              description: "If the members are well, look at the network between, and at the clients' endpoints."
+              summary: "Clients of the job billing cannot take locks because they cannot reach a majority of the members"
+              description: "If the members are healthy, check the network and the clients' endpoints."
