@@ -190,7 +190,7 @@ func (a *acquisition) enqueue(ctx context.Context) error {
 		a.claims, a.at, a.left = []ownClaim{a.left.claim}, make([]position, 1), nil
 		return nil
 	}
-	ctx, cancel := outcome.Bound(ctx, a.session.client.config.DialTimeout)
+	ctx, cancel := outcome.WithTimeout(ctx, a.session.client.config.DialTimeout)
 	defer cancel()
 	value, err := a.session.valueOf(ctx, a.goal)
 	if err != nil {
@@ -380,7 +380,7 @@ func (a *acquisition) acquireError(caller context.Context, err error) error {
 		return a.timeoutError(caller.Err())
 	case caller.Err() != nil:
 		return fmt.Errorf("%s: %w", what, caller.Err())
-	case errors.Is(err, journal.ErrNotSent), errors.Is(err, journal.ErrUnanswered), outcome.Passing(err):
+	case errors.Is(err, journal.ErrNotSent), errors.Is(err, journal.ErrUnanswered), outcome.Transient(err):
 		return fmt.Errorf("%s: %w", what, a.session.client.unavailable())
 	}
 	return outcome.Refused(what, err)

@@ -35,7 +35,7 @@ func (c *Client) Break(ctx context.Context, name string, token fencing.Token) er
 // breakClaim finds the claim and deletes it. If anything has changed in between, it tries
 // again.
 func (c *Client) breakClaim(ctx context.Context, doing, name string, token fencing.Token) error {
-	ctx, cancel := outcome.Bound(ctx, c.config.DialTimeout)
+	ctx, cancel := outcome.WithTimeout(ctx, c.config.DialTimeout)
 	defer cancel()
 	for {
 		victim, err := c.findVictim(ctx, doing, name, token)
@@ -44,7 +44,7 @@ func (c *Client) breakClaim(ctx context.Context, doing, name string, token fenci
 		}
 		done, err := c.breakOnce(ctx, victim)
 		if err != nil {
-			return outcome.OfWrite(ctx, doing, err, c.etcd.Endpoints())
+			return outcome.WriteError(ctx, doing, err, c.etcd.Endpoints())
 		}
 		if done { // otherwise the queue or the fence has changed: look again
 			return nil
@@ -67,7 +67,7 @@ func (c *Client) findVictim(ctx context.Context, doing, name string, token fenci
 		return c.etcd.Txn(ctx).Then(q.Upto(token), clientv3.OpGet(v.fenceKey)).Commit()
 	})
 	if err != nil {
-		return v, outcome.OfRead(ctx, doing, err, c.etcd.Endpoints())
+		return v, outcome.ReadError(ctx, doing, err, c.etcd.Endpoints())
 	}
 	found := kvs(resp, 0)
 	if one(found).GetCreateRevision() != int64(token) {

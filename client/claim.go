@@ -54,13 +54,13 @@ func (c ownClaim) present() clientv3.Cmp {
 
 // oldestClaim reads the first claim in a queue. It returns nil if the queue is empty.
 func (c *Client) oldestClaim(ctx context.Context, name string, k claims.Kind) (*Claim, error) {
-	ctx, cancel := outcome.Bound(ctx, c.config.DialTimeout)
+	ctx, cancel := outcome.WithTimeout(ctx, c.config.DialTimeout)
 	defer cancel()
 	resp, err := outcome.Ask(ctx, c.members, func(ctx context.Context) (*clientv3.GetResponse, error) {
 		return c.etcd.Get(ctx, c.queueFor(name, goal{kind: k}).Prefix, clientv3.WithFirstCreate()...)
 	})
 	if err != nil {
-		return nil, outcome.OfRead(ctx, "read its queue", err, c.etcd.Endpoints())
+		return nil, outcome.ReadError(ctx, "read its queue", err, c.etcd.Endpoints())
 	}
 	return claims.Queue{Lock: name}.Awaits(resp.Kvs), nil // the claim that was read, if any
 }

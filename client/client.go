@@ -101,7 +101,7 @@ func New(cfg Config) (*Client, error) {
 			return nil, err
 		}
 		if etcd, err = clientv3.New(settings); err != nil {
-			return nil, outcome.OfRead(context.Background(), "connect to "+strings.Join(cfg.Endpoints, ", "), err, cfg.Endpoints)
+			return nil, outcome.ReadError(context.Background(), "connect to "+strings.Join(cfg.Endpoints, ", "), err, cfg.Endpoints)
 		}
 	}
 	c := &Client{config: cfg, etcd: etcd, members: members, space: space, log: cfg.Logger, clock: lease.NewClock(), sessions: map[*Session]struct{}{}}

@@ -113,7 +113,7 @@ func (c *Client) change(ctx context.Context, name string, last Claim) (Claim, er
 	if err != nil {
 		return Claim{}, err
 	}
-	late := c.members.Backup(ctx, c.etcd, key, opts...)
+	late := c.members.StandbyWatch(ctx, c.etcd, key, opts...)
 	for {
 		leader, err := c.oldestClaim(ctx, name, claims.Exclusive)
 		if err != nil {

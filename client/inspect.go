@@ -150,10 +150,10 @@ func (c *Client) readPage(ctx context.Context, from, end string, revision int64)
 // ask sends a caller's request, which must be safe to repeat, with a time limit.
 func ask[T any](ctx context.Context, c *Client, doing string, send func(context.Context) (T, error)) (answer T, err error) {
 	err = c.during(ctx, func(ctx context.Context) error {
-		ctx, cancel := outcome.Bound(ctx, c.config.DialTimeout)
+		ctx, cancel := outcome.WithTimeout(ctx, c.config.DialTimeout)
 		defer cancel()
 		if answer, err = outcome.Ask(ctx, c.members, send); err != nil {
-			return outcome.OfRead(ctx, doing, err, c.etcd.Endpoints())
+			return outcome.ReadError(ctx, doing, err, c.etcd.Endpoints())
 		}
 		return nil
 	})

@@ -62,7 +62,7 @@ func (m *mirror) watchOnce(ctx context.Context, tell func(Event) bool) error {
 		clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithRev(m.revision+1))
 	for batch := range watch {
 		if err := outcome.WhyCancelled(batch); err != nil {
-			m.client.members.Leave(m.client.members.Generation())
+			m.client.members.Failover(m.client.members.Generation())
 			return err
 		}
 		for _, e := range batch.Events {

@@ -93,11 +93,11 @@ func (c *Client) openSession(ctx context.Context, ttl time.Duration) (*Session, 
 	if refused != nil {
 		return nil, refused
 	}
-	ctx, cancel := outcome.Bound(ctx, c.config.DialTimeout)
+	ctx, cancel := outcome.WithTimeout(ctx, c.config.DialTimeout)
 	defer cancel()
 	granted, err := lease.Grant(ctx, c.etcd, c.members, c.clock, ttl)
 	if err != nil {
-		return nil, outcome.OfRead(ctx, "open a session", err, c.etcd.Endpoints())
+		return nil, outcome.ReadError(ctx, "open a session", err, c.etcd.Endpoints())
 	}
 	s := &Session{client: c, etcd: c.etcd, space: c.space, lease: granted.ID, held: map[*handle]struct{}{}, localQueues: localQueues{of: map[string]*localQueue{}}}
 	s.log = c.log.With("session", fmt.Sprintf("%x", int64(granted.ID)))

@@ -120,7 +120,7 @@ func (s *Session) updateFree(caller context.Context, g goal, fn func(ctx context
 
 // ready starts the session's journal, and waits for its pending writes on the lock.
 func (s *Session) ready(ctx context.Context, g goal) error {
-	ctx, cancel := outcome.Bound(ctx, s.client.config.DialTimeout)
+	ctx, cancel := outcome.WithTimeout(ctx, s.client.config.DialTimeout)
 	defer cancel()
 	if _, err := s.begin(ctx, g); err != nil {
 		return err
@@ -244,7 +244,7 @@ func (tx *Tx) run(ctx context.Context, fn func(ctx context.Context, tx *Tx) erro
 // the lock's fence, for everything that follows.
 func (tx *Tx) read(op clientv3.Op) ([]*mvccpb.KeyValue, error) {
 	c, fence := tx.client, tx.client.space.Fence(tx.lock)
-	ctx, cancel := outcome.Bound(tx.ctx, c.config.DialTimeout)
+	ctx, cancel := outcome.WithTimeout(tx.ctx, c.config.DialTimeout)
 	defer cancel()
 	tx.mu.Lock()
 	ifs := tx.ifs
@@ -253,7 +253,7 @@ func (tx *Tx) read(op clientv3.Op) ([]*mvccpb.KeyValue, error) {
 		return c.etcd.Txn(ctx).If(ifs...).Then(op, clientv3.OpGet(fence)).Commit()
 	})
 	if err != nil {
-		return nil, outcome.OfRead(ctx, fmt.Sprintf("read records of %q", tx.lock), err, c.etcd.Endpoints())
+		return nil, outcome.ReadError(ctx, fmt.Sprintf("read records of %q", tx.lock), err, c.etcd.Endpoints())
 	}
 	tx.mu.Lock()
 	defer tx.mu.Unlock()

@@ -98,7 +98,7 @@ func (a *acquisition) awaitEnd(ctx context.Context, c *ownClaim, at position) (p
 	if err != nil {
 		return position{}, err
 	}
-	late := s.client.members.Backup(ctx, s.etcd, key, opts...)
+	late := s.client.members.StandbyWatch(ctx, s.etcd, key, opts...)
 	every := pollEvery
 	if len(a.claims) > 1 { // if one of them is gone, the others must not be in anybody's way
 		every /= 3

@@ -24,7 +24,7 @@ func (c *Change) reason(list List, err error) (reason string, passing bool) {
 	case errors.Is(err, rpctypes.ErrPeerURLExist), errors.Is(err, rpctypes.ErrMemberExist),
 		errors.Is(err, rpctypes.ErrMemberNotLearner), errors.Is(err, rpctypes.ErrMemberNotFound):
 		return "the member list to reflect the change", true
-	case outcome.Passing(err):
+	case outcome.Transient(err):
 		return "an answer from " + c.endpoints(), true
 	}
 	return "", false

@@ -31,7 +31,7 @@ func Check(ctx context.Context, etcd *clientv3.Client, seq fencing.Sequencer, cf
 	if err != nil {
 		return err
 	}
-	ctx, cancel := outcome.Bound(ctx, handle.config.Timeout)
+	ctx, cancel := outcome.WithTimeout(ctx, handle.config.Timeout)
 	defer cancel()
 	doing := fmt.Sprintf("check %s", seq)
 	found, err := handle.look(ctx, doing)
@@ -108,7 +108,7 @@ func (kv *KV) look(ctx context.Context, doing string) (sighting, error) {
 		return kv.etcd.Txn(ctx).Then(clientv3.OpGet(kv.space.Fence(kv.seq.Lock)), kv.claimOfToken(), kv.firstInQueue(), clientv3.OpGet(kv.space.Writer(kv.seq.Lock)), clientv3.OpGet(kv.space.Turn(kv.seq.Lock))).Commit()
 	})
 	if err != nil {
-		return sighting{}, outcome.OfRead(ctx, doing, err, kv.etcd.Endpoints())
+		return sighting{}, outcome.ReadError(ctx, doing, err, kv.etcd.Endpoints())
 	}
 	kv.notice(kvOf(resp.Responses[4])) // a service may have a new handle for each request
 	found := sighting{fence: kvOf(resp.Responses[0]), claim: kvOf(resp.Responses[1]), head: kvOf(resp.Responses[2]), last: kvOf(resp.Responses[3])}
@@ -147,7 +147,7 @@ func (kv *KV) writeBare(ctx context.Context, req request) (answer, error) {
 	case kv.bare.turn <- struct{}{}:
 		defer func() { <-kv.bare.turn }()
 	case <-ctx.Done():
-		return answer{}, outcome.OfRead(ctx, req.doing, ctx.Err(), kv.etcd.Endpoints())
+		return answer{}, outcome.ReadError(ctx, req.doing, ctx.Err(), kv.etcd.Endpoints())
 	}
 	if err := kv.find(ctx, req.doing); err != nil {
 		return answer{}, err
@@ -156,7 +156,7 @@ func (kv *KV) writeBare(ctx context.Context, req request) (answer, error) {
 	asked := time.Now()
 	for pause := firstPause; ; pause = min(2*pause, lastPause) {
 		if ctx.Err() != nil { // during a pause: nothing is under way
-			return answer{}, outcome.OfRead(ctx, req.doing, ctx.Err(), kv.etcd.Endpoints())
+			return answer{}, outcome.ReadError(ctx, req.doing, ctx.Err(), kv.etcd.Endpoints())
 		}
 		if err := kv.find(ctx, req.doing); err != nil {
 			return answer{}, err
@@ -257,7 +257,7 @@ func (kv *KV) notAnswered(ctx context.Context, doing string, err error, several 
 	if several && outcome.Certain(err) {
 		return fmt.Errorf("%w; an earlier copy of the request may have been applied: %w", outcome.Refused(doing, err), fencing.ErrUncertain)
 	}
-	return outcome.OfWrite(ctx, doing, err, kv.etcd.Endpoints())
+	return outcome.WriteError(ctx, doing, err, kv.etcd.Endpoints())
 }
 
 // keptEntries is how many writes the writer's key names.
@@ -320,7 +320,7 @@ func (kv *KV) moveFence(ctx context.Context, doing string) error {
 			return gone // without the claim, no earlier write can be applied
 		}
 		return fmt.Errorf("%w; nothing was read or written: an earlier write through this handle may still be applied, and the fence could not be updated to prevent that",
-			outcome.OfRead(ctx, doing, err, kv.etcd.Endpoints()))
+			outcome.ReadError(ctx, doing, err, kv.etcd.Endpoints()))
 	case resp.Succeeded:
 		kv.learn(resp.Header.Revision, last)
 		return nil
@@ -346,7 +346,7 @@ func (kv *KV) past(ctx context.Context) error {
 	case errors.Is(err, rpctypes.ErrFutureRev):
 		return fmt.Errorf("%w: token %v of %q is higher than any token of the cluster", fencing.ErrNotIssued, kv.seq.Token, kv.seq.Lock)
 	case err != nil:
-		return outcome.OfRead(ctx, "look for its claim", err, kv.etcd.Endpoints())
+		return outcome.ReadError(ctx, "look for its claim", err, kv.etcd.Endpoints())
 	case len(resp.Kvs) == 0:
 		return fmt.Errorf("%w: no claim on %q ever had token %v", fencing.ErrNotIssued, kv.seq.Lock, kv.seq.Token)
 	}

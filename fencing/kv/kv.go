@@ -221,7 +221,7 @@ func (kv *KV) deleteFromFull(ctx context.Context, key string, ifRevision *int64)
 		})
 		switch {
 		case err != nil:
-			return false, outcome.OfWrite(ctx, name("delete", key), err, kv.etcd.Endpoints())
+			return false, outcome.WriteError(ctx, name("delete", key), err, kv.etcd.Endpoints())
 		case ifRevision != nil && !resp.Succeeded && kvOf(resp.Responses[0]).GetModRevision() != *ifRevision:
 			return false, fmt.Errorf("%s: %w", name("delete", key), ErrMoved)
 		}

@@ -41,11 +41,11 @@ func peek(ctx context.Context, etcd *clientv3.Client, guard string, cfg Config, 
 		return records{}, nil, err
 	}
 	place, cfg = records{prefix: space.Records(guard)}, cfg.withDefaults()
-	ctx, cancel := outcome.Bound(ctx, cfg.Timeout)
+	ctx, cancel := outcome.WithTimeout(ctx, cfg.Timeout)
 	defer cancel()
 	resp, err := outcome.Ask(ctx, cfg.Members, func(ctx context.Context) (clientv3.OpResponse, error) { return etcd.Do(ctx, op(place)) })
 	if err != nil {
-		return place, nil, outcome.OfRead(ctx, fmt.Sprintf("peek at records of %q", guard), err, etcd.Endpoints())
+		return place, nil, outcome.ReadError(ctx, fmt.Sprintf("peek at records of %q", guard), err, etcd.Endpoints())
 	}
 	return place, resp.Get().Kvs, nil
 }

@@ -35,7 +35,7 @@ type answer struct {
 // run carries out a request behind the fence, and reports refusals to Config.Refused.
 func (kv *KV) run(ctx context.Context, req request) (answer, error) {
 	req.doing = fmt.Sprintf("%s of %s", req.doing, kv.seq)
-	ctx, cancel := outcome.Bound(ctx, kv.config.Timeout)
+	ctx, cancel := outcome.WithTimeout(ctx, kv.config.Timeout)
 	defer cancel()
 	err := kv.ready(ctx)
 	var a answer
@@ -98,7 +98,7 @@ func (kv *KV) read(ctx context.Context, req request) (answer, error) {
 		if closed := kv.config.Closed(); closed != nil { // this is why no answer came
 			return answer{}, fmt.Errorf("%s: %w", req.doing, closed)
 		}
-		return answer{}, outcome.OfRead(ctx, req.doing, err, kv.etcd.Endpoints())
+		return answer{}, outcome.ReadError(ctx, req.doing, err, kv.etcd.Endpoints())
 	}
 	a := answer{met: resp.Succeeded, revision: resp.Header.Revision, found: resp.Responses}
 	if a.met {
@@ -112,7 +112,7 @@ func (kv *KV) settle(ctx context.Context, doing string) error {
 	switch {
 	case kv.journal != nil:
 		if err := kv.journal.Settle(ctx, kv.seq.Lock); err != nil {
-			return fmt.Errorf("%w; an earlier write is still under way", outcome.OfRead(ctx, doing, err, kv.etcd.Endpoints()))
+			return fmt.Errorf("%w; an earlier write is still under way", outcome.ReadError(ctx, doing, err, kv.etcd.Endpoints()))
 		}
 	case kv.held == nil:
 		return kv.find(ctx, doing)

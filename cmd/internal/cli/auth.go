@@ -65,10 +65,10 @@ func (a *app) asAdmin(f func(ctx context.Context, admin admin, args []string) er
 
 // change sends a request that makes a change.
 func (a admin) change(ctx context.Context, doing string, send func(context.Context) error) error {
-	ctx, cancel := outcome.Bound(ctx, a.config.Client.DialTimeout)
+	ctx, cancel := outcome.WithTimeout(ctx, a.config.Client.DialTimeout)
 	defer cancel()
 	if err := send(ctx); err != nil {
-		return explainAuth(err, outcome.OfWrite(ctx, doing, err, a.etcd.Endpoints()))
+		return explainAuth(err, outcome.WriteError(ctx, doing, err, a.etcd.Endpoints()))
 	}
 	return nil
 }
@@ -97,10 +97,10 @@ func (a admin) ensure(ctx context.Context, doing string, there error, send func(
 
 // look sends a request that makes no change.
 func (a admin) look(ctx context.Context, doing string, send func(context.Context) error) error {
-	ctx, cancel := outcome.Bound(ctx, a.config.Client.DialTimeout)
+	ctx, cancel := outcome.WithTimeout(ctx, a.config.Client.DialTimeout)
 	defer cancel()
 	if err := send(ctx); err != nil {
-		return explainAuth(err, outcome.OfRead(ctx, doing, err, a.etcd.Endpoints()))
+		return explainAuth(err, outcome.ReadError(ctx, doing, err, a.etcd.Endpoints()))
 	}
 	return nil
 }

@@ -29,7 +29,7 @@ func (h *holding) reserve(ctx context.Context, c *client.Client) (err error) {
 		return err
 	}
 	cfg := h.plan.config.Client
-	bounded, cancel := outcome.Bound(ctx, cfg.DialTimeout)
+	bounded, cancel := outcome.WithTimeout(ctx, cfg.DialTimeout)
 	defer cancel()
 	r := &reservation{etcd: c.Etcd(), timeout: cfg.DialTimeout}
 	lease, err := outcome.Ask(bounded, &outcome.Members{}, func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
@@ -41,7 +41,7 @@ func (h *holding) reserve(ctx context.Context, c *client.Client) (err error) {
 	}
 	if err != nil {
 		r.withdraw()
-		return outcome.OfRead(bounded, fmt.Sprintf("%s: keep it taken for %v", h.plan.what(), h.plan.atLeast), err, c.Etcd().Endpoints())
+		return outcome.ReadError(bounded, fmt.Sprintf("%s: keep it taken for %v", h.plan.what(), h.plan.atLeast), err, c.Etcd().Endpoints())
 	}
 	h.reserved = r
 	return nil

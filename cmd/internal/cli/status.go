@@ -101,7 +101,7 @@ func ask(ctx context.Context, etcd *clientv3.Client, endpoint string) (endpointS
 // unanswered explains why an endpoint did not answer. The error of etcd's client is often
 // only a timeout.
 func unanswered(ctx context.Context, cfg config.Client, endpoint string, err error) string {
-	if !errors.Is(err, context.DeadlineExceeded) && !outcome.Passing(err) {
+	if !errors.Is(err, context.DeadlineExceeded) && !outcome.Transient(err) {
 		return err.Error()
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTime)

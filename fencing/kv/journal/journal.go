@@ -167,9 +167,9 @@ func (j *Journal) Do(ctx context.Context, w *Write) error {
 func (j *Journal) Explain(ctx context.Context, doing string, err error) error {
 	switch {
 	case errors.Is(err, ErrNotSent):
-		return outcome.OfRead(ctx, doing, ctx.Err(), j.etcd.Endpoints())
+		return outcome.ReadError(ctx, doing, ctx.Err(), j.etcd.Endpoints())
 	case errors.Is(err, ErrUnanswered):
-		return outcome.OfWrite(ctx, doing, ctx.Err(), j.etcd.Endpoints())
+		return outcome.WriteError(ctx, doing, ctx.Err(), j.etcd.Endpoints())
 	case errors.Is(err, ErrUnknown):
 		return fmt.Errorf("%s: %w: %w", doing, fencing.ErrUncertain, err)
 	}

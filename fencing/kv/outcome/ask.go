@@ -35,7 +35,7 @@ type answer[T any] struct {
 }
 
 // final reports whether no other member needs to be asked.
-func (a answer[T]) final() bool { return a.err == nil || !Passing(a.err) && !byLearner(a.err) }
+func (a answer[T]) final() bool { return a.err == nil || !Transient(a.err) && !byLearner(a.err) }
 
 // Ask sends a request that can safely be sent several times: a read, or a write that is
 // applied at most once. If no answer comes in time, Ask tries other members, too, and

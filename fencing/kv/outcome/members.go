@@ -50,8 +50,8 @@ func NewMembers(seed int64) *Members {
 // were started before should then be started again.
 func (m *Members) Generation() int64 { return m.generation.Load() }
 
-// Leave moves on to the next member, unless another call has done so since generation.
-func (m *Members) Leave(generation int64) { m.generation.CompareAndSwap(generation, generation+1) }
+// Failover moves on to the next member, unless another call has done so since generation.
+func (m *Members) Failover(generation int64) { m.generation.CompareAndSwap(generation, generation+1) }
 
 // reconnect sets how often to try a member that cannot be reached. gRPC's default pauses
 // grow to two minutes, so after a long outage, locks would be out of reach for that long.
@@ -71,7 +71,7 @@ func (m *Members) Options() []grpc.DialOption {
 			generation := m.Generation()
 			err := invoke(m.route(ctx), method, req, reply, cc, opts...)
 			if ctx.Value(attemptKey{}) == nil && byLearner(err) {
-				m.Leave(generation) // etcd's client repeats the request, and must not reach the learner again
+				m.Failover(generation) // etcd's client repeats the request, and must not reach the learner again
 			}
 			return m.withReason(err)
 		}),

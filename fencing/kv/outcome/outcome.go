@@ -58,9 +58,9 @@ func etcdError(err error) error {
 	return nil
 }
 
-// Passing reports whether the same request may succeed on another member, or a moment
+// Transient reports whether the same request may succeed on another member, or a moment
 // later.
-func Passing(err error) bool {
+func Transient(err error) bool {
 	if withoutPassword(err) || Answered(err) {
 		return false
 	}
@@ -76,11 +76,11 @@ func Passing(err error) bool {
 // what was committed. Others may not be.
 func lagging(err error) bool { return errors.Is(etcdError(err), rpctypes.ErrTooManyRequests) }
 
-// OfRead returns the error for a request that cannot have changed anything. doing
+// ReadError returns the error for a request that cannot have changed anything. doing
 // describes the request, as in "get balance of accounts/42"; endpoints are those that
 // were tried. The result matches [fencing.ErrUnavailable] if no answer came in time, the
 // error of ctx if that has ended, and otherwise the error from etcd.
-func OfRead(ctx context.Context, doing string, err error, endpoints []string) error {
+func ReadError(ctx context.Context, doing string, err error, endpoints []string) error {
 	switch ended := ended(ctx); {
 	case errors.Is(ended, context.DeadlineExceeded):
 		if errors.As(err, new(noConnection)) {
@@ -90,17 +90,17 @@ func OfRead(ctx context.Context, doing string, err error, endpoints []string) er
 	case ended != nil:
 		return fmt.Errorf("%s: %w", doing, ended)
 	}
-	if Passing(err) || codeOf(err) == codes.Canceled {
+	if Transient(err) || codeOf(err) == codes.Canceled {
 		return fmt.Errorf("%s: %w: no answer from %s (%v); is a majority of the members running and reachable?",
 			doing, fencing.ErrUnavailable, strings.Join(endpoints, ", "), err)
 	}
 	return Refused(doing, err)
 }
 
-// OfWrite returns the error for a request that may have changed something. If it
+// WriteError returns the error for a request that may have changed something. If it
 // certainly has not, this is the error of [Refused]. Otherwise it matches
 // [fencing.ErrUncertain], and the error of ctx if that has ended.
-func OfWrite(ctx context.Context, doing string, err error, endpoints []string) error {
+func WriteError(ctx context.Context, doing string, err error, endpoints []string) error {
 	if Certain(err) {
 		return Refused(doing, err)
 	}

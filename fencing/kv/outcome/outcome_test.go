@@ -52,23 +52,23 @@ func TestOnlyARefusalIsCertain(t *testing.T) {
 // Errors distinguish the end of the caller's context from the request's own time limit.
 func TestWhoEndedTheContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		bounded, cancel := Bound(context.Background(), time.Second)
+		bounded, cancel := WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		<-bounded.Done()
-		err := OfRead(bounded, "get", bounded.Err(), []string{"host:1"})
+		err := ReadError(bounded, "get", bounded.Err(), []string{"host:1"})
 		if !errors.Is(err, fencing.ErrUnavailable) || errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "host:1") {
 			t.Errorf("own bound: got %v, want ErrUnavailable that names host:1", err)
 		}
 
 		user, cancelUser := context.WithTimeout(context.Background(), time.Second)
 		defer cancelUser()
-		bounded, cancel = Bound(user, time.Minute)
+		bounded, cancel = WithTimeout(user, time.Minute)
 		defer cancel()
 		<-bounded.Done()
-		if err := OfRead(bounded, "get", bounded.Err(), nil); !errors.Is(err, context.DeadlineExceeded) {
+		if err := ReadError(bounded, "get", bounded.Err(), nil); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("the user's: got %v, want DeadlineExceeded", err)
 		}
-		if err := OfWrite(bounded, "put", bounded.Err(), nil); !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, fencing.ErrUncertain) {
+		if err := WriteError(bounded, "put", bounded.Err(), nil); !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, fencing.ErrUncertain) {
 			t.Errorf("the user's, of a write: got %v, want DeadlineExceeded and ErrUncertain", err)
 		}
 	})
@@ -77,11 +77,11 @@ func TestWhoEndedTheContext(t *testing.T) {
 // A login that can never succeed does not mean that the cluster is down.
 func TestLoginWithoutAPassword(t *testing.T) {
 	refused := status.Error(codes.Unknown, "auth: authentication failed, password was given for no password user")
-	err := OfRead(t.Context(), "connect", refused, nil)
-	if Passing(refused) || errors.Is(err, fencing.ErrUnavailable) || !strings.Contains(err.Error(), "this user has no password") {
+	err := ReadError(t.Context(), "connect", refused, nil)
+	if Transient(refused) || errors.Is(err, fencing.ErrUnavailable) || !strings.Contains(err.Error(), "this user has no password") {
 		t.Errorf("got %v, want a refusal that says so", err)
 	}
-	if unknown := status.Error(codes.Unknown, "something else"); !Passing(unknown) {
+	if unknown := status.Error(codes.Unknown, "something else"); !Transient(unknown) {
 		t.Error("any other unknown error may pass, got that it does not")
 	}
 }

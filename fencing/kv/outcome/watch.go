@@ -40,7 +40,7 @@ func (m *Members) Watch(ctx context.Context, etcd *clientv3.Client, key string, 
 	if from, err = confirmed(watching, events); err != nil {
 		giveUp(err)
 		if ctx.Err() == nil { // a cancelled wait says nothing about the member
-			m.Leave(generation)
+			m.Failover(generation)
 		}
 		return nil, 0, err
 	}
@@ -48,15 +48,15 @@ func (m *Members) Watch(ctx context.Context, etcd *clientv3.Client, key string, 
 	return events, from, nil
 }
 
-// backupAfter is how long a watch lasts before another member watches, too.
-const backupAfter = 100 * time.Millisecond
+// standbyAfter is how long a watch lasts before another member watches, too.
+const standbyAfter = 100 * time.Millisecond
 
-// Backup watches the same key as a call to [Members.Watch], on another member. The channel
+// StandbyWatch watches the same key as a call to [Members.Watch], on another member. The channel
 // receives a value when that watch begins, and after each change, a moment later than it
 // should have been reported: if the caller has not heard of it, its member may hang.
-func (m *Members) Backup(ctx context.Context, etcd *clientv3.Client, key string, opts ...clientv3.OpOption) <-chan struct{} {
+func (m *Members) StandbyWatch(ctx context.Context, etcd *clientv3.Client, key string, opts ...clientv3.OpOption) <-chan struct{} {
 	late := make(chan struct{})
-	time.AfterFunc(backupAfter, func() {
+	time.AfterFunc(standbyAfter, func() {
 		for ctx.Err() == nil {
 			for range etcd.Watch(m.stream(ctx, m.Generation()+1), key, append(opts, clientv3.WithCreatedNotify())...) {
 				if Pause(ctx, m.patience(ctx)) {

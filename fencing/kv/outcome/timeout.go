@@ -6,18 +6,18 @@ import (
 	"time"
 )
 
-// errOwnBound is the cause of a context that was ended by Bound and not by the caller.
-var errOwnBound = errors.New("request took too long")
+// errOwnTimeout is the cause of a context that was ended by WithTimeout and not by the caller.
+var errOwnTimeout = errors.New("request took too long")
 
-// Bound limits a request to d, in addition to ctx. [OfRead] and [OfWrite] can tell which
+// WithTimeout limits a request to d, in addition to ctx. [ReadError] and [WriteError] can tell which
 // of the two has ended it.
-func Bound(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
-	return context.WithTimeoutCause(ctx, d, errOwnBound)
+func WithTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	return context.WithTimeoutCause(ctx, d, errOwnTimeout)
 }
 
 // ended returns the error of the caller's own context, if that has ended.
 func ended(ctx context.Context) error {
-	if ctx.Err() == nil || errors.Is(context.Cause(ctx), errOwnBound) {
+	if ctx.Err() == nil || errors.Is(context.Cause(ctx), errOwnTimeout) {
 		return nil
 	}
 	return ctx.Err()
