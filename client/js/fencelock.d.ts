@@ -1,19 +1,25 @@
-/** A request was refused. Those below are the ones that a program can act on. */
+/** A request was refused. Subclasses mark the cases that a program can handle. */
 export class FencelockError extends Error {}
-/** Others held the lock all the time. */
+/** The lock did not become free before the timeout. */
 export class LockedError extends FencelockError {}
-/** The lock is not held any more. Take it again, and begin from a fresh read. */
+/** The lock is no longer held. Take it again, and start from a fresh read. */
 export class LostError extends FencelockError {}
 /** No member answered, or another service has written too. Read before you write again. */
 export class UncertainError extends FencelockError {}
 
-/** Seconds to wait for the lock (without end), seconds until others get it if this process dies (15; 1 to 60), and who this is. */
-export type Options = { timeout?: number; ttl?: number; owner?: string }
+export type Options = {
+  /** Seconds to wait for the lock. By default, there is no limit. */
+  timeout?: number
+  /** Seconds until the lock expires if this process dies, from 1 to 60. The default is 15. */
+  ttl?: number
+  /** Identifies the holder to operators. The default is host:pid. */
+  owner?: string
+}
 
-/** Runs work under a lock, and returns its result. Rejects with LostError if the lock was lost on the way. */
+/** Runs work under a lock, and returns its result. Rejects with LostError if the lock was lost in the meantime. */
 export function lock<T>(name: string, work: (lock: Lock) => T | Promise<T>, options?: Options): Promise<T>
 
-/** A cluster: its members' URLs, with commas between, by default those in FENCELOCK_HTTP. */
+/** A cluster. endpoints are its members' URLs, separated by commas. The default is FENCELOCK_HTTP. */
 export class Client {
   constructor(options?: { endpoints?: string; user?: string; password?: string })
   lock: typeof lock
@@ -21,13 +27,13 @@ export class Client {
 
 export interface Lock {
   readonly name: string
-  /** The lock's name and the token of this hold. */
+  /** The lock's name and token. */
   readonly sequencer: string
-  /** Carry the sequencer to a service that checks it. */
-  readonly headers: { "Fencing-Token": string }
-  /** Is aborted when the lock is lost. */
+  /** The headers for one request to a fenced service. Each use gives a new request name. */
+  readonly headers: { "Fencing-Token": string; "Fencing-Request": string }
+  /** Aborted when the lock is lost. */
   readonly signal: AbortSignal
-  /** Throws LostError if the lock is not held any more, as far as this process can know. */
+  /** Throws LostError if the lock is known to be lost, or may have expired. */
   check(): void
   /** Reads a record behind the lock's fence. */
   get(key: string): Promise<Buffer | undefined>
@@ -41,6 +47,7 @@ export type Dialect = "mysql" | "postgresql" | "sqlite"
 /** One connection, not a pool, without an open transaction: a Client of pg, a connection of mysql2/promise, or your own. */
 export type Connection = { query(sql: string): any }
 
-/** Runs work in a transaction behind the fence of the lock named guard. A service that was sent a Fencing-Token header
- * passes that as sequencer. Rejects with LostError if a newer holder has used the fence. */
+/** Runs work in a transaction behind the fence of the lock named guard. A service that receives a Fencing-Token header
+ * passes that as sequencer. Rejects with LostError if a newer holder has used the fence, and with FencelockError if
+ * another call is using the connection. */
 export function transaction<T>(dialect: Dialect, connection: Connection, guard: string, sequencer: string, work: () => T | Promise<T>): Promise<T>

@@ -1,7 +1,7 @@
 // Distributed locks with fencing tokens; fencelock.d.ts describes what is exported.
 
 import { randomUUID } from "node:crypto"
-import { hostname, uptime as clock } from "node:os" // goes on while the machine sleeps
+import { hostname, uptime as clock } from "node:os" // keeps running while the machine sleeps
 import { setTimeout as sleep } from "node:timers/promises"
 
 export class FencelockError extends Error {
@@ -29,22 +29,22 @@ export class Client {
       return result
     } finally {
       lock._released.abort()
-      await lock._send("DELETE", "locks", {}, { until: clock() + 3 }).catch(() => {}) // it ends by itself
+      await lock._send("DELETE", "locks", {}, { until: clock() + 3 }).catch(() => {}) // the lock expires anyway
     }
   }
 
-  // _send asks one member after the other until one answers. Every request may be repeated:
-  // it has an id, a token or a revision by which a copy changes nothing.
+  // _send tries the members in turn until one answers. Every request may be repeated:
+  // it has an id, a token or a revision that makes copies harmless.
   async _send(method, path, query, { headers, body, patience = 3, until }) {
     for (;;) {
       const endpoint = this._endpoints[0]
       let problem
       try {
         const answer = await fetch(new URL(`/v1/${path}?${new URLSearchParams(query)}`, endpoint), {
-          method, body, redirect: "manual", headers: { ...this._headers, ...headers }, signal: AbortSignal.timeout(Math.ceil(patience * 1000)), // which takes no fractions
+          method, body, redirect: "manual", headers: { ...this._headers, ...headers }, signal: AbortSignal.timeout(Math.ceil(patience * 1000)), // it requires an integer
         })
         const data = Buffer.from(await answer.arrayBuffer())
-        const missing = answer.status === 404 && answer.headers.has("Fence-Revision") // another 404 comes from a proxy
+        const missing = answer.status === 404 && answer.headers.has("Fence-Revision") // any other 404 comes from a proxy
         if (answer.ok || ("key" in query && (missing || answer.status === 412))) return { status: answer.status, headers: answer.headers, data }
         problem = answer.headers.get("content-type")?.includes("json") && JSON.parse(data).detail || `${answer.status} from ${endpoint}: is that fencelock's HTTP API?`
         if (answer.status < 500 || answer.status === 507) { // 507: the store is full, and the write that filled it was applied
@@ -54,40 +54,46 @@ export class Client {
         if (error instanceof FencelockError) throw error
         problem = error.cause?.message ?? error.message
       }
-      if (clock() >= until) throw new UncertainError(`${endpoint}: ${problem}`)
       this._endpoints = [...this._endpoints.filter((e) => e !== endpoint), endpoint]
+      if (clock() >= until) throw new UncertainError(`${endpoint}: ${problem}`)
       await sleep(50)
     }
   }
 }
 
 class Lock {
-  headers = {}
+  _tokenHeader = {}
   _released = new AbortController()
   _lost = new AbortController()
   _revision = ""
   _last = Promise.resolve() // the last request about records: each needs the revision of the one before
 
   constructor(client, name) {
-    if (/(^|\/)\.\.?(\/|$)/.test(name)) throw new FencelockError(`${name} has a segment of dots`) // URL would drop it, and name another lock
+    if (/(^|\/)\.\.?(\/|$)/.test(name)) throw new FencelockError(`${name} must not contain "." or ".." as a segment`) // URL would drop it, and name another lock
     this.name = name
     this.signal = this._lost.signal
     this._client = client
   }
 
+  get headers() {
+    return { ...this._tokenHeader, "Fencing-Request": randomUUID() }
+  }
+
   _send(method, kind, query, options) {
-    return this._client._send(method, `${kind}/${encode(this.name)}`, query, { ...options, headers: { ...this.headers, ...options.headers } })
+    return this._client._send(method, `${kind}/${encode(this.name)}`, query, { ...options, headers: { ...this._tokenHeader, ...options.headers } })
   }
 
   async _take(ttl, owner, end) {
-    const id = randomUUID() // by which a repeated request keeps its place in the queue
+    const id = randomUUID() // lets a repeated request keep its place in the queue
     try {
-      for (;;) {
+      for (let first = true; ; first = false) {
         // Short enough to ask another member before the place in the queue is lost.
         const wait = Math.ceil(Math.max(0, Math.min(ttl / 2, end - clock())))
-        this.headers = {}
+        const patience = wait + Math.max(1, ttl / 4), until = clock() + wait + ttl / 4 + 2
+        this._tokenHeader = {}
         try {
-          await this._extend("POST", { id, ttl, owner, wait }, wait + Math.max(1, ttl / 4), clock() + wait + ttl / 4 + 2)
+          // The first request asks for an immediate answer, to tell a hung member from a busy lock.
+          await this._extend("POST", { id, ttl, owner, wait: first ? 0 : wait }, first ? Math.min(patience, 3) : patience, until)
           if (clock() >= this._renewal) await this._extend("PUT", {}, 1, this._deadline) // it has waited, and little time may be left
           return
         } catch (error) {
@@ -101,10 +107,10 @@ class Lock {
   }
 
   async _extend(method, query, patience, until) {
-    const sent = clock() // the lock may last from then on, not from the answer
+    const sent = clock() // the TTL counts from the request, not from the answer
     const { sequencer, ttl } = JSON.parse((await this._send(method, "locks", query, { patience, until })).data)
     this.sequencer = sequencer
-    this.headers = { "Fencing-Token": sequencer }
+    this._tokenHeader = { "Fencing-Token": sequencer }
     this._renewal = sent + ttl / 3
     this._deadline = sent + ttl - Math.max(ttl / 10, 0.5)
   }
@@ -158,38 +164,95 @@ class Lock {
   }
 }
 
-// What differs in the SQL of docs/fencing.md: how a transaction begins, a name, how the fence is raised, and how this
-// transaction is recognized.
+// The SQL of docs/fencing.md for each database:
+//   literal  turns hex digits into a string
+//   advance  raises the fence; a server waits at most a second for it
+//   restore  restores the session's own timeout, if advance does not
+//   evict    ends the sessions that hold the fence with a lower token
+//   ours     is true while this transaction holds the fence
 const dialects = {
-  mysql: ["SET autocommit = 0", (hex) => `x'${hex}'`, // so the server commits nothing alone after it has ended a transaction
-    (guard, token) => `INSERT INTO fencelock_fence (guard, token, writer) VALUES (${guard}, ${token}, CONNECTION_ID()) ON DUPLICATE KEY UPDATE
-      writer = VALUES(writer) | IF(VALUES(token) < token, 1 << 63, 0), token = GREATEST(token, VALUES(token))`, "writer = CONNECTION_ID()"],
-  postgresql: ["BEGIN", (hex) => `convert_from(decode('${hex}', 'hex'), 'UTF8')`,
-    (guard, token) => `INSERT INTO fencelock_fence AS fence (guard, token, xact)
-      VALUES (${guard}, ${token}, CASE WHEN pg_try_advisory_xact_lock_shared(hashtext('fencelock_fence'::regclass::oid::text || ${guard}),
-      ${token}::bigint::bit(32)::int) IS NOT NULL THEN pg_current_xact_id() END)
-      ON CONFLICT (guard) DO UPDATE SET token = excluded.token, xact = excluded.xact WHERE fence.token <= excluded.token`, "xact = pg_current_xact_id()"],
-  sqlite: ["BEGIN IMMEDIATE", (hex) => `CAST(x'${hex}' AS TEXT)`,
-    (guard, token) => `INSERT INTO fencelock_fence (guard, token, writer) VALUES (${guard}, ${token}, 1)
-      ON CONFLICT (guard) DO UPDATE SET token = excluded.token, writer = 1 WHERE token <= excluded.token`, "writer = 1"],
+  mysql: {
+    begin: "SET autocommit = 0", // if the server ends the transaction, later statements must not commit
+    literal: (hex) => `x'${hex}'`,
+    advance: (guard, token) => ["SET @fencelock_timeout = @@innodb_lock_wait_timeout, innodb_lock_wait_timeout = 1",
+      `INSERT INTO fencelock_fence (guard, token, writer) VALUES (${guard}, ${token}, CONNECTION_ID()) ON DUPLICATE KEY UPDATE
+      writer = VALUES(writer) | IF(VALUES(token) < token, 1 << 63, 0), token = GREATEST(token, VALUES(token))`],
+    restore: "SET innodb_lock_wait_timeout = @fencelock_timeout",
+    evict: (guard, token) => ["SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED",
+      `SELECT COALESCE(MAX(writer & ~(1 << 63)), 0) INTO @fencelock_holder FROM fencelock_fence
+      WHERE guard = ${guard} AND (token < ${token} OR writer >> 63)`,
+      "KILL @fencelock_holder"],
+    ours: "writer = CONNECTION_ID()",
+  },
+  postgresql: {
+    begin: "BEGIN",
+    literal: (hex) => `convert_from(decode('${hex}', 'hex'), 'UTF8')`,
+    advance: (guard, token) => [`WITH saved AS MATERIALIZED (SELECT current_setting('lock_timeout') AS timeout)
+      INSERT INTO fencelock_fence AS fence (guard, token, xact)
+      SELECT ${guard}, ${token}, CASE WHEN pg_try_advisory_xact_lock_shared(hash, ${token}::bigint::bit(32)::int)
+          = pg_try_advisory_xact_lock_shared(~hash, (${token}::bigint >> 32)::int) IS NOT NULL THEN pg_current_xact_id() END
+      FROM saved, hashtext('fencelock_fence'::regclass::oid::text || ${guard}) AS hash
+      WHERE set_config('lock_timeout', '1s', true) IS NOT NULL
+      ON CONFLICT (guard) DO UPDATE SET token = excluded.token, xact = excluded.xact WHERE fence.token <= excluded.token
+      RETURNING set_config('lock_timeout', (SELECT timeout FROM saved), true)`],
+    evict: (guard, token) => [`SELECT count(pg_terminate_backend(pid)) FROM pg_locks low JOIN pg_locks high USING (pid, locktype, objsubid, database),
+          hashtext('fencelock_fence'::regclass::oid::text || ${guard}) AS hash
+      WHERE locktype = 'advisory' AND objsubid = 2 AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+      AND low.classid = hash::oid AND high.classid = (~hash)::oid AND (high.objid::bigint << 32 | low.objid::bigint) < ${token}`],
+    ours: "xact = pg_current_xact_id()",
+  },
+  sqlite: {
+    begin: "BEGIN IMMEDIATE",
+    literal: (hex) => `CAST(x'${hex}' AS TEXT)`,
+    advance: (guard, token) => [`INSERT INTO fencelock_fence (guard, token, writer) VALUES (${guard}, ${token}, 1)
+      ON CONFLICT (guard) DO UPDATE SET token = excluded.token, writer = 1 WHERE token <= excluded.token`],
+    ours: "writer = 1",
+  },
 }
+
+const timedOut = (error) => error.code === "55P03" || error.errno === 1205
+const conflict = (error) => error.code === "40001" || error.errno === 1213 // serialization failure, deadlock
+const notEvicted = (error) => error.code === "42501" || [1095, 1094].includes(error.errno) // no permission, or no such session
+
+// advance begins a transaction and raises the fence. It evicts older holders that block it.
+async function advance(connection, sql, guard, token) {
+  const run = async (...statements) => {
+    for (const statement of statements) await connection.query(statement)
+  }
+  for (;;) {
+    try {
+      return await run(sql.begin, ...sql.advance(guard, token))
+    } catch (error) {
+      if (timedOut(error)) await run("ROLLBACK", sql.begin, ...sql.evict(guard, token)).catch((e) => { if (!notEvicted(e)) throw e })
+      else if (!conflict(error)) throw error
+    } finally {
+      if (sql.restore) await run(sql.restore)
+    }
+    await run("ROLLBACK")
+  }
+}
+
+const busy = new WeakSet() // connections that a call of transaction is using
 
 export async function transaction(dialect, connection, guard, sequencer, work) {
   const [, name, token] = /^(.+)#(\d+)$/.exec(sequencer) ?? []
-  if (!name || decodeURIComponent(name) !== guard) throw new FencelockError(`${sequencer} is no sequencer of ${guard}`)
-  const [begin, literal, raise, ours] = dialects[dialect]
-  const quoted = literal(Buffer.from(guard).toString("hex"))
+  if (!name || decodeURIComponent(name) !== guard) throw new FencelockError(`${sequencer} is not a sequencer for the lock ${guard}`)
+  const sql = dialects[dialect]
+  const quoted = sql.literal(Buffer.from(guard).toString("hex"))
   const missing = async () => {
-    const result = await connection.query(`SELECT 1 FROM fencelock_fence WHERE guard = ${quoted} AND token = ${token} AND ${ours}`)
-    return (result.rows ?? (Array.isArray(result[0]) ? result[0] : result)).length === 0 // as pg, mysql2 and others answer
+    const result = await connection.query(`SELECT 1 FROM fencelock_fence WHERE guard = ${quoted} AND token = ${token} AND ${sql.ours}`)
+    return (result.rows ?? (Array.isArray(result[0]) ? result[0] : result)).length === 0 // the result formats of pg, mysql2 and others
   }
   const end = async (statement) => {
     await connection.query(statement)
     if (dialect === "mysql") await connection.query("SET autocommit = 1")
   }
+  if (busy.has(connection)) { // a rollback would end the other call's transaction
+    throw new FencelockError("another transaction is using this connection: take a connection from a pool for each one, and do not nest them")
+  }
+  busy.add(connection)
   try {
-    await connection.query(begin)
-    await connection.query(raise(quoted, token))
+    await advance(connection, sql, quoted, token)
     if (await missing()) throw new LostError(`a newer holder of ${guard} has used the fence`)
     const result = await work()
     if (await missing()) throw new FencelockError("the transaction ended before its function did")
@@ -197,9 +260,17 @@ export async function transaction(dialect, connection, guard, sequencer, work) {
     await end("COMMIT")
     return result
   } catch (error) {
-    await end("ROLLBACK").catch(() => {}) // the first error says more
+    await end("ROLLBACK").catch(() => {}) // the first error is more useful
     throw error
+  } finally {
+    busy.delete(connection)
   }
 }
 
-export const lock = (name, work, options) => new Client().lock(name, work, options)
+const sharedClients = new Map() // by FENCELOCK_HTTP; a client remembers which member answers
+
+export function lock(name, work, options) {
+  const endpoints = process.env.FENCELOCK_HTTP
+  if (!sharedClients.has(endpoints)) sharedClients.set(endpoints, new Client({ endpoints }))
+  return sharedClients.get(endpoints).lock(name, work, options)
+}

@@ -104,7 +104,7 @@ func TestLostAnswers(t *testing.T) {
 	})
 }
 
-// Whoever waits at a member that goes away keeps its place in the queue at the next.
+// A client that waits at a member that goes away keeps its place in the queue at the next.
 func TestPlaceInTheQueue(t *testing.T) {
 	each(t, func(t *testing.T, language string, endpoints []string, locks *client.Client) {
 		a, b := serve(t, endpoints...), serve(t, endpoints...)
@@ -128,7 +128,34 @@ func TestPlaceInTheQueue(t *testing.T) {
 	})
 }
 
-// A process that stood still for longer than its ttl learns that it has lost the lock.
+// A hung member delays only the first lock. Each use of headers names a new request.
+func TestHungMemberAndHeaders(t *testing.T) {
+	each(t, func(t *testing.T, language string, endpoints []string, _ *client.Client) {
+		var asked atomic.Int32
+		hung := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			asked.Add(1)
+			select {
+			case <-r.Context().Done():
+			case <-time.After(10 * time.Second):
+				t.Error("the client still waits for a hung member after 10 s")
+			}
+		}))
+		defer hung.Close()
+		p := start(t, language, hung.URL, serve(t, endpoints...).URL)
+		for range 4 {
+			sequencer := p.must("lock", guard, "15", "60")
+			if a, b := p.must("headers"), p.must("headers"); a == b || !strings.HasPrefix(a, sequencer+" ") {
+				t.Errorf("got the headers %q and %q, want %s with two request names", a, b, sequencer)
+			}
+			p.must("unlock")
+		}
+		if n := asked.Load(); n >= 4 { // a slow answer from the other member may cause a second request
+			t.Errorf("the hung member got %d requests for 4 locks, want fewer", n)
+		}
+	})
+}
+
+// A process that was stopped for longer than its ttl learns that it has lost the lock.
 func TestLoss(t *testing.T) {
 	each(t, func(t *testing.T, language string, endpoints []string, locks *client.Client) {
 		p := start(t, language, serve(t, endpoints...).URL)
@@ -164,7 +191,7 @@ func TestRenewal(t *testing.T) {
 	})
 }
 
-// A proxy's errors are no problem documents, and an object that two threads share must not
+// A proxy's errors are not problem documents, and an object that two threads share must not
 // give one of them the other's token.
 func TestMisuseOfPython(t *testing.T) {
 	const program = `
@@ -186,7 +213,7 @@ except fencelock.FencelockError as error:
 else:
     raise AssertionError("a proxy's 404 was taken for a missing record")
 lock = client.lock("a")
-for want in "400", "anew":
+for want in "400", "again":
     try:
         lock.__enter__()
     except fencelock.FencelockError as error:
@@ -194,9 +221,7 @@ for want in "400", "anew":
     else:
         raise AssertionError(want)
 `
-	if out, err := interpreters["Python"].command("", "-c", program).CombinedOutput(); err != nil {
-		t.Errorf("%v\n%s", err, out)
-	}
+	run(t, interpreters["Python"].command("", "-c", program))
 }
 
 // The first example on each page runs as it stands, and all add to one balance.
@@ -210,9 +235,7 @@ func TestDocumentation(t *testing.T) {
 		example, _, _ = strings.Cut(example, "```")
 		example = strings.Replace(example, `from "fencelock"`, `from "../../client/js/fencelock.js"`, 1)
 		cmd := interpreters[language].command(serve(t, endpoints...).URL, append(interpreters[language].eval, example)...)
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("%v\n%s", err, out)
-		}
+		run(t, cmd)
 		want += 10
 		err = locks.Do(t.Context(), guard, func(ctx context.Context, l *client.Lock) error {
 			balance, err := l.KV().Get(ctx, "balance")
@@ -221,16 +244,12 @@ func TestDocumentation(t *testing.T) {
 			}
 			return err
 		})
-		if err != nil {
-			t.Error(err)
-		}
+		must(t, err)
 	})
 }
 
 func TestTypesOfPython(t *testing.T) {
-	if out, err := exec.Command("mypy", "--strict", "--cache-dir", os.DevNull, "../../client/python/fencelock").CombinedOutput(); err != nil {
-		t.Errorf("%v\n%s", err, out)
-	}
+	run(t, exec.Command("mypy", "--strict", "--cache-dir", os.DevNull, "../../client/python/fencelock"))
 }
 
 func await(t testing.TB, holds func() bool) {
@@ -249,19 +268,20 @@ type database struct {
 	dialect   sqlfence.Dialect
 	driver    string
 	published string                                   // how its SQL begins in docs/fencing.md
+	restored  string                                   // is true if the session has its own lock timeout
 	others    []string                                 // drivers of the other languages
 	dsn       func(t testing.TB) (dsn, address string) // address is for Python
 }
 
 var databases = []database{
-	{sqlfence.PostgreSQL, "pgx", "-- PostgreSQL", []string{"Python/psycopg", "Python/psycopg2", "JavaScript/pg", "JavaScript/-"}, func(t testing.TB) (string, string) { dsn := servers.Postgres(t); return dsn, dsn }},
-	{sqlfence.MySQL, "mysql", "-- MySQL", []string{"Python/pymysql", "Python/MySQLdb", "JavaScript/-"}, func(t testing.TB) (string, string) {
+	{sqlfence.PostgreSQL, "pgx", "-- PostgreSQL", "current_setting('lock_timeout') = '77s'", []string{"Python/psycopg", "Python/psycopg2", "JavaScript/pg", "JavaScript/-"}, func(t testing.TB) (string, string) { dsn := servers.Postgres(t); return dsn, dsn }},
+	{sqlfence.MySQL, "mysql", "-- MySQL", "@@innodb_lock_wait_timeout = @@global.innodb_lock_wait_timeout", []string{"Python/pymysql", "Python/MySQLdb", "JavaScript/-"}, func(t testing.TB) (string, string) {
 		dsn := servers.MariaDB(t)
 		cfg, err := mysql.ParseDSN(dsn)
 		must(t, err)
 		return dsn, strings.Replace(cfg.Addr, ":", ",", 1) + "," + cfg.DBName
 	}},
-	{sqlfence.SQLite, "sqlite", "-- SQLite", []string{"Python/sqlite3", "JavaScript/-"}, func(t testing.TB) (string, string) {
+	{sqlfence.SQLite, "sqlite", "-- SQLite", "true", []string{"Python/sqlite3", "JavaScript/-"}, func(t testing.TB) (string, string) {
 		path := filepath.Join(t.TempDir(), "db")
 		return "file:" + path + "?_pragma=busy_timeout(30000)&_pragma=recursive_triggers(1)", path
 	}},
@@ -322,6 +342,7 @@ func testFence(t *testing.T, d database, other string) {
 		findPG(t)
 	}
 	dsn, address := d.dsn(t)
+	t.Setenv("PGOPTIONS", "-c lock_timeout=77s -c default_transaction_isolation=serializable")
 	db, err := sql.Open(d.driver, dsn)
 	must(t, err)
 	defer db.Close()
@@ -343,28 +364,41 @@ func testFence(t *testing.T, d database, other string) {
 	err = errors.Join(fence.CreateTable(t.Context(), db), fence.Protect(t.Context(), db, sqlfence.Protection{Table: "accounts", Guard: guard}), inGo(2033, "INSERT INTO accounts VALUES (42, 100)"))
 	must(t, err)
 	p := start(t, language)
-	p.db, err = db.Conn(t.Context())
-	must(t, err)
-	defer p.db.Close()
 	transact := func(token, want, statements string) {
 		t.Helper()
+		conn, err := db.Conn(t.Context())
+		must(t, err)
+		t.Cleanup(func() { conn.Close() })
+		p.db = conn
 		p.tell("transact", string(d.dialect), driver, address, guard+"#"+token, statements)
 		p.hear(want)
 	}
+	stall := func(token string) { // leaves a worker inside its transaction, for the next holder to evict
+		if d.dialect != sqlfence.SQLite {
+			transact(token, "stalled", "UPDATE accounts SET balance = 0;stall")
+			p = start(t, language)
+		}
+	}
 	withdraw := func(token, want string) {
 		t.Helper()
-		transact(token, want, "UPDATE accounts SET balance = balance - 10")
+		transact(token, want, "UPDATE accounts SET balance = balance - 10 WHERE "+d.restored+";overlap")
 	}
 	const inGoToo = "UPDATE accounts SET balance = balance - 1"
 	withdraw("2033", "ok")
+	if d.dialect == sqlfence.PostgreSQL { // a commit while the worker waits at the fence causes error 40001
+		tx, err := db.BeginTx(t.Context(), nil)
+		must(t, err)
+		must(t, second(tx.Exec("UPDATE fencelock_fence SET token = token")))
+		go tx.ExecContext(t.Context(), "DO $$ BEGIN WHILE NOT EXISTS (SELECT FROM pg_locks WHERE NOT granted) LOOP PERFORM pg_sleep(0.01); END LOOP; END $$; COMMIT")
+	}
 	withdraw("2034", "ok")
 	if err := inGo(2033, inGoToo); !errors.Is(err, fencing.ErrStale) {
 		t.Errorf("an overtaken holder in Go: got %v, want ErrStale", err)
 	}
-	if err := inGo(2035, inGoToo); err != nil {
-		t.Error(err)
-	}
+	stall("2034")
+	must(t, inGo(2035, inGoToo))
 	withdraw("2034", "LostError")
+	stall("4294967295") // differs from the next token only in the high 32 bits
 	withdraw("9223372036854775807", "ok")
 	withdraw("9223372036854775806", "LostError")
 	if d.dialect == sqlfence.MySQL { // it ends a transaction by itself after a deadlock

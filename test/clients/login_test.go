@@ -17,7 +17,7 @@ import (
 )
 
 // Both clients log in at a server whose certificate is signed by the cluster's own CA. The
-// one in Python shows a certificate, too. Each program gets the server's URL.
+// Python client presents a certificate, too. Each program gets the server's URL.
 func TestLoginOverTLS(t *testing.T) {
 	programs := map[string]string{
 		"Python": `
@@ -68,9 +68,7 @@ await login("guess").lock("a", () => { throw new Error("a lock with a wrong pass
 			cmd := interpreters[language].command("", append(interpreters[language].eval, program, server.URL)...)
 			cmd.Dir = dir
 			cmd.Env = append(cmd.Env, "PYTHONPATH="+absolute(t, "../../client/python"), "NODE_EXTRA_CA_CERTS=ca.pem")
-			if out, err := cmd.CombinedOutput(); err != nil {
-				t.Errorf("%v\n%s", err, out)
-			}
+			run(t, cmd)
 		})
 	}
 }

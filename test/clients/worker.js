@@ -1,6 +1,7 @@
 // Does what each line of its input says, and answers with a line. Without a driver, its
 // databases are reached through the test, by lines that begin with "query".
 
+import { rejects } from "node:assert"
 import { createInterface } from "node:readline"
 import { lock as take, transaction } from "../../client/js/fencelock.js"
 
@@ -18,31 +19,32 @@ const commands = {
     done.catch(reject)
   }),
   unlock: () => { release(); return released },
+  headers: () => `${hold.headers["Fencing-Token"]} ${hold.headers["Fencing-Request"]}`,
   get: async (key) => String(await hold.get(key)),
   put: (key, value) => hold.put(key, value),
   transact: async (dialect, driver, address, sequencer, ...statements) => {
     const db = driver === "pg" ? await connect(address) : { query, end() {} }
-    try {
-      await transaction(dialect, db, "accounts/42", sequencer, async () => {
-        for (const statement of statements.join(" ").split(";")) await db.query(statement)
-      })
-    } finally {
-      await db.end()
-    }
+    await transaction(dialect, db, "accounts/42", sequencer, async () => {
+      for (const statement of statements.join(" ").split(";")) {
+        if (statement === "stall") await new Promise(() => console.log("stalled"))
+        else if (statement === "overlap") await rejects(transaction(dialect, db, "accounts/42", "accounts/42#1", () => {}), /pool/)
+        else await db.query(statement)
+      }
+    }).finally(() => db.end())
   },
 }
 
 async function connect(address) {
   const { default: pg } = await import(process.env.NODE_PATH + "/pg/lib/index.js")
-  const db = new pg.Client(address)
+  const db = new pg.Client(address).on("error", () => {})
   await db.connect()
   return db
 }
 
 async function query(sql) {
   console.log("query", JSON.stringify(sql))
-  const { rows, error } = JSON.parse((await lines.next()).value)
-  if (error) throw new Error(error)
+  const { rows, error, cause } = JSON.parse((await lines.next()).value)
+  if (error) throw Object.assign(new Error(error), { code: cause.Code, errno: cause.Number })
   return rows
 }
 

@@ -11,6 +11,7 @@ import psycopg2
 import pymysql
 
 held = contextlib.ExitStack()
+unlock = held.close
 
 
 def connect(driver, address):
@@ -20,7 +21,7 @@ def connect(driver, address):
         host, port, database = address.split(",")
         return globals()[driver].connect(host=host, port=int(port), database=database, user="root")
     connection = sqlite3.connect(address)
-    connection.execute("PRAGMA recursive_triggers = 1")  # which protected tables want
+    connection.execute("PRAGMA recursive_triggers = 1")  # which protected tables require
     return connection
 
 
@@ -30,8 +31,8 @@ def lock(name, ttl, timeout):
     return hold.sequencer
 
 
-def unlock():
-    held.close()
+def headers():
+    return "{Fencing-Token} {Fencing-Request}".format(**hold.headers)
 
 
 def get(key):
@@ -46,7 +47,13 @@ def transact(dialect, driver, address, sequencer, *statements):
     with contextlib.closing(connect(driver, address)) as connection:
         with fencelock.transaction(connection, "accounts/42", sequencer) as cursor:
             for statement in " ".join(statements).split(";"):
-                cursor.execute(statement)
+                if statement == "stall":
+                    input("stalled\n")
+                elif statement == "overlap":
+                    with contextlib.suppress(fencelock.FencelockError), fencelock.transaction(connection, "accounts/42", "accounts/42#1"):
+                        raise AssertionError("admitted")
+                else:
+                    cursor.execute(statement)
 
 
 for line in sys.stdin:

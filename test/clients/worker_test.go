@@ -13,7 +13,7 @@ import (
 	"testing"
 )
 
-// interpreter is one that Debian packages: the drivers are for it.
+// interpreter is Debian's, because the drivers are installed for it.
 type interpreter struct {
 	program, worker string
 	eval            []string // before the text of a program
@@ -30,12 +30,19 @@ func (i interpreter) command(endpoints string, args ...string) *exec.Cmd {
 	return cmd
 }
 
+func run(t testing.TB, cmd *exec.Cmd) {
+	t.Helper()
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+}
+
 type worker struct {
 	t       testing.TB
 	process *os.Process
 	in      io.Writer
 	out     *bufio.Scanner
-	db      *sql.Conn // where the one in JavaScript has its queries run
+	db      *sql.Conn // runs the queries of a JavaScript worker without a driver
 }
 
 func start(t testing.TB, language string, endpoints ...string) *worker {
@@ -86,16 +93,11 @@ func (p *worker) must(command ...string) string {
 // query runs a statement, and returns its rows in JSON, or its error.
 func (p *worker) query(quoted string) string {
 	var statement string
-	answer := struct {
-		Rows  [][]any `json:"rows"`
-		Error string  `json:"error,omitempty"`
-	}{Rows: [][]any{}}
-	err := json.Unmarshal([]byte(quoted), &statement)
-	if err == nil {
-		answer.Rows, err = read(p.t.Context(), p.db, statement)
-	}
+	must(p.t, json.Unmarshal([]byte(quoted), &statement))
+	rows, err := read(p.t.Context(), p.db, statement)
+	answer := map[string]any{"rows": rows}
 	if err != nil {
-		answer.Error = err.Error()
+		answer = map[string]any{"error": err.Error(), "cause": err}
 	}
 	text, err := json.Marshal(answer)
 	must(p.t, err)

@@ -4,13 +4,14 @@
         balance = int(lock.get("balance") or 0)
         lock.put("balance", str(balance + 10))
 
-What get, put and transaction work on lies behind the lock's fence, which refuses a
-holder that was overtaken. Only the standard library is needed."""
+get, put and transaction access data behind the lock's fence, which refuses a holder
+that has been overtaken. Only the standard library is needed."""
 
 from __future__ import annotations
 
 import base64
 import contextlib
+import functools
 import http.client
 import json
 import math
@@ -21,19 +22,19 @@ import threading
 import time
 import urllib.parse
 import uuid
-from typing import Any, Iterator, Mapping
+from typing import Any, Iterator, Mapping, NamedTuple
 
 
 class FencelockError(Exception):
-    """A request was refused. The errors below are those that a program can act on."""
+    """A request was refused. Subclasses mark the cases that a program can handle."""
 
 
 class LockedError(FencelockError):
-    """Others held the lock all the time."""
+    """The lock did not become free before the timeout."""
 
 
 class LostError(FencelockError):
-    """The lock is not held any more. Take it again, and begin from a fresh read."""
+    """The lock is no longer held. Take it again, and start from a fresh read."""
 
 
 class UncertainError(FencelockError):
@@ -41,7 +42,7 @@ class UncertainError(FencelockError):
 
 
 def _clock() -> float:
-    """Returns seconds, on a clock that goes on while the machine sleeps if there is one."""
+    """Returns seconds, on a clock that keeps running while the machine sleeps, where available."""
     return time.clock_gettime(time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic()
 
 
@@ -49,7 +50,7 @@ class Client:
     """A cluster. Threads may share it."""
 
     def __init__(self, endpoints: str = "", *, user: str = "", password: str = "", context: ssl.SSLContext | None = None):
-        """endpoints are the members' URLs, with commas between; by default those in FENCELOCK_HTTP."""
+        """endpoints are the members' URLs, separated by commas. The default is FENCELOCK_HTTP."""
         self._endpoints = (endpoints or os.environ.get("FENCELOCK_HTTP") or "http://127.0.0.1:2382").split(",")
         self._context, self._headers = context, {}
         if user:
@@ -68,7 +69,7 @@ class Client:
 
     def _send(self, method: str, path: str, query: Mapping[str, object], headers: Mapping[str, str] = {},
               body: bytes | None = None, *, patience: float = 3, until: float) -> tuple[int, http.client.HTTPMessage, bytes]:
-        """Asks one member after the other. An id, a token or a revision in each request makes copies harmless."""
+        """Tries the members in turn. An id, a token or a revision in each request makes copies harmless."""
         path = f"/v1/{urllib.parse.quote(path)}?{urllib.parse.urlencode(query)}"
         while True:
             endpoint = self._endpoints[0]
@@ -78,34 +79,40 @@ class Client:
                     answer = connection.getresponse()
                     status, text = answer.status, answer.read()
                 if status < 300 or "key" in query and (status == 412 or status == 404 and answer.headers["Fence-Revision"]):
-                    return status, answer.headers, text  # another 404 comes from a proxy
+                    return status, answer.headers, text  # any other 404 comes from a proxy
                 problem = "json" in answer.headers.get("Content-Type", "") and dict(json.loads(text)).get("detail") or f"{status} from {endpoint}: is that fencelock's HTTP API?"
                 if status < 500 or status == 507:  # the store is full, and the write that filled it was applied
                     raise {409: LostError, 423: LockedError, 507: UncertainError}.get(status, FencelockError)(problem)
             except (OSError, http.client.HTTPException, ValueError) as error:
                 problem = repr(error)
+            self._endpoints = [e for e in self._endpoints if e != endpoint] + [endpoint]
             if _clock() >= until:
                 raise UncertainError(f"{endpoint}: {problem}")
-            self._endpoints = [e for e in self._endpoints if e != endpoint] + [endpoint]
             time.sleep(0.05)
 
 
 class Lock:
-    """A lock, held in one "with" block. sequencer names the lock and the token of this hold.
-    headers carry it to services that check it. lost is set when the lock is lost."""
+    """A lock, held in one "with" block. sequencer is the lock's name and token.
+    The event lost is set when the lock is lost."""
 
     def __init__(self, client: Client, name: str, timeout: float, ttl: int, owner: str):
         self.name = name
         self._client, self._timeout, self._ttl, self._owner, self._unused = client, timeout, ttl, owner, threading.Lock()
 
+    @property
+    def headers(self) -> dict[str, str]:
+        """The headers for one request to a fenced service. Each use gives a new request name."""
+        return {**self._token_header, "Fencing-Request": uuid.uuid4().hex}
+
     def __enter__(self) -> Lock:
         if not self._unused.acquire(blocking=False):  # another thread would write with this one's token
-            raise FencelockError(f"call lock({self.name!r}) anew for each with statement")
+            raise FencelockError(f"call lock({self.name!r}) again for each with statement")
         self.lost, self._released, self._records, self._revision = threading.Event(), threading.Event(), threading.Lock(), ""
-        claim, end = {"id": uuid.uuid4().hex}, _clock() + self._timeout  # by its id, a repeated request keeps its place in the queue
+        claim, end = {"id": uuid.uuid4().hex}, _clock() + self._timeout  # the id lets a repeated request keep its place in the queue
         try:
-            while not self._take(claim, end):
-                pass
+            held = self._take(claim, end, first=True)
+            while not held:
+                held = self._take(claim, end, first=False)
             for work in self._keep, self._watch:
                 threading.Thread(target=work, daemon=True).start()
         except BaseException:
@@ -115,13 +122,15 @@ class Lock:
             raise
         return self
 
-    def _take(self, claim: Mapping[str, str], end: float) -> bool:
+    def _take(self, claim: Mapping[str, str], end: float, first: bool) -> bool:
         # Short enough to ask another member before the place in the queue is lost.
         wait = math.ceil(max(0, min(self._ttl / 2, end - _clock())))
-        self.headers: dict[str, str] = {}
+        patience, until = wait + max(1, self._ttl / 4), _clock() + wait + self._ttl / 4 + 2
+        if first:  # ask for an immediate answer, to tell a hung member from a busy lock
+            wait, patience = 0, min(patience, 3)
+        self._token_header: dict[str, str] = {}
         try:
-            self._extend("POST", {**claim, "ttl": self._ttl, "owner": self._owner, "wait": wait},
-                         wait + max(1, self._ttl / 4), _clock() + wait + self._ttl / 4 + 2)
+            self._extend("POST", {**claim, "ttl": self._ttl, "owner": self._owner, "wait": wait}, patience, until)
             if _clock() >= self._renewal:  # it has waited, and little time may be left
                 self._extend("PUT", {}, 1, self._deadline)
         except (LockedError, LostError):
@@ -131,10 +140,10 @@ class Lock:
         return True
 
     def _extend(self, method: str, query: Mapping[str, object], patience: float, until: float) -> None:
-        sent = _clock()  # the lock may last from then on, not from the answer
-        _, _, text = self._client._send(method, f"locks/{self.name}", query, self.headers, patience=patience, until=until)
+        sent = _clock()  # the TTL counts from the request, not from the answer
+        _, _, text = self._client._send(method, f"locks/{self.name}", query, self._token_header, patience=patience, until=until)
         hold = json.loads(text)
-        self.sequencer, self.headers = hold["sequencer"], {"Fencing-Token": hold["sequencer"]}
+        self.sequencer, self._token_header = hold["sequencer"], {"Fencing-Token": hold["sequencer"]}
         self._renewal, self._deadline = sent + hold["ttl"] / 3, sent + hold["ttl"] - max(hold["ttl"] / 10, 0.5)
 
     def _keep(self) -> None:
@@ -146,13 +155,13 @@ class Lock:
             except Exception:  # there may be time left to try again
                 pass
 
-    def _watch(self) -> None:  # a renewal may hang for longer, in a search for the member's address
+    def _watch(self) -> None:  # a renewal may hang for longer, for example in a DNS lookup
         while not self._released.wait(self._deadline - _clock()):
             if _clock() >= self._deadline:
                 return self.lost.set()
 
     def check(self) -> None:
-        """Raises LostError if the lock is not held any more, as far as this process can know."""
+        """Raises LostError if the lock is known to be lost, or may have expired."""
         if self.lost.is_set() or _clock() >= self._deadline:
             raise LostError(f"{self.name} was not renewed in time, or somebody broke the lock")
 
@@ -162,8 +171,8 @@ class Lock:
             if kind is None:
                 self.check()
         finally:
-            with contextlib.suppress(FencelockError):  # it ends by itself
-                self._client._send("DELETE", f"locks/{self.name}", {}, self.headers, until=_clock() + 3)
+            with contextlib.suppress(FencelockError):  # the lock expires anyway
+                self._client._send("DELETE", f"locks/{self.name}", {}, self._token_header, until=_clock() + 3)
 
     def get(self, key: str) -> bytes | None:
         """Reads a record behind the fence."""
@@ -182,68 +191,145 @@ class Lock:
     def _record(self, method: str, key: str, value: bytes | None = None) -> tuple[int, bytes]:
         with self._records:  # each request needs the revision of the one before
             self.check()
-            headers = {**self.headers, **({"Fence-Revision": self._revision} if self._revision else {})}
+            headers = {**self._token_header, **({"Fence-Revision": self._revision} if self._revision else {})}
             status, answered, text = self._client._send(method, f"kv/{self.name}", {"key": key}, headers, value, until=self._deadline)
             self._revision = answered.get("Fence-Revision", self._revision)
             return status, text
 
     def transaction(self, connection: Any) -> contextlib.AbstractContextManager[Any]:
-        """Returns the transaction of the function below, for this lock and its sequencer."""
+        """Calls fencelock.transaction with this lock's name and sequencer."""
         self.check()
         return transaction(connection, self.name, self.sequencer)
 
 
+_shared_client = functools.lru_cache(maxsize=1)(Client)  # remembers which member answers
+
+
 def lock(name: str, *, timeout: float = math.inf, ttl: int = 15, owner: str = "") -> Lock:
     """Returns a lock of the default cluster; see Client."""
-    return Client().lock(name, timeout=timeout, ttl=ttl, owner=owner)
+    return _shared_client(os.environ.get("FENCELOCK_HTTP", "")).lock(name, timeout=timeout, ttl=ttl, owner=owner)
 
 
-# What differs in the SQL of docs/fencing.md: a name, how the fence is raised, and how this transaction is recognized.
-_MYSQL = ("x'{}'", """INSERT INTO fencelock_fence (guard, token, writer) VALUES ({guard}, {token}, CONNECTION_ID()) ON DUPLICATE KEY UPDATE
-    writer = VALUES(writer) | IF(VALUES(token) < token, 1 << 63, 0), token = GREATEST(token, VALUES(token))""",
-          "writer = CONNECTION_ID() AND @@autocommit = 0")
-_POSTGRESQL = ("convert_from(decode('{}', 'hex'), 'UTF8')", """INSERT INTO fencelock_fence AS fence (guard, token, xact)
-    VALUES ({guard}, {token}, CASE WHEN pg_try_advisory_xact_lock_shared(hashtext('fencelock_fence'::regclass::oid::text || {guard}),
-    {token}::bigint::bit(32)::int) IS NOT NULL THEN pg_current_xact_id() END)
-    ON CONFLICT (guard) DO UPDATE SET token = excluded.token, xact = excluded.xact WHERE fence.token <= excluded.token""",
-               "xact = pg_current_xact_id()")
-_SQLITE = ("CAST(x'{}' AS TEXT)", """INSERT INTO fencelock_fence (guard, token, writer) VALUES ({guard}, {token}, 1)
-    ON CONFLICT (guard) DO UPDATE SET token = excluded.token, writer = 1 WHERE token <= excluded.token""", "writer = 1")
+class _Dialect(NamedTuple):
+    """The SQL of docs/fencing.md for one database."""
+
+    literal: str  # turns hex digits into a string
+    advance: list[str]  # raises the fence; a server waits at most a second for it
+    restore: list[str]  # restores the session's own timeout, if advance does not
+    evict: list[str]  # ends the sessions that hold the fence with a lower token
+    ours: str  # is true while this transaction holds the fence
+
+
+_MYSQL = _Dialect(
+    literal="x'{}'",
+    advance=["SET @fencelock_timeout = @@innodb_lock_wait_timeout, innodb_lock_wait_timeout = 1",
+             """INSERT INTO fencelock_fence (guard, token, writer) VALUES ({guard}, {token}, CONNECTION_ID()) ON DUPLICATE KEY UPDATE
+             writer = VALUES(writer) | IF(VALUES(token) < token, 1 << 63, 0), token = GREATEST(token, VALUES(token))"""],
+    restore=["SET innodb_lock_wait_timeout = @fencelock_timeout"],
+    evict=["SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED",
+           """SELECT COALESCE(MAX(writer & ~(1 << 63)), 0) INTO @fencelock_holder FROM fencelock_fence
+           WHERE guard = {guard} AND (token < {token} OR writer >> 63)""",
+           "KILL @fencelock_holder"],
+    ours="writer = CONNECTION_ID() AND @@autocommit = 0")
+_POSTGRESQL = _Dialect(
+    literal="convert_from(decode('{}', 'hex'), 'UTF8')",
+    advance=["""WITH saved AS MATERIALIZED (SELECT current_setting('lock_timeout') AS timeout)
+        INSERT INTO fencelock_fence AS fence (guard, token, xact)
+        SELECT {guard}, {token}, CASE WHEN pg_try_advisory_xact_lock_shared(hash, {token}::bigint::bit(32)::int)
+            = pg_try_advisory_xact_lock_shared(~hash, ({token}::bigint >> 32)::int) IS NOT NULL THEN pg_current_xact_id() END
+        FROM saved, hashtext('fencelock_fence'::regclass::oid::text || {guard}) AS hash
+        WHERE set_config('lock_timeout', '1s', true) IS NOT NULL
+        ON CONFLICT (guard) DO UPDATE SET token = excluded.token, xact = excluded.xact WHERE fence.token <= excluded.token
+        RETURNING set_config('lock_timeout', (SELECT timeout FROM saved), true)"""],
+    restore=[],
+    evict=["""SELECT count(pg_terminate_backend(pid)) FROM pg_locks low JOIN pg_locks high USING (pid, locktype, objsubid, database),
+            hashtext('fencelock_fence'::regclass::oid::text || {guard}) AS hash
+        WHERE locktype = 'advisory' AND objsubid = 2 AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+        AND low.classid = hash::oid AND high.classid = (~hash)::oid AND (high.objid::bigint << 32 | low.objid::bigint) < {token}"""],
+    ours="xact = pg_current_xact_id()")
+_SQLITE = _Dialect(
+    literal="CAST(x'{}' AS TEXT)",
+    advance=["""INSERT INTO fencelock_fence (guard, token, writer) VALUES ({guard}, {token}, 1)
+        ON CONFLICT (guard) DO UPDATE SET token = excluded.token, writer = 1 WHERE token <= excluded.token"""],
+    restore=[], evict=[], ours="writer = 1")
 _DRIVERS = {"psycopg": _POSTGRESQL, "psycopg2": _POSTGRESQL, "sqlite3": _SQLITE, "MySQLdb": _MYSQL, "mysql": _MYSQL, "pymysql": _MYSQL}
+
+_TIMED_OUT = ("55P03", 1205)
+_CONFLICT = ("40001", 1213)  # serialization failure, deadlock
+_NOT_EVICTED = ("42501", 1095, 1094)  # no permission, or no such session
+
+
+def _code(error: Exception) -> object:
+    """Returns PostgreSQL's SQLSTATE or MySQL's error number."""
+    if error.args and isinstance(error.args[0], int):
+        return error.args[0]
+    return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
+
+
+def _advance(connection: Any, dialect: _Dialect, values: Mapping[str, object]) -> None:
+    """Begins a transaction and raises the fence. It evicts older holders that block it."""
+    def run(statements: list[str]) -> None:
+        for statement in statements:
+            connection.cursor().execute(statement.format(**values))
+
+    while True:
+        connection.rollback()  # the fence comes first: earlier reads may be stale
+        try:
+            return run(dialect.advance)
+        except Exception as error:
+            if _code(error) in _CONFLICT:
+                continue
+            if _code(error) not in _TIMED_OUT:
+                raise
+        finally:
+            run(dialect.restore)
+        connection.rollback()
+        try:
+            run(dialect.evict)
+        except Exception as error:
+            if _code(error) not in _NOT_EVICTED:
+                raise
+
+
+_busy: dict[int, object] = {}  # the call that is using each connection, by the connection's id
 
 
 @contextlib.contextmanager
 def transaction(connection: Any, guard: str, sequencer: str) -> Iterator[Any]:
     """Runs a "with" block in a transaction behind the fence of the lock named guard.
 
-    It rolls back what was open on the connection, yields a cursor, and commits at the end.
-    A service that was sent a Fencing-Token header passes that as sequencer. An overtaken
+    It rolls back any open transaction, yields a cursor, and commits at the end.
+    A service that receives a Fencing-Token header passes that as sequencer. An overtaken
     holder gets LostError. If the commit fails, read before you try again."""
     name, _, token = sequencer.rpartition("#")
     if urllib.parse.unquote(name) != guard:
-        raise FencelockError(f"{sequencer!r} is no sequencer of {guard!r}")
+        raise FencelockError(f"{sequencer!r} is not a sequencer for the lock {guard!r}")
     driver = type(connection).__module__.partition(".")[0]
     autocommit = connection.get_autocommit() if hasattr(connection, "get_autocommit") else getattr(connection, "autocommit", False)
     if autocommit is True or driver == "sqlite3" and connection.isolation_level is None:
         raise FencelockError("turn the connection's autocommit mode off")
-    literal, advance, ours = _DRIVERS[driver]
-    values = {"guard": literal.format(guard.encode().hex()), "token": int(token)}
-    stands = "SELECT 1 FROM fencelock_fence WHERE guard = {guard} AND token = {token} AND ".format(**values) + ours
-    connection.rollback()  # the fence comes first: what was read before may be older
+    dialect = _DRIVERS[driver]
+    values = {"guard": dialect.literal.format(guard.encode().hex()), "token": int(token)}
+    stands = "SELECT 1 FROM fencelock_fence WHERE guard = {guard} AND token = {token} AND ".format(**values) + dialect.ours
+    call = object()
+    if _busy.setdefault(id(connection), call) is not call:  # atomic; a rollback would end the other call's transaction
+        raise FencelockError("another transaction is using this connection: take a connection from a pool for each one, and do not nest them")
     try:
+        _advance(connection, dialect, values)
         cursor = connection.cursor()
-        cursor.execute(advance.format(**values))
         cursor.execute(stands)
         if not cursor.fetchall():
             raise LostError(f"a newer holder of {guard} has used the fence")
         yield connection.cursor()
         cursor.execute(stands)
-        if not cursor.fetchall():  # some databases end it after an error, and would commit the rest alone
+        if not cursor.fetchall():  # some databases end it after an error, and would commit the rest without the fence
             raise FencelockError("the transaction ended before its block did")
-        if "writer" in ours:
+        if "writer" in dialect.ours:
             cursor.execute("UPDATE fencelock_fence SET writer = 0 WHERE guard = {guard}".format(**values))
         connection.commit()
     except BaseException:
-        with contextlib.suppress(Exception):  # the first error says more
+        with contextlib.suppress(Exception):  # the first error is more useful
             connection.rollback()
         raise
+    finally:
+        del _busy[id(connection)]
