@@ -19,7 +19,7 @@ import (
 // it must not run statements that commit implicitly, such as CREATE TABLE. fn runs at
 // most once. A nested Do with the same guard would deadlock. In PostgreSQL, nothing
 // detects a ROLLBACK or COMMIT that fn runs as a statement; what follows it is written
-// without the fence.
+// without the fence. If db is a *sql.Conn, nothing else may use it until Do returns.
 //
 // If the database ends the transaction while fn runs, for example because of a deadlock,
 // nothing that fn does afterwards takes effect, and Do returns an error: call it again.
@@ -43,6 +43,11 @@ func (f *Fence) DoAll(ctx context.Context, db DB, guards []string, fn func(tx *s
 	if err != nil {
 		return err
 	}
+	release, err := f.turns.reserve(db)
+	if err != nil {
+		return err
+	}
+	defer release()
 	for _, seq := range seqs {
 		if err := f.verify(ctx, db, f.sql.glance, seq); err != nil {
 			return err

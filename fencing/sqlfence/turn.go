@@ -2,6 +2,7 @@ package sqlfence
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"reflect"
 	"sync"
@@ -14,6 +15,7 @@ import (
 // PostgreSQL would refuse all of them whenever one gets through.
 type turns struct {
 	taken sync.Map // from turn to a chan struct{} that is closed when it is free again
+	conns sync.Map // the single connections that a Do is using
 }
 
 type turn struct {
@@ -49,4 +51,16 @@ func (t *turns) take(ctx context.Context, db DB, seqs []fencing.Sequencer) (give
 		}
 	}
 	return give, nil
+}
+
+// reserve keeps other calls of Do off a single connection. database/sql lets two
+// transactions overlap there, and the rollback of one would discard the other's writes.
+func (t *turns) reserve(db DB) (release func(), err error) {
+	if _, single := db.(connection); !single || !reflect.ValueOf(db).Comparable() {
+		return func() {}, nil
+	}
+	if _, busy := t.conns.LoadOrStore(db, nil); busy {
+		return nil, errors.New("another Do is using this connection: pass the *sql.DB instead")
+	}
+	return func() { t.conns.Delete(db) }, nil
 }
