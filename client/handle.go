@@ -45,7 +45,9 @@ func (s *Session) newHandle(a *acquisition) (*handle, error) {
 		return nil, s.keeper.Err()
 	}
 	s.held[h] = struct{}{}
-	s.granted++
+	if s.churn++; len(s.held) > s.peak {
+		s.peak, s.churn = len(s.held), 0
+	}
 	s.client.held.Add(1)
 	return h, nil
 }

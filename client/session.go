@@ -57,7 +57,8 @@ type Session struct {
 
 	mu      sync.Mutex
 	held    map[*handle]struct{} // everything that was granted and has not ended; nil once the session has ended
-	granted int                  // handles so far
+	peak    int                  // the most that it has held
+	churn   int                  // grants since then
 	using   int                  // calls that may still get a lock
 	retired bool                 // close it as soon as nothing is held or in use
 }

@@ -18,10 +18,12 @@ import (
 // under it, so locks would get slower the more of them are held. A default session that
 // holds crowded locks is therefore replaced, and ends with its last lock. But each
 // session has to be renewed and checked, so a client with many locks needs larger ones:
-// a session first grants as many locks as the others hold, up to maxGrants.
+// a session may grow as large as the others together, up to maxHeld, unless it grants
+// maxChurn locks in a row without growing.
 const (
-	crowded   = 50
-	maxGrants = 500
+	crowded  = 50
+	maxHeld  = 500
+	maxChurn = 5
 )
 
 // session returns the default session. It opens a new one if there is none, or if the
@@ -75,7 +77,8 @@ func (s *Session) retire() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	others := int(s.client.held.Load()) - len(s.held)
-	s.retired = s.retired || len(s.held) >= crowded && s.granted >= min(others, maxGrants)
+	growing := len(s.held) < min(others, maxHeld) && s.churn < maxChurn
+	s.retired = s.retired || len(s.held) >= crowded && !growing
 	return s.retired
 }
 
