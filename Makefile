@@ -52,9 +52,9 @@ chaos: ## ten minutes of every kind of fault, and a report in chaos.html (root g
 	@test/setup.sh --all "make chaos takes ten minutes"
 	go run ./test/chaos -minutes 10 -clock -html chaos.html
 
-soak: ## the same for hours: make soak MINUTES=600
+soak: ## hours of faults that restart no process, so that leaks show: make soak MINUTES=160
 	@test/setup.sh --all "make soak takes $(or $(MINUTES),120) minutes"
-	go run ./test/chaos -minutes $(or $(MINUTES),120) -clock -html chaos.html -json chaos.json
+	go run ./test/chaos -minutes $(or $(MINUTES),120) -faults '^(network|link|lock|SIGSTOP|leadership|a client st)' -html chaos.html -json chaos.json
 
 mutants: ## opens each hole of the protocol again, and sees the tests and chaos object; half an hour
 	@test/setup.sh --all "make mutants takes half an hour"

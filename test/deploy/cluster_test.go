@@ -20,27 +20,16 @@ func TestContainers(t *testing.T) {
 	h := hold(t, c)
 
 	t.Run("hardened", func(t *testing.T) { c.wantHardened(t) })
-	t.Run("leader killed", func(t *testing.T) {
-		leader := h.leader(t)
-		id := c.id(t, leader)
-		h.write(t, "kill of the leader", func() { mustRun(t, "docker", "kill", id) })
-		mustRun(t, "docker", "start", id)
-		c.awaitHealth(t, leader)
-	})
-	t.Run("leader cut off", func(t *testing.T) {
-		leader := h.leader(t)
-		id := c.id(t, leader)
-		h.write(t, "disconnection of the leader", func() { mustRun(t, "docker", "network", "disconnect", c.network(), id) })
-		mustRun(t, "docker", "network", "connect", "--alias="+leader, c.network(), id)
-		c.awaitHealth(t, leader)
-	})
-	t.Run("leader paused", func(t *testing.T) {
-		leader := h.leader(t)
-		id := c.id(t, leader)
-		h.write(t, "pause of the leader", func() { mustRun(t, "docker", "pause", id) })
-		mustRun(t, "docker", "unpause", id)
-		c.awaitHealth(t, leader)
-	})
+	for _, fault := range [][2]string{{"kill", "start"}, {"network disconnect NET", "network connect --alias=NAME NET"}, {"pause", "unpause"}} {
+		t.Run("leader: "+fault[0], func(t *testing.T) {
+			leader := h.leader(t)
+			id, names := c.id(t, leader), strings.NewReplacer("NET", c.network(), "NAME", leader)
+			docker := func(args string) { mustRun(t, strings.Fields("docker "+names.Replace(args)+" "+id)...) }
+			h.write(t, "fault of the leader", func() { docker(fault[0]) })
+			docker(fault[1])
+			c.awaitHealth(t, leader)
+		})
+	}
 	t.Run("all restarted", func(t *testing.T) {
 		h.write(t, "restart of all", func() { mustRun(t, c.compose("restart")...) })
 		for _, member := range members {
