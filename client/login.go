@@ -68,7 +68,9 @@ func (l *logins) unary(ctx context.Context, method string, req, reply any, conn 
 	turn := l.turns[outcome.Destination(ctx, len(l.turns))]
 	select {
 	case turn <- struct{}{}:
-		defer func() { <-turn }()
+		pass := sync.OnceFunc(func() { <-turn })
+		defer pass()
+		defer time.AfterFunc(time.Second, pass).Stop() // this login may be lost with a leader
 	case <-ctx.Done():
 		return status.FromContextError(ctx.Err()).Err()
 	}

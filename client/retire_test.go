@@ -119,3 +119,24 @@ func TestUnlockOnARetiredSessionIsUncertain(t *testing.T) {
 	cluster.Kill(0)
 	mustBe(t, "Unlock", held[0].Unlock(t.Context()), client.ErrUncertain)
 }
+
+// A crowded session may grow while the client holds many locks, but short locks soon get a
+// new one, where they are fast.
+func TestShortLocksLeaveACrowdedSession(t *testing.T) {
+	cluster := oneMember(t)
+	c, etcd := asUser(t, cluster), cluster.Client(t)
+	var held []*client.Lock
+	for i := range 3*enough + 10 { // in sessions of 50, 50 and 60
+		held = append(held, hold(t, c, fmt.Sprint("lock", i)))
+	}
+	crowded := claimOf(t, etcd, held[2*enough]).Lease
+	if claimOf(t, etcd, held[len(held)-1]).Lease != crowded {
+		t.Error("the third session was replaced while it grew")
+	}
+	for range 10 {
+		unlock(t, hold(t, c, "short"))
+	}
+	if claimOf(t, etcd, hold(t, c, "short")).Lease == crowded {
+		t.Error("short locks still use the crowded session")
+	}
+}

@@ -170,7 +170,13 @@ func TestRevokedWaiterIsNotHandedTheLock(t *testing.T) {
 	next := goLock(t.Context(), holder, "orders")
 	awaitLocalQueue(t, holder, 1)
 	waiting := waitFor(t, etcd, waiter, "orders", 2)
-	eventually(t, limit, "the read that follows the second watch, after 0.2 s", func() bool { return cost.reads.Load() > 0 })
+	watches, since := int64(0), time.Now()
+	eventually(t, limit, "both watches have lasted for a second", func() bool {
+		if n := cost.watches.Load(); n != watches {
+			watches, since = n, time.Now()
+		}
+		return watches > 1 && cost.reads.Load() > 0 && time.Since(since) > time.Second
+	})
 	revoke(t, etcd, waiter)
 	unlock(t, held)
 	mustBe(t, "Lock of the revoked waiter", receive(t, waiting, "the revoked waiter").err, client.ErrLost)

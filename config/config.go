@@ -2,6 +2,7 @@ package config
 
 import (
 	"errors"
+	"os"
 	"path/filepath"
 	"time"
 )
@@ -121,8 +122,15 @@ func (c Config) ConnectionEnv() (env []string) {
 			s.Value = path
 		}
 		user := s.Flag == "user" && c.Origin("client.password").Layer == Environment
-		if (s.Origin.Layer == Flag || s.Origin.Layer == File) && (file || user || s.Flag == "endpoints" || s.Flag == "namespace") {
+		switch {
+		case !file && !user && s.Flag != "endpoints" && s.Flag != "namespace":
+		case s.Origin.Layer == Flag:
 			env = append(env, s.Variable+"="+s.Value)
+		case s.Origin.Layer == File: // as variables, its settings would override the child's own --config
+			path, _ := filepath.Abs(s.Origin.Name)
+			if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() { // a pipe can be read only once
+				env = append(env, FileVariable+"="+path)
+			}
 		}
 	}
 	return env

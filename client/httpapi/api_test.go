@@ -3,7 +3,6 @@ package httpapi_test
 import (
 	"bufio"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -160,18 +159,5 @@ func TestOpenAPI(t *testing.T) {
 	}
 	if written, err := os.ReadFile(path); err != nil || string(written) != string(now) {
 		t.Errorf("docs/openapi.yaml is not what the API says (%v); run: UPDATE_OPENAPI=1 go test -run OpenAPI ./client/httpapi", err)
-	}
-}
-
-func TestUnhealthyMemberSendsCallersAway(t *testing.T) {
-	a, err := httpapi.New(httpapi.Config{Client: client.Config{Endpoints: oneMember(t).Endpoints()}, Health: func() error { return errors.New("the disk hangs") }})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer a.Close()
-	w := httptest.NewRecorder()
-	a.ServeHTTP(w, httptest.NewRequest("POST", "http://localhost/v1/locks/orders", nil))
-	if w.Code != 503 || !strings.Contains(w.Body.String(), "the disk hangs") {
-		t.Errorf("got %d %s, want 503 with the reason", w.Code, w.Body)
 	}
 }

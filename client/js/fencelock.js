@@ -219,14 +219,14 @@ async function advance(connection, sql, guard, token) {
   const run = async (...statements) => {
     for (const statement of statements) await connection.query(statement)
   }
-  for (;;) {
+  for (const end = clock() + 60; ; ) {
     try {
       return await run(sql.begin, ...sql.advance(guard, token))
     } catch (error) {
-      if (timedOut(error)) await run("ROLLBACK", sql.begin, ...sql.evict(guard, token)).catch((e) => { if (!notEvicted(e)) throw e })
+      if (timedOut(error) && clock() < end) await run("ROLLBACK", sql.begin, ...sql.evict(guard, token)).catch((e) => { if (!notEvicted(e)) throw e })
       else if (!conflict(error)) throw error
     } finally {
-      if (sql.restore) await run(sql.restore)
+      if (sql.restore) await run(sql.restore).catch(() => {}) // on a dead connection, the first error is more useful
     }
     await run("ROLLBACK")
   }

@@ -41,8 +41,13 @@ func TestCertificatesAlone(t *testing.T) {
 	for line := ""; !strings.Contains(line, "no majority"); { // the second of two members has stopped
 		line, _ = server.await(t, "")
 	}
-	as("root", "status", "--dial-timeout", "1s").want(t, 1, client+": it is running, but has no majority")
-	as("root", "lock", "x", "--dial-timeout", "1s").want(t, 125, client+": it is running, but has no majority")
+	for code, command := range map[int]string{1: "status", 125: "lock x"} {
+		r, why := result{}, client+": it is running, but has no majority"
+		for try := 0; try < 3 && !strings.Contains(r.stderr, why); try++ { // on a busy machine, the probe's second can run out
+			r = as("root", strings.Fields(command+" --dial-timeout 1s")...)
+		}
+		r.want(t, code, why)
+	}
 	server.end(t, syscall.SIGTERM)
 }
 

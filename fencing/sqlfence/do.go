@@ -43,7 +43,7 @@ func (f *Fence) DoAll(ctx context.Context, db DB, guards []string, fn func(tx *s
 	if err != nil {
 		return err
 	}
-	release, err := f.turns.reserve(db)
+	release, err := reserve(db)
 	if err != nil {
 		return err
 	}

@@ -226,10 +226,10 @@ func TestFnCommits(t *testing.T) {
 // A stale holder's Do on the same connection does not roll back the current holder's.
 func TestOverlapOnOneConnection(t *testing.T) {
 	each(t, func(t *testing.T, db *database) {
-		f, conn := db.fence(t, sqlfence.Config{}), db.single(t)
+		f, other, conn := db.fence(t, sqlfence.Config{}), db.fence(t, sqlfence.Config{}), db.single(t)
 		err := f.Do(as(t, 34), conn, guard, func(tx *sql.Tx) error {
 			err := insert(db, "current")(tx)
-			if f.Do(as(t, 33), conn, guard, insert(db, "stale")) == nil {
+			if other.Do(as(t, 33), struct{ *sql.Conn }{conn}, guard, insert(db, "stale")) == nil {
 				t.Error("the stale holder was admitted")
 			}
 			return err

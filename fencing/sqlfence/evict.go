@@ -17,7 +17,9 @@ const defaultPatience = 1
 
 // lockTimeout reports whether the server ended a wait for a row.
 func lockTimeout(err error) bool {
-	return sqlState(err) == "55P03" || strings.Contains(err.Error(), "Error 1205") || strings.Contains(err.Error(), "Lock wait timeout exceeded")
+	text := err.Error() // for drivers that report no SQLSTATE
+	return sqlState(err) == "55P03" || strings.Contains(text, "due to lock timeout") ||
+		strings.Contains(text, "Error 1205") || strings.Contains(text, "Lock wait timeout exceeded")
 }
 
 // evict terminates sessions that hold a fence under a lower token than ours. Those must

@@ -15,7 +15,6 @@ import (
 // PostgreSQL would refuse all of them whenever one gets through.
 type turns struct {
 	taken sync.Map // from turn to a chan struct{} that is closed when it is free again
-	conns sync.Map // the single connections that a Do is using
 }
 
 type turn struct {
@@ -53,14 +52,22 @@ func (t *turns) take(ctx context.Context, db DB, seqs []fencing.Sequencer) (give
 	return give, nil
 }
 
+// reserved has the drivers' connections that a Do is using through a *sql.Conn. It belongs
+// to the package, because several Fences can be given the same connection.
+var reserved sync.Map
+
 // reserve keeps other calls of Do off a single connection. database/sql lets two
 // transactions overlap there, and the rollback of one would discard the other's writes.
-func (t *turns) reserve(db DB) (release func(), err error) {
-	if _, single := db.(connection); !single || !reflect.ValueOf(db).Comparable() {
-		return func() {}, nil
+func reserve(db DB) (release func(), err error) {
+	var key any
+	if conn, single := db.(connection); single {
+		err = conn.Raw(func(driverConn any) error { key = driverConn; return nil })
 	}
-	if _, busy := t.conns.LoadOrStore(db, nil); busy {
+	if key == nil || !reflect.ValueOf(key).Comparable() {
+		return func() {}, err
+	}
+	if _, busy := reserved.LoadOrStore(key, nil); busy {
 		return nil, errors.New("another Do is using this connection: pass the *sql.DB instead")
 	}
-	return func() { t.conns.Delete(db) }, nil
+	return func() { reserved.Delete(key) }, nil
 }

@@ -48,6 +48,7 @@ func (p Program) Build() (path string, err error) {
 	}
 	unfinished := fmt.Sprintf("%s.%d", path, os.Getpid())
 	build := exec.Command("go", "build", "-C", folder, "-mod=mod", "-ldflags=-s", "-o", unfinished, p.Package)
+	build.Env = append(build.Environ(), "GOGC=400") // the compiler trades memory for time
 	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build %s: %w\n%s", p.Package, err, out)
 	}

@@ -272,6 +272,7 @@ def _advance(connection: Any, dialect: _Dialect, values: Mapping[str, object]) -
         for statement in statements:
             connection.cursor().execute(statement.format(**values))
 
+    end = _clock() + 60
     while True:
         connection.rollback()  # the fence comes first: earlier reads may be stale
         try:
@@ -279,10 +280,11 @@ def _advance(connection: Any, dialect: _Dialect, values: Mapping[str, object]) -
         except Exception as error:
             if _code(error) in _CONFLICT:
                 continue
-            if _code(error) not in _TIMED_OUT:
+            if _code(error) not in _TIMED_OUT or _clock() > end:
                 raise
         finally:
-            run(dialect.restore)
+            with contextlib.suppress(Exception):  # on a dead connection, the first error is more useful
+                run(dialect.restore)
         connection.rollback()
         try:
             run(dialect.evict)

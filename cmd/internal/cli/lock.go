@@ -295,7 +295,8 @@ COMMAND. COMMAND gets these environment variables:
   FENCELOCK_SEQUENCER    both as NAME#TOKEN, for "fencelock kv" and other fences
 
 Endpoints, namespace and TLS files are passed on as FENCELOCK_CLIENT_ENDPOINTS and so on,
-so fencelock commands inside COMMAND reach the same cluster. A password is never added to
+or as FENCELOCK_CONFIG if they come from a file, so fencelock commands inside COMMAND
+reach the same cluster. A password is never added to
 the environment; --user is passed on if FENCELOCK_CLIENT_PASSWORD is already set.
 
 Several locks are taken together or not at all, which avoids deadlocks. They share one

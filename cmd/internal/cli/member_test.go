@@ -146,7 +146,8 @@ func TestMemberReplace(t *testing.T) {
 	c.run("member", "replace", "m9").want(t, codeNotFound, "--peer")
 	r := c.run("member", "replace", "m2")
 	want := "--advertise-peer http://" + cluster.Config(2).ListenPeer[0] + " --name m2 --listen-client " + cluster.Endpoint(2)
-	if r.code != codeOK || !strings.Contains(r.stdout, want) || !strings.Contains(r.stderr, "if this is interrupted, finish it with: fencelock member replace m2 --peer http://"+cluster.Config(2).ListenPeer[0]) {
+	if r.code != codeOK || !strings.Contains(r.stdout, want) || !strings.Contains(r.stdout, " --data-dir DIR") ||
+		!strings.Contains(r.stderr, "if this is interrupted, finish it with: fencelock member replace m2 --peer http://"+cluster.Config(2).ListenPeer[0]) {
 		t.Fatalf("replace: %+v, want the command to have %q", r, want)
 	}
 	again := c.run("member", "replace", "m2", "--peer", cluster.Config(2).ListenPeer[0])

@@ -26,7 +26,7 @@ import (
 // three members hangs, every third request goes there.
 type Members struct {
 	// OnUnreachable, if set, is called when a request finds that no member accepts a
-	// connection, once for each outage. It must not block.
+	// connection, once for each outage. That request waits for it.
 	OnUnreachable func(reason error)
 
 	unreachable atomic.Pointer[noConnection] // nil once a request has found a connection
@@ -73,7 +73,7 @@ func (m *Members) Options() []grpc.DialOption {
 			if ctx.Value(attemptKey{}) == nil && byLearner(err) {
 				m.Failover(generation) // etcd's client repeats the request, and must not reach the learner again
 			}
-			return m.withReason(err)
+			return withReason(err)
 		}),
 		grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 			return open(m.route(ctx), desc, cc, method, opts...)
@@ -83,11 +83,17 @@ func (m *Members) Options() []grpc.DialOption {
 
 // withReason returns why there was no connection, if a request has waited for one in
 // vain. etcd's client would only report a timeout.
-func (m *Members) withReason(err error) error {
-	if status.Code(err) == codes.DeadlineExceeded {
-		return cmp.Or(m.Unreachable(), err)
+func withReason(err error) error {
+	if status.Code(err) == codes.DeadlineExceeded && dialError(err) != "" {
+		return dialError(err)
 	}
 	return err
+}
+
+// dialError returns the reason in gRPC's error for a failed dial, or "".
+func dialError(err error) noConnection {
+	_, reason, _ := strings.Cut(err.Error(), "Error while dialing: ")
+	return noConnection(strings.TrimSuffix(reason, `"`))
 }
 
 // Unreachable returns why the last request found no connection to any member, or nil if it
@@ -112,7 +118,7 @@ func (e noConnection) GRPCStatus() *status.Status { return status.New(codes.Abor
 // learner refuses a request, etcd's client repeats it, and each repetition goes to the
 // next member.
 type attempt struct {
-	members    *Members
+	members    *Members // nil if the request may use a connection to a single member
 	generation int64
 	n          atomic.Int64
 }
@@ -138,7 +144,7 @@ func (m *Members) route(ctx context.Context) context.Context {
 	if ctx.Value(attemptKey{}) != nil {
 		return ctx
 	}
-	return m.attempt(ctx, m.Generation(), 0)
+	return context.WithValue(ctx, attemptKey{}, &attempt{generation: m.Generation()})
 }
 
 // observe records how long a request took.
@@ -204,7 +210,9 @@ func (p picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 	i := int64(0)
 	if a, ok := info.Ctx.Value(attemptKey{}).(*attempt); ok {
 		i = a.generation + a.n.Add(1) - 1
-		a.members.unreachable.Store(nil)
+		if a.members != nil {
+			a.members.unreachable.Store(nil)
+		}
 	}
 	return p[i%int64(len(p))].State.Picker.Pick(info)
 }
@@ -216,11 +224,10 @@ type failedPicker struct{ balancer.Picker }
 func (p failedPicker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 	result, err := p.Picker.Pick(info)
 	a, ours := info.Ctx.Value(attemptKey{}).(*attempt)
-	if !ours || err == nil {
+	if !ours || a.members == nil || err == nil {
 		return result, err
 	}
-	if _, text, ok := strings.Cut(err.Error(), "Error while dialing: "); ok {
-		m, reason := a.members, noConnection(strings.TrimSuffix(text, `"`))
+	if m, reason := a.members, dialError(err); reason != "" {
 		if m.unreachable.Swap(&reason) == nil && m.OnUnreachable != nil {
 			m.OnUnreachable(reason)
 		}
