@@ -300,22 +300,9 @@ func (c *Client) Close() error {
 	err := closeAll(all)
 	c.members.Close()
 	if c.config.Etcd == nil {
-		closeEtcd(c.etcd)
+		_ = c.etcd.Close() // it fails only if it is closed twice
 	}
 	return err
-}
-
-// closeEtcd closes an etcd client within closeTime. In etcd 3.7.3, a watch stream whose
-// member has died can deadlock while it shuts down, and Close then never returns. Its
-// goroutines are lost in that case, but the connection is still closed.
-func closeEtcd(etcd *clientv3.Client) {
-	closed := make(chan error, 1)
-	go func() { closed <- etcd.Close() }()
-	select {
-	case <-closed: // it fails only if it is closed twice
-	case <-time.After(closeTime):
-		_ = etcd.ActiveConnection().Close()
-	}
 }
 
 // closeAll closes sessions in parallel, because each may take a while.

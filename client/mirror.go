@@ -61,7 +61,7 @@ func (m *mirror) watchOnce(ctx context.Context, tell func(Event) bool) error {
 	watch := m.client.etcd.Watch(m.client.members.Stream(ctx), m.client.space.Locks(m.prefix),
 		clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithRev(m.revision+1))
 	for batch := range watch {
-		if err := outcome.WhyCancelled(batch); err != nil {
+		if err := batch.Err(); err != nil {
 			m.client.members.Failover(m.client.members.Generation())
 			return err
 		}

@@ -82,7 +82,7 @@ func (c *Change) Promote(ctx context.Context, id uint64) (List, error) {
 }
 
 // promote sends the request to the leader if it can be found. Other members forward it
-// without the client's certificate (etcd 3.7.3). If users are enabled, the leader refuses
+// without the client's certificate (etcd 3.7.5). If users are enabled, the leader refuses
 // that, and the member tries again until the request times out.
 func (c *Change) promote(ctx context.Context, id uint64) error {
 	endpoint, found := leader(ctx, c.etcd)

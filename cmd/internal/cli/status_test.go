@@ -145,7 +145,7 @@ func TestStatus(t *testing.T) {
 		if e["leader"] == true {
 			leaders++
 		}
-		if e["reachable"] != true || e["name"] != fmt.Sprintf("m%d", i) || e["version"] != "3.7.3" || e["learner"] != false ||
+		if e["reachable"] != true || e["name"] != fmt.Sprintf("m%d", i) || e["version"] != "3.7.5" || e["learner"] != false ||
 			e["revision"].(string) == "" || e["db_size"].(float64) == 0 || e["raft_term"].(float64) == 0 {
 			t.Errorf("endpoint %d: %v", i, e)
 		}
@@ -176,7 +176,7 @@ func TestStatus(t *testing.T) {
 
 func TestVersion(t *testing.T) {
 	got := decode(t, caller{}.run("version", "-o", "json").want(t, codeOK).stdout).(map[string]any)
-	if got["etcd"] != "3.7.3" || got["version"] == "" || !strings.HasPrefix(got["go"].(string), "go1.") {
+	if got["etcd"] != "3.7.5" || got["version"] == "" || !strings.HasPrefix(got["go"].(string), "go1.") {
 		t.Errorf("version %v", got)
 	}
 	if out := (caller{}).run("version").want(t, codeOK).stdout; !strings.Contains(out, "fencelock ") || !strings.Contains(out, "etcd ") {

@@ -76,7 +76,11 @@ func (m *Members) Options() []grpc.DialOption {
 			return withReason(err)
 		}),
 		grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-			return open(m.route(ctx), desc, cc, method, opts...)
+			stream, err := open(m.route(ctx), desc, cc, method, opts...)
+			if err == nil && ctx.Value(attemptKey{}) != nil { // not the streams of other users of the connection
+				stream = strictStream{stream}
+			}
+			return stream, err
 		}),
 	}
 }

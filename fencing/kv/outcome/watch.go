@@ -8,8 +8,9 @@ import (
 	"strconv"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 )
 
@@ -111,19 +112,24 @@ func confirmed(ctx context.Context, watch clientv3.WatchChan) (revision int64, e
 		if ok && first.Created && !first.Canceled {
 			return first.Header.Revision, nil
 		}
-		return 0, fmt.Errorf("watch refused: %w", cmp.Or(WhyCancelled(first), context.Cause(ctx), ErrWatchClosed))
+		return 0, fmt.Errorf("watch refused: %w", cmp.Or(first.Err(), context.Cause(ctx), ErrWatchClosed))
 	case <-ctx.Done():
 		return 0, context.Cause(ctx)
 	}
 }
 
-// WhyCancelled returns why a member has ended a watch, or nil if it has not. Members give
-// the reason as text, which is how a refusal is recognized.
-func WhyCancelled(r clientv3.WatchResponse) error {
-	if r.CancelReason == rpctypes.ErrGRPCPermissionDenied.Error() {
-		return Refused("watch", rpctypes.ErrPermissionDenied)
+// strictStream ends a stream of watches when the member refuses one of them, as a member
+// does while it stops. etcd's client (3.7.5, addSubstream) loses track of a refused watch,
+// and deadlocks if the stream ends at the same moment. It handles a failed stream well, and
+// the other watchers read and watch again.
+type strictStream struct{ grpc.ClientStream }
+
+func (s strictStream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	if r, ok := m.(*pb.WatchResponse); ok && err == nil && r.Created && r.Canceled {
+		return errors.New(r.CancelReason)
 	}
-	return r.Err()
+	return err
 }
 
 // Stream selects the gRPC stream for a watch. etcd's client sends all watches whose
