@@ -40,7 +40,8 @@ func (m *mirror) follow(ctx context.Context, tell func(Event) bool) error {
 	}
 	for {
 		err := m.watchOnce(ctx, tell)
-		if errors.Is(err, rpctypes.ErrCompacted) {
+		// A member gives its reason to refuse a watch only as text. A read returns it as an error.
+		if errors.Is(err, rpctypes.ErrCompacted) || err.Error() == rpctypes.ErrGRPCPermissionDenied.Error() {
 			err = m.read(ctx, tell)
 		}
 		switch {

@@ -3,10 +3,12 @@ package client_test
 import (
 	"context"
 	"errors"
+	"sync"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
@@ -239,4 +241,44 @@ func TestStreamOfWatchesEnds(t *testing.T) {
 		}
 		receiveWithin(t, 5*time.Second, stream.Done(), "the end of the stream")
 	}
+}
+
+// A Watch that may no longer be resumed returns the reason, and does not try forever.
+func TestWatchWithoutPermission(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	root, ctx := cluster.Client(t), t.Context()
+	must := func(_ any, err error) {
+		t.Helper()
+		if err != nil {
+			t.Error(err)
+		}
+	}
+	must(root.RoleAdd(ctx, "root"))
+	for _, user := range []string{"root", "clerk"} {
+		must(root.UserAdd(ctx, user, user))
+		must(root.UserGrantRole(ctx, user, "root"))
+	}
+	must(root.AuthEnable(ctx))
+	root = connect(t, client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "root"}).Etcd()
+	c := connect(t, client.Config{Endpoints: cluster.Endpoints(), Username: "clerk", Password: "clerk"})
+	c.Etcd().Watcher = beforeWatch{c.Etcd().Watcher, sync.OnceFunc(func() { must(root.UserRevokeRole(ctx, "clerk", "root")) })}
+	ended := make(chan error, 1)
+	go func() {
+		for _, err := range c.Watch(ctx, "") {
+			ended <- err
+		}
+	}()
+	mustBe(t, "Watch", receive(t, ended, "the end of the watch"), rpctypes.ErrPermissionDenied)
+}
+
+// beforeWatch calls a function before each watch.
+type beforeWatch struct {
+	clientv3.Watcher
+	call func()
+}
+
+func (w beforeWatch) Watch(ctx context.Context, key string, opts ...clientv3.OpOption) clientv3.WatchChan {
+	w.call()
+	return w.Watcher.Watch(ctx, key, opts...)
 }
