@@ -140,7 +140,7 @@ func TestCancelAtTheMomentOfTheGrant(t *testing.T) {
 const abandonTime = 250 * time.Millisecond
 
 // leavesOnly checks that a call that got no lock has left n claims. If the machine was so
-// busy that the call has not waited for the removal of its own, that may still follow.
+// busy that the call did not wait for its own claim's removal, that may happen later.
 func leavesOnly(t *testing.T, etcd *clientv3.Client, began time.Time, prefix string, n int) {
 	t.Helper()
 	if got := claimsUnder(t, etcd, prefix); got != n && time.Since(began) < abandonTime {

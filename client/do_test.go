@@ -216,8 +216,7 @@ func TestBindEndsWithTheLock(t *testing.T) {
 	}
 }
 
-// The work is done, and the cluster does not confirm the unlock. That is no failure of the
-// work.
+// The work is done, but the cluster does not confirm the unlock. The work has not failed.
 func TestDoSucceedsWithoutAnAnswerToItsUnlock(t *testing.T) {
 	t.Parallel()
 	f := newFaulty(t, 2*time.Second)

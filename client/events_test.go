@@ -147,8 +147,8 @@ func TestWatchTellsOfReaders(t *testing.T) {
 		"released orders a", "released orders b", "acquired orders a", "released orders a", "acquired orders b", "released orders b")
 }
 
-// A session ends that holds one lock and waits for another. Both claims are reported as
-// lost.
+// A session ends while it holds one lock and waits for another. Both claims are
+// reported as lost.
 func TestWatchTellsOfALostSession(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
@@ -169,7 +169,7 @@ func TestWatchTellsOfALostSession(t *testing.T) {
 }
 
 // A session that is closed releases its claims, and revokes its lease right after that. A
-// watcher must not take this for a loss, no matter how fast it is.
+// watcher must not mistake this for a loss, no matter how fast it is.
 func TestWatchTellsOfAClosedSession(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)

@@ -23,7 +23,7 @@ import (
 // faults is part of a client's connection and mistreats selected transactions. It does
 // reliably what a bad network does by chance.
 type faults struct {
-	requests atomic.Int64 // except streams, and the look at a session's claims once a second
+	requests atomic.Int64 // except streams, and the check of a session's claims every second
 
 	mu    sync.Mutex
 	traps []*trap
@@ -99,7 +99,7 @@ func (f *faults) disarm() {
 }
 
 // swallow does not send the request, and its sender waits until it gives up. The request
-// is still on its way, and arrives when the test sends it.
+// is still in flight, and arrives when the test sends it.
 func swallow(_ func() error, ctx context.Context) error {
 	<-ctx.Done()
 	return status.FromContextError(ctx.Err()).Err()

@@ -16,8 +16,7 @@ import (
 // occupants counts the current holders of one name.
 type occupants struct{ writers, readers, permits atomic.Int64 }
 
-// write, read and use check, while the caller holds, that there is no holder who must not
-// be there.
+// write, read and use check, while the caller holds, that there is no conflicting holder.
 func (o *occupants) write(t *testing.T) {
 	if w, r := o.writers.Add(1), o.readers.Load(); w != 1 || r != 0 {
 		t.Errorf("%d writers beside %d readers", w, r)
@@ -40,7 +39,7 @@ func (o *occupants) use(t *testing.T, limit int64) {
 	o.permits.Add(-1)
 }
 
-// chaos acquires everything there is, in many goroutines, over links that break.
+// chaos acquires every kind of lock, in many goroutines, over links that break.
 type chaos struct {
 	inside map[string]*occupants
 	got    atomic.Int64

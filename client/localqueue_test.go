@@ -239,8 +239,8 @@ func TestLocalQueueGoesOnAfterABrokenWaiter(t *testing.T) {
 	}
 }
 
-// The lease is gone, which no one has noticed, and the holder unlocks while another
-// goroutine waits. The lock had been lost.
+// The lease has ended unnoticed, and the holder unlocks while another goroutine waits.
+// The lock counts as lost.
 func TestHandOverAfterTheLeaseEndedIsLost(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)

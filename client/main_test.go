@@ -17,8 +17,8 @@ import (
 
 func TestMain(m *testing.M) { clustertest.Main(m) }
 
-// limit is how long anything can take that has no limit of its own. It normally takes
-// milliseconds; the rest is for a busy machine under -race.
+// limit is the default timeout. Steps normally take milliseconds; the rest allows for a
+// busy machine under -race.
 const limit = 30 * time.Second
 
 // oneMember starts a single member with a short election timeout. It is ready in 0.2 s,

@@ -108,7 +108,7 @@ func TestAnyFreePermitWakesTheNext(t *testing.T) {
 		first, second := permit(t, holder), permit(t, holder)
 		waiting := goPermit(t.Context(), waiter)
 		awaitClaims(t, etcd, permitPrefix("jobs"), 3)
-		<-time.After(time.Second) // it looks once more when a second member watches, and then not for ten seconds
+		<-time.After(time.Second) // it checks again when a second member watches, and then not for ten seconds
 		notYet(t, waiting, "a waiter behind two permits")
 		began := time.Now()
 		releasePermit(t, second) // not the oldest
@@ -406,7 +406,7 @@ func TestSemaphoreLimitIsChanged(t *testing.T) {
 	releasePermit(t, obtain(t, last, "the last one"))
 }
 
-// Many goroutines of a client take and return permits without a break. TryAcquire, and a
+// Many goroutines of a client continuously take and return permits. TryAcquire, and a
 // lock that happens to have the same name, wait only for what was released before.
 func TestTryBesideABusySemaphore(t *testing.T) {
 	c := member(t, oneMember(t), "busy")

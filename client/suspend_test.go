@@ -72,7 +72,7 @@ func TestFirstQuestionAfterASuspendIsAnsweredLost(t *testing.T) {
 	}
 }
 
-// The machine is suspended while the answer that grants the lock is on its way. The
+// The machine is suspended while the answer that grants the lock is in flight. The
 // caller gets no lock, because its deadline has already passed.
 func TestGrantAfterTheDeadlineIsLost(t *testing.T) {
 	cluster := clustertest.StartConfig(t, clustertest.Config{Members: 1, Heartbeat: 20 * time.Millisecond, Election: 200 * time.Millisecond})

@@ -168,7 +168,7 @@ func TestCancelledTryLeavesNothing(t *testing.T) {
 	began := time.Now()
 	ctx, cancel := context.WithCancel(t.Context())
 	f.set(1, claimPut("orders"), func(send func() error, ctx context.Context) error {
-		cancel()                  // while the request is under way
+		cancel()                  // while the request is in flight
 		return swallow(send, ctx) // a copy is answered, after the caller has left
 	})
 	_, err := c.TryLock(ctx, "orders")

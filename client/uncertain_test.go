@@ -328,7 +328,7 @@ func TestUnlockOfABrokenLockIsLost(t *testing.T) {
 }
 
 // The first copy of a claim is late. Another copy is refused, and so is the next request.
-// If the late one is applied now, the claim belongs to somebody, and is not left over.
+// If the late one is applied now, the claim has an owner and does not leak.
 func TestLateClaimAfterARefusal(t *testing.T) {
 	t.Parallel()
 	f := newFaulty(t, 3*time.Second)

@@ -129,7 +129,7 @@ func (l lines) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// A refusal by every endpoint is logged at once, and callers hear of it however early they
+// A refusal by every endpoint is logged at once, and callers see it however early they
 // give up.
 func TestRefusedConnectionsAreReportedAtOnce(t *testing.T) {
 	t.Parallel()

@@ -138,7 +138,7 @@ func TestUpdateIsAppliedOnce(t *testing.T) {
 		t.Errorf("update whose commit nobody answers: %v after %d runs, want ErrUncertain after one", err, runs)
 	}
 	f.faults.disarm()
-	unlock(t, hold(t, f, "orders")) // this comes after the commit, which was still under way
+	unlock(t, hold(t, f, "orders")) // this comes after the commit, which was still in flight
 	if got := counted(t, f.etcd, "orders"); got != 13 {
 		t.Errorf("counted %d, want 13", got)
 	}
@@ -257,7 +257,7 @@ func TestTxSeesItsOwnWrites(t *testing.T) {
 			}
 			err = errors.Join(err, tx.Put("b", []byte("2")), tx.Put("a", []byte("1")), tx.Put("c", nil), tx.Delete("c"))
 			mine, read := tx.Get("a")
-			mine[0] = 'X' // a copy, as all that is read
+			mine[0] = 'X' // a copy, like everything that is read
 			list, listed := tx.List("")
 			if listed == nil && (len(list) != 2 || string(list[0].Value) != "1" || string(list[1].Value) != "2") {
 				t.Errorf("listed %+v, want a and b", list)

@@ -86,8 +86,8 @@ func TestWaiterLeavesAMemberThatIsCutOff(t *testing.T) {
 	}
 }
 
-// Any one of the members hangs: no packet, no reset. A waiter learns all the same that the
-// claim ahead of it is gone, and then that the next one is.
+// Any one of the members hangs: no packet, no reset. A waiter still learns that the claim
+// ahead of it is gone, and then that the next one is.
 func TestWaiterHearsOfAReleaseWhileAMemberHangs(t *testing.T) {
 	t.Parallel()
 	cluster := clustertest.Start(t, 3)
@@ -113,7 +113,7 @@ func TestWaiterHearsOfAReleaseWhileAMemberHangs(t *testing.T) {
 		start := time.Now()
 		unlock(t, held)
 		l := granted(t, waiting)
-		if took := time.Since(start); took > 9*time.Second { // then the waiter would look by itself
+		if took := time.Since(start); took > 9*time.Second { // then the waiter would poll
 			t.Errorf("member %d hangs: the lock came after %v, want a fraction of a second", i, took)
 		}
 		proxy.Pass()
@@ -216,9 +216,9 @@ func (s streamsOfWatches) intercept(ctx context.Context, desc *grpc.StreamDesc, 
 	return open(ctx, desc, cc, method, opts...)
 }
 
-// The stream of a waiter's watch stays open for the next one, but not longer than the
-// client. If it was opened with a login, it does not stay: a member would refuse watches
-// on it once the login is void.
+// A waiter's watch stream stays open for the next watch, until the client closes. A
+// stream opened with a login is not kept: a member would refuse watches on it once the
+// login is invalid.
 func TestStreamOfWatchesEnds(t *testing.T) {
 	cluster := oneMember(t)
 	direct := cluster.Client(t)

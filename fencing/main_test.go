@@ -1,4 +1,4 @@
-// Every test gives back the goroutines that it started.
+// No test may leave goroutines behind.
 
 package fencing_test
 

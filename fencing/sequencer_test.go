@@ -51,7 +51,7 @@ func TestParseSequencerRefuses(t *testing.T) {
 	}
 }
 
-// Whatever ParseSequencer takes is the only text of what it returns.
+// ParseSequencer accepts only the canonical text of a sequencer.
 func FuzzParseSequencer(f *testing.F) {
 	for _, seed := range []string{"accounts/42#1234", "a%20b#1", "%", "a%2", "#", "a#9223372036854775807"} {
 		f.Add(seed)

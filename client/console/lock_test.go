@@ -40,9 +40,9 @@ func TestCircle(t *testing.T) {
 	}
 }
 
-// Shared holders keep a waiter waiting together, so each of them can be the one that is
-// stuck. The holders of a semaphore are stuck only if all are. Nobody is called fine whose
-// session was not looked at.
+// Shared holders block a waiter together, so any of them can be the stuck one. A
+// semaphore's holders are stuck only if all are. No holder is reported healthy unless its
+// session was checked.
 func TestStuckHolders(t *testing.T) {
 	alive, silent := diagnose.Session{State: diagnose.Alive, Left: 60, TTL: 60}, diagnose.Session{State: diagnose.Alive, Left: 10, TTL: 60}
 	for _, c := range []struct {

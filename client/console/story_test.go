@@ -46,8 +46,8 @@ func await(t *testing.T, s *Console, path, want string) string {
 	}
 }
 
-// The page of a lock shows the latest holders, on request all that history has, and how long
-// the queue was.
+// A lock's page shows the latest holders, the full history on request, and the queue's
+// past length.
 func TestPastOfALock(t *testing.T) {
 	cluster := clustertest.Start(t, 1)
 	s, err := New(Config{Client: client.Config{Endpoints: cluster.Endpoints()}})
@@ -106,8 +106,8 @@ func TestAlarm(t *testing.T) {
 	}
 }
 
-// A lock that has been held for longer than history goes back is held for as long as its
-// claim says. Reading its page does not read more of the history than it may.
+// If a lock was granted before the history begins, its age comes from its claim. Its
+// page stays within the limit on history reads.
 func TestLongHold(t *testing.T) {
 	cluster := clustertest.Start(t, 1)
 	etcd := cluster.Client(t)

@@ -42,7 +42,7 @@ func TestCallersActAsThemselves(t *testing.T) {
 	wrong.user, wrong.password = "ann", "guess"
 	early := ann.take("ann/early", "ttl=60")
 	enableUsers(t, cluster)
-	ann.want(503, "PUT /v1/locks/ann/early", "", early) // the login of before is void
+	ann.want(503, "PUT /v1/locks/ann/early", "", early) // the earlier login is no longer valid
 	ann.want(200, "PUT /v1/locks/ann/early", "", early)
 	if r := nobody.want(401, "POST /v1/locks/ann/a", ""); r.header.Get("WWW-Authenticate") == "" {
 		t.Error("401 does not say how to log in")
@@ -62,7 +62,7 @@ func TestCallersActAsThemselves(t *testing.T) {
 	ann.want(204, "DELETE /v1/locks/ann/a", "", held)
 }
 
-// Whoever guesses passwords has to wait, but not the user whose password it is.
+// A password guesser is throttled, but the real user is not.
 func TestWrongPasswords(t *testing.T) {
 	cluster := oneMember(t)
 	ann := serve(t, cluster.Endpoints()...)

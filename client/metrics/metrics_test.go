@@ -240,8 +240,8 @@ func TestLosses(t *testing.T) {
 	b.want(t, expected)
 }
 
-// The lease of the default session has ended, which no one has noticed. This is not a
-// failed acquisition: another session takes over.
+// The lease of the default session has ended unnoticed. This is not a failed
+// acquisition: another session takes over.
 func TestAcquisitionThroughANewSessionCountsOnce(t *testing.T) {
 	b := newBench(t, client.Config{})
 	if err := b.hold(t, "first").Unlock(t.Context()); err != nil {

@@ -10,7 +10,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// A follower that still takes a restarted member for the leader forwards renewals to it.
+// A follower that still considers a restarted member the leader forwards renewals to it.
 // No answer may tell the follower that the lease has ended.
 func TestLeasesSurviveARestartOfTheLeader(t *testing.T) {
 	s, err := serve(nil, nil, Answer{}, zap.NewNop())

@@ -9,7 +9,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/snapshot"
 )
 
-// A clock that is certainly wrong is not used for a floor. If its battery is empty, the
+// A clock that is certainly wrong is not used for a floor. If its battery is dead, the
 // floor would be below all earlier clusters; if it is far ahead, the floor would be above
 // all later ones.
 func TestClockFloor(t *testing.T) {

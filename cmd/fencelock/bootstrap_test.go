@@ -13,8 +13,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 )
 
-// trio is the commands of three members on one host. They differ in what tells
-// members on one host apart.
+// trio holds the commands of three members, which differ only as needed to share a host.
 type trio struct {
 	commands      [3][]string
 	dirs, clients [3]string
@@ -36,8 +35,8 @@ func (c trio) start(t *testing.T, i int) *process { return start(t, c.commands[i
 
 func (c trio) endpoints() string { return strings.Join(c.clients[:], ",") }
 
-// awaitFile returns when the file exists, as close behind as it can. Some are removed
-// later; then there is a file "ran".
+// awaitFile returns as soon as possible after the file appears. Some files are removed
+// later, and then a file "ran" exists.
 func awaitFile(t *testing.T, dir, name string) {
 	t.Helper()
 	deadline := time.Now().Add(testTime)
@@ -55,8 +54,8 @@ func awaitFile(t *testing.T, dir, name string) {
 	}
 }
 
-// kill -9 of one member, and of all, at each point of the first start: the same
-// commands finish, with one history.
+// After kill -9 of one or all members at any point of the first start, the same
+// commands complete it, with one history.
 func TestKilledDuringFirstStart(t *testing.T) {
 	plain := []string{"lock", "origin.json", "decision.json", "member", "member/snap/db", "member/wal", "ran"}
 	above := []string{"decision.json", "origin.db", "member", "ran"}

@@ -10,8 +10,8 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 )
 
-// The commands that "cert create" prints run as they are, and its certificates are
-// all that root and a service need: no password anywhere.
+// The commands that "cert create" prints run unmodified, and its certificates are all
+// that root and a service need: no password anywhere.
 func TestCertificatesAlone(t *testing.T) {
 	dir, peer, client := t.TempDir(), clustertest.FreeAddress(t), clustertest.FreeAddress(t)
 	made := run(t, "cert", "create", "--dir", dir, "--peers", peer, "--client", "root,billing", "--jwt", "-o", "json").want(t, 0)
@@ -43,7 +43,7 @@ func TestCertificatesAlone(t *testing.T) {
 	}
 	for code, command := range map[int]string{1: "status", 125: "lock x"} {
 		r, why := result{}, client+": it is running, but has no majority"
-		for try := 0; try < 3 && !strings.Contains(r.stderr, why); try++ { // on a busy machine, the probe's second can run out
+		for try := 0; try < 3 && !strings.Contains(r.stderr, why); try++ { // on a busy machine, the probe's one-second timeout can expire
 			r = as("root", strings.Fields(command+" --dial-timeout 1s")...)
 		}
 		r.want(t, code, why)
@@ -51,8 +51,8 @@ func TestCertificatesAlone(t *testing.T) {
 	server.end(t, syscall.SIGTERM)
 }
 
-// joinAsPrinted runs the command that "member add" has printed, which brings all that
-// it takes with TLS and users but a directory.
+// joinAsPrinted runs the command that "member add" printed, which includes everything
+// needed for TLS and users except a directory.
 func joinAsPrinted(t *testing.T, added result) {
 	t.Helper()
 	var learner struct{ Command string }

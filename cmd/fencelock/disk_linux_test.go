@@ -15,8 +15,8 @@ import (
 	"github.com/fencelock/fencelock/test/skip"
 )
 
-// freezable mounts a file system that freeze makes hang until thaw is called. A shell of its
-// own thaws and unmounts it even if the test dies, because no signal ends a process that
+// freezable mounts a file system that freeze makes hang until thaw is called. A separate
+// shell thaws and unmounts it even if the test dies, because no signal ends a process that
 // waits for a disk.
 func freezable(t *testing.T) (dir string, freeze, thaw func()) {
 	const script = `truncate -s 400M "$1" && mkfs.ext4 -q "$1" && mount -o loop "$1" "$0" || exit
@@ -41,8 +41,8 @@ func freezable(t *testing.T) (dir string, freeze, thaw func()) {
 	return dir, func() { next(); await() }, next
 }
 
-// The disk of one member hangs. Within 10 s, while it still hangs, that member sends callers
-// away, and the others serve them.
+// The disk of one member hangs. Within 10 s, while it still hangs, that member rejects
+// callers, and the others serve them.
 func TestFrozenDisk(t *testing.T) {
 	dir, freeze, thaw := freezable(t)
 	c, api := newTrio(t), clustertest.FreeAddress(t)

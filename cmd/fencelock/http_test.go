@@ -36,7 +36,8 @@ func request(t *testing.T, c *http.Client, method, url string) (int, string) {
 	return resp.StatusCode, string(text)
 }
 
-// Members and gateways serve one API: what was taken at one is known to the other.
+// Members and gateways serve one API: a lock taken through one is visible through the
+// other.
 func TestHTTP(t *testing.T) {
 	client, direct, beside := clustertest.FreeAddress(t), clustertest.FreeAddress(t), clustertest.FreeAddress(t)
 	server := start(t, append(node(t.TempDir(), client, clustertest.FreeAddress(t)), "--listen-http", direct)...)

@@ -14,8 +14,8 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 )
 
-// Each wrong input ends the member, with an error that says what is wrong, and without a
-// trace of the program's insides. The tests of package cluster have more.
+// Each invalid input makes the member exit with an error that says what is wrong and
+// exposes no internals. Package cluster tests more cases.
 func TestBadInput(t *testing.T) {
 	file, foreign, peer := filepath.Join(t.TempDir(), "file"), t.TempDir(), clustertest.FreeAddress(t)
 	if err := os.WriteFile(file, []byte("no PEM and no directory"), 0o600); err != nil {
@@ -46,8 +46,8 @@ func TestBadInput(t *testing.T) {
 	}
 }
 
-// A member that others have to answer says within seconds for whom it waits, and why, and
-// goes on waiting.
+// A member that needs its peers reports within seconds which ones it is waiting for and
+// why, and keeps waiting.
 func TestWaitingIsExplained(t *testing.T) {
 	stranger := httptest.NewServer(http.NotFoundHandler())
 	defer stranger.Close()

@@ -15,7 +15,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 )
 
-// guest is the arguments of a member that joins, on ports of its own.
+// guest holds the arguments of a joining member, with its own ports.
 type guest struct {
 	dir, client, peer string
 	args              []string
@@ -50,9 +50,8 @@ func (p *process) readyWithin(t *testing.T, d time.Duration) bool {
 	}
 }
 
-// killedUntilReady starts a command, kills it with -9 after some time, and starts it
-// again, with more time, until it is ready first: at whatever step it was killed,
-// the same command finishes.
+// killedUntilReady starts a command and kills it with -9, later each time, until it
+// becomes ready first. The same command completes whichever step was interrupted.
 func killedUntilReady(t *testing.T, args []string) (p *process, kills int) {
 	t.Helper()
 	for d := 100 * time.Millisecond; ; d += d / 2 {
@@ -83,8 +82,8 @@ func voters(t *testing.T, endpoints string) (voters, all int) {
 	return voters, len(list)
 }
 
-// traffic takes a lock and gives it back, over and over, until stop is called, which
-// returns how often, and the longest time that took.
+// traffic locks and unlocks repeatedly until stop is called. stop returns the number of
+// rounds and the duration of the slowest.
 func traffic(t *testing.T, c *client.Client) (stop func() (int, time.Duration)) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -98,7 +97,7 @@ func traffic(t *testing.T, c *client.Client) (stop func() (int, time.Duration)) 
 				_, err := l.KV().Put(ctx, "k", []byte("v"))
 				return err
 			})
-			switch { // a member that stops cannot say what became of a write on its way
+			switch { // a stopping member cannot report the outcome of a write in flight
 			case errors.Is(err, client.ErrUncertain):
 				t.Logf("traffic: %v", err)
 			case err != nil && ctx.Err() == nil:
@@ -115,9 +114,8 @@ func traffic(t *testing.T, c *client.Client) (stop func() (int, time.Duration)) 
 	}
 }
 
-// From one member to five, while locks are taken through the addresses of all five,
-// learners among them; each newcomer is killed at every step of its way in. Then
-// back to one.
+// The cluster grows from one member to five and back while locks are taken through all
+// five addresses, including learners. Each new member is killed at every step of joining.
 func TestGrowAndShrink(t *testing.T) {
 	first := clustertest.FreeAddress(t)
 	leader := start(t, node(filepath.Join(t.TempDir(), "data"), first, clustertest.FreeAddress(t))...)
@@ -166,11 +164,11 @@ func TestGrowAndShrink(t *testing.T) {
 // ended returns when the process has ended by itself.
 func (p *process) ended(t *testing.T) (code int, rest []string) {
 	t.Helper()
-	return p.end(t, 0) // signal 0 is sent to nobody
+	return p.end(t, 0) // signal 0 is not delivered
 }
 
-// The disk of one of three is gone: its old command is refused and names the way
-// out, which works while a lock is held.
+// One of three members loses its disk. Its old command fails and names the remedy,
+// which works while a lock is held.
 func TestReplaceMemberWithoutDisk(t *testing.T) {
 	peers := []string{clustertest.FreeAddress(t), clustertest.FreeAddress(t), clustertest.FreeAddress(t)}
 	clients := []string{clustertest.FreeAddress(t), clustertest.FreeAddress(t), clustertest.FreeAddress(t)}

@@ -46,11 +46,11 @@ func build(m *testing.M) (int, error) {
 // testTime bounds what a test waits for.
 const testTime = time.Minute
 
-// fencelock is a command that is ended with the test.
+// fencelock returns a command that is killed when the test ends.
 func fencelock(t *testing.T, args ...string) *exec.Cmd {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), os.Getenv(binaryVariable), args...)
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "FENCELOCK_SERVER_LISTEN_METRICS=off"} // whoever wants it gives the flag
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "FENCELOCK_SERVER_LISTEN_METRICS=off"} // tests that need it pass the flag
 	return cmd
 }
 
@@ -89,8 +89,8 @@ func (r result) want(t *testing.T, code int, parts ...string) result {
 // slowness matches etcd's warnings about a busy machine.
 var slowness = regexp.MustCompile("took too long|slow fdatasync")
 
-// process is a command that runs on. Its standard error arrives line by line, without
-// warnings about a busy machine; the channel closes with it.
+// process is a long-running command. Its standard error arrives line by line, without
+// warnings about a busy machine; the channel closes at the end of the output.
 type process struct {
 	cmd   *exec.Cmd
 	lines chan string
@@ -118,7 +118,7 @@ func start(t *testing.T, args ...string) *process {
 	return p
 }
 
-// tell logs what nobody has read, if the test has failed.
+// tell logs the unread output if the test has failed.
 func (p *process) tell(t *testing.T) {
 	for t.Failed() {
 		select {
@@ -133,7 +133,7 @@ func (p *process) tell(t *testing.T) {
 	}
 }
 
-// await returns the first line that begins like this, and those before it.
+// await returns the first line with the given prefix, and those before it.
 func (p *process) await(t *testing.T, begin string) (line string, before []string) {
 	t.Helper()
 	timer := time.NewTimer(testTime)

@@ -39,8 +39,8 @@ func startRolling(t *testing.T) *rolling {
 	return &c
 }
 
-// restart is what an operator does with one member: SIGTERM, the same command
-// again, and on to the next when it is ready.
+// restart restarts one member as an operator would: it sends SIGTERM, reruns the same
+// command, and waits until the member is ready.
 func (c *rolling) restart(t *testing.T, i int) {
 	t.Helper()
 	if code, rest := c.running[i].end(t, syscall.SIGTERM); code != 0 {
@@ -58,7 +58,7 @@ func (c *rolling) restart(t *testing.T, i int) {
 	}
 }
 
-// leader is the number of the member that leads.
+// leader returns the leader's index.
 func (c *rolling) leader(t *testing.T, etcd *client.Client) int {
 	t.Helper()
 	for end := time.Now().Add(testTime); time.Now().Before(end); { // there may be an election
@@ -73,10 +73,10 @@ func (c *rolling) leader(t *testing.T, etcd *client.Client) int {
 	return -1
 }
 
-// outage is the longest time in which nobody was served.
+// outage tracks the longest time without service.
 type outage struct {
 	mu        sync.Mutex
-	last      time.Time // when somebody was
+	last      time.Time // when a client was last served
 	longest   time.Duration
 	slowest   time.Duration // of a single lock, write and unlock
 	uncertain int           // writes that got no answer, and were repeated
@@ -93,7 +93,7 @@ func (o *outage) served(took time.Duration, uncertain int) {
 	o.uncertain += uncertain
 }
 
-// put writes until that is certain. A proposal may get lost while leadership moves.
+// put writes until the outcome is certain. A proposal may get lost while leadership moves.
 func put(t *testing.T, l *client.Lock) (uncertain int) {
 	for {
 		_, err := l.KV().Put(context.Background(), "k", []byte("v"))
@@ -107,8 +107,8 @@ func put(t *testing.T, l *client.Lock) (uncertain int) {
 	}
 }
 
-// load locks, writes behind the fence and unlocks, over and over. An error is one
-// of the test, but for a write without an answer.
+// load repeatedly locks, writes behind the fence and unlocks. Any error except an
+// unanswered write fails the test.
 func load(ctx context.Context, t *testing.T, c *client.Client, name string, o *outage) {
 	for ctx.Err() == nil {
 		began := time.Now()
@@ -127,8 +127,8 @@ func load(ctx context.Context, t *testing.T, c *client.Client, name string, o *o
 	}
 }
 
-// Three members restarted in turn, twice, under load: locks that are held stay
-// held, and nobody is served for no longer than an election takes.
+// Three members are restarted in turn, twice, under load. Held locks stay held, and no
+// outage lasts longer than an election.
 func TestRollingRestart(t *testing.T) {
 	c := startRolling(t)
 	holder, err := client.New(client.Config{Endpoints: c.clients, TTL: 10 * time.Second})
@@ -152,7 +152,7 @@ func TestRollingRestart(t *testing.T) {
 			c.restart(t, i)
 		}
 	}
-	leader := c.leader(t, holder) // once more for certain
+	leader := c.leader(t, holder) // make sure that a leader is restarted
 	c.restart(t, leader)
 	if c.leader(t, holder) == leader {
 		t.Error("the leader leads again, so it has not handed over")

@@ -13,13 +13,13 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 )
 
-// node is the arguments of a single member on ports of its own.
+// node returns the arguments of a single member, with its own ports.
 func node(dir, client, peer string) []string {
 	return []string{"server", "--data-dir", dir, "--listen-client", client, "--listen-peer", peer}
 }
 
-// A single node: one line and no more when it is ready, one at a time on a directory,
-// and an end without a complaint.
+// A single node prints exactly one line when ready, has exclusive use of its directory,
+// and exits cleanly.
 func TestServer(t *testing.T) {
 	dir, client, peer := t.TempDir()+"/data", clustertest.FreeAddress(t), clustertest.FreeAddress(t)
 	for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT} {
@@ -43,8 +43,8 @@ func TestServer(t *testing.T) {
 	}
 }
 
-// The same list on every host makes one cluster. Members on one host say by their
-// name which one they are; or have names of their own, and say it by the address.
+// The same list on every host forms one cluster. Members that share a host identify
+// themselves by name or, if they have custom names, by address.
 func TestServerPeers(t *testing.T) {
 	for _, own := range []bool{false, true} {
 		peers := []string{clustertest.FreeAddress(t), clustertest.FreeAddress(t), clustertest.FreeAddress(t)}
@@ -78,7 +78,7 @@ func TestServerPeers(t *testing.T) {
 	}
 }
 
-// A member whose peers never come can be stopped while it waits for them.
+// A member whose peers never start can be stopped while it waits for them.
 func TestServerStoppedBeforeReady(t *testing.T) {
 	me := clustertest.FreeAddress(t)
 	server := start(t, "server", "--peers", strings.Join([]string{me, clustertest.FreeAddress(t), clustertest.FreeAddress(t)}, ","), "--name", me,
@@ -93,7 +93,7 @@ func TestServerStoppedBeforeReady(t *testing.T) {
 	}
 }
 
-// Beyond loopback and without TLS there is one loud warning.
+// Listening beyond loopback without TLS causes one prominent warning.
 func TestServerWarnsWithoutTLS(t *testing.T) {
 	_, port, _ := net.SplitHostPort(clustertest.FreeAddress(t))
 	server := start(t, "server", "--data-dir", filepath.Join(t.TempDir(), "data"),
@@ -105,7 +105,7 @@ func TestServerWarnsWithoutTLS(t *testing.T) {
 	server.end(t, syscall.SIGTERM)
 }
 
-// An interruption by signal ends a command that waits for a cluster.
+// A signal ends a command that waits for a cluster.
 func TestSignalEndsCommand(t *testing.T) {
 	p := start(t, "locks", "--endpoints", clustertest.FreeAddress(t), "--dial-timeout", "1h")
 	l, err := net.Listen("tcp", p.cmd.Args[3])
@@ -113,7 +113,7 @@ func TestSignalEndsCommand(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	conn, err := l.Accept() // it is at work
+	conn, err := l.Accept() // it is running
 	if err != nil {
 		t.Fatal(err)
 	}

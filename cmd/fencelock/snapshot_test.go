@@ -11,8 +11,8 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 )
 
-// Two of three hosts are lost for good. The way back, as the operations guide has
-// it: a snapshot, a restore on every host, the usual command.
+// Two of three hosts are lost permanently. Recovery follows the operations guide: a
+// snapshot, a restore on every host, the usual command.
 func TestRestoreAfterTheLossOfAMajority(t *testing.T) {
 	peers := []string{clustertest.FreeAddress(t), clustertest.FreeAddress(t), clustertest.FreeAddress(t)}
 	clients := []string{clustertest.FreeAddress(t), clustertest.FreeAddress(t), clustertest.FreeAddress(t)}
@@ -65,7 +65,7 @@ func TestRestoreAfterTheLossOfAMajority(t *testing.T) {
 	}
 }
 
-// Members that were restored with another floor are not one cluster.
+// Members restored with different floors do not form one cluster.
 func TestRestoreWithTwoFloorsIsRefused(t *testing.T) {
 	single, client := filepath.Join(t.TempDir(), "data"), clustertest.FreeAddress(t)
 	file := filepath.Join(t.TempDir(), "day.db")

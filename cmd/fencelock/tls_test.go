@@ -9,8 +9,8 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 )
 
-// certificates makes a CA, and certificates for a member and clients, and returns where
-// they are.
+// certificates creates a CA and member and client certificates, and returns their
+// location.
 func certificates(t *testing.T, clients ...string) (path func(name string) string) {
 	t.Helper()
 	dir := t.TempDir()
@@ -33,7 +33,7 @@ func TestServerTLS(t *testing.T) {
 		run(t, append([]string{"locks", "--endpoints", endpoint}, own...)...).want(t, 0)
 		run(t, append([]string{"status", "--endpoints", endpoint}, own...)...).want(t, 0)
 	}
-	// Without TLS, without a certificate, and with a CA that did not sign: each is told apart.
+	// Missing TLS, a missing certificate and the wrong CA each get a distinct error.
 	for reason, flags := range map[string][]string{
 		"does it use TLS":                   {},
 		"refuses this client's certificate": {"--cacert", ca("ca.pem")},

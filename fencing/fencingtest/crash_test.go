@@ -12,15 +12,15 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// folder is a fence of two files. It is right about a single process only, which
-// is all that a crash needs.
+// folder is a fence made of two files. It is correct only for a single process, which
+// is enough for a crash test.
 type folder struct {
 	dir       string
 	step      func(string)
 	dataFirst bool // the data is visible before the fence is raised
-	inPlace   bool // files are written in place: half of a file can be what is left
-	stuck     bool // what a dead process left behind stops the next one
-	noSteps   bool // says nothing of its steps
+	inPlace   bool // files are written in place: a crash can leave half a file
+	stuck     bool // a dead process's leftovers block the next one
+	noSteps   bool // does not report its steps
 }
 
 func (f folder) Do(_ context.Context, op Op) (string, error) {

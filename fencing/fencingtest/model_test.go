@@ -13,30 +13,29 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// faults are what can be wrong with a model. Each is a mistake that somebody
-// makes who writes a fence of his own.
+// faults lists a model's possible bugs. Each is a common mistake in a hand-written fence.
 type faults struct {
 	neverRefuses      bool // there is no fence
-	neverAdopts       bool // the first token is the only one ever
+	neverAdopts       bool // only the first token is ever admitted
 	refusesEqual      bool
 	readsPass         bool // reads are neither checked nor raise the fence
 	readsDoNotRaise   bool // a read is checked, but only writes raise the fence
-	firstReadPasses   bool // a read of what is not there raises nothing
+	firstReadPasses   bool // reading a missing key does not raise the fence
 	advanceDoesNot    bool // Advance is admitted and forgotten
-	deleteForgets     bool // the fence lies with the data
+	deleteForgets     bool // the fence is stored with the data
 	deletePasses      bool // a delete is not checked
 	restartForgets    bool
 	restartForgetsGap bool // a restart takes the fence from the last write
 	restartResurrects bool // a delete is not stored
-	writesAnyway      bool // refused, but done
+	writesAnyway      bool // refused, but applied
 	checksApart       bool // check and write are two steps
-	locksByToken      bool // equal tokens shut each other out while one is at work
+	locksByToken      bool // equal tokens exclude each other while one is active
 	admitsMissing     bool
 	admitsZero        bool
 	admitsNegative    bool
 	raisesImpossible  bool // a refused token of another lock moves the fence
 	lenientText       bool
-	strictText        bool // refuses what is well-formed
+	strictText        bool // refuses well-formed input
 	anyLock           bool
 	oneFence          bool // for all guards
 	fencePerKey       bool
@@ -47,14 +46,14 @@ type faults struct {
 	wrongHighest      bool // the error names the refused token as the highest
 	verifiesNever     bool
 	verifiesAlways    bool
-	verifiesLate      bool // raises the fence, then asks
+	verifiesLate      bool // raises the fence, then verifies
 	ignoresContext    bool
-	oneKey            bool // all keys of all guards are one
+	oneKey            bool // all keys of all guards map to one key
 	refusesBig        bool // tokens beyond 2^53
 	notIssuedRaises   bool // a model with a service: a made-up token is refused, and moves the fence
 }
 
-// model is a fenced resource in memory, right unless faults says otherwise.
+// model is a fenced resource in memory, correct unless faults says otherwise.
 type model struct {
 	faults
 	verify Verify
@@ -114,7 +113,7 @@ func (m *model) work(seq fencing.Sequencer) (leave func(), _ error) {
 	return func() { dawdle(); m.mu.Lock(); defer m.mu.Unlock(); delete(m.atWork, seq.Token) }, nil
 }
 
-// dawdle takes as long as a round trip to some database takes: nobody knows.
+// dawdle takes an unpredictable time, like a round trip to a database.
 func dawdle() {
 	for range rand.IntN(200) {
 		runtime.Gosched()
@@ -155,7 +154,7 @@ func (m *model) parse(text string) (fencing.Sequencer, error) {
 	return fencing.ParseSequencer(text)
 }
 
-// place is where the fence of op is kept.
+// place returns where op's fence is stored.
 func (m *model) place(op Op) string {
 	switch {
 	case m.oneFence:
@@ -203,7 +202,7 @@ func (m *model) passes(op Op) bool {
 	return m.neverRefuses || m.readsPass && op.Kind == Read || m.deletePasses && op.Kind == Delete
 }
 
-// keepsFence is whether an admitted operation does not raise the fence.
+// keepsFence reports whether an admitted operation leaves the fence unchanged.
 func (m *model) keepsFence(op Op) bool {
 	_, found := m.data[m.key(op)]
 	return m.readsDoNotRaise && op.Kind == Read || m.firstReadPasses && op.Kind == Read && !found || m.advanceDoesNot && op.Kind == Advance

@@ -44,7 +44,7 @@ func TestRightFencesPass(t *testing.T) {
 	t.Run("issued tokens", func(t *testing.T) { Run(t, issuing(faults{})) })
 }
 
-// wrong fences, each with the cases that must object to it, among others.
+// wrong lists broken fences, each with some of the cases that must catch it.
 func wrongFences() map[string]struct {
 	harness Harness
 	object  []string
@@ -96,8 +96,7 @@ func wrongFences() map[string]struct {
 	}
 }
 
-// Every wrong fence is caught by the cases that are there for it, and there is no
-// case that has never caught one.
+// Every broken fence is caught by its intended cases, and every case catches at least one.
 func TestWrongFencesAreCaught(t *testing.T) {
 	var mu sync.Mutex
 	caught := map[string]bool{}
@@ -124,7 +123,7 @@ func TestWrongFencesAreCaught(t *testing.T) {
 	}
 }
 
-// objections runs every case that h can take and returns what each found wrong.
+// objections runs every case that h supports and returns what each found wrong.
 func objections(t *testing.T, h Harness) map[string][]string {
 	t.Helper()
 	found := map[string][]string{}
@@ -139,7 +138,7 @@ func objections(t *testing.T, h Harness) map[string][]string {
 	return found
 }
 
-// objectionsOf runs check with a recorder in the place of a test.
+// objectionsOf runs check with a recorder instead of a test.
 func objectionsOf(t *testing.T, check func(testing.TB)) []string {
 	r := &recorder{TB: t}
 	done := make(chan struct{})
@@ -171,7 +170,7 @@ func (r *recorder) Fatalf(format string, args ...any) {
 func (r *recorder) Logf(string, ...any) {}
 func (r *recorder) Failed() bool        { r.mu.Lock(); defer r.mu.Unlock(); return len(r.texts) > 0 }
 
-// A harness that says too little, or contradicts itself, is refused.
+// An incomplete or contradictory harness is rejected.
 func TestHarnessMustSayWhatItLacks(t *testing.T) {
 	change := func(f func(h *Harness)) Harness { h := harness(faults{}); f(&h); return h }
 	for name, h := range map[string]Harness{
@@ -189,7 +188,7 @@ func TestHarnessMustSayWhatItLacks(t *testing.T) {
 	}
 }
 
-// What a resource cannot do and does not declare is asked for, and missed.
+// An undeclared limitation of a resource is tested, and fails.
 func TestUndeclaredCapabilityFails(t *testing.T) {
 	with := func(before func(op *Op) error) Harness {
 		h := harness(faults{})
@@ -217,7 +216,7 @@ func TestUndeclaredCapabilityFails(t *testing.T) {
 	}
 }
 
-// filter is a resource before which something happens to operations.
+// filter is a resource whose operations are intercepted.
 type filter struct {
 	Resource
 	before func(op *Op) error

@@ -17,11 +17,11 @@ import (
 // kind is how a directory uses filefence.
 type kind struct {
 	appends bool // a value is the last line of its file
-	apart   bool // every operation opens the file anew, so that only the flock keeps them apart
-	hasty   bool // whoever finds the lock taken takes it over
+	apart   bool // every operation reopens the file, so that only the flock keeps them apart
+	hasty   bool // a contended lock is always taken over
 }
 
-// folder is a resource of one file for each key.
+// folder is a resource with one file per key.
 type folder struct {
 	kind
 	dir    string

@@ -17,7 +17,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/filefence"
 )
 
-// At no step is there an empty side file; and once there is one, nobody else gets in.
+// The side file is never empty at any step, and once it exists it excludes others.
 func TestSideFileIsCreatedWhole(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "report")
 	f, other := open(t, filefence.Config{Path: path}), open(t, filefence.Config{Path: path})
@@ -44,8 +44,8 @@ func TestSideFileIsCreatedWhole(t *testing.T) {
 	wantOnly(t, filepath.Dir(path), "report", "report.fence")
 }
 
-// Whoever found no side file, and was then overtaken by a whole operation, takes
-// the one that is there now.
+// An operation that found no side file, and was then overtaken by a complete operation,
+// uses the side file that now exists.
 func TestSideFileIsCreatedOnce(t *testing.T) {
 	for _, at := range []string{"create .side", "sync .data", "link the side file"} {
 		t.Run(at, func(t *testing.T) {
@@ -66,8 +66,8 @@ func TestSideFileIsCreatedOnce(t *testing.T) {
 	}
 }
 
-// What a dead process left is in nobody's way, and goes: that of earlier releases too.
-// A file that only looks like it is somebody else's.
+// A dead process's leftovers, even from earlier releases, block nothing and are
+// removed. Files that only look similar are left alone.
 func TestProcessThatDied(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "report")
 	const other = ".fence.backup.data"
@@ -90,7 +90,7 @@ func TestProcessThatDied(t *testing.T) {
 	}
 }
 
-// A side file that cannot get its name is not there at all, and nothing is written.
+// If the side file cannot get its final name, it does not exist and nothing is written.
 func TestSideFileThatCannotBeCreated(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "directory")
 	if err := os.Mkdir(dir, 0o700); err != nil {
@@ -137,8 +137,8 @@ const (
 	racedFiles   = 20
 )
 
-// Processes that create the side file at once lock one and the same: had two of
-// them locked different ones, an appended line would be lost.
+// Processes that create the side file concurrently all lock the same file. Otherwise an
+// appended line would be lost.
 func TestProcessesThatCreateAtOnce(t *testing.T) {
 	if path := os.Getenv(raceVariable); path != "" {
 		race(t, path)
@@ -174,7 +174,7 @@ func TestProcessesThatCreateAtOnce(t *testing.T) {
 	}
 }
 
-// race appends to each file, from the end of its input on.
+// race waits for the end of its input, then appends to each file.
 func race(t *testing.T, dir string) {
 	if _, err := io.Copy(io.Discard, os.Stdin); err != nil {
 		t.Fatal(err)

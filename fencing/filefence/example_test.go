@@ -12,8 +12,8 @@ import (
 	"github.com/fencelock/fencelock/fencing/filefence"
 )
 
-// A is paused, B takes the lock and reads; then A wakes up and writes. With a
-// client the sequencers are those of Lock.Sequencer.
+// A is paused, B takes the lock and reads; then A wakes up and writes. With a client,
+// the sequencers come from Lock.Sequencer.
 func Example() {
 	dir, err := os.MkdirTemp("", "example")
 	if err != nil {
@@ -23,7 +23,7 @@ func Example() {
 	report, err := filefence.New(filefence.Config{
 		Path:  filepath.Join(dir, "report.json"),
 		Guard: "reports/daily",
-		// Verify: client.Check, where there is a client
+		// with a client, set Verify: client.Check
 	})
 	if err != nil {
 		log.Fatal(err)

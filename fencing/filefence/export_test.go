@@ -2,13 +2,13 @@ package filefence
 
 import "time"
 
-// OnStep has step called before each step that others can see.
+// OnStep arranges for step to be called before each externally visible step.
 func (f *File) OnStep(step func(name string)) { f.step = step }
 
-// SetPatience changes for how long a lock is waited for before it is taken over.
+// SetPatience sets how long to wait for a lock before taking it over.
 func (f *File) SetPatience(d time.Duration) { f.patience = d }
 
-// Encode and Decode are the side file's text.
+// Encode and Decode convert to and from the side file's text.
 var (
 	Encode = encode
 	Decode = decode

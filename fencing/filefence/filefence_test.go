@@ -64,8 +64,8 @@ func TestConfigIsChecked(t *testing.T) {
 	}
 }
 
-// Without Config.Guard the first holder's lock guards the file, also for those who
-// come with another idea.
+// Without Config.Guard the first holder's lock guards the file, even for callers that
+// name another lock.
 func TestFirstUseBindsTheGuard(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "report")
 	mustWrite(t, open(t, filefence.Config{Path: path}), 7, "x")
@@ -136,7 +136,7 @@ func TestModes(t *testing.T) {
 	}
 }
 
-// Each name of a file leads to its one fence, and links stay links.
+// All names of a file share one fence, and links stay links.
 func TestLinks(t *testing.T) {
 	dir := t.TempDir()
 	path, link, chain := filepath.Join(dir, "report"), filepath.Join(dir, "latest"), filepath.Join(dir, "sub", "current")
@@ -169,7 +169,7 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// Only whole files are fenced: a rename would put one in the place of something else.
+// Only whole files are fenced: a rename would replace anything else with a file.
 func TestOtherThanFiles(t *testing.T) {
 	f := open(t, filefence.Config{Path: t.TempDir()})
 	for name, operate := range map[string]func() error{
@@ -184,8 +184,8 @@ func TestOtherThanFiles(t *testing.T) {
 	}
 }
 
-// The order is the promise: all that takes long is done before the lock, and the fence
-// is on the disk before the data has its name.
+// The order is guaranteed: slow work happens before locking, and the fence is on disk
+// before the data is renamed into place.
 func TestSteps(t *testing.T) {
 	f := open(t, filefence.Config{})
 	var steps []string
@@ -256,7 +256,7 @@ func TestUnsyncedChangeIsUncertain(t *testing.T) {
 	}
 }
 
-// If raising the fence fails in the middle, nothing of the data has changed.
+// If raising the fence fails midway, the data is unchanged.
 func TestFenceThatCannotBeSyncedWritesNothing(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "directory")
 	if err := os.Mkdir(dir, 0o700); err != nil {
@@ -281,7 +281,7 @@ func TestFenceThatCannotBeSyncedWritesNothing(t *testing.T) {
 	wantText(t, path, "old")
 }
 
-// One operation at a time, between Files and within one; whoever waits can give up.
+// Operations run one at a time, across Files and within one. A waiter can give up.
 func TestWaitingEndsWithTheContext(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "report")
 	inside, goOn := make(chan struct{}), make(chan struct{})
@@ -311,7 +311,7 @@ func TestWaitingEndsWithTheContext(t *testing.T) {
 	wantText(t, path, "waited")
 }
 
-// The new side file is locked before it has the name.
+// The new side file is locked before it is moved into place.
 func TestNobodyGetsInBetweenSteps(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "report")
 	f, other := open(t, filefence.Config{Path: path}), open(t, filefence.Config{Path: path})
@@ -338,8 +338,8 @@ func TestNobodyGetsInBetweenSteps(t *testing.T) {
 	}
 }
 
-// Between its open and its lock the side file is replaced: what was locked is not
-// the fence any more.
+// The side file is replaced between open and lock, so the locked file is no longer the
+// fence.
 func TestSideFileIsReplacedWhileWaiting(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "report")
 	late, newer := open(t, filefence.Config{Path: path}), open(t, filefence.Config{Path: path})

@@ -40,8 +40,8 @@ func TestOwnerIsKept(t *testing.T) {
 	}
 }
 
-// A user who may write the file and its directory, but cannot give it back to its
-// owner, changes nothing.
+// A user who may write the file and its directory, but cannot preserve its owner,
+// changes nothing.
 func TestOwnerThatCannotBeKept(t *testing.T) {
 	if os.Getuid() != 0 {
 		skip.Test(t, "only root can have files of several owners")

@@ -16,7 +16,7 @@ import (
 
 const holdVariable = "FILEFENCE_TEST_HOLD"
 
-// Another process keeps this one out while it is at work, and no longer than it lives.
+// Another process excludes this one while it works, but not after it dies.
 func TestLockEndsWithItsProcess(t *testing.T) {
 	if path := os.Getenv(holdVariable); path != "" {
 		hold(t, path)

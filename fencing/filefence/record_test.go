@@ -28,7 +28,7 @@ func TestRecord(t *testing.T) {
 	}
 }
 
-// Whatever a torn or damaged line still says, it is not read.
+// A torn or damaged line is rejected, whatever it contains.
 func TestDamagedRecord(t *testing.T) {
 	text := filefence.Encode(seq(1234))
 	var damaged []string

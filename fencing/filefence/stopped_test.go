@@ -25,7 +25,7 @@ import (
 const stopVariable = "FILEFENCE_TEST_STOP"
 
 // A holder is stopped (SIGSTOP) under the lock. The next one gets through in seconds,
-// and when the first one goes on, it changes nothing any more.
+// and when the first one resumes, it changes nothing.
 func TestStoppedProcess(t *testing.T) {
 	if path := os.Getenv(stopVariable); path != "" {
 		f := open(t, filefence.Config{Path: path})
@@ -85,11 +85,11 @@ var operations = map[string]func(*filefence.File, fencing.Token) error{
 	"advance": func(f *filefence.File, n fencing.Token) error { return f.Advance(context.Background(), seq(n)) },
 }
 
-// Whatever a holder was about to do when it stood still, the next one works, and what
-// the first one does later on has no effect.
+// At whatever step a holder is stopped, the next one can work, and nothing the first
+// does later has any effect.
 func TestStoppedAtAnyStep(t *testing.T) {
 	for name, operate := range operations {
-		for _, before := range []fencing.Token{0, 32, 33} { // there is no fence yet, it would be raised, it stands
+		for _, before := range []fencing.Token{0, 32, 33} { // the fence is missing, must be raised, or is already high enough
 			t.Run(fmt.Sprintf("%s, fence at %v", name, before), func(t *testing.T) {
 				t.Parallel()
 				for at := 1; stopAt(t, operate, before, at); at++ {
@@ -99,8 +99,7 @@ func TestStoppedAtAnyStep(t *testing.T) {
 	}
 }
 
-// stopAt stops an operation before its step of that number, and reports whether it has
-// as many.
+// stopAt stops an operation before the given step, and reports whether it has that many.
 func stopAt(t *testing.T, operate func(*filefence.File, fencing.Token) error, before fencing.Token, at int) bool {
 	path := filepath.Join(t.TempDir(), "report")
 	first, next := open(t, filefence.Config{Path: path}), open(t, filefence.Config{Path: path})
@@ -127,7 +126,7 @@ func stopAt(t *testing.T, operate func(*filefence.File, fencing.Token) error, be
 	}
 	mustWrite(t, next, 34, "next")
 	close(wake)
-	// Before the last sync its change was there to be seen, and the next one has replaced it.
+	// Its change was visible before the last sync, and the next holder has replaced it.
 	if err := <-done; !errors.Is(err, fencing.ErrStale) && name != "sync the directory" {
 		t.Errorf("stopped before %q: got %v, want ErrStale", name, err)
 	}
@@ -138,8 +137,8 @@ func stopAt(t *testing.T, operate func(*filefence.File, fencing.Token) error, be
 	return true
 }
 
-// While somebody is about to take over, the holder unlocks after all, and a newer one
-// works. The fence does not fall back.
+// Just before a takeover, the holder unlocks after all and a newer one works. The fence
+// does not move backwards.
 func TestTakingOverTooLate(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "report")
 	slow, late, newest := open(t, filefence.Config{Path: path}), open(t, filefence.Config{Path: path}), open(t, filefence.Config{Path: path})
@@ -174,9 +173,8 @@ func TestTakingOverTooLate(t *testing.T) {
 	wantOnly(t, filepath.Dir(path), "report", "report.fence")
 }
 
-// Everybody takes over from everybody, all the time. Tokens rise, and each holder has
-// two processes' worth of Files. Every acknowledged line is there, once, and none under
-// a lower token follows one under a higher.
+// Holders constantly take over from each other. Tokens rise, and each holder has two
+// processes' worth of Files. Every acknowledged line appears exactly once, in token order.
 func TestEverybodyTakesOver(t *testing.T) {
 	t.Parallel()
 	for round := range 40 {
@@ -236,8 +234,8 @@ func judge(t *testing.T, path string, acknowledged map[string]bool) {
 	}
 }
 
-// A process of an earlier release writes its files under the lock, so that nothing
-// keeps it from going on: it is waited for.
+// A process of an earlier release writes its files under the lock, so nothing can stop
+// it from continuing. Others wait for it.
 func TestEarlierReleaseIsWaitedFor(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "report")
 	f := open(t, filefence.Config{Path: path})

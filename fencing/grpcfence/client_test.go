@@ -75,8 +75,8 @@ func TestClientChooses(t *testing.T) {
 	}
 }
 
-// Over a real connection: a stream that is overtaken in its middle gets its answers
-// up to then, and the refusal as an error of package fencing.
+// Over a real connection, a stream that is overtaken midway gets the answers so far,
+// then the refusal as an error from package fencing.
 func TestOvertakenStreamOverTheWire(t *testing.T) {
 	s := &store{unary: inMemory()}
 	s.stream = s.talk

@@ -19,12 +19,12 @@ import (
 	"github.com/fencelock/fencelock/fencing/memfence"
 )
 
-// retries is a policy by which gRPC sends a call again when it ends as unavailable.
+// retries is a policy that makes gRPC retry calls that fail as unavailable.
 const retries = `{"methodConfig": [{"name": [{"service": "test.Store"}], "retryPolicy": {"maxAttempts": 4,
 	"initialBackoff": "0.01s", "maxBackoff": "0.01s", "backoffMultiplier": 1, "retryableStatusCodes": ["UNAVAILABLE"]}}]}`
 
-// A handler does its work, and the answer says that it was unavailable, as when the
-// connection breaks. gRPC sends the call again, and it is not done again.
+// A handler does its work, but the call fails as unavailable, as if the connection
+// broke. gRPC retries the call, and the work is not repeated.
 func TestRetryPolicyRepeatsACall(t *testing.T) {
 	runs := 0
 	s := &store{unary: func(context.Context, []string) (string, error) {
@@ -52,7 +52,7 @@ func TestRetryPolicyRepeatsACall(t *testing.T) {
 	}
 }
 
-// Only calls that have a name, and may have effects, are kept from coming twice.
+// Only calls that have a name and may have effects are deduplicated.
 func TestCallsThatMayComeTwice(t *testing.T) {
 	method := func(name string, level descriptorpb.MethodOptions_IdempotencyLevel) *descriptorpb.MethodDescriptorProto {
 		message := proto.String(".google.protobuf.ListValue")

@@ -19,7 +19,7 @@ import (
 )
 
 // A server whose calls are fenced, and a client whose token was overtaken. The health
-// service stands for one's own.
+// service stands in for your own.
 func Example() {
 	guard := func(_ context.Context, method string, req any) string {
 		if !strings.HasSuffix(method, "/Check") {
@@ -27,7 +27,7 @@ func Example() {
 		}
 		return req.(*healthpb.HealthCheckRequest).GetService() // "accounts/42" is guarded by the lock of that name
 	}
-	fence := memfence.New(memfence.Config{}) // Verify: client.Check, where there is a client
+	fence := memfence.New(memfence.Config{}) // with a client, set Verify: client.Check
 	server := grpc.NewServer(
 		grpc.UnaryInterceptor(grpcfence.UnaryServer(guard, fence)),
 		grpc.StreamInterceptor(grpcfence.StreamServer(guard, fence)))

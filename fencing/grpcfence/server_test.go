@@ -18,7 +18,7 @@ import (
 
 const guard = "accounts/42"
 
-// incoming is the context of a call with these sequencers.
+// incoming returns the context of a call with these sequencers.
 func incoming(ctx context.Context, tokens ...string) context.Context {
 	md := metadata.MD{}
 	md.Append(grpcfence.MetadataKey, tokens...)
@@ -75,7 +75,7 @@ func TestServerAnswers(t *testing.T) {
 	}
 }
 
-// Without a fence of its own the interceptor still sees what no handler has to.
+// Even without its own fence, the interceptor does checks so that handlers need not.
 func TestInHandlerRefusesWhatNoFenceAdmits(t *testing.T) {
 	for token, code := range map[string]codes.Code{"": codes.InvalidArgument, "33": codes.InvalidArgument,
 		"accounts/43#33": codes.FailedPrecondition, "accounts/42#33": codes.OK} {
@@ -108,7 +108,7 @@ func TestNilArguments(t *testing.T) {
 	}
 }
 
-// A newer call waits for the older handler, which is told, and gives up as stale.
+// A newer call waits for the older handler, which is notified and gives up as stale.
 func TestNewerCallWaitsForOlderHandler(t *testing.T) {
 	fence := memfence.New(memfence.Config{})
 	inside, order := make(chan struct{}), make(chan string, 2)
@@ -146,7 +146,7 @@ func TestWaitingCallGivesUp(t *testing.T) {
 	wantCode(t, call(ctx, fence, nothing), codes.DeadlineExceeded)
 }
 
-// What the fence itself suffers from is not the caller's business.
+// The fence's internal errors are not exposed to the caller.
 func TestFenceThatCannotBeAsked(t *testing.T) {
 	fence := memfence.New(memfence.Config{Verify: func(context.Context, fencing.Sequencer) error {
 		return errors.New("password is hunter2")

@@ -15,7 +15,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/grpcfence"
 )
 
-// sent is what arrives at a client: the status, and nothing else.
+// sent returns what a client receives: the status, and nothing else.
 func sent(err error) error { return status.Convert(err).Err() }
 
 func TestStaleStatus(t *testing.T) {

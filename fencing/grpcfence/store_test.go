@@ -23,7 +23,7 @@ import (
 
 // The service "test.Store" has one operation, as a unary method and as a stream of
 // operations and answers. Its messages are lists: kind, guard, key, value. Tests
-// put other handlers in the place of stream.
+// replace stream with other handlers.
 const (
 	unaryMethod  = "/test.Store/Do"
 	streamMethod = "/test.Store/Talk"
@@ -50,7 +50,7 @@ func fields(m any) []string {
 	return all
 }
 
-// guardOf reads the guard from the request, which stands for a row that names it.
+// guardOf reads the guard from the request, which stands in for a row that names it.
 func guardOf(_ context.Context, _ string, msg any) string { return fields(msg)[1] }
 
 func (s *store) desc() *grpc.ServiceDesc {

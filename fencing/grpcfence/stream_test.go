@@ -17,7 +17,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/memfence"
 )
 
-// line is a stream without a network: what the caller sends lies in a channel.
+// line is a stream without a network: the caller's messages go into a channel.
 type line struct {
 	grpc.ServerStream
 	ctx  context.Context
@@ -69,7 +69,7 @@ func (l *line) say(text string) {
 	synctest.Wait()
 }
 
-// echo answers each message, after it was let go on, if there is a channel for that.
+// echo answers each message, after a go-ahead on the channel if there is one.
 func echo(goOn chan struct{}) func(grpc.ServerStream) error {
 	return func(ss grpc.ServerStream) error {
 		for {
@@ -94,7 +94,7 @@ func wantSent(t *testing.T, l *line, want ...string) {
 	}
 }
 
-// An idle stream keeps nobody out, and its next message is refused.
+// An idle stream blocks nobody, and its next message is refused.
 func TestIdleStreamIsOvertaken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fence := memfence.New(memfence.Config{})
@@ -116,8 +116,8 @@ func TestIdleStreamIsOvertaken(t *testing.T) {
 	})
 }
 
-// A message that is worked on keeps newer ones out. Its answer gets through, since
-// the work is done; then the stream ends.
+// A message in progress blocks newer holders. Its answer gets through, since the work
+// is done; then the stream ends.
 func TestNewerMessageWaitsForOlderOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fence := memfence.New(memfence.Config{})
@@ -142,7 +142,7 @@ func TestNewerMessageWaitsForOlderOne(t *testing.T) {
 	})
 }
 
-// A handler that only sends learns of it from its context, or from its next message.
+// A handler that only sends finds out from its context, or from its next message.
 func TestStreamOfAnswersEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fence := memfence.New(memfence.Config{})
@@ -164,8 +164,8 @@ func TestStreamOfAnswersEnds(t *testing.T) {
 	})
 }
 
-// What a handler does after the caller's last message is held too, and the one answer
-// of such a call is not refused when the work is done.
+// The fence is also held for work after the caller's last message, and the call's
+// single answer is not refused once the work is done.
 func TestWorkAfterTheLastMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fence := memfence.New(memfence.Config{})
@@ -195,7 +195,7 @@ func TestWorkAfterTheLastMessage(t *testing.T) {
 	})
 }
 
-// The work after the last message is refused if a newer holder was in between.
+// The work after the last message is refused if a newer holder came in between.
 func TestLastMessageOfAnOvertakenStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fence := memfence.New(memfence.Config{})
@@ -212,7 +212,7 @@ func TestLastMessageOfAnOvertakenStream(t *testing.T) {
 	})
 }
 
-// A handler that speaks first is checked before it does, and holds nothing after.
+// A handler that sends first is checked before it sends, and holds nothing afterwards.
 func TestHandlerSpeaksFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fence := memfence.New(memfence.Config{})
@@ -234,8 +234,8 @@ func TestHandlerSpeaksFirst(t *testing.T) {
 	})
 }
 
-// A stream may begin before its guard is known; its sequencer is judged with the
-// first message that is guarded.
+// A stream may begin before its guard is known; its sequencer is checked with the first
+// guarded message.
 func TestUnguardedMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := open(t.Context(), memfence.New(memfence.Config{}), "", echo(nil))
@@ -248,7 +248,7 @@ func TestUnguardedMessages(t *testing.T) {
 	})
 }
 
-// A stream has one sequencer: a message about what another lock guards is refused.
+// A stream has one sequencer: a message about another lock's data is refused.
 func TestMessageOfAnotherGuard(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := open(t.Context(), memfence.New(memfence.Config{}), "accounts/42#33", echo(nil))
@@ -262,7 +262,7 @@ func TestMessageOfAnotherGuard(t *testing.T) {
 	})
 }
 
-// Handlers find the sequencer, and the guard is free when they are gone.
+// Handlers find the sequencer, and the guard is free when they return.
 func TestStreamContextAndEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fence := memfence.New(memfence.Config{})

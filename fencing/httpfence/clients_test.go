@@ -32,8 +32,8 @@ func put(ctx context.Context, url string, token fencing.Token, value string) err
 	return httpfence.Error(resp)
 }
 
-// A request that waits for an older one is given up by its client. It must not be let in
-// later, after what the client has sent instead.
+// A client abandons a request that is waiting for an older one. It must not be admitted
+// later, after the client's next request.
 func TestClientThatLeavesWhileItWaits(t *testing.T) {
 	entered, release, gone := make(chan string, 3), make(chan struct{}), make(chan struct{})
 	fenced := httpfence.Handler(func(*http.Request) string { return "a" }, memfence.New(memfence.Config{}),
@@ -48,7 +48,7 @@ func TestClientThatLeavesWhileItWaits(t *testing.T) {
 	defer leave()
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/first" {
-			time.AfterFunc(100*time.Millisecond, leave) // it waits by then
+			time.AfterFunc(100*time.Millisecond, leave) // by then it is waiting
 			defer close(gone)
 		}
 		fenced.ServeHTTP(w, r)

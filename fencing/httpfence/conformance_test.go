@@ -38,7 +38,7 @@ func start(t testing.TB, fence httpfence.Fence, handler http.HandlerFunc) *servi
 	return &service{server: server, client: &http.Client{Transport: httpfence.Transport{}}}
 }
 
-// A POST stands for an Advance: any request would do.
+// A POST stands in for an Advance: any request would do.
 var methods = map[fencingtest.Kind]string{fencingtest.Read: http.MethodGet, fencingtest.Write: http.MethodPut,
 	fencingtest.Delete: http.MethodDelete, fencingtest.Advance: http.MethodPost}
 

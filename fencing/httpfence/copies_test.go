@@ -21,8 +21,7 @@ import (
 	"github.com/fencelock/fencelock/test/skip"
 )
 
-// slowListener lets the server read nothing from the first connection until release is
-// closed.
+// slowListener blocks reads on the first connection until release is closed.
 type slowListener struct {
 	net.Listener
 	slow    atomic.Value // the address of that connection's client
@@ -44,8 +43,8 @@ type slowConn struct {
 
 func (c slowConn) Read(b []byte) (int, error) { <-c.release; return c.Conn.Read(b) }
 
-// startProxy starts an HAProxy that sends a request again, to the same service, when
-// no answer has come after three seconds.
+// startProxy starts an HAProxy that resends a request to the same service after three
+// seconds without an answer.
 func startProxy(t *testing.T, service string) (addr string) {
 	t.Helper()
 	program, err := exec.LookPath("haproxy")
@@ -78,8 +77,8 @@ func startProxy(t *testing.T, service string) (addr string) {
 	return listener.Addr().String()
 }
 
-// A real proxy sends a request again when the service is slow to answer. The first
-// copy is still on its way when the holder's next write is acknowledged.
+// A real proxy resends a request when the service is slow to answer. The first copy is
+// still in flight when the holder's next write is acknowledged.
 func TestProxyRepeatsAWrite(t *testing.T) {
 	var value atomic.Value
 	late := make(chan struct{})
@@ -124,7 +123,7 @@ func TestProxyRepeatsAWrite(t *testing.T) {
 	}
 }
 
-// serveCopy answers one request of that name.
+// serveCopy answers one request with the given name.
 func serveCopy(h http.Handler, method, token, name string) *http.Response {
 	r := httptest.NewRequest(method, "/accounts/42", nil)
 	r.Header.Set(httpfence.Header, token)
@@ -152,7 +151,7 @@ func TestCopies(t *testing.T) {
 				{"GET", "accounts/42#33", "c", 4, nil},
 				{"POST", "accounts/42#33", "", 5, nil}, // of clients that do not name their requests
 				{"POST", "accounts/42#33", "", 6, nil},
-				{"POST", "accounts/42#34", "a", 7, nil}, // repeated by intention, under a new lock
+				{"POST", "accounts/42#34", "a", 7, nil}, // deliberately repeated, under a new lock
 				{"POST", "accounts/42#33", "a", 7, fencing.ErrUncertain},
 			} {
 				resp := serveCopy(h, c.method, c.token, c.name)
@@ -164,8 +163,8 @@ func TestCopies(t *testing.T) {
 	}
 }
 
-// The sender has heard of the refusal, and may have gone on: a copy is refused too, and
-// what the sender repeats himself is not. Where nobody has heard of it a copy is let in.
+// A sender that saw the refusal may have moved on, so a copy is refused too, but the
+// sender's own retry is not. If nobody saw the refusal, a copy is admitted.
 func TestCopyOfARefusedRequest(t *testing.T) {
 	err := errors.New("no quorum")
 	fence := memfence.New(memfence.Config{Verify: func(context.Context, fencing.Sequencer) error { return err }})
@@ -183,8 +182,8 @@ func TestCopyOfARefusedRequest(t *testing.T) {
 	wantStatus(t, serveCopy(h, "POST", "accounts/42#33", "unheard"), 200)
 }
 
-// The answer to a copy is no earlier than the end of the first: after it, nothing of
-// the request can follow.
+// A copy is answered only after the original has finished, so the request has no effect
+// after the answer.
 func TestCopyWaitsForTheFirst(t *testing.T) {
 	inside, goOn := make(chan struct{}), make(chan struct{})
 	var ended atomic.Bool

@@ -22,7 +22,7 @@ func Example_replicas() {
 		log.Fatal(err)
 	}
 	defer db.Close()
-	db.SetMaxOpenConns(1) // each connection has a :memory: of its own
+	db.SetMaxOpenConns(1) // each connection has its own :memory: database
 	fence, err := sqlfence.New(sqlfence.Config{Dialect: sqlfence.SQLite})
 	if err != nil {
 		log.Fatal(err)
@@ -35,14 +35,14 @@ func Example_replicas() {
 	}
 	withdraw := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		err := fence.Do(r.Context(), db, "account", func(tx *sql.Tx) error {
-			// Requests of clients that send no name are NULL, and all differ.
+			// Requests without a name are stored as NULL, and all count as distinct.
 			const note = "INSERT INTO requests VALUES (NULLIF(?, '')) ON CONFLICT DO NOTHING"
 			noted, err := tx.ExecContext(r.Context(), note, r.Header.Get(httpfence.RequestHeader))
 			if err != nil {
 				return err
 			}
 			if n, err := noted.RowsAffected(); n == 0 || err != nil {
-				return err // a copy: it has been done
+				return err // a copy: the work is already done
 			}
 			_, err = tx.ExecContext(r.Context(), "UPDATE account SET balance = balance - 10")
 			return err
@@ -56,7 +56,7 @@ func Example_replicas() {
 		replica := httpfence.Handler(guard, httpfence.InHandler{}, withdraw)
 		r := httptest.NewRequest(http.MethodPost, "/", nil)
 		r.Header.Set(httpfence.Header, "account#33")
-		r.Header.Set(httpfence.RequestHeader, "DXQ3") // as the copies bear it
+		r.Header.Set(httpfence.RequestHeader, "DXQ3") // the same on every copy
 		w := httptest.NewRecorder()
 		replica.ServeHTTP(w, r)
 		fmt.Println(w.Code)

@@ -62,8 +62,8 @@ func Example() {
 	// 100
 }
 
-// A service with a fence of its own: the handler asks it, in the same step as it
-// writes, and has the refusal written.
+// A service with its own fence: the handler checks it atomically with its write, and
+// responds with any refusal.
 func ExampleInHandler() {
 	dir, err := os.MkdirTemp("", "example")
 	if err != nil {

@@ -61,7 +61,7 @@ func TestHandlerAnswers(t *testing.T) {
 	}
 }
 
-// Without a fence of its own the middleware still sees what no handler has to.
+// Even without its own fence, the middleware does checks so that handlers need not.
 func TestInHandlerRefusesWhatNoFenceAdmits(t *testing.T) {
 	h := httpfence.Handler(always, httpfence.InHandler{}, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	for token, status := range map[string]int{"": 428, "33": 400, "accounts/43#33": 403, "accounts/42#33": 200} {
@@ -69,8 +69,7 @@ func TestInHandlerRefusesWhatNoFenceAdmits(t *testing.T) {
 	}
 }
 
-// The document of a refusal is part of the wire format: clients in other languages
-// read it.
+// The refusal document is part of the wire format: clients in other languages read it.
 func TestStaleProblem(t *testing.T) {
 	w := httptest.NewRecorder()
 	httpfence.WriteError(w, fmt.Errorf("in the ledger: %w", &fencing.StaleError{Guard: guard, Token: 1<<53 + 1, Highest: 1<<53 + 2}))
@@ -101,7 +100,7 @@ func TestWriteError(t *testing.T) {
 	}
 }
 
-// unwrapped is the innermost error.
+// unwrapped returns the innermost error.
 func unwrapped(err error) error {
 	for errors.Unwrap(err) != nil {
 		err = errors.Unwrap(err)
@@ -109,7 +108,7 @@ func unwrapped(err error) error {
 	return err
 }
 
-// What is not the fence's is nobody's business outside, and no refusal.
+// Errors that are not the fence's are neither exposed nor reported as refusals.
 func TestOtherErrorsAreNotTold(t *testing.T) {
 	secret := errors.New("password is hunter2")
 	for name, c := range map[string]struct {
@@ -160,7 +159,7 @@ func TestNilArguments(t *testing.T) {
 	}
 }
 
-// A newer token waits for the older handler to return; the older one is told, and
+// A newer token waits for the older handler to return; the older one is notified, and
 // its next request refused.
 func TestNewerRequestWaitsForOlderHandler(t *testing.T) {
 	inside, told, goOn := make(chan struct{}), make(chan error), make(chan struct{})
@@ -207,7 +206,7 @@ func TestWaitingRequestGivesUp(t *testing.T) {
 	wantStatus(t, w.Result(), 503)
 }
 
-// interrupted does something before it asks its fence.
+// interrupted does something before it checks its fence.
 type interrupted struct {
 	httpfence.Fence
 	before func()
@@ -218,7 +217,7 @@ func (m interrupted) Enter(ctx context.Context, guard string, seq fencing.Sequen
 	return m.Fence.Enter(ctx, guard, seq)
 }
 
-// A handler that panics has left the fence.
+// A handler that panics still releases the fence.
 func TestPanicLeavesTheFence(t *testing.T) {
 	h := httpfence.Handler(always, memfence.New(memfence.Config{}), http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if seq, _ := fencing.ForGuard(r.Context(), guard); seq.Token == 33 {
@@ -232,7 +231,7 @@ func TestPanicLeavesTheFence(t *testing.T) {
 	wantStatus(t, serve(h, "accounts/42#34"), 200)
 }
 
-// Responses that are no refusals, or only look like one, stay as they are.
+// Responses that are not refusals, even if they look like one, are unchanged.
 func TestErrorOfOtherResponses(t *testing.T) {
 	problem := func(status int, kind, body string) *http.Response {
 		return &http.Response{StatusCode: status, Header: http.Header{"Content-Type": {kind}}, Body: io.NopCloser(strings.NewReader(body))}

@@ -13,7 +13,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/httpfence"
 )
 
-// wire notes what is sent, and sends nothing.
+// wire records requests and sends nothing.
 type wire struct {
 	sent []string
 	idle int
@@ -31,7 +31,7 @@ func (w *wire) RoundTrip(r *http.Request) (*http.Response, error) {
 
 func (w *wire) CloseIdleConnections() { w.idle++ }
 
-// body knows whether it was closed.
+// body records whether it was closed.
 type body struct {
 	io.Reader
 	closed bool
@@ -85,8 +85,8 @@ func TestTransportChooses(t *testing.T) {
 	}
 }
 
-// A host that the caller has not chosen does not learn which lock is held, nor the
-// token, also by a detour over a third one. A Guard decides for itself.
+// A host that the caller did not choose learns neither the lock nor the token, even
+// through a third host. A Guard decides for itself.
 func TestRedirects(t *testing.T) {
 	var got []string
 	note := func(name string, next http.Handler) *httptest.Server {

@@ -81,7 +81,7 @@ func TestNamespace(t *testing.T) {
 	}
 }
 
-// Bytes order fence values as the protocol needs it.
+// Fence values sort bytewise in the order that the protocol needs.
 func TestFenceValuesAreOrderedAsBytes(t *testing.T) {
 	const big = fencing.Token(1<<53 + 1)
 	rising := []keys.FenceValue{
@@ -101,7 +101,7 @@ func TestFenceValuesAreOrderedAsBytes(t *testing.T) {
 	}
 }
 
-// A fence that cannot be read must not be taken for a low one.
+// An unreadable fence must not be mistaken for a low one.
 func TestParseFenceRefuses(t *testing.T) {
 	for _, value := range []string{"", "0", "22", "000000000000002", "00000000000000022", "000000000000002G", "000000000000002A",
 		"-00000000000002a", "+00000000000002a", "0000000000000022s~", "0000000000000022~s", "0000000000000022x", "ffffffffffffffff", "~", "s"} {

@@ -11,7 +11,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// resending answers as an API server whose connection is lost after each request: it
+// resending acts like an API server whose connection is lost after each request: it
 // reads the body that net/http would send again.
 type resending struct {
 	refusals []string // of all requests but patches, until there are none left
@@ -36,8 +36,8 @@ func (s *resending) RoundTrip(r *http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: code, Body: io.NopCloser(strings.NewReader(answer))}, nil
 }
 
-// The write that raises the fence has a body of its own, also when it is sent again. The
-// deletion of a collection needs one for each object.
+// The write that raises the fence has its own body, even when resent. Deleting a
+// collection needs one such write per object.
 func TestClaim(t *testing.T) {
 	const patch = ` {"metadata":{"annotations":{"fencelock.dev/fence":"a#1 me"}}}`
 	for _, test := range []struct {

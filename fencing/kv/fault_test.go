@@ -36,7 +36,7 @@ func (w *wire) connect(t *testing.T, endpoints []string) *clientv3.Client {
 	return w.connectAs(t, endpoints, "")
 }
 
-// connectAs logs in as a user whose password is the name.
+// connectAs logs in as a user whose password is its name.
 func (w *wire) connectAs(t *testing.T, endpoints []string, user string) *clientv3.Client {
 	t.Helper()
 	etcd, err := clientv3.New(clientv3.Config{

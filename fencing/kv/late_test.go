@@ -134,7 +134,7 @@ func TestLateAnswerHidesNoLaterWrite(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustPut(t, handle, "k", "old")
-	m.mu.Lock() // a slow machine sends copies of the put, which may still be under way
+	m.mu.Lock() // a slow machine sends copies of the put, which may still be in flight
 	m.lose = true
 	m.mu.Unlock()
 	putInVain := func() {

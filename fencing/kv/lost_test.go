@@ -196,7 +196,7 @@ func TestCopyArrivesFirst(t *testing.T) {
 
 // Other services write between the arrival of the copy and that of the original.
 func TestCopyArrivesBeforeOthersWrite(t *testing.T) {
-	for _, others := range []int{1, 20} { // the last 16 are known without a look at the history
+	for _, others := range []int{1, 20} { // the last 16 are known without reading the history
 		s := newStore(t, 1)
 		a := s.hold()
 		other := a.bare()

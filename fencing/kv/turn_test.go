@@ -16,7 +16,7 @@ import (
 )
 
 // The holder, a service next to the cluster, and one that opens a handle for each request
-// write without a break. A service that is far away gets its turns all the same.
+// write continuously. A distant service still gets its turns.
 func TestFarServiceGetsItsTurn(t *testing.T) {
 	s := newStore(t, 1)
 	a := s.hold()
@@ -48,7 +48,7 @@ func TestFarServiceGetsItsTurn(t *testing.T) {
 	}
 }
 
-// Whoever has paused for a service forgets its request, so that nobody does so again.
+// A writer that has paused for a service clears its request, so that nobody pauses again.
 func TestRequestToPauseIsFollowedOnce(t *testing.T) {
 	s := newStore(t, 1)
 	a := s.hold()
@@ -65,7 +65,7 @@ func TestRequestToPauseIsFollowedOnce(t *testing.T) {
 	t.Error("the request is still there")
 }
 
-// A caller's time ends while its write gives way to others. The write is never sent.
+// A caller times out while its write yields to others. The write is never sent.
 func TestTimeEndsDuringThePause(t *testing.T) {
 	s := newStore(t, 1)
 	service := s.hold().bare()

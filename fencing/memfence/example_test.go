@@ -11,7 +11,7 @@ import (
 
 // A cache that only this process fills, behind the lock "cache".
 func Example() {
-	fence := memfence.New(memfence.Config{}) // Verify: client.Check, where there is one
+	fence := memfence.New(memfence.Config{}) // with a client, set Verify: client.Check
 	cache := map[string]string{}
 	put := func(ctx context.Context, seq fencing.Sequencer, value string) error {
 		_, leave, err := fence.Enter(ctx, "cache", seq)

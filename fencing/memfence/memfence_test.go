@@ -13,7 +13,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/memfence"
 )
 
-// store is a resource of this process.
+// store is an in-process resource.
 type store struct {
 	fence *memfence.Fence
 	mu    sync.Mutex
@@ -67,8 +67,8 @@ type visit struct {
 	in    bool
 }
 
-// enter begins to enter in a goroutine; in a bubble, after synctest.Wait, in says
-// whether it has succeeded.
+// enter starts entering in a goroutine. In a bubble, after synctest.Wait, in reports
+// whether it succeeded.
 func enter(ctx context.Context, f *memfence.Fence, token fencing.Token) *visit {
 	v := &visit{}
 	go func() {
@@ -102,8 +102,8 @@ func TestNewerWaitsForOlderWork(t *testing.T) {
 	})
 }
 
-// Case 2: from the moment at which a newer token was heard no older one comes in,
-// and none that waits is let past a newer one.
+// Case 2: once a newer token has been seen, no older one is admitted, and no waiting
+// token overtakes a newer one.
 func TestOlderIsRefusedWhileNewerWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := memfence.New(memfence.Config{})
@@ -139,7 +139,7 @@ func TestOvertakenWorkIsToldToHurry(t *testing.T) {
 	})
 }
 
-// Whoever gives up waiting was heard: its token may have begun to work elsewhere.
+// A waiter that gives up still counts as seen: its token may already be in use elsewhere.
 func TestGivingUpKeepsTheFence(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := memfence.New(memfence.Config{})
@@ -159,7 +159,7 @@ func TestGivingUpKeepsTheFence(t *testing.T) {
 	})
 }
 
-// A slow lock service holds up nobody whose token is known.
+// A slow lock service does not delay callers whose token is known.
 func TestVerifyIsAskedOutsideTheLock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		answer := make(chan error)

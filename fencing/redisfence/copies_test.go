@@ -37,9 +37,9 @@ func startCluster(t testing.TB) (*servers.Server, *redis.Client) {
 	return s, rdb
 }
 
-// go-redis's ClusterClient sends a script again when the answer takes too long,
-// whatever MaxRetries says. The first copy is still on its way when the holder's next
-// write is acknowledged.
+// go-redis's ClusterClient resends a script when the answer takes too long, whatever
+// MaxRetries says. The first copy is still in flight when the holder's next write is
+// acknowledged.
 func TestClusterClientRepeatsAWrite(t *testing.T) {
 	s, rdb := startCluster(t)
 	slow := netfault.New(t, s.Addr())
@@ -55,7 +55,7 @@ func TestClusterClientRepeatsAWrite(t *testing.T) {
 
 	w := &wires{near: rdb, proxy: slow}
 	slow.StallRequests()
-	via.Store(s.Addr()) // of connections from now on
+	via.Store(s.Addr()) // of new connections
 	set(t, h, "k", "first")
 	set(t, h, "k", "second")
 	w.land(t)
@@ -88,8 +88,8 @@ func newRepeater(t testing.TB) (*redis.Client, *repeater, *redisfence.Fence) {
 	return rdb, r, newFence(t, redisfence.Config{Eval: r.Eval})
 }
 
-// Each answer is lost, and a copy of the request brings another one: nothing is done
-// twice, and the caller hears what the first copy did.
+// Each answer is lost and the request is resent. Nothing is applied twice, and the
+// caller gets the first copy's result.
 func TestCopyIsAnsweredLikeTheFirst(t *testing.T) {
 	_, r, f := newRepeater(t)
 	r.lose = func() bool { return true }
@@ -127,8 +127,8 @@ func TestCopyIsAnsweredLikeTheFirst(t *testing.T) {
 	}
 }
 
-// A write that was done is not reported as refused, although the copy that answers
-// finds a newer holder.
+// An applied write is not reported as refused, even if the copy that is answered finds
+// a newer holder.
 func TestCopyThatFindsANewerHolder(t *testing.T) {
 	_, r, f := newRepeater(t)
 	h := holder(t, f, 33)
@@ -148,9 +148,9 @@ func TestCopyThatFindsANewerHolder(t *testing.T) {
 	}
 }
 
-// However late copies come, and whatever Redis has forgotten by then, none has an
-// effect: of the request that raised the fence, of writes of several handles, and of
-// those that closed a version.
+// Copies have no effect, however late they arrive and whatever Redis has forgotten.
+// This covers the request that raised the fence, writes from several handles, and
+// requests that closed a version.
 func TestLateCopies(t *testing.T) {
 	rdb, r, f := newRepeater(t)
 	a, b := holder(t, f, 33), holder(t, f, 33)
@@ -190,8 +190,8 @@ func TestLateCopies(t *testing.T) {
 	}
 }
 
-// A write is refused because too few replicas are there. A copy that comes when they are
-// back does not land after the holder's next write.
+// A write is refused because too few replicas are connected. A copy that arrives when
+// they are back does not land after the holder's next write.
 func TestCopyOfARefusedWrite(t *testing.T) {
 	rdb := dial(t, servers.StartRedis(t).DSN("0"))
 	r := &repeater{eval: viaGoRedis(rdb)}
@@ -214,15 +214,14 @@ func TestCopyOfARefusedWrite(t *testing.T) {
 	}
 }
 
-// forgetWriters makes the next write come from a new writer: a number alone does not
-// tell Redis then that an earlier one is out of date.
+// forgetWriters makes the next write come from a new writer, so Redis cannot tell from
+// the number alone that an earlier one is outdated.
 func forgetWriters() {
 	runtime.GC()
 	runtime.GC()
 }
 
-// After the time for which Redis remembers a write, a refusal may be the answer to a
-// copy of one that was done.
+// Once Redis has forgotten an applied write, a copy of it may be refused.
 func TestLateRefusalIsUncertain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for after, uncertain := range map[time.Duration]bool{time.Second: false, time.Minute: true} {
@@ -243,8 +242,8 @@ type serverError string
 func (e serverError) Error() string { return string(e) }
 func (serverError) RedisError()     {}
 
-// What Redis answers to a copy while it starts, or loses its slots, says nothing of
-// the request that came before.
+// Redis's answer to a copy while it is starting or losing its slots says nothing about
+// the original request.
 func TestServerErrorThatPasses(t *testing.T) {
 	for text, uncertain := range map[string]bool{
 		"LOADING Redis is loading the dataset in memory": true, "CLUSTERDOWN The cluster is down": true,

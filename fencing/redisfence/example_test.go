@@ -59,7 +59,7 @@ func Example_goRedis() {
 	}
 }
 
-// With rueidis, and a script of one's own under the fence.
+// With rueidis, and a custom script under the fence.
 func Example_rueidis() {
 	client, err := rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{"127.0.0.1:6379"}})
 	if err != nil {
@@ -79,7 +79,7 @@ func Example_rueidis() {
 	fmt.Println(left, err)
 }
 
-// Open says what is wrong with a sequencer, and asks nobody.
+// Open reports an invalid sequencer without sending a request.
 func ExampleFence_Open() {
 	fence, err := redisfence.New(redisfence.Config{Eval: viaGoRedis(nil)})
 	if err != nil {

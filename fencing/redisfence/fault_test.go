@@ -16,8 +16,8 @@ import (
 	"github.com/fencelock/fencelock/test/servers"
 )
 
-// wires are two ways to one Redis: far leads through a proxy. A fence sends its
-// requests by far while that is set.
+// wires are two routes to one Redis; far goes through a proxy. A fence uses far while
+// it is set.
 type wires struct {
 	url             string
 	near, farClient *redis.Client
@@ -49,7 +49,7 @@ func newWires(t testing.TB) *wires {
 	return w
 }
 
-// scripts is how many scripts Redis has run.
+// scripts returns how many scripts Redis has run.
 func (w *wires) scripts(t testing.TB) int {
 	t.Helper()
 	runs := 0
@@ -64,11 +64,11 @@ func (w *wires) scripts(t testing.TB) int {
 	return runs
 }
 
-// lose runs write while requests are held on their way, and ends it once it is sent.
+// lose runs write while requests are held in transit, and cancels it once it is sent.
 func (w *wires) lose(t testing.TB, write func(ctx context.Context) error) {
 	t.Helper()
 	far := dial(t, w.url, w.proxy.Addr())
-	if err := far.Ping(t.Context()).Err(); err != nil { // so that the connection is there
+	if err := far.Ping(t.Context()).Err(); err != nil { // opens the connection
 		t.Fatal(err)
 	}
 	w.proxy.StallRequests()
@@ -98,8 +98,8 @@ func (w *wires) land(t testing.TB) {
 	}
 }
 
-// A write that was given up reaches Redis after the holder's next, acknowledged
-// one, under the same token.
+// An abandoned write reaches Redis after the holder's next, acknowledged one, under the
+// same token.
 func TestLostWriteCannotLandLate(t *testing.T) {
 	for name, write := range map[string]func(ctx context.Context, h *redisfence.Handle) error{
 		"set": func(ctx context.Context, h *redisfence.Handle) error { return h.Set(ctx, "k", []byte("lost"), 0) },
@@ -120,7 +120,7 @@ func TestLostWriteCannotLandLate(t *testing.T) {
 				if !first {
 					set(t, h, "k", "before")
 				}
-				// Redis is to know the script: held is one request, not two.
+				// Load the script into Redis first, so that one request is held, not two.
 				_ = write(t.Context(), holder(t, w.fence, 32))
 				w.lose(t, func(ctx context.Context) error { return write(ctx, h) })
 				set(t, h, "k", "acknowledged")
@@ -133,10 +133,9 @@ func TestLostWriteCannotLandLate(t *testing.T) {
 	}
 }
 
-// A write that was given up does not land after the holder's next operation either if that
-// comes by another handle, since services open one for each request; by another Fence, as
-// in a function that makes one for each call; or is a read, behind which the value must not
-// change.
+// Nor does an abandoned write land after the holder's next operation if that uses another
+// handle (services open one per request), uses another Fence (a function may create one
+// per call), or is a read, after which the value must not change.
 func TestLostWriteCannotLandAfterOtherOperations(t *testing.T) {
 	write := func(t *testing.T, h *redisfence.Handle) string { set(t, h, "k", "acknowledged"); return "acknowledged" }
 	for name, next := range map[string]func(t *testing.T, w *wires, h *redisfence.Handle) string{
@@ -163,8 +162,8 @@ func TestLostWriteCannotLandAfterOtherOperations(t *testing.T) {
 	}
 }
 
-// An answer that comes late tells a version that is gone: the barrier must not
-// take it for the one under which the lost write was sent.
+// A late answer reports an outdated version. The barrier must not mistake it for the
+// version under which the lost write was sent.
 func TestLateAnswerDoesNotMisleadTheBarrier(t *testing.T) {
 	w := newWires(t)
 	h := holder(t, w.fence, 33)
@@ -175,7 +174,7 @@ func TestLateAnswerDoesNotMisleadTheBarrier(t *testing.T) {
 	<-slow // Redis has answered, with the first version
 	lost := func(ctx context.Context) error { return h.Set(ctx, "k", []byte("lost"), 0) }
 	w.lose(t, lost)
-	_ = value(t, h, "k") // brings the second version
+	_ = value(t, h, "k") // returns the second version
 	w.land(t)
 	w.lose(t, lost)
 	close(slow)
@@ -187,7 +186,7 @@ func TestLateAnswerDoesNotMisleadTheBarrier(t *testing.T) {
 	}
 }
 
-// Only the answer was lost: the write counts, once, and the handle goes on.
+// Only the answer was lost: the write is applied once, and the handle keeps working.
 func TestLostAnswer(t *testing.T) {
 	w := newWires(t)
 	h := holder(t, w.fence, 33)
@@ -217,7 +216,7 @@ func TestLostAnswer(t *testing.T) {
 	}
 }
 
-// A read changes nothing, so that it is worth another try.
+// A read changes nothing, so it can be retried.
 func TestReadWithoutAnAnswerIsUnavailable(t *testing.T) {
 	w := newWires(t)
 	h := holder(t, w.fence, 33)
@@ -233,7 +232,7 @@ func TestReadWithoutAnAnswerIsUnavailable(t *testing.T) {
 	}
 }
 
-// What Redis itself refuses before it runs the script was certainly not applied.
+// A write that Redis refuses before running the script was certainly not applied.
 func TestRefusalByTheServerIsCertain(t *testing.T) {
 	for name, client := range clients {
 		t.Run(name, func(t *testing.T) {
@@ -246,8 +245,8 @@ func TestRefusalByTheServerIsCertain(t *testing.T) {
 	}
 }
 
-// The server is killed, and started again: nothing acknowledged is gone, and a
-// fence that only a read has raised stands.
+// The server is killed and restarted. Nothing acknowledged is lost, including a fence
+// raised only by a read.
 func TestKilledServerKeepsTheFence(t *testing.T) {
 	s := servers.StartRedis(t)
 	rdb := dial(t, s.DSN("0"))
@@ -269,7 +268,7 @@ func TestKilledServerKeepsTheFence(t *testing.T) {
 }
 
 // A replica takes over without the last writes: the old holder is admitted, as the
-// package comment says, and the present one notices.
+// package comment says, and the current one notices.
 func TestReplicaThatTakesOver(t *testing.T) {
 	master := servers.StartRedis(t)
 	link := netfault.New(t, master.Addr())
@@ -314,7 +313,7 @@ func TestReplicaThatTakesOver(t *testing.T) {
 	}
 }
 
-// Redis is full. Whether it forgets fences is a matter of its policy.
+// Redis is full. Whether it forgets fences depends on its eviction policy.
 func TestEviction(t *testing.T) {
 	for policy, want := range map[string]error{"allkeys-lru": redisfence.ErrLost, "volatile-lru": nil, "noeviction": nil} {
 		t.Run(policy, func(t *testing.T) {
@@ -325,10 +324,10 @@ func TestEviction(t *testing.T) {
 			if err := h.Advance(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			for rdb.ObjectIdleTime(t.Context(), "fencelock:{accounts/42}").Val() == 0 { // Redis knows ages in seconds, and evicts any of equal age
+			for rdb.ObjectIdleTime(t.Context(), "fencelock:{accounts/42}").Val() == 0 { // Redis tracks ages in seconds, and breaks ties arbitrarily
 			}
 			filler := make([]byte, 16<<10)
-			for i := range 1000 { // four times what there is room for
+			for i := range 1000 { // four times the capacity
 				rdb.Set(t.Context(), fmt.Sprint("filler", i), filler, time.Hour)
 			}
 			if err := h.Advance(t.Context()); !errors.Is(err, want) {

@@ -17,7 +17,7 @@ import (
 	"github.com/fencelock/fencelock/test/servers"
 )
 
-// value is a key's, as the holder of token sees it.
+// value returns a key's value as the holder of token sees it.
 func value(t testing.TB, h *redisfence.Handle, key string) string {
 	t.Helper()
 	got, found, err := h.Get(context.Background(), key)
@@ -175,7 +175,7 @@ func TestRunRefuses(t *testing.T) {
 	}
 }
 
-// Braces in a guard's name decide about slots, and slashes about whose key it is.
+// Braces in a guard's name affect the slot, and slashes affect which guard owns a key.
 func TestGuardsDoNotShareKeys(t *testing.T) {
 	_, f := fresh(t)
 	names := []string{"a", "a}", "{a}", "{", "}", "{}", "%7B", "a}/k", "a/k", "a}/k{", "}{", "é", "a b", "%", "%25"}

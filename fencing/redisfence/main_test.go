@@ -17,7 +17,7 @@ func TestMain(m *testing.M) { servers.Main(m) }
 
 const guard, otherGuard = "accounts/42", "accounts/43"
 
-// clients are the ways to a Redis, each with connections of its own.
+// clients lists the Redis clients, each with its own connections.
 var clients = map[string]func(t testing.TB, url string) redisfence.Eval{
 	"go-redis": func(t testing.TB, url string) redisfence.Eval { return viaGoRedis(dial(t, url)) },
 	"rueidis": func(t testing.TB, url string) redisfence.Eval {
@@ -35,7 +35,7 @@ var clients = map[string]func(t testing.TB, url string) redisfence.Eval{
 	},
 }
 
-// dial connects to a Redis, by a proxy if its address is given.
+// dial connects to a Redis, through a proxy if its address is given.
 func dial(t testing.TB, url string, via ...string) *redis.Client {
 	t.Helper()
 	options, err := redis.ParseURL(url)
@@ -64,14 +64,14 @@ func newFence(t testing.TB, cfg redisfence.Config) *redisfence.Fence {
 	return f
 }
 
-// fresh is an empty Redis with a fence, by go-redis.
+// fresh returns an empty Redis with a fence, using go-redis.
 func fresh(t testing.TB) (*redis.Client, *redisfence.Fence) {
 	t.Helper()
 	rdb := dial(t, servers.Redis(t))
 	return rdb, newFence(t, redisfence.Config{Eval: viaGoRedis(rdb)})
 }
 
-// holder is a handle of guard.
+// holder returns a handle for guard.
 func holder(t testing.TB, f *redisfence.Fence, token fencing.Token) *redisfence.Handle {
 	t.Helper()
 	h, err := f.Open(fencing.NewContext(t.Context(), fencing.Sequencer{Lock: guard, Token: token}), guard)

@@ -12,8 +12,8 @@ import (
 	"github.com/fencelock/fencelock/test/servers"
 )
 
-// A holder's client is led to a replica, which has an old fence and old data. What
-// it would read there, the holder would write back to the master.
+// A holder's client is routed to a replica with an old fence and old data. The holder
+// would write anything it read there back to the master.
 func TestReplicaIsNotRead(t *testing.T) {
 	master := servers.StartRedis(t)
 	host, port, _ := strings.Cut(master.Addr(), ":")
@@ -50,8 +50,8 @@ func TestReplicaIsNotRead(t *testing.T) {
 	}
 }
 
-// A user of Redis with no more rights than the operations need is not kept out, nor
-// led to read from a replica.
+// A Redis user with minimal permissions is neither locked out nor allowed to read from
+// a replica.
 func TestUserWithFewRights(t *testing.T) {
 	master := servers.StartRedis(t)
 	host, port, _ := strings.Cut(master.Addr(), ":")

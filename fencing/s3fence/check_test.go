@@ -12,8 +12,8 @@ import (
 	"github.com/fencelock/fencelock/fencing/s3fence/s3test"
 )
 
-// server is one endpoint of a store whose check of a condition and whose write are
-// two steps. In some stores a server makes them one for those who ask it.
+// server is one endpoint of a store that checks a condition and writes in two steps. In
+// some stores, a server makes them atomic for its own clients.
 type server struct {
 	*s3test.Bucket
 	turn chan struct{}
@@ -64,7 +64,7 @@ func TestCheckRacesWriters(t *testing.T) {
 	}
 }
 
-// lax is a store that takes a put's condition for another.
+// lax is a store that misinterprets a put's condition.
 type lax struct {
 	s3test.Bucket
 	condition func(now, etag string) string
@@ -75,7 +75,7 @@ func (l *lax) Put(ctx context.Context, key string, data []byte, etag string) err
 	return l.Bucket.Put(ctx, key, data, l.condition(now, etag))
 }
 
-// Such a store is found out before the object is touched.
+// Such a store is detected before the object is touched.
 func TestStoreThatIgnoresConditions(t *testing.T) {
 	for name, condition := range map[string]func(now, etag string) string{
 		"both": func(now, _ string) string { return now },
@@ -103,8 +103,8 @@ func TestStoreThatIgnoresConditions(t *testing.T) {
 	}
 }
 
-// A store that does not know its own ETags, since something on the way changes
-// them, loses nothing, but takes nothing either.
+// If ETags are changed in transit, the store does not recognize them. It loses nothing,
+// but accepts nothing either.
 func TestCheckFindsForeignETags(t *testing.T) {
 	foreign := &lax{condition: func(string, string) string { return "never seen" }}
 	if err := foreign.Bucket.Put(t.Context(), "probe", nil, ""); err != nil {
@@ -145,7 +145,7 @@ func TestProbeThatIsCutOff(t *testing.T) {
 	})
 }
 
-// flaky loses the first puts that are under an ETag.
+// flaky loses the first puts that are conditional on an ETag.
 type flaky struct {
 	s3test.Bucket
 	lost int

@@ -11,7 +11,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/s3fence"
 )
 
-// What a put that failed has done, and what the others did before its sender looked.
+// The effect of a failed put, and what others did before its sender checked.
 func TestFailedPut(t *testing.T) {
 	for name, fault := range map[string]struct {
 		apply  bool
@@ -26,7 +26,7 @@ func TestFailedPut(t *testing.T) {
 			others  func(t *testing.T, w *wire)
 			applied error // what the write returns if it was applied, and if not
 			not     error
-			data    [2]string // what is there then
+			data    [2]string // the resulting contents
 		}{
 			"nothing since":             {func(*testing.T, *wire) {}, nil, nil, [2]string{"b", "b"}},
 			"read by a newer":           {func(t *testing.T, w *wire) { _, _ = open(t, w).Read(t.Context(), holder(2)) }, nil, fencing.ErrStale, [2]string{"b", "a"}},
@@ -63,8 +63,8 @@ func TestFailedPut(t *testing.T) {
 	}
 }
 
-// A put that was given up is still on its way, and arrives after the holder's next
-// operation, with whose answer the holder already works.
+// An abandoned put is still in flight. It arrives after the holder's next operation,
+// whose result the holder is already using.
 func TestAbandonedPutCannotLandLate(t *testing.T) {
 	for name, next := range map[string]struct {
 		operation func(t *testing.T, o *s3fence.Object)
@@ -98,7 +98,7 @@ func TestAbandonedPutCannotLandLate(t *testing.T) {
 	}
 }
 
-// A store that refuses every put, or is gone, does not keep its user for ever.
+// A store that refuses every put, or is gone, does not block the caller forever.
 func TestStoreThatDoesNotTakePuts(t *testing.T) {
 	for name, answer := range map[string]error{"error": errCut, "412": s3fence.ErrPrecondition} {
 		t.Run(name, func(t *testing.T) {
@@ -128,7 +128,7 @@ func TestStoreThatDoesNotTakePuts(t *testing.T) {
 	}
 }
 
-// A server that restarts breaks the connection, and is there again soon.
+// A server that restarts breaks the connection, and is back soon.
 func TestStoreThatIsBackSoon(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &wire{}

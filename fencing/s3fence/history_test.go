@@ -32,9 +32,9 @@ func (h *history) Put(ctx context.Context, name string, data []byte, etag string
 	return err
 }
 
-// Several processes write under each token, through a proxy that loses answers,
-// repeats puts and delivers some late. A write that is acknowledged lands once, one
-// that is refused never, and no token lands after a higher one.
+// Several processes write under each token, through a proxy that loses answers, repeats
+// puts and delivers some late. An acknowledged write lands once, a refused one never,
+// and no token lands after a higher one.
 func TestEveryWriteLandsOnceOrNever(t *testing.T) {
 	const tokens, processes, writes = 5, 3, 40
 	h := &history{}

@@ -22,7 +22,7 @@ func openLarge(t testing.TB, bucket s3fence.Bucket) *s3fence.Large {
 	return l
 }
 
-// left is the data under each token, in order.
+// left returns the data left under each token, in order.
 func left(t testing.TB, bucket s3fence.Bucket) []string {
 	t.Helper()
 	names, err := bucket.List(t.Context(), folder)
@@ -49,8 +49,7 @@ func wantLeft(t testing.TB, when string, bucket s3fence.Bucket, want ...string) 
 	}
 }
 
-// The data is there, byte for byte, before anything names it, and goes when nothing
-// does any more.
+// The data is stored in full before anything refers to it, and deleted once nothing does.
 func TestLarge(t *testing.T) {
 	w := &wire{}
 	l := openLarge(t, w)
@@ -69,7 +68,8 @@ func TestLarge(t *testing.T) {
 	mustBe(t, "a read", err, fs.ErrNotExist)
 }
 
-// A holder that was overtaken between its data and the name leaves the data behind.
+// A holder that was overtaken between uploading its data and naming it leaves the data
+// behind.
 func TestClean(t *testing.T) {
 	w := &wire{}
 	slow := openLarge(t, w)
@@ -92,7 +92,7 @@ func TestClean(t *testing.T) {
 	mustBe(t, "a delete", openLarge(t, w).Delete(t.Context(), holder(2)), nil)
 }
 
-// A reader that was told a name finds the data gone, and looks again.
+// A reader that got a name finds the data gone, and retries.
 func TestDataReplacedWhileItIsRead(t *testing.T) {
 	w := &wire{}
 	l := openLarge(t, w)

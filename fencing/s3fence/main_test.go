@@ -29,7 +29,7 @@ type wire struct {
 	onPut func(put func() error) error
 	onGet func(key string)
 	puts  int         // under key
-	away  func() bool // if set, whether the bucket is out of reach
+	away  func() bool // if set, whether the bucket is unreachable
 }
 
 func (w *wire) Put(ctx context.Context, name string, data []byte, etag string) error {

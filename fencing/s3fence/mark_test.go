@@ -30,7 +30,7 @@ func TestMarkComesBack(t *testing.T) {
 	}
 }
 
-// A mark that something has changed is none: half of one could be a lower token.
+// A modified mark is invalid: half of one could be a lower token.
 func TestBrokenMark(t *testing.T) {
 	object := appendMark([]byte("text"), someMark())
 	for name, broken := range map[string][]byte{

@@ -77,7 +77,7 @@ func TestConfig(t *testing.T) {
 	}
 }
 
-// An operation waits for the one before, for as long as its context allows.
+// An operation waits for the previous one, for as long as its context allows.
 func TestOneOperationAtATime(t *testing.T) {
 	w := &wire{}
 	o := open(t, w)
@@ -90,7 +90,7 @@ func TestOneOperationAtATime(t *testing.T) {
 	write(t, o, 1, "a")
 }
 
-// What a handle costs, by the requests under the object's key.
+// The cost of a handle, in requests for the object's key.
 func TestRequests(t *testing.T) {
 	w := &wire{}
 	gets := 0

@@ -19,7 +19,7 @@ import (
 	"github.com/fencelock/fencelock/test/servers"
 )
 
-// Every statement of PostgreSQL that writes rows, without the fence.
+// Every PostgreSQL statement that writes rows, without the fence.
 func TestProtectInPostgreSQLRefusesEveryWayToWrite(t *testing.T) {
 	b := newBank(t, sqlfence.PostgreSQL)
 	b.exec(t, "CREATE VIEW seen AS SELECT * FROM accounts",
@@ -48,8 +48,8 @@ func TestProtectInPostgreSQLRefusesEveryWayToWrite(t *testing.T) {
 	b.refused("COPY", err)
 }
 
-// Rows of a table that inherits from this one are changed by statements about this
-// one, and run no triggers here.
+// Statements on this table change rows of tables that inherit from it, without running
+// this table's triggers.
 func TestProtectInPostgreSQLRefusesInheritance(t *testing.T) {
 	b := newBank(t, sqlfence.PostgreSQL)
 	b.exec(t, "CREATE TABLE savings () INHERITS (accounts)")
@@ -72,7 +72,7 @@ func TestPreparedTransactionHoldsTheFence(t *testing.T) {
 	}
 	b.admitted(b.fence.Advance(t.Context(), tx, guard, fencing.Sequencer{Lock: guard, Token: 33}))
 	b.admitted(inside(debit, "PREPARE TRANSACTION 'first'")(tx))
-	_ = tx.Rollback() // of nothing: the transaction left this session
+	_ = tx.Rollback() // a no-op: the transaction left this session
 	newer := make(chan error)
 	var seen string
 	go func() {
@@ -88,8 +88,7 @@ func TestPreparedTransactionHoldsTheFence(t *testing.T) {
 	}
 }
 
-// A database that takes no writes refuses holders with an error of its own, not
-// with one about their tokens.
+// A read-only database refuses holders with its own error, not one about their tokens.
 func TestReadOnlyTransaction(t *testing.T) {
 	each(t, func(t *testing.T, db *database) {
 		f := db.fence(t, sqlfence.Config{})
@@ -110,9 +109,8 @@ func TestReadOnlyTransaction(t *testing.T) {
 	})
 }
 
-// A fence that was advanced in a savepoint and taken back was not advanced, for
-// tables without Protect too: what is written afterwards stands without a fence,
-// and the next Advance of the transaction makes it good.
+// Rolling back a savepoint undoes an Advance in it, even for tables without Protect:
+// later writes are unfenced until the transaction's next Advance covers them.
 func TestAdvanceTakenBackByASavepoint(t *testing.T) {
 	each(t, func(t *testing.T, db *database) {
 		f := db.fence(t, sqlfence.Config{})
@@ -176,7 +174,7 @@ func TestProtectInSQLiteRefusesEveryWayToWrite(t *testing.T) {
 	} {
 		b.refused(statement, b.plain(statement))
 	}
-	b.SetMaxOpenConns(1) // what follows belongs to a connection
+	b.SetMaxOpenConns(1) // the following is per connection
 	b.exec(t, "CREATE TEMP TABLE fencelock_fence (guard TEXT PRIMARY KEY, token INTEGER, writer INTEGER)",
 		"INSERT INTO temp.fencelock_fence VALUES ('"+guard+"', 33, 1)")
 	b.refused("a fence of one's own", b.plain(debit))
@@ -190,7 +188,7 @@ func TestProtectInSQLiteRefusesEveryWayToWrite(t *testing.T) {
 	b.refused("attached to another file", err)
 }
 
-// Numbers that are not tokens do not get into the table of fences, by whatever way.
+// There is no way to get numbers that are not tokens into the fence table.
 func TestTableOfFencesHoldsTokensOnly(t *testing.T) {
 	each(t, func(t *testing.T, db *database) {
 		f := db.fence(t, sqlfence.Config{})

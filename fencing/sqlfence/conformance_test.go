@@ -54,10 +54,10 @@ func configured(dialect sqlfence.Dialect, run runner, cfg sqlfence.Config) fenci
 	}
 }
 
-// runner is one of the ways to a fenced transaction.
+// runner is one way to run a fenced transaction.
 type runner func(ctx context.Context, r *table, op fencingtest.Op, fn func(tx *sql.Tx) error) error
 
-// viaDo does not end the sessions of older holders, which the suite would take for a wrong
+// viaDo does not end the sessions of older holders, which the suite would count as a wrong
 // refusal.
 func viaDo(ctx context.Context, r *table, op fencingtest.Op, fn func(tx *sql.Tx) error) error {
 	if op.Sequencer != (fencing.Sequencer{}) {

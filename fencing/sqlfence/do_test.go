@@ -124,7 +124,7 @@ func TestSeveralGuards(t *testing.T) {
 	})
 }
 
-// Names that text columns of some databases take for the same, or for nothing.
+// Names that some databases' text columns treat as equal, or as empty.
 func TestNamesAreComparedAsBytes(t *testing.T) {
 	names := []string{"a", "A", "á", "a\u0301", "a ", " a", "a/b", "a%", "a_", "ß", "ss", "🔒", "\u200b", "İ", "i", "ı", "'", `"`, "`", `\`, "NULL", "0", "00", "?", "a?b", "$1"}
 	each(t, func(t *testing.T, db *database) {
@@ -156,7 +156,7 @@ func TestBadGuardIsFoundWithoutTheDatabase(t *testing.T) {
 	}
 }
 
-// Without Verify a wrong number locks everybody out; this is the way back.
+// Without Verify a wrong number locks everybody out; this is how to recover.
 func TestRepair(t *testing.T) {
 	const wrong = 1<<63 - 1
 	each(t, func(t *testing.T, db *database) {
@@ -211,8 +211,8 @@ func TestCreateTableAtOnce(t *testing.T) {
 	})
 }
 
-// No driver is asked whether an error is worth another try: whatever comes before
-// fn has run is tried again, and then told.
+// Retries do not depend on the driver: any error before fn has run is retried, and
+// eventually returned.
 func TestMissingTableIsTold(t *testing.T) {
 	each(t, func(t *testing.T, db *database) {
 		f, err := sqlfence.New(sqlfence.Config{Dialect: db.dialect, Table: "nowhere"})
@@ -227,7 +227,7 @@ func TestMissingTableIsTold(t *testing.T) {
 	})
 }
 
-// In a serializable database the new holder meets the old one's commit: that
+// In a serializable database the new holder conflicts with the old one's commit: that
 // costs another attempt, not an error.
 func TestSerializableHolderNeedsNoRetryOfItsOwn(t *testing.T) {
 	each(t, func(t *testing.T, db *database) {

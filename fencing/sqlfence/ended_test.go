@@ -1,6 +1,6 @@
 package sqlfence_test
 
-// Databases that end a transaction while fn is at work in it, and go on without one.
+// Databases that end a transaction while fn is using it, and continue without one.
 
 import (
 	"context"
@@ -17,7 +17,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/sqlfence"
 )
 
-// fn ignores the error of a statement that ended the transaction, and writes on.
+// fn ignores the error of a statement that ended the transaction, and keeps writing.
 func TestNothingLastsAfterTheEndOfTheTransaction(t *testing.T) {
 	for name, c := range map[string]struct {
 		dialect sqlfence.Dialect
@@ -57,8 +57,8 @@ func TestNothingLastsAfterTheEndOfTheTransaction(t *testing.T) {
 	}
 }
 
-// A deadlock takes the fence's lock away too. fn tries its statement again, as
-// MySQL's message suggests, and a newer holder has come in between.
+// A deadlock also releases the fence's lock. fn retries its statement, as MySQL's
+// message suggests, and a newer holder has come in between.
 func TestDeadlockInFn(t *testing.T) {
 	db := open(t, sqlfence.MySQL)
 	f := db.fence(t, sqlfence.Config{})
@@ -96,8 +96,8 @@ func TestDeadlockInFn(t *testing.T) {
 	}
 }
 
-// heavy begins a transaction that has written so much that InnoDB ends the other
-// one of a deadlock.
+// heavy begins a transaction that has written so much that InnoDB aborts the other one
+// in a deadlock.
 func (db *database) heavy(t testing.TB, statement string) *sql.Tx {
 	t.Helper()
 	tx, err := db.Begin()
@@ -110,8 +110,8 @@ func (db *database) heavy(t testing.TB, statement string) *sql.Tx {
 	return tx
 }
 
-// However Do ends, the connection goes back into the pool as it came: with
-// autocommit, outside of a transaction.
+// However Do ends, the connection returns to the pool unchanged: with autocommit,
+// outside of a transaction.
 func TestConnectionComesBackAsItWas(t *testing.T) {
 	db := open(t, sqlfence.MySQL)
 	db.SetMaxOpenConns(1)
@@ -157,8 +157,8 @@ func TestConnectionComesBackAsItWas(t *testing.T) {
 	}
 }
 
-// A context ends at any moment of Do, also while others wait for the same fence. What
-// is acknowledged is written, what is refused is not, and the pool is as good as new.
+// A context ends at any point in Do, even while others wait for the same fence.
+// Acknowledged writes are applied, refused ones are not, and the pool stays healthy.
 func TestContextEndsAtAnyMoment(t *testing.T) {
 	each(t, func(t *testing.T, db *database) {
 		const goroutines, rounds = 4, 60
@@ -197,7 +197,7 @@ func TestContextEndsAtAnyMoment(t *testing.T) {
 	})
 }
 
-// fn commits by itself, though it must not. That is not reported as done, and the
+// fn commits by itself, though it must not. That is not reported as success, and the
 // connection cannot write to a protected table afterwards.
 func TestFnCommits(t *testing.T) {
 	for name, c := range map[string]struct {

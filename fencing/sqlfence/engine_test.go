@@ -9,8 +9,8 @@ import (
 	"github.com/fencelock/fencelock/fencing/sqlfence"
 )
 
-// A table of fences that was there before, kept by an engine that neither locks rows
-// nor rolls back: check and write would not be one step.
+// An existing fence table uses an engine that neither locks rows nor rolls back, so
+// check and write would not be atomic.
 func TestTableOfFencesInAnotherEngine(t *testing.T) {
 	db := open(t, sqlfence.MySQL)
 	db.exec(t, "CREATE TABLE fencelock_fence (guard VARBINARY(255) NOT NULL PRIMARY KEY, token BIGINT NOT NULL, writer BIGINT UNSIGNED NOT NULL DEFAULT 0) ENGINE = MyISAM")
@@ -30,8 +30,7 @@ func TestTableOfFencesInAnotherEngine(t *testing.T) {
 	}
 }
 
-// A table that was there before, and would round a token, cut it off, or take one
-// guard for another.
+// An existing table would round or truncate a token, or confuse two guards.
 func TestTableOfFencesWithOtherColumns(t *testing.T) {
 	each(t, func(t *testing.T, db *database) {
 		good := map[sqlfence.Dialect][]string{

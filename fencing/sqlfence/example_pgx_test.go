@@ -11,7 +11,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/sqlfence"
 )
 
-// withdrawByPgx has its own transaction, and a fence of one statement.
+// withdrawByPgx uses its own transaction and a single-statement fence.
 func withdrawByPgx(ctx context.Context, conn *pgx.Conn, advance string, seq fencing.Sequencer) error {
 	if err := seq.CheckGuard("accounts/42"); err != nil {
 		return err

@@ -11,14 +11,14 @@ import (
 	"github.com/fencelock/fencelock/fencing/sqlfence"
 )
 
-// bankInMemory is a database with one account and a fence; the example is the
-// same for PostgreSQL and MySQL.
+// bankInMemory returns a database with one account and a fence; the example is the same
+// for PostgreSQL and MySQL.
 func bankInMemory(cfg sqlfence.Config) (*sql.DB, *sqlfence.Fence) {
 	db, err := sql.Open("sqlite", ":memory:?_pragma=recursive_triggers(1)")
 	if err != nil {
 		log.Fatal(err)
 	}
-	db.SetMaxOpenConns(1) // each connection has a memory of its own
+	db.SetMaxOpenConns(1) // each connection has its own in-memory database
 	cfg.Dialect = sqlfence.SQLite
 	fence, err := sqlfence.New(cfg)
 	if err != nil {
@@ -62,8 +62,8 @@ func ExampleFence_Do() {
 	// sequencer for "accounts/42": missing in this context: use the one that Client.Do passes on, or Lock.Context
 }
 
-// In a transaction of one's own, Advance is the first statement. When it refuses,
-// it has rolled the transaction back.
+// In your own transaction, Advance is the first statement. When it refuses, it has
+// rolled the transaction back.
 func ExampleFence_Advance() {
 	db, fence := bankInMemory(sqlfence.Config{})
 	defer db.Close()
@@ -92,7 +92,7 @@ func ExampleFence_Advance() {
 	// true
 }
 
-// Once a table is protected, who forgets the fence is refused.
+// Once a table is protected, a writer that skips the fence is refused.
 func ExampleFence_Protect() {
 	db, fence := bankInMemory(sqlfence.Config{})
 	defer db.Close()

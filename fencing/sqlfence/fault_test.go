@@ -20,8 +20,8 @@ import (
 	"github.com/fencelock/fencelock/test/servers"
 )
 
-// networked runs a test in every database that is reached by a network: db
-// directly, far through a proxy.
+// networked runs a test on every networked database: db connects directly, far through
+// a proxy.
 func networked(t *testing.T, test func(t *testing.T, db, far *database, proxy *netfault.Proxy)) {
 	mysql.RegisterDialContext("tapped", dialTapped)
 	for _, dialect := range []sqlfence.Dialect{sqlfence.PostgreSQL, sqlfence.MySQL} {
@@ -35,7 +35,7 @@ func networked(t *testing.T, test func(t *testing.T, db, far *database, proxy *n
 	}
 }
 
-// tap calls back once, when a client of MySQL is about to send a text.
+// tap calls back once, when a MySQL client is about to send the given text.
 type tap struct {
 	text string
 	call func()
@@ -62,7 +62,7 @@ func addressOf(dsn string) string {
 	return "127.0.0.1:" + rest[:strings.IndexAny(rest, "/)")]
 }
 
-// The answer to a commit is lost: it may have been done, or not.
+// The answer to a commit is lost: it may or may not have been applied.
 func TestLostCommitIsUncertain(t *testing.T) {
 	networked(t, func(t *testing.T, db, far *database, proxy *netfault.Proxy) {
 		f := db.fence(t, sqlfence.Config{})
@@ -97,7 +97,7 @@ func TestLostCommitIsUncertain(t *testing.T) {
 			if !errors.Is(err, fencing.ErrUncertain) {
 				t.Errorf("%s: got %v, want ErrUncertain", name, err)
 			}
-			// Behind the same fence it is decided.
+			// Passing the same fence settles the outcome.
 			var count string
 			err = f.Do(as(t, 33), db, guard, func(tx *sql.Tx) error {
 				return tx.QueryRow("SELECT COUNT(*) FROM records").Scan(&count)
@@ -109,8 +109,7 @@ func TestLostCommitIsUncertain(t *testing.T) {
 	})
 }
 
-// A commit that is under way holds the fence: whoever comes next waits, and then
-// sees it.
+// A commit in progress holds the fence: the next holder waits, and then sees it.
 func TestCommitUnderWayHoldsTheFence(t *testing.T) {
 	networked(t, func(t *testing.T, db, far *database, proxy *netfault.Proxy) {
 		f := db.fence(t, sqlfence.Config{})
@@ -144,7 +143,7 @@ func TestCommitUnderWayHoldsTheFence(t *testing.T) {
 }
 
 // An overtaken holder is refused, and cut off before it can roll back. Its transaction
-// holds the row of the fence for as long as the server believes in the connection.
+// locks the fence's row for as long as the server considers the connection alive.
 func TestRefusedHolderThatIsCutOffKeepsNobodyOut(t *testing.T) {
 	networked(t, func(t *testing.T, db, far *database, proxy *netfault.Proxy) {
 		f := db.fence(t, sqlfence.Config{})
@@ -176,7 +175,7 @@ func TestRefusedHolderThatIsCutOffKeepsNobodyOut(t *testing.T) {
 	})
 }
 
-// What is cut before the commit is not uncertain.
+// A connection lost before the commit does not make the outcome uncertain.
 func TestCutBeforeTheCommitIsCertain(t *testing.T) {
 	networked(t, func(t *testing.T, db, far *database, proxy *netfault.Proxy) {
 		f := db.fence(t, sqlfence.Config{})
@@ -198,7 +197,7 @@ func TestCutBeforeTheCommitIsCertain(t *testing.T) {
 	})
 }
 
-// What PostgreSQL itself says of a commit is certain.
+// PostgreSQL's own answer to a commit is certain.
 func TestRefusedCommitIsCertain(t *testing.T) {
 	db := open(t, sqlfence.PostgreSQL)
 	f := db.fence(t, sqlfence.Config{})
@@ -217,7 +216,7 @@ func TestKilledServerKeepsTheFence(t *testing.T) {
 		t.Run(string(dialect), func(t *testing.T) {
 			s := start(t)
 			db := connect(t, dialect, s.DSN(map[sqlfence.Dialect]string{sqlfence.PostgreSQL: "postgres", sqlfence.MySQL: "mysql"}[dialect]))
-			db.SetMaxIdleConns(0) // what is read behind the fence's back needs a living connection
+			db.SetMaxIdleConns(0) // reads that bypass the fence need a live connection
 			db.exec(t, "CREATE TABLE records (guard VARCHAR(255), name VARCHAR(255), value VARCHAR(255), PRIMARY KEY (guard, name))")
 			f := db.fence(t, sqlfence.Config{})
 			holder := func(token fencing.Token, fn func(tx *sql.Tx) error) error {
@@ -262,7 +261,7 @@ func TestKilledServerKeepsTheFence(t *testing.T) {
 	}
 }
 
-// Parameters of the drivers that change what an upsert answers, or how values travel.
+// Driver parameters that change an upsert's result, or how values are encoded.
 func TestDriverParameters(t *testing.T) {
 	for _, c := range []struct {
 		dialect sqlfence.Dialect

@@ -21,7 +21,7 @@ func TestMain(m *testing.M) { servers.Main(m) }
 
 const guard, otherGuard = "accounts/42", "accounts/43"
 
-// database is one that is real, and fresh.
+// database is a real, fresh database.
 type database struct {
 	*sql.DB
 	dialect sqlfence.Dialect
@@ -73,7 +73,7 @@ func (db *database) single(t testing.TB) *sql.Conn {
 	return conn
 }
 
-// exec runs statements behind the fences' back.
+// exec runs statements without a fence.
 func (db *database) exec(t testing.TB, statements ...string) {
 	t.Helper()
 	for _, statement := range statements {
@@ -83,7 +83,7 @@ func (db *database) exec(t testing.TB, statements ...string) {
 	}
 }
 
-// value reads one text behind the fences' back, "" if there is no row.
+// value reads one string without a fence. It returns "" if there is no row.
 func (db *database) value(t testing.TB, query string) string {
 	t.Helper()
 	var value string
@@ -93,7 +93,7 @@ func (db *database) value(t testing.TB, query string) string {
 	return value
 }
 
-// fence returns a fence in db whose table is there.
+// fence returns a fence in db whose table exists.
 func (db *database) fence(t testing.TB, cfg sqlfence.Config) *sqlfence.Fence {
 	t.Helper()
 	cfg.Dialect = db.dialect
@@ -114,12 +114,12 @@ func each(t *testing.T, test func(t *testing.T, db *database)) {
 	}
 }
 
-// as is the context of a holder of guard.
+// as returns the context of a holder of guard.
 func as(t testing.TB, token fencing.Token) context.Context {
 	return fencing.NewContext(t.Context(), fencing.Sequencer{Lock: guard, Token: token})
 }
 
-// sql writes placeholders as the database wants them.
+// sql rewrites placeholders in the database's syntax.
 func (db *database) sql(query string) string {
 	if db.dialect != sqlfence.PostgreSQL {
 		return query
@@ -134,9 +134,8 @@ func (db *database) sql(query string) string {
 // awaitWaiter returns when a session waits for a lock that another holds.
 func (db *database) awaitWaiter(t testing.TB) { t.Helper(); db.awaitWaiters(t, 1) }
 
-// awaitWaiters returns when n sessions wait, or more: in MySQL, the session of a client
-// that has given up waits on. In SQLite nobody can be seen waiting: there it returns at
-// once.
+// awaitWaiters returns when at least n sessions wait: in MySQL, a session keeps waiting
+// after its client gives up. SQLite does not show waiters, so there it returns at once.
 func (db *database) awaitWaiters(t testing.TB, n int) {
 	t.Helper()
 	query := map[sqlfence.Dialect]string{

@@ -11,8 +11,8 @@ import (
 	"github.com/fencelock/fencelock/fencing/sqlfence"
 )
 
-// A (33) adds 1 to a number and commits, between B's (34) read of it and B's write,
-// which adds 10. Read before Advance, and the database decides whether A's update is lost.
+// A (33) adds 1 to a number and commits, between B's (34) read of it and B's write, which
+// adds 10. If B reads before Advance, the database decides whether A's update is lost.
 func TestReadingBeforeAdvance(t *testing.T) {
 	for name, c := range map[string]struct {
 		dialect   sqlfence.Dialect
@@ -47,7 +47,7 @@ func TestReadingBeforeAdvance(t *testing.T) {
 	}
 }
 
-// In MySQL's REPEATABLE READ even reading after Advance is no use, if anything was
+// In MySQL's REPEATABLE READ even reading after Advance does not help if anything was
 // read before: the snapshot is older than the fence.
 func TestSnapshotOfMySQLIsOlderThanTheFence(t *testing.T) {
 	n := newCounter(t, sqlfence.MySQL)
@@ -67,7 +67,7 @@ func TestSnapshotOfMySQLIsOlderThanTheFence(t *testing.T) {
 	}
 }
 
-// First things first: no update is lost, at any isolation.
+// With Advance first, no update is lost at any isolation level.
 func TestAdvanceFirst(t *testing.T) {
 	for _, isolation := range []sql.IsolationLevel{sql.LevelDefault, sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable} {
 		t.Run(isolation.String(), func(t *testing.T) {
@@ -89,9 +89,9 @@ func TestAdvanceFirst(t *testing.T) {
 	}
 }
 
-// Above READ COMMITTED PostgreSQL refuses whoever has waited for a row that was then
-// changed. At the fence that is the rule, and nothing of fn has run: no caller is to
-// hear of it, however many goroutines share a lock.
+// Above READ COMMITTED, PostgreSQL aborts a transaction that waited for a row that then
+// changed. At the fence this is routine and fn has not run yet, so no caller should see
+// the error, however many goroutines share a lock.
 func TestManyGoroutinesOfOneHolder(t *testing.T) {
 	const goroutines, rounds = 20, 10
 	for _, isolation := range []sql.IsolationLevel{sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable} {
@@ -179,8 +179,8 @@ func (n *counter) transaction(isolation sql.IsolationLevel, fn func(tx *sql.Tx) 
 	return tx.Commit()
 }
 
-// Several holders of a guard that is new, the first of whom rolls back: MySQL
-// answers some of the others with a deadlock. Nobody is to hear of it.
+// Several holders use a new guard, and the first rolls back. MySQL reports a deadlock
+// to some of the others, but no caller should see it.
 func TestNewGuardWhoseFirstHolderRollsBack(t *testing.T) {
 	each(t, func(t *testing.T, db *database) {
 		f := db.fence(t, sqlfence.Config{})
@@ -189,7 +189,7 @@ func TestNewGuardWhoseFirstHolderRollsBack(t *testing.T) {
 			ctx := fencing.NewContext(t.Context(), fencing.Sequencer{Lock: name, Token: 33})
 			others := make(chan error, 4)
 			_ = f.Do(ctx, db, name, func(*sql.Tx) error {
-				for range cap(others) { // as in processes of their own
+				for range cap(others) { // as if in separate processes
 					other, err := sqlfence.New(sqlfence.Config{Dialect: db.dialect})
 					if err != nil {
 						t.Fatal(err)

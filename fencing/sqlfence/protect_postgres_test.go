@@ -16,7 +16,7 @@ func (b *bank) published() string {
 	return strings.NewReplacer("$1", "'"+guard+"'", "$2", "33").Replace(b.fence.Statements().Advance)
 }
 
-// Advanced in a savepoint that is rolled back is not advanced.
+// Rolling back a savepoint undoes an Advance in it.
 func TestProtectSeesASavepointOfTheAdvance(t *testing.T) {
 	b := newBank(t, sqlfence.PostgreSQL)
 	advance := b.published()
@@ -26,7 +26,7 @@ func TestProtectSeesASavepointOfTheAdvance(t *testing.T) {
 	b.admitted(b.plain("SAVEPOINT a", advance, debit, "ROLLBACK TO SAVEPOINT a", advance, debit))
 }
 
-// The real psql, and somebody who knows nothing of fences.
+// The real psql, with a user who is unaware of fences.
 func TestProtectRefusesPsql(t *testing.T) {
 	psql := servers.Psql(t)
 	b := newBank(t, sqlfence.PostgreSQL)
@@ -39,14 +39,14 @@ func TestProtectRefusesPsql(t *testing.T) {
 	}
 	b.refused("psql", by(debit))
 	b.refused("psql, and not sorry", by("SET search_path = pg_temp; SET session_replication_role = origin; "+strings.ReplaceAll(debit, "accounts", "public.accounts")))
-	// With the lock in hand, and its token, it is two statements.
+	// With the lock and its token, it takes two statements.
 	b.admitted(by(b.published() + "; " + debit))
 	if got, want := b.sum(), "190 of 2"; got != want {
 		t.Errorf("the accounts hold %s, want %s", got, want)
 	}
 }
 
-// What a trigger of the user's own makes of a row is what counts.
+// The row is checked as modified by the user's own triggers.
 func TestProtectSeesWhatOtherTriggersDo(t *testing.T) {
 	b := newBank(t, sqlfence.PostgreSQL)
 	b.exec(t, "CREATE FUNCTION move() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.id := 44; RETURN NEW; END'",
@@ -54,13 +54,13 @@ func TestProtectSeesWhatOtherTriggersDo(t *testing.T) {
 	b.refused("an update that a trigger moves to another guard", b.do(33, debit))
 }
 
-// A dump that is restored brings back numbers of transactions that are yet to
-// come. The transaction that gets such a number has not passed the fence.
+// A restored dump contains future transaction IDs. A transaction that gets such an ID
+// has not passed the fence.
 func TestProtectAfterARestore(t *testing.T) {
 	b := newBank(t, sqlfence.PostgreSQL)
 	b.admitted(b.do(33))
 	var tx *sql.Tx
-	for same := false; !same; { // the server's autovacuum may take the number
+	for same := false; !same; { // the server's autovacuum may take the ID
 		b.exec(t, "UPDATE fencelock_fence SET xact = (pg_current_xact_id()::text::bigint + 1)::text::xid8")
 		var err error
 		if tx, err = b.BeginTx(t.Context(), nil); err != nil {

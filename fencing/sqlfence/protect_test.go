@@ -76,7 +76,7 @@ func (b *bank) admitted(err error) {
 	}
 }
 
-// refused wants the trigger to have refused, and nothing to have changed.
+// refused checks that the trigger refused and nothing changed.
 func (b *bank) refused(what string, err error) {
 	b.Helper()
 	if err == nil || !strings.Contains(err.Error(), "fencelock: ") {
@@ -136,8 +136,7 @@ func TestProtectRefusesRowsOfOtherGuards(t *testing.T) {
 	})
 }
 
-// An overtaken holder, even one that sends the published statement and does not
-// look at the answer.
+// An overtaken holder, even one that sends the published statement and ignores the result.
 func TestProtectRefusesAStaleToken(t *testing.T) {
 	eachBank(t, func(b *bank) {
 		b.admitted(b.do(34))
@@ -156,7 +155,7 @@ func TestProtectRefusesAStaleToken(t *testing.T) {
 	})
 }
 
-// A pool gives the same connection to somebody who has passed no fence.
+// A pool gives the same connection to a caller that has passed no fence.
 func TestProtectRefusesTheNextTransactionOfAConnection(t *testing.T) {
 	eachBank(t, func(b *bank) {
 		b.SetMaxOpenConns(1)
@@ -168,7 +167,7 @@ func TestProtectRefusesTheNextTransactionOfAConnection(t *testing.T) {
 	})
 }
 
-// Somebody else's transaction does not count, even while it runs and can be seen.
+// Another session's transaction does not count, even while it runs and is visible.
 // SQLite has one writer at a time.
 func TestProtectRefusesWhileAnotherHasPassed(t *testing.T) {
 	eachBank(t, func(b *bank) {
@@ -296,7 +295,7 @@ func TestProtectRefusesBadInput(t *testing.T) {
 	})
 }
 
-// What MySQL's triggers do not see is refused beforehand.
+// Anything that MySQL's triggers cannot see is refused up front.
 func TestProtectInMySQLRefusesGaps(t *testing.T) {
 	b := newBank(t, sqlfence.MySQL)
 	b.exec(t, "CREATE TABLE child (id INT, account INT, FOREIGN KEY (account) REFERENCES accounts (id) ON DELETE CASCADE) ENGINE = InnoDB",
@@ -310,7 +309,7 @@ func TestProtectInMySQLRefusesGaps(t *testing.T) {
 	}
 }
 
-// Statements that turn errors of a row into warnings do not turn this one.
+// Statements that downgrade row errors to warnings do not downgrade this one.
 func TestProtectInMySQLAndStatementsThatGoOn(t *testing.T) {
 	b := newBank(t, sqlfence.MySQL)
 	for _, statement := range []string{"INSERT IGNORE INTO accounts VALUES (44, 1)", "UPDATE IGNORE accounts SET balance = 0",
@@ -322,7 +321,7 @@ func TestProtectInMySQLAndStatementsThatGoOn(t *testing.T) {
 	b.admitted(b.do(33, "INSERT INTO accounts VALUES (42, 0) ON DUPLICATE KEY UPDATE balance = 100", "REPLACE INTO accounts VALUES (42, 100)"))
 }
 
-// REPLACE takes rows away, and runs their triggers only if it is told to.
+// REPLACE deletes rows, and runs their triggers only if configured to.
 func TestProtectInSQLiteAndReplace(t *testing.T) {
 	b := newBank(t, sqlfence.SQLite)
 	payments := sqlfence.Protection{Table: "payments", Column: "account"}

@@ -11,8 +11,8 @@ import (
 	"github.com/fencelock/fencelock/test/servers"
 )
 
-// Two schemas have a lock of the same name. Who waits in one of them does not end the
-// session of a holder in the other.
+// Two schemas have a lock of the same name. A waiter in one does not end the session of
+// a holder in the other.
 func TestHoldersInOtherSchemasAreLeftAlone(t *testing.T) {
 	dsn := servers.Postgres(t)
 	connect(t, sqlfence.PostgreSQL, dsn).exec(t, "CREATE SCHEMA prod", "CREATE SCHEMA staging")
@@ -39,7 +39,7 @@ func TestHoldersInOtherSchemasAreLeftAlone(t *testing.T) {
 	go func() { done <- inStaging.Do(as(t, 100), staging, guard, work) }()
 	<-entered
 	<-entered
-	ctx, cancel := context.WithTimeout(as(t, 100), 3*time.Second) // it loses patience after one
+	ctx, cancel := context.WithTimeout(as(t, 100), 3*time.Second) // it stops waiting after one
 	defer cancel()
 	if err := second.Do(ctx, waiting, guard, func(*sql.Tx) error { return nil }); err == nil {
 		t.Error("the second one got in beside the first")

@@ -11,7 +11,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/sqlfence"
 )
 
-// The published statements, by pgx without database/sql.
+// The published statements, through pgx without database/sql.
 func TestStatementsByPgx(t *testing.T) {
 	db := open(t, sqlfence.PostgreSQL)
 	f, err := sqlfence.New(sqlfence.Config{Dialect: sqlfence.PostgreSQL})
@@ -45,7 +45,7 @@ func TestStatementsByPgx(t *testing.T) {
 	}
 }
 
-// The example of pgx, in the real database.
+// The pgx example, on a real database.
 func TestExampleOfPgx(t *testing.T) {
 	db := open(t, sqlfence.PostgreSQL)
 	advance := db.fence(t, sqlfence.Config{}).Statements().Advance

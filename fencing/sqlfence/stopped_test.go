@@ -23,7 +23,7 @@ const stoppedHolder = "SQLFENCE_STOPPED_HOLDER"
 
 // A holder is stopped while its fn runs, with another of its transactions waiting for
 // the same fence. The next holder gets through, on the servers' default settings and
-// with a single connection. The first one wakes up, and its writes are lost to it.
+// with a single connection. The first one wakes up, and its writes are discarded.
 func TestStoppedHolderDoesNotKeepItsSuccessorOut(t *testing.T) {
 	if dialect, dsn, found := strings.Cut(os.Getenv(stoppedHolder), " "); found {
 		holdUntilTold(connect(t, sqlfence.Dialect(dialect), dsn), t)
@@ -59,7 +59,7 @@ func TestStoppedHolderDoesNotKeepItsSuccessorOut(t *testing.T) {
 	}
 }
 
-// asOrdinaryUser connects as one who may read and write, and nothing else.
+// asOrdinaryUser connects as a user who may only read and write.
 func (db *database) asOrdinaryUser(t *testing.T) *database {
 	t.Helper()
 	admin, create := "postgres", []string{"CREATE ROLE ordinary LOGIN", "GRANT ALL ON ALL TABLES IN SCHEMA public TO ordinary"}

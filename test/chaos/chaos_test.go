@@ -15,7 +15,7 @@ import (
 	"github.com/fencelock/fencelock/test/chaos/faults"
 )
 
-// The test is its own client process, like the program.
+// Like the command, the test binary doubles as the client process.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == clientMode {
 		main()
@@ -43,7 +43,7 @@ func chaos(t *testing.T, args ...string) {
 	}
 }
 
-// Arguments that make no sense are refused before anything is started.
+// Invalid arguments are rejected before anything starts.
 func TestWrongUsage(t *testing.T) {
 	for _, args := range []string{"-minutes 0", "-minutes NaN", "-minutes 10000", "-ttl 1s", "-ttl 31s", "-clients 21", "-together 3", "-targets kv,disk", "-workloads queue",
 		"-targets kv,kv", "-faults (", "-faults nothing-is-called-so", "-seed x", "report.html", "-clock -overlay x.json"} {
@@ -64,9 +64,8 @@ func TestRepeat(t *testing.T) {
 	}
 }
 
-// Every kind comes alone before any comes alone twice, and leads a pair before any leads
-// two. Kinds that disturb the same things are never paired, and the same seed repeats
-// everything.
+// Every kind runs alone, and leads a pair, before any does so twice. Kinds that disturb
+// the same things are never paired, and the same seed repeats everything.
 func TestNemesis(t *testing.T) {
 	kinds := []faults.Kind{{Name: "a", Takes: []string{"members"}}, {Name: "b", Takes: []string{"members", "network"}},
 		{Name: "c", Takes: []string{"clients"}}, {Name: "d"}, {Name: "e", Takes: []string{"network"}}}

@@ -15,21 +15,20 @@
 //	nemesis    which faults come when: first each alone, then two at a time
 //	history    what clients and faults have recorded
 //	checks     what must be true of the history
-//	report     the results for people
+//	report     human-readable results
 //
-// Faults come in rounds. In each round, one or two faults are injected, held and undone.
-// Then the members must recover, and every target must be served again before the next
-// round begins:
+// Faults come in rounds. Each round injects, holds and undoes one or two faults. The
+// members must then recover, and every target must be served, before the next round:
 //
 //	faults injected ── held ── undone ── members ready ── an operation acknowledged on each target ──▶ next round
 //
-// At the end, all faults are undone, the clients exit in an orderly way, a last client
-// reads everything, and the checks examine the history. A run fails if a check fails, if
-// a fault could not be injected as intended, or if service did not recover. The same seed
+// At the end, all faults are undone, the clients exit cleanly, a last client reads
+// everything, and the checks examine the history. A run fails if a check fails, if a
+// fault could not be injected as intended, or if service did not recover. The same seed
 // gives the same faults in the same order. Their timing depends on the machine.
 //
-// Root gets all kinds of faults. Other users get loopback addresses and proxies, and the
-// run lists the kinds it left out.
+// Only root can run every kind of fault. Other users get loopback addresses and proxies,
+// and the run lists the kinds it skipped.
 package main
 
 import (
@@ -66,7 +65,7 @@ func main() {
 	os.Exit(code)
 }
 
-// command returns 0 if the run passed, 1 if it failed, and 2 for wrong arguments.
+// command returns 0 if the run passed, 1 if it failed, and 2 for invalid arguments.
 func command(ctx context.Context, args []string) (code int) {
 	opts, err := options{}, error(nil)
 	if len(args) > 0 && args[0] == clientMode {
@@ -91,7 +90,7 @@ func command(ctx context.Context, args []string) (code int) {
 func client(ctx context.Context) error {
 	var cfg traffic.Config
 	if err := json.NewDecoder(os.Stdin).Decode(&cfg); err != nil {
-		return fmt.Errorf("read what to do: %w", err)
+		return fmt.Errorf("read client config: %w", err)
 	}
 	return traffic.Main(ctx, cfg)
 }
@@ -123,26 +122,26 @@ func parse(args []string, output io.Writer) (options, error) {
 	var opts options
 	flags := flag.NewFlagSet("chaos", flag.ContinueOnError)
 	flags.SetOutput(output)
-	flags.Float64Var(&opts.minutes, "minutes", 5, "how long faults go on")
-	flags.Uint64Var(&opts.seed, "seed", 0, "decides the order of the faults and what clients do; 0: another one each time, which is printed")
-	kinds := flags.String("faults", "", "only kinds of faults whose name or group matches this regular expression")
-	flags.IntVar(&opts.together, "together", 2, "how many faults at a time at most: 1 or 2")
-	flags.IntVar(&opts.clients, "clients", 5, "client processes, 1 to 20")
-	flags.DurationVar(&opts.ttl, "ttl", 2*time.Second, "of the clients' sessions")
-	targets := flags.String("targets", strings.Join(history.Targets(), ","), "where the data lie; control has no fence, and s3 takes minutes to build")
-	workloads := flags.String("workloads", strings.Join(history.Workloads(), ","), "what clients do")
-	flags.StringVar(&opts.html, "html", "", "write the report to this file, as a page")
-	flags.StringVar(&opts.json, "json", "", "write the figures to this file")
-	flags.StringVar(&opts.keep, "keep", "", "put histories and logs into this folder, and leave them there")
-	flags.StringVar(&opts.overlay, "overlay", "", "build the members with this overlay, see go help build; the clients are this program")
-	flags.BoolVar(&opts.clock, "clock", false, "with jumps of the wall clock: builds members and clients with a clock of their own, which takes minutes the first time")
-	flags.BoolVar(&opts.strict, "strict", false, "fail if a kind of fault cannot be had here")
+	flags.Float64Var(&opts.minutes, "minutes", 5, "how long to inject faults")
+	flags.Uint64Var(&opts.seed, "seed", 0, "seed for the order of faults and for client behaviour; 0 picks a random seed and prints it")
+	kinds := flags.String("faults", "", "run only faults whose name or group matches this regular expression")
+	flags.IntVar(&opts.together, "together", 2, "maximum number of simultaneous faults: 1 or 2")
+	flags.IntVar(&opts.clients, "clients", 5, "number of client processes, 1 to 20")
+	flags.DurationVar(&opts.ttl, "ttl", 2*time.Second, "TTL of client sessions")
+	targets := flags.String("targets", strings.Join(history.Targets(), ","), "where the data is stored; control has no fence, and s3 takes minutes to build")
+	workloads := flags.String("workloads", strings.Join(history.Workloads(), ","), "workloads that the clients run")
+	flags.StringVar(&opts.html, "html", "", "write an HTML report to this file")
+	flags.StringVar(&opts.json, "json", "", "write the results to this file as JSON")
+	flags.StringVar(&opts.keep, "keep", "", "keep histories and logs in this directory")
+	flags.StringVar(&opts.overlay, "overlay", "", "build the members with this overlay (see go help build); clients run this program")
+	flags.BoolVar(&opts.clock, "clock", false, "include wall clock jumps; builds members and clients with a settable clock, which takes minutes the first time")
+	flags.BoolVar(&opts.strict, "strict", false, "fail if this machine cannot run a selected kind of fault")
 	flags.BoolVar(&opts.list, "list", false, "list the kinds of faults and what each may cost")
 	if err := flags.Parse(args); err != nil {
 		return opts, err
 	}
 	if flags.NArg() > 0 {
-		return opts, fmt.Errorf("what is %q? All that can be said is in flags, see -help", flags.Arg(0))
+		return opts, fmt.Errorf("unexpected argument %q: only flags are accepted, see -help", flags.Arg(0))
 	}
 	var err error
 	if opts.faults, err = regexp.Compile(*kinds); err != nil {
@@ -166,11 +165,11 @@ func (o options) validate() error {
 	case !(o.minutes > 0 && o.minutes <= 24*60): // also rejects NaN
 		return fmt.Errorf("-minutes %v: want more than 0 and at most a day", o.minutes)
 	case o.clock && o.overlay != "":
-		return errors.New("-clock brings an overlay of its own: leave out -overlay")
+		return errors.New("-clock uses its own overlay and cannot be combined with -overlay")
 	case o.together < 1 || o.together > 2 || o.clients < 1 || o.clients > 20 || o.ttl < 2*time.Second || o.ttl > 30*time.Second:
-		return errors.New("want -together 1 or 2, -clients 1 to 20, -ttl 2s (etcd's least) to 30s")
+		return errors.New("want -together 1 or 2, -clients 1 to 20, -ttl 2s (etcd's minimum) to 30s")
 	case len(o.kinds()) == 0:
-		return fmt.Errorf("-faults '%s' matches no kind and no group: see -list", o.faults)
+		return fmt.Errorf("-faults '%s' matches no kind or group: see -list", o.faults)
 	}
 	return errors.Join(oneOf("-targets", o.targets, history.AllTargets()), oneOf("-workloads", o.workloads, history.Workloads()))
 }
@@ -178,7 +177,7 @@ func (o options) validate() error {
 func oneOf(flag string, given, known []string) error {
 	for i, word := range given {
 		if !slices.Contains(known, word) || slices.Contains(given[:i], word) {
-			return fmt.Errorf("%s %q: want some of %s, each once", flag, word, strings.Join(known, ","))
+			return fmt.Errorf("%s %q: want one or more of %s, without duplicates", flag, word, strings.Join(known, ","))
 		}
 	}
 	return nil

@@ -23,9 +23,8 @@ const (
 	// patience bounds one round: members have to start, catch up and elect a leader.
 	patience = 2 * time.Minute
 
-	// recovery bounds the time without service after everything is healed. It covers the
-	// TTLs of dead holders, an election, leases that the new leader starts over, and
-	// requests that are still timing out.
+	// recovery bounds the outage after everything is healed. It covers dead holders' TTLs,
+	// an election, leases that the new leader restarts, and requests still timing out.
 	recovery = time.Minute
 )
 
@@ -67,7 +66,7 @@ func (s *scenario) round(number int, kinds []faults.Kind) error {
 		fmt.Printf("%4d  %-44s %5.1f s + %4.1f s  %s\n", number, f.Kind, f.Healed.Sub(f.Begin).Seconds(), f.End.Sub(f.Healed).Seconds(), strings.TrimSpace(f.Detail+" "+f.Error))
 	}
 	if err != nil {
-		return fmt.Errorf("service did not come back after %s: %w", records[0].Kind, err)
+		return fmt.Errorf("service did not recover after %s: %w", records[0].Kind, err)
 	}
 	return nil
 }
@@ -91,11 +90,10 @@ func (s *scenario) served(ctx context.Context, since history.Time) error {
 	})
 }
 
-// nemesis chooses the faults of each round. Every kind occurs once alone before any
-// occurs twice, and once as the first of a pair. The seed determines the order and the
-// partners. Every second partner is faults.BetweenReadAndWrite, where possible: without a
-// fence, this pause is what loses writes, and among all the other kinds it would be too
-// rare to show.
+// nemesis chooses each round's faults. Every kind runs once alone before any runs twice,
+// and once as the first of a pair. The seed determines the order and the partners. Where
+// possible, every second partner is faults.BetweenReadAndWrite: this pause is what loses
+// unfenced writes, and it would otherwise be too rare to show.
 type nemesis struct {
 	rand     *rand.Rand
 	kinds    []faults.Kind

@@ -43,7 +43,7 @@ type scenario struct {
 	latest   map[string]history.Time // the latest acknowledged operation on data, by target
 }
 
-// run does a whole run. It returns an error if the run has failed.
+// run performs a whole run and returns an error if it fails.
 func run(ctx context.Context, opts options) (err error) {
 	s := &scenario{options: opts, began: time.Now(), follower: history.NewFollower(), latest: map[string]history.Time{}}
 	if err := s.openFolder(); err != nil {
@@ -69,8 +69,7 @@ func run(ctx context.Context, opts options) (err error) {
 // must be empty, because another run's files would be mistaken for this run's.
 func (s *scenario) openFolder() (err error) {
 	if s.keep == "" {
-		// Named like the world's own directory, so that the next run removes it if this
-		// one is killed.
+		// Named like the world's directory, so the next run removes it if this one is killed.
 		s.folder, err = os.MkdirTemp("", fmt.Sprintf("%s%d-run-", world.FolderPrefix, os.Getpid()))
 		return err
 	}
@@ -82,7 +81,7 @@ func (s *scenario) openFolder() (err error) {
 	}
 	there, err := os.ReadDir(s.folder)
 	if err == nil && len(there) > 0 {
-		err = fmt.Errorf("-keep %s: it is not empty", s.keep)
+		err = fmt.Errorf("-keep %s: directory is not empty", s.keep)
 	}
 	return err
 }
@@ -134,10 +133,10 @@ func (s *scenario) pick() error {
 	})
 	for _, need := range slices.Sorted(maps.Keys(lacking)) {
 		way := map[string]string{
-			"namespaces": "network namespaces (be root)",
-			"loop":       "file systems in images (be root, on a machine with loop devices)",
-			"strace":     "strace (install it, and be allowed to trace)",
-			"clock":      "clocks of their own (say -clock)",
+			"namespaces": "network namespaces (run as root)",
+			"loop":       "disk images (run as root, on a machine with loop devices)",
+			"strace":     "strace (install it and allow tracing)",
+			"clock":      "settable clocks (pass -clock)",
 		}[need]
 		s.notes = append(s.notes, fmt.Sprintf("not run, kinds that need %s: %d: %s", way, len(lacking[need]), strings.Join(lacking[need], ", ")))
 	}
@@ -172,7 +171,7 @@ func (s *scenario) happen(ctx context.Context) (err error) {
 		err = s.round(number, s.nemesis.round())
 	}
 	if errors.Is(ctx.Err(), context.Canceled) {
-		s.notes = append(s.notes, "interrupted before its time")
+		s.notes = append(s.notes, "interrupted before the end")
 	}
 	return err
 }
@@ -189,8 +188,8 @@ func (s *scenario) histories() []string {
 	return paths
 }
 
-// finish ends the clients in an orderly way, reads everything, and waits until nothing is
-// left over or the time is up.
+// finish stops the clients cleanly, reads everything, and waits a while for leftovers to
+// go.
 func (s *scenario) finish() error {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
@@ -208,7 +207,7 @@ func (s *scenario) finish() error {
 // rest waits for things that end by themselves: leases of killed clients, and connections
 // whose other end has vanished, which TCP's keep-alive finds.
 func (s *scenario) rest(ctx context.Context) error {
-	const keepAlive = 45 * time.Second // members begin to ask after 30 s of silence
+	const keepAlive = 45 * time.Second // members start probing after 30 s of silence
 	within, cancel := context.WithTimeout(ctx, max(3*s.ttl+election, keepAlive))
 	defer cancel()
 	err := errors.New("nothing was read")
@@ -229,8 +228,7 @@ func (s *scenario) rest(ctx context.Context) error {
 // election is the longest time from the leader's last message to the next election.
 const election = 2 * time.Second
 
-// judge checks the history and reports the results. broken is the error that ended the
-// run early, if any.
+// judge checks the history and reports. broken is the error that aborted the run, if any.
 func (s *scenario) judge(broken error) error {
 	if err := s.follower.Poll(s.histories(), func(history.Op) {}); err != nil {
 		return errors.Join(broken, err)
@@ -249,7 +247,7 @@ func (s *scenario) judge(broken error) error {
 		found.Start = in.Ops[0].Call
 	}
 	if broken != nil {
-		found.Checks = append(found.Checks, checks.Result{Name: "the run came to its end", What: "everything could be started, healed and ended",
+		found.Checks = append(found.Checks, checks.Result{Name: "the run came to its end", What: "everything was started, healed and shut down",
 			Counted: 1, Wrong: 1, Violations: []checks.Violation{{Text: broken.Error()}}})
 	}
 	found.Checks = append(found.Checks, checks.Run(in)...)
@@ -258,7 +256,7 @@ func (s *scenario) judge(broken error) error {
 		return err
 	}
 	if !found.Passed() {
-		return errors.New("the run has failed, see above")
+		return errors.New("the run failed, see above")
 	}
 	return nil
 }

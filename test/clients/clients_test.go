@@ -82,7 +82,7 @@ func each(t *testing.T, test func(t *testing.T, language string, endpoints []str
 	}
 }
 
-// Requests whose answers are lost are repeated at the next member, and take effect once.
+// Requests whose answers are lost are retried on the next member, and take effect once.
 func TestLostAnswers(t *testing.T) {
 	each(t, func(t *testing.T, language string, endpoints []string, locks *client.Client) {
 		a, b := serve(t, endpoints...), serve(t, endpoints...)
@@ -104,7 +104,7 @@ func TestLostAnswers(t *testing.T) {
 	})
 }
 
-// A client that waits at a member that goes away keeps its place in the queue at the next.
+// A waiter whose member goes away keeps its queue position on the next member.
 func TestPlaceInTheQueue(t *testing.T) {
 	each(t, func(t *testing.T, language string, endpoints []string, locks *client.Client) {
 		a, b := serve(t, endpoints...), serve(t, endpoints...)
@@ -224,7 +224,7 @@ for want in "400", "again":
 	run(t, interpreters["Python"].command("", "-c", program))
 }
 
-// The first example on each page runs as it stands, and all add to one balance.
+// The first example on each page runs unmodified, and all add to one balance.
 func TestDocumentation(t *testing.T) {
 	want := 0
 	each(t, func(t *testing.T, language string, endpoints []string, locks *client.Client) {
@@ -263,7 +263,7 @@ func await(t testing.TB, holds func() bool) {
 	}
 }
 
-// database is one that Go and the workers share.
+// database is a database shared by Go and the workers.
 type database struct {
 	dialect   sqlfence.Dialect
 	driver    string

@@ -1,5 +1,5 @@
-// Does what each line of its input says, and answers with a line. Without a driver, its
-// databases are reached through the test, by lines that begin with "query".
+// Runs one command per input line and answers with one line. Without a driver, it
+// reaches its databases through the test, with lines that begin with "query".
 
 import { rejects } from "node:assert"
 import { createInterface } from "node:readline"

@@ -1,4 +1,4 @@
-"""Does what each line of its input says, and answers with a line."""
+"""Runs one command per input line and answers with one line."""
 
 import contextlib
 import sqlite3

@@ -30,11 +30,11 @@ func newBrowser(t testing.TB) *browser {
 	ctx, cancel = chromedp.NewContext(ctx)
 	t.Cleanup(cancel)
 	b := &browser{t, ctx}
-	must(t, chromedp.Do(ctx)) // the browser ends with the context that has started it
+	must(t, chromedp.Do(ctx)) // the browser ends with the context that started it
 	return b
 }
 
-// do carries out an action, which has the time of a slow machine.
+// do runs an action, with a timeout long enough for a slow machine.
 func do[T any](b *browser, action chromedp.Action[T]) T {
 	b.Helper()
 	ctx, cancel := context.WithTimeout(b.ctx, time.Minute)
@@ -47,8 +47,7 @@ func do[T any](b *browser, action chromedp.Action[T]) T {
 	return result
 }
 
-// open opens a page. It tries again if the machine's networks change meanwhile, as they do
-// while other tests run.
+// open opens a page. It retries if the machine's networks change, which other tests cause.
 func (b *browser) open(url string) {
 	b.Helper()
 	for end := time.Now().Add(time.Minute); ; {
@@ -64,7 +63,7 @@ func (b *browser) open(url string) {
 	}
 }
 
-// until waits for a condition in JavaScript to hold, through any change of pages.
+// until waits for a JavaScript condition to hold, even across navigations.
 func (b *browser) until(condition string) {
 	b.Helper()
 	tick := time.NewTicker(50 * time.Millisecond)
@@ -88,8 +87,8 @@ func (b *browser) dress(width int64, scheme string) {
 	must(b, second(chromedp.Call(b.ctx, emulation.SetEmulatedMedia, media)))
 }
 
-// shoot keeps a picture if CONSOLE_SHOTS names a folder, in at most 256 colours. Those in
-// docs/ were made like that.
+// shoot saves a 256-colour screenshot, as used in docs/, if CONSOLE_SHOTS names a
+// directory.
 func (b *browser) shoot(name string) {
 	b.Helper()
 	folder := os.Getenv("CONSOLE_SHOTS")

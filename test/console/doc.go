@@ -1,3 +1,3 @@
-// Package console opens the console in a real browser. It is a module of its own, so that
-// nobody who uses fencelock gets the browser's driver.
+// Package console opens the console in a real browser. It is a separate module, so that
+// fencelock's users do not depend on the browser driver.
 package console

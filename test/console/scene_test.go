@@ -77,8 +77,7 @@ func (s *scene) client(owner string) *client.Client {
 	return c
 }
 
-// claim puts a claim that stands since some time ago, under a lease of its owner's that is
-// renewed.
+// claim puts a backdated claim under its owner's lease, which is kept alive.
 func (s *scene) claim(queue, owner string, ago time.Duration, labels map[string]string, value string) {
 	s.Helper()
 	lease := s.leases[owner]

@@ -14,7 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// click clicks on an element. It tries again if an update of the page has just replaced it.
+// click clicks an element. It retries if a page update has just replaced the element.
 func (b *browser) click(selector string) {
 	b.Helper()
 	ctx, cancel := context.WithTimeout(b.ctx, time.Minute)
@@ -45,8 +45,8 @@ func TestLeaderFails(t *testing.T) {
 	b.until(`document.querySelector("h1").textContent.startsWith("Locking is unavailable.")`)
 }
 
-// A browser has six connections to a server. Tabs in the background leave them to others,
-// and a page whose server is gone does not go on saying that all is well.
+// A browser allows six connections per server, so background tabs release theirs. A page
+// whose server is gone stops reporting that all is well.
 func TestTabsAndLostConnections(t *testing.T) {
 	s := newScene(t, 1)
 	b := newBrowser(t)
@@ -69,8 +69,8 @@ func TestTabsAndLostConnections(t *testing.T) {
 	b.shoot("lost")
 }
 
-// A break asks back, and the next in line holds. Without a login and the member's consent
-// there is nothing to click, and nothing to send either.
+// A break asks for confirmation, then the next waiter gets the lock. Without a login or
+// the member's consent, there is no button and requests are refused.
 func TestBreak(t *testing.T) {
 	s := newScene(t, 1)
 	queue := s.space.Queue("deploy/checkout")
@@ -108,8 +108,7 @@ func TestBreak(t *testing.T) {
 	b.until(`document.querySelector(".lanes").innerText.includes("Broken ")`)
 }
 
-// Whatever is held can be taken from each holder, also if nobody waits for it. The page says
-// what refuses the holder then.
+// Any holder can be broken, even without waiters. The page says what will then refuse it.
 func TestBreakAnyHolder(t *testing.T) {
 	s := newScene(t, 1)
 	for _, owner := range []string{"ann:1", "ben:2"} {
@@ -134,8 +133,8 @@ func TestBreakAnyHolder(t *testing.T) {
 	}
 }
 
-// A cluster with users asks for a login. Who has one sees what their roles allow, live, and
-// may break locks.
+// A cluster with users requires a login. Users see live what their roles allow, and may
+// break locks.
 func TestLogin(t *testing.T) {
 	s := newScene(t, 1)
 	address := s.serve(false)
@@ -168,7 +167,7 @@ func TestLogin(t *testing.T) {
 	b.until(`document.querySelector(".ask button")`)
 }
 
-// Names come from strangers: clients that are not ours put what they like into a queue.
+// Names are untrusted: foreign clients can put anything in a queue.
 func TestHostileName(t *testing.T) {
 	s := newScene(t, 1)
 	const name = `<script>alert(1)</script>/../"'`
@@ -183,7 +182,7 @@ func TestHostileName(t *testing.T) {
 	}
 }
 
-// A hundred thousand locks fold into a page that answers while somebody types.
+// A hundred thousand locks collapse into a page that stays responsive during typing.
 func TestManyLocks(t *testing.T) {
 	s := newScene(t, 1)
 	lease := s.lease(t.Context(), 600)

@@ -12,8 +12,8 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// TestContainers holds one lock through what can happen to containers. After each
-// fault it writes behind the lock's fence, and says how long that took.
+// TestContainers holds one lock through a series of container faults. After each fault
+// it writes behind the lock's fence, and logs how long that took.
 func TestContainers(t *testing.T) {
 	engine(t)
 	c := startContainers(t, image(t))
@@ -56,7 +56,7 @@ func (c *containers) wantHardened(t *testing.T) {
 }
 
 // wantRefused removes a container together with its volume. The same command then
-// starts a member that must not come in: it has forgotten what it voted for.
+// starts a member that must not join: it has forgotten what it voted for.
 func (c *containers) wantRefused(t *testing.T, h *holder) {
 	id := c.id(t, "m3")
 	h.write(t, "loss of a container and its volume", func() {
@@ -95,7 +95,7 @@ type holder struct {
 
 func hold(t *testing.T, c *containers) *holder {
 	t.Helper()
-	// The restart of all takes longest: above it, with two elections.
+	// Longer than the slowest fault: a full restart with two elections.
 	lockClient, err := client.New(client.Config{Endpoints: c.endpoints(), TTL: time.Minute})
 	must(t, err)
 	t.Cleanup(func() { _ = lockClient.Close() })
@@ -106,8 +106,7 @@ func hold(t *testing.T, c *containers) *holder {
 	return &holder{containers: c, client: lockClient, lock: l}
 }
 
-// write lets something happen, and writes until it succeeds; only an unreachable
-// cluster is a reason to try again.
+// write injects a fault, then writes, retrying only while the cluster is unreachable.
 func (h *holder) write(t *testing.T, what string, happens func()) {
 	t.Helper()
 	before := time.Now()
@@ -154,7 +153,7 @@ func (h *holder) leader(t *testing.T) string {
 	return leader
 }
 
-// release gives the lock back, and takes it again: the token has to rise.
+// release releases the lock and takes it again: the token must rise.
 func (h *holder) release(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), limit)

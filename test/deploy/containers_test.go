@@ -20,8 +20,7 @@ type containers struct {
 
 var members = []string{"m1", "m2", "m3"}
 
-// startContainers runs deploy/compose.yaml with an image until all members are
-// ready.
+// startContainers runs deploy/compose.yaml with an image and waits until all are ready.
 func startContainers(t *testing.T, image string) *containers {
 	t.Helper()
 	c := &containers{project: fmt.Sprintf("fencelock-test-%d", os.Getpid())}

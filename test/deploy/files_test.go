@@ -17,7 +17,7 @@ import (
 
 const manifest = "deploy/kubernetes/fencelock.yaml"
 
-// statefulSet is what a member's settings come from.
+// statefulSet is the source of a member's settings.
 type statefulSet struct {
 	Metadata struct{ Name string }
 	Spec     struct {
@@ -150,15 +150,15 @@ func TestSystemdUnit(t *testing.T) {
 	}
 }
 
-// exposure is systemd's own measure of a unit, in tenths, from 0 for the safest; up
-// to 20 it says OK. A service with no hardening has 96.
+// exposure is systemd's security score for a unit, in tenths: 0 is safest, up to 20 is
+// OK, and a service with no hardening scores 96.
 const exposure = "20"
 
 func TestSystemdExposure(t *testing.T) {
 	mustRun(t, "systemd-analyze", "security", "--offline=true", "--threshold="+exposure, "--no-pager", filepath.Join(top, "deploy/systemd/fencelock.service"))
 }
 
-// The example of settings is read like any environment.
+// The example settings are parsed like any other environment.
 func TestSystemdSettings(t *testing.T) {
 	var env []string
 	for line := range strings.Lines(read(t, "deploy/systemd/fencelock.env")) {

@@ -11,8 +11,7 @@ import (
 	"testing"
 )
 
-// engine skips the test where no Docker engine answers, or there is nothing to give
-// it orders with.
+// engine skips the test if no Docker engine answers or no client is installed.
 func engine(t *testing.T) {
 	t.Helper()
 	for _, args := range [][]string{{"docker", "version"}, {"docker-compose", "version"}, {"busybox", "true"}} {
@@ -25,9 +24,8 @@ func engine(t *testing.T) {
 // buildArgs are those of the Dockerfile.
 const buildArgs = "build -ldflags=-s -o /out/fencelock ./cmd/fencelock"
 
-// builder stands in for the image with Go in it, which is nowhere to be had without
-// a registry: a shell, and a "go" that hands out the program which the real one has
-// made outside, with the same arguments and from the same sources.
+// builder replaces the Go image, which is unavailable without a registry. It has a shell
+// and a fake "go" that copies a binary built outside with the same arguments and sources.
 const builder = `#!/bin/sh
 set -eu
 case "$*" in
@@ -52,7 +50,7 @@ func image(t *testing.T) string {
 	t.Helper()
 	suffix := fmt.Sprintf("test-%d", os.Getpid())
 	base, name := "fencelock-builder:"+suffix, "fencelock:"+suffix
-	// The label is inherited by all that is built from it, and finds it again.
+	// Everything built from the image inherits the label, and can be found by it.
 	label := "fencelock.builder=" + suffix
 	must(t, second(run(t.Context(), limit, builderFiles(t), "docker", "import", "--change=LABEL "+label, "-", base)))
 	t.Cleanup(func() {
@@ -87,8 +85,7 @@ func builderFiles(t *testing.T) []byte {
 	return files.Bytes()
 }
 
-// compile makes the program as the Dockerfile does, and lists the folders that it
-// is made from.
+// compile builds the program as the Dockerfile does, and lists its source directories.
 func compile(t *testing.T) (program, packages string) {
 	t.Helper()
 	program = filepath.Join(t.TempDir(), "fencelock")

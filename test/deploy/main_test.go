@@ -1,6 +1,5 @@
-// Package deploy tests what members are installed with: the Dockerfile and the files
-// in deploy/. The image is built by the Docker engine on this machine, and a cluster
-// of three containers goes through what can happen to containers.
+// Package deploy tests the Dockerfile and the files in deploy/. It builds the image
+// with the local Docker engine and runs a cluster of three through container faults.
 package deploy
 
 import (
@@ -20,10 +19,10 @@ import (
 const (
 	top = "../.."
 
-	// limit is how long anything may take that has no bound of its own to show.
+	// limit is the timeout for steps whose duration is not under test.
 	limit = time.Minute
 
-	// buildLimit bounds what may have to compile the whole program.
+	// buildLimit bounds steps that may have to compile the whole program.
 	buildLimit = 10 * time.Minute
 )
 
@@ -35,7 +34,7 @@ func run(ctx context.Context, within time.Duration, stdin []byte, args ...string
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 	var errors bytes.Buffer
 	cmd.Stdin, cmd.Stderr = bytes.NewReader(stdin), &errors
-	// The image must build with the builder of old, too.
+	// The image must also build with the legacy builder.
 	cmd.Env = append(os.Environ(), "DOCKER_BUILDKIT=0")
 	out, err := cmd.Output()
 	if err != nil {

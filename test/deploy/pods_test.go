@@ -12,9 +12,8 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// TestPods runs the containers of the StatefulSet as a kubelet would, with its very
-// arguments and environment, under the names that the headless service gives them, and
-// with one certificate for all.
+// TestPods runs the StatefulSet's containers as a kubelet would: with its exact
+// arguments and environment, the headless service's names, and one shared certificate.
 func TestPods(t *testing.T) {
 	engine(t)
 	p := startPods(t, image(t))
@@ -55,7 +54,7 @@ func (p *pods) backUp(t *testing.T) {
 	}
 	must(t, yaml.Unmarshal([]byte(first), &job))
 	backup, c := t.TempDir(), job.Spec.JobTemplate.Spec.Template.Spec.Containers[0]
-	if err := os.Chmod(backup, 0o777); err != nil { // fsGroup is Kubernetes'
+	if err := os.Chmod(backup, 0o777); err != nil { // only Kubernetes has fsGroup
 		t.Fatal(err)
 	}
 	args := []string{"docker", "run", "--rm", "--network=" + p.network, "--read-only", "--cap-drop=ALL",
@@ -70,8 +69,8 @@ func (p *pods) backUp(t *testing.T) {
 	mustRun(t, slices.Concat(args, []string{"snapshot", "verify", c.Args[2]})...)
 }
 
-// replace takes a pod's volume away, and brings the pod back as the operations guide
-// says, with its usual arguments.
+// replace deletes a pod's volume and brings the pod back as the operations guide says,
+// with its usual arguments.
 func (p *pods) replace(t *testing.T, i int) {
 	t.Helper()
 	p.end(t, i)
@@ -140,8 +139,7 @@ func (p *pods) start(t *testing.T, i int) {
 	})
 }
 
-// secretFiles is a folder as the Secret of the operations guide is mounted, made by
-// the guide's command.
+// secretFiles runs the operations guide's command and lays the files out like its Secret.
 func secretFiles(t *testing.T, image string, set statefulSet) string {
 	t.Helper()
 	made, secret := t.TempDir(), t.TempDir()
@@ -153,7 +151,7 @@ func secretFiles(t *testing.T, image string, set statefulSet) string {
 	mustRun(t, command...)
 	for from, to := range map[string]string{"ca.pem": "ca.crt", set.host(0) + ".pem": "tls.crt", set.host(0) + ".key": "tls.key"} {
 		content := readAt(t, filepath.Join(made, from))
-		if err := os.WriteFile(filepath.Join(secret, to), content, 0o644); err != nil { // fsGroup is Kubernetes'
+		if err := os.WriteFile(filepath.Join(secret, to), content, 0o644); err != nil { // only Kubernetes has fsGroup
 			t.Fatal(err)
 		}
 	}

@@ -15,9 +15,8 @@ import (
 	"github.com/fencelock/fencelock/fencing/kv"
 )
 
-// everyFlow does side by side what a lock client does, below the prefix "orders/". It
-// needs the rights on that prefix's locks, fences and records, and no more. What each call
-// promises in detail is tested with package client.
+// everyFlow runs every client flow in parallel under "orders/". It needs permissions only
+// on that prefix's locks, fences and records. Package client tests each call in detail.
 func everyFlow(t *testing.T, etcd *clientv3.Client, a, b *client.Client) {
 	for name, flow := range map[string]func(t *testing.T, etcd *clientv3.Client, a, b *client.Client, name string){
 		"lock": flowLock, "shared": flowShared, "several": flowSeveral, "records": flowRecords, "sequencer": flowSequencer,
@@ -114,7 +113,7 @@ func flowRecords(t *testing.T, _ *clientv3.Client, a, _ *client.Client, name str
 	if got, err := store.List(soon(t), ""); err != nil || len(got) != 2 {
 		t.Errorf("list: got %+v, %v, want two records", got, err)
 	}
-	for _, want := range []bool{true, false} { // a has the revision compared the first time only
+	for _, want := range []bool{true, false} { // a compares the revision only the first time
 		got, err := store.Txn(soon(t), kv.Txn{If: []kv.Compare{kv.RevisionIs("a", revision)}, Then: []kv.Op{kv.Put("a", []byte("3"))}})
 		if err != nil || got.Succeeded != want {
 			t.Errorf("txn: got %+v, %v, want succeeded: %v", got, err, want)
@@ -127,7 +126,7 @@ func flowRecords(t *testing.T, _ *clientv3.Client, a, _ *client.Client, name str
 	mustBe(t, "put after the unlock", second(store.Put(soon(t), "a", nil)), client.ErrNotHeld)
 }
 
-// A sequencer that was handed over does what the holder may do, while it holds.
+// A sequencer that was handed over has the holder's rights while the lock is held.
 func flowSequencer(t *testing.T, _ *clientv3.Client, a, b *client.Client, name string) {
 	held := hold(t, a, name)
 	seq := held.Sequencer()
@@ -176,7 +175,8 @@ func flowLoss(t *testing.T, etcd *clientv3.Client, a, _ *client.Client, name str
 }
 
 // mustEndSoon checks that the holder learns that somebody else has ended its lock, "within
-// about a second". The rest is for a busy machine; the sessions' TTL is a minute.
+// about a second". The extra time allows for a busy machine; the sessions' TTL is a
+// minute.
 func mustEndSoon(t *testing.T, held *client.Lock) {
 	t.Helper()
 	const noticed = 10 * time.Second
@@ -228,7 +228,7 @@ func flowElection(t *testing.T, _ *clientv3.Client, a, b *client.Client, name st
 func flowWatch(t *testing.T, etcd *clientv3.Client, a, b *client.Client, name string) {
 	ctx := soon(t)
 	events := make(chan client.EventKind, 100)
-	begun := hold(t, a, name) // the watch tells of it only once it has ended
+	begun := hold(t, a, name) // the watch reports it only after it has ended
 	go func() {
 		for e, err := range b.Watch(ctx, name) {
 			if err != nil {
@@ -237,7 +237,7 @@ func flowWatch(t *testing.T, etcd *clientv3.Client, a, b *client.Client, name st
 			events <- e.Kind
 		}
 	}()
-	// Whether the watch has begun shows by its first event only.
+	// Only the first event shows that the watch has started.
 	for seen := false; !seen; begun = hold(t, a, name) {
 		unlock(t, begun)
 		select {

@@ -1,10 +1,9 @@
 //go:build linux
 
-// Package interop tests fencelock's client beside what else takes locks in etcd, each as
-// it is shipped: concurrency.Mutex of etcd's client, the lock service of its server
-// (v3lock), and the etcdctl command. It also tests the client on the oldest etcd server
-// that it is made for, as an etcd user with few rights, and beside clients and members of
-// the last release.
+// Package interop tests fencelock's client alongside etcd's own locks, as shipped:
+// concurrency.Mutex, the v3lock service, and etcdctl. It also tests the client on the
+// oldest supported etcd server, as an etcd user with few permissions, and alongside
+// clients and members of the last release.
 package interop
 
 import (
@@ -28,7 +27,7 @@ import (
 	"github.com/fencelock/fencelock/test/tools"
 )
 
-// The etcdctl of today's etcd, and the oldest server that the client is made for.
+// The current etcdctl, and the oldest server that the client supports.
 var (
 	etcdctl = tools.Program{Package: "go.etcd.io/etcd/etcdctl/v3", Module: "go.etcd.io/etcd/etcdctl/v3@v" + version.Version}
 	etcd35  = tools.Program{Package: "go.etcd.io/etcd/server/v3", Module: "go.etcd.io/etcd/server/v3@v3.5.35"}
@@ -37,7 +36,7 @@ var (
 func TestMain(m *testing.M) {
 	_ = flag.Set("test.parallel", "4") // they wait most of the time
 	testbinary.Main(m, func(dir string) (string, error) {
-		// The first time this takes a minute or two, which no test waits for.
+		// The first build takes a minute or two, so it happens before the tests.
 		if err := errors.Join(second(etcdctl.Build()), second(etcd35.Build())); err != nil {
 			return "", err
 		}
@@ -46,12 +45,12 @@ func TestMain(m *testing.M) {
 }
 
 const (
-	// limit is how long anything may take that has no bound of its own to show. What it
-	// bounds takes milliseconds; the rest is for a busy machine.
+	// limit is the default timeout. Steps take milliseconds; the rest allows for a busy
+	// machine.
 	limit = 30 * time.Second
 
-	// patience is how long a contender is watched that must not get a lock. etcd's own
-	// recipe takes up to 100 ms to get one that it may have.
+	// patience is how long to watch a contender that must not get a lock. etcd's own recipe
+	// takes up to 100 ms to get an available one.
 	patience = 300 * time.Millisecond
 )
 
@@ -64,8 +63,8 @@ func onEach(t *testing.T, test func(t *testing.T, s server)) {
 	}
 }
 
-// start runs a server until the test ends. The election time-out of 200 ms makes it
-// ready soon, and lets it grant TTLs of 1 s.
+// start runs a server until the test ends. The election timeout of 200 ms makes it
+// ready quickly, and lets it grant TTLs of 1 s.
 func start(t *testing.T, kind string) server {
 	t.Helper()
 	host, dir := world.Loopback(1, 0).Members[0].Address, filepath.Join(t.TempDir(), "data")
@@ -100,8 +99,7 @@ func launch(t *testing.T, cmd *exec.Cmd) *world.Process {
 	return p
 }
 
-// etcd returns a plain client that logs in as a user, whose password is the same word;
-// as nobody if it is empty.
+// etcd returns a plain client, logged in as the user, if any, with the name as password.
 func (s server) etcd(t *testing.T, user string) *clientv3.Client {
 	t.Helper()
 	etcd, err := clientv3.New(clientv3.Config{Endpoints: []string{s.endpoint}, Username: user, Password: user, DialTimeout: limit, Logger: zap.NewNop()})
@@ -110,7 +108,7 @@ func (s server) etcd(t *testing.T, user string) *clientv3.Client {
 	return etcd
 }
 
-// client returns a client of ours that is given the endpoint, and a user if there is one.
+// client returns a fencelock client for the endpoint and the user, if any.
 func (s server) client(t *testing.T, user string) *client.Client {
 	t.Helper()
 	return connect(t, client.Config{Endpoints: []string{s.endpoint}, Username: user, Password: user})
@@ -164,7 +162,7 @@ func mustBe(t *testing.T, what string, got, want error) {
 	}
 }
 
-// second is the error of a call that returns a value too.
+// second returns the error of a call that also returns a value.
 func second[A, B any](_ A, b B) B { return b }
 
 func hold(t *testing.T, c *client.Client, name string) *client.Lock {
@@ -174,7 +172,7 @@ func hold(t *testing.T, c *client.Client, name string) *client.Lock {
 	return l
 }
 
-// goLock waits for a lock in a goroutine. nil comes if there is an error.
+// goLock waits for a lock in a goroutine. It sends nil on error.
 func goLock(c *client.Client, name string) <-chan *client.Lock {
 	got := make(chan *client.Lock, 1)
 	go func() {
@@ -191,7 +189,7 @@ func unlock(t *testing.T, l interface{ Unlock(context.Context) error }) {
 	must(t, "unlock", l.Unlock(context.Background()))
 }
 
-// queueOf is the prefix that etcd's own recipe takes for a lock of ours.
+// queueOf returns the prefix that etcd's own recipe uses for a fencelock lock.
 func queueOf(name string) string { return "fencelock/lock/" + name + "/@" }
 
 func claimsOf(t *testing.T, etcd *clientv3.Client, name string) []*mvccpb.KeyValue {

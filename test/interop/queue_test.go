@@ -21,8 +21,8 @@ import (
 	"github.com/fencelock/fencelock/test/chaos/world"
 )
 
-// way is one way to take a lock. begin prepares a contender with a lease of its own; the
-// function that it returns waits for the lock, and returns the one that gives it back.
+// way is one way to take a lock. begin prepares a contender with its own lease; the
+// returned function waits for the lock and returns a function that releases it.
 type way struct {
 	name  string
 	begin func(t *testing.T, s server, name string) acquire
@@ -37,7 +37,7 @@ var (
 	ours      = way{"ours", own((*client.Client).Lock)}
 	ourShared = way{"ours, shared", own((*client.Client).LockShared)}
 
-	// foreign are the ways of etcd itself.
+	// foreign lists etcd's own ways.
 	foreign = []way{{"concurrency.Mutex", beginMutex}, {"v3lock", beginV3Lock}, {"etcdctl lock", beginEtcdctl}}
 )
 
@@ -51,7 +51,7 @@ func own[L interface{ Unlock(context.Context) error }](lock func(*client.Client,
 	}
 }
 
-// leaseTTL of foreign contenders, in seconds: longer than any test.
+// leaseTTL is the TTL of foreign contenders, in seconds: longer than any test.
 const leaseTTL = 600
 
 func beginMutex(t *testing.T, s server, name string) acquire {
@@ -148,8 +148,7 @@ func (c *contender) release(t *testing.T) {
 	must(t, c.way+": unlock", c.free(soon(t)))
 }
 
-// Everybody stands in one queue. What one foreign client means to ours is tested with
-// package client.
+// All contenders share one queue. Package client tests the effects of one foreign client.
 func TestQueue(t *testing.T) {
 	onEach(t, func(t *testing.T, s server) {
 		t.Run("in turn", func(t *testing.T) { t.Parallel(); inTurn(t, s, append([]way{ours}, foreign...)) })
@@ -157,8 +156,8 @@ func TestQueue(t *testing.T) {
 	})
 }
 
-// inTurn has waiters of four ways stand in one queue, and checks that each holds in its
-// turn, alone, whoever came before it. Only shared holders next to each other hold together.
+// inTurn queues waiters of four ways and checks that each holds the lock alone and in
+// turn, whatever its predecessor. Only adjacent shared holders hold it together.
 func inTurn(t *testing.T, s server, ways []way) {
 	const name = "orders/1"
 	etcd := s.etcd(t, "")
@@ -191,9 +190,8 @@ func inTurn(t *testing.T, s server, ways []way) {
 	awaitQueue(t, etcd, name, 0)
 }
 
-// A foreign waiter that dies is passed over, and whoever stood behind it goes on waiting
-// for the holder. One that dies as the holder lets ours in when its lease has ended, not
-// before.
+// A foreign waiter that dies is skipped, and its successor keeps waiting for the holder.
+// If a foreign holder dies, our client gets the lock only once the lease has expired.
 func foreignDie(t *testing.T, s server) {
 	const name = "orders/2"
 	etcd := s.etcd(t, "")

@@ -26,12 +26,11 @@ import (
 	"github.com/fencelock/fencelock/test/testbinary"
 )
 
-// lastRelease is the commit of the release before this one, whose clients and members go
-// on running while a user upgrades.
+// lastRelease is the commit of the previous release, whose clients and members keep
+// running while a user upgrades.
 const lastRelease = "49333e7"
 
-// buildLastRelease builds a program of the last release. oldclient comes with its client
-// only.
+// buildLastRelease builds a program, or oldclient, from the last release's source.
 func buildLastRelease(t *testing.T, program string) (path string) {
 	t.Helper()
 	dir := t.TempDir()
@@ -173,9 +172,8 @@ func mustCount(t *testing.T, c *client.Client, lock string, acknowledged, uncert
 	}
 }
 
-// serveEachOther has holders of each release write by turns with a service of the other
-// one, to which they have handed their sequencer. Once the lock was given back, the service
-// is refused.
+// serveEachOther has each release's holder hand its sequencer to a service of the other
+// release and take turns writing with it. After the unlock, the service is refused.
 func serveEachOther(t *testing.T, s server, old *oldclient) {
 	c, want := s.client(t, ""), 0
 	both := func(holder, service, unlock func() error) {
@@ -207,7 +205,7 @@ func serveEachOther(t *testing.T, s server, old *oldclient) {
 	mustCount(t, c, "shared", want, 0)
 }
 
-// clientLoad counts in a record all the time, from four goroutines.
+// clientLoad keeps incrementing a record from four goroutines.
 type clientLoad struct {
 	acknowledged, uncertain atomic.Int64
 	stop                    func()
@@ -240,9 +238,8 @@ func (l *clientLoad) mustGoOn(t *testing.T) {
 	eventually(t, "the load goes on", func() bool { return l.acknowledged.Load() >= least })
 }
 
-// A cluster of the last release is upgraded, one member after the other, while clients
-// update a record and one holds a lock. Then one member goes back. Nothing that was
-// acknowledged is lost.
+// A cluster of the last release gets a rolling upgrade while clients update a record
+// and one holds a lock. Then one member is downgraded. No acknowledged write is lost.
 func TestRollingUpgrade(t *testing.T) {
 	old, now, dir := buildLastRelease(t, "cmd/fencelock"), testbinary.Path(), t.TempDir()
 	var peers, endpoints []string

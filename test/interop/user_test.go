@@ -21,12 +21,11 @@ import (
 )
 
 const (
-	admin = "root"  // may do everything, and gives others their rights
-	clerk = "clerk" // has the rights on the locks that begin with "orders/", and no others
+	admin = "root"  // may do everything, and grants permissions
+	clerk = "clerk" // may use only the locks under "orders/"
 )
 
-// withUsers turns authentication on, and returns the admin's client. Everybody's password
-// is the own name.
+// withUsers enables authentication and returns the admin's client. Passwords equal names.
 func withUsers(t *testing.T, s server) *clientv3.Client {
 	t.Helper()
 	ctx, etcd := soon(t), s.etcd(t, "")
@@ -42,9 +41,8 @@ func withUsers(t *testing.T, s server) *clientv3.Client {
 	return s.etcd(t, admin)
 }
 
-// Rights on a prefix's locks, fences and records are enough for all that a client does
-// there, whether it logs in itself or stands on a ready client that has; and they are good
-// for nothing next to it.
+// Permissions on a prefix's locks, fences and records allow everything there and nothing
+// elsewhere, whether the client logs in itself or wraps a logged-in etcd client.
 func TestUsers(t *testing.T) {
 	onEach(t, func(t *testing.T, s server) {
 		etcd := withUsers(t, s)
@@ -62,8 +60,8 @@ func TestUsers(t *testing.T) {
 	})
 }
 
-// mustEndWithTheLocks tries everything where the clerk has no rights: it is refused by an
-// error that says so and names what was refused, and leaves nothing behind.
+// mustEndWithTheLocks tries everything where the clerk has no permission. Each call fails
+// with an error that says so and names what was refused, and leaves nothing behind.
 func mustEndWithTheLocks(t *testing.T, s server, etcd *clientv3.Client) {
 	theirs := hold(t, s.client(t, admin), "bills/7")
 	must(t, "put", second(theirs.KV().Put(soon(t), "k", []byte("v"))))
@@ -134,8 +132,8 @@ func everything(t *testing.T, etcd *clientv3.Client) string {
 	return list.String()
 }
 
-// Rights that change while a client waits do not keep it from the lock. One whose rights
-// are taken away is told so: it could wait for ever.
+// A permission change does not keep a waiter from getting the lock. A waiter whose
+// permissions are revoked gets an error, because it would otherwise wait forever.
 func changeRights(t *testing.T, s server, etcd *clientv3.Client) {
 	held := hold(t, s.client(t, clerk), "orders/1")
 	waiting := goLock(s.client(t, clerk), "orders/1")
@@ -154,8 +152,8 @@ func changeRights(t *testing.T, s server, etcd *clientv3.Client) {
 	mustBeDenied(t, "Lock without rights any more", receive(t, got), "orders/1")
 }
 
-// A service's own etcd client serves, whatever the endpoints beside it, also one that is
-// confined to a prefix of its own: all of ours lies there. It is not closed.
+// A service's own etcd client is used regardless of the configured endpoints, and is not
+// closed. If it is confined to a prefix, all our keys are stored there.
 func TestReadyClientInANamespace(t *testing.T) {
 	onEach(t, func(t *testing.T, s server) {
 		inside := s.etcd(t, "")
@@ -204,9 +202,9 @@ func semaphore(t *testing.T, etcd *clientv3.Client, a, b *client.Client) {
 }
 
 // An old server passes a lock from one client to another at once, whether the other has
-// just come or has settled down to wait. With etcd's own recipe a hand-over takes 100 ms.
+// just arrived or has been waiting. With etcd's own recipe a hand-over takes 100 ms.
 func TestHandOver(t *testing.T) {
-	const handOvers, slowest = 31, 40 * time.Millisecond // enough for a median that a few late ones do not move
+	const handOvers, slowest = 31, 40 * time.Millisecond // enough that a few outliers do not move the median
 	s := start(t, "etcd 3.5")
 	etcd, clients := s.etcd(t, ""), []*client.Client{s.client(t, ""), s.client(t, "")}
 	for when, watchers := range map[string]int{"at once": 0, "after a while": 1} {
@@ -229,7 +227,7 @@ func TestHandOver(t *testing.T) {
 	}
 }
 
-// watchers is how many watches the server keeps, by its own count.
+// watchers returns the number of watches that the server reports.
 func (s server) watchers(t *testing.T) (n int) {
 	t.Helper()
 	resp, err := http.Get("http://" + s.endpoint + "/metrics")

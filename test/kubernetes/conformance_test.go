@@ -22,7 +22,7 @@ import (
 
 const operator = "system:serviceaccount:default:operator"
 
-// store has a ConfigMap for each guard, which a key is an entry of.
+// store has one ConfigMap per guard, with one entry per key.
 type store struct {
 	t     testing.TB
 	admin typed.ConfigMapInterface
@@ -35,7 +35,7 @@ type store struct {
 
 type textKey struct{}
 
-// rawText sends the text of a context in the place of a sequencer.
+// rawText sends the context's text instead of a sequencer.
 type rawText struct{ next http.RoundTripper }
 
 func (r rawText) RoundTrip(req *http.Request) (*http.Response, error) {

@@ -20,15 +20,14 @@ import (
 	"sigs.k8s.io/kustomize/kyaml/filesys"
 )
 
-// foreign are the definitions of kinds that the components use, in the modules that
-// serve them.
+// foreign lists the definitions of the kinds that the components use, by module.
 var foreign = map[string][]string{
 	"github.com/cert-manager/cert-manager@v1.21.3": {"deploy/crds/cert-manager.io_certificates.yaml", "deploy/crds/cert-manager.io_issuers.yaml"},
 	"github.com/prometheus-operator/prometheus-operator@v0.93.0": {
 		"example/prometheus-operator-crd/monitoring.coreos.com_podmonitors.yaml"},
 }
 
-// contents are the objects of each file in deploy/kubernetes that is not the fence.
+// contents lists the objects of each file in deploy/kubernetes, except the fence.
 var contents = map[string][]string{
 	"fencelock.yaml": {"StatefulSet fencelock", "Service fencelock-peers", "Service fencelock",
 		"PodDisruptionBudget fencelock", "NetworkPolicy fencelock"},
@@ -37,7 +36,7 @@ var contents = map[string][]string{
 	"backup/backup.yaml":             {"CronJob fencelock-backup", "PersistentVolumeClaim fencelock-backup"},
 }
 
-// install makes the API server know the kinds of a module.
+// install registers a module's kinds with the API server.
 func (s *server) installKinds(t *testing.T, module string, files []string) {
 	t.Helper()
 	out, err := exec.CommandContext(t.Context(), "go", "mod", "download", "-json", module).Output()
@@ -57,8 +56,7 @@ func (s *server) installKinds(t *testing.T, module string, files []string) {
 	}
 }
 
-// render is what kubectl kustomize prints for a kustomization.yaml that lies beside a
-// checkout.
+// render returns kubectl kustomize's output for a kustomization.yaml next to a checkout.
 func render(t *testing.T, kustomization string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -120,8 +118,8 @@ func TestManifests(t *testing.T) {
 	s.wantReachable(t, map[string]string{"fencelock/client": "true"})
 }
 
-// Clients in a labelled namespace are let in, and the certificate has the names that they
-// use for the members.
+// Clients in a labelled namespace are admitted, and the certificate has the names they
+// dial.
 func (s *server) wantReachable(t *testing.T, from map[string]string) {
 	t.Helper()
 	policy, err := s.admin().NetworkingV1().NetworkPolicies("fencelock").Get(t.Context(), "fencelock", meta.GetOptions{})
@@ -159,7 +157,7 @@ func (s *server) wantReachable(t *testing.T, from map[string]string) {
 	}
 }
 
-// A field that no kind has is refused, so the test above sees what is misspelt.
+// An unknown field is rejected, so the test above catches misspellings.
 func TestMisspelt(t *testing.T) {
 	s := api(t)
 	object := `{apiVersion: v1, kind: Service, metadata: {name: misspelt}, spec: {clusterIP: None, publishNotReadyAddress: true}}`

@@ -30,7 +30,7 @@ func block(t testing.TB, with string) string {
 	return ""
 }
 
-// The document's Go code is code of these tests, letter by letter.
+// The document's Go code appears verbatim in these tests.
 func TestDocument(t *testing.T) {
 	files, err := filepath.Glob("*_test.go")
 	must(t, err)

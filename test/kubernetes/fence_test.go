@@ -25,7 +25,7 @@ type write struct {
 	do   func(ctx context.Context) error
 }
 
-// asked performs writes under sequencers, and says which answer was wrong.
+// asked performs writes under sequencers, and reports which answer was wrong.
 type asked struct {
 	*testing.T
 	lock string
@@ -55,7 +55,7 @@ func TestWrites(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		cm.Annotations = nil // as if made anew
+		cm.Annotations = nil // as if recreated
 		cm.Data["balance"] = fmt.Sprint(rand.Int())
 		_, err = c.Update(ctx, cm, meta.UpdateOptions{})
 		return err
@@ -82,7 +82,7 @@ func TestWrites(t *testing.T) {
 
 	cm := &core.ConfigMap{ObjectMeta: meta.ObjectMeta{Name: name}}
 	create := write{"create", func(ctx context.Context) error { _, err := c.Create(ctx, cm, meta.CreateOptions{}); return err }}
-	a.want(nil, 35, create) // the fence went with the object
+	a.want(nil, 35, create) // the fence was deleted with the object
 	a.want(fencing.ErrStale, 34, patch)
 }
 
@@ -124,8 +124,7 @@ func TestStatus(t *testing.T) {
 	}
 }
 
-// A request to scale does not show the object's fence, and so is refused under a
-// sequencer; others scale as before.
+// A scale request lacks the object's fence, so it is refused only if it has a sequencer.
 func TestScale(t *testing.T) {
 	s := api(t)
 	c := s.dynamic(t, s.operator, "apps", "deployments")
@@ -179,8 +178,7 @@ func TestCopiedAnnotations(t *testing.T) {
 	}})
 }
 
-// Others write as before, without a sequencer or under one of another lock, and cannot
-// move the fence.
+// Writers with no sequencer, or another lock's, work as before and cannot move the fence.
 func TestOthers(t *testing.T) {
 	s := api(t)
 	c, others, name := s.configMaps(t, s.operator), s.configMaps(t, admin), s.newAccount(t)
@@ -217,8 +215,8 @@ func TestOthers(t *testing.T) {
 	}
 }
 
-// Objects outside of namespaces are fenced, and overridden, as well; and an administrator
-// can run a controller at home.
+// Cluster-scoped objects can be fenced and overridden too, and an administrator can run a
+// controller locally.
 func TestClusterScope(t *testing.T) {
 	c := kubernetes.NewForConfigOrDie(api(t).fenced(t, admin)).CoreV1().Namespaces()
 	ns, err := c.Create(under(t.Context(), "tenants", 30), &core.Namespace{ObjectMeta: meta.ObjectMeta{GenerateName: "tenant-"}}, meta.CreateOptions{})

@@ -58,7 +58,7 @@ func TestCopiedFence(t *testing.T) { copiedFence(t, api(t)) }
 func copiedFence(t *testing.T, s *server) {
 	c, fences := s.configMaps(t, s.operator), []string{"accounts/42#33 " + operator, "accounts/41#9 " + operator}
 	if s.older {
-		fences = fences[:1] // that of another lock stays
+		fences = fences[:1] // another lock's stays
 	}
 	for _, fence := range fences {
 		cm := &core.ConfigMap{ObjectMeta: meta.ObjectMeta{GenerateName: "child-", Annotations: map[string]string{kubefence.Annotation: fence}}}

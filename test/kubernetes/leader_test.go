@@ -94,8 +94,8 @@ func lead() error {
 	return nil
 }
 
-// Both ways to lose an update: with the fence there is none, and without it there is,
-// which shows that the test can see it.
+// Both ways to lose an update fail with the fence. Without it they succeed, which shows
+// that the test can detect a loss.
 func TestPausedLeader(t *testing.T) {
 	for _, test := range []struct {
 		name             string

@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// role says, in the environment of a process that a test starts, what that is to be.
+// role is the environment variable that tells a child process what to do.
 const role = "FENCELOCK_TEST_ROLE"
 
 func TestMain(m *testing.M) {

@@ -50,8 +50,7 @@ func newQueuedManager(ctx context.Context, cfg *rest.Config, opts ctrl.Options, 
 	return ctrl.NewManager(cfg, opts)
 }
 
-// manager returns one of a kind: "lease", "fencelock", or "no fence", which is what
-// controller-runtime has by itself.
+// manager returns a "lease", "fencelock" or "no fence" (plain controller-runtime) manager.
 func (s *server) manager(ctx context.Context, kind string, opts ctrl.Options) (manager.Manager, error) {
 	cfg := s.config(s.operator)
 	switch kind {
@@ -74,7 +73,7 @@ const (
 	retryPeriod   = time.Second
 )
 
-// manage is one replica of an operator: whoever leads writes every 5 ms.
+// manage is one replica of an operator: the leader writes every 5 ms.
 func manage() error {
 	ctrl.SetLogger(logr.Discard())
 	ctx, s := context.Background(), fromEnvironment()
@@ -108,8 +107,8 @@ func manage() error {
 	return mgr.Start(ctx)
 }
 
-// A manager of controller-runtime is stopped until another leads, and woken: nothing
-// that it writes before it notices is admitted. Without a fence it all is.
+// A controller-runtime manager is paused until another leads, then resumed. The fence
+// refuses all it writes before it notices; without a fence, every write is admitted.
 func TestManager(t *testing.T) {
 	s := api(t)
 	for _, kind := range []string{"lease", "fencelock", "no fence"} {
@@ -132,7 +131,7 @@ func TestManager(t *testing.T) {
 			for {
 				line, err := a.lines.ReadString('\n')
 				if err != nil {
-					break // it has noticed, and ended
+					break // it noticed and exited
 				}
 				if scan(line, &version) && version > overtaken {
 					late++
@@ -154,8 +153,8 @@ func scan(line string, version *int) bool {
 	return err == nil
 }
 
-// Each term has a higher token, also if the Lease was deleted, and none goes on as the
-// next one.
+// Each term has a higher token, even if the Lease was deleted, and none runs into the
+// next.
 func TestTerms(t *testing.T) {
 	s := api(t)
 	leases := s.admin().CoordinationV1().Leases("default")
@@ -194,7 +193,7 @@ func TestTerms(t *testing.T) {
 	}
 }
 
-// Who gives the lead up hands it over, with either lock.
+// A leader that resigns hands over leadership, with either lock.
 func TestRelease(t *testing.T) {
 	s := api(t)
 	locks, err := s.locks()

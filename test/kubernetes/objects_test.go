@@ -42,7 +42,7 @@ func (s *server) configMaps(t testing.TB, token string) typed.ConfigMapInterface
 	return kubernetes.NewForConfigOrDie(s.fenced(t, token)).CoreV1().ConfigMaps("default")
 }
 
-// newAccount makes an object that nobody has fenced yet.
+// newAccount creates an object that nobody has fenced yet.
 func (s *server) newAccount(t testing.TB) string {
 	t.Helper()
 	cm, err := s.admin().CoreV1().ConfigMaps("default").Create(t.Context(),
@@ -51,7 +51,7 @@ func (s *server) newAccount(t testing.TB) string {
 	return cm.Name
 }
 
-// setBalance is what many controllers do: a patch that is not conditional.
+// setBalance sends an unconditional patch, as many controllers do.
 func setBalance(ctx context.Context, c typed.ConfigMapInterface, name, balance string) error {
 	_, err := c.Patch(ctx, name, types.MergePatchType, fmt.Appendf(nil, `{"data":{"balance":%q}}`, balance), metav1.PatchOptions{})
 	return err
@@ -66,8 +66,7 @@ func claim(ctx context.Context, c typed.ConfigMapInterface, name string) (string
 	return cm.Data["balance"], nil
 }
 
-// apply puts the objects of a YAML stream into the cluster, in a namespace where they
-// name none, and returns their kinds and names.
+// apply applies a YAML stream with a default namespace, and returns the kinds and names.
 func (s *server) apply(t testing.TB, namespace, stream string) []string {
 	t.Helper()
 	documents := yamlutil.NewYAMLReader(bufio.NewReader(strings.NewReader(stream)))
@@ -97,8 +96,7 @@ func (s *server) apply(t testing.TB, namespace, stream string) []string {
 	}
 }
 
-// applyOne does what kubectl apply --server-side does. A field that the API server does
-// not know, or that stands there twice, is an error.
+// applyOne is like kubectl apply --server-side. Unknown or duplicate fields are errors.
 func (s *server) applyOne(t testing.TB, namespace string, document []byte) error {
 	t.Helper()
 	object := &unstructured.Unstructured{}

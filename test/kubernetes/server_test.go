@@ -31,7 +31,7 @@ import (
 
 const (
 	top     = "../.."
-	startup = 2 * time.Minute // for what has no bound of its own to show
+	startup = 2 * time.Minute // for steps whose duration is not under test
 	admin   = "admin-token"
 )
 
@@ -61,8 +61,8 @@ func api(t testing.TB) *server {
 	return started
 }
 
-// olderAPI is an API server of its own that behaves as the oldest version that it can,
-// and does not know MutatingAdmissionPolicy.
+// olderAPI is a separate API server that emulates the oldest version it can, which
+// lacks MutatingAdmissionPolicy.
 func olderAPI(t testing.TB) *server {
 	t.Helper()
 	s := &server{older: true}
@@ -71,11 +71,10 @@ func olderAPI(t testing.TB) *server {
 	return s
 }
 
-// version is that of the API server: Kubernetes' own modules have the same, with 0 for 1.
+// version is the API server's version. Kubernetes' modules use the same, with v0 for v1.
 const version = "1.37.2"
 
-// build returns the path of the API server, built with Kubernetes' modules as its go.mod
-// has them.
+// build returns the path of the API server, built with the module versions in its go.mod.
 func build() (string, error) {
 	p := tools.Program{Package: "k8s.io/kubernetes/cmd/kube-apiserver", Module: "k8s.io/kubernetes@v" + version}
 	for module := range strings.FieldsSeq(`api apiextensions-apiserver apimachinery apiserver cli-runtime client-go cloud-provider
@@ -107,7 +106,7 @@ func (s *server) sibling(t testing.TB) *server {
 	return second
 }
 
-// runMember runs what keeps the objects, and writes down who is known.
+// runMember runs the member that stores the objects, and writes the list of known users.
 func (s *server) runMember(t testing.TB) (err error) {
 	if s.dir, err = os.MkdirTemp("", "fencelock-kubernetes-"); err != nil {
 		return err
@@ -152,7 +151,7 @@ func (s *server) run(t testing.TB, flags ...string) error {
 	return s.process.Start()
 }
 
-// writeKey makes the key that signs the tokens of service accounts.
+// writeKey creates the key that signs the tokens of service accounts.
 func writeKey(path string) error {
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
@@ -211,7 +210,7 @@ func (s *server) install(t testing.TB) {
 	s.operator = s.account(t, "operator")
 }
 
-// account makes a service account and returns its token.
+// account creates a service account and returns its token.
 func (s *server) account(t testing.TB, name string) string {
 	t.Helper()
 	accounts := s.admin().CoreV1().ServiceAccounts("default")

@@ -2,18 +2,16 @@
 // model for porcupine: is there an order of the operations, each at one moment between its
 // call and its return, in which every answer is correct?
 //
-// It does not know about clients, faults or files: a history is a slice of [Op]. Refused
-// operations are not part of it.
+// It knows no clients, faults or files: a history is a slice of [Op], without refusals.
 //
-// The state is the fence (the highest token admitted) and what was written last. Reads and
-// writes have a token. It is admitted if it is not below the fence, and raises the fence.
-// This includes reads, because an older holder must not overwrite what a newer one has
-// read. A read shows what was written last; of a list, all items, in order. An append names
-// the item before it, as its writer has read it: after any other item, an update would be
-// lost. Each guard and key has its own history.
+// The state is the fence (the highest token admitted) and the last write. An operation is
+// admitted if its token is not below the fence, and raises it. Reads do too, because an
+// older holder must not overwrite what a newer one has read. A read shows the last write,
+// or all of a list's items in order. An append names the last item its writer read;
+// following any other item would lose an update. Each guard and key has its own history.
 //
-// An operation with an unknown outcome may have been applied or not, at any moment from
-// its call to its return, which may be never, but only while its token is not below the
+// An operation with an unknown outcome may take effect at any time between its call and
+// its return (possibly never), or not at all, but only while its token is not below the
 // fence.
 //
 // Porcupine's memory use grows with the square of a history's length. So a history is cut
@@ -294,7 +292,7 @@ func bound(ops []Op) {
 	}
 }
 
-// cutHistory cuts one key's operations, in the order of their calls.
+// cutHistory cuts one key's operations, in call order.
 func cutHistory(ops []Op) []part {
 	p := part{}
 	if ops[0].Kind == Forget {

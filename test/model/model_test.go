@@ -90,8 +90,8 @@ func TestWrongHistories(t *testing.T) {
 	})
 }
 
-// A long history is cut, so the time to check it only grows with its length. One wrong
-// operation is found, in whichever part it is.
+// A long history is cut, so checking takes linear time. A wrong operation is found in
+// any part.
 func TestCuttingHidesNothing(t *testing.T) {
 	for _, at := range []int{10, 3_000, 9_990} {
 		var ops []Op

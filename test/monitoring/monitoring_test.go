@@ -1,5 +1,5 @@
-// Package monitoring tests what deploy/ has for Prometheus and Grafana against a
-// real member's /metrics.
+// Package monitoring tests deploy/'s Prometheus and Grafana files on a real member's
+// /metrics.
 package monitoring
 
 import (
@@ -81,7 +81,7 @@ func fill(t *testing.T, files map[string][]byte) (dir string) {
 	return dir
 }
 
-// Alerts and panels ask for metrics that there are.
+// Alerts and panels query only metrics that exist.
 func TestMetricsExist(t *testing.T) {
 	names := scraped(t)
 	for _, file := range []string{"prometheus/alerts.yaml", "grafana/fencelock.json"} {
@@ -145,7 +145,7 @@ type pod struct {
 	}
 }
 
-// targets are those of a pod, one for each port, as Prometheus' discovery words them.
+// targets lists a pod's targets, one per port, as Prometheus discovery reports them.
 func (p pod) targets(name, namespace string) (list []map[string]any) {
 	for _, port := range p.Spec.Containers[0].Ports {
 		labels := map[string]string{
@@ -180,13 +180,13 @@ func scrapes(t *testing.T, dir, config string) (found []string) {
 	return found
 }
 
-// The configurations give members the job that the alerts are for.
+// The configurations give members the job that the alerts expect.
 func TestScrapedAsTheJobOfTheAlerts(t *testing.T) {
 	if got, want := fmt.Sprint(scrapes(t, filepath.Join(deploy, "prometheus"), "prometheus.yaml")), "a.example:2381 fencelock "; !strings.Contains(got, want) {
 		t.Errorf("hosts: scrapes %s, want %q and more", got, want)
 	}
 
-	// Debian's Prometheus cannot ask Kubernetes: it gets the manifest's pods from a file.
+	// Debian's Prometheus cannot query Kubernetes: it gets the manifest's pods from a file.
 	var set struct{ Spec struct{ Template pod } }
 	manifest, _, _ := bytes.Cut(read(t, "kubernetes/fencelock.yaml"), []byte("\n---\n"))
 	must(t, yaml.Unmarshal(manifest, &set))

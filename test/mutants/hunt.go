@@ -19,13 +19,13 @@ type hunt struct {
 	sound  map[string]error // by a hunter's arguments: nil if it passes without a mutant
 }
 
-// hunter returns what it objects to in the source with an overlay, or nothing.
+// hunter returns the failures it finds in the source with an overlay, if any.
 type hunter struct {
 	run  func(ctx context.Context, overlay string, args []string) (objection string, err error)
 	args []string
 }
 
-// kill has all hunters hunt the mutant at i, and returns their objections.
+// kill runs all hunters on the mutant at i and returns their failures.
 func (h hunt) kill(ctx context.Context, i int, hunters []hunter) (objections []string, err error) {
 	overlay, err := h.overlay(i)
 	if err != nil {
@@ -55,7 +55,7 @@ func (h hunt) kill(ctx context.Context, i int, hunters []hunter) (objections []s
 	return objections, nil
 }
 
-// overlay writes the changed files, and what go's -overlay flag reads.
+// overlay writes the changed files and the file for go's -overlay flag.
 func (h hunt) overlay(i int) (path string, err error) {
 	root, err := os.Getwd()
 	if err != nil {
@@ -76,7 +76,7 @@ func (h hunt) overlay(i int) (path string, err error) {
 	return path, errors.Join(err, os.WriteFile(path, list, 0o600))
 }
 
-// mutate returns the texts of the files below root that the mutant at i changes.
+// mutate returns the contents of the files below root that the mutant at i changes.
 func mutate(root string, i int) (map[string]string, error) {
 	texts := map[string]string{}
 	for _, m := range mutants[i:] {
@@ -91,7 +91,7 @@ func mutate(root string, i int) (map[string]string, error) {
 			texts[m.file] = string(text)
 		}
 		if n := strings.Count(texts[m.file], m.old); n != 1 {
-			return nil, fmt.Errorf("%s has the text of mutant %q %d times, want once: if the source has changed, change test/mutants/list.go with it:\n%s", m.file, m.name, n, m.old)
+			return nil, fmt.Errorf("%s contains the text of mutant %q %d times, want once: if the source has changed, update test/mutants/list.go:\n%s", m.file, m.name, n, m.old)
 		}
 		texts[m.file] = strings.Replace(texts[m.file], m.old, m.new, 1)
 	}
@@ -117,13 +117,13 @@ func (h hunt) test(ctx context.Context, overlay string, args []string) (string, 
 	}
 	names := failed.FindAllStringSubmatch(text, -1)
 	if names == nil {
-		return args[0] + ", which did not come to its end", nil
+		return args[0] + ", which did not finish", nil
 	}
 	return args[0] + " " + names[len(names)-1][1], nil
 }
 
-// chaos runs test/chaos, whose clients and members are both built with the overlay. What
-// is hit when is chance, so it may hunt twice.
+// chaos runs test/chaos, whose clients and members are both built with the overlay.
+// Fault timing is random, so it may run twice.
 func (h hunt) chaos(ctx context.Context, overlay string, args []string) (string, error) {
 	program, report := filepath.Join(h.folder, "chaos"), filepath.Join(h.folder, "chaos.json")
 	if text, err := run(ctx, "go", "build", "-overlay="+overlay, "-ldflags=-s -w", "-o", program, "./test/chaos"); err != nil {
@@ -132,7 +132,7 @@ func (h hunt) chaos(ctx context.Context, overlay string, args []string) (string,
 	for tries := 1; ; tries++ {
 		_ = os.Remove(report)
 		text, err := run(ctx, program, append([]string{"-json=" + report, "-overlay=" + overlay}, args...)...)
-		written, _ := os.ReadFile(report) // missing if the run could not be made
+		written, _ := os.ReadFile(report) // missing if the run could not start
 		if objections := broken(written); len(objections) > 0 {
 			return "chaos: " + strings.Join(objections, ", "), nil
 		}
@@ -145,8 +145,8 @@ func (h hunt) chaos(ctx context.Context, overlay string, args []string) (string,
 	}
 }
 
-// broken lists the checks in a report of test/chaos that saw a promise broken: not those
-// that had nothing to look at, nor the one that fails if the run could not be made.
+// broken lists the checks in a test/chaos report that found a violation. It omits those
+// that examined nothing, and the one that fails if the run did not finish.
 func broken(report []byte) (names []string) {
 	var run struct {
 		Checks []struct {

@@ -1,16 +1,16 @@
 package main
 
-// mutant is a small change of the source that opens one hole of the protocol. The next
-// mutants without a name are further changes of the same one.
+// mutant is a small source change that opens one hole in the protocol. Unnamed entries
+// that follow it are further changes of the same mutant.
 type mutant struct {
 	name     string
-	tests    string   // that must fail: a package, and their names as in go test -run
+	tests    string   // tests that must fail: a package and a go test -run pattern
 	chaos    []string // arguments of a run of test/chaos that must find it, too
 	file     string
 	old, new string // old occurs once in the file
 }
 
-// Runs of test/chaos that meet some hole with near certainty within seconds.
+// Runs of test/chaos that almost certainly hit a given hole within seconds.
 var (
 	pauses           = storm("0.4", "^SIGSTOP of (a holder|two clients)$", "kv,sql,redis,file", "counter,list,set")
 	kvStandstills    = storm("0.4", "^a client stands still between its reads and its writes$", "kv", "counter,set")
@@ -18,10 +18,10 @@ var (
 	restores         = storm("0.1", "^all disks are lost, a snapshot is restored$", "kv,file", "counter")
 	secondRestores   = storm("0.4", "one snapshot is restored twice$", "kv,file", "counter")
 	emptyStarts      = storm("0.1", "^all disks are lost, an empty cluster has a token floor$", "kv,file", "counter")
-	peace            = storm("0.2", "^history is compacted$", "kv", "counter,set") // nothing that could cost anybody anything
+	peace            = storm("0.2", "^history is compacted$", "kv", "counter,set") // only harmless faults
 	heldReplies      = storm("0.4", "^requests or replies are held", "kv", "counter,list,set,bank")
 
-	// No locks that are taken together: one that is stuck would take the others along.
+	// No locks are taken together: one stuck lock would block the others.
 	heldEvents = storm("0.5", "^requests or replies are held", "kv", "counter,list,bank")
 
 	// Holders learn late that their locks are broken.
@@ -33,7 +33,7 @@ func storm(minutes, faults, targets, workloads string) []string {
 }
 
 var mutants = []mutant{
-	// fencing/kv/journal: a write lands twice, or its writer is told something else than the store knows.
+	// fencing/kv/journal: a write lands twice, or its writer is told the wrong outcome.
 	{"first transaction of a seal has writes", "./fencing/kv/journal TestNothingLandsOnceItsSealIsDeleted", nil, "fencing/kv/journal/commit.go",
 		"		if err := j.putSeal(); err != nil {\n			j.refuseAll(batch, err)\n			return\n		}\n", ""},
 	{"key of a deleted seal used again", "./fencing/kv/journal TestNothingLandsOnceItsSealIsDeleted", nil, "fencing/kv/journal/commit.go",
@@ -63,7 +63,7 @@ var mutants = []mutant{
 	{"reads do not wait for what was given up", "./fencing/kv/journal TestSettleWaitsForEveryWriteOfATransaction", nil, "fencing/kv/journal/journal.go",
 		"if w.unawaited && !w.finished()", "if w.unawaited && w.done == nil"},
 
-	// client.Update: updates are lost, or a released lock is.
+	// client.Update: an update or a released lock is lost.
 	{"update without a claim overlooks holders", "./client TestUpdatesAmidEverything", nil, "client/update.go",
 		`clientv3.Compare(clientv3.CreateRevision(s.space.Queue(name)), "=", 0)`,
 		`clientv3.Compare(clientv3.CreateRevision(s.space.Queue(name)), ">", -1)`},
@@ -92,7 +92,7 @@ var mutants = []mutant{
 	{"released lock still looks taken", "./client TestRelease", nil, "client/acquire.go",
 		"if err := c.settle(ctx, name); err != nil {", "if err := ctx.Err(); err != nil {"},
 
-	// fencing/kv: somebody is admitted who must be refused.
+	// fencing/kv: a request that must be refused is admitted.
 	{"read past the fence", "./fencing/kv TestEveryOperationIsFenced", pauses, "fencing/kv/request.go",
 		"ifs, reads := append(kv.alive(), req.ifs...),", "ifs, reads := req.ifs,"},
 	{"write past the fence", "./fencing/kv TestNextHolderComesAtAnyMoment", kvStandstills, "fencing/kv/request.go",
@@ -158,7 +158,7 @@ var mutants = []mutant{
 	{"broken claim not noticed", "./client TestBrokenClaimIsNoticed", nil, "client/lease/keys.go",
 		"if !there[key] {", `if !there[key] && key == "" {`},
 
-	// client: Unlock and Break end locks that they must not, or say that they did.
+	// client: Unlock and Break end locks that they must not, or falsely report success.
 	{"unlock without compare", "./client TestUnlockOfABrokenLockIsLost|TestUnlockFindsThatTheClaimIsGone", breaks, "client/claim.go",
 		`clientv3.Compare(clientv3.CreateRevision(c.key), "=", int64(c.token))`, `clientv3.Compare(clientv3.CreateRevision(c.key), ">", -1)`},
 	{"uncertain unlock reported as success", "./client TestHandOverThatLandsAfterItsUnlockWasGivenUp", nil, "client/handle.go",
@@ -181,7 +181,7 @@ var mutants = []mutant{
 	{"break overwrites a fence that moves", "./client TestBreakWhileTheFenceMoves", nil, "client/break.go",
 		"		ifs = append(ifs, clientv3.Compare(clientv3.ModRevision(v.fenceKey), \"=\", v.fence.GetModRevision()))\n", ""},
 
-	// client: claims are put wrongly.
+	// client: claims are written incorrectly.
 	{"enqueue onto an existing key", "./client TestExistingClaimIsNotAdopted", nil, "client/claim.go",
 		`clientv3.Compare(clientv3.CreateRevision(c.key), "=", 0)`, `clientv3.Compare(clientv3.CreateRevision(c.key), ">", -1)`},
 	{"claim names the revision of its grant", "./client TestTokenIsOfTheEnqueue|TestTokenIsTheCreateRevisionOfTheClaim", peace, "client/handle.go",
@@ -192,7 +192,7 @@ var mutants = []mutant{
 	{"semaphore's limit not compared", "./client TestSemaphoreWithAnotherLimit|TestSemaphoreLimitIsChanged", nil, "client/acquire.go",
 		"		if c.Kind == claims.Permit {\n			w.If", "		if c.Kind == claims.Permit && c.Limit < 0 {\n			w.If"},
 
-	// client: a lock is granted to somebody who does not hold it, or never.
+	// client: a lock is granted to the wrong client, or never.
 	{"predecessor checked by existence", "./client TestForeignKeyThatComesBackKeepsNobodyWaiting", heldEvents, "client/wait.go",
 		`clientv3.Compare(clientv3.CreateRevision(ahead.Key), "=", int64(ahead.Token))`, `clientv3.Compare(clientv3.CreateRevision(ahead.Key), ">", 0)`},
 	{"grant without one's own claim", "./client TestWaiterDeletedWithTheHolderIsLost", nil, "client/wait.go",
@@ -215,7 +215,7 @@ var mutants = []mutant{
 	{"watch begun without a look", "./client TestLockThatIsFreedBeforeTheWatch", nil, "client/wait.go",
 		"	stale := since > at.revision //", "	stale := since < 0 //"},
 
-	// cluster/snapshot: after a restore, old holders are believed.
+	// cluster/snapshot: after a restore, old holders are still admitted.
 	{"restore without a floor", "./cluster/snapshot TestRestoreTwiceRises", restores, "cluster/snapshot/clock.go",
 		"return clock, false", "return revision + 1, false"},
 	{"restore's floor without the clock", "./cluster/snapshot TestRestoreTwiceRises", nil, "cluster/snapshot/clock.go",

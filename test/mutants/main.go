@@ -1,12 +1,11 @@
-// Mutants proves that the tests would notice. For each hole that fencelock's protocol
-// closes, it opens the hole again by one small change of the source (see list.go), and
-// runs the tests that must object, and for some mutants test/chaos as well:
+// Mutants proves that the tests catch protocol bugs. It reopens each hole that the
+// protocol closes with one small source change (see list.go), and runs the tests that
+// must fail, and for some mutants test/chaos as well:
 //
 //	go run ./test/mutants [-run REGEX] [-chaos=false | -tests=false]
 //
-// The source is never touched: the go command reads the changed files in place of the
-// others (-overlay). Whatever must object to a mutant must pass without it first. Mutants
-// exits with 1 unless all are killed.
+// The source is never modified: the go command reads the changes through -overlay. Each
+// test must first pass without the mutant. Mutants exits with 1 unless all are killed.
 package main
 
 import (
@@ -23,9 +22,9 @@ import (
 )
 
 func main() {
-	which := flag.String("run", "", "only the mutants whose names match")
-	tests := flag.Bool("tests", true, "run the tests that must kill them")
-	chaos := flag.Bool("chaos", true, "run test/chaos on those that it must kill")
+	which := flag.String("run", "", "run only mutants whose names match this regular expression")
+	tests := flag.Bool("tests", true, "run the tests that must kill each mutant")
+	chaos := flag.Bool("chaos", true, "run test/chaos on the mutants that it must kill")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -67,7 +66,7 @@ func judge(ctx context.Context, which *regexp.Regexp, tests, chaos bool) error {
 	}
 	fmt.Printf("mutants: %d, survived: %d\n", judged, survived)
 	if judged == 0 || survived > 0 {
-		return errors.New("want some mutants, and all killed")
+		return errors.New("want at least one mutant and no survivors")
 	}
 	return nil
 }

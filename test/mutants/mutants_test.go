@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// Whoever changes the source or its tests learns here which mutant has to follow.
+// After a change to the source or its tests, this reports which mutants need updating.
 func TestMutantsFitTheSource(t *testing.T) {
 	const root = "../.."
 	seen := map[string]bool{}
@@ -44,7 +44,7 @@ func TestMutantsFitTheSource(t *testing.T) {
 	}
 }
 
-// Only a broken promise kills.
+// Only a violation kills a mutant.
 func TestBroken(t *testing.T) {
 	got := broken([]byte(`{"checks": [
 		{"name": "kept", "counted": 5},

@@ -73,7 +73,7 @@ type chunk struct {
 	at    time.Time
 }
 
-// read goes on while the direction is held, so that what the sender sends is counted.
+// read continues while the direction is held, so that what the sender sends is counted.
 func (l *link) read(from *net.TCPConn, to chan<- chunk, count *atomic.Int64) {
 	for {
 		buf := make([]byte, chunkSize)
@@ -136,8 +136,7 @@ func (l *link) deliver(to *net.TCPConn, c chunk, direction func(faults) mode) bo
 	}
 }
 
-// attempt delivers as much of c as it can within patience. The proxy's mu must be
-// read-locked.
+// attempt delivers what it can of c within patience. The proxy's mu must be read-locked.
 func (l *link) attempt(to *net.TCPConn, c *chunk, m mode) (done bool, err error) {
 	if m == drop {
 		l.torn = true

@@ -18,7 +18,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// patient is how long something may take that takes milliseconds on an idle machine.
+// patient is the timeout for steps that take milliseconds on an idle machine.
 const patient = 30 * time.Second
 
 type end struct {

@@ -1,5 +1,4 @@
-// Package netfault is a TCP proxy for tests. It sits between a client and a member, and
-// breaks the connection between them on demand.
+// Package netfault is a test proxy that breaks client-member TCP connections on demand.
 //
 //	client ── up ──▶ proxy ── up ──▶ member
 //	       ◀─ down ─       ◀─ down ─
@@ -16,18 +15,17 @@
 //
 // Delay and Refuse can be combined with these, and last until Pass. Reset happens once.
 //
-// A fault affects open connections at once: after Stall has returned, the proxy writes
-// nothing to any socket until the next call. The other side may still read what a kernel
-// had already accepted.
+// A fault affects open connections at once: after Stall returns, the proxy writes nothing
+// until the next call. The peer may still read what a kernel had already accepted.
 //
 // Held bytes are not lost. They, and the end of the stream after them, are delivered in
 // order when the direction passes again. The proxy holds about 2 MiB per connection and
 // direction. Then it stops reading, and TCP slows down the sender.
 //
-// The counters count everything that the proxy has read from a sender, including held and
-// lost bytes. So a test that stalls replies can use AwaitDown to wait for the member's
-// answer. HTTP/2 sends bytes of its own (settings, pings, window updates), so a counter
-// shows that something was sent, not what.
+// The counters include everything the proxy has read, even held and lost bytes, so a test
+// that stalls replies can use AwaitDown to wait for the member's answer. HTTP/2 adds its
+// own bytes (settings, pings, window updates), so a counter shows only that something was
+// sent.
 package netfault
 
 import (
@@ -41,8 +39,7 @@ import (
 	"time"
 )
 
-// Proxy is one listening address and its connections. All methods are safe for concurrent
-// use.
+// Proxy is one listening address and its connections. It is safe for concurrent use.
 type Proxy struct {
 	target                string
 	listener              *net.TCPListener
@@ -50,8 +47,8 @@ type Proxy struct {
 	running               sync.WaitGroup
 	failed                error // why accept ended before Close; may be read when running is done
 
-	// mu is read-locked during each write to a socket, so whoever locks it to change the
-	// faults waits for those under way.
+	// mu is read-locked during socket writes, so changing the faults waits for those in
+	// progress.
 	mu      sync.RWMutex
 	faults  faults
 	changed chan struct{} // closed and replaced when faults changes
@@ -67,7 +64,7 @@ const (
 	drop
 )
 
-// faults is what the proxy does to its connections. The zero value means nothing.
+// faults is what the proxy does to its connections. The zero value means no faults.
 type faults struct {
 	up, down mode
 	delay    time.Duration
@@ -102,8 +99,8 @@ func Listen(address, target string) (*Proxy, error) {
 	return p, nil
 }
 
-// Close ends the proxy, and resets its connections. The error is the reason if it had
-// stopped listening before. It may be called twice.
+// Close stops the proxy and resets its connections. If the proxy had already stopped
+// listening, Close returns the reason. It may be called twice.
 func (p *Proxy) Close() error {
 	p.mu.Lock()
 	p.closed = true
@@ -121,8 +118,7 @@ func (p *Proxy) Addr() string { return p.listener.Addr().String() }
 // DropReplies are reset, because a stream with a gap cannot continue.
 func (p *Proxy) Pass() { p.change(func(f *faults) { *f = faults{} }) }
 
-// Stall holds everything, in both directions. New connections are accepted, but hang as
-// well.
+// Stall holds everything in both directions. New connections are accepted but hang too.
 func (p *Proxy) Stall() { p.change(func(f *faults) { f.up, f.down = hold, hold }) }
 
 // StallReplies passes requests and holds replies.
@@ -136,13 +132,11 @@ func (p *Proxy) StallRequests() { p.change(func(f *faults) { f.up, f.down = hold
 // that ends the dropping (Pass, or any of the stalls) resets those that lost something.
 func (p *Proxy) DropReplies() { p.change(func(f *faults) { f.up, f.down = pass, drop }) }
 
-// Delay delivers every chunk d after it arrived, in each direction, until Pass. A chunk
-// is the result of one read. Chunks do not wait for each other, so the throughput stays
-// the same.
+// Delay delivers every chunk (the result of one read) d after it arrived, in each
+// direction, until Pass. Chunks do not wait for each other, so throughput is unchanged.
 func (p *Proxy) Delay(d time.Duration) { p.change(func(f *faults) { f.delay = d }) }
 
-// Refuse resets new connections as soon as they are made, until Pass. Open connections
-// continue.
+// Refuse immediately resets new connections, until Pass. Open connections continue.
 func (p *Proxy) Refuse() { p.change(func(f *faults) { f.refuse = true }) }
 
 // Reset closes every connection on both sides with a TCP reset. Held bytes are lost.
@@ -173,8 +167,8 @@ func (p *Proxy) BytesUp() int64 { return p.up.Load() }
 // BytesDown returns the number of bytes that the target has sent since New.
 func (p *Proxy) BytesDown() int64 { return p.down.Load() }
 
-// AwaitConnections waits until at least n connections have been made since New, including
-// refused and ended ones.
+// AwaitConnections waits for at least n connections since New, even refused or closed
+// ones.
 func (p *Proxy) AwaitConnections(ctx context.Context, n int) error {
 	return reach(ctx, "connections", &p.connections, int64(n))
 }
@@ -223,5 +217,5 @@ func (p *Proxy) accept() {
 	}
 }
 
-// abort closes a connection with a reset instead of an orderly end.
+// abort closes a connection with a reset instead of a clean shutdown.
 func abort(conn *net.TCPConn) error { return errors.Join(conn.SetLinger(0), conn.Close()) }

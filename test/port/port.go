@@ -17,17 +17,16 @@ const (
 	block = 200
 )
 
-// given is the state of Free. A process has blocks of ports to itself: it listens on the
-// first port of each until it ends. So no other test takes a port whose first user does
-// not listen yet, or is about to restart.
+// given is the state of Free. A process reserves a block of ports by listening on the
+// first until it exits, so no other test takes a port whose user is still starting or
+// restarting.
 var given struct {
 	sync.Mutex
 	guards []net.Listener
 	next   int // a multiple of block: a new block is needed
 }
 
-// Free returns a loopback port that is not in use, and that no earlier call has returned,
-// in this process or in another one that still runs.
+// Free returns an unused loopback port that it has not yet returned in any live process.
 func Free() (int, error) {
 	given.Lock()
 	defer given.Unlock()

@@ -1,6 +1,6 @@
-// Package rules holds the house rules as tests: who may import whom, how large things may
-// grow, what a file must say and must not say, and what lies at the top of the tree. Each
-// rule has a sample that it must object to.
+// Package rules tests the house rules: allowed imports, size limits, required and
+// forbidden file contents, and the top of the tree. Each rule has a sample that it must
+// reject.
 package rules
 
 import (
@@ -17,7 +17,7 @@ const (
 	module = "github.com/fencelock/fencelock"
 )
 
-// To link is to import, directly or through others. Tests are left out.
+// To link is to import, directly or transitively. Tests are ignored.
 var importRules = []struct {
 	name     string
 	of       string // packages, see matches
@@ -104,8 +104,8 @@ func breaches(imports map[string][]string, of, verb, what string) (chains []stri
 	return chains
 }
 
-// matches reports whether the last of the patterns that fits a package has no minus. A
-// pattern is "std", an import path, or a path in this module ("./client"), which may have
+// matches reports whether the last pattern that matches a package has no minus. A pattern
+// is "std", an import path, or a path in this module ("./client"), which may have
 // path.Match's wildcards or end in "/..." (it and all below).
 func matches(pkg, patterns string) (in bool) {
 	for _, pattern := range strings.Fields(patterns) {

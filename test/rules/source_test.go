@@ -144,7 +144,7 @@ func readFile(t *testing.T, elem ...string) string {
 	return string(text)
 }
 
-// readIgnored reads .gitignore as far as it is used here: names and wildcards.
+// readIgnored parses the subset of .gitignore used here: names and wildcards.
 func readIgnored(t *testing.T) func(name string) bool {
 	t.Helper()
 	patterns := strings.Fields(readFile(t, root, ".gitignore"))
@@ -168,7 +168,7 @@ func longFiles(s source) []string {
 	return []string{fmt.Sprintf("%s: %d lines, want at most %d", s.path, lines, limit)}
 }
 
-// longFunctions counts a function literal with the function that it stands in.
+// longFunctions counts a function literal as part of its enclosing function.
 func longFunctions(s source) (objections []string) {
 	if s.isTest() || ast.IsGenerated(s.file) {
 		return nil
@@ -221,8 +221,7 @@ func (s source) uses(pkg, name, objection string) (objections []string) {
 	return objections
 }
 
-// undocumentedPackages wants a comment where godoc shows it: in a file that is no test, if
-// the package has any.
+// undocumentedPackages wants a comment where godoc shows it: in a non-test file, if any.
 func undocumentedPackages(sources []source) (objections []string) {
 	documented, hasCode := map[string]bool{}, map[string]bool{}
 	for _, s := range sources {
@@ -241,7 +240,7 @@ func undocumentedPackages(sources []source) (objections []string) {
 	return objections
 }
 
-// topLevel is all that is stored at the top of the tree; not everything must be there.
+// topLevel lists what is allowed at the top of the tree; entries may be absent.
 var topLevel = []string{
 	"client", "cluster", "cmd", "config", "deploy", "docs", "fencing", "test",
 	"CHANGELOG.md", "Dockerfile", "LICENSE", "Makefile", "README.md", "go.mod", "go.sum",
@@ -261,7 +260,7 @@ func TestTree(t *testing.T) {
 	}
 }
 
-// The examples in README.md and docs/go.md are tested, letter by letter.
+// The examples in README.md and docs/go.md are tested verbatim.
 func TestExamples(t *testing.T) {
 	tested := readFile(t, root, "client/readme_test.go") + readFile(t, root, "docs/examples/payments/main.go") + readFile(t, root, "docs/examples/payments/payments_test.go")
 	for _, page := range []string{"README.md", "docs/go.md"} {

@@ -1,11 +1,10 @@
 // Package s3 shows how s3fence works with two SDKs, aws-sdk-go-v2 and minio-go, and
-// tests it with both on a real server, versitygw. It is a module of its own, so that
-// neither the SDKs nor the server are among fencelock's dependencies. From the top of
-// the tree:
+// tests both on a real server, versitygw. It is a separate module, so that fencelock
+// depends on neither the SDKs nor the server. From the top of the tree:
 //
 //	go test -C test/s3 -timeout 20m .
 //
-// It needs Linux. The first time, that builds two versions of the server, which takes some minutes.
+// It needs Linux. The first run takes minutes to build two versions of the server.
 package s3
 
 import (

@@ -9,8 +9,7 @@ import (
 	"github.com/minio/minio-go/v7"
 )
 
-// viaMinIO is a bucket by minio-go. The client must send a put once:
-// minio.Options{MaxRetries: 1}.
+// viaMinIO uses minio-go. The client must not retry puts: minio.Options{MaxRetries: 1}.
 type viaMinIO struct {
 	*minio.Client
 	bucket string

@@ -38,7 +38,7 @@ func TestConformance(t *testing.T) {
 	}
 }
 
-// Both versions refuse a put whose condition does not hold, when it comes alone.
+// Without concurrent puts, both versions refuse a put whose condition fails.
 func TestCheck(t *testing.T) {
 	for name, c := range map[string]struct {
 		program func() (string, error)
@@ -82,7 +82,7 @@ func (c *cut) RoundTrip(r *http.Request) (*http.Response, error) {
 	return c.RoundTripper.RoundTrip(r)
 }
 
-// each runs a test with each SDK as it comes, which is to say with its retries.
+// each runs a test with each SDK's defaults, including its retries.
 func each(t *testing.T, test func(t *testing.T, c *cut, o *s3fence.Object)) {
 	folder := t.TempDir()
 	server := start(t, versitygw, folder)
@@ -122,7 +122,7 @@ func holds(t *testing.T, o *s3fence.Object, text string) {
 	}
 }
 
-// The put was applied, and the client that sends it again is told 412.
+// The put was applied, and the client that retries it gets 412.
 func TestLostAnswer(t *testing.T) {
 	each(t, func(t *testing.T, c *cut, o *s3fence.Object) {
 		write(t, o, "a")
@@ -140,7 +140,7 @@ func TestLostAnswer(t *testing.T) {
 	})
 }
 
-// A put that the network kept arrives when the object holds what it held before.
+// A delayed put arrives after the object has returned to its earlier contents.
 func TestLateDuplicate(t *testing.T) {
 	each(t, func(t *testing.T, c *cut, o *s3fence.Object) {
 		write(t, o, "a")
@@ -163,8 +163,7 @@ func TestLateDuplicate(t *testing.T) {
 	})
 }
 
-// What docs/fencing.md says of readers that know nothing of the fence. JSON and
-// YAML are tested with the package.
+// Readers unaware of the fence work as docs/fencing.md says. s3fence tests JSON and YAML.
 func TestReadersOutsideTheFence(t *testing.T) {
 	bucket := &s3test.Bucket{}
 	o := open(t, bucket)
@@ -188,7 +187,7 @@ func TestReadersOutsideTheFence(t *testing.T) {
 const (
 	user, password = "user", "password"
 	region         = "us-east-1"
-	endpoint       = "gateway.test" // no address: the transport leads to the socket
+	endpoint       = "gateway.test" // not a real address: the transport dials the socket
 )
 
 // versions of the server; the first time, each takes a minute or more to build.
@@ -201,13 +200,13 @@ func gatewayProgram(version string) func() (string, error) {
 	return tools.Program{Package: "github.com/versity/versitygw/cmd/versitygw", Module: "github.com/versity/versitygw@v" + version}.Build
 }
 
-// start starts a server on a folder, which several may share, until the test ends. It is
-// reached by a socket in a folder of its own, to which the transport leads.
+// start runs a server on a directory, which servers may share, until the test ends. The
+// transport dials the server's socket, which is in a separate directory.
 func start(t testing.TB, program func() (string, error), folder string) http.RoundTripper {
 	t.Helper()
 	path, err := program()
 	must(t, err)
-	run, err := os.MkdirTemp("", "s3") // t.TempDir can be too long a name for a socket
+	run, err := os.MkdirTemp("", "s3") // t.TempDir can be too long for a socket path
 	must(t, err)
 	t.Cleanup(func() { os.RemoveAll(run) })
 	socket := filepath.Join(run, "socket")
@@ -216,7 +215,7 @@ func start(t testing.TB, program func() (string, error), folder string) http.Rou
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	ended := make(chan error, 1)
 	go func() {
-		runtime.LockOSThread() // the kernel takes the end of this thread for the end of the test
+		runtime.LockOSThread() // the kernel treats this thread's exit as the death of the test
 		ended <- cmd.Run()
 	}()
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -244,8 +243,7 @@ func start(t testing.TB, program func() (string, error), folder string) http.Rou
 	return &http.Transport{DialContext: dial, MaxIdleConnsPerHost: 100}
 }
 
-// clients are the SDKs, each with its way to a bucket. Retries are those by default,
-// unless attempts says how often a request is sent.
+// clients has a bucket opener per SDK. attempts, if set, overrides the default retries.
 var clients = map[string]func(t testing.TB, server http.RoundTripper, bucket string, attempts int) s3fence.Bucket{
 	"aws-sdk-go-v2": func(_ testing.TB, server http.RoundTripper, bucket string, attempts int) s3fence.Bucket {
 		return viaAWS{bucket: bucket, Client: awss3.New(awss3.Options{
@@ -271,7 +269,7 @@ var clients = map[string]func(t testing.TB, server http.RoundTripper, bucket str
 	},
 }
 
-// newBucket makes an empty folder, which is what the server takes for a bucket.
+// newBucket creates an empty directory, which the server treats as a bucket.
 func newBucket(t testing.TB, folder string) (name string) {
 	t.Helper()
 	path, err := os.MkdirTemp(folder, "bucket")

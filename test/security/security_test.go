@@ -1,5 +1,5 @@
-// Package security holds the tests of TLS, users and roles: real members with
-// certificates and logins that expire, and files that are replaced under them.
+// Package security tests TLS, users and roles: real members with certificates and
+// logins that expire, and files that are replaced while they run.
 package security
 
 import (
@@ -84,8 +84,8 @@ func use(t *testing.T, c *client.Client, name string) error {
 	return c.Do(soon(t), name, func(context.Context, *client.Lock) error { return nil })
 }
 
-// enableAuth makes root and a user who may use the locks under "orders/", both
-// with their names as passwords, or without any, and turns authentication on.
+// enableAuth creates root and a user who may use the locks under "orders/", both with
+// their names as passwords, or with none, and enables authentication.
 func enableAuth(t *testing.T, admin *clientv3.Client, user string, password bool) {
 	t.Helper()
 	ctx := soon(t)
@@ -102,8 +102,8 @@ func enableAuth(t *testing.T, admin *clientv3.Client, user string, password bool
 	must(t, "turn authentication on", second(admin.AuthEnable(ctx)))
 }
 
-// withLogins is a cluster whose logins are signed and good for ttl, with the user
-// clerk. Zero: etcd's simple tokens.
+// withLogins returns a cluster with the user clerk and signed logins valid for ttl. A
+// zero ttl selects etcd's simple tokens.
 func withLogins(t *testing.T, members int, ttl time.Duration) *clustertest.Cluster {
 	t.Helper()
 	files := newFolder(t)
@@ -141,8 +141,7 @@ func awaitExpiry(t *testing.T, c *clustertest.Cluster, n int) {
 	}
 }
 
-// A login that expires again and again while a client holds, waits and watches is
-// noticed by none of them.
+// Repeated login expiry does not disturb a client's holds, waits or watches.
 func TestLoginExpiresWhileWaiting(t *testing.T) {
 	c := withLogins(t, 3, 2*time.Second)
 	holder, waiter, watcher := connect(t, c, asClerk()), connect(t, c, asClerk()), connect(t, c, asClerk())
@@ -191,7 +190,7 @@ func TestLoginExpiresWhileWaiting(t *testing.T) {
 	}
 }
 
-// Renewals and waits log in now and then, and not each time.
+// Renewals and waits log in occasionally, not every time.
 func TestLoginsAreFew(t *testing.T) {
 	for name, ttl := range map[string]time.Duration{"simple": 0, "signed": time.Minute} {
 		t.Run(name, func(t *testing.T) {
@@ -263,8 +262,8 @@ func logins(t *testing.T) (n float64) {
 	return n
 }
 
-// A login that has become void is made anew: its user's rights change, and its
-// member restarts. One whose password has changed is over.
+// The client logs in again after a permission change or a member restart invalidates
+// its login. After a password change, it cannot.
 func TestVoidLogins(t *testing.T) {
 	for name, ttl := range map[string]time.Duration{"simple": 0, "signed": time.Minute} {
 		t.Run(name, func(t *testing.T) {
@@ -275,7 +274,7 @@ func TestVoidLogins(t *testing.T) {
 			must(t, "add a role", second(root.RoleAdd(soon(t), "another")))
 			must(t, "grant it", second(root.UserGrantRole(soon(t), "clerk", "another")))
 			must(t, "lock with other rights", use(t, own, "orders/1"))
-			c.Kill(0) // with it, the simple tokens that only it knew
+			c.Kill(0) // which loses the simple tokens that only it knew
 			c.Restart(0)
 			must(t, "lock after a restart", use(t, own, "orders/1"))
 			must(t, "change the password", second(root.UserChangePassword(soon(t), "clerk", "new")))
@@ -297,8 +296,8 @@ func withTLS(t *testing.T, members int, f folder) *clustertest.Cluster {
 	})
 }
 
-// A certificate's common name is its user: it may use its own locks, nobody
-// else's, and needs no password.
+// A certificate's common name is its user, who needs no password and gets only its own
+// locks.
 func TestCommonNameIsTheUser(t *testing.T) {
 	f := newFolder(t, "root", "clerk", "stranger")
 	c := withTLS(t, 1, f)
@@ -321,9 +320,8 @@ func TestCommonNameIsTheUser(t *testing.T) {
 	}
 }
 
-// Everything that a cluster's clients and members show each other on the side of
-// clients is replaced, the CA too, while connections come and go and one stays:
-// nobody fails, and in the end the old files are worth nothing.
+// All client-facing certificates, including the CA, are replaced while connections come
+// and go and one stays open. No client fails, and afterwards the old files are rejected.
 func TestRotation(t *testing.T) {
 	f, next := newFolder(t, "clerk"), newFolder(t, "clerk")
 	c := clustertest.StartConfig(t, clustertest.Config{
@@ -352,7 +350,7 @@ func TestRotation(t *testing.T) {
 		write(t, f.path(name), read(t, next.path(name)))
 	}
 	comeAndGo("a client's new certificate", f.client("clerk"))
-	write(t, f.path("127.0.0.1.key"), read(t, next.path("127.0.0.1.key"))) // does not go with the certificate: the last good pair serves on
+	write(t, f.path("127.0.0.1.key"), read(t, next.path("127.0.0.1.key"))) // does not match the certificate: the last good pair stays in use
 	comeAndGo("a half of the new pair", f.client("clerk"))
 	write(t, f.path("127.0.0.1.pem"), read(t, next.path("127.0.0.1.pem")))
 	comeAndGo("a member's new certificate", f.client("clerk"))
@@ -371,8 +369,8 @@ func TestRotation(t *testing.T) {
 	}
 }
 
-// The members' own certificates are renewed under their CA while they talk to each
-// other: a member that restarts with the new one is taken, and takes the others.
+// Peer certificates are renewed under the same CA in a running cluster: a member that
+// restarts with the new one and the other members accept each other.
 func TestPeerRotation(t *testing.T) {
 	f := newFolder(t, "clerk")
 	c := withTLS(t, 3, f)
@@ -396,7 +394,7 @@ func read(t *testing.T, path string) []byte {
 	return text
 }
 
-// write replaces a file as programs that rotate do.
+// write replaces a file as certificate rotation tools do.
 func write(t *testing.T, path string, text []byte) {
 	t.Helper()
 	must(t, "write", os.WriteFile(path+".new", text, 0o600))

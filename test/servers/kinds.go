@@ -27,7 +27,7 @@ type kind struct {
 
 	dsn      string // with an address and a database
 	database string // with a number
-	driver   string // for statements that create and drop databases; empty: they need not be
+	driver   string // for statements that create and drop databases; empty: not needed
 	admin    string // the database for these
 	force    string // drops a database with open connections
 
@@ -121,7 +121,7 @@ var redis = kind{
 	prepare:  func(*Server) error { return nil },
 	args: func(s *Server) []string {
 		args := []string{"--port", strconv.Itoa(s.port), "--bind", "127.0.0.1", "--dir", s.at.Folder, "--save", "",
-			"--databases", "1024"} // at most as many tests in one process can share a Redis
+			"--databases", "1024"} // the maximum number of tests in one process that can share a Redis
 		if s.durable {
 			args = append(args, "--appendonly", "yes", "--appendfsync", "always")
 		}
@@ -143,7 +143,7 @@ func (k kind) find() (string, error) {
 		found = []string{path}
 	}
 	if len(found) == 0 {
-		return "", fmt.Errorf("no %s here: apt-get install %s", k.name, k.debian)
+		return "", fmt.Errorf("%s is not installed: apt-get install %s", k.name, k.debian)
 	}
 	return found[len(found)-1], nil // the newest of several versions
 }

@@ -26,8 +26,7 @@ func startProcess(cmd *exec.Cmd, ready string) (*process, error) {
 	p := &process{cmd: cmd, exited: make(chan struct{})}
 	started := make(chan error, 1)
 	go func() {
-		// When the thread that started a process ends, the kernel treats this as the
-		// death of the parent.
+		// The kernel treats the exit of the thread that started a process as its parent's death.
 		runtime.LockOSThread()
 		defer close(p.exited)
 		err := cmd.Start()
@@ -43,7 +42,7 @@ func startProcess(cmd *exec.Cmd, ready string) (*process, error) {
 	case <-out.seen:
 		return p, nil
 	case <-p.exited:
-		return nil, fmt.Errorf("it ended before it was ready: %v\n%s", cmd.ProcessState, out.text)
+		return nil, fmt.Errorf("exited before it was ready: %v\n%s", cmd.ProcessState, out.text)
 	case <-time.After(patience):
 		_ = p.kill()
 		return nil, fmt.Errorf("not ready after %v\n%s", patience, out.text)
@@ -52,8 +51,7 @@ func startProcess(cmd *exec.Cmd, ready string) (*process, error) {
 
 func (p *process) signal(sig syscall.Signal) error { return p.cmd.Process.Signal(sig) }
 
-// output looks for the line that says that the server is ready, and keeps what came
-// before it for error messages.
+// output watches for the server's ready line, and keeps earlier output for error messages.
 type output struct {
 	ready []byte
 	seen  chan struct{} // closed when ready was printed

@@ -38,7 +38,7 @@ func handOver(folder string) error {
 func alive(pid int) bool { return !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) }
 
 // kill kills the process and its child processes, which for PostgreSQL are in separate
-// sessions, and waits for it. It may have ended before.
+// sessions, and waits for it. It may have already exited.
 func (p *process) kill() error {
 	err := p.pause() // so that it starts no more child processes
 	if err == nil {
@@ -53,8 +53,7 @@ func (p *process) kill() error {
 	return err
 }
 
-// pause stops the process, and then its child processes, because it cannot start new ones
-// any more.
+// pause stops the process first, so that it starts no new children, and then its children.
 func (p *process) pause() error {
 	if err := p.signal(syscall.SIGSTOP); err != nil {
 		return err

@@ -9,17 +9,17 @@
 //	RunPostgres, …              do the same for a program that is not a test. It must
 //	                            call [Server.Remove].
 //
-// A test whose server is not installed is skipped, with a message that names the package
-// to install.
+// If a server is not installed, its tests are skipped with the name of the package to
+// install.
 //
-// A test package that shares servers needs a TestMain that calls [Main], which stops them
-// and removes their directories. If the test process dies before that, the kernel ends
-// the servers (PR_SET_PDEATHSIG), and the next run of any test package removes the
-// directories, which are named after the dead process.
+// A package that shares servers must call [Main] from TestMain to stop them and remove
+// their directories. If the process dies first, the kernel kills the servers
+// (PR_SET_PDEATHSIG), and the next test run removes the directories, which are named
+// after the dead process.
 //
-// Servers listen on a loopback port. If the tests run as root, the servers run as
-// "nobody", because PostgreSQL and MariaDB refuse to run as root. All of this requires
-// Linux; on other systems, tests that need a server are skipped.
+// Servers listen on a loopback port. Under root they run as "nobody", because
+// PostgreSQL and MariaDB refuse to run as root. Outside Linux, tests that need a server
+// are skipped.
 package servers
 
 import (
@@ -58,8 +58,7 @@ func StartMariaDB(t testing.TB, args ...string) *Server { t.Helper(); return sta
 // only after its log is on disk.
 func StartRedis(t testing.TB, args ...string) *Server { t.Helper(); return start(t, redis, args) }
 
-// Place is where the server of a program stores its data. The zero Place is a new
-// directory.
+// Place is where a program's server stores its data. The zero Place is a new directory.
 type Place struct {
 	Folder  string   // for its data; must exist and be empty, and will belong to the server's user
 	Sockets string   // directory of a Unix socket in addition to the TCP port; empty: none. The path must be short, because Linux allows 107 bytes
@@ -80,16 +79,15 @@ func RunRedis() (*Server, error) { return run(redis, Place{}) }
 // RunRedisAt does the same at the given place.
 func RunRedisAt(at Place) (*Server, error) { return run(redis, at) }
 
-// shared has the servers of this process. It must be a variable of the package, because
-// the servers outlive each test and exist only if a test needs them.
+// shared holds the servers of this process. It must be a package variable, because the
+// servers outlive each test and exist only if a test needs them.
 var shared struct {
 	sync.Mutex
 	servers   map[string]func() (*Server, error)
 	databases int
 }
 
-// Main runs the tests of a package, ends the servers that they shared, and fails if
-// goroutines are left:
+// Main runs a package's tests, stops the shared servers, and fails if goroutines leak:
 //
 //	func TestMain(m *testing.M) { servers.Main(m) }
 func Main(m *testing.M) {
@@ -229,26 +227,24 @@ func removeOrphans() {
 	}
 }
 
-// DSN returns the address of a database for clients. It stays the same when the server is
-// restarted.
+// DSN returns a database's address for clients. It does not change across restarts.
 func (s *Server) DSN(database string) string { return fmt.Sprintf(s.kind.dsn, s.Addr(), database) }
 
 func (s *Server) Addr() string { return fmt.Sprintf("127.0.0.1:%d", s.port) }
 
-// Socket returns the address of a database on the Unix socket: a URL for pgx, a path for
-// Redis.
+// Socket returns a database's Unix socket address: a URL for pgx, a path for Redis.
 func (s *Server) Socket(database string) string { return s.kind.socket(s, database) }
 
 // Kill kills the server and its child processes with SIGKILL, so nothing is flushed.
 func (s *Server) Kill(t testing.TB) { t.Helper(); must(t, s.Crash()) }
 
-// Stop shuts the server down in an orderly way.
+// Stop shuts the server down cleanly.
 func (s *Server) Stop(t testing.TB) { t.Helper(); must(t, s.Shutdown()) }
 
 // Start starts a server that was killed or stopped, with its old data.
 func (s *Server) Start(t testing.TB) { t.Helper(); must(t, s.Launch()) }
 
-// Crash is Kill for programs. The server may have ended before.
+// Crash is Kill for programs. The server may have already exited.
 func (s *Server) Crash() error { return s.process.kill() }
 
 // Shutdown is Stop for programs.
@@ -268,8 +264,7 @@ func (s *Server) Launch(extra ...string) error {
 			s.process = p
 			return nil
 		}
-		// The memory that a killed PostgreSQL shared with its child processes is free
-		// only after the last of them has ended.
+		// A killed PostgreSQL's shared memory is freed only after its last child exits.
 		if !strings.Contains(err.Error(), "pre-existing shared memory block") {
 			return err
 		}

@@ -1,5 +1,5 @@
-// Package skip skips tests that a machine cannot run. In CI, where all that they need is
-// there, such a test fails instead: a skip would be a hole that nobody sees.
+// Package skip skips tests that a machine cannot run. In CI, which has everything they
+// need, such tests fail instead, because a skip would go unnoticed.
 package skip
 
 import (
@@ -7,8 +7,7 @@ import (
 	"testing"
 )
 
-// Test skips t, and says why in the words of fmt.Printf. It fails t if the environment
-// has CI=true.
+// Test skips t with a Printf-style reason. It fails t instead if CI=true is set.
 func Test(t testing.TB, format string, args ...any) {
 	t.Helper()
 	if os.Getenv("CI") == "true" {

@@ -11,14 +11,13 @@ import (
 	"go.uber.org/goleak"
 )
 
-// variable tells the tests, and processes that they start, where Main has built the
-// program.
+// variable tells the tests and their child processes where Main built the program.
 const variable = "FENCELOCK_TEST_BINARY"
 
 func Path() string { return os.Getenv(variable) }
 
-// Main parses flags, has the program built into a folder of its own, runs the tests
-// of a package, removes the folder, and fails if goroutines are left:
+// Main parses flags, builds the program in a temporary directory, runs the package's
+// tests, removes the directory, and fails if goroutines leak:
 //
 //	func TestMain(m *testing.M) { testbinary.Main(m, build) }
 func Main(m *testing.M, build func(dir string) (path string, err error)) {

@@ -1,6 +1,5 @@
-// Package tools builds the programs that tests run beside fencelock, such as etcd's own
-// server. Each one is built in a module that names one version of it and is gone
-// afterwards, so that what it needs is not what fencelock needs.
+// Package tools builds programs that tests run alongside fencelock, such as etcd's server.
+// Each is pinned in a temporary module, so its dependencies do not become fencelock's.
 package tools
 
 import (
@@ -11,18 +10,16 @@ import (
 	"strings"
 )
 
-// Program is a version of a program that is written in Go.
+// Program is a version of a Go program.
 type Program struct {
 	Package string // its import path
 	Module  string // with the version, as in "example.com/m@v1.2.3"
 
-	// Replaced are modules beside Module whose versions are not the ones that it
-	// requires, as in "example.com/m/api@v1.2.3".
+	// Replaced overrides versions that Module requires, as in "example.com/m/api@v1.2.3".
 	Replaced []string
 }
 
-// Build returns the path of the program in the user's cache. If it is not there yet, it
-// is built, which takes up to some minutes.
+// Build returns the program's path in the user's cache. The first build may take minutes.
 func (p Program) Build() (path string, err error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {

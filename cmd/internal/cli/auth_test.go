@@ -235,7 +235,7 @@ func TestUserNoCluster(t *testing.T) {
 	}
 }
 
-// Whoever forgets to log in is told what to do.
+// A user who forgets to log in is told what to do.
 func TestWithoutALogin(t *testing.T) {
 	cluster, _ := secured(t)
 	for _, command := range []string{"status", "locks"} {

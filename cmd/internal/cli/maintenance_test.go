@@ -145,8 +145,8 @@ func hollow(t *testing.T, etcd *clientv3.Client) {
 	})
 }
 
-// workers hold locks with a TTL of 5 s and pass on others, until they are stopped. Each
-// loss is an error of the test.
+// workers hold locks with a TTL of 5 s and pass on others, until they are stopped. Any
+// loss fails the test.
 func workers(t *testing.T, endpoints []string) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(testContext(t))

@@ -218,7 +218,7 @@ func TestExitCodes(t *testing.T) {
 	}
 }
 
-// full is a writer like a full disk.
+// full is a writer that behaves like a full disk.
 type full struct{}
 
 func (full) Write([]byte) (int, error) { return 0, errors.New("no space left") }

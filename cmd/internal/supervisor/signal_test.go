@@ -82,7 +82,7 @@ func TestSignalWhileWaiting(t *testing.T) {
 	}
 }
 
-// Under nohup, SIGHUP stays ignored, also for the command.
+// Under nohup, SIGHUP stays ignored, even for the command.
 func TestIgnoredSignalStaysIgnored(t *testing.T) {
 	_, other := newMember(t)
 	p := startCommand(t, other.endpoint, exec.Command("sh", "-c", `trap "" HUP; exec fencelock lock x -- sh -c 'echo $PPID; kill -HUP $PPID; kill -HUP $$; cat'`))

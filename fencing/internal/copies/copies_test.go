@@ -18,7 +18,7 @@ func (open) Enter(ctx context.Context, _ string, _ fencing.Sequencer) (context.C
 	return ctx, func() {}, nil
 }
 
-// A request is remembered for ten minutes after it came, and not for ever.
+// A request is remembered for ten minutes after it arrives, not forever.
 func TestMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var r copies.Register
@@ -29,7 +29,7 @@ func TestMemory(t *testing.T) {
 			}
 			return err
 		}
-		for i := range 100 { // one in a minute and a half
+		for i := range 100 { // one every 90 seconds
 			if err := enter(fmt.Sprint(i)); err != nil {
 				t.Fatal(err)
 			}
@@ -46,8 +46,7 @@ func TestMemory(t *testing.T) {
 	})
 }
 
-// The work on a request takes longer than the request is remembered, so a copy is let in.
-// Both end.
+// A request runs for longer than it is remembered, so a copy is admitted. Both finish.
 func TestCopyAfterTheMemoryOfTheFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var r copies.Register

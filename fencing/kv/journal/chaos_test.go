@@ -86,7 +86,7 @@ func (h *hunt) session(ctx context.Context, i int) {
 	}
 }
 
-// write puts keys of its own, each once, behind a lock behind which others write, too.
+// write puts its own keys, once each, behind a lock that other writers also use.
 func (h *hunt) write(ctx context.Context, s *session, random *rand.Rand, name string) {
 	for n := 0; ctx.Err() == nil; n++ {
 		lock := fmt.Sprintf("lock%d", random.IntN(3))

@@ -16,7 +16,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/kv/journal"
 )
 
-// The lease ends while a write is under way. The seal's history shows whether the write
+// The lease ends while a write is in flight. The seal's history shows whether the write
 // had been applied before that.
 func TestLeaseEndsUnderWay(t *testing.T) {
 	cluster := clustertest.Start(t, 1)

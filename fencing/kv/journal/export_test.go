@@ -5,7 +5,7 @@ import "runtime"
 // Hand hands over a write like Do, for a caller that waits elsewhere.
 func (j *Journal) Hand(w *Write) { j.add(w, 0) }
 
-// AwaitWaiting returns when n writes are waiting for the one that is under way.
+// AwaitWaiting returns when n writes are waiting for the one in flight.
 func (j *Journal) AwaitWaiting(n int) {
 	for waiting := 0; waiting < n; runtime.Gosched() {
 		j.mu.Lock()

@@ -18,14 +18,14 @@ import (
 	"github.com/fencelock/fencelock/fencing/kv/journal"
 )
 
-// behind returns a write of a key behind a lock's fence. Writes behind the same lock go
-// together.
+// behind returns a write of a key behind a lock's fence. Writes behind the same lock
+// are batched.
 func behind(lock, key string) *journal.Write {
 	fence := clientv3.OpPut("fence/"+lock, "7")
 	return &journal.Write{Locks: []string{lock}, Common: &fence, Then: []clientv3.Op{clientv3.OpPut(key, "x")}}
 }
 
-// together hands over writes that go with one transaction, after a first one that makes
+// together hands over writes that share one transaction, after a first one that makes
 // them wait. meddle receives the transactions after the first one.
 func (s *session) together(meddle func(request) error, hand func()) {
 	s.t.Helper()
@@ -97,8 +97,8 @@ func TestLandedWithOneThatWasGivenUp(t *testing.T) {
 	s.want(awaited, true, nil)
 }
 
-// A member refuses two writes that go together. A late copy of them is applied after all,
-// because the user has got the permission in the meantime. Each write is applied once.
+// A member refuses a batch of two writes. A late copy of them is applied after all,
+// because the user was granted the permission in the meantime. Each write is applied once.
 func TestRefusedTogetherAndLandedLate(t *testing.T) {
 	s := newSession(t, clustertest.Start(t, 1))
 	one, other := behind("a", "a/1"), behind("a", "a/2")

@@ -19,7 +19,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/kv/journal"
 )
 
-// Whatever happens to requests and answers on their way, each write is applied once, and
+// Whatever happens to requests and answers in transit, each write is applied once, and
 // the caller learns whether its compares held.
 func TestEachWriteLandsOnce(t *testing.T) {
 	cluster := clustertest.Start(t, 1)
@@ -257,7 +257,7 @@ func TestSealIsWhereBeginSays(t *testing.T) {
 	await(t, write)
 }
 
-// Writes of all sizes that the client uses go together in every way that fits.
+// Writes of all sizes that the client uses are batched in every way that fits.
 func TestEveryTransactionIsWithinTheLimits(t *testing.T) {
 	s := newSession(t, clustertest.Start(t, 1))
 	var writes []*journal.Write

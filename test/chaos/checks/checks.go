@@ -2,9 +2,8 @@
 // functions over what clients requested and were told, the faults, and the final state.
 // It judges the product, so it uses none of its code.
 //
-// A fault's cost is stated before the run, and each check excuses this cost and nothing
-// else. A check that has examined nothing fails, unless the run had nothing for it to
-// examine.
+// Each check excuses only the cost that a fault stated before the run. A check that
+// examined nothing fails, unless the run had nothing for it to examine.
 package checks
 
 import (
@@ -18,11 +17,11 @@ import (
 	"github.com/fencelock/fencelock/test/chaos/history"
 )
 
-// Input is a run, as it was recorded.
+// Input is a recorded run.
 type Input struct {
-	Ops        []history.Op // in the order of their calls, as history.Read returns them
+	Ops        []history.Op // in call order, as history.Read returns them
 	Faults     []history.Fault
-	Start, End history.Facts // before the first client began; after the last one had ended
+	Start, End history.Facts // before the first client started; after the last one exited
 	TTL        time.Duration // of the clients' sessions
 	Election   time.Duration // the members' election timeout
 }
@@ -50,36 +49,36 @@ type Violation struct {
 func all() []check {
 	return []check{
 		{"nothing acknowledged is lost or reordered", "behind a fence, every acknowledged write is part of what the last reader finds, " +
-			"in the order of the tokens, and every read shows all that was acknowledged before it", lost, fencedData},
-		{"tokens rise in the order of the grants", "whoever asks for a lock after another was granted it gets a higher token, " +
+			"in token order, and every read shows everything acknowledged before it", lost, fencedData},
+		{"tokens rise in the order of the grants", "a client that requests a lock after another was granted it gets a higher token, " +
 			"across restores too, and no token of a lock is granted twice", tokens, nil},
 		{"no operation admitted below an admitted token", "once a guard has admitted a token, for a read or a write, " +
 			"it admits nothing with a lower one; after a restore, nothing with a token from before it", fences, fencedData},
 		{"a claimer's read shows every earlier admitted write", "there is an order of all operations on each fenced register and list " +
-			"in which every read is right (porcupine)", models, fencedRegister},
-		{"refused operations had no effect", "what a fence has refused, or what failed before it was sent, " +
+			"in which every read is correct (porcupine)", models, fencedRegister},
+		{"refused operations had no effect", "a write that a fence refused, or that failed before it was sent, " +
 			"is never seen by a reader and never replaced by a writer", refused, anyWithoutEffect},
-		{"loss is noticed by the deadline", "a holder is told of its loss within 500 ms of its deadline (3 s when processors are taken away), " +
-			"unless it stands still then; its own handle admits nothing afterwards", deadlines, anyLost},
-		{"nobody holds beside another", "a holder has given back its lock, or was told of its loss, at most 500 ms after the next one " +
-			"was granted it (3 s when processors are taken away), unless it stands still then, " +
-			"or a fault takes claims away from under live holders", overlaps, anyGranted},
-		{"who has unlocked did hold until then", "when an unlock is asked for that is acknowledged, " +
-			"nobody has been granted the lock yet who stands behind its holder and excludes it", unlocked, anyGranted},
-		{"nobody loses a lock without a reason", "whoever is told that its lock is lost was within reach of a fault that may cost sessions, " +
-			"or of two of members at once, one of a client its own only, at most TTL + 3 s before; " +
-			"one hold in a hundred may be lost since no member answered in time", sessions, anyLost},
+		{"loss is noticed by the deadline", "a holder is told of its loss within 500 ms of its deadline (3 s under CPU starvation), " +
+			"unless it is paused; its own handle admits nothing afterwards", deadlines, anyLost},
+		{"nobody holds beside another", "a holder releases its lock, or is told of its loss, at most 500 ms after the next one " +
+			"is granted it (3 s under CPU starvation), unless it is paused, " +
+			"or a fault deletes the claims of live holders", overlaps, anyGranted},
+		{"who has unlocked did hold until then", "when a successful unlock is sent, " +
+			"no conflicting waiter behind the holder has been granted the lock yet", unlocked, anyGranted},
+		{"nobody loses a lock without a reason", "a client loses a lock only within TTL + 3 s of a fault that may cost sessions, " +
+			"two simultaneous member faults, or a fault aimed at that client; " +
+			"one hold in a hundred may be lost because no member answered in time", sessions, anyLost},
 		{"a dead holder's lock is granted again in time", "a lock whose holder was killed is granted to a waiter " +
-			"within TTL + election + 1.5 s, if no other fault is at work", regrants, anyDead},
-		{"service comes back in time", "after a fault that was alone, somebody is granted a lock again within the time that the fault has stated, " +
-			"and every lock that somebody waits for at most 5 s later", service, anyAlone},
-		{"no lock is stuck", "a lock that somebody waits for is granted to somebody within 15 s, as long as other locks are granted", stuck, anyLock},
-		{"first come, first served", "exclusive grants of a lock come in the order of their tokens, which are the places in its queue", order, nil},
-		{"nobody is refused without a reason", "whoever is refused was overtaken by a higher token, had lost or given back its claim, " +
-			"had stood still, or was a fault's victim; and whoever has lost its claim before its deadline was such a victim", reasons, anyRefused},
-		{"members agree", "at the end every member has the same keys, by their hash at one revision", agreement, nil},
-		{"nothing is left over", "at the end there is no claim and no lease, clients have ended without a goroutine more than at their start " +
-			"and at most 2 files, members have at most 15 files and 40 goroutines more", leftovers, nil},
+			"within TTL + election + 1.5 s, if no other fault is active", regrants, anyDead},
+		{"service comes back in time", "after a single fault, some lock is granted within the fault's stated time, " +
+			"and every lock with a waiter at most 5 s later", service, anyAlone},
+		{"no lock is stuck", "a lock with a waiter is granted within 15 s, as long as other locks are being granted", stuck, anyLock},
+		{"first come, first served", "exclusive grants of a lock come in token order, which is queue order", order, nil},
+		{"nobody is refused without a reason", "a refused client was overtaken by a higher token, had lost or released its claim, " +
+			"was paused, or was a fault's victim; only victims lose a claim before its deadline", reasons, anyRefused},
+		{"members agree", "at the end every member has the same keys, compared by hash at one revision", agreement, nil},
+		{"nothing is left over", "at the end no claims or leases remain, clients have no extra goroutines " +
+			"and at most 2 extra files, and members have at most 15 extra files and 40 extra goroutines", leftovers, nil},
 	}
 }
 
@@ -116,7 +115,7 @@ func (r *Result) violate(at history.Time, lock, format string, args ...any) {
 }
 
 // check is one promise. possible reports whether the run had anything for it to examine;
-// nil means that every run has.
+// nil means always.
 type check struct {
 	name, what string
 	look       func(*run, *Result)
@@ -140,7 +139,7 @@ func (c check) do(r *run) Result {
 		if c.possible == nil || c.possible(r) {
 			result.violate(0, "", "saw nothing")
 		} else {
-			result.Note = "nothing of the kind in this run"
+			result.Note = "nothing to check in this run"
 		}
 	}
 	return result
@@ -157,7 +156,7 @@ type run struct {
 	values map[string]*op // the write that stored an identity
 }
 
-// lock has the operations under one lock. Each slice is in the order of the calls.
+// lock holds the operations under one lock. Each slice is in call order.
 type lock struct {
 	name, target, workload string
 	acquires               []*op // all attempts
@@ -255,15 +254,14 @@ func only(ops []*op, keep func(*op) bool) []*op {
 }
 
 // search returns the index of the first operation for which after returns true. It must
-// be true for all behind it.
+// be true for all later ones.
 func search(ops []*op, after func(*op) bool) int {
 	return sort.Search(len(ops), func(i int) bool { return after(ops[i]) })
 }
 
 func acknowledged(o *op) bool { return o.Outcome == history.OK }
 
-// shared reports whether the operation belongs to a shared holder, which has no token of
-// its own for a fence.
+// shared reports whether the operation is by a shared holder, which has no fencing token.
 func shared(o *op) bool { return o.Mode == history.Shared }
 
 func seconds(d time.Duration) string { return d.Round(time.Millisecond).String() }

@@ -77,8 +77,7 @@ func stop(in *Input, from, to history.Time, client string) {
 		Victims: []string{client}, Cost: history.Cost{Pauses: true, Sessions: true}})
 }
 
-// goesBack adds a fault that may lose everything written to a target since the nth write
-// under the lock.
+// goesBack adds a fault that may roll a target back to before the lock's nth write.
 func goesBack(target, lock string, n int) func(*testing.T, *Input) {
 	return func(t *testing.T, in *Input) {
 		vanish(lock, n)(t, in)

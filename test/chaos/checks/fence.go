@@ -44,20 +44,18 @@ func (result *Result) fence(l *lock, rollbacks []*history.Fault) {
 		}
 		result.Counted++
 		if o.Token < highest {
-			result.violate(o.Return, l.name, "%s %s with token %d was admitted, and %s had raised the fence to %d", o.Name(), o.Kind, o.Token, by, highest)
+			result.violate(o.Return, l.name, "%s %s with token %d was admitted after %s had raised the fence to %d", o.Name(), o.Kind, o.Token, by, highest)
 		}
 	}
 }
 
-// within reports whether the operation may have been applied before or after its target
-// was rolled back, which cannot be known.
+// within reports whether the operation may fall on either side of its target's rollback.
 func within(rollbacks []*history.Fault, o *op) bool {
 	return slices.ContainsFunc(rollbacks, func(f *history.Fault) bool { return o.Call <= f.Healed && o.Return >= f.Begin })
 }
 
-// after returns the fence that must exist when a fault that rolls back its target is
-// healed. The lock service itself returns with fences above every earlier token; other
-// targets return with the fence of the moment to which they may have returned.
+// after returns the minimum fence once a rollback is healed: above every earlier token
+// for the lock service itself, and the fence at the rollback point for other targets.
 func after(l *lock, done []*op, f *history.Fault) (highest int64, by string) {
 	if l.target == "kv" {
 		for _, o := range l.grants {
@@ -86,7 +84,7 @@ func refused(r *run, result *Result) {
 				return
 			}
 			told[value] = true
-			result.violate(o.Return, l.name, "%s was refused (%s), and %s %s has met its value", w.Name(), w.Reason, o.Name(), o.Kind)
+			result.violate(o.Return, l.name, "%s was refused (%s), but %s %s saw its value", w.Name(), w.Reason, o.Name(), o.Kind)
 		}
 		for _, o := range l.data {
 			if withoutEffect(o) {
@@ -149,8 +147,7 @@ func models(r *run, result *Result) {
 	result.model("lists", model.Check(lists, modelTime))
 }
 
-// model adds the findings of a model. If the model could not decide in time, this is a
-// failure, too.
+// model adds a model's findings. A timeout also counts as a failure.
 func (result *Result) model(name string, report model.Report) {
 	result.Counted += report.Ops
 	result.Note += fmt.Sprintf("%s: %d operations in %d parts, the longest %d, in %s; ",
@@ -180,8 +177,8 @@ func translate(l *lock, rollbacks []*history.Fault) (plain, lists []model.Op) {
 	return begun(plain, rollbacks), begun(lists, rollbacks)
 }
 
-// settled returns until when each operation may take effect. With an unknown outcome,
-// this is until its holder has called another operation that is then acknowledged.
+// settled returns the latest time each operation may take effect. For an unknown
+// outcome, that is when its holder calls its next acknowledged operation.
 func settled(l *lock) map[*op]history.Time {
 	ends := make(map[*op]history.Time, len(l.data))
 	next := map[hold]history.Time{} // the call of the next acknowledged operation

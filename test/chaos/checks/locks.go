@@ -28,7 +28,7 @@ func overlaps(r *run, result *Result) {
 					continue
 				}
 				if late := e.to.Sub(s.from); late > noticing && !r.excusedOverlap(e, late) {
-					result.violate(s.from, l.name, "%s was granted token %d, and %s, granted token %d, held on for %s",
+					result.violate(s.from, l.name, "%s was granted token %d, but %s, granted token %d, held on for %s",
 						s.grant.Name(), s.grant.Token, e.grant.Name(), e.grant.Token, seconds(late))
 				}
 			}
@@ -49,8 +49,8 @@ func (r *run) lastWords() map[string]history.Time {
 	return last
 }
 
-// spans returns a lock's holds, in the order of their grants. A hold without an end lasts
-// until its client last recorded something.
+// spans returns a lock's holds, in grant order. A hold without an end lasts until its
+// client last recorded something.
 func (l *lock) spans(last map[string]history.Time) []span {
 	var all []span
 	for _, o := range l.grants {
@@ -66,9 +66,8 @@ func (l *lock) spans(last map[string]history.Time) []span {
 	return all
 }
 
-// excusedOverlap reports whether a fault explains why a holder did not know for so long
-// that another client had followed it. If its claim was deleted, it knows this by its
-// deadline.
+// excusedOverlap reports whether a fault explains why a holder took so long to learn
+// that it had a successor. If its claim was deleted, it must know by its deadline.
 func (r *run) excusedOverlap(s span, late time.Duration) bool {
 	taken := r.during(s.from, s.to, func(f *history.Fault) bool {
 		return f.Cost.Rollback == "kv" || f.Group == "lock" && late <= r.TTL+noticing
@@ -81,8 +80,8 @@ func (r *run) excusedOverlap(s span, late time.Duration) bool {
 	})
 }
 
-// unlocked excuses nothing: a client that has lost its lock, for whatever reason, must be
-// told so, and must not get a success.
+// unlocked excuses nothing: unlocking a lost lock must report the loss, whatever its
+// cause.
 func unlocked(r *run, result *Result) {
 	for _, l := range r.locks {
 		byToken := l.following(byToken)
@@ -98,7 +97,7 @@ func unlocked(r *run, result *Result) {
 				next = byCall.first(func(o *op) bool { return o.Call > grant.Return })
 			}
 			if next != nil && next.Return < o.Call {
-				result.violate(o.Call, l.name, "%s has unlocked (token %d), and %s had been granted token %d %s before",
+				result.violate(o.Call, l.name, "%s unlocked (token %d), but %s had been granted token %d %s earlier",
 					o.Name(), grant.Token, next.Name(), next.Token, seconds(o.Call.Sub(next.Return)))
 			}
 		}
@@ -108,7 +107,7 @@ func unlocked(r *run, result *Result) {
 // following has a lock's exclusive grants in some order.
 type following struct {
 	grants   []*op
-	earliest []*op // for each grant, the one that was granted first among it and all behind it
+	earliest []*op // for each index, the earliest grant at or after it
 }
 
 func (l *lock) following(order func(a, b *op) int) following {
@@ -123,8 +122,8 @@ func (l *lock) following(order func(a, b *op) int) following {
 	return f
 }
 
-// first returns the grant that came first among those that are behind, which are the last
-// ones in the order. It returns nil if there are none.
+// first returns the earliest of the grants that are behind (a suffix of the order), or
+// nil.
 func (f following) first(behind func(*op) bool) *op {
 	if i := search(f.grants, behind); i < len(f.grants) {
 		return f.earliest[i]
@@ -185,7 +184,7 @@ func reasons(r *run, result *Result) {
 				continue
 			}
 			if !r.explained(l, o, l.granted[holdOf(o)]) {
-				result.violate(o.Return, l.name, "%s %s with token %d was refused (%s, highest %d) for no reason that is known",
+				result.violate(o.Return, l.name, "%s %s with token %d was refused (%s, highest %d) for no known reason",
 					o.Name(), o.Kind, o.Token, o.Reason, o.Highest)
 			}
 		}
@@ -199,8 +198,8 @@ func (l *lock) overtaken(o *op) bool {
 	return i >= 0 && l.grants[i].Call < o.Return
 }
 
-// explained reports whether the hold was lost, or whether it overlapped with a fault that
-// may cause refusals.
+// explained reports whether the hold was lost or overlapped a fault that may cause
+// refusals.
 func (r *run) explained(l *lock, o, grant *op) bool {
 	if end := l.ends[holdOf(o)]; end != nil && end.Call <= o.Return.Add(told) {
 		return true
@@ -216,10 +215,9 @@ func (r *run) explained(l *lock, o, grant *op) bool {
 }
 
 const (
-	// noticing is how long after its deadline a holder may learn of its loss: it checks
-	// the clock every 250 ms.
+	// noticing is how late a holder may notice its deadline; it checks the clock every 250 ms.
 	noticing = 500 * time.Millisecond
-	// noticingStarved is the same while processor time is scarce.
+	// noticingStarved is the same under CPU starvation.
 	noticingStarved = 3 * time.Second
 )
 
@@ -236,7 +234,7 @@ func deadlines(r *run, result *Result) {
 				continue
 			}
 			if end := l.ends[holdOf(o)]; end != nil && end.Return < o.Call {
-				result.violate(o.Call, l.name, "%s %s was admitted by a handle that had been lost %s before", o.Name(), o.Kind, seconds(o.Call.Sub(end.Return)))
+				result.violate(o.Call, l.name, "%s %s was admitted by a handle that had been lost %s earlier", o.Name(), o.Kind, seconds(o.Call.Sub(end.Return)))
 			}
 		}
 	}
@@ -253,7 +251,8 @@ func (r *run) excused(o *op, late time.Duration) bool {
 // that the session's renewal had left, and that of the client's next attempt.
 const aftermath = 3 * time.Second
 
-// silence begins the client's error for a session that no member renewed in time.
+// silence is the prefix of the client's error for a session that no member renewed in
+// time.
 const silence = "no renewal before"
 
 func sessions(r *run, result *Result) {
@@ -279,7 +278,7 @@ func sessions(r *run, result *Result) {
 		return
 	}
 	// A busy machine is occasionally slower than 2 s.
-	result.Note = fmt.Sprintf("%d of %d holds were lost beside any fault since no member answered in time: is the machine busy?", silent, grants)
+	result.Note = fmt.Sprintf("%d of %d holds were lost outside any fault because no member answered in time: is the machine busy?", silent, grants)
 	if silent*100 > grants {
 		result.violate(0, "", "%s", result.Note)
 	}

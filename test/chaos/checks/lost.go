@@ -26,7 +26,7 @@ func lost(r *run, result *Result) {
 	result.Counted, result.Wrong, result.Violations = found.Counted, found.Wrong, found.Violations
 	for _, l := range losses {
 		if l.Target != history.Control && l.Acknowledged == 0 && r.asksForWrites(l.Target) {
-			result.violate(0, "", "no write of %s was acknowledged", l.Target)
+			result.violate(0, "", "no write to %s was acknowledged", l.Target)
 		}
 		result.Note += fmt.Sprintf("%s: %d acknowledged, %d lost, %d lost as stated; ", l.Target, l.Acknowledged, l.Lost, l.Stated)
 	}
@@ -45,8 +45,8 @@ func (r *run) asksForWrites(target string) bool {
 	return n > fewWrites
 }
 
-// ledger records what happened to writes. For the control, losses are counted, but are no
-// violation.
+// ledger records what happened to writes. The control's losses count, but not as
+// violations.
 type ledger struct {
 	Result
 	Loss
@@ -114,7 +114,7 @@ func (g *ledger) sums(l *lock) {
 			first = o
 		}
 		if o.Sum != first.Sum {
-			g.wrong(o, "has read a sum of %d, and %s had read %d", o.Sum, first.Name(), first.Sum)
+			g.wrong(o, "read a sum of %d, but %s had read %d", o.Sum, first.Name(), first.Sum)
 		}
 	}
 }
@@ -123,7 +123,7 @@ func (g *ledger) sums(l *lock) {
 type register struct {
 	key  string
 	list bool
-	ops  []*op // acknowledged reads and effective writes, in the order of their calls
+	ops  []*op // acknowledged reads and effective writes, in call order
 }
 
 // registers groups a lock's operations by register. A bank is one register: "last".
@@ -185,8 +185,7 @@ type chain struct {
 	values map[string]*op // every effective write, in the chain or not
 }
 
-// walk follows the chain back from the end: each write names the identity that it
-// replaced.
+// walk follows the chain backwards: each write names the identity it replaced.
 func (g *ledger) walk(reg *register) *chain {
 	c := &chain{end: reg.last(), place: map[string]int{}, values: map[string]*op{}}
 	for _, o := range reg.ops {
@@ -204,7 +203,7 @@ func (g *ledger) walk(reg *register) *chain {
 	for value != "" {
 		w := c.values[value]
 		if w == nil || c.place[value] != 0 {
-			g.wrong(c.end, "leads back to %s, which no effective write of %s has left, or twice", value, reg.key)
+			g.wrong(c.end, "leads back to %s, which no effective write of %s stored, or which occurs twice", value, reg.key)
 			break
 		}
 		c.place[value] = -1
@@ -236,16 +235,16 @@ func (g *ledger) register(reg *register) {
 	}
 }
 
-// order checks whether the chain's writes are in the order of their tokens, and of time.
+// order checks that the chain's writes are in token order and in time order.
 func (g *ledger) order(c *chain) {
 	earliest := history.Never
 	for i := len(c.writes) - 1; i >= 0; i-- {
 		w := c.writes[i]
 		if i > 0 && c.writes[i-1].Token > w.Token {
-			g.wrong(w, "with token %d stands behind %s with token %d", w.Token, c.writes[i-1].Name(), c.writes[i-1].Token)
+			g.wrong(w, "with token %d comes after %s with token %d", w.Token, c.writes[i-1].Name(), c.writes[i-1].Token)
 		}
 		if earliest < w.Call {
-			g.wrong(w, "stands before a write that was acknowledged before it was asked for")
+			g.wrong(w, "comes before a write that was acknowledged before it was sent")
 		}
 		if acknowledged(w) {
 			earliest = min(earliest, w.Return)
@@ -253,8 +252,7 @@ func (g *ledger) order(c *chain) {
 	}
 }
 
-// reads checks whether each read shows at least what was acknowledged, or read, before
-// it.
+// reads checks that each read shows everything acknowledged or read before it.
 func (g *ledger) reads(reg *register, c *chain) {
 	done := only(reg.ops, acknowledged)
 	asked := only(done, func(o *op) bool { return !o.Write() })
@@ -278,17 +276,17 @@ func (g *ledger) read(reg *register, c *chain, o *op, shown int) {
 	w, at := c.values[value], c.place[value]
 	switch {
 	case value != "" && w == nil:
-		g.wrong(o, "has read %s, which no effective write of %s has left", value, reg.key)
+		g.wrong(o, "read %s, which no effective write of %s stored", value, reg.key)
 	case w != nil && w.Call > o.Return:
-		g.wrong(o, "has read %s before it was written", value)
+		g.wrong(o, "read %s before it was written", value)
 	case w != nil && at == 0:
 		if !acknowledged(w) && w.Call < c.end.Call && !stated(g.rollbacks, w) {
-			g.wrong(o, "has read %s, of unknown outcome, which is gone", value)
+			g.wrong(o, "read %s, of unknown outcome, which is gone", value)
 		}
 	case at < shown:
-		g.wrong(o, "has read %q of %s, and %s was acknowledged or read before", value, reg.key, c.writes[shown-1].Value)
+		g.wrong(o, "read %q from %s, but %s was acknowledged or read earlier", value, reg.key, c.writes[shown-1].Value)
 	case reg.list && !c.shows(o.Items, at):
-		g.wrong(o, "has read %d items that are not the first %d of %s", len(o.Items), at, reg.key)
+		g.wrong(o, "read %d items that are not the first %d of %s", len(o.Items), at, reg.key)
 	}
 }
 
@@ -316,9 +314,8 @@ type element struct {
 	free     bool         // a fault has stated that it may be lost, or come back
 }
 
-// mayBeGone reports whether a deletion may have been applied before o returned. If the
-// deletion's outcome is unknown, this is impossible once a higher token has seen the
-// element.
+// mayBeGone reports whether a deletion may have been applied before o returned. One
+// with an unknown outcome is ruled out once a higher token has seen the element.
 func (e *element) mayBeGone(o *op) bool {
 	for _, d := range e.deletes {
 		if d.Call <= o.Return && (acknowledged(d) || d.Token >= e.survived) {
@@ -416,7 +413,7 @@ func (g *ledger) listed(s *set, o *op) {
 	shown := make(map[string]bool, len(o.Items))
 	for _, item := range o.Items {
 		if shown[item] {
-			g.wrong(o, "has read %s twice", item)
+			g.wrong(o, "read %s twice", item)
 		}
 		shown[item] = true
 		g.present(s, o, item)
@@ -425,7 +422,7 @@ func (g *ledger) listed(s *set, o *op) {
 		if shown[value] || e.from >= o.Call {
 			continue
 		}
-		if e.mayBeGone(o) { // and so it is: it is never added again
+		if e.mayBeGone(o) { // and stays so: it is never added again
 			e.gone = min(e.gone, o.Return)
 			delete(s.must, value)
 			continue
@@ -447,9 +444,9 @@ func (g *ledger) miss(e *element, o *op) {
 	switch {
 	case e.missed:
 	case acknowledged(e.add):
-		g.lose(e.add, "was acknowledged and is lost: %s has not read it", o.Name())
+		g.lose(e.add, "was acknowledged and is lost: %s did not see it", o.Name())
 	default:
-		g.wrong(e.add, "was read and is lost: %s has not read it", o.Name())
+		g.wrong(e.add, "was read and is lost: %s did not see it", o.Name())
 	}
 	e.missed = true
 }
@@ -458,7 +455,7 @@ func (g *ledger) miss(e *element, o *op) {
 func (g *ledger) present(s *set, o *op, item string) {
 	e := s.all[item]
 	if e == nil || e.add == nil || e.add.Call > o.Return {
-		g.wrong(o, "has read %s, which nobody had added", item)
+		g.wrong(o, "read %s, which nobody had added", item)
 		return
 	}
 	if e.free {
@@ -467,7 +464,7 @@ func (g *ledger) present(s *set, o *op, item string) {
 	if e.gone < o.Call && !e.missed {
 		e.missed = true
 		g.Lost++
-		g.wrong(o, "has read %s, which was gone", item)
+		g.wrong(o, "read %s, which was gone", item)
 	}
 	e.survived = max(e.survived, o.Token)
 	if e.from > o.Return {

@@ -10,8 +10,7 @@ import (
 	"github.com/fencelock/fencelock/test/chaos/history"
 )
 
-// anOperation is the longest time that a holder's operation takes if it gets no answer.
-// The holder then releases the lock.
+// anOperation is how long a holder waits for an answer before it releases the lock.
 const anOperation = 5 * time.Second
 
 func service(r *run, result *Result) {
@@ -41,7 +40,7 @@ func everywhere(r *run, f *history.Fault, result *Result) {
 			}
 		}
 		if next > limit {
-			result.violate(f.Healed, l.name, "after %q was healed, somebody waited, and %s", f.Kind, when(next, f.Healed))
+			result.violate(f.Healed, l.name, "after %q was healed, a client was waiting, and %s", f.Kind, when(next, f.Healed))
 		}
 	}
 }
@@ -67,9 +66,9 @@ func anywhere(r *run, result *Result) {
 		result.Counted++
 		next := search(grants, func(o *op) bool { return o.Return >= f.Begin })
 		if next == len(grants) {
-			result.violate(f.Begin, "", "after %q nobody was granted a lock any more", f.Kind)
+			result.violate(f.Begin, "", "after %q no lock was ever granted again", f.Kind)
 		} else if at := grants[next].Return; at > limit {
-			result.violate(f.Begin, "", "after %q, healed %s after its beginning, the next grant came %s after that; stated are %s",
+			result.violate(f.Begin, "", "after %q, healed %s after it began, the next grant took another %s; the stated limit is %s",
 				f.Kind, seconds(f.Healed.Sub(f.Begin)), seconds(at.Sub(f.Healed)), seconds(f.Cost.Service))
 		}
 	}
@@ -83,8 +82,8 @@ const (
 	elsewhere = 20
 )
 
-// between counts the operations that returned in the given time. ops must be sorted by
-// their returns.
+// between counts the operations that returned in the interval. ops is sorted by return
+// time.
 func between(ops []*op, from, to history.Time) int {
 	return search(ops, func(o *op) bool { return o.Return > to }) - search(ops, func(o *op) bool { return o.Return > from })
 }
@@ -98,7 +97,7 @@ func stuck(r *run, result *Result) {
 	for _, l := range r.locks {
 		own := slices.Clone(l.grants)
 		slices.SortFunc(own, byReturn)
-		var told history.Time // until when a violation was reported
+		var told history.Time // end of the last reported violation
 		for _, o := range l.acquires {
 			result.Counted++
 			end := o.Call.Add(patience)
@@ -115,8 +114,7 @@ func stuck(r *run, result *Result) {
 // handover is how long a dead holder's lock may take beyond its TTL and an election.
 const handover = 1500 * time.Millisecond
 
-// anyDead reports whether more than two holders were killed: with fewer, there may have
-// been no waiter.
+// anyDead reports whether more than two holders were killed; fewer may have had no waiter.
 func anyDead(r *run) bool {
 	n := 0
 	for _, f := range r.lonelyKills() {
@@ -164,7 +162,7 @@ func regrants(r *run, result *Result) {
 			}
 			result.Counted++
 			if at > limit {
-				result.violate(f.Begin, l.name, "%s was killed as its holder (token %d), and %s", g.Client, g.Token, when(at, f.Begin))
+				result.violate(f.Begin, l.name, "%s was killed while holding the lock (token %d), and %s", g.Client, g.Token, when(at, f.Begin))
 			}
 		}
 	}
@@ -172,9 +170,9 @@ func regrants(r *run, result *Result) {
 
 func when(at, begin history.Time) string {
 	if at == history.Never {
-		return "nobody was granted it any more"
+		return "it was never granted again"
 	}
-	return "the next was granted it only " + seconds(at.Sub(begin)) + " later"
+	return "the next grant came only " + seconds(at.Sub(begin)) + " later"
 }
 
 // dead returns the grants that were held when a fault killed their clients.
@@ -197,8 +195,7 @@ func (r *run) dead(f *history.Fault) []*op {
 	return dead
 }
 
-// next returns when another client was granted the lock, if a client was waiting for it
-// all the time.
+// next returns when another client was granted the lock, if it had a waiter throughout.
 func (l *lock) next(f *history.Fault, limit history.Time) (at history.Time, wanted bool) {
 	at = history.Never
 	for _, o := range l.acquires {
@@ -222,10 +219,9 @@ func agreement(r *run, result *Result) {
 	}
 }
 
-// What may be open at the end that was not open at the start. For a client, the numbers
-// must match exactly, except for descriptors that its runtime opens when it first needs
-// them. A member's connections to others and its log files come and go: the maximum
-// measured was 10 files and 15 goroutines more, in runs of minutes.
+// How much more may be open at the end than at the start. A client must match exactly,
+// except for descriptors that its runtime opens lazily. A member's connections and log
+// files vary: runs of several minutes measured up to 10 extra files and 15 goroutines.
 const (
 	clientFiles      = 2
 	memberFiles      = 15
@@ -236,7 +232,7 @@ func leftovers(r *run, result *Result) {
 	for _, o := range r.leaks {
 		result.Counted++
 		if o.Goroutines > 0 || o.Files > clientFiles {
-			result.violate(o.Return, "", "%s has left goroutines: %d, and files: %d", o.Client, o.Goroutines, o.Files)
+			result.violate(o.Return, "", "%s leaked %d goroutines and %d files", o.Client, o.Goroutines, o.Files)
 		}
 	}
 	result.Counted += len(r.End.Members)
@@ -248,23 +244,23 @@ func leftovers(r *run, result *Result) {
 		before := r.Start.Members[i]
 		files, goroutines = max(files, m.Files-before.Files), max(goroutines, m.Goroutines-before.Goroutines)
 	}
-	result.Note = fmt.Sprintf("a member has %d files and %d goroutines more, at most", files, goroutines)
+	result.Note = fmt.Sprintf("members have at most %d extra files and %d extra goroutines", files, goroutines)
 }
 
-// LeftOver returns what the cluster still has at the end and did not have at the start, a
-// sentence each. Most of it goes by itself: a run waits for that.
+// LeftOver returns what the cluster still has at the end and did not have at the start,
+// one sentence per item. Most of it goes away by itself, and a run waits for that.
 func LeftOver(start, end history.Facts) []string {
 	var left []string
 	for _, key := range end.Claims {
-		left = append(left, fmt.Sprintf("the claim %s is left", key))
+		left = append(left, fmt.Sprintf("leftover claim %s", key))
 	}
 	if end.Leases != 0 {
-		left = append(left, fmt.Sprintf("leases that are left: %d", end.Leases))
+		left = append(left, fmt.Sprintf("leftover leases: %d", end.Leases))
 	}
-	for i, m := range end.Members[:min(len(end.Members), len(start.Members))] { // none if a run broke off
+	for i, m := range end.Members[:min(len(end.Members), len(start.Members))] { // none if the run was aborted
 		before := start.Members[i]
 		if m.Files > before.Files+memberFiles || m.Goroutines > before.Goroutines+memberGoroutines {
-			left = append(left, fmt.Sprintf("%s has %d files and %d goroutines, and had %d and %d",
+			left = append(left, fmt.Sprintf("%s has %d files and %d goroutines, but started with %d and %d",
 				m.Name, m.Files, m.Goroutines, before.Files, before.Goroutines))
 		}
 	}

@@ -186,8 +186,7 @@ func (s *story) overtaken(lock string) {
 	s.release(young)
 }
 
-// death is a holder that is killed while another client waits. Its last write got no
-// answer.
+// death is a holder killed while another client waits. Its last write got no answer.
 func (s *story) death(lock string) history.Fault {
 	dead := s.grant("c4.1", lock)
 	last := s.get(dead, "n").Seen

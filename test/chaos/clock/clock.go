@@ -1,19 +1,16 @@
-// Package clock gives a process a wall clock that can be set, without changing the
-// machine's clock. The result of time.Now jumps, while everything based on the monotonic
-// clock (time.Since, timers, deadlines of contexts) stays right, as on a host whose clock
-// is set by an administrator or NTP.
+// Package clock gives a process a settable wall clock without changing the machine's.
+// time.Now jumps while the monotonic clock (time.Since, timers, context deadlines) is
+// unaffected, as when an administrator or NTP sets a host's clock.
 //
 // Build the program with
 //
 //	go build -overlay FILE
 //
-// where FILE is returned by Overlay. It replaces package time by a version in which Now
-// adds an offset to the wall part of its reading. The offset is in a file that Set
-// writes. The process finds the file's name in its environment, and maps the file into
-// its memory.
+// where FILE is returned by Overlay. The overlay makes time.Now add an offset to its
+// wall clock reading. Set writes the offset to a file, which the process finds through
+// its environment and maps into memory.
 //
-// This only affects Go code that uses package time, not the kernel's clocks
-// (CLOCK_BOOTTIME, the times of files).
+// Only package time is affected, not the kernel's clocks (CLOCK_BOOTTIME, file times).
 package clock
 
 import (
@@ -35,7 +32,7 @@ type Clocks string
 
 func (c Clocks) path(process string) string { return filepath.Join(string(c), "clock."+process) }
 
-// Env returns what a process needs in its environment, and sets its clock right.
+// Env returns what a process needs in its environment, and resets its clock.
 func (c Clocks) Env(process string) []string {
 	if c == "" {
 		return nil
@@ -50,7 +47,7 @@ func (c Clocks) Set(process string, fast time.Duration) error {
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteAt(binary.NativeEndian.AppendUint64(nil, uint64(fast)), 0) // an aligned word, so it is read as a whole
+	_, err = f.WriteAt(binary.NativeEndian.AppendUint64(nil, uint64(fast)), 0) // an aligned word, so it is read atomically
 	return errors.Join(err, f.Close())
 }
 
@@ -62,8 +59,8 @@ const reading = "func Now() Time {\n\tsec, nsec, mono := runtimeNow()\n"
 //go:embed offset.go.txt
 var offset string
 
-// Overlay creates the directory, with the files that "go build -overlay" needs, and returns
-// the one to pass to it.
+// Overlay creates the directory and its files, and returns the one for "go build
+// -overlay".
 func (c Clocks) Overlay() (file string, err error) {
 	out, err := exec.Command("go", "env", "GOROOT").Output()
 	if err != nil {
@@ -75,7 +72,7 @@ func (c Clocks) Overlay() (file string, err error) {
 		return "", err
 	}
 	if n := strings.Count(string(text), reading); n != 1 {
-		return "", fmt.Errorf("%s: %d functions begin as time.Now is known to, want 1", std, n)
+		return "", fmt.Errorf("%s: %d functions match the expected start of time.Now, want 1", std, n)
 	}
 	changed := strings.Replace(string(text), reading, reading+"\tsec, nsec = setBy(sec, nsec)\n", 1)
 	replace := map[string]string{}

@@ -40,8 +40,7 @@ func clientKinds() []Kind {
 	)
 }
 
-// killClients kills clients with kill -9, and starts them again when others have got
-// their locks.
+// killClients kills clients with kill -9 and restarts them once others have their locks.
 func killClients(ctx context.Context, r *Run, victims []*world.Client) error {
 	err := each(victims, (*world.Client).Kill)
 	return errors.Join(err, wait(ctx, max(r.For, r.longer())), each(victims, (*world.Client).Start))
@@ -57,9 +56,8 @@ func stopClients(ctx context.Context, r *Run, victims []*world.Client) error {
 	return errors.Join(err, wait(ctx, r.longer()+r.For), each(victims, (*world.Client).Resume))
 }
 
-// standStill stops a client that holds locks and has read the data behind them, but not
-// yet written. A garbage collection or a host can do the same, at the worst moment. Other
-// clients get its locks and write before it wakes up.
+// standStill stops a holder between its reads and its writes, as a badly timed GC or host
+// pause might. Other clients get its locks and write before it resumes.
 func standStill(ctx context.Context, r *Run, victims []*world.Client) error {
 	return errors.Join(victims[0].StandStill(ctx), wait(ctx, r.longer()+r.For), victims[0].Resume())
 }
@@ -72,8 +70,7 @@ func stutter(ctx context.Context, r *Run, victims []*world.Client) error {
 	})
 }
 
-// stopHolder stops a client that holds a lock. It may have read the data behind it and
-// not written yet.
+// stopHolder stops a client that holds a lock, possibly between a read and a write.
 func stopHolder(ctx context.Context, r *Run) error {
 	victim, err := r.strikeOwner(ctx, holding, func(_ context.Context, c claim) error { return c.owner.Pause() })
 	if victim == nil {
@@ -82,9 +79,8 @@ func stopHolder(ctx context.Context, r *Run) error {
 	return errors.Join(err, wait(ctx, r.longer()+r.For), victim.Resume())
 }
 
-// killHolder kills a client that holds a lock which another client is waiting for. It
-// stops the client while it checks this, because most clients hold nothing when they are
-// killed at random.
+// killHolder kills a client that holds a contended lock. It stops the client while
+// checking this, because a client killed at random usually holds nothing.
 func killHolder(ctx context.Context, r *Run) error {
 	victim, err := r.strikeOwner(ctx, contended, func(ctx context.Context, c claim) error {
 		if err := c.owner.Pause(); err != nil {
@@ -93,7 +89,7 @@ func killHolder(ctx context.Context, r *Run) error {
 		r.Fault.Begin = history.Now()
 		now, err := r.World.Etcd.Get(ctx, string(c.Key))
 		if err == nil && len(now.Kvs) == 0 {
-			err = errors.New("it has been given back")
+			err = errors.New("it was already released")
 		}
 		if err != nil {
 			return errors.Join(err, c.owner.Resume())
@@ -110,7 +106,7 @@ func killHolder(ctx context.Context, r *Run) error {
 func (r *Run) strikeOwner(ctx context.Context, at pick, what func(context.Context, claim) error) (victim *world.Client, err error) {
 	err = r.strike(ctx, at, func(ctx context.Context, c claim) error {
 		if c.owner == nil {
-			return errors.New("its owner is none of ours")
+			return errors.New("its owner is not one of our clients")
 		}
 		err := what(ctx, c)
 		if err == nil {
@@ -137,7 +133,7 @@ func lockKinds() []Kind {
 // claim is an entry in a lock's queue.
 type claim struct {
 	fencing.Sequencer
-	owner *world.Client // nil: none of ours
+	owner *world.Client // nil: not one of our clients
 	*mvccpb.KeyValue
 }
 
@@ -185,8 +181,7 @@ func contended(holders, waiters []claim) []claim {
 	})
 }
 
-// strike does something to a claim. It tries until it has hit one, because claims come
-// and go.
+// strike applies a fault to a claim. Claims come and go, so it retries until it hits one.
 func (r *Run) strike(ctx context.Context, at pick, what func(context.Context, claim) error) error {
 	return world.Until(ctx, func() error {
 		within, cancel := context.WithTimeout(ctx, aRequest)
@@ -197,7 +192,7 @@ func (r *Run) strike(ctx context.Context, at pick, what func(context.Context, cl
 		}
 		there := some(r, at(holders, waiters), 1)
 		if len(there) == 0 {
-			return errors.New("nobody is there")
+			return errors.New("no claims found")
 		}
 		if err := what(within, there[0]); err != nil {
 			return fmt.Errorf("%s: %w", there[0].Sequencer, err)
@@ -259,8 +254,7 @@ func breakLocks(many bool) func(context.Context, *Run) error {
 	}
 }
 
-// deleteKey deletes a claim like a program that does not know fencelock: the fence stays
-// as it is.
+// deleteKey deletes a claim as a program unaware of fencelock would, leaving the fence.
 func (r *Run) deleteKey(ctx context.Context, c claim) error {
 	reply, err := r.World.Etcd.Txn(ctx).
 		If(clientv3.Compare(clientv3.CreateRevision(string(c.Key)), "=", c.CreateRevision)).

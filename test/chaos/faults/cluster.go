@@ -108,7 +108,7 @@ func killAndReplace(ctx context.Context, r *Run, victims []*world.Member) error 
 	return r.replace(ctx, victims[0])
 }
 
-// replace replaces a member that has ended by a new one with an empty disk.
+// replace replaces a stopped member with a new one that has an empty disk.
 func (r *Run) replace(ctx context.Context, m *world.Member) error {
 	if err := m.Disk.Wipe(); err != nil {
 		return err
@@ -167,8 +167,7 @@ func restoreTwice(ctx context.Context, r *Run, _ []*world.Member) error {
 	})
 }
 
-// startEmpty starts over without a snapshot, when it is not known which tokens were
-// issued.
+// startEmpty starts over without a snapshot or any record of which tokens were issued.
 func startEmpty(ctx context.Context, r *Run, _ []*world.Member) error {
 	r.Fault.Cost.Since, r.Fault.Cost.SinceEnd = 1, 1 // before any run
 	if err := r.hold(ctx); err != nil {
@@ -181,8 +180,7 @@ func startEmpty(ctx context.Context, r *Run, _ []*world.Member) error {
 	return errors.Join(r.startAnew(ctx, "--token-floor", "now"), r.outdated(ctx, old))
 }
 
-// withSnapshot saves a snapshot, records the time from which it may be, and removes it at
-// the end.
+// withSnapshot saves a snapshot, records when it may date from, and removes it afterwards.
 func (r *Run) withSnapshot(ctx context.Context, then func(file string) error) error {
 	dir, err := os.MkdirTemp(r.World.Scratch(), "snapshot")
 	if err != nil {
@@ -256,7 +254,7 @@ func (r *Run) sequencers(ctx context.Context) (all []fencing.Sequencer, err erro
 			all = append(all, c.Sequencer)
 		}
 		if err == nil && len(all) == 0 {
-			err = errors.New("nobody is there")
+			err = errors.New("no claims found")
 		}
 		return err
 	})
@@ -264,8 +262,7 @@ func (r *Run) sequencers(ctx context.Context) (all []fencing.Sequencer, err erro
 }
 
 // outdated tries each sequencer, which an empty or restored cluster must refuse. Traffic
-// hardly ever does this, because holders learn of their loss long before the members are
-// back.
+// rarely does this: holders learn of their loss long before the members are back.
 func (r *Run) outdated(ctx context.Context, old []fencing.Sequencer) error {
 	late, err := client.New(client.Config{Endpoints: r.World.Etcd.Endpoints(), DialTimeout: aRequest})
 	if err != nil {
@@ -288,7 +285,7 @@ func refusedTo(ctx context.Context, late *client.Client, seq fencing.Sequencer) 
 	_, err = kv.Get(within, "n") // a read raises the fence
 	switch {
 	case err == nil:
-		return world.Permanent{Err: fmt.Errorf("%s was admitted after the cluster has begun anew", seq)}
+		return world.Permanent{Err: fmt.Errorf("%s was admitted after the cluster was recreated", seq)}
 	case errors.Is(err, fencing.ErrStale), errors.Is(err, fencing.ErrNotHeld), errors.Is(err, fencing.ErrNotIssued):
 		return nil
 	}

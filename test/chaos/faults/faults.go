@@ -3,7 +3,7 @@
 // Package faults contains the kinds of faults that a run injects into its world. Each
 // kind states in advance what it may cost.
 //
-//	process    members are killed, stopped, ended and started again
+//	process    members are killed, stopped, shut down and restarted
 //	client     the same for client processes
 //	network    packets are lost: between members, and between clients and members
 //	link       the proxies in front of the members reset, hold, lose and delay
@@ -16,21 +16,19 @@
 //
 // # Rules for a kind
 //
-// A kind injects its fault, keeps it up for Run.For, and undoes all of it and nothing
-// else, no matter what happens in the meantime, and even if its context ends. Then it
-// waits until what it disturbed has recovered. Another kind may be active at the same
-// time if the two have nothing in Kind.Takes in common. So a kind must not give up
-// because the cluster has no leader: it waits and tries again until its context ends.
+// A kind injects its fault, holds it for Run.For, and always undoes exactly that fault,
+// even if its context ends. Then it waits for what it disturbed to recover. Two kinds
+// may be active at once if their Kind.Takes are disjoint, so a kind must not give up
+// when the cluster has no leader: it retries until its context ends.
 //
 // # Costs
 //
-// A cost states the worst case. Service is composed of the bounds below. Sessions
-// is set if a client can be without an answer for 0.8 s, because that is all it has with
-// a TTL of 2 s (TTL − 0.5 s − TTL/3). A single member that does not answer is not enough:
-// each attempt to renew waits for at most a third of the remaining time, and the next
-// attempt uses another member. (Two kinds at the same time may affect two members. Then
-// the checks allow lost sessions, whatever the kinds have stated.) If a kind does not set
-// Sessions, only its victims may lose theirs.
+// A cost states the worst case. Service is built from the bounds below. Sessions is set
+// if a client can go unanswered for 0.8 s, which is all it has with a TTL of 2 s (TTL −
+// 0.5 s − TTL/3). One unresponsive member is not enough: each renewal attempt waits at
+// most a third of the remaining time, and the next uses another member. (Two simultaneous
+// kinds may affect two members; the checks then allow lost sessions regardless.) If a
+// kind does not set Sessions, only its victims may lose theirs.
 package faults
 
 import (
@@ -83,7 +81,7 @@ const (
 type Run struct {
 	World *world.World
 	TTL   time.Duration  // of the clients' sessions
-	For   time.Duration  // how long to keep up the fault
+	For   time.Duration  // how long to hold the fault
 	Rand  *rand.Rand     // used by this run only
 	Fault *history.Fault // Do sets its Begin, Victims, Detail, Cost.Since and Cost.SinceEnd, which may be read afterwards
 }
@@ -126,9 +124,8 @@ const (
 	// aStart is the time until all members have started, plus an election.
 	aStart = 2*time.Second + anElection
 
-	// ttl is the TTL of a client's session, unless the run sets another one. A dead
-	// holder's lock is free after the TTL, plus half a second in which the leader looks
-	// for expired leases.
+	// ttl is the default TTL of a client's session. A dead holder's lock is free after the
+	// TTL, plus half a second for the leader to find expired leases.
 	ttl = 2*time.Second + 500*time.Millisecond
 
 	// aRestore is the time of three commands that stage a snapshot, a first start, in
@@ -136,8 +133,7 @@ const (
 	aRestore = 10*time.Second + aStart + aRequest
 )
 
-// longer is longer than a session survives without its client. Shorter pauses have no
-// effect.
+// longer is a pause that outlasts a session. Shorter pauses have no effect.
 func (r *Run) longer() time.Duration { return max(ttl, r.TTL+500*time.Millisecond) + time.Second }
 
 // CostWith returns the kind's cost if sessions have the given TTL.
@@ -147,20 +143,19 @@ func (k Kind) CostWith(live time.Duration) history.Cost {
 	return cost
 }
 
-// nothing is the cost of a fault that loses no writes, and no sessions except those of
-// its victims.
+// nothing is the cost of a fault that loses no writes and only its victims' sessions.
 func nothing(service time.Duration) history.Cost {
 	return history.Cost{Service: service + slack, Words: "nothing"}
 }
 
 // sessions is the cost of a fault that may end sessions, but loses no writes.
 func sessions(service time.Duration) history.Cost {
-	return history.Cost{Service: service + slack, Sessions: true, Words: "sessions, and nothing that was acknowledged"}
+	return history.Cost{Service: service + slack, Sessions: true, Words: "sessions, but no acknowledged writes"}
 }
 
 // pauses is the cost of a fault that stops clients, which lose their sessions meanwhile.
 func pauses(service time.Duration) history.Cost {
-	return history.Cost{Service: service + slack, Sessions: true, Pauses: true, Words: "sessions, whose holders learn it when they wake; nothing that was acknowledged"}
+	return history.Cost{Service: service + slack, Sessions: true, Pauses: true, Words: "sessions, whose holders find out when they resume; no acknowledged writes"}
 }
 
 // rollback is the cost of a fault that loses acknowledged writes to the cluster.
@@ -213,7 +208,7 @@ func (r *Run) others(m *world.Member) []*world.Member {
 	return slices.DeleteFunc(slices.Clone(r.World.Members), func(other *world.Member) bool { return other == m })
 }
 
-// victim adds a name to the fault's victims, unless it is there.
+// victim adds a name to the fault's victims, unless it is already listed.
 func (r *Run) victim(name string) {
 	if !slices.Contains(r.Fault.Victims, name) {
 		r.Fault.Victims = append(r.Fault.Victims, name)
@@ -239,8 +234,8 @@ func wait(ctx context.Context, d time.Duration) error {
 
 func (r *Run) hold(ctx context.Context) error { return wait(ctx, r.For) }
 
-// outlast keeps up a fault that was injected, unless err says that this has failed, for
-// longer than a session lives. Then it undoes the fault and waits for the members.
+// outlast holds an injected fault for longer than a session lives, unless err reports
+// that injection failed. Then it undoes the fault and waits for the members.
 func (r *Run) outlast(ctx context.Context, undo func() error, err error) error {
 	if err == nil {
 		err = wait(ctx, max(r.For, r.longer()))
@@ -251,8 +246,7 @@ func (r *Run) outlast(ctx context.Context, undo func() error, err error) error {
 	return errors.Join(err, r.settle(ctx))
 }
 
-// settle waits until all members are ready. If one has ended, another fault may have
-// ended it, and will start it again.
+// settle waits until all members are ready, even those another fault has yet to restart.
 func (r *Run) settle(ctx context.Context) error {
 	return world.Until(ctx, func() error { return r.World.Settle(ctx) })
 }
@@ -261,8 +255,7 @@ func (r *Run) between(least, most time.Duration) time.Duration {
 	return least + time.Duration(r.Rand.Int64N(int64(most-least)+1))
 }
 
-// repeat does something repeatedly, with pauses, for Run.For, and at least once. It notes
-// how often.
+// repeat runs an action at intervals for Run.For, at least once, and records the count.
 func (r *Run) repeat(ctx context.Context, pause time.Duration, what func() error) error {
 	n := 0
 	for end := time.Now().Add(r.For); n == 0 || time.Now().Before(end); n++ {
@@ -274,8 +267,7 @@ func (r *Run) repeat(ctx context.Context, pause time.Duration, what func() error
 	return nil
 }
 
-// undoable does something to all elements, and returns a function that undoes it for
-// those where it succeeded.
+// undoable acts on every element and returns a function that undoes the successes.
 func undoable[T any](elements []T, what func(T) (undo func() error, err error)) (undo func() error, err error) {
 	var done []func() error
 	err = each(elements, func(one T) error {

@@ -35,8 +35,7 @@ func kill(ctx context.Context, r *Run, victims []*world.Member) error {
 	return errors.Join(each(victims, (*world.Member).Kill), r.hold(ctx), start(ctx, victims))
 }
 
-// start starts members that have ended at the same time, because one alone may not get
-// ready.
+// start starts stopped members together, because one alone may never become ready.
 func start(ctx context.Context, ended []*world.Member) error {
 	if err := each(ended, func(m *world.Member) error { return m.Launch() }); err != nil {
 		return err
@@ -49,7 +48,7 @@ func stop(ctx context.Context, r *Run, victims []*world.Member) error {
 	return r.outlast(ctx, func() error { return each(victims, (*world.Member).Resume) }, each(victims, (*world.Member).Pause))
 }
 
-// restart ends members one after the other in an orderly way, and starts each again.
+// restart gracefully restarts members one at a time.
 func restart(ctx context.Context, _ *Run, victims []*world.Member) error {
 	return each(victims, func(m *world.Member) error { return errors.Join(m.Finish(ctx), m.Kill(), m.Start(ctx)) })
 }
@@ -61,8 +60,7 @@ func cpuKinds() []Kind {
 	)
 }
 
-// starveAll runs twice as many busy processes as there are processors, at a higher
-// priority if that is allowed.
+// starveAll runs two busy processes per CPU, at a higher priority if permitted.
 func starveAll(ctx context.Context, r *Run, _ []*world.Client) error {
 	busy, err := undoable(make([]int, 2*runtime.NumCPU()), func(int) (func() error, error) {
 		p, err := world.Launch(&world.Host{}, exec.Command("sh", "-c", "while :; do :; done"))
@@ -92,11 +90,10 @@ const (
 	slow    = "inject=fsync,fdatasync:delay_exit=100000" // microseconds
 )
 
-// diskKinds are disks that lose power, are full, hang, or do not store data as they should.
-// If a member's disk has lied and then lost power, the member has forgotten what it told
-// the others. It must not continue, so it is replaced; if this affects a majority, a
-// snapshot is restored. The runs do not test what happens if such members restart by
-// themselves.
+// diskKinds are disks that lose power, fill up, hang, or fail to store data. A member
+// whose disk lied and then lost power has forgotten what it told the others, so it must be
+// replaced; if this affects a majority, a snapshot is restored. The runs do not test what
+// happens if such members restart by themselves.
 func diskKinds() []Kind {
 	kinds := grouped("disk", []string{members}, []string{images},
 		Kind{Name: "power cut of the leader", Cost: sessions(aRequest), Do: on(leader, cutPower)},
@@ -113,7 +110,7 @@ func diskKinds() []Kind {
 		Kind{Name: "sync lies to a follower", Cost: nothing(noticed), Do: on(follower, mistreat(lying))},
 		Kind{Name: "sync lies to all members", Cost: nothing(aRequest), Do: on(anyMembers(all), mistreat(lying))},
 	)...)
-	return append(kinds, grouped("disk", []string{network, links, locks, clocks, members}, []string{strace, images}, // as replacements and restores take
+	return append(kinds, grouped("disk", []string{network, links, locks, clocks, members}, []string{strace, images}, // the same as replacements and restores
 		Kind{Name: "sync lies to a follower, which loses power and is replaced", Cost: nothing(noticed), Do: on(follower, lieAndReplace)},
 		Kind{Name: "sync lies to a majority, which loses power; a snapshot is restored", Cost: rollback("the kv writes after the snapshot", aRestore), Do: lieToMajority},
 	)...)
@@ -141,8 +138,7 @@ func powerOff(victims []*world.Member) error {
 	return each(victims, func(m *world.Member) error { return m.Disk.Restore() })
 }
 
-// fillDisk fills a disk and writes until the member ends. Then it makes room and starts
-// the member again.
+// fillDisk fills a disk, writes until the member exits, then frees space and restarts it.
 func fillDisk(ctx context.Context, r *Run, victims []*world.Member) error {
 	m := victims[0]
 	free, err := m.Disk.Fill()
@@ -152,10 +148,10 @@ func fillDisk(ctx context.Context, r *Run, victims []*world.Member) error {
 	r.fatten(ctx, m)
 	err = errors.Join(r.hold(ctx), free())
 	if !m.Running() {
-		r.note("it ended with code %d", m.Code())
+		r.note("it exited with code %d", m.Code())
 		return errors.Join(err, m.Start(ctx))
 	}
-	r.note("it went on")
+	r.note("it kept running")
 	return errors.Join(err, r.settle(ctx))
 }
 
@@ -167,7 +163,7 @@ func (r *Run) fatten(ctx context.Context, m *world.Member) {
 	key := func(n int) string { return fmt.Sprintf("ballast/%d", n%8) }
 	for n := 0; n < 200 && m.Running() && ctx.Err() == nil; n++ {
 		within, cancel := context.WithTimeout(ctx, time.Second)
-		_, _ = r.World.Etcd.Put(within, key(n), strings.Repeat("x", 1<<19)) // the member may end during this
+		_, _ = r.World.Etcd.Put(within, key(n), strings.Repeat("x", 1<<19)) // the member may exit meanwhile
 		cancel()
 	}
 	for n := range 8 {
@@ -196,9 +192,8 @@ func trace(victims []*world.Member, how string) (undo func() error, err error) {
 	return undoable(victims, func(m *world.Member) (func() error, error) { return m.Trace("-e", "trace=fsync,fdatasync", "-e", how) })
 }
 
-// mistreat traces members for a while. Then it starts those that have ended together with
-// their tracer: it leaves behind a system call that it was about to answer itself, and
-// which the kernel does not know (ENOSYS).
+// mistreat traces members for a while, then restarts those that exited with their tracer,
+// which can leave behind an intercepted system call unknown to the kernel (ENOSYS).
 func mistreat(how string) func(context.Context, *Run, []*world.Member) error {
 	return func(ctx context.Context, r *Run, victims []*world.Member) error {
 		undo, err := trace(victims, how)
@@ -210,7 +205,7 @@ func mistreat(how string) func(context.Context, *Run, []*world.Member) error {
 				if m.Running() {
 					continue
 				}
-				r.note("%s ended with its tracer, code %d", m.Name, m.Code())
+				r.note("%s exited with its tracer, code %d", m.Name, m.Code())
 				if err := m.Start(ctx); err != nil {
 					return err
 				}
@@ -220,15 +215,15 @@ func mistreat(how string) func(context.Context, *Run, []*world.Member) error {
 	}
 }
 
-// failSync makes a disk report an error. If the member does not end by itself, it is
-// ended, because it is unknown what such a disk has stored.
+// failSync makes a disk report an error. The member is stopped if it does not exit by
+// itself, because the contents of such a disk are unknown.
 func failSync(ctx context.Context, r *Run, victims []*world.Member) error {
 	m := victims[0]
 	undo, err := trace(victims, failing)
 	if err == nil {
 		err = r.hold(ctx)
 	}
-	r.note("it went on: %t", m.Running())
+	r.note("it kept running: %t", m.Running())
 	return errors.Join(err, m.Kill(), undo(), m.Start(ctx))
 }
 
@@ -252,8 +247,7 @@ func lieToMajority(ctx context.Context, r *Run) error {
 }
 
 // forget makes disks lie for a while and then lose power. It returns the sequencers of
-// the clients that held or waited just before that. Members to which this could not be
-// done are started again.
+// the holders and waiters just before that. Members for which this fails are restarted.
 func (r *Run) forget(ctx context.Context, victims []*world.Member) (last []fencing.Sequencer, err error) {
 	undo, err := trace(victims, lying)
 	if err == nil {

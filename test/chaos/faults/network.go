@@ -54,8 +54,8 @@ func cable(_ *Run, m *world.Member) []way {
 	return []way{{m.Host.Address, world.Everywhere}, {world.Everywhere, m.Host.Address}}
 }
 
-// listening returns the way from the members to a client, and asking the way back. They
-// begin and end at the proxies, which are in between.
+// listening returns the way from the members' proxies to a client, and asking the way
+// back.
 func listening(r *Run, c *world.Client) []way { return []way{{r.World.Hosts.Outside, c.Host.Address}} }
 func asking(r *Run, c *world.Client) []way    { return []way{{c.Host.Address, r.World.Hosts.Outside}} }
 
@@ -112,8 +112,7 @@ func loseShare(ctx context.Context, r *Run) error {
 	return r.outlast(ctx, undo, err)
 }
 
-// slowCable limits a member to a tenth of what a leader sends to others in a run under
-// load.
+// slowCable limits a member to a tenth of a leader's outgoing traffic under load.
 func slowCable(ctx context.Context, r *Run, victims []*world.Member) error {
 	undo, err := r.World.Hosts.Slow(victims[0].Host, 256)
 	return r.outlast(ctx, undo, err)
@@ -160,9 +159,9 @@ func resetLinks(ctx context.Context, r *Run) error {
 	})
 }
 
-// holdShortly holds the requests to one member after the other, or its replies, for less
-// than a session lives. Clients that have given up a request continue under the same
-// hold, while the request is applied late or has already been applied.
+// holdShortly holds each member's requests or replies in turn, for less than a session
+// lives. Clients give up and continue under the same hold, but the request is still
+// applied.
 func holdShortly(ctx context.Context, r *Run) error {
 	for end := time.Now().Add(2*r.longer() + r.For); time.Now().Before(end); {
 		m := some(r, r.World.Members, 1)[0]
@@ -181,7 +180,7 @@ func holdShortly(ctx context.Context, r *Run) error {
 	return nil
 }
 
-// delay slows down each direction by a different time, which is less than a renewal has.
+// delay delays each direction by a different amount, less than a renewal's timeout.
 func delay(ctx context.Context, r *Run) error {
 	for _, m := range r.World.Members {
 		d := r.between(50*time.Millisecond, 300*time.Millisecond)

@@ -20,7 +20,7 @@ func resourceKinds() []Kind {
 		Kind{Name: "SIGSTOP of Redis", Takes: []string{redis}, Cost: nothing(0), Do: on(theRedis, stopResource)},
 	), grouped("resource", []string{redis}, []string{images},
 		Kind{Name: "power cut of a Redis that syncs every second", Do: on(theRedis, cutRedisPower), Cost: history.Cost{Service: slack,
-			Rollback: "redis", Words: "the Redis writes of its last seconds, with the fences that they moved"}},
+			Rollback: "redis", Words: "the last seconds of Redis writes, and the fences they raised"}},
 	)...)
 }
 
@@ -40,8 +40,8 @@ func stopResource(ctx context.Context, r *Run, victims []*world.Resource) error 
 	return errors.Join(victims[0].Pause(), wait(ctx, max(r.For, r.longer())), victims[0].Resume())
 }
 
-// cutRedisPower returns Redis to a moment after its last certain sync, which was when it
-// last shut down in an orderly way.
+// cutRedisPower rolls Redis back, at most to its last certain sync: its last clean
+// shutdown.
 func cutRedisPower(ctx context.Context, r *Run, victims []*world.Resource) error {
 	victim := victims[0]
 	err := victim.Shutdown()

@@ -67,8 +67,7 @@ func (w *Writer) write(e Event) {
 // Close closes the file.
 func (w *Writer) Close() error { return w.file.Close() }
 
-// Read reads the files of all clients and returns their operations in the order in which
-// they were called.
+// Read reads the files of all clients and returns their operations in call order.
 func Read(paths ...string) ([]Op, error) {
 	f := NewFollower()
 	err := f.Poll(paths, func(Op) {})
@@ -85,11 +84,10 @@ type Follower struct {
 // NewFollower returns a Follower that has read nothing yet.
 func NewFollower() *Follower { return &Follower{offsets: map[string]int64{}, open: map[string]int{}} }
 
-// Ops returns all operations read so far, in the order in which they were called.
+// Ops returns all operations read so far, in call order.
 func (f *Follower) Ops() []Op { return slices.SortedFunc(slices.Values(f.ops), byCall) }
 
-// Poll reads what is new in these files, and calls seen with each operation whose outcome
-// has become known.
+// Poll reads new events from the files and calls seen with each newly finished operation.
 func (f *Follower) Poll(paths []string, seen func(Op)) error {
 	for _, path := range paths {
 		file, err := os.Open(path)
@@ -103,7 +101,7 @@ func (f *Follower) Poll(paths []string, seen func(Op)) error {
 		if err := errors.Join(err, readErr, file.Close()); err != nil {
 			return err
 		}
-		text = text[:bytes.LastIndexByte(text, '\n')+1] // the last line may be incomplete, for the moment or for good
+		text = text[:bytes.LastIndexByte(text, '\n')+1] // the last line may be incomplete, temporarily or permanently
 		f.offsets[path] += int64(len(text))
 		for line := range bytes.Lines(text) {
 			if err := f.add(line, seen); err != nil {

@@ -1,20 +1,18 @@
-// Package history records what happened in a run: what clients requested, the answers
-// they got, and the faults in the meantime.
+// Package history records a run: the clients' requests, their answers, and the faults.
 //
-// Each process writes its own file, with one JSON object per line. Each line is written
-// with a single write(2), so the lines of a killed process are complete. A client writes
-// one line before it sends an operation ("call") and another when it knows the outcome
-// ("return"). The outcome of a call without a return is unknown.
+// Each process writes its own file, one JSON object per line and per write(2), so a
+// killed process leaves complete lines. A client writes one line before it sends an
+// operation ("call") and another with the outcome ("return"). Without a return, the
+// outcome is unknown.
 //
 // All times come from CLOCK_BOOTTIME, which all processes on a machine share, even in
 // different network namespaces, and which cannot be set.
 //
 // # Values
 //
-// Every write stores a unique identity, such as "c3.1-17": operation 17 of the first life
-// of client 3. Readers record the identities they see, so it is known exactly which write
-// each read shows, and which write replaced which. There are four kinds of traffic, each
-// under its own guard:
+// Every write stores a unique identity, such as "c3.1-17": operation 17 of client 3's
+// first life. Readers record the identities they see, which shows exactly which write each
+// read saw and which write replaced which. Each of the four workloads has its own guard:
 //
 //	counter   one register, key "n": read it, write the next
 //	list      registers "chapter" (which list is current) and "list/<k>", up to 32
@@ -55,8 +53,8 @@ const (
 	Delete Kind = "delete" // Value, from a set
 	Apply  Kind = "apply"  // a bank's transfer: in the register "last", Value replaces Prev
 
-	// Leaks is the last event of a process that exited in an orderly way: how many more
-	// Goroutines and Files it had than at its start, after everything was closed.
+	// Leaks is the last event of a process that exited cleanly: how many more Goroutines
+	// and Files it had than at its start, after everything was closed.
 	Leaks Kind = "leaks"
 )
 
@@ -71,7 +69,7 @@ const (
 	Unknown Outcome = "unknown" // may have been applied, or may still be applied later
 )
 
-// The reasons of Refused.
+// The reasons for Refused.
 const (
 	Stale   = "stale"    // a fence has admitted a higher token: fencing.ErrStale
 	NotHeld = "not held" // the claim is gone: fencing.ErrNotHeld
@@ -131,8 +129,7 @@ const Control = "control"
 // Targets returns the places where data can be stored, in the order of the report.
 func Targets() []string { return []string{Control, "kv", "sql", "redis", "file"} }
 
-// AllTargets also returns the targets that take minutes to build and are only used on
-// request.
+// AllTargets adds the targets that take minutes to build and are used only on request.
 func AllTargets() []string { return append(Targets(), "s3") }
 
 // Workloads returns the kinds of traffic, see the package comment.
@@ -213,17 +210,14 @@ type Cost struct {
 	// addition to the fault's own duration.
 	Service time.Duration `json:"service"`
 
-	// Sessions: sessions may end although their clients are alive and renew them. The
-	// clients are told.
+	// Sessions: sessions may end even though live clients renew them. The clients are told.
 	Sessions bool `json:"sessions,omitempty"`
 
-	// Pauses: the victims' clocks keep running while they are stopped, so they cannot
-	// notice anything in the meantime.
+	// Pauses: the victims are stopped and can notice nothing, while their clocks keep running.
 	Pauses bool `json:"pauses,omitempty"`
 
-	// Rollback names a target that returns to its state at some moment between Since and
-	// SinceEnd: later writes may be lost although they were acknowledged. Tokens still
-	// rise, and old sequencers are refused.
+	// Rollback names a target that reverts to a moment between Since and SinceEnd, and may
+	// lose later acknowledged writes. Tokens still rise, and old sequencers are refused.
 	Rollback string `json:"rollback,omitempty"`
 	Since    Time   `json:"since,omitempty"`
 	SinceEnd Time   `json:"since_end,omitempty"`

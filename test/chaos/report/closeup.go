@@ -56,14 +56,14 @@ func newAlbum(r Run) *album {
 			a.holds[o.Name()] = &hold{grant: o, from: o.Return}
 		case h == nil || h.to != 0:
 		case o.Kind == history.Release:
-			h.to, h.end = o.Call, "it gave it back"
+			h.to, h.end = o.Call, "it released the lock"
 		case o.Kind == history.Lost:
-			h.to, h.end = o.Call, "it was told that it no longer held"
+			h.to, h.end = o.Call, "it was told that it had lost the lock"
 		}
 	}
 	for _, h := range a.holds {
 		if h.to == 0 {
-			h.to, h.end = last[h.grant.Client], "its process fell silent"
+			h.to, h.end = last[h.grant.Client], "its process stopped recording"
 		}
 	}
 	return a
@@ -103,9 +103,9 @@ func (a *album) closeups() []closeup {
 	return all
 }
 
-// lostUpdate returns the lost update of the control's counter that took longest, because
-// this shows the other holder best. It follows the counter back from the last value read:
-// each write names the one that it replaced.
+// lostUpdate returns the slowest lost update of the control's counter, which shows the
+// other holder best. It walks back from the last value read: each write names its
+// predecessor.
 func (a *album) lostUpdate() (best closeup, found bool) {
 	const lock = history.Control + "/counter/0"
 	puts, last := map[string]*history.Op{}, ""
@@ -121,7 +121,7 @@ func (a *album) lostUpdate() (best closeup, found bool) {
 			last = o.Seen
 		}
 	}
-	after := map[string]*history.Op{} // the write that has replaced a value for good
+	after := map[string]*history.Op{} // the write that finally replaced a value
 	for w := puts[last]; w != nil && after[w.Prev] == nil; w = puts[w.Prev] {
 		after[w.Prev] = w
 	}
@@ -134,7 +134,7 @@ func (a *album) lostUpdate() (best closeup, found bool) {
 		if to.Sub(from) < longestScene && to.Sub(from) > best.to.Sub(best.from) {
 			found = true
 			best = closeup{Title: "Without a fence: an acknowledged update is lost", Lock: lock, from: from, to: to,
-				Words: fmt.Sprintf("%s and %s both read the same value and wrote the next one. Both were acknowledged; only the write of %s is left.",
+				Words: fmt.Sprintf("%s and %s both read the same value and wrote the next one. Both were acknowledged; only the write by %s survived.",
 					o.Client, winner.Client, winner.Client),
 				called: map[string]string{o.Name(): "lost", winner.Name(): "kept"}}
 		}
@@ -148,8 +148,8 @@ func (c closeup) padded() closeup {
 	return c
 }
 
-// refusals returns one stale write of each target that a fence has refused: the one after
-// the longest hold.
+// refusals returns, for each target, the refused stale write that followed the longest
+// hold.
 func (a *album) refusals() []closeup {
 	longest := map[string]closeup{}
 	for i := range a.Ops {

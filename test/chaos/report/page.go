@@ -36,7 +36,7 @@ func HTML(w io.Writer, r Run) error {
 	}
 	counts := r.targets()
 	total := counts[len(counts)-1]
-	tiles := []tile{{total.Acknowledged, "requests acknowledged"}, {total.Grants, "grants of a lock"}, {len(r.Faults), "faults"}, {total.Late, "late reads and writes refused"}}
+	tiles := []tile{{total.Acknowledged, "requests acknowledged"}, {total.Grants, "lock grants"}, {len(r.Faults), "faults"}, {total.Late, "late reads and writes refused"}}
 	lost, acknowledged := 0, 0
 	for _, l := range r.Losses {
 		if l.Target == history.Control {
@@ -56,8 +56,7 @@ func HTML(w io.Writer, r Run) error {
 // svg builds a picture. It escapes everything that comes from the run.
 type svg struct{ bytes.Buffer }
 
-// num returns f with a precision of a tenth: a finer one would be invisible, and costs
-// bytes.
+// num formats f to one decimal place; more would be invisible and cost bytes.
 func num(f float64) string { return strconv.FormatFloat(float64(int(f*10+0.5))/10, 'f', -1, 64) }
 
 func (s *svg) rect(class string, x, y, w, h float64, tip string) {
@@ -70,7 +69,7 @@ func (s *svg) path(class, d, tip string) {
 	}
 }
 
-// text writes a text. The class determines size, colour and anchor: "label", "end".
+// text draws a string. The class determines size, colour and anchor: "label", "end".
 func (s *svg) text(class string, x, y float64, words string) {
 	fmt.Fprintf(s, `<text class="%s" x="%s" y="%s">%s</text>`, class, num(x), num(y), html.EscapeString(words))
 }
@@ -117,10 +116,10 @@ func (a axis) draw(g *svg, start history.Time, bottom float64) {
 	}
 }
 
-// timeline draws the faults, and then a lane with the operations of all clients, and one
-// for each client.
+// timeline draws the faults, one lane for all clients' operations, and one lane per
+// client.
 func (r Run) timeline(a axis) template.HTML {
-	const wide = 2.0 // of a bar, which has all operations of its time
+	const wide = 2.0 // of a bar, which covers all operations in its interval
 	type lane struct{ acknowledged, refused []float64 }
 	lanes := map[string]*lane{}
 	bars := int(a.width / wide)
@@ -166,8 +165,8 @@ func (r Run) timeline(a axis) template.HTML {
 	return g.done(a.left+a.width+labelWidth, y, "timeline")
 }
 
-// drawFaults draws a bar for each fault, in as few rows as possible, and returns the
-// bottom of the rows.
+// drawFaults draws a bar per fault in as few rows as possible, and returns the bottom
+// edge.
 func (r Run) drawFaults(g *svg, a axis) float64 {
 	const height = 15.0
 	var ends []float64 // of the rows
@@ -209,8 +208,7 @@ func clientOf(life string) string {
 	return client
 }
 
-// known returns when an operation's outcome became known, or when it was called if it
-// never did.
+// known returns when an operation's outcome became known, or else when it was called.
 func known(o *history.Op) history.Time {
 	if o.Return == history.Never || o.Kind == history.Lost {
 		return o.Call

@@ -1,9 +1,7 @@
-// Package report presents the results of a chaos run: as tables on the terminal, as a page
-// with pictures, and as figures for programs.
+// Package report presents a chaos run's results as text tables, an HTML page, or JSON.
 //
-// It judges nothing, because the checks have done that. The page is a single file that
-// loads nothing else: the tables, a timeline of faults and clients, and close-ups of a few
-// seconds of one lock.
+// It leaves judging to the checks. The page is one self-contained file with the tables, a
+// timeline of faults and clients, and close-ups of a few seconds of one lock.
 package report
 
 import (
@@ -28,11 +26,11 @@ type Run struct {
 	Began      time.Time
 	Start, End history.Time
 	TTL        time.Duration // of the sessions
-	Ops        []history.Op  // in the order of their calls
+	Ops        []history.Op  // in call order
 	Faults     []history.Fault
 	Checks     []checks.Result
 	Losses     []checks.Loss
-	Usage      []history.Usage // the most that a member used, over time
+	Usage      []history.Usage // peak usage of any member, over time
 	Notes      []string        // kinds that were not run, and why
 }
 
@@ -188,7 +186,7 @@ func (r Run) tables() []table {
 
 // growth shows whether anything grows with time: the averages of each fifth of the run.
 func (r Run) growth() table {
-	t := table{{"over time", "acknowledged a second", "fenced write in kv", "99 % within", "a member's memory", "files", "goroutines"}}
+	t := table{{"over time", "acknowledged per second", "fenced write in kv", "99 % within", "memory per member", "files", "goroutines"}}
 	const parts, precise = 5, 100 * time.Microsecond
 	for i := range history.Time(parts) {
 		from, to := r.Start+(r.End-r.Start)*i/parts, r.Start+(r.End-r.Start)*(i+1)/parts
@@ -210,7 +208,7 @@ func (r Run) growth() table {
 			}
 		}
 		if times == 0 || len(took) == 0 {
-			continue // too short a run
+			continue // the run is too short
 		}
 		slices.Sort(took)
 		t.row("until "+clock(to.Sub(r.Start).Round(time.Second)), fmt.Sprintf("%.1f", float64(acknowledged)/to.Sub(from).Seconds()),
@@ -231,7 +229,7 @@ func (r Run) objections() []objection {
 	var all []objection
 	for _, f := range r.Faults {
 		if f.Error != "" {
-			all = append(all, objection{fmt.Sprintf("at %s: %s was not done as meant", clock(f.Begin.Sub(r.Start)), f.Kind), []string{f.Error}})
+			all = append(all, objection{fmt.Sprintf("at %s: %s was not injected as intended", clock(f.Begin.Sub(r.Start)), f.Kind), []string{f.Error}})
 		}
 	}
 	for _, c := range r.Checks {

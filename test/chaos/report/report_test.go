@@ -58,7 +58,7 @@ func TestReport(t *testing.T) {
 		}
 	}
 	words, err := LostUpdate(&picture, r)
-	if err != nil || !strings.HasSuffix(words, "only the write of c1.1 is left.") || !strings.Contains(picture.String(), "</svg>") {
+	if err != nil || !strings.HasSuffix(words, "only the write by c1.1 survived.") || !strings.Contains(picture.String(), "</svg>") {
 		t.Errorf("lost update: %q, %v", words, err)
 	}
 	var got struct{ Passed bool }
@@ -67,8 +67,7 @@ func TestReport(t *testing.T) {
 	}
 }
 
-// Everything that can go wrong makes the run fail, and is shown without becoming a part of
-// the page.
+// Every kind of problem fails the run, and is shown on the page properly escaped.
 func TestFailedRun(t *testing.T) {
 	const hostile = `"><script>alert(1)</script>`
 	for name, spoil := range map[string]func(*Run){

@@ -91,8 +91,7 @@ func (p *part) open() (store, error) {
 	return p.targets[target].open(p.seq)
 }
 
-// do performs one operation and records it. fn fills in what was read; the identity to
-// write is in e.Value.
+// do performs and records one operation. fn fills in what it read, or writes e.Value.
 func (p *part) do(e history.Event, fn func(ctx context.Context, e *history.Event) error) bool {
 	e.Lock, e.Hold, e.Mode, e.Token = p.lock, p.id, p.mode, p.token
 	if p.mayOpenAnother() {
@@ -150,12 +149,10 @@ func (h *hold) release() {
 	<-h.followed
 }
 
-// deadlineLook is how often a held lock's deadline is read. It changes with every
-// renewal, every third of the TTL.
+// deadlineLook is how often a held lock's deadline is read. Renewals move it every TTL/3.
 const deadlineLook = 100 * time.Millisecond
 
-// follow waits in the background until a hold ends, and records a Lost event if the lock
-// was lost.
+// follow waits in the background for a hold to end, and records Lost if the lock was lost.
 func (h *hold) follow() {
 	h.followed = make(chan struct{})
 	go func() {

@@ -11,15 +11,14 @@ import (
 // others. Its session continues, so the lock is not lost.
 const gathering = 1500 * time.Millisecond
 
-// StandstillBy is the time within which a process that was asked to stop has stopped, or
-// will not do so any more because none of its tasks had anything to write.
+// StandstillBy is how long a process may take to stop when asked. After that it will not
+// stop, because none of its tasks had anything to write.
 const StandstillBy = asked + gathering + time.Second
 
 const asked = 4 * time.Second
 
-// standstill stops the process at the worst moment, as a garbage collection or a host may
-// do by bad luck: while as many tasks as possible on one target have read but not
-// written. Random pauses only hit one occasionally.
+// standstill stops the process like a badly timed GC or host pause: when as many tasks as
+// possible on one target have read but not written. Random pauses rarely catch one.
 type standstill struct {
 	tasks int    // number of tasks
 	stop  func() // returns when the process continues
@@ -42,8 +41,7 @@ func (s *standstill) ask() {
 	}
 }
 
-// meet is called by a task that is about to write. It returns at once, or after a
-// standstill if one was requested.
+// meet is called by a task about to write. It blocks only if a standstill was requested.
 func (s *standstill) meet() {
 	s.mu.Lock()
 	if s.came == 0 && time.Now().After(s.until) {
@@ -81,6 +79,6 @@ func (s *standstill) begin(over chan struct{}) {
 	}
 }
 
-// aimed reports whether standstills aim at a lock. They aim at the locks of the first
-// target, which is the control if it is used.
+// aimed reports whether standstills aim at a lock: one of the first target (control, if
+// used).
 func (p *process) aimed(lock string) bool { return history.Target(lock) == p.cfg.Targets[0] }

@@ -7,9 +7,8 @@ import (
 	"syscall"
 )
 
-// Standstill is the signal that makes a client process stop itself with SIGSTOP before it
-// writes what follows from its reads. A process that does not handle it yet ignores this
-// signal.
+// Standstill is the signal that makes a client stop itself with SIGSTOP between its reads
+// and its writes. A process ignores it until its handler is installed.
 const Standstill = syscall.SIGWINCH
 
 // listen requests a standstill for each signal, until ctx ends.

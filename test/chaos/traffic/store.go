@@ -21,8 +21,8 @@ import (
 // store is the data behind one guard, for the holder of one token, which is in ctx.
 type store interface {
 	Get(ctx context.Context, key string) (value string, err error) // "" if there is none
-	// List reads all keys that begin with prefix, at a single moment: those of a set, or
-	// those of a bank if prefix is empty.
+	// List atomically reads all keys with prefix: a set's keys, or a bank's if prefix is
+	// empty.
 	List(ctx context.Context, prefix string) (map[string]string, error)
 	Put(ctx context.Context, key, value string) error
 	Delete(ctx context.Context, key string) error
@@ -161,8 +161,7 @@ func (t fenceTarget) open(seq fencing.Sequencer) (store, error) {
 
 func (fenceTarget) close() error { return nil }
 
-// documentStore has all data behind one guard in a single JSON document, and writes all of
-// it with each change.
+// documentStore keeps a guard's data in one JSON document, rewritten on every change.
 type documentStore struct {
 	Record
 	// fenced: the document is read again each time. If a newer holder comes between a read

@@ -41,8 +41,7 @@ func (t *redisTarget) open(seq fencing.Sequencer) (store, error) {
 
 func (t *redisTarget) close() error { return t.rdb.Close() }
 
-// redisStore keeps the elements of a set in one hash, and each register in a separate
-// key.
+// redisStore keeps a set's elements in one hash, and each register in its own key.
 type redisStore struct{ handle *redisfence.Handle }
 
 const (
@@ -90,7 +89,7 @@ func (s redisStore) list(ctx context.Context, script string, keys ...string) ([]
 	}
 	items, ok := answer.([]any)
 	if !ok {
-		return nil, fmt.Errorf("redis answers %T, want a list", answer)
+		return nil, fmt.Errorf("redis returned %T, want a list", answer)
 	}
 	return items, nil
 }

@@ -23,9 +23,9 @@ const (
 	get    = `SELECT value FROM ` + table + ` WHERE place = $1 AND key = $2`
 	list   = `SELECT key, value FROM ` + table + ` WHERE place = $1 AND starts_with(key, $2)`
 
-	// stoppedHolder is the time in milliseconds after which PostgreSQL rolls back the
-	// transaction of a silent client. Otherwise, a stopped client would keep the guard's
-	// row locked, and all others out, for as long as it is stopped.
+	// stoppedHolder is how many milliseconds PostgreSQL waits before it rolls back an idle
+	// transaction. Without it, a stopped client would keep the guard's row locked until
+	// resumed.
 	stoppedHolder = "3000"
 
 	// maxConns is more than a process needs, which is one for each guard.

@@ -82,7 +82,7 @@ func (p *process) work(ctx context.Context) {
 	wg.Wait()
 }
 
-// rest waits for d, and returns false if ctx ends before.
+// rest waits for d, and returns false if ctx ends first.
 func rest(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-time.After(d):
@@ -170,9 +170,8 @@ func (h *hold) work(ctx context.Context) {
 	}
 }
 
-// think lets time pass between a read and the write that follows from it. It does not end
-// with the lock: a naive application would not notice the loss, and a fence must not
-// depend on that.
+// think pauses between a read and the dependent write. It continues if the lock is lost:
+// a naive application would not notice, and a fence must not rely on it noticing.
 func (h *hold) think(ctx context.Context) {
 	if h.percent(longThinker) {
 		rest(ctx, h.upTo(longThought))
@@ -237,7 +236,7 @@ func (t *task) inPair() bool {
 	return slices.Contains(pair(), t.lock) && slices.Contains(t.cfg.Workloads, "counter") && slices.Contains(t.cfg.Workloads, "set")
 }
 
-// acquire takes locks, and records one event for each. It returns nil if they were not
+// acquire takes locks and records an event for each. It returns nil if they are not
 // granted.
 func (t *task) acquire(ctx context.Context, w way) *hold {
 	var calls []history.Event
@@ -264,8 +263,7 @@ func (t *task) acquire(ctx context.Context, w way) *hold {
 	return h
 }
 
-// Locks is a lock service other than fencelock, with the same traffic. Its data is the
-// control's.
+// Locks is another lock service, run with the same traffic on the control's data.
 type Locks interface {
 	// Lock waits until ctx ends. A lock that was granted is independent of ctx.
 	Lock(ctx context.Context, name string) (Lock, error)
@@ -281,8 +279,8 @@ type Lock struct {
 // Record is all data behind one lock: a JSON document.
 type Record struct {
 	Load func(ctx context.Context) ([]byte, error) // nil if there is none yet
-	// Save replaces the document. After any error except fencing.ErrUncertain, nothing
-	// was written.
+	// Save replaces the document. Any error but fencing.ErrUncertain means nothing was
+	// written.
 	Save func(ctx context.Context, text []byte) error
 }
 

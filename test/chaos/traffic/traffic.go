@@ -1,9 +1,8 @@
 // Package traffic implements the client processes of a chaos run. They take locks, read
 // and write the data behind them, and record every call and its outcome.
 //
-// A process has one client, and one task for each target and workload, which repeatedly
-// takes the lock TARGET/WORKLOAD/0. All processes contend for the same locks. Under one
-// hold, a task does a few rounds:
+// A process has one client, and one task per target and workload that repeatedly takes the
+// lock TARGET/WORKLOAD/0, contending with all other processes. Each hold has a few rounds:
 //
 //	read ── think ── write        a pause while thinking makes the write late
 //
@@ -39,7 +38,7 @@
 // effect after a later operation of the same hold was acknowledged:
 //
 //	kv     the handle first rewrites the fence (the barrier), so that etcd refuses
-//	       requests that are still on their way; a hold uses one handle
+//	       requests that are still in flight; a hold uses one handle
 //	sql    the transaction locks the row of its fence until its outcome is decided, and
 //	       the guard's next transaction waits for that row
 //	redis  requests contain the fence's version, and the handle first changes it;
@@ -63,8 +62,7 @@ import (
 	"github.com/fencelock/fencelock/test/chaos/history"
 )
 
-// Config configures a client process; `chaos client` reads it as JSON from its standard
-// input.
+// Config configures a client process; `chaos client` reads it as JSON from stdin.
 type Config struct {
 	Client    string        // name of the process's life, "c3.1": client 3, first life; the identities of written values begin with it
 	History   string        // the history file to create
@@ -78,14 +76,14 @@ type Config struct {
 	S3        string        // unix socket of an object store, for s3
 	Folder    string        // directory for the files of control and file; created if missing
 	Think     time.Duration // maximum time between a read and the write that follows from it
-	Hasty     time.Duration // some operations are given up after this time, well before the session ends; 0: none
+	Hasty     time.Duration // some operations time out after this, well before the session ends; 0: none
 	Final     bool          // take each lock once, read all its data, and exit
 	Locks     Locks         `json:"-"` // of another service; nil: fencelock's
 }
 
-// pausePerLock is the most between two acquisitions of a task, for each lock. It makes five processes do about 600 operations a second, no matter how many
-// locks they contend for. Measured with three members on two cores, this takes 0.3 cores
-// for the members and the same for the clients.
+// pausePerLock is the longest pause between a task's acquisitions, per lock. It keeps five
+// processes at about 600 operations a second, however many locks there are. With three
+// members on two cores, the members and the clients each used 0.3 cores.
 const pausePerLock = 100 * time.Millisecond
 
 func (c Config) pause() time.Duration {
@@ -96,10 +94,9 @@ func (c Config) pause() time.Duration {
 // operation (opTimeout), the expiry of a lease of a few seconds, Close, and leakWait.
 const patience = 15 * time.Second
 
-// Main runs the traffic in cfg until ctx ends, and then exits in an orderly way: it
-// releases all holds, closes everything, and records what is left over as the history's
-// last event. With Config.Final, it ends by itself. An error means that the history
-// cannot be trusted, or that the process could not finish.
+// Main runs the traffic in cfg until ctx ends, or with Config.Final until it is done. It
+// then releases all holds, closes everything, and records any leaks as the last event. An
+// error means that the history cannot be trusted or the process could not finish.
 func Main(ctx context.Context, cfg Config) error {
 	done := make(chan error, 1)
 	go func() { done <- life(ctx, cfg) }()
@@ -112,7 +109,7 @@ func Main(ctx context.Context, cfg Config) error {
 	case err := <-done:
 		return err
 	case <-time.After(patience):
-		return fmt.Errorf("traffic: %s is not at its end %v after it was asked to be:\n%s", cfg.Client, patience, stacks())
+		return fmt.Errorf("traffic: %s is still running %v after it was asked to exit:\n%s", cfg.Client, patience, stacks())
 	}
 }
 
@@ -145,9 +142,8 @@ func stacks() []byte {
 	return text[:runtime.Stack(text, true)]
 }
 
-// settle sets the outcome in e according to err. Every fence promises that nothing was
-// written unless it returns [fencing.ErrUncertain]. A read without an answer has read
-// nothing.
+// settle sets e's outcome from err. Every fence promises that an error other than
+// [fencing.ErrUncertain] means nothing was written. An unanswered read has read nothing.
 func settle(e *history.Event, err error) {
 	var stale *fencing.StaleError
 	switch reads := e.Kind == history.Get || e.Kind == history.List; {
@@ -170,8 +166,7 @@ func settle(e *history.Event, err error) {
 	}
 }
 
-// leakWait is how long goroutines and files may remain after everything was closed:
-// connections end in the background.
+// leakWait is how long goroutines and files may outlive Close while connections shut down.
 const (
 	leakWait = 5 * time.Second
 	leakLook = 20 * time.Millisecond
@@ -183,9 +178,8 @@ func inUse() (goroutines, files int) {
 	return runtime.NumGoroutine(), len(open)
 }
 
-// recordLeaks records what is open in addition to what was at the start. closing is the
-// result of Close, and is no failure: a client that reaches no member leaves its claims to
-// expire.
+// recordLeaks records what is open now but was not at the start. closing, the result of
+// Close, is not a failure: a client that reaches no member leaves its claims to expire.
 func recordLeaks(log *history.Writer, goroutines, files int, closing error) {
 	e := log.Call(history.Event{Kind: history.Leaks})
 	e.Outcome = history.OK

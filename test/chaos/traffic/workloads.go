@@ -12,8 +12,7 @@ import (
 	"github.com/fencelock/fencelock/test/chaos/history"
 )
 
-// register is the value of most keys. The zero register means that the key does not
-// exist.
+// register is the value of most keys. The zero value means the key does not exist.
 type register struct {
 	number int64
 	id     string // of the write that stored it
@@ -25,7 +24,7 @@ func parseRegister(text string) (register, error) {
 	number, id, ok := strings.Cut(text, " ")
 	n, err := strconv.ParseInt(number, 10, 64)
 	if !ok || err != nil || id == "" {
-		return register{}, fmt.Errorf("%w: %q is no register", errGarbled, text)
+		return register{}, fmt.Errorf("%w: %q is not a register", errGarbled, text)
 	}
 	return register{n, id}, nil
 }
@@ -44,8 +43,7 @@ func (p *part) round(ctx context.Context) {
 	}
 }
 
-// may thinks, and reports whether the round may continue with its write. If a standstill
-// was requested, it happens here.
+// may thinks, serves any requested standstill, and reports whether the round may write.
 func (p *part) may(ctx context.Context) bool {
 	if p.mode == history.Shared {
 		return false
@@ -133,7 +131,7 @@ func (p *part) transfer(ctx context.Context) {
 	})
 }
 
-// readBank reads everything at a single moment.
+// readBank reads everything atomically.
 func (p *part) readBank() (now map[string]register, ok bool) {
 	ok = p.do(history.Event{Kind: history.List}, func(ctx context.Context, e *history.Event) error {
 		found, err := p.store.List(ctx, "")

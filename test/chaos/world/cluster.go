@@ -39,8 +39,7 @@ type Member struct {
 	current []string // the arguments now
 }
 
-// newMember returns the member on Hosts.Members[i], in a cluster with a member on each of
-// them. It is not started.
+// newMember returns the unstarted member on Hosts.Members[i]; each such host has one.
 func (h *Hosts) newMember(i int, disk *Disk, binary string) *Member {
 	var peers []string
 	for _, host := range h.Members {
@@ -74,19 +73,18 @@ func (m *Member) Launch(extra ...string) error {
 	return m.begin(m.Host, cmd)
 }
 
-// Ready waits until the member reports that it is ready. It returns an error if the
-// process ends.
+// Ready waits until the member reports ready. It returns an error if the process exits.
 func (m *Member) Ready(ctx context.Context) error {
 	return Until(ctx, func() error {
 		text, code, err := m.get("/readyz")
 		if !m.Running() {
-			return Permanent{fmt.Errorf("%s has ended, exit code %d: %s", m.Name, m.Code(), m.Text())}
+			return Permanent{fmt.Errorf("%s exited with code %d: %s", m.Name, m.Code(), m.Text())}
 		}
 		if err == nil && code != http.StatusOK {
 			err = errors.New(strings.TrimSpace(text))
 		}
 		if err != nil {
-			err = fmt.Errorf("%s is not ready: %w; it says: %s", m.Name, err, m.Text())
+			err = fmt.Errorf("%s is not ready: %w; output: %s", m.Name, err, m.Text())
 		}
 		return err
 	})
@@ -95,8 +93,7 @@ func (m *Member) Ready(ctx context.Context) error {
 // askTime bounds one request to one member, which may be paused or cut off.
 const askTime = time.Second
 
-// get requests a path from the member's metrics address, on a separate connection that is
-// then closed.
+// get requests a path from the member's metrics address over a single-use connection.
 func (m *Member) get(path string) (text string, code int, err error) {
 	ask := http.Client{Timeout: askTime, Transport: &http.Transport{DisableKeepAlives: true}}
 	response, err := ask.Get("http://" + m.Host.Address + ":2381" + path)
@@ -115,8 +112,7 @@ func (m *Member) Start(ctx context.Context) error {
 	return m.Ready(ctx)
 }
 
-// Leader waits for a member that considers itself the leader, and on which a majority
-// agrees.
+// Leader waits for a member that both it and a majority consider the leader.
 func (w *World) Leader(ctx context.Context) (*Member, error) {
 	leader, _, err := w.lead(ctx, size/2+1)
 	return leader, err
@@ -144,8 +140,7 @@ func (w *World) Settle(ctx context.Context) error {
 	return err
 }
 
-// lead waits until the given number of members, including the leader, agree on the
-// leader.
+// lead waits until the given number of members, including the leader, agree on who leads.
 func (w *World) lead(ctx context.Context, majority int) (leader *Member, agreed []*Member, err error) {
 	err = Until(ctx, func() error {
 		states := w.states(ctx)
@@ -168,8 +163,7 @@ func (w *World) lead(ctx context.Context, majority int) (leader *Member, agreed 
 	return leader, agreed, err
 }
 
-// states requests the status of all members at once. An element is nil if there was no
-// answer.
+// states queries the status of all members concurrently. A nil element means no answer.
 func (w *World) states(ctx context.Context) []*clientv3.StatusResponse {
 	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()
@@ -261,7 +255,7 @@ func (w *World) hashes(ctx context.Context, facts *history.Facts) error {
 	return nil
 }
 
-// Usage returns the most that a member uses. The members must have settled.
+// Usage returns the highest usage of any member. The members must have settled.
 func (w *World) Usage() (most history.Usage, err error) {
 	for _, m := range w.Members {
 		u, err := m.usage()

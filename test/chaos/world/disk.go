@@ -64,8 +64,7 @@ func (d *Disk) sync() error {
 	return unix.Syncfs(int(f.Fd()))
 }
 
-// format mounts an empty file system. It leaves no work to be done later in the
-// background, see Copy.
+// format mounts an empty file system, leaving no background work to do; see Copy.
 func (d *Disk) format() error {
 	f, err := os.Create(d.image)
 	if err != nil {
@@ -112,17 +111,15 @@ func (d *Disk) Copy() error {
 		if _, err := run("cp", "--sparse=always", d.image, d.copied()); err != nil {
 			return err
 		}
-		// The kernel may write in the meantime, on its own initiative. Then the copy would
-		// not show a single moment.
+		// The kernel may write on its own meanwhile, which would make the copy inconsistent.
 		if after, err := d.writes(); err != nil || before == after && strings.HasSuffix(before, " 0") {
 			return err
 		}
 	}
-	return fmt.Errorf("the disk %s does not come to rest", d.at)
+	return fmt.Errorf("disk %s does not become idle", d.at)
 }
 
-// writes returns the number of writes and flushes so far, and the number of requests in
-// flight.
+// writes returns the number of writes and flushes so far, and of requests in flight.
 func (d *Disk) writes() (string, error) {
 	all := mounts()
 	i := slices.IndexFunc(all, func(m mount) bool { return m.at == d.at })
@@ -188,7 +185,7 @@ func (d *Disk) Wipe() error {
 	return d.begin()
 }
 
-// FolderPrefix and the run's process ID begin the names of its directories.
+// FolderPrefix, followed by the run's process ID, prefixes its directory names.
 const FolderPrefix = "fencelock-chaos-"
 
 // memory is the directory for disks if it has enough space.
@@ -210,7 +207,7 @@ func newFolder() (string, error) {
 	return folder, os.Chmod(folder, 0o755)
 }
 
-// removeOrphans removes what dead runs have left, as far as it is allowed to.
+// removeOrphans removes what dead runs left behind, where permitted.
 func removeOrphans() {
 	names, _ := filepath.Glob("/run/netns/" + namespacePrefix + "*")
 	for _, path := range names {

@@ -31,8 +31,7 @@ type Hosts struct {
 	faults     atomic.Int64
 }
 
-// Loopback creates hosts with loopback addresses, which exist on every Linux and are
-// otherwise unused.
+// Loopback creates hosts on otherwise unused loopback addresses, which every Linux has.
 func Loopback(members, clients int) *Hosts {
 	h := &Hosts{Outside: "127.0.0.1"}
 	net := fmt.Sprintf("127.%d.%d", 100+rand.N(100), 1+rand.N(250))
@@ -45,8 +44,7 @@ func Loopback(members, clients int) *Hosts {
 	return h
 }
 
-// namespacePrefix and the run's process ID begin the names of everything that the run
-// creates in the kernel's network.
+// namespacePrefix, followed by the run's process ID, prefixes all its network objects.
 const namespacePrefix = "flw"
 
 // Namespaces creates a network namespace for each host, with a cable to the router. After
@@ -104,9 +102,9 @@ func (h *Hosts) add(namespace string) error {
 	return nil
 }
 
-// plug connects a host to the router by a cable, whose end there has the given name, and
-// sends what is for the destination through it. The cable has a block of four addresses:
-// the router has the second, the host the third.
+// plug cables a host to the router, names the router's end, and routes the destination
+// through it. Of the cable's four addresses, the router has the second, the host the
+// third.
 func (h *Hosts) plug(host *Host, end, destination, net string, block int) error {
 	router := fmt.Sprintf("%s.%d", net, 4*block+1)
 	host.Address, host.port = fmt.Sprintf("%s.%d", net, 4*block+2), fmt.Sprintf("port%d", block)
@@ -138,8 +136,8 @@ func (h *Hosts) Close() error {
 // Everywhere means all addresses, for Lose and Reset.
 const Everywhere = "0.0.0.0/0"
 
-// firstPreference is the position of the first fault among the router's rules. It is
-// before those of the routing tables, which are at 32766.
+// firstPreference is the first fault's rule priority, ahead of the routing tables at
+// 32766.
 const firstPreference = 100
 
 // Lose drops the packets from one address to another, in this direction only.
@@ -173,8 +171,7 @@ func (h *Hosts) Slow(host *Host, kbit int) (undo func() error, err error) {
 		return errors.Join(errs...)
 	}
 	for _, end := range ends {
-		// A bucket of 16 kB holds ten packets. Packets that would wait longer than 400 ms
-		// are dropped.
+		// A 16 kB bucket holds ten packets. Packets that would wait over 400 ms are dropped.
 		if _, err := run("tc", "-n", end[0], "qdisc", "add", "dev", end[1], "root", "tbf",
 			"rate", fmt.Sprintf("%dkbit", kbit), "burst", "16kb", "latency", "400ms"); err != nil {
 			_ = off() // for the end that is already slow, if any
@@ -197,7 +194,7 @@ func (h *Hosts) filter(rule ...string) (undo func() error, err error) {
 	}
 	found := regexp.MustCompile(`# handle (\d+)`).FindStringSubmatch(out)
 	if found == nil {
-		return nil, fmt.Errorf("nft names no handle: %q", out)
+		return nil, fmt.Errorf("nft printed no handle: %q", out)
 	}
 	return func() error {
 		_, err := h.nft("delete", "rule", "ip", "faults", "forward", "handle", found[1])

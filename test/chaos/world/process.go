@@ -23,8 +23,7 @@ import (
 	"github.com/fencelock/fencelock/test/chaos/traffic"
 )
 
-// Until repeats a step until it succeeds. It gives up when ctx ends, or at once if the step
-// returns a [Permanent] error.
+// Until retries a step until it succeeds, returns a [Permanent] error, or ctx ends.
 func Until(ctx context.Context, step func() error) error {
 	for {
 		err := step()
@@ -42,7 +41,7 @@ func Until(ctx context.Context, step func() error) error {
 	}
 }
 
-// Permanent is an error that another attempt cannot correct.
+// Permanent is an error that retrying cannot fix.
 type Permanent struct{ Err error }
 
 func (p Permanent) Error() string { return p.Err.Error() }
@@ -64,7 +63,7 @@ type life struct {
 	ended chan struct{} // closed when it has ended and Wait has returned
 }
 
-// Launch starts a command on a host. The process ends with this one at the latest.
+// Launch starts a command on a host. The process does not outlive this one.
 func Launch(on *Host, cmd *exec.Cmd) (*Process, error) {
 	p := &Process{Name: cmd.Path}
 	return p, p.begin(on, cmd)
@@ -73,7 +72,7 @@ func Launch(on *Host, cmd *exec.Cmd) (*Process, error) {
 // begin starts a command on a host. If the command has no environment, it gets only PATH.
 func (p *Process) begin(on *Host, cmd *exec.Cmd) error {
 	if p.Running() {
-		return fmt.Errorf("start %s: it is running", p.Name)
+		return fmt.Errorf("start %s: already running", p.Name)
 	}
 	l := &life{cmd: cmd, text: &tail{}, ended: make(chan struct{})}
 	cmd.Stdout, cmd.Stderr = l.text, l.text
@@ -81,8 +80,7 @@ func (p *Process) begin(on *Host, cmd *exec.Cmd) error {
 	if cmd.Env == nil {
 		cmd.Env = []string{"PATH=" + os.Getenv("PATH")}
 	}
-	// A separate process group: Ctrl-C goes to the run, which ends its processes in an
-	// orderly way.
+	// A separate process group: Ctrl-C goes to the run, which stops its processes cleanly.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 	started := make(chan error, 1)
 	go l.live(on, started)
@@ -95,10 +93,9 @@ func (p *Process) begin(on *Host, cmd *exec.Cmd) error {
 	return nil
 }
 
-// live starts the process and waits until it ends. Its thread enters the host's namespace
-// and starts the process there. The thread ends with the process: when a thread ends, the
-// kernel treats this as the death of the parent of all processes it started, and no other
-// goroutine may run in that namespace.
+// live starts the process from a thread in the host's namespace and waits for it. The
+// thread lives exactly as long as the process: the kernel treats the thread's exit as the
+// death of the parent, and no other goroutine may run in that namespace.
 func (l *life) live(on *Host, started chan<- error) {
 	runtime.LockOSThread()
 	defer close(l.ended)
@@ -134,8 +131,7 @@ func (p *Process) current() *life {
 // Pid returns the ID of the process, which must have been started.
 func (p *Process) Pid() int { return p.current().cmd.Process.Pid }
 
-// Ended returns a channel that is closed when the process has ended, and also before the
-// first life.
+// Ended returns a channel that is closed once the process exits, or if it never started.
 func (p *Process) Ended() <-chan struct{} {
 	if l := p.current(); l != nil {
 		return l.ended
@@ -163,8 +159,7 @@ func (p *Process) Code() int {
 	return p.current().cmd.ProcessState.ExitCode()
 }
 
-// Text returns the last 8 KiB that the process wrote to standard output and standard
-// error.
+// Text returns the last 8 KiB that the process wrote to stdout and stderr.
 func (p *Process) Text() string { return p.current().text.String() }
 
 // Signal sends a signal. It returns [os.ErrProcessDone] if the process has ended.
@@ -179,8 +174,7 @@ func (p *Process) Pause() error { return p.Signal(syscall.SIGSTOP) }
 
 func (p *Process) Resume() error { return p.Signal(syscall.SIGCONT) }
 
-// Kill kills the process with SIGKILL, paused or not, and returns when it has ended. It
-// is no error if the process had ended before.
+// Kill sends SIGKILL and waits for the process, which may be paused or already gone.
 func (p *Process) Kill() error {
 	if err := p.Signal(syscall.SIGKILL); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err
@@ -189,8 +183,7 @@ func (p *Process) Kill() error {
 	return nil
 }
 
-// Finish ends the process in an orderly way, with SIGTERM, even if it is paused. An exit
-// code other than 0 is an error.
+// Finish stops the process with SIGTERM, even if paused. A nonzero exit code is an error.
 func (p *Process) Finish(ctx context.Context) error {
 	if err := errors.Join(p.Signal(syscall.SIGTERM), p.Resume()); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("end %s: %w", p.Name, err)
@@ -203,10 +196,10 @@ func (p *Process) await(ctx context.Context) error {
 	select {
 	case <-p.Ended():
 	case <-ctx.Done():
-		return fmt.Errorf("%s has not ended: %w; it says: %s", p.Name, ctx.Err(), p.Text())
+		return fmt.Errorf("%s has not exited: %w; output: %s", p.Name, ctx.Err(), p.Text())
 	}
 	if code := p.Code(); code != 0 {
-		return fmt.Errorf("%s has ended with exit code %d: %s", p.Name, code, p.Text())
+		return fmt.Errorf("%s exited with code %d: %s", p.Name, code, p.Text())
 	}
 	return nil
 }
@@ -269,8 +262,8 @@ func (c *Client) Start() error {
 	return nil
 }
 
-// Finish ends the process in an orderly way. If it has only just started, SIGTERM would
-// kill it, so Finish waits until it records its history.
+// Finish stops the process cleanly. If it has only just started, SIGTERM would kill it,
+// so Finish waits until it records its history.
 func (c *Client) Finish(ctx context.Context) error {
 	if len(c.histories) == 0 {
 		return nil // it was never started
@@ -285,9 +278,9 @@ func (c *Client) Finish(ctx context.Context) error {
 	return errors.Join(err, c.Process.Finish(ctx))
 }
 
-// StandStill makes the process stop itself before it writes what follows from its reads,
-// see traffic.Standstill. It returns when the process has stopped. If the process has
-// nothing to write, it is stopped where it is.
+// StandStill makes the process stop itself between its reads and its writes (see
+// traffic.Standstill) and waits for that. A process with nothing to write is stopped
+// anyway.
 func (c *Client) StandStill(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, traffic.StandstillBy)
 	defer cancel()
@@ -307,8 +300,7 @@ func (c *Client) StandStill(ctx context.Context) error {
 	return nil
 }
 
-// Histories returns the files of all its lives. A process that was killed at once may not
-// have created its file.
+// Histories returns the files of all its lives. A process killed early may have none.
 func (c *Client) Histories() []string { return c.histories }
 
 // Trace attaches strace to the process and its threads, with arguments such as "-e",
@@ -324,7 +316,7 @@ func (p *Process) Trace(args ...string) (undo func() error, err error) {
 		if strings.Contains(tracer.Text(), "attached") {
 			return nil
 		}
-		err := fmt.Errorf("strace does not attach to %s: %s", p.Name, tracer.Text())
+		err := fmt.Errorf("strace did not attach to %s: %s", p.Name, tracer.Text())
 		if !tracer.Running() {
 			return Permanent{err}
 		}
@@ -343,15 +335,14 @@ func (p *Process) detach() error {
 	case <-p.Ended():
 		return nil
 	case <-time.After(toolTime):
-		return errors.Join(errors.New("strace has not ended: "+p.Text()), p.Kill())
+		return errors.Join(errors.New("strace has not exited: "+p.Text()), p.Kill())
 	}
 }
 
 // toolTime bounds each command of the system's tools, which take milliseconds.
 const toolTime = 30 * time.Second
 
-// run runs a tool and waits for it. It does not take the caller's ctx, because faults
-// must be undone even after that has ended.
+// run runs a tool and waits. It takes no ctx: faults must be undone even after ctx ends.
 func run(words ...string) (stdout string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), toolTime)
 	defer cancel()
@@ -360,8 +351,7 @@ func run(words ...string) (stdout string, err error) {
 	return output(cmd)
 }
 
-// output runs a command and returns its standard output. An error has what it complained
-// about.
+// output runs a command and returns its stdout. An error includes its stderr.
 func output(cmd *exec.Cmd) (string, error) {
 	var complaint strings.Builder
 	cmd.Stderr = &complaint

@@ -1,9 +1,8 @@
 //go:build linux
 
-// Package world provides the environment of a run: three members on hosts and disks of
-// their own, client processes, a proxy in front of each member, a PostgreSQL and a Redis.
-// It can inject faults into each of them and undo them, but does not decide which ones,
-// or when.
+// Package world provides a run's environment: three members, each with its own host, disk
+// and proxy, client processes, PostgreSQL and Redis. It can inject and undo faults in
+// each of them, but does not decide which or when.
 //
 // As root, each member and each client has its own network namespace, with a cable to a
 // router, which is a namespace as well. Another cable leads to the namespace of the run
@@ -24,9 +23,8 @@
 // # Nothing is left behind
 //
 // Close ends every process and removes every namespace, mount and directory except
-// Options.Folder. If the run dies before that, the kernel ends its processes
-// (PR_SET_PDEATHSIG), and the next run removes everything named after the dead run's
-// process ID.
+// Options.Folder. If the run dies first, the kernel ends its processes
+// (PR_SET_PDEATHSIG), and the next run removes everything named after its process ID.
 package world
 
 import (
@@ -131,15 +129,14 @@ func (w *World) openFolders(context.Context) (err error) {
 	if os.Geteuid() == 0 {
 		probe, err := NewDisk(w.folder, "probe", true)
 		if err = errors.Join(err, probe.unmount(), os.Remove(probe.image)); err != nil {
-			fmt.Println("world: plain folders for disks:", err)
+			fmt.Println("world: using plain directories as disks:", err)
 		}
 		w.has["loop"] = err == nil
 	}
 	return nil
 }
 
-// traceable checks whether strace is installed and may attach to processes that it has
-// not started.
+// traceable checks that strace is installed and may attach to processes it did not start.
 func traceable() error {
 	traced, err := Launch(&Host{}, exec.Command("sleep", "60"))
 	if err != nil {
@@ -173,9 +170,8 @@ type Resource struct {
 
 func (r *Resource) String() string { return r.Name }
 
-// openResources starts a PostgreSQL that needs little disk space, and no shared memory,
-// which would be left behind if it were killed, and a Redis that replies only after its
-// log is on disk.
+// openResources starts a PostgreSQL that uses little disk and no shared memory, which a
+// kill would leak, and a Redis that replies only after its log is on disk.
 func (w *World) openResources(ctx context.Context) error {
 	const database = "chaos"
 	start := func(name, database string, run func(servers.Place) (*servers.Server, error), args ...string) (*Resource, error) {
@@ -232,7 +228,7 @@ func (w *World) openS3(ctx context.Context) error {
 	w.later(server.Kill)
 	return Until(ctx, func() error {
 		if !server.Running() {
-			return Permanent{errors.New("versitygw ended: " + server.Text())}
+			return Permanent{errors.New("versitygw exited: " + server.Text())}
 		}
 		conn, err := net.Dial("unix", w.s3)
 		if err == nil {

@@ -1,13 +1,12 @@
-// Oldclient is a client that carries out commands, one on each line, and answers each with
-// one line. The upgrade test builds it with the client of the last release, so it may use
-// only what that has.
+// Oldclient reads one command per line and answers each with one line. The upgrade test
+// builds it against the last release, so it may use only that release's API.
 //
 //	oldclient ENDPOINT
-//	lock NAME       take a lock, answer its sequencer
+//	lock NAME       take a lock, print its sequencer
 //	add             add one to the record that the lock guards, as its holder
 //	serve SEQ       add one to it as a service that was handed the sequencer
-//	unlock          give the lock back
-//	list PREFIX     name the locks that somebody has claimed
+//	unlock          release the lock
+//	list PREFIX     list the locks that have claims
 package main
 
 import (
@@ -64,7 +63,7 @@ func main() {
 	}
 }
 
-// add reads the record and writes it, one higher.
+// add increments the record.
 func add(ctx context.Context, records *kv.KV) error {
 	old, err := records.Get(ctx, "n")
 	if err != nil {

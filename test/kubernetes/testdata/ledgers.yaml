@@ -1,4 +1,4 @@
-# A custom resource with a status, and the rights of the operator that keeps it.
+# A custom resource with a status, and the permissions of the operator that manages it.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata: {name: ledgers.example.com}
