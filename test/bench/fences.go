@@ -85,7 +85,7 @@ func sqlWrite(driver string, dialect sqlfence.Dialect, start func(context.Contex
 	return func(ctx context.Context, s *site) (plain, fenced func() error) {
 		start(ctx, s)
 		db := must(sql.Open(driver, s.at[0]))
-		s.later(func() { db.Close() })
+		s.cleanup(func() { db.Close() })
 		for _, table := range []string{"plain", "fenced"} {
 			must(db.ExecContext(ctx, "CREATE TABLE "+table+" (id INT PRIMARY KEY, n INT)"))
 			must(db.ExecContext(ctx, "INSERT INTO "+table+" VALUES (42, 0)"))
@@ -113,7 +113,7 @@ func sqlWrite(driver string, dialect sqlfence.Dialect, start func(context.Contex
 func redisWrite(ctx context.Context, s *site) (plain, fenced func() error) {
 	startRedis(ctx, s)
 	rdb := redis.NewClient(&redis.Options{Addr: s.at[0], MaxRetries: -1, DisableIdentity: true})
-	s.later(func() { rdb.Close() })
+	s.cleanup(func() { rdb.Close() })
 	fence := must(redisfence.New(redisfence.Config{Eval: func(ctx context.Context, script string, keys, args []string) (any, error) {
 		return redis.NewScript(script).Run(ctx, rdb, keys, args).Result()
 	}}))
@@ -142,14 +142,14 @@ func storeOperation(put bool) fencedWrite {
 	return func(ctx context.Context, s *site) (plain, fenced func() error) {
 		startFencelock(ctx, s)
 		c := must(client.New(client.Config{Endpoints: s.at}))
-		s.later(func() { c.Close() })
+		s.cleanup(func() { c.Close() })
 		l := must(c.Lock(ctx, "store"))
 		plainPut := func() error { _, err := c.Etcd().Put(ctx, "plain", string(value())); return err }
 		fencedPut := func() error { _, err := l.KV().Put(ctx, "k", value()); return err }
 		if put {
 			return plainPut, fencedPut
 		}
-		check(fencedPut())
+		check(errors.Join(plainPut(), fencedPut()))
 		return func() error { _, err := c.Etcd().Get(ctx, "plain"); return err },
 			func() error { _, err := l.KV().Get(ctx, "k"); return err }
 	}

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -22,97 +23,131 @@ import (
 )
 
 const (
-	pausing        = 2 * time.Second  // TTL of locks whose holders pause, the minimum that etcd allows
-	stopTime       = 6 * time.Second  // how long a client or a server is stopped
-	standingLonger = 10 * time.Second // the same with the user's own servers, because a ZooKeeper may not allow such a short TTL
+	shortTTL      = 2 * time.Second  // TTL of locks whose holders pause, the minimum that etcd allows
+	recoveryTime  = 2 * time.Second  // between rounds
+	stopTime      = 6 * time.Second  // how long a client or a server is stopped
+	externalPause = 10 * time.Second // the same with the user's own servers, because a ZooKeeper may not allow such a short TTL
 )
 
 // subject is a way to protect updates, which may lose some of them.
 type subject struct {
-	name  string
-	start func(ctx context.Context, s *site)
-	dial  dialer            // nil: as users of fencelock do
-	own   bool              // its data is in the service, not in a file
-	clean func(at []string) // removes what locks leave in the user's own servers; nil: nothing
+	name       string
+	flag       string // names the user's own server; "": none
+	start      func(ctx context.Context, s *site)
+	dial       dialer            // nil: as users of fencelock do
+	fenced     bool              // its data is in fencelock's store
+	storesData bool              // its data is in the service, not in a file
+	clean      func(at []string) // removes what locks leave in the user's own servers; nil: nothing
 }
 
 // subjects are in the order of the report.
 func subjects() []subject {
 	return []subject{
-		{name: "fencelock, behind a fence", start: startFencelock, own: true},
+		{name: "fencelock, behind a fence", start: startFencelock, fenced: true},
 		{name: "fencelock's lock alone", start: startFencelock},
-		{name: "etcd Mutex", start: startEtcd, dial: mutex(false)},
-		{name: "etcd Mutex, writes compare IsOwner", start: startEtcd, dial: mutex(true), own: true},
-		{name: "ZooKeeper, Curator's recipe", start: startZooKeeper, dial: zooKeeper, clean: removeNodes},
-		{name: "Redis, redsync", start: startRedis, dial: redsyncOn},
+		{name: "etcd Mutex", flag: "etcd", start: startEtcd, dial: mutex(false)},
+		{name: "etcd Mutex, with IsOwner", start: startEtcd, dial: mutex(true), storesData: true},
+		{name: "ZooKeeper, Curator's recipe", flag: "zookeeper", start: startZooKeeper, dial: zooKeeper, clean: removeNodes},
+		{name: "Redis, redsync", flag: "redis", start: startRedis, dial: redsyncOn},
 		{name: "Redis, redsync, failover by hand", start: startPair, dial: redsyncOn},
-		{name: "PostgreSQL advisory lock", start: startPostgres, dial: advisory},
-		{name: "PostgreSQL advisory lock, writes in its session", start: startPostgres, dial: advisory, own: true},
+		{name: "PostgreSQL advisory lock", flag: "postgres", start: startPostgres, dial: advisory},
+		{name: "PostgreSQL advisory lock, writes in its session", start: startPostgres, dial: advisory, storesData: true},
 	}
 }
 
-// trouble is one round of faults.
-type trouble struct{ holder, killed, stopped bool }
+// round is one round of faults.
+type round struct{ holder, killed, stopped bool }
 
 // benchLost pauses holders, and then also makes servers fail, with one lock service after
 // another. It prints how many acknowledged updates were lost.
 func benchLost(ctx context.Context, opts options) {
-	fmt.Println("| lock | lost while holders pause | lost while servers fail, too | longest time without a grant |\n|---|---|---|---|")
-	for _, s := range subjects() {
-		_, yours := opts.yours[s.name]
-		if len(opts.yours) > 0 && !yours || !opts.run.MatchString(s.name) {
-			continue
-		}
-		pauses, failures := trial{subject: s, options: opts}, trial{subject: s, options: opts}
-		paused, failed := pauses.run(ctx, []trouble{{holder: true}}), "-"
-		if !yours {
-			failed = failures.run(ctx, []trouble{{holder: true, killed: true}, {killed: true}, {stopped: true}, {holder: true}})
-		}
-		fmt.Printf("| %s | %s | %s | %.1f s |\n", s.name, paused, failed, max(pauses.gap, failures.gap).Seconds())
+	chosen := slices.DeleteFunc(subjects(), func(s subject) bool {
+		return len(opts.external) > 0 && opts.external[s.name] == "" || !opts.run.MatchString(s.name)
+	})
+	if len(chosen) == 0 {
+		check(fmt.Errorf("-run %q matches no lock: try fencelock, etcd, ZooKeeper, Redis or PostgreSQL", opts.run))
 	}
+	fmt.Println("| lock | lost while holders pause | lost while servers fail, too | longest time without a grant |\n|---|---|---|---|")
+	for _, s := range chosen {
+		var paused, failed tally
+		paused = (&trial{subject: s, opts: opts}).run(ctx, []round{{holder: true}})
+		if len(opts.external) == 0 {
+			failed = (&trial{subject: s, opts: opts}).run(ctx, []round{{holder: true, killed: true}, {killed: true}, {stopped: true}, {holder: true}})
+		}
+		fmt.Printf("| %s | %s | %s | %.1f s |\n", s.name, paused, failed, max(paused.gap, failed.gap).Seconds())
+		if picture := cmp.Or(paused.picture, failed.picture); picture != "" && opts.svg != "" {
+			check(os.WriteFile(opts.svg, []byte(picture), 0o644))
+			opts.svg = "" // the first one is kept
+		}
+		if s.fenced && paused.lost+failed.lost > 0 {
+			check(errors.New("updates were lost behind a fence: repeat this with -keep, and please report it"))
+		}
+	}
+}
+
+// tally is the result of a trial.
+type tally struct {
+	lost, acknowledged int
+	gap                time.Duration // longest time between two grants of one lock
+	picture            string        // of one lost update, as SVG
+}
+
+func (t tally) String() string {
+	if t.acknowledged == 0 {
+		return "-"
+	}
+	return fmt.Sprintf("%d of %d: %.1f %%", t.lost, t.acknowledged, 100*float64(t.lost)/float64(t.acknowledged))
 }
 
 // trial tests one subject under faults, on new servers.
 type trial struct {
 	subject
-	options
-	site
+	opts    options
+	site    site
 	rand    *rand.Rand
 	dir     string // for histories and the clients' files
 	clients []*world.Client
 	faults  []history.Fault
-	gap     time.Duration // longest time between two grants of one lock
 }
 
 // run repeats the rounds, and returns what was lost.
-func (t *trial) run(ctx context.Context, rounds []trouble) string {
-	defer t.stop()
-	if at, yours := t.yours[t.name]; yours {
+func (t *trial) run(ctx context.Context, rounds []round) tally {
+	defer t.site.stop()
+	if at := t.opts.external[t.name]; at != "" {
 		t.use(ctx, at)
 	} else {
 		t.start(ctx, &t.site)
 	}
-	t.rand, t.dir = rand.New(rand.NewPCG(t.seed, 1)), t.folder()
+	t.rand, t.dir = rand.New(rand.NewPCG(t.opts.seed, 1)), t.site.folder()
+	if t.opts.keep != "" {
+		check(os.MkdirAll(t.opts.keep, 0o755))
+		t.dir = must(os.MkdirTemp(t.opts.keep, t.name+" "))
+	}
 	for i := range 5 {
 		check(t.client(fmt.Sprint("c", i+1), false).Start())
 	}
-	faults, cancel := context.WithTimeout(ctx, t.lost)
+	faults, cancel := context.WithTimeout(ctx, t.opts.lost)
 	defer cancel()
-	rest(faults, pausing)
+	sleep(faults, recoveryTime)
 	for i := 0; faults.Err() == nil; i++ {
 		if i%len(rounds) == 0 {
 			t.rand.Shuffle(len(rounds), func(i, j int) { rounds[i], rounds[j] = rounds[j], rounds[i] })
 		}
-		t.strike(faults, rounds[i%len(rounds)])
+		t.inject(faults, rounds[i%len(rounds)])
 	}
 	check(ctx.Err())
 	t.finish(ctx)
 	return t.judge()
 }
 
-// use uses the user's own server. It takes a lock once, to find out what is wrong with it.
+// use uses the user's own server. It takes one lock to check that the server is usable.
 func (t *trial) use(ctx context.Context, at string) {
-	t.at = []string{at}
+	t.site.at = []string{at}
+	if t.flag != "postgres" { // these clients would keep trying, and not say why
+		conn, err := net.DialTimeout("tcp", at, 5*time.Second)
+		check(err, "-"+t.flag+" needs the host:port of a running server")
+		conn.Close()
+	}
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	late := time.AfterFunc(11*time.Second, func() { // ZooKeeper's client ignores ctx
@@ -120,31 +155,31 @@ func (t *trial) use(ctx context.Context, at string) {
 		check(errors.New("no lock within 10 s"), t.name)
 	})
 	defer late.Stop()
-	c := must(t.dial(ctx, t.at, lasting))
+	c := must(t.dial(ctx, t.site.at, defaultTTL))
 	check(c.use(ctx, "reachable", false), t.name)
 	c.close()
 	if t.clean != nil {
-		t.later(func() { t.clean(t.at) })
+		t.site.cleanup(func() { t.clean(t.site.at) })
 	}
 }
 
 // client returns a client process, which runs this program.
 func (t *trial) client(name string, final bool) *world.Client {
 	target := history.Control
-	if t.own && t.dial == nil {
+	if t.fenced {
 		target = "kv"
 	}
-	cfg := traffic.Config{TTL: pausing, Seed: t.seed, Targets: []string{target}, Workloads: history.Workloads(),
+	cfg := traffic.Config{TTL: shortTTL, Seed: t.opts.seed, Targets: []string{target}, Workloads: history.Workloads(),
 		Folder: filepath.Join(t.dir, "files"), Think: 40 * time.Millisecond, Final: final}
-	c := world.NewClient(name, append([]string{must(os.Executable()), "client", t.name}, t.at...), t.dir, cfg)
-	t.later(func() { _ = c.Kill() })
+	c := world.NewClient(name, append([]string{must(os.Executable()), "client", t.name}, t.site.at...), t.dir, cfg)
+	t.site.cleanup(func() { _ = c.Kill() })
 	t.clients = append(t.clients, c)
 	return c
 }
 
-// strike is one round: it injects the faults, waits, undoes them, and lets everything
+// inject injects the faults of one round, waits, undoes them, and lets everything
 // recover.
-func (t *trial) strike(ctx context.Context, round trouble) {
+func (t *trial) inject(ctx context.Context, round round) {
 	client, long := t.clients[t.rand.IntN(len(t.clients))], stopTime
 	if round.holder {
 		// The end of the run must not interrupt this: the client could otherwise stop
@@ -152,27 +187,27 @@ func (t *trial) strike(ctx context.Context, round trouble) {
 		check(client.StandStill(context.WithoutCancel(ctx)))
 	}
 	begin := history.Now()
-	if len(t.hosts) == 0 {
-		long = standingLonger
-	} else if server := t.hosts[t.rand.IntN(len(t.hosts))]; round.killed {
+	if len(t.site.hosts) == 0 {
+		long = externalPause
+	} else if server := t.site.hosts[t.rand.IntN(len(t.site.hosts))]; round.killed {
 		check(server.Crash())
-		rest(ctx, time.Second)
+		sleep(ctx, time.Second)
 		check(server.Launch())
 	} else if round.stopped {
 		check(server.Pause())
-		rest(ctx, stopTime)
+		sleep(ctx, stopTime)
 		check(server.Resume())
 	}
-	rest(ctx, long-history.Now().Sub(begin))
+	sleep(ctx, long-history.Now().Sub(begin))
 	if round.holder {
 		check(client.Resume())
 		t.faults = append(t.faults, history.Fault{Kind: "SIGSTOP of a holder", Group: "client", Begin: begin, Healed: history.Now(), End: history.Now(),
 			Victims: []string{client.Name}, Cost: history.Cost{Pauses: true}})
 	}
-	rest(ctx, pausing)
+	sleep(ctx, recoveryTime)
 }
 
-func rest(ctx context.Context, d time.Duration) {
+func sleep(ctx context.Context, d time.Duration) {
 	select {
 	case <-time.After(d):
 	case <-ctx.Done():
@@ -183,7 +218,7 @@ func rest(ctx context.Context, d time.Duration) {
 func (t *trial) finish(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	all := crew{workers: len(t.clients)}
+	all := workerPool{workers: len(t.clients)}
 	check(all.each(func(i int) error { return t.clients[i].Finish(ctx) }))
 	last := t.client("c0", true)
 	check(last.Start())
@@ -197,29 +232,26 @@ func (t *trial) finish(ctx context.Context) {
 }
 
 // judge counts the lost updates. It describes and draws one of them, if there is any.
-func (t *trial) judge() string {
+func (t *trial) judge() tally {
 	var paths []string
 	for _, c := range t.clients {
 		paths = append(paths, c.Histories()...)
 	}
 	ops := must(history.Read(paths...))
-	t.gap = longestGap(ops)
-	lost, acknowledged := 0, 0
-	for _, l := range checks.Losses(checks.Input{Ops: ops, TTL: pausing}) {
-		lost, acknowledged = lost+l.Lost, acknowledged+l.Acknowledged
+	sum := tally{gap: longestGap(ops)}
+	for _, l := range checks.Losses(checks.Input{Ops: ops, TTL: shortTTL}) {
+		sum.lost += l.Lost
+		sum.acknowledged += l.Acknowledged
 	}
-	if acknowledged == 0 {
+	if sum.acknowledged == 0 {
 		check(errors.New("no update was acknowledged"), t.name)
 	}
 	var picture bytes.Buffer
-	words := must(report.LostUpdate(&picture, report.Run{Ops: ops, Faults: t.faults, Start: ops[0].Call, End: history.Now(), TTL: pausing}))
-	if words != "" {
+	if words := must(report.LostUpdate(&picture, report.Run{Ops: ops, Faults: t.faults, Start: ops[0].Call, End: history.Now(), TTL: shortTTL})); words != "" {
 		fmt.Fprintf(os.Stderr, "%s: %s\n", t.name, words)
-		if t.svg != "" {
-			check(os.WriteFile(t.svg, picture.Bytes(), 0o644))
-		}
+		sum.picture = picture.String()
 	}
-	return fmt.Sprintf("%d of %d: %.1f %%", lost, acknowledged, 100*float64(lost)/float64(acknowledged))
+	return sum
 }
 
 // longestGap returns the longest time between two grants of one lock.
@@ -249,8 +281,8 @@ func runClient(ctx context.Context, name string, at []string) {
 	check(traffic.Main(ctx, cfg))
 }
 
-// sessions has one client per lock: problems with a client end with it, such as a claim
-// left behind by an interrupted call.
+// sessions has one client per lock. Closing a client after an error also removes any claim
+// that it has left behind.
 type sessions struct {
 	subject
 	at   []string
@@ -272,7 +304,7 @@ func (s *sessions) Lock(ctx context.Context, name string) (traffic.Lock, error) 
 	l, err := c.(caller).lock(ctx, name)
 	unlock := l.Unlock
 	l.Unlock = func(ctx context.Context) error { return s.end(name, unlock(ctx)) }
-	if !s.own {
+	if !s.storesData {
 		l.Record = traffic.Record{}
 	}
 	return l, s.end(name, err)

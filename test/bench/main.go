@@ -14,6 +14,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -26,14 +27,15 @@ import (
 
 // options are the command-line options.
 type options struct {
-	rounds int
-	turn   time.Duration
-	run    *regexp.Regexp
-	svg    string
-	fences bool
-	lost   time.Duration
-	seed   uint64
-	yours  map[string]string // addresses of the user's own servers, which must not be killed, by subject
+	rounds   int
+	turn     time.Duration
+	run      *regexp.Regexp
+	svg      string
+	fences   bool
+	lost     time.Duration
+	keep     string
+	seed     uint64
+	external map[string]string // addresses of the user's own servers, which must not be killed, by subject
 }
 
 func main() {
@@ -45,6 +47,8 @@ func main() {
 		runMember(ctx, flag.Arg(1), flag.Arg(2), flag.Args()[3:])
 	case flag.Arg(0) == "client":
 		runClient(ctx, flag.Arg(1), flag.Args()[2:])
+	case flag.NArg() > 0:
+		check(fmt.Errorf("unexpected argument %q, see -help", flag.Arg(0)))
 	case opts.lost > 0:
 		benchLost(ctx, opts)
 	case opts.fences:
@@ -55,28 +59,29 @@ func main() {
 }
 
 func parse() options {
-	opts := options{run: regexp.MustCompile(""), yours: map[string]string{}}
-	flag.IntVar(&opts.rounds, "rounds", 6, "how many `turns` each service gets for each work")
-	flag.DurationVar(&opts.turn, "turn", 300*time.Millisecond, "length of one turn")
-	flag.Func("run", "only works whose name matches this regular `expression`", func(text string) (err error) {
+	opts := options{run: regexp.MustCompile(""), external: map[string]string{}}
+	flag.IntVar(&opts.rounds, "rounds", 6, "`number` of rounds per workload")
+	flag.DurationVar(&opts.turn, "turn", 300*time.Millisecond, "how long each service runs in a round")
+	flag.Func("run", "only workloads, or with -lost only locks, whose name matches this regular `expression`", func(text string) (err error) {
 		opts.run, err = regexp.Compile(text)
 		return err
 	})
 	flag.StringVar(&opts.svg, "svg", "", "write a bar chart of the locks' rates, or with -lost a picture of a lost update, to this `file`")
 	flag.BoolVar(&opts.fences, "fences", false, "measure fenced writes beside plain ones")
-	flag.DurationVar(&opts.lost, "lost", 0, "count the updates that each lock service loses while holders pause for this `long`, and as long while servers fail too")
-	flag.Uint64Var(&opts.seed, "seed", 7, "of -lost: decides the order of faults")
-	for _, server := range []struct{ flag, subject, usage string }{
-		{"etcd", "etcd Mutex", "with -lost: your own test server, whose locks are tried while holders pause; `host:port`"},
-		{"zookeeper", "ZooKeeper, Curator's recipe", "the same with ZooKeeper; `host:port`"},
-		{"redis", "Redis, redsync", "the same with Redis; `host:port`"},
-		{"postgres", "PostgreSQL advisory lock", "the same with PostgreSQL; `URL`"},
-	} {
-		flag.Func(server.flag, server.usage, func(at string) error { opts.yours[server.subject] = at; return nil })
+	flag.DurationVar(&opts.lost, "lost", 0, "count lost updates: for this `duration` while holders pause, and again while servers fail, too")
+	flag.Uint64Var(&opts.seed, "seed", 7, "with -lost: random seed for the order of faults")
+	flag.StringVar(&opts.keep, "keep", "", "with -lost: keep the clients' histories in this `directory`")
+	for _, s := range subjects() {
+		if s.flag != "" {
+			flag.Func(s.flag, "with -lost: `address` of your own test server (host:port; a URL for PostgreSQL)", func(at string) error { opts.external[s.name] = at; return nil })
+		}
 	}
 	flag.Parse()
+	if len(opts.external) > 0 && opts.lost <= 0 {
+		check(errors.New("your own server is only tested for lost updates: add -lost 2m"))
+	}
 	if opts.rounds < 1 || opts.turn <= 0 {
-		check(fmt.Errorf("-rounds and -turn must be above zero"))
+		check(errors.New("-rounds and -turn must be above zero"))
 	}
 	return opts
 }
@@ -84,7 +89,7 @@ func parse() options {
 // failure ends the program. It is a panic, so that deferred functions stop the servers.
 type failure struct{ error }
 
-// check ends the program if there is an error. about says what it is about.
+// check ends the program if there is an error. The strings in about prefix the message.
 func check(err error, about ...string) {
 	if err != nil {
 		panic(failure{fmt.Errorf("%s%w", strings.Join(append(about, ""), ": "), err)})

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -67,8 +68,8 @@ func (c caller) use(ctx context.Context, name string, update bool) error {
 }
 
 const (
-	prefix  = "fencelock-bench/" // of the names of all locks in other services
-	lasting = 15 * time.Second   // TTL of the other services' locks when no holder pauses
+	prefix     = "fencelock-bench/" // of the names of all locks in other services
+	defaultTTL = 15 * time.Second   // TTL of the other services' locks when no holder pauses
 )
 
 func value() []byte { return make([]byte, 100) }
@@ -88,8 +89,8 @@ type host interface {
 	Resume() error
 }
 
-// later makes stop call undo.
-func (s *site) later(undo func()) { s.undo = append(s.undo, undo) }
+// cleanup makes stop call undo.
+func (s *site) cleanup(undo func()) { s.undo = append(s.undo, undo) }
 
 // stop ends the servers and removes their data, even if only some of them were started.
 func (s *site) stop() {
@@ -100,13 +101,13 @@ func (s *site) stop() {
 
 func (s *site) folder() string {
 	dir := must(os.MkdirTemp("", "fencelock-bench-"))
-	s.later(func() { os.RemoveAll(dir) })
+	s.cleanup(func() { os.RemoveAll(dir) })
 	return dir
 }
 
 // serve adds a server from package servers.
 func (s *site) serve(server *servers.Server, at string) {
-	s.later(server.Remove)
+	s.cleanup(server.Remove)
 	s.at, s.hosts = []string{at}, []host{server}
 }
 
@@ -121,7 +122,7 @@ func (s *site) cluster(port string, command func(i int, dir string, addresses []
 		dir := s.folder()
 		m := &member{command: func() *exec.Cmd { return command(i, dir, addresses) }}
 		check(m.Launch())
-		s.later(func() { _ = m.Kill() })
+		s.cleanup(func() { _ = m.Kill() })
 		s.hosts = append(s.hosts, m)
 	}
 }
@@ -214,9 +215,10 @@ func dialEtcd(at []string, user string) *clientv3.Client {
 	return must(clientv3.New(clientv3.Config{Endpoints: at, Username: user, Password: user, Logger: zap.NewNop()}))
 }
 
-// mutex uses the lock recipe of etcd's client. Each write of a record compares that the
-// client still owns the lock if owned is set.
-func mutex(owned bool) dialer {
+// mutex uses the lock recipe of etcd's client. If compareOwner is set, reads and writes of
+// records are conditional on IsOwner. Reads must be, or the checks would take what a former
+// holder reads for the final state of a list that was removed on purpose.
+func mutex(compareOwner bool) dialer {
 	return func(_ context.Context, at []string, ttl time.Duration) (caller, error) {
 		c := dialEtcd(at, "")
 		session, err := concurrency.NewSession(c, concurrency.WithTTL(int(ttl.Seconds())))
@@ -228,7 +230,7 @@ func mutex(owned bool) dialer {
 			l := concurrency.NewMutex(session, prefix+name)
 			err := l.Lock(ctx)
 			var compare []clientv3.Cmp
-			if owned {
+			if compareOwner {
 				compare = append(compare, l.IsOwner())
 			}
 			return traffic.Lock{Unlock: l.Unlock, Record: etcdRecord(c, prefix+"record/"+name, compare...)}, err
@@ -240,11 +242,14 @@ func mutex(owned bool) dialer {
 func etcdRecord(c *clientv3.Client, key string, compare ...clientv3.Cmp) traffic.Record {
 	return traffic.Record{
 		Load: func(ctx context.Context) ([]byte, error) {
-			found, err := c.Get(ctx, key)
-			if err != nil || len(found.Kvs) == 0 {
-				return nil, err
+			done, err := c.Txn(ctx).If(compare...).Then(clientv3.OpGet(key)).Commit()
+			if err != nil || !done.Succeeded {
+				return nil, cmp.Or(err, fencing.ErrNotHeld)
 			}
-			return found.Kvs[0].Value, nil
+			if found := done.Responses[0].GetResponseRange().Kvs; len(found) > 0 {
+				return found[0].Value, nil
+			}
+			return nil, nil
 		},
 		Save: func(ctx context.Context, text []byte) error {
 			done, err := c.Txn(ctx).If(compare...).Then(clientv3.OpPut(key, string(text))).Commit()
@@ -279,10 +284,10 @@ func startZooKeeper(ctx context.Context, s *site) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	check(world.Until(ctx, func() error {
-		crew, err := work{name: "warm up", workers: 64, clients: 1, locks: 64}.gather(ctx, service{"ZooKeeper", zooKeeper, s.at})
-		defer crew.close()
+		pool, err := workload{name: "warm up", workers: 64, clients: 1, locks: 64}.connect(ctx, service{"ZooKeeper", zooKeeper, s.at})
+		defer pool.close()
 		if err == nil {
-			_, _, err = crew.turn(ctx, 4*time.Second)
+			_, _, err = pool.turn(ctx, 4*time.Second)
 		}
 		return err
 	}), "ZooKeeper")
@@ -316,7 +321,7 @@ func zooKeeper(_ context.Context, at []string, ttl time.Duration) (caller, error
 // removeNodes removes the nodes that locks leave in ZooKeeper. It must be called after
 // all locks were released.
 func removeNodes(at []string) {
-	c := dialZooKeeper(at, lasting)
+	c := dialZooKeeper(at, defaultTTL)
 	defer c.Close()
 	var remove func(path string)
 	remove = func(path string) {
@@ -346,9 +351,9 @@ func startPair(ctx context.Context, s *site) {
 	var replica site
 	startRedis(ctx, s)
 	startRedis(ctx, &replica)
-	s.later(replica.stop)
+	s.cleanup(replica.stop)
 	p := &pair{s.hosts[0].(*servers.Server), replica.hosts[0].(*servers.Server), must(netfault.Listen("127.0.0.1:0", s.at[0]))}
-	s.later(func() { p.proxy.Close() })
+	s.cleanup(func() { p.proxy.Close() })
 	check(replicate(p.replica, p.Addr()))
 	s.at, s.hosts = []string{p.proxy.Addr()}, []host{p}
 }
@@ -385,7 +390,11 @@ func redsyncOn(_ context.Context, at []string, ttl time.Duration) (caller, error
 			return traffic.Lock{}, err
 		}
 		held, unlocked := context.WithCancel(context.Background())
-		go extend(held, l, ttl/3)
+		go func() {
+			for sleep(held, ttl/3); held.Err() == nil; sleep(held, ttl/3) {
+				_, _ = l.ExtendContext(held) // if this fails, the holder does not notice
+			}
+		}()
 		unlock := func(ctx context.Context) error {
 			unlocked()
 			_, err := l.UnlockContext(ctx)
@@ -397,17 +406,6 @@ func redsyncOn(_ context.Context, at []string, ttl time.Duration) (caller, error
 		}}, nil
 	}
 	return caller{lock: lock, close: func() { c.Close() }}, nil
-}
-
-func extend(held context.Context, l *redsync.Mutex, every time.Duration) {
-	for {
-		select {
-		case <-time.After(every):
-			_, _ = l.ExtendContext(held) // if this fails, the holder does not notice
-		case <-held.Done():
-			return
-		}
-	}
 }
 
 func startPostgres(ctx context.Context, s *site) {

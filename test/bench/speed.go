@@ -16,8 +16,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// work is something that callers of a lock service do repeatedly.
-type work struct {
+// workload is something that callers of a lock service do repeatedly.
+type workload struct {
 	name      string
 	workers   int // number of concurrent goroutines
 	clients   int // how many clients they share
@@ -26,9 +26,9 @@ type work struct {
 	releasing bool // fencelock releases its locks with Release
 }
 
-// works are in the order of the report.
-func works() []work {
-	return []work{
+// workloads are in the order of the report.
+func workloads() []workload {
+	return []workload{
 		{name: "lock and unlock, one caller", workers: 1, clients: 1, locks: 1},
 		{name: "the same with Release", workers: 1, clients: 1, locks: 1, releasing: true},
 		{name: "64 locks, one client", workers: 64, clients: 1, locks: 64},
@@ -47,16 +47,18 @@ func benchLocks(ctx context.Context, opts options) {
 	var members, keeper, redis site
 	defer func() { members.stop(); keeper.stop(); redis.stop() }()
 	startFencelock(ctx, &members)
-	startRedis(ctx, &redis)
-	startZooKeeper(ctx, &keeper)
+	if slices.ContainsFunc(workloads(), func(w workload) bool { return opts.run.MatchString(w.name) }) {
+		startRedis(ctx, &redis)
+		startZooKeeper(ctx, &keeper)
+	}
 	all := []service{{name: "fencelock", at: members.at}, {"etcd Mutex", mutex(false), members.at}, {"ZooKeeper", zooKeeper, keeper.at}, {"Redis", redsyncOn, redis.at}}
 	var measured []result
-	for _, w := range works() {
+	for _, w := range workloads() {
 		if !opts.run.MatchString(w.name) {
 			continue
 		}
 		if len(measured) == 0 {
-			fmt.Printf("| work | fencelock | against %s | against %s | against %s |\n|%s\n", all[1].name, all[2].name, all[3].name, strings.Repeat("---|", 5))
+			fmt.Printf("| workload | fencelock | against %s | against %s | against %s |\n|%s\n", all[1].name, all[2].name, all[3].name, strings.Repeat("---|", 5))
 		}
 		all[0].dial = fencelock(w.releasing, "")
 		rates := w.measure(ctx, all, opts)
@@ -78,19 +80,19 @@ func benchLocks(ctx context.Context, opts options) {
 
 // measure lets the services do the same work in turns. It returns a list of rates for
 // each service, with one rate per round.
-func (w work) measure(ctx context.Context, all []service, opts options) [][]float64 {
-	crews, rates := make([]crew, len(all)), make([][]float64, len(all))
+func (w workload) measure(ctx context.Context, all []service, opts options) [][]float64 {
+	pools, rates := make([]workerPool, len(all)), make([][]float64, len(all))
 	for i, s := range all {
 		var err error
-		crews[i], err = w.gather(ctx, s)
-		defer crews[i].close()
+		pools[i], err = w.connect(ctx, s)
+		defer pools[i].close()
 		check(err, w.name, s.name)
 	}
 	length := opts.turn * time.Duration(1+w.workers/256) // long enough for several steps of each worker
 	for round := -1; round < opts.rounds; round++ {      // the first one warms up
 		for i := range all {
 			i = (i + round + 1) % len(all) // each service begins equally often
-			rate, _, err := crews[i].turn(ctx, length)
+			rate, _, err := pools[i].turn(ctx, length)
 			check(err, w.name, all[i].name)
 			if round >= 0 {
 				rates[i] = append(rates[i], rate)
@@ -100,30 +102,30 @@ func (w work) measure(ctx context.Context, all []service, opts options) [][]floa
 	return rates
 }
 
-// crew is the callers of one service for one kind of work.
-type crew struct {
+// workerPool runs one workload on one service.
+type workerPool struct {
 	callers []caller
 	step    func(ctx context.Context, worker int) error
 	workers int
 }
 
-// gather connects the clients for a work. Each worker does its step once.
-func (w work) gather(ctx context.Context, s service) (crew, error) {
-	crew := crew{workers: w.workers}
+// connect connects the clients for a workload. Each worker does its step once.
+func (w workload) connect(ctx context.Context, s service) (workerPool, error) {
+	pool := workerPool{workers: w.workers}
 	for range w.clients {
-		c, err := s.dial(ctx, s.at, lasting)
+		c, err := s.dial(ctx, s.at, defaultTTL)
 		if err != nil {
-			return crew, err
+			return pool, err
 		}
-		crew.callers = append(crew.callers, c)
+		pool.callers = append(pool.callers, c)
 	}
-	crew.step = func(ctx context.Context, worker int) error {
-		return crew.callers[worker%w.clients].use(ctx, fmt.Sprintf("%s/%d", w.name, worker%w.locks), w.update)
+	pool.step = func(ctx context.Context, worker int) error {
+		return pool.callers[worker%w.clients].use(ctx, fmt.Sprintf("%s/%d", w.name, worker%w.locks), w.update)
 	}
-	return crew, crew.each(func(worker int) error { return crew.step(ctx, worker) })
+	return pool, pool.each(func(worker int) error { return pool.step(ctx, worker) })
 }
 
-func (c crew) each(do func(worker int) error) error {
+func (c workerPool) each(do func(worker int) error) error {
 	errs := make([]error, c.workers)
 	var working sync.WaitGroup
 	for i := range c.workers {
@@ -133,7 +135,7 @@ func (c crew) each(do func(worker int) error) error {
 	return errors.Join(errs...)
 }
 
-func (c crew) close() {
+func (c workerPool) close() {
 	for _, caller := range c.callers {
 		caller.close()
 	}
@@ -141,7 +143,7 @@ func (c crew) close() {
 
 // turn lets the crew settle for a fifth of the given time, and then work for that time. It
 // returns the rate of the steps that end in this time, and the duration of the longest one.
-func (c crew) turn(ctx context.Context, length time.Duration) (perSecond float64, longest time.Duration, err error) {
+func (c workerPool) turn(ctx context.Context, length time.Duration) (perSecond float64, longest time.Duration, err error) {
 	var steps atomic.Int64
 	var over atomic.Bool
 	took := make([]time.Duration, c.workers)
@@ -175,20 +177,20 @@ func stoppedMember(ctx context.Context, s *site, _ options) {
 	fmt.Printf("\n| stopped for %v | client | of its usual rate | longest wait |\n|---|---|---|---|\n", hang)
 	for i, role := range []string{"a follower", "the other follower", "the leader"} {
 		for _, client := range []service{{"fencelock", fencelock(false, ""), s.at}, {"etcd Mutex", mutex(false), s.at}} {
-			crew := must(work{name: "stopped", workers: 64, clients: 1, locks: 64}.gather(ctx, client))
-			usual, _, err := crew.turn(ctx, time.Second)
+			pool := must(workload{name: "stopped", workers: 64, clients: 1, locks: 64}.connect(ctx, client))
+			usual, _, err := pool.turn(ctx, time.Second)
 			check(err, client.name)
-			step, member := crew.step, s.leaderLast(ctx)[i]
-			crew.step = func(ctx context.Context, worker int) error {
+			step, member := pool.step, s.leaderLast(ctx)[i]
+			pool.step = func(ctx context.Context, worker int) error {
 				for step(ctx, worker) != nil && ctx.Err() == nil { // failed steps are repeated
 				}
 				return ctx.Err()
 			}
 			time.AfterFunc(hang/5, func() { _ = member.Pause() })
 			time.AfterFunc(hang/5+hang, func() { _ = member.Resume() })
-			during, longest, err := crew.turn(ctx, hang)
+			during, longest, err := pool.turn(ctx, hang)
 			check(err, client.name)
-			crew.close()
+			pool.close()
 			fmt.Printf("| %s | %s | %.0f %% | %.2f s |\n", role, client.name, 100*during/usual, longest.Seconds())
 		}
 	}
@@ -232,8 +234,8 @@ func idleLocks(ctx context.Context, s *site, _ options) {
 
 // hold takes n locks through one fencelock client.
 func (s *site) hold(ctx context.Context, user string, n int) caller {
-	c := must(fencelock(false, user)(ctx, s.at, lasting))
-	takers := crew{workers: 64}
+	c := must(fencelock(false, user)(ctx, s.at, defaultTTL))
+	takers := workerPool{workers: 64}
 	check(takers.each(func(worker int) error {
 		for i := worker; i < n; i += takers.workers {
 			if _, err := c.lock(ctx, fmt.Sprint("held/", i)); err != nil {
@@ -286,7 +288,7 @@ func (s *site) withUsers(ctx context.Context, f func(user string)) {
 func (s *site) besideHeld(ctx context.Context, user string, length time.Duration) float64 {
 	c := s.hold(ctx, user, 1000)
 	defer c.close()
-	one := crew{workers: 1, step: func(ctx context.Context, _ int) error { return c.use(ctx, "free", false) }}
+	one := workerPool{workers: 1, step: func(ctx context.Context, _ int) error { return c.use(ctx, "free", false) }}
 	rate, _, err := one.turn(ctx, length)
 	check(err)
 	return rate

@@ -2,7 +2,12 @@
  * holder has handed its sequencer. Every atomic is one transaction of etcd; between any two
  * of them a process may pause for any time.
  *
- * protocol_test.go runs it, and without each of its rules: NOCLAIM, NOFENCE, NOPUT, NOQUEUE, NOMOVE.
+ * protocol_test.go checks the model, then checks it again with each rule disabled:
+ *   NOCLAIM     a write does not check that its claim holds
+ *   NOFENCE     a write with a sequencer that was passed on does not compare the fence
+ *   NOPUT       a write does not put the fence
+ *   NOQUEUE     an Update without a claim does not check that the queue is empty
+ *   NOCONFLICT  an Update without a claim does not compare the fence
  */
 #ifndef HOLDERS
 #define HOLDERS 2
@@ -38,10 +43,10 @@ Late late;                      /* a write of the service's that nobody waits fo
 #else
 #define EMPTY (claim == 0)
 #endif
-#ifdef NOMOVE
-#define STILL(f) true
+#ifdef NOCONFLICT
+#define UNCONTESTED(f) true
 #else
-#define STILL(f) (fence == f)
+#define UNCONTESTED(f) (fence == f)
 #endif
 
 inline land(base, answered) {
@@ -109,7 +114,7 @@ active proctype Updater() {
 	atomic { claim == 0 -> saw = version; was = fence }
 	atomic {
 		if
-		:: EMPTY && STILL(was) -> land(saw, true)
+		:: EMPTY && UNCONTESTED(was) -> land(saw, true)
 		:: else
 		fi
 	}

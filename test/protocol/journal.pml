@@ -2,7 +2,12 @@
  * told the truth about it, whatever is lost, late, repeated or refused. The comment of
  * package fencing/kv/journal explains the rules.
  *
- * protocol_test.go runs it, and without each of its rules: NOCOMPARE, NONAME, NOHISTORY, NOMOVE, NODOUBT.
+ * protocol_test.go checks the model, then checks it again with each rule disabled:
+ *   NOCOMPARE  a request does not compare the seal's revision
+ *   NONAME     the seal does not name the request that put it
+ *   NOHISTORY  the history of a seal that has ended is not read
+ *   NOMOVE     a refusal is reported before the seal has moved
+ *   NODOUBT    when a session ends, unanswered writes are reported as not applied
  */
 #ifndef REQUESTS
 #define REQUESTS 6

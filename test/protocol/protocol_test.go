@@ -12,10 +12,12 @@
 //	apt-get install spin gcc
 //	spin -run -safety fence.pml                225,390 states, errors: 0
 //	spin -DNOCLAIM -run -safety fence.pml      an update is lost; spin -t shows how
-//	go test ./test/protocol                    both models, and without each of their rules
+//	go test ./test/protocol                    both models, and each with every rule disabled in turn
+//	go test ./test/protocol -full              with more holders and requests, in a minute
 package protocol
 
 import (
+	"flag"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -24,28 +26,35 @@ import (
 	"github.com/fencelock/fencelock/test/skip"
 )
 
+var full = flag.Bool("full", false, "check the models with more holders and requests")
+
 func TestModels(t *testing.T) {
 	if _, err := exec.LookPath("spin"); err != nil {
 		skip.Test(t, "no spin here: apt-get install spin gcc")
 	}
 	for file, rules := range map[string][]string{
 		"journal.pml": {"NOCOMPARE", "NONAME", "NOHISTORY", "NOMOVE", "NODOUBT"},
-		"fence.pml":   {"NOCLAIM", "NOFENCE", "NOPUT", "NOQUEUE", "NOMOVE"},
+		"fence.pml":   {"NOCLAIM", "NOFENCE", "NOPUT", "NOQUEUE", "NOCONFLICT"},
 	} {
-		model, err := filepath.Abs(file)
-		if err != nil {
-			t.Fatal(err)
+		if *full {
+			spin(t, file, "errors: 0", "-DHOLDERS=3", "-DREQUESTS=7", "-run", "-O2")
+			continue
 		}
-		for _, without := range append(rules, "NOTHING") {
-			want := "errors: 1"
-			if without == "NOTHING" {
-				want = "errors: 0"
-			}
-			cmd := exec.CommandContext(t.Context(), "spin", "-D"+without, "-run", "-O0", "-safety", model)
-			cmd.Dir = t.TempDir() // spin leaves files where it runs
-			if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), want) {
-				t.Errorf("%s without %s: %v, want %q:\n%s", file, without, err, want, out)
-			}
+		spin(t, file, "errors: 0", "-run", "-O0")
+		for _, rule := range rules {
+			spin(t, file, "assertion violated", "-D"+rule, "-run", "-O0")
 		}
+	}
+}
+
+// spin checks a model. A search that was cut short also reports "errors: 0", and is a failure.
+func spin(t *testing.T, file, want string, args ...string) {
+	model, _ := filepath.Abs(file)
+	cmd := exec.CommandContext(t.Context(), "spin", append(args, "-safety", model)...)
+	cmd.Dir = t.TempDir() // spin leaves files where it runs
+	out, err := cmd.CombinedOutput()
+	says := func(text string) bool { return strings.Contains(string(out), text) }
+	if err != nil || !says(want) || says("errors: 0") && (says("too small") || says("not completed")) {
+		t.Errorf("%s %s: %v, want %q:\n%s", file, args, err, want, out)
 	}
 }
