@@ -8,6 +8,12 @@ STATICCHECK := go tool -modfile=test/tools/lint/go.mod staticcheck
 # S3 server and Kubernetes' API server.
 MODULES := client/oteltrace fencing/kubefence test/bench test/console test/s3 test/kubernetes
 
+# The house rules and the models of the protocol.
+CHECKS := ./test/rules ./test/protocol
+
+# The slowest packages of "make test" start first. Tests mostly wait, so four run at a time.
+SLOW := ./client ./cmd/internal/cli ./cmd/fencelock ./fencing/sqlfence ./fencing/kv ./cluster ./test/security
+
 # Packages that take minutes, or more than Go and databases.
 LONG := ./test/chaos/... ./test/clients ./test/deploy ./test/interop
 
@@ -23,29 +29,32 @@ help: ## this list
 build: ## bin/fencelock, one static file
 	CGO_ENABLED=0 go build -trimpath -o bin/fencelock ./cmd/fencelock
 
-dist: ## what is released, for six systems, in dist/; about ten minutes the first time
+dist: ## release binaries for six systems, in dist/; about ten minutes the first time
 	go run ./deploy/dist
 
 demo: build ## show both failures that a fence prevents, on a cluster of three
 	bin/fencelock demo
 
 check: ## format, vet, staticcheck, house rules and models of the protocol, without any other test
+	@test/setup.sh "make check takes up to eight minutes"
 	@unformatted=$$(gofmt -l .); [[ -z $$unformatted ]] || { echo "not formatted, see make fmt:"; echo "$$unformatted"; exit 1; }
 	go vet ./...
 	@for module in $(MODULES); do go vet -C $$module ./... || exit 1; done
 	$(STATICCHECK) ./...
-	go test ./test/rules ./test/protocol
+	go test $(CHECKS)
 
 test: ## every package on real members and databases, in ten minutes
 	@test/setup.sh "make test takes up to ten minutes"
-	go test $$(go list ./... | grep -vxFf <(go list $(LONG)))
+	GOGC=400 go build ./...
+	go test -vet=off -p 4 -parallel 4 $(SLOW) $$(go list ./... | grep -vxFf <(go list $(CHECKS) $(LONG)))
 
 test-all: ## the rest: chaos, other clients and servers, containers, Kubernetes, a browser; the race detector
 	@test/setup.sh --all "make test-all takes up to 40 minutes"
 	@status=0; set -x; \
-	go test -p 1 $(LONG) || status=1; \
-	go test -timeout 15m $(RACE) $(CONCURRENT) || status=1; \
-	for module in $(MODULES); do go test -C $$module -timeout 20m ./... || status=1; done; \
+	go test -vet=off -p 1 $(LONG) || status=1; \
+	go test ./test/protocol -full || status=1; \
+	go test -vet=off -timeout 15m $(RACE) $(CONCURRENT) || status=1; \
+	for module in $(MODULES); do go test -C $$module -vet=off -timeout 20m ./... || status=1; done; \
 	exit $$status
 
 chaos: ## ten minutes of every kind of fault, and a report in chaos.html (root gets all kinds)
@@ -56,7 +65,7 @@ soak: ## hours of faults that restart no process, so that leaks show: make soak 
 	@test/setup.sh --all "make soak takes $(or $(MINUTES),120) minutes"
 	go run ./test/chaos -minutes $(or $(MINUTES),120) -faults '^(network|link|lock|SIGSTOP|leadership|a client st)' -html chaos.html -json chaos.json
 
-mutants: ## opens each hole of the protocol again, and sees the tests and chaos object; half an hour
+mutants: ## reopen each hole in the protocol, and check that the tests notice; half an hour
 	@test/setup.sh --all "make mutants takes half an hour"
 	go run ./test/mutants
 

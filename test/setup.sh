@@ -73,6 +73,10 @@ echo "${1:-setup.sh}; it $plan"
 
 if $install; then
 	export DEBIAN_FRONTEND=noninteractive
+	if [[ ! -e /usr/sbin/policy-rc.d ]]; then # or Debian starts the servers that it installs
+		trap 'rm -f /usr/sbin/policy-rc.d' EXIT
+		printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d && chmod +x /usr/sbin/policy-rc.d
+	fi
 	if ! { apt-get -qq update && apt-get -qq install --no-install-recommends "${packages[@]}"; } >&2; then
 		echo "setup: apt-get failed" >&2
 	fi

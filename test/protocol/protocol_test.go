@@ -13,7 +13,7 @@
 //	spin -run -safety fence.pml                225,390 states, errors: 0
 //	spin -DNOCLAIM -run -safety fence.pml      an update is lost; spin -t shows how
 //	go test ./test/protocol                    both models, and each with every rule disabled in turn
-//	go test ./test/protocol -full              with more holders and requests, in a minute
+//	go test ./test/protocol -full              with more holders and requests, in half a minute
 package protocol
 
 import (
@@ -32,12 +32,15 @@ func TestModels(t *testing.T) {
 	if _, err := exec.LookPath("spin"); err != nil {
 		skip.Test(t, "no spin here: apt-get install spin gcc")
 	}
+	larger := map[string][]string{"journal.pml": {"-DREQUESTS=8"}, "fence.pml": {"-DHOLDERS=3 -DROUNDS=1", "-DROUNDS=3"}}
 	for file, rules := range map[string][]string{
 		"journal.pml": {"NOCOMPARE", "NONAME", "NOHISTORY", "NOMOVE", "NODOUBT"},
 		"fence.pml":   {"NOCLAIM", "NOFENCE", "NOPUT", "NOQUEUE", "NOCONFLICT"},
 	} {
 		if *full {
-			spin(t, file, "errors: 0", "-DHOLDERS=3", "-DREQUESTS=7", "-run", "-O2")
+			for _, size := range larger[file] {
+				spin(t, file, "errors: 0", strings.Fields(size+" -run -O2")...)
+			}
 			continue
 		}
 		spin(t, file, "errors: 0", "-run", "-O0")
