@@ -68,10 +68,9 @@ func (g goal) check(ctx context.Context) error {
 	return nil
 }
 
-// acquirer is a session, or a client that uses its default session.
-type acquirer interface {
-	acquire(context.Context, goal) (*handle, error)
-}
+// acquireFunc is the acquire method of a session, or of a client, which uses its default
+// session.
+type acquireFunc func(context.Context, goal) (*handle, error)
 
 func (s *Session) acquire(ctx context.Context, g goal) (*handle, error) {
 	return s.client.observed(ctx, g, s.pursue)

@@ -6,10 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"math/rand/v2"
 	"os"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,7 +15,6 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
-	"golang.org/x/sync/singleflight"
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client/lease"
@@ -69,8 +66,7 @@ type Client struct {
 	stop context.CancelFunc
 	work sync.WaitGroup // calls and goroutines that must end before the connection is closed
 
-	held    atomic.Int64       // handles that have not ended, in all sessions
-	opening singleflight.Group // lets callers share one attempt to open the default session
+	held atomic.Int64 // handles that have not ended, in all sessions
 
 	mu       sync.Mutex
 	closed   bool
@@ -78,6 +74,7 @@ type Client struct {
 	asked    bool                  // whether Members.Follow has been started
 	sessions map[*Session]struct{} // all sessions that have not ended
 	current  *Session              // the default session; nil if there is none
+	opening  *opening              // of the next default session; nil if none is under way
 }
 
 // New returns a client. It does not connect, unless it has to log in with a Username. If
@@ -294,10 +291,7 @@ func (c *Client) Close() error {
 	c.mu.Unlock()
 	c.stop()
 	c.work.Wait() // no session can be opened from here on
-	c.mu.Lock()
-	all := slices.Collect(maps.Keys(c.sessions))
-	c.mu.Unlock()
-	err := closeAll(all)
+	err := closeAll(c.openSessions())
 	c.members.Close()
 	if c.config.Etcd == nil {
 		_ = c.etcd.Close() // it fails only if it is closed twice

@@ -21,7 +21,8 @@ type Request struct {
 // again returns a new Lock with a new token. It is safe for concurrent use.
 type Lock struct {
 	*handle
-	kv func() *kv.KV
+	once sync.Once // sets kv
+	kv   *kv.KV
 }
 
 // Lock waits for the lock until ctx ends. If ctx times out, the error is both ErrLocked
@@ -40,7 +41,7 @@ func (c *Client) TryLock(ctx context.Context, name string) (*Lock, error) {
 
 // Acquire takes the lock that req describes, through the client's default session.
 func (c *Client) Acquire(ctx context.Context, req Request) (*Lock, error) {
-	return acquireLock(ctx, c, req)
+	return acquireLock(ctx, c.acquire, req)
 }
 
 // Lock is like [Client.Lock], but uses this session.
@@ -55,15 +56,15 @@ func (s *Session) TryLock(ctx context.Context, name string) (*Lock, error) {
 
 // Acquire is like [Client.Acquire], but uses this session.
 func (s *Session) Acquire(ctx context.Context, req Request) (*Lock, error) {
-	return acquireLock(ctx, s, req)
+	return acquireLock(ctx, s.acquire, req)
 }
 
-func acquireLock(ctx context.Context, by acquirer, req Request) (*Lock, error) {
-	held, err := by.acquire(ctx, goal{names: []string{req.Name}, try: req.Try, labels: req.Labels, value: req.Value})
+func acquireLock(ctx context.Context, acquire acquireFunc, req Request) (*Lock, error) {
+	held, err := acquire(ctx, goal{names: []string{req.Name}, try: req.Try, labels: req.Labels, value: req.Value})
 	if err != nil {
 		return nil, err
 	}
-	return &Lock{handle: held, kv: sync.OnceValue(func() *kv.KV { return held.live(0) })}, nil
+	return &Lock{handle: held}, nil
 }
 
 // Name returns the lock's name.
@@ -81,7 +82,10 @@ func (l *Lock) Sequencer() fencing.Sequencer {
 // KV returns the records behind this lock's fence. Every call returns the same handle.
 // Once the lock has ended, the handle's methods return the same error as Err. If the lock
 // ends right after that check, the store refuses the operation.
-func (l *Lock) KV() *kv.KV { return l.kv() }
+func (l *Lock) KV() *kv.KV {
+	l.once.Do(func() { l.kv = l.live(0) })
+	return l.kv
+}
 
 // Unlock releases the lock. It returns when the cluster has answered, or after the
 // client's DialTimeout; the end of ctx does not stop it. If you need not know when the

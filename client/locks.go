@@ -25,31 +25,31 @@ type Locks struct {
 // Duplicate names count once, and there can be at most MaxLocks. The errors are those of
 // [Client.Lock].
 func (c *Client) LockAll(ctx context.Context, names ...string) (*Locks, error) {
-	return acquireAll(ctx, c, names, false)
+	return acquireAll(ctx, c.acquire, names, false)
 }
 
 // TryLockAll takes several locks together if all of them are free. The errors are those
 // of [Client.TryLock].
 func (c *Client) TryLockAll(ctx context.Context, names ...string) (*Locks, error) {
-	return acquireAll(ctx, c, names, true)
+	return acquireAll(ctx, c.acquire, names, true)
 }
 
 // LockAll is like [Client.LockAll], but uses this session.
 func (s *Session) LockAll(ctx context.Context, names ...string) (*Locks, error) {
-	return acquireAll(ctx, s, names, false)
+	return acquireAll(ctx, s.acquire, names, false)
 }
 
 // TryLockAll is like [Client.TryLockAll], but uses this session.
 func (s *Session) TryLockAll(ctx context.Context, names ...string) (*Locks, error) {
-	return acquireAll(ctx, s, names, true)
+	return acquireAll(ctx, s.acquire, names, true)
 }
 
-func acquireAll(ctx context.Context, by acquirer, names []string, try bool) (*Locks, error) {
+func acquireAll(ctx context.Context, acquire acquireFunc, names []string, try bool) (*Locks, error) {
 	sorted := slices.Compact(slices.Sorted(slices.Values(names)))
 	if len(sorted) == 0 || len(sorted) > MaxLocks {
 		return nil, fmt.Errorf("lock %d names together: want 1 to %d", len(sorted), MaxLocks)
 	}
-	held, err := by.acquire(ctx, goal{names: sorted, try: try})
+	held, err := acquire(ctx, goal{names: sorted, try: try})
 	if err != nil {
 		return nil, err
 	}

@@ -19,7 +19,7 @@ const MaxLimit = 10_000
 // Semaphore lets a limited number of claims hold at once. They do not exclude each other,
 // so they have no fencing tokens.
 type Semaphore struct {
-	by    acquirer
+	take  acquireFunc
 	name  string
 	limit int
 }
@@ -31,12 +31,12 @@ type Permit struct{ *handle }
 // of Acquire sets the limit. Later callers must pass the same one, unless it was changed
 // with [Client.SetSemaphoreLimit].
 func (c *Client) Semaphore(name string, limit int) *Semaphore {
-	return &Semaphore{by: c, name: name, limit: limit}
+	return &Semaphore{take: c.acquire, name: name, limit: limit}
 }
 
 // Semaphore is like [Client.Semaphore], but uses this session.
 func (s *Session) Semaphore(name string, limit int) *Semaphore {
-	return &Semaphore{by: s, name: name, limit: limit}
+	return &Semaphore{take: s.acquire, name: name, limit: limit}
 }
 
 // Acquire waits for a permit until ctx ends. Permits are granted first come, first
@@ -51,7 +51,7 @@ func (s *Semaphore) acquire(ctx context.Context, try bool) (*Permit, error) {
 	if err := checkLimit(s.name, s.limit); err != nil {
 		return nil, err
 	}
-	held, err := s.by.acquire(ctx, goal{names: []string{s.name}, kind: claims.Permit, limit: s.limit, try: try})
+	held, err := s.take(ctx, goal{names: []string{s.name}, kind: claims.Permit, limit: s.limit, try: try})
 	if err != nil {
 		return nil, err
 	}

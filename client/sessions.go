@@ -6,8 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/fencelock/fencelock/client/lease"
@@ -36,33 +34,50 @@ func (c *Client) session(ctx context.Context) (*Session, error) {
 	if last != nil && last.Err() == nil && !(c.config.asUser() && last.retire()) {
 		return last, nil
 	}
+	next := c.replace(last)
 	select {
-	case made := <-c.opening.DoChan("", func() (any, error) { return c.replace(last) }):
-		s, _ := made.Val.(*Session)
-		return s, made.Err
+	case <-next.done:
+		return next.session, next.err
 	case <-ctx.Done():
 		return nil, fmt.Errorf("open a session: %w: %w", c.unavailable(), ctx.Err())
 	}
 }
 
-// replace opens a default session in place of the last one, unless another caller has
-// already done so.
-func (c *Client) replace(last *Session) (s *Session, err error) {
+// opening is an attempt to open the default session.
+type opening struct {
+	done    chan struct{} // closed when the other fields are set
+	session *Session
+	err     error
+}
+
+// replace starts to open a default session in place of the last one, unless another caller
+// has already done so.
+func (c *Client) replace(last *Session) *opening {
 	c.mu.Lock()
-	now := c.current
-	c.mu.Unlock()
-	if now != nil && now != last {
-		return now, nil
+	defer c.mu.Unlock()
+	if c.opening != nil {
+		return c.opening
 	}
-	err = c.during(context.Background(), func(ctx context.Context) error {
-		if s, err = c.openSession(ctx, c.config.TTL); err == nil {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			c.current = s
+	next := &opening{done: make(chan struct{}), session: c.current}
+	if c.current != nil && c.current != last {
+		close(next.done)
+		return next
+	}
+	c.opening = next
+	go func() {
+		defer close(next.done)
+		next.err = c.during(context.Background(), func(ctx context.Context) (err error) {
+			next.session, err = c.openSession(ctx, c.config.TTL)
+			return err
+		})
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.opening = nil
+		if next.err == nil {
+			c.current = next.session
 		}
-		return err
-	})
-	return s, err
+	}()
+	return next
 }
 
 // asUser reports whether the client identifies itself to the members, so that etcd may
@@ -114,13 +129,20 @@ func (c *Client) forget(s *Session, cause error) {
 	}
 }
 
+// openSessions returns the sessions that have not ended.
+func (c *Client) openSessions() (all []*Session) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for s := range c.sessions {
+		all = append(all, s)
+	}
+	return all
+}
+
 // settle waits until all claims on a lock that the client has released or given up are
 // deleted.
 func (c *Client) settle(ctx context.Context, on string) error {
-	c.mu.Lock()
-	all := slices.Collect(maps.Keys(c.sessions))
-	c.mu.Unlock()
-	for _, s := range all {
+	for _, s := range c.openSessions() {
 		if err := s.journal.Settle(ctx, on); err != nil {
 			return err
 		}
@@ -133,9 +155,8 @@ func (c *Client) twoClusters(one, other uint64) {
 	why := fmt.Errorf("%w, %x and %x: each would grant the same lock; list the endpoints of only one cluster", ErrTwoClusters, one, other)
 	c.mu.Lock()
 	c.refused = why
-	all := slices.Collect(maps.Keys(c.sessions))
 	c.mu.Unlock()
-	for _, s := range all {
+	for _, s := range c.openSessions() {
 		s.keeper.End(fmt.Errorf("%w: %w", ErrLost, why))
 	}
 }

@@ -52,30 +52,30 @@ func (c *Client) Update(ctx context.Context, name string, fn func(ctx context.Co
 	if err != nil {
 		return fmt.Errorf("update %q: %w", name, err)
 	}
-	return s.update(ctx, c, name, fn)
+	return s.update(ctx, c.acquire, name, fn)
 }
 
 // Update is like [Client.Update], but uses this session.
 func (s *Session) Update(ctx context.Context, name string, fn func(ctx context.Context, tx *Tx) error) error {
-	return s.update(ctx, s, name, fn)
+	return s.update(ctx, s.acquire, name, fn)
 }
 
-func (s *Session) update(ctx context.Context, by acquirer, name string, fn func(ctx context.Context, tx *Tx) error) error {
+func (s *Session) update(ctx context.Context, acquire acquireFunc, name string, fn func(ctx context.Context, tx *Tx) error) error {
 	g := goal{names: []string{name}}
 	if err := g.check(ctx); err != nil {
 		return err
 	}
 	asked := time.Now()
-	err := s.updateFreeOrHeld(ctx, by, g, fn)
+	err := s.updateFreeOrHeld(ctx, acquire, g, fn)
 	s.client.config.Observer.Updated(context.WithoutCancel(ctx), name, time.Since(asked), err)
 	return err
 }
 
-func (s *Session) updateFreeOrHeld(ctx context.Context, by acquirer, g goal, fn func(ctx context.Context, tx *Tx) error) error {
+func (s *Session) updateFreeOrHeld(ctx context.Context, acquire acquireFunc, g goal, fn func(ctx context.Context, tx *Tx) error) error {
 	if err := s.updateFree(ctx, g, fn); !errors.Is(err, errOvertaken) {
 		return err
 	}
-	h, err := by.acquire(ctx, g)
+	h, err := acquire(ctx, g)
 	if err != nil {
 		return err
 	}
