@@ -49,6 +49,7 @@ func TestBadInput(t *testing.T) {
 // A member that needs its peers reports within seconds which ones it is waiting for and
 // why, and keeps waiting.
 func TestWaitingIsExplained(t *testing.T) {
+	t.Parallel()
 	stranger := httptest.NewServer(http.NotFoundHandler())
 	defer stranger.Close()
 	me, absent, other := clustertest.FreeAddress(t), clustertest.FreeAddress(t), strings.TrimPrefix(stranger.URL, "http://")

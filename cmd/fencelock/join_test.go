@@ -117,6 +117,7 @@ func traffic(t *testing.T, c *client.Client) (stop func() (int, time.Duration)) 
 // The cluster grows from one member to five and back while locks are taken through all
 // five addresses, including learners. Each new member is killed at every step of joining.
 func TestGrowAndShrink(t *testing.T) {
+	t.Parallel()
 	first := clustertest.FreeAddress(t)
 	leader := start(t, node(filepath.Join(t.TempDir(), "data"), first, clustertest.FreeAddress(t))...)
 	leader.await(t, "ready ")
@@ -170,6 +171,7 @@ func (p *process) ended(t *testing.T) (code int, rest []string) {
 // One of three members loses its disk. Its old command fails and names the remedy,
 // which works while a lock is held.
 func TestReplaceMemberWithoutDisk(t *testing.T) {
+	t.Parallel()
 	peers := []string{clustertest.FreeAddress(t), clustertest.FreeAddress(t), clustertest.FreeAddress(t)}
 	clients := []string{clustertest.FreeAddress(t), clustertest.FreeAddress(t), clustertest.FreeAddress(t)}
 	dir := t.TempDir()

@@ -12,6 +12,7 @@ import (
 // A member that is cut off from the others still answers transactions that it considers
 // local and read-only. The handle sends no such transactions.
 func TestMemberThatIsCutOffAdmitsNothing(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, 3)
 	leader := s.cluster.Leader(t.Context())
 	follower := (leader + 1) % 3

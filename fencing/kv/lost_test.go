@@ -76,6 +76,7 @@ func TestHeldUpWriteLandsOnce(t *testing.T) {
 // No answer comes at all, and the caller gives up. The handle's next operation, even a
 // read, makes sure that the write cannot be applied later.
 func TestUnansweredWriteCannotLandLate(t *testing.T) {
+	t.Parallel()
 	for kind, handleOf := range handles() {
 		for _, first := range []bool{true, false} {
 			t.Run(fmt.Sprintf("%s, first write: %v", kind, first), func(t *testing.T) {

@@ -46,6 +46,7 @@ func (a *app) loadConfig(cmd *cobra.Command) (config.Config, error) {
 	case err != nil:
 		return config.Config{}, &usageError{err: err}
 	}
+	a.warnOfVariables(cmd.Name() == "show")
 	a.cluster = &cfg.Client
 	return cfg, nil
 }

@@ -34,10 +34,13 @@ Both commands warn about variables that begin with FENCELOCK_ but are not settin
 }
 
 // warnOfVariables warns about environment variables that look like settings but are
-// unknown. They are no error, because other programs may use such names.
-func (a *app) warnOfVariables() {
+// unknown. They are no error, because other programs may use such names. Unless all is
+// set, it only warns about those that resemble a particular setting.
+func (a *app) warnOfVariables(all bool) {
 	for _, unknown := range config.UnknownVariables(a.Env, lockVariable, tokenVariable, sequencerVariable, sequencersVariable, passwordVariable, "FENCELOCK_HTTP") {
-		a.note("warning: " + visible(unknown))
+		if all || strings.Contains(unknown, "did you mean") {
+			a.note("warning: " + visible(unknown))
+		}
 	}
 }
 
@@ -71,7 +74,6 @@ hidden.`,
 			if err != nil {
 				return err
 			}
-			a.warnOfVariables()
 			return a.print(cfg.Output, settingsOf(cfg))
 		}),
 	}
@@ -137,7 +139,7 @@ other, and TLS files that cannot be read. If there are any, the exit code is 1.`
 			if interrupted != nil {
 				return fmt.Errorf("read the configuration: %w", interrupted)
 			}
-			a.warnOfVariables()
+			a.warnOfVariables(true)
 			return a.printValidity(a.formatOf(cmd), validityOf(file, err))
 		}),
 	}

@@ -80,8 +80,7 @@ func TestConfigValidate(t *testing.T) {
 	c.run("config").want(t, codeUsage, "want one of show, validate")
 }
 
-// A misspelt variable sets nothing. The two commands that show or check settings warn
-// about it, and otherwise work as usual.
+// A misspelt variable sets nothing. Commands warn about it, and otherwise work as usual.
 func TestConfigWarnsOfVariables(t *testing.T) {
 	const warning = "fencelock: warning: FENCELOCK_CLIENT_TLL: no such setting; did you mean FENCELOCK_CLIENT_TTL?\n"
 	plain := caller{}.with("FENCELOCK_LOCK=a", "FENCELOCK_TOKEN=1", "FENCELOCK_SEQUENCER=a:1", "FENCELOCK_SEQUENCERS=a:1", "FENCELOCK_NEW_PASSWORD=p", "FENCELOCK_PORT=tcp://10.0.0.1:2379")
@@ -94,6 +93,7 @@ func TestConfigWarnsOfVariables(t *testing.T) {
 	}
 	bad := fileOf(t, "client:\n  ttl: 1ms\n")
 	misspelt.run("config", "validate", bad).want(t, codeFailure, warning, bad+":2: ")
+	at(deadEndpoint).with("FENCELOCK_ENDPOINTS=a:1", "FENCELOCK_CLIENT_DIAL_TIMEOUT=100ms").run("locks").want(t, codeFailure, "did you mean FENCELOCK_CLIENT_ENDPOINTS?")
 }
 
 // A configuration can be read from a pipe, as with <(…). If nothing is written to the

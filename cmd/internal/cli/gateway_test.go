@@ -67,6 +67,7 @@ func TestHTTPCertificatesAreRotated(t *testing.T) {
 
 // A client that does not read its response does not keep the server from stopping.
 func TestStopDespiteStuckReader(t *testing.T) {
+	t.Parallel()
 	ctx := testContext(t)
 	c := newTestClient(t, clustertest.Start(t, 1).Endpoints())
 	l := mustLock(t, c, "a")

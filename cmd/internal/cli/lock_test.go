@@ -110,6 +110,7 @@ func mustInspect(t *testing.T, c *client.Client, name string) client.LockInfo {
 // A write without an answer is neither a success nor a failure. The delay leaves time to
 // cut the connection after the value was sent and before the answer arrives.
 func TestWriteWithoutAnswer(t *testing.T) {
+	t.Parallel()
 	cluster := clustertest.Start(t, 1)
 	held := mustLock(t, newTestClient(t, cluster.Endpoints()), "acct")
 	proxy := netfault.New(t, cluster.Endpoint(0))

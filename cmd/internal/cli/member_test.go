@@ -77,6 +77,7 @@ func TestMemberUsage(t *testing.T) {
 // Reduce a cluster from three members to one. The leader is removed first, and clients do
 // not notice.
 func TestMemberRemove(t *testing.T) {
+	t.Parallel()
 	cluster := clustertest.Start(t, 3)
 	c := at(cluster.Endpoints()...)
 	tester := newTestClient(t, cluster.Endpoints())
@@ -123,6 +124,7 @@ func TestMemberRemoveKeepsQuorum(t *testing.T) {
 }
 
 func TestMemberListWithoutQuorum(t *testing.T) {
+	t.Parallel()
 	cluster := clustertest.Start(t, 3)
 	cluster.Kill(0)
 	cluster.Kill(1)
@@ -137,6 +139,7 @@ func TestMemberListWithoutQuorum(t *testing.T) {
 // A dead member is replaced, and the command for its successor is printed. If the command
 // is repeated, it prints the same.
 func TestMemberReplace(t *testing.T) {
+	t.Parallel()
 	cluster := clustertest.Start(t, 3)
 	c := at(cluster.Endpoints()...).with("FENCELOCK_CLIENT_DIAL_TIMEOUT=2s")
 	c.run("member", "replace", "m2").want(t, codeFailure, "member m2 is alive", "--force")

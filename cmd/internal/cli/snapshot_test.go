@@ -208,6 +208,7 @@ func TestSnapshotOnAFullDisk(t *testing.T) {
 
 // If one of several endpoints is cut off, the next one is used.
 func TestSnapshotSavePassesOverACutOffMember(t *testing.T) {
+	t.Parallel()
 	cluster := clustertest.Start(t, 3)
 	cluster.Isolate(0)
 	resp, err := cluster.MemberClient(t, 1).Put(testContext(t), "k", "v")
