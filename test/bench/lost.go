@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -49,7 +50,7 @@ func subjects() []subject {
 		{name: "etcd Mutex, with IsOwner", start: startEtcd, dial: mutex(true), storesData: true},
 		{name: "ZooKeeper, Curator's recipe", flag: "zookeeper", start: startZooKeeper, dial: zooKeeper, clean: removeNodes},
 		{name: "Redis, redsync", flag: "redis", start: startRedis, dial: redsyncOn},
-		{name: "Redis, redsync, failover by hand", start: startPair, dial: redsyncOn},
+		{name: "Redis, redsync, manual failover", start: startPair, dial: redsyncOn},
 		{name: "PostgreSQL advisory lock", flag: "postgres", start: startPostgres, dial: advisory},
 		{name: "PostgreSQL advisory lock, writes in its session", start: startPostgres, dial: advisory, storesData: true},
 	}
@@ -65,36 +66,46 @@ func benchLost(ctx context.Context, opts options) {
 		return len(opts.external) > 0 && opts.external[s.name] == "" || !opts.run.MatchString(s.name)
 	})
 	if len(chosen) == 0 {
-		check(fmt.Errorf("-run %q matches no lock: try fencelock, etcd, ZooKeeper, Redis or PostgreSQL", opts.run))
+		check(errors.New("-run matches no lock: leave it out with your own server, or name fencelock, etcd, ZooKeeper, Redis or PostgreSQL"))
 	}
-	fmt.Println("| lock | lost while holders pause | lost while servers fail, too | longest time without a grant |\n|---|---|---|---|")
+	table := "| lock | lost while holders pause | lost while servers fail, too |\n|---|---|---|\n"
 	for _, s := range chosen {
 		var paused, failed tally
 		paused = (&trial{subject: s, opts: opts}).run(ctx, []round{{holder: true}})
 		if len(opts.external) == 0 {
 			failed = (&trial{subject: s, opts: opts}).run(ctx, []round{{holder: true, killed: true}, {killed: true}, {stopped: true}, {holder: true}})
 		}
-		fmt.Printf("| %s | %s | %s | %.1f s |\n", s.name, paused, failed, max(paused.gap, failed.gap).Seconds())
+		table += fmt.Sprintf("| %s | %s | %s |\n", s.name, paused, failed)
 		if picture := cmp.Or(paused.picture, failed.picture); picture != "" && opts.svg != "" {
 			check(os.WriteFile(opts.svg, []byte(picture), 0o644))
+			progress("  picture: %s", opts.svg)
 			opts.svg = "" // the first one is kept
 		}
 		if s.fenced && paused.lost+failed.lost > 0 {
 			check(errors.New("updates were lost behind a fence: repeat this with -keep, and please report it"))
 		}
 	}
+	if opts.svg != "" {
+		progress("No picture: no paused holder overwrote the counter.")
+	}
+	fmt.Print(table)
 }
+
+func progress(format string, args ...any) { fmt.Fprintf(os.Stderr, format+"\n", args...) }
 
 // tally is the result of a trial.
 type tally struct {
 	lost, acknowledged int
-	gap                time.Duration // longest time between two grants of one lock
-	picture            string        // of one lost update, as SVG
+	overtaken          int    // pauses during which another client got the holder's lock
+	picture            string // of one lost update, as SVG
 }
 
 func (t tally) String() string {
 	if t.acknowledged == 0 {
 		return "-"
+	}
+	if t.lost == 0 && t.overtaken == 0 {
+		return fmt.Sprintf("0 of %d, but no paused holder lost its lock", t.acknowledged)
 	}
 	return fmt.Sprintf("%d of %d: %.1f %%", t.lost, t.acknowledged, 100*float64(t.lost)/float64(t.acknowledged))
 }
@@ -126,6 +137,7 @@ func (t *trial) run(ctx context.Context, rounds []round) tally {
 	for i := range 5 {
 		check(t.client(fmt.Sprint("c", i+1), false).Start())
 	}
+	fmt.Fprintf(os.Stderr, "%s: five clients, %v of faults ", t.name, t.opts.lost)
 	faults, cancel := context.WithTimeout(ctx, t.opts.lost)
 	defer cancel()
 	sleep(faults, recoveryTime)
@@ -134,8 +146,9 @@ func (t *trial) run(ctx context.Context, rounds []round) tally {
 			t.rand.Shuffle(len(rounds), func(i, j int) { rounds[i], rounds[j] = rounds[j], rounds[i] })
 		}
 		t.inject(faults, rounds[i%len(rounds)])
+		fmt.Fprint(os.Stderr, ".")
 	}
-	check(ctx.Err())
+	check(context.Cause(ctx))
 	t.finish(ctx)
 	return t.judge()
 }
@@ -143,7 +156,7 @@ func (t *trial) run(ctx context.Context, rounds []round) tally {
 // use uses the user's own server. It takes one lock to check that the server is usable.
 func (t *trial) use(ctx context.Context, at string) {
 	t.site.at = []string{at}
-	if t.flag != "postgres" { // these clients would keep trying, and not say why
+	if t.flag == "etcd" || t.flag == "zookeeper" { // these clients would keep trying, and not say why
 		conn, err := net.DialTimeout("tcp", at, 5*time.Second)
 		check(err, "-"+t.flag+" needs the host:port of a running server")
 		conn.Close()
@@ -155,7 +168,8 @@ func (t *trial) use(ctx context.Context, at string) {
 		check(errors.New("no lock within 10 s"), t.name)
 	})
 	defer late.Stop()
-	c := must(t.dial(ctx, t.site.at, defaultTTL))
+	c, err := t.dial(ctx, t.site.at, defaultTTL)
+	check(err, "-"+t.flag+" (see -help)")
 	check(c.use(ctx, "reachable", false), t.name)
 	c.close()
 	if t.clean != nil {
@@ -200,9 +214,9 @@ func (t *trial) inject(ctx context.Context, round round) {
 	}
 	sleep(ctx, long-history.Now().Sub(begin))
 	if round.holder {
-		check(client.Resume())
 		t.faults = append(t.faults, history.Fault{Kind: "SIGSTOP of a holder", Group: "client", Begin: begin, Healed: history.Now(), End: history.Now(),
 			Victims: []string{client.Name}, Cost: history.Cost{Pauses: true}})
+		check(client.Resume())
 	}
 	sleep(ctx, recoveryTime)
 }
@@ -219,7 +233,10 @@ func (t *trial) finish(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	all := workerPool{workers: len(t.clients)}
-	check(all.each(func(i int) error { return t.clients[i].Finish(ctx) }))
+	const hint = "\nThe clients could not finish, so there is no result. Does the server still answer?"
+	if err := all.each(func(i int) error { return t.clients[i].Finish(ctx) }); err != nil {
+		check(errors.New(err.Error() + hint))
+	}
 	last := t.client("c0", true)
 	check(last.Start())
 	select {
@@ -227,7 +244,7 @@ func (t *trial) finish(ctx context.Context) {
 	case <-ctx.Done():
 	}
 	if last.Code() != 0 {
-		check(errors.New(last.Text()), t.name, "the last reader")
+		check(errors.New(last.Text()+hint), t.name, "the last reader")
 	}
 }
 
@@ -238,7 +255,7 @@ func (t *trial) judge() tally {
 		paths = append(paths, c.Histories()...)
 	}
 	ops := must(history.Read(paths...))
-	sum := tally{gap: longestGap(ops)}
+	sum := tally{overtaken: overtaken(ops, t.faults)}
 	for _, l := range checks.Losses(checks.Input{Ops: ops, TTL: shortTTL}) {
 		sum.lost += l.Lost
 		sum.acknowledged += l.Acknowledged
@@ -246,26 +263,33 @@ func (t *trial) judge() tally {
 	if sum.acknowledged == 0 {
 		check(errors.New("no update was acknowledged"), t.name)
 	}
+	progress("\n  updates lost: %s. Another client got the lock during %d of %d pauses.", sum, sum.overtaken, len(t.faults))
+	if sum.overtaken == 0 {
+		progress("  This does not show that the lock is safe: it outlasts these pauses, the server failed, or the run was too short.")
+	}
 	var picture bytes.Buffer
 	if words := must(report.LostUpdate(&picture, report.Run{Ops: ops, Faults: t.faults, Start: ops[0].Call, End: history.Now(), TTL: shortTTL})); words != "" {
-		fmt.Fprintf(os.Stderr, "%s: %s\n", t.name, words)
+		progress("  %s", words)
 		sum.picture = picture.String()
 	}
 	return sum
 }
 
-// longestGap returns the longest time between two grants of one lock.
-func longestGap(ops []history.Op) (longest time.Duration) {
-	latest := map[string]history.Time{}
+// overtaken counts the pauses during which a lock passed from the paused client to another.
+func overtaken(ops []history.Op, pauses []history.Fault) int {
+	holder, hit := map[string]string{}, map[int]bool{}
 	for _, o := range slices.SortedFunc(slices.Values(ops), func(a, b history.Op) int { return cmp.Compare(a.Return, b.Return) }) {
-		if o.Kind == history.Acquire && o.Outcome == history.OK && o.Client != "c0.1" {
-			if before, ok := latest[o.Lock]; ok {
-				longest = max(longest, o.Return.Sub(before))
-			}
-			latest[o.Lock] = o.Return
+		if o.Kind != history.Acquire || o.Outcome != history.OK {
+			continue
 		}
+		for i, p := range pauses { // just after a pause begins, the lock may still have been released
+			if holder[o.Lock] == p.Victims[0] && o.Return > p.Begin.Add(shortTTL/4) && o.Return < p.Healed {
+				hit[i] = true
+			}
+		}
+		holder[o.Lock], _, _ = strings.Cut(o.Client, ".")
 	}
-	return longest
+	return len(hit)
 }
 
 // runClient is the main function of a client process for the subject of the given name.

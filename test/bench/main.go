@@ -19,6 +19,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"syscall"
@@ -40,7 +41,7 @@ type options struct {
 
 func main() {
 	defer exit()
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
 	switch opts := parse(); {
 	case flag.Arg(0) == "member": // a process that this program started, as is "client"
@@ -63,7 +64,7 @@ func parse() options {
 	flag.IntVar(&opts.rounds, "rounds", 6, "`number` of rounds per workload")
 	flag.DurationVar(&opts.turn, "turn", 300*time.Millisecond, "how long each service runs in a round")
 	flag.Func("run", "only workloads, or with -lost only locks, whose name matches this regular `expression`", func(text string) (err error) {
-		opts.run, err = regexp.Compile(text)
+		opts.run, err = regexp.Compile("(?i)" + text)
 		return err
 	})
 	flag.StringVar(&opts.svg, "svg", "", "write a bar chart of the locks' rates, or with -lost a picture of a lost update, to this `file`")
@@ -73,12 +74,16 @@ func parse() options {
 	flag.StringVar(&opts.keep, "keep", "", "with -lost: keep the clients' histories in this `directory`")
 	for _, s := range subjects() {
 		if s.flag != "" {
-			flag.Func(s.flag, "with -lost: `address` of your own test server (host:port; a URL for PostgreSQL)", func(at string) error { opts.external[s.name] = at; return nil })
+			flag.Func(s.flag, "with -lost: `address` of your own test server (host:port; a URL for PostgreSQL, or for Redis with a password)", func(at string) error { opts.external[s.name] = at; return nil })
 		}
 	}
 	flag.Parse()
 	if len(opts.external) > 0 && opts.lost <= 0 {
 		check(errors.New("your own server is only tested for lost updates: add -lost 2m"))
+	}
+	if opts.svg != "" { // go run -C changes the directory, so the whole path is printed
+		opts.svg = must(filepath.Abs(opts.svg))
+		must(os.Stat(filepath.Dir(opts.svg)))
 	}
 	if opts.rounds < 1 || opts.turn <= 0 {
 		check(errors.New("-rounds and -turn must be above zero"))

@@ -381,8 +381,16 @@ func (p *pair) Launch(...string) error {
 
 // redsyncOn locks with redsync on one Redis, and extends the locks that it holds. Waiters
 // poll every 50 to 250 ms, which is redsync's default, but never give up.
-func redsyncOn(_ context.Context, at []string, ttl time.Duration) (caller, error) {
-	c := redis.NewClient(&redis.Options{Addr: at[0], PoolSize: 64})
+func redsyncOn(ctx context.Context, at []string, ttl time.Duration) (caller, error) {
+	settings, err := redis.ParseURL(at[0])
+	if err != nil {
+		settings = &redis.Options{Addr: at[0]}
+	}
+	settings.PoolSize = 64
+	c := redis.NewClient(settings)
+	if err := c.Ping(ctx).Err(); err != nil { // redsync would not say why it fails
+		return caller{}, errors.Join(err, c.Close())
+	}
 	locks := redsync.New(goredis.NewPool(c))
 	lock := func(ctx context.Context, name string) (traffic.Lock, error) {
 		l := locks.NewMutex(prefix+name, redsync.WithTries(math.MaxInt), redsync.WithExpiry(ttl))

@@ -37,6 +37,7 @@ func workloads() []workload {
 		{name: "one lock among 2 clients", workers: 2, clients: 2, locks: 1, releasing: true},
 		{name: "one lock among 8 clients", workers: 8, clients: 8, locks: 1, releasing: true},
 		{name: "one lock among 32 clients", workers: 32, clients: 32, locks: 1, releasing: true},
+		{name: "one lock among 8, with Unlock", workers: 8, clients: 8, locks: 1},
 		{name: "update of one lock's record", workers: 1, clients: 1, locks: 1, update: true},
 		{name: "update of 64 locks' records", workers: 64, clients: 1, locks: 64, update: true},
 	}
@@ -164,7 +165,7 @@ func (c workerPool) turn(ctx context.Context, length time.Duration) (perSecond f
 	time.Sleep(length / 5)
 	before, begin := steps.Load(), time.Now()
 	time.Sleep(length)
-	perSecond = float64(steps.Load()-before) / time.Since(begin).Seconds()
+	perSecond = float64(max(steps.Load()-before, 1)) / time.Since(begin).Seconds()
 	over.Store(true)
 	err = <-finished
 	return perSecond, slices.Max(took), err

@@ -76,8 +76,9 @@ type closeup struct {
 	Title, Words, Lock string
 	Picture            template.HTML
 	from, to           history.Time
-	at                 history.Time      // of a violation
-	called             map[string]string // labels of operations, by their identities
+	at                 history.Time           // of a violation
+	called             map[string]string      // labels of operations, by their identities
+	lost               func(*history.Op) bool // whether a write was lost; nil: none was
 }
 
 // longestScene is how much time a close-up shows at most.
@@ -103,8 +104,8 @@ func (a *album) closeups() []closeup {
 	return all
 }
 
-// lostUpdate returns the slowest lost update of the control's counter, which shows the
-// other holder best. It walks back from the last value read: each write names its
+// lostUpdate returns the slowest write by which an older holder of the control's counter undid
+// a newer one's. It walks back from the last value read: each write names its
 // predecessor.
 func (a *album) lostUpdate() (best closeup, found bool) {
 	const lock = history.Control + "/counter/0"
@@ -127,16 +128,16 @@ func (a *album) lostUpdate() (best closeup, found bool) {
 	}
 	for _, o := range puts {
 		winner := after[o.Prev]
-		if o.Outcome != history.OK || winner == nil || winner == o || a.holdOf(o) == nil || a.holdOf(winner) == nil {
+		if o.Outcome != history.OK || winner == nil || winner == o || a.holdOf(o) == nil || a.holdOf(winner) == nil || a.holdOf(winner).from > a.holdOf(o).from {
 			continue
 		}
 		from, to := min(a.holdOf(o).from, a.holdOf(winner).from), max(known(o), known(winner))
 		if to.Sub(from) < longestScene && to.Sub(from) > best.to.Sub(best.from) {
 			found = true
 			best = closeup{Title: "Without a fence: an acknowledged update is lost", Lock: lock, from: from, to: to,
-				Words: fmt.Sprintf("%s and %s both read the same value and wrote the next one. Both were acknowledged; only the write by %s survived.",
-					o.Client, winner.Client, winner.Client),
-				called: map[string]string{o.Name(): "lost", winner.Name(): "kept"}}
+				Words:  fmt.Sprintf("%s read the counter and stalled. %s got the lock and wrote. Then %[1]s wrote over that, and over all writes since.", winner.Client, o.Client),
+				called: map[string]string{o.Name(): "lost", winner.Name(): "overwrites"},
+				lost:   func(w *history.Op) bool { return after[w.Prev] != w }}
 		}
 	}
 	return best.padded(), found
@@ -201,7 +202,7 @@ func (a *album) draw(c closeup) template.HTML {
 	for _, h := range held {
 		y, left, w := rows[h.grant.Client], x.x(h.from), x.x(h.to)-x.x(h.from)
 		g.rect("held", left, y+2, w, lane-10, fmt.Sprintf("%s held it with token %d for %v; %s", h.grant.Client, h.grant.Token, h.to.Sub(h.from).Round(time.Millisecond), h.end))
-		if token := fmt.Sprint(h.grant.Token); w > 6*float64(len(token))+8 {
+		if token := fmt.Sprint(h.grant.Token); h.grant.Token > 0 && w > 6*float64(len(token))+8 {
 			g.text("token", left+4, y+16, token)
 		}
 	}
@@ -212,14 +213,15 @@ func (a *album) draw(c closeup) template.HTML {
 		g.path("alarm", "M"+num(x.x(c.at))+" 18V"+num(bottom), "")
 	}
 	for _, o := range ops {
-		mark(&g, x.x(known(o)), rows[o.Client]+lane/2-3, o, c.called[o.Name()])
+		mark(&g, x.x(known(o)), rows[o.Client]+lane/2-3, o, c.called[o.Name()], c.lost != nil && c.lost(o))
 	}
-	return g.done(width, bottom+2, c.Title)
+	g.text("", x.left, bottom+14, "bar: holds the lock · hatched: stopped · green: a write · red: a lost or refused write")
+	return g.done(width, bottom+22, c.Title)
 }
 
 // mark draws a write: a dot if it was acknowledged or its outcome is unknown, a cross if it
 // was refused. called is its label.
-func mark(g *svg, x, y float64, o *history.Op, called string) {
+func mark(g *svg, x, y float64, o *history.Op, called string, lost bool) {
 	tip := fmt.Sprintf("%s %s: %s %s", o.Client, o.Kind, o.Outcome, o.Reason)
 	dot := func(r float64) string {
 		return fmt.Sprintf("M%s %sa%v %v 0 1 0 %v 0a%v %v 0 1 0 -%v 0", num(x-r), num(y), r, r, 2*r, r, r, 2*r)
@@ -231,6 +233,8 @@ func mark(g *svg, x, y float64, o *history.Op, called string) {
 		cross := fmt.Sprintf("M%s %sl9 9m0 -9l-9 9", num(x-4.5), num(y-4.5))
 		g.path("cross halo", cross, "")
 		g.path("cross", cross, tip)
+	case o.Effective() && lost:
+		g.path("mark refused", dot(3), tip)
 	case o.Effective():
 		g.path("mark "+string(o.Outcome), dot(3), tip)
 	}
