@@ -8,6 +8,8 @@ STATICCHECK := go tool -modfile=test/tools/lint/go.mod staticcheck
 # S3 server and Kubernetes' API server.
 MODULES := client/oteltrace fencing/kubefence test/bench test/console test/s3 test/kubernetes
 
+# GOGC=400 below lets the compiler use more memory and less time. Tests of the product run without it.
+
 # The house rules and the models of the protocol.
 CHECKS := ./test/rules ./test/protocol
 
@@ -35,6 +37,7 @@ dist: ## release binaries for six systems, in dist/; about ten minutes the first
 demo: build ## show both failures that a fence prevents, on a cluster of three
 	bin/fencelock demo
 
+check: export GOGC = 400
 check: ## format, vet, staticcheck, house rules and models of the protocol, without any other test
 	@test/setup.sh "make check takes up to eight minutes"
 	@unformatted=$$(gofmt -l .); [[ -z $$unformatted ]] || { echo "not formatted, see make fmt:"; echo "$$unformatted"; exit 1; }
@@ -53,6 +56,7 @@ test-all: ## the rest: chaos, other clients and servers, containers, Kubernetes,
 	@status=0; set -x; \
 	go test -vet=off -p 1 $(LONG) || status=1; \
 	go test ./test/protocol -full || status=1; \
+	GOGC=400 go build $(RACE) $(CONCURRENT); \
 	go test -vet=off -timeout 15m $(RACE) $(CONCURRENT) || status=1; \
 	for module in $(MODULES); do go test -C $$module -vet=off -timeout 20m ./... || status=1; done; \
 	exit $$status
