@@ -183,7 +183,8 @@ func (cfg Config) etcd(members *outcome.Members) (clientv3.Config, error) {
 	return settings, nil
 }
 
-// Etcd returns the underlying etcd client.
+// Etcd returns the underlying etcd client. Unless it is Config.Etcd, a watch that a member
+// refuses ends all watches whose contexts have the same gRPC metadata, with that error.
 func (c *Client) Etcd() *clientv3.Client { return c.etcd }
 
 // KV returns the records behind a lock, for a service that was handed the holder's

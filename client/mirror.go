@@ -40,18 +40,19 @@ func (m *mirror) follow(ctx context.Context, tell func(Event) bool) error {
 	}
 	for {
 		err := m.watchOnce(ctx, tell)
-		// A member gives its reason to refuse a watch only as text. A read returns it as an error.
-		if errors.Is(err, rpctypes.ErrCompacted) || err.Error() == rpctypes.ErrGRPCPermissionDenied.Error() {
+		if errors.Is(err, rpctypes.ErrCompacted) {
 			err = m.read(ctx, tell)
+		} else if err.Error() == rpctypes.ErrGRPCPermissionDenied.Error() {
+			// Some watch on the stream was refused. A read shows whether it was this one.
+			_, err = m.client.eachLock(ctx, m.prefix, func(LockInfo, error) bool { return false })
 		}
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case errors.Is(err, errLeft), errors.Is(err, rpctypes.ErrPermissionDenied):
 			return err
-		case err != nil:
-			outcome.Pause(ctx, watchPause)
 		}
+		outcome.Pause(ctx, watchPause)
 	}
 }
 

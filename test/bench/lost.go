@@ -70,8 +70,7 @@ func benchLost(ctx context.Context, opts options) {
 	}
 	table := "| lock | lost while holders pause | lost while servers fail, too |\n|---|---|---|\n"
 	for _, s := range chosen {
-		var paused, failed tally
-		paused = (&trial{subject: s, opts: opts}).run(ctx, []round{{holder: true}})
+		paused, failed := (&trial{subject: s, opts: opts}).run(ctx, []round{{holder: true}}), tally{}
 		if len(opts.external) == 0 {
 			failed = (&trial{subject: s, opts: opts}).run(ctx, []round{{holder: true, killed: true}, {killed: true}, {stopped: true}, {holder: true}})
 		}
@@ -196,8 +195,7 @@ func (t *trial) client(name string, final bool) *world.Client {
 func (t *trial) inject(ctx context.Context, round round) {
 	client, long := t.clients[t.rand.IntN(len(t.clients))], stopTime
 	if round.holder {
-		// The end of the run must not interrupt this: the client could otherwise stop
-		// later, and never continue.
+		// If this were interrupted, the client could stop later and never continue.
 		check(client.StandStill(context.WithoutCancel(ctx)))
 	}
 	begin := history.Now()

@@ -241,15 +241,19 @@ func mutex(compareOwner bool) dialer {
 
 func etcdRecord(c *clientv3.Client, key string, compare ...clientv3.Cmp) traffic.Record {
 	return traffic.Record{
-		Load: func(ctx context.Context) ([]byte, error) {
-			done, err := c.Txn(ctx).If(compare...).Then(clientv3.OpGet(key)).Commit()
-			if err != nil || !done.Succeeded {
+		Load: func(ctx context.Context) (_ []byte, err error) {
+			var found *clientv3.GetResponse
+			if compare == nil {
+				found, err = c.Get(ctx, key)
+			} else if done, err := c.Txn(ctx).If(compare...).Then(clientv3.OpGet(key)).Commit(); err == nil && done.Succeeded {
+				found = (*clientv3.GetResponse)(done.Responses[0].GetResponseRange())
+			} else {
 				return nil, cmp.Or(err, fencing.ErrNotHeld)
 			}
-			if found := done.Responses[0].GetResponseRange().Kvs; len(found) > 0 {
-				return found[0].Value, nil
+			if err != nil || len(found.Kvs) == 0 {
+				return nil, err
 			}
-			return nil, nil
+			return found.Kvs[0].Value, nil
 		},
 		Save: func(ctx context.Context, text []byte) error {
 			done, err := c.Txn(ctx).If(compare...).Then(clientv3.OpPut(key, string(text))).Commit()

@@ -165,7 +165,7 @@ func (c workerPool) turn(ctx context.Context, length time.Duration) (perSecond f
 	time.Sleep(length / 5)
 	before, begin := steps.Load(), time.Now()
 	time.Sleep(length)
-	perSecond = float64(max(steps.Load()-before, 1)) / time.Since(begin).Seconds()
+	perSecond = float64(steps.Load()-before) / time.Since(begin).Seconds()
 	over.Store(true)
 	err = <-finished
 	return perSecond, slices.Max(took), err

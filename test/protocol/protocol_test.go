@@ -6,8 +6,7 @@
 //	fence.pml     no acknowledged update is lost, whoever pauses, and wherever a holder
 //	              has handed its sequencer
 //
-// Each rule of the protocol can be left out. spin must then find an error: that is what
-// the rule is for.
+// Each rule of the protocol can be disabled, and spin must then find an error.
 //
 //	apt-get install spin gcc
 //	spin -run -safety fence.pml                225,390 states, errors: 0

@@ -44,8 +44,8 @@ func (p Program) Build() (path string, err error) {
 		return "", err
 	}
 	unfinished := fmt.Sprintf("%s.%d", path, os.Getpid())
-	build := exec.Command("go", "build", "-C", folder, "-mod=mod", "-ldflags=-s", "-o", unfinished, p.Package)
-	build.Env = append(build.Environ(), "GOGC=400") // the compiler trades memory for time
+	build := exec.Command("go", "build", "-C", folder, "-mod=mod", "-ldflags=-s", "-gcflags=k8s.io/...=-N -l -dwarf=false", "-o", unfinished, p.Package)
+	build.Env = append(build.Environ(), "GOGC=400") // this, and not optimizing Kubernetes, saves minutes
 	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build %s: %w\n%s", p.Package, err, out)
 	}

@@ -77,10 +77,10 @@ func (m *Members) Options() []grpc.DialOption {
 		}),
 		grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 			stream, err := open(m.route(ctx), desc, cc, method, opts...)
-			if err == nil && ctx.Value(attemptKey{}) != nil { // not the streams of other users of the connection
-				stream = strictStream{stream}
+			if err != nil {
+				return nil, err
 			}
-			return stream, err
+			return strictStream{stream}, nil
 		}),
 	}
 }

@@ -59,7 +59,11 @@ func (m *Members) StandbyWatch(ctx context.Context, etcd *clientv3.Client, key s
 	late := make(chan struct{})
 	time.AfterFunc(standbyAfter, func() {
 		for ctx.Err() == nil {
-			for range etcd.Watch(m.stream(ctx, m.Generation()+1), key, append(opts, clientv3.WithCreatedNotify())...) {
+			pause := keepTime // if that member is cut off
+			for r := range etcd.Watch(m.stream(ctx, m.Generation()+1), key, append(opts, clientv3.WithCreatedNotify())...) {
+				if r.Created {
+					pause = standbyAfter
+				}
 				if Pause(ctx, m.patience(ctx)) {
 					select {
 					case late <- struct{}{}:
@@ -67,7 +71,7 @@ func (m *Members) StandbyWatch(ctx context.Context, etcd *clientv3.Client, key s
 					}
 				}
 			}
-			Pause(ctx, keepTime) // that member is cut off
+			Pause(ctx, pause)
 		}
 	})
 	return late

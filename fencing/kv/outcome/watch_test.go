@@ -44,7 +44,7 @@ func TestWatchRefusedByAStoppingMember(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	for i := range 100 {
-		r := <-etcd.Watch(members.Stream(ctx), "b", clientv3.WithRange("a"))
+		r := <-etcd.Watch(ctx, "b", clientv3.WithRange("a"))
 		if err := r.Err(); err == nil || !strings.Contains(err.Error(), "range is empty") {
 			t.Fatalf("watch %d: got %v, want the member's refusal", i, err)
 		}
