@@ -39,7 +39,7 @@ demo: build ## show both failures that a fence prevents, on a cluster of three
 
 check: export GOGC = 400
 check: ## format, vet, staticcheck, house rules and models of the protocol, without any other test
-	@test/setup.sh "make check takes up to eight minutes"
+	@test/setup.sh "make check takes up to ten minutes"
 	@unformatted=$$(gofmt -l .); [[ -z $$unformatted ]] || { echo "not formatted, see make fmt:"; echo "$$unformatted"; exit 1; }
 	go vet ./...
 	@for module in $(MODULES); do go vet -C $$module ./... || exit 1; done
