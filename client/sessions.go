@@ -43,7 +43,8 @@ func (c *Client) session(ctx context.Context) (*Session, error) {
 	}
 }
 
-// opening is an attempt to open the default session.
+// opening is an attempt to open the default session. Package singleflight would put the
+// session into an interface, and every program would then link all of the client.
 type opening struct {
 	done    chan struct{} // closed when the other fields are set
 	session *Session
