@@ -56,11 +56,8 @@ func subjects() []subject {
 	}
 }
 
-// round is one round of faults.
-type round struct{ holder, killed, stopped bool }
-
-// benchLost pauses holders, and then also makes servers fail, with one lock service after
-// another. It prints how many acknowledged updates were lost.
+// benchLost runs each scenario with one lock service after another, and prints how many
+// acknowledged updates were lost.
 func benchLost(ctx context.Context, opts options) {
 	chosen := slices.DeleteFunc(subjects(), func(s subject) bool {
 		return len(opts.external) > 0 && opts.external[s.name] == "" || !opts.run.MatchString(s.name)
@@ -68,26 +65,30 @@ func benchLost(ctx context.Context, opts options) {
 	if len(chosen) == 0 {
 		check(errors.New("-run matches no lock: leave it out with your own server, or name fencelock, etcd, ZooKeeper, Redis or PostgreSQL"))
 	}
-	table := "| lock | lost while holders pause | lost while servers fail, too |\n|---|---|---|\n"
+	table := "| lock |"
+	for _, scenario := range opts.scenarios {
+		table += " lost while " + scenario.title + " |"
+	}
+	table += "\n|---|" + strings.Repeat("---|", len(opts.scenarios))
 	for _, s := range chosen {
-		paused, failed := (&trial{subject: s, opts: opts}).run(ctx, []round{{holder: true}}), tally{}
-		if len(opts.external) == 0 {
-			failed = (&trial{subject: s, opts: opts}).run(ctx, []round{{holder: true, killed: true}, {killed: true}, {stopped: true}, {holder: true}})
-		}
-		table += fmt.Sprintf("| %s | %s | %s |\n", s.name, paused, failed)
-		if picture := cmp.Or(paused.picture, failed.picture); picture != "" && opts.svg != "" {
-			check(os.WriteFile(opts.svg, []byte(picture), 0o644))
-			progress("  picture: %s", opts.svg)
-			opts.svg = "" // the first one is kept
-		}
-		if s.fenced && paused.lost+failed.lost > 0 {
-			check(errors.New("updates were lost behind a fence: repeat this with -keep, and please report it"))
+		table += "\n| " + s.name + " |"
+		for _, scenario := range opts.scenarios {
+			result := (&trial{subject: s, scenario: scenario, opts: opts}).run(ctx)
+			table += fmt.Sprintf(" %s |", result)
+			if result.picture != "" && opts.svg != "" {
+				check(os.WriteFile(opts.svg, []byte(result.picture), 0o644))
+				progress("  picture: %s", opts.svg)
+				opts.svg = "" // the first one is kept
+			}
+			if s.fenced && result.lost > 0 {
+				check(errors.New("updates were lost behind a fence: repeat this with -keep, and please report it"))
+			}
 		}
 	}
 	if opts.svg != "" {
 		progress("No picture: no paused holder overwrote the counter.")
 	}
-	fmt.Print(table)
+	fmt.Println(table)
 }
 
 func progress(format string, args ...any) { fmt.Fprintf(os.Stderr, format+"\n", args...) }
@@ -95,15 +96,12 @@ func progress(format string, args ...any) { fmt.Fprintf(os.Stderr, format+"\n", 
 // tally is the result of a trial.
 type tally struct {
 	lost, acknowledged int
-	overtaken          int    // pauses during which another client got the holder's lock
+	inconclusive       bool   // holders were paused, but nobody else got their locks
 	picture            string // of one lost update, as SVG
 }
 
 func (t tally) String() string {
-	if t.acknowledged == 0 {
-		return "-"
-	}
-	if t.lost == 0 && t.overtaken == 0 {
+	if t.inconclusive {
 		return fmt.Sprintf("0 of %d, but no paused holder lost its lock", t.acknowledged)
 	}
 	return fmt.Sprintf("%d of %d: %.1f %%", t.lost, t.acknowledged, 100*float64(t.lost)/float64(t.acknowledged))
@@ -112,17 +110,20 @@ func (t tally) String() string {
 // trial tests one subject under faults, on new servers.
 type trial struct {
 	subject
+	scenario
 	opts    options
 	site    site
 	rand    *rand.Rand
 	dir     string // for histories and the clients' files
 	clients []*world.Client
+	links   []link
 	faults  []history.Fault
 }
 
 // run repeats the rounds, and returns what was lost.
-func (t *trial) run(ctx context.Context, rounds []round) tally {
+func (t *trial) run(ctx context.Context) tally {
 	defer t.site.stop()
+	t.site.namespaces = t.network
 	if at := t.opts.external[t.name]; at != "" {
 		t.use(ctx, at)
 	} else {
@@ -136,11 +137,11 @@ func (t *trial) run(ctx context.Context, rounds []round) tally {
 	for i := range 5 {
 		check(t.client(fmt.Sprint("c", i+1), false).Start())
 	}
-	fmt.Fprintf(os.Stderr, "%s: five clients, %v of faults ", t.name, t.opts.lost)
+	fmt.Fprintf(os.Stderr, "%s: five clients, for %v while %s ", t.name, t.opts.lost, t.title)
 	faults, cancel := context.WithTimeout(ctx, t.opts.lost)
 	defer cancel()
 	sleep(faults, recoveryTime)
-	for i := 0; faults.Err() == nil; i++ {
+	for i, rounds := 0, slices.Clone(t.rounds); faults.Err() == nil; i++ {
 		if i%len(rounds) == 0 {
 			t.rand.Shuffle(len(rounds), func(i, j int) { rounds[i], rounds[j] = rounds[j], rounds[i] })
 		}
@@ -184,46 +185,10 @@ func (t *trial) client(name string, final bool) *world.Client {
 	}
 	cfg := traffic.Config{TTL: shortTTL, Seed: t.opts.seed, Targets: []string{target}, Workloads: history.Workloads(),
 		Folder: filepath.Join(t.dir, "files"), Think: 40 * time.Millisecond, Final: final}
-	c := world.NewClient(name, append([]string{must(os.Executable()), "client", t.name}, t.site.at...), t.dir, cfg)
+	c := world.NewClient(name, append([]string{must(os.Executable()), "client", t.name}, t.addresses(name)...), t.dir, cfg)
 	t.site.cleanup(func() { _ = c.Kill() })
 	t.clients = append(t.clients, c)
 	return c
-}
-
-// inject injects the faults of one round, waits, undoes them, and lets everything
-// recover.
-func (t *trial) inject(ctx context.Context, round round) {
-	client, long := t.clients[t.rand.IntN(len(t.clients))], stopTime
-	if round.holder {
-		// If this were interrupted, the client could stop later and never continue.
-		check(client.StandStill(context.WithoutCancel(ctx)))
-	}
-	begin := history.Now()
-	if len(t.site.hosts) == 0 {
-		long = externalPause
-	} else if server := t.site.hosts[t.rand.IntN(len(t.site.hosts))]; round.killed {
-		check(server.Crash())
-		sleep(ctx, time.Second)
-		check(server.Launch())
-	} else if round.stopped {
-		check(server.Pause())
-		sleep(ctx, stopTime)
-		check(server.Resume())
-	}
-	sleep(ctx, long-history.Now().Sub(begin))
-	if round.holder {
-		t.faults = append(t.faults, history.Fault{Kind: "SIGSTOP of a holder", Group: "client", Begin: begin, Healed: history.Now(), End: history.Now(),
-			Victims: []string{client.Name}, Cost: history.Cost{Pauses: true}})
-		check(client.Resume())
-	}
-	sleep(ctx, recoveryTime)
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
 }
 
 // finish ends all clients in an orderly way, and lets a last one read everything.
@@ -253,7 +218,7 @@ func (t *trial) judge() tally {
 		paths = append(paths, c.Histories()...)
 	}
 	ops := must(history.Read(paths...))
-	sum := tally{overtaken: overtaken(ops, t.faults)}
+	var sum tally
 	for _, l := range checks.Losses(checks.Input{Ops: ops, TTL: shortTTL}) {
 		sum.lost += l.Lost
 		sum.acknowledged += l.Acknowledged
@@ -261,8 +226,15 @@ func (t *trial) judge() tally {
 	if sum.acknowledged == 0 {
 		check(errors.New("no update was acknowledged"), t.name)
 	}
-	progress("\n  updates lost: %s. Another client got the lock during %d of %d pauses.", sum, sum.overtaken, len(t.faults))
-	if sum.overtaken == 0 {
+	if t.network {
+		failed := len(slices.DeleteFunc(ops, func(o history.Op) bool { return o.Outcome == history.OK }))
+		progress("\n  updates lost: %s. Operations that failed: %d.", sum, failed)
+		return sum
+	}
+	n := overtaken(ops, t.faults)
+	sum.inconclusive = n == 0 && sum.lost == 0
+	progress("\n  updates lost: %s. Another client got the lock during %d of %d pauses.", sum, n, len(t.faults))
+	if sum.inconclusive {
 		progress("  This does not show that the lock is safe: it outlasts these pauses, the server failed, or the run was too short.")
 	}
 	var picture bytes.Buffer

@@ -5,7 +5,7 @@
 //	go run -C test/bench . -svg bench.svg             everything, in more than five minutes
 //	go run -C test/bench . -run 'one lock' -rounds 3
 //	go run -C test/bench . -fences                    what fences cost, per write
-//	go run -C test/bench . -lost 1m                   how many updates each lock loses while holders pause and servers fail
+//	go run -C test/bench . -lost 1m                   how many updates each lock loses while holders pause, and servers or networks fail
 //	go run -C test/bench . -lost 2m -redis HOST:PORT  the same with your own test server, which is never killed
 //
 // The services take turns in each round, because the speed of a disk can change from one
@@ -21,6 +21,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -28,15 +29,16 @@ import (
 
 // options are the command-line options.
 type options struct {
-	rounds   int
-	turn     time.Duration
-	run      *regexp.Regexp
-	svg      string
-	fences   bool
-	lost     time.Duration
-	keep     string
-	seed     uint64
-	external map[string]string // addresses of the user's own servers, which must not be killed, by subject
+	rounds    int
+	turn      time.Duration
+	run       *regexp.Regexp
+	svg       string
+	fences    bool
+	lost      time.Duration
+	scenarios []scenario
+	keep      string
+	seed      uint64
+	external  map[string]string // addresses of the user's own servers, which must not be killed, by subject
 }
 
 func main() {
@@ -69,7 +71,8 @@ func parse() options {
 	})
 	flag.StringVar(&opts.svg, "svg", "", "write a bar chart of the locks' rates, or with -lost a picture of a lost update, to this `file`")
 	flag.BoolVar(&opts.fences, "fences", false, "measure fenced writes beside plain ones")
-	flag.DurationVar(&opts.lost, "lost", 0, "count lost updates: for this `duration` while holders pause, and again while servers fail, too")
+	flag.DurationVar(&opts.lost, "lost", 0, "count lost updates: for this `duration` with each kind of -faults")
+	faults := flag.String("faults", "", "with -lost: only this `kind` of faults: pause, servers or network")
 	flag.Uint64Var(&opts.seed, "seed", 7, "with -lost: random seed for the order of faults")
 	flag.StringVar(&opts.keep, "keep", "", "with -lost: keep the clients' histories in this `directory`")
 	for _, s := range subjects() {
@@ -78,6 +81,14 @@ func parse() options {
 		}
 	}
 	flag.Parse()
+	opts.scenarios = scenarios()
+	if len(opts.external) > 0 {
+		opts.scenarios = opts.scenarios[:1]
+	}
+	opts.scenarios = slices.DeleteFunc(opts.scenarios, func(s scenario) bool { return !strings.Contains(s.title, *faults) })
+	if len(opts.scenarios) == 0 {
+		check(errors.New("-faults must be pause, servers or network; with your own server, only pause"))
+	}
 	if len(opts.external) > 0 && opts.lost <= 0 {
 		check(errors.New("your own server is only tested for lost updates: add -lost 2m"))
 	}
