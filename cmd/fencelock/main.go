@@ -6,11 +6,16 @@ package main
 import (
 	"context"
 	"os"
+	"runtime"
 
 	"github.com/fencelock/fencelock/cmd/internal/cli"
 )
 
 func main() {
+	// etcd links the heap profiler, whose table of call stacks grows for hours and is
+	// never freed. Nothing here serves a profile.
+	runtime.MemProfileRate = 0
+
 	os.Exit(cli.Main(context.Background(), cli.Process{
 		Args:   os.Args[1:],
 		Env:    os.Environ(),
