@@ -29,10 +29,9 @@ func (s *stoppingMember) RecvMsg(m any) error {
 	return s.ClientStream.RecvMsg(m)
 }
 
-// A member that stops refuses a watch, as it refuses an empty range, and then ends the
-// stream. Without strictStream, that deadlocks etcd's client now and then.
-func TestWatchRefusedByAStoppingMember(t *testing.T) {
-	members := outcome.NewMembers(0)
+// stoppingClient starts a member, and returns a client whose streams fail after one answer.
+func stoppingClient(t *testing.T, members *outcome.Members) *clientv3.Client {
+	t.Helper()
 	stopping := grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 		stream, err := open(ctx, desc, cc, method, opts...)
 		return &stoppingMember{ClientStream: stream}, err
@@ -41,6 +40,14 @@ func TestWatchRefusedByAStoppingMember(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	return etcd
+}
+
+// A member that stops refuses a watch, as it refuses an empty range, and then ends the
+// stream. Without strictStream, that deadlocks etcd's client now and then.
+func TestWatchRefusedByAStoppingMember(t *testing.T) {
+	members := outcome.NewMembers(0)
+	etcd := stoppingClient(t, members)
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	for i := range 100 {
@@ -50,4 +57,20 @@ func TestWatchRefusedByAStoppingMember(t *testing.T) {
 		}
 	}
 	etcd.Close() // not deferred: after a deadlock, it never returns
+}
+
+// A standby watch that was confirmed starts again soon after its stream fails. The pause of
+// 10 s is only for a member that does not confirm it.
+func TestStandbyWatchStartsAgainSoon(t *testing.T) {
+	members := outcome.NewMembers(0)
+	etcd := stoppingClient(t, members)
+	defer etcd.Close()
+	late := members.StandbyWatch(t.Context(), etcd, "a")
+	for _, what := range []string{"the first watch", "its failure", "the second watch"} {
+		select {
+		case <-late:
+		case <-time.After(8 * time.Second):
+			t.Fatalf("no report of %s within 8 s", what)
+		}
+	}
 }
