@@ -31,7 +31,7 @@ func TestChaos(t *testing.T) { chaos(t, "-minutes", "3", "-seed", "2027") }
 // restores, each once and alone.
 func TestFaultsAlone(t *testing.T) {
 	chaos(t, "-minutes", "3", "-together", "1", "-ttl", "5s", "-faults",
-		"^((kill -9|SIGSTOP) of the leader|kill -9 of all members|(a follower|the leader) (is cut off|hears nobody|is not heard)|a member is replaced|.*'s disk.*|all disks are lost.*)$")
+		"^((kill -9|SIGSTOP) of the leader|kill -9 of all members|(a follower|the leader) (is cut off|cannot (receive from|send to) its peers)|a member is replaced|.*'s disk.*|all disks are lost.*)$")
 }
 
 func chaos(t *testing.T, args ...string) {

@@ -247,7 +247,7 @@ func (s *scenario) judge(broken error) error {
 		found.Start = in.Ops[0].Call
 	}
 	if broken != nil {
-		found.Checks = append(found.Checks, checks.Result{Name: "the run came to its end", What: "everything was started, healed and shut down",
+		found.Checks = append(found.Checks, checks.Result{Name: "the run completed", What: "everything was started, healed and shut down",
 			Counted: 1, Wrong: 1, Violations: []checks.Violation{{Text: broken.Error()}}})
 	}
 	found.Checks = append(found.Checks, checks.Run(in)...)

@@ -158,7 +158,7 @@ func broken(report []byte) (names []string) {
 	}
 	_ = json.Unmarshal(report, &run)
 	for _, c := range run.Checks {
-		if c.Wrong > 0 && c.Name != "the run came to its end" && (c.Counted > 0 || len(c.Violations) > 0 && c.Violations[0].Text != "saw nothing") {
+		if c.Wrong > 0 && c.Name != "the run completed" && (c.Counted > 0 || len(c.Violations) > 0 && c.Violations[0].Text != "saw nothing") {
 			names = append(names, c.Name)
 		}
 	}

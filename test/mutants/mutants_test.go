@@ -51,7 +51,7 @@ func TestBroken(t *testing.T) {
 		{"name": "broken", "counted": 5, "wrong": 1, "violations": [{"text": "a is lost"}]},
 		{"name": "broken and nothing counted", "wrong": 1, "violations": [{"text": "b is left"}]},
 		{"name": "unseen", "wrong": 1, "violations": [{"text": "saw nothing"}]},
-		{"name": "the run came to its end", "counted": 1, "wrong": 1, "violations": [{"text": "no leader"}]}]}`))
+		{"name": "the run completed", "counted": 1, "wrong": 1, "violations": [{"text": "no leader"}]}]}`))
 	if want := []string{"broken", "broken and nothing counted"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}

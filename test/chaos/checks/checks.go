@@ -50,27 +50,27 @@ func all() []check {
 	return []check{
 		{"nothing acknowledged is lost or reordered", "behind a fence, every acknowledged write is part of what the last reader finds, " +
 			"in token order, and every read shows everything acknowledged before it", lost, fencedData},
-		{"tokens rise in the order of the grants", "a client that requests a lock after another was granted it gets a higher token, " +
+		{"tokens rise in grant order", "a client that requests a lock after another was granted it gets a higher token, " +
 			"across restores too, and no token of a lock is granted twice", tokens, nil},
 		{"no operation admitted below an admitted token", "once a guard has admitted a token, for a read or a write, " +
 			"it admits nothing with a lower one; after a restore, nothing with a token from before it", fences, fencedData},
-		{"a claimer's read shows every earlier admitted write", "there is an order of all operations on each fenced register and list " +
+		{"a holder's read shows every earlier admitted write", "there is an order of all operations on each fenced register and list " +
 			"in which every read is correct (porcupine)", models, fencedRegister},
 		{"refused operations had no effect", "a write that a fence refused, or that failed before it was sent, " +
 			"is never seen by a reader and never replaced by a writer", refused, anyWithoutEffect},
 		{"loss is noticed by the deadline", "a holder is told of its loss within 500 ms of its deadline (3 s under CPU starvation), " +
 			"unless it is paused; its own handle admits nothing afterwards", deadlines, anyLost},
-		{"nobody holds beside another", "a holder releases its lock, or is told of its loss, at most 500 ms after the next one " +
+		{"conflicting holders do not overlap", "a holder releases its lock, or is told of its loss, at most 500 ms after the next one " +
 			"is granted it (3 s under CPU starvation), unless it is paused, " +
 			"or a fault deletes the claims of live holders", overlaps, anyGranted},
-		{"who has unlocked did hold until then", "when a successful unlock is sent, " +
+		{"unlock succeeds only if the lock was still held", "when a successful unlock is sent, " +
 			"no conflicting waiter behind the holder has been granted the lock yet", unlocked, anyGranted},
 		{"nobody loses a lock without a reason", "a client loses a lock only within TTL + 3 s of a fault that may cost sessions, " +
 			"two simultaneous member faults, or a fault aimed at that client; " +
 			"one hold in a hundred may be lost because no member answered in time", sessions, anyLost},
 		{"a dead holder's lock is granted again in time", "a lock whose holder was killed is granted to a waiter " +
 			"within TTL + election + 1.5 s, if no other fault is active", regrants, anyDead},
-		{"service comes back in time", "after a single fault, some lock is granted within the fault's stated time, " +
+		{"service recovers in time", "after a single fault, some lock is granted within the fault's stated time, " +
 			"and every lock with a waiter at most 5 s later", service, anyAlone},
 		{"no lock is stuck", "a lock with a waiter is granted within 15 s, as long as other locks are being granted", stuck, anyLock},
 		{"first come, first served", "exclusive grants of a lock come in token order, which is queue order", order, nil},
@@ -369,7 +369,7 @@ func stated(rollbacks []*history.Fault, o *op) bool {
 	return false
 }
 
-// stoodStill reports whether the client was stopped, or had just continued.
-func (r *run) stoodStill(o *op) bool {
+// wasPaused reports whether the client was stopped, or had just continued.
+func (r *run) wasPaused(o *op) bool {
 	return r.during(o.Call.Add(-noticing), o.Call, func(f *history.Fault) bool { return f.Cost.Pauses && victim(f, o.Client) })
 }

@@ -88,7 +88,7 @@ func goesBack(target, lock string, n int) func(*testing.T, *Input) {
 }
 
 func excusedRuns() []wrongRun {
-	const lost, model, loss, fifo, reason = "nothing acknowledged is lost or reordered", "a claimer's read shows every earlier admitted write",
+	const lost, model, loss, fifo, reason = "nothing acknowledged is lost or reordered", "a holder's read shows every earlier admitted write",
 		"loss is noticed by the deadline", "first come, first served", "nobody is refused without a reason"
 	const session = "nobody loses a lock without a reason"
 	late := func(t *testing.T, in *Input) *history.Op {

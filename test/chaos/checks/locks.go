@@ -17,7 +17,7 @@ type span struct {
 }
 
 func overlaps(r *run, result *Result) {
-	last := r.lastWords()
+	last := r.lastActivity()
 	for _, l := range r.locks {
 		var earlier []span // those that may not have ended
 		for _, s := range l.spans(last) {
@@ -37,7 +37,7 @@ func overlaps(r *run, result *Result) {
 	}
 }
 
-func (r *run) lastWords() map[string]history.Time {
+func (r *run) lastActivity() map[string]history.Time {
 	last := map[string]history.Time{}
 	for i := range r.Ops {
 		o := &r.Ops[i]
@@ -244,7 +244,7 @@ func deadlines(r *run, result *Result) {
 func (r *run) excused(o *op, late time.Duration) bool {
 	return r.during(o.Deadline.Add(-noticing), o.Call, func(f *history.Fault) bool {
 		return f.Group == "cpu" && late <= noticingStarved
-	}) || r.stoodStill(o)
+	}) || r.wasPaused(o)
 }
 
 // aftermath is how long after a fault was healed it may still end a session: the time

@@ -117,7 +117,7 @@ const handover = 1500 * time.Millisecond
 // anyDead reports whether more than two holders were killed; fewer may have had no waiter.
 func anyDead(r *run) bool {
 	n := 0
-	for _, f := range r.lonelyKills() {
+	for _, f := range r.isolatedKills() {
 		if r.quiet(f) > f.Begin.Add(r.bound()) {
 			n += len(r.dead(f))
 		}
@@ -127,9 +127,9 @@ func anyDead(r *run) bool {
 
 func (r *run) bound() time.Duration { return r.TTL + r.Election + handover }
 
-// lonelyKills returns the faults that killed clients while no other fault was active, and
+// isolatedKills returns the faults that killed clients while no other fault was active, and
 // after traffic was served again.
-func (r *run) lonelyKills() []*history.Fault {
+func (r *run) isolatedKills() []*history.Fault {
 	var some []*history.Fault
 	for i := range r.Faults {
 		f := &r.Faults[i]
@@ -152,7 +152,7 @@ func (r *run) quiet(f *history.Fault) history.Time {
 }
 
 func regrants(r *run, result *Result) {
-	for _, f := range r.lonelyKills() {
+	for _, f := range r.isolatedKills() {
 		limit, quiet := f.Begin.Add(r.bound()), r.quiet(f)
 		for _, g := range r.dead(f) {
 			l := r.byName[g.Lock]

@@ -94,7 +94,7 @@ func wrongData() []wrongRun {
 }
 
 func wrongFences() []wrongRun {
-	const fence, model, refused = "no operation admitted below an admitted token", "a claimer's read shows every earlier admitted write",
+	const fence, model, refused = "no operation admitted below an admitted token", "a holder's read shows every earlier admitted write",
 		"refused operations had no effect"
 	return []wrongRun{
 		{fence, "write of an old holder", change("kv/counter/0", history.Put, 5, func(o *history.Op) { o.Token = 11 })},
@@ -139,7 +139,7 @@ func oneMember(f history.Fault, member string, round int) history.Fault {
 }
 
 func wrongGrants() []wrongRun {
-	const tokens, dead, service = "tokens rise in the order of the grants", "a dead holder's lock is granted again in time", "service comes back in time"
+	const tokens, dead, service = "tokens rise in grant order", "a dead holder's lock is granted again in time", "service recovers in time"
 	const stuck, fifo = "no lock is stuck", "first come, first served"
 	return []wrongRun{
 		{tokens, "falls", change("kv/counter/0", history.Acquire, 4, func(o *history.Op) { o.Token = 12 })},
@@ -192,7 +192,7 @@ func wrongGrants() []wrongRun {
 }
 
 func wrongHolds() []wrongRun {
-	const loss, both, unlock = "loss is noticed by the deadline", "nobody holds beside another", "who has unlocked did hold until then"
+	const loss, both, unlock = "loss is noticed by the deadline", "conflicting holders do not overlap", "unlock succeeds only if the lock was still held"
 	const session, reason = "nobody loses a lock without a reason", "nobody is refused without a reason"
 	late := func(d time.Duration) func(*testing.T, *Input) {
 		return change("kv/counter/0", history.Lost, 0, func(o *history.Op) { o.Deadline = o.Call.Add(-d) })

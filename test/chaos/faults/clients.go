@@ -22,7 +22,7 @@ import (
 )
 
 // BetweenReadAndWrite is the kind that costs the control most.
-const BetweenReadAndWrite = "a client stands still between its reads and its writes"
+const BetweenReadAndWrite = "a client stalls between its reads and its writes"
 
 func clientKinds() []Kind {
 	return grouped("client", []string{clients}, nil,

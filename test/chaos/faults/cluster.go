@@ -33,8 +33,8 @@ func clusterKinds() []Kind {
 		Kind{Name: "a member is replaced", Cost: nothing(noticed), Takes: []string{members, network, links}, Do: on(follower, killAndReplace)},
 	), grouped("cluster", []string{members, network, links, locks, clocks}, nil,
 		Kind{Name: "all disks are lost, a snapshot is restored", Cost: rollback("the kv writes after the snapshot", aRestore), Do: on(anyMembers(all), restoreSnapshot)},
-		Kind{Name: "all disks are lost, and again; one snapshot is restored twice", Cost: rollback("the kv writes after the snapshot", 2*aRestore), Do: on(anyMembers(all), restoreTwice)},
-		Kind{Name: "all disks are lost, an empty cluster has a token floor", Cost: rollback("all kv writes", aRestore), Do: on(anyMembers(all), startEmpty)},
+		Kind{Name: "all disks are lost twice, the same snapshot is restored twice", Cost: rollback("the kv writes after the snapshot", 2*aRestore), Do: on(anyMembers(all), restoreTwice)},
+		Kind{Name: "all disks are lost, an empty cluster starts with a token floor", Cost: rollback("all kv writes", aRestore), Do: on(anyMembers(all), startEmpty)},
 	)...)
 }
 

@@ -9,7 +9,7 @@
 //	link       the proxies in front of the members reset, hold, lose and delay
 //	cluster    what operators do: leader moves, upkeep, replacements, restores
 //	disk       power cuts, full disks, and syncs that fail, lie or take long
-//	cpu        too little processor time
+//	cpu        CPU starvation
 //	clock      wall clocks jump
 //	lock       leases are revoked, claims are broken and deleted
 //	resource   PostgreSQL and Redis are killed and stopped

@@ -55,8 +55,8 @@ func restart(ctx context.Context, _ *Run, victims []*world.Member) error {
 
 func cpuKinds() []Kind {
 	return grouped("cpu", nil, nil,
-		Kind{Name: "no processor time for anybody", Takes: []string{cpu}, Cost: pauses(silence), Do: on(anyClients(all), starveAll)},
-		Kind{Name: "little processor time for the leader", Takes: []string{cpu, members}, Cost: sessions(silence), Do: on(leader, starve)},
+		Kind{Name: "CPU starvation of all processes", Takes: []string{cpu}, Cost: pauses(silence), Do: on(anyClients(all), starveAll)},
+		Kind{Name: "CPU starvation of the leader", Takes: []string{cpu, members}, Cost: sessions(silence), Do: on(leader, starve)},
 	)
 }
 
@@ -104,15 +104,15 @@ func diskKinds() []Kind {
 		Kind{Name: "a follower's disk hangs", Cost: nothing(noticed), Do: on(follower, hangDisk)},
 	)
 	kinds = append(kinds, grouped("disk", []string{members}, []string{strace},
-		Kind{Name: "sync fails on the leader", Cost: sessions(aRequest), Do: on(leader, failSync)},
-		Kind{Name: "sync is slow on the leader", Cost: sessions(silence), Do: on(leader, mistreat(slow))},
-		Kind{Name: "sync is slow on all members", Cost: sessions(silence), Do: on(anyMembers(all), mistreat(slow))},
-		Kind{Name: "sync lies to a follower", Cost: nothing(noticed), Do: on(follower, mistreat(lying))},
-		Kind{Name: "sync lies to all members", Cost: nothing(aRequest), Do: on(anyMembers(all), mistreat(lying))},
+		Kind{Name: "fsync fails on the leader", Cost: sessions(aRequest), Do: on(leader, failSync)},
+		Kind{Name: "fsync is slow on the leader", Cost: sessions(silence), Do: on(leader, injectSync(slow))},
+		Kind{Name: "fsync is slow on all members", Cost: sessions(silence), Do: on(anyMembers(all), injectSync(slow))},
+		Kind{Name: "fsync lies to a follower", Cost: nothing(noticed), Do: on(follower, injectSync(lying))},
+		Kind{Name: "fsync lies to all members", Cost: nothing(aRequest), Do: on(anyMembers(all), injectSync(lying))},
 	)...)
 	return append(kinds, grouped("disk", []string{network, links, locks, clocks, members}, []string{strace, images}, // the same as replacements and restores
-		Kind{Name: "sync lies to a follower, which loses power and is replaced", Cost: nothing(noticed), Do: on(follower, lieAndReplace)},
-		Kind{Name: "sync lies to a majority, which loses power; a snapshot is restored", Cost: rollback("the kv writes after the snapshot", aRestore), Do: lieToMajority},
+		Kind{Name: "fsync lies to a follower, which loses power and is replaced", Cost: nothing(noticed), Do: on(follower, lieAndReplace)},
+		Kind{Name: "fsync lies to a majority, which loses power; a snapshot is restored", Cost: rollback("the kv writes after the snapshot", aRestore), Do: lieToMajority},
 	)...)
 }
 
@@ -145,7 +145,7 @@ func fillDisk(ctx context.Context, r *Run, victims []*world.Member) error {
 	if err != nil {
 		return err
 	}
-	r.fatten(ctx, m)
+	r.writeBallast(ctx, m)
 	err = errors.Join(r.hold(ctx), free())
 	if !m.Running() {
 		r.note("it exited with code %d", m.Code())
@@ -155,9 +155,9 @@ func fillDisk(ctx context.Context, r *Run, victims []*world.Member) error {
 	return errors.Join(err, r.settle(ctx))
 }
 
-// fatten writes large values under a few keys, which are deleted afterwards, until the
+// writeBallast writes large values under a few keys, which are deleted afterwards, until the
 // member has ended. It writes at most 100 MiB.
-func (r *Run) fatten(ctx context.Context, m *world.Member) {
+func (r *Run) writeBallast(ctx context.Context, m *world.Member) {
 	ctx, cancel := context.WithTimeout(ctx, 3*aRequest)
 	defer cancel()
 	key := func(n int) string { return fmt.Sprintf("ballast/%d", n%8) }
@@ -192,9 +192,9 @@ func trace(victims []*world.Member, how string) (undo func() error, err error) {
 	return undoable(victims, func(m *world.Member) (func() error, error) { return m.Trace("-e", "trace=fsync,fdatasync", "-e", how) })
 }
 
-// mistreat traces members for a while, then restarts those that exited with their tracer,
+// injectSync traces members for a while, then restarts those that exited with their tracer,
 // which can leave behind an intercepted system call unknown to the kernel (ENOSYS).
-func mistreat(how string) func(context.Context, *Run, []*world.Member) error {
+func injectSync(how string) func(context.Context, *Run, []*world.Member) error {
 	return func(ctx context.Context, r *Run, victims []*world.Member) error {
 		undo, err := trace(victims, how)
 		if err == nil {
@@ -271,7 +271,7 @@ func clockKinds() []Kind {
 		Kind{Name: "all members' clocks jump back by an hour", Cost: nothing(0), Do: on(anyMembers(all), jump[*world.Member](-time.Hour))},
 		Kind{Name: "a client's clock jumps ahead by an hour", Cost: nothing(0), Do: on(anyClients(1), jump[*world.Client](time.Hour))},
 		Kind{Name: "a client's clock jumps back by an hour", Cost: nothing(0), Do: on(anyClients(1), jump[*world.Client](-time.Hour))},
-		Kind{Name: "all clocks jump to and fro", Cost: nothing(0), Do: on(anyMembers(all), shakeClocks)},
+		Kind{Name: "all clocks jump back and forth", Cost: nothing(0), Do: on(anyMembers(all), shakeClocks)},
 	)
 }
 

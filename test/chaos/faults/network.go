@@ -13,90 +13,94 @@ import (
 
 func networkKinds() []Kind {
 	return grouped("network", []string{network}, []string{namespaces},
-		Kind{Name: "the leader is cut off", Cost: sessions(aRequest), Do: on(leader, cut(hearing, speaking))},
-		Kind{Name: "the leader hears nobody", Cost: sessions(aRequest), Do: on(leader, cut(hearing))},
-		Kind{Name: "the leader is not heard", Cost: sessions(aRequest), Do: on(leader, cut(speaking))},
-		Kind{Name: "a follower is cut off", Cost: nothing(noticed), Do: on(follower, cut(hearing, speaking))},
-		Kind{Name: "a follower hears nobody", Cost: nothing(noticed), Do: on(follower, cut(hearing))},
-		Kind{Name: "a follower is not heard", Cost: nothing(noticed), Do: on(follower, cut(speaking))},
-		Kind{Name: "every member is alone", Cost: sessions(aStart + aRequest), Do: on(anyMembers(all), cut(hearing))},
-		Kind{Name: "two members do not reach each other", Cost: nothing(aRequest), Do: on(anyMembers(2), separate)},
+		Kind{Name: "the leader is cut off", Cost: sessions(aRequest), Do: on(leader, cut(fromPeers, toPeers))},
+		Kind{Name: "the leader cannot receive from its peers", Cost: sessions(aRequest), Do: on(leader, cut(fromPeers))},
+		Kind{Name: "the leader cannot send to its peers", Cost: sessions(aRequest), Do: on(leader, cut(toPeers))},
+		Kind{Name: "a follower is cut off", Cost: nothing(noticed), Do: on(follower, cut(fromPeers, toPeers))},
+		Kind{Name: "a follower cannot receive from its peers", Cost: nothing(noticed), Do: on(follower, cut(fromPeers))},
+		Kind{Name: "a follower cannot send to its peers", Cost: nothing(noticed), Do: on(follower, cut(toPeers))},
+		Kind{Name: "all members are partitioned from each other", Cost: sessions(aStart + aRequest), Do: on(anyMembers(all), cut(fromPeers))},
+		Kind{Name: "two members cannot reach each other", Cost: nothing(aRequest), Do: on(anyMembers(2), separate)},
 		Kind{Name: "the leader's cable is pulled", Cost: sessions(silence), Do: on(leader, cut(cable))},
-		Kind{Name: "the network resets what members say to the leader", Cost: sessions(aRequest), Do: on(leader, reset)},
-		Kind{Name: "a client is cut off", Cost: sessions(ttl), Do: on(anyClients(1), cut(listening, asking))},
-		Kind{Name: "a client hears nobody", Cost: sessions(ttl), Do: on(anyClients(1), cut(listening))},
-		Kind{Name: "a client is not heard", Cost: sessions(ttl), Do: on(anyClients(1), cut(asking))},
-		Kind{Name: "a follower is heard late, again and again", Cost: sessions(aRequest), Do: on(follower, hearLate)},
+		Kind{Name: "peer connections to the leader are reset", Cost: sessions(aRequest), Do: on(leader, reset)},
+		Kind{Name: "a client is cut off", Cost: sessions(ttl), Do: on(anyClients(1), cut(fromProxies, toProxies))},
+		Kind{Name: "a client cannot receive from the members", Cost: sessions(ttl), Do: on(anyClients(1), cut(fromProxies))},
+		Kind{Name: "a client cannot send to the members", Cost: sessions(ttl), Do: on(anyClients(1), cut(toProxies))},
+		Kind{Name: "a follower's messages are repeatedly delayed", Cost: sessions(aRequest), Do: on(follower, delayOutbound)},
 		Kind{Name: "one packet in five is lost", Cost: sessions(silence), Do: loseShare},
-		Kind{Name: "the leader's cable is slow", Cost: sessions(silence), Do: on(leader, slowCable)},
+		Kind{Name: "the leader's bandwidth is throttled", Cost: sessions(silence), Do: on(leader, throttle)},
 	)
 }
 
-// way is a direction between two addresses.
-type way struct{ from, to string }
+// route is a direction between two addresses.
+type route struct{ from, to string }
 
-func hearing(r *Run, m *world.Member) (ways []way) {
+func fromPeers(r *Run, m *world.Member) (routes []route) {
 	for _, other := range r.others(m) {
-		ways = append(ways, way{other.Host.Address, m.Host.Address})
+		routes = append(routes, route{other.Host.Address, m.Host.Address})
 	}
-	return ways
+	return routes
 }
 
-func speaking(r *Run, m *world.Member) (ways []way) {
-	for _, w := range hearing(r, m) {
-		ways = append(ways, way{w.to, w.from})
+func toPeers(r *Run, m *world.Member) (routes []route) {
+	for _, w := range fromPeers(r, m) {
+		routes = append(routes, route{w.to, w.from})
 	}
-	return ways
+	return routes
 }
 
-// cable returns all ways to and from a member, including those of clients.
-func cable(_ *Run, m *world.Member) []way {
-	return []way{{m.Host.Address, world.Everywhere}, {world.Everywhere, m.Host.Address}}
+// cable returns all routes to and from a member, including those of clients.
+func cable(_ *Run, m *world.Member) []route {
+	return []route{{m.Host.Address, world.Everywhere}, {world.Everywhere, m.Host.Address}}
 }
 
-// listening returns the way from the members' proxies to a client, and asking the way
+// fromProxies returns the route from the members' proxies to a client, and toProxies the route
 // back.
-func listening(r *Run, c *world.Client) []way { return []way{{r.World.Hosts.Outside, c.Host.Address}} }
-func asking(r *Run, c *world.Client) []way    { return []way{{c.Host.Address, r.World.Hosts.Outside}} }
+func fromProxies(r *Run, c *world.Client) []route {
+	return []route{{r.World.Hosts.Outside, c.Host.Address}}
+}
+func toProxies(r *Run, c *world.Client) []route {
+	return []route{{c.Host.Address, r.World.Hosts.Outside}}
+}
 
-// cut closes some of the victims' ways, for longer than an election and a session take.
-func cut[V any](closed ...func(*Run, V) []way) func(context.Context, *Run, []V) error {
+// cut closes some of the victims' routes, for longer than an election and a session take.
+func cut[V any](closed ...func(*Run, V) []route) func(context.Context, *Run, []V) error {
 	return func(ctx context.Context, r *Run, victims []V) error {
-		var ways []way
+		var routes []route
 		for _, v := range victims {
 			for _, of := range closed {
-				ways = append(ways, of(r, v)...)
+				routes = append(routes, of(r, v)...)
 			}
 		}
-		undo, err := r.lose(ways)
+		undo, err := r.lose(routes)
 		return r.outlast(ctx, undo, err)
 	}
 }
 
-func (r *Run) lose(ways []way) (undo func() error, err error) {
-	return undoable(ways, func(w way) (func() error, error) { return r.World.Hosts.Lose(w.from, w.to) })
+func (r *Run) lose(routes []route) (undo func() error, err error) {
+	return undoable(routes, func(w route) (func() error, error) { return r.World.Hosts.Lose(w.from, w.to) })
 }
 
 // separate separates two members from each other, while both can reach the third one.
 func separate(ctx context.Context, r *Run, victims []*world.Member) error {
 	a, b := victims[0].Host.Address, victims[1].Host.Address
-	undo, err := r.lose([]way{{a, b}, {b, a}})
+	undo, err := r.lose([]route{{a, b}, {b, a}})
 	return r.outlast(ctx, undo, err)
 }
 
 // reset resets the followers' connections to the leader, and every new one.
 func reset(ctx context.Context, r *Run, victims []*world.Member) error {
-	undo, err := undoable(hearing(r, victims[0]), func(w way) (func() error, error) { return r.World.Hosts.Reset(w.from, w.to) })
+	undo, err := undoable(fromPeers(r, victims[0]), func(w route) (func() error, error) { return r.World.Hosts.Reset(w.from, w.to) })
 	return r.outlast(ctx, undo, err)
 }
 
-// hearLate holds back a follower's messages to the other members, for half a second at a
+// delayOutbound holds back a follower's messages to the other members, for half a second at a
 // time. A request that a client has sent to the follower and given up is then applied
 // late, while the client continues with the other members under the same hold. It is
 // always the same follower: if two had messages to retransmit, there would be no majority.
-func hearLate(ctx context.Context, r *Run, victims []*world.Member) error {
+func delayOutbound(ctx context.Context, r *Run, victims []*world.Member) error {
 	for end := time.Now().Add(2*r.longer() + r.For); time.Now().Before(end); {
-		undo, err := r.lose(speaking(r, victims[0]))
+		undo, err := r.lose(toPeers(r, victims[0]))
 		if err == nil {
 			err = wait(ctx, r.between(450*time.Millisecond, 600*time.Millisecond)) // TCP retransmits after 0.2 s, 0.6 s, 1.4 s
 		}
@@ -112,8 +116,8 @@ func loseShare(ctx context.Context, r *Run) error {
 	return r.outlast(ctx, undo, err)
 }
 
-// slowCable limits a member to a tenth of a leader's outgoing traffic under load.
-func slowCable(ctx context.Context, r *Run, victims []*world.Member) error {
+// throttle limits a member to a tenth of a leader's outgoing traffic under load.
+func throttle(ctx context.Context, r *Run, victims []*world.Member) error {
 	undo, err := r.World.Hosts.Slow(victims[0].Host, 256)
 	return r.outlast(ctx, undo, err)
 }
@@ -122,14 +126,14 @@ func linkKinds() []Kind {
 	type proxy = netfault.Proxy
 	return grouped("link", []string{links}, nil,
 		Kind{Name: "connections are reset", Cost: sessions(aRequest), Do: resetLinks},
-		Kind{Name: "the way to one member is a black hole", Cost: nothing(silence), Do: on(anyMembers(1), disturb((*proxy).Stall))},
-		Kind{Name: "the way to all members is a black hole", Cost: sessions(silence), Do: on(anyMembers(all), disturb((*proxy).Stall))},
-		Kind{Name: "replies of one member are lost", Cost: nothing(silence), Do: on(anyMembers(1), disturb((*proxy).DropReplies))},
-		Kind{Name: "replies of all members are lost", Cost: sessions(silence), Do: on(anyMembers(all), disturb((*proxy).DropReplies))},
+		Kind{Name: "client traffic to one member is blackholed", Cost: nothing(silence), Do: on(anyMembers(1), disturb((*proxy).Stall))},
+		Kind{Name: "client traffic to all members is blackholed", Cost: sessions(silence), Do: on(anyMembers(all), disturb((*proxy).Stall))},
+		Kind{Name: "replies from one member are lost", Cost: nothing(silence), Do: on(anyMembers(1), disturb((*proxy).DropReplies))},
+		Kind{Name: "replies from all members are lost", Cost: sessions(silence), Do: on(anyMembers(all), disturb((*proxy).DropReplies))},
 		Kind{Name: "requests to all members are held", Cost: sessions(silence), Do: on(anyMembers(all), disturb((*proxy).StallRequests))},
-		Kind{Name: "replies of all members are held", Cost: sessions(silence), Do: on(anyMembers(all), disturb((*proxy).StallReplies))},
-		Kind{Name: "the ways to members are slow", Cost: sessions(aRequest), Do: delay},
-		Kind{Name: "requests or replies are held for a second, again and again", Cost: nothing(aRequest), Do: holdShortly},
+		Kind{Name: "replies from all members are held", Cost: sessions(silence), Do: on(anyMembers(all), disturb((*proxy).StallReplies))},
+		Kind{Name: "client connections have high latency", Cost: sessions(aRequest), Do: delay},
+		Kind{Name: "requests or replies are held repeatedly for up to a second", Cost: nothing(aRequest), Do: holdBriefly},
 		Kind{Name: "two members refuse connections", Cost: sessions(aRequest), Do: on(anyMembers(2), disturb((*proxy).Refuse, (*proxy).Reset))},
 	)
 }
@@ -159,10 +163,10 @@ func resetLinks(ctx context.Context, r *Run) error {
 	})
 }
 
-// holdShortly holds each member's requests or replies in turn, for less than a session
+// holdBriefly holds each member's requests or replies in turn, for less than a session
 // lives. Clients give up and continue under the same hold, but the request is still
 // applied.
-func holdShortly(ctx context.Context, r *Run) error {
+func holdBriefly(ctx context.Context, r *Run) error {
 	for end := time.Now().Add(2*r.longer() + r.For); time.Now().Before(end); {
 		m := some(r, r.World.Members, 1)[0]
 		r.victim(m.Name)
