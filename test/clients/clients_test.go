@@ -1,7 +1,6 @@
 package clients
 
 import (
-	"bytes"
 	"context"
 	"database/sql"
 	"errors"
@@ -26,6 +25,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
+	"github.com/fencelock/fencelock/test/require"
 	"github.com/fencelock/fencelock/test/servers"
 	"github.com/fencelock/fencelock/test/skip"
 )
@@ -43,7 +43,7 @@ type member struct {
 func serve(t testing.TB, endpoints ...string) *member {
 	t.Helper()
 	api, err := httpapi.New(httpapi.Config{Client: client.Config{Endpoints: endpoints}})
-	must(t, err)
+	require.NoError(t, err)
 	m := &member{}
 	m.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if m.lose.Add(-1) < 0 {
@@ -63,19 +63,12 @@ func serve(t testing.TB, endpoints ...string) *member {
 	return m
 }
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func second[A any](_ A, err error) error { return err }
 
 func each(t *testing.T, test func(t *testing.T, language string, endpoints []string, locks *client.Client)) {
 	endpoints := clustertest.StartConfig(t, clustertest.Config{Members: 1, Heartbeat: 20 * time.Millisecond, Election: 200 * time.Millisecond}).Endpoints()
 	locks, err := client.New(client.Config{Endpoints: endpoints})
-	must(t, err)
+	require.NoError(t, err)
 	t.Cleanup(func() { locks.Close() })
 	for language := range interpreters {
 		t.Run(language, func(t *testing.T) { test(t, language, endpoints, locks) })
@@ -109,18 +102,18 @@ func TestPlaceInTheQueue(t *testing.T) {
 	each(t, func(t *testing.T, language string, endpoints []string, locks *client.Client) {
 		a, b := serve(t, endpoints...), serve(t, endpoints...)
 		holder, err := locks.Lock(t.Context(), guard)
-		must(t, err)
+		require.NoError(t, err)
 		first, second := start(t, language, a.URL, b.URL), start(t, language, b.URL)
 		for i, p := range []*worker{first, second} {
 			p.tell("lock", guard, "15", "60")
-			await(t, func() bool {
+			require.Eventually(t, 30*time.Second, 5*time.Millisecond, "the worker is in the queue", func() bool {
 				info, err := locks.Inspect(t.Context(), guard)
 				return err == nil && len(info.Waiters) == i+1
 			})
 		}
 		a.CloseClientConnections()
 		a.Listener.Close()
-		must(t, holder.Unlock(t.Context()))
+		require.NoError(t, holder.Unlock(t.Context()))
 		first.hear("ok")
 		first.must("unlock")
 		second.hear("ok")
@@ -163,12 +156,12 @@ func TestLoss(t *testing.T) {
 		p.must("put", "balance", "100")
 		p.tell("lock", guard, "5", "0")
 		p.hear("LockedError")
-		must(t, p.process.Signal(syscall.SIGSTOP))
+		require.NoError(t, p.process.Signal(syscall.SIGSTOP))
 		err := locks.Do(t.Context(), guard, func(ctx context.Context, l *client.Lock) error {
 			_, err := l.KV().Put(ctx, "balance", []byte("90"))
 			return err
 		})
-		must(t, errors.Join(err, p.process.Signal(syscall.SIGCONT)))
+		require.NoError(t, errors.Join(err, p.process.Signal(syscall.SIGCONT)))
 		p.tell("put", "balance", "110")
 		p.hear("LostError")
 		p.tell("unlock")
@@ -228,39 +221,27 @@ for want in "400", "again":
 func TestDocumentation(t *testing.T) {
 	want := 0
 	each(t, func(t *testing.T, language string, endpoints []string, locks *client.Client) {
-		text, err := os.ReadFile("../../docs/" + strings.ToLower(language) + ".md")
-		must(t, err)
-		_, example, _ := strings.Cut(string(text), "```")
+		text := require.File(t, "../../docs/"+strings.ToLower(language)+".md")
+		_, example, _ := strings.Cut(text, "```")
 		_, example, _ = strings.Cut(example, "\n")
 		example, _, _ = strings.Cut(example, "```")
 		example = strings.Replace(example, `from "fencelock"`, `from "../../client/js/fencelock.js"`, 1)
 		cmd := interpreters[language].command(serve(t, endpoints...).URL, append(interpreters[language].eval, example)...)
 		run(t, cmd)
 		want += 10
-		err = locks.Do(t.Context(), guard, func(ctx context.Context, l *client.Lock) error {
+		err := locks.Do(t.Context(), guard, func(ctx context.Context, l *client.Lock) error {
 			balance, err := l.KV().Get(ctx, "balance")
 			if string(balance.Value) != strconv.Itoa(want) {
 				t.Errorf("the balance is %q, want %d", balance.Value, want)
 			}
 			return err
 		})
-		must(t, err)
+		require.NoError(t, err)
 	})
 }
 
 func TestTypesOfPython(t *testing.T) {
 	run(t, exec.Command("mypy", "--strict", "--cache-dir", os.DevNull, "../../client/python/fencelock"))
-}
-
-func await(t testing.TB, holds func() bool) {
-	t.Helper()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for deadline := time.Now().Add(30 * time.Second); !holds(); <-tick.C {
-		if time.Now().After(deadline) {
-			t.Fatal("it did not happen")
-		}
-	}
 }
 
 // database is a database shared by Go and the workers.
@@ -278,7 +259,7 @@ var databases = []database{
 	{sqlfence.MySQL, "mysql", "-- MySQL", "@@innodb_lock_wait_timeout = @@global.innodb_lock_wait_timeout", []string{"Python/pymysql", "Python/MySQLdb", "JavaScript/-"}, func(t testing.TB) (string, string) {
 		dsn := servers.MariaDB(t)
 		cfg, err := mysql.ParseDSN(dsn)
-		must(t, err)
+		require.NoError(t, err)
 		return dsn, strings.Replace(cfg.Addr, ":", ",", 1) + "," + cfg.DBName
 	}},
 	{sqlfence.SQLite, "sqlite", "-- SQLite", "true", []string{"Python/sqlite3", "JavaScript/-"}, func(t testing.TB) (string, string) {
@@ -300,18 +281,17 @@ func TestFencesInDatabases(t *testing.T) {
 // runPublished runs the SQL of docs/fencing.md on one connection.
 func runPublished(t testing.TB, db *sql.DB, beginning string) {
 	t.Helper()
-	text, err := os.ReadFile("../../docs/fencing.md")
-	must(t, err)
-	_, text, found := bytes.Cut(text, []byte("```sql\n"+beginning))
+	text := require.File(t, "../../docs/fencing.md")
+	_, text, found := strings.Cut(text, "```sql\n"+beginning)
 	if !found {
 		t.Fatalf("docs/fencing.md has no SQL that begins with %q", beginning)
 	}
-	block, _, _ := bytes.Cut(text, []byte("```"))
-	_, block, _ = bytes.Cut(block, []byte("\n"))
+	block, _, _ := strings.Cut(text, "```")
+	_, block, _ = strings.Cut(block, "\n")
 	conn, err := db.Conn(t.Context())
-	must(t, err)
+	require.NoError(t, err)
 	defer conn.Close()
-	for statement := range strings.SplitSeq(regexp.MustCompile(` *-- .*`).ReplaceAllString(string(block), ""), ";\n") {
+	for statement := range strings.SplitSeq(regexp.MustCompile(` *-- .*`).ReplaceAllString(block, ""), ";\n") {
 		statement = strings.TrimSpace(statement)
 		if statement == "" {
 			continue
@@ -344,12 +324,12 @@ func testFence(t *testing.T, d database, other string) {
 	dsn, address := d.dsn(t)
 	t.Setenv("PGOPTIONS", "-c lock_timeout=77s -c default_transaction_isolation=serializable")
 	db, err := sql.Open(d.driver, dsn)
-	must(t, err)
+	require.NoError(t, err)
 	defer db.Close()
 	fence, err := sqlfence.New(sqlfence.Config{Dialect: d.dialect})
-	must(t, err)
+	require.NoError(t, err)
 	for _, statement := range []string{"CREATE TABLE accounts (id INT PRIMARY KEY, balance INT)", "CREATE TABLE notes (id INT)"} {
-		must(t, second(db.Exec(statement)))
+		require.NoError(t, second(db.Exec(statement)))
 	}
 	inGo := func(token fencing.Token, statement string) error {
 		return fence.Do(fencing.NewContext(t.Context(), fencing.Sequencer{Lock: guard, Token: token}), db, guard, func(tx *sql.Tx) error {
@@ -362,12 +342,12 @@ func testFence(t *testing.T, d database, other string) {
 		t.Errorf("after the transaction in docs/fencing.md the fence stands at %v, %v; want 1234", highest, err)
 	}
 	err = errors.Join(fence.CreateTable(t.Context(), db), fence.Protect(t.Context(), db, sqlfence.Protection{Table: "accounts", Guard: guard}), inGo(2033, "INSERT INTO accounts VALUES (42, 100)"))
-	must(t, err)
+	require.NoError(t, err)
 	p := start(t, language)
 	transact := func(token, want, statements string) {
 		t.Helper()
 		conn, err := db.Conn(t.Context())
-		must(t, err)
+		require.NoError(t, err)
 		t.Cleanup(func() { conn.Close() })
 		p.db = conn
 		p.tell("transact", string(d.dialect), driver, address, guard+"#"+token, statements)
@@ -387,8 +367,8 @@ func testFence(t *testing.T, d database, other string) {
 	withdraw("2033", "ok")
 	if d.dialect == sqlfence.PostgreSQL { // a commit while the worker waits at the fence causes error 40001
 		tx, err := db.BeginTx(t.Context(), nil)
-		must(t, err)
-		must(t, second(tx.Exec("UPDATE fencelock_fence SET token = token")))
+		require.NoError(t, err)
+		require.NoError(t, second(tx.Exec("UPDATE fencelock_fence SET token = token")))
 		go tx.ExecContext(t.Context(), "DO $$ BEGIN WHILE NOT EXISTS (SELECT FROM pg_locks WHERE NOT granted) LOOP PERFORM pg_sleep(0.01); END LOOP; END $$; COMMIT")
 	}
 	withdraw("2034", "ok")
@@ -396,7 +376,7 @@ func testFence(t *testing.T, d database, other string) {
 		t.Errorf("an overtaken holder in Go: got %v, want ErrStale", err)
 	}
 	stall("2034")
-	must(t, inGo(2035, inGoToo))
+	require.NoError(t, inGo(2035, inGoToo))
 	withdraw("2034", "LostError")
 	stall("4294967295") // differs from the next token only in the high 32 bits
 	withdraw("9223372036854775807", "ok")

@@ -14,6 +14,7 @@ import (
 	"github.com/fencelock/fencelock/client/httpapi"
 	"github.com/fencelock/fencelock/cluster/certs"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // Both clients log in at a server whose certificate is signed by the cluster's own CA. The
@@ -52,13 +53,13 @@ await login("guess").lock("a", () => { throw new Error("a lock with a wrong pass
 `,
 	}
 	dir := t.TempDir()
-	must(t, second(certs.Create(certs.Config{Dir: dir, Hosts: []string{"127.0.0.1"}, Clients: []string{"ann"}})))
+	require.NoError(t, second(certs.Create(certs.Config{Dir: dir, Hosts: []string{"127.0.0.1"}, Clients: []string{"ann"}})))
 	cluster := clustertest.Start(t, 1)
 	enableUsers(t, cluster)
 	for language, program := range programs {
 		t.Run(language, func(t *testing.T) {
 			api, err := httpapi.New(httpapi.Config{Client: client.Config{Endpoints: cluster.Endpoints()}})
-			must(t, err)
+			require.NoError(t, err)
 			defer api.Close()
 			server := httptest.NewUnstartedServer(api)
 			server.Config.ErrorLog = log.New(io.Discard, "", 0) // one client has no certificate at first
@@ -77,19 +78,19 @@ func enableUsers(t *testing.T, cluster *clustertest.Cluster) {
 	t.Helper()
 	etcd, ctx := cluster.Client(t), t.Context()
 	for _, user := range []string{"root", "ann"} {
-		must(t, second(etcd.UserAdd(ctx, user, "secret")))
-		must(t, second(etcd.UserGrantRole(ctx, user, "root")))
+		require.NoError(t, second(etcd.UserAdd(ctx, user, "secret")))
+		require.NoError(t, second(etcd.UserGrantRole(ctx, user, "root")))
 	}
-	must(t, second(etcd.AuthEnable(ctx)))
+	require.NoError(t, second(etcd.AuthEnable(ctx)))
 }
 
 // secure returns the TLS settings of a server that may demand certificates of its clients.
 func secure(t *testing.T, dir string, demand bool) *tls.Config {
 	t.Helper()
 	pair, err := tls.LoadX509KeyPair(filepath.Join(dir, "127.0.0.1.pem"), filepath.Join(dir, "127.0.0.1.key"))
-	must(t, err)
+	require.NoError(t, err)
 	text, err := os.ReadFile(filepath.Join(dir, "ca.pem"))
-	must(t, err)
+	require.NoError(t, err)
 	cfg := &tls.Config{Certificates: []tls.Certificate{pair}, ClientCAs: x509.NewCertPool()}
 	cfg.ClientCAs.AppendCertsFromPEM(text)
 	if demand {
@@ -101,6 +102,6 @@ func secure(t *testing.T, dir string, demand bool) *tls.Config {
 func absolute(t *testing.T, path string) string {
 	t.Helper()
 	path, err := filepath.Abs(path)
-	must(t, err)
+	require.NoError(t, err)
 	return path
 }

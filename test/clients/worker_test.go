@@ -11,6 +11,8 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // interpreter is Debian's, because the drivers are installed for it.
@@ -50,10 +52,10 @@ func start(t testing.TB, language string, endpoints ...string) *worker {
 	cmd := interpreters[language].command(strings.Join(endpoints, ","), interpreters[language].worker)
 	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
-	must(t, err)
+	require.NoError(t, err)
 	out, err := cmd.StdoutPipe()
-	must(t, err)
-	must(t, cmd.Start()) // test/setup.sh installs the interpreters
+	require.NoError(t, err)
+	require.NoError(t, cmd.Start()) // test/setup.sh installs the interpreters
 	t.Cleanup(func() {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
@@ -63,7 +65,7 @@ func start(t testing.TB, language string, endpoints ...string) *worker {
 
 func (p *worker) tell(command ...string) {
 	p.t.Helper()
-	must(p.t, second(fmt.Fprintln(p.in, strings.Join(command, " "))))
+	require.NoError(p.t, second(fmt.Fprintln(p.in, strings.Join(command, " "))))
 }
 
 // hear waits for the answer, which must begin with want, and returns the rest.
@@ -93,14 +95,14 @@ func (p *worker) must(command ...string) string {
 // query runs a statement, and returns its rows in JSON, or its error.
 func (p *worker) query(quoted string) string {
 	var statement string
-	must(p.t, json.Unmarshal([]byte(quoted), &statement))
+	require.NoError(p.t, json.Unmarshal([]byte(quoted), &statement))
 	rows, err := read(p.t.Context(), p.db, statement)
 	answer := map[string]any{"rows": rows}
 	if err != nil {
 		answer = map[string]any{"error": err.Error(), "cause": err}
 	}
 	text, err := json.Marshal(answer)
-	must(p.t, err)
+	require.NoError(p.t, err)
 	return string(text)
 }
 

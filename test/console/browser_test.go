@@ -15,6 +15,8 @@ import (
 
 	"github.com/chromedp/cdproto/emulation"
 	"github.com/chromedp/chromedp"
+
+	"github.com/fencelock/fencelock/test/require"
 )
 
 type browser struct {
@@ -30,7 +32,7 @@ func newBrowser(t testing.TB) *browser {
 	ctx, cancel = chromedp.NewContext(ctx)
 	t.Cleanup(cancel)
 	b := &browser{t, ctx}
-	must(t, chromedp.Do(ctx)) // the browser ends with the context that started it
+	require.NoError(t, chromedp.Do(ctx)) // the browser ends with the context that started it
 	return b
 }
 
@@ -66,9 +68,8 @@ func (b *browser) open(url string) {
 // until waits for a JavaScript condition to hold, even across navigations.
 func (b *browser) until(condition string) {
 	b.Helper()
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for end := time.Now().Add(time.Minute); time.Now().Before(end); <-tick.C {
+	tick := time.Tick(50 * time.Millisecond)
+	for end := time.Now().Add(time.Minute); time.Now().Before(end); <-tick {
 		if held, err := chromedp.Run(b.ctx, chromedp.Evaluate[bool]("!!("+condition+")")); err == nil && held {
 			return
 		}
@@ -84,7 +85,7 @@ func (b *browser) dress(width int64, scheme string) {
 	b.Helper()
 	do(b, chromedp.EmulateViewport(width, 800, chromedp.EmulateScale(2)))
 	media := emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}}
-	must(b, second(chromedp.Call(b.ctx, emulation.SetEmulatedMedia, media)))
+	require.NoError(b, second(chromedp.Call(b.ctx, emulation.SetEmulatedMedia, media)))
 }
 
 // shoot saves a 256-colour screenshot, as used in docs/, if CONSOLE_SHOTS names a
@@ -97,7 +98,7 @@ func (b *browser) shoot(name string) {
 	}
 	b.until(`document.readyState == "complete"`) // without its style sheet, the page has no size
 	shot, err := png.Decode(bytes.NewReader(do(b, chromedp.FullScreenshot(100))))
-	must(b, err)
+	require.NoError(b, err)
 	colours, picture := map[color.Color]uint8{}, image.NewPaletted(shot.Bounds(), nil)
 	for y := range shot.Bounds().Dy() {
 		for x := range shot.Bounds().Dx() {
@@ -112,5 +113,5 @@ func (b *browser) shoot(name string) {
 		}
 	}
 	var text bytes.Buffer
-	must(b, errors.Join((&png.Encoder{CompressionLevel: png.BestCompression}).Encode(&text, picture), os.WriteFile(filepath.Join(folder, "console-"+name+".png"), text.Bytes(), 0o644)))
+	require.NoError(b, errors.Join((&png.Encoder{CompressionLevel: png.BestCompression}).Encode(&text, picture), os.WriteFile(filepath.Join(folder, "console-"+name+".png"), text.Bytes(), 0o644)))
 }

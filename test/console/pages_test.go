@@ -11,6 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // services adds the locks, permits and leaderships of a dozen services.
@@ -34,7 +35,7 @@ func (s *scene) services() {
 	s.claim(s.space.Queue("leaders/billing"), "scheduler-2:901", 6*24*time.Hour, nil, "10.0.4.2:8080")
 	s.claim(s.space.Queue("leaders/cron"), "cron-1:204", 17*time.Hour, nil, "10.0.4.7:8080")
 	s.hold("deploy/search", "mara.k", "Reindex is running, please leave it")
-	must(s, second(s.etcd.Put(s.Context(), s.space.Limit("search/import"), "5")))
+	require.NoError(s, second(s.etcd.Put(s.Context(), s.space.Limit("search/import"), "5")))
 	for i := range 3 {
 		s.claim(s.space.Permits("search/import"), fmt.Sprintf("import-%d:%d", i, 410+i), 14*time.Minute, nil, "")
 	}
@@ -61,14 +62,14 @@ func (s *scene) live(b *browser, url string) {
 	second := make(chan *client.Lock)
 	go func() { second <- lock("ci-runner-11:3310") }()
 	b.until(`document.querySelectorAll(".lanes li").length == 3`)
-	must(s, first.Unlock(s.Context()))
+	require.NoError(s, first.Unlock(s.Context()))
 	broken := (<-second).Sequencer()
 	b.until(`document.querySelector(".reason b").textContent.startsWith("ci-runner-11")`)
 	working, pause := context.WithCancel(s.Context())
 	s.put(s.space.Queue(stuck), "ci-runner-14:2210", 0, map[string]string{"job": "checkout-prod#8812", "by": "anselm"}, "", s.lease(working, 60))
 	s.claim(s.space.Queue(stuck), "ci-runner-09:3317", 0, nil, "")
 	heldFor(12)
-	must(s, s.client("admin").Break(s.Context(), stuck, broken.Token))
+	require.NoError(s, s.client("admin").Break(s.Context(), stuck, broken.Token))
 	s.claim(s.space.Queue(stuck), "release-bot:880", 0, nil, "")
 	b.until(`document.querySelector(".reason b").textContent.startsWith("ci-runner-14")`)
 	heldFor(22)

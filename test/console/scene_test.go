@@ -14,16 +14,10 @@ import (
 	"github.com/fencelock/fencelock/client/httpapi"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 func TestMain(m *testing.M) { clustertest.Main(m) }
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 func second[A any](_ A, err error) error { return err }
 
@@ -39,7 +33,7 @@ func newScene(t *testing.T, members int) *scene {
 	t.Helper()
 	c := clustertest.StartConfig(t, clustertest.Config{Members: members})
 	space, err := keys.NewSpace("")
-	must(t, err)
+	require.NoError(t, err)
 	return &scene{t, c, c.Client(t), space, map[string]clientv3.LeaseID{}}
 }
 
@@ -53,9 +47,9 @@ func (s *scene) listen(breaks bool) *httptest.Server {
 	s.Helper()
 	cfg := client.Config{Endpoints: s.cluster.Endpoints()}
 	pages, err := console.New(console.Config{Client: cfg, Break: breaks, AsMember: func(ctx context.Context) context.Context { return ctx }})
-	must(s, err)
+	require.NoError(s, err)
 	api, err := httpapi.New(httpapi.Config{Client: cfg, Console: pages})
-	must(s, err)
+	require.NoError(s, err)
 	server := httptest.NewServer(api)
 	s.Cleanup(func() {
 		if err := api.Close(); err != nil {
@@ -72,7 +66,7 @@ func (s *scene) listen(breaks bool) *httptest.Server {
 func (s *scene) client(owner string) *client.Client {
 	s.Helper()
 	c, err := client.New(client.Config{Endpoints: s.cluster.Endpoints(), Owner: owner})
-	must(s, err)
+	require.NoError(s, err)
 	s.Cleanup(func() { _ = c.Close() })
 	return c
 }
@@ -92,9 +86,9 @@ func (s *scene) claim(queue, owner string, ago time.Duration, labels map[string]
 func (s *scene) lease(ctx context.Context, ttl int64) clientv3.LeaseID {
 	s.Helper()
 	granted, err := s.etcd.Grant(ctx, ttl)
-	must(s, err)
+	require.NoError(s, err)
 	answers, err := s.etcd.KeepAlive(ctx, granted.ID)
-	must(s, err)
+	require.NoError(s, err)
 	go func() {
 		for range answers {
 		}
@@ -108,13 +102,13 @@ func (s *scene) put(queue, owner string, ago time.Duration, labels map[string]st
 	if value != "" {
 		v.Value = []byte(value)
 	}
-	must(s, second(s.etcd.Put(context.WithoutCancel(s.Context()), keys.ClaimIn(queue, int64(lease), len(queue)), v.Encode(), clientv3.WithLease(lease))))
+	require.NoError(s, second(s.etcd.Put(context.WithoutCancel(s.Context()), keys.ClaimIn(queue, int64(lease), len(queue)), v.Encode(), clientv3.WithLease(lease))))
 }
 
 func (s *scene) hold(name, owner, reason string) {
 	s.Helper()
 	byHand, err := holds.New(s.etcd, "")
-	must(s, err)
+	require.NoError(s, err)
 	defer byHand.Close()
-	must(s, second(byHand.Acquire(s.Context(), holds.Request{Lock: name, TTL: time.Hour, Owner: owner, Reason: reason})))
+	require.NoError(s, second(byHand.Acquire(s.Context(), holds.Request{Lock: name, TTL: time.Hour, Owner: owner, Reason: reason})))
 }

@@ -12,6 +12,8 @@ import (
 
 	"github.com/chromedp/chromedp"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // click clicks an element. It retries if a page update has just replaced the element.
@@ -23,7 +25,7 @@ func (b *browser) click(selector string) {
 	for err != nil && strings.Contains(err.Error(), "Could not find node with given id") {
 		_, err = chromedp.Run(ctx, chromedp.Click(selector))
 	}
-	must(b, err)
+	require.NoError(b, err)
 }
 
 // A page that was opened before the leader failed shows what happens afterwards, and the
@@ -35,7 +37,7 @@ func TestLeaderFails(t *testing.T) {
 	b.until(`document.querySelector("h1").textContent.startsWith("Nothing is locked")`)
 	leader := s.cluster.Leader(t.Context())
 	s.cluster.Kill(leader)
-	must(t, second(s.client("after:1").Lock(t.Context(), "jobs/nightly")))
+	require.NoError(t, second(s.client("after:1").Lock(t.Context(), "jobs/nightly")))
 	b.until(`document.querySelector("tbody .who").innerText == "after:1"`)
 	b.until(`document.querySelector("nav .warn").textContent == "2 of 3 up"`)
 	b.click(`nav a[href$=cluster]`)
@@ -54,7 +56,7 @@ func TestTabsAndLostConnections(t *testing.T) {
 	for range 8 {
 		ctx, cancel := chromedp.NewContext(b.ctx)
 		defer cancel()
-		must(t, chromedp.Do(ctx))
+		require.NoError(t, chromedp.Do(ctx))
 		tab := &browser{t, ctx}
 		tab.open(server.URL + "/console")
 		do(tab, chromedp.Evaluate[bool](`Object.defineProperty(document, "hidden", {value: true}) == document`))
@@ -63,7 +65,7 @@ func TestTabsAndLostConnections(t *testing.T) {
 	b.until(`document.querySelector("h1").textContent.startsWith("Nothing is locked")`)
 	s.claim(s.space.Queue("a"), "ann", 0, nil, "")
 	b.until(`document.querySelector("h1").textContent.startsWith("The only lock is fine")`)
-	must(t, server.Listener.Close())
+	require.NoError(t, server.Listener.Close())
 	server.CloseClientConnections()
 	b.until(`document.querySelector(".lost").textContent.startsWith("Not live: the connection is lost. Showing the state as of ")`)
 	b.shoot("lost")
@@ -113,8 +115,8 @@ func TestBreakAnyHolder(t *testing.T) {
 	s := newScene(t, 1)
 	for _, owner := range []string{"ann:1", "ben:2"} {
 		c := s.client(owner)
-		must(t, second(c.Semaphore("uploads", 5).Acquire(t.Context())))
-		must(t, second(c.LockShared(t.Context(), "prices")))
+		require.NoError(t, second(c.Semaphore("uploads", 5).Acquire(t.Context())))
+		require.NoError(t, second(c.LockShared(t.Context(), "prices")))
 	}
 	s.hold("deploy/search", "ben:2", "Reindex is running")
 	b := newBrowser(t)
@@ -139,18 +141,18 @@ func TestLogin(t *testing.T) {
 	s := newScene(t, 1)
 	address := s.serve(false)
 	ctx := t.Context()
-	must(t, second(s.etcd.UserAdd(ctx, "root", "secret")))
-	must(t, second(s.etcd.UserGrantRole(ctx, "root", "root")))
-	must(t, second(s.etcd.UserAdd(ctx, "mara", "word")))
-	must(t, second(s.etcd.RoleAdd(ctx, "orders")))
-	must(t, second(s.etcd.UserGrantRole(ctx, "mara", "orders")))
+	require.NoError(t, second(s.etcd.UserAdd(ctx, "root", "secret")))
+	require.NoError(t, second(s.etcd.UserGrantRole(ctx, "root", "root")))
+	require.NoError(t, second(s.etcd.UserAdd(ctx, "mara", "word")))
+	require.NoError(t, second(s.etcd.RoleAdd(ctx, "orders")))
+	require.NoError(t, second(s.etcd.UserGrantRole(ctx, "mara", "orders")))
 	for _, prefix := range s.space.Rights("orders/") {
-		must(t, second(s.etcd.RoleGrantPermission(ctx, "orders", prefix, clientv3.GetPrefixRangeEnd(prefix), clientv3.PermissionType(clientv3.PermReadWrite))))
+		require.NoError(t, second(s.etcd.RoleGrantPermission(ctx, "orders", prefix, clientv3.GetPrefixRangeEnd(prefix), clientv3.PermissionType(clientv3.PermReadWrite))))
 	}
 	s.claim(s.space.Queue("orders/eu/1"), "payments:1", 0, nil, "")
 	s.claim(s.space.Queue("orders/eu/1"), "payments:2", 0, nil, "")
 	s.claim(s.space.Queue("billing/payouts"), "payouts:1", 0, nil, "")
-	must(t, second(s.etcd.AuthEnable(ctx)))
+	require.NoError(t, second(s.etcd.AuthEnable(ctx)))
 	defer http.DefaultClient.CloseIdleConnections()
 	resp, err := http.Get(address + "/console")
 	if err != nil || resp.Body.Close() != nil || resp.StatusCode != http.StatusUnauthorized || resp.Header.Get("WWW-Authenticate") == "" {
@@ -193,7 +195,7 @@ func TestManyLocks(t *testing.T) {
 			key := fmt.Sprintf("%s%x-0", s.space.Queue(fmt.Sprintf("orders/%02d/%d", i%50, i)), int64(lease))
 			puts = append(puts, clientv3.OpPut(key, `{"owner":"payments:1","mode":"exclusive"}`, clientv3.WithLease(lease)))
 		}
-		must(t, second(s.etcd.Txn(t.Context()).Then(puts...).Commit()))
+		require.NoError(t, second(s.etcd.Txn(t.Context()).Then(puts...).Commit()))
 	}
 	b := newBrowser(t)
 	address := s.serve(false)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // TestContainers holds one lock through a series of container faults. After each fault
@@ -65,7 +66,7 @@ func (c *containers) wantRefused(t *testing.T, h *holder) {
 	})
 	mustRun(t, c.compose("up", "--no-build", "--detach", "m3")...)
 	id = c.id(t, "m3")
-	eventually(t, "m3 is refused", func() bool {
+	require.Eventually(t, limit, poll, "m3 is refused", func() bool {
 		out, err := run(t.Context(), limit, nil, "sh", "-c", `docker logs "$0" 2>&1`, id)
 		return err == nil && strings.Contains(out, "member replace")
 	})
@@ -97,12 +98,12 @@ func hold(t *testing.T, c *containers) *holder {
 	t.Helper()
 	// Longer than the slowest fault: a full restart with two elections.
 	lockClient, err := client.New(client.Config{Endpoints: c.endpoints(), TTL: time.Minute})
-	must(t, err)
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = lockClient.Close() })
 	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	defer cancel()
 	l, err := lockClient.Lock(ctx, "deploy")
-	must(t, err)
+	require.NoError(t, err)
 	return &holder{containers: c, client: lockClient, lock: l}
 }
 
@@ -138,7 +139,7 @@ func (h *holder) write(t *testing.T, what string, happens func()) {
 func (h *holder) leader(t *testing.T) string {
 	t.Helper()
 	leader := ""
-	eventually(t, "there is a leader", func() bool {
+	require.Eventually(t, limit, poll, "there is a leader", func() bool {
 		for i, endpoint := range h.containers.endpoints() {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 			status, err := h.client.Etcd().Status(ctx, endpoint)
@@ -158,9 +159,9 @@ func (h *holder) release(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	defer cancel()
-	must(t, h.lock.Unlock(ctx))
+	require.NoError(t, h.lock.Unlock(ctx))
 	next, err := h.client.Lock(ctx, "deploy")
-	must(t, err)
+	require.NoError(t, err)
 	if next.Token() <= h.lock.Token() {
 		t.Errorf("got token %v after %v, want a higher one", next.Token(), h.lock.Token())
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/test/port"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 type containers struct {
@@ -27,7 +28,7 @@ func startContainers(t *testing.T, image string) *containers {
 	c.env = []string{"env", "FENCELOCK_IMAGE=" + image}
 	for i := range members {
 		free, err := port.Free()
-		must(t, err)
+		require.NoError(t, err)
 		c.ports = append(c.ports, free)
 		c.env = append(c.env, fmt.Sprintf("M%d_PORT=%d", i+1, free))
 	}
@@ -82,7 +83,7 @@ func inspect(t *testing.T, id, format string) string {
 func (c *containers) awaitHealth(t *testing.T, member string) {
 	t.Helper()
 	id := c.id(t, member)
-	eventually(t, member+" is healthy", func() bool {
+	require.Eventually(t, limit, poll, member+" is healthy", func() bool {
 		return inspect(t, id, "{{.State.Status}} {{.State.Health.Status}}") == "running healthy"
 	})
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 const manifest = "deploy/kubernetes/fencelock.yaml"
@@ -53,9 +54,9 @@ type container struct {
 
 func readStatefulSet(t *testing.T) statefulSet {
 	t.Helper()
-	first, _, _ := strings.Cut(read(t, manifest), "\n---\n")
+	first, _, _ := strings.Cut(require.File(t, top, manifest), "\n---\n")
 	var set statefulSet
-	must(t, yaml.Unmarshal([]byte(first), &set))
+	require.NoError(t, yaml.Unmarshal([]byte(first), &set))
 	return set
 }
 
@@ -63,11 +64,11 @@ func readStatefulSet(t *testing.T) statefulSet {
 func configured(t *testing.T, env []string) cluster.Config {
 	t.Helper()
 	cfg, err := config.Load(config.Sources{Env: env})
-	must(t, err)
+	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	member, err := cfg.Server.Member(ctx)
-	must(t, err)
+	require.NoError(t, err)
 	return member
 }
 
@@ -129,13 +130,13 @@ func verify(t *testing.T, unit string) error {
 	t.Helper()
 	unit = strings.ReplaceAll(unit, "/usr/local/bin/fencelock", "/bin/true")
 	path := filepath.Join(t.TempDir(), "fencelock.service")
-	must(t, os.WriteFile(path, []byte(unit), 0o600))
+	require.NoError(t, os.WriteFile(path, []byte(unit), 0o600))
 	_, err := run(t.Context(), limit, nil, "sh", "-c", `out=$(systemd-analyze verify --recursive-errors=no "$0" 2>&1) && test -z "$out" || { echo "$out"; exit 1; }`, path)
 	return err
 }
 
 func TestSystemdUnit(t *testing.T) {
-	unit := read(t, "deploy/systemd/fencelock.service")
+	unit := require.File(t, top, "deploy/systemd/fencelock.service")
 	if err := verify(t, unit); err != nil {
 		t.Error(err)
 	}
@@ -161,7 +162,7 @@ func TestSystemdExposure(t *testing.T) {
 // The example settings are parsed like any other environment.
 func TestSystemdSettings(t *testing.T) {
 	var env []string
-	for line := range strings.Lines(read(t, "deploy/systemd/fencelock.env")) {
+	for line := range strings.Lines(require.File(t, top, "deploy/systemd/fencelock.env")) {
 		if line = strings.TrimSpace(line); line != "" && !strings.HasPrefix(line, "#") {
 			env = append(env, line)
 		}

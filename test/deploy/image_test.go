@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // engine skips the test if no Docker engine answers or no client is installed.
@@ -52,11 +54,11 @@ func image(t *testing.T) string {
 	base, name := "fencelock-builder:"+suffix, "fencelock:"+suffix
 	// Everything built from the image inherits the label, and can be found by it.
 	label := "fencelock.builder=" + suffix
-	must(t, second(run(t.Context(), limit, builderFiles(t), "docker", "import", "--change=LABEL "+label, "-", base)))
+	require.NoError(t, second(run(t.Context(), limit, builderFiles(t), "docker", "import", "--change=LABEL "+label, "-", base)))
 	t.Cleanup(func() {
 		cleanUp(t, "sh", "-c", `docker rmi --force $(docker images --all --quiet --filter=label="$0")`, label)
 	})
-	must(t, second(run(t.Context(), buildLimit, nil, "docker", "build", "--force-rm", "--build-arg", "BUILD_IMAGE="+base, "--tag", name, top)))
+	require.NoError(t, second(run(t.Context(), buildLimit, nil, "docker", "build", "--force-rm", "--build-arg", "BUILD_IMAGE="+base, "--tag", name, top)))
 	t.Cleanup(func() { cleanUp(t, "docker", "rmi", "--force", name) })
 	return name
 }
@@ -65,23 +67,23 @@ func image(t *testing.T) string {
 func builderFiles(t *testing.T) []byte {
 	t.Helper()
 	shell, err := exec.LookPath("busybox")
-	must(t, err)
+	require.NoError(t, err)
 	program, packages := compile(t)
 	var files bytes.Buffer
 	w := tar.NewWriter(&files)
 	add := func(header tar.Header, content []byte) {
 		header.Size, header.Mode = int64(len(content)), 0o755
-		must(t, w.WriteHeader(&header))
-		must(t, second(w.Write(content)))
+		require.NoError(t, w.WriteHeader(&header))
+		require.NoError(t, second(w.Write(content)))
 	}
-	add(tar.Header{Name: "bin/busybox"}, readAt(t, shell))
+	add(tar.Header{Name: "bin/busybox"}, []byte(require.File(t, shell)))
 	for _, applet := range []string{"sh", "ls", "mkdir", "cp", "test"} {
 		add(tar.Header{Typeflag: tar.TypeSymlink, Name: "bin/" + applet, Linkname: "busybox"}, nil)
 	}
 	add(tar.Header{Name: "usr/local/bin/go"}, []byte(builder))
-	add(tar.Header{Name: "built/fencelock"}, readAt(t, program))
+	add(tar.Header{Name: "built/fencelock"}, []byte(require.File(t, program)))
 	add(tar.Header{Name: "built/packages"}, []byte(packages))
-	must(t, w.Close())
+	require.NoError(t, w.Close())
 	return files.Bytes()
 }
 
@@ -91,7 +93,7 @@ func compile(t *testing.T) (program, packages string) {
 	program = filepath.Join(t.TempDir(), "fencelock")
 	args := strings.Fields(strings.Replace(buildArgs, "/out/fencelock", program, 1))
 	args = append([]string{"env", "CGO_ENABLED=0", "go", args[0], "-C", top}, args[1:]...)
-	must(t, second(run(t.Context(), buildLimit, nil, args...)))
+	require.NoError(t, second(run(t.Context(), buildLimit, nil, args...)))
 	const module = "github.com/fencelock/fencelock/"
 	list := mustRun(t, "go", "list", "-C", top, "-deps", "./cmd/fencelock")
 	for line := range strings.Lines(list + "\n") {
@@ -100,11 +102,4 @@ func compile(t *testing.T) (program, packages string) {
 		}
 	}
 	return program, packages
-}
-
-func readAt(t *testing.T, path string) []byte {
-	t.Helper()
-	content, err := os.ReadFile(path)
-	must(t, err)
-	return content
 }

@@ -8,12 +8,12 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 const (
@@ -21,6 +21,7 @@ const (
 
 	// limit is the timeout for steps whose duration is not under test.
 	limit = time.Minute
+	poll  = 100 * time.Millisecond
 
 	// buildLimit bounds steps that may have to compile the whole program.
 	buildLimit = 10 * time.Minute
@@ -43,36 +44,11 @@ func run(ctx context.Context, within time.Duration, stdin []byte, args ...string
 	return strings.TrimSpace(string(out)), err
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func second[A any](_ A, err error) error { return err }
 
 func mustRun(t *testing.T, args ...string) string {
 	t.Helper()
 	out, err := run(t.Context(), limit, nil, args...)
-	must(t, err)
+	require.NoError(t, err)
 	return out
-}
-
-func eventually(t *testing.T, what string, holds func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(limit)
-	ticker := time.NewTicker(100 * time.Millisecond)
-	defer ticker.Stop()
-	for !holds() {
-		if time.Now().After(deadline) {
-			t.Fatalf("waited %v in vain until %s", limit, what)
-		}
-		<-ticker.C
-	}
-}
-
-func read(t *testing.T, name string) string {
-	t.Helper()
-	return string(readAt(t, filepath.Join(top, name)))
 }

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"sigs.k8s.io/yaml"
+
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // TestPods runs the StatefulSet's containers as a kubelet would: with its exact
@@ -40,7 +42,7 @@ func TestPods(t *testing.T) {
 // backUp runs the pod of the CronJob twice: the second snapshot replaces the first.
 func (p *pods) backUp(t *testing.T) {
 	t.Helper()
-	first, _, _ := strings.Cut(read(t, "deploy/kubernetes/backup/backup.yaml"), "\n---\n")
+	first, _, _ := strings.Cut(require.File(t, top, "deploy/kubernetes/backup/backup.yaml"), "\n---\n")
 	var job struct {
 		Spec struct {
 			JobTemplate struct {
@@ -52,11 +54,9 @@ func (p *pods) backUp(t *testing.T) {
 			}
 		}
 	}
-	must(t, yaml.Unmarshal([]byte(first), &job))
+	require.NoError(t, yaml.Unmarshal([]byte(first), &job))
 	backup, c := t.TempDir(), job.Spec.JobTemplate.Spec.Template.Spec.Containers[0]
-	if err := os.Chmod(backup, 0o777); err != nil { // only Kubernetes has fsGroup
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Chmod(backup, 0o777)) // only Kubernetes has fsGroup
 	args := []string{"docker", "run", "--rm", "--network=" + p.network, "--read-only", "--cap-drop=ALL",
 		"--volume=" + p.secret + ":/tls:ro", "--volume=" + backup + ":/backup"}
 	for _, entry := range c.environment("") {
@@ -82,7 +82,7 @@ func (p *pods) replace(t *testing.T, i int) {
 
 func awaitReady(t *testing.T, id string) {
 	t.Helper()
-	eventually(t, "a pod is ready", func() bool {
+	require.Eventually(t, limit, poll, "a pod is ready", func() bool {
 		out, err := run(t.Context(), limit, nil, "docker", "exec", id, "/fencelock", "health")
 		return err == nil && out == "ready"
 	})
@@ -150,11 +150,9 @@ func secretFiles(t *testing.T, image string, set statefulSet) string {
 	}
 	mustRun(t, command...)
 	for from, to := range map[string]string{"ca.pem": "ca.crt", set.host(0) + ".pem": "tls.crt", set.host(0) + ".key": "tls.key"} {
-		content := readAt(t, filepath.Join(made, from))
-		if err := os.WriteFile(filepath.Join(secret, to), content, 0o644); err != nil { // only Kubernetes has fsGroup
-			t.Fatal(err)
-		}
+		content := []byte(require.File(t, made, from))
+		require.NoError(t, os.WriteFile(filepath.Join(secret, to), content, 0o644)) // only Kubernetes has fsGroup
 	}
-	must(t, os.Chmod(secret, 0o755))
+	require.NoError(t, os.Chmod(secret, 0o755))
 	return secret
 }

@@ -23,6 +23,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/test/chaos/world"
+	"github.com/fencelock/fencelock/test/require"
 	"github.com/fencelock/fencelock/test/testbinary"
 	"github.com/fencelock/fencelock/test/tools"
 )
@@ -48,6 +49,7 @@ const (
 	// limit is the default timeout. Steps take milliseconds; the rest allows for a busy
 	// machine.
 	limit = 30 * time.Second
+	poll  = 5 * time.Millisecond
 
 	// patience is how long to watch a contender that must not get a lock. etcd's own recipe
 	// takes up to 100 ms to get an available one.
@@ -81,7 +83,7 @@ func start(t *testing.T, kind string) server {
 	launch(t, cmd)
 	s := server{client}
 	etcd := s.etcd(t, "")
-	eventually(t, kind+" is ready", func() bool { return second(etcd.Get(soon(t), "k")) == nil })
+	require.Eventually(t, limit, poll, kind+" is ready", func() bool { return second(etcd.Get(soon(t), "k")) == nil })
 	return s
 }
 
@@ -139,15 +141,6 @@ func receive[T any](t *testing.T, from <-chan T) (v T) {
 	return v
 }
 
-func eventually(t *testing.T, what string, holds func() bool) {
-	t.Helper()
-	for deadline, tick := time.Now().Add(limit), time.Tick(5*time.Millisecond); !holds(); <-tick {
-		if time.Now().After(deadline) {
-			t.Fatalf("waited %v in vain until %s", limit, what)
-		}
-	}
-}
-
 func must(t *testing.T, what string, err error) {
 	t.Helper()
 	if err != nil {
@@ -201,5 +194,5 @@ func claimsOf(t *testing.T, etcd *clientv3.Client, name string) []*mvccpb.KeyVal
 
 func awaitQueue(t *testing.T, etcd *clientv3.Client, name string, n int) {
 	t.Helper()
-	eventually(t, fmt.Sprintf("%s has %d claims", name, n), func() bool { return len(claimsOf(t, etcd, name)) == n })
+	require.Eventually(t, limit, poll, fmt.Sprintf("%s has %d claims", name, n), func() bool { return len(claimsOf(t, etcd, name)) == n })
 }

@@ -81,7 +81,7 @@ func beginEtcdctl(t *testing.T, s server, name string) acquire {
 	p := lockWithEtcdctl(t, s, name, leaseTTL)
 	return func(ctx context.Context) (release, error) {
 		context.AfterFunc(ctx, func() { _ = p.Kill() })
-		for tick := time.Tick(5 * time.Millisecond); !strings.HasPrefix(p.Text(), queueOf(name)+"/"); <-tick {
+		for tick := time.Tick(poll); !strings.HasPrefix(p.Text(), queueOf(name)+"/"); <-tick {
 			if !p.Running() {
 				return nil, errors.Join(context.Cause(ctx), errors.New("etcdctl ended: "+p.Text()))
 			}

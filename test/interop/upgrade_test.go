@@ -23,6 +23,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/test/chaos/world"
+	"github.com/fencelock/fencelock/test/require"
 	"github.com/fencelock/fencelock/test/testbinary"
 )
 
@@ -235,7 +236,7 @@ func startLoad(t *testing.T, c *client.Client) *clientLoad {
 func (l *clientLoad) mustGoOn(t *testing.T) {
 	t.Helper()
 	least := l.acknowledged.Load() + 20
-	eventually(t, "the load goes on", func() bool { return l.acknowledged.Load() >= least })
+	require.Eventually(t, limit, poll, "the load goes on", func() bool { return l.acknowledged.Load() >= least })
 }
 
 // A cluster of the last release gets a rolling upgrade while clients update a record
@@ -252,7 +253,7 @@ func TestRollingUpgrade(t *testing.T) {
 			"--listen-client", endpoints[i], "--listen-metrics", "off", "--data-dir", filepath.Join(dir, fmt.Sprint(i))))
 	}
 	mustServe := func(i int) {
-		eventually(t, "a member is ready", func() bool { return strings.Contains(members[i].Text(), "ready name=") })
+		require.Eventually(t, limit, poll, "a member is ready", func() bool { return strings.Contains(members[i].Text(), "ready name=") })
 	}
 	for i := range members {
 		begin(old, i)

@@ -18,6 +18,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 const (
@@ -190,7 +191,7 @@ func semaphore(t *testing.T, etcd *clientv3.Client, a, b *client.Client) {
 		p, _ := b.Semaphore("orders/semaphore", 2).Acquire(context.Background())
 		third <- p
 	}()
-	eventually(t, "the third claim stands in the queue", func() bool {
+	require.Eventually(t, limit, poll, "the third claim stands in the queue", func() bool {
 		resp, err := etcd.Get(soon(t), "fencelock/semaphore/orders/semaphore/@/", clientv3.WithPrefix(), clientv3.WithCountOnly())
 		return err == nil && resp.Count == 3
 	})
@@ -213,7 +214,7 @@ func TestHandOver(t *testing.T) {
 		for i := range took {
 			waiting := goLock(clients[(i+1)%2], when)
 			awaitQueue(t, etcd, when, 2)
-			eventually(t, "the waiter watches", func() bool { return s.watchers(t) >= watchers })
+			require.Eventually(t, limit, poll, "the waiter watches", func() bool { return s.watchers(t) >= watchers })
 			since := time.Now()
 			unlock(t, held)
 			held = receive(t, waiting)

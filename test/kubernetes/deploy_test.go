@@ -18,6 +18,8 @@ import (
 	"k8s.io/client-go/dynamic"
 	"sigs.k8s.io/kustomize/api/krusty"
 	"sigs.k8s.io/kustomize/kyaml/filesys"
+
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // foreign lists the definitions of the kinds that the components use, by module.
@@ -44,15 +46,9 @@ func (s *server) installKinds(t *testing.T, module string, files []string) {
 		t.Fatalf("download %s: %v\n%s", module, err, out)
 	}
 	var downloaded struct{ Dir string }
-	if err := json.Unmarshal(out, &downloaded); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, json.Unmarshal(out, &downloaded))
 	for _, file := range files {
-		text, err := os.ReadFile(filepath.Join(downloaded.Dir, file))
-		if err != nil {
-			t.Fatal(err)
-		}
-		s.apply(t, "", string(text))
+		s.apply(t, "", require.File(t, downloaded.Dir, file))
 	}
 }
 
@@ -61,23 +57,13 @@ func render(t *testing.T, kustomization string) string {
 	t.Helper()
 	dir := t.TempDir()
 	checkout, err := filepath.Abs(top)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Symlink(checkout, filepath.Join(dir, "fencelock")); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(filepath.Join(dir, "kustomization.yaml"), []byte(kustomization), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	require.NoError(t, os.Symlink(checkout, filepath.Join(dir, "fencelock")))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "kustomization.yaml"), []byte(kustomization), 0o600))
 	objects, err := krusty.MakeKustomizer(krusty.MakeDefaultOptions()).Run(filesys.MakeFsOnDisk(), dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	text, err := objects.AsYaml()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return string(text)
 }
 
@@ -93,9 +79,7 @@ func TestManifests(t *testing.T) {
 		"single":    strings.Replace(all, "components:", "components:\n  - fencelock/deploy/kubernetes/single", 1),
 	} {
 		_, err := s.admin().CoreV1().Namespaces().Create(t.Context(), &core.Namespace{ObjectMeta: meta.ObjectMeta{Name: namespace}}, meta.CreateOptions{})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		kustomization = strings.Replace(kustomization, "namespace: fencelock", "namespace: "+namespace, 1)
 		got, want := s.apply(t, namespace, render(t, kustomization)), []string{}
 		for _, objects := range contents {
@@ -108,9 +92,7 @@ func TestManifests(t *testing.T) {
 		}
 	}
 	set, err := s.admin().AppsV1().StatefulSets("single").Get(t.Context(), "fencelock", meta.GetOptions{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	want := []string{"server", "--peers=fencelock-0.fencelock-peers:2380"}
 	if got := set.Spec.Template.Spec.Containers[0]; *set.Spec.Replicas != 1 || !slices.Equal(got.Args, want) || got.Image != "registry.example/fencelock:1" {
 		t.Errorf("one member: got %d of %s with %q, want one with %q", *set.Spec.Replicas, got.Image, got.Args, want)
@@ -123,16 +105,12 @@ func TestManifests(t *testing.T) {
 func (s *server) wantReachable(t *testing.T, from map[string]string) {
 	t.Helper()
 	policy, err := s.admin().NetworkingV1().NetworkPolicies("fencelock").Get(t.Context(), "fencelock", meta.GetOptions{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	var ports []string
 	for _, rule := range policy.Spec.Ingress {
 		for _, peer := range rule.From {
 			namespaces, err := meta.LabelSelectorAsSelector(peer.NamespaceSelector)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if peer.PodSelector == nil && namespaces.Matches(labelset.Set(from)) {
 				ports = append(ports, rule.Ports[0].Port.String())
 			}
@@ -143,13 +121,9 @@ func (s *server) wantReachable(t *testing.T, from map[string]string) {
 	}
 	kind := schema.GroupVersionResource{Group: "cert-manager.io", Version: "v1", Resource: "certificates"}
 	made, err := dynamic.NewForConfigOrDie(s.config(admin)).Resource(kind).Namespace("fencelock").Get(t.Context(), "fencelock-tls", meta.GetOptions{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	names, _, err := unstructured.NestedStringSlice(made.Object, "spec", "dnsNames")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, name := range []string{"fencelock-0.fencelock-peers.fencelock", "fencelock-2.fencelock-peers.fencelock", "fencelock.fencelock"} {
 		if err := (&x509.Certificate{DNSNames: names}).VerifyHostname(name); err != nil {
 			t.Error(err)

@@ -4,6 +4,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/fencelock/fencelock/test/require"
 )
 
 const document = "docs/kubernetes.md"
@@ -11,7 +13,7 @@ const document = "docs/kubernetes.md"
 func blocks(t testing.TB, language string) []string {
 	t.Helper()
 	var found []string
-	for _, block := range strings.Split(readFile(t, document), "```"+language+"\n")[1:] {
+	for _, block := range strings.Split(require.File(t, top, document), "```"+language+"\n")[1:] {
 		code, _, _ := strings.Cut(block, "```")
 		found = append(found, code)
 	}
@@ -33,10 +35,10 @@ func block(t testing.TB, with string) string {
 // The document's Go code appears verbatim in these tests.
 func TestDocument(t *testing.T) {
 	files, err := filepath.Glob("*_test.go")
-	must(t, err)
+	require.NoError(t, err)
 	var tests strings.Builder
 	for _, file := range files {
-		tests.WriteString(readFile(t, filepath.Join("test/kubernetes", file)))
+		tests.WriteString(require.File(t, top, "test/kubernetes", file))
 	}
 	code := blocks(t, "go")
 	if len(code) == 0 {

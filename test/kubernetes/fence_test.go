@@ -18,6 +18,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kubefence"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 type write struct {
@@ -101,7 +102,7 @@ func TestStatus(t *testing.T) {
 		`{"apiVersion":"apps/v1","kind":"Deployment","spec":{` + podSpec + `}}`,
 	} {
 		o := &unstructured.Unstructured{}
-		must(t, o.UnmarshalJSON([]byte(object)))
+		require.NoError(t, o.UnmarshalJSON([]byte(object)))
 		t.Run(o.GetKind(), func(t *testing.T) {
 			c := s.dynamic(t, s.operator, o.GroupVersionKind().Group, strings.ToLower(o.GetKind())+"s")
 			o.SetGenerateName("status-")
@@ -129,9 +130,9 @@ func TestScale(t *testing.T) {
 	s := api(t)
 	c := s.dynamic(t, s.operator, "apps", "deployments")
 	o := &unstructured.Unstructured{}
-	must(t, o.UnmarshalJSON([]byte(`{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"generateName":"scaled-"},"spec":{`+podSpec+`}}`)))
+	require.NoError(t, o.UnmarshalJSON([]byte(`{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"generateName":"scaled-"},"spec":{`+podSpec+`}}`)))
 	made, err := c.Create(under(t.Context(), "ledgers", 30), o, meta.CreateOptions{})
-	must(t, err)
+	require.NoError(t, err)
 	scale := func(c dynamic.ResourceInterface, ctx context.Context) error {
 		_, err := c.Patch(ctx, made.GetName(), types.MergePatchType, []byte(`{"spec":{"replicas":3}}`), meta.PatchOptions{}, "scale")
 		return err
@@ -151,7 +152,7 @@ func TestCopiedAnnotations(t *testing.T) {
 	made := map[string]*unstructured.Unstructured{}
 	for _, kind := range []string{"Deployment", "ReplicaSet"} {
 		o := &unstructured.Unstructured{}
-		must(t, o.UnmarshalJSON(fmt.Appendf(nil, `{"apiVersion":"apps/v1","kind":%q,"metadata":{"generateName":"copied-",
+		require.NoError(t, o.UnmarshalJSON(fmt.Appendf(nil, `{"apiVersion":"apps/v1","kind":%q,"metadata":{"generateName":"copied-",
 			"annotations":{%q:"ledgers#30 %s"}},"spec":{%s}}`, kind, kubefence.Annotation, operator, podSpec)))
 		var err error
 		if made[kind], err = s.dynamic(t, admin, "apps", strings.ToLower(kind)+"s").Create(t.Context(), o, meta.CreateOptions{}); err != nil {
@@ -182,7 +183,7 @@ func TestCopiedAnnotations(t *testing.T) {
 func TestOthers(t *testing.T) {
 	s := api(t)
 	c, others, name := s.configMaps(t, s.operator), s.configMaps(t, admin), s.newAccount(t)
-	must(t, setBalance(under(t.Context(), "accounts/42", 34), c, name, "1"))
+	require.NoError(t, setBalance(under(t.Context(), "accounts/42", 34), c, name, "1"))
 	for lock, ctx := range map[string]context.Context{"none": t.Context(), "another": under(t.Context(), "accounts/43", 99)} {
 		if err := setBalance(ctx, others, name, lock); err != nil {
 			t.Errorf("under a sequencer of %s: %v", lock, err)
@@ -220,7 +221,7 @@ func TestOthers(t *testing.T) {
 func TestClusterScope(t *testing.T) {
 	c := kubernetes.NewForConfigOrDie(api(t).fenced(t, admin)).CoreV1().Namespaces()
 	ns, err := c.Create(under(t.Context(), "tenants", 30), &core.Namespace{ObjectMeta: meta.ObjectMeta{GenerateName: "tenant-"}}, meta.CreateOptions{})
-	must(t, err)
+	require.NoError(t, err)
 	patch := func(manager, annotation string) write {
 		return write{"patch by " + manager, func(ctx context.Context) error {
 			text := fmt.Appendf(nil, `{"metadata":{"labels":{"x":"%d"},"annotations":{%s}}}`, rand.Int32(), annotation)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kubefence"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // Labels fence an object that nobody has written to under a sequencer.
@@ -80,9 +81,7 @@ func finalizers(t *testing.T, s *server) {
 	for i := range 3 {
 		cm, err := s.admin().CoreV1().ConfigMaps("default").Create(t.Context(), &core.ConfigMap{ObjectMeta: meta.ObjectMeta{
 			GenerateName: "kept-", Labels: map[string]string{"kept": "yes"}, Finalizers: []string{"example.com/clean-up"}}}, meta.CreateOptions{})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		names = append(names, cm.Name)
 		patches = append(patches, write{fmt.Sprint("patch of ", i), func(ctx context.Context) error { return setBalance(ctx, c, cm.Name, "1") }})
 		ends = append(ends, write{fmt.Sprint("end of ", i), func(ctx context.Context) error {
@@ -113,6 +112,6 @@ func finalizers(t *testing.T, s *server) {
 	pods := kubernetes.NewForConfigOrDie(s.fenced(t, s.operator)).CoreV1().Pods("default")
 	pod, err := pods.Create(under(t.Context(), "accounts/42", 33), &core.Pod{ObjectMeta: meta.ObjectMeta{GenerateName: "pod-"},
 		Spec: core.PodSpec{Containers: []core.Container{{Name: "c", Image: "i"}}}}, meta.CreateOptions{})
-	must(t, err)
+	require.NoError(t, err)
 	a.want(nil, 34, write{"delete of a pod", func(ctx context.Context) error { return pods.Delete(ctx, pod.Name, meta.DeleteOptions{}) }})
 }

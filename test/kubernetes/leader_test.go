@@ -19,6 +19,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kubefence"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 const lockTTL = 5 * time.Second
@@ -47,7 +48,7 @@ func (s *server) child(t testing.TB, as string, env ...string) child {
 	cmd.Stderr = os.Stderr
 	in, errIn := cmd.StdinPipe()
 	out, errOut := cmd.StdoutPipe()
-	must(t, errors.Join(errIn, errOut, cmd.Start()))
+	require.NoError(t, errors.Join(errIn, errOut, cmd.Start()))
 	t.Cleanup(func() {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
@@ -122,19 +123,19 @@ func pausedLeader(t *testing.T, fenced, crossing bool, want string) {
 	if got := a.line(t); got != "read 100" {
 		t.Fatalf("the first leader: %s", got)
 	}
-	must(t, a.Process.Signal(syscall.SIGSTOP))
+	require.NoError(t, a.Process.Signal(syscall.SIGSTOP))
 	wake := func() {
 		fmt.Fprintln(a.in)
-		must(t, a.Process.Signal(syscall.SIGCONT))
+		require.NoError(t, a.Process.Signal(syscall.SIGCONT))
 		if got := a.line(t); strings.Contains(got, fencing.ErrStale.Error()) != fenced {
 			t.Errorf("the first leader's late write: %s", got)
 		}
 	}
 	locks, err := s.locks()
-	must(t, err)
+	require.NoError(t, err)
 	defer locks.Close()
 	l, err := locks.Lock(t.Context(), name)
-	must(t, err)
+	require.NoError(t, err)
 	cfg := s.config(s.operator)
 	if fenced {
 		cfg = s.fenced(t, s.operator)
@@ -146,12 +147,12 @@ func pausedLeader(t *testing.T, fenced, crossing bool, want string) {
 	if crossing {
 		wake()
 	}
-	must(t, setBalance(ctx, maps, name, "120"))
+	require.NoError(t, setBalance(ctx, maps, name, "120"))
 	if !crossing {
 		wake()
 	}
 	cm, err := maps.Get(t.Context(), name, meta.GetOptions{})
-	must(t, err)
+	require.NoError(t, err)
 	if got := cm.Data["balance"]; got != want {
 		t.Errorf("in the end: got %s, want %s", got, want)
 	}

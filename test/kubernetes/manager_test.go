@@ -25,6 +25,7 @@ import (
 	fencelock "github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kubefence"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // newManager returns a manager that cannot overwrite what a later leader has written.
@@ -121,12 +122,12 @@ func TestManager(t *testing.T) {
 				t.Fatalf("the first leader: %s", got)
 			}
 			b := start()
-			must(t, a.Process.Signal(syscall.SIGSTOP))
+			require.NoError(t, a.Process.Signal(syscall.SIGSTOP))
 			var overtaken int // b has written from this resourceVersion on
 			if got := b.line(t); !scan(got, &overtaken) {
 				t.Fatalf("the second leader: %s", got)
 			}
-			must(t, a.Process.Signal(syscall.SIGCONT))
+			require.NoError(t, a.Process.Signal(syscall.SIGCONT))
 			late, refused, version := 0, 0, 0
 			for {
 				line, err := a.lines.ReadString('\n')
@@ -161,14 +162,14 @@ func TestTerms(t *testing.T) {
 	name, last := s.newAccount(t), fencing.Token(0)
 	term := func() *kubefence.Lease {
 		l, err := kubefence.NewLease(t.Context(), s.config(s.operator), "default", name)
-		must(t, err)
+		require.NoError(t, err)
 		return l
 	}
 	var before *kubefence.Lease
 	for i := range 3 {
 		l := term()
 		record := resourcelock.LeaderElectionRecord{HolderIdentity: l.Identity(), LeaseDurationSeconds: 15}
-		must(t, l.Create(t.Context(), record))
+		require.NoError(t, l.Create(t.Context(), record))
 		if got := l.Sequencer(); got.Lock != "default/"+name || got.Token <= last {
 			t.Errorf("term %d: got %v, want a token above %v", i, got, last)
 		}
@@ -186,7 +187,7 @@ func TestTerms(t *testing.T) {
 			}
 		}
 		before = l
-		must(t, leases.Delete(t.Context(), name, meta.DeleteOptions{}))
+		require.NoError(t, leases.Delete(t.Context(), name, meta.DeleteOptions{}))
 		if err := l.Create(t.Context(), record); !errors.Is(err, kubefence.ErrOver) {
 			t.Errorf("created again: %v", err)
 		}
@@ -197,7 +198,7 @@ func TestTerms(t *testing.T) {
 func TestRelease(t *testing.T) {
 	s := api(t)
 	locks, err := s.locks()
-	must(t, err)
+	require.NoError(t, err)
 	defer locks.Close()
 	name := s.newAccount(t)
 	lease := func() (termLock, error) {
@@ -208,7 +209,7 @@ func TestRelease(t *testing.T) {
 		var last fencing.Token
 		for range 2 {
 			lock, err := newLock()
-			must(t, err)
+			require.NoError(t, err)
 			ctx, stop := context.WithCancel(t.Context())
 			leaderelection.RunOrDie(ctx, leaderelection.LeaderElectionConfig{
 				Lock: lock, LeaseDuration: time.Hour, RenewDeadline: time.Minute, RetryPeriod: retryPeriod, ReleaseOnCancel: true,
@@ -231,17 +232,17 @@ type termLock interface {
 func TestLostElection(t *testing.T) {
 	s := api(t)
 	locks, err := s.locks()
-	must(t, err)
+	require.NoError(t, err)
 	defer locks.Close()
 	opts := ctrl.Options{LeaderElectionID: "lost-election", Metrics: metricsserver.Options{BindAddress: "0"}}
 	mgr, err := newQueuedManager(t.Context(), s.config(s.operator), opts, locks)
-	must(t, err)
+	require.NoError(t, err)
 	ended := make(chan error, 1)
 	go func() { ended <- mgr.Start(t.Context()) }()
 	<-mgr.Elected()
 	lock, err := locks.Inspect(t.Context(), "default/lost-election")
-	must(t, err)
-	must(t, locks.Break(t.Context(), lock.Name, lock.Holders[0].Token))
+	require.NoError(t, err)
+	require.NoError(t, locks.Break(t.Context(), lock.Name, lock.Holders[0].Token))
 	select {
 	case err := <-ended:
 		if err == nil {

@@ -24,6 +24,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kubefence"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 func under(ctx context.Context, lock string, token int64) context.Context {
@@ -33,7 +34,7 @@ func under(ctx context.Context, lock string, token int64) context.Context {
 func (s *server) fenced(t testing.TB, token string) *rest.Config {
 	t.Helper()
 	cfg := s.config(token)
-	must(t, kubefence.Wrap(t.Context(), cfg, nil))
+	require.NoError(t, kubefence.Wrap(t.Context(), cfg, nil))
 	return cfg
 }
 
@@ -47,7 +48,7 @@ func (s *server) newAccount(t testing.TB) string {
 	t.Helper()
 	cm, err := s.admin().CoreV1().ConfigMaps("default").Create(t.Context(),
 		&core.ConfigMap{ObjectMeta: metav1.ObjectMeta{GenerateName: "account-"}, Data: map[string]string{"balance": "100"}}, metav1.CreateOptions{})
-	must(t, err)
+	require.NoError(t, err)
 	return cm.Name
 }
 

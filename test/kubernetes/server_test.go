@@ -26,6 +26,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/require"
 	"github.com/fencelock/fencelock/test/tools"
 )
 
@@ -89,7 +90,7 @@ func build() (string, error) {
 // start runs the server, and installs the fence and the operator's account.
 func (s *server) start(t testing.TB, flags ...string) {
 	t.Helper()
-	must(t, errors.Join(s.runMember(t), s.run(t, flags...)))
+	require.NoError(t, errors.Join(s.runMember(t), s.run(t, flags...)))
 	s.awaitReady(t)
 	s.install(t)
 	s.awaitFence(t)
@@ -100,7 +101,7 @@ func (s *server) sibling(t testing.TB) *server {
 	t.Helper()
 	second := &server{dir: s.dir, endpoint: s.endpoint, operator: s.operator}
 	t.Cleanup(second.stop)
-	must(t, second.run(t))
+	require.NoError(t, second.run(t))
 	second.awaitReady(t)
 	second.awaitFence(t)
 	return second
@@ -200,13 +201,13 @@ func (s *server) awaitReady(t testing.TB) {
 // install does what docs/kubernetes.md says, for a service account named operator.
 func (s *server) install(t testing.TB) {
 	t.Helper()
-	for _, document := range strings.Split(readFile(t, "deploy/kubernetes/fence.yaml"), "\n---\n") {
+	for _, document := range strings.Split(require.File(t, top, "deploy/kubernetes/fence.yaml"), "\n---\n") {
 		if !s.older || !strings.Contains(document, "kind: MutatingAdmissionPolicy") {
 			s.apply(t, "default", document)
 		}
 	}
 	s.apply(t, "default", block(t, "verbs: [impersonate]"))
-	s.apply(t, "default", readFile(t, "test/kubernetes/testdata/ledgers.yaml"))
+	s.apply(t, "default", require.File(t, top, "test/kubernetes/testdata/ledgers.yaml"))
 	s.operator = s.account(t, "operator")
 }
 
@@ -214,9 +215,9 @@ func (s *server) install(t testing.TB) {
 func (s *server) account(t testing.TB, name string) string {
 	t.Helper()
 	accounts := s.admin().CoreV1().ServiceAccounts("default")
-	must(t, second(accounts.Create(t.Context(), &core.ServiceAccount{ObjectMeta: meta.ObjectMeta{Name: name}}, meta.CreateOptions{})))
+	require.NoError(t, second(accounts.Create(t.Context(), &core.ServiceAccount{ObjectMeta: meta.ObjectMeta{Name: name}}, meta.CreateOptions{})))
 	token, err := accounts.CreateToken(t.Context(), name, &authentication.TokenRequest{}, meta.CreateOptions{})
-	must(t, err)
+	require.NoError(t, err)
 	return token.Status.Token
 }
 
@@ -238,9 +239,7 @@ func (s *server) awaitFence(t testing.TB) {
 func eventually(t testing.TB, what string, holds func() error) {
 	t.Helper()
 	deadline := time.Now().Add(startup)
-	ticker := time.NewTicker(50 * time.Millisecond)
-	defer ticker.Stop()
-	for {
+	for tick := time.Tick(50 * time.Millisecond); ; <-tick {
 		err := holds()
 		if err == nil {
 			return
@@ -248,22 +247,7 @@ func eventually(t testing.TB, what string, holds func() error) {
 		if time.Now().After(deadline) {
 			t.Fatalf("waited %v in vain until %s: %v", startup, what, err)
 		}
-		<-ticker.C
-	}
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
 	}
 }
 
 func second[A any](_ A, err error) error { return err }
-
-func readFile(t testing.TB, name string) string {
-	t.Helper()
-	text, err := os.ReadFile(filepath.Join(top, name))
-	must(t, err)
-	return string(text)
-}

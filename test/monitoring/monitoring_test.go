@@ -24,6 +24,7 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/certs"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/require"
 	"github.com/fencelock/fencelock/test/skip"
 )
 
@@ -36,17 +37,17 @@ func scraped(t *testing.T) map[string]bool {
 	t.Helper()
 	dir := t.TempDir()
 	_, err := certs.Create(certs.Config{Dir: dir, Hosts: []string{"127.0.0.1"}})
-	must(t, err)
+	require.NoError(t, err)
 	c := clustertest.StartConfig(t, clustertest.Config{Edit: func(_ int, cfg *cluster.Config) {
 		cfg.ListenMetrics = "127.0.0.1:0"
 		cfg.PeerTLS = cluster.TLS{CertFile: dir + "/127.0.0.1.pem", KeyFile: dir + "/127.0.0.1.key", CAFile: dir + "/ca.pem"}
 	}})
 	resp, err := http.Get("http://" + c.Members[0].MetricsAddr() + "/metrics")
-	must(t, err)
+	require.NoError(t, err)
 	defer http.DefaultClient.CloseIdleConnections()
 	defer resp.Body.Close()
 	text, err := io.ReadAll(resp.Body)
-	must(t, err)
+	require.NoError(t, err)
 	own := prometheus.NewRegistry()
 	own.MustRegister(metrics.New())
 	client := httptest.NewRecorder()
@@ -58,25 +59,11 @@ func scraped(t *testing.T) map[string]bool {
 	return names
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
-func read(t *testing.T, name string) []byte {
-	t.Helper()
-	text, err := os.ReadFile(filepath.Join(deploy, name))
-	must(t, err)
-	return text
-}
-
-func fill(t *testing.T, files map[string][]byte) (dir string) {
+func fill(t *testing.T, files map[string]string) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
 	for name, text := range files {
-		must(t, os.WriteFile(filepath.Join(dir, name), text, 0o600))
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
 	}
 	return dir
 }
@@ -85,7 +72,7 @@ func fill(t *testing.T, files map[string][]byte) (dir string) {
 func TestMetricsExist(t *testing.T) {
 	names := scraped(t)
 	for _, file := range []string{"prometheus/alerts.yaml", "grafana/fencelock.json"} {
-		asked := regexp.MustCompile(`\b(fencelock|etcd|go|process|grpc)_[a-z_]+`).FindAllString(string(read(t, file)), -1)
+		asked := regexp.MustCompile(`\b(fencelock|etcd|go|process|grpc)_[a-z_]+`).FindAllString(require.File(t, deploy, file), -1)
 		if len(asked) < 10 {
 			t.Errorf("%s asks for %q, want more", file, asked)
 		}
@@ -116,8 +103,8 @@ func TestAlerts(t *testing.T) {
 			t.Errorf("promtool %s: %v\n%s", kind, err, out)
 		}
 	}
-	tests := string(read(t, "prometheus/alerts_test.yaml"))
-	for _, found := range regexp.MustCompile("(?m)- alert: (.*)$").FindAllStringSubmatch(string(read(t, "prometheus/alerts.yaml")), -1) {
+	tests := require.File(t, deploy, "prometheus/alerts_test.yaml")
+	for _, found := range regexp.MustCompile("(?m)- alert: (.*)$").FindAllStringSubmatch(require.File(t, deploy, "prometheus/alerts.yaml"), -1) {
 		if strings.Count(tests, "alertname: "+found[1]) < 2 {
 			t.Errorf("alert %s: has no test that it fires, and that it does not", found[1])
 		}
@@ -126,8 +113,8 @@ func TestAlerts(t *testing.T) {
 
 // Promtool's tests can fail: rules that never fire do not pass.
 func TestAlertsCanFail(t *testing.T) {
-	rules := regexp.MustCompile("expr: .*").ReplaceAll(read(t, "prometheus/alerts.yaml"), []byte("expr: vector(0) > 1"))
-	dir := fill(t, map[string][]byte{"alerts.yaml": rules, "alerts_test.yaml": read(t, "prometheus/alerts_test.yaml")})
+	rules := regexp.MustCompile("expr: .*").ReplaceAllString(require.File(t, deploy, "prometheus/alerts.yaml"), "expr: vector(0) > 1")
+	dir := fill(t, map[string]string{"alerts.yaml": rules, "alerts_test.yaml": require.File(t, deploy, "prometheus/alerts_test.yaml")})
 	if out, err := promtool(t, dir, "test", "rules", "alerts_test.yaml"); err == nil {
 		t.Errorf("rules that never fire pass:\n%s", out)
 	}
@@ -188,12 +175,12 @@ func TestScrapedAsTheJobOfTheAlerts(t *testing.T) {
 
 	// Debian's Prometheus cannot query Kubernetes: it gets the manifest's pods from a file.
 	var set struct{ Spec struct{ Template pod } }
-	manifest, _, _ := bytes.Cut(read(t, "kubernetes/fencelock.yaml"), []byte("\n---\n"))
-	must(t, yaml.Unmarshal(manifest, &set))
+	manifest, _, _ := strings.Cut(require.File(t, deploy, "kubernetes/fencelock.yaml"), "\n---\n")
+	require.NoError(t, yaml.Unmarshal([]byte(manifest), &set))
 	pods, err := json.Marshal(set.Spec.Template.targets("fencelock-0", "locks"))
-	must(t, err)
-	config := bytes.Replace(read(t, "prometheus/kubernetes.yaml"), []byte("kubernetes_sd_configs: [{role: pod}]"), []byte("file_sd_configs: [{files: [pods.json]}]"), 1)
-	dir := fill(t, map[string][]byte{"pods.json": pods, "kubernetes.yaml": config, "alerts.yaml": read(t, "prometheus/alerts.yaml")})
+	require.NoError(t, err)
+	config := strings.Replace(require.File(t, deploy, "prometheus/kubernetes.yaml"), "kubernetes_sd_configs: [{role: pod}]", "file_sd_configs: [{files: [pods.json]}]", 1)
+	dir := fill(t, map[string]string{"pods.json": string(pods), "kubernetes.yaml": config, "alerts.yaml": require.File(t, deploy, "prometheus/alerts.yaml")})
 	if got, want := fmt.Sprint(scrapes(t, dir, "kubernetes.yaml")), "[10.0.0.1:2381 fencelock fencelock-0 locks]"; got != want {
 		t.Errorf("pods: scrapes %s, want %s", got, want)
 	}

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
+
+	"github.com/fencelock/fencelock/test/require"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -29,22 +31,15 @@ type end struct {
 func pair(t *testing.T) (p *Proxy, client, server end) {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
+	require.NoError(t, err)
 	t.Cleanup(func() { listener.Close() })
 	p = New(t, listener.Addr().String())
 	conn, err := net.Dial("tcp", p.Addr())
-	must(t, err)
+	require.NoError(t, err)
 	accepted, err := listener.Accept()
-	must(t, err)
+	require.NoError(t, err)
 	t.Cleanup(func() { conn.Close(); accepted.Close() })
 	return p, end{t, conn.(*net.TCPConn)}, end{t, accepted.(*net.TCPConn)}
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 func (e end) sends(text string) {
@@ -80,7 +75,7 @@ func (e end) awaits(wait func(context.Context, int64) error, n int) {
 	e.Helper()
 	ctx, cancel := context.WithTimeout(e.Context(), patient)
 	defer cancel()
-	must(e.T, wait(ctx, int64(n)))
+	require.NoError(e.T, wait(ctx, int64(n)))
 }
 
 // What each fault lets through, and what arrives when it ends: everything that was held,

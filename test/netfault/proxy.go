@@ -37,6 +37,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // Proxy is one listening address and its connections. It is safe for concurrent use.
@@ -76,9 +78,7 @@ type faults struct {
 func New(t testing.TB, target string) *Proxy {
 	t.Helper()
 	p, err := Listen("127.0.0.1:0", target)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() {
 		if err := p.Close(); err != nil {
 			t.Error(err)

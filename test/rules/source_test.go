@@ -14,6 +14,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // source is one Go file of this module or of a module nested in it.
@@ -28,9 +30,7 @@ func parse(t *testing.T, path, text string) source {
 	t.Helper()
 	fset := token.NewFileSet()
 	file, err := parser.ParseFile(fset, path, text, parser.ParseComments)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return source{path, text, fset, file}
 }
 
@@ -125,7 +125,7 @@ func loadSources(t *testing.T) (sources []source) {
 			return filepath.SkipDir
 		}
 		if !entry.IsDir() && filepath.Ext(name) == ".go" {
-			sources = append(sources, parse(t, strings.TrimPrefix(filepath.ToSlash(file), root+"/"), readFile(t, file)))
+			sources = append(sources, parse(t, strings.TrimPrefix(filepath.ToSlash(file), root+"/"), require.File(t, file)))
 		}
 		return err
 	})
@@ -135,19 +135,10 @@ func loadSources(t *testing.T) (sources []source) {
 	return sources
 }
 
-func readFile(t *testing.T, elem ...string) string {
-	t.Helper()
-	text, err := os.ReadFile(filepath.Join(elem...))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(text)
-}
-
 // readIgnored parses the subset of .gitignore used here: names and wildcards.
 func readIgnored(t *testing.T) func(name string) bool {
 	t.Helper()
-	patterns := strings.Fields(readFile(t, root, ".gitignore"))
+	patterns := strings.Fields(require.File(t, root, ".gitignore"))
 	return func(name string) bool {
 		return slices.ContainsFunc(patterns, func(pattern string) bool {
 			ok, _ := path.Match(strings.Trim(pattern, "/"), name)
@@ -249,9 +240,7 @@ var topLevel = []string{
 
 func TestTree(t *testing.T) {
 	entries, err := os.ReadDir(root)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	ignored := readIgnored(t)
 	for _, entry := range entries {
 		if name := entry.Name(); !ignored(name) && !slices.Contains(topLevel, name) {
@@ -262,9 +251,9 @@ func TestTree(t *testing.T) {
 
 // The examples in README.md and docs/go.md are tested verbatim.
 func TestExamples(t *testing.T) {
-	tested := readFile(t, root, "client/readme_test.go") + readFile(t, root, "docs/examples/payments/main.go") + readFile(t, root, "docs/examples/payments/payments_test.go")
+	tested := require.File(t, root, "client/readme_test.go") + require.File(t, root, "docs/examples/payments/main.go") + require.File(t, root, "docs/examples/payments/payments_test.go")
 	for _, page := range []string{"README.md", "docs/go.md"} {
-		text := readFile(t, root, page)
+		text := require.File(t, root, page)
 		if page == "README.md" && strings.Count(text, "\n") > 200 {
 			t.Error("README.md has more than 200 lines")
 		}
@@ -283,16 +272,16 @@ func TestExamples(t *testing.T) {
 // CHANGELOG.md begins with this version, and docs/fencing.md has a heading for every
 // problem document, whose type is a URL there.
 func TestPagesFollowTheSource(t *testing.T) {
-	version := regexp.MustCompile(`const release = "(.*)"`).FindStringSubmatch(readFile(t, root, "cmd/internal/cli/version.go"))
-	if _, changes, _ := strings.Cut(readFile(t, root, "CHANGELOG.md"), "\n## "); len(version) < 2 || !strings.HasPrefix(changes, version[1]) {
+	version := regexp.MustCompile(`const release = "(.*)"`).FindStringSubmatch(require.File(t, root, "cmd/internal/cli/version.go"))
+	if _, changes, _ := strings.Cut(require.File(t, root, "CHANGELOG.md"), "\n## "); len(version) < 2 || !strings.HasPrefix(changes, version[1]) {
 		t.Errorf("version.go says %q, and CHANGELOG.md begins with %.20q", version, changes)
 	}
-	problems := regexp.MustCompile(`\{fencing\.Err\w+, "([a-z-]+)"`).FindAllStringSubmatch(readFile(t, root, "fencing/httpfence/problem.go"), -1)
+	problems := regexp.MustCompile(`\{fencing\.Err\w+, "([a-z-]+)"`).FindAllStringSubmatch(require.File(t, root, "fencing/httpfence/problem.go"), -1)
 	if len(problems) == 0 {
 		t.Error("found no problems in fencing/httpfence/problem.go: does this test still read it right?")
 	}
 	for _, p := range problems {
-		if !strings.Contains(readFile(t, root, "docs/fencing.md"), "\n### "+p[1]+"\n") {
+		if !strings.Contains(require.File(t, root, "docs/fencing.md"), "\n### "+p[1]+"\n") {
 			t.Errorf("docs/fencing.md has no heading for the problem %s", p[1])
 		}
 	}

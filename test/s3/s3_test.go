@@ -25,6 +25,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/s3fence"
 	"github.com/fencelock/fencelock/fencing/s3fence/s3test"
+	"github.com/fencelock/fencelock/test/require"
 	"github.com/fencelock/fencelock/test/tools"
 )
 
@@ -97,15 +98,8 @@ func each(t *testing.T, test func(t *testing.T, c *cut, o *s3fence.Object)) {
 func open(t *testing.T, store s3fence.Store) *s3fence.Object {
 	t.Helper()
 	o, err := s3fence.New(s3fence.Config{Store: store, Key: key, Guard: guard})
-	must(t, err)
+	require.NoError(t, err)
 	return o
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 func write(t *testing.T, o *s3fence.Object, text string) {
@@ -154,7 +148,7 @@ func TestLateDuplicate(t *testing.T) {
 		write(t, o, "b")
 		write(t, o, "a")
 		answer, err := c.RoundTripper.RoundTrip(kept)
-		must(t, err)
+		require.NoError(t, err)
 		answer.Body.Close()
 		if answer.StatusCode != http.StatusPreconditionFailed {
 			t.Errorf("the late put got %s, want 412", answer.Status)
@@ -170,7 +164,7 @@ func TestReadersOutsideTheFence(t *testing.T) {
 	stored := func(text string) []byte {
 		write(t, o, text)
 		object, _, err := bucket.Get(t.Context(), key)
-		must(t, err)
+		require.NoError(t, err)
 		return object
 	}
 	var config struct{ Name string }
@@ -205,9 +199,9 @@ func gatewayProgram(version string) func() (string, error) {
 func start(t testing.TB, program func() (string, error), folder string) http.RoundTripper {
 	t.Helper()
 	path, err := program()
-	must(t, err)
+	require.NoError(t, err)
 	run, err := os.MkdirTemp("", "s3") // t.TempDir can be too long for a socket path
-	must(t, err)
+	require.NoError(t, err)
 	t.Cleanup(func() { os.RemoveAll(run) })
 	socket := filepath.Join(run, "socket")
 	cmd := exec.Command(path, "--quiet", "--keep-alive", "--port", socket, "posix", folder)
@@ -221,8 +215,7 @@ func start(t testing.TB, program func() (string, error), folder string) http.Rou
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", socket)
 	}
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
+	tick := time.Tick(20 * time.Millisecond)
 	for {
 		if conn, err := dial(t.Context(), "", ""); err == nil {
 			conn.Close()
@@ -233,7 +226,7 @@ func start(t testing.TB, program func() (string, error), folder string) http.Rou
 			t.Fatalf("%s ended: %v", cmd, err)
 		case <-t.Context().Done():
 			t.Fatal(context.Cause(t.Context()))
-		case <-tick.C:
+		case <-tick:
 		}
 	}
 	t.Cleanup(func() {
@@ -264,7 +257,7 @@ var clients = map[string]func(t testing.TB, server http.RoundTripper, bucket str
 			Transport:  server,
 			MaxRetries: attempts,
 		})
-		must(t, err)
+		require.NoError(t, err)
 		return viaMinIO{client, bucket}
 	},
 }
@@ -273,6 +266,6 @@ var clients = map[string]func(t testing.TB, server http.RoundTripper, bucket str
 func newBucket(t testing.TB, folder string) (name string) {
 	t.Helper()
 	path, err := os.MkdirTemp(folder, "bucket")
-	must(t, err)
+	require.NoError(t, err)
 	return filepath.Base(path)
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/certs"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 func TestMain(m *testing.M) { clustertest.Main(m) }
@@ -343,18 +344,18 @@ func TestRotation(t *testing.T) {
 		}
 	}
 	comeAndGo("before", f.client("clerk"))
-	both := append(read(t, f.path("ca.pem")), read(t, next.path("ca.pem"))...)
+	both := require.File(t, f.path("ca.pem")) + require.File(t, next.path("ca.pem"))
 	write(t, f.path("ca.pem"), both)
 	comeAndGo("both CAs", f.client("clerk"))
 	for _, name := range []string{"clerk.key", "clerk.pem"} {
-		write(t, f.path(name), read(t, next.path(name)))
+		write(t, f.path(name), require.File(t, next.path(name)))
 	}
 	comeAndGo("a client's new certificate", f.client("clerk"))
-	write(t, f.path("127.0.0.1.key"), read(t, next.path("127.0.0.1.key"))) // does not match the certificate: the last good pair stays in use
+	write(t, f.path("127.0.0.1.key"), require.File(t, next.path("127.0.0.1.key"))) // does not match the certificate: the last good pair stays in use
 	comeAndGo("a half of the new pair", f.client("clerk"))
-	write(t, f.path("127.0.0.1.pem"), read(t, next.path("127.0.0.1.pem")))
+	write(t, f.path("127.0.0.1.pem"), require.File(t, next.path("127.0.0.1.pem")))
 	comeAndGo("a member's new certificate", f.client("clerk"))
-	write(t, f.path("ca.pem"), read(t, next.path("ca.pem")))
+	write(t, f.path("ca.pem"), require.File(t, next.path("ca.pem")))
 	comeAndGo("the new CA alone", f.client("clerk"))
 	comeAndGo("files of the new CA", next.client("clerk"))
 	must(t, "the lock that stayed", held.Err())
@@ -375,9 +376,9 @@ func TestPeerRotation(t *testing.T) {
 	f := newFolder(t, "clerk")
 	c := withTLS(t, 3, f)
 	own := connect(t, c, client.Config{TLSFiles: f.client("clerk")})
-	before := read(t, f.path("127.0.0.1.pem"))
+	before := require.File(t, f.path("127.0.0.1.pem"))
 	f.create(t, certs.Config{Hosts: []string{"127.0.0.1"}, Renew: true})
-	if string(read(t, f.path("127.0.0.1.pem"))) == string(before) {
+	if require.File(t, f.path("127.0.0.1.pem")) == before {
 		t.Fatal("the certificate was not renewed")
 	}
 	for i := range 3 {
@@ -387,16 +388,9 @@ func TestPeerRotation(t *testing.T) {
 	}
 }
 
-func read(t *testing.T, path string) []byte {
-	t.Helper()
-	text, err := os.ReadFile(path)
-	must(t, "read", err)
-	return text
-}
-
 // write replaces a file as certificate rotation tools do.
-func write(t *testing.T, path string, text []byte) {
+func write(t *testing.T, path, text string) {
 	t.Helper()
-	must(t, "write", os.WriteFile(path+".new", text, 0o600))
+	must(t, "write", os.WriteFile(path+".new", []byte(text), 0o600))
 	must(t, "rename", os.Rename(path+".new", path))
 }

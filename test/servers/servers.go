@@ -36,6 +36,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/fencelock/fencelock/test/port"
+	"github.com/fencelock/fencelock/test/require"
 	"github.com/fencelock/fencelock/test/skip"
 )
 
@@ -117,10 +118,10 @@ func share(t testing.TB, k kind) string {
 		shared.servers[k.name] = sync.OnceValues(func() (*Server, error) { return launch(k, false, Place{}) })
 	}
 	s, err := shared.servers[k.name]()
-	must(t, err)
+	require.NoError(t, err)
 	shared.databases++
 	database := fmt.Sprintf(k.database, shared.databases)
-	must(t, s.execute("CREATE DATABASE "+database))
+	require.NoError(t, s.execute("CREATE DATABASE "+database))
 	t.Cleanup(func() {
 		if err := s.execute("DROP DATABASE " + database + k.force); err != nil {
 			t.Error(err)
@@ -133,7 +134,7 @@ func start(t testing.TB, k kind, args []string) *Server {
 	t.Helper()
 	mustFind(t, k)
 	s, err := launch(k, true, Place{Args: args})
-	must(t, err)
+	require.NoError(t, err)
 	t.Cleanup(s.Remove)
 	return s
 }
@@ -146,13 +147,6 @@ func mustFind(t testing.TB, k kind) string {
 		skip.Test(t, "%v", err)
 	}
 	return program
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 func run(k kind, at Place, databases ...string) (*Server, error) {
@@ -236,13 +230,13 @@ func (s *Server) Addr() string { return fmt.Sprintf("127.0.0.1:%d", s.port) }
 func (s *Server) Socket(database string) string { return s.kind.socket(s, database) }
 
 // Kill kills the server and its child processes with SIGKILL, so nothing is flushed.
-func (s *Server) Kill(t testing.TB) { t.Helper(); must(t, s.Crash()) }
+func (s *Server) Kill(t testing.TB) { t.Helper(); require.NoError(t, s.Crash()) }
 
 // Stop shuts the server down cleanly.
-func (s *Server) Stop(t testing.TB) { t.Helper(); must(t, s.Shutdown()) }
+func (s *Server) Stop(t testing.TB) { t.Helper(); require.NoError(t, s.Shutdown()) }
 
 // Start starts a server that was killed or stopped, with its old data.
-func (s *Server) Start(t testing.TB) { t.Helper(); must(t, s.Launch()) }
+func (s *Server) Start(t testing.TB) { t.Helper(); require.NoError(t, s.Launch()) }
 
 // Crash is Kill for programs. The server may have already exited.
 func (s *Server) Crash() error { return s.process.kill() }

@@ -186,11 +186,9 @@ func holdOf(o *op) hold {
 func newRun(in Input) *run {
 	r := &run{Input: in, byName: map[string]*lock{}, values: map[string]*op{}}
 	if !slices.IsSortedFunc(in.Ops, called) {
-		r.Ops = slices.Clone(in.Ops)
-		slices.SortStableFunc(r.Ops, called)
+		r.Ops = slices.SortedStableFunc(slices.Values(in.Ops), called)
 	}
-	r.Faults = slices.Clone(in.Faults)
-	slices.SortStableFunc(r.Faults, func(a, b history.Fault) int { return cmp.Compare(a.Begin, b.Begin) })
+	r.Faults = slices.SortedStableFunc(slices.Values(in.Faults), func(a, b history.Fault) int { return cmp.Compare(a.Begin, b.Begin) })
 	for i := range r.Ops {
 		o := &r.Ops[i]
 		if o.Kind == history.Leaks {
@@ -244,13 +242,7 @@ func byToken(a, b *op) int {
 }
 
 func only(ops []*op, keep func(*op) bool) []*op {
-	var some []*op
-	for _, o := range ops {
-		if keep(o) {
-			some = append(some, o)
-		}
-	}
-	return some
+	return slices.DeleteFunc(slices.Clone(ops), func(o *op) bool { return !keep(o) })
 }
 
 // search returns the index of the first operation for which after returns true. It must
@@ -289,22 +281,18 @@ func (r *run) during(from, to history.Time, asked func(*history.Fault) bool) boo
 }
 
 func kills(f *history.Fault) bool {
-	return strings.Contains(f.Kind, "kill -9") && len(clientsAmong(f)) > 0
+	return strings.Contains(f.Kind, "kill -9") && strikesClients(f)
 }
 
-func clientsAmong(f *history.Fault) []string {
-	var names []string
-	for _, v := range f.Victims {
-		if strings.HasPrefix(v, "c") && !strings.Contains(v, "/") { // "control/…" is a lock
-			names = append(names, v)
-		}
-	}
-	return names
+func strikesClients(f *history.Fault) bool {
+	return slices.ContainsFunc(f.Victims, func(v string) bool {
+		return strings.HasPrefix(v, "c") && !strings.Contains(v, "/") // "control/…" is a lock
+	})
 }
 
 // mayEnd reports whether a fault has stated that it may end the session of a hold.
 func mayEnd(f *history.Fault, o *op) bool {
-	if len(clientsAmong(f)) > 0 {
+	if strikesClients(f) {
 		return f.Cost.Sessions && victim(f, o.Client)
 	}
 	return f.Cost.Sessions || f.Cost.Rollback == "kv"
@@ -353,20 +341,12 @@ func (r *run) rollbacks(target string) []*history.Fault {
 
 // since returns the earliest moment to which the fault may have returned its target.
 func since(f *history.Fault) history.Time {
-	if f.Cost.Since == 0 {
-		return f.Begin
-	}
-	return f.Cost.Since
+	return cmp.Or(f.Cost.Since, f.Begin)
 }
 
 // stated reports whether a fault has stated that the write may be lost.
 func stated(rollbacks []*history.Fault, o *op) bool {
-	for _, f := range rollbacks {
-		if o.Return >= since(f) && o.Call <= f.Healed {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(rollbacks, func(f *history.Fault) bool { return o.Return >= since(f) && o.Call <= f.Healed })
 }
 
 // wasPaused reports whether the client was stopped, or had just continued.

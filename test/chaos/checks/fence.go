@@ -21,8 +21,7 @@ func fences(r *run, result *Result) {
 // fence follows the highest token that one guard has admitted.
 func (result *Result) fence(l *lock, rollbacks []*history.Fault) {
 	admitted := only(l.data, func(o *op) bool { return acknowledged(o) && !shared(o) && o.Token != 0 })
-	done := slices.Clone(admitted)
-	slices.SortFunc(done, byReturn)
+	done := slices.SortedFunc(slices.Values(admitted), byReturn)
 	var highest int64
 	var by string
 	next, all := 0, rollbacks
@@ -110,8 +109,7 @@ func tokens(r *run, result *Result) {
 		twice := map[int64]*op{}
 		// The history does not have the tokens of shared holders.
 		exclusive := only(l.grants, func(o *op) bool { return !shared(o) })
-		done := slices.Clone(exclusive)
-		slices.SortFunc(done, byReturn)
+		done := slices.SortedFunc(slices.Values(exclusive), byReturn)
 		var highest *op // of those that had returned
 		next := 0
 		for _, o := range exclusive {
@@ -182,8 +180,7 @@ func translate(l *lock, rollbacks []*history.Fault) (plain, lists []model.Op) {
 func settled(l *lock) map[*op]history.Time {
 	ends := make(map[*op]history.Time, len(l.data))
 	next := map[hold]history.Time{} // the call of the next acknowledged operation
-	for i := len(l.data) - 1; i >= 0; i-- {
-		o := l.data[i]
+	for _, o := range slices.Backward(l.data) {
 		ends[o] = o.Return
 		if o.Outcome == history.Unknown {
 			ends[o] = history.Never
@@ -199,7 +196,7 @@ func settled(l *lock) map[*op]history.Time {
 }
 
 func describe(o *op, list bool) model.Op {
-	m := model.Op{Token: o.Token, Kind: model.Read, Call: int64(o.Call)}
+	m := model.Op{Token: o.Token, Kind: model.Read, Call: int64(o.Call), Unknown: !acknowledged(o)}
 	switch {
 	case o.Write() && list:
 		m.Kind, m.Value, m.Prev = model.Append, o.Value, o.Prev
@@ -212,9 +209,6 @@ func describe(o *op, list bool) model.Op {
 	}
 	if shared(o) {
 		m.Token = 0
-	}
-	if !acknowledged(o) {
-		m.Unknown = true
 	}
 	return m
 }

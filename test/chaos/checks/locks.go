@@ -154,10 +154,8 @@ func order(r *run, result *Result) {
 // lower: its answer was delayed, or it lost its claim.
 func (r *run) interrupted(l *lock, a, b *op) bool {
 	from, to := min(a.Call, b.Call), a.Return
-	for _, o := range l.lost {
-		if o.Call >= from && o.Call <= to.Add(r.TTL) {
-			return true
-		}
+	if slices.ContainsFunc(l.lost, func(o *op) bool { return o.Call >= from && o.Call <= to.Add(r.TTL) }) {
+		return true
 	}
 	return r.during(from, to, func(f *history.Fault) bool {
 		touched := victim(f, a.Client) || victim(f, b.Client)

@@ -238,8 +238,7 @@ func (g *ledger) register(reg *register) {
 // order checks that the chain's writes are in token order and in time order.
 func (g *ledger) order(c *chain) {
 	earliest := history.Never
-	for i := len(c.writes) - 1; i >= 0; i-- {
-		w := c.writes[i]
+	for i, w := range slices.Backward(c.writes) {
 		if i > 0 && c.writes[i-1].Token > w.Token {
 			g.wrong(w, "with token %d comes after %s with token %d", w.Token, c.writes[i-1].Name(), c.writes[i-1].Token)
 		}
@@ -292,15 +291,7 @@ func (g *ledger) read(reg *register, c *chain, o *op, shown int) {
 
 // shows reports whether items are the first elements of the chain, up to at.
 func (c *chain) shows(items []string, at int) bool {
-	if len(items) != at {
-		return false
-	}
-	for i, item := range items {
-		if c.writes[i].Value != item {
-			return false
-		}
-	}
-	return true
+	return slices.EqualFunc(c.writes[:at], items, func(w *op, item string) bool { return w.Value == item })
 }
 
 // element is what is known about one element of a set. Each identity is added only once.
@@ -317,12 +308,7 @@ type element struct {
 // mayBeGone reports whether a deletion may have been applied before o returned. One
 // with an unknown outcome is ruled out once a higher token has seen the element.
 func (e *element) mayBeGone(o *op) bool {
-	for _, d := range e.deletes {
-		if d.Call <= o.Return && (acknowledged(d) || d.Token >= e.survived) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(e.deletes, func(d *op) bool { return d.Call <= o.Return && (acknowledged(d) || d.Token >= e.survived) })
 }
 
 type set struct {

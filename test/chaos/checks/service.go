@@ -95,8 +95,7 @@ func stuck(r *run, result *Result) {
 	}
 	slices.SortFunc(all, byReturn)
 	for _, l := range r.locks {
-		own := slices.Clone(l.grants)
-		slices.SortFunc(own, byReturn)
+		own := slices.SortedFunc(slices.Values(l.grants), byReturn)
 		var told history.Time // end of the last reported violation
 		for _, o := range l.acquires {
 			result.Counted++

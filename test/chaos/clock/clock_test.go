@@ -6,6 +6,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // The test runs itself again, built with the overlay.
@@ -18,9 +20,7 @@ func TestClockJumpsAndTimeGoesOn(t *testing.T) {
 		}
 		clocks = Clocks(t.TempDir())
 		overlay, err := clocks.Overlay()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		again := exec.Command("go", "test", "-count=1", "-overlay", overlay, "-run", t.Name(), ".")
 		again.Env = append(append(os.Environ(), variable+"="+string(clocks)), clocks.Env("p")...)
 		if out, err := again.CombinedOutput(); err != nil {
@@ -31,9 +31,7 @@ func TestClockJumpsAndTimeGoesOn(t *testing.T) {
 	start := time.Now()
 	for _, fast := range []time.Duration{time.Hour, -time.Hour, 1500 * time.Millisecond, -500 * time.Millisecond, 0} {
 		var right syscall.Timeval
-		if err := clocks.Set("p", fast); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, clocks.Set("p", fast))
 		_ = syscall.Gettimeofday(&right)
 		if got := time.Duration(time.Now().UnixNano() - right.Nano()); got < fast || got > fast+time.Minute {
 			t.Errorf("the clock is fast by %v, want %v", got, fast)

@@ -183,9 +183,7 @@ func contended(holders, waiters []claim) []claim {
 
 // strike applies a fault to a claim. Claims come and go, so it retries until it hits one.
 func (r *Run) strike(ctx context.Context, at pick, what func(context.Context, claim) error) error {
-	return world.Until(ctx, func() error {
-		within, cancel := context.WithTimeout(ctx, aRequest)
-		defer cancel()
+	return retry(ctx, aRequest, func(within context.Context) error {
 		holders, waiters, err := r.claims(within)
 		if err != nil {
 			return err
@@ -215,9 +213,7 @@ func (r *Run) revoke(ctx context.Context, c claim) error {
 }
 
 func revokeAll(ctx context.Context, r *Run) error {
-	err := world.Until(ctx, func() error {
-		within, cancel := context.WithTimeout(ctx, aRequest)
-		defer cancel()
+	err := retry(ctx, aRequest, func(within context.Context) error {
 		all, err := r.World.Etcd.Leases(within)
 		if err != nil {
 			return err

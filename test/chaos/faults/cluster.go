@@ -70,9 +70,7 @@ func handOver(ctx context.Context, from, to *world.Member) error {
 // compact repeatedly deletes all history before the present.
 func compact(ctx context.Context, r *Run) error {
 	return r.repeat(ctx, time.Second, func() error {
-		return world.Until(ctx, func() error {
-			within, cancel := context.WithTimeout(ctx, aRequest)
-			defer cancel()
+		return retry(ctx, aRequest, func(within context.Context) error {
 			now, err := r.World.Etcd.Get(within, "fencelock/", clientv3.WithCountOnly())
 			if err != nil {
 				return err
@@ -90,9 +88,7 @@ func compact(ctx context.Context, r *Run) error {
 func defragment(ctx context.Context, r *Run) error {
 	return r.repeat(ctx, time.Second, func() error {
 		return each(r.World.Members, func(m *world.Member) error {
-			return world.Until(ctx, func() error {
-				within, cancel := context.WithTimeout(ctx, silence)
-				defer cancel()
+			return retry(ctx, silence, func(within context.Context) error {
 				_, err := r.World.Etcd.Defragment(within, m.Endpoint)
 				return err
 			})
@@ -246,9 +242,7 @@ func (r *Run) startAnew(ctx context.Context, extra ...string) error {
 
 // sequencers returns the sequencers of all holders and waiters. There is at least one.
 func (r *Run) sequencers(ctx context.Context) (all []fencing.Sequencer, err error) {
-	err = world.Until(ctx, func() error {
-		within, cancel := context.WithTimeout(ctx, aRequest)
-		defer cancel()
+	err = retry(ctx, aRequest, func(within context.Context) error {
 		holders, waiters, err := r.claims(within)
 		for _, c := range append(holders, waiters...) {
 			all = append(all, c.Sequencer)
@@ -269,20 +263,18 @@ func (r *Run) outdated(ctx context.Context, old []fencing.Sequencer) error {
 		return err
 	}
 	err = each(old, func(seq fencing.Sequencer) error {
-		return world.Until(ctx, func() error { return refusedTo(ctx, late, seq) })
+		return retry(ctx, 3*time.Second, func(within context.Context) error { return refusedTo(within, late, seq) })
 	})
 	r.note("old sequencers tried: %d", len(old))
 	return errors.Join(err, late.Close())
 }
 
 func refusedTo(ctx context.Context, late *client.Client, seq fencing.Sequencer) error {
-	within, cancel := context.WithTimeout(ctx, 3*time.Second)
-	defer cancel()
 	kv, err := late.KV(seq)
 	if err != nil {
 		return err
 	}
-	_, err = kv.Get(within, "n") // a read raises the fence
+	_, err = kv.Get(ctx, "n") // a read raises the fence
 	switch {
 	case err == nil:
 		return world.Permanent{Err: fmt.Errorf("%s was admitted after the cluster was recreated", seq)}

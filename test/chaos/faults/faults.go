@@ -232,6 +232,15 @@ func wait(ctx context.Context, d time.Duration) error {
 	}
 }
 
+// retry is world.Until with a timeout for each attempt.
+func retry(ctx context.Context, timeout time.Duration, attempt func(context.Context) error) error {
+	return world.Until(ctx, func() error {
+		within, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		return attempt(within)
+	})
+}
+
 func (r *Run) hold(ctx context.Context) error { return wait(ctx, r.For) }
 
 // outlast holds an injected fault for longer than a session lives, unless err reports

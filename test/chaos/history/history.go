@@ -161,11 +161,7 @@ const Never = Time(1<<63 - 1)
 
 // Effective reports whether the operation may have changed something.
 func (o Op) Effective() bool {
-	switch o.Kind {
-	case Put, Add, Delete, Apply:
-		return o.Outcome == OK || o.Outcome == Unknown
-	}
-	return false
+	return o.Write() && (o.Outcome == OK || o.Outcome == Unknown)
 }
 
 // Write reports whether the operation requests a change.

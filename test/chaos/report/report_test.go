@@ -9,6 +9,7 @@ import (
 
 	"github.com/fencelock/fencelock/test/chaos/checks"
 	"github.com/fencelock/fencelock/test/chaos/history"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 const ms = history.Time(time.Millisecond)
@@ -44,9 +45,7 @@ func TestReport(t *testing.T) {
 	r := passed()
 	var text, page, figures, picture bytes.Buffer
 	Text(&text, r)
-	if err := HTML(&page, r); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, HTML(&page, r))
 	for _, want := range []string{"PASS", r.Command, r.Faults[0].Kind, "50.0 % lost without a fence", "nothing lost behind the fence"} {
 		if !strings.Contains(text.String(), want) || !strings.Contains(page.String(), want) {
 			t.Errorf("the text or the page does not say %q:\n%s", want, &text)
@@ -82,9 +81,7 @@ func TestFailedRun(t *testing.T) {
 		r := passed()
 		spoil(&r)
 		var page bytes.Buffer
-		if err := HTML(&page, r); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, HTML(&page, r))
 		if r.Passed() || !strings.Contains(page.String(), "FAIL") || strings.Contains(page.String(), hostile) || !strings.Contains(page.String(), "script&gt;alert") {
 			t.Errorf("%s: passed %t, or the page does not show it as text", name, r.Passed())
 		}

@@ -15,6 +15,7 @@ import (
 	"runtime"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -50,8 +51,7 @@ func (p Permanent) Error() string { return p.Err.Error() }
 type Process struct {
 	Name string
 
-	mu     sync.Mutex
-	latest *life // nil: none yet
+	latest atomic.Pointer[life] // nil: none yet
 }
 
 func (p *Process) String() string { return p.Name }
@@ -87,9 +87,7 @@ func (p *Process) begin(on *Host, cmd *exec.Cmd) error {
 	if err := <-started; err != nil {
 		return fmt.Errorf("start %s: %w", p.Name, err)
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.latest = l
+	p.latest.Store(l)
 	return nil
 }
 
@@ -122,18 +120,12 @@ func (h *Host) enter() error {
 	return unix.Setns(int(f.Fd()), unix.CLONE_NEWNET)
 }
 
-func (p *Process) current() *life {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.latest
-}
-
 // Pid returns the ID of the process, which must have been started.
-func (p *Process) Pid() int { return p.current().cmd.Process.Pid }
+func (p *Process) Pid() int { return p.latest.Load().cmd.Process.Pid }
 
 // Ended returns a channel that is closed once the process exits, or if it never started.
 func (p *Process) Ended() <-chan struct{} {
-	if l := p.current(); l != nil {
+	if l := p.latest.Load(); l != nil {
 		return l.ended
 	}
 	none := make(chan struct{})
@@ -156,15 +148,15 @@ func (p *Process) Code() int {
 	if p.Running() {
 		return -1
 	}
-	return p.current().cmd.ProcessState.ExitCode()
+	return p.latest.Load().cmd.ProcessState.ExitCode()
 }
 
 // Text returns the last 8 KiB that the process wrote to stdout and stderr.
-func (p *Process) Text() string { return p.current().text.String() }
+func (p *Process) Text() string { return p.latest.Load().text.String() }
 
 // Signal sends a signal. It returns [os.ErrProcessDone] if the process has ended.
 func (p *Process) Signal(sig syscall.Signal) error {
-	if l := p.current(); l != nil {
+	if l := p.latest.Load(); l != nil {
 		return l.cmd.Process.Signal(sig)
 	}
 	return os.ErrProcessDone

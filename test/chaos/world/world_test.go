@@ -7,15 +7,9 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/fencelock/fencelock/test/require"
 	"github.com/fencelock/fencelock/test/skip"
 )
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // A power cut loses what was not synced.
 func TestPowerCut(t *testing.T) {
@@ -23,13 +17,13 @@ func TestPowerCut(t *testing.T) {
 		skip.Test(t, "only root has images here")
 	}
 	d, err := NewDisk(t.TempDir(), "cut", true)
-	must(t, err)
-	t.Cleanup(func() { must(t, d.unmount()) })
-	must(t, os.WriteFile(filepath.Join(d.Dir(), "synced"), []byte("text"), 0o600))
-	must(t, d.sync())
-	must(t, os.WriteFile(filepath.Join(d.Dir(), "written"), []byte("text"), 0o600))
-	must(t, d.Copy())
-	must(t, d.Restore())
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, d.unmount()) })
+	require.NoError(t, os.WriteFile(filepath.Join(d.Dir(), "synced"), []byte("text"), 0o600))
+	require.NoError(t, d.sync())
+	require.NoError(t, os.WriteFile(filepath.Join(d.Dir(), "written"), []byte("text"), 0o600))
+	require.NoError(t, d.Copy())
+	require.NoError(t, d.Restore())
 	if text, err := os.ReadFile(filepath.Join(d.Dir(), "synced")); err != nil || string(text) != "text" {
 		t.Errorf("the synced file has %q, %v", text, err)
 	}

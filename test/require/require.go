@@ -1,0 +1,35 @@
+// Package require stops a test when a step that it depends on fails.
+package require
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+)
+
+// NoError stops the test if err is not nil.
+func NoError(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// File returns the contents of the file at the joined path.
+func File(t testing.TB, path ...string) string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(path...))
+	NoError(t, err)
+	return string(text)
+}
+
+// Eventually polls a condition until it holds, and stops the test after limit.
+func Eventually(t testing.TB, limit, interval time.Duration, what string, holds func() bool) {
+	t.Helper()
+	for deadline, tick := time.Now().Add(limit), time.Tick(interval); !holds(); <-tick {
+		if time.Now().After(deadline) {
+			t.Fatalf("timed out after %v waiting until %s", limit, what)
+		}
+	}
+}
