@@ -12,6 +12,7 @@ import (
 
 // scenario is a column of the table: rounds of faults, which repeat in random order.
 type scenario struct {
+	key     string // for -faults
 	title   string
 	network bool // clients connect through proxies, and members have their own networks
 	rounds  []round
@@ -19,6 +20,7 @@ type scenario struct {
 
 // round is one round of faults.
 type round struct {
+	name            string                // of a network fault
 	holder          bool                  // a client pauses between its reads and its writes
 	killed, stopped bool                  // what happens to a server
 	link            func(*netfault.Proxy) // what happens between clients and servers
@@ -28,11 +30,16 @@ type round struct {
 func scenarios() []scenario {
 	type proxy = netfault.Proxy
 	return []scenario{
-		{"holders pause", false, []round{{holder: true}}},
-		{"servers fail, too", false, []round{{holder: true, killed: true}, {killed: true}, {stopped: true}, {holder: true}}},
-		{"only the network fails", true, []round{
-			{link: (*proxy).Stall}, {link: (*proxy).StallRequests}, {link: (*proxy).StallReplies}, {link: (*proxy).DropReplies},
-			{link: (*proxy).Reset}, {link: func(p *proxy) { p.Delay(300 * time.Millisecond) }}, {link: (*proxy).Stall, partition: true},
+		{"pause", "holders pause", false, []round{{holder: true}}},
+		{"servers", "servers fail, too", false, []round{{holder: true, killed: true}, {killed: true}, {stopped: true}, {holder: true}}},
+		{"network", "only the network fails", true, []round{
+			{name: "black hole", link: (*proxy).Stall},
+			{name: "requests held", link: (*proxy).StallRequests},
+			{name: "replies held", link: (*proxy).StallReplies},
+			{name: "replies lost", link: (*proxy).DropReplies},
+			{name: "connections reset", link: (*proxy).Reset},
+			{name: "latency", link: func(p *proxy) { p.Delay(300 * time.Millisecond) }},
+			{name: "partition", link: (*proxy).Stall, partition: true},
 		}},
 	}
 }
@@ -58,6 +65,7 @@ func (t *trial) inject(ctx context.Context, round round) {
 		check(server.Resume())
 	} else if round.link != nil {
 		t.disturb(ctx, round, client.Name, slices.Index(t.site.hosts, server))
+		t.faults = append(t.faults, history.Fault{Kind: round.name, Group: "network", Begin: begin, Healed: history.Now(), End: history.Now()})
 	}
 	sleep(ctx, long-history.Now().Sub(begin))
 	if round.holder {

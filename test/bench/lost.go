@@ -149,6 +149,7 @@ func (t *trial) run(ctx context.Context) tally {
 		fmt.Fprint(os.Stderr, ".")
 	}
 	check(context.Cause(ctx))
+	check(os.WriteFile(filepath.Join(t.dir, "faults.json"), must(json.Marshal(t.faults)), 0o644))
 	t.finish(ctx)
 	return t.judge()
 }
@@ -228,7 +229,7 @@ func (t *trial) judge() tally {
 	}
 	if t.network {
 		failed := len(slices.DeleteFunc(ops, func(o history.Op) bool { return o.Outcome == history.OK }))
-		progress("\n  updates lost: %s. Operations that failed: %d.", sum, failed)
+		progress("\n  updates lost: %s. Faults: %d. Operations that failed: %d.", sum, len(t.faults), failed)
 		return sum
 	}
 	n := overtaken(ops, t.faults)

@@ -74,7 +74,7 @@ func parse() options {
 	flag.DurationVar(&opts.lost, "lost", 0, "count lost updates: for this `duration` with each kind of -faults")
 	faults := flag.String("faults", "", "with -lost: only this `kind` of faults: pause, servers or network")
 	flag.Uint64Var(&opts.seed, "seed", 7, "with -lost: random seed for the order of faults")
-	flag.StringVar(&opts.keep, "keep", "", "with -lost: keep the clients' histories in this `directory`")
+	flag.StringVar(&opts.keep, "keep", "", "with -lost: keep the clients' histories, and the times of pauses and network faults, in this `directory`")
 	for _, s := range subjects() {
 		if s.flag != "" {
 			flag.Func(s.flag, "with -lost: `address` of your own test server (host:port; a URL for PostgreSQL, or for Redis with a password)", func(at string) error { opts.external[s.name] = at; return nil })
@@ -85,7 +85,7 @@ func parse() options {
 	if len(opts.external) > 0 {
 		opts.scenarios = opts.scenarios[:1]
 	}
-	opts.scenarios = slices.DeleteFunc(opts.scenarios, func(s scenario) bool { return !strings.Contains(s.title, *faults) })
+	opts.scenarios = slices.DeleteFunc(opts.scenarios, func(s scenario) bool { return *faults != "" && s.key != *faults })
 	if len(opts.scenarios) == 0 {
 		check(errors.New("-faults must be pause, servers or network; with your own server, only pause"))
 	}

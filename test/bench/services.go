@@ -242,6 +242,11 @@ func mutex(compareOwner bool) dialer {
 		lock := func(ctx context.Context, name string) (traffic.Lock, error) {
 			l := concurrency.NewMutex(session, prefix+name)
 			err := l.Lock(ctx)
+			select {
+			case <-session.Done(): // Lock succeeds even if the client has stopped renewing the lease
+				err = cmp.Or(err, concurrency.ErrSessionExpired)
+			default:
+			}
 			var compare []clientv3.Cmp
 			if compareOwner {
 				compare = append(compare, l.IsOwner())
