@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
@@ -20,6 +22,7 @@ func TestCloseGivesBackEverythingAtOnce(t *testing.T) {
 	a, b := connect(t, client.Config{Endpoints: cluster.Endpoints()}), member(t, cluster, "b")
 	s := session(t, a, time.Minute)
 	locks := []*client.Lock{hold(t, a, "one"), hold(t, a, "two"), hold(t, s, "three")}
+	leases := []int64{claimOf(t, etcd, locks[0]).Lease, s.Lease()}
 	waiting := waitFor(t, etcd, b, "one", 2)
 	unlock(t, hold(t, b, "other"))
 	start := time.Now()
@@ -39,8 +42,10 @@ func TestCloseGivesBackEverythingAtOnce(t *testing.T) {
 	}
 	mustBe(t, "Err of a session of its own", s.Err(), client.ErrClosed)
 	receive(t, s.Done(), "Done of it")
-	if leases, err := etcd.Leases(t.Context()); err != nil || len(leases.Leases) != 1 {
-		t.Errorf("leases left: %v, %v, want B's alone", leases, err)
+	for _, id := range leases {
+		if state, err := etcd.TimeToLive(t.Context(), clientv3.LeaseID(id)); err != nil || state.TTL >= 0 {
+			t.Errorf("lease %x was not revoked (error: %v)", id, err)
+		}
 	}
 }
 

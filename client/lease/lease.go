@@ -21,8 +21,8 @@ type Lease struct {
 	sent    time.Duration
 }
 
-// Grant requests a lease. If the answer is lost, the lease ends after its TTL, with
-// nothing attached to it.
+// Grant requests a lease. If the answer is lost or late, it requests another. The spare
+// one ends after its TTL, with nothing attached to it.
 func Grant(ctx context.Context, etcd *clientv3.Client, members *outcome.Members, clock Clock, ttl time.Duration) (*Lease, error) {
 	l := &Lease{etcd: etcd, members: members, clock: clock, sent: clock.Now()} // before the first attempt, so the lease is no older
 	granted, err := outcome.Ask(ctx, members, func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {

@@ -58,8 +58,8 @@ func TestWrongUsage(t *testing.T) {
 
 // The command printed to repeat a run requests the same run.
 func TestRepeat(t *testing.T) {
-	opts, err := parse(strings.Fields("-minutes 1.5 -seed 9 -faults ^SIGSTOP -clock -html x"), io.Discard)
-	if want := "go run ./test/chaos -seed=9 -clock='true' -faults='^SIGSTOP' -minutes='1.5'"; err != nil || opts.repeat != want {
+	opts, err := parse(strings.Fields("-minutes 1.5 -seed 9 -faults leader's -clock -html x"), io.Discard)
+	if want := `go run ./test/chaos -seed=9 -clock='true' -faults='leader'\''s' -minutes='1.5'`; err != nil || opts.repeat != want {
 		t.Errorf("got %s, %v; want %s", opts.repeat, err, want)
 	}
 }

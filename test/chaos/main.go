@@ -153,7 +153,7 @@ func parse(args []string, output io.Writer) (options, error) {
 	opts.repeat = fmt.Sprintf("go run ./test/chaos -seed=%d", opts.seed)
 	flags.Visit(func(f *flag.Flag) {
 		if !slices.Contains([]string{"seed", "html", "json", "keep", "strict"}, f.Name) {
-			opts.repeat += fmt.Sprintf(" -%s='%s'", f.Name, f.Value)
+			opts.repeat += fmt.Sprintf(" -%s='%s'", f.Name, strings.ReplaceAll(f.Value.String(), "'", `'\''`))
 		}
 	})
 	opts.targets, opts.workloads = strings.Split(*targets, ","), strings.Split(*workloads, ",")

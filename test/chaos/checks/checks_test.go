@@ -104,6 +104,7 @@ func excusedRuns() []wrongRun {
 			o := late(t, in)
 			stop(in, o.Deadline-second, o.Call-100*ms, "c1")
 		}},
+		{loss, "busy machine", func(t *testing.T, in *Input) { late(t, in).Starved = 600 * time.Millisecond }},
 		{loss, "starved", func(t *testing.T, in *Input) {
 			o := late(t, in)
 			in.Faults = append(in.Faults, history.Fault{Kind: "no processor", Group: "cpu", Round: 8, Begin: o.Deadline, Healed: o.Call})

@@ -223,7 +223,7 @@ func deadlines(r *run, result *Result) {
 	for _, l := range r.locks {
 		for _, o := range l.lost {
 			result.Counted++
-			if late := o.Call.Sub(o.Deadline); late > noticing && !r.excused(o, late) {
+			if late := o.Call.Sub(o.Deadline); late > min(noticing+o.Starved, noticingStarved) && !r.excused(o, late) {
 				result.violate(o.Call, l.name, "%s noticed the loss of hold %d %s after its deadline", o.Client, o.Hold, seconds(late))
 			}
 		}

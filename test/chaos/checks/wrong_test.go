@@ -200,6 +200,7 @@ func wrongHolds() []wrongRun {
 	unlockLate := change("sql/list/0", history.Release, 2, func(o *history.Op) { o.Call, o.Return = o.Call+20*second, o.Return+20*second })
 	return []wrongRun{
 		{loss, "late", late(600 * time.Millisecond)},
+		{loss, "later than a busy machine explains", change("kv/counter/0", history.Lost, 0, func(o *history.Op) { o.Deadline, o.Starved = o.Call-second, 400*time.Millisecond })},
 		{loss, "much too late", late(20 * time.Second)},
 		{loss, "handle goes on", admitStale},
 		{both, "loss is never told", change("kv/counter/0", history.Lost, 0, func(o *history.Op) { o.Hold = 0 })},

@@ -113,6 +113,9 @@ type Event struct {
 	Sum      int64    `json:"sum,omitempty"` // of a bank's balances
 	Deadline Time     `json:"deadline,omitempty"`
 
+	// Starved is how long after Deadline the process did not run, measured by its own timers.
+	Starved time.Duration `json:"starved,omitempty"`
+
 	Goroutines int `json:"goroutines,omitempty"`
 	Files      int `json:"files,omitempty"`
 }

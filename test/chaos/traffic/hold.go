@@ -157,20 +157,24 @@ func (h *hold) follow() {
 	h.followed = make(chan struct{})
 	go func() {
 		defer close(h.followed)
+		var starved time.Duration
 		for over := false; !over; {
+			due := history.Now().Add(deadlineLook)
 			select {
 			case <-time.After(deadlineLook):
 			case <-h.handle.Done():
 				over = true
 			}
+			woke := history.Now()
 			h.deadline = max(h.deadline, deadlineOf(h.handle))
+			starved += max(0, woke.Sub(max(due, h.deadline)))
 		}
 		cause := context.Cause(h.handle.Context())
 		if !errors.Is(cause, client.ErrLost) {
 			return
 		}
 		for _, p := range h.parts {
-			e := h.log.Call(history.Event{Kind: history.Lost, Lock: p.lock, Hold: p.id, Mode: p.mode, Token: p.token, Deadline: h.deadline})
+			e := h.log.Call(history.Event{Kind: history.Lost, Lock: p.lock, Hold: p.id, Mode: p.mode, Token: p.token, Deadline: h.deadline, Starved: starved})
 			e.Outcome, e.Reason = history.OK, cause.Error()
 			h.log.Return(e)
 		}
