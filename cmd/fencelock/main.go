@@ -12,7 +12,7 @@ import (
 )
 
 func main() {
-	// etcd links the heap profiler, whose table of call stacks grows for hours and is
+	// etcd links the heap profiler, whose table of call stacks keeps growing and is
 	// never freed. Nothing here serves a profile.
 	runtime.MemProfileRate = 0
 

@@ -104,7 +104,7 @@ func (t tally) String() string {
 	if t.inconclusive {
 		return fmt.Sprintf("0 of %d, but no paused holder lost its lock", t.acknowledged)
 	}
-	return fmt.Sprintf("%d of %d: %.1f %%", t.lost, t.acknowledged, 100*float64(t.lost)/float64(t.acknowledged))
+	return fmt.Sprintf("%d of %d: %.3g %%", t.lost, t.acknowledged, 100*float64(t.lost)/float64(t.acknowledged))
 }
 
 // trial tests one subject under faults, on new servers.
@@ -228,8 +228,7 @@ func (t *trial) judge() tally {
 		check(errors.New("no update was acknowledged"), t.name)
 	}
 	if t.network {
-		failed := len(slices.DeleteFunc(ops, func(o history.Op) bool { return o.Outcome == history.OK }))
-		progress("\n  updates lost: %s. Faults: %d. Operations that failed: %d.", sum, len(t.faults), failed)
+		progress("\n  updates lost: %s. Operations failed during %d of %d faults.", sum, disruptive(ops, t.faults), len(t.faults))
 		return sum
 	}
 	n := overtaken(ops, t.faults)
@@ -244,6 +243,16 @@ func (t *trial) judge() tally {
 		sum.picture = picture.String()
 	}
 	return sum
+}
+
+// disruptive counts the faults during which an operation failed.
+func disruptive(ops []history.Op, faults []history.Fault) (n int) {
+	for _, f := range faults {
+		if slices.ContainsFunc(ops, func(o history.Op) bool { return o.Outcome != history.OK && o.Return > f.Begin && o.Return < f.Healed }) {
+			n++
+		}
+	}
+	return n
 }
 
 // overtaken counts the pauses during which a lock passed from the paused client to another.

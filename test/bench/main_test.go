@@ -23,8 +23,8 @@ func TestCommand(t *testing.T) {
 	}{
 		{[]string{"-lost", "15s", "-redis", "redis://" + server.Addr()}, 0, `redsync \| [1-9]\d* of \d+`},
 		{[]string{"-lost", "2s", "-redis", server.Addr()}, 0, "does not show that the lock is safe"},
-		{[]string{"-lost", "15s", "-run", "behind a fence"}, 0, `fence \| 0 of \d+: 0.0 % \| 0 of .* \| 0 of `},
-		{[]string{"-lost", "20s", "-run", "in its session", "-faults", "network"}, 0, `Operations that failed: [1-9]`},
+		{[]string{"-lost", "15s", "-run", "behind a fence"}, 0, `fence \| 0 of \d+: 0 % \| 0 of .* \| 0 of `},
+		{[]string{"-lost", "30s", "-run", "in its session", "-faults", "network"}, 0, `Operations failed during [1-9]`},
 		{[]string{"-lost", "1s", "-redis", server.Addr(), "-faults", "servers"}, 1, "only pause"},
 		{[]string{"-redis", server.Addr()}, 1, "add -lost"},
 		{[]string{"-lost", "1s", "-run", "Chubby"}, 1, "matches no lock"},

@@ -53,7 +53,7 @@ func (m *Members) Watch(ctx context.Context, etcd *clientv3.Client, key string, 
 const standbyAfter = 100 * time.Millisecond
 
 // StandbyWatch watches the same key as a call to [Members.Watch], on another member. The channel
-// receives a value when that watch begins, and after each change, a moment later than it
+// receives a value when that watch begins or fails, and after each change, a moment later than it
 // should have been reported: if the caller has not heard of it, its member may hang.
 func (m *Members) StandbyWatch(ctx context.Context, etcd *clientv3.Client, key string, opts ...clientv3.OpOption) <-chan struct{} {
 	late := make(chan struct{})
