@@ -57,8 +57,8 @@ func (s *scenario) round(number int, kinds []faults.Kind) error {
 		defer cancel()
 		err = s.served(within, healed)
 	}
-	if usage, err := s.world.Usage(); err == nil { // a busy member may not answer in time
-		s.usage = append(s.usage, usage)
+	if sample, err := s.world.Sample(); err == nil { // a busy member may not answer in time
+		s.samples = append(s.samples, sample)
 	}
 	for _, f := range records {
 		f.End = history.Now()

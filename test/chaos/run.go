@@ -33,9 +33,9 @@ type scenario struct {
 	world  *world.World
 
 	nemesis    *nemesis
-	done       []history.Fault // so far
-	notes      []string        // what a reader should know besides the results of the checks
-	usage      []history.Usage // of the members, after each round
+	done       []history.Fault  // so far
+	notes      []string         // what a reader should know besides the results of the checks
+	samples    []history.Sample // one after each round
 	start, end history.Facts
 	final      string // history of the client that reads everything at the end
 
@@ -241,7 +241,7 @@ func (s *scenario) judge(broken error) error {
 		}
 	}
 	in.Ops = s.follower.Ops()
-	found := report.Run{Command: s.repeat, Seed: s.seed, Began: s.began, TTL: s.ttl, Ops: in.Ops, Faults: s.done, Notes: s.notes, Usage: s.usage,
+	found := report.Run{Command: s.repeat, Seed: s.seed, Began: s.began, TTL: s.ttl, Ops: in.Ops, Faults: s.done, Notes: s.notes, Samples: s.samples,
 		Start: history.Now(), End: history.Now(), Losses: checks.Losses(in)}
 	if len(in.Ops) > 0 {
 		found.Start = in.Ops[0].Call

@@ -243,8 +243,19 @@ type MemberFacts struct {
 
 // Usage is what a process uses.
 type Usage struct {
-	At         Time `json:"at"`
-	Memory     int  `json:"memory"` // resident, in bytes
-	Files      int  `json:"files"`  // open file descriptors
-	Goroutines int  `json:"goroutines"`
+	Memory     int `json:"memory"` // resident and its own: heap and stacks, in bytes
+	Mapped     int `json:"mapped"` // resident pages of files, which the kernel may reclaim, in bytes
+	Files      int `json:"files"`  // open file descriptors
+	Goroutines int `json:"goroutines"`
+}
+
+// Max returns the higher of each figure.
+func (u Usage) Max(v Usage) Usage {
+	return Usage{max(u.Memory, v.Memory), max(u.Mapped, v.Mapped), max(u.Files, v.Files), max(u.Goroutines, v.Goroutines)}
+}
+
+// Sample is the highest usage of any member and of any client at one moment.
+type Sample struct {
+	At             Time
+	Member, Client Usage // a client's goroutines are only counted when it exits, see Leaks
 }

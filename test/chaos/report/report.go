@@ -30,8 +30,8 @@ type Run struct {
 	Faults     []history.Fault
 	Checks     []checks.Result
 	Losses     []checks.Loss
-	Usage      []history.Usage // peak usage of any member, over time
-	Notes      []string        // kinds that were not run, and why
+	Samples    []history.Sample
+	Notes      []string // kinds that were not run, and why
 }
 
 // Passed reports whether all checks passed, all faults were injected as intended, and only
@@ -184,10 +184,10 @@ func (r Run) tables() []table {
 	return []table{operations, faults, losses, promises, r.growth()}
 }
 
-// growth shows whether anything grows with time: the averages of each fifth of the run.
+// growth shows whether anything grows with time: the averages of each tenth of the run.
 func (r Run) growth() table {
-	t := table{{"over time", "acknowledged per second", "fenced write in kv", "99 % within", "memory per member", "files", "goroutines"}}
-	const parts, precise = 5, 100 * time.Microsecond
+	t := table{{"over time", "operations per second", "write in kv", "99 % within", "member: own MB", "mapped MB", "files", "goroutines", "client: own MB", "files"}}
+	const parts, precise, mb = 10, 100 * time.Microsecond, 1 << 20
 	for i := range history.Time(parts) {
 		from, to := r.Start+(r.End-r.Start)*i/parts, r.Start+(r.End-r.Start)*(i+1)/parts
 		acknowledged, took := 0, []time.Duration{}
@@ -199,20 +199,23 @@ func (r Run) growth() table {
 				}
 			}
 		}
-		var sum history.Usage
-		times := 0
-		for _, u := range r.Usage {
-			if u.At >= from && u.At < to {
-				times++
-				sum = history.Usage{Memory: sum.Memory + u.Memory, Files: sum.Files + u.Files, Goroutines: sum.Goroutines + u.Goroutines}
-			}
-		}
-		if times == 0 || len(took) == 0 {
+		samples := slices.DeleteFunc(slices.Clone(r.Samples), func(s history.Sample) bool { return s.At < from || s.At >= to })
+		if len(samples) == 0 || len(took) == 0 {
 			continue // the run is too short
+		}
+		mean := func(unit float64, of func(history.Sample) int) string {
+			sum := 0
+			for _, s := range samples {
+				sum += of(s)
+			}
+			return fmt.Sprintf("%.1f", float64(sum)/float64(len(samples))/unit)
 		}
 		slices.Sort(took)
 		t.row("until "+clock(to.Sub(r.Start).Round(time.Second)), fmt.Sprintf("%.1f", float64(acknowledged)/to.Sub(from).Seconds()),
-			fmt.Sprint(took[len(took)/2].Round(precise)), fmt.Sprint(took[len(took)*99/100].Round(precise)), fmt.Sprintf("%d MB", sum.Memory/times>>20), sum.Files/times, sum.Goroutines/times)
+			fmt.Sprint(took[len(took)/2].Round(precise)), fmt.Sprint(took[len(took)*99/100].Round(precise)),
+			mean(mb, func(s history.Sample) int { return s.Member.Memory }), mean(mb, func(s history.Sample) int { return s.Member.Mapped }),
+			mean(1, func(s history.Sample) int { return s.Member.Files }), mean(1, func(s history.Sample) int { return s.Member.Goroutines }),
+			mean(mb, func(s history.Sample) int { return s.Client.Memory }), mean(1, func(s history.Sample) int { return s.Client.Files }))
 	}
 	return t
 }
@@ -277,5 +280,5 @@ func JSON(w io.Writer, r Run) error {
 	e := json.NewEncoder(w)
 	e.SetIndent("", "  ")
 	return e.Encode(map[string]any{"Command": r.Command, "Seed": r.Seed, "Began": r.Began, "Start": r.Start, "End": r.End, "TTL": r.TTL, "Passed": r.Passed(),
-		"Targets": r.targets(), "Faults": r.kinds(), "Losses": r.Losses, "Checks": r.Checks, "Notes": r.Notes})
+		"Targets": r.targets(), "Faults": r.kinds(), "Losses": r.Losses, "Checks": r.Checks, "Samples": r.Samples, "Notes": r.Notes})
 }

@@ -11,9 +11,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -255,34 +253,35 @@ func (w *World) hashes(ctx context.Context, facts *history.Facts) error {
 	return nil
 }
 
-// Usage returns the highest usage of any member. The members must have settled.
-func (w *World) Usage() (most history.Usage, err error) {
+// Sample measures what members and clients use. All of them must be running.
+func (w *World) Sample() (history.Sample, error) {
+	s := history.Sample{At: history.Now()}
 	for _, m := range w.Members {
 		u, err := m.usage()
 		if err != nil {
-			return most, fmt.Errorf("%s: %w", m.Name, err)
+			return s, fmt.Errorf("%s: %w", m.Name, err)
 		}
-		most = history.Usage{At: u.At, Memory: max(most.Memory, u.Memory), Files: max(most.Files, u.Files), Goroutines: max(most.Goroutines, u.Goroutines)}
+		s.Member = s.Member.Max(u)
 	}
-	return most, nil
+	for _, c := range w.Clients {
+		u, err := c.usage()
+		if err != nil {
+			return s, fmt.Errorf("%s: %w", c.Name, err)
+		}
+		s.Client = s.Client.Max(u)
+	}
+	return s, nil
 }
 
+// usage adds the member's goroutines to what the kernel reports.
 func (m *Member) usage() (history.Usage, error) {
-	u := history.Usage{At: history.Now()}
-	text, _, err := m.get("/metrics")
+	u, err := m.Process.usage()
 	if err != nil {
 		return u, err
 	}
-	for name, number := range map[string]*int{"process_resident_memory_bytes": &u.Memory, "process_open_fds": &u.Files, "go_goroutines": &u.Goroutines} {
-		found := regexp.MustCompile(`(?m)^` + name + ` (\S+)$`).FindStringSubmatch(text)
-		if found == nil {
-			return u, fmt.Errorf("no %s among its metrics", name)
-		}
-		value, err := strconv.ParseFloat(found[1], 64)
-		if err != nil {
-			return u, err
-		}
-		*number = int(value)
+	metrics, _, err := m.get("/metrics")
+	if err == nil {
+		err = scan(metrics, "go_goroutines", &u.Goroutines)
 	}
-	return u, nil
+	return u, err
 }

@@ -21,6 +21,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/fencelock/fencelock/test/chaos/history"
 	"github.com/fencelock/fencelock/test/chaos/traffic"
 )
 
@@ -153,6 +154,23 @@ func (p *Process) Code() int {
 
 // Text returns the last 8 KiB that the process wrote to stdout and stderr.
 func (p *Process) Text() string { return p.latest.Load().text.String() }
+
+// usage returns the memory and the open files of the process, as the kernel reports them.
+func (p *Process) usage() (u history.Usage, err error) {
+	status, statusErr := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Pid()))
+	files, filesErr := os.ReadDir(fmt.Sprintf("/proc/%d/fd", p.Pid()))
+	err = errors.Join(statusErr, filesErr, scan(string(status), "RssAnon:", &u.Memory), scan(string(status), "RssFile:", &u.Mapped))
+	return history.Usage{Memory: u.Memory << 10, Mapped: u.Mapped << 10, Files: len(files)}, err
+}
+
+// scan reads the number that follows name at the start of a line.
+func scan(text, name string, number *int) error {
+	_, rest, _ := strings.Cut(text, "\n"+name)
+	if _, err := fmt.Sscan(rest, number); err != nil {
+		return fmt.Errorf("read %s %w", name, err)
+	}
+	return nil
+}
 
 // Signal sends a signal. It returns [os.ErrProcessDone] if the process has ended.
 func (p *Process) Signal(sig syscall.Signal) error {
