@@ -65,9 +65,9 @@ chaos: ## ten minutes of every kind of fault, and a report in chaos.html (root g
 	@test/setup.sh --all "make chaos takes ten minutes"
 	go run ./test/chaos -minutes 10 -clock -html chaos.html
 
-soak: ## hours of faults that restart no process, so that leaks show: make soak MINUTES=160
+soak: ## two hours of faults that restart no process; fails if anything grows. Longer: make soak MINUTES=600
 	@test/setup.sh --all "make soak takes $(or $(MINUTES),120) minutes"
-	go run ./test/chaos -minutes $(or $(MINUTES),120) -workloads counter,bank -faults '^(network|link|lock|SIGSTOP|leadership|a client st)' -html chaos.html -json chaos.json
+	go run ./test/chaos -minutes $(or $(MINUTES),120) -clients 2 -workloads counter,bank -faults '^(network|link|lock|SIGSTOP|leadership|a client st)' -html chaos.html -json chaos.json
 
 mutants: ## reopen each hole in the protocol, and check that the tests notice; half an hour
 	@test/setup.sh --all "make mutants takes half an hour"

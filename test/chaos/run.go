@@ -233,7 +233,7 @@ func (s *scenario) judge(broken error) error {
 	if err := s.follower.Poll(s.histories(), func(history.Op) {}); err != nil {
 		return errors.Join(broken, err)
 	}
-	in := checks.Input{Faults: s.done, Start: s.start, End: s.end, TTL: s.ttl, Election: election}
+	in := checks.Input{Faults: s.done, Samples: s.samples, Start: s.start, End: s.end, TTL: s.ttl, Election: election}
 	if s.keep != "" { // what the checks need besides the histories
 		text, err := json.MarshalIndent(in, "", "\t")
 		if err = errors.Join(err, os.WriteFile(filepath.Join(s.folder, "faults.json"), text, 0o644)); err != nil {

@@ -21,9 +21,10 @@ import (
 type Input struct {
 	Ops        []history.Op // in call order, as history.Read returns them
 	Faults     []history.Fault
-	Start, End history.Facts // before the first client started; after the last one exited
-	TTL        time.Duration // of the clients' sessions
-	Election   time.Duration // the members' election timeout
+	Samples    []history.Sample // one after each round of faults
+	Start, End history.Facts    // before the first client started; after the last one exited
+	TTL        time.Duration    // of the clients' sessions
+	Election   time.Duration    // the members' election timeout
 }
 
 // Result is the result of one check.
@@ -79,6 +80,8 @@ func all() []check {
 		{"members agree", "at the end every member has the same keys, compared by hash at one revision", agreement, nil},
 		{"nothing is left over", "at the end no claims or leases remain, clients have no extra goroutines " +
 			"and at most 2 extra files, and members have at most 15 extra files and 40 extra goroutines", leftovers, nil},
+		{"nothing grows", "once no process has been restarted for an hour, memory rises by at most 1 MB, open files by 2, " +
+			"goroutines by 5, and the median time of a write by half", growth, anyWarm},
 	}
 }
 

@@ -97,6 +97,12 @@ func excusedRuns() []wrongRun {
 		return o
 	}
 	return []wrongRun{
+		{"nothing grows", "while warming up", func(_ *testing.T, in *Input) {
+			for i := range in.Samples {
+				in.Samples[i].Member.Memory = 40 << 20
+			}
+			in.Samples = slices.Insert(in.Samples, 0, history.Sample{Uptime: warmUp - time.Second})
+		}},
 		{lost, "control loses", vanish("control/counter/0", 1)},
 		{lost, "as stated", goesBack("kv", "kv/counter/0", 5)},
 		{model, "as stated", goesBack("kv", "kv/counter/0", 5)},

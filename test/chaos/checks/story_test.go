@@ -156,7 +156,11 @@ func right() Input {
 	}
 	slices.SortStableFunc(s.ops, called)
 	members := []history.MemberFacts{{Name: "m1", Hash: 7, Revision: 90, Usage: history.Usage{Files: 40, Goroutines: 200}}, {Name: "m2", Hash: 7, Revision: 90, Usage: history.Usage{Files: 41, Goroutines: 220}}}
-	return Input{Ops: s.ops, Faults: faults, Start: history.Facts{Members: slices.Clone(members)}, End: history.Facts{Members: members},
+	var samples []history.Sample // uptimes are those of a soak of two hours; the first and the last third include writes
+	for i, at := range []history.Time{s.ops[0].Call, cut.Begin, cut.Begin, cut.Begin, cut.Healed, s.now} {
+		samples = append(samples, history.Sample{At: at, Uptime: warmUp + time.Duration(i)*12*time.Minute})
+	}
+	return Input{Ops: s.ops, Faults: faults, Samples: samples, Start: history.Facts{Members: slices.Clone(members)}, End: history.Facts{Members: members},
 		TTL: 2 * time.Second, Election: time.Second}
 }
 

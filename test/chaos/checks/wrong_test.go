@@ -239,7 +239,7 @@ func wrongHolds() []wrongRun {
 }
 
 func wrongEnds() []wrongRun {
-	const agree, left = "members agree", "nothing is left over"
+	const agree, left, grows = "members agree", "nothing is left over", "nothing grows"
 	return []wrongRun{
 		{agree, "hash", func(_ *testing.T, in *Input) { in.End.Members[1].Hash++ }},
 		{agree, "revision", func(_ *testing.T, in *Input) { in.End.Members[1].Revision++ }},
@@ -250,5 +250,17 @@ func wrongEnds() []wrongRun {
 		{left, "goroutines of a member", func(_ *testing.T, in *Input) { in.End.Members[1].Goroutines += 41 }},
 		{left, "goroutine of a client", func(t *testing.T, in *Input) { find(t, in, "", history.Leaks, 1).Goroutines = 1 }},
 		{left, "files of a client", func(t *testing.T, in *Input) { find(t, in, "", history.Leaks, 0).Files = 5 }},
+		{grows, "memory of a member", func(_ *testing.T, in *Input) { in.Samples[5].Member.Memory = 3 << 20 }},
+		{grows, "memory of a client", func(_ *testing.T, in *Input) { in.Samples[5].Client.Memory = 3 << 20 }},
+		{grows, "files of a member", func(_ *testing.T, in *Input) { in.Samples[5].Member.Files = 5 }},
+		{grows, "files of a client", func(_ *testing.T, in *Input) { in.Samples[5].Client.Files = 5 }},
+		{grows, "goroutines", func(_ *testing.T, in *Input) { in.Samples[5].Member.Goroutines = 11 }},
+		{grows, "time of a write", func(_ *testing.T, in *Input) {
+			for i := range in.Ops {
+				if o := &in.Ops[i]; o.Write() && o.Outcome == history.OK && o.Call > in.Samples[4].At {
+					o.Return += o.Return - o.Call
+				}
+			}
+		}},
 	}
 }

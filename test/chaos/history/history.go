@@ -254,8 +254,14 @@ func (u Usage) Max(v Usage) Usage {
 	return Usage{max(u.Memory, v.Memory), max(u.Mapped, v.Mapped), max(u.Files, v.Files), max(u.Goroutines, v.Goroutines)}
 }
 
+// Add returns the sum of each figure.
+func (u Usage) Add(v Usage) Usage {
+	return Usage{u.Memory + v.Memory, u.Mapped + v.Mapped, u.Files + v.Files, u.Goroutines + v.Goroutines}
+}
+
 // Sample is the highest usage of any member and of any client at one moment.
 type Sample struct {
 	At             Time
-	Member, Client Usage // a client's goroutines are only counted when it exits, see Leaks
+	Uptime         time.Duration // of the member or client that was started last
+	Member, Client Usage         // a client's goroutines are only counted when it exits, see Leaks
 }

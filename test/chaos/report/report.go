@@ -184,38 +184,19 @@ func (r Run) tables() []table {
 	return []table{operations, faults, losses, promises, r.growth()}
 }
 
-// growth shows whether anything grows with time: the averages of each tenth of the run.
+// growth shows whether anything grows with time: the averages of up to ten parts of the run.
 func (r Run) growth() table {
-	t := table{{"over time", "operations per second", "write in kv", "99 % within", "member: own MB", "mapped MB", "files", "goroutines", "client: own MB", "files"}}
-	const parts, precise, mb = 10, 100 * time.Microsecond, 1 << 20
-	for i := range history.Time(parts) {
-		from, to := r.Start+(r.End-r.Start)*i/parts, r.Start+(r.End-r.Start)*(i+1)/parts
-		acknowledged, took := 0, []time.Duration{}
-		for j := range r.Ops {
-			if o := &r.Ops[j]; o.Outcome == history.OK && o.Call >= from && o.Call < to {
-				acknowledged++
-				if o.Write() && history.Target(o.Lock) == "kv" {
-					took = append(took, o.Return.Sub(o.Call))
-				}
+	t := table{{"average until"}}
+	parts := min(10, (len(r.Samples)+8)/10) // each has at least two samples
+	for n := range parts {
+		part := r.Samples[len(r.Samples)*n/parts : len(r.Samples)*(n+1)/parts]
+		t[0] = append(t[0], clock(part[len(part)-1].At.Sub(r.Start).Round(time.Second)))
+		for i, l := range checks.Levels(r.Ops, part) {
+			if len(t) == i+1 {
+				t.row(l.Name)
 			}
+			t[i+1] = append(t[i+1], fmt.Sprintf("%.1f", l.Value))
 		}
-		samples := slices.DeleteFunc(slices.Clone(r.Samples), func(s history.Sample) bool { return s.At < from || s.At >= to })
-		if len(samples) == 0 || len(took) == 0 {
-			continue // the run is too short
-		}
-		mean := func(unit float64, of func(history.Sample) int) string {
-			sum := 0
-			for _, s := range samples {
-				sum += of(s)
-			}
-			return fmt.Sprintf("%.1f", float64(sum)/float64(len(samples))/unit)
-		}
-		slices.Sort(took)
-		t.row("until "+clock(to.Sub(r.Start).Round(time.Second)), fmt.Sprintf("%.1f", float64(acknowledged)/to.Sub(from).Seconds()),
-			fmt.Sprint(took[len(took)/2].Round(precise)), fmt.Sprint(took[len(took)*99/100].Round(precise)),
-			mean(mb, func(s history.Sample) int { return s.Member.Memory }), mean(mb, func(s history.Sample) int { return s.Member.Mapped }),
-			mean(1, func(s history.Sample) int { return s.Member.Files }), mean(1, func(s history.Sample) int { return s.Member.Goroutines }),
-			mean(mb, func(s history.Sample) int { return s.Client.Memory }), mean(1, func(s history.Sample) int { return s.Client.Files }))
 	}
 	return t
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"math/rand/v2"
 	"net/http"
 	"os"
@@ -255,20 +256,20 @@ func (w *World) hashes(ctx context.Context, facts *history.Facts) error {
 
 // Sample measures what members and clients use. All of them must be running.
 func (w *World) Sample() (history.Sample, error) {
-	s := history.Sample{At: history.Now()}
+	s := history.Sample{At: history.Now(), Uptime: math.MaxInt64}
 	for _, m := range w.Members {
 		u, err := m.usage()
 		if err != nil {
 			return s, fmt.Errorf("%s: %w", m.Name, err)
 		}
-		s.Member = s.Member.Max(u)
+		s.Member, s.Uptime = s.Member.Max(u), min(s.Uptime, m.uptime())
 	}
 	for _, c := range w.Clients {
 		u, err := c.usage()
 		if err != nil {
 			return s, fmt.Errorf("%s: %w", c.Name, err)
 		}
-		s.Client = s.Client.Max(u)
+		s.Client, s.Uptime = s.Client.Max(u), min(s.Uptime, c.uptime())
 	}
 	return s, nil
 }

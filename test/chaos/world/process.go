@@ -61,6 +61,7 @@ func (p *Process) String() string { return p.Name }
 type life struct {
 	cmd   *exec.Cmd
 	text  *tail
+	began time.Time
 	ended chan struct{} // closed when it has ended and Wait has returned
 }
 
@@ -75,7 +76,7 @@ func (p *Process) begin(on *Host, cmd *exec.Cmd) error {
 	if p.Running() {
 		return fmt.Errorf("start %s: already running", p.Name)
 	}
-	l := &life{cmd: cmd, text: &tail{}, ended: make(chan struct{})}
+	l := &life{cmd: cmd, text: &tail{}, began: time.Now(), ended: make(chan struct{})}
 	cmd.Stdout, cmd.Stderr = l.text, l.text
 	cmd.WaitDelay = time.Second // its child processes may keep the output open
 	if cmd.Env == nil {
@@ -154,6 +155,8 @@ func (p *Process) Code() int {
 
 // Text returns the last 8 KiB that the process wrote to stdout and stderr.
 func (p *Process) Text() string { return p.latest.Load().text.String() }
+
+func (p *Process) uptime() time.Duration { return time.Since(p.latest.Load().began) }
 
 // usage returns the memory and the open files of the process, as the kernel reports them.
 func (p *Process) usage() (u history.Usage, err error) {
