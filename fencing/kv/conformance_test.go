@@ -78,7 +78,7 @@ func (r *resource) nextToken(t testing.TB, lock string) fencing.Token {
 	}
 	r.claims[lock] = key
 	grant := kv.Grant{Sequencer: fencing.Sequencer{Lock: lock, Token: fencing.Token(resp.Header.Revision)}, Claim: key,
-		Held: func() error { return nil }, Journal: newJournal(t, r.etcd, r.etcd, r.space)}
+		Held: func() error { return nil }, Journal: newJournal(context.Background(), t, r.etcd, r.etcd, r.space)}
 	handle, err := kv.Live(r.etcd, grant, kv.Config{Namespace: r.name})
 	if err != nil {
 		t.Fatal(err)

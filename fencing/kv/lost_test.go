@@ -112,6 +112,40 @@ func TestUnansweredWriteCannotLandLate(t *testing.T) {
 	}
 }
 
+// The session ends while a read waits for a write that got no answer. The cluster still has
+// the claim, so the write can be applied later, and the read must not say otherwise.
+func TestSessionEndsWhileAReadWaits(t *testing.T) {
+	t.Parallel()
+	s, w := newStore(t, 1), &wire{}
+	a, etcd := s.hold(), w.connect(t, s.cluster.Endpoints())
+	session, end := context.WithCancel(t.Context())
+	defer end()
+	j, reading := newJournal(session, t, s.etcd, etcd, s.space), false
+	held := func() error {
+		err := session.Err()
+		if reading { // the read has begun in time
+			end()
+			j.Flush()
+			w.lose(false)
+		}
+		return err
+	}
+	handle, err := kv.Live(etcd, kv.Grant{Sequencer: a.sequencer(), Claim: a.key, Held: held, Journal: j}, kv.Config{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.hold(1)
+	w.lose(true)
+	if _, err := handle.Put(briefly(t), "k", []byte("late")); !errors.Is(err, fencing.ErrUncertain) {
+		t.Fatalf("got %v, want ErrUncertain", err)
+	}
+	reading = true
+	record, err := handle.Get(t.Context(), "k")
+	if landed := w.land(t); !landed || !errors.Is(err, session.Err()) {
+		t.Errorf("read %q, %v; the write was then applied: %t; want the session's error, and true", record.Value, err, landed)
+	}
+}
+
 // A service that was handed the sequencer is cut off during a write. The holder
 // continues.
 func TestServicesWriteCannotLandAfterTheHolders(t *testing.T) {

@@ -89,16 +89,17 @@ func (c claim) live(etcd *clientv3.Client) *kv.KV {
 // journal returns the journal of a new session, which ends with the test.
 func (s *store) journal(etcd *clientv3.Client) *journal.Journal {
 	s.t.Helper()
-	return newJournal(s.t, s.etcd, etcd, s.space)
+	return newJournal(context.Background(), s.t, s.etcd, etcd, s.space)
 }
 
-func newJournal(t testing.TB, grants, writes *clientv3.Client, space keys.Space) *journal.Journal {
+// newJournal returns the journal of a new session, which ends with ctx or with the test.
+func newJournal(ctx context.Context, t testing.TB, grants, writes *clientv3.Client, space keys.Space) *journal.Journal {
 	t.Helper()
-	lease, err := grants.Grant(context.Background(), 600)
+	lease, err := grants.Grant(ctx, 600)
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, end := context.WithCancel(context.Background())
+	ctx, end := context.WithCancel(ctx)
 	j := journal.New(ctx, writes, &outcome.Members{}, space, lease.ID, func(error) { end() })
 	if _, err := j.Begin(ctx, keys.SealAt(guard, false)); err != nil {
 		t.Fatal(err)

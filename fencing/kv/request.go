@@ -114,6 +114,10 @@ func (kv *KV) settle(ctx context.Context, doing string) error {
 		if err := kv.journal.Settle(ctx, kv.seq.Lock); err != nil {
 			return fmt.Errorf("%w; an earlier write is still under way", outcome.ReadError(ctx, doing, err, kv.etcd.Endpoints()))
 		}
+		// A session that ends stops waiting for its writes, although they can still be applied.
+		if over := kv.held(); over != nil {
+			return fmt.Errorf("%s: %w", doing, over)
+		}
 	case kv.held == nil:
 		return kv.find(ctx, doing)
 	}
