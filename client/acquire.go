@@ -88,7 +88,13 @@ func (c *Client) observed(ctx context.Context, g goal, pursue func(context.Conte
 	}
 	asked := time.Now()
 	g.caller = context.WithoutCancel(ctx)
-	held, err := pursue(ctx, g)
+	var held *handle
+	err := c.awaitUnanswered(ctx, g.names...)
+	if err != nil {
+		err = fmt.Errorf("%s: %w", g.what(), err)
+	} else {
+		held, err = pursue(ctx, g)
+	}
 	c.config.Observer.Acquired(g.caller, g.names, time.Since(asked), err)
 	return held, err
 }

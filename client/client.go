@@ -21,6 +21,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/fencing/kv/journal"
 	"github.com/fencelock/fencelock/fencing/kv/outcome"
 )
 
@@ -75,6 +76,8 @@ type Client struct {
 	sessions map[*Session]struct{} // all sessions that have not ended
 	current  *Session              // the default session; nil if there is none
 	opening  *opening              // of the next default session; nil if none is under way
+
+	unanswered map[*journal.Write]chan struct{} // commits of updates; each channel is closed when its commit is decided
 }
 
 // New returns a client. It does not connect, unless it has to log in with a Username. If
@@ -101,7 +104,8 @@ func New(cfg Config) (*Client, error) {
 			return nil, outcome.ReadError(context.Background(), "connect to "+strings.Join(cfg.Endpoints, ", "), err, cfg.Endpoints)
 		}
 	}
-	c := &Client{config: cfg, etcd: etcd, members: members, space: space, log: cfg.Logger, clock: lease.NewClock(), sessions: map[*Session]struct{}{}}
+	c := &Client{config: cfg, etcd: etcd, members: members, space: space, log: cfg.Logger, clock: lease.NewClock(),
+		sessions: map[*Session]struct{}{}, unanswered: map[*journal.Write]chan struct{}{}}
 	c.ctx, c.stop = context.WithCancel(context.Background())
 	return c, nil
 }
@@ -207,6 +211,9 @@ func (c *Client) Check(ctx context.Context, seq fencing.Sequencer) error {
 // change at any time, so a write must not depend on it. See [Client.Update].
 func (c *Client) Peek(ctx context.Context, lock, key string) (record kv.Record, err error) {
 	err = c.during(ctx, func(ctx context.Context) error {
+		if err := c.awaitUnanswered(ctx, lock); err != nil {
+			return fmt.Errorf("peek at %q: %w", lock, err)
+		}
 		record, err = kv.Peek(ctx, c.etcd, lock, key, c.kvConfig())
 		return err
 	})

@@ -16,3 +16,6 @@ func (c *Client) HasSession() bool {
 	defer c.mu.Unlock()
 	return c.current != nil
 }
+
+// Lose ends a session as a missed deadline does: the cluster still has its lease.
+func (s *Session) Lose() { s.keeper.End(ErrLost) }

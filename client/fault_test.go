@@ -24,6 +24,7 @@ import (
 // reliably what a bad network does by chance.
 type faults struct {
 	requests atomic.Int64 // except streams, and the check of a session's claims every second
+	noRevoke atomic.Bool  // requests to revoke a lease are lost
 
 	mu    sync.Mutex
 	traps []*trap
@@ -57,6 +58,9 @@ func (f *faults) intercept(ctx context.Context, method string, req, reply any, c
 	send := func() error { return invoke(ctx, method, req, reply, cc, opts...) }
 	if _, look := req.(*pb.LeaseTimeToLiveRequest); !look {
 		f.requests.Add(1)
+	}
+	if _, revoke := req.(*pb.LeaseRevokeRequest); revoke && f.noRevoke.Load() {
+		return loseUnsent(send, ctx)
 	}
 	txn, ok := req.(*pb.TxnRequest)
 	if !ok {

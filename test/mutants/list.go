@@ -62,6 +62,8 @@ var mutants = []mutant{
 		"	case !errors.Is(err, rpctypes.ErrNoSpace):", "	case !errors.Is(err, rpctypes.ErrNoSpace) || w.isDelete:"},
 	{"reads do not wait for abandoned writes", "./fencing/kv/journal TestSettleWaitsForEveryWriteOfATransaction", nil, "fencing/kv/journal/journal.go",
 		"if w.unawaited && !w.finished()", "if w.unawaited && w.done == nil"},
+	{"read continues after its session has ended", "./fencing/kv TestSessionEndsWhileAReadWaits", nil, "fencing/kv/request.go",
+		"if over := kv.held(); over != nil {", "if over := ctx.Err(); over != nil {"},
 
 	// client.Update: an update or a released lock is lost.
 	{"update without a claim ignores holders", "./client TestUpdatesAmidEverything", nil, "client/update.go",
@@ -75,6 +77,10 @@ var mutants = []mutant{
 		"	if tx.free { // in", "	if false { // in"},
 	{"update runs again although it may have been applied", "./client TestUpdateIsAppliedOnce", nil, "client/update.go",
 		"	case errors.Is(err, journal.ErrOver), err == nil && !w.Applied:", "	case err != nil, !w.Applied:"},
+	{"read overtakes an unanswered update", "./client TestReadDecidesAnUncertainUpdate", nil, "client/update.go",
+		"		s.trackUnanswered(w)\n", ""},
+	{"unanswered update outlives its session", "./client TestReadDecidesAnUncertainUpdate", nil, "client/unanswered.go",
+		"for errors.Is(w.Err, journal.ErrUnknown) {", "for errors.Is(w.Err, journal.ErrOver) {"},
 	{"update does not write the fence", "./client TestUpdateThatIsOvertakenRunsAgain", nil, "client/update.go",
 		"clientv3.OpPut(tx.client.space.Fence(tx.lock), string(fence))", "clientv3.OpGet(tx.client.space.Fence(tx.lock) + string(fence))"},
 	{"release dropped when the hand-over is refused", "./client TestHandOverThatIsRefusedUnlocks", nil, "client/acquire.go",
