@@ -49,9 +49,15 @@ func run(ctx context.Context, opts options) (err error) {
 	if err := s.openFolder(); err != nil {
 		return err
 	}
-	if s.keep == "" {
-		defer os.RemoveAll(s.folder)
-	}
+	defer func() {
+		switch {
+		case s.keep != "":
+		case err != nil && len(s.done) > 0: // a rare failure may not happen again
+			err = fmt.Errorf("%w\nThe histories are in %s until the next run starts", err, s.folder)
+		default:
+			os.RemoveAll(s.folder)
+		}
+	}()
 	none := func(io.Writer, report.Run) error { return nil }
 	if err := errors.Join(write(s.html, report.Run{}, none), write(s.json, report.Run{}, none)); err != nil { // before the run, not after it
 		return err
@@ -69,7 +75,7 @@ func run(ctx context.Context, opts options) (err error) {
 // must be empty, because another run's files would be mistaken for this run's.
 func (s *scenario) openFolder() (err error) {
 	if s.keep == "" {
-		// Named like the world's directory, so the next run removes it if this one is killed.
+		// Named like the world's directory, so the next run removes it if this one fails or is killed.
 		s.folder, err = os.MkdirTemp("", fmt.Sprintf("%s%d-run-", world.FolderPrefix, os.Getpid()))
 		return err
 	}
@@ -234,11 +240,9 @@ func (s *scenario) judge(broken error) error {
 		return errors.Join(broken, err)
 	}
 	in := checks.Input{Faults: s.done, Samples: s.samples, Start: s.start, End: s.end, TTL: s.ttl, Election: election}
-	if s.keep != "" { // what the checks need besides the histories
-		text, err := json.MarshalIndent(in, "", "\t")
-		if err = errors.Join(err, os.WriteFile(filepath.Join(s.folder, "faults.json"), text, 0o644)); err != nil {
-			return err
-		}
+	text, err := json.MarshalIndent(in, "", "\t") // what the checks need besides the histories
+	if err = errors.Join(err, os.WriteFile(filepath.Join(s.folder, "faults.json"), text, 0o644)); err != nil {
+		return errors.Join(broken, err)
 	}
 	in.Ops = s.follower.Ops()
 	found := report.Run{Command: s.repeat, Seed: s.seed, Began: s.began, TTL: s.ttl, Ops: in.Ops, Faults: s.done, Notes: s.notes, Samples: s.samples,
