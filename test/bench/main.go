@@ -17,6 +17,8 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"net"
+	"net/url"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -75,6 +77,7 @@ func parse() options {
 	faults := flag.String("faults", "", "with -lost: only this `kind` of faults: pause, servers or network")
 	flag.Uint64Var(&opts.seed, "seed", 7, "with -lost: random seed for the order of faults")
 	flag.StringVar(&opts.keep, "keep", "", "with -lost: keep the clients' histories, and the times of pauses and network faults, in this `directory`")
+	remote := flag.Bool("remote", false, "with -lost: allow an address on another machine, which must be a test server of your own")
 	for _, s := range subjects() {
 		if s.flag != "" {
 			flag.Func(s.flag, "with -lost: `address` of your own test server (host:port; a URL for PostgreSQL, or for Redis with a password)", func(at string) error { opts.external[s.name] = at; return nil })
@@ -92,6 +95,11 @@ func parse() options {
 	if len(opts.external) > 0 && opts.lost <= 0 {
 		check(errors.New("your own server is only tested for lost updates: add -lost 2m"))
 	}
+	for name, at := range opts.external {
+		if !*remote && !local(at) {
+			check(errors.New("the address does not look like loopback; if it is a test server of your own, add -remote"), name)
+		}
+	}
 	if opts.svg != "" { // go run -C changes the directory, so the whole path is printed
 		opts.svg = must(filepath.Abs(opts.svg))
 		must(os.Stat(filepath.Dir(opts.svg)))
@@ -100,6 +108,19 @@ func parse() options {
 		check(errors.New("-rounds and -turn must be above zero"))
 	}
 	return opts
+}
+
+// local reports whether host:port or a URL names only a loopback address. Names other than
+// localhost are not resolved.
+func local(at string) bool {
+	if !strings.Contains(at, "://") {
+		at = "//" + at
+	}
+	u, err := url.Parse(at)
+	if err != nil || strings.Contains(u.Host, ",") || u.Query().Has("host") { // PostgreSQL's ways to name other hosts
+		return false
+	}
+	return u.Hostname() == "localhost" || net.ParseIP(u.Hostname()).IsLoopback()
 }
 
 // failure ends the program. It is a panic, so that deferred functions stop the servers.

@@ -29,6 +29,9 @@ func TestCommand(t *testing.T) {
 		{[]string{"-redis", server.Addr()}, 1, "add -lost"},
 		{[]string{"-lost", "1s", "-run", "Chubby"}, 1, "matches no lock"},
 		{[]string{"-lost", "1s", "-etcd", "127.0.0.1:1"}, 1, "connection refused"},
+		{[]string{"-lost", "1s", "-etcd", "0.0.0.0:1"}, 1, "add -remote"}, // not loopback, but still this machine
+		{[]string{"-lost", "1s", "-etcd", "0.0.0.0:1", "-remote"}, 1, "connection refused"},
+		{[]string{"-lost", "1s", "-postgres", "postgres://localhost:1/x?host=0.0.0.0"}, 1, "add -remote"},
 	} {
 		cmd := exec.Command(program, c.args...)
 		if out, err := cmd.CombinedOutput(); cmd.ProcessState.ExitCode() != c.code || !regexp.MustCompile(c.want).Match(out) {
