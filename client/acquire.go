@@ -80,8 +80,8 @@ func (c *Client) acquire(ctx context.Context, g goal) (*handle, error) {
 	return c.observed(ctx, g, c.inDefaultSession)
 }
 
-// observed runs an acquisition and reports its result to the observer. It does not report
-// goals that check refuses.
+// observed waits for uncertain updates of the locks, runs an acquisition, and reports the
+// result to the observer. It does not report goals that check refuses.
 func (c *Client) observed(ctx context.Context, g goal, pursue func(context.Context, goal) (*handle, error)) (*handle, error) {
 	if err := g.check(ctx); err != nil {
 		return nil, err
@@ -89,7 +89,7 @@ func (c *Client) observed(ctx context.Context, g goal, pursue func(context.Conte
 	asked := time.Now()
 	g.caller = context.WithoutCancel(ctx)
 	var held *handle
-	err := c.awaitUnanswered(ctx, g.names...)
+	err := c.awaitUncertain(ctx, g.names...)
 	if err != nil {
 		err = fmt.Errorf("%s: %w", g.what(), err)
 	} else {

@@ -77,7 +77,7 @@ type Client struct {
 	current  *Session              // the default session; nil if there is none
 	opening  *opening              // of the next default session; nil if none is under way
 
-	unanswered map[*journal.Write]chan struct{} // commits of updates; each channel is closed when its commit is decided
+	uncertain map[*journal.Write]chan struct{} // commits of updates; each channel is closed when its commit is decided
 }
 
 // New returns a client. It does not connect, unless it has to log in with a Username. If
@@ -105,7 +105,7 @@ func New(cfg Config) (*Client, error) {
 		}
 	}
 	c := &Client{config: cfg, etcd: etcd, members: members, space: space, log: cfg.Logger, clock: lease.NewClock(),
-		sessions: map[*Session]struct{}{}, unanswered: map[*journal.Write]chan struct{}{}}
+		sessions: map[*Session]struct{}{}, uncertain: map[*journal.Write]chan struct{}{}}
 	c.ctx, c.stop = context.WithCancel(context.Background())
 	return c, nil
 }
@@ -209,9 +209,12 @@ func (c *Client) Check(ctx context.Context, seq fencing.Sequencer) error {
 
 // Peek reads a record without taking its lock. Use it for display only: the record may
 // change at any time, so a write must not depend on it. See [Client.Update].
+//
+// Peek waits for this client's uncertain updates, but not for uncertain writes through a
+// lock's KV. Read those through the same KV, or take the lock again.
 func (c *Client) Peek(ctx context.Context, lock, key string) (record kv.Record, err error) {
 	err = c.during(ctx, func(ctx context.Context) error {
-		if err := c.awaitUnanswered(ctx, lock); err != nil {
+		if err := c.awaitUncertain(ctx, lock); err != nil {
 			return fmt.Errorf("peek at %q: %w", lock, err)
 		}
 		record, err = kv.Peek(ctx, c.etcd, lock, key, c.kvConfig())

@@ -91,7 +91,7 @@
 //	session.go     the lease, and what ends with it
 //	sessions.go    opens the default session, and replaces it
 //	update.go      changes records, with a claim only if somebody else wants the lock
-//	unanswered.go  makes later calls wait for an update whose outcome is unknown
+//	uncertain.go   makes later calls wait for an update whose outcome is unknown
 //
 // They use the packages claims (reads a lock's queue in etcd), queue (who holds, who
 // waits), lease (how long a lease can be trusted), fencing/kv/journal (applies each write

@@ -1,5 +1,11 @@
 package client
 
+import (
+	"errors"
+
+	"github.com/fencelock/fencelock/client/lease"
+)
+
 // LocalWaiters returns how many goroutines of a session wait for their turn on a lock.
 func (s *Session) LocalWaiters(lock string) int {
 	s.localQueues.mu.Lock()
@@ -18,4 +24,4 @@ func (c *Client) HasSession() bool {
 }
 
 // Lose ends a session as a missed deadline does: the cluster still has its lease.
-func (s *Session) Lose() { s.keeper.End(ErrLost) }
+func (s *Session) Lose() { s.keeper.End(errors.Join(ErrLost, lease.ErrDeadline)) }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
@@ -24,7 +25,7 @@ import (
 // reliably what a bad network does by chance.
 type faults struct {
 	requests atomic.Int64 // except streams, and the check of a session's claims every second
-	noRevoke atomic.Bool  // requests to revoke a lease are lost
+	noRevoke atomic.Bool  // requests to revoke a lease are refused
 
 	mu    sync.Mutex
 	traps []*trap
@@ -60,7 +61,7 @@ func (f *faults) intercept(ctx context.Context, method string, req, reply any, c
 		f.requests.Add(1)
 	}
 	if _, revoke := req.(*pb.LeaseRevokeRequest); revoke && f.noRevoke.Load() {
-		return loseUnsent(send, ctx)
+		return rpctypes.ErrGRPCPermissionDenied
 	}
 	txn, ok := req.(*pb.TxnRequest)
 	if !ok {

@@ -54,6 +54,7 @@ type Session struct {
 	cancel context.CancelCauseFunc
 	stop   context.CancelFunc // ends the journal: at a loss, or when Close has released everything
 	work   sync.WaitGroup     // the session's goroutines, and calls that use it
+	ending sync.Once          // see endLease
 
 	mu      sync.Mutex
 	held    map[*handle]struct{} // everything that was granted and has not ended; nil once the session has ended

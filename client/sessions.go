@@ -122,12 +122,31 @@ func (c *Client) forget(s *Session, cause error) {
 		c.current = nil
 	}
 	if errors.Is(cause, lease.ErrDeadline) && !c.closed {
-		c.work.Go(func() {
-			for c.ctx.Err() == nil && s.revokeLease(c.ctx) != nil {
-				outcome.Pause(c.ctx, time.Second)
-			}
-		})
+		c.work.Go(s.endLease)
 	}
+}
+
+// endLease revokes the lease of a session that has ended or, if the cluster refuses that,
+// waits until it expires. It gives up when the client is closed. All callers share one
+// attempt.
+func (s *Session) endLease() {
+	c := s.client
+	s.ending.Do(func() {
+		for c.ctx.Err() == nil {
+			if err := s.revokeLease(c.ctx); err == nil || outcome.Answered(err) && s.leaseExpired(c.ctx) {
+				return
+			}
+			outcome.Pause(c.ctx, time.Second)
+		}
+	})
+}
+
+// leaseExpired reports whether the cluster no longer has the lease. Any user may ask that.
+func (s *Session) leaseExpired(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, closeTime)
+	defer cancel()
+	state, err := s.etcd.TimeToLive(ctx, s.lease)
+	return err == nil && state.GrantedTTL == 0 // TTL is also negative before the keys are deleted
 }
 
 // openSessions returns the sessions that have not ended.

@@ -47,8 +47,8 @@ const maxRuns = 3
 // If fn returns an error, Update writes nothing and returns that error. If ctx or the
 // session ends before the commit is answered, Update returns ErrUncertain: fn's changes
 // may or may not have been applied. This client's next Update, Peek or lock of the same
-// name waits until that is decided, and so reads the outcome. Another client's read may
-// come too early. Update's other errors are those of [Client.Lock].
+// name waits until that is decided, so it sees whether they were. Another client may read
+// before they are applied. Update's other errors are those of [Client.Lock].
 func (c *Client) Update(ctx context.Context, name string, fn func(ctx context.Context, tx *Tx) error) error {
 	s, err := c.session(ctx)
 	if err != nil {
@@ -74,7 +74,7 @@ func (s *Session) update(ctx context.Context, acquire acquireFunc, name string, 
 }
 
 func (s *Session) updateFreeOrHeld(ctx context.Context, acquire acquireFunc, g goal, fn func(ctx context.Context, tx *Tx) error) error {
-	if err := s.client.awaitUnanswered(ctx, g.names...); err != nil {
+	if err := s.client.awaitUncertain(ctx, g.names...); err != nil {
 		return fmt.Errorf("update %q: %w", g.names[0], err)
 	}
 	if err := s.updateFree(ctx, g, fn); !errors.Is(err, errOvertaken) {
@@ -143,7 +143,7 @@ func (s *Session) commit(ctx context.Context, w *journal.Write) error {
 	defer done()
 	err = s.journal.Do(ctx, w)
 	if errors.Is(err, journal.ErrUnanswered) || errors.Is(err, journal.ErrUnknown) {
-		s.trackUnanswered(w)
+		s.trackUncertain(w)
 	}
 	return err
 }

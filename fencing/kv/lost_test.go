@@ -123,7 +123,7 @@ func TestSessionEndsWhileAReadWaits(t *testing.T) {
 	j, reading := newJournal(session, t, s.etcd, etcd, s.space), false
 	held := func() error {
 		err := session.Err()
-		if reading { // the read has begun in time
+		if reading { // the read started before the session ended
 			end()
 			j.Flush()
 			w.lose(false)

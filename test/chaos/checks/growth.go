@@ -13,8 +13,8 @@ const (
 	// warmUp is how long a member's memory may rise while its history and the console's
 	// hour of samples fill up.
 	warmUp = time.Hour
-	// observed is the least time after warmUp in which growth can be told from noise.
-	observed = 45 * time.Minute
+	// minWindow is the shortest period after warmUp that separates growth from noise.
+	minWindow = 45 * time.Minute
 )
 
 // Level is the average of one figure over a part of a run.
@@ -24,7 +24,7 @@ type Level struct {
 	limit float64 // a later average above it is growth; the difference allows for noise
 }
 
-// Levels returns the averages from the first of the samples to the last.
+// Levels returns the averages over the period that the samples cover.
 func Levels(ops []history.Op, samples []history.Sample) []Level {
 	const mb = 1 << 20
 	var member, client history.Usage
@@ -71,7 +71,7 @@ func percentile(times []time.Duration, percent int) float64 {
 // that keeps restarting processes has none.
 func (r *run) warm() []history.Sample {
 	warm := slices.DeleteFunc(slices.Clone(r.Samples), func(s history.Sample) bool { return s.Uptime < warmUp })
-	if len(warm) < 3 || warm[len(warm)-1].Uptime < warmUp+observed {
+	if len(warm) < 3 || warm[len(warm)-1].Uptime < warmUp+minWindow {
 		return nil
 	}
 	return warm

@@ -243,7 +243,7 @@ type MemberFacts struct {
 
 // Usage is what a process uses.
 type Usage struct {
-	Memory     int `json:"memory"` // resident and its own: heap and stacks, in bytes
+	Memory     int `json:"memory"` // anonymous resident memory (heap and stacks), in bytes
 	Mapped     int `json:"mapped"` // resident pages of files, which the kernel may reclaim, in bytes
 	Files      int `json:"files"`  // open file descriptors
 	Goroutines int `json:"goroutines"`

@@ -2,7 +2,6 @@ package client_test
 
 import (
 	"context"
-	"fmt"
 	"strconv"
 	"testing"
 	"time"
@@ -39,8 +38,8 @@ var readers = map[string]func(context.Context, *client.Client) ([]byte, error){
 func TestReadDecidesAnUncertainUpdate(t *testing.T) {
 	t.Parallel()
 	for name, read := range readers {
-		for _, lost := range []bool{false, true} {
-			t.Run(fmt.Sprintf("%s, session lost: %t", name, lost), func(t *testing.T) {
+		for _, end := range []string{"continues", "is revoked", "expires"} {
+			t.Run(name+", the lease "+end, func(t *testing.T) {
 				f := newFaulty(t, limit)
 				if err := f.Update(t.Context(), "orders", increment); err != nil { // the next one needs no claim
 					t.Fatal(err)
@@ -52,7 +51,7 @@ func TestReadDecidesAnUncertainUpdate(t *testing.T) {
 					return loseUnsent(send, ctx)
 				})
 				mustBe(t, "Update", f.Update(ctx, "orders", increment), client.ErrUncertain)
-				if lost {
+				if end != "continues" {
 					f.Lose()
 				}
 				ctx, cancelRead := context.WithTimeout(t.Context(), 300*time.Millisecond)
@@ -61,7 +60,10 @@ func TestReadDecidesAnUncertainUpdate(t *testing.T) {
 				mustBe(t, "a read meanwhile", err, client.ErrUnavailable)
 				unlock(t, hold(t, f.client, "other"))
 
-				f.faults.noRevoke.Store(false)
+				f.faults.noRevoke.Store(end == "expires")
+				if end == "expires" {
+					revoke(t, f.etcd, f.Session)
+				}
 				f.faults.disarm()
 				seen, err := read(t.Context(), f.client)
 				land(t, f.etcd, receive(t, trap.Taken, "the commit"))
