@@ -255,7 +255,8 @@ func (kv *KV) notAnswered(ctx context.Context, doing string, err error, several 
 	kv.bare.unknown = several || !outcome.Answered(err)
 	kv.mu.Unlock()
 	if several && outcome.Certain(err) {
-		return fmt.Errorf("%w; an earlier copy of the request may have been applied: %w", outcome.Refused(doing, err), fencing.ErrUncertain)
+		// Not outcome.Refused, whose error may match ErrUnavailable: that says nothing was changed.
+		return fmt.Errorf("%s: %w: one copy of the request was refused (%w), but another may have been applied", doing, fencing.ErrUncertain, err)
 	}
 	return outcome.WriteError(ctx, doing, err, kv.etcd.Endpoints())
 }
@@ -314,23 +315,23 @@ func (kv *KV) moveFence(ctx context.Context, doing string) error {
 	resp, err := outcome.Ask(ctx, kv.config.Members, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		return kv.etcd.Txn(ctx).If(ifs...).Then(clientv3.OpPut(fence, string(keys.Claimed(kv.seq.Token)))).Else(kv.why()...).Commit()
 	})
-	switch {
-	case err != nil:
+	if err != nil {
 		if _, gone := kv.look(ctx, doing); errors.Is(gone, fencing.ErrNotHeld) || errors.Is(gone, fencing.ErrStale) {
 			return gone // without the claim, no earlier write can be applied
 		}
 		return fmt.Errorf("%w; nothing was read or written: an earlier write through this handle may still be applied, and the fence could not be updated to prevent that",
 			outcome.ReadError(ctx, doing, err, kv.etcd.Endpoints()))
-	case resp.Succeeded:
-		kv.learn(resp.Header.Revision, last)
-		return nil
+	}
+	now := resp.Header.Revision
+	if !resp.Succeeded {
+		now, last = kvOf(resp.Responses[0]).GetModRevision(), ""
 	}
 	kv.mu.Lock()
 	if kv.bare.fence == m { // otherwise, another call has moved the fence, and a later write may be under way
-		kv.bare.fence, kv.bare.last, kv.bare.unknown = kvOf(resp.Responses[0]).GetModRevision(), "", false
+		kv.bare.fence, kv.bare.last, kv.bare.unknown, kv.bare.readAt = now, last, false, time.Now()
 	}
 	kv.mu.Unlock()
-	_, err = kv.answered(request{doing: doing}, answer{found: resp.Responses})
+	_, err = kv.answered(request{doing: doing}, answer{met: resp.Succeeded, found: resp.Responses})
 	return err
 }
 

@@ -190,13 +190,19 @@ func (kv *KV) Put(ctx context.Context, key string, value []byte) (revision int64
 }
 
 // Delete removes one record and reports whether it existed. The fence is kept.
+//
+// Delete also works in a full store, unless an earlier write of a bare handle can still be
+// applied. There, an uncertain Delete may take effect after a later read, but it never
+// removes a newer value.
 func (kv *KV) Delete(ctx context.Context, key string) (deleted bool, err error) {
 	kv.mu.Lock()
 	ifRevision := kv.bare.ifRevision
 	kv.mu.Unlock()
 	done, err := kv.Txn(ctx, Txn{Then: []Op{Get(key), Delete(key)}})
 	if errors.Is(err, rpctypes.ErrNoSpace) {
-		kv.learn(kv.FenceRevision(), "") // if a copy of this transaction is applied later, it cannot delete another value
+		if errors.Is(err, fencing.ErrUncertain) { // about this transaction, not about an earlier write
+			kv.learn(kv.FenceRevision(), "") // if a copy of it is applied later, it cannot delete another value
+		}
 		return kv.deleteFromFull(ctx, key, ifRevision)
 	}
 	return err == nil && done.Records[0][0].Found, err

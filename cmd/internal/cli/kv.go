@@ -253,8 +253,9 @@ func newKVPutCommand(a *app) *cobra.Command {
 		Long: `Write one record. If VALUE is "-", the value is read from standard input. Write "--"
 before a value that begins with "-": fencelock kv put acct balance -- -5
 
-Exit code 5 means that there was no answer, and the write may or may not have been
-applied. Read the record before you try again.`,
+Exit code 5 means that there was no answer, and the write may have been applied, or
+may still be. Repeat the same command until it succeeds, or take the lock again and read
+the record. A read with the same sequencer may come before the write.`,
 		Args: arguments(3, 3, "GUARD, KEY and VALUE"),
 		RunE: interruptible(func(cmd *cobra.Command, args []string) error {
 			g.guard, g.key = args[0], args[1]

@@ -126,5 +126,5 @@ func TestWriteWithoutAnswer(t *testing.T) {
 	}
 	proxy.Stall()
 	r := <-ended
-	r.want(t, codeUncertain, `put "k" of `+held.Sequencer().String(), "outcome unknown", "read before you repeat it").prints(t, "")
+	r.want(t, codeUncertain, `put "k" of `+held.Sequencer().String(), "outcome unknown", "may have been applied").prints(t, "")
 }

@@ -110,7 +110,7 @@ func WriteError(ctx context.Context, doing string, err error, endpoints []string
 	if ended := ended(ctx); ended != nil {
 		return fmt.Errorf("%s: %w: %w before an answer came", doing, fencing.ErrUncertain, ended)
 	}
-	return fmt.Errorf("%s: %w: no answer from %s (%v); read before you repeat it",
+	return fmt.Errorf("%s: %w: no answer from %s (%v); it may have been applied, or may still be",
 		doing, fencing.ErrUncertain, strings.Join(endpoints, ", "), err)
 }
 
