@@ -55,7 +55,7 @@ export class Client {
         problem = error.cause?.message ?? error.message
       }
       this._endpoints = [...this._endpoints.filter((e) => e !== endpoint), endpoint]
-      if (clock() >= until) throw new UncertainError(`${endpoint}: ${problem}`)
+      if (clock() >= until) throw Object.assign(new UncertainError(`${endpoint}: ${problem}`), { _unanswered: true })
       await sleep(50)
     }
   }
@@ -66,6 +66,7 @@ class Lock {
   _released = new AbortController()
   _lost = new AbortController()
   _revision = ""
+  _pending = null // a write without an answer
   _last = Promise.resolve() // the last request about records: each needs the revision of the one before
 
   constructor(client, name) {
@@ -139,7 +140,7 @@ class Lock {
 
   async put(key, value) {
     const body = value === null ? undefined : Buffer.from(value)
-    if (!this._revision) await this.get(key)
+    if (!this._revision || this._pending) await this.get(key)
     const { status } = await this._record(body ? "PUT" : "DELETE", key, body)
     if (status !== 412) return
     // A copy of this request was applied, or another service has written.
@@ -149,13 +150,22 @@ class Lock {
 
   _record(method, key, body) {
     this._last = this._last.catch(() => {}).then(async () => {
-      this.check()
-      const headers = this._revision ? { "Fence-Revision": this._revision } : {}
-      const answer = await this._send(method, "kv", { key }, { headers, body, until: this._deadline })
-      this._revision = answer.headers.get("Fence-Revision") ?? this._revision
-      return answer
+      if (this._pending) await this._request(...this._pending) // once it has an answer, no copy of it can be applied after this request
+      return this._request(method, key, body)
     })
     return this._last
+  }
+
+  async _request(method, key, body) {
+    this.check()
+    const headers = this._revision ? { "Fence-Revision": this._revision } : {}
+    this._pending = null
+    const answer = await this._send(method, "kv", { key }, { headers, body, until: this._deadline }).catch((error) => {
+      if (error._unanswered && method !== "GET") this._pending = [method, key, body]
+      throw error
+    })
+    this._revision = answer.headers.get("Fence-Revision") ?? this._revision
+    return answer
   }
 
   async transaction(dialect, connection, work) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -93,6 +94,38 @@ func TestLostAnswers(t *testing.T) {
 		if got := p.must("get", "balance"); got != "110" {
 			t.Errorf("got %s, want 110", got)
 		}
+		p.must("unlock")
+	})
+}
+
+// A write gets no answer while the lock is still renewed. It is not applied after the next read.
+func TestReadDecidesAnUncertainWrite(t *testing.T) {
+	each(t, func(t *testing.T, language string, endpoints []string, _ *client.Client) {
+		m := serve(t, endpoints...)
+		var delaying atomic.Bool
+		var late atomic.Pointer[http.Request]
+		proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.Method == http.MethodPut && r.URL.Query().Has("key") && delaying.Load() {
+				late.Store(r.Clone(context.WithoutCancel(r.Context())))
+				panic(http.ErrAbortHandler)
+			}
+			m.Config.Handler.ServeHTTP(w, r)
+		}))
+		defer proxy.Close()
+		p := start(t, language, proxy.URL)
+		p.must("lock", guard, "5", "30")
+		p.must("put", "balance", "100")
+		delaying.Store(true)
+		p.tell("put", "balance", "090")
+		p.hear("UncertainError")
+		delaying.Store(false)
+		seen := p.must("get", "balance")
+		late.Load().Body = io.NopCloser(strings.NewReader("090"))
+		m.Config.Handler.ServeHTTP(httptest.NewRecorder(), late.Load())
+		if now := p.must("get", "balance"); now != seen {
+			t.Errorf("read %q, and %q after the write has arrived", seen, now)
+		}
+		p.must("put", "balance", "110")
 		p.must("unlock")
 	})
 }

@@ -40,6 +40,8 @@ class LostError(FencelockError):
 class UncertainError(FencelockError):
     """No member answered, or another service has written too. Read before you write again."""
 
+    _unanswered = False  # the request may still be applied
+
 
 def _clock() -> float:
     """Returns seconds, on a clock that keeps running while the machine sleeps, where available."""
@@ -87,7 +89,9 @@ class Client:
                 problem = repr(error)
             self._endpoints = [e for e in self._endpoints if e != endpoint] + [endpoint]
             if _clock() >= until:
-                raise UncertainError(f"{endpoint}: {problem}")
+                silence = UncertainError(f"{endpoint}: {problem}")
+                silence._unanswered = True
+                raise silence
             time.sleep(0.05)
 
 
@@ -108,6 +112,7 @@ class Lock:
         if not self._unused.acquire(blocking=False):  # another thread would write with this one's token
             raise FencelockError(f"call lock({self.name!r}) again for each with statement")
         self.lost, self._released, self._records, self._revision = threading.Event(), threading.Event(), threading.Lock(), ""
+        self._pending: tuple[str, str, bytes | None] | None = None  # a write without an answer
         claim, end = {"id": uuid.uuid4().hex}, _clock() + self._timeout  # the id lets a repeated request keep its place in the queue
         try:
             held = self._take(claim, end, first=True)
@@ -182,7 +187,7 @@ class Lock:
     def put(self, key: str, value: bytes | str | None) -> None:
         """Writes a record behind the fence, or deletes it if value is None."""
         value = value.encode() if isinstance(value, str) else value
-        if not self._revision:
+        if not self._revision or self._pending:
             self.get(key)
         status, _ = self._record("DELETE" if value is None else "PUT", key, value)
         if status == 412 and self.get(key) != value:  # else a copy of this request was applied
@@ -190,11 +195,22 @@ class Lock:
 
     def _record(self, method: str, key: str, value: bytes | None = None) -> tuple[int, bytes]:
         with self._records:  # each request needs the revision of the one before
-            self.check()
-            headers = {**self._token_header, **({"Fence-Revision": self._revision} if self._revision else {})}
+            if self._pending:  # once it has an answer, no copy of it can be applied after this request
+                self._request(*self._pending)
+            return self._request(method, key, value)
+
+    def _request(self, method: str, key: str, value: bytes | None) -> tuple[int, bytes]:
+        self.check()
+        headers = {**self._token_header, **({"Fence-Revision": self._revision} if self._revision else {})}
+        self._pending = None
+        try:
             status, answered, text = self._client._send(method, f"kv/{self.name}", {"key": key}, headers, value, until=self._deadline)
-            self._revision = answered.get("Fence-Revision", self._revision)
-            return status, text
+        except UncertainError as error:
+            if error._unanswered and method != "GET":
+                self._pending = method, key, value
+            raise
+        self._revision = answered.get("Fence-Revision", self._revision)
+        return status, text
 
     def transaction(self, connection: Any) -> contextlib.AbstractContextManager[Any]:
         """Calls fencelock.transaction with this lock's name and sequencer."""
