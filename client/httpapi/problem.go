@@ -65,7 +65,9 @@ func (p *problem) write(w http.ResponseWriter) {
 func (a *API) answer(ctx context.Context, err error) *problem {
 	if who := callerOf(ctx); denied(err) && who.password {
 		a.logins.forget(who.token)
-		return unavailable("the login has become void. Send the request again")
+		if !errors.Is(err, fencing.ErrUncertain) {
+			return unavailable("the login has become void. Send the request again")
+		}
 	}
 	return problemOf(err)
 }
@@ -76,6 +78,9 @@ func problemOf(err error) *problem {
 	switch {
 	case errors.As(err, &known):
 		return known
+	case errors.Is(err, rpctypes.ErrNoSpace):
+		return newProblem(http.StatusInsufficientStorage, "full", "the store is full; locks can still be released, and records deleted. The write that filled it was applied all the same: read before you write again. See fencelock alarm list")
+	case errors.Is(err, fencing.ErrUncertain): // whatever else it wraps: a refusal would say that nothing has changed
 	case errors.As(err, &locked):
 		p := newProblem(http.StatusLocked, "locked", err.Error())
 		p.Owner, p.Token, p.Ahead = locked.Holder.Owner, locked.Holder.Token, locked.Ahead
@@ -96,8 +101,6 @@ func problemOf(err error) *problem {
 		p := newProblem(http.StatusUnauthorized, "login", detail)
 		p.header.Set("WWW-Authenticate", `Basic realm="fencelock"`)
 		return p
-	case errors.Is(err, rpctypes.ErrNoSpace):
-		return newProblem(http.StatusInsufficientStorage, "full", "the store is full; locks can still be released, and records deleted. The write that filled it was applied all the same: read before you write again. See fencelock alarm list")
 	}
 	w := recorder{header: http.Header{}}
 	httpfence.WriteError(&w, err) // the format that clients of package httpfence understand
