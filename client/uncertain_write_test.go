@@ -131,6 +131,33 @@ func TestDeleteFromAFullStoreAfterAnUncertainWrite(t *testing.T) {
 	f := newFaulty(t, limit)
 	records := f.service(t)
 	f.putInVain(t, records)
+	f.fill(t)
+	_, err := records.Delete(t.Context(), "n")
+	mustBe(t, "Delete", err, rpctypes.ErrNoSpace)
+}
+
+// One copy of a delete is on its way, a full store refuses the other, and then nobody answers.
+func TestDeleteFromAFullStoreStaysUncertain(t *testing.T) {
+	f := newFaulty(t, limit)
+	records := f.service(t)
+	if _, err := records.Put(t.Context(), "n", nil); err != nil {
+		t.Fatal(err)
+	}
+	f.fill(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	f.faults.set(1, anyTxn, loseUnsent)
+	f.faults.set(1, anyTxn, pass)
+	f.faults.set(-1, anyTxn, func(send func() error, ctx context.Context) error {
+		cancel()
+		return swallow(send, ctx)
+	})
+	_, err := records.Delete(ctx, "n")
+	mustBe(t, "Delete", err, client.ErrUncertain)
+}
+
+// fill raises the alarm of a full store.
+func (f *faulty) fill(t *testing.T) {
 	status, err := f.etcd.Status(t.Context(), f.etcd.Endpoints()[0])
 	if err != nil {
 		t.Fatal(err)
@@ -139,8 +166,6 @@ func TestDeleteFromAFullStoreAfterAnUncertainWrite(t *testing.T) {
 	if _, err := pb.NewMaintenanceClient(f.etcd.ActiveConnection()).Alarm(t.Context(), alarm); err != nil {
 		t.Fatal(err)
 	}
-	_, err = records.Delete(t.Context(), "n")
-	mustBe(t, "Delete", err, rpctypes.ErrNoSpace)
 }
 
 // A learner refuses a copy of a write. That says nothing about the other copies, so the

@@ -215,6 +215,9 @@ func (kv *KV) deleteFromFull(ctx context.Context, key string, ifRevision *int64)
 	fence := kv.space.Fence(kv.seq.Lock)
 	for {
 		record, err := kv.Get(ctx, key)
+		if errors.Is(err, fencing.ErrUnavailable) || err != nil && ctx.Err() != nil { // an earlier attempt may have been applied
+			err = outcome.WriteError(ctx, name("delete", key), errors.New("the store is full"), kv.etcd.Endpoints())
+		}
 		if err != nil || !record.Found {
 			return deleted, err
 		}
