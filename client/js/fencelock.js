@@ -34,8 +34,9 @@ export class Client {
   }
 
   // _send tries the members in turn until one answers. Every request may be repeated:
-  // it has an id, a token or a revision that makes copies harmless.
-  async _send(method, path, query, { headers, body, patience = 3, until }) {
+  // it has an id, a token or a revision that makes copies harmless. resent means that the
+  // request writes a record, and that an earlier copy has had no answer.
+  async _send(method, path, query, { headers, body, patience = 3, until, resent }) {
     for (;;) {
       const endpoint = this._endpoints[0]
       let problem
@@ -48,7 +49,8 @@ export class Client {
         if (answer.ok || ("key" in query && (missing || answer.status === 412))) return { status: answer.status, headers: answer.headers, data }
         problem = answer.headers.get("content-type")?.includes("json") && JSON.parse(data).detail || `${answer.status} from ${endpoint}: is that fencelock's HTTP API?`
         if (answer.status < 500 || answer.status === 507) { // 507: the store is full, and the write that filled it was applied
-          throw new ({ 409: LostError, 423: LockedError, 507: UncertainError }[answer.status] ?? FencelockError)(problem)
+          if (!resent || answer.status === 409) throw new ({ 409: LostError, 423: LockedError, 507: UncertainError }[answer.status] ?? FencelockError)(problem)
+          until = 0 // the refusal of this copy says nothing about the earlier one
         }
       } catch (error) {
         if (error instanceof FencelockError) throw error
@@ -56,6 +58,7 @@ export class Client {
       }
       this._endpoints = [...this._endpoints.filter((e) => e !== endpoint), endpoint]
       if (clock() >= until) throw Object.assign(new UncertainError(`${endpoint}: ${problem}`), { _unanswered: true })
+      resent = "key" in query && method !== "GET"
       await sleep(50)
     }
   }
@@ -140,6 +143,7 @@ class Lock {
 
   async put(key, value) {
     const body = value === null ? undefined : Buffer.from(value)
+    if (body?.length > 1 << 20) throw new FencelockError(`the value of ${key} is larger than 1 MiB`) // the member may hang up, which would look like a lost answer
     if (!this._revision || this._pending) await this.get(key)
     const { status } = await this._record(body ? "PUT" : "DELETE", key, body)
     if (status !== 412) return
@@ -159,8 +163,9 @@ class Lock {
   async _request(method, key, body) {
     this.check()
     const headers = this._revision ? { "Fence-Revision": this._revision } : {}
+    const resent = this._pending !== null
     this._pending = null
-    const answer = await this._send(method, "kv", { key }, { headers, body, until: this._deadline }).catch((error) => {
+    const answer = await this._send(method, "kv", { key }, { headers, body, until: this._deadline, resent }).catch((error) => {
       if (error._unanswered && method !== "GET") this._pending = [method, key, body]
       throw error
     })

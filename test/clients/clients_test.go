@@ -102,23 +102,32 @@ func TestLostAnswers(t *testing.T) {
 func TestReadDecidesAnUncertainWrite(t *testing.T) {
 	each(t, func(t *testing.T, language string, endpoints []string, _ *client.Client) {
 		m := serve(t, endpoints...)
-		var delaying atomic.Bool
+		var delaying, refusing atomic.Bool
 		var late atomic.Pointer[http.Request]
 		proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if r.Method == http.MethodPut && r.URL.Query().Has("key") && delaying.Load() {
+			switch write := r.Method == http.MethodPut && r.URL.Query().Has("key"); {
+			case write && delaying.Swap(false):
 				late.Store(r.Clone(context.WithoutCancel(r.Context())))
 				panic(http.ErrAbortHandler)
+			case write && refusing.Load(): // which says nothing about the delayed copy
+				w.WriteHeader(http.StatusTooManyRequests)
+			default:
+				m.Config.Handler.ServeHTTP(w, r)
 			}
-			m.Config.Handler.ServeHTTP(w, r)
 		}))
 		defer proxy.Close()
 		p := start(t, language, proxy.URL)
-		p.must("lock", guard, "5", "30")
+		p.must("lock", guard, "30", "30")
 		p.must("put", "balance", "100")
+		p.tell("put", "balance", strings.Repeat("9", 32<<20)) // not uncertain, although a member would hang up on it
+		p.hear("FencelockError")
 		delaying.Store(true)
+		refusing.Store(true)
 		p.tell("put", "balance", "090")
 		p.hear("UncertainError")
-		delaying.Store(false)
+		p.tell("get", "balance")
+		p.hear("UncertainError")
+		refusing.Store(false)
 		seen := p.must("get", "balance")
 		late.Load().Body = io.NopCloser(strings.NewReader("090"))
 		m.Config.Handler.ServeHTTP(httptest.NewRecorder(), late.Load())

@@ -28,6 +28,8 @@ from typing import Any, Iterator, Mapping, NamedTuple
 class FencelockError(Exception):
     """A request was refused. Subclasses mark the cases that a program can handle."""
 
+    _unanswered = False  # a copy of the request may still be applied
+
 
 class LockedError(FencelockError):
     """The lock did not become free before the timeout."""
@@ -39,8 +41,6 @@ class LostError(FencelockError):
 
 class UncertainError(FencelockError):
     """No member answered, or another service has written too. Read before you write again."""
-
-    _unanswered = False  # the request may still be applied
 
 
 def _clock() -> float:
@@ -70,8 +70,9 @@ class Client:
         return http.client.HTTPConnection(url.netloc, timeout=timeout)
 
     def _send(self, method: str, path: str, query: Mapping[str, object], headers: Mapping[str, str] = {},
-              body: bytes | None = None, *, patience: float = 3, until: float) -> tuple[int, http.client.HTTPMessage, bytes]:
-        """Tries the members in turn. An id, a token or a revision in each request makes copies harmless."""
+              body: bytes | None = None, *, patience: float = 3, until: float, resent: bool = False) -> tuple[int, http.client.HTTPMessage, bytes]:
+        """Tries the members in turn. An id, a token or a revision in each request makes copies harmless.
+        resent means that the request writes a record, and that an earlier copy has had no answer."""
         path = f"/v1/{urllib.parse.quote(path)}?{urllib.parse.urlencode(query)}"
         while True:
             endpoint = self._endpoints[0]
@@ -84,7 +85,9 @@ class Client:
                     return status, answer.headers, text  # any other 404 comes from a proxy
                 problem = "json" in answer.headers.get("Content-Type", "") and dict(json.loads(text)).get("detail") or f"{status} from {endpoint}: is that fencelock's HTTP API?"
                 if status < 500 or status == 507:  # the store is full, and the write that filled it was applied
-                    raise {409: LostError, 423: LockedError, 507: UncertainError}.get(status, FencelockError)(problem)
+                    if not resent or status == 409:
+                        raise {409: LostError, 423: LockedError, 507: UncertainError}.get(status, FencelockError)(problem)
+                    until = 0  # the refusal of this copy says nothing about the earlier one
             except (OSError, http.client.HTTPException, ValueError) as error:
                 problem = repr(error)
             self._endpoints = [e for e in self._endpoints if e != endpoint] + [endpoint]
@@ -92,6 +95,7 @@ class Client:
                 silence = UncertainError(f"{endpoint}: {problem}")
                 silence._unanswered = True
                 raise silence
+            resent = "key" in query and method != "GET"
             time.sleep(0.05)
 
 
@@ -187,6 +191,8 @@ class Lock:
     def put(self, key: str, value: bytes | str | None) -> None:
         """Writes a record behind the fence, or deletes it if value is None."""
         value = value.encode() if isinstance(value, str) else value
+        if value is not None and len(value) > 1 << 20:  # the member may hang up, which would look like a lost answer
+            raise FencelockError(f"the value of {key!r} is larger than 1 MiB")
         if not self._revision or self._pending:
             self.get(key)
         status, _ = self._record("DELETE" if value is None else "PUT", key, value)
@@ -202,13 +208,13 @@ class Lock:
     def _request(self, method: str, key: str, value: bytes | None) -> tuple[int, bytes]:
         self.check()
         headers = {**self._token_header, **({"Fence-Revision": self._revision} if self._revision else {})}
-        self._pending = None
         try:
-            status, answered, text = self._client._send(method, f"kv/{self.name}", {"key": key}, headers, value, until=self._deadline)
-        except UncertainError as error:
-            if error._unanswered and method != "GET":
-                self._pending = method, key, value
+            status, answered, text = self._client._send(method, f"kv/{self.name}", {"key": key}, headers, value,
+                                                        until=self._deadline, resent=self._pending is not None)
+        except BaseException as error:  # also one from a signal handler, which does not stop the write
+            self._pending = (method, key, value) if method != "GET" and getattr(error, "_unanswered", True) else None
             raise
+        self._pending = None
         self._revision = answered.get("Fence-Revision", self._revision)
         return status, text
 
