@@ -33,8 +33,8 @@ var (
 
 	// ErrUncertain means that there was no answer, so the operation may or may not have
 	// been applied. It is applied at most once, and not after a later operation of the
-	// same handle has been acknowledged. Read through that handle, or under a new grant of
-	// the lock, before you decide whether to repeat it.
+	// same handle has been acknowledged. Read through that handle before you decide
+	// whether to repeat it: a read elsewhere may come before the operation.
 	ErrUncertain = errors.New("outcome unknown")
 
 	// ErrUnavailable means that the resource could not be reached or has no quorum, and

@@ -81,6 +81,9 @@ func problemOf(err error) *problem {
 	case errors.Is(err, rpctypes.ErrNoSpace):
 		return newProblem(http.StatusInsufficientStorage, "full", "the store is full; locks can still be released, and records deleted. The write that filled it was applied all the same: read before you write again. See fencelock alarm list")
 	case errors.Is(err, fencing.ErrUncertain): // whatever else it wraps: a refusal would say that nothing has changed
+		p := refusalOf(err)
+		p.Detail = "the request may have been applied, or may still be. Send it again unchanged, here or to another member, before you read"
+		return p
 	case errors.As(err, &locked):
 		p := newProblem(http.StatusLocked, "locked", err.Error())
 		p.Owner, p.Token, p.Ahead = locked.Holder.Owner, locked.Holder.Token, locked.Ahead
@@ -102,6 +105,11 @@ func problemOf(err error) *problem {
 		p.header.Set("WWW-Authenticate", `Basic realm="fencelock"`)
 		return p
 	}
+	return refusalOf(err)
+}
+
+// refusalOf converts an error of package fencing. Any other error becomes a 503.
+func refusalOf(err error) *problem {
 	w := recorder{header: http.Header{}}
 	httpfence.WriteError(&w, err) // the format that clients of package httpfence understand
 	p := &problem{header: http.Header{}}
