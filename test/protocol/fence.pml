@@ -9,6 +9,10 @@
  *   NOQUEUE     an Update without a claim does not check that the queue is empty
  *   NOCONFLICT  an Update without a claim does not compare the fence
  */
+mtype = { NONE, NOCLAIM, NOFENCE, NOPUT, NOQUEUE, NOCONFLICT }
+#ifndef OFF
+#define OFF NONE
+#endif
 #ifndef HOLDERS
 #define HOLDERS 2
 #endif
@@ -28,26 +32,7 @@ chan told = [0] of { bit };     /* and waits until that has answered, or was giv
 typedef Late { bool there; byte token, saw, was }
 Late late;                      /* a write of the service's that nobody waits for any more */
 
-#ifdef NOCLAIM
-#define HELD(t) true
-#else
-#define HELD(t) (claim == t)
-#endif
-#ifdef NOFENCE
-#define UNMOVED(f) true
-#else
-#define UNMOVED(f) (fence == f)
-#endif
-#ifdef NOQUEUE
-#define EMPTY true
-#else
-#define EMPTY (claim == 0)
-#endif
-#ifdef NOCONFLICT
-#define UNCONTESTED(f) true
-#else
-#define UNCONTESTED(f) (fence == f)
-#endif
+#define HELD(t) (OFF == NOCLAIM || claim == t)
 
 inline land(base, answered) {
 	assert(base >= acked);  /* or it overwrites an acknowledged update that it has not seen */
@@ -56,9 +41,7 @@ inline land(base, answered) {
 	:: answered -> acked = version
 	:: else
 	fi;
-#ifndef NOPUT
-	fence++
-#endif
+	fence = (OFF == NOPUT -> fence : fence + 1)
 }
 
 active [HOLDERS] proctype Holder() {
@@ -96,7 +79,7 @@ end:	do
 		   if
 		   :: atomic {
 			if
-			:: HELD(t) && UNMOVED(was) -> land(saw, true)
+			:: HELD(t) && (OFF == NOFENCE || fence == was) -> land(saw, true)
 			:: else
 			fi
 		      }
@@ -114,7 +97,7 @@ active proctype Updater() {
 	atomic { claim == 0 -> saw = version; was = fence }
 	atomic {
 		if
-		:: EMPTY && UNCONTESTED(was) -> land(saw, true)
+		:: (OFF == NOQUEUE || claim == 0) && (OFF == NOCONFLICT || fence == was) -> land(saw, true)
 		:: else
 		fi
 	}
@@ -126,7 +109,7 @@ end:	do
 	:: atomic { claim != 0 -> claim = 0 }
 	:: atomic { late.there ->
 		if
-		:: HELD(late.token) && UNMOVED(late.was) -> land(late.saw, false)
+		:: HELD(late.token) && (OFF == NOFENCE || fence == late.was) -> land(late.saw, false)
 		:: else
 		fi;
 		late.there = false; late.token = 0; late.saw = 0; late.was = 0

@@ -9,6 +9,10 @@
  *   NOMOVE     a refusal is reported before the seal has moved
  *   NODOUBT    when a session ends, unanswered writes are reported as not applied
  */
+mtype = { NONE, NOCOMPARE, NONAME, NOHISTORY, NOMOVE, NODOUBT }
+#ifndef OFF
+#define OFF NONE
+#endif
 #ifndef REQUESTS
 #define REQUESTS 6
 #endif
@@ -24,22 +28,6 @@ byte under[REQUESTS + 1];       /* the revision of the seal that a request compa
 byte has[REQUESTS + 1];         /* the writes that it carries out */
 
 byte yes, no;                   /* what callers were told: applied; not applied, ever */
-
-#ifdef NONAME
-#define NAMES false
-#else
-#define NAMES true
-#endif
-#ifdef NOHISTORY
-#define HISTORY false
-#else
-#define HISTORY true
-#endif
-#ifdef NOCOMPARE
-#define MATCHES(r) true
-#else
-#define MATCHES(r) (under[r] == seal)
-#endif
 
 inline say_no(writes) {
 	no = no | (writes & ~yes);
@@ -57,7 +45,7 @@ end:	do
 	:: atomic {
 		sent > 0 -> select(r : 1 .. sent);
 		if
-		:: seal != 0 && seal < REQUESTS + 2 && MATCHES(r) ->
+		:: seal != 0 && seal < REQUESTS + 2 && (OFF == NOCOMPARE || under[r] == seal) ->
 			assert((applied & has[r]) == 0);  /* or it is applied twice */
 			assert((no & has[r]) == 0);       /* or its caller was told that it never is */
 			applied = applied | has[r];
@@ -92,21 +80,20 @@ active proctype Journal() {
 	   }
 	:: atomic {
 		sent > 0 && refused == 0 && under[sent] == m && (has[sent] == 1 || has[sent] == 2 || has[sent] == 4) ->
-#ifdef NOMOVE
-		say_no(has[sent])
-#else
-		refused = has[sent]
-#endif
+		if
+		:: OFF == NOMOVE -> say_no(has[sent])
+		:: else -> refused = has[sent]
+		fi
 	   }
 	/* Learns that the seal has changed. Nothing else that was sent under m can be applied. */
 	:: atomic {
-		by[m + 1] != 0 && (seal != 0 || HISTORY) ->
+		by[m + 1] != 0 && (seal != 0 || OFF != NOHISTORY) ->
 		name = by[m + 1];
 		if
-		:: name == OTHER && NAMES -> say_no(ALL); break
+		:: name == OTHER && OFF != NONAME -> say_no(ALL); break
 		:: else ->
 			if
-			:: !NAMES -> name = sent
+			:: OFF == NONAME -> name = sent
 			:: else
 			fi;
 			say_yes(has[name]);
@@ -117,13 +104,9 @@ active proctype Journal() {
 			m++
 		fi
 	   }
-	:: atomic { seal == 0 && (by[m + 1] == 0 || !HISTORY) -> say_no(ALL); break }
+	:: atomic { seal == 0 && (by[m + 1] == 0 || OFF == NOHISTORY) -> say_no(ALL); break }
 	/* Ends by its own clock, while the lease may live on. */
-#ifdef NODOUBT
-	:: atomic { say_no(ALL); break }
-#else
-	:: atomic { say_no(ALL & ~doubt); break }
-#endif
+	:: atomic { say_no((OFF == NODOUBT -> ALL : ALL & ~doubt)); break }
 	:: (yes | no) == ALL -> break
 	od
 }

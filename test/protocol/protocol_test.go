@@ -10,7 +10,7 @@
 //
 //	apt-get install spin gcc
 //	spin -run -safety fence.pml                225,390 states, errors: 0
-//	spin -DNOCLAIM -run -safety fence.pml      an update is lost; spin -t shows how
+//	spin -DOFF=NOCLAIM -run -safety fence.pml  an update is lost; spin -t shows how
 //	go test ./test/protocol                    both models, and each with every rule disabled in turn
 //	go test ./test/protocol -full              with more holders and requests, in half a minute
 package protocol
@@ -44,7 +44,7 @@ func TestModels(t *testing.T) {
 		}
 		spin(t, file, "errors: 0", "-run", "-O0")
 		for _, rule := range rules {
-			spin(t, file, "assertion violated", "-D"+rule, "-run", "-O0")
+			spin(t, file, "assertion violated", "-DOFF="+rule, "-run", "-O0")
 		}
 	}
 }
