@@ -1,19 +1,15 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 // workload is something that callers of a lock service do repeatedly.
@@ -171,130 +167,6 @@ func (c workerPool) turn(ctx context.Context, length time.Duration) (perSecond f
 	return perSecond, slices.Max(took), err
 }
 
-// stoppedMember stops one member at a time while one client uses 64 locks: first each
-// follower, because the client may depend on one of them, and then the leader.
-func stoppedMember(ctx context.Context, s *site, _ options) {
-	const hang = 5 * time.Second
-	fmt.Printf("\n| stopped for %v | client | of its usual rate | longest wait |\n|---|---|---|---|\n", hang)
-	for i, role := range []string{"a follower", "the other follower", "the leader"} {
-		for _, client := range []service{{"fencelock", fencelock(false, ""), s.at}, {"etcd Mutex", mutex(false), s.at}} {
-			pool := must(workload{name: "stopped", workers: 64, clients: 1, locks: 64}.connect(ctx, client))
-			usual, _, err := pool.turn(ctx, time.Second)
-			check(err, client.name)
-			step, member := pool.step, s.leaderLast(ctx)[i]
-			pool.step = func(ctx context.Context, worker int) error {
-				for step(ctx, worker) != nil && ctx.Err() == nil { // failed steps are repeated
-				}
-				return ctx.Err()
-			}
-			time.AfterFunc(hang/5, func() { _ = member.Pause() })
-			time.AfterFunc(hang/5+hang, func() { _ = member.Resume() })
-			during, longest, err := pool.turn(ctx, hang)
-			check(err, client.name)
-			pool.close()
-			fmt.Printf("| %s | %s | %.0f %% | %.2f s |\n", role, client.name, 100*during/usual, longest.Seconds())
-		}
-	}
-}
-
-// leaderLast returns the two followers and the leader.
-func (s *site) leaderLast(ctx context.Context) []host {
-	c, members := dialEtcd(s.at, ""), slices.Clone(s.hosts)
-	defer c.Close()
-	for i, endpoint := range s.at {
-		if status := must(c.Status(ctx, endpoint)); status.Leader == status.Header.MemberId {
-			members[i], members[2] = members[2], members[i]
-		}
-	}
-	return members
-}
-
-// idleLocks measures the cost of 10,000 locks that a client holds without using them.
-func idleLocks(ctx context.Context, s *site, _ options) {
-	const watched = 30 * time.Second
-	used := func() (ours, theirs time.Duration) {
-		for _, h := range s.hosts {
-			theirs += cpu(h.(*member).Pid())
-		}
-		return cpu(os.Getpid()), theirs
-	}
-	fmt.Print("\n| idle locks of one client | client | members together |\n|---|---|---|\n")
-	measure := func(user, note string, n int) {
-		c := s.hold(ctx, user, n)
-		defer c.close()
-		time.Sleep(3 * time.Second)
-		oursBefore, theirsBefore := used()
-		time.Sleep(watched)
-		ours, theirs := used()
-		fmt.Printf("| %d%s | %.1f %% of a core | %.1f %% |\n", n, note, 100*(ours-oursBefore).Seconds()/watched.Seconds(), 100*(theirs-theirsBefore).Seconds()/watched.Seconds())
-	}
-	measure("", "", 1)
-	measure("", "", 10_000)
-	s.withUsers(ctx, func(user string) { measure(user, ", users enabled", 10_000) })
-}
-
-// hold takes n locks through one fencelock client.
-func (s *site) hold(ctx context.Context, user string, n int) caller {
-	c := must(fencelock(false, user)(ctx, s.at, defaultTTL))
-	takers := workerPool{workers: 64}
-	check(takers.each(func(worker int) error {
-		for i := worker; i < n; i += takers.workers {
-			if _, err := c.lock(ctx, fmt.Sprint("held/", i)); err != nil {
-				return err
-			}
-		}
-		return nil
-	}))
-	return c
-}
-
-// cpu returns the processor time that a process has used, from /proc.
-func cpu(pid int) time.Duration {
-	text := must(os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid)))
-	fields := bytes.Fields(text[bytes.LastIndexByte(text, ')'):]) // the program's name may contain spaces
-	user, system := must(strconv.Atoi(string(fields[12]))), must(strconv.Atoi(string(fields[13])))
-	return time.Duration(user+system) * 10 * time.Millisecond
-}
-
-// users measures lock and unlock for a client that holds 1,000 other locks, alternating
-// between members without and with users.
-func users(ctx context.Context, s *site, opts options) {
-	var with, without []float64
-	for range opts.rounds {
-		without = append(without, s.besideHeld(ctx, "", opts.turn))
-		s.withUsers(ctx, func(user string) { with = append(with, s.besideHeld(ctx, user, opts.turn)) })
-	}
-	fmt.Printf("\n1,000 locks held, users enabled: %.0f/s; against no users %s\n", median(with), ratios(with, without))
-}
-
-// withUsers enables users while f runs. Their passwords are their names.
-func (s *site) withUsers(ctx context.Context, f func(user string)) {
-	const root, user = "root", "bench"
-	c := dialEtcd(s.at, "")
-	defer c.Close()
-	for _, name := range []string{root, user} {
-		if _, err := c.UserAdd(ctx, name, name); err == nil { // otherwise an earlier call has added it
-			must(c.RoleAdd(ctx, name))
-			must(c.UserGrantRole(ctx, name, name))
-		}
-	}
-	must(c.RoleGrantPermission(ctx, user, "\x00", "\x00", clientv3.PermissionType(clientv3.PermReadWrite)))
-	must(c.AuthEnable(ctx))
-	f(user)
-	admin := dialEtcd(s.at, root)
-	defer admin.Close()
-	must(admin.AuthDisable(ctx))
-}
-
-func (s *site) besideHeld(ctx context.Context, user string, length time.Duration) float64 {
-	c := s.hold(ctx, user, 1000)
-	defer c.close()
-	one := workerPool{workers: 1, step: func(ctx context.Context, _ int) error { return c.use(ctx, "free", false) }}
-	rate, _, err := one.turn(ctx, length)
-	check(err)
-	return rate
-}
-
 func median(list []float64) float64 {
 	sorted := slices.Sorted(slices.Values(list))
 	n := len(sorted)
@@ -316,41 +188,4 @@ func short(x float64) string {
 		return fmt.Sprintf("%.2f", x)
 	}
 	return fmt.Sprintf("%.0f", x)
-}
-
-// result has the rates of all services for a work.
-type result struct {
-	name  string
-	rates [][]float64
-}
-
-// draw returns an SVG with each work's bars, in proportion to the longest one.
-func draw(services []service, results []result) []byte {
-	const barHeight, barsAt, barLength = 13, 210, 400
-	colors := []string{"#0b7a75", "#5b8def", "#e09f3e", "#b0b7c3"}
-	var bars bytes.Buffer
-	for i, s := range services {
-		x := barsAt + 110*i
-		fmt.Fprintf(&bars, `<rect x="%d" y="6" width="10" height="10" fill="%s"/><text x="%d" y="15">%s</text>`+"\n", x, colors[i], x+14, s.name)
-	}
-	y := 28
-	for _, r := range results {
-		fastest := 0.0
-		for _, list := range r.rates {
-			fastest = max(fastest, median(list))
-		}
-		fmt.Fprintf(&bars, `<text x="%d" y="%d" text-anchor="end">%s</text>`+"\n", barsAt-8, y+2*barHeight, r.name)
-		for i, list := range r.rates {
-			rate := median(list)
-			width := rate / fastest * barLength
-			fmt.Fprintf(&bars, `<rect x="%d" y="%d" width="%.1f" height="%d" fill="%s"/>`, barsAt, y, width, barHeight-2, colors[i])
-			fmt.Fprintf(&bars, `<text x="%.1f" y="%d">%.0f/s</text>`+"\n", barsAt+width+4, y+barHeight-3, rate)
-			y += barHeight
-		}
-		y += barHeight
-	}
-	return fmt.Appendf(nil, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 680 %d" font-family="sans-serif" font-size="11">
-<rect width="100%%" height="100%%" fill="white"/>
-%s</svg>
-`, y, &bars)
 }

@@ -1,0 +1,106 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os/exec"
+	"strings"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
+	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/test/chaos/traffic"
+	"github.com/fencelock/fencelock/test/chaos/world"
+)
+
+// startEtcd starts the etcd that is installed on this machine.
+func startEtcd(ctx context.Context, s *site) {
+	_, err := exec.LookPath("etcd")
+	check(err, "apt-get install etcd-server")
+	s.cluster(":2379", func(i int, dir string, addresses []string) *exec.Cmd {
+		var all []string
+		for _, address := range addresses {
+			all = append(all, address+"=http://"+address+":2380")
+		}
+		own, peer := "http://"+addresses[i]+":2379", "http://"+addresses[i]+":2380"
+		return exec.Command("etcd", "--name", addresses[i], "--data-dir", dir, "--initial-cluster", strings.Join(all, ","),
+			"--listen-client-urls", own, "--advertise-client-urls", own, "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer)
+	})
+	s.await(ctx)
+}
+
+// await waits until the members of fencelock or etcd have a leader.
+func (s *site) await(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	c := dialEtcd(s.at, "")
+	defer c.Close()
+	check(world.Until(ctx, func() error { _, err := c.Get(ctx, "ready"); return err }), "no leader")
+}
+
+// dialEtcd returns a plain etcd client, which is logged in if there is a user.
+func dialEtcd(at []string, user string) *clientv3.Client {
+	return must(clientv3.New(clientv3.Config{Endpoints: at, Username: user, Password: user, Logger: zap.NewNop()}))
+}
+
+// mutex uses the lock recipe of etcd's client. If compareOwner is set, reads and writes of
+// records are conditional on IsOwner. Reads must be, or the checks would take what a former
+// holder reads for the final state of a list that was removed on purpose.
+func mutex(compareOwner bool) dialer {
+	return func(_ context.Context, at []string, ttl time.Duration) (caller, error) {
+		c := dialEtcd(at, "")
+		session, err := concurrency.NewSession(c, concurrency.WithTTL(int(ttl.Seconds())))
+		if err != nil {
+			c.Close()
+			return caller{}, err
+		}
+		lock := func(ctx context.Context, name string) (traffic.Lock, error) {
+			l := concurrency.NewMutex(session, prefix+name)
+			err := l.Lock(ctx)
+			select {
+			case <-session.Done(): // Lock succeeds even if the client has stopped renewing the lease
+				err = cmp.Or(err, concurrency.ErrSessionExpired)
+			default:
+			}
+			var compare []clientv3.Cmp
+			if compareOwner {
+				compare = append(compare, l.IsOwner())
+			}
+			return traffic.Lock{Unlock: l.Unlock, Record: etcdRecord(c, prefix+"record/"+name, compare...)}, err
+		}
+		return caller{lock: lock, close: func() { session.Close(); c.Close() }}, nil
+	}
+}
+
+func etcdRecord(c *clientv3.Client, key string, compare ...clientv3.Cmp) traffic.Record {
+	return traffic.Record{
+		Load: func(ctx context.Context) (_ []byte, err error) {
+			var found *clientv3.GetResponse
+			if compare == nil {
+				found, err = c.Get(ctx, key)
+			} else if done, err := c.Txn(ctx).If(compare...).Then(clientv3.OpGet(key)).Commit(); err == nil && done.Succeeded {
+				found = (*clientv3.GetResponse)(done.Responses[0].GetResponseRange())
+			} else {
+				return nil, cmp.Or(err, fencing.ErrNotHeld)
+			}
+			if err != nil || len(found.Kvs) == 0 {
+				return nil, err
+			}
+			return found.Kvs[0].Value, nil
+		},
+		Save: func(ctx context.Context, text []byte) error {
+			done, err := c.Txn(ctx).If(compare...).Then(clientv3.OpPut(key, string(text))).Commit()
+			if err != nil {
+				return fmt.Errorf("%w: %w", fencing.ErrUncertain, err)
+			}
+			if !done.Succeeded {
+				return fencing.ErrNotHeld
+			}
+			return nil
+		},
+	}
+}

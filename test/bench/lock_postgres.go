@@ -1,0 +1,53 @@
+package main
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"time"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/test/chaos/traffic"
+	"github.com/fencelock/fencelock/test/servers"
+)
+
+func startPostgres(ctx context.Context, s *site) {
+	server := must(servers.RunPostgres())
+	s.serve(server, server.DSN("postgres"))
+	db := must(sql.Open("pgx", s.at[0]))
+	defer db.Close()
+	must(db.ExecContext(ctx, "CREATE TABLE record (name text PRIMARY KEY, document text)"))
+}
+
+// advisory uses PostgreSQL's advisory locks. Each client has its own session, which also
+// reads and writes the records.
+func advisory(ctx context.Context, at []string, _ time.Duration) (caller, error) {
+	db := must(sql.Open("pgx", at[0]))
+	session, err := db.Conn(ctx)
+	if err != nil {
+		db.Close()
+		return caller{}, err
+	}
+	execute := func(ctx context.Context, statement string, args ...any) error {
+		_, err := session.ExecContext(ctx, statement, args...)
+		return err
+	}
+	lock := func(ctx context.Context, name string) (traffic.Lock, error) {
+		const hash = "(hashtextextended($1, 0))"
+		unlock := func(ctx context.Context) error { return execute(ctx, "SELECT pg_advisory_unlock"+hash, prefix+name) }
+		return traffic.Lock{Unlock: unlock, Record: traffic.Record{
+			Load: func(ctx context.Context) (text []byte, err error) {
+				err = session.QueryRowContext(ctx, "SELECT (SELECT document FROM record WHERE name = $1)", name).Scan(&text)
+				return text, err
+			},
+			Save: func(ctx context.Context, text []byte) error {
+				err := execute(ctx, "INSERT INTO record VALUES ($1, $2) ON CONFLICT (name) DO UPDATE SET document = $2", name, string(text))
+				if err != nil {
+					err = fmt.Errorf("%w: %w", fencing.ErrUncertain, err)
+				}
+				return err
+			},
+		}}, execute(ctx, "SELECT pg_advisory_lock"+hash, prefix+name)
+	}
+	return caller{lock: lock, close: func() { session.Close(); db.Close() }}, nil
+}

@@ -1,0 +1,99 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"math"
+	"strings"
+	"time"
+
+	"github.com/go-redsync/redsync/v4"
+	"github.com/go-redsync/redsync/v4/redis/goredis/v9"
+	"github.com/redis/go-redis/v9"
+
+	"github.com/fencelock/fencelock/test/chaos/traffic"
+	"github.com/fencelock/fencelock/test/netfault"
+	"github.com/fencelock/fencelock/test/servers"
+)
+
+func startRedis(_ context.Context, s *site) {
+	server := must(servers.RunRedis())
+	s.serve(server, server.Addr())
+}
+
+// pair is a Redis and its replica, treated as one host. When it crashes, the replica is
+// promoted, without the last second of writes.
+type pair struct {
+	*servers.Server // the primary
+	replica         *servers.Server
+	proxy           *netfault.Proxy // leads to the primary
+}
+
+func startPair(ctx context.Context, s *site) {
+	var replica site
+	startRedis(ctx, s)
+	startRedis(ctx, &replica)
+	s.cleanup(replica.stop)
+	p := &pair{s.hosts[0].(*servers.Server), replica.hosts[0].(*servers.Server), must(netfault.Listen("127.0.0.1:0", s.at[0]))}
+	s.cleanup(func() { p.proxy.Close() })
+	check(replicate(p.replica, p.Addr()))
+	s.at, s.hosts = []string{p.proxy.Addr()}, []host{p}
+}
+
+// replicate makes a server the replica of an address, or of "NO:ONE".
+func replicate(server *servers.Server, of string) error {
+	c := redis.NewClient(&redis.Options{Addr: server.Addr()})
+	defer c.Close()
+	host, port, _ := strings.Cut(of, ":")
+	return c.Do(context.Background(), "REPLICAOF", host, port).Err()
+}
+
+func (p *pair) Crash() error {
+	check(replicate(p.replica, "NO:ONE"))
+	time.Sleep(time.Second) // the replica does not receive this second
+	check(errors.Join(p.Server.Crash(), p.proxy.Close()))
+	p.Server, p.replica = p.replica, p.Server
+	p.proxy = must(netfault.Listen(p.proxy.Addr(), p.Addr()))
+	return nil
+}
+
+func (p *pair) Launch(...string) error {
+	return errors.Join(p.replica.Launch(), replicate(p.replica, p.Addr()))
+}
+
+// redsyncOn locks with redsync on one Redis, and extends the locks that it holds. Waiters
+// poll every 50 to 250 ms, which is redsync's default, but never give up.
+func redsyncOn(ctx context.Context, at []string, ttl time.Duration) (caller, error) {
+	settings, err := redis.ParseURL(at[0])
+	if err != nil {
+		settings = &redis.Options{Addr: at[0]}
+	}
+	settings.PoolSize = 64
+	c := redis.NewClient(settings)
+	if err := c.Ping(ctx).Err(); err != nil { // redsync would not say why it fails
+		return caller{}, errors.Join(err, c.Close())
+	}
+	locks := redsync.New(goredis.NewPool(c))
+	lock := func(ctx context.Context, name string) (traffic.Lock, error) {
+		l := locks.NewMutex(prefix+name, redsync.WithTries(math.MaxInt), redsync.WithExpiry(ttl))
+		if err := l.LockContext(ctx); err != nil {
+			return traffic.Lock{}, err
+		}
+		held, unlocked := context.WithCancel(context.Background())
+		go func() {
+			for sleep(held, ttl/3); held.Err() == nil; sleep(held, ttl/3) {
+				_, _ = l.ExtendContext(held) // if this fails, the holder does not notice
+			}
+		}()
+		unlock := func(ctx context.Context) error {
+			unlocked()
+			_, err := l.UnlockContext(ctx)
+			return err
+		}
+		return traffic.Lock{Unlock: unlock, Record: traffic.Record{
+			Load: func(ctx context.Context) ([]byte, error) { return c.GetRange(ctx, name, 0, -1).Bytes() }, // GET fails if there is none
+			Save: func(ctx context.Context, text []byte) error { return c.Set(ctx, name, text, 0).Err() },
+		}}, nil
+	}
+	return caller{lock: lock, close: func() { c.Close() }}, nil
+}
