@@ -65,7 +65,8 @@ chaos: ## ten minutes of every kind of fault, and a report in chaos.html (root g
 	@test/setup.sh --all "make chaos takes ten minutes"
 	go run ./test/chaos -minutes 10 -clock -html chaos.html
 
-soak: ## two hours of faults that restart no process; fails if anything grows. Longer: make soak MINUTES=600
+soak: ## two hours of faults that restart no process; checks for growth. Longer: make soak MINUTES=600
+	@test $(or $(MINUTES),120) -ge 110 || { echo "the check for growth needs MINUTES=110 or more" >&2; exit 1; }
 	@test/setup.sh --all "make soak takes $(or $(MINUTES),120) minutes"
 	go run ./test/chaos -minutes $(or $(MINUTES),120) -clients 2 -workloads counter,bank -faults '^(network|link|lock|SIGSTOP|leadership|a client st)' -html chaos.html -json chaos.json
 

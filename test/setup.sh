@@ -30,6 +30,8 @@ if [[ ${1:-} == --all ]]; then
 		"/usr/sbin/mkfs.ext4:e2fsprogs:power cuts"
 		"/usr/sbin/losetup:mount:power cuts"
 		"strace:strace:disks that fail or lie"
+		"etcd:etcd-server:the comparison with other locks"
+		"/usr/share/java/zookeeper.jar:zookeeper:the comparison with other locks"
 		"chromium:chromium fonts-liberation:the console in a browser"
 		"git:git:clients of the last release"
 		"/usr/bin/python3:python3:the Python client"

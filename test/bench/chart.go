@@ -5,13 +5,13 @@ import (
 	"fmt"
 )
 
-// result has the rates of all services for a work.
+// result holds each service's rates for one workload.
 type result struct {
 	name  string
 	rates [][]float64
 }
 
-// draw returns an SVG with each work's bars, in proportion to the longest one.
+// draw returns an SVG with each workload's bars, in proportion to the longest one.
 func draw(services []service, results []result) []byte {
 	const barHeight, barsAt, barLength = 13, 210, 400
 	colors := []string{"#0b7a75", "#5b8def", "#e09f3e", "#b0b7c3"}

@@ -12,13 +12,23 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
+// condition is a measurement of fencelock's members under unusual circumstances.
+type condition struct {
+	name    string
+	measure func(ctx context.Context, s *deployment, opts *options)
+}
+
+func conditions() []condition {
+	return []condition{{"stopped member", stoppedMember}, {"idle locks", idleLocks}, {"users", users}}
+}
+
 // stoppedMember stops one member at a time while one client uses 64 locks: first each
 // follower, because the client may depend on one of them, and then the leader.
-func stoppedMember(ctx context.Context, s *site, _ options) {
+func stoppedMember(ctx context.Context, s *deployment, _ *options) {
 	const hang = 5 * time.Second
 	fmt.Printf("\n| stopped for %v | client | of its usual rate | longest wait |\n|---|---|---|---|\n", hang)
 	for i, role := range []string{"a follower", "the other follower", "the leader"} {
-		for _, client := range []service{{"fencelock", fencelock(false, ""), s.at}, {"etcd Mutex", mutex(false), s.at}} {
+		for _, client := range []service{{"fencelock", connectFencelock(workload{}, ""), s.endpoints}, {"etcd Mutex", connectEtcd(false), s.endpoints}} {
 			pool := must(workload{name: "stopped", workers: 64, clients: 1, locks: 64}.connect(ctx, client))
 			usual, _, err := pool.turn(ctx, time.Second)
 			check(err, client.name)
@@ -39,10 +49,10 @@ func stoppedMember(ctx context.Context, s *site, _ options) {
 }
 
 // leaderLast returns the two followers and the leader.
-func (s *site) leaderLast(ctx context.Context) []host {
-	c, members := dialEtcd(s.at, ""), slices.Clone(s.hosts)
+func (s *deployment) leaderLast(ctx context.Context) []server {
+	c, members := dialEtcd(s.endpoints, ""), slices.Clone(s.servers)
 	defer c.Close()
-	for i, endpoint := range s.at {
+	for i, endpoint := range s.endpoints {
 		if status := must(c.Status(ctx, endpoint)); status.Leader == status.Header.MemberId {
 			members[i], members[2] = members[2], members[i]
 		}
@@ -51,10 +61,10 @@ func (s *site) leaderLast(ctx context.Context) []host {
 }
 
 // idleLocks measures the cost of 10,000 locks that a client holds without using them.
-func idleLocks(ctx context.Context, s *site, _ options) {
+func idleLocks(ctx context.Context, s *deployment, _ *options) {
 	const watched = 30 * time.Second
 	used := func() (ours, theirs time.Duration) {
-		for _, h := range s.hosts {
+		for _, h := range s.servers {
 			theirs += cpu(h.(*member).Pid())
 		}
 		return cpu(os.Getpid()), theirs
@@ -75,8 +85,8 @@ func idleLocks(ctx context.Context, s *site, _ options) {
 }
 
 // hold takes n locks through one fencelock client.
-func (s *site) hold(ctx context.Context, user string, n int) caller {
-	c := must(fencelock(false, user)(ctx, s.at, defaultTTL))
+func (s *deployment) hold(ctx context.Context, user string, n int) conn {
+	c := must(connectFencelock(workload{}, user)(ctx, s.endpoints, defaultTTL))
 	takers := workerPool{workers: 64}
 	check(takers.each(func(worker int) error {
 		for i := worker; i < n; i += takers.workers {
@@ -99,7 +109,7 @@ func cpu(pid int) time.Duration {
 
 // users measures lock and unlock for a client that holds 1,000 other locks, alternating
 // between members without and with users.
-func users(ctx context.Context, s *site, opts options) {
+func users(ctx context.Context, s *deployment, opts *options) {
 	var with, without []float64
 	for range opts.rounds {
 		without = append(without, s.besideHeld(ctx, "", opts.turn))
@@ -109,9 +119,9 @@ func users(ctx context.Context, s *site, opts options) {
 }
 
 // withUsers enables users while f runs. Their passwords are their names.
-func (s *site) withUsers(ctx context.Context, f func(user string)) {
+func (s *deployment) withUsers(ctx context.Context, f func(user string)) {
 	const root, user = "root", "bench"
-	c := dialEtcd(s.at, "")
+	c := dialEtcd(s.endpoints, "")
 	defer c.Close()
 	for _, name := range []string{root, user} {
 		if _, err := c.UserAdd(ctx, name, name); err == nil { // otherwise an earlier call has added it
@@ -122,12 +132,12 @@ func (s *site) withUsers(ctx context.Context, f func(user string)) {
 	must(c.RoleGrantPermission(ctx, user, "\x00", "\x00", clientv3.PermissionType(clientv3.PermReadWrite)))
 	must(c.AuthEnable(ctx))
 	f(user)
-	admin := dialEtcd(s.at, root)
+	admin := dialEtcd(s.endpoints, root)
 	defer admin.Close()
 	must(admin.AuthDisable(ctx))
 }
 
-func (s *site) besideHeld(ctx context.Context, user string, length time.Duration) float64 {
+func (s *deployment) besideHeld(ctx context.Context, user string, length time.Duration) float64 {
 	c := s.hold(ctx, user, 1000)
 	defer c.close()
 	one := workerPool{workers: 1, step: func(ctx context.Context, _ int) error { return c.use(ctx, "free", false) }}

@@ -31,7 +31,7 @@ func scenarios() []scenario {
 	type proxy = netfault.Proxy
 	return []scenario{
 		{"pause", "holders pause", false, []round{{holder: true}}},
-		{"servers", "servers fail, too", false, []round{{holder: true, killed: true}, {killed: true}, {stopped: true}, {holder: true}}},
+		{"servers", "holders pause and servers fail", false, []round{{holder: true, killed: true}, {killed: true}, {stopped: true}, {holder: true}}},
 		{"network", "only the network fails", true, []round{
 			{name: "black hole", link: (*proxy).Stall},
 			{name: "requests held", link: (*proxy).StallRequests},
@@ -53,9 +53,9 @@ func (t *trial) inject(ctx context.Context, round round) {
 		check(client.StandStill(context.WithoutCancel(ctx)))
 	}
 	begin := history.Now()
-	if len(t.site.hosts) == 0 {
+	if len(t.deployment.servers) == 0 {
 		long = externalPause
-	} else if server := t.site.hosts[t.rand.IntN(len(t.site.hosts))]; round.killed {
+	} else if server := t.deployment.servers[t.rand.IntN(len(t.deployment.servers))]; round.killed {
 		check(server.Crash())
 		sleep(ctx, time.Second)
 		check(server.Launch())
@@ -64,7 +64,7 @@ func (t *trial) inject(ctx context.Context, round round) {
 		sleep(ctx, stopTime)
 		check(server.Resume())
 	} else if round.link != nil {
-		t.disturb(ctx, round, client.Name, slices.Index(t.site.hosts, server))
+		t.disturb(ctx, round, client.Name, slices.Index(t.deployment.servers, server))
 		t.faults = append(t.faults, history.Fault{Kind: round.name, Group: "network", Begin: begin, Healed: history.Now(), End: history.Now()})
 	}
 	sleep(ctx, long-history.Now().Sub(begin))
@@ -93,12 +93,12 @@ type link struct {
 // addresses returns where a new client finds the servers.
 func (t *trial) addresses(client string) (all []string) {
 	if !t.network {
-		return t.site.at
+		return t.deployment.endpoints
 	}
 	hostPort := regexp.MustCompile(`[\d.]{7,}:\d+`) // PostgreSQL's is part of a URL
-	for i, at := range t.site.at {
+	for i, at := range t.deployment.endpoints {
 		proxy := must(netfault.Listen("127.0.0.1:0", hostPort.FindString(at)))
-		t.site.cleanup(func() { proxy.Close() })
+		t.deployment.cleanup(func() { proxy.Close() })
 		t.links, all = append(t.links, link{proxy, client, i}), append(all, hostPort.ReplaceAllString(at, proxy.Addr()))
 	}
 	return all
@@ -107,7 +107,7 @@ func (t *trial) addresses(client string) (all []string) {
 // disturb breaks the links of the client, those of the server, or all, for stopTime.
 func (t *trial) disturb(ctx context.Context, round round, client string, server int) {
 	scope := t.rand.IntN(3)
-	if net := t.site.net; round.partition && net != nil {
+	if net := t.deployment.net; round.partition && net != nil {
 		for _, other := range net.Members {
 			a, b := net.Members[server].Address, other.Address
 			out, in := must(net.Lose(a, b)), must(net.Lose(b, a))

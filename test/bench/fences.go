@@ -23,15 +23,15 @@ import (
 
 // fencedWrite starts a server, and returns a write without and with its fence, which has
 // already admitted the token.
-type fencedWrite func(ctx context.Context, s *site) (plain, fenced func() error)
+type fencedWrite func(ctx context.Context, s *deployment) (plain, fenced func() error)
 
 // benchFences measures all writes whose names match.
-func benchFences(ctx context.Context, opts options) {
-	fmt.Println("| write | plain | fenced | fenced / plain |\n|---|---|---|---|")
-	for _, w := range []struct {
+func benchFences(ctx context.Context, args []string) {
+	type row struct {
 		name  string
 		start fencedWrite
-	}{
+	}
+	rows := []row{
 		{"PostgreSQL", sqlWrite("pgx", sqlfence.PostgreSQL, startPostgres, false)},
 		{"PostgreSQL, Protect", sqlWrite("pgx", sqlfence.PostgreSQL, startPostgres, true)},
 		{"MariaDB", sqlWrite("mysql", sqlfence.MySQL, startMariaDB, false)},
@@ -42,7 +42,11 @@ func benchFences(ctx context.Context, opts options) {
 		{"file", fileWrite},
 		{"fencelock's store, put", storeOperation(true)},
 		{"fencelock's store, get", storeOperation(false)},
-	} {
+	}
+	opts := newOptions("fences").timed()
+	opts.parse(args, names(rows, func(r row) string { return r.name }))
+	fmt.Println("| write | plain | fenced | fenced / plain |\n|---|---|---|---|")
+	for _, w := range rows {
 		if opts.run.MatchString(w.name) {
 			measureFence(ctx, w.name, w.start, opts)
 		}
@@ -51,8 +55,8 @@ func benchFences(ctx context.Context, opts options) {
 
 // measureFence alternates between the two versions, write by write, and prints the
 // medians of the rounds' medians.
-func measureFence(ctx context.Context, name string, start fencedWrite, opts options) {
-	var s site
+func measureFence(ctx context.Context, name string, start fencedWrite, opts *options) {
+	var s deployment
 	defer s.stop()
 	write, fencedWrite := start(fencing.NewContext(ctx, fencing.Sequencer{Lock: guard, Token: 33}), &s)
 	var plain, fenced []float64
@@ -69,22 +73,22 @@ func measureFence(ctx context.Context, name string, start fencedWrite, opts opti
 
 const guard = "accounts/42"
 
-func startMariaDB(_ context.Context, s *site) {
+func startMariaDB(_ context.Context, s *deployment) {
 	server := must(servers.RunMariaDB("bench"))
 	s.serve(server, server.DSN("bench"))
 }
 
-func startSQLite(_ context.Context, s *site) {
+func startSQLite(_ context.Context, s *deployment) {
 	const pragmas = "?_pragma=journal_mode(wal)&_pragma=synchronous(full)&_pragma=busy_timeout(5000)&_pragma=recursive_triggers(1)"
-	s.at = []string{"file:" + filepath.Join(s.folder(), "data.db") + pragmas}
+	s.endpoints = []string{"file:" + filepath.Join(s.folder(), "data.db") + pragmas}
 }
 
 // sqlWrite updates one row in a transaction. If protected is set, the fenced version's
 // table also has the triggers.
-func sqlWrite(driver string, dialect sqlfence.Dialect, start func(context.Context, *site), protected bool) fencedWrite {
-	return func(ctx context.Context, s *site) (plain, fenced func() error) {
+func sqlWrite(driver string, dialect sqlfence.Dialect, start func(context.Context, *deployment), protected bool) fencedWrite {
+	return func(ctx context.Context, s *deployment) (plain, fenced func() error) {
 		start(ctx, s)
-		db := must(sql.Open(driver, s.at[0]))
+		db := must(sql.Open(driver, s.endpoints[0]))
 		s.cleanup(func() { db.Close() })
 		for _, table := range []string{"plain", "fenced"} {
 			must(db.ExecContext(ctx, "CREATE TABLE "+table+" (id INT PRIMARY KEY, n INT)"))
@@ -110,9 +114,9 @@ func sqlWrite(driver string, dialect sqlfence.Dialect, start func(context.Contex
 }
 
 // redisWrite writes the same value with SET and with the fence's script.
-func redisWrite(ctx context.Context, s *site) (plain, fenced func() error) {
+func redisWrite(ctx context.Context, s *deployment) (plain, fenced func() error) {
 	startRedis(ctx, s)
-	rdb := redis.NewClient(&redis.Options{Addr: s.at[0], MaxRetries: -1, DisableIdentity: true})
+	rdb := redis.NewClient(&redis.Options{Addr: s.endpoints[0], MaxRetries: -1, DisableIdentity: true})
 	s.cleanup(func() { rdb.Close() })
 	fence := must(redisfence.New(redisfence.Config{Eval: func(ctx context.Context, script string, keys, args []string) (any, error) {
 		return redis.NewScript(script).Run(ctx, rdb, keys, args).Result()
@@ -123,7 +127,7 @@ func redisWrite(ctx context.Context, s *site) (plain, fenced func() error) {
 
 // fileWrite replaces a file of 4 KiB. Both versions use a temporary file, fsync, rename,
 // and fsync of the directory.
-func fileWrite(ctx context.Context, s *site) (plain, fenced func() error) {
+func fileWrite(ctx context.Context, s *deployment) (plain, fenced func() error) {
 	dir, data := s.folder(), make([]byte, 4<<10)
 	fence := must(filefence.New(filefence.Config{Path: filepath.Join(dir, "fenced"), Guard: guard}))
 	seq := must(fencing.ForGuard(ctx, guard))
@@ -139,9 +143,9 @@ func fileWrite(ctx context.Context, s *site) (plain, fenced func() error) {
 // storeOperation is a put or a get in fencelock's own store, behind a lock's fence,
 // or of a plain etcd key, on the same members.
 func storeOperation(put bool) fencedWrite {
-	return func(ctx context.Context, s *site) (plain, fenced func() error) {
+	return func(ctx context.Context, s *deployment) (plain, fenced func() error) {
 		startFencelock(ctx, s)
-		c := must(client.New(client.Config{Endpoints: s.at}))
+		c := must(client.New(client.Config{Endpoints: s.endpoints}))
 		s.cleanup(func() { c.Close() })
 		l := must(c.Lock(ctx, "store"))
 		plainPut := func() error { _, err := c.Etcd().Put(ctx, "plain", string(value())); return err }

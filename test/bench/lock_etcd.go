@@ -18,7 +18,7 @@ import (
 )
 
 // startEtcd starts the etcd that is installed on this machine.
-func startEtcd(ctx context.Context, s *site) {
+func startEtcd(ctx context.Context, s *deployment) {
 	_, err := exec.LookPath("etcd")
 	check(err, "apt-get install etcd-server")
 	s.cluster(":2379", func(i int, dir string, addresses []string) *exec.Cmd {
@@ -34,32 +34,32 @@ func startEtcd(ctx context.Context, s *site) {
 }
 
 // await waits until the members of fencelock or etcd have a leader.
-func (s *site) await(ctx context.Context) {
+func (s *deployment) await(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	c := dialEtcd(s.at, "")
+	c := dialEtcd(s.endpoints, "")
 	defer c.Close()
 	check(world.Until(ctx, func() error { _, err := c.Get(ctx, "ready"); return err }), "no leader")
 }
 
 // dialEtcd returns a plain etcd client, which is logged in if there is a user.
-func dialEtcd(at []string, user string) *clientv3.Client {
-	return must(clientv3.New(clientv3.Config{Endpoints: at, Username: user, Password: user, Logger: zap.NewNop()}))
+func dialEtcd(endpoints []string, user string) *clientv3.Client {
+	return must(clientv3.New(clientv3.Config{Endpoints: endpoints, Username: user, Password: user, Logger: zap.NewNop()}))
 }
 
-// mutex uses the lock recipe of etcd's client. If compareOwner is set, reads and writes of
-// records are conditional on IsOwner. Reads must be, or the checks would take what a former
-// holder reads for the final state of a list that was removed on purpose.
-func mutex(compareOwner bool) dialer {
-	return func(_ context.Context, at []string, ttl time.Duration) (caller, error) {
-		c := dialEtcd(at, "")
+// connectEtcd uses the lock recipe of etcd's client. If compareOwner is set, reads and writes of
+// records are conditional on IsOwner. Reads need the comparison too: otherwise a stale
+// holder could read a pruned list, and the checks would count its items as lost.
+func connectEtcd(compareOwner bool) dialer {
+	return func(_ context.Context, endpoints []string, ttl time.Duration) (conn, error) {
+		c := dialEtcd(endpoints, "")
 		session, err := concurrency.NewSession(c, concurrency.WithTTL(int(ttl.Seconds())))
 		if err != nil {
 			c.Close()
-			return caller{}, err
+			return conn{}, err
 		}
 		lock := func(ctx context.Context, name string) (traffic.Lock, error) {
-			l := concurrency.NewMutex(session, prefix+name)
+			l := concurrency.NewMutex(session, name)
 			err := l.Lock(ctx)
 			select {
 			case <-session.Done(): // Lock succeeds even if the client has stopped renewing the lease
@@ -70,9 +70,9 @@ func mutex(compareOwner bool) dialer {
 			if compareOwner {
 				compare = append(compare, l.IsOwner())
 			}
-			return traffic.Lock{Unlock: l.Unlock, Record: etcdRecord(c, prefix+"record/"+name, compare...)}, err
+			return traffic.Lock{Unlock: l.Unlock, Record: etcdRecord(c, "record/"+name, compare...)}, err
 		}
-		return caller{lock: lock, close: func() { session.Close(); c.Close() }}, nil
+		return conn{lock: lock, close: func() { session.Close(); c.Close() }}, nil
 	}
 }
 

@@ -11,7 +11,7 @@ import (
 	"github.com/fencelock/fencelock/test/chaos/traffic"
 )
 
-func startFencelock(ctx context.Context, s *site) {
+func startFencelock(ctx context.Context, s *deployment) {
 	s.cluster(":2379", func(i int, dir string, addresses []string) *exec.Cmd {
 		return exec.Command(must(os.Executable()), append([]string{"member", dir, addresses[i]}, addresses...)...)
 	})
@@ -29,28 +29,35 @@ func runMember(ctx context.Context, dir, address string, all []string) {
 	<-ctx.Done()
 }
 
-// fencelock returns a dialer for fencelock's own client, whose updates are fenced. It
-// releases locks with Release or with Unlock, and uses its own TTL.
-func fencelock(release bool, user string) dialer {
-	return func(_ context.Context, at []string, _ time.Duration) (caller, error) {
-		c := must(client.New(client.Config{Endpoints: at, Username: user, Password: user}))
+// connectFencelock returns a dialer for fencelock's own client, whose records are fenced.
+// It uses the calls that w names, and its own TTL.
+func connectFencelock(w workload, user string) dialer {
+	return func(_ context.Context, endpoints []string, _ time.Duration) (conn, error) {
+		c := must(client.New(client.Config{Endpoints: endpoints, Username: user, Password: user}))
 		lock := func(ctx context.Context, name string) (traffic.Lock, error) {
 			l, err := c.Lock(ctx, name)
 			if err != nil {
 				return traffic.Lock{}, err
 			}
-			if release {
+			if w.releasing {
 				return traffic.Lock{Unlock: func(context.Context) error { l.Release(); return nil }}, nil
 			}
-			return traffic.Lock{Unlock: l.Unlock}, nil
+			return traffic.Lock{Unlock: l.Unlock, Record: traffic.Record{
+				Load: func(ctx context.Context) ([]byte, error) { e, err := l.KV().Get(ctx, "k"); return e.Value, err },
+				Save: func(ctx context.Context, text []byte) error { _, err := l.KV().Put(ctx, "k", text); return err },
+			}}, nil
 		}
-		return caller{lock, func() { c.Close() }, func(ctx context.Context, name string) error {
-			return c.Update(ctx, name, func(_ context.Context, tx *client.Tx) error {
-				if _, err := tx.Get("k"); err != nil {
-					return err
-				}
-				return tx.Put("k", value())
-			})
-		}}, nil
+		result := conn{lock: lock, close: func() { c.Close() }}
+		if w.optimistic {
+			result.update = func(ctx context.Context, name string) error {
+				return c.Update(ctx, name, func(_ context.Context, tx *client.Tx) error {
+					if _, err := tx.Get("k"); err != nil {
+						return err
+					}
+					return tx.Put("k", value())
+				})
+			}
+		}
+		return result, nil
 	}
 }

@@ -11,22 +11,22 @@ import (
 	"github.com/fencelock/fencelock/test/servers"
 )
 
-func startPostgres(ctx context.Context, s *site) {
+func startPostgres(ctx context.Context, s *deployment) {
 	server := must(servers.RunPostgres())
 	s.serve(server, server.DSN("postgres"))
-	db := must(sql.Open("pgx", s.at[0]))
+	db := must(sql.Open("pgx", s.endpoints[0]))
 	defer db.Close()
 	must(db.ExecContext(ctx, "CREATE TABLE record (name text PRIMARY KEY, document text)"))
 }
 
-// advisory uses PostgreSQL's advisory locks. Each client has its own session, which also
+// connectPostgres uses PostgreSQL's advisory locks. Each client has its own session, which also
 // reads and writes the records.
-func advisory(ctx context.Context, at []string, _ time.Duration) (caller, error) {
-	db := must(sql.Open("pgx", at[0]))
+func connectPostgres(ctx context.Context, endpoints []string, _ time.Duration) (conn, error) {
+	db := must(sql.Open("pgx", endpoints[0]))
 	session, err := db.Conn(ctx)
 	if err != nil {
 		db.Close()
-		return caller{}, err
+		return conn{}, err
 	}
 	execute := func(ctx context.Context, statement string, args ...any) error {
 		_, err := session.ExecContext(ctx, statement, args...)
@@ -34,7 +34,7 @@ func advisory(ctx context.Context, at []string, _ time.Duration) (caller, error)
 	}
 	lock := func(ctx context.Context, name string) (traffic.Lock, error) {
 		const hash = "(hashtextextended($1, 0))"
-		unlock := func(ctx context.Context) error { return execute(ctx, "SELECT pg_advisory_unlock"+hash, prefix+name) }
+		unlock := func(ctx context.Context) error { return execute(ctx, "SELECT pg_advisory_unlock"+hash, name) }
 		return traffic.Lock{Unlock: unlock, Record: traffic.Record{
 			Load: func(ctx context.Context) (text []byte, err error) {
 				err = session.QueryRowContext(ctx, "SELECT (SELECT document FROM record WHERE name = $1)", name).Scan(&text)
@@ -47,7 +47,7 @@ func advisory(ctx context.Context, at []string, _ time.Duration) (caller, error)
 				}
 				return err
 			},
-		}}, execute(ctx, "SELECT pg_advisory_lock"+hash, prefix+name)
+		}}, execute(ctx, "SELECT pg_advisory_lock"+hash, name)
 	}
-	return caller{lock: lock, close: func() { session.Close(); db.Close() }}, nil
+	return conn{lock: lock, close: func() { session.Close(); db.Close() }}, nil
 }

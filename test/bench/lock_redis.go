@@ -16,12 +16,12 @@ import (
 	"github.com/fencelock/fencelock/test/servers"
 )
 
-func startRedis(_ context.Context, s *site) {
+func startRedis(_ context.Context, s *deployment) {
 	server := must(servers.RunRedis())
 	s.serve(server, server.Addr())
 }
 
-// pair is a Redis and its replica, treated as one host. When it crashes, the replica is
+// pair is a Redis and its replica, treated as one server. When it crashes, the replica is
 // promoted, without the last second of writes.
 type pair struct {
 	*servers.Server // the primary
@@ -29,15 +29,15 @@ type pair struct {
 	proxy           *netfault.Proxy // leads to the primary
 }
 
-func startPair(ctx context.Context, s *site) {
-	var replica site
+func startPair(ctx context.Context, s *deployment) {
+	var replica deployment
 	startRedis(ctx, s)
 	startRedis(ctx, &replica)
 	s.cleanup(replica.stop)
-	p := &pair{s.hosts[0].(*servers.Server), replica.hosts[0].(*servers.Server), must(netfault.Listen("127.0.0.1:0", s.at[0]))}
+	p := &pair{s.servers[0].(*servers.Server), replica.servers[0].(*servers.Server), must(netfault.Listen("127.0.0.1:0", s.endpoints[0]))}
 	s.cleanup(func() { p.proxy.Close() })
 	check(replicate(p.replica, p.Addr()))
-	s.at, s.hosts = []string{p.proxy.Addr()}, []host{p}
+	s.endpoints, s.servers = []string{p.proxy.Addr()}, []server{p}
 }
 
 // replicate makes a server the replica of an address, or of "NO:ONE".
@@ -61,21 +61,30 @@ func (p *pair) Launch(...string) error {
 	return errors.Join(p.replica.Launch(), replicate(p.replica, p.Addr()))
 }
 
-// redsyncOn locks with redsync on one Redis, and extends the locks that it holds. Waiters
-// poll every 50 to 250 ms, which is redsync's default, but never give up.
-func redsyncOn(ctx context.Context, at []string, ttl time.Duration) (caller, error) {
-	settings, err := redis.ParseURL(at[0])
-	if err != nil {
-		settings = &redis.Options{Addr: at[0]}
+// redisSettings parses host:port or a URL.
+func redisSettings(endpoint string) *redis.Options {
+	if !strings.Contains(endpoint, "://") {
+		endpoint = "redis://" + endpoint
 	}
+	settings, err := redis.ParseURL(endpoint)
+	if err != nil { // which may quote the password
+		check(errors.New("-redis needs HOST:PORT or redis://:PASSWORD@HOST:PORT/NUMBER"))
+	}
+	return settings
+}
+
+// connectRedis locks with redsync on one Redis, and extends the locks that it holds. Waiters
+// poll every 50 to 250 ms, which is redsync's default, but never give up.
+func connectRedis(ctx context.Context, endpoints []string, ttl time.Duration) (conn, error) {
+	settings := redisSettings(endpoints[0])
 	settings.PoolSize = 64
 	c := redis.NewClient(settings)
 	if err := c.Ping(ctx).Err(); err != nil { // redsync would not say why it fails
-		return caller{}, errors.Join(err, c.Close())
+		return conn{}, errors.Join(err, c.Close())
 	}
 	locks := redsync.New(goredis.NewPool(c))
 	lock := func(ctx context.Context, name string) (traffic.Lock, error) {
-		l := locks.NewMutex(prefix+name, redsync.WithTries(math.MaxInt), redsync.WithExpiry(ttl))
+		l := locks.NewMutex(name, redsync.WithTries(math.MaxInt), redsync.WithExpiry(ttl))
 		if err := l.LockContext(ctx); err != nil {
 			return traffic.Lock{}, err
 		}
@@ -91,9 +100,9 @@ func redsyncOn(ctx context.Context, at []string, ttl time.Duration) (caller, err
 			return err
 		}
 		return traffic.Lock{Unlock: unlock, Record: traffic.Record{
-			Load: func(ctx context.Context) ([]byte, error) { return c.GetRange(ctx, name, 0, -1).Bytes() }, // GET fails if there is none
-			Save: func(ctx context.Context, text []byte) error { return c.Set(ctx, name, text, 0).Err() },
+			Load: func(ctx context.Context) ([]byte, error) { return c.GetRange(ctx, "record/"+name, 0, -1).Bytes() }, // GET fails if there is none
+			Save: func(ctx context.Context, text []byte) error { return c.Set(ctx, "record/"+name, text, 0).Err() },
 		}}, nil
 	}
-	return caller{lock: lock, close: func() { c.Close() }}, nil
+	return conn{lock: lock, close: func() { c.Close() }}, nil
 }

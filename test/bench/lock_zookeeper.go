@@ -18,11 +18,12 @@ import (
 	"github.com/fencelock/fencelock/test/chaos/world"
 )
 
+const zooKeeperJar = "/usr/share/java/zookeeper.jar"
+
 // startZooKeeper starts ZooKeeper, which syncs its logs by default, and uses it for some
 // seconds, so that Java compiles the code that is used most.
-func startZooKeeper(ctx context.Context, s *site) {
-	const jar = "/usr/share/java/zookeeper.jar"
-	_, err := os.Stat(jar)
+func startZooKeeper(ctx context.Context, s *deployment) {
+	_, err := os.Stat(zooKeeperJar)
 	check(err, "apt-get install zookeeper")
 	s.cluster(":2181", func(i int, dir string, addresses []string) *exec.Cmd {
 		config := "tickTime=1000\ninitLimit=10\nsyncLimit=5\nmaxClientCnxns=0\nadmin.enableServer=false\n" +
@@ -33,12 +34,12 @@ func startZooKeeper(ctx context.Context, s *site) {
 		path := filepath.Join(dir, "zoo.cfg")
 		check(os.WriteFile(path, []byte(config), 0o600))
 		check(os.WriteFile(filepath.Join(dir, "myid"), []byte(fmt.Sprint(i+1)), 0o600))
-		return exec.Command("java", "-cp", jar, "org.apache.zookeeper.server.quorum.QuorumPeerMain", path)
+		return exec.Command("java", "-cp", zooKeeperJar, "org.apache.zookeeper.server.quorum.QuorumPeerMain", path)
 	})
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	check(world.Until(ctx, func() error {
-		pool, err := workload{name: "warm up", workers: 64, clients: 1, locks: 64}.connect(ctx, service{"ZooKeeper", zooKeeper, s.at})
+		pool, err := workload{name: "warm up", workers: 64, clients: 1, locks: 64}.connect(ctx, service{"ZooKeeper", connectZooKeeper, s.endpoints})
 		defer pool.close()
 		if err == nil {
 			_, _, err = pool.turn(ctx, 4*time.Second)
@@ -47,17 +48,17 @@ func startZooKeeper(ctx context.Context, s *site) {
 	}), "ZooKeeper")
 }
 
-func dialZooKeeper(at []string, ttl time.Duration) *zk.Conn {
-	c, _, err := zk.Connect(at, ttl, zk.WithLogger(log.New(io.Discard, "", 0)))
+func dialZooKeeper(endpoints []string, ttl time.Duration) *zk.Conn {
+	c, _, err := zk.Connect(endpoints, ttl, zk.WithLogger(log.New(io.Discard, "", 0)))
 	check(err)
 	return c
 }
 
-// zooKeeper uses Curator's recipe, as implemented by ZooKeeper's Go client.
-func zooKeeper(_ context.Context, at []string, ttl time.Duration) (caller, error) {
-	c, open := dialZooKeeper(at, ttl), zk.WorldACL(zk.PermAll)
+// connectZooKeeper uses Curator's recipe, as implemented by ZooKeeper's Go client.
+func connectZooKeeper(_ context.Context, endpoints []string, ttl time.Duration) (conn, error) {
+	c, open := dialZooKeeper(endpoints, ttl), zk.WorldACL(zk.PermAll)
 	lock := func(_ context.Context, name string) (traffic.Lock, error) {
-		l, path := zk.NewLock(c, "/"+prefix+name, open), "/value-"+strings.ReplaceAll(name, "/", "-")
+		l, path := zk.NewLock(c, "/"+name, open), "/value-"+strings.ReplaceAll(name, "/", "-")
 		return traffic.Lock{Unlock: func(context.Context) error { return l.Unlock() }, Record: traffic.Record{
 			Load: func(context.Context) ([]byte, error) {
 				text, _, err := c.Get(path)
@@ -69,21 +70,24 @@ func zooKeeper(_ context.Context, at []string, ttl time.Duration) (caller, error
 			Save: func(_ context.Context, text []byte) error { _, err := c.Set(path, text, -1); return err },
 		}}, l.Lock()
 	}
-	return caller{lock: lock, close: c.Close}, nil
+	return conn{lock: lock, close: c.Close}, nil
 }
 
-// removeNodes removes the nodes that locks leave in ZooKeeper. It must be called after
-// all locks were released.
-func removeNodes(at []string) {
-	c := dialZooKeeper(at, defaultTTL)
+// removeNodes removes the nodes that the locks of one run leave in ZooKeeper. It must be
+// called after all locks were released.
+func removeNodes(endpoints []string, run string) {
+	c := dialZooKeeper(endpoints, defaultTTL)
 	defer c.Close()
-	var remove func(path string)
-	remove = func(path string) {
+	defer time.AfterFunc(5*time.Second, c.Close).Stop() // requests have no deadline
+	var remove func(path string) error
+	remove = func(path string) error {
 		children, _, _ := c.Children(path)
 		for _, child := range children {
-			remove(path + "/" + child)
+			_ = remove(path + "/" + child) // if this fails, so does the removal of path
 		}
-		_ = c.Delete(path, -1)
+		return c.Delete(path, -1)
 	}
-	remove("/" + strings.TrimSuffix(prefix, "/"))
+	if err := remove("/" + run); err != nil {
+		progress("\nZooKeeper may still have the node /%s, which you can delete: %v", run, err)
+	}
 }

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -30,57 +29,119 @@ const (
 	externalPause = 10 * time.Second // the same with the user's own servers, because a ZooKeeper may not allow such a short TTL
 )
 
-// subject is a way to protect updates, which may lose some of them.
+// subject is a lock service under test, and the place where its data is stored.
 type subject struct {
 	name       string
 	flag       string // names the user's own server; "": none
-	start      func(ctx context.Context, s *site)
-	dial       dialer            // nil: as users of fencelock do
-	fenced     bool              // its data is in fencelock's store
-	storesData bool              // its data is in the service, not in a file
-	clean      func(at []string) // removes what locks leave in the user's own servers; nil: nothing
+	start      func(ctx context.Context, s *deployment)
+	dial       dialer                               // nil: as users of fencelock do
+	fence      string                               // the target of package traffic that has its data; "": none
+	storesData bool                                 // its data is in the service, not in a file
+	clean      func(endpoints []string, run string) // removes what locks leave in the user's own servers; nil: nothing
 }
 
 // subjects are in the order of the report.
 func subjects() []subject {
 	return []subject{
-		{name: "fencelock, behind a fence", start: startFencelock, fenced: true},
+		{name: "fencelock, with its fenced store", start: startFencelock, fence: "kv"},
+		{name: "fencelock, with filefence", start: startFencelock, fence: "file"},
 		{name: "fencelock's lock alone", start: startFencelock},
-		{name: "etcd Mutex", flag: "etcd", start: startEtcd, dial: mutex(false)},
-		{name: "etcd Mutex, with IsOwner", start: startEtcd, dial: mutex(true), storesData: true},
-		{name: "ZooKeeper, Curator's recipe", flag: "zookeeper", start: startZooKeeper, dial: zooKeeper, clean: removeNodes},
-		{name: "Redis, redsync", flag: "redis", start: startRedis, dial: redsyncOn},
-		{name: "Redis, redsync, manual failover", start: startPair, dial: redsyncOn},
-		{name: "PostgreSQL advisory lock", flag: "postgres", start: startPostgres, dial: advisory},
-		{name: "PostgreSQL advisory lock, writes in its session", start: startPostgres, dial: advisory, storesData: true},
+		{name: "etcd Mutex", flag: "etcd", start: startEtcd, dial: connectEtcd(false)},
+		{name: "etcd Mutex, with IsOwner", start: startEtcd, dial: connectEtcd(true), storesData: true},
+		{name: "ZooKeeper, Curator's recipe", flag: "zookeeper", start: startZooKeeper, dial: connectZooKeeper, clean: removeNodes},
+		{name: "Redis, redsync", flag: "redis", start: startRedis, dial: connectRedis},
+		{name: "Redis, redsync, manual failover", start: startPair, dial: connectRedis},
+		{name: "PostgreSQL advisory lock", flag: "postgres", start: startPostgres, dial: connectPostgres},
+		{name: "PostgreSQL advisory lock, writes in its session", start: startPostgres, dial: connectPostgres, storesData: true},
 	}
 }
 
+// lostOptions are the flags of the command "lost".
+type lostOptions struct {
+	*options
+	length    time.Duration
+	scenarios []scenario
+	keep      string
+	seed      uint64
+	external  map[string]string // addresses of the user's own servers, which must not be killed, by subject
+}
+
+func parseLost(args []string) lostOptions {
+	o := lostOptions{options: newOptions("lost").drawing("one lost update"), scenarios: scenarios(), external: map[string]string{}}
+	o.DurationVar(&o.length, "for", 2*time.Minute, "how long each lock is tested with each kind of faults")
+	faults := o.String("faults", "", "only this `kind` of faults: pause, servers or network")
+	o.Uint64Var(&o.seed, "seed", 7, "random seed for the order of faults")
+	o.StringVar(&o.keep, "keep", "", "keep the clients' histories, and the times of pauses and network faults, in this `directory`")
+	remote := o.Bool("remote", false, "allow an address on another machine, which must be a test server of your own")
+	for _, s := range subjects() {
+		if s.flag != "" {
+			o.Func(s.flag, "`address` of your own test server (host:port; a URL for PostgreSQL, or for Redis with a password)",
+				func(address string) error { o.external[s.name] = strings.TrimPrefix(address, "http://"); return nil })
+		}
+	}
+	o.parse(args, names(subjects(), func(s subject) string { return s.name }))
+	for _, s := range subjects() {
+		if address := o.external[s.name]; address != "" {
+			o.scenarios = o.scenarios[:1]
+			if !*remote && !local(s.flag, address) {
+				check(errors.New("the address does not look like loopback; if it is a test server of your own, add -remote"), "-"+s.flag)
+			}
+		}
+	}
+	o.scenarios = slices.DeleteFunc(o.scenarios, func(s scenario) bool { return *faults != "" && s.key != *faults })
+	if len(o.scenarios) == 0 {
+		check(errors.New("-faults must be pause, servers or network; with your own server, only pause"))
+	}
+	if o.length <= 0 {
+		check(errors.New("-for must be above zero"))
+	}
+	return o
+}
+
+// advice follows the result for the user's own server.
+const advice = `
+The updates went to a temporary file, not to your server. Locks had a TTL of 2 s, where the
+server allows it, and holders were paused on purpose between a read and a write: a loss here
+shows that it can happen, not how often it does. docs/fencing.md explains how to prevent it.
+To run the same test with a fence on the file:
+
+    go run -C test/bench . lost -faults pause -run filefence
+`
+
 // benchLost runs each scenario with one lock service after another, and prints how many
 // acknowledged updates were lost.
-func benchLost(ctx context.Context, opts options) {
+func benchLost(ctx context.Context, opts lostOptions) {
 	chosen := slices.DeleteFunc(subjects(), func(s subject) bool {
 		return len(opts.external) > 0 && opts.external[s.name] == "" || !opts.run.MatchString(s.name)
 	})
 	if len(chosen) == 0 {
-		check(errors.New("-run matches no lock: leave it out with your own server, or name fencelock, etcd, ZooKeeper, Redis or PostgreSQL"))
+		check(errors.New("-run does not match your own server: leave it out"))
+	}
+	if len(opts.external) == 0 && len(chosen) > 1 {
+		progress("This takes about %v. First, each server is started once.", opts.length*time.Duration(len(chosen)*len(opts.scenarios)))
+		for _, s := range chosen {
+			s.tryStart(ctx)
+		}
 	}
 	table := "| lock |"
 	for _, scenario := range opts.scenarios {
 		table += " lost while " + scenario.title + " |"
 	}
 	table += "\n|---|" + strings.Repeat("---|", len(opts.scenarios))
+	var finished string
+	defer func() { fmt.Print(finished) }() // also after a failure
 	for _, s := range chosen {
 		table += "\n| " + s.name + " |"
 		for _, scenario := range opts.scenarios {
 			result := (&trial{subject: s, scenario: scenario, opts: opts}).run(ctx)
 			table += fmt.Sprintf(" %s |", result)
+			finished = table + "\n"
 			if result.picture != "" && opts.svg != "" {
 				check(os.WriteFile(opts.svg, []byte(result.picture), 0o644))
 				progress("  picture: %s", opts.svg)
 				opts.svg = "" // the first one is kept
 			}
-			if s.fenced && result.lost > 0 {
+			if s.fence != "" && result.lost > 0 {
 				check(errors.New("updates were lost behind a fence: repeat this with -keep, and please report it"))
 			}
 		}
@@ -88,7 +149,16 @@ func benchLost(ctx context.Context, opts options) {
 	if opts.svg != "" {
 		progress("No picture: no paused holder overwrote the counter.")
 	}
-	fmt.Println(table)
+	if len(opts.external) > 0 {
+		finished += advice
+	}
+}
+
+// tryStart ends the program if the subject's servers cannot be started.
+func (s subject) tryStart(ctx context.Context) {
+	var d deployment
+	defer d.stop()
+	s.start(ctx, &d)
 }
 
 func progress(format string, args ...any) { fmt.Fprintf(os.Stderr, format+"\n", args...) }
@@ -111,25 +181,27 @@ func (t tally) String() string {
 type trial struct {
 	subject
 	scenario
-	opts    options
-	site    site
-	rand    *rand.Rand
-	dir     string // for histories and the clients' files
-	clients []*world.Client
-	links   []link
-	faults  []history.Fault
+	opts       lostOptions
+	deployment deployment
+	rand       *rand.Rand
+	id         string // prefix of all lock names, so that runs can share a server
+	dir        string // for histories and the clients' files
+	clients    []*world.Client
+	links      []link
+	faults     []history.Fault
 }
 
 // run repeats the rounds, and returns what was lost.
 func (t *trial) run(ctx context.Context) tally {
-	defer t.site.stop()
-	t.site.namespaces = t.network
-	if at := t.opts.external[t.name]; at != "" {
-		t.use(ctx, at)
+	defer t.deployment.stop()
+	t.deployment.namespaces = t.network
+	t.id = fmt.Sprintf("fencelock-bench-%08x", rand.Uint32())
+	if address := t.opts.external[t.name]; address != "" {
+		t.useExternal(ctx, address)
 	} else {
-		t.start(ctx, &t.site)
+		t.start(ctx, &t.deployment)
 	}
-	t.rand, t.dir = rand.New(rand.NewPCG(t.opts.seed, 1)), t.site.folder()
+	t.rand, t.dir = rand.New(rand.NewPCG(t.opts.seed, 1)), t.deployment.folder()
 	if t.opts.keep != "" {
 		check(os.MkdirAll(t.opts.keep, 0o755))
 		t.dir = must(os.MkdirTemp(t.opts.keep, t.name+" "))
@@ -137,8 +209,8 @@ func (t *trial) run(ctx context.Context) tally {
 	for i := range 5 {
 		check(t.client(fmt.Sprint("c", i+1), false).Start())
 	}
-	fmt.Fprintf(os.Stderr, "%s: five clients, for %v while %s ", t.name, t.opts.lost, t.title)
-	faults, cancel := context.WithTimeout(ctx, t.opts.lost)
+	fmt.Fprintf(os.Stderr, "%s: five clients, for %v while %s ", t.name, t.opts.length, t.title)
+	faults, cancel := context.WithTimeout(ctx, t.opts.length)
 	defer cancel()
 	sleep(faults, recoveryTime)
 	for i, rounds := 0, slices.Clone(t.rounds); faults.Err() == nil; i++ {
@@ -154,40 +226,12 @@ func (t *trial) run(ctx context.Context) tally {
 	return t.judge()
 }
 
-// use uses the user's own server. It takes one lock to check that the server is usable.
-func (t *trial) use(ctx context.Context, at string) {
-	t.site.at = []string{at}
-	if t.flag == "etcd" || t.flag == "zookeeper" { // these clients would keep trying, and not say why
-		conn, err := net.DialTimeout("tcp", at, 5*time.Second)
-		check(err, "-"+t.flag+" needs the host:port of a running server")
-		conn.Close()
-	}
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
-	defer cancel()
-	late := time.AfterFunc(11*time.Second, func() { // ZooKeeper's client ignores ctx
-		defer exit()
-		check(errors.New("no lock within 10 s"), t.name)
-	})
-	defer late.Stop()
-	c, err := t.dial(ctx, t.site.at, defaultTTL)
-	check(err, "-"+t.flag+" (see -help)")
-	check(c.use(ctx, "reachable", false), t.name)
-	c.close()
-	if t.clean != nil {
-		t.site.cleanup(func() { t.clean(t.site.at) })
-	}
-}
-
 // client returns a client process, which runs this program.
 func (t *trial) client(name string, final bool) *world.Client {
-	target := history.Control
-	if t.fenced {
-		target = "kv"
-	}
-	cfg := traffic.Config{TTL: shortTTL, Seed: t.opts.seed, Targets: []string{target}, Workloads: history.Workloads(),
+	cfg := traffic.Config{TTL: shortTTL, Seed: t.opts.seed, Targets: []string{cmp.Or(t.fence, history.Control)}, Workloads: history.Workloads(),
 		Folder: filepath.Join(t.dir, "files"), Think: 40 * time.Millisecond, Final: final}
-	c := world.NewClient(name, append([]string{must(os.Executable()), "client", t.name}, t.addresses(name)...), t.dir, cfg)
-	t.site.cleanup(func() { _ = c.Kill() })
+	c := world.NewClient(name, append([]string{must(os.Executable()), "client", t.name, t.id}, t.addresses(name)...), t.dir, cfg)
+	t.deployment.cleanup(func() { _ = c.Kill() })
 	t.clients = append(t.clients, c)
 	return c
 }
@@ -199,7 +243,8 @@ func (t *trial) finish(ctx context.Context) {
 	all := workerPool{workers: len(t.clients)}
 	const hint = "\nThe clients could not finish, so there is no result. Does the server still answer?"
 	if err := all.each(func(i int) error { return t.clients[i].Finish(ctx) }); err != nil {
-		check(errors.New(err.Error() + hint))
+		first, _, _ := strings.Cut(err.Error(), "\n") // the clients' stacks follow
+		check(errors.New(first + hint))
 	}
 	last := t.client("c0", true)
 	check(last.Start())
@@ -234,7 +279,9 @@ func (t *trial) judge() tally {
 	n := overtaken(ops, t.faults)
 	sum.inconclusive = n == 0 && sum.lost == 0
 	progress("\n  updates lost: %s. Another client got the lock during %d of %d pauses.", sum, n, len(t.faults))
-	if sum.inconclusive {
+	if t.flag == "postgres" && sum.inconclusive {
+		progress("  Advisory locks do not expire: nothing was lost, but the others waited until each pause was over.")
+	} else if sum.inconclusive {
 		progress("  This does not show that the lock is safe: it outlasts these pauses, the server failed, or the run was too short.")
 	}
 	var picture bytes.Buffer
@@ -273,13 +320,13 @@ func overtaken(ops []history.Op, pauses []history.Fault) int {
 }
 
 // runClient is the main function of a client process for the subject of the given name.
-func runClient(ctx context.Context, name string, at []string) {
+func runClient(ctx context.Context, name, run string, endpoints []string) {
 	cfg := traffic.Config{}
 	check(json.NewDecoder(os.Stdin).Decode(&cfg))
-	cfg.Endpoints = at
+	cfg.Endpoints = endpoints
 	for _, s := range subjects() {
 		if s.name == name && s.dial != nil {
-			cfg.Locks = &sessions{subject: s, at: at, ttl: cfg.TTL}
+			cfg.Locks = &sessions{subject: s, run: run, endpoints: endpoints, ttl: cfg.TTL}
 		}
 	}
 	check(traffic.Main(ctx, cfg))
@@ -289,23 +336,24 @@ func runClient(ctx context.Context, name string, at []string) {
 // that it has left behind.
 type sessions struct {
 	subject
-	at   []string
-	ttl  time.Duration
-	open sync.Map // callers by lock
+	run       string
+	endpoints []string
+	ttl       time.Duration
+	open      sync.Map // conns by lock
 }
 
 // Lock is never called concurrently for the same lock.
 func (s *sessions) Lock(ctx context.Context, name string) (traffic.Lock, error) {
 	c, ok := s.open.Load(name)
 	if !ok {
-		dialed, err := s.dial(ctx, s.at, s.ttl)
+		dialed, err := s.dial(ctx, s.endpoints, s.ttl)
 		if err != nil {
 			return traffic.Lock{}, err
 		}
 		c = dialed
 		s.open.Store(name, c)
 	}
-	l, err := c.(caller).lock(ctx, name)
+	l, err := c.(conn).lock(ctx, s.run+"/"+name)
 	unlock := l.Unlock
 	l.Unlock = func(ctx context.Context) error { return s.end(name, unlock(ctx)) }
 	if !s.storesData {
@@ -318,13 +366,13 @@ func (s *sessions) Lock(ctx context.Context, name string) (traffic.Lock, error) 
 func (s *sessions) end(name string, err error) error {
 	if c, ok := s.open.Load(name); ok && err != nil {
 		s.open.Delete(name)
-		c.(caller).close()
+		c.(conn).close()
 	}
 	return err
 }
 
 // Close must be called after all locks were released.
 func (s *sessions) Close() error {
-	s.open.Range(func(_, c any) bool { c.(caller).close(); return true })
+	s.open.Range(func(_, c any) bool { c.(conn).close(); return true })
 	return nil
 }

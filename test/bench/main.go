@@ -1,15 +1,9 @@
-// Command bench compares fencelock with other lock services on this machine, in one run:
-// etcd's own mutex on the same three members, ZooKeeper (three members) and Redis (one
-// node). All of them sync their logs to disk.
+// Command bench compares fencelock with other lock services on this machine. It needs
+// Linux. Run it without arguments to see its three commands:
 //
-//	go run -C test/bench . -svg bench.svg             everything, in more than five minutes
-//	go run -C test/bench . -run 'one lock' -rounds 3
-//	go run -C test/bench . -fences                    what fences cost, per write
-//	go run -C test/bench . -lost 1m                   how many updates each lock loses while holders pause, and servers or networks fail
-//	go run -C test/bench . -lost 2m -redis HOST:PORT  the same with your own test server, which is never killed
+//	go run -C test/bench .
 //
-// The services take turns in each round, because the speed of a disk can change from one
-// minute to the next. The result is the median of the rounds' ratios.
+// Each lock_*.go file starts one service and uses its lock, as its documentation recommends.
 package main
 
 import (
@@ -17,8 +11,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"net"
-	"net/url"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -29,98 +21,99 @@ import (
 	"time"
 )
 
-// options are the command-line options.
-type options struct {
-	rounds    int
-	turn      time.Duration
-	run       *regexp.Regexp
-	svg       string
-	fences    bool
-	lost      time.Duration
-	scenarios []scenario
-	keep      string
-	seed      uint64
-	external  map[string]string // addresses of the user's own servers, which must not be killed, by subject
-}
+const usage = `Usage: go run -C test/bench . COMMAND [flags]
+
+  lost     count the updates that each lock loses while holders pause, and servers or
+           networks fail; with -redis, -etcd, -zookeeper or -postgres, on your own server
+  speed    measure the locks of fencelock, etcd, ZooKeeper and Redis in turn (7 minutes)
+  fences   measure each fenced write beside the same write without a fence
+
+COMMAND -help lists a command's flags.`
 
 func main() {
 	defer exit()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
-	switch opts := parse(); {
-	case flag.Arg(0) == "member": // a process that this program started, as is "client"
-		runMember(ctx, flag.Arg(1), flag.Arg(2), flag.Args()[3:])
-	case flag.Arg(0) == "client":
-		runClient(ctx, flag.Arg(1), flag.Args()[2:])
-	case flag.NArg() > 0:
-		check(fmt.Errorf("unexpected argument %q, see -help", flag.Arg(0)))
-	case opts.lost > 0:
-		benchLost(ctx, opts)
-	case opts.fences:
-		benchFences(ctx, opts)
+	context.AfterFunc(ctx, stop)   // a second signal does not wait for the cleanup
+	signal.Ignore(syscall.SIGPIPE) // but a closed pipe does
+	var command string
+	args := os.Args[1:]
+	if len(args) > 0 {
+		command, args = args[0], args[1:]
+	}
+	switch command {
+	case "lost":
+		benchLost(ctx, parseLost(args))
+	case "speed":
+		benchSpeed(ctx, args)
+	case "fences":
+		benchFences(ctx, args)
+	case "member": // a process that this program started, as is "client"
+		runMember(ctx, args[0], args[1], args[2:])
+	case "client":
+		runClient(ctx, args[0], args[1], args[2:])
 	default:
-		benchLocks(ctx, opts)
+		fmt.Fprintln(os.Stderr, usage)
+		os.Exit(2)
 	}
 }
 
-func parse() options {
-	opts := options{run: regexp.MustCompile(""), external: map[string]string{}}
-	flag.IntVar(&opts.rounds, "rounds", 6, "`number` of rounds per workload")
-	flag.DurationVar(&opts.turn, "turn", 300*time.Millisecond, "how long each service runs in a round")
-	flag.Func("run", "only workloads, or with -lost only locks, whose name matches this regular `expression`", func(text string) (err error) {
-		opts.run, err = regexp.Compile("(?i)" + text)
+// options are the flags of one command.
+type options struct {
+	*flag.FlagSet
+	run    *regexp.Regexp
+	rounds int
+	turn   time.Duration
+	svg    string
+}
+
+// newOptions returns options with the flag that all commands have.
+func newOptions(command string) *options {
+	o := &options{FlagSet: flag.NewFlagSet(command, flag.ExitOnError), run: regexp.MustCompile("")}
+	o.Func("run", "only rows whose name matches this regular `expression`", func(text string) (err error) {
+		o.run, err = regexp.Compile("(?i)" + text)
 		return err
 	})
-	flag.StringVar(&opts.svg, "svg", "", "write a bar chart of the locks' rates, or with -lost a picture of a lost update, to this `file`")
-	flag.BoolVar(&opts.fences, "fences", false, "measure fenced writes beside plain ones")
-	flag.DurationVar(&opts.lost, "lost", 0, "count lost updates: for this `duration` with each kind of -faults")
-	faults := flag.String("faults", "", "with -lost: only this `kind` of faults: pause, servers or network")
-	flag.Uint64Var(&opts.seed, "seed", 7, "with -lost: random seed for the order of faults")
-	flag.StringVar(&opts.keep, "keep", "", "with -lost: keep the clients' histories, and the times of pauses and network faults, in this `directory`")
-	remote := flag.Bool("remote", false, "with -lost: allow an address on another machine, which must be a test server of your own")
-	for _, s := range subjects() {
-		if s.flag != "" {
-			flag.Func(s.flag, "with -lost: `address` of your own test server (host:port; a URL for PostgreSQL, or for Redis with a password)", func(at string) error { opts.external[s.name] = at; return nil })
-		}
-	}
-	flag.Parse()
-	opts.scenarios = scenarios()
-	if len(opts.external) > 0 {
-		opts.scenarios = opts.scenarios[:1]
-	}
-	opts.scenarios = slices.DeleteFunc(opts.scenarios, func(s scenario) bool { return *faults != "" && s.key != *faults })
-	if len(opts.scenarios) == 0 {
-		check(errors.New("-faults must be pause, servers or network; with your own server, only pause"))
-	}
-	if len(opts.external) > 0 && opts.lost <= 0 {
-		check(errors.New("your own server is only tested for lost updates: add -lost 2m"))
-	}
-	for name, at := range opts.external {
-		if !*remote && !local(at) {
-			check(errors.New("the address does not look like loopback; if it is a test server of your own, add -remote"), name)
-		}
-	}
-	if opts.svg != "" { // go run -C changes the directory, so the whole path is printed
-		opts.svg = must(filepath.Abs(opts.svg))
-		must(os.Stat(filepath.Dir(opts.svg)))
-	}
-	if opts.rounds < 1 || opts.turn <= 0 {
-		check(errors.New("-rounds and -turn must be above zero"))
-	}
-	return opts
+	return o
 }
 
-// local reports whether host:port or a URL names only a loopback address. Names other than
-// localhost are not resolved.
-func local(at string) bool {
-	if !strings.Contains(at, "://") {
-		at = "//" + at
+// timed adds the flags of commands that measure time. The subjects take turns in each round,
+// because the speed of a disk can change from one minute to the next.
+func (o *options) timed() *options {
+	o.IntVar(&o.rounds, "rounds", 8, "`number` of rounds per row")
+	o.DurationVar(&o.turn, "turn", 300*time.Millisecond, "how long each subject runs in a round")
+	return o
+}
+
+// drawing adds the flag for a picture.
+func (o *options) drawing(what string) *options {
+	o.Func("svg", "draw "+what+" in this `file`", func(path string) error {
+		o.svg = must(filepath.Abs(path)) // go run -C changes the directory, so the whole path is printed
+		_, err := os.Stat(filepath.Dir(o.svg))
+		return err
+	})
+	return o
+}
+
+// parse parses the arguments. -run must match at least one of the rows.
+func (o *options) parse(args, rows []string) {
+	check(o.Parse(args))
+	switch {
+	case o.NArg() > 0:
+		check(fmt.Errorf("unexpected argument %q, see -help", o.Arg(0)))
+	case o.Lookup("rounds") != nil && (o.rounds < 1 || o.turn <= 0):
+		check(errors.New("-rounds and -turn must be above zero"))
+	case !slices.ContainsFunc(rows, o.run.MatchString):
+		check(fmt.Errorf("-run matches none of these:\n  %s", strings.Join(rows, "\n  ")))
 	}
-	u, err := url.Parse(at)
-	if err != nil || strings.Contains(u.Host, ",") || u.Query().Has("host") { // PostgreSQL's ways to name other hosts
-		return false
+}
+
+// names returns the name of each row.
+func names[T any](rows []T, name func(T) string) (all []string) {
+	for _, row := range rows {
+		all = append(all, name(row))
 	}
-	return u.Hostname() == "localhost" || net.ParseIP(u.Hostname()).IsLoopback()
+	return all
 }
 
 // failure ends the program. It is a panic, so that deferred functions stop the servers.

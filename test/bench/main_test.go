@@ -1,46 +1,127 @@
 package main
 
 import (
+	"context"
+	"errors"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"strings"
 	"testing"
+	"time"
 
+	"github.com/go-zookeeper/zk"
 	"github.com/redis/go-redis/v9"
 
 	"github.com/fencelock/fencelock/test/servers"
+	"github.com/fencelock/fencelock/test/skip"
 )
 
-func TestCommand(t *testing.T) {
-	program, server := filepath.Join(t.TempDir(), "bench"), servers.StartRedis(t)
-	if out, err := exec.Command("go", "build", "-o", program).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+// program is the command that TestMain builds.
+var program string
+
+func TestMain(m *testing.M) {
+	dir := must(os.MkdirTemp("", "fencelock-bench-test-"))
+	defer os.RemoveAll(dir)
+	program = filepath.Join(dir, "bench")
+	out, err := exec.Command("go", "build", "-o", program).CombinedOutput()
+	check(err, string(out))
+	m.Run()
+}
+
+// expect runs the command, and checks its exit code and that its output matches want.
+func expect(t *testing.T, code int, want string, args ...string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, program, args...)
+	if out, err := cmd.CombinedOutput(); cmd.ProcessState.ExitCode() != code || !regexp.MustCompile(want).Match(out) {
+		t.Errorf("%q: got %v and\n%s\nwant exit code %d and %q", args, err, out, code, want)
 	}
-	for _, c := range []struct {
-		args []string
-		code int
-		want string
-	}{
-		{[]string{"-lost", "15s", "-redis", "redis://" + server.Addr()}, 0, `redsync \| [1-9]\d* of \d+`},
-		{[]string{"-lost", "2s", "-redis", server.Addr()}, 0, "does not show that the lock is safe"},
-		{[]string{"-lost", "15s", "-run", "behind a fence"}, 0, `fence \| 0 of \d+: 0 % \| 0 of .* \| 0 of `},
-		{[]string{"-lost", "30s", "-run", "in its session", "-faults", "network"}, 0, `Operations failed during [1-9]`},
-		{[]string{"-lost", "1s", "-redis", server.Addr(), "-faults", "servers"}, 1, "only pause"},
-		{[]string{"-redis", server.Addr()}, 1, "add -lost"},
-		{[]string{"-lost", "1s", "-run", "Chubby"}, 1, "matches no lock"},
-		{[]string{"-lost", "1s", "-etcd", "127.0.0.1:1"}, 1, "connection refused"},
-		{[]string{"-lost", "1s", "-etcd", "0.0.0.0:1"}, 1, "add -remote"}, // not loopback, but still this machine
-		{[]string{"-lost", "1s", "-etcd", "0.0.0.0:1", "-remote"}, 1, "connection refused"},
-		{[]string{"-lost", "1s", "-postgres", "postgres://localhost:1/x?host=0.0.0.0"}, 1, "add -remote"},
-	} {
-		cmd := exec.Command(program, c.args...)
-		if out, err := cmd.CombinedOutput(); cmd.ProcessState.ExitCode() != c.code || !regexp.MustCompile(c.want).Match(out) {
-			t.Errorf("%q: got %v and\n%s\nwant exit code %d and %q", c.args, err, out, c.code, c.want)
-		}
+}
+
+// needPeers skips a test unless etcd and ZooKeeper are installed.
+func needPeers(t *testing.T) {
+	_, noEtcd := exec.LookPath("etcd")
+	_, noZooKeeper := os.Stat(zooKeeperJar)
+	if err := errors.Join(noEtcd, noZooKeeper); err != nil {
+		skip.Test(t, "run test/setup.sh --all: %v", err)
 	}
+}
+
+func expectPicture(t *testing.T, path, want string) {
+	t.Helper()
+	if text, err := os.ReadFile(path); !strings.Contains(string(text), want) {
+		t.Errorf("got the picture %q, %v, want one with %q", text, err, want)
+	}
+}
+
+func TestMistakes(t *testing.T) {
+	expect(t, 2, "COMMAND")
+	expect(t, 2, "not defined: -faults", "fences", "-faults", "network")
+	expect(t, 1, "none of these:(?s:.*)idle locks", "speed", "-run", "Chubby")
+	expect(t, 1, "none of these:(?s:.*)redsync", "lost", "-run", "Chubby")
+	expect(t, 1, "only pause", "lost", "-redis", "127.0.0.1:1", "-faults", "servers")
+	expect(t, 1, `^bench: -redis needs \S+ or \S+\n$`, "lost", "-redis", "redis://:secret@127.0.0.1:1/x")
+	expect(t, 1, "connection refused", "lost", "-etcd", "http://127.0.0.1:1")
+	expect(t, 1, "add -remote", "lost", "-etcd", "0.0.0.0:1") // not loopback, but still this machine
+	expect(t, 1, "connection refused", "lost", "-etcd", "0.0.0.0:1", "-remote")
+	expect(t, 1, "add -remote", "lost", "-postgres", "postgres://localhost:1/x?host=0.0.0.0")
+	expect(t, 1, "add -remote", "lost", "-postgres", "host=localhost,0.0.0.0 port=1")
+	expect(t, 1, "connection refused", "lost", "-postgres", "host=127.0.0.1 port=1")
+}
+
+func TestMissingServerIsFoundFirst(t *testing.T) {
+	t.Setenv("PATH", "")
+	expect(t, 1, `^This takes about 6h.*\nbench: apt-get install etcd-server`, "lost", "-for", "1h", "-run", "filefence|IsOwner")
+}
+
+func TestLost(t *testing.T) {
+	needPeers(t)
+	expect(t, 0, `store \| 0 of \d+: 0 % \| 0 of .* \| 0 of `, "lost", "-for", "15s", "-run", "fenced store")
+	expect(t, 0, `filefence \| 0 of \d+: 0 %`, "lost", "-for", "15s", "-run", "filefence", "-faults", "pause")
+	expect(t, 0, `Mutex \| [1-9]\d* of \d+`, "lost", "-for", "15s", "-run", "Mutex$", "-faults", "pause")
+	expect(t, 0, `Operations failed during [1-9]`, "lost", "-for", "30s", "-run", "in its session", "-faults", "network")
+}
+
+func TestOwnRedis(t *testing.T) {
+	server, picture := servers.StartRedis(t), filepath.Join(t.TempDir(), "lost.svg")
+	expect(t, 0, `redsync \| [1-9]\d* of \d+`, "lost", "-for", "15s", "-redis", "redis://"+server.Addr())
+	expect(t, 0, "does not show that the lock is safe(?s:.*)No picture", "lost", "-for", "2s", "-redis", server.Addr(), "-svg", picture)
 	c := redis.NewClient(&redis.Options{Addr: server.Addr()})
 	defer c.Close()
 	if left, err := c.Keys(t.Context(), "*").Result(); len(left) > 0 || err != nil {
 		t.Errorf("got the keys %q, %v, want none left in Redis", left, err)
+	}
+}
+
+func TestOwnZooKeeper(t *testing.T) {
+	needPeers(t)
+	var d deployment
+	defer d.stop()
+	startZooKeeper(t.Context(), &d)
+	c := dialZooKeeper(d.endpoints, defaultTTL)
+	defer c.Close()
+	must(c.Create("/fencelock-bench-another", nil, 0, zk.WorldACL(zk.PermAll)))
+	before, _, _ := c.Children("/")
+	expect(t, 0, `recipe \| \d+ of \d+`, "lost", "-for", "2s", "-zookeeper", d.endpoints[0])
+	_, _ = c.Sync("/")
+	if after, _, err := c.Children("/"); len(after) != len(before) {
+		t.Errorf("got the nodes %q, %v, want %q", after, err, before)
+	}
+	check(d.servers[0].Pause())
+	removeNodes(d.endpoints[:1], "fencelock-bench-another") // must return although the server hangs
+}
+
+func TestSpeed(t *testing.T) {
+	needPeers(t)
+	chart := filepath.Join(t.TempDir(), "speed.svg")
+	expect(t, 0, `write, unlock \| [1-9]\d*/s( \| [\d.]+ \(.*?\)){3} \|\n\| the same with Update`,
+		"speed", "-run", "write, unlock|with Update", "-rounds", "1", "-turn", "1s", "-svg", chart)
+	expectPicture(t, chart, "the same with Update")
+	expect(t, 0, `file \| \d+ µs \| \d+ µs`, "fences", "-run", "file", "-rounds", "1")
+	if got, want := ratios([]float64{2, 9, 40}, []float64{4, 3, 2}), "3.00 (0.50 to 20)"; got != want {
+		t.Errorf("got the ratios %q, want %q", got, want)
 	}
 }

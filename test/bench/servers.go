@@ -9,18 +9,18 @@ import (
 	"github.com/fencelock/fencelock/test/servers"
 )
 
-// site has the servers of one service.
-type site struct {
-	at    []string // where clients connect
-	hosts []host   // servers that faults may hit; none if they are the user's own
-	undo  []func() // in the order in which things were created
+// deployment holds the running servers of one service.
+type deployment struct {
+	endpoints []string // where clients connect
+	servers   []server // servers that faults may hit; none if they are the user's own
+	undo      []func() // in the order in which things were created
 
 	namespaces bool         // each member of a cluster gets a network namespace, if possible
 	net        *world.Hosts // those namespaces, or nil
 }
 
-// host is one server.
-type host interface {
+// server is one process of a service.
+type server interface {
 	Crash() error // with SIGKILL
 	Launch(extra ...string) error
 	Pause() error
@@ -28,29 +28,29 @@ type host interface {
 }
 
 // cleanup makes stop call undo.
-func (s *site) cleanup(undo func()) { s.undo = append(s.undo, undo) }
+func (s *deployment) cleanup(undo func()) { s.undo = append(s.undo, undo) }
 
 // stop ends the servers and removes their data, even if only some of them were started.
-func (s *site) stop() {
+func (s *deployment) stop() {
 	for _, undo := range slices.Backward(s.undo) {
 		undo()
 	}
 }
 
-func (s *site) folder() string {
+func (s *deployment) folder() string {
 	dir := must(os.MkdirTemp("", "fencelock-bench-"))
 	s.cleanup(func() { os.RemoveAll(dir) })
 	return dir
 }
 
 // serve adds a server from package servers.
-func (s *site) serve(server *servers.Server, at string) {
-	s.cleanup(server.Remove)
-	s.at, s.hosts = []string{at}, []host{server}
+func (s *deployment) serve(one *servers.Server, endpoint string) {
+	s.cleanup(one.Remove)
+	s.endpoints, s.servers = []string{endpoint}, []server{one}
 }
 
 // cluster starts three members, each with its own directory and address. Clients use port.
-func (s *site) cluster(port string, command func(i int, dir string, addresses []string) *exec.Cmd) {
+func (s *deployment) cluster(port string, command func(i int, dir string, addresses []string) *exec.Cmd) {
 	hosts := world.Loopback(3, 0)
 	if s.namespaces {
 		net, err := world.Namespaces(3, 0)
@@ -63,14 +63,14 @@ func (s *site) cluster(port string, command func(i int, dir string, addresses []
 	}
 	var addresses []string
 	for _, h := range hosts.Members {
-		addresses, s.at = append(addresses, h.Address), append(s.at, h.Address+port)
+		addresses, s.endpoints = append(addresses, h.Address), append(s.endpoints, h.Address+port)
 	}
 	for i, h := range hosts.Members {
 		dir := s.folder()
 		m := &member{host: h, command: func() *exec.Cmd { return command(i, dir, addresses) }}
 		check(m.Launch())
 		s.cleanup(func() { _ = m.Kill() })
-		s.hosts = append(s.hosts, m)
+		s.servers = append(s.servers, m)
 	}
 }
 

@@ -9,23 +9,23 @@ import (
 
 // service is a running lock service and its usual client.
 type service struct {
-	name string
-	dial dialer
-	at   []string
+	name      string
+	dial      dialer
+	endpoints []string
 }
 
 // dialer connects a client. The locks have the given TTL.
-type dialer func(ctx context.Context, at []string, ttl time.Duration) (caller, error)
+type dialer func(ctx context.Context, endpoints []string, ttl time.Duration) (conn, error)
 
-// caller is one client of a service.
-type caller struct {
+// conn is one client of a service.
+type conn struct {
 	lock   func(ctx context.Context, name string) (traffic.Lock, error)
 	close  func()
-	update func(ctx context.Context, name string) error // reads and writes a lock's record; nil: under the lock, without a fence
+	update func(ctx context.Context, name string) error // reads and writes a lock's record; nil: with lock and unlock
 }
 
 // use takes and releases a lock, and reads and writes its record if update is set.
-func (c caller) use(ctx context.Context, name string, update bool) error {
+func (c conn) use(ctx context.Context, name string, update bool) error {
 	if update && c.update != nil {
 		return c.update(ctx, name)
 	}
@@ -41,9 +41,7 @@ func (c caller) use(ctx context.Context, name string, update bool) error {
 	return l.Unlock(ctx)
 }
 
-const (
-	prefix     = "fencelock-bench/" // of the names of all locks in other services
-	defaultTTL = 15 * time.Second   // TTL of the other services' locks when no holder pauses
-)
+// defaultTTL is the TTL of the other services' locks when no holder pauses.
+const defaultTTL = 15 * time.Second
 
 func value() []byte { return make([]byte, 100) }

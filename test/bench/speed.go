@@ -14,41 +14,48 @@ import (
 
 // workload is something that callers of a lock service do repeatedly.
 type workload struct {
-	name      string
-	workers   int // number of concurrent goroutines
-	clients   int // how many clients they share
-	locks     int // how many locks they share
-	update    bool
-	releasing bool // fencelock releases its locks with Release
+	name       string
+	workers    int  // number of concurrent goroutines
+	clients    int  // how many clients they share
+	locks      int  // how many locks they share
+	update     bool // a record is read and written
+	optimistic bool // fencelock does that with Update, which only locks if it has to
+	releasing  bool // fencelock releases its locks with Release
 }
 
 // workloads are in the order of the report.
 func workloads() []workload {
 	return []workload{
 		{name: "lock and unlock, one caller", workers: 1, clients: 1, locks: 1},
-		{name: "the same with Release", workers: 1, clients: 1, locks: 1, releasing: true},
+		{name: "lock and Release, one caller", workers: 1, clients: 1, locks: 1, releasing: true},
 		{name: "64 locks, one client", workers: 64, clients: 1, locks: 64},
 		{name: "1,024 locks, one client", workers: 1024, clients: 1, locks: 1024},
 		{name: "64 locks, 64 clients", workers: 64, clients: 64, locks: 64},
-		{name: "one lock among 2 clients", workers: 2, clients: 2, locks: 1, releasing: true},
-		{name: "one lock among 8 clients", workers: 8, clients: 8, locks: 1, releasing: true},
-		{name: "one lock among 32 clients", workers: 32, clients: 32, locks: 1, releasing: true},
+		{name: "one lock among 2, with Release", workers: 2, clients: 2, locks: 1, releasing: true},
+		{name: "one lock among 8, with Release", workers: 8, clients: 8, locks: 1, releasing: true},
+		{name: "one lock among 32, with Release", workers: 32, clients: 32, locks: 1, releasing: true},
 		{name: "one lock among 8, with Unlock", workers: 8, clients: 8, locks: 1},
-		{name: "update of one lock's record", workers: 1, clients: 1, locks: 1, update: true},
-		{name: "update of 64 locks' records", workers: 64, clients: 1, locks: 64, update: true},
+		{name: "lock, read, write, unlock", workers: 1, clients: 1, locks: 1, update: true},
+		{name: "the same with Update", workers: 1, clients: 1, locks: 1, update: true, optimistic: true},
+		{name: "Update of 64 records", workers: 64, clients: 1, locks: 64, update: true, optimistic: true},
+		{name: "Update of one record by 8 clients", workers: 8, clients: 8, locks: 1, update: true, optimistic: true},
 	}
 }
 
-// benchLocks starts the servers, measures all services and prints the report.
-func benchLocks(ctx context.Context, opts options) {
-	var members, keeper, redis site
-	defer func() { members.stop(); keeper.stop(); redis.stop() }()
+// benchSpeed starts the servers, measures all services and prints the report. etcd's Mutex
+// uses fencelock's members. All servers sync their logs to disk.
+func benchSpeed(ctx context.Context, args []string) {
+	opts := newOptions("speed").timed().drawing("a bar chart of the rates")
+	rows := names(workloads(), func(w workload) string { return w.name })
+	opts.parse(args, slices.Concat(rows, names(conditions(), func(c condition) string { return c.name })))
+	var members, zookeeper, redis deployment
+	defer func() { members.stop(); zookeeper.stop(); redis.stop() }()
 	startFencelock(ctx, &members)
-	if slices.ContainsFunc(workloads(), func(w workload) bool { return opts.run.MatchString(w.name) }) {
+	if slices.ContainsFunc(rows, opts.run.MatchString) {
 		startRedis(ctx, &redis)
-		startZooKeeper(ctx, &keeper)
+		startZooKeeper(ctx, &zookeeper)
 	}
-	all := []service{{name: "fencelock", at: members.at}, {"etcd Mutex", mutex(false), members.at}, {"ZooKeeper", zooKeeper, keeper.at}, {"Redis", redsyncOn, redis.at}}
+	all := []service{{name: "fencelock", endpoints: members.endpoints}, {"etcd Mutex", connectEtcd(false), members.endpoints}, {"ZooKeeper", connectZooKeeper, zookeeper.endpoints}, {"Redis", connectRedis, redis.endpoints}}
 	var measured []result
 	for _, w := range workloads() {
 		if !opts.run.MatchString(w.name) {
@@ -57,18 +64,15 @@ func benchLocks(ctx context.Context, opts options) {
 		if len(measured) == 0 {
 			fmt.Printf("| workload | fencelock | against %s | against %s | against %s |\n|%s\n", all[1].name, all[2].name, all[3].name, strings.Repeat("---|", 5))
 		}
-		all[0].dial = fencelock(w.releasing, "")
+		all[0].dial = connectFencelock(w, "")
 		rates := w.measure(ctx, all, opts)
 		fmt.Printf("| %s | %.0f/s | %s | %s | %s |\n", w.name, median(rates[0]), ratios(rates[0], rates[1]), ratios(rates[0], rates[2]), ratios(rates[0], rates[3]))
 		measured = append(measured, result{w.name, rates})
 	}
-	if opts.svg != "" {
+	if opts.svg != "" && len(measured) > 0 {
 		check(os.WriteFile(opts.svg, draw(all, measured), 0o644))
 	}
-	for _, condition := range []struct {
-		name    string
-		measure func(ctx context.Context, s *site, opts options)
-	}{{"stopped member", stoppedMember}, {"idle locks", idleLocks}, {"users", users}} {
+	for _, condition := range conditions() {
 		if opts.run.MatchString(condition.name) {
 			condition.measure(ctx, &members, opts)
 		}
@@ -77,7 +81,7 @@ func benchLocks(ctx context.Context, opts options) {
 
 // measure lets the services do the same work in turns. It returns a list of rates for
 // each service, with one rate per round.
-func (w workload) measure(ctx context.Context, all []service, opts options) [][]float64 {
+func (w workload) measure(ctx context.Context, all []service, opts *options) [][]float64 {
 	pools, rates := make([]workerPool, len(all)), make([][]float64, len(all))
 	for i, s := range all {
 		var err error
@@ -88,7 +92,7 @@ func (w workload) measure(ctx context.Context, all []service, opts options) [][]
 	length := opts.turn * time.Duration(1+w.workers/256) // long enough for several steps of each worker
 	for round := -1; round < opts.rounds; round++ {      // the first one warms up
 		for i := range all {
-			i = (i + round + 1) % len(all) // each service begins equally often
+			i = (i + round + 1) % len(all) // the services take turns to begin
 			rate, _, err := pools[i].turn(ctx, length)
 			check(err, w.name, all[i].name)
 			if round >= 0 {
@@ -101,7 +105,7 @@ func (w workload) measure(ctx context.Context, all []service, opts options) [][]
 
 // workerPool runs one workload on one service.
 type workerPool struct {
-	callers []caller
+	conns   []conn
 	step    func(ctx context.Context, worker int) error
 	workers int
 }
@@ -110,14 +114,14 @@ type workerPool struct {
 func (w workload) connect(ctx context.Context, s service) (workerPool, error) {
 	pool := workerPool{workers: w.workers}
 	for range w.clients {
-		c, err := s.dial(ctx, s.at, defaultTTL)
+		c, err := s.dial(ctx, s.endpoints, defaultTTL)
 		if err != nil {
 			return pool, err
 		}
-		pool.callers = append(pool.callers, c)
+		pool.conns = append(pool.conns, c)
 	}
 	pool.step = func(ctx context.Context, worker int) error {
-		return pool.callers[worker%w.clients].use(ctx, fmt.Sprintf("%s/%d", w.name, worker%w.locks), w.update)
+		return pool.conns[worker%w.clients].use(ctx, fmt.Sprintf("bench/%s/%d", w.name, worker%w.locks), w.update)
 	}
 	return pool, pool.each(func(worker int) error { return pool.step(ctx, worker) })
 }
@@ -133,13 +137,13 @@ func (c workerPool) each(do func(worker int) error) error {
 }
 
 func (c workerPool) close() {
-	for _, caller := range c.callers {
-		caller.close()
+	for _, client := range c.conns {
+		client.close()
 	}
 }
 
-// turn lets the crew settle for a fifth of the given time, and then work for that time. It
-// returns the rate of the steps that end in this time, and the duration of the longest one.
+// turn warms up the workers for length/5, then measures for length. It returns the rate of
+// the steps that end in this time, and the duration of the longest one.
 func (c workerPool) turn(ctx context.Context, length time.Duration) (perSecond float64, longest time.Duration, err error) {
 	var steps atomic.Int64
 	var over atomic.Bool

@@ -1,6 +1,7 @@
 /* The fence, for spin: no acknowledged update is lost, whoever pauses, and wherever a
  * holder has handed its sequencer. Every atomic is one transaction of etcd; between any two
- * of them a process may pause for any time.
+ * of them a process may pause for any time. This is the fence of fencelock's own store, which
+ * can check the claim itself. The fences that compare tokens (SQL, Redis, files) are not modeled.
  *
  * protocol_test.go checks the model, then checks it again with each rule disabled:
  *   NOCLAIM     a write does not check that its claim holds
@@ -29,12 +30,12 @@ byte acked;                     /* the latest version whose writer was told so *
 chan ask = [0] of { byte };     /* a holder hands its sequencer to a service, */
 chan told = [0] of { bit };     /* and waits until that has answered, or was given up */
 
-typedef Late { bool there; byte token, saw, was }
-Late late;                      /* a write of the service's that nobody waits for any more */
+typedef Late { bool pending; byte token, readVersion, readFence }
+Late late;                      /* a write that the service abandoned, still in flight */
 
 #define HELD(t) (OFF == NOCLAIM || claim == t)
 
-inline land(base, answered) {
+inline apply(base, answered) {
 	assert(base >= acked);  /* or it overwrites an acknowledged update that it has not seen */
 	version++;
 	if
@@ -45,16 +46,16 @@ inline land(base, answered) {
 }
 
 active [HOLDERS] proctype Holder() {
-	byte t, saw, n;
+	byte t, readVersion, n;
 	atomic { claim == 0 -> tokens++; t = tokens; claim = t }
 	do
 	:: n < ROUNDS -> n++;
 		if
 		:: ask ! t; told ? _
-		:: atomic { claim == t -> saw = version }
+		:: atomic { claim == t -> readVersion = version }
 		   atomic {
 			if
-			:: HELD(t) -> land(saw, true)
+			:: HELD(t) -> apply(readVersion, true)
 			:: else
 			fi
 		   }
@@ -71,19 +72,19 @@ active [HOLDERS] proctype Holder() {
 }
 
 active proctype Service() {
-	byte t, saw, was;
+	byte t, readVersion, readFence;
 end:	do
 	:: ask ? t ->
 		if
-		:: atomic { claim == t -> saw = version; was = fence }
+		:: atomic { claim == t -> readVersion = version; readFence = fence }
 		   if
 		   :: atomic {
 			if
-			:: HELD(t) && (OFF == NOFENCE || fence == was) -> land(saw, true)
+			:: HELD(t) && (OFF == NOFENCE || fence == readFence) -> apply(readVersion, true)
 			:: else
 			fi
 		      }
-		   :: atomic { !late.there -> late.there = true; late.token = t; late.saw = saw; late.was = was }
+		   :: atomic { !late.pending -> late.pending = true; late.token = t; late.readVersion = readVersion; late.readFence = readFence }
 		   fi
 		:: claim != t
 		fi;
@@ -93,26 +94,26 @@ end:	do
 
 /* An update without a claim, while nobody waits for the lock. */
 active proctype Updater() {
-	byte saw, was;
-	atomic { claim == 0 -> saw = version; was = fence }
+	byte readVersion, readFence;
+	atomic { claim == 0 -> readVersion = version; readFence = fence }
 	atomic {
 		if
-		:: (OFF == NOQUEUE || claim == 0) && (OFF == NOCONFLICT || fence == was) -> land(saw, true)
+		:: (OFF == NOQUEUE || claim == 0) && (OFF == NOCONFLICT || fence == readFence) -> apply(readVersion, true)
 		:: else
 		fi
 	}
 }
 
-/* Leases end at any time, and what is late lands at any time, or never. */
+/* Leases end at any time, and a delayed write may be applied at any time, or never. */
 active proctype World() {
 end:	do
 	:: atomic { claim != 0 -> claim = 0 }
-	:: atomic { late.there ->
+	:: atomic { late.pending ->
 		if
-		:: HELD(late.token) && (OFF == NOFENCE || fence == late.was) -> land(late.saw, false)
+		:: HELD(late.token) && (OFF == NOFENCE || fence == late.readFence) -> apply(late.readVersion, false)
 		:: else
 		fi;
-		late.there = false; late.token = 0; late.saw = 0; late.was = 0
+		late.pending = false; late.token = 0; late.readVersion = 0; late.readFence = 0
 	   }
 	od
 }

@@ -7,9 +7,9 @@
  *   NONAME     the seal does not name the request that put it
  *   NOHISTORY  the history of a seal that has ended is not read
  *   NOMOVE     a refusal is reported before the seal has moved
- *   NODOUBT    when a session ends, unanswered writes are reported as not applied
+ *   NOUNSURE   when a session ends, unanswered writes are reported as not applied
  */
-mtype = { NONE, NOCOMPARE, NONAME, NOHISTORY, NOMOVE, NODOUBT }
+mtype = { NONE, NOCOMPARE, NONAME, NOHISTORY, NOMOVE, NOUNSURE }
 #ifndef OFF
 #define OFF NONE
 #endif
@@ -61,7 +61,7 @@ end:	do
 active proctype Journal() {
 	byte m = 1;                 /* the seal's revision, as far as it knows */
 	byte refused;               /* a write that a member has refused; a copy may still be applied */
-	byte doubt;                 /* writes that were sent since the seal last moved */
+	byte unanswered;            /* writes that were sent since the seal last moved */
 	byte left, name;
 	do
 	/* Sends what is left, or one of it: for the first time, or again, since no answer has come. */
@@ -75,7 +75,7 @@ active proctype Journal() {
 		:: refused == 0 -> has[sent] = left
 		:: refused == 0 -> has[sent] = left & -left
 		fi;
-		doubt = doubt | has[sent];
+		unanswered = unanswered | has[sent];
 		left = 0
 	   }
 	:: atomic {
@@ -99,14 +99,14 @@ active proctype Journal() {
 			say_yes(has[name]);
 			say_no(refused);
 			refused = 0;
-			doubt = 0;
+			unanswered = 0;
 			name = 0;
 			m++
 		fi
 	   }
 	:: atomic { seal == 0 && (by[m + 1] == 0 || OFF == NOHISTORY) -> say_no(ALL); break }
 	/* Ends by its own clock, while the lease may live on. */
-	:: atomic { say_no((OFF == NODOUBT -> ALL : ALL & ~doubt)); break }
+	:: atomic { say_no((OFF == NOUNSURE -> ALL : ALL & ~unanswered)); break }
 	:: (yes | no) == ALL -> break
 	od
 }

@@ -1,4 +1,4 @@
-// Package protocol has models of what fencelock's safety rests on, in Promela. spin visits
+// Package protocol contains Promela models of fencelock's safety rules. spin visits
 // every state that a model can reach:
 //
 //	journal.pml   each write of a session is applied once, and its caller is told so,
@@ -10,13 +10,15 @@
 //
 //	apt-get install spin gcc
 //	spin -run -safety fence.pml                225,390 states, errors: 0
-//	spin -DOFF=NOCLAIM -run -safety fence.pml  an update is lost; spin -t shows how
+//	spin -DOFF=NOCLAIM -run -safety fence.pml  an update is lost
+//	spin -DOFF=NOCLAIM -t -p fence.pml         shows how, step by step
 //	go test ./test/protocol                    both models, and each with every rule disabled in turn
 //	go test ./test/protocol -full              with more holders and requests, in half a minute
 package protocol
 
 import (
 	"flag"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -33,7 +35,7 @@ func TestModels(t *testing.T) {
 	}
 	larger := map[string][]string{"journal.pml": {"-DREQUESTS=8"}, "fence.pml": {"-DHOLDERS=3 -DROUNDS=1", "-DROUNDS=3"}}
 	for file, rules := range map[string][]string{
-		"journal.pml": {"NOCOMPARE", "NONAME", "NOHISTORY", "NOMOVE", "NODOUBT"},
+		"journal.pml": {"NOCOMPARE", "NONAME", "NOHISTORY", "NOMOVE", "NOUNSURE"},
 		"fence.pml":   {"NOCLAIM", "NOFENCE", "NOPUT", "NOQUEUE", "NOCONFLICT"},
 	} {
 		if *full {
@@ -52,6 +54,9 @@ func TestModels(t *testing.T) {
 // spin checks a model. A search that was cut short also reports "errors: 0", and is a failure.
 func spin(t *testing.T, file, want string, args ...string) {
 	model, _ := filepath.Abs(file)
+	if _, err := os.ReadFile(model); err != nil { // also tells go test to run again if the model changes
+		t.Fatal(err)
+	}
 	cmd := exec.CommandContext(t.Context(), "spin", append(args, "-safety", model)...)
 	cmd.Dir = t.TempDir() // spin leaves files where it runs
 	out, err := cmd.CombinedOutput()

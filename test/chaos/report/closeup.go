@@ -135,7 +135,7 @@ func (a *album) lostUpdate() (best closeup, found bool) {
 		if to.Sub(from) < longestScene && to.Sub(from) > best.to.Sub(best.from) {
 			found = true
 			best = closeup{Title: "Without a fence: an acknowledged update is lost", Lock: lock, from: from, to: to,
-				Words:  fmt.Sprintf("%s read the counter and stalled. %s got the lock and wrote. Then %[1]s wrote over that, and over all writes since.", winner.Client, o.Client),
+				Words:  fmt.Sprintf("%s read the counter and stalled. %s got the lock and wrote. Then %[1]s overwrote that write and every later one.", winner.Client, o.Client),
 				called: map[string]string{o.Name(): "lost", winner.Name(): "overwrites"},
 				lost:   func(w *history.Op) bool { return after[w.Prev] != w }}
 		}
@@ -201,7 +201,7 @@ func (a *album) draw(c closeup) template.HTML {
 	}
 	for _, h := range held {
 		y, left, w := rows[h.grant.Client], x.x(h.from), x.x(h.to)-x.x(h.from)
-		g.rect("held", left, y+2, w, lane-10, fmt.Sprintf("%s held it with token %d for %v; %s", h.grant.Client, h.grant.Token, h.to.Sub(h.from).Round(time.Millisecond), h.end))
+		g.rect("held", left, y+2, w, lane-10, fmt.Sprintf("%s held it for %v; %s", h.grant.Client, h.to.Sub(h.from).Round(time.Millisecond), h.end))
 		if token := fmt.Sprint(h.grant.Token); h.grant.Token > 0 && w > 6*float64(len(token))+8 {
 			g.text("token", left+4, y+16, token)
 		}
@@ -212,10 +212,12 @@ func (a *album) draw(c closeup) template.HTML {
 	if c.at != 0 {
 		g.path("alarm", "M"+num(x.x(c.at))+" 18V"+num(bottom), "")
 	}
+	// Labeled writes are drawn last, so that no other hides them.
+	slices.SortStableFunc(ops, func(a, b *history.Op) int { return cmp.Compare(c.called[a.Name()], c.called[b.Name()]) })
 	for _, o := range ops {
 		mark(&g, x.x(known(o)), rows[o.Client]+lane/2-3, o, c.called[o.Name()], c.lost != nil && c.lost(o))
 	}
-	g.text("", x.left, bottom+14, "bar: holds the lock · hatched: stopped · green: a write · red: a lost or refused write")
+	g.text("", x.left, bottom+14, "bar: believes it holds the lock · hatched: paused · dot: a write, red if lost · cross: refused")
 	return g.done(width, bottom+22, c.Title)
 }
 
@@ -234,7 +236,7 @@ func mark(g *svg, x, y float64, o *history.Op, called string, lost bool) {
 		g.path("cross halo", cross, "")
 		g.path("cross", cross, tip)
 	case o.Effective() && lost:
-		g.path("mark refused", dot(3), tip)
+		g.path("mark refused", dot(3), tip+"but lost")
 	case o.Effective():
 		g.path("mark "+string(o.Outcome), dot(3), tip)
 	}

@@ -2,6 +2,7 @@ package report
 
 import (
 	"bytes"
+	"cmp"
 	_ "embed"
 	"fmt"
 	"html"
@@ -185,7 +186,7 @@ func (r Run) drawFaults(g *svg, a axis) float64 {
 }
 
 func tipOf(f history.Fault) string {
-	return fmt.Sprintf("%s, for %v\nvictims: %s\n%s\nmay cost: %s\n%s", f.Kind, f.Healed.Sub(f.Begin).Round(time.Millisecond), strings.Join(f.Victims, ", "), f.Detail, f.Cost.Words, f.Error)
+	return fmt.Sprintf("%s, for %v\nvictims: %s\n%s\nmay cost: %s\n%s", f.Kind, f.Healed.Sub(f.Begin).Round(time.Millisecond), strings.Join(f.Victims, ", "), f.Detail, cmp.Or(f.Cost.Words, "not stated"), f.Error)
 }
 
 // drawVictim marks the faults that affected a client, hatched while it was stopped.

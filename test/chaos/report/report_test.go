@@ -57,7 +57,7 @@ func TestReport(t *testing.T) {
 		}
 	}
 	words, err := LostUpdate(&picture, r)
-	if err != nil || !strings.Contains(words, "Then c1.1 wrote over") || !strings.Contains(picture.String(), "</svg>") {
+	if err != nil || !strings.Contains(words, "Then c1.1 overwrote") || !strings.Contains(picture.String(), "</svg>") {
 		t.Errorf("lost update: %q, %v", words, err)
 	}
 	var got struct{ Passed bool }

@@ -78,7 +78,7 @@ func (p *part) open() (store, error) {
 		return newKVStore(l.KV(p.lock), nil)
 	case lockHandle:
 		if l.Record.Load != nil {
-			return &documentStore{Record: l.Record, fenced: true}, nil
+			return &documentStore{Record: l.Record, reread: true}, nil
 		}
 	case *client.Lock:
 		if p.mode == history.Bare { // a service that was handed the sequencer

@@ -153,7 +153,7 @@ func openFences(target string, cfg Config, open func(lock string) (fencedFile, e
 }
 
 func (t fenceTarget) open(seq fencing.Sequencer) (store, error) {
-	return &documentStore{fenced: true, Record: Record{
+	return &documentStore{reread: true, Record: Record{
 		Load: func(ctx context.Context) ([]byte, error) { return t[seq.Lock].Read(ctx, seq) },
 		Save: func(ctx context.Context, text []byte) error { return t[seq.Lock].Write(ctx, seq, text) },
 	}}, nil
@@ -164,10 +164,10 @@ func (fenceTarget) close() error { return nil }
 // documentStore keeps a guard's data in one JSON document, rewritten on every change.
 type documentStore struct {
 	Record
-	// fenced: the document is read again each time. If a newer holder comes between a read
+	// reread: the document is read again each time. If a newer holder comes between a read
 	// and the write that follows from it, the write is refused. Otherwise, it is read once
 	// per hold, because no other client should change it while the lock is held.
-	fenced bool
+	reread bool
 	read   document // nil: not yet
 }
 
@@ -196,7 +196,7 @@ func (s *documentStore) Apply(ctx context.Context, values map[string]string) err
 }
 
 func (s *documentStore) load(ctx context.Context) error {
-	if s.read != nil && !s.fenced {
+	if s.read != nil && !s.reread {
 		return nil
 	}
 	s.read = nil
