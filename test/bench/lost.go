@@ -243,8 +243,10 @@ func (t *trial) finish(ctx context.Context) {
 	all := workerPool{workers: len(t.clients)}
 	const hint = "\nThe clients could not finish, so there is no result. Does the server still answer?"
 	if err := all.each(func(i int) error { return t.clients[i].Finish(ctx) }); err != nil {
-		first, _, _ := strings.Cut(err.Error(), "\n") // the clients' stacks follow
-		check(errors.New(first + hint))
+		if strings.Contains(err.Error(), "goroutine ") { // a dump of stacks, which would bury the hint
+			err = errors.New("a client is still waiting for the server")
+		}
+		check(errors.New(err.Error() + hint))
 	}
 	last := t.client("c0", true)
 	check(last.Start())
