@@ -281,10 +281,9 @@ func (t *trial) judge() tally {
 	n := overtaken(ops, t.faults)
 	sum.inconclusive = n == 0 && sum.lost == 0
 	progress("\n  updates lost: %s. Another client got the lock during %d of %d pauses.", sum, n, len(t.faults))
-	if t.flag == "postgres" && sum.inconclusive {
-		progress("  Advisory locks do not expire: nothing was lost, but the others waited until each pause was over.")
-	} else if sum.inconclusive {
-		progress("  This does not show that the lock is safe: it outlasts these pauses, the server failed, or the run was too short.")
+	if sum.inconclusive {
+		progress("  This does not show that the lock is safe: the server failed, the run was too short, or the lock outlasts\n" +
+			"  these pauses and keeps the others waiting, as PostgreSQL's advisory locks do.")
 	}
 	var picture bytes.Buffer
 	if words := must(report.LostUpdate(&picture, report.Run{Ops: ops, Faults: t.faults, Start: ops[0].Call, End: history.Now(), TTL: shortTTL})); words != "" {

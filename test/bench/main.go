@@ -25,7 +25,7 @@ const usage = `Usage: go run -C test/bench . COMMAND [flags]
 
   lost     count the updates that each lock loses while holders pause, and servers or
            networks fail; with -redis, -etcd, -zookeeper or -postgres, on your own server
-  speed    measure the locks of fencelock, etcd, ZooKeeper and Redis in turn (7 minutes)
+  speed    measure the locks of fencelock, etcd, ZooKeeper and Redis in turn
   fences   measure each fenced write beside the same write without a fence
 
 COMMAND -help lists a command's flags.`
