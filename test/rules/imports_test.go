@@ -1,6 +1,5 @@
-// Package rules tests the house rules: allowed imports, size limits, required and
-// forbidden file contents, and the top of the tree. Each rule has a sample that it must
-// reject.
+// Package rules tests the house rules: allowed imports, required and forbidden file
+// contents, and the top of the tree. Each rule has a sample that it must reject.
 package rules
 
 import (
