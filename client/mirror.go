@@ -155,7 +155,7 @@ func (m *mirror) endOf(ctx context.Context, c Claim, revision int64, back EventK
 	ctx, cancel := context.WithTimeout(ctx, m.client.config.DialTimeout)
 	defer cancel()
 	client := m.client
-	if c.Labels[keys.LabelAtLeast] != "" {
+	if c.Kind == keys.KindReservation {
 		return back
 	}
 	if c.Seal == "" {

@@ -60,10 +60,16 @@ components:
     ClaimState:
       additionalProperties: false
       properties:
+        kind:
+          description: Absent if the claim belongs to a session.
+          enum:
+            - hold
+            - reservation
+          type: string
         labels:
           additionalProperties:
             type: string
-          description: The label hold marks claims that belong to no process; its value is the reason.
+          description: Chosen by the owner.
           type: object
         mode:
           enum:
@@ -71,6 +77,9 @@ components:
             - shared
           type: string
         owner:
+          type: string
+        reason:
+          description: Why the hold or reservation was taken.
           type: string
         since:
           format: date-time

@@ -110,10 +110,15 @@ func (q Queue) Awaits(before []*mvccpb.KeyValue) *queue.Claim {
 	return nil
 }
 
-// Read decodes a claim on a lock.
+// Read decodes a claim on a lock. Whoever may write to a queue can rewrite a claim's value,
+// but not its key, so a session's claim is never taken for a hold, whatever its value says.
 func Read(lock string, found *mvccpb.KeyValue) queue.Claim {
+	value := keys.DecodeClaim(found.Value)
+	if value.Kind == keys.KindHold && (found.Lease == 0 || keys.NamesLease(string(found.Key), found.Lease)) {
+		value.Kind, value.Reason = "", ""
+	}
 	return queue.Claim{
-		ClaimValue: keys.DecodeClaim(found.Value),
+		ClaimValue: value,
 		Lock:       lock,
 		Key:        string(found.Key),
 		Token:      fencing.Token(found.CreateRevision),

@@ -155,19 +155,16 @@ func (l lock) Silent() time.Duration {
 func (l lock) Left() time.Duration { return time.Duration(l.session().Left) * time.Second }
 
 // ByHand returns the reason for a hold, which belongs to no process. It returns "" for
-// all other locks.
+// all other locks, and for holds without a reason, which programs take and renew over HTTP.
 func (l lock) ByHand() string {
 	if len(l.Holders) == 0 {
 		return ""
 	}
-	labels := l.Holders[0].Labels
-	if why := labels[keys.LabelAtLeast]; why != "" {
-		return "kept taken for at least " + why
+	holder := l.Holders[0]
+	if holder.Kind == keys.KindReservation {
+		return "kept taken for " + holder.Reason
 	}
-	if why := labels[keys.LabelHold]; why != keys.HoldOverHTTP {
-		return why
-	}
-	return ""
+	return holder.Reason
 }
 
 // Kind returns what a lock is used for, or "" for a plain lock.

@@ -67,8 +67,8 @@ func (r *Report) lookAtClaims() {
 
 // diagnoseReservation reports a claim that keeps a lock taken for a minimum time.
 func (r *Report) diagnoseReservation(c client.Claim) {
-	r.find("token %v keeps the lock taken for %d s more (--at-least %s); to release it now, run: fencelock break %s --token %v",
-		c.Token, r.Sessions[c.Lease].Left, Visible(c.Labels[keys.LabelAtLeast]), Visible(r.Name), c.Token)
+	r.find("token %v keeps the lock taken for %d s more (%s); to release it now, run: fencelock break %s --token %v",
+		c.Token, r.Sessions[c.Lease].Left, Visible(c.Reason), Visible(r.Name), c.Token)
 }
 
 // diagnoseHolder reports on a holder's session. Sessions are renewed every third of their
@@ -78,9 +78,9 @@ func (r *Report) diagnoseHolder(h client.Claim) {
 	switch {
 	case reserved(h):
 		r.diagnoseReservation(h)
-	case h.Labels[keys.LabelHold] != "" && s.State == Alive:
+	case h.Kind == keys.KindHold && h.Reason != "" && s.State == Alive: // without a reason: a program that renews over HTTP
 		r.find("%s holds the lock without a process, for %d s more unless it is renewed: %s; to release it, run: fencelock release %s",
-			who(h), s.Left, Visible(h.Labels[keys.LabelHold]), refOf(h))
+			who(h), s.Left, Visible(h.Reason), refOf(h))
 	case s.State == None:
 		r.find("the holder's claim %s has no lease, so it never expires; if nobody uses it, run: fencelock break %s --token %v", Visible(h.Key), Visible(r.Name), h.Token)
 	case s.State == Ended:
@@ -177,7 +177,7 @@ func (r *Report) report(chain []wait) {
 
 // reserved reports whether a claim keeps a lock taken no matter what happens to its
 // holder.
-func reserved(c client.Claim) bool { return c.Labels[keys.LabelAtLeast] != "" }
+func reserved(c client.Claim) bool { return c.Kind == keys.KindReservation }
 
 // refOf returns the argument for "fencelock release".
 func refOf(c client.Claim) string {

@@ -17,7 +17,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"maps"
 	mathrand "math/rand/v2"
 	"sync"
 	"time"
@@ -76,7 +75,7 @@ type Request struct {
 	TTL    time.Duration // whole seconds
 	Wait   time.Duration // 0: do not wait
 	Owner  string
-	Reason string // not empty
+	Reason string // for people; empty if a running program renews the hold
 	Labels map[string]string
 }
 
@@ -164,9 +163,15 @@ func (h *Holds) limited(ctx context.Context, f func() error) error {
 // enqueue puts a claim, or finds the claim of an earlier request with the same ID. The TTL is
 // 0 if the claim may have to wait.
 func (h *Holds) enqueue(ctx context.Context, q claims.Queue, r Request, remembered bool) (held Hold, c queue.Claim, err error) {
-	value := keys.ClaimValue{Owner: r.Owner, Mode: r.Kind.Mode(), Since: time.Now().UTC(), Labels: map[string]string{}, Seal: sealAt(q)}
-	maps.Copy(value.Labels, r.Labels)
-	value.Labels[keys.LabelHold] = cmp.Or(r.Reason, keys.HoldOverHTTP)
+	value := keys.ClaimValue{
+		Owner:  r.Owner,
+		Mode:   r.Kind.Mode(),
+		Kind:   keys.KindHold,
+		Reason: r.Reason,
+		Since:  time.Now().UTC(),
+		Labels: r.Labels,
+		Seal:   sealAt(q),
+	}
 	key := r.key(q)
 	for {
 		found, err := h.read(ctx, clientv3.OpGet(key)) // a repeated request costs no commit

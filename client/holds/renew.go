@@ -98,7 +98,7 @@ func (h *Holds) find(ctx context.Context, q claims.Queue, read clientv3.Op, toke
 		return found{}, fmt.Errorf("%w: there is no such claim on %s: it was released or broken, or its time has run out", fencing.ErrNotHeld, q.Kind.What(q.Lock))
 	}
 	c := found{claims.Read(q.Lock, resp.Kvs[0]), resp.Kvs[0].ModRevision, q.Awaits(resp.Kvs[1:]) == nil}
-	if c.Labels[keys.LabelHold] == "" {
+	if c.Kind != keys.KindHold {
 		return found{}, fmt.Errorf("%w: token %v of %q belongs to a session, which renews and releases it itself", fencing.ErrNotHeld, c.Token, q.Lock)
 	}
 	return c, nil

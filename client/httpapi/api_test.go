@@ -40,7 +40,7 @@ func TestForeignRequests(t *testing.T) {
 		a.want(204, "PUT /v1/kv/"+lock+"?key=%00%2F", "v", held)
 		a.want(204, "DELETE /v1/locks/"+lock, "", held)
 	}
-	a.want(400, "POST /v1/locks/a?labels=hold=x", "")
+	a.want(400, "POST /v1/locks/a?labels==x", "")
 }
 
 func TestLookAndBreak(t *testing.T) {
@@ -49,7 +49,7 @@ func TestLookAndBreak(t *testing.T) {
 	a.take("a/2", "")
 	a.take("b", "")
 	one := a.want(200, "GET /v1/locks/a/1", "")
-	if !strings.Contains(one.body, `"owner":"me"`) || !strings.Contains(one.body, `"hold":"test"`) || !strings.Contains(one.body, `"ttl_left":`) || !strings.Contains(one.text("why"), "without a process") {
+	if !strings.Contains(one.body, `"owner":"me"`) || !strings.Contains(one.body, `"kind":"hold","reason":"test"`) || !strings.Contains(one.body, `"ttl_left":`) || !strings.Contains(one.text("why"), "without a process") {
 		t.Errorf("one lock: %s", one.body)
 	}
 	page := a.want(200, "GET /v1/locks?prefix=a/&limit=1", "")

@@ -11,7 +11,6 @@ import (
 	"github.com/fencelock/fencelock/client/claims"
 	"github.com/fencelock/fencelock/client/holds"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
 )
 
 const maxWaiting = 10_000 // requests at the same time
@@ -107,8 +106,8 @@ func (a *API) acquire(ctx context.Context, in *acquireInput) (*holdOutput, error
 	r.Owner, r.Reason, r.Labels = cmp.Or(in.Owner, who.user, who.address), in.Reason, map[string]string{}
 	for _, label := range in.Labels {
 		key, value, ok := strings.Cut(label, "=")
-		if !ok || key == "" || key == keys.LabelHold || key == keys.LabelAtLeast {
-			return nil, newProblem(http.StatusBadRequest, "labels", fmt.Sprintf("label %.60q: want key=value, and another key than hold or at-least", label))
+		if !ok || key == "" {
+			return nil, newProblem(http.StatusBadRequest, "labels", fmt.Sprintf("label %.60q: want key=value", label))
 		}
 		r.Labels[key] = value
 	}

@@ -24,7 +24,7 @@ func TestLockOverHTTP(t *testing.T) {
 
 	held := a.take("accounts/42", "owner=script&reason=migration&labels=team=a,run=7")
 	info := awaitClaims(t, c, "accounts/42", 1)
-	if h := info.Holders[0]; h.Owner != "script" || h.Labels["hold"] != "migration" || h.Labels["run"] != "7" {
+	if h := info.Holders[0]; h.Owner != "script" || h.Reason != "migration" || h.Labels["run"] != "7" {
 		t.Errorf("holder: %+v", h)
 	}
 	refused := a.want(423, "POST /v1/locks/accounts/42", "")

@@ -33,8 +33,10 @@ type ClaimState struct {
 	Token  fencing.Token     `json:"token"`
 	Owner  string            `json:"owner"`
 	Mode   string            `json:"mode" enum:"exclusive,shared"`
+	Kind   string            `json:"kind,omitempty" enum:"hold,reservation" doc:"Absent if the claim belongs to a session."`
+	Reason string            `json:"reason,omitempty" doc:"Why the hold or reservation was taken."`
 	Since  time.Time         `json:"since,omitzero"`
-	Labels map[string]string `json:"labels,omitempty" doc:"The label hold marks claims that belong to no process; its value is the reason."`
+	Labels map[string]string `json:"labels,omitempty" doc:"Chosen by the owner."`
 	Left   int64             `json:"ttl_left,omitempty" doc:"Seconds until the claim ends, if it is not renewed. Only for a single lock."`
 }
 
@@ -42,7 +44,7 @@ func lockState(info client.LockInfo, sessions map[int64]diagnose.Session) LockSt
 	states := func(claims []client.Claim) []ClaimState {
 		list := []ClaimState{}
 		for _, c := range claims {
-			list = append(list, ClaimState{c.Token, c.Owner, c.Mode, c.Since, c.Labels, sessions[c.Lease].Left})
+			list = append(list, ClaimState{c.Token, c.Owner, c.Mode, c.Kind, c.Reason, c.Since, c.Labels, sessions[c.Lease].Left})
 		}
 		return list
 	}

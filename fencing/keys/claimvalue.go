@@ -11,25 +11,26 @@ const (
 	SharedMode = "shared"
 )
 
-// LabelAtLeast marks claims that keep a lock taken for a given time, whatever happens to
-// its holder. When they end, nothing is lost.
-const LabelAtLeast = "at-least"
+// These are the kinds of claims. A claim without a kind belongs to a session.
+const (
+	// KindHold is the kind of a claim with a lease of its own: anyone who has the sequencer
+	// can renew or release it.
+	KindHold = "hold"
 
-// LabelHold marks claims that belong to no process: anyone who has the sequencer can
-// renew or release them. The label's value is the reason for the hold.
-const LabelHold = "hold"
+	// KindReservation is the kind of a claim that keeps a lock taken for a given time,
+	// whatever happens to its holder. When it ends, nothing is lost.
+	KindReservation = "reservation"
+)
 
-// HoldOverHTTP is the reason stored with a hold that a program took over HTTP without
-// giving one. Such a program renews its lock, as a session does.
-const HoldOverHTTP = "over HTTP"
-
-// ClaimValue is what a claim says about itself, in JSON. It is written once, with the
-// claim, and never changed.
+// ClaimValue is what a claim says about itself, in JSON. Except for Moving, it is written
+// once, with the claim, and never changed.
 type ClaimValue struct {
 	Owner  string            `json:"owner,omitempty"`  // who has put the claim; "host:pid" by default
 	Mode   string            `json:"mode"`             // Exclusive or SharedMode
+	Kind   string            `json:"kind,omitempty"`   // KindHold, KindReservation, or "" for a session's claim
+	Reason string            `json:"reason,omitempty"` // why a hold or a reservation was taken, for people
 	Since  time.Time         `json:"since,omitzero"`   // when it was put, by the owner's clock
-	Labels map[string]string `json:"labels,omitempty"` // chosen by the owner
+	Labels map[string]string `json:"labels,omitempty"` // chosen by the owner; they mean nothing to fencelock
 	Value  []byte            `json:"value,omitempty"`  // what a candidate announces in an election
 	Seal   string            `json:"seal,omitempty"`   // where the session writes its seal, see SealAt
 
@@ -37,6 +38,9 @@ type ClaimValue struct {
 	// in the transaction that put this one. So whoever waits for that claim knows at once
 	// that nobody else is ahead.
 	Released int64 `json:"released,omitempty"`
+
+	// Moving announces that a renewal is about to move a hold to another lease.
+	Moving bool `json:"moving,omitempty"`
 }
 
 // Encode returns the JSON that is stored under the claim's key.
@@ -54,6 +58,9 @@ func DecodeClaim(value []byte) ClaimValue {
 	}
 	if v.Mode != SharedMode {
 		v.Mode = Exclusive
+	}
+	if v.Kind != KindHold && v.Kind != KindReservation {
+		v.Kind, v.Reason = "", ""
 	}
 	return v
 }

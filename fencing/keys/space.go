@@ -46,6 +46,13 @@ func ClaimIn(queue string, lease int64, n int) string {
 	return fmt.Sprintf("%s%x-%d", queue, lease, n)
 }
 
+// NamesLease reports whether a claim's key is named after a lease, as the keys of sessions
+// and of etcd's own lock recipe are. The key of a hold is not.
+func NamesLease(claim string, lease int64) bool {
+	name, id := claim[strings.LastIndexByte(claim, '/')+1:], fmt.Sprintf("%x", lease)
+	return name == id || strings.HasPrefix(name, id+"-")
+}
+
 // SealAt returns the lock or semaphore at which a session keeps its seal, in the form
 // used in [ClaimValue].
 func SealAt(name string, semaphore bool) string {

@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"fmt"
-	"maps"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -67,11 +66,8 @@ func (r *reservation) put(ctx context.Context, p *lockPlan, holder client.Claim)
 		return err
 	}
 	value := holder.ClaimValue
-	value.Labels = maps.Clone(value.Labels)
-	if value.Labels == nil {
-		value.Labels = map[string]string{}
-	}
-	value.Labels[keys.LabelAtLeast], value.Seal, value.Released = p.atLeast.String(), "", 0
+	value.Kind, value.Reason = keys.KindReservation, "at least "+p.atLeast.String()
+	value.Seal, value.Released = "", 0
 	var puts []clientv3.Op
 	for _, name := range p.names {
 		puts = append(puts, clientv3.OpPut(space.Claim(name, int64(r.lease), 0), value.Encode(), clientv3.WithLease(r.lease)))

@@ -42,7 +42,7 @@ func TestAtLeastOutlivesItsProcess(t *testing.T) {
 		startProcess(t, endpoint, "lock", "--try", "-E", "0", name, "--", "false").ends(codeOK)
 	}
 	r := at(endpoint).run("inspect", "x").want(t, codeOK)
-	for _, want := range []string{"at-least=1h0m0s", "! token " + reservation.Token.String() + " keeps the lock taken for 3", "fencelock break x --token " + reservation.Token.String()} {
+	for _, want := range []string{"reservation: at least 1h0m0s", "! token " + reservation.Token.String() + " keeps the lock taken for 3", "fencelock break x --token " + reservation.Token.String()} {
 		if !strings.Contains(r.stdout, want) {
 			t.Errorf("%q does not contain %q", r.stdout, want)
 		}

@@ -79,10 +79,10 @@ func lockStateOf(info client.LockInfo, now time.Time, sessions map[int64]diagnos
 }
 
 func (list lockStates) table(w io.Writer) {
-	row(w, "NAME", "TOKEN", "HOLDER", "CLAIMED", "TTL LEFT", "WAITERS", "LABELS")
+	row(w, "NAME", "TOKEN", "HOLDER", "CLAIMED", "TTL LEFT", "WAITERS", "KIND", "LABELS")
 	for _, l := range list {
 		for _, h := range l.Holders {
-			row(w, visible(l.Name), h.Token.String(), h.who(), h.age(l.now), h.left(), strconv.Itoa(len(l.Waiters)), labelText(h.Labels))
+			row(w, visible(l.Name), h.Token.String(), h.who(), h.age(l.now), h.left(), strconv.Itoa(len(l.Waiters)), h.kind(), labelText(h.Labels))
 		}
 	}
 }
@@ -101,6 +101,8 @@ type claim struct {
 	Owner  string            `json:"owner"` // empty for other etcd clients
 	Key    string            `json:"key"`   // etcd key
 	Mode   string            `json:"mode"`
+	Kind   string            `json:"kind,omitempty"` // empty for a session's claim
+	Reason string            `json:"reason,omitempty"`
 	Since  time.Time         `json:"since,omitzero"` // when the claim was put, by its owner's clock
 	Labels map[string]string `json:"labels,omitempty"`
 	Lease  string            `json:"lease"` // in hex, as in etcdctl; "0": the claim never expires
@@ -108,7 +110,7 @@ type claim struct {
 }
 
 func claimOf(c client.Claim) claim {
-	return claim{c.Token, c.Owner, c.Key, c.Mode, c.Since, c.Labels, strconv.FormatInt(c.Lease, 16), diagnose.Session{}}
+	return claim{c.Token, c.Owner, c.Key, c.Mode, c.Kind, c.Reason, c.Since, c.Labels, strconv.FormatInt(c.Lease, 16), diagnose.Session{}}
 }
 
 // claimsOf converts claims for the output. It adds the state of their sessions, which are
@@ -129,6 +131,17 @@ func (c claim) who() string {
 		return "unnamed, key " + visible(c.Key)
 	}
 	return visible(c.Owner)
+}
+
+// kind returns what keeps the claim in its queue, with the reason that was given.
+func (c claim) kind() string {
+	switch {
+	case c.Kind == "":
+		return "session"
+	case c.Reason == "":
+		return c.Kind
+	}
+	return c.Kind + ": " + visible(c.Reason)
 }
 
 // age returns how long ago the claim was put, by its owner's clock, which may be ahead.
@@ -190,13 +203,13 @@ func claimRows(w io.Writer, now time.Time, holders, waiters []claim) {
 		return
 	}
 	row(w, "")
-	row(w, "POSITION", "TOKEN", "OWNER", "MODE", "CLAIMED", "TTL LEFT", "LABELS")
+	row(w, "POSITION", "TOKEN", "OWNER", "MODE", "CLAIMED", "TTL LEFT", "KIND", "LABELS")
 	for i, c := range append(holders[:len(holders):len(holders)], waiters...) {
 		place := "holds"
 		if i >= len(holders) {
 			place = strconv.Itoa(i-len(holders)+1) + "."
 		}
-		row(w, place, c.Token.String(), c.who(), c.Mode, c.age(now), c.left(), labelText(c.Labels))
+		row(w, place, c.Token.String(), c.who(), c.Mode, c.age(now), c.left(), c.kind(), labelText(c.Labels))
 	}
 }
 
