@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"fmt"
-	"strconv"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -36,8 +35,8 @@ func (c *Client) InspectSemaphore(ctx context.Context, name string) (SemaphoreIn
 	}
 	info := SemaphoreInfo{Name: name, Revision: resp.Header.Revision}
 	if found := one(kvs(resp, 1)); found != nil {
-		if info.Limit, err = strconv.Atoi(string(found.Value)); err != nil {
-			return info, fmt.Errorf("inspect semaphore %q: its limit %q is no number", name, found.Value)
+		if info.Limit, err = keys.ParseLimit(found.Value); err != nil {
+			return info, fmt.Errorf("inspect semaphore %q: %w", name, err)
 		}
 	}
 	var all []Claim

@@ -14,7 +14,7 @@ import (
 
 // MaxLimit is the highest limit of a semaphore. Waiters read as many claims as the limit
 // allows.
-const MaxLimit = 10_000
+const MaxLimit = keys.MaxLimit
 
 // Semaphore lets a limited number of claims hold at once. They do not exclude each other,
 // so they have no fencing tokens.

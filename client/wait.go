@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strconv"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -177,7 +176,7 @@ func (s *Session) readPosition(ctx context.Context, c *ownClaim, ahead *Claim, s
 	case len(resp.Responses) == 1:
 		return position{known: true, ahead: ahead, revision: resp.Header.Revision}, nil
 	case c.Kind == claims.Permit: // the limit may have been changed
-		if now, err := strconv.Atoi(string(one(kvs(resp, 2)).GetValue())); err == nil && now != c.Limit {
+		if now, err := keys.ParseLimit(one(kvs(resp, 2)).GetValue()); err == nil && now != c.Limit {
 			c.Limit = now
 			return s.readPosition(ctx, c, nil, 0)
 		}

@@ -2,28 +2,39 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"strconv"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
+	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/client/queue"
 	"github.com/fencelock/fencelock/cluster/monitor"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/fencing/panics"
 )
 
-// censusPage is the number of claims read at a time. A claim takes about 300 bytes.
-const censusPage = 1000
+// censusPage is the number of keys read at a time. A value can have 1.5 MiB, and a page
+// costs no round trip.
+const censusPage = 32
 
-// census counts unless etcd is stopping.
+// census counts unless etcd is stopping. It reads what users have stored, so a panic only
+// fails this count.
 func (m *Member) census(ctx context.Context) (census monitor.Census, err error) {
-	if !m.attached(func() { census, err = m.count(ctx) }) {
+	count := func() (err error) {
+		census, err = m.count(ctx)
+		return err
+	}
+	if !m.attached(func() { err = panics.Catch(count) }) {
 		return monitor.Census{}, errStopping
+	}
+	if p, ok := errors.AsType[*panics.Error](err); ok {
+		m.log.Error("panic while counting locks", zap.Any("panic", p.Value), zap.ByteString("stack", p.Stack))
 	}
 	return census, err
 }
@@ -121,9 +132,9 @@ func (t *tally) claim(kv *mvccpb.KeyValue) {
 		t.endQueue()
 		t.lock = name
 	}
-	c := queue.Claim{ClaimValue: keys.DecodeClaim(kv.Value), Token: fencing.Token(kv.CreateRevision)}
-	t.seen(c.Since)
-	t.claims = append(t.claims, c)
+	value := keys.DecodeClaim(kv.Value)
+	t.seen(value.Since)
+	t.claims = append(t.claims, queue.Claim{ClaimValue: keys.ClaimValue{Mode: value.Mode}, Token: fencing.Token(kv.CreateRevision)})
 }
 
 func (t *tally) endQueue() {
@@ -141,7 +152,7 @@ func (t *tally) permit(kv *mvccpb.KeyValue) {
 	switch {
 	case !ok:
 	case limit:
-		t.limits[name], _ = strconv.Atoi(string(kv.Value)) // an invalid limit admits nobody
+		t.limits[name], _ = keys.ParseLimit(kv.Value) // an invalid limit admits nobody
 	default:
 		t.seen(keys.DecodeClaim(kv.Value).Since)
 		t.waitingFor[name]++

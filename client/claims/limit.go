@@ -29,11 +29,10 @@ func AgreeOnLimit(ctx context.Context, etcd *clientv3.Client, members *outcome.M
 	if err != nil || resp.Succeeded {
 		return limit, err
 	}
-	found := string(resp.Responses[0].GetResponseRange().Kvs[0].Value)
-	now, err := strconv.Atoi(found)
+	now, err := keys.ParseLimit(resp.Responses[0].GetResponseRange().Kvs[0].Value)
 	switch {
 	case err != nil:
-		return 0, fmt.Errorf("its limit %q is not a number", found)
+		return 0, err
 	case limit > 0 && now != limit && resp.Responses[1].GetResponseRange().Count == 0:
 		return 0, fmt.Errorf("%w is %d, not %d: all users must pass the same limit; SetSemaphoreLimit changes it for everyone", ErrLimit, now, limit)
 	}

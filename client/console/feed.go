@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -202,7 +201,7 @@ func (f *feed) addPermits(ctx context.Context, s *scene, prefix string) error {
 	limits, taken := map[string]int{}, map[string][]client.Claim{}
 	for _, found := range resp.Kvs {
 		if name, limit, ok := f.space.SemaphoreOf(string(found.Key)); ok && limit {
-			limits[name], _ = strconv.Atoi(string(found.Value)) // an invalid limit admits nobody
+			limits[name], _ = keys.ParseLimit(found.Value) // an invalid limit admits nobody
 		} else if ok {
 			taken[name] = append(taken[name], claims.Read(name, found))
 		}

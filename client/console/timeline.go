@@ -41,7 +41,10 @@ type mark struct {
 // than 75 minutes ago. If ahead is set, the timeline extends into the future.
 func newTimeline(first, now time.Time, ahead time.Duration) *timeline {
 	steps, layout := []time.Duration{15 * time.Second, 30 * time.Second, time.Minute, 3 * time.Minute, 15 * time.Minute}, "15:04:05"
-	step := steps[min(slices.IndexFunc(append(steps, math.MaxInt64/5), func(d time.Duration) bool { return 5*d >= now.Sub(first) }), len(steps)-1)]
+	step := steps[len(steps)-1]
+	if i := slices.IndexFunc(steps, func(d time.Duration) bool { return 5*d >= now.Sub(first) }); i >= 0 {
+		step = steps[i]
+	}
 	if step >= time.Minute {
 		layout = "15:04"
 	}

@@ -50,7 +50,8 @@ func (v ClaimValue) Encode() string {
 }
 
 // DecodeClaim parses a claim's value. A value that cannot be parsed belongs to another
-// client, such as etcd's own lock recipe; its claim is exclusive.
+// client, such as etcd's own lock recipe; its claim is exclusive. A field whose value
+// fencelock never writes is left empty.
 func DecodeClaim(value []byte) ClaimValue {
 	var v ClaimValue
 	if json.Unmarshal(value, &v) != nil {
@@ -62,5 +63,13 @@ func DecodeClaim(value []byte) ClaimValue {
 	if v.Kind != KindHold && v.Kind != KindReservation {
 		v.Kind, v.Reason = "", ""
 	}
+	v.Since = v.Since.UTC() // encoding/json accepts offsets and years that it refuses to encode
+	if year := v.Since.Year(); year < 1970 || year > 9999 {
+		v.Since = time.Time{}
+	}
+	if !validSealAt(v.Seal) {
+		v.Seal = ""
+	}
+	v.Released = max(v.Released, 0)
 	return v
 }

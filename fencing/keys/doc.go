@@ -18,6 +18,9 @@
 // No name contains the segment "@", so it separates lock "a" from lock "a/b", and the
 // range of one queue never includes another.
 //
+// Stored keys and values are input: any user may have written them, with any tool. Each has
+// one parser, in this package, which validates it.
+//
 // The queue is the one that etcd's concurrency.Mutex uses with the prefix
 // "fencelock/lock/<name>/@": clients of both wait in the same queue.
 package keys

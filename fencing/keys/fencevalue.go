@@ -40,7 +40,7 @@ func ParseFence(value string) (FenceValue, error) {
 	digits := strings.TrimSuffix(strings.TrimSuffix(value, closedMark), sharedMark)
 	n, err := strconv.ParseInt(digits, 16, 64)
 	if err != nil || n <= 0 || len(digits) != hexDigits || len(value) > hexDigits+1 || string(Claimed(fencing.Token(n))) != digits {
-		return "", fmt.Errorf("fence holds %q, which is no fence value: it was written by something other than fencelock", value)
+		return "", fmt.Errorf("fence holds %s, which is no fence value: it was written by something other than fencelock", show(value))
 	}
 	return FenceValue(value), nil
 }

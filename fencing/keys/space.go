@@ -62,10 +62,28 @@ func SealAt(name string, semaphore bool) string {
 	return "lock/" + name
 }
 
+// validSealAt reports whether SealAt returns at for some valid name.
+func validSealAt(at string) bool {
+	kind, name, _ := strings.Cut(at, "/")
+	return (kind == "lock" || kind == "semaphore") && faultOfName(name) == ""
+}
+
 // Seal returns the prefix of a session's seal, which its journal puts with every write.
 // It is in no queue, because no name has the segment "@".
 func (s Space) Seal(at string, lease int64) string {
 	return fmt.Sprintf("%s%s/@seal/%x", s.prefix, at, lease)
+}
+
+// SealOf returns the prefix of the seal to which a key belongs, as [Space.Seal] returns it.
+func (s Space) SealOf(key string) (seal string, ok bool) {
+	const segment = "/@seal/"
+	i := strings.LastIndex(key, segment)
+	if i < 0 || !strings.HasPrefix(key, s.prefix) {
+		return "", false
+	}
+	i += len(segment)
+	lease, _, _ := strings.Cut(key[i:], "/")
+	return key[:i+len(lease)], lease != ""
 }
 
 // Permits returns the prefix of all claims on one semaphore.
@@ -82,17 +100,20 @@ func (s Space) LimitSet(name string) string { return s.Limit(name) + "/@set" }
 func (s Space) Semaphores() string { return s.prefix + "semaphore/" }
 
 // SemaphoreOf returns the name of the semaphore to which a key belongs, and whether the
-// key is its limit or a claim.
+// key is its limit or a claim. For other keys, and for names that are not valid, ok is false.
 func (s Space) SemaphoreOf(key string) (name string, limit, ok bool) {
 	rest, ok := strings.CutPrefix(key, s.Semaphores())
 	if !ok {
 		return "", false, false
 	}
-	if name, _, ok = strings.Cut(rest, separator); ok {
-		return name, false, true
+	name, _, claim := strings.Cut(rest, separator)
+	if !claim {
+		name, limit = strings.CutSuffix(rest, "/limit")
 	}
-	name, ok = strings.CutSuffix(rest, "/limit")
-	return name, ok, ok
+	if !claim && !limit || faultOfName(name) != "" {
+		return "", false, false
+	}
+	return name, limit, true
 }
 
 // Fence returns the key of a guard's fence, whose value is a [FenceValue].
@@ -114,14 +135,18 @@ func (s Space) Record(guard, key string) string { return s.Records(guard) + key 
 // Records returns the prefix of all records behind a guard's fence.
 func (s Space) Records(guard string) string { return s.prefix + "kv/" + guard + separator }
 
-// LockOf returns the name of the lock whose queue contains key.
+// LockOf returns the name of the lock whose queue contains key. For other keys, and for
+// names that are not valid, ok is false.
 func (s Space) LockOf(key string) (name string, ok bool) {
 	rest, ok := strings.CutPrefix(key, s.prefix+"lock/")
 	if !ok {
 		return "", false
 	}
 	name, _, ok = strings.Cut(rest, separator)
-	return name, ok
+	if !ok || faultOfName(name) != "" {
+		return "", false
+	}
+	return name, true
 }
 
 // Rights returns the prefixes of all keys that a client reads and writes for locks whose
