@@ -13,7 +13,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -65,7 +64,7 @@ type API struct {
 	logins   *logins
 	onBehalf func(context.Context, *x509.Certificate) context.Context
 	health   func() error
-	waiting  atomic.Int64 // requests for a lock in progress
+	waiting  *shares // of requests that may wait for a lock
 	handler  http.Handler
 	doc      *huma.OpenAPI
 
@@ -88,7 +87,7 @@ func New(cfg Config) (*API, error) {
 		return nil, errors.Join(err, c.Close())
 	}
 	space, _ := keys.NewSpace(cfg.Client.Namespace) // client.New has checked it
-	a := &API{client: c, holds: held, space: space, logins: newLogins(c.Etcd()), onBehalf: cfg.OnBehalf, health: cfg.Health}
+	a := &API{client: c, holds: held, space: space, logins: newLogins(c.Etcd()), waiting: newShares(maxWaiting), onBehalf: cfg.OnBehalf, health: cfg.Health}
 	a.open, a.stop = context.WithCancel(context.Background())
 	protect := http.NewCrossOriginProtection()
 	protect.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

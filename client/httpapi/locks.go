@@ -3,17 +3,17 @@ package httpapi
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"strings"
 	"time"
 
+	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/claims"
 	"github.com/fencelock/fencelock/client/holds"
 	"github.com/fencelock/fencelock/fencing"
 )
-
-const maxWaiting = 10_000 // requests at the same time
 
 // LockPath is the part of a path that names a lock. It is exported, like the types below,
 // because huma ignores unexported embedded fields.
@@ -97,10 +97,6 @@ func granted(h holds.Hold, err error) (*holdOutput, error) {
 }
 
 func (a *API) acquire(ctx context.Context, in *acquireInput) (*holdOutput, error) {
-	defer a.waiting.Add(-1)
-	if a.waiting.Add(1) > maxWaiting {
-		return nil, unavailable("too many requests are waiting here: ask another member")
-	}
 	who, r := callerOf(ctx), in.request(ctx, in.Lock)
 	r.TTL, r.Wait = time.Duration(in.TTL)*time.Second, time.Duration(in.Wait)*time.Second
 	r.Owner, r.Reason, r.Labels = cmp.Or(in.Owner, who.user, who.address), in.Reason, map[string]string{}
@@ -111,7 +107,21 @@ func (a *API) acquire(ctx context.Context, in *acquireInput) (*holdOutput, error
 		}
 		r.Labels[key] = value
 	}
-	return granted(a.holds.Acquire(ctx, r))
+	if r.Wait == 0 {
+		return granted(a.holds.Acquire(ctx, r))
+	}
+	if leave, ok := a.waiting.enter(who); ok {
+		defer leave()
+		return granted(a.holds.Acquire(ctx, r))
+	}
+	r.Wait = 0 // a free lock needs no place among the waiting
+	held, err := a.holds.Acquire(ctx, r)
+	if errors.Is(err, client.ErrLocked) {
+		p := newProblem(http.StatusTooManyRequests, "waiting", err.Error()+", and too many of your requests are waiting here. "+sendAgain)
+		p.header.Set("Retry-After", "1")
+		return nil, p
+	}
+	return granted(held, err)
 }
 
 func (a *API) renew(ctx context.Context, in *renewInput) (*holdOutput, error) {

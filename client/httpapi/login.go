@@ -6,10 +6,9 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"errors"
+	"fmt"
 	"maps"
 	"net/http"
-	"net/netip"
-	"strconv"
 	"sync"
 	"time"
 
@@ -22,138 +21,112 @@ import (
 
 const (
 	loginTime = 30 * time.Second // how long a login is reused; an old password stays valid as long
-	logingIn  = 4                // logins at the same time: each costs a member 60 ms of CPU time
-
-	maxGuesses = 10 // wrong passwords that an address may send for a name before it has to wait
-	guessTime  = time.Minute
-	maxGuessed = 10_000 // addresses and names to remember
-	trustTime  = time.Hour
+	maxLogins = 10_000           // how many are kept
 )
 
 // logins exchanges names and passwords for etcd's tokens, which are sent with every
 // request to etcd. Thus etcd itself checks the caller's rights. Logins are cached for
-// loginTime under a keyed hash.
+// loginTime under a keyed hash, and requests with the same password share one.
+//
+// Wrong passwords are not counted here. The members limit what they cost, and take turns among
+// the addresses that they come from.
 type logins struct {
 	etcd *clientv3.Client
 	key  []byte
-	turn chan struct{}
 
-	mu      sync.Mutex
-	known   map[[sha256.Size]byte]login
-	guesses map[origin]guesses
+	mu    sync.Mutex
+	known map[[sha256.Size]byte]*login
 }
 
+// login is one exchange. Its other fields are set, under logins.mu, before done is closed.
 type login struct {
-	token string // empty: the cluster has no users
-	until time.Time
+	done      chan struct{}
+	token     string // empty: the cluster has no users
+	err       error
+	abandoned bool      // its caller left before the answer came
+	until     time.Time // zero while it is under way
 }
 
-// origin is where wrong passwords come from. Callers at other addresses can still log in
-// with the same name.
-type origin struct {
-	network netip.Prefix
-	user    string
-}
-
-// originOf returns the origin of a request. A single host may have a whole /64 of IPv6.
-func originOf(address, user string) origin {
-	from, _ := netip.ParseAddrPort(address)
-	ip := from.Addr().Unmap()
-	network, _ := ip.Prefix(min(ip.BitLen(), 64))
-	return origin{network, user}
-}
-
-// guesses are the wrong passwords from one origin.
-type guesses struct {
-	n     int
-	until time.Time
-}
+func (l *login) expired() bool { return !l.until.IsZero() && time.Now().After(l.until) }
 
 func newLogins(etcd *clientv3.Client) *logins {
-	key := make([]byte, sha256.Size)
-	_, _ = rand.Read(key) // never fails
-	return &logins{etcd: etcd, key: key, turn: make(chan struct{}, logingIn), known: map[[sha256.Size]byte]login{}, guesses: map[origin]guesses{}}
+	return &logins{etcd: etcd, key: []byte(rand.Text()), known: map[[sha256.Size]byte]*login{}}
 }
 
-// token returns etcd's token for a user. If too many wrong passwords have come from the
-// caller's address, it returns a *problem.
+// token returns etcd's token for a user who calls from an address.
 func (l *logins) token(ctx context.Context, address, user, password string) (string, error) {
-	from := originOf(address, user)
 	mac := hmac.New(sha256.New, l.key)
-	mac.Write([]byte(user + "\x00" + password))
+	fmt.Fprintf(mac, "%q%q", user, password)
 	id := [sha256.Size]byte(mac.Sum(nil))
-	if found, ok, err := l.recall(id, from); ok || err != nil {
-		return found, err
+	for {
+		shared, first := l.join(id)
+		if first {
+			forwarded := metadata.AppendToOutgoingContext(ctx, "x-forwarded-for", address)
+			if shared.token != "" { // the previous one, which puts this login ahead of strangers
+				forwarded = metadata.AppendToOutgoingContext(forwarded, rpctypes.TokenFieldNameGRPC, shared.token)
+			}
+			resp, err := l.etcd.Authenticate(forwarded, user, password)
+			l.finish(id, shared, resp, err, ctx.Err() != nil)
+		}
+		select {
+		case <-shared.done:
+			if first || !shared.abandoned {
+				return shared.token, shared.err
+			}
+		case <-ctx.Done():
+			return "", ctx.Err()
+		}
 	}
-	select {
-	case l.turn <- struct{}{}:
-		defer func() { <-l.turn }()
-	case <-ctx.Done():
-		return "", ctx.Err()
+}
+
+// join returns a login that is recent or under way. If there is none, it returns a new one,
+// which the caller must finish. Until then, that has the token of the expired one.
+func (l *logins) join(id [sha256.Size]byte) (shared *login, first bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	last := l.known[id]
+	if last != nil && !last.expired() {
+		return last, false
 	}
-	if found, ok, err := l.recall(id, from); ok || err != nil { // another request has logged in as the same user, or guessed
-		return found, err
+	shared = &login{done: make(chan struct{})}
+	if last != nil {
+		shared.token = last.token
 	}
-	now, token := time.Now(), ""
-	resp, err := l.etcd.Authenticate(ctx, user, password)
+	l.known[id] = shared
+	return shared, true
+}
+
+// finish hands an answer to the requests that wait for it, and keeps it if it is a token.
+func (l *logins) finish(id [sha256.Size]byte, shared *login, resp *clientv3.AuthenticateResponse, err error, callerLeft bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	defer close(shared.done)
 	switch {
+	case err == nil:
+		shared.token = resp.Token
 	case errors.Is(err, rpctypes.ErrAuthNotEnabled):
-	case errors.Is(err, rpctypes.ErrAuthFailed):
-		l.guessed(id, from)
-		return "", err
-	case err != nil:
-		return "", err
+		shared.token = ""
 	default:
-		token = resp.Token
+		shared.err, shared.abandoned = err, callerLeft
+		delete(l.known, id)
+		return
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	maps.DeleteFunc(l.known, func(_ [sha256.Size]byte, old login) bool {
-		return now.After(old.until) && (old.token == "" || now.After(old.until.Add(trustTime)))
-	})
-	l.known[id] = login{token, now.Add(loginTime)}
-	return token, nil
-}
-
-// recall returns the token of a recent login. If there is none, it returns an error for an
-// origin that has guessed too often. A password that was right within trustTime is no
-// guess: a program must not lose its lock because another one on its host has the wrong one.
-func (l *logins) recall(id [sha256.Size]byte, from origin) (token string, ok bool, _ error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	now := time.Now()
-	found, known := l.known[id]
-	if wait := l.guesses[from].until.Sub(now); !known && wait > 0 && l.guesses[from].n >= maxGuesses {
-		p := newProblem(http.StatusTooManyRequests, "guesses", "too many wrong passwords for this user came from this address: wait, then send the request again")
-		p.header.Set("Retry-After", strconv.Itoa(int(wait/time.Second)+1))
-		return "", false, p
-	}
-	return found.token, known && now.Before(found.until), nil
-}
-
-// guessed counts a wrong password.
-func (l *logins) guessed(id [sha256.Size]byte, from origin) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	delete(l.known, id) // it was right before it was changed
-	now, old := time.Now(), l.guesses[from]
-	if now.After(old.until) {
-		old.n = 0
-	}
-	for other := range l.guesses { // any one
-		if len(l.guesses) < maxGuessed {
+	shared.until = time.Now().Add(loginTime)
+	for other, old := range l.known { // any one: without users, every password is right
+		if len(l.known) <= maxLogins {
 			break
 		}
-		delete(l.guesses, other)
+		if !old.until.IsZero() {
+			delete(l.known, other)
+		}
 	}
-	l.guesses[from] = guesses{old.n + 1, now.Add(guessTime)}
 }
 
 // forget drops a token that a member no longer accepts.
 func (l *logins) forget(token string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	maps.DeleteFunc(l.known, func(_ [sha256.Size]byte, old login) bool { return old.token == token })
+	maps.DeleteFunc(l.known, func(_ [sha256.Size]byte, old *login) bool { return !old.until.IsZero() && old.token == token })
 }
 
 // caller is the sender of a request.
@@ -179,6 +152,9 @@ func (a *API) authenticate(next http.Handler) http.Handler {
 			ctx, cancel := context.WithTimeout(r.Context(), holds.Patience)
 			token, err := a.logins.token(ctx, r.RemoteAddr, user, password)
 			cancel()
+			if errors.Is(err, context.DeadlineExceeded) {
+				err = unavailable("the login was not answered in time: the members have no majority, or many other logins are waiting. " + sendAgain)
+			}
 			if err != nil {
 				problemOf(err).write(w)
 				return

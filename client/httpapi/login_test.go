@@ -3,7 +3,8 @@ package httpapi
 import (
 	"context"
 	"errors"
-	"fmt"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,47 +13,54 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// oneUser accepts one password.
-type oneUser struct{ clientv3.Auth }
+// oneUser accepts one password, after a second.
+type oneUser struct {
+	clientv3.Auth
+	checks *atomic.Int64
+}
 
-func (oneUser) Authenticate(_ context.Context, _, password string) (*clientv3.AuthenticateResponse, error) {
+func (u oneUser) Authenticate(ctx context.Context, _, password string) (*clientv3.AuthenticateResponse, error) {
+	u.checks.Add(1)
+	select {
+	case <-time.After(time.Second):
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 	if password != "secret" {
 		return nil, rpctypes.ErrAuthFailed
 	}
 	return &clientv3.AuthenticateResponse{Token: "token"}, nil
 }
 
-// A program that has logged in is not shut out by another one on its host, even when its
-// login has to be renewed. Guesses are forgotten after a minute.
-func TestGuesses(t *testing.T) {
+func TestRequestsShareALogin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := newLogins(&clientv3.Client{Auth: oneUser{}})
-		want := func(address, password string, want error) {
+		var checks atomic.Int64
+		l := newLogins(&clientv3.Client{Auth: oneUser{checks: &checks}})
+		logIn := func(password string, want error, wantChecks int64) {
 			t.Helper()
-			_, err := l.token(t.Context(), address, "ann", password)
-			var limited *problem
-			if !errors.Is(err, want) && !(want == errLimited && errors.As(err, &limited)) {
-				t.Errorf("%s from %s: got %v, want %v", password, address, err, want)
+			var requests sync.WaitGroup
+			for range 10 {
+				requests.Go(func() {
+					if _, err := l.token(t.Context(), "127.0.0.1:80", "ann", password); !errors.Is(err, want) {
+						t.Errorf("%s: got %v, want %v", password, err, want)
+					}
+				})
+			}
+			requests.Wait()
+			if got := checks.Swap(0); got != wantChecks {
+				t.Errorf("%s: got %d checks, want %d", password, got, wantChecks)
 			}
 		}
-		want("[2001:db8::1]:80", "secret", nil)
-		for range maxGuesses {
-			want("[2001:db8::1]:80", "guess", rpctypes.ErrAuthFailed)
-		}
-		want("[2001:db8::2]:81", "guess", errLimited) // the same host
-		want("[2001:db8:1::2]:81", "guess", rpctypes.ErrAuthFailed)
+		logIn("guess", rpctypes.ErrAuthFailed, 1)
+		logIn("secret", nil, 1)
+		logIn("secret", nil, 0)
+
+		// The request that logs in for the others hangs up.
 		time.Sleep(loginTime + time.Second)
-		want("[2001:db8::1]:82", "secret", nil)
-		want("[2001:db8::1]:82", "other", errLimited)
-		time.Sleep(guessTime)
-		want("[2001:db8::1]:80", "guess", rpctypes.ErrAuthFailed)
-		for i := range maxGuessed + 10 {
-			want(fmt.Sprintf("10.0.%d.%d:80", i>>8, i&255), "guess", rpctypes.ErrAuthFailed)
-		}
-		if len(l.guesses) > maxGuessed {
-			t.Errorf("%d origins are remembered, want at most %d", len(l.guesses), maxGuessed)
-		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second/2)
+		defer cancel()
+		go func() { _, _ = l.token(ctx, "127.0.0.1:81", "ann", "secret") }()
+		synctest.Wait()
+		logIn("secret", nil, 2)
 	})
 }
-
-var errLimited = errors.New("429")

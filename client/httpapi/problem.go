@@ -13,11 +13,13 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/claims"
 	"github.com/fencelock/fencelock/client/holds"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/httpfence"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/fencing/kv/outcome"
 )
 
 // typePrefix is the beginning of the types of problems that package httpfence does not
@@ -25,6 +27,9 @@ import (
 const typePrefix = "https://github.com/fencelock/fencelock/blob/main/docs/http.md#"
 
 const contentType = "application/problem+json"
+
+// sendAgain is the advice for a request that is worth repeating.
+const sendAgain = "Send the request again, here or to another member"
 
 // problem is the response to a request that failed (RFC 9457).
 type problem struct {
@@ -96,25 +101,36 @@ func problemOf(err error) *problem {
 		return newProblem(http.StatusPreconditionRequired, "missing", "this request needs the header Fencing-Token: take the lock, and send the one in its response")
 	case errors.Is(err, rpctypes.ErrPermissionDenied):
 		return newProblem(http.StatusForbidden, "denied", "the user's roles do not allow this: see fencelock auth grant. To list what a user may see, give its prefix")
-	case denied(err):
+	case errors.Is(err, rpctypes.ErrRequestTooLarge):
+		return newProblem(http.StatusRequestEntityTooLarge, "too-large", "the request, or what it would read, is too large for a member: ask for fewer records, with a longer prefix")
+	case denied(err), outcome.WithoutPassword(err):
 		detail := "this cluster has users: send a user name and password (Basic authentication)"
-		if errors.Is(err, rpctypes.ErrAuthFailed) {
+		if errors.Is(err, rpctypes.ErrAuthFailed) || outcome.WithoutPassword(err) {
 			detail = "wrong user name or password"
 		}
 		p := newProblem(http.StatusUnauthorized, "login", detail)
 		p.header.Set("WWW-Authenticate", `Basic realm="fencelock"`)
 		return p
+	case errors.Is(err, fencing.ErrUnavailable):
+		return unavailable(err.Error() + ". " + sendAgain)
+	case errors.Is(err, context.Canceled), errors.Is(err, client.ErrClosed): // or the caller has left, and reads nothing
+		return stopping()
+	case errors.Is(err, rpctypes.ErrTooManyRequests):
+		return unavailable("the member is too far behind the others. " + sendAgain)
+	case outcome.Silent(err):
+		return unavailable("no majority of the members answered in time. " + sendAgain)
 	}
 	return refusalOf(err)
 }
 
-// refusalOf converts an error of package fencing. Any other error becomes a 503.
+// refusalOf converts an error of package fencing. Any other error becomes a 500 with its text,
+// since nothing is known about its cause or its effect.
 func refusalOf(err error) *problem {
 	w := recorder{header: http.Header{}}
 	httpfence.WriteError(&w, err) // the format that clients of package httpfence understand
 	p := &problem{header: http.Header{}}
-	if json.Unmarshal(w.Bytes(), p) != nil || p.Status == http.StatusServiceUnavailable || p.Type == "about:blank" {
-		return unavailable("no majority of the members answered in time, or the claim ended while it waited. Send the request again, here or to another member")
+	if json.Unmarshal(w.Bytes(), p) != nil || p.Type == "about:blank" {
+		return newProblem(http.StatusInternalServerError, "unexpected", "unexpected error; the request may have been applied: "+err.Error())
 	}
 	return p
 }

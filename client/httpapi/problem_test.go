@@ -4,9 +4,12 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"strings"
 	"testing"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/fencing"
 )
@@ -23,6 +26,29 @@ func TestUnknownOutcomeIsNoRefusal(t *testing.T) {
 	} {
 		if got := api.answer(ctx, errors.Join(fencing.ErrUncertain, refusal)); got.Status != want {
 			t.Errorf("an unknown outcome with %q: status %d, want %d", refusal, got.Status, want)
+		}
+	}
+}
+
+// Only silence is reported as a missing majority.
+func TestErrorsKeepTheirCause(t *testing.T) {
+	for _, c := range []struct {
+		err    error
+		status int
+		detail string
+	}{
+		{context.DeadlineExceeded, http.StatusServiceUnavailable, "no majority"},
+		{rpctypes.ErrNoLeader, http.StatusServiceUnavailable, "no majority"},
+		{rpctypes.ErrTooManyRequests, http.StatusServiceUnavailable, "behind"},
+		{context.Canceled, http.StatusServiceUnavailable, "stopped"},
+		{rpctypes.ErrRequestTooLarge, http.StatusRequestEntityTooLarge, "too large"},
+		{rpctypes.ErrCorrupt, http.StatusInternalServerError, "corrupt cluster"},
+		{errors.New("something new"), http.StatusInternalServerError, "something new"},
+		{status.Error(codes.Unknown, "something new"), http.StatusInternalServerError, "something new"},
+	} {
+		got := problemOf(c.err)
+		if got.Status != c.status || !strings.Contains(got.Detail, c.detail) {
+			t.Errorf("%v: got %d %q, want %d with %q", c.err, got.Status, got.Detail, c.status, c.detail)
 		}
 	}
 }

@@ -1,13 +1,16 @@
 package httpapi_test
 
 import (
-	"net"
-	"net/http"
+	"context"
+	"fmt"
+	"sync"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // enableUsers creates the users root and ann in a cluster. ann may use locks whose names
@@ -62,33 +65,44 @@ func TestCallersActAsThemselves(t *testing.T) {
 	ann.want(204, "DELETE /v1/locks/ann/a", "", held)
 }
 
-// A password guesser is throttled, but the real user is not.
+// Wrong passwords keep nobody out, not even the same user at the same address.
 func TestWrongPasswords(t *testing.T) {
 	cluster := oneMember(t)
 	ann := serve(t, cluster.Endpoints()...)
 	enableUsers(t, cluster)
 	ann.user, ann.password = "ann", "secret"
-	guesser, root := ann, ann
-	guesser.password, root.user = "guess", "root"
-	tries := 1
-	for ; tries <= 20 && guesser.send("GET /v1/locks/ann/a", "").status == 401; tries++ {
+	guesser := ann
+	for i := range 12 {
+		guesser.password = fmt.Sprint("guess", i)
+		guesser.want(401, "GET /v1/locks/ann/a", "")
 	}
-	if r := guesser.want(429, "GET /v1/locks/ann/a", ""); r.header.Get("Retry-After") == "" || r.text("type") == "" {
-		t.Errorf("after %d wrong passwords: %v %s", tries, r.header, r.body)
+	ann.want(200, "GET /v1/locks/ann/a", "")
+}
+
+// One user's waiting requests leave room for those of others, and a free lock needs none.
+func TestWaitersOfOneUser(t *testing.T) {
+	cluster := oneMember(t)
+	ann := serve(t, cluster.Endpoints()...)
+	ann.handler.SetMaxWaiting(4)
+	enableUsers(t, cluster)
+	ann.user, ann.password = "ann", "secret"
+	root := ann
+	root.user = "root"
+	ann.take("ann/a", "ttl=60")
+
+	ctx, cancel := context.WithCancel(t.Context())
+	var waiters sync.WaitGroup
+	defer waiters.Wait()
+	defer cancel()
+	for range 2 {
+		waiters.Go(func() { _, _ = ann.try(ctx, "POST /v1/locks/ann/a?wait=60", "") })
 	}
-	root.want(200, "GET /v1/locks/ann/a", "")
-	ann.want(429, "GET /v1/locks/ann/a", "")
-	elsewhere := &http.Transport{DialContext: (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}).DialContext}
-	defer elsewhere.CloseIdleConnections()
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, ann.url+"/v1/locks/ann/a", nil)
-	if err != nil {
-		t.Fatal(err)
+	require.Eventually(t, limit, 10*time.Millisecond, "two requests wait", func() bool {
+		return ann.want(423, "POST /v1/locks/ann/a", "").text("ahead") == "3"
+	})
+	if r := ann.want(429, "POST /v1/locks/ann/a?wait=60", ""); r.header.Get("Retry-After") == "" {
+		t.Errorf("429 does not say when to try again: %s", r.body)
 	}
-	req.SetBasicAuth("ann", "secret")
-	resp, err := elsewhere.RoundTrip(req)
-	if err != nil || resp.StatusCode != 200 {
-		t.Fatalf("from another address: %v, %v", resp, err)
-	}
-	resp.Body.Close()
-	ann.want(200, "GET /v1/locks/ann/a", "") // the password is known to be right by now
+	ann.want(200, "POST /v1/locks/ann/free?wait=60", "")
+	root.want(423, "POST /v1/locks/ann/a?wait=1", "")
 }

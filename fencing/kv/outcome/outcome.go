@@ -61,7 +61,7 @@ func etcdError(err error) error {
 // Transient reports whether the same request may succeed on another member, or a moment
 // later.
 func Transient(err error) bool {
-	if withoutPassword(err) || Answered(err) {
+	if WithoutPassword(err) || Answered(err) {
 		return false
 	}
 	switch codeOf(err) {
@@ -70,6 +70,13 @@ func Transient(err error) bool {
 		return true
 	}
 	return lagging(err) || errors.Is(err, context.DeadlineExceeded)
+}
+
+// Silent reports whether err says that no member, or no majority, has answered. Other
+// transient errors may have any cause.
+func Silent(err error) bool {
+	code := codeOf(err)
+	return code == codes.Unavailable || code == codes.DeadlineExceeded || errors.Is(err, context.DeadlineExceeded)
 }
 
 // lagging reports whether a member refused a request because it is far behind in applying
@@ -121,11 +128,11 @@ func Refused(doing string, err error) error {
 	case errors.Is(err, rpctypes.ErrNoSpace):
 		return fmt.Errorf("%s: the cluster's store is full (%w); locks can still be renewed and released, and records deleted; delete what you no longer need, then run \"fencelock alarm clear\"", doing, err)
 	case errors.Is(err, rpctypes.ErrRequestTooLarge), tooLarge(err):
-		return fmt.Errorf("%s: too large for one request (%w); by default, a member accepts 1.5 MiB, and a proxy may accept less", doing, err)
+		return fmt.Errorf("%s: too large for one request (%w); by default, a member accepts 1.5 MiB and reads 64 MiB for one request, and a proxy may accept less", doing, err)
 	case byLearner(err):
 		return fmt.Errorf("%s: %w: only a learner answered (%w), which serves nobody before it is promoted; add other members to the endpoints",
 			doing, fencing.ErrUnavailable, err)
-	case withoutPassword(err):
+	case WithoutPassword(err):
 		return fmt.Errorf("%s: the login was refused (%w): this user has no password and authenticates with a client certificate; leave the user out, or give it a password", doing, err)
 	case errors.Is(err, rpctypes.ErrUserEmpty):
 		return fmt.Errorf("%s: this cluster has users (%w): give a user name and password, in a shell with --user, or a client certificate", doing, err)
@@ -141,9 +148,9 @@ func byLearner(err error) bool {
 	return errors.Is(etcdError(err), rpctypes.Error(rpctypes.ErrGRPCNotSupportedForLearner))
 }
 
-// withoutPassword reports whether a login was refused because the user has no password.
+// WithoutPassword reports whether a login was refused because the user has no password.
 // etcd has no error of its own for this, and returns an unknown one.
-func withoutPassword(err error) bool {
+func WithoutPassword(err error) bool {
 	return codeOf(err) == codes.Unknown && strings.Contains(err.Error(), "password was given for no password user")
 }
 
