@@ -7,6 +7,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/cluster/internal/admission"
 )
 
 // following tracks whether the member has a leader, itself included.
@@ -44,10 +46,10 @@ const refusalPause = 50 * time.Millisecond
 // probably serve, and a client of three members sends every third request here.
 const shutPause = 10 * time.Millisecond
 
-// refusal returns errNotAdmitted after a pause.
+// refusal returns admission.ErrNotAdmitted after a pause.
 func refusal(ctx context.Context, pause time.Duration) error {
 	sleep(ctx, pause)
-	return errNotAdmitted
+	return admission.ErrNotAdmitted
 }
 
 // newFollowing starts in the state followed, because a member needs a leader to become
@@ -125,7 +127,7 @@ func (f *following) admit(ctx context.Context) (context.Context, error) {
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return nil, errNotAdmitted
+			return nil, admission.ErrNotAdmitted
 		}
 	}
 }
@@ -136,7 +138,7 @@ func needsLeader(req any) bool {
 	switch r := req.(type) {
 	case *pb.RangeRequest:
 		return !r.Serializable
-	case *pb.TxnRequest, *pb.PutRequest, *pb.DeleteRangeRequest, *pb.LeaseGrantRequest, *pb.LeaseRevokeRequest:
+	case *pb.TxnRequest, *pb.PutRequest, *pb.DeleteRangeRequest, *pb.LeaseGrantRequest, *pb.LeaseRevokeRequest, *pb.AuthenticateRequest:
 		return true
 	}
 	return false

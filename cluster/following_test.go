@@ -12,6 +12,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/fencelock/fencelock/cluster/internal/admission"
 )
 
 // put sends a write through g that takes d, and returns a channel with the result.
@@ -51,14 +53,14 @@ func TestGateWithoutLeader(t *testing.T) {
 		inside := put(g, time.Minute)
 		<-time.After(200 * time.Millisecond)
 		held := put(g, 0)
-		if err := <-held; !errors.Is(err, errNotAdmitted) || time.Since(began) < patience {
+		if err := <-held; !errors.Is(err, admission.ErrNotAdmitted) || time.Since(began) < patience {
 			t.Errorf("a write without a leader: got %v after %v, want a refusal after %v", err, time.Since(began), patience)
 		}
 		if err := <-inside; !errors.Is(err, rpctypes.ErrGRPCNoLeader) {
 			t.Errorf("the write inside: got %v, want ErrGRPCNoLeader", err)
 		}
 		began = time.Now()
-		if err := <-put(g, 0); !errors.Is(err, errNotAdmitted) || time.Since(began) != refusalPause {
+		if err := <-put(g, 0); !errors.Is(err, admission.ErrNotAdmitted) || time.Since(began) != refusalPause {
 			t.Errorf("the next write: got %v after %v, want a refusal after %v", err, time.Since(began), refusalPause)
 		}
 		if err := <-call(g, t.Context(), 0); err != nil {

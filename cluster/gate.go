@@ -9,8 +9,9 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/raft/v3"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/fencelock/fencelock/cluster/internal/admission"
 )
 
 // gate admits, delays or refuses the gRPC requests of clients.
@@ -27,7 +28,7 @@ import (
 //
 // Requests that are ended get ErrGRPCStopped: its code, Unavailable, makes etcd's client try
 // another member, and leaves open whether a write took effect. Requests that were never
-// admitted get errNotAdmitted.
+// admitted get admission.ErrNotAdmitted.
 type gate struct {
 	following *following
 	stopping  func() bool // has etcd begun to stop? Set before open; nil: no
@@ -45,10 +46,6 @@ type gate struct {
 
 	endStreams, endCalls context.CancelFunc
 }
-
-// errNotAdmitted is the error of a request that had no effect. For exactly this text etcd's
-// client repeats even a write with another member (isSafeRetryMutableRPC).
-var errNotAdmitted = status.Error(codes.Unavailable, "there is no connection available")
 
 func newGate(election time.Duration) *gate {
 	g := &gate{opened: make(chan struct{}), drained: make(chan struct{}), idle: make(chan struct{}), following: newFollowing(election)}
@@ -151,7 +148,7 @@ func (g *gate) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next
 	_, calls, err := g.enter(ctx)
 	if err != nil {
 		if errors.Is(err, rpctypes.ErrGRPCStopped) {
-			err = errNotAdmitted
+			err = admission.ErrNotAdmitted
 		}
 		return nil, err
 	}
@@ -160,7 +157,7 @@ func (g *gate) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next
 	defer cancel()
 	resp, err = g.led(ctx, req, next)
 	if status.Convert(err).Message() == raft.ErrProposalDropped.Error() {
-		err = errNotAdmitted // leadership is being transferred: Raft has not accepted the request
+		err = admission.ErrNotAdmitted // leadership is being transferred: Raft has not accepted the request
 	}
 	return resp, reason(err, calls)
 }

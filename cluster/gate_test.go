@@ -11,6 +11,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/fencelock/fencelock/cluster/internal/admission"
 )
 
 // call sends a request through g that takes d, and returns a channel with the result.
@@ -83,8 +85,8 @@ func TestGateDrain(t *testing.T) {
 		if err := <-watch; !errors.Is(err, rpctypes.ErrGRPCStopped) {
 			t.Errorf("stream: got %v, want %v", err, rpctypes.ErrGRPCStopped)
 		}
-		if err := <-call(g, t.Context(), 0); !errors.Is(err, errNotAdmitted) {
-			t.Errorf("late request: got %v, want %v", err, errNotAdmitted)
+		if err := <-call(g, t.Context(), 0); !errors.Is(err, admission.ErrNotAdmitted) {
+			t.Errorf("late request: got %v, want %v", err, admission.ErrNotAdmitted)
 		}
 		g.cut(time.Second)
 		if err := <-long; !errors.Is(err, rpctypes.ErrGRPCStopped) {
@@ -108,8 +110,8 @@ func TestGateShut(t *testing.T) {
 			}
 		}
 		for name, refused := range map[string]<-chan error{"request": call(g, t.Context(), 0), "stream": stream(g, t.Context())} {
-			if err := <-refused; !errors.Is(err, errNotAdmitted) {
-				t.Errorf("new %s: got %v, want %v", name, err, errNotAdmitted)
+			if err := <-refused; !errors.Is(err, admission.ErrNotAdmitted) {
+				t.Errorf("new %s: got %v, want %v", name, err, admission.ErrNotAdmitted)
 			}
 		}
 		g.reopen()
@@ -121,8 +123,8 @@ func TestGateShut(t *testing.T) {
 		<-watch
 		g.drain(time.Second)
 		g.reopen() // too late
-		if err := <-call(g, t.Context(), 0); !errors.Is(err, errNotAdmitted) {
-			t.Errorf("draining: got %v, want %v", err, errNotAdmitted)
+		if err := <-call(g, t.Context(), 0); !errors.Is(err, admission.ErrNotAdmitted) {
+			t.Errorf("draining: got %v, want %v", err, admission.ErrNotAdmitted)
 		}
 	})
 }

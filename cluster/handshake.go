@@ -42,7 +42,7 @@ func (m *Member) begin(ctx context.Context) error {
 	if errors.Is(err, bootstrap.ErrExpected) {
 		m.log.Info("the cluster is running and expects this member: joining it")
 		m.cfg.Existing = true
-		return writeAdmission(m.dir, admission{})
+		return writeJoinRecord(m.dir, joinRecord{})
 	}
 	if err != nil {
 		return err

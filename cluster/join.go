@@ -111,7 +111,7 @@ func (j *joiner) start(ctx context.Context) (*Member, error) {
 // joined.
 func mayJoin(dir *dataDir) error {
 	if dir.hasData() {
-		_, err := readAdmission(dir)
+		_, err := readJoinRecord(dir)
 		return err
 	}
 	if dir.ran() {
@@ -222,7 +222,7 @@ func (j *joiner) ensureLearner(ctx context.Context, change *members.Change, dir 
 	if err := dir.ensureOwner(cfg); err != nil {
 		return Config{}, err
 	}
-	return cfg, writeAdmission(dir, admission{Cluster: hexID(list.Cluster), Member: hexID(me.ID)})
+	return cfg, writeJoinRecord(dir, joinRecord{Cluster: hexID(list.Cluster), Member: hexID(me.ID)})
 }
 
 // peers returns this member's own peer URLs.
@@ -273,22 +273,22 @@ func (j *joiner) startConfig(list members.List, me members.Member) Config {
 	return cfg
 }
 
-// admission is the content of join.json: the cluster and the member ID with which this
+// joinRecord is the content of join.json: the cluster and the member ID with which this
 // directory was admitted. It is written before etcd starts. Data without it belongs to a
 // member that has not joined: if Join were used on the directory of a single node, the
 // node would continue as a cluster of its own. The IDs are empty if the cluster expected
 // the member, see begin.
-type admission struct {
+type joinRecord struct {
 	Cluster string `json:"cluster"` // IDs in hex
 	Member  string `json:"member"`
 }
 
 func hexID(id uint64) string { return strconv.FormatUint(id, 16) }
 
-func (dir *dataDir) admissionPath() string { return filepath.Join(dir.path, "join.json") }
+func (dir *dataDir) joinRecordPath() string { return filepath.Join(dir.path, "join.json") }
 
-func readAdmission(dir *dataDir) (a admission, err error) {
-	data, err := os.ReadFile(dir.admissionPath())
+func readJoinRecord(dir *dataDir) (a joinRecord, err error) {
+	data, err := os.ReadFile(dir.joinRecordPath())
 	if errors.Is(err, fs.ErrNotExist) {
 		return a, fmt.Errorf("%w: it holds data of a member that did not join; start it without --join, or use another directory", ErrForeignDataDir)
 	}
@@ -303,19 +303,19 @@ func readAdmission(dir *dataDir) (a admission, err error) {
 
 // joins reports whether the directory belongs to a member that was added to a cluster.
 func (dir *dataDir) joins() bool {
-	_, err := readAdmission(dir)
+	_, err := readJoinRecord(dir)
 	return err == nil
 }
 
 // admittedAs reports whether the directory was admitted as this member.
 func (dir *dataDir) admittedAs(cluster, member uint64) bool {
-	a, err := readAdmission(dir)
-	return err == nil && a == admission{Cluster: hexID(cluster), Member: hexID(member)}
+	a, err := readJoinRecord(dir)
+	return err == nil && a == joinRecord{Cluster: hexID(cluster), Member: hexID(member)}
 }
 
-// writeAdmission replaces the file atomically and syncs it.
-func writeAdmission(dir *dataDir, a admission) error {
-	return disk.ReplaceJSON(dir.admissionPath(), a)
+// writeJoinRecord replaces the file atomically and syncs it.
+func writeJoinRecord(dir *dataDir, a joinRecord) error {
+	return disk.ReplaceJSON(dir.joinRecordPath(), a)
 }
 
 // learnerStill returns the error for a member that has joined but was not promoted.

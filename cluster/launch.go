@@ -3,11 +3,15 @@ package cluster
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"syscall"
 	"time"
 
 	"go.etcd.io/etcd/server/v3/embed"
+	"go.etcd.io/etcd/server/v3/etcdserver"
 	"google.golang.org/grpc"
+
+	"github.com/fencelock/fencelock/cluster/internal/admission"
 )
 
 // requestWorkers is the number of goroutines that are kept for requests. A new one for each
@@ -23,8 +27,18 @@ func (m *Member) launch() error {
 		return err
 	}
 	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(m.fatal.guard(bounded(m.log.Named("etcd"))))
-	cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, grpc.NumStreamWorkers(requestWorkers))
-	cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, append(m.gate.options(), m.behalfOptions()...)...)
+	cfg.GRPCAdditionalServerOptions = slices.Concat(
+		cfg.GRPCAdditionalServerOptions,
+		[]grpc.ServerOption{grpc.NumStreamWorkers(requestWorkers)},
+		m.gate.options(), // holds requests back until m.etcd is set
+		m.behalfOptions(),
+		admission.Options(admission.Config{
+			Server:       func() *etcdserver.EtcdServer { return m.etcd.Server },
+			Election:     m.cfg.Election,
+			PasswordCost: m.cfg.PasswordCost,
+			RootLease:    DefragLease,
+		}),
+	)
 	started := make(chan error, 1)
 	go func() {
 		err := errEnded

@@ -1,0 +1,152 @@
+// Package admission refuses the gRPC requests that would let one caller harm all others,
+// before etcd does any work for them.
+//
+// etcd checks the rights of a write when it applies it. By then every member has stored the
+// request in its Raft log, and applies it again after each restart. So a request passes
+// these checks first, cheapest first:
+//
+//  1. Size. Headers, and the number of operations in a transaction, are bounded before
+//     they are decoded (codec.go).
+//  2. Rights. If the cluster has users, the caller must be one of them, and have the
+//     permissions that the request needs (rights.go).
+//  3. Validity. A request that etcd cannot apply is refused (validate.go).
+//  4. Cost. So is one that would read more than [MaxRead] bytes (cost.go).
+//
+// A login comes from a stranger by definition, and costs a bcrypt. Logins therefore wait for
+// their turn, and wrong ones get a fixed share of the processor (logins.go).
+//
+// These checks only ever refuse. What they admit, etcd checks again.
+package admission
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/binary"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/server/v3/etcdserver"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// ErrNotAdmitted is the error of a request that had no effect, and may succeed elsewhere or
+// later. For exactly this text etcd's client repeats even a write with another member
+// (isSafeRetryMutableRPC).
+var ErrNotAdmitted = status.Error(codes.Unavailable, "there is no connection available")
+
+// Config describes the member whose requests are checked.
+type Config struct {
+	// Server returns the member's etcd server. It is called only for requests, so the server
+	// need not exist yet when [Options] is called.
+	Server func() *etcdserver.EtcdServer
+
+	Election     time.Duration // the election timeout
+	PasswordCost int           // of bcrypt
+	RootLease    int64         // the ID of a lease that only root may use
+}
+
+// controller applies the checks for one member.
+type controller struct {
+	Config
+	logins *logins
+}
+
+// Options returns the options that make a gRPC server apply the checks. They must come after
+// any interceptor that changes who the caller is.
+func Options(cfg Config) []grpc.ServerOption {
+	c := &controller{Config: cfg}
+	c.logins = newLogins(cfg.PasswordCost, func() uint64 { return cfg.Server().AuthStore().Revision() })
+	return []grpc.ServerOption{
+		grpc.MaxHeaderListSize(maxHeaderBytes),
+		grpc.InTapHandle(boundVersionLabel),
+		grpc.ForceServerCodec(newCodec()),
+		grpc.ChainUnaryInterceptor(c.unary),
+		grpc.ChainStreamInterceptor(c.stream),
+	}
+}
+
+func (c *controller) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	switch r := req.(type) {
+	case *pb.AuthenticateRequest:
+		return c.authenticate(ctx, r, next)
+	case *pb.AuthStatusRequest:
+		return c.authStatus(ctx)
+	}
+	root, err := c.authorize(ctx, info.FullMethod, req)
+	if err != nil {
+		return nil, err
+	}
+	if err := validate(req); err != nil {
+		return nil, err
+	}
+	if err := c.checkCost(ctx, req, root); err != nil {
+		return nil, err
+	}
+	if grant, ok := req.(*pb.LeaseGrantRequest); ok && grant.ID == 0 {
+		grant.ID = randomLeaseID()
+	}
+	return next(ctx, req)
+}
+
+func (c *controller) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+	if _, err := c.authorize(ss.Context(), info.FullMethod, nil); err != nil {
+		return err
+	}
+	return next(srv, ss)
+}
+
+// authenticate passes a login on when its turn has come.
+func (c *controller) authenticate(ctx context.Context, r *pb.AuthenticateRequest, next grpc.UnaryHandler) (resp any, err error) {
+	if !c.Server().AuthStore().IsAuthEnabled() {
+		return next(ctx, r)
+	}
+	attempt := login{from: originOf(ctx), user: r.Name, password: r.Password}
+	if caller, err := c.identify(ctx); err == nil {
+		attempt.renewal = caller.Username == r.Name
+	}
+	err = c.logins.try(ctx, attempt, func() (err error) {
+		resp, err = next(ctx, r)
+		return err
+	})
+	return resp, err
+}
+
+// authStatus tells anybody whether the cluster has users. etcd would append an entry to the
+// Raft log for each such question.
+func (c *controller) authStatus(ctx context.Context) (*pb.AuthStatusResponse, error) {
+	if err := c.catchUp(ctx); err != nil {
+		return nil, err
+	}
+	s := c.Server()
+	return &pb.AuthStatusResponse{
+		Header: &pb.ResponseHeader{
+			ClusterId: uint64(s.Cluster().ID()),
+			MemberId:  uint64(s.MemberID()),
+			Revision:  s.KV().Rev(),
+			RaftTerm:  s.Term(),
+		},
+		Enabled:      s.AuthStore().IsAuthEnabled(),
+		AuthRevision: s.AuthStore().Revision(),
+	}, nil
+}
+
+// catchUp waits until the member has applied everything that was committed before the call.
+// That takes no entry in the Raft log, and concurrent calls share one round of messages.
+func (c *controller) catchUp(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, c.Election)
+	defer cancel()
+	if c.Server().LinearizableReadNotify(ctx) != nil {
+		return ErrNotAdmitted
+	}
+	return nil
+}
+
+// randomLeaseID returns a positive ID that nobody can guess. etcd counts its IDs up, so
+// a user could take the next ones first, or revoke a lease before its first key protects it.
+func randomLeaseID() int64 {
+	var b [8]byte
+	_, _ = rand.Read(b[:]) // never fails
+	return int64(binary.BigEndian.Uint64(b[:])>>1) | 1
+}

@@ -1,0 +1,173 @@
+package admission
+
+import (
+	"context"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/pkg/v3/traceutil"
+	"go.etcd.io/etcd/server/v3/etcdserver/txn"
+	"go.etcd.io/etcd/server/v3/storage/mvcc"
+)
+
+// MaxRead is how many bytes of keys and values one request may make a member read. etcd has no
+// such limit: it builds each answer in memory, and a transaction may ask for the same value
+// thousands of times.
+const MaxRead = 64 << 20
+
+const (
+	// keyOverhead is what a key costs in an answer, besides its bytes and those of its value.
+	keyOverhead = 128
+
+	// indexCost is the charge for a key that is only counted or deleted.
+	indexCost = 16
+
+	// fewRanges is the number of ranges up to which a request may walk the index for free, and
+	// root may read without limit. Such a request costs no more than a few passes over the store.
+	fewRanges = 8
+
+	// pageSize is how many values are read at a time to measure a range.
+	pageSize = 16
+)
+
+// scan is a range of keys that a request visits.
+type scan struct {
+	keyRange
+	revision int64 // 0: the current one
+	values   int64 // how many of its values are read, or allValues
+}
+
+const allValues = -1
+
+// checkCost refuses a request that would read more than MaxRead. It measures the data as it
+// is now, with the request's own puts, and counts both branches of a transaction.
+func (c *controller) checkCost(ctx context.Context, req any, root bool) error {
+	request := asTxn(req)
+	if request == nil {
+		return nil
+	}
+	var p plan
+	p.add(request)
+	ranges := 0
+	for _, s := range p.scans {
+		if !s.single() {
+			ranges++
+		}
+	}
+	worstCase := len(p.scans) * int(c.Server().Cfg.MaxRequestBytes) // if all are single keys
+	if worstCase <= MaxRead && (ranges == 0 || root && ranges <= fewRanges) {
+		return nil
+	}
+	left := MaxRead
+	for _, s := range p.scans {
+		if ranges > fewRanges && !s.single() {
+			left -= indexCost * c.read(ctx, s, mvcc.RangeOptions{CountOnly: true}).Count
+		}
+		if s.values != 0 {
+			left -= p.bytesPut(s.keyRange)
+			left -= c.bytesStored(ctx, s, left)
+		}
+		if left < 0 {
+			return rpctypes.ErrGRPCRequestTooLarge
+		}
+	}
+	return nil
+}
+
+// bytesStored returns the size of the values that a scan reads. It stops when that exceeds limit.
+func (c *controller) bytesStored(ctx context.Context, s scan, limit int) (size int) {
+	for count := int64(0); size <= limit; {
+		page := c.read(ctx, s, mvcc.RangeOptions{Limit: pageSize}).KVs
+		for _, kv := range page {
+			size += keyOverhead + len(kv.Key) + len(kv.Value)
+			count++
+			if count == s.values {
+				return size
+			}
+		}
+		if len(page) < pageSize {
+			break
+		}
+		s.key = slices.Concat(page[len(page)-1].Key, []byte{0})
+	}
+	return size
+}
+
+// read reads from this member's store. If that fails, the result is empty: the revision has been
+// compacted or does not exist yet, or the caller has left, and etcd will say so.
+func (c *controller) read(ctx context.Context, s scan, opts mvcc.RangeOptions) mvcc.RangeResult {
+	end := s.end
+	switch {
+	case s.single():
+		end = nil
+	case s.unbounded():
+		end = []byte{}
+	}
+	opts.Rev = s.revision
+	view := c.Server().KV().Read(mvcc.SharedBufReadTxMode, traceutil.TODO())
+	defer view.End()
+	result, err := view.Range(ctx, s.key, end, opts)
+	if err != nil {
+		return mvcc.RangeResult{}
+	}
+	return *result
+}
+
+// plan lists what a transaction may read and put.
+type plan struct {
+	scans []scan
+	puts  []*pb.PutRequest
+}
+
+func (p *plan) add(request *pb.TxnRequest) {
+	for _, compare := range request.Compare {
+		p.scans = append(p.scans, scan{keyRange: keyRange{compare.Key, compare.RangeEnd}, values: allValues})
+	}
+	for _, op := range slices.Concat(request.Success, request.Failure) {
+		switch op := op.Request.(type) {
+		case *pb.RequestOp_RequestRange:
+			r := op.RequestRange
+			p.scans = append(p.scans, scan{keyRange{r.Key, r.RangeEnd}, r.Revision, valuesRead(r)})
+		case *pb.RequestOp_RequestDeleteRange:
+			r := op.RequestDeleteRange
+			s := scan{keyRange: keyRange{r.Key, r.RangeEnd}}
+			if r.PrevKv {
+				s.values = allValues
+			}
+			if r.PrevKv || !s.single() {
+				p.scans = append(p.scans, s)
+			}
+		case *pb.RequestOp_RequestPut:
+			r := op.RequestPut
+			p.puts = append(p.puts, r)
+			if r.PrevKv || r.IgnoreValue || r.IgnoreLease {
+				p.scans = append(p.scans, scan{keyRange: keyRange{key: r.Key}, values: allValues})
+			}
+		case *pb.RequestOp_RequestTxn:
+			p.add(op.RequestTxn)
+		}
+	}
+}
+
+// valuesRead returns how many values etcd reads for a range. To sort or filter, it reads all.
+func valuesRead(r *pb.RangeRequest) int64 {
+	switch {
+	case r.CountOnly:
+		return 0
+	case r.Limit <= 0, !txn.IsDefaultOrdering(r.SortTarget, r.SortOrder), txn.HasRevisionFilters(r):
+		return allValues
+	default:
+		return r.Limit
+	}
+}
+
+// bytesPut returns the size of what the transaction puts into a range.
+func (p *plan) bytesPut(r keyRange) (size int) {
+	for _, put := range p.puts {
+		if r.contains(put.Key) {
+			size += keyOverhead + len(put.Key) + len(put.Value)
+		}
+	}
+	return size
+}

@@ -1,0 +1,175 @@
+package admission
+
+import (
+	"context"
+	"crypto/hmac"
+	"crypto/rand"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"net/netip"
+	"runtime"
+	"sync"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+	"k8s.io/utils/lru"
+)
+
+const (
+	// restFactor is how many times longer a slot rests after a wrong password than it has worked
+	// on it. With a slot for every second core, wrong passwords get a tenth of the processor.
+	restFactor = 4
+
+	// repeatDelay delays the refusal of a password that is already known to be wrong, so that a
+	// program which retries in a loop costs nothing.
+	repeatDelay = time.Second
+
+	// maxRemembered is how many right passwords are remembered, and how many wrong ones.
+	maxRemembered = 10_000
+
+	// forwardedFor is the header in which the HTTP API passes on its caller's address.
+	forwardedFor = "x-forwarded-for"
+)
+
+// logins decides when a password is checked. It never refuses a login for what others have sent:
+// a program must not lose its lock because another one on its host has the wrong password.
+//
+// Logins wait in one of two queues. The first is for returning callers: those that are still
+// logged in as the user, or whose password was right when it last came from their address. Guesses
+// do not get there. All other logins wait in the second, where a wrong password makes its slot
+// rest. Each queue takes turns among addresses, and then among the users and connections of an
+// address.
+type logins struct {
+	returning, unknown *fairQueue
+
+	// maxHold is how long a check may keep its slot. One that takes longer is not hashing, but
+	// waiting for the cluster.
+	maxHold time.Duration
+
+	revision func() uint64 // of users and roles
+	key      []byte        // for digests
+	right    *lru.Cache    // by rightLogin
+	wrong    *lru.Cache    // by digest: the revision at which the password was wrong
+}
+
+// login is an attempt to log in.
+type login struct {
+	from           origin
+	user, password string
+	renewal        bool // the caller is logged in as this user
+}
+
+// digest stands for a user and a password, which is not kept.
+type digest [sha256.Size]byte
+
+type rightLogin struct {
+	digest
+	network, forwarded netip.Prefix
+}
+
+func newLogins(passwordCost int, revision func() uint64) *logins {
+	slots := max(1, runtime.GOMAXPROCS(0)/2)
+	return &logins{
+		returning: newFairQueue(slots),
+		unknown:   newFairQueue(slots),
+		maxHold:   time.Second << max(0, passwordCost-10), // cost 10 takes 60 ms, and each step doubles that
+		revision:  revision,
+		key:       []byte(rand.Text()),
+		right:     lru.New(maxRemembered),
+		wrong:     lru.New(maxRemembered),
+	}
+}
+
+// try calls check when it is the login's turn, and returns its error. A password that is known
+// to be wrong is refused without a check.
+func (l *logins) try(ctx context.Context, attempt login, check func() error) error {
+	secret := l.digest(attempt)
+	if l.knownWrong(secret) {
+		select {
+		case <-time.After(repeatDelay):
+		case <-ctx.Done():
+			return status.FromContextError(ctx.Err()).Err()
+		}
+		if l.knownWrong(secret) { // unless it has been set in the meantime
+			return rpctypes.ErrGRPCAuthFailed
+		}
+	}
+
+	from := attempt.from
+	id := rightLogin{secret, from.network, from.forwarded}
+	queue := l.unknown
+	if _, wasRight := l.right.Get(id); wasRight || attempt.renewal {
+		queue = l.returning
+	}
+	if err := queue.acquire(ctx, from.network.String(), from.forwarded.String(), attempt.user, from.connection); err != nil {
+		return err
+	}
+	release := sync.OnceFunc(queue.release)
+	if l.knownWrong(secret) { // another caller had it checked while this one waited
+		release()
+		return rpctypes.ErrGRPCAuthFailed
+	}
+
+	hold := time.AfterFunc(l.maxHold, release)
+	revision, began := l.revision(), time.Now()
+	err := check()
+	switch {
+	case err == nil:
+		l.right.Add(id, nil)
+	case errors.Is(err, rpctypes.ErrGRPCAuthFailed):
+		l.right.Remove(id)
+		l.wrong.Add(secret, revision)
+		if queue == l.unknown {
+			hold.Reset(min(restFactor*time.Since(began), l.maxHold))
+			return err
+		}
+	}
+	hold.Stop()
+	release()
+	return err
+}
+
+// knownWrong reports whether a password has been refused, and no user has changed since.
+func (l *logins) knownWrong(secret digest) bool {
+	revision, ok := l.wrong.Get(secret)
+	return ok && revision == l.revision()
+}
+
+func (l *logins) digest(attempt login) digest {
+	mac := hmac.New(sha256.New, l.key)
+	fmt.Fprintf(mac, "%q%q", attempt.user, attempt.password)
+	return digest(mac.Sum(nil))
+}
+
+// origin is where a request comes from. Anybody can claim to forward for somebody else, so that
+// only subdivides the turns of the address that makes the claim.
+type origin struct {
+	network    netip.Prefix // of the connection
+	forwarded  netip.Prefix // of the HTTP API's caller, if any
+	connection string
+}
+
+func originOf(ctx context.Context) (from origin) {
+	if p, ok := peer.FromContext(ctx); ok && p.Addr != nil {
+		from.connection = p.Addr.String()
+		from.network = networkOf(from.connection)
+	}
+	if callers := metadata.ValueFromIncomingContext(ctx, forwardedFor); len(callers) > 0 {
+		from.connection = callers[0]
+		from.forwarded = networkOf(from.connection)
+	}
+	return from
+}
+
+// networkOf returns the host of a host:port, or the zero Prefix. One host may have a whole /64
+// of IPv6.
+func networkOf(address string) netip.Prefix {
+	parsed, _ := netip.ParseAddrPort(address)
+	ip := parsed.Addr().Unmap()
+	network, _ := ip.Prefix(min(ip.BitLen(), 64))
+	return network
+}

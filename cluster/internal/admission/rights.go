@@ -1,0 +1,155 @@
+package admission
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"strings"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/server/v3/auth"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"go.etcd.io/etcd/server/v3/etcdserver/apply"
+	"go.etcd.io/etcd/server/v3/lease"
+	"google.golang.org/grpc/metadata"
+)
+
+// authorize returns etcd's own error if the caller may not make a request; req is nil for a
+// stream. root reports whether the caller has all rights, as everybody has without users.
+//
+// The member may not yet have applied the login or the grant that allows the request. So it
+// catches up, and checks again, before it refuses.
+func (c *controller) authorize(ctx context.Context, method string, req any) (root bool, err error) {
+	if strings.HasPrefix(method, "/grpc.health.v1.Health/") {
+		return false, nil
+	}
+	root, err = c.checkRights(ctx, method, req)
+	if err == nil {
+		return root, nil
+	}
+	if c.Server().Lead() != 0 && c.catchUp(ctx) == nil {
+		root, err = c.checkRights(ctx, method, req)
+	} else if !errors.Is(err, auth.ErrUserEmpty) {
+		return false, ErrNotAdmitted // the other members may know better
+	}
+	switch {
+	case err == nil:
+		return root, nil
+	case errors.Is(err, auth.ErrUserEmpty):
+		return false, rpctypes.ErrGRPCUserEmpty
+	case errors.Is(err, auth.ErrInvalidAuthToken):
+		return false, rpctypes.ErrGRPCInvalidAuthToken
+	case errors.Is(err, auth.ErrAuthOldRevision):
+		return false, rpctypes.ErrGRPCAuthOldRevision
+	default:
+		return false, rpctypes.ErrGRPCPermissionDenied
+	}
+}
+
+// checkRights decides by what this member has applied. Its errors are those of package auth.
+func (c *controller) checkRights(ctx context.Context, method string, req any) (root bool, err error) {
+	store := c.Server().AuthStore()
+	if !store.IsAuthEnabled() {
+		return true, nil
+	}
+	caller, err := c.identify(ctx)
+	if err != nil {
+		return false, err
+	}
+	// This also fails if there is no such user. etcd itself lets any certificate, and the JWT
+	// of a deleted user, grant leases and list the members.
+	if err := store.IsAdminPermitted(caller); !errors.Is(err, auth.ErrPermissionDenied) {
+		return err == nil, err
+	}
+	return false, c.checkPermissions(caller, method, req)
+}
+
+// identify returns the caller that a token or a certificate names.
+func (c *controller) identify(ctx context.Context) (*auth.AuthInfo, error) {
+	if issuedAfter(ctx, c.Server().AppliedIndex()) {
+		return nil, auth.ErrInvalidAuthToken
+	}
+	caller, err := c.Server().AuthInfoFromCtx(ctx)
+	if err == nil && caller == nil {
+		return nil, auth.ErrUserEmpty
+	}
+	return caller, err
+}
+
+// issuedAfter reports whether a request has a simple token that names a Raft index above the
+// given one. etcd would wait for that index, and remember each made-up one in a table that it
+// searches whenever it applies an entry.
+func issuedAfter(ctx context.Context, applied uint64) bool {
+	tokens := slices.Concat(
+		metadata.ValueFromIncomingContext(ctx, rpctypes.TokenFieldNameGRPC),
+		metadata.ValueFromIncomingContext(ctx, rpctypes.TokenFieldNameSwagger),
+	)
+	if len(tokens) == 0 {
+		return false
+	}
+	_, suffix, _ := strings.Cut(tokens[0], ".")
+	index, err := strconv.ParseUint(suffix, 10, 64)
+	return err == nil && index > applied
+}
+
+// checkPermissions checks the request of a user other than root. It covers the requests
+// that etcd works on, or that checkCost does, before etcd checks them.
+func (c *controller) checkPermissions(caller *auth.AuthInfo, method string, req any) error {
+	store := c.Server().AuthStore()
+	if txn := asTxn(req); txn != nil {
+		return apply.CheckTxnAuth(store, caller, &lease.FakeLessor{}, txn) // the keys of leases are left to etcd
+	}
+	switch r := req.(type) {
+	case *pb.LeaseGrantRequest:
+		return c.checkLease(r.ID)
+	case *pb.LeaseRevokeRequest:
+		return c.checkLease(r.ID)
+
+	// The services for locks and elections call etcd directly, past every interceptor.
+	case *v3lockpb.LockRequest:
+		return store.IsPutPermitted(caller, slices.Concat(r.Name, []byte("/")))
+	case *v3lockpb.UnlockRequest:
+		return store.IsPutPermitted(caller, r.Key)
+	case *v3electionpb.CampaignRequest:
+		return store.IsPutPermitted(caller, slices.Concat(r.Name, []byte("/")))
+	case *v3electionpb.ProclaimRequest:
+		return store.IsPutPermitted(caller, r.GetLeader().GetKey())
+	case *v3electionpb.ResignRequest:
+		return store.IsPutPermitted(caller, r.GetLeader().GetKey())
+
+	case *pb.AuthUserGetRequest, *pb.AuthRoleGetRequest: // users may ask about themselves
+		return nil
+	}
+	if strings.HasPrefix(method, "/etcdserverpb.Auth/") { // etcd would hash a new password first
+		return auth.ErrPermissionDenied
+	}
+	return nil
+}
+
+func (c *controller) checkLease(id int64) error {
+	if id == c.RootLease {
+		return auth.ErrPermissionDenied
+	}
+	return nil
+}
+
+// asTxn returns a request to the key-value store as a transaction, and nil for other requests.
+func asTxn(req any) *pb.TxnRequest {
+	var op pb.RequestOp
+	switch r := req.(type) {
+	case *pb.TxnRequest:
+		return r
+	case *pb.RangeRequest:
+		op.Request = &pb.RequestOp_RequestRange{RequestRange: r}
+	case *pb.PutRequest:
+		op.Request = &pb.RequestOp_RequestPut{RequestPut: r}
+	case *pb.DeleteRangeRequest:
+		op.Request = &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: r}
+	default:
+		return nil
+	}
+	return &pb.TxnRequest{Success: []*pb.RequestOp{&op}}
+}
