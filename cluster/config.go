@@ -70,7 +70,11 @@ type Config struct {
 	Defrag Defrag
 
 	StartTimeout time.Duration // how long Start may take; default 60 s
-	Logger       *zap.Logger   // default: no log
+
+	// Logger receives the member's log from a goroutine of its own, so it may block: up to 4 MiB
+	// of entries wait, and further ones are dropped and counted. Start and Close wait up to a
+	// second for it. Default: no log.
+	Logger *zap.Logger
 
 	// UnsafeNoFsync acknowledges writes before they are on disk. A crash loses them,
 	// including issued tokens. FOR TESTS ONLY, never for data.
@@ -98,7 +102,7 @@ func (c Config) withDefaults() Config {
 	c.MaxConcurrentStreams = orDefault(c.MaxConcurrentStreams, 4096)
 	c.StartTimeout = orDefault(c.StartTimeout, time.Minute)
 	c.PasswordCost = orDefault(c.PasswordCost, 10)
-	c.Logger = orDefault(c.Logger, zap.NewNop())
+	c.Logger = queued(orDefault(c.Logger, zap.NewNop()))
 	c.Defrag = c.Defrag.withDefaults()
 	if c.Tokens.KeyFile != "" {
 		c.Tokens.TTL = orDefault(c.Tokens.TTL, 5*time.Minute)

@@ -3,12 +3,15 @@ package cluster
 import (
 	"errors"
 	"fmt"
+	"os"
 	"runtime"
 	"strings"
 	"sync"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
+
+	"github.com/fencelock/fencelock/cluster/logqueue"
 )
 
 // failStop handles the Fatal and Panic entries in etcd's log. While the member is not
@@ -16,6 +19,7 @@ import (
 // member is serving, the entry ends the process, as with etcd itself, because the
 // goroutine may have applied only half of a transaction.
 type failStop struct {
+	log  *zap.Logger   // set by guard
 	died chan struct{} // closed by the first entry that does not end the process
 
 	mu      sync.Mutex
@@ -27,6 +31,7 @@ func newFailStop() *failStop { return &failStop{died: make(chan struct{})} }
 
 // guard returns log with f as the handler of Fatal and Panic.
 func (f *failStop) guard(log *zap.Logger) *zap.Logger {
+	f.log = log
 	return log.WithOptions(zap.WithFatalHook(f), zap.WithPanicHook(f))
 }
 
@@ -48,6 +53,9 @@ func (f *failStop) OnWrite(entry *zapcore.CheckedEntry, fields []zapcore.Field) 
 	}
 	if entry.Level == zapcore.FatalLevel {
 		zapcore.WriteThenFatal.OnWrite(entry, fields)
+	}
+	if errors.Is(f.log.Sync(), logqueue.ErrBlocked) {
+		os.Exit(2) // as a panic does, but the runtime would first block on printing it
 	}
 	zapcore.WriteThenPanic.OnWrite(entry, fields)
 }

@@ -42,7 +42,7 @@ const (
 // member has a leader, they last for the 5 s that a request has by default.
 const refusalPause = 50 * time.Millisecond
 
-// shutPause delays a refusal while the disk hangs. It is shorter, since the other members
+// shutPause delays a refusal while the member is stalled. It is shorter, since the other members
 // probably serve, and a client of three members sends every third request here.
 const shutPause = 10 * time.Millisecond
 
@@ -76,7 +76,6 @@ func (f *following) run(ctx context.Context, every time.Duration, log *zap.Logge
 		default:
 			f.become(alone)
 		}
-		// Log without the mutex, which requests need: a log can hang.
 		if now, _, _ := f.look(); now == alone && was != alone {
 			log.Warn("no majority: this member has no leader, and cannot grant or renew locks; check the other members and the network")
 		} else if now != alone && was == alone {

@@ -24,7 +24,7 @@ import (
 //
 // While it is closed, requests wait. drain ends streams, which would last as long as their
 // clients, and refuses new requests; cut ends all others. shut does both, until the member
-// can serve again, see watchDisk.
+// can serve again, see watchStalls.
 //
 // Requests that are ended get ErrGRPCStopped: its code, Unavailable, makes etcd's client try
 // another member, and leaves open whether a write took effect. Requests that were never

@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/fencelock/fencelock/cluster/logqueue"
 	"github.com/fencelock/fencelock/cluster/monitor"
 	"github.com/fencelock/fencelock/fencing/keys"
 )
@@ -28,10 +29,16 @@ func (m *Member) openMonitor() error {
 	if m.cfg.ListenMetrics == "" {
 		return nil
 	}
+	dropped := prometheus.NewCounterFunc(prometheus.CounterOpts{
+		Name: "fencelock_log_lines_dropped_total",
+		Help: "Lines that were dropped because the log was not read fast enough.",
+	}, func() float64 { return float64(logqueue.Of(m.log).Dropped()) })
 	server, err := monitor.Listen(monitor.Config{
 		Address: m.cfg.ListenMetrics,
+		Alive:   m.whyNotAlive,
 		Ready:   m.whyNotReady,
-		Metrics: []prometheus.Collector{monitor.NewCollector(m.counter), m.expiry},
+		Metrics: []prometheus.Collector{monitor.NewCollector(m.counter), m.expiry, dropped},
+		Log:     m.log,
 	})
 	if err != nil && m.cfg.MetricsOptional {
 		m.log.Warn("health checks and metrics are disabled on this member: " + err.Error())
@@ -63,8 +70,8 @@ func (m *Member) whyNotReady(ctx context.Context) error {
 	if !m.serving.Load() {
 		return errStarting
 	}
-	if m.diskHangs.Load() {
-		return errDisk
+	if s := m.stalled.Load(); s != nil {
+		return s.why
 	}
 	if m.etcd.Server.IsLearner() {
 		return errLearner

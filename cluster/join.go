@@ -55,6 +55,7 @@ func Join(ctx context.Context, cfg Config, via Via) (*Member, error) {
 	cfg.StartTimeout = orDefault(cfg.StartTimeout, joinTimeout)
 	cfg.Existing, cfg.InitialCluster = true, nil
 	cfg = cfg.withDefaults()
+	defer flushLog(cfg.Logger)
 	if err := cfg.validate(); err != nil {
 		return nil, fmt.Errorf("member configuration: %w", err)
 	}

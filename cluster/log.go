@@ -7,7 +7,20 @@ import (
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
+
+	"github.com/fencelock/fencelock/cluster/logqueue"
 )
+
+// queued returns log behind a queue, so that it never blocks, unless it is behind one already.
+func queued(log *zap.Logger) *zap.Logger {
+	if logqueue.Of(log) != nil {
+		return log
+	}
+	return new(logqueue.Queue).Logger(log)
+}
+
+// flushLog gives a queued log a second to catch up, since the caller's process may be about to end.
+func flushLog(log *zap.Logger) { _ = log.Sync() }
 
 // sameEntries is how many times etcd may log the same message within a second. Only
 // loops without a pause exceed this: a member that catches up with thousands of entries

@@ -34,7 +34,8 @@ type Member struct {
 	monitor *monitor.Server // nil: none
 	serving atomic.Bool     // etcd is there, and ready
 
-	diskHangs atomic.Bool // see watchDisk
+	stalled   atomic.Pointer[stall] // nil: it is not; see watchStalls
+	onlyVoter atomic.Bool           // as of the last probe
 
 	errs    chan error    // buffered for the one error that watch sends
 	closing chan struct{} // closed by the first Close or Kill

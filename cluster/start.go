@@ -19,6 +19,7 @@ import (
 // The member does not depend on ctx afterwards; stop it with Close.
 func Start(ctx context.Context, cfg Config) (*Member, error) {
 	cfg = cfg.withDefaults()
+	defer flushLog(cfg.Logger)
 	if err := cfg.validate(); err != nil {
 		return nil, fmt.Errorf("member configuration: %w", err)
 	}
@@ -93,10 +94,11 @@ func (m *Member) enter(ctx context.Context, restart bool) error {
 func (m *Member) serve() {
 	ctx, cancel := context.WithCancel(context.Background())
 	m.endTask = cancel
+	m.onlyVoter.Store(m.alone())
 	m.serving.Store(true)
 	m.tasks.Go(func() { m.counter.Run(ctx) })
 	m.tasks.Go(func() { m.upkeep(ctx) })
-	m.tasks.Go(func() { m.watchDisk(ctx) })
+	m.tasks.Go(func() { m.watchStalls(ctx) })
 	m.tasks.Go(func() { m.expiry.Run(ctx) })
 	m.tasks.Go(func() {
 		m.gate.following.run(ctx, m.cfg.Heartbeat, m.log, func() bool { return m.Leader() != 0 })

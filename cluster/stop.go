@@ -30,7 +30,7 @@ const (
 var errStuck = errors.New("etcd has not stopped")
 
 // Close hands over leadership and stops the member. That takes about 1 s, and at most an
-// election timeout plus 15 s. Later calls wait for the first one and return the same.
+// election timeout plus 16 s. Later calls wait for the first one and return the same.
 //
 // Afterwards the directory and the ports are free. Some goroutines of etcd last longer, since
 // it does not close every connection: up to 5 min for connections between peers.
@@ -47,6 +47,7 @@ func (m *Member) Kill() error {
 }
 
 func (m *Member) end(graceful bool) error {
+	defer flushLog(m.log)
 	close(m.closing)
 	<-m.watched
 	m.endTask()

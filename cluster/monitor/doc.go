@@ -1,6 +1,6 @@
 // Package monitor serves the health and the metrics of a member over HTTP:
 //
-//	/livez     200 while the process answers, with or without a quorum
+//	/livez     200 with or without a quorum; 503 if the member has been stalled for too long
 //	/readyz    200 while the member serves; else 503 and the reason as text
 //	/metrics   for Prometheus: etcd's metrics, Go's, and the census
 //

@@ -11,6 +11,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"go.uber.org/zap"
 )
 
 const (
@@ -43,9 +44,12 @@ type Server struct {
 // Config is the configuration of a [Server].
 type Config struct {
 	Address string // host:port
+	// Alive returns why the member should be restarted, or nil. It must not block.
+	Alive func() error
 	// Ready returns why the member does not serve, or nil. Its ctx ends after a second.
 	Ready   func(context.Context) error
 	Metrics []prometheus.Collector // besides those of etcd and Go in the default registry
+	Log     *zap.Logger            // for the errors of net/http
 }
 
 // Listen starts a server.
@@ -68,6 +72,7 @@ func Listen(cfg Config) (*Server, error) {
 		WriteTimeout:      writeWait,
 		IdleTimeout:       idleWait,
 		MaxHeaderBytes:    headerBytes,
+		ErrorLog:          zap.NewStdLog(cfg.Log),
 	}}
 	go func() {
 		defer close(s.served)
@@ -97,10 +102,20 @@ func newHandler(cfg Config) (http.Handler, error) {
 	}
 	both := prometheus.Gatherers{prometheus.DefaultGatherer, own}
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { answer(w, http.StatusOK, "alive") })
+	mux.HandleFunc("GET /livez", alive(cfg.Alive))
 	mux.HandleFunc("GET /readyz", ready(cfg.Ready))
 	mux.Handle("GET /metrics", promhttp.HandlerFor(both, promhttp.HandlerOpts{MaxRequestsInFlight: 4, Timeout: writeWait / 2}))
 	return mux, nil
+}
+
+func alive(why func() error) http.HandlerFunc {
+	return func(w http.ResponseWriter, _ *http.Request) {
+		if err := why(); err != nil {
+			answer(w, http.StatusServiceUnavailable, "not alive: "+err.Error())
+			return
+		}
+		answer(w, http.StatusOK, "alive")
+	}
 }
 
 func ready(why func(context.Context) error) http.HandlerFunc {

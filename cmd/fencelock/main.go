@@ -5,8 +5,12 @@ package main
 
 import (
 	"context"
+	"io"
+	"log"
 	"os"
 	"runtime"
+
+	"google.golang.org/grpc/grpclog"
 
 	"github.com/fencelock/fencelock/cmd/internal/cli"
 )
@@ -22,5 +26,13 @@ func main() {
 		Stdin:  os.Stdin,
 		Stdout: os.Stdout,
 		Stderr: os.Stderr,
+
+		RedirectLogs: redirectLogs,
 	}))
+}
+
+// redirectLogs covers the standard log, which net/http and log/slog use by default, and gRPC's errors.
+func redirectLogs(to io.Writer) {
+	log.SetOutput(to)
+	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, to))
 }

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/logqueue"
 	"github.com/fencelock/fencelock/config"
 )
 
@@ -16,9 +18,22 @@ import (
 // cluster, and the output.
 type app struct {
 	Process
-	file    string         // value of --config
-	cluster *config.Client // connection settings; nil until the configuration has been read
-	told    bool           // the user has been told why no endpoint answers
+	file    string          // value of --config
+	cluster *config.Client  // connection settings; nil until the configuration has been read
+	told    bool            // the user has been told why no endpoint answers
+	logs    *logqueue.Queue // in front of Stderr; nil unless the command serves
+}
+
+// queueStderr puts a queue in front of standard error, so that a server goes on, and can end, when
+// nobody reads it. It returns the writer behind the queue, for a logger of a.logs.
+func (a *app) queueStderr() io.Writer {
+	direct := a.Stderr
+	a.logs = new(logqueue.Queue)
+	a.Stderr = a.logs.Writer(direct)
+	if a.RedirectLogs != nil {
+		a.RedirectLogs(a.Stderr)
+	}
+	return direct
 }
 
 // env returns an environment variable, or "" if it is not set.

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"go.uber.org/zap/zapcore"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/console"
@@ -34,6 +33,8 @@ it is served over TLS.`,
 		Example: `  fencelock gateway --endpoints a.example:2379,b.example:2379 --listen-http 127.0.0.1:8080`,
 		Args:    arguments(0, 0, "no arguments"),
 		RunE: interruptible(func(cmd *cobra.Command, _ []string) error {
+			logger := newLogger(a.queueStderr(), "warn", "console")
+			logger = a.logs.Logger(logger)
 			cfg, err := a.loadConfig(cmd)
 			if err != nil {
 				return err
@@ -49,19 +50,20 @@ it is served over TLS.`,
 			if settings.Username != "" {
 				return usagef(cmd, "the gateway has no user of its own: omit --user; callers log in as themselves")
 			}
-			return a.runGateway(cmd.Context(), address, httpapi.Config{Client: settings, Hosts: cfg.Server.HTTPHosts}, console.Config{Break: cfg.Server.Break}, cfg.Server.ClientTLS)
+			files := cfg.Server.ClientTLS
+			secure, err := cluster.TLS{CertFile: files.Cert, KeyFile: files.Key, CAFile: files.CACert}.HTTPConfig(logger)
+			if err != nil {
+				return fmt.Errorf("gateway: %w", err)
+			}
+			api := httpapi.Config{Client: settings, Hosts: cfg.Server.HTTPHosts}
+			return a.runGateway(cmd.Context(), address, api, console.Config{Break: cfg.Server.Break}, secure)
 		}),
 	}
 	config.AddFlags(cmd.Flags(), "server.listen-http", "server.http-hosts", "server.console-break", "server.client-cert", "server.client-key", "server.client-cacert")
 	return cmd
 }
 
-func (a *app) runGateway(ctx context.Context, address string, cfg httpapi.Config, pages console.Config, files config.ServerTLS) error {
-	pem := cluster.TLS{CertFile: files.Cert, KeyFile: files.Key, CAFile: files.CACert}
-	secure, err := pem.HTTPConfig(newLogger(zapcore.Lock(zapcore.AddSync(a.Stderr)), "warn", "console"))
-	if err != nil {
-		return fmt.Errorf("gateway: %w", err)
-	}
+func (a *app) runGateway(ctx context.Context, address string, cfg httpapi.Config, pages console.Config, secure *tls.Config) error {
 	server, err := serveHTTP(ctx, address, cfg, pages, secure)
 	if err != nil {
 		return fmt.Errorf("gateway: %w", err)
@@ -147,7 +149,7 @@ func besideMember(ctx context.Context, m *cluster.Member, member cluster.Config,
 		endpoint = member.ListenClient[0]
 	}
 	toMember := client.Config{Endpoints: []string{endpoint}, TLS: member.ClientTLS.LoopbackConfig(), Namespace: all.Client.Namespace}
-	server, err := serveHTTP(ctx, address, httpapi.Config{Client: toMember, Hosts: all.Server.HTTPHosts, OnBehalf: m.OnBehalf, Health: m.DiskErr},
+	server, err := serveHTTP(ctx, address, httpapi.Config{Client: toMember, Hosts: all.Server.HTTPHosts, OnBehalf: m.OnBehalf, Health: m.StallErr},
 		console.Config{Break: all.Server.Break, AsMember: m.AsMember}, secure)
 	if err != nil && optional {
 		member.Logger.Info("the HTTP API is disabled on this member: " + err.Error())

@@ -18,6 +18,10 @@ type Process struct {
 	Env            []string // in the format of os.Environ
 	Stdin          io.Reader
 	Stdout, Stderr io.Writer
+
+	// RedirectLogs, if set, sends the logs that libraries keep for the whole process to a writer.
+	// Commands that serve call it once, before they use those libraries.
+	RedirectLogs func(io.Writer)
 }
 
 // Main runs a command line and returns its exit code. It is interrupted when ctx ends.
@@ -31,6 +35,9 @@ func Main(ctx context.Context, p Process) int {
 	cmd, err := root.ExecuteContextC(ctx)
 	a.printError(err)
 	a.note(a.whyNoAnswer(ctx, err)...)
+	if a.logs != nil {
+		_ = a.logs.Flush() // there is nowhere to report that it failed
+	}
 	return codeOf(cmd, err)
 }
 

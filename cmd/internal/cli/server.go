@@ -38,6 +38,7 @@ The log goes to standard error, and so do the lines "ready name=NAME client=URL
 console=URL" and "stopped name=NAME".`,
 		Args: arguments(0, 0, "no arguments"),
 		RunE: interruptible(func(cmd *cobra.Command, _ []string) error {
+			direct := a.queueStderr()
 			cfg, err := a.loadConfig(cmd)
 			if err != nil {
 				return err
@@ -50,7 +51,8 @@ console=URL" and "stopped name=NAME".`,
 				return err
 			}
 			a.lookAt(cfg)
-			return runMember(cmd.Context(), cfg, start, a.Stderr)
+			log := a.logs.Logger(newLogger(direct, cfg.Server.LogLevel, cfg.Server.LogFormat))
+			return runMember(cmd.Context(), cfg, start, log, a.Stderr)
 		}),
 	}
 	config.AddFlags(cmd.Flags(), config.ServerKeys()...)
@@ -82,18 +84,16 @@ func refuseClientFlags(cmd *cobra.Command, joins bool) error {
 }
 
 // runMember runs a member until ctx ends or the member stops by itself.
-func runMember(ctx context.Context, all config.Config, start starter, stderr io.Writer) error {
-	settings := all.Server
-	cfg, err := settings.Member(ctx)
+func runMember(ctx context.Context, all config.Config, start starter, log *zap.Logger, out io.Writer) error {
+	cfg, err := all.Server.Member(ctx)
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return nil // stopped by a signal while looking up its peers
 	case err != nil:
 		return &usageError{err: fmt.Errorf("server: %w", err)}
 	}
-	cfg.Namespace = all.Client.Namespace         // for the metrics
-	out := zapcore.Lock(zapcore.AddSync(stderr)) // the log and the ready line are written by different goroutines
-	cfg.Logger = newLogger(out, settings.LogLevel, settings.LogFormat)
+	cfg.Namespace = all.Client.Namespace // for the metrics
+	cfg.Logger = log
 	m, err := start(ctx, cfg)
 	switch {
 	case err != nil && ctx.Err() != nil:
@@ -175,7 +175,7 @@ func forJoining(inherited *pflag.Flag) bool {
 }
 
 // newLogger returns a logger. Level and format have been checked by package config.
-func newLogger(to zapcore.WriteSyncer, level, format string) *zap.Logger {
+func newLogger(to io.Writer, level, format string) *zap.Logger {
 	least, err := zapcore.ParseLevel(level)
 	if err != nil {
 		least = zapcore.WarnLevel
@@ -186,7 +186,7 @@ func newLogger(to zapcore.WriteSyncer, level, format string) *zap.Logger {
 	if format == "json" {
 		encoder = zapcore.NewJSONEncoder(fields)
 	}
-	core := zapcore.NewCore(encoder, to, least)
+	core := zapcore.NewCore(encoder, zapcore.AddSync(to), least)
 	if least >= zapcore.WarnLevel {
 		return zap.New(withoutNoise{core})
 	}

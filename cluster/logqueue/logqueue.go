@@ -1,0 +1,137 @@
+// Package logqueue keeps a log that blocks from blocking those who write to it.
+//
+// Standard error blocks when its reader does: journald, a container's log driver, a paused
+// terminal. etcd logs from its Raft and apply loops, so a member would stop with its log. A
+// [Queue] passes lines to one goroutine, which writes them in order and ends when none is left.
+// Lines that do not fit are dropped and counted, and the count is logged once the log moves again.
+package logqueue
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+)
+
+const (
+	// capacity is how many bytes may wait: about 10,000 of etcd's lines.
+	capacity = 4 << 20
+
+	// reserve is extra room for flushes, and for the entry with which a process ends.
+	reserve = 1 << 20
+
+	// lineCost is roughly what a waiting line takes besides its text, in bytes.
+	lineCost = 256
+
+	// flushWait is how long Flush waits. A log that is being read takes milliseconds.
+	flushWait = time.Second
+)
+
+// ErrBlocked means that the log has not taken the waiting lines within a second.
+var ErrBlocked = errors.New("the log is blocked")
+
+// Queue holds up to 4 MiB of lines that wait to be written. The zero value is ready to use, and
+// needs no closing. Its methods may be called from several goroutines.
+type Queue struct {
+	mu       sync.Mutex
+	lines    []line
+	size     int         // of lines, and of those that the goroutine has taken but not written
+	writing  bool        // the goroutine is running
+	dropped  uint64      // since the start
+	reported uint64      // how many of the dropped lines the log has been told about
+	report   *zap.Logger // writes directly, not through the queue; nil until Logger is called
+}
+
+type line struct {
+	size  int
+	write func()
+}
+
+// Writer returns a writer that passes each write to w through the queue. It never blocks and
+// never fails. All writers and loggers of one queue write one at a time, in the order of the calls.
+func (q *Queue) Writer(w io.Writer) io.Writer { return writer{q, w} }
+
+type writer struct {
+	queue *Queue
+	to    io.Writer
+}
+
+func (w writer) Write(p []byte) (int, error) {
+	text := bytes.Clone(p)
+	w.queue.add(len(text), capacity, func() { _, _ = w.to.Write(text) })
+	return len(p), nil
+}
+
+// Flush waits until the lines that are in the queue have been written. After a second, it returns
+// [ErrBlocked].
+func (q *Queue) Flush() error { return q.flush(func() {}) }
+
+// flush is Flush, and calls last after those lines.
+func (q *Queue) flush(last func()) error {
+	done := make(chan struct{})
+	q.add(0, capacity+reserve, func() {
+		last()
+		close(done)
+	})
+	timer := time.NewTimer(flushWait)
+	defer timer.Stop()
+	select {
+	case <-done:
+		return nil
+	case <-timer.C:
+		return ErrBlocked
+	}
+}
+
+// Dropped returns how many lines have been dropped so far.
+func (q *Queue) Dropped() uint64 {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.dropped
+}
+
+// add queues a line of size bytes, unless more than limit bytes would then be waiting.
+func (q *Queue) add(size, limit int, write func()) {
+	size += lineCost
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.size+size > limit {
+		q.dropped++
+	} else {
+		q.size += size
+		q.lines = append(q.lines, line{size, write})
+	}
+	if !q.writing {
+		q.writing = true
+		go q.drain() // nobody can wait for it: a blocked write cannot be interrupted
+	}
+}
+
+// drain writes lines until none is left.
+func (q *Queue) drain() {
+	for {
+		q.mu.Lock()
+		lines, dropped, report := q.lines, q.dropped-q.reported, q.report
+		q.lines, q.reported = nil, q.dropped
+		if len(lines) == 0 && dropped == 0 {
+			q.writing = false
+			q.mu.Unlock()
+			return
+		}
+		q.mu.Unlock()
+
+		if dropped > 0 && report != nil {
+			report.Error("log lines were dropped, because the log was not read fast enough", zap.Uint64("lines", dropped))
+		}
+		for i, l := range lines {
+			l.write()
+			lines[i] = line{}
+			q.mu.Lock()
+			q.size -= l.size
+			q.mu.Unlock()
+		}
+	}
+}

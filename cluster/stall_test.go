@@ -1,0 +1,109 @@
+package cluster_test
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"os"
+	"os/exec"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// A leader that applies nothing gives way, says so, and returns by itself.
+func TestStalledLeaderStepsAside(t *testing.T) {
+	t.Parallel()
+	c := monitored(t, 3, nil)
+	i := c.Leader(t.Context())
+	leader, other := c.Members[i], dial(t, c.Members[(i+1)%3])
+	unblock := leader.BlockApply()
+	defer unblock()
+	abandoned, err := other.Grant(t.Context(), 2)
+	if err != nil {
+		t.Fatal(err)
+	}
+	require.Eventually(t, time.Minute, 20*time.Millisecond, "another member leads", func() bool { return c.Leader(t.Context()) != i })
+	require.Eventually(t, time.Minute, 20*time.Millisecond, "the abandoned lease has expired", func() bool {
+		left, err := other.TimeToLive(t.Context(), abandoned.ID)
+		return err == nil && left.GrantedTTL == 0
+	})
+	if leader.StallErr() == nil {
+		t.Error("StallErr: got nil, want the reason")
+	}
+	wantLook(t, leader, "/readyz", http.StatusServiceUnavailable, "does not apply")
+	wantLook(t, leader, "/livez", http.StatusOK, "alive")
+	require.Eventually(t, time.Minute, 20*time.Millisecond, "/livez fails after a long stall", func() bool {
+		leader.BackdateStall()
+		code, _ := look(t, leader, "/livez")
+		return code == http.StatusServiceUnavailable
+	})
+
+	unblock()
+	require.Eventually(t, time.Minute, 20*time.Millisecond, "the member is back", func() bool { return leader.StallErr() == nil })
+	put(t, dial(t, leader), "k", "v")
+	wantLook(t, leader, "/livez", http.StatusOK, "alive")
+}
+
+// blockingLogger returns a logger whose writes block once blocks is set, until the test ends.
+func blockingLogger(t *testing.T) (log *zap.Logger, blocks *atomic.Bool) {
+	core, _ := observer.New(zap.DebugLevel)
+	blocks = new(atomic.Bool)
+	return zap.New(core, zap.Hooks(func(zapcore.Entry) error {
+		if blocks.Load() {
+			<-t.Context().Done()
+		}
+		return nil
+	})), blocks
+}
+
+// A member starts, serves and stops although its program's logger blocks.
+func TestLoggerBlocks(t *testing.T) {
+	t.Parallel()
+	log, blocks := blockingLogger(t)
+	blocks.Store(true)
+	c := monitored(t, 1, func(cfg *cluster.Config) { cfg.Logger = log })
+	m := c.Members[0]
+	m.EtcdLog().Warn(strings.Repeat("x", 5<<20))
+	put(t, dial(t, m), "k", "v") // at the level debug, the apply loop logs every entry
+	if got := metric(t, m, "fencelock_log_lines_dropped_total"); got == 0 {
+		t.Error("got no dropped lines, want the one that is too long")
+	}
+	c.Stop(0)
+}
+
+// When etcd gives up, the process ends although both its logger and its standard error block.
+func TestFailStopWhileTheLogBlocks(t *testing.T) {
+	t.Parallel()
+	const variable = "FENCELOCK_TEST_LAST_LEVEL"
+	if level, err := zapcore.ParseLevel(os.Getenv(variable)); err == nil && level > zap.ErrorLevel {
+		cfg := single(t)
+		log, blocks := blockingLogger(t)
+		cfg.Logger = log
+		m := start(t, cfg)
+		blocks.Store(true)
+		go m.EtcdLog().Log(level, strings.Repeat("more than a pipe holds ", 10_000))
+		<-t.Context().Done()
+	}
+	for level, want := range map[string]int{"fatal": 1, "panic": 2} {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		child := exec.CommandContext(ctx, os.Args[0], "-test.run=^"+t.Name()+"$")
+		child.Env = append(os.Environ(), variable+"="+level, "TMPDIR="+t.TempDir())
+		if _, err := child.StderrPipe(); err != nil { // never read
+			t.Fatal(err)
+		}
+		var exit *exec.ExitError
+		if err := child.Run(); !errors.As(err, &exit) || exit.ExitCode() != want {
+			t.Errorf("after a %s entry: got %v, want exit code %d", level, err, want)
+		}
+	}
+}
