@@ -54,8 +54,12 @@ type Config struct {
 	MaxConcurrentStreams uint32
 
 	ClientTLS TLS
-	PeerTLS   TLS
-	Tokens    Tokens // issued to users who log in
+	// PeerTLS needs a CAFile, and peers must always show a certificate. A peer can do
+	// everything, so that CA should sign members only. If it is also the clients' CA, or one
+	// has signed the other, only the common names "fencelock peer" and "fencelock member"
+	// are accepted as peers, and Start fails if the member's own is neither.
+	PeerTLS TLS
+	Tokens  Tokens // issued to users who log in
 	// PasswordCost is the cost of bcrypt, 4 to 31. A higher cost makes stolen passwords
 	// harder to guess, and logins more expensive. Default 10, as in etcd: about 60 ms.
 	PasswordCost int

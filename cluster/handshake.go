@@ -72,10 +72,12 @@ func (m *Member) agree(ctx context.Context, origin snapshot.Origin) (bootstrap.D
 	if err != nil {
 		return bootstrap.Decision{}, fmt.Errorf("data directory %s: %w", m.dir.path, err)
 	}
+	peerTLS := tlsInfo(m.cfg.PeerTLS)
+	peerTLS.AllowedCNs = m.peerNames
 	decision, err := bootstrap.Run(ctx, bootstrap.Config{
 		Self:      self,
 		Listen:    a.listenPeer,
-		TLS:       tlsInfo(m.cfg.PeerTLS),
+		TLS:       peerTLS,
 		ClusterID: func(d bootstrap.Decision) string { return clusterID(a.peers, d) },
 		Record:    m.dir.recordDecision,
 		Log:       m.log,

@@ -26,6 +26,7 @@ func (m *Member) launch() error {
 	if err != nil {
 		return err
 	}
+	cfg.PeerTLSInfo.AllowedCNs = m.peerNames
 	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(m.fatal.guard(bounded(m.log.Named("etcd"))))
 	cfg.GRPCAdditionalServerOptions = slices.Concat(
 		cfg.GRPCAdditionalServerOptions,

@@ -28,6 +28,8 @@ type Member struct {
 	etcd   *embed.Etcd
 	log    *zap.Logger
 
+	peerNames []string // see Config.peerNames
+
 	space   keys.Space
 	counter *monitor.Counter
 	expiry  *monitor.Expiry // of the certificates

@@ -70,6 +70,7 @@ func startIn(ctx context.Context, cfg Config, dir *dataDir) (*Member, error) {
 	m.gate.open()
 	m.serve()
 	m.warnTwo()
+	m.warnOpenPeerPort()
 	go m.watch() // waited for by end
 	return m, nil
 }
@@ -127,6 +128,9 @@ func newMember(cfg Config, dir *dataDir) (*Member, error) {
 		errs:    make(chan error, 1),
 		closing: make(chan struct{}),
 		watched: make(chan struct{}),
+	}
+	if m.peerNames, err = cfg.peerNames(); err != nil {
+		return nil, fmt.Errorf("peer TLS: %w", err)
 	}
 	m.counter = monitor.NewCounter(m.census)
 	m.expiry = monitor.NewExpiry(append(cfg.ClientTLS.files("client", false), cfg.PeerTLS.files("peer", true)...), m.log)

@@ -38,6 +38,9 @@ func (c Config) checkFiles() error {
 		if err := c.checkPeerHosts(); err != nil {
 			return fmt.Errorf("peer TLS: %w", err)
 		}
+		if _, err := c.peerNames(); err != nil {
+			return fmt.Errorf("peer TLS: %w", err)
+		}
 	}
 	return nil
 }
@@ -70,7 +73,7 @@ func (c Config) checkPeerHosts() error {
 // server and as a client.
 func (t TLS) checkPeer() error {
 	cfg, err := t.serverConfig()
-	if err != nil || t.CAFile == "" {
+	if err != nil {
 		return err
 	}
 	chain := cfg.Certificates[0]
@@ -184,10 +187,10 @@ func socketPath(dataDir string) (string, error) {
 	return path, nil
 }
 
-// tlsInfo returns the settings in etcd's format. Any certificate signed by the CA belongs
-// to a member. etcd would also look up the names in a peer's certificate and compare
-// addresses, which fails behind NAT, on hosts with several addresses, and for containers
-// whose names are not published yet.
+// tlsInfo returns the settings in etcd's format. [Config.peerNames] says which
+// certificates belong to members. etcd would also look up the names in a peer's
+// certificate and compare addresses, which fails behind NAT, on hosts with several
+// addresses, and for containers whose names are not published yet.
 func tlsInfo(t TLS) transport.TLSInfo {
 	return transport.TLSInfo{
 		CertFile:            t.CertFile,
@@ -207,6 +210,8 @@ func (t TLS) check(side string) error {
 		return fmt.Errorf("%s TLS: client certificates need a certificate, a key and a CA", side)
 	case t.CAFile != "" && !t.enabled():
 		return fmt.Errorf("%s TLS: a CA without a certificate has no effect", side)
+	case side == "peer" && t.enabled() && t.CAFile == "":
+		return errors.New("peer TLS: without a CA, anyone would be accepted as a member; give the CA that signed the members' certificates")
 	}
 	return nil
 }

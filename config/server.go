@@ -116,6 +116,8 @@ func (t ServerTLS) check(side string) error {
 		return fmt.Errorf("--%s-cacert without --%s-cert has no effect", side, side)
 	case t.CertAuth && t.CACert == "":
 		return fmt.Errorf("--%s-cert-auth needs --%s-cacert, to verify certificates with", side, side)
+	case side == "peer" && t.Cert != "" && t.CACert == "":
+		return errors.New("--peer-cert needs --peer-cacert: without it, anyone would be accepted as a member")
 	}
 	return nil
 }

@@ -1,13 +1,21 @@
 # Three members on one host, for a try or a small installation: a host that fails
-# takes all of them along. No TLS: keep the network to yourself, or see the
-# operations guide.
+# takes all of them along. Members use TLS among themselves, clients do not: keep
+# the network to yourself, or see the operations guide.
 #
 #   docker compose up --detach --wait
 #   fencelock status --endpoints 127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379
 
-x-member: &member
+x-container: &container
   image: ${FENCELOCK_IMAGE:-fencelock}
   build: ..
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+
+x-member: &member
+  <<: *container
+  depends_on:
+    certs: {condition: service_completed_successfully}
   # The same on every member: each finds its own address in the list. It listens on
   # all interfaces, since its address changes when it leaves the network and comes back.
   command:
@@ -15,12 +23,13 @@ x-member: &member
     - --peers=m1:2380,m2:2380,m3:2380
     - --listen-peer=0.0.0.0:2380
     - --listen-client=0.0.0.0:2379
+    - --peer-cert=/tls/m1-peer.pem
+    - --peer-key=/tls/m1-peer.key
+    - --peer-cacert=/tls/peer-ca.pem
+    - --peer-cert-auth
   restart: unless-stopped
   # Time to hand leadership over.
   stop_grace_period: 30s
-  read_only: true
-  cap_drop: [ALL]
-  security_opt: ["no-new-privileges:true"]
   # Ready, while the image's own check is alive: "up --wait" waits for it, and Compose
   # restarts nothing for it.
   healthcheck:
@@ -33,20 +42,29 @@ x-member: &member
     options: {max-size: 10m, max-file: "3"}
 
 services:
+  # Creates one peer certificate for all members, unless it exists. Without it, anyone on
+  # the network could pose as a member, even with users enabled.
+  certs:
+    <<: *container
+    command: [cert, create, --dir=/data, "--peers=m1:2380", --also=m2, --also=m3, --days=3650]
+    network_mode: none
+    healthcheck: {disable: true}
+    volumes: ["certs:/data"]
   m1:
     <<: *member
-    volumes: ["m1:/data"]
+    volumes: ["m1:/data", "certs:/tls:ro"]
     ports: ["127.0.0.1:${M1_PORT:-2379}:2379"]
   m2:
     <<: *member
-    volumes: ["m2:/data"]
+    volumes: ["m2:/data", "certs:/tls:ro"]
     ports: ["127.0.0.1:${M2_PORT:-22379}:2379"]
   m3:
     <<: *member
-    volumes: ["m3:/data"]
+    volumes: ["m3:/data", "certs:/tls:ro"]
     ports: ["127.0.0.1:${M3_PORT:-32379}:2379"]
 
 volumes:
+  certs:
   m1:
   m2:
   m3:

@@ -1,15 +1,20 @@
-// Package certs creates the certificates of a cluster in one directory: a CA, one
-// certificate for each member and each client, and the key with which members sign login
-// tokens.
+// Package certs creates the certificates of a cluster in one directory: a CA for each
+// of its two ports, certificates for members and clients, and the key with which members
+// sign login tokens.
 //
-//	ca.pem      ca.key      the CA; created once, and never replaced
-//	HOST.pem    HOST.key    of a member, as server and client, by its address
-//	NAME.pem    NAME.key    of a client, whose common name is its user name
-//	jwt.pub     jwt.key     the key pair for login tokens
+//	ca.pem         ca.key         the CA of the client port
+//	HOST.pem       HOST.key       of a member at the client port, by its address
+//	NAME.pem       NAME.key       of a client, whose common name is its user name
+//	peer-ca.pem    peer-ca.key    the CA of the peer port, which signs members only
+//	HOST-peer.pem  HOST-peer.key  of a member at the peer port
+//	jwt.pub        jwt.key        the key pair for login tokens
 //
-// Keys have mode 0600. No member needs ca.key: store it elsewhere. Existing files are
-// overwritten only if [Config] says so. Files are written under a temporary name and
-// renamed, so a member that reloads them sees either the old file or the new one.
+// There are two CAs because whoever is accepted at the peer port can do everything. They
+// are created once, and never replaced. No member needs their keys: store those elsewhere.
+//
+// Keys have mode 0600. Existing files are overwritten only if [Config] says so. Files are
+// written under a temporary name and renamed, so a member that reloads them sees either
+// the old file or the new one.
 package certs
 
 import (
@@ -24,6 +29,13 @@ import (
 	"time"
 )
 
+// These are the common names of the members' certificates. No client can have them,
+// because they contain a space.
+const (
+	MemberName = "fencelock member" // at the client port
+	PeerName   = "fencelock peer"   // at the peer port
+)
+
 // Config says which certificates to create.
 type Config struct {
 	Dir     string   // created with mode 0700 if missing
@@ -32,13 +44,13 @@ type Config struct {
 	Clients []string // common names
 	JWT     bool     // also create the key pair for login tokens
 	Days    int      // validity of certificates; 1 to 3650; default 365
-	Renew   bool     // replace certificates signed by this CA
-	Force   bool     // replace any file except the CA's
+	Renew   bool     // replace certificates signed by these CAs
+	Force   bool     // replace any file except those of the CAs
 }
 
 // Made is one certificate or key pair in the directory.
 type Made struct {
-	Kind    string    // "ca", "member", "client" or "jwt"
+	Kind    string    // "ca", "member", "client", "peer-ca", "peer" or "jwt"
 	Name    string    // the member's host or the client's common name
 	Cert    string    // path of the certificate, or of the public key for "jwt"
 	Key     string    // path of the private key
@@ -55,20 +67,37 @@ func Create(cfg Config) ([]Made, error) {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create directory: %w", err)
 	}
-	authority, ca, err := cfg.authority()
+	all, err := cfg.issueAll("ca", "fencelock CA", cfg.clientPortTemplates())
 	if err != nil {
-		return nil, err
+		return all, err
 	}
-	all := []Made{ca}
-	for _, template := range cfg.templates() {
-		made, err := cfg.issue(authority, template)
+	if len(cfg.Hosts) > 0 {
+		peers, err := cfg.issueAll("peer-ca", "fencelock peer CA", cfg.peerPortTemplates())
+		all = append(all, peers...)
+		if err != nil {
+			return all, err
+		}
+	}
+	if cfg.JWT {
+		made, err := cfg.jwt()
 		if err != nil {
 			return all, err
 		}
 		all = append(all, made)
 	}
-	if cfg.JWT {
-		made, err := cfg.jwt()
+	return all, nil
+}
+
+// issueAll returns the CA of this kind, followed by a certificate from it for each
+// template.
+func (cfg Config) issueAll(kind, commonName string, templates []template) ([]Made, error) {
+	authority, ca, err := cfg.authority(kind, commonName)
+	if err != nil {
+		return nil, err
+	}
+	all := []Made{ca}
+	for _, template := range templates {
+		made, err := cfg.issue(authority, template)
 		if err != nil {
 			return all, err
 		}
@@ -88,9 +117,12 @@ func (cfg Config) Check() error {
 	case cfg.Renew && cfg.Force:
 		return errors.New("renew and force: give only one; force replaces what renew would, and more")
 	}
-	taken := map[string]string{"ca": "the CA", "jwt": "the key for logins"}
+	taken := map[string]string{"ca": "the CA", "peer-ca": "the peers' CA", "jwt": "the key for logins"}
 	for _, host := range cfg.Hosts {
 		if err := reserve(taken, fileName(host), "member "+host); err != nil {
+			return err
+		}
+		if err := reserve(taken, fileName(host)+"-peer", "member "+host); err != nil {
 			return err
 		}
 	}
@@ -145,13 +177,21 @@ type template struct {
 	cert             x509.Certificate
 }
 
-func (cfg Config) templates() []template {
+func (cfg Config) clientPortTemplates() []template {
 	var list []template
 	for _, host := range cfg.Hosts {
-		list = append(list, template{"member", host, fileName(host), memberTemplate(append([]string{host}, cfg.Also...))})
+		list = append(list, template{"member", host, fileName(host), cfg.memberTemplate(MemberName, host)})
 	}
 	for _, name := range cfg.Clients {
 		list = append(list, template{"client", name, name, clientTemplate(name)})
+	}
+	return list
+}
+
+func (cfg Config) peerPortTemplates() []template {
+	var list []template
+	for _, host := range cfg.Hosts {
+		list = append(list, template{"peer", host, fileName(host) + "-peer", cfg.memberTemplate(PeerName, host)})
 	}
 	return list
 }
@@ -161,10 +201,10 @@ func (cfg Config) path(name string) string { return filepath.Join(cfg.Dir, name)
 // memberTemplate returns a certificate for the member's addresses and, for commands on
 // the same host, for loopback. It is also a client certificate, because members connect
 // to each other.
-func memberTemplate(hosts []string) x509.Certificate {
-	cert := clientTemplate("fencelock member")
+func (cfg Config) memberTemplate(commonName, own string) x509.Certificate {
+	cert := clientTemplate(commonName)
 	cert.ExtKeyUsage = append(cert.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
-	for _, host := range append([]string{"localhost", "127.0.0.1", "::1"}, hosts...) {
+	for _, host := range append([]string{"localhost", "127.0.0.1", "::1", own}, cfg.Also...) {
 		if ip := net.ParseIP(host); ip != nil {
 			cert.IPAddresses = append(cert.IPAddresses, ip)
 		} else {

@@ -95,8 +95,8 @@ func TestWhatIsThereStays(t *testing.T) {
 	cfg.Renew, cfg.Force = false, true
 	create(t, cfg)
 	forced := contents(t, cfg.Dir)
-	if !equal(first, forced, "ca") || forced["jwt.key"] == first["jwt.key"] || forced["a.pem"] == renewed["a.pem"] {
-		t.Error("force: want everything new but the CA")
+	if !equal(first, forced, "ca") || !equal(first, forced, "peer-ca") || forced["jwt.key"] == first["jwt.key"] || forced["a.pem"] == renewed["a.pem"] {
+		t.Error("force: want everything new but the CAs")
 	}
 }
 
@@ -160,5 +160,22 @@ func TestRefusals(t *testing.T) {
 		if _, err := certs.Create(cfg); err == nil || !strings.Contains(err.Error(), test.want) {
 			t.Errorf("%s: got %v, want %q", name, err, test.want)
 		}
+	}
+}
+
+// A client never gets the files of a member or a CA, not even in a later run.
+func TestClientNamedLikeAnotherFile(t *testing.T) {
+	dir := t.TempDir()
+	create(t, certs.Config{Dir: dir, Hosts: []string{"a.example"}})
+	before := contents(t, dir)
+	for _, name := range []string{"a.example", "a.example-peer", "peer-ca", certs.MemberName, certs.PeerName} {
+		for _, renew := range []bool{false, true} {
+			if made, err := certs.Create(certs.Config{Dir: dir, Clients: []string{name}, Renew: renew}); err == nil {
+				t.Errorf("client %q, renew %v: got %+v, want an error", name, renew, made)
+			}
+		}
+	}
+	if !equal(before, contents(t, dir), "") {
+		t.Error("the files have changed")
 	}
 }

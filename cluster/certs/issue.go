@@ -25,7 +25,7 @@ const (
 	clockSkew = time.Hour
 )
 
-// authority is the CA that signs all certificates in a directory.
+// authority is a CA with its key.
 type authority struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
@@ -39,9 +39,9 @@ func clientTemplate(name string) x509.Certificate {
 	}
 }
 
-// authority reads the directory's CA, or creates one.
-func (cfg Config) authority() (authority, Made, error) {
-	made := Made{Kind: "ca", Cert: cfg.path("ca.pem"), Key: cfg.path("ca.key")}
+// authority reads the directory's CA of this kind, or creates it.
+func (cfg Config) authority(kind, commonName string) (authority, Made, error) {
+	made := Made{Kind: kind, Cert: cfg.path(kind + ".pem"), Key: cfg.path(kind + ".key")}
 	there, err := bothThere(made.Cert, made.Key)
 	if err != nil {
 		return authority{}, made, fmt.Errorf("CA: %w; put the missing one back, or choose another directory for a new CA", err)
@@ -50,7 +50,7 @@ func (cfg Config) authority() (authority, Made, error) {
 	if there {
 		a, err = readAuthority(made.Cert, made.Key)
 	} else {
-		a, err = makeAuthority(made.Cert, made.Key)
+		a, err = makeAuthority(commonName, made.Cert, made.Key)
 	}
 	if err != nil {
 		return authority{}, made, err
@@ -59,13 +59,13 @@ func (cfg Config) authority() (authority, Made, error) {
 	return a, made, nil
 }
 
-func makeAuthority(certPath, keyPath string) (authority, error) {
+func makeAuthority(commonName, certPath, keyPath string) (authority, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return authority{}, fmt.Errorf("generate CA key: %w", err)
 	}
 	cert := x509.Certificate{
-		Subject:               pkix.Name{CommonName: "fencelock CA"},
+		Subject:               pkix.Name{CommonName: commonName},
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 		IsCA:                  true,
 		BasicConstraintsValid: true,
@@ -127,6 +127,10 @@ func (cfg Config) issue(a authority, t template) (Made, error) {
 		old, err := a.existing(made)
 		if err != nil {
 			return made, err
+		}
+		if old != nil && old.Subject.CommonName != t.cert.Subject.CommonName { // a client named like a host would get the member's key
+			return made, fmt.Errorf("%s belongs to %q, not to the %s %s; choose another name, or pass --force to replace it",
+				made.Cert, old.Subject.CommonName, t.kind, t.name)
 		}
 		if old != nil && !cfg.Renew {
 			made.Kept, made.Expires = true, old.NotAfter

@@ -1,6 +1,7 @@
 # Three members in the namespace that it is applied to, and what guards them.
 # Before it: the image under a name that the nodes can pull (below: fencelock:1), and
-# the Secret fencelock-tls with ca.crt, tls.crt and tls.key, see docs/kubernetes.md.
+# the Secrets fencelock-tls, fencelock-peer-tls and fencelock-root-tls, each with ca.crt,
+# tls.crt and tls.key, see docs/kubernetes.md.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -67,14 +68,15 @@ spec:
             - {name: FENCELOCK_SERVER_CLIENT_KEY, value: /tls/tls.key}
             - {name: FENCELOCK_SERVER_CLIENT_CACERT, value: /tls/ca.crt}
             - {name: FENCELOCK_SERVER_CLIENT_CERT_AUTH, value: "true"}
-            - {name: FENCELOCK_SERVER_PEER_CERT, value: /tls/tls.crt}
-            - {name: FENCELOCK_SERVER_PEER_KEY, value: /tls/tls.key}
-            - {name: FENCELOCK_SERVER_PEER_CACERT, value: /tls/ca.crt}
+            # A peer can do everything, so the peers' CA signs no clients.
+            - {name: FENCELOCK_SERVER_PEER_CERT, value: /peer-tls/tls.crt}
+            - {name: FENCELOCK_SERVER_PEER_KEY, value: /peer-tls/tls.key}
+            - {name: FENCELOCK_SERVER_PEER_CACERT, value: /peer-tls/ca.crt}
             - {name: FENCELOCK_SERVER_PEER_CERT_AUTH, value: "true"}
             # For commands that are run in the pod, and for --join.
-            - {name: FENCELOCK_CLIENT_CERT, value: /tls/tls.crt}
-            - {name: FENCELOCK_CLIENT_KEY, value: /tls/tls.key}
-            - {name: FENCELOCK_CLIENT_CACERT, value: /tls/ca.crt}
+            - {name: FENCELOCK_CLIENT_CERT, value: /root-tls/tls.crt}
+            - {name: FENCELOCK_CLIENT_KEY, value: /root-tls/tls.key}
+            - {name: FENCELOCK_CLIENT_CACERT, value: /root-tls/ca.crt}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
@@ -102,12 +104,16 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tls, mountPath: /tls, readOnly: true}
+            - {name: peer-tls, mountPath: /peer-tls, readOnly: true}
+            - {name: root-tls, mountPath: /root-tls, readOnly: true}
       volumes:
+        # Readable for the group, which fsGroup makes the member's.
         - name: tls
-          secret:
-            secretName: fencelock-tls
-            # Readable for the group, which fsGroup makes the member's.
-            defaultMode: 0440
+          secret: {secretName: fencelock-tls, defaultMode: 0440}
+        - name: peer-tls
+          secret: {secretName: fencelock-peer-tls, defaultMode: 0440}
+        - name: root-tls
+          secret: {secretName: fencelock-root-tls, defaultMode: 0440}
   # A member's disk outlives it: one that comes back empty is refused.
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   volumeClaimTemplates:

@@ -72,6 +72,13 @@ func configured(t *testing.T, env []string) cluster.Config {
 	return member
 }
 
+func wantOwnPeerCA(t *testing.T, member cluster.Config) {
+	t.Helper()
+	if ca := member.PeerTLS.CAFile; ca == "" || ca == member.ClientTLS.CAFile {
+		t.Errorf("the peers' CA is %q, and the clients' %q; want the peers to have their own", ca, member.ClientTLS.CAFile)
+	}
+}
+
 // Every pod finds itself in the list, without a look-up, and listens where its
 // probes and services expect it.
 func TestKubernetesMembers(t *testing.T) {
@@ -98,6 +105,7 @@ func TestKubernetesMembers(t *testing.T) {
 		if got != want {
 			t.Errorf("pod %d: got %s, want %s", i, got, want)
 		}
+		wantOwnPeerCA(t, member)
 	}
 	if got := fmt.Sprint(c.Ports, c.LivenessProbe, c.ReadinessProbe); got != "[{client 2379} {peer 2380} {metrics 2381}] {{/livez metrics}} {{/readyz metrics}}" {
 		t.Errorf("ports and probes: %s", got)
@@ -171,6 +179,7 @@ func TestSystemdSettings(t *testing.T) {
 	if len(member.InitialCluster) != 3 || member.Name != "b.example" {
 		t.Errorf("got member %q of %v, want b.example of three", member.Name, member.InitialCluster)
 	}
+	wantOwnPeerCA(t, member)
 	if known := strings.Count(strings.Join(env, "\n"), "FENCELOCK_SERVER_"); known != len(env) {
 		t.Errorf("%d settings of %d are a server's", known, len(env))
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 // TestPods runs the StatefulSet's containers as a kubelet would: with its exact
-// arguments and environment, the headless service's names, and one shared certificate.
+// arguments and environment, the headless service's names, and the shared certificates.
 func TestPods(t *testing.T) {
 	engine(t)
 	p := startPods(t, image(t))
@@ -58,7 +58,7 @@ func (p *pods) backUp(t *testing.T) {
 	backup, c := t.TempDir(), job.Spec.JobTemplate.Spec.Template.Spec.Containers[0]
 	require.NoError(t, os.Chmod(backup, 0o777)) // only Kubernetes has fsGroup
 	args := []string{"docker", "run", "--rm", "--network=" + p.network, "--read-only", "--cap-drop=ALL",
-		"--volume=" + p.secret + ":/tls:ro", "--volume=" + backup + ":/backup"}
+		p.mount("root-tls"), "--volume=" + backup + ":/backup"}
 	for _, entry := range c.environment("") {
 		args = append(args, "--env="+entry)
 	}
@@ -114,6 +114,11 @@ func startPods(t *testing.T, image string) *pods {
 
 func (p *pods) volume(i int) string { return fmt.Sprintf("%s-%d", p.network, i) }
 
+// mount returns the argument that mounts a Secret.
+func (p *pods) mount(name string) string {
+	return "--volume=" + filepath.Join(p.secret, name) + ":/" + name + ":ro"
+}
+
 func (p *pods) end(t *testing.T, i int) {
 	t.Helper()
 	mustRun(t, "docker", "stop", "--time=30", p.ids[i])
@@ -123,7 +128,7 @@ func (p *pods) end(t *testing.T, i int) {
 func (p *pods) start(t *testing.T, i int) {
 	t.Helper()
 	args := []string{"docker", "run", "--detach", "--network=" + p.network, "--network-alias=" + p.set.host(i), "--read-only", "--cap-drop=ALL",
-		"--volume=" + p.secret + ":/tls:ro", "--volume=" + p.volume(i) + ":/data"}
+		p.mount("tls"), p.mount("peer-tls"), p.mount("root-tls"), "--volume=" + p.volume(i) + ":/data"}
 	c := p.set.Spec.Template.Spec.Containers[0]
 	for _, entry := range c.environment(fmt.Sprintf("%s-%d", p.set.Metadata.Name, i)) {
 		args = append(args, "--env="+entry)
@@ -139,7 +144,8 @@ func (p *pods) start(t *testing.T, i int) {
 	})
 }
 
-// secretFiles runs the operations guide's command and lays the files out like its Secret.
+// secretFiles runs the operations guide's command and lays the files out like its Secrets,
+// a directory for each.
 func secretFiles(t *testing.T, image string, set statefulSet) string {
 	t.Helper()
 	made, secret := t.TempDir(), t.TempDir()
@@ -149,10 +155,16 @@ func secretFiles(t *testing.T, image string, set statefulSet) string {
 		command = append(command, "--also="+set.host(i))
 	}
 	mustRun(t, command...)
-	for from, to := range map[string]string{"ca.pem": "ca.crt", set.host(0) + ".pem": "tls.crt", set.host(0) + ".key": "tls.key"} {
-		content := []byte(require.File(t, made, from))
-		require.NoError(t, os.WriteFile(filepath.Join(secret, to), content, 0o644)) // only Kubernetes has fsGroup
+	for name, files := range map[string]struct{ ca, own string }{
+		"tls":      {"ca", set.host(0)},
+		"peer-tls": {"peer-ca", set.host(0) + "-peer"},
+		"root-tls": {"ca", "root"},
+	} {
+		require.NoError(t, os.Mkdir(filepath.Join(secret, name), 0o755))
+		for from, to := range map[string]string{files.ca + ".pem": "ca.crt", files.own + ".pem": "tls.crt", files.own + ".key": "tls.key"} {
+			content := []byte(require.File(t, made, from))
+			require.NoError(t, os.WriteFile(filepath.Join(secret, name, to), content, 0o644)) // only Kubernetes has fsGroup
+		}
 	}
-	require.NoError(t, os.Chmod(secret, 0o755))
 	return secret
 }

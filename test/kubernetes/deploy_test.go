@@ -33,9 +33,10 @@ var foreign = map[string][]string{
 var contents = map[string][]string{
 	"fencelock.yaml": {"StatefulSet fencelock", "Service fencelock-peers", "Service fencelock",
 		"PodDisruptionBudget fencelock", "NetworkPolicy fencelock"},
-	"cert-manager/certificates.yaml": {"Issuer fencelock-selfsigned", "Certificate fencelock-ca", "Issuer fencelock", "Certificate fencelock-tls"},
-	"monitoring/podmonitor.yaml":     {"PodMonitor fencelock"},
-	"backup/backup.yaml":             {"CronJob fencelock-backup", "PersistentVolumeClaim fencelock-backup"},
+	"cert-manager/certificates.yaml": {"Issuer fencelock-selfsigned", "Certificate fencelock-ca", "Issuer fencelock", "Certificate fencelock-tls",
+		"Certificate fencelock-root-tls", "Certificate fencelock-peer-ca", "Issuer fencelock-peer", "Certificate fencelock-peer-tls"},
+	"monitoring/podmonitor.yaml": {"PodMonitor fencelock"},
+	"backup/backup.yaml":         {"CronJob fencelock-backup", "PersistentVolumeClaim fencelock-backup"},
 }
 
 // install registers a module's kinds with the API server.

@@ -67,6 +67,10 @@ func (f folder) member() cluster.TLS {
 	return cluster.TLS{CertFile: f.path("127.0.0.1.pem"), KeyFile: f.path("127.0.0.1.key"), CAFile: f.path("ca.pem"), ClientCertAuth: true}
 }
 
+func (f folder) peer() cluster.TLS {
+	return cluster.TLS{CertFile: f.path("127.0.0.1-peer.pem"), KeyFile: f.path("127.0.0.1-peer.key"), CAFile: f.path("peer-ca.pem")}
+}
+
 func (f folder) client(name string) client.TLSFiles {
 	return client.TLSFiles{CACert: f.path("ca.pem"), Cert: f.path(name + ".pem"), Key: f.path(name + ".key")}
 }
@@ -293,7 +297,7 @@ func withTLS(t *testing.T, members int, f folder) *clustertest.Cluster {
 	t.Helper()
 	return clustertest.StartConfig(t, clustertest.Config{
 		Members: members,
-		Edit:    func(_ int, cfg *cluster.Config) { cfg.ClientTLS, cfg.PeerTLS = f.member(), f.member() },
+		Edit:    func(_ int, cfg *cluster.Config) { cfg.ClientTLS, cfg.PeerTLS = f.member(), f.peer() },
 	})
 }
 
@@ -376,9 +380,9 @@ func TestPeerRotation(t *testing.T) {
 	f := newFolder(t, "clerk")
 	c := withTLS(t, 3, f)
 	own := connect(t, c, client.Config{TLSFiles: f.client("clerk")})
-	before := require.File(t, f.path("127.0.0.1.pem"))
+	before := require.File(t, f.peer().CertFile)
 	f.create(t, certs.Config{Hosts: []string{"127.0.0.1"}, Renew: true})
-	if require.File(t, f.path("127.0.0.1.pem")) == before {
+	if require.File(t, f.peer().CertFile) == before {
 		t.Fatal("the certificate was not renewed")
 	}
 	for i := range 3 {

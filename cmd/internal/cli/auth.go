@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
+	"net/url"
 	"strconv"
 	"strings"
 
@@ -13,6 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/members"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv/outcome"
@@ -385,6 +388,10 @@ func (a admin) enable(ctx context.Context) error {
 	if err := a.giveRole(ctx, rootName, rootName); err != nil {
 		return err
 	}
+	plain, err := a.plainPeers(ctx) // now: afterwards, this connection may have no user
+	if err != nil {
+		return err
+	}
 	err = a.change(ctx, "turn authentication on", func(ctx context.Context) error {
 		_, err := a.etcd.AuthEnable(ctx)
 		return err
@@ -392,7 +399,33 @@ func (a admin) enable(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if len(plain) > 0 {
+		a.note("warning: the peer port has no TLS at " + strings.Join(plain, ", ") + ": anyone who can reach it can become root; " +
+			`let only members reach it, or use the peer certificates of "fencelock cert create"`)
+	}
 	return a.say("authentication is on\n")
+}
+
+// plainPeers returns the members' peer URLs that have no TLS and are not on loopback.
+func (a admin) plainPeers(ctx context.Context) ([]string, error) {
+	var list members.List
+	err := a.look(ctx, "list the members", func(ctx context.Context) (err error) {
+		list, err = members.Read(ctx, a.etcd)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	var plain []string
+	for _, m := range list.Members {
+		for _, peer := range m.Peers {
+			u, err := url.Parse(peer)
+			if err == nil && u.Scheme == "http" && u.Hostname() != "localhost" && !net.ParseIP(u.Hostname()).IsLoopback() {
+				plain = append(plain, peer)
+			}
+		}
+	}
+	return plain, nil
 }
 
 func newAuthDisableCommand(a *app) *cobra.Command {

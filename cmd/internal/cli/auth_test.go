@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 )
 
@@ -50,6 +51,18 @@ func TestAuthGrant(t *testing.T) {
 	}
 	root.run("auth", "role", "revoke", "clerk.locks", "--prefix", "orders/").want(t, codeOK)
 	clerk.run("locks", "orders/").want(t, codeFailure, "permission denied")
+}
+
+func TestAuthEnableWarnsOfPlainPeers(t *testing.T) {
+	for host, want := range map[string]bool{"a.example": true, "127.0.0.1": false} {
+		c := at(clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) {
+			cfg.InitialCluster[cfg.Name] = []string{host + ":2380"}
+		}}).Endpoints()...)
+		c.run("auth", "user", "add", "root", "--no-password").want(t, codeOK)
+		if r := c.run("auth", "enable"); r.code != codeOK || strings.Contains(r.stderr, "can become root") != want {
+			t.Errorf("peer at %s: got code %d, %q; want success, and a warning: %v", host, r.code, r.stderr, want)
+		}
+	}
 }
 
 func TestAuthUsersAndRoles(t *testing.T) {

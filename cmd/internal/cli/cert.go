@@ -25,7 +25,7 @@ func newCertCommand(a *app) *cobra.Command {
 
 // certFile is a certificate or key pair in the output.
 type certFile struct {
-	Kind    string    `json:"kind"` // "ca", "member", "client" or "jwt"
+	Kind    string    `json:"kind"` // "ca", "member", "client", "peer-ca", "peer" or "jwt"
 	Name    string    `json:"name"`
 	Cert    string    `json:"cert"` // path; for "jwt", of the public key
 	Key     string    `json:"key"`
@@ -44,14 +44,15 @@ func newCertCreateCommand(a *app) *cobra.Command {
 	var made certs.Config
 	cmd := &cobra.Command{
 		Use:   "create",
-		Short: "Create a CA, and certificates signed by it",
-		Long: `Create a CA, and certificates signed by it: one for each member in --peers, valid for
-its address there and for localhost, and one for each --client, whose common name is
-the user's name. The command prints how to use them.
+		Short: "Create CAs, and certificates signed by them",
+		Long: `Create a CA for the client port, and certificates signed by it: one for each member in
+--peers, valid for its address there and for localhost, and one for each --client, whose
+common name is the user's name. For the peer port, each member gets a second certificate
+from a CA that signs no clients. The command prints how to use them.
 
 Existing files are kept. Run it with --renew before the certificates expire: members
 and clients use the new files for new connections, without a restart. Only this command
-needs ca.key; keep it off the members.`,
+needs ca.key and peer-ca.key; keep them off the members.`,
 		Example: `  fencelock cert create --peers a.example:2380,b.example:2380,c.example:2380 --client root --client billing
   fencelock cert create --peers a.example:2380,b.example:2380,c.example:2380 --renew`,
 		Args: arguments(0, 0, "no arguments"),
@@ -83,16 +84,24 @@ needs ca.key; keep it off the members.`,
 	cmd.Flags().StringSliceVar(&made.Clients, "client", nil, "name of a client's user; may be given more than once")
 	cmd.Flags().StringSliceVar(&made.Also, "also", nil, "additional host name or address of the members")
 	cmd.Flags().BoolVar(&made.JWT, "jwt", false, "create a key pair that members sign logins with")
-	cmd.Flags().BoolVar(&made.Renew, "renew", false, "replace certificates that this CA has signed")
-	cmd.Flags().BoolVar(&made.Force, "force", false, "replace all files but the CA's")
+	cmd.Flags().BoolVar(&made.Renew, "renew", false, "replace certificates that these CAs have signed")
+	cmd.Flags().BoolVar(&made.Force, "force", false, "replace all files but those of the CAs")
 	return cmd
 }
 
 func describeCerts(files []certs.Made, peers []string) certFiles {
 	out := certFiles{Files: []certFile{}, Servers: []string{}}
-	ca, jwt := files[0].Cert, ""
+	var ca, peerCA, jwt string
+	asPeer := map[string]certs.Made{} // by host
 	for _, f := range files {
-		if f.Kind == "jwt" {
+		switch f.Kind {
+		case "ca":
+			ca = f.Cert
+		case "peer-ca":
+			peerCA = f.Cert
+		case "peer":
+			asPeer[f.Name] = f
+		case "jwt":
 			jwt = " --auth-jwt-key " + shellWord(f.Key)
 		}
 	}
@@ -100,19 +109,13 @@ func describeCerts(files []certs.Made, peers []string) certFiles {
 		out.Files = append(out.Files, certFile(f))
 		switch {
 		case f.Kind == "member":
-			out.Servers = append(out.Servers, serverCommand(f, ca, peers)+jwt)
+			command := "fencelock server --peers " + shellWord(strings.Join(peers, ","))
+			out.Servers = append(out.Servers, command+sideFlags("client", f, ca)+sideFlags("peer", asPeer[f.Name], peerCA)+jwt)
 		case f.Kind == "client" && out.Client == "":
 			out.Client = fmt.Sprintf("fencelock status --cacert %s --cert %s --key %s", shellWord(ca), shellWord(f.Cert), shellWord(f.Key))
 		}
 	}
 	return out
-}
-
-// serverCommand returns the command that starts a member. If there is a CA, both clients
-// and peers must have certificates.
-func serverCommand(f certs.Made, ca string, peers []string) string {
-	command := "fencelock server --peers " + shellWord(strings.Join(peers, ","))
-	return command + sideFlags("client", f, ca) + sideFlags("peer", f, ca)
 }
 
 // sideFlags returns a member's TLS flags for "client" or "peer". Without a CA, that side
@@ -137,7 +140,7 @@ func shellWord(s string) string {
 
 func (c certFiles) table(w io.Writer) {
 	row(w, "KIND", "NAME", "CERTIFICATE", "KEY", "EXPIRES", "")
-	shared := "ca.pem"
+	shared := "ca.pem, peer-ca.pem"
 	for _, f := range c.Files {
 		expires, note := "-", "new"
 		if !f.Expires.IsZero() {
@@ -152,7 +155,8 @@ func (c certFiles) table(w io.Writer) {
 		row(w, f.Kind, visibleOr(f.Name, "-"), f.Cert, f.Key, expires, note)
 	}
 	if len(c.Servers) > 0 {
-		fmt.Fprintf(w, "\nCopy %s and each member's certificate and key to its host, and start it there:\n\n%s\n", shared, strings.Join(c.Servers, "\n"))
+		fmt.Fprintf(w, "\nCopy %s and each member's two certificates and keys to its host, and start it there:\n\n%s\n",
+			shared, strings.Join(c.Servers, "\n"))
 	}
 	if c.Client != "" {
 		fmt.Fprintf(w, "\nA client needs ca.pem and its own certificate and key:\n\n%s\n", c.Client)

@@ -22,22 +22,28 @@ func TestCertCreate(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "new")
 	peers := "a.example:2380,b.example:2380,[::1]:2380"
 	files := createCerts(t, "--dir", dir, "--peers", peers, "--client", "root,billing", "--jwt")
-	if len(files.Files) != 7 || len(files.Servers) != 3 {
-		t.Fatalf("made %+v, want a CA, three members, two clients, a key pair", files)
+	if len(files.Files) != 11 || len(files.Servers) != 3 {
+		t.Fatalf("made %+v, want two CAs, two certificates for each of three members, two clients, a key pair", files)
 	}
 	for _, f := range files.Files {
 		if info, err := os.Stat(f.Key); err != nil || info.Mode().Perm() != 0o600 {
 			t.Errorf("key %s: %v, %v; want mode 0600", f.Key, info, err)
 		}
 	}
-	if got := files.Servers[0]; !strings.Contains(got, "--peers 'a.example:2380,b.example:2380,[::1]:2380'") && !strings.Contains(got, "--peer-cert-auth") {
-		t.Errorf("command %q", got)
+	for _, want := range []string{
+		"--peers 'a.example:2380,b.example:2380,[::1]:2380'",
+		"--peer-cert " + filepath.Join(dir, "b.example-peer.pem"),
+		"--peer-cacert " + filepath.Join(dir, "peer-ca.pem"),
+	} {
+		if got := files.Servers[1]; !strings.Contains(got, want) {
+			t.Errorf("command %q, want %q in it", got, want)
+		}
 	}
 	again := createCerts(t, "--dir", dir, "--peers", peers, "--client", "later")
 	if again.Files[1].Kept != true || again.Files[4].Kept {
 		t.Errorf("made again: %+v, want the members kept, and the client made", again.Files)
 	}
-	for flag, want := range map[string]string{"--jwt": "Copy ca.pem, jwt.key and", "--jwt=false": "Copy ca.pem and"} {
+	for flag, want := range map[string]string{"--jwt": "Copy ca.pem, peer-ca.pem, jwt.key and", "--jwt=false": "Copy ca.pem, peer-ca.pem and"} {
 		if out := (caller{}).run("cert", "create", "--dir", dir, "--peers", peers, flag).want(t, codeOK).stdout; !strings.Contains(out, want) {
 			t.Errorf("%s: printed %q, want %q in it", flag, out, want)
 		}

@@ -118,7 +118,8 @@ func secureFlags(c config.Client, m members.Member) string {
 	if err != nil {
 		return flags
 	}
-	file := filepath.Join(filepath.Dir(c.CACert), strings.ReplaceAll(peer.Hostname(), ":", "-"))
+	dir := filepath.Dir(c.CACert)
+	file := filepath.Join(dir, strings.ReplaceAll(peer.Hostname(), ":", "-"))
 	own := certs.Made{Cert: file + ".pem", Key: file + ".key"}
 	if c.CACert != "" {
 		asked := c.CACert
@@ -128,9 +129,10 @@ func secureFlags(c config.Client, m members.Member) string {
 		flags += sideFlags("client", own, asked)
 	}
 	if peer.Scheme == "https" {
-		flags += sideFlags("peer", own, cmp.Or(c.CACert, "ca.pem"))
+		asPeer := certs.Made{Cert: file + "-peer.pem", Key: file + "-peer.key"}
+		flags += sideFlags("peer", asPeer, filepath.Join(dir, "peer-ca.pem"))
 	}
-	jwt := filepath.Join(filepath.Dir(c.CACert), "jwt.key") // members do not report whether they use one
+	jwt := filepath.Join(dir, "jwt.key") // members do not report whether they use one
 	if _, err := os.Stat(jwt); err == nil && c.CACert != "" {
 		flags += " --auth-jwt-key " + shellWord(jwt)
 	}

@@ -31,21 +31,21 @@ spec:
               env:
                 - name: FENCELOCK_CLIENT_ENDPOINTS
                   value: fencelock-0.fencelock-peers:2379,fencelock-1.fencelock-peers:2379,fencelock-2.fencelock-peers:2379
-                - {name: FENCELOCK_CLIENT_CERT, value: /tls/tls.crt}
-                - {name: FENCELOCK_CLIENT_KEY, value: /tls/tls.key}
-                - {name: FENCELOCK_CLIENT_CACERT, value: /tls/ca.crt}
+                - {name: FENCELOCK_CLIENT_CERT, value: /root-tls/tls.crt}
+                - {name: FENCELOCK_CLIENT_KEY, value: /root-tls/tls.key}
+                - {name: FENCELOCK_CLIENT_CACERT, value: /root-tls/ca.crt}
               securityContext:
                 allowPrivilegeEscalation: false
                 readOnlyRootFilesystem: true
                 capabilities: {drop: [ALL]}
               volumeMounts:
                 - {name: backup, mountPath: /backup}
-                - {name: tls, mountPath: /tls, readOnly: true}
+                - {name: root-tls, mountPath: /root-tls, readOnly: true}
           volumes:
             - name: backup
               persistentVolumeClaim: {claimName: fencelock-backup}
-            - name: tls
-              secret: {secretName: fencelock-tls, defaultMode: 0440}
+            - name: root-tls
+              secret: {secretName: fencelock-root-tls, defaultMode: 0440}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim

@@ -1,0 +1,232 @@
+package security
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"net"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/certs"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// sign writes file.pem and file.key as a careless CA would: valid for a member's host, as
+// server and as client. If the file's name ends with "ca", it is a CA. An issuer of "" signs
+// it with its own key.
+func (f folder) sign(t *testing.T, issuer, file, commonName string) {
+	t.Helper()
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	must(t, "generate key", err)
+	template := &x509.Certificate{
+		Subject:               pkix.Name{CommonName: commonName},
+		NotBefore:             time.Now().Add(-time.Hour),
+		NotAfter:              time.Now().Add(time.Hour),
+		DNSNames:              []string{"localhost"},
+		IPAddresses:           []net.IP{net.IPv4(127, 0, 0, 1)},
+		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+		IsCA:                  strings.HasSuffix(file, "ca"),
+		BasicConstraintsValid: true,
+	}
+	parent := tls.Certificate{Leaf: template, PrivateKey: key}
+	if issuer != "" {
+		parent = f.pair(t, issuer)
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, parent.Leaf, &key.PublicKey, parent.PrivateKey)
+	must(t, "sign", err)
+	chain := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
+	if issuer != "" && !template.IsCA {
+		chain = append(chain, require.File(t, f.path(issuer+".pem"))...)
+	}
+	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
+	must(t, "encode key", err)
+	write(t, f.path(file+".pem"), string(chain))
+	write(t, f.path(file+".key"), string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})))
+}
+
+func (f folder) pair(t *testing.T, file string) tls.Certificate {
+	t.Helper()
+	pair, err := tls.LoadX509KeyPair(f.path(file+".pem"), f.path(file+".key"))
+	must(t, "load "+file, err)
+	return pair
+}
+
+func (f folder) side(file, ca string) cluster.TLS {
+	return cluster.TLS{CertFile: f.path(file + ".pem"), KeyFile: f.path(file + ".key"), CAFile: f.path(ca + ".pem")}
+}
+
+// answers reports whether a request with this certificate gets any HTTP response. The
+// certificate is sent even if the server asks for one of another CA.
+func answers(t *testing.T, url string, pair tls.Certificate) bool {
+	t.Helper()
+	show := func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
+	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true, GetClientCertificate: show}}
+	resp, err := (&http.Client{Transport: transport, Timeout: testTime}).Get(url)
+	if err != nil {
+		return false
+	}
+	must(t, "close", resp.Body.Close())
+	return true
+}
+
+// Only members get an answer at the peer port, both while the cluster forms and when it runs.
+func TestPeerPortRefusesClients(t *testing.T) {
+	f := newFolder(t, "root", "localhost")
+	f.sign(t, "ca", "like-host", "127.0.0.1")
+	f.sign(t, "ca", "like-peer", certs.PeerName)
+	clients := []string{"root", "localhost", "like-host"}
+	for name, test := range map[string]struct {
+		client, peer cluster.TLS
+		member       string
+		refused      []string
+	}{
+		"two CAs":              {f.member(), f.peer(), "127.0.0.1-peer", append([]string{"like-peer", "127.0.0.1"}, clients...)},
+		"one CA":               {f.member(), f.member(), "127.0.0.1", clients},
+		"one CA, marked peers": {f.member(), f.side("like-peer", "ca"), "like-peer", clients},
+		"plain client port":    {cluster.TLS{}, f.member(), "127.0.0.1", clients},
+	} {
+		t.Run(name, func(t *testing.T) {
+			check := func(cfg cluster.Config, paths ...string) {
+				t.Helper()
+				for _, path := range paths {
+					url := "https://" + cfg.ListenPeer[0] + path
+					require.Eventually(t, testTime, 10*time.Millisecond, "a member gets an answer from "+path, func() bool {
+						return answers(t, url, f.pair(t, test.member))
+					})
+					for _, file := range test.refused {
+						if answers(t, url, f.pair(t, file)) {
+							t.Errorf("%s answers %s.pem, want it refused", path, file)
+						}
+					}
+					if answers(t, url, tls.Certificate{}) {
+						t.Errorf("%s answers without a certificate, want it refused", path)
+					}
+				}
+			}
+			edit := func(_ int, cfg *cluster.Config) { cfg.ClientTLS, cfg.PeerTLS = test.client, test.peer }
+			running := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: edit})
+			check(running.Config(0), "/raft", "/raft/snapshot", "/leases", "/members")
+
+			waiting := clustertest.Configs(t, clustertest.Config{Edit: edit})[0] // for two members that never start
+			ctx, cancel := context.WithCancel(t.Context())
+			ended := make(chan error)
+			go func() { ended <- second(cluster.Start(ctx, waiting)) }()
+			defer func() {
+				cancel()
+				<-ended
+			}()
+			check(waiting, "/fencelock/bootstrap")
+		})
+	}
+}
+
+// A member does not start if it could not tell its peers from clients.
+func TestPeersMustDifferFromClients(t *testing.T) {
+	f := folder{t.TempDir()}
+	f.sign(t, "", "top-ca", "top")
+	f.sign(t, "top-ca", "left-ca", "left")
+	f.sign(t, "top-ca", "right-ca", "right")
+	f.sign(t, "", "other-ca", "other")
+	for _, ca := range []string{"top", "left", "right", "other"} {
+		f.sign(t, ca+"-ca", ca, "a.example")
+	}
+	write(t, f.path("bundle.pem"), require.File(t, f.path("other-ca.pem"))+require.File(t, f.path("top-ca.pem")))
+	const cure = "give the peers a CA of their own"
+	for name, test := range map[string]struct {
+		client, peer cluster.TLS
+		want         string // "": it starts
+	}{
+		"one CA":                   {f.side("top", "top-ca"), f.side("top", "top-ca"), cure},
+		"in a bundle":              {f.side("top", "top-ca"), f.side("other", "bundle"), cure},
+		"clients' CA below peers'": {f.side("left", "left-ca"), f.side("top", "top-ca"), cure},
+		"peers' CA below clients'": {f.side("top", "top-ca"), f.side("left", "left-ca"), cure},
+		"no CA for peers":          {cluster.TLS{}, cluster.TLS{CertFile: f.path("top.pem"), KeyFile: f.path("top.key")}, "without a CA"},
+		"unrelated CAs":            {f.side("top", "top-ca"), f.side("other", "other-ca"), ""},
+		"sibling CAs":              {f.side("left", "left-ca"), f.side("right", "right-ca"), ""},
+	} {
+		cfg := clustertest.Configs(t, clustertest.Config{Members: 1})[0]
+		cfg.ClientTLS, cfg.PeerTLS = test.client, test.peer
+		m, err := cluster.Start(t.Context(), cfg)
+		if err == nil {
+			must(t, "stop", m.Kill())
+		}
+		if (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), test.want) {
+			t.Errorf("%s: got %v, want %q", name, err, test.want)
+		}
+	}
+}
+
+// A peer's certificate is refused at the client port, and the certificate that a member
+// shows there is no user's.
+func TestMemberIsNoUser(t *testing.T) {
+	f := newFolder(t, "root")
+	c := withTLS(t, 1, f)
+	if _, err := connect(t, c, client.Config{TLSFiles: f.client("127.0.0.1-peer"), DialTimeout: time.Second}).Lock(soon(t), "a"); err == nil {
+		t.Error("a peer's certificate takes a lock")
+	}
+	enableAuth(t, connect(t, c, client.Config{TLSFiles: f.client("root")}).Etcd(), "127.0.0.1", false)
+	if err := use(t, connect(t, c, client.Config{TLSFiles: f.client("127.0.0.1")}), "orders/1"); err == nil {
+		t.Error("a member's certificate has the rights of a user named like its host")
+	}
+}
+
+// Peers that share a CA with clients get one of their own, with one member stopped at a time.
+func TestPeersMoveToTheirOwnCA(t *testing.T) {
+	f := newFolder(t)
+	install := func(file string, cas ...string) {
+		write(t, f.path("own.pem"), require.File(t, f.path(file+".pem")))
+		write(t, f.path("own.key"), require.File(t, f.path(file+".key")))
+		bundle := ""
+		for _, ca := range cas {
+			bundle += require.File(t, f.path(ca+".pem"))
+		}
+		write(t, f.path("bundle.pem"), bundle)
+	}
+	install("127.0.0.1", "ca")
+	c := clustertest.StartConfig(t, clustertest.Config{
+		Heartbeat: 20 * time.Millisecond,
+		Election:  200 * time.Millisecond,
+		Edit:      func(_ int, cfg *cluster.Config) { cfg.ClientTLS, cfg.PeerTLS = f.member(), f.side("own", "bundle") },
+	})
+	restartAll := func() {
+		for i := range c.Members {
+			c.Stop(i)
+			c.Restart(i) // waits until the others have accepted it
+		}
+	}
+	install("127.0.0.1", "ca", "peer-ca")
+	restartAll()
+	install("127.0.0.1-peer", "peer-ca")
+	restartAll()
+	if answers(t, "https://"+c.Config(0).ListenPeer[0]+"/members", f.pair(t, "127.0.0.1")) {
+		t.Error("the old certificate is still accepted")
+	}
+}
+
+func TestWarnsOfUsersWithoutPeerTLS(t *testing.T) {
+	core, logs := observer.New(zap.WarnLevel)
+	c := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) {
+		cfg.ListenPeer = []string{strings.Replace(cfg.ListenPeer[0], "127.0.0.1", "0.0.0.0", 1)}
+		cfg.Logger = zap.New(core)
+	}})
+	enableAuth(t, c.Client(t), "clerk", false)
+	c.Stop(0)
+	c.Restart(0)
+	if got := logs.FilterMessageSnippet("can become root").Len(); got != 1 {
+		t.Errorf("got %d warnings, want one: at the start with users", got)
+	}
+}
