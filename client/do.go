@@ -10,6 +10,9 @@ import (
 // returns ErrLost, joined with fn's own error, if any. This does not undo what fn has done:
 // what a fence has accepted is valid, and only work without a fence may have overlapped with
 // another holder's. An unlock that gets no answer is not an error: the session repeats it.
+//
+// Do does not interpret fn's error. If that may be about another lock, ask l.Err, which
+// matches ErrLost only if this lock was lost.
 func (c *Client) Do(ctx context.Context, name string, fn func(ctx context.Context, l *Lock) error) error {
 	l, err := c.Lock(ctx, name)
 	if err != nil {

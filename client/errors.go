@@ -26,6 +26,10 @@ var (
 	// reentrant: the caller would wait for itself forever.
 	ErrReentrant = errors.New("lock already held by this context")
 
+	// ErrNestedUpdate means that Update was called within the function of another Update.
+	// The inner one has done nothing.
+	ErrNestedUpdate = errors.New("updates cannot be nested")
+
 	// ErrClosed means that the client or session was closed.
 	ErrClosed = errors.New("closed")
 

@@ -44,11 +44,16 @@ const maxRuns = 3
 // be safe to run fn more than once. A read from tx may end the first run with an error,
 // which fn should just return. To work on anything other than records, use [Client.Do].
 //
-// If fn returns an error, Update writes nothing and returns that error. If ctx or the
-// session ends before the commit is answered, Update returns ErrUncertain: fn's changes
-// may or may not have been applied. This client's next Update, Peek or lock of the same
-// name waits until that is decided, so it sees whether they were. Another client may read
-// before they are applied. Update's other errors are those of [Client.Lock].
+// An Update with the context that fn was given fails with [ErrNestedUpdate], or with
+// [ErrReentrant] for the same lock: it would commit on its own, once for each run of fn.
+// Keep records that change together behind one lock.
+//
+// If fn returns an error, Update writes nothing and returns that error unchanged, even
+// one such as ErrLost that is about another lock. If ctx or the session ends before the
+// commit is answered, Update returns ErrUncertain: fn's changes may or may not have been
+// applied. This client's next Update, Peek or lock of the same name waits until that is
+// decided, so it sees whether they were. Another client may read before they are applied.
+// Update's other errors are those of [Client.Lock].
 func (c *Client) Update(ctx context.Context, name string, fn func(ctx context.Context, tx *Tx) error) error {
 	s, err := c.session(ctx)
 	if err != nil {
@@ -67,9 +72,22 @@ func (s *Session) update(ctx context.Context, acquire acquireFunc, name string, 
 	if err := g.check(ctx); err != nil {
 		return err
 	}
+	if outer, ok := ctx.Value(enclosingTx{}).(*Tx); ok && outer.running() {
+		return fmt.Errorf("update %q within the update of %q: %w: it would commit on its own, even if the outer one fails or runs again; "+
+			"keep records that change together behind one lock, or call Update after the outer one has returned",
+			name, outer.lock, ErrNestedUpdate)
+	}
 	asked := time.Now()
-	err := s.updateFreeOrHeld(ctx, acquire, g, fn)
-	s.client.config.Observer.Updated(context.WithoutCancel(ctx), name, time.Since(asked), err)
+	var fnErr error
+	err := s.updateFreeOrHeld(ctx, acquire, g, func(ctx context.Context, tx *Tx) error {
+		fnErr = fn(ctx, tx)
+		return fnErr
+	})
+	observed := err
+	if errors.Is(err, ErrLost) && errors.Is(fnErr, err) { // fn's error alone: the loss of another lock must not count as this one's
+		observed = errors.New(err.Error())
+	}
+	s.client.config.Observer.Updated(context.WithoutCancel(ctx), name, time.Since(asked), observed)
 	return err
 }
 
@@ -107,7 +125,7 @@ func (s *Session) updateFree(caller context.Context, g goal, fn func(ctx context
 	free := clientv3.Compare(clientv3.CreateRevision(s.space.Queue(name)), "=", 0).WithPrefix()
 	tx := &Tx{ctx: ctx, client: s.client, lock: name, free: true, ifs: []clientv3.Cmp{free}}
 	switch err := tx.run(ctx, fn); {
-	case err != nil && s.Err() != nil:
+	case err != nil && s.Err() != nil && (tx.readFailed || errors.Is(err, context.Canceled)): // the session's end has interrupted fn
 		return errOvertaken
 	case err != nil || len(tx.changed) == 0:
 		return err
@@ -201,18 +219,22 @@ type Tx struct {
 	lock   string
 	free   bool // the update has no claim, and neither has anyone else
 
-	mu        sync.Mutex
-	ifs       []clientv3.Cmp // compared by every read and by the commit
-	revision  int64          // of the store at the first read; 0: no read yet
-	fence     int64          // the fence's mod revision at that time
-	overtaken bool           // the function has to run again
-	changed   map[string]change
-	refused   error // why a change was refused, or errEnded
-	over      bool  // run has returned: the fields do not change any more
+	mu         sync.Mutex
+	ifs        []clientv3.Cmp // compared by every read and by the commit
+	revision   int64          // of the store at the first read; 0: no read yet
+	fence      int64          // the fence's mod revision at that time
+	overtaken  bool           // the function has to run again
+	readFailed bool           // a read has returned an error of the cluster or of ctx
+	changed    map[string]change
+	refused    error // why a change was refused, or errEnded
+	over       bool  // run has returned: the fields do not change any more
 }
 
 // updating is the context key that marks a function as part of an update of the lock.
 type updating struct{ lock string }
+
+// enclosingTx is the context key for the Tx of the function that was given the context.
+type enclosingTx struct{}
 
 // change is a record's new value, or its deletion.
 type change struct {
@@ -223,15 +245,21 @@ type change struct {
 var (
 	// errOvertaken means that the function has to run again, under the lock: another
 	// client has come in between, or the lock has no fence yet that an update without a
-	// claim could compare.
-	errOvertaken = errors.New("the update starts over under the lock: return this error from its function")
+	// claim could compare. The function never sees it, so it cannot return it.
+	errOvertaken = errors.New("the update was overtaken")
+
+	// errStartOver is what the function gets from an overtaken Tx. Update does not look for
+	// it in the function's result, where it may come from the Tx of another update.
+	errStartOver = errors.New("the update starts over under the lock: return this error from its function")
 
 	errEnded = errors.New("the update has ended: its Tx can be used only until the function returns")
 )
 
 // run runs the function. If the function has written but not read, run adds a read.
 func (tx *Tx) run(ctx context.Context, fn func(ctx context.Context, tx *Tx) error) error {
-	err := fn(context.WithValue(ctx, updating{tx.lock}, true), tx)
+	ctx = context.WithValue(ctx, updating{tx.lock}, true)
+	ctx = context.WithValue(ctx, enclosingTx{}, tx)
+	err := fn(ctx, tx)
 	tx.mu.Lock()
 	err = cmp.Or(err, tx.refused)
 	tx.refused = errEnded
@@ -249,6 +277,13 @@ func (tx *Tx) run(ctx context.Context, fn func(ctx context.Context, tx *Tx) erro
 	return err
 }
 
+// running reports whether the function may still use tx.
+func (tx *Tx) running() bool {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	return !tx.over
+}
+
 // read reads records if all compares still hold. The first read also adds a compare of
 // the lock's fence, for everything that follows.
 func (tx *Tx) read(op clientv3.Op) ([]*mvccpb.KeyValue, error) {
@@ -261,17 +296,18 @@ func (tx *Tx) read(op clientv3.Op) ([]*mvccpb.KeyValue, error) {
 	resp, err := outcome.Ask(ctx, c.members, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		return c.etcd.Txn(ctx).If(ifs...).Then(op, clientv3.OpGet(fence)).Commit()
 	})
-	if err != nil {
-		return nil, outcome.ReadError(ctx, fmt.Sprintf("read records of %q", tx.lock), err, c.etcd.Endpoints())
-	}
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
 	if tx.over { // the function has returned without waiting for this read
 		return nil, errEnded
 	}
+	if err != nil {
+		tx.readFailed = true
+		return nil, outcome.ReadError(ctx, fmt.Sprintf("read records of %q", tx.lock), err, c.etcd.Endpoints())
+	}
 	if !resp.Succeeded {
 		tx.overtaken = true
-		return nil, errOvertaken
+		return nil, errStartOver
 	}
 	switch m := one(kvs(resp, 1)).GetModRevision(); {
 	case tx.revision == 0:
@@ -289,7 +325,7 @@ func (tx *Tx) read(op clientv3.Op) ([]*mvccpb.KeyValue, error) {
 		tx.overtaken = tx.overtaken || len(tx.ifs) > kv.MaxTxnOps
 	}
 	if tx.overtaken {
-		return nil, errOvertaken
+		return nil, errStartOver
 	}
 	return found, nil
 }
