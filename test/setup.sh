@@ -39,6 +39,9 @@ if [[ ${1:-} == --all ]]; then
 		"/usr/lib/python3/dist-packages/psycopg:python3-psycopg:the Python client's fence in PostgreSQL"
 		"/usr/lib/python3/dist-packages/pymysql:python3-pymysql:the Python client's fence in MariaDB"
 		"/usr/lib/python3/dist-packages/MySQLdb:python3-mysqldb:the Python client's fence in MariaDB"
+		"/usr/lib/python3/dist-packages/psycopg_pool:python3-psycopg-pool:connections that the Python client refuses"
+		"/usr/lib/python3/dist-packages/aiosqlite:python3-aiosqlite:connections that the Python client refuses"
+		"/usr/lib/python3/dist-packages/aiomysql:python3-aiomysql:connections that the Python client refuses"
 		"mypy:mypy:the types of the Python client"
 		"node:nodejs:the JavaScript client"
 	)

@@ -247,6 +247,37 @@ async function advance(connection, sql, guard, token) {
   }
 }
 
+// These properties mark the pools of pg, of mysql2 and mariadb, of generic-pool, of Sequelize and of TypeORM.
+// A pool would lend the fence's open transaction to its other users.
+const poolProperties = ["totalCount", "getConnection", "acquire", "connectionManager", "createQueryRunner"]
+
+// rowsOf runs a SELECT. It refuses a result that it cannot read, which would otherwise pass for the fence's consent.
+async function rowsOf(connection, statement) {
+  const result = await connection.query(statement)
+  const rows = result?.rows ?? (Array.isArray(result?.[0]) ? result[0] : result) // the result formats of pg, mysql2 and others
+  if (!Array.isArray(rows)) {
+    throw new FencelockError("the connection's query method does not return rows: use the driver's promise API, such as mysql2/promise")
+  }
+  return rows
+}
+
+// inTransaction reports whether the connection has an open transaction, and leaves that as it is.
+async function inTransaction(dialect, connection) {
+  if (dialect === "postgresql") { // a local setting outlives its statement only in a transaction
+    await rowsOf(connection, "SELECT set_config('fencelock.probe', 'on', true)")
+    return (await rowsOf(connection, "SELECT 1 WHERE current_setting('fencelock.probe', true) = 'on'")).length > 0
+  }
+  await rowsOf(connection, "SELECT 1") // a driver that wants callbacks would not report the errors below
+  try {
+    await connection.query(dialect === "mysql" ? "SET TRANSACTION READ WRITE" : "BEGIN")
+  } catch (error) {
+    if (error.errno === 1568 || /within a transaction/.test(error.message)) return true
+    throw error
+  }
+  await connection.query("ROLLBACK")
+  return false
+}
+
 const busy = new WeakSet() // connections that a call of transaction is using
 
 export async function transaction(dialect, connection, guard, sequencer, work) {
@@ -255,18 +286,27 @@ export async function transaction(dialect, connection, guard, sequencer, work) {
   const sql = dialects[dialect]
   const quoted = sql.literal(Buffer.from(guard).toString("hex"))
   const missing = async () => {
-    const result = await connection.query(`SELECT 1 FROM fencelock_fence WHERE guard = ${quoted} AND token = ${token} AND ${sql.ours}`)
-    return (result.rows ?? (Array.isArray(result[0]) ? result[0] : result)).length === 0 // the result formats of pg, mysql2 and others
+    const rows = await rowsOf(connection, `SELECT 1 FROM fencelock_fence WHERE guard = ${quoted} AND token = ${token} AND ${sql.ours}`)
+    return rows.length === 0
   }
   const end = async (statement) => {
     await connection.query(statement)
     if (dialect === "mysql") await connection.query("SET autocommit = 1")
   }
+  if (poolProperties.some((property) => property in connection)) {
+    throw new FencelockError("this is a pool: take one connection from it (connect or getConnection), pass that, and release it afterwards")
+  }
   if (busy.has(connection)) { // a rollback would end the other call's transaction
     throw new FencelockError("another transaction is using this connection: take a connection from a pool for each one, and do not nest them")
   }
   busy.add(connection)
+  let begun = false // until then, a rollback would discard the caller's work
   try {
+    if (await inTransaction(dialect, connection)) {
+      throw new FencelockError("the connection has an open transaction, and the fence must come first: " +
+        "commit or roll back before this call, or move the earlier statements into its function")
+    }
+    begun = true
     await advance(connection, sql, quoted, token)
     if (await missing()) throw new LostError(`a newer holder of ${guard} has used the fence`)
     const result = await work()
@@ -275,7 +315,7 @@ export async function transaction(dialect, connection, guard, sequencer, work) {
     await end("COMMIT")
     return result
   } catch (error) {
-    await end("ROLLBACK").catch(() => {}) // the first error is more useful
+    if (begun) await end("ROLLBACK").catch(() => {}) // the first error is more useful
     throw error
   } finally {
     busy.delete(connection)

@@ -345,12 +345,14 @@ func runPublished(t testing.TB, db *sql.DB, beginning string) {
 	}
 }
 
-// findPG lets workers load Debian's driver pg. Its package depends on Debian's own Node.js,
-// but its files work with any.
-func findPG(t testing.TB) {
+// findDrivers lets workers load Debian's drivers pg and mysql. Their packages depend on
+// Debian's own Node.js, but their files work with any.
+func findDrivers(t testing.TB) {
 	t.Helper()
 	dir := t.TempDir()
-	cmd := exec.Command("sh", "-c", "apt-get -qq download node-pg node-split2 && for package in *.deb; do dpkg -x $package .; done")
+	const packages = "node-pg node-split2 node-mysql node-bignumber node-readable-stream node-safe-buffer node-inherits " +
+		"node-string-decoder node-util-deprecate node-core-util-is"
+	cmd := exec.Command("sh", "-c", "apt-get -qq download "+packages+" && for package in *.deb; do dpkg -x $package .; done")
 	cmd.Dir = dir
 	if out, err := cmd.CombinedOutput(); err != nil {
 		skip.Test(t, "no driver for Node.js: %v\n%s", err, out)
@@ -361,7 +363,7 @@ func findPG(t testing.TB) {
 func testFence(t *testing.T, d database, other string) {
 	language, driver, _ := strings.Cut(other, "/")
 	if driver == "pg" {
-		findPG(t)
+		findDrivers(t)
 	}
 	dsn, address := d.dsn(t)
 	t.Setenv("PGOPTIONS", "-c lock_timeout=77s -c default_transaction_isolation=serializable")

@@ -1,28 +1,13 @@
 """Runs one command per input line and answers with one line."""
 
 import contextlib
-import sqlite3
 import sys
 
 import fencelock
-import MySQLdb
-import psycopg
-import psycopg2
-import pymysql
+from drivers import connect
 
 held = contextlib.ExitStack()
 unlock = held.close
-
-
-def connect(driver, address):
-    if driver.startswith("psycopg"):
-        return globals()[driver].connect(address)
-    if driver != "sqlite3":
-        host, port, database = address.split(",")
-        return globals()[driver].connect(host=host, port=int(port), database=database, user="root")
-    connection = sqlite3.connect(address)
-    connection.execute("PRAGMA recursive_triggers = 1")  # which protected tables require
-    return connection
 
 
 def lock(name, ttl, timeout):

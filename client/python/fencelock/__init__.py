@@ -13,6 +13,7 @@ import base64
 import contextlib
 import functools
 import http.client
+import inspect
 import json
 import math
 import os
@@ -100,22 +101,41 @@ class Client:
 
 
 class Lock:
-    """A lock, held in one "with" block. sequencer is the lock's name and token.
-    The event lost is set when the lock is lost."""
+    """A lock, held in one "with" block by the process that entered it. sequencer is the lock's name and token."""
 
     def __init__(self, client: Client, name: str, timeout: float, ttl: int, owner: str):
         self.name = name
         self._client, self._timeout, self._ttl, self._owner, self._unused = client, timeout, ttl, owner, threading.Lock()
+        self._pid = os.getpid()
+        self._lost = threading.Event()
+
+    def _check_process(self) -> None:
+        """Refuses a forked child: it has no thread that renews the lock or notices its loss."""
+        if os.getpid() != self._pid:
+            raise FencelockError(
+                f"{self.name} belongs to process {self._pid}, from which this one was forked: "
+                "take the lock after the fork, or end the child with sys.exit"
+            )
+
+    @property
+    def lost(self) -> threading.Event:
+        """The event that is set when the lock is lost."""
+        self._check_process()
+        return self._lost
 
     @property
     def headers(self) -> dict[str, str]:
         """The headers for one request to a fenced service. Each use gives a new request name."""
+        self._check_process()
         return {**self._token_header, "Fencing-Request": uuid.uuid4().hex}
 
     def __enter__(self) -> Lock:
         if not self._unused.acquire(blocking=False):  # another thread would write with this one's token
             raise FencelockError(f"call lock({self.name!r}) again for each with statement")
-        self.lost, self._released, self._records, self._revision = threading.Event(), threading.Event(), threading.Lock(), ""
+        self._pid = os.getpid()
+        self._released = threading.Event()
+        self._records = threading.Lock()
+        self._revision = ""
         self._pending: tuple[str, str, bytes | None] | None = None  # a write without an answer
         claim, end = {"id": uuid.uuid4().hex}, _clock() + self._timeout  # the id lets a repeated request keep its place in the queue
         try:
@@ -171,10 +191,14 @@ class Lock:
 
     def check(self) -> None:
         """Raises LostError if the lock is known to be lost, or may have expired."""
+        self._check_process()
         if self.lost.is_set() or _clock() >= self._deadline:
             raise LostError(f"{self.name} was not renewed in time, or somebody broke the lock")
 
     def __exit__(self, kind: object, error: object, trace: object) -> None:
+        if os.getpid() != self._pid and kind is not None:  # a forked child is exiting, and the lock stays its parent's
+            return
+        self._check_process()
         self._released.set()
         try:
             if kind is None:
@@ -200,6 +224,7 @@ class Lock:
             raise UncertainError(f"another service has written behind {self.name}")
 
     def _record(self, method: str, key: str, value: bytes | None = None) -> tuple[int, bytes]:
+        self._check_process()  # first: the child's copy of _records may stay locked for ever
         with self._records:  # each request needs the revision of the one before
             if self._pending:  # once it has an answer, no copy of it can be applied after this request
                 self._request(*self._pending)
@@ -278,6 +303,7 @@ _DRIVERS = {"psycopg": _POSTGRESQL, "psycopg2": _POSTGRESQL, "sqlite3": _SQLITE,
 
 _TIMED_OUT = ("55P03", 1205)
 _CONFLICT = ("40001", 1213)  # serialization failure, deadlock
+_IN_TRANSACTION = 1568  # MySQL's answer to SET TRANSACTION
 _NOT_EVICTED = ("42501", 1095, 1094)  # no permission, or no such session
 
 
@@ -288,6 +314,49 @@ def _code(error: Exception) -> object:
     return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
 
 
+def _dialect_of(connection: Any) -> _Dialect:
+    """Returns the connection's SQL, or refuses a connection on which the fence would not work."""
+    kind = type(connection)
+    name = f"{kind.__module__}.{kind.__name__}"
+    _refuse_async(connection)
+    if not hasattr(connection, "cursor") or not hasattr(connection, "rollback"):
+        raise FencelockError(f"{name} is not a connection: pass one connection, not a pool or a cursor")
+    driver = kind.__module__.partition(".")[0]
+    if driver not in _DRIVERS:
+        raise FencelockError(f"{name} is not supported: pass a connection of psycopg, psycopg2, PyMySQL, mysqlclient or sqlite3")
+    autocommit = connection.get_autocommit() if hasattr(connection, "get_autocommit") else getattr(connection, "autocommit", False)
+    if driver == "sqlite3" and getattr(connection, "autocommit", None) is False:  # since Python 3.12
+        raise FencelockError("with autocommit=False, sqlite3 always has an open transaction: connect without that argument")
+    if autocommit is True or driver == "sqlite3" and connection.isolation_level is None:
+        raise FencelockError("turn the connection's autocommit mode off")
+    return _DRIVERS[driver]
+
+
+def _refuse_async(handle: Any) -> None:
+    """Refuses an asynchronous connection or cursor: nobody would await the fence's statements."""
+    methods = [getattr(handle, name, None) for name in ("execute", "rollback", "close")]
+    if any(map(inspect.iscoroutinefunction, methods)) or getattr(handle, "async_", False):  # async_ is psycopg2's
+        raise FencelockError(
+            f"{type(handle).__name__} is asynchronous, and would not run the fence: "
+            "use a synchronous connection and cursor, in a thread of their own (asyncio.to_thread)"
+        )
+
+
+def _in_transaction(connection: Any, dialect: _Dialect) -> bool:
+    """Reports whether the connection has an open transaction, and leaves that as it is."""
+    if dialect is _POSTGRESQL:
+        return connection.info.transaction_status in (1, 2, 3)  # libpq's ACTIVE, INTRANS and INERROR
+    if dialect is _SQLITE:
+        return bool(connection.in_transaction)
+    try:  # mysqlclient does not tell, and only MariaDB has @@in_transaction
+        connection.cursor().execute("SET TRANSACTION READ WRITE")
+    except Exception as error:
+        if _code(error) != _IN_TRANSACTION:
+            raise
+        return True
+    return False
+
+
 def _advance(connection: Any, dialect: _Dialect, values: Mapping[str, object]) -> None:
     """Begins a transaction and raises the fence. It evicts older holders that block it."""
     def run(statements: list[str]) -> None:
@@ -296,7 +365,7 @@ def _advance(connection: Any, dialect: _Dialect, values: Mapping[str, object]) -
 
     end = _clock() + 60
     while True:
-        connection.rollback()  # the fence comes first: earlier reads may be stale
+        connection.rollback()  # of the previous attempt
         try:
             return run(dialect.advance)
         except Exception as error:
@@ -319,41 +388,55 @@ _busy: dict[int, object] = {}  # the call that is using each connection, by the 
 
 
 @contextlib.contextmanager
+def _exclusive(connection: Any) -> Iterator[None]:
+    """Keeps other calls off the connection: their rollback would end this one's transaction."""
+    call = object()
+    if _busy.setdefault(id(connection), call) is not call:  # atomic
+        raise FencelockError("another transaction is using this connection: take a connection from a pool for each one, and do not nest them")
+    try:
+        yield
+    finally:
+        del _busy[id(connection)]
+
+
+@contextlib.contextmanager
 def transaction(connection: Any, guard: str, sequencer: str) -> Iterator[Any]:
     """Runs a "with" block in a transaction behind the fence of the lock named guard.
 
-    It rolls back any open transaction, yields a cursor, and commits at the end.
+    It yields a cursor, and commits at the end. The connection must be synchronous, and have no open transaction.
     A service that receives a Fencing-Token header passes that as sequencer. An overtaken
     holder gets LostError. If the commit fails, read before you try again."""
     name, _, token = sequencer.rpartition("#")
     if urllib.parse.unquote(name) != guard:
         raise FencelockError(f"{sequencer!r} is not a sequencer for the lock {guard!r}")
-    driver = type(connection).__module__.partition(".")[0]
-    autocommit = connection.get_autocommit() if hasattr(connection, "get_autocommit") else getattr(connection, "autocommit", False)
-    if autocommit is True or driver == "sqlite3" and connection.isolation_level is None:
-        raise FencelockError("turn the connection's autocommit mode off")
-    dialect = _DRIVERS[driver]
+    dialect = _dialect_of(connection)
     values = {"guard": dialect.literal.format(guard.encode().hex()), "token": int(token)}
     stands = "SELECT 1 FROM fencelock_fence WHERE guard = {guard} AND token = {token} AND ".format(**values) + dialect.ours
-    call = object()
-    if _busy.setdefault(id(connection), call) is not call:  # atomic; a rollback would end the other call's transaction
-        raise FencelockError("another transaction is using this connection: take a connection from a pool for each one, and do not nest them")
-    try:
-        _advance(connection, dialect, values)
+    pid = os.getpid()
+    with _exclusive(connection):
         cursor = connection.cursor()
-        cursor.execute(stands)
-        if not cursor.fetchall():
-            raise LostError(f"a newer holder of {guard} has used the fence")
-        yield connection.cursor()
-        cursor.execute(stands)
-        if not cursor.fetchall():  # some databases end it after an error, and would commit the rest without the fence
-            raise FencelockError("the transaction ended before its block did")
-        if "writer" in dialect.ours:
-            cursor.execute("UPDATE fencelock_fence SET writer = 0 WHERE guard = {guard}".format(**values))
-        connection.commit()
-    except BaseException:
-        with contextlib.suppress(Exception):  # the first error is more useful
-            connection.rollback()
-        raise
-    finally:
-        del _busy[id(connection)]
+        _refuse_async(cursor)
+        if _in_transaction(connection, dialect):  # its reads may be stale, and its writes are not ours to commit or discard
+            raise FencelockError(
+                "the connection has an open transaction, and the fence must come first: "
+                "commit or roll back before this call, or move the earlier statements into its block"
+            )
+        try:
+            _advance(connection, dialect, values)
+            cursor.execute(stands)
+            if not cursor.fetchall():
+                raise LostError(f"a newer holder of {guard} has used the fence")
+            yield connection.cursor()
+            if os.getpid() != pid:
+                raise FencelockError(f"the transaction belongs to process {pid}, from which this one was forked: fork outside its block")
+            cursor.execute(stands)
+            if not cursor.fetchall():  # some databases end it after an error, and would commit the rest without the fence
+                raise FencelockError("the transaction ended before its block did")
+            if "writer" in dialect.ours:
+                cursor.execute("UPDATE fencelock_fence SET writer = 0 WHERE guard = {guard}".format(**values))
+            connection.commit()
+        except BaseException:
+            if os.getpid() == pid:  # a forked child shares the connection with its parent
+                with contextlib.suppress(Exception):  # the first error is more useful
+                    connection.rollback()
+            raise
