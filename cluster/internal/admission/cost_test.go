@@ -1,0 +1,92 @@
+package admission_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/prometheus/client_golang/prometheus"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/fencelock/fencelock/test/require"
+)
+
+func TestReadsAreBounded(t *testing.T) {
+	m := start(t).withUsers()
+	mib := strings.Repeat("x", 1<<20)
+	for i := range 70 {
+		_, err := m.kv().Put(m.ann, fmt.Sprintf("ann/big/%02d", i), mib)
+		require.NoError(t, err)
+	}
+	all, one := clientv3.WithPrefix(), clientv3.OpGet("ann/big/00")
+	times := func(n int, op clientv3.Op) []clientv3.Op { return slices.Repeat([]clientv3.Op{op}, n) }
+	then := func(ops ...clientv3.Op) clientv3.Op { return clientv3.OpTxn(nil, ops, nil) }
+	compareAll := clientv3.Compare(clientv3.Version("ann/big/"), ">", 0).WithPrefix()
+	for _, c := range []struct {
+		name string
+		op   clientv3.Op
+		want error
+	}{
+		{"a page", clientv3.OpGet("ann/big/", all, clientv3.WithLimit(3)), nil},
+		{"a count", clientv3.OpGet("ann/big/", all, clientv3.WithCountOnly()), nil},
+		{"many small reads", then(times(100, clientv3.OpGet("ann/small/", all))...), nil},
+		{"everything", clientv3.OpGet("ann/big/", all), rpctypes.ErrRequestTooLarge},
+		{"the oldest of everything", clientv3.OpGet("ann/big/", clientv3.WithFirstCreate()...), rpctypes.ErrRequestTooLarge},
+		{"a compare of everything", clientv3.OpTxn([]clientv3.Cmp{compareAll}, nil, nil), rpctypes.ErrRequestTooLarge},
+		{"a delete that returns everything", clientv3.OpDelete("ann/big/", all, clientv3.WithPrevKV()), rpctypes.ErrRequestTooLarge},
+		{"one value many times", then(times(10, then(times(10, one)...))...), rpctypes.ErrRequestTooLarge},
+		{"its own put many times", then(clientv3.OpPut("ann/new", mib), then(times(100, clientv3.OpGet("ann/new"))...)), rpctypes.ErrRequestTooLarge},
+	} {
+		_, err := m.kv().Do(m.ann, c.op)
+		m.want(c.name, err, c.want)
+	}
+	_, err := m.kv().Get(m.root, "ann/big/", all)
+	m.want("root reads everything once", err, nil)
+	_, err = m.kv().Do(m.root, then(times(100, one)...))
+	m.want("root reads one value many times", err, rpctypes.ErrRequestTooLarge)
+}
+
+func TestRequestsAreBounded(t *testing.T) {
+	m := start(t)
+	refused := func(what string, err error, want string) {
+		t.Helper()
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want an error with %q", what, err, want)
+		}
+	}
+	_, err := m.kv().Get(metadata.AppendToOutgoingContext(t.Context(), "padding", strings.Repeat("x", 1<<20)), "a")
+	refused("a header of 1 MiB", err, "header list size")
+	_, err = pb.NewAuthClient(m.conn).RoleGet(t.Context(), &pb.AuthRoleGetRequest{Role: strings.Repeat("x", 1<<20)})
+	refused("a name of 1 MiB", err, "may have 65536")
+
+	op := clientv3.OpGet("a")
+	for range 3 { // 128 operations on each path are all that etcd checks
+		op = clientv3.OpTxn(nil, slices.Repeat([]clientv3.Op{op}, 30), nil)
+	}
+	_, err = m.kv().Do(t.Context(), op)
+	refused("27,000 operations", err, "more than 16384 operations")
+}
+
+func TestMetricsOfRequests(t *testing.T) {
+	m := start(t)
+	_, err := m.kv().Get(metadata.AppendToOutgoingContext(t.Context(), rpctypes.MetadataClientAPIVersionKey, "made-up"), "a")
+	require.NoError(t, err)
+	families, err := prometheus.DefaultGatherer.Gather()
+	require.NoError(t, err)
+	counted := 0
+	for _, family := range families {
+		if strings.Contains(family.String(), "made-up") {
+			t.Errorf("%s has a time series for a made-up version", family.GetName())
+		}
+		if strings.HasPrefix(family.GetName(), "etcd_network_client_grpc_") && family.Metric[0].Counter.GetValue() > 0 {
+			counted++
+		}
+	}
+	if counted != 2 {
+		t.Errorf("%d of etcd's counters of bytes sent and received have moved, want 2", counted)
+	}
+}

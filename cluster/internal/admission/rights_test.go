@@ -1,0 +1,122 @@
+package admission_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+
+	"go.etcd.io/etcd/api/v3/authpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/known/emptypb"
+
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// methods returns all methods of the client port, so that one which a later etcd adds is tested, too.
+func methods() (all []string) {
+	for _, file := range []protoreflect.FileDescriptor{
+		(&pb.PutRequest{}).ProtoReflect().Descriptor().ParentFile(),
+		(&v3lockpb.LockRequest{}).ProtoReflect().Descriptor().ParentFile(),
+		(&v3electionpb.CampaignRequest{}).ProtoReflect().Descriptor().ParentFile(),
+	} {
+		for i := range file.Services().Len() {
+			service := file.Services().Get(i)
+			for j := range service.Methods().Len() {
+				all = append(all, fmt.Sprintf("/%s/%s", service.FullName(), service.Methods().Get(j).Name()))
+			}
+		}
+	}
+	return all
+}
+
+func TestStrangersDoNotReachRaft(t *testing.T) {
+	m := start(t).withUsers()
+	before := m.raftIndex()
+	for _, method := range methods() {
+		for _, caller := range []struct {
+			name string
+			ctx  context.Context
+			want error
+		}{
+			{"no login", t.Context(), rpctypes.ErrUserEmpty},
+			{"a made-up token", m.withToken("abc.1"), rpctypes.ErrInvalidAuthToken},
+			{"a token from the future", m.withToken("abc.99999999"), rpctypes.ErrInvalidAuthToken},
+		} {
+			switch {
+			case strings.HasSuffix(method, "/Authenticate"):
+				caller.want = rpctypes.ErrAuthFailed
+			case strings.HasSuffix(method, "/AuthStatus"):
+				caller.want = nil
+			}
+			m.want(method+" with "+caller.name, m.conn.Invoke(caller.ctx, method, &emptypb.Empty{}, &emptypb.Empty{}), caller.want)
+		}
+	}
+	if grown := m.raftIndex() - before; grown != 0 {
+		t.Errorf("the Raft log has grown by %d entries, want 0", grown)
+	}
+}
+
+func TestForbiddenRequestsDoNotReachRaft(t *testing.T) {
+	m := start(t).withUsers()
+	before := m.raftIndex()
+	denied := func(_ any, err error) {
+		t.Helper()
+		m.want("ann's request", err, rpctypes.ErrPermissionDenied)
+	}
+	denied(m.kv().Put(m.ann, "bob/a", "v"))
+	denied(m.kv().Delete(m.ann, "ann/", clientv3.WithFromKey()))
+	denied(m.kv().Txn(m.ann).Else(clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpPut("bob/a", "v")}, nil)).Commit())
+	denied(pb.NewAuthClient(m.conn).UserAdd(m.ann, &pb.AuthUserAddRequest{Name: "eve", Password: "secret"}))
+	denied(pb.NewLeaseClient(m.conn).LeaseGrant(m.ann, &pb.LeaseGrantRequest{ID: cluster.DefragLease, TTL: 60}))
+	denied(pb.NewLeaseClient(m.conn).LeaseRevoke(m.ann, &pb.LeaseRevokeRequest{ID: cluster.DefragLease}))
+	denied(v3lockpb.NewLockClient(m.conn).Lock(m.ann, &v3lockpb.LockRequest{Name: []byte("bob/a")}))
+	denied(v3electionpb.NewElectionClient(m.conn).Proclaim(m.ann, &v3electionpb.ProclaimRequest{Leader: &v3electionpb.LeaderKey{Key: []byte("bob/a")}}))
+	if grown := m.raftIndex() - before; grown != 0 {
+		t.Errorf("the Raft log has grown by %d entries, want 0", grown)
+	}
+
+	_, err := m.kv().Put(m.ann, "ann/a", "v")
+	m.want("a put below ann/", err, nil)
+	_, err = pb.NewAuthClient(m.conn).UserGet(m.ann, &pb.AuthUserGetRequest{Name: "ann"})
+	m.want("ann asks for her roles", err, nil)
+}
+
+// A member may be asked before it has applied the login or the grant that allows the request.
+func TestRightsCountAtOnceOnEveryMember(t *testing.T) {
+	c := clustertest.StartConfig(t, clustertest.Config{Edit: func(_ int, cfg *cluster.Config) { cfg.PasswordCost = 4 }})
+	leader := c.Leader(t.Context())
+	m, follower := connect(t, c.Endpoint(leader)).withUsers(), connect(t, c.Endpoint((leader+1)%3))
+	for i := range 50 {
+		key := fmt.Sprint("new/", i)
+		permission := &authpb.Permission{PermType: authpb.Permission_READWRITE, Key: []byte(key)}
+		_, err := pb.NewAuthClient(m.conn).RoleGrantPermission(m.root, &pb.AuthRoleGrantPermissionRequest{Name: "ann", Perm: permission})
+		require.NoError(t, err)
+		_, err = follower.kv().Put(m.ann, key, "v")
+		m.want("a put after a grant", err, nil)
+		_, err = follower.kv().Put(m.logIn("ann"), key, "v")
+		m.want("a put after a login", err, nil)
+	}
+}
+
+func TestLeaseIDsCannotBeTakenFirst(t *testing.T) {
+	leases := pb.NewLeaseClient(start(t).conn)
+	last, err := leases.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 60})
+	require.NoError(t, err)
+	const taken = 50
+	for i := range int64(taken) { // etcd would count up by one for each of these, too
+		_, err := leases.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: last.ID + taken + i, TTL: 60})
+		require.NoError(t, err)
+	}
+	for range taken {
+		_, err := leases.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 60})
+		require.NoError(t, err)
+	}
+}

@@ -1,0 +1,64 @@
+package security
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+)
+
+func TestCertificateWithoutUser(t *testing.T) {
+	files := newFolder(t, "root", "clerk")
+	c := withTLS(t, 1, files)
+	root := connect(t, c, client.Config{TLSFiles: files.client("root")}).Etcd()
+	clerk, ctx := connect(t, c, client.Config{TLSFiles: files.client("clerk")}).Etcd(), soon(t)
+	enableAuth(t, root, "clerk", false)
+	lease, err := clerk.Grant(ctx, 60)
+	must(t, "grant as clerk", err)
+	must(t, "delete clerk", second(root.UserDelete(ctx, "clerk")))
+
+	for what, err := range map[string]error{
+		"grant":        second(clerk.Grant(ctx, 60)),
+		"renew":        second(clerk.KeepAliveOnce(ctx, lease.ID)),
+		"revoke":       second(clerk.Revoke(ctx, lease.ID)),
+		"list members": second(clerk.MemberList(ctx)),
+		"list alarms":  second(clerk.AlarmList(ctx)),
+		"status":       second(clerk.Status(ctx, c.Endpoint(0))),
+	} {
+		if !errors.Is(err, rpctypes.ErrPermissionDenied) {
+			t.Errorf("%s as a deleted user: got %v, want permission denied", what, err)
+		}
+	}
+}
+
+// A user logs in while 200 guesses at its password wait, which take a minute.
+func TestLoginBesideGuesses(t *testing.T) {
+	c := clustertest.Start(t, 1)
+	enableAuth(t, c.Client(t), "clerk", true)
+	guesser := pb.NewAuthClient(c.Client(t).ActiveConnection())
+	ctx, stop := context.WithCancel(t.Context())
+	var guesses sync.WaitGroup
+	defer guesses.Wait()
+	defer stop()
+	const n = 200
+	refused := make(chan struct{}, n)
+	for i := range n {
+		guesses.Go(func() {
+			_, _ = guesser.Authenticate(ctx, &pb.AuthenticateRequest{Name: "clerk", Password: fmt.Sprint("guess", i)})
+			refused <- struct{}{}
+		})
+	}
+	<-refused
+
+	must(t, "lock", use(t, connect(t, c, asClerk()), "orders/1"))
+	if len(refused) > n/2 {
+		t.Errorf("the login waited for %d of %d guesses, want a few", len(refused), n)
+	}
+}
