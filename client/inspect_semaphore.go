@@ -14,14 +14,14 @@ import (
 // SemaphoreInfo describes a semaphore at one revision.
 type SemaphoreInfo struct {
 	Name     string
-	Limit    int     // how many claims can hold at once; 0 if the semaphore was never used
+	Limit    int     // how many claims can hold at once; 0 if none is stored, as for a semaphore that is not in use
 	Holders  []Claim // at most Limit, in order of arrival
 	Waiters  []Claim // in the order in which they will get a permit
 	Revision int64   // of the store when this was read
 }
 
 // InspectSemaphore returns who holds a semaphore's permits and who waits for one. It is
-// not an error if the semaphore was never used.
+// not an error if the semaphore is not in use.
 func (c *Client) InspectSemaphore(ctx context.Context, name string) (SemaphoreInfo, error) {
 	if err := keys.CheckName(name); err != nil {
 		return SemaphoreInfo{}, err

@@ -29,7 +29,8 @@ type Permit struct{ *handle }
 
 // Semaphore returns the semaphore with this name. It sends no request. The first caller
 // of Acquire sets the limit. Later callers must pass the same one, unless it was changed
-// with [Client.SetSemaphoreLimit].
+// with [Client.SetSemaphoreLimit]. Unless it was, the members forget the limit when they
+// find the semaphore without holders, and the next caller sets it again.
 func (c *Client) Semaphore(name string, limit int) *Semaphore {
 	return &Semaphore{take: c.acquire, name: name, limit: limit}
 }
@@ -79,7 +80,7 @@ func (c *Client) SetSemaphoreLimit(ctx context.Context, name string, limit int) 
 		now := clientv3.Compare(clientv3.ModRevision(key), "=", one(found.Kvs).GetModRevision()) // a late copy must not undo a later change
 		done, err := ask(ctx, c, fmt.Sprintf("set the limit of semaphore %q", name), func(ctx context.Context) (*clientv3.TxnResponse, error) {
 			return c.etcd.Txn(ctx).If(now).Then(
-				clientv3.OpPut(key, strconv.Itoa(limit)), clientv3.OpPut(c.space.LimitSet(name), ""),
+				clientv3.OpPut(key, strconv.Itoa(limit)), clientv3.OpPut(c.space.LimitSet(name), ""), clientv3.OpDelete(c.space.LimitAuto(name)),
 				clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpPut(wake, "")}, nil), clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpDelete(wake)}, nil)).Commit()
 		})
 		if err != nil || done.Succeeded {

@@ -123,7 +123,7 @@ func TestAnyFreePermitWakesTheNext(t *testing.T) {
 	}
 }
 
-// The first user sets the limit, and it stays.
+// The first user sets the limit, and later ones must agree.
 func TestSemaphoreLimitIsSetOnce(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)

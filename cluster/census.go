@@ -82,13 +82,14 @@ func (m *Member) each(ctx context.Context, prefix string, rev int64, add func(*m
 	}
 }
 
-func (m *Member) countFences(ctx context.Context, rev int64) (int, error) {
-	prefix := m.space.Fence("")
-	r, err := m.etcd.Server.KV().Range(ctx, []byte(prefix), []byte(clientv3.GetPrefixRangeEnd(prefix)), mvcc.RangeOptions{Rev: rev, CountOnly: true})
-	if err != nil {
-		return 0, fmt.Errorf("count fences: %w", err)
-	}
-	return r.Count, nil
+func (m *Member) countFences(ctx context.Context, rev int64) (n int, err error) {
+	err = m.eachKey(ctx, keys.PrefixRange(m.space.Fence("")), rev, func(kv *mvccpb.KeyValue) error {
+		if m.space.Parse(string(kv.Key)).Type == keys.FenceKey {
+			n++
+		}
+		return nil
+	})
+	return n, err
 }
 
 func (m *Member) countLeases(ctx context.Context) (int, error) {

@@ -2,9 +2,11 @@ package cluster
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.uber.org/zap"
 )
 
@@ -32,3 +34,15 @@ func (m *Member) BackdateStall() {
 
 // EtcdLog returns the logger that etcd writes to.
 func (m *Member) EtcdLog() *zap.Logger { return m.etcd.Server.Logger() }
+
+// PrepareRemoval does what the sweep does with a key, except that the caller commits it.
+func (m *Member) PrepareRemoval(ctx context.Context, key string) (commit func() error, err error) {
+	removal, err := m.removalOf(ctx, &mvccpb.KeyValue{Key: []byte(key)})
+	if removal == nil {
+		return nil, fmt.Errorf("%s is no garbage (error: %w)", key, err)
+	}
+	return func() error {
+		_, err := m.etcd.Server.Txn(ctx, removal)
+		return err
+	}, nil
+}

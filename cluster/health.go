@@ -19,7 +19,7 @@ var (
 	errStarting = errors.New("the member is starting")
 	errStopping = errors.New("the member is being stopped")
 	errLearner  = errors.New("the member is a learner: it has yet to catch up and be promoted")
-	errFull     = errors.New(`the cluster's store is full (alarm NOSPACE): delete what you no longer need, then run "fencelock alarm clear"`)
+	errFull     = errors.New(`the cluster's store is full (alarm NOSPACE): make room with "fencelock store", then run "fencelock alarm clear"`)
 	errCorrupt  = errors.New(`the members' data differ (alarm CORRUPT): "fencelock alarm list" names the member that has to be replaced`)
 )
 

@@ -100,6 +100,7 @@ func (m *Member) serve() {
 	m.tasks.Go(func() { m.counter.Run(ctx) })
 	m.tasks.Go(func() { m.upkeep(ctx) })
 	m.tasks.Go(func() { m.watchStalls(ctx) })
+	m.tasks.Go(func() { m.sweep(ctx) })
 	m.tasks.Go(func() { m.expiry.Run(ctx) })
 	m.tasks.Go(func() {
 		m.gate.following.run(ctx, m.cfg.Heartbeat, m.log, func() bool { return m.Leader() != 0 })

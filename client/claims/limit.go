@@ -21,7 +21,7 @@ func AgreeOnLimit(ctx context.Context, etcd *clientv3.Client, members *outcome.M
 	key, set := space.Limit(name), space.LimitSet(name)
 	var first []clientv3.Op
 	if limit > 0 {
-		first = append(first, clientv3.OpPut(key, strconv.Itoa(limit)))
+		first = append(first, clientv3.OpPut(key, strconv.Itoa(limit)), clientv3.OpPut(space.LimitAuto(name), ""))
 	}
 	resp, err := outcome.Ask(ctx, members, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		return etcd.Txn(ctx).If(clientv3.Compare(clientv3.CreateRevision(key), "=", 0)).Then(first...).Else(clientv3.OpGet(key), clientv3.OpGet(set)).Commit()

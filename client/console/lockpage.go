@@ -131,7 +131,7 @@ func (s *Console) fence(r *http.Request, name string) string {
 	case err != nil:
 		return "Unknown: " + err.Error()
 	case info.Fence == 0:
-		return "No writes to fencelock’s own store yet. Other fences are not shown"
+		return "None in fencelock’s own store. Other fences are not shown"
 	case info.FenceClosed:
 		return fmt.Sprintf("Closed: token %v and all older ones are refused", info.Fence)
 	}

@@ -72,7 +72,9 @@ func (s *spaces) find(namespace string) {
 	}
 }
 
-// lockOf returns the lock or semaphore whose queue contains a key.
+// lockOf returns the lock or semaphore whose queue contains a key. A namespace has no fences
+// while its locks have no records, so a claim is also recognized by its key alone, unless
+// that key may be a record.
 func (s *spaces) lockOf(key string) (name string, ok bool) {
 	for _, namespace := range slices.Concat(s.named, s.found) {
 		rest, in := strings.CutPrefix(key, namespace)
@@ -84,5 +86,13 @@ func (s *spaces) lockOf(key string) (name string, ok bool) {
 			return namespace + kind + "/" + name, true
 		}
 	}
-	return "", false
+	for k := range keys.ParseAny(key) {
+		switch k.Type {
+		case keys.RecordKey, keys.NoteKey:
+			return "", false
+		case keys.ClaimKey, keys.PermitKey:
+			name, _, ok = strings.Cut(key, "/@/")
+		}
+	}
+	return name, ok
 }

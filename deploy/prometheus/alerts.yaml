@@ -30,7 +30,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The store is full: no lock can be taken"
-          description: "Locks can still be released and renewed. Delete what you no longer need, or raise --quota, then run: fencelock alarm clear"
+          description: "Locks can still be released and renewed. Make room with fencelock store usage and purge, or raise --quota, then run: fencelock alarm clear"
       - alert: FencelockDataDiffers
         expr: fencelock_alarm{type="CORRUPT"} == 1
         labels: {severity: critical}
@@ -43,7 +43,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Member {{ $labels.instance }} uses more than 80 % of its quota"
-          description: "Delete records that are not needed, or raise --quota on every member."
+          description: "Make room with fencelock store usage and purge, or raise --quota on every member."
       - alert: FencelockManyElections
         expr: increase(etcd_server_leader_changes_seen_total{job="fencelock"}[15m]) > 5
         labels: {severity: warning}

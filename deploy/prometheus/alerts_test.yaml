@@ -59,7 +59,7 @@ tests:
           - exp_labels: {severity: "critical", job: "fencelock", instance: "a:2381", type: "NOSPACE"}
             exp_annotations:
               summary: "The store is full: no lock can be taken"
-              description: "Locks can still be released and renewed. Delete what you no longer need, or raise --quota, then run: fencelock alarm clear"
+              description: "Locks can still be released and renewed. Make room with fencelock store usage and purge, or raise --quota, then run: fencelock alarm clear"
   - name: FencelockDataDiffers
     interval: 1m
     input_series:
@@ -89,7 +89,7 @@ tests:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
               summary: "Member a:2381 uses more than 80 % of its quota"
-              description: "Delete records that are not needed, or raise --quota on every member."
+              description: "Make room with fencelock store usage and purge, or raise --quota on every member."
   - name: FencelockManyElections
     interval: 1m
     input_series:

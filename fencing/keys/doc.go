@@ -10,9 +10,11 @@
 //	semaphore/<name>/@seal/<lease>/…                the same, if the session's first lock was a semaphore
 //	semaphore/<name>/limit                          how many can hold the semaphore, in decimal
 //	semaphore/<name>/limit/@set                     present if an operator has set the limit
+//	semaphore/<name>/limit/@auto                    put with the limit by the semaphore's first user
 //	fence/<name>                                    the highest token that has written
 //	fence/<name>/@/refused                          the token whose write was refused last
 //	fence/<name>/@/writer                           the last write by a service with a sequencer
+//	fence/<name>/@/turn                             such a service asks other writers for a pause
 //	kv/<name>/@/<key>                               the user's data behind the fence
 //
 // No name contains the segment "@", so it separates lock "a" from lock "a/b", and the

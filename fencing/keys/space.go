@@ -30,6 +30,9 @@ func NewSpace(namespace string) (Space, error) {
 	return Space{prefix: whole + "/"}, nil
 }
 
+// String returns the namespace, which ends in "/".
+func (s Space) String() string { return s.prefix }
+
 // Locks returns the prefix of all claims on all locks whose names begin with prefix.
 func (s Space) Locks(prefix string) string { return s.prefix + "lock/" + prefix }
 
@@ -71,7 +74,7 @@ func validSealAt(at string) bool {
 // Seal returns the prefix of a session's seal, which its journal puts with every write.
 // It is in no queue, because no name has the segment "@".
 func (s Space) Seal(at string, lease int64) string {
-	return fmt.Sprintf("%s%s/@seal/%x", s.prefix, at, lease)
+	return fmt.Sprintf("%s%x", s.seals(at), lease)
 }
 
 // SealOf returns the prefix of the seal to which a key belongs, as [Space.Seal] returns it.
@@ -86,6 +89,9 @@ func (s Space) SealOf(key string) (seal string, ok bool) {
 	return key[:i+len(lease)], lease != ""
 }
 
+// seals returns the prefix of all seals at one lock or semaphore.
+func (s Space) seals(at string) string { return s.prefix + at + "/@seal/" }
+
 // Permits returns the prefix of all claims on one semaphore.
 func (s Space) Permits(name string) string { return s.prefix + "semaphore/" + name + separator }
 
@@ -96,38 +102,39 @@ func (s Space) Limit(name string) string { return s.prefix + "semaphore/" + name
 // Otherwise, the limit is the one that the semaphore's first user gave.
 func (s Space) LimitSet(name string) string { return s.Limit(name) + "/@set" }
 
+// LimitAuto returns the key that a semaphore's first user puts together with the limit. It
+// lets the members remove both once nobody uses the semaphore.
+func (s Space) LimitAuto(name string) string { return s.Limit(name) + "/@auto" }
+
 // Semaphores returns the prefix of all keys of all semaphores.
 func (s Space) Semaphores() string { return s.prefix + "semaphore/" }
 
 // SemaphoreOf returns the name of the semaphore to which a key belongs, and whether the
 // key is its limit or a claim. For other keys, and for names that are not valid, ok is false.
 func (s Space) SemaphoreOf(key string) (name string, limit, ok bool) {
-	rest, ok := strings.CutPrefix(key, s.Semaphores())
-	if !ok {
+	k := s.Parse(key)
+	if k.Type != PermitKey && k.Type != LimitKey {
 		return "", false, false
 	}
-	name, _, claim := strings.Cut(rest, separator)
-	if !claim {
-		name, limit = strings.CutSuffix(rest, "/limit")
-	}
-	if !claim && !limit || faultOfName(name) != "" {
-		return "", false, false
-	}
-	return name, limit, true
+	return k.Name, k.Type == LimitKey, true
 }
 
 // Fence returns the key of a guard's fence, whose value is a [FenceValue].
 func (s Space) Fence(name string) string { return s.prefix + "fence/" + name }
 
+// FenceNotes returns the prefix of the keys beside a fence: [Space.Writer], [Space.Turn] and
+// [Space.Refused].
+func (s Space) FenceNotes(name string) string { return s.Fence(name) + separator }
+
 // Writer returns the key with the names of the last writes by services that were handed the
 // holder's sequencer.
-func (s Space) Writer(name string) string { return s.Fence(name) + separator + "writer" }
+func (s Space) Writer(name string) string { return s.FenceNotes(name) + "writer" }
 
 // Turn returns the key that a service puts to ask other writers for a pause.
-func (s Space) Turn(name string) string { return s.Fence(name) + separator + "turn" }
+func (s Space) Turn(name string) string { return s.FenceNotes(name) + "turn" }
 
 // Refused is the key of the token whose write a fence has refused last.
-func (s Space) Refused(name string) string { return s.Fence(name) + separator + "refused" }
+func (s Space) Refused(name string) string { return s.FenceNotes(name) + "refused" }
 
 // Record returns the key of a record behind a guard's fence.
 func (s Space) Record(guard, key string) string { return s.Records(guard) + key }
@@ -138,15 +145,11 @@ func (s Space) Records(guard string) string { return s.prefix + "kv/" + guard + 
 // LockOf returns the name of the lock whose queue contains key. For other keys, and for
 // names that are not valid, ok is false.
 func (s Space) LockOf(key string) (name string, ok bool) {
-	rest, ok := strings.CutPrefix(key, s.prefix+"lock/")
-	if !ok {
+	k := s.Parse(key)
+	if k.Type != ClaimKey {
 		return "", false
 	}
-	name, _, ok = strings.Cut(rest, separator)
-	if !ok || faultOfName(name) != "" {
-		return "", false
-	}
-	return name, true
+	return k.Name, true
 }
 
 // Rights returns the prefixes of all keys that a client reads and writes for locks whose

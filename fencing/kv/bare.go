@@ -59,6 +59,7 @@ type bare struct {
 	unknown    bool          // a write sent with it may still be applied; under KV.mu
 	ifRevision *int64        // the revision for the next write, see IfFenceRevision; under KV.mu
 	readAt     time.Time     // when that was; under KV.mu
+	aliveAt    int64         // the latest revision at which the claim is known to have existed; under KV.mu
 }
 
 // freshTime is how long the fence's revision is used without another look. The history
@@ -123,6 +124,9 @@ func (kv *KV) look(ctx context.Context, doing string) (sighting, error) {
 	if err != nil {
 		return sighting{}, fmt.Errorf("%s: %w", doing, err)
 	}
+	kv.mu.Lock()
+	defer kv.mu.Unlock()
+	kv.bare.aliveAt = max(kv.bare.aliveAt, resp.Header.Revision)
 	return found, nil
 }
 
@@ -227,9 +231,10 @@ func (kv *KV) writeOnce(ctx context.Context, req request) (a answer, done bool, 
 		a, err = kv.answered(req, answer{met: true, revision: resp.Header.Revision, found: resp.Responses[len(then):]})
 		return a, true, err
 	}
-	at, err := kv.landed(ctx, m, mine, kvOf(resp.Responses[reasons]))
+	after := sighting{fence: kvOf(resp.Responses[0]), claim: kvOf(resp.Responses[1]), last: kvOf(resp.Responses[reasons])}
+	at, err := kv.landed(ctx, m, mine, after)
 	if err != nil {
-		kv.learn(kvOf(resp.Responses[0]).GetModRevision(), string(kvOf(resp.Responses[reasons]).GetValue()))
+		kv.learn(after.fence.GetModRevision(), string(after.last.GetValue()))
 		return answer{}, false, fmt.Errorf("%s: %w: %w", req.doing, fencing.ErrUncertain, err)
 	}
 	if at > 0 { // a copy of the request arrived first
@@ -240,8 +245,8 @@ func (kv *KV) writeOnce(ctx context.Context, req request) (a answer, done bool, 
 		}
 		return answer{met: true, revision: at, found: found}, true, nil
 	}
-	now := kvOf(resp.Responses[0]).GetModRevision()
-	kv.learn(now, string(kvOf(resp.Responses[reasons]).GetValue()))
+	now := after.fence.GetModRevision()
+	kv.learn(now, string(after.last.GetValue()))
 	found := append(resp.Responses[:reasons:reasons], resp.Responses[reasons+1:]...)
 	a, err = kv.answered(req, answer{revision: resp.Header.Revision, found: found})
 	return a, now == m, err
@@ -276,8 +281,22 @@ func withEntry(entry, last string) string {
 
 // landed returns the revision at which a write was applied, or 0 if it was not and never
 // will be. Only the first write after m, the fence's revision with which it was sent, can be
-// this one. last is what the writer's key contains now.
-func (kv *KV) landed(ctx context.Context, m int64, mine string, last *mvccpb.KeyValue) (at int64, err error) {
+// this one. now is what the write's Else branch has read.
+//
+// The evidence is the writer's key. It is never removed while the claim or the fence exists,
+// so it is complete if the claim is still there, or if the fence is the one that had the
+// revision m. Otherwise, it may have been removed after the write, and even created again,
+// and only the history can tell. If that is gone, too, landed returns an error.
+func (kv *KV) landed(ctx context.Context, m int64, mine string, now sighting) (at int64, err error) {
+	last := now.last
+	sameClaim := now.claim.GetCreateRevision() == int64(kv.seq.Token)
+	sameFence := now.fence != nil && now.fence.CreateRevision <= m
+	if !sameClaim && !sameFence {
+		if last, err = kv.writerAtClaimEnd(ctx); err != nil {
+			return 0, fmt.Errorf("the claim is gone, and the history does not show whether the write came first: %w", err)
+		}
+	}
+	m = max(m, int64(kv.seq.Token)) // if there was no fence, there may have been one before the claim
 	if last == nil || last.ModRevision <= m || len(last.Value) == 0 {
 		return 0, nil
 	}
@@ -295,6 +314,32 @@ func (kv *KV) landed(ctx context.Context, m int64, mine string, last *mvccpb.Key
 		at = first[0].ModRevision
 	}
 	return at, err
+}
+
+// writerAtClaimEnd reads the writer's key as it was just before the claim was deleted, after
+// which no write with its token could be applied. It returns nil if there was no such key.
+func (kv *KV) writerAtClaimEnd(ctx context.Context) (*mvccpb.KeyValue, error) {
+	kv.mu.Lock()
+	claim, aliveAt := kv.claim, kv.bare.aliveAt
+	kv.mu.Unlock()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	for deleted := range kv.etcd.Watch(kv.config.Members.Stream(ctx), claim, clientv3.WithRev(aliveAt+1), clientv3.WithFilterPut()) {
+		if err := deleted.Err(); err != nil {
+			return nil, err
+		}
+		if len(deleted.Events) == 0 {
+			continue
+		}
+		resp, err := outcome.Ask(ctx, kv.config.Members, func(ctx context.Context) (*clientv3.GetResponse, error) {
+			return kv.etcd.Get(ctx, kv.space.Writer(kv.seq.Lock), clientv3.WithRev(deleted.Events[0].Kv.ModRevision-1))
+		})
+		if err != nil || len(resp.Kvs) == 0 {
+			return nil, err
+		}
+		return resp.Kvs[0], nil
+	}
+	return nil, cmp.Or(ctx.Err(), outcome.ErrWatchClosed)
 }
 
 // learn records the fence's current mod revision.

@@ -22,6 +22,9 @@
 // The fence itself is a key with the highest token that has written. Every write puts it.
 // When a claim that holds the lock is broken, the fence refuses its token, too.
 //
+// Once a lock has neither claims nor records, the members remove its fence. No token that
+// was issued before can pass again, because its claim is gone; it gets ErrNotHeld.
+//
 // # Two kinds of handles
 //
 // A live handle ([Live]) belongs to a lock that its client holds. Its first operation also

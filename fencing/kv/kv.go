@@ -189,7 +189,8 @@ func (kv *KV) Put(ctx context.Context, key string, value []byte) (revision int64
 	return answer.revision, err
 }
 
-// Delete removes one record and reports whether it existed. The fence is kept.
+// Delete removes one record and reports whether it existed. The fence is kept while
+// the lock has a claim or a record.
 //
 // Delete also works in a full store, unless an earlier write of a bare handle can still be
 // applied. There, an uncertain Delete may take effect after a later read, but it never

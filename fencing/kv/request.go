@@ -218,6 +218,7 @@ func (kv *KV) answered(req request, a answer) (answer, error) {
 	if a.met {
 		kv.mu.Lock()
 		kv.first = true
+		kv.bare.aliveAt = max(kv.bare.aliveAt, a.revision)
 		kv.mu.Unlock()
 		return a, nil
 	}

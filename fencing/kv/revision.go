@@ -7,10 +7,10 @@ import "errors"
 var ErrMoved = errors.New("the fence has moved")
 
 // IfFenceRevision binds a bare handle's next write to a mod revision of the fence, as
-// returned by an earlier handle's [KV.FenceRevision]; 0 means that the fence does not
-// exist yet. If the fence has changed since, the write returns [ErrMoved] and changes
-// nothing. So at most one of all requests that a caller sends with the same revision is
-// applied, no matter which handles, processes or proxies they pass through.
+// returned by [KV.FenceRevision] of an earlier handle with the same sequencer; 0 means
+// that there is no fence. If the fence has changed since, the write returns [ErrMoved] and
+// changes nothing. So at most one of all requests that a caller sends with the same revision
+// is applied, no matter which handles, processes or proxies they pass through.
 func (kv *KV) IfFenceRevision(revision int64) {
 	kv.mu.Lock()
 	defer kv.mu.Unlock()

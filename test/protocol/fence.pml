@@ -9,8 +9,13 @@
  *   NOPUT       a write does not put the fence
  *   NOQUEUE     an Update without a claim does not check that the queue is empty
  *   NOCONFLICT  an Update without a claim does not compare the fence
+ *   NOABSENT    an Update without a claim also runs if there is no fence
+ *   NOFREE      a fence is removed although its lock has a claim
+ *   NOEMPTY     a fence is removed although its lock has records
+ *   NOEVIDENCE  a service believes the writer's key although it may have been removed
+ *   NOPURGE     a purge deletes the records, but not the fence
  */
-mtype = { NONE, NOCLAIM, NOFENCE, NOPUT, NOQUEUE, NOCONFLICT }
+mtype = { NONE, NOCLAIM, NOFENCE, NOPUT, NOQUEUE, NOCONFLICT, NOABSENT, NOFREE, NOEMPTY, NOEVIDENCE, NOPURGE }
 #ifndef OFF
 #define OFF NONE
 #endif
@@ -23,7 +28,11 @@ mtype = { NONE, NOCLAIM, NOFENCE, NOPUT, NOQUEUE, NOCONFLICT }
 
 byte claim;                     /* the token of the claim that is first in the queue; 0: nobody waits */
 byte tokens;                    /* issued so far */
-byte fence;                     /* how often it was put */
+byte revision;                  /* how often the fence was put */
+byte fence;                     /* its mod revision; 0: there is none */
+byte created;                   /* its create revision */
+bool record;                    /* the record exists */
+bool named;                     /* the writer's key names the write that the service is waiting for */
 byte version;                   /* of the record: how many writes it has seen */
 byte acked;                     /* the latest version whose writer was told so */
 
@@ -42,7 +51,14 @@ inline apply(base, answered) {
 	:: answered -> acked = version
 	:: else
 	fi;
-	fence = (OFF == NOPUT -> fence : fence + 1)
+	if
+	:: record = true
+	:: record = false
+	fi;
+	if
+	:: OFF == NOPUT && fence != 0
+	:: else -> revision++; created = (fence == 0 -> revision : created); fence = revision
+	fi
 }
 
 active [HOLDERS] proctype Holder() {
@@ -84,24 +100,51 @@ end:	do
 			:: else
 			fi
 		      }
+		   :: /* A duplicate is applied, and the original fails its compare: was the write applied? */
+		      atomic { HELD(t) && fence == readFence -> apply(readVersion, false); named = true }
+		      atomic {
+			if
+			:: OFF == NOEVIDENCE || claim == t || fence != 0 && created <= readFence -> assert(named)
+			:: else         /* it asks the history, or reports that the outcome is unknown */
+			fi;
+			named = false
+		      }
 		   :: atomic { !late.pending -> late.pending = true; late.token = t; late.readVersion = readVersion; late.readFence = readFence }
 		   fi
 		:: claim != t
 		fi;
-		told ! 0
+		atomic { told ! 0; t = 0; readVersion = 0; readFence = 0 }
 	od
 }
 
 /* An update without a claim, while nobody waits for the lock. */
 active proctype Updater() {
 	byte readVersion, readFence;
-	atomic { claim == 0 -> readVersion = version; readFence = fence }
+end:	atomic { claim == 0 && (OFF == NOABSENT || fence != 0) -> readVersion = version; readFence = fence }
 	atomic {
 		if
 		:: (OFF == NOQUEUE || claim == 0) && (OFF == NOCONFLICT || fence == readFence) -> apply(readVersion, true)
 		:: else
 		fi
 	}
+}
+
+/* The leader removes a fence, or an operator purges the lock, with or without its claim. The
+ * leader also compares that the fence has not changed since its scan, which only narrows this. */
+active proctype Remover() {
+end:	if
+	:: atomic { fence != 0 && (OFF == NOFREE || claim == 0) && (OFF == NOEMPTY || !record) ->
+		assert(!record);        /* the leader tells a record from a note by its fence */
+		fence = 0; created = 0; named = false
+	   }
+	:: atomic { record ->
+		claim = 0; record = false; version++; acked = version;
+		if
+		:: OFF == NOPURGE
+		:: else -> fence = 0; created = 0; named = false
+		fi
+	   }
+	fi
 }
 
 /* Leases end at any time, and a delayed write may be applied at any time, or never. */

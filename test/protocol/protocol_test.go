@@ -4,12 +4,12 @@
 //	journal.pml   each write of a session is applied once, and its caller is told so,
 //	              whatever is lost, late, repeated or refused
 //	fence.pml     no acknowledged update is lost, whoever pauses, and wherever a holder
-//	              has handed its sequencer
+//	              has handed its sequencer, even if the fence is removed or the lock purged
 //
 // Each rule of the protocol can be disabled, and spin must then find an error.
 //
 //	apt-get install spin gcc
-//	spin -run -safety fence.pml                225,390 states, errors: 0
+//	spin -run -safety fence.pml                1,113,769 states, errors: 0
 //	spin -DOFF=NOCLAIM -run -safety fence.pml  an update is lost
 //	spin -DOFF=NOCLAIM -t -p fence.pml         shows how, step by step
 //	go test ./test/protocol                    both models, and each with every rule disabled in turn
@@ -36,7 +36,7 @@ func TestModels(t *testing.T) {
 	larger := map[string][]string{"journal.pml": {"-DREQUESTS=8"}, "fence.pml": {"-DHOLDERS=3 -DROUNDS=1", "-DROUNDS=3"}}
 	for file, rules := range map[string][]string{
 		"journal.pml": {"NOCOMPARE", "NONAME", "NOHISTORY", "NOMOVE", "NOUNSURE"},
-		"fence.pml":   {"NOCLAIM", "NOFENCE", "NOPUT", "NOQUEUE", "NOCONFLICT"},
+		"fence.pml":   {"NOCLAIM", "NOFENCE", "NOPUT", "NOQUEUE", "NOCONFLICT", "NOABSENT", "NOFREE", "NOEMPTY", "NOEVIDENCE", "NOPURGE"},
 	} {
 		if *full {
 			for _, size := range larger[file] {

@@ -68,7 +68,7 @@ func commandMissing(cmd *cobra.Command, _ []string) error {
 // confirm asks the user a question on a terminal, and returns an error unless the answer
 // is yes.
 func (a *app) confirm(ctx context.Context, yes bool, question string) error {
-	if yes || !isTerminal(a.Stdin) || !isTerminal(a.Stderr) {
+	if yes || !a.canAsk() {
 		return nil
 	}
 	fmt.Fprint(a.Stderr, question+" [y/N] ")
@@ -81,6 +81,9 @@ func (a *app) confirm(ctx context.Context, yes bool, question string) error {
 	}
 	return nil
 }
+
+// canAsk reports whether there is a terminal for confirm.
+func (a *app) canAsk() bool { return isTerminal(a.Stdin) && isTerminal(a.Stderr) }
 
 // commandNames returns the names of the subcommands of cmd.
 func commandNames(cmd *cobra.Command) []string {

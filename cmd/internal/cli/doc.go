@@ -12,6 +12,7 @@
 //	server.go, gateway.go         processes that serve
 //	status.go, member*.go         the members of a cluster
 //	snapshot.go, maintenance.go   backups, defragmentation, a full store
+//	store.go                      what fills the store, and purging it
 //	auth*.go, cert.go             users, roles, certificates
 //	probe.go                      why no endpoint answers
 //	completion.go                 completion in shells

@@ -85,7 +85,8 @@ func newAlarmCommand(a *app) *cobra.Command {
 		Long: `List and clear the alarms of members.
 
   NOSPACE   the store is full (server --quota). Locks can still be renewed and
-            released, and records deleted, but nothing new can be written.
+            released, but nothing can be written. "fencelock store" shows what
+            fills it, and deletes that.
   CORRUPT   two members have different data. Replace the one that is named.`,
 		Args: noSuchCommand,
 		RunE: commandMissing,

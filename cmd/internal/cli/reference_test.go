@@ -132,6 +132,8 @@ func TestFieldsAreDocumented(t *testing.T) {
 		"member list":                    {memberState{}},
 		"member add, member replace":     {added{}},
 		"member promote, member remove":  {changed{}},
+		"store usage":                    {storeUsage{}, storeGroup{}, storeSize{}},
+		"store purge":                    {purged{}},
 		"alarm list":                     {alarm{}},
 		"alarm clear, defrag":            {defragmentedMember{}},
 		"snapshot save, snapshot verify": {snapshotState{}},

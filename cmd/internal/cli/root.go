@@ -90,7 +90,7 @@ holder a higher token than the last, and its store refuses lower ones.
 			newSemaphoreCommand(a), newBreakCommand(a), newCheckCommand(a), newKVCommand(a)}},
 		{"Observation:", []*cobra.Command{newLocksCommand(a), newInspectCommand(a), newWatchCommand(a), newTopCommand(a), newConsoleCommand(a)}},
 		{"Clusters:", []*cobra.Command{newServerCommand(a), newGatewayCommand(a), newStatusCommand(a), newMemberCommand(a), newSnapshotCommand(a),
-			newDefragCommand(a), newAlarmCommand(a), newAuthCommand(a), newCertCommand(a)}},
+			newStoreCommand(a), newDefragCommand(a), newAlarmCommand(a), newAuthCommand(a), newCertCommand(a)}},
 	} {
 		root.AddGroup(&cobra.Group{ID: group.title, Title: group.title})
 		for _, cmd := range group.commands {

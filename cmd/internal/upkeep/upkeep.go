@@ -1,6 +1,6 @@
-// Package upkeep defragments the members of a cluster one by one, the leader last,
-// and clears the alarm of a full store. It does at once what members do on schedule,
-// and asks them as any client would.
+// Package upkeep makes room in a store, asking the members as any client would. It measures
+// and purges locks by prefix, defragments the members one by one, the leader last, and
+// clears the alarm of a full store.
 package upkeep
 
 import (
@@ -168,7 +168,8 @@ func Clear(ctx context.Context, etcd *clientv3.Client, done func(Defragmented)) 
 	for _, m := range states {
 		if m.Quota > 0 && float64(m.DBSize) > (1-room)*float64(m.Quota) {
 			return fmt.Errorf("the alarm stays: after compaction and defragmentation member %s still needs %d of %d bytes; "+
-				"delete records (\"fencelock kv del\" works), or restart the members with a larger --quota, then try again", m, m.DBSize, m.Quota)
+				`find what fills it with "fencelock store usage" and delete that with "fencelock store purge", `+
+				"or restart the members with a larger --quota, then try again", m, m.DBSize, m.Quota)
 		}
 	}
 	if alarms, err = Alarms(ctx, etcd); err != nil { // every member raises its own, some a little later

@@ -1,0 +1,236 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/server/v3/storage/mvcc"
+	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// A program that takes a lock for each order would fill the store with keys that have no
+// lease. So the leader goes through the keys of all namespaces, and removes the garbage:
+//
+//	a fence                    if its lock has no claim and no record
+//	a note beside a fence      if its lock has no claim and no fence
+//	a limit that a user set    if its semaphore has no claim
+//
+// The scan only proposes. Each removal is a transaction that checks these conditions, and
+// that the key has not changed, so it does no harm if it is late, or comes from a member
+// that is no longer the leader. Nobody misses a fence that is removed this way:
+//
+//   - Every operation with a token compares that its claim exists. With the queue empty, all
+//     tokens issued so far are refused for good, and so is a late duplicate of a write that
+//     expects the fence to be absent.
+//   - An Update without a claim compares the fence's mod revision, and takes the lock if
+//     there is no fence. So it never mistakes "absent again" for "still absent".
+//   - A write whose answer was lost does not take a missing note as proof; see landed in
+//     fencing/kv.
+//
+// test/protocol/fence.pml is a model of this. A client could remove the fence with its last
+// record instead, but that does not cover clients that die, and a lock that is used again
+// is better off with its fence.
+
+const (
+	// garbageAge is how long a key stays after its last change, unless Config.Retention is
+	// shorter. Until then, a refusal can name the newer token, and Update needs no claim.
+	garbageAge = 30 * time.Second
+
+	// youngGarbage is how many keys a pass leaves because of garbageAge. This bounds the
+	// garbage of a program that goes through names quickly.
+	youngGarbage = 1000
+
+	// sweepPause is the minimum time between two passes, and sweepRest is that time as a
+	// multiple of the duration of the last scan, so scanning takes at most 5 % of one core.
+	sweepPause = time.Second
+	sweepRest  = 20
+
+	// sweepBatch is the number of removals in one commit. After each, the sweep pauses for
+	// as long as the commit took.
+	sweepBatch = 200
+
+	// keyPage is the number of keys read from etcd's index at a time. Writes wait meanwhile.
+	keyPage = 1000
+)
+
+// sweep removes garbage whenever the member is the leader, until ctx ends.
+func (m *Member) sweep(ctx context.Context) {
+	type sample struct {
+		at       time.Time
+		revision int64
+	}
+	var (
+		samples []sample // of the last garbageAge
+		old     int64    // a revision that is older than that
+		clean   int64    // a revision at which there was no garbage
+	)
+	age := min(garbageAge, m.cfg.Retention)
+	for pause := sweepPause; sleep(ctx, pause); {
+		pause = sweepPause
+		now := sample{time.Now(), m.Revision()}
+		samples = append(samples, now)
+		for now.at.Sub(samples[0].at) >= age {
+			old, samples = samples[0].revision, samples[1:]
+		}
+		if !m.IsLeader() || now.revision == clean {
+			continue
+		}
+		pass := sweepPass{member: m, old: old}
+		var err error
+		if !m.attached(func() { err = pass.run(ctx) }) || ctx.Err() != nil {
+			return
+		}
+		pause = max(sweepPause, sweepRest*(time.Since(now.at)-pass.removing))
+		if err != nil {
+			m.log.Info("unused fences were not removed this time", zap.Error(err))
+			pause = max(pause, age)
+		} else if pass.young == 0 {
+			clean = now.revision
+		}
+	}
+}
+
+// sweepPass is one pass over all keys.
+type sweepPass struct {
+	member *Member
+	old    int64 // keys that have not changed since this revision are older than garbageAge
+
+	young    int             // keys that were left because they are not
+	batch    []*pb.RequestOp // removals that have not been committed yet
+	removing time.Duration   // spent on commits and on the pauses after them
+}
+
+func (p *sweepPass) run(ctx context.Context) error {
+	all := keys.Range{From: "\x00"} // etcd's index takes an empty end as no end
+	err := p.member.eachKey(ctx, all, 0, func(key *mvccpb.KeyValue) error {
+		removal, err := p.member.removalOf(ctx, key)
+		if err != nil || removal == nil {
+			return err
+		}
+		if key.ModRevision > p.old && p.young < youngGarbage {
+			p.young++
+			return nil
+		}
+		p.batch = append(p.batch, &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: removal}})
+		if len(p.batch) < sweepBatch {
+			return nil
+		}
+		return p.commit(ctx)
+	})
+	if err != nil || len(p.batch) == 0 {
+		return err
+	}
+	return p.commit(ctx)
+}
+
+func (p *sweepPass) commit(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, upkeepWait)
+	defer cancel()
+	began := time.Now()
+	_, err := p.member.etcd.Server.Txn(p.member.asRoot(ctx), &pb.TxnRequest{Success: p.batch})
+	p.batch = nil
+	sleep(ctx, time.Since(began))
+	p.removing += time.Since(began)
+	return err
+}
+
+// removalOf returns the transaction that removes a key, or nil if the key is not garbage.
+// A key may mean something in several namespaces, and must be unused in all of them.
+func (m *Member) removalOf(ctx context.Context, key *mvccpb.KeyValue) (*pb.TxnRequest, error) {
+	var (
+		candidates []keys.Key
+		empty      []keys.Range
+	)
+	for k := range keys.ParseAny(string(key.Key)) {
+		space, name := k.Space, k.Name
+		switch k.Type {
+		case keys.FenceKey:
+			candidates = append(candidates, k)
+			empty = append(empty, keys.PrefixRange(space.Records(name)), keys.PrefixRange(space.Queue(name)))
+		case keys.NoteKey:
+			candidates = append(candidates, k)
+			empty = append(empty, keys.KeyRange(space.Fence(name)), keys.PrefixRange(space.Queue(name)))
+		case keys.LimitAutoKey:
+			candidates = append(candidates, k)
+			empty = append(empty, keys.PrefixRange(space.Permits(name)), keys.KeyRange(space.LimitSet(name)))
+		case keys.RecordKey: // it only looks like a note; a record always has a fence
+			empty = append(empty, keys.KeyRange(space.Fence(name)))
+		}
+	}
+	if len(candidates) == 0 {
+		return nil, nil
+	}
+
+	store := m.etcd.Server.KV()
+	removal := &pb.TxnRequest{}
+	for _, r := range empty {
+		found, err := store.Range(ctx, []byte(r.From), []byte(r.To), mvcc.RangeOptions{Limit: 1, FastKeysOnly: true})
+		if err != nil || len(found.KVs) > 0 {
+			return nil, err
+		}
+		removal.Compare = append(removal.Compare, unchangedSince(0, r))
+	}
+
+	// The value shows whether fencelock has written the key.
+	found, err := store.Range(ctx, key.Key, nil, mvcc.RangeOptions{})
+	if err != nil || len(found.KVs) == 0 || found.KVs[0].Lease != 0 {
+		return nil, err
+	}
+	stored := found.KVs[0]
+	garbage := []string{string(stored.Key)}
+	fence, err := keys.ParseFence(string(stored.Value))
+	switch k := candidates[0]; k.Type {
+	case keys.FenceKey:
+		if err != nil || int64(fence.Token()) > stored.ModRevision { // a token is a revision of the past
+			return nil, nil
+		}
+	case keys.LimitAutoKey:
+		limit, err := store.Range(ctx, []byte(k.Space.Limit(k.Name)), nil, mvcc.RangeOptions{FastKeysOnly: true})
+		if err != nil || len(limit.KVs) > 0 && limit.KVs[0].ModRevision != stored.ModRevision { // changed by hand
+			return nil, err
+		}
+		garbage = append(garbage, k.Space.Limit(k.Name))
+	}
+	for _, key := range garbage {
+		removal.Compare = append(removal.Compare, unchangedSince(stored.ModRevision, keys.KeyRange(key)))
+		remove := &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: []byte(key)}}
+		removal.Success = append(removal.Success, &pb.RequestOp{Request: remove})
+	}
+	return removal, nil
+}
+
+// unchangedSince returns a compare that holds if no key in r was put after a revision. With
+// revision 0, it holds if there is no key.
+func unchangedSince(revision int64, r keys.Range) *pb.Compare {
+	return &pb.Compare{
+		Key: []byte(r.From), RangeEnd: []byte(r.To),
+		Target: pb.Compare_MOD, Result: pb.Compare_LESS, TargetUnion: &pb.Compare_ModRevision{ModRevision: revision + 1},
+	}
+}
+
+// eachKey calls f for the keys in r, in order, without their values and leases: it reads only
+// etcd's index, which is in memory. With revision 0, each page is read at the current one.
+func (m *Member) eachKey(ctx context.Context, r keys.Range, revision int64, f func(*mvccpb.KeyValue) error) error {
+	options := mvcc.RangeOptions{Rev: revision, Limit: keyPage, FastKeysOnly: true}
+	for ctx.Err() == nil {
+		page, err := m.etcd.Server.KV().Range(ctx, []byte(r.From), []byte(r.To), options)
+		if err != nil {
+			return fmt.Errorf("read keys from %q: %w", r.From, err)
+		}
+		for _, key := range page.KVs {
+			if err := f(key); err != nil {
+				return err
+			}
+		}
+		if len(page.KVs) < keyPage {
+			return nil
+		}
+		r.From = string(page.KVs[keyPage-1].Key) + "\x00"
+	}
+	return ctx.Err()
+}

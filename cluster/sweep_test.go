@@ -1,0 +1,165 @@
+package cluster_test
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// storedKeys returns all keys of the store, sorted.
+func storedKeys(t *testing.T, etcd *clientv3.Client) (all []string) {
+	t.Helper()
+	resp, err := etcd.Get(t.Context(), "", clientv3.WithPrefix(), clientv3.WithKeysOnly())
+	require.NoError(t, err)
+	for _, kv := range resp.Kvs {
+		all = append(all, string(kv.Key))
+	}
+	return all
+}
+
+// putAll puts keys at one revision.
+func putAll(t *testing.T, etcd *clientv3.Client, values map[string]string) {
+	t.Helper()
+	var puts []clientv3.Op
+	for key, value := range values {
+		puts = append(puts, clientv3.OpPut(key, value))
+	}
+	_, err := etcd.Txn(t.Context()).Then(puts...).Commit()
+	require.NoError(t, err)
+}
+
+var oldFence = string(keys.Claimed(1))
+
+// The leader removes what unused locks have left, in any namespace, and nothing else. It needs
+// no user for that.
+func TestSweep(t *testing.T) {
+	t.Parallel()
+	c := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) {
+		cfg.Retention, cfg.PasswordCost = time.Second, 4
+	}})
+	etcd := c.Client(t)
+	kept := map[string]string{
+		"fencelock/fence/held": oldFence, "fencelock/fence/held/@/writer": "0/x", "fencelock/lock/held/@/1-0": "{}",
+		"fencelock/fence/unwritten/@/refused": "1", "fencelock/lock/unwritten/@/1-0": "{}",
+		"fencelock/fence/data": oldFence, "fencelock/fence/data/@/refused": "1", "fencelock/kv/data/@/k": "",
+		"fencelock/semaphore/busy/limit": "2", "fencelock/semaphore/busy/limit/@auto": "", "fencelock/semaphore/busy/@/1-0": "{}",
+		"fencelock/semaphore/set/limit": "2", "fencelock/semaphore/set/limit/@auto": "", "fencelock/semaphore/set/limit/@set": "",
+		"fencelock/semaphore/edited/limit": "2", "fencelock/semaphore/edited/limit/@auto": "",
+
+		// These would be garbage in another namespace.
+		"fencelock/fence/a/fence/b": oldFence, "fencelock/kv/a/fence/b/@/turn": "",
+		"app/fence/fence/c": oldFence, "app/fence/lock/c/@/1-0": "{}",
+
+		// fencelock has not written these.
+		"garden/fence/north": "oak", "garden/fence/south": string(keys.Claimed(1 << 40)), "garden/fence/west/@/gate": "",
+		"railway/semaphore/7/limit": "80",
+	}
+	putAll(t, etcd, kept)
+	put(t, etcd, "fencelock/semaphore/edited/limit", "3")
+
+	for _, namespace := range []string{"", "team/lock/"} {
+		locks, err := client.New(client.Config{Endpoints: c.Endpoints(), Namespace: namespace})
+		require.NoError(t, err)
+		lock, err := locks.Lock(t.Context(), "data/1")
+		require.NoError(t, err)
+		service, err := locks.KV(lock.Sequencer())
+		require.NoError(t, err)
+		_, err = service.Delete(t.Context(), "k")
+		require.NoError(t, err)
+		forger, err := locks.KV(fencing.Sequencer{Lock: "never", Token: 1})
+		require.NoError(t, err)
+		if _, err := forger.Put(t.Context(), "k", nil); err == nil {
+			t.Error("a write with a token that was never issued: got no error")
+		}
+		_, err = locks.Semaphore("once", 2).Acquire(t.Context())
+		require.NoError(t, err)
+		require.NoError(t, locks.Close())
+	}
+	put(t, etcd, "fencelock/fence/never/@/turn", "")
+	_, err := etcd.UserAdd(t.Context(), "root", "root")
+	require.NoError(t, err)
+	_, err = etcd.UserGrantRole(t.Context(), "root", "root")
+	require.NoError(t, err)
+	_, err = etcd.AuthEnable(t.Context())
+	require.NoError(t, err)
+	root, err := client.New(client.Config{Endpoints: c.Endpoints(), Username: "root", Password: "root"})
+	require.NoError(t, err)
+	defer root.Close()
+
+	var got []string
+	want := slices.Sorted(maps.Keys(kept))
+	defer func() {
+		if !slices.Equal(got, want) {
+			t.Errorf("got keys\n%q, want\n%q", got, want)
+		}
+	}()
+	require.Eventually(t, time.Minute, 100*time.Millisecond, "the garbage is gone", func() bool {
+		got = storedKeys(t, root.Etcd())
+		return !slices.ContainsFunc(got, func(key string) bool { return !slices.Contains(want, key) })
+	})
+}
+
+// A removal that is committed late checks its conditions again.
+func TestLateRemoval(t *testing.T) {
+	t.Parallel()
+	m := start(t, single(t))
+	etcd := dial(t, m)
+	for i, c := range []struct {
+		garbage, meanwhile string
+		removed            bool
+	}{
+		{"fence/a", "lock/a/b/@/1-0", true},
+		{"fence/a", "lock/a/@/1-0", false},
+		{"fence/a", "kv/a/@/k", false},
+		{"fence/a", "fence/a", false},
+		{"fence/a/@/writer", "fence/a", false},
+		{"fence/a/@/writer", "lock/a/@/1-0", false},
+		{"semaphore/a/limit/@auto", "semaphore/a/@/1-0", false},
+		{"semaphore/a/limit/@auto", "semaphore/a/limit", false},
+	} {
+		namespace := fmt.Sprint(i, "/")
+		put(t, etcd, namespace+c.garbage, oldFence)
+		commit, err := m.PrepareRemoval(t.Context(), namespace+c.garbage)
+		require.NoError(t, err)
+		put(t, etcd, namespace+c.meanwhile, oldFence)
+		require.NoError(t, commit())
+		if removed := !slices.Contains(storedKeys(t, etcd), namespace+c.garbage); removed != c.removed {
+			t.Errorf("%s after a put of %s: removed: %t, want %t", c.garbage, c.meanwhile, removed, c.removed)
+		}
+	}
+}
+
+// Recent garbage is kept, but only up to a bound.
+func TestSweepBoundsRecentGarbage(t *testing.T) {
+	t.Parallel()
+	etcd := dial(t, start(t, single(t)))
+	for i := range 25 {
+		fences := map[string]string{}
+		for j := range 100 {
+			fences[fmt.Sprint("fencelock/fence/orders/", i, "-", j)] = oldFence
+		}
+		putAll(t, etcd, fences)
+	}
+	require.Eventually(t, 25*time.Second, 100*time.Millisecond, "1000 fences are left", func() bool { return len(storedKeys(t, etcd)) == 1000 })
+}
+
+func TestFencesMetricCountsOnlyFences(t *testing.T) {
+	t.Parallel()
+	c := monitored(t, 1, nil)
+	putAll(t, c.Client(t), map[string]string{
+		"fencelock/kv/a/@/k": "", "fencelock/fence/a": oldFence, "fencelock/fence/a/@/writer": "0/x", "fencelock/fence/a/@/refused": "1",
+		"fencelock/kv/a/b/@/k": "", "fencelock/fence/a/b": oldFence,
+	})
+	awaitMetric(t, c.Members[0], "fencelock_fences", 2)
+}

@@ -1,0 +1,230 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cmd/internal/upkeep"
+	"github.com/fencelock/fencelock/cmd/internal/words"
+	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+func newStoreCommand(a *app) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "store",
+		Short: "See what fills the store, and delete it",
+		Long:  `See what fills the store, and delete it. Both commands also work when the store is full.`,
+		Example: `  fencelock store usage
+  fencelock store purge --prefix orders/2025/
+  fencelock alarm clear`,
+		Args: noSuchCommand,
+		RunE: commandMissing,
+	}
+	cmd.AddCommand(newStoreUsageCommand(a), newStorePurgeCommand(a))
+	return cmd
+}
+
+func newStoreUsageCommand(a *app) *cobra.Command {
+	top := 20
+	cmd := &cobra.Command{
+		Use:   "usage [PREFIX]",
+		Short: "Show which prefixes fill the store",
+		Long: `Show the size of the locks and semaphores whose names begin with PREFIX, grouped by their
+names up to the next slash, the largest first. Without PREFIX it covers the whole store,
+including other namespaces, which only root may read.
+
+Sizes are those of the current keys and values, all of which it reads once. The database
+is larger: it also has their history, and free space ("fencelock status").`,
+		Example: `  fencelock store usage
+  fencelock store usage orders/`,
+		Args: arguments(0, 1, "an optional PREFIX"),
+		RunE: interruptible(func(cmd *cobra.Command, args []string) error {
+			prefix := strings.Join(args, "")
+			if err := keys.CheckPrefix(prefix); err != nil {
+				return misuse(cmd, err)
+			}
+			return a.withClient(cmd, func(c *client.Client, cfg config.Config) error {
+				space, err := keys.NewSpace(cfg.Client.Namespace)
+				if err != nil {
+					return err
+				}
+				groups, err := upkeep.Measure(cmd.Context(), c.Etcd(), space, prefix)
+				if err != nil {
+					return misuse(cmd, err)
+				}
+				return a.print(cfg.Output, storeUsageOf(groups, top))
+			})
+		}),
+	}
+	cmd.Flags().Var(&numberValue{to: &top, least: 1, most: 1_000_000}, "top", "how many groups to list")
+	return cmd
+}
+
+// storeUsage is the result of "store usage".
+type storeUsage struct {
+	Groups  []storeGroup `json:"groups"`
+	Omitted int          `json:"omitted"` // groups beyond --top
+	Total   storeSize    `json:"total"`
+}
+
+type storeGroup struct {
+	Name    string `json:"name"`
+	Outside bool   `json:"outside"` // of the namespace
+	storeSize
+}
+
+type storeSize struct {
+	Keys    int64 `json:"keys"`
+	Records int64 `json:"records"`
+	Bytes   int64 `json:"bytes"`
+}
+
+func storeUsageOf(groups []upkeep.Usage, top int) storeUsage {
+	u := storeUsage{Groups: []storeGroup{}, Omitted: max(0, len(groups)-top)}
+	for i, g := range groups {
+		u.Total = storeSize{u.Total.Keys + g.Keys, u.Total.Records + g.Records, u.Total.Bytes + g.Bytes}
+		if i < top {
+			u.Groups = append(u.Groups, storeGroup{g.Name, g.Outside, storeSize{g.Keys, g.Records, g.Bytes}})
+		}
+	}
+	return u
+}
+
+func (u storeUsage) table(w io.Writer) {
+	line := func(name string, s storeSize) {
+		share := fmt.Sprintf("%.0f%%", 100*float64(s.Bytes)/float64(max(u.Total.Bytes, 1)))
+		row(w, name, bytesText(s.Bytes), share, strconv.FormatInt(s.Records, 10), strconv.FormatInt(s.Keys, 10))
+	}
+	row(w, "NAME", "SIZE", "SHARE", "RECORDS", "KEYS")
+	rest, outside := u.Total, false
+	for _, g := range u.Groups {
+		name := visible(g.Name)
+		if g.Outside {
+			name, outside = name+" (*)", true
+		}
+		line(name, g.storeSize)
+		rest = storeSize{rest.Keys - g.Keys, rest.Records - g.Records, rest.Bytes - g.Bytes}
+	}
+	if u.Omitted > 0 {
+		line(fmt.Sprintf("(%d more)", u.Omitted), rest)
+	}
+	line("(total)", u.Total)
+	if outside {
+		row(w, "(*) keys outside the namespace; if they are locks, look again with --namespace")
+	}
+}
+
+// purgeOptions are the arguments and flags of "store purge".
+type purgeOptions struct {
+	*app
+	upkeep.Purge
+	yes bool
+}
+
+func newStorePurgeCommand(a *app) *cobra.Command {
+	o := &purgeOptions{app: a}
+	var prefix string
+	cmd := &cobra.Command{
+		Use:   "purge {NAME | --prefix PREFIX}",
+		Short: "Delete the records of locks, even if the store is full",
+		Long: `Delete all records and the fence of the lock NAME, and the limit of the semaphore NAME; or
+those of all names that begin with PREFIX. This cannot be undone. It needs no sequencer,
+and works when the store is full; run "fencelock alarm clear" afterwards.
+
+Each lock is purged at once or not at all. A lock that somebody holds or waits for is
+left as it is, and the exit code is 1. With --force it is purged, too: its holders and
+waiters lose it, as with "fencelock break". Fences outside fencelock are not affected.
+
+It asks for confirmation on a terminal, and needs -y otherwise.`,
+		Example: `  fencelock store purge orders/17
+  fencelock store purge --prefix orders/2025/`,
+		Args: arguments(0, 1, "NAME or --prefix"),
+		RunE: interruptible(func(cmd *cobra.Command, args []string) error {
+			var err error
+			switch {
+			case (len(args) == 1) == (prefix != ""):
+				return usagef(cmd, "want either NAME or --prefix")
+			case prefix != "":
+				o.Name, o.Prefix, err = prefix, true, keys.CheckPrefix(prefix)
+			case strings.HasSuffix(args[0], "/"):
+				return usagef(cmd, "%q is no name; for all locks below it, pass --prefix %s", args[0], visible(args[0]))
+			default:
+				o.Name, err = args[0], keys.CheckName(args[0])
+			}
+			if err != nil {
+				return misuse(cmd, err)
+			}
+			if !o.yes && !o.canAsk() {
+				return usagef(cmd, "there is no terminal to ask for confirmation; pass -y to delete the records")
+			}
+			return a.withClient(cmd, func(c *client.Client, cfg config.Config) error {
+				if err := o.run(cmd.Context(), c, cfg); err != nil {
+					return misuse(cmd, err)
+				}
+				return nil
+			})
+		}),
+	}
+	cmd.Flags().StringVar(&prefix, "prefix", "", "purge all names that begin with this; without a final slash, orders matches orders2, too")
+	cmd.Flags().BoolVar(&o.Force, "force", false, "also purge locks that are in use, and take them from their holders")
+	cmd.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
+	return cmd
+}
+
+func (o *purgeOptions) run(ctx context.Context, c *client.Client, cfg config.Config) (err error) {
+	if o.Space, err = keys.NewSpace(cfg.Client.Namespace); err != nil {
+		return err
+	}
+	question := fmt.Sprintf("Delete all records of the lock %q for good?", o.Name)
+	if o.Prefix {
+		question = fmt.Sprintf("Delete the records of all locks that begin with %q for good?", o.Name)
+	}
+	if o.Force {
+		question += " Holders lose their locks."
+	}
+	if err := o.confirm(ctx, o.yes, question); err != nil {
+		return err
+	}
+	done, err := o.Run(ctx, c.Etcd())
+	if err != nil {
+		return fmt.Errorf("%w; %s deleted before that; it is safe to run the command again", err, words.Count(done.Keys, "key"))
+	}
+	if err := o.print(cfg.Output, purged{done.Keys, done.Records, append([]string{}, done.InUse...)}); err != nil {
+		return err
+	}
+	switch {
+	case len(done.InUse) == 0:
+		return nil
+	case o.Force:
+		return errors.New("locks that were taken during the purge were left; stop their users, and run it again")
+	}
+	return errors.New("locks that are in use were left; run it again later, or with --force")
+}
+
+// purged is the result of "store purge".
+type purged struct {
+	Keys    int64    `json:"keys"`
+	Records int64    `json:"records"`
+	InUse   []string `json:"in_use"`
+}
+
+// shownInUse is how many names the table of a purge lists.
+const shownInUse = 10
+
+func (p purged) table(w io.Writer) {
+	row(w, fmt.Sprintf("deleted: %s, %s in all", words.Count(p.Records, "record"), words.Count(p.Keys, "key")))
+	for _, name := range p.InUse[:min(len(p.InUse), shownInUse)] {
+		row(w, "in use: "+visible(name))
+	}
+	if more := len(p.InUse) - shownInUse; more > 0 {
+		row(w, fmt.Sprintf("in use: %d more", more))
+	}
+}

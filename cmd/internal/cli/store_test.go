@@ -1,0 +1,125 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+func putRecord(t *testing.T, c *client.Client, name string, size int) error {
+	return c.Update(testContext(t), name, func(_ context.Context, tx *client.Tx) error { return tx.Put("k", make([]byte, size)) })
+}
+
+// An operator gets from a full store to a working one with the commands that the error names.
+func TestPurgeFullStore(t *testing.T) {
+	members := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) { cfg.Quota = 8 << 20 }})
+	c, locks := at(members.Endpoints()...), newTestClient(t, members.Endpoints())
+	for _, name := range []string{"logs", "logs2/1", "logs/held"} {
+		require.NoError(t, putRecord(t, locks, name, 10))
+	}
+	held := mustLock(t, locks, "logs/held")
+	var full error
+	for i := 0; full == nil && i < 1000; i++ {
+		full = putRecord(t, locks, fmt.Sprint("logs/", i), piece)
+	}
+	if !errors.Is(full, rpctypes.ErrNoSpace) || !strings.Contains(full.Error(), "fencelock store purge") {
+		t.Fatalf("got %v, want that the store is full, and what to do", full)
+	}
+
+	var usage storeUsage
+	require.NoError(t, json.Unmarshal([]byte(c.run("store", "usage", "-o", "json").want(t, codeOK).stdout), &usage))
+	if len(usage.Groups) != 3 || usage.Groups[0].Name != "logs/" || usage.Groups[0].Bytes < usage.Total.Bytes*9/10 {
+		t.Errorf("got %+v, want three groups, and nearly everything in logs/", usage)
+	}
+	c.run("store", "purge", "--prefix", "logs/").want(t, codeUsage, "pass -y")
+	out := c.run("store", "purge", "--prefix", "logs/", "-y").want(t, codeFailure, "in use", "--force").stdout
+	if want := fmt.Sprintf("deleted: %d records", usage.Groups[0].Records-1); !strings.Contains(out, want) || !strings.Contains(out, "logs/held") {
+		t.Errorf("got %q, want %q, and logs/held in use", out, want)
+	}
+	if record, err := held.KV().Get(testContext(t), "k"); err != nil || !record.Found {
+		t.Errorf("the record of the held lock: got %v, %v, want it kept", record, err)
+	}
+	c.run("store", "purge", "logs/held", "--force", "-y").want(t, codeOK).prints(t, "deleted: 1 record, 3 keys in all\n")
+	c.run("alarm", "clear").want(t, codeOK)
+
+	if _, err := held.KV().Put(testContext(t), "k", nil); !errors.Is(err, fencing.ErrNotHeld) && !errors.Is(err, client.ErrLost) {
+		t.Errorf("a write of the purged holder: got %v, want it refused", err)
+	}
+	require.NoError(t, putRecord(t, locks, "logs/held", 10))
+	for _, name := range []string{"logs", "logs2/1"} {
+		c.run("kv", "get", name, "k", "--peek").want(t, codeOK)
+	}
+}
+
+// An Update that has seen purged records does not commit, not even if it has read none of them.
+func TestUpdateStartsOverAfterAPurge(t *testing.T) {
+	members := clustertest.Start(t, 1)
+	c, locks := at(members.Endpoints()...), newTestClient(t, members.Endpoints())
+	require.NoError(t, putRecord(t, locks, "a", 1))
+	runs := 0
+	require.NoError(t, locks.Update(testContext(t), "a", func(_ context.Context, tx *client.Tx) error {
+		if _, err := tx.Get("missing"); err != nil {
+			return err
+		}
+		runs++
+		if runs == 1 {
+			c.run("store", "purge", "a", "-y").want(t, codeOK)
+		}
+		return tx.Put("other", nil)
+	}))
+	if runs != 2 {
+		t.Errorf("the function ran %d times, want 2", runs)
+	}
+}
+
+// Both commands cover whatever the user of a prefix can write, over several pages and commits.
+func TestStoreUsageAndPurge(t *testing.T) {
+	members := clustertest.Start(t, 1)
+	c, etcd := at(members.Endpoints()...), members.Client(t)
+	kept := []string{"fencelock/kv/a/@/k", "fencelock/lock/a/@/1-0", "fencelock/semaphore/a/limit", "other/kv/a/1/@/k"}
+	all := append([]string{"fencelock/kv/a/b/stray", "fencelock/semaphore/a/s/limit", "fencelock/lock/a/b/1/@seal/1/0"}, kept...)
+	for i := range 300 {
+		all = append(all, fmt.Sprintf("fencelock/kv/a/b/%03d/@/k", i))
+	}
+	for _, key := range all {
+		_, err := etcd.Put(testContext(t), key, strings.Repeat("x", 1024-len(key)))
+		require.NoError(t, err)
+	}
+	c.run("store", "usage").want(t, codeOK).prints(t, `NAME         SIZE        SHARE   RECORDS   KEYS
+a/           303.0 KiB   99%     300       303
+a            3.0 KiB     1%      1         3
+other/ (*)   1.0 KiB     0%      0         1
+(total)      307.0 KiB   100%    301       307
+(*) keys outside the namespace; if they are locks, look again with --namespace
+`)
+	c.run("store", "usage", "a/", "--top", "1").want(t, codeOK).prints(t, `NAME       SIZE        SHARE   RECORDS   KEYS
+a/b/       302.0 KiB   100%    300       302
+(1 more)   1.0 KiB     0%      0         1
+(total)    303.0 KiB   100%    300       303
+`)
+	c.run("store", "purge", "a/", "-y").want(t, codeUsage, "--prefix a/")
+	c.run("store", "purge", "--prefix", "", "-y").want(t, codeUsage, "either NAME or --prefix")
+	c.run("store", "purge", "--prefix", "a/", "--force", "-y").want(t, codeOK).prints(t, "deleted: 300 records, 303 keys in all\n")
+	resp, err := etcd.Get(testContext(t), "", clientv3.WithPrefix())
+	require.NoError(t, err)
+	var left []string
+	for _, kv := range resp.Kvs {
+		left = append(left, string(kv.Key))
+	}
+	if !slices.Equal(left, kept) {
+		t.Errorf("got keys %q, want %q", left, kept)
+	}
+}

@@ -1,0 +1,103 @@
+package keys
+
+import (
+	"iter"
+	"strings"
+)
+
+// KeyType says what a key is for.
+type KeyType int
+
+// The types of keys. The package comment shows their forms.
+const (
+	UnknownKey   KeyType = iota // fencelock writes no such key
+	ClaimKey                    // a claim on a lock
+	PermitKey                   // a claim on a semaphore
+	SealKey                     // a session's seal, or one of its marks
+	LimitKey                    // a semaphore's limit
+	LimitSetKey                 // see [Space.LimitSet]
+	LimitAutoKey                // see [Space.LimitAuto]
+	FenceKey                    // a lock's fence
+	NoteKey                     // a key beside the fence: [Space.Refused], [Space.Writer] or [Space.Turn]
+	RecordKey                   // a record behind a fence
+)
+
+// Key is a parsed key.
+type Key struct {
+	Space Space
+	Type  KeyType
+	Name  string // of the lock or semaphore; empty for UnknownKey
+}
+
+// Parse returns what a key is in this namespace. It accepts any bytes.
+func (s Space) Parse(key string) Key {
+	rest, ok := strings.CutPrefix(key, s.prefix)
+	if !ok {
+		return Key{Space: s}
+	}
+	dir, rest, _ := strings.Cut(rest, "/")
+	typ, name := typeOf(dir, rest)
+	if typ == UnknownKey || faultOfName(name) != "" {
+		return Key{Space: s}
+	}
+	return Key{Space: s, Type: typ, Name: name}
+}
+
+// Below returns what follows "lock/", "semaphore/", "fence/" or "kv/" in a key of this
+// namespace. For the keys that fencelock writes, it begins with a name.
+func (s Space) Below(key string) (rest string, ok bool) {
+	rest, ok = strings.CutPrefix(key, s.prefix)
+	dir, rest, _ := strings.Cut(rest, "/")
+	return rest, ok && (dir == "lock" || dir == "semaphore" || dir == "fence" || dir == "kv")
+}
+
+// typeOf parses the part of a key that follows the namespace and "<dir>/".
+func typeOf(dir, rest string) (typ KeyType, name string) {
+	name, below, separated := strings.Cut(rest, separator)
+	switch {
+	case dir == "kv" && separated:
+		return RecordKey, name
+	case dir == "lock" && separated:
+		return ClaimKey, name
+	case dir == "semaphore" && separated:
+		return PermitKey, name
+	case dir == "fence" && !separated:
+		return FenceKey, name
+	case dir == "fence" && (below == "refused" || below == "writer" || below == "turn"):
+		return NoteKey, name
+	case dir != "lock" && dir != "semaphore":
+		return UnknownKey, ""
+	}
+	if dir == "semaphore" {
+		if name, ok := strings.CutSuffix(rest, "/limit"); ok {
+			return LimitKey, name
+		}
+		if name, ok := strings.CutSuffix(rest, "/limit/@set"); ok {
+			return LimitSetKey, name
+		}
+		if name, ok := strings.CutSuffix(rest, "/limit/@auto"); ok {
+			return LimitAutoKey, name
+		}
+	}
+	if name, _, ok := strings.Cut(rest, "/@seal/"); ok {
+		return SealKey, name
+	}
+	return UnknownKey, ""
+}
+
+// ParseAny yields what a key is in each namespace in which it means something, the shortest
+// namespace first. There can be several: "a/kv/b/fence/c/@/turn" is a record of the lock
+// "b/fence/c" in the namespace "a/", and a note of the lock "c" in "a/kv/b/".
+func ParseAny(key string) iter.Seq[Key] {
+	return func(yield func(Key) bool) {
+		for i := range min(len(key), MaxName+1) {
+			if key[i] != '/' {
+				continue
+			}
+			parsed := Space{prefix: key[:i+1]}.Parse(key)
+			if parsed.Type != UnknownKey && faultOfName(key[:i]) == "" && !yield(parsed) {
+				return
+			}
+		}
+	}
+}

@@ -1,0 +1,78 @@
+package keys
+
+import (
+	"slices"
+	"strings"
+)
+
+// Range is the keys from From up to, but not including, To.
+type Range struct{ From, To string }
+
+// PrefixRange returns the range of the keys that begin with prefix, which must be UTF-8 and
+// not empty.
+func PrefixRange(prefix string) Range {
+	end := []byte(prefix)
+	end[len(end)-1]++ // UTF-8 has no byte 0xff
+	return Range{prefix, string(end)}
+}
+
+// KeyRange returns the range that contains only key.
+func KeyRange(key string) Range { return Range{key, key + "\x00"} }
+
+// LockRanges returns the sorted ranges of the claims and seals of all locks whose names
+// begin with prefix. The keys of the lock "a" begin with "a/", too, but "a" does not: the
+// ranges of the prefix "a/" leave them out.
+func (s Space) LockRanges(prefix string) []Range {
+	return rangesOf(s.Locks(""), prefix, func(parent string) []Range {
+		return []Range{PrefixRange(s.Queue(parent)), PrefixRange(s.seals(SealAt(parent, false)))}
+	})
+}
+
+// SemaphoreRanges is like [Space.LockRanges], for the claims, seals and limits of semaphores.
+func (s Space) SemaphoreRanges(prefix string) []Range {
+	return rangesOf(s.Semaphores(), prefix, func(parent string) []Range {
+		gaps := []Range{
+			PrefixRange(s.Permits(parent)), PrefixRange(s.seals(SealAt(parent, true))),
+			KeyRange(s.Limit(parent)), KeyRange(s.LimitAuto(parent)), KeyRange(s.LimitSet(parent)),
+		}
+		if above, ok := strings.CutSuffix(parent, "/limit"); ok { // two keys of the semaphore "a" begin with "a/limit/"
+			gaps = append(gaps, KeyRange(s.LimitAuto(above)), KeyRange(s.LimitSet(above)))
+		}
+		return gaps
+	})
+}
+
+// Ranges returns the ranges of all keys of the locks and semaphores whose names begin with
+// prefix, and of no others: those of records, fences, locks and semaphores, in this order.
+// They are what a user of the prefix needs permissions for.
+func (s Space) Ranges(prefix string) []Range {
+	records := rangesOf(s.prefix+"kv/", prefix, func(parent string) []Range { return []Range{PrefixRange(s.Records(parent))} })
+	fences := rangesOf(s.Fence(""), prefix, func(parent string) []Range { return []Range{PrefixRange(s.FenceNotes(parent))} })
+	return slices.Concat(records, fences, s.LockRanges(prefix), s.SemaphoreRanges(prefix))
+}
+
+// rangesOf returns the range of dir+prefix without the keys of the prefix's parent, the name
+// before its last slash. keysOf returns these.
+func rangesOf(dir, prefix string, keysOf func(parent string) []Range) []Range {
+	rest := PrefixRange(dir + prefix)
+	slash := strings.LastIndexByte(prefix, '/')
+	if slash < 0 {
+		return []Range{rest}
+	}
+	gaps := keysOf(prefix[:slash])
+	slices.SortFunc(gaps, func(a, b Range) int { return strings.Compare(a.From, b.From) })
+	var ranges []Range
+	for _, gap := range gaps {
+		if gap.To <= rest.From || rest.To <= gap.From {
+			continue
+		}
+		if rest.From < gap.From {
+			ranges = append(ranges, Range{rest.From, gap.From})
+		}
+		rest.From = gap.To
+	}
+	if rest.From < rest.To {
+		ranges = append(ranges, rest)
+	}
+	return ranges
+}
