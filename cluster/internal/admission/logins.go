@@ -7,12 +7,15 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"math"
 	"net/netip"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/time/rate"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
@@ -20,13 +23,15 @@ import (
 )
 
 const (
-	// restFactor is how many times longer a slot rests after a wrong password than it has worked
-	// on it. With a slot for every second core, wrong passwords get a tenth of the processor.
-	restFactor = 4
+	// guessInterval is how often a slot checks a wrong password, after the first guessBurst. One
+	// takes about 60 ms at bcrypt's cost 10, so they get a seventh of every second core.
+	guessInterval = 400 * time.Millisecond
+	guessBurst    = 10
 
-	// repeatDelay delays the refusal of a password that is already known to be wrong, so that a
-	// program which retries in a loop costs nothing.
-	repeatDelay = time.Second
+	// A password that is known to be wrong is refused repeatStep later each time, up to
+	// maxRepeatDelay. So a program that retries in a loop costs next to nothing.
+	repeatStep     = 10 * time.Millisecond
+	maxRepeatDelay = time.Second
 
 	// maxRemembered is how many right passwords are remembered, and how many wrong ones.
 	maxRemembered = 10_000
@@ -40,11 +45,12 @@ const (
 //
 // Logins wait in one of two queues. The first is for returning callers: those that are still
 // logged in as the user, or whose password was right when it last came from their address. Guesses
-// do not get there. All other logins wait in the second, where a wrong password makes its slot
-// rest. Each queue takes turns among addresses, and then among the users and connections of an
+// do not get there. All other logins wait in the second, where wrong passwords are limited to a
+// rate. Each queue takes turns among addresses, and then among the users and connections of an
 // address.
 type logins struct {
 	returning, unknown *fairQueue
+	guesses            *rate.Limiter // wrong passwords in the queue unknown
 
 	// maxHold is how long a check may keep its slot. One that takes longer is not hashing, but
 	// waiting for the cluster.
@@ -53,7 +59,7 @@ type logins struct {
 	revision func() uint64 // of users and roles
 	key      []byte        // for digests
 	right    *lru.Cache    // by rightLogin
-	wrong    *lru.Cache    // by digest: the revision at which the password was wrong
+	wrong    *lru.Cache    // by digest: a *refusal
 }
 
 // login is an attempt to log in.
@@ -71,12 +77,20 @@ type rightLogin struct {
 	network, forwarded netip.Prefix
 }
 
+// refusal records a wrong password.
+type refusal struct {
+	revision uint64 // at which it was wrong
+	repeats  atomic.Int64
+}
+
 func newLogins(passwordCost int, revision func() uint64) *logins {
 	slots := max(1, runtime.GOMAXPROCS(0)/2)
+	work := math.Pow(2, float64(passwordCost-10)) // of one check, relative to the default cost
 	return &logins{
+		guesses:   rate.NewLimiter(rate.Every(guessInterval)*rate.Limit(float64(slots)/work), guessBurst),
 		returning: newFairQueue(slots),
 		unknown:   newFairQueue(slots),
-		maxHold:   time.Second << max(0, passwordCost-10), // cost 10 takes 60 ms, and each step doubles that
+		maxHold:   time.Second * time.Duration(max(1, work)),
 		revision:  revision,
 		key:       []byte(rand.Text()),
 		right:     lru.New(maxRemembered),
@@ -88,13 +102,13 @@ func newLogins(passwordCost int, revision func() uint64) *logins {
 // to be wrong is refused without a check.
 func (l *logins) try(ctx context.Context, attempt login, check func() error) error {
 	secret := l.digest(attempt)
-	if l.knownWrong(secret) {
+	if refused := l.knownWrong(secret); refused != nil {
 		select {
-		case <-time.After(repeatDelay):
+		case <-time.After(min(time.Duration(refused.repeats.Add(1))*repeatStep, maxRepeatDelay)):
 		case <-ctx.Done():
 			return status.FromContextError(ctx.Err()).Err()
 		}
-		if l.knownWrong(secret) { // unless it has been set in the meantime
+		if l.knownWrong(secret) != nil { // unless it has been set in the meantime
 			return rpctypes.ErrGRPCAuthFailed
 		}
 	}
@@ -109,22 +123,22 @@ func (l *logins) try(ctx context.Context, attempt login, check func() error) err
 		return err
 	}
 	release := sync.OnceFunc(queue.release)
-	if l.knownWrong(secret) { // another caller had it checked while this one waited
+	if l.knownWrong(secret) != nil { // another caller had it checked while this one waited
 		release()
 		return rpctypes.ErrGRPCAuthFailed
 	}
 
 	hold := time.AfterFunc(l.maxHold, release)
-	revision, began := l.revision(), time.Now()
+	revision := l.revision()
 	err := check()
 	switch {
 	case err == nil:
 		l.right.Add(id, nil)
 	case errors.Is(err, rpctypes.ErrGRPCAuthFailed):
 		l.right.Remove(id)
-		l.wrong.Add(secret, revision)
+		l.wrong.Add(secret, &refusal{revision: revision})
 		if queue == l.unknown {
-			hold.Reset(min(restFactor*time.Since(began), l.maxHold))
+			hold.Reset(l.guesses.Reserve().Delay()) // the slot pays for the guess, and the caller need not wait
 			return err
 		}
 	}
@@ -133,10 +147,13 @@ func (l *logins) try(ctx context.Context, attempt login, check func() error) err
 	return err
 }
 
-// knownWrong reports whether a password has been refused, and no user has changed since.
-func (l *logins) knownWrong(secret digest) bool {
-	revision, ok := l.wrong.Get(secret)
-	return ok && revision == l.revision()
+// knownWrong returns the refusal of a password, or nil if there is none since users last changed.
+func (l *logins) knownWrong(secret digest) *refusal {
+	found, _ := l.wrong.Get(secret)
+	if refused, ok := found.(*refusal); ok && refused.revision == l.revision() {
+		return refused
+	}
+	return nil
 }
 
 func (l *logins) digest(attempt login) digest {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/time/rate"
 )
 
 const hashTime = 60 * time.Millisecond
@@ -28,6 +29,7 @@ func newPasswords(t *testing.T) *passwords {
 	p := &passwords{t: t}
 	p.logins = newLogins(10, p.revision.Load)
 	p.returning, p.unknown = newFairQueue(1), newFairQueue(1)
+	p.guesses.SetLimit(rate.Every(guessInterval))
 	p.set("secret")
 	return p
 }
@@ -90,13 +92,13 @@ func TestGuessesKeepNobodyOut(t *testing.T) {
 		defer p.flood(2*maxWaiting, func(caller, try int) login {
 			return login{from: from("[2001:db8::2]", 2+caller), user: "ann", password: fmt.Sprint(caller, "/", try)}
 		})()
-		if share := float64(p.checks.Load()-1) * hashTime.Seconds() / 5; share > 0.21 {
-			t.Errorf("wrong passwords took %.2f of a core, want a fifth", share)
+		if got := p.checks.Load(); got > 25 {
+			t.Errorf("got %d checks in 5 s, want at most 25", got)
 		}
 
 		p.revision.Add(1) // somebody is granted a role
 		p.wantWithin(hashTime, "the holder", holder)
-		const twoTurns = 2*(1+restFactor)*hashTime + hashTime
+		const twoTurns = 2*guessInterval + 2*hashTime
 		p.wantWithin(twoTurns, "another user", login{from: holder.from, user: "bob", password: "secret"})
 		p.wantWithin(twoTurns, "another host", login{from: from("192.0.2.1", 1), user: "ann", password: "secret"})
 		p.logins.right.Clear()
