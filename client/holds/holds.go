@@ -7,6 +7,23 @@
 // No state is kept between calls. The key of a claim is derived from the ID that the caller
 // repeats, and its token is the revision at which the key was created. The TTL of a lease
 // cannot change, so a renewal with another TTL moves the key to a new lease.
+//
+// # Duplicates
+//
+// Every request is hedged, so its duplicate may be answered first, or be applied long after
+// the call has returned. Four rules make that harmless:
+//
+//  1. A transaction is applied at most once. The one that puts a claim also puts the seal of
+//     its lease, and requires that there is none yet. All others compare the claim's mod
+//     revision, which they change.
+//  2. A failed compare proves nothing, since a duplicate may have succeeded. Both branches
+//     read the claim, and only that decides what happens next.
+//  3. A lease is offered to one transaction only, and etcd chooses its ID, so that a late
+//     grant cannot revive it. Once that transaction is decided, a lease that does not carry
+//     the claim never will, and may be revoked. Until then, it is left alone.
+//  4. A move is announced in the claim before it is sent. A renewal that finds the announcement
+//     rewrites the claim, so a move whose caller gave up cannot undo a later renewal. This
+//     costs moves a second commit, and lets all other renewals do without any.
 package holds
 
 import (
@@ -181,26 +198,34 @@ func (h *Holds) enqueue(ctx context.Context, q claims.Queue, r Request, remember
 		if len(found.Kvs) > 0 {
 			return held, claims.Read(r.Lock, found.Kvs[0]), nil
 		}
-		lease, err := h.grant(ctx, min(r.TTL, firstTTL))
+		granted, err := h.grant(ctx, min(r.TTL, firstTTL))
 		if err != nil {
 			return held, c, err
 		}
-		done, err := h.txn(ctx, []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(key), "=", 0)},
-			clientv3.OpPut(key, value.Encode(), clientv3.WithLease(lease.ID)), h.seal(q, lease.ID), clientv3.OpGet(key),
+		seal := h.sealKey(q, granted.ID)
+		put := clientv3.OpPut(key, value.Encode(), clientv3.WithLease(granted.ID))
+		done, err := h.txn(ctx,
+			onlyIf(absent(seal), putSeal(seal, granted.ID), onlyIf(absent(key), put)),
+			clientv3.OpGet(key),
 			clientv3.OpGet(q.Prefix, clientv3.WithPrefix(), clientv3.WithCountOnly()), // reading a long queue would be slow
 			clientv3.OpGet(h.space.Fence(r.Lock)))                                     // a user with rights only on "a/" must not claim "a"
+		if errors.Is(err, rpctypes.ErrLeaseNotFound) {
+			continue
+		}
 		if err != nil {
 			if !remembered { // otherwise the caller repeats the request, and its claim may be there
-				h.revoke(ctx, lease.ID)
+				h.revoke(ctx, granted.ID)
 			}
 			return held, c, err
 		}
-		if !done.Succeeded { // a copy of this request came first
+		now := done.Responses[1].GetResponseRange().Kvs
+		if len(now) == 0 || now[0].Lease != int64(granted.ID) { // another request with this ID came first
+			h.revoke(ctx, granted.ID)
 			continue
 		}
-		c = claims.Read(r.Lock, done.Responses[2].GetResponseRange().Kvs[0])
-		if done.Responses[3].GetResponseRange().Count == 1 { // there is no other claim
-			held = Hold{refOf(q, c), time.Duration(lease.TTL) * time.Second}
+		c = claims.Read(r.Lock, now[0])
+		if done.Responses[2].GetResponseRange().Count == 1 && !c.Moving { // there is no other claim
+			held = Hold{refOf(q, c), granted.TTL}
 		}
 		return held, c, nil
 	}
@@ -224,7 +249,7 @@ func (h *Holds) await(ctx context.Context, q claims.Queue, c queue.Claim, r Requ
 		if err != nil {
 			return Hold{}, err
 		}
-		if held {
+		if held && !c.Moving {
 			renewed, err := h.keepAlive(ctx, clientv3.LeaseID(c.Lease))
 			if err == nil {
 				return Hold{refOf(q, c), time.Duration(renewed.TTL) * time.Second}, nil

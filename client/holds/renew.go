@@ -5,14 +5,14 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	mathrand "math/rand/v2"
+	"slices"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client/claims"
+	"github.com/fencelock/fencelock/client/lease"
 	"github.com/fencelock/fencelock/client/queue"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
@@ -24,7 +24,8 @@ var errWaits = fmt.Errorf("%w: it still waits", fencing.ErrNotHeld)
 
 // Renew extends a hold by ttl from now, or by its current TTL if ttl is 0. The token
 // stays the same. Renew never acquires the lock again: if the hold has ended, it returns
-// fencing.ErrNotHeld.
+// fencing.ErrNotHeld. After fencing.ErrUncertain, the hold has either TTL until it is
+// renewed again. Of renewals that overlap, any one may decide the TTL.
 func (h *Holds) Renew(ctx context.Context, ref Ref, ttl time.Duration) (Hold, error) {
 	ctx, cancel := context.WithTimeout(ctx, Patience)
 	defer cancel()
@@ -32,7 +33,6 @@ func (h *Holds) Renew(ctx context.Context, ref Ref, ttl time.Duration) (Hold, er
 	if err != nil {
 		return Hold{}, err
 	}
-	want := int64(ttl / time.Second)
 	for {
 		c, err := h.find(ctx, q, q.Upto(ref.Token), ref.Token)
 		if err == nil && !c.holds {
@@ -42,23 +42,42 @@ func (h *Holds) Renew(ctx context.Context, ref Ref, ttl time.Duration) (Hold, er
 			return Hold{}, fmt.Errorf("%s: %w", ref, err)
 		}
 		renewed, err := h.keepAlive(ctx, clientv3.LeaseID(c.Lease))
-		switch {
-		case errors.Is(err, rpctypes.ErrLeaseNotFound):
+		if errors.Is(err, rpctypes.ErrLeaseNotFound) {
 			continue // the claim has moved, or ended
-		case err != nil:
-			return Hold{}, err
-		case want == 0 || renewed.TTL == want:
-			return Hold{ref, time.Duration(renewed.TTL) * time.Second}, nil
 		}
-		lease, err := h.grant(ctx, ttl)
 		if err != nil {
 			return Hold{}, err
 		}
-		want = lease.TTL // etcd raises a TTL that is too short
-		if moved, err := h.move(ctx, q, c, lease.ID); moved || err != nil {
-			return Hold{ref, time.Duration(want) * time.Second}, err
+		current := time.Duration(renewed.TTL) * time.Second
+		if ttl == 0 || ttl == current {
+			if !c.Moving {
+				return Hold{ref, current}, nil
+			}
+			_, err := h.rewrite(ctx, c, c.put(false, clientv3.WithIgnoreLease()))
+			if errors.Is(err, rpctypes.ErrNoSpace) { // a full store refuses the move, too
+				return Hold{ref, current}, nil
+			}
+			if err != nil {
+				return Hold{}, err
+			}
+			continue
 		}
-		h.revoke(ctx, lease.ID)
+		granted, err := h.grant(ctx, ttl)
+		if err != nil {
+			return Hold{}, err
+		}
+		ttl = granted.TTL // etcd raises a TTL that is too short
+		if ttl == current {
+			h.revoke(ctx, granted.ID)
+			continue
+		}
+		moved, err := h.move(ctx, q, c, granted.ID)
+		if err != nil {
+			return Hold{}, err
+		}
+		if moved {
+			return Hold{ref, ttl}, nil
+		}
 	}
 }
 
@@ -78,13 +97,14 @@ func (h *Holds) Abandon(ctx context.Context, r Request) error {
 // found is a claim as it was last read.
 type found struct {
 	queue.Claim
-	mod   int64 // the key's mod revision, which changes with its lease
+	mod   int64 // the key's mod revision, which changes with its lease and its value
 	holds bool  // if the claims before it were read, too
 }
 
-// unchanged returns compares that hold while the claim exists and has the same lease.
-func (c found) unchanged() []clientv3.Cmp {
-	return []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(c.Key), "=", int64(c.Token)), clientv3.Compare(clientv3.ModRevision(c.Key), "=", c.mod)}
+// put rewrites the claim, with or without the announcement of a move.
+func (c found) put(moving bool, lease clientv3.OpOption) clientv3.Op {
+	c.Moving = moving
+	return clientv3.OpPut(c.Key, c.Encode(), lease)
 }
 
 // find reads a claim, and the claims before it if read returns them. If token is not 0,
@@ -104,54 +124,78 @@ func (h *Holds) find(ctx context.Context, q claims.Queue, read clientv3.Op, toke
 	return c, nil
 }
 
-// move moves a claim to another lease, unless the claim has changed.
-func (h *Holds) move(ctx context.Context, q claims.Queue, c found, lease clientv3.LeaseID) (done bool, err error) {
-	resp, err := h.txn(ctx, c.unchanged(), clientv3.OpPut(c.Key, c.Encode(), clientv3.WithLease(lease)), h.seal(q, lease))
-	if err != nil || !resp.Succeeded {
-		return false, err
+// rewrite carries out operations that change or delete a claim, unless it has changed since
+// it was read. It returns the claim as it is afterwards, whoever has changed it, or the zero
+// value if it is gone.
+func (h *Holds) rewrite(ctx context.Context, c found, ops ...clientv3.Op) (found, error) {
+	unchanged := clientv3.Compare(clientv3.ModRevision(c.Key), "=", c.mod)
+	resp, err := h.txn(ctx, onlyIf(unchanged, ops...), clientv3.OpGet(c.Key))
+	if err != nil {
+		return found{}, err
 	}
-	h.revoke(ctx, clientv3.LeaseID(c.Lease))
-	return true, nil
+	now := resp.Responses[1].GetResponseRange().Kvs
+	if len(now) == 0 || now[0].CreateRevision != int64(c.Token) {
+		return found{}, nil
+	}
+	return found{Claim: claims.Read(c.Lock, now[0]), mod: now[0].ModRevision}, nil
 }
 
-// end deletes the claim that read finds, even if ctx ends first. A full store refuses to put
-// the seal, but it always revokes a lease.
+// move moves a claim to a new lease, and reports whether the claim is there now. It revokes
+// the leases that are certain not to carry the claim.
+func (h *Holds) move(ctx context.Context, q claims.Queue, c found, to clientv3.LeaseID) (moved bool, err error) {
+	if !c.Moving {
+		c, err = h.rewrite(ctx, c, c.put(true, clientv3.WithIgnoreLease()))
+		if err != nil || !c.Moving {
+			h.revoke(ctx, to)
+			return false, err
+		}
+	}
+	now, err := h.rewrite(ctx, c, c.put(false, clientv3.WithLease(to)), putSeal(h.sealKey(q, to), to))
+	if errors.Is(err, rpctypes.ErrLeaseNotFound) { // the new lease has already ended
+		return false, nil
+	}
+	if err != nil {
+		return false, outcome.WriteError(ctx, "change its TTL", err, h.etcd.Endpoints())
+	}
+	if now.Lease != c.Lease {
+		h.revokeFormer(ctx, q, c)
+	}
+	moved = now.Lease == int64(to)
+	if !moved {
+		h.revoke(ctx, to)
+	}
+	return moved, nil
+}
+
+// end deletes the claim that read finds, even if ctx ends first.
 func (h *Holds) end(ctx context.Context, q claims.Queue, read clientv3.Op, token fencing.Token) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), Patience)
 	defer cancel()
-	for tried := false; ; tried = true {
-		c, err := h.find(ctx, q, read, token)
-		if tried && errors.Is(err, fencing.ErrNotHeld) {
-			return nil // an earlier attempt deleted it, and its answer was lost
+	c, err := h.find(ctx, q, read, token)
+	if err != nil {
+		return err
+	}
+	for c.Token != 0 {
+		lease := clientv3.LeaseID(c.Lease)
+		seal := h.sealKey(q, lease)
+		sealed := clientv3.Compare(clientv3.CreateRevision(seal), ">", 0) // revokeFormer relies on a seal that was there before
+		now, err := h.rewrite(ctx, c, clientv3.OpDelete(c.Key), onlyIf(sealed, putSeal(seal, lease)))
+		if errors.Is(err, rpctypes.ErrNoSpace) { // a full store refuses puts, but not deletes
+			now, err = h.rewrite(ctx, c, clientv3.OpDelete(c.Key))
 		}
 		if err != nil {
-			return err
+			return outcome.WriteError(ctx, "delete its claim", err, h.etcd.Endpoints())
 		}
-		resp, err := h.txn(ctx, c.unchanged(), clientv3.OpDelete(c.Key), h.seal(q, clientv3.LeaseID(c.Lease)))
-		switch {
-		case errors.Is(err, rpctypes.ErrNoSpace):
-			_, err = h.etcd.Revoke(ctx, clientv3.LeaseID(c.Lease))
-		case err == nil && resp.Succeeded:
-			h.revoke(ctx, clientv3.LeaseID(c.Lease))
-			return nil
+		if now.Lease != c.Lease {
+			h.revokeFormer(ctx, q, c)
 		}
-		if err != nil && !errors.Is(err, rpctypes.ErrLeaseNotFound) {
-			return err
-		}
+		c = now
 	}
+	return nil
 }
 
-// grant grants a lease with an ID of its own choice, so that copies of the request grant
-// only one.
-func (h *Holds) grant(ctx context.Context, ttl time.Duration) (*clientv3.LeaseGrantResponse, error) {
-	req := &pb.LeaseGrantRequest{ID: mathrand.Int64(), TTL: int64(ttl / time.Second)}
-	return outcome.Ask(ctx, h.members, func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
-		granted, err := clientv3.RetryLeaseClient(h.etcd).LeaseGrant(ctx, req)
-		if err = rpctypes.Error(err); err != nil && !errors.Is(err, rpctypes.ErrLeaseExist) {
-			return nil, err
-		}
-		return &clientv3.LeaseGrantResponse{ID: clientv3.LeaseID(req.ID), TTL: max(req.TTL, granted.GetTTL())}, nil
-	})
+func (h *Holds) grant(ctx context.Context, ttl time.Duration) (*lease.Lease, error) {
+	return lease.Grant(ctx, h.etcd, h.members, lease.NewClock(), ttl)
 }
 
 // keepAlive renews a lease once. If a member hangs, another one is asked.
@@ -176,34 +220,76 @@ func (h *Holds) keepWaiting(ctx context.Context, lease clientv3.LeaseID, pause t
 	})
 }
 
-// revoke revokes a lease that is no longer needed, in the background. If that fails, the
-// lease expires.
+// revoke revokes a lease that this call has granted and no longer needs, in the background.
+// If that fails, the lease expires.
 func (h *Holds) revoke(ctx context.Context, lease clientv3.LeaseID) {
-	h.work.Go(func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), Patience)
-		defer cancel()
-		_, _ = h.etcd.Revoke(ctx, lease)
+	h.background(ctx, func(ctx context.Context) { h.revokeNow(ctx, lease) })
+}
+
+// revokeFormer revokes the lease that a claim had before it was moved or deleted, in the
+// background. Anybody may have put that claim, under any lease, so it revokes only a lease
+// that carries a hold's seal and no other keys. Any other lease is left to its owner.
+func (h *Holds) revokeFormer(ctx context.Context, q claims.Queue, c found) {
+	lease := clientv3.LeaseID(c.Lease)
+	h.background(ctx, func(ctx context.Context) {
+		state, err := outcome.Ask(ctx, h.members, func(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, error) {
+			return h.etcd.TimeToLive(ctx, lease, clientv3.WithAttachedKeys())
+		})
+		if err != nil {
+			return
+		}
+		// The leader answers, and may not have applied the claim's change yet.
+		others := slices.DeleteFunc(state.Keys, func(key []byte) bool { return string(key) == c.Key })
+		if len(others) == 1 && string(others[0]) == h.sealKey(q, lease) {
+			h.revokeNow(ctx, lease)
+		}
 	})
 }
 
-// seal puts the key that shows watchers how a claim ended, like a session's seal: a
+func (h *Holds) revokeNow(ctx context.Context, lease clientv3.LeaseID) {
+	_, _ = outcome.Ask(ctx, h.members, func(ctx context.Context) (*clientv3.LeaseRevokeResponse, error) {
+		return h.etcd.Revoke(ctx, lease)
+	})
+}
+
+// background calls f in a goroutine that Close waits for, with the caller's login and a
+// timeout of its own.
+func (h *Holds) background(ctx context.Context, f func(context.Context)) {
+	h.work.Go(func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), Patience)
+		defer cancel()
+		f(ctx)
+	})
+}
+
+// sealKey returns the key that shows watchers how a claim ended, like a session's seal: a
 // release changes it, and it disappears with the lease.
-func (h *Holds) seal(q claims.Queue, lease clientv3.LeaseID) clientv3.Op {
-	return clientv3.OpPut(h.space.Seal(sealAt(q), int64(lease)), rand.Text(), clientv3.WithLease(lease))
+func (h *Holds) sealKey(q claims.Queue, lease clientv3.LeaseID) string {
+	return h.space.Seal(sealAt(q), int64(lease))
+}
+
+func putSeal(key string, lease clientv3.LeaseID) clientv3.Op {
+	return clientv3.OpPut(key, rand.Text(), clientv3.WithLease(lease))
+}
+
+func absent(key string) clientv3.Cmp { return clientv3.Compare(clientv3.CreateRevision(key), "=", 0) }
+
+func onlyIf(holds clientv3.Cmp, ops ...clientv3.Op) clientv3.Op {
+	return clientv3.OpTxn([]clientv3.Cmp{holds}, ops, nil)
 }
 
 func sealAt(q claims.Queue) string { return keys.SealAt(q.Lock, q.Kind == claims.Permit) }
 
 func (h *Holds) read(ctx context.Context, op clientv3.Op) (*clientv3.GetResponse, error) {
-	resp, err := h.txn(ctx, nil, op)
+	resp, err := h.txn(ctx, op)
 	if err != nil {
 		return nil, err
 	}
 	return (*clientv3.GetResponse)(resp.Responses[0].GetResponseRange()), nil
 }
 
-func (h *Holds) txn(ctx context.Context, ifs []clientv3.Cmp, then ...clientv3.Op) (*clientv3.TxnResponse, error) {
+func (h *Holds) txn(ctx context.Context, ops ...clientv3.Op) (*clientv3.TxnResponse, error) {
 	return outcome.Ask(ctx, h.members, func(ctx context.Context) (*clientv3.TxnResponse, error) {
-		return h.etcd.Txn(ctx).If(ifs...).Then(then...).Commit()
+		return h.etcd.Txn(ctx).Then(ops...).Commit()
 	})
 }
