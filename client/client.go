@@ -50,7 +50,8 @@ type Config struct {
 	Observer    Observer      // receives events for metrics and traces; default: none
 	// Etcd is an existing client to use instead of Endpoints, TLS, TLSFiles and Username.
 	// Close leaves it open. It sends each request to the next member in turn, while a
-	// client made by this package stays with one that answers; see outcome.Members.
+	// client made by this package stays with one that answers; see outcome.Members. Only
+	// its sessions are checked for [ErrTwoClusters].
 	Etcd *clientv3.Client
 }
 
@@ -107,6 +108,7 @@ func New(cfg Config) (*Client, error) {
 	c := &Client{config: cfg, etcd: etcd, members: members, space: space, log: cfg.Logger, clock: lease.NewClock(),
 		sessions: map[*Session]struct{}{}, uncertain: map[*journal.Write]chan struct{}{}}
 	c.ctx, c.stop = context.WithCancel(context.Background())
+	members.RequireOneCluster(etcd, c.twoClusters)
 	return c, nil
 }
 

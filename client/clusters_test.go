@@ -4,9 +4,9 @@ import (
 	"errors"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/test/netfault"
 )
 
 // A client whose endpoints lead to two clusters reports this. It does not take locks
@@ -15,24 +15,22 @@ func TestEndpointsOfTwoClusters(t *testing.T) {
 	t.Parallel()
 	one, other := oneMember(t), oneMember(t)
 	c := connect(t, client.Config{Endpoints: append(one.Endpoints(), other.Endpoints()...)})
-	var err error
-	for end := time.Now().Add(limit); !errors.Is(err, client.ErrTwoClusters) && time.Now().Before(end); { // until then, locks may be lost
-		err = lockOnce(t, c)
-	}
+	_, err := c.Lock(bounded(t), "orders")
 	if !errors.Is(err, client.ErrTwoClusters) || !strings.Contains(err.Error(), "endpoints of only one cluster") {
 		t.Errorf("got %v, want ErrTwoClusters and what to do", err)
 	}
 }
 
-func lockOnce(t *testing.T, c *client.Client) error {
-	s, err := c.NewSession(t.Context(), time.Minute)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	l, err := s.Lock(t.Context(), "orders")
-	if err != nil {
-		return err
-	}
-	return l.Unlock(t.Context())
+// If the second cluster answers only later, the client loses what it holds.
+func TestSecondClusterAppears(t *testing.T) {
+	t.Parallel()
+	one, other := oneMember(t), netfault.New(t, oneMember(t).Endpoint(0))
+	other.Stall()
+	c := connect(t, client.Config{Endpoints: []string{one.Endpoint(0), other.Addr()}})
+	l := hold(t, c, "orders")
+	other.Pass()
+	receive(t, l.Done(), "the end of the lock")
+	mustBe(t, "the lock", l.Err(), client.ErrLost)
+	_, err := c.Inspect(bounded(t), "orders")
+	mustBe(t, "a later request", err, client.ErrTwoClusters)
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/fencelock/fencelock/client/lease"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv/outcome"
 )
 
 // There is one error for each decision that a caller makes. They are returned wrapped,
@@ -37,9 +38,10 @@ var (
 	// lock is not held. It is safe to retry.
 	ErrUnavailable = fencing.ErrUnavailable
 
-	// ErrTwoClusters means that the endpoints lead to two clusters. The client finds out
-	// within seconds of its first lock. It then loses its locks and takes no new ones.
-	ErrTwoClusters = errors.New("the endpoints lead to two clusters")
+	// ErrTwoClusters means that the endpoints lead to two clusters. The client checks before
+	// its first request, and about every 10 s while it is in use. It then loses its locks and
+	// refuses all requests.
+	ErrTwoClusters = outcome.ErrTwoClusters
 )
 
 // These errors of package fencing are returned by this package, too.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fencelock/fencelock/client/claims"
 	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/fencing/kv/outcome"
 )
 
 // MaxLimit is the highest limit of a semaphore. Waiters read as many claims as the limit
@@ -67,24 +68,47 @@ func (p *Permit) Release(context.Context) error {
 // SetSemaphoreLimit changes how many permits a semaphore has, for all its users. From
 // then on, the limit that a program passes is ignored. A higher limit applies at once.
 // With a lower one, nobody loses a permit: the number falls as permits are released.
+// After ErrUncertain, call it again: that keeps the earlier change from being applied later.
 func (c *Client) SetSemaphoreLimit(ctx context.Context, name string, limit int) error {
 	if err := cmp.Or(keys.CheckName(name), checkLimit(name, limit)); err != nil {
 		return err
 	}
-	key, wake := c.space.Limit(name), c.space.Permits(name)+"limit" // putting and deleting this key makes every waiter read the queue
-	for {
-		found, err := ask(ctx, c, fmt.Sprintf("read the limit of semaphore %q", name), func(ctx context.Context) (*clientv3.GetResponse, error) { return c.etcd.Get(ctx, key) })
-		if err != nil {
-			return err
-		}
-		now := clientv3.Compare(clientv3.ModRevision(key), "=", one(found.Kvs).GetModRevision()) // a late copy must not undo a later change
-		done, err := ask(ctx, c, fmt.Sprintf("set the limit of semaphore %q", name), func(ctx context.Context) (*clientv3.TxnResponse, error) {
-			return c.etcd.Txn(ctx).If(now).Then(
-				clientv3.OpPut(key, strconv.Itoa(limit)), clientv3.OpPut(c.space.LimitSet(name), ""), clientv3.OpDelete(c.space.LimitAuto(name)),
-				clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpPut(wake, "")}, nil), clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpDelete(wake)}, nil)).Commit()
+	return c.during(ctx, func(ctx context.Context) error { return c.setLimit(ctx, name, strconv.Itoa(limit)) })
+}
+
+// setLimit puts a limit on condition that it has not changed since it was read, so that a
+// late duplicate cannot undo a later change.
+func (c *Client) setLimit(ctx context.Context, name, limit string) error {
+	ctx, cancel := outcome.WithTimeout(ctx, c.config.DialTimeout)
+	defer cancel()
+	doing := fmt.Sprintf("set the limit of semaphore %q", name)
+	key, set := c.space.Limit(name), c.space.LimitSet(name)
+	wake := c.space.Permits(name) + "limit" // putting and deleting this key makes every waiter read the queue
+	change := []clientv3.Op{
+		clientv3.OpPut(key, limit),
+		clientv3.OpPut(set, ""),
+		clientv3.OpDelete(c.space.LimitAuto(name)),
+		clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpPut(wake, "")}, nil),
+		clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpDelete(wake)}, nil),
+	}
+	found, err := outcome.Ask(ctx, c.members, func(ctx context.Context) (*clientv3.GetResponse, error) { return c.etcd.Get(ctx, key) })
+	if err != nil {
+		return outcome.ReadError(ctx, doing, err, c.etcd.Endpoints())
+	}
+	for last := one(found.Kvs); ; {
+		unchanged := clientv3.Compare(clientv3.ModRevision(key), "=", last.GetModRevision())
+		resp, err := outcome.Ask(ctx, c.members, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+			return c.etcd.Txn(ctx).If(unchanged).Then(change...).Else(clientv3.OpGet(key), clientv3.OpGet(set)).Commit()
 		})
-		if err != nil || done.Succeeded {
-			return err
+		if err != nil {
+			return outcome.WriteError(ctx, doing, err, c.etcd.Endpoints())
+		}
+		if resp.Succeeded {
+			return nil
+		}
+		last = one(kvs(resp, 0))
+		if string(last.GetValue()) == limit && one(kvs(resp, 1)) != nil { // a duplicate came first
+			return nil
 		}
 	}
 }

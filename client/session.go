@@ -89,14 +89,11 @@ func checkTTL(ttl time.Duration) error {
 
 // openSession requests a lease and starts to renew it.
 func (c *Client) openSession(ctx context.Context, ttl time.Duration) (*Session, error) {
-	c.mu.Lock()
-	refused := c.refused
-	c.mu.Unlock()
-	if refused != nil {
-		return nil, refused
-	}
 	ctx, cancel := outcome.WithTimeout(ctx, c.config.DialTimeout)
 	defer cancel()
+	if err := c.members.CheckCluster(ctx); err != nil { // it may wait, which must not count against the TTL
+		return nil, outcome.ReadError(ctx, "open a session", err, c.etcd.Endpoints())
+	}
 	granted, err := lease.Grant(ctx, c.etcd, c.members, c.clock, ttl)
 	if err != nil {
 		return nil, outcome.ReadError(ctx, "open a session", err, c.etcd.Endpoints())
@@ -108,7 +105,7 @@ func (c *Client) openSession(ctx context.Context, ttl time.Duration) (*Session, 
 	writing, stop := context.WithCancel(context.Background())
 	s.stop = stop
 	s.journal = journal.New(writing, c.etcd, c.members, c.space, granted.ID, func(why error) { s.keeper.End(fmt.Errorf("%w: %w", ErrLost, why)) })
-	if refused = c.remember(s); refused != nil { // before it can end
+	if refused := c.remember(s); refused != nil { // before it can end
 		s.keeper.End(fmt.Errorf("%w: %w", ErrLost, refused))
 	}
 	s.work.Go(s.keeper.Run)

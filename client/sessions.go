@@ -106,7 +106,7 @@ func (c *Client) remember(s *Session) (refused error) {
 	c.sessions[s] = struct{}{}
 	if !c.asked && len(c.etcd.Endpoints()) > 1 {
 		c.asked = true
-		c.work.Go(func() { c.members.Follow(c.ctx, c.etcd, c.twoClusters) })
+		c.work.Go(func() { c.members.Follow(c.ctx, c.etcd) })
 	}
 	return c.refused
 }
@@ -171,8 +171,7 @@ func (c *Client) settle(ctx context.Context, on string) error {
 }
 
 // twoClusters ends all sessions, and prevents new ones.
-func (c *Client) twoClusters(one, other uint64) {
-	why := fmt.Errorf("%w, %x and %x: each would grant the same lock; list the endpoints of only one cluster", ErrTwoClusters, one, other)
+func (c *Client) twoClusters(why error) {
 	c.mu.Lock()
 	c.refused = why
 	c.mu.Unlock()

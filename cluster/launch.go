@@ -30,7 +30,7 @@ func (m *Member) launch() error {
 	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(m.fatal.guard(bounded(m.log.Named("etcd"))))
 	cfg.GRPCAdditionalServerOptions = slices.Concat(
 		cfg.GRPCAdditionalServerOptions,
-		[]grpc.ServerOption{grpc.NumStreamWorkers(requestWorkers)},
+		[]grpc.ServerOption{grpc.NumStreamWorkers(requestWorkers), grpc.ChainUnaryInterceptor(m.answerClusterID)},
 		m.gate.options(), // holds requests back until m.etcd is set
 		m.behalfOptions(),
 		admission.Options(admission.Config{

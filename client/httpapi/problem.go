@@ -95,6 +95,8 @@ func problemOf(err error) *problem {
 		return p
 	case errors.Is(err, kv.ErrMoved):
 		return newProblem(http.StatusPreconditionFailed, "moved", "somebody has written since the Fence-Revision that was sent, and this request has changed nothing. If it repeats one that got no answer, that one may have been applied: read before you write again")
+	case errors.Is(err, client.ErrTwoClusters):
+		return unavailable(err.Error())
 	case errors.Is(err, claims.ErrLimit):
 		return newProblem(http.StatusConflict, "limit", err.Error())
 	case errors.Is(err, fencing.ErrMissing):

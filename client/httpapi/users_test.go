@@ -3,6 +3,7 @@ package httpapi_test
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -105,4 +106,18 @@ func TestWaitersOfOneUser(t *testing.T) {
 	}
 	ann.want(200, "POST /v1/locks/ann/free?wait=60", "")
 	root.want(423, "POST /v1/locks/ann/a?wait=1", "")
+}
+
+// A gateway has no login of its own, and a caller's is valid in one cluster only. It still
+// finds out that its endpoints lead to two.
+func TestGatewayOfTwoClusters(t *testing.T) {
+	t.Parallel()
+	one, other := oneMember(t), oneMember(t)
+	enableUsers(t, one)
+	enableUsers(t, other)
+	a := serve(t, one.Endpoint(0), other.Endpoint(0))
+	a.user, a.password = "ann", "secret"
+	if r := a.want(503, "POST /v1/locks/ann/orders", ""); !strings.Contains(r.body, "two clusters") {
+		t.Errorf("got %s, want it to name the two clusters", r.body)
+	}
 }

@@ -73,3 +73,22 @@ func TestSessionIsNoHold(t *testing.T) {
 		c.run("check", seq).want(t, codeOK)
 	}
 }
+
+// A command that ends within milliseconds asks all endpoints before it uses one of them.
+func TestCommandsRefuseTwoClusters(t *testing.T) {
+	one, other := clustertest.Start(t, 1), clustertest.Start(t, 1)
+	seq := strings.TrimSpace(at(one.Endpoint(0)).run("acquire", "a", "--ttl", "1h", "--reason", "x").want(t, codeOK).stdout)
+	c := at(one.Endpoint(0), other.Endpoint(0))
+	for _, args := range [][]string{
+		{"acquire", "a", "--ttl", "1h", "--reason", "x"},
+		{"renew", seq},
+		{"release", seq},
+		{"check", seq},
+		{"kv", "put", "a", "key", "value", "--sequencer", seq},
+		{"break", "a", "--token", strings.TrimPrefix(seq, "a#")},
+		{"semaphore", "s", "--limit", "2"},
+		{"auth", "role", "add", "r"},
+	} {
+		t.Run(args[0], func(t *testing.T) { c.run(args...).want(t, codeFailure, "two clusters") })
+	}
+}

@@ -59,7 +59,8 @@ func (h *holding) ownClaim(ctx context.Context, c *client.Client) (client.Claim,
 	return info.Holders[0], nil
 }
 
-// put adds the claims if the holder's still exists. It can be repeated.
+// put adds the claims if the holder's still exists. It also puts a seal, which lasts as long
+// as the lease and keeps a late duplicate from bringing back a claim that was broken.
 func (r *reservation) put(ctx context.Context, p *lockPlan, holder client.Claim) error {
 	space, err := keys.NewSpace(p.config.Client.Namespace)
 	if err != nil {
@@ -68,12 +69,14 @@ func (r *reservation) put(ctx context.Context, p *lockPlan, holder client.Claim)
 	value := holder.ClaimValue
 	value.Kind, value.Reason = keys.KindReservation, "at least "+p.atLeast.String()
 	value.Seal, value.Released = "", 0
-	var puts []clientv3.Op
+	seal := space.Seal(keys.SealAt(p.names[0], false), int64(r.lease))
+	puts := []clientv3.Op{clientv3.OpPut(seal, "", clientv3.WithLease(r.lease))}
 	for _, name := range p.names {
 		puts = append(puts, clientv3.OpPut(space.Claim(name, int64(r.lease), 0), value.Encode(), clientv3.WithLease(r.lease)))
 	}
+	once := clientv3.OpTxn([]clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(seal), "=", 0)}, puts, nil)
 	resp, err := outcome.Ask(ctx, &outcome.Members{}, func(ctx context.Context) (*clientv3.TxnResponse, error) {
-		return r.etcd.Txn(ctx).If(clientv3.Compare(clientv3.CreateRevision(holder.Key), "=", int64(holder.Token))).Then(puts...).Commit()
+		return r.etcd.Txn(ctx).If(clientv3.Compare(clientv3.CreateRevision(holder.Key), "=", int64(holder.Token))).Then(once).Commit()
 	})
 	if err == nil && !resp.Succeeded {
 		err = client.ErrLost

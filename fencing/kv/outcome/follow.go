@@ -17,9 +17,9 @@ const (
 )
 
 // Follow keeps the requests of an etcd client with the leader, which serves writes and
-// watches fastest, until ctx ends. It calls onTwoClusters if the client's endpoints lead to
-// two clusters: members refuse peers of another cluster, but not clients.
-func (m *Members) Follow(ctx context.Context, etcd *clientv3.Client, onTwoClusters func(one, other uint64)) {
+// watches fastest, until ctx ends. It also repeats [Members.CheckCluster], for a client that
+// sends no requests or was made without [Members.Options].
+func (m *Members) Follow(ctx context.Context, etcd *clientv3.Client) {
 	timer := time.NewTimer(askMembersFirst)
 	defer timer.Stop()
 	generation, asked := m.Generation()-1, time.Time{}
@@ -30,7 +30,10 @@ func (m *Members) Follow(ctx context.Context, etcd *clientv3.Client, onTwoCluste
 			return
 		}
 		if generation != m.Generation() || time.Since(asked) > askMembersEvery {
-			m.askAll(ctx, etcd, onTwoClusters)
+			if m.CheckCluster(ctx) != nil {
+				return
+			}
+			m.askAll(ctx, etcd)
 			generation, asked = m.Generation(), time.Now()
 		}
 		timer.Reset(checkGenerationEvery)
@@ -38,21 +41,14 @@ func (m *Members) Follow(ctx context.Context, etcd *clientv3.Client, onTwoCluste
 }
 
 // askAll asks each connected member once, and selects the leader.
-func (m *Members) askAll(ctx context.Context, etcd *clientv3.Client, onTwoClusters func(one, other uint64)) {
-	generation, leader, cluster := m.Generation(), int64(0), uint64(0)
+func (m *Members) askAll(ctx context.Context, etcd *clientv3.Client) {
+	generation, leader := m.Generation(), int64(0)
 	members := pb.NewMaintenanceClient(etcd.ActiveConnection())
 	for n := range int64(len(etcd.Endpoints())) {
 		ctx, cancel := context.WithTimeout(ctx, checkGenerationEvery)
 		status, err := members.Status(m.attempt(ctx, generation, n), &pb.StatusRequest{})
 		cancel()
-		if err != nil {
-			continue
-		}
-		if cluster != 0 && status.Header.ClusterId != cluster {
-			onTwoClusters(cluster, status.Header.ClusterId)
-			return
-		}
-		if cluster = status.Header.ClusterId; status.Leader == status.Header.MemberId {
+		if err == nil && status.Leader == status.Header.MemberId {
 			leader = n
 		}
 	}

@@ -30,6 +30,7 @@ type Members struct {
 	OnUnreachable func(reason error)
 
 	unreachable atomic.Pointer[noConnection] // nil once a request has found a connection
+	clusters    atomic.Pointer[clusterCheck] // nil before RequireOneCluster
 	generation  atomic.Int64                 // selects the member, among those that are connected
 	latency     atomic.Int64                 // of recent requests, smoothed
 
@@ -68,6 +69,11 @@ func (m *Members) Options() []grpc.DialOption {
 		grpc.WithDisableServiceConfig(), // etcd's own selects round robin
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig":[{"` + policy + `":{}}]}`),
 		grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+			if !anyCluster(req) {
+				if err := m.CheckCluster(ctx); err != nil {
+					return err
+				}
+			}
 			generation := m.Generation()
 			err := invoke(m.route(ctx), method, req, reply, cc, opts...)
 			if ctx.Value(attemptKey{}) == nil && byLearner(err) {
@@ -190,21 +196,41 @@ func (builder) Build(cc balancer.ClientConn, opts balancer.BuildOptions) balance
 type connection struct{ balancer.ClientConn }
 
 func (c connection) UpdateState(s balancer.State) {
+	all := slices.DeleteFunc(slices.Clone(endpointsharding.ChildStatesFromPicker(s.Picker)), func(member endpointsharding.ChildState) bool {
+		return len(member.Endpoint.Addresses) == 0
+	})
+	slices.SortFunc(all, func(a, b endpointsharding.ChildState) int {
+		return cmp.Compare(a.Endpoint.Addresses[0].Addr, b.Endpoint.Addresses[0].Addr)
+	})
 	var ready []endpointsharding.ChildState
-	for _, member := range endpointsharding.ChildStatesFromPicker(s.Picker) {
-		if member.State.ConnectivityState == connectivity.Ready && len(member.Endpoint.Addresses) > 0 {
+	for _, member := range all {
+		if member.State.ConnectivityState == connectivity.Ready {
 			ready = append(ready, member)
 		}
 	}
-	slices.SortFunc(ready, func(a, b endpointsharding.ChildState) int {
-		return cmp.Compare(a.Endpoint.Addresses[0].Addr, b.Endpoint.Addresses[0].Addr)
-	})
 	if len(ready) > 0 {
 		s.Picker = picker(ready)
 	} else if s.ConnectivityState == connectivity.TransientFailure {
 		s.Picker = failedPicker{s.Picker}
 	}
+	s.Picker = endpointPicker{s.Picker, all}
 	c.ClientConn.UpdateState(s)
+}
+
+// endpointKey is the context key of an int that selects an endpoint, connected or not.
+type endpointKey struct{}
+
+// endpointPicker serves requests with an endpointKey, and passes all others on.
+type endpointPicker struct {
+	balancer.Picker
+	all []endpointsharding.ChildState // sorted by address
+}
+
+func (p endpointPicker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
+	if i, ok := info.Ctx.Value(endpointKey{}).(int); ok && len(p.all) > 0 {
+		return p.all[i%len(p.all)].State.Picker.Pick(info)
+	}
+	return p.Picker.Pick(info)
 }
 
 // picker has the connected members, sorted by address.

@@ -30,7 +30,7 @@ func Certain(err error) bool {
 // Answered reports whether err means that a write is decided: it may have been applied,
 // but it cannot be applied later.
 func Answered(err error) bool {
-	if tooLarge(err) {
+	if tooLarge(err) || errors.Is(err, ErrTwoClusters) {
 		return true
 	}
 	known, ok := etcdError(err).(rpctypes.EtcdError)

@@ -94,9 +94,12 @@ func (m *Members) keepStream(etcd *clientv3.Client, key string) {
 	}
 }
 
-// Close ends the stream that is kept open, if there is one. Without it, the stream ends by
-// itself after a while.
+// Close ends the stream that is kept open and the check for two clusters, if they are under
+// way. Without it, they end by themselves after a while.
 func (m *Members) Close() {
+	if c := m.clusters.Load(); c != nil {
+		c.close()
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.endStream()

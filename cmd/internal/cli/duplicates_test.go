@@ -1,0 +1,357 @@
+//go:build unix
+
+package cli
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net"
+	"net/http/httptest"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/emptypb"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/httpapi"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// duplicator is a gRPC proxy that sends every unary request twice. The caller gets the answer
+// to the first one or, if overtaken is set, to the second. Each request that can change
+// something is sent again after the next such request, and with every call of replay.
+//
+// Messages pass as the unknown fields of an empty message.
+type duplicator struct {
+	member    *grpc.ClientConn
+	overtaken bool
+
+	mu     sync.Mutex
+	writes []rpc
+}
+
+type rpc struct {
+	method  string
+	request *emptypb.Empty
+}
+
+// listen serves until the test ends, and returns the address.
+func (d *duplicator) listen(t *testing.T) string {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	server := grpc.NewServer(grpc.UnknownServiceHandler(d.serve), grpc.WaitForHandlers(true))
+	go func() { _ = server.Serve(listener) }()
+	t.Cleanup(server.Stop)
+	return listener.Addr().String()
+}
+
+func (d *duplicator) serve(_ any, caller grpc.ServerStream) error {
+	ctx := caller.Context()
+	method, _ := grpc.Method(ctx)
+	if name := path.Base(method); name == "Watch" || name == "LeaseKeepAlive" {
+		return d.forward(method, caller)
+	}
+	r := rpc{method, &emptypb.Empty{}}
+	if err := caller.RecvMsg(r.request); err != nil {
+		return err
+	}
+	answer, err := d.send(ctx, r)
+	second, secondErr := d.send(ctx, r)
+	if d.overtaken {
+		answer, err = second, secondErr
+	}
+	for _, previous := range d.record(r) {
+		_, _ = d.send(ctx, previous)
+	}
+	if err != nil {
+		return err
+	}
+	return caller.SendMsg(answer)
+}
+
+// record remembers a new request that can change something, and returns the one before it.
+func (d *duplicator) record(r rpc) []rpc {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	known := slices.ContainsFunc(d.writes, func(w rpc) bool { return w.method == r.method && proto.Equal(w.request, r.request) })
+	if known || slices.Contains([]string{"Range", "Status", "LeaseTimeToLive"}, path.Base(r.method)) {
+		return nil
+	}
+	previous := slices.Clone(d.writes[max(len(d.writes)-1, 0):])
+	d.writes = append(d.writes, r)
+	return previous
+}
+
+// replay sends all requests so far once more, in their order.
+func (d *duplicator) replay(ctx context.Context) {
+	d.mu.Lock()
+	writes := slices.Clone(d.writes)
+	d.mu.Unlock()
+	for _, r := range writes {
+		_, _ = d.send(ctx, r)
+	}
+}
+
+func (d *duplicator) send(ctx context.Context, r rpc) (*emptypb.Empty, error) {
+	answer := &emptypb.Empty{}
+	return answer, d.member.Invoke(ctx, r.method, r.request, answer)
+}
+
+// forward passes a stream on as it is.
+func (d *duplicator) forward(method string, caller grpc.ServerStream) error {
+	member, err := d.member.NewStream(caller.Context(), &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method)
+	if err != nil {
+		return err
+	}
+	go func() { _ = copyMessages(member.SendMsg, caller.RecvMsg) }() // ends with the stream
+	return copyMessages(caller.SendMsg, member.RecvMsg)
+}
+
+func copyMessages(send, receive func(any) error) error {
+	for {
+		message := &emptypb.Empty{}
+		if err := receive(message); err != nil {
+			return err
+		}
+		if err := send(message); err != nil {
+			return err
+		}
+	}
+}
+
+// duplicated is a namespace of a cluster, used through a duplicator.
+type duplicated struct {
+	*testing.T
+	ctx       context.Context
+	proxy     *duplicator
+	namespace string
+	direct    *clientv3.Client
+
+	cli    caller
+	client *client.Client
+	api    *httpapi.API
+}
+
+// state describes the claims, limits and records, and separately what else must not change:
+// the revisions of these and of the fences.
+func (d duplicated) state() (summary string, revisions map[string]int64) {
+	d.Helper()
+	found, err := d.direct.Get(d.ctx, d.namespace, clientv3.WithPrefix())
+	require.NoError(d, err)
+	var parts []string
+	revisions = map[string]int64{}
+	for _, kv := range found.Kvs {
+		key := strings.TrimPrefix(string(kv.Key), d.namespace)
+		name, rest, inQueue := strings.Cut(key, "/@/")
+		switch {
+		case strings.Contains(key, "/@seal/"), rest == "refused", rest == "turn":
+			continue
+		case strings.HasPrefix(key, "kv/"), strings.HasSuffix(key, "/limit"):
+			parts = append(parts, key+"="+string(kv.Value))
+		case inQueue && !strings.HasPrefix(key, "fence/"):
+			lease, err := d.direct.TimeToLive(d.ctx, clientv3.LeaseID(kv.Lease))
+			require.NoError(d, err)
+			parts = append(parts, fmt.Sprintf("%s:%ds", name, lease.GrantedTTL))
+		}
+		revisions[key] = kv.ModRevision
+	}
+	slices.Sort(parts)
+	return strings.Join(parts, " "), revisions
+}
+
+// want checks the state, and that it stays the same when all earlier requests land again.
+func (d duplicated) want(want string) {
+	d.Helper()
+	got, before := d.state()
+	if got != want {
+		d.Fatalf("state %q, want %q", got, want)
+	}
+	d.proxy.replay(d.ctx)
+	if got, after := d.state(); !maps.Equal(before, after) {
+		d.Fatalf("after late duplicates: state %q at revisions %v, want %q at %v", got, after, want, before)
+	}
+}
+
+// run runs a command that must succeed, and returns its output.
+func (d duplicated) run(args ...string) string {
+	d.Helper()
+	return strings.TrimSpace(d.cli.run(args...).want(d.T, codeOK).stdout)
+}
+
+// http sends "METHOD /path" to the HTTP API, and returns the sequencer in the response.
+func (d duplicated) http(status int, request, sequencer, body string) string {
+	d.Helper()
+	method, target, _ := strings.Cut(request, " ")
+	r, w := httptest.NewRequestWithContext(d.ctx, method, "http://localhost"+target, strings.NewReader(body)), httptest.NewRecorder()
+	r.Header.Set("Fencing-Token", sequencer)
+	d.api.ServeHTTP(w, r)
+	if w.Code != status {
+		d.Fatalf("%s: got %d, want %d: %s", request, w.Code, status, w.Body)
+	}
+	return w.Header().Get("Fencing-Token")
+}
+
+// breakClaim breaks a claim. Break is not hedged, so if a proxy's duplicate overtakes it, it
+// truthfully reports that the claim is gone.
+func (d duplicated) breakClaim(claim client.Claim) {
+	d.Helper()
+	code := codeOK
+	if d.proxy.overtaken {
+		code = codeRefused
+	}
+	d.cli.run("break", claim.Lock, "--token", claim.Token.String()).want(d.T, code)
+}
+
+func (d duplicated) inspect(name string) client.LockInfo {
+	d.Helper()
+	return mustInspect(d.T, d.client, name)
+}
+
+// Every operation has the same result if each of its requests is duplicated, whichever of
+// the two is answered, and however late the other one lands.
+func TestDuplicatesAreHarmless(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	member, err := grpc.NewClient(cluster.Endpoint(0), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	require.NoError(t, err)
+	defer member.Close()
+	for name, operations := range map[string]func(duplicated){
+		"hold":        duplicateHold,
+		"http":        duplicateHTTP,
+		"break":       duplicateBreak,
+		"reservation": duplicateReservation,
+		"semaphore":   duplicateSemaphore,
+		"session":     duplicateSession,
+		"records":     duplicateRecords,
+	} {
+		for order, overtaken := range map[string]bool{"answered-first": true, "landing-last": false} {
+			t.Run(name+"/"+order, func(t *testing.T) {
+				d := duplicated{T: t, ctx: testContext(t), namespace: name + "-" + order + "/", direct: cluster.Client(t)}
+				d.proxy = &duplicator{member: member, overtaken: overtaken}
+				cfg := client.Config{Endpoints: []string{d.proxy.listen(t)}, Namespace: d.namespace}
+				d.cli = at(cfg.Endpoints...).with("FENCELOCK_CLIENT_NAMESPACE=" + d.namespace)
+				d.client, err = client.New(cfg)
+				require.NoError(t, err)
+				defer d.client.Close()
+				d.api, err = httpapi.New(httpapi.Config{Client: cfg})
+				require.NoError(t, err)
+				defer d.api.Close()
+				operations(d)
+			})
+		}
+	}
+}
+
+func duplicateHold(d duplicated) {
+	seq := d.run("acquire", "a", "--ttl", "2h", "--reason", "x")
+	d.want("lock/a:7200s")
+	d.run("renew", seq, "--ttl", "30m")
+	d.want("lock/a:1800s")
+	d.run("renew", seq, "--ttl", "2h")
+	d.run("renew", seq)
+	d.run("check", seq)
+	d.want("lock/a:7200s")
+	d.run("release", seq)
+	d.want("")
+}
+
+func duplicateHTTP(d duplicated) {
+	seq := d.http(200, "POST /v1/locks/a?id=one&ttl=60", "", "")
+	d.http(423, "POST /v1/locks/a?id=two&ttl=50", "", "")
+	d.http(423, "POST /v1/locks/a?id=three&ttl=40", "", "")
+	d.want("lock/a:40s lock/a:50s lock/a:60s")
+	d.http(204, "DELETE /v1/locks/a?id=three", "", "")
+	d.http(204, "DELETE /v1/locks/a", seq, "")
+	seq = d.http(200, "POST /v1/locks/a?id=two&ttl=50&wait=30", "", "")
+	d.http(200, "PUT /v1/locks/a?ttl=90", seq, "")
+	d.http(204, "PUT /v1/kv/a?key=k", seq, "1")
+	d.want("kv/a/@/k=1 lock/a:90s")
+	d.http(204, "DELETE /v1/kv/a?key=k", seq, "")
+	d.http(204, "DELETE /v1/locks/a", seq, "")
+	d.want("")
+}
+
+func duplicateBreak(d duplicated) {
+	d.http(200, "POST /v1/locks/a?ttl=60", "", "")
+	d.http(423, "POST /v1/locks/a?id=waiter&ttl=50", "", "")
+	d.breakClaim(d.inspect("a").Waiters[0])
+	d.want("lock/a:60s")
+	d.breakClaim(d.inspect("a").Holders[0])
+	d.want("")
+	d.http(200, "POST /v1/locks/a?id=waiter&ttl=40", "", "")
+	d.want("lock/a:40s")
+}
+
+func duplicateReservation(d duplicated) {
+	job := startProcess(d.T, d.client.Etcd().Endpoints()[0],
+		"lock", "--namespace", d.namespace, "--at-least", "1h", "a", "--", "sh", "-c", "echo runs; exec sleep 100")
+	defer job.end(syscall.SIGKILL, -1)
+	job.line()
+	d.want("lock/a:15s lock/a:3600s")
+	d.breakClaim(d.inspect("a").Waiters[0])
+	d.want("lock/a:15s")
+}
+
+func duplicateSemaphore(d duplicated) {
+	permit, err := d.client.Semaphore("s", 1).Acquire(d.ctx)
+	require.NoError(d, err)
+	d.run("semaphore", "s", "--limit", "3")
+	d.run("semaphore", "s", "--limit", "2")
+	seq := d.http(200, "POST /v1/locks/s?limit=1&ttl=60", "", "")
+	d.http(423, "POST /v1/locks/s?limit=1", "", "")
+	d.want("semaphore/s/limit=2 semaphore/s:15s semaphore/s:60s")
+	require.NoError(d, permit.Release(d.ctx))
+	d.http(204, "DELETE /v1/locks/s", seq, "")
+	d.want("semaphore/s/limit=2")
+}
+
+func duplicateSession(d duplicated) {
+	lock, err := d.client.TryLock(d.ctx, "a")
+	require.NoError(d, err)
+	shared, err := d.client.LockShared(d.ctx, "b")
+	require.NoError(d, err)
+	all, err := d.client.LockAll(d.ctx, "c", "d")
+	require.NoError(d, err)
+	d.want("lock/a:15s lock/b:15s lock/c:15s lock/d:15s")
+	require.NoError(d, lock.Unlock(d.ctx))
+	require.NoError(d, shared.Unlock(d.ctx))
+	require.NoError(d, all.Unlock(d.ctx))
+	d.want("")
+	_, err = d.client.Campaign(d.ctx, "a", []byte("me"))
+	require.NoError(d, err)
+	d.want("lock/a:15s")
+	require.NoError(d, d.client.Close())
+	d.want("")
+}
+
+func duplicateRecords(d duplicated) {
+	for range 2 {
+		require.NoError(d, d.client.Update(d.ctx, "a", func(_ context.Context, tx *client.Tx) error {
+			value, err := tx.Get("updates")
+			if err != nil {
+				return err
+			}
+			return tx.Put("updates", append(value, 'x'))
+		}))
+	}
+	lock := mustLock(d.T, d.client, "a")
+	seq := lock.Sequencer().String()
+	d.run("kv", "put", "a", "k", "delegated", "--sequencer", seq)
+	d.run("kv", "del", "a", "k", "--sequencer", seq)
+	_, err := lock.KV().Put(d.ctx, "k", []byte("first"))
+	require.NoError(d, err)
+	d.want("kv/a/@/k=first kv/a/@/updates=xx lock/a:15s")
+	d.run("kv", "put", "a", "k", "second", "--sequencer", seq)
+	require.NoError(d, lock.Unlock(d.ctx))
+	d.cli.run("kv", "put", "a", "k", "late", "--sequencer", seq).want(d.T, codeRefused)
+	d.want("kv/a/@/k=second kv/a/@/updates=xx")
+}

@@ -1,0 +1,192 @@
+package outcome
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+)
+
+// ErrTwoClusters means that a request was not sent because the endpoints lead to two
+// clusters.
+var ErrTwoClusters = errors.New("the endpoints lead to two clusters")
+
+// ClusterIDOnly is the key of the gRPC metadata with which a Status request asks for
+// nothing but the cluster's ID. Members answer that without a login, since a login is valid
+// in one cluster only. Plain etcd ignores the key.
+const ClusterIDOnly = "fencelock-cluster-id-only"
+
+const (
+	// surveyGrace is how long the first request waits for the other endpoints once one has
+	// answered: several round trips for a TLS handshake between regions. A member that hangs
+	// delays the start of every client by this much.
+	surveyGrace = 500 * time.Millisecond
+
+	// surveyTimeout is how long a survey waits for an endpoint, and surveyEvery how long its
+	// result is used.
+	surveyTimeout = 5 * time.Second
+	surveyEvery   = 10 * time.Second
+)
+
+// clusterCheck keeps a client from using two clusters, each of which would grant the same
+// lock. Members refuse peers of another cluster, but not clients.
+//
+// A survey asks all endpoints for their cluster's ID. Requests wait for the first survey that
+// reaches a member, because a short-lived client sends all of them to one endpoint and would
+// never notice the others. Later surveys run beside the requests that start them. IDs are
+// compared within a survey only, so a client carries on after its cluster has been restored.
+type clusterCheck struct {
+	etcd          *clientv3.Client
+	onTwoClusters func(error)
+	ctx           context.Context // ends with Members.Close
+	cancel        context.CancelFunc
+	work          sync.WaitGroup
+
+	mu      sync.Mutex
+	ready   chan struct{} // closed when requests may go; nil: the next request waits for a survey
+	started time.Time     // of the last survey
+	err     error         // once set, it stays
+}
+
+// RequireOneCluster makes [Members.CheckCluster] fail, for good, once the endpoints of etcd
+// are found to lead to two clusters, and then calls onTwoClusters with that error. If etcd
+// was made with [Members.Options], its requests are checked, too, whoever sends them.
+func (m *Members) RequireOneCluster(etcd *clientv3.Client, onTwoClusters func(error)) {
+	c := &clusterCheck{etcd: etcd, onTwoClusters: onTwoClusters}
+	c.ctx, c.cancel = context.WithCancel(context.Background())
+	m.clusters.Store(c)
+}
+
+// CheckCluster returns an error that matches [ErrTwoClusters] if the endpoints are known to
+// lead to two clusters. The first call waits for the endpoints to answer, or for ctx.
+func (m *Members) CheckCluster(ctx context.Context) error {
+	c := m.clusters.Load()
+	if c == nil {
+		return nil
+	}
+	select {
+	case <-c.refresh(ctx):
+	case <-ctx.Done():
+		return status.FromContextError(ctx.Err()).Err()
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.err
+}
+
+// anyCluster reports whether a request may go to either of two clusters: it is needed to
+// find out which they are.
+func anyCluster(req any) bool {
+	switch req.(type) {
+	case *pb.StatusRequest, *pb.MemberListRequest, *pb.AuthenticateRequest:
+		return true
+	}
+	return false
+}
+
+// refresh starts a survey if one is due, with the login in ctx. It returns a channel that is
+// closed when requests may go.
+func (c *clusterCheck) refresh(ctx context.Context) <-chan struct{} {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.ready != nil && (c.err != nil || time.Since(c.started) < surveyEvery) {
+		return c.ready
+	}
+	c.started = time.Now()
+	ready := make(chan struct{})
+	if c.ready == nil {
+		c.ready = ready
+	}
+	endpoints := len(c.etcd.Endpoints())
+	if endpoints < 2 || c.ctx.Err() != nil {
+		close(ready)
+		return c.ready
+	}
+	login, _ := metadata.FromOutgoingContext(ctx)
+	c.work.Go(func() { c.survey(login, endpoints, ready) })
+	return c.ready
+}
+
+// survey compares the clusters of all endpoints. It closes ready when all have answered or
+// failed, or surveyGrace after the first answer.
+func (c *clusterCheck) survey(login metadata.MD, endpoints int, ready chan struct{}) {
+	release := sync.OnceFunc(func() { close(ready) })
+	defer release()
+	ctx, cancel := context.WithTimeout(c.ctx, surveyTimeout)
+	defer cancel()
+	ctx = metadata.NewOutgoingContext(ctx, metadata.Join(login, metadata.Pairs(ClusterIDOnly, "true")))
+	answers := make(chan answer[uint64], endpoints)
+	for i := range endpoints {
+		go func() {
+			ctx := context.WithValue(ctx, endpointKey{}, i)
+			resp, err := pb.NewMaintenanceClient(c.etcd.ActiveConnection()).Status(ctx, &pb.StatusRequest{})
+			answers <- answer[uint64]{value: resp.GetHeader().GetClusterId(), err: err}
+		}()
+	}
+	var grace *time.Timer
+	var cluster uint64
+	for range endpoints {
+		a := <-answers
+		if grace == nil && a.final() {
+			grace = time.AfterFunc(surveyGrace, release)
+		}
+		switch {
+		case a.value == 0:
+		case cluster == 0:
+			cluster = a.value
+		case cluster != a.value:
+			c.refuse(twoClustersError{cluster, a.value})
+			cancel()
+		}
+	}
+	if grace != nil {
+		grace.Stop()
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.ready == ready { // no member has ever been reached
+		c.ready = nil
+	}
+}
+
+func (c *clusterCheck) refuse(err error) {
+	c.mu.Lock()
+	first := c.err == nil
+	if first {
+		c.err = err
+	}
+	c.mu.Unlock()
+	if first {
+		c.onTwoClusters(err)
+	}
+}
+
+// close ends a survey that is under way, and waits for it.
+func (c *clusterCheck) close() {
+	c.mu.Lock()
+	c.cancel()
+	c.mu.Unlock()
+	c.work.Wait()
+}
+
+// twoClustersError has the IDs of two clusters.
+type twoClustersError struct{ one, other uint64 }
+
+func (e twoClustersError) Error() string {
+	return fmt.Sprintf("%v, %x and %x: each would grant the same lock; list the endpoints of only one cluster", ErrTwoClusters, e.one, e.other)
+}
+
+func (e twoClustersError) Unwrap() error { return ErrTwoClusters }
+
+// GRPCStatus returns a code for which neither Ask nor etcd's client repeats the request.
+func (e twoClustersError) GRPCStatus() *status.Status {
+	return status.New(codes.FailedPrecondition, e.Error())
+}
