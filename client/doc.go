@@ -77,8 +77,9 @@
 //     or revokes its lease. Up to 0.2 s after the last two, a waiter may still be granted
 //     the lock, and then loses it as a holder does. Fences hold in all these cases.
 //   - Progress without a majority of the members.
-//   - That a dead holder's lock is free sooner than its TTL plus about a second. Leases
-//     start over when the leader changes, so it can take up to TTL + election + TTL.
+//   - That a dead holder's lock is free sooner than its TTL plus about a second. A session
+//     starts over when the leader changes, so it can take up to TTL + election + TTL. (With a
+//     TTL above five minutes, fencelock's members keep the time that is left instead.)
 //
 // # Reading the code
 //

@@ -31,6 +31,10 @@
 //   - The write-ahead log is synced before a write is acknowledged.
 //   - When a member restarts, its data is compared with that of the other members before
 //     it serves clients, and again after each compaction.
+//   - Holds, reservations and leases with a TTL above five minutes keep the time that they
+//     have left through elections and restarts. Other leases start over.
+//   - A member never waits for its log, and steps aside while its disk hangs or it applies
+//     no writes: [Member.StallErr].
 //
 // If etcd cannot continue in a running member, because of a failed fsync or a broken
 // database, the process exits, as with etcd itself: to continue could mean acknowledging

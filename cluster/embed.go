@@ -113,14 +113,19 @@ func hostWhitelist(a addresses) map[string]struct{} {
 // featureGates enables the corruption check at compactions. Member.admit runs the check at the
 // start instead of etcd, which runs it before it serves peers: members that are restarted
 // together would wait 7 s for each other (14.1 s for three, measured, instead of 0.2 s).
+//
+// It also enables checkpoints of leases. Otherwise, until newCheckpointer has run, a renewal would
+// extend a lease by its checkpoint instead of its TTL.
 func featureGates() (featuregate.FeatureGate, error) {
 	gates := featuregate.New("fencelock", nil)
 	if err := gates.Add(features.DefaultEtcdServerFeatureGates); err != nil {
 		return nil, fmt.Errorf("feature gates: %w", err)
 	}
 	err := gates.SetFromMap(map[string]bool{
-		string(features.CompactHashCheck):    true,
-		string(features.InitialCorruptCheck): false,
+		string(features.CompactHashCheck):       true,
+		string(features.InitialCorruptCheck):    false,
+		string(features.LeaseCheckpoint):        true,
+		string(features.LeaseCheckpointPersist): true,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("feature gates: %w", err)

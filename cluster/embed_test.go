@@ -74,7 +74,7 @@ func TestSafeDefaults(t *testing.T) {
 		{"InitialCorruptCheck", c.ServerFeatureGate.Enabled(features.InitialCorruptCheck), false}, // TestCorruptMember
 
 		{"FastLeaseKeepAlive", c.ServerFeatureGate.Enabled(features.FastLeaseKeepAlive), true}, // renewals are served by a leader that is being defragmented
-		{"LeaseCheckpoint", c.ServerFeatureGate.Enabled(features.LeaseCheckpoint), false},      // a new leader gives each lease its whole TTL
+		{"LeaseCheckpoint", c.ServerFeatureGate.Enabled(features.LeaseCheckpoint), true},       // see checkpointer
 		{"InitialElectionTickAdvance", c.InitialElectionTickAdvance, true},
 		{"MaxSnapFiles", c.MaxSnapFiles, uint(5)},
 		{"MaxWalFiles", c.MaxWalFiles, uint(5)},

@@ -50,6 +50,9 @@ func (m *Member) launch() error {
 			started <- err
 		}()
 		m.etcd, err = embed.StartEtcd(cfg)
+		if err == nil {
+			m.checkpoints = newCheckpointer(m.etcd.Server) // at once: peers may forward renewals before the member is ready
+		}
 	}()
 	return m.launched(started)
 }

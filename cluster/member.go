@@ -28,7 +28,8 @@ type Member struct {
 	etcd   *embed.Etcd
 	log    *zap.Logger
 
-	peerNames []string // see Config.peerNames
+	peerNames   []string      // see Config.peerNames
+	checkpoints *checkpointer // of leases
 
 	space   keys.Space
 	counter *monitor.Counter

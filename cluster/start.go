@@ -97,6 +97,7 @@ func (m *Member) serve() {
 	m.endTask = cancel
 	m.onlyVoter.Store(m.alone())
 	m.serving.Store(true)
+	m.etcd.Server.GoAttach(m.checkpoints.run) // etcd waits for this one, which a stall can block
 	m.tasks.Go(func() { m.counter.Run(ctx) })
 	m.tasks.Go(func() { m.upkeep(ctx) })
 	m.tasks.Go(func() { m.watchStalls(ctx) })

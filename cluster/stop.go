@@ -29,8 +29,8 @@ const (
 // errStuck: the files may still be in use. The process should end.
 var errStuck = errors.New("etcd has not stopped")
 
-// Close hands over leadership and stops the member. That takes about 1 s, and at most an
-// election timeout plus 16 s. Later calls wait for the first one and return the same.
+// Close hands over leadership and stops the member. That takes about 1 s, and at most two
+// election timeouts plus 16 s. Later calls wait for the first one and return the same.
 //
 // Afterwards the directory and the ports are free. Some goroutines of etcd last longer, since
 // it does not close every connection: up to 5 min for connections between peers.
@@ -52,6 +52,7 @@ func (m *Member) end(graceful bool) error {
 	<-m.watched
 	m.endTask()
 	if graceful {
+		m.checkpoints.flush(m.cfg.Election)
 		handedOver := m.handOver()
 		defer func() { <-handedOver }()
 		m.gate.drain(drainWait)

@@ -233,6 +233,12 @@ var mutants = []mutant{
 	{"queue not reread after the watch starts", "./client TestLockThatIsFreedBeforeTheWatch", nil, "client/wait.go",
 		"	stale := since > at.revision //", "	stale := since < 0 //"},
 
+	// cluster: a hold ends early after an election.
+	{"renewal leaves a lower checkpoint in place", "./cluster TestRenewalOutlastsCheckpoints", nil, "cluster/checkpoint.go",
+		"d.last == nil || d.stored != l.TTL() || !d.settled()", "d.last == nil"},
+	{"a former leader's checkpoint is forwarded", "./cluster TestCheckpointOfAFormerLeader", nil, "cluster/checkpoint.go",
+		"uint64(c.server.MemberID()), c.term", "uint64(c.server.MemberID()), uint64(0)"},
+
 	// cluster/snapshot: after a restore, old holders are still admitted.
 	{"restore without a floor", "./cluster/snapshot TestRestoreTwiceRises", restores, "cluster/snapshot/clock.go",
 		"return clock, false", "return revision + 1, false"},

@@ -44,7 +44,8 @@ func newAcquireCommand(a *app) *cobra.Command {
 		Short: "Take a lock that outlives the command",
 		Long: `Take a lock, print its sequencer and exit. The lock is held until its time runs out.
 Anyone who has the sequencer can renew or release it: the next step of a pipeline, or a
-person. "fencelock locks" shows it with its reason and the time left.
+person. "fencelock locks" shows it with its reason and the time left. An election or a restart
+of the cluster never shortens that time, and adds up to 10 s plus the time without a leader.
 
 To hold a lock while a command runs, use "fencelock lock", which releases it as soon as
 the command ends. If somebody else holds the lock, the exit code is 3.`,

@@ -1,0 +1,54 @@
+package main
+
+import (
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// A hold and a reservation last their time through two restarts, and not much longer.
+func TestHoldsEndInSpiteOfRestarts(t *testing.T) {
+	t.Parallel()
+	const (
+		ttl        = 11 * time.Second
+		perRestart = 3 * time.Second // the bound in docs/design.md
+		noticed    = time.Second     // etcd looks for expired leases twice a second
+	)
+	client := clustertest.FreeAddress(t)
+	args := append(node(t.TempDir()+"/data", client, clustertest.FreeAddress(t)), "--listen-http", "off")
+	member := start(t, args...)
+	member.await(t, "ready ")
+	began := time.Now()
+	run(t, "acquire", "release", "--ttl", ttl.String(), "--reason", "a test", "--endpoints", client).want(t, 0)
+	run(t, "lock", "--at-least", ttl.String(), "--endpoints", client, "nightly", "--", "true").want(t, 0)
+	latest := time.Now().Add(ttl + noticed)
+
+	for range 2 {
+		<-time.After(4500 * time.Millisecond) // the time that the locks must not get back
+		stopped := time.Now()
+		member.end(t, syscall.SIGTERM)
+		member = start(t, args...)
+		member.await(t, "ready ")
+		latest = latest.Add(time.Since(stopped) + perRestart)
+	}
+	taken := map[string]bool{"release": true, "nightly": true}
+	require.Eventually(t, testTime, 200*time.Millisecond, "both locks are free", func() bool {
+		for name := range taken {
+			asked := time.Now()
+			free := run(t, "lock", "--try", "--endpoints", client, name, "--", "true").code == 0
+			switch {
+			case free && time.Since(began) < ttl:
+				t.Fatalf("%s was free after %v, want at least %v", name, time.Since(began), ttl)
+			case free:
+				delete(taken, name)
+			case asked.After(latest):
+				t.Fatalf("%s was still taken after %v, want at most %v", name, asked.Sub(began), latest.Sub(began))
+			}
+		}
+		return len(taken) == 0
+	})
+	member.end(t, syscall.SIGTERM)
+}
