@@ -95,7 +95,8 @@ func TestWhatIsThereStays(t *testing.T) {
 	cfg.Renew, cfg.Force = false, true
 	create(t, cfg)
 	forced := contents(t, cfg.Dir)
-	if !equal(first, forced, "ca") || !equal(first, forced, "peer-ca") || forced["jwt.key"] == first["jwt.key"] || forced["a.pem"] == renewed["a.pem"] {
+	if !equal(first, forced, "ca") || !equal(first, forced, "peer-ca") ||
+		forced["jwt.key"] == first["jwt.key"] || forced["a.pem"] == renewed["a.pem"] {
 		t.Error("force: want everything new but the CAs")
 	}
 }

@@ -33,8 +33,9 @@ var foreign = map[string][]string{
 var contents = map[string][]string{
 	"fencelock.yaml": {"StatefulSet fencelock", "Service fencelock-peers", "Service fencelock",
 		"PodDisruptionBudget fencelock", "NetworkPolicy fencelock"},
-	"cert-manager/certificates.yaml": {"Issuer fencelock-selfsigned", "Certificate fencelock-ca", "Issuer fencelock", "Certificate fencelock-tls",
-		"Certificate fencelock-root-tls", "Certificate fencelock-peer-ca", "Issuer fencelock-peer", "Certificate fencelock-peer-tls"},
+	"cert-manager/certificates.yaml": {"Issuer fencelock-selfsigned", "Certificate fencelock-ca", "Issuer fencelock",
+		"Certificate fencelock-tls", "Certificate fencelock-root-tls",
+		"Certificate fencelock-peer-ca", "Issuer fencelock-peer", "Certificate fencelock-peer-tls"},
 	"monitoring/podmonitor.yaml": {"PodMonitor fencelock"},
 	"backup/backup.yaml":         {"CronJob fencelock-backup", "PersistentVolumeClaim fencelock-backup"},
 }

@@ -392,7 +392,9 @@ def _exclusive(connection: Any) -> Iterator[None]:
     """Keeps other calls off the connection: their rollback would end this one's transaction."""
     call = object()
     if _busy.setdefault(id(connection), call) is not call:  # atomic
-        raise FencelockError("another transaction is using this connection: take a connection from a pool for each one, and do not nest them")
+        raise FencelockError(
+            "another transaction is using this connection: take a connection from a pool for each one, and do not nest them"
+        )
     try:
         yield
     finally:

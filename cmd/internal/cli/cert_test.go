@@ -43,7 +43,10 @@ func TestCertCreate(t *testing.T) {
 	if again.Files[1].Kept != true || again.Files[4].Kept {
 		t.Errorf("made again: %+v, want the members kept, and the client made", again.Files)
 	}
-	for flag, want := range map[string]string{"--jwt": "Copy ca.pem, peer-ca.pem, jwt.key and", "--jwt=false": "Copy ca.pem, peer-ca.pem and"} {
+	for flag, want := range map[string]string{
+		"--jwt":       "Copy ca.pem, peer-ca.pem, jwt.key and",
+		"--jwt=false": "Copy ca.pem, peer-ca.pem and",
+	} {
 		if out := (caller{}).run("cert", "create", "--dir", dir, "--peers", peers, flag).want(t, codeOK).stdout; !strings.Contains(out, want) {
 			t.Errorf("%s: printed %q, want %q in it", flag, out, want)
 		}
