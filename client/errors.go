@@ -38,6 +38,10 @@ var (
 	// lock is not held. It is safe to retry.
 	ErrUnavailable = fencing.ErrUnavailable
 
+	// ErrFellBehind means that the loop over [Client.Watch] took events more slowly than they
+	// came, and has missed some. Watch again, and read the locks if their state matters.
+	ErrFellBehind = errors.New("the reader fell behind, and has missed events")
+
 	// ErrTwoClusters means that the endpoints lead to two clusters. The client checks before
 	// its first request, and about every 10 s while it is in use. It then loses its locks and
 	// refuses all requests.

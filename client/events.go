@@ -33,13 +33,14 @@ type Event struct {
 // order, from now on, until ctx ends or the loop exits. If the watch falls behind a
 // compaction of the store, Watch reads the queues and continues with the differences. If
 // it fails, it yields an error and stops. The error is that of ctx, ErrClosed,
-// ErrUnavailable, or the cluster's refusal.
+// ErrUnavailable, ErrFellBehind, or the cluster's refusal.
 //
 // Watch finds out from the store's history why a claim has ended. If that history has
 // been compacted, it reports the claim as Released or Withdrawn. It also does so for
 // claims that were broken while the watch was behind.
 //
-// Events are kept in memory until the loop takes them.
+// Up to 8 MiB of changes wait in memory for the loop. If it is slower than that, Watch yields
+// those and then ErrFellBehind. Claims are abridged, as in [LockInfo].
 func (c *Client) Watch(ctx context.Context, prefix string) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
 		if err := keys.CheckPrefix(prefix); err != nil {
@@ -48,7 +49,7 @@ func (c *Client) Watch(ctx context.Context, prefix string) iter.Seq2[Event, erro
 		}
 		ctx, cancel := until(ctx, c.ctx)
 		defer cancel()
-		m := mirror{client: c, prefix: prefix, queues: map[string][]Claim{}}
+		m := mirror{client: c, prefix: prefix}
 		err := m.follow(ctx, func(e Event) bool { return yield(e, nil) })
 		if err != nil && !errors.Is(err, errLeft) {
 			yield(Event{}, fmt.Errorf("watch locks that begin with %q: %w", prefix, c.orClosed(err)))

@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"iter"
@@ -16,9 +15,11 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv/outcome"
+	"github.com/fencelock/fencelock/fencing/kv/scan"
 )
 
-// LockInfo describes a lock at one revision.
+// LockInfo describes a lock at one revision. Its claims are for display: owners, labels and
+// values of more than a kilobyte may be shortened, see [keys.ClaimValue.Abridged].
 type LockInfo struct {
 	Name     string
 	Holders  []Claim // one, or several if they share the lock; none if it is free
@@ -34,10 +35,6 @@ type LockInfo struct {
 	FenceShared, FenceClosed bool
 }
 
-// inspectPage is how many claims one request reads, about 2 MB. etcd counts the whole
-// range for each page, so smaller pages would be slow with many locks.
-const inspectPage = 5000
-
 // Inspect returns who holds a lock, who waits for it, and its fence. A lock without
 // claims is free, which is not an error. If the fence is not valid, Inspect returns an
 // error and everything else.
@@ -45,18 +42,43 @@ func (c *Client) Inspect(ctx context.Context, name string) (LockInfo, error) {
 	if err := keys.CheckName(name); err != nil {
 		return LockInfo{}, err
 	}
-	queue, fence := clientv3.OpGet(c.space.Queue(name), clientv3.WithPrefix()), clientv3.OpGet(c.space.Fence(name))
-	resp, err := ask(ctx, c, "read claims and fence", func(ctx context.Context) (*clientv3.TxnResponse, error) {
-		return c.etcd.Txn(ctx).Then(queue, fence).Commit()
-	})
+	all, fence, revision, err := c.readQueue(ctx, name, c.space.Queue(name), c.space.Fence(name))
 	if err != nil {
 		return LockInfo{}, fmt.Errorf("inspect %q: %w", name, err)
 	}
-	info := infoOf(name, c.claimsIn(kvs(resp, 0)), resp.Header.Revision)
-	if err := info.setFence(one(kvs(resp, 1))); err != nil {
+	info := infoOf(name, all, revision)
+	if err := info.setFence(fence); err != nil {
 		return info, fmt.Errorf("inspect %q: %w", name, err)
 	}
 	return info, nil
+}
+
+// readQueue reads the claims below prefix, and one other key, at one revision. For a short
+// queue that is one request.
+func (c *Client) readQueue(ctx context.Context, name, prefix, key string) (all []Claim, other *mvccpb.KeyValue, revision int64, _ error) {
+	r := scan.Range{Prefix: prefix}
+	get := func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
+		if r.Revision != 0 {
+			return c.get(ctx, page)
+		}
+		resp, err := ask(ctx, c, "read claims", func(ctx context.Context) (*clientv3.TxnResponse, error) {
+			return c.etcd.Txn(ctx).Then(page, clientv3.OpGet(key)).Commit()
+		})
+		if err != nil {
+			return nil, err
+		}
+		other = one(kvs(resp, 1))
+		first := resp.Responses[0].GetResponseRange()
+		first.Header = resp.Header
+		return (*clientv3.GetResponse)(first), nil
+	}
+	for found, err := range r.Keys(ctx, get) {
+		if err != nil {
+			return nil, nil, 0, err
+		}
+		all = append(all, abridgedClaim(name, found))
+	}
+	return all, other, r.Revision, nil
 }
 
 func (info *LockInfo) setFence(found *mvccpb.KeyValue) error {
@@ -91,12 +113,18 @@ func (c *Client) TTLLeft(ctx context.Context, of Claim) (time.Duration, error) {
 // Locks yields the locks that have claims and whose names begin with prefix, in the order
 // of their keys, all at one revision. If it fails, it yields an error and stops.
 func (c *Client) Locks(ctx context.Context, prefix string) iter.Seq2[LockInfo, error] {
+	return c.LocksAfter(ctx, prefix, "")
+}
+
+// LocksAfter is like [Client.Locks], but begins behind the lock named after, which need not
+// exist. It does not read the locks before that one, so a list can be read in parts.
+func (c *Client) LocksAfter(ctx context.Context, prefix, after string) iter.Seq2[LockInfo, error] {
 	return func(yield func(LockInfo, error) bool) {
 		if err := keys.CheckPrefix(prefix); err != nil {
 			yield(LockInfo{}, err)
 			return
 		}
-		if _, err := c.eachLock(ctx, prefix, yield); err != nil {
+		if _, err := c.eachLock(ctx, prefix, after, yield); err != nil {
 			doing := "list locks"
 			if prefix != "" {
 				doing += fmt.Sprintf(" that begin with %q", prefix)
@@ -106,45 +134,47 @@ func (c *Client) Locks(ctx context.Context, prefix string) iter.Seq2[LockInfo, e
 	}
 }
 
-// eachLock yields the locks whose names begin with prefix, and returns the revision at
-// which it read them. It reads page by page. The claims of a lock are next to each other.
-func (c *Client) eachLock(ctx context.Context, prefix string, yield func(LockInfo, error) bool) (revision int64, err error) {
-	from := c.space.Locks(prefix)
-	end := clientv3.GetPrefixRangeEnd(from)
+// eachLock yields the locks whose names begin with prefix, behind the lock after unless that
+// is empty. It returns the revision at which it read them. The claims of a lock are next to
+// each other.
+func (c *Client) eachLock(ctx context.Context, prefix, after string, yield func(LockInfo, error) bool) (revision int64, _ error) {
+	r := scan.Range{Prefix: c.space.Locks(prefix)}
+	if after != "" {
+		from := clientv3.GetPrefixRangeEnd(c.space.Queue(after))
+		switch {
+		case strings.HasPrefix(from, r.Prefix):
+			r.From = from
+		case from > r.Prefix:
+			return 0, nil
+		}
+	}
 	var of []Claim // of the lock being read
-	for more := true; more; {
-		page, err := c.readPage(ctx, from, end, revision)
+	for found, err := range r.Keys(ctx, c.get) {
 		if err != nil {
 			return 0, err
 		}
-		revision = cmp.Or(revision, page.Header.Revision)
-		for _, claim := range c.claimsIn(page.Kvs) {
-			if !strings.HasPrefix(claim.Lock, prefix) {
-				continue // a claim on lock "a", whose key begins with "a/", too
-			}
-			if len(of) > 0 && of[0].Lock != claim.Lock {
-				if !yield(infoOf(of[0].Lock, of, revision), nil) {
-					return revision, nil
-				}
-				of = nil
-			}
-			of = append(of, claim)
+		lock, ok := c.space.LockOf(string(found.Key))
+		if !ok || !strings.HasPrefix(lock, prefix) { // the claims of lock "a" begin with "a/", too
+			continue
 		}
-		if more = page.More; more {
-			from = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"
+		if len(of) > 0 && of[0].Lock != lock {
+			if !yield(infoOf(of[0].Lock, of, r.Revision), nil) {
+				return r.Revision, nil
+			}
+			of = nil
 		}
+		of = append(of, abridgedClaim(lock, found))
 	}
 	if len(of) > 0 {
-		yield(infoOf(of[0].Lock, of, revision), nil)
+		yield(infoOf(of[0].Lock, of, r.Revision), nil)
 	}
-	return revision, nil
+	return r.Revision, nil
 }
 
-// readPage reads keys at a revision, or the current ones if it is 0.
-func (c *Client) readPage(ctx context.Context, from, end string, revision int64) (*clientv3.GetResponse, error) {
-	return ask(ctx, c, "read claims", func(ctx context.Context) (*clientv3.GetResponse, error) {
-		return c.etcd.Get(ctx, from, clientv3.WithRange(end), clientv3.WithLimit(inspectPage), clientv3.WithRev(revision))
-	})
+// get reads one page of a scan.
+func (c *Client) get(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
+	resp, err := ask(ctx, c, "read claims", func(ctx context.Context) (clientv3.OpResponse, error) { return c.etcd.Do(ctx, page) })
+	return resp.Get(), err
 }
 
 // ask sends a caller's request, which must be safe to repeat, with a time limit.
@@ -160,14 +190,11 @@ func ask[T any](ctx context.Context, c *Client, doing string, send func(context.
 	return answer, err
 }
 
-// claimsIn returns the claims among the keys that were read.
-func (c *Client) claimsIn(found []*mvccpb.KeyValue) (all []Claim) {
-	for _, kv := range found {
-		if lock, ok := c.space.LockOf(string(kv.Key)); ok {
-			all = append(all, claims.Read(lock, kv))
-		}
-	}
-	return all
+// abridgedClaim decodes a claim for those who only look at it.
+func abridgedClaim(lock string, found *mvccpb.KeyValue) Claim {
+	c := claims.Read(lock, found)
+	c.ClaimValue = c.Abridged()
+	return c
 }
 
 func infoOf(lock string, claims []Claim, revision int64) LockInfo {

@@ -3,15 +3,17 @@ package client
 import (
 	"context"
 	"fmt"
-
-	clientv3 "go.etcd.io/etcd/client/v3"
+	"maps"
+	"slices"
+	"strings"
 
 	"github.com/fencelock/fencelock/client/claims"
 	"github.com/fencelock/fencelock/client/queue"
 	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/fencing/kv/scan"
 )
 
-// SemaphoreInfo describes a semaphore at one revision.
+// SemaphoreInfo describes a semaphore at one revision. Its claims are abridged, as in [LockInfo].
 type SemaphoreInfo struct {
 	Name     string
 	Limit    int     // how many claims can hold at once; 0 if none is stored, as for a semaphore that is not in use
@@ -26,25 +28,50 @@ func (c *Client) InspectSemaphore(ctx context.Context, name string) (SemaphoreIn
 	if err := keys.CheckName(name); err != nil {
 		return SemaphoreInfo{}, err
 	}
-	permits, limit := clientv3.OpGet(c.space.Permits(name), clientv3.WithPrefix()), clientv3.OpGet(c.space.Limit(name))
-	resp, err := ask(ctx, c, "read claims and limit", func(ctx context.Context) (*clientv3.TxnResponse, error) {
-		return c.etcd.Txn(ctx).Then(permits, limit).Commit()
-	})
+	all, stored, revision, err := c.readQueue(ctx, name, c.space.Permits(name), c.space.Limit(name))
 	if err != nil {
 		return SemaphoreInfo{}, fmt.Errorf("inspect semaphore %q: %w", name, err)
 	}
-	info := SemaphoreInfo{Name: name, Revision: resp.Header.Revision}
-	if found := one(kvs(resp, 1)); found != nil {
-		if info.Limit, err = keys.ParseLimit(found.Value); err != nil {
-			return info, fmt.Errorf("inspect semaphore %q: %w", name, err)
+	limit := 0
+	if stored != nil {
+		limit, err = keys.ParseLimit(stored.Value)
+	}
+	info := semaphoreInfoOf(name, limit, all, revision)
+	if err != nil {
+		return info, fmt.Errorf("inspect semaphore %q: %w", name, err)
+	}
+	return info, nil
+}
+
+// Semaphores returns the semaphores that have claims and whose names begin with prefix,
+// sorted by name, all at one revision. A limit that is not valid is reported as 0.
+func (c *Client) Semaphores(ctx context.Context, prefix string) ([]SemaphoreInfo, error) {
+	if err := keys.CheckPrefix(prefix); err != nil {
+		return nil, err
+	}
+	limits, taken := map[string]int{}, map[string][]Claim{}
+	r := scan.Range{Prefix: c.space.Semaphores() + prefix}
+	for found, err := range r.Keys(ctx, c.get) {
+		if err != nil {
+			return nil, fmt.Errorf("list semaphores: %w", err)
+		}
+		switch name, isLimit, ok := c.space.SemaphoreOf(string(found.Key)); {
+		case !ok, !strings.HasPrefix(name, prefix):
+		case isLimit:
+			limits[name], _ = keys.ParseLimit(found.Value)
+		default:
+			taken[name] = append(taken[name], abridgedClaim(name, found))
 		}
 	}
-	var all []Claim
-	for _, kv := range kvs(resp, 0) {
-		all = append(all, claims.Read(name, kv))
+	var list []SemaphoreInfo
+	for _, name := range slices.Sorted(maps.Keys(taken)) {
+		list = append(list, semaphoreInfoOf(name, limits[name], taken[name], r.Revision))
 	}
+	return list, nil
+}
+
+func semaphoreInfoOf(name string, limit int, all []Claim, revision int64) SemaphoreInfo {
 	queue.Sort(all)
-	n := min(info.Limit, len(all))
-	info.Holders, info.Waiters = all[:n:n], all[n:]
-	return info, nil
+	n := claims.Queue{Kind: claims.Permit, Limit: limit}.Holding(all)
+	return SemaphoreInfo{Name: name, Limit: limit, Holders: all[:n:n], Waiters: all[n:], Revision: revision}
 }

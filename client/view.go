@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"github.com/fencelock/fencelock/client/queue"
 	"github.com/fencelock/fencelock/fencing/keys"
 )
@@ -17,7 +19,7 @@ type View struct{ mirror mirror }
 // View returns a View of the locks whose names begin with prefix. It is empty until Follow
 // runs.
 func (c *Client) View(prefix string) *View {
-	return &View{mirror{client: c, prefix: prefix, queues: map[string][]Claim{}, changed: make(chan struct{}, 1)}}
+	return &View{mirror{client: c, prefix: prefix, changed: make(chan struct{}, 1)}}
 }
 
 // Follow keeps the View up to date until ctx ends or the cluster refuses, and returns the
@@ -36,12 +38,12 @@ func (v *View) Follow(ctx context.Context) error {
 func (v *View) Changed() <-chan struct{} { return v.mirror.changed }
 
 // Locks returns the locks that have claims, sorted by name. The caller must not change
-// the claims.
+// the claims' labels and values.
 func (v *View) Locks() []LockInfo {
+	var list []LockInfo
 	v.mirror.mu.Lock()
-	list := make([]LockInfo, 0, len(v.mirror.queues))
-	for name, claims := range v.mirror.queues {
-		holders, waiters := queue.Split(claims)
+	for name := range v.mirror.queues.Locks() {
+		holders, waiters := queue.Split(v.mirror.queues.Claims(name))
 		list = append(list, LockInfo{Name: name, Holders: holders, Waiters: waiters})
 	}
 	v.mirror.mu.Unlock()
@@ -52,5 +54,22 @@ func (v *View) Locks() []LockInfo {
 // EndKind returns how a claim ended that was gone at this revision: Lost, Broken, or
 // back if its owner released it.
 func (c *Client) EndKind(ctx context.Context, claim Claim, revision int64, back EventKind) EventKind {
-	return (&mirror{client: c}).endOf(ctx, claim, revision, back)
+	end := []Event{{back, claim, revision}}
+	c.explainEnds(ctx, end, nil, false)
+	return end[0].Kind
+}
+
+// CheckRead returns nil if the user may read all locks whose names begin with prefix, and
+// otherwise the cluster's refusal or ErrUnavailable. etcd checks that for a watch only when it
+// begins. The request takes constant time and needs no quorum.
+func (c *Client) CheckRead(ctx context.Context, prefix string) error {
+	if err := keys.CheckPrefix(prefix); err != nil {
+		return err
+	}
+	// etcd checks the rights for both branches, and carries out only the empty one.
+	read := clientv3.OpGet(c.space.Locks(prefix), clientv3.WithPrefix(), clientv3.WithCountOnly(), clientv3.WithSerializable())
+	_, err := ask(ctx, c, "read claims", func(ctx context.Context) (*clientv3.TxnResponse, error) {
+		return c.etcd.Txn(ctx).Else(read).Commit()
+	})
+	return err
 }

@@ -23,20 +23,26 @@ import (
 // costs no round trip.
 const censusPage = 32
 
-// census counts unless etcd is stopping. It reads what users have stored, so a panic only
-// fails this count.
+// census counts unless etcd is stopping.
 func (m *Member) census(ctx context.Context) (census monitor.Census, err error) {
 	count := func() (err error) {
 		census, err = m.count(ctx)
 		return err
 	}
-	if !m.attached(func() { err = panics.Catch(count) }) {
+	if !m.attached(func() { err = m.catch(count) }) {
 		return monitor.Census{}, errStopping
 	}
-	if p, ok := errors.AsType[*panics.Error](err); ok {
-		m.log.Error("panic while counting locks", zap.Any("panic", p.Value), zap.ByteString("stack", p.Stack))
-	}
 	return census, err
+}
+
+// catch calls f, which reads what users have stored. If f panics, catch logs that and returns
+// it as an error: the same keys would end every member.
+func (m *Member) catch(f func() error) error {
+	err := panics.Catch(f)
+	if p, ok := errors.AsType[*panics.Error](err); ok {
+		m.log.Error("panic while reading the store", zap.Any("panic", p.Value), zap.ByteString("stack", p.Stack))
+	}
+	return err
 }
 
 // count counts the member's own data. It bypasses etcd's access control, because the

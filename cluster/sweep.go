@@ -81,8 +81,9 @@ func (m *Member) sweep(ctx context.Context) {
 			continue
 		}
 		pass := sweepPass{member: m, old: old}
+		run := func() error { return pass.run(ctx) }
 		var err error
-		if !m.attached(func() { err = pass.run(ctx) }) || ctx.Err() != nil {
+		if !m.attached(func() { err = m.catch(run) }) || ctx.Err() != nil {
 			return
 		}
 		pause = max(sweepPause, sweepRest*(time.Since(now.at)-pass.removing))

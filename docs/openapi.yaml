@@ -178,6 +178,9 @@ components:
     ListOutputBody:
       additionalProperties: false
       properties:
+        next:
+          description: "Where the next page begins. Empty: this was the last."
+          type: string
         records:
           items:
             $ref: "#/components/schemas/Record"
@@ -206,6 +209,10 @@ components:
           type: integer
         name:
           type: string
+        omitted:
+          description: How many claims at the end of the queue are left out, because the others take 1 MiB.
+          format: int64
+          type: integer
         revision:
           description: Of the store, when this was read.
           format: int64
@@ -772,18 +779,21 @@ paths:
           schema:
             description: The beginning of the names.
             type: string
-        - description: The next of the page before.
+        - description: "Cursor: the next value of the previous page."
           explode: false
           in: query
           name: after
           schema:
-            description: The next of the page before.
+            description: "Cursor: the next value of the previous page."
+            maxLength: 255
             type: string
-        - explode: false
+        - description: A page has fewer locks if their claims take more than 1 MiB.
+          explode: false
           in: query
           name: limit
           schema:
             default: 100
+            description: A page has fewer locks if their claims take more than 1 MiB.
             format: int64
             maximum: 1000
             minimum: 1
@@ -1278,6 +1288,25 @@ paths:
           schema:
             description: The beginning of the keys.
             type: string
+        - description: "Cursor: the next value of the previous page."
+          explode: false
+          in: query
+          name: after
+          schema:
+            description: "Cursor: the next value of the previous page."
+            maxLength: 2048
+            pattern: ^([0-9a-f]{2})*$
+            type: string
+        - description: "Records in a page; fewer if they take more than 4 MiB. 0: all, or 413 if they take more."
+          explode: false
+          in: query
+          name: limit
+          schema:
+            description: "Records in a page; fewer if they take more than 4 MiB. 0: all, or 413 if they take more."
+            format: int64
+            maximum: 10000
+            minimum: 0
+            type: integer
       responses:
         "200":
           content:
@@ -1315,6 +1344,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Conflict
+        "413":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Request Entity Too Large
         "422":
           content:
             application/problem+json:

@@ -20,6 +20,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv/outcome"
+	"github.com/fencelock/fencelock/fencing/panics"
 )
 
 // Path is the path of the list of locks. All other pages are below it.
@@ -29,10 +30,16 @@ const Path = "/console"
 // next one, so that many viewers leave the member time for its own work.
 const drawFactor = 5
 
+const (
+	maxZipped    = 16 // responses that are compressed at the same time: a compressor takes about 1 MB
+	maxLockPages = 4  // pages of single locks that read etcd's history at the same time
+)
+
 // Config is the configuration of a [Console].
 type Config struct {
 	// Client says how to reach the cluster. It has no Username: viewers log in
-	// themselves.
+	// themselves. Its Logger also receives panics of background goroutines, which fail a page
+	// but do not end the process.
 	Client client.Config
 
 	// Break allows breaking locks without a login.
@@ -57,7 +64,7 @@ type Console struct {
 	stop context.CancelFunc
 	work sync.WaitGroup
 
-	drawing sync.Mutex // a list of locks
+	zipping chan struct{} // has a value for each compressed response
 
 	mu    sync.Mutex
 	feeds map[string]*feed // by user
@@ -79,21 +86,39 @@ func New(cfg Config) (*Console, error) {
 		return nil, err
 	}
 	s := &Console{config: cfg, client: c, space: space, feeds: map[string]*feed{}}
+	s.zipping = make(chan struct{}, maxZipped)
 	s.recorder = &recorder{etcd: c.Etcd(), space: space, inMember: cfg.AsMember != nil}
 	if cfg.AsMember == nil {
 		cfg.AsMember = func(ctx context.Context) context.Context { return ctx }
 	}
 	s.open, s.stop = context.WithCancel(context.Background())
-	s.work.Go(func() { s.recorder.run(s.open, cfg.AsMember) })
+	s.work.Go(func() {
+		record := func() error {
+			s.recorder.run(s.open, cfg.AsMember)
+			return nil
+		}
+		for s.catch(record) != nil {
+			outcome.Pause(s.open, sampleEvery)
+		}
+	})
 	s.mux.Handle("GET /{$}", http.RedirectHandler(Path, http.StatusSeeOther))
-	s.mux.Handle("GET "+Path, s.live(func(*http.Request) view { return s.locksPage }))
-	s.mux.Handle("GET "+Path+"/lock", s.live(s.lockPage))
+	s.mux.Handle("GET "+Path, s.live(limited(1, func(*http.Request) view { return s.locksPage })))
+	s.mux.Handle("GET "+Path+"/lock", s.live(limited(maxLockPages, s.lockPage)))
 	s.mux.Handle("GET "+Path+"/cluster", s.live(func(*http.Request) view { return s.clusterPage }))
 	s.mux.HandleFunc("POST "+Path+"/break", s.breakLock)
 	for _, name := range []string{"style.css", "script.js"} {
 		s.mux.HandleFunc("GET "+Path+"/"+name, func(w http.ResponseWriter, r *http.Request) { http.ServeFileFS(w, r, files, name) })
 	}
 	return s, nil
+}
+
+// catch calls f. If f panics, catch logs that and returns it as an error.
+func (s *Console) catch(f func() error) error {
+	err := panics.Catch(f)
+	if p, ok := errors.AsType[*panics.Error](err); ok && s.config.Client.Logger != nil {
+		s.config.Client.Logger.Error("panic in the console", "panic", p.Value, "stack", string(p.Stack))
+	}
+	return err
 }
 
 // Close ends all open pages. It may be called twice.
@@ -131,7 +156,26 @@ type frame struct {
 // viewer.
 type view func(r *http.Request, s *scene, f *frame) error
 
-// live serves a page: once, or as a stream of events, one for each change.
+// limited lets at most n viewers fill in a kind of page at the same time: the member in this
+// process needs the processor and the memory, too.
+func limited(n int, open func(*http.Request) view) func(*http.Request) view {
+	running := make(chan struct{}, n)
+	return func(r *http.Request) view {
+		v := open(r)
+		return func(r *http.Request, now *scene, f *frame) error {
+			select {
+			case running <- struct{}{}:
+				defer func() { <-running }()
+				return v(r, now, f)
+			case <-r.Context().Done():
+				return r.Context().Err()
+			}
+		}
+	}
+}
+
+// live serves a page: once, or as a stream of events, one for each change. Nothing is queued
+// for a slow viewer: it skips scenes.
 func (s *Console) live(open func(*http.Request) view) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithCancel(r.Context())
@@ -140,24 +184,30 @@ func (s *Console) live(open func(*http.Request) view) http.HandlerFunc {
 		r = r.WithContext(ctx)
 		events := r.Header.Get("Accept") == "text/event-stream"
 		if strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
-			w.Header().Set("Content-Encoding", "gzip")
-			zip := gzip.NewWriter(w)
-			defer zip.Close()
-			w = zipped{w, zip}
+			select {
+			case s.zipping <- struct{}{}:
+				defer func() { <-s.zipping }()
+				w.Header().Set("Content-Encoding", "gzip")
+				zip := gzip.NewWriter(w)
+				defer zip.Close()
+				w = zipped{w, zip}
+			default:
+			}
 		}
 		feed, v := s.feedOf(r), open(r)
 		var last []byte
-		var now *scene
-		var began time.Time
+		var shown time.Time // of the last scene; a blocked write must not keep the scene itself
 		for {
-			var err error
-			if now, err = feed.after(ctx, now); err == nil {
-				began = time.Now()
-				var text []byte
-				if text, err = s.draw(v, r, now, events); err == nil && !bytes.Equal(text, last) {
-					last = text
-					err = send(w, text, events)
-				}
+			var text []byte
+			now, err := feed.after(ctx, shown)
+			began := time.Now()
+			if err == nil {
+				shown = now.at
+				text, err = s.draw(v, r, now, events)
+			}
+			if err == nil && !bytes.Equal(text, last) {
+				last = text
+				err = send(w, text, events)
 			}
 			if err != nil && last == nil {
 				s.refuse(w, err)
@@ -243,7 +293,7 @@ func (s *Console) feedOf(r *http.Request) *feed {
 	s.feeds[user] = f
 	md, _ := metadata.FromOutgoingContext(r.Context())
 	ctx := metadata.NewOutgoingContext(s.open, md)
-	s.work.Go(func() { f.run(ctx) })
+	s.work.Go(func() { f.publish(nil, s.catch(func() error { return f.run(ctx) })) })
 	return f
 }
 
@@ -267,6 +317,8 @@ func (s *Console) refuse(w http.ResponseWriter, err error) {
 	case wantsLogin(err):
 		status, text = http.StatusUnauthorized, "This cluster has users: log in as one of them."
 		w.Header().Set("WWW-Authenticate", `Basic realm="fencelock"`)
+	case errors.As(err, new(*panics.Error)):
+		status, text = http.StatusInternalServerError, "This page has failed because of a bug in fencelock. The log has the details."
 	case errors.Is(err, errNoLock):
 		status, text = http.StatusNotFound, "Choose a lock from the list."
 	}

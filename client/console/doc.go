@@ -23,7 +23,7 @@
 // The server renders all pages, and renders them again when something changes: a request
 // for the same address as text/event-stream receives the page's body each time it differs
 // from the last one. The script applies the differences. Without it, the pages work, but
-// do not update.
+// do not update. A slow viewer skips changes, so nothing is queued for it.
 //
 // Viewers see what their etcd user may read. Breaking a lock requires a login or
 // Config.Break.

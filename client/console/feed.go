@@ -12,12 +12,11 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/client/claims"
 	"github.com/fencelock/fencelock/client/diagnose"
-	"github.com/fencelock/fencelock/client/queue"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv/outcome"
+	"github.com/fencelock/fencelock/fencing/panics"
 )
 
 const (
@@ -55,13 +54,13 @@ type feed struct {
 	over    error         // why the feed has ended; nil: it has not
 }
 
-// after waits until there is a scene other than last, and returns it.
-func (f *feed) after(ctx context.Context, last *scene) (*scene, error) {
+// after waits until there is a scene that was not made at the time last, and returns it.
+func (f *feed) after(ctx context.Context, last time.Time) (*scene, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.looking++
 	defer func() { f.looking, f.used = f.looking-1, time.Now() }()
-	for f.over == nil && f.now == last {
+	for f.over == nil && (f.now == nil || f.now.at.Equal(last)) {
 		next := f.next
 		f.mu.Unlock()
 		select {
@@ -76,20 +75,26 @@ func (f *feed) after(ctx context.Context, last *scene) (*scene, error) {
 	return f.now, f.over
 }
 
-// publish replaces the current scene, or ends the feed if over is set. It returns false
-// if the feed has ended, which also happens when it has no viewers.
-func (f *feed) publish(s *scene, over error) bool {
+// publish replaces the current scene, or ends the feed if over is set.
+func (f *feed) publish(s *scene, over error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if over == nil && f.looking == 0 && time.Since(f.used) > idleTime {
-		over = errors.New("nobody looks")
-	}
-	if f.now, f.over = s, over; over != nil {
-		f.now = nil // which may be large
-	}
+	f.now, f.over = s, over
 	close(f.next)
 	f.next = make(chan struct{})
-	return over == nil
+}
+
+// errIdle ends a feed that has had no viewers for idleTime.
+var errIdle = errors.New("nobody looks")
+
+// endIfIdle ends the feed if it has no viewers, and reports whether it did.
+func (f *feed) endIfIdle() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.looking == 0 && time.Since(f.used) > idleTime {
+		f.over = errIdle
+	}
+	return f.over != nil
 }
 
 // isOver reports whether the feed has ended.
@@ -100,28 +105,31 @@ func (f *feed) isOver() bool {
 }
 
 // run makes scenes until ctx ends, there are no more viewers, or the cluster denies
-// access.
-func (f *feed) run(ctx context.Context) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+// access. It returns the reason.
+func (f *feed) run(ctx context.Context) error {
+	ctx, fail := context.WithCancelCause(ctx)
+	var following sync.WaitGroup
+	defer following.Wait()
+	defer fail(nil)
 	prefixes, err := f.readable(ctx)
 	if err != nil {
-		f.publish(nil, err)
-		return
+		return err
 	}
-	refused := make(chan error, len(prefixes))
 	var views []*client.View
 	for _, prefix := range prefixes {
 		view := f.client.View(prefix)
 		views = append(views, view)
-		go func() { refused <- view.Follow(ctx) }()
+		following.Go(func() { fail(panics.Catch(func() error { return view.Follow(ctx) })) })
 		select {
 		case <-view.Changed(): // the view is complete
-		case err = <-refused:
+		case <-ctx.Done():
 		}
 	}
-	var last scene
-	for err == nil {
+	last := &scene{}
+	for ctx.Err() == nil {
+		if f.endIfIdle() {
+			return errIdle
+		}
 		s := &scene{at: time.Now(), known: time.Now()}
 		var fault error
 		for i, view := range views {
@@ -129,29 +137,30 @@ func (f *feed) run(ctx context.Context) {
 				s.locks = append(s.locks, lock{Name: info.Name, Holders: info.Holders, Waiters: info.Waiters})
 			}
 			if fault == nil {
+				fault = f.client.CheckRead(ctx, prefixes[i])
+			}
+			if fault == nil {
 				fault = f.addPermits(ctx, s, prefixes[i])
 			}
 		}
 		if errors.Is(fault, rpctypes.ErrPermissionDenied) || wantsLogin(fault) {
-			err = fault
-			break
-		} else if fault != nil {
+			return fault
+		}
+		if fault != nil {
 			s.known = last.known
 		}
 		slices.SortStableFunc(s.locks, func(a, b lock) int { return strings.Compare(a.Name, b.Name) })
 		s.finish(f.sessions(ctx, s), last.waited)
-		last = *s
-		if !f.publish(s, nil) {
-			return
-		}
+		last = s
+		f.publish(s, nil)
 		outcome.Pause(ctx, min(max(leastRest, restFactor*time.Since(s.at)), mostRest))
 		select {
 		case <-views[0].Changed():
 		case <-time.After(sceneEvery):
-		case err = <-refused:
+		case <-ctx.Done():
 		}
 	}
-	f.publish(nil, err)
+	return context.Cause(ctx)
 }
 
 // readable returns the prefixes of the lock names that the user may read.
@@ -159,7 +168,7 @@ func (f *feed) readable(ctx context.Context) (prefixes []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTime)
 	defer cancel()
 	etcd, all := f.client.Etcd(), f.space.Locks("")
-	_, err = etcd.Get(ctx, all, clientv3.WithPrefix(), clientv3.WithCountOnly())
+	err = f.client.CheckRead(ctx, "")
 	if f.user == "" || !errors.Is(err, rpctypes.ErrPermissionDenied) {
 		return []string{""}, err
 	}
@@ -192,26 +201,11 @@ func outermost(prefixes []string) (list []string) {
 // addPermits adds the semaphores below a prefix. The feed also notices outages by its
 // errors.
 func (f *feed) addPermits(ctx context.Context, s *scene, prefix string) error {
-	ctx, cancel := context.WithTimeout(ctx, answerTime)
-	defer cancel()
-	resp, err := f.client.Etcd().Get(ctx, f.space.Semaphores()+prefix, clientv3.WithPrefix())
-	if err != nil {
-		return err
+	found, err := f.client.Semaphores(ctx, prefix)
+	for _, info := range found {
+		s.locks = append(s.locks, lock{Name: info.Name, Limit: info.Limit, Semaphore: true, Holders: info.Holders, Waiters: info.Waiters})
 	}
-	limits, taken := map[string]int{}, map[string][]client.Claim{}
-	for _, found := range resp.Kvs {
-		if name, limit, ok := f.space.SemaphoreOf(string(found.Key)); ok && limit {
-			limits[name], _ = keys.ParseLimit(found.Value) // an invalid limit admits nobody
-		} else if ok {
-			taken[name] = append(taken[name], claims.Read(name, found))
-		}
-	}
-	for name, all := range taken {
-		queue.Sort(all)
-		n := min(limits[name], len(all))
-		s.locks = append(s.locks, lock{Name: name, Limit: limits[name], Semaphore: true, Holders: all[:n], Waiters: all[n:]})
-	}
-	return nil
+	return err
 }
 
 // sessions returns up to sessionsMax sessions of holders, by lease. Locks with waiters come

@@ -12,6 +12,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
 )
 
 // lockPage is the data for the page about one lock.
@@ -39,15 +40,18 @@ func (s *Console) lockPage(r *http.Request) view {
 		past.prefix = s.space.Permits(name)
 	}
 	return func(r *http.Request, now *scene, f *frame) error {
-		if name == "" {
+		if keys.CheckName(name) != nil {
 			return errNoLock
 		}
+		ctx, cancel := context.WithTimeout(r.Context(), 2*answerTime) // other viewers wait for this one
+		defer cancel()
+		r = r.WithContext(ctx)
 		p := &lockPage{lock: lock{Name: name, Semaphore: semaphore, now: now.at}, MayBreak: s.config.Break || loggedIn(r.Context())}
 		if i := slices.IndexFunc(now.locks, func(l lock) bool { return l.Name == name && l.Semaphore == semaphore }); i >= 0 {
 			p.lock = now.locks[i]
 		}
 		past.limit, p.Self = p.Limit, p.Link()
-		if err := past.read(r.Context()); err != nil && !now.known.Before(now.at) {
+		if err := past.read(r.Context(), p.lock); err != nil && !now.known.Before(now.at) {
 			return err
 		}
 		p.All = r.FormValue("all") != ""
@@ -69,20 +73,23 @@ func (s *Console) lockPage(r *http.Request) view {
 
 // refusals returns, by token, the revision at which a write was last refused, as far back
 // as etcd's history goes.
-func (s *Console) refusals(r *http.Request, name string) map[string]int64 {
-	list, before := map[string]int64{}, int64(0)
+func (s *Console) refusals(r *http.Request, name string) map[fencing.Token]int64 {
+	list, before := map[fencing.Token]int64{}, int64(0)
 	for range 10 { // two callers with old tokens in turn leave many
 		resp, err := s.client.Etcd().Get(r.Context(), s.space.Refused(name), clientv3.WithRev(before))
 		if err != nil || len(resp.Kvs) == 0 {
 			break
 		}
-		token, at := string(resp.Kvs[0].Value), resp.Kvs[0].ModRevision
-		list[token], before = max(list[token], at), at-1
+		at := resp.Kvs[0].ModRevision
+		before = at - 1
+		if token, err := keys.ParseRefused(resp.Kvs[0].Value); err == nil {
+			list[token] = max(list[token], at)
+		}
 	}
 	return list
 }
 
-func (p *lockPage) draw(turns []*turn, from int64, rec *recorder, refused map[string]int64) {
+func (p *lockPage) draw(turns []*turn, from int64, rec *recorder, refused map[fencing.Token]int64) {
 	at, first, ahead := rec.clock(turns), p.now, time.Duration(0)
 	if len(turns) > 0 {
 		first = at(int64(turns[0].claim.Token))
@@ -99,8 +106,8 @@ func (p *lockPage) draw(turns []*turn, from int64, rec *recorder, refused map[st
 			p.since = at(t.granted)
 		}
 		p.add(p.lock, t, at)
-		if row := &p.Lanes[len(p.Lanes)-1]; refused[row.Token] > 0 {
-			late := at(refused[row.Token])
+		if row := &p.Lanes[len(p.Lanes)-1]; refused[t.claim.Token] > 0 {
+			late := at(refused[t.claim.Token])
 			row.Marks = append(row.Marks, mark{Kind: "refused", X: p.x(late)})
 			row.State = "Write refused " + late.Format("15:04:05")
 		}
@@ -126,16 +133,21 @@ func (p *lockPage) ask(r *http.Request) {
 }
 
 func (s *Console) fence(r *http.Request, name string) string {
-	info, err := s.client.Inspect(r.Context(), name)
+	resp, err := s.client.Etcd().Get(r.Context(), s.space.Fence(name))
+	if err != nil {
+		return "Unknown: " + err.Error()
+	}
+	if len(resp.Kvs) == 0 {
+		return "None in fencelock’s own store. Other fences are not shown"
+	}
+	fence, err := keys.ParseFence(string(resp.Kvs[0].Value))
 	switch {
 	case err != nil:
 		return "Unknown: " + err.Error()
-	case info.Fence == 0:
-		return "None in fencelock’s own store. Other fences are not shown"
-	case info.FenceClosed:
-		return fmt.Sprintf("Closed: token %v and all older ones are refused", info.Fence)
+	case fence.IsClosed():
+		return fmt.Sprintf("Closed: token %v and all older ones are refused", fence.Token())
 	}
-	return fmt.Sprintf("%v. Older tokens are refused", info.Fence)
+	return fmt.Sprintf("%v. Older tokens are refused", fence.Token())
 }
 
 // breakLock deletes a claim and redirects to the lock's page.

@@ -54,8 +54,6 @@ func (s *Console) locksPage(r *http.Request, now *scene, f *frame) error {
 	q := r.URL.Query()
 	p := locksPage{Query: q.Get("q"), Kind: q.Get("kind"), Prefix: q.Get("in"), Total: len(now.locks), Unchecked: now.unchecked, Found: -1}
 	f.View, f.Page, f.Title = "locks", &p, fmt.Sprintf("%d locks", p.Total)
-	s.drawing.Lock() // one list at a time: the member in this process needs the processor, too
-	defer s.drawing.Unlock()
 	var all, chosen []*lock
 	kinds := map[string]int{}
 	for i := range now.locks {

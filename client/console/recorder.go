@@ -1,7 +1,6 @@
 package console
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/tls"
@@ -16,6 +15,8 @@ import (
 
 	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv/outcome"
+	"github.com/fencelock/fencelock/fencing/kv/scan"
+	"github.com/fencelock/fencelock/fencing/panics"
 )
 
 const (
@@ -24,7 +25,7 @@ const (
 	ticksKept   = 3600                   // an hour, or more if there were seconds without writes
 	samplesKept = 360                    // an hour
 	queuesKept  = 50                     // in each sample
-	countRest   = 500 * time.Microsecond // for each claim, so that counting takes less than 1 % of a processor
+	countRest   = 500 * time.Microsecond // for each key, so that counting takes less than 1 % of a processor
 	memberTime  = 2 * time.Second
 )
 
@@ -113,6 +114,7 @@ func (r *recorder) look(ctx context.Context, s *sample) bool {
 	}
 	s.by, s.members = "this gateway", make([]member, len(list.Members))
 	var work sync.WaitGroup
+	panicked := make([]error, len(list.Members))
 	for i, m := range list.Members {
 		s.members[i] = member{ID: m.ID, Name: cmp.Or(m.Name, "new"), Leads: m.ID == here.Leader}
 		if r.inMember && m.ID == here.Header.GetMemberId() {
@@ -122,14 +124,22 @@ func (r *recorder) look(ctx context.Context, s *sample) bool {
 			continue
 		}
 		mayAsk := !loggedIn(ctx) || m.ID == here.Header.GetMemberId() // a member's rights are valid only at that member
-		work.Go(func() { r.ask(ctx, &s.members[i], m.ClientURLs[0], mayAsk) })
+		work.Go(func() {
+			panicked[i] = panics.Catch(func() error {
+				r.ask(ctx, &s.members[i], m.ClientURLs[0], mayAsk)
+				return nil
+			})
+		})
 	}
 	work.Wait()
+	if err := cmp.Or(panicked...); err != nil {
+		panic(err)
+	}
 	slices.SortFunc(s.members, func(a, b member) int { return cmp.Compare(a.Name, b.Name) })
-	r.count(ctx, s)
 	if leases, err := r.etcd.Leases(ctx); err == nil {
 		s.sessions = len(leases.Leases)
 	}
+	r.count(ctx, s)
 	return true
 }
 
@@ -147,31 +157,53 @@ func (r *recorder) count(ctx context.Context, s *sample) {
 		claims int
 	}
 	var queues []queue
-	claims := 0
+	claims, read := 0, 0
+	defer func() { r.countDue = s.at.Add(time.Duration(read) * countRest) }() // also if time has run out
 	for _, prefix := range []string{r.space.Locks(""), r.space.Semaphores()} {
-		resp, err := r.etcd.Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithSerializable())
-		if err != nil {
-			return
-		}
-		for _, found := range resp.Kvs { // sorted, so the claims of a queue follow each other
-			at := found.Key[:bytes.LastIndexByte(found.Key, '/')+1]
-			if !bytes.HasSuffix(at, []byte("/@/")) { // a seal, or a semaphore's limit
+		all := scan.Range{Prefix: prefix, KeysOnly: true}
+		for found, err := range all.Keys(ctx, getter(r.etcd)) { // sorted, so the claims of a queue follow each other
+			if err != nil {
+				return
+			}
+			read++
+			at, ok := r.queueOf(string(found.Key))
+			if !ok {
 				continue
 			}
 			claims++
-			if n := len(queues); n > 0 && queues[n-1].prefix == string(at) {
-				queues[n-1].claims++
-			} else {
-				queues = append(queues, queue{string(at), 1})
+			switch last := len(queues) - 1; {
+			case last >= 0 && queues[last].prefix == at:
+				queues[last].claims++
+			case last >= 0 && queues[last].claims == 1: // nobody waits there
+				queues[last] = queue{at, 1}
+			default:
+				queues = append(queues, queue{at, 1})
 			}
 		}
 	}
 	slices.SortFunc(queues, func(a, b queue) int { return b.claims - a.claims })
-	s.claims, s.queues, r.countDue = claims, map[string]int{}, s.at.Add(time.Duration(claims)*countRest)
+	s.claims, s.queues = claims, map[string]int{}
 	for _, q := range queues[:min(len(queues), queuesKept)] {
 		if q.claims > 1 {
 			s.queues[q.prefix] = q.claims
 		}
+	}
+}
+
+// queueOf returns the prefix of the queue in which a key is a claim.
+func (r *recorder) queueOf(key string) (prefix string, ok bool) {
+	if name, ok := r.space.LockOf(key); ok {
+		return r.space.Queue(name), true
+	}
+	name, limit, ok := r.space.SemaphoreOf(key)
+	return r.space.Permits(name), ok && !limit
+}
+
+// getter sends the requests of a scan to etcd.
+func getter(etcd *clientv3.Client) scan.Getter {
+	return func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
+		resp, err := etcd.Do(ctx, page)
+		return resp.Get(), err
 	}
 }
 

@@ -127,7 +127,7 @@ func TestLongHold(t *testing.T) {
 		revision = resp.Header.Revision
 	}
 	past := &story{client: s.client, name: "a", prefix: queue, reach: 5}
-	if err := past.read(t.Context()); err != nil || past.from != revision-5 || len(past.turns) != 1 {
+	if err := past.read(t.Context(), lock{}); err != nil || past.from != revision-5 || len(past.turns) != 1 {
 		t.Errorf("the story begins at %d with %d claims, %v; want %d with 1", past.from, len(past.turns), err, revision-5)
 	}
 	if _, err := etcd.Compact(t.Context(), revision); err != nil {

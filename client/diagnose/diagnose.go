@@ -19,9 +19,6 @@ import (
 	"github.com/fencelock/fencelock/fencing/keys"
 )
 
-// longestChain is how far waits are followed from lock to lock.
-const longestChain = 20
-
 // Report describes a lock and what is unusual about it.
 type Report struct {
 	Sessions map[int64]Session // of the holders and the first waiters, by lease
@@ -55,7 +52,7 @@ func (r *Report) lookAtClaims() {
 			r.diagnoseReservation(w)
 		}
 		if w.Lease == 0 {
-			r.find("the waiting claim %s has no lease, so it never expires; if nobody uses it, run: fencelock break %s --token %v", Visible(w.Key), Visible(r.Name), w.Token)
+			r.find("the waiting claim %s has no lease, so it never expires; if nobody uses it, run: fencelock break %s --token %v", Visible(keys.Abridge(w.Key)), Visible(r.Name), w.Token)
 		}
 	}
 	if len(r.Holders) > 0 {
@@ -82,7 +79,7 @@ func (r *Report) diagnoseHolder(h client.Claim) {
 		r.find("%s holds the lock without a process, for %d s more unless it is renewed: %s; to release it, run: fencelock release %s",
 			who(h), s.Left, Visible(h.Reason), refOf(h))
 	case s.State == None:
-		r.find("the holder's claim %s has no lease, so it never expires; if nobody uses it, run: fencelock break %s --token %v", Visible(h.Key), Visible(r.Name), h.Token)
+		r.find("the holder's claim %s has no lease, so it never expires; if nobody uses it, run: fencelock break %s --token %v", Visible(keys.Abridge(h.Key)), Visible(r.Name), h.Token)
 	case s.State == Ended:
 		r.find("the session of %s has ended; the lock will be free within about a second", who(h))
 	case s.State == Alive && s.Left < s.TTL*2/3-1:
@@ -94,85 +91,6 @@ func (r *Report) diagnoseHolder(h client.Claim) {
 
 func (r *Report) find(format string, args ...any) {
 	r.Findings = append(r.Findings, fmt.Sprintf(format, args...))
-}
-
-// wait is a session that waits in a queue.
-type wait struct {
-	session int64 // its lease
-	owner   string
-	lock    string
-	behind  []client.Claim // the holders there
-}
-
-// followWaits finds out whether the holders wait for other locks, and the holders of
-// those in turn. It reads all locks. Without the right to do so, it reports nothing.
-func (r *Report) followWaits(ctx context.Context, c *client.Client) {
-	waits := map[int64][]wait{}
-	for info, err := range c.Locks(ctx, "") {
-		if err != nil {
-			return
-		}
-		for _, w := range info.Waiters {
-			waits[w.Lease] = append(waits[w.Lease], wait{w.Lease, who(w), info.Name, info.Holders})
-		}
-	}
-	for _, h := range r.Holders {
-		if h.Lease == 0 {
-			continue
-		}
-		if chain := longest(waits, h.Lease, nil); len(chain) > 0 {
-			r.report(chain)
-			return
-		}
-	}
-}
-
-// longest returns a chain of waits that starts with a session. It prefers a chain that
-// forms a cycle, and then the longest one.
-func longest(waits map[int64][]wait, session int64, before []wait) []wait {
-	if len(before) == longestChain || slices.ContainsFunc(before, func(w wait) bool { return w.session == session }) {
-		return before
-	}
-	best := before
-	for _, w := range waits[session] {
-		for _, h := range w.behind {
-			chain := longest(waits, h.Lease, append(slices.Clone(before), wait{w.session, w.owner, w.lock, []client.Claim{h}}))
-			switch {
-			case circular(chain):
-				return chain
-			case len(chain) > len(best):
-				best = chain
-			}
-		}
-	}
-	return best
-}
-
-// circular reports whether the last wait in a chain is for one of its sessions.
-func circular(chain []wait) bool {
-	if len(chain) == 0 {
-		return false
-	}
-	end := chain[len(chain)-1].behind[0].Lease
-	return slices.ContainsFunc(chain, func(w wait) bool { return w.session == end })
-}
-
-func (r *Report) report(chain []wait) {
-	for _, w := range chain {
-		r.find("%s waits for %s, which %s holds with token %v", w.owner, Visible(w.lock), who(w.behind[0]), w.behind[0].Token)
-	}
-	r.Why = r.Findings[len(r.Findings)-len(chain)]
-	if !circular(chain) {
-		return
-	}
-	last := chain[len(chain)-1]
-	end := last.behind[0].Lease
-	for _, w := range chain[slices.IndexFunc(chain, func(w wait) bool { return w.session == end }):] {
-		r.Deadlock = append(r.Deadlock, w.owner)
-	}
-	r.find("these sessions wait for each other; if each holds and waits in the same task, this is a deadlock; run: fencelock break %s --token %v",
-		Visible(last.lock), last.behind[0].Token)
-	r.Why = r.Findings[len(r.Findings)-1]
 }
 
 // reserved reports whether a claim keeps a lock taken no matter what happens to its
@@ -190,7 +108,7 @@ func refOf(c client.Claim) string {
 
 func who(c client.Claim) string {
 	if c.Owner == "" {
-		return "unnamed, key " + Visible(c.Key)
+		return "unnamed, key " + Visible(keys.Abridge(c.Key))
 	}
 	return Visible(c.Owner)
 }

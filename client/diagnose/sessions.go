@@ -43,9 +43,11 @@ func Sessions(ctx context.Context, c *client.Client, holders, waiters []client.C
 	for _, claim := range slices.Concat(holders, waiters[:min(len(waiters), askedWaiters)]) {
 		mu.Lock()
 		_, asked := found[claim.Lease]
-		found[claim.Lease] = Session{State: Unknown}
+		if !asked {
+			found[claim.Lease] = Session{State: Unknown}
+		}
 		mu.Unlock()
-		if asked {
+		if asked || ctx.Err() != nil {
 			continue
 		}
 		free <- struct{}{}

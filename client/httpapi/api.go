@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"net/http"
 	"net/netip"
@@ -21,7 +22,6 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/holds"
-	"github.com/fencelock/fencelock/fencing/keys"
 )
 
 // bodyTime is how long a caller may take to send a body.
@@ -30,7 +30,7 @@ const bodyTime = 10 * time.Second
 // Config is the configuration of an [API].
 type Config struct {
 	// Client says how to reach the cluster. It must not have a Username: each caller logs
-	// in.
+	// in. Its Logger also receives panics, which fail a request but do not end the process.
 	Client client.Config
 
 	// Hosts are the names under which the API may be called, besides localhost and IP
@@ -60,13 +60,15 @@ type Config struct {
 type API struct {
 	client   *client.Client
 	holds    *holds.Holds
-	space    keys.Space
 	logins   *logins
 	onBehalf func(context.Context, *x509.Certificate) context.Context
 	health   func() error
 	waiting  *shares // of requests that may wait for a lock
 	handler  http.Handler
 	doc      *huma.OpenAPI
+
+	feeds feeds
+	log   *slog.Logger // for panics; may be nil
 
 	open    context.Context // canceled by Close, and with it every request
 	stop    context.CancelFunc
@@ -86,9 +88,9 @@ func New(cfg Config) (*API, error) {
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
-	space, _ := keys.NewSpace(cfg.Client.Namespace) // client.New has checked it
-	a := &API{client: c, holds: held, space: space, logins: newLogins(c.Etcd()), waiting: newShares(maxWaiting), onBehalf: cfg.OnBehalf, health: cfg.Health}
+	a := &API{client: c, holds: held, logins: newLogins(c.Etcd()), waiting: newShares(maxWaiting), onBehalf: cfg.OnBehalf, health: cfg.Health}
 	a.open, a.stop = context.WithCancel(context.Background())
+	a.log = cfg.Client.Logger
 	protect := http.NewCrossOriginProtection()
 	protect.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		newProblem(http.StatusForbidden, "cross-origin", "a page of another origin sent this request").write(w)
@@ -120,7 +122,7 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	defer context.AfterFunc(a.open, cancel)()
-	a.handler.ServeHTTP(w, r.WithContext(ctx))
+	a.serve(w, r.WithContext(ctx))
 }
 
 // Close cancels all requests, waits for them, and closes the connection to the cluster.
@@ -163,7 +165,7 @@ func (a *API) routes(cfg Config) http.Handler {
 	route(a, api, "locks", "GET /v1/locks", "List locks", a.listLocks)
 	route(a, api, "break", "POST /v1/break/{lock...}", "Take a lock away from its holder", a.breakLock, 409, 500)
 	route(a, api, "get", "GET /v1/kv/{lock...}", "Read a record behind a lock", a.get, 404, 409, 428)
-	route(a, api, "list", "GET /v1/records/{lock...}", "Read several records behind a lock, at one revision", a.list, 409, 428)
+	route(a, api, "list", "GET /v1/records/{lock...}", "Read several records behind a lock, at one revision", a.list, 409, 413, 428)
 	route(a, api, "put", "PUT /v1/kv/{lock...}", "Write a record behind a lock", a.put, 409, 412, 413, 428, 500, 507)
 	route(a, api, "delete", "DELETE /v1/kv/{lock...}", "Delete a record behind a lock", a.delete, 404, 409, 412, 428, 500, 507)
 	sse.Register(api, huma.Operation{OperationID: "events", Method: http.MethodGet, Path: "/v1/events", Summary: "Watch locks change"},

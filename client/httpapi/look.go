@@ -2,19 +2,13 @@ package httpapi
 
 import (
 	"context"
-	"errors"
+	"encoding/json"
 	"slices"
-	"sync"
 	"time"
-
-	"github.com/danielgtaylor/huma/v2/sse"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/diagnose"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/kv/outcome"
 )
 
 // LockState is the state of a lock at one revision.
@@ -22,6 +16,7 @@ type LockState struct {
 	Name     string        `json:"name"`
 	Holders  []ClaimState  `json:"holders" doc:"One, or several that share the lock. None: it is free."`
 	Waiters  []ClaimState  `json:"waiters" doc:"In the order in which they will hold."`
+	Omitted  int           `json:"omitted,omitempty" doc:"How many claims at the end of the queue are left out, because the others take 1 MiB."`
 	Fence    fencing.Token `json:"fence,omitzero" doc:"The highest token that has written behind the lock."`
 	Revision int64         `json:"revision" doc:"Of the store, when this was read."`
 	Limit    int           `json:"limit,omitempty" doc:"How many may hold the semaphore at once."`
@@ -40,15 +35,30 @@ type ClaimState struct {
 	Left   int64             `json:"ttl_left,omitempty" doc:"Seconds until the claim ends, if it is not renewed. Only for a single lock."`
 }
 
-func lockState(info client.LockInfo, sessions map[int64]diagnose.Session) LockState {
+// maxClaimBytes limits the claims that are shown of one lock. A page of locks ends with the
+// one that takes it beyond this size.
+const maxClaimBytes = 1 << 20
+
+// lockState returns the state of a lock, and the size of its claims in JSON.
+func lockState(info client.LockInfo, sessions map[int64]diagnose.Session) (state LockState, size int) {
+	state = LockState{Name: info.Name, Fence: info.Fence, Revision: info.Revision}
 	states := func(claims []client.Claim) []ClaimState {
 		list := []ClaimState{}
 		for _, c := range claims {
-			list = append(list, ClaimState{c.Token, c.Owner, c.Mode, c.Kind, c.Reason, c.Since, c.Labels, sessions[c.Lease].Left})
+			if size >= maxClaimBytes {
+				break
+			}
+			one := ClaimState{c.Token, c.Owner, c.Mode, c.Kind, c.Reason, c.Since, c.Labels, sessions[c.Lease].Left}
+			encoded, _ := json.Marshal(one) // cannot fail for a claim that was decoded
+			size += len(encoded)
+			list = append(list, one)
 		}
+		state.Omitted += len(claims) - len(list)
 		return list
 	}
-	return LockState{Name: info.Name, Holders: states(info.Holders), Waiters: states(info.Waiters), Fence: info.Fence, Revision: info.Revision}
+	state.Holders = states(info.Holders)
+	state.Waiters = states(info.Waiters)
+	return state, size
 }
 
 type inspectInput struct {
@@ -60,8 +70,8 @@ type lockOutput struct{ Body LockState }
 
 type locksInput struct {
 	Prefix string `query:"prefix" doc:"The beginning of the names."`
-	After  string `query:"after" doc:"The next of the page before."`
-	Limit  int    `query:"limit" default:"100" minimum:"1" maximum:"1000"`
+	After  string `query:"after" maxLength:"255" doc:"Cursor: the next value of the previous page."`
+	Limit  int    `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"A page has fewer locks if their claims take more than 1 MiB."`
 }
 
 type locksOutput struct {
@@ -90,35 +100,35 @@ func (a *API) inspect(ctx context.Context, in *inspectInput) (*lockOutput, error
 	if in.Semaphore {
 		s, err := a.client.InspectSemaphore(ctx, in.Lock)
 		info := client.LockInfo{Name: s.Name, Holders: s.Holders, Waiters: s.Waiters, Revision: s.Revision}
-		out := &lockOutput{lockState(info, diagnose.Sessions(ctx, a.client, s.Holders, s.Waiters))}
-		out.Body.Limit = s.Limit
-		return out, err
+		state, _ := lockState(info, diagnose.Sessions(ctx, a.client, s.Holders, s.Waiters))
+		state.Limit = s.Limit
+		return &lockOutput{state}, err
 	}
 	info, err := a.client.Inspect(ctx, in.Lock)
 	if err != nil {
 		return nil, err
 	}
 	report := diagnose.Lock(ctx, a.client, info)
-	out := &lockOutput{lockState(info, report.Sessions)}
-	out.Body.Why = report.Why
-	return out, nil
+	state, _ := lockState(info, report.Sessions)
+	state.Why = report.Why
+	return &lockOutput{state}, nil
 }
 
 func (a *API) listLocks(ctx context.Context, in *locksInput) (*locksOutput, error) {
 	out := &locksOutput{}
 	out.Body.Locks = []LockState{}
-	queue := a.space.Queue // locks are sorted by the keys of their queues
-	for info, err := range a.client.Locks(ctx, in.Prefix) {
-		switch {
-		case err != nil:
+	total := 0
+	for info, err := range a.client.LocksAfter(ctx, in.Prefix, in.After) {
+		if err != nil {
 			return nil, err
-		case in.After != "" && queue(info.Name) <= queue(in.After):
-			continue
-		case len(out.Body.Locks) == in.Limit:
-			out.Body.Next = out.Body.Locks[in.Limit-1].Name
-			return out, nil
 		}
-		out.Body.Locks = append(out.Body.Locks, lockState(info, nil))
+		if n := len(out.Body.Locks); n == in.Limit || total >= maxClaimBytes {
+			out.Body.Next = out.Body.Locks[n-1].Name
+			break
+		}
+		state, size := lockState(info, nil)
+		out.Body.Locks = append(out.Body.Locks, state)
+		total += size
 	}
 	return out, nil
 }
@@ -147,56 +157,4 @@ func (a *API) breakLock(ctx context.Context, in *breakInput) (*breakOutput, erro
 		}
 	}
 	return out, nil
-}
-
-// Change is one event of a lock.
-type Change struct {
-	Kind  string        `json:"kind" enum:"waiting,acquired,released,withdrawn,lost,broken"`
-	Lock  string        `json:"lock"`
-	Token fencing.Token `json:"token"`
-	Owner string        `json:"owner"`
-}
-
-// Alive shows that the stream is still open. It is the first event, and is then sent
-// regularly.
-type Alive struct{}
-
-// Failed is the last event of a stream that the cluster has ended.
-type Failed struct {
-	Detail string `json:"detail"`
-}
-
-const beat = 15 * time.Second // proxies close connections that are silent for longer
-
-func (a *API) events(ctx context.Context, in *struct {
-	Prefix string `query:"prefix" doc:"The beginning of the locks' names."`
-}, send sse.Sender) {
-	ctx, cancel := context.WithCancel(ctx)
-	var mu sync.Mutex
-	tell := func(data any, id int64) bool {
-		mu.Lock()
-		defer mu.Unlock()
-		return ctx.Err() == nil && send(sse.Message{ID: int(id), Data: data}) == nil
-	}
-	var beats sync.WaitGroup
-	defer beats.Wait()
-	defer cancel()
-	beats.Go(func() {
-		defer cancel() // the caller has gone away, or may not read this any more
-		for tell(Alive{}, 0) && outcome.Pause(ctx, beat) {
-			// A member forgets a login that is not used for five minutes. A watch is no use.
-			_, err := a.client.Etcd().Get(ctx, a.space.Locks(in.Prefix), clientv3.WithPrefix(), clientv3.WithLimit(1), clientv3.WithKeysOnly())
-			if denied(err) || errors.Is(err, rpctypes.ErrPermissionDenied) {
-				tell(Failed{a.answer(ctx, err).Detail}, 0)
-				return
-			}
-		}
-	})
-	for e, err := range a.client.Watch(ctx, in.Prefix) {
-		if err != nil {
-			tell(Failed{a.answer(ctx, err).Detail}, 0)
-		} else if !tell(Change{string(e.Kind), e.Claim.Lock, e.Claim.Token, e.Claim.Owner}, e.Revision) {
-			return
-		}
-	}
 }

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"context"
+	"encoding/hex"
 	"net/http"
 	"strconv"
 
@@ -10,6 +11,11 @@ import (
 )
 
 const maxValue = 1 << 20 // bytes; etcd accepts up to 1.5 MiB in one request
+
+const (
+	maxListBytes   = 4 << 20 // a page of records ends with the one that takes it beyond this size
+	recordOverhead = 32      // bytes counted for each record besides its key and value
+)
 
 // RecordPath identifies a record behind a lock, and the caller's hold.
 type RecordPath struct {
@@ -39,6 +45,8 @@ type listInput struct {
 	LockPath
 	Holder
 	Prefix string `query:"prefix" doc:"The beginning of the keys."`
+	After  string `query:"after" maxLength:"2048" pattern:"^([0-9a-f]{2})*$" doc:"Cursor: the next value of the previous page."`
+	Limit  int    `query:"limit" minimum:"0" maximum:"10000" doc:"Records in a page; fewer if they take more than 4 MiB. 0: all, or 413 if they take more."`
 }
 
 type record struct {
@@ -50,6 +58,7 @@ type listOutput struct {
 	Fenced
 	Body struct {
 		Records []record `json:"records"`
+		Next    string   `json:"next,omitempty" doc:"Where the next page begins. Empty: this was the last."`
 	}
 }
 
@@ -91,15 +100,26 @@ func (a *API) list(ctx context.Context, in *listInput) (*listOutput, error) {
 	if err != nil {
 		return nil, err
 	}
-	found, err := records.List(ctx, in.Prefix)
-	if err != nil {
-		return nil, err
-	}
-	out := &listOutput{Fenced: Fenced{records.FenceRevision()}}
+	after, _ := hex.DecodeString(in.After) // huma has checked it; a key need not be UTF-8
+	out := &listOutput{}
 	out.Body.Records = []record{}
-	for _, r := range found {
+	size := 0
+	for r, err := range records.Scan(ctx, in.Prefix, string(after)) {
+		if err != nil {
+			return nil, err
+		}
+		if size >= maxListBytes && in.Limit == 0 { // a caller that does not expect pages must not take one for the whole
+			const detail = "these records take more than 4 MiB: read them in pages, with limit and after"
+			return nil, newProblem(http.StatusRequestEntityTooLarge, "too-large", detail)
+		}
+		if n := len(out.Body.Records); size >= maxListBytes || n > 0 && n == in.Limit {
+			out.Body.Next = hex.EncodeToString([]byte(out.Body.Records[n-1].Key))
+			break
+		}
 		out.Body.Records = append(out.Body.Records, record{r.Key, append([]byte{}, r.Value...)}) // encode an empty value as "", not as null
+		size += recordOverhead + len(r.Key) + len(r.Value)
 	}
+	out.Fenced = Fenced{records.FenceRevision()}
 	return out, nil
 }
 

@@ -40,8 +40,11 @@ func Sort(claims []Claim) {
 // Split divides a sorted queue into holders and waiters.
 func Split(sorted []Claim) (holders, waiters []Claim) {
 	n := 0
-	for n < len(sorted) && (n == 0 || !sorted[n].Exclusive() && !sorted[0].Exclusive()) {
+	for n < len(sorted) && (n == 0 || share(sorted[0], sorted[n])) {
 		n++
 	}
 	return sorted[:n:n], sorted[n:]
 }
+
+// share reports whether two claims can hold a lock together.
+func share(a, b Claim) bool { return !a.Exclusive() && !b.Exclusive() }

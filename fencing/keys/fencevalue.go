@@ -59,3 +59,12 @@ func (v FenceValue) IsShared() bool { return strings.HasSuffix(string(v), shared
 
 // IsClosed reports whether v refuses its own token, too.
 func (v FenceValue) IsClosed() bool { return strings.HasSuffix(string(v), closedMark) }
+
+// ParseRefused parses the value of [Space.Refused]: a token in decimal.
+func ParseRefused(value []byte) (fencing.Token, error) {
+	token, err := fencing.ParseToken(string(value))
+	if err != nil {
+		return 0, fmt.Errorf("the refused token %s is not valid: it was written by something other than fencelock", show(string(value)))
+	}
+	return token, nil
+}

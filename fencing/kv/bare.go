@@ -3,12 +3,10 @@ package kv
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	random "math/rand/v2"
 	"slices"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -212,8 +210,9 @@ func (kv *KV) writeOnce(ctx context.Context, req request) (a answer, done bool, 
 	kv.mu.Lock()
 	m, last := kv.bare.fence, kv.bare.last
 	kv.mu.Unlock()
-	mine := newEntry(m)
-	last = withEntry(mine, last)
+	mine := keys.NewWrite(m)
+	earlier, _, _ := keys.ParseWriter(last) // what is not valid is dropped
+	last = earlier.With(mine)
 	ifs := append(kv.alive(), clientv3.Compare(clientv3.ModRevision(fence), "=", m))
 	then := []clientv3.Op{clientv3.OpPut(fence, string(keys.Claimed(kv.seq.Token))), clientv3.OpPut(writer, last)}
 	otherwise := append(kv.why(), clientv3.OpGet(writer))
@@ -266,19 +265,6 @@ func (kv *KV) notAnswered(ctx context.Context, doing string, err error, several 
 	return outcome.WriteError(ctx, doing, err, kv.etcd.Endpoints())
 }
 
-// keptEntries is how many writes the writer's key names.
-const keptEntries = 16
-
-// newEntry returns a name for a write that is sent with the fence's revision m.
-func newEntry(m int64) string { return strconv.FormatInt(m, 36) + "/" + rand.Text()[:12] }
-
-// withEntry returns what the writer's key contains after another write: the newest entry
-// comes first.
-func withEntry(entry, last string) string {
-	entries := append([]string{entry}, strings.Fields(last)...)
-	return strings.Join(entries[:min(len(entries), keptEntries)], " ")
-}
-
 // landed returns the revision at which a write was applied, or 0 if it was not and never
 // will be. Only the first write after m, the fence's revision with which it was sent, can be
 // this one. now is what the write's Else branch has read.
@@ -300,13 +286,11 @@ func (kv *KV) landed(ctx context.Context, m int64, mine string, now sighting) (a
 	if last == nil || last.ModRevision <= m || len(last.Value) == 0 {
 		return 0, nil
 	}
-	entries := strings.Fields(string(last.Value))
-	oldest, _, _ := strings.Cut(entries[len(entries)-1], "/")
-	since, _ := strconv.ParseInt(oldest, 36, 64)
+	entries, since, invalid := keys.ParseWriter(string(last.Value))
 	switch i := slices.Index(entries, mine); {
 	case i == 0:
 		return last.ModRevision, nil
-	case i < 0 && since <= m:
+	case i < 0 && invalid == nil && since <= m:
 		return 0, nil
 	}
 	first, err := journal.FirstChange(ctx, kv.etcd, string(last.Key), m)

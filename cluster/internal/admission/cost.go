@@ -56,7 +56,7 @@ func (c *controller) checkCost(ctx context.Context, req any, root bool) error {
 		}
 	}
 	worstCase := len(p.scans) * int(c.Server().Cfg.MaxRequestBytes) // if all are single keys
-	if worstCase <= MaxRead && (ranges == 0 || root && ranges <= fewRanges) {
+	if worstCase <= MaxRead && (ranges == 0 || root && ranges <= fewRanges && !isPage(req)) {
 		return nil
 	}
 	left := MaxRead
@@ -73,6 +73,13 @@ func (c *controller) checkCost(ctx context.Context, req any, root bool) error {
 		}
 	}
 	return nil
+}
+
+// isPage reports whether a request reads one page of values. Not even root may exceed MaxRead
+// with that: it can ask for a smaller page, and cannot know how large other users' values are.
+func isPage(req any) bool {
+	r, ok := req.(*pb.RangeRequest)
+	return ok && !r.KeysOnly && valuesRead(r) > 0
 }
 
 // bytesStored returns the size of the values that a scan reads. It stops when that exceeds limit.

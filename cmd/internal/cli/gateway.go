@@ -7,11 +7,14 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"log/slog"
 	"net"
 	"net/http"
 	"time"
 
 	"github.com/spf13/cobra"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/console"
@@ -55,6 +58,7 @@ it is served over TLS.`,
 			if err != nil {
 				return fmt.Errorf("gateway: %w", err)
 			}
+			settings.Logger = errorLogger(logger)
 			api := httpapi.Config{Client: settings, Hosts: cfg.Server.HTTPHosts}
 			return a.runGateway(cmd.Context(), address, api, console.Config{Break: cfg.Server.Break}, secure)
 		}),
@@ -75,6 +79,12 @@ func (a *app) runGateway(ctx context.Context, address string, cfg httpapi.Config
 	case err := <-server.ended:
 		return errors.Join(err, server.Close())
 	}
+}
+
+// errorLogger returns a logger that passes errors on to logger, and drops everything else.
+func errorLogger(logger *zap.Logger) *slog.Logger {
+	out, _ := zap.NewStdLogAt(logger, zapcore.ErrorLevel) // fails only for an unknown level
+	return slog.New(slog.NewTextHandler(out.Writer(), &slog.HandlerOptions{Level: slog.LevelError}))
 }
 
 // httpServer serves the HTTP API and the console on one address.
@@ -149,6 +159,7 @@ func besideMember(ctx context.Context, m *cluster.Member, member cluster.Config,
 		endpoint = member.ListenClient[0]
 	}
 	toMember := client.Config{Endpoints: []string{endpoint}, TLS: member.ClientTLS.LoopbackConfig(), Namespace: all.Client.Namespace}
+	toMember.Logger = errorLogger(member.Logger)
 	server, err := serveHTTP(ctx, address, httpapi.Config{Client: toMember, Hosts: all.Server.HTTPHosts, OnBehalf: m.OnBehalf, Health: m.StallErr},
 		console.Config{Break: all.Server.Break, AsMember: m.AsMember}, secure)
 	if err != nil && optional {

@@ -71,7 +71,7 @@ func TestStopDespiteStuckReader(t *testing.T) {
 	ctx := testContext(t)
 	c := newTestClient(t, clustertest.Start(t, 1).Endpoints())
 	l := mustLock(t, c, "a")
-	for i := range 14 { // more than the kernel buffers
+	for i := range 5 { // a full page, which is more than the kernel buffers
 		if _, err := l.KV().Put(ctx, strconv.Itoa(i), make([]byte, 1<<20)); err != nil {
 			t.Fatal(err)
 		}
@@ -85,7 +85,7 @@ func TestStopDespiteStuckReader(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	fmt.Fprintf(conn, "GET /v1/records/a HTTP/1.1\r\nHost: localhost\r\nFencing-Token: %s\r\n\r\n", l.Sequencer())
+	fmt.Fprintf(conn, "GET /v1/records/a?limit=100 HTTP/1.1\r\nHost: localhost\r\nFencing-Token: %s\r\n\r\n", l.Sequencer())
 	if _, err := io.ReadFull(conn, make([]byte, 100)); err != nil {
 		t.Fatal(err)
 	}

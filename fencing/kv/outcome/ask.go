@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+
+	"github.com/fencelock/fencelock/fencing/panics"
 )
 
 const (
@@ -32,6 +34,8 @@ type answer[T any] struct {
 	value T
 	err   error
 	n     int64 // this is the n-th member after the first one
+
+	panicked error // a *panics.Error, if the attempt has panicked
 }
 
 // final reports whether no other member needs to be asked.
@@ -40,7 +44,8 @@ func (a answer[T]) final() bool { return a.err == nil || !Transient(a.err) && !b
 // Ask sends a request that can safely be sent several times: a read, or a write that is
 // applied at most once. If no answer comes in time, Ask tries other members, too, and
 // returns the first answer. From then on, the member that gave it is asked first. Ask
-// returns when there is an answer, or when ctx ends.
+// returns when there is an answer, or when ctx ends. If an attempt in another goroutine panics
+// before that, Ask panics in the caller's, which can recover.
 func Ask[T any](ctx context.Context, m *Members, ask func(context.Context) (T, error)) (T, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // ends the attempts that are still under way
@@ -69,6 +74,9 @@ func Ask[T any](ctx context.Context, m *Members, ask func(context.Context) (T, e
 	} else {
 		a = orElse(a, <-elsewhere)
 	}
+	if a.panicked != nil {
+		panic(a.panicked)
+	}
 	if a.final() && a.n > 0 {
 		m.generation.CompareAndSwap(generation, generation+a.n)
 	}
@@ -96,8 +104,12 @@ func askOthers[T any](ctx context.Context, m *Members, generation int64, ask fun
 			go func(n int64) {
 				ctx, cancel := context.WithTimeout(ctx, askTime)
 				defer cancel()
-				value, err := ask(m.attempt(ctx, generation, n))
-				answers <- answer[T]{value, err, n}
+				a := answer[T]{n: n}
+				a.panicked = panics.Catch(func() error {
+					a.value, a.err = ask(m.attempt(ctx, generation, n))
+					return nil
+				})
+				answers <- a
 			}(n)
 		}
 		timer := time.NewTimer(wait)

@@ -1,0 +1,60 @@
+package httpapi
+
+import (
+	"errors"
+	"net/http"
+	"time"
+
+	"github.com/fencelock/fencelock/fencing/panics"
+)
+
+// writeTime is how long a caller may take to accept one write: an answer, or a part of a
+// stream. After that, its connection is closed.
+const writeTime = time.Minute
+
+// response gives each write a deadline. One for the whole request would end streams, and
+// requests that wait for a lock.
+type response struct {
+	http.ResponseWriter
+	begun bool // the status has been set
+}
+
+func (w *response) WriteHeader(status int) {
+	w.begun = true
+	w.ResponseWriter.WriteHeader(status)
+}
+
+func (w *response) Write(text []byte) (int, error) {
+	w.begun = true
+	_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(time.Now().Add(writeTime))
+	return w.ResponseWriter.Write(text)
+}
+
+// Unwrap lets http.ResponseController flush.
+func (w *response) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+// serve calls the handler. If that panics, the caller gets a 500, or a broken connection if
+// the answer has begun.
+func (a *API) serve(w http.ResponseWriter, r *http.Request) {
+	out := &response{ResponseWriter: w}
+	err := panics.Catch(func() error {
+		a.handler.ServeHTTP(out, r)
+		return nil
+	})
+	if err == nil {
+		return
+	}
+	a.logPanic(err)
+	if out.begun {
+		panic(http.ErrAbortHandler)
+	}
+	clear(w.Header())
+	newProblem(http.StatusInternalServerError, "unexpected", err.Error()+". The request may have been applied").write(out)
+}
+
+// logPanic logs err if it is a panic. Callers are told about all other errors.
+func (a *API) logPanic(err error) {
+	if p, ok := errors.AsType[*panics.Error](err); ok && a.log != nil {
+		a.log.Error("panic in the HTTP API", "panic", p.Value, "stack", string(p.Stack))
+	}
+}

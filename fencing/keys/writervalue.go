@@ -1,0 +1,41 @@
+package keys
+
+import (
+	"crypto/rand"
+	"fmt"
+	"strconv"
+	"strings"
+)
+
+const (
+	maxWrites = 16 // that a WriterValue names
+	maxWrite  = 32 // bytes of one name
+)
+
+// WriterValue is the value of [Space.Writer]: the names of the last writes by services that
+// were handed the sequencer, the newest first. It is stored with spaces between the names.
+type WriterValue []string
+
+// NewWrite returns a random name for a write that is sent with the fence's mod revision m:
+// "<m in base 36>/<random text>".
+func NewWrite(m int64) string { return strconv.FormatInt(m, 36) + "/" + rand.Text()[:12] }
+
+// ParseWriter parses the value of [Space.Writer]. It also returns the fence's revision with
+// which the oldest write was sent. For a value that names no write, or is not valid, it
+// returns no writes and an error.
+func ParseWriter(value string) (writes WriterValue, since int64, _ error) {
+	for name := range strings.SplitSeq(value, " ") {
+		revision, _, ok := strings.Cut(name, "/")
+		m, err := strconv.ParseInt(revision, 36, 64)
+		if !ok || err != nil || m < 0 || len(name) > maxWrite || len(writes) == maxWrites {
+			return nil, 0, fmt.Errorf("the writer's key holds %s, which is no list of writes", show(value))
+		}
+		writes, since = append(writes, name), m
+	}
+	return writes, since, nil
+}
+
+// With returns the value to store after another write.
+func (v WriterValue) With(write string) string {
+	return strings.Join(append([]string{write}, v[:min(len(v), maxWrites-1)]...), " ")
+}
