@@ -66,7 +66,9 @@ func TestMoveLandsLate(t *testing.T) {
 			require.NoError(t, err)
 			ctx, giveUp := context.WithCancel(t.Context())
 			var move atomic.Pointer[pb.TxnRequest]
-			delay := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, send grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+			delay := func(
+				ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, send grpc.UnaryInvoker, opts ...grpc.CallOption,
+			) error {
 				if txn, ok := req.(*pb.TxnRequest); ok && attaches(txn) {
 					move.Store(txn)
 					giveUp()

@@ -79,20 +79,12 @@ func lockStateOf(info client.LockInfo, now time.Time, sessions map[int64]diagnos
 }
 
 func (list lockStates) table(w io.Writer) {
-	row(w, "NAME", "TOKEN", "HOLDER", "CLAIMED", "TTL LEFT", "WAITERS", "KIND", "LABELS")
+	row(w, "NAME", "TOKEN", "HOLDER", "CLAIMED", "TTL LEFT", "WAITERS", "LABELS")
 	for _, l := range list {
 		for _, h := range l.Holders {
-			row(w, visible(l.Name), h.Token.String(), h.who(), h.age(l.now), h.left(), strconv.Itoa(len(l.Waiters)), h.kind(), labelText(h.Labels))
+			row(w, visible(l.Name), h.Token.String(), h.who(), h.age(l.now), h.left(), strconv.Itoa(len(l.Waiters)), h.notes())
 		}
 	}
-}
-
-func labelText(labels map[string]string) string {
-	var parts []string
-	for _, key := range slices.Sorted(maps.Keys(labels)) {
-		parts = append(parts, visible(key+"="+labels[key]))
-	}
-	return strings.Join(parts, " ")
 }
 
 // claim is a claim in the output.
@@ -133,15 +125,26 @@ func (c claim) who() string {
 	return visible(c.Owner)
 }
 
-// kind returns what keeps the claim in its queue, with the reason that was given.
-func (c claim) kind() string {
+// notes returns the labels, after the kind and the reason in brackets if the claim is not a
+// session's. A label with a bracket is quoted, so that it cannot pass for a kind.
+func (c claim) notes() string {
+	var parts []string
 	switch {
-	case c.Kind == "":
-		return "session"
-	case c.Reason == "":
-		return c.Kind
+	case c.Reason != "":
+		parts = append(parts, "["+c.Kind+": "+visible(c.Reason)+"]")
+	case c.Kind != "":
+		parts = append(parts, "["+c.Kind+"]")
 	}
-	return c.Kind + ": " + visible(c.Reason)
+	for _, key := range slices.Sorted(maps.Keys(c.Labels)) {
+		label := key + "=" + c.Labels[key]
+		if strings.Contains(label, "[") {
+			label = strconv.Quote(label)
+		} else {
+			label = visible(label)
+		}
+		parts = append(parts, label)
+	}
+	return strings.Join(parts, " ")
 }
 
 // age returns how long ago the claim was put, by its owner's clock, which may be ahead.
@@ -203,13 +206,13 @@ func claimRows(w io.Writer, now time.Time, holders, waiters []claim) {
 		return
 	}
 	row(w, "")
-	row(w, "POSITION", "TOKEN", "OWNER", "MODE", "CLAIMED", "TTL LEFT", "KIND", "LABELS")
+	row(w, "POSITION", "TOKEN", "OWNER", "MODE", "CLAIMED", "TTL LEFT", "LABELS")
 	for i, c := range append(holders[:len(holders):len(holders)], waiters...) {
 		place := "holds"
 		if i >= len(holders) {
 			place = strconv.Itoa(i-len(holders)+1) + "."
 		}
-		row(w, place, c.Token.String(), c.who(), c.Mode, c.age(now), c.left(), c.kind(), labelText(c.Labels))
+		row(w, place, c.Token.String(), c.who(), c.Mode, c.age(now), c.left(), c.notes())
 	}
 }
 

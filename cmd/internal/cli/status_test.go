@@ -46,13 +46,13 @@ func TestLocks(t *testing.T) {
 	awaitWaiter(t, holder, "acct/1")
 
 	lines := strings.Split(c.run("locks").want(t, codeOK).stdout, "\n")
-	if got, want := strings.Fields(lines[0]), "NAME TOKEN HOLDER CLAIMED TTL LEFT WAITERS KIND LABELS"; strings.Join(got, " ") != want {
+	if got, want := strings.Fields(lines[0]), "NAME TOKEN HOLDER CLAIMED TTL LEFT WAITERS LABELS"; strings.Join(got, " ") != want {
 		t.Errorf("header %q, want %q", got, want)
 	}
-	if got := strings.Fields(lines[1]); got[0] != "acct/1" || got[1] != held.Token().String() || got[2] != "tester" || got[len(got)-2] != "1" { // a busy member may not say in time how long the lease lasts
+	if got := strings.Fields(lines[1]); got[0] != "acct/1" || got[1] != held.Token().String() || got[2] != "tester" || got[len(got)-1] != "1" { // a busy member may not say in time how long the lease lasts
 		t.Errorf("first line %q, want acct/1, %v, tester, 1 waiter", got, held.Token())
 	}
-	if got := strings.Fields(lines[2]); got[0] != "other" || got[1] != other.Token().String() || got[len(got)-2] != "0" {
+	if got := strings.Fields(lines[2]); got[0] != "other" || got[1] != other.Token().String() || got[len(got)-1] != "0" {
 		t.Errorf("second line %q, want other, %v, 0 waiters", got, other.Token())
 	}
 

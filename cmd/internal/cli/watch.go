@@ -87,7 +87,7 @@ func (e event) line(on screen) string {
 	if e.Claim.Mode != keys.Exclusive {
 		line += "  " + e.Claim.Mode
 	}
-	if labels := labelText(e.Claim.Labels); labels != "" {
+	if labels := e.Claim.notes(); labels != "" {
 		line += "  " + labels
 	}
 	return line
