@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"sync"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -13,7 +14,7 @@ const (
 	eventOverhead = 256     // bytes of memory that an event takes besides its key and value, roughly
 )
 
-// backlog is a bounded queue between a watch and its reader. etcd's client has a queue of
+// backlog is a bounded queue between watches and their reader. etcd's client has a queue of
 // its own, without a bound, which stays empty only if something keeps taking from it.
 type backlog struct {
 	mu     sync.Mutex
@@ -48,7 +49,7 @@ func (b *backlog) fill(watch clientv3.WatchChan) (err error) {
 func (b *backlog) add(events []*clientv3.Event) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.size > maxBacklog {
+	if b.size > maxBacklog || b.err != nil {
 		return false
 	}
 	for _, e := range events {
@@ -59,10 +60,11 @@ func (b *backlog) add(events []*clientv3.Event) bool {
 	return true
 }
 
+// close ends the backlog for all watches that fill it, with the first one's reason.
 func (b *backlog) close(err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.err = err
+	b.err = cmp.Or(b.err, err)
 	b.ready.Signal()
 }
 

@@ -35,6 +35,9 @@ type Event struct {
 // it fails, it yields an error and stops. The error is that of ctx, ErrClosed,
 // ErrUnavailable, ErrFellBehind, or the cluster's refusal.
 //
+// For a user who has rights for no more than the prefix, only the events of each lock are in
+// order: those of two locks may overtake each other.
+//
 // Watch finds out from the store's history why a claim has ended. If that history has
 // been compacted, it reports the claim as Released or Withdrawn. It also does so for
 // claims that were broken while the watch was behind.

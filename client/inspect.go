@@ -138,7 +138,7 @@ func (c *Client) LocksAfter(ctx context.Context, prefix, after string) iter.Seq2
 // is empty. It returns the revision at which it read them. The claims of a lock are next to
 // each other.
 func (c *Client) eachLock(ctx context.Context, prefix, after string, yield func(LockInfo, error) bool) (revision int64, _ error) {
-	r := scan.Range{Prefix: c.space.Locks(prefix)}
+	r := scan.Range{Prefix: c.space.Locks(prefix), Within: c.space.LockRanges(prefix)}
 	if after != "" {
 		from := clientv3.GetPrefixRangeEnd(c.space.Queue(after))
 		switch {
@@ -154,7 +154,7 @@ func (c *Client) eachLock(ctx context.Context, prefix, after string, yield func(
 			return 0, err
 		}
 		lock, ok := c.space.LockOf(string(found.Key))
-		if !ok || !strings.HasPrefix(lock, prefix) { // the claims of lock "a" begin with "a/", too
+		if !ok {
 			continue
 		}
 		if len(of) > 0 && of[0].Lock != lock {

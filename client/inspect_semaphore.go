@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/fencelock/fencelock/client/claims"
 	"github.com/fencelock/fencelock/client/queue"
@@ -50,13 +49,13 @@ func (c *Client) Semaphores(ctx context.Context, prefix string) ([]SemaphoreInfo
 		return nil, err
 	}
 	limits, taken := map[string]int{}, map[string][]Claim{}
-	r := scan.Range{Prefix: c.space.Semaphores() + prefix}
+	r := scan.Range{Prefix: c.space.Semaphores() + prefix, Within: c.space.SemaphoreRanges(prefix)}
 	for found, err := range r.Keys(ctx, c.get) {
 		if err != nil {
 			return nil, fmt.Errorf("list semaphores: %w", err)
 		}
 		switch name, isLimit, ok := c.space.SemaphoreOf(string(found.Key)); {
-		case !ok, !strings.HasPrefix(name, prefix):
+		case !ok:
 		case isLimit:
 			limits[name], _ = keys.ParseLimit(found.Value)
 		default:

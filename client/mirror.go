@@ -13,21 +13,33 @@ import (
 
 	"github.com/fencelock/fencelock/client/queue"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv/outcome"
 )
 
 // mirror follows all queues under a prefix and reports their changes.
 //
 // The goroutine that calls follow does all the work, and may be held up by whoever takes
-// the events. A second one only moves etcd's events into a bounded backlog.
+// the events. One more for each watch only moves etcd's events into a bounded backlog.
+//
+// One watch covers the whole prefix, so that events come in the order of their revisions. But
+// the user of the prefix "a/" may not read the keys of the lock "a", which are in the middle of
+// it. For such a user there is a watch for each part, with a revision of its own. A queue is
+// always within one part.
 type mirror struct {
-	client   *Client
-	prefix   string
-	revision int64 // up to which the queues are known
+	client *Client
+	prefix string
+	parts  []watchedRange
 
 	mu      sync.Mutex // for writes to queues, and for reads by other goroutines
 	queues  queue.Table
 	changed chan struct{} // receives a value after changes; buffered; nil if nothing reads it
+}
+
+// watchedRange is the range of one watch.
+type watchedRange struct {
+	keys.Range
+	revision int64 // up to which its queues are known
 }
 
 // errLeft means that the caller has left the loop over the events.
@@ -36,6 +48,7 @@ var errLeft = errors.New("left")
 // follow follows the queues until ctx ends, the cluster refuses, or yield returns false or
 // falls behind. yield may be nil.
 func (m *mirror) follow(ctx context.Context, yield func(Event) bool) error {
+	m.parts = []watchedRange{{Range: keys.PrefixRange(m.client.space.Locks(m.prefix))}}
 	if err := m.read(ctx, nil); err != nil {
 		return err
 	}
@@ -59,33 +72,53 @@ func (m *mirror) follow(ctx context.Context, yield func(Event) bool) error {
 	}
 }
 
-// watchOnce follows the queues until the watch ends.
+// splitIfDenied splits the watch if the user may not read the whole prefix. It asks first,
+// because a watch that is refused ends others on its stream.
+func (m *mirror) splitIfDenied(ctx context.Context) error {
+	ranges := m.client.space.LockRanges(m.prefix)
+	if len(m.parts) > 1 || len(ranges) < 2 {
+		return nil
+	}
+	whole := m.parts[0]
+	if err := m.client.checkRead(ctx, whole.Range); !errors.Is(err, rpctypes.ErrPermissionDenied) {
+		return err
+	}
+	m.parts = nil
+	for _, r := range ranges {
+		m.parts = append(m.parts, watchedRange{r, whole.revision})
+	}
+	return nil
+}
+
+// watchOnce follows the queues until a watch ends.
 func (m *mirror) watchOnce(ctx context.Context, yield func(Event) bool) error {
+	if err := m.splitIfDenied(ctx); err != nil {
+		return err
+	}
 	c := m.client
 	watching, stop := context.WithCancel(ctx)
 	var filling sync.WaitGroup
 	defer filling.Wait()
 	defer stop()
 	generation := c.members.Generation()
-	watch := c.etcd.Watch(c.members.Stream(watching), c.space.Locks(m.prefix), clientv3.WithPrefix(), clientv3.WithRev(m.revision+1))
 	pending := newBacklog()
-	filling.Go(func() {
-		switch err := pending.fill(watch); {
-		case errors.Is(err, ErrFellBehind):
-			stop()
-		case !errors.Is(err, outcome.ErrWatchClosed):
-			c.members.Failover(generation)
-		}
-	})
+	for _, part := range m.parts {
+		watch := c.etcd.Watch(c.members.Stream(watching), part.From, clientv3.WithRange(part.To), clientv3.WithRev(part.revision+1))
+		filling.Go(func() {
+			switch err := pending.fill(watch); {
+			case errors.Is(err, ErrFellBehind):
+				stop()
+			case !errors.Is(err, outcome.ErrWatchClosed):
+				c.members.Failover(generation)
+			}
+		})
+	}
 	for {
 		changes, err := pending.take()
 		if err != nil {
 			return err
 		}
 		events := m.apply(changes)
-		// Do not use the revision of a response: a watch that catches up sends its events
-		// in parts, each with the revision of the whole.
-		m.revision = changes[len(changes)-1].Kv.ModRevision
 		if yield == nil {
 			continue
 		}
@@ -102,6 +135,10 @@ func (m *mirror) apply(changes []*clientv3.Event) (events []Event) {
 	defer m.mu.Unlock()
 	for _, e := range changes {
 		key := string(e.Kv.Key)
+		// Do not use the revision of a response: a watch that catches up sends its events
+		// in several, each with the revision of the whole.
+		part := slices.IndexFunc(m.parts, func(p watchedRange) bool { return key < p.To })
+		m.parts[part].revision = e.Kv.ModRevision
 		lock, ok := m.client.space.LockOf(key)
 		switch {
 		case !ok, !strings.HasPrefix(lock, m.prefix): // the claims of lock "a" begin with "a/", too
@@ -126,8 +163,10 @@ func (m *mirror) read(ctx context.Context, yield func(Event) bool) error {
 	if err != nil {
 		return err
 	}
-	m.revision = revision
-	events := m.replace(now, yield != nil)
+	for i := range m.parts {
+		m.parts[i].revision = revision
+	}
+	events := m.replace(now, revision, yield != nil)
 	if yield == nil {
 		return nil
 	}
@@ -137,7 +176,7 @@ func (m *mirror) read(ctx context.Context, yield func(Event) bool) error {
 
 // replace replaces all queues. If differences is set, it returns them, in the order of the
 // locks' names.
-func (m *mirror) replace(now map[string][]Claim, differences bool) (events []Event) {
+func (m *mirror) replace(now map[string][]Claim, revision int64, differences bool) (events []Event) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for lock := range m.queues.Locks() {
@@ -156,7 +195,7 @@ func (m *mirror) replace(now map[string][]Claim, differences bool) (events []Eve
 				gone = append(gone, c.Key)
 			}
 		}
-		events = m.update(events, lock, gone, now[lock], m.revision)
+		events = m.update(events, lock, gone, now[lock], revision)
 		if !differences {
 			events = events[:0]
 		}

@@ -66,10 +66,17 @@ func (c *Client) CheckRead(ctx context.Context, prefix string) error {
 	if err := keys.CheckPrefix(prefix); err != nil {
 		return err
 	}
+	return c.checkRead(ctx, c.space.LockRanges(prefix)...)
+}
+
+func (c *Client) checkRead(ctx context.Context, ranges ...keys.Range) error {
 	// etcd checks the rights for both branches, and carries out only the empty one.
-	read := clientv3.OpGet(c.space.Locks(prefix), clientv3.WithPrefix(), clientv3.WithCountOnly(), clientv3.WithSerializable())
+	var reads []clientv3.Op
+	for _, r := range ranges {
+		reads = append(reads, clientv3.OpGet(r.From, clientv3.WithRange(r.To), clientv3.WithCountOnly(), clientv3.WithSerializable()))
+	}
 	_, err := ask(ctx, c, "read claims", func(ctx context.Context) (*clientv3.TxnResponse, error) {
-		return c.etcd.Txn(ctx).Else(read).Commit()
+		return c.etcd.Txn(ctx).Else(reads...).Commit()
 	})
 	return err
 }

@@ -167,7 +167,7 @@ func (f *feed) run(ctx context.Context) error {
 func (f *feed) readable(ctx context.Context) (prefixes []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTime)
 	defer cancel()
-	etcd, all := f.client.Etcd(), f.space.Locks("")
+	etcd := f.client.Etcd()
 	err = f.client.CheckRead(ctx, "")
 	if f.user == "" || !errors.Is(err, rpctypes.ErrPermissionDenied) {
 		return []string{""}, err
@@ -179,8 +179,8 @@ func (f *feed) readable(ctx context.Context) (prefixes []string, err error) {
 			break
 		}
 		for _, right := range role.Perm {
-			prefix, ok := strings.CutPrefix(string(right.Key), all)
-			if ok && right.PermType != clientv3.PermWrite && string(right.RangeEnd) == clientv3.GetPrefixRangeEnd(string(right.Key)) {
+			prefix, ok := f.space.PrefixOf(keys.Range{From: string(right.Key), To: string(right.RangeEnd)})
+			if ok && right.PermType != clientv3.PermWrite {
 				prefixes, err = append(prefixes, prefix), nil
 			}
 		}

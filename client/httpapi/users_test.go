@@ -11,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/test/require"
 )
 
@@ -22,9 +23,9 @@ func enableUsers(t *testing.T, cluster *clustertest.Cluster) {
 	var errs []error
 	do := func(_ any, err error) { errs = append(errs, err) }
 	do(etcd.RoleAdd(ctx, "ann"))
-	for _, kind := range []string{"lock/", "fence/", "kv/"} {
-		from := "fencelock/" + kind + "ann/"
-		do(etcd.RoleGrantPermission(ctx, "ann", from, clientv3.GetPrefixRangeEnd(from), clientv3.PermissionType(clientv3.PermReadWrite)))
+	space, _ := keys.NewSpace("")
+	for _, r := range space.Ranges("ann/") {
+		do(etcd.RoleGrantPermission(ctx, "ann", r.From, r.To, clientv3.PermissionType(clientv3.PermReadWrite)))
 	}
 	for _, user := range []string{"root", "ann"} {
 		do(etcd.UserAdd(ctx, user, "secret"))
@@ -59,7 +60,9 @@ func TestCallersActAsThemselves(t *testing.T) {
 	ann.want(403, "POST /v1/locks/bob/a", "")
 	ann.want(403, "POST /v1/locks/ann", "") // its claims begin with ann/, too
 	ann.want(403, "GET /v1/locks/bob/a", "")
+	ann.want(403, "GET /v1/locks/ann", "")
 	ann.want(403, "GET /v1/locks", "")
+	ann.want(200, "GET /v1/locks?prefix=ann/", "")
 	nobody.want(401, "GET /v1/kv/ann/a?key=k", "", held)
 	nobody.want(401, "DELETE /v1/locks/ann/a", "", held)
 	ann.want(200, "PUT /v1/locks/ann/a?ttl=120", "", held)

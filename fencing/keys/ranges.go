@@ -51,6 +51,16 @@ func (s Space) Ranges(prefix string) []Range {
 	return slices.Concat(records, fences, s.LockRanges(prefix), s.SemaphoreRanges(prefix))
 }
 
+// PrefixOf returns the prefix of names for which r is the first of [Space.LockRanges], or
+// contains them all. It tells from a user's permissions which locks the user may list.
+func (s Space) PrefixOf(r Range) (prefix string, ok bool) {
+	prefix, ok = strings.CutPrefix(r.From, s.Locks(""))
+	if !ok || CheckPrefix(prefix) != nil {
+		return "", false
+	}
+	return prefix, r == PrefixRange(r.From) || slices.Index(s.LockRanges(prefix), r) == 0
+}
+
 // rangesOf returns the range of dir+prefix without the keys of the prefix's parent, the name
 // before its last slash. keysOf returns these.
 func rangesOf(dir, prefix string, keysOf func(parent string) []Range) []Range {

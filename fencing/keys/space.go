@@ -152,12 +152,12 @@ func (s Space) LockOf(key string) (name string, ok bool) {
 	return k.Name, true
 }
 
-// Rights returns the prefixes of all keys that a client reads and writes for locks whose
-// names begin with prefix. A user of these locks needs permissions for them.
-func (s Space) Rights(prefix string) []string {
+// Prefixes returns the prefixes of all keys of the locks and semaphores whose names begin with
+// prefix. Those of "a/" also cover keys of the lock "a": for permissions, use [Space.Ranges].
+func (s Space) Prefixes(prefix string) []string {
 	var list []string
-	for _, kind := range []string{"lock/", "fence/", "kv/", "semaphore/"} {
-		list = append(list, s.prefix+kind+prefix)
+	for _, dir := range []string{"lock/", "fence/", "kv/", "semaphore/"} {
+		list = append(list, s.prefix+dir+prefix)
 	}
 	return list
 }

@@ -146,8 +146,8 @@ func TestLogin(t *testing.T) {
 	require.NoError(t, second(s.etcd.UserAdd(ctx, "mara", "word")))
 	require.NoError(t, second(s.etcd.RoleAdd(ctx, "orders")))
 	require.NoError(t, second(s.etcd.UserGrantRole(ctx, "mara", "orders")))
-	for _, prefix := range s.space.Rights("orders/") {
-		require.NoError(t, second(s.etcd.RoleGrantPermission(ctx, "orders", prefix, clientv3.GetPrefixRangeEnd(prefix), clientv3.PermissionType(clientv3.PermReadWrite))))
+	for _, r := range s.space.Ranges("orders/") {
+		require.NoError(t, second(s.etcd.RoleGrantPermission(ctx, "orders", r.From, r.To, clientv3.PermissionType(clientv3.PermReadWrite))))
 	}
 	s.claim(s.space.Queue("orders/eu/1"), "payments:1", 0, nil, "")
 	s.claim(s.space.Queue("orders/eu/1"), "payments:2", 0, nil, "")

@@ -18,6 +18,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/test/require"
 )
 
@@ -35,8 +36,11 @@ func withUsers(t *testing.T, s server) *clientv3.Client {
 		must(t, "add user", second(etcd.UserAdd(ctx, user, user)))
 		must(t, "grant role", second(etcd.UserGrantRole(ctx, user, user)))
 	}
-	for _, prefix := range []string{"fencelock/lock/orders/", "fencelock/fence/orders/", "fencelock/kv/orders/"} {
-		must(t, "grant rights", second(etcd.RoleGrantPermission(ctx, clerk, prefix, clientv3.GetPrefixRangeEnd(prefix), clientv3.PermissionType(clientv3.PermReadWrite))))
+	space, _ := keys.NewSpace("")
+	for _, r := range space.Ranges("orders/") {
+		if !strings.HasPrefix(r.From, space.Semaphores()) {
+			must(t, "grant rights", second(etcd.RoleGrantPermission(ctx, clerk, r.From, r.To, clientv3.PermissionType(clientv3.PermReadWrite))))
+		}
 	}
 	must(t, "turn authentication on", second(etcd.AuthEnable(ctx)))
 	return s.etcd(t, admin)
@@ -84,11 +88,9 @@ func mustEndWithTheLocks(t *testing.T, s server, etcd *clientv3.Client) {
 			"Check":         c.Check(soon(t), store.Sequencer()),
 			"Get":           second(store.Get(soon(t), "k")),
 			"Put":           second(store.Put(soon(t), "k", nil)),
-		}
-		if name != "orders" { // whose queue is stored below the clerk's prefix
-			attempts["Inspect"] = second(c.Inspect(soon(t), name))
-			attempts["Leader"] = second(c.Leader(soon(t), name))
-			attempts["Observe"] = firstError(c.Observe(soon(t), name))
+			"Inspect":       second(c.Inspect(soon(t), name)),
+			"Leader":        second(c.Leader(soon(t), name)),
+			"Observe":       firstError(c.Observe(soon(t), name)),
 		}
 		for what, err := range attempts {
 			mustBeDenied(t, what+" of "+name, err, name)

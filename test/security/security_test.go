@@ -101,8 +101,8 @@ func enableAuth(t *testing.T, admin *clientv3.Client, user string, password bool
 	}
 	space, err := keys.NewSpace("")
 	must(t, "namespace", err)
-	for _, prefix := range space.Rights("orders/") {
-		must(t, "grant rights", second(admin.RoleGrantPermission(ctx, user, prefix, clientv3.GetPrefixRangeEnd(prefix), clientv3.PermissionType(clientv3.PermReadWrite))))
+	for _, r := range space.Ranges("orders/") {
+		must(t, "grant rights", second(admin.RoleGrantPermission(ctx, user, r.From, r.To, clientv3.PermissionType(clientv3.PermReadWrite))))
 	}
 	must(t, "turn authentication on", second(admin.AuthEnable(ctx)))
 }

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -158,7 +159,7 @@ func newAuthRoleCommand(a *app) *cobra.Command {
 	return cmd
 }
 
-func newRoleRightsCommand(a *app, use, short string, run func(admin, context.Context, string, []string) error) *cobra.Command {
+func newRoleRightsCommand(a *app, use, short string, run func(admin, context.Context, string, prefixRights) error) *cobra.Command {
 	var prefix string
 	cmd := &cobra.Command{
 		Use:   use,
@@ -181,30 +182,62 @@ func (a admin) addRole(ctx context.Context, role string) error {
 	return a.ensure(ctx, "add role "+role, rpctypes.ErrRoleAlreadyExist, with(a.etcd.RoleAdd, role))
 }
 
-func (a admin) permit(ctx context.Context, role string, rights []string) error {
-	for _, prefix := range rights {
-		err := a.change(ctx, fmt.Sprintf("grant %s to role %s", prefix, role), func(ctx context.Context) error {
-			_, err := a.etcd.RoleGrantPermission(ctx, role, prefix, clientv3.GetPrefixRangeEnd(prefix), clientv3.PermissionType(clientv3.PermReadWrite))
-			return err
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+// prefixRights are the permissions for the locks under a prefix.
+type prefixRights struct {
+	ranges []keys.Range
+
+	// wide are the permissions that release 0.1 granted instead. Those for "a/" also cover
+	// the keys of the lock "a".
+	wide []keys.Range
 }
 
-func (a admin) forbid(ctx context.Context, role string, rights []string) error {
-	for _, prefix := range rights {
-		err := a.change(ctx, fmt.Sprintf("take %s from role %s", prefix, role), func(ctx context.Context) error {
-			_, err := a.etcd.RoleRevokePermission(ctx, role, prefix, clientv3.GetPrefixRangeEnd(prefix))
+// permit gives a role the rights for a prefix. It takes wide ones away only afterwards, so
+// that running clients are never without rights.
+func (a admin) permit(ctx context.Context, role string, rights prefixRights) error {
+	for _, r := range rights.ranges {
+		err := a.change(ctx, fmt.Sprintf("grant keys from %s to role %s", r.From, role), func(ctx context.Context) error {
+			_, err := a.etcd.RoleGrantPermission(ctx, role, r.From, r.To, clientv3.PermissionType(clientv3.PermReadWrite))
 			return err
 		})
 		if err != nil {
 			return err
 		}
 	}
-	return nil
+	_, err := a.revoke(ctx, role, rights.wide)
+	return err
+}
+
+func (a admin) forbid(ctx context.Context, role string, rights prefixRights) error {
+	n, err := a.revoke(ctx, role, slices.Concat(rights.ranges, rights.wide))
+	if err == nil && n == 0 {
+		return fmt.Errorf("%w: role %s has no rights for this prefix", errNotFound, role)
+	}
+	return err
+}
+
+// revoke takes those of the ranges from a role that it has, and returns their number.
+func (a admin) revoke(ctx context.Context, role string, ranges []keys.Range) (n int, err error) {
+	var found *clientv3.AuthRoleGetResponse
+	err = a.look(ctx, "read role "+role, func(ctx context.Context) (err error) {
+		found, err = a.etcd.RoleGet(ctx, role)
+		return err
+	})
+	if err != nil {
+		return 0, err
+	}
+	for _, right := range rightsOf(found) {
+		if slices.Contains(ranges, right.keyRange()) {
+			err := a.change(ctx, fmt.Sprintf("take %s from role %s", right.keys(), role), func(ctx context.Context) error {
+				_, err := a.etcd.RoleRevokePermission(ctx, role, right.Key, right.RangeEnd)
+				return err
+			})
+			if err != nil && !errors.Is(err, rpctypes.ErrPermissionNotGranted) { // etcd may list a right twice
+				return n, err
+			}
+			n++
+		}
+	}
+	return n, nil
 }
 
 // authRight is one right of a role.
@@ -218,13 +251,19 @@ type authRight struct {
 type authRole struct {
 	Name   string      `json:"name"`
 	Rights []authRight `json:"rights"`
+
+	space keys.Space // for the table
 }
 
 type authRoles []authRole
 
 func (a admin) roles(ctx context.Context) (authRoles, error) {
+	space, err := keys.NewSpace(a.config.Client.Namespace)
+	if err != nil {
+		return nil, err
+	}
 	list := authRoles{}
-	err := a.look(ctx, "list roles", func(ctx context.Context) error {
+	err = a.look(ctx, "list roles", func(ctx context.Context) error {
 		names, err := a.etcd.RoleList(ctx)
 		if err != nil {
 			return err
@@ -237,7 +276,7 @@ func (a admin) roles(ctx context.Context) (authRoles, error) {
 			if err != nil {
 				return err
 			}
-			list = append(list, authRole{name, rightsOf(role)})
+			list = append(list, authRole{name, rightsOf(role), space})
 		}
 		return nil
 	})
@@ -260,7 +299,11 @@ func (list authRoles) table(w io.Writer) {
 			row(w, rootName, "everything", "all")
 			continue
 		}
-		for _, right := range r.Rights {
+		prefixes, others := r.prefixes()
+		for _, prefix := range prefixes {
+			row(w, visible(r.Name), "readwrite", "locks under "+visible(prefix))
+		}
+		for _, right := range others {
 			row(w, visible(r.Name), right.Type, right.keys())
 		}
 		if len(r.Rights) == 0 {
@@ -268,6 +311,32 @@ func (list authRoles) table(w io.Writer) {
 		}
 	}
 }
+
+// prefixes returns the prefixes for which the role has what "auth grant" gives, and its other rights.
+func (r authRole) prefixes() (prefixes []string, others []authRight) {
+	writable, covered := map[keys.Range]bool{}, map[keys.Range]bool{}
+	for _, right := range r.Rights {
+		if right.Type == "readwrite" {
+			writable[right.keyRange()] = true
+		}
+	}
+	for _, right := range r.Rights {
+		prefix, ok := r.space.PrefixOf(right.keyRange())
+		if !ok || !strings.HasSuffix(prefix, "/") || covered[right.keyRange()] {
+			continue
+		}
+		ranges := r.space.Ranges(prefix)
+		if !slices.ContainsFunc(ranges, func(part keys.Range) bool { return !writable[part] }) {
+			prefixes = append(prefixes, prefix)
+			for _, part := range ranges {
+				covered[part] = true
+			}
+		}
+	}
+	return prefixes, slices.DeleteFunc(slices.Clone(r.Rights), func(right authRight) bool { return covered[right.keyRange()] })
+}
+
+func (r authRight) keyRange() keys.Range { return keys.Range{From: r.Key, To: r.RangeEnd} }
 
 func (r authRight) keys() string {
 	switch {
@@ -287,7 +356,8 @@ func newAuthGrantCommand(a *app) *cobra.Command {
 		Short: "Let a user work with the locks under a prefix",
 		Long: `Let a user work with the locks under a prefix: read and write their queues, fences,
 records and semaphores in the namespace, and nothing else. The user is created if it
-does not exist, and so is its role, USER.locks.
+does not exist, and so is its role, USER.locks. The prefix orders/ does not include the
+lock orders.
 
 ` + passwordHelp,
 		Example: `  fencelock auth grant billing --prefix orders/ --user root
@@ -332,22 +402,27 @@ func (a admin) grant(ctx context.Context, user, prefix string, secret password) 
 	if err := a.giveRole(ctx, user, role); err != nil {
 		return err
 	}
-	return a.say("user %s, through its role %s, may read and write:\n  %s\n", user, role, strings.Join(rights, "\n  "))
+	return a.say("user %s, through its role %s, may use the locks, records and semaphores under %s\n", user, role, prefix)
 }
 
-// rights returns the prefixes of all keys that belong to locks under prefix.
-func (a admin) rights(prefix string) ([]string, error) {
+// rights returns the permissions for the locks under prefix.
+func (a admin) rights(prefix string) (prefixRights, error) {
 	space, err := keys.NewSpace(a.config.Client.Namespace)
 	if err != nil {
-		return nil, err
+		return prefixRights{}, err
 	}
 	if err := keys.CheckPrefix(prefix); err != nil {
-		return nil, err
+		return prefixRights{}, err
 	}
 	if !strings.HasSuffix(prefix, "/") {
-		return nil, &usageError{err: fmt.Errorf("prefix %q: want one that ends with a slash, such as orders/; without one, orders2 would match as well", prefix)}
+		err := fmt.Errorf("prefix %q: want one that ends with a slash, such as orders/; without one, orders2 would match as well", prefix)
+		return prefixRights{}, &usageError{err: err}
 	}
-	return space.Rights(prefix), nil
+	rights := prefixRights{ranges: space.Ranges(prefix)}
+	for _, all := range space.Prefixes(prefix) {
+		rights.wide = append(rights.wide, keys.PrefixRange(all))
+	}
+	return rights, nil
 }
 
 // ensureUser creates a user unless it exists. Only then does it need a password.

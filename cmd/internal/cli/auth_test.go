@@ -3,15 +3,19 @@ package cli
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // secured returns a caller with the rights of root on a cluster with authentication,
@@ -41,7 +45,7 @@ func TestAuthGrant(t *testing.T) {
 	useLocks(t, cluster.Endpoints(), "clerk", "orders/")
 	clerk.run("locks", "orders/").want(t, codeOK)
 	clerk.run("status").want(t, codeOK)
-	for _, name := range []string{"orders2/1", "order", "bills/7"} {
+	for _, name := range []string{"orders2/1", "order", "orders", "bills/7"} {
 		clerk.run("locks", name).want(t, codeFailure, "permission denied", name, "fencelock auth grant USER --prefix")
 		mustBeDenied(t, cluster.Endpoints(), "clerk", name)
 		clerk.run("kv", "get", name, "k", "--peek").want(t, codeFailure, "permission denied", name)
@@ -65,6 +69,76 @@ func TestAuthEnableWarnsOfPlainPeers(t *testing.T) {
 	}
 }
 
+// The keys of the lock "orders" begin with "orders/", but are not for the user of that prefix.
+// Granting again narrows a role that has the whole prefix.
+func TestAuthGrantLeavesOutTheParentLock(t *testing.T) {
+	cluster, root := secured(t)
+	ctx := testContext(t)
+	owner, err := client.New(client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "secret"})
+	require.NoError(t, err)
+	defer owner.Close()
+	space, _ := keys.NewSpace("")
+	root.run("auth", "role", "add", "clerk.locks").want(t, codeOK)
+	for _, prefix := range space.Prefixes("orders/") {
+		r := keys.PrefixRange(prefix)
+		_, err := owner.Etcd().RoleGrantPermission(ctx, "clerk.locks", r.From, r.To, clientv3.PermissionType(clientv3.PermReadWrite))
+		require.NoError(t, err)
+	}
+	root.with("FENCELOCK_NEW_PASSWORD=clerk").run("auth", "grant", "clerk", "--prefix", "orders/").want(t, codeOK)
+
+	clerk := loggedIn(t, cluster.Endpoints(), "clerk")
+	for _, key := range []string{
+		space.Claim("orders", 1, 0), space.Seal(keys.SealAt("orders", false), 1), space.Record("orders", "k"),
+		space.Fence("orders"), space.Writer("orders"), space.Refused("orders"), space.Turn("orders"),
+		space.Permits("orders") + "1-0", space.Seal(keys.SealAt("orders", true), 1),
+		space.Limit("orders"), space.LimitSet("orders"), space.LimitAuto("orders"),
+	} {
+		_, read := clerk.Etcd().Get(ctx, key)
+		_, write := clerk.Etcd().Put(ctx, key, "")
+		if !errors.Is(read, rpctypes.ErrPermissionDenied) || !errors.Is(write, rpctypes.ErrPermissionDenied) {
+			t.Errorf("%s: got %v for a read and %v for a write, want both denied", key, read, write)
+		}
+	}
+
+	// Names on all sides of the gaps can be used, listed and watched.
+	names := []string{"orders/1", "orders/@a", "orders/@x", "orders/limit", "orders/z"}
+	mustLock(t, owner, "orders")
+	view := clerk.View("orders/")
+	following, stop := context.WithCancel(ctx)
+	done := make(chan error)
+	go func() { done <- view.Follow(following) }()
+	defer func() { stop(); <-done }()
+	select {
+	case <-view.Changed():
+	case <-ctx.Done():
+		t.Fatal("the view is never complete")
+	}
+	for _, name := range names {
+		require.NoError(t, putRecord(t, clerk, name, 1))
+		mustLock(t, clerk, name)
+		_, err := clerk.Semaphore(name, 1).Acquire(ctx)
+		require.NoError(t, err)
+	}
+	await(t, "the view shows all locks", func() bool { return len(view.Locks()) == len(names) })
+	for i, after := range names {
+		var listed []string
+		for info, err := range clerk.LocksAfter(ctx, "orders/", after) {
+			require.NoError(t, err)
+			listed = append(listed, info.Name)
+		}
+		if want := names[i+1:]; !slices.Equal(listed, want) {
+			t.Errorf("locks after %s: got %q, want %q", after, listed, want)
+		}
+	}
+	if semaphores, err := clerk.Semaphores(ctx, "orders/"); err != nil || len(semaphores) != len(names) {
+		t.Errorf("got %d semaphores, %v, want %d", len(semaphores), err, len(names))
+	}
+	root.as("clerk").run("store", "usage", "orders/").want(t, codeOK)
+	root.as("clerk").run("store", "purge", "--prefix", "orders/", "--force", "-y").want(t, codeOK)
+	root.as("clerk").run("store", "purge", "orders", "--force", "-y").want(t, codeFailure, "permission denied")
+	await(t, "the view shows no locks", func() bool { return len(view.Locks()) == 0 })
+}
+
 func TestAuthUsersAndRoles(t *testing.T) {
 	_, root := secured(t)
 	root.stdin = "first\r\n"
@@ -75,7 +149,7 @@ func TestAuthUsersAndRoles(t *testing.T) {
 	root.run("auth", "user", "grant", "u", "r").want(t, codeOK)
 	root.run("auth", "user", "list", "-o", "json").want(t, codeOK).prints(t,
 		"[\n  {\n    \"name\": \"root\",\n    \"roles\": [\n      \"root\"\n    ]\n  },\n  {\n    \"name\": \"u\",\n    \"roles\": [\n      \"r\"\n    ]\n  }\n]\n")
-	if got := root.run("auth", "role", "list").want(t, codeOK).stdout; !strings.Contains(got, "fencelock/semaphore/a/b/*") {
+	if got := root.run("auth", "role", "list").want(t, codeOK).stdout; !strings.Contains(got, "locks under a/b/") || strings.Contains(got, "fencelock/") {
 		t.Errorf("roles: %s", got)
 	}
 	u := root.with("FENCELOCK_CLIENT_USER=u", "FENCELOCK_CLIENT_PASSWORD=first")

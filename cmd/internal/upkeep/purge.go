@@ -96,7 +96,7 @@ func (r *purgeRun) all(ctx context.Context) error {
 		return r.commit(ctx)
 	}
 	for _, keyRange := range r.Space.Ranges(r.Name) {
-		err := scan(ctx, r.etcd, keyRange, func(kv *mvccpb.KeyValue) error { return r.add(ctx, string(kv.Key)) }, clientv3.WithKeysOnly())
+		err := eachKey(ctx, r.etcd, keyRange, true, func(kv *mvccpb.KeyValue) error { return r.add(ctx, string(kv.Key)) })
 		if err != nil {
 			return err
 		}

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv/outcome"
+	"github.com/fencelock/fencelock/fencing/kv/scan"
 )
 
 // Usage is what a group of keys takes in the store, without history.
@@ -34,11 +34,11 @@ type Usage struct {
 func Measure(ctx context.Context, etcd *clientv3.Client, space keys.Space, prefix string) ([]Usage, error) {
 	ranges := space.Ranges(prefix)
 	if prefix == "" {
-		ranges = []keys.Range{{From: "\x00", To: "\x00"}} // etcd's notation for all keys
+		ranges = []keys.Range{{From: "\x00", To: "\xff"}} // no text begins with the byte 0xff
 	}
 	groups := map[Usage]Usage{} // by Name and Outside
 	for _, r := range ranges {
-		err := scan(ctx, etcd, r, func(kv *mvccpb.KeyValue) error {
+		err := eachKey(ctx, etcd, r, false, func(kv *mvccpb.KeyValue) error {
 			parsed := space.Parse(string(kv.Key))
 			id := groupOf(parsed, string(kv.Key), prefix)
 			group := cmp.Or(groups[id], id)
@@ -80,53 +80,34 @@ func upToSlash(s string, from int) string {
 	return s
 }
 
-// scan calls f for the keys in r, in order. It uses etcd's RangeStream, which sizes its pages
-// by bytes; Range would count the rest of r for each page, in quadratic time. If a compaction
-// ends the stream, scan goes on at the current revision.
-func scan(ctx context.Context, etcd *clientv3.Client, r keys.Range, f func(*mvccpb.KeyValue) error, opts ...clientv3.OpOption) error {
-	for {
-		err := stream(ctx, etcd, r, opts, func(kv *mvccpb.KeyValue) error {
-			r.From = string(kv.Key) + "\x00"
-			return f(kv)
-		})
-		if !errors.Is(err, rpctypes.ErrCompacted) {
-			return err
+// eachKey calls f for the keys in r, in order. If a compaction interrupts it, it goes on at the
+// current revision.
+func eachKey(ctx context.Context, etcd *clientv3.Client, r keys.Range, keysOnly bool, f func(*mvccpb.KeyValue) error) error {
+	get := func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
+		ctx, cancel := context.WithTimeout(ctx, askWait)
+		defer cancel()
+		resp, err := etcd.Do(ctx, page)
+		if err != nil {
+			return nil, outcome.ReadError(ctx, "read keys", err, etcd.Endpoints())
 		}
+		return resp.Get(), nil
 	}
-}
-
-// stream reads one RangeStream. It waits at most askWait for each page.
-func stream(caller context.Context, etcd *clientv3.Client, r keys.Range, opts []clientv3.OpOption, f func(*mvccpb.KeyValue) error) error {
-	ctx, cancel := context.WithCancel(caller)
-	defer cancel()
-	silence := time.AfterFunc(askWait, cancel)
-	defer silence.Stop()
-	failed := func(err error) error {
-		if ctx.Err() != nil {
-			err = context.DeadlineExceeded // unless the caller's context has ended, which ReadError looks at first
-		}
-		return outcome.ReadError(caller, "read keys", err, etcd.Endpoints())
-	}
-	pages, err := etcd.GetStream(ctx, r.From, append(opts, clientv3.WithRange(r.To))...)
-	if err != nil {
-		return failed(err)
-	}
-	defer func() {
-		cancel()
-		for range pages { // the goroutine of etcd's client ends only after its last send
-		}
-	}()
-	for page := range pages {
-		silence.Stop()
-		if err := page.Err(); err != nil {
-			return failed(err)
-		}
-		for _, kv := range page.Kvs {
+	rest := scan.Range{Within: []keys.Range{r}, KeysOnly: keysOnly}
+	for again := true; again; {
+		again, rest.Revision = false, 0
+		for kv, err := range rest.Keys(ctx, get) {
+			if errors.Is(err, rpctypes.ErrCompacted) {
+				again = true
+				break
+			}
+			if err != nil {
+				return err
+			}
 			if err := f(kv); err != nil {
 				return err
 			}
+			rest.From = string(kv.Key) + "\x00"
 		}
-		silence.Reset(askWait)
 	}
 	return nil
 }

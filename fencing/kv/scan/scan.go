@@ -22,6 +22,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing/keys"
 )
 
 const (
@@ -40,10 +42,14 @@ type Getter func(context.Context, clientv3.Op) (*clientv3.GetResponse, error)
 
 // Range describes the keys to read.
 type Range struct {
-	Prefix   string // must not be empty
+	Prefix   string // must not be empty, unless Within is set
 	From     string // the lowest key to read, which must begin with Prefix; empty: all
 	Revision int64  // 0: the current one, which Keys stores here before it yields a key
 	KeysOnly bool   // leave out values and leases
+
+	// Within, if not nil, are the only parts of the prefix to read, in order. etcd refuses a
+	// request unless the user may read all of its range.
+	Within []keys.Range
 }
 
 // Keys yields the keys of r in order. If a request fails, it yields the error and stops.
@@ -53,9 +59,21 @@ func (r *Range) Keys(ctx context.Context, get Getter) iter.Seq2[*mvccpb.KeyValue
 		if r.From != "" && strings.HasPrefix(r.From, r.Prefix) {
 			from, window = r.From, r.From[:min(len(r.From), max(maxWindow, len(r.Prefix)))]
 		}
+		parts := r.Within
+		if parts == nil {
+			parts = []keys.Range{{From: r.Prefix, To: clientv3.GetPrefixRangeEnd(r.Prefix)}}
+		}
 		limit := firstPage
-		for len(window) >= len(r.Prefix) {
-			end := clientv3.GetPrefixRangeEnd(window)
+		for len(parts) > 0 && len(window) >= len(r.Prefix) {
+			from = max(from, parts[0].From)
+			end := parts[0].To
+			if from >= end {
+				parts = parts[1:]
+				continue
+			}
+			if window != "" {
+				end = min(end, clientv3.GetPrefixRangeEnd(window))
+			}
 			if from >= end {
 				window = window[:len(window)-1]
 				continue
