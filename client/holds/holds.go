@@ -35,6 +35,7 @@ import (
 	"errors"
 	"fmt"
 	mathrand "math/rand/v2"
+	"strconv"
 	"sync"
 	"time"
 
@@ -204,11 +205,13 @@ func (h *Holds) enqueue(ctx context.Context, q claims.Queue, r Request, remember
 		}
 		seal := h.sealKey(q, granted.ID)
 		put := clientv3.OpPut(key, value.Encode(), clientv3.WithLease(granted.ID))
+		if q.Kind == claims.Permit { // the members remove the limit of a semaphore without claims
+			put = onlyIf(clientv3.Compare(clientv3.Value(h.space.Limit(r.Lock)), "=", strconv.Itoa(q.Limit)), put)
+		}
 		done, err := h.txn(ctx,
 			onlyIf(absent(seal), putSeal(seal, granted.ID), onlyIf(absent(key), put)),
 			clientv3.OpGet(key),
-			clientv3.OpGet(q.Prefix, clientv3.WithPrefix(), clientv3.WithCountOnly()), // reading a long queue would be slow
-			clientv3.OpGet(h.space.Fence(r.Lock)))                                     // a user with rights only on "a/" must not claim "a"
+			clientv3.OpGet(q.Prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())) // reading a long queue would be slow
 		if errors.Is(err, rpctypes.ErrLeaseNotFound) {
 			continue
 		}
@@ -219,8 +222,11 @@ func (h *Holds) enqueue(ctx context.Context, q claims.Queue, r Request, remember
 			return held, c, err
 		}
 		now := done.Responses[1].GetResponseRange().Kvs
-		if len(now) == 0 || now[0].Lease != int64(granted.ID) { // another request with this ID came first
+		if len(now) == 0 || now[0].Lease != int64(granted.ID) { // another request with this ID came first, or the limit has changed
 			h.revoke(ctx, granted.ID)
+			if q, err = h.queueWithLimit(ctx, r.Lock, r.Kind, r.Limit); err != nil {
+				return held, c, err
+			}
 			continue
 		}
 		c = claims.Read(r.Lock, now[0])

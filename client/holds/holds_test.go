@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/claims"
 	"github.com/fencelock/fencelock/client/holds"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
@@ -169,4 +170,33 @@ func TestForgedHoldKeepsSession(t *testing.T) {
 	_, err = etcd.Put(t.Context(), space.Seal(keys.SealAt("forged", false), session.Lease()), "", clientv3.WithLease(lease))
 	require.NoError(t, err)
 	endForged("with a lock and a forged seal")
+}
+
+// The limit of an unused semaphore is removed just before a claim is put. The claim does not
+// end up in a semaphore without a limit.
+func TestLimitIsRemovedBeforeTheClaim(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	etcd := cluster.Client(t)
+	space, err := keys.NewSpace("")
+	require.NoError(t, err)
+	var once sync.Once
+	remove := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, send grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		if txn, ok := req.(*pb.TxnRequest); ok && attaches(txn) {
+			once.Do(func() {
+				if _, err := etcd.Delete(t.Context(), space.Limit("a"), clientv3.WithPrefix()); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		return send(ctx, method, req, reply, cc, opts...)
+	}
+	options := []grpc.DialOption{grpc.WithChainUnaryInterceptor(remove)}
+	late, err := clientv3.New(clientv3.Config{Endpoints: cluster.Endpoints(), Logger: zap.NewNop(), DialOptions: options})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = late.Close() })
+	_, err = newHolds(t, late).Acquire(t.Context(), holds.Request{Lock: "a", Kind: claims.Permit, Limit: 2, TTL: time.Minute})
+	require.NoError(t, err)
+	if limit, err := etcd.Get(t.Context(), space.Limit("a")); err != nil || len(limit.Kvs) != 1 {
+		t.Errorf("got %v, error %v, want the limit of the semaphore that is held", limit, err)
+	}
 }
