@@ -151,7 +151,9 @@ func TestSweepBoundsRecentGarbage(t *testing.T) {
 		}
 		putAll(t, etcd, fences)
 	}
-	require.Eventually(t, 25*time.Second, 100*time.Millisecond, "1000 fences are left", func() bool { return len(storedKeys(t, etcd)) == 1000 })
+	require.Eventually(t, 25*time.Second, 100*time.Millisecond, "1000 fences are left", func() bool {
+		return len(storedKeys(t, etcd)) == 1000
+	})
 }
 
 func TestFencesMetricCountsOnlyFences(t *testing.T) {

@@ -81,7 +81,8 @@ func problems(members []member) (list []problem) {
 		}
 	}
 	if len(full) > 0 {
-		list = append(list, problem{"The store of " + strings.Join(full, ", ") + " is nearly full", "While a store is full, no lock can be taken.",
+		list = append(list, problem{"The store of " + strings.Join(full, ", ") + " is nearly full",
+			"While a store is full, no lock can be taken.",
 			"Purge what you no longer need, then run fencelock alarm clear; or give the members a larger --quota.", "fencelock store usage"})
 	}
 	return list

@@ -180,7 +180,8 @@ func TestLimitIsRemovedBeforeTheClaim(t *testing.T) {
 	space, err := keys.NewSpace("")
 	require.NoError(t, err)
 	var once sync.Once
-	remove := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, send grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	remove := func(ctx context.Context, method string, req, reply any,
+		cc *grpc.ClientConn, send grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 		if txn, ok := req.(*pb.TxnRequest); ok && attaches(txn) {
 			once.Do(func() {
 				if _, err := etcd.Delete(t.Context(), space.Limit("a"), clientv3.WithPrefix()); err != nil {

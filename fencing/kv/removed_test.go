@@ -54,7 +54,8 @@ func TestAppliedWriteWhoseFenceIsRemoved(t *testing.T) {
 			a := s.hold()
 			c.before(s, a)
 			var once sync.Once
-			duplicate := func(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+			duplicate := func(ctx context.Context, method string, req, reply any,
+				conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 				if txn, ok := req.(*pb.TxnRequest); ok && len(txn.Compare) > 0 {
 					once.Do(func() {
 						if err := invoke(s.ctx(), method, proto.Clone(txn), &pb.TxnResponse{}, conn, opts...); err != nil {

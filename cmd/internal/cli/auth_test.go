@@ -149,7 +149,8 @@ func TestAuthUsersAndRoles(t *testing.T) {
 	root.run("auth", "user", "grant", "u", "r").want(t, codeOK)
 	root.run("auth", "user", "list", "-o", "json").want(t, codeOK).prints(t,
 		"[\n  {\n    \"name\": \"root\",\n    \"roles\": [\n      \"root\"\n    ]\n  },\n  {\n    \"name\": \"u\",\n    \"roles\": [\n      \"r\"\n    ]\n  }\n]\n")
-	if got := root.run("auth", "role", "list").want(t, codeOK).stdout; !strings.Contains(got, "locks under a/b/") || strings.Contains(got, "fencelock/") {
+	got := root.run("auth", "role", "list").want(t, codeOK).stdout
+	if !strings.Contains(got, "locks under a/b/") || strings.Contains(got, "fencelock/") {
 		t.Errorf("roles: %s", got)
 	}
 	u := root.with("FENCELOCK_CLIENT_USER=u", "FENCELOCK_CLIENT_PASSWORD=first")

@@ -46,7 +46,8 @@ func TestPurgeFullStore(t *testing.T) {
 	}
 	c.run("store", "purge", "--prefix", "logs/").want(t, codeUsage, "pass -y")
 	out := c.run("store", "purge", "--prefix", "logs/", "-y").want(t, codeFailure, "in use", "--force").stdout
-	if want := fmt.Sprintf("deleted: %d records", usage.Groups[0].Records-1); !strings.Contains(out, want) || !strings.Contains(out, "logs/held") {
+	want := fmt.Sprintf("deleted: %d records", usage.Groups[0].Records-1)
+	if !strings.Contains(out, want) || !strings.Contains(out, "logs/held") {
 		t.Errorf("got %q, want %q, and logs/held in use", out, want)
 	}
 	if record, err := held.KV().Get(testContext(t), "k"); err != nil || !record.Found {
