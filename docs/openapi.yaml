@@ -210,7 +210,7 @@ components:
         name:
           type: string
         omitted:
-          description: How many claims at the end of the queue are left out, because the others take 1 MiB.
+          description: Claims at the end of the queue that are left out, beyond 1 MiB.
           format: int64
           type: integer
         revision:
@@ -1297,12 +1297,12 @@ paths:
             maxLength: 2048
             pattern: ^([0-9a-f]{2})*$
             type: string
-        - description: "Records in a page; fewer if they take more than 4 MiB. 0: all, or 413 if they take more."
+        - description: "Records in a page of about 4 MiB at most. 0: all, or a 413."
           explode: false
           in: query
           name: limit
           schema:
-            description: "Records in a page; fewer if they take more than 4 MiB. 0: all, or 413 if they take more."
+            description: "Records in a page of about 4 MiB at most. 0: all, or a 413."
             format: int64
             maximum: 10000
             minimum: 0

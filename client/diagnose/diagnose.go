@@ -52,7 +52,8 @@ func (r *Report) lookAtClaims() {
 			r.diagnoseReservation(w)
 		}
 		if w.Lease == 0 {
-			r.find("the waiting claim %s has no lease, so it never expires; if nobody uses it, run: fencelock break %s --token %v", Visible(keys.Abridge(w.Key)), Visible(r.Name), w.Token)
+			r.find("the waiting claim %s has no lease, so it never expires; if nobody uses it, run: fencelock break %s --token %v",
+				Visible(keys.Abridge(w.Key)), Visible(r.Name), w.Token)
 		}
 	}
 	if len(r.Holders) > 0 {
@@ -79,7 +80,8 @@ func (r *Report) diagnoseHolder(h client.Claim) {
 		r.find("%s holds the lock without a process, for %d s more unless it is renewed: %s; to release it, run: fencelock release %s",
 			who(h), s.Left, Visible(h.Reason), refOf(h))
 	case s.State == None:
-		r.find("the holder's claim %s has no lease, so it never expires; if nobody uses it, run: fencelock break %s --token %v", Visible(keys.Abridge(h.Key)), Visible(r.Name), h.Token)
+		r.find("the holder's claim %s has no lease, so it never expires; if nobody uses it, run: fencelock break %s --token %v",
+			Visible(keys.Abridge(h.Key)), Visible(r.Name), h.Token)
 	case s.State == Ended:
 		r.find("the session of %s has ended; the lock will be free within about a second", who(h))
 	case s.State == Alive && s.Left < s.TTL*2/3-1:

@@ -57,7 +57,8 @@ func TestChains(t *testing.T) {
 		var r Report
 		r.report(chain)
 		if len(chain) != c.waits || !slices.Equal(r.Deadlock, c.deadlock) {
-			t.Errorf("%s: got %d waits and the deadlock %q, want %d and %q: %q", c.name, len(chain), r.Deadlock, c.waits, c.deadlock, r.Findings)
+			t.Errorf("%s: got %d waits and the deadlock %q, want %d and %q: %q",
+				c.name, len(chain), r.Deadlock, c.waits, c.deadlock, r.Findings)
 		}
 	}
 }

@@ -47,6 +47,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv/outcome"
+	"github.com/fencelock/fencelock/fencing/panics"
 )
 
 const (
@@ -63,6 +64,10 @@ const (
 
 // Holds acquires, renews and releases locks. It is safe for concurrent use.
 type Holds struct {
+	// OnPanic, if set before the first call, receives panics of background goroutines as
+	// *panics.Error. They end that work only, and waiting calls read their queue again.
+	OnPanic func(error)
+
 	etcd     *clientv3.Client
 	members  *outcome.Members
 	space    keys.Space
@@ -158,6 +163,7 @@ func (h *Holds) refuseIfLocked(ctx context.Context, q claims.Queue) error {
 		return err
 	}
 	if holder := q.Awaits(found.Kvs); holder != nil {
+		holder.ClaimValue = holder.Abridged()
 		return &LockedError{*holder, int(found.Count), q.Kind}
 	}
 	return nil
@@ -174,8 +180,23 @@ func (h *Holds) limited(ctx context.Context, f func() error) error {
 		return ctx.Err()
 	}
 	done := make(chan error)
-	go func() { done <- f() }()
-	return <-done
+	go func() { done <- panics.Catch(f) }()
+	err := <-done
+	if errors.As(err, new(*panics.Error)) {
+		panic(err) // as if f had run in this goroutine
+	}
+	return err
+}
+
+// catch runs the work of a background goroutine.
+func (h *Holds) catch(f func()) {
+	err := panics.Catch(func() error {
+		f()
+		return nil
+	})
+	if err != nil && h.OnPanic != nil {
+		h.OnPanic(err)
+	}
 }
 
 // enqueue puts a claim, or finds the claim of an earlier request with the same ID. The TTL is

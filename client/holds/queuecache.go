@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/metadata"
 
@@ -29,8 +30,9 @@ type queueCache struct {
 
 	mu       sync.Mutex
 	queue    claims.Queue
-	claims   []queue.Claim // the oldest first
-	revision int64         // of the last change seen
+	claims   []queue.Claim            // the oldest first
+	tokens   map[string]fencing.Token // of the claims, by key
+	revision int64                    // of the last change seen
 	changed  map[fencing.Token]chan struct{}
 }
 
@@ -75,7 +77,7 @@ func (h *Holds) awaitTurn(ctx, waiting context.Context, q claims.Queue, c *queue
 func (cache *queueCache) look(c *queue.Claim) (ahead int, changed <-chan struct{}, _ error) {
 	cache.mu.Lock()
 	defer cache.mu.Unlock()
-	ahead, there := slices.BinarySearchFunc(cache.claims, c.Token, func(c queue.Claim, token fencing.Token) int { return cmp.Compare(c.Token, token) })
+	ahead, there := cache.find(c.Token)
 	switch {
 	case cache.ctx.Err() != nil, !there && cache.revision >= int64(c.Token):
 		return unsure, nil, nil
@@ -93,6 +95,19 @@ func (cache *queueCache) look(c *queue.Claim) (ahead int, changed <-chan struct{
 		return ahead, cache.changed[c.Token], nil
 	}
 	return ahead, cache.changed[c.Token], &LockedError{cache.claims[0], ahead, cache.queue.Kind}
+}
+
+// find returns the position of the claim with a token. The caller holds cache.mu.
+func (cache *queueCache) find(token fencing.Token) (i int, found bool) {
+	return slices.BinarySearchFunc(cache.claims, token, func(c queue.Claim, token fencing.Token) int { return cmp.Compare(c.Token, token) })
+}
+
+// decode decodes a claim, and notes its token. The caller holds cache.mu.
+func (cache *queueCache) decode(found *mvccpb.KeyValue) queue.Claim {
+	c := claims.Read(cache.queue.Lock, found)
+	c.ClaimValue = c.Abridged()
+	cache.tokens[c.Key] = c.Token
+	return c
 }
 
 // tell wakes the callers that wait with a claim. The caller holds cache.mu.
@@ -118,8 +133,9 @@ func (h *Holds) join(ctx context.Context, q claims.Queue) *queueCache {
 	if cache == nil || cache.ctx.Err() != nil {
 		cache = &queueCache{holds: h, name: name, queue: q, changed: map[fencing.Token]chan struct{}{}}
 		cache.ctx, cache.stop = context.WithCancel(context.WithoutCancel(ctx))
+		cache.tokens = map[string]fencing.Token{}
 		h.caches[name] = cache
-		h.work.Go(cache.follow)
+		h.work.Go(func() { h.catch(cache.follow) })
 	}
 	cache.users++
 	return cache
@@ -153,7 +169,7 @@ func (h *Holds) checkMember() {
 			return
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), Patience)
-		_, _ = h.read(ctx, clientv3.OpGet(h.space.Queue("")))
+		h.catch(func() { _, _ = h.read(ctx, clientv3.OpGet(h.space.Queue(""))) })
 		cancel()
 	}
 }
@@ -161,6 +177,7 @@ func (h *Holds) checkMember() {
 // follow keeps a cache up to date until no caller waits in it or its watch ends. Callers
 // that still wait then read the queue, and start another cache.
 func (cache *queueCache) follow() {
+	defer cache.end()
 	// Watch from now on, not from a revision: etcd serves past events only every 100 ms.
 	watch := cache.holds.etcd.Watch(cache.holds.members.Stream(cache.ctx), cache.queue.Prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
 	for resp := range watch {
@@ -169,9 +186,13 @@ func (cache *queueCache) follow() {
 			err = cache.holds.limited(cache.ctx, cache.begin)
 		}
 		if err != nil || !cache.apply(resp.Events) {
-			break
+			return
 		}
 	}
+}
+
+// end removes a cache, and wakes the callers that wait in it.
+func (cache *queueCache) end() {
 	cache.holds.mu.Lock()
 	defer cache.holds.mu.Unlock()
 	cache.stop()
@@ -198,7 +219,7 @@ func (cache *queueCache) begin() error {
 	defer cache.mu.Unlock()
 	cache.queue, cache.revision = q, found.Header.Revision
 	for _, kv := range found.Kvs {
-		cache.claims = append(cache.claims, claims.Read(q.Lock, kv))
+		cache.claims = append(cache.claims, cache.decode(kv))
 	}
 	queue.Sort(cache.claims)
 	for token := range cache.changed {
@@ -215,21 +236,28 @@ func (cache *queueCache) apply(events []*clientv3.Event) bool {
 	from := cache.revision
 	for _, e := range events {
 		cache.revision = max(cache.revision, e.Kv.ModRevision)
-		i := slices.IndexFunc(cache.claims, func(c queue.Claim) bool { return c.Key == string(e.Kv.Key) })
+		key := string(e.Kv.Key)
+		token, known := cache.tokens[key]
 		switch {
-		case strings.HasSuffix(string(e.Kv.Key), "/limit"):
+		case strings.HasSuffix(key, "/limit"):
 			return false
 		case e.Kv.ModRevision <= from:
-		case e.Type == clientv3.EventTypeDelete && i >= 0:
-			gone := cache.claims[i].Token
-			cache.claims = slices.Delete(cache.claims, i, i+1)
-			cache.tell(gone)
-		case e.Type == clientv3.EventTypePut && i >= 0:
-			cache.claims[i] = claims.Read(cache.queue.Lock, e.Kv)
+		case e.Type == clientv3.EventTypeDelete && known:
+			delete(cache.tokens, key)
+			cache.tell(token)
+		case e.Type == clientv3.EventTypePut && known:
+			i, _ := cache.find(token)
+			for cache.claims[i].Key != key { // keys that were put in one transaction have the same token
+				i++
+			}
+			cache.claims[i] = cache.decode(e.Kv)
 		case e.Type == clientv3.EventTypePut:
-			cache.claims = append(cache.claims, claims.Read(cache.queue.Lock, e.Kv))
+			cache.claims = append(cache.claims, cache.decode(e.Kv))
 			cache.tell(fencing.Token(e.Kv.CreateRevision))
 		}
+	}
+	if len(cache.claims) > len(cache.tokens) { // one pass for all deletions: a lease may have had very many claims
+		cache.claims = slices.DeleteFunc(cache.claims, func(c queue.Claim) bool { return cache.tokens[c.Key] != c.Token })
 	}
 	for _, c := range cache.claims[:cache.queue.Holding(cache.claims)] {
 		cache.tell(c.Token)

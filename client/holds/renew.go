@@ -208,7 +208,7 @@ func (h *Holds) keepAlive(ctx context.Context, lease clientv3.LeaseID) (*clientv
 // keepWaiting renews a lease after a pause, and then regularly until ctx ends. Between
 // renewals, it takes no goroutine.
 func (h *Holds) keepWaiting(ctx context.Context, lease clientv3.LeaseID, pause time.Duration) {
-	time.AfterFunc(pause, func() {
+	renew := func() {
 		renewed, err := h.keepAlive(ctx, lease)
 		switch {
 		case ctx.Err() != nil, errors.Is(err, rpctypes.ErrLeaseNotFound):
@@ -217,7 +217,8 @@ func (h *Holds) keepWaiting(ctx context.Context, lease clientv3.LeaseID, pause t
 		default:
 			h.keepWaiting(ctx, lease, time.Duration(renewed.TTL)*time.Second/3)
 		}
-	})
+	}
+	time.AfterFunc(pause, func() { h.catch(renew) })
 }
 
 // revoke revokes a lease that this call has granted and no longer needs, in the background.
@@ -258,7 +259,7 @@ func (h *Holds) background(ctx context.Context, f func(context.Context)) {
 	h.work.Go(func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), Patience)
 		defer cancel()
-		f(ctx)
+		h.catch(func() { f(ctx) })
 	})
 }
 

@@ -91,6 +91,7 @@ func New(cfg Config) (*API, error) {
 	a := &API{client: c, holds: held, logins: newLogins(c.Etcd()), waiting: newShares(maxWaiting), onBehalf: cfg.OnBehalf, health: cfg.Health}
 	a.open, a.stop = context.WithCancel(context.Background())
 	a.log = cfg.Client.Logger
+	held.OnPanic = a.logPanic
 	protect := http.NewCrossOriginProtection()
 	protect.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		newProblem(http.StatusForbidden, "cross-origin", "a page of another origin sent this request").write(w)

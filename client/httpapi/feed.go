@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
-	"net/http"
 	"sync"
 	"time"
 
@@ -91,8 +89,7 @@ func (a *API) subscribe(ctx context.Context, prefix string) (*reader, error) {
 	f := a.feeds.running[login][prefix]
 	if f == nil {
 		if len(a.feeds.running[login]) == maxFeeds {
-			detail := fmt.Sprintf("this user already watches %d different prefixes here: watch a shorter one, or ask another member", maxFeeds)
-			return nil, newProblem(http.StatusServiceUnavailable, "unavailable", detail)
+			return nil, unavailable("this user already watches too many prefixes here: watch a shorter one, or ask another member")
 		}
 		f = &feed{login: login, prefix: prefix, readers: map[*reader]struct{}{}}
 		a.feeds.running[login][prefix] = f

@@ -16,7 +16,7 @@ type LockState struct {
 	Name     string        `json:"name"`
 	Holders  []ClaimState  `json:"holders" doc:"One, or several that share the lock. None: it is free."`
 	Waiters  []ClaimState  `json:"waiters" doc:"In the order in which they will hold."`
-	Omitted  int           `json:"omitted,omitempty" doc:"How many claims at the end of the queue are left out, because the others take 1 MiB."`
+	Omitted  int           `json:"omitted,omitempty" doc:"Claims at the end of the queue that are left out, beyond 1 MiB."`
 	Fence    fencing.Token `json:"fence,omitzero" doc:"The highest token that has written behind the lock."`
 	Revision int64         `json:"revision" doc:"Of the store, when this was read."`
 	Limit    int           `json:"limit,omitempty" doc:"How many may hold the semaphore at once."`

@@ -179,3 +179,34 @@ func TestPanics(t *testing.T) {
 	}
 	a.take("a", "")
 }
+
+// panicOnce is a Watcher whose first watch panics.
+type panicOnce struct {
+	clientv3.Watcher
+	done     atomic.Bool
+	panicked chan struct{}
+}
+
+func (w *panicOnce) Watch(ctx context.Context, key string, opts ...clientv3.OpOption) clientv3.WatchChan {
+	if !w.done.Swap(true) {
+		close(w.panicked)
+		panic("boom")
+	}
+	return w.Watcher.Watch(ctx, key, opts...)
+}
+
+// Requests that wait for a lock share a goroutine that watches its queue. If that panics, they
+// start another one.
+func TestPanicWhileWaiting(t *testing.T) {
+	etcd := oneMember(t).Client(t)
+	watcher := &panicOnce{Watcher: etcd.Watcher, panicked: make(chan struct{})}
+	etcd.Watcher = watcher
+	a := serveConfig(t, client.Config{Etcd: etcd})
+	held := a.take("a", "ttl=60")
+	waiting := a.polling(t.Context(), "POST /v1/locks/a?wait=30")
+	<-watcher.panicked
+	a.want(204, "DELETE /v1/locks/a", "", held)
+	if r := receive(t, waiting); r.status != http.StatusOK {
+		t.Errorf("got %d %s, want the lock", r.status, r.body)
+	}
+}

@@ -46,7 +46,7 @@ type listInput struct {
 	Holder
 	Prefix string `query:"prefix" doc:"The beginning of the keys."`
 	After  string `query:"after" maxLength:"2048" pattern:"^([0-9a-f]{2})*$" doc:"Cursor: the next value of the previous page."`
-	Limit  int    `query:"limit" minimum:"0" maximum:"10000" doc:"Records in a page; fewer if they take more than 4 MiB. 0: all, or 413 if they take more."`
+	Limit  int    `query:"limit" minimum:"0" maximum:"10000" doc:"Records in a page of about 4 MiB at most. 0: all, or a 413."`
 }
 
 type record struct {

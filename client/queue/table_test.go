@@ -41,7 +41,8 @@ func TestTableAgreesWithSplit(t *testing.T) {
 		holders, _ := queue.Split(model)
 		for i, c := range table.Claims("a") {
 			if holds := i < len(holders); c.Token != model[i].Token || table.Holds(c.Key) != holds || (grants[c.Key] == 1) != holds {
-				t.Fatalf("step %d: claim %d is %v, granted %d times; want %v, of %d holders", step, i, c.Token, grants[c.Key], model[i].Token, len(holders))
+				t.Fatalf("step %d: claim %d is %v, granted %d times; want %v, of %d holders",
+					step, i, c.Token, grants[c.Key], model[i].Token, len(holders))
 			}
 		}
 	}

@@ -32,7 +32,9 @@ func FuzzParseLimit(f *testing.F) {
 }
 
 func FuzzParseFence(f *testing.F) {
-	for _, seed := range []string{"000000000000002a", "000000000000002a~", "000000000000002as", "000000000000002as~", "-00000000000002a", huge} {
+	for _, seed := range []string{
+		"000000000000002a", "000000000000002a~", "000000000000002as", "000000000000002as~", "-00000000000002a", huge,
+	} {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, value string) {
@@ -63,7 +65,9 @@ func FuzzParseRefused(f *testing.F) {
 }
 
 func FuzzParseWriter(f *testing.F) {
-	for _, seed := range []string{keys.NewWrite(42), "1/a 0/b", "", " ", "\n", "/", "-1/a", "1/" + huge, strings.Repeat("1/a ", 16) + "1/a"} {
+	for _, seed := range []string{
+		keys.NewWrite(42), "1/a 0/b", "", " ", "\n", "/", "-1/a", "1/" + huge, strings.Repeat("1/a ", 16) + "1/a",
+	} {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, value string) {
@@ -88,7 +92,8 @@ func FuzzDecodeClaim(f *testing.F) {
 		"", "null", "[]", `{"mode":"other"}`, `{"owner":"a","mode":"shared","since":"2026-01-02T03:04:05Z","seal":"lock/a"}`,
 		`{"since":"2026-01-02T03:04:05+24:00"}`, `{"since":"0000-01-01T00:00:00+01:00"}`, `{"since":"9999-12-31T23:59:59-01:00"}`,
 		`{"released":-1}`, `{"seal":"kv/other"}`, `{"seal":"lock/` + huge + `"}`,
-		keys.ClaimValue{Owner: huge, Kind: keys.KindHold, Reason: huge + huge, Labels: map[string]string{huge: huge}, Value: []byte(huge)}.Encode(),
+		keys.ClaimValue{Kind: keys.KindHold, Reason: huge + huge + huge}.Encode(),
+		keys.ClaimValue{Owner: huge, Labels: map[string]string{huge: huge}, Value: []byte(huge)}.Encode(),
 		keys.ClaimValue{Labels: labels}.Encode(),
 	} {
 		f.Add([]byte(seed))
@@ -98,7 +103,8 @@ func FuzzDecodeClaim(f *testing.F) {
 		if v.Mode != keys.Exclusive && v.Mode != keys.SharedMode || v.Released < 0 || !v.Since.IsZero() && v.Since.Unix() < 0 {
 			t.Errorf("got %+v, want a known mode, and no negative token or time", v)
 		}
-		if kind, name, _ := strings.Cut(v.Seal, "/"); v.Seal != "" && (kind != "lock" && kind != "semaphore" || keys.CheckName(name) != nil) {
+		kind, name, _ := strings.Cut(v.Seal, "/")
+		if v.Seal != "" && (kind != "lock" && kind != "semaphore" || keys.CheckName(name) != nil) {
 			t.Errorf("got the seal %q, want none", v.Seal)
 		}
 		if _, err := json.Marshal(v); err != nil {
@@ -117,7 +123,8 @@ func FuzzDecodeClaim(f *testing.F) {
 
 func FuzzKeyNames(f *testing.F) {
 	for _, seed := range []string{
-		"lock/a/b/@/beef-1", "lock//@/x", "lock/a\x00/@/x", "lock/a/@/b/@/c", "lock/" + huge + "/@/x", "lock/a/@seal/beef/0/3", "lock/a/@seal/",
+		"lock/a/b/@/beef-1", "lock//@/x", "lock/a\x00/@/x", "lock/a/@/b/@/c", "lock/" + huge + "/@/x",
+		"lock/a/@seal/beef/0/3", "lock/a/@seal/",
 		"semaphore/a/@/beef-1", "semaphore/a/limit", "semaphore//limit", "semaphore/a/limit/@set", "semaphore/a/@seal/beef",
 	} {
 		f.Add(seed)
@@ -129,7 +136,8 @@ func FuzzKeyNames(f *testing.F) {
 			t.Errorf("LockOf(%q) = %q, want no lock", key, name)
 		}
 		name, limit, ok := space.SemaphoreOf(key)
-		if ok && (keys.CheckName(name) != nil || limit && key != space.Limit(name) || !limit && !strings.HasPrefix(key, space.Permits(name))) {
+		belongs := limit && key == space.Limit(name) || !limit && strings.HasPrefix(key, space.Permits(name))
+		if ok && (keys.CheckName(name) != nil || !belongs) {
 			t.Errorf("SemaphoreOf(%q) = %q, %v; want no semaphore", key, name, limit)
 		}
 		if seal, ok := space.SealOf(key); ok && !strings.HasPrefix(key, seal) {
