@@ -219,7 +219,13 @@ func route[In, Out any](a *API, api huma.API, id, pattern, summary string, serve
 // Server returns an HTTP server for the API that disconnects clients with slow or
 // oversized headers.
 func Server(handler http.Handler) *http.Server {
-	return &http.Server{Handler: handler, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 16 << 10}
+	return &http.Server{
+		Handler:           handler,
+		ReadHeaderTimeout: 5 * time.Second,
+		IdleTimeout:       2 * time.Minute,
+		MaxHeaderBytes:    16 << 10,
+		ConnState:         limitSendBuffer,
+	}
 }
 
 // onlyHosts refuses requests for unknown host names, which may be a sign of DNS

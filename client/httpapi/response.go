@@ -1,7 +1,9 @@
 package httpapi
 
 import (
+	"crypto/tls"
 	"errors"
+	"net"
 	"net/http"
 	"time"
 
@@ -11,6 +13,19 @@ import (
 // writeTime is how long a caller may take to accept one write: an answer, or a part of a
 // stream. After that, its connection is closed.
 const writeTime = time.Minute
+
+// sendBuffer limits the kernel's queue for one connection. By default, it grows to megabytes
+// for each caller that does not read, and hides from a stream that its reader is behind.
+const sendBuffer = 128 << 10
+
+func limitSendBuffer(conn net.Conn, state http.ConnState) {
+	if secure, ok := conn.(*tls.Conn); ok {
+		conn = secure.NetConn()
+	}
+	if tcp, ok := conn.(*net.TCPConn); ok && state == http.StateNew {
+		_ = tcp.SetWriteBuffer(sendBuffer)
+	}
+}
 
 // response gives each write a deadline. One for the whole request would end streams, and
 // requests that wait for a lock.
