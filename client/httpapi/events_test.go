@@ -132,8 +132,11 @@ func TestReadersSeeOnlyWhatTheyMay(t *testing.T) {
 	impostor.user, impostor.password = "root", "anything goes while there are no users"
 	early := impostor.events("")
 	enableUsers(t, cluster)
-	root.events("").begun(root, "bob/")
+	all := root.events("")
+	all.begun(root, "bob/")
 	early.until("event: failed")
+	root.take("bob/later", "")
+	all.until("bob/later") // it has not shared the impostor's watch
 	for _, refused := range []api{nobody, ann} {
 		if got := refused.events("").until("event: failed"); strings.Contains(got, "bob") {
 			t.Errorf("user %q sees %s", refused.user, got)
