@@ -52,7 +52,7 @@ type Op struct {
 	Key   string // the register or list behind it
 	Kind  Kind
 
-	Token   int64 // 0: a read without a fence
+	Token   int64 // 0: a shared holder's read, or a part of an Update, which no fence refuses
 	Value   string
 	Prev    string // "": the list was empty
 	Items   []string
@@ -190,7 +190,7 @@ func (o *Op) steps(s state) (all []any) {
 
 // done returns the state after the operation, if s admits it and its answer is correct.
 func (o *Op) done(s state) (state, bool) {
-	if o.Token != 0 && o.Token < s.fence || o.Token == 0 && o.Kind != Read {
+	if o.Token != 0 && o.Token < s.fence {
 		return s, false
 	}
 	s.fence = max(s.fence, o.Token)
@@ -285,7 +285,7 @@ func bound(ops []Op) {
 		}
 	}
 	for i := range ops {
-		if op := &ops[i]; op.Unknown {
+		if op := &ops[i]; op.Unknown && op.Token != 0 {
 			higher, _ := slices.BinarySearchFunc(byToken, op.Token+1, func(o Op, t int64) int { return cmp.Compare(o.Token, t) })
 			op.Return = max(op.Call, min(op.Return, admitted[higher]))
 		}

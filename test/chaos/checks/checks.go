@@ -25,6 +25,9 @@ type Input struct {
 	Start, End history.Facts    // before the first client started; after the last one exited
 	TTL        time.Duration    // of the clients' sessions
 	Election   time.Duration    // the members' election timeout
+
+	// Store is known only in a simulation, whose times are exact, too. It adds the checks of exact.go.
+	Store *history.Store
 }
 
 // Result is the result of one check.
@@ -129,7 +132,11 @@ type check struct {
 func Run(in Input) []Result {
 	r := newRun(in)
 	var results []Result
-	for _, c := range all() {
+	checks := all()
+	if in.Store != nil {
+		checks = append(checks, exact()...)
+	}
+	for _, c := range checks {
 		results = append(results, c.do(r))
 	}
 	return results
@@ -256,8 +263,9 @@ func search(ops []*op, after func(*op) bool) int {
 
 func acknowledged(o *op) bool { return o.Outcome == history.OK }
 
-// shared reports whether the operation is by a shared holder, which has no fencing token.
-func shared(o *op) bool { return o.Mode == history.Shared }
+// shared reports whether the operation is by a holder that excludes no other of its kind, and
+// so has no fencing token.
+func shared(o *op) bool { return o.Mode == history.Shared || o.Mode == history.Permit }
 
 func seconds(d time.Duration) string { return d.Round(time.Millisecond).String() }
 

@@ -237,11 +237,14 @@ func (g *ledger) register(reg *register) {
 
 // order checks that the chain's writes are in token order and in time order.
 func (g *ledger) order(c *chain) {
-	earliest := history.Never
-	for i, w := range slices.Backward(c.writes) {
-		if i > 0 && c.writes[i-1].Token > w.Token {
-			g.wrong(w, "with token %d comes after %s with token %d", w.Token, c.writes[i-1].Name(), c.writes[i-1].Token)
+	fenced := only(c.writes, func(w *op) bool { return w.Mode != history.Update })
+	for i, w := range fenced {
+		if i > 0 && fenced[i-1].Token > w.Token {
+			g.wrong(w, "with token %d comes after %s with token %d", w.Token, fenced[i-1].Name(), fenced[i-1].Token)
 		}
+	}
+	earliest := history.Never
+	for _, w := range slices.Backward(c.writes) {
 		if earliest < w.Call {
 			g.wrong(w, "comes before a write that was acknowledged before it was sent")
 		}

@@ -1,7 +1,10 @@
+//go:build !sim
+
 package history
 
 import (
 	"fmt"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -14,3 +17,6 @@ func Now() Time {
 	}
 	return Time(ts.Nano())
 }
+
+// Elapsed returns how much of this clock's time passes in d of the caller's own.
+func Elapsed(d time.Duration) time.Duration { return d }

@@ -43,7 +43,7 @@ type Kind string
 // The kinds of operations.
 const (
 	Acquire Kind = "acquire" // Lock, TryLock, LockAll, LockShared: OK returns Token and Deadline
-	Release Kind = "release" // Unlock
+	Release Kind = "release" // Unlock, or Release, whose outcome is Unknown; Deadline is the one relied on
 	Lost    Kind = "lost"    // no request: the client learned that it no longer holds the lock; Deadline is the one it relied on
 
 	Get    Kind = "get"    // one register: OK returns Seen; for a list, Items
@@ -86,7 +86,13 @@ const (
 	Bare      = "sequencer" // Lock; the resource gets only the sequencer
 	Shared    = "shared"    // LockShared: reads only
 	All       = "all"       // LockAll: one token for several locks
+	Permit    = "permit"    // one of the Permits of a semaphore, which guards no data
+	HTTP      = "http"      // a hold, taken and used through the HTTP API
+	Update    = "update"    // Update: no Acquire and no token; Hold names the goroutine
 )
+
+// Permits is the limit of the semaphore.
+const Permits = 2
 
 // Event is one line of a history.
 type Event struct {
@@ -231,6 +237,28 @@ type Facts struct {
 	Members []MemberFacts `json:"members"`
 	Claims  []string      `json:"claims,omitempty"` // keys under fencelock/lock/
 	Leases  int           `json:"leases"`
+}
+
+// Store is what the cluster's own history shows, from a watch that has missed nothing.
+type Store struct {
+	Claims []Claim  // in the order of their tokens
+	Writes []Stored // in the order in which they were applied
+}
+
+// Claim is an entry in the queue of a lock.
+type Claim struct {
+	Lock   string
+	Owner  string // the client
+	Shared bool
+	Token  int64 // the revision at which it was created
+	Ended  int64 // the revision at which it was deleted; 0: it never was
+}
+
+// Stored is a write of a register, list or element.
+type Stored struct {
+	Lock, Key string
+	Value     string // the write's identity
+	Revision  int64
 }
 
 // MemberFacts is what a member and its kernel report about it.

@@ -61,6 +61,8 @@ func (t *task) newHold(h handle, w way, calls []history.Event) *hold {
 			p.seq = l.Sequencer(name)
 		case lockHandle:
 			p.seq.Lock = name
+		case *httpHold:
+			p.seq = l.seq
 		}
 		now.token = int64(p.seq.Token)
 		p.store, p.unopened = p.open()
@@ -74,6 +76,10 @@ func (p *part) open() (store, error) {
 	switch l := p.handle.(type) {
 	case *client.SharedLock:
 		return kvStore{reader: l.KV()}, nil
+	case permitHandle:
+		return nil, nil
+	case *httpHold:
+		return l, nil
 	case *client.Locks:
 		return newKVStore(l.KV(p.lock), nil)
 	case lockHandle:
@@ -97,6 +103,7 @@ func (p *part) do(e history.Event, fn func(ctx context.Context, e *history.Event
 	if p.mayOpenAnother() {
 		p.store, p.unopened = p.open()
 	}
+	p.cfg.Sim.step()
 	e = p.log.Call(e)
 	// Neither the lock's context nor the process's: late operations must reach the fence.
 	ctx, cancel := context.WithTimeout(fencing.NewContext(context.Background(), p.seq), p.patienceFor())
@@ -104,6 +111,9 @@ func (p *part) do(e history.Event, fn func(ctx context.Context, e *history.Event
 	err := p.unopened
 	if err == nil {
 		err = fn(ctx, &e)
+	}
+	if tx, ok := p.store.(*txStore); ok {
+		return tx.record(p.log, e, err)
 	}
 	settle(&e, err)
 	p.log.Return(e)
@@ -137,11 +147,19 @@ func (p *part) mayOpenAnother() bool {
 }
 
 func (h *hold) release() {
+	h.cfg.Sim.step()
 	var calls []history.Event
 	for _, p := range h.parts {
-		calls = append(calls, h.log.Call(history.Event{Kind: history.Release, Lock: p.lock, Hold: p.id, Mode: p.mode, Token: p.token}))
+		e := history.Event{Kind: history.Release, Lock: p.lock, Hold: p.id, Mode: p.mode, Token: p.token, Deadline: deadlineOf(h.handle)}
+		calls = append(calls, h.log.Call(e))
 	}
-	err := h.handle.Unlock(context.Background())
+	var err error
+	if l, ok := h.handle.(interface{ Release() }); ok && h.cfg.Sim != nil && h.percent(unawaitedRelease) {
+		l.Release()
+		err = fencing.ErrUncertain
+	} else {
+		err = h.handle.Unlock(context.Background())
+	}
 	for _, e := range calls {
 		settle(&e, err)
 		h.log.Return(e)
@@ -189,7 +207,7 @@ func deadlineOf(h handle) history.Time {
 		left := time.Until(h.Deadline())
 		after := history.Now()
 		if after.Sub(before) < 2*time.Millisecond {
-			return after.Add(left)
+			return after.Add(history.Elapsed(left))
 		}
 	}
 }
@@ -216,7 +234,9 @@ func (p *process) readEverything(ctx context.Context) error {
 
 func (p *part) readAll() bool {
 	switch history.Workload(p.lock) {
-	case "counter":
+	case permits:
+		return true
+	case "counter", office:
 		_, ok := p.read("n")
 		return ok
 	case "list":

@@ -65,7 +65,8 @@ func (p *process) tasks() []*task {
 			lock := lockName(target, workload)
 			sum := fnv.New64a()
 			sum.Write([]byte(p.cfg.Client + " " + lock)) // never fails
-			all = append(all, &task{process: p, lock: lock, rand: rand.New(rand.NewPCG(p.cfg.Seed, sum.Sum64()))})
+			random := rand.New(rand.NewPCG(p.cfg.Seed+uint64(len(all)), sum.Sum64()))
+			all = append(all, &task{process: p, number: len(all) + 1, lock: lock, rand: random})
 		}
 	}
 	return all
@@ -95,8 +96,9 @@ func rest(ctx context.Context, d time.Duration) bool {
 // task repeatedly takes one lock.
 type task struct {
 	*process
-	lock string // TARGET/WORKLOAD/0
-	rand *rand.Rand
+	number int    // in its process, from 1
+	lock   string // TARGET/WORKLOAD/0
+	rand   *rand.Rand
 }
 
 const (
@@ -129,6 +131,10 @@ const (
 
 func (t *task) run(ctx context.Context) {
 	for t.percent(eager) && ctx.Err() == nil || rest(ctx, t.upTo(t.cfg.pause())) {
+		if t.wantsUpdate() {
+			t.update(ctx)
+			continue
+		}
 		h := t.acquire(ctx, t.choose())
 		if h == nil {
 			rest(ctx, t.upTo(afterFailure))
@@ -155,6 +161,10 @@ func (t *task) percent(n int) bool { return t.rand.IntN(100) < n }
 func (h *hold) work(ctx context.Context) {
 	if h.percent(idleHold) {
 		h.think(ctx)
+		return
+	}
+	if workload := history.Workload(h.lock); workload == office || workload == permits {
+		h.stay(ctx)
 		return
 	}
 	for n := h.rand.IntN(maxRounds); n >= 0 || h.lingers(); n-- {
@@ -202,6 +212,11 @@ func (t *task) choose() way {
 	if t.cfg.Locks != nil {
 		return w
 	}
+	if t.cfg.Sim != nil {
+		if other, ok := t.chooseOther(); ok {
+			return other
+		}
+	}
 	n := t.rand.IntN(100)
 	switch onKV := history.Target(t.lock) == kvTarget; {
 	case n < 5:
@@ -221,6 +236,9 @@ func (t *task) choose() way {
 }
 
 func (t *task) waiting(wait time.Duration) way {
+	if history.Workload(t.lock) == permits {
+		return t.permit(wait, (*client.Semaphore).Acquire)
+	}
 	return way{names: []string{t.lock}, wait: wait, take: func(ctx context.Context) (handle, error) {
 		if t.cfg.Locks != nil {
 			return takeOther(ctx, t.cfg.Locks, t.lock)
@@ -239,6 +257,7 @@ func (t *task) inPair() bool {
 // acquire takes locks and records an event for each. It returns nil if they are not
 // granted.
 func (t *task) acquire(ctx context.Context, w way) *hold {
+	t.cfg.Sim.step()
 	var calls []history.Event
 	for _, name := range w.names {
 		calls = append(calls, t.log.Call(history.Event{Kind: history.Acquire, Lock: name, Mode: w.mode}))

@@ -79,6 +79,7 @@ type Config struct {
 	Hasty     time.Duration // some operations time out after this, well before the session ends; 0: none
 	Final     bool          // take each lock once, read all its data, and exit
 	Locks     Locks         `json:"-"` // of another service; nil: fencelock's
+	Sim       *Sim          `json:"-"` // nil: this is a real process
 }
 
 // pausePerLock is the longest pause between a task's acquisitions, per lock. It keeps five
@@ -87,6 +88,9 @@ type Config struct {
 const pausePerLock = 100 * time.Millisecond
 
 func (c Config) pause() time.Duration {
+	if c.Sim != nil {
+		return c.Sim.Pause
+	}
 	return time.Duration(len(c.Targets)*len(c.Workloads)) * pausePerLock
 }
 
@@ -98,6 +102,9 @@ const patience = 15 * time.Second
 // then releases all holds, closes everything, and records any leaks as the last event. An
 // error means that the history cannot be trusted or the process could not finish.
 func Main(ctx context.Context, cfg Config) error {
+	if cfg.Sim != nil { // the simulator notices a process that does not end
+		return life(ctx, cfg)
+	}
 	done := make(chan error, 1)
 	go func() { done <- life(ctx, cfg) }()
 	select {
@@ -132,6 +139,11 @@ func life(ctx context.Context, cfg Config) (err error) {
 		err = p.readEverything(ctx)
 	} else {
 		p.work(ctx)
+	}
+	if cfg.Sim != nil { // it shares goroutines and files with all other processes
+		cfg.Sim.Idle()
+		_ = p.close() // see recordLeaks
+		return err
 	}
 	recordLeaks(w, goroutines, files, p.close())
 	return err

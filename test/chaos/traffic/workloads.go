@@ -274,3 +274,22 @@ func (p *part) readSet() (elements []string, ok bool) {
 	})
 	return elements, ok
 }
+
+// IdentityOf returns the identity of the write that has stored a value under a key. It returns ""
+// for the accounts of a bank, which are written together with the register "last".
+func IdentityOf(key string, value []byte) string {
+	switch {
+	case strings.HasPrefix(key, elementPrefix):
+		return string(value)
+	case strings.HasPrefix(key, "list/"):
+		var items []string
+		if json.Unmarshal(value, &items) != nil || len(items) == 0 {
+			return string(value)
+		}
+		return items[len(items)-1]
+	case strings.HasPrefix(key, "account/"):
+		return ""
+	}
+	_, id, _ := strings.Cut(string(value), " ")
+	return id
+}

@@ -1,0 +1,100 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"syscall"
+	"time"
+
+	"github.com/fencelock/fencelock/test/sim/patch"
+	"github.com/fencelock/fencelock/test/sim/result"
+)
+
+// runLimit is how much real time one seed may take. It usually needs a few seconds, unless a loop
+// never waits, which stops the virtual clock.
+const runLimit = 5 * time.Minute
+
+// simulator is the program of package storm, built from the current source.
+type simulator struct {
+	dir     string
+	program string
+}
+
+// build builds the simulator. The first time, that compiles everything again, for some minutes.
+func build(ctx context.Context, extraOverlay string) (*simulator, error) {
+	root, err := os.Getwd()
+	if err != nil {
+		return nil, err
+	}
+	dir, err := os.MkdirTemp("", "sim")
+	if err != nil {
+		return nil, err
+	}
+	s := &simulator{dir: dir, program: filepath.Join(dir, "storm")}
+	overlay, err := patch.Write(ctx, root, dir, extraOverlay)
+	if err != nil {
+		s.close()
+		return nil, err
+	}
+	cmd := exec.CommandContext(ctx, "go", "build", "-tags=sim", "-overlay="+overlay, "-ldflags=-s -w", "-buildvcs=false", "-o", s.program, "./test/sim/storm")
+	cmd.Env = append(cmd.Environ(), "CGO_ENABLED=0", "GOGC=400")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		s.close()
+		return nil, fmt.Errorf("build: %w\n%s", err, out)
+	}
+	return s, nil
+}
+
+func (s *simulator) close() { _ = os.RemoveAll(s.dir) }
+
+// crash finds the reason in the output of a Go program that has crashed.
+var crash = regexp.MustCompile(`(?m)^(panic|fatal error|SIGQUIT): .*`)
+
+// run runs one seed in a process of its own, and returns its result and processor time. The history
+// and the logs go to out, which may be nil.
+func (s *simulator) run(ctx context.Context, seed uint64, out io.Writer, args ...string) (run result.Run, cpu time.Duration, err error) {
+	dir, err := dataDir()
+	if err != nil {
+		return run, 0, err
+	}
+	defer os.RemoveAll(dir)
+	ctx, cancel := context.WithTimeout(ctx, runLimit)
+	defer cancel()
+
+	cmd := exec.CommandContext(ctx, s.program, append([]string{"-seed", fmt.Sprint(seed)}, args...)...)
+	cmd.Dir = dir
+	cmd.Env = []string{
+		"GOMAXPROCS=1",
+		"GRPC_GO_EXPERIMENTAL_HTTP_FRAMER_READ_BUFFER_POOLING=false", // or gRPC reads from the unused sockets
+	}
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) } // prints the stacks
+	var stdout, stderr bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &stdout, &stderr
+	if out != nil {
+		cmd.Stderr = io.MultiWriter(out, &stderr)
+	}
+	err = cmd.Run()
+	if cmd.ProcessState != nil {
+		cpu = cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
+	}
+	if err != nil {
+		return run, cpu, fmt.Errorf("[no process crashes] %w: %s", err, crash.Find(stderr.Bytes()))
+	}
+	err = json.Unmarshal(stdout.Bytes(), &run)
+	return run, cpu, err
+}
+
+// dataDir returns a new directory for the members' data, in memory if possible.
+func dataDir() (string, error) {
+	if dir, err := os.MkdirTemp("/dev/shm", "sim"); err == nil {
+		return dir, nil
+	}
+	return os.MkdirTemp("", "sim")
+}

@@ -1,0 +1,301 @@
+//go:build sim
+
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/test/chaos/history"
+	"github.com/fencelock/fencelock/test/sim/bubble"
+)
+
+// maxActive is how many faults may overlap.
+const maxActive = 3
+
+// faultKind is a way to harm a host.
+type faultKind struct {
+	name   string
+	group  string
+	pauses bool // the victim cannot notice anything
+	mild   bool // at one member, it costs no session whose TTL is the default
+
+	// strike harms the victim for about d, and returns when that has been healed. It may add to f.
+	// Of the victim's two fields, one is set. If the fault does not apply, it returns false.
+	strike func(v victim, d time.Duration, f *history.Fault) bool
+}
+
+// victim is a member or a client.
+type victim struct {
+	member *memberHost
+	client *clientHost
+}
+
+func (v victim) host() *host {
+	if v.member != nil {
+		return &v.member.host
+	}
+	return &v.client.host
+}
+
+func (w *world) allFaults() []faultKind {
+	touches := func(l bubble.Link, h bubble.Host) bool { return l.From == h || l.To == h }
+	into := func(l bubble.Link, h bubble.Host) bool { return l.To == h }
+	outOf := func(l bubble.Link, h bubble.Host) bool { return l.From == h }
+	toMembers := func(l bubble.Link, h bubble.Host) bool {
+		return l.From == h && isMember(l.To) || l.To == h && isMember(l.From)
+	}
+	some := func(l bubble.Link, h bubble.Host) bool { return touches(l, h) && oneIn(2) }
+	delay := func(l bubble.Link) func() {
+		return w.network.Delay(l, upTo(50*time.Millisecond, 500*time.Millisecond, 3*time.Second))
+	}
+	cut := w.network.Cut
+	return []faultKind{
+		{name: "cut off", group: "network", mild: true, strike: w.onLinks(cut, touches)},
+		{name: "cut from the members", group: "network", mild: true, strike: w.onLinks(cut, toMembers)},
+		{name: "cut inbound", group: "network", strike: w.onLinks(cut, into)},
+		{name: "cut outbound", group: "network", strike: w.onLinks(cut, outOf)},
+		{name: "cut some links", group: "network", strike: w.onLinks(cut, some)},
+		{name: "partition", group: "network", strike: w.partition},
+		{name: "delay inbound", group: "network", strike: w.onLinks(delay, into)},
+		{name: "delay outbound", group: "network", strike: w.onLinks(delay, outOf)},
+		{name: "reset", group: "network", mild: true, strike: w.reset},
+		{name: "duplicates", group: "network", strike: onClient(func(c *clientHost) *int { return &c.duplicates })},
+		{name: "lost answers", group: "network", strike: onClient(func(c *clientHost) *int { return &c.losses })},
+		{name: "pause", group: "process", mild: true, pauses: true, strike: exclusively(w.pauseProcess)},
+		{name: "restart", group: "process", mild: true, strike: exclusively(w.restart)},
+		{name: "kill -9", group: "process", mild: true, strike: exclusively(w.kill)},
+		{name: "break", group: "lock", strike: w.breakClaim},
+		{name: "compaction", group: "store", strike: w.compact},
+	}
+}
+
+func isMember(h bubble.Host) bool { return strings.HasPrefix(string(h), "m") }
+
+// chooseFaults takes the kinds that were asked for, or else about half of all.
+func (w *world) chooseFaults() {
+	wanted := regexp.MustCompile(w.faults)
+	for _, k := range w.allFaults() {
+		if wanted.MatchString(k.name) && (w.faults != "" || oneIn(2)) {
+			w.kinds = append(w.kinds, k)
+		}
+	}
+}
+
+// storm begins a fault every few seconds, and returns when the last one has been healed.
+func (w *world) storm() {
+	w.storming = len(w.kinds) > 0
+	for end := time.Now().Add(w.duration); time.Now().Before(end); {
+		time.Sleep(upTo(time.Second, 10*time.Second, 15*time.Second))
+		leader := victim{member: w.leader()}
+		w.begin(pick(leader, leader, victim{member: pick(w.members...)}, victim{client: pick(w.clients...)}))
+	}
+	w.storming = false
+	for w.active > 0 {
+		time.Sleep(100 * time.Millisecond)
+	}
+}
+
+// aimAt sometimes begins a fault while a client's next request is under way. Faults at random
+// times would rarely hit one.
+func (w *world) aimAt(c *clientHost) {
+	if oneIn(60) {
+		w.begin(pick(victim{client: c}, victim{client: c}, victim{client: c}, victim{member: w.leader()}))
+	}
+}
+
+// begin starts a fault of any kind in the background, and records it when it has been healed.
+func (w *world) begin(v victim) {
+	if !w.storming || w.active == maxActive {
+		return
+	}
+	if w.active == 0 {
+		w.round++
+	}
+	w.active++
+	kind, d := pick(w.kinds...), upTo(300*time.Millisecond, 3*time.Second, 3*time.Second, 2*w.ttl+2*time.Second)
+	f := history.Fault{Kind: kind.name, Group: kind.group, Round: w.round, Victims: []string{string(v.host().name)}}
+	var operator *bubble.Process // none
+	operator.Go(func() {
+		defer func() { w.active-- }()
+		time.Sleep(upTo(1, 500*time.Microsecond, 2*time.Millisecond))
+		f.Begin = history.Now()
+		if v.member == w.leader() {
+			f.Detail = "the leader"
+		}
+		f.Cost = history.Cost{
+			Pauses:   kind.pauses,
+			Sessions: v.client != nil || !kind.mild || w.ttl < 15*time.Second,
+			Service:  2*d + 2*w.ttl + 10*time.Second, // a connection may take as long to come back as it was cut
+		}
+		if kind.strike(v, d, &f) {
+			f.Healed, f.End = history.Now(), history.Now()
+			w.struck = append(w.struck, f)
+		}
+	})
+}
+
+// links returns all links that can fail.
+func (w *world) links() (all []bubble.Link) {
+	hosts := []bubble.Host{gatewayHost}
+	for _, m := range w.members {
+		hosts = append(hosts, m.name)
+	}
+	for _, c := range w.clients {
+		hosts = append(hosts, c.name)
+	}
+	for _, from := range hosts {
+		for _, to := range hosts {
+			if from != to {
+				all = append(all, bubble.Link{From: from, To: to})
+			}
+		}
+	}
+	return all
+}
+
+type strike = func(v victim, d time.Duration, f *history.Fault) bool
+
+// onLinks harms the links that are selected for a victim.
+func (w *world) onLinks(harm func(bubble.Link) (heal func()), selected func(bubble.Link, bubble.Host) bool) strike {
+	return func(v victim, d time.Duration, _ *history.Fault) bool {
+		for _, l := range w.links() {
+			if selected(l, v.host().name) {
+				heal := harm(l)
+				defer heal()
+			}
+		}
+		time.Sleep(d)
+		return true
+	}
+}
+
+// partition separates a member and some clients from all others.
+func (w *world) partition(v victim, d time.Duration, f *history.Fault) bool {
+	if v.member == nil {
+		return false
+	}
+	minority := map[bubble.Host]bool{v.member.name: true}
+	for _, c := range w.clients {
+		if oneIn(2) {
+			minority[c.name] = true
+			f.Detail += " " + string(c.name)
+		}
+	}
+	return w.onLinks(w.network.Cut, func(l bubble.Link, _ bubble.Host) bool { return minority[l.From] != minority[l.To] })(v, d, f)
+}
+
+func (w *world) reset(v victim, _ time.Duration, _ *history.Fault) bool {
+	w.network.Reset(v.host().name)
+	return true
+}
+
+// onClient raises one of a client's counts of faults for a while; see duplicate.go.
+func onClient(count func(*clientHost) *int) strike {
+	return func(v victim, d time.Duration, _ *history.Fault) bool {
+		if v.client == nil {
+			return false
+		}
+		*count(v.client)++
+		time.Sleep(2 * d)
+		*count(v.client)--
+		return true
+	}
+}
+
+// exclusively keeps a fault away from a process that is paused or restarting.
+func exclusively(harm strike) strike {
+	return func(v victim, d time.Duration, f *history.Fault) bool {
+		h := v.host()
+		if h.busy {
+			return false
+		}
+		h.busy = true
+		defer func() { h.busy = false }()
+		return harm(v, d, f)
+	}
+}
+
+func (w *world) pauseProcess(v victim, d time.Duration, _ *history.Fault) bool {
+	v.host().process.Pause()
+	time.Sleep(d)
+	v.host().process.Resume()
+	return true
+}
+
+// restart stops a member as SIGTERM does, and starts it again.
+func (w *world) restart(v victim, d time.Duration, f *history.Fault) bool {
+	m := v.member
+	if m == nil {
+		return false
+	}
+	member := m.member
+	m.member = nil
+	<-m.process.Go(func() {
+		m.closeAPI()
+		if err := member.Close(); err != nil {
+			w.abort("%s does not stop: %v", m.name, err)
+		}
+	})
+	return w.kill(v, d, f)
+}
+
+// kill kills a process, and starts another one in its place.
+func (w *world) kill(v victim, d time.Duration, _ *history.Fault) bool {
+	v.host().process.Kill()
+	if v.client != nil {
+		time.Sleep(d)
+		w.startClient(v.client)
+		return true
+	}
+	m := v.member
+	old := m.dir
+	m.member, m.dir = nil, fmt.Sprintf("%s.%d", m.name, m.lives+1)
+	if err := copyDir(m.dir, old); err != nil {
+		w.abort("copy the data of %s: %v", m.name, err)
+	}
+	time.Sleep(d)
+	<-w.startMember(m)
+	return true
+}
+
+func copyDir(to, from string) error {
+	if err := os.CopyFS(to, os.DirFS(from)); err != nil {
+		return err
+	}
+	return os.Chmod(to, 0o700)
+}
+
+// breakClaim breaks the claim of a holder or of a waiter: of the victim, if it has one.
+func (w *world) breakClaim(v victim, _ time.Duration, f *history.Fault) bool {
+	claims := w.observer.liveClaims()
+	if len(claims) == 0 {
+		return false
+	}
+	claim := pick(claims...)
+	if own := slices.DeleteFunc(claims, func(c history.Claim) bool { return !strings.HasPrefix(c.Owner, string(v.host().name)) }); len(own) > 0 {
+		claim = pick(own...)
+	}
+	f.Victims, f.Cost.Sessions = []string{claim.Owner, claim.Lock}, true
+	err := w.observer.Break(context.Background(), claim.Lock, fencing.Token(claim.Token))
+	f.Detail = fmt.Sprint("token ", claim.Token)
+	if err != nil {
+		f.Detail += ": " + err.Error()
+	}
+	return true
+}
+
+// compact removes all history that the observer has seen.
+func (w *world) compact(_ victim, _ time.Duration, f *history.Fault) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	f.Victims, f.Detail, f.Cost.Sessions = nil, fmt.Sprint("revision ", w.observer.revision), false
+	_, _ = w.observer.Etcd().Compact(ctx, w.observer.revision) // it may be compacted already
+	return true
+}

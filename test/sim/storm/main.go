@@ -1,0 +1,135 @@
+//go:build sim
+
+// Storm is one run of the simulator: three members, a gateway and some clients, under the faults of
+// one seed. It prints its result as one line of JSON. Package sim builds and starts it.
+//
+// A run has four phases:
+//
+//  1. The clients do the traffic of the chaos suite, while faults begin and end.
+//  2. All faults are healed. The clients stop working, but keep their sessions.
+//  3. One more client takes every lock, which a forgotten claim would prevent, and reads everything.
+//  4. All clients close. When their leases are gone, the checks of the chaos suite judge the history.
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"hash/fnv"
+	"log"
+	"math/rand/v2"
+	"os"
+	"runtime/debug"
+	"runtime/pprof"
+	"time"
+
+	"go.etcd.io/etcd/server/v3/storage/wal"
+
+	"github.com/fencelock/fencelock/test/chaos/checks"
+	"github.com/fencelock/fencelock/test/chaos/history"
+	"github.com/fencelock/fencelock/test/sim/bubble"
+	"github.com/fencelock/fencelock/test/sim/result"
+)
+
+// options are the flags, which package sim describes.
+type options struct {
+	seed     uint64
+	duration time.Duration
+	faults   string
+	ttl      time.Duration
+	history  string
+	logs     bool
+}
+
+// overtime is how long a run may take after its last fault.
+const overtime = 15 * time.Minute
+
+func main() {
+	var opts options
+	flag.Uint64Var(&opts.seed, "seed", 1, "")
+	flag.DurationVar(&opts.duration, "for", 2*time.Minute, "")
+	flag.StringVar(&opts.faults, "faults", "", "")
+	flag.DurationVar(&opts.ttl, "ttl", 0, "")
+	flag.StringVar(&opts.history, "history", "", "")
+	flag.BoolVar(&opts.logs, "logs", false, "")
+	flag.Parse()
+
+	wal.SegmentSizeBytes = 1 << 20 // instead of 64 MB, which would be copied at each kill
+	installDuplicator()
+	bubble.Run(opts.seed, func(network *bubble.Network) int {
+		w := newWorld(network, opts)
+		time.AfterFunc(opts.duration+overtime, func() { w.abort("the run does not end") })
+		w.run()
+		return w.finish()
+	})
+}
+
+func (w *world) run() {
+	w.startCluster()
+	w.observer = newObserver(w)
+
+	working, stopWork := context.WithCancel(context.Background())
+	w.working = working
+	for _, c := range w.clients {
+		w.startClient(c)
+	}
+	w.storm()
+	stopWork()
+
+	w.awaitClients(func(c *clientHost) <-chan struct{} { return c.idle })
+	w.readEverything()
+	close(w.closing)
+	w.awaitClients(func(c *clientHost) <-chan struct{} { return c.exited })
+	w.end = w.observer.finalFacts()
+}
+
+// abort ends a run that cannot go on.
+func (w *world) abort(format string, args ...any) {
+	w.aborted = fmt.Sprintf(format, args...)
+	if w.logs {
+		_ = pprof.Lookup("goroutine").WriteTo(os.Stderr, 1)
+	}
+	os.Exit(w.finish())
+}
+
+// finish judges the history, prints the result, and returns the exit code.
+func (w *world) finish() int {
+	debug.SetGCPercent(200) // the order of goroutines no longer matters
+	ops, err := history.Read(w.histories...)
+	if err != nil {
+		log.Fatal(err)
+	}
+	run := result.Run{Seed: w.seed, Setup: w.describe(), Operations: len(ops), Faults: len(w.struck), Stormy: w.duration}
+	if w.aborted != "" {
+		run.Violations = append(run.Violations, result.Violation{Check: "the run completes", Text: w.aborted, At: time.Duration(history.Now())})
+	} else {
+		in := checks.Input{Ops: ops, Faults: w.struck, End: w.end, TTL: w.ttl, Election: election, Store: &w.observer.store}
+		for _, r := range checks.Run(in) {
+			for _, v := range r.Violations {
+				if r.Counted > 0 { // a short run may have nothing for a check
+					run.Violations = append(run.Violations, result.Violation{Check: r.Name, Text: v.Text, At: time.Duration(v.At), Lock: v.Lock})
+				}
+			}
+		}
+	}
+
+	lines := w.timeline(ops)
+	sum := fnv.New32a()
+	for _, line := range lines {
+		fmt.Fprint(sum, line)
+	}
+	run.Digest = fmt.Sprintf("%08x", sum.Sum32())
+	printTimeline(lines, w.history, run.Violations)
+	if err := json.NewEncoder(os.Stdout).Encode(run); err != nil {
+		log.Fatal(err)
+	}
+	return 0
+}
+
+func pick[T any](from ...T) T { return from[rand.IntN(len(from))] }
+
+func oneIn(n int) bool { return rand.IntN(n) == 0 }
+
+// upTo returns a duration below one of the limits, so that all their scales occur.
+func upTo(limits ...time.Duration) time.Duration { return rand.N(pick(limits...)) }

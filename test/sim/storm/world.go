@@ -1,0 +1,289 @@
+//go:build sim
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/httpapi"
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/test/chaos/history"
+	"github.com/fencelock/fencelock/test/chaos/traffic"
+	"github.com/fencelock/fencelock/test/sim/bubble"
+)
+
+const (
+	election = time.Second // the members' default
+
+	// maxDrift is how much too fast or too slow a clock may run. A session's margin of 10 % covers
+	// a slow client beside a fast leader.
+	maxDrift = 0.04
+
+	gatewayHost bubble.Host = "gateway"
+	gatewayAddr             = "127.0.0.1:300"
+)
+
+// world is the state of a run.
+type world struct {
+	options
+	network  *bubble.Network
+	members  []*memberHost
+	clients  []*clientHost
+	observer *observer
+
+	// The seed chooses these, so that no one setting always hides a bug.
+	kinds     []faultKind
+	workloads []string
+	think     time.Duration
+	pause     time.Duration
+	updates   int // percent
+	drifting  bool
+
+	working context.Context // ends when the clients are to stop working
+	closing chan struct{}   // closed when they are to close
+
+	storming  bool
+	round     int // of overlapping faults
+	active    int // faults
+	struck    []history.Fault
+	notes     []line // what else the timeline shows
+	histories []string
+	end       history.Facts
+	aborted   string
+}
+
+// host is a machine with one process.
+type host struct {
+	name    bubble.Host
+	clock   bubble.Clock
+	process *bubble.Process
+	lives   int
+	busy    bool // paused, or restarting
+}
+
+type memberHost struct {
+	host
+	client, peer, http string // addresses
+	dir                string
+	member             *cluster.Member // nil while it is down
+	closeAPI           func()
+}
+
+type clientHost struct {
+	host
+	idle, exited <-chan struct{} // of the current life
+	duplicates   int             // faults that make the network repeat its requests
+	losses       int             // faults that lose the answers to them
+}
+
+func newWorld(network *bubble.Network, opts options) *world {
+	w := &world{
+		options:  opts,
+		network:  network,
+		think:    pick(2*time.Millisecond, 40*time.Millisecond, 300*time.Millisecond),
+		pause:    pick(2*time.Second, 4*time.Second, 8*time.Second),
+		updates:  pick(0, 20, 50, 90),
+		drifting: oneIn(2),
+		closing:  make(chan struct{}),
+	}
+	w.ttl = cmp.Or(w.ttl, pick[time.Duration](2, 3, 5, 15)*time.Second)
+	for range 2 + rand.IntN(3) {
+		w.workloads = append(w.workloads, pick(append(traffic.SimWorkloads(), "counter", "counter")...))
+	}
+	slices.Sort(w.workloads)
+	for i := 1; i <= 3; i++ {
+		address := func(base int) string { return fmt.Sprint("127.0.0.1:", base+i) }
+		w.members = append(w.members, &memberHost{host: w.newHost("m", i), client: address(100), peer: address(200), http: address(300)})
+	}
+	for i := range 2 + rand.IntN(4) {
+		w.clients = append(w.clients, &clientHost{host: w.newHost("c", i+1)})
+	}
+	w.chooseFaults()
+	theWorld = w
+	return w
+}
+
+func (w *world) newHost(kind string, number int) host {
+	h := host{name: bubble.Host(fmt.Sprint(kind, number))}
+	if w.drifting {
+		h.clock = bubble.Clock{Drift: pick(-maxDrift, 0, maxDrift), Offset: upTo(time.Second, 48*time.Hour)}
+	}
+	return h
+}
+
+func (w *world) describe() string {
+	var kinds []string
+	for _, k := range w.kinds {
+		kinds = append(kinds, k.name)
+	}
+	if w.drifting {
+		kinds = append(kinds, "drifting clocks")
+	}
+	return fmt.Sprintf("%d clients, TTL %v; %s; %s", len(w.clients), w.ttl, strings.Join(w.workloads, ", "), strings.Join(kinds, ", "))
+}
+
+func (w *world) endpoints() (all []string) {
+	for _, m := range w.members {
+		all = append(all, m.client)
+	}
+	return all
+}
+
+func (w *world) startCluster() {
+	var started []<-chan struct{}
+	for _, m := range w.members {
+		m.dir = string(m.name)
+		started = append(started, w.startMember(m))
+	}
+	for _, done := range started {
+		<-done
+	}
+	<-w.network.NewProcess(gatewayHost, bubble.Clock{}).Go(func() {
+		w.serveAPI(gatewayAddr, httpapi.Config{Client: client.Config{Endpoints: w.endpoints()}})
+	})
+}
+
+// startMember starts a new process for a member. The channel is closed when it is ready.
+func (w *world) startMember(m *memberHost) <-chan struct{} {
+	m.lives++
+	m.process = w.network.NewProcess(m.name, m.clock)
+	cfg := cluster.Config{
+		Name:           string(m.name),
+		DataDir:        m.dir,
+		ListenClient:   []string{m.client},
+		ListenPeer:     []string{m.peer},
+		InitialCluster: map[string][]string{},
+		StartTimeout:   overtime,
+		Logger:         w.newLogger(m.name),
+		UnsafeNoFsync:  true, // a killed process loses nothing that it has written
+	}
+	for _, peer := range w.members {
+		cfg.InitialCluster[string(peer.name)] = []string{peer.peer}
+	}
+	return m.process.Go(func() {
+		member, err := cluster.Start(context.Background(), cfg)
+		if err != nil {
+			w.abort("%s does not start: %v", m.name, err)
+		}
+		m.member = member
+		m.closeAPI = w.serveAPI(m.http, httpapi.Config{Client: client.Config{Endpoints: []string{m.client}}, Health: member.DiskErr})
+	})
+}
+
+// newLogger returns a log with the true time. It is written even if nobody wants it, so that
+// asking for it does not change the run.
+func (w *world) newLogger(name bubble.Host) *zap.Logger {
+	out := io.Discard
+	if w.logs {
+		out = os.Stderr
+	}
+	format := zap.NewDevelopmentEncoderConfig()
+	format.EncodeTime = func(_ time.Time, line zapcore.PrimitiveArrayEncoder) { line.AppendString(stamp(history.Now())) }
+	return zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(format), zapcore.AddSync(out), zap.InfoLevel)).Named(string(name))
+}
+
+// serveAPI serves the HTTP API in the caller's process.
+func (w *world) serveAPI(address string, cfg httpapi.Config) (stop func()) {
+	api, err := httpapi.New(cfg)
+	if err != nil {
+		w.abort("HTTP API: %v", err)
+	}
+	listener, err := net.Listen("tcp", address)
+	if err != nil {
+		w.abort("HTTP API: %v", err)
+	}
+	server := httpapi.Server(api)
+	go func() { _ = server.Serve(listener) }()
+	return func() {
+		_ = api.Close()
+		_ = server.Close()
+	}
+}
+
+// trafficConfig returns the configuration for one life of a client.
+func (w *world) trafficConfig(life string) traffic.Config {
+	apis := []string{"http://" + gatewayAddr}
+	for _, m := range w.members {
+		apis = append(apis, "http://"+m.http)
+	}
+	w.histories = append(w.histories, life+".history")
+	return traffic.Config{
+		Client:    life,
+		History:   life + ".history",
+		Endpoints: w.endpoints(),
+		TTL:       w.ttl,
+		Seed:      w.seed,
+		Targets:   []string{"kv"},
+		Workloads: w.workloads,
+		Folder:    ".",
+		Think:     w.think,
+		Sim: &traffic.Sim{
+			Pause:     w.pause,
+			Updates:   w.updates,
+			APIs:      apis,
+			Transport: duplicatingTransport{&http.Transport{}},
+			Step:      func() {},
+			Idle:      func() {},
+		},
+	}
+}
+
+// startClient starts a new life of a client.
+func (w *world) startClient(c *clientHost) {
+	c.lives++
+	cfg := w.trafficConfig(fmt.Sprintf("%s.%d", c.name, c.lives))
+	cfg.Hasty = pick(0, 0, 300*time.Microsecond, 50*time.Millisecond)
+	idle := make(chan struct{})
+	cfg.Sim.Step = func() { w.aimAt(c) }
+	cfg.Sim.Idle = func() {
+		close(idle)
+		<-w.closing
+	}
+	c.process = w.network.NewProcess(c.name, c.clock)
+	c.idle = idle
+	c.exited = c.process.Go(func() {
+		if err := traffic.Main(w.working, cfg); err != nil {
+			w.abort("%s: %v", cfg.Client, err)
+		}
+	})
+}
+
+func (w *world) awaitClients(event func(*clientHost) <-chan struct{}) {
+	for _, c := range w.clients {
+		<-event(c)
+	}
+}
+
+// readEverything has a new client take each lock, and read what is behind it.
+func (w *world) readEverything() {
+	cfg := w.trafficConfig("last.1")
+	cfg.Final = true
+	if err := traffic.Main(context.Background(), cfg); err != nil {
+		w.abort("after all faults were healed, %v", err)
+	}
+}
+
+// leader returns the member that leads in the highest term, or any one.
+func (w *world) leader() *memberHost {
+	leader, term := w.members[0], uint64(0)
+	for _, m := range w.members {
+		if m.member != nil && m.member.IsLeader() && m.member.Term() > term {
+			leader, term = m, m.member.Term()
+		}
+	}
+	return leader
+}
