@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/fencelock/fencelock/test/chaos/history"
 )
@@ -16,6 +17,8 @@ func exact() []check {
 			"trust a permit, unless the claim was broken by hand", overtaken, anyGranted},
 		{"only the first in the queue is granted a lock", "the claim of every exclusive grant was, at some revision, " +
 			"the oldest in its queue", firstInQueue, anyGranted},
+		{"no claim blocks a queue in vain", "the first claim of a queue is in use, or gone, within 2.5 s, " +
+			"once the faults of its owner and of the members have worn off", unused, anyGranted},
 		{"each write is applied as its writer was told", "an acknowledged write is applied once, a refused one never, " +
 			"and each replaces the value that its writer had read", appliedOnce, fencedData},
 	}
@@ -86,6 +89,57 @@ func firstInQueue(r *run, result *Result) {
 				result.violate(o.Return, l.name, "%s was granted token %d, but no such claim was ever first in the queue", o.Name(), o.Token)
 			}
 		}
+	}
+}
+
+// idling is how long a claim may be first without a grant: an Update has none, and may think for 1.5 s.
+const idling = 2500 * time.Millisecond
+
+// unused finds waiters that were not woken, and claims that were not removed.
+func unused(r *run, result *Result) {
+	last := r.lastActivity()
+	for _, l := range r.locks {
+		spans := l.spans(last)
+		var cleared history.Time // when all claims so far had ended
+		for _, c := range r.Store.Claims {
+			if c.Lock != l.name {
+				continue
+			}
+			result.Counted++
+			from := max(cleared, c.From)
+			cleared = max(cleared, c.Until)
+			if c.Until == history.Never { // another check reports it
+				continue
+			}
+			for _, s := range spans {
+				if s.grant.Token == c.Token || c.Shared && shared(s.grant) && s.grant.Client == c.Owner && s.to > from && s.from < c.Until {
+					r.checkIdle(result, c, from, s.from)
+					from = max(from, s.to)
+				}
+			}
+			r.checkIdle(result, c, from, c.Until)
+		}
+	}
+}
+
+// checkIdle examines a time in which a claim was first in its queue, and nobody used it.
+func (r *run) checkIdle(result *Result, c history.Claim, from, to history.Time) {
+	limit := idling
+	if c.Hold { // its acquisition may have been withdrawn before it arrived
+		limit += r.TTL + r.Election
+	}
+	for i := range r.Faults {
+		f := &r.Faults[i]
+		if f.Begin > from.Add(limit) {
+			break
+		}
+		if strikesMembers(f) || victim(f, c.Owner) {
+			// Then there may be an election, and a lease may have to expire.
+			from = max(from, f.End.Add(3*r.Election+r.TTL))
+		}
+	}
+	if to.Sub(from) > limit {
+		result.violate(from, c.Lock, "claim %d of %s was first in the queue and unused for %s", c.Token, c.Owner, seconds(to.Sub(from)))
 	}
 }
 

@@ -252,6 +252,9 @@ type Claim struct {
 	Shared bool
 	Token  int64 // the revision at which it was created
 	Ended  int64 // the revision at which it was deleted; 0: it never was
+
+	From, Until Time // when the watch showed its creation and its deletion
+	Hold        bool // it belongs to no session
 }
 
 // Stored is a write of a register, list or element.

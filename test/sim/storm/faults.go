@@ -26,6 +26,8 @@ type faultKind struct {
 	pauses bool // the victim cannot notice anything
 	mild   bool // at one member, it costs no session whose TTL is the default
 
+	lingers time.Duration // how long requests may still arrive after it has been healed
+
 	// strike harms the victim for about d, and returns when that has been healed. It may add to f.
 	// Of the victim's two fields, one is set. If the fault does not apply, it returns false.
 	strike func(v victim, d time.Duration, f *history.Fault) bool
@@ -63,11 +65,11 @@ func (w *world) allFaults() []faultKind {
 		{name: "cut outbound", group: "network", strike: w.onLinks(cut, outOf)},
 		{name: "cut some links", group: "network", strike: w.onLinks(cut, some)},
 		{name: "partition", group: "network", strike: w.partition},
-		{name: "delay inbound", group: "network", strike: w.onLinks(delay, into)},
-		{name: "delay outbound", group: "network", strike: w.onLinks(delay, outOf)},
+		{name: "delay inbound", group: "network", lingers: 3 * time.Second, strike: w.onLinks(delay, into)},
+		{name: "delay outbound", group: "network", lingers: 3 * time.Second, strike: w.onLinks(delay, outOf)},
 		{name: "reset", group: "network", mild: true, strike: w.reset},
-		{name: "duplicates", group: "network", strike: onClient(func(c *clientHost) *int { return &c.duplicates })},
-		{name: "lost answers", group: "network", strike: onClient(func(c *clientHost) *int { return &c.losses })},
+		{name: "duplicates", group: "proxy", lingers: maxLateness, strike: onClient(func(c *clientHost) *int { return &c.duplicates })},
+		{name: "lost answers", group: "proxy", lingers: maxLateness, strike: onClient(func(c *clientHost) *int { return &c.losses })},
 		{name: "pause", group: "process", mild: true, pauses: true, strike: exclusively(w.pauseProcess)},
 		{name: "restart", group: "process", mild: true, strike: exclusively(w.restart)},
 		{name: "kill -9", group: "process", mild: true, strike: exclusively(w.kill)},
@@ -92,7 +94,7 @@ func (w *world) chooseFaults() {
 func (w *world) storm() {
 	w.storming = len(w.kinds) > 0
 	for end := time.Now().Add(w.duration); time.Now().Before(end); {
-		time.Sleep(upTo(time.Second, 10*time.Second, 15*time.Second))
+		time.Sleep(min(upTo(time.Second, w.lull, w.lull), time.Until(end)))
 		leader := victim{member: w.leader()}
 		w.begin(pick(leader, leader, victim{member: pick(w.members...)}, victim{client: pick(w.clients...)}))
 	}
@@ -105,7 +107,7 @@ func (w *world) storm() {
 // aimAt sometimes begins a fault while a client's next request is under way. Faults at random
 // times would rarely hit one.
 func (w *world) aimAt(c *clientHost) {
-	if oneIn(60) {
+	if oneIn(w.aim) {
 		w.begin(pick(victim{client: c}, victim{client: c}, victim{client: c}, victim{member: w.leader()}))
 	}
 }
@@ -129,13 +131,13 @@ func (w *world) begin(v victim) {
 		if v.member == w.leader() {
 			f.Detail = "the leader"
 		}
-		f.Cost = history.Cost{
-			Pauses:   kind.pauses,
-			Sessions: v.client != nil || !kind.mild || w.ttl < 15*time.Second,
-			Service:  2*d + 2*w.ttl + 10*time.Second, // a connection may take as long to come back as it was cut
-		}
+		f.Cost = history.Cost{Pauses: kind.pauses, Sessions: v.client != nil || !kind.mild || w.ttl < 15*time.Second}
 		if kind.strike(v, d, &f) {
-			f.Healed, f.End = history.Now(), history.Now()
+			f.Healed = history.Now()
+			f.End = f.Healed.Add(kind.lingers)
+			if kind.group == "network" { // a connection may take as long to recover as it was cut
+				f.End = f.End.Add(d)
+			}
 			w.struck = append(w.struck, f)
 		}
 	})

@@ -68,13 +68,21 @@ func (o *observer) record(deleted bool, kv *mvccpb.KeyValue) {
 	case parsed.Type != keys.ClaimKey:
 	case deleted:
 		claim := &o.store.Claims[o.live[key]]
-		claim.Ended = kv.ModRevision
+		claim.Ended, claim.Until = kv.ModRevision, history.Now()
 		delete(o.live, key)
 		o.world.note(claim.Lock, "store", "revision %d deletes claim %d", kv.ModRevision, claim.Token)
 	case kv.CreateRevision == kv.ModRevision:
 		value := keys.DecodeClaim(kv.Value)
 		o.live[key] = len(o.store.Claims)
-		claim := history.Claim{Lock: parsed.Name, Owner: value.Owner, Shared: value.Mode == keys.SharedMode, Token: kv.CreateRevision}
+		claim := history.Claim{
+			Lock:   parsed.Name,
+			Owner:  value.Owner,
+			Shared: value.Mode == keys.SharedMode,
+			Hold:   value.Kind == keys.KindHold,
+			Token:  kv.CreateRevision,
+			From:   history.Now(),
+			Until:  history.Never,
+		}
 		o.store.Claims = append(o.store.Claims, claim)
 		o.world.note(claim.Lock, "store", "claim %d of %s (%s), lease %x", claim.Token, claim.Owner, value.Mode, kv.Lease)
 	}

@@ -52,6 +52,8 @@ type world struct {
 	pause     time.Duration
 	updates   int // percent
 	drifting  bool
+	lull      time.Duration // the longest time between two faults
+	aim       int           // one in so many requests gets a fault of its own
 
 	working context.Context // ends when the clients are to stop working
 	closing chan struct{}   // closed when they are to close
@@ -98,6 +100,8 @@ func newWorld(network *bubble.Network, opts options) *world {
 		pause:    pick(2*time.Second, 4*time.Second, 8*time.Second),
 		updates:  pick(0, 20, 50, 90),
 		drifting: oneIn(2),
+		lull:     pick(10*time.Second, 15*time.Second, 40*time.Second),
+		aim:      pick(30, 100, 1000),
 		closing:  make(chan struct{}),
 	}
 	w.ttl = cmp.Or(w.ttl, pick[time.Duration](2, 3, 5, 15)*time.Second)
@@ -180,7 +184,7 @@ func (w *world) startMember(m *memberHost) <-chan struct{} {
 			w.abort("%s does not start: %v", m.name, err)
 		}
 		m.member = member
-		m.closeAPI = w.serveAPI(m.http, httpapi.Config{Client: client.Config{Endpoints: []string{m.client}}, Health: member.DiskErr})
+		m.closeAPI = w.serveAPI(m.http, httpapi.Config{Client: client.Config{Endpoints: []string{m.client}}, Health: member.StallErr})
 	})
 }
 
