@@ -24,8 +24,6 @@ import (
 	"sync"
 	"syscall"
 	"time"
-
-	"github.com/fencelock/fencelock/test/sim/result"
 )
 
 // options are the command's flags.
@@ -83,20 +81,17 @@ func simulate(ctx context.Context, opts options) error {
 
 // replay runs one seed, and shows its history.
 func replay(ctx context.Context, s *simulator, opts options) error {
-	shown := "near"
-	if opts.all {
-		shown = "all"
-	}
-	args := append(opts.storm, "-history", shown, fmt.Sprint("-logs=", opts.logs))
-	run, _, err := s.run(ctx, opts.seed, os.Stdout, args...)
+	v, err := s.run(ctx, opts.seed, os.Stdout, append(opts.storm, fmt.Sprint("-logs=", opts.logs))...)
 	if err != nil {
 		return err
 	}
-	fmt.Printf("seed %d: %s\n%d operations, %d faults, history %s\n", run.Seed, run.Setup, run.Operations, run.Faults, run.Digest)
-	for _, v := range run.Violations {
-		fmt.Println(describe(v))
+	v.printTimeline(opts.all)
+	fmt.Printf("seed %d: %s\n", opts.seed, v.Setup)
+	fmt.Printf("%d operations, %d faults, history %s\n", len(v.Input.Ops), len(v.Input.Faults), v.digest())
+	for _, broken := range v.violations {
+		fmt.Println(broken)
 	}
-	if len(run.Violations) > 0 {
+	if len(v.violations) > 0 {
 		return errors.New("a promise was broken")
 	}
 	return nil
@@ -106,7 +101,7 @@ func replay(ctx context.Context, s *simulator, opts options) error {
 type totals struct {
 	seeds, failed      int
 	operations, faults int
-	stormy, cpu        time.Duration
+	stormy             time.Duration
 }
 
 // search runs one seed after the other until the time is up.
@@ -118,6 +113,7 @@ func search(ctx context.Context, s *simulator, opts options) error {
 	fmt.Printf("seeds from %d on, %d at a time, for %v minutes\n", next, opts.parallel, opts.minutes)
 	end := time.Now().Add(time.Duration(opts.minutes * float64(time.Minute)))
 
+	building := processorTime()
 	var mu sync.Mutex
 	var sum totals
 	take := func() (seed uint64, ok bool) {
@@ -130,15 +126,18 @@ func search(ctx context.Context, s *simulator, opts options) error {
 	for range opts.parallel {
 		workers.Go(func() {
 			for seed, ok := take(); ok; seed, ok = take() {
-				run, cpu, err := s.run(ctx, seed, nil, opts.storm...)
+				v, err := s.run(ctx, seed, nil, opts.storm...)
 				if ctx.Err() != nil {
 					return
 				}
 				mu.Lock()
-				sum.add(run, cpu)
-				if err != nil || len(run.Violations) > 0 {
+				sum.add(v)
+				if len(v.violations) > 0 {
+					err = errors.New(v.violations[0].String())
+				}
+				if err != nil {
 					sum.failed++
-					reportFailure(seed, run, err, opts)
+					fmt.Printf("FAIL %v\n     %s\n", err, replayCommand(seed, opts))
 				}
 				mu.Unlock()
 			}
@@ -147,32 +146,24 @@ func search(ctx context.Context, s *simulator, opts options) error {
 	workers.Wait()
 
 	fmt.Printf("%d seeds: %.1f virtual hours under %d faults, %d operations, in %v of processor time\n",
-		sum.seeds, sum.stormy.Hours(), sum.faults, sum.operations, sum.cpu.Round(time.Second))
+		sum.seeds, sum.stormy.Hours(), sum.faults, sum.operations, (processorTime() - building).Round(time.Second))
 	if sum.failed > 0 {
 		return fmt.Errorf("%d of %d seeds failed", sum.failed, sum.seeds)
 	}
 	return ctx.Err()
 }
 
-func (t *totals) add(run result.Run, cpu time.Duration) {
+func (t *totals) add(v verdict) {
 	t.seeds++
-	t.operations += run.Operations
-	t.faults += run.Faults
-	t.stormy += run.Stormy
-	t.cpu += cpu
+	t.operations += len(v.Input.Ops)
+	t.faults += len(v.Input.Faults)
+	t.stormy += v.Stormy
 }
 
-func reportFailure(seed uint64, run result.Run, err error, opts options) {
-	if err == nil {
-		err = errors.New(describe(run.Violations[0]))
-	}
-	command := []string{"go run ./test/sim -seed", fmt.Sprint(seed)}
+func replayCommand(seed uint64, opts options) string {
+	words := []string{"go run ./test/sim -seed", fmt.Sprint(seed)}
 	for i := 0; i < len(opts.storm); i += 2 {
-		command = append(command, fmt.Sprintf("%s '%s'", opts.storm[i], opts.storm[i+1]))
+		words = append(words, fmt.Sprintf("%s '%s'", opts.storm[i], opts.storm[i+1]))
 	}
-	fmt.Printf("FAIL %v\n     %s\n", err, strings.Join(command, " "))
-}
-
-func describe(v result.Violation) string {
-	return fmt.Sprintf("[%s] at %.4f s %s: %s", v.Check, v.At.Seconds(), v.Lock, v.Text)
+	return strings.Join(words, " ")
 }

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/test/sim/patch"
-	"github.com/fencelock/fencelock/test/sim/result"
+	"github.com/fencelock/fencelock/test/sim/record"
 )
 
 // runLimit is how much real time one seed may take. It usually needs a few seconds, unless a loop
@@ -57,12 +57,12 @@ func (s *simulator) close() { _ = os.RemoveAll(s.dir) }
 // crash finds the reason in the output of a Go program that has crashed.
 var crash = regexp.MustCompile(`(?m)^(panic|fatal error|SIGQUIT): .*`)
 
-// run runs one seed in a process of its own, and returns its result and processor time. The history
-// and the logs go to out, which may be nil.
-func (s *simulator) run(ctx context.Context, seed uint64, out io.Writer, args ...string) (run result.Run, cpu time.Duration, err error) {
+// run runs one seed in a process of its own, and judges it. What that process writes to its
+// standard error goes to out, which may be nil.
+func (s *simulator) run(ctx context.Context, seed uint64, out io.Writer, args ...string) (verdict, error) {
 	dir, err := dataDir()
 	if err != nil {
-		return run, 0, err
+		return verdict{}, err
 	}
 	defer os.RemoveAll(dir)
 	ctx, cancel := context.WithTimeout(ctx, runLimit)
@@ -80,15 +80,24 @@ func (s *simulator) run(ctx context.Context, seed uint64, out io.Writer, args ..
 	if out != nil {
 		cmd.Stderr = io.MultiWriter(out, &stderr)
 	}
-	err = cmd.Run()
-	if cmd.ProcessState != nil {
-		cpu = cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
+	if err := cmd.Run(); err != nil {
+		return verdict{}, fmt.Errorf("[no process crashes] %w: %s", err, crash.Find(stderr.Bytes()))
 	}
-	if err != nil {
-		return run, cpu, fmt.Errorf("[no process crashes] %w: %s", err, crash.Find(stderr.Bytes()))
+	var run record.Run
+	if err := json.Unmarshal(stdout.Bytes(), &run); err != nil {
+		return verdict{}, err
 	}
-	err = json.Unmarshal(stdout.Bytes(), &run)
-	return run, cpu, err
+	return judge(run, dir)
+}
+
+// processorTime returns what this process and its finished children have used.
+func processorTime() (total time.Duration) {
+	for _, who := range []int{syscall.RUSAGE_SELF, syscall.RUSAGE_CHILDREN} {
+		var usage syscall.Rusage
+		_ = syscall.Getrusage(who, &usage) // fails only for other arguments
+		total += time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
+	}
+	return total
 }
 
 // dataDir returns a new directory for the members' data, in memory if possible.

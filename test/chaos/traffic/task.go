@@ -175,6 +175,9 @@ func (h *hold) work(ctx context.Context) {
 			if h.percent(slowStarter) {
 				h.think(ctx)
 			}
+			if n < 0 && h.cfg.Sim != nil { // requests take so little virtual time that it would make thousands
+				rest(ctx, h.upTo(lingering/4))
+			}
 			p.round(ctx)
 		}
 	}

@@ -21,9 +21,13 @@ import (
 	"os"
 	"runtime"
 	"runtime/debug"
+	"syscall"
 	"testing/synctest"
 	"time"
 )
+
+// maxMemory is the memory at which a run crashes. One usually needs a tenth of it.
+const maxMemory = 3 << 30
 
 // Run calls f in a bubble, and exits with its result. It does not wait for other goroutines.
 func Run(seed uint64, f func(*Network) (exitCode int)) {
@@ -36,6 +40,10 @@ func Run(seed uint64, f func(*Network) (exitCode int)) {
 	network := newNetwork()
 	net.Sim = network
 
+	// A busy loop would otherwise use up the machine's memory before the next collection.
+	if err := syscall.Setrlimit(syscall.RLIMIT_DATA, &syscall.Rlimit{Cur: maxMemory, Max: maxMemory}); err != nil {
+		log.Fatal(err)
+	}
 	debug.SetGCPercent(-1)
 	runtime.SimStopPreemption()
 	runtime.GC()                 // ends a collection that is under way

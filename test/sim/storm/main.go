@@ -1,14 +1,14 @@
 //go:build sim
 
 // Storm is one run of the simulator: three members, a gateway and some clients, under the faults of
-// one seed. It prints its result as one line of JSON. Package sim builds and starts it.
+// one seed. It prints its record as one line of JSON. Package sim builds it, starts it and judges it.
 //
 // A run has four phases:
 //
 //  1. The clients do the traffic of the chaos suite, while faults begin and end.
 //  2. All faults are healed. The clients stop working, but keep their sessions.
 //  3. One more client takes every lock, which a forgotten claim would prevent, and reads everything.
-//  4. All clients close. When their leases are gone, the checks of the chaos suite judge the history.
+//  4. All clients close. When their leases are gone, the state of the members is recorded.
 package main
 
 import (
@@ -16,11 +16,9 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
-	"hash/fnv"
 	"log"
 	"math/rand/v2"
 	"os"
-	"runtime/debug"
 	"runtime/pprof"
 	"time"
 
@@ -29,7 +27,7 @@ import (
 	"github.com/fencelock/fencelock/test/chaos/checks"
 	"github.com/fencelock/fencelock/test/chaos/history"
 	"github.com/fencelock/fencelock/test/sim/bubble"
-	"github.com/fencelock/fencelock/test/sim/result"
+	"github.com/fencelock/fencelock/test/sim/record"
 )
 
 // options are the flags, which package sim describes.
@@ -38,7 +36,6 @@ type options struct {
 	duration time.Duration
 	faults   string
 	ttl      time.Duration
-	history  string
 	logs     bool
 }
 
@@ -51,7 +48,6 @@ func main() {
 	flag.DurationVar(&opts.duration, "for", 2*time.Minute, "")
 	flag.StringVar(&opts.faults, "faults", "", "")
 	flag.DurationVar(&opts.ttl, "ttl", 0, "")
-	flag.StringVar(&opts.history, "history", "", "")
 	flag.BoolVar(&opts.logs, "logs", false, "")
 	flag.Parse()
 
@@ -93,38 +89,26 @@ func (w *world) abort(format string, args ...any) {
 	os.Exit(w.finish())
 }
 
-// finish judges the history, prints the result, and returns the exit code.
+// finish prints the record of the run, and returns the exit code.
 func (w *world) finish() int {
-	debug.SetGCPercent(200) // the order of goroutines no longer matters
-	ops, err := history.Read(w.histories...)
-	if err != nil {
-		log.Fatal(err)
+	run := record.Run{
+		Setup:     w.describe(),
+		Stormy:    w.duration,
+		Histories: w.histories,
+		Input:     checks.Input{Faults: w.struck, End: w.end, TTL: w.ttl, Election: election, Store: &w.store},
+		Notes:     w.notes,
+		Aborted:   w.aborted,
+		Ended:     history.Now(),
 	}
-	run := result.Run{Seed: w.seed, Setup: w.describe(), Operations: len(ops), Faults: len(w.struck), Stormy: w.duration}
-	if w.aborted != "" {
-		run.Violations = append(run.Violations, result.Violation{Check: "the run completes", Text: w.aborted, At: time.Duration(history.Now())})
-	} else {
-		in := checks.Input{Ops: ops, Faults: w.struck, End: w.end, TTL: w.ttl, Election: election, Store: &w.observer.store}
-		for _, r := range checks.Run(in) {
-			for _, v := range r.Violations {
-				if r.Counted > 0 { // a short run may have nothing for a check
-					run.Violations = append(run.Violations, result.Violation{Check: r.Name, Text: v.Text, At: time.Duration(v.At), Lock: v.Lock})
-				}
-			}
-		}
-	}
-
-	lines := w.timeline(ops)
-	sum := fnv.New32a()
-	for _, line := range lines {
-		fmt.Fprint(sum, line)
-	}
-	run.Digest = fmt.Sprintf("%08x", sum.Sum32())
-	printTimeline(lines, w.history, run.Violations)
 	if err := json.NewEncoder(os.Stdout).Encode(run); err != nil {
 		log.Fatal(err)
 	}
 	return 0
+}
+
+// note adds a line to the timeline.
+func (w *world) note(lock, format string, args ...any) {
+	w.notes = append(w.notes, record.Line{At: history.Now(), Lock: lock, Who: "store", Text: fmt.Sprintf(format, args...)})
 }
 
 func pick[T any](from ...T) T { return from[rand.IntN(len(from))] }

@@ -22,7 +22,7 @@ type observer struct {
 	*client.Client
 	world    *world
 	space    keys.Space
-	store    history.Store
+	store    *history.Store
 	live     map[string]int // the index in store.Claims, by key
 	revision int64          // of the last event
 }
@@ -33,7 +33,7 @@ func newObserver(w *world) *observer {
 		w.abort("observer: %v", err)
 	}
 	space, _ := keys.NewSpace("") // the default is valid
-	o := &observer{Client: c, world: w, space: space, live: map[string]int{}}
+	o := &observer{Client: c, world: w, store: &w.store, space: space, live: map[string]int{}}
 	go o.follow()
 	return o
 }
@@ -63,14 +63,14 @@ func (o *observer) record(deleted bool, kv *mvccpb.KeyValue) {
 		name := strings.TrimPrefix(key, o.space.Records(parsed.Name))
 		if id := traffic.IdentityOf(name, kv.Value); id != "" {
 			o.store.Writes = append(o.store.Writes, history.Stored{Lock: parsed.Name, Key: name, Value: id, Revision: kv.ModRevision})
-			o.world.note(parsed.Name, "store", "revision %d applies %s", kv.ModRevision, id)
+			o.world.note(parsed.Name, "revision %d applies %s", kv.ModRevision, id)
 		}
 	case parsed.Type != keys.ClaimKey:
 	case deleted:
 		claim := &o.store.Claims[o.live[key]]
 		claim.Ended, claim.Until = kv.ModRevision, history.Now()
 		delete(o.live, key)
-		o.world.note(claim.Lock, "store", "revision %d deletes claim %d", kv.ModRevision, claim.Token)
+		o.world.note(claim.Lock, "revision %d deletes claim %d", kv.ModRevision, claim.Token)
 	case kv.CreateRevision == kv.ModRevision:
 		value := keys.DecodeClaim(kv.Value)
 		o.live[key] = len(o.store.Claims)
@@ -84,7 +84,7 @@ func (o *observer) record(deleted bool, kv *mvccpb.KeyValue) {
 			Until:  history.Never,
 		}
 		o.store.Claims = append(o.store.Claims, claim)
-		o.world.note(claim.Lock, "store", "claim %d of %s (%s), lease %x", claim.Token, claim.Owner, value.Mode, kv.Lease)
+		o.world.note(claim.Lock, "claim %d of %s (%s), lease %x", claim.Token, claim.Owner, value.Mode, kv.Lease)
 	}
 }
 

@@ -24,6 +24,7 @@ import (
 	"github.com/fencelock/fencelock/test/chaos/history"
 	"github.com/fencelock/fencelock/test/chaos/traffic"
 	"github.com/fencelock/fencelock/test/sim/bubble"
+	"github.com/fencelock/fencelock/test/sim/record"
 )
 
 const (
@@ -62,7 +63,8 @@ type world struct {
 	round     int // of overlapping faults
 	active    int // faults
 	struck    []history.Fault
-	notes     []line // what else the timeline shows
+	store     history.Store
+	notes     []record.Line // what else the timeline shows
 	histories []string
 	end       history.Facts
 	aborted   string
@@ -196,7 +198,7 @@ func (w *world) newLogger(name bubble.Host) *zap.Logger {
 		out = os.Stderr
 	}
 	format := zap.NewDevelopmentEncoderConfig()
-	format.EncodeTime = func(_ time.Time, line zapcore.PrimitiveArrayEncoder) { line.AppendString(stamp(history.Now())) }
+	format.EncodeTime = func(_ time.Time, line zapcore.PrimitiveArrayEncoder) { line.AppendString(record.Stamp(history.Now())) }
 	return zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(format), zapcore.AddSync(out), zap.InfoLevel)).Named(string(name))
 }
 

@@ -1,0 +1,80 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fencelock/fencelock/test/chaos/history"
+	"github.com/fencelock/fencelock/test/sim/record"
+)
+
+// timeline returns all that has happened, in order. An operation appears when it returns.
+func (v verdict) timeline() []record.Line {
+	lines := slices.Clone(v.Notes)
+	for _, f := range v.Input.Faults {
+		what := strings.TrimSpace(fmt.Sprintf("%s: %s %s", f.Kind, strings.Join(f.Victims, " "), f.Detail))
+		lines = append(lines, record.Line{At: f.Begin, Who: "FAULT", Text: what})
+		if f.Healed > f.Begin {
+			lines = append(lines, record.Line{At: f.Healed, Who: "HEALED", Text: what})
+		}
+	}
+	for _, o := range v.Input.Ops {
+		at := o.Return
+		if at == history.Never {
+			at = o.Call
+		}
+		lines = append(lines, record.Line{At: at, Lock: o.Lock, Who: o.Name(), Text: describe(o)})
+	}
+	slices.SortStableFunc(lines, func(a, b record.Line) int { return cmp.Compare(a.At, b.At) })
+	return lines
+}
+
+func describe(o history.Op) string {
+	words := []string{string(o.Kind)}
+	add := func(when bool, format string, args ...any) {
+		if when {
+			words = append(words, fmt.Sprintf(format, args...))
+		}
+	}
+	add(o.Key != "", "%s", o.Key)
+	add(o.Mode != "", "(%s)", o.Mode)
+	add(o.Token != 0, "#%d", o.Token)
+	add(o.Prev != "", "over %s", o.Prev)
+	add(o.Seen != "", "sees %s", o.Seen)
+	add(o.Deadline != 0, "until %s", strings.TrimSpace(record.Stamp(o.Deadline)))
+	add(o.Return == history.Never, "never returns")
+	add(o.Return != history.Never && o.Return != o.Call, "took %v", o.Return.Sub(o.Call).Round(100*time.Microsecond))
+	add(o.Outcome != history.OK, "%s", strings.ToUpper(string(o.Outcome)))
+	add(o.Reason != "", "%q", o.Reason)
+	return strings.Join(words, " ")
+}
+
+// How much of the timeline is shown around a violation.
+const (
+	shownBefore = 20 * time.Second
+	shownAfter  = 3 * time.Second
+)
+
+// concerns reports whether a line may help to explain the violation.
+func (v violation) concerns(l record.Line) bool {
+	before := shownBefore
+	switch {
+	case l.Lock == "":
+		before *= 3 // a fault may have begun long before
+	case v.Lock != "" && l.Lock != v.Lock:
+		return false
+	}
+	return v.At == 0 || l.At > v.At.Add(-before) && l.At < v.At.Add(shownAfter)
+}
+
+// printTimeline prints all lines, or those that concern the first violation.
+func (v verdict) printTimeline(all bool) {
+	for _, l := range v.timeline() {
+		if all || len(v.violations) > 0 && v.violations[0].concerns(l) {
+			fmt.Printf("%s  %-10s %-8s %s\n", record.Stamp(l.At), l.Who, history.Workload(l.Lock), l.Text)
+		}
+	}
+}
