@@ -22,6 +22,7 @@ func (m *Member) admit(ctx context.Context, restart bool) error {
 	case <-ctx.Done():
 		return m.notReady(ctx)
 	}
+	takeOverRevocation(m.etcd.Server)
 	if err := m.firstRead(ctx); err != nil {
 		return err
 	}

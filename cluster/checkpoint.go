@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"context"
 	"maps"
-	"reflect"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
-	"unsafe"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	etcdwait "go.etcd.io/etcd/pkg/v3/wait"
@@ -19,8 +17,6 @@ import (
 	"go.etcd.io/etcd/server/v3/lease"
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
 	"go.etcd.io/etcd/server/v3/storage/schema"
-	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/fencelock/fencelock/fencing/keys"
 )
@@ -101,8 +97,8 @@ type proposal struct {
 func newCheckpointer(server *etcdserver.EtcdServer) *checkpointer {
 	c := &checkpointer{
 		server:  server,
-		lessor:  unexported[lease.Lessor](server, "lessor"),
-		results: unexported[etcdwait.Wait](server, "w"),
+		lessor:  *unexported[lease.Lessor](server, "lessor"),
+		results: *unexported[etcdwait.Wait](server, "w"),
 		leaving: make(chan struct{}),
 		done:    make(chan struct{}),
 	}
@@ -113,13 +109,6 @@ func newCheckpointer(server *etcdserver.EtcdServer) *checkpointer {
 		return nil
 	})
 	return c
-}
-
-// unexported returns a field that etcd sets once, when it starts. If another version of etcd has no
-// such field of type T, it panics, and so does every test that starts a member.
-func unexported[T any](server *etcdserver.EtcdServer, name string) T {
-	field := reflect.ValueOf(server).Elem().FieldByName(name)
-	return reflect.NewAt(field.Type(), unsafe.Pointer(field.UnsafeAddr())).Elem().Interface().(T)
 }
 
 // run writes checkpoints until etcd stops or flush is called. It must be attached to etcd.
@@ -150,15 +139,8 @@ func (c *checkpointer) flush(limit time.Duration) {
 
 // leads reports whether the member is the leader, and forgets the countdowns of other terms. The
 // caller holds mu.
-//
-// Server.Term is the term of the last applied entry, and etcd notes a new leader before it applies
-// any entry of that leader's term. So, read in this order, either the member has led in c.term, or
-// Raft is in a later term and drops the proposal. (A follower panics at a proposal of its own term.)
 func (c *checkpointer) leads() bool {
-	term := c.server.Term()
-	if c.server.Leader() != c.server.MemberID() {
-		term = 0
-	}
+	term := leadingTerm(c.server)
 	if term != c.term {
 		c.term, c.scanned, c.countdowns = term, 0, map[*lease.Lease]*countdown{}
 	}
@@ -363,14 +345,8 @@ func (c *checkpointer) propose(ctx context.Context, updates []update) *proposal 
 		u.countdown.stored, u.countdown.last = u.seconds, p
 		req.Checkpoints = append(req.Checkpoints, &pb.LeaseCheckpoint{ID: int64(u.lease.ID), Remaining_TTL: u.seconds})
 	}
-	entry, err := proto.Marshal(&pb.InternalRaftRequest{Header: &pb.RequestHeader{ID: p.id}, LeaseCheckpoint: req})
-	if err == nil {
-		self, term := uint64(c.server.MemberID()), c.term
-		err = c.server.Process(ctx, &raftpb.Message{
-			Type: raftpb.MsgProp.Enum(), From: &self, To: &self, Term: &term, Entries: []*raftpb.Entry{{Data: entry}},
-		})
-	}
-	if err != nil {
+	request := &pb.InternalRaftRequest{Header: &pb.RequestHeader{ID: p.id}, LeaseCheckpoint: req}
+	if err := proposeInTerm(ctx, c.server, c.term, request); err != nil {
 		c.results.Trigger(p.id, &apply.Result{Err: err})
 	}
 	return p

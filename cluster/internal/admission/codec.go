@@ -2,7 +2,6 @@ package admission
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"regexp"
 
@@ -14,6 +13,8 @@ import (
 	"google.golang.org/grpc/tap"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/fencelock/fencelock/cluster/internal/etcdmetrics"
 )
 
 const (
@@ -42,19 +43,9 @@ type codec struct {
 
 func newCodec() codec {
 	return codec{
-		sent:     etcdCounter("client_grpc_sent_bytes_total", "The total number of bytes sent to grpc clients."),
-		received: etcdCounter("client_grpc_received_bytes_total", "The total number of bytes received from grpc clients."),
+		sent:     etcdmetrics.Counter("etcd_network_client_grpc_sent_bytes_total", "The total number of bytes sent to grpc clients."),
+		received: etcdmetrics.Counter("etcd_network_client_grpc_received_bytes_total", "The total number of bytes received from grpc clients."),
 	}
-}
-
-// etcdCounter returns a counter that etcd has registered for its own codec. The registry finds
-// it by its name and help.
-func etcdCounter(name, help string) prometheus.Counter {
-	counter := prometheus.NewCounter(prometheus.CounterOpts{Namespace: "etcd", Subsystem: "network", Name: name, Help: help})
-	if registered, ok := errors.AsType[prometheus.AlreadyRegisteredError](prometheus.Register(counter)); ok {
-		return registered.ExistingCollector.(prometheus.Counter)
-	}
-	return counter
 }
 
 func (codec) Name() string { return "proto" }
