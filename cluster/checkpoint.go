@@ -69,7 +69,7 @@ type checkpointer struct {
 	sessions map[*lease.Lease]bool // leases that are known to need no checkpoints; only run uses it
 
 	mu         sync.Mutex
-	term       uint64                      // in which the member leads, or 0; the fields below start anew with it
+	term       uint64                      // in which the member leads, or 0; the fields below are reset when it changes
 	scanned    uint64                      // the applied index at the last scan
 	countdowns map[*lease.Lease]*countdown // not by ID, which can be granted again
 }
@@ -335,7 +335,7 @@ func (c *checkpointer) beforeRenew(ctx context.Context, id lease.LeaseID) error 
 	return nil
 }
 
-// propose hands checkpoints to Raft, which may drop them without a word. The caller holds mu, and
+// propose hands checkpoints to Raft, which may drop them silently. The caller holds mu, and
 // then calls await without it.
 func (c *checkpointer) propose(ctx context.Context, updates []update) *proposal {
 	p := &proposal{id: c.server.NextRequestID(), deposed: c.server.LeaderChangedNotify()}

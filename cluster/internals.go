@@ -36,7 +36,7 @@ func leadingTerm(server *etcdserver.EtcdServer) uint64 {
 	return term
 }
 
-// proposeInTerm hands requests to Raft, which appends them in this term, or drops them without a word.
+// proposeInTerm hands requests to Raft, which appends them in this term, or drops them silently.
 // The term must come from leadingTerm: a follower panics at a proposal of its own term.
 func proposeInTerm(ctx context.Context, server *etcdserver.EtcdServer, term uint64, requests ...*pb.InternalRaftRequest) error {
 	self := uint64(server.MemberID())

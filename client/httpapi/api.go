@@ -63,7 +63,7 @@ type API struct {
 	logins   *logins
 	onBehalf func(context.Context, *x509.Certificate) context.Context
 	health   func() error
-	waiting  *shares // of requests that may wait for a lock
+	waiting  *waiterQuota // of requests that may wait for a lock
 	handler  http.Handler
 	doc      *huma.OpenAPI
 
@@ -88,7 +88,7 @@ func New(cfg Config) (*API, error) {
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
-	a := &API{client: c, holds: held, logins: newLogins(c.Etcd()), waiting: newShares(maxWaiting), onBehalf: cfg.OnBehalf, health: cfg.Health}
+	a := &API{client: c, holds: held, logins: newLogins(c.Etcd()), waiting: newWaiterQuota(maxWaiting), onBehalf: cfg.OnBehalf, health: cfg.Health}
 	a.open, a.stop = context.WithCancel(context.Background())
 	a.log = cfg.Client.Logger
 	held.OnPanic = a.logPanic

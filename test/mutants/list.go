@@ -240,8 +240,8 @@ var mutants = []mutant{
 	// cluster: a hold ends early after an election.
 	{"renewal leaves a lower checkpoint in place", "./cluster TestRenewalOutlastsCheckpoints", nil, "cluster/checkpoint.go",
 		"d.last == nil || d.stored != l.TTL() || !d.settled()", "d.last == nil"},
-	{"a former leader's checkpoint is forwarded", "./cluster TestCheckpointOfAFormerLeader", nil, "cluster/checkpoint.go",
-		"uint64(c.server.MemberID()), c.term", "uint64(c.server.MemberID()), uint64(0)"},
+	{"a former leader's checkpoint is forwarded", "./cluster TestCheckpointOfAFormerLeader", nil, "cluster/internals.go",
+		"Term: &term}", "Term: new(0 * term)}"},
 
 	// cluster/snapshot: after a restore, old holders are still admitted.
 	{"restore without a floor", "./cluster/snapshot TestRestoreTwiceRises", restores, "cluster/snapshot/clock.go",

@@ -1,6 +1,8 @@
 package admission
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"slices"
 
@@ -26,6 +28,11 @@ const (
 	// fewRanges is the number of ranges up to which a request may walk the index for free, and
 	// root may read without limit. Such a request costs no more than a few passes over the store.
 	fewRanges = 8
+
+	// maxOverlap is how often a request may visit one key. It bounds what a value costs that is
+	// written after the request was measured. etcd allows a flat transaction 128 compares and as
+	// many operations.
+	maxOverlap = 256
 
 	// pageSize is how many values are read at a time to measure a range.
 	pageSize = 16
@@ -59,13 +66,16 @@ func (c *controller) checkCost(ctx context.Context, req any, root bool) error {
 	if worstCase <= MaxRead && (ranges == 0 || root && ranges <= fewRanges && !isPage(req)) {
 		return nil
 	}
-	left := MaxRead
+	overlap := p.overlap()
+	if overlap > maxOverlap {
+		return rpctypes.ErrGRPCRequestTooLarge
+	}
+	left := MaxRead - overlap*p.putBytes
 	for _, s := range p.scans {
 		if ranges > fewRanges && !s.single() {
 			left -= indexCost * c.read(ctx, s, mvcc.RangeOptions{CountOnly: true}).Count
 		}
 		if s.values != 0 {
-			left -= p.bytesPut(s.keyRange)
 			left -= c.bytesStored(ctx, s, left)
 		}
 		if left < 0 {
@@ -85,7 +95,11 @@ func isPage(req any) bool {
 // bytesStored returns the size of the values that a scan reads. It stops when that exceeds limit.
 func (c *controller) bytesStored(ctx context.Context, s scan, limit int) (size int) {
 	for count := int64(0); size <= limit; {
-		page := c.read(ctx, s, mvcc.RangeOptions{Limit: pageSize}).KVs
+		want := int64(pageSize)
+		if s.values != allValues {
+			want = min(want, s.values-count)
+		}
+		page := c.read(ctx, s, mvcc.RangeOptions{Limit: want}).KVs
 		for _, kv := range page {
 			size += keyOverhead + len(kv.Key) + len(kv.Value)
 			count++
@@ -102,7 +116,7 @@ func (c *controller) bytesStored(ctx context.Context, s scan, limit int) (size i
 }
 
 // read reads from this member's store. If that fails, the result is empty: the revision has been
-// compacted or does not exist yet, or the caller has left, and etcd will say so.
+// compacted, or the caller has left, and etcd will say so.
 func (c *controller) read(ctx context.Context, s scan, opts mvcc.RangeOptions) mvcc.RangeResult {
 	end := s.end
 	switch {
@@ -111,9 +125,9 @@ func (c *controller) read(ctx context.Context, s scan, opts mvcc.RangeOptions) m
 	case s.unbounded():
 		end = []byte{}
 	}
-	opts.Rev = s.revision
 	view := c.Server().KV().Read(mvcc.SharedBufReadTxMode, traceutil.TODO())
 	defer view.End()
+	opts.Rev = min(s.revision, view.Rev()) // a later one may exist when the request is applied
 	result, err := view.Range(ctx, s.key, end, opts)
 	if err != nil {
 		return mvcc.RangeResult{}
@@ -123,8 +137,8 @@ func (c *controller) read(ctx context.Context, s scan, opts mvcc.RangeOptions) m
 
 // plan lists what a transaction may read and put.
 type plan struct {
-	scans []scan
-	puts  []*pb.PutRequest
+	scans    []scan
+	putBytes int
 }
 
 func (p *plan) add(request *pb.TxnRequest) {
@@ -147,7 +161,7 @@ func (p *plan) add(request *pb.TxnRequest) {
 			}
 		case *pb.RequestOp_RequestPut:
 			r := op.RequestPut
-			p.puts = append(p.puts, r)
+			p.putBytes += keyOverhead + len(r.Key) + len(r.Value)
 			if r.PrevKv || r.IgnoreValue || r.IgnoreLease {
 				p.scans = append(p.scans, scan{keyRange: keyRange{key: r.Key}, values: allValues})
 			}
@@ -169,12 +183,35 @@ func valuesRead(r *pb.RangeRequest) int64 {
 	}
 }
 
-// bytesPut returns the size of what the transaction puts into a range.
-func (p *plan) bytesPut(r keyRange) (size int) {
-	for _, put := range p.puts {
-		if r.contains(put.Key) {
-			size += keyOverhead + len(put.Key) + len(put.Value)
+// overlap returns the highest number of scans that visit the same key.
+func (p *plan) overlap() (most int) {
+	type edge struct {
+		key   []byte
+		delta int // +1 where a scan begins, -1 where it ends
+	}
+	var edges []edge
+	for _, s := range p.scans {
+		switch {
+		case s.single():
+			edges = append(edges, edge{s.key, +1}, edge{slices.Concat(s.key, []byte{0}), -1})
+		case s.unbounded():
+			edges = append(edges, edge{s.key, +1})
+		case bytes.Compare(s.key, s.end) < 0:
+			edges = append(edges, edge{s.key, +1}, edge{s.end, -1})
 		}
 	}
-	return size
+	slices.SortFunc(edges, func(a, b edge) int { return cmp.Or(bytes.Compare(a.key, b.key), a.delta-b.delta) })
+	open := 0
+	for _, e := range edges {
+		open += e.delta
+		most = max(most, open)
+	}
+	return most
 }
+
+// keyRange is a set of keys as etcd's API writes it: without an end it is one key, and if the
+// end is a zero byte, it is all keys from key on.
+type keyRange struct{ key, end []byte }
+
+func (r keyRange) single() bool    { return len(r.end) == 0 }
+func (r keyRange) unbounded() bool { return len(r.end) == 1 && r.end[0] == 0 }

@@ -44,17 +44,17 @@ const (
 // a program must not lose its lock because another one on its host has the wrong password.
 //
 // Logins wait in one of two queues. The first is for returning callers: those that are still
-// logged in as the user, or whose password was right when it last came from their address. Guesses
-// do not get there. All other logins wait in the second, where wrong passwords are limited to a
+// logged in as the user, or whose password was right when it last came from their address. A stranger's
+// guess never enters it. All other logins wait in the second, where wrong passwords are limited to a
 // rate. Each queue takes turns among addresses, and then among the users and connections of an
 // address.
 type logins struct {
 	returning, unknown *fairQueue
 	guesses            *rate.Limiter // wrong passwords in the queue unknown
 
-	// maxHold is how long a check may keep its slot. One that takes longer is not hashing, but
+	// slotTimeout is how long a check may keep its slot. One that takes longer is not hashing, but
 	// waiting for the cluster.
-	maxHold time.Duration
+	slotTimeout time.Duration
 
 	revision func() uint64 // of users and roles
 	key      []byte        // for digests
@@ -87,14 +87,14 @@ func newLogins(passwordCost int, revision func() uint64) *logins {
 	slots := max(1, runtime.GOMAXPROCS(0)/2)
 	work := math.Pow(2, float64(passwordCost-10)) // of one check, relative to the default cost
 	return &logins{
-		guesses:   rate.NewLimiter(rate.Every(guessInterval)*rate.Limit(float64(slots)/work), guessBurst),
-		returning: newFairQueue(slots),
-		unknown:   newFairQueue(slots),
-		maxHold:   time.Second * time.Duration(max(1, work)),
-		revision:  revision,
-		key:       []byte(rand.Text()),
-		right:     lru.New(maxRemembered),
-		wrong:     lru.New(maxRemembered),
+		guesses:     rate.NewLimiter(rate.Every(guessInterval)*rate.Limit(float64(slots)/work), guessBurst),
+		returning:   newFairQueue(slots),
+		unknown:     newFairQueue(slots),
+		slotTimeout: time.Second * time.Duration(max(1, work)),
+		revision:    revision,
+		key:         []byte(rand.Text()),
+		right:       lru.New(maxRemembered),
+		wrong:       lru.New(maxRemembered),
 	}
 }
 
@@ -128,7 +128,7 @@ func (l *logins) try(ctx context.Context, attempt login, check func() error) err
 		return rpctypes.ErrGRPCAuthFailed
 	}
 
-	hold := time.AfterFunc(l.maxHold, release)
+	timeout := time.AfterFunc(l.slotTimeout, release)
 	revision := l.revision()
 	err := check()
 	switch {
@@ -138,11 +138,11 @@ func (l *logins) try(ctx context.Context, attempt login, check func() error) err
 		l.right.Remove(id)
 		l.wrong.Add(secret, &refusal{revision: revision})
 		if queue == l.unknown {
-			hold.Reset(l.guesses.Reserve().Delay()) // the slot pays for the guess, and the caller need not wait
+			timeout.Reset(l.guesses.Reserve().Delay()) // keep the slot until another guess is allowed
 			return err
 		}
 	}
-	hold.Stop()
+	timeout.Stop()
 	release()
 	return err
 }

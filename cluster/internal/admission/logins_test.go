@@ -136,6 +136,6 @@ func TestStuckLoginFreesItsSlot(t *testing.T) {
 			return nil
 		})
 		synctest.Wait()
-		p.wantWithin(p.maxHold+hashTime, "the next login", login{user: "ann", password: "secret"})
+		p.wantWithin(p.slotTimeout+hashTime, "the next login", login{user: "ann", password: "secret"})
 	})
 }

@@ -2,7 +2,6 @@ package admission
 
 import (
 	"bytes"
-	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -27,42 +26,37 @@ func validate(req any) error {
 	return nil
 }
 
-// checkOverlap enforces etcd's rule that a transaction does not put a key which it has
-// deleted. It is given the deletions that may precede txn, and returns those that txn may add.
-func checkOverlap(txn *pb.TxnRequest, earlier []keyRange) (added []keyRange, _ error) {
+// checkOverlap extends etcd's rule that a transaction does not put a key which it has deleted to
+// ranges without an end. All keys from deleted on may be gone before txn runs; nil means none. It
+// returns the same for the time after txn.
+func checkOverlap(txn *pb.TxnRequest, deleted []byte) (after []byte, err error) {
 	for _, branch := range [][]*pb.RequestOp{txn.Success, txn.Failure} {
-		deleted := earlier // only one of the branches runs
+		from := deleted // only one of the branches runs
 		for _, op := range branch {
 			switch r := op.Request.(type) {
 			case *pb.RequestOp_RequestDeleteRange:
-				deleted = append(deleted, keyRange{r.RequestDeleteRange.Key, r.RequestDeleteRange.RangeEnd})
+				if keys := (keyRange{r.RequestDeleteRange.Key, r.RequestDeleteRange.RangeEnd}); keys.unbounded() {
+					from = lowest(from, keys.key)
+				}
 			case *pb.RequestOp_RequestPut:
-				if slices.ContainsFunc(deleted, func(d keyRange) bool { return d.contains(r.RequestPut.Key) }) {
+				if from != nil && bytes.Compare(r.RequestPut.Key, from) >= 0 {
 					return nil, rpctypes.ErrGRPCDuplicateKey
 				}
 			case *pb.RequestOp_RequestTxn:
-				nested, err := checkOverlap(r.RequestTxn, deleted)
-				if err != nil {
+				if from, err = checkOverlap(r.RequestTxn, from); err != nil {
 					return nil, err
 				}
-				deleted = append(deleted, nested...)
 			}
 		}
-		added = append(added, deleted[len(earlier):]...)
+		after = lowest(after, from)
 	}
-	return added, nil
+	return after, nil
 }
 
-// keyRange is a set of keys as etcd's API writes it: without an end it is one key, and if the
-// end is a zero byte, it is all keys from key on.
-type keyRange struct{ key, end []byte }
-
-func (r keyRange) single() bool    { return len(r.end) == 0 }
-func (r keyRange) unbounded() bool { return len(r.end) == 1 && r.end[0] == 0 }
-
-func (r keyRange) contains(key []byte) bool {
-	if r.single() {
-		return bytes.Equal(key, r.key)
+// lowest returns the lower of two keys, of which nil is none.
+func lowest(a, b []byte) []byte {
+	if a == nil || b != nil && bytes.Compare(b, a) < 0 {
+		return b
 	}
-	return bytes.Compare(key, r.key) >= 0 && (r.unbounded() || bytes.Compare(key, r.end) < 0)
+	return a
 }

@@ -71,7 +71,7 @@ func TestRandomTransactions(t *testing.T) {
 
 func TestBranchesMayOverlap(t *testing.T) {
 	m := start(t)
-	put, del := clientv3.OpPut("b", "v"), clientv3.OpDelete("a", clientv3.WithRange("c"))
+	put, del := clientv3.OpPut("b", "v"), clientv3.OpDelete("a", clientv3.WithFromKey())
 	_, err := m.kv().Txn(t.Context()).Then(clientv3.OpTxn(nil, []clientv3.Op{del}, []clientv3.Op{put})).Commit()
 	m.want("a delete or a put", err, nil)
 	_, err = m.kv().Txn(t.Context()).Then(clientv3.OpTxn(nil, nil, []clientv3.Op{del}), put).Commit()

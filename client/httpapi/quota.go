@@ -8,37 +8,39 @@ import (
 // maxWaiting is how many requests can wait for locks at the same time. One caller gets half.
 const maxWaiting = 20_000
 
-// shares divides a number of places among callers. A caller gets another place while it has
+// waiterQuota divides a number of places among callers. A caller gets another place while it has
 // fewer than are still free. So one caller takes at most half of what the others leave, and
 // there is room for the next one.
-type shares struct {
+type waiterQuota struct {
 	mu    sync.Mutex
 	free  int
 	taken map[string]int // by user, or by host for callers without one
 }
 
-func newShares(places int) *shares { return &shares{free: places, taken: map[string]int{}} }
+func newWaiterQuota(places int) *waiterQuota {
+	return &waiterQuota{free: places, taken: map[string]int{}}
+}
 
 // enter takes a place, and returns the function that gives it back.
-func (s *shares) enter(who caller) (leave func(), ok bool) {
+func (q *waiterQuota) enter(who caller) (leave func(), ok bool) {
 	name := "user " + who.user
 	if who.user == "" {
 		name, _, _ = net.SplitHostPort(who.address)
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.taken[name] >= s.free {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.taken[name] >= q.free {
 		return nil, false
 	}
-	s.free--
-	s.taken[name]++
+	q.free--
+	q.taken[name]++
 	return func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.free++
-		s.taken[name]--
-		if s.taken[name] == 0 {
-			delete(s.taken, name)
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		q.free++
+		q.taken[name]--
+		if q.taken[name] == 0 {
+			delete(q.taken, name)
 		}
 	}, true
 }
