@@ -97,7 +97,7 @@ type proposal struct {
 func newCheckpointer(server *etcdserver.EtcdServer) *checkpointer {
 	c := &checkpointer{
 		server:  server,
-		lessor:  *unexported[lease.Lessor](server, "lessor"),
+		lessor:  lessorOf(server),
 		results: *unexported[etcdwait.Wait](server, "w"),
 		leaving: make(chan struct{}),
 		done:    make(chan struct{}),

@@ -7,6 +7,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/server/v3/etcdserver"
+	"go.etcd.io/etcd/server/v3/lease"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 )
@@ -21,6 +22,18 @@ import (
 func unexported[T any](owner any, name string) *T {
 	field := reflect.ValueOf(owner).Elem().FieldByName(name)
 	return reflect.NewAt(field.Type(), unsafe.Pointer(field.UnsafeAddr())).Interface().(*T)
+}
+
+func lessorOf(server *etcdserver.EtcdServer) lease.Lessor {
+	return *unexported[lease.Lessor](server, "lessor")
+}
+
+// leaseKeys returns how many keys are attached to a lease, as far as this member knows.
+func leaseKeys(server *etcdserver.EtcdServer, id int64) int {
+	if l := lessorOf(server).Lookup(lease.LeaseID(id)); l != nil {
+		return len(l.Keys())
+	}
+	return 0
 }
 
 // leadingTerm returns the term in which the member leads, or 0.

@@ -35,6 +35,7 @@ func (m *Member) launch() error {
 		m.behalfOptions(),
 		admission.Options(admission.Config{
 			Server:       func() *etcdserver.EtcdServer { return m.etcd.Server },
+			LeaseKeys:    func(id int64) int { return leaseKeys(m.etcd.Server, id) },
 			Election:     m.cfg.Election,
 			PasswordCost: m.cfg.PasswordCost,
 			RootLease:    DefragLease,

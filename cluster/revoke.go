@@ -18,7 +18,7 @@ import (
 // etcd's lessor sends expired leases to a channel. The server must be ready, because it has then
 // taken the channel that it listens on, and never learns of the new one.
 func takeOverRevocation(server *etcdserver.EtcdServer) {
-	lessor := *unexported[lease.Lessor](server, "lessor")
+	lessor := lessorOf(server)
 	expired := make(chan []*lease.Lease, cap(lessor.ExpiredLeasesC()))
 	mu := unexported[sync.RWMutex](lessor, "mu")
 	mu.Lock()

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -38,7 +39,7 @@ func TestCertificateWithoutUser(t *testing.T) {
 	}
 }
 
-// A user logs in while 200 guesses at its password wait, which take a minute.
+// A user logs in while 200 guesses wait, which would take more than a minute to check.
 func TestLoginBesideGuesses(t *testing.T) {
 	c := clustertest.Start(t, 1)
 	enableAuth(t, c.Client(t), "clerk", true)
@@ -54,11 +55,15 @@ func TestLoginBesideGuesses(t *testing.T) {
 			_, _ = guesser.Authenticate(ctx, &pb.AuthenticateRequest{Name: "clerk", Password: fmt.Sprint("guess", i)})
 			refused <- struct{}{}
 		})
+		guesses.Go(func() { // made-up names must not get a turn each
+			_, _ = guesser.Authenticate(ctx, &pb.AuthenticateRequest{Name: fmt.Sprint("nobody", i), Password: "guess"})
+		})
 	}
 	<-refused
 
+	began := time.Now()
 	must(t, "lock", use(t, connect(t, c, asClerk()), "orders/1"))
-	if len(refused) > n/2 {
-		t.Errorf("the login waited for %d of %d guesses, want a few", len(refused), n)
+	if took := time.Since(began); len(refused) > n/2 || took > testTime/2 {
+		t.Errorf("the login took %v and waited for %d of %d guesses, want a few", took, len(refused), n)
 	}
 }

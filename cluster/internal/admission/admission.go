@@ -10,7 +10,7 @@
 //  2. Rights. If the cluster has users, the caller must be one of them, and have the
 //     permissions that the request needs (rights.go).
 //  3. Validity. A request that etcd cannot apply is refused (validate.go).
-//  4. Cost. So is one that would read more than [MaxRead] bytes (cost.go).
+//  4. Cost. So is one that would read more than [MaxRead] bytes, or take long to apply (cost.go).
 //
 // A login comes from a stranger by definition, and costs a bcrypt. Logins therefore wait for
 // their turn, and wrong ones get a fixed share of the processor (logins.go).
@@ -41,6 +41,9 @@ type Config struct {
 	// Server returns the member's etcd server. It is called only for requests, so the server
 	// need not exist yet when [Options] is called.
 	Server func() *etcdserver.EtcdServer
+
+	// LeaseKeys returns how many keys are attached to a lease.
+	LeaseKeys func(id int64) int
 
 	Election     time.Duration // the election timeout
 	PasswordCost int           // of bcrypt
@@ -105,6 +108,14 @@ func (c *controller) authenticate(ctx context.Context, r *pb.AuthenticateRequest
 	attempt := login{from: originOf(ctx), user: r.Name, password: r.Password}
 	if caller, err := c.identify(ctx); err == nil {
 		attempt.renewal = caller.Username == r.Name
+	}
+	if !c.userExists(r.Name) {
+		if err := c.catchUp(ctx); err != nil {
+			return nil, err
+		}
+		if !c.userExists(r.Name) { // all such logins count as one wrong password, and take no turns
+			attempt.user, attempt.password = "", ""
+		}
 	}
 	err = c.logins.try(ctx, attempt, func() (err error) {
 		resp, err = next(ctx, r)

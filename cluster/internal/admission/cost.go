@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/pkg/v3/traceutil"
 	"go.etcd.io/etcd/server/v3/etcdserver/txn"
@@ -22,17 +23,22 @@ const (
 	// keyOverhead is what a key costs in an answer, besides its bytes and those of its value.
 	keyOverhead = 128
 
-	// indexCost is the charge for a key that is only counted or deleted.
-	indexCost = 16
-
-	// fewRanges is the number of ranges up to which a request may walk the index for free, and
-	// root may read without limit. Such a request costs no more than a few passes over the store.
+	// fewRanges is the number of ranges that root may read in one request, whatever their size.
 	fewRanges = 8
 
-	// maxOverlap is how often a request may visit one key. It bounds what a value costs that is
+	// maxOverlap is how often a request may read one key. It bounds what a value costs that is
 	// written after the request was measured. etcd allows a flat transaction 128 compares and as
 	// many operations.
 	maxOverlap = 256
+
+	// maxRangeOverlap is how many ranges of a request may contain one key. Each walks the index,
+	// which also has the keys that were deleted, and which cannot be measured.
+	maxRangeOverlap = 16
+
+	// maxLeaseChecks limits the work of puts under leases: for each of them, etcd checks a user's
+	// right to every key of the lease, in about 2 µs a key. A session's batch of 100 claims, under
+	// a lease with 500, needs about half of this.
+	maxLeaseChecks = 300_000
 
 	// pageSize is how many values are read at a time to measure a range.
 	pageSize = 16
@@ -47,8 +53,9 @@ type scan struct {
 
 const allValues = -1
 
-// checkCost refuses a request that would read more than MaxRead. It measures the data as it
-// is now, with the request's own puts, and counts both branches of a transaction.
+// checkCost refuses a request that would read more than MaxRead, or keep the members busy for
+// long. It measures the data as it is now, with the request's own puts, and counts both branches
+// of a transaction.
 func (c *controller) checkCost(ctx context.Context, req any, root bool) error {
 	request := asTxn(req)
 	if request == nil {
@@ -56,25 +63,21 @@ func (c *controller) checkCost(ctx context.Context, req any, root bool) error {
 	}
 	var p plan
 	p.add(request)
-	ranges := 0
-	for _, s := range p.scans {
-		if !s.single() {
-			ranges++
-		}
-	}
-	worstCase := len(p.scans) * int(c.Server().Cfg.MaxRequestBytes) // if all are single keys
-	if worstCase <= MaxRead && (ranges == 0 || root && ranges <= fewRanges && !isPage(req)) {
-		return nil
-	}
-	overlap := p.overlap()
-	if overlap > maxOverlap {
+	if !root && c.leaseChecks(p.leases) > maxLeaseChecks {
 		return rpctypes.ErrGRPCRequestTooLarge
 	}
-	left := MaxRead - overlap*p.putBytes
+
+	ranges := slices.DeleteFunc(slices.Clone(p.scans), scan.single)
+	worstCase := len(p.scans) * int(c.Server().Cfg.MaxRequestBytes) // if all are single keys
+	if worstCase <= MaxRead && (len(ranges) == 0 || root && len(ranges) <= fewRanges && !isPage(req)) {
+		return nil
+	}
+	repeats := overlap(p.scans)
+	if repeats > maxOverlap || overlap(ranges) > maxRangeOverlap {
+		return rpctypes.ErrGRPCRequestTooLarge
+	}
+	left := MaxRead - repeats*p.putBytes
 	for _, s := range p.scans {
-		if ranges > fewRanges && !s.single() {
-			left -= indexCost * c.read(ctx, s, mvcc.RangeOptions{CountOnly: true}).Count
-		}
 		if s.values != 0 {
 			left -= c.bytesStored(ctx, s, left)
 		}
@@ -83,6 +86,22 @@ func (c *controller) checkCost(ctx context.Context, req any, root bool) error {
 		}
 	}
 	return nil
+}
+
+// leaseChecks returns how many rights etcd checks for puts under the given leases, up to a
+// little more than maxLeaseChecks.
+func (c *controller) leaseChecks(leases []int64) (checks int) {
+	keys := map[int64]int{}
+	for _, id := range leases {
+		if _, known := keys[id]; !known {
+			keys[id] = c.LeaseKeys(id)
+		}
+		checks += keys[id]
+		if checks > maxLeaseChecks {
+			break
+		}
+	}
+	return checks
 }
 
 // isPage reports whether a request reads one page of values. Not even root may exceed MaxRead
@@ -99,7 +118,7 @@ func (c *controller) bytesStored(ctx context.Context, s scan, limit int) (size i
 		if s.values != allValues {
 			want = min(want, s.values-count)
 		}
-		page := c.read(ctx, s, mvcc.RangeOptions{Limit: want}).KVs
+		page := c.read(ctx, s, want)
 		for _, kv := range page {
 			size += keyOverhead + len(kv.Key) + len(kv.Value)
 			count++
@@ -117,7 +136,7 @@ func (c *controller) bytesStored(ctx context.Context, s scan, limit int) (size i
 
 // read reads from this member's store. If that fails, the result is empty: the revision has been
 // compacted, or the caller has left, and etcd will say so.
-func (c *controller) read(ctx context.Context, s scan, opts mvcc.RangeOptions) mvcc.RangeResult {
+func (c *controller) read(ctx context.Context, s scan, limit int64) []*mvccpb.KeyValue {
 	end := s.end
 	switch {
 	case s.single():
@@ -127,18 +146,19 @@ func (c *controller) read(ctx context.Context, s scan, opts mvcc.RangeOptions) m
 	}
 	view := c.Server().KV().Read(mvcc.SharedBufReadTxMode, traceutil.TODO())
 	defer view.End()
-	opts.Rev = min(s.revision, view.Rev()) // a later one may exist when the request is applied
-	result, err := view.Range(ctx, s.key, end, opts)
+	revision := min(s.revision, view.Rev()) // a later one may exist when the request is applied
+	result, err := view.Range(ctx, s.key, end, mvcc.RangeOptions{Rev: revision, Limit: limit})
 	if err != nil {
-		return mvcc.RangeResult{}
+		return nil
 	}
-	return *result
+	return result.KVs
 }
 
 // plan lists what a transaction may read and put.
 type plan struct {
 	scans    []scan
 	putBytes int
+	leases   []int64 // one for each put under a lease
 }
 
 func (p *plan) add(request *pb.TxnRequest) {
@@ -162,6 +182,9 @@ func (p *plan) add(request *pb.TxnRequest) {
 		case *pb.RequestOp_RequestPut:
 			r := op.RequestPut
 			p.putBytes += keyOverhead + len(r.Key) + len(r.Value)
+			if r.Lease != 0 {
+				p.leases = append(p.leases, r.Lease)
+			}
 			if r.PrevKv || r.IgnoreValue || r.IgnoreLease {
 				p.scans = append(p.scans, scan{keyRange: keyRange{key: r.Key}, values: allValues})
 			}
@@ -184,13 +207,13 @@ func valuesRead(r *pb.RangeRequest) int64 {
 }
 
 // overlap returns the highest number of scans that visit the same key.
-func (p *plan) overlap() (most int) {
+func overlap(scans []scan) (most int) {
 	type edge struct {
 		key   []byte
 		delta int // +1 where a scan begins, -1 where it ends
 	}
 	var edges []edge
-	for _, s := range p.scans {
+	for _, s := range scans {
 		switch {
 		case s.single():
 			edges = append(edges, edge{s.key, +1}, edge{slices.Concat(s.key, []byte{0}), -1})

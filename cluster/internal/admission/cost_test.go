@@ -1,6 +1,7 @@
 package admission_test
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -33,7 +34,8 @@ func TestReadsAreBounded(t *testing.T) {
 	}{
 		{"a page", clientv3.OpGet("ann/big/", all, clientv3.WithLimit(3)), nil},
 		{"a count", clientv3.OpGet("ann/big/", all, clientv3.WithCountOnly()), nil},
-		{"many small reads", then(times(100, clientv3.OpGet("ann/small/", all))...), nil},
+		{"many small reads", then(times(100, clientv3.OpGet("ann/small"))...), nil},
+		{"many walks of one range", then(times(100, clientv3.OpDelete("ann/small/", all))...), rpctypes.ErrRequestTooLarge},
 		{"everything", clientv3.OpGet("ann/big/", all), rpctypes.ErrRequestTooLarge},
 		{"the oldest of everything", clientv3.OpGet("ann/big/", clientv3.WithFirstCreate()...), rpctypes.ErrRequestTooLarge},
 		{"a compare of everything", clientv3.OpTxn([]clientv3.Cmp{compareAll}, nil, nil), rpctypes.ErrRequestTooLarge},
@@ -50,6 +52,28 @@ func TestReadsAreBounded(t *testing.T) {
 	m.want("root reads everything once", err, nil)
 	_, err = m.kv().Do(m.root, then(times(100, one)...))
 	m.want("root reads one value many times", err, rpctypes.ErrRequestTooLarge)
+}
+
+func TestPutsUnderALeaseAreBounded(t *testing.T) {
+	m := start(t).withUsers()
+	lease, err := pb.NewLeaseClient(m.conn).LeaseGrant(m.ann, &pb.LeaseGrantRequest{TTL: 600})
+	require.NoError(t, err)
+	put := func(ctx context.Context, groups int) error {
+		var outer []clientv3.Op
+		for i := range groups {
+			var inner []clientv3.Op
+			for j := range 40 {
+				inner = append(inner, clientv3.OpPut(fmt.Sprint("ann/", i, "/", j), "", clientv3.WithLease(clientv3.LeaseID(lease.ID))))
+			}
+			outer = append(outer, clientv3.OpTxn(nil, inner, nil))
+		}
+		_, err := m.kv().Txn(ctx).Then(outer...).Commit()
+		return err
+	}
+	m.want("1,000 puts under a new lease", put(m.ann, 25), nil)
+	m.want("1,000 more", put(m.ann, 25), rpctypes.ErrRequestTooLarge)
+	m.want("40 more", put(m.ann, 1), nil)
+	m.want("1,000 more as root", put(m.root, 25), nil)
 }
 
 func TestRequestsAreBounded(t *testing.T) {

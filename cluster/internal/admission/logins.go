@@ -10,6 +10,7 @@ import (
 	"math"
 	"net/netip"
 	"runtime"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -33,7 +34,7 @@ const (
 	repeatStep     = 10 * time.Millisecond
 	maxRepeatDelay = time.Second
 
-	// maxRemembered is how many right passwords are remembered, and how many wrong ones.
+	// maxRemembered is how many passwords each of the caches in logins has.
 	maxRemembered = 10_000
 
 	// forwardedFor is the header in which the HTTP API passes on its caller's address.
@@ -46,8 +47,9 @@ const (
 // Logins wait in one of two queues. The first is for returning callers: those that are still
 // logged in as the user, or whose password was right when it last came from their address. A stranger's
 // guess never enters it. All other logins wait in the second, where wrong passwords are limited to a
-// rate. Each queue takes turns among addresses, and then among the users and connections of an
-// address.
+// rate. Each queue takes turns among addresses, and then among the users of an address. Of the
+// logins of one user, those that have given up before and try the same password again get every other
+// turn, since guessers move on to the next password.
 type logins struct {
 	returning, unknown *fairQueue
 	guesses            *rate.Limiter // wrong passwords in the queue unknown
@@ -59,6 +61,7 @@ type logins struct {
 	revision func() uint64 // of users and roles
 	key      []byte        // for digests
 	right    *lru.Cache    // by rightLogin
+	gaveUp   *lru.Cache    // by digest
 	wrong    *lru.Cache    // by digest: a *refusal
 }
 
@@ -94,6 +97,7 @@ func newLogins(passwordCost int, revision func() uint64) *logins {
 		revision:    revision,
 		key:         []byte(rand.Text()),
 		right:       lru.New(maxRemembered),
+		gaveUp:      lru.New(maxRemembered),
 		wrong:       lru.New(maxRemembered),
 	}
 }
@@ -119,7 +123,10 @@ func (l *logins) try(ctx context.Context, attempt login, check func() error) err
 	if _, wasRight := l.right.Get(id); wasRight || attempt.renewal {
 		queue = l.returning
 	}
-	if err := queue.acquire(ctx, from.network.String(), from.forwarded.String(), attempt.user, from.connection); err != nil {
+	_, isRetry := l.gaveUp.Get(secret)
+	path := []string{from.network.String(), attempt.user, strconv.FormatBool(isRetry), from.forwarded.String(), from.connection}
+	if err := queue.acquire(ctx, path...); err != nil {
+		l.gaveUp.Add(secret, nil)
 		return err
 	}
 	release := sync.OnceFunc(queue.release)
@@ -163,7 +170,7 @@ func (l *logins) digest(attempt login) digest {
 }
 
 // origin is where a request comes from. Anybody can claim to forward for somebody else, so that
-// only subdivides the turns of the address that makes the claim.
+// only subdivides the turns of the address and the user.
 type origin struct {
 	network    netip.Prefix // of the connection
 	forwarded  netip.Prefix // of the HTTP API's caller, if any

@@ -102,6 +102,12 @@ func TestGuessesKeepNobodyOut(t *testing.T) {
 		p.wantWithin(twoTurns, "another user", login{from: holder.from, user: "bob", password: "secret"})
 		p.wantWithin(twoTurns, "another host", login{from: from("192.0.2.1", 1), user: "ann", password: "secret"})
 		p.logins.right.Clear()
+		impatient, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if p.logIn(impatient, holder) != nil {
+			p.wantWithin(twoTurns, "the holder's second attempt at another member", holder)
+		}
+		p.logins.right.Clear()
 		holder.renewal = true
 		p.wantWithin(hashTime, "the holder, logged in at another member", holder)
 	})

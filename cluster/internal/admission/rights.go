@@ -67,6 +67,11 @@ func (c *controller) checkRights(ctx context.Context, method string, req any) (r
 	return false, c.checkPermissions(caller, method, req)
 }
 
+func (c *controller) userExists(name string) bool {
+	err := c.Server().AuthStore().IsAdminPermitted(&auth.AuthInfo{Username: name})
+	return err == nil || errors.Is(err, auth.ErrPermissionDenied)
+}
+
 // identify returns the caller that a token or a certificate names.
 func (c *controller) identify(ctx context.Context) (*auth.AuthInfo, error) {
 	if issuedAfter(ctx, c.Server().AppliedIndex()) {
@@ -107,6 +112,8 @@ func (c *controller) checkPermissions(caller *auth.AuthInfo, method string, req 
 		return c.checkLease(r.ID)
 	case *pb.LeaseRevokeRequest:
 		return c.checkLease(r.ID)
+	case *pb.LeaseLeasesRequest: // only its secret ID protects a lease that has no keys yet
+		return auth.ErrPermissionDenied
 
 	// The services for locks and elections call etcd directly, past every interceptor.
 	case *v3lockpb.LockRequest:

@@ -77,6 +77,7 @@ func TestForbiddenRequestsDoNotReachRaft(t *testing.T) {
 	denied(pb.NewAuthClient(m.conn).UserAdd(m.ann, &pb.AuthUserAddRequest{Name: "eve", Password: "secret"}))
 	denied(pb.NewLeaseClient(m.conn).LeaseGrant(m.ann, &pb.LeaseGrantRequest{ID: cluster.DefragLease, TTL: 60}))
 	denied(pb.NewLeaseClient(m.conn).LeaseRevoke(m.ann, &pb.LeaseRevokeRequest{ID: cluster.DefragLease}))
+	denied(pb.NewLeaseClient(m.conn).LeaseLeases(m.ann, &pb.LeaseLeasesRequest{}))
 	denied(v3lockpb.NewLockClient(m.conn).Lock(m.ann, &v3lockpb.LockRequest{Name: []byte("bob/a")}))
 	denied(v3electionpb.NewElectionClient(m.conn).Proclaim(m.ann, &v3electionpb.ProclaimRequest{Leader: &v3electionpb.LeaderKey{Key: []byte("bob/a")}}))
 	if grown := m.raftIndex() - before; grown != 0 {
