@@ -144,6 +144,21 @@ func (h hunt) chaos(ctx context.Context, overlay string, args []string) (string,
 	}
 }
 
+// simFailure matches the check that a seed of the simulator has failed, and the seed.
+var simFailure = regexp.MustCompile(`FAIL (\[.*?\]).*\n.*(-seed \d+)`)
+
+// sim runs the simulator.
+func (h hunt) sim(ctx context.Context, overlay string, args []string) (string, error) {
+	text, err := run(ctx, "go", append([]string{"run", "./test/sim", "-overlay=" + overlay}, args...)...)
+	if found := simFailure.FindStringSubmatch(text); found != nil {
+		return "sim " + found[2] + " " + found[1], nil
+	}
+	if err != nil {
+		return "", fmt.Errorf("%w\n%s", err, text)
+	}
+	return "", nil
+}
+
 // broken lists the checks in a test/chaos report that found a violation. It omits those
 // that examined nothing, and the one that fails if the run did not finish.
 func broken(report []byte) (names []string) {

@@ -2,7 +2,7 @@
 // protocol closes with one small source change (see list.go), and runs the tests that
 // must fail, and for some mutants test/chaos as well:
 //
-//	go run ./test/mutants [-run REGEX] [-chaos=false | -tests=false]
+//	go run ./test/mutants [-run REGEX] [-chaos=false | -tests=false | -sim]
 //
 // The source is never modified: the go command reads the changes through -overlay. Each
 // test must first pass without the mutant. Mutants exits with 1 unless all are killed.
@@ -25,16 +25,17 @@ func main() {
 	which := flag.String("run", "", "run only mutants whose names match this regular expression")
 	tests := flag.Bool("tests", true, "run the tests that must kill each mutant")
 	chaos := flag.Bool("chaos", true, "run test/chaos on the mutants that it must kill")
+	sim := flag.Bool("sim", false, "instead, give the simulator a minute for each mutant of the client and the store")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if err := judge(ctx, regexp.MustCompile(*which), *tests, *chaos); err != nil {
+	if err := judge(ctx, regexp.MustCompile(*which), *tests && !*sim, *chaos && !*sim, *sim); err != nil {
 		fmt.Fprintln(os.Stderr, "mutants:", err)
 		os.Exit(1)
 	}
 }
 
-func judge(ctx context.Context, which *regexp.Regexp, tests, chaos bool) error {
+func judge(ctx context.Context, which *regexp.Regexp, tests, chaos, sim bool) error {
 	folder, err := os.MkdirTemp("", "mutants")
 	if err != nil {
 		return err
@@ -49,6 +50,9 @@ func judge(ctx context.Context, which *regexp.Regexp, tests, chaos bool) error {
 		}
 		if chaos && m.chaos != nil {
 			hunters = append(hunters, hunter{h.chaos, m.chaos})
+		}
+		if sim && (strings.HasPrefix(m.file, "client/") || strings.HasPrefix(m.file, "fencing/kv/")) {
+			hunters = append(hunters, hunter{h.sim, []string{"-first", "1", "-minutes", "1", "-parallel", "1", "-failfast"}})
 		}
 		if m.name == "" || !which.MatchString(m.name) || len(hunters) == 0 {
 			continue

@@ -12,6 +12,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -31,6 +32,7 @@ type options struct {
 	minutes  float64
 	seed     uint64
 	first    uint64
+	seeds    int
 	parallel int
 	failFast bool
 	overlay  string
@@ -44,6 +46,7 @@ func main() {
 	flag.Float64Var(&opts.minutes, "minutes", 1, "real time for which to start new seeds")
 	flag.Uint64Var(&opts.seed, "seed", 0, "replay this seed, and print the history near its first violation")
 	flag.Uint64Var(&opts.first, "first", 0, "the first seed; default: a random one")
+	flag.IntVar(&opts.seeds, "seeds", 0, "stop after this many seeds; default: no limit")
 	flag.IntVar(&opts.parallel, "parallel", runtime.NumCPU(), "seeds at the same time")
 	flag.BoolVar(&opts.failFast, "failfast", false, "stop at the first seed that fails")
 	flag.StringVar(&opts.overlay, "overlay", "", "build with these replacements of source files, as go build -overlay does")
@@ -106,11 +109,9 @@ type totals struct {
 
 // search runs one seed after the other until the time is up.
 func search(ctx context.Context, s *simulator, opts options) error {
-	next := opts.first
-	if next == 0 {
-		next = 1 + rand.Uint64N(1e9)
-	}
-	fmt.Printf("seeds from %d on, %d at a time, for %v minutes\n", next, opts.parallel, opts.minutes)
+	first := cmp.Or(opts.first, 1+rand.Uint64N(1e9))
+	next := first
+	fmt.Printf("seeds from %d on, %d at a time, for at most %v minutes\n", first, opts.parallel, opts.minutes)
 	end := time.Now().Add(time.Duration(opts.minutes * float64(time.Minute)))
 
 	building := processorTime()
@@ -120,7 +121,8 @@ func search(ctx context.Context, s *simulator, opts options) error {
 		mu.Lock()
 		defer mu.Unlock()
 		next++
-		return next - 1, ctx.Err() == nil && time.Now().Before(end) && !(opts.failFast && sum.failed > 0)
+		enough := opts.seeds > 0 && next-first > uint64(opts.seeds) || opts.failFast && sum.failed > 0
+		return next - 1, !enough && ctx.Err() == nil && time.Now().Before(end)
 	}
 	var workers sync.WaitGroup
 	for range opts.parallel {

@@ -97,20 +97,21 @@ const idling = 2500 * time.Millisecond
 
 // unused finds waiters that were not woken, and claims that were not removed.
 func unused(r *run, result *Result) {
+	turn := map[int64]history.Time{}     // by token: when its claims were first in all their queues
+	cleared := map[string]history.Time{} // by lock: when all claims so far had ended
+	for _, c := range r.Store.Claims {
+		turn[c.Token] = max(turn[c.Token], cleared[c.Lock], c.From)
+		cleared[c.Lock] = max(cleared[c.Lock], c.Until)
+	}
 	last := r.lastActivity()
 	for _, l := range r.locks {
 		spans := l.spans(last)
-		var cleared history.Time // when all claims so far had ended
 		for _, c := range r.Store.Claims {
-			if c.Lock != l.name {
+			if c.Lock != l.name || c.Until == history.Never { // another check reports a claim that never ends
 				continue
 			}
 			result.Counted++
-			from := max(cleared, c.From)
-			cleared = max(cleared, c.Until)
-			if c.Until == history.Never { // another check reports it
-				continue
-			}
+			from := turn[c.Token]
 			for _, s := range spans {
 				if s.grant.Token == c.Token || c.Shared && shared(s.grant) && s.grant.Client == c.Owner && s.to > from && s.from < c.Until {
 					r.checkIdle(result, c, from, s.from)
