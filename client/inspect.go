@@ -56,7 +56,7 @@ func (c *Client) Inspect(ctx context.Context, name string) (LockInfo, error) {
 // readQueue reads the claims below prefix, and one other key, at one revision. For a short
 // queue that is one request.
 func (c *Client) readQueue(ctx context.Context, name, prefix, key string) (all []Claim, other *mvccpb.KeyValue, revision int64, _ error) {
-	r := scan.Range{Prefix: prefix}
+	r := scan.Scanner{Prefix: prefix}
 	get := func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
 		if r.Revision != 0 {
 			return c.get(ctx, page)
@@ -138,7 +138,7 @@ func (c *Client) LocksAfter(ctx context.Context, prefix, after string) iter.Seq2
 // is empty. It returns the revision at which it read them. The claims of a lock are next to
 // each other.
 func (c *Client) eachLock(ctx context.Context, prefix, after string, yield func(LockInfo, error) bool) (revision int64, _ error) {
-	r := scan.Range{Prefix: c.space.Locks(prefix), Within: c.space.LockRanges(prefix)}
+	r := scan.Scanner{Prefix: c.space.Locks(prefix), Within: c.space.LockRanges(prefix)}
 	if after != "" {
 		from := clientv3.GetPrefixRangeEnd(c.space.Queue(after))
 		switch {

@@ -49,7 +49,7 @@ func (c *Client) Semaphores(ctx context.Context, prefix string) ([]SemaphoreInfo
 		return nil, err
 	}
 	limits, taken := map[string]int{}, map[string][]Claim{}
-	r := scan.Range{Prefix: c.space.Semaphores() + prefix, Within: c.space.SemaphoreRanges(prefix)}
+	r := scan.Scanner{Prefix: c.space.Semaphores() + prefix, Within: c.space.SemaphoreRanges(prefix)}
 	for found, err := range r.Keys(ctx, c.get) {
 		if err != nil {
 			return nil, fmt.Errorf("list semaphores: %w", err)

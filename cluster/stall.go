@@ -68,8 +68,8 @@ func (m *Member) lateProbe(ctx context.Context) *probe {
 }
 
 // probeDisk writes to the lock file, which is open already. The write is synced like the log, or
-// the page cache would take it although the disk hangs. An error is an answer, and etcd's to deal
-// with. The limit is 1.5 election timeouts: a leader whose log takes that long has already been
+// the page cache would take it although the disk hangs. A failed write is not a stall; etcd handles
+// it. The limit is 1.5 election timeouts: a leader whose log takes that long has already been
 // replaced by the other members.
 func (m *Member) probeDisk() *probe {
 	f := m.dir.lock

@@ -22,14 +22,14 @@ import (
 //
 // The scan only proposes. Each removal is a transaction that checks these conditions, and
 // that the key has not changed, so it does no harm if it is late, or comes from a member
-// that is no longer the leader. Nobody misses a fence that is removed this way:
+// that is no longer the leader. Removing such a fence is safe because:
 //
 //   - Every operation with a token compares that its claim exists. With the queue empty, all
 //     tokens issued so far are refused for good, and so is a late duplicate of a write that
 //     expects the fence to be absent.
 //   - An Update without a claim compares the fence's mod revision, and takes the lock if
 //     there is no fence. So it never mistakes "absent again" for "still absent".
-//   - A write whose answer was lost does not take a missing note as proof; see landed in
+//   - A write whose answer was lost does not take a missing note as proof; see appliedAt in
 //     fencing/kv.
 //
 // test/protocol/fence.pml is a model of this. A client could remove the fence with its last
@@ -101,7 +101,7 @@ type sweepPass struct {
 	member *Member
 	old    int64 // keys that have not changed since this revision are older than garbageAge
 
-	young    int             // keys that were left because they are not
+	young    int             // keys skipped because they are younger than garbageAge
 	batch    []*pb.RequestOp // removals that have not been committed yet
 	removing time.Duration   // spent on commits and on the pauses after them
 }

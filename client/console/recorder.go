@@ -160,7 +160,7 @@ func (r *recorder) count(ctx context.Context, s *sample) {
 	claims, read := 0, 0
 	defer func() { r.countDue = s.at.Add(time.Duration(read) * countRest) }() // also if time has run out
 	for _, prefix := range []string{r.space.Locks(""), r.space.Semaphores()} {
-		all := scan.Range{Prefix: prefix, KeysOnly: true}
+		all := scan.Scanner{Prefix: prefix, KeysOnly: true}
 		for found, err := range all.Keys(ctx, getter(r.etcd)) { // sorted, so the claims of a queue follow each other
 			if err != nil {
 				return

@@ -94,7 +94,7 @@ func (s *story) read(ctx context.Context, now lock) error {
 // compacted, the next watch tells.
 func (s *story) beginAt(ctx context.Context, revision int64) error {
 	var turns []*turn
-	queue := scan.Range{Prefix: s.prefix, Revision: revision}
+	queue := scan.Scanner{Prefix: s.prefix, Revision: revision}
 	for found, err := range queue.Keys(ctx, getter(s.client.Etcd())) {
 		switch {
 		case errors.Is(err, rpctypes.ErrCompacted):

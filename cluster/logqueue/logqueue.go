@@ -1,4 +1,4 @@
-// Package logqueue keeps a log that blocks from blocking those who write to it.
+// Package logqueue makes logging non-blocking.
 //
 // Standard error blocks when its reader does: journald, a container's log driver, a paused
 // terminal. etcd logs from its Raft and apply loops, so a member would stop with its log. A

@@ -231,7 +231,7 @@ func (kv *KV) writeOnce(ctx context.Context, req request) (a answer, done bool, 
 		return a, true, err
 	}
 	after := sighting{fence: kvOf(resp.Responses[0]), claim: kvOf(resp.Responses[1]), last: kvOf(resp.Responses[reasons])}
-	at, err := kv.landed(ctx, m, mine, after)
+	at, err := kv.appliedAt(ctx, m, mine, after)
 	if err != nil {
 		kv.learn(after.fence.GetModRevision(), string(after.last.GetValue()))
 		return answer{}, false, fmt.Errorf("%s: %w: %w", req.doing, fencing.ErrUncertain, err)
@@ -265,15 +265,15 @@ func (kv *KV) notAnswered(ctx context.Context, doing string, err error, several 
 	return outcome.WriteError(ctx, doing, err, kv.etcd.Endpoints())
 }
 
-// landed returns the revision at which a write was applied, or 0 if it was not and never
+// appliedAt returns the revision at which a write was applied, or 0 if it was not and never
 // will be. Only the first write after m, the fence's revision with which it was sent, can be
 // this one. now is what the write's Else branch has read.
 //
 // The evidence is the writer's key. It is never removed while the claim or the fence exists,
 // so it is complete if the claim is still there, or if the fence is the one that had the
 // revision m. Otherwise, it may have been removed after the write, and even created again,
-// and only the history can tell. If that is gone, too, landed returns an error.
-func (kv *KV) landed(ctx context.Context, m int64, mine string, now sighting) (at int64, err error) {
+// and only the history can tell. If that is gone, too, appliedAt returns an error.
+func (kv *KV) appliedAt(ctx context.Context, m int64, mine string, now sighting) (at int64, err error) {
 	last := now.last
 	sameClaim := now.claim.GetCreateRevision() == int64(kv.seq.Token)
 	sameFence := now.fence != nil && now.fence.CreateRevision <= m

@@ -29,7 +29,7 @@ func (kv *KV) Scan(ctx context.Context, prefix, after string) iter.Seq2[Record, 
 			yield(Record{}, err)
 			return
 		}
-		r := scan.Range{Prefix: kv.records.prefix + prefix, Revision: admitted.revision}
+		r := scan.Scanner{Prefix: kv.records.prefix + prefix, Revision: admitted.revision}
 		switch {
 		case after != "" && strings.HasPrefix(after, prefix):
 			r.From = kv.records.prefix + after + "\x00"

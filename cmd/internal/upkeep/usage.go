@@ -92,7 +92,7 @@ func eachKey(ctx context.Context, etcd *clientv3.Client, r keys.Range, keysOnly 
 		}
 		return resp.Get(), nil
 	}
-	rest := scan.Range{Within: []keys.Range{r}, KeysOnly: keysOnly}
+	rest := scan.Scanner{Within: []keys.Range{r}, KeysOnly: keysOnly}
 	for again := true; again; {
 		again, rest.Revision = false, 0
 		for kv, err := range rest.Keys(ctx, get) {

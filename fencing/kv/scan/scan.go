@@ -40,8 +40,8 @@ const (
 // Getter sends a Get, with whatever time limit and retries the caller wants.
 type Getter func(context.Context, clientv3.Op) (*clientv3.GetResponse, error)
 
-// Range describes the keys to read.
-type Range struct {
+// Scanner reads the keys that its fields describe.
+type Scanner struct {
 	Prefix   string // must not be empty, unless Within is set
 	From     string // the lowest key to read, which must begin with Prefix; empty: all
 	Revision int64  // 0: the current one, which Keys stores here before it yields a key
@@ -52,19 +52,19 @@ type Range struct {
 	Within []keys.Range
 }
 
-// Keys yields the keys of r in order. If a request fails, it yields the error and stops.
-func (r *Range) Keys(ctx context.Context, get Getter) iter.Seq2[*mvccpb.KeyValue, error] {
+// Keys yields the keys in order. If a request fails, it yields the error and stops.
+func (s *Scanner) Keys(ctx context.Context, get Getter) iter.Seq2[*mvccpb.KeyValue, error] {
 	return func(yield func(*mvccpb.KeyValue, error) bool) {
-		from, window := r.Prefix, r.Prefix
-		if r.From != "" && strings.HasPrefix(r.From, r.Prefix) {
-			from, window = r.From, r.From[:min(len(r.From), max(maxWindow, len(r.Prefix)))]
+		from, window := s.Prefix, s.Prefix
+		if s.From != "" && strings.HasPrefix(s.From, s.Prefix) {
+			from, window = s.From, s.From[:min(len(s.From), max(maxWindow, len(s.Prefix)))]
 		}
-		parts := r.Within
+		parts := s.Within
 		if parts == nil {
-			parts = []keys.Range{{From: r.Prefix, To: clientv3.GetPrefixRangeEnd(r.Prefix)}}
+			parts = []keys.Range{{From: s.Prefix, To: clientv3.GetPrefixRangeEnd(s.Prefix)}}
 		}
 		limit := firstPage
-		for len(parts) > 0 && len(window) >= len(r.Prefix) {
+		for len(parts) > 0 && len(window) >= len(s.Prefix) {
 			from = max(from, parts[0].From)
 			end := parts[0].To
 			if from >= end {
@@ -78,7 +78,7 @@ func (r *Range) Keys(ctx context.Context, get Getter) iter.Seq2[*mvccpb.KeyValue
 				window = window[:len(window)-1]
 				continue
 			}
-			page, err := r.page(ctx, get, from, end, limit)
+			page, err := s.page(ctx, get, from, end, limit)
 			if errors.Is(err, rpctypes.ErrRequestTooLarge) && limit > minPage {
 				limit = max(minPage, limit/4)
 				continue
@@ -110,20 +110,20 @@ func (r *Range) Keys(ctx context.Context, get Getter) iter.Seq2[*mvccpb.KeyValue
 
 // page reads up to limit keys. Once the revision is known, any member that has reached it
 // can answer without a quorum.
-func (r *Range) page(ctx context.Context, get Getter, from, end string, limit int) (*clientv3.GetResponse, error) {
-	opts := []clientv3.OpOption{clientv3.WithRange(end), clientv3.WithLimit(int64(limit)), clientv3.WithRev(r.Revision)}
-	if r.KeysOnly {
+func (s *Scanner) page(ctx context.Context, get Getter, from, end string, limit int) (*clientv3.GetResponse, error) {
+	opts := []clientv3.OpOption{clientv3.WithRange(end), clientv3.WithLimit(int64(limit)), clientv3.WithRev(s.Revision)}
+	if s.KeysOnly {
 		opts = append(opts, clientv3.WithKeysOnly())
 	}
-	if r.Revision != 0 {
+	if s.Revision != 0 {
 		page, err := get(ctx, clientv3.OpGet(from, append(opts, clientv3.WithSerializable())...))
 		if !errors.Is(err, rpctypes.ErrFutureRev) {
 			return page, err
 		}
 	}
 	page, err := get(ctx, clientv3.OpGet(from, opts...))
-	if err == nil && r.Revision == 0 {
-		r.Revision = page.Header.Revision
+	if err == nil && s.Revision == 0 {
+		s.Revision = page.Header.Revision
 	}
 	return page, err
 }
