@@ -46,16 +46,37 @@ type Event struct {
 // those and then ErrFellBehind. Claims are abridged, as in [LockInfo].
 func (c *Client) Watch(ctx context.Context, prefix string) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
-		if err := keys.CheckPrefix(prefix); err != nil {
+		events, err := c.StartWatch(ctx, prefix)
+		if err != nil {
 			yield(Event{}, err)
 			return
 		}
+		events(yield)
+	}
+}
+
+// StartWatch is like [Client.Watch], but returns only once the watch has its starting revision:
+// the events include every change made after that, even if the loop over them begins later. They
+// can be iterated once. Nothing runs before the loop, so there is nothing to close.
+func (c *Client) StartWatch(ctx context.Context, prefix string) (iter.Seq2[Event, error], error) {
+	if err := keys.CheckPrefix(prefix); err != nil {
+		return nil, err
+	}
+	wrap := func(err error) error {
+		return fmt.Errorf("watch locks that begin with %q: %w", prefix, c.orClosed(err))
+	}
+	m := &mirror{client: c, prefix: prefix}
+	starting, cancel := until(ctx, c.ctx)
+	defer cancel()
+	if err := m.start(starting); err != nil {
+		return nil, wrap(err)
+	}
+	return func(yield func(Event, error) bool) {
 		ctx, cancel := until(ctx, c.ctx)
 		defer cancel()
-		m := mirror{client: c, prefix: prefix}
 		err := m.follow(ctx, func(e Event) bool { return yield(e, nil) })
 		if err != nil && !errors.Is(err, errLeft) {
-			yield(Event{}, fmt.Errorf("watch locks that begin with %q: %w", prefix, c.orClosed(err)))
+			yield(Event{}, wrap(err))
 		}
-	}
+	}, nil
 }

@@ -45,13 +45,15 @@ type watchedRange struct {
 // errLeft means that the caller has left the loop over the events.
 var errLeft = errors.New("left")
 
-// follow follows the queues until ctx ends, the cluster refuses, or yield returns false or
-// falls behind. yield may be nil.
-func (m *mirror) follow(ctx context.Context, yield func(Event) bool) error {
+// start reads the queues, and so fixes the revision from which follow continues.
+func (m *mirror) start(ctx context.Context) error {
 	m.parts = []watchedRange{{Range: keys.PrefixRange(m.client.space.Locks(m.prefix))}}
-	if err := m.read(ctx, nil); err != nil {
-		return err
-	}
+	return m.read(ctx, nil)
+}
+
+// follow follows the queues after start, until ctx ends, the cluster refuses, or yield returns
+// false or falls behind. yield may be nil.
+func (m *mirror) follow(ctx context.Context, yield func(Event) bool) error {
 	for {
 		err := m.watchOnce(ctx, yield)
 		switch {

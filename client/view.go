@@ -30,7 +30,11 @@ func (v *View) Follow(ctx context.Context) error {
 	}
 	ctx, cancel := until(ctx, v.mirror.client.ctx)
 	defer cancel()
-	return fmt.Errorf("follow locks that begin with %q: %w", v.mirror.prefix, v.mirror.client.orClosed(v.mirror.follow(ctx, nil)))
+	err := v.mirror.start(ctx)
+	if err == nil {
+		err = v.mirror.follow(ctx, nil)
+	}
+	return fmt.Errorf("follow locks that begin with %q: %w", v.mirror.prefix, v.mirror.client.orClosed(err))
 }
 
 // Changed returns a channel that receives a value once the View is complete, and after

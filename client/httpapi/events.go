@@ -22,8 +22,8 @@ type Change struct {
 	Owner string        `json:"owner"`
 }
 
-// Alive shows that the stream is still open. It is the first event, and is sent again
-// whenever there was no other for 15 seconds.
+// Alive shows that the stream is still open. It is the first event, after which no change is
+// missed, and is sent again whenever there was no other for 15 seconds.
 type Alive struct{}
 
 // Failed is the last event of a stream that the cluster has ended, or whose reader has fallen
@@ -68,6 +68,11 @@ func (a *API) events(ctx context.Context, in *eventsInput, _ sse.Sender) {
 		return
 	}
 	defer a.unsubscribe(r)
+	select {
+	case <-r.feed.started:
+	case <-ctx.Done():
+		return
+	}
 	if send(alive) != nil {
 		return
 	}

@@ -9,12 +9,15 @@ import (
 	"net/http/httptest"
 	"runtime"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/httpapi"
 	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/fencing/kv/outcome"
 	"github.com/fencelock/fencelock/test/require"
 )
 
@@ -68,21 +71,6 @@ func (s stream) until(want string) string {
 	return ""
 }
 
-// begun takes locks until the stream shows one: its watch starts a moment after the stream.
-func (s stream) begun(a api, prefix string) {
-	s.t.Helper()
-	ctx, cancel := context.WithCancel(s.t.Context())
-	var taking sync.WaitGroup
-	defer taking.Wait()
-	defer cancel()
-	taking.Go(func() {
-		for i := 0; ctx.Err() == nil; i++ {
-			_, _ = a.try(ctx, fmt.Sprintf("POST /v1/locks/%sbegin/%d", prefix, i), "")
-		}
-	})
-	s.until(`"lock":"` + prefix + "begin/")
-}
-
 func watchesInProcess() int {
 	stacks := make([]byte, 1<<24)
 	return strings.Count(string(stacks[:runtime.Stack(stacks, true)]), ").serveSubstream(")
@@ -99,7 +87,8 @@ func TestReaderThatFallsBehind(t *testing.T) {
 	for range 20 {
 		stuck = append(stuck, a.events(""))
 	}
-	fast.begun(a, "")
+	a.take("first", "")
+	fast.until(`"lock":"first"`)
 	if n := watchesInProcess() - before; n > 5 { // requests for locks may watch, too
 		t.Errorf("21 readers have %d watches, want one", n)
 	}
@@ -133,7 +122,6 @@ func TestReadersSeeOnlyWhatTheyMay(t *testing.T) {
 	early := impostor.events("")
 	enableUsers(t, cluster)
 	all := root.events("")
-	all.begun(root, "bob/")
 	early.until("event: failed")
 	root.take("bob/later", "")
 	all.until("bob/later") // it has not shared the impostor's watch
@@ -144,10 +132,46 @@ func TestReadersSeeOnlyWhatTheyMay(t *testing.T) {
 	}
 
 	own := ann.events("ann/")
-	own.begun(ann, "ann/")
+	ann.take("ann/first", "")
+	own.until("ann/first")
 	admin := newClient(t, client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "secret"})
 	_, err := admin.Etcd().UserRevokeRole(t.Context(), "ann", "ann")
 	require.NoError(t, err)
 	ann.events("ann/").until("event: failed")
 	own.until("event: failed")
+}
+
+// slowScans delays each page of a scan for a second, or until hurry ends.
+type slowScans struct {
+	clientv3.KV
+	hurry context.Context
+}
+
+func (kv slowScans) Do(ctx context.Context, op clientv3.Op) (clientv3.OpResponse, error) {
+	outcome.Pause(kv.hurry, time.Second)
+	return kv.KV.Do(ctx, op)
+}
+
+// No change after the first event is lost, however long the watch takes to begin.
+func TestChangeRightAfterAlive(t *testing.T) {
+	cluster := oneMember(t)
+	etcd := cluster.Client(t)
+	hurry, changed := context.WithCancel(t.Context())
+	defer changed()
+	etcd.KV = slowScans{etcd.KV, hurry}
+	handler, err := httpapi.New(httpapi.Config{Client: client.Config{Etcd: etcd}})
+	require.NoError(t, err)
+	t.Cleanup(func() { handler.Close() })
+	direct := serve(t, cluster.Endpoints()...)
+	direct.take("connected", "")
+	slow := direct
+	slow.handler = handler
+
+	events := slow.events("")
+	direct.take("a", "")
+	changed()
+	events.until(`"lock":"a"`)
+	if !strings.Contains(events.lines.Text(), "acquired") {
+		t.Errorf("got %s as the lock's first event, want that it was acquired", events.lines.Text())
+	}
 }

@@ -40,6 +40,8 @@ type feed struct {
 	stop   context.CancelCauseFunc
 	work   sync.WaitGroup
 
+	started chan struct{} // closed once the watch has its revision, or has failed to get one
+
 	mu      sync.Mutex
 	readers map[*reader]struct{}
 	log     []byte        // whole events
@@ -68,7 +70,8 @@ type reader struct {
 	chunk    []byte // a copy, so that a blocked write does not keep the log
 }
 
-// subscribe returns a reader of the events from now on. The caller must unsubscribe it.
+// subscribe returns a reader that misses no change made from now on, or after its feed has started
+// if that is later. The caller must unsubscribe it.
 func (a *API) subscribe(ctx context.Context, prefix string) (*reader, error) {
 	if err := a.client.CheckRead(ctx, prefix); err != nil {
 		return nil, err
@@ -91,7 +94,7 @@ func (a *API) subscribe(ctx context.Context, prefix string) (*reader, error) {
 		if len(a.feeds.running[login]) == maxFeeds {
 			return nil, unavailable("this user already watches too many prefixes here: watch a shorter one, or ask another member")
 		}
-		f = &feed{login: login, prefix: prefix, readers: map[*reader]struct{}{}}
+		f = &feed{login: login, prefix: prefix, started: make(chan struct{}), readers: map[*reader]struct{}{}}
 		a.feeds.running[login][prefix] = f
 		ctx, f.stop = context.WithCancelCause(context.WithoutCancel(ctx))
 		defer f.work.Go(func() { a.runFeed(ctx, f) }) // after the reader is added, so that it misses nothing
@@ -132,9 +135,16 @@ func (s *feeds) remove(f *feed) {
 
 // runFeed fills a feed until it is stopped or fails.
 func (a *API) runFeed(ctx context.Context, f *feed) {
+	started := sync.OnceFunc(func() { close(f.started) })
+	defer started()
 	f.work.Go(func() { f.stop(panics.Catch(func() error { return a.keepRights(ctx, f.prefix) })) })
 	f.stop(panics.Catch(func() error {
-		for e, err := range a.client.Watch(ctx, f.prefix) {
+		events, err := a.client.StartWatch(ctx, f.prefix)
+		if err != nil {
+			return err
+		}
+		started()
+		for e, err := range events {
 			if err != nil {
 				return err
 			}
@@ -187,7 +197,7 @@ func (f *feed) append(e client.Event) {
 	f.trimAt = f.end() + chunkSize
 }
 
-// end returns the position behind the last event. The caller holds f.mu.
+// end returns the offset just past the last event. The caller holds f.mu.
 func (f *feed) end() int64 { return f.start + int64(len(f.log)) }
 
 // wake wakes the readers that have caught up. The caller holds f.mu.
