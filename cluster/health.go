@@ -23,6 +23,9 @@ var (
 	errCorrupt  = errors.New(`the members' data differ (alarm CORRUPT): "fencelock alarm list" names the member that has to be replaced`)
 )
 
+// alarmPoll is how often a member looks for changes of the alarms, which it has in memory.
+const alarmPoll = 500 * time.Millisecond
+
 // openMonitor starts to serve ListenMetrics. It does so before etcd starts, which may take
 // long.
 func (m *Member) openMonitor() error {
@@ -113,6 +116,25 @@ func (m *Member) alarmed() error {
 		return errFull
 	}
 	return nil
+}
+
+// logAlarms logs one line when an alarm is raised and one when it is cleared, until ctx ends.
+// etcd has no event for that, so it polls.
+func (m *Member) logAlarms(ctx context.Context) {
+	reasons := map[string]error{pb.AlarmType_NOSPACE.String(): errFull, pb.AlarmType_CORRUPT.String(): errCorrupt}
+	var before map[string]bool
+	for sleep(ctx, alarmPoll) {
+		now := m.raised()
+		for alarm, reason := range reasons {
+			switch {
+			case now[alarm] && !before[alarm]:
+				m.log.Error("no lock can be taken: " + reason.Error())
+			case !now[alarm] && before[alarm]:
+				m.log.Warn("the alarm " + alarm + " is cleared")
+			}
+		}
+		before = now
+	}
 }
 
 // raised returns for each kind of alarm whether a member has raised it.

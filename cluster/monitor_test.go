@@ -16,6 +16,9 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
@@ -126,6 +129,31 @@ func TestReadyzAlarms(t *testing.T) {
 			t.Fatal(err)
 		}
 		wantLook(t, m, "/readyz", http.StatusOK, "ready")
+	}
+}
+
+func TestAlarmsAreLogged(t *testing.T) {
+	t.Parallel()
+	entries := make(chan string, 10)
+	core, _ := observer.New(zap.WarnLevel)
+	c := monitored(t, 1, func(cfg *cluster.Config) {
+		cfg.Logger = zap.New(zapcore.RegisterHooks(core, func(e zapcore.Entry) error {
+			if strings.Contains(e.Message, "alarm NOSPACE") {
+				entries <- e.Message
+			}
+			return nil
+		}))
+	})
+	for i, want := range []string{"store is full", "cleared", "store is full"} {
+		c.SetFull(t, i%2 == 0)
+		select {
+		case got := <-entries:
+			if !strings.Contains(got, want) {
+				t.Fatalf("got %q, want %q in it", got, want)
+			}
+		case <-time.After(30 * time.Second):
+			t.Fatalf("%q was not logged", want)
+		}
 	}
 }
 

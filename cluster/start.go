@@ -101,6 +101,7 @@ func (m *Member) serve() {
 	m.tasks.Go(func() { m.counter.Run(ctx) })
 	m.tasks.Go(func() { m.upkeep(ctx) })
 	m.tasks.Go(func() { m.watchStalls(ctx) })
+	m.tasks.Go(func() { m.logAlarms(ctx) })
 	m.tasks.Go(func() { m.sweep(ctx) })
 	m.tasks.Go(func() { m.expiry.Run(ctx) })
 	m.tasks.Go(func() {

@@ -65,9 +65,15 @@ func (s *Console) clusterPage(r *http.Request, now *scene, f *frame) error {
 
 func problems(members []member) (list []problem) {
 	corrupt := alarmed(members, etcdserverpb.AlarmType_CORRUPT)
-	full := alarmed(members, etcdserverpb.AlarmType_NOSPACE)
+	full := len(alarmed(members, etcdserverpb.AlarmType_NOSPACE)) > 0
+	var nearlyFull []string
 	if len(corrupt) > 0 {
 		list = append(list, problem{"The data of " + strings.Join(corrupt, ", ") + " differs from the other members’", "Until this is fixed, no lock can be taken.", "Replace the affected members.", "fencelock member replace --help"})
+	}
+	if full {
+		list = append(list, problem{"The store is full: no lock can be taken",
+			"No record can be written either. Holders can still renew and release their locks.",
+			"Purge what you no longer need, or give the members a larger --quota. Then run fencelock alarm clear.", "fencelock store usage"})
 	}
 	for _, m := range members {
 		if !m.Up {
@@ -76,12 +82,12 @@ func problems(members []member) (list []problem) {
 		if m.EndsSoon() {
 			list = append(list, problem{"The certificate of " + m.Name + " expires on " + m.Ends.Format("2 January"), "After that nobody can connect to it.", "Replace the certificate. The member reloads it automatically.", "fencelock cert create --help"})
 		}
-		if m.Quota > 0 && m.Size*100/m.Quota >= 80 && !slices.Contains(full, m.Name) {
-			full = append(full, m.Name)
+		if m.Quota > 0 && m.Size*100/m.Quota >= 80 {
+			nearlyFull = append(nearlyFull, m.Name)
 		}
 	}
-	if len(full) > 0 {
-		list = append(list, problem{"The store of " + strings.Join(full, ", ") + " is nearly full",
+	if len(nearlyFull) > 0 && !full {
+		list = append(list, problem{"The store of " + strings.Join(nearlyFull, ", ") + " is nearly full",
 			"While a store is full, no lock can be taken.",
 			"Purge what you no longer need, then run fencelock alarm clear; or give the members a larger --quota.", "fencelock store usage"})
 	}

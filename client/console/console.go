@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/metadata"
 
@@ -147,6 +148,7 @@ type frame struct {
 	Host    string
 	At      time.Time
 	Fault   string // why the page is out of date; empty: it is up to date
+	Full    bool   // the alarm NOSPACE is on
 	Stuck   int    // number of stuck locks
 	Up, All int    // number of members; All is 0 if unknown
 	Page    any
@@ -261,6 +263,7 @@ func (s *Console) draw(v view, r *http.Request, now *scene, body bool) ([]byte, 
 	}
 	if samples := s.recorder.all(); len(samples) > 0 {
 		members := samples[len(samples)-1].members
+		f.Full = len(alarmed(members, etcdserverpb.AlarmType_NOSPACE)) > 0
 		f.All = len(members)
 		f.Up = len(slices.DeleteFunc(slices.Clone(members), func(m member) bool { return !m.Up }))
 	}
@@ -319,6 +322,8 @@ func (s *Console) refuse(w http.ResponseWriter, err error) {
 		w.Header().Set("WWW-Authenticate", `Basic realm="fencelock"`)
 	case errors.As(err, new(*panics.Error)):
 		status, text = http.StatusInternalServerError, "This page has failed because of a bug in fencelock. The log has the details."
+	case errors.Is(err, rpctypes.ErrNoSpace):
+		status, text = http.StatusInsufficientStorage, "The store is full: only holders can be broken. See the cluster page for what to do."
 	case errors.Is(err, errNoLock):
 		status, text = http.StatusNotFound, "Choose a lock from the list."
 	}

@@ -24,6 +24,7 @@ type lockPage struct {
 	All      bool   // whether the viewer wants to see more than a few claims
 	Hidden   int    // how many claims are not shown
 	MayBreak bool
+	Full     bool   // see frame
 	Ask      *lock  // with the holder to break, while the page asks for confirmation
 	Queue    *curve // its length in the last hour; nil: there was no queue
 	By       string // who has seen that, and since when
@@ -56,7 +57,7 @@ func (s *Console) lockPage(r *http.Request) view {
 		}
 		p.All = r.FormValue("all") != ""
 		turns, hidden := past.recent(r.Context(), p.All)
-		p.Hidden = hidden
+		p.Hidden, p.Full = hidden, f.Full
 		p.draw(turns, past.from, s.recorder, s.refusals(r, name))
 		if past.upTo > 0 { // the viewer may read the queue
 			p.remember(s.recorder.all(), past.prefix)
