@@ -2,9 +2,11 @@ package client
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client/claims"
@@ -19,6 +21,8 @@ import (
 //
 // SQL, Redis, files and other resources do not learn of a break. They refuse the client
 // as soon as the next holder has used them.
+//
+// In a full store, only holders can be broken.
 //
 // Break returns ErrNotHeld if no claim has the token, ErrUncertain or ErrUnavailable.
 func (c *Client) Break(ctx context.Context, name string, token fencing.Token) error {
@@ -43,6 +47,9 @@ func (c *Client) breakClaim(ctx context.Context, doing, name string, token fenci
 			return err
 		}
 		done, err := c.breakOnce(ctx, victim)
+		if errors.Is(err, rpctypes.ErrNoSpace) {
+			return c.breakInFullStore(ctx, doing, victim, err)
+		}
 		if err != nil {
 			return outcome.WriteError(ctx, doing, err, c.etcd.Endpoints())
 		}
@@ -50,6 +57,21 @@ func (c *Client) breakClaim(ctx context.Context, doing, name string, token fenci
 			return nil
 		}
 	}
+}
+
+// breakInFullStore breaks a holder without a put. The fence stays open, but every operation also
+// compares its claim. A waiter cannot be broken, since nothing would tell it; see breakOnce.
+func (c *Client) breakInFullStore(ctx context.Context, doing string, v victim, full error) error {
+	if v.ahead != nil {
+		return outcome.WriteError(ctx, doing+": only holders can be broken now, and this claim waits", full, c.etcd.Endpoints())
+	}
+	// If the compare fails, the refused transaction is the one that filled the store, and was
+	// applied; or the claim has just ended. It is gone either way.
+	same := clientv3.Compare(clientv3.CreateRevision(v.claim.Key), "=", int64(v.claim.Token))
+	if _, err := c.etcd.Txn(ctx).If(same).Then(clientv3.OpDelete(v.claim.Key)).Commit(); err != nil {
+		return outcome.WriteError(ctx, doing, err, c.etcd.Endpoints())
+	}
+	return nil
 }
 
 // victim is a claim to be broken, and the state of its lock when it was found.

@@ -3,15 +3,19 @@ package client_test
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // fenceNow returns the value of a lock's fence, or "" if there is none.
@@ -399,4 +403,35 @@ func TestBreakWithoutAnAnswer(t *testing.T) {
 		t.Error(err)
 	}
 	mustBe(t, "Break after Close", breaker.Break(t.Context(), "orders", next.Token()), client.ErrClosed)
+}
+
+// A full store refuses the put of the fence. The holder is refused all the same, also once there
+// is room again. A waiter cannot be broken there.
+func TestBreakInAFullStore(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	breaker := member(t, cluster, "breaker")
+	held := hold(t, member(t, cluster, "victim"), "orders")
+	bare, err := breaker.KV(held.Sequencer())
+	require.NoError(t, err)
+	_, err = bare.Put(t.Context(), "k", nil)
+	require.NoError(t, err)
+	waiter, err := cluster.Client(t).Put(t.Context(), "fencelock/lock/orders/@/1-0", "")
+	require.NoError(t, err)
+
+	cluster.SetFull(t, true)
+	err = breaker.Break(t.Context(), "orders", fencing.Token(waiter.Header.Revision))
+	if !errors.Is(err, rpctypes.ErrNoSpace) || !strings.Contains(err.Error(), "only holders") {
+		t.Errorf("break a waiter: got %v, want that the store is full, and that only holders can be broken", err)
+	}
+	breakLock(t, breaker, "orders", held.Token())
+	cluster.SetFull(t, false)
+
+	_, err = bare.Put(t.Context(), "k", nil)
+	if !errors.Is(err, client.ErrStale) && !errors.Is(err, client.ErrNotHeld) {
+		t.Errorf("a put with the victim's sequencer: got %v, want it refused", err)
+	}
+	if put(held) == nil {
+		t.Error("a put of the victim has succeeded, want it refused")
+	}
+	receive(t, held.Done(), "Done of the victim")
 }

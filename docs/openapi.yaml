@@ -342,6 +342,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Service Unavailable
+        "507":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Insufficient Storage
       summary: Take a lock away from its holder
   /v1/events:
     get:
@@ -1169,6 +1175,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Service Unavailable
+        "507":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Insufficient Storage
       summary: Take a lock, or a semaphore's permit
     put:
       operationId: renew
@@ -1262,6 +1274,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Service Unavailable
+        "507":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Insufficient Storage
       summary: Renew a lock that you hold
   /v1/records/{lock}:
     get:

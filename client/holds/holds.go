@@ -123,7 +123,7 @@ func (h *Holds) Acquire(ctx context.Context, r Request) (Hold, error) {
 	var c queue.Claim
 	err = h.limited(ctx, func() (err error) {
 		held, c, err = h.enqueue(ctx, q, r, remembered)
-		return err
+		return explainFull("put its claim", err)
 	})
 	if err == nil && held.TTL == 0 {
 		held, err = h.await(ctx, q, c, r)

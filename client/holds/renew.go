@@ -25,7 +25,8 @@ var errWaits = fmt.Errorf("%w: it still waits", fencing.ErrNotHeld)
 // Renew extends a hold by ttl from now, or by its current TTL if ttl is 0. The token
 // stays the same. Renew never acquires the lock again: if the hold has ended, it returns
 // fencing.ErrNotHeld. After fencing.ErrUncertain, the hold has either TTL until it is
-// renewed again. Of renewals that overlap, any one may decide the TTL.
+// renewed again. Of renewals that overlap, any one may decide the TTL. A full store refuses
+// another TTL, and the hold is then renewed with the one it has.
 func (h *Holds) Renew(ctx context.Context, ref Ref, ttl time.Duration) (Hold, error) {
 	ctx, cancel := context.WithTimeout(ctx, Patience)
 	defer cancel()
@@ -39,7 +40,7 @@ func (h *Holds) Renew(ctx context.Context, ref Ref, ttl time.Duration) (Hold, er
 			err = errWaits
 		}
 		if err != nil {
-			return Hold{}, fmt.Errorf("%s: %w", ref, err)
+			return Hold{}, err
 		}
 		renewed, err := h.keepAlive(ctx, clientv3.LeaseID(c.Lease))
 		if errors.Is(err, rpctypes.ErrLeaseNotFound) {
@@ -64,7 +65,7 @@ func (h *Holds) Renew(ctx context.Context, ref Ref, ttl time.Duration) (Hold, er
 		}
 		granted, err := h.grant(ctx, ttl)
 		if err != nil {
-			return Hold{}, err
+			return Hold{}, explainFull(fmt.Sprintf("change its TTL from %v to %v", current, ttl), err)
 		}
 		ttl = granted.TTL // etcd raises a TTL that is too short
 		if ttl == current {
@@ -147,7 +148,7 @@ func (h *Holds) move(ctx context.Context, q claims.Queue, c found, to clientv3.L
 		c, err = h.rewrite(ctx, c, c.put(true, clientv3.WithIgnoreLease()))
 		if err != nil || !c.Moving {
 			h.revoke(ctx, to)
-			return false, err
+			return false, explainFull("change its TTL", err)
 		}
 	}
 	now, err := h.rewrite(ctx, c, c.put(false, clientv3.WithLease(to)), putSeal(h.sealKey(q, to), to))
@@ -192,6 +193,14 @@ func (h *Holds) end(ctx context.Context, q claims.Queue, read clientv3.Op, token
 		c = now
 	}
 	return nil
+}
+
+// explainFull adds advice to the error of a full store, and returns any other as it is.
+func explainFull(op string, err error) error {
+	if errors.Is(err, rpctypes.ErrNoSpace) {
+		return outcome.Refused(op, err)
+	}
+	return err
 }
 
 func (h *Holds) grant(ctx context.Context, ttl time.Duration) (*lease.Lease, error) {

@@ -84,10 +84,13 @@ func problemOf(err error) *problem {
 	case errors.As(err, &known):
 		return known
 	case errors.Is(err, rpctypes.ErrNoSpace):
-		return newProblem(http.StatusInsufficientStorage, "full",
-			"the store is full; locks can still be released, and their holders can delete records. "+
-				"The write that filled it was applied all the same: read before you write again. "+
-				"An operator makes room with fencelock store usage, store purge and alarm clear")
+		detail := "the store is full: no lock can be taken, no TTL changed and no waiter broken. " +
+			"Holders can still renew with the TTL that they have, release, and delete records. "
+		if errors.Is(err, fencing.ErrUncertain) { // etcd applies the write that exceeds the quota, and returns the same error
+			detail += "If this request is what filled the store, it may have been applied: read before you write again. "
+		}
+		detail += "An operator makes room with fencelock store usage, store purge and alarm clear"
+		return newProblem(http.StatusInsufficientStorage, "full", detail)
 	case errors.Is(err, fencing.ErrUncertain): // whatever else it wraps: a refusal would say that nothing has changed
 		p := refusalOf(err)
 		p.Detail = "the request may have been applied, or may still be. Send it again unchanged, here or to another member, before you read"

@@ -50,7 +50,14 @@ func TestFullStore(t *testing.T) {
 		}
 	}
 	read := a.want(200, "GET /v1/kv/a?key=1", "", held)
-	a.want(507, "PUT /v1/kv/a?key=0", "v", held)
+	if r := a.want(507, "PUT /v1/kv/a?key=0", "v", held); !strings.Contains(r.body, "may have been applied") {
+		t.Errorf("a write: got %s, want that it may have been applied", r.body)
+	}
+	for _, r := range []reply{a.want(507, "POST /v1/locks/new", ""), a.want(507, "PUT /v1/locks/a?ttl=7200", "", held)} {
+		if strings.Contains(r.body, "applied") {
+			t.Errorf("a request for a lock: got %s, want a plain refusal", r.body)
+		}
+	}
 	a.want(412, "DELETE /v1/kv/a?key=1", "", held, "Fence-Revision: "+first.header.Get("Fence-Revision"))
 	a.want(204, "DELETE /v1/kv/a?key=1", "", held, "Fence-Revision: "+read.header.Get("Fence-Revision"))
 	a.want(204, "DELETE /v1/kv/a?key=2", "", held)

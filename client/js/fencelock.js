@@ -37,6 +37,7 @@ export class Client {
   // it has an id, a token or a revision that makes copies harmless. resent means that the
   // request writes a record, and that an earlier copy has had no answer.
   async _send(method, path, query, { headers, body, patience = 3, until, resent }) {
+    const writes = "key" in query && method !== "GET"
     for (;;) {
       const endpoint = this._endpoints[0]
       let problem
@@ -48,8 +49,10 @@ export class Client {
         const missing = answer.status === 404 && answer.headers.has("Fence-Revision") // any other 404 comes from a proxy
         if (answer.ok || ("key" in query && (missing || answer.status === 412))) return { status: answer.status, headers: answer.headers, data }
         problem = answer.headers.get("content-type")?.includes("json") && JSON.parse(data).detail || `${answer.status} from ${endpoint}: is that fencelock's HTTP API?`
-        if (answer.status < 500 || answer.status === 507) { // 507: the store is full, and the write that filled it was applied
-          if (!resent || answer.status === 409) throw new ({ 409: LostError, 423: LockedError, 507: UncertainError }[answer.status] ?? FencelockError)(problem)
+        if (answer.status < 500 || answer.status === 507) {
+          const full = writes ? UncertainError : FencelockError // the write that fills the store is applied
+          const Refusal = { 409: LostError, 423: LockedError, 507: full }[answer.status] ?? FencelockError
+          if (!resent || answer.status === 409) throw new Refusal(problem)
           until = 0 // the refusal of this copy says nothing about the earlier one
         }
       } catch (error) {
@@ -58,7 +61,7 @@ export class Client {
       }
       this._endpoints = [...this._endpoints.filter((e) => e !== endpoint), endpoint]
       if (clock() >= until) throw Object.assign(new UncertainError(`${endpoint}: ${problem}`), { _unanswered: true })
-      resent = "key" in query && method !== "GET"
+      resent = writes
       await sleep(50)
     }
   }

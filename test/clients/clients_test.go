@@ -433,3 +433,23 @@ func testFence(t *testing.T, d database, other string) {
 		t.Errorf("the balance is %d, and there are %d notes, %v; want 69 and 0", balance, notes, err)
 	}
 }
+
+// A full store plainly refuses a lock, but may have applied the write that filled it.
+func TestFullStore(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	api := serve(t, cluster.Endpoints()...)
+	for language := range interpreters {
+		t.Run(language, func(t *testing.T) {
+			holder, late := start(t, language, api.URL), start(t, language, api.URL)
+			holder.must("lock", language, "30", "30")
+			cluster.SetFull(t, true)
+			defer cluster.SetFull(t, false)
+			holder.tell("put", "balance", "1")
+			holder.hear("UncertainError")
+			late.tell("lock", guard, "30", "30")
+			if got := late.hear("FencelockError"); !strings.Contains(got, "store is full") {
+				t.Errorf("got %q, want that the store is full", got)
+			}
+		})
+	}
+}

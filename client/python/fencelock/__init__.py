@@ -75,6 +75,7 @@ class Client:
         """Tries the members in turn. An id, a token or a revision in each request makes copies harmless.
         resent means that the request writes a record, and that an earlier copy has had no answer."""
         path = f"/v1/{urllib.parse.quote(path)}?{urllib.parse.urlencode(query)}"
+        writes = "key" in query and method != "GET"
         while True:
             endpoint = self._endpoints[0]
             try:
@@ -85,9 +86,11 @@ class Client:
                 if status < 300 or "key" in query and (status == 412 or status == 404 and answer.headers["Fence-Revision"]):
                     return status, answer.headers, text  # any other 404 comes from a proxy
                 problem = "json" in answer.headers.get("Content-Type", "") and dict(json.loads(text)).get("detail") or f"{status} from {endpoint}: is that fencelock's HTTP API?"
-                if status < 500 or status == 507:  # the store is full, and the write that filled it was applied
+                if status < 500 or status == 507:
                     if not resent or status == 409:
-                        raise {409: LostError, 423: LockedError, 507: UncertainError}.get(status, FencelockError)(problem)
+                        if status == 507 and writes:  # the store is full, but the write that fills it is applied
+                            raise UncertainError(problem)
+                        raise {409: LostError, 423: LockedError}.get(status, FencelockError)(problem)
                     until = 0  # the refusal of this copy says nothing about the earlier one
             except (OSError, http.client.HTTPException, ValueError) as error:
                 problem = repr(error)
@@ -96,7 +99,7 @@ class Client:
                 silence = UncertainError(f"{endpoint}: {problem}")
                 silence._unanswered = True
                 raise silence
-            resent = "key" in query and method != "GET"
+            resent = writes
             time.sleep(0.05)
 
 

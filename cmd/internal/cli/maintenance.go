@@ -84,9 +84,9 @@ func newAlarmCommand(a *app) *cobra.Command {
 		Short: "List and clear the alarms of members",
 		Long: `List and clear the alarms of members.
 
-  NOSPACE   the store is full (server --quota). Locks can still be renewed and
-            released, but nothing can be written. "fencelock store" shows what
-            fills it, and deletes that.
+  NOSPACE   the store is full (server --quota). Locks can still be released, and
+            renewed with the TTL they have, but nothing can be written.
+            "fencelock store" shows what fills it, and deletes that.
   CORRUPT   two members have different data. Replace the one that is named.`,
 		Args: noSuchCommand,
 		RunE: commandMissing,

@@ -126,7 +126,7 @@ func WriteError(ctx context.Context, doing string, err error, endpoints []string
 func Refused(doing string, err error) error {
 	switch {
 	case errors.Is(err, rpctypes.ErrNoSpace):
-		return fmt.Errorf("%s: the cluster's store is full (%w); locks can still be renewed and released; "+
+		return fmt.Errorf("%s: the cluster's store is full (%w); locks can still be released, and renewed with the TTL they have; "+
 			`to make room, run "fencelock store usage", "fencelock store purge", and then "fencelock alarm clear"`, doing, err)
 	case errors.Is(err, rpctypes.ErrRequestTooLarge), tooLarge(err):
 		return fmt.Errorf("%s: too large for one request (%w); by default, a member accepts 1.5 MiB and reads 64 MiB for one request, and a proxy may accept less", doing, err)
