@@ -355,3 +355,35 @@ func duplicateRecords(d duplicated) {
 	d.cli.run("kv", "put", "a", "k", "late", "--sequencer", seq).want(d.T, codeRefused)
 	d.want("kv/a/@/k=second kv/a/@/updates=xx")
 }
+
+// A purge that was refused, or has succeeded, deletes nothing that is written afterwards.
+func TestDuplicatesOfAPurge(t *testing.T) {
+	members := clustertest.Start(t, 1)
+	ctx, locks := testContext(t), newTestClient(t, members.Endpoints())
+	proxy := &duplicator{member: members.Client(t).ActiveConnection()}
+	direct, proxied := at(members.Endpoints()...), at(proxy.listen(t))
+
+	require.NoError(t, putRecord(t, locks, "a", 1))
+	held := mustLock(t, locks, "a")
+	proxied.run("store", "purge", "a", "-y").want(t, codeFailure, "in use")
+	require.NoError(t, held.Unlock(ctx))
+	require.NoError(t, putRecord(t, locks, "a", 2))
+
+	direct.run("semaphore", "s", "--limit", "1").want(t, codeOK)
+	permit, err := locks.Semaphore("s", 1).Acquire(ctx)
+	require.NoError(t, err)
+	proxied.run("store", "purge", "s", "-y").want(t, codeFailure, "in use")
+	require.NoError(t, permit.Release(ctx))
+	direct.run("semaphore", "s", "--limit", "2").want(t, codeOK)
+
+	mustLock(t, newTestClient(t, members.Endpoints()), "b")
+	proxied.run("store", "purge", "b", "--force", "-y").want(t, codeOK)
+	require.NoError(t, putRecord(t, locks, "b", 1))
+
+	proxy.replay(ctx)
+	for _, key := range []string{"fencelock/kv/a/@/k", "fencelock/kv/b/@/k", "fencelock/semaphore/s/limit"} {
+		if found, err := locks.Etcd().Get(ctx, key); err != nil || found.Count != 1 {
+			t.Errorf("%s: got %v, %v after the duplicates, want it kept", key, found, err)
+		}
+	}
+}

@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/upkeep"
@@ -139,9 +141,10 @@ func newStorePurgeCommand(a *app) *cobra.Command {
 those of all names that begin with PREFIX. This cannot be undone. It needs no sequencer,
 and works when the store is full; run "fencelock alarm clear" afterwards.
 
-Each lock is purged at once or not at all. A lock that somebody holds or waits for is
-left as it is, and the exit code is 1. With --force it is purged, too: its holders and
-waiters lose it, as with "fencelock break". Fences outside fencelock are not affected.
+Each lock is purged at once or not at all. A lock that somebody holds, waits for or
+writes to meanwhile is skipped, and the exit code is 1. With --force it is purged, too,
+unless it keeps changing hands: its holders and waiters lose it, as with "fencelock
+break". Fences outside fencelock are not affected.
 
 It asks for confirmation on a terminal, and needs -y otherwise.`,
 		Example: `  fencelock store purge orders/17
@@ -155,7 +158,7 @@ It asks for confirmation on a terminal, and needs -y otherwise.`,
 			case prefix != "":
 				o.Name, o.Prefix, err = prefix, true, keys.CheckPrefix(prefix)
 			case strings.HasSuffix(args[0], "/"):
-				return usagef(cmd, "%q is no name; for all locks below it, pass --prefix %s", args[0], visible(args[0]))
+				return usagef(cmd, "%q is not a lock name; for all locks below it, pass --prefix %s", args[0], visible(args[0]))
 			default:
 				o.Name, err = args[0], keys.CheckName(args[0])
 			}
@@ -197,16 +200,18 @@ func (o *purgeOptions) run(ctx context.Context, c *client.Client, cfg config.Con
 	if err != nil {
 		return fmt.Errorf("%w; %s deleted before that; it is safe to run the command again", err, words.Count(done.Keys, "key"))
 	}
-	if err := o.print(cfg.Output, purged{done.Keys, done.Records, append([]string{}, done.InUse...)}); err != nil {
+	alarms, _ := upkeep.Alarms(ctx, c.Etcd()) // only for a reminder
+	full := slices.ContainsFunc(alarms, func(a *pb.AlarmMember) bool { return a.Alarm == pb.AlarmType_NOSPACE })
+	if err := o.print(cfg.Output, purged{done.Keys, done.Records, append([]string{}, done.InUse...), full}); err != nil {
 		return err
 	}
 	switch {
 	case len(done.InUse) == 0:
 		return nil
 	case o.Force:
-		return errors.New("locks that were taken during the purge were left; stop their users, and run it again")
+		return errors.New("skipped locks that were taken again and again during the purge; stop their users, and run it again")
 	}
-	return errors.New("locks that are in use were left; run it again later, or with --force")
+	return errors.New("skipped locks that are in use; run it again later, or with --force")
 }
 
 // purged is the result of "store purge".
@@ -214,6 +219,8 @@ type purged struct {
 	Keys    int64    `json:"keys"`
 	Records int64    `json:"records"`
 	InUse   []string `json:"in_use"`
+
+	full bool // the alarm NOSPACE is on
 }
 
 // shownInUse is how many names the table of a purge lists.
@@ -226,5 +233,8 @@ func (p purged) table(w io.Writer) {
 	}
 	if more := len(p.InUse) - shownInUse; more > 0 {
 		row(w, fmt.Sprintf("in use: %d more", more))
+	}
+	if p.full {
+		row(w, `the alarm NOSPACE is still on: no lock can be taken until you run "fencelock alarm clear"`)
 	}
 }

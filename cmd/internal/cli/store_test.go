@@ -15,7 +15,9 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/upkeep"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/test/require"
 )
 
@@ -53,7 +55,9 @@ func TestPurgeFullStore(t *testing.T) {
 	if record, err := held.KV().Get(testContext(t), "k"); err != nil || !record.Found {
 		t.Errorf("the record of the held lock: got %v, %v, want it kept", record, err)
 	}
-	c.run("store", "purge", "logs/held", "--force", "-y").want(t, codeOK).prints(t, "deleted: 1 record, 3 keys in all\n")
+	c.run("store", "purge", "logs/held", "--force", "-y").want(t, codeOK).
+		prints(t, "deleted: 1 record, 3 keys in all\n"+
+			"the alarm NOSPACE is still on: no lock can be taken until you run \"fencelock alarm clear\"\n")
 	c.run("alarm", "clear").want(t, codeOK)
 
 	if _, err := held.KV().Put(testContext(t), "k", nil); !errors.Is(err, fencing.ErrNotHeld) && !errors.Is(err, client.ErrLost) {
@@ -122,5 +126,68 @@ a/b/       302.0 KiB   100%    300       302
 	}
 	if !slices.Equal(left, kept) {
 		t.Errorf("got keys %q, want %q", left, kept)
+	}
+}
+
+// Before each transaction of a forced purge, somebody writes behind the lock.
+func TestForcedPurgeOfABusyLock(t *testing.T) {
+	members := clustertest.Start(t, 1)
+	ctx, locks := testContext(t), newTestClient(t, members.Endpoints())
+	space, _ := keys.NewSpace("")
+	purge := func(name string, write func()) upkeep.Purged {
+		etcd := members.Client(t)
+		etcd.KV = beforeTxn{etcd.KV, write}
+		done, err := upkeep.Purge{Space: space, Name: name, Force: true}.Run(ctx, etcd)
+		require.NoError(t, err)
+		return done
+	}
+
+	held := mustLock(t, locks, "held")
+	done := purge("held", func() { _, _ = held.KV().Put(ctx, "k", nil) })
+	if done.Records != 1 || len(done.InUse) != 0 {
+		t.Errorf("against a holder: got %+v, want its record deleted", done)
+	}
+
+	writes := 0
+	done = purge("brief", func() {
+		writes++
+		if writes <= 3 {
+			require.NoError(t, putRecord(t, locks, "brief", writes))
+		}
+	})
+	if done.Records != 1 || len(done.InUse) != 0 {
+		t.Errorf("against three updates: got %+v, want the record deleted", done)
+	}
+
+	done = purge("endless", func() { require.NoError(t, putRecord(t, locks, "endless", 1)) })
+	if done.Keys != 0 || !slices.Equal(done.InUse, []string{"endless"}) {
+		t.Errorf("against endless updates: got %+v, want the lock reported as in use", done)
+	}
+}
+
+// beforeTxn calls a function before each transaction.
+type beforeTxn struct {
+	clientv3.KV
+	call func()
+}
+
+func (kv beforeTxn) Txn(ctx context.Context) clientv3.Txn {
+	kv.call()
+	return kv.KV.Txn(ctx)
+}
+
+// In a full store, each command for holds works, or says what to do.
+func TestHoldsInAFullStore(t *testing.T) {
+	members := clustertest.Start(t, 1)
+	c := at(members.Endpoints()...)
+	held := strings.TrimSpace(c.run("acquire", "a", "--ttl", "30m", "--reason", "test").want(t, codeOK).stdout)
+	members.SetFull(t, true)
+	c.run("acquire", "b", "--ttl", "30m", "--reason", "test").want(t, codeFailure, "store is full", "fencelock alarm clear")
+	c.run("renew", held, "--ttl", "2h").want(t, codeFailure, "from 30m0s to 2h0m0s", "store is full", "fencelock alarm clear")
+	c.run("renew", held).want(t, codeOK)
+	_, token, _ := strings.Cut(held, "#")
+	c.run("break", "a", "--token", token, "-y").want(t, codeOK)
+	if got := c.run("renew", held).want(t, codeRefused).stderr; strings.Count(got, held) != 1 {
+		t.Errorf("got %q, want the sequencer in it once", got)
 	}
 }

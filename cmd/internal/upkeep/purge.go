@@ -16,23 +16,33 @@ import (
 // A full store refuses every transaction that contains a put, so a purge can neither take a
 // lock nor close a fence. Instead, one transaction deletes everything of a lock at once:
 //
-//	If    the lock has no claim, and its fence is older than the purge
+//	If    the lock has no claim, and its fence has not changed since the purge began
 //	Then  Delete the records, the fence and its notes
 //
 // Nobody sees a part of the records. An Update without a claim that has read them finds the
-// fence gone, and starts over. A forced purge deletes the claims as well, provided that they
-// are older than the purge: every operation with a token compares its claim, so the holder is
-// refused from then on. Whatever is written later has a newer fence or claim, so a late
-// duplicate of the transaction deletes nothing.
+// fence gone, and starts over. Every write of a record also puts the fence, so a late duplicate
+// of the transaction deletes nothing that was written after the purge began.
+//
+// A forced purge deletes the claims as well: every operation with a token compares its claim,
+// so the holder is refused from then on. It accepts claims that are older than the purge. If the
+// lock has been used since, it retries with another condition, which a duplicate cannot meet
+// either once the purge is over:
+//
+//   - If the lock has a holder, that this claim still exists. The transaction deletes it, and
+//     tokens are not reused. Comparing the fence would never succeed against a busy holder.
+//   - Otherwise the first condition, with the revision at which the last attempt failed.
 
 const (
 	// A commit ends with purgeBatch locks, of at most 128 operations that etcd allows, or
 	// once it deletes purgeKeys keys, because other writes wait for it.
 	purgeBatch = 50
 	purgeKeys  = 10_000
+
+	// forceAttempts bounds the commits for a lock whose users keep changing.
+	forceAttempts = 10
 )
 
-// Purge says what to delete.
+// Purge selects the locks to delete.
 type Purge struct {
 	Space  keys.Space
 	Name   string // of one lock and semaphore
@@ -43,7 +53,7 @@ type Purge struct {
 // Purged is the result of a purge.
 type Purged struct {
 	Keys, Records int64    // that were deleted
-	InUse         []string // the locks and semaphores that were left as they are, sorted
+	InUse         []string // the locks and semaphores that were skipped, sorted
 }
 
 // Run deletes the records, fences and limits of locks and semaphores, even if the store is
@@ -138,71 +148,100 @@ func (r *purgeRun) add(ctx context.Context, key string) error {
 
 // commit deletes the targets in the batch, each on its own conditions.
 func (r *purgeRun) commit(ctx context.Context) error {
-	batch := r.batch
+	var pending []attempt
+	for _, t := range r.batch {
+		pending = append(pending, attempt{target: t, revision: r.began})
+	}
 	r.batch, r.keys = nil, 0
-	if len(batch) == 0 {
-		return nil
-	}
-	err := r.delete(ctx, batch)
-	if !errors.Is(err, rpctypes.ErrRequestTooLarge) {
-		return err
-	}
-	for _, t := range batch { // members limit what a request reads, unless it has few ranges
-		if err := r.delete(ctx, []target{t}); err != nil {
+	for n := 0; len(pending) > 0 && (n == 0 || r.Force && n < forceAttempts); n++ {
+		var err error
+		pending, err = r.delete(ctx, pending)
+		if err != nil {
 			return err
 		}
 	}
+	for _, a := range pending {
+		r.inUse[a.target] = true
+	}
 	return nil
 }
 
-func (r *purgeRun) delete(ctx context.Context, batch []target) error {
+// attempt is a target, and what must still be true of it when it is deleted.
+type attempt struct {
+	target
+	revision int64            // nothing has been written since
+	holder   *mvccpb.KeyValue // if not nil, the only condition is that this claim exists
+}
+
+// delete makes the attempts, and returns the next ones for the locks and semaphores in use.
+func (r *purgeRun) delete(ctx context.Context, batch []attempt) (retries []attempt, err error) {
 	var deletions []clientv3.Op
-	for _, t := range batch {
-		deletions = append(deletions, r.deletion(t))
+	for _, a := range batch {
+		deletions = append(deletions, r.deletion(a))
 	}
-	ctx, cancel := context.WithTimeout(ctx, askWait)
+	deleting, cancel := context.WithTimeout(ctx, askWait)
 	defer cancel()
-	resp, err := r.etcd.Txn(ctx).Then(deletions...).Commit()
-	if err != nil {
-		return outcome.WriteError(ctx, "delete keys", err, r.etcd.Endpoints())
-	}
-	for i, t := range batch {
-		result := resp.Responses[i].GetResponseTxn()
-		if !result.Succeeded && t.kind != singleKey {
-			r.inUse[t] = true
-		}
-		for j, op := range result.Responses {
-			deleted := op.GetResponseDeleteRange().Deleted
-			r.done.Keys += deleted
-			if t.kind == wholeLock && j == 0 {
-				r.done.Records += deleted
+	resp, err := r.etcd.Txn(deleting).Then(deletions...).Commit()
+	if errors.Is(err, rpctypes.ErrRequestTooLarge) && len(batch) > 1 {
+		for _, a := range batch { // members limit what a request reads, unless it has few ranges
+			retry, err := r.delete(ctx, []attempt{a})
+			if err != nil {
+				return nil, err
 			}
+			retries = append(retries, retry...)
+		}
+		return retries, nil
+	}
+	if err != nil {
+		return nil, outcome.WriteError(deleting, "delete keys", err, r.etcd.Endpoints())
+	}
+	for i, a := range batch {
+		switch result := resp.Responses[i].GetResponseTxn(); {
+		case result.Succeeded:
+			for _, op := range result.Responses {
+				r.done.Keys += op.GetResponseDeleteRange().Deleted
+			}
+			if a.kind == wholeLock {
+				r.done.Records += result.Responses[0].GetResponseDeleteRange().Deleted
+			}
+		case a.kind != singleKey:
+			retry := attempt{target: a.target, revision: resp.Header.Revision}
+			if oldest := result.Responses[0].GetResponseRange().Kvs; len(oldest) > 0 {
+				retry.holder = oldest[0]
+			}
+			retries = append(retries, retry)
 		}
 	}
-	return nil
+	return retries, nil
 }
 
-// deletion returns the transaction for one target. For a lock, it deletes the records first.
-func (r *purgeRun) deletion(t target) clientv3.Op {
-	space, name := r.Space, t.name
-	older := func(key string) clientv3.Cmp { return clientv3.Compare(clientv3.CreateRevision(key), "<", r.began+1) }
-	unused := func(queue string) clientv3.Cmp {
-		if r.Force {
-			return older(queue).WithPrefix()
-		}
-		return clientv3.Compare(clientv3.CreateRevision(queue), "=", 0).WithPrefix()
-	}
+// deletion returns the transaction for one attempt. For a lock, it deletes the records first. If
+// it fails for a lock or a semaphore, it reads the oldest claim.
+func (r *purgeRun) deletion(a attempt) clientv3.Op {
+	space, name := r.Space, a.name
+	unchanged := func(key string) clientv3.Cmp { return clientv3.Compare(clientv3.ModRevision(key), "<", a.revision+1) }
 	below := func(prefix string) clientv3.Op { return clientv3.OpDelete(prefix, clientv3.WithPrefix()) }
-	switch t.kind {
-	case wholeLock:
-		return clientv3.OpTxn([]clientv3.Cmp{unused(space.Queue(name)), older(space.Fence(name))}, []clientv3.Op{
-			below(space.Records(name)), clientv3.OpDelete(space.Fence(name)), below(space.FenceNotes(name)), below(space.Queue(name)),
-		}, nil)
-	case wholeSemaphore:
-		return clientv3.OpTxn([]clientv3.Cmp{unused(space.Permits(name)), older(space.Limit(name))}, []clientv3.Op{
-			clientv3.OpDelete(space.Limit(name)), clientv3.OpDelete(space.LimitSet(name)), clientv3.OpDelete(space.LimitAuto(name)),
-			below(space.Permits(name)),
-		}, nil)
+	ifUnused := func(queue, written string, deletes ...clientv3.Op) clientv3.Op {
+		var conditions []clientv3.Cmp
+		switch {
+		case !r.Force:
+			conditions = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(queue), "=", 0).WithPrefix(), unchanged(written)}
+		case a.holder == nil:
+			conditions = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(queue), "<", a.revision+1).WithPrefix(), unchanged(written)}
+		default:
+			conditions = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(string(a.holder.Key)), "=", a.holder.CreateRevision)}
+		}
+		oldest := clientv3.OpGet(queue, append(clientv3.WithFirstCreate(), clientv3.WithKeysOnly())...)
+		return clientv3.OpTxn(conditions, deletes, []clientv3.Op{oldest})
 	}
-	return clientv3.OpTxn([]clientv3.Cmp{older(name)}, []clientv3.Op{clientv3.OpDelete(name)}, nil)
+	switch a.kind {
+	case wholeLock:
+		return ifUnused(space.Queue(name), space.Fence(name),
+			below(space.Records(name)), clientv3.OpDelete(space.Fence(name)), below(space.FenceNotes(name)), below(space.Queue(name)))
+	case wholeSemaphore:
+		return ifUnused(space.Permits(name), space.Limit(name),
+			clientv3.OpDelete(space.Limit(name)), clientv3.OpDelete(space.LimitSet(name)), clientv3.OpDelete(space.LimitAuto(name)),
+			below(space.Permits(name)))
+	}
+	return clientv3.OpTxn([]clientv3.Cmp{unchanged(name)}, []clientv3.Op{clientv3.OpDelete(name)}, nil)
 }
