@@ -15,7 +15,7 @@ import (
 func TestCertificatesAlone(t *testing.T) {
 	dir, peer, client := t.TempDir(), clustertest.FreeAddress(t), clustertest.FreeAddress(t)
 	made := run(t, "cert", "create", "--dir", dir, "--peers", peer, "--client", "root,billing", "--jwt", "-o", "json").want(t, 0)
-	var files struct{ Servers []string }
+	var files struct{ Servers, Auth []string }
 	if err := json.Unmarshal([]byte(made.stdout), &files); err != nil || len(files.Servers) != 1 {
 		t.Fatalf("%s: %v", made.stdout, err)
 	}
@@ -26,8 +26,24 @@ func TestCertificatesAlone(t *testing.T) {
 		t.Helper()
 		return run(t, append(args, "--endpoints", client, "--cacert", dir+"/ca.pem", "--cert", dir+"/"+user+".pem", "--key", dir+"/"+user+".key")...)
 	}
-	as("root", "auth", "user", "add", "root", "--no-password").want(t, 0)
-	as("root", "auth", "enable").want(t, 0)
+	for _, command := range files.Auth {
+		run(t, append(strings.Fields(command)[1:], "--endpoints", client)...).want(t, 0)
+	}
+	as("billing", "locks", "billing/").want(t, 0)
+	as("billing", "locks", "orders/").want(t, 1, "permission denied")
+
+	// A certificate without a user is told so, and not that members are down.
+	run(t, "cert", "create", "--dir", dir, "--client", "stranger").want(t, 0)
+	for _, command := range []string{
+		"status", "member list", "member remove x -y", "alarm list", "alarm clear", "defrag", "store usage", "store purge x -y",
+		"auth user list", "locks", "snapshot save " + dir + "/backup",
+	} {
+		r := as("stranger", strings.Fields(command)...).want(t, 1, "permission denied")
+		if r.stdout != "" || strings.Contains(r.stderr, "quorum") || strings.Contains(r.stderr, "answer") {
+			t.Errorf("%s: got %q and %q, want only the refusal", command, r.stdout, r.stderr)
+		}
+	}
+
 	as("root", "auth", "grant", "billing", "--prefix", "orders/", "--no-password").want(t, 0)
 	as("billing", "locks", "orders/").want(t, 0)
 	as("billing", "locks", "bills/").want(t, 1, "permission denied", "bills/", "fencelock auth grant USER --prefix")

@@ -37,8 +37,8 @@ Rights belong to roles, and users have roles.
 nothing else. Rights are enforced from "auth enable" on; then only root may use these
 commands.`,
 		Example: `  fencelock auth user add root
-  fencelock auth enable
-  fencelock auth grant billing --prefix orders/ --user root`,
+  fencelock auth grant billing --prefix orders/
+  fencelock auth enable`,
 		Args: noSuchCommand,
 		RunE: commandMissing,
 	}
@@ -357,10 +357,10 @@ func newAuthGrantCommand(a *app) *cobra.Command {
 		Long: `Let a user work with the locks under a prefix: read and write their queues, fences,
 records and semaphores in the namespace, and nothing else. The user is created if it
 does not exist, and so is its role, USER.locks. The prefix orders/ does not include the
-lock orders.
+lock orders. The command prints all prefixes that the user has afterwards.
 
 ` + passwordHelp,
-		Example: `  fencelock auth grant billing --prefix orders/ --user root
+		Example: `  fencelock auth grant billing --prefix orders/                  # asks for its password
   fencelock auth grant billing --prefix orders/ --no-password    # its certificate's common name is billing`,
 		Args: arguments(1, 1, "USER"),
 		RunE: a.asAdmin(func(ctx context.Context, admin admin, args []string) error {
@@ -392,7 +392,7 @@ func (a admin) grant(ctx context.Context, user, prefix string, secret password) 
 	if err := a.ensureUser(ctx, user, secret); err != nil {
 		return err
 	}
-	role := user + ".locks"
+	role := ownRole(user)
 	if err := a.addRole(ctx, role); err != nil {
 		return err
 	}
@@ -402,7 +402,39 @@ func (a admin) grant(ctx context.Context, user, prefix string, secret password) 
 	if err := a.giveRole(ctx, user, role); err != nil {
 		return err
 	}
-	return a.say("user %s, through its role %s, may use the locks, records and semaphores under %s\n", user, role, prefix)
+	return a.reportRights(ctx, user)
+}
+
+// reportRights prints all prefixes that a user has through its roles.
+func (a admin) reportRights(ctx context.Context, user string) error {
+	var found *clientv3.AuthUserGetResponse
+	err := a.look(ctx, "read the roles of user "+user, func(ctx context.Context) (err error) {
+		found, err = a.etcd.UserGet(ctx, user)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	roles, err := a.roles(ctx)
+	if err != nil {
+		return err
+	}
+	var all []string
+	more := ""
+	for _, role := range roles {
+		if !slices.Contains(found.Roles, role.Name) {
+			continue
+		}
+		prefixes, others := role.prefixes()
+		for _, prefix := range prefixes {
+			all = append(all, visible(prefix))
+		}
+		if len(others) > 0 || role.Name == rootName {
+			more = `; it has other rights, too: see "fencelock auth role list"`
+		}
+	}
+	slices.Sort(all)
+	return a.say("user %s may use the locks, records and semaphores under %s%s\n", user, strings.Join(slices.Compact(all), ", "), more)
 }
 
 // rights returns the permissions for the locks under prefix.

@@ -330,3 +330,28 @@ func TestWithoutALogin(t *testing.T) {
 		at(cluster.Endpoints()...).run(command).want(t, codeFailure, "this cluster has users", "--user")
 	}
 }
+
+// A new user does not inherit the rights of a deleted one with the same name unnoticed.
+func TestRightsEndWithTheirUser(t *testing.T) {
+	c := at(clustertest.Start(t, 1).Endpoints()...)
+	grant := func(prefix, want string) {
+		t.Helper()
+		got := c.run("auth", "grant", "billing", "--prefix", prefix, "--no-password").want(t, codeOK).stdout
+		if !strings.HasSuffix(got, " under "+want+"\n") {
+			t.Errorf("grant %s: got %q, want the prefixes %s", prefix, got, want)
+		}
+	}
+	grant("orders/", "orders/")
+	c.run("auth", "user", "delete", "billing").want(t, codeOK)
+	grant("invoices/", "invoices/")
+
+	c.run("auth", "grant", "audit", "--prefix", "logs/", "--no-password").want(t, codeOK)
+	c.run("auth", "user", "grant", "audit", "billing.locks").want(t, codeOK)
+	r := c.run("auth", "user", "delete", "billing")
+	if r.code != codeOK || !strings.Contains(r.stderr, "billing.locks") || !strings.Contains(r.stderr, "audit") {
+		t.Errorf("got code %d, %q; want success, and a warning that audit has the role billing.locks", r.code, r.stderr)
+	}
+	grant("orders/", "invoices/, orders/")
+	c.run("auth", "user", "grant", "billing", "audit.locks").want(t, codeOK)
+	grant("orders/", "invoices/, logs/, orders/")
+}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -19,9 +20,7 @@ import (
 func newAuthUserCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "user", Short: "Add, change and list users", Args: noSuchCommand, RunE: commandMissing}
 	cmd.AddCommand(newUserAddCommand(a), newUserPasswordCommand(a), newAuthListCommand(a, "List users and their roles", admin.users),
-		userCommand(a, "delete USER", "Delete a user", 1, func(ctx context.Context, a admin, args []string) error {
-			return a.change(ctx, "delete user "+args[0], with(a.etcd.UserDelete, args[0]))
-		}),
+		newUserDeleteCommand(a),
 		userCommand(a, "grant USER ROLE", "Give a user a role", 2, func(ctx context.Context, a admin, args []string) error {
 			return a.giveRole(ctx, args[0], args[1])
 		}),
@@ -66,6 +65,50 @@ func newUserPasswordCommand(a *app) *cobra.Command {
 	})
 	cmd.Long = "Change a user's password, and log the user out everywhere.\n\n" + passwordSources
 	return cmd
+}
+
+func newUserDeleteCommand(a *app) *cobra.Command {
+	cmd := userCommand(a, "delete USER", "Delete a user and its own role", 1, func(ctx context.Context, admin admin, args []string) error {
+		return admin.deleteUser(ctx, args[0])
+	})
+	cmd.Long = `Delete a user, and the role USER.locks that "auth grant" has created for it. If other
+users have that role, it is kept, and there is a warning.`
+	return cmd
+}
+
+// ownRole returns the role that "auth grant" creates for a user.
+func ownRole(user string) string { return user + ".locks" }
+
+// deleteUser deletes a user and its own role, which a later user of that name would inherit. The
+// role goes first, so that an interrupted command can be repeated.
+func (a admin) deleteUser(ctx context.Context, user string) error {
+	users, err := a.users(ctx)
+	if err != nil {
+		return err
+	}
+	role, exists := ownRole(user), false
+	var others []string
+	for _, u := range users {
+		if u.Name == user {
+			exists = true
+		} else if slices.Contains(u.Roles, role) {
+			others = append(others, visible(u.Name))
+		}
+	}
+	if exists && len(others) == 0 {
+		err := a.change(ctx, "delete role "+role, with(a.etcd.RoleDelete, role))
+		if err != nil && !errors.Is(err, rpctypes.ErrRoleNotFound) {
+			return err
+		}
+	}
+	if err := a.change(ctx, "delete user "+user, with(a.etcd.UserDelete, user)); err != nil {
+		return err
+	}
+	if len(others) > 0 {
+		a.note(fmt.Sprintf(`warning: kept the role %s, because other users have it: %s; "auth grant %s" would give its rights back`,
+			visible(role), strings.Join(others, ", "), visible(user)))
+	}
+	return nil
 }
 
 func (a admin) addUser(ctx context.Context, user string, secret password) error {

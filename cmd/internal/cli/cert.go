@@ -3,6 +3,8 @@ package cli
 import (
 	"fmt"
 	"io"
+	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -38,6 +40,7 @@ type certFiles struct {
 	Files   []certFile `json:"files"`
 	Servers []string   `json:"servers"` // one command per host
 	Client  string     `json:"client,omitempty"`
+	Auth    []string   `json:"auth,omitempty"` // the commands that restrict the clients
 }
 
 func newCertCreateCommand(a *app) *cobra.Command {
@@ -48,7 +51,8 @@ func newCertCreateCommand(a *app) *cobra.Command {
 		Long: `Create a CA for the client port, and certificates signed by it: one for each member in
 --peers, valid for its address there and for localhost, and one for each --client, whose
 common name is the user's name. For the peer port, each member gets a second certificate
-from a CA that signs no clients. The command prints how to use them.
+from a CA that signs no clients. The command prints how to use them. Every client
+has full access until you create users and run "fencelock auth enable".
 
 Existing files are kept. Run it with --renew before the certificates expire: members
 and clients use the new files for new connections, without a restart. Only this command
@@ -112,10 +116,34 @@ func describeCerts(files []certs.Made, peers []string) certFiles {
 			command := "fencelock server --peers " + shellWord(strings.Join(peers, ","))
 			out.Servers = append(out.Servers, command+sideFlags("client", f, ca)+sideFlags("peer", asPeer[f.Name], peerCA)+jwt)
 		case f.Kind == "client" && out.Client == "":
-			out.Client = fmt.Sprintf("fencelock status --cacert %s --cert %s --key %s", shellWord(ca), shellWord(f.Cert), shellWord(f.Key))
+			out.Client = "fencelock status" + clientFlags(f, ca)
 		}
 	}
+	if out.Client != "" {
+		out.Auth = authCommands(files, ca)
+	}
 	return out
+}
+
+func clientFlags(f certs.Made, ca string) string {
+	return fmt.Sprintf(" --cacert %s --cert %s --key %s", shellWord(ca), shellWord(f.Cert), shellWord(f.Key))
+}
+
+// authCommands returns the commands that make users of the clients, each with its name as its
+// prefix. They use root's certificate, so nobody can turn authentication on without having it.
+func authCommands(files []certs.Made, ca string) (commands []string) {
+	dir := filepath.Dir(ca)
+	asRoot := clientFlags(certs.Made{Cert: filepath.Join(dir, rootName+".pem"), Key: filepath.Join(dir, rootName+".key")}, ca)
+	if !slices.ContainsFunc(files, func(f certs.Made) bool { return f.Kind == "client" && f.Name == rootName }) {
+		commands = append(commands, "fencelock cert create --dir "+shellWord(dir)+" --client root")
+	}
+	commands = append(commands, "fencelock auth user add root --no-password"+asRoot)
+	for _, f := range files {
+		if f.Kind == "client" && f.Name != rootName {
+			commands = append(commands, fmt.Sprintf("fencelock auth grant %s --prefix %[1]s/ --no-password%s", shellWord(f.Name), asRoot))
+		}
+	}
+	return append(commands, "fencelock auth enable"+asRoot)
 }
 
 // sideFlags returns a member's TLS flags for "client" or "peer". Without a CA, that side
@@ -160,5 +188,8 @@ func (c certFiles) table(w io.Writer) {
 	}
 	if c.Client != "" {
 		fmt.Fprintf(w, "\nA client needs ca.pem and its own certificate and key:\n\n%s\n", c.Client)
+		fmt.Fprintf(w, "\nUntil authentication is on, every certificate has full access. Once the members run, create the users,\n"+
+			"each with the prefix of its locks, and turn it on. If it is on already, only \"auth grant\" is needed:\n\n%s\n",
+			strings.Join(c.Auth, "\n"))
 	}
 }

@@ -75,3 +75,15 @@ func TestCertCreateRefusals(t *testing.T) {
 		}
 	}
 }
+
+// Certificates alone restrict nobody, so the output goes on to users, and to root's certificate if
+// that is missing.
+func TestCertCreateNamesTheNextStep(t *testing.T) {
+	dir := t.TempDir()
+	out := caller{}.run("cert", "create", "--dir", dir, "--client", "billing").want(t, codeOK).stdout
+	for _, want := range []string{"full access", "--client root\n", "auth grant billing --prefix billing/ --no-password", "auth enable"} {
+		if !strings.Contains(out, want) {
+			t.Errorf("printed %q, want %q in it", out, want)
+		}
+	}
+}

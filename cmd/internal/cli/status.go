@@ -26,12 +26,12 @@ func newStatusCommand(a *app) *cobra.Command {
 		Use:   "status",
 		Short: "Show the state of every endpoint",
 		Long: `Show the state of every endpoint, and whether the cluster has a quorum. If it has none,
-or the endpoints belong to different clusters, the exit code is 1.`,
+the endpoints belong to different clusters, or they refuse the user, the exit code is 1.`,
 		Args: arguments(0, 0, "no arguments"),
 		RunE: interruptible(func(cmd *cobra.Command, _ []string) error {
 			return a.withClient(cmd, func(c *client.Client, cfg config.Config) error {
 				state, err := askAll(cmd.Context(), c, cfg.Client)
-				if errors.Is(err, rpctypes.ErrUserEmpty) { // that says nothing about the members
+				if isAny(err, rpctypes.ErrUserEmpty, rpctypes.ErrPermissionDenied) { // that says nothing about the members
 					return err
 				}
 				return errors.Join(a.print(cfg.Output, state), err)
@@ -63,8 +63,13 @@ func askAll(ctx context.Context, c *client.Client, cfg config.Client) (clusterSt
 	}
 	err := quorum(ctx, c, cfg.DialTimeout)
 	work.Wait()
-	if all := errors.Join(errs...); errors.Is(all, rpctypes.ErrUserEmpty) {
+	switch all := errors.Join(errs...); {
+	case errors.Is(all, rpctypes.ErrUserEmpty):
 		return state, outcome.Refused("status", rpctypes.ErrUserEmpty)
+	case errors.Is(all, rpctypes.ErrPermissionDenied): // every user may ask for the status
+		return state, fmt.Errorf("status: %w: the cluster has no user with this name, or with the common name of this certificate; "+
+			`root creates one with "fencelock auth grant USER --prefix PREFIX/", and --no-password for a certificate`,
+			rpctypes.ErrPermissionDenied)
 	}
 	state.Quorum = err == nil
 	if mixed := state.oneCluster(); mixed != nil {
