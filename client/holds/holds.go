@@ -103,7 +103,8 @@ type Request struct {
 }
 
 // Acquire acquires a lock. It returns a *LockedError if the lock is still taken after
-// r.Wait.
+// r.Wait. After fencing.ErrUncertain, the request may have left a claim: for at most a minute,
+// or, if the error names its sequencer, for the time that the error says.
 func (h *Holds) Acquire(ctx context.Context, r Request) (Hold, error) {
 	if err := keys.CheckName(r.Lock); err != nil {
 		return Hold{}, err
@@ -128,16 +129,31 @@ func (h *Holds) Acquire(ctx context.Context, r Request) (Hold, error) {
 	if err == nil && held.TTL == 0 {
 		held, err = h.await(ctx, q, c, r)
 	}
+	ttl := min(r.TTL, firstTTL) // the longest that the claim may have
 	if err == nil && held.TTL < r.TTL && r.TTL > firstTTL {
+		ttl = r.TTL
 		held, err = h.Renew(ctx, held.Ref, r.TTL)
 	}
-	if err != nil && !remembered {
-		_ = h.Abandon(ctx, r)
+	if err == nil {
+		return held, nil
 	}
-	if errors.Is(err, fencing.ErrNotHeld) {
+
+	// A caller with an ID comes back for its claim, but may expect it to end within firstTTL.
+	leftBehind := ttl > firstTTL
+	if !remembered {
+		abandonErr := h.Abandon(ctx, r)
+		leftBehind = abandonErr != nil && !errors.Is(abandonErr, fencing.ErrNotHeld)
+	}
+	switch {
+	case errors.Is(err, fencing.ErrNotHeld):
 		err = fmt.Errorf("%w: the claim left the queue while it waited: its time ran out, or somebody broke it", fencing.ErrUnavailable)
+	case c.Token == 0, errors.As(err, new(*LockedError)): // no claim is known, or it does not hold
+	case leftBehind:
+		err = &leftBehindError{Hold{refOf(q, c), ttl}, err}
+	case errors.Is(err, fencing.ErrUncertain) && !outcome.Answered(err): // the claim is gone, so its move no longer matters
+		err = fmt.Errorf("%w: no answer came while the TTL was set, so the lock was released again; try again", fencing.ErrUnavailable)
 	}
-	return held, err
+	return Hold{}, err
 }
 
 // queueOf returns the queue of a lock or semaphore, without the limit.
@@ -240,7 +256,7 @@ func (h *Holds) enqueue(ctx context.Context, q claims.Queue, r Request, remember
 			if !remembered { // otherwise the caller repeats the request, and its claim may be there
 				h.revoke(ctx, granted.ID)
 			}
-			return held, c, err
+			return held, c, outcome.WriteError(ctx, "put its claim", err, h.etcd.Endpoints())
 		}
 		now := done.Responses[1].GetResponseRange().Kvs
 		if len(now) == 0 || now[0].Lease != int64(granted.ID) { // another request with this ID came first, or the limit has changed

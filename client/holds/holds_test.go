@@ -3,6 +3,7 @@ package holds_test
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -199,5 +200,75 @@ func TestLimitIsRemovedBeforeTheClaim(t *testing.T) {
 	require.NoError(t, err)
 	if limit, err := etcd.Get(t.Context(), space.Limit("a")); err != nil || len(limit.Kvs) != 1 {
 		t.Errorf("got %v, error %v, want the limit of the semaphore that is held", limit, err)
+	}
+}
+
+// The answer to one of the writes of Acquire is lost, and the link may stay down. The error
+// says what is left.
+func TestAcquireLosesAnAnswer(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	h := newHolds(t, cluster.Client(t))
+	const week = 7 * 24 * time.Hour
+	for name, c := range map[string]struct {
+		write     int32 // 1 puts the claim, and 2 moves it to its TTL
+		id        string
+		staysDown bool
+		want      error
+		left      time.Duration // the TTL of the hold that is left
+	}{
+		"put":           {write: 1, id: "x", staysDown: true, want: fencing.ErrUncertain, left: time.Minute},
+		"move":          {write: 2, staysDown: true, want: fencing.ErrUncertain, left: week},
+		"move-with-id":  {write: 2, id: "x", want: fencing.ErrUncertain, left: week},
+		"move-released": {write: 2, want: fencing.ErrUnavailable},
+	} {
+		t.Run(name, func(t *testing.T) {
+			ctx, giveUp := context.WithCancel(t.Context())
+			defer giveUp()
+			var writes sync.Map // hedged copies count once
+			var count atomic.Int32
+			cut := func(
+				call context.Context, method string, req, reply any, cc *grpc.ClientConn, send grpc.UnaryInvoker, opts ...grpc.CallOption,
+			) error {
+				if ctx.Err() != nil && c.staysDown {
+					return context.Canceled
+				}
+				txn, ok := req.(*pb.TxnRequest)
+				if !ok || !attaches(txn) || ctx.Err() != nil {
+					return send(call, method, req, reply, cc, opts...)
+				}
+				if _, seen := writes.LoadOrStore(txn.String(), true); !seen {
+					count.Add(1)
+				}
+				err := send(call, method, req, reply, cc, opts...)
+				if err != nil || count.Load() != c.write {
+					return err
+				}
+				giveUp()
+				return context.Canceled
+			}
+			options := []grpc.DialOption{grpc.WithChainUnaryInterceptor(cut)}
+			flaky, err := clientv3.New(clientv3.Config{Endpoints: cluster.Endpoints(), Logger: zap.NewNop(), DialOptions: options})
+			require.NoError(t, err)
+			t.Cleanup(func() { _ = flaky.Close() })
+			_, failure := newHolds(t, flaky).Acquire(ctx, holds.Request{Lock: name, ID: c.id, TTL: week})
+			if !errors.Is(failure, c.want) {
+				t.Fatalf("got %v, want %v", failure, c.want)
+			}
+
+			_, err = h.Acquire(t.Context(), holds.Request{Lock: name, TTL: time.Minute})
+			if c.left == 0 {
+				require.NoError(t, err)
+				return
+			}
+			var locked *holds.LockedError
+			if !errors.As(err, &locked) {
+				t.Fatalf("another caller: got %v, want the lock to be taken", err)
+			}
+			ref := holds.Ref{Sequencer: fencing.Sequencer{Lock: name, Token: locked.Holder.Token}}
+			wantTTL(t, h, ref, c.left)
+			if want := "fencelock release " + ref.String(); c.left == week && !strings.Contains(failure.Error(), want) {
+				t.Errorf("got %q, want the advice %q", failure, want)
+			}
+		})
 	}
 }

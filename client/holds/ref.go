@@ -1,6 +1,7 @@
 package holds
 
 import (
+	"fmt"
 	"strings"
 	"time"
 
@@ -62,3 +63,16 @@ func (e *LockedError) Error() string {
 
 // Is reports whether target is [client.ErrLocked].
 func (e *LockedError) Is(target error) bool { return target == client.ErrLocked }
+
+// leftBehindError names the hold that a failed Acquire may have left. It matches
+// [fencing.ErrUncertain] and its cause.
+type leftBehindError struct {
+	hold  Hold
+	cause error
+}
+
+func (e *leftBehindError) Error() string {
+	return fmt.Sprintf("%v; the lock may stay taken for up to %v; to release it, run: fencelock release %s", e.cause, e.hold.TTL, e.hold.Ref)
+}
+
+func (e *leftBehindError) Unwrap() []error { return []error{fencing.ErrUncertain, e.cause} }

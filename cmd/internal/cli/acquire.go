@@ -48,7 +48,10 @@ person. "fencelock locks" shows it with its reason and the time left. An electio
 of the cluster never shortens that time, and adds up to 10 s plus the time without a leader.
 
 To hold a lock while a command runs, use "fencelock lock", which releases it as soon as
-the command ends. If somebody else holds the lock, the exit code is 3.`,
+the command ends. If somebody else holds the lock, the exit code is 3.
+
+If the cluster stops answering, the exit code is 5, and the lock may be taken all the same:
+for at most a minute or, if the error names its sequencer, until you release it or --ttl ends.`,
 		Example: `  held=$(fencelock acquire deploy/prod --ttl 2h --reason "database migration")
   fencelock renew "$held" --ttl 30m
   fencelock release "$held"`,
