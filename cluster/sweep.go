@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
 	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/fencelock/fencelock/fencing/keys"
 )
@@ -50,9 +52,12 @@ const (
 	sweepPause = time.Second
 	sweepRest  = 20
 
-	// sweepBatch is the number of removals in one commit. After each, the sweep pauses for
-	// as long as the commit took.
+	// A commit has at most sweepBatch removals, and sweepBytes or half of
+	// Config.MaxRequestBytes, unless it has only one. A removal has compares for each namespace
+	// in which its key means something, so a user can make it a hundred times the usual size.
+	// After each commit, the sweep pauses for as long as it took.
 	sweepBatch = 200
+	sweepBytes = 256 << 10
 
 	// keyPage is the number of keys read from etcd's index at a time. Writes wait meanwhile.
 	keyPage = 1000
@@ -88,7 +93,9 @@ func (m *Member) sweep(ctx context.Context) {
 		}
 		pause = max(sweepPause, sweepRest*(time.Since(now.at)-pass.removing))
 		if err != nil {
-			m.log.Info("unused fences were not removed this time", zap.Error(err))
+			if m.IsLeader() { // otherwise its successor removes them
+				m.log.Warn("some unused fences were not removed this time", zap.Error(err))
+			}
 			pause = max(pause, age)
 		} else if pass.young == 0 {
 			clean = now.revision
@@ -103,10 +110,15 @@ type sweepPass struct {
 
 	young    int             // keys skipped because they are younger than garbageAge
 	batch    []*pb.RequestOp // removals that have not been committed yet
+	size     int             // of batch, in bytes
+	failed   error           // of the first commit that has failed
 	removing time.Duration   // spent on commits and on the pauses after them
 }
 
+// run goes on after a commit has failed, so that no key keeps those after it from being
+// removed. It returns the first error.
 func (p *sweepPass) run(ctx context.Context) error {
+	maxSize := min(sweepBytes, p.member.cfg.MaxRequestBytes/2)
 	all := keys.Range{From: "\x00"} // etcd's index takes an empty end as no end
 	err := p.member.eachKey(ctx, all, 0, func(key *mvccpb.KeyValue) error {
 		removal, err := p.member.removalOf(ctx, key)
@@ -117,27 +129,36 @@ func (p *sweepPass) run(ctx context.Context) error {
 			p.young++
 			return nil
 		}
-		p.batch = append(p.batch, &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: removal}})
-		if len(p.batch) < sweepBatch {
-			return nil
+		op := &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: removal}}
+		size := proto.Size(op)
+		if len(p.batch) == sweepBatch || p.size+size > maxSize {
+			p.commit(ctx)
 		}
-		return p.commit(ctx)
+		if p.failed != nil && !p.member.IsLeader() {
+			return p.failed
+		}
+		p.batch = append(p.batch, op)
+		p.size += size
+		return nil
 	})
-	if err != nil || len(p.batch) == 0 {
-		return err
+	if err == nil {
+		p.commit(ctx)
 	}
-	return p.commit(ctx)
+	return cmp.Or(p.failed, err)
 }
 
-func (p *sweepPass) commit(ctx context.Context) error {
+func (p *sweepPass) commit(ctx context.Context) {
+	if len(p.batch) == 0 {
+		return
+	}
 	ctx, cancel := context.WithTimeout(ctx, upkeepWait)
 	defer cancel()
 	began := time.Now()
 	_, err := p.member.etcd.Server.Txn(p.member.asRoot(ctx), &pb.TxnRequest{Success: p.batch})
-	p.batch = nil
+	p.batch, p.size = nil, 0
+	p.failed = cmp.Or(p.failed, err)
 	sleep(ctx, time.Since(began))
 	p.removing += time.Since(began)
-	return err
 }
 
 // removalOf returns the transaction that removes a key, or nil if the key is not garbage.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -154,6 +155,30 @@ func TestSweepBoundsRecentGarbage(t *testing.T) {
 	require.Eventually(t, 25*time.Second, 100*time.Millisecond, "1000 fences are left", func() bool {
 		return len(storedKeys(t, etcd)) == 1000
 	})
+}
+
+// A key that means something in 40 namespaces takes a large transaction to remove. Many of them
+// are removed all the same, and one that cannot be removed does not protect other garbage.
+func TestSweepOfLargeRemovals(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ maxRequestBytes, large, left int }{
+		"too large together": {large: 100},
+		"too large alone":    {maxRequestBytes: 16 << 10, large: 3, left: 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			cfg := single(t)
+			cfg.Retention, cfg.MaxRequestBytes = time.Second, c.maxRequestBytes
+			etcd := dial(t, start(t, cfg))
+			fences := map[string]string{"fencelock/fence/a": oldFence, "fencelock/fence/c": oldFence}
+			for i := range c.large {
+				fences[fmt.Sprint("fencelock/fence/b/", strings.Repeat("fence/", 40), i)] = oldFence
+			}
+			putAll(t, etcd, fences)
+			require.Eventually(t, 25*time.Second, 100*time.Millisecond, "the garbage is gone", func() bool {
+				return len(storedKeys(t, etcd)) == c.left
+			})
+		})
+	}
 }
 
 func TestFencesMetricCountsOnlyFences(t *testing.T) {
