@@ -14,7 +14,8 @@ import (
 )
 
 // startUnread starts a command whose standard output and error are a full pipe that nobody reads.
-func startUnread(t *testing.T, args ...string) *exec.Cmd {
+// If closed is set, the pipe has no reader at all.
+func startUnread(t *testing.T, closed bool, args ...string) *exec.Cmd {
 	t.Helper()
 	r, w, err := os.Pipe()
 	if err != nil {
@@ -28,6 +29,9 @@ func startUnread(t *testing.T, args ...string) *exec.Cmd {
 	if _, err := w.Write(make([]byte, 4<<20)); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Fatalf("fill the pipe: got %v, want a timeout", err)
 	}
+	if closed {
+		r.Close()
+	}
 	cmd := fencelock(t, args...)
 	cmd.Stdout, cmd.Stderr = w, w
 	if err := cmd.Start(); err != nil {
@@ -40,10 +44,15 @@ func startUnread(t *testing.T, args ...string) *exec.Cmd {
 
 // A member and a gateway start, serve, fail and stop although they cannot write a byte.
 func TestOutputIsNotRead(t *testing.T) {
+	t.Run("full pipe", func(t *testing.T) { testUnread(t, false) })
+	t.Run("closed pipe", func(t *testing.T) { testUnread(t, true) })
+}
+
+func testUnread(t *testing.T, closed bool) {
 	dir, client, api := t.TempDir()+"/data", clustertest.FreeAddress(t), clustertest.FreeAddress(t)
 	args := append(node(dir, client, clustertest.FreeAddress(t)), "--log-level", "debug", "--listen-http", "off")
-	member := startUnread(t, args...)
-	gateway := startUnread(t, "gateway", "--endpoints", client, "--listen-http", api)
+	member := startUnread(t, closed, args...)
+	gateway := startUnread(t, closed, "gateway", "--endpoints", client, "--listen-http", api)
 	defer http.DefaultClient.CloseIdleConnections()
 	require.Eventually(t, testTime, 50*time.Millisecond, "the gateway grants a lock", func() bool {
 		resp, err := http.Post("http://"+api+"/v1/locks/orders", "", nil)
@@ -53,7 +62,7 @@ func TestOutputIsNotRead(t *testing.T) {
 		resp.Body.Close()
 		return resp.StatusCode == http.StatusOK
 	})
-	second := startUnread(t, args...)
+	second := startUnread(t, closed, args...)
 	if err := second.Wait(); second.ProcessState.ExitCode() != 1 {
 		t.Errorf("a second member in the same directory: got %v, want exit code 1", err)
 	}

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os/signal"
 	"strings"
+	"syscall"
 
 	"github.com/spf13/cobra"
 
@@ -25,8 +27,9 @@ type app struct {
 }
 
 // queueStderr puts a queue in front of standard error, so that a server goes on, and can end, when
-// nobody reads it. It returns the writer behind the queue, for a logger of a.logs.
+// nobody reads it or its reader has exited. It returns the writer behind the queue, for a logger of a.logs.
 func (a *app) queueStderr() io.Writer {
+	signal.Ignore(syscall.SIGPIPE)
 	direct := a.Stderr
 	a.logs = new(logqueue.Queue)
 	a.Stderr = a.logs.Writer(direct)
