@@ -321,8 +321,11 @@ func (j *Journal) sealChanged(resp *clientv3.TxnResponse) error {
 			_, err := outcome.Ask(j.ctx, j.members, func(ctx context.Context) (*clientv3.LeaseKeepAliveResponse, error) {
 				return j.etcd.KeepAliveOnce(ctx, j.lease)
 			})
-			if j.endIfLeaseGone(err) || j.readHistory() != nil {
-				j.over(ErrLeaseGone)
+			if j.endIfLeaseGone(err) {
+				return ErrUnknown
+			}
+			if j.readHistory() != nil {
+				j.over(ErrSealLost)
 				return ErrUnknown
 			}
 		}

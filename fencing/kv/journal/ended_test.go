@@ -88,6 +88,20 @@ func TestSealIsDeletedByHand(t *testing.T) {
 	}
 }
 
+// Without its seal and the seal's history, a session is over. The reason does not blame the
+// lease, which still exists.
+func TestSealAndHistoryAreGone(t *testing.T) {
+	s := newSession(t, clustertest.Start(t, 1))
+	if _, err := s.etcd.Delete(bounded(t), "fencelock/lock/", clientv3.WithPrefix()); err != nil {
+		t.Fatal(err)
+	}
+	s.compact()
+	w := put("a")
+	s.Hand(w)
+	await(t, w)
+	s.mustBeOver(journal.ErrSealLost)
+}
+
 // mustBeOver checks the reason that the journal gave when it found that the session was
 // over.
 func (s *session) mustBeOver(want error) {

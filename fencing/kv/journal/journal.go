@@ -81,6 +81,10 @@ var (
 	// ErrLeaseGone means that the session is over because its lease has ended.
 	ErrLeaseGone = errors.New("the cluster does not know the lease any more: it expired or was revoked")
 
+	// ErrSealLost means that the session is over because its seal is gone, and the history
+	// that would show which of its writes were applied cannot be read.
+	ErrSealLost = errors.New("the session's seal (a key below @seal/) was deleted, and its history is compacted or cannot be read")
+
 	// ErrCopied means that the session is over because another process has written under
 	// it.
 	ErrCopied = errors.New("another process writes under this session: was this machine copied, or restored from an image?")
