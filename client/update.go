@@ -46,7 +46,10 @@ const maxRuns = 3
 //
 // An Update with the context that fn was given fails with [ErrNestedUpdate], or with
 // [ErrReentrant] for the same lock: it would commit on its own, once for each run of fn.
-// Keep records that change together behind one lock.
+// Only that context, or one derived from it, shows the nesting. With any other, such as the
+// ctx of the outer call, the inner Update looks like one in another goroutine: it is not
+// refused, and may be applied more than once. So name fn's parameter ctx, which hides the outer
+// one, and keep records that change together behind one lock.
 //
 // If fn returns an error, Update writes nothing and returns that error unchanged, even
 // one such as ErrLost that is about another lock. If ctx or the session ends before the
