@@ -175,6 +175,15 @@ components:
         - sequencer
         - ttl
       type: object
+    Identity:
+      additionalProperties: false
+      properties:
+        id:
+          description: The cluster's ID, in hex. Endpoints with different IDs would each grant the same lock.
+          type: string
+      required:
+        - id
+      type: object
     ListOutputBody:
       additionalProperties: false
       properties:
@@ -349,6 +358,53 @@ paths:
                 $ref: "#/components/schemas/ErrorModel"
           description: Insufficient Storage
       summary: Take a lock away from its holder
+  /v1/cluster:
+    get:
+      operationId: cluster
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Identity"
+          description: OK
+        "400":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Bad Request
+        "401":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Unauthorized
+        "403":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Forbidden
+        "429":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Too Many Requests
+        "500":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Internal Server Error
+        "503":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Service Unavailable
+      summary: Identify the cluster, without a login
   /v1/events:
     get:
       operationId: events

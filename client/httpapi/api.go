@@ -169,6 +169,7 @@ func (a *API) routes(cfg Config) http.Handler {
 	route(a, api, "list", "GET /v1/records/{lock...}", "Read several records behind a lock, at one revision", a.list, 409, 413, 428)
 	route(a, api, "put", "PUT /v1/kv/{lock...}", "Write a record behind a lock", a.put, 409, 412, 413, 428, 500, 507)
 	route(a, api, "delete", "DELETE /v1/kv/{lock...}", "Delete a record behind a lock", a.delete, 404, 409, 412, 428, 500, 507)
+	route(a, api, "cluster", "GET /v1/cluster", "Identify the cluster, without a login", a.cluster)
 	sse.Register(api, huma.Operation{OperationID: "events", Method: http.MethodGet, Path: "/v1/events", Summary: "Watch locks change"},
 		map[string]any{"change": Change{}, "alive": Alive{}, "failed": Failed{}}, a.events)
 

@@ -44,10 +44,11 @@ export interface Lock {
 }
 
 export type Dialect = "mysql" | "postgresql" | "sqlite"
-/** One connection, not a pool, without an open transaction: a Client of pg, a connection of mysql2/promise, or your own. */
-export type Connection = { query(sql: string): any; totalCount?: never; getConnection?: never }
+/** One connection, not a pool, without an open transaction: a Client of pg, a connection of mysql2/promise,
+ * or your own wrapper of one connection, which must set singleConnection. */
+export type Connection = { query(sql: string): any; singleConnection?: true; totalCount?: never; getConnection?: never }
 
 /** Runs work in a transaction behind the fence of the lock named guard. A service that receives a Fencing-Token header
  * passes that as sequencer. Rejects with LostError if a newer holder has used the fence, and with FencelockError if
- * the connection is a pool, has an open transaction, or is used by another call. */
+ * the connection may be a pool, has an open transaction, or is used by another call. */
 export function transaction<T>(dialect: Dialect, connection: Connection, guard: string, sequencer: string, work: () => T | Promise<T>): Promise<T>

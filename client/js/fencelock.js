@@ -13,7 +13,25 @@ export class UncertainError extends FencelockError {}
 
 const encode = (name) => name.split("/").map(encodeURIComponent).join("/")
 
+// survey asks all endpoints for their cluster's ID. Once one has answered or failed, the others have half a second.
+async function survey(endpoints) {
+  const clusters = {}
+  const stop = new AbortController()
+  const ask = async (endpoint) => {
+    const answer = await fetch(new URL("/v1/cluster", endpoint), { redirect: "manual", signal: stop.signal })
+    const { id } = await answer.json()
+    if (id) clusters[endpoint] = id
+  }
+  const answers = endpoints.map((endpoint) => ask(endpoint).catch(() => {})) // the request for the lock reports what is wrong
+  await Promise.race([...answers, sleep(3000, null, { ref: false })])
+  await Promise.race([Promise.all(answers), sleep(500, null, { ref: false })])
+  stop.abort()
+  return clusters
+}
+
 export class Client {
+  _clusters = {} // the cluster's ID, for each endpoint that has told it
+
   constructor({ endpoints, user, password } = {}) {
     this._endpoints = (endpoints || process.env.FENCELOCK_HTTP || "http://127.0.0.1:2382").split(",")
     this._headers = user ? { Authorization: "Basic " + Buffer.from(`${user}:${password}`).toString("base64") } : {}
@@ -21,6 +39,7 @@ export class Client {
 
   async lock(name, work, { timeout = Infinity, ttl = 15, owner = `${hostname()}:${process.pid}` } = {}) {
     const lock = new Lock(this, name)
+    await this._requireOneCluster()
     await lock._take(ttl, owner, clock() + timeout)
     lock._keep()
     try {
@@ -30,6 +49,17 @@ export class Client {
     } finally {
       lock._released.abort()
       await lock._send("DELETE", "locks", {}, { until: clock() + 3 }).catch(() => {}) // the lock expires anyway
+    }
+  }
+
+  // _requireOneCluster refuses endpoints of two clusters, each of which would grant the same lock.
+  async _requireOneCluster() {
+    if (this._endpoints.length > 1 && Object.keys(this._clusters).length === 0) {
+      Object.assign(this._clusters, await survey(this._endpoints))
+      this._endpoints.sort((a, b) => (b in this._clusters) - (a in this._clusters))
+    }
+    if (new Set(Object.values(this._clusters)).size > 1) {
+      throw new FencelockError(`the endpoints lead to two clusters, ${JSON.stringify(this._clusters)}: list the endpoints of only one`)
     }
   }
 
@@ -250,9 +280,10 @@ async function advance(connection, sql, guard, token) {
   }
 }
 
-// These properties mark the pools of pg, of mysql2 and mariadb, of generic-pool, of Sequelize and of TypeORM.
-// A pool would lend the fence's open transaction to its other users.
-const poolProperties = ["totalCount", "getConnection", "acquire", "connectionManager", "createQueryRunner"]
+// isOneConnection reports whether an object is known to be one connection: it has the server's ID of its session, as in pg
+// (processID) and mysql2 (threadId), or its author says so. A pool would lend the fence's open transaction to its other
+// users, and queries cannot expose it: while it is idle, it runs them all on one connection.
+const isOneConnection = (connection) => "processID" in connection || "threadId" in connection || connection.singleConnection === true
 
 // rowsOf runs a SELECT. It refuses a result that it cannot read, which would otherwise pass for the fence's consent.
 async function rowsOf(connection, statement) {
@@ -296,8 +327,9 @@ export async function transaction(dialect, connection, guard, sequencer, work) {
     await connection.query(statement)
     if (dialect === "mysql") await connection.query("SET autocommit = 1")
   }
-  if (poolProperties.some((property) => property in connection)) {
-    throw new FencelockError("this is a pool: take one connection from it (connect or getConnection), pass that, and release it afterwards")
+  if (!isOneConnection(connection)) {
+    throw new FencelockError("this may be a pool: take one connection from it (connect or getConnection), pass that, and release it " +
+      "afterwards. If it is one connection of a driver other than pg and mysql2, pass { query, singleConnection: true }")
   }
   if (busy.has(connection)) { // a rollback would end the other call's transaction
     throw new FencelockError("another transaction is using this connection: take a connection from a pool for each one, and do not nest them")

@@ -47,7 +47,7 @@ func serve(t testing.TB, endpoints ...string) *member {
 	require.NoError(t, err)
 	m := &member{}
 	m.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if m.lose.Add(-1) < 0 {
+		if r.URL.Path == "/v1/cluster" || m.lose.Add(-1) < 0 {
 			api.ServeHTTP(w, r)
 			return
 		}
@@ -160,6 +160,25 @@ func TestPlaceInTheQueue(t *testing.T) {
 		first.must("unlock")
 		second.hear("ok")
 		second.must("unlock")
+	})
+}
+
+// Endpoints of two clusters are refused, in any order, and although another endpoint hangs.
+func TestTwoClusters(t *testing.T) {
+	other := clustertest.Start(t, 1).Endpoints()
+	each(t, func(t *testing.T, language string, endpoints []string, _ *client.Client) {
+		a, b := serve(t, endpoints...).URL, serve(t, other...).URL
+		hung := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }))
+		t.Cleanup(hung.Close)
+		for _, urls := range [][]string{{a, b}, {hung.URL, b, a}} {
+			p := start(t, language, urls...)
+			for range 2 {
+				p.tell("lock", guard, "15", "0")
+				if got := p.hear("FencelockError"); !strings.Contains(got, "two clusters") {
+					t.Errorf("got %q, want a refusal of two clusters", got)
+				}
+			}
+		}
 	})
 }
 

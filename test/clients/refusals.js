@@ -13,6 +13,7 @@ const refused = (connection, message) => rejects(fenced(connection, () => fail("
 if (dialect === "postgresql") {
   const pool = new (require("pg").Pool)({ connectionString: address })
   await refused(pool, /take one connection/)
+  await refused({ query: (sql) => pool.query(sql) }, /take one connection/) // as libraries wrap it
   const connection = await pool.connect()
   await connection.query("BEGIN")
   await refused(connection, /commit or roll back/)

@@ -23,7 +23,7 @@ const commands = {
   get: async (key) => String(await hold.get(key)),
   put: (key, value) => hold.put(key, value),
   transact: async (dialect, driver, address, sequencer, ...statements) => {
-    const db = driver === "pg" ? await connect(address) : { query, end() {} }
+    const db = driver === "pg" ? await connect(address) : { query, singleConnection: true, end() {} }
     await transaction(dialect, db, "accounts/42", sequencer, async () => {
       for (const statement of statements.join(" ").split(";")) {
         if (statement === "stall") await new Promise(() => console.log("stalled"))

@@ -17,6 +17,7 @@ import inspect
 import json
 import math
 import os
+import queue
 import socket
 import ssl
 import threading
@@ -56,6 +57,7 @@ class Client:
         """endpoints are the members' URLs, separated by commas. The default is FENCELOCK_HTTP."""
         self._endpoints = (endpoints or os.environ.get("FENCELOCK_HTTP") or "http://127.0.0.1:2382").split(",")
         self._context, self._headers = context, {}
+        self._clusters: dict[str, str] = {}  # the cluster's ID, for each endpoint that has told it
         if user:
             self._headers["Authorization"] = "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
 
@@ -69,6 +71,37 @@ class Client:
         if url.scheme == "https":
             return http.client.HTTPSConnection(url.netloc, timeout=timeout, context=self._context)
         return http.client.HTTPConnection(url.netloc, timeout=timeout)
+
+    def _require_one_cluster(self) -> None:
+        """Refuses endpoints of two clusters, each of which would grant the same lock."""
+        if len(self._endpoints) > 1 and not self._clusters:
+            self._clusters.update(self._survey())
+            self._endpoints = sorted(self._endpoints, key=lambda endpoint: endpoint not in self._clusters)
+        if len(set(self._clusters.values())) > 1:
+            raise FencelockError(f"the endpoints lead to two clusters, {self._clusters}: list the endpoints of only one")
+
+    def _survey(self) -> dict[str, str]:
+        """Asks all endpoints for their cluster's ID. Once one has answered or failed, the others have half a second."""
+        answers: queue.SimpleQueue[dict[str, str]] = queue.SimpleQueue()
+
+        def ask(endpoint: str) -> None:
+            try:
+                with contextlib.closing(self._connect(endpoint, 3)) as connection:
+                    connection.request("GET", "/v1/cluster")
+                    answers.put({endpoint: str(json.load(connection.getresponse())["id"])})
+            except Exception:  # the request for the lock reports what is wrong
+                answers.put({})
+
+        endpoints = self._endpoints
+        for endpoint in endpoints:
+            threading.Thread(target=ask, args=[endpoint], daemon=True).start()
+        clusters: dict[str, str] = {}
+        with contextlib.suppress(queue.Empty):
+            clusters.update(answers.get(timeout=3))
+            end = _clock() + 0.5
+            for _ in endpoints[1:]:
+                clusters.update(answers.get(timeout=max(0, end - _clock())))
+        return clusters
 
     def _send(self, method: str, path: str, query: Mapping[str, object], headers: Mapping[str, str] = {},
               body: bytes | None = None, *, patience: float = 3, until: float, resent: bool = False) -> tuple[int, http.client.HTTPMessage, bytes]:
@@ -135,6 +168,7 @@ class Lock:
     def __enter__(self) -> Lock:
         if not self._unused.acquire(blocking=False):  # another thread would write with this one's token
             raise FencelockError(f"call lock({self.name!r}) again for each with statement")
+        self._client._require_one_cluster()
         self._pid = os.getpid()
         self._released = threading.Event()
         self._records = threading.Lock()

@@ -81,6 +81,13 @@ func (m *Members) CheckCluster(ctx context.Context) error {
 	return c.err
 }
 
+// ClusterID asks one member for the ID of its cluster; see [ClusterIDOnly].
+func ClusterID(ctx context.Context, etcd *clientv3.Client) (uint64, error) {
+	ctx = metadata.AppendToOutgoingContext(ctx, ClusterIDOnly, "true")
+	resp, err := pb.NewMaintenanceClient(etcd.ActiveConnection()).Status(ctx, &pb.StatusRequest{})
+	return resp.GetHeader().GetClusterId(), err
+}
+
 // anyCluster reports whether a request may go to either of two clusters: it is needed to
 // find out which they are.
 func anyCluster(req any) bool {
@@ -121,13 +128,12 @@ func (c *clusterCheck) survey(login metadata.MD, endpoints int, ready chan struc
 	defer release()
 	ctx, cancel := context.WithTimeout(c.ctx, surveyTimeout)
 	defer cancel()
-	ctx = metadata.NewOutgoingContext(ctx, metadata.Join(login, metadata.Pairs(ClusterIDOnly, "true")))
+	ctx = metadata.NewOutgoingContext(ctx, login)
 	answers := make(chan answer[uint64], endpoints)
 	for i := range endpoints {
 		go func() {
-			ctx := context.WithValue(ctx, endpointKey{}, i)
-			resp, err := pb.NewMaintenanceClient(c.etcd.ActiveConnection()).Status(ctx, &pb.StatusRequest{})
-			answers <- answer[uint64]{value: resp.GetHeader().GetClusterId(), err: err}
+			id, err := ClusterID(context.WithValue(ctx, endpointKey{}, i), c.etcd)
+			answers <- answer[uint64]{value: id, err: err}
 		}()
 	}
 	var grace *time.Timer
