@@ -124,7 +124,7 @@ func (h *Holds) Acquire(ctx context.Context, r Request) (Hold, error) {
 	var c queue.Claim
 	err = h.limited(ctx, func() (err error) {
 		held, c, err = h.enqueue(ctx, q, r, remembered)
-		return explainFull("put its claim", err)
+		return err
 	})
 	if err == nil && held.TTL == 0 {
 		held, err = h.await(ctx, q, c, r)
@@ -238,7 +238,7 @@ func (h *Holds) enqueue(ctx context.Context, q claims.Queue, r Request, remember
 		}
 		granted, err := h.grant(ctx, min(r.TTL, firstTTL))
 		if err != nil {
-			return held, c, err
+			return held, c, explainFull("put its claim", err)
 		}
 		seal := h.sealKey(q, granted.ID)
 		put := clientv3.OpPut(key, value.Encode(), clientv3.WithLease(granted.ID))
