@@ -69,6 +69,23 @@ func TestPurgeFullStore(t *testing.T) {
 	}
 }
 
+// A session's seal stays with the first lock that it took. A forced purge of that name does not
+// cost the session its other locks.
+func TestForcedPurgeKeepsOtherLocks(t *testing.T) {
+	members := clustertest.Start(t, 1)
+	c, locks := at(members.Endpoints()...), newTestClient(t, members.Endpoints())
+	require.NoError(t, mustLock(t, locks, "orders/1").Unlock(testContext(t)))
+	leader := mustLock(t, locks, "payments/leader")
+	c.run("store", "purge", "--prefix", "orders/", "--force", "-y").want(t, codeOK)
+	put, err := locks.Etcd().Put(testContext(t), "any", "")
+	require.NoError(t, err)
+	_, err = locks.Etcd().Compact(testContext(t), put.Header.Revision)
+	require.NoError(t, err)
+	if _, err := leader.KV().Put(testContext(t), "k", nil); err != nil {
+		t.Errorf("a write behind a lock outside the prefix: got %v, want no error", err)
+	}
+}
+
 // An Update that has seen purged records does not commit, not even if it has read none of them.
 func TestUpdateStartsOverAfterAPurge(t *testing.T) {
 	members := clustertest.Start(t, 1)

@@ -47,7 +47,7 @@ type Purge struct {
 	Space  keys.Space
 	Name   string // of one lock and semaphore
 	Prefix bool   // Name is the beginning of names
-	Force  bool   // also delete claims, and the seals of sessions under a prefix
+	Force  bool   // also delete claims
 }
 
 // Purged is the result of a purge.
@@ -126,10 +126,6 @@ func (r *purgeRun) add(ctx context.Context, key string) error {
 		t = target{wholeLock, parsed.Name}
 	case keys.PermitKey, keys.LimitKey, keys.LimitSetKey, keys.LimitAutoKey:
 		t = target{wholeSemaphore, parsed.Name}
-	case keys.SealKey:
-		if !r.Force { // it ends with its session
-			return nil
-		}
 	}
 	if r.inUse[t] {
 		return nil
@@ -243,5 +239,9 @@ func (r *purgeRun) deletion(a attempt) clientv3.Op {
 			clientv3.OpDelete(space.Limit(name)), clientv3.OpDelete(space.LimitSet(name)), clientv3.OpDelete(space.LimitAuto(name)),
 			below(space.Permits(name)))
 	}
-	return clientv3.OpTxn([]clientv3.Cmp{unchanged(name)}, []clientv3.Op{clientv3.OpDelete(name)}, nil)
+	conditions := []clientv3.Cmp{unchanged(name)}
+	if space.Parse(name).Type == keys.SealKey { // a session needs its seal for all its locks, whatever their names; it ends with the lease
+		conditions = append(conditions, clientv3.Compare(clientv3.LeaseValue(name), "=", clientv3.NoLease))
+	}
+	return clientv3.OpTxn(conditions, []clientv3.Op{clientv3.OpDelete(name)}, nil)
 }
