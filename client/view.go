@@ -73,6 +73,14 @@ func (c *Client) CheckRead(ctx context.Context, prefix string) error {
 	return c.checkRead(ctx, c.space.LockRanges(prefix)...)
 }
 
+// CheckReadSemaphores is like [Client.CheckRead], for the semaphores whose names begin with prefix.
+func (c *Client) CheckReadSemaphores(ctx context.Context, prefix string) error {
+	if err := keys.CheckPrefix(prefix); err != nil {
+		return err
+	}
+	return c.checkRead(ctx, c.space.SemaphoreRanges(prefix)...)
+}
+
 func (c *Client) checkRead(ctx context.Context, ranges ...keys.Range) error {
 	// etcd checks the rights for both branches, and carries out only the empty one.
 	var reads []clientv3.Op

@@ -68,7 +68,7 @@ type Console struct {
 	zipping chan struct{} // has a value for each compressed response
 
 	mu    sync.Mutex
-	feeds map[string]*feed // by user
+	feeds map[feedKey]*feed
 }
 
 //go:embed page.html lock.html cluster.html style.css script.js
@@ -86,7 +86,7 @@ func New(cfg Config) (*Console, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Console{config: cfg, client: c, space: space, feeds: map[string]*feed{}}
+	s := &Console{config: cfg, client: c, space: space, feeds: map[feedKey]*feed{}}
 	s.zipping = make(chan struct{}, maxZipped)
 	s.recorder = &recorder{etcd: c.Etcd(), space: space, inMember: cfg.AsMember != nil}
 	if cfg.AsMember == nil {
@@ -279,7 +279,7 @@ func (s *Console) draw(v view, r *http.Request, now *scene, body bool) ([]byte, 
 	return text.Bytes(), err
 }
 
-// feedOf returns the feed shared by all viewers who have the same rights as the sender.
+// feedOf returns the feed shared by all viewers who are the same user as the sender.
 func (s *Console) feedOf(r *http.Request) *feed {
 	user := ""
 	if loggedIn(r.Context()) {
@@ -287,17 +287,23 @@ func (s *Console) feedOf(r *http.Request) *feed {
 			user = r.TLS.PeerCertificates[0].Subject.CommonName
 		}
 	}
+	f, _ := s.feed(r.Context(), feedKey{user: user}, func(ctx context.Context, f *feed) error { return s.relay(ctx, f, user) })
+	return f
+}
+
+// feed returns a running feed. If there is none, it starts one with the credentials in ctx.
+func (s *Console) feed(ctx context.Context, key feedKey, run func(context.Context, *feed) error) (f *feed, started bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if f := s.feeds[user]; f != nil && !f.isOver() {
-		return f
+	if f := s.feeds[key]; f != nil && !f.isOver() {
+		return f, false
 	}
-	f := &feed{client: s.client, space: s.space, user: user, next: make(chan struct{}), used: time.Now()}
-	s.feeds[user] = f
-	md, _ := metadata.FromOutgoingContext(r.Context())
-	ctx := metadata.NewOutgoingContext(s.open, md)
-	s.work.Go(func() { f.publish(nil, s.catch(func() error { return f.run(ctx) })) })
-	return f
+	f = &feed{client: s.client, space: s.space, next: make(chan struct{}), used: time.Now()}
+	s.feeds[key] = f
+	md, _ := metadata.FromOutgoingContext(ctx)
+	ctx = metadata.NewOutgoingContext(s.open, md)
+	s.work.Go(func() { f.publish(nil, s.catch(func() error { return run(ctx, f) })) })
+	return f, true
 }
 
 // loggedIn reports whether a request carries the rights of an etcd user.

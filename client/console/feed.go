@@ -3,6 +3,7 @@ package console
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -40,11 +41,17 @@ type scene struct {
 	waited    map[fencing.Token]time.Time // when claims that still exist were last seen waiting
 }
 
-// feed makes scenes for all viewers with the same rights.
+// feedKey identifies a feed. Scenes take memory for each claim, so one feed makes them for all users
+// who may read the same prefixes. Each user's feed passes them on, for as long as the user may.
+type feedKey struct {
+	user     string // empty: none
+	prefixes string // quoted; empty: it is a user's feed
+}
+
+// feed has the latest scene for its viewers.
 type feed struct {
 	client *client.Client
 	space  keys.Space
-	user   string // the user with these rights; empty: none
 
 	mu      sync.Mutex
 	now     *scene        // nil: there is none yet
@@ -104,17 +111,63 @@ func (f *feed) isOver() bool {
 	return f.over != nil
 }
 
+// relay passes scenes on to a user's feed until ctx ends, there are no more viewers, or the cluster
+// denies the user access. It returns the reason.
+func (s *Console) relay(ctx context.Context, f *feed, user string) error {
+	prefixes, err := f.readable(ctx, user)
+	if err == nil {
+		err = f.checkRights(ctx, prefixes)
+	}
+	if err != nil {
+		return err
+	}
+	key := feedKey{prefixes: fmt.Sprintf("%q", prefixes)}
+	var shown time.Time
+	for ctx.Err() == nil {
+		if f.endIfIdle() {
+			return errIdle
+		}
+		source, own := s.feed(ctx, key, func(ctx context.Context, source *feed) error { return source.run(ctx, prefixes) })
+		now, err := source.after(ctx, shown)
+		if err != nil && own {
+			return err
+		}
+		if err := f.checkRights(ctx, prefixes); refused(err) {
+			return err
+		}
+		if err == nil { // otherwise it may have had the login of another user: try this one's
+			shown = now.at
+			f.publish(now, nil)
+		}
+	}
+	return ctx.Err()
+}
+
+// checkRights returns nil if the user may read everything in a scene of these prefixes.
+func (f *feed) checkRights(ctx context.Context, prefixes []string) error {
+	ctx, cancel := context.WithTimeout(ctx, answerTime)
+	defer cancel()
+	for _, prefix := range prefixes {
+		if err := f.client.CheckRead(ctx, prefix); err != nil {
+			return err
+		}
+		if err := f.client.CheckReadSemaphores(ctx, prefix); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// refused reports whether err means that a login is not valid, or lacks a right.
+func refused(err error) bool { return errors.Is(err, rpctypes.ErrPermissionDenied) || wantsLogin(err) }
+
 // run makes scenes until ctx ends, there are no more viewers, or the cluster denies
 // access. It returns the reason.
-func (f *feed) run(ctx context.Context) error {
+func (f *feed) run(ctx context.Context, prefixes []string) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	var following sync.WaitGroup
 	defer following.Wait()
 	defer fail(nil)
-	prefixes, err := f.readable(ctx)
-	if err != nil {
-		return err
-	}
 	var views []*client.View
 	for _, prefix := range prefixes {
 		view := f.client.View(prefix)
@@ -143,7 +196,7 @@ func (f *feed) run(ctx context.Context) error {
 				fault = f.addPermits(ctx, s, prefixes[i])
 			}
 		}
-		if errors.Is(fault, rpctypes.ErrPermissionDenied) || wantsLogin(fault) {
+		if refused(fault) {
 			return fault
 		}
 		if fault != nil {
@@ -163,16 +216,16 @@ func (f *feed) run(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-// readable returns the prefixes of the lock names that the user may read.
-func (f *feed) readable(ctx context.Context) (prefixes []string, err error) {
+// readable returns the prefixes of the lock names that a user may read.
+func (f *feed) readable(ctx context.Context, name string) (prefixes []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTime)
 	defer cancel()
 	etcd := f.client.Etcd()
 	err = f.client.CheckRead(ctx, "")
-	if f.user == "" || !errors.Is(err, rpctypes.ErrPermissionDenied) {
+	if name == "" || !errors.Is(err, rpctypes.ErrPermissionDenied) {
 		return []string{""}, err
 	}
-	user, denied := etcd.UserGet(ctx, f.user)
+	user, denied := etcd.UserGet(ctx, name)
 	for i := 0; denied == nil && i < len(user.Roles); i++ {
 		var role *clientv3.AuthRoleGetResponse
 		if role, denied = etcd.RoleGet(ctx, user.Roles[i]); denied != nil {

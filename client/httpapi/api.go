@@ -43,6 +43,11 @@ type Config struct {
 	// certificates do not log callers in.
 	OnBehalf func(ctx context.Context, of *x509.Certificate) context.Context
 
+	// AsMember returns a context whose requests have the rights of the member in this
+	// process. With it, all readers of events share one watch. Without it, those do whose
+	// users may read the same prefix.
+	AsMember func(context.Context) context.Context
+
 	// Health, if set, returns an error while callers should ask another member. The API
 	// then answers 503 at once, instead of waiting for a timeout.
 	Health func() error
@@ -62,12 +67,13 @@ type API struct {
 	holds    *holds.Holds
 	logins   *logins
 	onBehalf func(context.Context, *x509.Certificate) context.Context
+	asMember func(context.Context) context.Context
 	health   func() error
 	waiting  *waiterQuota // of requests that may wait for a lock
 	handler  http.Handler
 	doc      *huma.OpenAPI
 
-	feeds feeds
+	feeds *feeds
 	log   *slog.Logger // for panics; may be nil
 
 	open    context.Context // canceled by Close, and with it every request
@@ -90,6 +96,8 @@ func New(cfg Config) (*API, error) {
 	}
 	a := &API{client: c, holds: held, logins: newLogins(c.Etcd()), waiting: newWaiterQuota(maxWaiting), onBehalf: cfg.OnBehalf, health: cfg.Health}
 	a.open, a.stop = context.WithCancel(context.Background())
+	a.asMember = cfg.AsMember
+	a.feeds = newFeeds()
 	a.log = cfg.Client.Logger
 	held.OnPanic = a.logPanic
 	protect := http.NewCrossOriginProtection()

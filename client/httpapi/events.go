@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"sync"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -68,6 +69,11 @@ func (a *API) events(ctx context.Context, in *eventsInput, _ sse.Sender) {
 		return
 	}
 	defer a.unsubscribe(r)
+	ctx, cancel := context.WithCancel(ctx)
+	var checking sync.WaitGroup
+	defer checking.Wait()
+	defer cancel()
+	checking.Go(func() { a.checkReader(ctx, r) })
 	select {
 	case <-r.feed.started:
 	case <-ctx.Done():
@@ -79,14 +85,14 @@ func (a *API) events(ctx context.Context, in *eventsInput, _ sse.Sender) {
 	idle := time.NewTimer(aliveEvery)
 	defer idle.Stop()
 	for ctx.Err() == nil {
-		text, more, failure := r.next()
+		text, more, failure := a.feeds.next(r)
 		switch {
 		case failure != nil:
 			_ = send(appendEvent(nil, 0, "failed", failure))
 			return
 		case len(text) == 0:
 			select {
-			case <-more:
+			case <-r.ready:
 				continue
 			case <-ctx.Done():
 				return
@@ -98,7 +104,7 @@ func (a *API) events(ctx context.Context, in *eventsInput, _ sse.Sender) {
 			return
 		}
 		idle.Reset(aliveEvery)
-		if more != nil {
+		if !more {
 			outcome.Pause(ctx, gatherTime)
 		}
 	}

@@ -76,7 +76,7 @@ func watchesInProcess() int {
 	return strings.Count(string(stacks[:runtime.Stack(stacks, true)]), ").serveSubstream(")
 }
 
-// Readers of one prefix share a watch. One that does not read holds up nobody, and is told
+// Readers share a watch. One that does not read holds up nobody, and is told
 // that it has missed events.
 func TestReaderThatFallsBehind(t *testing.T) {
 	cluster := oneMember(t)

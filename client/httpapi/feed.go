@@ -1,73 +1,78 @@
 package httpapi
 
 import (
-	"bytes"
 	"context"
 	"errors"
+	"sort"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv/outcome"
 	"github.com/fencelock/fencelock/fencing/panics"
 )
 
 const (
-	maxLag    = 4 << 20  // bytes by which a reader may fall behind: about 30,000 events
-	chunkSize = 32 << 10 // bytes that a reader takes at a time, plus the rest of the last event
-	maxFeeds  = 1000     // different prefixes for one user
+	maxFeeds = 256 // of a gateway; a member has one
 
 	checkRightsEvery = time.Second
 )
 
-// fellBehind is the last event for a reader that has missed some.
-var fellBehind = &Failed{"this reader fell behind, and has missed events: connect again, read faster, or give a longer prefix"}
-
-// feed watches the locks below one prefix for all readers that are the same user. It encodes
-// each event once, into a log that the readers copy at their own pace. It never waits for
-// them: the log keeps what the slowest one still needs, but at most maxLag bytes.
+// feed watches the locks below one prefix, and passes each event to the readers that want it. It
+// keeps a copy of all claims there, so there must be few feeds, and readers do not choose them:
 //
-// The watch has the credentials of the first reader. etcd checks them only when it begins, so
-// each further reader's are checked when it subscribes, and the feed's own regularly. That also
-// keeps etcd's auth token from expiring, for which an open watch does not count as activity.
+//   - A member has one feed for all locks, and reads it with its own rights.
+//   - A gateway has no rights. It has a feed for the shortest prefix that a reader's user may read,
+//     which all such users share, and reads it with the credentials of one of its readers.
+//
+// Thus a feed's rights say nothing about a reader's. Those are checked for the reader's own prefix,
+// when it subscribes and regularly afterwards.
 //
 // The last reader to leave stops the feed's goroutines, and waits for them.
 type feed struct {
-	login  feedLogin
-	prefix string
-	stop   context.CancelCauseFunc
-	work   sync.WaitGroup
-
+	prefix  string
+	rights  renewableContext
 	started chan struct{} // closed once the watch has its revision, or has failed to get one
+	stop    context.CancelCauseFunc
+	work    sync.WaitGroup
 
-	mu      sync.Mutex
-	readers map[*reader]struct{}
-	log     []byte        // whole events
-	start   int64         // the position of log[0] among all bytes ever appended
-	trimAt  int64         // the position at which to trim the log again
-	grown   chan struct{} // closed when the log grows or the feed fails; nil if nobody waits
-	failure *Failed       // why no more events will come
+	readers map[string]map[*reader]struct{} // by their prefixes; under feeds.mu
 }
 
-// feedLogin identifies callers with the same rights.
-type feedLogin struct {
-	user     string
-	password bool // a changed password does not affect the owner of a certificate
-}
-
-// feeds are the running feeds, by user and prefix. Its mutex is locked before a feed's.
+// feeds are the running feeds and the queues of their readers.
 type feeds struct {
+	maxFeeds  int
+	maxQueued int
+
 	mu      sync.Mutex
-	running map[feedLogin]map[string]*feed
+	running map[string]*feed     // by prefix
+	readers map[*reader]struct{} // also those of feeds that have failed
+	queued  int                  // bytes of memory in all queues
 }
 
-// reader is one caller's position in a feed.
-type reader struct {
-	feed     *feed
-	position int64  // under feed.mu
-	chunk    []byte // a copy, so that a blocked write does not keep the log
+func newFeeds() *feeds {
+	return &feeds{maxFeeds: maxFeeds, maxQueued: maxQueued, running: map[string]*feed{}, readers: map[*reader]struct{}{}}
+}
+
+// renewableContext carries credentials that can be replaced while a watch uses them: tokens
+// expire, and readers lose their rights. It is never canceled.
+type renewableContext struct {
+	context.Context
+	current atomic.Pointer[context.Context]
+}
+
+func (c *renewableContext) Value(key any) any { return (*c.current.Load()).Value(key) }
+
+// renew takes over the credentials in from, and nothing else.
+func (c *renewableContext) renew(from context.Context) {
+	md, _ := metadata.FromOutgoingContext(from)
+	ctx := metadata.NewOutgoingContext(context.Background(), md)
+	c.current.Store(&ctx)
 }
 
 // subscribe returns a reader that misses no change made from now on, or after its feed has started
@@ -76,47 +81,74 @@ func (a *API) subscribe(ctx context.Context, prefix string) (*reader, error) {
 	if err := a.client.CheckRead(ctx, prefix); err != nil {
 		return nil, err
 	}
-	who := callerOf(ctx)
-	login := feedLogin{who.user, who.password}
-	if who.password && who.token == "" { // the cluster has no users, so the name was not checked
-		login = feedLogin{}
+	shared, err := a.feedPrefix(ctx, prefix)
+	if err != nil {
+		return nil, err
 	}
-	a.feeds.mu.Lock()
-	defer a.feeds.mu.Unlock()
-	if a.feeds.running == nil {
-		a.feeds.running = map[feedLogin]map[string]*feed{}
-	}
-	if a.feeds.running[login] == nil {
-		a.feeds.running[login] = map[string]*feed{}
-	}
-	f := a.feeds.running[login][prefix]
+	s := a.feeds
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f := s.running[shared]
 	if f == nil {
-		if len(a.feeds.running[login]) == maxFeeds {
-			return nil, unavailable("this user already watches too many prefixes here: watch a shorter one, or ask another member")
+		if len(s.running) >= s.maxFeeds {
+			return nil, unavailable("this gateway already watches too many prefixes for other users: ask a member, or another gateway")
 		}
-		f = &feed{login: login, prefix: prefix, started: make(chan struct{}), readers: map[*reader]struct{}{}}
-		a.feeds.running[login][prefix] = f
-		ctx, f.stop = context.WithCancelCause(context.WithoutCancel(ctx))
-		defer f.work.Go(func() { a.runFeed(ctx, f) }) // after the reader is added, so that it misses nothing
+		f = &feed{prefix: shared, started: make(chan struct{}), readers: map[string]map[*reader]struct{}{}}
+		f.rights.Context = context.Background()
+		f.rights.renew(context.Background()) // runFeed finds the credentials
+		var running context.Context
+		running, f.stop = context.WithCancelCause(&f.rights)
+		s.running[shared] = f
+		f.work.Go(func() { a.runFeed(running, f) })
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	r := &reader{feed: f, position: f.end()}
-	f.readers[r] = struct{}{}
+	r := &reader{feed: f, prefix: prefix, rights: ctx, ready: make(chan struct{}, 1)}
+	if f.readers[prefix] == nil {
+		f.readers[prefix] = map[*reader]struct{}{}
+	}
+	f.readers[prefix][r] = struct{}{}
+	s.readers[r] = struct{}{}
 	return r, nil
 }
 
-func (a *API) unsubscribe(r *reader) {
-	f := r.feed
-	a.feeds.mu.Lock()
-	f.mu.Lock()
-	delete(f.readers, r)
-	last := len(f.readers) == 0
-	f.mu.Unlock()
-	if last {
-		a.feeds.remove(f)
+// feedPrefix returns the prefix of the feed for a caller who may read the given one.
+func (a *API) feedPrefix(ctx context.Context, prefix string) (string, error) {
+	if a.asMember != nil {
+		return "", nil
 	}
-	a.feeds.mu.Unlock()
+	var wider []string // the shortest first; whoever may read one may read the later ones
+	for n := range len(prefix) {
+		if keys.CheckPrefix(prefix[:n]) == nil {
+			wider = append(wider, prefix[:n])
+		}
+	}
+	var failed error
+	first := sort.Search(len(wider), func(i int) bool {
+		if failed != nil {
+			return false
+		}
+		err := a.client.CheckRead(ctx, wider[i])
+		if !errors.Is(err, rpctypes.ErrPermissionDenied) {
+			failed = err
+		}
+		return err == nil
+	})
+	return append(wider, prefix)[first], failed
+}
+
+func (a *API) unsubscribe(r *reader) {
+	s, f := a.feeds, r.feed
+	s.mu.Lock()
+	s.dequeue(r, len(r.queue))
+	delete(s.readers, r)
+	delete(f.readers[r.prefix], r)
+	if len(f.readers[r.prefix]) == 0 {
+		delete(f.readers, r.prefix)
+	}
+	last := len(f.readers) == 0
+	if last {
+		s.remove(f)
+	}
+	s.mu.Unlock()
 	if last {
 		f.stop(nil)
 		f.work.Wait()
@@ -125,115 +157,101 @@ func (a *API) unsubscribe(r *reader) {
 
 // remove keeps new readers from joining f. The caller holds s.mu.
 func (s *feeds) remove(f *feed) {
-	if s.running[f.login][f.prefix] == f {
-		delete(s.running[f.login], f.prefix)
-	}
-	if len(s.running[f.login]) == 0 {
-		delete(s.running, f.login)
+	if s.running[f.prefix] == f {
+		delete(s.running, f.prefix)
 	}
 }
 
-// runFeed fills a feed until it is stopped or fails.
+// runFeed serves a feed's readers until it is stopped or fails.
 func (a *API) runFeed(ctx context.Context, f *feed) {
 	started := sync.OnceFunc(func() { close(f.started) })
 	defer started()
-	f.work.Go(func() { f.stop(panics.Catch(func() error { return a.keepRights(ctx, f.prefix) })) })
 	f.stop(panics.Catch(func() error {
+		a.renewRights(f)
+		f.work.Go(func() { f.stop(panics.Catch(func() error { return a.keepRights(ctx, f) })) })
 		events, err := a.client.StartWatch(ctx, f.prefix)
 		if err != nil {
 			return err
 		}
 		started()
-		for e, err := range events {
-			if err != nil {
-				return err
+		// A burst below one prefix must not end the streams of others, so a watch that has fallen
+		// behind continues from the store's history.
+		for err == nil || errors.Is(err, client.ErrFellBehind) {
+			for e, failed := range events {
+				err = failed
+				if err == nil {
+					a.feeds.publish(f, e)
+				}
 			}
-			f.append(e)
 		}
-		return nil
+		return err
 	}))
-	a.feeds.mu.Lock()
-	a.feeds.remove(f)
-	a.feeds.mu.Unlock()
 
 	err := context.Cause(ctx)
 	a.logPanic(err)
-	failure := fellBehind
-	if !errors.Is(err, client.ErrFellBehind) {
-		failure = &Failed{a.answer(ctx, err).Detail}
+	failure := &Failed{problemOf(err).Detail}
+	if refused(err) {
+		failure = &Failed{"the login with which the events were read has become void: connect again"}
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.failure = failure
-	f.wake()
+	a.feeds.mu.Lock()
+	defer a.feeds.mu.Unlock()
+	a.feeds.remove(f)
+	for _, readers := range f.readers {
+		for r := range readers {
+			r.end(failure)
+		}
+	}
 }
 
-// keepRights returns when the user may no longer read the locks below prefix, or ctx ends.
-func (a *API) keepRights(ctx context.Context, prefix string) error {
+// keepRights replaces a feed's credentials whenever they no longer work, until ctx ends. An open
+// watch does not need them, but its next attempt does, and so do reads of how claims have ended.
+func (a *API) keepRights(ctx context.Context, f *feed) error {
 	for outcome.Pause(ctx, checkRightsEvery) {
-		if err := a.client.CheckRead(ctx, prefix); denied(err) || errors.Is(err, rpctypes.ErrPermissionDenied) {
-			return err
+		if a.client.CheckRead(ctx, f.prefix) != nil {
+			a.renewRights(f)
 		}
 	}
 	return nil
 }
 
-// append adds an event to the log.
-func (f *feed) append(e client.Event) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.log = appendEvent(f.log, e.Revision, "change", Change{string(e.Kind), e.Claim.Lock, e.Claim.Token, e.Claim.Owner})
-	f.wake()
-	if f.end() < f.trimAt {
+// renewRights gives a feed a new token of the member, or the credentials of any of its readers.
+func (a *API) renewRights(f *feed) {
+	if a.asMember != nil {
+		f.rights.renew(a.asMember(context.Background()))
 		return
 	}
-	keep := f.end()
-	for r := range f.readers {
-		if r.position >= f.start && f.end()-r.position <= maxLag {
-			keep = min(keep, r.position)
+	a.feeds.mu.Lock()
+	defer a.feeds.mu.Unlock()
+	for _, readers := range f.readers {
+		for r := range readers {
+			if r.failure == nil {
+				f.rights.renew(r.rights)
+				return
+			}
 		}
 	}
-	f.log, f.start = f.log[keep-f.start:], keep
-	f.trimAt = f.end() + chunkSize
 }
 
-// end returns the offset just past the last event. The caller holds f.mu.
-func (f *feed) end() int64 { return f.start + int64(len(f.log)) }
-
-// wake wakes the readers that have caught up. The caller holds f.mu.
-func (f *feed) wake() {
-	if f.grown != nil {
-		close(f.grown)
-		f.grown = nil
-	}
-}
-
-// next returns the next events, which are valid until the next call. If the reader has
-// caught up with them, more is closed when there is something new. If there are no events and
-// none will come, next returns why.
-func (r *reader) next() (events []byte, more <-chan struct{}, failure *Failed) {
-	f := r.feed
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if r.position < f.start {
-		return nil, nil, fellBehind
-	}
-	events = f.log[r.position-f.start:]
-	if len(events) == 0 && f.failure != nil {
-		return nil, nil, f.failure
-	}
-	if len(events) > chunkSize {
-		const separator = "\n\n"
-		from := chunkSize - len(separator)
-		events = events[:from+bytes.Index(events[from:], []byte(separator))+len(separator)]
-	}
-	r.chunk = append(r.chunk[:0], events...)
-	r.position += int64(len(events))
-	if r.position == f.end() {
-		if f.grown == nil {
-			f.grown = make(chan struct{})
+// checkReader drops a reader once its user may no longer read its prefix. It returns then, or when
+// ctx ends. The checks also keep etcd's auth token from expiring.
+func (a *API) checkReader(ctx context.Context, r *reader) {
+	err := panics.Catch(func() error {
+		for outcome.Pause(ctx, checkRightsEvery) {
+			if err := a.client.CheckRead(ctx, r.prefix); refused(err) {
+				return err
+			}
 		}
-		more = f.grown
+		return nil
+	})
+	if err == nil {
+		return
 	}
-	return r.chunk, more, nil
+	a.logPanic(err)
+	failure := &Failed{a.answer(ctx, err).Detail}
+	a.feeds.mu.Lock()
+	defer a.feeds.mu.Unlock()
+	a.feeds.drop(r, failure)
 }
+
+// refused reports whether err means that a login is not valid, or lacks a right.
+func refused(err error) bool { return denied(err) || errors.Is(err, rpctypes.ErrPermissionDenied) }

@@ -160,8 +160,8 @@ func besideMember(ctx context.Context, m *cluster.Member, member cluster.Config,
 	}
 	toMember := client.Config{Endpoints: []string{endpoint}, TLS: member.ClientTLS.LoopbackConfig(), Namespace: all.Client.Namespace}
 	toMember.Logger = errorLogger(member.Logger)
-	server, err := serveHTTP(ctx, address, httpapi.Config{Client: toMember, Hosts: all.Server.HTTPHosts, OnBehalf: m.OnBehalf, Health: m.StallErr},
-		console.Config{Break: all.Server.Break, AsMember: m.AsMember}, secure)
+	api := httpapi.Config{Client: toMember, Hosts: all.Server.HTTPHosts, OnBehalf: m.OnBehalf, AsMember: m.AsMember, Health: m.StallErr}
+	server, err := serveHTTP(ctx, address, api, console.Config{Break: all.Server.Break, AsMember: m.AsMember}, secure)
 	if err != nil && optional {
 		member.Logger.Info("the HTTP API is disabled on this member: " + err.Error())
 		return nil, nil
