@@ -21,6 +21,7 @@ import (
 	"os"
 	"os/signal"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -55,9 +56,10 @@ func main() {
 	flag.Duration("for", 2*time.Minute, "virtual time under faults, for each seed")
 	flag.Duration("ttl", 0, "TTL of the sessions; default: the seed chooses")
 	flag.String("faults", "", "regular expression for the kinds of faults; default: the seed chooses half of all")
+	flag.String("workload", "", "counter, list, set, bank, office or permits; default: the seed chooses some")
 	flag.Parse()
 	flag.Visit(func(f *flag.Flag) {
-		if f.Name == "for" || f.Name == "ttl" || f.Name == "faults" {
+		if slices.Contains([]string{"for", "ttl", "faults", "workload"}, f.Name) {
 			opts.storm = append(opts.storm, "-"+f.Name, f.Value.String())
 		}
 	})

@@ -65,6 +65,7 @@ func (w *world) allFaults() []faultKind {
 		{name: "cut outbound", group: "network", strike: w.onLinks(cut, outOf)},
 		{name: "cut some links", group: "network", strike: w.onLinks(cut, some)},
 		{name: "partition", group: "network", strike: w.partition},
+		{name: "partition with a pause", group: "network", strike: exclusively(w.partitionAndPause)},
 		{name: "delay inbound", group: "network", lingers: 3 * time.Second, strike: w.onLinks(delay, into)},
 		{name: "delay outbound", group: "network", lingers: 3 * time.Second, strike: w.onLinks(delay, outOf)},
 		{name: "reset", group: "network", mild: true, strike: w.reset},
@@ -136,7 +137,7 @@ func (w *world) begin(v victim) {
 			f.Healed = history.Now()
 			f.End = f.Healed.Add(kind.lingers)
 			if kind.group == "network" { // a connection may take as long to recover as it was cut
-				f.End = f.End.Add(d)
+				f.End = f.End.Add(f.Healed.Sub(f.Begin))
 			}
 			w.struck = append(w.struck, f)
 		}
@@ -191,6 +192,17 @@ func (w *world) partition(v victim, d time.Duration, f *history.Fault) bool {
 		}
 	}
 	return w.onLinks(w.network.Cut, func(l bubble.Link, _ bubble.Host) bool { return minority[l.From] != minority[l.To] })(v, d, f)
+}
+
+// partitionAndPause pauses a member at the beginning of a partition. If it is the leader, it wakes
+// among clients that have no other member to ask, and has not heard of its successor.
+func (w *world) partitionAndPause(v victim, _ time.Duration, f *history.Fault) bool {
+	if v.member == nil {
+		return false
+	}
+	v.member.process.Pause()
+	time.AfterFunc(upTo(w.ttl), v.member.process.Resume)
+	return w.partition(v, 2*w.ttl, f)
 }
 
 func (w *world) reset(v victim, _ time.Duration, _ *history.Fault) bool {

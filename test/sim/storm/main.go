@@ -35,6 +35,7 @@ type options struct {
 	seed     uint64
 	duration time.Duration
 	faults   string
+	workload string
 	ttl      time.Duration
 	logs     bool
 }
@@ -47,6 +48,7 @@ func main() {
 	flag.Uint64Var(&opts.seed, "seed", 1, "")
 	flag.DurationVar(&opts.duration, "for", 2*time.Minute, "")
 	flag.StringVar(&opts.faults, "faults", "", "")
+	flag.StringVar(&opts.workload, "workload", "", "")
 	flag.DurationVar(&opts.ttl, "ttl", 0, "")
 	flag.BoolVar(&opts.logs, "logs", false, "")
 	flag.Parse()

@@ -101,8 +101,8 @@ func (o *observer) finalFacts() (facts history.Facts) {
 			o.world.abort("observer: %v", err)
 		}
 	}
-	// Only a late duplicate may still begin a lease, and a hold's first one lasts a minute at most.
-	for deadline := time.Now().Add(maxLateness + 2*o.world.ttl + 10*time.Second); ; time.Sleep(time.Second) {
+	// A connection that was cut may still deliver a request for a lease, two minutes later at most.
+	for deadline := time.Now().Add(3 * time.Minute); ; time.Sleep(time.Second) {
 		leases, err := o.Etcd().Leases(ctx)
 		check(err)
 		facts.Leases = len(leases.Leases)

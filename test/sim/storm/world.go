@@ -108,7 +108,7 @@ func newWorld(network *bubble.Network, opts options) *world {
 	}
 	w.ttl = cmp.Or(w.ttl, pick[time.Duration](2, 3, 5, 15)*time.Second)
 	for range 2 + rand.IntN(3) {
-		w.workloads = append(w.workloads, pick(append(traffic.SimWorkloads(), "counter", "counter")...))
+		w.workloads = append(w.workloads, cmp.Or(w.workload, pick(append(traffic.SimWorkloads(), "counter", "counter")...)))
 	}
 	slices.Sort(w.workloads)
 	for i := 1; i <= 3; i++ {
