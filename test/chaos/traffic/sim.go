@@ -72,6 +72,15 @@ func (h *hold) stay(ctx context.Context) {
 		rest(ctx, h.upTo(time.Second))
 		return
 	}
+	if h.percent(50) { // no failed request makes it give up: only its deadline can end its term early
+		term, cancel := context.WithTimeout(ctx, h.upTo(4*h.cfg.TTL))
+		defer cancel()
+		select {
+		case <-term.Done():
+		case <-h.handle.Done():
+		}
+		return
+	}
 	for end := time.Now().Add(h.upTo(3 * h.cfg.TTL)); time.Now().Before(end) && !h.over && rest(ctx, h.upTo(2*time.Second)); {
 		p.count(ctx)
 	}
