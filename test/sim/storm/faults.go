@@ -16,9 +16,6 @@ import (
 	"github.com/fencelock/fencelock/test/sim/bubble"
 )
 
-// maxActive is how many faults may overlap.
-const maxActive = 3
-
 // faultKind is a way to harm a host.
 type faultKind struct {
 	name   string
@@ -115,7 +112,7 @@ func (w *world) aimAt(c *clientHost) {
 
 // begin starts a fault of any kind in the background, and records it when it has been healed.
 func (w *world) begin(v victim) {
-	if !w.storming || w.active == maxActive {
+	if !w.storming || w.active == w.together {
 		return
 	}
 	if w.active == 0 {

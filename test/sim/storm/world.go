@@ -53,6 +53,7 @@ type world struct {
 	pause     time.Duration
 	updates   int // percent
 	drifting  bool
+	together  int           // how many faults may overlap
 	lull      time.Duration // the longest time between two faults
 	aim       int           // one in so many requests gets a fault of its own
 
@@ -102,6 +103,7 @@ func newWorld(network *bubble.Network, opts options) *world {
 		pause:    pick(2*time.Second, 4*time.Second, 8*time.Second),
 		updates:  pick(0, 20, 50, 90),
 		drifting: oneIn(2),
+		together: 1 + rand.IntN(3),
 		lull:     pick(10*time.Second, 15*time.Second, 40*time.Second),
 		aim:      pick(30, 100, 1000),
 		closing:  make(chan struct{}),
