@@ -40,6 +40,7 @@ func (m *Member) launch() error {
 			PasswordCost: m.cfg.PasswordCost,
 			RootLease:    DefragLease,
 		}),
+		[]grpc.ServerOption{grpc.ChainStreamInterceptor(m.confirmRenewals)},
 	)
 	started := make(chan error, 1)
 	go func() {

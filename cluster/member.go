@@ -30,6 +30,7 @@ type Member struct {
 
 	peerNames   []string      // see Config.peerNames
 	checkpoints *checkpointer // of leases
+	confirmed   confirmation  // see confirmLeader
 
 	space   keys.Space
 	counter *monitor.Counter
