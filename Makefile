@@ -23,7 +23,7 @@ LONG := ./test/chaos/... ./test/clients ./test/deploy ./test/interop
 CONCURRENT := ./client/... ./cluster/... ./fencing/...
 RACE := $(if $(shell command -v gcc),-race)
 
-.PHONY: help build dist demo check test test-all chaos soak mutants fmt clean
+.PHONY: help build dist demo check test test-all sim chaos soak mutants fmt clean
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-8s %s\n", $$1, $$2 }' Makefile
@@ -49,17 +49,21 @@ check: ## format, vet, staticcheck, house rules and models of the protocol, with
 test: ## every package on real members and databases, in ten minutes
 	@test/setup.sh "make test takes up to ten minutes"
 	GOGC=400 go build ./...
-	go test -vet=off -p 4 -parallel 4 $(SLOW) $$(go list ./... | grep -vxFf <(go list $(CHECKS) $(LONG)))
+	go test -vet=off -p 4 -parallel 4 $(SLOW) $$(go list ./... | grep -vxFf <(go list $(CHECKS) $(LONG) ./test/sim))
 
-test-all: ## the rest: chaos, other clients and servers, containers, Kubernetes, a browser; the race detector
+test-all: ## the rest: chaos, the simulator, other clients and servers, containers, Kubernetes, a browser; the race detector
 	@test/setup.sh --all "make test-all takes up to 40 minutes"
 	@status=0; set -x; \
 	go test -vet=off -p 1 $(LONG) || status=1; \
+	go test -vet=off -timeout 20m ./test/sim || status=1; \
 	go test ./test/protocol -full || status=1; \
 	GOGC=400 go build $(RACE) $(CONCURRENT); \
 	go test -vet=off -timeout 15m $(RACE) $(CONCURRENT) || status=1; \
 	for module in $(MODULES); do go test -C $$module -vet=off -timeout 20m ./... || status=1; done; \
 	exit $$status
+
+sim: ## the real cluster under faults in virtual time, with new seeds for MINUTES=10; needs Go 1.26 on Linux
+	go run ./test/sim -minutes $(or $(MINUTES),10)
 
 chaos: ## ten minutes of every kind of fault, and a report in chaos.html (root gets all kinds)
 	@test/setup.sh --all "make chaos takes ten minutes"

@@ -68,7 +68,7 @@ type Client struct {
 	stop context.CancelFunc
 	work sync.WaitGroup // calls and goroutines that must end before the connection is closed
 
-	held atomic.Int64 // handles that have not ended, in all sessions
+	held atomic.Int64 // claims of the handles that have not ended, in all sessions
 
 	mu       sync.Mutex
 	closed   bool

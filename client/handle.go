@@ -45,10 +45,12 @@ func (s *Session) newHandle(a *acquisition) (*handle, error) {
 		return nil, s.keeper.Err()
 	}
 	s.held[h] = struct{}{}
-	if s.churn++; len(s.held) > s.peak {
-		s.peak, s.churn = len(s.held), 0
+	s.claims += len(h.claims)
+	s.churn++
+	if s.claims > s.peak {
+		s.peak, s.churn = s.claims, 0
 	}
-	s.client.held.Add(1)
+	s.client.held.Add(int64(len(h.claims)))
 	return h, nil
 }
 
@@ -244,7 +246,8 @@ func (h *handle) end(cause error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.held, h)
-	s.client.held.Add(-1)
+	s.claims -= len(h.claims)
+	s.client.held.Add(-int64(len(h.claims)))
 	s.closeIfDone()
 	return nil
 }

@@ -58,6 +58,7 @@ type Session struct {
 
 	mu      sync.Mutex
 	held    map[*handle]struct{} // everything that was granted and has not ended; nil once the session has ended
+	claims  int                  // of the handles in held
 	peak    int                  // the most that it has held
 	churn   int                  // grants since then
 	using   int                  // calls that may still get a lock

@@ -92,9 +92,9 @@ func (cfg Config) asUser() bool {
 func (s *Session) retire() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	others := int(s.client.held.Load()) - len(s.held)
-	growing := len(s.held) < min(others, maxHeld) && s.churn < maxChurn
-	s.retired = s.retired || len(s.held) >= crowded && !growing
+	others := int(s.client.held.Load()) - s.claims
+	growing := s.claims < min(others, maxHeld) && s.churn < maxChurn
+	s.retired = s.retired || s.claims >= crowded && !growing
 	return s.retired
 }
 

@@ -104,6 +104,9 @@ var (
 )
 
 func (h hunt) test(ctx context.Context, overlay string, args []string) (string, error) {
+	if err := os.Setenv("MUTANT_OVERLAY", overlay); err != nil { // for tests that build a program
+		return "", err
+	}
 	text, err := run(ctx, "go", "test", "-overlay="+overlay, "-vet=off", "-ldflags=-s -w", "-v", "-failfast", "-count=1", "-timeout=4m", "-run=^("+args[1]+")$", args[0])
 	switch {
 	case err == nil:

@@ -243,6 +243,12 @@ var mutants = []mutant{
 	{"a former leader's checkpoint is forwarded", "./cluster TestCheckpointOfAFormerLeader", nil, "cluster/internals.go",
 		"Term: &term}", "Term: new(0 * term)}"},
 
+	// cluster: a holder is overtaken before its deadline.
+	{"a former leader revokes leases", "./test/sim TestFormerLeader", nil, "cluster/admit.go",
+		"	takeOverRevocation(m.etcd.Server)\n", ""},
+	{"a former leader renews leases", "./test/sim TestFormerLeader", nil, "cluster/renew.go",
+		"for !m.confirmed.after(oldest) {", "for oldest.IsZero() {"},
+
 	// cluster/snapshot: after a restore, old holders are still admitted.
 	{"restore without a floor", "./cluster/snapshot TestRestoreTwiceRises", restores, "cluster/snapshot/clock.go",
 		"return clock, false", "return revision + 1, false"},

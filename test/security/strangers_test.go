@@ -67,3 +67,15 @@ func TestLoginBesideGuesses(t *testing.T) {
 		t.Errorf("the login took %v and waited for %d of %d guesses, want a few", took, len(refused), n)
 	}
 }
+
+// Members refuse many puts under a lease with thousands of keys, so a client must spread its claims.
+func TestUserHoldsThousandsOfLocks(t *testing.T) {
+	clerk := connect(t, withLogins(t, 1, 0), asClerk())
+	for group := range 35 {
+		var names []string
+		for i := range 100 {
+			names = append(names, fmt.Sprint("orders/", group, "/", i))
+		}
+		must(t, "lock 100 more", second(clerk.LockAll(soon(t), names...)))
+	}
+}
