@@ -52,5 +52,5 @@ func TestAllFaults(t *testing.T) { searchSeeds(t, newSimulator(t), 40) }
 func TestFormerLeader(t *testing.T) {
 	s := newSimulator(t)
 	searchSeeds(t, s, 20, "-faults", "^pause$", "-ttl", "3s", "-workload", "office")
-	searchSeeds(t, s, 20, "-faults", "with a pause", "-ttl", "15s", "-workload", "office")
+	searchSeeds(t, s, 40, "-faults", "with a pause", "-ttl", "15s", "-workload", "office")
 }

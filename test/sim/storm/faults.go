@@ -176,14 +176,15 @@ func (w *world) onLinks(harm func(bubble.Link) (heal func()), selected func(bubb
 	}
 }
 
-// partition separates a member and some clients from all others.
+// partition separates a member, the owner of the oldest claim and some other clients from the rest.
 func (w *world) partition(v victim, d time.Duration, f *history.Fault) bool {
 	if v.member == nil {
 		return false
 	}
 	minority := map[bubble.Host]bool{v.member.name: true}
+	claims := w.observer.liveClaims()
 	for _, c := range w.clients {
-		if oneIn(2) {
+		if oneIn(3) || len(claims) > 0 && strings.HasPrefix(claims[0].Owner, string(c.name)) {
 			minority[c.name] = true
 			f.Detail += " " + string(c.name)
 		}
@@ -198,7 +199,7 @@ func (w *world) partitionAndPause(v victim, _ time.Duration, f *history.Fault) b
 		return false
 	}
 	v.member.process.Pause()
-	time.AfterFunc(upTo(w.ttl), v.member.process.Resume)
+	time.AfterFunc(w.ttl/4+upTo(w.ttl/2), v.member.process.Resume)
 	return w.partition(v, 2*w.ttl, f)
 }
 
