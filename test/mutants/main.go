@@ -25,7 +25,7 @@ func main() {
 	which := flag.String("run", "", "run only mutants whose names match this regular expression")
 	tests := flag.Bool("tests", true, "run the tests that must kill each mutant")
 	chaos := flag.Bool("chaos", true, "run test/chaos on the mutants that it must kill")
-	sim := flag.Bool("sim", false, "instead, give the simulator a minute for each mutant of the client and the store")
+	sim := flag.Bool("sim", false, "instead, run 25 seeds of the simulator on each mutant of the client and the store")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -52,7 +52,7 @@ func judge(ctx context.Context, which *regexp.Regexp, tests, chaos, sim bool) er
 			hunters = append(hunters, hunter{h.chaos, m.chaos})
 		}
 		if sim && (strings.HasPrefix(m.file, "client/") || strings.HasPrefix(m.file, "fencing/kv/")) {
-			hunters = append(hunters, hunter{h.sim, []string{"-first", "1", "-minutes", "1", "-parallel", "1", "-failfast"}})
+			hunters = append(hunters, hunter{h.sim, []string{"-first", "1", "-seeds", "25", "-minutes", "9", "-failfast"}})
 		}
 		if m.name == "" || !which.MatchString(m.name) || len(hunters) == 0 {
 			continue
