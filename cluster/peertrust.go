@@ -86,7 +86,8 @@ func (c Config) authoritiesOverlap() (bool, error) {
 func descends(cert, root *x509.Certificate, intermediates *x509.CertPool) bool {
 	roots := x509.NewCertPool()
 	roots.AddCert(root)
-	_, err := cert.Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
+	anyUsage := []x509.ExtKeyUsage{x509.ExtKeyUsageAny}
+	_, err := cert.Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, KeyUsages: anyUsage})
 	return err == nil
 }
 

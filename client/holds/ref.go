@@ -72,7 +72,8 @@ type leftBehindError struct {
 }
 
 func (e *leftBehindError) Error() string {
-	return fmt.Sprintf("%v; the lock may stay taken for up to %v; to release it, run: fencelock release %s", e.cause, e.hold.TTL, e.hold.Ref)
+	return fmt.Sprintf("%v; the lock may stay taken for up to %v; to release it, run: fencelock release %s",
+		e.cause, e.hold.TTL, e.hold.Ref)
 }
 
 func (e *leftBehindError) Unwrap() []error { return []error{fencing.ErrUncertain, e.cause} }

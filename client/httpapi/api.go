@@ -94,7 +94,14 @@ func New(cfg Config) (*API, error) {
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
-	a := &API{client: c, holds: held, logins: newLogins(c.Etcd()), waiting: newWaiterQuota(maxWaiting), onBehalf: cfg.OnBehalf, health: cfg.Health}
+	a := &API{
+		client:   c,
+		holds:    held,
+		logins:   newLogins(c.Etcd()),
+		waiting:  newWaiterQuota(maxWaiting),
+		onBehalf: cfg.OnBehalf,
+		health:   cfg.Health,
+	}
 	a.open, a.stop = context.WithCancel(context.Background())
 	a.asMember = cfg.AsMember
 	a.feeds = newFeeds()

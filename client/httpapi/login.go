@@ -153,7 +153,8 @@ func (a *API) authenticate(next http.Handler) http.Handler {
 			token, err := a.logins.token(ctx, r.RemoteAddr, user, password)
 			cancel()
 			if errors.Is(err, context.DeadlineExceeded) {
-				err = unavailable("the login was not answered in time: the members have no majority, or many other logins are waiting. " + sendAgain)
+				err = unavailable("the login was not answered in time: " +
+					"the members have no majority, or many other logins are waiting. " + sendAgain)
 			}
 			if err != nil {
 				problemOf(err).write(w)

@@ -110,7 +110,8 @@ func problemOf(err error) *problem {
 	case errors.Is(err, rpctypes.ErrPermissionDenied):
 		return newProblem(http.StatusForbidden, "denied", "the user's roles do not allow this: see fencelock auth grant. To list what a user may see, give its prefix")
 	case errors.Is(err, rpctypes.ErrRequestTooLarge):
-		return newProblem(http.StatusRequestEntityTooLarge, "too-large", "the request, or what it would read, is too large for a member: ask for fewer records, with a longer prefix")
+		return newProblem(http.StatusRequestEntityTooLarge, "too-large",
+			"the request, or what it would read, is too large for a member: ask for fewer records, with a longer prefix")
 	case denied(err), outcome.WithoutPassword(err):
 		detail := "this cluster has users: send a user name and password (Basic authentication)"
 		if errors.Is(err, rpctypes.ErrAuthFailed) || outcome.WithoutPassword(err) {

@@ -55,7 +55,8 @@ func (s *feeds) publish(f *feed, e client.Event) {
 				continue
 			}
 			if shared == nil {
-				shared = &event{text: appendEvent(nil, e.Revision, "change", Change{string(e.Kind), e.Claim.Lock, e.Claim.Token, e.Claim.Owner})}
+				change := Change{string(e.Kind), e.Claim.Lock, e.Claim.Token, e.Claim.Owner}
+				shared = &event{text: appendEvent(nil, e.Revision, "change", change)}
 				s.queued += eventSize + cap(shared.text)
 			}
 			shared.queues++

@@ -43,7 +43,8 @@ func build(ctx context.Context, extraOverlay string) (*simulator, error) {
 		s.close()
 		return nil, err
 	}
-	cmd := exec.CommandContext(ctx, "go", "build", "-tags=sim", "-overlay="+overlay, "-ldflags=-s -w", "-buildvcs=false", "-o", s.program, "./test/sim/storm")
+	cmd := exec.CommandContext(ctx, "go", "build", "-tags=sim", "-overlay="+overlay, "-ldflags=-s -w", "-buildvcs=false",
+		"-o", s.program, "./test/sim/storm")
 	cmd.Env = append(cmd.Environ(), "CGO_ENABLED=0", "GOGC=400")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		s.close()

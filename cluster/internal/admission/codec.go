@@ -43,8 +43,10 @@ type codec struct {
 
 func newCodec() codec {
 	return codec{
-		sent:     etcdmetrics.Counter("etcd_network_client_grpc_sent_bytes_total", "The total number of bytes sent to grpc clients."),
-		received: etcdmetrics.Counter("etcd_network_client_grpc_received_bytes_total", "The total number of bytes received from grpc clients."),
+		sent: etcdmetrics.Counter("etcd_network_client_grpc_sent_bytes_total",
+			"The total number of bytes sent to grpc clients."),
+		received: etcdmetrics.Counter("etcd_network_client_grpc_received_bytes_total",
+			"The total number of bytes received from grpc clients."),
 	}
 }
 

@@ -144,7 +144,7 @@ func (c *controller) read(ctx context.Context, s scan, limit int64) []*mvccpb.Ke
 	case s.unbounded():
 		end = []byte{}
 	}
-	view := c.Server().KV().Read(mvcc.SharedBufReadTxMode, traceutil.TODO())
+	view := c.Server().KV().Read(mvcc.SharedBufReadTxMode, traceutil.Get(ctx))
 	defer view.End()
 	revision := min(s.revision, view.Rev()) // a later one may exist when the request is applied
 	result, err := view.Range(ctx, s.key, end, mvcc.RangeOptions{Rev: revision, Limit: limit})

@@ -223,7 +223,8 @@ func (r *purgeRun) deletion(a attempt) clientv3.Op {
 		case !r.Force:
 			conditions = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(queue), "=", 0).WithPrefix(), unchanged(written)}
 		case a.holder == nil:
-			conditions = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(queue), "<", a.revision+1).WithPrefix(), unchanged(written)}
+			noNewClaim := clientv3.Compare(clientv3.CreateRevision(queue), "<", a.revision+1).WithPrefix()
+			conditions = []clientv3.Cmp{noNewClaim, unchanged(written)}
 		default:
 			conditions = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(string(a.holder.Key)), "=", a.holder.CreateRevision)}
 		}

@@ -187,7 +187,8 @@ func (c *clusterCheck) close() {
 type twoClustersError struct{ one, other uint64 }
 
 func (e twoClustersError) Error() string {
-	return fmt.Sprintf("%v, %x and %x: each would grant the same lock; list the endpoints of only one cluster", ErrTwoClusters, e.one, e.other)
+	return fmt.Sprintf("%v, %x and %x: each would grant the same lock; list the endpoints of only one cluster",
+		ErrTwoClusters, e.one, e.other)
 }
 
 func (e twoClustersError) Unwrap() error { return ErrTwoClusters }

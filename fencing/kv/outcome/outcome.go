@@ -129,7 +129,8 @@ func Refused(doing string, err error) error {
 		return fmt.Errorf("%s: the cluster's store is full (%w); locks can still be released, and renewed with the TTL they have; "+
 			`to make room, run "fencelock store usage", "fencelock store purge", and then "fencelock alarm clear"`, doing, err)
 	case errors.Is(err, rpctypes.ErrRequestTooLarge), tooLarge(err):
-		return fmt.Errorf("%s: too large for one request (%w); by default, a member accepts 1.5 MiB, reads 64 MiB, and refuses writes of a user's session that holds many thousands of locks; a proxy may accept less", doing, err)
+		return fmt.Errorf("%s: too large for one request (%w); by default, a member accepts 1.5 MiB, reads 64 MiB, "+
+			"and refuses writes of a user's session that holds many thousands of locks; a proxy may accept less", doing, err)
 	case byLearner(err):
 		return fmt.Errorf("%s: %w: only a learner answered (%w), which serves nobody before it is promoted; add other members to the endpoints",
 			doing, fencing.ErrUnavailable, err)

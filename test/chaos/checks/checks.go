@@ -135,7 +135,9 @@ func Run(in Input) []Result {
 	checks := all()
 	if in.Store != nil {
 		// These two take a pause between grants for a failure. An Update, or a long term of office, is one.
-		checks = slices.DeleteFunc(checks, func(c check) bool { return c.name == "service recovers in time" || c.name == "no lock is stuck" })
+		checks = slices.DeleteFunc(checks, func(c check) bool {
+			return c.name == "service recovers in time" || c.name == "no lock is stuck"
+		})
 		checks = append(checks, exact()...)
 	}
 	for _, c := range checks {

@@ -86,7 +86,8 @@ func firstInQueue(r *run, result *Result) {
 		for _, o := range only(l.grants, func(o *op) bool { return !shared(o) }) {
 			result.Counted++
 			if !first[o.Token] {
-				result.violate(o.Return, l.name, "%s was granted token %d, but no such claim was ever first in the queue", o.Name(), o.Token)
+				result.violate(o.Return, l.name, "%s was granted token %d, but no such claim was ever first in the queue",
+					o.Name(), o.Token)
 			}
 		}
 	}

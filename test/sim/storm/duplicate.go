@@ -72,7 +72,8 @@ func relay(ctx context.Context, send func(ctx context.Context, wanted bool)) (lo
 	return true
 }
 
-func intercept(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) (err error) {
+func intercept(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn,
+	invoke grpc.UnaryInvoker, opts ...grpc.CallOption) (err error) {
 	if c := callingClient(); c.duplicates == 0 && c.losses == 0 {
 		return invoke(ctx, method, req, reply, conn, opts...)
 	}

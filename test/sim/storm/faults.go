@@ -291,7 +291,8 @@ func (w *world) breakClaim(v victim, _ time.Duration, f *history.Fault) bool {
 		return false
 	}
 	claim := pick(claims...)
-	if own := slices.DeleteFunc(claims, func(c history.Claim) bool { return !strings.HasPrefix(c.Owner, string(v.host().name)) }); len(own) > 0 {
+	own := slices.DeleteFunc(claims, func(c history.Claim) bool { return !strings.HasPrefix(c.Owner, string(v.host().name)) })
+	if len(own) > 0 {
 		claim = pick(own...)
 	}
 	f.Victims, f.Cost.Sessions = []string{claim.Owner, claim.Lock}, true
