@@ -67,6 +67,9 @@ func Now() time.Time { return time.Unix(0, (*runtime.SimProcess)(nil).Now()) }
 
 // TrueDuration returns how long d takes on the clock of the caller's process.
 func TrueDuration(d time.Duration) time.Duration {
+	if d < 0 {
+		return -TrueDuration(-d)
+	}
 	return time.Duration(runtime.SimCurrent().TrueDuration(int64(d)))
 }
 
