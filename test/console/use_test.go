@@ -172,7 +172,7 @@ func TestLogin(t *testing.T) {
 // Names are untrusted: foreign clients can put anything in a queue.
 func TestHostileName(t *testing.T) {
 	s := newScene(t, 1)
-	const name = `<script>alert(1)</script>/../"'`
+	const name = `<script>alert(1)</script>/..%2f&a="'`
 	s.claim(s.space.Queue(name), `<img src=x onerror=alert(2)>`, 0, map[string]string{"</td>": "<b>"}, "")
 	b := newBrowser(t)
 	b.open(s.serve(true) + "/console")
