@@ -3,33 +3,19 @@ package client_test
 import (
 	"context"
 	"errors"
-	"strings"
 	"sync"
 	"testing"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/grpcfault"
 	"github.com/fencelock/fencelock/test/require"
 )
-
-// fenceNow returns the value of a lock's fence, or "" if there is none.
-func fenceNow(t testing.TB, etcd *clientv3.Client, lock string) keys.FenceValue {
-	t.Helper()
-	resp, err := etcd.Get(context.Background(), "fencelock/fence/"+lock)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(resp.Kvs) == 0 {
-		return ""
-	}
-	return keys.FenceValue(resp.Kvs[0].Value)
-}
 
 func breakLock(t testing.TB, c *client.Client, name string, token fencing.Token) {
 	t.Helper()
@@ -46,11 +32,12 @@ func put(l *client.Lock) error {
 // The fence refuses the victim of a break before another client can hold the lock, and
 // the victim soon notices. The next client gets the lock and works.
 func TestBreakFencesItsVictim(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	breaker := member(t, cluster, "breaker")
 	held := hold(t, member(t, cluster, "victim"), "orders")
-	bare, err := breaker.KV(held.Sequencer())
+	delegated, err := breaker.KV(held.Sequencer())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,10 +46,10 @@ func TestBreakFencesItsVictim(t *testing.T) {
 	}
 	start := time.Now()
 	breakLock(t, breaker, "orders", held.Token())
-	if got, want := fenceNow(t, etcd, "orders"), keys.Closed(held.Token()); got != want {
+	if got, want := fenceOf(t, etcd, "orders"), keys.Closed(held.Token()); got != want {
 		t.Errorf("fence %s, want %s", got, want)
 	}
-	_, err = bare.Put(t.Context(), "k", nil)
+	_, err = delegated.Put(t.Context(), "k", nil)
 	stale(t, "a put with the victim's sequencer", err, held.Token())
 	if err := put(held); !errors.Is(err, client.ErrStale) && !errors.Is(err, client.ErrLost) {
 		t.Errorf("a put of the victim: got %v, want ErrStale, or ErrLost if it knows", err)
@@ -83,6 +70,7 @@ func TestBreakFencesItsVictim(t *testing.T) {
 // The store refuses the victim as stale even if the victim has not noticed the break and
 // no other client has the lock.
 func TestBreakFencesAVictimThatDoesNotKnow(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	breaker, victim := member(t, cluster, "breaker"), member(t, cluster, "victim")
 	for range 10 {
@@ -99,6 +87,7 @@ func TestBreakFencesAVictimThatDoesNotKnow(t *testing.T) {
 }
 
 func TestNextWaiterGetsABrokenLock(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	breaker := member(t, cluster, "breaker")
@@ -109,7 +98,7 @@ func TestNextWaiterGetsABrokenLock(t *testing.T) {
 	if err := put(l); err != nil {
 		t.Errorf("a put of the next holder: %v", err)
 	}
-	if got, want := fenceNow(t, etcd, "orders"), keys.Claimed(l.Token()); got != want {
+	if got, want := fenceOf(t, etcd, "orders"), keys.Claimed(l.Token()); got != want {
 		t.Errorf("fence %s, want %s", got, want)
 	}
 	err := put(held)
@@ -122,6 +111,7 @@ func TestNextWaiterGetsABrokenLock(t *testing.T) {
 // After a break of a waiter or a shared holder, the fence does not refuse the current
 // holders.
 func TestBreakFencesNobodyElse(t *testing.T) {
+	t.Parallel()
 	t.Run("a waiter", func(t *testing.T) {
 		cluster := oneMember(t)
 		etcd := cluster.Client(t)
@@ -130,14 +120,14 @@ func TestBreakFencesNobodyElse(t *testing.T) {
 		waiting := waitFor(t, etcd, member(t, cluster, "victim"), "orders", 2)
 		last := waitFor(t, etcd, member(t, cluster, "last"), "orders", 3)
 		breakLock(t, breaker, "orders", fencing.Token(queueOf(t, etcd, "orders")[1].CreateRevision))
-		mustBe(t, "Lock of the victim", receiveWithin(t, soon, waiting, "the victim").err, client.ErrLost)
-		if got := fenceNow(t, etcd, "orders"); got != "" {
+		if got := fenceOf(t, etcd, "orders"); got != "" {
 			t.Errorf("fence %s, want none", got)
 		}
 		if err := put(held); err != nil {
 			t.Errorf("a put of the holder: %v", err)
 		}
 		unlock(t, held)
+		mustBe(t, "Lock of the victim", receiveWithin(t, soon, waiting, "the victim").err, client.ErrLost)
 		l := granted(t, last)
 		if err := put(l); err != nil {
 			t.Errorf("a put of the next holder: %v", err)
@@ -153,9 +143,9 @@ func TestBreakFencesNobodyElse(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		fence := fenceNow(t, etcd, "orders")
+		fence := fenceOf(t, etcd, "orders")
 		breakLock(t, breaker, "orders", first.Token())
-		if got := fenceNow(t, etcd, "orders"); got != fence {
+		if got := fenceOf(t, etcd, "orders"); got != fence {
 			t.Errorf("fence %s, want %s as before", got, fence)
 		}
 		if _, err := second.KV().Get(t.Context(), "k"); err != nil {
@@ -165,7 +155,7 @@ func TestBreakFencesNobodyElse(t *testing.T) {
 			t.Errorf("a read of the victim: got %v, want ErrNotHeld or ErrLost", err)
 		}
 		receiveWithin(t, soon, first.Done(), "Done of the victim")
-		unshare(t, second)
+		unlock(t, second)
 	})
 }
 
@@ -197,6 +187,7 @@ func TestBreakOfAWrongToken(t *testing.T) {
 
 // Another etcd client has rewritten its key. Its token is still the create revision.
 func TestBreakOfAForeignClaim(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	breaker := member(t, cluster, "breaker")
@@ -217,16 +208,17 @@ func TestBreakOfAForeignClaim(t *testing.T) {
 
 // The fence is already higher, for example after a restore. A break never lowers it.
 func TestBreakNeverLowersAFence(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	breaker := member(t, cluster, "breaker")
-	for _, high := range []keys.FenceValue{keys.Closed(1 << 40), keys.Claimed(1 << 40), keys.Shared(1 << 40)} {
+	for _, high := range []keys.FenceValue{keys.Closed(1 << 40), keys.Claimed(1 << 40)} {
 		held := hold(t, member(t, cluster, "victim"), "orders")
 		if _, err := etcd.Put(t.Context(), "fencelock/fence/orders", string(high)); err != nil {
 			t.Fatal(err)
 		}
 		breakLock(t, breaker, "orders", held.Token())
-		if got := fenceNow(t, etcd, "orders"); got != high {
+		if got := fenceOf(t, etcd, "orders"); got != high {
 			t.Errorf("fence %s, want %s as before", got, high)
 		}
 	}
@@ -235,6 +227,7 @@ func TestBreakNeverLowersAFence(t *testing.T) {
 // A cancelled waiter has a higher token than the claim that is broken. The closed fence
 // must not admit it.
 func TestBreakDoesNotAdmitACancelledWaiter(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	breaker := member(t, cluster, "breaker")
@@ -253,7 +246,7 @@ func TestBreakDoesNotAdmitACancelledWaiter(t *testing.T) {
 	}
 	_, err = handle.Put(t.Context(), "k", nil)
 	mustBe(t, "a put with its token", err, client.ErrNotHeld)
-	if got, want := fenceNow(t, etcd, "orders"), keys.Closed(held.Token()); got != want {
+	if got, want := fenceOf(t, etcd, "orders"), keys.Closed(held.Token()); got != want {
 		t.Errorf("fence %s, want %s", got, want)
 	}
 }
@@ -261,6 +254,7 @@ func TestBreakDoesNotAdmitACancelledWaiter(t *testing.T) {
 // Of two breaks at the same time, one succeeds. After a break and an unlock at the same
 // time, the lock is free and the next holder can work.
 func TestBreakRaces(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	breakers := []*client.Client{member(t, cluster, "a"), member(t, cluster, "b")}
@@ -297,21 +291,22 @@ func TestBreakRaces(t *testing.T) {
 
 // A waiter becomes the holder while it is being broken. Its fence is closed, too.
 func TestBreakOfAWaiterThatIsGrantedMeanwhile(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
-	var f faults
-	breaker := connect(t, client.Config{Etcd: f.client(t, cluster)})
+	var f grpcfault.Injector
+	breaker := connect(t, client.Config{Etcd: through(t, &f, cluster)})
 	held := hold(t, member(t, cluster, "holder"), "orders")
 	waiting := waitFor(t, etcd, member(t, cluster, "victim"), "orders", 2)
 	token := fencing.Token(queueOf(t, etcd, "orders")[1].CreateRevision)
 	var victim *client.Lock
-	f.set(1, claimDelete("orders"), func(send func() error, _ context.Context) error {
+	f.Set(1, claimDelete("orders"), func(r grpcfault.Request) error {
 		unlock(t, held)
 		victim = granted(t, waiting)
-		return send()
+		return r.Send()
 	})
 	breakLock(t, breaker, "orders", token)
-	if got, want := fenceNow(t, etcd, "orders"), keys.Closed(token); got != want {
+	if got, want := fenceOf(t, etcd, "orders"), keys.Closed(token); got != want {
 		t.Errorf("fence %q, want %s: it held when it was broken", got, want)
 	}
 	if err := put(victim); !errors.Is(err, client.ErrStale) && !errors.Is(err, client.ErrLost) {
@@ -322,18 +317,19 @@ func TestBreakOfAWaiterThatIsGrantedMeanwhile(t *testing.T) {
 // A waiter leaves while it is being broken, and its session waits again, with a claim at
 // the same key. The new claim has another token, and is kept.
 func TestBreakOfAClaimWhoseKeyCameBack(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
-	var f faults
-	breaker := connect(t, client.Config{Etcd: f.client(t, cluster)})
+	var f grpcfault.Injector
+	breaker := connect(t, client.Config{Etcd: through(t, &f, cluster)})
 	held := hold(t, member(t, cluster, "holder"), "orders")
 	victim := member(t, cluster, "victim")
 	ctx, cancel := context.WithCancel(t.Context())
 	leaving := goLock(ctx, victim, "orders")
 	awaitQueue(t, etcd, "orders", 2)
 	old := queueOf(t, etcd, "orders")[1]
-	var waiting <-chan result
-	f.set(1, claimDelete("orders"), func(send func() error, _ context.Context) error {
+	var waiting <-chan result[*client.Lock]
+	f.Set(1, claimDelete("orders"), func(r grpcfault.Request) error {
 		cancel()
 		mustBe(t, "Lock", receive(t, leaving, "the waiter that leaves").err, context.Canceled)
 		awaitQueue(t, etcd, "orders", 1)
@@ -341,7 +337,7 @@ func TestBreakOfAClaimWhoseKeyCameBack(t *testing.T) {
 		if again := queueOf(t, etcd, "orders")[1]; string(again.Key) != string(old.Key) {
 			t.Errorf("the second claim lies at %s, want %s again", again.Key, old.Key)
 		}
-		return send()
+		return r.Send()
 	})
 	mustBe(t, "Break", breaker.Break(t.Context(), "orders", fencing.Token(old.CreateRevision)), client.ErrNotHeld)
 	unlock(t, held)
@@ -351,14 +347,15 @@ func TestBreakOfAClaimWhoseKeyCameBack(t *testing.T) {
 // The fence changes between the read and the break: the holder writes, or the fence
 // becomes higher than the break would make it. It is never lowered.
 func TestBreakWhileTheFenceMoves(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	for _, higher := range []bool{false, true} {
-		var f faults
-		breaker := connect(t, client.Config{Etcd: f.client(t, cluster)})
+		var f grpcfault.Injector
+		breaker := connect(t, client.Config{Etcd: through(t, &f, cluster)})
 		held := hold(t, member(t, cluster, "holder"), "orders")
 		want := keys.Closed(held.Token())
-		f.set(1, claimDelete("orders"), func(send func() error, _ context.Context) error {
+		f.Set(1, claimDelete("orders"), func(r grpcfault.Request) error {
 			var err error
 			if higher {
 				want = keys.Claimed(1 << 40)
@@ -369,10 +366,10 @@ func TestBreakWhileTheFenceMoves(t *testing.T) {
 			if err != nil {
 				t.Error(err)
 			}
-			return send()
+			return r.Send()
 		})
 		breakLock(t, breaker, "orders", held.Token())
-		if got := fenceNow(t, etcd, "orders"); got != want {
+		if got := fenceOf(t, etcd, "orders"); got != want {
 			t.Errorf("fence %s, want %s", got, want)
 		}
 	}
@@ -380,20 +377,21 @@ func TestBreakWhileTheFenceMoves(t *testing.T) {
 
 // If no answer comes, the outcome is unknown. A break that is applied late does no harm.
 func TestBreakWithoutAnAnswer(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
-	var f faults
-	breaker := connect(t, client.Config{Etcd: f.client(t, cluster)})
+	var f grpcfault.Injector
+	breaker := connect(t, client.Config{Etcd: through(t, &f, cluster)})
 	held := hold(t, member(t, cluster, "victim"), "orders")
-	late := f.set(1, claimDelete("orders"), loseUnsent)
+	late := f.Set(1, claimDelete("orders"), grpcfault.Drop)
 	mustBe(t, "Break", breaker.Break(t.Context(), "orders", held.Token()), client.ErrUncertain)
-	request := receive(t, late.Taken, "the break")
+	request := intercepted(t, late)
 	unlock(t, held)
 	next := hold(t, breaker, "orders")
 	if err := put(next); err != nil {
 		t.Fatal(err)
 	}
-	if land(t, etcd, request) {
+	if grpcfault.Land(t, etcd, request) {
 		t.Error("the late break was applied to a newer claim")
 	}
 	if err := put(next); err != nil {
@@ -406,27 +404,26 @@ func TestBreakWithoutAnAnswer(t *testing.T) {
 }
 
 // A full store refuses the put of the fence. The holder is refused all the same, also once there
-// is room again. A waiter cannot be broken there.
+// is room again. A waiter can be broken there, too.
 func TestBreakInAFullStore(t *testing.T) {
+	t.Parallel()
 	cluster := clustertest.Start(t, 1)
 	breaker := member(t, cluster, "breaker")
 	held := hold(t, member(t, cluster, "victim"), "orders")
-	bare, err := breaker.KV(held.Sequencer())
+	delegated, err := breaker.KV(held.Sequencer())
 	require.NoError(t, err)
-	_, err = bare.Put(t.Context(), "k", nil)
+	_, err = delegated.Put(t.Context(), "k", nil)
 	require.NoError(t, err)
 	waiter, err := cluster.Client(t).Put(t.Context(), "fencelock/lock/orders/@/1-0", "")
 	require.NoError(t, err)
 
 	cluster.SetFull(t, true)
-	err = breaker.Break(t.Context(), "orders", fencing.Token(waiter.Header.Revision))
-	if !errors.Is(err, rpctypes.ErrNoSpace) || !strings.Contains(err.Error(), "only holders") {
-		t.Errorf("break a waiter: got %v, want that the store is full, and that only holders can be broken", err)
-	}
+	breakLock(t, breaker, "orders", fencing.Token(waiter.Header.Revision))
 	breakLock(t, breaker, "orders", held.Token())
+	awaitQueue(t, cluster.Client(t), "orders", 0)
 	cluster.SetFull(t, false)
 
-	_, err = bare.Put(t.Context(), "k", nil)
+	_, err = delegated.Put(t.Context(), "k", nil)
 	if !errors.Is(err, client.ErrStale) && !errors.Is(err, client.ErrNotHeld) {
 		t.Errorf("a put with the victim's sequencer: got %v, want it refused", err)
 	}

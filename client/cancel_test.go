@@ -2,7 +2,7 @@ package client_test
 
 import (
 	"context"
-	"flag"
+	"errors"
 	"math/rand/v2"
 	"runtime"
 	"sync"
@@ -13,20 +13,8 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/test/grpcfault"
 )
-
-var seed = flag.Uint64("seed", 0, "repeat a random test with the seed that it printed")
-
-// random returns a random generator and logs its seed.
-func random(t *testing.T) *rand.Rand {
-	t.Helper()
-	n := *seed
-	for n == 0 {
-		n = rand.Uint64()
-	}
-	t.Logf("repeat with -seed=%d", n)
-	return rand.New(rand.NewPCG(n, 0))
-}
 
 // Lock returns nil if and only if the claim exists and holds, no matter when it is
 // cancelled. The other calls leave nothing behind.
@@ -104,14 +92,14 @@ func pingPong(t *testing.T, etcd *clientv3.Client, a, b *client.Client) {
 func TestCancelAtTheMomentOfTheGrant(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
-	var f faults
-	c := connect(t, client.Config{Etcd: f.client(t, cluster)})
+	var f grpcfault.Injector
+	c := connect(t, client.Config{Etcd: through(t, &f, cluster)})
 	won, cancelled := 0, 0
 	for i := range 400 {
 		began := time.Now()
 		ctx, cancel := context.WithCancel(t.Context())
-		f.set(1, claimPut("orders"), func(send func() error, _ context.Context) error {
-			err := send()
+		f.Set(1, claimPut("orders"), func(r grpcfault.Request) error {
+			err := r.Send()
 			cancel()
 			for range i % 3 { // the later the answer, the more likely the caller has left
 				runtime.Gosched()
@@ -135,20 +123,6 @@ func TestCancelAtTheMomentOfTheGrant(t *testing.T) {
 	}
 }
 
-// abandonTime is how long a call that gets no lock waits until its claim is removed, as in
-// package client.
-const abandonTime = 250 * time.Millisecond
-
-// leavesOnly checks that a call that got no lock has left n claims. If the machine was so
-// busy that the call did not wait for its own claim's removal, that may happen later.
-func leavesOnly(t *testing.T, etcd *clientv3.Client, began time.Time, prefix string, n int) {
-	t.Helper()
-	if got := claimsUnder(t, etcd, prefix); got != n && time.Since(began) < abandonTime {
-		t.Errorf("%d claims under %s when the call returned, want %d", got, prefix, n)
-	}
-	awaitClaims(t, etcd, prefix, n)
-}
-
 func TestEndedContextSendsNothing(t *testing.T) {
 	c := connect(t, client.Config{Endpoints: []string{"127.0.0.1:1"}})
 	ctx, cancel := context.WithCancel(t.Context())
@@ -158,10 +132,6 @@ func TestEndedContextSendsNothing(t *testing.T) {
 	_, err = c.TryLock(ctx, "orders")
 	mustBe(t, "TryLock", err, context.Canceled)
 }
-
-// promptly is how long a call can take to return after its context has ended: abandonTime,
-// plus a margin for a busy machine. It is less than the DialTimeout of 5 s.
-const promptly = 4 * time.Second
 
 // Whatever the cluster does, a call returns soon after its context has ended.
 func TestCancelWhileNobodyAnswers(t *testing.T) {
@@ -175,10 +145,10 @@ func TestCancelWhileNobodyAnswers(t *testing.T) {
 	waiting := goLock(ctx, c, "orders")
 	awaitQueue(t, etcd, "orders", 2)
 	cluster.Kill(0)
-	entering, trying := goLock(ctx, c, "others"), make(chan result, 1)
+	entering, trying := goLock(ctx, c, "others"), make(chan result[*client.Lock], 1)
 	go func() {
 		_, err := c.TryLock(ctx, "more")
-		trying <- result{err: err, at: time.Now()}
+		trying <- result[*client.Lock]{err: err, at: time.Now()}
 	}()
 	// None of these calls can make progress. They end only because their contexts do.
 	select {
@@ -188,7 +158,7 @@ func TestCancelWhileNobodyAnswers(t *testing.T) {
 	}
 	cancelled := time.Now()
 	cancel()
-	for what, got := range map[string]<-chan result{"a wait": waiting, "an enqueue": entering, "a try": trying} {
+	for what, got := range map[string]<-chan result[*client.Lock]{"a wait": waiting, "an enqueue": entering, "a try": trying} {
 		r := receive(t, got, what)
 		mustBe(t, what, r.err, context.Canceled)
 		if took := r.at.Sub(cancelled); took > promptly {
@@ -208,4 +178,54 @@ func TestCancelWhileTheSessionIsOpened(t *testing.T) {
 	if took := time.Since(start); took > 100*time.Millisecond+promptly {
 		t.Errorf("Lock returned after %v, want about 100 ms", took)
 	}
+}
+
+// A wait that is cancelled or times out leaves nothing behind when it returns.
+func TestEveryCancelledWaitLeavesNothing(t *testing.T) {
+	t.Parallel()
+	eachKind(t, func(t *testing.T, k kind) {
+		cluster := oneMember(t)
+		etcd := cluster.Client(t)
+		free := k.block(t, member(t, cluster, "holder"))
+		s := session(t, member(t, cluster, "waiter"), time.Minute)
+		ctx, cancel := context.WithCancel(t.Context())
+		waiting := k.goGet(ctx, s)
+		awaitClaims(t, etcd, k.under, 1+k.claims)
+		began := time.Now()
+		cancel()
+		mustBe(t, "a cancelled wait", receive(t, waiting, "a cancelled wait").err, context.Canceled)
+		leavesOnly(t, etcd, began, k.under, 1)
+		began = time.Now()
+		err := timeOut(t, 100*time.Millisecond, func(ctx context.Context) error { return second(k.acquire(ctx, s)) })
+		mustBe(t, "a wait that timed out", err, context.DeadlineExceeded, client.ErrLocked)
+		var locked *client.LockedError
+		if errors.As(err, &locked) && locked.Holder.Owner != "holder" {
+			t.Errorf("got %v, want it to name the holder", err)
+		}
+		leavesOnly(t, etcd, began, k.under, 1)
+		free()
+		unlock(t, k.get(t, s))
+	})
+}
+
+// The first lock of a session writes more than later ones. Its caller can leave in time,
+// too.
+func TestFirstLockEndsWithItsContext(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	var f grpcfault.Injector
+	c := connect(t, client.Config{Etcd: through(t, &f, cluster)})
+	f.Set(grpcfault.All, grpcfault.Any, grpcfault.Hang)
+	for range 2 {
+		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+		defer cancel()
+		began := time.Now()
+		_, err := c.TryLock(ctx, "orders")
+		mustBe(t, "TryLock", err, context.DeadlineExceeded)
+		if took := time.Since(began); took > promptly {
+			t.Errorf("it took %v, want 300ms and a little", took)
+		}
+	}
+	f.Clear()
+	unlock(t, hold(t, c, "orders"))
 }

@@ -1,88 +1,129 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
+	"maps"
 	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
-	"google.golang.org/grpc"
+	"golang.org/x/sync/singleflight"
 
-	"github.com/fencelock/fencelock/client/lease"
-	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/client/internal/conn"
+	"github.com/fencelock/fencelock/client/internal/lease"
+	"github.com/fencelock/fencelock/client/internal/queue"
 	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
-	"github.com/fencelock/fencelock/fencing/kv/journal"
-	"github.com/fencelock/fencelock/fencing/kv/outcome"
 )
 
 const (
 	// DefaultEndpoint is the endpoint that a client uses if Config has none.
 	DefaultEndpoint = "127.0.0.1:2379"
 
-	// DefaultDialTimeout is the default of Config.DialTimeout.
-	DefaultDialTimeout = 5 * time.Second
+	// DefaultRequestTimeout is the default of Config.RequestTimeout.
+	DefaultRequestTimeout = 5 * time.Second
 )
 
 // Config configures a client. The zero Config is ready to use, with one member on this
 // machine.
 type Config struct {
-	Endpoints   []string          // the members, as host:port or URLs; default DefaultEndpoint
-	TTL         time.Duration     // of the default session, in whole seconds, at least MinTTL; default DefaultTTL
-	Namespace   string            // prefix of all keys; default keys.DefaultNamespace
-	Owner       string            // name of this client, for people who look at a lock; default "host:pid"
-	Labels      map[string]string // added to every claim, besides those of a Request
-	TLS         *tls.Config       // nil: no TLS
-	TLSFiles    TLSFiles          // used instead of TLS; the files can be rotated
-	Username    string            // an etcd user, if the cluster requires one
-	Password    string
-	DialTimeout time.Duration // how long to wait for the answer to a request; default DefaultDialTimeout
-	Logger      *slog.Logger  // default: none
-	Observer    Observer      // receives events for metrics and traces; default: none
+	Endpoints []string          // the members, as host:port or URLs; default DefaultEndpoint
+	TTL       time.Duration     // of the default session, in whole seconds, at least MinTTL; default DefaultTTL
+	Namespace string            // prefix of all keys; default keys.DefaultNamespace
+	Owner     string            // name of this client, for people who look at a lock; default "host:pid"
+	Labels    map[string]string // added to every claim, besides those of a Request
+
+	TLS      *tls.Config // nil: no TLS
+	TLSFiles TLSFiles    // used instead of TLS; the files can be rotated
+	Username string      // an etcd user, if the cluster requires one
+	Password string
+
+	// RequestTimeout is how long to wait for the answer to a request; default DefaultRequestTimeout.
+	// It does not limit the wait for a lock, which ends only with its context.
+	RequestTimeout time.Duration
+
+	Logger   *slog.Logger // default: none
+	Observer Observer     // receives events for metrics and traces; default: none
+
 	// Etcd is an existing client to use instead of Endpoints, TLS, TLSFiles and Username.
 	// Close leaves it open. It sends each request to the next member in turn, while a
-	// client made by this package stays with one that answers; see outcome.Members. Only
-	// its sessions are checked for [ErrTwoClusters].
+	// client made by this package stays with one that answers. Only its sessions are checked
+	// for [ErrTwoClusters].
 	Etcd *clientv3.Client
+}
+
+// TLSFiles names PEM files that are read again for every connection, so that a process
+// uses a rotated certificate, key or CA without a restart. The zero TLSFiles names no
+// files.
+type TLSFiles struct {
+	CACert    string // the CAs that sign the members' certificates; empty: the system's
+	Cert, Key string // of this client; both or none
+}
+
+// Check reads the files. If one cannot be used, the error names it and says why.
+func (f TLSFiles) Check() error { return conn.TLSFiles(f).Check() }
+
+// ConfigFromEnv returns the Config that these environment variables describe. "fencelock lock" sets
+// them for its command. If its settings come from a file, it names only that file, in FENCELOCK_CONFIG;
+// ConfigFromEnv does not read it, and returns an error unless the endpoints are set, too.
+//
+//	FENCELOCK_CLIENT_ENDPOINTS   separated by commas
+//	FENCELOCK_CLIENT_NAMESPACE
+//	FENCELOCK_CLIENT_CACERT, FENCELOCK_CLIENT_CERT, FENCELOCK_CLIENT_KEY
+//	FENCELOCK_CLIENT_USER, FENCELOCK_CLIENT_PASSWORD   or "name:password" in the first
+func ConfigFromEnv() (Config, error) {
+	env := func(name string) string { return os.Getenv("FENCELOCK_CLIENT_" + name) }
+	if file := os.Getenv("FENCELOCK_CONFIG"); file != "" && env("ENDPOINTS") == "" {
+		return Config{}, fmt.Errorf("the settings are in the file %s: read it with package config, or set FENCELOCK_CLIENT_ENDPOINTS", file)
+	}
+	user, password, _ := strings.Cut(env("USER"), ":")
+	return Config{
+		Endpoints: strings.FieldsFunc(env("ENDPOINTS"), func(r rune) bool { return r == ',' || r == ' ' }),
+		Namespace: env("NAMESPACE"),
+		TLSFiles:  TLSFiles{CACert: env("CACERT"), Cert: env("CERT"), Key: env("KEY")},
+		Username:  user,
+		Password:  cmp.Or(password, env("PASSWORD")),
+	}, nil
 }
 
 // Client takes locks. Create one per process and share it. It is safe for concurrent use.
 type Client struct {
+	locker
 	config  Config
-	etcd    *clientv3.Client
-	members *outcome.Members
+	conn    *conn.Conn
 	space   keys.Space
+	store   kv.Config
 	log     *slog.Logger
 	clock   lease.Clock
+	renewer *lease.Renewer
+	monitor *queue.Monitor
+	pending pending
 
 	ctx  context.Context // ends with Close; for work that outlives a call
 	stop context.CancelFunc
 	work sync.WaitGroup // calls and goroutines that must end before the connection is closed
 
-	held atomic.Int64 // claims of the handles that have not ended, in all sessions
+	current atomic.Pointer[Session] // the default session, if there is one
+	opening singleflight.Group      // of the next one
+	held    atomic.Int64            // claims of the handles that have not ended, in all sessions
 
 	mu       sync.Mutex
 	closed   bool
 	refused  error                 // why no session may be opened, or nil
-	asked    bool                  // whether Members.Follow has been started
+	started  bool                  // the goroutines that sessions need are running
 	sessions map[*Session]struct{} // all sessions that have not ended
-	current  *Session              // the default session; nil if there is none
-	opening  *opening              // of the next default session; nil if none is under way
-
-	uncertain map[*journal.Write]chan struct{} // commits of updates; each channel is closed when its commit is decided
 }
 
-// New returns a client. It does not connect, unless it has to log in with a Username. If
-// the cluster cannot be reached, the first request reports that within DialTimeout.
+// New returns a client. It does not connect, unless it has to log in with a Username.
 func New(cfg Config) (*Client, error) {
 	space, err := keys.NewSpace(cfg.Namespace)
 	if err != nil {
@@ -92,23 +133,35 @@ func New(cfg Config) (*Client, error) {
 		return nil, err
 	}
 	cfg = cfg.withDefaults()
-	etcd, members := cfg.Etcd, outcome.NewMembers(rand.Int64())
-	members.OnUnreachable = func(reason error) {
-		cfg.Logger.Warn("cannot connect to any member, still trying", "endpoints", cfg.Endpoints, "error", reason)
+	c := &Client{
+		config:   cfg,
+		space:    space,
+		log:      cfg.Logger,
+		clock:    lease.NewClock(),
+		pending:  pending{byLock: map[string][]chan struct{}{}},
+		sessions: map[*Session]struct{}{},
 	}
-	if etcd == nil {
-		settings, err := cfg.etcd(members)
-		if err != nil {
-			return nil, err
-		}
-		if etcd, err = clientv3.New(settings); err != nil {
-			return nil, outcome.ReadError(context.Background(), "connect to "+strings.Join(cfg.Endpoints, ", "), err, cfg.Endpoints)
-		}
+	c.locker = locker{client: c}
+	c.store = kv.Config{Backend: backend{c}, Space: space, Timeout: cfg.RequestTimeout, Refused: cfg.Observer.Refused}
+	c.conn, err = conn.Dial(conn.Config{
+		Endpoints:     cfg.Endpoints,
+		TLS:           cfg.TLS,
+		TLSFiles:      conn.TLSFiles(cfg.TLSFiles),
+		Username:      cfg.Username,
+		Password:      cfg.Password,
+		Timeout:       cfg.RequestTimeout,
+		Etcd:          cfg.Etcd,
+		OnTwoClusters: c.endAllSessions,
+		OnUnreachable: func(reason error) {
+			c.log.Warn("cannot connect to any member, still trying", "endpoints", cfg.Endpoints, "error", reason)
+		},
+	})
+	if err != nil {
+		return nil, err
 	}
-	c := &Client{config: cfg, etcd: etcd, members: members, space: space, log: cfg.Logger, clock: lease.NewClock(),
-		sessions: map[*Session]struct{}{}, uncertain: map[*journal.Write]chan struct{}{}}
+	c.renewer = lease.NewRenewer(c.conn, c.clock, cfg.Observer.Renewed)
+	c.monitor = queue.NewMonitor(c.conn)
 	c.ctx, c.stop = context.WithCancel(context.Background())
-	members.RequireOneCluster(etcd, c.twoClusters)
 	return c, nil
 }
 
@@ -118,8 +171,8 @@ func (cfg Config) validate() error {
 			return err
 		}
 	}
-	if cfg.DialTimeout < 0 {
-		return fmt.Errorf("dial time-out %v: want more than zero, or zero for %v", cfg.DialTimeout, DefaultDialTimeout)
+	if cfg.RequestTimeout < 0 {
+		return fmt.Errorf("request timeout %v: want more than zero, or zero for %v", cfg.RequestTimeout, DefaultRequestTimeout)
 	}
 	if cfg.TLS != nil && cfg.TLSFiles != (TLSFiles{}) {
 		return errors.New("TLS and TLSFiles cannot both be set")
@@ -139,8 +192,8 @@ func (cfg Config) withDefaults() Config {
 	if cfg.TTL == 0 {
 		cfg.TTL = DefaultTTL
 	}
-	if cfg.DialTimeout == 0 {
-		cfg.DialTimeout = DefaultDialTimeout
+	if cfg.RequestTimeout == 0 {
+		cfg.RequestTimeout = DefaultRequestTimeout
 	}
 	if cfg.Owner == "" {
 		host, _ := os.Hostname()
@@ -155,93 +208,34 @@ func (cfg Config) withDefaults() Config {
 	return cfg
 }
 
-// etcd returns the configuration of the connection. A member that stops answering is
-// dropped after about 13 s, because gRPC's shortest keep-alive interval is 10 s. Requests
-// do not wait for that: if it is safe, they are repeated at another member. Idle
-// connections are not probed, because etcd's members would close them with "too many
-// pings".
-//
-// With a Username, logins are reused; see logins. With TLSFiles, each new connection
-// reads the files.
-func (cfg Config) etcd(members *outcome.Members) (clientv3.Config, error) {
-	settings := clientv3.Config{
-		Endpoints:            cfg.Endpoints,
-		TLS:                  cfg.TLS,
-		Username:             cfg.Username,
-		Password:             cfg.Password,
-		DialTimeout:          cfg.DialTimeout,
-		DialKeepAliveTime:    10 * time.Second,
-		DialKeepAliveTimeout: 3 * time.Second,
-		DialOptions:          members.Options(),
-		Logger:               zap.NewNop(), // everything that matters is returned as an error
-	}
-	if cfg.Username != "" {
-		settings.DialOptions = append(settings.DialOptions, newLogins(len(cfg.Endpoints)).options()...)
-	}
-	if cfg.TLSFiles == (TLSFiles{}) {
-		return settings, nil
-	}
-	creds, err := cfg.TLSFiles.credentials()
-	if err != nil {
-		return clientv3.Config{}, err
-	}
-	settings.DialOptions = append(settings.DialOptions, grpc.WithTransportCredentials(creds))
-	return settings, nil
-}
-
 // Etcd returns the underlying etcd client. Unless it is Config.Etcd, a watch that a member
 // refuses ends all watches whose contexts have the same gRPC metadata, with that error.
-func (c *Client) Etcd() *clientv3.Client { return c.etcd }
+func (c *Client) Etcd() *clientv3.Client { return c.conn.Etcd }
 
-// KV returns the records behind a lock, for a service that was handed the holder's
-// sequencer. It sends no request.
-func (c *Client) KV(seq fencing.Sequencer) (*kv.KV, error) {
-	if err := c.whyClosed(); err != nil {
-		return nil, err
+// ClusterID returns the ID of the cluster. It changes when a snapshot is restored.
+func (c *Client) ClusterID(ctx context.Context) (uint64, error) {
+	return call(ctx, c, "read the cluster's ID", func(ctx context.Context) (uint64, error) { return conn.ClusterID(ctx, c.conn.Etcd) })
+}
+
+// queue returns the queue of a lock or semaphore, without the limit.
+func (c *Client) queue(name string, mode keys.Mode) queue.Queue {
+	return queue.Queue{Space: c.space, Lock: name, Mode: mode}
+}
+
+// claimValue returns the value of a claim that is put now, with the client's labels and these.
+func (c *Client) claimValue(labels map[string]string) keys.ClaimValue {
+	all := map[string]string{}
+	maps.Copy(all, c.config.Labels)
+	maps.Copy(all, labels)
+	return keys.ClaimValue{Owner: c.config.Owner, Since: now(), Labels: all}
+}
+
+// first returns the first key that the i-th operation of a transaction has read, or nil.
+func first(resp *clientv3.TxnResponse, i int) *mvccpb.KeyValue {
+	if found := queue.Found(resp.Responses[i]); len(found) > 0 {
+		return found[0]
 	}
-	return kv.New(c.etcd, seq, c.kvConfig())
-}
-
-// Check returns nil if seq belongs to the current holder; otherwise a
-// *fencing.StaleError, ErrNotHeld or ErrNotIssued. The answer may be out of date when it
-// arrives, so use Check only to refuse work early. To protect data, use a fence.
-func (c *Client) Check(ctx context.Context, seq fencing.Sequencer) error {
-	return c.during(ctx, func(ctx context.Context) error { return kv.Check(ctx, c.etcd, seq, c.kvConfig()) })
-}
-
-// Peek reads a record without taking its lock. Use it for display only: the record may
-// change at any time, so a write must not depend on it. See [Client.Update].
-//
-// Peek waits for this client's uncertain updates, but not for uncertain writes through a
-// lock's KV. Read those through the same KV, or take the lock again.
-func (c *Client) Peek(ctx context.Context, lock, key string) (record kv.Record, err error) {
-	err = c.during(ctx, func(ctx context.Context) error {
-		if err := c.awaitUncertain(ctx, lock); err != nil {
-			return fmt.Errorf("peek at %q: %w", lock, err)
-		}
-		record, err = kv.Peek(ctx, c.etcd, lock, key, c.kvConfig())
-		return err
-	})
-	return record, err
-}
-
-func (c *Client) kvConfig() kv.Config {
-	return kv.Config{
-		Namespace: c.config.Namespace,
-		Timeout:   c.config.DialTimeout,
-		Members:   c.members,
-		Closed:    c.whyClosed,
-		Refused:   c.config.Observer.Refused,
-	}
-}
-
-// unavailable returns the error for a request that no member has answered.
-func (c *Client) unavailable() error {
-	err := fmt.Errorf("%w: no answer from %s", ErrUnavailable, strings.Join(c.etcd.Endpoints(), ", "))
-	if reason := c.members.Unreachable(); reason != nil {
-		return fmt.Errorf("%w (%v)", err, reason)
-	}
-	return err
+	return nil
 }
 
 // whyClosed returns nil until Close is called.
@@ -274,8 +268,8 @@ func (c *Client) background(f func()) {
 	}
 }
 
-// during runs a caller's request. Close cancels it and waits for it.
-func (c *Client) during(ctx context.Context, request func(context.Context) error) error {
+// whileOpen runs a caller's request. Close cancels it and waits for it.
+func (c *Client) whileOpen(ctx context.Context, request func(context.Context) error) error {
 	leave, err := c.enter()
 	if err != nil {
 		return err
@@ -286,13 +280,30 @@ func (c *Client) during(ctx context.Context, request func(context.Context) error
 	return c.orClosed(request(ctx))
 }
 
+// whileOpen is [Client.whileOpen] for a request with a result.
+func whileOpen[T any](ctx context.Context, c *Client, request func(context.Context) (T, error)) (result T, err error) {
+	err = c.whileOpen(ctx, func(ctx context.Context) (err error) {
+		result, err = request(ctx)
+		return err
+	})
+	return result, err
+}
+
+// call is [conn.Call] for a caller's request.
+func call[T any](ctx context.Context, c *Client, op string, send func(context.Context) (T, error)) (T, error) {
+	return whileOpen(ctx, c, func(ctx context.Context) (T, error) { return conn.Call(ctx, c.conn, op, send) })
+}
+
 // orClosed returns ErrClosed in place of err if the client has been closed, since that is
 // probably why the request failed.
 func (c *Client) orClosed(err error) error {
-	if err != nil && c.ctx.Err() != nil {
-		return fmt.Errorf("client: %w (%v)", ErrClosed, err)
+	switch {
+	case err == nil || c.ctx.Err() == nil:
+		return err
+	case errors.Is(err, ErrUncertain):
+		return fmt.Errorf("client: %w: %w", ErrClosed, err)
 	}
-	return err
+	return fmt.Errorf("client: %w (%v)", ErrClosed, err)
 }
 
 // Close releases everything that the client holds and ends its goroutines. It returns
@@ -305,10 +316,8 @@ func (c *Client) Close() error {
 	c.stop()
 	c.work.Wait() // no session can be opened from here on
 	err := closeAll(c.openSessions())
-	c.members.Close()
-	if c.config.Etcd == nil {
-		_ = c.etcd.Close() // it fails only if it is closed twice
-	}
+	c.renewer.Wait()
+	c.conn.Close()
 	return err
 }
 

@@ -16,7 +16,8 @@ import (
 	"github.com/fencelock/fencelock/test/netfault"
 )
 
-func TestCloseGivesBackEverythingAtOnce(t *testing.T) {
+func TestCloseReleasesEverythingAtOnce(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	a, b := connect(t, client.Config{Endpoints: cluster.Endpoints()}), member(t, cluster, "b")
@@ -30,13 +31,13 @@ func TestCloseGivesBackEverythingAtOnce(t *testing.T) {
 		t.Errorf("close: %v", err)
 	}
 	got := receive(t, waiting, "a waiter for a lock of the closed client")
-	if took := got.at.Sub(start); got.err != nil || took > 2*time.Second { // client.closeTime
+	if took := got.at.Sub(start); got.err != nil || took > soon {
 		t.Errorf("the waiter got %v after %v, want the lock within milliseconds", got.err, took)
 	}
 	for _, l := range locks {
-		receive(t, l.Done(), "Done of a lock that was given back")
-		mustBe(t, "Err of a lock that was given back", l.Err(), client.ErrNotHeld, client.ErrClosed)
-		mustNotBe(t, "Err of a lock that was given back", l.Err(), client.ErrLost)
+		receive(t, l.Done(), "Done of a lock that was released")
+		mustBe(t, "Err of a lock that was released", l.Err(), client.ErrNotHeld, client.ErrClosed)
+		mustNotBe(t, "Err of a lock that was released", l.Err(), client.ErrLost)
 		mustBe(t, "Unlock of it", l.Unlock(t.Context()), client.ErrNotHeld, client.ErrClosed)
 		mustBe(t, "Put under it", second(l.KV().Put(t.Context(), "x", nil)), client.ErrNotHeld, client.ErrClosed)
 	}
@@ -50,6 +51,7 @@ func TestCloseGivesBackEverythingAtOnce(t *testing.T) {
 }
 
 func TestAfterCloseEverythingIsErrClosed(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	for how, cfg := range map[string]client.Config{
 		"own connection":      {Endpoints: cluster.Endpoints()},
@@ -75,7 +77,7 @@ func TestAfterCloseEverythingIsErrClosed(t *testing.T) {
 				"Do":         func() error { return c.Do(ctx, "orders", func(context.Context, *client.Lock) error { return nil }) },
 				"NewSession": func() error { return second(c.NewSession(ctx, 5*time.Second)) },
 				"Inspect":    func() error { return second(c.Inspect(ctx, "orders")) },
-				"Locks":      func() error { return second(all(c.Locks(ctx, ""))) },
+				"Locks":      func() error { return second(all(c.List(ctx, ""))) },
 				"Check":      func() error { return c.Check(ctx, seq) },
 				"KV":         func() error { return second(c.KV(seq)) },
 			} {
@@ -98,10 +100,13 @@ func all(locks func(func(client.LockInfo, error) bool)) (list []client.LockInfo,
 }
 
 // The handle of a bare sequencer reports that its client was closed.
-func TestBareHandleOfAClosedClient(t *testing.T) {
+func TestDelegatedHandleOfAClosedClient(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
-	for how, cfg := range map[string]client.Config{"own connection": {Endpoints: cluster.Endpoints()}, "somebody's": {Etcd: cluster.Client(t)}} {
+	for how, cfg := range map[string]client.Config{
+		"own connection": {Endpoints: cluster.Endpoints()},
+		"somebody's":     {Etcd: cluster.Client(t)},
+	} {
 		holder, service := member(t, cluster, "holder"), connect(t, cfg)
 		l := hold(t, holder, "orders")
 		used, err := service.KV(l.Sequencer())
@@ -126,6 +131,7 @@ func TestBareHandleOfAClosedClient(t *testing.T) {
 }
 
 func TestCloseEndsWaitingCalls(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	held := hold(t, member(t, cluster, "holder"), "orders")
@@ -144,6 +150,7 @@ func TestCloseEndsWaitingCalls(t *testing.T) {
 }
 
 func TestSessionCloseEndsItsLocksAlone(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	c := member(t, cluster, "a")
@@ -172,14 +179,14 @@ func TestCloseEndsCallsThatNobodyAnswers(t *testing.T) {
 	cluster := oneMember(t)
 	proxy := netfault.New(t, cluster.Endpoint(0))
 	proxy.Stall()
-	c := connect(t, client.Config{Endpoints: []string{proxy.Addr()}, DialTimeout: time.Minute})
+	c := connect(t, client.Config{Endpoints: []string{proxy.Addr()}, RequestTimeout: time.Minute})
 	seq := fencing.Sequencer{Lock: "orders", Token: 1}
 	calls := map[string]func(context.Context) error{
 		"Lock":       func(ctx context.Context) error { return second(c.Lock(ctx, "orders")) },
 		"TryLock":    func(ctx context.Context) error { return second(c.TryLock(ctx, "orders")) },
 		"NewSession": func(ctx context.Context) error { return second(c.NewSession(ctx, 5*time.Second)) },
 		"Inspect":    func(ctx context.Context) error { return second(c.Inspect(ctx, "orders")) },
-		"Locks":      func(ctx context.Context) error { return second(all(c.Locks(ctx, ""))) },
+		"Locks":      func(ctx context.Context) error { return second(all(c.List(ctx, ""))) },
 		"Check":      func(ctx context.Context) error { return c.Check(ctx, seq) },
 	}
 	got := map[string]chan error{}
@@ -193,7 +200,7 @@ func TestCloseEndsCallsThatNobodyAnswers(t *testing.T) {
 	}
 	closeWithin(t, c, 5*time.Second)
 	for what, ended := range got {
-		mustBe(t, what, receiveWithin(t, 5*time.Second, ended, what+" after Close"), client.ErrClosed)
+		mustBe(t, what, receive(t, ended, what+" after Close"), client.ErrClosed)
 	}
 }
 
@@ -221,7 +228,7 @@ func TestCloseWithNoServerUpReturns(t *testing.T) {
 			kill(cluster, proxy)
 			start := time.Now()
 			if err := closeWithin(t, c, limit); err == nil {
-				t.Error("close: got no error, want one that says that leases could not be given back")
+				t.Error("close: got no error, want one that says that leases could not be released")
 			}
 			if took := time.Since(start); took > 10*time.Second { // twice client.closeTime, for all sessions together
 				t.Errorf("close took %v, want some four seconds", took)
@@ -288,6 +295,7 @@ func TestCloseLeavesTheCallersEtcdClientOpen(t *testing.T) {
 
 // Close comes in the middle of many calls. Each of them succeeds or returns ErrClosed.
 func TestCloseAmidCalls(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	rng := random(t)
@@ -324,4 +332,52 @@ func TestCloseAmidCalls(t *testing.T) {
 			t.Errorf("queue %v after Close, want none", keysOf(got))
 		}
 	}
+}
+
+// Close releases everything of every kind at once, ends every wait, and leaves no lease
+// behind.
+func TestCloseReleasesEveryKind(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd := cluster.Client(t)
+	c, other := member(t, cluster, "a"), member(t, cluster, "b")
+	s := session(t, c, time.Minute)
+	hold(t, other, "held by b")
+	handles := []handle{
+		hold(t, s, "lock"), share(t, s, "shared"), share(t, s, "shared"),
+		holdAll(t, s, manyNames(client.MaxLocks)...), holdAll(t, s, "x", "y"),
+		permit(t, s.Semaphore("jobs", 2)), permit(t, s.Semaphore("jobs", 2)), granted(t, goCampaign(s, []byte("me"))),
+	}
+	waits := map[string]<-chan error{
+		"at the turnstile": goCall(func() error { return second(s.Lock(context.Background(), "lock")) }),
+		"Lock":             goCall(func() error { return second(s.Lock(context.Background(), "held by b")) }),
+		"shared":           goCall(func() error { return second(s.LockShared(context.Background(), "held by b")) }),
+		"LockAll":          goCall(func() error { return second(s.LockAll(context.Background(), "free", "held by b")) }),
+		"permit":           goCall(func() error { return second(s.Semaphore("jobs", 2).Acquire(context.Background())) }),
+		"Campaign":         goCall(func() error { return second(s.Campaign(context.Background(), "held by b", nil)) }),
+	}
+	awaitQueue(t, etcd, "held by b", 5)
+	awaitClaims(t, etcd, permitPrefix("jobs"), 3)
+	eventually(t, limit, "one waits at the turnstile", func() bool { return s.WaitersAtGate("lock") == 1 })
+	start := time.Now()
+	if err := s.Close(); err != nil {
+		t.Errorf("close: %v", err)
+	}
+	if took := time.Since(start); took > 2*time.Second { // client.closeTime: something was not released
+		t.Errorf("close took %v, want milliseconds", took)
+	}
+	for i, h := range handles {
+		receive(t, h.Done(), "Done")
+		mustBe(t, "Err", h.Err(), client.ErrNotHeld, client.ErrClosed)
+		if errors.Is(h.Err(), client.ErrLost) {
+			t.Errorf("handle %d: %v, want it released and not lost", i, h.Err())
+		}
+	}
+	for how, ended := range waits {
+		mustBe(t, how, receive(t, ended, how), client.ErrClosed)
+	}
+	if got := claimsUnder(t, etcd, "fencelock/lock/") + claimsUnder(t, etcd, permitPrefix("jobs")); got != 1 {
+		t.Errorf("%d claims left, want the one of b", got)
+	}
+	unlock(t, holdAll(t, other, "lock", "shared", "x", "leader"))
 }

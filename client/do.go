@@ -11,30 +11,25 @@ import (
 // what a fence has accepted is valid, and only work without a fence may have overlapped with
 // another holder's. An unlock that gets no answer is not an error: the session repeats it.
 //
+// Every caller runs fn, one after the other. For a job that only one of them should run, use [Client.Once].
+//
 // Do does not interpret fn's error. If that may be about another lock, ask l.Err, which
 // matches ErrLost only if this lock was lost.
-func (c *Client) Do(ctx context.Context, name string, fn func(ctx context.Context, l *Lock) error) error {
-	l, err := c.Lock(ctx, name)
+func (l locker) Do(ctx context.Context, name string, fn func(ctx context.Context, l *Lock) error) error {
+	lock, err := l.Lock(ctx, name)
 	if err != nil {
 		return err
 	}
-	return l.do(ctx, fn)
+	return lock.do(ctx, fn)
 }
 
-// Do is like [Client.Do], but uses this session.
-func (s *Session) Do(ctx context.Context, name string, fn func(ctx context.Context, l *Lock) error) error {
-	l, err := s.Lock(ctx, name)
-	if err != nil {
-		return err
-	}
-	return l.do(ctx, fn)
-}
-
-func (l *Lock) do(ctx context.Context, fn func(ctx context.Context, l *Lock) error) (err error) {
+// do runs fn with a context that is bound to the lock, and unlocks.
+func (l *Lock) do(ctx context.Context, fn func(context.Context, *Lock) error) (err error) {
 	bound, cancel := l.Bind(ctx)
 	defer cancel()
 	defer func() {
-		if ended := l.Unlock(ctx); errors.Is(ended, ErrLost) || errors.Is(ended, ErrClosed) {
+		ended := l.Unlock(context.WithoutCancel(ctx)) // only the answer shows whether the lock was lost
+		if errors.Is(ended, ErrLost) || errors.Is(ended, ErrClosed) {
 			err = errors.Join(err, ended)
 		}
 	}()

@@ -8,11 +8,13 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/test/grpcfault"
 )
 
 var errOfFn = errors.New("fn's own error")
 
 func TestDoHoldsTheLockWhileFnRuns(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	c := member(t, cluster, "a")
@@ -47,6 +49,7 @@ func TestDoHoldsTheLockWhileFnRuns(t *testing.T) {
 }
 
 func TestDoUnlocksWhenFnPanics(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	c := member(t, cluster, "a")
 	func() {
@@ -63,6 +66,7 @@ func TestDoUnlocksWhenFnPanics(t *testing.T) {
 }
 
 func TestDoReportsALossBesideFnsOwnError(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	for _, own := range []error{nil, errOfFn} {
@@ -82,6 +86,7 @@ func TestDoReportsALossBesideFnsOwnError(t *testing.T) {
 
 // Do reports a loss even if fn has not noticed it.
 func TestDoReportsALossThatFnHasNotNoticed(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	err := member(t, cluster, "a").Do(bounded(t), "orders", func(_ context.Context, l *client.Lock) error {
@@ -93,6 +98,7 @@ func TestDoReportsALossThatFnHasNotNoticed(t *testing.T) {
 
 // If the client was closed, fn was not protected by the lock until it returned.
 func TestDoReportsThatTheClientWasClosed(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	c := member(t, cluster, "a")
 	err := c.Do(bounded(t), "orders", func(ctx context.Context, _ *client.Lock) error {
@@ -106,6 +112,7 @@ func TestDoReportsThatTheClientWasClosed(t *testing.T) {
 }
 
 func TestFnMayUnlockByItself(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	c := member(t, cluster, "a")
 	err := c.Do(bounded(t), "orders", func(ctx context.Context, l *client.Lock) error { return l.Unlock(ctx) })
@@ -115,6 +122,7 @@ func TestFnMayUnlockByItself(t *testing.T) {
 }
 
 func TestDoEndsFnsContextWithItsOwn(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	ctx, cancel := context.WithCancelCause(t.Context())
 	err := member(t, cluster, "a").Do(ctx, "orders", func(bound context.Context, l *client.Lock) error {
@@ -126,19 +134,20 @@ func TestDoEndsFnsContextWithItsOwn(t *testing.T) {
 		return context.Cause(bound)
 	})
 	if err != errOfFn {
-		t.Errorf("Do: got %v, want %v alone: the lock was given back in order", err, errOfFn)
+		t.Errorf("Do: got %v, want %v alone: the lock was released in order", err, errOfFn)
 	}
 }
 
 func TestDoWithoutTheLockDoesNotRunFn(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	hold(t, member(t, cluster, "a"), "orders")
 	s := session(t, member(t, cluster, "b"), time.Minute) // opening it takes time, too
-	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-	defer cancel()
-	err := s.Do(ctx, "orders", func(context.Context, *client.Lock) error {
-		t.Error("fn ran without the lock")
-		return nil
+	err := timeOut(t, 100*time.Millisecond, func(ctx context.Context) error {
+		return s.Do(ctx, "orders", func(context.Context, *client.Lock) error {
+			t.Error("fn ran without the lock")
+			return nil
+		})
 	})
 	mustBe(t, "Do", err, client.ErrLocked, context.DeadlineExceeded)
 }
@@ -173,6 +182,7 @@ func TestLockDoesNotReenter(t *testing.T) {
 }
 
 func TestBindEndsWithTheLock(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	for how, end := range map[string]struct {
@@ -220,7 +230,7 @@ func TestBindEndsWithTheLock(t *testing.T) {
 func TestDoSucceedsWithoutAnAnswerToItsUnlock(t *testing.T) {
 	t.Parallel()
 	f := newFaulty(t, 2*time.Second)
-	f.faults.set(-1, claimDelete("orders"), loseReply)
+	f.faults.Set(grpcfault.All, claimDelete("orders"), grpcfault.LoseAnswer)
 	if err := f.Do(t.Context(), "orders", func(context.Context, *client.Lock) error { return nil }); err != nil {
 		t.Errorf("Do: %v", err)
 	}

@@ -14,9 +14,10 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/test/require"
 )
 
-func goCampaign(s *client.Session, value []byte) <-chan got[*client.Lock] {
+func goCampaign(s *client.Session, value []byte) <-chan result[*client.Lock] {
 	return start(func() (*client.Lock, error) { return s.Campaign(context.Background(), "leader", value) })
 }
 
@@ -26,7 +27,7 @@ func observe(ctx context.Context, c *client.Client) (<-chan client.Claim, <-chan
 	seen, ended := make(chan client.Claim, 1000), make(chan error, 1)
 	go func() {
 		var last error
-		for claim, err := range c.Observe(ctx, "leader") {
+		for claim, err := range c.WatchLeader(ctx, "leader") {
 			if err != nil {
 				last = err
 				continue
@@ -39,19 +40,20 @@ func observe(ctx context.Context, c *client.Client) (<-chan client.Claim, <-chan
 }
 
 func TestCampaignLeadsOneAtATime(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	reader := member(t, cluster, "reader")
 	_, err := reader.Leader(t.Context(), "leader")
 	mustBe(t, "Leader of nobody", err, client.ErrNoLeader)
 	a, b := session(t, member(t, cluster, "a"), time.Minute), session(t, member(t, cluster, "b"), time.Minute)
-	first := obtain(t, goCampaign(a, []byte("at a")), "the first candidate")
+	first := granted(t, goCampaign(a, []byte("at a")))
 	next := goCampaign(b, []byte("at b"))
 	awaitQueue(t, etcd, "leader", 2)
 	checkLeader(t, reader, first, "a", "at a")
 	notYet(t, next, "the second candidate")
 	unlock(t, first) // resigns
-	second := obtain(t, next, "the second candidate")
+	second := granted(t, next)
 	checkLeader(t, reader, second, "b", "at b")
 	if second.Token() <= first.Token() {
 		t.Errorf("token %v after %v, want it higher", second.Token(), first.Token())
@@ -62,7 +64,7 @@ func TestCampaignLeadsOneAtATime(t *testing.T) {
 	third := goCampaign(a, nil)
 	awaitQueue(t, etcd, "leader", 2)
 	revoke(t, etcd, b) // the leader dies
-	last := obtain(t, third, "the third candidate")
+	last := granted(t, third)
 	checkLeader(t, reader, last, "a", "")
 	receive(t, second.Done(), "Done of the dead leader")
 	mustBe(t, "the dead leader", second.Err(), client.ErrLost)
@@ -84,10 +86,11 @@ func checkLeader(t *testing.T, c *client.Client, l *client.Lock, owner, value st
 // Candidates of one session do not queue locally. Each has a claim with its own value,
 // even if that is empty.
 func TestCandidatesOfOneSession(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	s := session(t, member(t, cluster, "a"), time.Minute)
-	first := obtain(t, goCampaign(s, []byte("one")), "the first candidate")
+	first := granted(t, goCampaign(s, []byte("one")))
 	second, third := goCampaign(s, nil), goCampaign(s, []byte{})
 	awaitQueue(t, etcd, "leader", 3)
 	unlock(t, first)
@@ -106,13 +109,14 @@ func TestCandidatesOfOneSession(t *testing.T) {
 
 // Observe yields the current leader first, and then each change. It does not skip the
 // last one.
-func TestObserve(t *testing.T) {
+func TestWatchLeader(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	a, b := session(t, member(t, cluster, "a"), time.Minute), session(t, member(t, cluster, "b"), time.Minute)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	leader := obtain(t, goCampaign(a, []byte("0")), "the first leader")
+	leader := granted(t, goCampaign(a, []byte("0")))
 	seen, ended := observe(ctx, member(t, cluster, "observer"))
 	expect := func(l *client.Lock, value string) {
 		t.Helper()
@@ -126,12 +130,12 @@ func TestObserve(t *testing.T) {
 		next := goCampaign([]*client.Session{b, a}[i%2], []byte(fmt.Sprint(i+1)))
 		awaitQueue(t, etcd, "leader", 2)
 		unlock(t, leader)
-		leader = obtain(t, next, "the next leader")
+		leader = granted(t, next)
 		expect(leader, fmt.Sprint(i+1))
 	}
 	for i := range 5 { // there is no leader for a while, and candidates that do not lead come and go
 		unlock(t, leader)
-		leader = obtain(t, goCampaign(a, []byte(fmt.Sprint("again ", i))), "the next leader")
+		leader = granted(t, goCampaign(a, []byte(fmt.Sprint("again ", i))))
 		expect(leader, fmt.Sprint("again ", i))
 		left, leave := context.WithCancel(t.Context())
 		loser := start(func() (*client.Lock, error) { return b.Campaign(left, "leader", nil) })
@@ -150,7 +154,8 @@ func TestObserve(t *testing.T) {
 
 // If the leader changes very often, Observe may skip some leaders, but not the last one.
 // It never yields an older leader after a newer one.
-func TestObserveSeesTheLastLeader(t *testing.T) {
+func TestWatchLeaderSeesTheLastLeader(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	a, b := session(t, member(t, cluster, "a"), time.Minute), session(t, member(t, cluster, "b"), time.Minute)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -160,12 +165,12 @@ func TestObserveSeesTheLastLeader(t *testing.T) {
 	for i := range 4 {
 		campaigning.Go(func() {
 			for range 25 {
-				unlock(t, obtain(t, goCampaign([]*client.Session{a, b}[i%2], nil), "a candidate"))
+				unlock(t, granted(t, goCampaign([]*client.Session{a, b}[i%2], nil)))
 			}
 		})
 	}
 	campaigning.Wait()
-	last := obtain(t, goCampaign(a, []byte("last")), "the last leader")
+	last := granted(t, goCampaign(a, []byte("last")))
 	var tokens []int64
 	for tokens == nil || tokens[len(tokens)-1] != int64(last.Token()) {
 		tokens = append(tokens, int64(receive(t, seen, "the last leader").Token))
@@ -179,13 +184,13 @@ func TestObserveSeesTheLastLeader(t *testing.T) {
 }
 
 // Observe survives a compaction and a broken connection.
-func TestObserveSurvivesCompactionAndLeavesNothing(t *testing.T) {
+func TestWatchLeaderSurvivesCompactionAndLeavesNothing(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	c := member(t, cluster, "observer")
 	s := session(t, member(t, cluster, "a"), time.Minute)
-	first := obtain(t, goCampaign(s, []byte("first")), "the first leader")
-	for claim, err := range c.Observe(t.Context(), "leader") {
+	first := granted(t, goCampaign(s, []byte("first")))
+	for claim, err := range c.WatchLeader(t.Context(), "leader") {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -196,7 +201,7 @@ func TestObserveSurvivesCompactionAndLeavesNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 		unlock(t, first)
-		first = obtain(t, goCampaign(s, []byte("second")), "the second leader")
+		first = granted(t, goCampaign(s, []byte("second")))
 	}
 	unlock(t, first) // it was being watched, too
 	noWatchIsLeft(t)
@@ -214,7 +219,7 @@ func noWatchIsLeft(t *testing.T) {
 func TestElectionEndsWithItsClient(t *testing.T) {
 	cluster := oneMember(t)
 	c := connect(t, client.Config{Endpoints: cluster.Endpoints()})
-	leader := obtain(t, goCampaign(session(t, member(t, cluster, "a"), time.Minute), nil), "the leader")
+	leader := granted(t, goCampaign(session(t, member(t, cluster, "a"), time.Minute), nil))
 	seen, ended := observe(t.Context(), c)
 	if got := receive(t, seen, "the leader"); got.Token != leader.Token() {
 		t.Errorf("observed %v, want %v", got.Token, leader.Token())
@@ -222,17 +227,17 @@ func TestElectionEndsWithItsClient(t *testing.T) {
 	if err := c.Close(); err != nil {
 		t.Error(err)
 	}
-	mustBe(t, "Observe", receiveWithin(t, 5*time.Second, ended, "the end of Observe"), client.ErrClosed)
+	mustBe(t, "Observe", receive(t, ended, "the end of Observe"), client.ErrClosed)
 	_, err := c.Leader(t.Context(), "leader")
 	mustBe(t, "Leader", err, client.ErrClosed)
 	_, ended = observe(t.Context(), c)
-	mustBe(t, "Observe after Close", receiveWithin(t, 5*time.Second, ended, "the end of Observe"), client.ErrClosed)
+	mustBe(t, "Observe after Close", receive(t, ended, "the end of Observe"), client.ErrClosed)
 }
 
-func TestObserveOfABadName(t *testing.T) {
+func TestWatchLeaderOfABadName(t *testing.T) {
 	c := connect(t, client.Config{Endpoints: []string{"127.0.0.1:1"}})
 	n := 0
-	for _, err := range c.Observe(t.Context(), "a//b") {
+	for _, err := range c.WatchLeader(t.Context(), "a//b") {
 		n++
 		if !errors.Is(err, client.ErrInvalidName) {
 			t.Errorf("got %v, want ErrInvalidName", err)
@@ -241,4 +246,57 @@ func TestObserveOfABadName(t *testing.T) {
 	if n != 1 {
 		t.Errorf("%d answers, want one error", n)
 	}
+}
+
+// Lead campaigns again after a break, and after an outage that outlasts its session. Terms never overlap.
+func TestLeadCampaignsAgain(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c := connect(t, client.Config{Endpoints: cluster.Endpoints(), TTL: 3 * time.Second})
+	ctx, cancel := context.WithCancel(bounded(t))
+	terms, finish := make(chan *client.Lock), make(chan struct{})
+	ended := goCall(func() error {
+		return c.Lead(ctx, "scheduler", nil, func(ctx context.Context, l *client.Lock) error {
+			terms <- l
+			<-ctx.Done()
+			<-finish
+			return ctx.Err()
+		})
+	})
+	first := receive(t, terms, "the first term")
+	require.NoError(t, c.Break(ctx, "scheduler", first.Token()))
+	receive(t, first.Done(), "the end of the first term")
+	mustBe(t, "while its function runs", second(c.Leader(ctx, "scheduler")), client.ErrNoLeader)
+	close(finish)
+
+	next := receive(t, terms, "the term after the break")
+	cluster.Stop(0)
+	receive(t, next.Done(), "the end of that term")
+	cluster.Restart(0)
+	if last := receive(t, terms, "the term after the outage"); last.Token() <= next.Token() {
+		t.Errorf("got token %v after %v", last.Token(), next.Token())
+	}
+	cancel()
+	mustBe(t, "the end", receive(t, ended, "the end"), context.Canceled)
+	mustBe(t, "after the end", second(c.Leader(bounded(t), "scheduler")), client.ErrNoLeader)
+}
+
+func TestLeadEndsWithItsFunction(t *testing.T) {
+	t.Parallel()
+	c := member(t, oneMember(t), "a")
+	for _, want := range []error{nil, errors.New("no database"), client.ErrStale} {
+		results := []error{client.ErrUnavailable, client.ErrUncertain, want}
+		err := c.Lead(bounded(t), "scheduler", nil, func(context.Context, *client.Lock) (err error) {
+			err, results = results[0], results[1:]
+			return err
+		})
+		if err != want {
+			t.Errorf("got %v, want %v", err, want)
+		}
+	}
+	err := c.Lead(bounded(t), "scheduler", nil, func(ctx context.Context, _ *client.Lock) error {
+		_ = c.Close()
+		return ctx.Err()
+	})
+	mustBe(t, "after Close", err, client.ErrClosed)
 }

@@ -6,9 +6,14 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/fencelock/fencelock/client/lease"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/fencelock/fencelock/client/internal/conn"
+	"github.com/fencelock/fencelock/client/internal/lease"
+	"github.com/fencelock/fencelock/client/internal/mirror"
+	"github.com/fencelock/fencelock/client/internal/queue"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/kv/outcome"
+	"github.com/fencelock/fencelock/fencing/kv"
 )
 
 // There is one error for each decision that a caller makes. They are returned wrapped,
@@ -27,9 +32,9 @@ var (
 	// reentrant: the caller would wait for itself forever.
 	ErrReentrant = errors.New("lock already held by this context")
 
-	// ErrNestedUpdate means that Update was called within the function of another Update.
-	// The inner one has done nothing.
-	ErrNestedUpdate = errors.New("updates cannot be nested")
+	// ErrNestedUpdate means that an update was called within the function of another one.
+	// The inner one has done nothing. Use [Client.UpdateAll] instead.
+	ErrNestedUpdate = kv.ErrNestedUpdate
 
 	// ErrClosed means that the client or session was closed.
 	ErrClosed = errors.New("closed")
@@ -40,12 +45,15 @@ var (
 
 	// ErrFellBehind means that the loop over [Client.Watch] took events more slowly than they
 	// came, and has missed some. Watch again, and read the locks if their state matters.
-	ErrFellBehind = errors.New("the reader fell behind, and has missed events")
+	ErrFellBehind = mirror.ErrFellBehind
 
 	// ErrTwoClusters means that the endpoints lead to two clusters. The client checks before
-	// its first request, and about every 10 s while it is in use. It then loses its locks and
-	// refuses all requests.
-	ErrTwoClusters = outcome.ErrTwoClusters
+	// its first request, and every minute while it is in use, or every 10 s while an
+	// endpoint does not answer. It then loses its locks and refuses all requests.
+	ErrTwoClusters = conn.ErrTwoClusters
+
+	// ErrWrongLimit means that a semaphore has another limit than the caller has passed.
+	ErrWrongLimit = queue.ErrWrongLimit
 )
 
 // These errors of package fencing are returned by this package, too.
@@ -59,6 +67,12 @@ var (
 	ErrUncertain   = fencing.ErrUncertain
 	ErrInvalidName = fencing.ErrInvalidName
 )
+
+// isOutage reports whether an error says only that the cluster has not answered. The refusal of a full
+// store is uncertain, too, but does not pass by itself.
+func isOutage(err error) bool {
+	return (errors.Is(err, ErrUnavailable) || errors.Is(err, ErrUncertain)) && !errors.Is(err, rpctypes.ErrNoSpace)
+}
 
 // CauseOf classifies losses for metrics. It returns "deadline" if no renewal was answered
 // in time, "lease" if the cluster had ended the lease, and "claim" if only the claim was
@@ -78,7 +92,16 @@ type LockedError struct {
 	// Holder is the holder as last read. Its Token is 0 if the holder could not be read
 	// in time, or has changed since.
 	Holder Claim
-	what   string // what is locked: lock "…" or semaphore "…"
+	// Ahead is how many claims were ahead of the caller's, or 0 if they were not counted.
+	Ahead int
+
+	what string // what is locked: lock "…" or semaphore "…"
+}
+
+func lockedBy(q queue.Queue, holder *Claim, ahead int) *LockedError {
+	e := &LockedError{Holder: *holder, Ahead: ahead, what: q.String()}
+	e.Holder.ClaimValue = holder.Abridged()
+	return e
 }
 
 // Error returns a text with the lock's name, its holder, and the time of the claim.

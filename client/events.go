@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 
+	"github.com/fencelock/fencelock/client/internal/mirror"
 	"github.com/fencelock/fencelock/fencing/keys"
 )
 
@@ -14,12 +15,12 @@ type EventKind string
 
 // The kinds of events.
 const (
-	Waiting   EventKind = "waiting"   // it was put behind other claims
-	Acquired  EventKind = "acquired"  // it holds the lock from now on
-	Released  EventKind = "released"  // it held the lock, and its owner released it
-	Withdrawn EventKind = "withdrawn" // it was waiting, and its owner removed it
-	Lost      EventKind = "lost"      // it ended with its session's lease
-	Broken    EventKind = "broken"    // another client deleted it
+	Waiting   EventKind = mirror.Waiting   // it was put behind other claims
+	Acquired  EventKind = mirror.Acquired  // it holds the lock from now on
+	Released  EventKind = mirror.Released  // it held the lock, and its owner released it
+	Withdrawn EventKind = mirror.Withdrawn // it was waiting, and its owner removed it
+	Lost      EventKind = mirror.Lost      // it ended with its session's lease
+	Broken    EventKind = mirror.Broken    // another client deleted it
 )
 
 // Event is one change in a lock's queue.
@@ -27,6 +28,7 @@ type Event struct {
 	Kind     EventKind
 	Claim    Claim
 	Revision int64 // of the store
+	Held     bool  // the claim has ended, and it held the lock rather than waited for it
 }
 
 // Watch yields the changes in the queues of all locks whose names begin with prefix, in
@@ -66,17 +68,19 @@ func (c *Client) StartWatch(ctx context.Context, prefix string) (iter.Seq2[Event
 	wrap := func(err error) error {
 		return fmt.Errorf("watch locks that begin with %q: %w", prefix, c.orClosed(err))
 	}
-	m := &mirror{client: c, prefix: prefix}
 	starting, cancel := until(ctx, c.ctx)
 	defer cancel()
-	if err := m.start(starting); err != nil {
+	m, err := mirror.New(starting, c.conn, c.space, prefix)
+	if err != nil {
 		return nil, wrap(err)
 	}
 	return func(yield func(Event, error) bool) {
 		ctx, cancel := until(ctx, c.ctx)
 		defer cancel()
-		err := m.follow(ctx, func(e Event) bool { return yield(e, nil) })
-		if err != nil && !errors.Is(err, errLeft) {
+		err := m.Follow(ctx, func(e mirror.Event) bool {
+			return yield(Event{Kind: EventKind(e.Kind), Claim: e.Claim, Revision: e.Revision, Held: e.Held}, nil)
+		})
+		if err != nil && !errors.Is(err, mirror.ErrLeft) {
 			yield(Event{}, wrap(err))
 		}
 	}, nil

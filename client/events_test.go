@@ -79,6 +79,7 @@ func checkTold(t *testing.T, got []string, want ...string) {
 
 // Watch reports what happens to claims, one after the other.
 func TestWatchTellsWhatHappens(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	a, b := member(t, cluster, "a"), member(t, cluster, "b")
@@ -110,13 +111,13 @@ func TestWatchTellsWhatHappens(t *testing.T) {
 			breakLock(t, b, "x", held.Token())
 			unlock(t, granted(t, next))
 		}, []string{"acquired x a", "waiting x b", "broken x a", "acquired x b", "released x b"}},
-		{"several", func() { unlockAll(t, holdAll(t, a, "x", "y")) },
+		{"several", func() { unlock(t, holdAll(t, a, "x", "y")) },
 			[]string{"acquired x a", "acquired y a", "released x a", "released y a"}},
 		{"within one process", func() {
 			s := session(t, a, time.Minute)
 			held := hold(t, s, "x")
 			next := goLock(t.Context(), s, "x")
-			eventually(t, limit, "the next goroutine stands in line", func() bool { return s.LocalWaiters("x") == 1 })
+			eventually(t, limit, "the next goroutine stands in line", func() bool { return s.WaitersAtGate("x") == 1 })
 			unlock(t, held)
 			unlock(t, granted(t, next))
 		}, []string{"acquired x a", "released x a", "acquired x a", "released x a"}},
@@ -132,17 +133,18 @@ func TestWatchTellsWhatHappens(t *testing.T) {
 
 // Each reader is reported on its own, even if several get the lock at once.
 func TestWatchTellsOfReaders(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	a, b := member(t, cluster, "a"), member(t, cluster, "b")
 	w := watchLocks(t, member(t, cluster, "watcher"), b, "")
 	first, second := share(t, a, "orders"), share(t, b, "orders")
 	writer := waitFor(t, etcd, a, "orders", 3)
-	late := share2(t, etcd, b, 4)
-	unshare(t, first)
-	unshare(t, second)
+	late := waitForShared(t, etcd, b, 4)
+	unlock(t, first)
+	unlock(t, second)
 	unlock(t, granted(t, writer))
-	unshare(t, obtain(t, late, "the late reader"))
+	unlock(t, granted(t, late))
 	checkTold(t, w.until(t, b, last), "acquired orders a", "acquired orders b", "waiting orders a", "waiting orders b",
 		"released orders a", "released orders b", "acquired orders a", "released orders a", "acquired orders b", "released orders b")
 }
@@ -150,6 +152,7 @@ func TestWatchTellsOfReaders(t *testing.T) {
 // A session ends while it holds one lock and waits for another. Both claims are
 // reported as lost.
 func TestWatchTellsOfALostSession(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	a, b := member(t, cluster, "a"), member(t, cluster, "b")
@@ -171,6 +174,7 @@ func TestWatchTellsOfALostSession(t *testing.T) {
 // A session that is closed releases its claims, and revokes its lease right after that. A
 // watcher must not mistake this for a loss, no matter how fast it is.
 func TestWatchTellsOfAClosedSession(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	a, b := member(t, cluster, "a"), member(t, cluster, "b")
@@ -220,6 +224,7 @@ func TestWatchTellsOfAClosedSession(t *testing.T) {
 // Watch reports only locks whose names begin with the prefix, each with claim and
 // revision.
 func TestWatchOfAPrefix(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	a, b := member(t, cluster, "a"), member(t, cluster, "b")
@@ -244,6 +249,7 @@ func TestWatchOfAPrefix(t *testing.T) {
 
 // Watch does not miss the first events after it has started, whatever was there before.
 func TestWatchMissesNothingAtTheBeginning(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	c, other := member(t, cluster, "watcher"), member(t, cluster, "a")
 	for i := range 20 {
@@ -393,7 +399,7 @@ func TestWatchEnds(t *testing.T) {
 		if err := c.Close(); err != nil {
 			t.Error(err)
 		}
-		mustBe(t, "Watch", receiveWithin(t, 5*time.Second, w.ended, "the end of Watch"), client.ErrClosed)
+		mustBe(t, "Watch", receive(t, w.ended, "the end of Watch"), client.ErrClosed)
 		for _, err := range c.Watch(t.Context(), "") {
 			mustBe(t, "Watch after Close", err, client.ErrClosed)
 		}
@@ -433,5 +439,8 @@ func TestWatchIsLeftAmidAChange(t *testing.T) {
 		t.Errorf("told %v, want that it was released", e.Kind)
 	}
 	unlock(t, granted(t, next))
+	if err := b.Close(); err != nil { // or the watch of its wait stays open for ten seconds
+		t.Error(err)
+	}
 	noWatchIsLeft(t)
 }

@@ -15,16 +15,16 @@ import (
 // New does not connect. The first request shows whether the cluster can be reached.
 func ExampleNew() {
 	c, err := client.New(client.Config{
-		Endpoints:   []string{"127.0.0.1:1"}, // no server listens here
-		TTL:         30 * time.Second,
-		Owner:       "worker-7",
-		DialTimeout: 300 * time.Millisecond,
+		Endpoints:      []string{"127.0.0.1:1"}, // no server listens here
+		TTL:            30 * time.Second,
+		Owner:          "worker-7",
+		RequestTimeout: 300 * time.Millisecond,
 	})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer c.Close()
-	_, err = c.Lock(context.Background(), "orders")
+	_, err = c.TryLock(context.Background(), "orders") // Lock would wait for the cluster until its context ends
 	fmt.Println(errors.Is(err, client.ErrUnavailable))
 	// Output: true
 }
@@ -121,7 +121,7 @@ func ExampleSemaphore_TryAcquire() {
 	permit := check(one.TryAcquire(ctx))
 	_, err := one.TryAcquire(ctx)
 	fmt.Println("taken:", errors.Is(err, client.ErrLocked))
-	check(0, permit.Release(ctx))
+	check(0, permit.Unlock(ctx))
 	// Output: taken: true
 }
 
@@ -136,7 +136,7 @@ func ExampleClient_InspectSemaphore() {
 	permit := check(c.Semaphore("license", 2).Acquire(ctx))
 	info := check(c.InspectSemaphore(ctx, "license"))
 	fmt.Printf("%d of %d permits, one by %s; %d wait\n", len(info.Holders), info.Limit, info.Holders[0].Owner, len(info.Waiters))
-	check(0, permit.Release(ctx))
+	check(0, permit.Unlock(ctx))
 	// Output: 1 of 2 permits, one by worker@host-1; 0 wait
 }
 
@@ -215,7 +215,7 @@ func ExampleClient_Check() {
 }
 
 // Locks lists the locks that have claims.
-func ExampleClient_Locks() {
+func ExampleClient_List() {
 	endpoints, stop := startMember()
 	defer stop()
 	ctx := context.Background()
@@ -225,7 +225,7 @@ func ExampleClient_Locks() {
 	l := check(c.LockAll(ctx, "jobs/1", "jobs/2", "other"))
 	fmt.Println("one token:", l.Token() == l.Sequencer("other").Token)
 	var names []string
-	for info, err := range c.Locks(ctx, "jobs/") {
+	for info, err := range c.List(ctx, "jobs/") {
 		if err != nil {
 			log.Fatal(err)
 		}
@@ -236,21 +236,6 @@ func ExampleClient_Locks() {
 	// Output:
 	// one token: true
 	// [jobs/1 jobs/2]
-}
-
-// TTLLeft shows how long a lock would stay taken if its holder were dead.
-func ExampleClient_TTLLeft() {
-	endpoints, stop := startMember()
-	defer stop()
-	ctx := context.Background()
-	c := newClient(endpoints, "a")
-	defer c.Close()
-
-	check(c.Lock(ctx, "orders"))
-	holder := check(c.Inspect(ctx, "orders")).Holders[0]
-	left := check(c.TTLLeft(ctx, holder))
-	fmt.Println(left > 0 && left <= client.DefaultTTL)
-	// Output: true
 }
 
 // Etcd returns the underlying client, for everything else that the cluster can do.
@@ -358,7 +343,7 @@ func ExampleClient_SetSemaphoreLimit() {
 	}
 	second, err := jobs.TryAcquire(ctx)
 	fmt.Println("two permits:", err)
-	_, _ = first.Release(ctx), second.Release(ctx)
+	_, _ = first.Unlock(ctx), second.Unlock(ctx)
 	// Output:
 	// one permit, and it is taken: true
 	// two permits: <nil>

@@ -104,7 +104,7 @@ func ExampleClient_Semaphore() {
 	for range 6 {
 		jobs.Go(func() {
 			permit := check(c.Semaphore("reports", 2).Acquire(ctx))
-			defer permit.Release(ctx)
+			defer permit.Unlock(ctx)
 			if n := running.Add(1); n > most.Load() {
 				most.Store(n)
 			}
@@ -147,7 +147,7 @@ func ExampleClient_Campaign() {
 }
 
 // Observe follows the leaders of an election.
-func ExampleClient_Observe() {
+func ExampleClient_WatchLeader() {
 	endpoints, stop := startMember()
 	defer stop()
 	ctx := context.Background()
@@ -156,7 +156,7 @@ func ExampleClient_Observe() {
 	defer b.Close()
 
 	first := check(a.Campaign(ctx, "scheduler", []byte("host-a")))
-	for leader, err := range b.Observe(ctx, "scheduler") {
+	for leader, err := range b.WatchLeader(ctx, "scheduler") {
 		if err != nil {
 			log.Fatal(err)
 		}

@@ -3,25 +3,28 @@ package client
 import (
 	"errors"
 
-	"github.com/fencelock/fencelock/client/lease"
+	"github.com/fencelock/fencelock/client/internal/lease"
 )
 
-// LocalWaiters returns how many goroutines of a session wait for their turn on a lock.
-func (s *Session) LocalWaiters(lock string) int {
-	s.localQueues.mu.Lock()
-	defer s.localQueues.mu.Unlock()
-	if at := s.localQueues.of[lock]; at != nil {
-		return len(at.waiting)
+// WaitersAtGate returns how many goroutines of a session wait at the turnstile of a lock.
+func (s *Session) WaitersAtGate(lock string) int {
+	s.turnstiles.mu.Lock()
+	defer s.turnstiles.mu.Unlock()
+	if g := s.turnstiles.byLock[lock]; g != nil {
+		return g.users - 1
 	}
 	return 0
 }
 
 // HasSession reports whether there is a default session.
-func (c *Client) HasSession() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.current != nil
-}
+func (c *Client) HasSession() bool { return c.current.Load() != nil }
 
 // Lose ends a session as a missed deadline does: the cluster still has its lease.
 func (s *Session) Lose() { s.keeper.End(errors.Join(ErrLost, lease.ErrDeadline)) }
+
+// Retire makes a session end with its last lock.
+func (s *Session) Retire() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.retired = true
+}

@@ -1,197 +1,158 @@
 package client_test
 
 import (
-	"bytes"
 	"context"
-	"iter"
-	"sync"
-	"sync/atomic"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
+	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/grpcfault"
 )
 
-// faults is part of a client's connection and mistreats selected transactions. It does
-// reliably what a bad network does by chance.
-type faults struct {
-	requests atomic.Int64 // except streams, and the check of a session's claims every second
-	noRevoke atomic.Bool  // requests to revoke a lease are refused
-
-	mu    sync.Mutex
-	traps []*trap
+// faulty is a session whose transactions pass through faults, next to a client without
+// faults.
+type faulty struct {
+	*client.Session
+	client *client.Client
+	faults grpcfault.Injector
+	etcd   *clientv3.Client // without faults
 }
 
-// trap waits for transactions of one kind.
-type trap struct {
-	kind  func(*pb.TxnRequest) bool
-	treat func(send func() error, ctx context.Context) error
-	left  int                 // how many transactions it takes; negative: all
-	Taken chan *pb.TxnRequest // what it has taken
-	Done  chan struct{}       // receives a value for each sender that has got its answer
-}
-
-// client returns an etcd client whose transactions pass through f.
-func (f *faults) client(t testing.TB, cluster *clustertest.Cluster) *clientv3.Client {
+// newFaulty returns a session whose requests time out after this time.
+func newFaulty(t *testing.T, timeout time.Duration) *faulty {
 	t.Helper()
-	etcd, err := clientv3.New(clientv3.Config{
-		Endpoints:   cluster.Endpoints(),
-		Logger:      zap.NewNop(),
-		DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(f.intercept)},
+	cluster := oneMember(t)
+	f := &faulty{etcd: cluster.Client(t)}
+	f.client = connect(t, client.Config{Etcd: through(t, &f.faults, cluster), Owner: "faulty", RequestTimeout: timeout})
+	f.Session = session(t, f.client, time.Minute)
+	return f
+}
+
+func (f *faulty) key(lock string, n int) string {
+	return fmt.Sprintf("%s%x-%d", queuePrefix(lock), f.Lease(), n)
+}
+
+// onlyClaim waits until the queue contains only the lock's claim.
+func (f *faulty) onlyClaim(t *testing.T, l *client.Lock) {
+	t.Helper()
+	eventually(t, limit, fmt.Sprintf("the claim of token %v is the only one", l.Token()), func() bool {
+		claims := queueOf(t, f.etcd, l.Name())
+		return len(claims) == 1 && claims[0].CreateRevision == int64(l.Token())
 	})
-	if err != nil {
-		t.Fatalf("new etcd client: %v", err)
-	}
-	t.Cleanup(func() { _ = etcd.Close() })
-	return etcd
 }
 
-func (f *faults) intercept(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-	send := func() error { return invoke(ctx, method, req, reply, cc, opts...) }
-	if _, look := req.(*pb.LeaseTimeToLiveRequest); !look {
-		f.requests.Add(1)
-	}
-	if _, revoke := req.(*pb.LeaseRevokeRequest); revoke && f.noRevoke.Load() {
-		return rpctypes.ErrGRPCPermissionDenied
-	}
-	txn, ok := req.(*pb.TxnRequest)
-	if !ok {
-		return send()
-	}
-	trap := f.matching(txn)
-	if trap == nil {
-		return send()
-	}
-	trap.Taken <- proto.Clone(txn).(*pb.TxnRequest)
-	defer func() { trap.Done <- struct{}{} }()
-	return trap.treat(send, ctx)
+// through returns an etcd client whose transactions pass through an injector.
+func through(t testing.TB, in *grpcfault.Injector, cluster *clustertest.Cluster) *clientv3.Client {
+	t.Helper()
+	return in.Client(t, clientv3.Config{Endpoints: cluster.Endpoints()})
 }
 
-func (f *faults) matching(txn *pb.TxnRequest) *trap {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for _, trap := range f.traps {
-		if trap.left != 0 && trap.kind(txn) {
-			trap.left--
-			return trap
+// dial returns an etcd client that is closed at the end of the test.
+func dial(t testing.TB, endpoints []string, options ...grpc.DialOption) *clientv3.Client {
+	t.Helper()
+	return new(grpcfault.Injector).Client(t, clientv3.Config{Endpoints: endpoints, DialOptions: options})
+}
+
+// intercepted waits until a rule has taken a transaction, and returns the first.
+func intercepted(t testing.TB, rule *grpcfault.Rule) *pb.TxnRequest {
+	t.Helper()
+	eventually(t, limit, "the rule takes a transaction", func() bool { return len(rule.Taken()) > 0 })
+	return rule.Taken()[0]
+}
+
+// notifying returns a fault that acts like another, and a channel that receives a value each time it has.
+func notifying(fault grpcfault.Fault) (grpcfault.Fault, <-chan struct{}) {
+	done := make(chan struct{}, 100)
+	return func(r grpcfault.Request) error {
+		defer func() { done <- struct{}{} }()
+		return fault(r)
+	}, done
+}
+
+// firstKey returns the first key with a prefix that a transaction puts or deletes if its compares
+// hold, or "". key returns the key of those operations that count.
+func firstKey(txn *pb.TxnRequest, prefix string, key func(*pb.RequestOp) []byte) string {
+	for _, op := range txn.GetSuccess() {
+		if found := string(key(op)); strings.HasPrefix(found, prefix) {
+			return found
 		}
-	}
-	return nil
-}
-
-// set arms a trap for n transactions, or for all until disarm is called if n is negative.
-func (f *faults) set(n int, kind func(*pb.TxnRequest) bool, treat func(send func() error, ctx context.Context) error) *trap {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	trap := &trap{kind: kind, treat: treat, left: n, Taken: make(chan *pb.TxnRequest, 1000), Done: make(chan struct{}, 1000)}
-	f.traps = append(f.traps, trap)
-	return trap
-}
-
-func (f *faults) disarm() {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.traps = nil
-}
-
-// swallow does not send the request, and its sender waits until it gives up. The request
-// is still in flight, and arrives when the test sends it.
-func swallow(_ func() error, ctx context.Context) error {
-	<-ctx.Done()
-	return status.FromContextError(ctx.Err()).Err()
-}
-
-// loseReply sends the request, and then breaks the connection.
-func loseReply(send func() error, _ context.Context) error {
-	_ = send()
-	return status.Error(codes.Unavailable, "error reading from server: EOF")
-}
-
-// pass only records the request.
-func pass(send func() error, _ context.Context) error { return send() }
-
-func anyTxn(*pb.TxnRequest) bool { return true }
-
-// claimPut matches transactions that put a claim on a lock.
-func claimPut(lock string) func(*pb.TxnRequest) bool {
-	return func(txn *pb.TxnRequest) bool { return putKey(txn, lock) != "" }
-}
-
-// putKey returns the key of the claim that a transaction puts, or "".
-func putKey(txn *pb.TxnRequest, lock string) (key string) {
-	for op := range does(txn) {
-		if put := op.GetRequestPut(); put != nil && bytes.HasPrefix(put.Key, []byte(queuePrefix(lock))) {
-			return string(put.Key)
+		if found := firstKey(op.GetRequestTxn(), prefix, key); found != "" {
+			return found
 		}
 	}
 	return ""
 }
 
-// does yields the operations of a transaction whose compares hold, including those of
-// transactions inside it.
-func does(txn *pb.TxnRequest) iter.Seq[*pb.RequestOp] {
-	return func(yield func(*pb.RequestOp) bool) {
-		for _, op := range txn.Success {
-			if inner := op.GetRequestTxn(); inner != nil {
-				for op := range does(inner) {
-					if !yield(op) {
-						return
-					}
-				}
-			} else if !yield(op) {
-				return
-			}
+func keyOfPut(op *pb.RequestOp) []byte    { return op.GetRequestPut().GetKey() }
+func keyOfDelete(op *pb.RequestOp) []byte { return op.GetRequestDeleteRange().GetKey() }
+
+// putsUnder matches transactions that put a key with a prefix.
+func putsUnder(prefix string) grpcfault.Match {
+	return func(txn *pb.TxnRequest) bool { return firstKey(txn, prefix, keyOfPut) != "" }
+}
+
+// deletesUnder matches transactions that delete a key with a prefix.
+func deletesUnder(prefix string) grpcfault.Match {
+	return func(txn *pb.TxnRequest) bool { return firstKey(txn, prefix, keyOfDelete) != "" }
+}
+
+func claimPut(lock string) grpcfault.Match     { return putsUnder(queuePrefix(lock)) }
+func claimDelete(lock string) grpcfault.Match  { return deletesUnder(queuePrefix(lock)) }
+func writesRecord(lock string) grpcfault.Match { return putsUnder("fencelock/kv/" + lock + "/@/") }
+
+// queueRead matches the transactions with which a waiter reads its queue.
+func queueRead(txn *pb.TxnRequest) bool { return len(txn.Compare) > 0 && !grpcfault.Writes(txn) }
+
+// onCall calls f with each unary request, before its sender gets the answer.
+func onCall(f func(request any)) grpc.DialOption {
+	return grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, req, reply any,
+		conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		defer f(req)
+		return invoke(ctx, method, req, reply, conn, opts...)
+	})
+}
+
+// watchHooks see the watches of an etcd client, and may change their messages. Each may be nil.
+type watchHooks struct {
+	stream   func(context.Context) // a stream of watches is opened
+	request  func(*pb.WatchCreateRequest)
+	response func(*pb.WatchResponse)
+}
+
+func (h watchHooks) option() grpc.DialOption {
+	return grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn,
+		method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+		if h.stream != nil && method == "/etcdserverpb.Watch/Watch" {
+			h.stream(ctx)
 		}
-	}
+		stream, err := open(ctx, desc, conn, method, opts...)
+		return hookedStream{stream, h}, err
+	})
 }
 
-// claimDelete matches transactions that delete a claim on a lock.
-func claimDelete(lock string) func(*pb.TxnRequest) bool {
-	return func(txn *pb.TxnRequest) bool {
-		for op := range does(txn) {
-			if del := op.GetRequestDeleteRange(); del != nil && bytes.HasPrefix(del.Key, []byte(queuePrefix(lock))) {
-				return true
-			}
-		}
-		return false
-	}
+type hookedStream struct {
+	grpc.ClientStream
+	hooks watchHooks
 }
 
-// land sends a request that was swallowed, or repeats one that has passed. It returns
-// whether the request's compares held.
-func land(t testing.TB, etcd *clientv3.Client, txn *pb.TxnRequest) bool {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-	defer cancel()
-	resp, err := pb.NewKVClient(etcd.ActiveConnection()).Txn(ctx, txn)
-	if err != nil {
-		t.Fatalf("land a late request: %v", err)
+func (s hookedStream) SendMsg(m any) error {
+	if req, ok := m.(*pb.WatchRequest); ok && req.GetCreateRequest() != nil && s.hooks.request != nil {
+		s.hooks.request(req.GetCreateRequest())
 	}
-	return resp.Succeeded
+	return s.ClientStream.SendMsg(m)
 }
 
-// loseUnsent does not send the request, and breaks the connection at once.
-func loseUnsent(func() error, context.Context) error {
-	return status.Error(codes.Unavailable, "error reading from server: EOF")
-}
-
-// writesRecord matches transactions that put a record of a lock.
-func writesRecord(lock string) func(*pb.TxnRequest) bool {
-	return func(txn *pb.TxnRequest) bool {
-		for op := range does(txn) {
-			if put := op.GetRequestPut(); put != nil && bytes.HasPrefix(put.Key, []byte("fencelock/kv/"+lock+"/@/")) {
-				return true
-			}
-		}
-		return false
+func (s hookedStream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	if resp, ok := m.(*pb.WatchResponse); ok && err == nil && s.hooks.response != nil {
+		s.hooks.response(resp)
 	}
+	return err
 }

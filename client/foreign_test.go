@@ -69,6 +69,7 @@ func TestLockExcludesForeignMutex(t *testing.T) {
 }
 
 func TestForeignAndOurWaitersShareOneQueue(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	first := hold(t, member(t, cluster, "first"), "orders")
@@ -126,6 +127,7 @@ func TestKeyWithoutALeaseIsReported(t *testing.T) {
 
 // Such a key is also reported if it was not there, or not next, at first.
 func TestKeyWithoutALeaseBehindAnotherIsReported(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	held := hold(t, member(t, cluster, "holder"), "orders")
@@ -143,11 +145,10 @@ func TestKeyWithoutALeaseBehindAnotherIsReported(t *testing.T) {
 	}
 }
 
-func second[A any, B any](_ A, b B) B { return b }
-
 // If another etcd client puts its key again, the new claim is at the end of the queue.
 // Earlier waiters do not wait for it.
 func TestForeignKeyThatComesBackKeepsNobodyWaiting(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	lease, err := etcd.Grant(t.Context(), 60)

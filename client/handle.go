@@ -6,51 +6,47 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"sync/atomic"
 	"time"
 
-	"github.com/fencelock/fencelock/client/claims"
+	"github.com/fencelock/fencelock/client/internal/journal"
+	"github.com/fencelock/fencelock/client/internal/lease"
+	"github.com/fencelock/fencelock/client/internal/queue"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
-	"github.com/fencelock/fencelock/fencing/kv/journal"
 )
 
-// handle is what all handles have in common: one or several claims that hold, and that end
-// together.
+// handle is what all kinds of locks have in common: a ticket whose claims hold, and end together.
+//
+// A handle ends in two steps, whatever ends it:
+//
+//  1. end sets its error and cancels its context. So the holder stops trusting the lock before the
+//     cluster can grant it to another. Only the first caller of end goes on.
+//  2. That caller releases the ticket, which submits the deletions of the claims.
+//
+// Unlock and Release take these steps for the holder, and lose takes them for the session. Unlock then
+// waits for the deletions. If it finds that a claim was already gone, wasLost corrects the error.
 type handle struct {
 	session *Session
-	goal    goal // what the caller wanted
-	claims  []ownClaim
-	turn    bool            // it has the turn in the session's local queue
+	ticket  *sessionTicket
+	caller  context.Context // has the values of the caller's context, for the observer
 	since   time.Time       // when it was granted
 	ctx     context.Context // ends with the handle
 	cancel  context.CancelCauseFunc
 
-	ending atomic.Bool // an update deletes the claim, or has deleted it, so its absence is not a loss
+	monitored []int64 // its claims in the client's Monitor; under session.mu
 
 	mu  sync.Mutex
 	err error // why it ended: ErrLost or ErrNotHeld with the reason; nil while it is held
 }
 
 // newHandle returns the handle of claims that hold. It fails if the session has ended.
-func (s *Session) newHandle(a *acquisition) (*handle, error) {
-	h := &handle{session: s, goal: a.goal, claims: a.claims, turn: a.turn, since: time.Now()}
-	h.ctx, h.cancel = context.WithCancelCause(h.carry(context.Background()))
-	if err := s.keeper.Err(); err != nil {
+func (s *Session) newHandle(caller context.Context, t *sessionTicket) (*handle, error) {
+	h := &handle{session: s, ticket: t, caller: context.WithoutCancel(caller), since: time.Now()}
+	h.ctx, h.cancel = context.WithCancelCause(h.withTokens(context.Background()))
+	if err := s.addHandle(h); err != nil {
 		return nil, err
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.held == nil { // it ended in the meantime
-		return nil, s.keeper.Err()
-	}
-	s.held[h] = struct{}{}
-	s.claims += len(h.claims)
-	s.churn++
-	if s.claims > s.peak {
-		s.peak, s.churn = s.claims, 0
-	}
-	s.client.held.Add(int64(len(h.claims)))
 	return h, nil
 }
 
@@ -58,35 +54,44 @@ func (s *Session) newHandle(a *acquisition) (*handle, error) {
 // a sequencer, because services would mistake it for that of an exclusive holder.
 type sharedKey struct{ lock string }
 
-// carry returns a child of ctx that carries the tokens of the claims.
-func (h *handle) carry(ctx context.Context) context.Context {
-	for _, c := range h.claims {
-		switch c.Kind {
-		case claims.Exclusive:
-			ctx = fencing.NewContext(ctx, fencing.Sequencer{Lock: c.Lock, Token: c.token})
-		case claims.Shared:
-			ctx = context.WithValue(ctx, sharedKey{c.Lock}, c.token)
+// withTokens returns a child of ctx that carries the tokens of the claims.
+func (h *handle) withTokens(ctx context.Context) context.Context {
+	for _, e := range h.ticket.entries {
+		switch e.Mode {
+		case keys.Exclusive:
+			ctx = fencing.NewContext(ctx, sequencerOf(e))
+		case keys.Shared:
+			ctx = context.WithValue(ctx, sharedKey{e.Lock}, e.Token)
 		}
 	}
 	return ctx
 }
 
-// carried returns the token of the lock in ctx, exclusive or shared, or 0 if ctx does not
+// tokenFrom returns the token of the lock in ctx, exclusive or shared, or 0 if ctx does not
 // carry the lock.
-func carried(ctx context.Context, lock string) fencing.Token {
+func tokenFrom(ctx context.Context, lock string) fencing.Token {
 	exclusive, _ := fencing.FromContext(ctx, lock)
 	shared, _ := ctx.Value(sharedKey{lock}).(fencing.Token)
 	return cmp.Or(exclusive.Token, shared)
 }
 
-// grant describes the i-th claim to the store.
-func (h *handle) grant(i int) kv.Grant {
-	c := h.claims[i]
-	grant := kv.Grant{Sequencer: fencing.Sequencer{Lock: c.Lock, Token: c.token}, Claim: c.key, Held: h.Err}
-	if c.Kind == claims.Exclusive { // others can only read
-		grant.Journal = h.session.journal
-	}
-	return grant
+func sequencerOf(e queue.Entry) fencing.Sequencer {
+	return fencing.Sequencer{Lock: e.Lock, Token: e.Token}
+}
+
+// grant describes one of the claims to the store.
+func (h *handle) grant(e queue.Entry) kv.Grant {
+	return kv.Grant{Sequencer: sequencerOf(e), Claim: e.Key, Held: h.Err}
+}
+
+// records returns the records behind one of the exclusive claims.
+func (h *handle) records(e queue.Entry) *kv.KV {
+	s := h.session
+	return kv.NewOwned(s.client.store, h.grant(e), committer(func(ctx context.Context, req kv.Request) (kv.Response, error) {
+		ctx, cancel := s.conn.WithTimeout(ctx)
+		defer cancel()
+		return s.commit(ctx, req, nil)
+	}))
 }
 
 // Context returns a context that ends with the lock and has the lock's Err as its cause.
@@ -115,11 +120,14 @@ func (h *handle) Err() error {
 // succeeds. Each renewal extends it.
 func (h *handle) Deadline() time.Time { return time.Now().Add(h.session.keeper.Left()) }
 
+// TTL returns how long the lock stays taken after its holder has died, as granted by the cluster.
+func (h *handle) TTL() time.Duration { return h.session.TTL() }
+
 // Bind returns a child of ctx that carries the lock's sequencer, if there is one. When
 // the lock ends, the child is cancelled with the lock's Err as its cause. Call cancel
 // when the work is done.
 func (h *handle) Bind(ctx context.Context) (bound context.Context, cancel context.CancelFunc) {
-	return h.bind(h.carry(ctx))
+	return h.bind(h.withTokens(ctx))
 }
 
 func (h *handle) bind(ctx context.Context) (bound context.Context, cancel context.CancelFunc) {
@@ -131,16 +139,22 @@ func (h *handle) bind(ctx context.Context) (bound context.Context, cancel contex
 	}
 }
 
-// unlock releases the lock, and waits until the cluster has answered.
-func (h *handle) unlock(doing string) error {
+// Unlock releases the lock, and waits until the cluster has answered. If you need not know when
+// the lock is free, Release is faster.
+//
+// It returns ErrLost if the lock had already been lost, and ErrNotHeld if it had already been
+// released. If ctx ends or the request timeout passes first, it returns ErrUncertain. The lock is
+// released all the same: the session keeps trying until the claim is gone. A ctx from Bind ends with
+// the lock, so with that one, only the request timeout applies.
+func (h *handle) Unlock(ctx context.Context) error {
 	held := time.Since(h.since)
-	ends, err := h.deleteClaims(true)
+	deletions, err := h.deleteClaims(true)
 	if err == nil {
-		err = h.answered(ends)
+		err = h.awaitDeletions(ctx, deletions)
 		h.observeEnd(held)
 	}
 	if err != nil {
-		return fmt.Errorf("%s: %w", doing, err)
+		return fmt.Errorf("release %v: %w", h.ticket.request, err)
 	}
 	return nil
 }
@@ -150,104 +164,112 @@ func (h *handle) unlock(doing string) error {
 // this. If the program ends without Close, the lock may stay taken for its TTL. Other
 // clients may still see the lock as taken when Release returns, so use Unlock before you
 // tell anyone that it is free.
-func (h *handle) Release() {
-	if _, err := h.deleteClaims(false); err == nil {
+func (h *handle) Release() { h.release(false) }
+
+func (h *handle) release(now bool) {
+	if _, err := h.deleteClaims(now); err == nil {
 		h.observeEnd(time.Since(h.since))
 	}
 }
 
-// deleteClaims ends the handle, and passes the deletion of its claims to the session's
-// journal or to the next goroutine in line.
-func (h *handle) deleteClaims(now bool) (ends []*journal.Write, err error) {
-	s := h.session
-	if _, done, err := s.use(context.Background()); err == nil {
-		defer done() // not earlier: a retired session could close before the journal has the deletion
-	} else {
+// deleteClaims ends the handle and releases its ticket. If it has already ended, it returns why.
+func (h *handle) deleteClaims(now bool) ([]*journal.Write, error) {
+	_, done, err := h.session.use(context.Background())
+	if err != nil {
 		h.lose(lockError(err))
+		return nil, h.Err()
 	}
-	if already := h.end(fmt.Errorf("%w: %s was released", ErrNotHeld, h.goal.what())); already != nil {
-		return nil, already
+	defer done() // not earlier: a retired session could close before the journal has the deletions
+	if !h.end(fmt.Errorf("%w: %v was released", ErrNotHeld, h.ticket.request)) {
+		return nil, h.Err()
 	}
-	ends = s.deletions(h.claims)
-	if h.turn {
-		s.pass(h.claims[0].Lock, &leftover{claim: h.claims[0], end: ends[0], held: true, labels: h.goal.labels}, now)
-	} else {
-		for _, end := range ends {
-			s.journal.Submit(end, now)
-		}
-	}
-	return ends, nil
+	return h.ticket.release(now), nil
 }
 
-// answered waits until the cluster has deleted the claims. It returns an error if one of
+// awaitDeletions waits until the cluster has deleted the claims. It returns an error if one of
 // them was already gone.
-func (h *handle) answered(ends []*journal.Write) error {
-	late := time.After(h.session.client.config.DialTimeout)
-	for i, end := range ends {
+func (h *handle) awaitDeletions(ctx context.Context, deletions []*journal.Write) error {
+	s := h.session
+	ctx, cancel := s.conn.WithTimeout(ctx)
+	defer cancel()
+	for _, deletion := range deletions {
 		select {
-		case <-end.Done():
-		case <-late:
-			return fmt.Errorf("%w: no answer from %v; the session will keep trying", ErrUncertain, h.session.etcd.Endpoints())
+		case <-deletion.Done():
+		case <-ctx.Done():
+			if errors.Is(context.Cause(ctx), context.Cause(h.ctx)) { // ctx is bound to the lock, so Unlock itself has ended it
+				return h.awaitDeletions(context.WithoutCancel(ctx), deletions)
+			}
+			return fmt.Errorf("%w; the session will keep trying", s.conn.WriteError(ctx, "delete its claim", ctx.Err()))
 		}
-		switch lost := h.session.Err(); {
+		switch lost := s.Err(); {
 		case lost != nil && !errors.Is(lost, ErrClosed):
 			return h.wasLost(lost)
-		case end.Err != nil: // also if the session was closed: its lease may not have ended yet
-			return fmt.Errorf("%w: %w", ErrUncertain, end.Err)
-		case lost == nil && !end.Applied:
-			return h.wasLost(fmt.Errorf("%w: the claim of token %v was gone already: it was broken, or the session's lease ended", ErrLost, h.claims[i].token))
+		case deletion.Err != nil: // also if the session was closed: its lease may not have ended yet
+			return fmt.Errorf("%w: %w", ErrUncertain, deletion.Err)
+		case !deletion.Applied:
+			return h.wasLost(h.claimGone())
 		}
 	}
 	return nil
+}
+
+// claimDeleted ends a handle of which somebody else has deleted a claim. A quick renewal first finds
+// out whether the whole lease has ended.
+func (h *handle) claimDeleted() {
+	s := h.session
+	s.client.background(func() {
+		ctx, cancel := context.WithTimeout(h.ctx, withdrawTimeout)
+		defer cancel()
+		switch _, err := s.lease.Renew(ctx); {
+		case errors.Is(err, lease.ErrGone):
+			s.lose(err)
+		case err == nil:
+			h.lose(fmt.Errorf("%w: the claim of token %v is gone: it was broken", ErrLost, h.ticket.token()))
+		case h.ctx.Err() == nil:
+			h.lose(h.claimGone())
+		}
+	})
+}
+
+// claimGone returns the error for a claim that somebody else has deleted.
+func (h *handle) claimGone() error {
+	h.session.keeper.RenewNow() // to find out whether the whole lease is gone
+	return fmt.Errorf("%w: the claim of token %v is gone: it was broken, or the session's lease ended", ErrLost, h.ticket.token())
 }
 
 // wasLost corrects the reason why the handle ended: it was lost, not released.
 func (h *handle) wasLost(cause error) error {
 	h.mu.Lock()
+	defer h.mu.Unlock()
 	h.err = cause
-	h.mu.Unlock()
-	h.session.keeper.RenewNow() // to find out whether the whole lease is gone
 	return cause
 }
 
-// lose ends a handle that was not released, and passes the turn to the next goroutine of
-// this process. If only some of its claims are gone, lose removes the others.
+// lose ends a handle that was not released. If only some of its claims are gone, that deletes the others.
 func (h *handle) lose(cause error) {
-	if h.end(cause) != nil {
-		return
+	if h.end(cause) {
+		h.observeEnd(time.Since(h.since))
+		h.ticket.release(false)
 	}
-	s := h.session
-	h.observeEnd(time.Since(h.since))
-	if h.turn {
-		s.pass(h.claims[0].Lock, nil, false)
+}
+
+// end ends the handle with a cause. It returns false if the handle has already ended. Otherwise, the
+// caller must release the ticket.
+func (h *handle) end(cause error) bool {
+	h.mu.Lock()
+	first := h.err == nil
+	if first {
+		h.err = cause
 	}
-	for _, end := range s.deletions(h.claims) {
-		s.journal.Submit(end, false)
+	h.mu.Unlock()
+	if first {
+		h.cancel(cause)
+		h.session.removeHandle(h)
 	}
+	return first
 }
 
 // observeEnd reports to the observer how long the handle lasted and why it ended.
 func (h *handle) observeEnd(held time.Duration) {
-	h.session.client.config.Observer.Ended(h.goal.caller, h.goal.names, held, h.Err())
-}
-
-// end ends the handle with this cause, and returns nil. If the handle had already
-// ended, end returns the reason.
-func (h *handle) end(cause error) error {
-	h.mu.Lock()
-	if h.err != nil {
-		defer h.mu.Unlock()
-		return h.err
-	}
-	h.err = cause
-	h.mu.Unlock()
-	h.cancel(cause)
-	s := h.session
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	delete(s.held, h)
-	s.claims -= len(h.claims)
-	s.client.held.Add(-int64(len(h.claims)))
-	s.closeIfDone()
-	return nil
+	h.session.client.config.Observer.Ended(h.caller, h.ticket.request.names, held, h.Err())
 }

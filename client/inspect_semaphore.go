@@ -6,10 +6,9 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/fencelock/fencelock/client/claims"
-	"github.com/fencelock/fencelock/client/queue"
+	"github.com/fencelock/fencelock/client/internal/queue"
 	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/fencing/kv/scan"
+	"github.com/fencelock/fencelock/fencing/kv"
 )
 
 // SemaphoreInfo describes a semaphore at one revision. Its claims are abridged, as in [LockInfo].
@@ -27,12 +26,12 @@ func (c *Client) InspectSemaphore(ctx context.Context, name string) (SemaphoreIn
 	if err := keys.CheckName(name); err != nil {
 		return SemaphoreInfo{}, err
 	}
-	all, stored, revision, err := c.readQueue(ctx, name, c.space.Permits(name), c.space.Limit(name))
+	all, others, revision, err := c.readQueue(ctx, name, c.space.Permits(name), c.space.Limit(name))
 	if err != nil {
 		return SemaphoreInfo{}, fmt.Errorf("inspect semaphore %q: %w", name, err)
 	}
 	limit := 0
-	if stored != nil {
+	if stored := others[0]; stored != nil {
 		limit, err = keys.ParseLimit(stored.Value)
 	}
 	info := semaphoreInfoOf(name, limit, all, revision)
@@ -42,14 +41,14 @@ func (c *Client) InspectSemaphore(ctx context.Context, name string) (SemaphoreIn
 	return info, nil
 }
 
-// Semaphores returns the semaphores that have claims and whose names begin with prefix,
+// ListSemaphores returns the semaphores that have claims and whose names begin with prefix,
 // sorted by name, all at one revision. A limit that is not valid is reported as 0.
-func (c *Client) Semaphores(ctx context.Context, prefix string) ([]SemaphoreInfo, error) {
+func (c *Client) ListSemaphores(ctx context.Context, prefix string) ([]SemaphoreInfo, error) {
 	if err := keys.CheckPrefix(prefix); err != nil {
 		return nil, err
 	}
 	limits, taken := map[string]int{}, map[string][]Claim{}
-	r := scan.Scanner{Prefix: c.space.Semaphores() + prefix, Within: c.space.SemaphoreRanges(prefix)}
+	r := kv.Scanner{Prefix: c.space.Semaphores() + prefix, Within: c.space.SemaphoreRanges(prefix)}
 	for found, err := range r.Keys(ctx, c.get) {
 		if err != nil {
 			return nil, fmt.Errorf("list semaphores: %w", err)
@@ -59,7 +58,7 @@ func (c *Client) Semaphores(ctx context.Context, prefix string) ([]SemaphoreInfo
 		case isLimit:
 			limits[name], _ = keys.ParseLimit(found.Value)
 		default:
-			taken[name] = append(taken[name], abridgedClaim(name, found))
+			taken[name] = append(taken[name], queue.DecodeAbridged(name, found))
 		}
 	}
 	var list []SemaphoreInfo
@@ -70,7 +69,7 @@ func (c *Client) Semaphores(ctx context.Context, prefix string) ([]SemaphoreInfo
 }
 
 func semaphoreInfoOf(name string, limit int, all []Claim, revision int64) SemaphoreInfo {
-	queue.Sort(all)
-	n := claims.Queue{Kind: claims.Permit, Limit: limit}.Holding(all)
-	return SemaphoreInfo{Name: name, Limit: limit, Holders: all[:n:n], Waiters: all[n:], Revision: revision}
+	keys.Sort(all)
+	holders, waiters := keys.Rule{Semaphore: true, Limit: limit}.Split(all)
+	return SemaphoreInfo{Name: name, Limit: limit, Holders: holders, Waiters: waiters, Revision: revision}
 }

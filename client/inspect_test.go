@@ -9,7 +9,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/client/queue"
 	"github.com/fencelock/fencelock/fencing/keys"
 )
 
@@ -71,10 +70,11 @@ func newLease(t *testing.T, etcd *clientv3.Client) clientv3.LeaseID {
 }
 
 func TestInspectShowsSharedHoldersTogether(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	lease := newLease(t, etcd)
-	for i, mode := range []string{keys.SharedMode, keys.SharedMode, keys.Exclusive, keys.SharedMode} {
+	for i, mode := range []keys.Mode{keys.Shared, keys.Shared, keys.Exclusive, keys.Shared} {
 		putClaim(t, etcd, lease, "orders", i, keys.ClaimValue{Owner: fmt.Sprint(i), Mode: mode})
 	}
 	info, err := member(t, cluster, "a").Inspect(t.Context(), "orders")
@@ -133,7 +133,7 @@ func TestLocksListsEveryClaim(t *testing.T) {
 	c := member(t, cluster, "a")
 	checkSizes := func(prefix string, want map[string]int) {
 		t.Helper()
-		infos, err := all(c.Locks(t.Context(), prefix))
+		infos, err := all(c.List(t.Context(), prefix))
 		if err != nil {
 			t.Errorf("Locks(%q): %v", prefix, err)
 		}
@@ -146,7 +146,7 @@ func TestLocksListsEveryClaim(t *testing.T) {
 			if len(info.Holders) != 1 || info.Revision != infos[0].Revision {
 				t.Errorf("Locks(%q): %s with %d holders at revision %d, want one, at %d", prefix, info.Name, len(info.Holders), info.Revision, infos[0].Revision)
 			}
-			if claims := append(info.Holders, info.Waiters...); !slices.IsSortedFunc(claims, func(a, b queue.Claim) int { return int(a.Token - b.Token) }) {
+			if claims := append(info.Holders, info.Waiters...); !slices.IsSortedFunc(claims, func(a, b keys.Claim) int { return int(a.Token - b.Token) }) {
 				t.Errorf("Locks(%q): the claims of %s are not in the order of their tokens", prefix, info.Name)
 			}
 		}
@@ -168,6 +168,7 @@ func TestLocksListsEveryClaim(t *testing.T) {
 
 // Changes while the list is read do not affect it.
 func TestLocksListsOneMoment(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	lease := newLease(t, etcd)
@@ -183,7 +184,7 @@ func TestLocksListsOneMoment(t *testing.T) {
 	}
 	c := member(t, cluster, "a")
 	seen := 0
-	for info, err := range c.Locks(t.Context(), "") {
+	for info, err := range c.List(t.Context(), "") {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -203,13 +204,14 @@ func TestLocksListsOneMoment(t *testing.T) {
 }
 
 func TestLocksStopsWhenTold(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	c := member(t, cluster, "a")
 	for _, name := range []string{"a", "b", "c"} {
 		hold(t, c, name)
 	}
 	var seen []string
-	for info, err := range c.Locks(t.Context(), "") {
+	for info, err := range c.List(t.Context(), "") {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -222,7 +224,7 @@ func TestLocksStopsWhenTold(t *testing.T) {
 		t.Errorf("saw %v, want %v", seen, want)
 	}
 	seen = nil
-	for info := range c.Locks(t.Context(), "") { // Close must not wait for the loop
+	for info := range c.List(t.Context(), "") { // Close must not wait for the loop
 		seen = append(seen, info.Name)
 		if err := c.Close(); err != nil {
 			t.Errorf("close: %v", err)
@@ -239,7 +241,7 @@ func TestLocksYieldsOneError(t *testing.T) {
 	cancel()
 	for prefix, want := range map[string]error{"a//b": client.ErrInvalidName, "/": client.ErrInvalidName, "a": context.Canceled} {
 		var errs []error
-		for info, err := range c.Locks(ctx, prefix) {
+		for info, err := range c.List(ctx, prefix) {
 			errs = append(errs, err)
 			if info.Name != "" {
 				t.Errorf("Locks(%q) yields %v beside an error", prefix, info)

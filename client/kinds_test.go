@@ -4,186 +4,229 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/test/netfault"
 )
 
-// handle has the methods that the handles of all kinds have in common.
-type handle interface {
-	Done() <-chan struct{}
-	Err() error
-	Context() context.Context
-}
-
-// got is the result of a call that acquires something.
-type got[H any] struct {
-	handle H
-	err    error
-	at     time.Time
-}
-
-// start makes such a call in a goroutine.
-func start[H any](call func() (H, error)) <-chan got[H] {
-	ended := make(chan got[H], 1)
-	go func() {
-		h, err := call()
-		ended <- got[H]{h, err, time.Now()}
-	}()
-	return ended
-}
-
-// obtain waits for the result of a call.
-func obtain[H any](t testing.TB, from <-chan got[H], what string) H {
-	t.Helper()
-	g := receive(t, from, what)
-	if g.err != nil {
-		t.Fatalf("%s: %v", what, g.err)
-	}
-	return g.handle
-}
-
-// notYet checks that a call that has to wait has not returned. This is certain only if
-// something else has happened first.
-func notYet[H any](t testing.TB, from <-chan got[H], what string) {
-	t.Helper()
-	select {
-	case g := <-from:
-		t.Errorf("%s: ended already, with %v, %v, want it to wait", what, g.handle, g.err)
-	default:
-	}
-}
-
-// must unwraps a call that has to succeed.
-func must[H any](h H, err error) func(testing.TB) H {
-	return func(t testing.TB) H {
-		t.Helper()
-		if err != nil {
-			t.Fatalf("acquire: %v", err)
-		}
-		return h
-	}
-}
-
-// anyHandle is a handle of any kind, with the function that releases it.
-type anyHandle struct {
-	handle
-	release func(context.Context) error
-}
-
-// way is one way to hold something. Each way acquires what is called "orders", and puts
+// kind is a kind of lock. Each kind acquires what is called "orders", and puts
 // its claims under the prefix under.
-type way struct {
+type kind struct {
 	under   string
 	claims  int // how many claims a handle has
-	acquire func(context.Context, *client.Session) (anyHandle, error)
+	acquire func(context.Context, *client.Session) (handle, error)
 	block   func(testing.TB, *client.Client) (release func()) // holds something, so that acquire has to wait
 }
 
-// ways returns all ways, to test what they have in common.
-func ways() map[string]way {
+// kinds returns all kinds, to test what they have in common.
+func kinds() map[string]kind {
 	byLock := func(t testing.TB, c *client.Client) func() {
 		l := hold(t, c, "orders")
 		return func() { unlock(t, l) }
 	}
 	byPermit := func(t testing.TB, c *client.Client) func() {
 		p := permit(t, c.Semaphore("orders", 1))
-		return func() { releasePermit(t, p) }
+		return func() { unlock(t, p) }
 	}
 	const locks, permits = "fencelock/lock/", "fencelock/semaphore/orders/@/"
-	return map[string]way{
-		"exclusive": {locks, 1, func(ctx context.Context, s *client.Session) (anyHandle, error) {
-			l, err := s.Lock(ctx, "orders")
-			return held(l, err, (*client.Lock).Unlock)
+	return map[string]kind{
+		"exclusive": {locks, 1, func(ctx context.Context, s *client.Session) (handle, error) {
+			return s.Lock(ctx, "orders")
 		}, byLock},
-		"shared": {locks, 1, func(ctx context.Context, s *client.Session) (anyHandle, error) {
-			l, err := s.LockShared(ctx, "orders")
-			return held(l, err, (*client.SharedLock).Unlock)
+		"shared": {locks, 1, func(ctx context.Context, s *client.Session) (handle, error) {
+			return s.LockShared(ctx, "orders")
 		}, byLock},
-		"several": {locks, 3, func(ctx context.Context, s *client.Session) (anyHandle, error) {
-			l, err := s.LockAll(ctx, "more", "orders", "others")
-			return held(l, err, (*client.Locks).Unlock)
+		"several": {locks, 3, func(ctx context.Context, s *client.Session) (handle, error) {
+			return s.LockAll(ctx, "more", "orders", "others")
 		}, byLock},
-		"permit": {permits, 1, func(ctx context.Context, s *client.Session) (anyHandle, error) {
-			p, err := s.Semaphore("orders", 1).Acquire(ctx)
-			return held(p, err, (*client.Permit).Release)
+		"permit": {permits, 1, func(ctx context.Context, s *client.Session) (handle, error) {
+			return s.Semaphore("orders", 1).Acquire(ctx)
 		}, byPermit},
-		"leadership": {locks, 1, func(ctx context.Context, s *client.Session) (anyHandle, error) {
-			l, err := s.Campaign(ctx, "orders", []byte("me"))
-			return held(l, err, (*client.Lock).Unlock)
+		"leadership": {locks, 1, func(ctx context.Context, s *client.Session) (handle, error) {
+			return s.Campaign(ctx, "orders", []byte("me"))
 		}, byLock},
 	}
-}
-
-func held[H handle](h H, err error, release func(H, context.Context) error) (anyHandle, error) {
-	if err != nil {
-		return anyHandle{}, err
-	}
-	return anyHandle{h, func(ctx context.Context) error { return release(h, ctx) }}, nil
 }
 
 // get acquires something that is free, or will be soon.
-func (w way) get(t testing.TB, s *client.Session) anyHandle {
+func (k kind) get(t testing.TB, s *client.Session) handle {
 	t.Helper()
-	return obtain(t, w.goGet(context.Background(), s), "acquire")
+	return granted(t, k.goGet(context.Background(), s))
 }
 
-func (w way) goGet(ctx context.Context, s *client.Session) <-chan got[anyHandle] {
-	return start(func() (anyHandle, error) { return w.acquire(ctx, s) })
+func (k kind) goGet(ctx context.Context, s *client.Session) <-chan result[handle] {
+	return start(func() (handle, error) { return k.acquire(ctx, s) })
 }
 
-// enqueue and leave match the transactions that put and delete the way's claims.
-func (w way) enqueue(txn *pb.TxnRequest) bool { return writes(txn.Success, w.under, true) }
-func (w way) leave(txn *pb.TxnRequest) bool   { return writes(txn.Success, w.under, false) }
-
-// writes reports whether operations, or transactions among them, put or delete a
-// key with a prefix.
-func writes(ops []*pb.RequestOp, prefix string, puts bool) bool {
-	for _, op := range ops {
-		key := op.GetRequestDeleteRange().GetKey()
-		if puts {
-			key = op.GetRequestPut().GetKey()
-		}
-		if bytes.HasPrefix(key, []byte(prefix)) || writes(op.GetRequestTxn().GetSuccess(), prefix, puts) {
-			return true
-		}
+// eachKind runs a test for every kind of lock.
+func eachKind(t *testing.T, test func(t *testing.T, k kind)) {
+	for name, k := range kinds() {
+		t.Run(name, func(t *testing.T) { test(t, k) })
 	}
-	return false
 }
 
-func permitPrefix(name string) string { return "fencelock/semaphore/" + name + "/@/" }
-
-// claimsUnder counts claims, without the seals of sessions next to them.
-func claimsUnder(t testing.TB, etcd *clientv3.Client, prefix string) int {
+// stillHeld checks that a handle holds, and that there are no other claims in its queues.
+func stillHeld(t *testing.T, f *faulty, k kind, h handle) {
 	t.Helper()
-	resp, err := etcd.Get(context.Background(), prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
+	awaitClaims(t, f.etcd, k.under, k.claims)
+	if err := h.Err(); err != nil {
+		t.Errorf("got %v, want it held", err)
+	}
+}
+
+// deleteClaims deletes the claims of one lease by hand.
+func deleteClaims(t *testing.T, etcd *clientv3.Client, under string, lease clientv3.LeaseID) {
+	t.Helper()
+	found, err := etcd.Get(t.Context(), under, clientv3.WithPrefix())
 	if err != nil {
-		t.Fatalf("read %s: %v", prefix, err)
+		t.Fatal(err)
 	}
-	n := 0
-	for _, found := range resp.Kvs {
-		if !bytes.Contains(found.Key, []byte("/@seal/")) {
-			n++
+	var deletes []clientv3.Op
+	for _, claim := range found.Kvs {
+		if claim.Lease == int64(lease) && !bytes.Contains(claim.Key, []byte("/@seal/")) {
+			deletes = append(deletes, clientv3.OpDelete(string(claim.Key)))
 		}
 	}
-	return n
+	if _, err := etcd.Txn(t.Context()).Then(deletes...).Commit(); err != nil {
+		t.Fatal(err)
+	}
 }
 
-func awaitClaims(t testing.TB, etcd *clientv3.Client, prefix string, n int) {
-	t.Helper()
-	eventually(t, limit, "the claims expected are there", func() bool { return claimsUnder(t, etcd, prefix) == n })
+// occupants counts the current holders of one name.
+type occupants struct{ writers, readers, permits atomic.Int64 }
+
+// write, read and use check, while the caller holds, that there is no conflicting holder.
+func (o *occupants) write(t *testing.T) {
+	if w, r := o.writers.Add(1), o.readers.Load(); w != 1 || r != 0 {
+		t.Errorf("%d writers beside %d readers", w, r)
+	}
+	o.writers.Add(-1)
 }
 
-// stale checks that a fence refused a token.
-func stale(t testing.TB, what string, err error, token fencing.Token) {
-	t.Helper()
-	var refused *fencing.StaleError
-	if !errors.As(err, &refused) || refused.Token != token {
-		t.Errorf("%s: got %v, want token %v to be refused as stale", what, err, token)
+func (o *occupants) read(t *testing.T) {
+	o.readers.Add(1)
+	if w := o.writers.Load(); w != 0 {
+		t.Errorf("a reader beside %d writers", w)
+	}
+	o.readers.Add(-1)
+}
+
+func (o *occupants) use(t *testing.T, limit int64) {
+	if n := o.permits.Add(1); n > limit {
+		t.Errorf("%d permits, want at most %d", n, limit)
+	}
+	o.permits.Add(-1)
+}
+
+// chaos acquires every kind of lock, in many goroutines, over links that break.
+type chaos struct {
+	inside map[string]*occupants
+	got    atomic.Int64
+	left   atomic.Int64
+}
+
+// once makes one attempt of a random kind.
+func (c *chaos) once(t *testing.T, rng *rand.Rand, by *client.Client) {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Duration(1+rng.IntN(400))*time.Millisecond)
+	defer cancel()
+	name := []string{"x", "y"}[rng.IntN(2)]
+	var release func(context.Context) error
+	var err error
+	switch rng.IntN(7) {
+	case 0, 1, 2:
+		var l *client.Lock
+		if l, err = by.Acquire(ctx, client.Request{Name: name, Try: rng.IntN(4) == 0}); err == nil {
+			c.inside[name].write(t)
+			release = l.Unlock
+		}
+	case 3, 4:
+		var l *client.SharedLock
+		if l, err = by.LockShared(ctx, name); err == nil {
+			c.inside[name].read(t)
+			release = l.Unlock
+		}
+	case 5:
+		var l *client.LockSet
+		if l, err = by.LockAll(ctx, "y", "x"); err == nil {
+			c.inside["x"].write(t)
+			c.inside["y"].write(t)
+			release = l.Unlock
+		}
+	case 6:
+		var p *client.Permit
+		if p, err = by.Semaphore("jobs", 2).Acquire(ctx); err == nil {
+			c.inside["jobs"].use(t, 2)
+			release = p.Unlock
+		}
+	}
+	if err != nil {
+		c.left.Add(1)
+		if ctx.Err() == nil && !errors.Is(err, client.ErrLocked) && !errors.Is(err, client.ErrUnavailable) {
+			t.Errorf("acquire: %v", err)
+		}
+		return
+	}
+	c.got.Add(1)
+	if err := release(context.Background()); err != nil && !errors.Is(err, client.ErrUncertain) {
+		t.Errorf("release: %v", err)
+	}
+}
+
+// Links break, and requests and replies hang, while everything is acquired and released
+// at random. Holders that exclude each other never hold together, no call hangs, and
+// nothing is left behind.
+func TestEveryKindOverBadLinks(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd := cluster.Client(t)
+	rng := random(t)
+	var proxies []*netfault.Proxy
+	var clients []*client.Client
+	for range 3 {
+		proxy := netfault.New(t, cluster.Endpoint(0))
+		proxies = append(proxies, proxy)
+		cfg := client.Config{Endpoints: []string{proxy.Addr()}, TTL: time.Minute, RequestTimeout: 900 * time.Millisecond}
+		clients = append(clients, connect(t, cfg))
+	}
+	all := chaos{inside: map[string]*occupants{"x": {}, "y": {}, "jobs": {}}}
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	var working sync.WaitGroup
+	for i := range 12 {
+		rng := rand.New(rand.NewPCG(rng.Uint64(), 0))
+		working.Go(func() {
+			for ctx.Err() == nil {
+				all.once(t, rng, clients[i%3])
+			}
+		})
+	}
+	ticker := time.NewTicker(60 * time.Millisecond)
+	defer ticker.Stop()
+	const enough = 20 // locks; a busy machine needs more rounds for them
+	for round := 0; round < 120 || all.got.Load() < enough && round < 1200; round++ {
+		proxy := proxies[rng.IntN(3)]
+		[]func(){proxy.Reset, proxy.StallReplies, proxy.StallRequests, proxy.Stall, proxy.Pass, proxy.Pass, proxy.Pass}[rng.IntN(7)]()
+		<-ticker.C
+	}
+	for _, proxy := range proxies {
+		proxy.Pass()
+	}
+	stop()
+	working.Wait()
+	t.Logf("%d acquired, %d left", all.got.Load(), all.left.Load())
+	if all.got.Load() < enough {
+		t.Errorf("%d acquired, want more", all.got.Load())
+	}
+	awaitClaims(t, etcd, "fencelock/lock/", 0)
+	awaitClaims(t, etcd, permitPrefix("jobs"), 0)
+	for _, c := range clients {
+		unlock(t, holdAll(t, c, "x", "y"))
 	}
 }

@@ -2,12 +2,14 @@ package client
 
 import (
 	"context"
-	"fmt"
-	"sync"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
 )
+
+// Claim is an entry in the queue of a lock or semaphore.
+type Claim = keys.Claim
 
 // Request says which lock to take, and how.
 type Request struct {
@@ -21,88 +23,49 @@ type Request struct {
 // again returns a new Lock with a new token. It is safe for concurrent use.
 type Lock struct {
 	*handle
-	once sync.Once // sets kv
-	kv   *kv.KV
+	kv *kv.KV
 }
 
-// Lock waits for the lock until ctx ends. If ctx times out, the error is both ErrLocked
-// (a *LockedError that names the holder) and context.DeadlineExceeded. A cancelled call
-// leaves no claim behind. Other errors are ErrUnavailable, ErrLost if the session ended
-// during the wait, ErrReentrant, ErrInvalidName and ErrClosed.
-func (c *Client) Lock(ctx context.Context, name string) (*Lock, error) {
-	return c.Acquire(ctx, Request{Name: name})
+// Lock waits for the lock until ctx ends, also while the cluster is unavailable. If an outage outlasts
+// the default session, Lock queues again in a new one. A call that fails leaves no claim behind; to
+// name the holder and delete the claim, it may return up to 500 ms after ctx has ended.
+//
+// If ctx times out, the error matches context.DeadlineExceeded, and either ErrLocked (a
+// *LockedError that names the holder) or ErrUnavailable. Other errors are ErrLost if the claim was
+// broken or its lease was revoked during the wait, ErrReentrant, ErrInvalidName and ErrClosed.
+//
+// In two cases, waiting would not help. Behind a key that another tool has put without a lease, Lock
+// returns ErrLocked at once. If the TLS handshake fails, it returns ErrUnavailable after the request timeout.
+func (l locker) Lock(ctx context.Context, name string) (*Lock, error) {
+	return l.Acquire(ctx, Request{Name: name})
 }
 
-// TryLock takes the lock if it is free. Otherwise it returns ErrLocked (a *LockedError
-// that names the holder). Its other errors are those of Lock.
-func (c *Client) TryLock(ctx context.Context, name string) (*Lock, error) {
-	return c.Acquire(ctx, Request{Name: name, Try: true})
+// TryLock takes the lock if it is free. Otherwise it returns ErrLocked (a *LockedError that names
+// the holder), or ErrUnavailable after the request timeout. Its other errors are those of Lock.
+func (l locker) TryLock(ctx context.Context, name string) (*Lock, error) {
+	return l.Acquire(ctx, Request{Name: name, Try: true})
 }
 
-// Acquire takes the lock that req describes, through the client's default session.
-func (c *Client) Acquire(ctx context.Context, req Request) (*Lock, error) {
-	return acquireLock(ctx, c.acquire, req)
-}
-
-// Lock is like [Client.Lock], but uses this session.
-func (s *Session) Lock(ctx context.Context, name string) (*Lock, error) {
-	return s.Acquire(ctx, Request{Name: name})
-}
-
-// TryLock is like [Client.TryLock], but uses this session.
-func (s *Session) TryLock(ctx context.Context, name string) (*Lock, error) {
-	return s.Acquire(ctx, Request{Name: name, Try: true})
-}
-
-// Acquire is like [Client.Acquire], but uses this session.
-func (s *Session) Acquire(ctx context.Context, req Request) (*Lock, error) {
-	return acquireLock(ctx, s.acquire, req)
-}
-
-func acquireLock(ctx context.Context, acquire acquireFunc, req Request) (*Lock, error) {
-	held, err := acquire(ctx, goal{names: []string{req.Name}, try: req.Try, labels: req.Labels, value: req.Value})
+// Acquire is Lock or TryLock with labels or a value.
+func (l locker) Acquire(ctx context.Context, req Request) (*Lock, error) {
+	h, err := l.lock(ctx, request{names: []string{req.Name}, mode: keys.Exclusive, try: req.Try, labels: req.Labels, value: req.Value})
 	if err != nil {
 		return nil, err
 	}
-	return &Lock{handle: held}, nil
+	return &Lock{handle: h, kv: h.records(h.ticket.entries[0])}, nil
 }
 
 // Name returns the lock's name.
-func (l *Lock) Name() string { return l.claims[0].Lock }
+func (l *Lock) Name() string { return l.ticket.entries[0].Lock }
 
 // Token returns the lock's fencing token.
-func (l *Lock) Token() fencing.Token { return l.claims[0].token }
+func (l *Lock) Token() fencing.Token { return l.ticket.token() }
 
 // Sequencer returns the lock's name and token. Pass it to every service that works on the
 // lock's behalf, so that the service can refuse this holder once it has been overtaken.
-func (l *Lock) Sequencer() fencing.Sequencer {
-	return fencing.Sequencer{Lock: l.Name(), Token: l.Token()}
-}
+func (l *Lock) Sequencer() fencing.Sequencer { return l.kv.Sequencer() }
 
 // KV returns the records behind this lock's fence. Every call returns the same handle.
 // Once the lock has ended, the handle's methods return the same error as Err. If the lock
 // ends right after that check, the store refuses the operation.
-func (l *Lock) KV() *kv.KV {
-	l.once.Do(func() { l.kv = l.live(0) })
-	return l.kv
-}
-
-// Unlock releases the lock. It returns when the cluster has answered, or after the
-// client's DialTimeout; the end of ctx does not stop it. If you need not know when the
-// lock is free, Release is faster.
-//
-// Unlock returns ErrLost if the lock had already been lost, ErrNotHeld if it had already
-// been released, and ErrUncertain if no answer came. In that case, the session keeps
-// trying until the claim is gone.
-func (l *Lock) Unlock(context.Context) error {
-	return l.unlock(fmt.Sprintf("unlock %q", l.Name()))
-}
-
-// live returns the records behind the fence of the i-th claim.
-func (h *handle) live(i int) *kv.KV {
-	records, err := kv.Live(h.session.etcd, h.grant(i), h.session.client.kvConfig())
-	if err != nil {
-		panic("fencelock: handle of a granted lock: " + err.Error()) // its name and token come from the grant
-	}
-	return records
-}
+func (l *Lock) KV() *kv.KV { return l.kv }

@@ -1,9 +1,14 @@
 package client_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"flag"
+	"math/rand/v2"
 	"runtime"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -13,6 +18,8 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
 )
 
 func TestMain(m *testing.M) { clustertest.Main(m) }
@@ -56,9 +63,11 @@ func session(t testing.TB, c *client.Client, ttl time.Duration) *client.Session 
 }
 
 // bounded returns a context for calls that must not hang.
-func bounded(t testing.TB) context.Context {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), limit)
+func bounded(t testing.TB) context.Context { return within(t, limit) }
+
+// within returns a context that ends after d.
+func within(t testing.TB, d time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(context.Background(), d)
 	t.Cleanup(cancel)
 	return ctx
 }
@@ -66,6 +75,9 @@ func bounded(t testing.TB) context.Context {
 // locker has the methods that clients and sessions have in common.
 type locker interface {
 	Lock(ctx context.Context, name string) (*client.Lock, error)
+	LockShared(ctx context.Context, name string) (*client.SharedLock, error)
+	LockAll(ctx context.Context, names ...string) (*client.LockSet, error)
+	TryLockAll(ctx context.Context, names ...string) (*client.LockSet, error)
 	TryLock(ctx context.Context, name string) (*client.Lock, error)
 }
 
@@ -89,32 +101,8 @@ func hold(t testing.TB, c locker, name string) *client.Lock {
 	return l
 }
 
-func unlock(t testing.TB, l *client.Lock) {
-	t.Helper()
-	if err := l.Unlock(context.Background()); err != nil {
-		t.Fatalf("unlock: %v", err)
-	}
-}
-
-// result is the result of a call to Lock.
-type result struct {
-	lock *client.Lock
-	err  error
-	at   time.Time
-}
-
-// goLock calls Lock in a goroutine.
-func goLock(ctx context.Context, c locker, name string) <-chan result {
-	got := make(chan result, 1)
-	go func() {
-		l, err := c.Lock(ctx, name)
-		got <- result{l, err, time.Now()}
-	}()
-	return got
-}
-
 // waitFor calls Lock in a goroutine, and returns when its claim is the n-th in the queue.
-func waitFor(t testing.TB, etcd *clientv3.Client, c locker, name string, n int) <-chan result {
+func waitFor(t testing.TB, etcd *clientv3.Client, c locker, name string, n int) <-chan result[*client.Lock] {
 	t.Helper()
 	got := goLock(context.Background(), c, name)
 	awaitQueue(t, etcd, name, n)
@@ -140,14 +128,18 @@ func receiveWithin[T any](t testing.TB, d time.Duration, from <-chan T, what str
 	}
 }
 
-// granted waits for a lock that was requested.
-func granted(t testing.TB, from <-chan result) *client.Lock {
-	t.Helper()
-	got := receive(t, from, "wait for the lock")
-	if got.err != nil {
-		t.Fatalf("wait for the lock: %v", got.err)
+// timeOut calls acquire, which must wait for a lock, with a timeout, and returns its error. A busy
+// machine can use up the timeout before the call has seen the holder. Then timeOut tries again with
+// a longer one.
+func timeOut(t testing.TB, timeout time.Duration, acquire func(context.Context) error) error {
+	for ; ; timeout *= 4 {
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
+		err := acquire(ctx)
+		cancel()
+		if errors.Is(err, client.ErrLocked) || !errors.Is(err, context.DeadlineExceeded) || timeout > limit/4 {
+			return err
+		}
 	}
-	return got.lock
 }
 
 // eventually polls until a condition holds. It fails the test if that takes too long.
@@ -262,4 +254,216 @@ func mustNotBe(t testing.TB, what string, got error, not ...error) {
 			t.Errorf("%s: got error %v, want one that is not %v", what, got, err)
 		}
 	}
+}
+
+// handle has the methods that the handles of all kinds have in common.
+type handle interface {
+	Done() <-chan struct{}
+	Err() error
+	Context() context.Context
+	Unlock(context.Context) error
+}
+
+func unlock(t testing.TB, h handle) {
+	t.Helper()
+	if err := h.Unlock(context.Background()); err != nil {
+		t.Fatalf("unlock: %v", err)
+	}
+}
+
+// result is the result of a call that acquires something.
+type result[H any] struct {
+	handle H
+	err    error
+	at     time.Time
+}
+
+// start makes such a call in a goroutine.
+func start[H any](call func() (H, error)) <-chan result[H] {
+	ended := make(chan result[H], 1)
+	go func() {
+		h, err := call()
+		ended <- result[H]{h, err, time.Now()}
+	}()
+	return ended
+}
+
+// goLock calls Lock in a goroutine.
+func goLock(ctx context.Context, c locker, name string) <-chan result[*client.Lock] {
+	return start(func() (*client.Lock, error) { return c.Lock(ctx, name) })
+}
+
+// granted waits for a call that must succeed.
+func granted[H any](t testing.TB, from <-chan result[H]) H {
+	t.Helper()
+	got := receive(t, from, "wait for the grant")
+	if got.err != nil {
+		t.Fatalf("wait for the grant: %v", got.err)
+	}
+	return got.handle
+}
+
+func second[A any, B any](_ A, b B) B { return b }
+
+// notYet checks that a call that has to wait has not returned. This is certain only if
+// something else has happened first.
+func notYet[H any](t testing.TB, from <-chan result[H], what string) {
+	t.Helper()
+	select {
+	case g := <-from:
+		t.Errorf("%s: ended already, with %v, %v, want it to wait", what, g.handle, g.err)
+	default:
+	}
+}
+
+// must unwraps a call that has to succeed.
+func must[H any](h H, err error) func(testing.TB) H {
+	return func(t testing.TB) H {
+		t.Helper()
+		if err != nil {
+			t.Fatalf("acquire: %v", err)
+		}
+		return h
+	}
+}
+
+// goCall runs a call in a goroutine, and sends its error when it returns.
+func goCall(call func() error) <-chan error {
+	ended := make(chan error, 1)
+	go func() { ended <- call() }()
+	return ended
+}
+
+var seed = flag.Uint64("seed", 0, "repeat a random test with the seed that it printed")
+
+// random returns a random generator and logs its seed.
+func random(t *testing.T) *rand.Rand {
+	t.Helper()
+	n := *seed
+	for n == 0 {
+		n = rand.Uint64()
+	}
+	t.Logf("repeat with -seed=%d", n)
+	return rand.New(rand.NewPCG(n, 0))
+}
+
+// ledger records who was granted the lock, in order. Its section shows whether two have
+// ever held it at once.
+type ledger struct {
+	section
+	mu     sync.Mutex
+	tokens []fencing.Token
+	who    map[int]int // how often each got the lock
+}
+
+// enter is called by who while it holds the lock.
+func (l *ledger) enter(t testing.TB, who int, token fencing.Token) {
+	t.Helper()
+	l.mu.Lock()
+	if n := len(l.tokens); n > 0 && l.tokens[n-1] >= token {
+		t.Errorf("token %v was granted after %v, want tokens that rise", token, l.tokens[n-1])
+	}
+	l.tokens = append(l.tokens, token)
+	if l.who == nil {
+		l.who = map[int]int{}
+	}
+	l.who[who]++
+	l.mu.Unlock()
+	l.pass(t)
+}
+
+func (l *ledger) grants() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.tokens)
+}
+
+// soon is how quickly a client notices that its claim was deleted: about a second, plus a
+// margin for a busy machine. The next renewal would take much longer.
+const soon = 5 * time.Second
+
+// promptly is how long a call can take to return after its context has ended: withdrawTimeout,
+// plus a margin for a busy machine. It is less than the RequestTimeout of 5 s.
+const promptly = 4 * time.Second
+
+// withdrawTimeout is how long a call that gets no lock waits until its claim is removed, as in
+// package client.
+const withdrawTimeout = 250 * time.Millisecond
+
+// leavesOnly checks that a call that got no lock has left n claims. If the machine was so
+// busy that the call did not wait for its own claim's removal, that may happen later.
+func leavesOnly(t *testing.T, etcd *clientv3.Client, began time.Time, prefix string, n int) {
+	t.Helper()
+	if got := claimsUnder(t, etcd, prefix); got != n && time.Since(began) < withdrawTimeout {
+		t.Errorf("%d claims under %s when the call returned, want %d", got, prefix, n)
+	}
+	awaitClaims(t, etcd, prefix, n)
+}
+
+func permitPrefix(name string) string { return "fencelock/semaphore/" + name + "/@/" }
+
+// claimsUnder counts claims, without the seals of sessions next to them.
+func claimsUnder(t testing.TB, etcd *clientv3.Client, prefix string) int {
+	t.Helper()
+	resp, err := etcd.Get(context.Background(), prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
+	if err != nil {
+		t.Fatalf("read %s: %v", prefix, err)
+	}
+	n := 0
+	for _, found := range resp.Kvs {
+		if !bytes.Contains(found.Key, []byte("/@seal/")) {
+			n++
+		}
+	}
+	return n
+}
+
+func awaitClaims(t testing.TB, etcd *clientv3.Client, prefix string, n int) {
+	t.Helper()
+	eventually(t, limit, "the claims expected are there", func() bool { return claimsUnder(t, etcd, prefix) == n })
+}
+
+// stale checks that a fence refused a token.
+func stale(t testing.TB, what string, err error, token fencing.Token) {
+	t.Helper()
+	var refused *fencing.StaleError
+	if !errors.As(err, &refused) || refused.Token != token {
+		t.Errorf("%s: got %v, want token %v to be refused as stale", what, err, token)
+	}
+}
+
+// lockedError checks that err names the holder of the lock.
+func lockedError(t *testing.T, what string, err error, owner string, token fencing.Token) {
+	t.Helper()
+	mustBe(t, what, err, client.ErrLocked)
+	var locked *client.LockedError
+	if !errors.As(err, &locked) {
+		t.Errorf("%s: got error %v, want a *LockedError", what, err)
+		return
+	}
+	if locked.Holder.Owner != owner || locked.Holder.Token != token {
+		t.Errorf("%s: holder %q with token %v, want %q with %v", what, locked.Holder.Owner, locked.Holder.Token, owner, token)
+	}
+	if text := err.Error(); !strings.Contains(text, owner) || !strings.Contains(text, token.String()) {
+		t.Errorf("%s: error %q, want one that names %s and %v", what, text, owner, token)
+	}
+}
+
+// fenceOf returns the value of a lock's fence, or "" if there is none.
+func fenceOf(t testing.TB, etcd *clientv3.Client, lock string) keys.FenceValue {
+	t.Helper()
+	resp, err := etcd.Get(context.Background(), "fencelock/fence/"+lock)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(resp.Kvs) == 0 {
+		return ""
+	}
+	return keys.FenceValue(resp.Kvs[0].Value)
+}
+
+// clientOf returns a client that uses an etcd client. Closing it waits until it has revoked its spare leases.
+func clientOf(t testing.TB, etcd *clientv3.Client) *client.Client {
+	t.Helper()
+	return connect(t, client.Config{Etcd: etcd})
 }

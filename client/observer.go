@@ -12,7 +12,7 @@ import (
 // an Observer for Prometheus, and the module client/oteltrace has one for OpenTelemetry.
 //
 // A ctx carries the values of the caller's context, such as a trace, but does not end.
-// locks has one name, or several for [Client.LockAll].
+// locks has one name, or several for [Client.LockAll] and [Client.UpdateAll].
 type Observer interface {
 	// Acquired reports that locks were granted after waiting this long, or, if err
 	// is not nil, why they were not.
@@ -22,9 +22,9 @@ type Observer interface {
 	// ErrNotHeld if they were released, and ErrLost if they were lost.
 	Ended(ctx context.Context, locks []string, held time.Duration, cause error)
 
-	// Updated reports the end of a call to Update. If it had to take the lock,
+	// Updated reports the end of a call to Update or UpdateAll. If it had to take the locks,
 	// Acquired and Ended are called too.
-	Updated(ctx context.Context, lock string, took time.Duration, err error)
+	Updated(ctx context.Context, locks []string, took time.Duration, err error)
 
 	// Renewed reports how long the renewal of a session took.
 	Renewed(took time.Duration, err error)
@@ -51,9 +51,9 @@ func (all Observers) Ended(ctx context.Context, locks []string, held time.Durati
 }
 
 // Updated implements Observer.
-func (all Observers) Updated(ctx context.Context, lock string, took time.Duration, err error) {
+func (all Observers) Updated(ctx context.Context, locks []string, took time.Duration, err error) {
 	for _, o := range all {
-		o.Updated(ctx, lock, took, err)
+		o.Updated(ctx, locks, took, err)
 	}
 }
 

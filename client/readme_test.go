@@ -2,9 +2,11 @@ package client_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"strconv"
+	"time"
 
 	"github.com/fencelock/fencelock/client"
 )
@@ -22,27 +24,79 @@ func deposit(ctx context.Context, c *client.Client, amount int) error { // c, er
 	})
 }
 
+func transfer(ctx context.Context, c *client.Client, from, to string, amount int) error {
+	return c.UpdateAll(ctx, []string{from, to}, func(ctx context.Context, txs *client.Txs) error {
+		return errors.Join(book(txs.Of(from), -amount), book(txs.Of(to), amount))
+	})
+}
+
+func book(account *client.Tx, amount int) error {
+	balance, err := account.Get("balance")
+	if err != nil {
+		return err
+	}
+	n, _ := strconv.Atoi(string(balance))
+	if n+amount < 0 {
+		return errors.New("not enough money") // nothing is written, to either account
+	}
+	return account.Put("balance", []byte(strconv.Itoa(n+amount)))
+}
+
 func report(ctx context.Context, c *client.Client, build func(context.Context) error) error {
-	return c.Do(ctx, "reports/daily", func(ctx context.Context, _ *client.Lock) error {
-		return build(ctx) // ctx ends if the lock is lost
+	job := client.Job{Name: "reports/hourly", Tick: time.Now().Truncate(time.Hour)}
+	_, err := c.Once(ctx, job, func(ctx context.Context, _ *client.Lock) error {
+		return build(ctx) // ctx carries the token, and ends if the lock is lost
+	})
+	return err // nil if this tick has succeeded, here or in another process
+}
+
+func archive(ctx context.Context, c *client.Client, work func(context.Context) error) error {
+	return c.Do(ctx, "reports/archive", func(ctx context.Context, _ *client.Lock) error {
+		return work(ctx) // ctx ends if the lock is lost
 	})
 }
 
 func lead(ctx context.Context, c *client.Client, schedule func(context.Context) error) error {
-	l, err := c.Campaign(ctx, "scheduler", []byte("10.0.0.7:8080")) // waits until this process leads
+	return c.Lead(ctx, "jobs/scheduler", []byte("10.0.0.7:8080"), func(ctx context.Context, _ *client.Lock) error {
+		return schedule(ctx) // runs until ctx ends, which it does with the leadership
+	})
+}
+
+func testOnAnyPhone(ctx context.Context, c *client.Client, test func(ctx context.Context, phone string) error) error {
+	l, err := c.LockAny(ctx, "phones/a", "phones/b", "phones/c")
 	if err != nil {
 		return err
 	}
-	defer l.Unlock(ctx)
-	return schedule(l.Context()) // ends when the leadership does
+	defer l.Release()
+	ctx, cancel := l.Bind(ctx) // carries the token, and ends if the lock is lost
+	defer cancel()
+	return test(ctx, l.Name())
+}
+
+func consume(ctx context.Context, c *client.Client, poll func(ctx context.Context, partition int, offset []byte) ([]byte, error)) error {
+	return c.Partition(ctx, "orders", 16, func(ctx context.Context, partition int, l *client.Lock) error {
+		for { // ctx ends when the partition moves to another worker
+			offset, err := l.KV().Get(ctx, "offset")
+			if err != nil {
+				return err
+			}
+			next, err := poll(ctx, partition, offset.Value)
+			if err != nil {
+				return err
+			}
+			if _, err := l.KV().Put(l.Context(), "offset", next); err != nil {
+				return err
+			}
+		}
+	})
 }
 
 func upload(ctx context.Context, c *client.Client, send func(context.Context) error) error {
-	p, err := c.Semaphore("uploads", 3).Acquire(ctx) // three at a time, in all processes together
+	p, err := c.Semaphore("media/uploads", 3).Acquire(ctx) // three at a time, in all processes together
 	if err != nil {
 		return err
 	}
-	defer p.Release(ctx)
+	defer p.Release()
 	return send(ctx)
 }
 
@@ -61,15 +115,27 @@ func ExampleClient() {
 			log.Fatal(err)
 		}
 	}
+	if err := transfer(ctx, c, "accounts/42", "accounts/43", 5); err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(transfer(ctx, c, "accounts/43", "accounts/42", 6))
 	balance, err := c.Peek(ctx, "accounts/42", "balance")
 	if err != nil {
 		log.Fatal(err)
 	}
 	fmt.Printf("%s\n", balance.Value)
-	for _, use := range []func(context.Context, *client.Client, func(context.Context) error) error{report, lead, upload} {
+	for _, use := range []func(context.Context, *client.Client, func(context.Context) error) error{report, archive, lead, upload} {
 		if err := use(ctx, c, func(ctx context.Context) error { return ctx.Err() }); err != nil {
 			log.Fatal(err)
 		}
 	}
-	// Output: 30
+	if err := testOnAnyPhone(ctx, c, func(ctx context.Context, _ string) error { return ctx.Err() }); err != nil {
+		log.Fatal(err)
+	}
+	done := errors.New("done")
+	fmt.Println(errors.Is(consume(ctx, c, func(context.Context, int, []byte) ([]byte, error) { return nil, done }), done))
+	// Output:
+	// not enough money
+	// 25
+	// true
 }

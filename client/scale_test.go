@@ -16,10 +16,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
-	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/grpcfault"
 )
 
 // renewalCounter counts the renewals of a client.
@@ -63,24 +63,16 @@ func TestRenewalsPerTTL(t *testing.T) {
 	}
 }
 
-// Idle locks cost a few requests a second, however many there are, and the loss of one is
+// Idle locks cost no requests once they are watched, however many there are, and the loss of one is
 // still noticed. A client with a login spreads them over several sessions.
 func TestIdleLocksAreCheap(t *testing.T) {
 	cluster := oneMember(t)
 	var requests atomic.Int64
-	count := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-		requests.Add(1)
-		return invoke(ctx, method, req, reply, cc, opts...)
-	}
-	etcd, err := clientv3.New(clientv3.Config{Endpoints: cluster.Endpoints(), Logger: zap.NewNop(), DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(count)}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = etcd.Close() })
-	c := connect(t, client.Config{Etcd: etcd, Username: "somebody", TTL: time.Minute, DialTimeout: limit})
+	etcd := dial(t, cluster.Endpoints(), onCall(func(any) { requests.Add(1) }))
+	c := connect(t, client.Config{Etcd: etcd, Username: "somebody", TTL: time.Minute, RequestTimeout: limit})
 	var held []*client.Lock
 	for len(held) < 10_000 {
-		var batch [20]<-chan result
+		var batch [20]<-chan result[*client.Lock]
 		for i := range batch {
 			batch[i] = goLock(t.Context(), c, fmt.Sprint("idle/", len(held)+i))
 		}
@@ -89,13 +81,13 @@ func TestIdleLocksAreCheap(t *testing.T) {
 		}
 	}
 	breaker := member(t, cluster, "breaker")
-	before, began := requests.Load(), time.Now()
-	for _, l := range held[:3] { // each takes one round of checks
+	before := requests.Load()
+	for _, l := range held[:3] {
 		breakLock(t, breaker, l.Sequencer().Lock, l.Sequencer().Token)
-		receiveWithin(t, 15*time.Second, l.Done(), "the loss")
+		receive(t, l.Done(), "the loss")
 	}
-	if rate := float64(requests.Load()-before) / time.Since(began).Seconds(); rate > 40 {
-		t.Errorf("%.0f requests a second, want about 5", rate)
+	if got := requests.Load() - before; got > 300 { // each claim is read once, a hundred at a time
+		t.Errorf("%d requests to notice three breaks, want about 100 at most", got)
 	}
 }
 
@@ -125,7 +117,8 @@ func TestShortLocksLeaveNothing(t *testing.T) {
 func shortLocksLeaveNothing(t *testing.T, names int) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
-	c := connect(t, client.Config{Endpoints: cluster.Endpoints(), DialTimeout: limit, TTL: time.Minute}) // the machine may be busy for a long time
+	// The machine may be busy for a long time.
+	c := connect(t, client.Config{Endpoints: cluster.Endpoints(), RequestTimeout: limit, TTL: time.Minute})
 	const stages = 10
 	n := shortLocks(t) / stages
 	var heaps [stages]uint64
@@ -194,27 +187,6 @@ func heapNow() uint64 {
 	return stats.HeapAlloc
 }
 
-// eventCounter counts the events that a client's watches receive.
-type eventCounter struct{ events atomic.Int64 }
-
-func (c *eventCounter) intercept(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-	stream, err := open(ctx, desc, cc, method, opts...)
-	return eventStream{stream, c}, err
-}
-
-type eventStream struct {
-	grpc.ClientStream
-	count *eventCounter
-}
-
-func (s eventStream) RecvMsg(m any) error {
-	err := s.ClientStream.RecvMsg(m)
-	if w, ok := m.(*pb.WatchResponse); ok && err == nil {
-		s.count.events.Add(int64(len(w.Events)))
-	}
-	return err
-}
-
 // The number of events per hand-over does not grow with the number of waiters, even if all
 // of them belong to one session.
 func TestEventsPerHandOver(t *testing.T) {
@@ -231,16 +203,12 @@ func TestEventsPerHandOver(t *testing.T) {
 func eventsPerHandOver(t *testing.T, waiters int, together bool) float64 {
 	t.Helper()
 	cluster := oneMember(t)
-	var count eventCounter
-	etcd, err := clientv3.New(clientv3.Config{Endpoints: cluster.Endpoints(), Logger: zap.NewNop(),
-		DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(count.intercept)}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer etcd.Close()
-	c := connect(t, client.Config{Etcd: etcd, DialTimeout: limit}) // a session commits its claims on one lock one by one
+	var events atomic.Int64
+	hooks := watchHooks{response: func(resp *pb.WatchResponse) { events.Add(int64(len(resp.Events))) }}
+	etcd := dial(t, cluster.Endpoints(), hooks.option())
+	c := connect(t, client.Config{Etcd: etcd, RequestTimeout: limit}) // a session commits its claims on one lock one by one
 	first := hold(t, c, "orders")
-	locked := make(chan result, waiters)
+	locked := make(chan result[*client.Lock], waiters)
 	one := session(t, c, time.Minute)
 	for range waiters { // each has its own claim
 		lock := func() (*client.Lock, error) { return one.Campaign(context.Background(), "orders", nil) }
@@ -250,11 +218,11 @@ func eventsPerHandOver(t *testing.T, waiters int, together bool) float64 {
 		}
 		go func() {
 			l, err := lock()
-			locked <- result{lock: l, err: err}
+			locked <- result[*client.Lock]{handle: l, err: err}
 		}()
 	}
 	awaitQueue(t, cluster.Client(t), "orders", waiters+1)
-	before := count.events.Load()
+	before := events.Load()
 	unlock(t, first)
 	for range waiters {
 		unlock(t, granted(t, locked))
@@ -262,7 +230,58 @@ func eventsPerHandOver(t *testing.T, waiters int, together bool) float64 {
 	if err := c.Close(); err != nil {
 		t.Errorf("close: %v", err)
 	}
-	perHandOver := float64(count.events.Load()-before) / float64(waiters)
+	perHandOver := float64(events.Load()-before) / float64(waiters)
 	t.Logf("%d waiters: %.2f events per hand-over", waiters, perHandOver)
 	return perHandOver
+}
+
+// When a lock passes from client to client, each hand-over costs one write, which
+// contains the end of the last claim and the next claim, as well as a watch and a read.
+// On a busy machine, long waits cost more, so the cheapest of several rounds counts.
+func TestCostOfAHandOver(t *testing.T) {
+	t.Parallel()
+	for _, clients := range []int{2, 5} {
+		t.Run(fmt.Sprint(clients, " clients"), func(t *testing.T) {
+			cluster := oneMember(t)
+			for retries := 5; ; retries-- {
+				writes, reads, watches := costOfHandOvers(t, cluster, clients)
+				t.Logf("for each hand-over %.2f writes, %.2f reads, %.2f watches", writes, reads, watches)
+				if writes <= 1.2 && reads <= 1.2 && watches <= 1.1 {
+					return
+				}
+				if retries == 0 {
+					t.Fatal("want one write, one watch, and one read")
+				}
+			}
+		})
+	}
+}
+
+// costOfHandOvers makes clients lock and release one lock again and again, and returns
+// the cost of each hand-over.
+func costOfHandOvers(t *testing.T, cluster *clustertest.Cluster, clients int) (writes, reads, watches float64) {
+	t.Helper()
+	const rounds = 60
+	var cost struct{ writes, reads, watches atomic.Int64 }
+	transactions := onCall(func(request any) {
+		switch txn, ok := request.(*pb.TxnRequest); {
+		case ok && grpcfault.Writes(txn):
+			cost.writes.Add(1)
+		case ok:
+			cost.reads.Add(1)
+		}
+	})
+	hooks := watchHooks{request: func(*pb.WatchCreateRequest) { cost.watches.Add(1) }}
+	var going sync.WaitGroup
+	for range clients {
+		c := connect(t, client.Config{Etcd: dial(t, cluster.Endpoints(), transactions, hooks.option()), TTL: time.Minute})
+		going.Go(func() {
+			for range rounds {
+				hold(t, c, "orders").Release()
+			}
+		})
+	}
+	going.Wait()
+	per := func(n *atomic.Int64) float64 { return float64(n.Load()) / rounds / float64(clients) }
+	return per(&cost.writes), per(&cost.reads), per(&cost.watches)
 }

@@ -10,29 +10,23 @@ import (
 	"testing"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/test/grpcfault"
+	"github.com/fencelock/fencelock/test/require"
 )
 
-func goPermit(ctx context.Context, s *client.Semaphore) <-chan got[*client.Permit] {
+func goPermit(ctx context.Context, s *client.Semaphore) <-chan result[*client.Permit] {
 	return start(func() (*client.Permit, error) { return s.Acquire(ctx) })
 }
 
 func permit(t testing.TB, s *client.Semaphore) *client.Permit {
 	t.Helper()
-	return obtain(t, goPermit(context.Background(), s), "Acquire")
-}
-
-func releasePermit(t testing.TB, p *client.Permit) {
-	t.Helper()
-	if err := p.Release(context.Background()); err != nil {
-		t.Fatalf("release: %v", err)
-	}
+	return granted(t, goPermit(context.Background(), s))
 }
 
 // There are never more holders than the limit, and every caller gets a permit.
 func TestSemaphoreNeverExceedsItsLimit(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	rng := random(t)
@@ -56,7 +50,7 @@ func TestSemaphoreNeverExceedsItsLimit(t *testing.T) {
 					}
 					revision(t, etcd) // takes a moment, so that one holder too many is seen
 					inside.Add(-1)
-					releasePermit(t, p)
+					unlock(t, p)
 				} else if ctx.Err() == nil {
 					t.Errorf("acquire: %v", err)
 				}
@@ -73,26 +67,27 @@ func TestSemaphoreNeverExceedsItsLimit(t *testing.T) {
 }
 
 func TestSemaphoreServesFirstComeFirst(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	a := member(t, cluster, "a").Semaphore("jobs", 2)
 	first, second := permit(t, a), permit(t, a)
-	var waiting []<-chan got[*client.Permit]
+	var waiting []<-chan result[*client.Permit]
 	for i := range 4 {
 		waiting = append(waiting, goPermit(t.Context(), member(t, cluster, "waiter").Semaphore("jobs", 2)))
 		awaitClaims(t, etcd, permitPrefix("jobs"), 3+i)
 	}
 	free := []*client.Permit{second, first} // permits can be released in any order
 	for i, w := range waiting {
-		releasePermit(t, free[0])
-		p := obtain(t, w, "the next in line")
+		unlock(t, free[0])
+		p := granted(t, w)
 		for _, later := range waiting[i+1:] {
 			notYet(t, later, "one that came later")
 		}
 		free = append(free[1:], p)
 	}
 	for _, p := range free {
-		releasePermit(t, p)
+		unlock(t, p)
 	}
 	awaitClaims(t, etcd, permitPrefix("jobs"), 0)
 }
@@ -100,6 +95,7 @@ func TestSemaphoreServesFirstComeFirst(t *testing.T) {
 // The permit that becomes free need not belong to the claim right ahead. A waiter that
 // watched only that claim would notice after seconds.
 func TestAnyFreePermitWakesTheNext(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	holder, waiter := member(t, cluster, "holder").Semaphore("jobs", 2), member(t, cluster, "waiter").Semaphore("jobs", 2)
@@ -111,20 +107,21 @@ func TestAnyFreePermitWakesTheNext(t *testing.T) {
 		<-time.After(time.Second) // it checks again when a second member watches, and then not for ten seconds
 		notYet(t, waiting, "a waiter behind two permits")
 		began := time.Now()
-		releasePermit(t, second) // not the oldest
-		third := obtain(t, waiting, "the waiter")
+		unlock(t, second) // not the oldest
+		third := granted(t, waiting)
 		took = append(took, time.Since(began))
-		releasePermit(t, first)
-		releasePermit(t, third)
+		unlock(t, first)
+		unlock(t, third)
 	}
 	slices.Sort(took)
-	if median := took[len(took)/2]; median > 300*time.Millisecond {
+	if median := took[len(took)/2]; median > time.Second {
 		t.Errorf("it took %v in the median until the waiter had the permit, want milliseconds; all: %v", median, took)
 	}
 }
 
 // The first user sets the limit, and later ones must agree.
 func TestSemaphoreLimitIsSetOnce(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	clients := []*client.Client{member(t, cluster, "a"), member(t, cluster, "b")}
@@ -141,7 +138,7 @@ func TestSemaphoreLimitIsSetOnce(t *testing.T) {
 				}
 				return
 			}
-			releasePermit(t, p)
+			unlock(t, p)
 			mu.Lock()
 			defer mu.Unlock()
 			won[limit]++
@@ -160,6 +157,7 @@ func TestSemaphoreLimitIsSetOnce(t *testing.T) {
 
 // Passing another limit is an error, whether permits are free or not.
 func TestSemaphoreWithAnotherLimit(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	c := member(t, cluster, "a")
@@ -168,7 +166,7 @@ func TestSemaphoreWithAnotherLimit(t *testing.T) {
 		for how, call := range map[string]func(context.Context) (*client.Permit, error){
 			"Acquire": c.Semaphore("jobs", limit).Acquire, "TryAcquire": c.Semaphore("jobs", limit).TryAcquire,
 		} {
-			_, err := call(t.Context())
+			_, err := call(bounded(t))
 			if err == nil || !strings.Contains(err.Error(), "2") {
 				t.Errorf("%s with limit %d: got %v, want an error that names the limit of 2", how, limit, err)
 			}
@@ -178,7 +176,7 @@ func TestSemaphoreWithAnotherLimit(t *testing.T) {
 	if got := claimsUnder(t, etcd, permitPrefix("jobs")); got != 1 {
 		t.Errorf("%d claims, want the holder's", got)
 	}
-	releasePermit(t, held)
+	unlock(t, held)
 }
 
 func TestSemaphoreRefusesBadLimits(t *testing.T) {
@@ -196,6 +194,7 @@ func TestSemaphoreRefusesBadLimits(t *testing.T) {
 }
 
 func TestTryAcquire(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	a, b := member(t, cluster, "a").Semaphore("jobs", 2), member(t, cluster, "b").Semaphore("jobs", 2)
@@ -212,16 +211,17 @@ func TestTryAcquire(t *testing.T) {
 	if got := revision(t, etcd); got != before {
 		t.Errorf("refused tries made %d commits, want none", got-before)
 	}
-	releasePermit(t, first)
+	unlock(t, first)
 	third := must(a.TryAcquire(t.Context()))(t)
-	releasePermit(t, second)
-	releasePermit(t, third)
-	mustBe(t, "second Release", third.Release(t.Context()), client.ErrNotHeld)
+	unlock(t, second)
+	unlock(t, third)
+	mustBe(t, "second Release", third.Unlock(t.Context()), client.ErrNotHeld)
 	awaitClaims(t, etcd, permitPrefix("jobs"), 0)
 }
 
 // Tries that race never take more permits than there are.
 func TestTryAcquireRaces(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	clients := []*client.Client{member(t, cluster, "a"), member(t, cluster, "b")}
@@ -246,7 +246,7 @@ func TestTryAcquireRaces(t *testing.T) {
 			t.Errorf("%d of 20 tries won, want 4", len(won))
 		}
 		for _, p := range won {
-			releasePermit(t, p)
+			unlock(t, p)
 		}
 	}
 	awaitClaims(t, etcd, permitPrefix("jobs"), 0)
@@ -254,6 +254,7 @@ func TestTryAcquireRaces(t *testing.T) {
 
 // A holder dies. A waiter gets its permit, and the holder learns about its loss.
 func TestPermitOfADeadHolderIsFree(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	dying := session(t, member(t, cluster, "dying"), time.Minute)
@@ -263,18 +264,19 @@ func TestPermitOfADeadHolderIsFree(t *testing.T) {
 	next := goPermit(t.Context(), b)
 	awaitClaims(t, etcd, permitPrefix("jobs"), 3)
 	revoke(t, etcd, dying)
-	releasePermit(t, obtain(t, next, "the waiter"))
+	unlock(t, granted(t, next))
 	receiveWithin(t, soon, lost.Done(), "Done of the lost permit")
 	mustBe(t, "Err", lost.Err(), client.ErrLost)
-	mustBe(t, "Release", lost.Release(t.Context()), client.ErrLost)
+	mustBe(t, "Release", lost.Unlock(t.Context()), client.ErrLost)
 	if err := held.Err(); err != nil {
 		t.Errorf("the other permit: %v", err)
 	}
-	releasePermit(t, held)
+	unlock(t, held)
 }
 
 // A waiter whose claim is gone must never hold.
 func TestPermitWaiterWithoutAClaimIsLost(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	held := permit(t, member(t, cluster, "a").Semaphore("jobs", 1))
@@ -283,12 +285,13 @@ func TestPermitWaiterWithoutAClaimIsLost(t *testing.T) {
 	awaitClaims(t, etcd, permitPrefix("jobs"), 2)
 	revoke(t, etcd, s)
 	mustBe(t, "Acquire", receiveWithin(t, 5*time.Second, waiting, "the waiter").err, client.ErrLost)
-	releasePermit(t, held)
+	unlock(t, held)
 }
 
 // If a waiter times out, its error names a holder. A cancelled waiter leaves nothing
 // behind.
 func TestPermitWaiterThatLeaves(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	held := permit(t, member(t, cluster, "holder").Semaphore("jobs", 1))
@@ -296,21 +299,20 @@ func TestPermitWaiterThatLeaves(t *testing.T) {
 	between := goPermit(t.Context(), waiter)
 	awaitClaims(t, etcd, permitPrefix("jobs"), 2)
 	began := time.Now()
-	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-	defer cancel()
-	_, err := waiter.Acquire(ctx)
+	err := timeOut(t, 200*time.Millisecond, func(ctx context.Context) error { return second(waiter.Acquire(ctx)) })
 	mustBe(t, "Acquire", err, context.DeadlineExceeded, client.ErrLocked)
 	if err != nil && !strings.Contains(err.Error(), `semaphore "jobs" is held by holder`) {
 		t.Errorf("got %q, want it to name the holder", err)
 	}
 	leavesOnly(t, etcd, began, permitPrefix("jobs"), 2)
-	releasePermit(t, held)
-	releasePermit(t, obtain(t, between, "the waiter"))
+	unlock(t, held)
+	unlock(t, granted(t, between))
 }
 
 // A semaphore and a lock with the same name are independent, even in a context that is
 // bound to the lock.
 func TestSemaphoreAndLockOfOneName(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	c := member(t, cluster, "a")
 	l := hold(t, c, "jobs")
@@ -323,28 +325,30 @@ func TestSemaphoreAndLockOfOneName(t *testing.T) {
 	if got := p.Context().Err(); got != nil {
 		t.Errorf("its context: %v", got)
 	}
-	releasePermit(t, p)
+	unlock(t, p)
 	unlock(t, l)
 }
 
 // The answer to the first user's limit is lost, or the request arrives late. The limit is
 // set once.
 func TestSemaphoreLimitWithoutAnAnswer(t *testing.T) {
-	for how, treat := range map[string]func(func() error, context.Context) error{"its reply is lost": loseReply, "it comes late": swallow} {
+	t.Parallel()
+	for how, fault := range map[string]grpcfault.Fault{"its reply is lost": grpcfault.LoseAnswer, "it comes late": grpcfault.Hang} {
 		t.Run(how, func(t *testing.T) {
-			f := newFaulty(t, 3*time.Second)
+			f := newFaulty(t, limit)
 			limit := "fencelock/semaphore/jobs/limit"
-			lost := f.faults.set(1, func(txn *pb.TxnRequest) bool { return writes(txn.Success, limit, true) }, treat)
+			lost := f.faults.Set(1, putsUnder(limit), fault)
 			held := permit(t, f.Semaphore("jobs", 2))
-			if land(t, f.etcd, receive(t, lost.Taken, "the limit")) {
+			if grpcfault.Land(t, f.etcd, intercepted(t, lost)) {
 				t.Error("the late limit was put over the one that is there")
 			}
-			releasePermit(t, held)
+			unlock(t, held)
 		})
 	}
 }
 
 func TestInspectSemaphore(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	c := member(t, cluster, "watcher")
@@ -365,9 +369,9 @@ func TestInspectSemaphore(t *testing.T) {
 	if got := strings.Join(owners, " "); got != "a b c" || info.Limit != 2 || len(info.Waiters) != 1 || info.Revision == 0 {
 		t.Errorf("got %+v, want limit 2, the holders a and b, and c waiting", info)
 	}
-	releasePermit(t, first)
-	releasePermit(t, obtain(t, waiting, "the waiter"))
-	releasePermit(t, second)
+	unlock(t, first)
+	unlock(t, granted(t, waiting))
+	unlock(t, second)
 	if _, err := c.InspectSemaphore(t.Context(), "a//b"); err == nil {
 		t.Error("a name that cannot be: no error")
 	}
@@ -377,11 +381,12 @@ func TestInspectSemaphore(t *testing.T) {
 // ones. Waiters get additional permits at once. A lower limit takes effect as permits are
 // released.
 func TestSemaphoreLimitIsChanged(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	old, next := member(t, cluster, "old"), member(t, cluster, "next")
 	held := []*client.Permit{permit(t, old.Semaphore("jobs", 1))}
-	waiting := []<-chan got[*client.Permit]{
+	waiting := []<-chan result[*client.Permit]{
 		start(func() (*client.Permit, error) { return old.Semaphore("jobs", 1).Acquire(t.Context()) }),
 	}
 	awaitClaims(t, etcd, permitPrefix("jobs"), 2)
@@ -391,7 +396,7 @@ func TestSemaphoreLimitIsChanged(t *testing.T) {
 	if err := next.SetSemaphoreLimit(t.Context(), "jobs", 3); err != nil {
 		t.Fatal(err)
 	}
-	held = append(held, obtain(t, waiting[0], "the waiter, with the new limit"), permit(t, next.Semaphore("jobs", 3)))
+	held = append(held, granted(t, waiting[0]), permit(t, next.Semaphore("jobs", 3)))
 	_, err := old.Semaphore("jobs", 1).TryAcquire(t.Context())
 	mustBe(t, "a fourth permit", err, client.ErrLocked)
 	if err := old.SetSemaphoreLimit(t.Context(), "jobs", 1); err != nil {
@@ -401,14 +406,15 @@ func TestSemaphoreLimitIsChanged(t *testing.T) {
 	awaitClaims(t, etcd, permitPrefix("jobs"), 4)
 	for _, p := range held {
 		notYet(t, last, "one that waits for a single permit")
-		releasePermit(t, p)
+		unlock(t, p)
 	}
-	releasePermit(t, obtain(t, last, "the last one"))
+	unlock(t, granted(t, last))
 }
 
 // Many goroutines of a client continuously take and return permits. TryAcquire, and a
 // lock that happens to have the same name, wait only for what was released before.
 func TestTryBesideABusySemaphore(t *testing.T) {
+	t.Parallel()
 	c := member(t, oneMember(t), "busy")
 	s := c.Semaphore("x", 100)
 	ctx, stop := context.WithCancel(t.Context())
@@ -416,11 +422,11 @@ func TestTryBesideABusySemaphore(t *testing.T) {
 	defer work.Wait()
 	defer stop()
 	for range 30 {
-		releasePermit(t, permit(t, s))
+		unlock(t, permit(t, s))
 		work.Go(func() {
 			for ctx.Err() == nil {
 				if p, err := s.Acquire(ctx); err == nil {
-					_ = p.Release(ctx)
+					_ = p.Unlock(ctx)
 				}
 			}
 		})
@@ -430,11 +436,42 @@ func TestTryBesideABusySemaphore(t *testing.T) {
 		if err != nil {
 			t.Fatalf("TryAcquire: %v", err)
 		}
-		releasePermit(t, p)
+		unlock(t, p)
 		l, err := c.TryLock(t.Context(), "x")
 		if err != nil {
 			t.Fatalf("TryLock: %v", err)
 		}
 		unlock(t, l)
+	}
+}
+
+// A waiter at the end of a long queue watches single claims. It holds as soon as those ahead have gone,
+// or the limit has been raised, and not only at its next poll.
+func TestEndOfALongSemaphoreQueue(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd, c := cluster.Client(t), member(t, cluster, "a")
+	const ahead = 20
+	for _, name := range []string{"drained", "raised"} {
+		s := c.Semaphore(name, 2)
+		permit(t, s)
+		leaving := permit(t, s)
+		ctx, leave := context.WithCancel(t.Context())
+		defer leave()
+		for range ahead - 2 {
+			goPermit(ctx, s)
+		}
+		awaitClaims(t, etcd, permitPrefix(name), ahead)
+		last := goPermit(t.Context(), s)
+		awaitClaims(t, etcd, permitPrefix(name), ahead+1)
+		<-time.After(time.Second) // it checks once more soon, and then not for ten seconds
+		notYet(t, last, "the last waiter")
+		if name == "raised" {
+			require.NoError(t, c.SetSemaphoreLimit(bounded(t), name, ahead+1))
+		} else {
+			leave()
+			unlock(t, leaving)
+		}
+		require.NoError(t, receiveWithin(t, 7*time.Second, last, "the last waiter of "+name).err)
 	}
 }

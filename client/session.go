@@ -5,18 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"sync"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	clientv3 "go.etcd.io/etcd/client/v3"
-
-	"github.com/fencelock/fencelock/client/claims"
-	"github.com/fencelock/fencelock/client/lease"
+	"github.com/fencelock/fencelock/client/internal/conn"
+	"github.com/fencelock/fencelock/client/internal/journal"
+	"github.com/fencelock/fencelock/client/internal/lease"
+	"github.com/fencelock/fencelock/client/internal/queue"
 	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/fencing/kv/journal"
-	"github.com/fencelock/fencelock/fencing/kv/outcome"
 )
 
 const (
@@ -40,15 +36,14 @@ const (
 // Session is a lease in the cluster, its renewals, and a local deadline. Locks that are
 // taken through a session never outlast it. It is safe for concurrent use.
 type Session struct {
-	client      *Client
-	etcd        *clientv3.Client
-	space       keys.Space
-	log         *slog.Logger
-	lease       clientv3.LeaseID
-	keeper      *lease.Keeper
-	journal     *journal.Journal // commits everything that the session writes
-	slots       claims.Slots
-	localQueues localQueues
+	locker
+	conn       *conn.Conn
+	log        *slog.Logger
+	lease      *lease.Lease
+	keeper     *lease.Keeper
+	journal    *journal.Journal // commits everything that the session writes
+	slots      slots
+	turnstiles turnstiles
 
 	ctx    context.Context // ends when the session has ended
 	cancel context.CancelCauseFunc
@@ -58,7 +53,7 @@ type Session struct {
 
 	mu      sync.Mutex
 	held    map[*handle]struct{} // everything that was granted and has not ended; nil once the session has ended
-	claims  int                  // of the handles in held
+	claims  int                  // the number of claims of those handles
 	peak    int                  // the most that it has held
 	churn   int                  // grants since then
 	using   int                  // calls that may still get a lock
@@ -73,12 +68,7 @@ func (c *Client) NewSession(ctx context.Context, ttl time.Duration) (*Session, e
 	if err := checkTTL(ttl); err != nil {
 		return nil, err
 	}
-	var s *Session
-	err := c.during(ctx, func(ctx context.Context) (err error) {
-		s, err = c.openSession(ctx, ttl)
-		return err
-	})
-	return s, err
+	return whileOpen(ctx, c, func(ctx context.Context) (*Session, error) { return c.openSession(ctx, ttl) })
 }
 
 func checkTTL(ttl time.Duration) error {
@@ -90,33 +80,48 @@ func checkTTL(ttl time.Duration) error {
 
 // openSession requests a lease and starts to renew it.
 func (c *Client) openSession(ctx context.Context, ttl time.Duration) (*Session, error) {
-	ctx, cancel := outcome.WithTimeout(ctx, c.config.DialTimeout)
+	const op = "open a session"
+	ctx, cancel := c.conn.WithTimeout(ctx)
 	defer cancel()
-	if err := c.members.CheckCluster(ctx); err != nil { // it may wait, which must not count against the TTL
-		return nil, outcome.ReadError(ctx, "open a session", err, c.etcd.Endpoints())
+	if err := c.conn.CheckCluster(ctx); err != nil { // it may wait, which must not count against the TTL
+		return nil, c.conn.ReadError(ctx, op, err)
 	}
-	granted, err := lease.Grant(ctx, c.etcd, c.members, c.clock, ttl)
+	release, err := c.conn.AcquireWrite(ctx, conn.NewWork)
 	if err != nil {
-		return nil, outcome.ReadError(ctx, "open a session", err, c.etcd.Endpoints())
+		return nil, c.conn.ReadError(ctx, op, err)
 	}
-	s := &Session{client: c, etcd: c.etcd, space: c.space, lease: granted.ID, held: map[*handle]struct{}{}, localQueues: localQueues{of: map[string]*localQueue{}}}
-	s.log = c.log.With("session", fmt.Sprintf("%x", int64(granted.ID)))
+	granted, err := lease.Grant(ctx, c.conn, c.clock, ttl)
+	release()
+	if err != nil {
+		return nil, c.conn.ReadError(ctx, op, err)
+	}
+
+	s := &Session{
+		conn:       c.conn,
+		log:        c.log.With("session", fmt.Sprintf("%x", int64(granted.ID))),
+		lease:      granted,
+		turnstiles: turnstiles{byLock: map[string]*turnstile{}},
+		held:       map[*handle]struct{}{},
+	}
+	s.locker = locker{client: c, session: s}
 	s.ctx, s.cancel = context.WithCancelCause(context.Background())
-	s.keeper = granted.Keep(c.config.Observer.Renewed, s.lost)
+	s.keeper = c.renewer.Keep(granted, s.ended)
 	writing, stop := context.WithCancel(context.Background())
 	s.stop = stop
-	s.journal = journal.New(writing, c.etcd, c.members, c.space, granted.ID, func(why error) { s.keeper.End(fmt.Errorf("%w: %w", ErrLost, why)) })
-	if refused := c.remember(s); refused != nil { // before it can end
-		s.keeper.End(fmt.Errorf("%w: %w", ErrLost, refused))
+	s.journal = journal.New(writing, c.conn, c.space, granted.ID, s.lose)
+	if refused := c.addSession(s); refused != nil { // before it can end
+		s.lose(refused)
 	}
-	s.work.Go(s.keeper.Run)
-	s.work.Go(func() { s.keeper.CheckKeys(s.ctx, c.etcd, c.members, s.lease, c.checkInterval, s.claimsHeld) })
+	s.keeper.Start()
 	return s, nil
 }
 
-// lost ends all locks of the session. The lease's Keeper calls it once, whatever ended
+// lose marks the session as lost.
+func (s *Session) lose(cause error) { s.keeper.End(fmt.Errorf("%w: %w", ErrLost, cause)) }
+
+// ended ends all locks of the session. The lease's Keeper calls it once, whatever ended
 // the lease.
-func (s *Session) lost(cause error) {
+func (s *Session) ended(cause error) {
 	if errors.Is(cause, ErrLost) {
 		s.log.Warn("session lost, and all its locks", "error", cause)
 		s.stop()
@@ -130,7 +135,7 @@ func (s *Session) lost(cause error) {
 	}
 	s.cancel(cause)
 	if errors.Is(cause, ErrLost) {
-		s.client.forget(s, cause)
+		s.client.removeSession(s, cause)
 	}
 }
 
@@ -167,6 +172,42 @@ func (s *Session) use(ctx context.Context) (_ context.Context, done func(), err 
 	}, nil
 }
 
+// addHandle registers a handle that was granted. It fails if the session has ended.
+func (s *Session) addHandle(h *handle) error {
+	if err := s.keeper.Err(); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.held == nil { // it ended in the meantime
+		return s.keeper.Err()
+	}
+	s.held[h] = struct{}{}
+	for _, e := range h.ticket.entries {
+		h.monitored = append(h.monitored, s.client.monitor.Add(e, s.lease.ID, h.claimDeleted))
+	}
+	s.claims += len(h.ticket.entries)
+	s.client.held.Add(int64(len(h.ticket.entries)))
+	s.churn++
+	if s.claims > s.peak {
+		s.peak, s.churn = s.claims, 0
+	}
+	return nil
+}
+
+// removeHandle forgets a handle that has ended.
+func (s *Session) removeHandle(h *handle) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.held, h)
+	for _, id := range h.monitored {
+		s.client.monitor.Remove(id)
+	}
+	s.claims -= len(h.ticket.entries)
+	s.client.held.Add(-int64(len(h.ticket.entries)))
+	s.closeIfDone()
+}
+
 // until returns a child of ctx that also ends with another context.
 func until(ctx, end context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -177,18 +218,11 @@ func until(ctx, end context.Context) (context.Context, context.CancelFunc) {
 	}
 }
 
-// closeIfDone closes a retired session that is no longer needed. The caller holds s.mu.
-func (s *Session) closeIfDone() {
-	if s.retired && s.held != nil && len(s.held) == 0 && s.using == 0 {
-		s.client.background(func() { _ = s.Close() }) // what it cannot release ends with its TTL
-	}
-}
-
 // TTL returns the time to live that the cluster granted.
 func (s *Session) TTL() time.Duration { return s.keeper.TTL() }
 
 // Lease returns the ID of the session's lease in etcd.
-func (s *Session) Lease() int64 { return int64(s.lease) }
+func (s *Session) Lease() int64 { return int64(s.lease.ID) }
 
 // Done returns a channel that is closed when the session has ended, whether it was lost
 // or closed.
@@ -208,7 +242,7 @@ func (s *Session) Close() error {
 	s.work.Wait()
 	s.journal.Flush()
 	s.stop()
-	defer s.client.forget(s, ErrClosed) // not earlier, because locks were still being released
+	defer s.client.removeSession(s, ErrClosed) // not earlier, because locks were still being released
 	return s.revokeLease(context.Background())
 }
 
@@ -221,59 +255,21 @@ func (s *Session) revokeLease(ctx context.Context) error {
 	if copied, err := s.journal.Copied(ctx); copied || err != nil {
 		return err
 	}
-	_, err := outcome.Ask(ctx, s.client.members, func(ctx context.Context) (*clientv3.LeaseRevokeResponse, error) { return s.etcd.Revoke(ctx, s.lease) })
-	if err == nil || errors.Is(err, rpctypes.ErrLeaseNotFound) {
-		return nil
+	if err := s.lease.Revoke(ctx); err != nil {
+		return fmt.Errorf("close session %x: its lease could not be revoked, and expires after its TTL of %v: %w", s.Lease(), s.TTL(), err)
 	}
-	return fmt.Errorf("close session %x: its lease could not be revoked, and expires after its TTL of %v: %w", int64(s.lease), s.TTL(), err)
+	return nil
 }
 
-// valueOf returns the value of claims that are put now for a goal.
-func (s *Session) valueOf(ctx context.Context, g goal) (keys.ClaimValue, error) {
-	seal, err := s.begin(ctx, g)
+// claimValue returns the value of claims that are put now for a request. It starts the journal,
+// whose seal is stored next to the session's first lock: a user who may take that lock may also
+// write there. The value says where the seal is, for clients that watch the lock.
+func (s *Session) claimValue(ctx context.Context, q queue.Queue, req request) (keys.ClaimValue, error) {
+	seal, err := s.journal.Begin(ctx, q.SealAt())
 	if err != nil {
 		return keys.ClaimValue{}, err
 	}
-	labels := map[string]string{}
-	maps.Copy(labels, s.client.config.Labels)
-	maps.Copy(labels, g.labels)
-	return keys.ClaimValue{
-		Owner:  s.client.config.Owner,
-		Mode:   g.kind.Mode(),
-		Since:  time.Now().UTC().Truncate(time.Millisecond),
-		Labels: labels,
-		Value:  g.value,
-		Seal:   seal,
-	}, nil
-}
-
-// begin starts the journal. The journal's seal is stored next to the first lock that is
-// wanted, because a user who may take that lock may also write there. begin returns where
-// the seal is, for clients that watch the lock.
-func (s *Session) begin(ctx context.Context, g goal) (seal string, err error) {
-	return s.journal.Begin(ctx, keys.SealAt(g.names[0], g.kind == claims.Permit))
-}
-
-// checkInterval returns how often sessions check that their claims still exist. The
-// answers list all claims, so a client with thousands of them asks less often.
-func (c *Client) checkInterval() time.Duration {
-	return time.Second * time.Duration(1+c.held.Load()/2500)
-}
-
-// claimsHeld returns the keys of all held claims, each with a function that ends its
-// handle if another client has deleted the claim.
-func (s *Session) claimsHeld() map[string]func() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	all := make(map[string]func(), len(s.held))
-	for h := range s.held {
-		for _, c := range h.claims {
-			all[c.key] = func() {
-				if !h.ending.Load() {
-					h.lose(fmt.Errorf("%w: its claim %s is gone: it was broken", ErrLost, c.key))
-				}
-			}
-		}
-	}
-	return all
+	value := s.client.claimValue(req.labels)
+	value.Value, value.Seal = req.value, seal
+	return value, nil
 }

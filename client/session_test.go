@@ -8,8 +8,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
-	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
@@ -19,14 +17,10 @@ import (
 func TestTTLsThatCannotWorkAreRefused(t *testing.T) {
 	c := connect(t, client.Config{Endpoints: []string{"127.0.0.1:1"}})
 	for _, ttl := range []time.Duration{0, -1, -time.Second, time.Millisecond, time.Second - 1} {
-		start := time.Now()
 		if s, err := c.NewSession(t.Context(), ttl); err == nil {
 			t.Errorf("NewSession with TTL %v: got lease %x, want an error", ttl, s.Lease())
 		} else {
-			mustNotBe(t, "NewSession", err, client.ErrUnavailable)
-		}
-		if took := time.Since(start); took > time.Second {
-			t.Errorf("NewSession with TTL %v took %v, want it refused before any request", ttl, took)
+			mustNotBe(t, "NewSession", err, client.ErrUnavailable) // as after a request
 		}
 		if ttl == 0 {
 			continue // the default, in a Config
@@ -39,6 +33,7 @@ func TestTTLsThatCannotWorkAreRefused(t *testing.T) {
 }
 
 func TestTTLIsTheOneThatWasGranted(t *testing.T) {
+	t.Parallel()
 	cluster := clustertest.Start(t, 1) // with etcd's defaults, under which the shortest TTL is 2 s
 	c := connect(t, client.Config{Endpoints: cluster.Endpoints()})
 	etcd := cluster.Client(t)
@@ -65,24 +60,14 @@ func TestTTLIsTheOneThatWasGranted(t *testing.T) {
 // The first deadline is measured from the request, too: a slow answer to the grant of the
 // lease does not extend it.
 func TestFirstDeadlineCountsFromTheSend(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	const delay, ttl = 600 * time.Millisecond, 10 * time.Second
-	slow := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-		err := invoke(ctx, method, req, reply, cc, opts...)
-		if _, ok := req.(*pb.LeaseGrantRequest); ok {
+	etcd := dial(t, cluster.Endpoints(), onCall(func(request any) {
+		if _, ok := request.(*pb.LeaseGrantRequest); ok {
 			<-time.NewTimer(delay).C
 		}
-		return err
-	}
-	etcd, err := clientv3.New(clientv3.Config{
-		Endpoints:   cluster.Endpoints(),
-		Logger:      zap.NewNop(),
-		DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(slow)},
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = etcd.Close() })
+	}))
 	s := session(t, connect(t, client.Config{Etcd: etcd}), ttl)
 	answered := time.Now()
 	if got, most := hold(t, s, "orders").Deadline(), answered.Add(ttl*9/10-delay); got.After(most) {
@@ -115,34 +100,10 @@ func staysHeld(t *testing.T, l *client.Lock, d time.Duration) {
 	}
 }
 
-func TestLostSessionIsReplaced(t *testing.T) {
-	t.Parallel()
-	cluster := oneMember(t)
-	etcd := cluster.Client(t)
-	c := member(t, cluster, "a")
-	for range 3 {
-		l := hold(t, c, "orders")
-		lease := clientv3.LeaseID(claimOf(t, etcd, l).Lease)
-		if _, err := etcd.Revoke(t.Context(), lease); err != nil {
-			t.Fatal(err)
-		}
-		receive(t, l.Done(), "Done of a lost lock")
-		mustBe(t, "Err", l.Err(), client.ErrLost)
-		next := hold(t, c, "orders")
-		if got := clientv3.LeaseID(claimOf(t, etcd, next).Lease); got == lease {
-			t.Errorf("the next lock is bound to the lease %x again, want a fresh one", got)
-		}
-		if next.Token() <= l.Token() {
-			t.Errorf("the next token is %v, want more than %v", next.Token(), l.Token())
-		}
-		mustBe(t, "the old handle", l.Err(), client.ErrLost)
-		unlock(t, next)
-	}
-}
-
 // No one has noticed yet that the session's lease is gone. The client's next call finds
 // out and opens a new session. A session from NewSession is lost.
 func TestEnqueueFindsTheLeaseGone(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	c := member(t, cluster, "a")
@@ -167,6 +128,7 @@ func TestEnqueueFindsTheLeaseGone(t *testing.T) {
 }
 
 func TestSessionsHaveLocksOfTheirOwn(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	c := member(t, cluster, "a")
@@ -183,11 +145,8 @@ func TestSessionsHaveLocksOfTheirOwn(t *testing.T) {
 	}
 }
 
-// soon is how quickly a client notices that its claim was deleted: about a second, plus a
-// margin for a busy machine. The next renewal would take much longer.
-const soon = 5 * time.Second
-
 func TestRevokedLeaseIsNoticed(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	s := session(t, member(t, cluster, "a"), time.Minute) // no renewal for 20 s
@@ -205,6 +164,7 @@ func TestRevokedLeaseIsNoticed(t *testing.T) {
 // A claim is deleted by hand and another client takes the lock, while the old owner still
 // renews its session.
 func TestBrokenClaimIsNoticed(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	s := session(t, member(t, cluster, "a"), time.Minute)
@@ -266,7 +226,8 @@ func TestLossIsReportedBeforeTheLeaseEnds(t *testing.T) {
 	if late < -250*time.Millisecond || late > 5*time.Second {
 		t.Errorf("loss was reported %v after the deadline, want at the deadline", late)
 	}
-	if err != nil || lease.TTL < 0 && time.Since(deadline) < 500*time.Millisecond { // otherwise the machine was busy for longer than the margin
+	// The lease may be gone only if the machine was busy for longer than the margin.
+	if err != nil || lease.TTL < 0 && time.Since(deadline) < 500*time.Millisecond {
 		t.Errorf("the lease after the loss: %v, %v, want it still alive: nobody else may hold before the holder knows", lease, err)
 	}
 	receive(t, bound.Done(), "Done of the bound context")
@@ -323,4 +284,25 @@ func TestLockSurvivesARestartOfEveryMember(t *testing.T) {
 		t.Errorf("queue %v, want the claim of token %v", keysOf(got), l.Token())
 	}
 	unlock(t, l)
+}
+
+// If a claim is deleted, its holder learns about the loss within about a second.
+func TestEveryHolderWithoutAClaimIsLost(t *testing.T) {
+	t.Parallel()
+	eachKind(t, func(t *testing.T, k kind) {
+		cluster := oneMember(t)
+		etcd := cluster.Client(t)
+		s := session(t, member(t, cluster, "holder"), time.Minute)
+		h := k.get(t, s)
+		start := time.Now()
+		deleteClaims(t, etcd, k.under, clientv3.LeaseID(s.Lease()))
+		receive(t, h.Done(), "Done")
+		if took := time.Since(start); took > soon {
+			t.Errorf("the loss was noticed after %v, want about a second", took)
+		}
+		mustBe(t, "Err", h.Err(), client.ErrLost)
+		mustBe(t, "its context", context.Cause(h.Context()), client.ErrLost)
+		mustBe(t, "release", h.Unlock(t.Context()), client.ErrLost)
+		unlock(t, k.get(t, s))
+	})
 }

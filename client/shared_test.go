@@ -15,30 +15,19 @@ import (
 	"github.com/fencelock/fencelock/fencing/keys"
 )
 
-// sharer has the methods that clients and sessions have in common.
-type sharer interface {
-	LockShared(ctx context.Context, name string) (*client.SharedLock, error)
-}
-
-func goShared(c sharer, name string) <-chan got[*client.SharedLock] {
+func goShared(c locker, name string) <-chan result[*client.SharedLock] {
 	return start(func() (*client.SharedLock, error) { return c.LockShared(context.Background(), name) })
 }
 
-func share(t testing.TB, c sharer, name string) *client.SharedLock {
+func share(t testing.TB, c locker, name string) *client.SharedLock {
 	t.Helper()
-	return obtain(t, goShared(c, name), "LockShared")
-}
-
-func unshare(t testing.TB, l *client.SharedLock) {
-	t.Helper()
-	if err := l.Unlock(context.Background()); err != nil {
-		t.Fatalf("unlock shared: %v", err)
-	}
+	return granted(t, goShared(c, name))
 }
 
 // Many readers hold together. A writer waits for all of them, and readers that come later
 // wait for the writer, so writers do not starve.
 func TestSharedHoldersAndWriters(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	a, b := member(t, cluster, "a"), member(t, cluster, "b")
@@ -54,10 +43,10 @@ func TestSharedHoldersAndWriters(t *testing.T) {
 		}
 		select {
 		case got := <-writer:
-			t.Fatalf("the writer got %v, %v beside %d readers", got.lock, got.err, 3-i)
+			t.Fatalf("the writer got %v, %v beside %d readers", got.handle, got.err, 3-i)
 		default:
 		}
-		unshare(t, l)
+		unlock(t, l)
 	}
 	held := granted(t, writer)
 	info, err := a.Inspect(t.Context(), "orders")
@@ -67,19 +56,20 @@ func TestSharedHoldersAndWriters(t *testing.T) {
 	notYet(t, late, "a reader behind a writer")
 	notYet(t, later, "a reader behind a reader behind a writer")
 	unlock(t, held)
-	one, other := obtain(t, late, "a late reader"), obtain(t, later, "a later one")
+	one, other := granted(t, late), granted(t, later)
 	if one.Token() <= held.Token() || other.Token() <= one.Token() {
 		t.Errorf("tokens %v, %v, %v, want them to rise", held.Token(), one.Token(), other.Token())
 	}
-	unshare(t, other)
-	unshare(t, one)
+	unlock(t, other)
+	unlock(t, one)
 	awaitQueue(t, etcd, "orders", 0)
 }
 
 func TestSharedLockEndsOnce(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	l := share(t, member(t, cluster, "a"), "orders")
-	unshare(t, l)
+	unlock(t, l)
 	mustBe(t, "second Unlock", l.Unlock(t.Context()), client.ErrNotHeld)
 	mustBe(t, "Err", l.Err(), client.ErrNotHeld)
 	mustBe(t, "Get", second(l.KV().Get(t.Context(), "k")), client.ErrNotHeld)
@@ -89,6 +79,7 @@ func TestSharedLockEndsOnce(t *testing.T) {
 // With a context that carries the shared lock, a caller would wait for itself, or for a
 // writer that waits for it.
 func TestSharedLockDoesNotReenter(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	c := member(t, cluster, "a")
 	l := share(t, c, "orders")
@@ -103,10 +94,11 @@ func TestSharedLockDoesNotReenter(t *testing.T) {
 		mustBe(t, "TryLockAll with "+what, second(c.TryLockAll(ctx, "other", "orders")), client.ErrReentrant)
 		unlock(t, must(c.Lock(ctx, "other"))(t))
 	}
-	unshare(t, l)
+	unlock(t, l)
 }
 
 func TestTryLockShared(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	a, b := member(t, cluster, "a"), member(t, cluster, "b")
@@ -120,19 +112,20 @@ func TestTryLockShared(t *testing.T) {
 	if got := revision(t, etcd); got != before {
 		t.Errorf("a refused try made %d commits, want none", got-before)
 	}
-	unshare(t, first)
-	unshare(t, second)
+	unlock(t, first)
+	unlock(t, second)
 	held := granted(t, writer)
 	_, err = b.TryLockShared(t.Context(), "orders")
 	lockedError(t, "TryLockShared beside a writer", err, "a", held.Token())
 	unlock(t, held)
-	unshare(t, must(b.TryLockShared(t.Context(), "orders"))(t))
+	unlock(t, must(b.TryLockShared(t.Context(), "orders"))(t))
 	awaitQueue(t, etcd, "orders", 0)
 }
 
 // If tries for a shared lock race with each other, all of them succeed, in whatever order
 // their claims arrive. Those that race with a writer leave nothing behind.
 func TestTryLockSharedRaces(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	clients := []*client.Client{member(t, cluster, "a"), member(t, cluster, "b"), member(t, cluster, "c")}
@@ -144,7 +137,7 @@ func TestTryLockSharedRaces(t *testing.T) {
 				t.Errorf("racer %d: %v", i, err)
 				return
 			}
-			unshare(t, l)
+			unlock(t, l)
 		})
 	}
 	racing.Wait()
@@ -167,7 +160,7 @@ func TestTryLockSharedRaces(t *testing.T) {
 						t.Errorf("a reader beside %d writers", w)
 					}
 					readers.Add(-1)
-					unshare(t, l)
+					unlock(t, l)
 					continue
 				}
 				refused.Add(1)
@@ -182,6 +175,7 @@ func TestTryLockSharedRaces(t *testing.T) {
 // The last exclusive claim is hundreds of shared claims ahead, so the waiter has to read
 // more than one page.
 func TestSharedWaiterFindsAWriterFarAhead(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	c := member(t, cluster, "waiter")
@@ -192,7 +186,7 @@ func TestSharedWaiterFindsAWriterFarAhead(t *testing.T) {
 			putClaim(t, etcd, lease, name, 0, keys.ClaimValue{Owner: "writer"})
 			writer := string(queueOf(t, etcd, name)[0].Key)
 			for i := range between {
-				putClaim(t, etcd, lease, name, i+1, keys.ClaimValue{Mode: keys.SharedMode})
+				putClaim(t, etcd, lease, name, i+1, keys.ClaimValue{Mode: keys.Shared})
 			}
 			waiting := goShared(c, name)
 			awaitQueue(t, etcd, name, between+2)
@@ -204,7 +198,7 @@ func TestSharedWaiterFindsAWriterFarAhead(t *testing.T) {
 			if _, err := etcd.Delete(t.Context(), writer); err != nil {
 				t.Fatal(err)
 			}
-			unshare(t, obtain(t, waiting, "the reader"))
+			unlock(t, granted(t, waiting))
 		})
 	}
 }
@@ -212,40 +206,42 @@ func TestSharedWaiterFindsAWriterFarAhead(t *testing.T) {
 // If there are only shared claims ahead, a reader does not wait, no matter how many there
 // are.
 func TestSharedClaimBehindManySharedOnesHolds(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	lease := newLease(t, etcd)
 	for i := range 250 {
-		putClaim(t, etcd, lease, "orders", i, keys.ClaimValue{Mode: keys.SharedMode})
+		putClaim(t, etcd, lease, "orders", i, keys.ClaimValue{Mode: keys.Shared})
 	}
 	c := member(t, cluster, "a")
-	unshare(t, share(t, c, "orders"))
-	unshare(t, must(c.TryLockShared(t.Context(), "orders"))(t))
+	unlock(t, share(t, c, "orders"))
+	unlock(t, must(c.TryLockShared(t.Context(), "orders"))(t))
 }
 
 // The writer that a reader waits for leaves. The reader now waits for another writer
 // further ahead.
 func TestSharedWaiterBehindTwoWriters(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	held := hold(t, member(t, cluster, "first"), "orders")
-	between := share2(t, etcd, member(t, cluster, "between"), 2)
+	between := waitForShared(t, etcd, member(t, cluster, "between"), 2)
 	ctx, cancel := context.WithCancel(t.Context())
 	writer := goLock(ctx, member(t, cluster, "second"), "orders")
 	awaitQueue(t, etcd, "orders", 3)
-	reader := share2(t, etcd, member(t, cluster, "reader"), 4)
+	reader := waitForShared(t, etcd, member(t, cluster, "reader"), 4)
 	cancel()
 	mustBe(t, "Lock of the second writer", receive(t, writer, "the second writer").err, context.Canceled)
 	unlock(t, hold(t, member(t, cluster, "other"), "other"))
 	notYet(t, reader, "a reader behind the first writer")
 	unlock(t, held)
-	unshare(t, obtain(t, reader, "the reader"))
-	unshare(t, obtain(t, between, "the one between"))
+	unlock(t, granted(t, reader))
+	unlock(t, granted(t, between))
 	awaitQueue(t, etcd, "orders", 0)
 }
 
-// share2 calls LockShared in a goroutine and returns when its claim is the n-th.
-func share2(t testing.TB, etcd *clientv3.Client, c sharer, n int) <-chan got[*client.SharedLock] {
+// waitForShared calls LockShared in a goroutine and returns when its claim is the n-th.
+func waitForShared(t testing.TB, etcd *clientv3.Client, c locker, n int) <-chan result[*client.SharedLock] {
 	t.Helper()
 	waiting := goShared(c, "orders")
 	awaitQueue(t, etcd, "orders", n)
@@ -254,6 +250,7 @@ func share2(t testing.TB, etcd *clientv3.Client, c sharer, n int) <-chan got[*cl
 
 // Claims of etcd's own recipe are exclusive. They and readers exclude each other.
 func TestForeignMutexExcludesSharedLocks(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	c := member(t, cluster, "ours")
@@ -263,29 +260,30 @@ func TestForeignMutexExcludesSharedLocks(t *testing.T) {
 	}
 	_, err := c.TryLockShared(t.Context(), "orders")
 	mustBe(t, "TryLockShared", err, client.ErrLocked)
-	reader := share2(t, etcd, c, 2)
+	reader := waitForShared(t, etcd, c, 2)
 	notYet(t, reader, "a reader behind a foreign mutex")
 	if err := mutex.Unlock(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	held := obtain(t, reader, "the reader")
+	held := granted(t, reader)
 	foreign := goForeign(mutex)
 	awaitQueue(t, etcd, "orders", 2)
-	late := share2(t, etcd, c, 3)
+	late := waitForShared(t, etcd, c, 3)
 	notYet(t, late, "a reader behind a waiting foreign mutex")
-	unshare(t, held)
+	unlock(t, held)
 	if err := receive(t, foreign, "the foreign mutex"); err != nil {
 		t.Fatal(err)
 	}
 	if err := mutex.Unlock(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	unshare(t, obtain(t, late, "the late reader"))
+	unlock(t, granted(t, late))
 }
 
 // Readers and writers of several clients come at random. A writer is always alone, and
 // readers do share the lock.
 func TestReadersAndWritersAtRandom(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	clients := []*client.Client{member(t, cluster, "a"), member(t, cluster, "b"), member(t, cluster, "c")}
@@ -311,7 +309,7 @@ func TestReadersAndWritersAtRandom(t *testing.T) {
 					t.Errorf("a reader beside %d writers", w)
 				}
 				readers.Add(-1)
-				unshare(t, l)
+				unlock(t, l)
 			}
 		})
 	}

@@ -3,7 +3,6 @@ package client_test
 import (
 	"context"
 	"errors"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -12,27 +11,11 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/test/grpcfault"
 )
 
-// lockedError checks that err names the holder of the lock.
-func lockedError(t *testing.T, what string, err error, owner string, token fencing.Token) {
-	t.Helper()
-	mustBe(t, what, err, client.ErrLocked)
-	var locked *client.LockedError
-	if !errors.As(err, &locked) {
-		t.Errorf("%s: got error %v, want a *LockedError", what, err)
-		return
-	}
-	if locked.Holder.Owner != owner || locked.Holder.Token != token {
-		t.Errorf("%s: holder %q with token %v, want %q with %v", what, locked.Holder.Owner, locked.Holder.Token, owner, token)
-	}
-	if text := err.Error(); !strings.Contains(text, owner) || !strings.Contains(text, token.String()) {
-		t.Errorf("%s: error %q, want one that names %s and %v", what, text, owner, token)
-	}
-}
-
 func TestTryLockTakesAFreeLock(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	a, b := member(t, cluster, "a"), member(t, cluster, "b")
@@ -54,6 +37,7 @@ func TestTryLockTakesAFreeLock(t *testing.T) {
 }
 
 func TestRefusedTryWritesNothing(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	held := hold(t, member(t, cluster, "a"), "orders")
@@ -88,6 +72,7 @@ func raftIndex(t *testing.T, etcd *clientv3.Client) uint64 {
 // Another client takes the lock between a try's read and its put. The try is refused, and
 // is never in the queue.
 func TestTryThatIsOvertakenWaitsForNobody(t *testing.T) {
+	t.Parallel()
 	for name, try := range map[string]func(*client.Client) error{
 		"TryLock":       func(c *client.Client) error { return second(c.TryLock(context.Background(), "orders")) },
 		"TryLockShared": func(c *client.Client) error { return second(c.TryLockShared(context.Background(), "orders")) },
@@ -96,18 +81,19 @@ func TestTryThatIsOvertakenWaitsForNobody(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			cluster := oneMember(t)
 			etcd := cluster.Client(t)
-			var f faults
-			c := connect(t, client.Config{Etcd: f.client(t, cluster)})
+			var f grpcfault.Injector
+			c := connect(t, client.Config{Etcd: through(t, &f, cluster)})
 			faster := member(t, cluster, "faster")
 			var held *client.Lock
-			f.set(1, claimPut("orders"), func(send func() error, _ context.Context) error {
+			f.Set(grpcfault.All, claimPut("orders"), grpcfault.Hang) // hedged duplicates
+			f.Set(1, claimPut("orders"), func(r grpcfault.Request) error {
 				held = hold(t, faster, "orders")
-				return send()
+				return r.Send()
 			})
-			f.set(-1, claimPut("orders"), swallow) // copies, made because the answer is late
 			tried := make(chan error, 1)
 			go func() { tried <- try(c) }()
-			lockedError(t, name, receiveWithin(t, 5*time.Second, tried, "a try"), "faster", held.Token())
+			err := receiveWithin(t, 5*time.Second, tried, "a try")
+			lockedError(t, name, err, "faster", held.Token())
 			if got := queueOf(t, etcd, "orders"); len(got) != 1 {
 				t.Errorf("queue %v, want the claim of the faster one alone", keysOf(got))
 			}
@@ -117,6 +103,7 @@ func TestTryThatIsOvertakenWaitsForNobody(t *testing.T) {
 }
 
 func TestOneOfTwentyRacersWins(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	clients := []*client.Client{member(t, cluster, "a"), member(t, cluster, "b"), member(t, cluster, "c"), member(t, cluster, "d")}
@@ -160,16 +147,17 @@ func TestOneOfTwentyRacersWins(t *testing.T) {
 
 // A try that is cancelled leaves nothing behind.
 func TestCancelledTryLeavesNothing(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
-	var f faults
-	c := connect(t, client.Config{Etcd: f.client(t, cluster)})
+	var f grpcfault.Injector
+	c := connect(t, client.Config{Etcd: through(t, &f, cluster)})
 	unlock(t, hold(t, c, "orders"))
 	began := time.Now()
 	ctx, cancel := context.WithCancel(t.Context())
-	f.set(1, claimPut("orders"), func(send func() error, ctx context.Context) error {
-		cancel()                  // while the request is in flight
-		return swallow(send, ctx) // a copy is answered, after the caller has left
+	f.Set(1, claimPut("orders"), func(r grpcfault.Request) error {
+		cancel()                 // while the request is in flight
+		return grpcfault.Hang(r) // a duplicate is answered, after the caller has left
 	})
 	_, err := c.TryLock(ctx, "orders")
 	mustBe(t, "TryLock", err, context.Canceled)
@@ -178,6 +166,7 @@ func TestCancelledTryLeavesNothing(t *testing.T) {
 
 // The holders change all the time, and each refusal names one of them.
 func TestTryLockAmidHandOversNamesAHolder(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	c := member(t, cluster, "b")
 	ctx, cancel := context.WithCancel(t.Context())
@@ -216,6 +205,7 @@ func TestTryLockAmidHandOversNamesAHolder(t *testing.T) {
 
 // A refused try names the holder, not one that waits.
 func TestRefusedTryNamesTheHolder(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	a, b := member(t, cluster, "a"), member(t, cluster, "b")
 	held := hold(t, a, "orders")
@@ -229,17 +219,18 @@ func TestRefusedTryNamesTheHolder(t *testing.T) {
 	if _, err := b.Semaphore("jobs", 1).TryAcquire(t.Context()); !errors.As(err, &locked) || locked.Holder.Owner != "a" {
 		t.Errorf("TryAcquire: got %v, want the permit of a named", err)
 	}
-	releasePermit(t, p)
-	releasePermit(t, obtain(t, waiting, "the waiter"))
+	unlock(t, p)
+	unlock(t, granted(t, waiting))
 	unlock(t, held)
 }
 
 // Others get a share of a lock, or a permit, while a client tries to get one, too. That is
 // no reason to refuse it.
 func TestTriesThatDoNotExcludeEachOther(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
-	var f faults
-	c, other := connect(t, client.Config{Etcd: f.client(t, cluster)}), member(t, cluster, "other")
+	var f grpcfault.Injector
+	c, other := connect(t, client.Config{Etcd: through(t, &f, cluster)}), member(t, cluster, "other")
 	for name, try := range map[string]func(c *client.Client) error{
 		"lock":      func(c *client.Client) error { return second(c.TryLockShared(t.Context(), "orders")) },
 		"semaphore": func(c *client.Client) error { return second(c.Semaphore("jobs", 1000).TryAcquire(t.Context())) },
@@ -247,13 +238,13 @@ func TestTriesThatDoNotExcludeEachOther(t *testing.T) {
 		if err := errors.Join(try(c), try(other)); err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
-		f.set(-1, func(txn *pb.TxnRequest) bool { return len(txn.Success) > 1 }, func(send func() error, _ context.Context) error {
+		f.Set(grpcfault.All, func(txn *pb.TxnRequest) bool { return len(txn.Success) > 1 }, func(r grpcfault.Request) error {
 			_ = try(other)
-			return send()
+			return r.Send()
 		})
 		if err := try(c); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
-		f.disarm()
+		f.Clear()
 	}
 }

@@ -1,11 +1,13 @@
 package client_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -14,6 +16,8 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/test/grpcfault"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 func increment(_ context.Context, tx *client.Tx) error {
@@ -28,16 +32,20 @@ func increment(_ context.Context, tx *client.Tx) error {
 // counted returns the count that increment keeps in a record.
 func counted(t testing.TB, etcd *clientv3.Client, lock string) int {
 	t.Helper()
-	record, err := kv.Peek(context.Background(), etcd, lock, "n", kv.Config{})
+	resp, err := etcd.Get(context.Background(), "fencelock/kv/"+lock+"/@/n")
 	if err != nil {
 		t.Fatal(err)
 	}
-	n, _ := strconv.Atoi(string(record.Value))
+	if len(resp.Kvs) == 0 {
+		return 0
+	}
+	n, _ := strconv.Atoi(string(resp.Kvs[0].Value))
 	return n
 }
 
 // If no one else wants the lock, an update costs one commit, and the first one costs two.
 func TestCostOfAnUpdate(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	s := session(t, member(t, cluster, "a"), time.Minute)
@@ -59,33 +67,35 @@ func TestCostOfAnUpdate(t *testing.T) {
 // Goroutines of several clients update, lock and write, and write for a holder. No update
 // is lost.
 func TestUpdatesAmidEverything(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
-	const clients, goroutines, rounds = 3, 4, 40
+	const clients, rounds = 3, 40
+	writers := []string{"an update", "an update", "a holder", "a service"}
 	var working sync.WaitGroup
 	for range clients {
 		c := member(t, cluster, "a")
-		for g := range goroutines {
+		for _, writer := range writers {
 			working.Go(func() {
 				for range rounds {
-					if err := addOne(c, g); err != nil {
-						t.Errorf("goroutine %d: %v", g, err)
+					if err := addOne(c, writer); err != nil {
+						t.Errorf("%s: %v", writer, err)
 					}
 				}
 			})
 		}
 	}
 	working.Wait()
-	if got, want := counted(t, etcd, "orders"), clients*goroutines*rounds; got != want {
+	if got, want := counted(t, etcd, "orders"), clients*len(writers)*rounds; got != want {
 		t.Errorf("counted %d, want %d", got, want)
 	}
 	awaitQueue(t, etcd, "orders", 0)
 }
 
-// addOne adds one to the count, in one of several ways.
-func addOne(c *client.Client, way int) error {
+// addOne adds one to the count as "an update", "a holder" or "a service".
+func addOne(c *client.Client, as string) error {
 	ctx := context.Background()
-	if way < 2 {
+	if as == "an update" {
 		return c.Update(ctx, "orders", increment)
 	}
 	l, err := c.Lock(ctx, "orders")
@@ -94,7 +104,7 @@ func addOne(c *client.Client, way int) error {
 	}
 	defer l.Release()
 	records := l.KV()
-	if way == 3 { // like a service that works for the holder
+	if as == "a service" { // that works for the holder
 		if records, err = c.KV(l.Sequencer()); err != nil {
 			return err
 		}
@@ -111,23 +121,23 @@ func addOne(c *client.Client, way int) error {
 // Requests and answers are lost, and some requests arrive late. Each update is applied
 // once.
 func TestUpdateIsAppliedOnce(t *testing.T) {
+	t.Parallel()
 	f := newFaulty(t, 5*time.Second)
-	held := hold(t, f, "busy") // a lock that is held is updated with a claim
-	_ = held
+	hold(t, f, "busy") // a lock that is held is updated with a claim
 	record := writesRecord("orders")
 	for i := range 12 {
-		trap := f.faults.set(1, record, []func(func() error, context.Context) error{pass, loseReply, loseUnsent, swallow}[i%4])
+		rule := f.faults.Set(1, record, []grpcfault.Fault{grpcfault.Pass, grpcfault.LoseAnswer, grpcfault.Drop, grpcfault.Hang}[i%4])
 		if err := f.Update(t.Context(), "orders", increment); err != nil {
 			t.Errorf("update %d: %v", i, err)
 		}
-		if land(t, f.etcd, receive(t, trap.Taken, "the commit")) {
+		if grpcfault.Land(t, f.etcd, intercepted(t, rule)) {
 			t.Errorf("update %d was applied again", i)
 		}
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	f.faults.set(-1, record, func(send func() error, ctx context.Context) error {
+	f.faults.Set(grpcfault.All, record, func(r grpcfault.Request) error {
 		cancel()
-		return swallow(send, ctx)
+		return grpcfault.Hang(r)
 	})
 	runs := 0
 	err := f.Update(ctx, "orders", func(ctx context.Context, tx *client.Tx) error {
@@ -137,7 +147,7 @@ func TestUpdateIsAppliedOnce(t *testing.T) {
 	if !errors.Is(err, client.ErrUncertain) || runs != 1 {
 		t.Errorf("update whose commit nobody answers: %v after %d runs, want ErrUncertain after one", err, runs)
 	}
-	f.faults.disarm()
+	f.faults.Clear()
 	unlock(t, hold(t, f, "orders")) // this comes after the commit, which was still in flight
 	if got := counted(t, f.etcd, "orders"); got != 13 {
 		t.Errorf("counted %d, want 13", got)
@@ -146,6 +156,7 @@ func TestUpdateIsAppliedOnce(t *testing.T) {
 
 // If the function fails, nothing is written and the lock is free.
 func TestUpdateThatFails(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	c := member(t, cluster, "a")
@@ -173,9 +184,10 @@ func TestUpdateThatFails(t *testing.T) {
 // Two goroutines make the first reads of an update. The older read is answered last, and
 // another client has written since: the function runs again.
 func TestFirstReadsThatCross(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
-	var f faults
-	c, other := connect(t, client.Config{Etcd: f.client(t, cluster)}), member(t, cluster, "b")
+	var f grpcfault.Injector
+	c, other := connect(t, client.Config{Etcd: through(t, &f, cluster)}), member(t, cluster, "b")
 	for _, c := range []*client.Client{other, c} { // so that there is a fence, and no count yet
 		if err := c.Update(t.Context(), "orders", func(_ context.Context, tx *client.Tx) error { return tx.Put("another", nil) }); err != nil {
 			t.Fatal(err)
@@ -183,24 +195,25 @@ func TestFirstReadsThatCross(t *testing.T) {
 	}
 	runs := 0
 	err := c.Update(t.Context(), "orders", func(ctx context.Context, tx *client.Tx) error {
-		if runs++; runs > 1 {
+		runs++
+		if runs > 1 {
 			return increment(ctx, tx)
 		}
 		read, answer, done := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 		count := func(txn *pb.TxnRequest) bool { return strings.Contains(txn.String(), `/orders/@/n"`) }
-		f.set(1, count, func(send func() error, _ context.Context) error {
+		f.Set(grpcfault.All, count, grpcfault.Hang) // hedged duplicates
+		f.Set(1, count, func(r grpcfault.Request) error {
 			defer func() { <-answer }()
 			defer close(read)
-			return send()
+			return r.Send()
 		})
-		f.set(-1, count, swallow) // copies of this read, made because its answer is late
 		go func() { done <- increment(ctx, tx) }()
 		<-read
-		if err := other.Update(t.Context(), "orders", increment); err != nil {
+		if err := elsewhere(func() error { return other.Update(t.Context(), "orders", increment) }); err != nil {
 			t.Error(err)
 		}
 		_, err := tx.Get("another")
-		f.disarm()
+		f.Clear()
 		close(answer)
 		return errors.Join(err, <-done)
 	})
@@ -212,6 +225,7 @@ func TestFirstReadsThatCross(t *testing.T) {
 // A record is deleted while the store is full, so the fence stays as it was. An update that
 // has read the record runs again.
 func TestUpdateSeesADeleteFromAFullStore(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	a, b := member(t, cluster, "a"), member(t, cluster, "b")
@@ -229,7 +243,8 @@ func TestUpdateSeesADeleteFromAFullStore(t *testing.T) {
 	runs := 0
 	err := a.Update(t.Context(), "orders", func(ctx context.Context, tx *client.Tx) error {
 		err := increment(ctx, tx)
-		if runs++; runs == 1 {
+		runs++
+		if runs == 1 {
 			l := hold(t, b, "orders")
 			alarm(pb.AlarmRequest_ACTIVATE)
 			if _, err := l.KV().Delete(t.Context(), "n"); err != nil {
@@ -247,6 +262,7 @@ func TestUpdateSeesADeleteFromAFullStore(t *testing.T) {
 
 // A Tx sees its own changes, and its lists are consistent.
 func TestTxSeesItsOwnWrites(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	c := member(t, cluster, "a")
 	for range 2 { // with the lock, and without
@@ -277,6 +293,7 @@ func TestTxSeesItsOwnWrites(t *testing.T) {
 
 // The lock is broken while the function runs. Nothing is written.
 func TestUpdateOfABrokenLock(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	c, breaker := member(t, cluster, "a"), member(t, cluster, "b")
@@ -289,7 +306,7 @@ func TestUpdateOfABrokenLock(t *testing.T) {
 				return err
 			}
 		}
-		return c.Update(context.Background(), "other", increment)
+		return elsewhere(func() error { return c.Update(context.Background(), "other", increment) })
 	})
 	mustBe(t, "Update", err, client.ErrLost)
 	if got := counted(t, etcd, "orders"); got != 0 {
@@ -299,46 +316,10 @@ func TestUpdateOfABrokenLock(t *testing.T) {
 	unlock(t, hold(t, c, "orders"))
 }
 
-// A released lock is free soon. For this client, it is free at once, and after Close for
-// all.
-func TestRelease(t *testing.T) {
-	cluster := oneMember(t)
-	etcd := cluster.Client(t)
-	c := member(t, cluster, "a")
-	for range 20 {
-		l := hold(t, c, "orders")
-		l.Release()
-		mustBe(t, "Err", l.Err(), client.ErrNotHeld)
-		next, err := c.TryLock(t.Context(), "orders")
-		if err != nil {
-			t.Fatalf("TryLock after Release: %v", err)
-		}
-		next.Release()
-		next.Release() // does nothing
-		mustBe(t, "Unlock after Release", next.Unlock(t.Context()), client.ErrNotHeld)
-	}
-	awaitQueue(t, etcd, "orders", 0)
-	before := revision(t, etcd)
-	const rounds = 50
-	for range rounds {
-		hold(t, c, "orders").Release()
-	}
-	awaitQueue(t, etcd, "orders", 0)
-	if got := revision(t, etcd) - before; got > rounds*5/4 {
-		t.Errorf("%d commits for %d locks, each released, want about one each", got, rounds)
-	}
-	hold(t, c, "orders").Release()
-	if err := c.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if got := queueOf(t, etcd, "orders"); len(got) != 0 {
-		t.Errorf("queue %v after Close, want none", keysOf(got))
-	}
-}
-
 // An update or a lock within an update of the same lock is refused before it does
 // anything.
 func TestUpdateWithinItself(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	c := member(t, cluster, "a")
 	for range 2 { // the first one takes the lock
@@ -356,6 +337,7 @@ func TestUpdateWithinItself(t *testing.T) {
 }
 
 func TestCloseEndsAnUpdate(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	for _, first := range []bool{true, false} { // the first one takes the lock
 		c := member(t, cluster, "a")
@@ -387,6 +369,7 @@ func TestCloseEndsAnUpdate(t *testing.T) {
 // The Tx can be used by the function and its goroutines until the function returns. If a
 // change is refused, the update fails, even if the function ignores the error.
 func TestUseOfATx(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	c := member(t, cluster, "a")
 	var leaked *client.Tx
@@ -413,7 +396,7 @@ func TestUseOfATx(t *testing.T) {
 		t.Error("a put after the end was taken")
 	}
 	err := c.Update(t.Context(), "orders", func(_ context.Context, tx *client.Tx) error {
-		for i := range kv.MaxTxnOps + 1 {
+		for i := range kv.MaxChanges + 1 {
 			_ = tx.Put("more"+strconv.Itoa(i), nil)
 		}
 		return nil
@@ -427,4 +410,135 @@ func TestUseOfATx(t *testing.T) {
 	if record, err := c.Peek(t.Context(), "orders", "49"); err != nil || !record.Found {
 		t.Errorf("what was written at once: %+v, %v", record, err)
 	}
+}
+
+// Another client writes behind the lock while the function of an update runs, in any way.
+// The function runs again, on the new data.
+func TestUpdateThatIsOvertakenRunsAgain(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd := cluster.Client(t)
+	a, b := member(t, cluster, "a"), member(t, cluster, "b")
+	none := func(_ context.Context, tx *client.Tx) error { return tx.Delete("n") }
+	for _, name := range []string{"an update", "a holder", "a service"} {
+		if err := b.Update(t.Context(), "orders", none); err != nil { // from now on, there is a fence, but no count to compare
+			t.Fatal(err)
+		}
+		runs := 0
+		err := a.Update(t.Context(), "orders", func(ctx context.Context, tx *client.Tx) error {
+			err := increment(ctx, tx)
+			runs++
+			if runs == 1 && err == nil {
+				err = elsewhere(func() error { return addOne(b, name) })
+			}
+			return err
+		})
+		if err != nil {
+			t.Errorf("overtaken by %s: %v", name, err)
+		}
+		if got := counted(t, etcd, "orders"); got != 2 || runs != 2 {
+			t.Errorf("overtaken by %s: counted %d after %d runs, want 2 after 2", name, got, runs)
+		}
+	}
+}
+
+// An update within another one is refused, whether or not the outer one holds its lock.
+func TestUpdateWithinAnother(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c, other := member(t, cluster, "a"), member(t, cluster, "b")
+	s := session(t, c, time.Minute)
+	var kept context.Context
+	for range 2 { // the first one takes the lock
+		require.NoError(t, c.Update(bounded(t), "from", func(ctx context.Context, tx *client.Tx) error {
+			kept = context.WithoutCancel(ctx)
+			mustBe(t, "the same client", c.Update(ctx, "to", increment), client.ErrNestedUpdate)
+			mustBe(t, "another client", other.Update(ctx, "to", increment), client.ErrNestedUpdate)
+			mustBe(t, "a session", s.Update(kept, "to", increment), client.ErrNestedUpdate)
+			err := c.Do(ctx, "between", func(ctx context.Context, _ *client.Lock) error { return c.Update(ctx, "to", increment) })
+			mustBe(t, "within Do", err, client.ErrNestedUpdate)
+			return increment(ctx, tx)
+		}))
+	}
+	require.NoError(t, c.Update(kept, "to", increment)) // the function has returned
+	if got := counted(t, cluster.Client(t), "to"); got != 1 {
+		t.Errorf("counted %d, want 1", got)
+	}
+}
+
+// lossCounter counts the locks and updates that are reported as lost.
+type lossCounter struct {
+	client.Observers
+	losses atomic.Int32
+}
+
+func (o *lossCounter) Ended(_ context.Context, _ []string, _ time.Duration, cause error) {
+	o.count(cause)
+}
+
+func (o *lossCounter) Updated(_ context.Context, _ []string, _ time.Duration, err error) {
+	o.count(err)
+}
+
+func (o *lossCounter) count(err error) {
+	if errors.Is(err, client.ErrLost) {
+		o.losses.Add(1)
+	}
+}
+
+// What a function returns about another lock or update is passed on, and says nothing about
+// its own.
+func TestErrorsOfOtherLocks(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	other := member(t, cluster, "b")
+	var overtaken error
+	require.NoError(t, other.Update(bounded(t), "other", func(_ context.Context, tx *client.Tx) error {
+		_, err := tx.Get("n") // the first run finds no fence
+		overtaken = cmp.Or(overtaken, err)
+		return err
+	}))
+	if overtaken == nil {
+		t.Fatal("the first update of a lock did not start over: this test needs the error that says so")
+	}
+	s := session(t, other, time.Minute)
+	l := hold(t, s, "other")
+	revoke(t, cluster.Client(t), s)
+	mustBe(t, "Unlock", l.Unlock(t.Context()), client.ErrLost)
+
+	observer := &lossCounter{}
+	c := connect(t, client.Config{Endpoints: cluster.Endpoints(), Observer: observer})
+	for _, foreign := range []error{overtaken, l.Err()} {
+		for _, wantRuns := range []int{1, 2} { // without the lock, and with it
+			runs := 0
+			err := c.Update(bounded(t), "orders", func(_ context.Context, tx *client.Tx) error {
+				runs++
+				if runs < wantRuns {
+					return second(tx.Get("n"))
+				}
+				return foreign
+			})
+			if err != foreign || runs != wantRuns {
+				t.Errorf("Update: got %q after %d runs, want %q after %d", err, runs, foreign, wantRuns)
+			}
+		}
+		if err := c.Do(bounded(t), "orders", func(context.Context, *client.Lock) error { return foreign }); err != foreign {
+			t.Errorf("Do: got %q, want %q", err, foreign)
+		}
+	}
+	if n := observer.losses.Load(); n != 0 {
+		t.Errorf("the observer was told of %d losses, want none", n)
+	}
+}
+
+// An update without a claim has no lock to lose, so the end of its session does not replace
+// an error that has nothing to do with it.
+func TestOwnErrorOutlivesTheSession(t *testing.T) {
+	t.Parallel()
+	s := session(t, member(t, oneMember(t), "a"), time.Minute)
+	err := s.Update(bounded(t), "orders", func(context.Context, *client.Tx) error {
+		require.NoError(t, s.Close())
+		return errOfFn
+	})
+	mustBe(t, "Update", err, errOfFn)
 }

@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -10,37 +11,44 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/test/grpcfault"
+	"github.com/fencelock/fencelock/test/netfault"
 )
 
 // The error of a timeout names the lock's holder: the head of the queue, not just the
 // claim ahead of the caller's.
-func TestTimeOutNamesTheHolder(t *testing.T) {
+func TestTimeoutNamesTheHolder(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	held := hold(t, member(t, cluster, "holder"), "orders")
 	between := waitFor(t, etcd, member(t, cluster, "between"), "orders", 2)
 	late := session(t, member(t, cluster, "late"), time.Minute) // opening it takes time, too
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
-	start := time.Now()
-	_, err := late.Lock(ctx, "orders")
+	err := timeOut(t, 300*time.Millisecond, func(ctx context.Context) error { return lockUntilDeadline(ctx, t, late) })
 	mustBe(t, "Lock", err, context.DeadlineExceeded)
 	lockedError(t, "Lock", err, "holder", held.Token())
-	if took := time.Since(start); took < 300*time.Millisecond {
-		t.Errorf("gave up after %v, want the whole 300 ms waited out", took)
-	}
 	awaitQueue(t, etcd, "orders", 2)
 	unlock(t, held)
 	unlock(t, granted(t, between))
 }
 
+// lockUntilDeadline waits for the lock "orders", and checks that the call does not give up before its deadline.
+func lockUntilDeadline(ctx context.Context, t *testing.T, c locker) error {
+	t.Helper()
+	_, err := c.Lock(ctx, "orders")
+	if deadline, _ := ctx.Deadline(); time.Now().Before(deadline) {
+		t.Errorf("gave up %v before the deadline, want the whole timeout waited out", time.Until(deadline))
+	}
+	return err
+}
+
 // No matter how often the lock changes hands, a wait lasts until its timeout.
-func TestTimeOutIsWaitedOutUnderChurn(t *testing.T) {
+func TestWaitLastsUntilItsDeadlineUnderChurn(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
@@ -58,18 +66,11 @@ func TestTimeOutIsWaitedOutUnderChurn(t *testing.T) {
 		}
 	}()
 	waiter := session(t, member(t, cluster, "waiter"), time.Minute)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
-	start := time.Now()
-	_, err := waiter.Lock(ctx, "orders")
-	took := time.Since(start)
+	err := timeOut(t, time.Second, func(ctx context.Context) error { return lockUntilDeadline(ctx, t, waiter) })
 	stop()
 	<-ended
 	mustBe(t, "Lock", err, context.DeadlineExceeded)
 	lockedError(t, "Lock", err, "holder", held.Token())
-	if took < time.Second {
-		t.Errorf("gave up after %v, want 1 s waited out", took)
-	}
 	unlock(t, held)
 	awaitQueue(t, etcd, "orders", 0)
 }
@@ -77,6 +78,7 @@ func TestTimeOutIsWaitedOutUnderChurn(t *testing.T) {
 // A waiter whose lease ends in the queue must not be told that it holds (etcd issue
 // 11456), no matter how close the two events are.
 func TestWaiterWithoutALeaseNeverHolds(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	holder, waiter := member(t, cluster, "holder"), member(t, cluster, "waiter")
@@ -102,6 +104,7 @@ func TestWaiterWithoutALeaseNeverHolds(t *testing.T) {
 
 // The same is true if only the claim was deleted, by hand, and the session lives on.
 func TestWaiterWithoutAClaimIsLost(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	held := hold(t, member(t, cluster, "holder"), "orders")
@@ -122,6 +125,7 @@ func TestWaiterWithoutAClaimIsLost(t *testing.T) {
 
 // The same is true if the claim was deleted together with the holder's.
 func TestWaiterDeletedWithTheHolderIsLost(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	held := hold(t, member(t, cluster, "holder"), "orders")
@@ -134,9 +138,9 @@ func TestWaiterDeletedWithTheHolderIsLost(t *testing.T) {
 	mustBe(t, "Unlock of the holder", held.Unlock(t.Context()), client.ErrLost)
 }
 
-// The same is true if the holder then releases the lock and takes it again. The waiter may
-// not know of its loss yet, and take the lock. But it cannot write, and notices soon.
-func TestDeletedWaiterCannotWrite(t *testing.T) {
+// The same is true if the holder then releases the lock and takes it again, in one commit.
+func TestDeletedWaiterIsNotGrantedAtAHandOver(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	holder := member(t, cluster, "holder")
@@ -148,39 +152,7 @@ func TestDeletedWaiterCannotWrite(t *testing.T) {
 	}
 	held.Release()
 	unlock(t, hold(t, holder, "orders"))
-	got := receive(t, waiting, "the deleted waiter")
-	if got.err != nil {
-		mustBe(t, "Lock of the deleted waiter", got.err, client.ErrLost)
-		return
-	}
-	_, err := got.lock.KV().Put(t.Context(), "n", []byte("1"))
-	mustBe(t, "Put of the deleted waiter", err, fencing.ErrNotHeld)
-	receive(t, got.lock.Done(), "the loss")
-	mustBe(t, "the deleted waiter's lock", got.lock.Err(), client.ErrLost)
-}
-
-// After more than a short wait, a waiter whose lease has ended never holds.
-func TestRevokedWaiterIsNotHandedTheLock(t *testing.T) {
-	t.Parallel()
-	cluster := oneMember(t)
-	etcd := cluster.Client(t)
-	var cost costs
-	holder, waiter := session(t, member(t, cluster, "holder"), time.Minute), session(t, cost.client(t, cluster), time.Minute)
-	held := hold(t, holder, "orders")
-	next := goLock(t.Context(), holder, "orders")
-	awaitLocalQueue(t, holder, 1)
-	waiting := waitFor(t, etcd, waiter, "orders", 2)
-	watches, since := int64(0), time.Now()
-	eventually(t, limit, "both watches have lasted for a second", func() bool {
-		if n := cost.watches.Load(); n != watches {
-			watches, since = n, time.Now()
-		}
-		return watches > 1 && cost.reads.Load() > 0 && time.Since(since) > time.Second
-	})
-	revoke(t, etcd, waiter)
-	unlock(t, held)
-	mustBe(t, "Lock of the revoked waiter", receive(t, waiting, "the revoked waiter").err, client.ErrLost)
-	unlock(t, granted(t, next))
+	mustBe(t, "Lock of the deleted waiter", receiveWithin(t, soon, waiting, "the deleted waiter").err, client.ErrLost)
 }
 
 func TestWaitSurvivesCompaction(t *testing.T) {
@@ -203,39 +175,12 @@ func TestWaitSurvivesCompaction(t *testing.T) {
 	}
 }
 
-// ahead runs a function once, before the next watch is requested.
-type ahead struct{ f atomic.Pointer[func()] }
-
-func (a *ahead) intercept(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-	stream, err := open(ctx, desc, cc, method, opts...)
-	return aheadStream{stream, a}, err
-}
-
-type aheadStream struct {
-	grpc.ClientStream
-	of *ahead
-}
-
-func (s aheadStream) SendMsg(m any) error {
-	if w, ok := m.(*pb.WatchRequest); ok && w.GetCreateRequest() != nil {
-		if f := s.of.f.Swap(nil); f != nil {
-			(*f)()
-		}
-	}
-	return s.ClientStream.SendMsg(m)
-}
-
 // The lock becomes free after a waiter has seen it held, but before its watch has
 // started. No event reports this, but the read that follows does.
 func TestLockThatIsFreedBeforeTheWatch(t *testing.T) {
 	cluster := oneMember(t)
-	var before ahead
-	etcd, err := clientv3.New(clientv3.Config{Endpoints: cluster.Endpoints(), Logger: zap.NewNop(),
-		DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(before.intercept)}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer etcd.Close()
+	var watches watchFaults
+	etcd := dial(t, cluster.Endpoints(), watches.option())
 	holder, waiter := member(t, cluster, "holder"), connect(t, client.Config{Etcd: etcd})
 	var took []time.Duration
 	for i := range 15 {
@@ -246,7 +191,7 @@ func TestLockThatIsFreedBeforeTheWatch(t *testing.T) {
 			unlock(t, held)
 			freed <- time.Now()
 		}
-		before.f.Store(&free)
+		watches.before.Store(&free)
 		next := hold(t, waiter, name)
 		took = append(took, time.Since(receive(t, freed, "the unlock")))
 		unlock(t, next)
@@ -257,52 +202,13 @@ func TestLockThatIsFreedBeforeTheWatch(t *testing.T) {
 	}
 }
 
-// lagging serves the next watch as a member would that has applied everything up to a
-// revision, and the rest a moment later.
-type lagging struct{ at atomic.Int64 }
-
-func (l *lagging) intercept(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-	stream, err := open(ctx, desc, cc, method, opts...)
-	return &laggingStream{ClientStream: stream, of: l}, err
-}
-
-type laggingStream struct {
-	grpc.ClientStream
-	of *lagging
-	at atomic.Int64
-}
-
-func (s *laggingStream) SendMsg(m any) error {
-	if w, ok := m.(*pb.WatchRequest); ok && w.GetCreateRequest() != nil {
-		if at := s.of.at.Swap(0); at != 0 {
-			w.GetCreateRequest().StartRevision = at + 1
-			s.at.Store(at)
-		}
-	}
-	return s.ClientStream.SendMsg(m)
-}
-
-func (s *laggingStream) RecvMsg(m any) error {
-	err := s.ClientStream.RecvMsg(m)
-	if w, ok := m.(*pb.WatchResponse); ok && err == nil && w.Created {
-		if at := s.at.Swap(0); at != 0 {
-			w.Header.Revision = at
-		}
-	}
-	return err
-}
-
 // A member that is behind reports that the holder has released an earlier claim, which had
 // the same key. The waiter must not take this for the end of the present one.
 func TestWaiterAtAMemberThatIsBehind(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
-	var behind lagging
-	etcd, err := clientv3.New(clientv3.Config{Endpoints: cluster.Endpoints(), Logger: zap.NewNop(),
-		DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(behind.intercept)}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer etcd.Close()
+	var watches watchFaults
+	etcd := dial(t, cluster.Endpoints(), watches.option())
 	holder, waiter := member(t, cluster, "holder"), connect(t, client.Config{Etcd: etcd})
 	held := hold(t, holder, "orders")
 	key, before := string(claimOf(t, etcd, held).Key), revision(t, etcd)
@@ -310,10 +216,10 @@ func TestWaiterAtAMemberThatIsBehind(t *testing.T) {
 		held.Release()
 		held = hold(t, holder, "orders")
 	}
-	behind.at.Store(before)
+	watches.lagAt.Store(before)
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
-	_, err = waiter.Lock(ctx, "orders")
+	_, err := waiter.Lock(ctx, "orders")
 	mustBe(t, "Lock while another client holds", err, context.DeadlineExceeded)
 	unlock(t, held)
 }
@@ -321,28 +227,23 @@ func TestWaiterAtAMemberThatIsBehind(t *testing.T) {
 // A waiter's claim is broken, and then the holder hands over and queues again. The waiter
 // does not hold, even if it learns of both at once.
 func TestBrokenWaiterNeverHolds(t *testing.T) {
+	t.Parallel()
 	cluster := oneMember(t)
-	var before ahead
-	var behind lagging
-	etcd, err := clientv3.New(clientv3.Config{Endpoints: cluster.Endpoints(), Logger: zap.NewNop(),
-		DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(before.intercept, behind.intercept)}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = etcd.Close() })
+	var watches watchFaults
+	etcd := dial(t, cluster.Endpoints(), watches.option())
 	breaker, waiter := member(t, cluster, "breaker"), connect(t, client.Config{Etcd: etcd})
 	for _, atOnce := range []bool{true, false} {
 		s := session(t, breaker, time.Minute)
 		held := hold(t, s, "orders")
 		next := goLock(t.Context(), s, "orders")
-		awaitLocalQueue(t, s, 1)
+		awaitAtGate(t, s, 1)
 		handOver := func() {
 			breakLock(t, breaker, "orders", fencing.Token(queueOf(t, etcd, "orders")[1].CreateRevision))
 			unlock(t, held)
 		}
 		if atOnce {
-			behind.at.Store(revision(t, etcd))
-			before.f.Store(&handOver)
+			watches.lagAt.Store(revision(t, etcd))
+			watches.before.Store(&handOver)
 		}
 		waiting := goLock(context.Background(), waiter, "orders")
 		if !atOnce {
@@ -351,5 +252,307 @@ func TestBrokenWaiterNeverHolds(t *testing.T) {
 		}
 		mustBe(t, "Lock of the broken waiter", receive(t, waiting, "the broken waiter").err, client.ErrLost)
 		unlock(t, granted(t, next))
+	}
+}
+
+// watchFaults disturbs the next watch of a client.
+type watchFaults struct {
+	before atomic.Pointer[func()] // runs before it is requested
+	lagAt  atomic.Int64           // it is served as by a member that has applied this revision, and the rest a moment later
+	served atomic.Int64           // lagAt, until the watch is confirmed
+}
+
+func (w *watchFaults) option() grpc.DialOption {
+	return watchHooks{
+		request: func(create *pb.WatchCreateRequest) {
+			if f := w.before.Swap(nil); f != nil {
+				(*f)()
+			}
+			if at := w.lagAt.Swap(0); at != 0 {
+				create.StartRevision = at + 1
+				w.served.Store(at)
+			}
+		},
+		response: func(resp *pb.WatchResponse) {
+			if !resp.Created {
+				return
+			}
+			if at := w.served.Swap(0); at != 0 {
+				resp.Header.Revision = at
+			}
+		},
+	}.option()
+}
+
+// A waiter's lease, or one of its claims, ends in the queue. The waiter never holds.
+func TestEveryWaiterWithoutAClaimIsLost(t *testing.T) {
+	t.Parallel()
+	eachKind(t, func(t *testing.T, k kind) {
+		cluster := oneMember(t)
+		etcd := cluster.Client(t)
+		holder, waiter := member(t, cluster, "holder"), member(t, cluster, "waiter")
+		for _, how := range []string{"lease", "claim", "with the holder's"} {
+			free := k.block(t, holder)
+			s := session(t, waiter, time.Minute)
+			waiting := k.goGet(t.Context(), s)
+			awaitClaims(t, etcd, k.under, 1+k.claims)
+			switch how {
+			case "lease":
+				revoke(t, etcd, s)
+				free()
+			case "claim":
+				deleteClaims(t, etcd, k.under, clientv3.LeaseID(s.Lease()))
+				free()
+			default:
+				if _, err := etcd.Delete(t.Context(), k.under, clientv3.WithPrefix()); err != nil {
+					t.Fatal(err)
+				}
+			}
+			mustBe(t, how, receiveWithin(t, 10*time.Second, waiting, "the waiter").err, client.ErrLost)
+			awaitClaims(t, etcd, k.under, 0)
+		}
+	})
+}
+
+// A waiter's member hangs, or the leader changes. The waiter still gets the lock.
+func TestWaitThroughAMemberThatFails(t *testing.T) {
+	for how, spoil := range map[string]func(*testing.T, *clustertest.Cluster, *netfault.Proxy){
+		"the member hangs": func(_ *testing.T, _ *clustertest.Cluster, proxy *netfault.Proxy) { proxy.Stall() },
+		"another leads": func(t *testing.T, cluster *clustertest.Cluster, _ *netfault.Proxy) {
+			leader := cluster.Leader(t.Context())
+			eventually(t, limit, "another member leads", func() bool {
+				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // on a busy machine, it can fail and never return
+				defer cancel()
+				_, _ = cluster.MemberClient(t, leader).MoveLeader(ctx, cluster.Members[(leader+1)%3].ID())
+				return cluster.Leader(t.Context()) != leader
+			})
+		},
+	} {
+		t.Run(how, func(t *testing.T) {
+			t.Parallel()
+			cluster := clustertest.Start(t, 3)
+			etcd := cluster.MemberClient(t, 1)
+			proxy := netfault.New(t, cluster.Endpoint(0))
+			own := dial(t, []string{proxy.Addr()})
+			holder := session(t, connect(t, client.Config{Endpoints: cluster.Endpoints()[1:]}), time.Minute)
+			waiter := session(t, connect(t, client.Config{Etcd: own, RequestTimeout: limit}), time.Minute)
+			held := hold(t, holder, "orders")
+			waiting := waitFor(t, etcd, waiter, "orders", 2)
+			own.SetEndpoints(proxy.Addr(), cluster.Endpoint(1), cluster.Endpoint(2))
+			spoil(t, cluster, proxy)
+			unlock(t, held)
+			if got := receiveWithin(t, 20*time.Second, waiting, "the second wait"); got.err != nil {
+				t.Errorf("got %v, want the lock", got.err)
+			}
+		})
+	}
+}
+
+// If a waiter leaves, the one behind it does not hold, even if the next goroutine of its
+// session puts a claim in the same transaction.
+func TestWaiterBehindAWaiterThatLeaves(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd := cluster.Client(t)
+	held := hold(t, member(t, cluster, "holder"), "orders")
+	ctx, leave := context.WithCancel(t.Context())
+	s := session(t, member(t, cluster, "between"), time.Minute)
+	between := goLock(ctx, labelled{s, "one"}, "orders")
+	awaitQueue(t, etcd, "orders", 2)
+	next := goLock(t.Context(), labelled{s, "two"}, "orders")
+	awaitAtGate(t, s, 1)
+	var f grpcfault.Injector
+	last := waitFor(t, etcd, connect(t, client.Config{Etcd: through(t, &f, cluster)}), "orders", 3)
+	read, answered := notifying(grpcfault.Pass)
+	f.Set(2, queueRead, read)
+	leave()
+	mustBe(t, "the one between", receive(t, between, "the one between").err, context.Canceled)
+	for range 2 { // after the other waiter has left, and after a longer wait
+		select {
+		case <-answered:
+		case got := <-last:
+			t.Fatalf("got %v, %v while another holds", got.handle, got.err)
+		}
+	}
+	unlock(t, held)
+	unlock(t, granted(t, last))
+	unlock(t, granted(t, next))
+}
+
+// waitOn waits for a lock that another client holds. The watch is on the first endpoint.
+// When waitOn returns, the waiting client has nothing left to do but wait.
+func waitOn(t *testing.T, endpoints []string, name string) <-chan result[*client.Lock] {
+	t.Helper()
+	var confirmed atomic.Bool
+	hooks := watchHooks{response: func(*pb.WatchResponse) { confirmed.Store(true) }}
+	var f grpcfault.Injector
+	read, answered := notifying(grpcfault.Pass)
+	f.Set(1, queueRead, read)
+	etcd := f.Client(t, clientv3.Config{Endpoints: endpoints[:1], DialOptions: []grpc.DialOption{hooks.option()}})
+	c := connect(t, client.Config{Etcd: etcd, Owner: "waiter", TTL: time.Minute})
+	waiting := goLock(context.Background(), c, name)
+	eventually(t, limit, "a watch is confirmed", confirmed.Load)
+	receive(t, answered, "a read of the queue")
+	etcd.SetEndpoints(endpoints...)
+	return waiting
+}
+
+// The member that serves the watch is cut off, and the unlock happens on the others.
+func TestWaiterLeavesAMemberThatIsCutOff(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 3)
+	held := hold(t, connect(t, client.Config{Endpoints: cluster.Endpoints()[1:], TTL: time.Minute}), "orders")
+	waiting := waitOn(t, cluster.Endpoints(), "orders")
+	cluster.Isolate(0)
+	unlock(t, held)
+	if got := receiveWithin(t, 10*time.Second, waiting, "a waiter whose member is cut off"); got.err != nil {
+		t.Errorf("got %v, want the lock", got.err)
+	}
+}
+
+// Any one of the members hangs: no packet, no reset. A waiter still learns that the claim
+// ahead of it is gone, and then that the next one is.
+func TestWaiterHearsOfAReleaseWhileAMemberHangs(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 3)
+	etcd := cluster.Client(t)
+	healthy := connect(t, client.Config{Endpoints: cluster.Endpoints(), TTL: time.Minute})
+	var endpoints []string
+	var proxies []*netfault.Proxy
+	for i := range 3 {
+		proxies = append(proxies, netfault.New(t, cluster.Endpoint(i)))
+		endpoints = append(endpoints, proxies[i].Addr())
+	}
+	c := connect(t, client.Config{Endpoints: endpoints, Owner: "waiter", TTL: time.Minute})
+	for i, proxy := range proxies {
+		held := hold(t, healthy, "orders")
+		ctx, cancel := context.WithCancel(t.Context())
+		between := goLock(ctx, session(t, healthy, time.Minute), "orders")
+		awaitQueue(t, etcd, "orders", 2)
+		waiting := waitFor(t, etcd, c, "orders", 3)
+		<-time.After(2 * time.Second) // by now, two members watch
+		proxy.Stall()
+		cancel()
+		mustBe(t, "the one between", receive(t, between, "the one between").err, context.Canceled)
+		start := time.Now()
+		unlock(t, held)
+		l := granted(t, waiting)
+		if took := time.Since(start); took > 9*time.Second { // then the waiter would poll
+			t.Errorf("member %d hangs: the lock came after %v, want a fraction of a second", i, took)
+		}
+		proxy.Pass()
+		unlock(t, l)
+	}
+}
+
+// A waiter gets no events during a thousand writes and a compaction. Its watch cannot be
+// resumed.
+func TestWaiterIsCutOffDuringACompaction(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd := cluster.Client(t)
+	held := hold(t, connect(t, client.Config{Endpoints: cluster.Endpoints(), TTL: time.Minute}), "orders")
+	proxy := netfault.New(t, cluster.Endpoint(0))
+	waiting := waitOn(t, []string{proxy.Addr()}, "orders")
+	proxy.Refuse()
+	proxy.Reset()
+	for range 1000 {
+		if _, err := etcd.Put(t.Context(), "busy", "x"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := etcd.Compact(t.Context(), revision(t, etcd), clientv3.WithCompactPhysical()); err != nil {
+		t.Fatal(err)
+	}
+	proxy.Pass()
+	unlock(t, held)
+	if got := receiveWithin(t, 15*time.Second, waiting, "a waiter after a compaction"); got.err != nil {
+		t.Errorf("got %v, want the lock", got.err)
+	}
+}
+
+// Connections are reset all the time while a lock changes hands. No waiter is forgotten,
+// and there are never two holders.
+func TestHandOversSurviveResets(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	const workers, resets = 6, 60
+	var clients []*client.Client
+	var proxies []*netfault.Proxy
+	for range 3 {
+		proxy := netfault.New(t, cluster.Endpoint(0))
+		proxies = append(proxies, proxy)
+		clients = append(clients, connect(t, client.Config{Endpoints: []string{proxy.Addr()}, TTL: time.Minute}))
+	}
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	var s section
+	counts := make(chan int64, workers)
+	for i := range workers {
+		go func() {
+			n := int64(0)
+			for ctx.Err() == nil {
+				n += passOnce(t, clients[i%3], &s)
+			}
+			counts <- n
+		}()
+	}
+	ticker := time.NewTicker(60 * time.Millisecond)
+	defer ticker.Stop()
+	// A busy machine needs more resets for enough hand-overs.
+	for i := 0; i < resets || s.passed.Load() < resets/2 && i < 10*resets; i++ {
+		<-ticker.C
+		proxies[i%3].Reset()
+	}
+	stop()
+	want := int64(0)
+	for range workers {
+		want += receive(t, counts, "a worker's last lock")
+	}
+	got := s.passed.Load()
+	t.Logf("%d hand-overs amid at least %d resets", got, resets)
+	if got != want || got < resets/2 {
+		t.Errorf("the lock was held %d times, want %d, and at least %d", got, want, resets/2)
+	}
+	awaitQueue(t, cluster.Client(t), "orders", 0)
+}
+
+// passOnce passes through the section once, under the lock, and counts this.
+func passOnce(t *testing.T, c *client.Client, s *section) int64 {
+	l, err := c.Lock(context.Background(), "orders")
+	if err != nil {
+		t.Errorf("lock: %v", err)
+		return 0
+	}
+	s.pass(t)
+	if err := l.Unlock(context.Background()); err != nil && !errors.Is(err, client.ErrUncertain) {
+		t.Errorf("unlock: %v", err)
+	}
+	return 1
+}
+
+// A waiter's watch stream stays open for the next watch, until the client closes. A
+// stream opened with a login is not kept: a member would refuse watches on it once the
+// login is invalid.
+func TestWatchStreamEnds(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	direct := cluster.Client(t)
+	for _, user := range []string{"", "service"} {
+		streams := make(chan context.Context, 100) // each ends with its stream
+		hooks := watchHooks{stream: func(ctx context.Context) { streams <- ctx }}
+		cfg := clientv3.Config{Endpoints: cluster.Endpoints(), Username: user, Password: user}
+		cfg.DialOptions = []grpc.DialOption{hooks.option()}
+		etcd := new(grpcfault.Injector).Client(t, cfg)
+		c := connect(t, client.Config{Etcd: etcd})
+		held := hold(t, member(t, cluster, "holder"), "orders")
+		waiting := waitFor(t, direct, c, "orders", 2)
+		stream := receive(t, streams, "a stream")
+		unlock(t, held)
+		unlock(t, granted(t, waiting))
+		if user == "" {
+			_ = c.Close()
+		}
+		receiveWithin(t, 5*time.Second, stream.Done(), "the end of the stream")
 	}
 }

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/cluster/bootstrap"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cluster/internal/bootstrap"
 )
 
 // outcome is the result of a start.

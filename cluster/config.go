@@ -1,13 +1,21 @@
 package cluster
 
 import (
+	"cmp"
+	"crypto/tls"
 	"errors"
 	"fmt"
+	"net/url"
 	"strings"
 	"time"
 
 	"go.uber.org/zap"
 
+	"github.com/fencelock/fencelock/cluster/internal/address"
+	"github.com/fencelock/fencelock/cluster/internal/datadir"
+	"github.com/fencelock/fencelock/cluster/internal/defrag"
+	"github.com/fencelock/fencelock/cluster/internal/logqueue"
+	"github.com/fencelock/fencelock/cluster/internal/trust"
 	"github.com/fencelock/fencelock/cluster/snapshot"
 )
 
@@ -94,27 +102,70 @@ type TLS struct {
 	ClientCertAuth    bool   // refuse connections without a certificate signed by CAFile
 }
 
-func (c Config) withDefaults() Config {
-	c.Name = orDefault(c.Name, "default")
-	c.DataDir = orDefault(c.DataDir, "fencelock-data")
-	c.ClusterToken = orDefault(c.ClusterToken, "fencelock")
-	c.Heartbeat = orDefault(c.Heartbeat, 100*time.Millisecond)
-	c.Election = orDefault(c.Election, time.Second)
-	c.Quota = orDefault(c.Quota, 2<<30)
-	c.Retention = orDefault(c.Retention, 5*time.Minute)
-	c.MaxRequestBytes = orDefault(c.MaxRequestBytes, 3<<19)
-	c.MaxConcurrentStreams = orDefault(c.MaxConcurrentStreams, 4096)
-	c.StartTimeout = orDefault(c.StartTimeout, time.Minute)
-	c.PasswordCost = orDefault(c.PasswordCost, 10)
-	c.Logger = queued(orDefault(c.Logger, zap.NewNop()))
-	c.Defrag = c.Defrag.withDefaults()
-	if c.Tokens.KeyFile != "" {
-		c.Tokens.TTL = orDefault(c.Tokens.TTL, 5*time.Minute)
+// HTTPConfig returns the settings for an HTTP listener that uses the same files as the member's
+// client port, and reads them again for each connection. It returns nil if that port has no TLS.
+func (t TLS) HTTPConfig(log *zap.Logger) (*tls.Config, error) {
+	if !t.files().Enabled() {
+		return nil, nil
 	}
-	return c.withAddresses()
+	return t.files().Rotating(log, "h2", "http/1.1")
 }
 
-func (c Config) withAddresses() Config {
+// LoopbackConfig returns the settings with which a process connects to the client port
+// of its own member, or nil without TLS. It recognizes the member by its certificate,
+// no matter which CA has signed it, and uses the same certificate for itself. Other
+// members must have a certificate signed by the clients' CA.
+func (t TLS) LoopbackConfig() *tls.Config { return t.files().Loopback() }
+
+func (t TLS) files() trust.Files { return trust.Files(t) }
+
+// Tokens configures the login tokens that etcd issues. The zero Tokens selects etcd's
+// simple tokens, which are random and stored in the memory of all members.
+//
+// With a key, the tokens are signed JWTs, which need not be stored. All members must have
+// the same key.
+type Tokens struct {
+	KeyFile       string        // PEM of an ECDSA, RSA or Ed25519 private key
+	PublicKeyFile string        // optional; must match KeyFile
+	TTL           time.Duration // validity of a login; default 5 min; whole seconds
+}
+
+// Defrag says when a member defragments its database. Members do so one at a time, and a leader
+// steps down first.
+type Defrag struct {
+	Every time.Duration // by the wall clock, so all members start at the same time; default 1 h; negative: never
+	Share float64       // share of the database that must be free; default 0.5
+	Least int64         // bytes that must be free; default 64 MiB
+}
+
+// LogQueue is the queue that keeps a member from waiting for its log. A program needs one of its own
+// only to send other output the same way, in order: it sets [Config.Logger] to q.Logger(log), writes
+// to q.Writer(w), and calls q.Flush before it exits. The zero value is ready to use.
+type LogQueue = logqueue.Queue
+
+func (c Config) withDefaults() Config {
+	c.Name = cmp.Or(c.Name, "default")
+	c.DataDir = cmp.Or(c.DataDir, "fencelock-data")
+	c.ClusterToken = cmp.Or(c.ClusterToken, "fencelock")
+	c.Heartbeat = cmp.Or(c.Heartbeat, 100*time.Millisecond)
+	c.Election = cmp.Or(c.Election, time.Second)
+	c.Quota = cmp.Or(c.Quota, 2<<30)
+	c.Retention = cmp.Or(c.Retention, 5*time.Minute)
+	c.MaxRequestBytes = cmp.Or(c.MaxRequestBytes, 3<<19)
+	c.MaxConcurrentStreams = cmp.Or(c.MaxConcurrentStreams, 4096)
+	c.StartTimeout = cmp.Or(c.StartTimeout, time.Minute)
+	c.PasswordCost = cmp.Or(c.PasswordCost, 10)
+	c.Defrag.Every = cmp.Or(c.Defrag.Every, time.Hour)
+	c.Defrag.Share = cmp.Or(c.Defrag.Share, defrag.Share)
+	c.Defrag.Least = cmp.Or(c.Defrag.Least, 64<<20)
+	c.Logger = cmp.Or(c.Logger, zap.NewNop())
+	if logqueue.Of(c.Logger) == nil {
+		c.Logger = new(LogQueue).Logger(c.Logger)
+	}
+	if c.Tokens.KeyFile != "" {
+		c.Tokens.TTL = cmp.Or(c.Tokens.TTL, 5*time.Minute)
+	}
+
 	c.ListenClient = orList(c.ListenClient, []string{"127.0.0.1:2379"})
 	c.ListenPeer = orList(c.ListenPeer, []string{"127.0.0.1:2380"})
 	c.AdvertiseClient = orList(c.AdvertiseClient, c.ListenClient)
@@ -131,14 +182,76 @@ const MaxFloor int64 = snapshot.MaxFloor
 // FloorNow stands for the current time in microseconds since 1970. It is above all tokens
 // of any cluster that has made fewer than a million writes per second since then. Members
 // that start together use the highest of their proposals.
-const FloorNow int64 = -1
+const FloorNow int64 = datadir.FloorNow
 
-func (c Config) validate() error {
-	return errors.Join(
+// validate checks a Config that has its defaults, and returns its addresses. It reads no files.
+func (c Config) validate() (address.Set, error) {
+	addrs, addrErr := c.parseAddresses()
+	if addrErr == nil {
+		addrErr = addrs.Check(c.Name)
+	}
+	return addrs, errors.Join(
 		c.checkName(), c.checkTiming(), c.checkLimits(),
-		c.ClientTLS.check("client"), c.PeerTLS.check("peer"), c.Tokens.check(),
-		c.checkAddresses(), c.checkInitialCluster(),
+		c.ClientTLS.files().Check("client"), c.PeerTLS.files().Check("peer"), trust.Tokens(c.Tokens).Check(),
+		addrErr,
 	)
+}
+
+func (c Config) parseAddresses() (address.Set, error) {
+	var first error
+	parse := func(setting string, list []string, side TLS) []url.URL {
+		urls, err := address.Parse(setting, list, side.files().Enabled())
+		first = cmp.Or(first, err)
+		return urls
+	}
+	a := address.Set{
+		ListenClient:    parse("listen client", c.ListenClient, c.ClientTLS),
+		ListenPeer:      parse("listen peer", c.ListenPeer, c.PeerTLS),
+		AdvertiseClient: parse("advertise client", c.AdvertiseClient, c.ClientTLS),
+		AdvertisePeer:   parse("advertise peer", c.AdvertisePeer, c.PeerTLS),
+		Peers:           map[string][]url.URL{},
+	}
+	for name, list := range c.InitialCluster {
+		a.Peers[name] = parse("peer "+name, list, c.PeerTLS)
+	}
+	return a, first
+}
+
+// checkFiles reads all TLS files, and returns the common names that peers may have; nil: any.
+func (c Config) checkFiles(addrs address.Set) (peerNames []string, err error) {
+	client, peer := c.ClientTLS.files(), c.PeerTLS.files()
+	if err := client.Load(); err != nil {
+		return nil, fmt.Errorf("client TLS: %w", err)
+	}
+	dialed := addrs.AdvertisePeer
+	if len(c.InitialCluster) == 1 && !c.Existing {
+		dialed = nil // a single node has no peers
+	}
+	if err := peer.VerifyAsPeer(dialed); err != nil {
+		return nil, fmt.Errorf("peer TLS: %w", err)
+	}
+	peerNames, err = trust.PeerNames(peer, client)
+	if err != nil {
+		return nil, fmt.Errorf("peer TLS: %w", err)
+	}
+	return peerNames, nil
+}
+
+// dataDir returns what the data directory has to know about its member.
+func (c Config) dataDir(addrs address.Set) datadir.Config {
+	peers := map[string][]string{}
+	for name, urls := range addrs.Peers {
+		peers[name] = address.Sorted(urls)
+	}
+	return datadir.Config{
+		Path:       c.DataDir,
+		Name:       c.Name,
+		Peers:      peers,
+		TokenFloor: c.TokenFloor,
+		Heartbeat:  c.Heartbeat,
+		Election:   c.Election,
+		Logger:     c.Logger,
+	}
 }
 
 func (c Config) checkName() error {
@@ -182,13 +295,6 @@ func (c Config) checkLimits() error {
 		return fmt.Errorf("max request bytes %d: must be between 1 and %d", c.MaxRequestBytes, 10<<20)
 	}
 	return nil
-}
-
-func orDefault[T comparable](v, def T) T {
-	if v == *new(T) {
-		return def
-	}
-	return v
 }
 
 func orList(v, def []string) []string {

@@ -39,24 +39,23 @@ func TestValidate(t *testing.T) {
 		{"given for", Config{Name: "a", InitialCluster: map[string][]string{"a": {"127.0.0.1:1"}, "b": {"127.0.0.1:1"}}}},
 		{"has no address", Config{Name: "a", InitialCluster: map[string][]string{"a": {"127.0.0.1:1"}, "b": nil}}},
 	} {
-		err := test.cfg.withDefaults().validate()
+		_, err := test.cfg.withDefaults().validate()
 		if err == nil || !strings.Contains(err.Error(), test.want) {
 			t.Errorf("%+v: got %v, want an error about %q", test.cfg, err, test.want)
 		}
 	}
 }
 
-func TestBeyondLoopback(t *testing.T) {
-	for address, want := range map[string]int{
-		"127.0.0.1:1": 0, "127.9.9.9:1": 0, "localhost:1": 0, "[::1]:1": 0,
-		"0.0.0.0:1": 1, "[::]:1": 1, "10.0.0.1:1": 1, "locks.example:1": 1,
-	} {
-		urls, err := parseAddresses("test", []string{address}, false)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := len(beyondLoopback(urls)); got != want {
-			t.Errorf("%s: got %d addresses beyond loopback, want %d", address, got, want)
-		}
+// These are the defaults for automatic defragmentation.
+func TestDefragDefaults(t *testing.T) {
+	got := Config{}.withDefaults()
+	if want := (Defrag{Every: time.Hour, Share: .5, Least: 64 << 20}); got.Defrag != want {
+		t.Errorf("got %+v, want %+v", got.Defrag, want)
+	}
+	if off := (Config{Defrag: Defrag{Every: -1}}).withDefaults(); off.Defrag.Every >= 0 {
+		t.Errorf("switched off: every %v", off.Defrag.Every)
+	}
+	if got.ListenMetrics != "" {
+		t.Errorf("a library's member listens for metrics on %q, want nowhere", got.ListenMetrics)
 	}
 }

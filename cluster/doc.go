@@ -31,7 +31,7 @@
 //   - The write-ahead log is synced before a write is acknowledged.
 //   - When a member restarts, its data is compared with that of the other members before
 //     it serves clients, and again after each compaction.
-//   - Holds, reservations and leases with a TTL above five minutes keep the time that they
+//   - Holds and leases with a TTL above five minutes keep the time that they
 //     have left through elections and restarts. Other leases start over.
 //   - A member never waits for its log, and steps aside while its disk hangs or it applies
 //     no writes: [Member.StallErr].
@@ -40,11 +40,9 @@
 // database, the process exits, as with etcd itself: to continue could mean acknowledging
 // writes that are not stored. While a member is starting, Start returns an error instead.
 //
-// # Files
+// # Layout
 //
-// The data directory contains etcd's data in member/, the identity of its member in
-// member.json, and the file "lock", which a running member keeps locked. A member that
-// joined a running cluster also has join.json. The first start adds origin.json, with the
-// directory's birth ID and token floor, decision.json, with what the members agreed on,
-// and the file "ran", which shows that the directory has had data.
+// start.go tells how a member starts, step by step, and member.go how it stops. The parts that it
+// puts together are in internal/; "A member" in docs/design.md lists them. What operators do to a
+// running cluster is in package admin.
 package cluster

@@ -5,21 +5,23 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"path/filepath"
 	"slices"
-	"strings"
+	"time"
 
 	"go.etcd.io/etcd/pkg/v3/featuregate"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/features"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+
+	"github.com/fencelock/fencelock/cluster/internal/address"
+	"github.com/fencelock/fencelock/cluster/internal/trust"
 )
 
 // embedConfig translates a valid cfg into etcd's settings. Everything that matters for safety
 // is set explicitly, even if etcd's default is the same.
-func embedConfig(cfg Config) (*embed.Config, error) {
-	a, err := cfg.addresses()
-	if err != nil {
-		return nil, err
-	}
+func embedConfig(cfg Config, a address.Set) (*embed.Config, error) {
 	gates, err := featureGates()
 	if err != nil {
 		return nil, err
@@ -30,40 +32,29 @@ func embedConfig(cfg Config) (*embed.Config, error) {
 	setRaft(c, cfg)
 	setLimits(c, cfg)
 	setExposure(c, a)
-	c.PeerTLSInfo = tlsInfo(cfg.PeerTLS)
+	c.PeerTLSInfo = cfg.PeerTLS.files().Info()
 	if err := setClientTLS(c, cfg); err != nil {
 		return nil, err
 	}
-	if c.AuthToken, err = cfg.Tokens.setting(); err != nil {
+	c.AuthToken, err = trust.Tokens(cfg.Tokens).Setting()
+	if err != nil {
 		return nil, err
 	}
 	return c, nil
 }
 
-func setIdentity(c *embed.Config, cfg Config, a addresses) {
+func setIdentity(c *embed.Config, cfg Config, a address.Set) {
 	c.Name = cfg.Name
 	c.Dir = cfg.DataDir
-	c.ListenClientUrls, c.AdvertiseClientUrls = a.listenClient, a.advertiseClient
-	c.ListenPeerUrls, c.AdvertisePeerUrls = a.listenPeer, a.advertisePeer
-	c.InitialCluster = initialCluster(a.peers)
+	c.ListenClientUrls, c.AdvertiseClientUrls = a.ListenClient, a.AdvertiseClient
+	c.ListenPeerUrls, c.AdvertisePeerUrls = a.ListenPeer, a.AdvertisePeer
+	c.InitialCluster = a.InitialCluster()
 	c.InitialClusterToken = cfg.ClusterToken
 	c.ClusterState = embed.ClusterStateFlagNew
 	if cfg.Existing {
 		c.ClusterState = embed.ClusterStateFlagExisting
 	}
 	c.ForceNewCluster = false
-}
-
-// initialCluster writes peers as etcd reads them, "a=http://…,b=http://…".
-func initialCluster(peers map[string][]url.URL) string {
-	var list []string
-	for name, urls := range peers {
-		for _, u := range urls {
-			list = append(list, name+"="+u.String())
-		}
-	}
-	slices.Sort(list)
-	return strings.Join(list, ",")
 }
 
 func setRaft(c *embed.Config, cfg Config) {
@@ -81,10 +72,13 @@ func setLimits(c *embed.Config, cfg Config) {
 	c.MaxRequestBytes = uint(cfg.MaxRequestBytes)
 	c.MaxConcurrentStreams = cfg.MaxConcurrentStreams
 	c.BcryptCost = uint(cfg.PasswordCost)
+	// etcd formats each request that takes longer, even if the log then drops the line. With its default of
+	// 300 ms, that is every request of a member that is behind.
+	c.WarningUnaryRequestDuration = 5 * time.Second
 }
 
 // setExposure disables what etcd serves on the client port besides gRPC.
-func setExposure(c *embed.Config, a addresses) {
+func setExposure(c *embed.Config, a address.Set) {
 	c.EnableGRPCGateway = false
 	c.EnableDistributedTracing = false
 	c.EnablePprof = false
@@ -100,9 +94,9 @@ func setExposure(c *embed.Config, a addresses) {
 
 // hostWhitelist returns the Host headers allowed in plain HTTP requests. This protects against
 // DNS rebinding.
-func hostWhitelist(a addresses) map[string]struct{} {
+func hostWhitelist(a address.Set) map[string]struct{} {
 	hosts := map[string]struct{}{"localhost": {}, "127.0.0.1": {}, "::1": {}}
-	for _, u := range slices.Concat(a.advertiseClient, a.listenClient) {
+	for _, u := range slices.Concat(a.AdvertiseClient, a.ListenClient) {
 		if ip := net.ParseIP(u.Hostname()); ip == nil || !ip.IsUnspecified() {
 			hosts[u.Hostname()] = struct{}{}
 		}
@@ -110,11 +104,43 @@ func hostWhitelist(a addresses) map[string]struct{} {
 	return hosts
 }
 
-// featureGates enables the corruption check at compactions. Member.admit runs the check at the
+// maxSocket is the maximum length of a socket's path on macOS, in bytes. On Linux it is 107.
+const maxSocket = 103
+
+// setClientTLS lets gRPC handle the clients' TLS instead of etcd, which reads the CA only
+// once, and makes it use the current files for each connection. etcd allows this only if
+// HTTP has a listener of its own, so HTTP gets a socket in the data directory, which only
+// its owner can enter. In addition, gRPC does not starve watches over TLS, as Go's HTTP
+// server does (etcd issue 15402).
+func setClientTLS(c *embed.Config, cfg Config) error {
+	files := cfg.ClientTLS.files()
+	c.ClientTLSInfo = files.Info()
+	if !files.Enabled() {
+		return nil
+	}
+	rotating, err := files.Rotating(cfg.Logger, "h2")
+	if err != nil {
+		return fmt.Errorf("client TLS: %w", err)
+	}
+	dir, err := filepath.Abs(cfg.DataDir)
+	if err != nil {
+		return fmt.Errorf("data directory: %w", err)
+	}
+	socket := filepath.Join(dir, "http.sock")
+	if len(socket) > maxSocket {
+		return fmt.Errorf("data directory %s: with TLS, its path can have at most %d bytes, because it contains a socket; use a shorter one",
+			dir, maxSocket-len("/http.sock"))
+	}
+	c.ListenClientHttpUrls = []url.URL{{Scheme: "unix", Path: socket}}
+	c.GRPCAdditionalServerOptions = append(c.GRPCAdditionalServerOptions, grpc.Creds(credentials.NewTLS(rotating)))
+	return nil
+}
+
+// featureGates enables the corruption check at compactions. compareWithPeers runs the check at the
 // start instead of etcd, which runs it before it serves peers: members that are restarted
 // together would wait 7 s for each other (14.1 s for three, measured, instead of 0.2 s).
 //
-// It also enables checkpoints of leases. Otherwise, until newCheckpointer has run, a renewal would
+// It also enables checkpoints of leases. Otherwise, until leases.NewCheckpointer has run, a renewal would
 // extend a lease by its checkpoint instead of its TTL.
 func featureGates() (featuregate.FeatureGate, error) {
 	gates := featuregate.New("fencelock", nil)

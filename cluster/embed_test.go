@@ -8,15 +8,18 @@ import (
 
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/features"
+
+	"github.com/fencelock/fencelock/cluster/internal/address"
 )
 
 func mustEmbed(t *testing.T, cfg Config) *embed.Config {
 	t.Helper()
 	cfg = cfg.withDefaults()
-	if err := cfg.validate(); err != nil {
+	addrs, err := cfg.validate()
+	if err != nil {
 		t.Fatalf("validate: %v", err)
 	}
-	c, err := embedConfig(cfg)
+	c, err := embedConfig(cfg, addrs)
 	if err != nil {
 		t.Fatalf("embedConfig: %v", err)
 	}
@@ -43,10 +46,10 @@ func TestLocalByDefault(t *testing.T) {
 	checkSettings(t, []setting{
 		{"Name", c.Name, "default"},
 		{"Dir", c.Dir, "fencelock-data"},
-		{"ListenClientUrls", texts(c.ListenClientUrls)[0], "http://127.0.0.1:2379"},
-		{"AdvertiseClientUrls", texts(c.AdvertiseClientUrls)[0], "http://127.0.0.1:2379"},
-		{"ListenPeerUrls", texts(c.ListenPeerUrls)[0], "http://127.0.0.1:2380"},
-		{"AdvertisePeerUrls", texts(c.AdvertisePeerUrls)[0], "http://127.0.0.1:2380"},
+		{"ListenClientUrls", address.Strings(c.ListenClientUrls)[0], "http://127.0.0.1:2379"},
+		{"AdvertiseClientUrls", address.Strings(c.AdvertiseClientUrls)[0], "http://127.0.0.1:2379"},
+		{"ListenPeerUrls", address.Strings(c.ListenPeerUrls)[0], "http://127.0.0.1:2380"},
+		{"AdvertisePeerUrls", address.Strings(c.AdvertisePeerUrls)[0], "http://127.0.0.1:2380"},
 		{"ListenClientHttpUrls", len(c.ListenClientHttpUrls), 0},
 		{"ListenMetricsUrls", len(c.ListenMetricsUrls), 0},
 		{"InitialCluster", c.InitialCluster, "default=http://127.0.0.1:2380"},
@@ -129,8 +132,8 @@ func TestEmbedConfig(t *testing.T) {
 	checkSettings(t, []setting{
 		{"ClusterState", c.ClusterState, "existing"},
 		{"InitialCluster", c.InitialCluster, "a=https://10.0.0.1:1002,b=https://b.example:1002"},
-		{"AdvertisePeerUrls", texts(c.AdvertisePeerUrls)[0], "https://b.example:1002"},
-		{"AdvertiseClientUrls", texts(c.AdvertiseClientUrls)[0], "http://locks.example:1001"},
+		{"AdvertisePeerUrls", address.Strings(c.AdvertisePeerUrls)[0], "https://b.example:1002"},
+		{"AdvertiseClientUrls", address.Strings(c.AdvertiseClientUrls)[0], "http://locks.example:1001"},
 		{"HostWhitelist", setText(c.HostWhitelist), "127.0.0.1 ::1 localhost locks.example"},
 		{"TickMs", c.TickMs, uint(20)},
 		{"ElectionMs", c.ElectionMs, uint(200)},

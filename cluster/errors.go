@@ -3,17 +3,19 @@ package cluster
 import (
 	"errors"
 
-	"github.com/fencelock/fencelock/cluster/bootstrap"
+	"github.com/fencelock/fencelock/cluster/internal/bootstrap"
+	"github.com/fencelock/fencelock/cluster/internal/datadir"
+	"github.com/fencelock/fencelock/cluster/internal/node"
 )
 
 var (
 	// ErrInUse means that another member or tool is using the data directory, in this
 	// process or another one.
-	ErrInUse = errors.New("in use; stop the member that is using it, or use another directory")
+	ErrInUse = datadir.ErrInUse
 
 	// ErrForeignDataDir means that the data directory belongs to another member, cluster
 	// or program. Nothing in it was changed.
-	ErrForeignDataDir = errors.New("not this member's directory")
+	ErrForeignDataDir = datadir.ErrForeign
 
 	// ErrReplace, ErrInterrupted and ErrDisagree are the reasons to refuse a first start.
 	ErrReplace     = bootstrap.ErrReplace
@@ -22,5 +24,14 @@ var (
 
 	// ErrRemoved means that the member is no longer part of its cluster. Its data
 	// directory cannot be used again; a replacement starts with an empty one.
-	ErrRemoved = errors.New("removed from the cluster")
+	ErrRemoved = node.ErrRemoved
+
+	// ErrForgotten means that the data directory is older than what the member has confirmed
+	// to the others. It must not be used any more, not even while the other members are
+	// stopped: entries confirmed only by this member and one that is lost, including tokens,
+	// would be issued again.
+	ErrForgotten = node.ErrForgotten
+
+	// ErrClash means that a member cannot join, because another one has its name or address.
+	ErrClash = errors.New("clash with a member of the cluster")
 )

@@ -4,31 +4,28 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/fencelock/fencelock/cluster/logqueue"
-	"github.com/fencelock/fencelock/cluster/monitor"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/cluster/internal/logqueue"
+	"github.com/fencelock/fencelock/cluster/internal/monitor"
+	"github.com/fencelock/fencelock/cluster/internal/node"
 )
 
-// These are the reasons why a member is not ready, as reported by /readyz.
-var (
-	errStarting = errors.New("the member is starting")
-	errStopping = errors.New("the member is being stopped")
-	errLearner  = errors.New("the member is a learner: it has yet to catch up and be promoted")
-	errFull     = errors.New(`the cluster's store is full (alarm NOSPACE): make room with "fencelock store", then run "fencelock alarm clear"`)
-	errCorrupt  = errors.New(`the members' data differ (alarm CORRUPT): "fencelock alarm list" names the member that has to be replaced`)
-)
+// MetricsAddr returns the host:port for health and metrics, or "".
+func (m *Member) MetricsAddr() string {
+	if m.monitor == nil {
+		return ""
+	}
+	return m.monitor.Address()
+}
 
-// alarmPoll is how often a member looks for changes of the alarms, which it has in memory.
-const alarmPoll = 500 * time.Millisecond
-
-// openMonitor starts to serve ListenMetrics. It does so before etcd starts, which may take
-// long.
-func (m *Member) openMonitor() error {
+// startMonitor starts to serve ListenMetrics. It comes first, since the other steps of a start may take long.
+func (m *Member) startMonitor() error {
+	m.stats = monitor.NewCounter(m.count)
+	m.expiry = monitor.NewExpiry(m.certFiles(), m.log)
 	if m.cfg.ListenMetrics == "" {
 		return nil
 	}
@@ -36,11 +33,12 @@ func (m *Member) openMonitor() error {
 		Name: "fencelock_log_lines_dropped_total",
 		Help: "Lines that were dropped because the log was not read fast enough.",
 	}, func() float64 { return float64(logqueue.Of(m.log).Dropped()) })
+	metrics := []prometheus.Collector{monitor.NewCollector(m.stats), m.expiry, dropped}
 	server, err := monitor.Listen(monitor.Config{
 		Address: m.cfg.ListenMetrics,
-		Alive:   m.whyNotAlive,
-		Ready:   m.whyNotReady,
-		Metrics: []prometheus.Collector{monitor.NewCollector(m.counter), m.expiry, dropped},
+		Alive:   m.checkAlive,
+		Ready:   m.checkReady,
+		Metrics: slices.Concat(metrics, m.shedder.Metrics(), m.commits.Metrics()),
 		Log:     m.log,
 	})
 	if err != nil && m.cfg.MetricsOptional {
@@ -51,106 +49,58 @@ func (m *Member) openMonitor() error {
 	return err
 }
 
-func (m *Member) closeMonitor() {
-	if m.monitor != nil {
-		m.monitor.Close()
-	}
+// certFiles returns the member's certificates and CAs.
+func (m *Member) certFiles() []monitor.CertFile {
+	client, peer := m.cfg.ClientTLS, m.cfg.PeerTLS
+	return slices.DeleteFunc([]monitor.CertFile{
+		{Use: "client", Path: client.CertFile, Key: client.KeyFile},
+		{Use: "client_ca", Path: client.CAFile},
+		{Use: "peer", Path: peer.CertFile, Key: peer.KeyFile},
+		{Use: "peer_ca", Path: peer.CAFile, Once: true},
+	}, func(f monitor.CertFile) bool { return f.Path == "" })
 }
 
-// MetricsAddr returns the host:port for health and metrics, or "".
-func (m *Member) MetricsAddr() string {
-	if m.monitor == nil {
-		return ""
+func (m *Member) count(ctx context.Context) (monitor.Stats, error) {
+	stats, err := monitor.Count(ctx, m.node, m.space)
+	if err != nil {
+		return stats, err
 	}
-	return m.monitor.Address()
+	ctx, cancel := context.WithTimeout(ctx, time.Second) // as for /readyz
+	defer cancel()
+	stats.Ready = m.checkReady(ctx) == nil
+	return stats, nil
 }
 
-// whyNotReady returns nil while the member serves all requests.
-func (m *Member) whyNotReady(ctx context.Context) error {
-	if m.isClosing() {
-		return errStopping
+// checkAlive answers /livez.
+func (m *Member) checkAlive() error {
+	if !m.serving.Load() {
+		return nil
+	}
+	return m.stalls.CheckAlive()
+}
+
+// checkReady answers /readyz. It returns nil while the member serves all requests.
+func (m *Member) checkReady(ctx context.Context) error {
+	if m.running.Err() != nil {
+		return node.ErrStopping
 	}
 	if !m.serving.Load() {
-		return errStarting
+		return errors.New("the member is starting")
 	}
-	if s := m.stalled.Load(); s != nil {
-		return s.why
+	if err := m.stalls.Err(); err != nil {
+		return err
 	}
-	if m.etcd.Server.IsLearner() {
-		return errLearner
+	if !m.node.IsVoter() {
+		return errors.New("the member is a learner: it has yet to catch up and be promoted")
 	}
-	if err := m.alarmed(); err != nil {
+	if err := monitor.AlarmErr(m.node); err != nil {
 		return err
 	}
 	switch err := m.Ready(ctx); {
-	case m.isClosing(): // began in the meantime
-		return errStopping
+	case m.running.Err() != nil: // Close has begun in the meantime
+		return node.ErrStopping
 	case err != nil:
 		return fmt.Errorf("no majority of the members has answered: %w", err)
 	}
 	return nil
-}
-
-func (m *Member) isClosing() bool {
-	select {
-	case <-m.closing:
-		return true
-	default:
-		return false
-	}
-}
-
-// isReady is whyNotReady with the timeout of a health check.
-func (m *Member) isReady(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	return m.whyNotReady(ctx) == nil
-}
-
-func (m *Member) alarmed() error {
-	raised := m.raised()
-	switch {
-	case raised[pb.AlarmType_CORRUPT.String()]:
-		return errCorrupt
-	case raised[pb.AlarmType_NOSPACE.String()]:
-		return errFull
-	}
-	return nil
-}
-
-// logAlarms logs one line when an alarm is raised and one when it is cleared, until ctx ends.
-// etcd has no event for that, so it polls.
-func (m *Member) logAlarms(ctx context.Context) {
-	reasons := map[string]error{pb.AlarmType_NOSPACE.String(): errFull, pb.AlarmType_CORRUPT.String(): errCorrupt}
-	var before map[string]bool
-	for sleep(ctx, alarmPoll) {
-		now := m.raised()
-		for alarm, reason := range reasons {
-			switch {
-			case now[alarm] && !before[alarm]:
-				m.log.Error("no lock can be taken: " + reason.Error())
-			case !now[alarm] && before[alarm]:
-				m.log.Warn("the alarm " + alarm + " is cleared")
-			}
-		}
-		before = now
-	}
-}
-
-// raised returns for each kind of alarm whether a member has raised it.
-func (m *Member) raised() map[string]bool {
-	kinds := map[string]bool{pb.AlarmType_NOSPACE.String(): false, pb.AlarmType_CORRUPT.String(): false}
-	for _, a := range m.etcd.Server.Alarms() {
-		kinds[a.Alarm.String()] = true
-	}
-	return kinds
-}
-
-// newSpace returns the keys that the member counts.
-func newSpace(namespace string) (keys.Space, error) {
-	space, err := keys.NewSpace(namespace)
-	if err != nil {
-		return keys.Space{}, fmt.Errorf("namespace: %w", err)
-	}
-	return space, nil
 }

@@ -1,25 +1,21 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
-	"github.com/fencelock/fencelock/cluster/disk"
-	"github.com/fencelock/fencelock/cluster/members"
-	"github.com/fencelock/fencelock/cluster/snapshot"
+	"github.com/fencelock/fencelock/cluster/admin"
+	"github.com/fencelock/fencelock/cluster/internal/address"
 )
 
 // Via is the configuration with which Join connects to the running cluster.
@@ -34,8 +30,15 @@ const (
 	// wait until it can be added, and then receives all data.
 	joinTimeout = 10 * time.Minute
 
-	// loginTime is the timeout for the login to a cluster with users.
-	loginTime = 10 * time.Second
+	// loginTimeout is the timeout for the login to a cluster with users.
+	loginTimeout = 10 * time.Second
+
+	// joinAttempts is how often a first start is tried if the cluster's members change at the same
+	// time, if some of them do not know the new member yet, or if a new cluster has not agreed on
+	// its version yet. The pauses double from joinPause, and outlast the 4 s between etcd's checks
+	// of the version.
+	joinAttempts = 7
+	joinPause    = 100 * time.Millisecond
 )
 
 // Join adds this member to a running cluster and runs it. The member is added as a
@@ -52,370 +55,204 @@ const (
 // cfg.InitialCluster and cfg.Existing need not be set. cfg.StartTimeout limits the whole
 // call and defaults to 10 min.
 func Join(ctx context.Context, cfg Config, via Via) (*Member, error) {
-	cfg.StartTimeout = orDefault(cfg.StartTimeout, joinTimeout)
-	cfg.Existing, cfg.InitialCluster = true, nil
+	cfg.StartTimeout = cmp.Or(cfg.StartTimeout, joinTimeout)
+	cfg.Existing = true
+	cfg.InitialCluster = nil
 	cfg = cfg.withDefaults()
 	defer flushLog(cfg.Logger)
-	if err := cfg.validate(); err != nil {
-		return nil, fmt.Errorf("member configuration: %w", err)
-	}
-	if err := cfg.checkFiles(); err != nil { // before any request to the cluster
-		return nil, fmt.Errorf("member configuration: %w", err)
-	}
 	ctx, cancel := context.WithTimeout(ctx, cfg.StartTimeout)
 	defer cancel()
-	j := &joiner{cfg: cfg, via: via}
-	m, err := j.join(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("join as member %q: %w", cfg.Name, err)
-	}
-	return m, nil
-}
-
-// joiner has the state of one call of Join.
-type joiner struct {
-	cfg Config
-	via Via
-}
-
-func (j *joiner) join(ctx context.Context) (*Member, error) {
-	m, err := j.start(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if m.votes() {
-		return m, nil
-	}
-	if err := m.becomeVoter(ctx, func(ctx context.Context) error { return j.askForVote(ctx, m) }); err != nil {
-		return nil, errors.Join(learnerStill(err), m.Close())
-	}
-	return m, nil
-}
-
-// start returns the member when it has caught up.
-func (j *joiner) start(ctx context.Context) (*Member, error) {
-	dir, err := openDataDir(j.cfg)
-	if err != nil {
-		return nil, err
-	}
-	if err := mayJoin(dir); err != nil {
-		dir.close()
-		return nil, fmt.Errorf("data directory %s: %w", dir.path, err)
-	}
-	if !dir.hasData() {
-		return j.firstStart(ctx, dir)
-	}
-	return startIn(ctx, j.cfg, dir)
-}
-
-// mayJoin returns an error unless the directory is new or belongs to a member that has
-// joined.
-func mayJoin(dir *dataDir) error {
-	if dir.hasData() {
-		_, err := readJoinRecord(dir)
-		return err
-	}
-	if dir.ran() {
-		return fmt.Errorf("%w: a member ran in it, and its data is gone; empty the directory, run \"fencelock member replace\" for that member, and then repeat this command", ErrReplace)
-	}
-	decision, err := dir.decision()
-	if decision != nil {
-		return fmt.Errorf("%w: it belongs to a new cluster; finish starting that cluster with --peers, or empty the directory", ErrInterrupted)
-	}
-	origin, _, staged := snapshot.ReadOrigin(dir.path)
-	if origin.Snapshot != "" {
-		return fmt.Errorf("%w: it holds a snapshot that was restored for a new cluster; start that one, or use another directory", ErrForeignDataDir)
-	}
-	return errors.Join(err, staged)
-}
-
-// dial connects to the cluster. The caller must close the client.
-func (j *joiner) dial(ctx context.Context, endpoints []string) (*clientv3.Client, *members.Change, error) {
-	etcd, err := clientv3.New(clientv3.Config{
-		Endpoints:   endpoints,
-		TLS:         j.via.TLS,
-		Username:    j.via.Username,
-		Password:    j.via.Password,
-		DialTimeout: loginTime,
-		Context:     ctx,
-		Logger:      j.cfg.Logger.Named("etcd").WithOptions(zap.IncreaseLevel(zap.ErrorLevel)), // it logs a warning for each retry
-	})
-	if err != nil {
-		return nil, nil, fmt.Errorf("connect to %s: %w", strings.Join(endpoints, ", "), members.Refusal(err))
-	}
-	return etcd, members.NewChange(members.Config{Etcd: etcd, Waiting: members.Log(j.cfg.Logger)}), nil
-}
-
-// ErrClash means that another member of the cluster has the same name or address.
-var ErrClash = errors.New("clash with a member of the cluster")
-
-// startAttempts is how many times a first start is tried if the cluster's members
-// change at the same time, or if some of them do not know the new member yet.
-const startAttempts = 5
-
-// firstStart adds the member to the cluster and starts it without data. Like startIn, it
-// takes ownership of dir.
-func (j *joiner) firstStart(ctx context.Context, dir *dataDir) (*Member, error) {
-	etcd, change, err := j.dial(ctx, j.via.Endpoints)
-	if err != nil {
-		dir.close()
-		return nil, err
-	}
-	defer etcd.Close()
-	for try := 1; ; try++ {
-		m, err := j.tryFirstStart(ctx, etcd, change, dir)
-		if err == nil || try == startAttempts || !outdated(err) || ctx.Err() != nil {
-			return m, err
+	for attempt := 1; ; attempt++ {
+		m, err := start(ctx, cfg, &via)
+		if err == nil {
+			return m, nil
 		}
-		j.cfg.Logger.Info("the list of members has changed: start again with the new one")
-		if dir, err = openDataDir(j.cfg); err != nil {
-			return nil, err
+		if attempt == joinAttempts || !listOutdated(err) || ctx.Err() != nil {
+			return nil, fmt.Errorf("join as member %q: %w", cfg.Name, err)
 		}
-		if dir.hasData() {
-			return startIn(ctx, j.cfg, dir)
-		}
-	}
-}
-
-func (j *joiner) tryFirstStart(ctx context.Context, etcd *clientv3.Client, change *members.Change, dir *dataDir) (*Member, error) {
-	cfg, err := j.ensureLearner(ctx, change, dir)
-	if err != nil {
-		dir.close()
-		return nil, err
-	}
-	return startIn(ctx, cfg, dir)
-}
-
-// outdated reports whether etcd refused to start because its list of members differs from
-// that of a peer.
-func outdated(err error) bool {
-	text := err.Error()
-	return slices.ContainsFunc([]string{"member count is unequal", "no match found for existing member", "incompatible with current running cluster"},
-		func(part string) bool { return strings.Contains(text, part) })
-}
-
-// ensureLearner makes sure that this member is a learner of the cluster and that
-// join.json says so. It returns the configuration with which to start etcd.
-func (j *joiner) ensureLearner(ctx context.Context, change *members.Change, dir *dataDir) (Config, error) {
-	list, err := change.List(ctx)
-	if err != nil {
-		return Config{}, err
-	}
-	me, there := list.At(j.peers())
-	if err := j.mayBeAdded(list, me, there); err != nil {
-		return Config{}, err
-	}
-	if there && !dir.admittedAs(list.Cluster, me.ID) {
-		if list, err = change.Remove(ctx, me.ID); err != nil {
-			return Config{}, err
-		}
-		there = false
-	}
-	if !there {
-		if me, list, err = change.AddLearner(ctx, j.peers()); err != nil {
-			return Config{}, err
-		}
-	}
-	cfg := j.startConfig(list, me)
-	if err := cfg.validate(); err != nil {
-		return Config{}, err
-	}
-	if err := dir.ensureOwner(cfg); err != nil {
-		return Config{}, err
-	}
-	return cfg, writeJoinRecord(dir, joinRecord{Cluster: hexID(list.Cluster), Member: hexID(me.ID)})
-}
-
-// peers returns this member's own peer URLs.
-func (j *joiner) peers() []string {
-	a, _ := j.cfg.addresses() // cfg is valid
-	return sorted(a.advertisePeer)
-}
-
-// mayBeAdded returns an error if the member cannot be added. Nothing has been changed by
-// then.
-func (j *joiner) mayBeAdded(list members.List, me members.Member, there bool) error {
-	switch other, taken := list.Named(j.cfg.Name); {
-	case there && me.Name == j.cfg.Name:
-		return fmt.Errorf("%w: %q at %s has run before, and this directory is empty: if its data is lost, run \"fencelock member replace %s\" and then repeat this command; otherwise start it with its own directory (--data-dir)",
-			ErrClash, me.Name, strings.Join(me.Peers, ","), me.Name)
-	case there && me.Name != "":
-		return fmt.Errorf("%w: %s is the address of its member %q; pass another --listen-peer or --advertise-peer", ErrClash, strings.Join(j.peers(), ","), me.Name)
-	case taken:
-		return fmt.Errorf("%w: %q is the name of its member at %s; pass another --name, or, if that member is dead, run \"fencelock member replace %s --peer %s\"",
-			ErrClash, other.Name, strings.Join(other.Peers, ","), other.Name, strings.Join(j.peers(), ","))
-	case there && !me.Learner:
-		return fmt.Errorf("%w: %s was added as a voter that has never run; run \"fencelock member remove %s\" and then repeat this command",
-			ErrClash, strings.Join(me.Peers, ","), me.Hex())
-	}
-	cfg := j.startConfig(list, members.Member{ID: me.ID, Peers: j.peers()})
-	if err := cfg.validate(); err != nil {
-		return fmt.Errorf("it is incompatible with the cluster: %w", err)
-	}
-	return nil
-}
-
-// startConfig returns the configuration to start etcd with, given the list of members.
-// Members that have never run have no name, and are listed by their ID.
-func (j *joiner) startConfig(list members.List, me members.Member) Config {
-	cfg := j.cfg
-	cfg.InitialCluster = map[string][]string{}
-	for _, m := range list.Members {
-		name := m.Name
-		if name == "" {
-			name = m.Hex()
-		}
-		cfg.InitialCluster[name] = m.Peers
-		if m.ID == me.ID {
-			delete(cfg.InitialCluster, name)
-		}
-	}
-	cfg.InitialCluster[cfg.Name] = me.Peers
-	return cfg
-}
-
-// joinRecord is the content of join.json: the cluster and the member ID with which this
-// directory was admitted. It is written before etcd starts. Data without it belongs to a
-// member that has not joined: if Join were used on the directory of a single node, the
-// node would continue as a cluster of its own. The IDs are empty if the cluster expected
-// the member, see begin.
-type joinRecord struct {
-	Cluster string `json:"cluster"` // IDs in hex
-	Member  string `json:"member"`
-}
-
-func hexID(id uint64) string { return strconv.FormatUint(id, 16) }
-
-func (dir *dataDir) joinRecordPath() string { return filepath.Join(dir.path, "join.json") }
-
-func readJoinRecord(dir *dataDir) (a joinRecord, err error) {
-	data, err := os.ReadFile(dir.joinRecordPath())
-	if errors.Is(err, fs.ErrNotExist) {
-		return a, fmt.Errorf("%w: it holds data of a member that did not join; start it without --join, or use another directory", ErrForeignDataDir)
-	}
-	if err != nil {
-		return a, fmt.Errorf("read join.json: %w", err)
-	}
-	if err := json.Unmarshal(data, &a); err != nil {
-		return a, fmt.Errorf("%w: its join.json is damaged (%w)", ErrForeignDataDir, err)
-	}
-	return a, nil
-}
-
-// joins reports whether the directory belongs to a member that was added to a cluster.
-func (dir *dataDir) joins() bool {
-	_, err := readJoinRecord(dir)
-	return err == nil
-}
-
-// admittedAs reports whether the directory was admitted as this member.
-func (dir *dataDir) admittedAs(cluster, member uint64) bool {
-	a, err := readJoinRecord(dir)
-	return err == nil && a == joinRecord{Cluster: hexID(cluster), Member: hexID(member)}
-}
-
-// writeJoinRecord replaces the file atomically and syncs it.
-func writeJoinRecord(dir *dataDir, a joinRecord) error {
-	return disk.ReplaceJSON(dir.joinRecordPath(), a)
-}
-
-// learnerStill returns the error for a member that has joined but was not promoted.
-func learnerStill(err error) error {
-	return fmt.Errorf("it has caught up and is a learner: %w; run the same command to continue", err)
-}
-
-// becomeVoter calls ask to promote the member, and waits until the member knows that it
-// is a voter.
-func (m *Member) becomeVoter(ctx context.Context, ask func(context.Context) error) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	stopped := make(chan struct{})
-	defer func() { cancel(nil); <-stopped }()
-	go func() {
-		defer close(stopped)
+		cfg.Logger.Info("the list of members has changed: start again with the new one")
 		select {
-		case <-m.etcd.Server.StopNotify():
-			cancel(m.removed())
+		case <-time.After(joinPause << (attempt - 1)):
 		case <-ctx.Done():
 		}
-	}()
-	err := ask(ctx)
-	if cause := context.Cause(ctx); errors.Is(cause, ErrRemoved) {
-		return cause
 	}
-	if err != nil {
-		return err
-	}
-	return m.awaitVote(ctx)
 }
 
-// askPeersForVote promotes m through the peer port, for a member that has no client
-// credentials. With users enabled, the leader accepts that only if all members sign
-// logins with the same key; otherwise an operator has to promote the member.
-func (m *Member) askPeersForVote(ctx context.Context) error {
-	for told := false; !m.votes(); {
-		_, err := m.etcd.Server.PromoteMember(m.asRoot(ctx), m.ID())
-		if err != nil && !told {
-			m.log.Warn(`not promoted yet; if this persists, run "fencelock member promote" for this member`, zap.Error(err))
-			told = true
-		}
-		if !sleep(ctx, readRetry) {
-			return fmt.Errorf("wait for its promotion: %w", errors.Join(ctx.Err(), err))
-		}
-	}
-	return nil
+// listOutdated reports whether etcd refused to start because its list of members differs from
+// that of a peer, or because no peer knows the cluster's version yet. It has no error
+// values for that.
+func listOutdated(err error) bool {
+	texts := []string{"member count is unequal", "no match found for existing member", "incompatible with current running cluster"}
+	return slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(err.Error(), text) })
 }
 
-// askForVote sends the request to the endpoints that Join was called with. Their members
-// may have been removed since, so it then tries the other members that m knows by now.
-func (j *joiner) askForVote(ctx context.Context, m *Member) error {
-	err := j.promoteVia(ctx, j.via.Endpoints, m.ID())
-	others := m.othersForClients()
-	if err == nil || ctx.Err() != nil || len(others) == 0 {
-		return err
+// addAsLearner makes sure that a member without data is a learner of the cluster, and that its
+// directory says so. It sets InitialCluster to the cluster's members.
+func (m *Member) addAsLearner(ctx context.Context, via Via) error {
+	if err := m.dir.CheckJoin(); err != nil {
+		return fmt.Errorf("data directory %s: %w", m.dir.Path(), err)
 	}
-	return j.promoteVia(ctx, others, m.ID())
-}
-
-func (j *joiner) promoteVia(ctx context.Context, endpoints []string, id uint64) error {
-	etcd, change, err := j.dial(ctx, endpoints)
+	if m.dir.HasData() {
+		return nil
+	}
+	etcd, cluster, err := via.dial(ctx, m.log)
 	if err != nil {
 		return err
 	}
 	defer etcd.Close()
-	_, err = change.Promote(ctx, id)
+
+	// Everything is checked before the first change.
+	list, err := cluster.Members(ctx)
+	if err != nil {
+		return err
+	}
+	peers := address.Sorted(m.addrs.AdvertisePeer)
+	if err := checkClash(list, m.cfg.Name, peers); err != nil {
+		return err
+	}
+	me, listed := list.At(peers)
+	if err := m.setInitialCluster(list, admin.Member{ID: me.ID, Peers: peers}); err != nil {
+		return fmt.Errorf("it is incompatible with the cluster: %w", err)
+	}
+
+	if listed && !m.dir.JoinedAs(list.Cluster, me.ID) {
+		if _, err := cluster.Remove(ctx, me.ID); err != nil {
+			return err
+		}
+	}
+	me, list, err = cluster.AddLearner(ctx, peers)
+	if err != nil {
+		return err
+	}
+	if err := m.setInitialCluster(list, me); err != nil {
+		return err
+	}
+	if err := m.dir.Claim(m.cfg.dataDir(m.addrs)); err != nil {
+		return err
+	}
+	return m.dir.RecordJoin(list.Cluster, me.ID)
+}
+
+// checkClash returns an error if a member with this name and these peer URLs cannot be added.
+func checkClash(list admin.List, name string, peers []string) error {
+	atAddress, addressTaken := list.At(peers)
+	named, nameTaken := list.Named(name)
+	own := strings.Join(peers, ",")
+	switch {
+	case addressTaken && atAddress.Name == name:
+		return fmt.Errorf("%w: %q at %s has run before, and this directory is empty: if its data is lost, "+
+			`run "fencelock member replace %s" and then repeat this command; otherwise start it with its own directory (--data-dir)`,
+			ErrClash, name, own, name)
+	case addressTaken && atAddress.Name != "":
+		return fmt.Errorf("%w: %s is the address of its member %q; pass another --listen-peer or --advertise-peer", ErrClash, own, atAddress.Name)
+	case nameTaken:
+		return fmt.Errorf("%w: %q is the name of its member at %s; "+
+			`pass another --name, or, if that member is dead, run "fencelock member replace %s --peer %s"`,
+			ErrClash, name, strings.Join(named.Peers, ","), name, own)
+	case addressTaken && !atAddress.Learner:
+		return fmt.Errorf(`%w: %s was added as a voter that has never run; run "fencelock member remove %s" and then repeat this command`,
+			ErrClash, own, atAddress.Hex())
+	}
+	return nil
+}
+
+// setInitialCluster configures the member as me, among the others of list. Members that have never
+// run have no name, and go by their ID.
+func (m *Member) setInitialCluster(list admin.List, me admin.Member) (err error) {
+	m.cfg.InitialCluster = map[string][]string{m.cfg.Name: me.Peers}
+	for _, other := range list.Members {
+		if other.ID != me.ID {
+			m.cfg.InitialCluster[cmp.Or(other.Name, other.Hex())] = other.Peers
+		}
+	}
+	m.addrs, err = m.cfg.validate()
 	return err
 }
 
-// othersForClients returns the client addresses of the other members.
-func (m *Member) othersForClients() []string {
-	var found []string
-	for _, other := range m.etcd.Server.Cluster().Members() {
-		if uint64(other.ID) != m.ID() {
-			found = append(found, other.ClientURLs...)
+// becomeVoter has the member promoted, and waits until it knows that. via may be nil.
+func (m *Member) becomeVoter(ctx context.Context, via *Via) error {
+	return m.node.WhileRunning(ctx, func(ctx context.Context) error {
+		if via == nil {
+			return m.promoteThroughPeers(ctx)
 		}
-	}
-	return found
+		if err := m.promoteThroughClients(ctx, *via); err != nil {
+			return err
+		}
+		if err := m.node.Until(ctx, m.node.IsVoter); err != nil {
+			return fmt.Errorf("wait for its own promotion: %w", err)
+		}
+		return nil
+	})
 }
 
-// votes reports whether m knows that it is a voter. It returns false for a removed
-// member, for which etcd's own method would panic.
-func (m *Member) votes() bool {
-	me := m.etcd.Server.Cluster().Member(m.etcd.Server.MemberID())
-	return me != nil && !me.IsLearner
-}
-
-// awaitVote waits until m has applied its own promotion. The other members may have
-// applied it earlier.
-func (m *Member) awaitVote(ctx context.Context) error {
-	for !m.votes() {
-		select {
-		case <-time.After(readRetry):
-		case <-m.etcd.Server.StopNotify():
-			return m.removed()
-		case <-ctx.Done():
-			return fmt.Errorf("wait for its own promotion: %w", ctx.Err())
+// promoteThroughPeers promotes a member that has no client credentials, through the peer port. With
+// users enabled, the leader accepts that only if all members sign logins with the same key;
+// otherwise an operator has to promote the member.
+func (m *Member) promoteThroughPeers(ctx context.Context) error {
+	var refusal error
+	err := m.node.Until(ctx, func() bool {
+		if m.node.IsVoter() {
+			return true
 		}
+		_, err := m.node.Server.PromoteMember(m.node.AsRoot(ctx), m.ID())
+		if err != nil && refusal == nil {
+			m.log.Warn(`not promoted yet; if this persists, run "fencelock member promote" for this member`, zap.Error(err))
+		}
+		refusal = cmp.Or(err, refusal)
+		return false
+	})
+	if err != nil {
+		return fmt.Errorf("wait for its promotion: %w", errors.Join(err, refusal))
 	}
 	return nil
+}
+
+// promoteThroughClients sends the request to the endpoints that Join was called with. Their members
+// may have been removed since, so it then tries the others that the member knows by now.
+func (m *Member) promoteThroughClients(ctx context.Context, via Via) error {
+	err := via.promote(ctx, m.log, m.ID())
+	if err == nil || ctx.Err() != nil {
+		return err
+	}
+	via.Endpoints = nil
+	for _, other := range m.node.Server.Cluster().Members() {
+		if uint64(other.ID) != m.ID() {
+			via.Endpoints = append(via.Endpoints, other.ClientURLs...)
+		}
+	}
+	if len(via.Endpoints) == 0 {
+		return err
+	}
+	return via.promote(ctx, m.log, m.ID())
+}
+
+func (v Via) promote(ctx context.Context, log *zap.Logger, id uint64) error {
+	etcd, cluster, err := v.dial(ctx, log)
+	if err != nil {
+		return err
+	}
+	defer etcd.Close()
+	_, err = cluster.Promote(ctx, id)
+	return err
+}
+
+// dial connects to the cluster. The caller closes the etcd client.
+func (v Via) dial(ctx context.Context, log *zap.Logger) (*clientv3.Client, *admin.Client, error) {
+	etcd, err := clientv3.New(clientv3.Config{
+		Endpoints:   v.Endpoints,
+		TLS:         v.TLS,
+		Username:    v.Username,
+		Password:    v.Password,
+		DialTimeout: loginTimeout,
+		Context:     ctx,
+		Logger:      log.Named("etcd").WithOptions(zap.IncreaseLevel(zap.ErrorLevel)), // it logs a warning for each retry
+	})
+	if errors.Is(err, rpctypes.ErrAuthFailed) {
+		err = fmt.Errorf("%w; pass --user with the role root, and its password in FENCELOCK_CLIENT_PASSWORD", err)
+	}
+	if err != nil {
+		return nil, nil, fmt.Errorf("connect to %s: %w", strings.Join(v.Endpoints, ", "), err)
+	}
+	onWait := func(reason string) { log.Warn("waiting for " + reason) }
+	return etcd, admin.New(admin.Config{Etcd: etcd, OnWait: onWait}), nil
 }

@@ -10,8 +10,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	roster "github.com/fencelock/fencelock/cluster/members"
 )
 
 // In a cluster with users, only those with the role root can add a member. The error for
@@ -126,7 +126,7 @@ func TestReplacedByItsOldCommand(t *testing.T) {
 	if err := refused(t, t.Context(), cfg); !errors.Is(err, cluster.ErrReplace) {
 		t.Errorf("before it is replaced: %v, want ErrReplace", err)
 	}
-	change := roster.NewChange(roster.Config{Etcd: root})
+	change := admin.New(admin.Config{Etcd: root})
 	if _, err := change.Remove(t.Context(), lost); err != nil {
 		t.Fatal(err)
 	}
@@ -134,7 +134,7 @@ func TestReplacedByItsOldCommand(t *testing.T) {
 		t.Fatal(err)
 	}
 	m := start(t, cfg)
-	list, err := change.List(t.Context())
+	list, err := change.Members(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,8 +14,8 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	roster "github.com/fencelock/fencelock/cluster/members"
 )
 
 // via returns the configuration to reach the members of c.
@@ -260,7 +260,7 @@ func TestJoinedAndRemoved(t *testing.T) {
 	cfg := guest(t, "new")
 	m := join(t, c, cfg)
 	var refusals []string
-	change := roster.NewChange(roster.Config{Etcd: c.Client(t), Waiting: func(why string) { refusals = append(refusals, why) }})
+	change := admin.New(admin.Config{Etcd: c.Client(t), OnWait: func(why string) { refusals = append(refusals, why) }})
 	if _, err := change.Remove(t.Context(), m.ID()); err != nil {
 		t.Fatal(err)
 	}

@@ -2,51 +2,55 @@ package cluster
 
 import (
 	"context"
-	"errors"
+	"crypto/x509"
 	"fmt"
-	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/client/pkg/v3/types"
-	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
+	"google.golang.org/grpc/metadata"
 
-	"github.com/fencelock/fencelock/cluster/monitor"
+	"github.com/fencelock/fencelock/cluster/internal/address"
+	"github.com/fencelock/fencelock/cluster/internal/datadir"
+	"github.com/fencelock/fencelock/cluster/internal/gate"
+	"github.com/fencelock/fencelock/cluster/internal/groupcommit"
+	"github.com/fencelock/fencelock/cluster/internal/leases"
+	"github.com/fencelock/fencelock/cluster/internal/monitor"
+	"github.com/fencelock/fencelock/cluster/internal/node"
+	"github.com/fencelock/fencelock/cluster/internal/overload"
+	"github.com/fencelock/fencelock/cluster/internal/stall"
+	"github.com/fencelock/fencelock/cluster/internal/wait"
 	"github.com/fencelock/fencelock/fencing/keys"
 )
 
 // Member is a running member. Its methods may be called from several goroutines.
 type Member struct {
-	cfg    Config // with defaults
-	client []string
-	peer   []string
-	dir    *dataDir
-	fatal  *failStop
-	gate   *gate
-	secret string // see OnBehalf
-	etcd   *embed.Etcd
-	log    *zap.Logger
+	cfg       Config // with defaults
+	addrs     address.Set
+	peerNames []string // the common names that peers may have; nil: any
+	space     keys.Space
+	log       *zap.Logger
 
-	peerNames   []string      // see Config.peerNames
-	checkpoints *checkpointer // of leases
-	confirmed   confirmation  // see confirmLeader
+	dir         *datadir.Dir
+	node        *node.Node
+	gate        *gate.Gate
+	behalf      gate.Behalf
+	shedder     *overload.Shedder
+	commits     *groupcommit.Committer
+	checkpoints *leases.Checkpointer
+	stalls      *stall.Detector
+	stats       *monitor.Counter
+	expiry      *monitor.Expiry // of the certificates
+	monitor     *monitor.Server // nil: none
 
-	space   keys.Space
-	counter *monitor.Counter
-	expiry  *monitor.Expiry // of the certificates
-	monitor *monitor.Server // nil: none
-	serving atomic.Bool     // etcd is there, and ready
-
-	stalled   atomic.Pointer[stall] // nil: it is not; see watchStalls
-	onlyVoter atomic.Bool           // as of the last probe
-
-	errs    chan error    // buffered for the one error that watch sends
-	closing chan struct{} // closed by the first Close or Kill
-	watched chan struct{} // closed when watch has ended
-
-	tasks   sync.WaitGroup // see serve, from serving to closing
-	endTask context.CancelFunc
+	serving    atomic.Bool     // all parts above are there, and etcd is ready
+	running    context.Context // ends when Close or Kill begins
+	beginClose context.CancelFunc
+	tasks      sync.WaitGroup
+	errs       chan error // has room for the one error
 
 	stopOnce sync.Once
 	stopErr  error
@@ -55,36 +59,36 @@ type Member struct {
 // Name returns the member's name.
 func (m *Member) Name() string { return m.cfg.Name }
 
-// ID returns the member's id in the cluster, as etcd's tools show it in hex.
-func (m *Member) ID() uint64 { return uint64(m.etcd.Server.MemberID()) }
+// ID returns the member's ID in the cluster, as etcd's tools show it in hex.
+func (m *Member) ID() uint64 { return uint64(m.node.Server.MemberID()) }
 
 // DataDir returns the absolute path of the data directory.
-func (m *Member) DataDir() string { return m.dir.path }
+func (m *Member) DataDir() string { return m.dir.Path() }
 
 // ClientAddrs returns the URLs that clients are told to connect to.
-func (m *Member) ClientAddrs() []string { return slices.Clone(m.client) }
+func (m *Member) ClientAddrs() []string { return address.Strings(m.addrs.AdvertiseClient) }
 
 // PeerAddrs returns the URLs that other members connect to.
-func (m *Member) PeerAddrs() []string { return slices.Clone(m.peer) }
+func (m *Member) PeerAddrs() []string { return address.Strings(m.addrs.AdvertisePeer) }
 
 // IsLeader reports whether the member believes that it is the leader. If it is cut off,
 // that may be wrong for up to an election timeout.
-func (m *Member) IsLeader() bool { return m.Leader() == m.ID() }
+func (m *Member) IsLeader() bool { return m.node.IsLeader() }
 
 // Leader returns the ID of the leader as far as the member knows, or 0.
-func (m *Member) Leader() uint64 { return m.etcd.Server.Lead() }
+func (m *Member) Leader() uint64 { return m.node.Server.Lead() }
 
 // Term returns the Raft term the member is in.
-func (m *Member) Term() uint64 { return m.etcd.Server.Term() }
+func (m *Member) Term() uint64 { return m.node.Server.Term() }
 
 // Revision returns the revision of the member's own data, which may lag behind
 // the cluster's.
-func (m *Member) Revision() int64 { return m.etcd.Server.KV().Rev() }
+func (m *Member) Revision() int64 { return m.node.Server.KV().Rev() }
 
 // Ready waits for a linearizable read through this member, which proves that it works
 // with a majority of the cluster.
 func (m *Member) Ready(ctx context.Context) error {
-	if err := m.etcd.Server.LinearizableReadNotify(ctx); err != nil {
+	if err := m.node.Server.LinearizableReadNotify(ctx); err != nil {
 		return fmt.Errorf("linearizable read: %w", err)
 	}
 	return nil
@@ -94,40 +98,91 @@ func (m *Member) Ready(ctx context.Context) error {
 // still has to call Close, which closes the channel.
 func (m *Member) Err() <-chan error { return m.errs }
 
-// watch waits for the member to stop by itself, or to be stopped.
-func (m *Member) watch() {
-	defer close(m.watched)
-	defer close(m.errs)
-	select {
-	case <-m.closing:
-	case <-m.etcd.Server.StopNotify():
-		m.errs <- m.removed()
-	case err := <-m.etcd.Err():
-		m.errs <- m.ended(err)
+// StallErr returns an error while the member sends clients away, because its disk hangs or it does
+// not apply committed writes.
+func (m *Member) StallErr() error {
+	if m.node.OnlyVoter() {
+		return nil // there is nowhere to send them
 	}
+	return m.stalls.Err()
 }
 
-// removed returns ErrRemoved, the only reason for which etcd's server stops by itself.
-func (m *Member) removed() error {
-	return fmt.Errorf("%w: its peers no longer know it; it can only be replaced, by one with an empty directory", ErrRemoved)
+// OnBehalf returns a context whose gRPC requests are treated by this member as if the
+// owner of a verified certificate had sent them. Other members ignore it.
+func (m *Member) OnBehalf(ctx context.Context, of *x509.Certificate) context.Context {
+	return m.behalf.Of(ctx, of)
 }
 
-// ended explains the error of a listener. Listeners also end when the server stops.
-func (m *Member) ended(err error) error {
-	select {
-	case <-m.etcd.Server.StoppingNotify():
-		return m.removed()
-	default:
+// AsMember returns a context whose gRPC requests to this member have all rights. It is
+// for requests that the process makes on its own behalf.
+func (m *Member) AsMember(ctx context.Context) context.Context {
+	for _, token := range metadata.ValueFromIncomingContext(m.node.AsRoot(ctx), rpctypes.TokenFieldNameGRPC) {
+		ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, token)
 	}
-	if err == nil {
-		err = errors.New("a listener was closed")
+	return ctx
+}
+
+// Close hands over leadership and stops the member. That takes about 1 s, and at most two
+// election timeouts plus 26 s. Later calls wait for the first one and return the same.
+//
+// Afterwards the directory and the ports are free. Some goroutines of etcd last longer, since
+// it does not close every connection: up to 5 min for connections between peers.
+func (m *Member) Close() error {
+	m.stopOnce.Do(func() { m.stopErr = m.stop(true) })
+	return m.stopErr
+}
+
+// Kill stops the member without handing over leadership, and cancels its requests. It is
+// for tests. Unlike kill -9, it lets etcd write its buffers and close its files.
+func (m *Member) Kill() error {
+	m.stopOnce.Do(func() { m.stopErr = m.stop(false) })
+	return m.stopErr
+}
+
+const (
+	// drainTimeout is how long Close waits for running requests. They take milliseconds, unless
+	// the cluster has no quorum.
+	drainTimeout = time.Second
+
+	// cutTimeout is how long canceled requests may take to return. Only a defragmentation takes
+	// longer than milliseconds.
+	cutTimeout = time.Second
+)
+
+// stop undoes start, however far that has come.
+func (m *Member) stop(graceful bool) error {
+	defer flushLog(m.log)
+	m.beginClose()
+	if m.monitor != nil {
+		defer m.monitor.Close() // last: it reports that the member is being stopped
 	}
-	return fmt.Errorf("serve: %w", err)
+	if m.node.Server == nil {
+		m.dir.Close()
+		return nil
+	}
+
+	if graceful && m.serving.Load() {
+		m.checkpoints.Flush(m.cfg.Election)
+		handedOver := make(chan struct{})
+		go func() {
+			defer close(handedOver)
+			m.node.HandOver()
+		}()
+		defer func() { <-handedOver }() // at the latest, it gives up when etcd stops
+		wait.For(handedOver, m.cfg.Election)
+		m.gate.Drain(drainTimeout)
+	}
+	m.tasks.Wait() // a defragmentation has no way to end early, and etcd would wait for it too
+	m.gate.Cut(cutTimeout)
+	if err := m.node.Stop(m.dir.Close); err != nil {
+		return fmt.Errorf("close member %q: %w", m.Name(), err)
+	}
+	return nil
 }
 
 // CutPeer drops all Raft messages to and from a member, until MendPeer. It is for tests.
 // Other requests between the two, such as forwarded lease renewals, still get through.
-func (m *Member) CutPeer(id uint64) { m.etcd.Server.CutPeer(types.ID(id)) }
+func (m *Member) CutPeer(id uint64) { m.node.Server.CutPeer(types.ID(id)) }
 
 // MendPeer ends CutPeer.
-func (m *Member) MendPeer(id uint64) { m.etcd.Server.MendPeer(types.ID(id)) }
+func (m *Member) MendPeer(id uint64) { m.node.Server.MendPeer(types.ID(id)) }

@@ -236,9 +236,9 @@ func TestMonitorPortInUse(t *testing.T) {
 	}
 }
 
-// Each member's census has the locks, waiters, permits, fences and leases in its own
+// Each member's stats have the locks, waiters, permits, fences and leases in its own
 // data.
-func TestCensus(t *testing.T) {
+func TestStats(t *testing.T) {
 	t.Parallel()
 	c := monitored(t, 3, nil)
 	etcd := c.Client(t)

@@ -36,9 +36,8 @@ func TestStalledLeaderStepsAside(t *testing.T) {
 		left, err := other.TimeToLive(t.Context(), abandoned.ID)
 		return err == nil && left.GrantedTTL == 0
 	})
-	if leader.StallErr() == nil {
-		t.Error("StallErr: got nil, want the reason")
-	}
+	// If the loop has stopped with Raft's list of members locked, the others have noticed first.
+	require.Eventually(t, time.Minute, 20*time.Millisecond, "the member knows", func() bool { return leader.StallErr() != nil })
 	wantLook(t, leader, "/readyz", http.StatusServiceUnavailable, "does not apply")
 	wantLook(t, leader, "/livez", http.StatusOK, "alive")
 	require.Eventually(t, time.Minute, 20*time.Millisecond, "/livez fails after a long stall", func() bool {

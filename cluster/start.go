@@ -1,14 +1,32 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"syscall"
 
+	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 
-	"github.com/fencelock/fencelock/cluster/monitor"
+	"github.com/fencelock/fencelock/cluster/internal/address"
+	"github.com/fencelock/fencelock/cluster/internal/admission"
+	"github.com/fencelock/fencelock/cluster/internal/datadir"
+	"github.com/fencelock/fencelock/cluster/internal/defrag"
+	"github.com/fencelock/fencelock/cluster/internal/gate"
+	"github.com/fencelock/fencelock/cluster/internal/groupcommit"
+	"github.com/fencelock/fencelock/cluster/internal/leases"
+	"github.com/fencelock/fencelock/cluster/internal/maintenance"
+	"github.com/fencelock/fencelock/cluster/internal/monitor"
+	"github.com/fencelock/fencelock/cluster/internal/node"
+	"github.com/fencelock/fencelock/cluster/internal/overload"
+	"github.com/fencelock/fencelock/cluster/internal/stall"
+	"github.com/fencelock/fencelock/fencing/keys"
 )
 
 // Start starts one member and returns when it is ready, after a linearizable read. On the
@@ -20,137 +38,260 @@ import (
 func Start(ctx context.Context, cfg Config) (*Member, error) {
 	cfg = cfg.withDefaults()
 	defer flushLog(cfg.Logger)
-	if err := cfg.validate(); err != nil {
-		return nil, fmt.Errorf("member configuration: %w", err)
-	}
-	if err := cfg.checkFiles(); err != nil {
-		return nil, fmt.Errorf("member configuration: %w", err)
-	}
 	ctx, cancel := context.WithTimeout(ctx, cfg.StartTimeout)
 	defer cancel()
-	dir, err := openDataDir(cfg)
-	if err != nil {
-		return nil, err
-	}
-	m, err := startIn(ctx, cfg, dir)
+	m, err := start(ctx, cfg, nil)
 	if err != nil {
 		return nil, fmt.Errorf("start member %q: %w", cfg.Name, err)
 	}
-	if m.votes() || !dir.joins() {
-		return m, nil
-	}
-	if err := m.becomeVoter(ctx, m.askPeersForVote); err != nil {
-		return nil, errors.Join(fmt.Errorf("start member %q: %w", cfg.Name, learnerStill(err)), m.Close())
-	}
 	return m, nil
 }
 
-// startIn takes ownership of dir, and closes it on error.
-func startIn(ctx context.Context, cfg Config, dir *dataDir) (*Member, error) {
-	m, err := newMember(cfg, dir)
+// start takes a member from its configuration to serving clients. via is nil unless it joins.
+//
+// The order keeps three promises. Nothing changes on disk or in a cluster before the configuration
+// is known to be valid. etcd does not start before it is known which cluster the directory belongs
+// to, since it would begin a second history. And although etcd listens from its start on, the gate
+// holds back all requests until the member's data is current, and agrees with that of its peers.
+func start(ctx context.Context, cfg Config, via *Via) (_ *Member, err error) {
+	m, err := newMember(cfg)
 	if err != nil {
-		dir.close()
+		return nil, fmt.Errorf("configuration: %w", err)
+	}
+	m.dir, err = datadir.Open(cfg.dataDir(m.addrs))
+	if err != nil {
 		return nil, err
 	}
-	restart := dir.hasData()
-	if err := m.openMonitor(); err != nil {
-		dir.close()
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, m.Close())
+		}
+	}()
+	restart := m.dir.HasData()
+
+	if err := m.startMonitor(); err != nil {
 		return nil, err
 	}
-	if err := m.bootstrap(ctx); err != nil {
-		m.closeMonitor()
-		dir.close()
+	if via == nil {
+		err = m.agreeOnCluster(ctx)
+	} else {
+		err = m.addAsLearner(ctx, *via)
+	}
+	if err != nil {
 		return nil, err
 	}
-	if err := m.enter(ctx, restart); err != nil {
-		return nil, errors.Join(err, m.stop())
+	if err := m.startEtcd(); err != nil {
+		return nil, err
 	}
-	m.fatal.setServing(true)
-	m.gate.stopping = m.isStopping
-	m.gate.open()
+	if err := m.waitReady(ctx); err != nil {
+		return nil, err
+	}
+	if restart {
+		if err := m.compareWithPeers(); err != nil {
+			return nil, err
+		}
+	}
 	m.serve()
-	m.warnTwo()
-	m.warnOpenPeerPort()
-	go m.watch() // waited for by end
+	if m.dir.Joined() && !m.node.IsVoter() {
+		if err := m.becomeVoter(ctx, via); err != nil {
+			return nil, fmt.Errorf("it has caught up and is a learner: %w; run the same command to continue", err)
+		}
+	}
 	return m, nil
 }
 
-// bootstrap finds out which cluster the member belongs to, and starts etcd.
-func (m *Member) bootstrap(ctx context.Context) error {
-	if err := m.begin(ctx); err != nil {
-		return err
-	}
-	return m.launch()
-}
-
-// enter returns when the member may serve clients.
-func (m *Member) enter(ctx context.Context, restart bool) error {
-	if err := errors.Join(m.dir.noteRan(), m.dir.dropStaged()); err != nil {
-		return err
-	}
-	return m.admit(ctx, restart)
-}
-
-// serve starts the background tasks of a running member. end waits for them.
-func (m *Member) serve() {
-	ctx, cancel := context.WithCancel(context.Background())
-	m.endTask = cancel
-	m.onlyVoter.Store(m.alone())
-	m.serving.Store(true)
-	m.etcd.Server.GoAttach(m.checkpoints.run) // etcd waits for this one, which a stall can block
-	m.tasks.Go(func() { m.counter.Run(ctx) })
-	m.tasks.Go(func() { m.upkeep(ctx) })
-	m.tasks.Go(func() { m.watchStalls(ctx) })
-	m.tasks.Go(func() { m.logAlarms(ctx) })
-	m.tasks.Go(func() { m.sweep(ctx) })
-	m.tasks.Go(func() { m.expiry.Run(ctx) })
-	m.tasks.Go(func() {
-		m.gate.following.run(ctx, m.cfg.Heartbeat, m.log, func() bool { return m.Leader() != 0 })
-	})
-}
-
-func newMember(cfg Config, dir *dataDir) (*Member, error) {
-	a, err := cfg.addresses()
+// newMember checks the configuration and its files. The member that it returns has opened nothing yet.
+func newMember(cfg Config) (*Member, error) {
+	addrs, err := cfg.validate()
 	if err != nil {
 		return nil, err
 	}
-	space, err := newSpace(cfg.Namespace)
+	peerNames, err := cfg.checkFiles(addrs)
 	if err != nil {
 		return nil, err
+	}
+	space, err := keys.NewSpace(cfg.Namespace)
+	if err != nil {
+		return nil, fmt.Errorf("namespace: %w", err)
 	}
 	m := &Member{
-		cfg:     cfg,
-		space:   space,
-		client:  texts(a.advertiseClient),
-		peer:    texts(a.advertisePeer),
-		dir:     dir,
-		fatal:   newFailStop(),
-		gate:    newGate(cfg.Election),
-		secret:  rand.Text(),
-		log:     cfg.Logger,
-		errs:    make(chan error, 1),
-		closing: make(chan struct{}),
-		watched: make(chan struct{}),
+		cfg:       cfg,
+		addrs:     addrs,
+		peerNames: peerNames,
+		space:     space,
+		log:       cfg.Logger,
+		node:      node.New(cfg.Logger),
+		gate:      gate.New(cfg.Election),
+		behalf:    gate.NewBehalf(),
+		commits:   groupcommit.New(groupcommit.Config{User: admission.User, MaxRequestBytes: cfg.MaxRequestBytes}),
+		errs:      make(chan error, 1),
 	}
-	if m.peerNames, err = cfg.peerNames(); err != nil {
-		return nil, fmt.Errorf("peer TLS: %w", err)
-	}
-	m.counter = monitor.NewCounter(m.census)
-	m.expiry = monitor.NewExpiry(append(cfg.ClientTLS.files("client", false), cfg.PeerTLS.files("peer", true)...), m.log)
-	m.warnPlain(a)
+	m.shedder = overload.New(m.node.Backlog)
+	m.running, m.beginClose = context.WithCancel(context.Background())
+	m.warnIfNoTLS()
 	return m, nil
 }
 
-// warnPlain warns if other hosts can connect without TLS.
-func (m *Member) warnPlain(a addresses) {
-	var open []string
-	if !m.cfg.ClientTLS.enabled() {
-		open = append(open, beyondLoopback(a.listenClient)...)
+// requestWorkers is the number of goroutines that are kept for requests. A new one for each
+// request would first have to grow its stack: that takes a twentieth of a busy member's time.
+// If all are in use, new ones are started.
+const requestWorkers = 128
+
+// These fix the windows of HTTP/2's flow control, in bytes. Otherwise gRPC measures the connection with a ping
+// after nearly every request of a client that sends few. A stream's window still grows to fit a larger request.
+const (
+	streamWindow = 64 << 10
+	connWindow   = 4 << 20
+)
+
+// startEtcd starts etcd with the member's interceptors, which see a request in the order listed.
+func (m *Member) startEtcd() error {
+	cfg, err := embedConfig(m.cfg, m.addrs)
+	if err != nil {
+		return err
 	}
-	if !m.cfg.PeerTLS.enabled() {
-		open = append(open, beyondLoopback(a.listenPeer)...)
+	cfg.PeerTLSInfo.AllowedCNs = m.peerNames
+	cfg.GRPCAdditionalServerOptions = slices.Concat(
+		cfg.GRPCAdditionalServerOptions,
+		[]grpc.ServerOption{
+			grpc.NumStreamWorkers(requestWorkers),
+			grpc.StaticStreamWindowSize(streamWindow),
+			grpc.StaticConnWindowSize(connWindow),
+			grpc.ChainUnaryInterceptor(m.gate.Unary, m.shedder.Unary, m.behalf.Unary),
+			grpc.ChainStreamInterceptor(m.gate.Stream, m.behalf.Stream),
+		},
+		admission.Options(admission.Config{
+			Server:       func() *etcdserver.EtcdServer { return m.node.Server },
+			LeaseKeys:    func(id int64) int { return leases.KeyCount(m.node.Server, id) },
+			Election:     m.cfg.Election,
+			PasswordCost: m.cfg.PasswordCost,
+			RootLease:    defrag.LeaseID,
+		}),
+		[]grpc.ServerOption{
+			grpc.ChainUnaryInterceptor(m.commits.Unary),
+			grpc.ChainStreamInterceptor(leases.NewRenewals(m.node, m.cfg.Election).Stream),
+		},
+	)
+	if err := m.node.Start(cfg); err != nil {
+		return explainListen(err)
+	}
+	m.checkpoints = leases.NewCheckpointer(m.node.Server) // at once: peers may forward renewals before the member is ready
+	return errors.Join(m.dir.MarkRan(), m.dir.DropStaged())
+}
+
+func explainListen(err error) error {
+	if errors.Is(err, syscall.EADDRINUSE) {
+		return fmt.Errorf("%w; another process is listening there: stop it, or use another port", err)
+	}
+	return err
+}
+
+// waitReady waits until the member has caught up with a majority.
+func (m *Member) waitReady(ctx context.Context) error {
+	if err := m.node.WaitPublished(ctx); err != nil {
+		return m.explainTimeout(ctx, err)
+	}
+	leases.TakeOverRevocation(m.node.Server)
+	err := m.node.Until(ctx, func() bool { return m.Ready(ctx) == nil })
+	return m.explainTimeout(ctx, err)
+}
+
+// explainTimeout says how far the member has come, if err is the error of ctx.
+func (m *Member) explainTimeout(ctx context.Context, err error) error {
+	if err == nil || !errors.Is(err, ctx.Err()) {
+		return err
+	}
+	state := "it has a leader, but has not caught up"
+	if !m.node.HasLeader() {
+		state = "no leader: a majority of its members must be running and able to reach each other"
+	}
+	var members []string
+	for _, name := range slices.Sorted(maps.Keys(m.cfg.InitialCluster)) {
+		members = append(members, name+"="+strings.Join(m.cfg.InitialCluster[name], "|"))
+	}
+	return fmt.Errorf("not ready, %s; members %s: %w", state, strings.Join(members, ", "), err)
+}
+
+// compareWithPeers compares the data with the peers' at one revision. It skips peers that do
+// not answer within 7 s.
+func (m *Member) compareWithPeers() error {
+	if len(m.node.Server.Cluster().Members()) == 1 {
+		return nil
+	}
+	if err := m.node.Server.CorruptionChecker().InitialCheck(); err != nil {
+		return fmt.Errorf("compare data with peers: %w; restore this member from the others: remove it and add it again", err)
+	}
+	return nil
+}
+
+// serve lets clients in, and starts the background tasks. They end when Close begins.
+func (m *Member) serve() {
+	m.stalls = &stall.Detector{
+		Node:      m.node,
+		Gate:      m.gate,
+		Dir:       m.dir,
+		Heartbeat: m.cfg.Heartbeat,
+		Election:  m.cfg.Election,
+		Quota:     m.cfg.Quota,
+		NoFsync:   m.cfg.UnsafeNoFsync,
+	}
+	server, ctx := m.node.Server, m.running
+	m.node.CheckOnlyVoter()
+	m.node.MarkServing()
+	m.gate.Open(uint64(server.Cluster().ID()), server.StoppingNotify())
+	m.serving.Store(true)
+
+	server.GoAttach(m.checkpoints.Run) // etcd waits for this one, which a stall can block
+	m.tasks.Go(func() { m.gate.WatchLeader(ctx, m.cfg.Heartbeat, m.log, m.node.HasLeader) })
+	m.tasks.Go(func() { m.stalls.Run(ctx) })
+	m.tasks.Go(func() { maintenance.Sweep(ctx, m.node, m.cfg.Retention, m.cfg.MaxRequestBytes) })
+	m.tasks.Go(func() { maintenance.Defragment(ctx, m.node, maintenance.Schedule(m.cfg.Defrag)) })
+	m.tasks.Go(func() { monitor.LogAlarms(ctx, m.node) })
+	m.tasks.Go(func() { m.stats.Run(ctx) })
+	m.tasks.Go(func() { m.expiry.Run(ctx) })
+	m.tasks.Go(func() {
+		defer close(m.errs)
+		if err := m.node.Wait(ctx); ctx.Err() == nil {
+			m.errs <- err
+		}
+	})
+
+	m.warnIfTwoVoters()
+	m.warnIfPeersBypassUsers()
+}
+
+func (m *Member) warnIfNoTLS() {
+	var open []string
+	if !m.cfg.ClientTLS.files().Enabled() {
+		open = append(open, address.BeyondLoopback(m.addrs.ListenClient)...)
+	}
+	if !m.cfg.PeerTLS.files().Enabled() {
+		open = append(open, address.BeyondLoopback(m.addrs.ListenPeer)...)
 	}
 	if len(open) > 0 {
 		m.log.Warn("NO TLS: anyone who can reach these addresses can read, break and forge any lock", zap.Strings("listen", open))
 	}
 }
+
+func (m *Member) warnIfTwoVoters() {
+	var voters []string
+	for _, member := range m.node.Server.Cluster().Members() {
+		if !member.IsLearner || uint64(member.ID) == m.ID() { // a joining member is about to vote
+			voters = append(voters, cmp.Or(member.Name, strings.Join(member.PeerURLs, "|")))
+		}
+	}
+	if len(voters) == 2 {
+		m.log.Warn("two members: the cluster stops when either of them does; run one or three", zap.Strings("members", voters))
+	}
+}
+
+func (m *Member) warnIfPeersBypassUsers() {
+	open := address.BeyondLoopback(m.addrs.ListenPeer)
+	if len(open) > 0 && !m.cfg.PeerTLS.files().Enabled() && m.node.Server.AuthStore().IsAuthEnabled() {
+		m.log.Warn("users are enabled, but the peer port has no TLS: anyone who can reach it can become root; "+
+			`let only members reach it, or use the peer certificates of "fencelock cert create"`, zap.Strings("listen", open))
+	}
+}
+
+// flushLog gives a queued log a second to catch up, since the caller's process may be about to end.
+func flushLog(log *zap.Logger) { _ = log.Sync() }

@@ -14,8 +14,8 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	roster "github.com/fencelock/fencelock/cluster/members"
 )
 
 // atOnce is the timeout for errors that are returned without waiting. On a busy machine
@@ -137,7 +137,7 @@ func TestRemoved(t *testing.T) {
 	cfg, id := c.Config(gone), c.Members[gone].ID()
 	c.Stop(gone)
 	// etcd refuses until it has noticed that the member is down.
-	if _, err := roster.NewChange(roster.Config{Etcd: c.Client(t)}).Remove(t.Context(), id); err != nil {
+	if _, err := admin.New(admin.Config{Etcd: c.Client(t)}).Remove(t.Context(), id); err != nil {
 		t.Fatal(err)
 	}
 	if err := refused(t, t.Context(), cfg); !errors.Is(err, cluster.ErrRemoved) {
@@ -152,7 +152,7 @@ func TestRemovedWhileRunning(t *testing.T) {
 	etcd := c.MemberClient(t, leader) // must not be the one that will stop
 	m := c.Members[(leader+1)%3]
 	// etcd refuses until all members have been connected for 5 s.
-	if _, err := roster.NewChange(roster.Config{Etcd: etcd}).Remove(t.Context(), m.ID()); err != nil {
+	if _, err := admin.New(admin.Config{Etcd: etcd}).Remove(t.Context(), m.ID()); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-m.Err(); !errors.Is(err, cluster.ErrRemoved) {

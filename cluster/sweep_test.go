@@ -40,6 +40,10 @@ func putAll(t *testing.T, etcd *clientv3.Client, values map[string]string) {
 	require.NoError(t, err)
 }
 
+// sweepLimit is how long a test waits for the sweep, which rests for twenty times as long as its last
+// scan took. On a busy machine with -race, a scan takes seconds.
+const sweepLimit = 5 * time.Minute
+
 var oldFence = string(keys.Claimed(1))
 
 // The leader removes what unused locks have left, in any namespace, and nothing else. It needs
@@ -59,7 +63,7 @@ func TestSweep(t *testing.T) {
 		"fencelock/semaphore/edited/limit": "2", "fencelock/semaphore/edited/limit/@auto": "",
 
 		// These would be garbage in another namespace.
-		"fencelock/fence/a/fence/b": oldFence, "fencelock/kv/a/fence/b/@/turn": "",
+		"fencelock/fence/a/fence/b": oldFence, "fencelock/kv/a/fence/b/@/writer": "",
 		"app/fence/fence/c": oldFence, "app/fence/lock/c/@/1-0": "{}",
 
 		// fencelock has not written these.
@@ -87,7 +91,6 @@ func TestSweep(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, locks.Close())
 	}
-	put(t, etcd, "fencelock/fence/never/@/turn", "")
 	_, err := etcd.UserAdd(t.Context(), "root", "root")
 	require.NoError(t, err)
 	_, err = etcd.UserGrantRole(t.Context(), "root", "root")
@@ -105,7 +108,7 @@ func TestSweep(t *testing.T) {
 			t.Errorf("got keys\n%q, want\n%q", got, want)
 		}
 	}()
-	require.Eventually(t, time.Minute, 100*time.Millisecond, "the garbage is gone", func() bool {
+	require.Eventually(t, sweepLimit, 100*time.Millisecond, "the garbage is gone", func() bool {
 		got = storedKeys(t, root.Etcd())
 		return !slices.ContainsFunc(got, func(key string) bool { return !slices.Contains(want, key) })
 	})
@@ -145,14 +148,17 @@ func TestLateRemoval(t *testing.T) {
 func TestSweepBoundsRecentGarbage(t *testing.T) {
 	t.Parallel()
 	etcd := dial(t, start(t, single(t)))
+	var hundreds []clientv3.Op
 	for i := range 25 {
-		fences := map[string]string{}
+		var puts []clientv3.Op
 		for j := range 100 {
-			fences[fmt.Sprint("fencelock/fence/orders/", i, "-", j)] = oldFence
+			puts = append(puts, clientv3.OpPut(fmt.Sprint("fencelock/fence/orders/", i, "-", j), oldFence))
 		}
-		putAll(t, etcd, fences)
+		hundreds = append(hundreds, clientv3.OpTxn(nil, puts, nil))
 	}
-	require.Eventually(t, 25*time.Second, 100*time.Millisecond, "1000 fences are left", func() bool {
+	_, err := etcd.Txn(t.Context()).Then(hundreds...).Commit() // at one revision: all are recent at the next pass, however late
+	require.NoError(t, err)
+	require.Eventually(t, sweepLimit, 100*time.Millisecond, "1000 fences are left", func() bool {
 		return len(storedKeys(t, etcd)) == 1000
 	})
 }
@@ -174,7 +180,7 @@ func TestSweepOfLargeRemovals(t *testing.T) {
 				fences[fmt.Sprint("fencelock/fence/b/", strings.Repeat("fence/", 40), i)] = oldFence
 			}
 			putAll(t, etcd, fences)
-			require.Eventually(t, 25*time.Second, 100*time.Millisecond, "the garbage is gone", func() bool {
+			require.Eventually(t, sweepLimit, 100*time.Millisecond, "the garbage is gone", func() bool {
 				return len(storedKeys(t, etcd)) == c.left
 			})
 		})

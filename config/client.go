@@ -22,14 +22,14 @@ func (c Client) Config() (client.Config, error) {
 		return client.Config{}, err
 	}
 	return client.Config{
-		Endpoints:   c.Endpoints,
-		TTL:         c.TTL,
-		Namespace:   c.Namespace,
-		Owner:       c.Owner,
-		TLSFiles:    files,
-		Username:    c.User,
-		Password:    c.Password,
-		DialTimeout: c.DialTimeout,
+		Endpoints:      c.Endpoints,
+		TTL:            c.TTL,
+		Namespace:      c.Namespace,
+		Owner:          c.Owner,
+		TLSFiles:       files,
+		Username:       c.User,
+		Password:       c.Password,
+		RequestTimeout: c.RequestTimeout,
 	}, nil
 }
 

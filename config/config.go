@@ -2,8 +2,10 @@ package config
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 )
 
@@ -13,16 +15,16 @@ type Config struct {
 	Client Client
 	Server Server
 
-	origins map[string]Origin // by key
+	Settings []Setting // the same values as text, with their sources
 }
 
 // Client has the settings for connecting to a cluster.
 type Client struct {
-	Endpoints   []string // host:port or URLs of members
-	TTL         time.Duration
-	Namespace   string
-	Owner       string // empty: "host:pid"
-	DialTimeout time.Duration
+	Endpoints      []string // host:port or URLs of members
+	TTL            time.Duration
+	Namespace      string
+	Owner          string // empty: "host:pid"
+	RequestTimeout time.Duration
 
 	User, Password    string
 	CACert, Cert, Key string // PEM files
@@ -73,81 +75,82 @@ type ServerTLS struct {
 	CertAuth          bool // refuse connections without a certificate signed by CACert
 }
 
-// Origin is where the value of a setting came from.
-type Origin struct {
-	Layer Layer
-	Name  string // name of the flag, the variable or the file; empty for a default
-}
+// Source is where the value of a setting came from.
+type Source string
 
-// Layer is a source of settings. Higher layers take precedence.
-type Layer int
-
-// These are the layers.
+// These are the sources, in rising order of precedence.
 const (
-	Default Layer = iota
-	File
-	Environment
-	Flag
+	Default     Source = "default"
+	File        Source = "file"
+	Environment Source = "environment"
+	Flag        Source = "flag"
 )
 
-// Origin returns where the value of the setting with the given key came from.
-func (c Config) Origin(key string) Origin { return c.origins[key] }
-
-// Setting is one setting with its current value.
+// Setting is one setting as "fencelock config show" prints it.
 type Setting struct {
-	Key      string // in the configuration file
-	Flag     string // without dashes; empty: there is none
-	Variable string // environment variable
-	Value    string // in the format of the flag; empty: not set, or derived from other settings
-	Secret   bool   // Value must not be shown
-	Origin   Origin
+	Key      string `json:"key"`
+	Value    string `json:"value"` // empty: not set, or derived from other settings; "(hidden)" for a password
+	Source   Source `json:"origin"`
+	From     string `json:"from"`     // the name of the flag, the variable or the file; empty for a default
+	Variable string `json:"variable"` // the setting's environment variable
+	Flag     string `json:"flag"`     // the setting's flag; empty: there is none
 }
 
-// Settings returns all settings.
-func (c Config) Settings() []Setting {
-	var list []Setting
-	for _, s := range settings(&c) {
-		list = append(list, Setting{s.key, s.flag, s.variable(), s.value.String(), s.secret, c.origins[s.key]})
+// invalid returns err with the setting's source and the beginning of its value.
+func (s Setting) invalid(err error) error {
+	if s.Source == File {
+		return fmt.Errorf("%s: %s %.100q: %w", s.From, s.Key, s.Value, err)
 	}
-	return list
+	return fmt.Errorf("%s %.100q: %w", s.From, s.Value, err)
 }
 
-// ConnectionEnv returns the connection settings from flags and the file as NAME=value, for
-// a child process. Paths are absolute. The password is never included, and the user only
-// if the child inherits the password.
-func (c Config) ConnectionEnv() (env []string) {
-	for _, s := range c.Settings() {
-		file := s.Flag == "cacert" || s.Flag == "cert" || s.Flag == "key"
-		if path, err := filepath.Abs(s.Value); file && s.Value != "" && err == nil {
-			s.Value = path
-		}
-		user := s.Flag == "user" && c.Origin("client.password").Layer == Environment
+func (c Config) setting(key string) Setting {
+	return c.Settings[slices.IndexFunc(c.Settings, func(s Setting) bool { return s.Key == key })]
+}
+
+// ConnectionEnv returns the variables, as NAME=value, that let a child process reach the same
+// cluster, in addition to those that it inherits. Paths are absolute. The password is never
+// included, and the user only if the child inherits the password. c must come from [Load].
+func (c Config) ConnectionEnv() []string {
+	files := []string{"client.cacert", "client.cert", "client.key"}
+	keys := append([]string{"client.endpoints", "client.namespace"}, files...)
+	if c.setting("client.password").Source == Environment {
+		keys = append(keys, "client.user")
+	}
+	var env []string
+	for _, key := range keys {
+		s := c.setting(key)
 		switch {
-		case !file && !user && s.Flag != "endpoints" && s.Flag != "namespace":
-		case s.Origin.Layer == Flag:
+		case s.Source == Flag && slices.Contains(files, key):
+			env = append(env, s.Variable+"="+absolute(s.Value))
+		case s.Source == Flag:
 			env = append(env, s.Variable+"="+s.Value)
-		case s.Origin.Layer == File: // as variables, its settings would override the child's own --config
-			path, _ := filepath.Abs(s.Origin.Name)
-			if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() { // a pipe can be read only once
-				env = append(env, FileVariable+"="+path)
-			}
+		case s.Source == File && isRegular(s.From): // a pipe can be read only once
+			// As variables, the file's settings would override the child's own --config.
+			env = append(env, FileVariable+"="+absolute(s.From))
 		}
 	}
 	return env
+}
+
+func absolute(path string) string {
+	abs, err := filepath.Abs(path)
+	if err != nil || path == "" {
+		return path
+	}
+	return abs
+}
+
+func isRegular(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.Mode().IsRegular()
 }
 
 // Check returns an error if settings contradict each other, or if a client's TLS files
 // cannot be used. It makes no network requests, so it does not find out which of the
 // peers this member is.
 func (c Config) Check() error {
-	_, err := c.Client.Config()
-	return errors.Join(err, c.Server.check(), c.Server.checkPeers())
-}
-
-func (s Server) checkPeers() error {
-	if len(s.Peers) == 0 {
-		return nil
-	}
-	_, err := s.PeerHosts()
-	return err
+	_, clientErr := c.Client.Config()
+	_, peersErr := c.Server.PeerHosts()
+	return errors.Join(clientErr, c.Server.check(), peersErr)
 }

@@ -5,15 +5,14 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
-	"net/url"
 	"slices"
-	"strconv"
 	"strings"
-	"sync"
-	"time"
+
+	"github.com/fencelock/fencelock/cluster"
 )
 
 // peer is one member in the list of peers. By default, its name is its host and port, and
@@ -35,7 +34,7 @@ func parsePeers(addresses []string) (peerList, error) {
 		if err != nil {
 			return nil, err
 		}
-		p := peer{host: u.Hostname(), port: u.Port(), name: u.Host, address: at(u, u.Host)}
+		p := peer{host: u.Hostname(), port: u.Port(), name: u.Host, address: withHost(u, u.Host)}
 		if slices.Contains(list.names(), p.name) {
 			return nil, fmt.Errorf("%s is listed twice", p.name)
 		}
@@ -74,54 +73,65 @@ func (l peerList) token() string {
 // configured addresses, else by the addresses of this host.
 func (l peerList) locate(ctx context.Context, s Server, here host) (int, error) {
 	if s.Name != "" {
-		if i := l.named(s.Name); i >= 0 {
+		if i := l.indexByName(s.Name); i >= 0 {
 			return i, nil
 		}
-		if i := l.at(slices.Concat(s.AdvertisePeer, s.ListenPeer)); i >= 0 {
+		if i := l.indexByAddress(slices.Concat(s.AdvertisePeer, s.ListenPeer)); i >= 0 {
 			return i, nil
 		}
 	}
-	mine, unknown, err := l.mine(ctx, here)
+	const advice = "pass --name with this member's address"
+	all := strings.Join(l.names(), ", ")
+	local, lookupErr, err := l.local(ctx, here)
 	switch {
 	case err != nil:
 		return 0, err
-	case len(mine) == 1:
-		return slices.Index(l, mine[0]), nil
-	case len(mine) > 1:
-		return 0, fmt.Errorf("%s are all addresses of this host; pass --name with this member's address", strings.Join(mine.names(), ", "))
-	case unknown != nil:
-		return 0, fmt.Errorf("none of %s is known to be an address of this host; pass --name with this member's address (%w)", strings.Join(l.names(), ", "), unknown)
+	case len(local) == 1:
+		return slices.Index(l, local[0]), nil
+	case len(local) > 1:
+		return 0, fmt.Errorf("%s are all addresses of this host; %s", strings.Join(local.names(), ", "), advice)
+	case lookupErr != nil:
+		return 0, fmt.Errorf("none of %s is known to be an address of this host; %s (%w)", all, advice, lookupErr)
 	}
-	return 0, fmt.Errorf("none of %s is an address of this host; pass --name with this member's address", strings.Join(l.names(), ", "))
+	return 0, fmt.Errorf("none of %s is an address of this host; %s", all, advice)
 }
 
-// named returns the index of the peer with this name, or with this host if only one has
+// indexByName returns the index of the peer with this name, or with this host if only one has
 // it, or -1.
-func (l peerList) named(name string) int {
-	byHost, hosts, address := -1, 0, ""
-	if u, err := ParseAddress(name); err == nil {
-		address = u.Host
+func (l peerList) indexByName(name string) int {
+	if i := l.indexByAddress([]string{name}); i >= 0 {
+		return i
 	}
-	for i, p := range l {
-		switch {
-		case p.name == address:
-			return i
-		case p.host == canonical(name):
-			byHost, hosts = i, hosts+1
-		}
-	}
-	if hosts != 1 {
+	onHost := func(p peer) bool { return p.host == canonical(name) }
+	i := slices.IndexFunc(l, onHost)
+	if slices.ContainsFunc(l[i+1:], onHost) {
 		return -1
 	}
-	return byHost
+	return i
 }
 
-// at returns the index of the peer with one of these addresses, or -1.
-func (l peerList) at(addresses []string) int {
+// local returns the peers with an address of this host. lookupErr says why another peer could
+// not be looked up.
+func (l peerList) local(ctx context.Context, here host) (local peerList, lookupErr, err error) {
+	own, err := here.addresses()
+	if err != nil {
+		return nil, nil, fmt.Errorf("list the addresses of this host: %w", err)
+	}
+	for i, found := range here.lookupAll(ctx, l) {
+		lookupErr = cmp.Or(lookupErr, found.err)
+		if slices.ContainsFunc(found.ips, own.has) {
+			local = append(local, l[i])
+		}
+	}
+	return local, lookupErr, nil
+}
+
+// indexByAddress returns the index of the peer with one of these addresses, or -1.
+func (l peerList) indexByAddress(addresses []string) int {
 	for _, address := range addresses {
 		u, err := ParseAddress(address)
 		if err != nil {
-			continue // addresses were checked by Load
+			continue // a name need not be an address
 		}
 		if i := slices.Index(l.names(), u.Host); i >= 0 {
 			return i
@@ -130,170 +140,138 @@ func (l peerList) at(addresses []string) int {
 	return -1
 }
 
-// mine returns the peers with an address of this host. unknown says why another peer could
-// not be looked up.
-func (l peerList) mine(ctx context.Context, here host) (mine peerList, unknown, err error) {
-	own, err := here.addresses()
+// withPeers completes cfg from the list of peers.
+func (s Server) withPeers(ctx context.Context, cfg cluster.Config, here host) (cluster.Config, error) {
+	peers, err := parsePeers(s.Peers)
 	if err != nil {
-		return nil, nil, fmt.Errorf("list the addresses of this host: %w", err)
+		return cluster.Config{}, fmt.Errorf("peers: %w", err)
 	}
-	for i, found := range here.lookupAll(ctx, l) {
-		unknown = cmp.Or(unknown, found.err)
-		if slices.ContainsFunc(found.ips, own.has) {
-			mine = append(mine, l[i])
+	i, err := peers.locate(ctx, s, here)
+	if err != nil {
+		return cluster.Config{}, fmt.Errorf("peers: %w", err)
+	}
+	cfg.ClusterToken = peers.token()
+	peers[i].name = cmp.Or(s.Name, peers[i].name)
+	cfg.Name = peers[i].name
+	cfg.InitialCluster = peers.initialCluster()
+	return withAddresses(ctx, cfg, peers[i], here)
+}
+
+// PeerHosts returns the hosts of Peers, without ports and duplicates.
+func (s Server) PeerHosts() ([]string, error) {
+	peers, err := parsePeers(s.Peers)
+	if err != nil {
+		return nil, fmt.Errorf("peers: %w", err)
+	}
+	var hosts []string
+	for _, p := range peers {
+		if !slices.Contains(hosts, p.host) {
+			hosts = append(hosts, p.host)
 		}
 	}
-	return mine, unknown, nil
+	return hosts, nil
 }
 
-// lookupTime is the timeout for looking up the names of peers.
-const lookupTime = 5 * time.Second
+// clientPort is the default port for clients, as in etcd.
+const clientPort = "2379"
 
-// host looks up addresses. Tests replace it.
-type host struct {
-	addresses func() (ownAddresses, error)
-	lookup    func(ctx context.Context, name string) ([]netip.Addr, error)
-	source    func(ctx context.Context, to string) (string, error) // returns the local address used to reach host:port
-}
-
-func thisHost() host {
-	return host{addresses: interfaceAddresses, lookup: lookupHost, source: sourceAddress}
-}
-
-// ownAddresses are the addresses of a host's interfaces.
-type ownAddresses []netip.Addr
-
-// has reports whether ip is one of the addresses, or a loopback address.
-func (a ownAddresses) has(ip netip.Addr) bool { return ip.IsLoopback() || slices.Contains(a, ip) }
-
-func interfaceAddresses() (ownAddresses, error) {
-	list, err := net.InterfaceAddrs()
-	if err != nil {
-		return nil, err
-	}
-	var own ownAddresses
-	for _, entry := range list {
-		if network, ok := entry.(*net.IPNet); ok {
-			if ip, ok := netip.AddrFromSlice(network.IP); ok {
-				own = append(own, ip.Unmap())
-			}
+// withAddresses derives missing addresses in cfg from the member's own entry in the list
+// of peers.
+func withAddresses(ctx context.Context, cfg cluster.Config, self peer, here host) (cluster.Config, error) {
+	if len(cfg.ListenPeer) == 0 || len(cfg.ListenClient) == 0 {
+		ip, err := here.listenAddress(ctx, self.host)
+		if err != nil {
+			return cluster.Config{}, fmt.Errorf("peers: %w", err)
+		}
+		if len(cfg.ListenPeer) == 0 {
+			cfg.ListenPeer = []string{net.JoinHostPort(ip, self.port)}
+		}
+		if len(cfg.ListenClient) == 0 {
+			cfg = listenForClients(cfg, self, ip)
 		}
 	}
-	return own, nil
+	if len(cfg.AdvertiseClient) == 0 {
+		cfg.AdvertiseClient = advertised(cfg.ListenClient, self.host)
+	}
+	return cfg, nil
 }
 
-func lookupHost(ctx context.Context, name string) ([]netip.Addr, error) {
-	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", name)
-	for i := range ips {
-		ips[i] = ips[i].Unmap()
+// listenForClients makes the member listen on ip, for other hosts, and on 127.0.0.1, for
+// commands on this host.
+func listenForClients(cfg cluster.Config, self peer, ip string) cluster.Config {
+	cfg.ListenClient = []string{net.JoinHostPort(ip, clientPort)}
+	if len(cfg.AdvertiseClient) == 0 {
+		cfg.AdvertiseClient = []string{net.JoinHostPort(self.host, clientPort)}
 	}
-	return ips, err
+	if at, err := netip.ParseAddr(ip); err == nil && !at.IsLoopback() {
+		cfg.ListenClient = append(cfg.ListenClient, net.JoinHostPort("127.0.0.1", clientPort))
+	}
+	return cfg
 }
 
-// found is the result of looking up a host.
-type found struct {
-	ips []netip.Addr
-	err error
-}
-
-// lookupAll looks up all peers at the same time.
-func (h host) lookupAll(ctx context.Context, peers peerList) []found {
-	ctx, cancel := context.WithTimeout(ctx, lookupTime)
-	defer cancel()
-	all := make([]found, len(peers))
-	var wg sync.WaitGroup
-	for i, p := range peers {
-		wg.Go(func() { all[i] = h.find(ctx, p.host) })
-	}
-	wg.Wait()
-	return all
-}
-
-func (h host) find(ctx context.Context, name string) found {
-	if ip, err := netip.ParseAddr(name); err == nil {
-		return found{ips: []netip.Addr{ip.Unmap()}}
-	}
-	ips, err := h.lookup(ctx, name)
-	return found{ips: ips, err: err}
-}
-
-// listenAdvice is the end of listenAddress's errors.
-const listenAdvice = "pass --listen-peer and --listen-client, with 0.0.0.0:PORT for all interfaces"
-
-// listenAddress returns the address of this host that a name resolves to.
-func (h host) listenAddress(ctx context.Context, name string) (string, error) {
-	if name == "localhost" {
-		return name, nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, lookupTime)
-	defer cancel()
-	own, err := h.addresses()
-	if err != nil {
-		return "", fmt.Errorf("list the addresses of this host: %w", err)
-	}
-	at := h.find(ctx, name)
-	if at.err != nil {
-		return "", fmt.Errorf("find out where to listen: %w; %s", at.err, listenAdvice)
-	}
-	return choose(name, at.ips, own)
-}
-
-// choose returns the first of a name's addresses that belongs to this host. A name must not
-// resolve to a loopback address, as Debian's 127.0.1.1: other hosts cannot reach it.
-func choose(name string, ips []netip.Addr, own ownAddresses) (string, error) {
-	_, notIP := netip.ParseAddr(name)
-	loopback := false
-	for _, ip := range ips {
-		if own.has(ip) && (!ip.IsLoopback() || notIP == nil) {
-			return ip.String(), nil
+// advertised replaces addresses for all interfaces, to which other hosts cannot connect,
+// with the host's name.
+func advertised(listen []string, name string) []string {
+	var list []string
+	for _, address := range listen {
+		u, err := ParseAddress(address)
+		if err != nil {
+			return listen // addresses were checked by Load
 		}
-		loopback = loopback || ip.IsLoopback()
+		if ip, err := netip.ParseAddr(u.Hostname()); err == nil && ip.IsUnspecified() {
+			address = withHost(u, net.JoinHostPort(name, u.Port()))
+		}
+		list = append(list, address)
 	}
-	if loopback {
-		return "", fmt.Errorf("%s is a loopback address on this host, where the other members cannot reach it; %s", name, listenAdvice)
-	}
-	return "", fmt.Errorf("%s is not an address of this host; %s", name, listenAdvice)
+	return list
 }
 
-// ParseAddress parses a host:port or URL. The scheme is empty if none was given. The host
-// is in its canonical form, which is the same for all members.
-func ParseAddress(address string) (*url.URL, error) {
-	raw := address
-	if !strings.Contains(raw, "://") {
-		raw = "//" + raw
-	}
-	u, err := url.Parse(raw)
-	if err != nil {
-		return nil, fmt.Errorf("%q: want host:port or a URL", address)
-	}
-	port, err := strconv.ParseUint(u.Port(), 10, 16)
+// peerPort is the default port for peers, as in etcd.
+const peerPort = "2380"
+
+// withJoin completes cfg for a member that joins a cluster: with an address that the others
+// can connect to, and a name, by default that address. Unless it is set, the address is the
+// one from which this host reaches the cluster.
+func (s Server) withJoin(ctx context.Context, cfg cluster.Config, here host) (cluster.Config, error) {
 	switch {
-	case u.Scheme != "" && u.Scheme != "http" && u.Scheme != "https":
-		return nil, fmt.Errorf("%q: want http or https, or no scheme", address)
-	case strings.Contains(u.Host, "::") && !strings.HasPrefix(u.Host, "["):
-		return nil, fmt.Errorf("%q: want an IPv6 address in brackets, as in [fd00::1]:2379", address)
-	case u.Hostname() == "" || err != nil || port == 0:
-		return nil, fmt.Errorf("%q: want a host and a port, as in 10.0.0.1:2379", address)
-	case u.User != nil || u.RawQuery != "" || u.Fragment != "" || strings.Trim(u.Path, "/") != "":
-		return nil, fmt.Errorf("%q: want host and port and nothing more", address)
+	case len(s.Peers) > 0:
+		return cluster.Config{}, errors.New("--join and --peers are mutually exclusive: one joins a cluster, the other creates one")
+	case s.TokenFloor != 0:
+		return cluster.Config{}, errors.New("--token-floor is for a new cluster, and --join joins a running one; leave one of them out")
 	}
-	u.Host = net.JoinHostPort(canonical(u.Hostname()), strconv.FormatUint(port, 10))
-	return u, nil
+	address, err := s.ownPeerAddress(ctx, here)
+	if err != nil {
+		return cluster.Config{}, fmt.Errorf("join: %w", err)
+	}
+	self, err := parsePeers([]string{address})
+	if err != nil {
+		return cluster.Config{}, fmt.Errorf("join: %w", err)
+	}
+	cfg.Name = cmp.Or(s.Name, self[0].name)
+	if len(cfg.AdvertisePeer) == 0 {
+		cfg.AdvertisePeer = []string{address}
+	}
+	return withAddresses(ctx, cfg, self[0], here)
 }
 
-// at returns address with a different host and port.
-func at(address *url.URL, hostPort string) string {
-	if address.Scheme == "" {
-		return hostPort
+func (s Server) ownPeerAddress(ctx context.Context, here host) (string, error) {
+	if len(s.AdvertisePeer) > 0 {
+		return s.AdvertisePeer[0], nil
 	}
-	return address.Scheme + "://" + hostPort
-}
-
-// canonical returns the canonical form of a host. The addresses of members are compared
-// as text, and an IPv6 address can be written in many ways.
-func canonical(host string) string {
-	if ip, err := netip.ParseAddr(host); err == nil {
-		return ip.Unmap().String()
+	port := peerPort
+	if len(s.ListenPeer) > 0 {
+		u, err := ParseAddress(s.ListenPeer[0])
+		if err != nil {
+			return "", err
+		}
+		if ip, err := netip.ParseAddr(u.Hostname()); err != nil || !ip.IsUnspecified() {
+			return s.ListenPeer[0], nil
+		}
+		port = u.Port()
 	}
-	return strings.ToLower(host)
+	ip, err := here.sourceFor(ctx, s.Join[0])
+	if err != nil {
+		return "", fmt.Errorf("find this host's address: %w; pass --advertise-peer", err)
+	}
+	return net.JoinHostPort(ip, port), nil
 }

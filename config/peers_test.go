@@ -13,7 +13,8 @@ import (
 
 // fakeHost has two interfaces and knows some names.
 func fakeHost() host {
-	names := map[string]string{"a.example": "10.0.0.1", "b.example": "10.0.0.2", "c.example": "10.0.0.3", "self": "127.0.1.1", "mars": "10.9.9.9"}
+	names := map[string]string{"a.example": "10.0.0.1", "b.example": "10.0.0.2", "c.example": "10.0.0.3", "self": "127.0.1.1",
+		"mars": "10.9.9.9"}
 	return host{
 		addresses: func() (ownAddresses, error) {
 			return ownAddresses{netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd00::1")}, nil
@@ -52,7 +53,8 @@ func TestPeersFindThisHost(t *testing.T) {
 		{"a.example:2380,b.example:2380", "a.example", "a.example", "10.0.0.1:2380"},
 		{"a.example:2380,b.example:2380", "own", "own", "10.0.0.1:2380"},
 
-		{"127.0.0.1:1,127.0.0.1:2,127.0.0.1:3", "", "127.0.0.1:1, 127.0.0.1:2, 127.0.0.1:3 are all addresses of this host; pass --name", ""},
+		{"127.0.0.1:1,127.0.0.1:2,127.0.0.1:3", "", "127.0.0.1:1, 127.0.0.1:2, 127.0.0.1:3 are all addresses of this host; pass --name",
+			""},
 		{"b.example:2380,c.example:2380", "", "none of b.example:2380, c.example:2380 is an address of this host; pass --name", ""},
 		{"unknown:2380,c.example:2380", "", "pass --name with this member's address (lookup unknown: no such host)", ""},
 		{"127.0.0.1:1,127.0.0.1:2", "127.0.0.1", "are all addresses of this host; pass --name", ""},
@@ -91,7 +93,8 @@ func TestPeersAddresses(t *testing.T) {
 	}{
 		{func(*Server) {}, []string{"10.0.0.1:2379", "127.0.0.1:2379"}, []string{"a.example:2379"}},
 		{func(s *Server) { s.ListenClient = []string{"0.0.0.0:9000"} }, []string{"0.0.0.0:9000"}, []string{"a.example:9000"}},
-		{func(s *Server) { s.ListenClient = []string{"https://[::]:9000"} }, []string{"https://[::]:9000"}, []string{"https://a.example:9000"}},
+		{func(s *Server) { s.ListenClient = []string{"https://[::]:9000"} }, []string{"https://[::]:9000"},
+			[]string{"https://a.example:9000"}},
 		{func(s *Server) { s.ListenClient = []string{"10.7.0.1:9000"} }, []string{"10.7.0.1:9000"}, []string{"10.7.0.1:9000"}},
 		{func(s *Server) { s.AdvertiseClient = []string{"x:1"} }, []string{"10.0.0.1:2379", "127.0.0.1:2379"}, []string{"x:1"}},
 	}
@@ -161,7 +164,8 @@ func TestPeersByAddress(t *testing.T) {
 			change(s)
 		})
 		got, err := s.member(context.Background(), fakeHost())
-		if err != nil || got.Name != "own" || !slices.Equal(got.InitialCluster["own"], []string{"127.0.0.1:2"}) || len(got.InitialCluster) != 2 {
+		if err != nil || got.Name != "own" || !slices.Equal(got.InitialCluster["own"], []string{"127.0.0.1:2"}) ||
+			len(got.InitialCluster) != 2 {
 			t.Errorf("got %+v, %v; want own at 127.0.0.1:2", got, err)
 		}
 	}

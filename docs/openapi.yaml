@@ -3,11 +3,11 @@ components:
     Alive:
       additionalProperties: false
       type: object
-    BreakOutputBody:
+    BrokenClaim:
       additionalProperties: false
       properties:
         fenced:
-          description: What refuses the claim's owner from now on.
+          description: Resources that refuse the broken claim's token from now on.
           items:
             type: string
           type:
@@ -16,7 +16,7 @@ components:
         lock:
           type: string
         not_fenced:
-          description: What refuses it from the next holder's first operation on.
+          description: Resources that refuse it only after the next holder has accessed them.
           items:
             type: string
           type:
@@ -37,6 +37,7 @@ components:
       additionalProperties: false
       properties:
         kind:
+          description: What happened to the claim.
           enum:
             - waiting
             - acquired
@@ -57,43 +58,66 @@ components:
         - token
         - owner
       type: object
-    ClaimState:
+    Claim:
       additionalProperties: false
       properties:
+        key:
+          description: The claim's key in etcd.
+          type: string
         kind:
           description: Absent if the claim belongs to a session.
           enum:
             - hold
-            - reservation
           type: string
         labels:
           additionalProperties:
             type: string
-          description: Chosen by the owner.
+          description: Labels that the owner attached.
           type: object
+        lease:
+          description: The ID of the claim's lease, in hex. A claim with lease 0 never expires.
+          type: string
         mode:
           enum:
             - exclusive
             - shared
+            - permit
           type: string
         owner:
+          description: The name that the owner gave. Empty for clients other than fencelock's.
           type: string
         reason:
-          description: Why the hold or reservation was taken.
+          description: Why the hold was taken.
+          type: string
+        session:
+          description: The state of the lease. Absent if it was not queried.
+          enum:
+            - alive
+            - ended
+            - none
+            - unknown
           type: string
         since:
+          description: When the claim was made, by its owner's clock.
           format: date-time
           type: string
         token:
+          description: Identifies the claim. For an exclusive claim, it is the fencing token.
           type: string
-        ttl_left:
-          description: Seconds until the claim ends, if it is not renewed. Only for a single lock.
+        ttl_left_seconds:
+          description: Seconds until the claim expires, unless it is renewed.
+          format: int64
+          type: integer
+        ttl_seconds:
+          description: The TTL of the claim's lease.
           format: int64
           type: integer
       required:
         - token
         - owner
+        - key
         - mode
+        - lease
       type: object
     ErrorDetail:
       additionalProperties: false
@@ -151,29 +175,47 @@ components:
       additionalProperties: false
       properties:
         detail:
+          description: Why the stream has ended. Events may have been missed.
           type: string
       required:
         - detail
       type: object
+    Fence:
+      additionalProperties: false
+      properties:
+        state:
+          description: "A closed fence refuses this token, too: after a break or a restore."
+          enum:
+            - claimed
+            - closed
+          type: string
+        token:
+          description: The highest token that the fence has admitted. Older ones are refused.
+          type: string
+      required:
+        - token
+        - state
+      type:
+        - object
+        - "null"
     Hold:
       additionalProperties: false
       properties:
         lock:
           type: string
         sequencer:
-          description: For the header Fencing-Token. That of a shared lock or a permit serves to renew and release it, and is refused by every fence.
+          description: For the Fencing-Token header. Fences refuse those of shared locks and permits.
           type: string
         token:
-          description: Rises with every grant. It may exceed 2^53. Shared locks and permits have none, since they must not fence each other.
+          description: The fencing token, higher with every grant. Absent for shared locks and permits.
           type: string
         ttl:
-          description: Seconds that the lock lasts unless it is renewed, from when the request was sent; from the next renewal if the request has waited.
+          description: Seconds, from when the request was sent. Renew after a wait. Absent in a session.
           format: int64
           type: integer
       required:
         - lock
         - sequencer
-        - ttl
       type: object
     Identity:
       additionalProperties: false
@@ -188,7 +230,7 @@ components:
       additionalProperties: false
       properties:
         next:
-          description: "Where the next page begins. Empty: this was the last."
+          description: The cursor for the next page. Absent on the last page.
           type: string
         records:
           items:
@@ -199,60 +241,53 @@ components:
       required:
         - records
       type: object
-    LockState:
+    Lock:
       additionalProperties: false
       properties:
-        fence:
-          description: The highest token that has written behind the lock.
-          type: string
         holders:
-          description: "One, or several that share the lock. None: it is free."
+          description: Empty if the lock is free. A shared lock or a semaphore can have several.
           items:
-            $ref: "#/components/schemas/ClaimState"
+            $ref: "#/components/schemas/Claim"
           type:
             - array
             - "null"
         limit:
-          description: How many may hold the semaphore at once.
+          description: The number of permits of a semaphore. Absent for locks and unused semaphores.
           format: int64
           type: integer
         name:
           type: string
         omitted:
-          description: Claims at the end of the queue that are left out, beyond 1 MiB.
+          description: The number of claims left out at the end of a queue that exceeds 1 MiB.
           format: int64
           type: integer
         revision:
-          description: Of the store, when this was read.
-          format: int64
-          type: integer
+          description: The store's revision at the time of the read, in decimal. It may exceed 2^53.
+          type: string
         waiters:
-          description: In the order in which they will hold.
+          description: The claims that are waiting, in queue order.
           items:
-            $ref: "#/components/schemas/ClaimState"
+            $ref: "#/components/schemas/Claim"
           type:
             - array
             - "null"
-        why:
-          description: Why the lock does not move, in one sentence, if there is something to say. Only for a single lock.
-          type: string
       required:
         - name
         - holders
         - waiters
         - revision
       type: object
-    LocksOutputBody:
+    LockPage:
       additionalProperties: false
       properties:
         locks:
           items:
-            $ref: "#/components/schemas/LockState"
+            $ref: "#/components/schemas/Lock"
           type:
             - array
             - "null"
         next:
-          description: "Where the next page begins. Empty: this was the last."
+          description: The cursor for the next page. Absent on the last page.
           type: string
       required:
         - locks
@@ -264,14 +299,133 @@ components:
           type: string
         value:
           contentEncoding: base64
-          description: In base64.
+          description: The value, encoded in base64.
           type: string
       required:
         - key
         - value
       type: object
+    Report:
+      additionalProperties: false
+      properties:
+        deadlock:
+          description: The owners of sessions that wait for each other in a cycle.
+          items:
+            type: string
+          type:
+            - array
+            - "null"
+        fence:
+          $ref: "#/components/schemas/Fence"
+          description: The fence of the lock's records. Null if it has not admitted a token yet.
+        findings:
+          description: What may be wrong with the lock, and what to do about it. The wording may change.
+          items:
+            type: string
+          type:
+            - array
+            - "null"
+        holders:
+          description: Empty if the lock is free. A shared lock or a semaphore can have several.
+          items:
+            $ref: "#/components/schemas/Claim"
+          type:
+            - array
+            - "null"
+        last_run:
+          $ref: "#/components/schemas/Run"
+          description: The last run, if this is the lock of a scheduled job.
+        limit:
+          description: The number of permits of a semaphore. Absent for locks and unused semaphores.
+          format: int64
+          type: integer
+        name:
+          type: string
+        omitted:
+          description: The number of claims left out at the end of a queue that exceeds 1 MiB.
+          format: int64
+          type: integer
+        revision:
+          description: The store's revision at the time of the read, in decimal. It may exceed 2^53.
+          type: string
+        waiters:
+          description: The claims that are waiting, in queue order.
+          items:
+            $ref: "#/components/schemas/Claim"
+          type:
+            - array
+            - "null"
+        why_stuck:
+          description: Why the lock is stuck, in one sentence. Absent if it is not.
+          type: string
+      required:
+        - fence
+        - findings
+        - deadlock
+        - name
+        - holders
+        - waiters
+        - revision
+      type: object
+    Run:
+      additionalProperties: false
+      properties:
+        at_most_once:
+          description: Whether the tick is not tried again after a failure or an interruption.
+          type: boolean
+        duration_ms:
+          description: How long it took. Absent unless it has succeeded or failed.
+          format: int64
+          type: integer
+        error:
+          description: Why it has failed.
+          type: string
+        outcome:
+          description: A run is interrupted if its lock ends before it records an outcome.
+          enum:
+            - running
+            - succeeded
+            - failed
+            - interrupted
+          type: string
+        owner:
+          description: The owner of the lock under which it ran.
+          type: string
+        started:
+          description: When it started, by the clock of the process that recorded it.
+          format: date-time
+          type: string
+        tick:
+          description: The time for which the run was scheduled.
+          format: date-time
+          type: string
+        token:
+          description: The fencing token with which it ran.
+          type: string
+      required:
+        - tick
+        - outcome
+        - owner
+        - token
+        - at_most_once
+        - started
+      type: object
+    Session:
+      additionalProperties: false
+      properties:
+        session:
+          description: The ID of the session. It needs no escaping in a URL.
+          type: string
+        ttl:
+          description: Seconds until the session and its locks expire, from when the request was sent.
+          format: int64
+          type: integer
+      required:
+        - session
+        - ttl
+      type: object
 info:
-  description: Locks whose tokens your data can check.
+  description: Distributed locks with fencing tokens, and records that only the holder of a lock can write.
   title: fencelock
   version: "1"
 openapi: 3.1.0
@@ -280,28 +434,28 @@ paths:
     post:
       operationId: break
       parameters:
-        - description: The lock's name. It may have slashes.
+        - description: The name of the lock. It may contain slashes.
           in: path
           name: lock
           required: true
           schema:
-            description: The lock's name. It may have slashes.
+            description: The name of the lock. It may contain slashes.
             maxLength: 255
             type: string
-        - description: Of the claim to break.
+        - description: The token of the claim to break.
           explode: false
           in: query
           name: token
           required: true
           schema:
-            description: Of the claim to break.
+            description: The token of the claim to break.
             type: string
       responses:
         "200":
           content:
             application/json:
               schema:
-                $ref: "#/components/schemas/BreakOutputBody"
+                $ref: "#/components/schemas/BrokenClaim"
           description: OK
         "400":
           content:
@@ -357,7 +511,7 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Insufficient Storage
-      summary: Take a lock away from its holder
+      summary: "Break a lock: take it away from its holder"
   /v1/cluster:
     get:
       operationId: cluster
@@ -404,17 +558,17 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Service Unavailable
-      summary: Identify the cluster, without a login
+      summary: Get the ID of the cluster; needs no login
   /v1/events:
     get:
       operationId: events
       parameters:
-        - description: The beginning of the locks' names.
+        - description: Send only the events of locks whose names begin with this prefix.
           explode: false
           in: query
           name: prefix
           schema:
-            description: The beginning of the locks' names.
+            description: Send only the events of locks whose names begin with this prefix.
             type: string
       responses:
         "200":
@@ -487,38 +641,39 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Error
-      summary: Watch locks change
+      summary: Watch changes of locks
   /v1/kv/{lock}:
     delete:
+      description: With a Fence-Revision header, the request is applied only if nothing has been written since, so a delayed duplicate changes nothing. Without it, a proxy that retries the request can undo a later write.
       operationId: delete
       parameters:
-        - description: The lock's name. It may have slashes.
+        - description: The name of the lock. It may contain slashes.
           in: path
           name: lock
           required: true
           schema:
-            description: The lock's name. It may have slashes.
+            description: The name of the lock. It may contain slashes.
             maxLength: 255
             type: string
-        - description: As the lock was granted with it.
+        - description: The sequencer returned when the lock was acquired.
           in: header
           name: Fencing-Token
           schema:
-            description: As the lock was granted with it.
+            description: The sequencer returned when the lock was acquired.
             type: string
-        - description: 1 to 1024 bytes.
+        - description: The key of the record, 1 to 1024 bytes.
           explode: false
           in: query
           name: key
           required: true
           schema:
-            description: 1 to 1024 bytes.
+            description: The key of the record, 1 to 1024 bytes.
             type: string
-        - description: As the last answer had it. The request is applied only if nobody has written since, so a late copy of it changes nothing. Without it a proxy that repeats a request may undo a later one.
+        - description: The value from the last response. Makes the write safe to retry.
           in: header
           name: Fence-Revision
           schema:
-            description: As the last answer had it. The request is applied only if nobody has written since, so a late copy of it changes nothing. Without it a proxy that repeats a request may undo a later one.
+            description: The value from the last response. Makes the write safe to retry.
             pattern: ^[0-9]{1,18}$
             type: string
       responses:
@@ -527,7 +682,7 @@ paths:
           headers:
             Fence-Revision:
               schema:
-                description: Send it with the next write.
+                description: The revision of the fence. Send it with the next write.
                 format: int64
                 type: integer
         "400":
@@ -602,31 +757,31 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Insufficient Storage
-      summary: Delete a record behind a lock
+      summary: Delete a record that a lock guards
     get:
       operationId: get
       parameters:
-        - description: The lock's name. It may have slashes.
+        - description: The name of the lock. It may contain slashes.
           in: path
           name: lock
           required: true
           schema:
-            description: The lock's name. It may have slashes.
+            description: The name of the lock. It may contain slashes.
             maxLength: 255
             type: string
-        - description: As the lock was granted with it.
+        - description: The sequencer returned when the lock was acquired.
           in: header
           name: Fencing-Token
           schema:
-            description: As the lock was granted with it.
+            description: The sequencer returned when the lock was acquired.
             type: string
-        - description: 1 to 1024 bytes.
+        - description: The key of the record, 1 to 1024 bytes.
           explode: false
           in: query
           name: key
           required: true
           schema:
-            description: 1 to 1024 bytes.
+            description: The key of the record, 1 to 1024 bytes.
             type: string
       responses:
         "200":
@@ -642,7 +797,7 @@ paths:
                 type: string
             Fence-Revision:
               schema:
-                description: Send it with the next write.
+                description: The revision of the fence. Send it with the next write.
                 format: int64
                 type: integer
             X-Content-Type-Options:
@@ -708,37 +863,38 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Service Unavailable
-      summary: Read a record behind a lock
+      summary: Read a record that a lock guards
     put:
+      description: With a Fence-Revision header, the request is applied only if nothing has been written since, so a delayed duplicate changes nothing. Without it, a proxy that retries the request can undo a later write.
       operationId: put
       parameters:
-        - description: The lock's name. It may have slashes.
+        - description: The name of the lock. It may contain slashes.
           in: path
           name: lock
           required: true
           schema:
-            description: The lock's name. It may have slashes.
+            description: The name of the lock. It may contain slashes.
             maxLength: 255
             type: string
-        - description: As the lock was granted with it.
+        - description: The sequencer returned when the lock was acquired.
           in: header
           name: Fencing-Token
           schema:
-            description: As the lock was granted with it.
+            description: The sequencer returned when the lock was acquired.
             type: string
-        - description: 1 to 1024 bytes.
+        - description: The key of the record, 1 to 1024 bytes.
           explode: false
           in: query
           name: key
           required: true
           schema:
-            description: 1 to 1024 bytes.
+            description: The key of the record, 1 to 1024 bytes.
             type: string
-        - description: As the last answer had it. The request is applied only if nobody has written since, so a late copy of it changes nothing. Without it a proxy that repeats a request may undo a later one.
+        - description: The value from the last response. Makes the write safe to retry.
           in: header
           name: Fence-Revision
           schema:
-            description: As the last answer had it. The request is applied only if nobody has written since, so a late copy of it changes nothing. Without it a proxy that repeats a request may undo a later one.
+            description: The value from the last response. Makes the write safe to retry.
             pattern: ^[0-9]{1,18}$
             type: string
       requestBody:
@@ -754,7 +910,7 @@ paths:
           headers:
             Fence-Revision:
               schema:
-                description: Send it with the next write.
+                description: The revision of the fence. Send it with the next write.
                 format: int64
                 type: integer
         "400":
@@ -829,17 +985,17 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Insufficient Storage
-      summary: Write a record behind a lock
+      summary: Write a record that a lock guards
   /v1/locks:
     get:
       operationId: locks
       parameters:
-        - description: The beginning of the names.
+        - description: List only the locks whose names begin with this prefix.
           explode: false
           in: query
           name: prefix
           schema:
-            description: The beginning of the names.
+            description: List only the locks whose names begin with this prefix.
             type: string
         - description: "Cursor: the next value of the previous page."
           explode: false
@@ -849,13 +1005,13 @@ paths:
             description: "Cursor: the next value of the previous page."
             maxLength: 255
             type: string
-        - description: A page has fewer locks if their claims take more than 1 MiB.
+        - description: Locks per page; fewer if their claims exceed 1 MiB.
           explode: false
           in: query
           name: limit
           schema:
             default: 100
-            description: A page has fewer locks if their claims take more than 1 MiB.
+            description: Locks per page; fewer if their claims exceed 1 MiB.
             format: int64
             maximum: 1000
             minimum: 1
@@ -865,7 +1021,7 @@ paths:
           content:
             application/json:
               schema:
-                $ref: "#/components/schemas/LocksOutputBody"
+                $ref: "#/components/schemas/LockPage"
           description: OK
         "400":
           content:
@@ -909,49 +1065,66 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Service Unavailable
-      summary: List locks
+      summary: List the locks that are held
   /v1/locks/{lock}:
     delete:
       operationId: release
       parameters:
-        - description: The lock's name. It may have slashes.
+        - description: The name of the lock. It may contain slashes.
           in: path
           name: lock
           required: true
           schema:
-            description: The lock's name. It may have slashes.
+            description: The name of the lock. It may contain slashes.
             maxLength: 255
             type: string
-        - description: As the lock was granted with it.
+        - description: The sequencer returned when the lock was acquired.
           in: header
           name: Fencing-Token
           schema:
-            description: As the lock was granted with it.
+            description: The sequencer returned when the lock was acquired.
             type: string
-        - description: A random text of the caller's. A request that repeats it, at any member, goes on with the same claim and keeps its place in the queue.
+        - description: A random idempotency key. A retry with the same id continues the same claim.
           explode: false
           in: query
           name: id
           schema:
-            description: A random text of the caller's. A request that repeats it, at any member, goes on with the same claim and keeps its place in the queue.
+            description: A random idempotency key. A retry with the same id continues the same claim.
             maxLength: 255
             type: string
-        - description: Share the lock with others that do so, but with no exclusive holder.
+        - description: "Acquire in shared mode: with other shared holders, but not with an exclusive one."
           explode: false
           in: query
           name: shared
           schema:
-            description: Share the lock with others that do so, but with no exclusive holder.
+            description: "Acquire in shared mode: with other shared holders, but not with an exclusive one."
             type: boolean
-        - description: Take one of so many permits of a semaphore, and not a lock. All its users give the same limit.
+        - description: Acquire a permit of a semaphore with this limit instead of a lock.
           explode: false
           in: query
           name: limit
           schema:
-            description: Take one of so many permits of a semaphore, and not a lock. All its users give the same limit.
+            description: Acquire a permit of a semaphore with this limit instead of a lock.
             format: int64
             maximum: 10000
             minimum: 0
+            type: integer
+        - description: The session with which the lock is renewed and ends. Requires request.
+          explode: false
+          in: query
+          name: session
+          schema:
+            description: The session with which the lock is renewed and ends. Requires request.
+            maxLength: 400
+            type: string
+        - description: A number that rises with each new request of the session. A retry repeats it.
+          explode: false
+          in: query
+          name: request
+          schema:
+            description: A number that rises with each new request of the session. A retry repeats it.
+            format: int64
+            minimum: 1
             type: integer
       responses:
         "204":
@@ -980,6 +1153,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Conflict
+        "410":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Gone
         "422":
           content:
             application/problem+json:
@@ -1010,31 +1189,37 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Service Unavailable
+        "507":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Insufficient Storage
       summary: Release a lock, or stop waiting for it
     get:
       operationId: inspect
       parameters:
-        - description: The lock's name. It may have slashes.
+        - description: The name of the lock. It may contain slashes.
           in: path
           name: lock
           required: true
           schema:
-            description: The lock's name. It may have slashes.
+            description: The name of the lock. It may contain slashes.
             maxLength: 255
             type: string
-        - description: Show the semaphore of that name, and not the lock.
+        - description: Inspect the semaphore with this name instead of the lock.
           explode: false
           in: query
           name: semaphore
           schema:
-            description: Show the semaphore of that name, and not the lock.
+            description: Inspect the semaphore with this name instead of the lock.
             type: boolean
       responses:
         "200":
           content:
             application/json:
               schema:
-                $ref: "#/components/schemas/LockState"
+                $ref: "#/components/schemas/Report"
           description: OK
         "400":
           content:
@@ -1078,88 +1263,104 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Service Unavailable
-      summary: See who holds a lock, who waits, and why it is stuck
+      summary: "Inspect a lock: its holders, its waiters, and why it is stuck"
     post:
-      description: Only 200 means that you hold it. 423 says who does. Without an id a request that is refused leaves nothing; with one its claim waits on, for ttl seconds after the last request.
+      description: Only a 200 means that you hold the lock. A 423 names the current holder. If you pass an id, you keep your place in the queue for ttl seconds after a 423, and can retry on any member. In a session, a request that waits keeps its place until you cancel it; one that does not wait leaves nothing after a 423. All users of a semaphore must pass the same limit.
       operationId: acquire
       parameters:
-        - description: The lock's name. It may have slashes.
+        - description: The name of the lock. It may contain slashes.
           in: path
           name: lock
           required: true
           schema:
-            description: The lock's name. It may have slashes.
+            description: The name of the lock. It may contain slashes.
             maxLength: 255
             type: string
-        - description: A random text of the caller's. A request that repeats it, at any member, goes on with the same claim and keeps its place in the queue.
+        - description: A random idempotency key. A retry with the same id continues the same claim.
           explode: false
           in: query
           name: id
           schema:
-            description: A random text of the caller's. A request that repeats it, at any member, goes on with the same claim and keeps its place in the queue.
+            description: A random idempotency key. A retry with the same id continues the same claim.
             maxLength: 255
             type: string
-        - description: Share the lock with others that do so, but with no exclusive holder.
+        - description: "Acquire in shared mode: with other shared holders, but not with an exclusive one."
           explode: false
           in: query
           name: shared
           schema:
-            description: Share the lock with others that do so, but with no exclusive holder.
+            description: "Acquire in shared mode: with other shared holders, but not with an exclusive one."
             type: boolean
-        - description: Take one of so many permits of a semaphore, and not a lock. All its users give the same limit.
+        - description: Acquire a permit of a semaphore with this limit instead of a lock.
           explode: false
           in: query
           name: limit
           schema:
-            description: Take one of so many permits of a semaphore, and not a lock. All its users give the same limit.
+            description: Acquire a permit of a semaphore with this limit instead of a lock.
             format: int64
             maximum: 10000
             minimum: 0
             type: integer
-        - description: Seconds that the lock lasts unless it is renewed.
+        - description: The session with which the lock is renewed and ends. Requires request.
+          explode: false
+          in: query
+          name: session
+          schema:
+            description: The session with which the lock is renewed and ends. Requires request.
+            maxLength: 400
+            type: string
+        - description: A number that rises with each new request of the session. A retry repeats it.
+          explode: false
+          in: query
+          name: request
+          schema:
+            description: A number that rises with each new request of the session. A retry repeats it.
+            format: int64
+            minimum: 1
+            type: integer
+        - description: Seconds until the lock expires, unless it is renewed. Default 15.
           explode: false
           in: query
           name: ttl
           schema:
-            default: 15
-            description: Seconds that the lock lasts unless it is renewed.
+            description: Seconds until the lock expires, unless it is renewed. Default 15.
             format: int64
             maximum: 60
             minimum: 1
             type: integer
-        - description: Seconds to wait for the lock.
+        - description: Seconds to wait if the lock is held.
           explode: false
           in: query
           name: wait
           schema:
             default: 0
-            description: Seconds to wait for the lock.
+            description: Seconds to wait if the lock is held.
             format: int64
             maximum: 60
             minimum: 0
             type: integer
-        - description: Who this is, for people who look at the lock.
+        - description: A name to show as the owner. Defaults to the user, or the address of the caller.
           explode: false
           in: query
           name: owner
           schema:
-            description: Who this is, for people who look at the lock.
+            description: A name to show as the owner. Defaults to the user, or the address of the caller.
             maxLength: 255
             type: string
-        - description: What for.
+        - description: Why the lock is taken. Shown to anyone who inspects it.
           explode: false
           in: query
           name: reason
           schema:
-            description: What for.
+            description: Why the lock is taken. Shown to anyone who inspects it.
             maxLength: 255
             type: string
-        - description: "More to be shown with the claim: key=value, with commas between."
+        - description: Labels to show with the claim, as comma-separated key=value pairs.
           explode: false
           in: query
           name: labels
           schema:
-            description: "More to be shown with the claim: key=value, with commas between."
+            description: Labels to show with the claim, as comma-separated key=value pairs.
             items:
               type: string
             maxItems: 20
@@ -1201,6 +1402,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Conflict
+        "410":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Gone
         "422":
           content:
             application/problem+json:
@@ -1237,30 +1444,30 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Insufficient Storage
-      summary: Take a lock, or a semaphore's permit
+      summary: Acquire a lock, or a permit of a semaphore
     put:
       operationId: renew
       parameters:
-        - description: The lock's name. It may have slashes.
+        - description: The name of the lock. It may contain slashes.
           in: path
           name: lock
           required: true
           schema:
-            description: The lock's name. It may have slashes.
+            description: The name of the lock. It may contain slashes.
             maxLength: 255
             type: string
-        - description: As the lock was granted with it.
+        - description: The sequencer returned when the lock was acquired.
           in: header
           name: Fencing-Token
           schema:
-            description: As the lock was granted with it.
+            description: The sequencer returned when the lock was acquired.
             type: string
-        - description: "Seconds that the lock lasts from now on, up to 7 days. 0: as before."
+        - description: The new TTL in seconds, up to 7 days. 0 keeps the current one.
           explode: false
           in: query
           name: ttl
           schema:
-            description: "Seconds that the lock lasts from now on, up to 7 days. 0: as before."
+            description: The new TTL in seconds, up to 7 days. 0 keeps the current one.
             format: int64
             maximum: 604800
             minimum: 0
@@ -1336,31 +1543,31 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Insufficient Storage
-      summary: Renew a lock that you hold
+      summary: Renew a lock
   /v1/records/{lock}:
     get:
       operationId: list
       parameters:
-        - description: The lock's name. It may have slashes.
+        - description: The name of the lock. It may contain slashes.
           in: path
           name: lock
           required: true
           schema:
-            description: The lock's name. It may have slashes.
+            description: The name of the lock. It may contain slashes.
             maxLength: 255
             type: string
-        - description: As the lock was granted with it.
+        - description: The sequencer returned when the lock was acquired.
           in: header
           name: Fencing-Token
           schema:
-            description: As the lock was granted with it.
+            description: The sequencer returned when the lock was acquired.
             type: string
-        - description: The beginning of the keys.
+        - description: Read only the records whose keys begin with this prefix.
           explode: false
           in: query
           name: prefix
           schema:
-            description: The beginning of the keys.
+            description: Read only the records whose keys begin with this prefix.
             type: string
         - description: "Cursor: the next value of the previous page."
           explode: false
@@ -1371,12 +1578,12 @@ paths:
             maxLength: 2048
             pattern: ^([0-9a-f]{2})*$
             type: string
-        - description: "Records in a page of about 4 MiB at most. 0: all, or a 413."
+        - description: Records per page of up to 4 MiB. 0 returns all records, or a 413.
           explode: false
           in: query
           name: limit
           schema:
-            description: "Records in a page of about 4 MiB at most. 0: all, or a 413."
+            description: Records per page of up to 4 MiB. 0 returns all records, or a 413.
             format: int64
             maximum: 10000
             minimum: 0
@@ -1391,7 +1598,7 @@ paths:
           headers:
             Fence-Revision:
               schema:
-                description: Send it with the next write.
+                description: The revision of the fence. Send it with the next write.
                 format: int64
                 type: integer
         "400":
@@ -1454,4 +1661,428 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Service Unavailable
-      summary: Read several records behind a lock, at one revision
+      summary: Read several records at one revision
+  /v1/runs/{lock}:
+    post:
+      description: "Acquire the job's lock first, anew for each tick. Only a 200 means that you run the job. A 409 of the type skipped has the run that is the reason: one of the same tick, or of a later one. The request is safe to retry."
+      operationId: start-run
+      parameters:
+        - description: The name of the lock. It may contain slashes.
+          in: path
+          name: lock
+          required: true
+          schema:
+            description: The name of the lock. It may contain slashes.
+            maxLength: 255
+            type: string
+        - description: The sequencer returned when the lock was acquired.
+          in: header
+          name: Fencing-Token
+          schema:
+            description: The sequencer returned when the lock was acquired.
+            type: string
+        - description: "The time for which the run is scheduled: RFC 3339, in whole seconds."
+          explode: false
+          in: query
+          name: tick
+          required: true
+          schema:
+            description: "The time for which the run is scheduled: RFC 3339, in whole seconds."
+            type: string
+        - description: Nobody tries the tick again if its run fails or is interrupted.
+          explode: false
+          in: query
+          name: at_most_once
+          schema:
+            description: Nobody tries the tick again if its run fails or is interrupted.
+            type: boolean
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Run"
+          description: OK
+        "400":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Bad Request
+        "401":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Unauthorized
+        "403":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Forbidden
+        "409":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Conflict
+        "422":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Unprocessable Entity
+        "428":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Precondition Required
+        "429":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Too Many Requests
+        "500":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Internal Server Error
+        "503":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Service Unavailable
+        "507":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Insufficient Storage
+      summary: Start the run of a scheduled job, once per tick
+    put:
+      description: The first outcome that is recorded stays, and is returned, so the request is safe to retry. It does not release the lock.
+      operationId: finish-run
+      parameters:
+        - description: The name of the lock. It may contain slashes.
+          in: path
+          name: lock
+          required: true
+          schema:
+            description: The name of the lock. It may contain slashes.
+            maxLength: 255
+            type: string
+        - description: The sequencer returned when the lock was acquired.
+          in: header
+          name: Fencing-Token
+          schema:
+            description: The sequencer returned when the lock was acquired.
+            type: string
+        - description: After a success, the tick never starts again.
+          explode: false
+          in: query
+          name: outcome
+          required: true
+          schema:
+            description: After a success, the tick never starts again.
+            enum:
+              - succeeded
+              - failed
+            type: string
+        - description: Why the run has failed. It is cut after 1,024 bytes.
+          explode: false
+          in: query
+          name: error
+          schema:
+            description: Why the run has failed. It is cut after 1,024 bytes.
+            type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Run"
+          description: OK
+        "400":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Bad Request
+        "401":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Unauthorized
+        "403":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Forbidden
+        "409":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Conflict
+        "422":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Unprocessable Entity
+        "428":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Precondition Required
+        "429":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Too Many Requests
+        "500":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Internal Server Error
+        "503":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Service Unavailable
+        "507":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Insufficient Storage
+      summary: Record the outcome of a run
+  /v1/sessions:
+    post:
+      operationId: open-session
+      parameters:
+        - description: Seconds until the session expires, unless it is renewed.
+          explode: false
+          in: query
+          name: ttl
+          schema:
+            default: 15
+            description: Seconds until the session expires, unless it is renewed.
+            format: int64
+            maximum: 60
+            minimum: 1
+            type: integer
+        - description: A prefix that the user was granted. The session is stored there.
+          explode: false
+          in: query
+          name: prefix
+          schema:
+            description: A prefix that the user was granted. The session is stored there.
+            maxLength: 247
+            type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Session"
+          description: OK
+          headers:
+            Session:
+              schema:
+                type: string
+        "400":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Bad Request
+        "401":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Unauthorized
+        "403":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Forbidden
+        "422":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Unprocessable Entity
+        "429":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Too Many Requests
+        "500":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Internal Server Error
+        "503":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Service Unavailable
+        "507":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Insufficient Storage
+      summary: "Open a session: one renewal for many locks"
+  /v1/sessions/{session}:
+    delete:
+      operationId: close-session
+      parameters:
+        - description: The ID returned when the session was opened.
+          in: path
+          name: session
+          required: true
+          schema:
+            description: The ID returned when the session was opened.
+            maxLength: 400
+            type: string
+      responses:
+        "204":
+          description: No Content
+        "400":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Bad Request
+        "401":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Unauthorized
+        "403":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Forbidden
+        "410":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Gone
+        "422":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Unprocessable Entity
+        "429":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Too Many Requests
+        "500":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Internal Server Error
+        "503":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Service Unavailable
+      summary: End a session, and release its locks
+    put:
+      operationId: renew-session
+      parameters:
+        - description: The ID returned when the session was opened.
+          in: path
+          name: session
+          required: true
+          schema:
+            description: The ID returned when the session was opened.
+            maxLength: 400
+            type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Session"
+          description: OK
+          headers:
+            Session:
+              schema:
+                type: string
+        "400":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Bad Request
+        "401":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Unauthorized
+        "403":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Forbidden
+        "410":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Gone
+        "422":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Unprocessable Entity
+        "429":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Too Many Requests
+        "500":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Internal Server Error
+        "503":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Service Unavailable
+      summary: Renew a session and all its locks

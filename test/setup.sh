@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
 # Makes this machine ready for tests, and says first what that installs:
 #
-#	setup.sh [--all] [what is about to run, and how long it takes]
+#	setup.sh [--check | --all] [what is about to run, and how long it takes]
 #
-# --all is for "make test-all". Root on a Debian machine gets what is missing installed;
-# anyone else is told what will be done without. In CI (CI=true) doing without is an error.
+# Without a flag it prepares "make test"; --check is for "make check", --all for everything.
+# Root on a Debian machine gets what is missing installed, unless that would upgrade or remove
+# a package. Anyone else is told what will be done without. In CI (CI=true) upgrades are
+# allowed, and doing without is an error.
 set -euo pipefail
 
 # command:Debian packages:what the tests want it for
@@ -15,11 +17,15 @@ needs=(
 	"redis-server:redis-server:fences in Redis"
 	"haproxy:haproxy:a proxy that repeats requests"
 	"promtool:prometheus:the alert rules"
-	"spin:spin gcc libc6-dev:models of the protocol"
 )
-if [[ ${1:-} == --all ]]; then
+spin="spin:spin gcc libc6-dev:models of the protocol"
+if [[ ${1:-} == --check ]]; then
+	shift
+	needs=("$spin")
+elif [[ ${1:-} == --all ]]; then
 	shift
 	needs+=(
+		"$spin"
 		"gcc:gcc libc6-dev:the race detector"
 		"docker:docker.io:containers"
 		"docker-compose:docker-compose:containers"
@@ -33,7 +39,6 @@ if [[ ${1:-} == --all ]]; then
 		"etcd:etcd-server:the comparison with other locks"
 		"/usr/share/java/zookeeper.jar:zookeeper:the comparison with other locks"
 		"chromium:chromium fonts-liberation:the console in a browser"
-		"git:git:clients of the last release"
 		"/usr/bin/python3:python3:the Python client"
 		"/usr/lib/python3/dist-packages/psycopg2:python3-psycopg2:the Python client's fence in PostgreSQL"
 		"/usr/lib/python3/dist-packages/psycopg:python3-psycopg:the Python client's fence in PostgreSQL"
@@ -76,15 +81,33 @@ if [[ " ${needs[*]}" == *" docker:"* && $(id -u) == 0 ]] && ! docker version >/d
 fi
 echo "${1:-setup.sh}; it $plan"
 
+# install_missing installs all missing packages at once, or else as many as it can.
+install_missing() {
+	local apt=(apt-get -qq install --no-install-recommends --no-upgrade --no-remove)
+	if [[ ${CI:-} != true ]]; then # --no-upgrade alone still upgrades dependencies
+		printf 'Package: *\nPin: release a=now\nPin-Priority: 1001\n' >"$pins"
+		apt+=(-o "Dir::Etc::Preferences=$pins")
+	fi
+	apt-get -qq update || return
+	"${apt[@]}" "${packages[@]}" && return
+	for need in "${missing[@]}"; do
+		IFS=: read -r command debian use <<<"$need"
+		read -ra debian <<<"$debian"
+		"${apt[@]}" "${debian[@]}" 2>/dev/null ||
+			echo "setup: apt cannot install ${debian[*]}, or not without upgrading or removing a package"
+	done
+}
+
 if $install; then
 	export DEBIAN_FRONTEND=noninteractive
+	pins=$(mktemp)
+	temporary=("$pins")
+	trap 'rm -f "${temporary[@]}"' EXIT
 	if [[ ! -e /usr/sbin/policy-rc.d ]]; then # or Debian starts the servers that it installs
-		trap 'rm -f /usr/sbin/policy-rc.d' EXIT
+		temporary+=(/usr/sbin/policy-rc.d)
 		printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d && chmod +x /usr/sbin/policy-rc.d
 	fi
-	if ! { apt-get -qq update && apt-get -qq install --no-install-recommends "${packages[@]}"; } >&2; then
-		echo "setup: apt-get failed" >&2
-	fi
+	install_missing >&2 || echo "setup: apt-get failed" >&2
 fi
 
 lacking=0

@@ -123,7 +123,7 @@ func (c *Collector) Ended(_ context.Context, _ []string, held time.Duration, cau
 }
 
 // Updated implements client.Observer.
-func (c *Collector) Updated(_ context.Context, _ string, took time.Duration, err error) {
+func (c *Collector) Updated(_ context.Context, _ []string, took time.Duration, err error) {
 	c.updates.WithLabelValues(outcomeOf(err, "updated")).Inc()
 	c.update.Observe(took.Seconds())
 }

@@ -165,7 +165,7 @@ func TestAcquisitions(t *testing.T) {
 		"acquisitions_total locked": 2, "acquisitions_total cancelled": 1, "acquisitions_total failed": 1,
 	}
 	b.want(t, outcomes)
-	for _, release := range []func(context.Context) error{l.Unlock, s.Unlock, p.Release, all.Unlock, l.Unlock} {
+	for _, release := range []func(context.Context) error{l.Unlock, s.Unlock, p.Unlock, all.Unlock, l.Unlock} {
 		_ = release(t.Context())
 	}
 	outcomes["hold_seconds"] = 4 // the second Unlock does not count
@@ -265,7 +265,7 @@ func TestAcquisitionThroughANewSessionCountsOnce(t *testing.T) {
 func TestNobodyAnswers(t *testing.T) {
 	cluster := clustertest.StartConfig(t, clustertest.Config{Members: 1, Heartbeat: 20 * time.Millisecond, Election: 200 * time.Millisecond})
 	proxy := netfault.New(t, cluster.Endpoint(0))
-	b := newBench(t, client.Config{Endpoints: []string{proxy.Addr()}, TTL: 3 * time.Second, DialTimeout: 2 * time.Second})
+	b := newBench(t, client.Config{Endpoints: []string{proxy.Addr()}, TTL: 3 * time.Second, RequestTimeout: 2 * time.Second})
 	l := b.hold(t, "orders")
 	for b.value(t, "renewals_total", "renewed") == 0 {
 		select {
@@ -276,7 +276,7 @@ func TestNobodyAnswers(t *testing.T) {
 	}
 	proxy.Stall()
 	receive(t, l.Done(), "the end of the lock")
-	_, _ = b.Lock(t.Context(), "orders")
+	_, _ = b.TryLock(t.Context(), "orders")
 	b.want(t, map[string]int{
 		"acquisitions_total acquired": 1, "wait_seconds": 1, "hold_seconds": 1,
 		"losses_total deadline": 1, "acquisitions_total unavailable": 1,

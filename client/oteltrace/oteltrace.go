@@ -51,8 +51,8 @@ func (o *Observer) Ended(ctx context.Context, locks []string, held time.Duration
 }
 
 // Updated implements client.Observer.
-func (o *Observer) Updated(ctx context.Context, lock string, took time.Duration, err error) {
-	o.span(ctx, "lock.update", []string{lock}, took, err)
+func (o *Observer) Updated(ctx context.Context, locks []string, took time.Duration, err error) {
+	o.span(ctx, "lock.update", locks, took, err)
 }
 
 // span records a span that ends now and took this long.

@@ -15,6 +15,9 @@
 // Keys have mode 0600. Existing files are overwritten only if [Config] says so. Files are
 // written under a temporary name and renamed, so a member that reloads them sees either
 // the old file or the new one.
+//
+// [LoadKeyPair] and [LoadPool] read such files, for members and clients alike. The package
+// needs only the standard library.
 package certs
 
 import (

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/cluster/members"
+	"github.com/fencelock/fencelock/cluster/admin"
 )
 
 // AddLearner adds and starts a member that remains a learner, and returns its number. If
@@ -16,7 +16,7 @@ func (c *Cluster) AddLearner() int {
 	cfg := c.guest()
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
-	change := members.NewChange(members.Config{Etcd: c.Client(c.t)})
+	change := admin.New(admin.Config{Etcd: c.Client(c.t)})
 	added, list, err := change.AddLearner(ctx, []string{"http://" + cfg.ListenPeer[0]})
 	if err != nil {
 		c.t.Fatalf("add a learner: %v", err)

@@ -20,7 +20,7 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/schema"
 	"go.uber.org/zap"
 
-	"github.com/fencelock/fencelock/cluster/disk"
+	"github.com/fencelock/fencelock/cluster/internal/disk"
 )
 
 // lockWait is how long to wait for another process to close a database.
@@ -104,7 +104,8 @@ func copyStaged(dir, to string) error {
 	}
 	got, err := copyFile(filepath.Join(dir, originDB), to)
 	if errors.Is(err, fs.ErrNotExist) && ok && o.Snapshot != "" {
-		return fmt.Errorf(`%w: a restore into this directory was interrupted; empty the directory and run "fencelock snapshot restore" again`, err)
+		return fmt.Errorf(`%w: a restore into this directory was interrupted; `+
+			`empty the directory and run "fencelock snapshot restore" again`, err)
 	}
 	if err != nil {
 		return err

@@ -10,6 +10,7 @@ import (
 const floor = 5_000_000_000
 
 func TestEmptyStartsAboveTheFloor(t *testing.T) {
+	t.Parallel()
 	for _, n := range []int{1, 3} {
 		configs := clustertest.Configs(t, clustertest.Config{Members: n})
 		digests := map[string]bool{}

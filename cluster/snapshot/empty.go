@@ -8,7 +8,7 @@ import (
 
 	"go.etcd.io/etcd/server/v3/storage/schema"
 
-	"github.com/fencelock/fencelock/cluster/disk"
+	"github.com/fencelock/fencelock/cluster/internal/disk"
 )
 
 // MaxFloor is the highest floor that can be configured. It keeps tokens below 2^53 for

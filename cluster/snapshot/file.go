@@ -46,7 +46,8 @@ func checkSum(ctx context.Context, path string) (sum string, size int64, err err
 	}
 	size = info.Size() - sha256.Size
 	if size%sectorLen != 0 {
-		return "", 0, fmt.Errorf(`%s: %w: its size of %d bytes leaves no room for a checksum; it was truncated, or copied from a member's directory instead of taken with "snapshot save"`,
+		return "", 0, fmt.Errorf(`%s: %w: its size of %d bytes leaves no room for a checksum; `+
+			`it was truncated, or copied from a member's directory instead of taken with "snapshot save"`,
 			path, ErrDamaged, info.Size())
 	}
 	sum, err = compareSum(ctx, f, size)

@@ -45,7 +45,8 @@ func writeLog(walDir, snapDir string, cluster *membership.RaftCluster, name stri
 	return last, nil
 }
 
-func writeWAL(dir string, cluster *membership.RaftCluster, name string, state *raftpb.HardState, entries []*raftpb.Entry, conf *raftpb.ConfState) error {
+func writeWAL(dir string, cluster *membership.RaftCluster, name string, state *raftpb.HardState, entries []*raftpb.Entry,
+	conf *raftpb.ConfState) error {
 	own := cluster.MemberByName(name)
 	metadata, err := proto.Marshal(&etcdserverpb.Metadata{
 		NodeID: proto.Uint64(uint64(own.ID)), ClusterID: proto.Uint64(uint64(cluster.ID())),

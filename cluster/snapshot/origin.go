@@ -12,7 +12,7 @@ import (
 	"path/filepath"
 	"strconv"
 
-	"github.com/fencelock/fencelock/cluster/disk"
+	"github.com/fencelock/fencelock/cluster/internal/disk"
 )
 
 // These are the files in a staged data directory.

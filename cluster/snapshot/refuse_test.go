@@ -61,6 +61,7 @@ func badFiles(t *testing.T, good string) map[string]string {
 }
 
 func TestBadFilesAreRefused(t *testing.T) {
+	t.Parallel()
 	for name, path := range badFiles(t, newDay(t).file) {
 		if _, err := snapshot.Verify(t.Context(), path); !errors.Is(err, snapshot.ErrDamaged) {
 			t.Errorf("verify %s: got %v, want %v", name, err, snapshot.ErrDamaged)
@@ -80,6 +81,7 @@ func TestBadFilesAreRefused(t *testing.T) {
 }
 
 func TestRestoreRefusesAFloor(t *testing.T) {
+	t.Parallel()
 	d := newDay(t)
 	for _, bad := range []int64{d.revision, -1, snapshot.MaxFloor + 1} {
 		dir := t.TempDir()
@@ -94,6 +96,7 @@ func TestRestoreRefusesAFloor(t *testing.T) {
 }
 
 func TestRestoreRefusesAFolderWithData(t *testing.T) {
+	t.Parallel()
 	d := newDay(t)
 	for _, there := range []string{"member", "member.json", "something"} {
 		dir := t.TempDir()
@@ -116,6 +119,7 @@ func TestRestoreRefusesAFolderWithData(t *testing.T) {
 // An interrupted restore leaves files that no member starts from and that the next
 // restore replaces.
 func TestRestoreGoesOnAfterACrash(t *testing.T) {
+	t.Parallel()
 	d := newDay(t)
 	cfg := clustertest.Configs(t, clustertest.Config{Members: 1})[0]
 	restored(t, d.file, cfg.DataDir, 0)
@@ -136,6 +140,7 @@ func TestRestoreGoesOnAfterACrash(t *testing.T) {
 }
 
 func TestApplyRefusesAChangedDatabase(t *testing.T) {
+	t.Parallel()
 	d := newDay(t)
 	cfg := clustertest.Configs(t, clustertest.Config{Members: 1})[0]
 	restored(t, d.file, cfg.DataDir, 0)
@@ -156,6 +161,7 @@ func TestApplyRefusesAChangedDatabase(t *testing.T) {
 }
 
 func TestRestoreInterrupted(t *testing.T) {
+	t.Parallel()
 	d := newDay(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

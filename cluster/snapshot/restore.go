@@ -15,7 +15,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/fencelock/fencelock/cluster/disk"
+	"github.com/fencelock/fencelock/cluster/internal/disk"
 )
 
 // margin is more revisions than a cluster makes in the day after a snapshot, at 10,000 a
@@ -124,7 +124,8 @@ func openFolder(dir string) (made bool, err error) {
 		case name == "lost+found", name == "lock" && !e.IsDir(): // from the file system; from a member that could not start
 		case strings.HasSuffix(name, disk.Part), name == originFile && !staged:
 		default:
-			return false, fmt.Errorf("data directory %s: %w: it has %s; nothing was touched; stop the member and move its directory away, or use another one with --data-dir",
+			return false, fmt.Errorf("data directory %s: %w: it has %s; nothing was touched; "+
+				"stop the member and move its directory away, or use another one with --data-dir",
 				dir, ErrNotEmpty, name)
 		}
 	}

@@ -86,6 +86,7 @@ func restored(t *testing.T, file, dir string, floor int64) snapshot.Restored {
 }
 
 func TestVerifyTellsWhatIsIn(t *testing.T) {
+	t.Parallel()
 	d := newDay(t)
 	got, err := snapshot.Verify(t.Context(), d.file)
 	if err != nil {
@@ -103,6 +104,7 @@ func TestVerifyTellsWhatIsIn(t *testing.T) {
 }
 
 func TestRestoreEdits(t *testing.T) {
+	t.Parallel()
 	d := newDay(t)
 	configs := clustertest.Configs(t, clustertest.Config{Members: 3})
 	digests, births := map[string]bool{}, map[string]bool{}
@@ -196,6 +198,7 @@ func checkHistory(t *testing.T, etcd *clientv3.Client, d day) {
 // If a snapshot is restored twice, the second cluster starts above all tokens of the
 // first, provided that the first one issued less than a million per second.
 func TestRestoreTwiceRises(t *testing.T) {
+	t.Parallel()
 	d := newDay(t)
 	wantRising(t, d.file, d.revision)
 }
@@ -217,6 +220,7 @@ func wantRising(t *testing.T, file string, revision int64) {
 
 // A restored cluster can be saved and restored again, immediately and repeatedly.
 func TestRestoreOfARestore(t *testing.T) {
+	t.Parallel()
 	d := newDay(t)
 	cfg := clustertest.Configs(t, clustertest.Config{Members: 1})[0]
 	restored(t, d.file, cfg.DataDir, 0)
@@ -232,6 +236,7 @@ func TestRestoreOfARestore(t *testing.T) {
 // If tokens are ahead of the clock, the floors of further restores continue to rise, even
 // above the maximum floor of a new cluster, and the user is warned.
 func TestRestoreAheadOfTheClock(t *testing.T) {
+	t.Parallel()
 	d := newDay(t)
 	cfg := clustertest.Configs(t, clustertest.Config{Members: 1})[0]
 	restored(t, d.file, cfg.DataDir, snapshot.MaxFloor)
@@ -254,6 +259,7 @@ func TestRestoreAheadOfTheClock(t *testing.T) {
 
 // A cluster without data can also be saved.
 func TestEmptyCluster(t *testing.T) {
+	t.Parallel()
 	file := filepath.Join(t.TempDir(), "empty.db")
 	info := saved(t, clustertest.Start(t, 1).Client(t), file)
 	if info.Revision != 1 || info.Keys != 0 {

@@ -14,7 +14,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/cluster/disk"
+	"github.com/fencelock/fencelock/cluster/internal/disk"
 )
 
 var (

@@ -14,6 +14,7 @@ import (
 
 // A member that is cut off still sends a snapshot without an error. It must be refused.
 func TestSaveRefusesACutOffMember(t *testing.T) {
+	t.Parallel()
 	c := clustertest.Start(t, 3)
 	put(t, c.Client(t), "k", "before")
 	c.Isolate(0)
@@ -47,6 +48,7 @@ func TestSaveRefusesACutOffMember(t *testing.T) {
 }
 
 func TestSaveKeepsAFile(t *testing.T) {
+	t.Parallel()
 	etcd := clustertest.Start(t, 1).Client(t)
 	dir := t.TempDir()
 	cfg := snapshot.SaveConfig{Path: filepath.Join(dir, "s.db")}
@@ -77,6 +79,7 @@ func TestSaveKeepsAFile(t *testing.T) {
 }
 
 func TestSaveInterrupted(t *testing.T) {
+	t.Parallel()
 	etcd := clustertest.Start(t, 1).Client(t)
 	dir := t.TempDir()
 	ctx, cancel := context.WithCancel(t.Context())

@@ -10,6 +10,7 @@ import (
 // The fences of a namespace are removed while its locks have no records. A restore drops its
 // claims all the same, and no record that looks like one.
 func TestRestoreDropsClaimsOfANamespaceWithoutFences(t *testing.T) {
+	t.Parallel()
 	etcd := clustertest.Start(t, 1).Client(t)
 	put(t, etcd, "team/lock/a/@/1-0", "{}")
 	put(t, etcd, "team/semaphore/a/@/1-0", "{}")

@@ -57,10 +57,10 @@ func TestCertificatesAlone(t *testing.T) {
 	for line := ""; !strings.Contains(line, "no majority"); { // the second of two members has stopped
 		line, _ = server.await(t, "")
 	}
-	for code, command := range map[int]string{1: "status", 125: "lock x"} {
+	for code, command := range map[int]string{1: "status", 125: "lock --try x"} {
 		r, why := result{}, client+": it is running, but has no majority"
 		for try := 0; try < 3 && !strings.Contains(r.stderr, why); try++ { // on a busy machine, the probe's one-second timeout can expire
-			r = as("root", strings.Fields(command+" --dial-timeout 1s")...)
+			r = as("root", strings.Fields(command+" --request-timeout 1s")...)
 		}
 		r.want(t, code, why)
 	}

@@ -44,6 +44,7 @@ func freezable(t *testing.T) (dir string, freeze, thaw func()) {
 // The disk of one member hangs. Within 10 s, while it still hangs, that member rejects
 // callers, and the others serve them.
 func TestFrozenDisk(t *testing.T) {
+	t.Parallel()
 	dir, freeze, thaw := freezable(t)
 	c, api := newTrio(t), clustertest.FreeAddress(t)
 	c.commands[0] = append(c.commands[0], "--data-dir", dir+"/data", "--listen-http", api)
@@ -51,7 +52,7 @@ func TestFrozenDisk(t *testing.T) {
 	for _, m := range members {
 		m.await(t, "ready ")
 	}
-	locks, err := client.New(client.Config{Endpoints: c.clients[:], DialTimeout: testTime})
+	locks, err := client.New(client.Config{Endpoints: c.clients[:], RequestTimeout: testTime})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -39,6 +39,7 @@ func request(t *testing.T, c *http.Client, method, url string) (int, string) {
 // Members and gateways serve one API: a lock taken through one is visible through the
 // other.
 func TestHTTP(t *testing.T) {
+	t.Parallel()
 	client, direct, beside := clustertest.FreeAddress(t), clustertest.FreeAddress(t), clustertest.FreeAddress(t)
 	server := start(t, append(node(t.TempDir(), client, clustertest.FreeAddress(t)), "--listen-http", direct)...)
 	if ready, _ := server.await(t, "ready "); !strings.HasSuffix(ready, " console=http://"+direct) {
@@ -73,6 +74,7 @@ func TestHTTP(t *testing.T) {
 
 // With TLS and users, a certificate's common name is the caller's user, as for gRPC.
 func TestHTTPWithCertificates(t *testing.T) {
+	t.Parallel()
 	ca := certificates(t, "root", "ann")
 	client, at := clustertest.FreeAddress(t), clustertest.FreeAddress(t)
 	server := start(t, append(node(t.TempDir(), client, clustertest.FreeAddress(t)), "--listen-http", at,

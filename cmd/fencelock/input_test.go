@@ -17,6 +17,7 @@ import (
 // Each invalid input makes the member exit with an error that says what is wrong and
 // exposes no internals. Package cluster tests more cases.
 func TestBadInput(t *testing.T) {
+	t.Parallel()
 	file, foreign, peer := filepath.Join(t.TempDir(), "file"), t.TempDir(), clustertest.FreeAddress(t)
 	if err := os.WriteFile(file, []byte("no PEM and no directory"), 0o600); err != nil {
 		t.Fatal(err)

@@ -126,7 +126,7 @@ func TestGrowAndShrink(t *testing.T) {
 	for _, g := range guests {
 		endpoints = append(endpoints, g.client)
 	}
-	c, err := client.New(client.Config{Endpoints: endpoints, TTL: 10 * time.Second, DialTimeout: 20 * time.Second})
+	c, err := client.New(client.Config{Endpoints: endpoints, TTL: 10 * time.Second, RequestTimeout: 20 * time.Second})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -185,7 +185,7 @@ func TestReplaceMemberWithoutDisk(t *testing.T) {
 	for _, p := range servers {
 		p.await(t, "ready ")
 	}
-	c, err := client.New(client.Config{Endpoints: clients, TTL: 10 * time.Second, DialTimeout: 20 * time.Second})
+	c, err := client.New(client.Config{Endpoints: clients, TTL: 10 * time.Second, RequestTimeout: 20 * time.Second})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -225,6 +225,7 @@ func TestReplaceMemberWithoutDisk(t *testing.T) {
 }
 
 func TestJoinUsage(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	run(t, "server", "--join", "127.0.0.1:1", "--peers", "127.0.0.1:2", "--data-dir", dir).want(t, 2, "--join and --peers are mutually exclusive")
 	run(t, "server", "--join", "127.0.0.1:1", "--token-floor", "7", "--data-dir", dir).want(t, 2, "--token-floor is for a new cluster")

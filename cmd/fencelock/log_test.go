@@ -44,6 +44,7 @@ func startUnread(t *testing.T, closed bool, args ...string) *exec.Cmd {
 
 // A member and a gateway start, serve, fail and stop although they cannot write a byte.
 func TestOutputIsNotRead(t *testing.T) {
+	t.Parallel()
 	t.Run("full pipe", func(t *testing.T) { testUnread(t, false) })
 	t.Run("closed pipe", func(t *testing.T) { testUnread(t, true) })
 }

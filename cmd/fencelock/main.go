@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/grpclog"
 
 	"github.com/fencelock/fencelock/cmd/internal/cli"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 )
 
 func main() {
@@ -20,7 +21,7 @@ func main() {
 	// never freed. Nothing here serves a profile.
 	runtime.MemProfileRate = 0
 
-	os.Exit(cli.Main(context.Background(), cli.Process{
+	os.Exit(cli.Main(context.Background(), app.Process{
 		Args:   os.Args[1:],
 		Env:    os.Environ(),
 		Stdin:  os.Stdin,

@@ -9,7 +9,7 @@ import (
 	"github.com/fencelock/fencelock/test/require"
 )
 
-// A hold and a reservation last their time through two restarts, and not much longer.
+// A hold lasts its time through two restarts, and not much longer.
 func TestHoldsEndInSpiteOfRestarts(t *testing.T) {
 	t.Parallel()
 	const (
@@ -23,32 +23,26 @@ func TestHoldsEndInSpiteOfRestarts(t *testing.T) {
 	member.await(t, "ready ")
 	began := time.Now()
 	run(t, "acquire", "release", "--ttl", ttl.String(), "--reason", "a test", "--endpoints", client).want(t, 0)
-	run(t, "lock", "--at-least", ttl.String(), "--endpoints", client, "nightly", "--", "true").want(t, 0)
 	latest := time.Now().Add(ttl + noticed)
 
 	for range 2 {
-		<-time.After(4500 * time.Millisecond) // the time that the locks must not get back
+		<-time.After(4500 * time.Millisecond) // the time that the lock must not get back
 		stopped := time.Now()
 		member.end(t, syscall.SIGTERM)
 		member = start(t, args...)
 		member.await(t, "ready ")
 		latest = latest.Add(time.Since(stopped) + perRestart)
 	}
-	taken := map[string]bool{"release": true, "nightly": true}
-	require.Eventually(t, testTime, 200*time.Millisecond, "both locks are free", func() bool {
-		for name := range taken {
-			asked := time.Now()
-			free := run(t, "lock", "--try", "--endpoints", client, name, "--", "true").code == 0
-			switch {
-			case free && time.Since(began) < ttl:
-				t.Fatalf("%s was free after %v, want at least %v", name, time.Since(began), ttl)
-			case free:
-				delete(taken, name)
-			case asked.After(latest):
-				t.Fatalf("%s was still taken after %v, want at most %v", name, asked.Sub(began), latest.Sub(began))
-			}
+	require.Eventually(t, testTime, 200*time.Millisecond, "the lock is free", func() bool {
+		asked := time.Now()
+		free := run(t, "lock", "--try", "--endpoints", client, "release", "--", "true").code == 0
+		switch {
+		case free && time.Since(began) < ttl:
+			t.Fatalf("the lock was free after %v, want at least %v", time.Since(began), ttl)
+		case !free && asked.After(latest):
+			t.Fatalf("the lock was still taken after %v, want at most %v", asked.Sub(began), latest.Sub(began))
 		}
-		return len(taken) == 0
+		return free
 	})
 	member.end(t, syscall.SIGTERM)
 }

@@ -21,6 +21,7 @@ func node(dir, client, peer string) []string {
 // A single node prints exactly one line when ready, has exclusive use of its directory,
 // and exits cleanly.
 func TestServer(t *testing.T) {
+	t.Parallel()
 	dir, client, peer := t.TempDir()+"/data", clustertest.FreeAddress(t), clustertest.FreeAddress(t)
 	for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT} {
 		server := start(t, node(dir, client, peer)...)
@@ -46,6 +47,7 @@ func TestServer(t *testing.T) {
 // The same list on every host forms one cluster. Members that share a host identify
 // themselves by name or, if they have custom names, by address.
 func TestServerPeers(t *testing.T) {
+	t.Parallel()
 	for _, own := range []bool{false, true} {
 		peers := []string{clustertest.FreeAddress(t), clustertest.FreeAddress(t), clustertest.FreeAddress(t)}
 		clients := []string{clustertest.FreeAddress(t), clustertest.FreeAddress(t), clustertest.FreeAddress(t)}
@@ -95,6 +97,7 @@ func TestServerStoppedBeforeReady(t *testing.T) {
 
 // Listening beyond loopback without TLS causes one prominent warning.
 func TestServerWarnsWithoutTLS(t *testing.T) {
+	t.Parallel()
 	_, port, _ := net.SplitHostPort(clustertest.FreeAddress(t))
 	server := start(t, "server", "--data-dir", filepath.Join(t.TempDir(), "data"),
 		"--listen-client", "0.0.0.0:"+port, "--advertise-client", "127.0.0.1:"+port, "--listen-peer", clustertest.FreeAddress(t))
@@ -107,7 +110,7 @@ func TestServerWarnsWithoutTLS(t *testing.T) {
 
 // A signal ends a command that waits for a cluster.
 func TestSignalEndsCommand(t *testing.T) {
-	p := start(t, "locks", "--endpoints", clustertest.FreeAddress(t), "--dial-timeout", "1h")
+	p := start(t, "locks", "--endpoints", clustertest.FreeAddress(t), "--request-timeout", "1h")
 	l, err := net.Listen("tcp", p.cmd.Args[3])
 	if err != nil {
 		t.Fatal(err)

@@ -14,6 +14,7 @@ import (
 // Two of three hosts are lost permanently. Recovery follows the operations guide: a
 // snapshot, a restore on every host, the usual command.
 func TestRestoreAfterTheLossOfAMajority(t *testing.T) {
+	t.Parallel()
 	peers := []string{clustertest.FreeAddress(t), clustertest.FreeAddress(t), clustertest.FreeAddress(t)}
 	clients := []string{clustertest.FreeAddress(t), clustertest.FreeAddress(t), clustertest.FreeAddress(t)}
 	endpoints, file := strings.Join(clients, ","), filepath.Join(t.TempDir(), "day.db")
@@ -67,6 +68,7 @@ func TestRestoreAfterTheLossOfAMajority(t *testing.T) {
 
 // Members restored with different floors do not form one cluster.
 func TestRestoreWithTwoFloorsIsRefused(t *testing.T) {
+	t.Parallel()
 	single, client := filepath.Join(t.TempDir(), "data"), clustertest.FreeAddress(t)
 	file := filepath.Join(t.TempDir(), "day.db")
 	server := start(t, node(single, client, clustertest.FreeAddress(t))...)

@@ -19,6 +19,7 @@ func certificates(t *testing.T, clients ...string) (path func(name string) strin
 }
 
 func TestServerTLS(t *testing.T) {
+	t.Parallel()
 	ca, other := certificates(t, "client"), certificates(t, "client")
 	client := clustertest.FreeAddress(t)
 	server := start(t, append(node(t.TempDir(), client, clustertest.FreeAddress(t)),
@@ -39,7 +40,7 @@ func TestServerTLS(t *testing.T) {
 		"refuses this client's certificate": {"--cacert", ca("ca.pem")},
 		"its certificate is not trusted":    {"--cacert", other("ca.pem"), "--cert", ca("client.pem"), "--key", ca("client.key")},
 	} {
-		run(t, append([]string{"locks", "--endpoints", client, "--dial-timeout", "300ms"}, flags...)...).want(t, 1, client, reason)
+		run(t, append([]string{"locks", "--endpoints", client, "--request-timeout", "300ms"}, flags...)...).want(t, 1, client, reason)
 	}
 	run(t, append([]string{"locks", "--endpoints", "http://" + client}, own...)...).want(t, 2, "http, but TLS files are given")
 	server.end(t, syscall.SIGTERM)

@@ -64,6 +64,13 @@ groups:
         annotations:
           summary: "Member {{ $labels.instance }} is far behind"
           description: "It is overloaded, or cut off from the others."
+      - alert: FencelockOverloaded
+        expr: rate(fencelock_overload_refusals_total[2m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Member {{ $labels.instance }} refuses new locks"
+          description: "Its writes wait for too long. Holders keep their locks. Reduce the load, or give the members more processors or faster disks."
       - alert: FencelockOldClaim
         expr: fencelock_oldest_claim_age_seconds > 7 * 86400
         for: 1h
@@ -71,8 +78,8 @@ groups:
         annotations:
           summary: "A claim is more than a week old"
           description: "fencelock locks shows whose it is. A claim without a lease never ends by itself."
-      - alert: FencelockCensusOld
-        expr: fencelock_census_age_seconds > 300
+      - alert: FencelockStatsOld
+        expr: fencelock_stats_age_seconds > 300
         for: 5m
         labels: {severity: warning}
         annotations:

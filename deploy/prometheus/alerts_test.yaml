@@ -137,6 +137,20 @@ tests:
             exp_annotations:
               summary: "Member a:2381 is far behind"
               description: "It is overloaded, or cut off from the others."
+  - name: FencelockOverloaded
+    interval: 1m
+    input_series:
+      - {series: 'fencelock_overload_refusals_total{job="fencelock",instance="a:2381"}', values: '0+100x12'}
+      - {series: 'fencelock_overload_refusals_total{job="fencelock",instance="b:2381"}', values: '0 100x12'}
+    alert_rule_test:
+      - {alertname: FencelockOverloaded, eval_time: 2m, exp_alerts: []}
+      - alertname: FencelockOverloaded
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
+            exp_annotations:
+              summary: "Member a:2381 refuses new locks"
+              description: "Its writes wait for too long. Holders keep their locks. Reduce the load, or give the members more processors or faster disks."
   - name: FencelockOldClaim
     interval: 1m
     input_series:
@@ -150,13 +164,13 @@ tests:
             exp_annotations:
               summary: "A claim is more than a week old"
               description: "fencelock locks shows whose it is. A claim without a lease never ends by itself."
-  - name: FencelockCensusOld
+  - name: FencelockStatsOld
     interval: 1m
     input_series:
-      - {series: 'fencelock_census_age_seconds{job="fencelock",instance="a:2381"}', values: '10 400x20'}
+      - {series: 'fencelock_stats_age_seconds{job="fencelock",instance="a:2381"}', values: '10 400x20'}
     alert_rule_test:
-      - {alertname: FencelockCensusOld, eval_time: 5m, exp_alerts: []}
-      - alertname: FencelockCensusOld
+      - {alertname: FencelockStatsOld, eval_time: 5m, exp_alerts: []}
+      - alertname: FencelockStatsOld
         eval_time: 10m
         exp_alerts:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}

@@ -19,20 +19,20 @@ const (
 	longestWait  = 32 * time.Millisecond
 )
 
-// patience is how long to wait for the lock before taking it over. What is done under the
+// takeoverDelay is how long to wait for the lock before taking it over. What is done under the
 // lock, renaming files and syncing the directory, takes milliseconds.
-const patience = 2 * time.Second
+const takeoverDelay = 2 * time.Second
 
-// errAgain means that the prepared files are gone or have become useless, because
+// errRetry means that the prepared files are gone or have become useless, because
 // somebody has taken over or has changed the file.
-var errAgain = errors.New("prepare again")
+var errRetry = errors.New("prepare again")
 
 // attempt is one attempt of an operation: what it has prepared, and the lock on the side
 // file.
 type attempt struct {
 	*File
 	workspace
-	record fencing.Sequencer // what the side file says; zero if it says nothing yet
+	record fencing.Sequencer // what the side file says; zero if there is none yet
 	side   *os.File          // locked
 	source *os.File          // the file that an append has copied; nil if there was none
 }
@@ -47,9 +47,9 @@ func (a *attempt) release() {
 	a.workspace.clear()
 }
 
-// ask compares seq with the current fence. If seq would raise the fence, ask calls Verify
+// precheck compares seq with the current fence. If seq would raise the fence, precheck calls Verify
 // and prepares a new side file.
-func (a *attempt) ask(ctx context.Context, seq fencing.Sequencer) error {
+func (a *attempt) precheck(ctx context.Context, seq fencing.Sequencer) error {
 	if err := a.read(); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -103,10 +103,10 @@ func (a *attempt) compare(seq fencing.Sequencer) error {
 // lock locks the side file, or takes over from a process that has held the lock for too
 // long.
 func (a *attempt) lock(ctx context.Context, seq fencing.Sequencer) error {
-	began := time.Now()
+	start := time.Now()
 	for wait := shortestWait; ; wait = min(2*wait, longestWait) {
 		done, err := a.tryLock(seq)
-		if err == nil && !done && time.Since(began) > a.patience {
+		if err == nil && !done && time.Since(start) > a.takeoverDelay {
 			done, err = a.takeOver(seq)
 		}
 		if err != nil || done {
@@ -156,33 +156,27 @@ func (a *attempt) tryLock(seq fencing.Sequencer) (done bool, err error) {
 // create puts the side file in place if there is none.
 func (a *attempt) create(seq fencing.Sequencer) (done bool, err error) {
 	if a.prepared[newSide] == nil {
-		return false, errAgain // it existed before
-	}
-	if inUse(a.path + earlierTurn) {
-		return false, nil // an earlier release is about to create it
+		return false, errRetry // it existed before
 	}
 	a.step("link the side file")
 	switch err := os.Link(a.at(newSide), a.sidePath()); {
 	case errors.Is(err, fs.ErrExist):
 		return false, nil // somebody else was faster: lock that one
 	case errors.Is(err, fs.ErrNotExist):
-		return false, errAgain
+		return false, errRetry
 	case err != nil:
 		return false, fmt.Errorf("create the fence: %w", err)
 	}
-	a.side, a.record = a.prepared[newSide], seq
+	a.side = a.prepared[newSide]
+	a.record = seq
 	delete(a.prepared, newSide)
 	os.Remove(a.at(newSide)) // remove its other name
 	a.clearDead()
 	return true, nil
 }
 
-// clearDead removes what dead processes have left behind, including those of earlier
-// releases.
+// clearDead removes what dead processes have left behind.
 func (a *attempt) clearDead() {
-	for _, suffix := range earlierSuffixes() {
-		os.Remove(a.path + suffix)
-	}
 	_ = a.clearOthers(false) // if this fails, the next operation that raises the fence does it
 }
 
@@ -194,11 +188,6 @@ func (a *attempt) clearDead() {
 // Each announces itself before it looks for others, so at least one finds the other and
 // removes its side file. Whoever remains reads the fence afterwards, and that decides.
 func (a *attempt) takeOver(seq fencing.Sequencer) (done bool, err error) {
-	for _, suffix := range earlierSuffixes() {
-		if _, err := os.Lstat(a.path + suffix); err == nil {
-			return false, nil // an earlier release is at work: it creates files under the lock, and would not stop
-		}
-	}
 	if a.prepared[newSide] == nil { // the same token needs a new side file too, for the lock on it
 		if err := a.prepareSide(seq); err != nil {
 			return false, err
@@ -209,8 +198,8 @@ func (a *attempt) takeOver(seq fencing.Sequencer) (done bool, err error) {
 	if err := a.announce(); err != nil {
 		return false, err
 	}
-	if err := errors.Join(a.stopOthers(), a.clearOthers(true)); errors.Is(err, errAgain) {
-		return false, errAgain
+	if err := errors.Join(a.stopOthers(), a.clearOthers(true)); errors.Is(err, errRetry) {
+		return false, errRetry
 	} else if err != nil {
 		return false, fmt.Errorf("take over from a process that does not unlock %s: %w", a.sidePath(), err)
 	}
@@ -235,7 +224,7 @@ func (a *attempt) admit(seq fencing.Sequencer) error {
 		}
 		a.clearDead()
 	}
-	return a.settle()
+	return a.syncFence()
 }
 
 // raise replaces the side file with the prepared one. That one was locked before it got
@@ -249,18 +238,19 @@ func (a *attempt) raise(prepared string, seq fencing.Sequencer) error {
 	if a.side != nil {
 		a.side.Close()
 	}
-	a.side, a.record = side, seq
+	a.side = side
+	a.record = seq
 	return nil
 }
 
-// settle makes sure that the fence is on disk. The process that renamed it may have died
+// syncFence makes sure that the fence is on disk. The process that renamed it may have died
 // before it synced the directory, so each File syncs it once for each record.
-func (a *attempt) settle() error {
+func (a *attempt) syncFence() error {
 	state := a.path + "\n" + encode(a.record)
 	if a.durable == state {
 		return nil
 	}
-	if err := a.syncFolder(); err != nil {
+	if err := a.syncDir(); err != nil {
 		return fmt.Errorf("raise the fence: %w", err)
 	}
 	a.durable = state

@@ -43,7 +43,7 @@ func (a *attempt) prepareAppend(data io.Reader) error {
 	}
 	source, err := os.Open(a.path)
 	if err != nil {
-		return again(err)
+		return retryIfGone(err)
 	}
 	a.source = source
 	return a.prepareData(source, data)
@@ -65,7 +65,7 @@ func (a *attempt) openFile() (file *os.File, err error) {
 	if lost != nil {
 		return nil, lost
 	}
-	return nil, errAgain
+	return nil, errRetry
 }
 
 // replace renames the prepared file over the old one.
@@ -90,7 +90,7 @@ func (a *attempt) replaceCopied() error {
 		same, _ = isAt(a.source, a.path)
 	}
 	if !same {
-		return errAgain
+		return errRetry
 	}
 	return a.replace()
 }
@@ -102,11 +102,11 @@ func (a *attempt) prepareDelete() error {
 	if err := os.Mkdir(a.at(gone), 0o700); err != nil {
 		return err
 	}
-	folder, err := os.Open(a.at(gone))
+	dir, err := os.Open(a.at(gone))
 	if err != nil {
-		return again(err)
+		return retryIfGone(err)
 	}
-	return a.keep(gone, folder)
+	return a.keep(gone, dir)
 }
 
 func (a *attempt) remove() error {
@@ -119,14 +119,14 @@ func (a *attempt) remove() error {
 		return a.finish()
 	}
 	if _, there := os.Stat(a.at(gone)); errors.Is(there, fs.ErrNotExist) {
-		return errAgain
+		return errRetry
 	}
 	return err
 }
 
 // finish makes a change that is already visible durable.
 func (a *attempt) finish() error {
-	if err := a.syncFolder(); err != nil {
+	if err := a.syncDir(); err != nil {
 		return fmt.Errorf("%w: the change can be seen, but may not outlast a power failure: %w", fencing.ErrUncertain, err)
 	}
 	return nil
@@ -179,12 +179,12 @@ func (a *attempt) fill(next *os.File, name string, old fs.FileInfo, fill func(*o
 	return next.Sync()
 }
 
-func (a *attempt) syncFolder() error {
+func (a *attempt) syncDir() error {
 	a.step("sync the directory")
-	folder, err := os.Open(filepath.Dir(a.path))
+	dir, err := os.Open(filepath.Dir(a.path))
 	if err != nil {
 		return err
 	}
-	defer folder.Close()
-	return folder.Sync()
+	defer dir.Close()
+	return dir.Sync()
 }

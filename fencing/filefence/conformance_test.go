@@ -44,7 +44,7 @@ func (f *folder) open(op fencingtest.Op) (*filefence.File, error) {
 		f.files[name] = file
 		file.OnStep(f.step)
 		if f.hasty {
-			file.SetPatience(0)
+			file.SetTakeoverDelay(0)
 		}
 	}
 	return file, err

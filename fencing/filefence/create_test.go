@@ -66,7 +66,7 @@ func TestSideFileIsCreatedOnce(t *testing.T) {
 	}
 }
 
-// A dead process's leftovers, even from earlier releases, block nothing and are
+// A dead process's leftovers block nothing and are
 // removed. Files that only look similar are left alone.
 func TestProcessThatDied(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "report")
@@ -76,7 +76,7 @@ func TestProcessThatDied(t *testing.T) {
 		if err := os.MkdirAll(path+dead+".gone", 0o700); err != nil {
 			t.Fatal(err)
 		}
-		for _, suffix := range []string{".fence.new", ".fence.tmp", ".fence.data", dead + ".side", dead + ".data", dead + ".gone/file", other} {
+		for _, suffix := range []string{dead + ".side", dead + ".data", dead + ".gone/file", other} {
 			if err := os.WriteFile(path+suffix, nil, 0o600); err != nil {
 				t.Fatal(err)
 			}

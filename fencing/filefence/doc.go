@@ -13,7 +13,7 @@
 // fencing.ErrWrongGuard. The side file is never removed, not even with the file, because
 // without it there is no fence. If it is empty or its checksum is wrong, nobody is
 // admitted. That cannot happen in normal operation: a side file has its line before it
-// has its name. Earlier releases create it with "none" in place of the sequencer.
+// has its name.
 //
 // # One atomic step
 //
@@ -45,11 +45,6 @@
 // the side file with one of its own, and thereby has the lock. When the stopped process
 // continues, it finds nothing to rename: it starts over, and is refused if it has been
 // overtaken.
-//
-// Earlier releases do their work under the lock, and it cannot be taken from them. If one
-// of their files exists, this release waits for them. But a process that was stopped at
-// another moment could still write when it continues. So stop all processes of earlier
-// releases that use a file before you start processes of this one.
 //
 // # Limitations
 //

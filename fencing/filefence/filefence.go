@@ -16,8 +16,7 @@ import (
 // Config configures a fenced file. Path is required.
 type Config struct {
 	// Path is the file's path. The file need not exist, but its directory must. Names
-	// that end in ".fence", ".fence.taking", ".fence.new", ".fence.tmp" and ".fence.data"
-	// are reserved for the fence.
+	// that end in ".fence" and ".fence.taking" are reserved for the fence.
 	Path string
 
 	// Guard is the lock that guards the file. By default, it is the lock of the first
@@ -45,13 +44,13 @@ type Config struct {
 // the file system. After any error except fencing.ErrUncertain, the file is unchanged.
 type File struct {
 	config Config
-	turn   chan struct{} // holds one element while an operation of this File runs
+	busy   chan struct{} // holds one element while an operation of this File runs
 	step   func(string)  // called before each step that others can see; tests crash the process there
 
-	patience time.Duration // the constant of this name, except in tests
+	takeoverDelay time.Duration // the constant of this name, except in tests
 
 	// durable is the fence that this File knows to be on disk: a path and its record. It
-	// belongs to the operation that has the turn.
+	// belongs to the operation that is running.
 	durable string
 }
 
@@ -61,7 +60,7 @@ func New(cfg Config) (*File, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
-	return &File{config: cfg, turn: make(chan struct{}, 1), step: func(string) {}, patience: patience}, nil
+	return &File{config: cfg, busy: make(chan struct{}, 1), step: func(string) {}, takeoverDelay: takeoverDelay}, nil
 }
 
 func (c Config) withDefaults() Config {
@@ -85,7 +84,7 @@ func (c Config) validate() error {
 // still claims the fence.
 func (f *File) Read(ctx context.Context, seq fencing.Sequencer) ([]byte, error) {
 	var file *os.File
-	err := f.under(ctx, seq, "read", nothing, func(a *attempt) (err error) {
+	err := f.do(ctx, seq, "read", nothing, func(a *attempt) (err error) {
 		file, err = a.openFile()
 		return err
 	})
@@ -99,36 +98,36 @@ func (f *File) Read(ctx context.Context, seq fencing.Sequencer) ([]byte, error) 
 // Write replaces the file's contents, or creates the file. It returns
 // fencing.ErrUncertain if the new file is visible but might not survive a power failure.
 func (f *File) Write(ctx context.Context, seq fencing.Sequencer, data []byte) error {
-	return f.under(ctx, seq, "write", func(a *attempt) error { return a.prepareData(bytes.NewReader(data)) }, (*attempt).replace)
+	return f.do(ctx, seq, "write", func(a *attempt) error { return a.prepareData(bytes.NewReader(data)) }, (*attempt).replace)
 }
 
 // Append adds data to the end of the file, or creates the file. It takes as long as
 // writing the whole file, and is as safe: other readers see all of data or none of it. It
 // returns fencing.ErrUncertain in the same case as Write.
 func (f *File) Append(ctx context.Context, seq fencing.Sequencer, data []byte) error {
-	return f.under(ctx, seq, "append to", func(a *attempt) error { return a.prepareAppend(bytes.NewReader(data)) }, (*attempt).replaceCopied)
+	return f.do(ctx, seq, "append to", func(a *attempt) error { return a.prepareAppend(bytes.NewReader(data)) }, (*attempt).replaceCopied)
 }
 
 // Delete removes the file and keeps the fence. It returns fs.ErrNotExist if there is no
 // file, and fencing.ErrUncertain if the file is gone but might come back after a power
 // failure.
 func (f *File) Delete(ctx context.Context, seq fencing.Sequencer) error {
-	return f.under(ctx, seq, "delete", (*attempt).prepareDelete, (*attempt).remove)
+	return f.do(ctx, seq, "delete", (*attempt).prepareDelete, (*attempt).remove)
 }
 
 // Advance claims the fence and leaves the file alone. Once it returns, no older holder
 // can read or write the file through this package. Every other operation has the same
 // effect.
 func (f *File) Advance(ctx context.Context, seq fencing.Sequencer) error {
-	return f.under(ctx, seq, "advance the fence of", nothing, nothing)
+	return f.do(ctx, seq, "advance the fence of", nothing, nothing)
 }
 
 func nothing(*attempt) error { return nil }
 
-// under runs prepare, locks the file, and runs change if seq is admitted.
-func (f *File) under(ctx context.Context, seq fencing.Sequencer, doing string, prepare, change func(*attempt) error) error {
+// do runs prepare, locks the file, and runs change if seq is admitted.
+func (f *File) do(ctx context.Context, seq fencing.Sequencer, op string, prepare, change func(*attempt) error) error {
 	if err := f.run(ctx, seq, prepare, change); err != nil {
-		return fmt.Errorf("%s %s: %w", doing, f.config.Path, err)
+		return fmt.Errorf("%s %s: %w", op, f.config.Path, err)
 	}
 	return nil
 }
@@ -142,8 +141,8 @@ func (f *File) run(ctx context.Context, seq fencing.Sequencer, prepare, change f
 		return err
 	}
 	select {
-	case f.turn <- struct{}{}:
-		defer func() { <-f.turn }()
+	case f.busy <- struct{}{}:
+		defer func() { <-f.busy }()
 	case <-ctx.Done():
 		return fmt.Errorf("wait for another operation: %w", context.Cause(ctx))
 	}
@@ -151,7 +150,7 @@ func (f *File) run(ctx context.Context, seq fencing.Sequencer, prepare, change f
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if err := f.try(ctx, seq, prepare, change); !errors.Is(err, errAgain) {
+		if err := f.try(ctx, seq, prepare, change); !errors.Is(err, errRetry) {
 			return err
 		}
 	}
@@ -162,7 +161,7 @@ func (f *File) try(ctx context.Context, seq fencing.Sequencer, prepare, change f
 	a := &attempt{File: f, workspace: newWorkspace(path)}
 	defer a.release()
 	if err == nil {
-		err = a.ask(ctx, seq)
+		err = a.precheck(ctx, seq)
 	}
 	if err == nil {
 		err = prepare(a)

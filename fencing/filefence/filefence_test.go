@@ -52,9 +52,6 @@ func TestConfigIsChecked(t *testing.T) {
 		"a directory":        {Path: "reports/"},
 		"this directory":     {Path: "."},
 		"a side file":        {Path: "report.fence"},
-		"a fence's turn":     {Path: "report.fence.new"},
-		"a fence's new side": {Path: "report.fence.tmp"},
-		"a fence's new file": {Path: "report.fence.data"},
 		"a fence taken over": {Path: "report.fence.taking"},
 		"setuid":             {Path: "report", Mode: fs.ModeSetuid | 0o755},
 	} {

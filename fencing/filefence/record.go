@@ -11,17 +11,9 @@ import (
 // maxRecord is larger than any record: the text of a sequencer has at most 785 bytes.
 const maxRecord = 1024
 
-// none stands for the sequencer before the first one is admitted. It cannot be a
-// sequencer, because those contain a "#".
-const none = "none"
-
-// encode returns the side file's line for seq, or the one with none for the zero
-// Sequencer.
+// encode returns the side file's line for seq.
 func encode(seq fencing.Sequencer) string {
-	text := none
-	if seq != (fencing.Sequencer{}) {
-		text = seq.String()
-	}
+	text := seq.String()
 	return fmt.Sprintf("fence 1 %s %08x\n", text, crc32.ChecksumIEEE([]byte(text)))
 }
 
@@ -29,9 +21,6 @@ func encode(seq fencing.Sequencer) string {
 // be a lower token, and a file can be empty after it was truncated, or after a power
 // failure in which the file system kept its name and lost its contents.
 func decode(text string) (fencing.Sequencer, error) {
-	if text == encode(fencing.Sequencer{}) {
-		return fencing.Sequencer{}, nil
-	}
 	if words := strings.Split(text, " "); len(words) == 4 {
 		if seq, err := fencing.ParseSequencer(words[2]); err == nil && encode(seq) == text {
 			return seq, nil

@@ -13,7 +13,6 @@ import (
 
 func TestRecord(t *testing.T) {
 	for want, seq := range map[string]fencing.Sequencer{
-		"fence 1 none ":                            {},
 		"fence 1 reports/daily#1234 d28d6d02\n":    {Lock: "reports/daily", Token: 1234},
 		"fence 1 a%20b#9223372036854775807 ":       {Lock: "a b", Token: math.MaxInt64},
 		"fence 1 " + strings.Repeat("%C3%A9", 127): {Lock: strings.Repeat("é", 127), Token: 1<<53 + 1},

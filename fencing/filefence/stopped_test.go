@@ -42,6 +42,7 @@ func TestStoppedProcess(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "report")
 	holder := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
 	holder.Env = append(holder.Environ(), stopVariable+"="+path)
+	holder.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // or it is woken when the test's group is orphaned
 	goOn, inErr := holder.StdinPipe()
 	pipe, outErr := holder.StdoutPipe()
 	if err := errors.Join(inErr, outErr, holder.Start()); err != nil {
@@ -103,7 +104,7 @@ func TestStoppedAtAnyStep(t *testing.T) {
 func stopAt(t *testing.T, operate func(*filefence.File, fencing.Token) error, before fencing.Token, at int) bool {
 	path := filepath.Join(t.TempDir(), "report")
 	first, next := open(t, filefence.Config{Path: path}), open(t, filefence.Config{Path: path})
-	next.SetPatience(20 * time.Millisecond)
+	next.SetTakeoverDelay(20 * time.Millisecond)
 	if before > 0 {
 		mustWrite(t, first, before, "before")
 	} else if err := os.WriteFile(path, []byte("before"), 0o600); err != nil {
@@ -142,7 +143,7 @@ func stopAt(t *testing.T, operate func(*filefence.File, fencing.Token) error, be
 func TestTakingOverTooLate(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "report")
 	slow, late, newest := open(t, filefence.Config{Path: path}), open(t, filefence.Config{Path: path}), open(t, filefence.Config{Path: path})
-	late.SetPatience(0)
+	late.SetTakeoverDelay(0)
 	mustWrite(t, slow, 1, "x")
 	inside, goOn, done := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 	pause := sync.OnceFunc(func() { close(inside); <-goOn })
@@ -185,7 +186,7 @@ func TestEverybodyTakesOver(t *testing.T) {
 		for token := range fencing.Token(6) {
 			for who := range 2 {
 				f := open(t, filefence.Config{Path: path})
-				f.SetPatience(time.Duration(rand.IntN(3)) * time.Millisecond)
+				f.SetTakeoverDelay(time.Duration(rand.IntN(3)) * time.Millisecond)
 				wait.Go(func() {
 					<-time.After(time.Duration(token) * 3 * time.Millisecond)
 					for i := range 5 {
@@ -232,28 +233,4 @@ func judge(t *testing.T, path string, acknowledged map[string]bool) {
 	if t.Failed() {
 		t.Logf("the file:\n%s", text)
 	}
-}
-
-// A process of an earlier release writes its files under the lock, so nothing can stop
-// it from continuing. Others wait for it.
-func TestEarlierReleaseIsWaitedFor(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "report")
-	f := open(t, filefence.Config{Path: path})
-	f.SetPatience(time.Millisecond)
-	mustWrite(t, f, 1, "x")
-	side, err := os.OpenFile(path+".fence", os.O_RDWR, 0)
-	if err == nil {
-		err = errors.Join(syscall.Flock(int(side.Fd()), syscall.LOCK_EX), os.WriteFile(path+".fence.data", []byte("half"), 0o600))
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-	defer cancel()
-	if err := f.Write(ctx, seq(2), []byte("y")); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("got %v, want DeadlineExceeded", err)
-	}
-	side.Close()
-	mustWrite(t, f, 2, "y")
-	wantOnly(t, filepath.Dir(path), "report", "report.fence")
 }

@@ -41,7 +41,7 @@ func (w workspace) keep(name string, f *os.File) error {
 	w.prepared[name] = f
 	locked, err := tryFlock(f)
 	if err == nil && !locked {
-		return errAgain // another process considers it abandoned, and is removing it
+		return errRetry // another process considers it abandoned, and is removing it
 	}
 	return err
 }
@@ -50,7 +50,7 @@ func (w workspace) keep(name string, f *os.File) error {
 // taken over.
 func (w workspace) put(name, from, to string) (*os.File, error) {
 	if err := os.Rename(from, to); err != nil {
-		return nil, again(err)
+		return nil, retryIfGone(err)
 	}
 	f := w.prepared[name]
 	delete(w.prepared, name)
@@ -68,8 +68,8 @@ func (w workspace) clear() {
 // clearOthers removes files that others have prepared: all of them, or only those of dead
 // processes.
 func (w workspace) clearOthers(all bool) error {
-	folder, base := filepath.Split(w.path)
-	entries, err := os.ReadDir(filepath.Clean(folder + "."))
+	dir, base := filepath.Split(w.path)
+	entries, err := os.ReadDir(filepath.Clean(dir + "."))
 	for _, entry := range entries {
 		id, name, ours := parse(entry.Name(), base)
 		if !ours || id == w.id {
@@ -80,7 +80,7 @@ func (w workspace) clearOthers(all bool) error {
 			continue
 		}
 		if err := os.RemoveAll(other); err != nil && all {
-			return again(err)
+			return retryIfGone(err)
 		}
 	}
 	return err
@@ -117,15 +117,15 @@ func (w workspace) announce() error {
 	}
 	taking := w.path + takingSuffix
 	if err := os.Mkdir(taking, 0o700); err == nil {
-		if folder, err := os.Open(taking); err == nil { // others must be able to read the directory
-			_ = keepOwner(folder, like) // only root is allowed to
-			_ = folder.Chmod(like.Mode())
-			folder.Close()
+		if dir, err := os.Open(taking); err == nil { // others must be able to read the directory
+			_ = keepOwner(dir, like) // only root is allowed to
+			_ = dir.Chmod(like.Mode())
+			dir.Close()
 		}
 	} else if !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	return again(os.Rename(w.at(newSide), w.taking()))
+	return retryIfGone(os.Rename(w.at(newSide), w.taking()))
 }
 
 // taking returns the path of the side file of an operation that is taking over.
@@ -149,11 +149,11 @@ func (w workspace) stopOthers() error {
 	return err
 }
 
-// again returns errAgain if the operation's prepared files were removed, or if it tried
+// retryIfGone returns errRetry if the operation's prepared files were removed, or if it tried
 // to remove files that are in use.
-func again(err error) error {
+func retryIfGone(err error) error {
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTEMPTY) {
-		return errAgain
+		return errRetry
 	}
 	return err
 }

@@ -9,18 +9,19 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/internal/copies"
+	"github.com/fencelock/fencelock/fencing/internal/dedup"
 )
 
 // UnaryClient adds the context's sequencer to unary calls, and a name by which the
-// service recognizes copies of a call. It returns refusals as errors of package fencing.
+// service recognizes duplicates of a call. It returns refusals as errors of package fencing.
 // If the outgoing metadata already has a sequencer, only the name is added.
 //
 // If guard is nil, UnaryClient uses the only sequencer in the context. If there are
 // several, the call fails without being sent, with fencing.ErrWrongGuard. If there is
 // none, the call is sent without, and a fenced service refuses it.
 func UnaryClient(guard Guard) grpc.UnaryClientInterceptor {
-	return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoker grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoker grpc.UnaryInvoker,
+		opts ...grpc.CallOption) error {
 		ctx, err := outgoing(ctx, guard, method, req)
 		if err != nil {
 			return err
@@ -32,7 +33,8 @@ func UnaryClient(guard Guard) grpc.UnaryClientInterceptor {
 // StreamClient does for streams what [UnaryClient] does for unary calls. It uses the
 // sequencer in the context that opens the stream.
 func StreamClient(guard Guard) grpc.StreamClientInterceptor {
-	return func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, streamer grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	return func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, streamer grpc.Streamer,
+		opts ...grpc.CallOption) (grpc.ClientStream, error) {
 		ctx, err := outgoing(ctx, guard, method, nil)
 		if err != nil {
 			return nil, err
@@ -48,7 +50,7 @@ func StreamClient(guard Guard) grpc.StreamClientInterceptor {
 func outgoing(ctx context.Context, guard Guard, method string, req any) (context.Context, error) {
 	if md, _ := metadata.FromOutgoingContext(ctx); len(md.Get(MetadataKey)) > 0 {
 		if len(md.Get(RequestKey)) == 0 {
-			ctx = metadata.AppendToOutgoingContext(ctx, RequestKey, copies.NewName())
+			ctx = metadata.AppendToOutgoingContext(ctx, RequestKey, dedup.NewName())
 		}
 		return ctx, nil
 	}
@@ -59,7 +61,7 @@ func outgoing(ctx context.Context, guard Guard, method string, req any) (context
 	if seq == (fencing.Sequencer{}) {
 		return ctx, nil
 	}
-	return metadata.AppendToOutgoingContext(ctx, MetadataKey, seq.String(), RequestKey, copies.NewName()), nil
+	return metadata.AppendToOutgoingContext(ctx, MetadataKey, seq.String(), RequestKey, dedup.NewName()), nil
 }
 
 // choose returns the sequencer to send; the zero Sequencer means none.

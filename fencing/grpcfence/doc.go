@@ -9,13 +9,13 @@
 // client, or a database's fence, finds it. The server decides which lock guards a call;
 // see [Guard].
 //
-// Proxies resend failed calls, and so does gRPC itself under a retry policy. A copy may
+// Proxies resend failed calls, and so does gRPC itself under a retry policy. A duplicate may
 // arrive late, after the holder's next call. So the client interceptors give each call a
 // unique name in the metadata "fencing-request", and the server's interceptors admit no
-// call twice within ten minutes. A copy is answered as outcome unknown, once the work on
+// call twice within ten minutes. A duplicate is answered as outcome unknown, once the work on
 // the first call, or on a stream's first message, has ended: read before you repeat it.
 // Declare methods that only read with "option idempotency_level = NO_SIDE_EFFECTS", and
-// they may be repeated. So may calls without a name, such as those of earlier releases.
+// they may be repeated. So may calls without a name.
 // If you use an interceptor that retries calls, chain it after this package's.
 //
 // # The answer
@@ -54,7 +54,7 @@
 //
 // The interceptors do not fence what is behind the handler: it may pause, and write to a
 // database much later. Only a fence inside that database stops it, and only such a fence
-// survives restarts and works for several replicas of the service. If copies of a call
+// survives restarts and works for several replicas of the service. If duplicates of a call
 // can reach another replica, store the call's name in the transaction that does the work,
 // in a column with a unique index.
 //

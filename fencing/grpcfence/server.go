@@ -15,13 +15,13 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/internal/copies"
+	"github.com/fencelock/fencelock/fencing/internal/dedup"
 )
 
 // MetadataKey is the metadata key of the sequencer.
 const MetadataKey = "fencing-token"
 
-// RequestKey is the metadata key that distinguishes a call from its copies: a unique text
+// RequestKey is the metadata key that distinguishes a call from its duplicates: a unique text
 // that the client interceptors set.
 const RequestKey = "fencing-request"
 
@@ -57,12 +57,12 @@ func (InHandler) Enter(ctx context.Context, _ string, _ fencing.Sequencer) (cont
 }
 
 // UnaryServer admits unary calls that fence admits. The handler finds the sequencer in
-// its context with [fencing.ForGuard]. A copy of a call that was already admitted is
+// its context with [fencing.ForGuard]. A duplicate of a call that was already admitted is
 // answered as outcome unknown, unless the method is declared to have no side effects.
 // UnaryServer panics if an argument is nil.
 func UnaryServer(guard Guard, fence Fence) grpc.UnaryServerInterceptor {
 	mustHave(guard, fence)
-	var calls copies.Register
+	var calls dedup.Cache
 	return func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		name := guard(ctx, info.FullMethod, req)
 		if name == Unguarded {
@@ -117,7 +117,7 @@ func fromMetadata(ctx context.Context) (fencing.Sequencer, error) {
 	return fencing.ParseSequencer(values[0])
 }
 
-// callName returns what distinguishes a call from its copies, or "" if copies do no harm
+// callName returns what distinguishes a call from its duplicates, or "" if duplicates do no harm
 // because the method has "option idempotency_level = NO_SIDE_EFFECTS".
 func callName(ctx context.Context, method string) string {
 	names := metadata.ValueFromIncomingContext(ctx, RequestKey)

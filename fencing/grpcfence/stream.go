@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/internal/copies"
+	"github.com/fencelock/fencelock/fencing/internal/dedup"
 )
 
 // StreamServer admits messages of streams that fence admits; see the package comment. The
@@ -18,7 +18,7 @@ import (
 // if an argument is nil.
 func StreamServer(guard Guard, fence Fence) grpc.StreamServerInterceptor {
 	mustHave(guard, fence)
-	var streams copies.Register
+	var streams dedup.Cache
 	return func(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 		ctx, end := context.WithCancelCause(ss.Context())
 		if seq, err := fromMetadata(ctx); err == nil {
@@ -39,7 +39,7 @@ type serverStream struct {
 	info  *grpc.StreamServerInfo
 	guard Guard
 	fence Fence
-	first Fence // for the first message, to refuse copies of the stream; nil after that
+	first Fence // for the first message, to refuse duplicates of the stream; nil after that
 
 	ctx context.Context // cancelled when the stream has become stale, with the refusal as its cause
 	end context.CancelCauseFunc

@@ -14,14 +14,14 @@
 // The server decides which lock guards a request: the guard function derives it from the
 // route or the row, never from the header.
 //
-// Some proxies resend a request that got no answer, as Istio does by default, and a copy
+// Some proxies resend a request that got no answer, as Istio does by default, and a duplicate
 // may arrive late, after the holder's next write. So Transport gives each request a
 // unique name in the header Fencing-Request, and a Handler admits no request twice within
-// ten minutes. It answers a copy as outcome unknown, once the work on the first request
-// has ended: read before you repeat it. A copy of a request that was refused is refused
-// as well. GET, HEAD and OPTIONS may be repeated, and so may requests without a name,
-// such as those of earlier releases. If your client repeats requests itself, around the
-// Transport, set the header to the same text in each copy.
+// ten minutes. It answers a duplicate as outcome unknown, once the work on the first request
+// has ended: read before you repeat it. A duplicate of a request that was refused is refused
+// as well. GET, HEAD and OPTIONS may be repeated, and so may requests without a name.
+// If your client repeats requests itself, around the
+// Transport, set the header to the same text in each attempt.
 //
 // # The answer
 //
@@ -45,7 +45,7 @@
 //     passes it to its database's fence, inside its transaction, and answers refusals
 //     with [WriteError].
 //
-// A Handler only knows the requests that its own process has admitted. If copies can
+// A Handler only knows the requests that its own process has admitted. If duplicates can
 // reach another replica of the service, store the request's name in the transaction that
 // does the work, in a column with a unique index, as the example "Replicas" does.
 //

@@ -42,7 +42,7 @@ func Example_replicas() {
 				return err
 			}
 			if n, err := noted.RowsAffected(); n == 0 || err != nil {
-				return err // a copy: the work is already done
+				return err // a duplicate: the work is already done
 			}
 			_, err = tx.ExecContext(r.Context(), "UPDATE account SET balance = balance - 10")
 			return err
@@ -56,7 +56,7 @@ func Example_replicas() {
 		replica := httpfence.Handler(guard, httpfence.InHandler{}, withdraw)
 		r := httptest.NewRequest(http.MethodPost, "/", nil)
 		r.Header.Set(httpfence.Header, "account#33")
-		r.Header.Set(httpfence.RequestHeader, "DXQ3") // the same on every copy
+		r.Header.Set(httpfence.RequestHeader, "DXQ3") // the same on every attempt
 		w := httptest.NewRecorder()
 		replica.ServeHTTP(w, r)
 		fmt.Println(w.Code)

@@ -6,13 +6,13 @@ import (
 	"net/http"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/internal/copies"
+	"github.com/fencelock/fencelock/fencing/internal/dedup"
 )
 
 // Header is the request header that carries the sequencer.
 const Header = "Fencing-Token"
 
-// RequestHeader is the request header that distinguishes a request from its copies: a
+// RequestHeader is the request header that distinguishes a request from its duplicates: a
 // unique text that [Transport] sets.
 const RequestHeader = "Fencing-Request"
 
@@ -40,7 +40,7 @@ func (InHandler) Enter(ctx context.Context, _ string, _ fencing.Sequencer) (cont
 // take it from the Fencing-Token header. If it returns "", the answer is 500: routes that
 // need no fence need no Handler.
 //
-// A copy of a request that was already admitted is answered as outcome unknown, unless
+// A duplicate of a request that was already admitted is answered as outcome unknown, unless
 // its method is safe, such as GET.
 //
 // Handler panics if one of its arguments is nil.
@@ -48,7 +48,7 @@ func Handler(guard func(*http.Request) string, fence Fence, next http.Handler) h
 	if guard == nil || fence == nil || next == nil {
 		panic("httpfence: Handler with a nil argument")
 	}
-	var requests copies.Register
+	var requests dedup.Cache
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		name := guard(r)
 		if name == "" {
@@ -75,7 +75,7 @@ func Handler(guard func(*http.Request) string, fence Fence, next http.Handler) h
 	})
 }
 
-// requestName returns what distinguishes r from its copies, or "" if copies do no harm.
+// requestName returns what distinguishes r from its duplicates, or "" if duplicates do no harm.
 func requestName(r *http.Request) string {
 	switch r.Method {
 	case http.MethodGet, http.MethodHead, http.MethodOptions:

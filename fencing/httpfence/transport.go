@@ -6,11 +6,11 @@ import (
 	"net/http"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/internal/copies"
+	"github.com/fencelock/fencelock/fencing/internal/dedup"
 )
 
 // Transport adds the sequencer in a request's context to the request, and a name by which
-// the service recognizes copies. The zero Transport is ready to use.
+// the service recognizes duplicates. The zero Transport is ready to use.
 //
 // If a request already has a Fencing-Token header, Transport only adds the name.
 type Transport struct {
@@ -47,7 +47,7 @@ func (t Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 			r.Header.Set(Header, text)
 		}
 		if r.Header.Get(RequestHeader) == "" {
-			r.Header.Set(RequestHeader, copies.NewName())
+			r.Header.Set(RequestHeader, dedup.NewName())
 		}
 	}
 	return t.base().RoundTrip(r)

@@ -5,42 +5,40 @@ import (
 	"time"
 )
 
-// These are the modes of a claim.
+// Mode says with whom a claim shares what it holds.
+type Mode string
+
+// These are the modes.
 const (
-	Exclusive  = "exclusive"
-	SharedMode = "shared"
+	Exclusive Mode = "exclusive" // with nobody
+	Shared    Mode = "shared"    // with other shared claims on a lock
+	Permit    Mode = "permit"    // with other claims on a semaphore, up to its limit
 )
 
-// These are the kinds of claims. A claim without a kind belongs to a session.
-const (
-	// KindHold is the kind of a claim with a lease of its own: anyone who has the sequencer
-	// can renew or release it.
-	KindHold = "hold"
+// KindHold is the kind of a claim with a lease of its own: anyone who has the sequencer
+// can renew or release it. A claim without a kind belongs to a session.
+const KindHold = "hold"
 
-	// KindReservation is the kind of a claim that keeps a lock taken for a given time,
-	// whatever happens to its holder. When it ends, nothing is lost.
-	KindReservation = "reservation"
-)
-
-// ClaimValue is what a claim says about itself, in JSON. Except for Moving, it is written
-// once, with the claim, and never changed.
+// ClaimValue is what a claim says about itself, in JSON. Except for Moving and Tentative, it is
+// written once, with the claim, and never changed.
 type ClaimValue struct {
 	Owner  string            `json:"owner,omitempty"`  // who has put the claim; "host:pid" by default
-	Mode   string            `json:"mode"`             // Exclusive or SharedMode
-	Kind   string            `json:"kind,omitempty"`   // KindHold, KindReservation, or "" for a session's claim
-	Reason string            `json:"reason,omitempty"` // why a hold or a reservation was taken, for people
+	Mode   Mode              `json:"mode"`             // Exclusive or Shared; a permit is known by its key
+	Kind   string            `json:"kind,omitempty"`   // KindHold, or "" for a session's claim
+	Reason string            `json:"reason,omitempty"` // why a hold was taken, for people
 	Since  time.Time         `json:"since,omitzero"`   // when it was put, by the owner's clock
 	Labels map[string]string `json:"labels,omitempty"` // chosen by the owner; they mean nothing to fencelock
 	Value  []byte            `json:"value,omitempty"`  // what a candidate announces in an election
 	Seal   string            `json:"seal,omitempty"`   // where the session writes its seal, see SealAt
 
-	// Released is the token of the claim that held the lock until the session released it,
-	// in the transaction that put this one. So whoever waits for that claim knows at once
-	// that nobody else is ahead.
-	Released int64 `json:"released,omitempty"`
-
 	// Moving announces that a renewal is about to move a hold to another lease.
 	Moving bool `json:"moving,omitempty"`
+
+	// Request is the number of the request that has put the claim, in a detached session. Otherwise it is 0.
+	Request int64 `json:"request,omitempty"`
+
+	// Tentative says that this request does not wait, and deletes the claim if it finds the lock taken.
+	Tentative bool `json:"tentative,omitempty"`
 }
 
 // Encode returns the JSON that is stored under the claim's key.
@@ -54,13 +52,13 @@ func (v ClaimValue) Encode() string {
 // fencelock never writes is left empty.
 func DecodeClaim(value []byte) ClaimValue {
 	var v ClaimValue
-	if json.Unmarshal(value, &v) != nil {
+	if len(value) == 0 || json.Unmarshal(value, &v) != nil {
 		return ClaimValue{Mode: Exclusive}
 	}
-	if v.Mode != SharedMode {
+	if v.Mode != Shared {
 		v.Mode = Exclusive
 	}
-	if v.Kind != KindHold && v.Kind != KindReservation {
+	if v.Kind != KindHold {
 		v.Kind, v.Reason = "", ""
 	}
 	v.Since = v.Since.UTC() // encoding/json accepts offsets and years that it refuses to encode
@@ -70,6 +68,5 @@ func DecodeClaim(value []byte) ClaimValue {
 	if !validSealAt(v.Seal) {
 		v.Seal = ""
 	}
-	v.Released = max(v.Released, 0)
 	return v
 }

@@ -6,6 +6,7 @@
 //
 //	lock/<name>/@/<lease ID in lowercase hex>-<n>   a claim in the lock's queue
 //	lock/<name>/@seal/<lease>/…                     what a session's journal puts with every write
+//	lock/<prefix>sessions/@seal/<lease>/…           the user and the request numbers of a detached session
 //	semaphore/<name>/@/<lease>-<n>                  a claim on a semaphore
 //	semaphore/<name>/@seal/<lease>/…                the same, if the session's first lock was a semaphore
 //	semaphore/<name>/limit                          how many can hold the semaphore, in decimal
@@ -14,8 +15,8 @@
 //	fence/<name>                                    the highest token that has written
 //	fence/<name>/@/refused                          the token whose write was refused last
 //	fence/<name>/@/writer                           the last write by a service with a sequencer
-//	fence/<name>/@/turn                             such a service asks other writers for a pause
 //	kv/<name>/@/<key>                               the user's data behind the fence
+//	kv/<name>/@/@run                                the last run, if the lock is that of a scheduled job
 //
 // No name contains the segment "@", so it separates lock "a" from lock "a/b", and the
 // range of one queue never includes another.

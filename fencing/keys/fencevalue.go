@@ -12,14 +12,12 @@ import (
 // hex digits, sometimes followed by one more byte:
 //
 //	hex(t)    the exclusive holder of token t has written
-//	hex(t)s   shared holders of earlier releases have, when t was the oldest claim
 //	hex(t)~   t is refused, too: after a break, a restore, or an Update without a claim
 //
-// Fence values compare as bytes: hex(t) < hex(t)s < hex(t)~ < hex(t+1).
+// Fence values compare as bytes: hex(t) < hex(t)~ < hex(t+1).
 type FenceValue string
 
 const (
-	sharedMark = "s"
 	closedMark = "~"
 	hexDigits  = 16
 )
@@ -27,19 +25,15 @@ const (
 // Claimed returns the value that the exclusive holder of token t puts.
 func Claimed(t fencing.Token) FenceValue { return FenceValue(fmt.Sprintf("%016x", int64(t))) }
 
-// Shared returns the value that shared holders of earlier releases put; oldest is the
-// lowest token in the queue when they were granted the lock.
-func Shared(oldest fencing.Token) FenceValue { return Claimed(oldest) + sharedMark }
-
 // Closed returns the value that refuses token t and everything below it.
 func Closed(t fencing.Token) FenceValue { return Claimed(t) + closedMark }
 
 // ParseFence parses a fence's value. It returns an error for a value that this protocol
 // never writes: a fence that cannot be read admits nothing.
 func ParseFence(value string) (FenceValue, error) {
-	digits := strings.TrimSuffix(strings.TrimSuffix(value, closedMark), sharedMark)
+	digits := strings.TrimSuffix(value, closedMark)
 	n, err := strconv.ParseInt(digits, 16, 64)
-	if err != nil || n <= 0 || len(digits) != hexDigits || len(value) > hexDigits+1 || string(Claimed(fencing.Token(n))) != digits {
+	if err != nil || n <= 0 || len(digits) != hexDigits || string(Claimed(fencing.Token(n))) != digits {
 		return "", fmt.Errorf("fence holds %s, which is no fence value: it was written by something other than fencelock", show(value))
 	}
 	return FenceValue(value), nil
@@ -53,9 +47,6 @@ func (v FenceValue) Token() fencing.Token {
 	n, _ := strconv.ParseInt(string(v[:hexDigits]), 16, 64)
 	return fencing.Token(n)
 }
-
-// IsShared reports whether shared holders have put the value.
-func (v FenceValue) IsShared() bool { return strings.HasSuffix(string(v), sharedMark) }
 
 // IsClosed reports whether v refuses its own token, too.
 func (v FenceValue) IsClosed() bool { return strings.HasSuffix(string(v), closedMark) }

@@ -46,7 +46,7 @@ func FuzzParseFence(f *testing.F) {
 			return
 		}
 		token := fence.Token()
-		if !token.Valid() || fence != keys.Claimed(token) && fence != keys.Shared(token) && fence != keys.Closed(token) {
+		if !token.Valid() || fence != keys.Claimed(token) && fence != keys.Closed(token) {
 			t.Errorf("%q: got token %v, want an error", value, token)
 		}
 	})
@@ -100,7 +100,7 @@ func FuzzDecodeClaim(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, value []byte) {
 		v := keys.DecodeClaim(value)
-		if v.Mode != keys.Exclusive && v.Mode != keys.SharedMode || v.Released < 0 || !v.Since.IsZero() && v.Since.Unix() < 0 {
+		if v.Mode != keys.Exclusive && v.Mode != keys.Shared || !v.Since.IsZero() && v.Since.Unix() < 0 {
 			t.Errorf("got %+v, want a known mode, and no negative token or time", v)
 		}
 		kind, name, _ := strings.Cut(v.Seal, "/")

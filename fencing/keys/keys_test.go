@@ -85,8 +85,8 @@ func TestNamespace(t *testing.T) {
 func TestFenceValuesAreOrderedAsBytes(t *testing.T) {
 	const big = fencing.Token(1<<53 + 1)
 	rising := []keys.FenceValue{
-		"", keys.Claimed(1), keys.Shared(1), keys.Closed(1), keys.Claimed(2), keys.Claimed(15), keys.Claimed(16), keys.Closed(255),
-		keys.Claimed(256), keys.Claimed(big - 1), keys.Shared(big - 1), keys.Closed(big - 1), keys.Claimed(big), keys.Claimed(1<<63 - 1),
+		"", keys.Claimed(1), keys.Closed(1), keys.Claimed(2), keys.Claimed(15), keys.Claimed(16), keys.Closed(255),
+		keys.Claimed(256), keys.Claimed(big - 1), keys.Closed(big - 1), keys.Claimed(big), keys.Claimed(1<<63 - 1),
 	}
 	if !slices.IsSorted(rising) {
 		t.Errorf("not rising: %q", rising)
@@ -112,7 +112,7 @@ func TestParseFenceRefuses(t *testing.T) {
 }
 
 func TestClaimsOfForeignClientsAreExclusive(t *testing.T) {
-	for value, want := range map[string]string{"": keys.Exclusive, "x": keys.Exclusive, "{}": keys.Exclusive, `{"mode":"shared"}`: keys.SharedMode, `{"mode":"other"}`: keys.Exclusive, `{"mode":3}`: keys.Exclusive} {
+	for value, want := range map[string]keys.Mode{"": keys.Exclusive, "x": keys.Exclusive, "{}": keys.Exclusive, `{"mode":"shared"}`: keys.Shared, `{"mode":"other"}`: keys.Exclusive, `{"mode":3}`: keys.Exclusive} {
 		if got := keys.DecodeClaim([]byte(value)).Mode; got != want {
 			t.Errorf("DecodeClaim(%q): mode %q, want %q", value, got, want)
 		}

@@ -18,7 +18,7 @@ const (
 	LimitSetKey                 // see [Space.LimitSet]
 	LimitAutoKey                // see [Space.LimitAuto]
 	FenceKey                    // a lock's fence
-	NoteKey                     // a key beside the fence: [Space.Refused], [Space.Writer] or [Space.Turn]
+	NoteKey                     // a key beside the fence: [Space.Refused] or [Space.Writer]
 	RecordKey                   // a record behind a fence
 )
 
@@ -63,7 +63,7 @@ func typeOf(dir, rest string) (typ KeyType, name string) {
 		return PermitKey, name
 	case dir == "fence" && !separated:
 		return FenceKey, name
-	case dir == "fence" && (below == "refused" || below == "writer" || below == "turn"):
+	case dir == "fence" && (below == "refused" || below == "writer"):
 		return NoteKey, name
 	case dir != "lock" && dir != "semaphore":
 		return UnknownKey, ""
@@ -86,7 +86,7 @@ func typeOf(dir, rest string) (typ KeyType, name string) {
 }
 
 // ParseAny yields what a key is in each namespace in which it means something, the shortest
-// namespace first. There can be several: "a/kv/b/fence/c/@/turn" is a record of the lock
+// namespace first. There can be several: "a/kv/b/fence/c/@/writer" is a record of the lock
 // "b/fence/c" in the namespace "a/", and a note of the lock "c" in "a/kv/b/".
 func ParseAny(key string) iter.Seq[Key] {
 	return func(yield func(Key) bool) {

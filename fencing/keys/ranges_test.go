@@ -19,7 +19,7 @@ func TestKeysBelongToTheirNames(t *testing.T) {
 			space.Seal(keys.SealAt(name, false), 1) + "/0": keys.SealKey, space.Seal(keys.SealAt(name, true), 1): keys.SealKey,
 			space.Limit(name): keys.LimitKey, space.LimitSet(name): keys.LimitSetKey, space.LimitAuto(name): keys.LimitAutoKey,
 			space.Fence(name): keys.FenceKey, space.Refused(name): keys.NoteKey, space.Writer(name): keys.NoteKey,
-			space.Turn(name): keys.NoteKey, space.Record(name, "\xff/@/limit"): keys.RecordKey,
+			space.Record(name, "\xff/@/limit"): keys.RecordKey,
 		} {
 			want := keys.Key{Space: space, Type: kind, Name: name}
 			if got := space.Parse(key); got != want || !slices.Contains(slices.Collect(keys.ParseAny(key)), want) {
@@ -36,7 +36,7 @@ func TestKeysBelongToTheirNames(t *testing.T) {
 }
 
 func FuzzParseAny(f *testing.F) {
-	f.Add("a/kv/b/fence/c/@/turn")
+	f.Add("a/kv/b/fence/c/@/writer")
 	f.Add("a/semaphore//limit/@auto")
 	f.Fuzz(func(t *testing.T, key string) {
 		for k := range keys.ParseAny(key) {

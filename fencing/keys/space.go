@@ -122,16 +122,13 @@ func (s Space) SemaphoreOf(key string) (name string, limit, ok bool) {
 // Fence returns the key of a guard's fence, whose value is a [FenceValue].
 func (s Space) Fence(name string) string { return s.prefix + "fence/" + name }
 
-// FenceNotes returns the prefix of the keys beside a fence: [Space.Writer], [Space.Turn] and
+// FenceNotes returns the prefix of the keys beside a fence: [Space.Writer] and
 // [Space.Refused].
 func (s Space) FenceNotes(name string) string { return s.Fence(name) + separator }
 
 // Writer returns the key with the names of the last writes by services that were handed the
 // holder's sequencer.
 func (s Space) Writer(name string) string { return s.FenceNotes(name) + "writer" }
-
-// Turn returns the key that a service puts to ask other writers for a pause.
-func (s Space) Turn(name string) string { return s.FenceNotes(name) + "turn" }
 
 // Refused is the key of the token whose write a fence has refused last.
 func (s Space) Refused(name string) string { return s.FenceNotes(name) + "refused" }
@@ -150,14 +147,4 @@ func (s Space) LockOf(key string) (name string, ok bool) {
 		return "", false
 	}
 	return k.Name, true
-}
-
-// Prefixes returns the prefixes of all keys of the locks and semaphores whose names begin with
-// prefix. Those of "a/" also cover keys of the lock "a": for permissions, use [Space.Ranges].
-func (s Space) Prefixes(prefix string) []string {
-	var list []string
-	for _, dir := range []string{"lock/", "fence/", "kv/", "semaphore/"} {
-		list = append(list, s.prefix+dir+prefix)
-	}
-	return list
 }

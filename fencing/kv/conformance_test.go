@@ -9,11 +9,13 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/fencingtest"
 	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // resource is a namespace in a cluster, with the claims that its tokens belong to.
@@ -22,10 +24,10 @@ type resource struct {
 	etcd    *clientv3.Client
 	space   keys.Space
 	name    string
-	live    bool // operations use the handles of the clients that own the claims
+	client  *client.Client // for delegated handles
+	owned   bool           // operations use the handles of the clients that own the claims
 
 	mu      sync.Mutex
-	granted int
 	claims  map[string]string // the key of the holder's claim, by lock
 	handles map[fencing.Sequencer]*kv.KV
 }
@@ -55,11 +57,11 @@ func (r *resource) handle(seq fencing.Sequencer) (*kv.KV, error) {
 	if handle := r.handles[seq]; handle != nil {
 		return handle, nil
 	}
-	return kv.New(r.etcd, seq, kv.Config{Namespace: r.name})
+	return r.client.KV(seq)
 }
 
-// nextToken deletes the holder's claim, like the end of its lease, and puts a claim for
-// the next holder.
+// nextToken deletes the holder's claim, like the end of its lease, and takes the lock with
+// a new client.
 func (r *resource) nextToken(t testing.TB, lock string) fencing.Token {
 	t.Helper()
 	r.mu.Lock()
@@ -69,30 +71,25 @@ func (r *resource) nextToken(t testing.TB, lock string) fencing.Token {
 			t.Fatal(err)
 		}
 	}
-	value := keys.ClaimValue{Owner: t.Name(), Mode: keys.Exclusive}.Encode()
-	r.granted++
-	key := r.space.Claim(lock, 0xbeef, r.granted)
-	resp, err := r.etcd.Put(t.Context(), key, value)
-	if err != nil {
-		t.Fatal(err)
+	held, err := r.connect(t).Lock(t.Context(), lock)
+	require.NoError(t, err)
+	r.claims[lock] = claimKey(t, r.etcd, r.space, held.Sequencer())
+	if r.owned {
+		r.handles[held.Sequencer()] = held.KV()
 	}
-	r.claims[lock] = key
-	grant := kv.Grant{Sequencer: fencing.Sequencer{Lock: lock, Token: fencing.Token(resp.Header.Revision)}, Claim: key,
-		Held: func() error { return nil }, Journal: newJournal(context.Background(), t, r.etcd, r.etcd, r.space)}
-	handle, err := kv.Live(r.etcd, grant, kv.Config{Namespace: r.name})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if r.live {
-		r.handles[grant.Sequencer] = handle
-	}
-	return grant.Sequencer.Token
+	return held.Token()
+}
+
+func (r *resource) connect(t testing.TB) *client.Client {
+	t.Helper()
+	return connect(t, nil, clientv3.Config{Endpoints: r.cluster.Endpoints()}, client.Config{Namespace: r.name})
 }
 
 func TestConformance(t *testing.T) {
+	t.Parallel()
 	cluster := clustertest.Start(t, 1)
 	var spaces atomic.Int64
-	for name, live := range map[string]bool{"bare sequencers": false, "live handles": true} {
+	for name, owned := range map[string]bool{"delegated handles": false, "owned handles": true} {
 		t.Run(name, func(t *testing.T) {
 			fencingtest.Run(t, fencingtest.Harness{
 				Open: func(t testing.TB, _ fencingtest.Verify) fencingtest.Resource {
@@ -101,8 +98,10 @@ func TestConformance(t *testing.T) {
 					if err != nil {
 						t.Fatal(err)
 					}
-					return &resource{cluster: cluster, etcd: cluster.Client(t), space: space, name: name, live: live,
+					r := &resource{cluster: cluster, etcd: cluster.Client(t), space: space, name: name, owned: owned,
 						claims: map[string]string{}, handles: map[fencing.Sequencer]*kv.KV{}}
+					r.client = r.connect(t)
+					return r
 				},
 				Reopen: func(_ testing.TB, r fencingtest.Resource) fencingtest.Resource {
 					cluster.Kill(0)

@@ -1,5 +1,7 @@
-// Package kv is the fenced key-value layer: data in etcd that only the holder of a lock
-// can read and write.
+// Package kv is the fenced store: records in etcd that only the holder of a lock can read and
+// write. Programs get a [KV] from package client: from a lock that they hold, or for a sequencer
+// that they were handed. This package has the store's rules, as etcd transactions, and is given a
+// [Backend] that sends them.
 //
 // # A live claim is the fence
 //
@@ -8,51 +10,56 @@
 // the same transaction that reads or writes:
 //
 //	If    CreateRevision(claim) = token
-//	Then  the operations
+//	Then  the operations; for a write, Put fence = token
 //	Else  Get fence, Get claim, Get the head of the queue
 //
 // Therefore the operations of different holders never overlap: once a newer holder has
-// been granted the lock, an older one can neither write nor read. Reads are read-only
-// transactions, which need no entry in the Raft log.
+// been granted the lock, an older one can neither write nor read. A handle's first operation
+// also compares that no claim is ahead of its own. Reads need no entry in the Raft log.
 //
 // If the compare fails, the Else branch shows why. [fencing.StaleError] names the newer
 // token, found in the queue or in the fence. [fencing.ErrNotHeld] means that there is
 // none: the claim was released, broken, or ended with its session.
 //
-// The fence itself is a key with the highest token that has written. Every write puts it.
-// When a claim that holds the lock is broken, the fence refuses its token, too.
+// # The fence's revision
+//
+// Every write puts the fence, a key with the highest token that has written. So the fence's mod
+// revision is a version of all records behind the lock, and a write can be made to depend on it.
+// That one compare has four uses:
+//
+//   - [KV.PutIf] and [KV.DeleteIf] offer it to callers whose requests may be duplicated.
+//   - A [Tx] commits only if nothing was written since it first read.
+//   - [UpdateUnlocked] does the same without a claim, and compares that the queue is empty instead.
+//   - A delegated handle makes each of its writes depend on it.
+//
+// An update of several locks, a [Set], is the same transaction with the compares of all of them. Each of
+// its reads reads all their fences, so that it sees one state even if it never commits.
 //
 // Once a lock has neither claims nor records, the members remove its fence. No token that
-// was issued before can pass again, because its claim is gone; it gets ErrNotHeld.
+// was issued before can pass again, because its claim is gone.
 //
-// # Two kinds of handles
+// # Owned and delegated handles
 //
-// A live handle ([Live]) belongs to a lock that its client holds. Its first operation also
-// compares that no live claim is ahead, in case the client is wrong about that. It writes
-// through the journal of its session, which applies each write at most once, and none after
-// the session's lease has ended.
+// An owned handle ([NewOwned]) belongs to a lock that its client holds. It writes through the
+// client's [Session], which applies each write at most once.
 //
-// A bare handle ([New]) is for a service that was handed a sequencer, for example in a
-// request. It has no session. Its first operation finds the claim and compares that no
-// live claim is ahead of it, so tokens that were never issued or never granted are
-// refused. Each write compares the fence's mod revision m, and changes it:
+// A delegated handle ([NewDelegated]) is for a service that was handed a sequencer. It has no
+// session. Its first operation looks up the claim, so tokens that were never issued or never
+// granted are refused. With m as the fence's revision, each write is:
 //
 //	If    CreateRevision(claim) = token, ModRevision(fence) = m
-//	Then  Put fence, Put fence/…/writer = m and a random name, the operations
+//	Then  the operations, Put fence, Put fence/…/writer = m and a random name
 //
-// So at most one of the writes sent with the same m is applied, and only once. The name
-// shows which one, even if a proxy's copy arrives before the original. The key keeps the
-// names of some earlier writes, too, so that nobody has to look them up in the history. The holder's
-// writes change m, too, so a late write of the service is never applied after a later
-// write of the holder. If no answer comes at all, the outcome is unknown
-// ([fencing.ErrUncertain]), and the handle's next operation changes m first.
-//
-// A service that is far from the cluster may find m changed each time, because others write
-// without a break. After a while, it asks them to pause for half a second, by means of the
-// key fence/…/turn.
+// At most one of the writes sent with the same m is applied, and only once, and never after a later
+// write of the holder. The name shows which one, even if a duplicate arrives before the original.
+// If somebody else has written first, the handle retries with the new m. If no answer comes, the
+// outcome is unknown ([fencing.ErrUncertain]), and the handle's next operation changes m first.
 //
 // # Limitations
 //
+// A service that is far from the cluster may find m changed each time, if others write without a
+// break. It then gets [ErrConflict] after the request timeout.
+//
 // [Peek] and etcd's own client read without the fence. Permissions in etcd can keep users
-// away from other guards, but do not protect a guard from its own users.
+// away from other locks, but do not protect a lock's records from its own users.
 package kv

@@ -3,23 +3,29 @@ package kv_test
 import (
 	"context"
 	"errors"
+	"sync"
 	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/test/grpcfault"
 )
 
 // The late writer: A pauses until its lease has ended, B writes, and then A continues and
 // writes.
 func TestLateWriterIsRefused(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, 1)
-	a := s.hold()
-	late := a.live(s.etcd)
+	a := s.lock()
+	late := a.owned
 	mustPut(t, late, "balance", "100")
 	a.end()
-	b := s.hold()
-	mustPut(t, b.live(s.etcd), "balance", "120")
+	b := s.lock()
+	mustPut(t, b.owned, "balance", "120")
 
 	_, err := late.Put(t.Context(), "balance", []byte("110"))
 	wantStale(t, err, a.token, b.token)
@@ -30,13 +36,14 @@ func TestLateWriterIsRefused(t *testing.T) {
 
 // The crossing: A's write arrives after B's read and before B's first write.
 func TestCrossingWriteIsRefused(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, 1)
-	a := s.hold()
-	crossing := a.live(s.etcd)
+	a := s.lock()
+	crossing := a.owned
 	mustPut(t, crossing, "balance", "100")
 	a.end()
-	b := s.hold()
-	holder := b.live(s.etcd)
+	b := s.lock()
+	holder := b.owned
 	if got, want := string(mustGet(t, holder, "balance").Value), "100"; got != want {
 		t.Fatalf("B reads %s, want %s", got, want)
 	}
@@ -49,11 +56,12 @@ func TestCrossingWriteIsRefused(t *testing.T) {
 // Every operation of a holder that has been overtaken is refused, even a read, and even
 // if the newer holder has not done anything yet.
 func TestEveryOperationIsFenced(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, 1)
 	for name, operate := range operations() {
 		t.Run(name, func(t *testing.T) {
-			a := s.hold()
-			old := a.live(s.etcd)
+			a := s.lock()
+			old := a.owned
 			if err := operate(t.Context(), old); err != nil {
 				t.Fatalf("as the holder: %v", err)
 			}
@@ -61,7 +69,7 @@ func TestEveryOperationIsFenced(t *testing.T) {
 			b := s.hold()
 			before := s.changes()
 			wantStale(t, operate(t.Context(), old), a.token, b.token)
-			wantStale(t, operate(t.Context(), a.bare()), a.token, b.token)
+			wantStale(t, operate(t.Context(), a.delegated()), a.token, b.token)
 			if after := s.changes(); after != before {
 				t.Errorf("refused operations changed records or the fence: %d changes, then %d", before, after)
 			}
@@ -92,35 +100,38 @@ func operations() map[string]func(context.Context, *kv.KV) error {
 		"put":     func(ctx context.Context, h *kv.KV) error { _, err := h.Put(ctx, "k", []byte("v")); return err },
 		"delete":  func(ctx context.Context, h *kv.KV) error { _, err := h.Delete(ctx, "k"); return err },
 		"advance": func(ctx context.Context, h *kv.KV) error { return h.Advance(ctx) },
-		"txn of reads": func(ctx context.Context, h *kv.KV) error {
-			_, err := h.Txn(ctx, kv.Txn{Then: []kv.Op{kv.Get("k")}})
-			return err
+		"update that only reads": func(ctx context.Context, h *kv.KV) error {
+			return h.Update(ctx, func(tx *kv.Tx) error {
+				_, err := tx.Get("k")
+				return err
+			})
 		},
-		"txn that is not met": func(ctx context.Context, h *kv.KV) error {
-			_, err := h.Txn(ctx, kv.Txn{If: []kv.Compare{kv.ValueIs("k", []byte("never"))}})
-			return err
+		"update that only writes": func(ctx context.Context, h *kv.KV) error {
+			return h.Update(ctx, func(tx *kv.Tx) error { return tx.Put("k", []byte("v")) })
 		},
+		"update": func(ctx context.Context, h *kv.KV) error { return h.Update(ctx, appendTo("k", "v")) },
 	}
 }
 
 // The next holder is granted the lock right before any one of an operation's requests.
 // The operation of the older holder is refused, and has no effect.
 func TestNextHolderComesAtAnyMoment(t *testing.T) {
-	s, w := newStore(t, 1), &wire{}
-	etcd := w.connect(t, s.cluster.Endpoints())
+	t.Parallel()
+	s := newStore(t, 1)
 	for name, operate := range operations() {
 		for _, first := range []bool{true, false} {
 			for n := 1; ; n++ {
-				a := s.hold()
-				old := a.live(etcd)
+				faults := &grpcfault.Injector{}
+				a := s.lockWith(s.connect(faults))
+				old := a.owned
 				if !first {
 					mustPut(t, old, "k", "never")
 				}
 				var b claim
-				met := w.meet(n, func() {
+				met := meet(faults, n, func() {
 					a.end()
-					b = s.hold()
-					mustPut(t, b.live(s.etcd), "k", "b")
+					b = s.lock()
+					mustPut(t, b.owned, "k", "b")
 				})
 				err := operate(t.Context(), old)
 				if !met() { // it has sent fewer than n requests
@@ -140,14 +151,41 @@ func TestNextHolderComesAtAnyMoment(t *testing.T) {
 	}
 }
 
+// meet calls f before the n-th transaction from now on, not counting duplicates. The function that it
+// returns reports whether f was called, and otherwise makes sure that it never is.
+func meet(faults *grpcfault.Injector, n int, f func()) (met func() bool) {
+	var mu sync.Mutex
+	var last *pb.TxnRequest
+	faults.Set(grpcfault.All, grpcfault.Any, func(r grpcfault.Request) error {
+		mu.Lock()
+		if !proto.Equal(r.Txn, last) {
+			last = r.Txn
+			n--
+			if n == 0 {
+				f()
+			}
+		}
+		mu.Unlock()
+		return r.Send()
+	})
+	return func() bool {
+		mu.Lock()
+		defer mu.Unlock()
+		met := n <= 0
+		n = 0
+		return met
+	}
+}
+
 // The claim is gone and there is no newer one. The error is ErrNotHeld, not a StaleError.
 func TestEndedClaimIsNotHeld(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, 1)
-	a := s.hold()
-	old := a.live(s.etcd)
+	a := s.lock()
+	old := a.owned
 	mustPut(t, old, "k", "1")
 	a.end()
-	for name, handle := range map[string]*kv.KV{"live": old, "bare": a.bare()} {
+	for name, handle := range map[string]*kv.KV{"owned": old, "delegated": a.delegated()} {
 		if _, err := handle.Put(t.Context(), "k", []byte("2")); !errors.Is(err, fencing.ErrNotHeld) || errors.Is(err, fencing.ErrStale) {
 			t.Errorf("%s: got %v, want ErrNotHeld", name, err)
 		}
@@ -159,13 +197,11 @@ func TestEndedClaimIsNotHeld(t *testing.T) {
 
 // If the holder's client knows that the lock is lost, no request is sent.
 func TestLostLockIsRefusedLocally(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, 1)
 	a := s.hold()
 	lost := errors.New("lost")
-	handle, err := kv.Live(s.etcd, kv.Grant{Sequencer: a.sequencer(), Claim: a.key, Held: func() error { return lost }}, kv.Config{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	handle := a.pose(func() error { return lost })
 	if _, err := handle.Get(t.Context(), "k"); !errors.Is(err, lost) {
 		t.Errorf("got %v, want the lock's own error", err)
 	}
@@ -176,9 +212,10 @@ func TestLostLockIsRefusedLocally(t *testing.T) {
 
 // Handles with the same token share the fence, and can be used in turn.
 func TestHandlesOfOneTokenShareTheFence(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, 1)
-	a := s.hold()
-	one, two, three := a.live(s.etcd), a.live(s.etcd), a.bare()
+	a := s.lock()
+	one, two, three := a.owned, a.delegated(), a.delegated()
 	for i, handle := range []*kv.KV{one, two, three, one, three, two} {
 		mustPut(t, handle, "k", string(rune('a'+i)))
 	}
@@ -188,9 +225,10 @@ func TestHandlesOfOneTokenShareTheFence(t *testing.T) {
 }
 
 func TestDeletingEverythingKeepsTheFence(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, 1)
-	a := s.hold()
-	handle := a.live(s.etcd)
+	a := s.lock()
+	handle := a.owned
 	mustPut(t, handle, "k", "1")
 	if deleted, err := handle.Delete(t.Context(), "k"); err != nil || !deleted {
 		t.Fatalf("delete: %v, %v", deleted, err)
@@ -205,8 +243,9 @@ func TestDeletingEverythingKeepsTheFence(t *testing.T) {
 
 // Repeated reads add no entries to the Raft log.
 func TestSteadyReadsAreReadOnly(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, 1)
-	handle := s.hold().live(s.etcd)
+	handle := s.lock().owned
 	mustPut(t, handle, "k", "1")
 	before := s.revision()
 	index := s.raftIndex()
@@ -236,9 +275,10 @@ func (s *store) raftIndex() uint64 {
 // If a break or a restore has closed the fence above a token, the fence refuses that
 // token and admits the next holder.
 func TestClosedFence(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, 1)
 	a := s.hold()
-	handle := a.bare()
+	handle := a.delegated()
 	mustPut(t, handle, "k", "1")
 	if _, err := s.etcd.Put(t.Context(), s.space.Fence(guard), string(keys.Closed(a.token))); err != nil {
 		t.Fatal(err)
@@ -246,27 +286,28 @@ func TestClosedFence(t *testing.T) {
 	a.end()
 	_, err := handle.Put(t.Context(), "k", []byte("2"))
 	wantStale(t, err, a.token, a.token)
-	_, err = a.bare().Put(t.Context(), "k", []byte("2"))
+	_, err = a.delegated().Put(t.Context(), "k", []byte("2"))
 	wantStale(t, err, a.token, a.token)
-	mustPut(t, s.hold().live(s.etcd), "k", "3")
+	mustPut(t, s.lock().owned, "k", "3")
 }
 
 // The fence's key contains an invalid value. No sequencer is admitted until the holder
 // has written.
 func TestUnreadableFenceAdmitsNoSequencer(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, 1)
-	a := s.hold()
+	a := s.lock()
 	if _, err := s.etcd.Put(t.Context(), s.space.Fence(guard), "rubbish"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := a.bare().Put(t.Context(), "k", []byte("1")); err == nil {
+	if _, err := a.delegated().Put(t.Context(), "k", []byte("1")); err == nil {
 		t.Error("admitted")
 	}
 	if got := s.value("k"); got != "" {
 		t.Errorf("k is %s, want nothing", got)
 	}
-	mustPut(t, a.live(s.etcd), "k", "2")
-	mustPut(t, a.bare(), "k", "3")
+	mustPut(t, a.owned, "k", "2")
+	mustPut(t, a.delegated(), "k", "3")
 }
 
 func wantStale(t *testing.T, err error, token, highest fencing.Token) {

@@ -5,246 +5,234 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/fencing/kv/journal"
-	"github.com/fencelock/fencelock/fencing/kv/outcome"
 )
 
-// DefaultTimeout is the default of Config.Timeout. A healthy cluster answers within
-// milliseconds, and one that elects a leader within about two election timeouts, which
-// are one second each by default.
-const DefaultTimeout = 5 * time.Second
+// ErrConflict means that somebody else with the same token has written behind the fence since the
+// revision on which a write depended. Nothing was written.
+var ErrConflict = errors.New("another write came first")
 
-// Config configures a handle. The zero Config is ready to use.
-type Config struct {
-	// Namespace is the prefix of all keys; empty means keys.DefaultNamespace.
-	Namespace string
+// KV reads and writes the records behind one lock, with one token. It is safe for concurrent use.
+//
+// The fence refuses an operation with a [*fencing.StaleError], [fencing.ErrNotHeld] or
+// [fencing.ErrNotIssued]. After those, and after [fencing.ErrUnavailable], nothing was written. After
+// [fencing.ErrUncertain], a write may have been applied; the handle's next read shows whether it was.
+type KV struct {
+	config   Config
+	seq      fencing.Sequencer
+	records  records
+	shared   bool
+	held     func() error // returns nil while the lock is held, as far as the client knows
+	session  Session      // of an owned handle
+	delegate *delegate    // of a delegated one
 
-	// Timeout limits each operation, in addition to its context; 0 means DefaultTimeout.
-	Timeout time.Duration
-
-	// Members knows which member answers. If it is nil, the handle finds out by itself.
-	Members *outcome.Members
-
-	// Closed returns why the handle can no longer be used because its owner was closed,
-	// or nil while it can be used. If Closed is nil, it always can.
-	Closed func() error
-
-	// Refused, if not nil, is called for every operation that is refused, for metrics.
-	Refused func(ctx context.Context, seq fencing.Sequencer, err error)
+	mu    sync.Mutex
+	claim string // the claim's key; empty until a delegated handle has found it
+	first bool   // no claim is ahead, nor ever will be; or the claim is shared, and that does not matter
+	alive int64  // the latest revision at which the claim is known to have held
+	fence int64  // the fence's mod revision at that time
 }
 
 // Grant describes a lock that a client holds.
 type Grant struct {
 	Sequencer fencing.Sequencer
-	Claim     string           // the claim's key
-	Held      func() error     // returns nil while the lock is held, by the local clock
-	Journal   *journal.Journal // commits the session's writes; nil for a shared lock
+	Claim     string       // the claim's key
+	Held      func() error // returns nil while the lock is held, by the local clock
 }
 
-// KV reads and writes the records of one guard as the holder of one token. It is safe for
-// concurrent use.
-//
-// Besides the errors that each method documents, the methods return *fencing.StaleError
-// if there is a newer holder, fencing.ErrNotHeld if the claim is gone,
-// fencing.ErrNotIssued if the token was never issued, fencing.ErrUnavailable if no answer
-// came and nothing was changed and, for writes only, fencing.ErrUncertain. Once the
-// client has lost the lock, they return the same error as Lock.Err, without a request.
-type KV struct {
-	etcd    *clientv3.Client
-	seq     fencing.Sequencer
-	space   keys.Space
-	records records
-	config  Config
-	held    func() error     // nil for a bare sequencer
-	journal *journal.Journal // nil for a bare sequencer, and for a reader
-
-	mu    sync.Mutex
-	claim string // the claim's key; empty until a bare handle has found it
-	first bool   // an operation has succeeded: no live claim is ahead, nor ever will be
-	bare  bare
-	turns turns
-}
-
-// New returns a handle for a bare sequencer, one that the lock's holder has handed over.
-// It sends no request; the first operation finds the claim.
-func New(etcd *clientv3.Client, seq fencing.Sequencer, cfg Config) (*KV, error) {
-	space, err := check(seq, cfg)
-	if err != nil {
-		return nil, err
+// NewOwned returns the handle of an exclusive lock's holder.
+func NewOwned(cfg Config, grant Grant, session Session) *KV {
+	return &KV{
+		config:  cfg,
+		seq:     grant.Sequencer,
+		records: records{prefix: cfg.Space.Records(grant.Sequencer.Lock)},
+		held:    grant.Held,
+		session: session,
+		claim:   grant.Claim,
 	}
-	place := records{prefix: space.Records(seq.Lock)}
-	handle := &KV{etcd: etcd, seq: seq, space: space, records: place, config: cfg.withDefaults()}
-	handle.bare.turn = make(chan struct{}, 1)
-	return handle, nil
 }
 
-// Live returns a handle for a lock that this process holds. It sends no request.
-func Live(etcd *clientv3.Client, grant Grant, cfg Config) (*KV, error) {
-	handle, err := New(etcd, grant.Sequencer, cfg)
-	if err != nil {
-		return nil, err
-	}
-	handle.claim, handle.held, handle.journal = grant.Claim, grant.Held, grant.Journal
-	handle.first = grant.Journal == nil // shared holders may be behind others
-	return handle, nil
-}
-
-// Reader reads the records of one guard as a shared holder, which must not write. Its
-// methods behave like those of [KV].
-type Reader struct{ kv *KV }
-
-// Shared returns a handle for a shared lock that this process holds.
-func Shared(etcd *clientv3.Client, grant Grant, cfg Config) (*Reader, error) {
-	handle, err := Live(etcd, grant, cfg)
-	if err != nil {
-		return nil, err
-	}
-	return &Reader{kv: handle}, nil
-}
-
-// Get reads one record; see [KV.Get].
-func (r *Reader) Get(ctx context.Context, key string) (Record, error) { return r.kv.Get(ctx, key) }
-
-// List reads the records whose keys begin with prefix; see [KV.List].
-func (r *Reader) List(ctx context.Context, prefix string) ([]Record, error) {
-	return r.kv.List(ctx, prefix)
-}
-
-// Advance checks that the lock is held; see [KV.Advance].
-func (r *Reader) Advance(ctx context.Context) error { return r.kv.Advance(ctx) }
-
-func check(seq fencing.Sequencer, cfg Config) (keys.Space, error) {
-	if cfg.Timeout < 0 {
-		return keys.Space{}, fmt.Errorf("timeout %v: want more than zero, or zero for %v", cfg.Timeout, DefaultTimeout)
-	}
+// NewDelegated returns the handle of a service that was handed a sequencer. It sends no request.
+func NewDelegated(cfg Config, seq fencing.Sequencer) (*KV, error) {
 	if seq == (fencing.Sequencer{}) {
-		return keys.Space{}, fmt.Errorf("sequencer: %w", fencing.ErrMissing)
+		return nil, fmt.Errorf("sequencer: %w", fencing.ErrMissing)
 	}
 	if err := keys.CheckName(seq.Lock); err != nil {
-		return keys.Space{}, err
+		return nil, err
 	}
 	if !seq.Token.Valid() {
-		return keys.Space{}, fmt.Errorf("token %v of %q: %w: tokens are greater than zero", seq.Token, seq.Lock, fencing.ErrMalformed)
+		return nil, fmt.Errorf("token %v of %q: %w: tokens are greater than zero", seq.Token, seq.Lock, fencing.ErrMalformed)
 	}
-	return keys.NewSpace(cfg.Namespace)
+	kv := NewOwned(cfg, Grant{Sequencer: seq, Held: func() error { return nil }}, nil)
+	kv.delegate = &delegate{kv: kv, writing: make(chan struct{}, 1)}
+	return kv, nil
 }
 
-func (c Config) withDefaults() Config {
-	if c.Timeout == 0 {
-		c.Timeout = DefaultTimeout
-	}
-	if c.Members == nil {
-		c.Members = &outcome.Members{}
-	}
-	if c.Closed == nil {
-		c.Closed = func() error { return nil }
-	}
-	if c.Refused == nil {
-		c.Refused = func(context.Context, fencing.Sequencer, error) {}
-	}
-	return c
-}
-
-// Sequencer returns the handle's sequencer.
+// Sequencer returns the lock's name and the handle's token.
 func (kv *KV) Sequencer() fencing.Sequencer { return kv.seq }
 
-// Get reads one record. It is not an error if the key does not exist: see Record.Found.
+// FenceRevision returns the fence's mod revision after the handle's last operation, or 0 if there
+// was no fence. It changes with every write behind the lock; see [KV.PutIf].
+func (kv *KV) FenceRevision() int64 {
+	kv.mu.Lock()
+	defer kv.mu.Unlock()
+	return kv.fence
+}
+
+// Advance passes the fence without reading anything. It returns nil if the token is the holder's.
+func (kv *KV) Advance(ctx context.Context) error {
+	_, err := kv.read(ctx, "advance")
+	return err
+}
+
+// Get reads one record. It is not an error if there is none: see [Record.Found].
 func (kv *KV) Get(ctx context.Context, key string) (Record, error) {
 	if err := keys.CheckKey(key); err != nil {
 		return Record{}, err
 	}
-	answer, err := kv.run(ctx, request{doing: name("get", key), ops: []clientv3.Op{kv.records.get(key)}})
+	resp, err := kv.read(ctx, describe("get", key), kv.records.get(key))
 	if err != nil {
 		return Record{}, err
 	}
-	return kv.records.one(key, answer.found[0].GetResponseRange().Kvs), nil
+	return kv.records.one(key, resp.found(0)), nil
 }
 
-// List reads the records whose keys begin with prefix, sorted by key, all at one
-// revision.
+// List reads the records whose keys begin with prefix, sorted by key, in one request. For many or
+// large records, use [KV.Scan].
 func (kv *KV) List(ctx context.Context, prefix string) ([]Record, error) {
 	if err := keys.CheckKeyPrefix(prefix); err != nil {
 		return nil, err
 	}
-	answer, err := kv.run(ctx, request{doing: name("list", prefix), ops: []clientv3.Op{kv.records.list(prefix)}})
+	resp, err := kv.read(ctx, describe("list", prefix), kv.records.list(prefix))
 	if err != nil {
 		return nil, err
 	}
-	return kv.records.all(answer.found[0].GetResponseRange().Kvs), nil
+	return kv.records.all(resp.found(0)), nil
 }
 
-// Put writes one record and returns the revision of the write.
+// Put writes one record, and returns the revision of the write. To write several at once, use
+// [KV.Update].
 func (kv *KV) Put(ctx context.Context, key string, value []byte) (revision int64, err error) {
+	return kv.PutIf(ctx, AnyRevision, key, value)
+}
+
+// AnyRevision makes [KV.PutIf] and [KV.DeleteIf] unconditional.
+const AnyRevision = -1
+
+// PutIf is like Put, but returns [ErrConflict] unless the fence has a revision that
+// [KV.FenceRevision] has returned, for any handle. At most one of all requests with the same
+// revision is applied, whichever handles, processes or proxies they pass through.
+func (kv *KV) PutIf(ctx context.Context, fenceRevision int64, key string, value []byte) (revision int64, err error) {
 	if err := keys.CheckKey(key); err != nil {
 		return 0, err
 	}
-	answer, err := kv.run(ctx, request{doing: name("put", key), write: true, ops: []clientv3.Op{kv.records.put(key, value)}})
-	return answer.revision, err
+	resp, err := kv.write(ctx, write{op: describe("put", key), ifFence: fenceRevision, ops: []clientv3.Op{kv.records.put(key, value)}})
+	return resp.Revision, err
 }
 
-// Delete removes one record and reports whether it existed. The fence is kept while
-// the lock has a claim or a record.
+// Delete removes one record, and reports whether there was one.
 //
-// Delete also works in a full store, unless an earlier write of a bare handle can still be
-// applied. There, an uncertain Delete may take effect after a later read, but it never
-// removes a newer value.
+// It works in a full store, too, with three limits. If the lock is lost during the call, the error may be
+// [fencing.ErrUncertain] instead of a refusal. After that error, the record may still be deleted after a
+// read has shown it, unless it is written again. And a delegated handle whose Put was refused can do
+// nothing until there is room, because that Put may still be applied.
 func (kv *KV) Delete(ctx context.Context, key string) (deleted bool, err error) {
-	kv.mu.Lock()
-	ifRevision := kv.bare.ifRevision
-	kv.mu.Unlock()
-	done, err := kv.Txn(ctx, Txn{Then: []Op{Get(key), Delete(key)}})
-	if errors.Is(err, rpctypes.ErrNoSpace) {
-		if errors.Is(err, fencing.ErrUncertain) { // about this transaction, not about an earlier write
-			kv.learn(kv.FenceRevision(), "") // if a copy of it is applied later, it cannot delete another value
-		}
-		return kv.deleteFromFull(ctx, key, ifRevision)
-	}
-	return err == nil && done.Records[0][0].Found, err
+	return kv.DeleteIf(ctx, AnyRevision, key)
 }
 
-// deleteFromFull deletes a record if the store is full and therefore refuses all puts,
-// even that of the fence. The request compares what it deletes, so it is applied at most
-// once. If ifRevision is not nil, the fence must have this mod revision.
-func (kv *KV) deleteFromFull(ctx context.Context, key string, ifRevision *int64) (deleted bool, err error) {
-	fence := kv.space.Fence(kv.seq.Lock)
+// DeleteIf is like Delete, with the condition of [KV.PutIf].
+func (kv *KV) DeleteIf(ctx context.Context, fenceRevision int64, key string) (deleted bool, err error) {
+	if err := keys.CheckKey(key); err != nil {
+		return false, err
+	}
+	w := write{op: describe("delete", key), ifFence: fenceRevision, ops: []clientv3.Op{kv.records.delete(key)}}
+	resp, err := kv.write(ctx, w)
+	switch {
+	case errors.Is(err, rpctypes.ErrNoSpace):
+		return kv.deleteFromFullStore(ctx, w, key, errors.Is(err, fencing.ErrUncertain))
+	case err != nil:
+		return false, err
+	case resp.Results != nil:
+		return resp.Results[0].GetResponseDeleteRange().Deleted > 0, nil
+	}
+	before := clientv3.OpGet(kv.records.prefix+key, clientv3.WithRev(resp.Revision-1), clientv3.WithKeysOnly())
+	resp, err = kv.config.Backend.Read(ctx, kv.request(w.op, before))
+	if err != nil {
+		return false, fmt.Errorf("%w: it was applied, but what it found was lost: %w", fencing.ErrUncertain, err)
+	}
+	return resp.first(0) != nil, nil
+}
+
+// deleteFromFullStore deletes a record without the put of the fence, which a full store refuses.
+// Instead, it compares the record's revision, so that no duplicate can delete a later value.
+//
+// uncertain says that an earlier attempt may have been applied. From then on, no error is a refusal.
+func (kv *KV) deleteFromFullStore(ctx context.Context, w write, key string, uncertain bool) (deleted bool, err error) {
+	if kv.delegate != nil {
+		kv.delegate.disregard(w)
+		defer func() {
+			if err != nil && !errors.Is(err, ErrConflict) { // the record may still be there, and be deleted later
+				kv.delegate.requireBarrier(w)
+			}
+		}()
+	}
+	fail := func(err error) (bool, error) {
+		if uncertain || errors.Is(err, fencing.ErrUnavailable) || ctx.Err() != nil {
+			err = fmt.Errorf("%s: %w: the store is full (%w), and an earlier attempt may have been applied: %v",
+				w.op, fencing.ErrUncertain, rpctypes.ErrNoSpace, err)
+		}
+		return false, err
+	}
 	for {
 		record, err := kv.Get(ctx, key)
-		if errors.Is(err, fencing.ErrUnavailable) || err != nil && ctx.Err() != nil { // an earlier attempt may have been applied
-			err = outcome.WriteError(ctx, name("delete", key), errors.New("the store is full"), kv.etcd.Endpoints())
-		}
-		if err != nil || !record.Found {
-			return deleted, err
-		}
-		ifs := append(kv.alive(), clientv3.Compare(clientv3.ModRevision(kv.records.prefix+key), "=", record.Revision))
-		if ifRevision != nil {
-			ifs = append(ifs, clientv3.Compare(clientv3.ModRevision(fence), "=", *ifRevision))
-		}
-		resp, err := outcome.Ask(ctx, kv.config.Members, func(ctx context.Context) (*clientv3.TxnResponse, error) {
-			return kv.etcd.Txn(ctx).If(ifs...).Then(kv.records.delete(key)).Else(clientv3.OpGet(fence)).Commit()
-		})
+		fence := kv.FenceRevision()
 		switch {
 		case err != nil:
-			return false, outcome.WriteError(ctx, name("delete", key), err, kv.etcd.Endpoints())
-		case ifRevision != nil && !resp.Succeeded && kvOf(resp.Responses[0]).GetModRevision() != *ifRevision:
-			return false, fmt.Errorf("%s: %w", name("delete", key), ErrMoved)
+			return fail(err)
+		case !record.Found:
+			return deleted, nil
+		case w.ifFence != AnyRevision && w.ifFence != fence:
+			return fail(fmt.Errorf("%s: %w", w.op, ErrConflict))
 		}
-		deleted = true // or another write came first; the next round finds out
+		req := kv.fenced(w.op, fence, w.ops...) // so that a barrier stops it
+		req.If = append(req.If, modRevisionIs(kv.records.prefix+key, record.Revision))
+		resp, err := kv.config.Backend.Write(ctx, req)
+		switch {
+		case errors.Is(err, fencing.ErrUncertain):
+			return false, err
+		case err != nil:
+			return fail(err)
+		case resp.Succeeded:
+			return true, nil
+		}
+		deleted, uncertain = true, true // a duplicate came first, or another write, or the claim's end
 	}
 }
 
-// Advance checks, with a quorum, that the token is the holder's. Once it has returned, no
-// older holder can read or write behind this guard. Every other operation does the same.
-func (kv *KV) Advance(ctx context.Context) error {
-	_, err := kv.run(ctx, request{doing: "advance"})
-	return err
+func describe(verb, key string) string { return fmt.Sprintf("%s %q", verb, key) }
+
+// Reader reads the records behind a lock for a shared holder. Its methods are those of [KV].
+type Reader struct{ kv *KV }
+
+// NewReader returns the handle of a shared lock's holder.
+func NewReader(cfg Config, grant Grant) *Reader {
+	kv := NewOwned(cfg, grant, nil)
+	kv.shared, kv.first = true, true
+	return &Reader{kv}
 }
 
-// name describes an operation on one key, for error messages.
-func name(op, key string) string { return fmt.Sprintf("%s %q", op, key) }
+// Advance is [KV.Advance].
+func (r *Reader) Advance(ctx context.Context) error { return r.kv.Advance(ctx) }
+
+// Get is [KV.Get].
+func (r *Reader) Get(ctx context.Context, key string) (Record, error) { return r.kv.Get(ctx, key) }
+
+// List is [KV.List].
+func (r *Reader) List(ctx context.Context, prefix string) ([]Record, error) {
+	return r.kv.List(ctx, prefix)
+}

@@ -1,53 +1,120 @@
 package kv_test
 
 import (
+	"cmp"
 	"context"
 	"testing"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
-	"github.com/fencelock/fencelock/fencing/kv/journal"
-	"github.com/fencelock/fencelock/fencing/kv/outcome"
+	"github.com/fencelock/fencelock/test/grpcfault"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 func TestMain(m *testing.M) { clustertest.Main(m) }
 
 const guard = "accounts/42"
 
-// store is a real cluster, with claims that are put by hand, so that tests control the
-// order of the queue.
+// store is a real cluster. Tests put and delete claims by hand, to control the order of the queue.
 type store struct {
 	t       *testing.T
 	cluster *clustertest.Cluster
 	etcd    *clientv3.Client
 	space   keys.Space
+	client  *client.Client // for delegated handles without faults
 	claims  int
 }
 
 func newStore(t *testing.T, members int) *store {
 	t.Helper()
+	return storeOf(t, clustertest.Start(t, members))
+}
+
+func storeOf(t *testing.T, cluster *clustertest.Cluster) *store {
+	t.Helper()
 	space, err := keys.NewSpace("")
-	if err != nil {
-		t.Fatal(err)
-	}
-	cluster := clustertest.Start(t, members)
-	return &store{t: t, cluster: cluster, etcd: cluster.Client(t), space: space}
+	require.NoError(t, err)
+	s := &store{t: t, cluster: cluster, etcd: cluster.Client(t), space: space}
+	s.client = s.connect(nil)
+	return s
+}
+
+// connect returns a new client whose requests pass through faults, if that is not nil.
+func (s *store) connect(faults *grpcfault.Injector) *client.Client {
+	s.t.Helper()
+	return connect(s.t, faults, clientv3.Config{Endpoints: s.cluster.Endpoints()}, client.Config{})
+}
+
+// connect returns a client that does not notice when its claims are deleted, like one that is paused.
+// So its operations reach the fence.
+func connect(t testing.TB, faults *grpcfault.Injector, etcd clientv3.Config, cfg client.Config) *client.Client {
+	t.Helper()
+	faults = cmp.Or(faults, &grpcfault.Injector{})
+	faults.Deny("LeaseTimeToLive")
+	cfg.Etcd = faults.Client(t, etcd)
+	cfg.TTL = 10 * time.Minute
+	cfg.RequestTimeout = cmp.Or(cfg.RequestTimeout, time.Minute)
+	c, err := client.New(cfg)
+	require.NoError(t, err)
+	t.Cleanup(func() {
+		faults.Clear()
+		_ = c.Close() // the test may have deleted its claims
+	})
+	return c
 }
 
 // claim is a claim in the guard's queue.
 type claim struct {
-	store *store
-	key   string
-	token fencing.Token
+	store  *store
+	key    string
+	token  fencing.Token
+	owned  *kv.KV     // of its holder, if it came from lock
+	reader *kv.Reader // of its holder, if it came from share
 }
 
-// enqueue puts a claim at the end of the queue.
-func (s *store) enqueue(mode string) claim {
+// lock takes the lock with a new client.
+func (s *store) lock() claim {
+	s.t.Helper()
+	return s.lockWith(s.connect(nil))
+}
+
+func (s *store) lockWith(c *client.Client) claim {
+	s.t.Helper()
+	lock, err := c.Lock(s.ctx(), guard)
+	require.NoError(s.t, err)
+	return claim{store: s, key: claimKey(s.t, s.etcd, s.space, lock.Sequencer()), token: lock.Token(), owned: lock.KV()}
+}
+
+// share takes the lock as a shared holder, with a new client.
+func (s *store) share() claim {
+	s.t.Helper()
+	lock, err := s.connect(nil).LockShared(s.ctx(), guard)
+	require.NoError(s.t, err)
+	c := claim{store: s, token: lock.Token(), reader: lock.KV()}
+	c.key = claimKey(s.t, s.etcd, s.space, c.sequencer())
+	return c
+}
+
+// claimKey returns the key of the claim with a token.
+func claimKey(t testing.TB, etcd *clientv3.Client, space keys.Space, seq fencing.Sequencer) string {
+	t.Helper()
+	token := int64(seq.Token)
+	found, err := etcd.Get(t.Context(), space.Queue(seq.Lock),
+		clientv3.WithPrefix(), clientv3.WithMinCreateRev(token), clientv3.WithMaxCreateRev(token))
+	if err != nil || len(found.Kvs) != 1 {
+		t.Fatalf("find the claim of %v: got %v, %v; want one key", seq, found, err)
+	}
+	return string(found.Kvs[0].Key)
+}
+
+// enqueue puts a claim without a client at the end of the queue.
+func (s *store) enqueue(mode keys.Mode) claim {
 	s.t.Helper()
 	s.claims++
 	key := s.space.Claim(guard, 0xbeef, s.claims)
@@ -59,7 +126,7 @@ func (s *store) enqueue(mode string) claim {
 	return claim{store: s, key: key, token: fencing.Token(resp.Header.Revision)}
 }
 
-// hold enqueues an exclusive claim.
+// hold enqueues an exclusive claim without a client.
 func (s *store) hold() claim {
 	s.t.Helper()
 	return s.enqueue(keys.Exclusive)
@@ -75,55 +142,66 @@ func (c claim) end() {
 
 func (c claim) sequencer() fencing.Sequencer { return fencing.Sequencer{Lock: guard, Token: c.token} }
 
-// live returns the handle of the client that owns the claim.
-func (c claim) live(etcd *clientv3.Client) *kv.KV {
+// delegated returns the handle of a service that was handed the sequencer.
+func (c claim) delegated() *kv.KV {
 	c.store.t.Helper()
-	grant := kv.Grant{Sequencer: c.sequencer(), Claim: c.key, Held: func() error { return nil }, Journal: c.store.journal(etcd)}
-	handle, err := kv.Live(etcd, grant, kv.Config{})
-	if err != nil {
-		c.store.t.Fatal(err)
-	}
+	return c.store.delegated(c.token)
+}
+
+func (c claim) delegatedTo(service *client.Client) *kv.KV {
+	c.store.t.Helper()
+	handle, err := service.KV(c.sequencer())
+	require.NoError(c.store.t, err)
 	return handle
 }
 
-// journal returns the journal of a new session, which ends with the test.
-func (s *store) journal(etcd *clientv3.Client) *journal.Journal {
+func (s *store) delegated(token fencing.Token) *kv.KV {
 	s.t.Helper()
-	return newJournal(context.Background(), s.t, s.etcd, etcd, s.space)
+	return claim{store: s, token: token}.delegatedTo(s.client)
 }
 
-// newJournal returns the journal of a new session, which ends with ctx or with the test.
-func newJournal(ctx context.Context, t testing.TB, grants, writes *clientv3.Client, space keys.Space) *journal.Journal {
-	t.Helper()
-	lease, err := grants.Grant(ctx, 600)
+// handles returns ways to get both kinds of handles from a client, for a lock that is free.
+func handles() map[string]func(*store, *client.Client) *kv.KV {
+	return map[string]func(*store, *client.Client) *kv.KV{
+		"owned":     func(s *store, c *client.Client) *kv.KV { return s.lockWith(c).owned },
+		"delegated": func(s *store, c *client.Client) *kv.KV { return s.hold().delegatedTo(c) },
+	}
+}
+
+// pose returns an owned handle that no client would give out, since the claim need not hold.
+func (c claim) pose(held func() error) *kv.KV {
+	backend := direct{etcd: c.store.etcd}
+	grant := kv.Grant{Sequencer: c.sequencer(), Claim: c.key, Held: held}
+	return kv.NewOwned(kv.Config{Backend: backend, Space: c.store.space}, grant, backend)
+}
+
+// direct is a Backend and a Session that sends each request once, and has no history.
+type direct struct {
+	kv.Backend
+	etcd *clientv3.Client
+}
+
+func (d direct) Read(ctx context.Context, req kv.Request) (kv.Response, error) {
+	return d.Commit(ctx, req)
+}
+
+func (d direct) Write(ctx context.Context, req kv.Request) (kv.Response, error) {
+	return d.Commit(ctx, req)
+}
+
+func (d direct) Commit(ctx context.Context, req kv.Request) (kv.Response, error) {
+	resp, err := d.etcd.Txn(ctx).If(req.If...).Then(req.Then...).Else(req.Else...).Commit()
 	if err != nil {
-		t.Fatal(err)
+		return kv.Response{}, err
 	}
-	ctx, end := context.WithCancel(ctx)
-	j := journal.New(ctx, writes, &outcome.Members{}, space, lease.ID, func(error) { end() })
-	if _, err := j.Begin(ctx, keys.SealAt(guard, false)); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		end()
-		j.Flush()
-	})
-	return j
+	return kv.Response{Succeeded: resp.Succeeded, Revision: resp.Header.Revision, Results: resp.Responses}, nil
 }
 
-// bare returns the handle of a service that was handed the sequencer.
-func (c claim) bare() *kv.KV {
-	c.store.t.Helper()
-	return c.store.bare(c.token)
-}
-
-func (s *store) bare(token fencing.Token) *kv.KV {
-	s.t.Helper()
-	handle, err := kv.New(s.etcd, fencing.Sequencer{Lock: guard, Token: token}, kv.Config{})
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	return handle
+// briefly returns a context for an operation that gets no answer.
+func briefly(t *testing.T) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	t.Cleanup(cancel)
+	return ctx
 }
 
 func (s *store) ctx() context.Context {

@@ -5,6 +5,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing/keys"
 )
 
 // Record is one key behind a fence.
@@ -38,12 +40,15 @@ func (r records) one(key string, found []*mvccpb.KeyValue) Record {
 	return Record{Key: key, Value: found[0].Value, Revision: found[0].ModRevision, Found: true}
 }
 
-// all returns the records that a list has found.
+// all returns the records that a list has found, without a job's last run: a program that deletes
+// what it lists would let old ticks run again.
 func (r records) all(found []*mvccpb.KeyValue) []Record {
 	list := make([]Record, 0, len(found))
 	for _, kv := range found {
 		key := strings.TrimPrefix(string(kv.Key), r.prefix)
-		list = append(list, r.one(key, []*mvccpb.KeyValue{kv}))
+		if key != keys.RunKey {
+			list = append(list, r.one(key, []*mvccpb.KeyValue{kv}))
+		}
 	}
 	return list
 }

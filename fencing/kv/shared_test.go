@@ -5,32 +5,11 @@ import (
 	"errors"
 	"sync"
 	"testing"
-	"time"
-
-	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
 )
-
-// share puts a shared claim.
-func (s *store) share() claim {
-	s.t.Helper()
-	return s.enqueue(keys.SharedMode)
-}
-
-// reader returns the handle of the client that owns a shared claim, as if the lock had
-// just been granted.
-func (c claim) reader(etcd *clientv3.Client) *kv.Reader {
-	c.store.t.Helper()
-	grant := kv.Grant{Sequencer: c.sequencer(), Claim: c.key, Held: func() error { return nil }}
-	handle, err := kv.Shared(etcd, grant, kv.Config{Timeout: 5 * time.Second})
-	if err != nil {
-		c.store.t.Fatal(err)
-	}
-	return handle
-}
 
 // readings returns all operations of a reader.
 func readings() map[string]func(context.Context, *kv.Reader) error {
@@ -43,12 +22,13 @@ func readings() map[string]func(context.Context, *kv.Reader) error {
 
 // Older and newer shared holders all read. None of them fences the others.
 func TestSharedReadersDoNotFenceEachOther(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, 1)
-	writer := s.hold()
-	mustPut(t, writer.live(s.etcd), "k", "1")
+	writer := s.lock()
+	mustPut(t, writer.owned, "k", "1")
 	writer.end()
 	first, second := s.share(), s.share()
-	old, middle := first.reader(s.etcd), second.reader(s.etcd)
+	old, middle := first.reader, second.reader
 	read := func(who string, r *kv.Reader) {
 		t.Helper()
 		for what, operate := range readings() {
@@ -64,7 +44,7 @@ func TestSharedReadersDoNotFenceEachOther(t *testing.T) {
 	read("the first", old)
 	first.end()
 	third := s.share()
-	young := third.reader(s.etcd)
+	young := third.reader
 	read("the third", young)
 	read("the second", middle)
 	if got, want := s.fence(), keys.Claimed(writer.token); got != want {
@@ -79,19 +59,17 @@ func TestSharedReadersDoNotFenceEachOther(t *testing.T) {
 
 // Many shared holders come, read and leave at the same time.
 func TestManySharedReaders(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, 1)
-	writer := s.hold()
-	mustPut(t, writer.live(s.etcd), "k", "1")
+	writer := s.lock()
+	mustPut(t, writer.owned, "k", "1")
 	writer.end()
 	const readers, reads = 64, 30
-	var mu sync.Mutex // puts one claim at a time
 	var reading sync.WaitGroup
 	for range readers {
 		reading.Go(func() {
-			mu.Lock()
 			c := s.share()
-			r := c.reader(s.etcd)
-			mu.Unlock()
+			r := c.reader
 			for range reads {
 				if got, err := r.Get(context.Background(), "k"); err != nil || string(got.Value) != "1" {
 					t.Errorf("token %v reads %q, %v, want 1", c.token, got.Value, err)
@@ -106,8 +84,9 @@ func TestManySharedReaders(t *testing.T) {
 
 // Repeated reads of a shared holder add no entries to the Raft log.
 func TestSteadySharedReadsAreReadOnly(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, 1)
-	r := s.share().reader(s.etcd)
+	r := s.share().reader
 	if err := r.Advance(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -126,20 +105,21 @@ func TestSteadySharedReadsAreReadOnly(t *testing.T) {
 
 // The crossing, with a reader: the older holder's write arrives after the reader's read.
 func TestSharedReadFencesTheHolderBefore(t *testing.T) {
+	t.Parallel()
 	for what, operate := range readings() {
 		t.Run(what, func(t *testing.T) {
 			s := newStore(t, 1)
-			a := s.hold()
-			crossing := a.live(s.etcd)
+			a := s.lock()
+			crossing := a.owned
 			mustPut(t, crossing, "k", "1")
 			a.end()
 			shared := s.share()
-			if err := operate(t.Context(), shared.reader(s.etcd)); err != nil {
+			if err := operate(t.Context(), shared.reader); err != nil {
 				t.Fatal(err)
 			}
 			_, err := crossing.Put(t.Context(), "k", []byte("late"))
 			wantStale(t, err, a.token, shared.token)
-			_, err = a.bare().Put(t.Context(), "k", []byte("late"))
+			_, err = a.delegated().Put(t.Context(), "k", []byte("late"))
 			wantStale(t, err, a.token, shared.token)
 			if got, want := s.value("k"), "1"; got != want {
 				t.Errorf("k is %s, want %s", got, want)
@@ -151,16 +131,17 @@ func TestSharedReadFencesTheHolderBefore(t *testing.T) {
 // A holder that comes after a reader fences it, and can work although the readers have
 // used the fence.
 func TestExclusiveHolderFencesReadersBefore(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, 1)
 	first, second := s.share(), s.share()
-	claimed, idle := first.reader(s.etcd), second.reader(s.etcd)
+	claimed, idle := first.reader, second.reader
 	if err := claimed.Advance(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	first.end()
 	second.end()
-	writer := s.hold()
-	mustPut(t, writer.live(s.etcd), "k", "1")
+	writer := s.lock()
+	mustPut(t, writer.owned, "k", "1")
 	if got, want := s.fence(), keys.Claimed(writer.token); got != want {
 		t.Errorf("fence %s, want %s", got, want)
 	}
@@ -177,9 +158,10 @@ func TestExclusiveHolderFencesReadersBefore(t *testing.T) {
 
 // A reader whose claim is gone is refused, even if there is no newer holder.
 func TestReaderWithoutAClaimIsRefused(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, 1)
 	c := s.share()
-	r := c.reader(s.etcd)
+	r := c.reader
 	if err := r.Advance(t.Context()); err != nil {
 		t.Fatal(err)
 	}

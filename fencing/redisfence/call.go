@@ -12,7 +12,7 @@ import (
 
 // operation is one run of the script.
 type operation struct {
-	doing  string // for errors
+	label  string // for errors
 	name   string
 	writes bool
 	user   string // the user's script, for "run"
@@ -30,14 +30,14 @@ func (op operation) script() string {
 // do performs op once no earlier write can be applied any more.
 func (h *Handle) do(ctx context.Context, op operation) (any, error) {
 	if err := h.settle(ctx); err != nil {
-		return nil, fmt.Errorf("%s: %w", op.doing, err)
+		return nil, fmt.Errorf("%s: %w", op.label, err)
 	}
 	result, err := h.perform(ctx, op)
 	if errors.Is(err, fencing.ErrUncertain) {
 		_ = h.settle(ctx) // if ctx has ended, the next operation does it
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", op.doing, err)
+		return nil, fmt.Errorf("%s: %w", op.label, err)
 	}
 	return result, nil
 }
@@ -49,7 +49,7 @@ func (h *Handle) perform(ctx context.Context, op operation) (any, error) {
 		version, verified := h.known()
 		answer, err := h.send(ctx, op, version, verified)
 		if op.writes && (err != nil || answer.at(0) == "error" && answer.at(2) == "") {
-			h.fence.addPending(pending{h.seq, version}) // also if it was refused: a copy may not be
+			h.fence.addPending(pending{h.seq, version}) // also if it was refused: a duplicate may not be
 		}
 		if err != nil {
 			return nil, err
@@ -95,11 +95,11 @@ func (h *Handle) send(ctx context.Context, op operation, version string, verifie
 	fence := h.fence.fenceKey(h.seq.Lock)
 	keys := []string{fence, fence + "#", fence + "#" + w.name}
 	args := []string{h.seq.Token.String(), version, freshVersion(), may, op.name, number, fmt.Sprint(memory.Milliseconds())}
-	began := time.Now()
+	start := time.Now()
 	answer, err := h.fence.config.Eval(ctx, op.script(), append(keys, op.keys...), append(args, op.args...))
 	switch {
 	case err == nil:
-		return op.understand(answer, time.Since(began))
+		return op.parseReply(answer, time.Since(start))
 	case refused(err):
 		return nil, err
 	case op.writes:
@@ -108,10 +108,10 @@ func (h *Handle) send(ctx context.Context, op operation, version string, verifie
 	return nil, fmt.Errorf("%w: %w", fencing.ErrUnavailable, err)
 }
 
-// understand reads an answer that took the given time. An answer that nothing was done
-// refers to the last copy of the request. If Redis may have forgotten an earlier copy by
+// parseReply reads an answer that took the given time. An answer that nothing was done
+// refers to the last attempt of the request. If Redis may have forgotten an earlier attempt by
 // then, it proves nothing.
-func (op operation) understand(answer any, after time.Duration) (words, error) {
+func (op operation) parseReply(answer any, after time.Duration) (words, error) {
 	words, err := list(answer)
 	if err == nil && op.writes && words.at(0) != "ok" && after > memory/2 {
 		return nil, fmt.Errorf("%w: redis answers %q after %v", fencing.ErrUncertain, words.at(0), after)
@@ -155,8 +155,8 @@ func notAFence(value string) error {
 }
 
 // refused reports whether the server refused the request before it ran the script, for a
-// reason that applies to every copy of the request. LOADING, for example, is not such a
-// reason: an earlier copy may have been applied. go-redis and rueidis mark errors that
+// reason that applies to every attempt. LOADING, for example, is not such a
+// reason: an earlier attempt may have been applied. go-redis and rueidis mark errors that
 // came from the server; any error of another client is treated as a missing answer.
 func refused(err error) bool {
 	var goRedis interface{ RedisError() }

@@ -12,7 +12,7 @@ import (
 // Eval runs a Lua script in Redis, using EVALSHA if the client library can, and returns
 // its answer: a []any of strings, []byte, int64, nil and lists.
 //
-// The library may resend the script if it gets no answer, as go-redis does. A copy has no
+// The library may resend the script if it gets no answer, as go-redis does. A duplicate has no
 // effect and gets the first one's answer.
 type Eval func(ctx context.Context, script string, keys []string, args []string) (any, error)
 

@@ -31,14 +31,11 @@
 //
 // Client libraries and proxies resend a request if they get no answer; go-redis's
 // ClusterClient does so whatever MaxRetries says. So writes are numbered, and Redis
-// remembers the last ones. A copy changes nothing, however late it arrives, and gets the
+// remembers the last ones. A duplicate changes nothing, however late it arrives, and gets the
 // same answer as the first request, even if a newer holder has come since. If Redis no
 // longer has that answer, because it was a list or a text of more than 1000 bytes or is
 // more than half a minute old, the result is [fencing.ErrUncertain]: the write was
 // applied at most once. Read before you repeat it.
-//
-// Earlier releases do not number their writes. They work next to this one, behind the
-// same fences, but their own writes are not protected from copies.
 //
 // # What Redis does not guarantee
 //
@@ -50,7 +47,7 @@
 //     appendfsync always loses nothing that was acknowledged.
 //   - maxmemory-policy allkeys-… evicts fences like any other key. volatile-… never does,
 //     because they do not expire, but it can evict what Redis remembers of the last
-//     writes, and a copy may then be mistaken for a new write. With noeviction, Redis
+//     writes, and a duplicate may then be mistaken for a new write. With noeviction, Redis
 //     refuses writes when it is full, and nothing is lost.
 //   - FLUSHDB, a program that deletes the key or makes it expire, an old backup.
 //

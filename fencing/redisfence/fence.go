@@ -22,7 +22,7 @@ type Fence struct {
 }
 
 // writer sends one write after the other and numbers them, so that Redis can tell a new
-// write from a copy of an earlier one.
+// write from a duplicate of an earlier one.
 type writer struct {
 	name   string
 	writes int
@@ -65,19 +65,19 @@ func (f *Fence) fenceKey(guard string) string {
 // none. The answer may be outdated by the time it arrives.
 func (f *Fence) Highest(ctx context.Context, guard string) (fencing.Token, error) {
 	answer, err := f.config.Eval(ctx, highestScript, []string{f.fenceKey(guard)}, nil)
-	doing := fmt.Sprintf("read the fence of %q", guard)
+	op := fmt.Sprintf("read the fence of %q", guard)
 	if err != nil {
-		return 0, fmt.Errorf("%s: %w", doing, err)
+		return 0, fmt.Errorf("%s: %w", op, err)
 	}
 	switch words, err := list(answer); {
 	case err != nil:
-		return 0, fmt.Errorf("%s: %w", doing, err)
+		return 0, fmt.Errorf("%s: %w", op, err)
 	case words.at(0) == "none":
 		return 0, nil
 	case words.at(0) == "stands":
 		return fencing.ParseToken(words.at(1))
 	default:
-		return 0, fmt.Errorf("%s: %w", doing, notAFence(words.at(1)))
+		return 0, fmt.Errorf("%s: %w", op, notAFence(words.at(1)))
 	}
 }
 
@@ -87,20 +87,20 @@ func (f *Fence) Highest(ctx context.Context, guard string) (fencing.Token, error
 // changes nothing. Never lower a fence that was raised legitimately: it would admit older
 // holders again.
 func (f *Fence) Repair(ctx context.Context, guard string, wrong, right fencing.Token) error {
-	doing := fmt.Sprintf("repair the fence of %q", guard)
+	op := fmt.Sprintf("repair the fence of %q", guard)
 	if !right.Valid() || right >= wrong {
-		return fmt.Errorf("%s: %w: a token between 0 and %v is wanted, not %v", doing, fencing.ErrMalformed, wrong, right)
+		return fmt.Errorf("%s: %w: a token between 0 and %v is wanted, not %v", op, fencing.ErrMalformed, wrong, right)
 	}
 	answer, err := f.config.Eval(ctx, lowerScript, []string{f.fenceKey(guard)}, []string{wrong.String(), right.String(), freshVersion()})
 	if err != nil {
-		return fmt.Errorf("%s: %w", doing, err)
+		return fmt.Errorf("%s: %w", op, err)
 	}
 	words, err := list(answer)
 	if err != nil {
-		return fmt.Errorf("%s: %w", doing, err)
+		return fmt.Errorf("%s: %w", op, err)
 	}
 	if words.at(0) != "ok" {
-		return fmt.Errorf("%s: it stands at %q, not at %v", doing, words.at(1), wrong)
+		return fmt.Errorf("%s: it stands at %q, not at %v", op, words.at(1), wrong)
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ import (
 // Advance claims the fence without touching data. From then on, no older holder can read
 // or write here. Every other operation has the same effect.
 func (h *Handle) Advance(ctx context.Context) error {
-	_, err := h.do(ctx, operation{doing: "advance", name: "advance"})
+	_, err := h.do(ctx, operation{label: "advance", name: "advance"})
 	return err
 }
 
@@ -72,7 +72,7 @@ func (h *Handle) Run(ctx context.Context, script string, names, args []string) (
 		}
 		full[i] = h.fence.Key(h.seq.Lock, name)
 	}
-	return h.do(ctx, operation{doing: "run script", name: "run", writes: true, user: script, keys: full, args: args})
+	return h.do(ctx, operation{label: "run script", name: "run", writes: true, user: script, keys: full, args: args})
 }
 
 // on performs an operation on one key.
@@ -80,7 +80,7 @@ func (h *Handle) on(ctx context.Context, key string, op operation) (any, error) 
 	if err := keys.CheckKey(key); err != nil {
 		return nil, err
 	}
-	op.doing = fmt.Sprintf("%s %q", op.name, key)
+	op.label = fmt.Sprintf("%s %q", op.name, key)
 	op.keys = []string{h.fence.Key(h.seq.Lock, key)}
 	return h.do(ctx, op)
 }

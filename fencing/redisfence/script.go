@@ -17,8 +17,8 @@ const memory = time.Minute
 //
 // It returns a list, whose first element is the verdict:
 //
-//	ok VERSION [RESULT]   admitted and done, by this request or by an earlier copy of it
-//	done                  done by an earlier copy, whose result was too long to keep
+//	ok VERSION [RESULT]   admitted and done, by this request or by an earlier attempt
+//	done                  done by an earlier attempt, whose result was too long to keep
 //	moved VERSION         not done: the fence's version differs from the handle's
 //	ask                   not done: the token would raise the fence, verify it first
 //	stale TOKEN           refused: the fence is higher
@@ -26,7 +26,7 @@ const memory = time.Minute
 //	broken VALUE          refused: this value is not a fence
 //	error TEXT [noted]    Redis's error; nothing of the operation was done or, with a
 //	                      user's script, only what it did before the error. Unless noted
-//	                      is there, a copy can still be done
+//	                      is there, a duplicate can still be done
 //
 // Errors are caught and returned this way so that it does not matter how a client library
 // distinguishes errors of the server from those of the network.
@@ -64,7 +64,7 @@ local function stand(version)
 		or failed(redis.pcall('SET', open, version, 'PX', memory))
 end
 
--- A copy is answered like the request, wherever the fence stands by now.
+-- A duplicate is answered like the request, wherever the fence stands by now.
 local last = writes and redis.pcall('GET', writer)
 if failed(last) then return {'error', last.err} end
 if last then
@@ -157,7 +157,7 @@ func withUser(text string) string {
 }
 
 // lowerScript repairs a fence: it lowers it from ARGV[1] to ARGV[2], with the version
-// ARGV[3]. A copy of the request finds the fence repaired.
+// ARGV[3]. A duplicate of the request finds the fence repaired.
 const lowerScript = `
 local value = redis.call('GET', KEYS[1])
 local stands = value and string.match(value, '^([1-9]%d*) %x+$')

@@ -21,7 +21,7 @@ func TestConformanceBehindABadProxy(t *testing.T) {
 	s3test.Run(t, func(testing.TB) s3fence.Bucket { return &proxy{Bucket: &s3test.Bucket{}} })
 }
 
-// proxy loses answers, repeats puts that were answered, and keeps copies that it
+// proxy loses answers, repeats puts that were answered, and keeps duplicates that it
 // delivers much later.
 type proxy struct {
 	s3fence.Bucket
@@ -57,7 +57,7 @@ func (p *proxy) keep(put func() error) {
 	p.kept = append(p.kept, func() { _ = put() })
 }
 
-// deliver delivers one of the kept copies.
+// deliver delivers one of the kept duplicates.
 func (p *proxy) deliver() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -72,7 +72,7 @@ func (l *Large) Write(ctx context.Context, seq fencing.Sequencer, data []byte) e
 	if err != nil {
 		return fmt.Errorf("write %s: %w: %w", name, fencing.ErrUnavailable, err)
 	}
-	found, err := l.pointer.run(ctx, operation{doing: "write", seq: seq, writes: true, data: []byte(name)})
+	found, err := l.pointer.run(ctx, operation{label: "write", seq: seq, writes: true, data: []byte(name)})
 	if err != nil {
 		return err
 	}
@@ -100,7 +100,7 @@ func (l *Large) upload(ctx context.Context, token fencing.Token, data []byte) (n
 // Delete removes the data and keeps the fence. It returns fs.ErrNotExist if there is no
 // data.
 func (l *Large) Delete(ctx context.Context, seq fencing.Sequencer) error {
-	found, err := l.pointer.run(ctx, operation{doing: "delete", seq: seq, writes: true, deletes: true})
+	found, err := l.pointer.run(ctx, operation{label: "delete", seq: seq, writes: true, deletes: true})
 	if err != nil {
 		return err
 	}

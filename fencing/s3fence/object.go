@@ -74,7 +74,7 @@ func (c Config) validate() error {
 // Read returns the object's data. If there is none, it returns fs.ErrNotExist, but still
 // claims the fence.
 func (o *Object) Read(ctx context.Context, seq fencing.Sequencer) ([]byte, error) {
-	found, err := o.run(ctx, operation{doing: "read", seq: seq})
+	found, err := o.run(ctx, operation{label: "read", seq: seq})
 	if err == nil && found.Deleted {
 		err = fmt.Errorf("read %s: %w", o.config.Key, fs.ErrNotExist)
 	}
@@ -84,7 +84,7 @@ func (o *Object) Read(ctx context.Context, seq fencing.Sequencer) ([]byte, error
 // Write replaces the object's data, or creates the object. It returns
 // fencing.ErrUncertain if it cannot tell whether it did.
 func (o *Object) Write(ctx context.Context, seq fencing.Sequencer, data []byte) error {
-	_, err := o.run(ctx, operation{doing: "write", seq: seq, writes: true, data: data})
+	_, err := o.run(ctx, operation{label: "write", seq: seq, writes: true, data: data})
 	return err
 }
 
@@ -92,7 +92,7 @@ func (o *Object) Write(ctx context.Context, seq fencing.Sequencer, data []byte) 
 // remains. It returns fs.ErrNotExist if there is no data, and fencing.ErrUncertain in the
 // same case as Write.
 func (o *Object) Delete(ctx context.Context, seq fencing.Sequencer) error {
-	found, err := o.run(ctx, operation{doing: "delete", seq: seq, writes: true, deletes: true})
+	found, err := o.run(ctx, operation{label: "delete", seq: seq, writes: true, deletes: true})
 	if err == nil && found.Deleted {
 		err = fmt.Errorf("delete %s: %w", o.config.Key, fs.ErrNotExist)
 	}
@@ -102,6 +102,6 @@ func (o *Object) Delete(ctx context.Context, seq fencing.Sequencer) error {
 // Advance claims the fence and leaves the data alone. Once it returns, no older holder
 // can read or write here. Every other operation has the same effect.
 func (o *Object) Advance(ctx context.Context, seq fencing.Sequencer) error {
-	_, err := o.run(ctx, operation{doing: "advance the fence of", seq: seq})
+	_, err := o.run(ctx, operation{label: "advance the fence of", seq: seq})
 	return err
 }

@@ -22,7 +22,7 @@ type version struct {
 
 // operation is one call of an Object's method.
 type operation struct {
-	doing    string // for errors
+	label    string // for errors
 	seq      fencing.Sequencer
 	verified bool // whether the token may raise the fence
 
@@ -36,7 +36,7 @@ type operation struct {
 func (o *Object) run(ctx context.Context, op operation) (version, error) {
 	found, err := o.inTurn(ctx, &op)
 	if err != nil {
-		return version{}, fmt.Errorf("%s %s: %w", op.doing, o.config.Key, err)
+		return version{}, fmt.Errorf("%s %s: %w", op.label, o.config.Key, err)
 	}
 	return found, nil
 }

@@ -109,6 +109,7 @@ func startHolder(t *testing.T, db *database) holderProcess {
 	name, _, _ := strings.Cut(t.Name(), "/")
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+name+"$")
 	cmd.Env = append(cmd.Environ(), stoppedHolder+"="+string(db.dialect)+" "+db.dsn)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // or it is woken when the test's group is orphaned
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)

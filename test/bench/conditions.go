@@ -63,12 +63,7 @@ func (s *deployment) leaderLast(ctx context.Context) []server {
 // idleLocks measures the cost of 10,000 locks that a client holds without using them.
 func idleLocks(ctx context.Context, s *deployment, _ *options) {
 	const watched = 30 * time.Second
-	used := func() (ours, theirs time.Duration) {
-		for _, h := range s.servers {
-			theirs += cpu(h.(*member).Pid())
-		}
-		return cpu(os.Getpid()), theirs
-	}
+	used := func() (ours, theirs time.Duration) { return cpu(os.Getpid()), s.cpu() }
 	fmt.Print("\n| idle locks of one client | client | members together |\n|---|---|---|\n")
 	measure := func(user, note string, n int) {
 		c := s.hold(ctx, user, n)
@@ -97,6 +92,14 @@ func (s *deployment) hold(ctx context.Context, user string, n int) conn {
 		return nil
 	}))
 	return c
+}
+
+// cpu returns the processor time that the members of a cluster have used together.
+func (s *deployment) cpu() (sum time.Duration) {
+	for _, m := range s.servers {
+		sum += cpu(m.(*member).Pid())
+	}
+	return sum
 }
 
 // cpu returns the processor time that a process has used, from /proc.

@@ -43,7 +43,7 @@ func benchFences(ctx context.Context, args []string) {
 		{"fencelock's store, put", storeOperation(true)},
 		{"fencelock's store, get", storeOperation(false)},
 	}
-	opts := newOptions("fences").timed()
+	opts := newOptions("fences").timed(8, 300*time.Millisecond)
 	opts.parse(args, names(rows, func(r row) string { return r.name }))
 	fmt.Println("| write | plain | fenced | fenced / plain |\n|---|---|---|---|")
 	for _, w := range rows {

@@ -4,12 +4,15 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net/url"
+	"os"
 	"os/exec"
 	"strings"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
+	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -31,6 +34,34 @@ func startEtcd(ctx context.Context, s *deployment) {
 			"--listen-client-urls", own, "--advertise-client-urls", own, "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer)
 	})
 	s.await(ctx)
+}
+
+// startPlainEtcd starts the version of etcd that fencelock embeds, without fencelock.
+func startPlainEtcd(ctx context.Context, s *deployment) {
+	s.cluster(":2379", func(i int, dir string, addresses []string) *exec.Cmd {
+		return exec.Command(must(os.Executable()), append([]string{"etcd", dir, addresses[i]}, addresses...)...)
+	})
+	s.await(ctx)
+}
+
+// runPlainEtcd runs one etcd member until ctx ends. It has etcd's defaults, except that it
+// logs only errors: fencelock's members do not pay for a log here either.
+func runPlainEtcd(ctx context.Context, dir, address string, all []string) {
+	var peers []string
+	for _, other := range all {
+		peers = append(peers, other+"=http://"+other+":2380")
+	}
+	cfg := embed.NewConfig()
+	cfg.Name = address
+	cfg.Dir = dir
+	cfg.LogLevel = "error"
+	cfg.InitialCluster = strings.Join(peers, ",")
+	cfg.ListenClientUrls = []url.URL{{Scheme: "http", Host: address + ":2379"}}
+	cfg.AdvertiseClientUrls = cfg.ListenClientUrls
+	cfg.ListenPeerUrls = []url.URL{{Scheme: "http", Host: address + ":2380"}}
+	cfg.AdvertisePeerUrls = cfg.ListenPeerUrls
+	must(embed.StartEtcd(cfg))
+	<-ctx.Done()
 }
 
 // await waits until the members of fencelock or etcd have a leader.

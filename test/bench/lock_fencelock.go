@@ -2,32 +2,35 @@ package main
 
 import (
 	"context"
-	"os"
 	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
 	"time"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/test/chaos/traffic"
 )
 
+const metricsPort = ":2381"
+
 func startFencelock(ctx context.Context, s *deployment) {
+	path := fencelockPath()
 	s.cluster(":2379", func(i int, dir string, addresses []string) *exec.Cmd {
-		return exec.Command(must(os.Executable()), append([]string{"member", dir, addresses[i]}, addresses...)...)
+		own := addresses[i]
+		return exec.Command(path, "server", "--name", own+":2380", "--peers", strings.Join(addresses, ":2380,")+":2380",
+			"--data-dir", dir, "--listen-client", own+":2379", "--listen-peer", own+":2380",
+			"--listen-metrics", own+metricsPort, "--listen-http", own+httpPort)
 	})
 	s.await(ctx)
 }
 
-// runMember runs one fencelock member until ctx ends.
-func runMember(ctx context.Context, dir, address string, all []string) {
-	cfg := cluster.Config{Name: address, DataDir: dir, ListenClient: []string{address + ":2379"}, ListenPeer: []string{address + ":2380"},
-		InitialCluster: map[string][]string{}}
-	for _, other := range all {
-		cfg.InitialCluster[other] = []string{other + ":2380"}
-	}
-	must(cluster.Start(ctx, cfg))
-	<-ctx.Done()
-}
+// fencelockPath builds the command fencelock where "make build" does, and returns its path.
+var fencelockPath = sync.OnceValue(func() string {
+	out, err := exec.Command("go", "build", "-C", "../..", "-o", "bin/fencelock", "./cmd/fencelock").CombinedOutput()
+	check(err, "build fencelock, which works only from test/bench", string(out))
+	return must(filepath.Abs("../../bin/fencelock"))
+})
 
 // connectFencelock returns a dialer for fencelock's own client, whose records are fenced.
 // It uses the calls that w names, and its own TTL.

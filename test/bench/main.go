@@ -1,5 +1,5 @@
 // Command bench compares fencelock with other lock services on this machine. It needs
-// Linux. Run it without arguments to see its three commands:
+// Linux. Run it without arguments to see its four commands:
 //
 //	go run -C test/bench .
 //
@@ -26,6 +26,7 @@ const usage = `Usage: go run -C test/bench . COMMAND [flags]
   lost     count the updates that each lock loses while holders pause, and servers or
            networks fail; with -redis, -etcd, -zookeeper or -postgres, on your own server
   speed    measure the locks of fencelock, etcd, ZooKeeper and Redis in turn
+  fleet    measure thousands of sessions with one lock each: busy, idle, dying and waiting
   fences   measure each fenced write beside the same write without a fence
 
 COMMAND -help lists a command's flags.`
@@ -46,10 +47,14 @@ func main() {
 		benchLost(ctx, parseLost(args))
 	case "speed":
 		benchSpeed(ctx, args)
+	case "fleet":
+		benchFleet(ctx, args)
 	case "fences":
 		benchFences(ctx, args)
-	case "member": // a process that this program started, as is "client"
-		runMember(ctx, args[0], args[1], args[2:])
+	case "etcd": // a process that this program started, as are the following
+		runPlainEtcd(ctx, args[0], args[1], args[2:])
+	case "holders":
+		runHolders(ctx, args[0], args[1], args[2:])
 	case "client":
 		runClient(ctx, args[0], args[1], args[2:])
 	default:
@@ -79,9 +84,9 @@ func newOptions(command string) *options {
 
 // timed adds the flags of commands that measure time. The subjects take turns in each round,
 // because the speed of a disk can change from one minute to the next.
-func (o *options) timed() *options {
-	o.IntVar(&o.rounds, "rounds", 8, "`number` of rounds per row")
-	o.DurationVar(&o.turn, "turn", 300*time.Millisecond, "how long each subject runs in a round")
+func (o *options) timed(rounds int, turn time.Duration) *options {
+	o.IntVar(&o.rounds, "rounds", rounds, "`number` of rounds per row")
+	o.DurationVar(&o.turn, "turn", turn, "how long each subject runs in a round")
 	return o
 }
 

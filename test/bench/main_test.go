@@ -25,7 +25,7 @@ func TestMain(m *testing.M) {
 	dir := must(os.MkdirTemp("", "fencelock-bench-test-"))
 	defer os.RemoveAll(dir)
 	program = filepath.Join(dir, "bench")
-	out, err := exec.Command("go", "build", "-o", program).CombinedOutput()
+	out, err := exec.Command("go", "build", "-ldflags=-s", "-o", program).CombinedOutput()
 	check(err, string(out))
 	m.Run()
 }
@@ -73,7 +73,9 @@ func TestMistakes(t *testing.T) {
 }
 
 func TestMissingServerIsFoundFirst(t *testing.T) {
-	t.Setenv("PATH", "")
+	dir := t.TempDir() // with only the go command, which builds fencelock
+	check(os.Symlink(must(exec.LookPath("go")), filepath.Join(dir, "go")))
+	t.Setenv("PATH", dir)
 	expect(t, 1, `^This takes about 6h.*\nbench: apt-get install etcd-server`, "lost", "-for", "1h", "-run", "filefence|IsOwner")
 }
 
@@ -124,4 +126,19 @@ func TestSpeed(t *testing.T) {
 	if got, want := ratios([]float64{2, 9, 40}, []float64{4, 3, 2}), "3.00 (0.50 to 20)"; got != want {
 		t.Errorf("got the ratios %q, want %q", got, want)
 	}
+}
+
+// TestFleet checks that each kind of row is printed, and nothing about its figures.
+func TestFleet(t *testing.T) {
+	chart := filepath.Join(t.TempDir(), "fleet.svg")
+	rows := []string{
+		`2 sessions \| etcd Mutex \| [\d,]+/s`,
+		`80 sessions \| fencelock \| [\d,]+/s .* \d of 2 `,
+		`250 \| [\d.]+ % \| [\d.]+ % \| \d+ MiB`,
+		`50 \| 3s \| [\d.]+ s \| [\d.]+ s \| \d of 5 `,
+		`limit of 4 \| [\d,]+/s \| [\d,]+/s`,
+	}
+	expect(t, 0, strings.Join(rows, "(?s:.*)"), "fleet", "-run", "256|16,000|idle|death|semaphore",
+		"-divide", "200", "-ttl", "3s", "-rounds", "1", "-turn", "200ms", "-svg", chart)
+	expectPicture(t, chart, "<polyline")
 }

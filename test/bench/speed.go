@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"os"
 	"slices"
 	"strings"
@@ -45,7 +46,7 @@ func workloads() []workload {
 // benchSpeed starts the servers, measures all services and prints the report. etcd's Mutex
 // uses fencelock's members. All servers sync their logs to disk.
 func benchSpeed(ctx context.Context, args []string) {
-	opts := newOptions("speed").timed().drawing("a bar chart of the rates")
+	opts := newOptions("speed").timed(8, 300*time.Millisecond).drawing("a bar chart of the rates")
 	rows := names(workloads(), func(w workload) string { return w.name })
 	opts.parse(args, slices.Concat(rows, names(conditions(), func(c condition) string { return c.name })))
 	var members, zookeeper, redis deployment
@@ -55,7 +56,12 @@ func benchSpeed(ctx context.Context, args []string) {
 		startRedis(ctx, &redis)
 		startZooKeeper(ctx, &zookeeper)
 	}
-	all := []service{{name: "fencelock", endpoints: members.endpoints}, {"etcd Mutex", connectEtcd(false), members.endpoints}, {"ZooKeeper", connectZooKeeper, zookeeper.endpoints}, {"Redis", connectRedis, redis.endpoints}}
+	all := []service{
+		{name: "fencelock", endpoints: members.endpoints},
+		{"etcd Mutex", connectEtcd(false), members.endpoints},
+		{"ZooKeeper", connectZooKeeper, zookeeper.endpoints},
+		{"Redis", connectRedis, redis.endpoints},
+	}
 	var measured []result
 	for _, w := range workloads() {
 		if !opts.run.MatchString(w.name) {
@@ -90,17 +96,27 @@ func (w workload) measure(ctx context.Context, all []service, opts *options) [][
 		check(err, w.name, s.name)
 	}
 	length := opts.turn * time.Duration(1+w.workers/256) // long enough for several steps of each worker
-	for round := -1; round < opts.rounds; round++ {      // the first one warms up
-		for i := range all {
-			i = (i + round + 1) % len(all) // the services take turns to begin
-			rate, _, err := pools[i].turn(ctx, length)
-			check(err, w.name, all[i].name)
-			if round >= 0 {
-				rates[i] = append(rates[i], rate)
-			}
+	for round, i := range interleave(1+opts.rounds, len(all)) {
+		rate, _, err := pools[i].turn(ctx, length)
+		check(err, w.name, all[i].name)
+		if round > 0 { // the first one warms up
+			rates[i] = append(rates[i], rate)
 		}
 	}
 	return rates
+}
+
+// interleave yields the round and the subject of each turn. The subjects take turns to begin.
+func interleave(rounds, subjects int) iter.Seq2[int, int] {
+	return func(yield func(round, subject int) bool) {
+		for round := range rounds {
+			for i := range subjects {
+				if !yield(round, (round+i)%subjects) {
+					return
+				}
+			}
+		}
+	}
 }
 
 // workerPool runs one workload on one service.

@@ -13,19 +13,22 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/fencelock/fencelock/test/chaos/faults"
+	"github.com/fencelock/fencelock/test/chaos/world"
 )
 
-// Like the command, the test binary doubles as the client process.
+// Like the command, the test binary doubles as the client process and the crowd.
 func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && os.Args[1] == clientMode {
+	if len(os.Args) > 1 && (os.Args[1] == clientMode || os.Args[1] == world.CrowdMode) {
 		main()
 	}
 	goleak.VerifyTestMain(m)
 }
 
-// A short run of every kind that does not need minutes of compiling. "go run
-// ./test/chaos" with the printed flags repeats it.
-func TestChaos(t *testing.T) { chaos(t, "-minutes", "3", "-seed", "2027") }
+// A short run of the faults that need real processes, disks, kernels and databases. The
+// simulator covers the others. "go run ./test/chaos" with the printed flags repeats it.
+func TestChaos(t *testing.T) {
+	chaos(t, "-minutes", "2", "-seed", "2027", "-faults", "^(process|client|cluster|disk|cpu|resource)$|packet|bandwidth|cable")
+}
 
 // The faults of the first table in docs/operations.md, "When things go wrong", and
 // restores, each once and alone.
@@ -46,7 +49,7 @@ func chaos(t *testing.T, args ...string) {
 // Invalid arguments are rejected before anything starts.
 func TestWrongUsage(t *testing.T) {
 	for _, args := range []string{"-minutes 0", "-minutes NaN", "-minutes 10000", "-ttl 1s", "-ttl 31s", "-clients 21", "-together 3", "-targets kv,disk", "-workloads queue",
-		"-targets kv,kv", "-faults (", "-faults nothing-is-called-so", "-seed x", "report.html", "-clock -overlay x.json"} {
+		"-targets kv,kv", "-workloads accounts", "-faults (", "-faults nothing-is-called-so", "-seed x", "report.html", "-clock -overlay x.json"} {
 		if _, err := parse(strings.Fields(args), io.Discard); err == nil {
 			t.Errorf("%s: no error", args)
 		}

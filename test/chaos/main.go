@@ -10,7 +10,7 @@
 // A run consists of largely independent parts:
 //
 //	world      a cluster of three, its disks and networks, client processes, PostgreSQL, Redis
-//	traffic    what clients do: counters, lists, sets, banks, each behind a lock
+//	traffic    what clients do: counters, lists, sets, banks, partitions, each behind a lock
 //	faults     the kinds of faults: how to inject and undo each one, and what it may cost
 //	nemesis    which faults come when: first each alone, then two at a time
 //	history    what clients and faults have recorded
@@ -51,6 +51,7 @@ import (
 	"github.com/fencelock/fencelock/test/chaos/faults"
 	"github.com/fencelock/fencelock/test/chaos/history"
 	"github.com/fencelock/fencelock/test/chaos/traffic"
+	"github.com/fencelock/fencelock/test/chaos/world"
 )
 
 // clientMode is the first argument of a client process.
@@ -70,6 +71,8 @@ func command(ctx context.Context, args []string) (code int) {
 	opts, err := options{}, error(nil)
 	if len(args) > 0 && args[0] == clientMode {
 		err = client(ctx)
+	} else if len(args) > 0 && args[0] == world.CrowdMode {
+		err = world.RunCrowd(ctx, args[1:])
 	} else if opts, err = parse(args, os.Stderr); errors.Is(err, flag.ErrHelp) {
 		return 0
 	} else if err != nil {
@@ -129,7 +132,7 @@ func parse(args []string, output io.Writer) (options, error) {
 	flags.IntVar(&opts.clients, "clients", 5, "number of client processes, 1 to 20")
 	flags.DurationVar(&opts.ttl, "ttl", 2*time.Second, "TTL of client sessions")
 	targets := flags.String("targets", strings.Join(history.Targets(), ","), "where the data is stored; control has no fence, and s3 takes minutes to build")
-	workloads := flags.String("workloads", strings.Join(history.Workloads(), ","), "workloads that the clients run")
+	workloads := flags.String("workloads", strings.Join(history.AllWorkloads(), ","), "workloads that the clients run; accounts and partitions only on kv")
 	flags.StringVar(&opts.html, "html", "", "write an HTML report to this file")
 	flags.StringVar(&opts.json, "json", "", "write the results to this file as JSON")
 	flags.StringVar(&opts.keep, "keep", "", "keep histories and logs in this directory")
@@ -171,7 +174,12 @@ func (o options) validate() error {
 	case len(o.kinds()) == 0:
 		return fmt.Errorf("-faults '%s' matches no kind or group: see -list", o.faults)
 	}
-	return errors.Join(oneOf("-targets", o.targets, history.AllTargets()), oneOf("-workloads", o.workloads, history.Workloads()))
+	for _, target := range o.targets {
+		if len(traffic.WorkloadsOn(target, o.workloads)) == 0 {
+			return fmt.Errorf("-workloads %s: none of them runs on %s: pass -targets kv", strings.Join(o.workloads, ","), target)
+		}
+	}
+	return errors.Join(oneOf("-targets", o.targets, history.AllTargets()), oneOf("-workloads", o.workloads, history.AllWorkloads()))
 }
 
 func oneOf(flag string, given, known []string) error {

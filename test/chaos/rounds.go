@@ -56,6 +56,9 @@ func (s *scenario) round(number int, kinds []faults.Kind) error {
 		within, cancel := context.WithTimeout(ctx, recovery+s.ttl)
 		defer cancel()
 		err = s.served(within, healed)
+		if err == nil && len(kinds) == 1 {
+			err = s.regranted(within, healed)
+		}
 	}
 	if sample, err := s.world.Sample(); err == nil { // a busy member may not answer in time
 		s.samples = append(s.samples, sample)
@@ -74,19 +77,46 @@ func (s *scenario) round(number int, kinds []faults.Kind) error {
 // served waits until each target has acknowledged an operation that was sent after since.
 func (s *scenario) served(ctx context.Context, since history.Time) error {
 	return world.Until(ctx, func() error {
-		err := s.follower.Poll(s.histories(), func(o history.Op) {
-			if o.Data() && o.Outcome == history.OK {
-				target := history.Target(o.Lock)
-				s.latest[target] = max(s.latest[target], o.Call)
-			}
-		})
-		if err != nil {
+		if err := s.follow(); err != nil {
 			return world.Permanent{Err: err}
 		}
 		if i := slices.IndexFunc(s.targets, func(target string) bool { return s.latest[target] <= since }); i >= 0 {
 			return fmt.Errorf("%s: no operation was acknowledged", s.targets[i])
 		}
 		return nil
+	})
+}
+
+// regranted waits until each lock has been granted after since. The checks time that after a single
+// fault, and would blame it for a delay that the next round has caused. A partition may stay with its
+// worker, so for locks that are not timed, an acknowledged operation counts instead.
+func (s *scenario) regranted(ctx context.Context, since history.Time) error {
+	return world.Until(ctx, func() error {
+		if err := s.follow(); err != nil {
+			return world.Permanent{Err: err}
+		}
+		for lock, at := range s.granted {
+			if at <= since {
+				return fmt.Errorf("%s was not used again", lock)
+			}
+		}
+		return nil
+	})
+}
+
+// follow reads what the clients have added to their histories.
+func (s *scenario) follow() error {
+	return s.follower.Poll(s.histories(), func(o history.Op) {
+		switch target := history.Target(o.Lock); {
+		case o.Outcome != history.OK:
+		case o.Data():
+			s.latest[target] = max(s.latest[target], o.Call)
+			if !history.Timed(o.Lock) {
+				s.granted[o.Lock] = max(s.granted[o.Lock], o.Call)
+			}
+		case o.Kind == history.Acquire:
+			s.granted[o.Lock] = max(s.granted[o.Lock], o.Return)
+		}
 	})
 }
 

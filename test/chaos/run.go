@@ -41,11 +41,13 @@ type scenario struct {
 
 	follower *history.Follower       // of the clients' histories
 	latest   map[string]history.Time // the latest acknowledged operation on data, by target
+	granted  map[string]history.Time // the latest grant, by lock; see regranted
 }
 
 // run performs a whole run and returns an error if it fails.
 func run(ctx context.Context, opts options) (err error) {
-	s := &scenario{options: opts, began: time.Now(), follower: history.NewFollower(), latest: map[string]history.Time{}}
+	s := &scenario{options: opts, began: time.Now(), follower: history.NewFollower(),
+		latest: map[string]history.Time{}, granted: map[string]history.Time{}}
 	if err := s.openFolder(); err != nil {
 		return err
 	}

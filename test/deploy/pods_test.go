@@ -32,7 +32,7 @@ func TestPods(t *testing.T) {
 		}
 	}
 	if out, err := run(t.Context(), limit, nil, "docker", "exec", "--env=FENCELOCK_CLIENT_CERT=", "--env=FENCELOCK_CLIENT_KEY=",
-		p.ids[0], "/fencelock", "status", all, "--dial-timeout=2s"); err == nil {
+		p.ids[0], "/fencelock", "status", all, "--request-timeout=2s"); err == nil {
 		t.Errorf("a client without a certificate is let in:\n%s", out)
 	}
 	p.backUp(t)

@@ -4,6 +4,7 @@ package interop
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"testing"
 	"time"
@@ -52,7 +53,7 @@ func flowLock(t *testing.T, etcd *clientv3.Client, a, b *client.Client, name str
 		t.Errorf("inspect: got %+v, want token %v to hold and one to wait", info, held.Token())
 	}
 	var names []string
-	for info, err := range b.Locks(soon(t), "orders/") {
+	for info, err := range b.List(soon(t), "orders/") {
 		must(t, "list locks", err)
 		names = append(names, info.Name)
 	}
@@ -113,10 +114,10 @@ func flowRecords(t *testing.T, _ *clientv3.Client, a, _ *client.Client, name str
 	if got, err := store.List(soon(t), ""); err != nil || len(got) != 2 {
 		t.Errorf("list: got %+v, %v, want two records", got, err)
 	}
-	for _, want := range []bool{true, false} { // a compares the revision only the first time
-		got, err := store.Txn(soon(t), kv.Txn{If: []kv.Compare{kv.RevisionIs("a", revision)}, Then: []kv.Op{kv.Put("a", []byte("3"))}})
-		if err != nil || got.Succeeded != want {
-			t.Errorf("txn: got %+v, %v, want succeeded: %v", got, err, want)
+	revision = store.FenceRevision()
+	for _, want := range []error{nil, kv.ErrConflict} { // the fence has that revision only the first time
+		if _, err := store.PutIf(soon(t), revision, "a", []byte("3")); !errors.Is(err, want) {
+			t.Errorf("conditional put: got %v, want %v", err, want)
 		}
 	}
 	if deleted, err := store.Delete(soon(t), "b"); err != nil || !deleted {
@@ -211,7 +212,7 @@ func flowElection(t *testing.T, _ *clientv3.Client, a, b *client.Client, name st
 		t.Errorf("leader: got %q, %v, want a", leader.Value, err)
 	}
 	var seen []string
-	for leader, err := range b.Observe(soon(t), name) {
+	for leader, err := range b.WatchLeader(soon(t), name) {
 		must(t, "observe", err)
 		seen = append(seen, string(leader.Value))
 		if len(seen) == 2 {

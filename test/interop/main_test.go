@@ -2,8 +2,7 @@
 
 // Package interop tests fencelock's client alongside etcd's own locks, as shipped:
 // concurrency.Mutex, the v3lock service, and etcdctl. It also tests the client on the
-// oldest supported etcd server, as an etcd user with few permissions, and alongside
-// clients and members of the last release.
+// oldest supported etcd server, and as an etcd user with few permissions.
 package interop
 
 import (

@@ -82,7 +82,7 @@ func mustEndWithTheLocks(t *testing.T, s server, etcd *clientv3.Client) {
 			"TryLockShared": second(c.TryLockShared(soon(t), name)),
 			"LockAll":       second(c.LockAll(soon(t), name, name+"/more")),
 			"Campaign":      second(c.Campaign(soon(t), name, nil)),
-			"Locks":         firstError(c.Locks(soon(t), name)),
+			"Locks":         firstError(c.List(soon(t), name)),
 			"Watch":         firstError(c.Watch(soon(t), name)),
 			"Break":         c.Break(soon(t), name, theirs.Token()),
 			"Check":         c.Check(soon(t), store.Sequencer()),
@@ -90,7 +90,7 @@ func mustEndWithTheLocks(t *testing.T, s server, etcd *clientv3.Client) {
 			"Put":           second(store.Put(soon(t), "k", nil)),
 			"Inspect":       second(c.Inspect(soon(t), name)),
 			"Leader":        second(c.Leader(soon(t), name)),
-			"Observe":       firstError(c.Observe(soon(t), name)),
+			"Observe":       firstError(c.WatchLeader(soon(t), name)),
 		}
 		for what, err := range attempts {
 			mustBeDenied(t, what+" of "+name, err, name)
@@ -98,7 +98,7 @@ func mustEndWithTheLocks(t *testing.T, s server, etcd *clientv3.Client) {
 	}
 	mustBeDenied(t, "LockAll of one lock with and one without rights", second(c.LockAll(soon(t), "orders/1", "bills/free")), "bills/free")
 	mustBeDenied(t, "Acquire of a semaphore", second(c.Semaphore("orders/1", 2).Acquire(soon(t))), "orders/1")
-	mustBeDenied(t, "Locks of all names", firstError(c.Locks(soon(t), "")), "")
+	mustBeDenied(t, "Locks of all names", firstError(c.List(soon(t), "")), "")
 	mustBeDenied(t, "Watch of all names", firstError(c.Watch(soon(t), "")), "")
 	must(t, "the holder meanwhile", theirs.Err())
 	must(t, "close", c.Close()) // its session has had a seal under "orders/"
@@ -197,10 +197,10 @@ func semaphore(t *testing.T, etcd *clientv3.Client, a, b *client.Client) {
 		resp, err := etcd.Get(soon(t), "fencelock/semaphore/orders/semaphore/@/", clientv3.WithPrefix(), clientv3.WithCountOnly())
 		return err == nil && resp.Count == 3
 	})
-	must(t, "release", permits[0].Release(soon(t)))
+	must(t, "release", permits[0].Unlock(soon(t)))
 	permits[0] = receive(t, third)
 	for _, p := range permits {
-		must(t, "release", p.Release(soon(t)))
+		must(t, "release", p.Unlock(soon(t)))
 	}
 }
 

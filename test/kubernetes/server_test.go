@@ -8,6 +8,7 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"os/exec"
@@ -27,7 +28,6 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/test/require"
-	"github.com/fencelock/fencelock/test/tools"
 )
 
 const (
@@ -72,19 +72,27 @@ func olderAPI(t testing.TB) *server {
 	return s
 }
 
-// version is the API server's version. Kubernetes' modules use the same, with v0 for v1.
-const version = "1.37.2"
-
-// build returns the path of the API server, built with the module versions in its go.mod.
+// build returns the path of the API server in the user's cache. It is a tool of this module, so that the
+// packages which it shares with the tests, more than half, are compiled once. "go tool" would ignore
+// the compiler's flags in GOFLAGS, and share nothing.
 func build() (string, error) {
-	p := tools.Program{Package: "k8s.io/kubernetes/cmd/kube-apiserver", Module: "k8s.io/kubernetes@v" + version}
-	for module := range strings.FieldsSeq(`api apiextensions-apiserver apimachinery apiserver cli-runtime client-go cloud-provider
-		cluster-bootstrap code-generator component-base component-helpers controller-manager cri-api cri-client cri-streaming
-		csi-translation-lib dynamic-resource-allocation endpointslice externaljwt kms kube-aggregator kube-controller-manager
-		kube-proxy kube-scheduler kubectl kubelet metrics mount-utils pod-security-admission sample-apiserver streaming`) {
-		p.Replaced = append(p.Replaced, "k8s.io/"+module+"@v0"+strings.TrimPrefix(version, "1"))
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		return "", err
 	}
-	return p.Build()
+	path := filepath.Join(cache, "fencelock", "kube-apiserver")
+	cmd := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-s", "-o", path, "k8s.io/kubernetes/cmd/kube-apiserver")
+	cmd.Env = append(cmd.Environ(), "GOGC=400")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("build the API server: %w\n%s", err, out)
+	}
+	return path, nil
+}
+
+// The server is built by whichever test needs it first. "make prebuild" runs only this one.
+func TestBuild(t *testing.T) {
+	_, err := build()
+	require.NoError(t, err)
 }
 
 // start runs the server, and installs the fence and the operator's account.

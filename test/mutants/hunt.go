@@ -148,7 +148,7 @@ func (h hunt) chaos(ctx context.Context, overlay string, args []string) (string,
 }
 
 // simFailure matches the check that a seed of the simulator has failed, and the seed.
-var simFailure = regexp.MustCompile(`FAIL (\[.*?\]).*\n.*(-seed \d+)`)
+var simFailure = regexp.MustCompile(`(?s)FAIL (\[.*?\]).*?(-seed \d+)`)
 
 // sim runs the simulator.
 func (h hunt) sim(ctx context.Context, overlay string, args []string) (string, error) {

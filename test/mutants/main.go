@@ -2,7 +2,7 @@
 // protocol closes with one small source change (see list.go), and runs the tests that
 // must fail, and for some mutants test/chaos as well:
 //
-//	go run ./test/mutants [-run REGEX] [-chaos=false | -tests=false | -sim]
+//	go run ./test/mutants [-run REGEX] [-chaos=false | -tests=false | -sim [-seeds N]]
 //
 // The source is never modified: the go command reads the changes through -overlay. Each
 // test must first pass without the mutant. Mutants exits with 1 unless all are killed.
@@ -25,17 +25,24 @@ func main() {
 	which := flag.String("run", "", "run only mutants whose names match this regular expression")
 	tests := flag.Bool("tests", true, "run the tests that must kill each mutant")
 	chaos := flag.Bool("chaos", true, "run test/chaos on the mutants that it must kill")
-	sim := flag.Bool("sim", false, "instead, run 25 seeds of the simulator on each mutant of the client and the store")
+	sim := flag.Bool("sim", false, "instead, run the simulator on each mutant of the client and the store")
+	seeds := flag.Int("seeds", 36, "with -sim: the seeds for each mutant; 36 take about a minute of processor time")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if err := judge(ctx, regexp.MustCompile(*which), *tests && !*sim, *chaos && !*sim, *sim); err != nil {
+	if !*sim {
+		*seeds = 0
+	}
+	if err := judge(ctx, regexp.MustCompile(*which), *tests && !*sim, *chaos && !*sim, *seeds); err != nil {
 		fmt.Fprintln(os.Stderr, "mutants:", err)
 		os.Exit(1)
 	}
 }
 
-func judge(ctx context.Context, which *regexp.Regexp, tests, chaos, sim bool) error {
+// simulated matches the files of the client, the journal and the store.
+var simulated = regexp.MustCompile(`^(client/|fencing/kv/|fencing/keys/claim\.go)`)
+
+func judge(ctx context.Context, which *regexp.Regexp, tests, chaos bool, seeds int) error {
 	folder, err := os.MkdirTemp("", "mutants")
 	if err != nil {
 		return err
@@ -51,8 +58,8 @@ func judge(ctx context.Context, which *regexp.Regexp, tests, chaos, sim bool) er
 		if chaos && m.chaos != nil {
 			hunters = append(hunters, hunter{h.chaos, m.chaos})
 		}
-		if sim && (strings.HasPrefix(m.file, "client/") || strings.HasPrefix(m.file, "fencing/kv/")) {
-			hunters = append(hunters, hunter{h.sim, []string{"-first", "1", "-seeds", "25", "-minutes", "9", "-failfast"}})
+		if seeds > 0 && simulated.MatchString(m.file) {
+			hunters = append(hunters, hunter{h.sim, strings.Fields(fmt.Sprint("-first 1 -for 1m -minutes 9 -failfast -seeds ", seeds))})
 		}
 		if m.name == "" || !which.MatchString(m.name) || len(hunters) == 0 {
 			continue

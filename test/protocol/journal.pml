@@ -1,6 +1,6 @@
 /* The journal, for spin: each write of a session is applied at most once, and its caller is
  * told the truth about it, whatever is lost, late, repeated or refused. The comment of
- * package fencing/kv/journal explains the rules.
+ * package client/internal/journal explains the rules.
  *
  * protocol_test.go checks the model, then checks it again with each rule disabled:
  *   NOCOMPARE  a request does not compare the seal's revision
@@ -8,8 +8,9 @@
  *   NOHISTORY  the history of a seal that has ended is not read
  *   NOMOVE     a refusal is reported before the seal has moved
  *   NOUNSURE   when a session ends, unanswered writes are reported as not applied
+ *   NOFULL     a flat request whose compares have failed is not sent again in the full form
  */
-mtype = { NONE, NOCOMPARE, NONAME, NOHISTORY, NOMOVE, NOUNSURE }
+mtype = { NONE, NOCOMPARE, NONAME, NOHISTORY, NOMOVE, NOUNSURE, NOFULL }
 #ifndef OFF
 #define OFF NONE
 #endif
@@ -17,40 +18,51 @@ mtype = { NONE, NOCOMPARE, NONAME, NOHISTORY, NOMOVE, NOUNSURE }
 #define REQUESTS 6
 #endif
 #define ALL 7                   /* three writes, a bit each */
+#define IFFY 1                  /* the write whose own compares hold at some times, and not at others */
 #define OTHER 255               /* a process on a copy of this machine, in the same session */
 
 byte seal = 1;                  /* its revision; 0: it has ended with its lease */
 byte by[REQUESTS + 3];          /* its history: who put it, at each revision; requests count from 1 */
 byte applied;                   /* writes */
+byte marked;                    /* the seal's revision at which IFFY took its Else branch */
 
 byte sent;                      /* requests that the network may deliver at any time, and again */
 byte under[REQUESTS + 1];       /* the revision of the seal that a request compares */
 byte has[REQUESTS + 1];         /* the writes that it carries out */
+bit flat[REQUESTS + 1];         /* it has only IFFY, and compares that beside the seal */
+bit bounced;                    /* a flat request has failed although the seal had not changed */
 
 byte yes, no;                   /* what callers were told: applied; not applied, ever */
 
-inline say_no(writes) {
-	no = no | (writes & ~yes);
+inline say_no(these) {
+	no = no | ((these) & ~yes);
 	assert((no & applied) == 0)
 }
 
-inline say_yes(writes) {
-	yes = yes | writes;
+inline say_yes(these) {
+	yes = yes | (these);
 	assert((yes & ~applied) == 0)
 }
 
 active proctype Network() {
-	byte r;
+	byte r, writes;
 end:	do
 	:: atomic {
 		sent > 0 -> select(r : 1 .. sent);
 		if
 		:: seal != 0 && seal < REQUESTS + 2 && (OFF == NOCOMPARE || under[r] == seal) ->
-			assert((applied & has[r]) == 0);  /* or it is applied twice */
-			assert((no & has[r]) == 0);       /* or its caller was told that it never is */
-			applied = applied | has[r];
+			writes = has[r];
+			if
+			:: !flat[r] && (writes & IFFY) -> writes = writes & ~IFFY; marked = seal + 1
+			:: true
+			fi;
+			assert((applied & writes) == 0);  /* or it is applied twice */
+			assert((no & writes) == 0);       /* or its caller was told that it never is */
+			applied = applied | writes;
+			writes = 0;
 			seal++;
 			by[seal] = r
+		:: flat[r] && under[r] == seal -> bounced = 1
 		:: else
 		fi;
 		r = 0
@@ -75,6 +87,7 @@ active proctype Journal() {
 		:: refused == 0 -> has[sent] = left
 		:: refused == 0 -> has[sent] = left & -left
 		fi;
+		flat[sent] = has[sent] == IFFY && !bounced;
 		unanswered = unanswered | has[sent];
 		left = 0
 	   }
@@ -85,6 +98,7 @@ active proctype Journal() {
 		:: else -> refused = has[sent]
 		fi
 	   }
+	:: atomic { OFF == NOFULL && bounced -> say_no(IFFY) }
 	/* Learns that the seal has changed. Nothing else that was sent under m can be applied. */
 	:: atomic {
 		by[m + 1] != 0 && (seal != 0 || OFF != NOHISTORY) ->
@@ -96,7 +110,10 @@ active proctype Journal() {
 			:: OFF == NONAME -> name = sent
 			:: else
 			fi;
-			say_yes(has[name]);
+			if
+			:: marked == m + 1 -> say_yes(has[name] & ~IFFY); say_no(IFFY)
+			:: else -> say_yes(has[name])
+			fi;
 			say_no(refused);
 			refused = 0;
 			unanswered = 0;

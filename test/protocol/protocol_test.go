@@ -35,7 +35,7 @@ func TestModels(t *testing.T) {
 	}
 	larger := map[string][]string{"journal.pml": {"-DREQUESTS=8"}, "fence.pml": {"-DHOLDERS=3 -DROUNDS=1", "-DROUNDS=3"}}
 	for file, rules := range map[string][]string{
-		"journal.pml": {"NOCOMPARE", "NONAME", "NOHISTORY", "NOMOVE", "NOUNSURE"},
+		"journal.pml": {"NOCOMPARE", "NONAME", "NOHISTORY", "NOMOVE", "NOUNSURE", "NOFULL"},
 		"fence.pml":   {"NOCLAIM", "NOFENCE", "NOPUT", "NOQUEUE", "NOCONFLICT", "NOABSENT", "NOFREE", "NOEMPTY", "NOEVIDENCE", "NOPURGE"},
 	} {
 		if *full {

@@ -33,17 +33,27 @@ var importRules = []struct {
 	{"the gRPC fence needs only gRPC", "./fencing/grpcfence/...",
 		"may import", "std ./fencing ./fencing/keys ./fencing/internal/... ./fencing/grpcfence/... google.golang.org/...", "./fencing/grpcfence", "go.etcd.io/etcd/client/v3"},
 	{"fencing knows neither client nor cluster nor config", "./fencing/...", "must not link", "./client/... ./cluster/... ./config/... ./cmd/...", "./fencing/kv", "./client"},
-	{"the client does not link the etcd server", "./client/... ./fencing/...", "must not link", "go.etcd.io/etcd/server/...", "./client/metrics", "go.etcd.io/etcd/server/v3/embed"},
-	{"client knows neither cluster nor config", "./client/...", "must not link", "./cluster/... ./config/... ./cmd/...", "./client", "./cluster"},
-	{"cluster knows of the client only the rules of a queue and PEM files", "./cluster/...", "must not link", "./client/... -./client/queue -./client/pemfile ./config/... ./cmd/...", "./cluster", "./client"},
-	{"only cluster imports the etcd server", "./... -./cluster/...", "must not import", "go.etcd.io/etcd/server/...", "./cmd/internal/cli", "go.etcd.io/etcd/server/v3/embed"},
-	{"only cli imports cobra", "./... -./cmd/internal/cli/...", "must not import", "github.com/spf13/cobra/...", "./cmd/fencelock", "github.com/spf13/cobra"},
-	{"only config imports viper", "./... -./config/...", "must not import", "github.com/spf13/viper/...", "./cmd/internal/cli", "github.com/spf13/viper"},
-	{"only cli imports config", "./... -./cmd/internal/cli/... -./config/...", "must not import", "./config/...", "./test/bench", "./config"},
-	{"client/queue does not know where claims come from", "./client/queue/...", "may link", "std ./fencing ./fencing/keys ./client/queue/...", "./client/queue", "go.etcd.io/etcd/api/v3/mvccpb"},
-	{"client/queue has no time and no network of its own", "./client/queue/...", "must not import", "time context net/... os/... syscall", "./client/queue", "time"},
-	{"client/queue links no network", "./client/queue/...", "must not link", "net/...", "./client/queue", "net/http"},
-	{"the product does not import what tests are made of", "./... -./test/... -./*/*test -./*/*/*test", "must not import", "testing/... ./test/... ./*/*test", "./cmd/internal/cli", "./cluster/clustertest"},
+	{"the client does not link the etcd server", "./client/... ./fencing/...", "must not link", "go.etcd.io/etcd/server/...",
+		"./client/metrics", "go.etcd.io/etcd/server/v3/embed"},
+	{"cluster/certs is the standard library only", "./cluster/certs", "may link", "std", "./cluster/certs", "./cluster/internal/disk"},
+	{"client knows of cluster only certs, and not config", "./client/...", "must not link", "./cluster/... -./cluster/certs ./config/... ./cmd/...", "./client", "./cluster"},
+	{"cluster knows neither client nor config", "./cluster/...", "must not link", "./client/... ./config/... ./cmd/...",
+		"./cluster", "./client"},
+	{"cluster/admin does not link the etcd server", "./cluster/admin", "must not link", "go.etcd.io/etcd/server/...",
+		"./cluster/admin", "go.etcd.io/etcd/server/v3/embed"},
+	{"only cluster imports the etcd server", "./... -./cluster/...", "must not import", "go.etcd.io/etcd/server/...",
+		"./cmd/internal/cli", "go.etcd.io/etcd/server/v3/embed"},
+	{"only cli imports cobra", "./... -./cmd/internal/cli/...", "must not import", "github.com/spf13/cobra/...",
+		"./cmd/fencelock", "github.com/spf13/cobra"},
+	{"only config imports viper", "./... -./config/...", "must not import", "github.com/spf13/viper/...",
+		"./cmd/internal/cli", "github.com/spf13/viper"},
+	{"only cli imports config", "./... -./cmd/internal/cli/... -./config/...", "must not import", "./config/...",
+		"./test/bench", "./config"},
+	{"the store knows nothing of members and connections", "./fencing/kv", "must not import", "google.golang.org/grpc/...",
+		"./fencing/kv", "google.golang.org/grpc"},
+	{"the rule of who holds has no clock and no network", "./fencing/keys", "must not import", "context net/... os/... syscall",
+		"./fencing/keys", "net"},
+	{"the product does not import what tests are made of", "./... -./test/... -./*/*test -./*/*/*test -./cmd/internal/cli/clitest", "must not import", "testing/... ./test/... ./*/*test ./cmd/internal/cli/clitest", "./cmd/internal/cli", "./cluster/clustertest"},
 }
 
 func TestImports(t *testing.T) {
@@ -74,6 +84,28 @@ func TestImports(t *testing.T) {
 				t.Errorf("%s imports %s: got objections %q, and %q if it does so through errors", from, to, direct, through)
 			}
 		})
+	}
+}
+
+// Each package that is not internal is a promise to users, so adding one is a decision.
+func TestPublicPackages(t *testing.T) {
+	want := strings.Fields(`client client/metrics
+		cluster cluster/admin cluster/certs cluster/clustertest cluster/snapshot config
+		fencing fencing/fencingtest fencing/filefence fencing/grpcfence fencing/httpfence fencing/keys fencing/kv
+		fencing/memfence fencing/redisfence fencing/s3fence fencing/s3fence/s3test fencing/sqlfence`)
+	list := exec.CommandContext(t.Context(), "go", "list", "-f", `{{if ne .Name "main"}}{{.ImportPath}}{{end}}`, "./...")
+	list.Dir, list.Stderr = root, os.Stderr
+	out, err := list.Output()
+	require.NoError(t, err)
+	var got []string
+	for _, pkg := range strings.Fields(string(out)) {
+		pkg = strings.TrimPrefix(pkg, module+"/")
+		if !strings.Contains(pkg, "/internal/") && !strings.HasPrefix(pkg, "test/") {
+			got = append(got, pkg)
+		}
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got the public packages %q, want %q", got, want)
 	}
 }
 

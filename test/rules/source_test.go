@@ -186,7 +186,7 @@ func undocumentedPackages(sources []source) (objections []string) {
 
 // topLevel lists what is allowed at the top of the tree; entries may be absent.
 var topLevel = []string{
-	"client", "cluster", "cmd", "config", "deploy", "docs", "fencing", "test",
+	"client", "cluster", "cmd", "config", "deploy", "docs", "examples", "fencing", "test",
 	"CHANGELOG.md", "Dockerfile", "LICENSE", "Makefile", "README.md", "go.mod", "go.sum",
 	".ci", ".dockerignore", ".git", ".gitignore",
 }
@@ -204,7 +204,7 @@ func TestTree(t *testing.T) {
 
 // The examples in README.md and docs/go.md are tested verbatim.
 func TestExamples(t *testing.T) {
-	tested := require.File(t, root, "client/readme_test.go") + require.File(t, root, "docs/examples/payments/main.go") + require.File(t, root, "docs/examples/payments/payments_test.go")
+	tested := require.File(t, root, "client/readme_test.go") + require.File(t, root, "examples/payments/main.go") + require.File(t, root, "examples/payments/payments_test.go")
 	for _, page := range []string{"README.md", "docs/go.md"} {
 		text := require.File(t, root, page)
 		if page == "README.md" && strings.Count(text, "\n") > 200 {
@@ -216,7 +216,7 @@ func TestExamples(t *testing.T) {
 		}
 		for _, block := range blocks {
 			if code, _, _ := strings.Cut(block, "```"); !strings.Contains(tested, code) {
-				t.Errorf("%s: neither in client/readme_test.go nor in docs/examples/payments: %s", page, code)
+				t.Errorf("%s: neither in client/readme_test.go nor in examples/payments: %s", page, code)
 			}
 		}
 	}
@@ -240,10 +240,10 @@ func TestPagesFollowTheSource(t *testing.T) {
 	}
 }
 
-// The library is for services on any system; members run on Linux.
+// The library is for services on any system; members run on Linux. Not optimizing saves time.
 func TestLibraryBuildsElsewhere(t *testing.T) {
 	for _, goos := range []string{"darwin", "windows"} {
-		build := exec.CommandContext(t.Context(), "go", "build", "./fencing/...", "./client/...")
+		build := exec.CommandContext(t.Context(), "go", "build", "-gcflags=all=-N -l -dwarf=false", "./fencing/...", "./client/...")
 		build.Dir = root
 		build.Env = append(build.Environ(), "GOOS="+goos, "CGO_ENABLED=0")
 		if out, err := build.CombinedOutput(); err != nil {

@@ -175,7 +175,7 @@ func TestPeersMustDifferFromClients(t *testing.T) {
 func TestMemberIsNoUser(t *testing.T) {
 	f := newFolder(t, "root")
 	c := withTLS(t, 1, f)
-	if _, err := connect(t, c, client.Config{TLSFiles: f.client("127.0.0.1-peer"), DialTimeout: time.Second}).Lock(soon(t), "a"); err == nil {
+	if _, err := connect(t, c, client.Config{TLSFiles: f.client("127.0.0.1-peer"), RequestTimeout: time.Second}).Lock(soon(t), "a"); err == nil {
 		t.Error("a peer's certificate takes a lock")
 	}
 	enableAuth(t, connect(t, c, client.Config{TLSFiles: f.client("root")}).Etcd(), "127.0.0.1", false)

@@ -126,7 +126,7 @@ func withLogins(t *testing.T, members int, ttl time.Duration) *clustertest.Clust
 }
 
 func asClerk() client.Config {
-	return client.Config{Username: "clerk", Password: "clerk", DialTimeout: testTime}
+	return client.Config{Username: "clerk", Password: "clerk", RequestTimeout: testTime}
 }
 
 // awaitExpiry returns when a login made now has expired, n times in a row.
@@ -315,7 +315,7 @@ func TestCommonNameIsTheUser(t *testing.T) {
 	if _, err := connect(t, c, client.Config{TLSFiles: f.client("stranger")}).Lock(soon(t), "orders/1"); err == nil {
 		t.Error("a stranger locks orders/1")
 	}
-	none := connect(t, c, client.Config{TLSFiles: client.TLSFiles{CACert: f.path("ca.pem")}, DialTimeout: time.Second})
+	none := connect(t, c, client.Config{TLSFiles: client.TLSFiles{CACert: f.path("ca.pem")}, RequestTimeout: time.Second})
 	if _, err := none.Lock(soon(t), "orders/1"); err == nil {
 		t.Error("a client without a certificate locks orders/1")
 	}
@@ -364,13 +364,13 @@ func TestRotation(t *testing.T) {
 	comeAndGo("files of the new CA", next.client("clerk"))
 	must(t, "the lock that stayed", held.Err())
 	must(t, "unlock", held.Unlock(soon(t)))
-	stale := connect(t, c, client.Config{TLSFiles: client.TLSFiles{CACert: next.path("ca.pem"), Cert: old.path("clerk.pem"), Key: old.path("clerk.key")}, DialTimeout: time.Second})
-	if _, err := stale.Lock(soon(t), "stale"); err == nil {
-		t.Error("the old CA's certificate is still taken")
+	stale := connect(t, c, client.Config{TLSFiles: client.TLSFiles{CACert: next.path("ca.pem"), Cert: old.path("clerk.pem"), Key: old.path("clerk.key")}, RequestTimeout: time.Second})
+	if _, err := stale.Lock(t.Context(), "stale"); err == nil || !strings.Contains(err.Error(), "tls: ") {
+		t.Errorf("with the old CA's certificate: got %v, want a refusal by the member", err)
 	}
-	stale = connect(t, c, client.Config{TLSFiles: client.TLSFiles{CACert: old.path("ca.pem"), Cert: next.path("clerk.pem"), Key: next.path("clerk.key")}, DialTimeout: time.Second})
-	if _, err := stale.Lock(soon(t), "stale"); err == nil {
-		t.Error("the member still shows the old CA's certificate")
+	stale = connect(t, c, client.Config{TLSFiles: client.TLSFiles{CACert: old.path("ca.pem"), Cert: next.path("clerk.pem"), Key: next.path("clerk.key")}, RequestTimeout: time.Second})
+	if _, err := stale.Lock(t.Context(), "stale"); err == nil || !strings.Contains(err.Error(), "unknown authority") {
+		t.Errorf("trusting only the old CA: got %v, want to refuse the member", err)
 	}
 }
 

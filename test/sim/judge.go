@@ -42,11 +42,10 @@ func judge(run record.Run, dir string) (verdict, error) {
 		return v, nil
 	}
 	for _, result := range checks.Run(run.Input) {
-		if result.Counted == 0 { // a seed may have nothing for a check
-			continue
-		}
 		for _, found := range result.Violations {
-			v.violations = append(v.violations, violation{found, result.Name})
+			if found.Text != checks.SawNothing { // a seed may have nothing for a check
+				v.violations = append(v.violations, violation{found, result.Name})
+			}
 		}
 	}
 	return v, nil

@@ -26,6 +26,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/fencelock/fencelock/test/chaos/traffic"
 )
 
 // options are the command's flags.
@@ -56,13 +58,18 @@ func main() {
 	flag.Duration("for", 2*time.Minute, "virtual time under faults, for each seed")
 	flag.Duration("ttl", 0, "TTL of the sessions; default: the seed chooses")
 	flag.String("faults", "", "regular expression for the kinds of faults; default: the seed chooses half of all")
-	flag.String("workload", "", "counter, list, set, bank, office or permits; default: the seed chooses some")
+	flag.String("workload", "", strings.Join(traffic.SimWorkloads(), ", ")+"; default: the seed chooses some")
 	flag.Parse()
 	flag.Visit(func(f *flag.Flag) {
 		if slices.Contains([]string{"for", "ttl", "faults", "workload"}, f.Name) {
 			opts.storm = append(opts.storm, "-"+f.Name, f.Value.String())
 		}
 	})
+
+	if name := flag.Lookup("workload").Value.String(); name != "" && !slices.Contains(traffic.SimWorkloads(), name) {
+		fmt.Fprintf(os.Stderr, "sim: there is no workload %q: want one of %q\n", name, traffic.SimWorkloads())
+		os.Exit(2)
+	}
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -93,9 +100,7 @@ func replay(ctx context.Context, s *simulator, opts options) error {
 	v.printTimeline(opts.all)
 	fmt.Printf("seed %d: %s\n", opts.seed, v.Setup)
 	fmt.Printf("%d operations, %d faults, history %s\n", len(v.Input.Ops), len(v.Input.Faults), v.digest())
-	for _, broken := range v.violations {
-		fmt.Println(broken)
-	}
+	v.printViolations()
 	if len(v.violations) > 0 {
 		return errors.New("a promise was broken")
 	}
@@ -141,7 +146,7 @@ func search(ctx context.Context, s *simulator, opts options) error {
 				}
 				if err != nil {
 					sum.failed++
-					fmt.Printf("FAIL %v\n     %s\n", err, replayCommand(seed, opts))
+					fmt.Printf("FAIL %v\n     %s    # history %s\n", err, replayCommand(seed, opts), v.digest())
 				}
 				mu.Unlock()
 			}
@@ -168,6 +173,9 @@ func replayCommand(seed uint64, opts options) string {
 	words := []string{"go run ./test/sim -seed", fmt.Sprint(seed)}
 	for i := 0; i < len(opts.storm); i += 2 {
 		words = append(words, fmt.Sprintf("%s '%s'", opts.storm[i], opts.storm[i+1]))
+	}
+	if opts.overlay != "" {
+		words = append(words, "-overlay", opts.overlay)
 	}
 	return strings.Join(words, " ")
 }

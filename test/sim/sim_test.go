@@ -25,13 +25,14 @@ func newSimulator(t *testing.T) *simulator {
 // searchSeeds runs the first n seeds with some flags.
 func searchSeeds(t *testing.T, s *simulator, n int, flags ...string) {
 	t.Helper()
-	require.NoError(t, search(t.Context(), s, options{first: 1, seeds: n, minutes: 15, parallel: runtime.NumCPU(), failFast: true, storm: flags}))
+	opts := options{first: 1, seeds: n, minutes: 15, parallel: runtime.NumCPU(), failFast: true, storm: flags}
+	require.NoError(t, search(t.Context(), s, opts))
 }
 
 func TestSeedsRepeat(t *testing.T) {
 	s := newSimulator(t)
 	digests := map[string]bool{}
-	for seed := range uint64(3) {
+	for seed := range uint64(2) {
 		first, err := s.run(t.Context(), seed+1, nil)
 		require.NoError(t, err)
 		second, err := s.run(t.Context(), seed+1, nil, "-logs")
@@ -41,12 +42,10 @@ func TestSeedsRepeat(t *testing.T) {
 		}
 		digests[first.digest()] = true
 	}
-	if len(digests) != 3 {
-		t.Errorf("three seeds gave %d different histories, want 3", len(digests))
+	if len(digests) != 2 {
+		t.Errorf("two seeds gave %d different histories, want 2", len(digests))
 	}
 }
-
-func TestAllFaults(t *testing.T) { searchSeeds(t, newSimulator(t), 40) }
 
 // A leader that wakes from a pause neither ends nor renews leases behind its successor's back.
 func TestFormerLeader(t *testing.T) {

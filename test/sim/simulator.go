@@ -13,13 +13,18 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/prometheus/procfs"
+
 	"github.com/fencelock/fencelock/test/sim/patch"
 	"github.com/fencelock/fencelock/test/sim/record"
 )
 
-// runLimit is how much real time one seed may take. It usually needs a few seconds, unless a loop
-// never waits, which stops the virtual clock.
-const runLimit = 5 * time.Minute
+// A seed usually needs a few seconds, unless a loop never waits, or a goroutine waits for something
+// outside the bubble. Either stops the virtual clock.
+const (
+	runLimit  = 5 * time.Minute // of processor time, so that a busy machine fails no seed
+	hangLimit = time.Hour       // of real time
+)
 
 // simulator is the program of package storm, built from the current source.
 type simulator struct {
@@ -66,7 +71,7 @@ func (s *simulator) run(ctx context.Context, seed uint64, out io.Writer, args ..
 		return verdict{}, err
 	}
 	defer os.RemoveAll(dir)
-	ctx, cancel := context.WithTimeout(ctx, runLimit)
+	ctx, cancel := context.WithTimeout(ctx, hangLimit)
 	defer cancel()
 
 	cmd := exec.CommandContext(ctx, s.program, append([]string{"-seed", fmt.Sprint(seed)}, args...)...)
@@ -81,7 +86,11 @@ func (s *simulator) run(ctx context.Context, seed uint64, out io.Writer, args ..
 	if out != nil {
 		cmd.Stderr = io.MultiWriter(out, &stderr)
 	}
-	if err := cmd.Run(); err != nil {
+	if err := cmd.Start(); err != nil {
+		return verdict{}, err
+	}
+	go cancelAfter(ctx, cmd.Process.Pid, runLimit, cancel)
+	if err := cmd.Wait(); err != nil {
 		return verdict{}, fmt.Errorf("[no process crashes] %w: %s", err, crash.Find(stderr.Bytes()))
 	}
 	var run record.Run
@@ -89,6 +98,22 @@ func (s *simulator) run(ctx context.Context, seed uint64, out io.Writer, args ..
 		return verdict{}, err
 	}
 	return judge(run, dir)
+}
+
+// cancelAfter calls cancel when a process has used an amount of processor time. It returns when ctx ends.
+func cancelAfter(ctx context.Context, pid int, limit time.Duration, cancel func()) {
+	process, err := procfs.NewProc(pid)
+	for err == nil {
+		select {
+		case <-time.After(10 * time.Second):
+		case <-ctx.Done():
+			return
+		}
+		var stat procfs.ProcStat
+		if stat, err = process.Stat(); stat.CPUTime() > limit.Seconds() {
+			cancel()
+		}
+	}
 }
 
 // processorTime returns what this process and its finished children have used.

@@ -14,9 +14,6 @@ import (
 type Program struct {
 	Package string // its import path
 	Module  string // with the version, as in "example.com/m@v1.2.3"
-
-	// Replaced overrides versions that Module requires, as in "example.com/m/api@v1.2.3".
-	Replaced []string
 }
 
 // Build returns the program's path in the user's cache. The first build may take minutes.
@@ -36,16 +33,12 @@ func (p Program) Build() (path string, err error) {
 	}
 	defer os.RemoveAll(folder)
 	mod := "module tool\ngo 1.26.0\nrequire " + strings.Replace(p.Module, "@", " ", 1) + "\n"
-	for _, replaced := range p.Replaced {
-		name, version, _ := strings.Cut(replaced, "@")
-		mod += fmt.Sprintf("replace %s => %[1]s %s\n", name, version)
-	}
 	if err := os.WriteFile(filepath.Join(folder, "go.mod"), []byte(mod), 0o600); err != nil {
 		return "", err
 	}
 	unfinished := fmt.Sprintf("%s.%d", path, os.Getpid())
-	build := exec.Command("go", "build", "-C", folder, "-mod=mod", "-ldflags=-s", "-gcflags=k8s.io/...=-N -l -dwarf=false", "-o", unfinished, p.Package)
-	build.Env = append(build.Environ(), "GOGC=400") // this, and not optimizing Kubernetes, saves minutes
+	build := exec.Command("go", "build", "-C", folder, "-mod=mod", "-ldflags=-s", "-o", unfinished, p.Package)
+	build.Env = append(build.Environ(), "GOGC=400") // more memory, less time
 	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build %s: %w\n%s", p.Package, err, out)
 	}

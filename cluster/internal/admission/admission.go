@@ -77,18 +77,21 @@ func (c *controller) unary(ctx context.Context, req any, info *grpc.UnaryServerI
 	case *pb.AuthStatusRequest:
 		return c.authStatus(ctx)
 	}
-	root, err := c.authorize(ctx, info.FullMethod, req)
+	who, err := c.authorize(ctx, info.FullMethod, req)
 	if err != nil {
 		return nil, err
 	}
 	if err := validate(req); err != nil {
 		return nil, err
 	}
-	if err := c.checkCost(ctx, req, root); err != nil {
+	if err := c.checkCost(ctx, req, who.root); err != nil {
 		return nil, err
 	}
 	if grant, ok := req.(*pb.LeaseGrantRequest); ok && grant.ID == 0 {
 		grant.ID = randomLeaseID()
+	}
+	if who.user != nil {
+		ctx = context.WithValue(ctx, userKey{}, who.user)
 	}
 	return next(ctx, req)
 }

@@ -1,7 +1,6 @@
 package admission
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"slices"
@@ -12,6 +11,8 @@ import (
 	"go.etcd.io/etcd/pkg/v3/traceutil"
 	"go.etcd.io/etcd/server/v3/etcdserver/txn"
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
+
+	"github.com/fencelock/fencelock/fencing/keys"
 )
 
 // MaxRead is how many bytes of keys and values one request may make a member read. etcd has no
@@ -46,9 +47,9 @@ const (
 
 // scan is a range of keys that a request visits.
 type scan struct {
-	keyRange
-	revision int64 // 0: the current one
-	values   int64 // how many of its values are read, or allValues
+	keys.Range       // see rangeOf
+	revision   int64 // 0: the current one
+	values     int64 // how many of its values are read, or allValues
 }
 
 const allValues = -1
@@ -61,7 +62,7 @@ func (c *controller) checkCost(ctx context.Context, req any, root bool) error {
 	if request == nil {
 		return nil
 	}
-	var p plan
+	p := plan{scans: make([]scan, 0, fewRanges)}
 	p.add(request)
 	if !root && c.leaseChecks(p.leases) > maxLeaseChecks {
 		return rpctypes.ErrGRPCRequestTooLarge
@@ -91,12 +92,12 @@ func (c *controller) checkCost(ctx context.Context, req any, root bool) error {
 // leaseChecks returns how many rights etcd checks for puts under the given leases, up to a
 // little more than maxLeaseChecks.
 func (c *controller) leaseChecks(leases []int64) (checks int) {
-	keys := map[int64]int{}
+	counts := map[int64]int{}
 	for _, id := range leases {
-		if _, known := keys[id]; !known {
-			keys[id] = c.LeaseKeys(id)
+		if _, known := counts[id]; !known {
+			counts[id] = c.LeaseKeys(id)
 		}
-		checks += keys[id]
+		checks += counts[id]
 		if checks > maxLeaseChecks {
 			break
 		}
@@ -129,7 +130,7 @@ func (c *controller) bytesStored(ctx context.Context, s scan, limit int) (size i
 		if len(page) < pageSize {
 			break
 		}
-		s.key = slices.Concat(page[len(page)-1].Key, []byte{0})
+		s.From = string(page[len(page)-1].Key) + "\x00"
 	}
 	return size
 }
@@ -137,7 +138,7 @@ func (c *controller) bytesStored(ctx context.Context, s scan, limit int) (size i
 // read reads from this member's store. If that fails, the result is empty: the revision has been
 // compacted, or the caller has left, and etcd will say so.
 func (c *controller) read(ctx context.Context, s scan, limit int64) []*mvccpb.KeyValue {
-	end := s.end
+	end := []byte(s.To)
 	switch {
 	case s.single():
 		end = nil
@@ -147,7 +148,7 @@ func (c *controller) read(ctx context.Context, s scan, limit int64) []*mvccpb.Ke
 	view := c.Server().KV().Read(mvcc.SharedBufReadTxMode, traceutil.Get(ctx))
 	defer view.End()
 	revision := min(s.revision, view.Rev()) // a later one may exist when the request is applied
-	result, err := view.Range(ctx, s.key, end, mvcc.RangeOptions{Rev: revision, Limit: limit})
+	result, err := view.Range(ctx, []byte(s.From), end, mvcc.RangeOptions{Rev: revision, Limit: limit})
 	if err != nil {
 		return nil
 	}
@@ -163,16 +164,16 @@ type plan struct {
 
 func (p *plan) add(request *pb.TxnRequest) {
 	for _, compare := range request.Compare {
-		p.scans = append(p.scans, scan{keyRange: keyRange{compare.Key, compare.RangeEnd}, values: allValues})
+		p.scans = append(p.scans, scan{Range: rangeOf(compare.Key, compare.RangeEnd), values: allValues})
 	}
 	for _, op := range slices.Concat(request.Success, request.Failure) {
 		switch op := op.Request.(type) {
 		case *pb.RequestOp_RequestRange:
 			r := op.RequestRange
-			p.scans = append(p.scans, scan{keyRange{r.Key, r.RangeEnd}, r.Revision, valuesRead(r)})
+			p.scans = append(p.scans, scan{rangeOf(r.Key, r.RangeEnd), r.Revision, valuesRead(r)})
 		case *pb.RequestOp_RequestDeleteRange:
 			r := op.RequestDeleteRange
-			s := scan{keyRange: keyRange{r.Key, r.RangeEnd}}
+			s := scan{Range: rangeOf(r.Key, r.RangeEnd)}
 			if r.PrevKv {
 				s.values = allValues
 			}
@@ -186,7 +187,7 @@ func (p *plan) add(request *pb.TxnRequest) {
 				p.leases = append(p.leases, r.Lease)
 			}
 			if r.PrevKv || r.IgnoreValue || r.IgnoreLease {
-				p.scans = append(p.scans, scan{keyRange: keyRange{key: r.Key}, values: allValues})
+				p.scans = append(p.scans, scan{Range: rangeOf(r.Key, nil), values: allValues})
 			}
 		case *pb.RequestOp_RequestTxn:
 			p.add(op.RequestTxn)
@@ -209,21 +210,21 @@ func valuesRead(r *pb.RangeRequest) int64 {
 // overlap returns the highest number of scans that visit the same key.
 func overlap(scans []scan) (most int) {
 	type edge struct {
-		key   []byte
+		key   string
 		delta int // +1 where a scan begins, -1 where it ends
 	}
 	var edges []edge
 	for _, s := range scans {
 		switch {
 		case s.single():
-			edges = append(edges, edge{s.key, +1}, edge{slices.Concat(s.key, []byte{0}), -1})
+			edges = append(edges, edge{s.From, +1}, edge{s.From + "\x00", -1})
 		case s.unbounded():
-			edges = append(edges, edge{s.key, +1})
-		case bytes.Compare(s.key, s.end) < 0:
-			edges = append(edges, edge{s.key, +1}, edge{s.end, -1})
+			edges = append(edges, edge{s.From, +1})
+		case s.From < s.To:
+			edges = append(edges, edge{s.From, +1}, edge{s.To, -1})
 		}
 	}
-	slices.SortFunc(edges, func(a, b edge) int { return cmp.Or(bytes.Compare(a.key, b.key), a.delta-b.delta) })
+	slices.SortFunc(edges, func(a, b edge) int { return cmp.Or(cmp.Compare(a.key, b.key), a.delta-b.delta) })
 	open := 0
 	for _, e := range edges {
 		open += e.delta
@@ -232,9 +233,11 @@ func overlap(scans []scan) (most int) {
 	return most
 }
 
-// keyRange is a set of keys as etcd's API writes it: without an end it is one key, and if the
-// end is a zero byte, it is all keys from key on.
-type keyRange struct{ key, end []byte }
+// noEnd is the end of a range that has all keys from its first one on.
+const noEnd = "\x00"
 
-func (r keyRange) single() bool    { return len(r.end) == 0 }
-func (r keyRange) unbounded() bool { return len(r.end) == 1 && r.end[0] == 0 }
+// rangeOf returns a set of keys as etcd's API writes it: with an empty end, it is one key.
+func rangeOf(key, end []byte) keys.Range { return keys.Range{From: string(key), To: string(end)} }
+
+func (s scan) single() bool    { return s.To == "" }
+func (s scan) unbounded() bool { return s.To == noEnd }

@@ -17,54 +17,71 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// authorize returns etcd's own error if the caller may not make a request; req is nil for a
-// stream. root reports whether the caller has all rights, as everybody has without users.
+// identity is who has made a request.
+type identity struct {
+	user *auth.AuthInfo // nil if the cluster has no users
+	root bool           // it has all rights, as everybody has without users
+}
+
+type userKey struct{}
+
+// User returns the user whose rights a call has been checked against. It is the zero value if the
+// cluster had no users then.
+func User(ctx context.Context) auth.AuthInfo {
+	if user, ok := ctx.Value(userKey{}).(*auth.AuthInfo); ok {
+		return *user
+	}
+	return auth.AuthInfo{}
+}
+
+// authorize returns etcd's own error if the caller may not make a request; req is nil for a stream.
 //
 // The member may not yet have applied the login or the grant that allows the request. So it
-// catches up, and checks again, before it refuses.
-func (c *controller) authorize(ctx context.Context, method string, req any) (root bool, err error) {
+// catches up, and checks again, before it refuses. It also does so if it gets a login while it knows of
+// no users: the request would go without its user, and be refused once the users are enabled.
+func (c *controller) authorize(ctx context.Context, method string, req any) (identity, error) {
 	if strings.HasPrefix(method, "/grpc.health.v1.Health/") {
-		return false, nil
+		return identity{}, nil
 	}
-	root, err = c.checkRights(ctx, method, req)
-	if err == nil {
-		return root, nil
+	who, err := c.checkRights(ctx, method, req)
+	if ignored := who.user == nil && loginToken(ctx) != ""; err == nil && !ignored {
+		return who, nil
 	}
 	if c.Server().Lead() != 0 && c.catchUp(ctx) == nil {
-		root, err = c.checkRights(ctx, method, req)
-	} else if !errors.Is(err, auth.ErrUserEmpty) {
-		return false, ErrNotAdmitted // the other members may know better
+		who, err = c.checkRights(ctx, method, req)
+	} else if err != nil && !errors.Is(err, auth.ErrUserEmpty) {
+		return identity{}, ErrNotAdmitted // the other members may know better
 	}
 	switch {
 	case err == nil:
-		return root, nil
+		return who, nil
 	case errors.Is(err, auth.ErrUserEmpty):
-		return false, rpctypes.ErrGRPCUserEmpty
+		return identity{}, rpctypes.ErrGRPCUserEmpty
 	case errors.Is(err, auth.ErrInvalidAuthToken):
-		return false, rpctypes.ErrGRPCInvalidAuthToken
+		return identity{}, rpctypes.ErrGRPCInvalidAuthToken
 	case errors.Is(err, auth.ErrAuthOldRevision):
-		return false, rpctypes.ErrGRPCAuthOldRevision
+		return identity{}, rpctypes.ErrGRPCAuthOldRevision
 	default:
-		return false, rpctypes.ErrGRPCPermissionDenied
+		return identity{}, rpctypes.ErrGRPCPermissionDenied
 	}
 }
 
 // checkRights decides by what this member has applied. Its errors are those of package auth.
-func (c *controller) checkRights(ctx context.Context, method string, req any) (root bool, err error) {
+func (c *controller) checkRights(ctx context.Context, method string, req any) (identity, error) {
 	store := c.Server().AuthStore()
 	if !store.IsAuthEnabled() {
-		return true, nil
+		return identity{root: true}, nil
 	}
-	caller, err := c.identify(ctx)
+	user, err := c.identify(ctx)
 	if err != nil {
-		return false, err
+		return identity{}, err
 	}
 	// This also fails if there is no such user. etcd itself lets any certificate, and the JWT
 	// of a deleted user, grant leases and list the members.
-	if err := store.IsAdminPermitted(caller); !errors.Is(err, auth.ErrPermissionDenied) {
-		return err == nil, err
+	if err := store.IsAdminPermitted(user); !errors.Is(err, auth.ErrPermissionDenied) {
+		return identity{user: user, root: err == nil}, err
 	}
-	return false, c.checkPermissions(caller, method, req)
+	return identity{user: user}, c.checkPermissions(user, method, req)
 }
 
 func (c *controller) userExists(name string) bool {
@@ -88,16 +105,19 @@ func (c *controller) identify(ctx context.Context) (*auth.AuthInfo, error) {
 // given one. etcd would wait for that index, and remember each made-up one in a table that it
 // searches whenever it applies an entry.
 func issuedAfter(ctx context.Context, applied uint64) bool {
-	tokens := slices.Concat(
-		metadata.ValueFromIncomingContext(ctx, rpctypes.TokenFieldNameGRPC),
-		metadata.ValueFromIncomingContext(ctx, rpctypes.TokenFieldNameSwagger),
-	)
-	if len(tokens) == 0 {
-		return false
-	}
-	_, suffix, _ := strings.Cut(tokens[0], ".")
+	_, suffix, _ := strings.Cut(loginToken(ctx), ".")
 	index, err := strconv.ParseUint(suffix, 10, 64)
 	return err == nil && index > applied
+}
+
+// loginToken returns the token of a request's login, or "".
+func loginToken(ctx context.Context) string {
+	for _, field := range []string{rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger} {
+		if tokens := metadata.ValueFromIncomingContext(ctx, field); len(tokens) > 0 {
+			return tokens[0]
+		}
+	}
+	return ""
 }
 
 // checkPermissions checks the request of a user other than root. It covers the requests

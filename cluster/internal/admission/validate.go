@@ -35,8 +35,8 @@ func checkOverlap(txn *pb.TxnRequest, deleted []byte) (after []byte, err error) 
 		for _, op := range branch {
 			switch r := op.Request.(type) {
 			case *pb.RequestOp_RequestDeleteRange:
-				if keys := (keyRange{r.RequestDeleteRange.Key, r.RequestDeleteRange.RangeEnd}); keys.unbounded() {
-					from = lowest(from, keys.key)
+				if string(r.RequestDeleteRange.RangeEnd) == noEnd {
+					from = lowest(from, r.RequestDeleteRange.Key)
 				}
 			case *pb.RequestOp_RequestPut:
 				if from != nil && bytes.Compare(r.RequestPut.Key, from) >= 0 {

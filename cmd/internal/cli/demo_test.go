@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/demo"
 )
 
@@ -19,10 +20,10 @@ func TestDemoFailsIfTheFenceDid(t *testing.T) {
 	}}
 	for _, format := range []string{"table", "json"} {
 		var out bytes.Buffer
-		err := (&app{Process: Process{Stdout: &out}}).demoVerdict(report, format)
-		var own *exitError
-		if !errors.As(err, &own) || own.code != codeFailure {
-			t.Fatalf("%s: got %v, want exit code %d", format, err, codeFailure)
+		err := demoVerdict(&app.App{Process: app.Process{Stdout: &out}}, report, format)
+		var own *app.ExitError
+		if !errors.As(err, &own) || own.Code != app.ExitFailure {
+			t.Fatalf("%s: got %v, want exit code %d", format, err, app.ExitFailure)
 		}
 		if text := err.Error(); !strings.Contains(text, "late-writer, fenced") || strings.Contains(text, "crossing") {
 			t.Errorf("%s: got %q, want the one run that went wrong", format, text)

@@ -14,6 +14,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
@@ -22,8 +23,11 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/client/httpapi"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/cmd/internal/gateway"
+	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/test/require"
 )
 
@@ -137,9 +141,9 @@ type duplicated struct {
 	namespace string
 	direct    *clientv3.Client
 
-	cli    caller
+	cli    clitest.Caller
 	client *client.Client
-	api    *httpapi.API
+	api    *gateway.API
 }
 
 // state describes the claims, limits and records, and separately what else must not change:
@@ -156,6 +160,10 @@ func (d duplicated) state() (summary string, revisions map[string]int64) {
 		switch {
 		case strings.Contains(key, "/@seal/"), rest == "refused", rest == "turn":
 			continue
+		case rest == keys.RunKey:
+			run, err := keys.ParseRun(kv.Value)
+			require.NoError(d, err)
+			parts = append(parts, key+"="+string(run.Outcome))
 		case strings.HasPrefix(key, "kv/"), strings.HasSuffix(key, "/limit"):
 			parts = append(parts, key+"="+string(kv.Value))
 		case inQueue && !strings.HasPrefix(key, "fence/"):
@@ -170,7 +178,7 @@ func (d duplicated) state() (summary string, revisions map[string]int64) {
 }
 
 // want checks the state, and that it stays the same when all earlier requests land again.
-func (d duplicated) want(want string) {
+func (d duplicated) Want(want string) {
 	d.Helper()
 	got, before := d.state()
 	if got != want {
@@ -183,9 +191,9 @@ func (d duplicated) want(want string) {
 }
 
 // run runs a command that must succeed, and returns its output.
-func (d duplicated) run(args ...string) string {
+func (d duplicated) Run(args ...string) string {
 	d.Helper()
-	return strings.TrimSpace(d.cli.run(args...).want(d.T, codeOK).stdout)
+	return strings.TrimSpace(d.cli.Run(args...).Want(d.T, app.ExitOK).Stdout)
 }
 
 // http sends "METHOD /path" to the HTTP API, and returns the sequencer in the response.
@@ -205,16 +213,16 @@ func (d duplicated) http(status int, request, sequencer, body string) string {
 // truthfully reports that the claim is gone.
 func (d duplicated) breakClaim(claim client.Claim) {
 	d.Helper()
-	code := codeOK
+	code := app.ExitOK
 	if d.proxy.overtaken {
-		code = codeRefused
+		code = app.ExitRefused
 	}
-	d.cli.run("break", claim.Lock, "--token", claim.Token.String()).want(d.T, code)
+	d.cli.Run("break", claim.Lock, "--token", claim.Token.String()).Want(d.T, code)
 }
 
 func (d duplicated) inspect(name string) client.LockInfo {
 	d.Helper()
-	return mustInspect(d.T, d.client, name)
+	return clitest.Inspect(d.T, d.client, name)
 }
 
 // Every operation has the same result if each of its requests is duplicated, whichever of
@@ -225,24 +233,25 @@ func TestDuplicatesAreHarmless(t *testing.T) {
 	require.NoError(t, err)
 	defer member.Close()
 	for name, operations := range map[string]func(duplicated){
-		"hold":        duplicateHold,
-		"http":        duplicateHTTP,
-		"break":       duplicateBreak,
-		"reservation": duplicateReservation,
-		"semaphore":   duplicateSemaphore,
-		"session":     duplicateSession,
-		"records":     duplicateRecords,
+		"hold":      duplicateHold,
+		"http":      duplicateHTTP,
+		"detached":  duplicateDetached,
+		"break":     duplicateBreak,
+		"once":      duplicateOnce,
+		"semaphore": duplicateSemaphore,
+		"session":   duplicateSession,
+		"records":   duplicateRecords,
 	} {
 		for order, overtaken := range map[string]bool{"answered-first": true, "landing-last": false} {
 			t.Run(name+"/"+order, func(t *testing.T) {
-				d := duplicated{T: t, ctx: testContext(t), namespace: name + "-" + order + "/", direct: cluster.Client(t)}
+				d := duplicated{T: t, ctx: clitest.Context(t), namespace: name + "-" + order + "/", direct: cluster.Client(t)}
 				d.proxy = &duplicator{member: member, overtaken: overtaken}
 				cfg := client.Config{Endpoints: []string{d.proxy.listen(t)}, Namespace: d.namespace}
-				d.cli = at(cfg.Endpoints...).with("FENCELOCK_CLIENT_NAMESPACE=" + d.namespace)
+				d.cli = clitest.At(cfg.Endpoints...).With("FENCELOCK_CLIENT_NAMESPACE=" + d.namespace)
 				d.client, err = client.New(cfg)
 				require.NoError(t, err)
 				defer d.client.Close()
-				d.api, err = httpapi.New(httpapi.Config{Client: cfg})
+				d.api, err = gateway.New(gateway.Config{Client: cfg})
 				require.NoError(t, err)
 				defer d.api.Close()
 				operations(d)
@@ -252,66 +261,94 @@ func TestDuplicatesAreHarmless(t *testing.T) {
 }
 
 func duplicateHold(d duplicated) {
-	seq := d.run("acquire", "a", "--ttl", "2h", "--reason", "x")
-	d.want("lock/a:7200s")
-	d.run("renew", seq, "--ttl", "30m")
-	d.want("lock/a:1800s")
-	d.run("renew", seq, "--ttl", "2h")
-	d.run("renew", seq)
-	d.run("check", seq)
-	d.want("lock/a:7200s")
-	d.run("release", seq)
-	d.want("")
+	seq := d.Run("acquire", "a", "--ttl", "2h", "--reason", "x")
+	d.Want("lock/a:7200s")
+	d.Run("renew", seq, "--ttl", "30m")
+	d.Want("lock/a:1800s")
+	d.Run("renew", seq, "--ttl", "2h")
+	d.Run("renew", seq)
+	d.Run("check", seq)
+	d.Want("lock/a:7200s")
+	d.Run("release", seq)
+	d.Want("")
 }
 
 func duplicateHTTP(d duplicated) {
 	seq := d.http(200, "POST /v1/locks/a?id=one&ttl=60", "", "")
 	d.http(423, "POST /v1/locks/a?id=two&ttl=50", "", "")
 	d.http(423, "POST /v1/locks/a?id=three&ttl=40", "", "")
-	d.want("lock/a:40s lock/a:50s lock/a:60s")
+	d.Want("lock/a:40s lock/a:50s lock/a:60s")
 	d.http(204, "DELETE /v1/locks/a?id=three", "", "")
 	d.http(204, "DELETE /v1/locks/a", seq, "")
 	seq = d.http(200, "POST /v1/locks/a?id=two&ttl=50&wait=30", "", "")
 	d.http(200, "PUT /v1/locks/a?ttl=90", seq, "")
 	d.http(204, "PUT /v1/kv/a?key=k", seq, "1")
-	d.want("kv/a/@/k=1 lock/a:90s")
+	d.Want("kv/a/@/k=1 lock/a:90s")
 	d.http(204, "DELETE /v1/kv/a?key=k", seq, "")
 	d.http(204, "DELETE /v1/locks/a", seq, "")
-	d.want("")
+	d.Want("")
+}
+
+func duplicateDetached(d duplicated) {
+	session, _, err := d.client.OpenDetached(d.ctx, "", "", time.Minute)
+	require.NoError(d, err)
+	request := "/v1/locks/a?session=" + session.ID + "&request="
+	seq := d.http(200, "POST "+request+"1", "", "")
+	d.http(423, "POST "+request+"2", "", "")
+	d.Want("lock/a:60s")
+	d.http(423, "POST "+request+"129&wait=1", "", "")
+	d.Want("lock/a:60s lock/a:60s")
+	d.http(204, "DELETE "+request+"129", "", "")
+	d.http(204, "DELETE /v1/locks/a", seq, "")
+	d.Want("")
+	d.http(200, "POST "+request+"257&shared=true", "", "")
+	d.http(200, "POST "+request+"3&shared=true", "", "")
+	d.http(200, "PUT /v1/sessions/"+session.ID, "", "")
+	d.Want("lock/a:60s lock/a:60s")
+	d.http(204, "DELETE /v1/sessions/"+session.ID, "", "")
+	d.Want("")
 }
 
 func duplicateBreak(d duplicated) {
 	d.http(200, "POST /v1/locks/a?ttl=60", "", "")
 	d.http(423, "POST /v1/locks/a?id=waiter&ttl=50", "", "")
 	d.breakClaim(d.inspect("a").Waiters[0])
-	d.want("lock/a:60s")
+	d.Want("lock/a:60s")
 	d.breakClaim(d.inspect("a").Holders[0])
-	d.want("")
+	d.Want("")
 	d.http(200, "POST /v1/locks/a?id=waiter&ttl=40", "", "")
-	d.want("lock/a:40s")
+	d.Want("lock/a:40s")
 }
 
-func duplicateReservation(d duplicated) {
-	job := startProcess(d.T, d.client.Etcd().Endpoints()[0],
-		"lock", "--namespace", d.namespace, "--at-least", "1h", "a", "--", "sh", "-c", "echo runs; exec sleep 100")
-	defer job.end(syscall.SIGKILL, -1)
-	job.line()
-	d.want("lock/a:15s lock/a:3600s")
-	d.breakClaim(d.inspect("a").Waiters[0])
-	d.want("lock/a:15s")
+func duplicateOnce(d duplicated) {
+	once := []string{"once", "a", "--namespace", d.namespace, "--tick", "2026-01-01T00:00:00Z", "--", "sh", "-c"}
+	endpoint := d.client.Etcd().Endpoints()[0]
+	clitest.Start(d.T, endpoint, append(once, "exit 7")...).Wait(7)
+	d.Want("kv/a/@/@run=failed")
+	job := clitest.Start(d.T, endpoint, append(once, "trap 'exit 0' USR1; echo runs; while :; do sleep 1; done")...)
+	job.Line()
+	d.Want("kv/a/@/@run=running lock/a:15s")
+	job.Stop(syscall.SIGUSR1, app.ExitOK)
+	d.Want("kv/a/@/@run=succeeded")
+
+	seq := d.http(200, "POST /v1/locks/a?ttl=60", "", "")
+	d.http(200, "POST /v1/runs/a?tick=2026-01-02T00:00:00Z&at_most_once=true", seq, "")
+	d.Want("kv/a/@/@run=running lock/a:60s")
+	d.http(200, "PUT /v1/runs/a?outcome=failed", seq, "")
+	d.Want("kv/a/@/@run=failed lock/a:60s")
 }
 
 func duplicateSemaphore(d duplicated) {
 	permit, err := d.client.Semaphore("s", 1).Acquire(d.ctx)
 	require.NoError(d, err)
-	d.run("semaphore", "s", "--limit", "3")
-	d.run("semaphore", "s", "--limit", "2")
+	d.Run("semaphore", "s", "--limit", "3")
+	d.Run("semaphore", "s", "--limit", "2")
 	seq := d.http(200, "POST /v1/locks/s?limit=1&ttl=60", "", "")
 	d.http(423, "POST /v1/locks/s?limit=1", "", "")
-	d.want("semaphore/s/limit=2 semaphore/s:15s semaphore/s:60s")
-	require.NoError(d, permit.Release(d.ctx))
+	d.Want("semaphore/s/limit=2 semaphore/s:15s semaphore/s:60s")
+	require.NoError(d, permit.Unlock(d.ctx))
 	d.http(204, "DELETE /v1/locks/s", seq, "")
-	d.want("semaphore/s/limit=2")
+	d.Want("semaphore/s/limit=2")
 }
 
 func duplicateSession(d duplicated) {
@@ -321,16 +358,16 @@ func duplicateSession(d duplicated) {
 	require.NoError(d, err)
 	all, err := d.client.LockAll(d.ctx, "c", "d")
 	require.NoError(d, err)
-	d.want("lock/a:15s lock/b:15s lock/c:15s lock/d:15s")
+	d.Want("lock/a:15s lock/b:15s lock/c:15s lock/d:15s")
 	require.NoError(d, lock.Unlock(d.ctx))
 	require.NoError(d, shared.Unlock(d.ctx))
 	require.NoError(d, all.Unlock(d.ctx))
-	d.want("")
+	d.Want("")
 	_, err = d.client.Campaign(d.ctx, "a", []byte("me"))
 	require.NoError(d, err)
-	d.want("lock/a:15s")
+	d.Want("lock/a:15s")
 	require.NoError(d, d.client.Close())
-	d.want("")
+	d.Want("")
 }
 
 func duplicateRecords(d duplicated) {
@@ -343,42 +380,42 @@ func duplicateRecords(d duplicated) {
 			return tx.Put("updates", append(value, 'x'))
 		}))
 	}
-	lock := mustLock(d.T, d.client, "a")
+	lock := clitest.Lock(d.T, d.client, "a")
 	seq := lock.Sequencer().String()
-	d.run("kv", "put", "a", "k", "delegated", "--sequencer", seq)
-	d.run("kv", "del", "a", "k", "--sequencer", seq)
+	d.Run("kv", "put", "a", "k", "delegated", "--sequencer", seq)
+	d.Run("kv", "del", "a", "k", "--sequencer", seq)
 	_, err := lock.KV().Put(d.ctx, "k", []byte("first"))
 	require.NoError(d, err)
-	d.want("kv/a/@/k=first kv/a/@/updates=xx lock/a:15s")
-	d.run("kv", "put", "a", "k", "second", "--sequencer", seq)
+	d.Want("kv/a/@/k=first kv/a/@/updates=xx lock/a:15s")
+	d.Run("kv", "put", "a", "k", "second", "--sequencer", seq)
 	require.NoError(d, lock.Unlock(d.ctx))
-	d.cli.run("kv", "put", "a", "k", "late", "--sequencer", seq).want(d.T, codeRefused)
-	d.want("kv/a/@/k=second kv/a/@/updates=xx")
+	d.cli.Run("kv", "put", "a", "k", "late", "--sequencer", seq).Want(d.T, app.ExitRefused)
+	d.Want("kv/a/@/k=second kv/a/@/updates=xx")
 }
 
 // A purge that was refused, or has succeeded, deletes nothing that is written afterwards.
 func TestDuplicatesOfAPurge(t *testing.T) {
 	members := clustertest.Start(t, 1)
-	ctx, locks := testContext(t), newTestClient(t, members.Endpoints())
+	ctx, locks := clitest.Context(t), clitest.NewClient(t, members.Endpoints())
 	proxy := &duplicator{member: members.Client(t).ActiveConnection()}
-	direct, proxied := at(members.Endpoints()...), at(proxy.listen(t))
+	direct, proxied := clitest.At(members.Endpoints()...), clitest.At(proxy.listen(t))
 
-	require.NoError(t, putRecord(t, locks, "a", 1))
-	held := mustLock(t, locks, "a")
-	proxied.run("store", "purge", "a", "-y").want(t, codeFailure, "in use")
+	require.NoError(t, clitest.PutRecord(t, locks, "a", 1))
+	held := clitest.Lock(t, locks, "a")
+	proxied.Run("store", "purge", "a", "-y").Want(t, app.ExitFailure, "in use")
 	require.NoError(t, held.Unlock(ctx))
-	require.NoError(t, putRecord(t, locks, "a", 2))
+	require.NoError(t, clitest.PutRecord(t, locks, "a", 2))
 
-	direct.run("semaphore", "s", "--limit", "1").want(t, codeOK)
+	direct.Run("semaphore", "s", "--limit", "1").Want(t, app.ExitOK)
 	permit, err := locks.Semaphore("s", 1).Acquire(ctx)
 	require.NoError(t, err)
-	proxied.run("store", "purge", "s", "-y").want(t, codeFailure, "in use")
-	require.NoError(t, permit.Release(ctx))
-	direct.run("semaphore", "s", "--limit", "2").want(t, codeOK)
+	proxied.Run("store", "purge", "s", "-y").Want(t, app.ExitFailure, "in use")
+	require.NoError(t, permit.Unlock(ctx))
+	direct.Run("semaphore", "s", "--limit", "2").Want(t, app.ExitOK)
 
-	mustLock(t, newTestClient(t, members.Endpoints()), "b")
-	proxied.run("store", "purge", "b", "--force", "-y").want(t, codeOK)
-	require.NoError(t, putRecord(t, locks, "b", 1))
+	clitest.Lock(t, clitest.NewClient(t, members.Endpoints()), "b")
+	proxied.Run("store", "purge", "b", "--force", "-y").Want(t, app.ExitOK)
+	require.NoError(t, clitest.PutRecord(t, locks, "b", 1))
 
 	proxy.replay(ctx)
 	for _, key := range []string{"fencelock/kv/a/@/k", "fencelock/kv/b/@/k", "fencelock/semaphore/s/limit"} {

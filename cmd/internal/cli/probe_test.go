@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 )
 
 // answering starts a listener that calls answer for each connection.
@@ -41,12 +43,16 @@ func answering(t *testing.T, answer func(net.Conn)) string {
 
 // If a command gets no answer, it reports what is wrong with each endpoint.
 func TestWhyNoAnswer(t *testing.T) {
+	t.Parallel()
 	silent := answering(t, func(c net.Conn) { _, _ = io.Copy(io.Discard, c) })
-	web := answering(t, func(c net.Conn) { _, _ = io.WriteString(c, "HTTP/1.1 400 Bad Request\r\n\r\n") })
+	web := answering(t, func(c net.Conn) {
+		_, _ = io.WriteString(c, "HTTP/1.1 400 Bad Request\r\n\r\n")
+		_, _ = io.Copy(io.Discard, c) // as a web server does: closing with unread data resets the connection
+	})
 	rude := answering(t, func(net.Conn) {})
-	dead := deadEndpoint
+	dead := clitest.DeadEndpoint
 	for endpoint, want := range map[string]string{
-		silent:                  silent + ": it accepts connections, but does not answer",
+		silent:                  silent + ": it does not answer",
 		web:                     web + ": it answers, but is not a member",
 		rude:                    rude + ": it closes the connection",
 		dead:                    dead + ": connection refused",
@@ -55,7 +61,7 @@ func TestWhyNoAnswer(t *testing.T) {
 		"nowhere..invalid:2379": "nowhere..invalid:2379: no such host", // not even a name, so no DNS server is asked
 	} {
 		for _, args := range [][]string{{"locks"}, {"kv", "put", "g", "k", "v", "--sequencer", "g#1"}, {"check", "g#1"}} {
-			at(endpoint).with("FENCELOCK_CLIENT_DIAL_TIMEOUT=300ms").run(args...).want(t, codeFailure, want)
+			clitest.At(endpoint).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=300ms").Run(args...).Want(t, app.ExitFailure, want)
 		}
 	}
 }
@@ -65,20 +71,22 @@ func TestWhyNoAnswer(t *testing.T) {
 func TestRefusalIsToldAtOnce(t *testing.T) {
 	t.Parallel()
 	for _, args := range [][]string{{"locks"}, {"lock", "x"}} {
-		dead := deadEndpoint
+		dead := clitest.DeadEndpoint
 		ctx, cancel := context.WithCancel(t.Context())
 		said, stderr := io.Pipe()
 		ended := make(chan int)
 		go func() {
-			ended <- Main(ctx, Process{Args: args, Env: []string{"FENCELOCK_CLIENT_DIAL_TIMEOUT=1m", "FENCELOCK_CLIENT_ENDPOINTS=" + dead}, Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: stderr})
+			ended <- Main(ctx, app.Process{Args: args, Env: []string{"FENCELOCK_CLIENT_REQUEST_TIMEOUT=1m",
+				"FENCELOCK_CLIENT_ENDPOINTS=" + dead}, Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: stderr})
 		}()
 		line, err := bufio.NewReader(said).ReadString('\n')
-		if want := "fencelock: " + dead + ": connection refused: no member is listening there; start it"; err != nil || !strings.HasPrefix(line, want) {
+		want := "fencelock: " + dead + ": connection refused: no member is listening there; start it"
+		if err != nil || !strings.HasPrefix(line, want) {
 			t.Errorf("%v: says %q, %v, want %q", args, line, err, want)
 		}
 		go func() { _, _ = io.Copy(io.Discard, said) }()
 		cancel()
-		if code := <-ended; code == codeOK {
+		if code := <-ended; code == app.ExitOK {
 			t.Errorf("%v: exit code 0", args)
 		}
 		_ = stderr.Close()
@@ -89,11 +97,11 @@ func TestRefusalIsToldAtOnce(t *testing.T) {
 // through, and ignores the endpoints of other commands.
 func TestWhyNoAnswerToJoin(t *testing.T) {
 	t.Parallel()
-	rude, dead := answering(t, func(net.Conn) {}), deadEndpoint
-	r := at(dead).run("server", "--join", rude, "--listen-metrics", "off", "--data-dir", t.TempDir(),
+	rude, dead := answering(t, func(net.Conn) {}), clitest.DeadEndpoint
+	r := clitest.At(dead).Run("server", "--join", rude, "--listen-metrics", "off", "--data-dir", t.TempDir(),
 		"--listen-client", clustertest.FreeAddress(t), "--listen-peer", clustertest.FreeAddress(t))
-	r.want(t, codeFailure, rude+": it closes the connection")
-	if strings.Contains(r.stderr, dead) {
-		t.Errorf("it speaks of another endpoint, %s: %s", dead, r.stderr)
+	r.Want(t, app.ExitFailure, rude+": it closes the connection")
+	if strings.Contains(r.Stderr, dead) {
+		t.Errorf("it speaks of another endpoint, %s: %s", dead, r.Stderr)
 	}
 }

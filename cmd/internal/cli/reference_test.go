@@ -4,7 +4,6 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -12,14 +11,17 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/cmd/internal/demo"
+	"github.com/fencelock/fencelock/config"
 )
 
 var update = flag.Bool("update", false, "write docs/cli.md")
 
 func TestReferenceIsCurrent(t *testing.T) {
 	const path = "../../../docs/cli.md"
-	want := reference(newRootCommand(&app{}))
+	want := reference(newRootCommand(&app.App{}))
 	if *update {
 		if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
 			t.Fatal(err)
@@ -45,7 +47,7 @@ func reference(root *cobra.Command) string {
 	page.WriteString("| command | what it does |\n|---|---|\n")
 	visit(root, func(cmd *cobra.Command) {
 		if name := cmd.CommandPath(); cmd != root {
-			fmt.Fprintf(&page, "| [`%s`](#%s) | %s |\n", commandName(cmd), strings.ReplaceAll(name, " ", "-"), cmd.Short)
+			fmt.Fprintf(&page, "| [`%s`](#%s) | %s |\n", app.CommandName(cmd), strings.ReplaceAll(name, " ", "-"), cmd.Short)
 		}
 	})
 	visit(root, func(cmd *cobra.Command) { page.WriteString(section(cmd)) })
@@ -106,81 +108,14 @@ func block(page *strings.Builder, text string) {
 	fmt.Fprintf(page, "```text\n%s\n```\n", strings.Trim(text, "\n"))
 }
 
-// All fields of these results are documented in docs/output.md, in the section of their
-// command.
-func TestFieldsAreDocumented(t *testing.T) {
-	text, err := os.ReadFile("../../../docs/output.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	sections := sectionsOf(string(text))
-	for title, results := range map[string][]any{
-		"A claim": {claim{}},
-		"locks":   {lockState{}},
-		"inspect": {fence{}, struct {
-			Fence, Findings, Deadlock any `json:",omitempty"`
-		}{}},
-		"watch":     {event{}},
-		"semaphore": {semaphoreState{}},
-		"break":     {broken{}},
-		"check":     {checked{}},
-		"kv":        {record{}, written{}, removed{}},
-		"status":    {clusterState{}, endpointState{}},
-		"version":   {version{}},
-
-		"lock":                           {announced{}, announcedLock{}},
-		"member list":                    {memberState{}},
-		"member add, member replace":     {added{}},
-		"member promote, member remove":  {changed{}},
-		"store usage":                    {storeUsage{}, storeGroup{}, storeSize{}},
-		"store purge":                    {purged{}},
-		"alarm list":                     {alarm{}},
-		"alarm clear, defrag":            {defragmentedMember{}},
-		"snapshot save, snapshot verify": {snapshotState{}},
-		"snapshot restore":               {restored{}},
-		"cert create":                    {certFiles{}, certFile{}},
-		"auth status":                    {authState{}},
-		"auth user list":                 {authUser{}},
-		"auth role list":                 {authRole{}, authRight{}},
-		"demo":                           {demo.Report{}, demo.Result{}, demo.Tokens{}},
-
-		"config show":     {shownSetting{}},
-		"config validate": {validity{}},
-	} {
-		for _, result := range results {
-			for _, field := range fieldsOf(reflect.TypeOf(result)) {
-				if !strings.Contains(sections[title], "`"+field+"`") {
-					t.Errorf("docs/output.md: the section %q does not have the field %s", title, field)
-				}
-			}
-		}
-	}
-	if fields := fieldsOf(reflect.TypeFor[inspection]()); len(fields) != 7 {
-		t.Errorf("inspect has the fields %v, want those of locks and three more", fields)
-	}
-}
-
-func sectionsOf(text string) map[string]string {
-	sections := map[string]string{}
-	for section := range strings.SplitSeq(text, "\n## ") {
-		title, body, _ := strings.Cut(section, "\n")
-		sections[strings.ReplaceAll(title, "`", "")] = body
-	}
-	return sections
-}
-
 // All commands have a section there, or are listed as printing nothing with -o.
 func TestCommandsAreDocumented(t *testing.T) {
-	text, err := os.ReadFile("../../../docs/output.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	documented := []string{"server", "gateway", "console", "release", "top", "completion"} // in the introduction
-	for title := range sectionsOf(string(text)) {
+	documented := []string{"server", "gateway", "console", "release", "completion"} // in the introduction
+	for title := range clitest.OutputSections(t) {
 		documented = append(documented, strings.Split(title, ", ")...)
 	}
-	visit(newRootCommand(&app{}), func(cmd *cobra.Command) {
-		name := commandName(cmd)
+	visit(newRootCommand(&app.App{}), func(cmd *cobra.Command) {
+		name := app.CommandName(cmd)
 		changesUsers := strings.HasPrefix(name, "auth ") && !strings.HasSuffix(name, " list") && name != "auth status"
 		group := cmd.HasSubCommands() || strings.HasPrefix(name, "kv ") // there is one section for the whole group
 		if !changesUsers && !group && !slices.Contains(documented, name) {
@@ -189,18 +124,11 @@ func TestCommandsAreDocumented(t *testing.T) {
 	})
 }
 
-// fieldsOf returns the names of a result's fields, including embedded ones.
-func fieldsOf(result reflect.Type) (names []string) {
-	for field := range result.Fields() {
-		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
-		switch {
-		case field.Anonymous:
-			names = append(names, fieldsOf(field.Type)...)
-		case field.IsExported() && name == "":
-			names = append(names, strings.ToLower(field.Name))
-		case name != "" && name != "-":
-			names = append(names, name)
-		}
-	}
-	return names
+func TestFieldsAreDocumented(t *testing.T) {
+	clitest.WantDocumented(t, map[string][]any{
+		"version":         {version{}},
+		"demo":            {demo.Report{}, demo.Result{}, demo.Tokens{}},
+		"config show":     {config.Setting{}},
+		"config validate": {validity{}},
+	})
 }

@@ -2,14 +2,14 @@ package cli
 
 import (
 	"context"
+	"os/exec"
 	"strings"
 	"testing"
 	"time"
-)
 
-// deadEndpoint is an address where nobody listens. No system gives its port to a program
-// that asks for a free one.
-const deadEndpoint = "127.0.0.1:9"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+)
 
 // wrong is a command line that is refused, and a part of the reason.
 type wrong struct {
@@ -21,11 +21,11 @@ type wrong struct {
 // without a request: there is no cluster that could answer.
 func mustRefuse(t *testing.T, lines []wrong) {
 	t.Helper()
-	c := at(deadEndpoint).with("FENCELOCK_CLIENT_DIAL_TIMEOUT=1h")
+	c := clitest.At(clitest.DeadEndpoint).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=1h")
 	for _, line := range lines {
-		r := c.run(strings.Split(line.args, " ")...).want(t, codeUsage, "fencelock: ", line.want)
-		if r.stdout != "" || t.Failed() {
-			t.Fatalf("%q: standard output %q", line.args, r.stdout)
+		r := c.Run(strings.Split(line.args, " ")...).Want(t, app.ExitUsage, "fencelock: ", line.want)
+		if r.Stdout != "" || t.Failed() {
+			t.Fatalf("%q: standard output %q", line.args, r.Stdout)
 		}
 	}
 }
@@ -37,9 +37,7 @@ func TestWrongUsage(t *testing.T) {
 		{"statsu", `did you mean "status"?`},
 		{"--nonsense", `unknown flag: --nonsense; see "fencelock --help"`},
 		{"locks --prefix", `locks: unknown flag: --prefix; see "fencelock locks --help"`},
-		{"locks --endpoint a:1", "did you mean --endpoints?"},
 		{"--version", `unknown flag: --version; did you mean "fencelock version"?`},
-		{"locks --ouptut json", "did you mean --output?"},
 		{"member lsit", `did you mean "list"?`},
 		{"defrag --now=maybe", `defrag: --now "maybe": want true or false; see "fencelock defrag --help"`},
 		{"cert create --client a --days soon", `--days "soon": want a number, 1 to 3650; see`},
@@ -59,6 +57,7 @@ func TestWrongUsage(t *testing.T) {
 }
 
 func TestWrongUsageOfRecords(t *testing.T) {
+	t.Parallel()
 	mustRefuse(t, []wrong{
 		{"kv", "kv: want one of del, get, list, put"},
 		{"kv pot g k v", `did you mean "put"?`},
@@ -85,10 +84,11 @@ func TestWrongUsageOfRecords(t *testing.T) {
 }
 
 func TestWrongSettings(t *testing.T) {
+	t.Parallel()
 	mustRefuse(t, []wrong{
 		{"locks --endpoints nowhere", "want a host and a port"},
-		{"locks --dial-timeout -1", "want a number with a unit"},
-		{"locks --dial-timeout 0s", "want more than zero"},
+		{"locks --request-timeout -1", "want a number with a unit"},
+		{"locks --request-timeout 0s", "want at least 1ms"},
 		{"locks --namespace a/../b", "invalid name"},
 		{"locks -o xml", "want one of table, json, yaml"},
 		{"locks --user u", "set FENCELOCK_CLIENT_PASSWORD"},
@@ -110,30 +110,32 @@ func TestWrongSettings(t *testing.T) {
 // An invalid setting in the environment is refused by all commands.
 func TestBadEnvironment(t *testing.T) {
 	for _, args := range []string{"locks", "status", "check g#1", "kv get g k --peek", "server", "version"} {
-		r := at(deadEndpoint).with("FENCELOCK_CLIENT_TTL=1ms").run(strings.Fields(args)...)
-		r.want(t, codeUsage, "FENCELOCK_CLIENT_TTL", "1ms", "want at least 1s")
+		r := clitest.At(clitest.DeadEndpoint).With("FENCELOCK_CLIENT_TTL=1ms").Run(strings.Fields(args)...)
+		r.Want(t, app.ExitUsage, "FENCELOCK_CLIENT_TTL", "1ms", "want at least 1s")
 	}
 }
 
 // The variables that Kubernetes and fencelock itself set have no effect.
 func TestForeignEnvironment(t *testing.T) {
-	caller{}.with("FENCELOCK_PORT=tcp://10.0.0.1:2379", "FENCELOCK_LOCK=x", "FENCELOCK_TOKEN=y", "FENCELOCK_SEQUENCER=z").
-		run("version").want(t, codeOK)
+	clitest.Caller{}.With("FENCELOCK_PORT=tcp://10.0.0.1:2379", "FENCELOCK_LOCK=x", "FENCELOCK_TOKEN=y", "FENCELOCK_SEQUENCER=z").
+		Run("version").Want(t, app.ExitOK)
 }
 
 // Without a cluster, each command ends in time and names the endpoints it has tried.
 func TestNoCluster(t *testing.T) {
+	t.Parallel()
 	const limit = 300 * time.Millisecond
-	endpoint := deadEndpoint
+	endpoint := clitest.DeadEndpoint
 	for _, args := range []string{
 		"locks", "status", "check g#1",
 		"kv get g k --peek", "kv list g --peek", "kv get g k --sequencer g#1",
 		"kv put g k v --sequencer g#1", "kv del g k --sequencer g#1", "kv list g --sequencer g#1",
 	} {
 		start := time.Now()
-		r := at(endpoint).with("FENCELOCK_CLIENT_DIAL_TIMEOUT=1m").run(append(strings.Fields(args), "--dial-timeout", limit.String())...)
-		r.want(t, codeFailure, "fencelock: ", endpoint, "cluster unavailable")
-		if took := time.Since(start); took < limit/2 || took > testTime/2 {
+		r := clitest.At(endpoint).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=1m").Run(append(strings.Fields(args), "--request-timeout",
+			limit.String())...)
+		r.Want(t, app.ExitFailure, "fencelock: ", endpoint, "cluster unavailable")
+		if took := time.Since(start); took < limit/2 || took > clitest.Timeout/2 {
 			t.Errorf("%s: took %v, want about %v", args, took, limit)
 		}
 	}
@@ -141,18 +143,37 @@ func TestNoCluster(t *testing.T) {
 
 // A signal ends a command before its timeout.
 func TestInterrupted(t *testing.T) {
+	t.Parallel()
 	for _, args := range []string{"locks", "status", "check g#1", "kv get g k --peek", "kv put g k v --sequencer g#1"} {
 		ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
-		c := at(deadEndpoint).with("FENCELOCK_CLIENT_DIAL_TIMEOUT=1h")
-		c.runContext(ctx, strings.Fields(args)...).want(t, codeFailure)
+		c := clitest.At(clitest.DeadEndpoint).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=1h")
+		c.RunContext(ctx, strings.Fields(args)...).Want(t, app.ExitFailure)
 		cancel()
 	}
 }
 
 func TestHelp(t *testing.T) {
 	for _, args := range []string{"", "--help", "help", "help kv put", "kv get -h", "server --help"} {
-		if r := (caller{}).run(strings.Fields(args)...).want(t, codeOK); !strings.Contains(r.stdout, "Usage:") {
-			t.Errorf("%q prints %q, want the usage", args, r.stdout)
+		if r := (clitest.Caller{}).Run(strings.Fields(args)...).Want(t, app.ExitOK); !strings.Contains(r.Stdout, "Usage:") {
+			t.Errorf("%q prints %q, want the usage", args, r.Stdout)
 		}
 	}
+}
+
+func TestCompletionScripts(t *testing.T) {
+	for shell, part := range map[string]string{"bash": "complete -o default", "zsh": "#compdef fencelock",
+		"fish": "complete -c fencelock"} {
+		r := clitest.Caller{}.Run("completion", shell).Want(t, app.ExitOK)
+		if !strings.Contains(r.Stdout, part) {
+			t.Errorf("%s: no %q", shell, part)
+		}
+		if shell == "bash" {
+			check := exec.CommandContext(clitest.Context(t), "bash", "-n")
+			check.Stdin = strings.NewReader(r.Stdout)
+			if out, err := check.CombinedOutput(); err != nil {
+				t.Errorf("bash -n: %v: %s", err, out)
+			}
+		}
+	}
+	clitest.Caller{}.Run("completion", "tcsh").Want(t, app.ExitUsage, "want one of bash, zsh, fish")
 }

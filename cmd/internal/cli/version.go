@@ -7,6 +7,9 @@ import (
 
 	"github.com/spf13/cobra"
 	etcd "go.etcd.io/etcd/api/v3/version"
+
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 )
 
 // release is the latest version in CHANGELOG.md.
@@ -22,17 +25,17 @@ type version struct {
 	Platform string `json:"platform"`
 }
 
-func newVersionCommand(a *app) *cobra.Command {
+func newVersionCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "version",
 		Short: "Show the version of fencelock, etcd and Go",
-		Args:  arguments(0, 0, "no arguments"),
+		Args:  app.Args(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			cfg, err := a.loadConfig(cmd)
+			cfg, err := a.LoadConfig(cmd)
 			if err != nil {
 				return err
 			}
-			return a.print(cfg.Output, thisVersion())
+			return a.Print(cfg.Output, thisVersion())
 		},
 	}
 }
@@ -54,12 +57,12 @@ func thisVersion() version {
 	return v
 }
 
-func (v version) table(w io.Writer) {
-	row(w, "fencelock", v.Version)
+func (v version) Table(w io.Writer) {
+	output.Row(w, "fencelock", v.Version)
 	if v.Commit != "" {
-		row(w, "commit", v.Commit)
+		output.Row(w, "commit", v.Commit)
 	}
-	row(w, "etcd", v.Etcd)
-	row(w, "go", v.Go)
-	row(w, "platform", v.Platform)
+	output.Row(w, "etcd", v.Etcd)
+	output.Row(w, "go", v.Go)
+	output.Row(w, "platform", v.Platform)
 }

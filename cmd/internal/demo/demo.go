@@ -12,26 +12,26 @@ import (
 )
 
 const (
-	opening    = 100 // the balance at the start of each run
-	addA, addB = 10, 20
-	balanceKey = "balance"
+	openingBalance = 100 // the balance at the start of each run
+	addA, addB     = 10, 20
+	balanceKey     = "balance"
 
 	// workerTTL is the shortest TTL that members with the default election timeout grant.
 	workerTTL = 2 * time.Second
 
-	// limit is the timeout for starting the cluster, and for each run. Both take seconds;
+	// timeout limits the start of the cluster, and each run. Both take seconds;
 	// the rest is for loaded machines.
-	limit = time.Minute
+	timeout = time.Minute
 )
 
 // Config is the configuration of a demo.
 type Config struct {
 	Worker []string  // command line of a process that calls [Work]
 	Text   io.Writer // receives the results and the events; may be nil
-	Colour bool      // whether Text supports colors
+	Color  bool      // whether Text supports colors
 }
 
-// Run plays the four runs, which takes about ten seconds. An error means that the demo
+// Run runs the four scenarios, which takes about ten seconds. An error means that the demo
 // could not be completed. Use [Report.Check] to find out whether the runs ended as
 // expected.
 func Run(ctx context.Context, cfg Config) (report Report, err error) {
@@ -56,13 +56,14 @@ func Run(ctx context.Context, cfg Config) (report Report, err error) {
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
 	report.Members = len(all)
-	for _, s := range scenes() {
-		result, err := play(ctx, s, c, cfg.Worker, dir)
+	for _, s := range scenarios() {
+		result, err := runScenario(ctx, s, c, cfg.Worker, dir)
 		if err != nil {
 			return report, fmt.Errorf("%s: %w", s, err)
 		}
 		report.Cases = append(report.Cases, result)
-		if text.outcome(result); text.err != nil {
+		text.outcome(result)
+		if text.err != nil {
 			return report, text.err
 		}
 	}

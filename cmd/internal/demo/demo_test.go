@@ -32,7 +32,7 @@ func TestMain(m *testing.M) {
 		panic(err)
 	}
 	program = filepath.Join(dir, "fencelock")
-	if out, err := exec.Command("go", "build", "-o", program, "github.com/fencelock/fencelock/cmd/fencelock").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-ldflags=-s", "-o", program, "../../fencelock").CombinedOutput(); err != nil {
 		panic(fmt.Sprintf("build fencelock: %v\n%s", err, out))
 	}
 	code := m.Run()
@@ -100,9 +100,10 @@ func TestJSONAndPicture(t *testing.T) {
 	if len(pictures) != len(got.Cases) {
 		t.Fatalf("%d pictures, want %d", len(pictures), len(got.Cases))
 	}
-	for i, s := range scenes() {
+	for i, s := range scenarios() {
 		r := got.Cases[i]
-		if r.Case != s.name || r.Fenced != s.fenced || r.UpdateLost == s.fenced || (r.StaleWrite == Refused) != s.fenced || r.Tokens.B <= r.Tokens.A {
+		if r.Case != s.name || r.Fenced != s.fenced || r.UpdateLost == s.fenced || (r.StaleWrite == Refused) != s.fenced ||
+			r.Tokens.B <= r.Tokens.A {
 			t.Errorf("%s: got %+v", s, r)
 		}
 		svg, _, _ := strings.Cut(pictures[i], "</svg>")
@@ -136,7 +137,7 @@ func TestCheckNamesTheRunThatWentWrong(t *testing.T) {
 		"3 runs finished":                                                          func(r *Report) { r.Cases = r.Cases[:3] },
 	} {
 		report := Report{Members: 3}
-		for _, s := range scenes() {
+		for _, s := range scenarios() {
 			r := Result{Case: s.name, Fenced: s.fenced, Tokens: Tokens{A: 2, B: 3}, StaleWrite: Accepted, UpdateLost: !s.fenced}
 			if s.fenced {
 				r.StaleWrite, r.Highest = Refused, 3

@@ -11,7 +11,7 @@
 //	crossing      A lock, read, check │stopped           │ write
 //	              B                   │ lock, read       │        write
 //
-// Each case is played twice: with the balance in a file that only the lock protects, and
+// Each case is run twice: with the balance in a file that only the lock protects, and
 // with the balance behind the lock's fence. [Report.Check] checks that the four runs
 // ended as expected.
 //

@@ -42,21 +42,24 @@ func startOnce(ctx context.Context, dir string) (members, error) {
 	for i := range memberCount {
 		peers[fmt.Sprintf("m%d", i+1)] = addresses[2*i : 2*i+1]
 	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	starting, ctx := errgroup.WithContext(ctx)
+	group, ctx := errgroup.WithContext(ctx)
 	all := make(members, memberCount)
 	for i := range all {
 		name := fmt.Sprintf("m%d", i+1)
-		starting.Go(func() (err error) {
+		group.Go(func() (err error) {
 			all[i], err = cluster.Start(ctx, cluster.Config{
-				Name: name, DataDir: filepath.Join(dir, name), InitialCluster: peers,
-				ListenPeer: peers[name], ListenClient: addresses[2*i+1 : 2*i+2],
+				Name:           name,
+				DataDir:        filepath.Join(dir, name),
+				InitialCluster: peers,
+				ListenPeer:     peers[name],
+				ListenClient:   addresses[2*i+1 : 2*i+2],
 			})
 			return err
 		})
 	}
-	if err := starting.Wait(); err != nil {
+	if err := group.Wait(); err != nil {
 		return nil, errors.Join(err, all.close())
 	}
 	return all, nil
@@ -70,7 +73,8 @@ func freeAddresses(n int) (addresses []string, err error) {
 			return addresses, nil
 		}
 		var l net.Listener
-		if l, err = net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", 12000+rand.IntN(20000))); err == nil {
+		l, err = net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", 12000+rand.IntN(20000)))
+		if err == nil {
 			defer l.Close() // keep it until all are found, so that they differ
 			addresses = append(addresses, l.Addr().String())
 		}
@@ -90,11 +94,11 @@ func (all members) endpoints() (list []string) {
 
 // close stops all members at the same time.
 func (all members) close() error {
-	var closing errgroup.Group
+	var group errgroup.Group
 	for _, m := range all {
 		if m != nil {
-			closing.Go(m.Close)
+			group.Go(m.Close)
 		}
 	}
-	return closing.Wait()
+	return group.Wait()
 }

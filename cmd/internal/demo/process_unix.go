@@ -10,8 +10,8 @@ import (
 	"syscall"
 )
 
-// wakeUp continues a stopped process.
-const wakeUp = syscall.SIGCONT
+// resumeSignal continues a stopped process.
+const resumeSignal = syscall.SIGCONT
 
 // supported returns an error if processes cannot be stopped on this system.
 func supported() error { return nil }

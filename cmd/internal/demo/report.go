@@ -49,20 +49,20 @@ func added(who string) int {
 }
 
 // resultOf compares the acknowledged writes with the balance.
-func resultOf(s scene, events []event, balance int) Result {
-	r := Result{Case: s.name, Fenced: s.fenced, Balance: balance, Due: opening, events: events}
+func resultOf(s scenario, events []event, balance int) Result {
+	r := Result{Case: s.name, Fenced: s.fenced, Balance: balance, Due: openingBalance, events: events}
 	for _, e := range slices.Backward(events) { // in reverse, so that the first event of each kind is kept
 		switch {
-		case e.Kind == reads && e.Who == "A":
+		case e.Kind == eventRead && e.Who == "A":
 			r.Tokens.A = e.Token
-		case e.Kind == reads:
+		case e.Kind == eventRead:
 			r.Tokens.B = e.Token
-		case e.Kind == writes:
+		case e.Kind == eventWritten:
 			r.Due += added(e.Who)
 		}
-		if e.Who == "A" && e.Kind == writes {
+		if e.Who == "A" && e.Kind == eventWritten {
 			r.StaleWrite, r.Highest = Accepted, 0
-		} else if e.Kind == isRefused {
+		} else if e.Kind == eventRefused {
 			r.StaleWrite, r.Highest = Refused, e.Highest
 		}
 	}
@@ -86,12 +86,12 @@ func (r Result) lost() string {
 // each run that ended differently.
 func (r Report) Check() error {
 	var errs []error
-	if want := len(scenes()); len(r.Cases) != want {
+	if want := len(scenarios()); len(r.Cases) != want {
 		errs = append(errs, fmt.Errorf("%d runs finished, want %d", len(r.Cases), want))
 	}
 	for _, result := range r.Cases {
 		if err := result.check(); err != nil {
-			errs = append(errs, fmt.Errorf("%s: %w", scene{result.Case, result.Fenced}, err))
+			errs = append(errs, fmt.Errorf("%s: %w", scenario{result.Case, result.Fenced}, err))
 		}
 	}
 	return errors.Join(errs...)
@@ -106,7 +106,8 @@ func (r Result) check() error {
 	case r.Fenced && r.UpdateLost:
 		return fmt.Errorf("an update was lost behind the fence: %s; the balance is %d", r.lost(), r.Balance)
 	case r.Fenced && (r.StaleWrite != Refused || r.Highest != r.Tokens.B):
-		return fmt.Errorf("the late write of worker A was %s by a fence at %v, want it refused by one at B's token, %v", r.StaleWrite, r.Highest, r.Tokens.B)
+		return fmt.Errorf("the late write of worker A was %s by a fence at %v, want it refused by one at B's token, %v",
+			r.StaleWrite, r.Highest, r.Tokens.B)
 	}
 	return nil
 }

@@ -21,8 +21,8 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// scene is one of the four runs to play.
-type scene struct {
+// scenario is one of the four runs.
+type scenario struct {
 	name   string // lateWriter or crossing
 	fenced bool
 }
@@ -32,11 +32,11 @@ const (
 	crossing   = "crossing"
 )
 
-func scenes() []scene {
-	return []scene{{lateWriter, false}, {lateWriter, true}, {crossing, false}, {crossing, true}}
+func scenarios() []scenario {
+	return []scenario{{lateWriter, false}, {lateWriter, true}, {crossing, false}, {crossing, true}}
 }
 
-func (s scene) String() string {
+func (s scenario) String() string {
 	if s.fenced {
 		return s.name + ", fenced"
 	}
@@ -46,24 +46,24 @@ func (s scene) String() string {
 // event is an event in a run.
 type event struct {
 	Who     string
-	Kind    kind
+	Kind    eventKind
 	Token   fencing.Token `json:",omitzero"`
 	Balance int           // the balance that was read or is to be written
 	Highest fencing.Token `json:",omitzero"` // the token of the fence that refused the write
 	At      time.Duration // since the run began
 }
 
-type kind string
+type eventKind string
 
 const (
-	reads     kind = "reads" // right after taking the lock
-	stops     kind = "stops" // before its write
-	wakes     kind = "wakes"
-	writes    kind = "writes" // after the write was acknowledged
-	isRefused kind = "refused"
+	eventRead    eventKind = "reads" // right after taking the lock
+	eventPaused  eventKind = "stops" // before its write
+	eventResumed eventKind = "wakes"
+	eventWritten eventKind = "writes" // after the write was acknowledged
+	eventRefused eventKind = "refused"
 )
 
-// run is the state of a scene that is being played. After an error, its methods do
+// run is the state of a scenario in progress. After an error, its methods do
 // nothing.
 type run struct {
 	ctx     context.Context
@@ -74,35 +74,36 @@ type run struct {
 	err     error
 }
 
-// actor is a worker process from the demo's point of view.
-type actor struct {
+// workerProcess is a worker process from the demo's point of view.
+type workerProcess struct {
 	name   string
 	cmd    *exec.Cmd
 	events *json.Decoder
 	stderr bytes.Buffer
 }
 
-// play plays a scene. Its workers have ended when it returns.
-func play(ctx context.Context, s scene, c *client.Client, command []string, dir string) (Result, error) {
+// runScenario runs a scenario. Its workers have ended when it returns.
+func runScenario(ctx context.Context, s scenario, c *client.Client, command []string, dir string) (Result, error) {
 	runtime.LockOSThread() // PDEATHSIG is sent when the thread that started the process ends
 	defer runtime.UnlockOSThread()
-	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("timed out after %v", limit))
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("timed out after %v", timeout))
 	defer cancel()
-	r := &run{ctx: ctx, start: time.Now(), command: command, job: job{Endpoints: c.Etcd().Endpoints(), Lock: "accounts/" + s.String()}}
+	r := &run{ctx: ctx, start: time.Now(), command: command}
+	r.job = job{Endpoints: c.Etcd().Endpoints(), Lock: "accounts/" + s.String()}
 	if !s.fenced {
 		r.job.File = filepath.Join(dir, s.name)
 	}
 	r.err = r.open(c)
-	a := r.hire("A", addA, true)
-	r.await(a, stops)
-	b := r.hire("B", addB, s.name == crossing)
+	a := r.startWorker("A", addA, true)
+	r.await(a, eventPaused)
+	b := r.startWorker("B", addB, s.name == crossing)
 	if s.name == crossing {
-		r.await(b, stops)
-		r.wake(a)
-		r.wake(b)
+		r.await(b, eventPaused)
+		r.resume(a)
+		r.resume(b)
 	} else {
-		r.await(b, writes)
-		r.wake(a)
+		r.await(b, eventWritten)
+		r.resume(a)
 	}
 	r.end(a)
 	r.end(b)
@@ -115,7 +116,7 @@ func play(ctx context.Context, s scene, c *client.Client, command []string, dir 
 
 // open writes the opening balance.
 func (r *run) open(c *client.Client) error {
-	text := []byte(strconv.Itoa(opening))
+	text := []byte(strconv.Itoa(openingBalance))
 	if r.job.File != "" {
 		return os.WriteFile(r.job.File, text, 0o600)
 	}
@@ -134,27 +135,30 @@ func (r *run) balance(c *client.Client) (int, error) {
 	return strconv.Atoi(string(record.Value))
 }
 
-// hire starts a worker.
-func (r *run) hire(name string, add int, stop bool) *actor {
+// startWorker starts a worker.
+func (r *run) startWorker(name string, add int, stop bool) *workerProcess {
 	if r.err != nil {
 		return nil
 	}
 	j := r.job
-	j.Name, j.Add, j.Stop = name, add, stop
+	j.Name = name
+	j.Add = add
+	j.Stop = stop
 	text, err := json.Marshal(j)
-	a := &actor{name: name, cmd: exec.CommandContext(r.ctx, r.command[0], r.command[1:]...)}
-	a.cmd.Stdin, a.cmd.Stderr = bytes.NewReader(text), &a.stderr
+	a := &workerProcess{name: name, cmd: exec.CommandContext(r.ctx, r.command[0], r.command[1:]...)}
+	a.cmd.Stdin = bytes.NewReader(text)
+	a.cmd.Stderr = &a.stderr
 	setProcessGroup(a.cmd)
-	out, piping := a.cmd.StdoutPipe()
+	out, pipeErr := a.cmd.StdoutPipe()
 	a.events = json.NewDecoder(out)
-	if r.err = errors.Join(err, piping, a.cmd.Start()); r.err != nil {
-		r.err = fmt.Errorf("start worker %s: %w", name, r.err)
+	if err := errors.Join(err, pipeErr, a.cmd.Start()); err != nil {
+		r.err = fmt.Errorf("start worker %s: %w", name, err)
 	}
 	return a
 }
 
 // await returns when a worker reports one of these kinds of events.
-func (r *run) await(a *actor, kinds ...kind) {
+func (r *run) await(a *workerProcess, kinds ...eventKind) {
 	for r.err == nil {
 		var e event
 		if err := a.events.Decode(&e); err != nil {
@@ -172,32 +176,33 @@ func (r *run) await(a *actor, kinds ...kind) {
 	}
 }
 
-// wake continues a stopped worker, and returns when its write was accepted or refused. On
+// resume continues a stopped worker, and returns when its write was accepted or refused. On
 // a busy machine, a worker may stop only some time after it has said so, and the signal
-// would come too early. So wake repeats it.
-func (r *run) wake(a *actor) {
+// would come too early. So resume repeats it.
+func (r *run) resume(a *workerProcess) {
 	if r.err != nil {
 		return
 	}
-	r.events = append(r.events, event{Who: a.name, Kind: wakes, At: time.Since(r.start)})
-	woken := make(chan struct{})
-	defer close(woken)
+	r.events = append(r.events, event{Who: a.name, Kind: eventResumed, At: time.Since(r.start)})
+	resumed := make(chan struct{})
+	defer close(resumed)
 	go func() {
-		for again := time.Tick(20 * time.Millisecond); ; {
-			_ = a.cmd.Process.Signal(wakeUp)
+		retry := time.Tick(20 * time.Millisecond)
+		for {
+			_ = a.cmd.Process.Signal(resumeSignal)
 			select {
-			case <-woken:
+			case <-resumed:
 				return
-			case <-again:
+			case <-retry:
 			}
 		}
 	}()
-	r.await(a, writes, isRefused)
+	r.await(a, eventWritten, eventRefused)
 }
 
 // end waits for a worker, which starts over if it was refused. After an error, it kills
 // the worker.
-func (r *run) end(a *actor) {
+func (r *run) end(a *workerProcess) {
 	if a == nil || a.cmd.Process == nil {
 		return
 	}
@@ -207,8 +212,8 @@ func (r *run) end(a *actor) {
 		return
 	}
 	own := slices.DeleteFunc(slices.Clone(r.events), func(e event) bool { return e.Who != a.name })
-	if own[len(own)-1].Kind == isRefused {
-		r.await(a, writes)
+	if own[len(own)-1].Kind == eventRefused {
+		r.await(a, eventWritten)
 	}
 	if err := a.wait(); r.err == nil && err != nil {
 		r.err = fmt.Errorf("worker %s: %w", a.name, err)
@@ -216,7 +221,7 @@ func (r *run) end(a *actor) {
 }
 
 // wait returns the worker's error with its output on standard error.
-func (a *actor) wait() error {
+func (a *workerProcess) wait() error {
 	if err := a.cmd.Wait(); err != nil {
 		return fmt.Errorf("%w: %s", err, strings.TrimSpace(a.stderr.String()))
 	}

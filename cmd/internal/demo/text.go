@@ -8,42 +8,44 @@ import (
 
 // text writes the report for people, in lines of at most 100 columns.
 type text struct {
-	w      io.Writer
-	colour bool
-	err    error // the first error of w
+	w     io.Writer
+	color bool
+	err   error // the first error of w
 }
 
 func newText(cfg Config) *text {
 	if cfg.Text == nil {
 		cfg.Text = io.Discard
 	}
-	return &text{w: cfg.Text, colour: cfg.Colour}
+	return &text{w: cfg.Text, color: cfg.Color}
 }
 
 func (t *text) line(format string, args ...any) {
 	if _, err := fmt.Fprintf(t.w, format+"\n", args...); err != nil && t.err == nil {
-		t.err = fmt.Errorf("write what happens: %w", err)
+		t.err = fmt.Errorf("write the report: %w", err)
 	}
 }
 
 // These are escape sequences for terminals.
 const (
-	red, green, grey, bold = "\x1b[1;31m", "\x1b[1;32m", "\x1b[90m", "\x1b[1m"
-	plain                  = "\x1b[0m"
+	red   = "\x1b[1;31m"
+	green = "\x1b[1;32m"
+	bold  = "\x1b[1m"
+	plain = "\x1b[0m"
 )
 
-func (t *text) paint(colour, s string) string {
-	if !t.colour {
+func (t *text) paint(color, s string) string {
+	if !t.color {
 		return s
 	}
-	return colour + s + plain
+	return color + s + plain
 }
 
 func (t *text) introduction() {
 	t.line(`An account holds %d. Worker A adds %d and worker B adds %d, each while it holds the same lock.
 A checks its lock, and is paused just before it writes. It wakes up once B has the lock.
 What happens to A's late write? Four runs on a real cluster, about ten seconds:
-`, opening, addA, addB)
+`, openingBalance, addA, addB)
 }
 
 // outcome writes one line when a run has ended.
@@ -51,24 +53,25 @@ func (t *text) outcome(r Result) {
 	verdict := t.paint(green, "KEPT")
 	detail := fmt.Sprintf("the account holds %d, as it should: A was refused and started over", r.Balance)
 	if r.UpdateLost {
-		verdict, detail = t.paint(red, "LOST"), fmt.Sprintf("the account holds %d instead of %d: %s is gone", r.Balance, r.Due, r.lost())
+		verdict = t.paint(red, "LOST")
+		detail = fmt.Sprintf("the account holds %d instead of %d: %s is gone", r.Balance, r.Due, r.lost())
 	}
 	if !r.Fenced {
-		t.line("%s:", scene{r.Case, r.Fenced}.plot())
+		t.line("%s:", scenario{r.Case, r.Fenced}.description())
 	}
-	t.line("  %s  %-14s  %s", verdict, scene{r.Case, r.Fenced}.guard(), detail)
+	t.line("  %s  %-14s  %s", verdict, scenario{r.Case, r.Fenced}.protection(), detail)
 }
 
-// guard returns what protects the account.
-func (s scene) guard() string {
+// protection returns what protects the account.
+func (s scenario) protection() string {
 	if s.fenced {
 		return "lock and fence"
 	}
 	return "lock alone"
 }
 
-// plot returns what distinguishes the two cases.
-func (s scene) plot() string {
+// description returns what distinguishes the two cases.
+func (s scenario) description() string {
 	if s.name == lateWriter {
 		return "A writes after B"
 	}
@@ -84,19 +87,19 @@ No lock can prevent this: a process can pause after any check. %s can, because i
 refuses the late write where the data is.`, t.paint(bold, "A fence"))
 	}
 	for _, result := range r.Cases[:2] {
-		t.line("\n%s", t.paint(bold, "With a "+scene{result.Case, result.Fenced}.guard()))
+		t.line("\n%s", t.paint(bold, "With a "+scenario{result.Case, result.Fenced}.protection()))
 		paused := false
 		for i, e := range result.events {
-			words := e.words()
+			words := e.String()
 			switch {
-			case e.Kind == wakes:
+			case e.Kind == eventResumed:
 				continue
-			case e.Kind == reads && paused:
+			case e.Kind == eventRead && paused:
 				words = "the lock expires, and " + words
 			case result.UpdateLost && i == len(result.events)-1:
 				words += ": " + result.lost() + " is gone"
 			}
-			paused = e.Kind == stops || paused && e.Kind != reads
+			paused = e.Kind == eventPaused || paused && e.Kind != eventRead
 			t.line("  %s  %s", seconds(e.At), words)
 		}
 	}
@@ -105,18 +108,18 @@ refuses the late write where the data is.`, t.paint(bold, "A fence"))
 
 func seconds(d time.Duration) string { return fmt.Sprintf("%.2f s", d.Seconds()) }
 
-// words describes an event.
-func (e event) words() string {
+// String describes an event.
+func (e event) String() string {
 	switch e.Kind {
-	case reads:
+	case eventRead:
 		return fmt.Sprintf("%s gets the lock, token %v, and reads %d", e.Who, e.Token, e.Balance)
-	case stops:
+	case eventPaused:
 		return fmt.Sprintf("%s still holds the lock, and is paused (SIGSTOP) just before it writes %d", e.Who, e.Balance)
-	case wakes:
-		return e.Who + " goes on"
-	case writes:
+	case eventResumed:
+		return e.Who + " continues"
+	case eventWritten:
 		return fmt.Sprintf("%s writes %d", e.Who, e.Balance)
-	case isRefused:
+	case eventRefused:
 		return fmt.Sprintf("%s writes %d: REFUSED, token %v is older than %v", e.Who, e.Balance, e.Token, e.Highest)
 	}
 	return string(e.Kind)

@@ -31,7 +31,7 @@ func Work(ctx context.Context, in io.Reader, out io.Writer) error {
 	if err := json.NewDecoder(in).Decode(&j); err != nil {
 		return fmt.Errorf("read the worker's job: %w; workers are started by the demo, not by hand", err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	c, err := client.New(client.Config{Endpoints: j.Endpoints, TTL: workerTTL, Owner: "demo worker " + j.Name})
 	if err != nil {
@@ -69,7 +69,7 @@ func (w *worker) add(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	e := event{Who: w.Name, Token: lock.Token(), Kind: reads, Balance: balance}
+	e := event{Who: w.Name, Token: lock.Token(), Kind: eventRead, Balance: balance}
 	if err := w.out.Encode(e); err != nil {
 		return err
 	}
@@ -78,15 +78,17 @@ func (w *worker) add(ctx context.Context) error {
 		return err
 	}
 	if w.Stop {
-		e.Kind, w.Stop = stops, false
+		w.Stop = false
+		e.Kind = eventPaused
 		if err := errors.Join(w.out.Encode(e), stopSelf()); err != nil {
 			return err
 		}
 	}
 	err = w.write(ctx, records, e.Balance)
-	e.Kind = writes
-	if stale := (*fencing.StaleError)(nil); errors.As(err, &stale) {
-		e.Kind, e.Highest = isRefused, stale.Highest
+	e.Kind = eventWritten
+	if stale, ok := errors.AsType[*fencing.StaleError](err); ok {
+		e.Kind = eventRefused
+		e.Highest = stale.Highest
 	} else if err != nil {
 		return err
 	}

@@ -68,8 +68,8 @@ func TestWrongUsage(t *testing.T) {
 		"lock":                               "NAME is missing",
 		"lock -- true":                       "NAME is missing",
 		"lock x true":                        `lock x -- true`,
-		"lock x y":                           "--hold",
-		"lock --hold x y -- true":            "without a command",
+		"lock x y":                           "--no-command",
+		"lock --no-command x y -- true":      "without a command",
 		"lock x --":                          `no command after "--"`,
 		"lock --shared x y -- true":          "take one",
 		"lock --limit 2 x y -- true":         "take one",
@@ -89,7 +89,7 @@ func TestWrongUsage(t *testing.T) {
 		"lock -n -w 1s x -- true":            "mutually exclusive",
 		"lock -w 1s --timeout 1s x -- true":  "the same setting",
 		"lock --timeout abc x -- true":       "such as 30s",
-		"lock --ttl 9999999h x -- true":      "at most 250000h0m0s",
+		"lock --ttl 999999h x -- true":       "at most 250000h0m0s",
 		"lock --grace abc x -- true":         "such as 30s",
 		"lock -E 256 x -- true":              "0 to 255",
 		"lock -E -1 x -- true":               "0 to 255",
@@ -107,7 +107,7 @@ func TestWrongUsage(t *testing.T) {
 
 func TestUnreachable(t *testing.T) {
 	t.Parallel()
-	for _, flags := range []string{"--dial-timeout 1s", "--wait 1s", "--try --dial-timeout 1s"} {
+	for _, flags := range []string{"--wait 2s --request-timeout 300ms", "--wait 1s", "--try --request-timeout 1s"} {
 		t.Run(flags, func(t *testing.T) {
 			args := append([]string{"fencelock", "lock", "x"}, strings.Fields(flags)...)
 			start(t, "127.0.0.1:1", append(args, "--", "true")...).ends(125, "127.0.0.1:1", `lock "x"`)

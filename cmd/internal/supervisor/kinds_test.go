@@ -90,7 +90,7 @@ func TestSemaphore(t *testing.T) {
 
 func TestHoldSeveralWithoutACommand(t *testing.T) {
 	_, other := newMember(t)
-	p := start(t, other.endpoint, "fencelock", "lock", "--hold", "x", "y")
+	p := start(t, other.endpoint, "fencelock", "lock", "--no-command", "x", "y")
 	first, second := p.line(), p.line()
 	if token := other.isHeld("x").Token.String(); first != "x#"+token || second != "y#"+token {
 		t.Errorf("printed %q and %q, want x#%s and y#%s", first, second, token, token)

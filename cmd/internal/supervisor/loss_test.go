@@ -3,6 +3,7 @@
 package supervisor_test
 
 import (
+	"os/exec"
 	"syscall"
 	"testing"
 	"time"
@@ -164,7 +165,10 @@ func TestSessionOutlivesTheCommand(t *testing.T) {
 // fencelock is stopped for longer than its TTL, while the command continues to run.
 func TestPausedPastTheTTL(t *testing.T) {
 	_, other := newMember(t)
-	p := start(t, other.endpoint, shell(family())...)
+	args := shell(family())
+	cmd := exec.Command(args[0], args[1:]...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // or it is woken when the test's group is orphaned
+	p := startCommand(t, other.endpoint, cmd)
 	pids := p.family()
 	p.signal(syscall.SIGSTOP)
 	next, err := other.Acquire(other.context(), client.Request{Name: "x"})
@@ -190,11 +194,11 @@ func TestPausedPastTheTTL(t *testing.T) {
 func TestUncertainUnlock(t *testing.T) {
 	_, other := newMember(t)
 	proxy := netfault.New(t, other.endpoint)
-	p := start(t, proxy.Addr(), "fencelock", "lock", "--ttl", "1m", "--dial-timeout", "1s", "x", "--", "sh", "-c", "echo ready; cat; exit 4")
+	p := start(t, proxy.Addr(), "fencelock", "lock", "--ttl", "1m", "--request-timeout", "1s", "x", "--", "sh", "-c", "echo ready; cat; exit 4")
 	p.expect("ready")
 	proxy.Stall()
 	p.stdin.Close()
-	p.ends(4, `unlock "x"`, "while the cluster has a majority")
+	p.ends(4, `release lock "x"`, "outcome unknown", "while the cluster has a majority")
 }
 
 // The lock is lost right before the command ends, and fencelock has not noticed it yet.

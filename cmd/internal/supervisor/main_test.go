@@ -45,7 +45,7 @@ func build() (folder string, err error) {
 	if folder, err = os.MkdirTemp("", "fencelock"); err != nil {
 		return "", err
 	}
-	args := append([]string{"build", "-o", filepath.Join(folder, "fencelock")}, buildFlags()...)
+	args := append([]string{"build", "-ldflags=-s", "-o", filepath.Join(folder, "fencelock")}, buildFlags()...)
 	out, err := exec.Command("go", append(args, "../../fencelock")...).CombinedOutput()
 	if err != nil {
 		return folder, fmt.Errorf("go build: %w\n%s", err, out)

@@ -22,14 +22,15 @@ func Forwarded() []os.Signal {
 
 // run is a command that runs under a lock.
 type run struct {
-	cfg    Config
-	watch  watch
-	keeper *keeper
-	gate   *gate // the process of the command after open has returned
-	tty    *terminal
-	lost   bool // the lock was lost before the command ended
-	denied bool // the group may not be signaled
-	rest   leftovers
+	cfg     Config
+	watch   watch
+	keeper  *keeper
+	gate    *gate // the process of the command after open has returned
+	tty     *terminal
+	lost    bool // the lock was lost before the command ended
+	denied  bool // the group may not be signaled
+	stopped int  // see Result
+	rest    leftovers
 }
 
 // Run runs the command and returns when its whole group has ended. The lock must not be
@@ -128,6 +129,9 @@ func (r *run) supervise() (err error) {
 // have arrived after a suspension.
 func (r *run) forward(s unix.Signal) {
 	r.look()
+	if s != unix.SIGUSR1 && s != unix.SIGUSR2 {
+		r.stopped = int(s)
+	}
 	_ = r.gate.group.signal(s)
 }
 
@@ -195,7 +199,7 @@ func (r *run) finish() (status syscall.WaitStatus, err error) {
 }
 
 func (r *run) result(status syscall.WaitStatus) Result {
-	result := Result{Code: status.ExitStatus(), Notes: r.rest.notes}
+	result := Result{Code: status.ExitStatus(), Stopped: r.stopped, Notes: r.rest.notes}
 	if status.Signaled() {
 		result.Code = 128 + int(status.Signal())
 	}

@@ -54,7 +54,8 @@ type Config struct {
 
 // Result describes how a command has ended.
 type Result struct {
-	Code  int      // the exit code, or 128+n if signal n killed the command
-	Lost  error    // why the lock was lost, or counted as lost, before the command ended; else nil
-	Notes []string // other messages for the user
+	Code    int      // the exit code, or 128+n if signal n killed the command
+	Lost    error    // why the lock was lost, or counted as lost, before the command ended; else nil
+	Stopped int      // the number of the last signal that asked the command to end and was forwarded; else 0
+	Notes   []string // other messages for the user
 }

@@ -16,6 +16,9 @@ import (
 // nobody could continue the process.
 const stopTime = 50 * time.Millisecond
 
+// ownSignalTime is how long to wait for a signal that the process sends to itself, on a busy machine.
+const ownSignalTime = 2 * time.Second
+
 // terminal is the controlling terminal. Only one process group at a time can read from
 // it: the foreground group. The shell has made fencelock's group the foreground group,
 // and fencelock passes that on to the command. If there is no terminal, the methods do
@@ -91,10 +94,14 @@ func (t *terminal) takeBack() {
 func (t *terminal) suspend() {
 	t.takeBack()
 	_ = unix.Kill(0, unix.SIGTSTP)
+	select {
+	case <-t.stops: // its own: if that arrived after the stop, it would pass for another Ctrl-Z
+	case <-time.After(ownSignalTime):
+	}
 	_ = unix.Kill(unix.Getpid(), unix.SIGTTIN)
 	<-time.After(stopTime)
 	select {
-	case <-t.stops: // sent by suspend
+	case <-t.stops: // Ctrl-Z was pressed twice
 	default:
 	}
 }

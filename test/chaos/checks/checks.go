@@ -53,7 +53,7 @@ type Violation struct {
 func all() []check {
 	return []check{
 		{"nothing acknowledged is lost or reordered", "behind a fence, every acknowledged write is part of what the last reader finds, " +
-			"in token order, and every read shows everything acknowledged before it", lost, fencedData},
+			"in token order, every read shows everything acknowledged before it, and the sum of a bank never changes", lost, fencedData},
 		{"tokens rise in grant order", "a client that requests a lock after another was granted it gets a higher token, " +
 			"across restores too, and no token of a lock is granted twice", tokens, nil},
 		{"no operation admitted below an admitted token", "once a guard has admitted a token, for a read or a write, " +
@@ -76,7 +76,7 @@ func all() []check {
 			"within TTL + election + 1.5 s, if no other fault is active", regrants, anyDead},
 		{"service recovers in time", "after a single fault, some lock is granted within the fault's stated time, " +
 			"and every lock with a waiter at most 5 s later", service, anyAlone},
-		{"no lock is stuck", "a lock with a waiter is granted within 15 s, as long as other locks are being granted", stuck, anyLock},
+		{"no lock is stuck", "a lock with a waiter is granted within 15 s, as long as other locks are being granted", stuck, anyTimed},
 		{"first come, first served", "exclusive grants of a lock come in token order, which is queue order", order, nil},
 		{"nobody is refused without a reason", "a refused client was overtaken by a higher token, had lost or released its claim, " +
 			"was paused, or was a fault's victim; only victims lose a claim before its deadline", reasons, anyRefused},
@@ -90,7 +90,7 @@ func all() []check {
 
 func (r *run) any(match func(*lock) bool) bool { return slices.ContainsFunc(r.locks, match) }
 
-func anyLock(r *run) bool    { return len(r.locks) > 0 }
+func anyTimed(r *run) bool   { return len(r.timed) > 0 }
 func anyGranted(r *run) bool { return r.any(func(l *lock) bool { return len(l.granted) > 0 }) }
 func anyLost(r *run) bool    { return r.any(func(l *lock) bool { return len(l.lost) > 0 }) }
 func fencedData(r *run) bool {
@@ -108,8 +108,11 @@ func anyRefused(r *run) bool {
 	return anyLost(r) || r.any(func(l *lock) bool { return slices.ContainsFunc(l.data, refusal) })
 }
 func anyAlone(r *run) bool {
-	return slices.ContainsFunc(r.Faults, func(f history.Fault) bool { return r.alone(&f) })
+	return anyTimed(r) && slices.ContainsFunc(r.Faults, func(f history.Fault) bool { return r.alone(&f) })
 }
+
+// SawNothing is the violation of a check that has examined nothing, although the run should have had something for it.
+const SawNothing = "saw nothing"
 
 const kept = 50
 
@@ -151,7 +154,7 @@ func (c check) do(r *run) Result {
 	c.look(r, &result)
 	if result.Counted == 0 && result.Wrong == 0 {
 		if c.possible == nil || c.possible(r) {
-			result.violate(0, "", "saw nothing")
+			result.violate(0, "", SawNothing)
 		} else {
 			result.Note = "nothing to check in this run"
 		}
@@ -165,6 +168,7 @@ type op = history.Op
 type run struct {
 	Input
 	locks  []*lock
+	timed  []*lock // those of them that are [history.Timed]
 	byName map[string]*lock
 	leaks  []*op
 	values map[string]*op // the write that stored an identity
@@ -176,6 +180,8 @@ type lock struct {
 	acquires               []*op // all attempts
 	grants                 []*op // those that are known to have succeeded
 	lost, data             []*op
+	breaks, probes, audits []*op
+	ticks, runs            []*op        // the calls of Once, and those of its function
 	granted                map[hold]*op // the Acquire of a hold
 	ends                   map[hold]*op // its first Lost
 	given                  map[hold]*op // its Release
@@ -222,6 +228,7 @@ func newRun(in Input) *run {
 		l.add(o)
 	}
 	slices.SortFunc(r.locks, func(a, b *lock) int { return strings.Compare(a.name, b.name) })
+	r.timed = slices.DeleteFunc(slices.Clone(r.locks), func(l *lock) bool { return !history.Timed(l.name) })
 	return r
 }
 
@@ -240,6 +247,16 @@ func (l *lock) add(o *op) {
 		}
 	case o.Kind == history.Release:
 		l.given[holdOf(o)] = o
+	case o.Kind == history.Break:
+		l.breaks = append(l.breaks, o)
+	case o.Kind == history.Probe:
+		l.probes = append(l.probes, o)
+	case o.Kind == history.Audit:
+		l.audits = append(l.audits, o)
+	case o.Kind == history.Once:
+		l.ticks = append(l.ticks, o)
+	case o.Kind == history.Run:
+		l.runs = append(l.runs, o)
 	case o.Data():
 		l.data = append(l.data, o)
 	}

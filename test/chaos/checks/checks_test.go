@@ -87,10 +87,29 @@ func goesBack(target, lock string, n int) func(*testing.T, *Input) {
 	}
 }
 
+// staleGrant adds a holder that hears of its grant just after its successor, and holds on. A fault has come before both.
+func staleGrant(fault string, holdsOn history.Time) func(*testing.T, *Input) {
+	return func(_ *testing.T, in *Input) {
+		at := in.Ops[len(in.Ops)-1].Return + 10*second
+		hold := func(client string, token int64, from history.Time) {
+			e := history.Event{Client: client, ID: 1, Kind: history.Acquire, Lock: "kv/counter/1",
+				Token: token, Claim: token, Outcome: history.OK}
+			in.Ops = append(in.Ops, history.Op{Event: e, Call: at - second, Return: from})
+			e.ID, e.Hold, e.Kind = 2, 1, history.Release
+			in.Ops = append(in.Ops, history.Op{Event: e, Call: from + holdsOn, Return: from + holdsOn + ms})
+		}
+		hold("c6.1", 2, at+2*ms)
+		hold("c5.1", 1, at+3*ms)
+		in.Faults = append(in.Faults, history.Fault{Kind: fault, Group: "lock", Round: 8, Begin: at, Healed: at + ms,
+			Victims: []string{"c5"}})
+	}
+}
+
 func excusedRuns() []wrongRun {
 	const lost, model, loss, fifo, reason = "nothing acknowledged is lost or reordered", "a holder's read shows every earlier admitted write",
 		"loss is noticed by the deadline", "first come, first served", "nobody is refused without a reason"
-	const session = "nobody loses a lock without a reason"
+	const session, both = "nobody loses a lock without a reason", "conflicting holders do not overlap"
+	const dead = "a dead holder's lock is granted again in time"
 	late := func(t *testing.T, in *Input) *history.Op {
 		o := find(t, in, "kv/counter/0", history.Lost, 0)
 		o.Deadline = o.Call.Add(-time.Second)
@@ -109,6 +128,14 @@ func excusedRuns() []wrongRun {
 		{loss, "stood still", func(t *testing.T, in *Input) {
 			o := late(t, in)
 			stop(in, o.Deadline-second, o.Call-100*ms, "c1")
+		}},
+		{both, "the news of a grant comes after the claim was revoked", staleGrant(history.Revocation, second)},
+		{dead, "the only waiter had died before", func(t *testing.T, in *Input) {
+			in.TTL = 100 * time.Millisecond
+			waiter := find(t, in, "sql/counter/0", history.Acquire, 4)
+			waiter.Call = waiter.Return - ms
+			request := history.Event{Client: "c5.1", ID: 1, Kind: history.Acquire, Lock: waiter.Lock, Outcome: history.Unknown}
+			in.Ops = slices.Insert(in.Ops, 0, history.Op{Event: request, Call: in.Ops[0].Call, Return: history.Never})
 		}},
 		{loss, "busy machine", func(t *testing.T, in *Input) { late(t, in).Starved = 600 * time.Millisecond }},
 		{loss, "starved", func(t *testing.T, in *Input) {

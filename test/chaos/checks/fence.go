@@ -176,20 +176,20 @@ func translate(l *lock, rollbacks []*history.Fault) (plain, lists []model.Op) {
 }
 
 // settled returns the latest time each operation may take effect. For an unknown
-// outcome, that is when its holder calls its next acknowledged operation.
+// outcome, that is when its holder's next acknowledged operation returns: that one waits for it.
 func settled(l *lock) map[*op]history.Time {
 	ends := make(map[*op]history.Time, len(l.data))
-	next := map[hold]history.Time{} // the call of the next acknowledged operation
+	next := map[hold]*op{} // the next acknowledged operation
 	for _, o := range slices.Backward(l.data) {
 		ends[o] = o.Return
 		if o.Outcome == history.Unknown {
 			ends[o] = history.Never
-			if at, ok := next[holdOf(o)]; ok && at > o.Return {
-				ends[o] = at - 1
+			if n := next[holdOf(o)]; n != nil && n.Call > o.Return {
+				ends[o] = n.Return
 			}
 		}
 		if acknowledged(o) {
-			next[holdOf(o)] = o.Call
+			next[holdOf(o)] = o
 		}
 	}
 	return ends

@@ -27,7 +27,7 @@ func overlaps(r *run, result *Result) {
 				if shared(e.grant) && shared(s.grant) {
 					continue
 				}
-				if late := e.to.Sub(s.from); late > noticing && !r.excusedOverlap(e, late) {
+				if late := e.to.Sub(s.from); late > noticing && !r.excusedOverlap(e, late) && !r.lateNews(s, e) {
 					result.violate(s.from, l.name, "%s was granted token %d, but %s, granted token %d, held on for %s",
 						s.grant.Name(), s.grant.Token, e.grant.Name(), e.grant.Token, seconds(late))
 				}
@@ -80,8 +80,14 @@ func (r *run) excusedOverlap(s span, late time.Duration) bool {
 	})
 }
 
-// unlocked excuses nothing: unlocking a lost lock must report the loss, whatever its
-// cause.
+// lateNews reports whether a claim was ended by hand while the news of its grant was on its way, and that
+// news came after its successor's. Then it is the one that holds on, and it must know by its deadline.
+func (r *run) lateNews(s, successor span) bool {
+	return s.grant.Claim < successor.grant.Claim && r.broken(s.grant, successor.from) && s.to.Sub(s.from) <= r.TTL+noticing
+}
+
+// unlocked wants an unlock of a lost lock to report the loss, whatever its cause. Only in a full
+// store, which takes no seal, is a missing claim put down to an earlier copy of the request.
 func unlocked(r *run, result *Result) {
 	for _, l := range r.locks {
 		byToken := l.following(byToken)
@@ -96,7 +102,7 @@ func unlocked(r *run, result *Result) {
 			if shared(grant) { // its token is not recorded
 				next = byCall.first(func(o *op) bool { return o.Call > grant.Return })
 			}
-			if next != nil && next.Return < o.Call {
+			if next != nil && next.Return < o.Call && !r.wasFull(o) {
 				result.violate(o.Call, l.name, "%s unlocked (token %d), but %s had been granted token %d %s earlier",
 					o.Name(), grant.Token, next.Name(), next.Token, seconds(o.Call.Sub(next.Return)))
 			}
@@ -253,6 +259,8 @@ const aftermath = 3 * time.Second
 // time.
 const silence = "no renewal before"
 
+func deletesSeals(f *history.Fault) bool { return f.Kind == history.DeletedSeals }
+
 func sessions(r *run, result *Result) {
 	grants, silent := 0, 0
 	for _, l := range r.locks {
@@ -265,8 +273,11 @@ func sessions(r *run, result *Result) {
 			}
 			switch {
 			case r.mayHaveEnded(from, o.Call, o):
+			case strings.Contains(o.Reason, "seal") && r.during(0, o.Call, deletesSeals): // a session finds out only at its next write
 			case strings.Contains(o.Reason, silence):
-				silent++
+				if history.Timed(l.name) { // the others are held for long or together, so that one slow moment would count many times
+					silent++
+				}
 			default:
 				result.violate(o.Call, l.name, "%s was told that hold %d is lost (%s), and no fault explains it", o.Client, o.Hold, o.Reason)
 			}

@@ -101,6 +101,12 @@ func (g *ledger) lose(o *op, format string, args ...any) {
 }
 
 func (g *ledger) sums(l *lock) {
+	for _, o := range l.audits {
+		g.Counted++
+		if o.Sum != 0 {
+			g.wrong(o, "read accounts with a sum of %d, not 0", o.Sum)
+		}
+	}
 	if l.workload != "bank" {
 		return
 	}
@@ -309,9 +315,11 @@ type element struct {
 }
 
 // mayBeGone reports whether a deletion may have been applied before o returned. One
-// with an unknown outcome is ruled out once a higher token has seen the element.
+// with an unknown outcome is ruled out once a higher token has seen the element; an Update has none.
 func (e *element) mayBeGone(o *op) bool {
-	return slices.ContainsFunc(e.deletes, func(d *op) bool { return d.Call <= o.Return && (acknowledged(d) || d.Token >= e.survived) })
+	return slices.ContainsFunc(e.deletes, func(d *op) bool {
+		return d.Call <= o.Return && (acknowledged(d) || d.Mode == history.Update || d.Token >= e.survived)
+	})
 }
 
 type set struct {
@@ -420,7 +428,7 @@ func (g *ledger) listed(s *set, o *op) {
 		g.miss(e, o)
 	}
 	for value, e := range s.open {
-		if shown[value] || e.add.Token >= o.Token {
+		if shown[value] || e.add.Token >= o.Token || e.add.Mode == history.Update { // that one has no token to overtake
 			continue
 		}
 		delete(s.open, value) // overtaken: it can no longer appear

@@ -25,7 +25,7 @@ func service(r *run, result *Result) {
 // everywhere examines each lock that a client was waiting for when the fault was healed.
 func everywhere(r *run, f *history.Fault, result *Result) {
 	limit := f.Healed.Add(f.Cost.Service + anOperation)
-	for _, l := range r.locks {
+	for _, l := range r.timed {
 		waited := slices.ContainsFunc(l.acquires, func(o *op) bool {
 			return o.Call <= f.Healed && o.Return > f.Healed && (acknowledged(o) || o.Return > limit && o.Return != history.Never)
 		})
@@ -47,7 +47,7 @@ func everywhere(r *run, f *history.Fault, result *Result) {
 
 func anywhere(r *run, result *Result) {
 	var grants, asked []*op
-	for _, l := range r.locks {
+	for _, l := range r.timed {
 		grants, asked = append(grants, l.grants...), append(asked, l.acquires...)
 	}
 	slices.SortFunc(grants, byReturn)
@@ -94,7 +94,7 @@ func stuck(r *run, result *Result) {
 		all = append(all, l.grants...)
 	}
 	slices.SortFunc(all, byReturn)
-	for _, l := range r.locks {
+	for _, l := range r.timed {
 		own := slices.SortedFunc(slices.Values(l.grants), byReturn)
 		var told history.Time // end of the last reported violation
 		for _, o := range l.acquires {
@@ -113,15 +113,23 @@ func stuck(r *run, result *Result) {
 // handover is how long a dead holder's lock may take beyond its TTL and an election.
 const handover = 1500 * time.Millisecond
 
-// anyDead reports whether more than two holders were killed; fewer may have had no waiter.
+// anyDead reports whether a holder was killed while a surviving client was waiting for its lock, and got
+// it. Other deaths may show nothing: the waiters may have been killed too, or may have given up.
 func anyDead(r *run) bool {
-	n := 0
 	for _, f := range r.isolatedKills() {
-		if r.quiet(f) > f.Begin.Add(r.bound()) {
-			n += len(r.dead(f))
+		if r.quiet(f) <= f.Begin.Add(r.bound()) {
+			continue
+		}
+		inherited := func(o *op) bool {
+			return o.Call < f.Begin && o.Return > f.Begin && acknowledged(o) && !victim(f, o.Client)
+		}
+		for _, g := range r.dead(f) {
+			if slices.ContainsFunc(r.byName[g.Lock].acquires, inherited) {
+				return true
+			}
 		}
 	}
-	return n > 2
+	return false
 }
 
 func (r *run) bound() time.Duration { return r.TTL + r.Election + handover }
@@ -151,11 +159,12 @@ func (r *run) quiet(f *history.Fault) history.Time {
 }
 
 func regrants(r *run, result *Result) {
+	last := r.lastActivity()
 	for _, f := range r.isolatedKills() {
 		limit, quiet := f.Begin.Add(r.bound()), r.quiet(f)
 		for _, g := range r.dead(f) {
 			l := r.byName[g.Lock]
-			at, wanted := l.next(f, limit)
+			at, wanted := l.next(f, limit, last)
 			if !wanted || at > quiet && limit > quiet { // the other fault may be the reason
 				continue
 			}
@@ -185,7 +194,7 @@ func (r *run) dead(f *history.Fault) []*op {
 	}
 	lives := slices.Collect(maps.Values(last))
 	var dead []*op
-	for _, l := range r.locks {
+	for _, l := range r.timed {
 		dead = append(dead, only(l.grants, func(o *op) bool {
 			end := l.ends[holdOf(o)]
 			return o.Return <= f.Begin && !shared(o) && slices.Contains(lives, o.Client) && l.given[holdOf(o)] == nil && (end == nil || end.Call > f.Begin)
@@ -194,8 +203,9 @@ func (r *run) dead(f *history.Fault) []*op {
 	return dead
 }
 
-// next returns when another client was granted the lock, if it had a waiter throughout.
-func (l *lock) next(f *history.Fault, limit history.Time) (at history.Time, wanted bool) {
+// next returns when another client was granted the lock, if it had a waiter throughout. A request that
+// never returned has waited until its client last recorded something.
+func (l *lock) next(f *history.Fault, limit history.Time, last map[string]history.Time) (at history.Time, wanted bool) {
 	at = history.Never
 	for _, o := range l.acquires {
 		if o.Return <= f.Begin || slices.ContainsFunc(f.Victims, func(v string) bool { return strings.HasPrefix(o.Client, v+".") }) {
@@ -204,7 +214,7 @@ func (l *lock) next(f *history.Fault, limit history.Time) (at history.Time, want
 		if acknowledged(o) {
 			at = min(at, o.Return)
 		}
-		wanted = wanted || o.Call < f.Begin && (acknowledged(o) || o.Return > limit)
+		wanted = wanted || o.Call < f.Begin && (acknowledged(o) || min(o.Return, last[o.Client]) > limit)
 	}
 	return at, wanted
 }

@@ -76,6 +76,10 @@ func wrongData() []wrongRun {
 			}
 		}},
 		{lost, "sum changes", change("file/bank/0", history.List, 3, func(o *history.Op) { o.Sum++ })},
+		{lost, "accounts do not add up", func(_ *testing.T, in *Input) {
+			audit := history.Event{Client: "c1.1", ID: 10_000, Kind: history.Audit, Lock: "kv/accounts/0", Outcome: history.OK, Sum: 5}
+			in.Ops = append(in.Ops, history.Op{Event: audit})
+		}},
 		{lost, "element of a set", func(t *testing.T, in *Input) { o := lastList(t, in, "kv/set/0"); o.Items = o.Items[1:] }},
 		{lost, "deleted element comes back", func(t *testing.T, in *Input) {
 			o := lastList(t, in, "sql/set/0")
@@ -205,6 +209,8 @@ func wrongHolds() []wrongRun {
 		{loss, "handle goes on", admitStale},
 		{both, "loss is never told", change("kv/counter/0", history.Lost, 0, func(o *history.Op) { o.Hold = 0 })},
 		{both, "gives back late", unlockLate},
+		{both, "hears late of a claim that nobody has ended", staleGrant("deleted seals", second)},
+		{both, "hears late of a revoked claim, and keeps it beyond its TTL", staleGrant(history.Revocation, 3*second)},
 		{unlock, "of a lock that was broken", unlockLate},
 		{unlock, "of a shared lock that was lost", func(t *testing.T, in *Input) {
 			grant, o := find(t, in, "kv/list/0", history.Acquire, 2), find(t, in, "kv/list/0", history.Release, 2)

@@ -14,7 +14,6 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/test/chaos/history"
@@ -123,8 +122,6 @@ func lockKinds() []Kind {
 	return grouped("lock", []string{locks}, nil,
 		Kind{Name: "a holder's lease is revoked", Cost: sessions(0), Do: strikeOne(holding, (*Run).revoke)},
 		Kind{Name: "every lease is revoked", Cost: sessions(0), Do: revokeAll},
-		Kind{Name: "a lock is broken", Cost: sessions(0), Do: breakLocks(false)},
-		Kind{Name: "locks are broken one after the other", Cost: sessions(0), Do: breakLocks(true)},
 		Kind{Name: "a holder's claim is deleted by hand", Cost: sessions(0), Do: strikeOne(holding, (*Run).deleteKey)},
 		Kind{Name: "a waiter's claim is deleted by hand", Cost: sessions(0), Do: strikeOne(waiting, (*Run).deleteKey)},
 	)
@@ -150,7 +147,7 @@ func (r *Run) claims(ctx context.Context) (holders, waiters []claim, err error) 
 	first := map[string]bool{}
 	for _, kv := range all.Kvs {
 		name, ok := space.LockOf(string(kv.Key))
-		if !ok {
+		if !ok || history.Unrecorded(name) {
 			continue
 		}
 		c := claim{Sequencer: fencing.Sequencer{Lock: name, Token: fencing.Token(kv.CreateRevision)}, KeyValue: kv}
@@ -228,26 +225,6 @@ func revokeAll(ctx context.Context, r *Run) error {
 		})
 	})
 	return errors.Join(err, r.hold(ctx))
-}
-
-// breakLocks breaks one lock, or one after the other. It does the same as "fencelock break",
-// which is too slow to hit holders that keep a lock for milliseconds.
-func breakLocks(many bool) func(context.Context, *Run) error {
-	return func(ctx context.Context, r *Run) error {
-		breaker, err := client.New(client.Config{Endpoints: r.World.Etcd.Endpoints()})
-		if err != nil {
-			return err
-		}
-		one := func() error {
-			return r.strike(ctx, holding, func(ctx context.Context, c claim) error { return breaker.Break(ctx, c.Lock, c.Token) })
-		}
-		if many {
-			err = r.repeat(ctx, 200*time.Millisecond, one)
-		} else {
-			err = errors.Join(one(), r.hold(ctx))
-		}
-		return errors.Join(err, breaker.Close())
-	}
 }
 
 // deleteKey deletes a claim as a program unaware of fencelock would, leaving the fence.

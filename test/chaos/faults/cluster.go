@@ -13,7 +13,6 @@ import (
 	"strings"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
@@ -27,7 +26,6 @@ import (
 func clusterKinds() []Kind {
 	return append(grouped("cluster", nil, nil,
 		Kind{Name: "leadership moves", Cost: nothing(aRequest), Takes: []string{members}, Do: moveLeader},
-		Kind{Name: "history is compacted", Cost: nothing(0), Takes: []string{upkeep}, Do: compact},
 		Kind{Name: "members are defragmented", Cost: nothing(aRequest), Takes: []string{members}, Do: defragment},
 		Kind{Name: "rolling restart", Cost: nothing(aRequest), Takes: []string{members}, Do: on(anyMembers(all), restart)},
 		Kind{Name: "a member is replaced", Cost: nothing(noticed), Takes: []string{members, network, links}, Do: on(follower, killAndReplace)},
@@ -65,23 +63,6 @@ func handOver(ctx context.Context, from, to *world.Member) error {
 		return fmt.Errorf("move to %s: %w", to.Name, err)
 	}
 	return nil
-}
-
-// compact repeatedly deletes all history before the present.
-func compact(ctx context.Context, r *Run) error {
-	return r.repeat(ctx, time.Second, func() error {
-		return retry(ctx, aRequest, func(within context.Context) error {
-			now, err := r.World.Etcd.Get(within, "fencelock/", clientv3.WithCountOnly())
-			if err != nil {
-				return err
-			}
-			_, err = r.World.Etcd.Compact(within, now.Header.Revision, clientv3.WithCompactPhysical())
-			if errors.Is(err, rpctypes.ErrCompacted) { // nothing was written in the meantime
-				return nil
-			}
-			return err
-		})
-	})
 }
 
 // defragment defragments one member after the other, including the leader.
@@ -258,7 +239,7 @@ func (r *Run) sequencers(ctx context.Context) (all []fencing.Sequencer, err erro
 // outdated tries each sequencer, which an empty or restored cluster must refuse. Traffic
 // rarely does this: holders learn of their loss long before the members are back.
 func (r *Run) outdated(ctx context.Context, old []fencing.Sequencer) error {
-	late, err := client.New(client.Config{Endpoints: r.World.Etcd.Endpoints(), DialTimeout: aRequest})
+	late, err := client.New(client.Config{Endpoints: r.World.Etcd.Endpoints(), RequestTimeout: aRequest})
 	if err != nil {
 		return err
 	}

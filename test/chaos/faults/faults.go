@@ -6,12 +6,15 @@
 //	process    members are killed, stopped, shut down and restarted
 //	client     the same for client processes
 //	network    packets are lost: between members, and between clients and members
-//	link       the proxies in front of the members reset, hold, lose and delay
-//	cluster    what operators do: leader moves, upkeep, replacements, restores
+//	link       the proxies in front of the members reset, hold and lose
+//	cluster    what operators do: leader moves, defragmentation, replacements, restores
 //	disk       power cuts, full disks, and syncs that fail, lie or take long
-//	cpu        CPU starvation
+//	cpu        CPU starvation, and overload by a crowd of sessions
 //	clock      wall clocks jump
-//	lock       leases are revoked, claims are broken and deleted
+//	lock       leases are revoked, claims are deleted
+//
+// Compactions, breaks, and late or repeated requests are left to test/sim.
+//
 //	resource   PostgreSQL and Redis are killed and stopped
 //
 // # Rules for a kind
@@ -62,7 +65,6 @@ const (
 	network  = "network"
 	links    = "links"
 	locks    = "locks"
-	upkeep   = "history" // etcd's history of its keys
 	cpu      = "cpu"
 	clocks   = "clock"
 	postgres = "postgres"

@@ -57,6 +57,7 @@ func cpuKinds() []Kind {
 	return grouped("cpu", nil, nil,
 		Kind{Name: "CPU starvation of all processes", Takes: []string{cpu}, Cost: pauses(silence), Do: on(anyClients(all), starveAll)},
 		Kind{Name: "CPU starvation of the leader", Takes: []string{cpu, members}, Cost: sessions(silence), Do: on(leader, starve)},
+		Kind{Name: "overload by 2,000 busy sessions", Takes: []string{cpu, members}, Cost: sessions(silence), Do: overload},
 	)
 }
 
@@ -81,6 +82,41 @@ func starve(ctx context.Context, r *Run, victims []*world.Member) error {
 		return errors.Join(victims[0].Pause(), wait(ctx, 100*time.Millisecond), victims[0].Resume())
 	})
 	return errors.Join(err, r.settle(ctx))
+}
+
+// overload runs a crowd of busy sessions, kills it, and waits until its leases have expired:
+// the members are busy with that too. It may cost sessions, because the crowd takes the
+// processors from members and clients, and a client with a TTL of 2 s can wait only 0.8 s.
+func overload(ctx context.Context, r *Run) error {
+	const (
+		size      = 2000
+		rampUp    = 4 * time.Second
+		fewLeases = size / 20 // more than the other clients have
+	)
+	crowd, err := r.World.LaunchCrowd(size)
+	if err != nil {
+		return err
+	}
+	err = wait(ctx, rampUp+r.For)
+	if !crowd.Running() {
+		err = fmt.Errorf("the crowd has exited: %s", crowd.Text())
+	}
+	err = errors.Join(err, crowd.Kill())
+
+	most := 0
+	expired := retry(ctx, aRequest, func(ctx context.Context) error {
+		found, err := r.World.Etcd.Leases(ctx)
+		if err != nil {
+			return err
+		}
+		most = max(most, len(found.Leases))
+		if len(found.Leases) > fewLeases {
+			return fmt.Errorf("%d leases are left", len(found.Leases))
+		}
+		return nil
+	})
+	r.note("%d leases", most)
+	return errors.Join(err, expired, r.settle(ctx))
 }
 
 // What strace does to the system calls with which a member syncs its data.

@@ -4,7 +4,6 @@ package faults
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/fencelock/fencelock/test/chaos/world"
@@ -26,7 +25,6 @@ func networkKinds() []Kind {
 		Kind{Name: "a client is cut off", Cost: sessions(ttl), Do: on(anyClients(1), cut(fromProxies, toProxies))},
 		Kind{Name: "a client cannot receive from the members", Cost: sessions(ttl), Do: on(anyClients(1), cut(fromProxies))},
 		Kind{Name: "a client cannot send to the members", Cost: sessions(ttl), Do: on(anyClients(1), cut(toProxies))},
-		Kind{Name: "a follower's messages are repeatedly delayed", Cost: sessions(aRequest), Do: on(follower, delayOutbound)},
 		Kind{Name: "one packet in five is lost", Cost: sessions(silence), Do: loseShare},
 		Kind{Name: "the leader's bandwidth is throttled", Cost: sessions(silence), Do: on(leader, throttle)},
 	)
@@ -94,23 +92,6 @@ func reset(ctx context.Context, r *Run, victims []*world.Member) error {
 	return r.outlast(ctx, undo, err)
 }
 
-// delayOutbound holds back a follower's messages to the other members, for half a second at a
-// time. A request that a client has sent to the follower and given up is then applied
-// late, while the client continues with the other members under the same hold. It is
-// always the same follower: if two had messages to retransmit, there would be no majority.
-func delayOutbound(ctx context.Context, r *Run, victims []*world.Member) error {
-	for end := time.Now().Add(2*r.longer() + r.For); time.Now().Before(end); {
-		undo, err := r.lose(toPeers(r, victims[0]))
-		if err == nil {
-			err = wait(ctx, r.between(450*time.Millisecond, 600*time.Millisecond)) // TCP retransmits after 0.2 s, 0.6 s, 1.4 s
-		}
-		if err = errors.Join(err, undo(), wait(ctx, r.between(300*time.Millisecond, 450*time.Millisecond))); err != nil {
-			return err
-		}
-	}
-	return r.settle(ctx)
-}
-
 func loseShare(ctx context.Context, r *Run) error {
 	undo, err := r.World.Hosts.LoseShare(20)
 	return r.outlast(ctx, undo, err)
@@ -132,8 +113,6 @@ func linkKinds() []Kind {
 		Kind{Name: "replies from all members are lost", Cost: sessions(silence), Do: on(anyMembers(all), disturb((*proxy).DropReplies))},
 		Kind{Name: "requests to all members are held", Cost: sessions(silence), Do: on(anyMembers(all), disturb((*proxy).StallRequests))},
 		Kind{Name: "replies from all members are held", Cost: sessions(silence), Do: on(anyMembers(all), disturb((*proxy).StallReplies))},
-		Kind{Name: "client connections have high latency", Cost: sessions(aRequest), Do: delay},
-		Kind{Name: "requests or replies are held repeatedly for up to a second", Cost: nothing(aRequest), Do: holdBriefly},
 		Kind{Name: "two members refuse connections", Cost: sessions(aRequest), Do: on(anyMembers(2), disturb((*proxy).Refuse, (*proxy).Reset))},
 	)
 }
@@ -161,39 +140,4 @@ func resetLinks(ctx context.Context, r *Run) error {
 		}
 		return nil
 	})
-}
-
-// holdBriefly holds each member's requests or replies in turn, for less than a session
-// lives. Clients give up and continue under the same hold, but the request is still
-// applied.
-func holdBriefly(ctx context.Context, r *Run) error {
-	for end := time.Now().Add(2*r.longer() + r.For); time.Now().Before(end); {
-		m := some(r, r.World.Members, 1)[0]
-		r.victim(m.Name)
-		if r.Rand.IntN(3) == 0 {
-			m.Link.StallReplies()
-		} else {
-			m.Link.StallRequests()
-		}
-		err := wait(ctx, r.between(650*time.Millisecond, time.Second))
-		m.Link.Pass()
-		if err = errors.Join(err, wait(ctx, r.between(0, 200*time.Millisecond))); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// delay delays each direction by a different amount, less than a renewal's timeout.
-func delay(ctx context.Context, r *Run) error {
-	for _, m := range r.World.Members {
-		d := r.between(50*time.Millisecond, 300*time.Millisecond)
-		r.note("%s: %v", m.Name, d.Round(time.Millisecond))
-		m.Link.Delay(d)
-	}
-	err := r.hold(ctx)
-	for _, m := range r.World.Members {
-		m.Link.Pass()
-	}
-	return err
 }

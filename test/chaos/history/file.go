@@ -18,6 +18,9 @@ func Name(client string, id int) string { return client + "-" + strconv.Itoa(id)
 // Writer appends events to a file. It is safe for concurrent use. An operation that cannot
 // be recorded must not be done, so an error ends the process.
 type Writer struct {
+	// Revision, if it is set, gives each event the store's revision.
+	Revision func() int64
+
 	client string
 
 	mu   sync.Mutex
@@ -55,6 +58,9 @@ func (w *Writer) Return(e Event) {
 
 func (w *Writer) write(e Event) {
 	e.At = Now()
+	if w.Revision != nil {
+		e.Revision = w.Revision()
+	}
 	line, err := json.Marshal(e)
 	if err == nil {
 		_, err = w.file.Write(append(line, '\n'))
@@ -121,7 +127,7 @@ func (f *Follower) add(line []byte, seen func(Op)) error {
 	if e.Phase == Call {
 		e.Outcome = Unknown
 		f.open[name] = len(f.ops)
-		f.ops = append(f.ops, Op{Event: e, Call: e.At, Return: Never})
+		f.ops = append(f.ops, Op{Event: e, Call: e.At, Return: Never, Before: e.Revision})
 		return nil
 	}
 	i, ok := f.open[name]
@@ -129,7 +135,7 @@ func (f *Follower) add(line []byte, seen func(Op)) error {
 		return errors.New("a return without a call")
 	}
 	delete(f.open, name)
-	f.ops[i] = Op{Event: e, Call: f.ops[i].Call, Return: e.At}
+	f.ops[i] = Op{Event: e, Call: f.ops[i].Call, Return: e.At, Before: f.ops[i].Before}
 	seen(f.ops[i])
 	return nil
 }

@@ -12,7 +12,7 @@
 //
 // Every write stores a unique identity, such as "c3.1-17": operation 17 of client 3's
 // first life. Readers record the identities they see, which shows exactly which write each
-// read saw and which write replaced which. Each of the four workloads has its own guard:
+// read saw and which write replaced which. Each of these workloads has its own guard:
 //
 //	counter   one register, key "n": read it, write the next
 //	list      registers "chapter" (which list is current) and "list/<k>", up to 32
@@ -20,6 +20,13 @@
 //	set       keys "e/<identity>", put and deleted singly, listed together
 //	bank      registers "account/<i>" with balances and "last", written together in
 //	          one step: a reader of all of them sees a constant sum
+//
+// Two more have several guards, and run only on the target kv:
+//
+//	accounts    a guard for each account, with the register "balance". A transfer writes
+//	            two of them in one step; the sum of all is 0
+//	partitions  a guard for each partition of a group, with a counter. A worker has an
+//	            Acquire under way for each one that it does not hold
 package history
 
 import (
@@ -52,6 +59,15 @@ const (
 	Add    Kind = "add"    // Value, to a set
 	Delete Kind = "delete" // Value, from a set
 	Apply  Kind = "apply"  // a bank's transfer: in the register "last", Value replaces Prev
+
+	// Audit is no request: the client has read all accounts in one update, and found Sum.
+	Audit Kind = "audit"
+
+	// These occur only in a simulation, and belong to no hold.
+	Break Kind = "break" // the operator breaks the claim with the token Claim
+	Probe Kind = "probe" // somebody presents the token Claim, which was not granted to it, to the store's fence
+	Once  Kind = "once"  // a call for one Tick of a job; Claim is the token of the run that it reports as a success, if any
+	Run   Kind = "run"   // the job's function, called for Tick with Token
 
 	// Leaks is the last event of a process that exited cleanly: how many more Goroutines
 	// and Files it had than at its start, after everything was closed.
@@ -105,6 +121,17 @@ type Event struct {
 	Lock string `json:"lock,omitempty"` // the guard: <target>/<workload>/<n>
 	Hold int    `json:"hold,omitempty"` // the ID of the Acquire that it belongs to
 	Mode string `json:"mode,omitempty"`
+	Try  bool   `json:"try,omitempty"` // for an Acquire: it must not wait
+
+	// Claim is the create revision of the claim: like Token, but known for shared holders, too.
+	// For an Acquire that finds the lock taken, it is the holder's.
+	Claim int64 `json:"claim,string,omitempty"`
+
+	Tick       int64 `json:"tick,omitempty"` // of a job
+	AtMostOnce bool  `json:"at_most_once,omitempty"`
+
+	// Revision is the last one that any member had applied; only a simulation knows it.
+	Revision int64 `json:"revision,omitempty"`
 
 	Token int64  `json:"token,string,omitempty"`
 	Key   string `json:"key,omitempty"`
@@ -141,8 +168,27 @@ func Targets() []string { return []string{Control, "kv", "sql", "redis", "file"}
 // AllTargets adds the targets that take minutes to build and are used only on request.
 func AllTargets() []string { return append(Targets(), "s3") }
 
-// Workloads returns the kinds of traffic, see the package comment.
+// Workloads returns the kinds of traffic that every target can have, see the package comment.
 func Workloads() []string { return []string{"counter", "list", "set", "bank"} }
+
+// The workloads that only the target kv has.
+const (
+	Accounts   = "accounts"
+	Partitions = "partitions"
+)
+
+// AllWorkloads adds those to Workloads.
+func AllWorkloads() []string { return append(Workloads(), Accounts, Partitions) }
+
+// Unrecorded reports whether the client takes a lock on its own, so that its holds are not in the history: the
+// lock that the workers of the partitions share, or the line of a pool. Neither guards any data.
+func Unrecorded(lock string) bool {
+	return lock == "kv/"+Partitions+"/workers" || strings.Contains(lock, ".pool-")
+}
+
+// Timed reports whether a history shows how long the waiters for a lock had to wait for it. Those for an
+// account also wait for other accounts and for updates, and those for a partition until it is assigned to them.
+func Timed(lock string) bool { return Workload(lock) != Accounts && Workload(lock) != Partitions }
 
 // Target returns where a guard's data is stored, one of Targets.
 func Target(lock string) string {
@@ -150,7 +196,7 @@ func Target(lock string) string {
 	return target
 }
 
-// Workload returns the kind of traffic under a guard, one of Workloads.
+// Workload returns the kind of traffic under a guard, one of AllWorkloads.
 func Workload(lock string) string {
 	_, rest, _ := strings.Cut(lock, "/")
 	workload, _, _ := strings.Cut(rest, "/")
@@ -163,6 +209,8 @@ type Op struct {
 	Call  Time // when it was about to be sent
 	// Return is when the outcome became known, or Never.
 	Return Time
+	// Before is the store's revision at the call. That at the return is the Event's.
+	Before int64
 }
 
 // Never is the Return of an operation whose client died.
@@ -208,6 +256,13 @@ type Fault struct {
 	Cost Cost `json:"cost"`
 }
 
+// Kinds of faults that only the simulator has, and that checks know by name.
+const (
+	Revocation   = "revocation" // the lease of a claim is revoked by hand
+	FullStore    = "full store"
+	DeletedSeals = "deleted seals"
+)
+
 // Cost is what a kind of fault may cost, stated before the run. The zero Cost allows
 // nothing to be lost: all acknowledged operations stay, on every target.
 type Cost struct {
@@ -241,20 +296,37 @@ type Facts struct {
 
 // Store is what the cluster's own history shows, from a watch that has missed nothing.
 type Store struct {
-	Claims []Claim  // in the order of their tokens
-	Writes []Stored // in the order in which they were applied
+	Claims   []Claim  // in the order of their tokens
+	Writes   []Stored // in the order in which they were applied
+	Fences   []Fence  // in the same order
+	Renewals []Renewal
+}
+
+// Fence is a change of a lock's fence.
+type Fence struct {
+	Lock     string
+	Token    int64 // the highest that has written; 0: the fence was removed
+	Closed   bool  // that token is refused, too
+	Revision int64
+}
+
+// Renewal is an answered request that has granted or renewed the lease of a client's session.
+type Renewal struct {
+	Client         string
+	Sent, Answered Time
 }
 
 // Claim is an entry in the queue of a lock.
 type Claim struct {
 	Lock   string
-	Owner  string // the client
-	Shared bool
-	Token  int64 // the revision at which it was created
-	Ended  int64 // the revision at which it was deleted; 0: it never was
+	Owner  string // the client; "": another tool has put it
+	Shared bool   // a shared claim, or one on a semaphore
+	Token  int64  // the revision at which it was created
+	Ended  int64  // the revision at which it was deleted; 0: it never was
 
 	From, Until Time // when the watch showed its creation and its deletion
 	Hold        bool // it belongs to no session
+	NoLease     bool // it never ends by itself
 }
 
 // Stored is a write of a register, list or element.

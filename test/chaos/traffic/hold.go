@@ -31,6 +31,7 @@ type hold struct {
 	handle    handle
 	mode      string
 	token     int64 // 0: shared
+	claim     int64 // the token, or that of a shared claim; 0: a permit
 	parts     []*part
 	over      bool          // it was refused, or gave up: release it
 	uncertain bool          // a write's outcome is unknown
@@ -50,21 +51,26 @@ type part struct {
 	chapter  register // the current list, as last read or written; zero: not read yet
 }
 
-func (t *task) newHold(h handle, w way, calls []history.Event) *hold {
-	now := &hold{task: t, handle: h, mode: w.mode, deadline: deadlineOf(h)}
-	for i, name := range w.names {
-		p := &part{hold: now, lock: name, id: calls[i].ID}
+func (t *task) newHold(h handle, mode string, calls []history.Event) *hold {
+	now := &hold{task: t, handle: h, mode: mode, deadline: deadlineOf(h)}
+	for _, call := range calls {
+		p := &part{hold: now, lock: call.Lock, id: call.ID}
 		switch l := h.(type) {
 		case *client.Lock:
 			p.seq = l.Sequencer()
-		case *client.Locks:
-			p.seq = l.Sequencer(name)
+		case *managedLock:
+			p.seq = l.lock.Sequencer()
+		case *client.LockSet:
+			p.seq = l.Sequencer(p.lock)
 		case lockHandle:
-			p.seq.Lock = name
+			p.seq.Lock = p.lock
 		case *httpHold:
 			p.seq = l.seq
 		}
-		now.token = int64(p.seq.Token)
+		now.token, now.claim = int64(p.seq.Token), int64(p.seq.Token)
+		if l, ok := h.(*client.SharedLock); ok {
+			now.claim = int64(l.Token())
+		}
 		p.store, p.unopened = p.open()
 		now.parts = append(now.parts, p)
 	}
@@ -76,12 +82,14 @@ func (p *part) open() (store, error) {
 	switch l := p.handle.(type) {
 	case *client.SharedLock:
 		return kvStore{reader: l.KV()}, nil
-	case permitHandle:
+	case *client.Permit:
 		return nil, nil
 	case *httpHold:
 		return l, nil
-	case *client.Locks:
+	case *client.LockSet:
 		return newKVStore(l.KV(p.lock), nil)
+	case *managedLock:
+		return newKVStore(l.lock.KV(), nil)
 	case lockHandle:
 		if l.Record.Load != nil {
 			return &documentStore{Record: l.Record, reread: true}, nil
@@ -97,14 +105,21 @@ func (p *part) open() (store, error) {
 	return p.targets[target].open(p.seq)
 }
 
+// call records the call of an operation.
+func (p *part) call(e history.Event) history.Event {
+	e.Lock, e.Hold, e.Mode, e.Token = p.lock, p.id, p.mode, p.token
+	if p.cfg.Sim != nil && p.handle != nil {
+		e.Deadline = deadlineOf(p.handle)
+	}
+	return p.log.Call(e)
+}
+
 // do performs and records one operation. fn fills in what it read, or writes e.Value.
 func (p *part) do(e history.Event, fn func(ctx context.Context, e *history.Event) error) bool {
-	e.Lock, e.Hold, e.Mode, e.Token = p.lock, p.id, p.mode, p.token
 	if p.mayOpenAnother() {
 		p.store, p.unopened = p.open()
 	}
-	p.cfg.Sim.step()
-	e = p.log.Call(e)
+	e = p.call(e)
 	// Neither the lock's context nor the process's: late operations must reach the fence.
 	ctx, cancel := context.WithTimeout(fencing.NewContext(context.Background(), p.seq), p.patienceFor())
 	defer cancel()
@@ -115,23 +130,27 @@ func (p *part) do(e history.Event, fn func(ctx context.Context, e *history.Event
 	if tx, ok := p.store.(*txStore); ok {
 		return tx.record(p.log, e, err)
 	}
-	settle(&e, err)
+	Settle(&e, err)
 	p.log.Return(e)
 	if errors.Is(err, errGarbled) {
 		panic(fmt.Sprintf("%s, %s: %v", p.lock, e.Key, err)) // nobody has ever written it
 	}
-	if e.Outcome == history.OK {
-		return true
+	if e.Outcome != history.OK {
+		p.failed(e.Outcome)
 	}
+	return e.Outcome == history.OK
+}
+
+// failed decides how the hold goes on after an operation that was not acknowledged.
+func (p *part) failed(outcome history.Outcome) {
 	p.chapter = register{}
-	if e.Outcome == history.Unknown {
+	if outcome == history.Unknown {
 		if !p.uncertain && history.Target(p.lock) == kvTarget && p.percent(lingerer) {
 			p.linger = time.Now().Add(lingering)
 		}
 		p.uncertain = true
 	}
-	p.over = p.over || e.Outcome == history.Refused || !p.lingers() && !p.percent(goesOn)
-	return false
+	p.over = p.over || outcome == history.Refused || !p.lingers() && !p.percent(goesOn)
 }
 
 func (h *hold) lingers() bool { return time.Now().Before(h.linger) }
@@ -147,7 +166,6 @@ func (p *part) mayOpenAnother() bool {
 }
 
 func (h *hold) release() {
-	h.cfg.Sim.step()
 	var calls []history.Event
 	for _, p := range h.parts {
 		e := history.Event{Kind: history.Release, Lock: p.lock, Hold: p.id, Mode: p.mode, Token: p.token, Deadline: deadlineOf(h.handle)}
@@ -161,7 +179,7 @@ func (h *hold) release() {
 		err = h.handle.Unlock(context.Background())
 	}
 	for _, e := range calls {
-		settle(&e, err)
+		Settle(&e, err)
 		h.log.Return(e)
 	}
 	<-h.followed
@@ -219,24 +237,36 @@ const finalWait = 60 * time.Second
 func (p *process) readEverything(ctx context.Context) error {
 	var errs []error
 	for _, t := range p.tasks() {
-		h := t.acquire(ctx, t.waiting(finalWait))
+		w := t.waiting(finalWait)
+		switch history.Workload(t.lock) {
+		case history.Accounts:
+			w = t.lockAll(allAccounts())
+		case history.Partitions:
+			w = t.lockAll(allPartitions())
+		}
+		w.wait = finalWait
+		h := t.acquire(ctx, w)
 		if h == nil {
-			errs = append(errs, fmt.Errorf("%s could not be taken", t.lock))
+			errs = append(errs, fmt.Errorf("%q could not be taken", w.names))
 			continue
 		}
-		if !h.parts[0].readAll() {
-			errs = append(errs, fmt.Errorf("%s could not be read", t.lock))
+		for _, p := range h.parts {
+			if !p.readAll(ctx) {
+				errs = append(errs, fmt.Errorf("%s could not be read", p.lock))
+			}
 		}
 		h.release()
 	}
 	return errors.Join(errs...)
 }
 
-func (p *part) readAll() bool {
+func (p *part) readAll(ctx context.Context) bool {
 	switch history.Workload(p.lock) {
-	case permits:
+	case permits, job:
 		return true
-	case "counter", office:
+	case history.Accounts:
+		return p.audit(ctx) == nil
+	case "counter", office, history.Partitions:
 		_, ok := p.read("n")
 		return ok
 	case "list":

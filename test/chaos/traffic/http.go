@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/client/lease"
 	"github.com/fencelock/fencelock/fencing"
 )
 
@@ -21,10 +20,15 @@ import (
 // It is both a handle and a store.
 type httpHold struct {
 	*task
-	api    int // the one that has answered last
-	seq    fencing.Sequencer
-	keeper *lease.Keeper
-	ctx    context.Context // ends with the keeper
+	api int // the one that has answered last
+	seq fencing.Sequencer
+	ctx context.Context // ends with the hold
+	end context.CancelCauseFunc
+
+	session string // its ID, if the hold has one
+	claim   string // the path of its request, once that has been granted in a session
+
+	deadline time.Time // processes of the simulator need no mutex
 
 	revision   string   // the last Fence-Revision
 	unanswered *request // a write that has to be sent again before anything is read
@@ -44,7 +48,7 @@ type response struct {
 }
 
 func (r response) err() error {
-	if r.status == http.StatusConflict {
+	if r.status == http.StatusConflict || r.status == http.StatusGone {
 		return fmt.Errorf("%w: %s", fencing.ErrNotHeld, r.body)
 	}
 	return fmt.Errorf("HTTP %d: %s", r.status, r.body)
@@ -87,14 +91,24 @@ func (h *httpHold) sendOnce(ctx context.Context, r request) (response, error) {
 	return response{resp.StatusCode, resp.Header, body}, err
 }
 
-// takeOverHTTP waits for a hold, and renews it until it is released.
+// takeOverHTTP waits for a hold, and renews it until it is released. Every other one is in a session.
 func (t *task) takeOverHTTP(ctx context.Context) (handle, error) {
 	h := &httpHold{task: t, api: t.rand.IntN(len(t.cfg.Sim.APIs))}
 	claim := fmt.Sprintf("locks/%s?id=%s", t.lock, rand.Text())
+	options := fmt.Sprintf("&ttl=%d", t.cfg.TTL/time.Second)
+	if t.rand.IntN(2) == 0 {
+		if err := h.openSession(ctx); err != nil {
+			return nil, err
+		}
+		claim, options = fmt.Sprintf("locks/%s?session=%s&request=1", t.lock, h.session), ""
+	}
 	acquire := request{method: http.MethodPost, wait: time.Second}
-	acquire.path = fmt.Sprintf("%s&wait=1&ttl=%d&owner=%s", claim, t.cfg.TTL/time.Second, t.cfg.Client)
+	acquire.path = fmt.Sprintf("%s&wait=1&owner=%s%s", claim, t.cfg.Client, options)
 	resp, err := h.send(ctx, acquire)
 	for err == nil && resp.status == http.StatusLocked {
+		if h.session != "" {
+			_ = h.renew(ctx) // if the session has ended, the next request says so
+		}
 		resp, err = h.send(ctx, acquire)
 	}
 	if err == nil && resp.status != http.StatusOK {
@@ -103,18 +117,16 @@ func (t *task) takeOverHTTP(ctx context.Context) (handle, error) {
 	if err == nil {
 		h.seq, err = fencing.ParseSequencer(resp.header.Get("Fencing-Token"))
 	}
+	if h.session != "" {
+		h.claim = claim
+	}
 
 	// The request may have waited, so only a renewal says how long the hold lasts.
-	clock := lease.NewClock()
-	sent := clock.Now()
 	if err == nil {
-		_, err = h.renew(ctx)
+		err = h.renew(ctx)
 	}
-	if err == nil {
-		var end context.CancelCauseFunc
-		h.ctx, end = context.WithCancelCause(context.Background())
-		h.keeper = lease.Keep(clock, h.renew, sent, t.cfg.TTL, end)
-		err = h.keeper.Err()
+	if err == nil && time.Now().After(h.deadline) {
+		err = errNoRenewal
 	}
 	if err != nil {
 		withdraw, cancel := context.WithTimeout(context.Background(), opTimeout)
@@ -122,35 +134,82 @@ func (t *task) takeOverHTTP(ctx context.Context) (handle, error) {
 		_, _ = h.send(withdraw, request{method: http.MethodDelete, path: claim}) // or it expires
 		return nil, err
 	}
-	go h.keeper.Run()
+	h.ctx, h.end = context.WithCancelCause(context.Background())
+	go h.keepAlive()
 	return h, nil
 }
 
+// openSession opens a session that is left to expire, so that late duplicates of its requests still find it.
+func (h *httpHold) openSession(ctx context.Context) error {
+	resp, err := h.send(ctx, request{method: http.MethodPost, path: fmt.Sprintf("sessions?ttl=%d", h.cfg.TTL/time.Second)})
+	if err != nil {
+		return err
+	}
+	if resp.status != http.StatusOK {
+		return resp.err()
+	}
+	h.session = resp.header.Get("Session")
+	return nil
+}
+
+var errNoRenewal = fmt.Errorf("%w: no renewal before the deadline", client.ErrLost)
+
+// keepAlive renews the hold three times in each TTL, and ends it at its deadline.
+func (h *httpHold) keepAlive() {
+	for h.ctx.Err() == nil {
+		ctx, cancel := context.WithDeadlineCause(h.ctx, h.deadline, errNoRenewal)
+		stop := context.AfterFunc(ctx, func() { h.end(context.Cause(ctx)) }) // a proxy may keep the request for longer
+		rest(ctx, time.Until(h.deadline.Add(h.cfg.TTL/3-h.trust())))
+		if err := h.renew(ctx); errors.Is(err, client.ErrLost) {
+			h.end(err)
+		} else if err != nil {
+			rest(ctx, 50*time.Millisecond)
+		}
+		stop()
+		cancel()
+	}
+}
+
+// trust returns how long the hold can be trusted after a renewal was sent.
+func (h *httpHold) trust() time.Duration { return h.cfg.TTL - max(h.cfg.TTL/10, 500*time.Millisecond) }
+
 // renew sometimes asks for one more second, which moves the hold to another lease. It does not
 // count on that second: an earlier renewal may still be on its way.
-func (h *httpHold) renew(ctx context.Context) (time.Duration, error) {
-	seconds := int(h.cfg.TTL/time.Second) + h.rand.IntN(2)
-	resp, err := h.send(ctx, request{method: http.MethodPut, path: fmt.Sprintf("locks/%s?ttl=%d", h.lock, seconds)})
+func (h *httpHold) renew(ctx context.Context) error {
+	sent, seconds := time.Now(), int(h.cfg.TTL/time.Second)+h.rand.IntN(2)
+	path := fmt.Sprintf("locks/%s?ttl=%d", h.lock, seconds)
+	if h.session != "" {
+		path = "sessions/" + h.session
+	}
+	resp, err := h.send(ctx, request{method: http.MethodPut, path: path})
+	if err == nil && resp.status == http.StatusOK && h.claim != "" { // a session's renewal does not show a break
+		resp, err = h.send(ctx, request{method: http.MethodPost, path: h.claim + "&wait=1"})
+	}
 	switch {
 	case err != nil:
-		return 0, err
-	case resp.status == http.StatusConflict:
-		return 0, lease.ErrGone
+		return err
+	case resp.status == http.StatusConflict, resp.status == http.StatusGone:
+		return fmt.Errorf("%w: a renewal was refused", client.ErrLost)
 	case resp.status != http.StatusOK:
-		return 0, resp.err()
+		return resp.err()
+	case ctx.Err() == nil:
+		h.deadline = sent.Add(h.trust())
 	}
-	return h.cfg.TTL, nil
+	return nil
 }
 
 func (h *httpHold) Context() context.Context { return h.ctx }
 
 func (h *httpHold) Done() <-chan struct{} { return h.ctx.Done() }
 
-func (h *httpHold) Deadline() time.Time { return time.Now().Add(h.keeper.Left()) }
+func (h *httpHold) Deadline() time.Time { return h.deadline }
 
 func (h *httpHold) Unlock(ctx context.Context) error {
-	lost := h.keeper.Err()
-	h.keeper.End(context.Canceled)
+	if time.Now().After(h.deadline) {
+		h.end(errNoRenewal)
+	}
+	lost := context.Cause(h.ctx)
+	h.end(nil)
 	ctx, cancel := context.WithTimeout(ctx, opTimeout)
 	defer cancel()
 	resp, err := h.send(ctx, request{method: http.MethodDelete, path: "locks/" + h.lock})
@@ -206,7 +265,7 @@ func (h *httpHold) read(ctx context.Context, path string) (response, error) {
 	case err != nil:
 		return resp, err
 	case resp.status == http.StatusConflict:
-		h.keeper.End(fmt.Errorf("%w: a read was refused", client.ErrLost))
+		h.end(fmt.Errorf("%w: a read was refused", client.ErrLost))
 		return resp, resp.err()
 	case resp.status != http.StatusOK && resp.status != http.StatusNotFound:
 		return resp, resp.err()

@@ -2,8 +2,9 @@ package traffic
 
 import (
 	"context"
-	"errors"
 	"net/http"
+	"slices"
+	"strconv"
 	"time"
 
 	"github.com/fencelock/fencelock/client"
@@ -16,49 +17,68 @@ import (
 // that goroutines of one process compete for its lock.
 type Sim struct {
 	Pause   time.Duration // the longest pause between a task's acquisitions
-	Updates int           // the percentage of them that are an Update, on a counter or a bank
+	Updates int           // the percentage of them that are an Update, on a counter, bank or set
 
 	APIs      []string // URLs of the HTTP API
 	Transport http.RoundTripper
 
-	Step func() // is called before each request, to aim a fault at it
-	Idle func() // is called when all tasks have ended, before the client is closed
+	// LimitIsSet says that an operator has set the semaphore's limit, so programs may pass any other.
+	LimitIsSet bool
+
+	Revision func() int64 // returns the last revision that any member has applied
+	Idle     func()       // is called when all tasks have ended, before the client is closed
 }
 
-func (s *Sim) step() {
-	if s != nil {
-		s.Step()
-	}
-}
+// Semaphore is the name of the semaphore.
+const Semaphore = kvTarget + "/" + permits + "/0"
 
 // Workloads that only the simulator has.
 const (
 	office  = "office"  // a counter behind an election, whose leader stays for several TTLs
 	permits = "permits" // a semaphore
+	job     = "job"     // a scheduled job, run with Once
 )
 
 // SimWorkloads returns the workloads of the simulator.
-func SimWorkloads() []string { return append(history.Workloads(), office, permits) }
+func SimWorkloads() []string { return append(history.AllWorkloads(), office, permits, job) }
 
-// unawaitedRelease is the percentage of holds that end with Release instead of Unlock.
-const unawaitedRelease = 40
+// Percentages of what only the simulator does.
+const (
+	unawaitedRelease = 40 // of the holds end with Release instead of Unlock
+	longPermit       = 15 // of the permits are kept while several others come and go
+	probing          = 10 // of the acquisitions follow a probe
+	leading          = 30 // of the campaigns for the office are left to Lead
+)
 
 // chooseOther sometimes picks a way that only the simulator uses.
 func (t *task) chooseOther() (w way, ok bool) {
 	w = t.waiting(longWait)
 	switch n, workload := t.rand.IntN(100), history.Workload(t.lock); {
 	case workload == permits && n < 15:
-		return t.permit(longWait, (*client.Semaphore).TryAcquire), true
+		w = t.permit(longWait, (*client.Semaphore).TryAcquire)
+		w.try = true
 	case workload == permits:
 	case n < 12 && workload != "bank": // the HTTP API has no transactions
 		w.mode, w.take = history.HTTP, t.takeOverHTTP
 	case workload == office:
 		w.take = func(ctx context.Context) (handle, error) { return t.client.Campaign(ctx, t.lock, []byte(t.cfg.Client)) }
-	case n < 15:
-		w.mode = history.Shared
+	case n < 18:
+		w.mode, w.try = history.Shared, true
 		w.take = func(ctx context.Context) (handle, error) { return t.client.TryLockShared(ctx, t.lock) }
-	case n < 20:
+	case n < 24:
+		w.try = true
+		w.take = func(ctx context.Context) (handle, error) { return t.client.TryLock(ctx, t.lock) }
+	case n < 28:
 		w.wait = t.upTo(2 * time.Millisecond) // it ends in the middle of a request
+	case n < 38: // no other goroutine can take over a claim with these labels
+		w.wait = t.upTo(2*t.cfg.Think + 5*time.Millisecond)
+		request := client.Request{Name: t.lock, Labels: map[string]string{"task": strconv.Itoa(t.number)}}
+		w.take = func(ctx context.Context) (handle, error) { return t.client.Acquire(ctx, request) }
+	case n < 48 && t.inPair():
+		w = t.lockAll(pair())
+	case n < 60 && t.inPair():
+		w.names = pair()
+		w.take = func(ctx context.Context) (handle, error) { return t.client.LockAny(ctx, pair()...) }
 	default:
 		return w, false
 	}
@@ -69,7 +89,11 @@ func (t *task) chooseOther() (w way, ok bool) {
 func (h *hold) stay(ctx context.Context) {
 	p := h.parts[0]
 	if h.mode == history.Permit {
-		rest(ctx, h.upTo(time.Second))
+		stay := time.Second
+		if h.percent(longPermit) {
+			stay = 10 * time.Second
+		}
+		rest(ctx, h.upTo(stay))
 		return
 	}
 	if h.percent(50) { // no failed request makes it give up: only its deadline can end its term early
@@ -86,107 +110,34 @@ func (h *hold) stay(ctx context.Context) {
 	}
 }
 
-// permitHandle makes a permit a handle.
-type permitHandle struct{ *client.Permit }
-
-func (h permitHandle) Unlock(ctx context.Context) error { return h.Permit.Release(ctx) }
-
 func (t *task) permit(wait time.Duration, acquire func(*client.Semaphore, context.Context) (*client.Permit, error)) way {
 	return way{names: []string{t.lock}, mode: history.Permit, wait: wait, take: func(ctx context.Context) (handle, error) {
-		permit, err := acquire(t.client.Semaphore(t.lock, history.Permits), ctx)
-		return permitHandle{permit}, err
+		limit := history.Permits
+		if t.cfg.Sim.LimitIsSet {
+			limit += t.rand.IntN(2)
+		}
+		return acquire(t.client.Semaphore(t.lock, limit), ctx)
 	}}
 }
 
-func (t *task) wantsUpdate() bool {
-	workload := history.Workload(t.lock)
-	return t.cfg.Sim != nil && (workload == "counter" || workload == "bank") && t.percent(t.cfg.Sim.Updates)
-}
-
-// update does one round in an Update.
-func (t *task) update(ctx context.Context) {
-	wait := longWait
-	if t.percent(impatient) {
-		wait = t.upTo(2*t.cfg.Think + 5*time.Millisecond)
-	}
-	waiting, cancel := context.WithTimeout(ctx, wait)
+// probe presents a token that this task was not granted: that of any claim in the queue, or a made-up one.
+func (t *task) probe(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-
-	last := &txStore{}
-	t.cfg.Sim.step()
-	err := t.client.Update(waiting, t.lock, func(_ context.Context, tx *client.Tx) error {
-		last.end(t.log, errors.New("the function runs again"))
-		last = &txStore{tx: tx}
-		p := &part{hold: &hold{task: t, mode: history.Update}, lock: t.lock, id: -t.number, store: last}
-		p.round(ctx)
-		return last.err
-	})
-	last.end(t.log, err)
+	info, err := t.client.Inspect(ctx, t.lock)
 	if err != nil {
-		rest(ctx, t.upTo(afterFailure))
+		return
 	}
-}
-
-// txStore is the store of one run of an Update's function.
-type txStore struct {
-	tx    *client.Tx
-	write *history.Event // its outcome is that of the Update
-	err   error
-}
-
-// record records a read, and keeps a write for end.
-func (s *txStore) record(log *history.Writer, e history.Event, err error) (ok bool) {
-	s.err = err
-	if err == nil && (history.Op{Event: e}).Write() {
-		s.write = &e
-		return true
+	tokens := []fencing.Token{fencing.Token(t.cfg.Sim.Revision() + t.rand.Int64N(100))}
+	for _, c := range slices.Concat(info.Holders, info.Waiters) {
+		tokens = append(tokens, c.Token)
 	}
-	settleUpdate(&e, err)
-	log.Return(e)
-	return err == nil
-}
-
-// end records the outcome of the write, if there was one.
-func (s *txStore) end(log *history.Writer, err error) {
-	if s.write != nil {
-		settleUpdate(s.write, err)
-		log.Return(*s.write)
+	seq := fencing.Sequencer{Lock: t.lock, Token: tokens[t.rand.IntN(len(tokens))]}
+	e := t.log.Call(history.Event{Kind: history.Probe, Lock: t.lock, Claim: int64(seq.Token)})
+	records, err := t.client.KV(seq)
+	if err == nil {
+		err = records.Advance(ctx)
 	}
-}
-
-// settleUpdate is settle without refusals: an Update has no token that a fence could refuse.
-func settleUpdate(e *history.Event, err error) {
-	if err != nil && !errors.Is(err, fencing.ErrUncertain) {
-		err = errors.New(err.Error())
-	}
-	settle(e, err)
-}
-
-func (s *txStore) Get(_ context.Context, key string) (string, error) {
-	value, err := s.tx.Get(key)
-	return string(value), err
-}
-
-func (s *txStore) List(_ context.Context, prefix string) (map[string]string, error) {
-	records, err := s.tx.List(prefix)
-	found := map[string]string{}
-	for _, r := range records {
-		found[r.Key] = string(r.Value)
-	}
-	return found, err
-}
-
-func (s *txStore) Put(_ context.Context, key, value string) error {
-	return s.tx.Put(key, []byte(value))
-}
-
-func (s *txStore) Delete(_ context.Context, key string) error { return s.tx.Delete(key) }
-
-func (s *txStore) Apply(ctx context.Context, values map[string]string) error {
-	for key, value := range values {
-		if err := s.Put(ctx, key, value); err != nil {
-			return err
-		}
-	}
-	return nil
+	Settle(&e, err)
+	t.log.Return(e)
 }

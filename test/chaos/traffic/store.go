@@ -93,12 +93,7 @@ func (s kvStore) Delete(ctx context.Context, key string) error {
 }
 
 func (s kvStore) Apply(ctx context.Context, values map[string]string) error {
-	var ops []kv.Op
-	for key, value := range values {
-		ops = append(ops, kv.Put(key, []byte(value)))
-	}
-	_, err := s.writer.Txn(ctx, kv.Txn{Then: ops})
-	return err
+	return s.writer.Update(ctx, func(tx *kv.Tx) error { return (&txStore{tx: tx}).Apply(ctx, values) })
 }
 
 // controlTarget has no fence: it shows what a lock service alone protects.
@@ -143,7 +138,7 @@ type fencedFile interface {
 
 func openFences(target string, cfg Config, open func(lock string) (fencedFile, error)) (fenceTarget, error) {
 	fences := fenceTarget{}
-	for _, workload := range cfg.Workloads {
+	for _, workload := range WorkloadsOn(target, cfg.Workloads) {
 		lock, err := lockName(target, workload), error(nil)
 		if fences[lock], err = open(lock); err != nil {
 			return nil, err

@@ -24,9 +24,10 @@ type process struct {
 }
 
 func newProcess(cfg Config, log *history.Writer) (p *process, err error) {
-	p = &process{cfg: cfg, log: log, targets: map[string]target{}, still: &standstill{tasks: len(cfg.Workloads), stop: stopProcess}}
+	still := &standstill{tasks: len(WorkloadsOn(cfg.Targets[0], cfg.Workloads)), stop: stopProcess}
+	p = &process{cfg: cfg, log: log, targets: map[string]target{}, still: still}
 	if cfg.Locks == nil {
-		p.client, err = client.New(client.Config{Endpoints: cfg.Endpoints, TTL: cfg.TTL, Owner: cfg.Client, DialTimeout: opTimeout})
+		p.client, err = client.New(client.Config{Endpoints: cfg.Endpoints, TTL: cfg.TTL, Owner: cfg.Client, RequestTimeout: opTimeout})
 		if err != nil {
 			return nil, err
 		}
@@ -61,7 +62,7 @@ func (p *process) close() error {
 func (p *process) tasks() []*task {
 	var all []*task
 	for _, target := range p.cfg.Targets {
-		for _, workload := range p.cfg.Workloads {
+		for _, workload := range WorkloadsOn(target, p.cfg.Workloads) {
 			lock := lockName(target, workload)
 			sum := fnv.New64a()
 			sum.Write([]byte(p.cfg.Client + " " + lock)) // never fails
@@ -73,6 +74,14 @@ func (p *process) tasks() []*task {
 }
 
 func lockName(target, workload string) string { return target + "/" + workload + "/0" }
+
+// lockNames returns the names for a workload with n locks.
+func lockNames(target, workload string, n int) (names []string) {
+	for i := range n {
+		names = append(names, fmt.Sprintf("%s/%s/%d", target, workload, i))
+	}
+	return names
+}
 
 func (p *process) work(ctx context.Context) {
 	p.still.listen(ctx)
@@ -131,20 +140,50 @@ const (
 
 func (t *task) run(ctx context.Context) {
 	for t.percent(eager) && ctx.Err() == nil || rest(ctx, t.upTo(t.cfg.pause())) {
-		if t.wantsUpdate() {
-			t.update(ctx)
-			continue
+		switch workload := history.Workload(t.lock); {
+		case workload == history.Accounts:
+			t.useAccounts(ctx)
+		case workload == history.Partitions:
+			t.joinGroup(ctx)
+		case workload == job:
+			t.runJob(ctx)
+		case workload == office && t.percent(leading):
+			t.lead(ctx)
+		default:
+			t.turn(ctx)
 		}
-		h := t.acquire(ctx, t.choose())
-		if h == nil {
-			rest(ctx, t.upTo(afterFailure))
-			continue
-		}
-		h.work(ctx)
-		h.release()
-		if h.over {
-			rest(ctx, t.upTo(afterFailure))
-		}
+	}
+}
+
+// withLock returns the task for another lock of its workload.
+func (t *task) withLock(name string) *task {
+	other := *t
+	other.lock = name
+	return &other
+}
+
+// turn does one Update or one hold.
+func (t *task) turn(ctx context.Context) {
+	if t.wantsUpdate() {
+		t.update(ctx)
+		return
+	}
+	if t.cfg.Sim != nil && t.lock != Semaphore && t.percent(probing) {
+		t.probe(ctx)
+	}
+	t.holdOnce(ctx, t.choose())
+}
+
+func (t *task) holdOnce(ctx context.Context, w way) {
+	h := t.acquire(ctx, w)
+	if h == nil {
+		rest(ctx, t.upTo(afterFailure))
+		return
+	}
+	h.work(ctx)
+	h.release()
+	if h.over {
+		rest(ctx, t.upTo(afterFailure))
 	}
 }
 
@@ -197,6 +236,7 @@ func (h *hold) think(ctx context.Context) {
 type way struct {
 	names []string
 	mode  string
+	try   bool
 	wait  time.Duration
 	take  func(context.Context) (handle, error)
 }
@@ -223,6 +263,7 @@ func (t *task) choose() way {
 	n := t.rand.IntN(100)
 	switch onKV := history.Target(t.lock) == kvTarget; {
 	case n < 5:
+		w.try = true
 		w.take = func(ctx context.Context) (handle, error) { return t.client.TryLock(ctx, t.lock) }
 	case n < 8:
 		w.wait = t.upTo(shortWait)
@@ -230,8 +271,7 @@ func (t *task) choose() way {
 		w.mode = history.Shared
 		w.take = func(ctx context.Context) (handle, error) { return t.client.LockShared(ctx, t.lock) }
 	case onKV && n < 30 && t.inPair():
-		w.mode, w.names = history.All, pair()
-		w.take = func(ctx context.Context) (handle, error) { return t.client.LockAll(ctx, pair()...) }
+		w = t.lockAll(pair())
 	case onKV && n < 54:
 		w.mode = history.Bare
 	}
@@ -253,6 +293,12 @@ func (t *task) waiting(wait time.Duration) way {
 // pair returns the two locks that are taken together.
 func pair() []string { return []string{lockName(kvTarget, "counter"), lockName(kvTarget, "set")} }
 
+func (t *task) lockAll(names []string) way {
+	return way{names: names, mode: history.All, wait: longWait, take: func(ctx context.Context) (handle, error) {
+		return t.client.LockAll(ctx, names...)
+	}}
+}
+
 func (t *task) inPair() bool {
 	return slices.Contains(pair(), t.lock) && slices.Contains(t.cfg.Workloads, "counter") && slices.Contains(t.cfg.Workloads, "set")
 }
@@ -260,28 +306,43 @@ func (t *task) inPair() bool {
 // acquire takes locks and records an event for each. It returns nil if they are not
 // granted.
 func (t *task) acquire(ctx context.Context, w way) *hold {
-	t.cfg.Sim.step()
-	var calls []history.Event
-	for _, name := range w.names {
-		calls = append(calls, t.log.Call(history.Event{Kind: history.Acquire, Lock: name, Mode: w.mode}))
-	}
+	calls := t.callAcquire(w)
 	waiting, cancel := context.WithTimeout(ctx, w.wait)
 	defer cancel()
 	got, err := w.take(waiting)
-	var h *hold
-	if err == nil {
-		h = t.newHold(got, w, calls)
+	if err != nil {
+		t.notGranted(calls, err)
+		return nil
 	}
+	if l, ok := got.(*client.Lock); ok && len(calls) > 1 { // LockAny
+		i := slices.Index(w.names, l.Name())
+		t.notGranted(slices.Concat(calls[:i], calls[i+1:]), errors.New("it has got another lock"))
+		calls = calls[i : i+1]
+	}
+	return t.granted(got, w.mode, calls)
+}
+
+func (t *task) callAcquire(w way) (calls []history.Event) {
+	for _, name := range w.names {
+		calls = append(calls, t.log.Call(history.Event{Kind: history.Acquire, Lock: name, Mode: w.mode, Try: w.try}))
+	}
+	return calls
+}
+
+func (t *task) notGranted(calls []history.Event, err error) {
 	for _, e := range calls {
-		settle(&e, err)
-		if h != nil {
-			e.Token, e.Deadline = h.token, h.deadline
-		}
+		Settle(&e, err)
 		t.log.Return(e)
 	}
-	if h != nil {
-		h.follow()
+}
+
+func (t *task) granted(got handle, mode string, calls []history.Event) *hold {
+	h := t.newHold(got, mode, calls)
+	for _, e := range calls {
+		e.Outcome, e.Token, e.Claim, e.Deadline = history.OK, h.token, h.claim, h.deadline
+		t.log.Return(e)
 	}
+	h.follow()
 	return h
 }
 

@@ -6,6 +6,8 @@
 //
 //	read ── think ── write        a pause while thinking makes the write late
 //
+// The tasks of the workloads accounts and partitions have several locks each, see accounts.go and managed.go.
+//
 // # Targets
 //
 //	control  one JSON file for each guard, replaced by rename; no fence. It is a naive
@@ -55,6 +57,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"slices"
 	"time"
 
 	"github.com/fencelock/fencelock/client"
@@ -70,7 +73,7 @@ type Config struct {
 	TTL       time.Duration // of the session; rounded up to whole seconds by the client
 	Seed      uint64        // for all random choices, together with Client
 	Targets   []string      // some of history.AllTargets()
-	Workloads []string      // some of history.Workloads()
+	Workloads []string      // some of history.AllWorkloads()
 	Postgres  string        // data source name of PostgreSQL, for sql
 	Redis     string        // unix socket of Redis, for redis
 	S3        string        // unix socket of an object store, for s3
@@ -91,7 +94,18 @@ func (c Config) pause() time.Duration {
 	if c.Sim != nil {
 		return c.Sim.Pause
 	}
-	return time.Duration(len(c.Targets)*len(c.Workloads)) * pausePerLock
+	var pause time.Duration
+	for _, target := range c.Targets {
+		pause += time.Duration(len(WorkloadsOn(target, c.Workloads))) * pausePerLock
+	}
+	return pause
+}
+
+// WorkloadsOn returns those of the workloads that a target can have.
+func WorkloadsOn(target string, workloads []string) []string {
+	return slices.DeleteFunc(slices.Clone(workloads), func(w string) bool {
+		return target != kvTarget && !slices.Contains(history.Workloads(), w)
+	})
 }
 
 // patience is how long a process may take to end after it was asked to: the current
@@ -130,6 +144,9 @@ func life(ctx context.Context, cfg Config) (err error) {
 		return fmt.Errorf("history: %w", err)
 	}
 	defer func() { err = errors.Join(err, w.Close()) }()
+	if cfg.Sim != nil {
+		w.Revision = cfg.Sim.Revision
+	}
 	goroutines, files := inUse()
 	p, err := newProcess(cfg, w)
 	if err != nil {
@@ -154,9 +171,9 @@ func stacks() []byte {
 	return text[:runtime.Stack(text, true)]
 }
 
-// settle sets e's outcome from err. Every fence promises that an error other than
+// Settle sets e's outcome from err. Every fence promises that an error other than
 // [fencing.ErrUncertain] means nothing was written. An unanswered read has read nothing.
-func settle(e *history.Event, err error) {
+func Settle(e *history.Event, err error) {
 	var stale *fencing.StaleError
 	switch reads := e.Kind == history.Get || e.Kind == history.List; {
 	case err == nil:
@@ -165,6 +182,9 @@ func settle(e *history.Event, err error) {
 		e.Outcome, e.Reason = history.Unknown, err.Error()
 	case e.Kind == history.Acquire:
 		e.Outcome, e.Reason = history.Failed, err.Error()
+		if locked, ok := errors.AsType[*client.LockedError](err); ok {
+			e.Claim = int64(locked.Holder.Token)
+		}
 	case errors.As(err, &stale):
 		e.Outcome, e.Reason, e.Highest = history.Refused, history.Stale, int64(stale.Highest)
 	case errors.Is(err, client.ErrLost):

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/test/chaos/history"
 )
 
@@ -40,6 +41,8 @@ func (p *part) round(ctx context.Context) {
 		p.change(ctx)
 	case "bank":
 		p.transfer(ctx)
+	case history.Accounts:
+		p.useAccount(ctx)
 	}
 }
 
@@ -276,7 +279,7 @@ func (p *part) readSet() (elements []string, ok bool) {
 }
 
 // IdentityOf returns the identity of the write that has stored a value under a key. It returns ""
-// for the accounts of a bank, which are written together with the register "last".
+// for the accounts of a bank, which are written together with the register "last", and for a job's last run.
 func IdentityOf(key string, value []byte) string {
 	switch {
 	case strings.HasPrefix(key, elementPrefix):
@@ -287,7 +290,7 @@ func IdentityOf(key string, value []byte) string {
 			return string(value)
 		}
 		return items[len(items)-1]
-	case strings.HasPrefix(key, "account/"):
+	case strings.HasPrefix(key, "account/"), key == keys.RunKey:
 		return ""
 	}
 	_, id, _ := strings.Cut(string(value), " ")

@@ -53,7 +53,7 @@ type Options struct {
 	Folder  string         // for what the run keeps: histories, the clients' files
 	Clients int            // number of client processes at a time
 	Binary  string         // the program that members run
-	Self    string         // the program of a client process, whose argument is "client"
+	Self    string         // the program of a client process, whose argument is "client", and of a crowd
 	Traffic traffic.Config // for every client; Client, History, Endpoints, Postgres, Redis, S3 and Folder are filled in
 	Clocks  clock.Clocks   // of members and clients; Binary and Self must be built for them
 }

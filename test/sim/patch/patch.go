@@ -82,9 +82,12 @@ func edits() []edit {
 
 		// The seed makes every choice: random numbers, select, timers that are due together.
 		{"runtime/rand.go", `globalRand\.state\.Init\(\*seed\)`, "*seed = [32]byte{1}; $0"},
-		prepend("runtime/rand.go", "rand", "if simRunning() { return simRand() }"),
+		prepend("runtime/rand.go", "rand", "if simRunning() { return simProgram.next() }"),
+		prepend("runtime/rand.go", "maps_rand", "if simRunning() { return simMaps.next() }"),
 		{"runtime/select.go", `cheaprandn\(`, "simRandn("},
-		{"runtime/time.go", `t\.rand = cheaprand\(\)`, "t.rand = simRandn(1 << 31)"},
+		prepend("runtime/time.go", "(t *timer) init", "t.rand = simRandn(1 << 31)"),
+		{"runtime/time.go", `t\.rand = cheaprand\(\)`, ""}, // a select gets here in the order of its channels' addresses
+		{"runtime/time.go", `tw\.timer\.rand < other\.timer\.rand`, "simRank(tw) < simRank(other)"},
 		prepend("runtime/proc.go", "runqput", "next = next && simRunNext(gp)"),
 
 		// Real time makes none: nothing is preempted, and no mutex starves.
@@ -92,7 +95,10 @@ func edits() []edit {
 		{"runtime/proc.go", `pp\.schedtick%61 == 0`, "!simNoPreemption && $0"},
 		prepend("runtime/sema.go", "internal_sync_nanotime", "if simRunning() { return 1 }"),
 
-		// Nor do addresses. Equal hashes cannot be split, so a table must be able to grow further.
+		// etcd has loops that retry without a pause, until another goroutine has caught up.
+		prepend("context/context.go", "WithDeadlineCause", "time.SimMayYield()"),
+
+		// Addresses make no choice either. Equal hashes cannot be split, so a table must be able to grow further.
 		stableHash("map.go"),
 		stableHash("table.go"),
 		stableHash("runtime.go"),
@@ -173,6 +179,6 @@ func patchedFiles(ctx context.Context, root string) (map[string][]byte, error) {
 		}
 	}
 	// The one change to the product: it reads a clock of the kernel, which has no virtual time.
-	texts[filepath.Join(root, "client/lease/clock_linux.go")], err = added.ReadFile("lease.go.txt")
+	texts[filepath.Join(root, "client/internal/lease/clock_linux.go")], err = added.ReadFile("lease.go.txt")
 	return texts, err
 }

@@ -3,15 +3,12 @@
 package main
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"regexp"
-	"slices"
 	"strings"
 	"time"
 
-	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/test/chaos/history"
 	"github.com/fencelock/fencelock/test/sim/bubble"
 )
@@ -22,6 +19,7 @@ type faultKind struct {
 	group  string
 	pauses bool // the victim cannot notice anything
 	mild   bool // at one member, it costs no session whose TTL is the default
+	brief  bool // it is a single request, so any number of other faults may be active
 
 	lingers time.Duration // how long requests may still arrive after it has been healed
 
@@ -68,29 +66,46 @@ func (w *world) allFaults() []faultKind {
 		{name: "reset", group: "network", mild: true, strike: w.reset},
 		{name: "duplicates", group: "proxy", lingers: maxLateness, strike: onClient(func(c *clientHost) *int { return &c.duplicates })},
 		{name: "lost answers", group: "proxy", lingers: maxLateness, strike: onClient(func(c *clientHost) *int { return &c.losses })},
+		{name: "refused writes", group: "proxy", lingers: maxLateness, strike: onClient(func(c *clientHost) *int { return &c.refusals })},
+		{name: "held writes", group: "proxy", lingers: time.Second, strike: w.holdWrites},
 		{name: "pause", group: "process", mild: true, pauses: true, strike: exclusively(w.pauseProcess)},
 		{name: "restart", group: "process", mild: true, strike: exclusively(w.restart)},
 		{name: "kill -9", group: "process", mild: true, strike: exclusively(w.kill)},
-		{name: "break", group: "lock", strike: w.breakClaim},
-		{name: "compaction", group: "store", strike: w.compact},
+		{name: "break", group: "lock", brief: true, strike: w.breakClaim},
+		{name: history.Revocation, group: "lock", brief: true, strike: w.revoke},
+		{name: "foreign claim", group: "store", strike: w.putForeignClaim},
+		{name: history.DeletedSeals, group: "store", strike: w.deleteSeals},
+		{name: history.FullStore, group: "store", strike: w.fillStore},
+		{name: "compaction", group: "store", brief: true, strike: w.compact},
 	}
 }
 
 func isMember(h bubble.Host) bool { return strings.HasPrefix(string(h), "m") }
 
-// chooseFaults takes the kinds that were asked for, or else about half of all.
+// chooseFaults takes the kinds that were asked for, or else some of each group. Each fault excuses
+// something, so a seed with few kinds finds what one with many would hide.
 func (w *world) chooseFaults() {
 	wanted := regexp.MustCompile(w.faults)
-	for _, k := range w.allFaults() {
-		if wanted.MatchString(k.name) && (w.faults != "" || oneIn(2)) {
-			w.kinds = append(w.kinds, k)
+	for len(w.kinds) == 0 {
+		rarity := map[string]int{"network": pick(2, 8, 30), "proxy": pick(2, 4), "process": pick(2, 6), "lock": 2, "store": pick(2, 6)}
+		for _, k := range w.allFaults() {
+			if wanted.MatchString(k.name) && (w.faults != "" || oneIn(rarity[k.group])) {
+				w.kinds = append(w.kinds, k)
+			}
+		}
+		if w.faults != "" && len(w.kinds) == 0 {
+			var names []string
+			for _, k := range w.allFaults() {
+				names = append(names, k.name)
+			}
+			w.abort("no kind of fault matches %q; there are: %s", w.faults, strings.Join(names, ", "))
 		}
 	}
 }
 
 // storm begins a fault every few seconds, and returns when the last one has been healed.
 func (w *world) storm() {
-	w.storming = len(w.kinds) > 0
+	w.storming = true
 	for end := time.Now().Add(w.duration); time.Now().Before(end); {
 		time.Sleep(min(upTo(time.Second, w.lull, w.lull), time.Until(end)))
 		leader := victim{member: w.leader()}
@@ -100,26 +115,30 @@ func (w *world) storm() {
 	for w.active > 0 {
 		time.Sleep(100 * time.Millisecond)
 	}
+	w.tidyUp()
 }
 
-// aimAt sometimes begins a fault while a client's next request is under way. Faults at random
-// times would rarely hit one.
-func (w *world) aimAt(c *clientHost) {
-	if oneIn(w.aim) {
-		w.begin(pick(victim{client: c}, victim{client: c}, victim{client: c}, victim{member: w.leader()}))
+// aimAt sometimes begins a fault while a client's request or its answer waits at the proxy, and
+// reports whether it has. Faults at random times would rarely hit one.
+func (w *world) aimAt(c *clientHost) bool {
+	if !oneIn(w.aim) || !w.begin(pick(victim{client: c}, victim{client: c}, victim{client: c}, victim{member: w.leader()})) {
+		return false
 	}
+	time.Sleep(upTo(time.Millisecond, 10*time.Millisecond))
+	return true
 }
 
 // begin starts a fault of any kind in the background, and records it when it has been healed.
-func (w *world) begin(v victim) {
-	if !w.storming || w.active == w.together {
-		return
+// It returns false if there are too many.
+func (w *world) begin(v victim) bool {
+	kind, d := pick(w.kinds...), upTo(300*time.Millisecond, 3*time.Second, 3*time.Second, 2*w.ttl+2*time.Second)
+	if !w.storming || w.active >= w.together && !kind.brief {
+		return false
 	}
 	if w.active == 0 {
 		w.round++
 	}
 	w.active++
-	kind, d := pick(w.kinds...), upTo(300*time.Millisecond, 3*time.Second, 3*time.Second, 2*w.ttl+2*time.Second)
 	f := history.Fault{Kind: kind.name, Group: kind.group, Round: w.round, Victims: []string{string(v.host().name)}}
 	var operator *bubble.Process // none
 	operator.Go(func() {
@@ -139,6 +158,7 @@ func (w *world) begin(v victim) {
 			w.struck = append(w.struck, f)
 		}
 	})
+	return true
 }
 
 // links returns all links that can fail.
@@ -208,7 +228,7 @@ func (w *world) reset(v victim, _ time.Duration, _ *history.Fault) bool {
 	return true
 }
 
-// onClient raises one of a client's counts of faults for a while; see duplicate.go.
+// onClient raises one of a client's counts of faults for a while; see proxy.go.
 func onClient(count func(*clientHost) *int) strike {
 	return func(v victim, d time.Duration, _ *history.Fault) bool {
 		if v.client == nil {
@@ -219,6 +239,18 @@ func onClient(count func(*clientHost) *int) strike {
 		*count(v.client)--
 		return true
 	}
+}
+
+// holdWrites lets only a client's reads through. The writes arrive afterwards, while a lease that its
+// session has given up may still exist.
+func (w *world) holdWrites(v victim, d time.Duration, _ *history.Fault) bool {
+	if v.client == nil {
+		return false
+	}
+	d = pick(d, w.ttl+upTo(w.ttl/2))
+	v.client.heldUntil, v.client.refusesRevoke = max(v.client.heldUntil, history.Now().Add(d)), oneIn(2)
+	time.Sleep(d)
+	return true
 }
 
 // exclusively keeps a fault away from a process that is paused or restarting.
@@ -267,6 +299,7 @@ func (w *world) kill(v victim, d time.Duration, _ *history.Fault) bool {
 		return true
 	}
 	m := v.member
+	w.revision() // before the next life replaces this one
 	old := m.dir
 	m.member, m.dir = nil, fmt.Sprintf("%s.%d", m.name, m.lives+1)
 	if err := copyDir(m.dir, old); err != nil {
@@ -282,33 +315,4 @@ func copyDir(to, from string) error {
 		return err
 	}
 	return os.Chmod(to, 0o700)
-}
-
-// breakClaim breaks the claim of a holder or of a waiter: of the victim, if it has one.
-func (w *world) breakClaim(v victim, _ time.Duration, f *history.Fault) bool {
-	claims := w.observer.liveClaims()
-	if len(claims) == 0 {
-		return false
-	}
-	claim := pick(claims...)
-	own := slices.DeleteFunc(claims, func(c history.Claim) bool { return !strings.HasPrefix(c.Owner, string(v.host().name)) })
-	if len(own) > 0 {
-		claim = pick(own...)
-	}
-	f.Victims, f.Cost.Sessions = []string{claim.Owner, claim.Lock}, true
-	err := w.observer.Break(context.Background(), claim.Lock, fencing.Token(claim.Token))
-	f.Detail = fmt.Sprint("token ", claim.Token)
-	if err != nil {
-		f.Detail += ": " + err.Error()
-	}
-	return true
-}
-
-// compact removes all history that the observer has seen.
-func (w *world) compact(_ victim, _ time.Duration, f *history.Fault) bool {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	f.Victims, f.Detail, f.Cost.Sessions = nil, fmt.Sprint("revision ", w.observer.revision), false
-	_, _ = w.observer.Etcd().Compact(ctx, w.observer.revision) // it may be compacted already
-	return true
 }

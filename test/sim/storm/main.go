@@ -54,7 +54,7 @@ func main() {
 	flag.Parse()
 
 	wal.SegmentSizeBytes = 1 << 20 // instead of 64 MB, which would be copied at each kill
-	installDuplicator()
+	installProxies()
 	bubble.Run(opts.seed, func(network *bubble.Network) int {
 		w := newWorld(network, opts)
 		time.AfterFunc(opts.duration+overtime, func() { w.abort("the run does not end") })

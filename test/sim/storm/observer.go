@@ -3,7 +3,9 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -23,8 +25,18 @@ type observer struct {
 	world    *world
 	space    keys.Space
 	store    *history.Store
-	live     map[string]int // the index in store.Claims, by key
-	revision int64          // of the last event
+	live     map[string]liveClaim // by key
+	seals    map[string]bool      // the keys of seals and their marks
+	revision int64                // of the last event
+	log      *history.Writer      // of the operator's breaks
+}
+
+// liveClaim is a claim that has not ended.
+type liveClaim struct {
+	history.Claim
+	key   string
+	lease clientv3.LeaseID
+	index int // in store.Claims
 }
 
 func newObserver(w *world) *observer {
@@ -33,7 +45,15 @@ func newObserver(w *world) *observer {
 		w.abort("observer: %v", err)
 	}
 	space, _ := keys.NewSpace("") // the default is valid
-	o := &observer{Client: c, world: w, store: &w.store, space: space, live: map[string]int{}}
+	o := &observer{Client: c, world: w, store: &w.store, space: space, live: map[string]liveClaim{}, seals: map[string]bool{}}
+	w.histories = append(w.histories, "operator.history")
+	if o.log, err = history.Create("operator.history", "operator"); err != nil {
+		w.abort("observer: %v", err)
+	}
+	o.log.Revision = w.revision
+	if w.limitSet {
+		insist(func(ctx context.Context) error { return c.SetSemaphoreLimit(ctx, traffic.Semaphore, history.Permits) })
+	}
 	go o.follow()
 	return o
 }
@@ -65,35 +85,61 @@ func (o *observer) record(deleted bool, kv *mvccpb.KeyValue) {
 			o.store.Writes = append(o.store.Writes, history.Stored{Lock: parsed.Name, Key: name, Value: id, Revision: kv.ModRevision})
 			o.world.note(parsed.Name, "revision %d applies %s", kv.ModRevision, id)
 		}
-	case parsed.Type != keys.ClaimKey:
+	case parsed.Type == keys.FenceKey:
+		fence := history.Fence{Lock: parsed.Name, Revision: kv.ModRevision}
+		if value := keys.FenceValue(kv.Value); !deleted {
+			fence.Token, fence.Closed = int64(value.Token()), value.IsClosed()
+		}
+		o.store.Fences = append(o.store.Fences, fence)
+	case parsed.Type == keys.SealKey && deleted:
+		delete(o.seals, key)
+	case parsed.Type == keys.SealKey:
+		o.seals[key] = true
+	case parsed.Type != keys.ClaimKey && parsed.Type != keys.PermitKey:
 	case deleted:
-		claim := &o.store.Claims[o.live[key]]
+		claim := &o.store.Claims[o.live[key].index]
 		claim.Ended, claim.Until = kv.ModRevision, history.Now()
 		delete(o.live, key)
 		o.world.note(claim.Lock, "revision %d deletes claim %d", kv.ModRevision, claim.Token)
 	case kv.CreateRevision == kv.ModRevision:
 		value := keys.DecodeClaim(kv.Value)
-		o.live[key] = len(o.store.Claims)
 		claim := history.Claim{
-			Lock:   parsed.Name,
-			Owner:  value.Owner,
-			Shared: value.Mode == keys.SharedMode,
-			Hold:   value.Kind == keys.KindHold,
-			Token:  kv.CreateRevision,
-			From:   history.Now(),
-			Until:  history.Never,
+			Lock:    parsed.Name,
+			Owner:   value.Owner,
+			Shared:  value.Mode == keys.Shared || parsed.Type == keys.PermitKey,
+			Hold:    value.Kind == keys.KindHold || value.Request > 0,
+			NoLease: kv.Lease == 0,
+			Token:   kv.CreateRevision,
+			From:    history.Now(),
+			Until:   history.Never,
 		}
+		o.live[key] = liveClaim{Claim: claim, key: key, lease: clientv3.LeaseID(kv.Lease), index: len(o.store.Claims)}
 		o.store.Claims = append(o.store.Claims, claim)
-		o.world.note(claim.Lock, "claim %d of %s (%s), lease %x", claim.Token, claim.Owner, value.Mode, kv.Lease)
+		o.world.note(claim.Lock, "claim %d of %s (%s), lease %x", claim.Token, cmp.Or(claim.Owner, "another tool"), value.Mode, kv.Lease)
 	}
 }
 
 // liveClaims returns the claims that have not ended, the oldest first.
-func (o *observer) liveClaims() []history.Claim {
-	return slices.DeleteFunc(slices.Clone(o.store.Claims), func(c history.Claim) bool { return c.Ended != 0 })
+func (o *observer) liveClaims() []liveClaim {
+	return slices.SortedFunc(maps.Values(o.live), func(a, b liveClaim) int { return cmp.Compare(a.index, b.index) })
 }
 
-// finalFacts waits until all leases have ended, or should have, and returns the state of the cluster.
+func (o *observer) isLive(c liveClaim) bool { return o.store.Claims[c.index].Ended == 0 }
+
+// sessionSeals returns, for each session, the prefix of its seals. That of a hold has no number, and
+// detached sessions are left out.
+func (o *observer) sessionSeals() (prefixes []string) {
+	for key := range o.seals {
+		at, rest, _ := strings.Cut(key, "/@seal/")
+		if lease, _, numbered := strings.Cut(rest, "/"); numbered && !strings.HasSuffix(at, "/sessions") {
+			prefixes = append(prefixes, at+"/@seal/"+lease+"/")
+		}
+	}
+	slices.Sort(prefixes)
+	return slices.Compact(prefixes)
+}
+
+// finalFacts waits until all leases and claims have ended, or should have, and returns the state of the cluster.
 func (o *observer) finalFacts() (facts history.Facts) {
 	ctx := context.Background() // a run that does not end is aborted
 	check := func(err error) {
@@ -101,31 +147,48 @@ func (o *observer) finalFacts() (facts history.Facts) {
 			o.world.abort("observer: %v", err)
 		}
 	}
-	// A connection that was cut may still deliver a request for a lease, two minutes later at most.
+	// A connection that was cut may still deliver a request for a lease, two minutes later at most. A late duplicate of
+	// a request for a hold puts a claim, too, and may do so just after the leases were counted.
+	var last *clientv3.PutResponse
 	for deadline := time.Now().Add(3 * time.Minute); ; time.Sleep(time.Second) {
 		leases, err := o.Etcd().Leases(ctx)
+		if err != nil && time.Now().Before(deadline) { // the last fault may still cause an election
+			continue
+		}
 		check(err)
 		facts.Leases = len(leases.Leases)
-		if facts.Leases == 0 || time.Now().After(deadline) {
+		last, err = o.Etcd().Put(ctx, o.space.String()+"end", "")
+		if err != nil && time.Now().Before(deadline) {
+			continue
+		}
+		check(err)
+		for o.revision < last.Header.Revision {
+			time.Sleep(100 * time.Millisecond)
+		}
+		if facts.Leases == 0 && len(o.live) == 0 || time.Now().After(deadline) {
 			break
 		}
-	}
-
-	last, err := o.Etcd().Put(ctx, o.space.String()+"end", "")
-	check(err)
-	for o.revision < last.Header.Revision {
-		time.Sleep(100 * time.Millisecond)
 	}
 	for key := range o.live {
 		facts.Claims = append(facts.Claims, key)
 	}
-	for _, m := range o.world.members {
-		for m.member.Revision() < last.Header.Revision {
-			time.Sleep(100 * time.Millisecond)
+	// A hash covers the history since the last compaction, and a late request for one may arrive in between.
+	for range 10 {
+		facts.Members = nil
+		compacted := map[int64]bool{}
+		for _, m := range o.world.members {
+			for m.member.Revision() < last.Header.Revision {
+				time.Sleep(100 * time.Millisecond)
+			}
+			hash, err := o.Etcd().HashKV(ctx, m.client, last.Header.Revision)
+			check(err)
+			compacted[hash.CompactRevision] = true
+			facts.Members = append(facts.Members, history.MemberFacts{Name: string(m.name), Hash: hash.Hash, Revision: hash.HashRevision})
 		}
-		hash, err := o.Etcd().HashKV(ctx, m.client, last.Header.Revision)
-		check(err)
-		facts.Members = append(facts.Members, history.MemberFacts{Name: string(m.name), Hash: hash.Hash, Revision: hash.HashRevision})
+		if len(compacted) == 1 {
+			break
+		}
+		time.Sleep(time.Second)
 	}
 	return facts
 }

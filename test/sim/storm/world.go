@@ -19,8 +19,8 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/client/httpapi"
 	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cmd/simgateway"
 	"github.com/fencelock/fencelock/test/chaos/history"
 	"github.com/fencelock/fencelock/test/chaos/traffic"
 	"github.com/fencelock/fencelock/test/sim/bubble"
@@ -56,6 +56,8 @@ type world struct {
 	together  int           // how many faults may overlap
 	lull      time.Duration // the longest time between two faults
 	aim       int           // one in so many requests gets a fault of its own
+	noise     int           // one in so many requests is disturbed; 0: none
+	limitSet  bool          // the operator sets the semaphore's limit
 
 	working context.Context // ends when the clients are to stop working
 	closing chan struct{}   // closed when they are to close
@@ -64,6 +66,7 @@ type world struct {
 	round     int // of overlapping faults
 	active    int // faults
 	struck    []history.Fault
+	applied   int64 // see revision
 	store     history.Store
 	notes     []record.Line // what else the timeline shows
 	histories []string
@@ -85,32 +88,49 @@ type memberHost struct {
 	client, peer, http string // addresses
 	dir                string
 	member             *cluster.Member // nil while it is down
+	latest             *cluster.Member // the same, or that of its last life
 	closeAPI           func()
 }
 
 type clientHost struct {
 	host
 	idle, exited <-chan struct{} // of the current life
-	duplicates   int             // faults that make the network repeat its requests
-	losses       int             // faults that lose the answers to them
+	proxy
 }
 
+// life returns the name of the client's current life, as in the histories.
+func (c *clientHost) life() string { return fmt.Sprintf("%s.%d", c.name, c.lives) }
+
 func newWorld(network *bubble.Network, opts options) *world {
+	// Queues form where holders think for longer than the others pause. Both cannot be short: that
+	// would make too many requests.
+	pace := pick([]struct{ think, pause time.Duration }{
+		{2 * time.Millisecond, 8 * time.Second},
+		{40 * time.Millisecond, 4 * time.Second},
+		{150 * time.Millisecond, time.Second},
+		{300 * time.Millisecond, 300 * time.Millisecond},
+		{300 * time.Millisecond, 8 * time.Second},
+	}...)
 	w := &world{
 		options:  opts,
 		network:  network,
-		think:    pick(2*time.Millisecond, 40*time.Millisecond, 300*time.Millisecond),
-		pause:    pick(2*time.Second, 4*time.Second, 8*time.Second),
+		think:    pace.think,
+		pause:    pace.pause,
 		updates:  pick(0, 20, 50, 90),
 		drifting: oneIn(2),
 		together: 1 + rand.IntN(3),
 		lull:     pick(10*time.Second, 15*time.Second, 40*time.Second),
-		aim:      pick(30, 100, 1000),
+		aim:      pick(60, 250, 2000),
+		noise:    pick(0, 40, 10),
+		limitSet: oneIn(2),
 		closing:  make(chan struct{}),
 	}
 	w.ttl = cmp.Or(w.ttl, pick[time.Duration](2, 3, 5, 15)*time.Second)
 	for range 2 + rand.IntN(3) {
 		w.workloads = append(w.workloads, cmp.Or(w.workload, pick(append(traffic.SimWorkloads(), "counter", "counter")...)))
+	}
+	if w.workload == "" && oneIn(4) { // the two that are taken together
+		w.workloads[0], w.workloads[1] = "counter", "set"
 	}
 	slices.Sort(w.workloads)
 	for i := 1; i <= 3; i++ {
@@ -141,6 +161,9 @@ func (w *world) describe() string {
 	if w.drifting {
 		kinds = append(kinds, "drifting clocks")
 	}
+	if w.noise > 0 {
+		kinds = append(kinds, fmt.Sprintf("1 request in %d disturbed", w.noise))
+	}
 	return fmt.Sprintf("%d clients, TTL %v; %s; %s", len(w.clients), w.ttl, strings.Join(w.workloads, ", "), strings.Join(kinds, ", "))
 }
 
@@ -161,7 +184,7 @@ func (w *world) startCluster() {
 		<-done
 	}
 	<-w.network.NewProcess(gatewayHost, bubble.Clock{}).Go(func() {
-		w.serveAPI(gatewayAddr, httpapi.Config{Client: client.Config{Endpoints: w.endpoints()}})
+		w.serveAPI(gatewayAddr, simgateway.Config{Client: client.Config{Endpoints: w.endpoints()}})
 	})
 }
 
@@ -187,8 +210,8 @@ func (w *world) startMember(m *memberHost) <-chan struct{} {
 		if err != nil {
 			w.abort("%s does not start: %v", m.name, err)
 		}
-		m.member = member
-		m.closeAPI = w.serveAPI(m.http, httpapi.Config{Client: client.Config{Endpoints: []string{m.client}}, Health: member.StallErr})
+		m.member, m.latest = member, member
+		m.closeAPI = w.serveAPI(m.http, simgateway.Config{Client: client.Config{Endpoints: []string{m.client}}, Health: member.StallErr})
 	})
 }
 
@@ -205,8 +228,8 @@ func (w *world) newLogger(name bubble.Host) *zap.Logger {
 }
 
 // serveAPI serves the HTTP API in the caller's process.
-func (w *world) serveAPI(address string, cfg httpapi.Config) (stop func()) {
-	api, err := httpapi.New(cfg)
+func (w *world) serveAPI(address string, cfg simgateway.Config) (stop func()) {
+	api, err := simgateway.New(cfg)
 	if err != nil {
 		w.abort("HTTP API: %v", err)
 	}
@@ -214,7 +237,7 @@ func (w *world) serveAPI(address string, cfg httpapi.Config) (stop func()) {
 	if err != nil {
 		w.abort("HTTP API: %v", err)
 	}
-	server := httpapi.Server(api)
+	server := simgateway.Server(api)
 	go func() { _ = server.Serve(listener) }()
 	return func() {
 		_ = api.Close()
@@ -240,12 +263,12 @@ func (w *world) trafficConfig(life string) traffic.Config {
 		Folder:    ".",
 		Think:     w.think,
 		Sim: &traffic.Sim{
-			Pause:     w.pause,
-			Updates:   w.updates,
-			APIs:      apis,
-			Transport: duplicatingTransport{&http.Transport{}},
-			Step:      func() {},
-			Idle:      func() {},
+			Pause:      w.pause,
+			Updates:    w.updates,
+			APIs:       apis,
+			LimitIsSet: w.limitSet,
+			Revision:   w.revision,
+			Idle:       func() {},
 		},
 	}
 }
@@ -253,10 +276,10 @@ func (w *world) trafficConfig(life string) traffic.Config {
 // startClient starts a new life of a client.
 func (w *world) startClient(c *clientHost) {
 	c.lives++
-	cfg := w.trafficConfig(fmt.Sprintf("%s.%d", c.name, c.lives))
+	cfg := w.trafficConfig(c.life())
 	cfg.Hasty = pick(0, 0, 300*time.Microsecond, 50*time.Millisecond)
 	idle := make(chan struct{})
-	cfg.Sim.Step = func() { w.aimAt(c) }
+	cfg.Sim.Transport = httpProxy{&http.Transport{}, c}
 	cfg.Sim.Idle = func() {
 		close(idle)
 		<-w.closing
@@ -283,6 +306,14 @@ func (w *world) readEverything() {
 	if err := traffic.Main(context.Background(), cfg); err != nil {
 		w.abort("after all faults were healed, %v", err)
 	}
+}
+
+// revision returns the last revision that any member has applied.
+func (w *world) revision() int64 {
+	for _, m := range w.members {
+		w.applied = max(w.applied, m.latest.Revision())
+	}
+	return w.applied
 }
 
 // leader returns the member that leads in the highest term, or any one.

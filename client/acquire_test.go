@@ -1,0 +1,243 @@
+package client_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/netfault"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+func TestLockIsHeldUntilUnlock(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	a, b := member(t, cluster, "a"), member(t, cluster, "b")
+	first := hold(t, a, "orders")
+	if first.Name() != "orders" || !first.Token().Valid() || first.Err() != nil || first.Context().Err() != nil {
+		t.Errorf("got %q, token %v, Err %v, context %v, want a live lock on orders",
+			first.Name(), first.Token(), first.Err(), first.Context().Err())
+	}
+	if left := time.Until(first.Deadline()); left <= 0 || left > client.DefaultTTL {
+		t.Errorf("deadline in %v, want within %v", left, client.DefaultTTL)
+	}
+	second := waitFor(t, cluster.Client(t), b, "orders", 2)
+	unlock(t, first)
+	receive(t, first.Done(), "Done of an unlocked lock")
+	mustBe(t, "Err after Unlock", first.Err(), client.ErrNotHeld)
+	mustBe(t, "cause after Unlock", context.Cause(first.Context()), client.ErrNotHeld)
+	if got := granted(t, second); got.Token() <= first.Token() {
+		t.Errorf("second token %v, want more than the first, %v", got.Token(), first.Token())
+	}
+}
+
+// etcd serves watches that start in the past only every 100 ms. A wait that starts with
+// such a watch takes that long.
+func TestHandOverTakesMilliseconds(t *testing.T) {
+	cluster := clustertest.Start(t, 3)
+	etcd := cluster.Client(t)
+	clients := []*client.Client{member(t, cluster, "a"), member(t, cluster, "b")}
+	held := hold(t, clients[0], "orders")
+	var took []time.Duration
+	for i := range 20 {
+		next := waitFor(t, etcd, clients[(i+1)%2], "orders", 2)
+		start := time.Now()
+		unlock(t, held)
+		got := receive(t, next, "the next holder")
+		if got.err != nil {
+			t.Fatalf("hand-over %d: %v", i, got.err)
+		}
+		held = got.handle
+		took = append(took, got.at.Sub(start))
+	}
+	slices.Sort(took)
+	if median := took[len(took)/2]; median > 50*time.Millisecond {
+		t.Errorf("hand-overs took %v in the median, want milliseconds; all: %v", median, took)
+	}
+}
+
+func TestTokenIsTheCreateRevisionOfTheClaim(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd := cluster.Client(t)
+	c := connect(t, client.Config{Endpoints: cluster.Endpoints(), Owner: "web-1", Labels: map[string]string{"zone": "x", "job": "none"}})
+	s := session(t, c, 5*time.Second)
+	l, err := s.Acquire(t.Context(), client.Request{Name: "a/b", Labels: map[string]string{"job": "7"}, Value: []byte("v")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	claim := claimOf(t, etcd, l)
+	if want := fmt.Sprintf("fencelock/lock/a/b/@/%x-0", s.Lease()); string(claim.Key) != want {
+		t.Errorf("claim lies at %s, want %s", claim.Key, want)
+	}
+	if claim.ModRevision != claim.CreateRevision || claim.Lease != s.Lease() {
+		t.Errorf("claim changed at %d, with lease %x; want at its creation, %d, and the session's lease, %x",
+			claim.ModRevision, claim.Lease, claim.CreateRevision, s.Lease())
+	}
+	says := keys.DecodeClaim(claim.Value)
+	if says.Owner != "web-1" || says.Mode != keys.Exclusive ||
+		says.Labels["zone"] != "x" || says.Labels["job"] != "7" || string(says.Value) != "v" {
+		t.Errorf("claim says %+v, want owner web-1, exclusive, the labels of both and the value", says)
+	}
+	if age := time.Since(says.Since); age < 0 || age > time.Minute {
+		t.Errorf("claim was put %v ago, want just now", age)
+	}
+	if got, want := l.Sequencer(), (fencing.Sequencer{Lock: "a/b", Token: l.Token()}); got != want {
+		t.Errorf("sequencer %v, want %v", got, want)
+	}
+}
+
+// A waiter's token is that of the moment at which it joined the queue, no matter when it
+// is granted the lock and who has joined after it.
+func TestTokenIsOfTheEnqueue(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd := cluster.Client(t)
+	first := hold(t, member(t, cluster, "holder"), "orders")
+	waiterA := waitFor(t, etcd, member(t, cluster, "a"), "orders", 2)
+	want := fencing.Token(queueOf(t, etcd, "orders")[1].CreateRevision)
+	for i := range 5 { // the store's revision increases
+		if _, err := etcd.Put(t.Context(), "other", fmt.Sprint(i)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	b := member(t, cluster, "b")
+	waiterB := waitFor(t, etcd, b, "orders", 3)
+	unlock(t, first)
+	a := granted(t, waiterA)
+	if a.Token() != want {
+		t.Errorf("A's token is %v, want %v, from its enqueue", a.Token(), want)
+	}
+	if _, err := a.KV().Put(t.Context(), "x", []byte("A's")); err != nil {
+		t.Fatal(err)
+	}
+	if got := fenceOf(t, etcd, "orders"); got != keys.Claimed(want) {
+		t.Errorf("the fence stands at %q, want at A's token, %q", got, keys.Claimed(want))
+	}
+	info, err := b.Inspect(t.Context(), "orders")
+	if err != nil || len(info.Holders) != 1 || info.Holders[0].Token != want {
+		t.Errorf("Inspect: holders %v, %v, want one with token %v", info.Holders, err, want)
+	}
+	mustBe(t, "Check of A's sequencer", b.Check(t.Context(), a.Sequencer()), nil)
+	unlock(t, a)
+	if got := granted(t, waiterB); got.Token() <= want {
+		t.Errorf("B's token is %v, want more than A's, %v", got.Token(), want)
+	}
+}
+
+func TestWaitersHoldInTheOrderInWhichTheyCame(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd := cluster.Client(t)
+	clients := []*client.Client{member(t, cluster, "a"), member(t, cluster, "b"), member(t, cluster, "c")}
+	first := hold(t, clients[0], "orders")
+	order := make(chan int, 12)
+	for i := range cap(order) {
+		// Each waits in its own session, because goroutines of one session wait at its turnstile.
+		waiting := waitFor(t, etcd, session(t, clients[i%3], time.Minute), "orders", i+2)
+		go func() {
+			got := <-waiting
+			order <- i
+			if got.err == nil {
+				_ = got.handle.Unlock(context.Background())
+			}
+		}()
+	}
+	unlock(t, first)
+	for want := range cap(order) {
+		if got := receive(t, order, "the next waiter"); got != want {
+			t.Errorf("waiter %d got the lock, want waiter %d", got, want)
+		}
+	}
+	awaitQueue(t, etcd, "orders", 0)
+}
+
+func TestLocksOfOneClientExcludeEachOther(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c := member(t, cluster, "a")
+	const workers, rounds = 8, 25
+	var s section
+	done := make(chan error, workers)
+	for range workers {
+		go func() {
+			for range rounds {
+				err := c.Do(context.Background(), "counter", func(context.Context, *client.Lock) error {
+					s.pass(t)
+					return nil
+				})
+				if err != nil {
+					done <- err
+					return
+				}
+			}
+			done <- nil
+		}()
+	}
+	for range workers {
+		if err := receive(t, done, "a worker"); err != nil {
+			t.Error(err)
+		}
+	}
+	if got := s.passed.Load(); got != workers*rounds {
+		t.Errorf("the lock was held %d times, want %d", got, workers*rounds)
+	}
+}
+
+// The cluster is away for longer than the request timeout and the TTL. Calls that wait for a lock
+// go on waiting, whether they began before the outage or during it, and succeed in a new session.
+func TestWaitThroughAnOutage(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd := cluster.Client(t)
+	proxy := netfault.New(t, cluster.Endpoint(0))
+	c := connect(t, client.Config{Endpoints: []string{proxy.Addr()}, TTL: 4 * time.Second, RequestTimeout: time.Second})
+	holder := session(t, member(t, cluster, "holder"), time.Minute)
+	calls := map[string]func(name string) error{
+		"Lock":     func(name string) error { return second(c.Lock(t.Context(), name)) },
+		"Campaign": func(name string) error { return second(c.Campaign(t.Context(), name, []byte("me"))) },
+		"Update":   func(name string) error { return c.Update(t.Context(), name, increment) },
+	}
+	waiting := map[string]<-chan error{}
+	for how, call := range calls {
+		name := "before/" + how
+		hold(t, holder, name)
+		waiting[name] = goCall(func() error { return call(name) })
+		awaitQueue(t, etcd, name, 2)
+	}
+	witness := hold(t, c, "witness")
+
+	proxy.Refuse()
+	proxy.Reset()
+	for how, call := range calls {
+		name := "during/" + how
+		waiting[name] = goCall(func() error { return call(name) })
+	}
+	receive(t, witness.Done(), "the loss of the default session")
+	awaitQueue(t, etcd, "witness", 0) // its lease has expired
+	mustBe(t, "TryLock", second(c.TryLock(t.Context(), "free")), client.ErrUnavailable)
+	for name, ended := range waiting {
+		if len(ended) > 0 {
+			t.Fatalf("%s: got %v during the outage, want it to wait", name, <-ended)
+		}
+	}
+
+	require.NoError(t, holder.Close())
+	proxy.Pass()
+	for name, ended := range waiting {
+		if err := receive(t, ended, name); err != nil {
+			t.Errorf("%s: got %v, want it to succeed after the outage", name, err)
+		}
+	}
+	for _, name := range []string{"before/Update", "during/Update"} {
+		if got := counted(t, etcd, name); got != 1 {
+			t.Errorf("%s: counted %d, want 1", name, got)
+		}
+	}
+}

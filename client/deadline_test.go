@@ -1,0 +1,151 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client/internal/lease"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/grpcfault"
+)
+
+// oneMember starts a single member with a short election timeout.
+func oneMember(t *testing.T) *clustertest.Cluster {
+	t.Helper()
+	return clustertest.StartConfig(t, clustertest.Config{Members: 1, Heartbeat: 20 * time.Millisecond, Election: 200 * time.Millisecond})
+}
+
+// suspendedClock is the real clock, plus the time for which the machine was suspended.
+type suspendedClock struct {
+	lease.Clock
+	ahead atomic.Int64
+}
+
+func (c *suspendedClock) Now() time.Duration { return c.Clock.Now() + time.Duration(c.ahead.Load()) }
+
+// The machine is suspended for three TTLs. Whichever method is called first after that
+// answers from the clock, without waiting for a timer or a reply.
+func TestFirstQuestionAfterASuspendIsAnsweredLost(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	ctx := t.Context()
+	for what, ask := range map[string]func(*Session, *Lock) error{
+		"Lock.Err":    func(_ *Session, l *Lock) error { return l.Err() },
+		"Session.Err": func(s *Session, _ *Lock) error { return s.Err() },
+		"Unlock":      func(_ *Session, l *Lock) error { return l.Unlock(ctx) },
+		"KV.Get":      func(_ *Session, l *Lock) error { _, err := l.KV().Get(ctx, "x"); return err },
+		"KV.Put":      func(_ *Session, l *Lock) error { _, err := l.KV().Put(ctx, "x", nil); return err },
+		"Lock":        func(s *Session, _ *Lock) error { _, err := s.Lock(ctx, "other"); return err },
+		"TryLock":     func(s *Session, _ *Lock) error { _, err := s.TryLock(ctx, "other"); return err },
+		"Deadline": func(_ *Session, l *Lock) error {
+			if left := time.Until(l.Deadline()); left > 0 {
+				return fmt.Errorf("%v left", left)
+			}
+			return l.Err()
+		},
+	} {
+		t.Run(what, func(t *testing.T) {
+			c, err := New(Config{Endpoints: cluster.Endpoints()})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer c.Close()
+			clock := &suspendedClock{Clock: c.clock}
+			c.clock = clock
+			c.renewer = lease.NewRenewer(c.conn, c.clock, c.config.Observer.Renewed)
+			s, err := c.NewSession(ctx, time.Minute)
+			if err != nil {
+				t.Fatal(err)
+			}
+			l, err := s.Lock(ctx, what)
+			if err != nil {
+				t.Fatal(err)
+			}
+			clock.ahead.Add(int64(3 * time.Minute))
+			if err := ask(s, l); !errors.Is(err, ErrLost) {
+				t.Errorf("%s after the suspend: got %v, want ErrLost", what, err)
+			}
+			if err := context.Cause(l.Context()); !errors.Is(err, ErrLost) {
+				t.Errorf("cause of the lock's context after %s: got %v, want ErrLost", what, err)
+			}
+		})
+	}
+}
+
+// The machine is suspended while the answer that grants the lock is in flight. The
+// caller gets no lock, because its deadline has already passed.
+func TestGrantAfterTheDeadlineIsLost(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	clock := &suspendedClock{Clock: lease.NewClock()}
+	var injector grpcfault.Injector
+	etcd := injector.Client(t, clientv3.Config{Endpoints: cluster.Endpoints()})
+	c, err := New(Config{Etcd: etcd})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	c.clock = clock
+	c.renewer = lease.NewRenewer(c.conn, c.clock, c.config.Observer.Renewed)
+	s, err := c.NewSession(t.Context(), time.Minute)
+	if err == nil {
+		_, err = s.Lock(t.Context(), "first")
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	injector.Set(grpcfault.All, grpcfault.Any, func(r grpcfault.Request) error {
+		defer clock.ahead.Add(int64(time.Hour))
+		return r.Send()
+	})
+	if l, err := s.Lock(t.Context(), "orders"); !errors.Is(err, ErrLost) {
+		t.Errorf("got %+v, %v, want ErrLost", l, err)
+	}
+}
+
+// The default session is replaced at once: the next Lock opens a new one.
+func TestLockAfterASuspendTakesAFreshSession(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c, err := New(Config{Endpoints: cluster.Endpoints()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	clock := &suspendedClock{Clock: c.clock}
+	c.clock = clock
+	c.renewer = lease.NewRenewer(c.conn, c.clock, c.config.Observer.Renewed)
+	old, err := c.Lock(t.Context(), "orders")
+	if err != nil {
+		t.Fatal(err)
+	}
+	clock.ahead.Add(int64(time.Hour))
+	l, err := c.Lock(t.Context(), "other")
+	if err != nil {
+		t.Fatalf("Lock after the suspend: got %v, want a lock of a fresh session", err)
+	}
+	if err := l.Err(); err != nil || l.session == old.session {
+		t.Errorf("the new lock: %v, of the old session: %t; want it held, by a fresh one", err, l.session == old.session)
+	}
+	if !errors.Is(old.Err(), ErrLost) {
+		t.Errorf("the old lock: got %v, want ErrLost", old.Err())
+	}
+}
+
+// The clock advances with real time.
+func TestClockRunsWithTime(t *testing.T) {
+	c := lease.NewClock()
+	began, first := time.Now(), c.Now()
+	timer := time.NewTimer(50 * time.Millisecond)
+	<-timer.C
+	got, want := c.Now()-first, time.Since(began)
+	if got < 50*time.Millisecond || got > want+50*time.Millisecond {
+		t.Errorf("the clock ran for %v, want about %v", got, want)
+	}
+}

@@ -1,0 +1,126 @@
+package client
+
+// The sessions of a client: which one is the default, and what happens when one ends.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"golang.org/x/sync/singleflight"
+
+	"github.com/fencelock/fencelock/client/internal/conn"
+	"github.com/fencelock/fencelock/client/internal/journal"
+	"github.com/fencelock/fencelock/client/internal/lease"
+)
+
+// defaultSession returns the default session. It opens a new one if there is none, or if the
+// last one was lost or holds enough locks. Several callers share one attempt, which does
+// not end with the context of any of them.
+func (c *Client) defaultSession(ctx context.Context) (*Session, error) {
+	if s := c.usableSession(); s != nil {
+		return s, nil
+	}
+	opened := c.opening.DoChan("", func() (any, error) {
+		if s := c.usableSession(); s != nil { // another attempt has just ended
+			return s, nil
+		}
+		s, err := c.NewSession(context.Background(), c.config.TTL)
+		if err == nil {
+			c.current.Store(s)
+		}
+		return s, err
+	})
+	var result singleflight.Result
+	select {
+	case result = <-opened:
+	case <-ctx.Done():
+		if ended := conn.CallerErr(ctx); ended != nil {
+			return nil, fmt.Errorf("open a session: %w: %w", c.conn.Unavailable(), ended)
+		}
+		result = <-opened // it has the same request timeout, and knows more about the reason
+	}
+	return result.Val.(*Session), result.Err
+}
+
+// usableSession returns the default session if it takes new locks, and otherwise nil.
+func (c *Client) usableSession() *Session {
+	s := c.current.Load()
+	if s == nil || s.Err() != nil || c.config.asUser() && s.retire() {
+		return nil
+	}
+	return s
+}
+
+// addSession registers a new session. It returns an error if the client no longer accepts
+// sessions.
+func (c *Client) addSession(s *Session) (refused error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.sessions[s] = struct{}{}
+	if !c.started {
+		c.started = true
+		c.work.Go(func() { c.monitor.Run(c.ctx) })
+		c.work.Go(func() { c.conn.FollowLeader(c.ctx) })
+	}
+	return c.refused
+}
+
+// removeSession removes a session that has ended. If no member answered in time, or its seal was lost,
+// its lease may still exist, with claims that are in the way. removeSession revokes that lease as
+// soon as a member answers.
+func (c *Client) removeSession(s *Session, cause error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.sessions, s)
+	c.current.CompareAndSwap(s, nil)
+	leaseRemains := errors.Is(cause, lease.ErrDeadline) || errors.Is(cause, journal.ErrSealLost)
+	if leaseRemains && !c.closed {
+		c.work.Go(s.endLease)
+	}
+}
+
+// endLease revokes the lease of a session that has ended or, if the cluster refuses that,
+// waits until it expires. It gives up when the client is closed. All callers share one
+// attempt.
+func (s *Session) endLease() {
+	c := s.client
+	s.ending.Do(func() {
+		backoff := conn.Backoff{Max: time.Second}
+		for c.ctx.Err() == nil {
+			if err := s.revokeLease(c.ctx); err == nil || conn.Answered(err) && s.leaseExpired(c.ctx) {
+				return
+			}
+			backoff.Sleep(c.ctx)
+		}
+	})
+}
+
+// leaseExpired reports whether the cluster no longer has the lease. Any user may ask that.
+func (s *Session) leaseExpired(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, closeTime)
+	defer cancel()
+	state, err := s.conn.Etcd.TimeToLive(ctx, s.lease.ID)
+	return err == nil && state.GrantedTTL == 0 // TTL is also negative before the keys are deleted
+}
+
+// openSessions returns the sessions that have not ended.
+func (c *Client) openSessions() (all []*Session) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for s := range c.sessions {
+		all = append(all, s)
+	}
+	return all
+}
+
+// endAllSessions loses all sessions, and prevents new ones.
+func (c *Client) endAllSessions(why error) {
+	c.mu.Lock()
+	c.refused = why
+	c.mu.Unlock()
+	for _, s := range c.openSessions() {
+		s.lose(why)
+	}
+}

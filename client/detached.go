@@ -1,0 +1,212 @@
+package client
+
+// A detached session is one lease for many holds. It belongs to no process: all its state is in etcd, so
+// any client can serve its next call. It has these keys, all attached to its lease:
+//
+//	<seal>                  put with each release, which tells watchers that the claim was not broken
+//	<seal>/user             who has opened the session; put once
+//	<seal>/<lane>           the highest request number that was used in this lane, and the key of its claim
+//	<queue>/<lease>-<lane>  a claim, with the number of its request
+//
+// There is no journal to put its writes in order. Instead, the caller numbers its requests, and request n
+// uses lane n mod 128. The rules:
+//
+//  1. A number is used once. The transaction that puts the claim of n requires that its lane is below n, and
+//     raises it to n. A cancellation raises it, too. Lanes never fall, so a duplicate that arrives after a
+//     release or a cancellation creates nothing, and the state does not grow with the number of requests.
+//     The price: a request that has been overtaken in its lane is refused, and needs a new number.
+//  2. A failed compare proves nothing. The transaction also reads the claim of n, and only that decides
+//     what happens next. A claim that exists is continued, however far its lane has moved on.
+//  3. Only the caller gives up a claim that waits, since any call may be a duplicate of one that is still
+//     running. The exception is a try, whose claim is tentative. Of two duplicates, one may find the lock
+//     taken and the other, a moment later, free. So the first deletes the claim, the second rewrites it as
+//     final, and both compare its mod revision. A claim put into an empty queue needs neither.
+//  4. Every call that names the session compares its user. etcd's rights alone would admit all users of a
+//     prefix. The same read fails once the user's rights are withdrawn.
+//  5. Only CloseDetached revokes the lease, and only RenewDetached renews it.
+//
+// An uncontended acquisition is one transaction. So is a release by number, while the lane still names its claim.
+//
+// Claims reuse their keys, because etcd's index keeps deleted keys until a compaction, and each read of the
+// queue walks them. If an earlier request of the lane is still in the queue, the key gets the suffix -<n>.
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client/internal/conn"
+	"github.com/fencelock/fencelock/client/internal/lease"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// deletesPerTxn is how many claims CloseDetached deletes at once. etcd allows 128 operations in a transaction.
+const deletesPerTxn = 100
+
+// Detached identifies a session that belongs to no process, and says who is calling. Holds that are acquired in
+// it (see [HoldRequest.Session]) share its lease, so one renewal extends them all. It is meant for services that
+// take locks for others, as the HTTP API does. A program that takes its own locks uses a [Session].
+type Detached struct {
+	ID   string // as returned by [Client.OpenDetached]; needs no escaping in a URL
+	User string // the caller, as the service has authenticated it; empty if there are no users
+}
+
+// OpenDetached opens a session for a user, and returns it with the TTL that was granted. Its state is stored with
+// the locks whose names begin with prefix, so the user needs the right to take those. Nobody renews it but the caller.
+func (c *Client) OpenDetached(ctx context.Context, user, prefix string, ttl time.Duration) (Detached, time.Duration, error) {
+	const op = "open a session"
+	if err := cmp.Or(checkSessionPrefix(prefix), checkTTL(ttl)); err != nil {
+		return Detached{}, 0, err
+	}
+	granted, err := whileOpen(ctx, c, func(ctx context.Context) (*lease.Lease, error) {
+		granted, err := c.grantLease(ctx, op, ttl)
+		if err != nil {
+			return nil, err
+		}
+		s := c.newDetachedSession(user, prefix, granted)
+		putUser := clientv3.OpPut(s.userKey(), user, clientv3.WithLease(granted.ID))
+		if _, err := c.conn.Write(ctx, op, conn.Txn{Then: []clientv3.Op{once(s.seal, granted, putUser)}}); err != nil {
+			c.revoke(ctx, granted)
+			return nil, err
+		}
+		return granted, nil
+	})
+	if err != nil {
+		return Detached{}, 0, err
+	}
+	id := strconv.FormatInt(int64(granted.ID), 16)
+	if prefix != "" {
+		id += "." + base64.RawURLEncoding.EncodeToString([]byte(prefix))
+	}
+	return Detached{ID: id, User: user}, granted.TTL, nil
+}
+
+// RenewDetached extends a session and all its holds, and returns its TTL. It returns ErrLost if the session has
+// ended, or is another user's.
+func (c *Client) RenewDetached(ctx context.Context, d Detached) (time.Duration, error) {
+	return whileOpen(ctx, c, func(ctx context.Context) (time.Duration, error) {
+		ctx, cancel := c.conn.WithTimeout(ctx)
+		defer cancel()
+		s, err := c.findDetached(ctx, d)
+		if err != nil {
+			return 0, err
+		}
+		renewed, err := s.lease.Renew(ctx)
+		switch {
+		case errors.Is(err, lease.ErrGone):
+			return 0, errNoSession
+		case err != nil:
+			return 0, c.conn.ReadError(ctx, "renew the session", err)
+		}
+		return renewed.TTL, nil
+	})
+}
+
+// CloseDetached releases all holds of a session, and ends it. It goes on for the request timeout even if ctx ends.
+// It returns ErrLost if the session has ended, or is another user's. After any other error, the session may
+// end at any moment, and must not be used.
+func (c *Client) CloseDetached(ctx context.Context, d Detached) error {
+	return c.whileOpen(ctx, func(ctx context.Context) error {
+		ctx, cancel := c.conn.WithTimeout(context.WithoutCancel(ctx))
+		defer cancel()
+		s, err := c.findDetached(ctx, d)
+		if err != nil {
+			return err
+		}
+		c.releaseAll(ctx, s)
+		if err := s.lease.Revoke(ctx); err != nil {
+			return c.conn.WriteError(ctx, "end the session", err)
+		}
+		return nil
+	})
+}
+
+// releaseAll deletes the claims of a session that is about to end, so that watchers see them released. If that
+// fails, they end with the lease, and count as lost.
+func (c *Client) releaseAll(ctx context.Context, s detachedSession) {
+	state, err := s.lease.State(ctx)
+	if err != nil {
+		return
+	}
+	var deletes []clientv3.Op
+	for _, key := range state.Keys {
+		if typ := c.space.Parse(string(key)).Type; typ == keys.ClaimKey || typ == keys.PermitKey {
+			deletes = append(deletes, clientv3.OpDelete(string(key)))
+		}
+	}
+	for some := range slices.Chunk(deletes, deletesPerTxn) {
+		if _, err := c.conn.Write(ctx, "release its locks", conn.Txn{Then: append(some, touchSeal(s.seal))}); err != nil {
+			return
+		}
+	}
+}
+
+var errNoSession = fmt.Errorf("%w: the session has ended, or belongs to another user", ErrLost)
+
+// detachedSession says where the state of a detached session is, and whose it has to be.
+type detachedSession struct {
+	lease  *lease.Lease
+	user   string
+	sealAt string // see [keys.SealAt]
+	seal   string
+}
+
+// sessionName returns the name under which the detached sessions of a prefix keep their seals. They are in no
+// queue, so a lock may have the same name.
+func sessionName(prefix string) string { return prefix + "sessions" }
+
+func checkSessionPrefix(prefix string) error {
+	return cmp.Or(keys.CheckPrefix(prefix), keys.CheckName(sessionName(prefix)))
+}
+
+func (c *Client) newDetachedSession(user, prefix string, l *lease.Lease) detachedSession {
+	at := keys.SealAt(sessionName(prefix), false)
+	return detachedSession{lease: l, user: user, sealAt: at, seal: c.space.Seal(at, int64(l.ID))}
+}
+
+// parseDetached parses a session's ID: its lease in hex and, after a dot, its prefix in base64.
+func (c *Client) parseDetached(d Detached) (detachedSession, error) {
+	hex, encoded, _ := strings.Cut(d.ID, ".")
+	id, idErr := strconv.ParseInt(hex, 16, 64)
+	prefix, prefixErr := base64.RawURLEncoding.DecodeString(encoded)
+	if cmp.Or(idErr, prefixErr, checkSessionPrefix(string(prefix))) != nil {
+		return detachedSession{}, fmt.Errorf("%w: %.60q is not the ID of a session", ErrInvalidName, d.ID)
+	}
+	return c.newDetachedSession(d.User, string(prefix), lease.Of(c.conn, c.clock, id)), nil
+}
+
+// findDetached returns a session if it exists, and belongs to the caller.
+func (c *Client) findDetached(ctx context.Context, d Detached) (detachedSession, error) {
+	s, err := c.parseDetached(d)
+	if err != nil {
+		return detachedSession{}, err
+	}
+	resp, err := c.conn.Read(ctx, "read the session", s.txn(clientv3.OpGet(s.userKey())))
+	if err == nil && !resp.Succeeded {
+		err = errNoSession
+	}
+	return s, err
+}
+
+func (s detachedSession) userKey() string { return s.seal + "/user" }
+
+// txn returns a transaction that succeeds if the session exists, and belongs to the caller.
+func (s detachedSession) txn(ops ...clientv3.Op) conn.Txn {
+	return conn.Txn{If: []clientv3.Cmp{clientv3.Compare(clientv3.Value(s.userKey()), "=", s.user)}, Then: ops}
+}
+
+// touchSeal rewrites a seal if it exists. It does not name the lease, for which etcd would check the user's rights
+// on all keys that are attached to it.
+func touchSeal(key string) clientv3.Op {
+	exists := clientv3.Compare(clientv3.CreateRevision(key), ">", 0)
+	return onlyIf(exists, clientv3.OpPut(key, rand.Text(), clientv3.WithIgnoreLease()))
+}

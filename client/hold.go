@@ -1,0 +1,198 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// Hold is a lock that belongs to no process. It lasts until its TTL ends, and anyone who has its
+// ID can renew or release it, through any client.
+type Hold struct {
+	HoldID
+	TTL time.Duration // 0 in a detached session
+}
+
+// HoldID identifies a [Hold]. Its text form is the sequencer. Shared locks and permits have a
+// suffix after it, so that every fence refuses it: their holders do not exclude each other, and
+// must not fence each other.
+type HoldID struct {
+	fencing.Sequencer
+	Mode keys.Mode // empty: keys.Exclusive
+}
+
+func (id HoldID) String() string {
+	if id.mode() == keys.Exclusive {
+		return id.Sequencer.String()
+	}
+	return id.Sequencer.String() + "/" + string(id.Mode)
+}
+
+func (id HoldID) mode() keys.Mode { return cmp.Or(id.Mode, keys.Exclusive) }
+
+// ParseHoldID parses the text form. Its errors are those of [fencing.ParseSequencer].
+func ParseHoldID(text string) (id HoldID, err error) {
+	id.Mode = keys.Exclusive
+	for _, mode := range []keys.Mode{keys.Shared, keys.Permit} {
+		if rest, ok := strings.CutSuffix(text, "/"+string(mode)); ok {
+			text, id.Mode = rest, mode
+			break
+		}
+	}
+	id.Sequencer, err = fencing.ParseSequencer(text)
+	return id, err
+}
+
+// HoldRequest says which hold to acquire.
+type HoldRequest struct {
+	Name  string        // the lock or semaphore to acquire
+	Mode  keys.Mode     // default keys.Exclusive
+	Limit int           // of a semaphore
+	TTL   time.Duration // in whole seconds, at least MinTTL; 0 with a Session
+	Wait  time.Duration // 0: do not wait
+
+	// IdempotencyKey, if set, makes the request safe to repeat: one with the same key continues with
+	// the same claim, and its first TTL. After ErrLocked, that claim keeps its place in the queue for
+	// that TTL, at most a minute.
+	IdempotencyKey string
+
+	// Session, if set, is the detached session with which the hold is renewed and ends. The request then has
+	// a Number, and no TTL, IdempotencyKey or Reason.
+	Session Detached
+
+	// Number identifies the request in its Session. It is above zero, and rises with each new request.
+	// A request with the same number continues with the same claim. It fails with ErrNotHeld if that claim has
+	// ended, or if a number that is higher by a multiple of 128 came first. After ErrLocked, a request without
+	// Wait leaves nothing. After any other failure but ErrNotHeld and ErrLost, repeat or cancel it: its claim
+	// may last as long as the session.
+	Number int64
+
+	Owner  string // default Config.Owner
+	Reason string // for people; empty if a running program renews the hold
+	Labels map[string]string
+}
+
+// AcquireHold takes a lock that outlives the client. It returns a *LockedError if the lock is still
+// taken after req.Wait. After ErrUncertain, the request may have left a claim: for at most a minute,
+// or, if the error names its sequencer, for the time that the error says.
+//
+// Unlike Lock, it fails with ErrUnavailable if its claim cannot be put within the request timeout. If ctx
+// ends while it has a claim, it takes up to the request timeout to delete that.
+func (c *Client) AcquireHold(ctx context.Context, req HoldRequest) (Hold, error) {
+	if err := req.check(); err != nil {
+		return Hold{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, min(req.Wait, MaxTTL)+c.config.RequestTimeout)
+	defer cancel()
+	return whileOpen(ctx, c, func(ctx context.Context) (Hold, error) {
+		if req.detached() {
+			return c.acquireDetached(ctx, req)
+		}
+		t := c.newHoldTicket(req)
+		if err := t.checkQueue(ctx); err != nil {
+			return Hold{}, err
+		}
+		if err := acquire(ctx, t); err != nil {
+			return Hold{}, err
+		}
+		return Hold{t.holdID(), t.ttl}, nil
+	})
+}
+
+// detached reports whether the request is meant for a detached session.
+func (r HoldRequest) detached() bool { return r.Session.ID != "" || r.Number != 0 }
+
+func (r HoldRequest) request() request {
+	return request{names: []string{r.Name}, mode: cmp.Or(r.Mode, keys.Exclusive), limit: r.Limit, try: r.Wait == 0, maxWait: r.Wait}
+}
+
+// holdID returns the ID of a hold's claim.
+func (cs *claimSet) holdID() HoldID {
+	return HoldID{fencing.Sequencer{Lock: cs.request.names[0], Token: cs.token()}, cs.request.mode}
+}
+
+func (r HoldRequest) check() error {
+	if err := cmp.Or(keys.CheckName(r.Name), checkMode(r.Mode)); err != nil {
+		return err
+	}
+	switch {
+	case r.detached() && (r.TTL != 0 || r.IdempotencyKey != "" || r.Reason != ""):
+		return fmt.Errorf("hold %q: a request in a session has no TTL, idempotency key or reason", r.Name)
+	case !r.detached() && (r.TTL < MinTTL || r.TTL > MaxTTL):
+		return fmt.Errorf("hold %q: TTL %v: say how long it lasts, at least %v", r.Name, r.TTL, MinTTL)
+	case r.Wait < 0:
+		return fmt.Errorf("wait %v: want zero or more", r.Wait)
+	case r.Mode == keys.Permit:
+		return checkLimit(r.Name, r.Limit)
+	case r.Limit != 0:
+		return fmt.Errorf("lock %q: only a semaphore has a limit: set the mode to %q", r.Name, keys.Permit)
+	}
+	return nil
+}
+
+func checkMode(mode keys.Mode) error {
+	switch mode {
+	case "", keys.Exclusive, keys.Shared, keys.Permit:
+		return nil
+	}
+	return fmt.Errorf("mode %q: want %q, %q or %q", mode, keys.Exclusive, keys.Shared, keys.Permit)
+}
+
+// RenewHold extends a hold by ttl from now, or by its current TTL if ttl is 0. The token
+// stays the same. It never acquires the lock again: if the hold has ended, it returns
+// ErrNotHeld. After ErrUncertain, the hold has either TTL until it is renewed again. Of renewals
+// that overlap, any one may decide the TTL. A full store refuses another TTL, and the hold is
+// then renewed with the one it has. A hold in a detached session is renewed only with its session.
+func (c *Client) RenewHold(ctx context.Context, id HoldID, ttl time.Duration) (Hold, error) {
+	if err := cmp.Or(id.check(), checkTTL(cmp.Or(ttl, MinTTL))); err != nil {
+		return Hold{}, err
+	}
+	return whileOpen(ctx, c, func(ctx context.Context) (Hold, error) {
+		granted, err := c.renewHold(ctx, id, ttl)
+		if err != nil {
+			return Hold{}, err
+		}
+		return Hold{id, granted}, nil
+	})
+}
+
+// ReleaseHold ends a hold. It goes on for the request timeout even if ctx ends, since nobody else
+// would release it. If the hold has ended, it returns ErrNotHeld.
+func (c *Client) ReleaseHold(ctx context.Context, id HoldID) error {
+	if err := id.check(); err != nil {
+		return err
+	}
+	q := c.queue(id.Lock, id.mode())
+	return c.whileOpen(ctx, func(ctx context.Context) error { return c.deleteHold(ctx, q, q.Tail(id.Token), id.Token) })
+}
+
+// CancelHold is like [Client.ReleaseHold], for the claim of a request with an IdempotencyKey. If the
+// request is still on its way, it may put a claim afterwards, which lasts for its TTL.
+//
+// In a detached session, it cancels the request with that Number, which can put no claim from then on.
+// It is no error if there is none.
+func (c *Client) CancelHold(ctx context.Context, req HoldRequest) error {
+	if err := cmp.Or(keys.CheckName(req.Name), checkMode(req.Mode)); err != nil {
+		return err
+	}
+	if req.detached() {
+		return c.whileOpen(ctx, func(ctx context.Context) error { return c.cancelDetached(ctx, req) })
+	}
+	q := c.queue(req.Name, cmp.Or(req.Mode, keys.Exclusive))
+	read := clientv3.OpGet(holdKey(q, req.IdempotencyKey))
+	return c.whileOpen(ctx, func(ctx context.Context) error { return c.deleteHold(ctx, q, read, 0) })
+}
+
+func (id HoldID) check() error {
+	if !id.Token.Valid() {
+		return fmt.Errorf("token %v of %q: %w: tokens are greater than zero", id.Token, id.Lock, ErrMalformed)
+	}
+	return cmp.Or(keys.CheckName(id.Lock), checkMode(id.Mode))
+}

@@ -1,0 +1,255 @@
+package client
+
+// The lease of a hold: how it is renewed, replaced and revoked. See hold_ticket.go for the rules.
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client/internal/conn"
+	"github.com/fencelock/fencelock/client/internal/lease"
+	"github.com/fencelock/fencelock/client/internal/queue"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// holdClaim is the claim of a hold, as it was last read. The zero holdClaim is gone.
+type holdClaim struct {
+	Claim
+	revision int64 // the key's mod revision, which changes with its lease and its value
+}
+
+// detached reports whether the claim belongs to a detached session.
+func (h holdClaim) detached() bool { return h.Request > 0 }
+
+// put rewrites the claim, with or without the announcement of a move.
+func (h holdClaim) put(moving bool, lease clientv3.OpOption) clientv3.Op {
+	h.Moving = moving
+	return clientv3.OpPut(h.Key, h.Encode(), lease)
+}
+
+// findHold reads a claim, and reports whether it holds if read also returns the claims ahead. If
+// token is not 0, the claim must have it. findHold refuses the claims of sessions that are not detached.
+func (c *Client) findHold(ctx context.Context, q queue.Queue, read clientv3.Op, token fencing.Token) (_ holdClaim, holds bool, _ error) {
+	resp, err := c.conn.Read(ctx, "read its claim", conn.Txn{Then: []clientv3.Op{read}})
+	if err != nil {
+		return holdClaim{}, false, err
+	}
+	found := queue.Found(resp.Responses[0])
+	if len(found) == 0 || token != 0 && found[0].CreateRevision != int64(token) {
+		return holdClaim{}, false, fmt.Errorf("%w: there is no such claim on %v: it was released or broken, or its time has run out",
+			ErrNotHeld, q)
+	}
+	h := holdClaim{queue.Decode(q.Lock, found[0]), found[0].ModRevision}
+	if h.Kind != keys.KindHold && !h.detached() {
+		return holdClaim{}, false, fmt.Errorf("%w: token %v of %q belongs to a session, which renews and releases it itself",
+			ErrNotHeld, h.Token, q.Lock)
+	}
+	return h, q.Predecessor(found[1:]) == nil, nil
+}
+
+// rewriteHold carries out operations that change or delete a claim, unless it has changed since it
+// was read. It returns the claim as it is afterwards, whoever has changed it.
+func (c *Client) rewriteHold(ctx context.Context, op string, h holdClaim, ops ...clientv3.Op) (holdClaim, error) {
+	unchanged := clientv3.Compare(clientv3.ModRevision(h.Key), "=", h.revision)
+	resp, err := c.conn.Write(ctx, op, conn.Txn{Then: []clientv3.Op{onlyIf(unchanged, ops...), clientv3.OpGet(h.Key)}})
+	if err != nil {
+		return holdClaim{}, err
+	}
+	if now := first(resp, 1); now.GetCreateRevision() == int64(h.Token) {
+		return holdClaim{queue.Decode(h.Lock, now), now.ModRevision}, nil
+	}
+	return holdClaim{}, nil
+}
+
+// renewHold renews a claim that holds, and returns its TTL. A lease's TTL cannot change, so for
+// another one, the claim moves to a new lease.
+func (c *Client) renewHold(ctx context.Context, id HoldID, ttl time.Duration) (time.Duration, error) {
+	ctx, cancel := c.conn.WithTimeout(ctx)
+	defer cancel()
+	q, token := c.queue(id.Lock, id.mode()), id.Token
+	if err := q.AgreeOnLimit(ctx, c.conn); err != nil {
+		return 0, err
+	}
+	for {
+		h, holds, err := c.findHold(ctx, q, q.Tail(token), token)
+		if err != nil {
+			return 0, err
+		}
+		if h.detached() {
+			return 0, fmt.Errorf("%w: token %v of %q belongs to a session: renew that instead", ErrNotHeld, token, q.Lock)
+		}
+		if q.Mode != keys.Permit && q.Mode != h.Mode {
+			return 0, fmt.Errorf("%w: token %v of %q belongs to a claim in the mode %q", ErrNotHeld, token, q.Lock, h.Mode)
+		}
+		if !holds {
+			return 0, fmt.Errorf("%w: it still waits", ErrNotHeld)
+		}
+		current, err := lease.Of(c.conn, c.clock, h.Lease).Renew(ctx)
+		if errors.Is(err, lease.ErrGone) {
+			continue // the claim has moved, or ended
+		}
+		if err != nil {
+			return 0, c.conn.ReadError(ctx, "renew its lease", err)
+		}
+
+		if ttl != 0 && ttl != current.TTL {
+			var moved bool
+			if ttl, moved, err = c.moveHold(ctx, q, h, current.TTL, ttl); moved || err != nil {
+				return ttl, err
+			}
+			continue
+		}
+		if !h.Moving {
+			return current.TTL, nil
+		}
+		_, err = c.rewriteHold(ctx, "cancel a change of its TTL", h, h.put(false, clientv3.WithIgnoreLease()))
+		if errors.Is(err, rpctypes.ErrNoSpace) { // a full store refuses the move, too
+			return current.TTL, nil
+		}
+		if err != nil {
+			return 0, err
+		}
+	}
+}
+
+// moveHold moves a claim to a new lease, and reports whether the claim is there now. It returns the
+// TTL as etcd grants it, which raises one that is too short. It revokes the leases that are certain
+// not to carry the claim.
+func (c *Client) moveHold(ctx context.Context, q queue.Queue, h holdClaim, from, to time.Duration) (_ time.Duration, moved bool, _ error) {
+	op := fmt.Sprintf("change its TTL from %v to %v", from, to)
+	next, err := c.grantLease(ctx, op, to)
+	if err != nil {
+		return 0, false, err
+	}
+	if next.TTL != from && !h.Moving {
+		h, err = c.rewriteHold(ctx, op, h, h.put(true, clientv3.WithIgnoreLease()))
+	}
+	if next.TTL == from || !h.Moving {
+		c.revoke(ctx, next)
+		return next.TTL, false, err
+	}
+
+	now, err := c.rewriteHold(ctx, op, h, h.put(false, clientv3.WithLease(next.ID)), putSeal(c.sealKey(q, next), next))
+	if errors.Is(err, rpctypes.ErrLeaseNotFound) { // the new lease has already ended
+		return next.TTL, false, nil
+	}
+	if err != nil {
+		return 0, false, err
+	}
+	if now.Lease != h.Lease {
+		c.revokeFormer(ctx, q, h)
+	}
+	if now.Lease != int64(next.ID) {
+		c.revoke(ctx, next)
+		return next.TTL, false, nil
+	}
+	return next.TTL, true, nil
+}
+
+// deleteHold deletes the claim that read finds, even if ctx ends first.
+func (c *Client) deleteHold(ctx context.Context, q queue.Queue, read clientv3.Op, token fencing.Token) error {
+	ctx, cancel := c.conn.WithTimeout(context.WithoutCancel(ctx))
+	defer cancel()
+	h, _, err := c.findHold(ctx, q, read, token)
+	if err != nil {
+		return err
+	}
+	return c.deleteClaim(ctx, q, h)
+}
+
+// deleteClaim deletes a hold's claim, however it has changed since it was read.
+func (c *Client) deleteClaim(ctx context.Context, q queue.Queue, h holdClaim) (err error) {
+	for h.Token != 0 && err == nil {
+		h, err = c.deleteIfUnchanged(ctx, q, h)
+	}
+	return err
+}
+
+// deleteIfUnchanged deletes a claim unless it has changed since it was read, and returns it as it is afterwards.
+// It revokes the lease of a hold that has one of its own.
+func (c *Client) deleteIfUnchanged(ctx context.Context, q queue.Queue, h holdClaim) (holdClaim, error) {
+	const op = "delete its claim"
+	sealAt := q.SealAt()
+	if h.detached() {
+		sealAt = h.Seal
+	}
+	seal := touchSeal(c.space.Seal(sealAt, h.Lease)) // revokeFormer relies on a seal that was there before
+	now, err := c.rewriteHold(ctx, op, h, clientv3.OpDelete(h.Key), seal)
+	if errors.Is(err, rpctypes.ErrNoSpace) { // a full store refuses puts, but not deletes
+		now, err = c.rewriteHold(ctx, op, h, clientv3.OpDelete(h.Key))
+	}
+	if err == nil && now.Lease != h.Lease && !h.detached() {
+		c.revokeFormer(ctx, q, h)
+	}
+	return now, err
+}
+
+// grantLease grants a lease for claims that belong to no session.
+func (c *Client) grantLease(ctx context.Context, op string, ttl time.Duration) (*lease.Lease, error) {
+	ctx, cancel := c.conn.WithTimeout(ctx)
+	defer cancel()
+	granted, err := lease.Grant(ctx, c.conn, c.clock, ttl)
+	if err != nil {
+		return nil, c.conn.ReadError(ctx, op, err)
+	}
+	return granted, nil
+}
+
+// revoke revokes a lease that this client has granted and no longer needs. If that fails, it expires.
+func (c *Client) revoke(ctx context.Context, l *lease.Lease) {
+	c.cleanUp(ctx, func(ctx context.Context) { _ = l.Revoke(ctx) })
+}
+
+// revokeFormer revokes the lease that a claim had before it was moved or deleted. Anybody may have
+// put that claim, under any lease, so it revokes only a lease that carries a hold's seal and no other
+// keys. Any other lease is left to its owner.
+func (c *Client) revokeFormer(ctx context.Context, q queue.Queue, h holdClaim) {
+	former := lease.Of(c.conn, c.clock, h.Lease)
+	c.cleanUp(ctx, func(ctx context.Context) {
+		state, err := former.State(ctx)
+		if err != nil {
+			return
+		}
+		// The leader answers, and may not have applied the claim's change yet.
+		others := slices.DeleteFunc(state.Keys, func(key []byte) bool { return string(key) == h.Key })
+		if len(others) == 1 && string(others[0]) == c.sealKey(q, former) {
+			_ = former.Revoke(ctx)
+		}
+	})
+}
+
+// cleanUp calls f in the background, with the caller's login and a timeout of its own. Close waits for it.
+func (c *Client) cleanUp(ctx context.Context, f func(context.Context)) {
+	c.background(func() {
+		ctx, cancel := c.conn.WithTimeout(context.WithoutCancel(ctx))
+		defer cancel()
+		f(ctx)
+	})
+}
+
+// sealKey returns the key that shows watchers how a claim ended, like a session's seal: a
+// release changes it, and it disappears with the lease.
+func (c *Client) sealKey(q queue.Queue, l *lease.Lease) string {
+	return c.space.Seal(q.SealAt(), int64(l.ID))
+}
+
+func putSeal(key string, l *lease.Lease) clientv3.Op {
+	return clientv3.OpPut(key, rand.Text(), clientv3.WithLease(l.ID))
+}
+
+// once carries out operations only if a new lease has no seal yet, and puts it.
+func once(seal string, l *lease.Lease, ops ...clientv3.Op) clientv3.Op {
+	return onlyIf(clientv3.Compare(clientv3.CreateRevision(seal), "=", 0), append(ops, putSeal(seal, l))...)
+}
+
+func onlyIf(condition clientv3.Cmp, ops ...clientv3.Op) clientv3.Op {
+	return clientv3.OpTxn([]clientv3.Cmp{condition}, ops, nil)
+}

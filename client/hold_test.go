@@ -1,0 +1,334 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"math"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/grpcfault"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// wantTTL checks that a hold exists, and the TTL of its lease.
+func wantTTL(t *testing.T, h *client.Client, ref client.HoldID, want time.Duration) {
+	t.Helper()
+	if got, err := h.RenewHold(t.Context(), ref, 0); err != nil || got.TTL != want {
+		t.Errorf("the hold has TTL %v, error %v, want %v", got.TTL, err, want)
+	}
+}
+
+// attaches reports whether a transaction puts a key under a lease.
+func attaches(txn *pb.TxnRequest) bool {
+	for _, op := range txn.GetSuccess() {
+		if op.GetRequestPut().GetLease() != 0 || attaches(op.GetRequestTxn()) {
+			return true
+		}
+	}
+	return false
+}
+
+// A renewal gives up while its move is on the way. The move may land, and must leave the
+// hold intact, but not after a later renewal has promised another TTL.
+func TestMoveLandsLate(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	etcd := cluster.Client(t)
+	h := clientOf(t, etcd)
+	for name, c := range map[string]struct{ later, want time.Duration }{
+		"no-renewal": {-1, time.Minute},
+		"as-before":  {0, time.Hour},
+		"same-ttl":   {time.Hour, time.Hour},
+		"other-ttl":  {2 * time.Hour, 2 * time.Hour},
+	} {
+		t.Run(name, func(t *testing.T) {
+			held, err := h.AcquireHold(t.Context(), client.HoldRequest{Name: name, TTL: time.Hour})
+			require.NoError(t, err)
+			ctx, giveUp := context.WithCancel(t.Context())
+			var f grpcfault.Injector
+			move := f.Set(grpcfault.All, attaches, func(grpcfault.Request) error {
+				giveUp()
+				return context.Canceled
+			})
+			first := clientOf(t, through(t, &f, cluster))
+			if _, err := first.RenewHold(ctx, held.HoldID, time.Minute); !errors.Is(err, fencing.ErrUncertain) {
+				t.Errorf("the renewal that gave up: got %v, want ErrUncertain", err)
+			}
+			first.Close()
+
+			if c.later >= 0 {
+				_, err := h.RenewHold(t.Context(), held.HoldID, c.later)
+				require.NoError(t, err)
+			}
+			grpcfault.Land(t, etcd, move.Taken()...)
+			wantTTL(t, h, held.HoldID, c.want)
+		})
+	}
+}
+
+// Renewals with different TTLs at the same time all succeed, and none revokes the lease that
+// another has moved the claim to.
+func TestConcurrentRenewals(t *testing.T) {
+	h := clientOf(t, clustertest.Start(t, 1).Client(t))
+	held, err := h.AcquireHold(t.Context(), client.HoldRequest{Name: "a", TTL: time.Minute})
+	require.NoError(t, err)
+	var renewals sync.WaitGroup
+	for _, ttl := range []time.Duration{0, time.Hour, time.Hour, 2 * time.Hour} {
+		renewals.Go(func() {
+			for range 5 {
+				if got, err := h.RenewHold(t.Context(), held.HoldID, ttl); err != nil || ttl != 0 && got.TTL != ttl {
+					t.Errorf("renew for %v: got %v, error %v", ttl, got.TTL, err)
+				}
+			}
+		})
+	}
+	renewals.Wait()
+	require.NoError(t, h.Close())
+	require.NoError(t, clientOf(t, h.Etcd()).ReleaseHold(t.Context(), held.HoldID))
+}
+
+// A move and a release revoke the lease that the claim has left, and with it the seal.
+func TestHoldLeavesNoKeys(t *testing.T) {
+	etcd := clustertest.Start(t, 1).Client(t)
+	h := clientOf(t, etcd)
+	held, err := h.AcquireHold(t.Context(), client.HoldRequest{Name: "a", TTL: time.Hour})
+	require.NoError(t, err)
+	require.NoError(t, h.ReleaseHold(t.Context(), held.HoldID))
+	h.Close()
+	left, err := etcd.Get(t.Context(), keys.DefaultNamespace, clientv3.WithPrefix())
+	if err != nil || len(left.Kvs) != 0 {
+		t.Errorf("got %v, error %v, want no keys", left, err)
+	}
+}
+
+// Somebody puts what looks like a hold under a session's lease. Ending it leaves the session
+// alone, whether that holds a lock or not.
+func TestForgedHoldKeepsSession(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	c, err := client.New(client.Config{Endpoints: cluster.Endpoints()})
+	require.NoError(t, err)
+	defer c.Close()
+	session, err := c.NewSession(t.Context(), time.Minute)
+	require.NoError(t, err)
+	etcd, lease := c.Etcd(), clientv3.LeaseID(session.Lease())
+	space, err := keys.NewSpace("")
+	require.NoError(t, err)
+
+	endForged := func(when string) {
+		for _, renew := range []bool{false, true} {
+			h := clientOf(t, etcd)
+			value := keys.ClaimValue{Kind: keys.KindHold, Seal: keys.SealAt("forged", false)}
+			put, err := etcd.Put(t.Context(), space.Claim("forged", 1, 0), value.Encode(), clientv3.WithLease(lease))
+			require.NoError(t, err)
+			ref := client.HoldID{Sequencer: fencing.Sequencer{Lock: "forged", Token: fencing.Token(put.Header.Revision)}}
+			if renew {
+				_, err := h.RenewHold(t.Context(), ref, time.Hour)
+				require.NoError(t, err)
+			}
+			require.NoError(t, h.ReleaseHold(t.Context(), ref))
+			h.Close()
+			if state, err := etcd.TimeToLive(t.Context(), lease); err != nil || state.TTL < 0 {
+				t.Fatalf("%s, renewed %t: the session's lease is gone (error %v)", when, renew, err)
+			}
+		}
+	}
+	endForged("without a lock")
+	_, err = session.Lock(t.Context(), "a")
+	require.NoError(t, err)
+	_, err = etcd.Put(t.Context(), space.Seal(keys.SealAt("forged", false), session.Lease()), "", clientv3.WithLease(lease))
+	require.NoError(t, err)
+	endForged("with a lock and a forged seal")
+}
+
+// The limit of an unused semaphore is removed just before a claim is put. The claim does not
+// end up in a semaphore without a limit.
+func TestLimitIsRemovedBeforeTheClaim(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	etcd := cluster.Client(t)
+	space, err := keys.NewSpace("")
+	require.NoError(t, err)
+	var f grpcfault.Injector
+	f.Set(grpcfault.All, attaches, grpcfault.Before(func(grpcfault.Request) {
+		if _, err := etcd.Delete(t.Context(), space.Limit("a"), clientv3.WithPrefix()); err != nil {
+			t.Error(err)
+		}
+	}))
+	late := through(t, &f, cluster)
+	_, err = clientOf(t, late).AcquireHold(t.Context(), client.HoldRequest{Name: "a", Mode: keys.Permit, Limit: 2, TTL: time.Minute})
+	require.NoError(t, err)
+	if limit, err := etcd.Get(t.Context(), space.Limit("a")); err != nil || len(limit.Kvs) != 1 {
+		t.Errorf("got %v, error %v, want the limit of the semaphore that is held", limit, err)
+	}
+}
+
+// The answer to one of the writes of Acquire is lost, and the link may stay down. The error
+// says what is left.
+func TestAcquireHoldLosesAnAnswer(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	h := clientOf(t, cluster.Client(t))
+	const week = 7 * 24 * time.Hour
+	for name, c := range map[string]struct {
+		write     int32 // 1 puts the claim, and 2 moves it to its TTL
+		id        string
+		staysDown bool
+		want      error
+		left      time.Duration // the TTL of the hold that is left
+	}{
+		"put":           {write: 1, id: "x", staysDown: true, want: fencing.ErrUncertain, left: time.Minute},
+		"move":          {write: 2, staysDown: true, want: fencing.ErrUncertain, left: week},
+		"move-with-id":  {write: 2, id: "x", want: fencing.ErrUncertain, left: week},
+		"move-released": {write: 2, want: fencing.ErrUnavailable},
+	} {
+		t.Run(name, func(t *testing.T) {
+			ctx, giveUp := context.WithCancel(t.Context())
+			defer giveUp()
+			var writes sync.Map // hedged duplicates count once
+			var count atomic.Int32
+			var f grpcfault.Injector
+			f.Set(grpcfault.All, grpcfault.Any, func(r grpcfault.Request) error {
+				if ctx.Err() != nil && c.staysDown {
+					return context.Canceled
+				}
+				if !attaches(r.Txn) || ctx.Err() != nil {
+					return r.Send()
+				}
+				if _, seen := writes.LoadOrStore(r.Txn.String(), true); !seen {
+					count.Add(1)
+				}
+				if err := r.Send(); err != nil || count.Load() != c.write {
+					return err
+				}
+				if c.staysDown {
+					f.Deny("LeaseRevoke")
+				}
+				giveUp()
+				return context.Canceled
+			})
+			flaky := through(t, &f, cluster)
+			_, failure := clientOf(t, flaky).AcquireHold(ctx, client.HoldRequest{Name: name, IdempotencyKey: c.id, TTL: week})
+			if !errors.Is(failure, c.want) {
+				t.Fatalf("got %v, want %v", failure, c.want)
+			}
+
+			_, err := h.AcquireHold(t.Context(), client.HoldRequest{Name: name, TTL: time.Minute})
+			if c.left == 0 {
+				require.NoError(t, err)
+				return
+			}
+			var locked *client.LockedError
+			if !errors.As(err, &locked) {
+				t.Fatalf("another caller: got %v, want the lock to be taken", err)
+			}
+			ref := client.HoldID{Sequencer: fencing.Sequencer{Lock: name, Token: locked.Holder.Token}}
+			wantTTL(t, h, ref, c.left)
+			if want := "fencelock release " + ref.String(); c.left == week && !strings.Contains(failure.Error(), want) {
+				t.Errorf("got %q, want the advice %q", failure, want)
+			}
+		})
+	}
+}
+
+// A hold waits in the same queue as sessions. If its request has an idempotency key, it keeps its
+// place after a refusal, ahead of those that come later.
+func TestHoldKeepsItsPlaceBehindASession(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd := cluster.Client(t)
+	held := hold(t, member(t, cluster, "holder"), "orders")
+	request := client.HoldRequest{Name: "orders", TTL: time.Minute, Wait: 50 * time.Millisecond}
+	_, err := member(t, cluster, "a").AcquireHold(t.Context(), request)
+	lockedError(t, "a request without a key", err, "holder", held.Token())
+	if got := queueOf(t, etcd, "orders"); len(got) != 1 {
+		t.Fatalf("queue %v, want the holder's claim alone", keysOf(got))
+	}
+
+	request.IdempotencyKey = "job-7"
+	_, err = member(t, cluster, "a").AcquireHold(t.Context(), request)
+	lockedError(t, "a request with a key", err, "holder", held.Token())
+	later := waitFor(t, etcd, member(t, cluster, "later"), "orders", 3)
+	place := fencing.Token(queueOf(t, etcd, "orders")[1].CreateRevision)
+
+	var f grpcfault.Injector // the request is repeated through another client
+	other := connect(t, client.Config{Etcd: through(t, &f, cluster)})
+	reads := f.Set(1, queueRead, grpcfault.Pass)
+	request.Wait = limit
+	repeated := start(func() (client.Hold, error) { return other.AcquireHold(t.Context(), request) })
+	intercepted(t, reads)
+	notYet(t, repeated, "the repeated request")
+	unlock(t, held)
+	got := granted(t, repeated)
+	if got.Token != place || got.TTL != time.Minute {
+		t.Errorf("got token %v and TTL %v, want %v, from the first request, and 1m", got.Token, got.TTL, place)
+	}
+	if len(later) > 0 {
+		t.Fatalf("the later waiter: got %+v, want it to wait for the hold", <-later)
+	}
+	require.NoError(t, other.ReleaseHold(t.Context(), got.HoldID))
+	unlock(t, granted(t, later))
+}
+
+// A session would be lost in this outage. A waiting hold has no deadline, and keeps its place.
+func TestWaitingHoldOutlastsAnOutage(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd, c := cluster.Client(t), member(t, cluster, "a")
+	holder, err := c.AcquireHold(t.Context(), client.HoldRequest{Name: "orders", TTL: time.Hour})
+	require.NoError(t, err)
+	const ttl = 5 * time.Second
+	acquired := make(chan error, 1)
+	go func() {
+		_, err := c.AcquireHold(t.Context(), client.HoldRequest{Name: "orders", TTL: ttl, Wait: math.MaxInt64})
+		acquired <- err
+	}()
+	awaitQueue(t, etcd, "orders", 2)
+	outlast := func(d time.Duration) {
+		select {
+		case err := <-acquired:
+			t.Fatalf("the waiter has returned %v, want it to wait", err)
+		case <-time.After(d):
+		}
+	}
+	cluster.Stop(0)
+	outlast(ttl)
+	cluster.Restart(0)
+	outlast(2 * ttl)
+	require.NoError(t, c.ReleaseHold(t.Context(), holder.HoldID))
+	require.NoError(t, receive(t, acquired, "the waiter"))
+}
+
+func TestHoldRequestsThatAreRefused(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c := member(t, cluster, "a")
+	for what, req := range map[string]client.HoldRequest{
+		"no TTL":            {Name: "a"},
+		"an unknown mode":   {Name: "a", TTL: time.Minute, Mode: "Shared"},
+		"a limit on a lock": {Name: "a", TTL: time.Minute, Limit: 2},
+		"a negative wait":   {Name: "a", TTL: time.Minute, Wait: -1},
+	} {
+		if got, err := c.AcquireHold(t.Context(), req); err == nil {
+			t.Errorf("%s: got %v, want an error", what, got)
+		}
+	}
+
+	// An exclusive waiter behind a shared holder cannot pass for a shared one.
+	_, err := c.AcquireHold(t.Context(), client.HoldRequest{Name: "b", Mode: keys.Shared, TTL: time.Minute})
+	require.NoError(t, err)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+	defer cancel()
+	_, err = c.AcquireHold(ctx, client.HoldRequest{Name: "b", TTL: time.Minute, Wait: time.Hour, IdempotencyKey: "x"})
+	mustBe(t, "a wait that its context ends", err, context.DeadlineExceeded)
+	waiter := fencing.Sequencer{Lock: "b", Token: fencing.Token(queueOf(t, c.Etcd(), "b")[1].CreateRevision)}
+	_, err = c.RenewHold(t.Context(), client.HoldID{Sequencer: waiter, Mode: keys.Shared}, time.Hour)
+	mustBe(t, "renew it as a shared hold", err, client.ErrNotHeld)
+}

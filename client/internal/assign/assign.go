@@ -1,0 +1,54 @@
+// Package assign spreads partitions over workers. Every worker computes the same result from the same
+// list of workers, so nobody has to coordinate them.
+//
+// It is rendezvous hashing with bounded loads. Each pair of a partition and a worker has a rank that depends
+// on nothing else. The pairs are taken in the order of their ranks, unless the partition already has a worker,
+// or the worker has its share. So shares differ by at most one, and most partitions keep their
+// workers when one joins or leaves.
+//
+// The ranks are part of the wire format: workers that disagree on them would leave partitions without a worker.
+package assign
+
+import (
+	"cmp"
+	"slices"
+)
+
+// Partitions returns the worker of each of n partitions. workers are distinct IDs, at least one, in any order.
+func Partitions(n int, workers []int64) []int64 {
+	type pair struct {
+		rank      uint64
+		partition int
+		worker    int64
+	}
+	pairs := make([]pair, 0, n*len(workers))
+	for _, worker := range workers {
+		for partition := range n {
+			pairs = append(pairs, pair{mix(mix(uint64(worker)) + uint64(partition)), partition, worker})
+		}
+	}
+	slices.SortFunc(pairs, func(a, b pair) int {
+		return cmp.Or(cmp.Compare(a.rank, b.rank), cmp.Compare(a.worker, b.worker))
+	})
+
+	share, extra := n/len(workers), n%len(workers) // extra workers get one more
+	assigned, taken, load := make([]int64, n), make([]bool, n), map[int64]int{}
+	for _, p := range pairs {
+		switch {
+		case taken[p.partition], load[p.worker] > share, load[p.worker] == share && extra == 0:
+			continue
+		case load[p.worker] == share:
+			extra--
+		}
+		assigned[p.partition], taken[p.partition] = p.worker, true
+		load[p.worker]++
+	}
+	return assigned
+}
+
+// mix is the finalizer of SplitMix64 (Steele, Lea and Flood, 2014).
+func mix(x uint64) uint64 {
+	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+	x = (x ^ x>>27) * 0x94d049bb133111eb
+	return x ^ x>>31
+}

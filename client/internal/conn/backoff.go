@@ -1,0 +1,47 @@
+package conn
+
+import (
+	"cmp"
+	"context"
+	"math/rand/v2"
+	"time"
+)
+
+// minBackoff and maxBackoff limit the pause between attempts that fail: short enough not to matter in
+// an election, long enough not to burden a member that refuses.
+const (
+	minBackoff = 20 * time.Millisecond
+	maxBackoff = 320 * time.Millisecond
+)
+
+// Backoff is the pause before a retry. It doubles with each one, and has jitter, so that clients
+// that have failed together do not come back together. The zero Backoff is ready to use.
+type Backoff struct {
+	Max time.Duration // default maxBackoff
+
+	last time.Duration
+}
+
+// Sleep waits before the next retry. It returns false if ctx ends first.
+func (b *Backoff) Sleep(ctx context.Context) bool {
+	b.last = min(max(2*b.last, minBackoff), cmp.Or(b.Max, maxBackoff))
+	return Sleep(ctx, jitter(b.last))
+}
+
+// Reset makes the next pause the shortest one again.
+func (b *Backoff) Reset() { b.last = 0 }
+
+// jitter returns a random duration from d/2 to 3d/2.
+func jitter(d time.Duration) time.Duration { return d/2 + rand.N(d) }
+
+// Sleep waits for d. It returns false if ctx ends first.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

@@ -1,0 +1,221 @@
+package conn
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/balancer"
+	"google.golang.org/grpc/balancer/endpointsharding"
+	"google.golang.org/grpc/balancer/pickfirst"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/status"
+)
+
+// reconnect sets how often to try a member that cannot be reached. gRPC's default pauses
+// grow to two minutes, so after a long outage, locks would be out of reach for that long.
+var reconnect = grpc.ConnectParams{
+	Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 2 * time.Second},
+	MinConnectTimeout: 5 * time.Second,
+}
+
+// The windows of flow control are fixed. To adapt them, gRPC would follow nearly every answer with a ping.
+const (
+	streamWindow = 4 << 20
+	connWindow   = 16 << 20
+)
+
+// dialOptions make requests and streams stay with one member. By default, etcd's client sends each
+// request to the next member in turn: if one of three hangs, every third request goes there.
+func (c *Conn) dialOptions() []grpc.DialOption {
+	return []grpc.DialOption{
+		grpc.WithConnectParams(reconnect),
+		grpc.WithStaticStreamWindowSize(streamWindow),
+		grpc.WithStaticConnWindowSize(connWindow),
+		grpc.WithDisableServiceConfig(), // etcd's own selects round robin
+		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig":[{"` + policy + `":{}}]}`),
+		grpc.WithChainUnaryInterceptor(c.routeRequest),
+		grpc.WithChainStreamInterceptor(c.routeStream),
+	}
+}
+
+func (c *Conn) routeRequest(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn,
+	invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	if !anyCluster(req) {
+		if err := c.CheckCluster(ctx); err != nil {
+			return err
+		}
+	}
+	generation := c.Generation()
+	err := invoke(c.route(ctx), method, req, reply, cc, opts...)
+	if ctx.Value(attemptKey{}) == nil && byLearner(err) {
+		c.Failover(generation) // etcd's client retries the request, and must not reach the learner again
+	}
+	return withReason(err)
+}
+
+func (c *Conn) routeStream(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string,
+	open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	stream, err := open(c.route(ctx), desc, cc, method, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return strictStream{stream}, nil
+}
+
+// withReason returns why there was no connection, if a request has waited for one in
+// vain. etcd's client would only report a timeout.
+func withReason(err error) error {
+	if status.Code(err) == codes.DeadlineExceeded && dialError(err) != "" {
+		return dialError(err)
+	}
+	return err
+}
+
+// tlsPrefix begins the errors of package tls. gRPC keeps only their text.
+const tlsPrefix = "tls: "
+
+// dialError returns the reason in gRPC's error for a failed dial or TLS handshake, or "".
+func dialError(err error) noConnection {
+	_, reason, _ := strings.Cut(err.Error(), "Error while dialing: ")
+	if _, rest, found := strings.Cut(err.Error(), " "+tlsPrefix); found {
+		reason = tlsPrefix + rest
+	}
+	return noConnection(strings.TrimSuffix(reason, `"`))
+}
+
+// noConnection is the reason why there was no connection.
+type noConnection string
+
+func (e noConnection) Error() string { return string(e) }
+
+// GRPCStatus returns a code for which Hedge tries another member, but etcd's client does
+// not repeat the request itself.
+func (e noConnection) GRPCStatus() *status.Status { return status.New(codes.Aborted, string(e)) }
+
+// attempt selects the member for a request: the current one, or the n-th after it. If a
+// learner refuses a request, etcd's client repeats it, and each repetition goes to the
+// next member.
+type attempt struct {
+	conn       *Conn // nil if the request may use a connection to a single member
+	generation int64
+	n          atomic.Int64
+}
+
+type attemptKey struct{}
+
+func (c *Conn) attempt(ctx context.Context, generation, n int64) context.Context {
+	a := &attempt{conn: c, generation: generation}
+	a.n.Store(n)
+	return context.WithValue(ctx, attemptKey{}, a)
+}
+
+// destination returns which of n connected members a request with this context goes to.
+func destination(ctx context.Context, n int) int {
+	if a, ok := ctx.Value(attemptKey{}).(*attempt); ok {
+		return int((a.generation + a.n.Load()) % int64(n))
+	}
+	return 0
+}
+
+// route sends a request that was not made by Hedge to the current member.
+func (c *Conn) route(ctx context.Context) context.Context {
+	if ctx.Value(attemptKey{}) != nil {
+		return ctx
+	}
+	return context.WithValue(ctx, attemptKey{}, &attempt{generation: c.Generation()})
+}
+
+// policy is the name of the load balancing policy that a Conn uses.
+const policy = "fencelock_members"
+
+func init() { balancer.Register(builder{}) } // gRPC finds policies by name, and accepts them only during initialization
+
+type builder struct{}
+
+func (builder) Name() string { return policy }
+
+// Build returns a balancer that connects to every member, as round robin does, but picks
+// them with picker.
+func (builder) Build(cc balancer.ClientConn, opts balancer.BuildOptions) balancer.Balancer {
+	return endpointsharding.NewBalancer(balancerConn{cc}, opts, balancer.Get(pickfirst.Name).Build, endpointsharding.Options{})
+}
+
+type balancerConn struct{ balancer.ClientConn }
+
+func (b balancerConn) UpdateState(s balancer.State) {
+	all := slices.DeleteFunc(slices.Clone(endpointsharding.ChildStatesFromPicker(s.Picker)), func(member endpointsharding.ChildState) bool {
+		return len(member.Endpoint.Addresses) == 0
+	})
+	slices.SortFunc(all, func(a, b endpointsharding.ChildState) int {
+		return cmp.Compare(a.Endpoint.Addresses[0].Addr, b.Endpoint.Addresses[0].Addr)
+	})
+	var ready []endpointsharding.ChildState
+	for _, member := range all {
+		if member.State.ConnectivityState == connectivity.Ready {
+			ready = append(ready, member)
+		}
+	}
+	if len(ready) > 0 {
+		s.Picker = picker(ready)
+	} else if s.ConnectivityState == connectivity.TransientFailure {
+		s.Picker = failedPicker{s.Picker}
+	}
+	s.Picker = endpointPicker{s.Picker, all}
+	b.ClientConn.UpdateState(s)
+}
+
+// endpointKey is the context key of an int that selects an endpoint, connected or not.
+type endpointKey struct{}
+
+// endpointPicker serves requests with an endpointKey, and passes all others on.
+type endpointPicker struct {
+	balancer.Picker
+	all []endpointsharding.ChildState // sorted by address
+}
+
+func (p endpointPicker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
+	if i, ok := info.Ctx.Value(endpointKey{}).(int); ok && len(p.all) > 0 {
+		return p.all[i%len(p.all)].State.Picker.Pick(info)
+	}
+	return p.Picker.Pick(info)
+}
+
+// picker has the connected members, sorted by address.
+type picker []endpointsharding.ChildState
+
+func (p picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
+	i := int64(0)
+	if a, ok := info.Ctx.Value(attemptKey{}).(*attempt); ok {
+		i = a.generation + a.n.Add(1) - 1
+		if a.conn != nil {
+			a.conn.unreachable.Store(nil)
+		}
+	}
+	return p[i%int64(len(p))].State.Picker.Pick(info)
+}
+
+// failedPicker records why no member can be dialed. gRPC itself lets requests wait for a
+// connection, and gives the reason only to those that time out.
+type failedPicker struct{ balancer.Picker }
+
+func (p failedPicker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
+	result, err := p.Picker.Pick(info)
+	a, ours := info.Ctx.Value(attemptKey{}).(*attempt)
+	if !ours || a.conn == nil || err == nil {
+		return result, err
+	}
+	if reason := dialError(err); reason != "" {
+		first := a.conn.unreachable.Swap(&reason) == nil
+		if report := a.conn.config.OnUnreachable; first && report != nil {
+			report(reason)
+		}
+	}
+	return result, err
+}

@@ -1,0 +1,206 @@
+package conn
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fencelock/fencelock/fencing"
+)
+
+// Certain reports whether err proves that a write was not applied and never will be. Only
+// a refusal by a member that understood the request proves this, with one of etcd's own
+// errors. A proxy's refusal, a timeout, a lost connection or a member that stops proves
+// nothing.
+//
+// A full store proves nothing either: etcd applies the write that takes the store over
+// its quota, and then returns this error.
+func Certain(err error) bool {
+	return Answered(err) && !errors.Is(etcdError(err), rpctypes.ErrNoSpace)
+}
+
+// Answered reports whether err means that a write is decided: it may have been applied,
+// but it cannot be applied later.
+func Answered(err error) bool {
+	if tooLarge(err) || errors.Is(err, ErrTwoClusters) {
+		return true
+	}
+	known, ok := etcdError(err).(rpctypes.EtcdError)
+	if !ok || Overloaded(err) {
+		return false
+	}
+	switch known.Code() {
+	case codes.InvalidArgument, codes.NotFound, codes.AlreadyExists, codes.FailedPrecondition,
+		codes.PermissionDenied, codes.Unauthenticated, codes.OutOfRange, codes.ResourceExhausted:
+		return true
+	}
+	return false
+}
+
+// etcdError returns the error of etcd's own that err contains, or nil if there is none.
+func etcdError(err error) error {
+	var known rpctypes.EtcdError
+	if errors.As(err, &known) {
+		return known
+	}
+	var carrier interface{ GRPCStatus() *status.Status }
+	if errors.As(err, &carrier) && errors.As(rpctypes.Error(carrier.GRPCStatus().Err()), &known) {
+		return known
+	}
+	return nil
+}
+
+// Transient reports whether the same request may succeed on another member, or a moment
+// later.
+func Transient(err error) bool {
+	if withoutPassword(err) || Answered(err) {
+		return false
+	}
+	switch codeOf(err) {
+	case codes.Unavailable, codes.DeadlineExceeded, codes.Internal, codes.Unknown, codes.Aborted,
+		codes.Unimplemented, codes.PermissionDenied, codes.Unauthenticated: // the last three come from a proxy: etcd has its own errors for them
+		return true
+	}
+	return Overloaded(err) || errors.Is(err, context.DeadlineExceeded)
+}
+
+const overloadText = "the members are overloaded, and refuse new work for now; try again later, or see docs/scaling.md"
+
+// ReadError returns the error for a request that cannot have changed anything. op describes the
+// request, as in "get balance of accounts/42". The result matches [fencing.ErrUnavailable] if no
+// answer came in time, the error of ctx if that has ended, and otherwise the error from etcd.
+func (c *Conn) ReadError(ctx context.Context, op string, err error) error {
+	switch ended := CallerErr(ctx); {
+	case Overloaded(err) && ended == nil:
+		return fmt.Errorf("%s: %w: %s", op, fencing.ErrUnavailable, overloadText)
+	case Overloaded(err) && errors.Is(ended, context.DeadlineExceeded):
+		return fmt.Errorf("%s: %w: %s: %w", op, fencing.ErrUnavailable, overloadText, ended)
+	case errors.Is(ended, context.DeadlineExceeded):
+		if errors.As(err, new(noConnection)) {
+			ended = fmt.Errorf("%v: %w", err, ended)
+		}
+		return fmt.Errorf("%s: %w: no answer from %s in time: %w", op, fencing.ErrUnavailable, c.endpoints(), ended)
+	case ended != nil:
+		return fmt.Errorf("%s: %w", op, ended)
+	case Transient(err), codeOf(err) == codes.Canceled:
+		if reason := c.unreachable.Load(); reason != nil && ranOut(err) {
+			err = *reason // gRPC knows only the last dial, and a refused certificate may look like a broken pipe
+		}
+		return fmt.Errorf("%s: %w: no answer from %s (%v); is a majority of the members running and reachable?",
+			op, fencing.ErrUnavailable, c.endpoints(), err)
+	}
+	return Refused(op, err)
+}
+
+// WriteError returns the error for a request that may have changed something. If it
+// certainly has not, this is the error of [Refused]. Otherwise it matches
+// [fencing.ErrUncertain], and the error of ctx if that has ended.
+func (c *Conn) WriteError(ctx context.Context, op string, err error) error {
+	switch ended := CallerErr(ctx); {
+	case Certain(err):
+		return Refused(op, err)
+	case Answered(err):
+		return fmt.Errorf("%w; it may have been applied all the same: %w", Refused(op, err), fencing.ErrUncertain)
+	case ended != nil:
+		return fmt.Errorf("%s: %w: %w before an answer came", op, fencing.ErrUncertain, ended)
+	}
+	return fmt.Errorf("%s: %w: no answer from %s (%v); it may have been applied, or may still be",
+		op, fencing.ErrUncertain, c.endpoints(), err)
+}
+
+// refusedDuplicate returns the error for a write of which several duplicates were sent. It does
+// not use [Refused], whose error may match ErrUnavailable, which says that nothing was changed.
+func refusedDuplicate(op string, err error) error {
+	return fmt.Errorf("%s: %w: one duplicate of the request was refused (%w), but another may have been applied",
+		op, fencing.ErrUncertain, err)
+}
+
+// Unavailable returns the error for a wait in which no member has answered.
+func (c *Conn) Unavailable() error {
+	if refused := c.overloaded.Load(); refused != nil && time.Since(*refused) < 2*OverloadBackoff {
+		return fmt.Errorf("%w: %s", fencing.ErrUnavailable, overloadText)
+	}
+	err := fmt.Errorf("%w: no answer from %s", fencing.ErrUnavailable, c.endpoints())
+	if reason := c.unreachable.Load(); reason != nil {
+		return fmt.Errorf("%w (%v)", err, *reason)
+	}
+	return err
+}
+
+// Refused returns the error for a request that a member understood and refused. It wraps
+// err.
+func Refused(op string, err error) error {
+	switch {
+	case errors.Is(err, rpctypes.ErrNoSpace):
+		return fmt.Errorf("%s: the cluster's store is full (%w); locks can still be released, and renewed with the TTL they have; "+
+			`to make room, run "fencelock store usage", "fencelock store purge", and then "fencelock alarm clear"`, op, err)
+	case errors.Is(err, rpctypes.ErrRequestTooLarge), tooLarge(err):
+		return fmt.Errorf("%s: too large for one request (%w); by default, a member accepts 1.5 MiB, reads 64 MiB, "+
+			"and refuses writes of a user's session that holds many thousands of locks; a proxy may accept less", op, err)
+	case byLearner(err):
+		return fmt.Errorf("%s: %w: only a learner answered (%w), which serves nobody before it is promoted; add other members to the endpoints",
+			op, fencing.ErrUnavailable, err)
+	case withoutPassword(err):
+		return fmt.Errorf("%s: the login was refused (%w): this user has no password and authenticates with a client certificate; "+
+			"leave the user out, or give it a password", op, err)
+	case errors.Is(err, rpctypes.ErrUserEmpty):
+		return fmt.Errorf("%s: this cluster has users (%w): give a user name and password, "+
+			"in a shell with --user, or a client certificate", op, err)
+	case errors.Is(err, rpctypes.ErrPermissionDenied):
+		return fmt.Errorf("%s: permission denied (%w); unless the lock has moved to another cluster, "+
+			"grant this user read and write on its keys, under lock/, fence/, kv/ and semaphore/ in the namespace, "+
+			"as \"fencelock auth grant USER --prefix PREFIX/\" does", op, err)
+	}
+	return fmt.Errorf("%s: %w", op, err)
+}
+
+// HandshakeFailed reports whether there is no connection because one side does not accept the
+// other's certificate. Unlike an outage, that does not pass by itself.
+func (c *Conn) HandshakeFailed() bool {
+	reason := c.unreachable.Load()
+	return reason != nil && strings.HasPrefix(string(*reason), tlsPrefix)
+}
+
+// byLearner reports whether a learner has refused a request. etcd's client then tries
+// another endpoint by itself, if it has one.
+func byLearner(err error) bool {
+	return errors.Is(etcdError(err), rpctypes.Error(rpctypes.ErrGRPCNotSupportedForLearner))
+}
+
+// withoutPassword reports whether a login was refused because the user has no password.
+// etcd has no error of its own for this, and returns an unknown one.
+func withoutPassword(err error) bool {
+	return codeOf(err) == codes.Unknown && strings.Contains(err.Error(), "password was given for no password user")
+}
+
+// tooLarge reports whether a message was too large to reach a member: gRPC refused to
+// send it, or a proxy refused to pass it on, with HTTP status 413.
+func tooLarge(err error) bool {
+	return unsent(err) || codeOf(err) == codes.Unknown && strings.Contains(err.Error(), "HTTP status code received from server: 413")
+}
+
+// unsent reports whether gRPC refused to send a request because of its size. It refuses all
+// duplicates alike.
+func unsent(err error) bool {
+	return codeOf(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "trying to send message larger than max")
+}
+
+// codeOf returns the gRPC code of an error. etcd's client returns errors either as a
+// status or as its own type.
+func codeOf(err error) codes.Code {
+	var known rpctypes.EtcdError
+	if errors.As(err, &known) {
+		return known.Code()
+	}
+	var carrier interface{ GRPCStatus() *status.Status }
+	if errors.As(err, &carrier) {
+		return carrier.GRPCStatus().Code()
+	}
+	return codes.OK
+}

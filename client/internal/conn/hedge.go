@@ -1,0 +1,196 @@
+package conn
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/sourcegraph/conc/panics"
+	"google.golang.org/grpc/codes"
+)
+
+const (
+	// minHedgeDelay and maxHedgeDelay limit how long a member can take before a duplicate is sent.
+	minHedgeDelay = 100 * time.Millisecond
+	maxHedgeDelay = time.Second
+
+	// While answers are slow, the delay is slowFactor times as long as the last one took, up to maxSlowDelay.
+	// A fleet of small clients would otherwise multiply an overload, each within its own budget.
+	slowFactor   = 3
+	maxSlowDelay = 4 * time.Second
+	slowMemory   = 10 * time.Second // how long an answer counts
+
+	// maxDuplicates is how many duplicates can be under way at the same time.
+	maxDuplicates = 4
+
+	// duplicateTimeout is how long to wait for one of them. If a leader dies, a member may keep a
+	// request that was on its way to it.
+	duplicateTimeout = 2 * time.Second
+)
+
+// answer is the answer of one member.
+type answer[T any] struct {
+	value    T
+	err      error
+	n        int64             // this is the n-th member after the first one
+	took     time.Duration     // this attempt alone
+	panicked *panics.Recovered // if the attempt has panicked
+}
+
+// final reports whether no other member needs to be asked.
+func (a answer[T]) final() bool { return a.err == nil || !Transient(a.err) && !byLearner(a.err) }
+
+// Hedge sends a request that can safely be sent several times: a read, or a write that is
+// applied at most once. If no answer comes in time, Hedge sends duplicates to other members, and
+// returns the first answer; see overload.go for their budget. From then on, the member that gave it is asked first. Hedge
+// returns when there is an answer, or when ctx ends. If an attempt in another goroutine panics
+// before that, Hedge panics in the caller's, which can recover.
+func Hedge[T any](ctx context.Context, c *Conn, send func(context.Context) (T, error)) (T, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel() // ends the attempts that are still under way
+	generation := c.Generation()
+	first, cancelFirst := context.WithCancel(ctx)
+	defer cancelFirst()
+	elsewhere := make(chan answer[T], 1)
+	hedging := time.AfterFunc(c.hedgeDelay(ctx), func() {
+		for !c.mayHedge(ctx, generation) && Sleep(first, jitter(minHedgeDelay)) {
+		}
+		elsewhere <- sendDuplicates(ctx, c, generation, send)
+		cancelFirst()
+	})
+
+	// Usually the first member answers, and no other goroutine has to wake up.
+	sent := time.Now()
+	value, err := send(c.attempt(first, generation, 0))
+	a := answer[T]{value: value, err: err}
+	if a.final() && first.Err() == nil {
+		hedging.Stop()
+		c.recordLatency(time.Since(sent))
+		return a.value, a.err
+	}
+
+	silent := first.Err() != nil // it has not failed by itself
+	cancelFirst()
+	overloaded := c.noteOverload(a.err)
+	if hedging.Stop() {
+		if !Sleep(ctx, jitter(minBackoff)) {
+			return a.value, a.err
+		}
+		a = orElse(a, sendDuplicates(ctx, c, generation, send))
+	} else {
+		a = orElse(a, <-elsewhere)
+	}
+	if a.panicked != nil {
+		panic(a.panicked.AsError())
+	}
+	if !a.final() {
+		return a.value, a.err
+	}
+	// Overload would follow the clients from one member to the next.
+	slow := c.busy() || silent && time.Since(sent) < slowFactor*a.took
+	c.last.Store(&timing{time.Now(), a.took})
+	if !overloaded && !errors.Is(a.err, ErrOverloaded) && !slow {
+		c.move(generation, a.n)
+	}
+	return a.value, a.err
+}
+
+// orElse returns b, unless the error in a says more: for example, that a member refused
+// the connection, and not only that time ran out.
+func orElse[T any](a, b answer[T]) answer[T] {
+	if b.err != nil && !b.final() && a.err != nil && ranOut(b.err) && !ranOut(a.err) {
+		return a
+	}
+	return b
+}
+
+// sendDuplicates sends a request to one member after the other, until one of them answers. If the second
+// member is silent, too, the cause is rarely one that a third could help with, so it waits longer.
+func sendDuplicates[T any](ctx context.Context, c *Conn, generation int64, send func(context.Context) (T, error)) answer[T] {
+	answers := make(chan answer[T], maxDuplicates)
+	delay := max(c.hedgeDelay(ctx), share(ctx, 3, maxHedgeDelay))
+	timeout := max(duplicateTimeout, 2*delay)
+	var backoff Backoff
+	var sent, open int64
+	last := answer[T]{err: ctx.Err()}
+	for due := ctx.Err() == nil; due || open > 0; {
+		if due {
+			open++
+			sent++
+			a := answer[T]{n: sent}
+			go func() {
+				ctx, cancel := context.WithTimeout(ctx, timeout)
+				defer cancel()
+				began := time.Now()
+				a.panicked = panics.Try(func() { a.value, a.err = send(c.attempt(ctx, generation, a.n)) })
+				a.took = time.Since(began)
+				answers <- a
+			}()
+		}
+		select {
+		case a := <-answers:
+			open--
+			last = orElse(last, a)
+			if c.noteOverload(a.err) {
+				backoff.Max = OverloadBackoff
+			}
+			if a.final() || !backoff.Sleep(ctx) {
+				return last
+			}
+			due = open == 0 || !ranOut(a.err) // after a timeout, a later one is already under way
+		case <-time.After(delay):
+			due = open < maxDuplicates && c.mayHedge(ctx, generation)
+		}
+	}
+	return last
+}
+
+// ranOut reports whether an error only says that time ran out.
+func ranOut(err error) bool {
+	code := codeOf(err)
+	return code == codes.DeadlineExceeded || code == codes.Canceled ||
+		errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
+}
+
+// timing says when an attempt was answered, and how long that took.
+type timing struct {
+	at   time.Time
+	took time.Duration
+}
+
+// recordLatency records the answer to a first attempt.
+func (c *Conn) recordLatency(took time.Duration) {
+	answered := &timing{time.Now(), took}
+	c.answered.Store(answered)
+	c.last.Store(answered)
+	old := c.latency.Load()
+	c.latency.Store(old + (int64(took)-old)/8)
+}
+
+// hedgeDelay returns how long to wait for an answer before a duplicate is sent. It allows for a
+// slow disk or link, where a duplicate would only add to the load.
+func (c *Conn) hedgeDelay(ctx context.Context) time.Duration {
+	size, _ := ctx.Value(sizeKey{}).(int)
+	delay := min(max(8*time.Duration(c.latency.Load()), minHedgeDelay), maxHedgeDelay)
+	if last := c.last.Load(); last != nil && slowFactor*last.took > delay && time.Since(last.at) < slowMemory {
+		delay = max(delay, share(ctx, 2, min(slowFactor*last.took, maxSlowDelay)))
+	}
+	return delay + time.Duration(size)*time.Microsecond
+}
+
+// share returns d, or the n-th part of the time that ctx has left if that is less. However slow the cluster
+// is, a member may hang, so a duplicate must get its chance.
+func share(ctx context.Context, n, d time.Duration) time.Duration {
+	if deadline, ok := ctx.Deadline(); ok {
+		return min(d, time.Until(deadline)/n)
+	}
+	return d
+}
+
+type sizeKey struct{}
+
+// WithSize makes [Hedge] wait longer before it duplicates a request with this many bytes: 1 s for
+// each megabyte.
+func WithSize(ctx context.Context, bytes int) context.Context {
+	return context.WithValue(ctx, sizeKey{}, bytes)
+}

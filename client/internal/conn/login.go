@@ -1,0 +1,162 @@
+package conn
+
+import (
+	"context"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"strings"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+// loginTime is how long the answer to a login is reused. It is also the longest time for
+// which streams can be refused because a login has become invalid unnoticed.
+const loginTime = 30 * time.Second
+
+// logins caches the logins of an etcd client. By itself, that client logs in again for
+// every stream it opens, which means for each renewal and each watch. A login costs a
+// member 60 ms of CPU time (bcrypt) and a Raft entry.
+//
+// The last answer is reused until it is too old, or until a member refuses a request
+// because of it. All sessions then need a new one at once, which could keep the members
+// busy until their leases expire. So only one login is sent to each member at a time. A
+// single one for all members would let one that hangs block the others.
+type logins struct {
+	slots []chan struct{} // one for each endpoint; full while a login is under way there
+
+	mu     sync.Mutex
+	last   *pb.AuthenticateResponse // nil: no valid one
+	user   string
+	secret string
+	until  time.Time
+}
+
+const authenticate = "/etcdserverpb.Auth/Authenticate"
+
+func newLogins(endpoints int) *logins {
+	l := &logins{}
+	for range endpoints {
+		l.slots = append(l.slots, make(chan struct{}, 1))
+	}
+	return l
+}
+
+func (l *logins) options() []grpc.DialOption {
+	return []grpc.DialOption{grpc.WithChainUnaryInterceptor(l.unary), grpc.WithChainStreamInterceptor(l.stream)}
+}
+
+func (l *logins) unary(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn,
+	invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	login, isLogin := req.(*pb.AuthenticateRequest)
+	answer, _ := reply.(*pb.AuthenticateResponse)
+	if method != authenticate || !isLogin || answer == nil {
+		err := invoke(ctx, method, req, reply, conn, opts...)
+		l.refused(err)
+		return err
+	}
+	if l.recall(login, answer) {
+		return nil
+	}
+	slot := l.slots[destination(ctx, len(l.slots))]
+	select {
+	case slot <- struct{}{}:
+		free := sync.OnceFunc(func() { <-slot })
+		defer free()
+		defer time.AfterFunc(time.Second, free).Stop() // this login may be lost with a leader
+	case <-ctx.Done():
+		return status.FromContextError(ctx.Err()).Err()
+	}
+	if l.recall(login, answer) {
+		return nil
+	}
+	sent := time.Now()
+	err := invoke(ctx, method, req, reply, conn, opts...)
+	if err == nil {
+		l.remember(login, answer, sent)
+	}
+	return err
+}
+
+func (l *logins) recall(login *pb.AuthenticateRequest, answer *pb.AuthenticateResponse) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.last == nil || l.user != login.Name || l.secret != login.Password || !time.Now().Before(l.until) {
+		return false
+	}
+	proto.Merge(answer, l.last)
+	return true
+}
+
+func (l *logins) remember(login *pb.AuthenticateRequest, answer *pb.AuthenticateResponse, sent time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.last, l.user, l.secret = proto.CloneOf(answer), login.Name, login.Password
+	l.until = sent.Add(min(loginTime, tokenLifetime(answer.Token)/2))
+}
+
+// tokenLifetime reslots how long a JWT remains valid. Other tokens are valid for minutes, which
+// is longer than loginTime, so for them it reslots an hour.
+func tokenLifetime(token string) time.Duration {
+	parts := strings.Split(token, ".")
+	if len(parts) != 3 {
+		return time.Hour
+	}
+	var claims struct {
+		Exp int64 `json:"exp"`
+	}
+	text, err := base64.RawURLEncoding.DecodeString(parts[1])
+	if err != nil || json.Unmarshal(text, &claims) != nil || claims.Exp == 0 {
+		return time.Hour
+	}
+	return max(time.Until(time.Unix(claims.Exp, 0)), 0)
+}
+
+// refused forgets the login if a member no longer accepts it.
+func (l *logins) refused(err error) {
+	if err == nil {
+		return
+	}
+	for _, void := range []error{rpctypes.ErrInvalidAuthToken, rpctypes.ErrAuthOldRevision, rpctypes.ErrUserEmpty} {
+		if errors.Is(rpctypes.Error(err), void) {
+			l.forget()
+		}
+	}
+}
+
+func (l *logins) forget() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.last = nil
+}
+
+func (l *logins) stream(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn,
+	method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	s, err := open(ctx, desc, conn, method, opts...)
+	if err != nil {
+		l.refused(err)
+		return nil, err
+	}
+	return loginStream{s, l}, nil
+}
+
+// loginStream looks for refusals in the messages of a stream.
+type loginStream struct {
+	grpc.ClientStream
+	logins *logins
+}
+
+func (s loginStream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	s.logins.refused(err)
+	if resp, ok := m.(*pb.WatchResponse); ok && err == nil && resp.Canceled && resp.CancelReason != "" {
+		s.logins.forget()
+	}
+	return err
+}

@@ -1,0 +1,112 @@
+package conn
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// A cluster that is slow must not get more requests for that reason, or it never recovers. So a client
+// holds back in three ways: it bounds the writes that are under way, it has a budget for duplicates
+// and sends them later while answers are slow, and it backs off when a member refuses new work. Renewals are
+// exempt from the bound and the budget, so that whoever holds a lock keeps it.
+
+const (
+	// maxWrites is how many sessions and holds of one client write at the same time, for each Priority.
+	// Members allow 4,096 streams on a connection, and renewals must not have to wait for one.
+	maxWrites = 64
+
+	// A client may send hedgeBurst duplicates at once, and then one in each hedgeInterval.
+	hedgeBurst    = 32
+	hedgeInterval = 100 * time.Millisecond
+
+	// OverloadBackoff is the longest pause after a member has refused a request because it is behind.
+	OverloadBackoff = 2 * time.Second
+)
+
+// Priority is the class of a write. Each has slots of its own, so that holders never wait for new work.
+type Priority int
+
+// These are the priorities.
+const (
+	NewWork Priority = iota // a lease or a claim, which members refuse while they are behind
+	Urgent                  // a release, or any other write
+)
+
+// AcquireWrite waits for a slot for a write, first come, first served. It fails only if ctx ends.
+func (c *Conn) AcquireWrite(ctx context.Context, p Priority) (release func(), err error) {
+	if err := c.writes[p].Acquire(ctx, 1); err != nil {
+		return func() {}, err
+	}
+	return func() { c.writes[p].Release(1) }, nil
+}
+
+// ErrOverloaded is how [Conn.Offer] reports that a member is behind.
+var ErrOverloaded = errors.New(overloadText)
+
+// Offer is like [Conn.Send], but does not retry a transaction that a member refuses because it is behind.
+// A hedged duplicate may still be applied.
+func (c *Conn) Offer(ctx context.Context, txn Txn) (*clientv3.TxnResponse, error) {
+	send := txn.sender(c.Etcd)
+	return Hedge(ctx, c, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+		resp, err := send(ctx)
+		if c.noteOverload(err) {
+			return nil, ErrOverloaded
+		}
+		return resp, err
+	})
+}
+
+// Overloaded reports whether a member refused a request because it is behind. Others may not be.
+func Overloaded(err error) bool { return errors.Is(etcdError(err), rpctypes.ErrTooManyRequests) }
+
+// noteOverload is like Overloaded, and remembers the refusal for [Conn.Unavailable].
+func (c *Conn) noteOverload(err error) bool {
+	overloaded := Overloaded(err)
+	if overloaded {
+		c.overloaded.Store(new(time.Now()))
+	}
+	return overloaded
+}
+
+// busy reports whether the current member is slow, but keeps answering. If a duplicate is faster then,
+// that is luck, and no reason to move.
+func (c *Conn) busy() bool {
+	answered := c.answered.Load()
+	return time.Duration(c.latency.Load()) > minHedgeDelay/2 && answered != nil && time.Since(answered.at) < maxHedgeDelay/4
+}
+
+// hedgeBudget is a token bucket. The zero hedgeBudget is full.
+type hedgeBudget struct {
+	mu    sync.Mutex
+	empty time.Time // when it would have been empty, had it always been filling since
+}
+
+func (b *hedgeBudget) take() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	now := time.Now()
+	saved := min(now.Sub(b.empty), hedgeBurst*hedgeInterval)
+	if saved < hedgeInterval {
+		return false
+	}
+	b.empty = now.Add(hedgeInterval - saved)
+	return true
+}
+
+// mayHedge reports whether a slow request may be duplicated now. That is free if another request has
+// found a better member since generation.
+func (c *Conn) mayHedge(ctx context.Context, generation int64) bool {
+	return generation != c.Generation() || ctx.Value(withoutBudgetKey{}) != nil || c.budget.take()
+}
+
+type withoutBudgetKey struct{}
+
+// WithoutBudget makes [Hedge] duplicate a slow request even if the client's budget is spent.
+func WithoutBudget(ctx context.Context) context.Context {
+	return context.WithValue(ctx, withoutBudgetKey{}, true)
+}

@@ -1,0 +1,92 @@
+package conn
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/fencelock/fencelock/fencing"
+)
+
+// atOnce calls f in n goroutines, and waits for them.
+func atOnce(n int, f func()) {
+	var callers sync.WaitGroup
+	for range n {
+		callers.Go(f)
+	}
+	callers.Wait()
+}
+
+func slow(d time.Duration) member {
+	return func(ctx context.Context) (int, error) {
+		if !Sleep(ctx, d) {
+			return hangs(ctx)
+		}
+		return 0, nil
+	}
+}
+
+// If all members are slow, few requests are duplicated, unless they are renewals.
+func TestHedgingHasABudget(t *testing.T) {
+	const requests, latency = 1000, time.Second
+	duplicates := func(wrap func(context.Context) context.Context) (n int64) {
+		synctest.Test(t, func(t *testing.T) {
+			conn, send, asked := members(slow(latency), slow(latency), slow(latency))
+			atOnce(requests, func() { _, _ = Hedge(wrap(t.Context()), conn, send) })
+			n = asked.Load() - requests
+		})
+		return n
+	}
+	if got, want := duplicates(context.WithoutCancel), int64(hedgeBurst+latency/hedgeInterval); got > want {
+		t.Errorf("%d duplicates of %d requests, want at most %d", got, requests, want)
+	}
+	if got := duplicates(WithoutBudget); got < requests {
+		t.Errorf("%d duplicates of %d renewals, want at least one of each", got, requests)
+	}
+}
+
+// If one member hangs, the requests that the budget does not cover follow those that it does.
+func TestBudgetDoesNotKeepRequestsAtAHungMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		conn, send, _ := members(hangs, slow(time.Millisecond))
+		began := time.Now()
+		atOnce(1000, func() { _, _ = Hedge(t.Context(), conn, send) })
+		if took, want := time.Since(began), 3*minHedgeDelay; took > want {
+			t.Errorf("it took %v, want at most %v", took, want)
+		}
+	})
+}
+
+// Requests that are refused for overload come back ever more slowly, and not together. The error says why.
+func TestOverloadIsMetWithBackoff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const requests, outage = 100, time.Minute
+		var mu sync.Mutex
+		moments := map[time.Time]bool{}
+		conn, send, asked := members(func(context.Context) (int, error) {
+			mu.Lock()
+			defer mu.Unlock()
+			moments[time.Now()] = true
+			return 0, rpctypes.ErrTooManyRequests
+		})
+		conn.config.Timeout = outage
+		atOnce(requests, func() {
+			_, err := Call(t.Context(), conn, "ask", send)
+			if !errors.Is(err, fencing.ErrUnavailable) || !strings.Contains(err.Error(), "overloaded") {
+				t.Errorf("got %v, want ErrUnavailable, and that the members are overloaded", err)
+			}
+		})
+		if got, want := asked.Load(), int64(requests*(outage/OverloadBackoff+12)); got > want {
+			t.Errorf("%d requests, want at most %d", got, want)
+		}
+		if got, want := len(moments), int(asked.Load()/2); got < want {
+			t.Errorf("the requests came at %d moments, want at least %d", got, want)
+		}
+	})
+}

@@ -1,0 +1,27 @@
+package journal
+
+import "runtime"
+
+// Hand hands over a write like Do, for a caller that waits elsewhere.
+func (j *Journal) Hand(w *Write) {
+	w.awaited.Store(true)
+	j.Submit(w, true)
+}
+
+// AwaitWaiting returns when n writes are waiting for the one in flight.
+func (j *Journal) AwaitWaiting(n int) {
+	for waiting := 0; waiting < n; runtime.Gosched() {
+		j.mu.Lock()
+		waiting = len(j.waiting)
+		j.mu.Unlock()
+	}
+}
+
+// Copy returns the journal that a copy of this machine would have.
+func (j *Journal) Copy(over func(error)) *Journal {
+	j.Flush()
+	other := New(j.ctx, j.conn, j.space, j.lease, over)
+	other.at.Store(j.at.Load())
+	other.seal, other.n, other.m = j.seal, j.n, j.m
+	return other
+}

@@ -1,0 +1,108 @@
+package mirror
+
+import (
+	"container/list"
+	"iter"
+	"maps"
+
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// table holds the queues of many locks, and follows their changes. A change takes constant
+// time, however long the queue is. The zero table is empty and ready to use.
+type table struct {
+	queues map[string]*lockQueue    // by lock
+	byKey  map[string]*list.Element // of an *entry
+}
+
+// lockQueue is one queue. Its holders come first.
+type lockQueue struct {
+	entries list.List
+	waiter  *list.Element // the first entry that has not been granted the lock; nil: none
+}
+
+type entry struct {
+	keys.Claim
+	holds bool
+}
+
+// Put adds a claim to the end of its queue, where it waits until [table.Grant] is called. If
+// the table has a claim with that key, Put updates it, except for its mode, and returns false.
+func (t *table) Put(c keys.Claim) (added bool) {
+	if known := t.byKey[c.Key]; known != nil {
+		e := known.Value.(*entry)
+		c.Mode = e.Mode
+		e.Claim = c
+		return false
+	}
+	if t.queues == nil {
+		t.queues, t.byKey = map[string]*lockQueue{}, map[string]*list.Element{}
+	}
+	q := t.queues[c.Lock]
+	if q == nil {
+		q = &lockQueue{}
+		t.queues[c.Lock] = q
+	}
+	last := q.entries.PushBack(&entry{Claim: c})
+	t.byKey[c.Key] = last
+	if q.waiter == nil {
+		q.waiter = last
+	}
+	return true
+}
+
+// Remove removes the claim with a key, if there is one, and reports whether it held its lock.
+func (t *table) Remove(key string) (c keys.Claim, held, ok bool) {
+	element := t.byKey[key]
+	if element == nil {
+		return keys.Claim{}, false, false
+	}
+	e := element.Value.(*entry)
+	q := t.queues[e.Lock]
+	if q.waiter == element {
+		q.waiter = element.Next()
+	}
+	q.entries.Remove(element)
+	delete(t.byKey, key)
+	if q.entries.Len() == 0 {
+		delete(t.queues, e.Lock)
+	}
+	return e.Claim, e.holds, true
+}
+
+// Grant returns the claims on a lock that hold it now, and did not at the last call.
+func (t *table) Grant(lock string) (granted []keys.Claim) {
+	q := t.queues[lock]
+	for q != nil && q.waiter != nil {
+		first, next := q.entries.Front().Value.(*entry), q.waiter.Value.(*entry)
+		if next != first && !(keys.Rule{}).Admits(1, first.Claim, next.Claim) {
+			break
+		}
+		next.holds = true
+		granted = append(granted, next.Claim)
+		q.waiter = q.waiter.Next()
+	}
+	return granted
+}
+
+// Holds reports whether the claim with a key has been granted its lock.
+func (t *table) Holds(key string) bool {
+	element := t.byKey[key]
+	return element != nil && element.Value.(*entry).holds
+}
+
+// Locks yields the names of the locks that have claims, in no particular order.
+func (t *table) Locks() iter.Seq[string] { return maps.Keys(t.queues) }
+
+// Claims returns a copy of a lock's queue, the oldest claim first.
+func (t *table) Claims(lock string) []keys.Claim {
+	q := t.queues[lock]
+	if q == nil {
+		return nil
+	}
+	all := make([]keys.Claim, 0, q.entries.Len())
+	for element := q.entries.Front(); element != nil; element = element.Next() {
+		all = append(all, element.Value.(*entry).Claim)
+	}
+	return all
+}

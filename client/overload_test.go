@@ -1,0 +1,73 @@
+package client_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/test/grpcfault"
+)
+
+// shed refuses the transactions that only put claims, as a member does while it is behind.
+func shed(f *faulty) *grpcfault.Rule {
+	const locks = "fencelock/lock/new/"
+	onlyClaims := func(txn *pb.TxnRequest) bool {
+		return strings.Contains(firstKey(txn, locks, keyOfPut), "/@/") && !deletesUnder("")(txn) && !putsUnder("fencelock/kv/")(txn)
+	}
+	return f.faults.Set(grpcfault.All, onlyClaims, grpcfault.Refuse(rpctypes.ErrGRPCRequestTooManyRequests))
+}
+
+// Holders write and release while new claims are refused: in their own session, and in more
+// sessions than their client lets write at a time. The callers of Lock get their locks afterwards.
+func TestHoldersDoNotWaitForRefusedClaims(t *testing.T) {
+	t.Parallel()
+	f := newFaulty(t, limit)
+	held := hold(t, f, "held")
+	sessions := []*client.Session{f.Session}
+	for range 150 {
+		s := session(t, f.client, time.Minute)
+		unlock(t, hold(t, s, "first"))
+		sessions = append(sessions, s)
+	}
+	rule := shed(f)
+	var waiting []<-chan result[*client.Lock]
+	for i, s := range sessions {
+		waiting = append(waiting, goLock(t.Context(), s, fmt.Sprint("new/", i)))
+		if i == 0 {
+			intercepted(t, rule)
+		}
+	}
+	eventually(t, limit, "many claims are refused", func() bool { return len(rule.Taken()) > 2*len(sessions) })
+
+	if _, err := held.KV().Put(bounded(t), "key", nil); err != nil {
+		t.Errorf("put: %v", err)
+	}
+	unlock(t, held)
+	f.faults.Clear()
+	for _, got := range waiting {
+		granted(t, got)
+	}
+}
+
+func TestTryLockSaysThatTheMembersAreOverloaded(t *testing.T) {
+	t.Parallel()
+	f := newFaulty(t, 3*time.Second)
+	unlock(t, hold(t, f, "first"))
+	rule := shed(f)
+	_, err := f.TryLock(t.Context(), "new/1")
+	mustBe(t, "TryLock", err, client.ErrUnavailable)
+	if len(rule.Taken()) > 0 && !strings.Contains(err.Error(), "overloaded") {
+		t.Errorf("got %v, want it to say that the members are overloaded", err)
+	}
+
+	// The journal gives up the claim, and no duplicate can put it after that.
+	unlock(t, hold(t, f, "second"))
+	if grpcfault.Land(t, f.etcd, rule.Taken()...) {
+		t.Error("a refused claim was put by a late duplicate")
+	}
+}

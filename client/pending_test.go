@@ -1,0 +1,145 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/test/grpcfault"
+)
+
+// readers are the ways to read the count that increment keeps behind the lock "orders".
+var readers = map[string]func(context.Context, *client.Client) ([]byte, error){
+	"Peek": func(ctx context.Context, c *client.Client) ([]byte, error) {
+		record, err := c.Peek(ctx, "orders", "n")
+		return record.Value, err
+	},
+	"Update": func(ctx context.Context, c *client.Client) (n []byte, err error) {
+		err = c.Update(ctx, "orders", func(_ context.Context, tx *client.Tx) (err error) {
+			n, err = tx.Get("n")
+			return err
+		})
+		return n, err
+	},
+	"Lock": func(ctx context.Context, c *client.Client) ([]byte, error) {
+		l, err := c.Lock(ctx, "orders")
+		if err != nil {
+			return nil, err
+		}
+		defer l.Unlock(context.Background())
+		record, err := l.KV().Get(ctx, "n")
+		return record.Value, err
+	},
+}
+
+// An update gets no answer, and its caller reads to find out whether to repeat it. The
+// update is not applied after the read, even if its session was lost.
+func TestReadDecidesAnUncertainUpdate(t *testing.T) {
+	t.Parallel()
+	for name, read := range readers {
+		for _, end := range []string{"continues", "is revoked", "expires"} {
+			t.Run(name+", the lease "+end, func(t *testing.T) {
+				f := newFaulty(t, limit)
+				if err := f.Update(t.Context(), "orders", increment); err != nil { // the next one needs no claim
+					t.Fatal(err)
+				}
+				ctx, cancel := context.WithCancel(t.Context())
+				f.faults.Deny("LeaseRevoke")
+				rule := f.faults.Set(grpcfault.All, writesRecord("orders"), func(r grpcfault.Request) error {
+					cancel()
+					return grpcfault.Drop(r)
+				})
+				mustBe(t, "Update", f.Update(ctx, "orders", increment), client.ErrUncertain)
+				if end != "continues" {
+					f.Lose()
+				}
+				ctx, cancelRead := context.WithTimeout(t.Context(), 300*time.Millisecond)
+				defer cancelRead()
+				_, err := read(ctx, f.client)
+				mustBe(t, "a read meanwhile", err, client.ErrUnavailable)
+				unlock(t, hold(t, f.client, "other"))
+
+				if end == "expires" {
+					revoke(t, f.etcd, f.Session)
+				} else {
+					f.faults.Allow("LeaseRevoke")
+				}
+				f.faults.Clear()
+				seen, err := read(t.Context(), f.client)
+				grpcfault.Land(t, f.etcd, intercepted(t, rule))
+				if want := strconv.Itoa(counted(t, f.etcd, "orders")); string(seen) != want {
+					t.Errorf("read %q, %v, but the count is %s after the commit has arrived", seen, err, want)
+				}
+			})
+		}
+	}
+}
+
+// A claim is put after its caller has left. TryLock does not mistake it for a holder.
+func TestTryLockWaitsUntilAbandonedClaimsAreGone(t *testing.T) {
+	t.Parallel()
+	f := newFaulty(t, limit)
+	for range 10 {
+		applied := make(chan struct{})
+		slow := f.faults.Set(1, claimPut("orders"), func(r grpcfault.Request) error {
+			<-applied
+			return r.Send()
+		})
+		ctx, cancel := context.WithCancel(t.Context())
+		waiting := goLock(ctx, f, "orders")
+		intercepted(t, slow)
+		cancel()
+		mustBe(t, "Lock", receive(t, waiting, "the cancelled Lock").err, context.Canceled)
+		tried := make([]result[*client.Lock], 20)
+		var work sync.WaitGroup
+		for i := range tried {
+			work.Go(func() { tried[i].handle, tried[i].err = f.TryLock(t.Context(), "orders") })
+		}
+		close(applied)
+		work.Wait()
+		holders := map[fencing.Token]bool{}
+		for _, try := range tried {
+			if try.err == nil {
+				holders[try.handle.Token()] = true
+				unlock(t, try.handle)
+			}
+		}
+		for _, try := range tried {
+			var locked *client.LockedError
+			if errors.As(try.err, &locked) && !holders[locked.Holder.Token] {
+				t.Fatalf("TryLock: got %v, but that claim was given up", try.err)
+			}
+		}
+	}
+}
+
+// A lock that a client has released is free for that client, even through its next
+// session.
+func TestReleasedLockIsFreeForTheNextSession(t *testing.T) {
+	c := asUser(t, oneMember(t))
+	for round := range 5 {
+		released := hold(t, c, "orders")
+		var held []*client.Lock
+		for i := range retireThreshold - 1 {
+			held = append(held, hold(t, c, fmt.Sprint("lock", i)))
+		}
+		for _, l := range held[1:] {
+			l.Release()
+		}
+		next := hold(t, c, "next")
+		released.Release()
+		l, err := c.TryLock(t.Context(), "orders")
+		if err != nil {
+			t.Fatalf("round %d: %v", round, err)
+		}
+		l.Release()
+		held[0].Release()
+		next.Release()
+	}
+}

@@ -1,0 +1,38 @@
+package client
+
+// With users enabled, etcd checks a user's rights on every key of a lease at each put
+// under it, so locks would get slower the more of them are held. Once the default session holds
+// retireThreshold locks, new locks therefore go to a new session, and the old one ends with its
+// last lock. But each session has to be renewed and checked, so a client with many locks needs
+// larger ones: a session may grow as large as the others together, up to maxHeld, unless it grants
+// maxChurn locks in a row without growing.
+const (
+	retireThreshold = 50
+	maxHeld         = 500
+	maxChurn        = 5
+)
+
+// asUser reports whether the client identifies itself to the members, so that etcd may
+// check its rights.
+func (cfg Config) asUser() bool {
+	hasCertificate := cfg.TLS != nil && (len(cfg.TLS.Certificates) > 0 || cfg.TLS.GetClientCertificate != nil)
+	return cfg.Username != "" || cfg.TLSFiles.Cert != "" || hasCertificate
+}
+
+// retire stops new locks from using a session that holds enough, and reports whether the session is
+// retired.
+func (s *Session) retire() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	others := int(s.client.held.Load()) - s.claims
+	growing := s.claims < min(others, maxHeld) && s.churn < maxChurn
+	s.retired = s.retired || s.claims >= retireThreshold && !growing
+	return s.retired
+}
+
+// closeIfDone closes a retired session that is no longer needed. The caller holds s.mu.
+func (s *Session) closeIfDone() {
+	if s.retired && s.held != nil && len(s.held) == 0 && s.using == 0 {
+		s.client.background(func() { _ = s.Close() }) // what it cannot release ends with its TTL
+	}
+}

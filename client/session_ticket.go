@@ -1,0 +1,215 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client/internal/conn"
+	"github.com/fencelock/fencelock/client/internal/journal"
+	"github.com/fencelock/fencelock/client/internal/queue"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// sessionTicket is the [ticket] of a request in a session. It puts the claims, and it alone deletes them.
+type sessionTicket struct {
+	claimSet
+	session   *Session
+	turnstile *turnstile // the one that this ticket has passed, or nil
+
+	slots  []int          // the numbers in the keys of the claims
+	put    *journal.Write // puts them; nil once its outcome is recorded
+	handle *handle        // nil until they hold
+}
+
+func (t *sessionTicket) enqueue(ctx context.Context) (at queue.Position, err error) {
+	s, req := t.session, t.request
+	t.turnstile, err = s.turnstiles.enter(ctx, req)
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = t.giveUp(ctx)
+	}
+	if err != nil {
+		return at, err
+	}
+	value, err := s.claimValue(ctx, t.queue(req.names[0]), req)
+	if err != nil {
+		return at, err
+	}
+	for {
+		var freeAt int64
+		if req.try {
+			if err := t.agreeOnLimit(ctx); err != nil {
+				return at, err
+			}
+			if freeAt, err = t.refuseIfLocked(ctx); err != nil {
+				return at, err
+			}
+		}
+		put := t.newPut(value, freeAt)
+		if err := s.journal.Do(ctx, put); errors.Is(err, journal.ErrUnanswered) {
+			return at, err // withdraw waits for the outcome
+		}
+		t.recordPut()
+		switch {
+		case put.Err != nil:
+			return at, put.Err
+		case put.Applied:
+			return t.position(ctx, put)
+		}
+		// Nothing was written: another claim came before a try, a key was taken, or the limit has changed.
+		if err := t.agreeOnLimit(ctx); err != nil {
+			return at, err
+		}
+	}
+}
+
+// newPut chooses the keys of the claims, and returns the write that puts them and reads the claims
+// ahead. If freeAt > 0, the queues were free at that revision, and exclusive claims are put only if
+// no other has arrived since.
+func (t *sessionTicket) newPut(value keys.ClaimValue, freeAt int64) *journal.Write {
+	s := t.session
+	t.put = &journal.Write{Locks: t.request.names, Enqueues: true, Independent: freeAt == 0, Optimistic: freeAt > 0}
+	for _, name := range t.request.names {
+		q := t.queue(name)
+		slot := s.slots.take(q.Prefix())
+		key := keys.ClaimIn(q.Prefix(), s.Lease(), slot)
+		t.slots = append(t.slots, slot)
+		t.entries = append(t.entries, queue.Entry{Queue: q, Key: key})
+
+		ifs, put := q.Enqueue(key, value, s.lease.ID)
+		if freeAt > 0 && q.Mode == keys.Exclusive { // the queue is still empty, so the key is absent, too
+			ifs = []clientv3.Cmp{clientv3.Compare(clientv3.ModRevision(q.Prefix()), "<", freeAt+1).WithPrefix()}
+		}
+		ops := []clientv3.Op{put, q.Place(0)}
+		if len(t.request.names) > 1 { // a flat transaction could exceed etcd's limit of 128 operations
+			ops = []clientv3.Op{clientv3.OpTxn(nil, ops, nil)}
+		}
+		t.put.If = append(t.put.If, ifs...)
+		t.put.Then = append(t.put.Then, ops...)
+	}
+	return t.put
+}
+
+// recordPut records the outcome of the write that puts the claims.
+func (t *sessionTicket) recordPut() {
+	put := t.put
+	t.put = nil
+	if put.Applied {
+		for i := range t.entries {
+			t.entries[i].Token = fencing.Token(put.Revision)
+		}
+		return
+	}
+	// If the write compared nothing but the absence of its keys, another tool has put one of them.
+	// Their slots stay taken, so that the next attempt chooses other keys.
+	if keyExists := put.Err == nil && !t.request.try && t.request.mode != keys.Permit; !keyExists {
+		for i, e := range t.entries {
+			t.session.slots.free(e.Prefix(), t.slots[i])
+		}
+	}
+	t.entries, t.slots = nil, nil
+}
+
+// position returns the position of claims that were just put. If the answer was lost, it reads it.
+func (t *sessionTicket) position(ctx context.Context, put *journal.Write) (queue.Position, error) {
+	if put.Responses == nil {
+		return queue.Locate(ctx, t.session.conn, t.entries, nil, 0)
+	}
+	var at queue.Position
+	for i, e := range t.entries {
+		results := put.Responses
+		if len(t.entries) > 1 {
+			results = results[i].GetResponseTxn().Responses
+		}
+		at = e.Position(results[1], put.Revision)
+		if at.Ahead != nil {
+			break
+		}
+	}
+	return at, nil
+}
+
+func (t *sessionTicket) grant(ctx context.Context) (err error) {
+	t.handle, err = t.session.newHandle(ctx, t)
+	return err
+}
+
+// release submits the deletions of the claims, and then lets the next goroutine through the turnstile.
+// Unless now is set, they wait a moment for other writes. They are also delayed while a goroutine
+// waits at the turnstile, so that one commit deletes this claim and puts the next.
+func (t *sessionTicket) release(now bool) (deletions []*journal.Write) {
+	s := t.session
+	now = now && !s.turnstiles.hasWaiters(t.turnstile)
+	for i, e := range t.entries {
+		decided := s.client.pending.add(e.Lock)
+		deletion := journal.NewDelete(e.Lock, e.Present(), e.Key, func() {
+			s.slots.free(e.Prefix(), t.slots[i])
+			decided()
+		})
+		s.journal.Submit(deletion, now && i == len(t.entries)-1)
+		deletions = append(deletions, deletion)
+	}
+	s.turnstiles.leave(t.turnstile)
+	return deletions
+}
+
+func (t *sessionTicket) withdraw(ctx context.Context, failure error) error {
+	err := t.explain(ctx, failure)
+	t.releaseAndWait()
+	return err
+}
+
+// releaseAndWait releases a ticket whose claims may still be on their way. It waits for their deletion
+// for at most withdrawTimeout, and leaves the rest to the background.
+func (t *sessionTicket) releaseAndWait() {
+	s := t.session
+	if len(t.entries) == 0 {
+		t.release(true)
+		return
+	}
+	withdrawn, decided := make(chan struct{}), s.client.pending.add(t.request.names...)
+	s.work.Go(func() {
+		defer close(withdrawn)
+		if t.put != nil {
+			<-t.put.Done()
+			t.recordPut()
+		}
+		deletions := t.release(true)
+		for _, deletion := range deletions {
+			<-deletion.Done()
+		}
+		decided()
+	})
+	select {
+	case <-withdrawn:
+	case <-time.After(withdrawTimeout):
+	}
+}
+
+// explain returns the error for a caller that gets no lock.
+func (t *sessionTicket) explain(ctx context.Context, err error) error {
+	s, req := t.session, t.request
+	unanswered := errors.Is(err, journal.ErrNotSent) || errors.Is(err, journal.ErrUnanswered) || errors.Is(err, ErrUnavailable)
+	switch lost, ended := s.Err(), conn.CallerErr(ctx); {
+	case errors.Is(err, ErrLocked):
+		return err
+	case lost != nil && t.token() == 0 && s.client.whyClosed() == nil:
+		return fmt.Errorf("%v: %w: %w", req, errNoClaim, lost)
+	case lost != nil:
+		return fmt.Errorf("%v: %w", req, lost)
+	case errors.Is(err, queue.ErrClaimGone):
+		s.keeper.RenewNow() // to find out whether the whole lease is gone
+		return fmt.Errorf("%w: %w: it was broken, or the session's lease ended", ErrLost, err)
+	case errors.Is(ended, context.DeadlineExceeded):
+		return fmt.Errorf("%v: %w: %w", req, s.conn.Unavailable(), ended)
+	case ended != nil:
+		return fmt.Errorf("%v: %w", req, ended)
+	case unanswered, conn.Transient(err), errors.Is(err, conn.ErrOverloaded):
+		return fmt.Errorf("%v: %w", req, s.conn.Unavailable())
+	}
+	return conn.Refused(req.String(), err)
+}

@@ -1,0 +1,265 @@
+package client_test
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/test/grpcfault"
+	"github.com/fencelock/fencelock/test/netfault"
+)
+
+// acquirers are the two ways to get a lock.
+var acquirers = map[string]func(*faulty, context.Context, string) (*client.Lock, error){
+	"Lock":    func(f *faulty, ctx context.Context, name string) (*client.Lock, error) { return f.Lock(ctx, name) },
+	"TryLock": func(f *faulty, ctx context.Context, name string) (*client.Lock, error) { return f.TryLock(ctx, name) },
+}
+
+// The claims were put, but the answer was lost. They hold.
+func TestEveryEnqueueWithoutAnAnswer(t *testing.T) {
+	t.Parallel()
+	eachKind(t, func(t *testing.T, k kind) {
+		f := newFaulty(t, limit)
+		f.faults.Set(1, putsUnder(k.under), grpcfault.LoseAnswer)
+		h := k.get(t, f.Session)
+		stillHeld(t, f, k, h)
+		unlock(t, h)
+		awaitClaims(t, f.etcd, k.under, 0)
+	})
+}
+
+// The enqueue was sent again, and then the first request arrives, too. It does nothing.
+func TestEveryEnqueueThatLandsLate(t *testing.T) {
+	t.Parallel()
+	eachKind(t, func(t *testing.T, k kind) {
+		f := newFaulty(t, limit)
+		unlock(t, k.get(t, f.Session)) // now the semaphore has its limit
+		late := f.faults.Set(1, putsUnder(k.under), grpcfault.Hang)
+		h := k.get(t, f.Session)
+		request := intercepted(t, late)
+		if grpcfault.Land(t, f.etcd, request) {
+			t.Error("the late enqueue was carried out")
+		}
+		stillHeld(t, f, k, h)
+		unlock(t, h)
+		awaitClaims(t, f.etcd, k.under, 0)
+		if grpcfault.Land(t, f.etcd, request) { // like a member that was cut off
+			t.Error("the late enqueue was carried out")
+		}
+		h = k.get(t, f.Session)
+		stillHeld(t, f, k, h)
+		unlock(t, h)
+	})
+}
+
+// The enqueue is applied after its caller has left.
+func TestEveryCancelledEnqueueThatLandsLate(t *testing.T) {
+	t.Parallel()
+	eachKind(t, func(t *testing.T, k kind) {
+		f := newFaulty(t, limit)
+		unlock(t, k.get(t, f.Session))
+		hang, givenUp := notifying(grpcfault.Hang)
+		late := f.faults.Set(1, putsUnder(k.under), hang)
+		ctx, cancel := context.WithCancel(t.Context())
+		acquiring := k.goGet(ctx, f.Session)
+		request := intercepted(t, late)
+		cancel()
+		mustBe(t, "acquire", receive(t, acquiring, "the cancelled call").err, context.Canceled)
+		receive(t, givenUp, "the end of the enqueue")
+		grpcfault.Land(t, f.etcd, request)
+		awaitClaims(t, f.etcd, k.under, 0)
+		unlock(t, k.get(t, f.Session))
+	})
+}
+
+// There is no answer at all. The caller times out, is not told that its own claim is in the way, and
+// nothing is left in the end.
+func TestEveryEnqueueWithoutAnyAnswer(t *testing.T) {
+	eachKind(t, func(t *testing.T, k kind) {
+		t.Parallel()
+		f := newFaulty(t, 2*time.Second)
+		unlock(t, k.get(t, f.Session))
+		f.faults.Set(grpcfault.All, putsUnder(k.under), grpcfault.LoseAnswer)
+		_, err := k.acquire(within(t, time.Second), f.Session)
+		mustBe(t, "acquire", err, client.ErrUnavailable, context.DeadlineExceeded)
+		mustNotBe(t, "acquire", err, client.ErrLocked)
+		f.faults.Clear()
+		awaitClaims(t, f.etcd, k.under, 0)
+		unlock(t, k.get(t, f.Session))
+	})
+}
+
+// An enqueue is delayed and sent again. There is one claim. When the first request
+// arrives after all, it does nothing, neither while the lock is held nor later.
+func TestEnqueueThatLandsLateDoesNothing(t *testing.T) {
+	t.Parallel()
+	for how, acquire := range acquirers {
+		t.Run(how, func(t *testing.T) {
+			f := newFaulty(t, limit)
+			late := f.faults.Set(1, claimPut("orders"), grpcfault.Hang)
+			l, err := acquire(f, t.Context(), "orders")
+			if err != nil {
+				t.Fatalf("got %v, want the lock by a second request", err)
+			}
+			request := intercepted(t, late)
+			if grpcfault.Land(t, f.etcd, request) {
+				t.Error("the late request was carried out, too")
+			}
+			f.onlyClaim(t, l)
+			unlock(t, l)
+			if grpcfault.Land(t, f.etcd, request) {
+				t.Error("the late request was carried out after the unlock")
+			}
+			awaitQueue(t, f.etcd, "orders", 0)
+		})
+	}
+}
+
+// The claim was put, but the answer was lost. The claim belongs to the session, and
+// holds.
+func TestEnqueueWithoutAnAnswerHolds(t *testing.T) {
+	t.Parallel()
+	for how, acquire := range acquirers {
+		t.Run(how, func(t *testing.T) {
+			f := newFaulty(t, limit)
+			lost := f.faults.Set(1, claimPut("orders"), grpcfault.LoseAnswer)
+			l, err := acquire(f, t.Context(), "orders")
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got, want := string(claimOf(t, f.etcd, l).Key), firstKey(intercepted(t, lost), queuePrefix("orders"), keyOfPut); got != want {
+				t.Errorf("the claim lies at %s, want %s, which was put", got, want)
+			}
+			f.onlyClaim(t, l)
+			unlock(t, l)
+		})
+	}
+}
+
+// If there is already a claim at the key that the session wants to use, the session does
+// not adopt it, because its past is unknown.
+func TestExistingClaimIsNotAdopted(t *testing.T) {
+	t.Parallel()
+	f := newFaulty(t, limit)
+	unlock(t, hold(t, f, "orders"))
+	key := f.key("orders", 0)
+	if _, err := f.etcd.Put(t.Context(), key, "", clientv3.WithLease(clientv3.LeaseID(f.Lease()))); err != nil {
+		t.Fatal(err)
+	}
+	waiting := goLock(t.Context(), f, "orders")
+	awaitQueue(t, f.etcd, "orders", 2)
+	if _, err := f.etcd.Delete(t.Context(), key); err != nil {
+		t.Fatal(err)
+	}
+	unlock(t, granted(t, waiting))
+}
+
+// There is no answer at all. The caller gets an error, and nothing is left in the end.
+func TestEnqueuesWithoutAnyAnswerLeaveNothing(t *testing.T) {
+	t.Parallel()
+	for how, acquire := range acquirers {
+		t.Run(how, func(t *testing.T) {
+			f := newFaulty(t, 2*time.Second)
+			f.faults.Set(grpcfault.All, claimPut("orders"), grpcfault.LoseAnswer)
+			_, err := acquire(f, within(t, 3*time.Second), "orders") // a try gives up before that
+			mustBe(t, how, err, client.ErrUnavailable)
+			mustNotBe(t, how, err, client.ErrLocked)
+			f.faults.Clear()
+			awaitQueue(t, f.etcd, "orders", 0)
+			unlock(t, hold(t, f, "orders"))
+		})
+	}
+}
+
+// The request is applied after its caller has left.
+func TestEnqueueOfACancelledLockThatLandsLateIsRemoved(t *testing.T) {
+	t.Parallel()
+	f := newFaulty(t, 2*time.Second)
+	hang, givenUp := notifying(grpcfault.Hang)
+	late := f.faults.Set(1, claimPut("orders"), hang)
+	ctx, cancel := context.WithCancel(t.Context())
+	waiting := goLock(ctx, f, "orders")
+	request := intercepted(t, late)
+	cancel()
+	mustBe(t, "Lock", receive(t, waiting, "the cancelled Lock").err, context.Canceled)
+	receive(t, givenUp, "the end of the enqueue")
+	grpcfault.Land(t, f.etcd, request)
+	awaitQueue(t, f.etcd, "orders", 0)
+	unlock(t, hold(t, f, "orders"))
+}
+
+// The same happens on a real link, which holds requests back and delivers them later.
+func TestRequestsHeldByTheNetworkLeaveNothing(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd := cluster.Client(t)
+	proxy := netfault.New(t, cluster.Endpoint(0))
+	c := connect(t, client.Config{Endpoints: []string{proxy.Addr()}, RequestTimeout: 2 * time.Second, TTL: time.Minute})
+	for _, fault := range []struct {
+		name  string
+		begin func()
+	}{
+		{"requests", proxy.StallRequests},
+		{"replies", proxy.StallReplies},
+		{"both", proxy.Stall},
+	} {
+		t.Run(fault.name, func(t *testing.T) {
+			unlock(t, hold(t, c, "orders"))
+			fault.begin()
+			_, err := c.Lock(within(t, time.Second), "orders")
+			mustBe(t, "Lock", err, client.ErrUnavailable)
+			_, err = c.TryLock(t.Context(), "orders")
+			mustBe(t, "TryLock", err, client.ErrUnavailable)
+			if err != nil && !strings.Contains(err.Error(), proxy.Addr()) {
+				t.Errorf("got %q, want it to name the endpoint %s", err, proxy.Addr())
+			}
+			proxy.Pass()
+			awaitQueue(t, etcd, "orders", 0)
+			l, err := c.TryLock(t.Context(), "orders")
+			if err != nil {
+				t.Fatalf("TryLock after all: got %v, want the lock", err)
+			}
+			unlock(t, l)
+			awaitQueue(t, etcd, "orders", 0)
+		})
+	}
+}
+
+// etcd applies the write that takes the store over its quota, and then reports that the
+// store is full. The claim exists, and the session knows it.
+func TestClaimThatFilledTheStoreHolds(t *testing.T) {
+	t.Parallel()
+	f := newFaulty(t, limit)
+	f.faults.Set(1, claimPut("orders"), func(r grpcfault.Request) error {
+		_ = r.Send()
+		return rpctypes.ErrGRPCNoSpace
+	})
+	l := hold(t, f, "orders")
+	f.onlyClaim(t, l)
+	unlock(t, l)
+	awaitQueue(t, f.etcd, "orders", 0)
+}
+
+// The first request that puts a claim is late. Its duplicate is refused, and so is the next request.
+// If the late one is applied now, the claim has an owner and does not leak.
+func TestLateClaimAfterARefusal(t *testing.T) {
+	t.Parallel()
+	f := newFaulty(t, limit)
+	unlock(t, hold(t, f, "warm"))
+	refuse := grpcfault.Refuse(rpctypes.ErrGRPCPermissionDenied)
+	next := f.faults.Set(1, grpcfault.Any, refuse)
+	f.faults.Set(1, claimPut("orders"), refuse)
+	late := f.faults.Set(1, claimPut("orders"), grpcfault.Hang)
+	got := goLock(t.Context(), f, "orders")
+	intercepted(t, next)
+	grpcfault.Land(t, f.etcd, intercepted(t, late))
+	if r := receive(t, got, "Lock"); r.err == nil {
+		unlock(t, r.handle)
+	}
+	awaitQueue(t, f.etcd, "orders", 0)
+}

@@ -1,0 +1,160 @@
+package client_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/netfault"
+)
+
+// retireThreshold is how many locks a default session holds if its client identifies itself.
+const retireThreshold = 50
+
+func asUser(t *testing.T, cluster *clustertest.Cluster) *client.Client {
+	return connect(t, client.Config{Endpoints: cluster.Endpoints(), Username: "somebody", Password: "secret"})
+}
+
+// A session that holds enough locks is replaced. Callers that wait through it still get
+// their locks.
+func TestWaiterOutlivesTheLocksOfItsSession(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c := asUser(t, cluster)
+	busy := hold(t, member(t, cluster, "other"), "busy")
+	waiting := waitFor(t, cluster.Client(t), c, "busy", 2)
+	var held []*client.Lock
+	for i := range retireThreshold + 1 {
+		held = append(held, hold(t, c, fmt.Sprint("lock", i)))
+	}
+	for _, l := range held {
+		unlock(t, l)
+	}
+	unlock(t, busy)
+	unlock(t, granted(t, waiting))
+}
+
+// No member is there to release the last lock of a session that was replaced.
+func TestUnlockOnARetiredSessionIsUncertain(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c := asUser(t, cluster)
+	var held []*client.Lock
+	for i := range retireThreshold + 1 {
+		held = append(held, hold(t, c, fmt.Sprint("lock", i)))
+	}
+	for _, l := range held[1:] {
+		unlock(t, l)
+	}
+	cluster.Kill(0)
+	mustBe(t, "Unlock", held[0].Unlock(t.Context()), client.ErrUncertain)
+}
+
+// A large session may grow while the client holds many locks, but short locks soon get a
+// new one, where they are fast.
+func TestShortLocksLeaveALargeSession(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c, etcd := asUser(t, cluster), cluster.Client(t)
+	var held []*client.Lock
+	for i := range 3*retireThreshold + 10 { // in sessions of 50, 50 and 60
+		held = append(held, hold(t, c, fmt.Sprint("lock", i)))
+	}
+	large := claimOf(t, etcd, held[2*retireThreshold]).Lease
+	if claimOf(t, etcd, held[len(held)-1]).Lease != large {
+		t.Error("the third session was replaced while it grew")
+	}
+	for range 10 {
+		unlock(t, hold(t, c, "short"))
+	}
+	if claimOf(t, etcd, hold(t, c, "short")).Lease == large {
+		t.Error("short locks still use the large session")
+	}
+}
+
+func TestLostSessionIsReplaced(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd := cluster.Client(t)
+	c := member(t, cluster, "a")
+	for range 3 {
+		l := hold(t, c, "orders")
+		lease := clientv3.LeaseID(claimOf(t, etcd, l).Lease)
+		if _, err := etcd.Revoke(t.Context(), lease); err != nil {
+			t.Fatal(err)
+		}
+		receive(t, l.Done(), "Done of a lost lock")
+		mustBe(t, "Err", l.Err(), client.ErrLost)
+		next := hold(t, c, "orders")
+		if got := clientv3.LeaseID(claimOf(t, etcd, next).Lease); got == lease {
+			t.Errorf("the next lock is bound to the lease %x again, want a fresh one", got)
+		}
+		if next.Token() <= l.Token() {
+			t.Errorf("the next token is %v, want more than %v", next.Token(), l.Token())
+		}
+		mustBe(t, "the old handle", l.Err(), client.ErrLost)
+		unlock(t, next)
+	}
+}
+
+// A process is cut off for so long that it can no longer trust its session, but the
+// cluster still has the lease, as after an election. When the process is back, it does
+// not wait for its own dead claim. But if another process has written under the session,
+// for example on a copy of this machine, the lease is left alone.
+func TestLeaseIsRevokedAfterAPartition(t *testing.T) {
+	for name, copied := range map[string]bool{"alone": false, "with a copy": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			cluster := oneMember(t)
+			etcd := cluster.Client(t)
+			proxy := netfault.New(t, cluster.Endpoint(0))
+			c := connect(t, client.Config{Endpoints: []string{proxy.Addr()}, TTL: 6 * time.Second})
+			held := hold(t, c, "orders")
+			lease := clientv3.LeaseID(claimOf(t, etcd, held).Lease)
+			if copied {
+				state, err := etcd.TimeToLive(t.Context(), lease, clientv3.WithAttachedKeys())
+				if err != nil {
+					t.Fatal(err)
+				}
+				for _, key := range state.Keys {
+					if string(key) != string(claimOf(t, etcd, held).Key) {
+						if _, err := etcd.Put(t.Context(), string(key), "the copy's", clientv3.WithLease(lease)); err != nil {
+							t.Fatal(err)
+						}
+					}
+				}
+			}
+			tick := time.NewTicker(100 * time.Millisecond)
+			defer tick.Stop()
+			renew := func() {
+				if _, err := etcd.KeepAliveOnce(t.Context(), lease); err != nil {
+					t.Fatalf("renew for the cluster: %v", err)
+				}
+			}
+			proxy.Refuse()
+			proxy.Reset()
+			for held.Err() == nil {
+				renew()
+				<-tick.C
+			}
+			renew()
+			proxy.Pass()
+			began := time.Now()
+			if !copied {
+				unlock(t, hold(t, c, "orders"))
+				if took := time.Since(began); took > 5*time.Second { // the lease lasts for 6 s
+					t.Errorf("the lock came after %v, want it as soon as the cluster answers", took)
+				}
+				return
+			}
+			for time.Since(began) < 3*time.Second {
+				renew()
+				<-tick.C
+			}
+		})
+	}
+}

@@ -1,0 +1,206 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/test/grpcfault"
+)
+
+// The grant includes the fence's state, so the holder's first operation is a single
+// transaction, no matter who held the lock before.
+func TestFirstFencedOperationIsOneTransaction(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd := cluster.Client(t)
+	var f grpcfault.Injector
+	c := connect(t, client.Config{Etcd: through(t, &f, cluster)})
+	other := member(t, cluster, "other")
+	for _, how := range []string{"free", "waited for", "tried"} {
+		before := hold(t, other, "orders")
+		if _, err := before.KV().Put(t.Context(), "x", nil); err != nil {
+			t.Fatal(err)
+		}
+		var l *client.Lock
+		switch how {
+		case "waited for":
+			waiting := waitFor(t, etcd, c, "orders", 2)
+			unlock(t, before)
+			l = granted(t, waiting)
+		case "tried":
+			unlock(t, before)
+			l, _ = c.TryLock(t.Context(), "orders")
+		default:
+			unlock(t, before)
+			l = hold(t, c, "orders")
+		}
+		sent := f.Set(grpcfault.All, grpcfault.Any, grpcfault.Pass)
+		if _, err := l.KV().Put(t.Context(), "x", nil); err != nil {
+			t.Errorf("%s: put: %v", how, err)
+		}
+		f.Clear()
+		different := map[string]bool{} // a slow one is sent again
+		for _, txn := range sent.Taken() {
+			different[txn.String()] = true
+		}
+		if got := len(different); got != 1 {
+			t.Errorf("%s: the first put took %d transactions, want 1", how, got)
+		}
+		unlock(t, l)
+	}
+}
+
+// The next holder reads what the last one has written, without a commit, and the last one
+// is refused.
+func TestStoreAfterAHandOver(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd := cluster.Client(t)
+	holder := session(t, member(t, cluster, "holder"), time.Minute)
+	waiter := session(t, member(t, cluster, "waiter"), time.Minute)
+	for i := range 3 {
+		held := hold(t, holder, "orders")
+		waiting := waitFor(t, etcd, waiter, "orders", 2)
+		late := held.KV()
+		if _, err := late.Put(t.Context(), "n", []byte(fmt.Sprint(i))); err != nil {
+			t.Fatal(err)
+		}
+		unlock(t, held)
+		next := granted(t, waiting)
+		before := revision(t, etcd)
+		record, err := next.KV().Get(t.Context(), "n")
+		if err != nil || string(record.Value) != fmt.Sprint(i) {
+			t.Errorf("Get of the next holder: got %q, %v, want %d", record.Value, err, i)
+		}
+		if commits := revision(t, etcd) - before; commits != 0 {
+			t.Errorf("its read changed the store %d times, want never", commits)
+		}
+		if _, err := late.Put(t.Context(), "n", []byte("late")); err == nil || errors.Is(err, client.ErrUncertain) {
+			t.Errorf("Put of the one before: got %v, want a refusal", err)
+		}
+		unlock(t, next)
+	}
+}
+
+// uncertainPut makes a write that gets no answer, and returns the request.
+func (f *faulty) uncertainPut(t *testing.T, records *kv.KV) *pb.TxnRequest {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	rule := f.faults.Set(grpcfault.All, writesRecord("orders"), func(r grpcfault.Request) error {
+		cancel()
+		return grpcfault.Hang(r)
+	})
+	defer f.faults.Clear()
+	_, err := records.Put(ctx, "n", []byte("1"))
+	mustBe(t, "Put", err, client.ErrUncertain)
+	return intercepted(t, rule)
+}
+
+// service returns the handle of a service that was handed the sequencer of "orders".
+func (f *faulty) service(t *testing.T) *kv.KV {
+	t.Helper()
+	records, err := f.client.KV(hold(t, f, "orders").Sequencer())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return records
+}
+
+// A read has moved the fence, but its answer is slow. The answer does not make the handle
+// forget a later write that is uncertain.
+func TestSlowBarrierHidesNoLaterWrite(t *testing.T) {
+	t.Parallel()
+	f := newFaulty(t, limit)
+	records := f.service(t)
+	f.uncertainPut(t, records)
+	moved, resume, read := make(chan error), make(chan struct{}), make(chan error)
+	f.faults.Set(1, grpcfault.Any, func(r grpcfault.Request) error {
+		err := r.Send()
+		moved <- err
+		<-resume
+		return err
+	})
+	go func() { read <- records.Advance(t.Context()) }()
+	receive(t, moved, "the barrier")
+	late := f.uncertainPut(t, records)
+	close(resume)
+	receive(t, read, "the first read")
+	if err := records.Advance(t.Context()); err != nil || grpcfault.Land(t, f.etcd, late) {
+		t.Errorf("the write was applied after a read, or the read failed: %v", err)
+	}
+}
+
+// A full store refuses the barrier, so a delete could be undone by an uncertain write.
+func TestDeleteFromAFullStoreAfterAnUncertainWrite(t *testing.T) {
+	t.Parallel()
+	f := newFaulty(t, limit)
+	records := f.service(t)
+	f.uncertainPut(t, records)
+	f.fill(t)
+	_, err := records.Delete(t.Context(), "n")
+	mustBe(t, "Delete", err, rpctypes.ErrNoSpace)
+}
+
+// One duplicate of a delete is on its way, a full store refuses the other, and then nobody answers.
+func TestDeleteFromAFullStoreStaysUncertain(t *testing.T) {
+	t.Parallel()
+	f := newFaulty(t, limit)
+	records := f.service(t)
+	if _, err := records.Put(t.Context(), "n", nil); err != nil {
+		t.Fatal(err)
+	}
+	f.fill(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	f.faults.Set(grpcfault.All, grpcfault.Any, func(r grpcfault.Request) error {
+		switch r.N {
+		case 1:
+			return grpcfault.Drop(r)
+		case 2:
+			return r.Send()
+		}
+		cancel()
+		return grpcfault.Hang(r)
+	})
+	_, err := records.Delete(ctx, "n")
+	mustBe(t, "Delete", err, client.ErrUncertain)
+}
+
+// fill raises the alarm of a full store.
+func (f *faulty) fill(t *testing.T) {
+	status, err := f.etcd.Status(t.Context(), f.etcd.Endpoints()[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	alarm := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: status.Header.MemberId, Alarm: pb.AlarmType_NOSPACE}
+	if _, err := pb.NewMaintenanceClient(f.etcd.ActiveConnection()).Alarm(t.Context(), alarm); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// A learner refuses a duplicate of a write. That says nothing about the other duplicates, so the
+// error must not invite a retry.
+func TestUncertainIsNotUnavailable(t *testing.T) {
+	t.Parallel()
+	f := newFaulty(t, limit)
+	records := f.service(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	f.faults.Set(grpcfault.All, writesRecord("orders"), func(r grpcfault.Request) error {
+		if r.N > 2 {
+			cancel()
+		}
+		return rpctypes.ErrGRPCNotSupportedForLearner
+	})
+	_, err := records.Put(ctx, "n", nil)
+	mustBe(t, "Put", err, client.ErrUncertain)
+	mustNotBe(t, "Put", err, client.ErrUnavailable)
+}

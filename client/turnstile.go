@@ -1,0 +1,74 @@
+package client
+
+import (
+	"context"
+	"sync"
+
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// turnstiles let one goroutine of a session at a time compete for an exclusive lock. The others wait in
+// memory, so a thousand goroutines cost the cluster one claim, and a hand-over between two of them
+// costs one commit. Each new claim goes to the end of the cluster's queue, so processes alternate.
+//
+// This is an optimization: without turnstiles, every goroutine would have a claim of its own.
+type turnstiles struct {
+	mu     sync.Mutex
+	byLock map[string]*turnstile // a turnstile exists while it has users
+}
+
+// turnstile is a mutex whose waiters can give up. They pass in the order in which they came.
+type turnstile struct {
+	lock  string
+	taken chan struct{} // full while a goroutine is past the turnstile
+	users int           // that goroutine and those that wait; under turnstiles.mu
+}
+
+// enter waits until no other goroutine has a claim on the request's lock, and returns the turnstile to
+// leave. Only requests that wait for one exclusive lock have a turnstile; for others, it returns nil.
+// Candidates in an election have none either, since each wants its value to be seen.
+func (all *turnstiles) enter(ctx context.Context, req request) (*turnstile, error) {
+	if req.mode != keys.Exclusive || req.try || len(req.names) > 1 || req.value != nil {
+		return nil, nil
+	}
+	all.mu.Lock()
+	t := all.byLock[req.names[0]]
+	if t == nil {
+		t = &turnstile{lock: req.names[0], taken: make(chan struct{}, 1)}
+		all.byLock[t.lock] = t
+	}
+	t.users++
+	all.mu.Unlock()
+
+	select {
+	case t.taken <- struct{}{}:
+		return t, nil
+	case <-ctx.Done():
+		all.forget(t)
+		return nil, ctx.Err()
+	}
+}
+
+// leave lets the next goroutine pass. t may be nil.
+func (all *turnstiles) leave(t *turnstile) {
+	if t != nil {
+		<-t.taken
+		all.forget(t)
+	}
+}
+
+func (all *turnstiles) forget(t *turnstile) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	t.users--
+	if t.users == 0 {
+		delete(all.byLock, t.lock)
+	}
+}
+
+// hasWaiters reports whether goroutines wait at a turnstile that the caller has passed. t may be nil.
+func (all *turnstiles) hasWaiters(t *turnstile) bool {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	return t != nil && t.users > 1
+}

@@ -1,0 +1,345 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// addTo adds to the record that increment counts in.
+func addTo(tx *client.Tx, amount int) error {
+	old, err := tx.Get("n")
+	if err != nil {
+		return err
+	}
+	n, _ := strconv.Atoi(string(old))
+	return tx.Put("n", []byte(strconv.Itoa(n+amount)))
+}
+
+// move returns the function that moves 1 from one lock's record to another's.
+func move(from, to string) func(context.Context, *client.Txs) error {
+	return func(_ context.Context, txs *client.Txs) error {
+		return errors.Join(addTo(txs.Of(from), -1), addTo(txs.Of(to), +1))
+	}
+}
+
+// elsewhere runs a call in another goroutine, so that it is not nested in the caller's update.
+func elsewhere(call func() error) error { return <-goCall(call) }
+
+func TestCostOfUpdateAll(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd := cluster.Client(t)
+	s := session(t, member(t, cluster, "a"), time.Minute)
+	unlock(t, hold(t, s, "warm"))
+	require.NoError(t, s.UpdateAll(t.Context(), []string{"b", "a"}, move("a", "b"))) // the first one takes the locks
+	awaitQueue(t, etcd, "a", 0)
+	awaitQueue(t, etcd, "b", 0)
+	before := revision(t, etcd)
+	for range 2 {
+		require.NoError(t, s.UpdateAll(t.Context(), []string{"b", "a"}, move("a", "b")))
+	}
+	if got := revision(t, etcd) - before; got != 2 {
+		t.Errorf("two updates made %d commits, want 2", got)
+	}
+	if a, b := counted(t, etcd, "a"), counted(t, etcd, "b"); a != -3 || b != 3 {
+		t.Errorf("got %d and %d, want -3 and 3", a, b)
+	}
+}
+
+// What a Get has fetched behind the other locks does not count until it is used.
+func TestUpdateAllDependsOnlyOnWhatItHasSeen(t *testing.T) {
+	t.Parallel()
+	c, names := member(t, oneMember(t), "a"), devices(10)
+	runs := 0
+	for _, keysOf := range []func(lock string) []string{func(string) []string { return names }, func(lock string) []string { return []string{lock} }} {
+		runs = 0
+		require.NoError(t, c.UpdateAll(bounded(t), names, func(_ context.Context, txs *client.Txs) error {
+			runs++
+			for _, lock := range names {
+				for _, key := range keysOf(lock) {
+					if _, err := txs.Of(lock).Get(key); err != nil {
+						return err
+					}
+					_ = txs.Of(lock).Put(key, nil)
+				}
+			}
+			return nil
+		}))
+	}
+	if runs != 1 {
+		t.Errorf("it ran %d times, want once", runs)
+	}
+}
+
+// Transfers in both directions run beside all other kinds of writers. Nothing deadlocks, no update is
+// lost, and no function ever sees half of a transfer, not even in a run that is thrown away.
+func TestTransfersAmidEverything(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd := cluster.Client(t)
+	accounts := []string{"a", "b", "c", "d"}
+	const clients, rounds = 3, 25
+	pair := func() []string {
+		order := rand.Perm(len(accounts))
+		return []string{accounts[order[0]], accounts[order[1]]}
+	}
+	touch := func(tx *client.Tx) error { return addTo(tx, 0) } // overwrites a transfer that it has missed
+	audit := func(_ context.Context, txs *client.Txs) error {
+		sum := 0
+		for _, account := range accounts {
+			value, err := txs.Of(account).Get("n")
+			if err != nil {
+				return err
+			}
+			n, _ := strconv.Atoi(string(value))
+			sum += n
+		}
+		if sum != 0 {
+			t.Errorf("an audit saw the sum %d, want 0", sum)
+		}
+		return nil
+	}
+	var working sync.WaitGroup
+	for i := range clients {
+		c, ctx := member(t, cluster, fmt.Sprint("client ", i)), within(t, 4*limit)
+		for _, step := range []func(names []string) error{
+			func(names []string) error { return c.UpdateAll(ctx, names, move(names[0], names[1])) },
+			func(names []string) error { return c.UpdateAll(ctx, names, move(names[1], names[0])) },
+			func([]string) error { return c.UpdateAll(ctx, accounts, audit) },
+			func(names []string) error {
+				return c.Update(ctx, names[0], func(_ context.Context, tx *client.Tx) error { return touch(tx) })
+			},
+			func(names []string) error {
+				set, err := c.LockAll(ctx, names...)
+				if err != nil {
+					return err
+				}
+				defer set.Release()
+				return set.UpdateAll(ctx, names, move(names[0], names[1]))
+			},
+			func(names []string) error {
+				return c.Do(ctx, names[0], func(ctx context.Context, l *client.Lock) error {
+					return must(c.KV(l.Sequencer()))(t).Update(ctx, touch)
+				})
+			},
+		} {
+			working.Go(func() {
+				for range rounds {
+					if err := step(pair()); err != nil {
+						t.Error(err)
+						return
+					}
+				}
+			})
+		}
+	}
+	working.Wait()
+	sum := 0
+	for _, account := range accounts {
+		sum += counted(t, etcd, account)
+	}
+	if sum != 0 {
+		t.Errorf("the sum is %d, want 0", sum)
+	}
+}
+
+// Otherwise two updates could each spend what the other one has counted on: write skew.
+func TestUpdateAllDependsOnWhatItOnlyReads(t *testing.T) {
+	t.Parallel()
+	c := member(t, oneMember(t), "a")
+	names := []string{"read", "written"}
+	require.NoError(t, c.UpdateAll(bounded(t), names, move("read", "written")))
+	var seen []string
+	require.NoError(t, c.UpdateAll(bounded(t), names, func(_ context.Context, txs *client.Txs) error {
+		value, err := txs.Of("read").Get("new")
+		if err != nil {
+			return err
+		}
+		if seen = append(seen, string(value)); len(seen) == 1 {
+			require.NoError(t, elsewhere(func() error {
+				return c.Update(bounded(t), "read", func(_ context.Context, tx *client.Tx) error { return tx.Put("new", []byte("x")) })
+			}))
+		}
+		return txs.Of("written").Put("copy", value)
+	}))
+	if got := strings.Join(seen, ","); got != ",x" {
+		t.Errorf("its runs saw %q, want nothing and then x", seen)
+	}
+}
+
+// A transfer waits for a, whose holder wants b.
+func TestWaitingUpdateAllIsNotInTheWay(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd, holder, payer := cluster.Client(t), member(t, cluster, "holder"), member(t, cluster, "payer")
+	a := hold(t, holder, "a")
+	transferred := goCall(func() error { return payer.UpdateAll(within(t, 2*limit), []string{"a", "b"}, move("a", "b")) })
+	awaitQueue(t, etcd, "a", 2)
+	require.NoError(t, holder.Update(bounded(t), "b", increment))
+	err := timeOut(t, time.Second, func(ctx context.Context) error { return holder.UpdateAll(ctx, []string{"a", "c"}, move("a", "c")) })
+	mustBe(t, "a transfer that gives up", err, client.ErrLocked, context.DeadlineExceeded)
+	unlock(t, a)
+	require.NoError(t, receive(t, transferred, "the transfer"))
+	if got := counted(t, etcd, "b"); got != 2 {
+		t.Errorf("counted %d, want 2", got)
+	}
+}
+
+func TestUpdateAllOfAHolder(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd, c := cluster.Client(t), member(t, cluster, "a")
+	set := must(c.LockAll(bounded(t), "a", "b", "c"))(t)
+	names := []string{"a", "b"}
+	require.NoError(t, set.UpdateAll(bounded(t), names, move("a", "b")))
+	require.NoError(t, set.Err())
+	mustBe(t, "a lock that it does not hold", set.UpdateAll(bounded(t), []string{"a", "x"}, move("a", "x")), client.ErrInvalidName)
+
+	err := set.UpdateAll(bounded(t), names, func(ctx context.Context, txs *client.Txs) error {
+		return errors.Join(move("a", "b")(ctx, txs), c.Break(bounded(t), "b", set.Token()))
+	})
+	if !errors.Is(err, client.ErrStale) && !errors.Is(err, client.ErrLost) {
+		t.Errorf("after one of its locks was broken: got %v, want a refusal", err)
+	}
+	if a, b := counted(t, etcd, "a"), counted(t, etcd, "b"); a != -1 || b != 1 {
+		t.Errorf("got %d and %d, want -1 and 1", a, b)
+	}
+}
+
+// The largest update fits into etcd's limits: with the locks, without them, and for a holder.
+func TestLargestUpdateAll(t *testing.T) {
+	t.Parallel()
+	c := member(t, oneMember(t), "a")
+	var names []string
+	for i := range kv.MaxUpdateLocks {
+		names = append(names, fmt.Sprint("account/", i))
+	}
+	fill := func(_ context.Context, txs *client.Txs) error {
+		for i := range kv.MaxChanges {
+			if _, err := txs.Of(names[0]).Get("0"); err != nil {
+				return err
+			}
+			_ = txs.Of(names[i%len(names)]).Put(fmt.Sprint(i), nil)
+		}
+		return nil
+	}
+	require.NoError(t, c.UpdateAll(bounded(t), names, fill))
+	require.NoError(t, c.UpdateAll(bounded(t), names, fill))
+	require.NoError(t, must(c.LockAll(bounded(t), names...))(t).UpdateAll(bounded(t), names, fill))
+}
+
+func TestUpdateAllRefusesBadInput(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd, c := cluster.Client(t), member(t, cluster, "a")
+	careless := func(more func(*client.Txs)) func(context.Context, *client.Txs) error {
+		return func(_ context.Context, txs *client.Txs) error {
+			_ = addTo(txs.Of("a"), 1)
+			more(txs)
+			return nil
+		}
+	}
+	for want, test := range map[string]struct {
+		names []string
+		more  func(*client.Txs)
+	}{
+		"update 0 locks":        {nil, nil},
+		"update 26 locks":       {strings.Split("abcdefghijklmnopqrstuvwxyz", ""), nil},
+		`"a" is named twice`:    {[]string{"a", "b", "a"}, nil},
+		`"#" is not allowed`:    {[]string{"a", "#"}, nil},
+		`"c" is not among them`: {[]string{"a", "b"}, func(txs *client.Txs) { _ = addTo(txs.Of("c"), 1) }},
+		"more than 100 records": {[]string{"a", "b"}, func(txs *client.Txs) {
+			for i := range kv.MaxChanges {
+				_ = txs.Of("b").Put(fmt.Sprint(i), nil)
+			}
+		}},
+	} {
+		if err := c.UpdateAll(bounded(t), test.names, careless(test.more)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want an error with %q", err, want)
+		}
+	}
+	if got := counted(t, etcd, "a"); got != 0 {
+		t.Errorf("counted %d, want 0", got)
+	}
+}
+
+// Every kind of update is refused within every kind, even if the program passes on another context.
+func TestNestedUpdateWithAnotherContext(t *testing.T) {
+	t.Parallel()
+	c, ctx := member(t, oneMember(t), "a"), bounded(t)
+	kinds := func(prefix string) map[string]func(body func() error) error {
+		set, l := must(c.LockAll(ctx, prefix+"/a", prefix+"/b"))(t), hold(t, c, prefix+"/c")
+		return map[string]func(func() error) error{
+			"Update": func(body func() error) error {
+				return c.Update(ctx, prefix+"/d", func(context.Context, *client.Tx) error { return body() })
+			},
+			"LockSet.UpdateAll": func(body func() error) error {
+				return set.UpdateAll(ctx, set.Names(), func(context.Context, *client.Txs) error { return body() })
+			},
+			"KV.Update": func(body func() error) error { return l.KV().Update(ctx, func(*client.Tx) error { return body() }) },
+		}
+	}
+	var deep func(depth int, call func() error) error
+	deep = func(depth int, call func() error) error {
+		if depth == 0 {
+			return call()
+		}
+		return deep(depth-1, call)
+	}
+	inner := kinds("inner")
+	for outerName, outer := range kinds("outer") {
+		for innerName, update := range inner {
+			err := outer(func() error { return deep(200, func() error { return update(func() error { return nil }) }) })
+			if !errors.Is(err, client.ErrNestedUpdate) || !strings.Contains(err.Error(), "use UpdateAll") {
+				t.Errorf("%s within %s: got %v, want ErrNestedUpdate and the cure", innerName, outerName, err)
+			}
+		}
+	}
+}
+
+// BenchmarkTransfers has 64 goroutines change random ones of 1,000 accounts: one at a time with Update, and
+// two with UpdateAll, in turns. Run it with -benchtime 5x.
+func BenchmarkTransfers(b *testing.B) {
+	const accounts, goroutines, each = 1000, 64, 50
+	c := member(b, threeMembers(b), "a")
+	account := func(i int) string { return fmt.Sprint("accounts/", i%accounts) }
+	run := func(step func(i int) error) time.Duration {
+		began := time.Now()
+		var working sync.WaitGroup
+		for g := range goroutines {
+			working.Go(func() {
+				for i := range each {
+					if err := step(g*each + i); err != nil {
+						b.Error(err)
+					}
+				}
+			})
+		}
+		working.Wait()
+		return time.Since(began)
+	}
+	run(func(i int) error { return c.Update(b.Context(), account(i), increment) })
+	var updates, transfers time.Duration
+	for b.Loop() {
+		updates += run(func(int) error { return c.Update(b.Context(), account(rand.N(accounts)), increment) })
+		transfers += run(func(int) error {
+			i := rand.N(accounts)
+			from, to := account(i), account(i+1+rand.N(accounts-1))
+			return c.UpdateAll(b.Context(), []string{from, to}, move(from, to))
+		})
+	}
+	b.ReportMetric(float64(b.N*goroutines*each)/updates.Seconds(), "updates/s")
+	b.ReportMetric(float64(b.N*goroutines*each)/transfers.Seconds(), "transfers/s")
+	b.ReportMetric(updates.Seconds()/transfers.Seconds(), "ratio")
+}

@@ -1,0 +1,64 @@
+// Package admin does what an operator does to a running cluster, through etcd's client API.
+// It does not link etcd's server.
+//
+//   - Members: [Client.Members], [Client.AddLearner], [Client.Promote], [Client.Remove].
+//   - Their state: [Client.Survey] by member, [Client.Status] by endpoint.
+//   - Space: [Client.Usage], [Client.Purge], [Client.Defragment], [Client.ClearAlarms].
+//   - Users and roles: [Client.Grant], [Client.EnableAuth], and others.
+//
+// # Errors
+//
+// If a read gets no answer, the error matches [fencing.ErrUnavailable]. If a write gets none, it
+// matches [fencing.ErrUncertain]. Any other error is a refusal: it wraps etcd's own error, and
+// says what to do. An operation of several requests can be run again after any error.
+package admin
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// Config configures a [Client].
+type Config struct {
+	Etcd    *clientv3.Client // required; the caller closes it
+	Timeout time.Duration    // of one request; default 10 s
+
+	// OnWait, if set, is called when a change of members has to wait, once for each reason. The
+	// reason completes the words "waiting for".
+	OnWait func(reason string)
+}
+
+// Client administers one cluster. Its methods may be called from several goroutines.
+type Client struct {
+	etcd    *clientv3.Client
+	timeout time.Duration
+	onWait  func(reason string)
+}
+
+// New returns a Client. It makes no request.
+func New(cfg Config) *Client {
+	c := &Client{etcd: cfg.Etcd, timeout: cmp.Or(cfg.Timeout, 10*time.Second), onWait: cfg.OnWait}
+	if c.onWait == nil {
+		c.onWait = func(string) {}
+	}
+	return c
+}
+
+// read sends a request that changes nothing. op describes it, as in "list users".
+func read[T any](ctx context.Context, c *Client, op string, request func(context.Context) (T, error)) (T, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	resp, err := request(ctx)
+	return resp, c.explain(op, err, readOnly)
+}
+
+// write sends a request that changes something, once, and drops the response.
+func (c *Client) write(ctx context.Context, op string, request func(context.Context) (any, error)) error {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	_, err := request(ctx)
+	return c.explain(op, err, mayWrite)
+}

@@ -1,0 +1,109 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"syscall"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fencelock/fencelock/fencing"
+)
+
+// ErrNotFound means that a member, a user, a role or a permission does not exist.
+var ErrNotFound = errors.New("not found")
+
+// effect says whether a request can change anything.
+type effect bool
+
+const (
+	readOnly effect = false
+	mayWrite effect = true
+)
+
+// explain turns an error of etcd's client into one of this package; see the package comment.
+func (c *Client) explain(op string, err error, effect effect) error {
+	const login = "log in with --user root and the password in FENCELOCK_CLIENT_PASSWORD, or with root's certificate"
+	endpoints := strings.Join(c.etcd.Endpoints(), ", ")
+	switch {
+	case err == nil:
+		return nil
+	case !refused(err) && effect == mayWrite:
+		return fmt.Errorf("%s: %w: no answer from %s (%w); it may have been applied, or may still be", op, fencing.ErrUncertain, endpoints, err)
+	case errors.Is(err, context.Canceled):
+		return fmt.Errorf("%s: %w", op, err)
+	case !refused(err):
+		return fmt.Errorf("%s: %w: no answer from %s (%w); is a majority of the members running and reachable?",
+			op, fencing.ErrUnavailable, endpoints, err)
+	case errors.Is(err, rpctypes.ErrUserEmpty):
+		return fmt.Errorf("%s: this cluster has users (%w), and this needs one with the role root: %s", op, err, login)
+	case isAny(err, rpctypes.ErrPermissionDenied, rpctypes.ErrAuthFailed, rpctypes.ErrInvalidAuthToken):
+		return fmt.Errorf("%s: only a user with the role root may do this: %s (%w)", op, login, err)
+	case isAny(err, rpctypes.ErrUserNotFound, rpctypes.ErrRoleNotFound, rpctypes.ErrPermissionNotGranted, rpctypes.ErrRoleNotGranted):
+		return fmt.Errorf("%s: %w: %w", op, ErrNotFound, err)
+	case errors.Is(err, rpctypes.ErrInvalidAuthMgmt):
+		return fmt.Errorf("%s: %w; root keeps its user and role while authentication is on: turn it off first", op, err)
+	}
+	return fmt.Errorf("%s: %w", op, err)
+}
+
+// refused reports whether err proves that a request was understood and not applied. A timeout, a
+// lost connection or a proxy's error proves nothing, and another member may do better than a learner.
+func refused(err error) bool {
+	if strings.Contains(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCNotSupportedForLearner)) {
+		return false
+	}
+	known, ok := errors.AsType[rpctypes.EtcdError](err)
+	if !ok {
+		return status.Code(err) == codes.FailedPrecondition // the client has not sent it; proxies do not use this code
+	}
+	switch known.Code() {
+	case codes.InvalidArgument, codes.NotFound, codes.AlreadyExists, codes.FailedPrecondition,
+		codes.PermissionDenied, codes.Unauthenticated, codes.OutOfRange:
+		return true
+	}
+	return false
+}
+
+// connectionAdvice says what to do about a failed connection. gRPC passes on its cause only as text.
+var connectionAdvice = []struct {
+	causes []string
+	advice string
+}{
+	{[]string{"no such host"}, "no such host; check --endpoints"},
+	{[]string{"unknown authority"}, "its certificate is not trusted; pass the CA that signed it with --cacert"},
+	{[]string{"certificate is valid for", "is not valid for any names", "doesn't contain any IP SANs"},
+		"its certificate is for another name; use the name in the certificate, or create one for this name"},
+	{[]string{"does not look like a TLS handshake"}, "it does not use TLS; write http://, and leave out --cacert, --cert and --key"},
+	{[]string{"frame too large", "bogus greeting"}, "it answers, but is not a member; is it another service?"},
+	{[]string{"remote error: tls:", "EOF", "connection reset", "broken pipe", "use of closed network connection"},
+		"it closes the connection; does it use TLS (https://, --cacert)? " +
+			"Otherwise it refuses this client's certificate or needs one (--cert, --key), or is another service"},
+}
+
+// explainEndpoint says why one endpoint has not told its status.
+func explainEndpoint(err error) error {
+	switch {
+	case errors.Is(err, rpctypes.ErrNoLeader):
+		return errors.New("it is running, but has no majority; start the other members, or check the network between them")
+	case strings.Contains(err.Error(), "connection refused"):
+		return fmt.Errorf("%w: no member is listening there; start it, or check --endpoints", syscall.ECONNREFUSED)
+	case errors.Is(err, context.DeadlineExceeded):
+		return errors.New("it does not answer; is its machine up, does a firewall let this through, and is the member stopped or overloaded?")
+	}
+	for _, a := range connectionAdvice {
+		if slices.ContainsFunc(a.causes, func(cause string) bool { return strings.Contains(err.Error(), cause) }) {
+			return errors.New(a.advice)
+		}
+	}
+	return err
+}
+
+func isAny(err error, targets ...error) bool {
+	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
+}

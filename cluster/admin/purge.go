@@ -1,0 +1,248 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// A full store refuses every transaction that contains a put, so a purge can neither take a
+// lock nor close a fence. Instead, one transaction deletes everything of a lock at once:
+//
+//	If    the lock has no claim, and its fence has not changed since the purge began
+//	Then  Delete the records, the fence and its notes
+//
+// Nobody sees a part of the records. An Update without a claim that has read them finds the
+// fence gone, and starts over. Every write of a record also puts the fence, so a late duplicate
+// of the transaction deletes nothing that was written after the purge began.
+//
+// A forced purge deletes the claims as well: every operation with a token compares its claim,
+// so the holder is refused from then on. It accepts claims that are older than the purge. If the
+// lock has been used since, it retries with another condition, which a duplicate cannot meet
+// either once the purge is over:
+//
+//   - If the lock has a holder, that this claim still exists. The transaction deletes it, and
+//     tokens are not reused. Comparing the fence would never succeed against a busy holder.
+//   - Otherwise the first condition, with the revision at which the last attempt failed.
+
+const (
+	// A commit ends with purgeBatch locks, of at most 128 operations that etcd allows, or
+	// once it deletes purgeKeys keys, because other writes wait for it.
+	purgeBatch = 50
+	purgeKeys  = 10_000
+
+	// forceAttempts bounds the commits for a lock whose users keep changing.
+	forceAttempts = 10
+)
+
+// Purge selects the locks to delete.
+type Purge struct {
+	Space  keys.Space
+	Name   string // of one lock and semaphore
+	Prefix bool   // Name is the beginning of names
+	Force  bool   // also delete claims
+}
+
+// Purged is the result of a purge.
+type Purged struct {
+	Keys, Records int64    // that were deleted
+	InUse         []string // the locks and semaphores that were skipped, sorted
+}
+
+// Purge deletes the records, fences and limits of locks and semaphores, even if the store is
+// full. If it fails, it also returns what it is known to have deleted; it can be run again.
+func (c *Client) Purge(ctx context.Context, p Purge) (Purged, error) {
+	now, err := read(ctx, c, "read the revision", func(ctx context.Context) (*clientv3.GetResponse, error) {
+		return c.etcd.Get(ctx, p.Space.Fence(p.Name), clientv3.WithCountOnly())
+	})
+	if err != nil {
+		return Purged{}, err
+	}
+	run := purgeRun{Purge: p, client: c, began: now.Header.Revision, inUse: map[target]bool{}}
+	err = run.all(ctx)
+	for t := range run.inUse {
+		run.done.InUse = append(run.done.InUse, t.name)
+	}
+	slices.Sort(run.done.InUse)
+	run.done.InUse = slices.Compact(run.done.InUse)
+	return run.done, err
+}
+
+// target is what is deleted as a whole.
+type target struct {
+	kind targetKind
+	name string // or key
+}
+
+type targetKind int
+
+const (
+	wholeLock targetKind = iota
+	wholeSemaphore
+	singleKey
+)
+
+type purgeRun struct {
+	Purge
+	client *Client
+	began  int64 // the store's revision
+
+	batch []target
+	keys  int // seen since the last commit
+	inUse map[target]bool
+	done  Purged
+}
+
+func (r *purgeRun) all(ctx context.Context) error {
+	if !r.Prefix {
+		r.batch = []target{{wholeLock, r.Name}, {wholeSemaphore, r.Name}}
+		return r.commit(ctx)
+	}
+	for _, keyRange := range r.Space.Ranges(r.Name) {
+		err := r.client.eachKey(ctx, keyRange, true, func(kv *mvccpb.KeyValue) error { return r.add(ctx, string(kv.Key)) })
+		if err != nil {
+			return err
+		}
+		if err := r.commit(ctx); err != nil { // the next scan need not see the fences of these records
+			return err
+		}
+	}
+	return nil
+}
+
+// add adds the target to which a key belongs to the batch.
+func (r *purgeRun) add(ctx context.Context, key string) error {
+	parsed := r.Space.Parse(key)
+	t := target{singleKey, key}
+	switch parsed.Type {
+	case keys.RecordKey, keys.FenceKey, keys.NoteKey, keys.ClaimKey:
+		t = target{wholeLock, parsed.Name}
+	case keys.PermitKey, keys.LimitKey, keys.LimitSetKey, keys.LimitAutoKey:
+		t = target{wholeSemaphore, parsed.Name}
+	}
+	if r.inUse[t] {
+		return nil
+	}
+	if !slices.Contains(r.batch, t) {
+		if len(r.batch) >= purgeBatch || r.keys >= purgeKeys {
+			if err := r.commit(ctx); err != nil {
+				return err
+			}
+		}
+		r.batch = append(r.batch, t)
+	}
+	r.keys++
+	return nil
+}
+
+// commit deletes the targets in the batch, each on its own conditions.
+func (r *purgeRun) commit(ctx context.Context) error {
+	var pending []attempt
+	for _, t := range r.batch {
+		pending = append(pending, attempt{target: t, revision: r.began})
+	}
+	r.batch, r.keys = nil, 0
+	for n := 0; len(pending) > 0 && (n == 0 || r.Force && n < forceAttempts); n++ {
+		var err error
+		pending, err = r.delete(ctx, pending)
+		if err != nil {
+			return err
+		}
+	}
+	for _, a := range pending {
+		r.inUse[a.target] = true
+	}
+	return nil
+}
+
+// attempt is a target, and what must still be true of it when it is deleted.
+type attempt struct {
+	target
+	revision int64            // nothing has been written since
+	holder   *mvccpb.KeyValue // if not nil, the only condition is that this claim exists
+}
+
+// delete makes the attempts, and returns the next ones for the locks and semaphores in use.
+func (r *purgeRun) delete(ctx context.Context, batch []attempt) (retries []attempt, err error) {
+	var deletions []clientv3.Op
+	for _, a := range batch {
+		deletions = append(deletions, r.deletion(a))
+	}
+	deleting, cancel := context.WithTimeout(ctx, r.client.timeout)
+	defer cancel()
+	resp, err := r.client.etcd.Txn(deleting).Then(deletions...).Commit()
+	if errors.Is(err, rpctypes.ErrRequestTooLarge) && len(batch) > 1 {
+		for _, a := range batch { // members limit what a request reads, unless it has few ranges
+			retry, err := r.delete(ctx, []attempt{a})
+			if err != nil {
+				return nil, err
+			}
+			retries = append(retries, retry...)
+		}
+		return retries, nil
+	}
+	if err != nil {
+		return nil, r.client.explain("delete keys", err, mayWrite)
+	}
+	for i, a := range batch {
+		switch result := resp.Responses[i].GetResponseTxn(); {
+		case result.Succeeded:
+			for _, op := range result.Responses {
+				r.done.Keys += op.GetResponseDeleteRange().Deleted
+			}
+			if a.kind == wholeLock {
+				r.done.Records += result.Responses[0].GetResponseDeleteRange().Deleted
+			}
+		case a.kind != singleKey:
+			retry := attempt{target: a.target, revision: resp.Header.Revision}
+			if oldest := result.Responses[0].GetResponseRange().Kvs; len(oldest) > 0 {
+				retry.holder = oldest[0]
+			}
+			retries = append(retries, retry)
+		}
+	}
+	return retries, nil
+}
+
+// deletion returns the transaction for one attempt. For a lock, it deletes the records first. If
+// it fails for a lock or a semaphore, it reads the oldest claim.
+func (r *purgeRun) deletion(a attempt) clientv3.Op {
+	space, name := r.Space, a.name
+	unchanged := func(key string) clientv3.Cmp { return clientv3.Compare(clientv3.ModRevision(key), "<", a.revision+1) }
+	below := func(prefix string) clientv3.Op { return clientv3.OpDelete(prefix, clientv3.WithPrefix()) }
+	ifUnused := func(queue, written string, deletes ...clientv3.Op) clientv3.Op {
+		var conditions []clientv3.Cmp
+		switch {
+		case !r.Force:
+			conditions = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(queue), "=", 0).WithPrefix(), unchanged(written)}
+		case a.holder == nil:
+			noNewClaim := clientv3.Compare(clientv3.CreateRevision(queue), "<", a.revision+1).WithPrefix()
+			conditions = []clientv3.Cmp{noNewClaim, unchanged(written)}
+		default:
+			conditions = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(string(a.holder.Key)), "=", a.holder.CreateRevision)}
+		}
+		oldest := clientv3.OpGet(queue, append(clientv3.WithFirstCreate(), clientv3.WithKeysOnly())...)
+		return clientv3.OpTxn(conditions, deletes, []clientv3.Op{oldest})
+	}
+	switch a.kind {
+	case wholeLock:
+		return ifUnused(space.Queue(name), space.Fence(name),
+			below(space.Records(name)), clientv3.OpDelete(space.Fence(name)), below(space.FenceNotes(name)), below(space.Queue(name)))
+	case wholeSemaphore:
+		return ifUnused(space.Permits(name), space.Limit(name),
+			clientv3.OpDelete(space.Limit(name)), clientv3.OpDelete(space.LimitSet(name)), clientv3.OpDelete(space.LimitAuto(name)),
+			below(space.Permits(name)))
+	}
+	conditions := []clientv3.Cmp{unchanged(name)}
+	if space.Parse(name).Type == keys.SealKey {
+		// A session needs its seal for all its locks, whatever their names. It ends with the lease.
+		conditions = append(conditions, clientv3.Compare(clientv3.LeaseValue(name), "=", clientv3.NoLease))
+	}
+	return clientv3.OpTxn(conditions, []clientv3.Op{clientv3.OpDelete(name)}, nil)
+}

@@ -1,0 +1,211 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+	"sync"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+
+	"github.com/fencelock/fencelock/fencing"
+)
+
+// State is what a member says about itself.
+type State struct {
+	Member
+	Endpoint  string // at which it was asked
+	Err       error  // why the endpoint has not answered, with advice; may match syscall.ECONNREFUSED
+	Reachable bool   // if false, the fields below are not set
+
+	Cluster  uint64 // the ID of its cluster
+	Leader   bool
+	LeaderID uint64 // as far as it knows; 0: none
+	Term     uint64
+	Revision int64  // of its own data
+	Index    uint64 // of the last Raft log entry that it has applied
+	DBSize   int64  // bytes on disk
+	DBInUse  int64  // bytes in use
+	Quota    int64  // maximum size of the database, in bytes
+	Version  string // of etcd
+	Errors   []string
+}
+
+// Survey returns the state of each member of list, in its order. It asks at the members' own
+// addresses and at the client's endpoints, and waits for at most the timeout of a request.
+func (c *Client) Survey(ctx context.Context, list List) []State {
+	states := make([]State, len(list.Members))
+	for i, m := range list.Members {
+		states[i].Member = m
+	}
+	left := len(states)
+	for s := range c.states(ctx, c.addresses(list)) {
+		i := slices.IndexFunc(states, func(known State) bool { return known.ID == s.ID && !known.Reachable })
+		if i < 0 || s.Cluster != list.Cluster {
+			continue
+		}
+		s.Member = list.Members[i]
+		states[i] = s
+		left--
+		if left == 0 {
+			break // the other addresses are dead, or belong to members that have answered
+		}
+	}
+	return states
+}
+
+// Probe returns the state of each of the client's endpoints, in their order. Of Member, only ID and
+// Learner are set. With [clientv3.WithRequireLeader], a member without a leader reports an error.
+func (c *Client) Probe(ctx context.Context) []State {
+	endpoints := c.etcd.Endpoints()
+	return slices.SortedFunc(c.states(ctx, endpoints), func(a, b State) int {
+		return slices.Index(endpoints, a.Endpoint) - slices.Index(endpoints, b.Endpoint)
+	})
+}
+
+// Status is like Probe, with the members' names. Its error is nil if the endpoints belong to one
+// cluster, which has a quorum and knows the user. The states are returned in any case.
+func (c *Client) Status(ctx context.Context) ([]State, error) {
+	bounded, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	list, quorumErr := c.Members(bounded) // first, because it waits for members that are starting
+
+	var naming sync.WaitGroup
+	if quorumErr != nil {
+		naming.Go(func() { list, _ = c.LocalMembers(ctx) }) // otherwise the members have no names
+	}
+	states := c.Probe(ctx)
+	naming.Wait()
+	for i, s := range states {
+		if m, ok := list.ByID(s.ID); ok {
+			states[i].Member = m
+		}
+	}
+
+	if err := checkEndpoints(states); err != nil {
+		return states, err
+	}
+	if quorumErr != nil && ctx.Err() == nil && !refused(quorumErr) {
+		return states, fmt.Errorf("no quorum: %w for %v; are a majority of the members running, and can they reach each other?",
+			fencing.ErrUnavailable, c.timeout)
+	}
+	return states, quorumErr
+}
+
+// checkEndpoints returns an error if an endpoint refuses the user, or they belong to several clusters.
+func checkEndpoints(states []State) error {
+	var first State
+	for _, s := range states {
+		switch {
+		case errors.Is(s.Err, rpctypes.ErrUserEmpty):
+			return fmt.Errorf("this cluster has users (%w): log in with --user, or with a client certificate", s.Err)
+		case errors.Is(s.Err, rpctypes.ErrPermissionDenied): // every user may ask for the status
+			return fmt.Errorf("%w: the cluster has no user with this name, or with the common name of this certificate; "+
+				`root creates one with "fencelock auth grant USER --prefix PREFIX/", and --no-password for a certificate`, s.Err)
+		case !s.Reachable:
+		case !first.Reachable:
+			first = s
+		case s.Cluster != first.Cluster:
+			return fmt.Errorf("%s and %s belong to different clusters, %x and %x, and a lock has a holder in each; "+
+				"leave one out of the endpoints everywhere, and stop the cluster that you do not want",
+				first.Endpoint, s.Endpoint, first.Cluster, s.Cluster)
+		}
+	}
+	return nil
+}
+
+// addresses returns the client's endpoints, and the addresses that the members advertise.
+func (c *Client) addresses(list List) []string {
+	addresses := slices.Clone(c.etcd.Endpoints())
+	for _, m := range list.Members {
+		addresses = append(addresses, m.Clients...)
+	}
+	slices.Sort(addresses)
+	return slices.Compact(addresses)
+}
+
+// states yields the state of each endpoint as soon as it has answered or failed.
+func (c *Client) states(ctx context.Context, endpoints []string) iter.Seq[State] {
+	status := func(ctx context.Context, conn *grpc.ClientConn) (*pb.StatusResponse, error) {
+		return pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})
+	}
+	return func(yield func(State) bool) {
+		for a := range broadcast(ctx, c, endpoints, status) {
+			if !yield(stateOf(a)) {
+				return
+			}
+		}
+	}
+}
+
+func stateOf(a answer[*pb.StatusResponse]) State {
+	if a.err != nil {
+		return State{Endpoint: a.endpoint, Err: explainEndpoint(a.err)}
+	}
+	s := a.resp
+	return State{
+		Member:    Member{ID: s.Header.MemberId, Learner: s.IsLearner},
+		Endpoint:  a.endpoint,
+		Reachable: true,
+		Cluster:   s.Header.ClusterId,
+		Leader:    s.Leader != 0 && s.Leader == s.Header.MemberId,
+		LeaderID:  s.Leader,
+		Term:      s.RaftTerm,
+		Revision:  s.Header.Revision,
+		Index:     s.RaftAppliedIndex,
+		DBSize:    s.DbSize,
+		DBInUse:   s.DbSizeInUse,
+		Quota:     s.DbSizeQuota,
+		Version:   s.Version,
+		Errors:    s.Errors,
+	}
+}
+
+// answer is one endpoint's response to a broadcast.
+type answer[T any] struct {
+	endpoint string
+	resp     T
+	err      error
+}
+
+// broadcast sends a read to all endpoints at once, so that a member that hangs delays no other,
+// and yields their answers as they arrive. Ending the loop cancels the remaining requests.
+func broadcast[T any](ctx context.Context, c *Client, endpoints []string, send request[T]) iter.Seq[answer[T]] {
+	return func(yield func(answer[T]) bool) {
+		var requests sync.WaitGroup
+		defer requests.Wait()
+		ctx, cancel := context.WithTimeout(ctx, c.timeout)
+		defer cancel()
+		answers := make(chan answer[T], len(endpoints))
+		for _, endpoint := range endpoints {
+			requests.Go(func() {
+				resp, err := sendTo(ctx, c, endpoint, send)
+				answers <- answer[T]{endpoint, resp, err}
+			})
+		}
+		for range endpoints {
+			if !yield(<-answers) {
+				return
+			}
+		}
+	}
+}
+
+// request sends a gRPC request over a connection to one member.
+type request[T any] func(context.Context, *grpc.ClientConn) (T, error)
+
+// sendTo sends a request to one endpoint. Unlike etcd's client, it fails as soon as the connection does.
+func sendTo[T any](ctx context.Context, c *Client, endpoint string, send request[T]) (resp T, err error) {
+	conn, err := c.etcd.Dial(endpoint)
+	if err != nil {
+		return resp, err
+	}
+	defer conn.Close()
+	resp, err = send(ctx, conn)
+	return resp, clientv3.ContextError(ctx, err)
+}

@@ -1,0 +1,123 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+
+	"go.etcd.io/etcd/client/pkg/v3/types"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
+	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/cluster/internal/address"
+	"github.com/fencelock/fencelock/cluster/internal/bootstrap"
+	"github.com/fencelock/fencelock/cluster/snapshot"
+)
+
+// agreeOnCluster makes sure that etcd's first start in this directory is also the first start of
+// the cluster, or that the cluster expects this member. It prepares the first data.
+func (m *Member) agreeOnCluster(ctx context.Context) error {
+	single := len(m.cfg.InitialCluster) == 1
+	switch {
+	case m.dir.HasData():
+		return nil
+	case m.dir.Ran() && (single || m.cfg.Existing):
+		return fmt.Errorf("%w: data directory %s has been used by a member, and the data is gone; "+
+			"use an empty directory, and restore a snapshot or replace the member", ErrReplace, m.dir.Path())
+	case m.cfg.Existing:
+		return nil
+	}
+	origin, _, err := snapshot.ReadOrigin(m.dir.Path())
+	if err != nil {
+		return fmt.Errorf("data directory %s: %w", m.dir.Path(), err)
+	}
+
+	// A single node decides alone, and does not record that. Its birth ID distinguishes its cluster
+	// from those of other single nodes, which all have the same default addresses.
+	decision := bootstrap.Decision{
+		Births:   map[string]string{memberKey(m.addrs.AdvertisePeer): origin.Birth},
+		Cluster:  m.cfg.ClusterToken,
+		Snapshot: origin.Snapshot,
+		Floor:    origin.Floor,
+	}
+	if !single {
+		decision, err = m.decideWithPeers(ctx, origin)
+	}
+	if errors.Is(err, bootstrap.ErrExpected) {
+		m.log.Info("the cluster is running and expects this member: joining it")
+		m.cfg.Existing = true
+		return m.dir.RecordJoin(0, 0)
+	}
+	if err != nil {
+		return err
+	}
+
+	m.cfg.ClusterToken = decision.Token()
+	return m.dir.Stage(origin, decision.Floor, snapshot.Membership{
+		Name:           m.cfg.Name,
+		ClusterToken:   m.cfg.ClusterToken,
+		InitialCluster: m.addrs.InitialCluster(),
+		PeerURLs:       m.PeerAddrs(),
+	})
+}
+
+// decideWithPeers runs the protocol of package bootstrap.
+func (m *Member) decideWithPeers(ctx context.Context, origin snapshot.Origin) (bootstrap.Decision, error) {
+	self := bootstrap.Answer{
+		Member:   memberKey(m.addrs.AdvertisePeer),
+		Name:     m.cfg.Name,
+		Birth:    origin.Birth,
+		Cluster:  m.cfg.ClusterToken,
+		Snapshot: origin.Snapshot,
+		Floor:    origin.Floor,
+		FloorNow: m.cfg.TokenFloor == FloorNow && origin.Snapshot == "",
+		Ran:      m.dir.Ran(),
+
+		Heartbeat: m.cfg.Heartbeat,
+		Election:  m.cfg.Election,
+	}
+	for _, urls := range m.addrs.Peers {
+		self.Peers = append(self.Peers, memberKey(urls))
+	}
+	slices.Sort(self.Peers)
+	recorded, err := m.dir.Decision()
+	if err == nil && recorded != nil && recorded.Births[self.Member] != self.Birth {
+		err = fmt.Errorf("%w: its decision.json belongs to another directory; empty it", ErrInterrupted)
+	}
+	if err != nil {
+		return bootstrap.Decision{}, fmt.Errorf("data directory %s: %w", m.dir.Path(), err)
+	}
+	self.Decision = recorded
+
+	peerTLS := m.cfg.PeerTLS.files().Info()
+	peerTLS.AllowedCNs = m.peerNames
+	decision, err := bootstrap.Run(ctx, bootstrap.Config{
+		Self:      self,
+		Listen:    m.addrs.ListenPeer,
+		TLS:       peerTLS,
+		ClusterID: func(d bootstrap.Decision) string { return clusterID(m.addrs.Peers, d) },
+		Record:    m.dir.RecordDecision,
+		Log:       m.log,
+	})
+	return decision, explainListen(err)
+}
+
+// memberKey returns the identifier of a member in a bootstrap.Answer.
+func memberKey(urls []url.URL) string { return strings.Join(address.Sorted(urls), ",") }
+
+// clusterID returns the ID that etcd gives to the cluster of d. It depends on the
+// addresses and the token, but not on names.
+func clusterID(peers map[string][]url.URL, d bootstrap.Decision) string {
+	all := types.URLsMap{}
+	for name, urls := range peers {
+		all[name] = urls
+	}
+	cluster, err := membership.NewClusterFromURLsMap(zap.NewNop(), d.Token(), all)
+	if err != nil {
+		return "" // no cluster has this ID
+	}
+	return cluster.ID().String()
+}

@@ -1,0 +1,165 @@
+// Package datadir manages a member's data directory, and makes sure that only one member, and
+// always the same one, uses it.
+//
+//	lock           locked while a member runs
+//	member/        etcd's log and database
+//	member.json    the name and the peers of the member that the directory belongs to
+//	origin.json    its birth ID and token floor, written before the first start
+//	decision.json  what the members of a new cluster have agreed on
+//	join.json      present if the member was added to a running cluster
+//	ran            present once etcd's log has existed; if the log is missing then, data was lost
+package datadir
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/fileutil"
+	"go.etcd.io/etcd/server/v3/storage/wal"
+	"go.uber.org/zap"
+)
+
+var (
+	// ErrInUse means that another member or tool is using the directory.
+	ErrInUse = errors.New("in use; stop the member that is using it, or use another directory")
+
+	// ErrForeign means that the directory belongs to another member, cluster or program.
+	ErrForeign = errors.New("not this member's directory")
+)
+
+// FloorNow is the token floor that stands for the current time.
+const FloorNow int64 = -1
+
+// Config describes the member that wants to use a directory.
+type Config struct {
+	Path       string
+	Name       string
+	Peers      map[string][]string // sorted peer URLs of all members, by name
+	TokenFloor int64
+
+	Heartbeat, Election time.Duration
+
+	Logger *zap.Logger
+}
+
+// Dir is a data directory that this process has locked.
+type Dir struct {
+	path string
+	lock *os.File
+}
+
+// Open creates and locks the data directory, and checks that its data, if any,
+// belongs to this member. In a directory that it refuses it only adds the lock file.
+func Open(cfg Config) (*Dir, error) {
+	path, err := filepath.Abs(cfg.Path)
+	if err != nil {
+		return nil, fmt.Errorf("data directory: %w", err)
+	}
+	if err := create(path, cfg.Logger); err != nil {
+		return nil, err
+	}
+	lock, err := lockFile(filepath.Join(path, "lock"))
+	if err != nil {
+		return nil, fmt.Errorf("data directory %s: %w", path, err)
+	}
+	dir := &Dir{path: path, lock: lock}
+	if err := dir.Claim(cfg); err != nil {
+		dir.Close()
+		return nil, fmt.Errorf("data directory %s: %w", path, err)
+	}
+	return dir, nil
+}
+
+// Close unlocks the directory.
+func (dir *Dir) Close() { _ = dir.lock.Close() }
+
+// Path returns the directory's absolute path.
+func (dir *Dir) Path() string { return dir.path }
+
+// ProbeWrite writes one block to the lock file, which is open already, to find out whether the disk
+// hangs. Without sync, the page cache may take the write. Errors are left to etcd's own writes.
+func (dir *Dir) ProbeWrite(sync bool) {
+	if _, err := dir.lock.WriteAt([]byte("\n"), 0); err != nil || !sync {
+		return
+	}
+	if file, err := dir.lock.SyscallConn(); err == nil { // keeps the descriptor open if Close is called meanwhile
+		_ = file.Control(func(uintptr) { _ = fileutil.Fdatasync(dir.lock) })
+	}
+}
+
+func (dir *Dir) identityPath() string { return filepath.Join(dir.path, "member.json") }
+func (dir *Dir) storePath() string    { return filepath.Join(dir.path, "member", "snap", "db") }
+
+// HasData reports whether the directory has a log of etcd.
+func (dir *Dir) HasData() bool { return wal.Exist(filepath.Join(dir.path, "member", "wal")) }
+
+// Claim records the owner of a new directory, or checks it.
+func (dir *Dir) Claim(cfg Config) error {
+	if !dir.HasData() && !dir.Ran() {
+		if err := dir.prepareOrigin(cfg); err != nil {
+			return err
+		}
+		return writeIdentity(dir.identityPath(), identityOf(cfg))
+	}
+	have, err := readIdentity(dir.identityPath())
+	if err != nil {
+		return err
+	}
+	stored, err := storedMembers(dir.storePath())
+	if err != nil {
+		return err
+	}
+	if err := have.admits(identityOf(cfg), stored); err != nil {
+		return err
+	}
+	warnMoved(cfg, stored)
+	return dir.noteTiming(cfg, have)
+}
+
+// warnMoved warns if the member is restarted with a new address, which the others will not
+// learn.
+func warnMoved(cfg Config, stored map[string][]string) {
+	known, want := slices.Sorted(slices.Values(stored[cfg.Name])), identityOf(cfg).Peers[cfg.Name]
+	if len(known) > 0 && !slices.Equal(known, want) {
+		cfg.Logger.Warn("the other members dial this one at the address it joined with, not at its current one; "+
+			"to move it, let a new member join there, and remove this one", zap.Strings("known", known), zap.Strings("this start", want))
+	}
+}
+
+// noteTiming warns if heartbeat or election have changed since the last start.
+func (dir *Dir) noteTiming(cfg Config, last identity) error {
+	now := identityOf(cfg).timing
+	if last.timing == now {
+		return nil
+	}
+	if last.timing != (timing{}) {
+		cfg.Logger.Warn("--heartbeat or --election has changed since the last start; "+
+			"they have to be the same on all members: restart the others with the new values, one at a time",
+			zap.Stringer("last", last.timing), zap.Stringer("now", now))
+	}
+	last.timing = now
+	return writeIdentity(dir.identityPath(), last)
+}
+
+// create does not change the mode of an existing directory, which others may use too.
+// etcd's own directory in it always has mode 0700.
+func create(path string, log *zap.Logger) error {
+	if err := os.MkdirAll(path, 0o700); err != nil {
+		return fmt.Errorf("create data directory: %w", err)
+	}
+	info, err := os.Stat(path)
+	if err != nil {
+		return fmt.Errorf("data directory: %w", err)
+	}
+	if open := info.Mode().Perm() & 0o077; open != 0 && runtime.GOOS != "windows" {
+		log.Warn("the data directory is open to other users; chmod 700 it",
+			zap.String("path", path), zap.Stringer("mode", fs.FileMode(info.Mode().Perm())))
+	}
+	return nil
+}

@@ -1,0 +1,37 @@
+package datadir
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/fencelock/fencelock/cluster/snapshot"
+)
+
+// Stage prepares etcd's first data: a restored snapshot, or an empty database with a
+// token floor. Without either, etcd creates its own.
+func (dir *Dir) Stage(origin snapshot.Origin, floor int64, members snapshot.Membership) error {
+	if origin.Snapshot == "" && floor == 0 {
+		return nil
+	}
+	// An earlier start may have left a database but no log. Nothing depends on it.
+	if err := os.RemoveAll(filepath.Join(dir.path, "member")); err != nil {
+		return fmt.Errorf("stage first data: %w", err)
+	}
+	if origin.Snapshot == "" {
+		if err := snapshot.Empty(dir.path, floor); err != nil {
+			return err
+		}
+	}
+	return snapshot.Apply(dir.path, members)
+}
+
+// DropStaged removes the file that Stage has copied, to free its space.
+func (dir *Dir) DropStaged() error {
+	if err := os.Remove(filepath.Join(dir.path, "origin.db")); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("remove staged data: %w", err)
+	}
+	return nil
+}

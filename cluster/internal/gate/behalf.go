@@ -1,0 +1,63 @@
+package gate
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/subtle"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+)
+
+// behalfKey is the metadata key with which this process makes requests to its own member on
+// behalf of a caller. The value is the member's secret followed by the common name in the
+// caller's certificate.
+const behalfKey = "fencelock-behalf-bin"
+
+// Behalf lets this process make requests to its own member as one of its callers.
+type Behalf struct{ secret string }
+
+// NewBehalf returns a Behalf with a new secret.
+func NewBehalf() Behalf { return Behalf{rand.Text()} }
+
+// Of returns a context whose outgoing requests are made as the owner of a verified certificate.
+func (b Behalf) Of(ctx context.Context, cert *x509.Certificate) context.Context {
+	return metadata.AppendToOutgoingContext(ctx, behalfKey, b.secret+cert.Subject.CommonName)
+}
+
+// Unary is the interceptor that makes Of take effect for calls.
+func (b Behalf) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	return next(b.caller(ctx), req)
+}
+
+// Stream is the interceptor that makes Of take effect for streams.
+func (b Behalf) Stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+	return next(srv, contextStream{ss, b.caller(ss.Context())})
+}
+
+// caller returns a context with the certificate's owner as etcd's peer, if the request
+// was made on behalf of one.
+func (b Behalf) caller(ctx context.Context) context.Context {
+	values := metadata.ValueFromIncomingContext(ctx, behalfKey)
+	if len(values) != 1 || len(values[0]) < len(b.secret) {
+		return ctx
+	}
+	secret, name := values[0][:len(b.secret)], values[0][len(b.secret):]
+	if subtle.ConstantTimeCompare([]byte(secret), []byte(b.secret)) == 0 {
+		return ctx
+	}
+	md, _ := metadata.FromIncomingContext(ctx) // a copy
+	md.Delete("grpcgateway-accept")            // etcd ignores certificates if it is set
+	owner := &x509.Certificate{Subject: pkix.Name{CommonName: name}}
+	state := tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{owner}}}
+	from := peer.Peer{AuthInfo: credentials.TLSInfo{State: state}}
+	if p, ok := peer.FromContext(ctx); ok {
+		from.Addr, from.LocalAddr = p.Addr, p.LocalAddr
+	}
+	return peer.NewContext(metadata.NewIncomingContext(ctx, md), &from)
+}

@@ -1,0 +1,256 @@
+// Package gate decides whether a member takes a request at all, by the state that the member is in,
+// and on whose behalf. Package admission then checks the request itself.
+package gate
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/raft/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
+	"github.com/fencelock/fencelock/cluster/internal/admission"
+	"github.com/fencelock/fencelock/cluster/internal/wait"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// Gate admits, delays or refuses the gRPC requests of clients.
+//
+//	closed ──Open──▶ open ──Drain──▶ draining ──Cut──▶ cut
+//	                 │  ▲
+//	               Shut Reopen
+//	                 ▼  │
+//	                 shut
+//
+// While it is closed, requests wait. Drain ends streams, which would last as long as their
+// clients, and refuses new requests; Cut ends all others. Shut does both, until the member
+// can serve again, see package stall.
+//
+// Requests that are ended get ErrGRPCStopped: its code, Unavailable, makes etcd's client try
+// another member, and leaves open whether a write took effect. Requests that were never
+// admitted get admission.ErrNotAdmitted.
+type Gate struct {
+	leader *leaderWatch
+
+	// These are set by Open.
+	clusterID uint64
+	stopping  <-chan struct{} // closed when etcd begins to stop
+
+	opened  chan struct{} // closed by Open
+	drained chan struct{} // closed when draining begins
+	idle    chan struct{} // closed when draining and no request is left
+
+	mu       sync.Mutex
+	running  int // requests and streams inside
+	draining bool
+	isShut   bool
+	streams  context.Context // ends with Drain and Shut
+	calls    context.Context // ends with Cut and Shut
+
+	endStreams, endCalls context.CancelFunc
+}
+
+// New returns a closed gate for a member with this election timeout.
+func New(election time.Duration) *Gate {
+	g := &Gate{
+		leader:  newLeaderWatch(election),
+		opened:  make(chan struct{}),
+		drained: make(chan struct{}),
+		idle:    make(chan struct{}),
+	}
+	g.renew()
+	return g
+}
+
+func (g *Gate) renew() {
+	g.calls, g.endCalls = context.WithCancel(context.Background())
+	g.streams, g.endStreams = context.WithCancel(g.calls)
+}
+
+// Open lets requests in. It is called once, when etcd is ready.
+func (g *Gate) Open(clusterID uint64, stopping <-chan struct{}) {
+	g.clusterID, g.stopping = clusterID, stopping
+	close(g.opened)
+}
+
+// Drain waits until no request is left, or limit has passed.
+func (g *Gate) Drain(limit time.Duration) {
+	g.beginDraining()
+	_ = wait.For(g.idle, limit)
+}
+
+// Cut cancels all requests, and waits for them until limit has passed: a read panics if etcd
+// closes its database in the meantime.
+func (g *Gate) Cut(limit time.Duration) {
+	g.beginDraining()
+	g.mu.Lock()
+	g.endCalls()
+	g.mu.Unlock()
+	_ = wait.For(g.idle, limit)
+}
+
+// Shut cancels all requests, and refuses new ones until Reopen. It does not wait, since
+// requests may hang as the member does.
+func (g *Gate) Shut() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.isShut = true
+	g.endCalls()
+}
+
+// Reopen undoes Shut.
+func (g *Gate) Reopen() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.isShut = false
+	if !g.draining {
+		g.renew()
+	}
+}
+
+func (g *Gate) beginDraining() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.draining {
+		return
+	}
+	g.draining = true
+	close(g.drained)
+	g.endStreams()
+	if g.running == 0 {
+		close(g.idle)
+	}
+}
+
+// enter returns the contexts with which a stream and a call end.
+func (g *Gate) enter(ctx context.Context) (streams, calls context.Context, err error) {
+	select {
+	case <-g.opened:
+	case <-g.drained:
+	case <-ctx.Done():
+		return nil, nil, status.FromContextError(ctx.Err()).Err()
+	}
+	g.mu.Lock()
+	if g.isShut && !g.draining {
+		g.mu.Unlock()
+		return nil, nil, refusal(ctx, shutPause)
+	}
+	defer g.mu.Unlock()
+	if g.draining {
+		return nil, nil, rpctypes.ErrGRPCStopped
+	}
+	g.running++
+	return g.streams, g.calls, nil
+}
+
+func (g *Gate) leave() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.running--
+	if g.draining && g.running == 0 {
+		close(g.idle)
+	}
+}
+
+// Unary is the gate's interceptor for calls. It answers a request for [keys.ClusterIDOnly] itself,
+// since that needs no login.
+func (g *Gate) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (resp any, err error) {
+	if asksForClusterID(ctx, req) && wait.Closed(g.opened) {
+		return &pb.StatusResponse{Header: &pb.ResponseHeader{ClusterId: g.clusterID}}, nil
+	}
+	defer g.recoverIfStopping(&err)
+	_, calls, err := g.enter(ctx)
+	if err != nil {
+		if errors.Is(err, rpctypes.ErrGRPCStopped) {
+			err = admission.ErrNotAdmitted
+		}
+		return nil, err
+	}
+	defer g.leave()
+	ctx, cancel := within(ctx, calls)
+	defer cancel()
+	resp, err = g.withLeader(ctx, cancel, req, next)
+	if status.Convert(err).Message() == raft.ErrProposalDropped.Error() {
+		err = admission.ErrNotAdmitted // leadership is being transferred: Raft has not accepted the request
+	}
+	return resp, stoppedIf(err, calls)
+}
+
+func asksForClusterID(ctx context.Context, req any) bool {
+	_, ok := req.(*pb.StatusRequest)
+	return ok && len(metadata.ValueFromIncomingContext(ctx, keys.ClusterIDOnly)) > 0
+}
+
+// withLeader passes a request on. If it needs a leader, cancel ends ctx when there is none.
+func (g *Gate) withLeader(ctx context.Context, cancel context.CancelFunc, req any, next grpc.UnaryHandler) (any, error) {
+	if !needsLeader(req) {
+		return next(ctx, req)
+	}
+	calls, err := g.leader.await(ctx)
+	if err != nil {
+		return nil, err
+	}
+	stop := context.AfterFunc(calls, cancel)
+	defer stop()
+	resp, err := next(ctx, req)
+	if err != nil && calls.Err() != nil {
+		err = rpctypes.ErrGRPCNoLeader // like ErrGRPCStopped, it leaves open whether a write took effect
+	}
+	return resp, err
+}
+
+// Stream is the gate's interceptor for streams.
+func (g *Gate) Stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) (err error) {
+	defer g.recoverIfStopping(&err)
+	streams, _, err := g.enter(ss.Context())
+	if err != nil {
+		return err
+	}
+	defer g.leave()
+	ctx, cancel := within(ss.Context(), streams)
+	defer cancel()
+	return stoppedIf(next(srv, contextStream{ss, ctx}), streams)
+}
+
+// recoverIfStopping turns a panic into an error if etcd is stopping: when the member is removed, etcd
+// closes its database under running reads.
+func (g *Gate) recoverIfStopping(err *error) {
+	switch p := recover(); {
+	case p == nil:
+	case wait.Closed(g.stopping):
+		*err = rpctypes.ErrGRPCStopped
+	default:
+		panic(p)
+	}
+}
+
+type contextStream struct {
+	grpc.ServerStream
+	ctx context.Context
+}
+
+func (s contextStream) Context() context.Context { return s.ctx }
+
+// within returns a child of ctx that also ends with outer.
+func within(ctx, outer context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	stop := context.AfterFunc(outer, cancel)
+	return ctx, func() {
+		stop()
+		cancel()
+	}
+}
+
+// stoppedIf replaces the error of a request that ended with outer.
+func stoppedIf(err error, outer context.Context) error {
+	if err != nil && outer.Err() != nil {
+		return rpctypes.ErrGRPCStopped
+	}
+	return err
+}

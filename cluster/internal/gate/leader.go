@@ -1,0 +1,146 @@
+package gate
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/cluster/internal/admission"
+	"github.com/fencelock/fencelock/cluster/internal/wait"
+)
+
+// leaderWatch tracks whether the member has a leader, itself included.
+//
+//	present ──no leader──▶ electing ──1.5 election timeouts──▶ absent
+//	   ▲                      │                                  │
+//	   └───────leader─────────┴──────────────leader──────────────┘
+//
+// etcd lets requests wait for a leader forever, which is pointless on a member that is cut
+// off from the others. Here, requests wait for the duration of an election and are then
+// refused, so that clients try another member. Running requests are canceled.
+type leaderWatch struct {
+	grace time.Duration // how long requests wait for a leader
+
+	mu      sync.Mutex
+	state   leaderState
+	changed chan struct{}   // closed and replaced when state changes
+	calls   context.Context // ends when the leader is absent
+	end     context.CancelFunc
+}
+
+type leaderState int
+
+const (
+	present leaderState = iota
+	electing
+	absent
+)
+
+// refusalPause delays a refusal. etcd's client makes 100 attempts in all: while no
+// member has a leader, they last for the 5 s that a request has by default.
+const refusalPause = 50 * time.Millisecond
+
+// shutPause delays a refusal while the member is stalled. It is shorter, since the other members
+// probably serve, and a client of three members sends every third request here.
+const shutPause = 10 * time.Millisecond
+
+// refusal returns admission.ErrNotAdmitted after a pause.
+func refusal(ctx context.Context, pause time.Duration) error {
+	wait.Sleep(ctx, pause)
+	return admission.ErrNotAdmitted
+}
+
+// newLeaderWatch starts in the state present, because a member needs a leader to become
+// ready. A new leader is elected within two election timeouts of the old one's last
+// message, and the first of them is over when its loss is noticed.
+func newLeaderWatch(election time.Duration) *leaderWatch {
+	w := &leaderWatch{grace: election * 3 / 2, changed: make(chan struct{})}
+	w.calls, w.end = context.WithCancel(context.Background())
+	return w
+}
+
+// WatchLeader polls hasLeader until ctx ends, because etcd only reports new leaders.
+func (g *Gate) WatchLeader(ctx context.Context, every time.Duration, log *zap.Logger, hasLeader func() bool) {
+	tick := time.NewTicker(every)
+	defer tick.Stop()
+	lastSeen := time.Now()
+	for {
+		state := absent
+		if hasLeader() {
+			state, lastSeen = present, time.Now()
+		} else if time.Since(lastSeen) < g.leader.grace {
+			state = electing
+		}
+		switch was := g.leader.set(state); {
+		case state == absent && was != absent:
+			log.Warn("no majority: this member has no leader, and cannot grant or renew locks; check the other members and the network")
+		case state != absent && was == absent:
+			log.Warn("the majority is back: this member has a leader again")
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// set changes the state, and returns the previous one.
+func (w *leaderWatch) set(state leaderState) (was leaderState) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	was = w.state
+	if was == state {
+		return was
+	}
+	switch {
+	case state == absent:
+		w.end()
+	case was == absent:
+		w.calls, w.end = context.WithCancel(context.Background())
+	}
+	w.state = state
+	close(w.changed)
+	w.changed = make(chan struct{})
+	return was
+}
+
+func (w *leaderWatch) current() (leaderState, context.Context, <-chan struct{}) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.state, w.calls, w.changed
+}
+
+// await waits for a leader, up to an election's time. The returned context ends when the
+// member has none.
+func (w *leaderWatch) await(ctx context.Context) (context.Context, error) {
+	for {
+		state, calls, changed := w.current()
+		switch state {
+		case present:
+			return calls, nil
+		case absent:
+			return nil, refusal(ctx, refusalPause)
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return nil, admission.ErrNotAdmitted
+		}
+	}
+}
+
+// needsLeader reports whether a request needs a leader. The member itself answers the others,
+// such as those for its status.
+func needsLeader(req any) bool {
+	switch r := req.(type) {
+	case *pb.RangeRequest:
+		return !r.Serializable
+	case *pb.TxnRequest, *pb.PutRequest, *pb.DeleteRangeRequest, *pb.LeaseGrantRequest, *pb.LeaseRevokeRequest, *pb.AuthenticateRequest:
+		return true
+	}
+	return false
+}

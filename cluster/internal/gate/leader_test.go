@@ -1,0 +1,86 @@
+package gate
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/fencelock/fencelock/cluster/internal/admission"
+)
+
+// put sends a write through g that takes d, and returns a channel with the result.
+func put(g *Gate, d time.Duration) <-chan error {
+	done := make(chan error, 1)
+	go func() {
+		_, err := g.Unary(context.Background(), &pb.PutRequest{}, nil, func(ctx context.Context, _ any) (any, error) {
+			select {
+			case <-time.After(d):
+				return nil, nil
+			case <-ctx.Done():
+				return nil, ctx.Err()
+			}
+		})
+		done <- err
+	}()
+	return done
+}
+
+// Requests wait for an election. If there is no leader after that, running requests end
+// with an unknown outcome and new ones are refused, until there is a leader again.
+func TestGateWithoutLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const grace = 1500 * time.Millisecond // for an election timeout of 1 s
+		g := New(time.Second)
+		g.Open(1, nil)
+		var leaderless atomic.Bool
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		core, seen := observer.New(zap.WarnLevel)
+		go g.WatchLeader(ctx, 100*time.Millisecond, zap.New(core), func() bool { return !leaderless.Load() })
+
+		synctest.Wait() // it has checked once
+
+		began := time.Now()
+		leaderless.Store(true)
+		inside := put(g, time.Minute)
+		<-time.After(200 * time.Millisecond)
+		held := put(g, 0)
+		if err := <-held; !errors.Is(err, admission.ErrNotAdmitted) || time.Since(began) < grace {
+			t.Errorf("a write without a leader: got %v after %v, want a refusal after %v", err, time.Since(began), grace)
+		}
+		if err := <-inside; !errors.Is(err, rpctypes.ErrGRPCNoLeader) {
+			t.Errorf("the write inside: got %v, want ErrGRPCNoLeader", err)
+		}
+		began = time.Now()
+		if err := <-put(g, 0); !errors.Is(err, admission.ErrNotAdmitted) || time.Since(began) != refusalPause {
+			t.Errorf("the next write: got %v after %v, want a refusal after %v", err, time.Since(began), refusalPause)
+		}
+		if err := <-call(g, t.Context(), 0); err != nil {
+			t.Errorf("a request that needs no leader: %v", err)
+		}
+		leaderless.Store(false)
+		<-time.After(200 * time.Millisecond)
+		if err := <-put(g, 3*grace); err != nil {
+			t.Errorf("with a leader again: %v", err)
+		}
+		leaderless.Store(true) // the election is over in time
+		<-time.After(200 * time.Millisecond)
+		held = put(g, 0)
+		<-time.After(time.Second)
+		leaderless.Store(false)
+		if err := <-held; err != nil {
+			t.Errorf("a write during an election: %v", err)
+		}
+		if seen.Len() != 2 || seen.FilterMessageSnippet("no majority").Len() != 1 {
+			t.Errorf("logged %v, want one loss of the majority and its return", seen.All())
+		}
+	})
+}

@@ -1,0 +1,3 @@
+package groupcommit
+
+const MaxInFlight = maxInFlight

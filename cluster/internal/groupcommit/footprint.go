@@ -1,0 +1,126 @@
+package groupcommit
+
+import (
+	"bytes"
+	"hash/fnv"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// These segments of a key begin a scope; see package keys for the layout.
+const (
+	contentsSegment = "/@/"     // the queue, the records or the notes of one lock
+	sealSegment     = "/@seal/" // followed by a lease: the seal of one session, and its marks
+)
+
+// opOverhead is more than an operation or a compare takes in an entry, besides its keys and its value.
+const opOverhead = 96
+
+// isSealed reports whether a transaction first compares the mod revision of a seal, …/@seal/<lease>/<n>,
+// and puts that seal if its compares succeed. It is then applied at most once, however often it is sent.
+func isSealed(txn *pb.TxnRequest) bool {
+	if len(txn.Compare) == 0 {
+		return false
+	}
+	first := txn.Compare[0]
+	if first.Target != pb.Compare_MOD || first.Result != pb.Compare_EQUAL || len(first.RangeEnd) > 0 {
+		return false
+	}
+	_, leaseAndNumber, _ := bytes.Cut(first.Key, []byte(sealSegment))
+	if bytes.Count(leaseAndNumber, []byte("/")) != 1 {
+		return false
+	}
+	return slices.ContainsFunc(txn.Success, func(op *pb.RequestOp) bool { return bytes.Equal(op.GetRequestPut().GetKey(), first.Key) })
+}
+
+// isDetached reports whether a transaction is a write of a detached session: it first compares the session's user,
+// …/@seal/<lease>/user, and may put a key. Its request number makes it safe to repeat.
+func isDetached(txn *pb.TxnRequest) bool {
+	if len(txn.Compare) == 0 || txn.Compare[0].Target != pb.Compare_VALUE {
+		return false
+	}
+	key := txn.Compare[0].Key
+	return bytes.Contains(key, []byte(sealSegment)) && bytes.HasSuffix(key, []byte("/user")) && mayPut(txn)
+}
+
+func mayPut(txn *pb.TxnRequest) bool {
+	puts := func(op *pb.RequestOp) bool {
+		return op.GetRequestPut() != nil || op.GetRequestTxn() != nil && mayPut(op.GetRequestTxn())
+	}
+	return slices.ContainsFunc(txn.Success, puts) || slices.ContainsFunc(txn.Failure, puts)
+}
+
+// scopeOf returns the scope of a key, which is the unit in which conflicts are found: the key up to its
+// first "/@/" or "/@seal/<lease>/", or else the whole key. If isPrefix is true, all keys that begin with
+// the scope are in it.
+//
+// Comparing keys and ranges would be slower, and would not be enough: two claims on one lock have
+// different keys, and need not read the queue.
+func scopeOf(key []byte) (scope []byte, isPrefix bool) {
+	if i := bytes.Index(key, []byte(contentsSegment)); i >= 0 {
+		key, isPrefix = key[:i+len(contentsSegment)], true
+	}
+	if _, rest, ok := bytes.Cut(key, []byte(sealSegment)); ok {
+		if _, below, ok := bytes.Cut(rest, []byte("/")); ok {
+			return key[:len(key)-len(below)], true
+		}
+	}
+	return key, isPrefix
+}
+
+// endsWithin reports whether a range that begins in a scope, which is a prefix, has no keys beyond it.
+func endsWithin(scope, end []byte) bool {
+	last := len(scope) - 1 // a slash, which is followed by "0" in the order of keys
+	return bytes.HasPrefix(end, scope) || len(end) == len(scope) && bytes.HasPrefix(end, scope[:last]) && end[last] == '0'
+}
+
+// footprint is what a transaction takes up in an entry, whichever of its branches run.
+type footprint struct {
+	scopes []uint64 // hashes of all that it compares, reads or writes; a collision only costs an entry
+	bytes  int      // at least its size
+	ops    int      // on its longest path, as etcd counts them
+	wide   bool     // it has a range that is not within one scope
+}
+
+// footprintOf returns the footprint of a transaction. ok is false if it cannot be told in scopes.
+func footprintOf(txn *pb.TxnRequest) (f footprint, ok bool) {
+	f.scopes = make([]uint64, 0, 8)
+	f.ops = f.addTxn(txn)
+	return f, !f.wide
+}
+
+// addTxn adds the keys of a transaction, and returns the number of operations on its longest path.
+func (f *footprint) addTxn(txn *pb.TxnRequest) (ops int) {
+	f.bytes += opOverhead
+	for _, compare := range txn.Compare {
+		f.add(compare.Key, compare.RangeEnd, compare.GetValue())
+	}
+	nested := 0
+	for _, branch := range [][]*pb.RequestOp{txn.Success, txn.Failure} {
+		for _, op := range branch {
+			switch op := op.Request.(type) {
+			case *pb.RequestOp_RequestRange:
+				f.add(op.RequestRange.Key, op.RequestRange.RangeEnd, nil)
+			case *pb.RequestOp_RequestPut:
+				f.add(op.RequestPut.Key, nil, op.RequestPut.Value)
+			case *pb.RequestOp_RequestDeleteRange:
+				f.add(op.RequestDeleteRange.Key, op.RequestDeleteRange.RangeEnd, nil)
+			case *pb.RequestOp_RequestTxn:
+				nested = max(nested, f.addTxn(op.RequestTxn))
+			}
+		}
+	}
+	return max(len(txn.Compare), len(txn.Success), len(txn.Failure)) + nested
+}
+
+func (f *footprint) add(key, end, value []byte) {
+	f.bytes += opOverhead + len(key) + len(end) + len(value)
+	scope, isPrefix := scopeOf(key)
+	if len(end) > 0 && !(isPrefix && endsWithin(scope, end)) {
+		f.wide = true
+	}
+	hash := fnv.New64a()
+	_, _ = hash.Write(scope) // never fails
+	f.scopes = append(f.scopes, hash.Sum64())
+}

@@ -1,0 +1,315 @@
+// Package groupcommit puts the transactions of different clients into one Raft entry.
+//
+// Much of what a small transaction costs is spent once for each entry, and on every member: the
+// proposal, the messages, the record in the log, the transaction of the store. So transactions that
+// arrive while earlier entries are in flight are sent together, as the nested transactions of one.
+// They get the same revision.
+//
+// # Conditions
+//
+//  1. Only sealed transactions are grouped, and those of detached sessions; see isSealed and isDetached.
+//     Their senders can find out what has become of them, so it does no harm that they share an unknown outcome.
+//  2. No two transactions of an entry touch the same scope, see scopeOf. etcd evaluates all compares
+//     before the first write, so one would not see what the other does; and two claims on one lock
+//     would get the same token.
+//  3. An entry has one user, whose rights etcd checks when it applies it.
+//  4. An entry is within etcd's limits on operations and bytes.
+//  5. If etcd refuses an entry because of what one transaction may have asked for, each is sent again by
+//     itself. After any other error, the entry may have been applied, and all callers get that error.
+//
+// A transaction that cannot join an entry is sent at once, as it would be without this package. So is
+// one that arrives while fewer than maxInFlight entries are in flight: a single caller never waits.
+//
+// # Goroutines
+//
+// The package starts none. Each user has at most one open entry, and the caller that opened it sends it:
+//
+//	open ──an entry in flight ends, it is full, or maxWait has passed──▶ in flight ──▶ done
+//
+// The other callers wait until it is done, or their contexts end. An entry is canceled when the contexts
+// of all its callers have ended; until then its sender stays, even if its own client has left.
+//
+// Reads cost no more in an entry than alone: the members that did not propose it skip them at any depth.
+package groupcommit
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/server/v3/auth"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fencelock/fencelock/cluster/internal/wait"
+)
+
+const (
+	// maxInFlight is the number of entries in flight from which on transactions wait for each other.
+	maxInFlight = 3
+
+	// maxWait is how long an entry stays open at most. The entries in flight may have been lost with
+	// their leader, and clients turn to another member after 100 ms.
+	maxWait = 10 * time.Millisecond
+
+	// maxTxns limits the transactions of an entry. etcd allows 128 operations on each path through
+	// nested transactions, which leaves maxOps for each of them.
+	maxTxns = 64
+	maxOps  = 128 - maxTxns
+
+	// maxBytes limits an entry, unless half of the largest request is less. Larger ones save nothing.
+	maxBytes = 256 << 10
+)
+
+// Config describes the member whose transactions are grouped.
+type Config struct {
+	// User returns the user whose credentials a request has been admitted with, or the zero value if
+	// the cluster had no users then.
+	User func(context.Context) auth.AuthInfo
+
+	MaxRequestBytes int
+}
+
+// Committer groups the transactions of one member.
+type Committer struct {
+	userOf   func(context.Context) auth.AuthInfo
+	maxBytes int
+
+	entries, txns prometheus.Counter
+
+	mu       sync.Mutex
+	open     map[auth.AuthInfo]*entry
+	inFlight int // entries that were sent in this epoch
+	epoch    int // advances when the entries in flight are overdue, so that they no longer count
+}
+
+// entry is a group of transactions.
+type entry struct {
+	user auth.AuthInfo
+
+	// These belong to Committer.mu while the entry is open, and do not change afterwards.
+	txns   []*pb.RequestOp
+	scopes map[uint64]struct{}
+	bytes  int
+	epoch  int // in which it was closed
+
+	closed chan struct{} // closed when it is no longer open
+	left   int           // callers whose contexts have ended; it belongs to Committer.mu
+
+	ctx    context.Context
+	cancel context.CancelFunc
+
+	done chan struct{} // closed when resp and err are set
+	resp *pb.TxnResponse
+	err  error
+}
+
+// New returns the Committer of a member.
+func New(cfg Config) *Committer {
+	return &Committer{
+		userOf:   cfg.User,
+		maxBytes: min(maxBytes, cfg.MaxRequestBytes/2),
+		open:     map[auth.AuthInfo]*entry{},
+		entries: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "fencelock_grouped_entries_total",
+			Help: "Raft entries that this member has proposed with more than one transaction.",
+		}),
+		txns: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "fencelock_grouped_transactions_total",
+			Help: "Transactions that this member has proposed in an entry with others.",
+		}),
+	}
+}
+
+// Metrics returns the Committer's metrics.
+func (c *Committer) Metrics() []prometheus.Collector {
+	return []prometheus.Collector{c.entries, c.txns}
+}
+
+// Unary is the interceptor for calls. It must be the last one, since those after it would see
+// whole entries.
+func (c *Committer) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	txn, ok := req.(*pb.TxnRequest)
+	if !ok || !isSealed(txn) && !isDetached(txn) {
+		return next(ctx, req)
+	}
+	if epoch, ok := c.tryAlone(); ok {
+		defer c.finish(epoch)
+		return next(ctx, req)
+	}
+	e, i := c.join(ctx, txn)
+	if e == nil {
+		return next(ctx, req)
+	}
+
+	if i == 0 {
+		c.send(ctx, e, next)
+	} else {
+		select {
+		case <-e.done:
+		case <-ctx.Done():
+			c.leave(e)
+			return nil, status.FromContextError(ctx.Err()).Err()
+		}
+	}
+
+	switch {
+	case len(e.txns) == 1:
+		return e.resp, e.err
+	case isRefusal(e.err):
+		return next(ctx, req)
+	case e.err != nil:
+		return nil, e.err
+	}
+	resp := e.resp.Responses[i].GetResponseTxn()
+	resp.Header = proto.CloneOf(e.resp.Header) // etcd leaves the header of a nested transaction empty
+	return resp, nil
+}
+
+// tryAlone counts a transaction as an entry in flight, if there are few of them.
+func (c *Committer) tryAlone() (epoch int, ok bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.inFlight >= maxInFlight {
+		return 0, false
+	}
+	c.inFlight++
+	return c.epoch, true
+}
+
+// join adds a transaction to its user's open entry, or to a new one, and returns its index there.
+// The entry is nil if the transaction has to go by itself.
+func (c *Committer) join(ctx context.Context, txn *pb.TxnRequest) (e *entry, index int) {
+	f, ok := footprintOf(txn)
+	if !ok || f.ops > maxOps || f.bytes > c.maxBytes {
+		return nil, 0
+	}
+	user := c.userOf(ctx)
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e = c.open[user]
+	if e != nil && e.bytes+f.bytes > c.maxBytes {
+		c.close(e)
+		e = nil
+	}
+	if e == nil {
+		e = newEntry(ctx, user)
+		c.open[user] = e
+	}
+	for _, scope := range f.scopes {
+		if _, taken := e.scopes[scope]; taken {
+			return nil, 0
+		}
+	}
+	for _, scope := range f.scopes {
+		e.scopes[scope] = struct{}{}
+	}
+	e.bytes += f.bytes
+	e.txns = append(e.txns, &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: txn}})
+	if len(e.txns) == maxTxns || c.inFlight < maxInFlight { // an entry may have ended since tryAlone
+		c.close(e)
+	}
+	return e, len(e.txns) - 1
+}
+
+// newEntry returns an empty entry, which has the credentials in ctx if it has a user. Otherwise it has
+// none: users may have been enabled meanwhile, and the other callers may be anybody.
+func newEntry(ctx context.Context, user auth.AuthInfo) *entry {
+	e := &entry{user: user, scopes: map[uint64]struct{}{}, closed: make(chan struct{}), done: make(chan struct{})}
+	credentials := context.Background()
+	if user != (auth.AuthInfo{}) {
+		credentials = context.WithoutCancel(ctx)
+	}
+	e.ctx, e.cancel = context.WithCancel(credentials)
+	return e
+}
+
+// close ends an entry's time of being open, and counts it as in flight. The caller holds mu.
+func (c *Committer) close(e *entry) {
+	delete(c.open, e.user)
+	c.inFlight++
+	e.epoch = c.epoch
+	close(e.closed)
+}
+
+// send waits until an entry is closed, and sends it. ctx is that of its first transaction.
+func (c *Committer) send(ctx context.Context, e *entry, next grpc.UnaryHandler) {
+	defer close(e.done)
+	defer e.cancel()
+	if !wait.For(e.closed, maxWait) {
+		c.closeOverdue(e)
+	}
+	defer c.finish(e.epoch)
+
+	txn := e.txns[0].GetRequestTxn()
+	if len(e.txns) > 1 {
+		stop := context.AfterFunc(ctx, func() { c.leave(e) })
+		defer stop()
+		ctx, txn = e.ctx, &pb.TxnRequest{Success: e.txns}
+		c.entries.Inc()
+		c.txns.Add(float64(len(e.txns)))
+	}
+	e.err = rpctypes.ErrGRPCStopped // stays if etcd panics because it is stopping, see package gate
+	resp, err := next(ctx, txn)
+	e.resp, _ = resp.(*pb.TxnResponse)
+	e.err = err
+}
+
+// closeOverdue closes an entry that has waited for maxWait, and stops counting those that it has waited for.
+func (c *Committer) closeOverdue(e *entry) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.open[e.user] == e {
+		c.epoch++
+		c.inFlight = 0
+		c.closeAll()
+	}
+}
+
+// finish notes the end of an entry that was sent in an epoch.
+func (c *Committer) finish(epoch int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if epoch == c.epoch {
+		c.inFlight--
+	}
+	if c.inFlight < maxInFlight {
+		c.closeAll()
+	}
+}
+
+// closeAll closes the open entries of all users, so that many users do not have to take turns. The caller holds mu.
+func (c *Committer) closeAll() {
+	for _, e := range c.open {
+		c.close(e)
+	}
+}
+
+// leave notes that a caller's context has ended, and cancels the entry if it was the last one. The
+// sender leaves only after the entry has been closed, so an open one is never canceled.
+func (c *Committer) leave(e *entry) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e.left++
+	if e.left == len(e.txns) {
+		e.cancel()
+	}
+}
+
+// isRefusal reports whether an error proves that nothing of an entry was applied, and may be due to
+// only one of its transactions. ErrGRPCNoSpace does not: etcd applies the write that fills the store.
+func isRefusal(err error) bool {
+	return err != nil && slices.ContainsFunc([]error{
+		rpctypes.ErrGRPCLeaseNotFound, rpctypes.ErrGRPCKeyNotFound, rpctypes.ErrGRPCCompacted, rpctypes.ErrGRPCFutureRev,
+		rpctypes.ErrGRPCPermissionDenied, rpctypes.ErrGRPCUserEmpty, rpctypes.ErrGRPCInvalidAuthToken, rpctypes.ErrGRPCAuthOldRevision,
+		rpctypes.ErrGRPCEmptyKey, rpctypes.ErrGRPCDuplicateKey, rpctypes.ErrGRPCValueProvided, rpctypes.ErrGRPCLeaseProvided,
+		rpctypes.ErrGRPCInvalidSortOption, rpctypes.ErrGRPCTooManyOps, rpctypes.ErrGRPCRequestTooLarge,
+	}, func(refusal error) bool { return errors.Is(err, refusal) })
+}

@@ -1,0 +1,270 @@
+package groupcommit_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/auth"
+	"google.golang.org/grpc"
+
+	"github.com/fencelock/fencelock/cluster/internal/groupcommit"
+)
+
+// The tests in this file decide when each entry ends, and how, so they take etcd's place.
+
+type userKey struct{}
+
+func as(ctx context.Context, user string) context.Context {
+	return context.WithValue(ctx, userKey{}, user)
+}
+
+func userOf(ctx context.Context) auth.AuthInfo {
+	name, _ := ctx.Value(userKey{}).(string)
+	return auth.AuthInfo{Username: name}
+}
+
+// proposal is a request that has been passed on to etcd.
+type proposal struct {
+	ctx context.Context
+	txn *pb.TxnRequest
+	end chan error
+}
+
+// size returns the number of transactions in the entry.
+func (p proposal) size() int {
+	if len(p.txn.Compare) > 0 {
+		return 1
+	}
+	return len(p.txn.Success)
+}
+
+// pipeline is a Committer, and what it has passed on.
+type pipeline struct {
+	pb.KVClient
+	t         *testing.T
+	committer *groupcommit.Committer
+	first     []proposal // the entries that were in flight at the start
+
+	mu       sync.Mutex
+	proposed []proposal
+}
+
+// busy runs a test in virtual time, with so many entries in flight that further transactions wait.
+func busy(t *testing.T, test func(*testing.T, *pipeline)) {
+	synctest.Test(t, func(t *testing.T) {
+		p := &pipeline{t: t, committer: groupcommit.New(groupcommit.Config{User: userOf, MaxRequestBytes: 64 << 10})}
+		for session := range groupcommit.MaxInFlight {
+			p.start(t.Context(), sealed(1000+session))
+		}
+		p.first = p.want(slices.Repeat([]int{1}, groupcommit.MaxInFlight)...)
+		test(t, p)
+	})
+}
+
+func (p *pipeline) Txn(ctx context.Context, txn *pb.TxnRequest, _ ...grpc.CallOption) (*pb.TxnResponse, error) {
+	resp, err := p.committer.Unary(ctx, txn, nil, p.propose)
+	if err != nil {
+		return nil, err
+	}
+	return resp.(*pb.TxnResponse), nil
+}
+
+func (p *pipeline) propose(ctx context.Context, req any) (any, error) {
+	entry := proposal{ctx, req.(*pb.TxnRequest), make(chan error)}
+	p.mu.Lock()
+	p.proposed = append(p.proposed, entry)
+	p.mu.Unlock()
+	select {
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	case err := <-entry.end:
+		resp := &pb.TxnResponse{Header: &pb.ResponseHeader{}}
+		for range entry.txn.Success {
+			resp.Responses = append(resp.Responses, &pb.ResponseOp{Response: &pb.ResponseOp_ResponseTxn{ResponseTxn: &pb.TxnResponse{}}})
+		}
+		return resp, err
+	}
+}
+
+// start sends a transaction, and returns when it waits.
+func (p *pipeline) start(ctx context.Context, txn clientv3.Op) <-chan error {
+	result := make(chan error, 1)
+	go func() {
+		_, err := clientv3.NewKVFromKVClient(p, nil).Do(ctx, txn)
+		result <- err
+	}()
+	synctest.Wait()
+	return result
+}
+
+// want checks the sizes of the entries that have been proposed since the last call, and returns them.
+func (p *pipeline) want(sizes ...int) []proposal {
+	p.t.Helper()
+	synctest.Wait()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	entries := p.proposed
+	p.proposed = nil
+	var got []int
+	for _, entry := range entries {
+		got = append(got, entry.size())
+	}
+	if !slices.Equal(got, sizes) {
+		p.t.Fatalf("got entries of %v transactions, want %v", got, sizes)
+	}
+	return entries
+}
+
+func sealKey(session int) string { return fmt.Sprintf("app/lock/a/@seal/%x/0", session) }
+
+// sealed returns the first transaction of a session.
+func sealed(session int, then ...clientv3.Op) clientv3.Op {
+	seal := sealKey(session)
+	return clientv3.OpTxn(
+		[]clientv3.Cmp{clientv3.Compare(clientv3.ModRevision(seal), "=", 0)},
+		append([]clientv3.Op{clientv3.OpPut(seal, "")}, then...),
+		[]clientv3.Op{clientv3.OpGet(seal, clientv3.WithPrefix())})
+}
+
+func put(key string) clientv3.Op { return clientv3.OpPut(key, "") }
+
+func TestWhatSharesAnEntry(t *testing.T) {
+	queue := clientv3.OpGet("app/lock/a/@/", clientv3.WithPrefix())
+	compare := func(key string) []clientv3.Cmp {
+		return []clientv3.Cmp{clientv3.Compare(clientv3.ModRevision(key), "=", 0)}
+	}
+	for name, c := range map[string]struct {
+		second clientv3.Op
+		shares bool
+	}{
+		"another lock":          {sealed(2, put("app/lock/b/@/2-0"), clientv3.OpGet("app/lock/b/@/", clientv3.WithPrefix())), true},
+		"a lock below":          {sealed(2, put("app/lock/a/b/@/2-0")), true},
+		"another fence":         {sealed(2, put("app/fence/ab")), true},
+		"a claim on the lock":   {sealed(2, put("app/lock/a/@/2-0")), false},
+		"a read of the queue":   {sealed(2, queue), false},
+		"a delete of the claim": {sealed(2, clientv3.OpDelete("app/lock/a/@/1-0")), false},
+		"a duplicate":           {sealed(1), false},
+		"a nested compare":      {sealed(2, clientv3.OpTxn(compare("app/fence/a"), nil, nil)), false},
+		"a nested Else":         {sealed(2, clientv3.OpTxn(nil, nil, []clientv3.Op{queue})), false},
+		"a range of locks":      {sealed(2, clientv3.OpGet("app/lock/", clientv3.WithPrefix())), false},
+		"a range without end":   {sealed(2, clientv3.OpGet("app/lock/0/@/", clientv3.WithFromKey())), false},
+		"a range into the lock": {sealed(2, clientv3.OpGet("app/lock/0/@/", clientv3.WithRange("app/lock/a/@0"))), false},
+		"many operations":       {sealed(2, clientv3.OpTxn(nil, slices.Repeat([]clientv3.Op{clientv3.OpGet("k")}, 63), nil)), false},
+		"a large value":         {sealed(2, clientv3.OpPut("k", strings.Repeat("v", 40<<10))), false},
+		"no seal":               {clientv3.OpTxn(compare("k"), []clientv3.Op{put("k")}, nil), false},
+		"a seal that stays":     {clientv3.OpTxn(compare(sealKey(2)), []clientv3.Op{put("k")}, nil), false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			busy(t, func(t *testing.T, p *pipeline) {
+				p.start(t.Context(), sealed(1, put("app/lock/a/@/1-0"), put("app/fence/a")))
+				p.start(t.Context(), c.second)
+				size := 2
+				if !c.shares {
+					p.want(1) // at once
+					size = 1
+				}
+				p.first[0].end <- nil
+				p.want(size)
+			})
+		})
+	}
+}
+
+func TestEntryHasOneUser(t *testing.T) {
+	busy(t, func(t *testing.T, p *pipeline) {
+		for session, user := range []string{"ann", "bob", "ann", "bob"} {
+			p.start(as(t.Context(), user), sealed(session))
+		}
+		p.first[0].end <- nil
+		for _, entry := range p.want(2, 2) {
+			got := string(entry.txn.Success[1].GetRequestTxn().Compare[0].Key)
+			user := userOf(entry.ctx).Username
+			if want := map[string]string{"ann": sealKey(2), "bob": sealKey(3)}[user]; got != want {
+				t.Errorf("the entry of %q: got %q, want %q", user, got, want)
+			}
+		}
+	})
+}
+
+func TestFullEntryIsSentAtOnce(t *testing.T) {
+	busy(t, func(t *testing.T, p *pipeline) {
+		for session := range 3 {
+			p.start(t.Context(), sealed(session, clientv3.OpPut(fmt.Sprint(session), strings.Repeat("v", 12<<10))))
+		}
+		p.want(2)
+		p.start(t.Context(), sealed(3))
+		time.Sleep(time.Second)
+		p.want(2)
+	})
+}
+
+func TestOnlyARefusalTakesAnEntryApart(t *testing.T) {
+	for err, apart := range map[error]bool{
+		rpctypes.ErrGRPCLeaseNotFound:    true,
+		rpctypes.ErrGRPCPermissionDenied: true,
+		rpctypes.ErrGRPCNoSpace:          false,
+		rpctypes.ErrGRPCTimeout:          false,
+		errors.New("anything else"):      false,
+	} {
+		busy(t, func(t *testing.T, p *pipeline) {
+			results := []<-chan error{p.start(t.Context(), sealed(1)), p.start(t.Context(), sealed(2))}
+			p.first[0].end <- nil
+			p.want(2)[0].end <- err
+			if apart {
+				p.want(1, 1)
+				return
+			}
+			p.want()
+			for _, result := range results {
+				if got := <-result; !errors.Is(got, rpctypes.Error(err)) {
+					t.Errorf("got %v, want %v", got, err)
+				}
+			}
+		})
+	}
+}
+
+func TestLastCallerCancelsTheEntry(t *testing.T) {
+	for _, order := range [][]int{{0, 1, 2}, {2, 1, 0}} {
+		busy(t, func(t *testing.T, p *pipeline) {
+			var cancels []context.CancelFunc
+			for session := range order {
+				ctx, cancel := context.WithCancel(as(t.Context(), "ann"))
+				cancels = append(cancels, cancel)
+				p.start(ctx, sealed(session))
+			}
+			p.first[0].end <- nil
+			entry := p.want(3)[0]
+			for n, caller := range order {
+				cancels[caller]()
+				synctest.Wait()
+				if got, want := entry.ctx.Err() != nil, n == 2; got != want {
+					t.Errorf("after the callers %v have left: canceled: %t, want %t", order[:n+1], got, want)
+				}
+			}
+		})
+	}
+}
+
+// Entries that hang delay one later entry a little, and the next one not at all.
+func TestHungEntries(t *testing.T) {
+	busy(t, func(t *testing.T, p *pipeline) {
+		p.start(t.Context(), sealed(1))
+		p.want()
+		time.Sleep(20 * time.Millisecond)
+		p.want(1)[0].end <- nil
+		synctest.Wait()
+		p.start(t.Context(), sealed(2))
+		p.want(1)
+	})
+}

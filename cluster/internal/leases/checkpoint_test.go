@@ -1,0 +1,141 @@
+package leases_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cluster/internal/leases"
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+func TestMain(m *testing.M) { clustertest.Main(m) }
+
+// awaitLog waits until all that has been proposed so far is applied or dropped.
+func awaitLog(t *testing.T, etcd *clientv3.Client) {
+	t.Helper()
+	_, err := etcd.Put(t.Context(), "behind", "the checkpoint")
+	require.NoError(t, err)
+}
+
+// leasedClaim puts a claim of a kind under a new lease, in a namespace that is not the member's.
+func leasedClaim(t *testing.T, etcd *clientv3.Client, kind string, ttl int64) int64 {
+	t.Helper()
+	granted, err := etcd.Grant(t.Context(), ttl)
+	require.NoError(t, err)
+	key := fmt.Sprintf("elsewhere/lock/a/@/%x-0", granted.ID)
+	_, err = etcd.Put(t.Context(), key, keys.ClaimValue{Kind: kind}.Encode(), clientv3.WithLease(granted.ID))
+	require.NoError(t, err)
+	return int64(granted.ID)
+}
+
+// awaitCheckpoint waits until a lease has a checkpoint of at most that many seconds.
+func awaitCheckpoint(t *testing.T, m *cluster.Member, id, most int64) {
+	t.Helper()
+	require.Eventually(t, time.Minute, 20*time.Millisecond, fmt.Sprintf("a checkpoint of at most %d s", most), func() bool {
+		seconds := leases.Of(m).Checkpoints()[id]
+		return seconds > 0 && seconds <= most
+	})
+}
+
+// After the leader's crash, a lease has what it had left: neither less, nor its whole TTL.
+func TestTimeLeftSurvivesTheLeader(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 3)
+	i := c.Leader(t.Context())
+	etcd, began := c.MemberClient(t, (i+1)%3), time.Now()
+	running := map[int64]int64{ // TTLs by lease
+		leasedClaim(t, etcd, keys.KindHold, 200): 200,
+		leasedClaim(t, etcd, "", 3600):           3600,
+	}
+	renewed, session := leasedClaim(t, etcd, keys.KindHold, 200), leasedClaim(t, etcd, "", 200)
+	for id, ttl := range running {
+		awaitCheckpoint(t, c.Members[i], id, ttl-6)
+	}
+	awaitCheckpoint(t, c.Members[i], renewed, 200-6)
+	renewal := time.Now()
+	_, err := etcd.KeepAliveOnce(t.Context(), clientv3.LeaseID(renewed))
+	require.NoError(t, err)
+	if seconds, ok := leases.Of(c.Members[i]).Checkpoints()[session]; ok {
+		t.Errorf("a session has a checkpoint of %d s, want none", seconds)
+	}
+	c.Kill(i)
+	c.WaitHealthy()
+
+	check := func(id, ttl int64, since time.Time, most int64) {
+		t.Helper()
+		left, err := etcd.TimeToLive(t.Context(), clientv3.LeaseID(id))
+		require.NoError(t, err)
+		if least := ttl - int64(time.Since(since)/time.Second) - 1; left.TTL < least || left.TTL > most || left.GrantedTTL != ttl {
+			t.Errorf("got %d s left of %d, want %d to %d of %d", left.TTL, left.GrantedTTL, least, most, ttl)
+		}
+	}
+	for id, ttl := range running {
+		check(id, ttl, began, ttl-5)
+	}
+	check(renewed, 200, renewal, 201)
+}
+
+// A checkpoint is on its way when the lease is renewed.
+func TestRenewalOutlastsCheckpoints(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 1)
+	m, etcd := c.Members[0], c.Client(t)
+	id := leasedClaim(t, etcd, keys.KindHold, 200)
+	awaitCheckpoint(t, m, id, 200)
+	for range 50 {
+		began := time.Now()
+		leases.Of(m).ProposeCheckpoint(t.Context(), m.Term(), id, 100)
+		require.NoError(t, leases.Of(m).Renew(t.Context(), id))
+		awaitLog(t, etcd)
+		if got := leases.Of(m).Checkpoints()[id]; got < 200-int64(time.Since(began)/time.Second) {
+			t.Fatalf("after a renewal: got a checkpoint of %d s, want 200", got)
+		}
+	}
+}
+
+// A leader computes a checkpoint, pauses, and proposes it as a follower.
+func TestCheckpointOfAFormerLeader(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 3)
+	i := c.Leader(t.Context())
+	former, etcd := c.Members[i], c.MemberClient(t, i)
+	id, term := leasedClaim(t, etcd, keys.KindHold, 200), former.Term()
+	_, err := etcd.MoveLeader(t.Context(), c.Members[(i+1)%3].ID())
+	require.NoError(t, err)
+	c.WaitHealthy()
+	awaitCheckpoint(t, former, id, 200)
+	leases.Of(former).ProposeCheckpoint(t.Context(), term, id, 1)
+	awaitLog(t, etcd)
+	if got := leases.Of(former).Checkpoints()[id]; got == 1 {
+		t.Error("the checkpoint of an earlier term was applied")
+	}
+}
+
+// Holds share their entries, and renewals that come in time need none.
+func TestCheckpointsAreCheap(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 1)
+	m, etcd := c.Members[0], c.Client(t)
+	renewed := []int64{leasedClaim(t, etcd, "", 200), leasedClaim(t, etcd, keys.KindHold, 200)}
+	var last int64
+	for range 300 {
+		last = leasedClaim(t, etcd, keys.KindHold, 200)
+	}
+	awaitCheckpoint(t, m, last, 200)
+	began, before := time.Now(), leases.Of(m).AppliedIndex()
+	require.Eventually(t, time.Minute, 20*time.Millisecond, "the last hold has its next checkpoint", func() bool {
+		for _, id := range renewed {
+			require.NoError(t, leases.Of(m).Renew(t.Context(), id))
+		}
+		return leases.Of(m).Checkpoints()[last] < 200
+	})
+	if entries, most := leases.Of(m).AppliedIndex()-before, uint64(time.Since(began)/time.Second)+3; entries > most {
+		t.Errorf("got %d entries in %v, want at most %d", entries, time.Since(began), most)
+	}
+}

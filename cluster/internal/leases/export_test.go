@@ -1,0 +1,45 @@
+package leases
+
+import (
+	"cmp"
+	"context"
+
+	"go.etcd.io/etcd/server/v3/lease"
+	"go.etcd.io/etcd/server/v3/storage/schema"
+)
+
+// Of returns the Checkpointer of a *cluster.Member.
+func Of(member any) *Checkpointer { return *unexported[*Checkpointer](member, "checkpoints") }
+
+// AppliedIndex returns the index of the last Raft entry that the member has applied.
+func (c *Checkpointer) AppliedIndex() uint64 { return c.server.AppliedIndex() }
+
+// Checkpoints returns the checkpoints in the member's database, in seconds by lease.
+func (c *Checkpointer) Checkpoints() map[int64]int64 {
+	tx := c.server.Backend().ConcurrentReadTx()
+	tx.RLock()
+	defer tx.RUnlock()
+	stored := map[int64]int64{}
+	for _, l := range schema.MustUnsafeGetAllLeases(tx) {
+		if l.RemainingTTL > 0 {
+			stored[l.ID] = l.RemainingTTL
+		}
+	}
+	return stored
+}
+
+// ProposeCheckpoint proposes a checkpoint as if the member had computed it in term. It does not
+// wait for the result.
+func (c *Checkpointer) ProposeCheckpoint(ctx context.Context, term uint64, id, seconds int64) {
+	l := c.lessor.Lookup(lease.LeaseID(id))
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.term = term
+	c.propose(ctx, []update{{l, cmp.Or(c.countdowns[l], &countdown{}), seconds}})
+}
+
+// Renew renews a lease without the delay of a connection.
+func (c *Checkpointer) Renew(ctx context.Context, id int64) error {
+	_, err := c.server.LeaseRenew(ctx, lease.LeaseID(id))
+	return err
+}

@@ -1,0 +1,77 @@
+// Package leases makes etcd's leases keep their promises when the leader changes.
+//
+// A leader decides by its own clock that a lease has run down or out. Such a decision holds only in
+// the leader's term. But etcd proposes it like any write, and Raft forwards the proposals of a former
+// leader to its successor, which may have renewed the lease since. So a member takes over three jobs:
+//
+//   - [Checkpointer] records the time that holds have left, so that they do not start over.
+//   - [TakeOverRevocation] keeps a former leader from revoking leases, and paces revocations.
+//   - [Renewals] keeps a former leader from renewing them, and one renewal from holding up others.
+//
+// This is the only package that reaches into unexported fields of etcd.
+package leases
+
+import (
+	"context"
+	"reflect"
+	"unsafe"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	etcdwait "go.etcd.io/etcd/pkg/v3/wait"
+	"go.etcd.io/etcd/server/v3/etcdserver"
+	"go.etcd.io/etcd/server/v3/lease"
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+)
+
+// unexported returns the address of a field of the struct that owner points to. If another version
+// of etcd has no such field of type T, it panics, and so does every test that starts a member.
+func unexported[T any](owner any, name string) *T {
+	field := reflect.ValueOf(owner).Elem().FieldByName(name)
+	return reflect.NewAt(field.Type(), unsafe.Pointer(field.UnsafeAddr())).Interface().(*T)
+}
+
+func lessorOf(server *etcdserver.EtcdServer) lease.Lessor {
+	return *unexported[lease.Lessor](server, "lessor")
+}
+
+// resultsOf returns where the server delivers the results of applied requests, by their IDs.
+func resultsOf(server *etcdserver.EtcdServer) etcdwait.Wait {
+	return *unexported[etcdwait.Wait](server, "w")
+}
+
+// KeyCount returns how many keys are attached to a lease, as far as this member knows.
+func KeyCount(server *etcdserver.EtcdServer, id int64) int {
+	if l := lessorOf(server).Lookup(lease.LeaseID(id)); l != nil {
+		return len(l.Keys())
+	}
+	return 0
+}
+
+// leadingTerm returns the term in which the member leads, or 0.
+//
+// Server.Term is the term of the last applied entry, and etcd notes a new leader before it applies
+// any entry of that leader's term. So, read in this order, either the member has led in the term, or
+// Raft is in a later one and drops what is proposed in it.
+func leadingTerm(server *etcdserver.EtcdServer) uint64 {
+	term := server.Term()
+	if server.Leader() != server.MemberID() {
+		return 0
+	}
+	return term
+}
+
+// proposeInTerm hands requests to Raft, which appends them in this term, or drops them silently.
+// The term must come from leadingTerm: a follower panics at a proposal of its own term.
+func proposeInTerm(ctx context.Context, server *etcdserver.EtcdServer, term uint64, requests ...*pb.InternalRaftRequest) error {
+	self := uint64(server.MemberID())
+	proposal := &raftpb.Message{Type: raftpb.MsgProp.Enum(), From: &self, To: &self, Term: &term}
+	for _, r := range requests {
+		data, err := proto.Marshal(r)
+		if err != nil {
+			return err
+		}
+		proposal.Entries = append(proposal.Entries, &raftpb.Entry{Data: data})
+	}
+	return server.Process(ctx, proposal)
+}

@@ -1,0 +1,128 @@
+package leases
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	etcdwait "go.etcd.io/etcd/pkg/v3/wait"
+	"go.etcd.io/etcd/server/v3/etcdserver"
+	"go.etcd.io/etcd/server/v3/lease"
+
+	"github.com/fencelock/fencelock/cluster/internal/etcdmetrics"
+	"github.com/fencelock/fencelock/cluster/internal/wait"
+)
+
+// TakeOverRevocation makes the member revoke expired leases instead of etcd, which lets a former
+// leader end a lease that its successor is renewing. That happens when a leader wakes from a pause:
+// before it has read of the new term, its clock says that leases have expired.
+//
+// etcd's lessor sends expired leases to a channel. The server must be ready, because it has then
+// taken the channel that it listens on, and never learns of the new one.
+func TakeOverRevocation(server *etcdserver.EtcdServer) {
+	lessor := lessorOf(server)
+	expired := make(chan []*lease.Lease, cap(lessor.ExpiredLeasesC()))
+	mu := unexported[sync.RWMutex](lessor, "mu")
+	mu.Lock()
+	*unexported[chan []*lease.Lease](lessor, "expiredC") = expired
+	mu.Unlock()
+
+	r := &revoker{
+		server:  server,
+		lessor:  lessor,
+		results: resultsOf(server),
+		revoked: etcdmetrics.Counter("etcd_debugging_server_lease_expired_total", "The total number of expired leases."),
+	}
+	server.GoAttach(func() {
+		for {
+			select {
+			case leases := <-expired:
+				r.revokeAll(leases)
+			case <-server.StoppingNotify():
+				return
+			}
+		}
+	})
+}
+
+// etcd commits its database for each lease that it revokes, and applies nothing else meanwhile. The lessor
+// reports up to 500 leases twice a second: with an ordinary disk, more than the members can revoke, and all
+// other writes would wait behind a growing backlog. So only one batch of revocations is in the log at a time.
+const (
+	// batchTime is how long a batch should take to apply, and so how long it delays another write.
+	batchTime = 50 * time.Millisecond
+
+	// minBatch is the size of the first batch, and the least. A slow disk takes 20 ms for each lease.
+	minBatch = 8
+)
+
+// revoker revokes expired leases.
+type revoker struct {
+	server  *etcdserver.EtcdServer
+	lessor  lease.Lessor
+	results etcdwait.Wait
+	revoked prometheus.Counter
+}
+
+// revokeAll revokes leases in batches. The size of each follows from how fast the one before was applied.
+func (r *revoker) revokeAll(leases []*lease.Lease) {
+	for size := minBatch; len(leases) > 0 && !wait.Closed(r.server.StoppingNotify()); {
+		batch := leases[:min(size, len(leases))]
+		leases = leases[len(batch):]
+		if took := r.revoke(batch); took < batchTime/2 {
+			size = min(2*size, len(leases))
+		} else if took > batchTime {
+			size = max(size/2, minBatch)
+		}
+	}
+}
+
+// revoke revokes those of the leases that have expired in the member's current term. It returns how long
+// they took to apply, without their wait behind other entries: a busy member must go on freeing locks.
+//
+// It gives up after an election timeout. If the proposal is lost, the lessor sends the leases again, or
+// the next leader does.
+func (r *revoker) revoke(leases []*lease.Lease) time.Duration {
+	term := leadingTerm(r.server) // first: the list may be from an earlier term
+	var requests []*pb.InternalRaftRequest
+	for _, l := range leases {
+		if r.lessor.Lookup(l.ID) == l && l.Remaining() <= 0 {
+			requests = append(requests, &pb.InternalRaftRequest{
+				Header:      &pb.RequestHeader{ID: r.server.NextRequestID(), Username: "root"},
+				LeaseRevoke: &pb.LeaseRevokeRequest{ID: int64(l.ID)},
+			})
+		}
+	}
+	if term == 0 || len(requests) == 0 {
+		return batchTime
+	}
+	var results []<-chan any
+	for _, request := range requests {
+		results = append(results, r.results.Register(request.Header.ID))
+		defer r.results.Trigger(request.Header.ID, nil) // unregisters
+	}
+	timeout := r.server.Cfg.ElectionTimeout()
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	if proposeInTerm(ctx, r.server, term, requests...) != nil {
+		return timeout
+	}
+	r.revoked.Add(float64(len(requests)))
+
+	var first time.Time
+	for _, result := range results {
+		select {
+		case <-result:
+		case <-ctx.Done():
+			return timeout
+		case <-r.server.StoppingNotify():
+			return timeout
+		}
+		if first.IsZero() {
+			first = time.Now()
+		}
+	}
+	return time.Since(first)
+}

@@ -1,0 +1,67 @@
+package monitor
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/fencelock/fencelock/cluster/internal/node"
+	"github.com/fencelock/fencelock/cluster/internal/wait"
+)
+
+// alarmPoll is how often a member looks for changes of the alarms, which it has in memory.
+const alarmPoll = 500 * time.Millisecond
+
+// alarms says what each kind of alarm means, the more serious one first.
+var alarms = []struct {
+	kind string
+	err  error
+}{
+	{pb.AlarmType_CORRUPT.String(),
+		errors.New(`the members' data differ (alarm CORRUPT): "fencelock alarm list" names the member that has to be replaced`)},
+	{pb.AlarmType_NOSPACE.String(),
+		errors.New(`the cluster's store is full (alarm NOSPACE): make room with "fencelock store", then run "fencelock alarm clear"`)},
+}
+
+// AlarmErr returns an error if any member has raised an alarm.
+func AlarmErr(n *node.Node) error {
+	raised := raisedAlarms(n)
+	for _, a := range alarms {
+		if raised[a.kind] {
+			return a.err
+		}
+	}
+	return nil
+}
+
+// LogAlarms logs one line when an alarm is raised and one when it is cleared, until ctx ends.
+// etcd has no event for that, so it polls.
+func LogAlarms(ctx context.Context, n *node.Node) {
+	var before map[string]bool
+	for wait.Sleep(ctx, alarmPoll) {
+		now := raisedAlarms(n)
+		for _, a := range alarms {
+			switch {
+			case now[a.kind] && !before[a.kind]:
+				n.Log.Error("no lock can be taken: " + a.err.Error())
+			case !now[a.kind] && before[a.kind]:
+				n.Log.Warn("the alarm " + a.kind + " is cleared")
+			}
+		}
+		before = now
+	}
+}
+
+// raisedAlarms returns for each kind of alarm whether a member has raised it.
+func raisedAlarms(n *node.Node) map[string]bool {
+	raised := map[string]bool{}
+	for _, a := range alarms {
+		raised[a.kind] = false
+	}
+	for _, a := range n.Server.Alarms() {
+		raised[a.Alarm.String()] = true
+	}
+	return raised
+}

@@ -1,0 +1,152 @@
+package monitor
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/storage/mvcc"
+
+	"github.com/fencelock/fencelock/cluster/internal/defrag"
+	"github.com/fencelock/fencelock/cluster/internal/node"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// valuePage is the number of keys read at a time. A value can have 1.5 MiB, and a page
+// costs no round trip.
+const valuePage = 32
+
+// Count counts the member's own data, and leaves Ready and At unset. It bypasses etcd's access
+// control, because the result contains no names.
+func Count(ctx context.Context, n *node.Node, space keys.Space) (Stats, error) {
+	t := tally{node: n, space: space, permits: map[string]int{}, limits: map[string]int{}}
+	err := n.Attach(func() error {
+		return n.Catch(func() error { return t.run(ctx) })
+	})
+	return t.stats, err
+}
+
+// tally computes the stats from a sequence of keys. The claims of one lock follow each other.
+// Those of a semaphore may be separated from its limit by keys of other semaphores.
+type tally struct {
+	node  *node.Node
+	space keys.Space
+	stats Stats
+
+	lock   string // the lock whose queue is being read
+	claims []keys.Claim
+
+	permits, limits map[string]int // by semaphore: number of claims, and limit
+}
+
+func (t *tally) run(ctx context.Context) error {
+	t.stats.Revision = t.node.Server.KV().Rev()
+	t.stats.Alarms = raisedAlarms(t.node)
+	if err := t.eachValue(ctx, t.space.Locks(""), t.claim); err != nil {
+		return err
+	}
+	t.endQueue()
+	if err := t.eachValue(ctx, t.space.Semaphores(), t.permit); err != nil {
+		return err
+	}
+	t.endSemaphores()
+	if err := t.countFences(ctx); err != nil {
+		return err
+	}
+	return t.countLeases(ctx)
+}
+
+// eachValue calls add for every key below prefix, in order.
+func (t *tally) eachValue(ctx context.Context, prefix string, add func(*mvccpb.KeyValue)) error {
+	from, to := []byte(prefix), []byte(clientv3.GetPrefixRangeEnd(prefix))
+	for {
+		page, err := t.node.Server.KV().Range(ctx, from, to, mvcc.RangeOptions{Rev: t.stats.Revision, Limit: valuePage})
+		if err != nil {
+			return fmt.Errorf("count %s: %w", prefix, err)
+		}
+		for _, kv := range page.KVs {
+			add(kv)
+		}
+		if len(page.KVs) < valuePage {
+			return nil
+		}
+		from = append(page.KVs[len(page.KVs)-1].Key, 0)
+	}
+}
+
+func (t *tally) countFences(ctx context.Context) error {
+	return t.node.EachKey(ctx, keys.PrefixRange(t.space.Fence("")), t.stats.Revision, func(kv *mvccpb.KeyValue) error {
+		if t.space.Parse(string(kv.Key)).Type == keys.FenceKey {
+			t.stats.Fences++
+		}
+		return nil
+	})
+}
+
+func (t *tally) countLeases(ctx context.Context) error {
+	list, err := t.node.Server.LeaseLeases(t.node.AsRoot(ctx), &pb.LeaseLeasesRequest{})
+	if err != nil {
+		return fmt.Errorf("count leases: %w", err)
+	}
+	for _, l := range list.Leases {
+		if l.ID != defrag.LeaseID {
+			t.stats.Leases++
+		}
+	}
+	return nil
+}
+
+func (t *tally) claim(kv *mvccpb.KeyValue) {
+	name, ok := t.space.LockOf(string(kv.Key))
+	if !ok {
+		return
+	}
+	if name != t.lock {
+		t.endQueue()
+		t.lock = name
+	}
+	value := keys.DecodeClaim(kv.Value)
+	t.seen(value.Since)
+	t.claims = append(t.claims, keys.Claim{ClaimValue: keys.ClaimValue{Mode: value.Mode}, Token: fencing.Token(kv.CreateRevision)})
+}
+
+func (t *tally) endQueue() {
+	keys.Sort(t.claims)
+	holders, waiters := keys.Rule{}.Split(t.claims)
+	if len(holders) > 0 {
+		t.stats.Held++
+	}
+	t.stats.Waiters += len(waiters)
+	t.claims = t.claims[:0]
+}
+
+func (t *tally) permit(kv *mvccpb.KeyValue) {
+	name, limit, ok := t.space.SemaphoreOf(string(kv.Key))
+	switch {
+	case !ok:
+	case limit:
+		t.limits[name], _ = keys.ParseLimit(kv.Value) // an invalid limit admits nobody
+	default:
+		t.seen(keys.DecodeClaim(kv.Value).Since)
+		t.permits[name]++
+	}
+}
+
+func (t *tally) endSemaphores() {
+	for name, claims := range t.permits {
+		held := min(claims, t.limits[name])
+		t.stats.Permits += held
+		t.stats.Waiters += claims - held
+	}
+}
+
+// seen records a claim's age. Claims of other etcd clients have none.
+func (t *tally) seen(since time.Time) {
+	if !since.IsZero() && (t.stats.Oldest.IsZero() || since.Before(t.stats.Oldest)) {
+		t.stats.Oldest = since
+	}
+}

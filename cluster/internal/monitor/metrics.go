@@ -1,0 +1,83 @@
+package monitor
+
+import (
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// gauge is one metric of the stats.
+type gauge struct {
+	desc  *prometheus.Desc
+	value func(Stats) float64
+}
+
+// gauges returns all metrics of the stats except the alarms. None has a lock's name as a
+// label, because there may be millions of locks.
+func gauges() []gauge {
+	return []gauge{
+		newGauge("locks_held", "Locks that somebody holds.", func(s Stats) int { return s.Held }),
+		newGauge("waiters", "Claims that wait for a lock or a semaphore.", func(s Stats) int { return s.Waiters }),
+		newGauge("permits_held", "Claims that hold a semaphore.", func(s Stats) int { return s.Permits }),
+		newGauge("sessions", "Leases, one for each session.", func(s Stats) int { return s.Leases }),
+		newGauge("fences", "Guards that have admitted a token.", func(s Stats) int { return s.Fences }),
+		newGauge("oldest_claim_age_seconds", "Age of the oldest claim, by its owner's clock; 0 without one.", oldestAge),
+		newGauge("revision", "Revision of the member's own data.", func(s Stats) int64 { return s.Revision }),
+		newGauge("ready", "Whether /readyz would answer 200: 1 or 0.", func(s Stats) float64 { return number(s.Ready) }),
+		newGauge("stats_age_seconds", "How old these numbers are; they are counted when scraped, at most every 5 s.",
+			func(s Stats) float64 { return time.Since(s.At).Seconds() }),
+	}
+}
+
+func newGauge[T int | int64 | float64](name, help string, value func(Stats) T) gauge {
+	return gauge{prometheus.NewDesc("fencelock_"+name, help, nil, nil), func(s Stats) float64 { return float64(value(s)) }}
+}
+
+func oldestAge(s Stats) float64 {
+	if s.Oldest.IsZero() {
+		return 0
+	}
+	return max(0, time.Since(s.Oldest).Seconds())
+}
+
+func number(b bool) float64 {
+	if b {
+		return 1
+	}
+	return 0
+}
+
+// Collector exports a Counter's stats. Until the first count, it exports nothing.
+type Collector struct {
+	counter *Counter
+	gauges  []gauge
+	alarm   *prometheus.Desc
+}
+
+// NewCollector returns a Collector for counter.
+func NewCollector(counter *Counter) *Collector {
+	return &Collector{counter, gauges(), prometheus.NewDesc("fencelock_alarm",
+		"Whether a member has raised the alarm: NOSPACE (the store is full) or CORRUPT (members' data differ).", []string{"type"}, nil)}
+}
+
+// Describe implements prometheus.Collector.
+func (c *Collector) Describe(to chan<- *prometheus.Desc) {
+	for _, g := range c.gauges {
+		to <- g.desc
+	}
+	to <- c.alarm
+}
+
+// Collect implements prometheus.Collector.
+func (c *Collector) Collect(to chan<- prometheus.Metric) {
+	stats, err := c.counter.current()
+	if err != nil {
+		return // the other metrics are still exported
+	}
+	for _, g := range c.gauges {
+		to <- prometheus.MustNewConstMetric(g.desc, prometheus.GaugeValue, g.value(stats))
+	}
+	for kind, raised := range stats.Alarms {
+		to <- prometheus.MustNewConstMetric(c.alarm, prometheus.GaugeValue, number(raised), kind)
+	}
+}

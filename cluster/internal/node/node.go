@@ -1,0 +1,180 @@
+// Package node runs the embedded etcd server, and gives the other parts of a member direct access
+// to it, past gRPC and its checks.
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/etcd/server/v3/embed"
+	"go.etcd.io/etcd/server/v3/etcdserver"
+	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/cluster/internal/wait"
+)
+
+const (
+	// stopTimeout is how long etcd may take to stop and close its files: about 50 ms, or longer if
+	// the disk is slow. A leader whose peers are silent needs up to 14 s: it first tries to hand over.
+	stopTimeout = 20 * time.Second
+
+	// connTimeout is how long etcd may take to close its connections after that: up to 1 s for
+	// peers, and forever for a client that never sent a byte, since cmux waits for it.
+	connTimeout = 3 * time.Second
+
+	// RetryDelay is the pause after a failed read, for instance during an election.
+	RetryDelay = 50 * time.Millisecond
+)
+
+var (
+	// ErrRemoved means that the member is no longer part of its cluster.
+	ErrRemoved = errors.New("removed from the cluster")
+
+	// ErrStopping means that the member has begun to stop.
+	ErrStopping = errors.New("the member is being stopped")
+
+	// errRemovedByPeers is the only reason for which etcd's server stops by itself.
+	errRemovedByPeers = fmt.Errorf("%w: its peers no longer know it; it can only be replaced, by one with an empty directory", ErrRemoved)
+)
+
+// Node is one etcd server.
+type Node struct {
+	Server *etcdserver.EtcdServer // nil until Start has succeeded
+	Log    *zap.Logger            // the member's
+
+	etcd      *embed.Etcd
+	fatal     *failStop
+	onlyVoter atomic.Bool // as of the last CheckOnlyVoter
+}
+
+// New returns a Node that has not been started.
+func New(log *zap.Logger) *Node { return &Node{Log: log, fatal: newFailStop()} }
+
+// Start starts etcd. Where etcd would end the process, Start returns an error; what etcd had opened
+// by then stays open.
+func (n *Node) Start(cfg *embed.Config) error {
+	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(n.fatal.guard(bounded(n.Log.Named("etcd"))))
+	var (
+		etcd *embed.Etcd
+		err  error
+		done = make(chan struct{})
+	)
+	go func() { // failStop may end this goroutine
+		defer close(done)
+		defer func() {
+			if p := recover(); p != nil {
+				err = fmt.Errorf("etcd panicked: %v", p)
+			}
+		}()
+		etcd, err = embed.StartEtcd(cfg)
+	}()
+	select {
+	case <-done:
+	case <-n.fatal.died:
+		if !wait.For(done, stopTimeout) { // etcd waits for the goroutine that has died
+			return n.fatal.cause()
+		}
+	}
+	switch {
+	case err != nil:
+		return err
+	case etcd == nil:
+		return n.fatal.cause()
+	}
+	n.etcd, n.Server = etcd, etcd.Server
+	return nil
+}
+
+// WaitPublished waits until etcd has announced the member to the cluster.
+func (n *Node) WaitPublished(ctx context.Context) error {
+	return n.wait(ctx, n.Server.ReadyNotify())
+}
+
+// Wait returns why etcd has stopped by itself, or the error of ctx.
+func (n *Node) Wait(ctx context.Context) error { return n.wait(ctx, nil) }
+
+func (n *Node) wait(ctx context.Context, event <-chan struct{}) error {
+	select {
+	case <-event:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-n.fatal.died:
+		return n.fatal.cause()
+	case <-n.Server.StopNotify():
+		return errRemovedByPeers
+	case err := <-n.etcd.Err():
+		if wait.Closed(n.Server.StoppingNotify()) { // listeners also end when the server stops
+			return errRemovedByPeers
+		}
+		return fmt.Errorf("serve: %w", cmp.Or(err, errors.New("a listener was closed")))
+	}
+}
+
+// Until calls done until it returns true. It fails if etcd stops, or ctx ends.
+func (n *Node) Until(ctx context.Context, done func() bool) error {
+	for !done() {
+		select {
+		case <-time.After(RetryDelay):
+		case <-n.Server.StopNotify():
+			return errRemovedByPeers
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// WhileRunning calls f with a context that also ends if etcd stops. It then returns ErrRemoved.
+func (n *Node) WhileRunning(ctx context.Context, f func(context.Context) error) error {
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	watching.Go(func() {
+		select {
+		case <-n.Server.StopNotify():
+			cancel()
+		case <-ctx.Done():
+		}
+	})
+	err := f(ctx)
+	if wait.Closed(n.Server.StopNotify()) {
+		return errRemovedByPeers
+	}
+	return err
+}
+
+// MarkServing makes etcd's fatal errors end the process, from now until Stop.
+func (n *Node) MarkServing() { n.fatal.setServing(true) }
+
+// Stop stops etcd, and calls filesClosed once it has closed its files. After an error they may still
+// be in use, and the process should end.
+func (n *Node) Stop(filesClosed func()) error {
+	n.fatal.setServing(false)
+	closed := make(chan struct{})
+	go func() {
+		defer close(closed)
+		n.Server.HardStop() // or Close would try for 7 s to hand leadership to a follower that does not answer
+		n.etcd.Close()
+	}()
+	if !wait.For(n.Server.StopNotify(), stopTimeout) {
+		return fmt.Errorf("etcd has not stopped in %v", stopTimeout)
+	}
+	filesClosed()
+	if !wait.For(closed, connTimeout) {
+		n.Log.Warn("closed, except for connections that were never used")
+		for _, l := range n.etcd.Clients {
+			_ = l.Close()
+		}
+		for _, l := range n.etcd.Peers {
+			_ = l.Listener.Close()
+		}
+	}
+	return nil
+}

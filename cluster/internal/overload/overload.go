@@ -1,0 +1,169 @@
+// Package overload makes a member that is behind refuse new work, so that it finishes what it has begun.
+//
+// Without it, the queue grows until all requests time out, or until etcd refuses writes of every kind,
+// releases included. A member is behind while either is true:
+//
+//   - More than minPending writes are waiting, and the oldest has waited for longer than maxDelay.
+//   - It has more than maxBacklog committed entries yet to apply.
+//
+// It then refuses new leases and new claims with etcd's own "too many requests", before it has done
+// anything for them. Everything else goes on: renewals, releases, the writes of holders, and reads.
+//
+// The processor's load is not looked at. It says nothing about a slow disk or a slow leader, and a member
+// that is fully used but answers in time is not behind.
+package overload
+
+import (
+	"bytes"
+	"container/list"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/grpc"
+
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+const (
+	// maxDelay is how long a write may wait before the member is behind. A burst of a few thousand
+	// is done sooner, and a tenth of a request's default timeout leaves time for those that are admitted.
+	maxDelay = 500 * time.Millisecond
+
+	// minPending is how many writes may always wait. Refusing does not help if so few are slow: they were
+	// lost with a leader, or the disk is slow. It also keeps the member busy while it refuses.
+	minPending = 256
+
+	// maxBacklog is half of the backlog at which etcd refuses all writes.
+	maxBacklog = 2500
+)
+
+// Shedder refuses new work while its member is behind.
+type Shedder struct {
+	backlog func() uint64
+	refused prometheus.Counter
+
+	mu      sync.Mutex
+	pending list.List // of time.Time: when each write that has no answer yet arrived, the oldest first
+}
+
+// New returns the Shedder of a member. backlog returns how many committed entries the member has yet
+// to apply; it is called only for requests.
+func New(backlog func() uint64) *Shedder {
+	return &Shedder{backlog: backlog, refused: prometheus.NewCounter(prometheus.CounterOpts{
+		Name: "fencelock_overload_refusals_total",
+		Help: "Requests for new leases and claims that this member has refused because it was behind.",
+	})}
+}
+
+// Metrics returns the Shedder's metrics.
+func (s *Shedder) Metrics() []prometheus.Collector {
+	pending := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "fencelock_pending_writes",
+		Help: "Writes and transactions that this member has taken and not yet answered.",
+	}, func() float64 {
+		n, _ := s.queue()
+		return float64(n)
+	})
+	delay := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "fencelock_queue_delay_seconds",
+		Help: "How long the oldest of the pending writes has waited; 0 without one.",
+	}, func() float64 {
+		_, delay := s.queue()
+		return delay.Seconds()
+	})
+	return []prometheus.Collector{s.refused, pending, delay}
+}
+
+// Unary is the interceptor for calls.
+func (s *Shedder) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	if s.isBehind() && isNewWork(req) {
+		s.refused.Inc()
+		return nil, rpctypes.ErrGRPCRequestTooManyRequests
+	}
+	switch req.(type) {
+	case *pb.TxnRequest, *pb.PutRequest, *pb.DeleteRangeRequest, *pb.LeaseGrantRequest, *pb.LeaseRevokeRequest:
+		write := s.add()
+		defer s.remove(write)
+	}
+	return next(ctx, req)
+}
+
+func (s *Shedder) isBehind() bool {
+	pending, delay := s.queue()
+	return pending > minPending && delay > maxDelay || s.backlog() > maxBacklog
+}
+
+// queue returns the number of pending writes, and how long the oldest has waited.
+func (s *Shedder) queue() (pending int, delay time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if oldest := s.pending.Front(); oldest != nil {
+		delay = time.Since(oldest.Value.(time.Time))
+	}
+	return s.pending.Len(), delay
+}
+
+func (s *Shedder) add() *list.Element {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.pending.PushBack(time.Now())
+}
+
+func (s *Shedder) remove(write *list.Element) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.pending.Remove(write)
+}
+
+// isNewWork reports whether a request asks for a new lease or a new claim, and for nothing that a holder needs.
+func isNewWork(req any) bool {
+	switch r := req.(type) {
+	case *pb.LeaseGrantRequest, *v3lockpb.LockRequest, *v3electionpb.CampaignRequest:
+		return true
+	case *pb.TxnRequest:
+		var w work
+		w.add(r)
+		return w.claims && !w.holds
+	}
+	return false
+}
+
+// work is what the branches of a transaction do. A session may send the writes of several locks in one.
+type work struct {
+	claims bool // it puts a new claim
+	holds  bool // it deletes something, writes a record, or rewrites a claim
+}
+
+func (w *work) add(txn *pb.TxnRequest) {
+	for _, op := range slices.Concat(txn.Success, txn.Failure) {
+		switch op := op.Request.(type) {
+		case *pb.RequestOp_RequestTxn:
+			w.add(op.RequestTxn)
+		case *pb.RequestOp_RequestDeleteRange:
+			w.holds = true
+		case *pb.RequestOp_RequestPut:
+			w.addPut(op.RequestPut.Key, txn.Compare)
+		}
+	}
+}
+
+func (w *work) addPut(key []byte, compares []*pb.Compare) {
+	exists := slices.ContainsFunc(compares, func(c *pb.Compare) bool {
+		return bytes.Equal(c.Key, key) && c.Result == pb.Compare_EQUAL && max(c.GetModRevision(), c.GetCreateRevision()) > 0
+	})
+	for parsed := range keys.ParseAny(string(key)) {
+		isClaim := parsed.Type == keys.ClaimKey || parsed.Type == keys.PermitKey
+		if isClaim && !exists {
+			w.claims = true
+		} else if isClaim || parsed.Type == keys.RecordKey {
+			w.holds = true
+		}
+	}
+}

@@ -1,0 +1,180 @@
+// Package stall makes a member step aside while its disk hangs, or it applies no writes.
+//
+// A member can stall while its process still answers pings, so that clients stay connected:
+//
+//   - A disk that hangs stops etcd's Raft loop at its next write. The member then sends nothing
+//     to the others. If it was the leader, they elect a new one, and it does not learn of that.
+//     A quiet cluster looks the same from inside, so the member writes one block itself.
+//   - If the apply loop stops, Raft goes on. A leader keeps leading, but expires no lease and
+//     fails the renewals that the others forward, which stops the whole cluster.
+//
+// So the member probes both every election timeout, and steps aside while a probe is late:
+//
+//	serving ──a probe is late──▶ stalled ──all probes are in time──▶ serving
+//
+// A stalled member shuts the gate, passes on leadership and fails /readyz. All of this is undone
+// by itself, so it is also right for a member that defragments or installs a snapshot. Only
+// /livez, which gets the process killed, waits for longer than these take.
+package stall
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/cluster/internal/datadir"
+	"github.com/fencelock/fencelock/cluster/internal/gate"
+	"github.com/fencelock/fencelock/cluster/internal/node"
+	"github.com/fencelock/fencelock/cluster/internal/wait"
+)
+
+// These are the reasons why a member is stalled.
+var (
+	errDisk  = errors.New("the disk hangs: a write to the data directory does not finish")
+	errApply = errors.New("the member is stalled: it does not apply committed writes")
+)
+
+// Stall describes a member that has stepped aside.
+type Stall struct {
+	Err   error
+	Since time.Time
+}
+
+// Detector probes one member. Its methods other than Run do not block.
+type Detector struct {
+	Node *node.Node
+	Gate *gate.Gate
+	Dir  *datadir.Dir
+
+	Heartbeat, Election time.Duration
+	Quota               int64 // in bytes
+	NoFsync             bool
+
+	Current atomic.Pointer[Stall] // set by Run; nil unless the member is stalled
+}
+
+// probe is a check that has been started.
+type probe struct {
+	done  func() bool // does not block
+	limit time.Duration
+	err   error // what it means if done is still false after limit
+}
+
+// Run steps aside whenever the member stalls, until ctx ends.
+func (d *Detector) Run(ctx context.Context) {
+	for wait.Sleep(ctx, d.Election) {
+		if late := d.lateProbe(ctx); late != nil {
+			d.stepAside(ctx, late)
+		}
+	}
+}
+
+// lateProbe runs the probes and returns the first that is late, or nil. The disk comes first,
+// since it stops the apply loop as well.
+func (d *Detector) lateProbe(ctx context.Context) *probe {
+	for _, start := range []func() *probe{d.probeDisk, d.probeApply} {
+		if p := start(); !d.inTime(ctx, p) && ctx.Err() == nil {
+			return p
+		}
+	}
+	return nil
+}
+
+// probeDisk writes one block, synced like the log. The limit is 1.5 election timeouts: a leader whose
+// log takes that long has already been replaced by the other members.
+func (d *Detector) probeDisk() *probe {
+	done := inBackground(func() { d.Dir.ProbeWrite(!d.NoFsync) })
+	return &probe{done: done, limit: d.Election * 3 / 2, err: errDisk}
+}
+
+// probeApply is done when one more entry has been applied, or none is waiting. It asks for progress
+// and not for an empty backlog, so a member that is catching up passes. The limit is three election
+// timeouts, because one expensive entry delays all members alike, and then stepping aside helps nobody.
+//
+// The probe also counts the voters. That takes a lock which the apply loop holds at times, so it
+// cannot be left until the member has stalled.
+func (d *Detector) probeApply() *probe {
+	server := d.Node.Server
+	applied := server.AppliedIndex()
+	idle := applied >= server.CommittedIndex()
+	counted := inBackground(func() { d.Node.CheckOnlyVoter() })
+	done := func() bool { return counted() && (idle || server.AppliedIndex() > applied) }
+	return &probe{done: done, limit: 3 * d.Election, err: errApply}
+}
+
+// inBackground runs f, which may never return, in a goroutine. done reports whether it has returned.
+func inBackground(f func()) (done func() bool) {
+	var returned atomic.Bool
+	go func() {
+		f()
+		returned.Store(true)
+	}()
+	return returned.Load
+}
+
+// inTime reports whether p is done within its limit, and before ctx ends. It counts heartbeats
+// instead of reading the clock, which keeps running while the process is stopped.
+func (d *Detector) inTime(ctx context.Context, p *probe) bool {
+	for left := p.limit; !p.done(); left -= d.Heartbeat {
+		if left <= 0 || !wait.Sleep(ctx, d.Heartbeat) {
+			return false
+		}
+	}
+	return true
+}
+
+// stepAside keeps the gate shut until all probes are in time again. The only voter leaves it open,
+// since no other member could serve.
+func (d *Detector) stepAside(ctx context.Context, late *probe) {
+	began, onlyVoter := time.Now(), d.Node.OnlyVoter()
+	defer d.Current.Store(nil)
+	if !onlyVoter {
+		d.Gate.Shut()
+		defer d.Gate.Reopen()
+	}
+	d.Node.Log.Error(late.err.Error()+"; clients are sent to other members, if there are any", zap.String("path", d.Dir.Path()))
+	handedOver := func() bool { return true }
+	for late != nil && ctx.Err() == nil {
+		d.Current.Store(&Stall{Err: late.err, Since: began})
+		// Raft may elect a stalled member again. With a hung disk, this succeeds only if etcd has
+		// not written since.
+		if !onlyVoter && d.Node.IsLeader() && handedOver() {
+			handedOver = inBackground(d.Node.HandOver)
+		}
+		if d.inTime(ctx, late) {
+			late = d.lateProbe(ctx)
+		}
+	}
+	if ctx.Err() == nil {
+		d.Node.Log.Warn("the member is responding again", zap.Duration("after", time.Since(began)))
+	}
+}
+
+// Err returns why the member is stalled, or nil.
+func (d *Detector) Err() error {
+	if s := d.Current.Load(); s != nil {
+		return s.Err
+	}
+	return nil
+}
+
+// stallPerGiB is how long a stall may last for each GiB of the quota, and at least, before the member
+// asks to be restarted. It is twice what a defragmentation takes, see package defrag.
+const stallPerGiB = 30 * time.Second
+
+// CheckAlive returns an error if the member has been stalled for longer than any maintenance takes.
+func (d *Detector) CheckAlive() error {
+	s := d.Current.Load()
+	if s == nil {
+		return nil
+	}
+	lasted := time.Since(s.Since)
+	if lasted.Seconds() < stallPerGiB.Seconds()*max(1, float64(d.Quota)/(1<<30)) {
+		return nil
+	}
+	return fmt.Errorf("for %v, %w; restart the member", lasted.Round(time.Second), s.Err)
+}

@@ -1,0 +1,137 @@
+package cluster_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/test/require"
+)
+
+func grant(t *testing.T, etcd *clientv3.Client, ttl int64) int64 {
+	t.Helper()
+	granted, err := etcd.Grant(t.Context(), ttl)
+	require.NoError(t, err)
+	return int64(granted.ID)
+}
+
+// A member that is behind refuses new leases and claims, and nothing that a holder needs.
+func TestOverloadRefusesOnlyNewWork(t *testing.T) {
+	t.Parallel()
+	c := monitored(t, 1, nil)
+	m, etcd := c.Members[0], c.Client(t)
+	lease := grant(t, etcd, 200) // a longer one would get checkpoints, and its renewal would wait for them
+	unblock := m.BlockApply()
+	defer unblock()
+
+	var writing sync.WaitGroup
+	defer writing.Wait()
+	ctx, stopWriting := context.WithCancel(t.Context())
+	defer stopWriting()
+	for range 300 {
+		writing.Go(func() {
+			for ctx.Err() == nil {
+				_, _ = etcd.Put(ctx, "backlog", "") // it may time out
+			}
+		})
+	}
+	isRefused := func(ops ...clientv3.Op) bool {
+		ctx, cancel := context.WithTimeout(ctx, 200*time.Millisecond) // what is admitted gets no answer
+		defer cancel()
+		_, err := etcd.Txn(ctx).Then(ops...).Commit()
+		return errors.Is(err, rpctypes.ErrTooManyRequests)
+	}
+	const key = "app/lock/a/@/1-0"
+	claim, seal := clientv3.OpPut(key, ""), clientv3.OpPut("app/lock/a/@seal/1/0", "")
+	require.Eventually(t, time.Minute, 10*time.Millisecond, "a claim is refused", func() bool { return isRefused(seal, claim) })
+	require.Eventually(t, time.Minute, 10*time.Millisecond, "a lease is refused", func() bool {
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		_, err := etcd.Grant(ctx, 60)
+		return errors.Is(err, rpctypes.ErrTooManyRequests)
+	})
+
+	unchanged := []clientv3.Cmp{clientv3.Compare(clientv3.ModRevision(key), "=", 5)}
+	for name, ops := range map[string][]clientv3.Op{
+		"a release":              {seal, clientv3.OpDelete(key)},
+		"a release with a claim": {seal, claim, clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpDelete("app/lock/b/@/1-0")}, nil)},
+		"a record with a claim":  {seal, claim, clientv3.OpPut("app/kv/b/@/k", "")},
+		"a rewritten claim":      {clientv3.OpTxn(unchanged, []clientv3.Op{claim}, nil)},
+	} {
+		if isRefused(ops...) {
+			t.Errorf("%s was refused", name)
+		}
+	}
+	_, err := etcd.KeepAliveOnce(ctx, clientv3.LeaseID(lease))
+	require.NoError(t, err)
+
+	stopWriting()
+	writing.Wait()
+	unblock()
+	put(t, etcd, "caught up", "")
+	grant(t, etcd, 60)
+	if got := metric(t, m, "fencelock_overload_refusals_total"); got < 2 {
+		t.Errorf("got %v refusals, want at least 2", got)
+	}
+}
+
+// The renewal of an expired lease waits for its revocation. The next one on the stream does not.
+func TestRenewalsDoNotWaitForEachOther(t *testing.T) {
+	t.Parallel()
+	m := start(t, single(t))
+	etcd := dial(t, m)
+	alive, dying := grant(t, etcd, 200), grant(t, etcd, 3)
+	unblock := m.BlockApply()
+	defer unblock()
+	require.Eventually(t, time.Minute, 10*time.Millisecond, "a revocation is in the log", func() bool { return m.Backlog() > 0 })
+
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	stream, err := pb.NewLeaseClient(etcd.ActiveConnection()).LeaseKeepAlive(ctx)
+	require.NoError(t, err)
+	require.NoError(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: dying}))
+	require.NoError(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: alive}))
+	require.NoError(t, stream.CloseSend())
+	for _, want := range []struct{ id, ttl int64 }{{alive, 200}, {dying, 0}} {
+		got, err := stream.Recv()
+		require.NoError(t, err)
+		if got.ID != want.id || got.TTL != want.ttl {
+			t.Errorf("got the TTL %d for the lease %x, want %d for %x", got.TTL, got.ID, want.ttl, want.id)
+		}
+		unblock()
+	}
+}
+
+// When many leases expire together, only a few revocations at a time get ahead of other writes.
+func TestRevocationsArePaced(t *testing.T) {
+	t.Parallel()
+	m := start(t, single(t))
+	etcd := dial(t, m)
+	var granting sync.WaitGroup
+	for i := range 300 {
+		granting.Go(func() {
+			granted, err := etcd.Grant(t.Context(), 5)
+			if err == nil { // a busy machine may refuse some
+				_, _ = etcd.Put(t.Context(), fmt.Sprint("dying/", i), "", clientv3.WithLease(granted.ID))
+			}
+		})
+	}
+	granting.Wait()
+	unblock, began := m.BlockApply(), time.Now()
+	defer unblock()
+
+	const batch = 8 // while nothing is applied, one more follows after each election timeout, which is a second
+	require.Eventually(t, time.Minute, 10*time.Millisecond, "revocations are in the log", func() bool { return m.Backlog() > batch })
+	if got, most := m.Backlog(), batch*uint64(2+time.Since(began).Seconds()); got > most {
+		t.Errorf("got %d revocations in the log, want at most %d", got, most)
+	}
+	unblock()
+	require.Eventually(t, time.Minute, 50*time.Millisecond, "all leases are revoked", func() bool { return len(storedKeys(t, etcd)) == 0 })
+}

@@ -1,0 +1,357 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// secured returns a caller with the rights of root on a cluster with authentication,
+// which is set up only by commands.
+func secured(t *testing.T) (cluster *clustertest.Cluster, root clitest.Caller) {
+	t.Helper()
+	cluster = clustertest.Start(t, 1)
+	c := clitest.At(cluster.Endpoints()...)
+	c.Run("auth", "enable").Want(t, app.ExitFailure, "there is no user root", "fencelock auth user add root")
+	c.With("FENCELOCK_NEW_PASSWORD=secret").Run("auth", "user", "add", "root").Want(t, app.ExitOK)
+	c.Run("auth", "enable").Want(t, app.ExitOK)
+	c.Run("auth", "user", "list").Want(t, app.ExitFailure, "log in with --user root")
+	return cluster, c.With("FENCELOCK_CLIENT_USER=root", "FENCELOCK_CLIENT_PASSWORD=secret")
+}
+
+// loggedInAs returns a caller for a user whose password is its name.
+func loggedInAs(c clitest.Caller, user string) clitest.Caller {
+	return c.With("FENCELOCK_CLIENT_USER="+user, "FENCELOCK_CLIENT_PASSWORD="+user)
+}
+
+// One command gives a user all rights that a client needs under a prefix, and no others.
+func TestAuthGrant(t *testing.T) {
+	cluster, root := secured(t)
+	root.With("FENCELOCK_NEW_PASSWORD=clerk").Run("auth", "grant", "clerk", "--prefix", "orders/").Want(t, app.ExitOK)
+	root.Run("auth", "grant", "clerk", "--prefix", "orders/").Want(t, app.ExitOK) // again: no password is needed
+	clerk := loggedInAs(root, "clerk")
+	useLocks(t, cluster.Endpoints(), "clerk", "orders/")
+	clerk.Run("locks", "orders/").Want(t, app.ExitOK)
+	clerk.Run("status").Want(t, app.ExitOK)
+	for _, name := range []string{"orders2/1", "order", "orders", "bills/7"} {
+		clerk.Run("locks", name).Want(t, app.ExitFailure, "permission denied", name, "fencelock auth grant USER --prefix")
+		mustBeDenied(t, cluster.Endpoints(), "clerk", name)
+		clerk.Run("kv", "get", name, "k", "--peek").Want(t, app.ExitFailure, "permission denied", name)
+	}
+	for _, args := range []string{"auth user list", "auth role list", "auth disable", "auth grant me --prefix a/ --no-password"} {
+		clerk.Run(strings.Fields(args)...).Want(t, app.ExitFailure, "only a user with the role root may")
+	}
+	root.Run("auth", "role", "revoke", "clerk.locks", "--prefix", "orders/").Want(t, app.ExitOK)
+	clerk.Run("locks", "orders/").Want(t, app.ExitFailure, "permission denied")
+}
+
+func TestAuthEnableWarnsOfPlainPeers(t *testing.T) {
+	for host, want := range map[string]bool{"a.example": true, "127.0.0.1": false} {
+		c := clitest.At(clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) {
+			cfg.InitialCluster[cfg.Name] = []string{host + ":2380"}
+		}}).Endpoints()...)
+		c.Run("auth", "user", "add", "root", "--no-password").Want(t, app.ExitOK)
+		if r := c.Run("auth", "enable"); r.Code != app.ExitOK || strings.Contains(r.Stderr, "can become root") != want {
+			t.Errorf("peer at %s: got code %d, %q; want success, and a warning: %v", host, r.Code, r.Stderr, want)
+		}
+	}
+}
+
+// The keys of the lock "orders" begin with "orders/", but are not for the user of that prefix.
+func TestAuthGrantLeavesOutTheParentLock(t *testing.T) {
+	cluster, root := secured(t)
+	ctx := clitest.Context(t)
+	owner, err := client.New(client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "secret"})
+	require.NoError(t, err)
+	defer owner.Close()
+	space, _ := keys.NewSpace("")
+	root.With("FENCELOCK_NEW_PASSWORD=clerk").Run("auth", "grant", "clerk", "--prefix", "orders/").Want(t, app.ExitOK)
+
+	clerk := loggedIn(t, cluster.Endpoints(), "clerk")
+	for _, key := range []string{
+		space.Claim("orders", 1, 0), space.Seal(keys.SealAt("orders", false), 1), space.Record("orders", "k"),
+		space.Fence("orders"), space.Writer("orders"), space.Refused("orders"),
+		space.Permits("orders") + "1-0", space.Seal(keys.SealAt("orders", true), 1),
+		space.Limit("orders"), space.LimitSet("orders"), space.LimitAuto("orders"),
+	} {
+		_, read := clerk.Etcd().Get(ctx, key)
+		_, write := clerk.Etcd().Put(ctx, key, "")
+		if !errors.Is(read, rpctypes.ErrPermissionDenied) || !errors.Is(write, rpctypes.ErrPermissionDenied) {
+			t.Errorf("%s: got %v for a read and %v for a write, want both denied", key, read, write)
+		}
+	}
+
+	// Names on all sides of the gaps can be used, listed and watched.
+	names := []string{"orders/1", "orders/@a", "orders/@x", "orders/limit", "orders/z"}
+	clitest.Lock(t, owner, "orders")
+	events, err := clerk.StartWatch(ctx, "orders/")
+	require.NoError(t, err)
+	for _, name := range names {
+		require.NoError(t, clitest.PutRecord(t, clerk, name, 1))
+		clitest.Lock(t, clerk, name)
+		_, err := clerk.Semaphore(name, 1).Acquire(ctx)
+		require.NoError(t, err)
+	}
+	next, stop := iter.Pull2(events)
+	defer stop()
+	watched := map[string]bool{} // the locks that are held, according to the watch
+	watchUntil := func(n int) {
+		for len(watched) != n {
+			e, err, _ := next()
+			require.NoError(t, err)
+			delete(watched, e.Claim.Lock)
+			if e.Kind == client.Acquired {
+				watched[e.Claim.Lock] = true
+			}
+		}
+	}
+	watchUntil(len(names))
+	for i, after := range names {
+		var listed []string
+		for info, err := range clerk.ListAfter(ctx, "orders/", after) {
+			require.NoError(t, err)
+			listed = append(listed, info.Name)
+		}
+		if want := names[i+1:]; !slices.Equal(listed, want) {
+			t.Errorf("locks after %s: got %q, want %q", after, listed, want)
+		}
+	}
+	if semaphores, err := clerk.ListSemaphores(ctx, "orders/"); err != nil || len(semaphores) != len(names) {
+		t.Errorf("got %d semaphores, %v, want %d", len(semaphores), err, len(names))
+	}
+	loggedInAs(root, "clerk").Run("store", "usage", "orders/").Want(t, app.ExitOK)
+	loggedInAs(root, "clerk").Run("store", "purge", "--prefix", "orders/", "--force", "-y").Want(t, app.ExitOK)
+	loggedInAs(root, "clerk").Run("store", "purge", "orders", "--force", "-y").Want(t, app.ExitFailure, "permission denied")
+	watchUntil(0)
+}
+
+func TestAuthUsersAndRoles(t *testing.T) {
+	_, root := secured(t)
+	root.Stdin = "first\r\n"
+	root.Run("auth", "user", "add", "u").Want(t, app.ExitOK)
+	root.Run("auth", "user", "add", "u").Want(t, app.ExitFailure, "already exists")
+	root.Run("auth", "role", "add", "r").Want(t, app.ExitOK)
+	root.Run("auth", "role", "grant", "r", "--prefix", "a/b/").Want(t, app.ExitOK)
+	root.Run("auth", "user", "grant", "u", "r").Want(t, app.ExitOK)
+	root.Run("auth", "user", "list", "-o", "json").Want(t, app.ExitOK).Prints(t,
+		"[\n  {\n    \"name\": \"root\",\n    \"roles\": [\n      \"root\"\n    ]\n  },\n  {\n    \"name\": \"u\",\n    \"roles\": [\n      \"r\"\n    ]\n  }\n]\n")
+	got := root.Run("auth", "role", "list").Want(t, app.ExitOK).Stdout
+	if !strings.Contains(got, "locks under a/b/") || strings.Contains(got, "fencelock/") {
+		t.Errorf("roles: %s", got)
+	}
+	u := root.With("FENCELOCK_CLIENT_USER=u", "FENCELOCK_CLIENT_PASSWORD=first")
+	u.Run("locks", "a/b/").Want(t, app.ExitOK)
+	root.Stdin = "second"
+	root.Run("auth", "user", "passwd", "u").Want(t, app.ExitOK)
+	u.Run("locks", "a/b/").Want(t, app.ExitFailure, "authentication failed")
+	u = root.With("FENCELOCK_CLIENT_USER=u", "FENCELOCK_CLIENT_PASSWORD=second")
+	u.Run("locks", "a/b/").Want(t, app.ExitOK)
+	root.Run("auth", "user", "revoke", "u", "r").Want(t, app.ExitOK)
+	u.Run("locks", "a/b/").Want(t, app.ExitFailure, "permission denied")
+	root.Run("auth", "role", "delete", "r").Want(t, app.ExitOK)
+	root.Run("auth", "user", "delete", "u").Want(t, app.ExitOK)
+	root.Run("auth", "user", "delete", "u").Want(t, app.ExitNotFound, "not found", "delete user u")
+	root.Run("auth", "user", "delete", "root").Want(t, app.ExitFailure, "turn it off first")
+	root.Run("auth", "disable").Want(t, app.ExitOK)
+	clitest.At(strings.TrimPrefix(root.Env[0], "FENCELOCK_CLIENT_ENDPOINTS=")).Run("auth", "status", "-o", "json").Want(t, app.ExitOK)
+}
+
+func TestAuthWrongUsage(t *testing.T) {
+	c := clitest.At(clitest.DeadEndpoint).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=1h")
+	for args, want := range map[string]string{
+		"auth":                                     "want one of disable, enable, grant, role, status, user",
+		"auth enabel":                              `did you mean "enable"?`,
+		"auth grant":                               "want USER",
+		"auth grant u":                             "want one that ends with a slash",
+		"auth grant u --prefix orders":             "orders2 would match as well",
+		"auth grant u --prefix a//":                "invalid name",
+		"auth grant root --prefix a/":              "root already has full access",
+		"auth grant a:b --prefix a/":               "without ':'",
+		"auth user":                                "want one of add, delete, grant, list, passwd, revoke",
+		"auth user add u":                          "the new password is empty",
+		"auth user grant u":                        "want USER and ROLE",
+		"auth role grant r --prefix x":             "ends with a slash",
+		"auth user add " + strings.Repeat("u", 65): "want 1 to 64 printable characters",
+	} {
+		c.Run(strings.Fields(args)...).Want(t, app.ExitUsage, want)
+	}
+	c.With("FENCELOCK_NEW_PASSWORD="+strings.Repeat("x", 73)).Run("auth", "user", "add", "u").Want(t, app.ExitUsage, "73 bytes")
+}
+
+func TestAuthNoCluster(t *testing.T) {
+	c := clitest.At(clitest.DeadEndpoint).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=300ms", "FENCELOCK_NEW_PASSWORD=x")
+	for args, code := range map[string]int{
+		"auth enable": app.ExitFailure, "auth status": app.ExitFailure, "auth user list": app.ExitFailure, "auth role list": app.ExitFailure,
+		"auth grant u --prefix a/": app.ExitFailure, "auth user add u": app.ExitUncertain, "auth role add r": app.ExitUncertain, "auth disable": app.ExitUncertain,
+	} {
+		c.Run(strings.Fields(args)...).Want(t, code, deadEndpointText(c))
+	}
+}
+
+func deadEndpointText(c clitest.Caller) string {
+	return strings.TrimPrefix(c.Env[0], "FENCELOCK_CLIENT_ENDPOINTS=")
+}
+
+// useLocks does everything that a client can do with locks under prefix.
+func useLocks(t *testing.T, endpoints []string, user, prefix string) {
+	t.Helper()
+	ctx := clitest.Context(t)
+	c := loggedIn(t, endpoints, user)
+	seen := make(chan error, 1)
+	go func() {
+		for _, err := range c.Watch(ctx, prefix) {
+			seen <- err
+			return
+		}
+	}()
+	must := func(what string, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatalf("%s: %v", what, err)
+		}
+	}
+	l, err := c.Lock(ctx, prefix+"1")
+	must("lock", err)
+	_, err = l.KV().Put(ctx, "k", []byte("v"))
+	must("put", err)
+	_, err = c.Inspect(ctx, prefix+"1")
+	must("inspect", err)
+	must("check", c.Check(ctx, l.Sequencer()))
+	must("break", c.Break(ctx, prefix+"1", l.Token()))
+	shared, err := c.LockShared(ctx, prefix+"2")
+	must("lock shared", err)
+	must("unlock shared", shared.Unlock(ctx))
+	all, err := c.LockAll(ctx, prefix+"1", prefix+"2")
+	must("lock all", err)
+	must("unlock all", all.Unlock(ctx))
+	permit, err := c.Semaphore(prefix+"s", 2).Acquire(ctx)
+	must("acquire a permit", err)
+	must("release it", permit.Unlock(ctx))
+	leader, err := c.Campaign(ctx, prefix+"e", []byte("me"))
+	must("campaign", err)
+	_, err = c.Leader(ctx, prefix+"e")
+	must("leader", err)
+	must("resign", leader.Unlock(ctx))
+	for watched := false; !watched; { // changes are visible only after the watch has started
+		must("lock", c.Do(ctx, prefix+"1", func(context.Context, *client.Lock) error { return nil }))
+		select {
+		case err := <-seen:
+			must("watch", err)
+			watched = true
+		default:
+		}
+	}
+	must("close", c.Close())
+}
+
+func mustBeDenied(t *testing.T, endpoints []string, user, name string) {
+	t.Helper()
+	c := loggedIn(t, endpoints, user)
+	_, lock := c.Lock(clitest.Context(t), name)
+	_, all := c.LockAll(clitest.Context(t), "orders/1", name)
+	_, permit := c.Semaphore(name, 1).Acquire(clitest.Context(t))
+	for what, err := range map[string]error{"lock": lock, "lock all": all, "semaphore": permit} {
+		if !errors.Is(err, rpctypes.ErrPermissionDenied) || !strings.Contains(err.Error(), name) || !strings.Contains(err.Error(), "fencelock auth grant") {
+			t.Errorf("%s of %s: got %v, want it denied, named, and what to grant", what, name, err)
+		}
+	}
+}
+
+// loggedIn returns a client of a user whose password is its name.
+func loggedIn(t *testing.T, endpoints []string, user string) *client.Client {
+	t.Helper()
+	c, err := client.New(client.Config{Endpoints: endpoints, Username: user, Password: user})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = c.Close() })
+	return c
+}
+
+// withUser creates the user root, and turns authentication on.
+func withUser(t *testing.T, c *clustertest.Cluster, password string) {
+	t.Helper()
+	ctx, etcd := clitest.Context(t), c.Client(t)
+	for _, step := range []func() error{
+		func() error { _, err := etcd.UserAdd(ctx, "root", password); return err },
+		func() error { _, err := etcd.UserGrantRole(ctx, "root", "root"); return err },
+		func() error { _, err := etcd.AuthEnable(ctx); return err },
+	} {
+		if err := step(); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func TestUser(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	withUser(t, cluster, "secret")
+	c := clitest.At(cluster.Endpoints()...)
+	c.Run("locks").Want(t, app.ExitFailure, "user name is empty")
+	root := c.With("FENCELOCK_CLIENT_PASSWORD=secret")
+	root.Run("locks", "--user", "root").Want(t, app.ExitOK)
+	root.Run("status", "--user", "root").Want(t, app.ExitOK)
+	root.Run("locks", "--user", "nobody").Want(t, app.ExitFailure, "authentication failed", cluster.Endpoint(0))
+	c.With("FENCELOCK_CLIENT_PASSWORD=wrong").Run("locks", "--user", "root").Want(t, app.ExitFailure, "authentication failed")
+}
+
+// A login without an answer takes no longer than other requests.
+func TestUserNoCluster(t *testing.T) {
+	endpoint := clitest.DeadEndpoint
+	c := clitest.At(endpoint).With("FENCELOCK_CLIENT_USER=root", "FENCELOCK_CLIENT_PASSWORD=secret", "FENCELOCK_CLIENT_REQUEST_TIMEOUT=300ms")
+	c.Run("locks").Want(t, app.ExitFailure, endpoint)
+	start := time.Now()
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	c.With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=1m").RunContext(ctx, "locks").Want(t, app.ExitFailure, "interrupted")
+	if took := time.Since(start); took > clitest.Timeout/2 {
+		t.Errorf("interrupted after %v", took)
+	}
+}
+
+// A user who forgets to log in is told what to do.
+func TestWithoutALogin(t *testing.T) {
+	cluster, _ := secured(t)
+	for _, command := range []string{"status", "locks"} {
+		clitest.At(cluster.Endpoints()...).Run(command).Want(t, app.ExitFailure, "this cluster has users", "--user")
+	}
+}
+
+// A new user does not inherit the rights of a deleted one with the same name unnoticed.
+func TestRightsEndWithTheirUser(t *testing.T) {
+	c := clitest.At(clustertest.Start(t, 1).Endpoints()...)
+	grant := func(prefix, want string) {
+		t.Helper()
+		got := c.Run("auth", "grant", "billing", "--prefix", prefix, "--no-password").Want(t, app.ExitOK).Stdout
+		if !strings.HasSuffix(got, " under "+want+"\n") {
+			t.Errorf("grant %s: got %q, want the prefixes %s", prefix, got, want)
+		}
+	}
+	grant("orders/", "orders/")
+	c.Run("auth", "user", "delete", "billing").Want(t, app.ExitOK)
+	grant("invoices/", "invoices/")
+
+	c.Run("auth", "grant", "audit", "--prefix", "logs/", "--no-password").Want(t, app.ExitOK)
+	c.Run("auth", "user", "grant", "audit", "billing.locks").Want(t, app.ExitOK)
+	r := c.Run("auth", "user", "delete", "billing")
+	if r.Code != app.ExitOK || !strings.Contains(r.Stderr, "billing.locks") || !strings.Contains(r.Stderr, "audit") {
+		t.Errorf("got code %d, %q; want success, and a warning that audit has the role billing.locks", r.Code, r.Stderr)
+	}
+	grant("orders/", "invoices/, orders/")
+	c.Run("auth", "user", "grant", "billing", "audit.locks").Want(t, app.ExitOK)
+	grant("orders/", "invoices/, logs/, orders/")
+}

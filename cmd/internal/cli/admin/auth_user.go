@@ -1,0 +1,102 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fencelock/fencelock/cluster/admin"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+)
+
+func newAuthUserCommand(a *app.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "user", Short: "Add, change and list users", Args: app.NoSuchCommand, RunE: app.CommandMissing}
+	cmd.AddCommand(
+		newUserAddCommand(a),
+		newUserPasswordCommand(a),
+		authCommand(a, "list", "List users and their roles", listUsers),
+		newUserDeleteCommand(a),
+		authCommand(a, "grant USER ROLE", "Give a user a role", func(ctx context.Context, op operator, args []string) error {
+			return op.cluster.GrantRole(ctx, args[0], args[1])
+		}),
+		authCommand(a, "revoke USER ROLE", "Take a role from a user", func(ctx context.Context, op operator, args []string) error {
+			return op.cluster.RevokeRole(ctx, args[0], args[1])
+		}),
+	)
+	return cmd
+}
+
+func newUserAddCommand(a *app.App) *cobra.Command {
+	var secret password
+	cmd := authCommand(a, "add USER", "Add a user", func(ctx context.Context, op operator, args []string) error {
+		if err := admin.CheckName(args[0]); err != nil { // before the prompt
+			return err
+		}
+		text, err := secret.read(ctx, a, args[0])
+		if err != nil {
+			return err
+		}
+		return op.cluster.AddUser(ctx, args[0], text)
+	})
+	cmd.Long = "Add a user, who has no rights until given a role.\n\n" + passwordHelp
+	secret.addFlag(cmd)
+	return cmd
+}
+
+func newUserPasswordCommand(a *app.App) *cobra.Command {
+	cmd := authCommand(a, "passwd USER", "Change a user's password", func(ctx context.Context, op operator, args []string) error {
+		text, err := readPassword(ctx, a, args[0])
+		if err != nil {
+			return err
+		}
+		return op.cluster.SetPassword(ctx, args[0], text)
+	})
+	cmd.Long = "Change a user's password, and log the user out everywhere.\n\n" + passwordSources
+	return cmd
+}
+
+func newUserDeleteCommand(a *app.App) *cobra.Command {
+	cmd := authCommand(a, "delete USER", "Delete a user and its own role", func(ctx context.Context, op operator, args []string) error {
+		user := args[0]
+		others, err := op.cluster.DeleteUser(ctx, user)
+		if err == nil && len(others) > 0 {
+			a.Note(fmt.Sprintf(`warning: kept the role %s, because other users have it: %s; "auth grant %s" would give its rights back`,
+				output.Visible(admin.OwnRole(user)), output.Visible(strings.Join(others, ", ")), output.Visible(user)))
+		}
+		return err
+	})
+	cmd.Long = `Delete a user, and the role USER.locks that "auth grant" has created for it. If other
+users have that role, it is kept, and there is a warning.`
+	return cmd
+}
+
+func listUsers(ctx context.Context, op operator, _ []string) error {
+	users, err := op.cluster.Users(ctx)
+	if err != nil {
+		return err
+	}
+	list := authUsers{}
+	for _, u := range users {
+		list = append(list, authUser{Name: u.Name, Roles: append([]string{}, u.Roles...)})
+	}
+	return op.print(list)
+}
+
+// authUser is a user with its roles.
+type authUser struct {
+	Name  string   `json:"name"`
+	Roles []string `json:"roles"`
+}
+
+type authUsers []authUser
+
+func (list authUsers) Table(w io.Writer) {
+	output.Row(w, "USER", "ROLES")
+	for _, u := range list {
+		output.Row(w, output.Visible(u.Name), strings.Join(u.Roles, ", "))
+	}
+}

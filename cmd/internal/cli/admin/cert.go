@@ -1,0 +1,198 @@
+package admin
+
+import (
+	"fmt"
+	"io"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fencelock/fencelock/cluster/admin"
+	"github.com/fencelock/fencelock/cluster/certs"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/config"
+)
+
+func NewCertCommand(a *app.App) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "cert",
+		Short: "Create certificates for members and clients",
+		Args:  app.NoSuchCommand,
+		RunE:  app.CommandMissing,
+	}
+	cmd.AddCommand(newCertCreateCommand(a))
+	return cmd
+}
+
+// certFile is a certificate or key pair in the output.
+type certFile struct {
+	Kind    string    `json:"kind"` // "ca", "member", "client", "peer-ca", "peer" or "jwt"
+	Name    string    `json:"name"`
+	Cert    string    `json:"cert"` // path; for "jwt", of the public key
+	Key     string    `json:"key"`
+	Expires time.Time `json:"expires,omitzero"`
+	Kept    bool      `json:"kept"` // it existed before
+}
+
+// certFiles has the files in the directory, and the commands that use them.
+type certFiles struct {
+	Files   []certFile `json:"files"`
+	Servers []string   `json:"servers"` // one command per host
+	Client  string     `json:"client,omitempty"`
+	Auth    []string   `json:"auth,omitempty"` // the commands that restrict the clients
+}
+
+func newCertCreateCommand(a *app.App) *cobra.Command {
+	var made certs.Config
+	cmd := &cobra.Command{
+		Use:   "create",
+		Short: "Create CAs, and certificates signed by them",
+		Long: `Create a CA for the client port, and certificates signed by it: one for each member in
+--peers, valid for its address there and for localhost, and one for each --client, whose
+common name is the user's name. For the peer port, each member gets a second certificate
+from a CA that signs no clients. The command prints how to use them. Every client
+has full access until you create users and run "fencelock auth enable".
+
+Existing files are kept. Run it with --renew before the certificates expire: members
+and clients use the new files for new connections, without a restart. Only this command
+needs ca.key and peer-ca.key; keep them off the members.`,
+		Example: `  fencelock cert create --peers a.example:2380,b.example:2380,c.example:2380 --client root --client billing
+  fencelock cert create --peers a.example:2380,b.example:2380,c.example:2380 --renew`,
+		Args: app.Args(0, 0, "no arguments"),
+		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {
+			cfg, err := a.LoadConfig(cmd)
+			if err != nil {
+				return err
+			}
+			if made.Hosts, err = cfg.Server.PeerHosts(); err != nil {
+				return app.Usagef(cmd, "%w", err)
+			}
+			if len(made.Hosts)+len(made.Clients) == 0 && !made.JWT {
+				return app.Usagef(cmd, "nothing to create; pass --peers, --client or --jwt")
+			}
+			if err := made.Check(); err != nil {
+				return app.Usagef(cmd, "%w", err)
+			}
+			files, err := certs.Create(made)
+			if err != nil {
+				return app.WithCommand(cmd, err)
+			}
+			return a.Print(cfg.Output, describeCerts(files, cfg.Server.Peers))
+		}),
+	}
+	config.AddFlags(cmd.Flags(), "server.peers")
+	cmd.Flags().StringVar(&made.Dir, "dir", "fencelock-certs", "directory for the files")
+	made.Days = certs.DefaultDays
+	cmd.Flags().Var(&app.IntValue{To: &made.Days, Min: 1, Max: certs.MaxDays}, "days", "how long certificates are valid")
+	cmd.Flags().StringSliceVar(&made.Clients, "client", nil, "name of a client's user; may be given more than once")
+	cmd.Flags().StringSliceVar(&made.Also, "also", nil, "additional host name or address of the members")
+	cmd.Flags().BoolVar(&made.JWT, "jwt", false, "create a key pair that members sign logins with")
+	cmd.Flags().BoolVar(&made.Renew, "renew", false, "replace certificates that these CAs have signed")
+	cmd.Flags().BoolVar(&made.Force, "force", false, "replace all files but those of the CAs")
+	return cmd
+}
+
+func describeCerts(files []certs.Made, peers []string) certFiles {
+	out := certFiles{Files: []certFile{}, Servers: []string{}}
+	var ca, peerCA, jwt string
+	asPeer := map[string]certs.Made{} // by host
+	for _, f := range files {
+		switch f.Kind {
+		case "ca":
+			ca = f.Cert
+		case "peer-ca":
+			peerCA = f.Cert
+		case "peer":
+			asPeer[f.Name] = f
+		case "jwt":
+			jwt = " --auth-jwt-key " + shellWord(f.Key)
+		}
+	}
+	for _, f := range files {
+		out.Files = append(out.Files, certFile(f))
+		switch {
+		case f.Kind == "member":
+			command := "fencelock server --peers " + shellWord(strings.Join(peers, ","))
+			out.Servers = append(out.Servers, command+sideFlags("client", f, ca)+sideFlags("peer", asPeer[f.Name], peerCA)+jwt)
+		case f.Kind == "client" && out.Client == "":
+			out.Client = "fencelock status" + clientFlags(f, ca)
+		}
+	}
+	if out.Client != "" {
+		out.Auth = authCommands(files, ca)
+	}
+	return out
+}
+
+func clientFlags(f certs.Made, ca string) string {
+	return fmt.Sprintf(" --cacert %s --cert %s --key %s", shellWord(ca), shellWord(f.Cert), shellWord(f.Key))
+}
+
+// authCommands returns the commands that make users of the clients, each with its name as its
+// prefix. They use root's certificate, so nobody can turn authentication on without having it.
+func authCommands(files []certs.Made, ca string) (commands []string) {
+	dir := filepath.Dir(ca)
+	asRoot := clientFlags(certs.Made{Cert: filepath.Join(dir, admin.Root+".pem"), Key: filepath.Join(dir, admin.Root+".key")}, ca)
+	if !slices.ContainsFunc(files, func(f certs.Made) bool { return f.Kind == "client" && f.Name == admin.Root }) {
+		commands = append(commands, "fencelock cert create --dir "+shellWord(dir)+" --client root")
+	}
+	commands = append(commands, "fencelock auth user add root --no-password"+asRoot)
+	for _, f := range files {
+		if f.Kind == "client" && f.Name != admin.Root {
+			commands = append(commands, fmt.Sprintf("fencelock auth grant %s --prefix %[1]s/ --no-password%s", shellWord(f.Name), asRoot))
+		}
+	}
+	return append(commands, "fencelock auth enable"+asRoot)
+}
+
+// sideFlags returns a member's TLS flags for "client" or "peer". Without a CA, that side
+// does not need a certificate.
+func sideFlags(side string, f certs.Made, ca string) string {
+	flags := fmt.Sprintf(" --%s-cert %s --%s-key %s", side, shellWord(f.Cert), side, shellWord(f.Key))
+	if ca != "" {
+		flags += fmt.Sprintf(" --%s-cacert %s --%s-cert-auth", side, shellWord(ca), side)
+	}
+	return flags
+}
+
+// shellWord quotes a word for a shell if necessary.
+func shellWord(s string) string {
+	if s != "" && !strings.ContainsFunc(s, func(r rune) bool {
+		return !strings.ContainsRune("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_./:,@%+", r)
+	}) {
+		return s
+	}
+	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
+}
+
+func (c certFiles) Table(w io.Writer) {
+	output.Row(w, "KIND", "NAME", "CERTIFICATE", "KEY", "EXPIRES", "")
+	shared := "ca.pem, peer-ca.pem"
+	for _, f := range c.Files {
+		expires, note := "-", "new"
+		if !f.Expires.IsZero() {
+			expires = f.Expires.UTC().Format(time.DateOnly)
+		}
+		if f.Kind == "jwt" {
+			shared += ", jwt.key"
+		}
+		if f.Kept {
+			note = "kept"
+		}
+		output.Row(w, f.Kind, output.VisibleOr(f.Name, "-"), f.Cert, f.Key, expires, note)
+	}
+	if len(c.Servers) > 0 {
+		fmt.Fprintf(w, "\nCopy %s and each member's two certificates and keys to its host, and start it there:\n\n%s\n",
+			shared, strings.Join(c.Servers, "\n"))
+	}
+	if c.Client != "" {
+		fmt.Fprintf(w, "\nA client needs ca.pem and its own certificate and key:\n\n%s\n", c.Client)
+		fmt.Fprintf(w, "\nUntil authentication is on, every certificate has full access. Once the members run, create the users,\n"+
+			"each with the prefix of its locks, and turn it on. If it is on already, only \"auth grant\" is needed:\n\n%s\n",
+			strings.Join(c.Auth, "\n"))
+	}
+}

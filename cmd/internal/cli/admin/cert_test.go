@@ -1,0 +1,92 @@
+package admin
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+)
+
+func createCerts(t *testing.T, args ...string) certFiles {
+	t.Helper()
+	r := clitest.Caller{}.Run(append([]string{"cert", "create", "-o", "json"}, args...)...).Want(t, app.ExitOK)
+	var files certFiles
+	if err := json.Unmarshal([]byte(r.Stdout), &files); err != nil {
+		t.Fatalf("%q: %v", r.Stdout, err)
+	}
+	return files
+}
+
+func TestCertCreate(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "new")
+	peers := "a.example:2380,b.example:2380,[::1]:2380"
+	files := createCerts(t, "--dir", dir, "--peers", peers, "--client", "root,billing", "--jwt")
+	if len(files.Files) != 11 || len(files.Servers) != 3 {
+		t.Fatalf("made %+v, want two CAs, two certificates for each of three members, two clients, a key pair", files)
+	}
+	for _, f := range files.Files {
+		if info, err := os.Stat(f.Key); err != nil || info.Mode().Perm() != 0o600 {
+			t.Errorf("key %s: %v, %v; want mode 0600", f.Key, info, err)
+		}
+	}
+	for _, want := range []string{
+		"--peers 'a.example:2380,b.example:2380,[::1]:2380'",
+		"--peer-cert " + filepath.Join(dir, "b.example-peer.pem"),
+		"--peer-cacert " + filepath.Join(dir, "peer-ca.pem"),
+	} {
+		if got := files.Servers[1]; !strings.Contains(got, want) {
+			t.Errorf("command %q, want %q in it", got, want)
+		}
+	}
+	again := createCerts(t, "--dir", dir, "--peers", peers, "--client", "later")
+	if again.Files[1].Kept != true || again.Files[4].Kept {
+		t.Errorf("made again: %+v, want the members kept, and the client made", again.Files)
+	}
+	for flag, want := range map[string]string{
+		"--jwt":       "Copy ca.pem, peer-ca.pem, jwt.key and",
+		"--jwt=false": "Copy ca.pem, peer-ca.pem and",
+	} {
+		if out := (clitest.Caller{}).Run("cert", "create", "--dir", dir, "--peers", peers, flag).Want(t, app.ExitOK).Stdout; !strings.Contains(out, want) {
+			t.Errorf("%s: printed %q, want %q in it", flag, out, want)
+		}
+	}
+}
+
+func TestCertCreateRefusals(t *testing.T) {
+	dir := t.TempDir()
+	for args, want := range map[string]string{
+		"":                               "nothing to create",
+		"--client a/b":                   "want letters, digits",
+		"--client .a":                    "does not begin with",
+		"--client ca":                    "share the file ca.pem",
+		"--client a,A":                   "share the file",
+		"--client a --days 0":            "want a number, 1 to 3650",
+		"--client a --days -1":           "want a number, 1 to 3650",
+		"--client a --renew --force":     "give only one",
+		"--client a --also b:1":          "without a port",
+		"--peers a --client b":           "want a host and a port",
+		"--client x --dir /proc/nowhere": "create directory",
+	} {
+		full := append([]string{"cert", "create", "--dir", dir}, strings.Fields(args)...)
+		r := clitest.Caller{}.Run(full...)
+		if want != "" && (r.Code == app.ExitOK || !strings.Contains(r.Stderr, want)) {
+			t.Errorf("%s: code %d, %q; want %q", args, r.Code, r.Stderr, want)
+		}
+	}
+}
+
+// Certificates alone restrict nobody, so the output goes on to users, and to root's certificate if
+// that is missing.
+func TestCertCreateNamesTheNextStep(t *testing.T) {
+	dir := t.TempDir()
+	out := clitest.Caller{}.Run("cert", "create", "--dir", dir, "--client", "billing").Want(t, app.ExitOK).Stdout
+	for _, want := range []string{"full access", "--client root\n", "auth grant billing --prefix billing/ --no-password", "auth enable"} {
+		if !strings.Contains(out, want) {
+			t.Errorf("printed %q, want %q in it", out, want)
+		}
+	}
+}

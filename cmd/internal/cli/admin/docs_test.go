@@ -1,0 +1,26 @@
+package admin
+
+import (
+	"testing"
+
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+)
+
+func TestFieldsAreDocumented(t *testing.T) {
+	clitest.WantDocumented(t, map[string][]any{
+		"status":                         {clusterState{}, endpointState{}},
+		"member list":                    {memberState{}},
+		"member add, member replace":     {added{}},
+		"member promote, member remove":  {changed{}},
+		"store usage":                    {storeUsage{}, storeGroup{}, storeSize{}},
+		"store purge":                    {purged{}},
+		"alarm list":                     {alarm{}},
+		"alarm clear, defrag":            {defragmentedMember{}},
+		"snapshot save, snapshot verify": {snapshotState{}},
+		"snapshot restore":               {restored{}},
+		"cert create":                    {certFiles{}, certFile{}},
+		"auth status":                    {authState{}},
+		"auth user list":                 {authUser{}},
+		"auth role list":                 {authRole{}, authRight{}},
+	})
+}

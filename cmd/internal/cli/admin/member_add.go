@@ -1,0 +1,256 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fencelock/fencelock/cluster/admin"
+	"github.com/fencelock/fencelock/cluster/certs"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/config"
+)
+
+// added is the result of adding a learner, which has not been started yet.
+type added struct {
+	ID      string   `json:"id"`
+	Peers   []string `json:"peer_urls"`
+	Command string   `json:"command"` // to run on the new host
+}
+
+func newMemberAddCommand(a *app.App) *cobra.Command {
+	var o changeOptions
+	cmd := &cobra.Command{
+		Use:   "add PEER-ADDRESS",
+		Short: "Add a learner, and print the command that starts it",
+		Long: `Add a learner, and print the command that starts it on its host. Usually "fencelock
+server --join" on that host is enough, because it also adds the member.`,
+		Args: app.Args(1, 1, "PEER-ADDRESS"),
+		RunE: o.action(a, func(ctx context.Context, op operator, args []string) error {
+			list, err := op.cluster.Members(ctx)
+			if err != nil {
+				return err
+			}
+			peers, err := peerURLs(list, args[0])
+			if err != nil {
+				return &app.UsageError{Err: err}
+			}
+			return op.add(ctx, list, peers, admin.Member{})
+		}),
+	}
+	o.addFlags(cmd, false)
+	return cmd
+}
+
+// peerURLs returns addresses as URLs. The default scheme is the other members'.
+func peerURLs(list admin.List, addresses string) ([]string, error) {
+	scheme := "http"
+	if len(list.Members) > 0 && strings.HasPrefix(list.Members[0].Peers[0], "https:") {
+		scheme = "https"
+	}
+	var urls []string
+	for address := range strings.SplitSeq(addresses, ",") {
+		if !strings.Contains(address, "://") {
+			address = scheme + "://" + address
+		}
+		u, err := config.ParseAddress(address)
+		if err != nil {
+			return nil, fmt.Errorf("peer address %w", err)
+		}
+		urls = append(urls, u.Scheme+"://"+u.Host)
+	}
+	return urls, nil
+}
+
+// add adds a learner with these peer URLs, unless it exists, and prints how to start it.
+// before is the member that it replaces, if any.
+func (op operator) add(ctx context.Context, list admin.List, peers []string, before admin.Member) error {
+	if there, ok := list.At(peers); ok && there.Name != "" {
+		return fmt.Errorf("%s is the address of member %q; to replace that member, run \"fencelock member replace %s\"",
+			strings.Join(peers, ","), there.Name, there.Name)
+	}
+	m, list, err := op.cluster.AddLearner(ctx, peers)
+	if err != nil {
+		return err
+	}
+	command := joinCommand(op.cluster.Survey(ctx, list), m, before) + secureFlags(op.cfg.Client, m)
+	return op.print(added{ID: m.Hex(), Peers: m.Peers, Command: command})
+}
+
+// joinCommand returns the command that starts an added learner.
+func joinCommand(states []admin.State, m, before admin.Member) string {
+	var via []string
+	for _, s := range states {
+		if s.Reachable && !s.Learner {
+			via = append(via, s.Clients...)
+		}
+	}
+	words := []string{"fencelock", "server", "--join", strings.Join(via, ","), "--advertise-peer", strings.Join(m.Peers, ",")}
+	if before.Name != "" && !strings.HasSuffix(m.Peers[0], "://"+before.Name) {
+		words = append(words, "--name", output.Visible(before.Name))
+	}
+	if at := listenable(before.Clients); at != "" {
+		words = append(words, "--listen-client", at)
+	}
+	return strings.Join(words, " ")
+}
+
+// secureFlags returns the flags for a cluster with TLS or users: this command's own for the
+// connection to the cluster, and the files that "cert create" made for the new member.
+func secureFlags(c config.Client, m admin.Member) string {
+	flags := ""
+	for _, f := range [][2]string{{"user", c.User}, {"cacert", c.CACert}, {"cert", c.Cert}, {"key", c.Key}} {
+		if f[1] != "" {
+			flags += " --" + f[0] + " " + shellWord(f[1])
+		}
+	}
+	peer, err := url.Parse(m.Peers[0])
+	if err != nil {
+		return flags
+	}
+	dir := filepath.Dir(c.CACert)
+	file := filepath.Join(dir, strings.ReplaceAll(peer.Hostname(), ":", "-"))
+	own := certs.Made{Cert: file + ".pem", Key: file + ".key"}
+	if c.CACert != "" {
+		asked := c.CACert
+		if c.Cert == "" {
+			asked = "" // the members do not require client certificates
+		}
+		flags += sideFlags("client", own, asked)
+	}
+	if peer.Scheme == "https" {
+		asPeer := certs.Made{Cert: file + "-peer.pem", Key: file + "-peer.key"}
+		flags += sideFlags("peer", asPeer, filepath.Join(dir, "peer-ca.pem"))
+	}
+	jwt := filepath.Join(dir, "jwt.key") // members do not report whether they use one
+	if _, err := os.Stat(jwt); err == nil && c.CACert != "" {
+		flags += " --auth-jwt-key " + shellWord(jwt)
+	}
+	return flags
+}
+
+// listenable returns the addresses in urls, or "" if one has a host name: in that case,
+// the address on which the member listened is unknown.
+func listenable(urls []string) string {
+	var list []string
+	for _, text := range urls {
+		u, err := url.Parse(text)
+		if err != nil {
+			return ""
+		}
+		if _, err := netip.ParseAddr(u.Hostname()); err != nil {
+			return ""
+		}
+		list = append(list, net.JoinHostPort(u.Hostname(), u.Port()))
+	}
+	return strings.Join(list, ",")
+}
+
+func (a added) Table(w io.Writer) {
+	output.Row(w, "added learner "+a.ID+" at "+strings.Join(a.Peers, ","))
+	output.Row(w, `Run this on the new member's host, with an empty DIR and that host's certificates. `+
+		`It prints "ready" once the member can vote.`)
+	output.Row(w, "Make sure that its settings match the other members', especially --auth-jwt-key, --heartbeat and --election.")
+	output.Row(w, a.Command+" --data-dir DIR")
+}
+
+// replaceOptions are the flags of member replace.
+type replaceOptions struct {
+	changeOptions
+	peer  string
+	force bool
+}
+
+func newMemberReplaceCommand(a *app.App) *cobra.Command {
+	var o replaceOptions
+	cmd := &cobra.Command{
+		Use:   "replace NAME|ID",
+		Short: "Replace a dead member whose data is lost",
+		Long: `Replace a dead member whose data is lost: remove it, add a new one as a learner, and
+print the command that starts the new one, with an empty data directory. The new member has
+the peer address of the old one, unless --peer is given.
+
+If the command is interrupted, run it again.`,
+		Args: app.Args(1, 1, "NAME or ID"),
+		RunE: o.action(a, func(ctx context.Context, op operator, args []string) error { return op.replace(ctx, args[0], o) }),
+	}
+	o.addFlags(cmd, true)
+	cmd.Flags().StringVar(&o.peer, "peer", "", "peer address of the new member (default: that of the old one)")
+	cmd.Flags().BoolVar(&o.force, "force", false, "replace a member that is still running")
+	return cmd
+}
+
+func (op operator) replace(ctx context.Context, who string, o replaceOptions) error {
+	list, err := op.cluster.Members(ctx)
+	if err != nil {
+		return err
+	}
+	old, there := list.Find(who)
+	if !there {
+		return op.resumeReplace(ctx, list, who, o)
+	}
+	peers := old.Peers
+	if o.peer != "" {
+		if peers, err = peerURLs(list, o.peer); err != nil {
+			return &app.UsageError{Err: err}
+		}
+	}
+	if old.Name == "" && slices.Equal(old.Peers, peers) { // the replacement exists, because this command was interrupted before
+		return op.add(ctx, list, peers, old)
+	}
+	if err := op.removeReplaced(ctx, list, old, peers, o); err != nil {
+		return err
+	}
+	if list, err = op.cluster.Members(ctx); err != nil {
+		return err
+	}
+	return op.add(ctx, list, peers, old)
+}
+
+// removeReplaced checks everything and removes the old member.
+func (op operator) removeReplaced(ctx context.Context, list admin.List, old admin.Member, peers []string, o replaceOptions) error {
+	if other, taken := list.At(peers); taken && other.ID != old.ID {
+		return fmt.Errorf("%s is the address of member %s; pass another --peer", strings.Join(peers, ","), other)
+	}
+	states := op.cluster.Survey(ctx, list)
+	for _, s := range states {
+		if s.ID == old.ID && s.Reachable && !o.force {
+			return fmt.Errorf("member %s is alive and answers at %s; "+
+				"to move it to another host, let the new one join and remove this one; --force replaces it anyway", old, s.Endpoint)
+		}
+	}
+	if err := admin.CheckRemove(states, old.ID); err != nil {
+		return fmt.Errorf("cannot replace member %s: %w", old, err)
+	}
+	question := fmt.Sprintf("Replace member %s (id %s) with an empty one at %s?", old, old.Hex(), strings.Join(peers, ","))
+	if err := op.Confirm(ctx, o.yes, question); err != nil {
+		return err
+	}
+	op.report(fmt.Sprintf("removing %s; if this is interrupted, finish it with: fencelock member replace %s --peer %s",
+		old, output.Visible(old.Name), strings.Join(peers, ",")))
+	_, err := op.cluster.Remove(ctx, old.ID)
+	return err
+}
+
+// resumeReplace continues an interrupted replacement: the old member is no longer in the
+// list. If its name was only misspelt, etcd refuses the new member.
+func (op operator) resumeReplace(ctx context.Context, list admin.List, who string, o replaceOptions) error {
+	peers, err := peerURLs(list, cmp.Or(o.peer, who))
+	if err != nil {
+		return fmt.Errorf("member %q: %w; \"fencelock member list\" shows all members; "+
+			"if it was already removed, pass the new member's address with --peer", who, app.ErrNotFound)
+	}
+	op.report(fmt.Sprintf("no member %q: assuming that it was already removed", who))
+	return op.add(ctx, list, peers, admin.Member{})
+}

@@ -1,0 +1,62 @@
+// Package admin has the commands of an operator: status, members, users, maintenance, snapshots and
+// certificates. They parse flags and print results; packages of cluster do the work.
+package admin
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/admin"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// operator has what a command needs to work on a running cluster.
+type operator struct {
+	*app.App
+	name    string // of the command
+	cfg     config.Config
+	space   keys.Space
+	cluster *admin.Client
+}
+
+// operation is the body of such a command.
+type operation func(ctx context.Context, op operator, args []string) error
+
+// operate returns an action that connects to the cluster and calls run. Its errors name the command.
+func operate(a *app.App, run operation) app.Action {
+	return app.Interruptible(func(cmd *cobra.Command, args []string) error {
+		return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+			space, err := keys.NewSpace(cfg.Client.Namespace)
+			if err != nil {
+				return err
+			}
+			op := operator{App: a, name: app.CommandName(cmd), cfg: cfg, space: space}
+			onWait := func(reason string) { op.report("waiting for " + reason) }
+			op.cluster = admin.New(admin.Config{Etcd: c.Etcd(), Timeout: cfg.Client.RequestTimeout, OnWait: onWait})
+			if err := run(cmd.Context(), op, args); err != nil {
+				return app.WithCommand(cmd, err)
+			}
+			return nil
+		})
+	})
+}
+
+// print writes the command's result.
+func (op operator) print(result output.Tabular) error { return op.Print(op.cfg.Output, result) }
+
+// printText writes what was done, but only in table format. Programs use the exit code.
+func (op operator) printText(line string) error {
+	if op.cfg.Output != "table" {
+		return nil
+	}
+	return op.Write(line + "\n")
+}
+
+// report writes a line about the command's progress to standard error.
+func (op operator) report(line string) { fmt.Fprintf(op.Stderr, "fencelock: %s: %s\n", op.name, line) }

@@ -1,0 +1,284 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/test/skip"
+)
+
+// asProcess returns a command that runs this program in a process of its own.
+func asProcess(ctx context.Context, t *testing.T, before []string, args ...string) *exec.Cmd {
+	t.Helper()
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	line := append(append(before, self), args...)
+	cmd := exec.CommandContext(ctx, line[0], line[1:]...)
+	cmd.Env = append(os.Environ(), "FENCELOCK_TEST_MAIN=1")
+	return cmd
+}
+
+// left returns the names of the files in a directory. A missing directory has none.
+func left(t *testing.T, dir string) string {
+	t.Helper()
+	entries, err := os.ReadDir(dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		t.Fatal(err)
+	}
+	var names []string
+	for _, entry := range entries {
+		names = append(names, entry.Name())
+	}
+	return strings.Join(names, " ")
+}
+
+func TestSnapshot(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	c, dir := clitest.At(cluster.Endpoints()...), t.TempDir()
+	held := clitest.Lock(t, clitest.NewClient(t, cluster.Endpoints()), "a/b")
+	if _, err := held.KV().Put(clitest.Context(t), "k", []byte("v")); err != nil {
+		t.Fatal(err)
+	}
+	file := filepath.Join(dir, "s.db")
+	made := clitest.Decode(t, c.Run("snapshot", "save", file, "-o", "json").Want(t, app.ExitOK).Stdout).(map[string]any)
+	if made["path"] != file || made["locks"] != 1.0 || made["fences"] != 1.0 || made["keys"] != 4.0 {
+		t.Errorf("got %v, want 1 lock, 1 fence, 4 keys in %s", made, file)
+	}
+	c.Run("snapshot", "save", file).Want(t, app.ExitFailure, "already exists", "--force")
+	made = clitest.Decode(t, c.Run("snapshot", "save", file, "--force", "-o", "json").Want(t, app.ExitOK).Stdout).(map[string]any)
+	c.Run("snapshot", "save", dir).Want(t, app.ExitFailure, "is not a file")
+	if got := left(t, dir); got != "s.db" {
+		t.Errorf("got %q in the directory, want only the snapshot", got)
+	}
+	alone := clitest.At(clitest.DeadEndpoint)
+	checked := clitest.Decode(t, alone.Run("snapshot", "verify", file, "-o", "json").Want(t, app.ExitOK).Stdout).(map[string]any)
+	if checked["sha256"] != made["sha256"] || checked["revision"] != made["revision"] {
+		t.Errorf("verify: got %v, want what save has said: %v", checked, made)
+	}
+	if got := alone.Run("snapshot", "verify", file).Want(t, app.ExitOK).Stdout; !strings.Contains(got, "REVISION") {
+		t.Errorf("got %q, want a table", got)
+	}
+	alone.Run("snapshot", "verify", filepath.Join(dir, "none")).Want(t, app.ExitFailure, "no such file")
+	alone.Run("snapshot", "verify", os.Args[0]).Want(t, app.ExitFailure, "does not look like an etcd database")
+	alone.With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=200ms").Run("snapshot", "save", filepath.Join(dir, "t.db")).
+		Want(t, app.ExitFailure, "read the cluster's revision", "majority")
+}
+
+// The command printed for the other hosts produces the same bytes there.
+func TestSnapshotRestorePrintsTheOtherCommands(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	c, dir := clitest.At(cluster.Endpoints()...), t.TempDir()
+	t.Chdir(dir)
+	c.Run("snapshot", "save", "s.db").Want(t, app.ExitOK)
+	first := clitest.Decode(t, c.Run("snapshot", "restore", "s.db", "--data-dir", "m 1", "-o", "json", "--peers", "a:1,b:1,c:1").Want(t, app.ExitOK).Stdout).(map[string]any)
+	if want := "fencelock server --data-dir 'm 1' --peers a:1,b:1,c:1"; first["start"] != want {
+		t.Errorf("got %q to start with, want %q", first["start"], want)
+	}
+	words := strings.Fields(strings.ReplaceAll(first["others"].(string), "'m 1'", "m2"))
+	if words[0] != "fencelock" || !strings.Contains(first["others"].(string), "'m 1'") {
+		t.Errorf("got the command %q", first["others"])
+	}
+	second := clitest.Decode(t, c.Run(append(words[1:], "-o", "json")...).Want(t, app.ExitOK).Stdout).(map[string]any)
+	if first["sha256"] != second["sha256"] || first["floor"] != second["floor"] {
+		t.Errorf("got %v and %v, want the same", first, second)
+	}
+	text := c.Run("snapshot", "restore", "s.db", "--data-dir", "m3", "--floor", "5000000000").Want(t, app.ExitOK).Stdout
+	for _, want := range []string{"above 5000000000", "snapshot restore s.db --data-dir m3 --floor 5000000000", "fencelock server --data-dir m3"} {
+		if !strings.Contains(text, want) {
+			t.Errorf("got %q, want it to contain %q", text, want)
+		}
+	}
+	c.Run("snapshot", "restore", "s.db", "--data-dir", "m3").Want(t, app.ExitFailure, "not empty", "origin.db", "--data-dir")
+	c.Run("snapshot", "restore", "s.db", "--data-dir", "m4", "--floor", "1").Want(t, app.ExitFailure, "must be above")
+	c.Run("snapshot", "restore", "s.db", "--data-dir", "m4", "--floor", "0").Want(t, app.ExitUsage, "--floor 0")
+	c.Run("snapshot", "restore", "none", "--data-dir", "m4").Want(t, app.ExitFailure, "no such file")
+	c.Run("snapshot", "restore", "s.db", "--data-dir", "/proc/fencelock").Want(t, app.ExitFailure, "/proc/fencelock")
+	if got, want := left(t, dir), "m 1 m2 m3 s.db"; got != want {
+		t.Errorf("got %q in the directory, want %q", got, want)
+	}
+}
+
+// large writes a snapshot of about 6 MB.
+func large(t *testing.T) string {
+	t.Helper()
+	cluster := clustertest.Start(t, 1)
+	etcd := cluster.Client(t)
+	value := strings.Repeat("x", 64<<10)
+	for i := range 100 {
+		if _, err := etcd.Put(clitest.Context(t), fmt.Sprint(i), value); err != nil {
+			t.Fatal(err)
+		}
+	}
+	file := filepath.Join(t.TempDir(), "s.db")
+	clitest.At(cluster.Endpoints()...).Run("snapshot", "save", file).Want(t, app.ExitOK)
+	return file
+}
+
+// A restore that is killed leaves either everything or files that no member starts from.
+// The same command completes it.
+func TestSnapshotRestoreKilled(t *testing.T) {
+	file, dir := large(t), t.TempDir()
+	began := time.Now()
+	if out, err := asProcess(t.Context(), t, nil, "snapshot", "restore", file, "--data-dir", filepath.Join(dir, "whole")).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	whole, killed := time.Since(began), 0
+	const rounds = 20
+	for i := range rounds {
+		folder := filepath.Join(dir, fmt.Sprint(i))
+		restore := []string{"snapshot", "restore", file, "--data-dir", folder}
+		ctx, cancel := context.WithTimeout(t.Context(), whole*time.Duration(i+1)/rounds)
+		err := asProcess(ctx, t, nil, restore...).Run() // SIGKILL at the end of ctx
+		cancel()
+		if err != nil {
+			killed++
+		}
+		got := left(t, folder)
+		if got == "origin.db origin.json" {
+			clitest.At().Run(restore...).Want(t, app.ExitFailure, "not empty")
+			continue
+		}
+		if slices.Contains(strings.Fields(got), "origin.db") {
+			t.Errorf("killed after %d of %d parts: left %q, a database without its origin", i+1, rounds, got)
+		}
+		clitest.At().Run(restore...).Want(t, app.ExitOK)
+		if got, want := left(t, folder), "origin.db origin.json"; got != want {
+			t.Errorf("restored again: got %q, want %q", got, want)
+		}
+	}
+	if killed == 0 {
+		t.Errorf("no restore was killed in %d rounds of up to %v", rounds, whole)
+	}
+}
+
+// onSmallDisk runs the program with dir on a file system of 2 MB, in a separate mount
+// namespace. It returns the output, the exit code and the files left in dir.
+func onSmallDisk(t *testing.T, dir string, args ...string) (output string, code int, rest string) {
+	t.Helper()
+	if err := exec.CommandContext(t.Context(), "unshare", "-rm", "true").Run(); err != nil {
+		skip.Test(t, "makes a small file system in a mount namespace, and cannot have one: %v", err)
+	}
+	const script = `mount -t tmpfs -o size=2m tmpfs "$1" && shift && "$@"; code=$?; echo; echo "left: $(ls -A "$DISK")"; exit $code`
+	cmd := asProcess(t.Context(), t, []string{"unshare", "-rm", "sh", "-c", script, "sh", dir}, args...)
+	cmd.Env = append(cmd.Env, "DISK="+dir)
+	out, err := cmd.CombinedOutput()
+	if err != nil && cmd.ProcessState == nil {
+		t.Fatal(err)
+	}
+	output, rest, _ = strings.Cut(string(out), "\nleft: ")
+	return output, cmd.ProcessState.ExitCode(), strings.TrimSpace(rest)
+}
+
+func TestSnapshotOnAFullDisk(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	etcd := cluster.Client(t)
+	for i := range 60 {
+		if _, err := etcd.Put(clitest.Context(t), fmt.Sprint(i), strings.Repeat("x", 64<<10)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	file, disk := filepath.Join(t.TempDir(), "s.db"), t.TempDir()
+	clitest.At(cluster.Endpoints()...).Run("snapshot", "save", file).Want(t, app.ExitOK)
+	for _, args := range [][]string{
+		{"snapshot", "restore", file, "--data-dir", disk},
+		{"snapshot", "restore", file, "--data-dir", filepath.Join(disk, "new")},
+		{"snapshot", "save", filepath.Join(disk, "s.db"), "--endpoints", cluster.Endpoint(0)},
+	} {
+		output, code, rest := onSmallDisk(t, disk, args...)
+		if code != app.ExitFailure || !strings.Contains(output, "no space left on device") || rest != "" {
+			t.Errorf("%v: exit code %d, %q, left %q; want %d, no space, nothing left", args, code, output, rest, app.ExitFailure)
+		}
+	}
+}
+
+// If one of several endpoints is cut off, the next one is used.
+func TestSnapshotSavePassesOverACutOffMember(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 3)
+	cluster.Isolate(0)
+	resp, err := cluster.MemberClient(t, 1).Put(clitest.Context(t), "k", "v")
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	alone := clitest.At(cluster.Endpoint(0)).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=1s")
+	alone.Run("snapshot", "save", filepath.Join(dir, "s.db")).Want(t, app.ExitFailure, "read the cluster's revision")
+	if got := left(t, dir); got != "" {
+		t.Errorf("left %q", got)
+	}
+	made := clitest.Decode(t, clitest.At(cluster.Endpoints()...).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=2s").
+		Run("snapshot", "save", filepath.Join(dir, "s.db"), "-o", "json").Want(t, app.ExitOK).Stdout).(map[string]any)
+	if got, want := made["revision"], fmt.Sprint(resp.Header.Revision); got != want {
+		t.Errorf("got revision %v, want %v", got, want)
+	}
+	cluster.Heal(0)
+}
+
+// A process that is stopped by SIGTERM reports that, and leaves nothing behind.
+func TestSnapshotSaveInterrupted(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	silent, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer silent.Close()
+	cmd := asProcess(t.Context(), t, nil, "snapshot", "save", filepath.Join(dir, "s.db"), "--endpoints", silent.Addr().String(), "--request-timeout", "1m")
+	var out strings.Builder
+	cmd.Stdout, cmd.Stderr = &out, &out
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	conn, err := silent.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
+		t.Fatal(err)
+	}
+	_ = cmd.Wait()
+	if cmd.ProcessState.ExitCode() != app.ExitFailure || !strings.Contains(out.String(), "interrupted") || left(t, dir) != "" {
+		t.Errorf("exit code %d, %q, left %q; want %d, interrupted, nothing", cmd.ProcessState.ExitCode(), out.String(), left(t, dir), app.ExitFailure)
+	}
+}
+
+// Users and their rights are part of the snapshot, and are in force after a restore.
+func TestSnapshotOfAClusterWithUsers(t *testing.T) {
+	old := clustertest.Start(t, 1)
+	withUser(t, old, "secret")
+	c, file := clitest.At(old.Endpoints()...), filepath.Join(t.TempDir(), "s.db")
+	c.Run("snapshot", "save", file).Want(t, app.ExitFailure, "user name is empty", "--user root")
+	c.With("FENCELOCK_CLIENT_PASSWORD=secret").Run("snapshot", "save", file, "--user", "root").Want(t, app.ExitOK)
+
+	cfg := clustertest.Configs(t, clustertest.Config{Members: 1})[0]
+	c.Run("snapshot", "restore", file, "--data-dir", cfg.DataDir).Want(t, app.ExitOK)
+	m, err := cluster.Start(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = m.Kill() }()
+	again := clitest.At(cfg.ListenClient...)
+	again.Run("locks").Want(t, app.ExitFailure, "user name is empty")
+	again.With("FENCELOCK_CLIENT_PASSWORD=wrong").Run("locks", "--user", "root").Want(t, app.ExitFailure, "authentication failed")
+	again.With("FENCELOCK_CLIENT_PASSWORD=secret").Run("locks", "--user", "root").Want(t, app.ExitOK)
+}

@@ -1,0 +1,95 @@
+package admin
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+)
+
+// The endpoints belong to a restored cluster and to the old one, which was not stopped. A
+// lock would have two holders.
+func TestStatusOfTwoClusters(t *testing.T) {
+	t.Parallel()
+	old, restored := clustertest.Start(t, 1), clustertest.Start(t, 1)
+	endpoints := append(old.Endpoints(), restored.Endpoints()...)
+	got := clitest.At(endpoints...).Run("status", "-o", "json").Want(t, app.ExitFailure, endpoints[0], endpoints[1], "different clusters", "stop the cluster")
+	if state := clitest.Decode(t, got.Stdout).(map[string]any); state["quorum"] != false {
+		t.Errorf("quorum %v, want false", state["quorum"])
+	}
+}
+
+func TestStatus(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 3)
+	dead := clitest.DeadEndpoint
+	c := clitest.At(append(cluster.Endpoints(), dead)...).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=2s")
+
+	got := clitest.Decode(t, c.Run("status", "-o", "json").Want(t, app.ExitOK).Stdout).(map[string]any)
+	if got["quorum"] != true {
+		t.Errorf("quorum %v, want true", got["quorum"])
+	}
+	leaders := 0
+	for i, e := range got["endpoints"].([]any) {
+		e := e.(map[string]any)
+		if i == 3 {
+			if e["reachable"] != false || e["endpoint"] != dead || len(e["errors"].([]any)) != 1 {
+				t.Errorf("dead endpoint: %v", e)
+			}
+			continue
+		}
+		if e["leader"] == true {
+			leaders++
+		}
+		if e["reachable"] != true || e["name"] != fmt.Sprintf("m%d", i) || e["version"] != "3.7.5" || e["learner"] != false ||
+			e["revision"].(string) == "" || e["db_size"].(float64) == 0 || e["raft_term"].(float64) == 0 {
+			t.Errorf("endpoint %d: %v", i, e)
+		}
+	}
+	if leaders != 1 {
+		t.Errorf("%d leaders, want 1", leaders)
+	}
+
+	patient, began := c.With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=20s"), time.Now()
+	out := patient.Run("status").Want(t, app.ExitOK).Stdout
+	for _, want := range []string{"ETCD VERSION", "connection refused", "has a quorum, but 1 of 4 endpoints did not answer"} {
+		if !strings.Contains(out, want) {
+			t.Errorf("table %q, want %q in it", out, want)
+		}
+	}
+	cluster.Kill(0)
+	cluster.Leader(clitest.Context(t))
+	patient.Run("member", "list").Want(t, app.ExitOK)
+	if took := time.Since(began); took >= 20*time.Second {
+		t.Errorf("status and member list took %v, want no wait for a closed port", took)
+	}
+	cluster.Kill(1)
+	r := c.Run("status").Want(t, app.ExitFailure, "fencelock: status of ", "no quorum", cluster.Endpoint(2))
+	if !strings.Contains(r.Stdout, "m2") || strings.Count(r.Stdout, "unreachable") != 3 {
+		t.Errorf("table %q, want m2 and three that are unreachable", r.Stdout)
+	}
+}
+
+func TestHealth(t *testing.T) {
+	t.Parallel()
+	cfg := clustertest.Configs(t, clustertest.Config{Members: 1})[0]
+	cfg.ListenMetrics = "127.0.0.1:0"
+	m, err := cluster.Start(clitest.Context(t), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	address := m.MetricsAddr()
+	c := clitest.Caller{Env: []string{"FENCELOCK_SERVER_LISTEN_METRICS=" + address}}
+	c.Run("health").Want(t, app.ExitOK).Prints(t, "ready\n")
+	c.Run("health", "--live").Want(t, app.ExitOK).Prints(t, "alive\n")
+	if err := m.Close(); err != nil {
+		t.Error(err)
+	}
+	c.Run("health").Want(t, app.ExitFailure, "fencelock: health: ask http://"+address+"/readyz", "is the member running")
+	clitest.Caller{}.Run("health", "--listen-metrics", "off").Want(t, app.ExitUsage, `--listen-metrics is "off"`)
+}

@@ -1,0 +1,212 @@
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/admin"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// An operator gets from a full store to a working one with the commands that the error names.
+func TestPurgeFullStore(t *testing.T) {
+	members := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) { cfg.Quota = 8 << 20 }})
+	c, locks := clitest.At(members.Endpoints()...), clitest.NewClient(t, members.Endpoints())
+	for _, name := range []string{"logs", "logs2/1", "logs/held"} {
+		require.NoError(t, clitest.PutRecord(t, locks, name, 10))
+	}
+	held := clitest.Lock(t, locks, "logs/held")
+	var full error
+	for i := 0; full == nil && i < 1000; i++ {
+		full = clitest.PutRecord(t, locks, fmt.Sprint("logs/", i), piece)
+	}
+	if !errors.Is(full, rpctypes.ErrNoSpace) || !strings.Contains(full.Error(), "fencelock store purge") {
+		t.Fatalf("got %v, want that the store is full, and what to do", full)
+	}
+
+	var usage storeUsage
+	require.NoError(t, json.Unmarshal([]byte(c.Run("store", "usage", "-o", "json").Want(t, app.ExitOK).Stdout), &usage))
+	if len(usage.Groups) != 3 || usage.Groups[0].Name != "logs/" || usage.Groups[0].Bytes < usage.Total.Bytes*9/10 {
+		t.Errorf("got %+v, want three groups, and nearly everything in logs/", usage)
+	}
+	c.Run("store", "purge", "--prefix", "logs/").Want(t, app.ExitUsage, "pass -y")
+	out := c.Run("store", "purge", "--prefix", "logs/", "-y").Want(t, app.ExitFailure, "in use", "--force").Stdout
+	want := fmt.Sprintf("deleted: %d records", usage.Groups[0].Records-1)
+	if !strings.Contains(out, want) || !strings.Contains(out, "logs/held") {
+		t.Errorf("got %q, want %q, and logs/held in use", out, want)
+	}
+	if record, err := held.KV().Get(clitest.Context(t), "k"); err != nil || !record.Found {
+		t.Errorf("the record of the held lock: got %v, %v, want it kept", record, err)
+	}
+	c.Run("store", "purge", "logs/held", "--force", "-y").Want(t, app.ExitOK).
+		Prints(t, "deleted: 1 record, 3 keys in all\n"+
+			"the alarm NOSPACE is still on: no lock can be taken until you run \"fencelock alarm clear\"\n")
+	c.Run("alarm", "clear").Want(t, app.ExitOK)
+
+	if _, err := held.KV().Put(clitest.Context(t), "k", nil); !errors.Is(err, fencing.ErrNotHeld) && !errors.Is(err, client.ErrLost) {
+		t.Errorf("a write of the purged holder: got %v, want it refused", err)
+	}
+	require.NoError(t, clitest.PutRecord(t, locks, "logs/held", 10))
+	for _, name := range []string{"logs", "logs2/1"} {
+		c.Run("kv", "get", name, "k", "--peek").Want(t, app.ExitOK)
+	}
+}
+
+// A session's seal stays with the first lock that it took. A forced purge of that name does not
+// cost the session its other locks.
+func TestForcedPurgeKeepsOtherLocks(t *testing.T) {
+	t.Parallel()
+	members := clustertest.Start(t, 1)
+	c, locks := clitest.At(members.Endpoints()...), clitest.NewClient(t, members.Endpoints())
+	require.NoError(t, clitest.Lock(t, locks, "orders/1").Unlock(clitest.Context(t)))
+	leader := clitest.Lock(t, locks, "payments/leader")
+	c.Run("store", "purge", "--prefix", "orders/", "--force", "-y").Want(t, app.ExitOK)
+	put, err := locks.Etcd().Put(clitest.Context(t), "any", "")
+	require.NoError(t, err)
+	_, err = locks.Etcd().Compact(clitest.Context(t), put.Header.Revision)
+	require.NoError(t, err)
+	if _, err := leader.KV().Put(clitest.Context(t), "k", nil); err != nil {
+		t.Errorf("a write behind a lock outside the prefix: got %v, want no error", err)
+	}
+}
+
+// An Update that has seen purged records does not commit, not even if it has read none of them.
+func TestUpdateStartsOverAfterAPurge(t *testing.T) {
+	t.Parallel()
+	members := clustertest.Start(t, 1)
+	c, locks := clitest.At(members.Endpoints()...), clitest.NewClient(t, members.Endpoints())
+	require.NoError(t, clitest.PutRecord(t, locks, "a", 1))
+	runs := 0
+	require.NoError(t, locks.Update(clitest.Context(t), "a", func(_ context.Context, tx *client.Tx) error {
+		if _, err := tx.Get("missing"); err != nil {
+			return err
+		}
+		runs++
+		if runs == 1 {
+			c.Run("store", "purge", "a", "-y").Want(t, app.ExitOK)
+		}
+		return tx.Put("other", nil)
+	}))
+	if runs != 2 {
+		t.Errorf("the function ran %d times, want 2", runs)
+	}
+}
+
+// Both commands cover whatever the user of a prefix can write, over several pages and commits.
+func TestStoreUsageAndPurge(t *testing.T) {
+	t.Parallel()
+	members := clustertest.Start(t, 1)
+	c, etcd := clitest.At(members.Endpoints()...), members.Client(t)
+	kept := []string{"fencelock/kv/a/@/k", "fencelock/lock/a/@/1-0", "fencelock/semaphore/a/limit", "other/kv/a/1/@/k"}
+	all := append([]string{"fencelock/kv/a/b/stray", "fencelock/semaphore/a/s/limit", "fencelock/lock/a/b/1/@seal/1/0"}, kept...)
+	for i := range 300 {
+		all = append(all, fmt.Sprintf("fencelock/kv/a/b/%03d/@/k", i))
+	}
+	for _, key := range all {
+		_, err := etcd.Put(clitest.Context(t), key, strings.Repeat("x", 1024-len(key)))
+		require.NoError(t, err)
+	}
+	c.Run("store", "usage").Want(t, app.ExitOK).Prints(t, `NAME         SIZE        SHARE   RECORDS   KEYS
+a/           303.0 KiB   99%     300       303
+a            3.0 KiB     1%      1         3
+other/ (*)   1.0 KiB     0%      0         1
+(total)      307.0 KiB   100%    301       307
+(*) keys outside the namespace; if they are locks, look again with --namespace
+`)
+	c.Run("store", "usage", "a/", "--top", "1").Want(t, app.ExitOK).Prints(t, `NAME       SIZE        SHARE   RECORDS   KEYS
+a/b/       302.0 KiB   100%    300       302
+(1 more)   1.0 KiB     0%      0         1
+(total)    303.0 KiB   100%    300       303
+`)
+	c.Run("store", "purge", "a/", "-y").Want(t, app.ExitUsage, "--prefix a/")
+	c.Run("store", "purge", "--prefix", "", "-y").Want(t, app.ExitUsage, "either NAME or --prefix")
+	c.Run("store", "purge", "--prefix", "a/", "--force", "-y").Want(t, app.ExitOK).Prints(t, "deleted: 300 records, 303 keys in all\n")
+	resp, err := etcd.Get(clitest.Context(t), "", clientv3.WithPrefix())
+	require.NoError(t, err)
+	var left []string
+	for _, kv := range resp.Kvs {
+		left = append(left, string(kv.Key))
+	}
+	if !slices.Equal(left, kept) {
+		t.Errorf("got keys %q, want %q", left, kept)
+	}
+}
+
+// Before each transaction of a forced purge, somebody writes behind the lock.
+func TestForcedPurgeOfABusyLock(t *testing.T) {
+	t.Parallel()
+	members := clustertest.Start(t, 1)
+	ctx, locks := clitest.Context(t), clitest.NewClient(t, members.Endpoints())
+	space, _ := keys.NewSpace("")
+	purge := func(name string, write func()) admin.Purged {
+		etcd := members.Client(t)
+		etcd.KV = beforeTxn{etcd.KV, write}
+		done, err := admin.New(admin.Config{Etcd: etcd}).Purge(ctx, admin.Purge{Space: space, Name: name, Force: true})
+		require.NoError(t, err)
+		return done
+	}
+
+	held := clitest.Lock(t, locks, "held")
+	done := purge("held", func() { _, _ = held.KV().Put(ctx, "k", nil) })
+	if done.Records != 1 || len(done.InUse) != 0 {
+		t.Errorf("against a holder: got %+v, want its record deleted", done)
+	}
+
+	writes := 0
+	done = purge("brief", func() {
+		writes++
+		if writes <= 3 {
+			require.NoError(t, clitest.PutRecord(t, locks, "brief", writes))
+		}
+	})
+	if done.Records != 1 || len(done.InUse) != 0 {
+		t.Errorf("against three updates: got %+v, want the record deleted", done)
+	}
+
+	done = purge("endless", func() { require.NoError(t, clitest.PutRecord(t, locks, "endless", 1)) })
+	if done.Keys != 0 || !slices.Equal(done.InUse, []string{"endless"}) {
+		t.Errorf("against endless updates: got %+v, want the lock reported as in use", done)
+	}
+}
+
+// beforeTxn calls a function before each transaction.
+type beforeTxn struct {
+	clientv3.KV
+	call func()
+}
+
+func (kv beforeTxn) Txn(ctx context.Context) clientv3.Txn {
+	kv.call()
+	return kv.KV.Txn(ctx)
+}
+
+// In a full store, each command for holds works, or says what to do.
+func TestHoldsInAFullStore(t *testing.T) {
+	members := clustertest.Start(t, 1)
+	c := clitest.At(members.Endpoints()...)
+	held := strings.TrimSpace(c.Run("acquire", "a", "--ttl", "30m", "--reason", "test").Want(t, app.ExitOK).Stdout)
+	members.SetFull(t, true)
+	c.Run("acquire", "b", "--ttl", "30m", "--reason", "test").Want(t, app.ExitFailure, "store is full", "fencelock alarm clear")
+	c.Run("renew", held, "--ttl", "2h").Want(t, app.ExitFailure, "from 30m0s to 2h0m0s", "store is full", "fencelock alarm clear")
+	c.Run("renew", held).Want(t, app.ExitOK)
+	_, token, _ := strings.Cut(held, "#")
+	c.Run("break", "a", "--token", token, "-y").Want(t, app.ExitOK)
+	if got := c.Run("renew", held).Want(t, app.ExitRefused).Stderr; strings.Count(got, held) != 1 {
+		t.Errorf("got %q, want the sequencer in it once", got)
+	}
+}

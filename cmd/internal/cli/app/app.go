@@ -1,0 +1,79 @@
+// Package app has what all commands share: the process, the configuration, a client, checks of arguments, and exit codes.
+package app
+
+import (
+	"fmt"
+	"io"
+	"os/signal"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/config"
+)
+
+// Process has what the operating system provides to a command.
+type Process struct {
+	Args           []string // without the program's name
+	Env            []string // in the format of os.Environ
+	Stdin          io.Reader
+	Stdout, Stderr io.Writer
+
+	// RedirectLogs, if set, sends the logs that libraries keep for the whole process to a writer.
+	// Commands that serve call it once, before they use those libraries.
+	RedirectLogs func(io.Writer)
+}
+
+// App is the state of one invocation of the command line.
+type App struct {
+	Process
+	ConfigFile string            // the value of --config
+	Cluster    *config.Client    // whose endpoints are probed if a command gets no answer; set by LoadConfig
+	Logs       *cluster.LogQueue // in front of Stderr; nil unless QueueStderr was called
+
+	probed bool // the user has been told why no endpoint answers
+}
+
+// QueueStderr puts a queue in front of standard error, so that a server keeps running, and can stop, when
+// nobody reads it or its reader has exited. It returns the writer behind the queue, for a logger of a.Logs.
+func (a *App) QueueStderr() io.Writer {
+	signal.Ignore(syscall.SIGPIPE)
+	direct := a.Stderr
+	a.Logs = new(cluster.LogQueue)
+	a.Stderr = a.Logs.Writer(direct)
+	if a.RedirectLogs != nil {
+		a.RedirectLogs(a.Stderr)
+	}
+	return direct
+}
+
+// Getenv returns an environment variable, or "" if it is not set.
+func (a *App) Getenv(name string) string {
+	for _, entry := range slices.Backward(a.Env) { // the last one counts, as in exec.Cmd
+		if value, ok := strings.CutPrefix(entry, name+"="); ok {
+			return value
+		}
+	}
+	return ""
+}
+
+// LoadConfig reads the settings for cmd. Its errors are usage errors.
+func (a *App) LoadConfig(cmd *cobra.Command) (config.Config, error) {
+	if a.ConfigFile == "" && cmd.Flags().Changed("config") {
+		return config.Config{}, Usagef(cmd, "--config: the file name is empty")
+	}
+	cfg, err := RunCancelable(cmd.Context(), func() (config.Config, error) {
+		return config.Load(config.Sources{Flags: cmd.Flags(), Env: a.Env, File: a.ConfigFile})
+	})
+	switch {
+	case err != nil && cmd.Context().Err() != nil:
+		return config.Config{}, fmt.Errorf("read the configuration: %w", err)
+	case err != nil:
+		return config.Config{}, &UsageError{Err: err}
+	}
+	a.Cluster = &cfg.Client
+	return cfg, nil
+}

@@ -1,0 +1,109 @@
+package app
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+// ExplainFlag returns a usage error that explains what is wrong with a flag.
+func ExplainFlag(cmd *cobra.Command, err error) error {
+	var unknown *pflag.NotExistError
+	var invalid *pflag.InvalidValueError
+	if errors.As(err, &invalid) {
+		return Usagef(cmd, "--%s %q: %w", invalid.GetFlag().Name, Shorten(invalid.GetValue()), invalidValue(invalid))
+	}
+	if !errors.As(err, &unknown) {
+		return Usagef(cmd, "%w", err)
+	}
+	if unknown.GetSpecifiedShortnames() != "" && cmd.Name() == "lock" { // the flag may be meant for the command of "lock"
+		return Usagef(cmd, "%w; a NAME that begins with - goes between two --: lock -- -NAME -- COMMAND", err)
+	}
+	if unknown.GetSpecifiedShortnames() != "" {
+		return Usagef(cmd, "%w; an argument that begins with - goes after --", err)
+	}
+	if slices.Contains(commandNames(cmd), unknown.GetSpecifiedName()) {
+		return Usagef(cmd, "%w; did you mean %q?", err, cmd.CommandPath()+" "+unknown.GetSpecifiedName())
+	}
+	return Usagef(cmd, "%w", err)
+}
+
+// invalidValue returns why a value was refused. For the types that pflag parses itself, it
+// replaces strconv's errors, which contain the names of functions.
+func invalidValue(invalid *pflag.InvalidValueError) error {
+	var number *strconv.NumError
+	switch {
+	case !errors.As(invalid, &number):
+		return invalid.Unwrap()
+	case invalid.GetFlag().Value.Type() == "bool":
+		return errors.New("want true or false")
+	}
+	return errors.New("want a whole number")
+}
+
+// Shorten truncates a long text for use in an error.
+// Shorten truncates a long value for an error message.
+func Shorten(text string) string {
+	if len(text) > 40 {
+		return strings.ToValidUTF8(text[:40], "") + "…"
+	}
+	return text
+}
+
+// DurationValue is the value of a flag for a duration of zero or more.
+type DurationValue struct {
+	To    *time.Duration
+	Given bool // on the command line, or by a default
+}
+
+func (v *DurationValue) Set(text string) error {
+	d, err := time.ParseDuration(text)
+	switch {
+	case err != nil:
+		return errors.New("want a number with a unit, such as 30s, 5m or 200ms")
+	case d < 0:
+		return errors.New("want 0 or more")
+	}
+	*v.To = d
+	v.Given = true
+	return nil
+}
+
+func (v *DurationValue) String() string {
+	if !v.Given {
+		return ""
+	}
+	return v.To.String()
+}
+
+func (v *DurationValue) Type() string { return "duration" }
+
+// IntValue is the value of a flag for an integer from Min to Max.
+type IntValue struct {
+	To       *int
+	Min, Max int
+}
+
+func (v *IntValue) Set(text string) error {
+	n, err := strconv.Atoi(text)
+	if err != nil || n < v.Min || n > v.Max {
+		return fmt.Errorf("want a number, %d to %d", v.Min, v.Max)
+	}
+	*v.To = n
+	return nil
+}
+
+func (v *IntValue) String() string {
+	if v.To == nil || *v.To == 0 {
+		return ""
+	}
+	return strconv.Itoa(*v.To)
+}
+
+func (v *IntValue) Type() string { return "number" }

@@ -1,0 +1,106 @@
+package app
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"sigs.k8s.io/yaml"
+
+	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+)
+
+// Confirm asks the user a question on a terminal, and returns an error unless the answer
+// is yes. It does not ask if yes is set, or if there is no terminal.
+func (a *App) Confirm(ctx context.Context, yes bool, question string) error {
+	if yes || !a.CanAsk() {
+		return nil
+	}
+	fmt.Fprint(a.Stderr, question+" [y/N] ")
+	answer, err := RunCancelable(ctx, func() (string, error) { return bufio.NewReader(a.Stdin).ReadString('\n') })
+	if err != nil && ctx.Err() != nil {
+		return err
+	}
+	if !slices.Contains([]string{"y", "yes"}, strings.ToLower(strings.TrimSpace(answer))) {
+		return errors.New("not confirmed; nothing was changed")
+	}
+	return nil
+}
+
+// CanAsk reports whether there is a terminal for Confirm.
+func (a *App) CanAsk() bool { return output.IsTerminal(a.Stdin) && output.IsTerminal(a.Stderr) }
+
+// Print writes a result in the format of the setting "output".
+func (a *App) Print(format string, v output.Tabular) error {
+	var err error
+	switch format {
+	case "json":
+		encoder := json.NewEncoder(a.Stdout)
+		encoder.SetIndent("", "  ")
+		err = encoder.Encode(v)
+	case "yaml":
+		var text []byte
+		if text, err = yaml.Marshal(v); err == nil {
+			_, err = a.Stdout.Write(text)
+		}
+	default:
+		var rows strings.Builder
+		v.Table(&rows)
+		_, err = io.WriteString(a.Stdout, a.Screen(a.Stdout).LayOut(rows.String()))
+	}
+	if err != nil {
+		return fmt.Errorf("write the result: %w", err)
+	}
+	return nil
+}
+
+// PrintStream writes one of several results: in JSON on a single line, in YAML as a separate
+// document, and otherwise as line.
+func (a *App) PrintStream(format string, v any, line string) error {
+	switch format {
+	case "json":
+		text, err := json.Marshal(v)
+		if err != nil {
+			return fmt.Errorf("encode the result: %w", err)
+		}
+		return a.Write(string(text) + "\n")
+	case "yaml":
+		text, err := yaml.Marshal(v)
+		if err != nil {
+			return fmt.Errorf("encode the result: %w", err)
+		}
+		return a.Write("---\n" + string(text))
+	}
+	return a.Write(line + "\n")
+}
+
+// Screen describes one of the outputs. Only terminals have colors, unless NO_COLOR is set
+// or TERM is "dumb".
+func (a *App) Screen(w io.Writer) output.Screen {
+	if !output.IsTerminal(w) {
+		return output.Screen{}
+	}
+	return output.Screen{Width: output.Width(w), Colors: a.Getenv("NO_COLOR") == "" && a.Getenv("TERM") != "dumb"}
+}
+
+// Write writes text to standard output.
+func (a *App) Write(text string) error {
+	if _, err := io.WriteString(a.Stdout, text); err != nil {
+		return fmt.Errorf("write the value: %w", err)
+	}
+	return nil
+}
+
+// Note prints notes to standard error, one per line.
+func (a *App) Note(notes ...string) {
+	for _, note := range notes {
+		if note != "" {
+			fmt.Fprintf(a.Stderr, "%s %s\n", a.Screen(a.Stderr).Paint(output.Red, "fencelock:"), note)
+		}
+	}
+}

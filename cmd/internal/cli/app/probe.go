@@ -1,0 +1,83 @@
+package app
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/admin"
+	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/fencing"
+)
+
+const (
+	// probeTimeout is how long a probe waits for the endpoints.
+	probeTimeout = time.Second
+
+	// probeDelay is how long a command may take before the endpoints are probed. Most commands take less.
+	probeDelay = 200 * time.Millisecond
+)
+
+// explainSilence returns what is wrong with each endpoint after a command got no answer.
+// etcd's client only reports a timeout.
+func (a *App) explainSilence(ctx context.Context, err error) []string {
+	silent := IsAny(err, fencing.ErrUnavailable, fencing.ErrUncertain, context.DeadlineExceeded)
+	if a.probed || a.Cluster == nil || !silent || IsAny(err, client.ErrLocked, context.Canceled) || ctx.Err() != nil {
+		return nil
+	}
+	return faultsOf(probe(ctx, *a.Cluster))
+}
+
+// ReportRefused reports early if all endpoints refuse connections. The command continues
+// to try, because they may be restarting. The caller must call stop when the command is
+// done.
+func (a *App) ReportRefused(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var probing sync.WaitGroup
+	probing.Go(func() {
+		if a.probed || !Sleep(ctx, probeDelay) {
+			return
+		}
+		states := probe(ctx, *a.Cluster)
+		accepts := func(s admin.State) bool { return !errors.Is(s.Err, syscall.ECONNREFUSED) }
+		if len(states) == 0 || slices.ContainsFunc(states, accepts) {
+			return
+		}
+		a.probed = true
+		a.Note(faultsOf(states)...)
+		a.Note("still trying, in case they restart")
+	})
+	return func() {
+		cancel()
+		probing.Wait()
+	}
+}
+
+// probe returns the states of the endpoints, or nil if the settings are invalid.
+func probe(ctx context.Context, cfg config.Client) []admin.State {
+	cfg.User, cfg.Password = "", "" // a login needs a majority
+	c, err := NewClient(config.Config{Client: cfg})
+	if err != nil {
+		return nil
+	}
+	defer c.Close()
+	return admin.New(admin.Config{Etcd: c.Etcd(), Timeout: probeTimeout}).Probe(clientv3.WithRequireLeader(ctx))
+}
+
+// faultsOf returns a line for each endpoint that does not serve. Asking for a login is no fault.
+func faultsOf(states []admin.State) []string {
+	var faults []string
+	for _, s := range states {
+		if s.Err != nil && !IsAny(s.Err, rpctypes.ErrUserEmpty, rpctypes.ErrPermissionDenied) {
+			faults = append(faults, s.Endpoint+": "+s.Err.Error())
+		}
+	}
+	return faults
+}

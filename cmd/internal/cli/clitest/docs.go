@@ -1,0 +1,56 @@
+package clitest
+
+import (
+	"os"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// fieldsOf returns the names of a result's fields, including embedded ones.
+func fieldsOf(result reflect.Type) (names []string) {
+	for field := range result.Fields() {
+		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+		switch {
+		case field.Anonymous:
+			names = append(names, fieldsOf(field.Type)...)
+		case field.IsExported() && name == "":
+			names = append(names, strings.ToLower(field.Name))
+		case name != "" && name != "-":
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// OutputSections returns the sections of docs/output.md by their titles.
+func OutputSections(t *testing.T) map[string]string {
+	t.Helper()
+	dir, err := os.Getwd()
+	require.NoError(t, err)
+	root := dir[:strings.LastIndex(dir, filepath.Join("cmd", "internal", "cli"))]
+	sections := map[string]string{}
+	for section := range strings.SplitSeq(require.File(t, root, "docs/output.md"), "\n## ") {
+		title, body, _ := strings.Cut(section, "\n")
+		sections[strings.ReplaceAll(title, "`", "")] = body
+	}
+	return sections
+}
+
+// WantDocumented checks that docs/output.md mentions all JSON fields of the results, which are listed by the title of their section.
+func WantDocumented(t *testing.T, results map[string][]any) {
+	t.Helper()
+	sections := OutputSections(t)
+	for title, values := range results {
+		for _, value := range values {
+			for _, field := range fieldsOf(reflect.TypeOf(value)) {
+				if !strings.Contains(sections[title], "`"+field+"`") {
+					t.Errorf("docs/output.md: the section %q does not have the field %s", title, field)
+				}
+			}
+		}
+	}
+}

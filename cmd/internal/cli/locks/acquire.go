@@ -1,0 +1,170 @@
+package locks
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/user"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+const longestHold = 7 * 24 * time.Hour
+
+// keptLock is a lock that outlives the command that took it.
+type keptLock struct {
+	Name      string        `json:"name"`
+	Token     fencing.Token `json:"token"`
+	Sequencer string        `json:"sequencer"`
+	TTL       int64         `json:"ttl_seconds"`
+	Ends      time.Time     `json:"ends"`
+}
+
+func keptOf(h client.Hold) keptLock {
+	return keptLock{h.Lock, h.Token, h.String(), int64(h.TTL / time.Second), time.Now().Add(h.TTL).UTC().Truncate(time.Second)}
+}
+
+// table prints only the sequencer, for scripts.
+func (h keptLock) Table(w io.Writer) { output.Row(w, h.Sequencer) }
+
+func NewAcquireCommand(a *app.App) *cobra.Command {
+	var ttl, wait time.Duration
+	var reason string
+	cmd := &cobra.Command{
+		Use:   "acquire NAME --ttl DURATION --reason TEXT",
+		Short: "Take a lock that outlives the command",
+		Long: `Take a lock, print its sequencer and exit. The lock is held until its time runs out.
+Anyone who has the sequencer can renew or release it: the next step of a pipeline, or a
+person. "fencelock locks" shows it with its reason and the time left. An election or a restart
+of the cluster never shortens that time, and adds up to 10 s plus the time without a leader.
+
+To hold a lock while a command runs, use "fencelock lock", which releases it as soon as
+the command ends. If somebody else holds the lock, the exit code is 3.
+
+If the cluster stops answering, the exit code is 5, and the lock may be taken all the same:
+for at most a minute or, if the error names its sequencer, until you release it or --ttl ends.`,
+		Example: `  held=$(fencelock acquire deploy/prod --ttl 2h --reason "database migration")
+  fencelock renew "$held" --ttl 30m
+  fencelock release "$held"`,
+		Args: app.Args(1, 1, "NAME"),
+		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
+			if err := keys.CheckName(args[0]); err != nil {
+				return app.WithCommand(cmd, err)
+			}
+			if err := checkHold(cmd, ttl, false); err != nil {
+				return err
+			}
+			if reason == "" {
+				return app.Usagef(cmd, "--reason is missing: it tells others why the lock is taken")
+			}
+			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+				req := client.HoldRequest{Name: args[0], TTL: ttl, Wait: wait, Owner: cmp.Or(cfg.Client.Owner, person()), Reason: reason}
+				got, err := c.AcquireHold(cmd.Context(), req)
+				switch {
+				case errors.Is(err, client.ErrLocked):
+					return &app.ExitError{Code: app.ExitRefused, Err: fmt.Errorf("acquire: %w", err)}
+				case err != nil:
+					return fmt.Errorf("acquire %q: %w", args[0], err)
+				}
+				if err := a.Print(cfg.Output, keptOf(got)); err != nil {
+					return errors.Join(err, c.ReleaseHold(cmd.Context(), got.HoldID)) // no one has the sequencer
+				}
+				return nil
+			})
+		}),
+	}
+	cmd.Flags().DurationVar(&ttl, "ttl", 0, "how long the lock is held unless it is renewed, up to 168h")
+	cmd.Flags().StringVar(&reason, "reason", "", "why the lock is taken, for anyone who looks at it")
+	cmd.Flags().DurationVar(&wait, "wait", 0, "how long to wait for the lock")
+	return cmd
+}
+
+// person returns the user who runs the command. The process ID would be useless, because
+// the process ends before the lock.
+func person() string {
+	host, _ := os.Hostname()
+	if who, err := user.Current(); err == nil {
+		return who.Username + "@" + host
+	}
+	return host
+}
+
+// checkHold returns an error if a lock cannot be held that long. If before is set, zero
+// is allowed and means the same time as before.
+func checkHold(cmd *cobra.Command, ttl time.Duration, before bool) error {
+	if ttl == 0 && before || ttl >= time.Second && ttl <= longestHold && ttl%time.Second == 0 {
+		return nil
+	}
+	if !cmd.Flags().Changed("ttl") {
+		return app.Usagef(cmd, "--ttl is missing: say how long to hold the lock, such as 30m")
+	}
+	return app.Usagef(cmd, "--ttl %v: want whole seconds, from 1s to %v", ttl, longestHold)
+}
+
+func NewRenewCommand(a *app.App) *cobra.Command {
+	var ttl time.Duration
+	cmd := &cobra.Command{
+		Use:   "renew SEQUENCER",
+		Short: "Renew a lock that was taken with acquire",
+		Long: `Renew a lock that was taken with "fencelock acquire" or over HTTP: from now on it is
+held for --ttl, or for as long as it was before. If the lock is no longer held, the exit
+code is 3.`,
+		Example: `  fencelock renew deploy/prod#1234 --ttl 30m`,
+		Args:    app.Args(1, 1, "SEQUENCER"),
+		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
+			if err := checkHold(cmd, ttl, true); err != nil {
+				return err
+			}
+			return withHold(a, cmd, args[0], func(c *client.Client, id client.HoldID, cfg config.Config) error {
+				got, err := c.RenewHold(cmd.Context(), id, ttl)
+				if err != nil {
+					return err
+				}
+				return a.Print(cfg.Output, keptOf(got))
+			})
+		}),
+	}
+	cmd.Flags().DurationVar(&ttl, "ttl", 0, "how long the lock is held from now on, up to 168h (default as before)")
+	return cmd
+}
+
+func NewReleaseCommand(a *app.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "release SEQUENCER",
+		Short: "Release a lock that was taken with acquire",
+		Long: `Release a lock that was taken with "fencelock acquire" or over HTTP. If the lock is no
+longer held, the exit code is 3. To take a lock away from somebody else, use
+"fencelock break".`,
+		Example: `  fencelock release deploy/prod#1234`,
+		Args:    app.Args(1, 1, "SEQUENCER"),
+		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
+			return withHold(a, cmd, args[0], func(c *client.Client, id client.HoldID, _ config.Config) error {
+				return c.ReleaseHold(cmd.Context(), id)
+			})
+		}),
+	}
+}
+
+// withHold calls f with the sequencer in text.
+func withHold(a *app.App, cmd *cobra.Command, text string, f func(*client.Client, client.HoldID, config.Config) error) error {
+	id, err := client.ParseHoldID(text)
+	if err != nil {
+		return app.WithCommand(cmd, err)
+	}
+	return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+		if err := f(c, id, cfg); err != nil {
+			return fmt.Errorf("%s %s: %w", cmd.Name(), output.Visible(text), err)
+		}
+		return nil
+	})
+}

@@ -1,0 +1,121 @@
+package locks
+
+import (
+	"context"
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// broken is the result of "break".
+type broken struct {
+	Name   string        `json:"name"`
+	Token  fencing.Token `json:"token"`
+	Owner  string        `json:"owner"`
+	Was    string        `json:"was"`    // "holder" or "waiter"; "claim" if it existed too briefly to tell
+	Mode   string        `json:"mode"`   // of the claim
+	Fenced bool          `json:"fenced"` // whether the fenced store refuses it from now on
+}
+
+// breakOptions are the arguments and flags of break.
+type breakOptions struct {
+	*app.App
+	name  string
+	token fencing.Token
+	yes   bool
+}
+
+// NewBreakCommand returns "fencelock break".
+func NewBreakCommand(a *app.App) *cobra.Command {
+	o := &breakOptions{App: a}
+	var token string
+	cmd := &cobra.Command{
+		Use:   "break NAME --token N",
+		Short: "Take a lock away from its holder",
+		Long: `Take a lock away from the holder or waiter with this token; "fencelock inspect NAME"
+shows the tokens. From now on the fenced store ("fencelock kv") refuses the old holder.
+Fences in databases, Redis, files and services refuse it only after the next holder's
+first operation. Until then it can still write there, so stop it if you can.
+
+On a terminal it asks for confirmation, unless -y is given. If nobody has the token,
+the exit code is 3.`,
+		Example: `  fencelock break nightly-report --token 33`,
+		Args:    app.Args(1, 1, "NAME"),
+		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) (err error) {
+			o.name = args[0]
+			if err := keys.CheckName(o.name); err != nil {
+				return app.WithCommand(cmd, err)
+			}
+			if token == "" {
+				return app.Usagef(cmd, "--token is missing; fencelock inspect %s shows the holder's", output.Visible(o.name))
+			}
+			if o.token, err = fencing.ParseToken(token); err != nil {
+				return app.WithCommand(cmd, fmt.Errorf("--token: %w", err))
+			}
+			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error { return o.run(cmd.Context(), c, cfg.Output) })
+		}),
+	}
+	cmd.Flags().StringVar(&token, "token", "", "the token of the claim to break")
+	cmd.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
+	return cmd
+}
+
+func (o *breakOptions) run(ctx context.Context, c *client.Client, format string) error {
+	info, err := c.Inspect(ctx, o.name)
+	if err != nil && info.Name == "" { // otherwise, only the fence could not be read
+		return err
+	}
+	claim, found := o.find(info)
+	if found {
+		question := fmt.Sprintf("Break %s, token %v, whose %s is %s? It is not told to stop.", output.Visible(o.name), o.token, claim.Was,
+			claim.who())
+		if err := o.Confirm(ctx, o.yes, question); err != nil {
+			return fmt.Errorf("break %q: %w", o.name, err)
+		}
+	}
+	if err := c.Break(ctx, o.name, o.token); err != nil {
+		return err
+	}
+	return o.Print(format, claim)
+}
+
+// find describes the claim with the token, if it exists.
+func (o *breakOptions) find(info client.LockInfo) (broken, bool) {
+	for _, h := range info.Holders {
+		if h.Token == o.token {
+			return broken{Name: o.name, Token: o.token, Owner: h.Owner, Was: "holder", Mode: string(h.Mode), Fenced: h.Exclusive()}, true
+		}
+	}
+	for _, w := range info.Waiters {
+		if w.Token == o.token {
+			return broken{Name: o.name, Token: o.token, Owner: w.Owner, Was: "waiter", Mode: string(w.Mode)}, true
+		}
+	}
+	return broken{Name: o.name, Token: o.token, Was: "claim"}, false
+}
+
+func (v broken) who() string {
+	if v.Owner == "" {
+		return "an unnamed client"
+	}
+	return output.Visible(v.Owner)
+}
+
+func (v broken) Table(w io.Writer) {
+	output.Row(w, fmt.Sprintf("broken: %s, token %v, whose %s was %s", output.Visible(v.Name), v.Token, v.Was, v.who()))
+	if v.Fenced {
+		output.Row(w, "fenced: the store behind the lock's fence (fencelock kv) refuses it from now on")
+	}
+	if v.Was == "holder" {
+		output.Row(w, "not fenced: SQL, Redis, files and services refuse it only after the next holder's first operation; "+
+			"until then it can write there")
+	}
+}

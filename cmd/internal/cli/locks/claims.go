@@ -1,0 +1,73 @@
+package locks
+
+import (
+	"io"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+)
+
+// claimRows writes the rows for a queue: first the holders, then the waiters.
+func claimRows(w io.Writer, holders, waiters []diagnose.Claim) {
+	if len(holders)+len(waiters) == 0 {
+		return
+	}
+	now := time.Now()
+	output.Row(w, "")
+	output.Row(w, "POSITION", "TOKEN", "OWNER", "MODE", "CLAIMED", "TTL LEFT", "LABELS")
+	for i, c := range slices.Concat(holders, waiters) {
+		place := "holds"
+		if i >= len(holders) {
+			place = strconv.Itoa(i-len(holders)+1) + "."
+		}
+		output.Row(w, place, c.Token.String(), c.Who(), c.Mode, age(c, now), timeLeft(c), notes(c))
+	}
+}
+
+// notes returns the labels, after the kind and the reason in brackets if the claim is not a
+// session's. A label with a bracket is quoted, so that it cannot pass for a kind.
+func notes(c diagnose.Claim) string {
+	var parts []string
+	switch {
+	case c.Reason != "":
+		parts = append(parts, "["+c.Kind+": "+output.Visible(c.Reason)+"]")
+	case c.Kind != "":
+		parts = append(parts, "["+c.Kind+"]")
+	}
+	for _, key := range slices.Sorted(maps.Keys(c.Labels)) {
+		label := key + "=" + c.Labels[key]
+		if strings.Contains(label, "[") {
+			label = strconv.Quote(label)
+		} else {
+			label = output.Visible(label)
+		}
+		parts = append(parts, label)
+	}
+	return strings.Join(parts, " ")
+}
+
+// age returns how long ago the claim was put, by its owner's clock, which may be ahead.
+func age(c diagnose.Claim, now time.Time) string {
+	if c.Since.IsZero() {
+		return "?"
+	}
+	return max(now.Sub(c.Since), 0).Round(time.Second).String() + " ago"
+}
+
+// timeLeft returns the time until the session ends.
+func timeLeft(c diagnose.Claim) string {
+	switch c.State {
+	case diagnose.Alive:
+		return strconv.FormatInt(c.Left, 10) + "s of " + strconv.FormatInt(c.TTL, 10) + "s"
+	case diagnose.None:
+		return "for ever"
+	case diagnose.Ended:
+		return "ended"
+	}
+	return "?"
+}

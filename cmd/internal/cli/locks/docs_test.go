@@ -1,0 +1,32 @@
+package locks
+
+import (
+	"reflect"
+	"testing"
+
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+)
+
+func TestFieldsAreDocumented(t *testing.T) {
+	type findings struct {
+		Fence, Findings, Deadlock any
+		WhyStuck                  any `json:"why_stuck"`
+		LastRun                   any `json:"last_run"`
+	}
+	clitest.WantDocumented(t, map[string][]any{
+		"A claim":   {diagnose.Claim{}},
+		"A run":     {diagnose.Run{}},
+		"locks":     {diagnose.Lock{}},
+		"watch":     {event{}},
+		"semaphore": {struct{ Limit any }{}},
+		"break":     {broken{}},
+		"check":     {checked{}},
+		"kv":        {record{}, written{}, removed{}},
+		"lock":      {announced{}, announcedLock{}},
+		"inspect":   {diagnose.Fence{}, findings{}},
+	})
+	if n := reflect.TypeFor[inspection]().NumField(); n != 6 {
+		t.Errorf("inspect has %d fields, want those of locks, embedded, and five more", n)
+	}
+}

@@ -1,0 +1,184 @@
+//go:build unix
+
+package locks
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"reflect"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+)
+
+// inspected returns the output of inspect -o json for a lock.
+func inspected(t *testing.T, c clitest.Caller, name string) (findings string, deadlock []any) {
+	t.Helper()
+	got := clitest.Decode(t, c.Run("inspect", name, "-o", "json").Want(t, app.ExitOK).Stdout).(map[string]any)
+	return fmt.Sprint(got["findings"]), got["deadlock"].([]any)
+}
+
+// owned returns a client with the given owner.
+func owned(t *testing.T, endpoint, owner string, ttl time.Duration) *client.Client {
+	t.Helper()
+	c, err := client.New(client.Config{Endpoints: []string{endpoint}, Owner: owner, TTL: ttl})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = c.Close() })
+	return c
+}
+
+// waitIn waits for a lock in the background until the test ends.
+func waitIn(t *testing.T, c *client.Client, name string, waiters int) {
+	t.Helper()
+	ctx, cancel := context.WithCancel(clitest.Context(t))
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		_, _ = c.Lock(ctx, name)
+	}()
+	t.Cleanup(func() {
+		cancel()
+		<-done
+	})
+	for {
+		info, err := c.Inspect(ctx, name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(info.Waiters) == waiters {
+			return
+		}
+	}
+}
+
+// inspect reports which lock the holder itself is waiting for. If that leads to a
+// deadlock, it names all owners.
+func TestInspectFollowsWaits(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	endpoint := cluster.Endpoint(0)
+	ann, ben, cid := owned(t, endpoint, "ann", 0), owned(t, endpoint, "ben", 0), owned(t, endpoint, "cid", 0)
+	clitest.Lock(t, ann, "a")
+	held := clitest.Lock(t, ben, "b")
+	clitest.Lock(t, cid, "c")
+	waitIn(t, ann, "b", 1)
+	waitIn(t, cid, "a", 1)
+	findings, deadlock := inspected(t, clitest.At(endpoint), "a")
+	want := "ann waits for b, which ben holds with token " + held.Token().String()
+	if !strings.Contains(findings, want) || len(deadlock) > 0 {
+		t.Errorf("findings %s, deadlock %v, want %q and none", findings, deadlock, want)
+	}
+	if findings, deadlock = inspected(t, clitest.At(endpoint), "b"); strings.Contains(findings, "waits for") || len(deadlock) > 0 {
+		t.Errorf("findings %s, deadlock %v, want no waits of ben", findings, deadlock)
+	}
+
+	waitIn(t, ben, "c", 1)
+	findings, deadlock = inspected(t, clitest.At(endpoint), "a")
+	if want := []any{"ann", "ben", "cid"}; !reflect.DeepEqual(deadlock, want) {
+		t.Errorf("deadlock %v, want %v", deadlock, want)
+	}
+	for _, want := range []string{"ann waits for b, which ben holds", "ben waits for c, which cid holds",
+		"cid waits for a, which ann holds", "wait for each other", "fencelock break a --token "} {
+		if !strings.Contains(findings, want) {
+			t.Errorf("findings %s, want %q", findings, want)
+		}
+	}
+}
+
+// A deadlock that does not include the holder is reported as well.
+func TestInspectFindsACircleBehindTheHolder(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	endpoint := cluster.Endpoint(0)
+	ann, ben, cid := owned(t, endpoint, "ann", 0), owned(t, endpoint, "ben", 0), owned(t, endpoint, "cid", 0)
+	clitest.Lock(t, ann, "a")
+	clitest.Lock(t, ben, "b")
+	clitest.Lock(t, cid, "c")
+	waitIn(t, ann, "b", 1)
+	waitIn(t, ben, "c", 1)
+	waitIn(t, cid, "b", 2)
+	waitIn(t, cid, "a", 1)
+	_, deadlock := inspected(t, clitest.At(endpoint), "a")
+	if fmt.Sprint(deadlock) != "[ben cid]" && fmt.Sprint(deadlock) != "[ann ben cid]" {
+		t.Errorf("deadlock %v, want ben and cid, or all three", deadlock)
+	}
+}
+
+func TestInspectOfForeignClaims(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	if _, err := cluster.Client(t).Put(clitest.Context(t), "fencelock/lock/a/@/1", ""); err != nil {
+		t.Fatal(err)
+	}
+	r := clitest.At(cluster.Endpoint(0)).Run("inspect", "a").Want(t, app.ExitOK)
+	for _, want := range []string{"unnamed, key fencelock/lock/a/@/1", "for ever", "has no lease, so it never expires",
+		"fencelock break a --token 2"} {
+		if !strings.Contains(r.Stdout, want) {
+			t.Errorf("%q does not contain %q", r.Stdout, want)
+		}
+	}
+	if _, err := cluster.Client(t).Put(clitest.Context(t), "fencelock/fence/a", "nonsense"); err != nil {
+		t.Fatal(err)
+	}
+	r = clitest.At(cluster.Endpoint(0)).Run("inspect", "a").Want(t, app.ExitOK)
+	if !strings.Contains(r.Stdout, `! inspect "a": fence holds "nonsense"`) {
+		t.Errorf("%q does not show the fence", r.Stdout)
+	}
+	clitest.At(cluster.Endpoint(0)).Run("break", "a", "--token", "2").Want(t, app.ExitOK)
+}
+
+// A stopped holder does not renew its session. inspect reports that before the lock is
+// lost.
+func TestInspectOfAStoppedHolder(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	p := clitest.Start(t, cluster.Endpoint(0), "lock", "--ttl", "12s", "--owner", "sleeper", "a", "--", "sleep", "100")
+	c := clitest.At(cluster.Endpoint(0))
+	await := func(part string) {
+		t.Helper()
+		for end := time.Now().Add(clitest.Timeout); ; {
+			findings, _ := inspected(t, c, "a")
+			if strings.Contains(findings, part) {
+				return
+			}
+			if time.Now().After(end) {
+				t.Fatalf("findings %s, want %q", findings, part)
+			}
+		}
+	}
+	for len(clitest.Decode(t, c.Run("locks", "-o", "json").Stdout).([]any)) == 0 {
+	}
+	if err := p.Cmd.Process.Signal(syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	await("sleeper has not renewed its session for about ")
+	if err := p.Cmd.Process.Signal(syscall.SIGCONT); err != nil {
+		t.Fatal(err)
+	}
+	_ = p.Cmd.Process.Signal(os.Interrupt)
+	_, _ = p.Stdout.ReadString('\n')
+	_ = p.Cmd.Wait()
+}
+
+// The fence is above the holder's token, for example because it was closed by a restore.
+func TestInspectOfAFencedHolder(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	held := clitest.Lock(t, clitest.NewClient(t, cluster.Endpoints()), "a")
+	if _, err := cluster.Client(t).Put(clitest.Context(t), "fencelock/fence/a", fmt.Sprintf("%016x~", int64(held.Token()))); err != nil {
+		t.Fatal(err)
+	}
+	r := clitest.At(cluster.Endpoint(0)).Run("inspect", "a").Want(t, app.ExitOK)
+	if !strings.Contains(r.Stdout, "! the fence is above the holder's token "+held.Token().String()) {
+		t.Errorf("%q does not say that the holder is refused", r.Stdout)
+	}
+}

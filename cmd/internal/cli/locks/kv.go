@@ -1,0 +1,344 @@
+package locks
+
+import (
+	"context"
+	"encoding/base64"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/fencing/kv"
+)
+
+// NewKVCommand returns "fencelock kv".
+func NewKVCommand(a *app.App) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "kv",
+		Short: "Read and write the records behind a lock's fence",
+		Long: `Read and write the records behind a lock's fence.
+
+GUARD is the lock that guards the records. Each command needs the holder's sequencer:
+"fencelock lock GUARD -- COMMAND" puts it in ` + sequencerVariable + `, or for several
+locks in ` + sequencersVariable + `. Once the lock has been released or lost, the store
+refuses its sequencer, with exit code 3.`,
+		Example: `  fencelock lock acct -- sh -c 'fencelock kv put acct balance 10'
+  fencelock kv get acct balance --sequencer acct#33
+  fencelock kv list acct --peek`,
+		Args: app.NoSuchCommand,
+		RunE: app.CommandMissing,
+	}
+	cmd.AddCommand(newKVGetCommand(a), newKVListCommand(a), newKVPutCommand(a), newKVDelCommand(a))
+	return cmd
+}
+
+// kvOptions has the arguments, guard and key, and the flags that the kv commands share.
+type kvOptions struct {
+	*app.App
+	guard, key  string
+	sequencer   string
+	peek        bool
+	base64, raw bool
+}
+
+func (o *kvOptions) addSequencerFlag(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&o.sequencer, "sequencer", "",
+		"the holder's sequencer, LOCK#TOKEN (default "+sequencerVariable+", or the one of GUARD in "+sequencersVariable+")")
+}
+
+func (o *kvOptions) addPeekFlag(cmd *cobra.Command) {
+	cmd.Flags().BoolVar(&o.peek, "peek", false, "read without a sequencer; do not base writes on the result, since no fence protects them")
+}
+
+// kvAccess gives access to a guard's records.
+type kvAccess struct {
+	client *client.Client
+	config config.Config
+	kv     *kv.KV // nil with --peek
+}
+
+// open checks the arguments and calls f.
+func (o *kvOptions) open(cmd *cobra.Command, f func(kvAccess) error) error {
+	if err := keys.CheckName(o.guard); err != nil {
+		return app.WithCommand(cmd, err)
+	}
+	seq, err := o.sequencerFor(cmd)
+	if err != nil {
+		return err
+	}
+	return o.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+		store := kvAccess{client: c, config: cfg}
+		if !o.peek {
+			if store.kv, err = c.KV(seq); err != nil {
+				return app.WithCommand(cmd, err)
+			}
+		}
+		return f(store)
+	})
+}
+
+// sequencerFor returns the sequencer for the guard.
+func (o *kvOptions) sequencerFor(cmd *cobra.Command) (fencing.Sequencer, error) {
+	given := cmd.Flags().Changed("sequencer")
+	if o.peek {
+		if given {
+			return fencing.Sequencer{}, app.Usagef(cmd, "--peek reads without a sequencer; give either --peek or --sequencer")
+		}
+		return fencing.Sequencer{}, nil
+	}
+	text := o.sequencer
+	if !given {
+		text = o.fromEnvironment()
+	}
+	if text == "" {
+		hint := ""
+		if cmd.Flags().Lookup("peek") != nil {
+			hint = "; to read without one, pass --peek"
+		}
+		return fencing.Sequencer{}, app.Usagef(cmd, `no sequencer; run it under "fencelock lock %s -- COMMAND", or pass --sequencer%s`,
+			o.guard, hint)
+	}
+	seq, err := fencing.ParseSequencer(text)
+	if err != nil {
+		return fencing.Sequencer{}, app.WithCommand(cmd, err)
+	}
+	if seq.Lock != o.guard {
+		err := fmt.Errorf("%w: %s does not give access to the records of %q; take that lock", fencing.ErrWrongGuard, seq, o.guard)
+		return fencing.Sequencer{}, app.WithCommand(cmd, err)
+	}
+	return seq, nil
+}
+
+// fromEnvironment returns the guard's sequencer from "fencelock lock". If there are only
+// sequencers of other locks, it returns one of them, for the error message.
+func (o *kvOptions) fromEnvironment() string {
+	if one := o.Getenv(sequencerVariable); one != "" {
+		return one
+	}
+	lines := strings.Fields(o.Getenv(sequencersVariable))
+	for _, line := range lines {
+		if seq, err := fencing.ParseSequencer(line); err == nil && seq.Lock == o.guard {
+			return line
+		}
+	}
+	if len(lines) > 0 {
+		return lines[0]
+	}
+	return ""
+}
+
+func newKVGetCommand(a *app.App) *cobra.Command {
+	o := &kvOptions{App: a}
+	cmd := &cobra.Command{
+		Use:   "get GUARD KEY",
+		Short: "Print one record",
+		Long: `Print one record's value, byte for byte. On a terminal, text ends with a newline and
+binary values are quoted, unless --raw is given.
+
+"-o json" and "-o yaml" print the key, the value and its revision. Values that are not
+UTF-8 are in base64, as the field "encoding" says. If there is no such key, the exit code
+is 4.`,
+		Args: app.Args(2, 2, "GUARD and KEY"),
+		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
+			o.guard, o.key = args[0], args[1]
+			if err := keys.CheckKey(o.key); err != nil {
+				return app.WithCommand(cmd, err)
+			}
+			if o.raw && o.base64 {
+				return app.Usagef(cmd, "--raw and --base64 are mutually exclusive")
+			}
+			return o.open(cmd, func(store kvAccess) error {
+				if o.raw && store.config.Output != "table" {
+					return app.Usagef(cmd, "--raw prints bytes; leave -o %s out", store.config.Output)
+				}
+				return o.get(cmd.Context(), store)
+			})
+		}),
+	}
+	o.addSequencerFlag(cmd)
+	o.addPeekFlag(cmd)
+	cmd.Flags().BoolVar(&o.base64, "base64", false, "print the value in base64")
+	cmd.Flags().BoolVar(&o.raw, "raw", false, "print the value unchanged on a terminal, too")
+	return cmd
+}
+
+func (o *kvOptions) get(ctx context.Context, store kvAccess) error {
+	found, err := o.read(ctx, store)
+	if err != nil {
+		return err
+	}
+	if !found.Found {
+		return fmt.Errorf("get %q of %q: %w", o.key, o.guard, app.ErrNotFound)
+	}
+	switch {
+	case store.config.Output != "table":
+		return o.Print(store.config.Output, o.recordOf(found))
+	case o.base64:
+		return o.Write(base64.StdEncoding.EncodeToString(found.Value) + "\n")
+	case o.raw || !output.IsTerminal(o.Stdout):
+		return o.Write(string(found.Value))
+	}
+	return o.Write(output.SafeValue(found.Value))
+}
+
+func (o *kvOptions) read(ctx context.Context, store kvAccess) (kv.Record, error) {
+	if o.peek {
+		return store.client.Peek(ctx, o.guard, o.key)
+	}
+	return store.kv.Get(ctx, o.key)
+}
+
+func newKVListCommand(a *app.App) *cobra.Command {
+	o := &kvOptions{App: a}
+	cmd := &cobra.Command{
+		Use:   "list GUARD [PREFIX]",
+		Short: "Print several records",
+		Long: `Print all records, or those whose keys begin with PREFIX, sorted by key. Unprintable
+text is quoted. With "-o json" and "-o yaml", keys and values that are not UTF-8 are in
+base64, as the fields "key_encoding" and "encoding" say.`,
+		Args: app.Args(1, 2, "GUARD and an optional PREFIX"),
+		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
+			o.guard = args[0]
+			if len(args) == 2 {
+				o.key = args[1]
+			}
+			if err := keys.CheckKeyPrefix(o.key); err != nil {
+				return app.WithCommand(cmd, err)
+			}
+			return o.open(cmd, func(store kvAccess) error { return o.list(cmd.Context(), store) })
+		}),
+	}
+	o.addSequencerFlag(cmd)
+	o.addPeekFlag(cmd)
+	cmd.Flags().BoolVar(&o.base64, "base64", false, "print the values in base64")
+	return cmd
+}
+
+func (o *kvOptions) list(ctx context.Context, store kvAccess) error {
+	found, err := o.readAll(ctx, store)
+	if err != nil {
+		return err
+	}
+	list := records{}
+	for _, r := range found {
+		list = append(list, o.recordOf(r))
+	}
+	return o.Print(store.config.Output, list)
+}
+
+func (o *kvOptions) readAll(ctx context.Context, store kvAccess) ([]kv.Record, error) {
+	if o.peek {
+		return store.client.PeekList(ctx, o.guard, o.key)
+	}
+	return store.kv.List(ctx, o.key)
+}
+
+// maxValueSize is the largest request that a member can be configured to accept
+// (cluster.Config).
+const maxValueSize = 10 << 20
+
+func newKVPutCommand(a *app.App) *cobra.Command {
+	o := &kvOptions{App: a}
+	cmd := &cobra.Command{
+		Use:   "put GUARD KEY VALUE",
+		Short: "Write one record",
+		Long: `Write one record. If VALUE is "-", the value is read from standard input. Write "--"
+before a value that begins with "-": fencelock kv put acct balance -- -5
+
+Exit code 5 means that there was no answer, and the write may have been applied, or
+may still be. Repeat the same command until it succeeds, or take the lock again and read
+the record. A read with the same sequencer may come before the write.`,
+		Args: app.Args(3, 3, "GUARD, KEY and VALUE"),
+		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
+			o.guard, o.key = args[0], args[1]
+			if err := keys.CheckKey(o.key); err != nil {
+				return app.WithCommand(cmd, err)
+			}
+			return o.open(cmd, func(store kvAccess) error { return o.put(cmd, store, args[2]) })
+		}),
+	}
+	o.addSequencerFlag(cmd)
+	cmd.Flags().BoolVar(&o.base64, "base64", false, "VALUE, or standard input, is base64")
+	return cmd
+}
+
+func (o *kvOptions) put(cmd *cobra.Command, store kvAccess, text string) error {
+	value := []byte(text)
+	if text == "-" {
+		var err error
+		if value, err = readValue(cmd.Context(), o.Stdin); err != nil {
+			return app.WithCommand(cmd, err)
+		}
+	}
+	if o.base64 {
+		var err error
+		if value, err = decodeBase64(value); err != nil {
+			return app.Usagef(cmd, "%w", err)
+		}
+	}
+	revision, err := store.kv.Put(cmd.Context(), o.key, value)
+	if err != nil {
+		return err
+	}
+	return o.Print(store.config.Output, written{keyOf(o.key), revision})
+}
+
+// readValue reads standard input until it ends or ctx ends.
+func readValue(ctx context.Context, in io.Reader) ([]byte, error) {
+	read, err := app.RunCancelable(ctx, func() ([]byte, error) { return io.ReadAll(io.LimitReader(in, maxValueSize+1)) })
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("read the value: %w", err)
+	case len(read) > maxValueSize:
+		return nil, &app.UsageError{Err: fmt.Errorf("the value has more than %d bytes, which no member accepts", maxValueSize)}
+	}
+	return read, nil
+}
+
+func newKVDelCommand(a *app.App) *cobra.Command {
+	o := &kvOptions{App: a}
+	cmd := &cobra.Command{
+		Use:   "del GUARD KEY",
+		Short: "Delete one record",
+		Long: `Delete one record. The exit code is 4 if there is no such key, and 5 if there was no
+answer: the record may or may not have been deleted.`,
+		Args: app.Args(2, 2, "GUARD and KEY"),
+		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
+			o.guard, o.key = args[0], args[1]
+			if err := keys.CheckKey(o.key); err != nil {
+				return app.WithCommand(cmd, err)
+			}
+			return o.open(cmd, func(store kvAccess) error { return o.del(cmd.Context(), store) })
+		}),
+	}
+	o.addSequencerFlag(cmd)
+	return cmd
+}
+
+func (o *kvOptions) del(ctx context.Context, store kvAccess) error {
+	deleted, err := store.kv.Delete(ctx, o.key)
+	if err != nil {
+		return err
+	}
+	if !deleted {
+		return fmt.Errorf("delete %q of %q: %w", o.key, o.guard, app.ErrNotFound)
+	}
+	return o.Print(store.config.Output, removed{keyOf(o.key), true})
+}
+
+// decodeBase64 decodes standard base64 with or without padding.
+func decodeBase64(text []byte) ([]byte, error) {
+	joined := strings.TrimRight(strings.Join(strings.Fields(string(text)), ""), "=")
+	value, err := base64.RawStdEncoding.DecodeString(joined)
+	if err != nil {
+		return nil, fmt.Errorf("the value is not valid base64: %w", err)
+	}
+	return value, nil
+}

@@ -1,0 +1,238 @@
+package locks
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/supervisor"
+	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// lockOptions are the flags of lock. once has some of them.
+type lockOptions struct {
+	wait         time.Duration
+	try          bool
+	shared       bool
+	limit        int
+	noCommand    bool
+	labels       []string
+	grace        time.Duration
+	conflictCode int
+}
+
+// lockPlan says what to lock and what to run. Everything that can be checked without the
+// cluster has been checked, so no lock is taken for a command that does not exist.
+type lockPlan struct {
+	config       config.Config
+	names        []string // without duplicates
+	owner        string
+	labels       map[string]string
+	shared       bool
+	limit        int // of a semaphore; 0: it is a lock
+	try          bool
+	wait         time.Duration // 0: no limit, unless try is set
+	grace        time.Duration // negative: use the default
+	conflictCode int           // the exit code if somebody else holds the lock
+	command      *supervisor.Command
+
+	job   *client.Job // the tick that once runs; nil for lock
+	quiet bool        // say nothing about the wait, or about a tick that has succeeded elsewhere
+}
+
+// plan checks the arguments, the flags and the configuration.
+func (o *lockOptions) plan(a *app.App, cmd *cobra.Command, names, command []string) (*lockPlan, error) {
+	names, err := distinctNames(cmd, names)
+	if err != nil {
+		return nil, err
+	}
+	if err := o.check(cmd, names, command); err != nil {
+		return nil, err
+	}
+	cfg, err := a.LoadConfig(cmd)
+	if err != nil {
+		return nil, err
+	}
+	zeroWait := o.wait == 0 && (cmd.Flags().Changed("wait") || cmd.Flags().Changed("timeout"))
+	p := &lockPlan{
+		config:       cfg,
+		names:        names,
+		shared:       o.shared,
+		limit:        o.limit,
+		try:          o.try || zeroWait,
+		wait:         o.wait,
+		grace:        -1,
+		conflictCode: o.conflictCode,
+	}
+	if cmd.Flags().Changed("grace") {
+		if err := supervisor.CheckGrace(o.grace, cfg.Client.TTL); err != nil {
+			return nil, app.Usagef(cmd, "--%w", err)
+		}
+		p.grace = o.grace
+	}
+	if p.labels, err = parseLabels(o.labels); err != nil {
+		return nil, app.WithCommand(cmd, err)
+	}
+	if len(command) > 0 {
+		if p.command, err = resolve(a, command); err != nil {
+			return nil, err
+		}
+	}
+	p.owner = cmp.Or(cfg.Client.Owner, defaultOwner(p.command))
+	return p, nil
+}
+
+// defaultOwner returns "host:pid", followed by the name of the command if there is one.
+func defaultOwner(command *supervisor.Command) string {
+	host, _ := os.Hostname()
+	owner := fmt.Sprintf("%s:%d", host, os.Getpid())
+	if command != nil {
+		owner += " (" + filepath.Base(command.Path) + ")"
+	}
+	return owner
+}
+
+// newClient returns a client that puts the owner and the labels on its claims.
+func (p *lockPlan) newClient() (*client.Client, error) {
+	cfg, err := p.config.Client.Config()
+	if err != nil {
+		return nil, &app.UsageError{Err: err}
+	}
+	cfg.Owner = p.owner
+	cfg.Labels = p.labels
+	return client.New(cfg)
+}
+
+// splitAtDash separates the names from the command, which follows "--", and reports whether there
+// is a "--". Names that begin with "-" need one of their own: lock -- -a -- COMMAND.
+func splitAtDash(cmd *cobra.Command, args []string) (names, command []string, found bool) {
+	dash := cmd.ArgsLenAtDash()
+	if dash == 0 && len(args) > 0 && strings.HasPrefix(args[0], "-") {
+		dash = slices.Index(args, "--")
+		if dash >= 0 {
+			args = slices.Delete(slices.Clone(args), dash, dash+1)
+		}
+	}
+	if dash < 0 {
+		return args, nil, false
+	}
+	return args[:dash], args[dash:], true
+}
+
+// split returns the names and the command of lock.
+func (o *lockOptions) split(cmd *cobra.Command, args []string) (names, command []string, err error) {
+	names, command, dash := splitAtDash(cmd, args)
+	switch {
+	case len(names) == 0:
+		return nil, nil, app.Usagef(cmd, "the lock's NAME is missing")
+	case len(names) > 1 && !dash && !o.noCommand:
+		return nil, nil, app.Usagef(cmd,
+			`write "--" before the command: lock %s -- %s; to hold several locks without a command, pass --no-command`,
+			names[0], strings.Join(names[1:], " "))
+	case dash && len(command) == 0:
+		return nil, nil, app.Usagef(cmd, `there is no command after "--"; leave out "--" to hold the lock without one`)
+	}
+	return names, command, nil
+}
+
+// distinctNames checks the names of locks, and removes duplicates.
+func distinctNames(cmd *cobra.Command, names []string) ([]string, error) {
+	var distinct []string
+	for _, name := range names {
+		if err := keys.CheckName(name); err != nil {
+			return nil, app.WithCommand(cmd, err)
+		}
+		if !slices.Contains(distinct, name) {
+			distinct = append(distinct, name)
+		}
+	}
+	if len(distinct) > client.MaxLocks {
+		return nil, app.Usagef(cmd, "%d locks together; want at most %d", len(distinct), client.MaxLocks)
+	}
+	return distinct, nil
+}
+
+// check returns an error if flags contradict each other.
+func (o *lockOptions) check(cmd *cobra.Command, names, command []string) error {
+	switch {
+	case cmd.Flags().Changed("wait") && cmd.Flags().Changed("timeout"):
+		return app.Usagef(cmd, "--wait and --timeout are the same setting; give only one")
+	case o.try && o.wait > 0:
+		return app.Usagef(cmd, "--try and --wait are mutually exclusive")
+	case o.shared && o.limit > 0:
+		return app.Usagef(cmd, "--shared and --limit are mutually exclusive: one admits any number of readers, the other N holders")
+	case (o.shared || o.limit > 0) && len(names) > 1:
+		return app.Usagef(cmd, "%d names: --shared and --limit take one; several locks are held exclusively", len(names))
+	case o.noCommand && len(command) > 0:
+		return app.Usagef(cmd, "--no-command holds locks without a command; omit either the flag or the command")
+	}
+	return nil
+}
+
+// These are the limits of labels, in bytes. Each client that looks at the lock receives
+// all of them.
+const (
+	maxLabelKey = 255
+	maxLabels   = 16 << 10
+)
+
+// parseLabels parses KEY=VALUE.
+func parseLabels(texts []string) (map[string]string, error) {
+	labels := make(map[string]string, len(texts))
+	bytes := 0
+	for _, text := range texts {
+		key, value, found := strings.Cut(text, "=")
+		earlier, twice := labels[key]
+		switch {
+		case !found || key == "":
+			return nil, fmt.Errorf("--label %q: want KEY=VALUE", app.Shorten(text))
+		case len(key) > maxLabelKey:
+			return nil, fmt.Errorf("--label %q: the key has %d bytes; want at most %d", app.Shorten(text), len(key), maxLabelKey)
+		case twice:
+			return nil, fmt.Errorf("--label %q: the key %q was given before, with the value %q", app.Shorten(text), key,
+				app.Shorten(earlier))
+		}
+		labels[key] = value
+		bytes += len(text)
+	}
+	if bytes > maxLabels {
+		return nil, fmt.Errorf("--label: %d bytes of labels; want at most %d", bytes, maxLabels)
+	}
+	return labels, nil
+}
+
+// resolve finds the file of a command.
+func resolve(a *app.App, command []string) (*supervisor.Command, error) {
+	if _, err := standardFiles(a); err != nil {
+		return nil, err
+	}
+	found, err := supervisor.Resolve(command, a.Getenv("PATH"))
+	if err != nil {
+		return nil, commandError(err)
+	}
+	return &found, nil
+}
+
+// String names the locks in messages.
+func (p *lockPlan) String() string {
+	switch {
+	case p.job != nil:
+		return fmt.Sprintf("job %q", p.job.Name)
+	case len(p.names) > 1:
+		return fmt.Sprintf("locks %q", p.names)
+	case p.limit > 0:
+		return fmt.Sprintf("semaphore %q", p.names[0])
+	case p.shared:
+		return fmt.Sprintf("shared lock %q", p.names[0])
+	}
+	return fmt.Sprintf("lock %q", p.names[0])
+}

@@ -1,0 +1,217 @@
+package locks
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/supervisor"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// runCommand runs the command, and releases the lock when the command has ended. It writes
+// nothing before that, because standard error may block.
+func (h *holding) runCommand(a *app.App, signals <-chan os.Signal) error {
+	result, err := h.supervise(a, signals)
+	note, lost := h.release()
+	if result.Lost != nil {
+		lost = result.Lost
+	}
+	a.Note(append(result.Notes, note)...)
+	return h.exit(result.Code, lost, err)
+}
+
+// supervise runs the command, and returns when it has ended.
+func (h *holding) supervise(a *app.App, signals <-chan os.Signal) (supervisor.Result, error) {
+	files, err := standardFiles(a)
+	if err != nil {
+		return supervisor.Result{}, err
+	}
+	return supervisor.Run(supervisor.Config{
+		Command: *h.plan.command,
+		Env:     h.environment(a.Env),
+		Lock:    h.handle,
+		Grace:   supervisor.Grace(h.plan.grace, h.TTL()),
+		Signals: signals,
+		Stdin:   files[0],
+		Stdout:  files[1],
+		Stderr:  files[2],
+	})
+}
+
+// exit returns the command's exit code, unless the lock was lost or err has kept the command from running.
+func (h *holding) exit(code int, lost, err error) error {
+	switch {
+	case lost != nil:
+		return h.lostError(lost, "the command was terminated, and its work may be incomplete")
+	case err != nil:
+		return commandError(err)
+	}
+	return &app.ExitError{Code: code}
+}
+
+// keep prints what is held, and keeps the lock until standard input ends, a signal arrives,
+// or the lock is lost.
+func (h *holding) keep(a *app.App, signals <-chan os.Signal) error {
+	text := cmp.Or(joinLines(h.sequencers), h.plan.names[0])
+	err := a.PrintStream(h.plan.config.Output, h.announcement(), text)
+	if err == nil {
+		eof := make(chan error, 1)
+		go func() { // not waited for: the read may last as long as the process
+			_, err := io.Copy(io.Discard, a.Stdin)
+			eof <- err
+		}()
+		select {
+		case err = <-eof:
+		case <-signals:
+		case <-h.Done():
+		}
+	}
+	note, lost := h.release()
+	a.Note(note)
+	if lost != nil {
+		return h.lostError(lost, "what it guards may have been changed since")
+	}
+	return err
+}
+
+func (h *holding) lostError(lost error, consequence string) error {
+	return &app.ExitError{Code: exitLost, Err: fmt.Errorf("%v: %w; %s", h.plan, lost, consequence)}
+}
+
+// announced is the output of "lock" without a command.
+type announced struct {
+	Mode  string          `json:"mode"` // mode of the claims, or modePermit
+	Token *fencing.Token  `json:"token,omitempty"`
+	Locks []announcedLock `json:"locks"` // in the order of the arguments
+	TTL   int64           `json:"ttl_seconds"`
+}
+
+type announcedLock struct {
+	Name      string             `json:"name"`
+	Sequencer *fencing.Sequencer `json:"sequencer,omitempty"`
+}
+
+// modePermit is the mode of a semaphore's permit.
+const modePermit = "permit"
+
+func (h *holding) announcement() announced {
+	result := announced{Mode: string(keys.Exclusive), TTL: int64(h.TTL() / time.Second)}
+	switch {
+	case h.plan.limit > 0:
+		result.Mode = modePermit
+	case h.plan.shared:
+		result.Mode = string(keys.Shared)
+	}
+	for _, name := range h.plan.names {
+		result.Locks = append(result.Locks, announcedLock{Name: name})
+	}
+	for i, seq := range h.sequencers {
+		result.Locks[i].Sequencer = &seq
+		result.Token = &seq.Token
+	}
+	return result
+}
+
+// These are the variables that "fencelock lock" sets for its command. "fencelock kv"
+// reads the sequencers.
+const (
+	lockVariable       = "FENCELOCK_LOCK"
+	tokenVariable      = "FENCELOCK_TOKEN"
+	sequencerVariable  = "FENCELOCK_SEQUENCER"
+	sequencersVariable = "FENCELOCK_SEQUENCERS" // of several locks, one per line
+	tickVariable       = "FENCELOCK_TICK"       // set by "fencelock once"
+)
+
+// environment returns the command's environment. It replaces the variables of an outer "fencelock lock".
+// The tick of an outer "fencelock once" stays, unless there is a new one.
+func (h *holding) environment(inherited []string) []string {
+	env := slices.Concat(inherited, h.plan.config.ConnectionEnv())
+	env = slices.DeleteFunc(env, func(entry string) bool {
+		name, _, _ := strings.Cut(entry, "=")
+		return slices.Contains([]string{lockVariable, tokenVariable, sequencerVariable, sequencersVariable}, name)
+	})
+	if job := h.plan.job; job != nil {
+		env = slices.DeleteFunc(env, func(entry string) bool { return strings.HasPrefix(entry, tickVariable+"=") })
+		env = append(env, tickVariable+"="+job.Tick.Format(time.RFC3339))
+	}
+	switch len(h.sequencers) {
+	case 0:
+		return append(env, lockVariable+"="+h.plan.names[0])
+	case 1:
+		seq := h.sequencers[0]
+		return append(env, lockVariable+"="+seq.Lock, tokenVariable+"="+seq.Token.String(), sequencerVariable+"="+seq.String())
+	}
+	token := h.sequencers[0].Token // the same for all
+	return append(env, tokenVariable+"="+token.String(), sequencersVariable+"="+joinLines(h.sequencers))
+}
+
+func joinLines(sequencers []fencing.Sequencer) string {
+	var lines []string
+	for _, s := range sequencers {
+		lines = append(lines, s.String())
+	}
+	return strings.Join(lines, "\n")
+}
+
+// standardFiles returns standard input, output and error, which the command inherits.
+func standardFiles(a *app.App) ([]*os.File, error) {
+	var files []*os.File
+	for _, stream := range []any{a.Stdin, a.Stdout, a.Stderr} {
+		file, ok := stream.(*os.File)
+		if !ok {
+			return nil, errors.New("standard input, output and error are not files, so a command cannot inherit them")
+		}
+		files = append(files, file)
+	}
+	return files, supervisor.Supported()
+}
+
+// NewGateCommand returns the hidden command through which "lock" starts its command.
+func NewGateCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:                supervisor.GateCommand,
+		Short:              "Become the command of a lock, when told to",
+		Hidden:             true,
+		DisableFlagParsing: true,
+		RunE:               func(_ *cobra.Command, args []string) error { return supervisor.Gate(args) },
+	}
+}
+
+// NewKeeperCommand returns the hidden command that kills the command of "lock" if
+// fencelock is killed.
+func NewKeeperCommand(a *app.App) *cobra.Command {
+	return &cobra.Command{
+		Use:    supervisor.KeeperCommand,
+		Short:  "End the command of a lock when its fencelock has died",
+		Hidden: true,
+		Args:   app.Args(0, 0, "no arguments"),
+		RunE: func(*cobra.Command, []string) error {
+			line, ok := a.Stdin.(*os.File)
+			if !ok {
+				return errors.New("standard input is not a file")
+			}
+			return supervisor.Keeper(line)
+		},
+	}
+}
+
+// commandError sets the exit codes for commands that cannot be run.
+func commandError(err error) error {
+	switch {
+	case errors.Is(err, supervisor.ErrNotFound):
+		return &app.ExitError{Code: exitNoSuchCommand, Err: err}
+	case errors.Is(err, supervisor.ErrNotExecutable):
+		return &app.ExitError{Code: exitNotExecutable, Err: err}
+	}
+	return err
+}

@@ -1,0 +1,166 @@
+package locks
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mattn/go-runewidth"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+)
+
+const (
+	// reportInterval is how long a wait may take before it is reported, and how often the line on a terminal is redrawn.
+	reportInterval = time.Second
+
+	// These are the intervals at which the queue is read. Without a terminal it is only read to
+	// notice an outage, and there may be thousands of such waiters.
+	terminalRefresh = 5 * time.Second
+	logRefresh      = time.Minute
+
+	// maxShownOwners is the maximum number of holders that are named.
+	maxShownOwners = 3
+
+	// stopTimeout is how long a command that has its lock waits for a report to be written.
+	// A terminal that was stopped with Ctrl-S must not block it.
+	stopTimeout = time.Second
+)
+
+// noAnswer is the status of a wait while the cluster is away.
+const noAnswer = ": no answer from the cluster; still trying"
+
+// waitReporter says on standard error what a lock command is waiting for.
+type waitReporter struct {
+	client *client.Client
+	plan   *lockPlan
+	stderr io.Writer
+	start  time.Time
+}
+
+// reportWaiting reports on the wait until stop is called.
+func reportWaiting(ctx context.Context, a *app.App, c *client.Client, p *lockPlan) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	r := &waitReporter{client: c, plan: p, stderr: a.Stderr, start: time.Now()}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		if output.IsTerminal(a.Stderr) {
+			r.redraw(ctx)
+		} else {
+			r.log(ctx)
+		}
+	}()
+	return func() {
+		cancel()
+		select {
+		case <-done:
+		case <-time.After(stopTimeout):
+		}
+	}
+}
+
+// redraw keeps one line on a terminal up to date, and erases it when ctx ends.
+func (r *waitReporter) redraw(ctx context.Context) {
+	const eraseRest = "\x1b[K"
+	var status string
+	var refreshed time.Time
+	for app.Sleep(ctx, reportInterval) {
+		if time.Since(refreshed) >= terminalRefresh {
+			refreshed = time.Now()
+			status = r.status(ctx)
+		}
+		if ctx.Err() == nil {
+			fmt.Fprint(r.stderr, "\r"+runewidth.Truncate(r.line(status), output.Width(r.stderr)-1, "…")+eraseRest)
+		}
+	}
+	if !refreshed.IsZero() {
+		fmt.Fprint(r.stderr, "\r"+eraseRest)
+	}
+}
+
+// log writes a line at the beginning of the wait, and whenever the cluster has gone away or come back.
+func (r *waitReporter) log(ctx context.Context) {
+	var logged, wasAway bool
+	for delay := reportInterval; app.Sleep(ctx, delay); delay = min(2*delay, logRefresh) {
+		status := r.status(ctx)
+		away := status == noAnswer
+		if ctx.Err() == nil && (!logged || away != wasAway) {
+			fmt.Fprintln(r.stderr, r.line(status))
+		}
+		logged = true
+		wasAway = away
+	}
+}
+
+func (r *waitReporter) line(status string) string {
+	return fmt.Sprintf("fencelock: waiting for %v for %v%s", r.plan, time.Since(r.start).Round(time.Second), status)
+}
+
+// status says who holds the first lock that this command does not hold, and how many wait ahead of it.
+func (r *waitReporter) status(ctx context.Context) string {
+	for _, name := range r.plan.names {
+		holders, waiters, err := r.queue(ctx, name)
+		switch {
+		case errors.Is(err, client.ErrUnavailable):
+			return noAnswer
+		case err != nil:
+			return ": the holder is unknown"
+		}
+		ahead := r.position(waiters)
+		if len(holders) == 0 || ahead < 0 && r.position(holders) >= 0 {
+			continue
+		}
+		text := ": held by " + owners(holders)
+		if len(r.plan.names) > 1 {
+			text = fmt.Sprintf(": %q is held by %s", name, owners(holders))
+		}
+		if ahead > 0 {
+			text += fmt.Sprintf("; %d waiting ahead of this command", ahead)
+		}
+		return text
+	}
+	return ""
+}
+
+// position returns the index of this command's claim, or -1. If several commands have the same --owner, it assumes the newest.
+func (r *waitReporter) position(claims []client.Claim) int {
+	for i, c := range slices.Backward(claims) {
+		if c.Owner == r.plan.owner {
+			return i
+		}
+	}
+	return -1
+}
+
+func (r *waitReporter) queue(ctx context.Context, name string) (holders, waiters []client.Claim, err error) {
+	if r.plan.limit > 0 {
+		info, err := r.client.InspectSemaphore(ctx, name)
+		return info.Holders, info.Waiters, err
+	}
+	info, err := r.client.Inspect(ctx, name)
+	if info.Name != "" { // at most the fence could not be read
+		err = nil
+	}
+	return info.Holders, info.Waiters, err
+}
+
+// owners lists the owners of the first few claims.
+func owners(claims []client.Claim) string {
+	var names []string
+	for _, c := range claims[:min(len(claims), maxShownOwners)] {
+		names = append(names, diagnose.ClaimOf(c).Who())
+	}
+	text := strings.Join(names, ", ")
+	if more := len(claims) - maxShownOwners; more > 0 {
+		text += fmt.Sprintf(" and %d more", more)
+	}
+	return text
+}

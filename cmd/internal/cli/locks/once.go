@@ -1,0 +1,234 @@
+package locks
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strconv"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// recordRetryDelay is the pause between two attempts to record the start or the outcome of a run.
+const recordRetryDelay = 200 * time.Millisecond
+
+// onceOptions are the flags of once.
+type onceOptions struct {
+	lockOptions
+	every      time.Duration
+	tick       string
+	atMostOnce bool
+	quiet      bool
+}
+
+// NewOnceCommand returns "fencelock once".
+func NewOnceCommand(a *app.App) *cobra.Command {
+	o := &onceOptions{lockOptions: lockOptions{conflictCode: exitLocked}}
+	cmd := &cobra.Command{
+		Use:         "once NAME (--every DURATION | --tick TIME) -- COMMAND [ARGUMENT]...",
+		Short:       "Run a scheduled command on only one of the hosts that start it",
+		Long:        onceHelp,
+		Example:     onceExample,
+		Annotations: map[string]string{app.FailureCodeAnnotation: strconv.Itoa(exitLockFailure)},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			names, command, _ := splitAtDash(cmd, args)
+			if len(names) != 1 || len(command) == 0 {
+				return app.Usagef(cmd, `want one NAME, then "--" and the command`)
+			}
+			tick, err := o.chooseTick(cmd, time.Now())
+			if err != nil {
+				return err
+			}
+			p, err := o.plan(a, cmd, names, command)
+			if err != nil {
+				return err
+			}
+			p.job = &client.Job{Name: names[0], Tick: tick, AtMostOnce: o.atMostOnce}
+			p.quiet = o.quiet
+			return runLock(cmd.Context(), a, p)
+		},
+	}
+	flags := cmd.Flags()
+	o.addFlags(flags)
+	flags.Var(&app.DurationValue{To: &o.every}, "every", "the tick is the current time, rounded down to a multiple of this in UTC")
+	flags.StringVar(&o.tick, "tick", "", "the time for which the run is scheduled, such as 2026-01-31T02:00:00Z")
+	flags.BoolVar(&o.atMostOnce, "at-most-once", false, "nobody tries the tick again if its run fails or is interrupted")
+	flags.BoolVarP(&o.quiet, "quiet", "q", false, "say nothing about waiting, or about a tick that has already succeeded")
+	return cmd
+}
+
+// chooseTick returns the tick that --every or --tick names, in UTC. The client checks its range.
+func (o *onceOptions) chooseTick(cmd *cobra.Command, now time.Time) (time.Time, error) {
+	every := cmd.Flags().Changed("every")
+	switch {
+	case every == cmd.Flags().Changed("tick"):
+		return time.Time{}, app.Usagef(cmd, "give either --every, such as 1h for an hourly job, or --tick")
+	case every && (o.every == 0 || o.every%time.Second != 0):
+		return time.Time{}, app.Usagef(cmd, "--every %v: want whole seconds, and at least 1s", o.every)
+	case every:
+		return now.UTC().Truncate(o.every), nil
+	}
+	tick, err := time.Parse(time.RFC3339, o.tick)
+	if err != nil || tick.Nanosecond() != 0 {
+		return time.Time{}, app.Usagef(cmd, "--tick %q: want whole seconds and a time zone, as in 2026-01-31T02:00:00Z", app.Shorten(o.tick))
+	}
+	return tick.UTC(), nil
+}
+
+// lockJob acquires the job's lock, unless the tick is known to be skipped. If the cluster is
+// away, it waits for the lock: runJob decides.
+func (p *lockPlan) lockJob(ctx context.Context, c *client.Client) (*holding, error) {
+	run, err := c.PeekRun(ctx, *p.job)
+	switch {
+	case run.Skipped:
+		return nil, p.skipped(run)
+	case err != nil && (p.try || !errors.Is(err, client.ErrUnavailable)):
+		return nil, err
+	}
+	return p.lockExclusive(ctx, c)
+}
+
+// skipped returns the exit code and the message for a tick that is skipped because of run. The
+// code is 0 only if this very tick has succeeded.
+func (p *lockPlan) skipped(run client.Run) error {
+	why := fmt.Errorf("%v: %s", p, diagnose.RunOf(run.Run).WhySkipped(p.job.Tick))
+	switch {
+	case run.Tick.After(p.job.Tick):
+		return &app.ExitError{Code: exitSuperseded, Err: why}
+	case run.Outcome != keys.Succeeded:
+		return &app.ExitError{Code: exitNotRetried, Err: fmt.Errorf("%w; it runs at most once", why)}
+	case p.quiet:
+		return &app.ExitError{Code: app.ExitOK}
+	}
+	return &app.ExitError{Code: app.ExitOK, Err: why}
+}
+
+// runJob is like runCommand, but records the start and the outcome of the run. Once the outcome
+// is recorded, a loss of the lock no longer matters.
+func (h *holding) runJob(a *app.App, c *client.Client, signals <-chan os.Signal) error {
+	var notes []string
+	defer func() {
+		note, _ := h.release()
+		a.Note(append(notes, note)...)
+	}()
+	seq := h.sequencers[0]
+
+	run, err := h.record(a, signals, func(ctx context.Context) (client.Run, error) { return c.StartRun(ctx, seq, *h.plan.job) })
+	switch {
+	case err != nil:
+		return h.recordError(err, "the command was not started")
+	case run.Skipped:
+		return h.plan.skipped(run)
+	}
+
+	result, failure := h.supervise(a, signals)
+	notes = result.Notes
+	if result.Code == 0 && result.Stopped != 0 { // it may have stopped halfway
+		result.Code = 128 + result.Stopped
+	}
+	exit := h.exit(result.Code, result.Lost, failure)
+	if result.Lost != nil { // the run stays interrupted: a command may well exit with 0 on SIGTERM
+		return exit
+	}
+
+	if failure == nil && result.Code != 0 {
+		failure = fmt.Errorf("exit code %d", result.Code)
+	}
+	_, err = h.record(a, signals, func(ctx context.Context) (client.Run, error) { return c.FinishRun(ctx, seq, failure) })
+	switch {
+	case err == nil:
+		return exit
+	case failure != nil:
+		return h.recordError(err, fmt.Sprintf("the command has failed (%v), but that may not be recorded", failure))
+	}
+	return h.recordError(err, "the command has succeeded, but that may not be recorded, so the tick may run again")
+}
+
+// record repeats an idempotent step until the cluster has answered it, or the lock has ended. A
+// signal only ends the pause between two attempts, so it cannot cost a run its outcome while
+// the cluster is healthy.
+func (h *holding) record(a *app.App, signals <-chan os.Signal, step func(context.Context) (client.Run, error)) (client.Run, error) {
+	for first := true; ; first = false {
+		run, err := step(h.Context())
+		switch {
+		case err != nil && h.Err() != nil:
+			return run, h.Err()
+		case !app.IsAny(err, client.ErrUnavailable, client.ErrUncertain):
+			return run, err
+		case first: // in a full store, this lasts until an operator makes room
+			a.Note(fmt.Sprintf("%v: record the run: %v; still trying", h.plan, err))
+		}
+		select {
+		case <-signals:
+			return run, err
+		case <-h.Done():
+			return run, h.Err()
+		case <-time.After(recordRetryDelay):
+		}
+	}
+}
+
+// recordError adds its consequence to an error of record, and the exit code if the lock is gone.
+func (h *holding) recordError(err error, consequence string) error {
+	if app.IsAny(err, client.ErrLost, client.ErrStale, client.ErrNotHeld) {
+		return h.lostError(err, consequence)
+	}
+	return fmt.Errorf("%w; %s", err, consequence)
+}
+
+const onceHelp = `Run a scheduled command on only one of the hosts that start it.
+
+Put the same line into the crontab of every host. They all name the same tick: the time
+for which the run is scheduled. One of them runs COMMAND under the lock NAME, and records
+the outcome. The others wait for it, and then skip the tick. "fencelock inspect NAME"
+shows the last run.
+
+With --every 1h, the tick is the current time, rounded down to a whole hour in UTC. The
+duration must not be longer than the time between two runs, and all hosts must start
+within the same one. --tick names the tick itself, at most an hour ahead.
+
+Beware of --every 24h: its days begin at midnight UTC, whatever the time zone of cron. If
+the job starts near midnight UTC, a late start or a change to summer time can put two runs
+into one day, and the second is skipped. Use --every 1h for a daily job, too.
+
+Exit code 0 of COMMAND is a success, unless fencelock has forwarded a signal such as SIGTERM
+to it: that counts as 128 plus the signal. Once a success is recorded, the tick never
+starts again. Nor does a tick start after a later one has.
+
+If COMMAND fails, or its host dies before the success is recorded, the next host tries the
+same tick. With --at-most-once, none does.
+If the outcome cannot be recorded, because the cluster is away or its store is full,
+fencelock says so, and keeps trying while the lock lasts or until it gets a signal.
+
+A runner that is paused for longer than --ttl can overlap its successor: when it wakes up,
+COMMAND goes on until fencelock notices. Only a fence stops its writes, so pass
+FENCELOCK_SEQUENCER to whatever COMMAND writes to.
+
+Waiting, signals, the loss of the lock and the environment of COMMAND are as described in
+"fencelock lock --help". COMMAND also gets FENCELOCK_TICK, such as 2026-01-31T02:00:00Z.
+
+A host that skips the tick says on standard error who ran it, when, and with what outcome.
+cron mails all output: with --quiet, waiting and a skip with exit code 0 print nothing.
+
+Exit codes:
+
+  0     the tick has succeeded, here or elsewhere
+  COMMAND's own if it has failed here, or 128+n if signal n ended it
+  121   skipped: a later tick has started, and this one may never have run
+  122   skipped: the tick has failed or was interrupted, and runs at most once
+  123   the lock was lost before the outcome was recorded
+  124   somebody else holds the lock (--wait, --try); -E changes this code
+  125   fencelock failed or was used incorrectly
+  126   COMMAND cannot be executed
+  127   COMMAND was not found`
+
+const onceExample = `  fencelock once cron/backup --every 1h --quiet -- backup
+  fencelock once cron/invoices --every 1h --at-most-once -- ./send-invoices.sh
+  fencelock once reports --tick 2026-01-31T02:00:00Z -- sh -c 'report $FENCELOCK_TICK'`

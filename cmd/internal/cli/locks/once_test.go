@@ -1,0 +1,295 @@
+//go:build unix
+
+package locks
+
+import (
+	"errors"
+	"io"
+	"os"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// Ticks for the tests.
+const (
+	monday  = "2026-01-05T00:00:00Z"
+	tuesday = "2026-01-06T00:00:00Z"
+)
+
+const (
+	// untilTerm is a script that prints a line, and succeeds when it gets SIGTERM.
+	untilTerm = `trap 'exit 0' TERM; echo runs; while :; do sleep 1; done 2>/dev/null`
+
+	// mustNotRun is a script with an exit code that no test expects.
+	mustNotRun = "exit 99"
+)
+
+// cron runs the job "job" in a cluster of its own.
+type cron struct {
+	*clustertest.Cluster
+	t      *testing.T
+	client *client.Client
+}
+
+func newCron(t *testing.T) cron {
+	cluster := clustertest.Start(t, 1)
+	return cron{cluster, t, clitest.NewClient(t, cluster.Endpoints())}
+}
+
+// once starts a process. Its TTL is long enough for any busy machine.
+func (c cron) once(tick, script string, flags ...string) *clitest.Process {
+	c.t.Helper()
+	args := append([]string{"once", "job", "--ttl", "5m", "--tick", tick}, flags...)
+	return clitest.Start(c.t, c.Endpoint(0), append(args, "--", "sh", "-c", script)...)
+}
+
+func (c cron) awaitWaiters(n int) {
+	c.t.Helper()
+	require.Eventually(c.t, clitest.Timeout, 20*time.Millisecond, "the others wait", func() bool {
+		return len(clitest.Inspect(c.t, c.client, "job").Waiters) == n
+	})
+}
+
+// expireHolder ends the holder's session without waiting for its TTL.
+func (c cron) expireHolder() {
+	c.t.Helper()
+	holder := clitest.Inspect(c.t, c.client, "job").Holders[0]
+	_, err := c.client.Etcd().Revoke(clitest.Context(c.t), clientv3.LeaseID(holder.Lease))
+	require.NoError(c.t, err)
+}
+
+func (c cron) wantOutcome(want keys.Outcome) {
+	c.t.Helper()
+	if got := clitest.Inspect(c.t, c.client, "job").LastRun; got == nil || got.Outcome != want {
+		c.t.Fatalf("last run %+v, want the outcome %s", got, want)
+	}
+}
+
+func TestOnceAmongThree(t *testing.T) {
+	t.Parallel()
+	c := newCron(t)
+	ran := t.TempDir() + "/ran"
+	first := clitest.Lock(t, c.client, "job") // so that all three have found the tick open
+	var hosts []*clitest.Process
+	for range 3 {
+		hosts = append(hosts, c.once("2026-01-05T01:00:00+01:00", "echo $FENCELOCK_TICK $FENCELOCK_SEQUENCER >>"+ran))
+	}
+	c.awaitWaiters(3)
+	require.NoError(t, first.Unlock(clitest.Context(t)))
+	var stderr string
+	for _, host := range hosts {
+		host.Wait(app.ExitOK)
+		stderr += host.Stderr.String()
+	}
+	run := clitest.Inspect(t, c.client, "job").LastRun
+	if got, want := require.File(t, ran), monday+" job#"+run.Token.String()+"\n"; got != want {
+		t.Errorf("the runs have written %q, want %q", got, want)
+	}
+	if n := strings.Count(stderr, "tick "+monday+" is skipped: "+run.Owner+" started it at "); n != 2 {
+		t.Errorf("%d hosts name the runner, want 2: %s", n, stderr)
+	}
+
+	quiet := c.once(monday, mustNotRun, "--quiet")
+	quiet.Wait(app.ExitOK)
+	if quiet.Stderr.Len() > 0 {
+		t.Errorf("with --quiet: standard error %q, want none", &quiet.Stderr)
+	}
+}
+
+func TestOnceThroughRestarts(t *testing.T) {
+	t.Parallel()
+	c := newCron(t)
+	c.once(monday, "true").Wait(app.ExitOK)
+	for range 2 {
+		c.Kill(0)
+		c.Restart(0)
+		c.once(monday, mustNotRun).Wait(app.ExitOK, "and succeeded after")
+	}
+	next := c.once(tuesday, "echo $FENCELOCK_TICK")
+	if got := next.Line(); got != tuesday {
+		t.Errorf("the next tick is %s, want %s", got, tuesday)
+	}
+	next.Wait(app.ExitOK)
+	c.once(monday, mustNotRun, "--quiet").Wait(exitSuperseded, "the later tick "+tuesday)
+}
+
+func TestOnceAfterAFailure(t *testing.T) {
+	t.Parallel()
+	c := newCron(t)
+	c.once(monday, "exit 7").Wait(7)
+	c.wantOutcome(keys.Failed)
+	c.once(monday, "kill -9 $$").Wait(128 + 9)
+	script := t.TempDir() + "/script"
+	require.NoError(t, os.WriteFile(script, []byte("#!/no/such/shell\n"), 0o700))
+	clitest.Start(t, c.Endpoint(0), "once", "job", "--tick", monday, "--", script).Wait(exitNoSuchCommand)
+	c.wantOutcome(keys.Failed)
+	c.once(monday, "true").Wait(app.ExitOK)
+	c.wantOutcome(keys.Succeeded)
+
+	c.once(tuesday, "exit 7", "--at-most-once").Wait(7)
+	c.once(tuesday, mustNotRun, "--quiet").Wait(exitNotRetried, "and failed after", "(exit code 7); it runs at most once")
+}
+
+func TestOnceAfterAKill(t *testing.T) {
+	t.Parallel()
+	c := newCron(t)
+	runner := c.once(monday, untilTerm)
+	runner.Line()
+	c.once(monday, mustNotRun, "--try").Wait(exitLocked)
+	waiter := c.once(monday, "echo takes over")
+	c.awaitWaiters(1)
+	runner.Stop(syscall.SIGKILL, -1)
+	c.expireHolder()
+	waiter.Line()
+	waiter.Wait(app.ExitOK)
+	c.wantOutcome(keys.Succeeded)
+
+	runner = c.once(tuesday, untilTerm, "--at-most-once")
+	runner.Line()
+	waiter = c.once(tuesday, mustNotRun, "--at-most-once")
+	c.awaitWaiters(1)
+	runner.Stop(syscall.SIGKILL, -1)
+	c.expireHolder()
+	waiter.Wait(exitNotRetried, "and was interrupted")
+}
+
+// The command exits with 0 on SIGTERM, halfway through its work.
+func TestOnceIsStopped(t *testing.T) {
+	t.Parallel()
+	c := newCron(t)
+	runner := c.once(monday, untilTerm)
+	runner.Line()
+	runner.Stop(syscall.SIGTERM, 128+int(syscall.SIGTERM))
+	c.wantOutcome(keys.Failed)
+}
+
+func TestOnceLosesItsLock(t *testing.T) {
+	t.Parallel()
+	c := newCron(t)
+	runner := c.once(monday, untilTerm)
+	runner.Line()
+	c.expireHolder()
+	runner.Wait(exitLost, "the command was terminated")
+	c.wantOutcome(keys.Interrupted)
+}
+
+// The command ends while the member is down, for longer than a request may take.
+func TestOnceRecordsThroughAnOutage(t *testing.T) {
+	t.Parallel()
+	c := newCron(t)
+	const requestTimeout = 3 * time.Second
+	runner := c.once(monday, "trap 'exit 0' USR1; "+untilTerm, "--request-timeout", requestTimeout.String())
+	runner.Line()
+	c.Kill(0)
+	require.NoError(t, runner.Cmd.Process.Signal(syscall.SIGUSR1))
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		_, _ = io.Copy(io.Discard, runner.Stdout)
+	}()
+	select {
+	case <-ended:
+		t.Error("the runner has given up while its lock lasts")
+	case <-time.After(3 * requestTimeout): // enough for an attempt and a release
+	}
+	c.Restart(0)
+	<-ended
+	runner.Wait(app.ExitOK)
+	c.wantOutcome(keys.Succeeded)
+}
+
+// A signal ends the attempts to record a success, which is then not reported as one.
+func TestOnceInAFullStore(t *testing.T) {
+	t.Parallel()
+	c := newCron(t)
+	runner := c.once(monday, "trap 'exit 0' USR1; "+untilTerm)
+	runner.Line()
+	c.SetFull(t, true)
+	require.Eventually(t, clitest.Timeout, 200*time.Millisecond, "the runner releases the lock", func() bool {
+		_ = runner.Cmd.Process.Signal(syscall.SIGUSR1)
+		return len(clitest.Inspect(t, c.client, "job").Holders) == 0
+	})
+	runner.Wait(exitLockFailure, "still trying", "the command has succeeded, but that may not be recorded")
+}
+
+func TestOnceEvery(t *testing.T) {
+	t.Parallel()
+	c := newCron(t)
+	earliest := time.Now().Truncate(time.Hour)
+	job := clitest.Start(t, c.Endpoint(0), "once", "job", "--every", "1h", "--", "sh", "-c", "echo $FENCELOCK_TICK")
+	got, latest := job.Line(), time.Now().Truncate(time.Hour)
+	if got != earliest.UTC().Format(time.RFC3339) && got != latest.UTC().Format(time.RFC3339) {
+		t.Errorf("tick %s, want %v", got, latest.UTC())
+	}
+	job.Wait(app.ExitOK)
+}
+
+// There is no cluster, so nothing can have been written.
+func TestWrongUsageOfOnce(t *testing.T) {
+	t.Parallel()
+	for args, want := range map[string]string{
+		"once job -- true": "give either --every",
+		"once job --every 1h --tick " + monday + " -- true": "give either --every",
+		"once job --every 0 -- true":                        "want whole seconds",
+		"once job --every 1500ms -- true":                   "want whole seconds",
+		"once job --tick 2026-01-05T00:00:00 -- true":       "and a time zone",
+		"once job --tick 2026-01-05T00:00:00.5Z -- true":    "want whole seconds",
+		"once job --tick 2999-01-01T00:00:00Z -- true":      "more than an hour ahead",
+		"once job --tick 0001-01-01T00:00:00Z -- true":      "invalid tick",
+		"once job --every 1h true":                          `want one NAME, then "--"`,
+		"once a b --every 1h -- true":                       `want one NAME, then "--"`,
+		"once a//b --every 1h -- true":                      "invalid name",
+		"lock --at-least 10m job -- true":                   `replaced by "fencelock once`,
+	} {
+		clitest.Start(t, clitest.DeadEndpoint, strings.Fields(args)...).Wait(exitLockFailure, want)
+	}
+}
+
+// The texts of a run are another user's, and must not disturb a terminal.
+func TestInspectShowsTheLastRun(t *testing.T) {
+	t.Parallel()
+	c := newCron(t)
+	hostile := "\x1b[2J\n\t" + strings.Repeat("x", 5000)
+	runner := owned(t, c.Endpoint(0), "ann"+hostile, 0)
+	l := clitest.Lock(t, runner, "job")
+	job := client.Job{Name: "job", Tick: time.Date(2026, 1, 5, 0, 0, 0, 0, time.UTC), AtMostOnce: true}
+	_, err := runner.StartRun(clitest.Context(t), l.Sequencer(), job)
+	require.NoError(t, err)
+	_, err = runner.FinishRun(clitest.Context(t), l.Sequencer(), errors.New("no disk"+hostile))
+	require.NoError(t, err)
+	require.NoError(t, l.Unlock(clitest.Context(t)))
+
+	seen, _ := clitest.OnTerminal(t, c.Endpoint(0), "", []string{"NO_COLOR=1"}, "inspect", "job")
+	for _, want := range []string{"job: free", "failed; the tick is not tried again", monday, `"ann\x1b`, "duration", `"no disk\x1b`} {
+		if !strings.Contains(seen, want) {
+			t.Errorf("on the screen %q, want it to contain %q", seen, want)
+		}
+	}
+	for line := range strings.SplitSeq(seen, "\n") {
+		if len([]rune(line)) > 80 || strings.Contains(line, "\x1b") {
+			t.Errorf("line %q, want at most 80 columns and no control characters", line)
+		}
+	}
+	report := clitest.Decode(t, clitest.At(c.Endpoint(0)).Run("inspect", "job", "-o", "json").Want(t, app.ExitOK).Stdout)
+	run := report.(map[string]any)["last_run"].(map[string]any)
+	if run["tick"] != monday || run["outcome"] != "failed" || run["token"] != l.Token().String() || run["duration_ms"] == nil {
+		t.Errorf("last_run %v, want a failure of %s with token %v, and its duration", run, monday, l.Token())
+	}
+
+	skipped := c.once(monday, mustNotRun)
+	skipped.Wait(exitNotRetried)
+	if got := skipped.Stderr.String(); strings.Count(got, "\n") != 1 || strings.Contains(got, "\x1b") {
+		t.Errorf("standard error %q, want one line without control characters", got)
+	}
+}

@@ -1,0 +1,64 @@
+package locks
+
+import (
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// semaphoreState is the result of "semaphore".
+type semaphoreState diagnose.Lock
+
+// NewSemaphoreCommand returns "fencelock semaphore".
+func NewSemaphoreCommand(a *app.App) *cobra.Command {
+	limit := 0
+	cmd := &cobra.Command{
+		Use:   "semaphore NAME",
+		Short: "Show who holds a semaphore, or change its limit",
+		Long: `Show who holds a semaphore's permits, and who waits for one. Whoever uses a semaphore
+first sets its limit, with "fencelock lock --limit N NAME" or in Go.
+
+--limit changes the limit for all users. Nobody loses a permit: if the limit is lowered,
+those above it are shown as waiting until enough permits are released.`,
+		Example: `  fencelock semaphore uploads
+  fencelock semaphore uploads --limit 5`,
+		Args: app.Args(1, 1, "NAME"),
+		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
+			if err := keys.CheckName(args[0]); err != nil {
+				return app.WithCommand(cmd, err)
+			}
+			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+				if limit > 0 {
+					if err := c.SetSemaphoreLimit(cmd.Context(), args[0], limit); err != nil {
+						return err
+					}
+				}
+				report, err := diagnose.InspectSemaphore(cmd.Context(), c, args[0])
+				if err != nil {
+					return err
+				}
+				return a.Print(cfg.Output, semaphoreState(report.Lock))
+			})
+		}),
+	}
+	cmd.Flags().Var(&app.IntValue{To: &limit, Min: 1, Max: client.MaxLimit}, "limit", "set the number of permits")
+	return cmd
+}
+
+func (s semaphoreState) Table(w io.Writer) {
+	if s.Limit == 0 {
+		output.Row(w, fmt.Sprintf("semaphore %s: nobody has used it yet", output.Visible(s.Name)))
+		return
+	}
+	state := fmt.Sprintf("%d of %d permits held, %d waiting", len(s.Holders), s.Limit, len(s.Waiters))
+	output.Row(w, "semaphore "+output.Visible(s.Name)+": "+state)
+	claimRows(w, s.Holders, s.Waiters)
+}

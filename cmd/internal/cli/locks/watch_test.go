@@ -1,0 +1,127 @@
+//go:build unix
+
+package locks
+
+import (
+	"context"
+	"os"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+)
+
+// watching starts a watch, and returns when it has printed an event, because a watch does
+// not report when it has started.
+func watching(t *testing.T, endpoint string, c *client.Client, args ...string) *clitest.Process {
+	t.Helper()
+	p := clitest.Start(t, endpoint, append([]string{"watch"}, args...)...)
+	ctx, cancel := context.WithCancel(clitest.Context(t))
+	stopped := make(chan struct{})
+	go func() {
+		defer close(stopped)
+		ticker := time.NewTicker(50 * time.Millisecond)
+		defer ticker.Stop()
+		for ; ctx.Err() == nil; <-ticker.C {
+			if l, err := c.Lock(ctx, "warm/up"); err == nil {
+				_ = l.Unlock(ctx)
+			}
+		}
+	}()
+	p.Line()
+	cancel()
+	<-stopped
+	return p
+}
+
+// next returns the next line that is not about the lock used by watching.
+func nextEvent(t *testing.T, p *clitest.Process) string {
+	t.Helper()
+	for {
+		if line := p.Line(); !strings.Contains(line, "warm/up") {
+			return line
+		}
+	}
+}
+
+func TestWatch(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	c := clitest.NewClient(t, cluster.Endpoints())
+	p := watching(t, cluster.Endpoint(0), c)
+	held := clitest.Lock(t, c, "acct")
+	token := held.Token().String()
+	clitest.At(cluster.Endpoint(0)).Run("break", "acct", "--token", token).Want(t, app.ExitOK)
+	shared, err := c.LockShared(clitest.Context(t), "read\x7f") // refused
+	if err == nil {
+		t.Fatalf("locked %v", shared.Name())
+	}
+	if shared, err = c.LockShared(clitest.Context(t), "read"); err != nil {
+		t.Fatal(err)
+	}
+	if err := shared.Unlock(clitest.Context(t)); err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{
+		`^\d\d:\d\d:\d\d\.\d{3}  acquired   acct  token ` + token + `  tester$`,
+		`^\d\d:\d\d:\d\d\.\d{3}  broken     acct  token ` + token + `  tester$`,
+		`^\d\d:\d\d:\d\d\.\d{3}  acquired   read  token \d+  tester  shared$`,
+		`^\d\d:\d\d:\d\d\.\d{3}  released   read  token \d+  tester  shared$`,
+	} {
+		if got := nextEvent(t, p); !regexp.MustCompile(want).MatchString(got) {
+			t.Errorf("line %q, want %s", got, want)
+		}
+	}
+	p.Stop(os.Interrupt, app.ExitOK)
+	if p.Stderr.Len() > 0 {
+		t.Errorf("standard error %q, want none", &p.Stderr)
+	}
+}
+
+func TestWatchAsJSON(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	c := clitest.NewClient(t, cluster.Endpoints())
+	p := watching(t, cluster.Endpoint(0), c, "-o", "json")
+	held := clitest.Lock(t, c, "acct")
+	got := clitest.Decode(t, nextEvent(t, p)).(map[string]any)
+	claim := got["claim"].(map[string]any)
+	if got["event"] != "acquired" || got["lock"] != "acct" || got["revision"] != held.Token().String() ||
+		claim["token"] != held.Token().String() || claim["owner"] != "tester" {
+		t.Errorf("event %v, want that tester has acquired acct with the token %v", got, held.Token())
+	}
+	if _, err := time.Parse(time.RFC3339, got["time"].(string)); err != nil {
+		t.Error(err)
+	}
+	p.Stop(syscall.SIGTERM, app.ExitOK)
+}
+
+// If the reader of the events has exited, the watch ends with the next event, without an
+// error message.
+func TestWatchWithoutAReader(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	c := clitest.NewClient(t, cluster.Endpoints())
+	p := watching(t, cluster.Endpoint(0), c)
+	p.Pipe.Close()
+	clitest.Lock(t, c, "acct")
+	_ = p.Cmd.Wait()
+	status := p.Cmd.ProcessState.Sys().(syscall.WaitStatus)
+	if !status.Signaled() || status.Signal() != syscall.SIGPIPE || p.Stderr.Len() > 0 {
+		t.Errorf("%v, standard error %q, want SIGPIPE and none", p.Cmd.ProcessState, &p.Stderr)
+	}
+}
+
+func TestWatchWithoutACluster(t *testing.T) {
+	t.Parallel()
+	endpoint := clitest.DeadEndpoint
+	clitest.At(endpoint).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=300ms").Run("watch").
+		Want(t, app.ExitFailure, "cluster unavailable", endpoint+": connection refused")
+	clitest.At(endpoint).Run("watch", "a//b").Want(t, app.ExitUsage, "watch: ", "invalid name")
+}

@@ -1,0 +1,77 @@
+package serve
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/gateway"
+	"github.com/fencelock/fencelock/cmd/internal/gateway/console"
+	"github.com/fencelock/fencelock/config"
+)
+
+// NewGatewayCommand returns "fencelock gateway".
+func NewGatewayCommand(a *app.App) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "gateway",
+		Short: "Serve the HTTP API and the console for a remote cluster",
+		Long: `Serve the HTTP API and the console for a cluster that runs elsewhere, or for an etcd without
+fencelock's members, until SIGINT or SIGTERM. Members of fencelock serve it
+themselves, at 127.0.0.1:2382.
+
+It has no user: callers log in as themselves. With --client-cert and --client-key
+it is served over TLS.`,
+		Example: `  fencelock gateway --endpoints a.example:2379,b.example:2379 --listen-http 127.0.0.1:8080`,
+		Args:    app.Args(0, 0, "no arguments"),
+		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {
+			logger := newLogger(a.QueueStderr(), "warn", "console")
+			logger = a.Logs.Logger(logger)
+			cfg, err := a.LoadConfig(cmd)
+			if err != nil {
+				return err
+			}
+			address, _ := cfg.Server.HTTP()
+			if address == "" {
+				return app.Usagef(cmd, `--listen-http is "off"`)
+			}
+			settings, err := cfg.Client.Config()
+			if err != nil {
+				return &app.UsageError{Err: err}
+			}
+			if settings.Username != "" {
+				return app.Usagef(cmd, "the gateway has no user of its own: omit --user; callers log in as themselves")
+			}
+			files := cfg.Server.ClientTLS
+			tlsConfig, err := cluster.TLS{CertFile: files.Cert, KeyFile: files.Key, CAFile: files.CACert}.HTTPConfig(logger)
+			if err != nil {
+				return fmt.Errorf("gateway: %w", err)
+			}
+			settings.Logger = errorLogger(logger)
+			api := gateway.Config{Client: settings, Hosts: cfg.Server.HTTPHosts}
+			return runGateway(cmd.Context(), a, address, api, console.Config{Break: cfg.Server.Break}, tlsConfig)
+		}),
+	}
+	config.AddFlags(cmd.Flags(), "server.listen-http", "server.http-hosts", "server.console-break", "server.client-cert",
+		"server.client-key", "server.client-cacert")
+	return cmd
+}
+
+func runGateway(ctx context.Context, a *app.App, address string, cfg gateway.Config, consoleConfig console.Config,
+	tlsConfig *tls.Config) error {
+	server, err := serveHTTP(ctx, address, cfg, consoleConfig, tlsConfig)
+	if err != nil {
+		return fmt.Errorf("gateway: %w", err)
+	}
+	fmt.Fprintf(a.Stderr, "ready http=%s\n", server.url)
+	select {
+	case <-ctx.Done():
+		return server.Close()
+	case err := <-server.served:
+		return errors.Join(err, server.Close())
+	}
+}

@@ -1,0 +1,91 @@
+package serve
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"log/slog"
+	"net"
+	"net/http"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+
+	"github.com/fencelock/fencelock/cmd/internal/gateway"
+	"github.com/fencelock/fencelock/cmd/internal/gateway/console"
+)
+
+// httpServer serves the HTTP API and the console on one address.
+type httpServer struct {
+	url     string
+	console *console.Console
+	api     *gateway.API
+	server  *http.Server
+	served  chan error
+}
+
+// serveHTTP starts the server. If tlsConfig is nil, it uses plain HTTP.
+func serveHTTP(ctx context.Context, address string, cfg gateway.Config, consoleConfig console.Config, tlsConfig *tls.Config) (*httpServer,
+	error) {
+	listener, err := (&net.ListenConfig{}).Listen(ctx, "tcp", address)
+	if err != nil {
+		return nil, fmt.Errorf("HTTP API: %w", err)
+	}
+	consoleConfig.Client = cfg.Client
+	ui, err := console.New(consoleConfig)
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("console: %w", err), listener.Close())
+	}
+	cfg.Console = ui
+	api, err := gateway.New(cfg)
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("HTTP API: %w", err), ui.Close(), listener.Close())
+	}
+	s := &httpServer{
+		url:     "http://" + listener.Addr().String(),
+		console: ui,
+		api:     api,
+		server:  gateway.Server(api),
+		served:  make(chan error, 1),
+	}
+	s.server.ErrorLog = log.New(io.Discard, "", 0) // callers receive their errors in the response
+	if tlsConfig != nil {
+		s.url = "https://" + listener.Addr().String()
+		s.server.TLSConfig = tlsConfig
+	}
+	go func() {
+		if tlsConfig != nil {
+			s.served <- s.server.ServeTLS(listener, "", "")
+		} else {
+			s.served <- s.server.Serve(listener)
+		}
+	}()
+	return s, nil
+}
+
+// shutdownTimeout is how long clients have to read their responses after Close.
+const shutdownTimeout = time.Second
+
+// Close cancels waiting requests with an error that makes callers try another member.
+func (s *httpServer) Close() error {
+	// A client that does not read keeps its request running.
+	force := time.AfterFunc(2*shutdownTimeout, func() { _ = s.server.Close() })
+	defer force.Stop()
+	err := errors.Join(s.api.Close(), s.console.Close())
+	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
+	defer cancel()
+	if s.server.Shutdown(ctx) != nil { // a client does not read its response
+		_ = s.server.Close()
+	}
+	return err
+}
+
+// errorLogger returns a logger that passes errors on to logger, and drops everything else.
+func errorLogger(logger *zap.Logger) *slog.Logger {
+	out, _ := zap.NewStdLogAt(logger, zapcore.ErrorLevel) // fails only for an unknown level
+	return slog.New(slog.NewTextHandler(out.Writer(), &slog.HandlerOptions{Level: slog.LevelError}))
+}

@@ -1,0 +1,218 @@
+package serve
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"runtime"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/gateway"
+	"github.com/fencelock/fencelock/cmd/internal/gateway/console"
+	"github.com/fencelock/fencelock/config"
+)
+
+// NewServerCommand returns "fencelock server".
+func NewServerCommand(a *app.App) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "server",
+		Short: "Run one member of a cluster",
+		Long: `Run one member of a cluster, until SIGINT or SIGTERM. Without flags it is a single node
+on 127.0.0.1:2379, with its data in ./fencelock-data.
+
+Run the same command on three hosts to start a cluster. Each host finds its own address
+in the list, or is told with --name:
+
+  fencelock server --peers a.example:2380,b.example:2380,c.example:2380
+
+The first start waits for all members, for a minute (--start-timeout). Later the same
+command restarts a member. A member whose data is lost has to be replaced ("fencelock
+member replace"). If resources remember tokens of an older cluster, start the new one
+with --token-floor on every host.
+` + joinHelp + `
+The log goes to standard error, and so do the lines "ready name=NAME client=URL
+console=URL" and "stopped name=NAME".`,
+		Args: app.Args(0, 0, "no arguments"),
+		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {
+			direct := a.QueueStderr()
+			cfg, err := a.LoadConfig(cmd)
+			if err != nil {
+				return err
+			}
+			if err := refuseClientFlags(cmd, len(cfg.Server.Join) > 0); err != nil {
+				return err
+			}
+			start, err := newStarter(cfg)
+			if err != nil {
+				return err
+			}
+			setProbeTarget(a, cfg)
+			log := a.Logs.Logger(newLogger(direct, cfg.Server.LogLevel, cfg.Server.LogFormat))
+			defer runtime.KeepAlive(heapBallast())
+			return runMember(cmd.Context(), cfg, start, log, a.Stderr)
+		}),
+	}
+	config.AddFlags(cmd.Flags(), config.ServerKeys()...)
+	cmd.SetHelpFunc(func(cmd *cobra.Command, args []string) {
+		cmd.InheritedFlags().VisitAll(func(f *pflag.Flag) { f.Hidden = isClientFlag(f) && !isJoinFlag(f) })
+		cmd.Root().HelpFunc()(cmd, args)
+	})
+	return cmd
+}
+
+// heapBallast returns memory that makes the garbage collector let the heap grow by 64 MiB more between
+// its runs. It is never touched, and so takes no RAM itself. A member's live heap is so small that a busy one
+// would otherwise collect several times a second. An operator's own setting takes its place.
+func heapBallast() []byte {
+	if os.Getenv("GOGC") != "" || os.Getenv("GOMEMLIMIT") != "" {
+		return nil
+	}
+	return make([]byte, 64<<20)
+}
+
+// isClientFlag reports whether a global flag is meant for clients, and not for a member.
+func isClientFlag(inherited *pflag.Flag) bool { return inherited.Name != "config" }
+
+// refuseClientFlags returns an error if a flag for clients is used: a member that ignored
+// --cert would serve without TLS. Members that join a cluster need some of these flags.
+func refuseClientFlags(cmd *cobra.Command, joins bool) error {
+	var err error
+	cmd.InheritedFlags().VisitAll(func(f *pflag.Flag) {
+		if !f.Changed || !isClientFlag(f) || joins && isJoinFlag(f) || err != nil {
+			return
+		}
+		advice := "leave it out"
+		if own := "client-" + f.Name; cmd.LocalFlags().Lookup(own) != nil {
+			advice = "a member has --" + own + ", and --peer-" + f.Name + " for the other members"
+		}
+		err = app.Usagef(cmd, "--%s is for commands that connect to members; %s", f.Name, advice)
+	})
+	return err
+}
+
+// runMember runs a member until ctx ends or the member stops by itself.
+func runMember(ctx context.Context, all config.Config, start starter, log *zap.Logger, out io.Writer) error {
+	cfg, err := all.Server.Member(ctx)
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return nil // stopped by a signal while looking up its peers
+	case err != nil:
+		return &app.UsageError{Err: fmt.Errorf("server: %w", err)}
+	}
+	cfg.Namespace = all.Client.Namespace // for the metrics
+	cfg.Logger = log
+	m, err := start(ctx, cfg)
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return nil // stopped by a signal before it was ready
+	case err != nil:
+		return fmt.Errorf("server: %w", err)
+	}
+	api, err := serveMemberAPI(ctx, m, cfg, all)
+	if err != nil {
+		return fmt.Errorf("server: %w", errors.Join(err, m.Close()))
+	}
+	ready := fmt.Sprintf("ready name=%s client=%s", m.Name(), strings.Join(m.ClientAddrs(), ","))
+	if api != nil {
+		ready += " console=" + api.url
+	}
+	fmt.Fprintln(out, ready)
+	var stopErr error
+	select {
+	case <-ctx.Done():
+	case stopErr = <-m.Err():
+	}
+	if api != nil {
+		_ = api.Close() // holds that could not be released expire
+	}
+	if err := errors.Join(stopErr, m.Close()); err != nil {
+		return fmt.Errorf("server: %w", err)
+	}
+	fmt.Fprintf(out, "stopped name=%s\n", m.Name())
+	return nil
+}
+
+// joinHelp is the part of the server command's help about --join.
+const joinHelp = `
+To add a member to a running cluster, give it the client address of any member. It
+becomes a learner, copies the data, and then votes. Later the same command restarts it.
+If the cluster uses TLS or authentication, pass --cacert, --cert, --key and --user; the
+user needs the role root.
+
+  fencelock server --join http://a.example:2379
+`
+
+// starter starts a member: [cluster.Start] or [cluster.Join].
+type starter func(context.Context, cluster.Config) (*cluster.Member, error)
+
+func newStarter(cfg config.Config) (starter, error) {
+	if len(cfg.Server.Join) == 0 {
+		return cluster.Start, nil
+	}
+	asClient := cfg.Client
+	asClient.Endpoints = cfg.Server.Join
+	settings, err := asClient.Config()
+	if err != nil {
+		return nil, &app.UsageError{Err: err}
+	}
+	tlsConfig, err := asClient.TLS()
+	if err != nil {
+		return nil, &app.UsageError{Err: err}
+	}
+	via := cluster.Via{Endpoints: settings.Endpoints, TLS: tlsConfig, Username: settings.Username, Password: settings.Password}
+	return func(ctx context.Context, member cluster.Config) (*cluster.Member, error) {
+		return cluster.Join(ctx, member, via)
+	}, nil
+}
+
+// setProbeTarget sets the endpoints to probe if there is no answer: those of the cluster that the
+// member joins.
+func setProbeTarget(a *app.App, cfg config.Config) {
+	a.Cluster = nil
+	if len(cfg.Server.Join) > 0 {
+		cfg.Client.Endpoints = cfg.Server.Join
+		a.Cluster = &cfg.Client
+	}
+}
+
+// isJoinFlag reports whether a flag for clients is also used to connect to the cluster
+// that a member joins.
+func isJoinFlag(inherited *pflag.Flag) bool {
+	return slices.Contains([]string{"user", "cacert", "cert", "key"}, inherited.Name)
+}
+
+// serveMemberAPI serves the HTTP API of a member. It returns nil if the API is disabled, or
+// if it uses the default address and the port is taken.
+func serveMemberAPI(ctx context.Context, m *cluster.Member, member cluster.Config, all config.Config) (*httpServer, error) {
+	address, optional := all.Server.HTTP()
+	if address == "" {
+		return nil, nil
+	}
+	tlsConfig, err := member.ClientTLS.HTTPConfig(member.Logger)
+	if err != nil {
+		return nil, err
+	}
+	endpoint := m.ClientAddrs()[0]
+	if len(member.ListenClient) > 0 { // the advertised address may not work from this host
+		endpoint = member.ListenClient[0]
+	}
+	toMember := client.Config{Endpoints: []string{endpoint}, TLS: member.ClientTLS.LoopbackConfig(), Namespace: all.Client.Namespace}
+	toMember.Logger = errorLogger(member.Logger)
+	api := gateway.Config{Client: toMember, Hosts: all.Server.HTTPHosts, OnBehalf: m.OnBehalf, AsMember: m.AsMember, Health: m.StallErr}
+	server, err := serveHTTP(ctx, address, api, console.Config{Break: all.Server.Break}, tlsConfig)
+	if err != nil && optional {
+		member.Logger.Info("the HTTP API is disabled on this member: " + err.Error())
+		return nil, nil
+	}
+	return server, err
+}

@@ -1,0 +1,150 @@
+// Package diagnose describes locks for people and scripts. The command line, the HTTP API and the
+// console all use it, so they show the same fields and give the same reasons.
+//
+// [Lock] and [Claim] are what the client reads, together with the state of each claim's session.
+// Their JSON is documented in docs/output.md. [Inspect] adds findings: why the lock does not
+// change hands, and what to do about it.
+//
+// A lock is stuck if somebody waits for it, and either its holder does not renew its session or
+// sessions wait for each other in a cycle. See [Graph.WhyStuck].
+package diagnose
+
+import (
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// Lock is a lock or a semaphore at one revision.
+type Lock struct {
+	Name     string  `json:"name"`
+	Limit    int     `json:"limit,omitempty" doc:"The number of permits of a semaphore. Absent for locks and unused semaphores."`
+	Holders  []Claim `json:"holders" doc:"Empty if the lock is free. A shared lock or a semaphore can have several."`
+	Waiters  []Claim `json:"waiters" doc:"The claims that are waiting, in queue order."`
+	Omitted  int     `json:"omitted,omitempty" doc:"The number of claims left out at the end of a queue that exceeds 1 MiB."`
+	Revision string  `json:"revision" doc:"The store's revision at the time of the read, in decimal. It may exceed 2^53."`
+
+	Semaphore bool `json:"-"`
+}
+
+// Claim is an entry in the queue of a lock or semaphore.
+type Claim struct {
+	Token  fencing.Token     `json:"token" doc:"Identifies the claim. For an exclusive claim, it is the fencing token."`
+	Owner  string            `json:"owner" doc:"The name that the owner gave. Empty for clients other than fencelock's."`
+	Key    string            `json:"key" doc:"The claim's key in etcd."`
+	Mode   string            `json:"mode" enum:"exclusive,shared,permit"`
+	Kind   string            `json:"kind,omitempty" enum:"hold" doc:"Absent if the claim belongs to a session."`
+	Reason string            `json:"reason,omitempty" doc:"Why the hold was taken."`
+	Since  time.Time         `json:"since,omitzero" doc:"When the claim was made, by its owner's clock."`
+	Labels map[string]string `json:"labels,omitempty" doc:"Labels that the owner attached."`
+	Lease  LeaseID           `json:"lease" doc:"The ID of the claim's lease, in hex. A claim with lease 0 never expires."`
+	Session
+
+	Lock      string `json:"-"`
+	Candidate bool   `json:"-"` // the claim takes part in an election
+}
+
+// ModePermit is the mode of a semaphore's claims.
+const ModePermit = "permit"
+
+// LockOf describes a lock. Claims whose leases are not in sessions get the zero [Session].
+func LockOf(info client.LockInfo, sessions map[int64]Session) Lock {
+	return Lock{
+		Name:     info.Name,
+		Holders:  claimsOf(info.Holders, sessions),
+		Waiters:  claimsOf(info.Waiters, sessions),
+		Revision: strconv.FormatInt(info.Revision, 10),
+	}
+}
+
+// SemaphoreOf is like [LockOf], for a semaphore.
+func SemaphoreOf(info client.SemaphoreInfo, sessions map[int64]Session) Lock {
+	l := LockOf(client.LockInfo{Name: info.Name, Holders: info.Holders, Waiters: info.Waiters, Revision: info.Revision}, sessions)
+	l.Semaphore = true
+	l.Limit = info.Limit
+	for _, claims := range [][]Claim{l.Holders, l.Waiters} {
+		for i := range claims {
+			claims[i].Mode = ModePermit
+		}
+	}
+	return l
+}
+
+// claimsOf never returns nil, which would be null in JSON.
+func claimsOf(claims []client.Claim, sessions map[int64]Session) []Claim {
+	list := make([]Claim, len(claims))
+	for i, c := range claims {
+		list[i] = ClaimOf(c)
+		list[i].Session = sessions[c.Lease]
+	}
+	return list
+}
+
+// ClaimOf describes a claim, without the state of its session.
+func ClaimOf(c client.Claim) Claim {
+	return Claim{
+		Token:     c.Token,
+		Owner:     c.Owner,
+		Key:       keys.Abridge(c.Key),
+		Mode:      string(c.Mode),
+		Kind:      c.Kind,
+		Reason:    c.Reason,
+		Since:     c.Since,
+		Labels:    c.Labels,
+		Lease:     LeaseID(c.Lease),
+		Lock:      c.Lock,
+		Candidate: c.Value != nil,
+	}
+}
+
+// Who returns the name of the claim's owner, or its key if it has none. It is safe to print.
+func (c Claim) Who() string {
+	if c.Owner == "" {
+		return "unnamed, key " + Visible(c.Key)
+	}
+	return Visible(c.Owner)
+}
+
+// Manual reports whether the claim is meant to last without a process that renews it: it is a
+// hold with a reason. Holds without one belong to programs that renew over HTTP.
+func (c Claim) Manual() bool { return c.Kind == keys.KindHold && c.Reason != "" }
+
+// Overdue returns how long ago the claim's session was last renewed, or 0 if no renewal has been
+// missed. Sessions are renewed every third of their TTL, and etcd rounds the time left down.
+func (c Claim) Overdue() time.Duration {
+	if c.State != Alive || c.Manual() || c.Left >= c.TTL*2/3-1 {
+		return 0
+	}
+	return time.Duration(c.TTL-c.Left) * time.Second
+}
+
+// Stale reports whether the claim's session is overdue or has ended, or whether it has none.
+func (c Claim) Stale() bool { return c.Lease == 0 || c.State == Ended || c.Overdue() > 0 }
+
+// LeaseID is the ID of a lease. Its text form is hexadecimal, as in etcdctl.
+type LeaseID int64
+
+// MarshalText implements [encoding.TextMarshaler].
+func (id LeaseID) MarshalText() ([]byte, error) { return strconv.AppendInt(nil, int64(id), 16), nil }
+
+// UnmarshalText implements [encoding.TextUnmarshaler].
+func (id *LeaseID) UnmarshalText(text []byte) error {
+	n, err := strconv.ParseInt(string(text), 16, 64)
+	*id = LeaseID(n)
+	return err
+}
+
+// Visible quotes a string that could disturb a table or a terminal, since other users choose
+// names and labels. It also quotes one that begins with a quote, so that no two look the same.
+func Visible(s string) string {
+	if s == "" || s[0] == '"' || !utf8.ValidString(s) || strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) {
+		return strconv.Quote(s)
+	}
+	return s
+}

@@ -1,0 +1,156 @@
+package diagnose
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// Report is a lock, and what is unusual about it.
+type Report struct {
+	Lock
+	Fence    *Fence   `json:"fence" doc:"The fence of the lock's records. Null if it has not admitted a token yet."`
+	LastRun  *Run     `json:"last_run,omitempty" doc:"The last run, if this is the lock of a scheduled job."`
+	WhyStuck string   `json:"why_stuck,omitempty" doc:"Why the lock is stuck, in one sentence. Absent if it is not."`
+	Findings []string `json:"findings" doc:"What may be wrong with the lock, and what to do about it. The wording may change."`
+	Deadlock []string `json:"deadlock" doc:"The owners of sessions that wait for each other in a cycle."`
+}
+
+// Fence is the state of a lock's fence in the fenced store.
+type Fence struct {
+	Token fencing.Token `json:"token" doc:"The highest token that the fence has admitted. Older ones are refused."`
+	State string        `json:"state" enum:"claimed,closed" doc:"A closed fence refuses this token, too: after a break or a restore."`
+
+	_ struct{} `nullable:"true"`
+}
+
+// The states of a fence.
+const (
+	FenceClaimed = "claimed"
+	FenceClosed  = "closed"
+)
+
+// Inspect reads a lock and finds out why it does not change hands. If only its fence is invalid,
+// that is one of the findings. If the lock has waiters, Inspect reads all other locks, too.
+func Inspect(ctx context.Context, c *client.Client, name string) (Report, error) {
+	info, err := c.Inspect(ctx, name)
+	if err != nil && info.Name == "" {
+		return Report{}, err
+	}
+	r := newReport(LockOf(info, Sessions(ctx, c, info.Holders, info.Waiters)))
+	if err != nil {
+		r.addf("%v", err)
+	}
+	switch {
+	case info.FenceClosed:
+		r.Fence = &Fence{Token: info.Fence, State: FenceClosed}
+	case info.Fence != 0:
+		r.Fence = &Fence{Token: info.Fence, State: FenceClaimed}
+	}
+	if info.LastRun != nil {
+		r.LastRun = new(RunOf(*info.LastRun))
+	}
+	r.checkClaims()
+	r.checkFence()
+	if len(r.Waiters) > 0 {
+		graph := readGraph(ctx, c)
+		r.addChain(graph.chain(ctx, r.Holders))
+		r.WhyStuck = graph.WhyStuck(ctx, r.Lock)
+	}
+	return r, nil
+}
+
+// InspectSemaphore reads a semaphore. Its report has no fence and no findings.
+func InspectSemaphore(ctx context.Context, c *client.Client, name string) (Report, error) {
+	info, err := c.InspectSemaphore(ctx, name)
+	if err != nil {
+		return Report{}, err
+	}
+	r := newReport(SemaphoreOf(info, Sessions(ctx, c, info.Holders, info.Waiters)))
+	r.WhyStuck = NewGraph().WhyStuck(ctx, r.Lock)
+	return r, nil
+}
+
+func newReport(l Lock) Report {
+	return Report{Lock: l, Findings: []string{}, Deadlock: []string{}}
+}
+
+// readGraph returns the graph of all locks, or an empty one if the user may not read them.
+func readGraph(ctx context.Context, c *client.Client) *Graph {
+	graph := NewGraph()
+	for info, err := range c.List(ctx, "") {
+		if err != nil {
+			return NewGraph()
+		}
+		graph.Add(LockOf(info, nil))
+	}
+	return graph
+}
+
+func (r *Report) addf(format string, args ...any) {
+	r.Findings = append(r.Findings, fmt.Sprintf(format, args...))
+}
+
+// checkClaims adds findings about the claims themselves.
+func (r *Report) checkClaims() {
+	for _, h := range r.Holders {
+		switch {
+		case h.Lease == 0:
+			r.addf("%s; if nobody uses it, run: %s", r.describeStale(h), breakCommand(h))
+		case h.Stale():
+			r.addf("%s", r.describeStale(h))
+		case h.State == Alive && h.Manual():
+			r.addf("%s holds the lock without a process, for %d s more unless it is renewed: %s; to release it, run: %s",
+				h.Who(), h.Left, Visible(h.Reason), releaseCommand(h))
+		case h.State == Alive && len(r.Waiters) > 0:
+			r.addf("%s is renewing its session, so its process is running; "+
+				"others wait until it releases the lock, or somebody breaks it", h.Who())
+		}
+	}
+	for _, w := range r.Waiters {
+		if w.Lease == 0 {
+			r.addf("the waiting claim %s has no lease, so it never expires; if nobody uses it, run: %s", Visible(w.Key), breakCommand(w))
+		}
+	}
+}
+
+// checkFence adds a finding if the fence refuses the holder.
+func (r *Report) checkFence() {
+	if r.Fence == nil || len(r.Holders) == 0 {
+		return
+	}
+	token := r.Holders[0].Token
+	if r.Fence.Token > token || r.Fence.Token == token && r.Fence.State == FenceClosed {
+		r.addf("the fence is above the holder's token %v: its reads and writes in the fenced store are refused", token)
+	}
+}
+
+// addChain adds findings about the other locks that the holders wait for.
+func (r *Report) addChain(chain []wait) {
+	for _, w := range chain[:min(len(chain), maxReportedWaits)] {
+		r.addf("%s waits for %s, which %s holds with token %v", w.waiter.Who(), Visible(w.waiter.Lock), w.holder.Who(), w.holder.Token)
+	}
+	cycle := cycleIn(chain)
+	if len(cycle) == 0 {
+		return
+	}
+	for _, w := range cycle {
+		r.Deadlock = append(r.Deadlock, w.waiter.Who())
+	}
+	r.addf("these sessions wait for each other; %s; run: %s", maybeDeadlock, breakCommand(cycle[len(cycle)-1].holder))
+}
+
+func breakCommand(c Claim) string {
+	return fmt.Sprintf("fencelock break %s --token %v", Visible(c.Lock), c.Token)
+}
+
+func releaseCommand(c Claim) string {
+	id := client.HoldID{Sequencer: fencing.Sequencer{Lock: c.Lock, Token: c.Token}}
+	if c.Mode == string(keys.Shared) {
+		id.Mode = keys.Shared
+	}
+	return "fencelock release " + id.String()
+}

@@ -1,0 +1,87 @@
+package diagnose
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// Run is a run of a scheduled job.
+type Run struct {
+	Tick       time.Time     `json:"tick" doc:"The time for which the run was scheduled."`
+	Outcome    keys.Outcome  `json:"outcome" enum:"running,succeeded,failed,interrupted" doc:"A run is interrupted if its lock ends before it records an outcome."`
+	Owner      string        `json:"owner" doc:"The owner of the lock under which it ran."`
+	Token      fencing.Token `json:"token" doc:"The fencing token with which it ran."`
+	AtMostOnce bool          `json:"at_most_once" doc:"Whether the tick is not tried again after a failure or an interruption."`
+	Started    time.Time     `json:"started" doc:"When it started, by the clock of the process that recorded it."`
+	DurationMS *int64        `json:"duration_ms,omitempty" doc:"How long it took. Absent unless it has succeeded or failed."`
+	Error      string        `json:"error,omitempty" doc:"Why it has failed."`
+}
+
+// RunOf describes a run.
+func RunOf(r keys.Run) Run {
+	run := Run{
+		Tick:       r.Tick,
+		Outcome:    r.Outcome,
+		Owner:      r.Owner,
+		Token:      r.Token,
+		AtMostOnce: r.AtMostOnce,
+		Started:    r.Started,
+		Error:      r.Error,
+	}
+	if !r.Ended.IsZero() {
+		run.DurationMS = new(max(r.Ended.Sub(r.Started), 0).Milliseconds()) // over HTTP, the two times may be from different clocks
+	}
+	return run
+}
+
+// Who returns the name of the run's owner. It is safe to print.
+func (r Run) Who() string {
+	if r.Owner == "" {
+		return "somebody unnamed"
+	}
+	return Visible(r.Owner)
+}
+
+// Duration returns how long the run took, or 0 if it has recorded no outcome.
+func (r Run) Duration() time.Duration {
+	if r.DurationMS == nil {
+		return 0
+	}
+	d := time.Duration(*r.DurationMS) * time.Millisecond
+	if d >= time.Minute {
+		return d.Truncate(time.Second)
+	}
+	return d
+}
+
+// Status returns the outcome, and whether that is final although it is no success.
+func (r Run) Status() string {
+	if r.AtMostOnce && (r.Outcome == keys.Failed || r.Outcome == keys.Interrupted) {
+		return string(r.Outcome) + "; the tick is not tried again"
+	}
+	return string(r.Outcome)
+}
+
+// WhySkipped explains, in one line that is safe to print, why r keeps a tick from running.
+func (r Run) WhySkipped(tick time.Time) string {
+	which := "it"
+	if r.Tick.After(tick) {
+		which = "the later tick " + r.Tick.Format(time.RFC3339)
+	}
+	text := fmt.Sprintf("tick %s is skipped: %s started %s at %s with token %v, and ",
+		tick.UTC().Format(time.RFC3339), r.Who(), which, r.Started.Format(time.RFC3339), r.Token)
+	switch r.Outcome {
+	case keys.Running:
+		return text + "is still running"
+	case keys.Interrupted:
+		return text + "was interrupted"
+	}
+	text += fmt.Sprintf("%s after %v", r.Outcome, r.Duration())
+	if r.Error != "" {
+		text += " (" + Visible(r.Error) + ")"
+	}
+	return text
+}

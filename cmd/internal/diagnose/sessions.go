@@ -1,0 +1,81 @@
+package diagnose
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/fencelock/fencelock/client"
+)
+
+// Session is the state of a claim's session in the cluster.
+type Session struct {
+	State string `json:"session,omitempty" enum:"alive,ended,none,unknown" doc:"The state of the lease. Absent if it was not queried."`
+	Left  int64  `json:"ttl_left_seconds,omitempty" doc:"Seconds until the claim expires, unless it is renewed."`
+	TTL   int64  `json:"ttl_seconds,omitempty" doc:"The TTL of the claim's lease."`
+}
+
+// The states of a session.
+const (
+	Alive   = "alive"
+	Ended   = "ended"
+	None    = "none"    // the claim has no lease
+	Unknown = "unknown" // the cluster did not answer
+)
+
+// Unchecked reports whether nothing is known about the session.
+func (s Session) Unchecked() bool { return s.State == "" || s.State == Unknown }
+
+const (
+	maxWaiterSessions = 50
+	parallelQueries   = 16
+	sessionsTimeout   = 2 * time.Second // for all queries together
+)
+
+// Sessions returns the sessions of the holders and of the first 50 waiters, by lease.
+func Sessions(ctx context.Context, c *client.Client, holders, waiters []client.Claim) map[int64]Session {
+	ctx, cancel := context.WithTimeout(ctx, sessionsTimeout)
+	defer cancel()
+	sessions := map[int64]Session{}
+	var leases []int64
+	for _, claim := range slices.Concat(holders, waiters[:min(len(waiters), maxWaiterSessions)]) {
+		if _, seen := sessions[claim.Lease]; !seen {
+			sessions[claim.Lease] = Session{}
+			leases = append(leases, claim.Lease)
+		}
+	}
+	results := make([]Session, len(leases))
+	var queries errgroup.Group
+	queries.SetLimit(parallelQueries)
+	for i, lease := range leases {
+		queries.Go(func() error {
+			results[i] = querySession(ctx, c.Etcd(), lease)
+			return nil
+		})
+	}
+	_ = queries.Wait() // a failed query is a result
+	for i, lease := range leases {
+		sessions[lease] = results[i]
+	}
+	return sessions
+}
+
+func querySession(ctx context.Context, etcd *clientv3.Client, lease int64) Session {
+	if lease == 0 {
+		return Session{State: None}
+	}
+	if ctx.Err() != nil {
+		return Session{State: Unknown}
+	}
+	resp, err := etcd.TimeToLive(ctx, clientv3.LeaseID(lease))
+	switch {
+	case err != nil:
+		return Session{State: Unknown}
+	case resp.TTL < 0:
+		return Session{State: Ended}
+	}
+	return Session{State: Alive, Left: resp.TTL, TTL: resp.GrantedTTL}
+}

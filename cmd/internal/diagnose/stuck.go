@@ -1,0 +1,67 @@
+package diagnose
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+// deadlockAfter is how long a cycle of waits must have lasted before its locks count as stuck. A
+// client takes all its locks in one session, even for unrelated tasks, so short cycles are normal.
+const deadlockAfter = 30 * time.Second
+
+// WhyStuck returns why a lock is stuck, as a sentence without a full stop, or "" if it is not
+// known to be. If ctx ends, WhyStuck stops searching for a deadlock.
+func (g *Graph) WhyStuck(ctx context.Context, l Lock) string {
+	if len(l.Holders) == 0 || len(l.Waiters) == 0 {
+		return ""
+	}
+	if blocker := l.Blocker(); blocker.Stale() {
+		return l.describeStale(blocker)
+	}
+	if l.Semaphore {
+		return ""
+	}
+	cycle := cycleIn(g.chain(ctx, l.Holders))
+	recent := func(w wait) bool { return time.Since(w.waiter.Since) < deadlockAfter }
+	if len(cycle) < 2 || slices.ContainsFunc(cycle, recent) { // in a cycle of one, two tasks of a client take turns
+		return ""
+	}
+	var waits []string
+	for _, w := range cycle[:min(len(cycle), maxReportedWaits)] {
+		waits = append(waits, w.waiter.Who()+" waits for "+Visible(w.waiter.Lock))
+	}
+	return strings.Join(waits, ", ") + "; " + maybeDeadlock
+}
+
+const maybeDeadlock = "if each holds and waits in the same task, this is a deadlock"
+
+// Blocker returns the holder that decides whether the waiters will get on. The lock must have
+// one. All shared holders have to leave, so one that is stale blocks the queue. A semaphore needs
+// only one holder to leave, so it is blocked only if all are stale.
+func (l Lock) Blocker() Claim {
+	for _, h := range l.Holders {
+		if h.Stale() != l.Semaphore {
+			return h
+		}
+	}
+	return l.Holders[0]
+}
+
+// describeStale says what is wrong with a stale holder, and what will happen next.
+func (l Lock) describeStale(h Claim) string {
+	outcome := "the lock will be free"
+	if l.Semaphore || len(l.Holders) > 1 {
+		outcome = "its claim will end"
+	}
+	switch {
+	case h.Lease == 0:
+		return h.Who() + " has a claim that has no lease, so it never expires"
+	case h.State == Ended:
+		return fmt.Sprintf("%s has lost its session; %s within about a second", h.Who(), outcome)
+	}
+	return fmt.Sprintf("%s has not renewed its session for about %.0f s: its process is paused, dead or cut off; "+
+		"if this continues, %s in about %d s", h.Who(), h.Overdue().Seconds(), outcome, h.Left)
+}

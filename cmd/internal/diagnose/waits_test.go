@@ -1,0 +1,94 @@
+package diagnose
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// lockOf returns a lock that some sessions hold and others wait for.
+func lockOf(name string, holders, waiters []int64) Lock {
+	claims := func(leases []int64) (list []client.Claim) {
+		for _, lease := range leases {
+			list = append(list, client.Claim{Lock: name, Lease: lease, ClaimValue: keys.ClaimValue{Owner: fmt.Sprint("p", lease)}})
+		}
+		return list
+	}
+	return LockOf(client.LockInfo{Name: name, Holders: claims(holders), Waiters: claims(waiters)}, nil)
+}
+
+func graphOf(locks ...Lock) *Graph {
+	g := NewGraph()
+	for _, l := range locks {
+		g.Add(l)
+	}
+	return g
+}
+
+func TestChains(t *testing.T) {
+	type ids = []int64
+	for _, c := range []struct {
+		name     string
+		locks    []Lock // the first is inspected
+		waits    int
+		deadlock []string
+	}{
+		{"no wait", []Lock{lockOf("a", ids{1}, ids{2})}, 0, nil},
+		{"the longer chain", []Lock{
+			lockOf("a", ids{1}, ids{9}), lockOf("b", ids{2}, ids{1}), lockOf("c", ids{3}, ids{1}), lockOf("d", ids{4}, ids{3}),
+		}, 2, nil},
+		{"two ways to one session", []Lock{
+			lockOf("a", ids{1}, ids{9}), lockOf("b", ids{2, 3}, ids{1}), lockOf("c", ids{4}, ids{2, 3}),
+		}, 2, nil},
+		{"a cycle", []Lock{lockOf("a", ids{1}, ids{2}), lockOf("b", ids{2}, ids{1})}, 2, []string{"p1", "p2"}},
+		{"a cycle through the second reader", []Lock{
+			lockOf("a", ids{1, 2}, ids{3}), lockOf("b", ids{4}, ids{1}), lockOf("c", ids{3}, ids{2}),
+		}, 2, []string{"p2", "p3"}},
+		{"a chain into a cycle", []Lock{
+			lockOf("a", ids{1}, ids{9}), lockOf("b", ids{4, 2}, ids{1, 3}), lockOf("c", ids{3}, ids{2}),
+		}, 3, []string{"p2", "p3"}},
+		{"claims without a lease", []Lock{lockOf("a", ids{1}, ids{0}), lockOf("b", ids{0}, ids{1})}, 1, nil},
+	} {
+		chain := graphOf(c.locks...).chain(t.Context(), c.locks[0].Holders)
+		var r Report
+		r.addChain(chain)
+		if len(chain) != c.waits || !slices.Equal(r.Deadlock, c.deadlock) {
+			t.Errorf("%s: got %d waits and the deadlock %q, want %d and %q: %q",
+				c.name, len(chain), r.Deadlock, c.waits, c.deadlock, r.Findings)
+		}
+	}
+}
+
+// Each of 30 groups of sessions shares five locks, for all of which the previous group waits.
+// That makes 25 to the power of 30 chains.
+func TestSearchIsLinear(t *testing.T) {
+	const groups, size = 30, 5
+	group := func(i int64) (leases []int64) {
+		for j := range int64(size) {
+			leases = append(leases, 1+i*size+j)
+		}
+		return leases
+	}
+	var locks []Lock
+	for i := range int64(groups) {
+		for j := range size {
+			locks = append(locks, lockOf(fmt.Sprint(i, "/", j), group(i+1), group(i)))
+		}
+	}
+	s := newSearch(graphOf(locks...))
+	chain := s.run(t.Context(), locks[0].Holders)
+	if claims := 2 * size * len(locks); len(chain) != groups-1 || s.steps > claims {
+		t.Errorf("got %d waits in %d steps, want %d in at most %d", len(chain), s.steps, groups-1, claims)
+	}
+
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	s = newSearch(graphOf(locks...))
+	if chain := s.run(ctx, locks[0].Holders); chain != nil || s.steps > 2*groups {
+		t.Errorf("after its context has ended: got %d waits in %d steps, want none", len(chain), s.steps)
+	}
+}

@@ -1,0 +1,290 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+	"github.com/danielgtaylor/huma/v2/adapters/humago"
+	"github.com/danielgtaylor/huma/v2/sse"
+
+	"github.com/fencelock/fencelock/client"
+)
+
+// bodyTimeout is how long a caller may take to send a body.
+const bodyTimeout = 10 * time.Second
+
+// Config is the configuration of an [API].
+type Config struct {
+	// Client says how to reach the cluster. It must not have a Username: each caller logs
+	// in. Its Logger also receives panics, which fail a request but do not end the process.
+	Client client.Config
+
+	// Hosts are the names under which the API may be called, besides localhost and IP
+	// addresses. Requests for other names are refused, because they may come from a web
+	// page that uses DNS rebinding.
+	Hosts []string
+
+	// OnBehalf returns a context whose requests to etcd are made as the owner of a
+	// verified certificate. Only the process of a member can do that. If it is nil,
+	// certificates do not log callers in.
+	OnBehalf func(ctx context.Context, of *x509.Certificate) context.Context
+
+	// AsMember returns a context whose requests have the permissions of the member in this
+	// process. With it, all readers of events share one watch. Without it, only readers
+	// whose users may read the same prefix do.
+	AsMember func(context.Context) context.Context
+
+	// Health, if set, returns an error while callers should use another member. The API
+	// then answers 503 at once, instead of waiting for a timeout.
+	Health func() error
+
+	// Console is served beside the API, behind the same checks. It may be nil.
+	Console http.Handler
+
+	// ConsoleOnly leaves out the API. The console can do less without a login, and is
+	// served with certificates that belong to the person who started it.
+	ConsoleOnly bool
+}
+
+// API is an HTTP handler. It keeps a connection to the cluster but no state between
+// requests, so any member can answer the next one.
+type API struct {
+	client   *client.Client
+	logins   *logins
+	onBehalf func(context.Context, *x509.Certificate) context.Context
+	asMember func(context.Context) context.Context
+	health   func() error
+	waiting  *waiterQuota // of requests that may wait for a lock
+	handler  http.Handler
+	doc      *huma.OpenAPI
+
+	feeds *feeds
+	log   *slog.Logger // for panics
+
+	open    context.Context // canceled by Close, and with it every request
+	stop    context.CancelFunc
+	running sync.RWMutex // read-locked by each request
+}
+
+// New returns an API in front of a cluster. The caller must close it.
+func New(cfg Config) (*API, error) {
+	if cfg.Client.Username != "" {
+		return nil, errors.New("the API has no user of its own: each caller logs in as itself")
+	}
+	c, err := client.New(cfg.Client)
+	if err != nil {
+		return nil, err
+	}
+	a := &API{
+		client:   c,
+		logins:   newLogins(c.Etcd()),
+		waiting:  newWaiterQuota(maxWaiting),
+		onBehalf: cfg.OnBehalf,
+		asMember: cfg.AsMember,
+		health:   cfg.Health,
+		feeds:    newFeeds(),
+		log:      cmp.Or(cfg.Client.Logger, slog.New(slog.DiscardHandler)),
+	}
+	a.open, a.stop = context.WithCancel(context.Background())
+	protect := http.NewCrossOriginProtection()
+	protect.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		newProblem(http.StatusForbidden, "cross-origin", "cross-origin requests from browsers are not allowed").write(w)
+	}))
+	a.handler = onlyHosts(cfg.Hosts, protect.Handler(a.authenticate(a.routes(cfg))))
+	return a, nil
+}
+
+// ServeHTTP implements [http.Handler].
+func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if !a.running.TryRLock() { // Close waits for a request
+		stopping().write(w)
+		return
+	}
+	defer a.running.RUnlock()
+	if a.open.Err() != nil {
+		stopping().write(w)
+		return
+	}
+	if a.health != nil && strings.HasPrefix(r.URL.Path, "/v1/") {
+		if err := a.health(); err != nil {
+			unavailable(err.Error() + "; use another member").write(w)
+			return
+		}
+	}
+	if r.ContentLength != 0 {
+		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(bodyTimeout))
+	}
+	ctx, cancel := context.WithCancel(r.Context())
+	defer cancel()
+	defer context.AfterFunc(a.open, cancel)()
+	a.serve(w, r.WithContext(ctx))
+}
+
+// Close cancels all requests, waits for them, and closes the connection to the cluster.
+// It may be called twice.
+func (a *API) Close() error {
+	a.stop()
+	a.running.Lock()
+	defer a.running.Unlock()
+	return a.client.Close()
+}
+
+// OpenAPI returns the OpenAPI 3.1 description of the API, in YAML.
+func (a *API) OpenAPI() ([]byte, error) { return a.doc.YAML() }
+
+const acquireDescription = "Only a 200 means that you hold the lock. A 423 names the current holder. " +
+	"If you pass an id, you keep your place in the queue for ttl seconds after a 423, and can retry on any member. " +
+	"In a session, a request that waits keeps its place until you cancel it; one that does not wait leaves nothing after a 423. " +
+	"All users of a semaphore must pass the same limit."
+
+const writeDescription = "With a Fence-Revision header, the request is applied only if nothing has been written since, " +
+	"so a delayed duplicate changes nothing. Without it, a proxy that retries the request can undo a later write."
+
+// routes returns a handler for all operations and the console.
+func (a *API) routes(cfg Config) http.Handler {
+	mux := http.NewServeMux()
+	if cfg.Console != nil {
+		mux.Handle("/{$}", cfg.Console)
+		mux.Handle("/console", cfg.Console)
+		mux.Handle("/console/", cfg.Console)
+	}
+	if cfg.ConsoleOnly {
+		return mux
+	}
+	config := huma.DefaultConfig("fencelock", "1")
+	config.Info.Description = "Distributed locks with fencing tokens, and records that only the holder of a lock can write."
+	config.DocsPath, config.SchemasPath = "", ""
+	config.RejectUnknownQueryParameters = true // a misspelled ttl must not become the default
+	config.CreateHooks = nil                   // they would add $schema to the responses
+	config.Transformers = []huma.Transformer{listInvalidParameters}
+	api := humago.New(mux, config)
+	a.doc = api.OpenAPI()
+
+	route(a, api, "acquire", "POST /v1/locks/{lock...}", "Acquire a lock, or a permit of a semaphore", a.acquire, 409, 410, 423, 507)
+	route(a, api, "renew", "PUT /v1/locks/{lock...}", "Renew a lock", a.renew, 409, 428, 507)
+	route(a, api, "release", "DELETE /v1/locks/{lock...}", "Release a lock, or stop waiting for it", a.release, 409, 410, 428, 507)
+	route(a, api, "open-session", "POST /v1/sessions", "Open a session: one renewal for many locks", a.openSession, 507)
+	route(a, api, "renew-session", "PUT /v1/sessions/{session}", "Renew a session and all its locks", a.renewSession, 410)
+	route(a, api, "close-session", "DELETE /v1/sessions/{session}", "End a session, and release its locks", a.closeSession, 410)
+	route(a, api, "inspect", "GET /v1/locks/{lock...}", "Inspect a lock: its holders, its waiters, and why it is stuck", a.inspect)
+	route(a, api, "locks", "GET /v1/locks", "List the locks that are held", a.listLocks)
+	route(a, api, "break", "POST /v1/break/{lock...}", "Break a lock: take it away from its holder", a.breakLock, 409, 500, 507)
+	route(a, api, "get", "GET /v1/kv/{lock...}", "Read a record that a lock guards", a.get, 404, 409, 428)
+	route(a, api, "list", "GET /v1/records/{lock...}", "Read several records at one revision", a.list, 409, 413, 428)
+	route(a, api, "put", "PUT /v1/kv/{lock...}", "Write a record that a lock guards", a.put, 409, 412, 413, 428, 500, 507)
+	route(a, api, "delete", "DELETE /v1/kv/{lock...}", "Delete a record that a lock guards", a.delete, 404, 409, 412, 428, 500, 507)
+	route(a, api, "start-run", "POST /v1/runs/{lock...}", "Start the run of a scheduled job, once per tick", a.startRun, 409, 428, 500, 507)
+	route(a, api, "finish-run", "PUT /v1/runs/{lock...}", "Record the outcome of a run", a.finishRun, 409, 428, 500, 507)
+	route(a, api, "cluster", "GET /v1/cluster", "Get the ID of the cluster; needs no login", a.cluster)
+	sse.Register(api, huma.Operation{OperationID: "events", Method: http.MethodGet, Path: "/v1/events", Summary: "Watch changes of locks"},
+		map[string]any{"change": Change{}, "alive": Alive{}, "failed": Failed{}}, a.events)
+
+	a.doc.Paths["/v1/locks/{lock...}"].Post.Description = acquireDescription
+	runs := a.doc.Paths["/v1/runs/{lock...}"]
+	runs.Post.Description = startRunDescription
+	runs.Put.Description = finishRunDescription
+	records := a.doc.Paths["/v1/kv/{lock...}"]
+	records.Put.Description = writeDescription
+	records.Put.RequestBody.Required = false // a value may be empty
+	records.Delete.Description = writeDescription
+	for pattern, item := range a.doc.Paths { // OpenAPI does not know the mux's "..."
+		delete(a.doc.Paths, pattern)
+		a.doc.Paths[strings.ReplaceAll(pattern, "...}", "}")] = item
+	}
+	return onlyWellFormed(mux)
+}
+
+// onlyWellFormed refuses requests that would otherwise be misunderstood without an error.
+func onlyWellFormed(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch p := r.URL.Path; {
+		case path.Clean(p) != p: // the mux would redirect, and clients would follow with a GET, whose 200 grants no lock
+			newProblem(http.StatusBadRequest, "invalid-name", `the path has a segment that is empty, "." or ".."`).write(w)
+		case strings.HasPrefix(p, "/v1/") && !strings.HasPrefix(p, "/v1/kv/") && hasBody(w, r):
+			newProblem(http.StatusBadRequest, "body", "this request takes no body: put its parameters in the query string").write(w)
+		default:
+			next.ServeHTTP(w, r)
+		}
+	})
+}
+
+// hasBody reports whether a request has a body that is not empty. The server notices that a
+// client has disconnected only after it has read the whole body.
+func hasBody(w http.ResponseWriter, r *http.Request) bool {
+	if r.ContentLength >= 0 {
+		return r.ContentLength > 0
+	}
+	n, err := io.ReadFull(r.Body, make([]byte, 1))
+	_ = http.NewResponseController(w).SetReadDeadline(time.Time{}) // the request may wait
+	return n > 0 || !errors.Is(err, io.EOF)
+}
+
+// operation serves one kind of request. huma decodes its input and encodes its output.
+type operation[In, Out any] = func(context.Context, *In) (*Out, error)
+
+// route registers one operation. It may fail with the given statuses, and with
+// 400, 401, 403, 429 and 503.
+func route[In, Out any](a *API, api huma.API, id, pattern, summary string, serve operation[In, Out], statuses ...int) {
+	method, path, _ := strings.Cut(pattern, " ")
+	op := huma.Operation{
+		OperationID:     id,
+		Method:          method,
+		Path:            path,
+		Summary:         summary,
+		Errors:          append(statuses, 400, 401, 403, 429, 503),
+		MaxBodyBytes:    maxValue,
+		BodyReadTimeout: bodyTimeout,
+	}
+	huma.Register(api, op, func(ctx context.Context, in *In) (*Out, error) {
+		out, err := serve(ctx, in)
+		if err != nil {
+			return nil, a.problemFor(ctx, err)
+		}
+		return out, nil
+	})
+}
+
+// Server returns an HTTP server for the API that disconnects clients with slow or
+// oversized headers.
+func Server(handler http.Handler) *http.Server {
+	return &http.Server{
+		Handler:           handler,
+		ReadHeaderTimeout: 5 * time.Second,
+		IdleTimeout:       2 * time.Minute,
+		MaxHeaderBytes:    16 << 10,
+		ConnState:         limitSendBuffer,
+	}
+}
+
+// onlyHosts refuses requests for unknown host names, which may be a sign of DNS
+// rebinding. IP addresses and localhost cannot be rebound.
+func onlyHosts(names []string, next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		host := r.Host
+		if h, _, err := net.SplitHostPort(host); err == nil {
+			host = h
+		}
+		_, err := netip.ParseAddr(strings.Trim(host, "[]"))
+		isHost := func(name string) bool { return strings.EqualFold(name, host) }
+		if err != nil && !isHost("localhost") && !slices.ContainsFunc(names, isHost) {
+			detail := fmt.Sprintf("unknown host %.100q: add it to --http-hosts", host)
+			newProblem(http.StatusMisdirectedRequest, "unknown-host", detail).write(w)
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
+}

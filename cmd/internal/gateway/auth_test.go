@@ -1,0 +1,135 @@
+package gateway_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// enableUsers creates the users root and ann in a cluster. ann may use locks whose names
+// begin with "ann/", and the records behind them.
+func enableUsers(t *testing.T, cluster *clustertest.Cluster) {
+	t.Helper()
+	etcd, ctx := cluster.Client(t), t.Context()
+	var errs []error
+	do := func(_ any, err error) { errs = append(errs, err) }
+	do(etcd.RoleAdd(ctx, "ann"))
+	space, _ := keys.NewSpace("")
+	for _, r := range space.Ranges("ann/") {
+		do(etcd.RoleGrantPermission(ctx, "ann", r.From, r.To, clientv3.PermissionType(clientv3.PermReadWrite)))
+	}
+	for _, user := range []string{"root", "ann"} {
+		do(etcd.UserAdd(ctx, user, "secret"))
+		do(etcd.UserGrantRole(ctx, user, user))
+	}
+	do(etcd.AuthEnable(ctx))
+	for _, err := range errs {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func TestCallersActAsThemselves(t *testing.T) {
+	cluster := oneMember(t)
+	nobody := serve(t, cluster.Endpoints()...)
+	ann, wrong := nobody, nobody
+	ann.user, ann.password = "ann", "secret"
+	wrong.user, wrong.password = "ann", "guess"
+	early := ann.take("ann/early", "ttl=60")
+	enableUsers(t, cluster)
+	ann.want(503, "PUT /v1/locks/ann/early", "", early) // the earlier login is no longer valid
+	ann.want(200, "PUT /v1/locks/ann/early", "", early)
+	if r := nobody.want(401, "POST /v1/locks/ann/a", ""); r.header.Get("WWW-Authenticate") == "" {
+		t.Error("401 does not say how to log in")
+	}
+	wrong.want(401, "POST /v1/locks/ann/a", "")
+	held := ann.take("ann/a", "ttl=60")
+	ann.want(423, "POST /v1/locks/ann/a?id=x", "")
+	ann.want(423, "POST /v1/locks/ann/a?id=y&ttl=3&wait=5", "") // its claim is renewed while it waits
+	ann.want(204, "PUT /v1/kv/ann/a?key=k", "v", held)
+	ann.want(200, "POST /v1/runs/ann/a?tick="+monday, "", held)
+	nobody.want(401, "PUT /v1/runs/ann/a?outcome=failed", "", held)
+	ann.want(200, "PUT /v1/runs/ann/a?outcome=succeeded", "", held)
+	root := ann
+	root.user = "root"
+	foreign := root.take("bob/job", "ttl=60")
+	ann.want(403, "POST /v1/runs/bob/job?tick="+monday, "", foreign)
+	root.want(200, "POST /v1/runs/bob/job?tick="+monday, "", foreign)
+	ann.want(403, "PUT /v1/runs/bob/job?outcome=succeeded", "", foreign)
+	ann.want(403, "POST /v1/locks/bob/a", "")
+	ann.want(403, "POST /v1/locks/ann", "") // its claims begin with ann/, too
+	ann.want(403, "GET /v1/locks/bob/a", "")
+	ann.want(403, "GET /v1/locks/ann", "")
+	ann.want(403, "GET /v1/locks", "")
+	ann.want(200, "GET /v1/locks?prefix=ann/", "")
+	nobody.want(401, "GET /v1/kv/ann/a?key=k", "", held)
+	nobody.want(401, "DELETE /v1/locks/ann/a", "", held)
+	ann.want(200, "PUT /v1/locks/ann/a?ttl=120", "", held)
+	ann.want(204, "DELETE /v1/locks/ann/a", "", held)
+}
+
+// Wrong passwords keep nobody out, not even the same user at the same address.
+func TestWrongPasswords(t *testing.T) {
+	cluster := oneMember(t)
+	ann := serve(t, cluster.Endpoints()...)
+	enableUsers(t, cluster)
+	ann.user, ann.password = "ann", "secret"
+	guesser := ann
+	for i := range 12 {
+		guesser.password = fmt.Sprint("guess", i)
+		guesser.want(401, "GET /v1/locks/ann/a", "")
+	}
+	ann.want(200, "GET /v1/locks/ann/a", "")
+}
+
+// One user's waiting requests leave room for those of others, and a free lock needs none.
+func TestWaitersOfOneUser(t *testing.T) {
+	cluster := oneMember(t)
+	ann := serve(t, cluster.Endpoints()...)
+	ann.handler.SetMaxWaiting(4)
+	enableUsers(t, cluster)
+	ann.user, ann.password = "ann", "secret"
+	root := ann
+	root.user = "root"
+	ann.take("ann/a", "ttl=60")
+
+	ctx, cancel := context.WithCancel(t.Context())
+	var waiters sync.WaitGroup
+	defer waiters.Wait()
+	defer cancel()
+	for range 2 {
+		waiters.Go(func() { _, _ = ann.try(ctx, "POST /v1/locks/ann/a?wait=60", "") })
+	}
+	require.Eventually(t, limit, 10*time.Millisecond, "two requests wait", func() bool {
+		return ann.want(423, "POST /v1/locks/ann/a", "").text("ahead") == "3"
+	})
+	if r := ann.want(429, "POST /v1/locks/ann/a?wait=60", ""); r.header.Get("Retry-After") == "" {
+		t.Errorf("429 does not say when to try again: %s", r.body)
+	}
+	ann.want(200, "POST /v1/locks/ann/free?wait=60", "")
+	root.want(423, "POST /v1/locks/ann/a?wait=1", "")
+}
+
+// A gateway has no login of its own, and a caller's is valid in one cluster only. It still
+// finds out that its endpoints lead to two.
+func TestGatewayOfTwoClusters(t *testing.T) {
+	t.Parallel()
+	one, other := oneMember(t), oneMember(t)
+	enableUsers(t, one)
+	enableUsers(t, other)
+	a := serve(t, one.Endpoint(0), other.Endpoint(0))
+	a.user, a.password = "ann", "secret"
+	if r := a.want(503, "POST /v1/locks/ann/orders", ""); !strings.Contains(r.body, "two clusters") {
+		t.Errorf("got %s, want it to name the two clusters", r.body)
+	}
+}

@@ -1,0 +1,19 @@
+package gateway
+
+import (
+	"context"
+	"strconv"
+)
+
+// identity is the response that names a cluster.
+type identity struct {
+	ID string `json:"id" doc:"The cluster's ID, in hex. Endpoints with different IDs would each grant the same lock."`
+}
+
+type clusterOutput struct{ Body identity }
+
+// cluster asks a member each time, because a restored cluster has another ID.
+func (a *API) cluster(ctx context.Context, _ *struct{}) (*clusterOutput, error) {
+	id, err := a.client.ClusterID(ctx)
+	return &clusterOutput{identity{strconv.FormatUint(id, 16)}}, err
+}

@@ -1,0 +1,117 @@
+package browser
+
+import (
+	"bytes"
+	"context"
+	"image"
+	"image/color"
+	"image/png"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/chromedp/cdproto/emulation"
+	"github.com/chromedp/chromedp"
+
+	"github.com/fencelock/fencelock/test/require"
+)
+
+type browser struct {
+	testing.TB
+	ctx context.Context
+}
+
+func newBrowser(t testing.TB) *browser {
+	t.Helper()
+	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.NoSandbox)
+	ctx, cancel := chromedp.NewExecAllocator(context.Background(), options...)
+	t.Cleanup(cancel)
+	ctx, cancel = chromedp.NewContext(ctx)
+	t.Cleanup(cancel)
+	b := &browser{t, ctx}
+	require.NoError(t, chromedp.Do(ctx)) // the browser ends with the context that started it
+	return b
+}
+
+// do runs an action, with a timeout long enough for a slow machine.
+func do[T any](b *browser, action chromedp.Action[T]) T {
+	b.Helper()
+	ctx, cancel := context.WithTimeout(b.ctx, time.Minute)
+	defer cancel()
+	result, err := chromedp.Run(ctx, action)
+	if err != nil {
+		text, _ := chromedp.Run(b.ctx, chromedp.Evaluate[string](`document.body.innerText`))
+		b.Fatalf("%v; the page says:\n%s", err, text)
+	}
+	return result
+}
+
+// open opens a page. It retries if the machine's networks change, which other tests cause.
+func (b *browser) open(url string) {
+	b.Helper()
+	for end := time.Now().Add(time.Minute); ; {
+		ctx, cancel := context.WithTimeout(b.ctx, time.Minute)
+		_, err := chromedp.Run(ctx, chromedp.Navigate(url))
+		cancel()
+		if err == nil {
+			return
+		}
+		if !strings.Contains(err.Error(), "ERR_NETWORK_CHANGED") || time.Now().After(end) {
+			b.Fatal(err)
+		}
+	}
+}
+
+// until waits for a JavaScript condition to hold, even across navigations.
+func (b *browser) until(condition string) {
+	b.Helper()
+	tick := time.Tick(50 * time.Millisecond)
+	for end := time.Now().Add(time.Minute); time.Now().Before(end); <-tick {
+		if held, err := chromedp.Run(b.ctx, chromedp.Evaluate[bool]("!!("+condition+")")); err == nil && held {
+			return
+		}
+		if failed, _ := chromedp.Run(b.ctx, chromedp.Evaluate[bool](`document.querySelector("#main-frame-error") != null`)); failed {
+			_, _ = chromedp.Run(b.ctx, chromedp.Reload()) // the networks have changed
+		}
+	}
+	text, _ := chromedp.Run(b.ctx, chromedp.Evaluate[string](`document.body.innerText`))
+	b.Fatalf("after a minute it does not hold that %s; the page says:\n%s", condition, text)
+}
+
+func (b *browser) emulate(width int64, scheme string) {
+	b.Helper()
+	do(b, chromedp.EmulateViewport(width, 800, chromedp.EmulateScale(2)))
+	media := emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}}
+	require.NoError(b, second(chromedp.Call(b.ctx, emulation.SetEmulatedMedia, media)))
+}
+
+// screenshot saves a 256-colour screenshot, as used in docs/, if CONSOLE_SHOTS names a
+// directory.
+func (b *browser) screenshot(name string) {
+	b.Helper()
+	folder := os.Getenv("CONSOLE_SHOTS")
+	if folder == "" {
+		return
+	}
+	b.until(`document.readyState == "complete"`) // without its style sheet, the page has no size
+	shot, err := png.Decode(bytes.NewReader(do(b, chromedp.FullScreenshot(100))))
+	require.NoError(b, err)
+	colours, picture := map[color.Color]uint8{}, image.NewPaletted(shot.Bounds(), nil)
+	for y := range shot.Bounds().Dy() {
+		for x := range shot.Bounds().Dx() {
+			c := color.RGBAModel.Convert(shot.At(x, y)).(color.RGBA)
+			c.R, c.G, c.B = c.R&^7|c.R>>5, c.G&^7|c.G>>5, c.B&^7|c.B>>5
+			i, known := colours[c]
+			if !known && len(colours) < 256 {
+				i = uint8(len(colours))
+				colours[c], picture.Palette = i, append(picture.Palette, c)
+			}
+			picture.SetColorIndex(x, y, i)
+		}
+	}
+	var text bytes.Buffer
+	require.NoError(b, (&png.Encoder{CompressionLevel: png.BestCompression}).Encode(&text, picture))
+	require.NoError(b, os.WriteFile(filepath.Join(folder, "console-"+name+".png"), text.Bytes(), 0o644))
+}

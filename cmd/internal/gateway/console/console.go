@@ -1,0 +1,106 @@
+package console
+
+import (
+	"context"
+	"embed"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/admin"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// Path is the path of the list of locks. All other pages are below it.
+const Path = "/console"
+
+// requestTimeout limits the requests that the console sends to etcd itself.
+const requestTimeout = 5 * time.Second
+
+//go:embed page.html lock.html cluster.html style.css script.js
+var files embed.FS
+
+// Config is the configuration of a [Console].
+type Config struct {
+	// Client says how to reach the cluster. It has no Username: viewers log in themselves. Its
+	// Logger also receives panics of background goroutines, which do not end the process.
+	Client client.Config
+
+	// Break allows breaking locks without a login.
+	Break bool
+}
+
+// Console serves the pages. The caller must check each request's host and origin, pass the
+// viewer's credentials in its context, and recover from panics, as package gateway does.
+type Console struct {
+	config Config
+	client *client.Client
+	admin  *admin.Client
+	space  keys.Space
+	mux    http.ServeMux
+
+	open    context.Context // canceled by Close
+	stop    context.CancelFunc
+	watches sync.WaitGroup
+
+	// Semaphores that leave processor time and memory to the member in this process.
+	compressing chan struct{}
+	listing     chan struct{}
+
+	mu     sync.Mutex
+	caches map[string]*cache // by their quoted prefixes
+}
+
+// New returns a console. The caller must close it.
+func New(cfg Config) (*Console, error) {
+	space, err := keys.NewSpace(cfg.Client.Namespace)
+	if err != nil {
+		return nil, err
+	}
+	locks, err := client.New(cfg.Client)
+	if err != nil {
+		return nil, err
+	}
+	c := &Console{
+		config:      cfg,
+		client:      locks,
+		admin:       admin.New(admin.Config{Etcd: locks.Etcd(), Timeout: requestTimeout}),
+		space:       space,
+		compressing: make(chan struct{}, maxCompressors),
+		listing:     make(chan struct{}, 1),
+		caches:      map[string]*cache{},
+	}
+	c.open, c.stop = context.WithCancel(context.Background())
+	c.mux.Handle("GET /{$}", http.RedirectHandler(Path, http.StatusSeeOther))
+	c.mux.Handle("GET "+Path, c.handle(c.locksPage))
+	c.mux.Handle("GET "+Path+"/lock", c.handle(c.lockPage))
+	c.mux.Handle("GET "+Path+"/cluster", c.handle(newClusterPage))
+	c.mux.HandleFunc("POST "+Path+"/break", c.breakClaim)
+	for _, name := range []string{"style.css", "script.js"} {
+		c.mux.HandleFunc("GET "+Path+"/"+name, func(w http.ResponseWriter, r *http.Request) { http.ServeFileFS(w, r, files, name) })
+	}
+	return c, nil
+}
+
+// Close ends all open pages. It may be called twice.
+func (c *Console) Close() error {
+	c.stop()
+	err := c.client.Close() // also ends the watches
+	c.watches.Wait()
+	return err
+}
+
+const contentSecurityPolicy = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src data:; " +
+	"form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+
+// ServeHTTP implements [http.Handler].
+func (c *Console) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	h := w.Header()
+	h.Set("Content-Security-Policy", contentSecurityPolicy)
+	h.Set("X-Content-Type-Options", "nosniff")
+	h.Set("Referrer-Policy", "same-origin")
+	h.Set("Cache-Control", "no-cache")
+	h.Set("Vary", "Accept, Accept-Encoding")
+	c.mux.ServeHTTP(w, r)
+}

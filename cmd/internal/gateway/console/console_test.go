@@ -1,0 +1,81 @@
+package console
+
+import (
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+func TestLoginAdvice(t *testing.T) {
+	for err, want := range map[error]bool{rpctypes.ErrUserEmpty: true, errNoLock: false} {
+		page := httptest.NewRecorder()
+		writeError(page, err)
+		if got := strings.Contains(page.Body.String(), "only have certificates"); got != want {
+			t.Errorf("%v: advice about certificates: got %v, want %v", err, got, want)
+		}
+	}
+}
+
+func TestCertificateOfMember(t *testing.T) {
+	for up, want := range map[bool]string{true: "none", false: "unknown"} {
+		if got := (member{Up: up}).Certificate(); got != want {
+			t.Errorf("up %v: got %q, want %q", up, got, want)
+		}
+	}
+}
+
+func TestFullStoreIsOnEveryPage(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	_, err := cluster.Client(t).Put(t.Context(), "fencelock/lock/held/@/1", "")
+	require.NoError(t, err)
+	cluster.SetFull(t, true)
+	s := newConsole(t, client.Config{Endpoints: cluster.Endpoints()})
+	for _, path := range []string{"", "/lock?name=held", "/lock?name=free", "/cluster"} {
+		page := await(t, s, path, "The store is full: no lock can be taken")
+		if !strings.Contains(page, "fencelock alarm clear") {
+			t.Errorf("%q does not say what to do: %s", path, page)
+		}
+		for _, wrong := range []string{" fine.", "nearly full", "acquired immediately"} {
+			if strings.Contains(page, wrong) {
+				t.Errorf("%q says %q", path, wrong)
+			}
+		}
+	}
+}
+
+// Every member reports the alarms of all. The page names the members, once for each alarm.
+func TestAlarm(t *testing.T) {
+	cluster := clustertest.Start(t, 3)
+	etcd := cluster.Client(t)
+	list, err := etcd.MemberList(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range list.Members[:2] {
+		raise := &etcdserverpb.AlarmRequest{
+			Action:   etcdserverpb.AlarmRequest_ACTIVATE,
+			MemberID: m.ID,
+			Alarm:    etcdserverpb.AlarmType_CORRUPT,
+		}
+		if _, err := etcdserverpb.NewMaintenanceClient(etcd.ActiveConnection()).Alarm(t.Context(), raise); err != nil {
+			t.Fatal(err)
+		}
+	}
+	s := newConsole(t, client.Config{Endpoints: cluster.Endpoints()[:1]})
+	page := await(t, s, "/cluster", "Leadership")
+	if n := strings.Count(page, `class="ask todo"`); n != 1 || !strings.Contains(page, "differs from the other members’") {
+		t.Errorf("the page has %d problems, want one: %s", n, page)
+	}
+	for _, m := range list.Members[:2] {
+		if !strings.Contains(strings.SplitN(page, "differs from", 2)[0], m.Name) {
+			t.Errorf("the page does not name %s: %s", m.Name, page)
+		}
+	}
+}

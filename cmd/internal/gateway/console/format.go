@@ -1,0 +1,51 @@
+package console
+
+import (
+	"cmp"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+)
+
+// owner returns the name of a claim's owner.
+func owner(c diagnose.Claim) string { return cmp.Or(c.Owner, "somebody unnamed") }
+
+// thousands formats a number with commas, as in 1,284.
+func thousands(n int) string {
+	if n < 1000 {
+		return strconv.Itoa(n)
+	}
+	return fmt.Sprintf("%s,%03d", thousands(n/1000), n%1000)
+}
+
+// quantity is a number with its unit. Tables align the two separately.
+type quantity struct{ Number, Unit string }
+
+// shortDuration formats a duration for a table, in its largest unit.
+func shortDuration(d time.Duration) quantity {
+	in := func(unit time.Duration) string { return strconv.Itoa(int(max(d, 0) / unit)) }
+	switch {
+	case d >= 24*time.Hour:
+		return quantity{in(24 * time.Hour), "d"}
+	case d >= time.Hour:
+		return quantity{in(time.Hour), "h"}
+	case d >= time.Minute:
+		return quantity{in(time.Minute), "min"}
+	}
+	return quantity{in(time.Second), "s"}
+}
+
+// longDuration formats a duration for a sentence, as in "5 min 33 s".
+func longDuration(d time.Duration) string {
+	largest := shortDuration(d)
+	text := largest.Number + " " + largest.Unit
+	switch {
+	case largest.Unit == "h" && d%time.Hour >= time.Minute:
+		text += fmt.Sprintf(" %d min", int(d%time.Hour/time.Minute))
+	case largest.Unit == "min" && d%time.Minute >= time.Second:
+		text += fmt.Sprintf(" %d s", int(d%time.Minute/time.Second))
+	}
+	return text
+}

@@ -1,0 +1,105 @@
+package console
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// All pages work, and stay small, whatever users have stored.
+func TestGarbageInTheStore(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	etcd := cluster.Client(t)
+	huge := strings.Repeat("x", 400_000)
+	for key, value := range map[string]string{
+		"semaphore/negative/limit": "-1",
+		"semaphore/negative/@/1":   "{}",
+		"semaphore/large/limit":    "9223372036854775807",
+		"semaphore/large/@/1":      "{}",
+		"lock/old/@/1":             `{"since":"0001-02-03T04:05:06Z"}`,
+		"lock/huge/@/1":            keys.ClaimValue{Owner: huge, Labels: map[string]string{huge: huge}}.Encode(),
+		"lock/" + huge + "/@/1":    "",
+		"kv/huge/@/@run":           huge,
+		"kv/job/@/@run":            string(keys.Run{Token: 1, Outcome: keys.Failed, Owner: huge, Error: "\x1b<b>" + huge}.Encode()),
+		"fence/huge":               huge,
+		"fence/huge/@/refused":     huge,
+	} {
+		_, err := etcd.Put(t.Context(), "fencelock/"+key, value)
+		require.NoError(t, err)
+	}
+	for i := range 12 {
+		var puts []clientv3.Op
+		for j := range 100 {
+			puts = append(puts, clientv3.OpPut(fmt.Sprint("fencelock/lock/long/@/", i, "-", j), ""))
+		}
+		_, err := etcd.Txn(t.Context()).Then(puts...).Commit()
+		require.NoError(t, err)
+	}
+	s := newConsole(t, client.Config{Endpoints: cluster.Endpoints()})
+	for path, want := range map[string]string{
+		"":                                   "0 of 0 permits",
+		"/lock?kind=semaphore&name=negative": "It has no permits",
+		"/lock?kind=semaphore&name=large":    "It has no permits",
+		"/lock?name=old":                     "has held it",
+		"/lock?name=huge":                    "no fence value",
+		"/lock?name=job":                     `\x1b&lt;b&gt;xxx`,
+		"/lock?name=long":                    "Show 1,188 more",
+	} {
+		if page := await(t, s, path, want); len(page) > 100_000 {
+			t.Errorf("%s has %d bytes, want at most 100,000", path, len(page))
+		}
+	}
+
+	_, err := etcd.Delete(t.Context(), "fencelock/lock/long/", clientv3.WithPrefix())
+	require.NoError(t, err)
+	await(t, s, "/lock?name=long", "It can be acquired immediately")
+}
+
+// panicOnce is a Watcher whose first watch panics.
+type panicOnce struct {
+	clientv3.Watcher
+	done atomic.Bool
+}
+
+func (w *panicOnce) Watch(ctx context.Context, key string, opts ...clientv3.OpOption) clientv3.WatchChan {
+	if !w.done.Swap(true) {
+		panic("boom")
+	}
+	return w.Watcher.Watch(ctx, key, opts...)
+}
+
+// lines passes each entry of a log to a channel.
+type lines chan string
+
+func (l lines) Write(text []byte) (int, error) {
+	l <- string(text)
+	return len(text), nil
+}
+
+// Watches run in goroutines of their own. A panic there is logged, and a later page starts another.
+func TestPanicInAWatch(t *testing.T) {
+	etcd := clustertest.Start(t, 1).Client(t)
+	etcd.Watcher = &panicOnce{Watcher: etcd.Watcher}
+	log := make(lines, 100)
+	s := newConsole(t, client.Config{Etcd: etcd, Logger: slog.New(slog.NewTextHandler(log, nil))})
+	await(t, s, "", "Nothing is locked")
+	if entry := <-log; !strings.Contains(entry, "boom") || !strings.Contains(entry, "history.go") {
+		t.Errorf("got %s, want the panic and its stack", entry)
+	}
+	s.watches.Wait()
+	putClaim(t, etcd, s.space.Queue("a"), "ann", 0)
+	await(t, s, "/lock?name=a", "has held it")
+	_, err := etcd.Delete(t.Context(), s.space.Queue("a"), clientv3.WithPrefix())
+	require.NoError(t, err)
+	await(t, s, "/lock?name=a", "Released ")
+}

@@ -1,0 +1,41 @@
+package console
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+func TestLastRun(t *testing.T) {
+	cfg := client.Config{Endpoints: clustertest.Start(t, 1).Endpoints(), Owner: "ann"}
+	s := newConsole(t, cfg)
+	c, err := client.New(cfg)
+	require.NoError(t, err)
+	defer c.Close()
+	start := func() *client.Lock {
+		l, err := c.Lock(t.Context(), "cron/job")
+		require.NoError(t, err)
+		_, err = c.StartRun(t.Context(), l.Sequencer(), client.Job{Name: "cron/job", Tick: time.Date(2026, 1, 5, 2, 0, 0, 0, time.UTC)})
+		require.NoError(t, err)
+		return l
+	}
+	const page = "/lock?name=cron%2Fjob"
+
+	l := start()
+	await(t, s, page, ">running<")
+	require.NoError(t, l.Unlock(t.Context()))
+	await(t, s, page, ">interrupted<")
+
+	l = start()
+	_, err = c.FinishRun(t.Context(), l.Sequencer(), errors.New("no disk"))
+	require.NoError(t, err)
+	require.NoError(t, l.Unlock(t.Context()))
+	for _, want := range []string{"is free", ">failed<", "2026-01-05 02:00:00 UTC", "ann, with token " + l.Token().String(), "and took", "no disk"} {
+		await(t, s, page, want)
+	}
+	await(t, s, "?q=cron/job", `Open <a href="/console`+page+`">`)
+}

@@ -1,0 +1,233 @@
+package console
+
+import (
+	"fmt"
+	"iter"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// maxRows is the maximum number of rows in a table. If there are more locks, large
+// prefixes are folded into one row each. Locks beyond the last row can be found by a
+// search.
+const maxRows = 100
+
+// maxUnfolded is the number of locks up to which a prefix is never folded.
+const maxUnfolded = 5
+
+// locksPage is the data for the list of locks.
+type locksPage struct {
+	Query, Kind, Prefix string
+	Tree                []filter
+	Kinds               []filter
+	Sections            []section
+	Total, Waiting      int // of all locks, shown or not
+	Unchecked           int // locks with waiters that may be stuck
+	FirstStuck          *lock
+	Matches             int   // the number of locks that pass the search and the filters
+	Unlisted            *lock // the lock that the search names, if it has found nothing
+}
+
+// filter is a prefix or a kind of lock that the viewer can choose.
+type filter struct {
+	Name, Link string
+	Count      int
+	Depth      int
+	Chosen     bool
+	Stuck      bool
+}
+
+// section is a part of the table.
+type section struct {
+	Title string
+	Count int
+	Rows  []row
+	More  int // rows that are not shown
+}
+
+// row is one lock, or all locks below a prefix.
+type row struct {
+	lock
+	Folded int // number of locks below the prefix; 0: it is a single lock
+}
+
+func (c *Console) locksPage(r *http.Request, s *snapshot, f *frame) error {
+	select { // this takes time in proportion to all locks
+	case c.listing <- struct{}{}:
+		defer func() { <-c.listing }()
+	case <-r.Context().Done():
+		return r.Context().Err()
+	}
+	f.Template = "locks"
+	f.Page = newLocksPage(s, r.URL.Query())
+	f.Title = fmt.Sprintf("%d locks", len(s.locks))
+	if s.stuck > 0 {
+		f.Title = fmt.Sprintf("%d stuck", s.stuck)
+	}
+	return nil
+}
+
+func newLocksPage(s *snapshot, query url.Values) *locksPage {
+	p := &locksPage{Query: query.Get("q"), Kind: query.Get("kind"), Prefix: query.Get("in"), Total: len(s.locks), Unchecked: s.unchecked}
+	search := strings.ToLower(p.Query)
+	var all, chosen []*lock
+	kinds := map[string]int{}
+	for i := range s.locks {
+		l := &s.locks[i]
+		all = append(all, l)
+		p.Waiting += len(l.Waiters)
+		kinds[l.Kind()]++
+		if l.Why != "" && p.FirstStuck == nil {
+			p.FirstStuck = l
+		}
+		if strings.HasPrefix(l.Name, p.Prefix) && (p.Kind == "" || p.Kind == l.Kind()) && l.matches(search) {
+			chosen = append(chosen, l)
+		}
+	}
+	p.Matches = len(chosen)
+	if p.Matches == 0 && keys.CheckName(p.Query) == nil {
+		p.Unlisted = new(s.find(p.Query, false))
+	}
+	for _, kind := range []struct{ id, name string }{
+		{kindSemaphore, "Semaphores"},
+		{kindElection, "Elections"},
+		{kindManual, "Held by hand"},
+	} {
+		if n := kinds[kind.id]; n > 0 {
+			p.Kinds = append(p.Kinds, filter{Name: kind.name, Link: link("kind", kind.id), Count: n, Chosen: p.Kind == kind.id})
+		}
+	}
+	p.Tree = []filter{{Name: "All", Link: Path, Count: p.Total, Chosen: p.Prefix == "" && p.Kind == ""}}
+	p.Tree = append(p.Tree, tree(all, "", p.Prefix, 0)...)
+	p.addSections(chosen)
+	return p
+}
+
+// link returns the address of the list with one parameter.
+func link(key, value string) string { return Path + "?" + url.Values{key: {value}}.Encode() }
+
+// Others describes the locks that are not known to be stuck.
+func (p locksPage) Others(stuck int) string {
+	switch n := p.Total - stuck; {
+	case p.Unchecked > 0:
+		return thousands(p.Unchecked) + " with waiters could not be checked."
+	case n > 1:
+		return "The other " + thousands(n) + " locks are fine."
+	case n == 1:
+		return "The other one is fine."
+	}
+	return ""
+}
+
+// matches reports whether a text in lower case is part of the lock's name or of an owner's.
+func (l *lock) matches(text string) bool {
+	if text == "" || strings.Contains(strings.ToLower(l.Name), text) {
+		return true
+	}
+	for _, c := range slices.Concat(l.Holders, l.Waiters) {
+		if strings.Contains(strings.ToLower(c.Owner), text) {
+			return true
+		}
+	}
+	return false
+}
+
+// byPrefix splits sorted locks by the next segment of their names below parent. A lock without
+// further segments is yielded alone, with an empty prefix.
+func byPrefix(locks []*lock, parent string) iter.Seq2[string, []*lock] {
+	return func(yield func(string, []*lock) bool) {
+		for len(locks) > 0 {
+			prefix, n := "", 1
+			if segment, _, deeper := strings.Cut(strings.TrimPrefix(locks[0].Name, parent), "/"); deeper {
+				prefix = parent + segment + "/"
+				for n < len(locks) && strings.HasPrefix(locks[n].Name, prefix) {
+					n++
+				}
+			}
+			if !yield(prefix, locks[:n]) {
+				return
+			}
+			locks = locks[n:]
+		}
+	}
+}
+
+// tree returns the prefixes one level below parent. The one that leads to chosen is expanded.
+func tree(locks []*lock, parent, chosen string, depth int) []filter {
+	var list []filter
+	for prefix, below := range byPrefix(locks, parent) {
+		if prefix == "" || len(list) >= maxRows {
+			continue
+		}
+		list = append(list, filter{
+			Name:   prefix[len(parent):],
+			Link:   link("in", prefix),
+			Count:  len(below),
+			Depth:  depth,
+			Chosen: prefix == chosen,
+			Stuck:  slices.ContainsFunc(below, func(l *lock) bool { return l.Why != "" }),
+		})
+		if strings.HasPrefix(chosen, prefix) {
+			list = append(list, tree(below, prefix, chosen, depth+1)...)
+		}
+	}
+	return list
+}
+
+// addSections sorts locks into the sections of the table.
+func (p *locksPage) addSections(locks []*lock) {
+	var stuck, contended, held []*lock
+	for _, l := range locks {
+		switch {
+		case l.Why != "":
+			stuck = append(stuck, l)
+		case len(l.Waiters) > 0:
+			contended = append(contended, l)
+		default:
+			held = append(held, l)
+		}
+	}
+	p.addSection("Stuck", stuck)
+	p.addSection("Contended", contended)
+	p.addSection("Held, no waiters", held)
+}
+
+func (p *locksPage) addSection(title string, locks []*lock) {
+	if len(locks) == 0 {
+		return
+	}
+	s := section{Title: title, Count: len(locks)}
+	fold := len(locks) > maxRows && p.Query == ""
+	for prefix, below := range byPrefix(locks, p.Prefix) {
+		if fold && len(below) > maxUnfolded {
+			oldest := *slices.MinFunc(below, func(a, b *lock) int { return a.granted().Compare(b.granted()) })
+			oldest.Name = prefix
+			s.add(row{lock: oldest, Folded: len(below)})
+			continue
+		}
+		for _, l := range below {
+			s.add(row{lock: *l})
+		}
+	}
+	p.Sections = append(p.Sections, s)
+}
+
+func (s *section) add(r row) {
+	if len(s.Rows) == maxRows {
+		s.More++
+		return
+	}
+	s.Rows = append(s.Rows, r)
+}
+
+// Link returns the address of the row's lock, or of the list of the locks that it stands for.
+func (r row) Link() string {
+	if r.Folded > 0 {
+		return link("in", r.Name)
+	}
+	return r.lock.Link()
+}

@@ -1,0 +1,37 @@
+package console
+
+import (
+	"fmt"
+	"net/url"
+	"testing"
+
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+)
+
+func TestMoreLocksThanRows(t *testing.T) {
+	var locks []diagnose.Lock
+	for i := range 3 * maxRows {
+		locks = append(locks, diagnose.Lock{Name: fmt.Sprintf("a%03d", i), Holders: []diagnose.Claim{{Lease: 1}}})
+	}
+	var s snapshot
+	s.setLocks(t.Context(), locks)
+	for _, search := range []string{"", "a"} {
+		g := newLocksPage(&s, url.Values{"q": {search}}).Sections[0]
+		if len(g.Rows) != maxRows || g.More != 2*maxRows || g.Count != 3*maxRows {
+			t.Errorf("%d rows, %d more, of %d", len(g.Rows), g.More, g.Count)
+		}
+	}
+}
+
+// A lock with waiters is not reported as fine unless the sessions of all its holders were checked.
+func TestUncheckedHolders(t *testing.T) {
+	alive := diagnose.Session{State: diagnose.Alive, Left: 60, TTL: 60}
+	for second, want := range map[diagnose.Session]int{alive: 0, {}: 1, {State: diagnose.Unknown}: 1} {
+		holders := []diagnose.Claim{{Lease: 1, Session: alive}, {Lease: 2, Session: second}}
+		var s snapshot
+		s.setLocks(t.Context(), []diagnose.Lock{{Name: "a", Holders: holders, Waiters: []diagnose.Claim{{Lease: 3}}}})
+		if s.unchecked != want || s.stuck != 0 {
+			t.Errorf("%+v: got %d unchecked and %d stuck, want %d and 0", second, s.unchecked, s.stuck, want)
+		}
+	}
+}

@@ -1,0 +1,185 @@
+package console
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"net"
+	"net/url"
+	"slices"
+	"sync"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/encoding/prototext"
+
+	"github.com/fencelock/fencelock/cluster/admin"
+	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
+)
+
+const (
+	sampleInterval = 5 * time.Second
+	maxSamples     = 720 // an hour
+	surveyTimeout  = 2 * time.Second
+
+	certificateWarning = 30 * 24 * time.Hour // before it expires, as in the alert on the metric
+)
+
+// sample is the state of the cluster at one moment.
+type sample struct {
+	at               time.Time
+	members          []member // sorted by name
+	revision         int64
+	holders, waiters int
+}
+
+// member is the state of a member.
+type member struct {
+	admin.State
+	Up      bool      // it has answered, or has accepted a connection if it could not be asked
+	Expires time.Time // of its certificate for clients; zero if it has none
+}
+
+// sampleCluster adds a sample to s if one is due, and a member answers.
+func (s *snapshot) sampleCluster(ctx context.Context, cluster *admin.Client) {
+	if n := len(s.samples); n > 0 && s.at.Sub(s.samples[n-1].at) < sampleInterval {
+		return
+	}
+	next := sample{at: s.at, members: survey(ctx, cluster)}
+	if len(next.members) == 0 {
+		return
+	}
+	for _, m := range next.members {
+		next.revision = max(next.revision, m.Revision)
+	}
+	for _, l := range s.locks {
+		next.holders += len(l.Holders)
+		next.waiters += len(l.Waiters)
+	}
+	s.samples = append(s.samples[max(len(s.samples)+1-maxSamples, 0):], next)
+}
+
+// members returns the members as they were last seen.
+func (s *snapshot) members() []member {
+	if len(s.samples) == 0 {
+		return nil
+	}
+	return s.samples[len(s.samples)-1].members
+}
+
+// survey returns the state of all members, or nil if no endpoint answers. It needs no quorum.
+func survey(ctx context.Context, cluster *admin.Client) []member {
+	list, err := cluster.LocalMembers(ctx)
+	if err != nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	defer cancel()
+	localOnly := auth.ByCertificate(ctx)
+	found := make([]member, len(list.Members))
+	var dials sync.WaitGroup
+	for i, m := range list.Members {
+		if len(m.Clients) > 0 { // otherwise it has never been started
+			dials.Go(func() { found[i].Up, found[i].Expires = dial(ctx, m.Clients[0]) })
+		}
+		if localOnly {
+			list.Members[i].Clients = nil
+		}
+	}
+	states := cluster.Survey(ctx, list)
+	dials.Wait()
+	for i, state := range states {
+		if localOnly && !state.Reachable {
+			state.Leader = slices.ContainsFunc(states, func(other admin.State) bool { return other.LeaderID == state.ID })
+		}
+		found[i].State = state
+		found[i].Up = state.Reachable || localOnly && found[i].Up
+	}
+	return found
+}
+
+// dial connects to a member and returns when its certificate expires. It does not verify the
+// certificate, because it sends no data.
+func dial(ctx context.Context, address string) (ok bool, expires time.Time) {
+	u, err := url.Parse(address)
+	if err != nil {
+		return false, expires
+	}
+	dialContext := (&net.Dialer{}).DialContext
+	if u.Scheme == "https" {
+		readExpiry := func(certs [][]byte, _ [][]*x509.Certificate) error {
+			cert, err := x509.ParseCertificate(certs[0])
+			if err == nil {
+				expires = cert.NotAfter
+			}
+			return err
+		}
+		config := &tls.Config{MinVersion: tls.VersionTLS12, InsecureSkipVerify: true, VerifyPeerCertificate: readExpiry}
+		dialContext = (&tls.Dialer{Config: config}).DialContext
+	}
+	conn, err := dialContext(ctx, "tcp", u.Host)
+	if err == nil {
+		_ = conn.Close()
+	}
+	return err == nil || !expires.IsZero(), expires // a member that requires a client certificate hangs up
+}
+
+// alarmed returns the names of the members for which an alarm is active. Each member reports the
+// alarms of all.
+func alarmed(all []member, kind etcdserverpb.AlarmType) []string {
+	var names []string
+	for _, m := range all {
+		for _, text := range m.Errors {
+			var alarm etcdserverpb.AlarmMember
+			if prototext.Unmarshal([]byte(text), &alarm) != nil || alarm.Alarm != kind { // not every error is an alarm
+				continue
+			}
+			name := "some members"
+			if i := slices.IndexFunc(all, func(m member) bool { return m.ID == alarm.MemberID }); i >= 0 {
+				name = all[i].Name
+			}
+			if !slices.Contains(names, name) {
+				names = append(names, name)
+			}
+		}
+	}
+	return names
+}
+
+// Role returns the member's role, or that it is down.
+func (m member) Role() string {
+	switch {
+	case !m.Up:
+		return "Down"
+	case m.Learner:
+		return "Learner"
+	case m.Leader:
+		return "Leader"
+	}
+	return "Follower"
+}
+
+// Store returns how much of the store's quota is used.
+func (m member) Store() string {
+	if m.Quota == 0 {
+		return "unknown"
+	}
+	return fmt.Sprintf("%d of %d MB", m.DBSize>>20+1, m.Quota>>20)
+}
+
+// Certificate returns how long the member's certificate remains valid.
+func (m member) Certificate() string {
+	switch {
+	case m.Expires.IsZero() && !m.Up:
+		return "unknown"
+	case m.Expires.IsZero():
+		return "none"
+	}
+	return fmt.Sprintf("%d days", int(time.Until(m.Expires)/(24*time.Hour)))
+}
+
+// ExpiresSoon reports whether the member's certificate should be replaced.
+func (m member) ExpiresSoon() bool {
+	return !m.Expires.IsZero() && time.Until(m.Expires) < certificateWarning
+}

@@ -1,0 +1,208 @@
+package console
+
+import (
+	"bytes"
+	"compress/gzip"
+	"context"
+	"errors"
+	"fmt"
+	"html/template"
+	"net/http"
+	"strings"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
+)
+
+const (
+	// After each rendering, a stream pauses at least renderFactor times as long as that took.
+	renderFactor = 5
+
+	maxCompressors = 16 // each takes about 1 MB; further responses are not compressed
+)
+
+var templates = template.Must(template.New("").Funcs(template.FuncMap{
+	"owner":     owner,
+	"duration":  longDuration,
+	"thousands": thousands,
+	"visible":   diagnose.Visible,
+}).ParseFS(files, "*.html"))
+
+// frame is the part that all pages have in common.
+type frame struct {
+	Template string // the name of the page's template
+	Title    string // of the browser window
+	User     string
+	Host     string
+	At       time.Time
+	Fault    string // why the page is out of date, if it is
+	Full     bool   // the NOSPACE alarm is active
+	Stuck    int    // the number of stuck locks
+	Up, All  int    // the numbers of members; 0 if unknown
+	Page     any
+}
+
+// pageFunc fills in the template, title and page of a frame from a snapshot.
+type pageFunc func(r *http.Request, s *snapshot, f *frame) error
+
+// handle returns a handler that serves a page: once, or as a stream with an event for each change.
+func (c *Console) handle(page pageFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithCancel(r.Context())
+		defer cancel()
+		defer context.AfterFunc(c.open, cancel)()
+		r = r.WithContext(ctx)
+		w, done := c.compress(w, r)
+		defer done()
+
+		prefixes, err := c.readablePrefixes(r)
+		if err != nil {
+			writeError(w, err)
+			return
+		}
+		if r.Header.Get("Accept") == "text/event-stream" {
+			c.stream(w, r, prefixes, page)
+			return
+		}
+		html, _, err := c.render(r, prefixes, page, "page")
+		if err != nil {
+			writeError(w, err)
+			return
+		}
+		w.Header().Set("Content-Type", "text/html; charset=utf-8")
+		_, _ = w.Write(html)
+	}
+}
+
+// stream sends the body of a page whenever it has changed, until the viewer leaves or is refused.
+func (c *Console) stream(w http.ResponseWriter, r *http.Request, prefixes []string, page pageFunc) {
+	var last []byte
+	for {
+		html, next, err := c.render(r, prefixes, page, "body")
+		if err != nil {
+			if last == nil {
+				writeError(w, err)
+			}
+			return
+		}
+		if !bytes.Equal(html, last) && writeEvent(w, html) != nil {
+			return
+		}
+		last = html
+		select {
+		case <-time.After(time.Until(next)):
+		case <-r.Context().Done():
+			return
+		}
+	}
+}
+
+func writeEvent(w http.ResponseWriter, html []byte) error {
+	w.Header().Set("Content-Type", "text/event-stream")
+	if _, err := fmt.Fprintf(w, "data: %s\n\n", bytes.ReplaceAll(html, []byte("\n"), []byte("\ndata: "))); err != nil {
+		return err
+	}
+	return http.NewResponseController(w).Flush()
+}
+
+// render executes the template "page" or "body" with the current snapshot. It also returns when
+// the page should be rendered again.
+func (c *Console) render(r *http.Request, prefixes []string, page pageFunc, name string) (html []byte, next time.Time, err error) {
+	s, err := c.cacheFor(prefixes).get(r.Context())
+	if err != nil {
+		return nil, next, err
+	}
+	// Another viewer may have taken the snapshot. An outage does not end the page: it is what the
+	// viewer needs to see, and readablePrefixes has checked the permissions at the start.
+	if err := c.checkRead(r.Context(), prefixes); auth.Refused(err) {
+		return nil, next, err
+	}
+	start := time.Now()
+	f := newFrame(r, s)
+	if err := page(r, s, &f); err != nil {
+		return nil, next, err
+	}
+	var buf bytes.Buffer
+	err = templates.ExecuteTemplate(&buf, name, f)
+	pause := max(time.Until(s.expires), min(renderFactor*time.Since(start), maxAge))
+	return buf.Bytes(), time.Now().Add(pause), err
+}
+
+func newFrame(r *http.Request, s *snapshot) frame {
+	user, _, _ := r.BasicAuth()
+	members := s.members()
+	f := frame{
+		User:  user,
+		Host:  r.Host,
+		At:    s.at,
+		Full:  len(alarmed(members, etcdserverpb.AlarmType_NOSPACE)) > 0,
+		Stuck: s.stuck,
+		All:   len(members),
+	}
+	if s.outage {
+		f.Fault = "No answer from the cluster. Showing the state as of " + s.read.Format(time.TimeOnly) + "."
+	}
+	for _, m := range members {
+		if m.Up {
+			f.Up++
+		}
+	}
+	return f
+}
+
+// compress returns a response that is compressed, if the viewer accepts that and a compressor is
+// free. The caller must call done at the end.
+func (c *Console) compress(w http.ResponseWriter, r *http.Request) (_ http.ResponseWriter, done func()) {
+	if !strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
+		return w, func() {}
+	}
+	select {
+	case c.compressing <- struct{}{}:
+	default:
+		return w, func() {}
+	}
+	w.Header().Set("Content-Encoding", "gzip")
+	zip := gzip.NewWriter(w)
+	return gzipResponse{w, zip}, func() {
+		_ = zip.Close()
+		<-c.compressing
+	}
+}
+
+// gzipResponse compresses all writes as one stream, so a page that is sent repeatedly takes little
+// more than its changes.
+type gzipResponse struct {
+	http.ResponseWriter
+	zip *gzip.Writer
+}
+
+func (w gzipResponse) Write(p []byte) (int, error) {
+	n, err := w.zip.Write(p)
+	return n, errors.Join(err, w.zip.Flush())
+}
+
+// Unwrap lets http.ResponseController flush.
+func (w gzipResponse) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+// writeError responds with a page that explains an error.
+func writeError(w http.ResponseWriter, err error) {
+	status, text := http.StatusServiceUnavailable, "The cluster has no quorum, or is unreachable. Reload this page to try again."
+	switch {
+	case errors.Is(err, rpctypes.ErrPermissionDenied):
+		status, text = http.StatusForbidden, "Your roles do not give you access to this page: see fencelock auth grant."
+	case auth.NeedsLogin(err):
+		status, text = http.StatusUnauthorized, "This cluster has users: log in as one of them."
+		w.Header().Set("WWW-Authenticate", `Basic realm="fencelock"`)
+	case errors.Is(err, rpctypes.ErrNoSpace):
+		status, text = http.StatusInsufficientStorage, "The store is full: only holders can be broken. See the cluster page for what to do."
+	case errors.Is(err, errNoLock):
+		status, text = http.StatusNotFound, "Choose a lock from the list."
+	}
+	w.Header().Set("Content-Type", "text/html; charset=utf-8")
+	w.WriteHeader(status)
+	_ = templates.ExecuteTemplate(w, "page", frame{Template: "error", Title: http.StatusText(status), At: time.Now(), Page: text})
+}

@@ -1,0 +1,120 @@
+package console
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+)
+
+const (
+	maxSessions     = 500         // queried for each snapshot
+	deadlockTimeout = time.Second // for the search in all locks of a snapshot
+)
+
+// snapshot is everything that the pages show, at one moment. Once it is in a cache, it never changes.
+type snapshot struct {
+	at      time.Time
+	expires time.Time
+	outage  bool      // the locks could not be read
+	read    time.Time // when they last were
+
+	locks     []lock // and semaphores, sorted by name
+	stuck     int    // the number of stuck locks
+	unchecked int    // the number of locks that may be stuck, but were not examined in full
+
+	history history
+	samples []sample // of the cluster, the latest last
+}
+
+// list reads all locks and semaphores below the prefixes.
+func (c *Console) list(ctx context.Context, prefixes []string) (locks []client.LockInfo, semaphores []client.SemaphoreInfo, _ error) {
+	for _, prefix := range prefixes {
+		for info, err := range c.client.List(ctx, prefix) {
+			if err != nil {
+				return nil, nil, err
+			}
+			locks = append(locks, info)
+		}
+		found, err := c.client.ListSemaphores(ctx, prefix)
+		if err != nil {
+			return nil, nil, err
+		}
+		semaphores = append(semaphores, found...)
+	}
+	return locks, semaphores, nil
+}
+
+// describe adds the sessions of up to maxSessions holders. Those for whom others wait come first.
+func describe(ctx context.Context, c *client.Client, locks []client.LockInfo, semaphores []client.SemaphoreInfo) []diagnose.Lock {
+	var holders []client.Claim
+	leases := map[int64]bool{}
+	choose := func(claims []client.Claim) {
+		for _, claim := range claims {
+			if len(holders) < maxSessions && !leases[claim.Lease] {
+				leases[claim.Lease] = true
+				holders = append(holders, claim)
+			}
+		}
+	}
+	for _, all := range []bool{false, true} {
+		for _, info := range locks {
+			if all || len(info.Waiters) > 0 {
+				choose(info.Holders)
+			}
+		}
+		for _, info := range semaphores {
+			if all || len(info.Waiters) > 0 {
+				choose(info.Holders)
+			}
+		}
+	}
+	sessions := diagnose.Sessions(ctx, c, holders, nil)
+
+	list := make([]diagnose.Lock, 0, len(locks)+len(semaphores))
+	for _, info := range locks {
+		list = append(list, diagnose.LockOf(info, sessions))
+	}
+	for _, info := range semaphores {
+		list = append(list, diagnose.SemaphoreOf(info, sessions))
+	}
+	slices.SortStableFunc(list, func(a, b diagnose.Lock) int { return strings.Compare(a.Name, b.Name) })
+	return list
+}
+
+// setLocks replaces the locks of s, and finds out which are stuck.
+func (s *snapshot) setLocks(ctx context.Context, all []diagnose.Lock) {
+	graph := diagnose.NewGraph()
+	for _, l := range all {
+		if !l.Semaphore {
+			graph.Add(l)
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, deadlockTimeout)
+	defer cancel()
+	s.locks = make([]lock, len(all))
+	s.stuck = 0
+	s.unchecked = 0
+	for i, l := range all {
+		s.locks[i] = lock{Lock: l, Why: graph.WhyStuck(ctx, l), snapshot: s}
+		switch {
+		case s.locks[i].Why != "":
+			s.stuck++
+		case len(l.Waiters) > 0 && (ctx.Err() != nil || slices.ContainsFunc(l.Holders, diagnose.Claim.Unchecked)):
+			s.unchecked++
+		}
+	}
+}
+
+// find returns a lock or semaphore. If it is not in the snapshot, it is free.
+func (s *snapshot) find(name string, semaphore bool) lock {
+	for _, l := range s.locks {
+		if l.Name == name && l.Semaphore == semaphore {
+			return l
+		}
+	}
+	return lock{Lock: diagnose.Lock{Name: name, Semaphore: semaphore}, snapshot: s}
+}

@@ -1,0 +1,81 @@
+package console
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// readablePrefixes returns the prefixes of the names that the viewer may read. If there are none,
+// it returns the cluster's refusal.
+func (c *Console) readablePrefixes(r *http.Request) ([]string, error) {
+	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
+	defer cancel()
+	denied := c.client.CheckRead(ctx, "")
+	if !auth.LoggedIn(ctx) || !errors.Is(denied, rpctypes.ErrPermissionDenied) {
+		return []string{""}, denied
+	}
+	user, _, _ := r.BasicAuth()
+	if user == "" {
+		user = r.TLS.PeerCertificates[0].Subject.CommonName
+	}
+	prefixes, err := c.grantedPrefixes(ctx, user)
+	if err != nil {
+		return nil, err
+	}
+	if len(prefixes) == 0 {
+		return nil, denied
+	}
+	return prefixes, c.checkRead(ctx, prefixes)
+}
+
+// grantedPrefixes returns the prefixes whose locks a user's roles allow it to read.
+func (c *Console) grantedPrefixes(ctx context.Context, name string) ([]string, error) {
+	user, err := c.client.Etcd().UserGet(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	var prefixes []string
+	for _, name := range user.Roles {
+		role, err := c.client.Etcd().RoleGet(ctx, name)
+		if err != nil {
+			return nil, err
+		}
+		for _, perm := range role.Perm {
+			prefix, ok := c.space.PrefixOf(keys.Range{From: string(perm.Key), To: string(perm.RangeEnd)})
+			if ok && perm.PermType != clientv3.PermWrite {
+				prefixes = append(prefixes, prefix)
+			}
+		}
+	}
+	return outermost(prefixes), nil
+}
+
+// outermost drops prefixes that lie within another one: several roles may allow the same locks.
+func outermost(prefixes []string) []string {
+	var list []string
+	for _, p := range slices.Sorted(slices.Values(prefixes)) {
+		if len(list) == 0 || !strings.HasPrefix(p, list[len(list)-1]) {
+			list = append(list, p)
+		}
+	}
+	return list
+}
+
+// checkRead returns nil if the viewer may read everything below the prefixes.
+func (c *Console) checkRead(ctx context.Context, prefixes []string) error {
+	for _, prefix := range prefixes {
+		if err := c.client.CheckRead(ctx, prefix); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,88 @@
+package console
+
+import (
+	"context"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// Users who may read the same prefixes share one copy of the claims, but not their rights.
+func TestUsersShareSnapshots(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	etcd := cluster.Client(t)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	do := func(_ any, err error) {
+		t.Helper()
+		require.NoError(t, err)
+	}
+	space, err := keys.NewSpace("")
+	require.NoError(t, err)
+	for role, ranges := range map[string][]keys.Range{"team": space.Ranges("team/"), "no-semaphores": space.LockRanges("team/")} {
+		do(etcd.RoleAdd(ctx, role))
+		for _, r := range ranges {
+			do(etcd.RoleGrantPermission(ctx, role, r.From, r.To, clientv3.PermissionType(clientv3.PermRead)))
+		}
+	}
+	for user, role := range map[string]string{"root": "root", "ann": "team", "bob": "team", "eve": "no-semaphores"} {
+		do(etcd.UserAdd(ctx, user, "secret"))
+		do(etcd.UserGrantRole(ctx, user, role))
+	}
+	putClaim(t, etcd, space.Queue("team/first"), "somebody", 0)
+	do(etcd.AuthEnable(ctx))
+	s := newConsole(t, client.Config{Endpoints: cluster.Endpoints()})
+	awaitPage := func(user string, status int, text string) {
+		t.Helper()
+		login, err := etcd.Authenticate(ctx, user, "secret")
+		require.NoError(t, err)
+		asUser := metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, login.Token)
+		r := httptest.NewRequestWithContext(asUser, "GET", Path, nil)
+		r.SetBasicAuth(user, "secret")
+		for range time.Tick(50 * time.Millisecond) {
+			w := httptest.NewRecorder()
+			s.ServeHTTP(w, r)
+			if w.Code == status && strings.Contains(w.Body.String(), text) {
+				return
+			}
+			if w.Code != http.StatusOK || ctx.Err() != nil {
+				t.Fatalf("%s: got %d, want %d and %q: %s", user, w.Code, status, text, w.Body)
+			}
+		}
+	}
+
+	awaitPage("ann", http.StatusOK, "first")
+	awaitPage("bob", http.StatusOK, "first")
+	if got := len(s.caches); got != 1 {
+		t.Errorf("got %d caches, want 1", got)
+	}
+	awaitPage("eve", http.StatusForbidden, "")
+
+	root, err := client.New(client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "secret"})
+	require.NoError(t, err)
+	defer root.Close()
+	do(root.Etcd().UserRevokeRole(ctx, "ann", "team")) // with whose login the snapshots were taken
+	awaitPage("ann", http.StatusForbidden, "")
+	putClaim(t, root.Etcd(), space.Queue("team/second"), "somebody", 0)
+	awaitPage("bob", http.StatusOK, "second")
+}
+
+// Roles that allow the same locks do not show them twice.
+func TestOutermost(t *testing.T) {
+	got := outermost([]string{"orders/eu/", "bills/", "orders/", "orders/", "orders2/"})
+	if want := []string{"bills/", "orders/", "orders2/"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

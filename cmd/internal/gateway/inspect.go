@@ -1,0 +1,123 @@
+package gateway
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/fencing"
+)
+
+// maxClaimBytes limits the claims that are shown of one lock. A page of locks ends with the lock
+// that takes it beyond this size.
+const maxClaimBytes = 1 << 20
+
+// truncate drops the claims of a lock that lie beyond maxClaimBytes, and returns the size of the
+// others in JSON.
+func truncate(l *diagnose.Lock) (size int) {
+	keep := func(claims []diagnose.Claim) []diagnose.Claim {
+		n := 0
+		for ; n < len(claims) && size < maxClaimBytes; n++ {
+			encoded, _ := json.Marshal(claims[n]) // cannot fail for a claim that was decoded
+			size += len(encoded)
+		}
+		l.Omitted += len(claims) - n
+		return claims[:n]
+	}
+	l.Holders = keep(l.Holders)
+	l.Waiters = keep(l.Waiters)
+	return size
+}
+
+type inspectInput struct {
+	LockPath
+	Semaphore bool `query:"semaphore" doc:"Inspect the semaphore with this name instead of the lock."`
+}
+
+type inspectOutput struct{ Body diagnose.Report }
+
+func (a *API) inspect(ctx context.Context, in *inspectInput) (*inspectOutput, error) {
+	inspect := diagnose.Inspect
+	if in.Semaphore {
+		inspect = diagnose.InspectSemaphore
+	}
+	report, err := inspect(ctx, a.client, in.Lock)
+	if err != nil {
+		return nil, err
+	}
+	truncate(&report.Lock)
+	return &inspectOutput{report}, nil
+}
+
+type locksInput struct {
+	Prefix string `query:"prefix" doc:"List only the locks whose names begin with this prefix."`
+	After  string `query:"after" maxLength:"255" doc:"Cursor: the next value of the previous page."`
+	Limit  int    `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"Locks per page; fewer if their claims exceed 1 MiB."`
+}
+
+type lockPage struct {
+	Locks []diagnose.Lock `json:"locks"`
+	Next  string          `json:"next,omitempty" doc:"The cursor for the next page. Absent on the last page."`
+}
+
+type locksOutput struct{ Body lockPage }
+
+func (a *API) listLocks(ctx context.Context, in *locksInput) (*locksOutput, error) {
+	page := lockPage{Locks: []diagnose.Lock{}}
+	size := 0
+	for info, err := range a.client.ListAfter(ctx, in.Prefix, in.After) {
+		if err != nil {
+			return nil, err
+		}
+		if n := len(page.Locks); n == in.Limit || size >= maxClaimBytes {
+			page.Next = page.Locks[n-1].Name
+			break
+		}
+		l := diagnose.LockOf(info, nil)
+		size += truncate(&l)
+		page.Locks = append(page.Locks, l)
+	}
+	return &locksOutput{page}, nil
+}
+
+type breakInput struct {
+	LockPath
+	Token string `query:"token" required:"true" doc:"The token of the claim to break."`
+}
+
+type brokenClaim struct {
+	Lock      string        `json:"lock"`
+	Token     fencing.Token `json:"token"`
+	Owner     string        `json:"owner"`
+	Fenced    []string      `json:"fenced" doc:"Resources that refuse the broken claim's token from now on."`
+	NotFenced []string      `json:"not_fenced" doc:"Resources that refuse it only after the next holder has accessed them."`
+}
+
+type breakOutput struct{ Body brokenClaim }
+
+func (a *API) breakLock(ctx context.Context, in *breakInput) (*breakOutput, error) {
+	token, err := fencing.ParseToken(in.Token)
+	if err != nil {
+		return nil, err
+	}
+	info, err := a.client.Inspect(ctx, in.Lock)
+	if err != nil {
+		return nil, err
+	}
+	if err := a.client.Break(ctx, in.Lock, token); err != nil {
+		return nil, err
+	}
+	broken := brokenClaim{Lock: in.Lock, Token: token, Fenced: []string{}, NotFenced: []string{}}
+	for i, c := range slices.Concat(info.Holders, info.Waiters) {
+		if c.Token != token {
+			continue
+		}
+		broken.Owner = c.Owner
+		if i < len(info.Holders) && c.Exclusive() {
+			broken.Fenced = []string{"records of the HTTP API and of fencelock kv"}
+			broken.NotFenced = []string{"SQL databases", "Redis", "files", "services"}
+		}
+	}
+	return &breakOutput{broken}, nil
+}

@@ -1,0 +1,61 @@
+// Package auth deals with the credentials that a request's context carries to etcd, as gRPC
+// metadata. The gateway puts them there; the API and the console have no user of their own.
+package auth
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/metadata"
+)
+
+// LoggedIn reports whether ctx carries the credentials of an etcd user.
+func LoggedIn(ctx context.Context) bool {
+	md, _ := metadata.FromOutgoingContext(ctx)
+	return len(md.Get(rpctypes.TokenFieldNameGRPC)) > 0 || ByCertificate(ctx)
+}
+
+// ByCertificate reports whether the credentials in ctx come from cluster.Member.OnBehalf. They
+// contain a secret of the member in this process, and must not be sent to other members.
+func ByCertificate(ctx context.Context) bool {
+	md, _ := metadata.FromOutgoingContext(ctx)
+	return len(md.Get("fencelock-behalf-bin")) > 0
+}
+
+// NeedsLogin reports whether err means that the caller has to log in, or to log in again.
+func NeedsLogin(err error) bool {
+	return errors.Is(err, rpctypes.ErrAuthFailed) ||
+		errors.Is(err, rpctypes.ErrUserEmpty) ||
+		errors.Is(err, rpctypes.ErrInvalidAuthToken) ||
+		errors.Is(err, rpctypes.ErrAuthOldRevision)
+}
+
+// Refused reports whether err means that a login is invalid, or lacks a permission.
+func Refused(err error) bool { return NeedsLogin(err) || errors.Is(err, rpctypes.ErrPermissionDenied) }
+
+// Renewable is a context whose credentials can be replaced while it is in use. A watch that
+// several callers share needs one, because tokens expire and users lose their permissions. It is
+// never canceled.
+type Renewable struct {
+	context.Context
+	current atomic.Pointer[context.Context]
+}
+
+// NewRenewable returns a context without credentials.
+func NewRenewable() *Renewable {
+	r := &Renewable{Context: context.Background()}
+	r.Renew(context.Background())
+	return r
+}
+
+// Value implements [context.Context].
+func (r *Renewable) Value(key any) any { return (*r.current.Load()).Value(key) }
+
+// Renew replaces the credentials with those in from, and keeps nothing else of it.
+func (r *Renewable) Renew(from context.Context) {
+	md, _ := metadata.FromOutgoingContext(from)
+	ctx := metadata.NewOutgoingContext(context.Background(), md)
+	r.current.Store(&ctx)
+}

@@ -1,0 +1,189 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// LockPath is the part of a path that names a lock. It is exported, like the types below,
+// because huma ignores unexported embedded fields.
+type LockPath struct {
+	Lock string `path:"lock" maxLength:"255" doc:"The name of the lock. It may contain slashes."`
+}
+
+// Holder is the header that carries the caller's sequencer.
+type Holder struct {
+	Token string `header:"Fencing-Token" doc:"The sequencer returned when the lock was acquired."`
+}
+
+// ref parses the header and checks that it belongs to the lock in the path.
+func (in Holder) ref(lock string) (client.HoldID, error) {
+	ref, err := client.ParseHoldID(in.Token)
+	if err == nil {
+		err = ref.CheckGuard(lock)
+	}
+	return ref, err
+}
+
+// sequencer is like ref, for requests that only an exclusive holder can make.
+func (in Holder) sequencer(lock string) (fencing.Sequencer, error) {
+	seq, err := fencing.ParseSequencer(in.Token)
+	if err == nil {
+		err = seq.CheckGuard(lock)
+	}
+	return seq, err
+}
+
+// Claimed identifies one of the claims that a caller may have on a lock.
+type Claimed struct {
+	ID     string `query:"id" maxLength:"255" doc:"A random idempotency key. A retry with the same id continues the same claim."`
+	Shared bool   `query:"shared" doc:"Acquire in shared mode: with other shared holders, but not with an exclusive one."`
+	Limit  int    `query:"limit" minimum:"0" maximum:"10000" doc:"Acquire a permit of a semaphore with this limit instead of a lock."`
+
+	Session string `query:"session" maxLength:"400" doc:"The session with which the lock is renewed and ends. Requires request."`
+	Request int64  `query:"request" minimum:"1" doc:"A number that rises with each new request of the session. A retry repeats it."`
+}
+
+// inSession reports whether the caller means a request in a session.
+func (in Claimed) inSession() bool { return in.Session != "" || in.Request != 0 }
+
+func (in Claimed) request(ctx context.Context, lock string) (client.HoldRequest, error) {
+	r := client.HoldRequest{Name: lock, Limit: in.Limit}
+	if in.inSession() {
+		if in.Session == "" || in.Request == 0 || in.ID != "" {
+			return r, newProblem(http.StatusBadRequest, "sessions", "pass session and request together, and without id")
+		}
+		r.Session, r.Number = sessionOf(ctx, in.Session), in.Request
+	}
+	if in.ID != "" {
+		r.IdempotencyKey = callerOf(ctx).user + "\x00" + in.ID // no user can find another's claim
+	}
+	switch {
+	case in.Limit > 0:
+		r.Mode = keys.Permit
+	case in.Shared:
+		r.Mode = keys.Shared
+	}
+	return r, nil
+}
+
+// defaultTTL is the TTL of a lock without a session, in seconds.
+const defaultTTL = 15
+
+type acquireInput struct {
+	LockPath
+	Claimed
+	TTL    int64    `query:"ttl" minimum:"1" maximum:"60" doc:"Seconds until the lock expires, unless it is renewed. Default 15."`
+	Wait   int64    `query:"wait" default:"0" minimum:"0" maximum:"60" doc:"Seconds to wait if the lock is held."`
+	Owner  string   `query:"owner" maxLength:"255" doc:"A name to show as the owner. Defaults to the user, or the address of the caller."`
+	Reason string   `query:"reason" maxLength:"255" doc:"Why the lock is taken. Shown to anyone who inspects it."`
+	Labels []string `query:"labels" maxItems:"20" doc:"Labels to show with the claim, as comma-separated key=value pairs."`
+}
+
+type renewInput struct {
+	LockPath
+	Holder
+	TTL int64 `query:"ttl" minimum:"0" maximum:"604800" doc:"The new TTL in seconds, up to 7 days. 0 keeps the current one."`
+}
+
+type releaseInput struct {
+	LockPath
+	Holder
+	Claimed
+}
+
+// hold is the response to a caller that has been granted a lock.
+type hold struct {
+	Lock      string        `json:"lock"`
+	Token     fencing.Token `json:"token,omitempty" doc:"The fencing token, higher with every grant. Absent for shared locks and permits."`
+	Sequencer string        `json:"sequencer" doc:"For the Fencing-Token header. Fences refuse those of shared locks and permits."`
+	TTL       int64         `json:"ttl,omitempty" doc:"Seconds, from when the request was sent. Renew after a wait. Absent in a session."`
+}
+
+type holdOutput struct {
+	Token string `header:"Fencing-Token"`
+	Body  hold
+}
+
+func granted(h client.Hold, err error) (*holdOutput, error) {
+	out := &holdOutput{h.String(), hold{h.Lock, h.Token, h.String(), int64(h.TTL / time.Second)}}
+	if h.Mode != keys.Exclusive {
+		out.Body.Token = 0
+	}
+	return out, err
+}
+
+func (a *API) acquire(ctx context.Context, in *acquireInput) (*holdOutput, error) {
+	who := callerOf(ctx)
+	r, err := in.request(ctx, in.Lock)
+	switch {
+	case err != nil:
+		return nil, err
+	case !in.inSession():
+		r.TTL = time.Duration(cmp.Or(in.TTL, defaultTTL)) * time.Second
+	case in.TTL != 0 || in.Reason != "":
+		return nil, newProblem(http.StatusBadRequest, "sessions", "a lock in a session has no ttl of its own, and no reason")
+	}
+	r.Wait = time.Duration(in.Wait) * time.Second
+	r.Owner, r.Reason, r.Labels = cmp.Or(in.Owner, who.user, who.address), in.Reason, map[string]string{}
+	for _, label := range in.Labels {
+		key, value, ok := strings.Cut(label, "=")
+		if !ok || key == "" {
+			return nil, newProblem(http.StatusBadRequest, "labels", fmt.Sprintf("label %.60q: want key=value", label))
+		}
+		r.Labels[key] = value
+	}
+	if in.Shared && in.Limit > 0 {
+		return nil, newProblem(http.StatusBadRequest, "limit", "shared is for locks and limit is for semaphores: pass only one")
+	}
+	if r.Wait == 0 {
+		return granted(a.client.AcquireHold(ctx, r))
+	}
+	if leave, ok := a.waiting.enter(who); ok {
+		defer leave()
+		return granted(a.client.AcquireHold(ctx, r))
+	}
+	r.Wait = 0 // over quota: try once without waiting
+	if in.inSession() {
+		r.Wait = time.Nanosecond // a refused try would use up the number, and the request could not be retried
+	}
+	held, err := a.client.AcquireHold(ctx, r)
+	if errors.Is(err, client.ErrLocked) {
+		p := newProblem(http.StatusTooManyRequests, "waiting", err.Error()+", and too many of your requests are waiting. "+retryAdvice)
+		p.header.Set("Retry-After", "1")
+		return nil, p
+	}
+	return granted(held, err)
+}
+
+func (a *API) renew(ctx context.Context, in *renewInput) (*holdOutput, error) {
+	ref, err := in.ref(in.Lock)
+	if err != nil {
+		return nil, err
+	}
+	return granted(a.client.RenewHold(ctx, ref, time.Duration(in.TTL)*time.Second))
+}
+
+func (a *API) release(ctx context.Context, in *releaseInput) (*struct{}, error) {
+	if in.ID != "" || in.inSession() {
+		r, err := in.request(ctx, in.Lock)
+		if err != nil {
+			return nil, err
+		}
+		return nil, a.client.CancelHold(ctx, r)
+	}
+	ref, err := in.ref(in.Lock)
+	if err != nil {
+		return nil, err
+	}
+	return nil, a.client.ReleaseHold(ctx, ref)
+}

@@ -1,0 +1,161 @@
+package gateway
+
+import (
+	"context"
+	"crypto/hmac"
+	"crypto/rand"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"sync"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sync/singleflight"
+	"google.golang.org/grpc/metadata"
+)
+
+const (
+	loginTTL     = 30 * time.Second // how long a token is reused; an old password stays valid as long
+	loginTimeout = 5 * time.Second
+	maxLogins    = 10_000 // in the cache
+)
+
+// logins exchanges the names and passwords of callers for etcd's auth tokens, so that etcd itself
+// checks their permissions. A login costs a member 60 ms of bcrypt, so tokens are cached under a
+// keyed hash of name and password, and concurrent requests share one login.
+//
+// Wrong passwords are not counted here. The members limit what they cost, by the address that
+// they come from.
+type logins struct {
+	etcd    *clientv3.Client
+	key     []byte // for the hash
+	flights singleflight.Group
+
+	mu    sync.Mutex
+	cache map[string]login
+}
+
+type login struct {
+	token   string // empty if the cluster has no users
+	expires time.Time
+}
+
+// errAbandoned is the result of a shared login whose sender gave up before the answer came.
+var errAbandoned = errors.New("login abandoned")
+
+func newLogins(etcd *clientv3.Client) *logins {
+	return &logins{etcd: etcd, key: []byte(rand.Text()), cache: map[string]login{}}
+}
+
+// token returns etcd's token for a user who calls from an address.
+func (l *logins) token(ctx context.Context, address, user, password string) (string, error) {
+	mac := hmac.New(sha256.New, l.key)
+	fmt.Fprintf(mac, "%q%q", user, password)
+	id := string(mac.Sum(nil))
+	for ctx.Err() == nil {
+		token, err, _ := l.flights.Do(id, func() (any, error) { return l.lookup(ctx, id, address, user, password) })
+		if !errors.Is(err, errAbandoned) {
+			return token.(string), err
+		}
+	}
+	return "", ctx.Err()
+}
+
+// lookup returns the cached token, or logs in if that has expired.
+func (l *logins) lookup(ctx context.Context, id, address, user, password string) (token string, _ error) {
+	l.mu.Lock()
+	cached := l.cache[id]
+	l.mu.Unlock()
+	if time.Now().Before(cached.expires) {
+		return cached.token, nil
+	}
+	ctx = metadata.AppendToOutgoingContext(ctx, "x-forwarded-for", address)
+	if cached.token != "" { // members serve such a login before those of strangers
+		ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, cached.token)
+	}
+	resp, err := l.etcd.Authenticate(ctx, user, password)
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.cache, id)
+	switch {
+	case err == nil:
+		token = resp.Token
+	case ctx.Err() != nil:
+		return "", errAbandoned
+	case !errors.Is(err, rpctypes.ErrAuthNotEnabled):
+		return "", err
+	}
+	for victim := range l.cache { // a random one: without users, every password is right
+		if len(l.cache) < maxLogins {
+			break
+		}
+		delete(l.cache, victim)
+	}
+	l.cache[id] = login{token: token, expires: time.Now().Add(loginTTL)}
+	return token, nil
+}
+
+// forget drops a token that a member no longer accepts.
+func (l *logins) forget(token string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	maps.DeleteFunc(l.cache, func(_ string, cached login) bool { return cached.token == token })
+}
+
+// caller is the sender of a request.
+type caller struct {
+	user, token string
+	password    bool // the caller has sent one; the token is empty if the cluster had no users then
+	address     string
+}
+
+type callerKey struct{}
+
+func callerOf(ctx context.Context) caller {
+	who, _ := ctx.Value(callerKey{}).(caller)
+	return who
+}
+
+// authenticate makes all requests to etcd on behalf of the caller. A request without
+// credentials continues without a user, and etcd refuses it if the cluster has users.
+func (a *API) authenticate(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		who := caller{address: r.RemoteAddr}
+		if user, password, ok := r.BasicAuth(); ok {
+			ctx, cancel := context.WithTimeout(r.Context(), loginTimeout)
+			token, err := a.logins.token(ctx, r.RemoteAddr, user, password)
+			cancel()
+			if errors.Is(err, context.DeadlineExceeded) {
+				err = unavailable("the login timed out: the cluster has no quorum, or many other logins are waiting. " + retryAdvice)
+			}
+			if err != nil {
+				problemOf(err).write(w)
+				return
+			}
+			who = caller{user: user, token: token, password: true, address: r.RemoteAddr}
+		}
+		ctx := r.Context()
+		if who.user == "" && a.onBehalf != nil && r.TLS != nil && len(r.TLS.VerifiedChains) > 0 {
+			owner := r.TLS.VerifiedChains[0][0]
+			who.user = owner.Subject.CommonName
+			ctx = a.onBehalf(ctx, owner)
+		}
+		next.ServeHTTP(w, r.WithContext(withCaller(ctx, who)))
+	})
+}
+
+// withCaller returns a context whose requests to etcd are made as the caller.
+func withCaller(ctx context.Context, who caller) context.Context {
+	// The connection may have a certificate, and etcd would take its common name for the
+	// user. With this header, it does not.
+	ctx = metadata.AppendToOutgoingContext(ctx, "grpcgateway-accept", "*/*")
+	if who.token != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, who.token)
+	}
+	return context.WithValue(ctx, callerKey{}, who)
+}

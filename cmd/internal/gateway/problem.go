@@ -1,0 +1,197 @@
+package gateway
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"strings"
+
+	"github.com/danielgtaylor/huma/v2"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/httpfence"
+	"github.com/fencelock/fencelock/fencing/kv"
+)
+
+// typePrefix is the beginning of the types of problems that package httpfence does not
+// define.
+const typePrefix = "https://github.com/fencelock/fencelock/blob/main/docs/http.md#"
+
+const contentType = "application/problem+json"
+
+// retryAdvice is the advice for a request that can be retried.
+const retryAdvice = "Retry the request, here or on another member"
+
+// problem is the response to a request that failed (RFC 9457).
+type problem struct {
+	Type   string `json:"type"`
+	Title  string `json:"title"`
+	Status int    `json:"status"`
+	Detail string `json:"detail,omitempty"`
+
+	Owner   string        `json:"owner,omitempty"` // of the holder
+	Token   fencing.Token `json:"token,omitempty"` // the holder's, or that of the overtaken holder
+	Ahead   int           `json:"ahead,omitempty"` // claims ahead of the caller's
+	Guard   string        `json:"guard,omitempty"`
+	Highest fencing.Token `json:"highest,omitempty"` // the highest token that the guard has seen
+	Run     *diagnose.Run `json:"run,omitempty"`     // because of which a tick is skipped
+
+	header http.Header
+}
+
+func newProblem(status int, name, detail string) *problem {
+	return &problem{Type: typePrefix + name, Title: http.StatusText(status), Status: status, Detail: detail, header: http.Header{}}
+}
+
+// Error, GetStatus, GetHeaders and ContentType are the methods that huma requires of an
+// error.
+func (p *problem) Error() string             { return p.Detail }
+func (p *problem) GetStatus() int            { return p.Status }
+func (p *problem) GetHeaders() http.Header   { return p.header }
+func (p *problem) ContentType(string) string { return contentType }
+
+func (p *problem) write(w http.ResponseWriter) {
+	maps.Copy(w.Header(), p.header)
+	w.Header().Set("Content-Type", contentType)
+	w.WriteHeader(p.Status)
+	_ = json.NewEncoder(w).Encode(p)
+}
+
+// problemFor converts an error into a response. If the caller's login is no longer valid, it
+// is dropped, and the next request logs in again.
+func (a *API) problemFor(ctx context.Context, err error) *problem {
+	if who := callerOf(ctx); auth.NeedsLogin(err) && who.password {
+		a.logins.forget(who.token)
+		if !errors.Is(err, fencing.ErrUncertain) {
+			return unavailable("the cached login is no longer valid. Retry the request")
+		}
+	}
+	return problemOf(err)
+}
+
+func problemOf(err error) *problem {
+	var known *problem
+	var locked *client.LockedError
+	switch {
+	case errors.As(err, &known):
+		return known
+	case errors.Is(err, rpctypes.ErrNoSpace):
+		detail := "the store is full: no lock can be taken, no TTL changed and no waiter broken. " +
+			"Holders can still renew with the TTL that they have, release, and delete records. "
+		if errors.Is(err, fencing.ErrUncertain) { // etcd applies the write that exceeds the quota, and returns the same error
+			detail += "If this request is what filled the store, it may have been applied: read before you write again. "
+		}
+		detail += "An operator makes room with fencelock store usage, store purge and alarm clear"
+		return newProblem(http.StatusInsufficientStorage, "full", detail)
+	case errors.Is(err, fencing.ErrUncertain): // whatever else it wraps: a refusal would say that nothing has changed
+		p := refusalOf(err)
+		p.Detail = "the request may have been applied, or may still be. Retry it unchanged, here or on another member, before you read"
+		return p
+	case errors.As(err, &locked):
+		p := newProblem(http.StatusLocked, "locked", err.Error())
+		p.Owner = locked.Holder.Owner
+		p.Token = locked.Holder.Token
+		p.Ahead = locked.Ahead
+		return p
+	case errors.Is(err, client.ErrLost):
+		return newProblem(http.StatusGone, "gone",
+			"the session has ended, or belongs to another user: stop the work under its locks, and open a new session")
+	case errors.Is(err, kv.ErrConflict):
+		return newProblem(http.StatusPreconditionFailed, "moved",
+			"the records have changed since this Fence-Revision, so the request was not applied. "+
+				"If it is a retry, an earlier attempt may have been applied: read before you write again")
+	case errors.Is(err, client.ErrTwoClusters):
+		return unavailable(err.Error())
+	case errors.Is(err, client.ErrWrongLimit):
+		return newProblem(http.StatusConflict, "limit", err.Error())
+	case errors.Is(err, client.ErrInvalidTick):
+		return newProblem(http.StatusBadRequest, "invalid-tick", err.Error())
+	case errors.Is(err, client.ErrNotStarted):
+		return newProblem(http.StatusConflict, "not-started", err.Error()+": start one with POST, and finish it with the same Fencing-Token")
+	case errors.Is(err, fencing.ErrMissing):
+		return newProblem(http.StatusPreconditionRequired, "missing",
+			"this request needs a Fencing-Token header: acquire the lock, and send the header from that response")
+	case errors.Is(err, rpctypes.ErrPermissionDenied):
+		return newProblem(http.StatusForbidden, "denied",
+			"the user's roles do not allow this request: see fencelock auth grant. "+
+				"To list locks or open a session, pass a prefix that the user was granted")
+	case errors.Is(err, rpctypes.ErrRequestTooLarge):
+		return newProblem(http.StatusRequestEntityTooLarge, "too-large",
+			"the request or its response is too large: use a longer prefix to read fewer records")
+	case auth.NeedsLogin(err), withoutPassword(err):
+		detail := "this cluster has users: send a user name and password (Basic authentication)"
+		if errors.Is(err, rpctypes.ErrAuthFailed) || withoutPassword(err) {
+			detail = "wrong user name or password"
+		}
+		p := newProblem(http.StatusUnauthorized, "login", detail)
+		p.header.Set("WWW-Authenticate", `Basic realm="fencelock"`)
+		return p
+	case errors.Is(err, fencing.ErrUnavailable):
+		return unavailable(err.Error() + ". " + retryAdvice)
+	case errors.Is(err, context.Canceled), errors.Is(err, client.ErrClosed): // or the caller has left, and reads nothing
+		return stopping()
+	case errors.Is(err, rpctypes.ErrTooManyRequests):
+		return unavailable("the member is too far behind the others. " + retryAdvice)
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, rpctypes.ErrNoLeader), status.Code(err) == codes.Unavailable: // of a login
+		return unavailable("no majority of the members answered in time. " + retryAdvice)
+	}
+	return refusalOf(err)
+}
+
+// refusalOf converts an error of package fencing. Any other error becomes a 500 with its text,
+// since nothing is known about its cause or its effect.
+func refusalOf(err error) *problem {
+	w := recorder{header: http.Header{}}
+	httpfence.WriteError(&w, err) // the format that clients of package httpfence understand
+	p := &problem{header: http.Header{}}
+	if json.Unmarshal(w.Bytes(), p) != nil || p.Type == "about:blank" {
+		return newProblem(http.StatusInternalServerError, "unexpected", "unexpected error; the request may have been applied: "+err.Error())
+	}
+	return p
+}
+
+// recorder captures what package httpfence writes.
+type recorder struct {
+	bytes.Buffer
+	header http.Header
+}
+
+func (r *recorder) Header() http.Header { return r.header }
+
+// WriteHeader does nothing, because the status is also in the body.
+func (r *recorder) WriteHeader(int) {}
+
+// unavailable returns the response to a request that can be retried.
+func unavailable(detail string) *problem {
+	p := newProblem(http.StatusServiceUnavailable, "unavailable", detail)
+	p.header.Set("Retry-After", "1")
+	return p
+}
+
+// listInvalidParameters adds the invalid parameters to the detail. Most clients show only the detail.
+func listInvalidParameters(_ huma.Context, _ string, response any) (any, error) {
+	if invalid, ok := response.(*huma.ErrorModel); ok {
+		for _, e := range invalid.Errors {
+			invalid.Detail += fmt.Sprintf("; %s: %s", e.Location, e.Message)
+		}
+	}
+	return response, nil
+}
+
+func stopping() *problem { return unavailable("this member is shutting down: use another one") }
+
+// withoutPassword reports whether a login was refused because the user has no password. etcd has
+// no error of its own for this.
+func withoutPassword(err error) bool {
+	return strings.Contains(err.Error(), "password was given for no password user")
+}

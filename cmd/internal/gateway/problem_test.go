@@ -1,0 +1,54 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"strings"
+	"testing"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fencelock/fencelock/fencing"
+)
+
+// One copy of a write may be refused while another is applied. The caller must not be told
+// that nothing has changed.
+func TestUnknownOutcomeIsNoRefusal(t *testing.T) {
+	api := &API{logins: newLogins(nil)}
+	ctx := context.WithValue(t.Context(), callerKey{}, caller{password: true})
+	for refusal, want := range map[error]int{
+		rpctypes.ErrPermissionDenied: http.StatusInternalServerError,
+		rpctypes.ErrInvalidAuthToken: http.StatusInternalServerError,
+		rpctypes.ErrNoSpace:          http.StatusInsufficientStorage, // its text says that the write may have been applied
+	} {
+		if got := api.problemFor(ctx, errors.Join(fencing.ErrUncertain, refusal)); got.Status != want {
+			t.Errorf("an unknown outcome with %q: status %d, want %d", refusal, got.Status, want)
+		}
+	}
+}
+
+// Only silence is reported as a missing majority.
+func TestErrorsKeepTheirCause(t *testing.T) {
+	for _, c := range []struct {
+		err    error
+		status int
+		detail string
+	}{
+		{context.DeadlineExceeded, http.StatusServiceUnavailable, "no majority"},
+		{rpctypes.ErrNoLeader, http.StatusServiceUnavailable, "no majority"},
+		{rpctypes.ErrTooManyRequests, http.StatusServiceUnavailable, "behind"},
+		{context.Canceled, http.StatusServiceUnavailable, "shutting down"},
+		{rpctypes.ErrRequestTooLarge, http.StatusRequestEntityTooLarge, "too large"},
+		{rpctypes.ErrCorrupt, http.StatusInternalServerError, "corrupt cluster"},
+		{errors.New("something new"), http.StatusInternalServerError, "something new"},
+		{status.Error(codes.Unknown, "something new"), http.StatusInternalServerError, "something new"},
+	} {
+		got := problemOf(c.err)
+		if got.Status != c.status || !strings.Contains(got.Detail, c.detail) {
+			t.Errorf("%v: got %d %q, want %d with %q", c.err, got.Status, got.Detail, c.status, c.detail)
+		}
+	}
+}

@@ -1,0 +1,46 @@
+package gateway
+
+import (
+	"net"
+	"sync"
+)
+
+// maxWaiting is how many requests can wait for locks at the same time. One caller gets half.
+const maxWaiting = 20_000
+
+// waiterQuota divides a number of places among callers. A caller gets another place while it has
+// fewer than are still free. So one caller takes at most half of what the others leave, and
+// there is room for the next one.
+type waiterQuota struct {
+	mu    sync.Mutex
+	free  int
+	taken map[string]int // by user, or by host for callers without one
+}
+
+func newWaiterQuota(places int) *waiterQuota {
+	return &waiterQuota{free: places, taken: map[string]int{}}
+}
+
+// enter takes a place, and returns the function that gives it back.
+func (q *waiterQuota) enter(who caller) (leave func(), ok bool) {
+	name := "user " + who.user
+	if who.user == "" {
+		name, _, _ = net.SplitHostPort(who.address)
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.taken[name] >= q.free {
+		return nil, false
+	}
+	q.free--
+	q.taken[name]++
+	return func() {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		q.free++
+		q.taken[name]--
+		if q.taken[name] == 0 {
+			delete(q.taken, name)
+		}
+	}, true
+}

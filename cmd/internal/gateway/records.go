@@ -1,0 +1,166 @@
+package gateway
+
+import (
+	"context"
+	"encoding/hex"
+	"net/http"
+	"strconv"
+
+	"github.com/fencelock/fencelock/fencing/kv"
+)
+
+const maxValue = 1 << 20 // bytes; etcd accepts up to 1.5 MiB in one request
+
+const (
+	maxListBytes   = 4 << 20 // a page of records ends with the one that takes it beyond this size
+	recordOverhead = 32      // bytes counted for each record besides its key and value
+)
+
+// RecordPath identifies a record behind a lock, and the caller's hold.
+type RecordPath struct {
+	LockPath
+	Holder
+	Key string `query:"key" required:"true" doc:"The key of the record, 1 to 1024 bytes."`
+}
+
+// Bound is the header with the fence revision that a write depends on.
+type Bound struct {
+	Revision string `header:"Fence-Revision" pattern:"^[0-9]{1,18}$" doc:"The value from the last response. Makes the write safe to retry."`
+}
+
+// Fenced is the header that every response about records has.
+type Fenced struct {
+	Revision int64 `header:"Fence-Revision" doc:"The revision of the fence. Send it with the next write."`
+}
+
+type recordOutput struct {
+	Fenced
+	Type string `header:"Content-Type"`
+	Safe string `header:"X-Content-Type-Options"`
+	Body []byte
+}
+
+type listInput struct {
+	LockPath
+	Holder
+	Prefix string `query:"prefix" doc:"Read only the records whose keys begin with this prefix."`
+	After  string `query:"after" maxLength:"2048" pattern:"^([0-9a-f]{2})*$" doc:"Cursor: the next value of the previous page."`
+	Limit  int    `query:"limit" minimum:"0" maximum:"10000" doc:"Records per page of up to 4 MiB. 0 returns all records, or a 413."`
+}
+
+type record struct {
+	Key   string `json:"key"`
+	Value []byte `json:"value" doc:"The value, encoded in base64."`
+}
+
+type listOutput struct {
+	Fenced
+	Body struct {
+		Records []record `json:"records"`
+		Next    string   `json:"next,omitempty" doc:"The cursor for the next page. Absent on the last page."`
+	}
+}
+
+// records returns a handle for the records behind a lock.
+func (a *API) records(in Holder, lock string) (*kv.KV, error) {
+	seq, err := in.sequencer(lock)
+	if err != nil {
+		return nil, err
+	}
+	return a.client.KV(seq)
+}
+
+// revision returns the fence revision that a write depends on. huma has checked its form.
+func (in Bound) revision() int64 {
+	if revision, err := strconv.ParseInt(in.Revision, 10, 64); err == nil {
+		return revision
+	}
+	return kv.AnyRevision
+}
+
+func (a *API) get(ctx context.Context, in *RecordPath) (*recordOutput, error) {
+	records, err := a.records(in.Holder, in.Lock)
+	if err != nil {
+		return nil, err
+	}
+	found, err := records.Get(ctx, in.Key)
+	if err != nil {
+		return nil, err
+	}
+	revision := records.FenceRevision()
+	if !found.Found {
+		return nil, notFound(revision)
+	}
+	return &recordOutput{Fenced{revision}, "application/octet-stream", "nosniff", found.Value}, nil
+}
+
+func (a *API) list(ctx context.Context, in *listInput) (*listOutput, error) {
+	records, err := a.records(in.Holder, in.Lock)
+	if err != nil {
+		return nil, err
+	}
+	after, _ := hex.DecodeString(in.After) // huma has checked it; a key need not be UTF-8
+	out := &listOutput{}
+	out.Body.Records = []record{}
+	size := 0
+	for r, err := range records.Scan(ctx, in.Prefix, string(after)) {
+		if err != nil {
+			return nil, err
+		}
+		if size >= maxListBytes && in.Limit == 0 { // a caller that does not expect pages must not take one for the whole
+			const detail = "these records take more than 4 MiB: read them in pages, with limit and after"
+			return nil, newProblem(http.StatusRequestEntityTooLarge, "too-large", detail)
+		}
+		if n := len(out.Body.Records); size >= maxListBytes || n > 0 && n == in.Limit {
+			out.Body.Next = hex.EncodeToString([]byte(out.Body.Records[n-1].Key))
+			break
+		}
+		out.Body.Records = append(out.Body.Records, record{r.Key, append([]byte{}, r.Value...)}) // encode an empty value as "", not as null
+		size += recordOverhead + len(r.Key) + len(r.Value)
+	}
+	out.Fenced = Fenced{records.FenceRevision()}
+	return out, nil
+}
+
+type putInput struct {
+	RecordPath
+	Bound
+	RawBody []byte
+}
+
+func (a *API) put(ctx context.Context, in *putInput) (*Fenced, error) {
+	records, err := a.records(in.Holder, in.Lock)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := records.PutIf(ctx, in.revision(), in.Key, in.RawBody); err != nil {
+		return nil, err
+	}
+	return &Fenced{records.FenceRevision()}, nil
+}
+
+type deleteInput struct {
+	RecordPath
+	Bound
+}
+
+func (a *API) delete(ctx context.Context, in *deleteInput) (*Fenced, error) {
+	records, err := a.records(in.Holder, in.Lock)
+	if err != nil {
+		return nil, err
+	}
+	deleted, err := records.DeleteIf(ctx, in.revision(), in.Key)
+	if err != nil {
+		return nil, err
+	}
+	if !deleted {
+		return nil, notFound(records.FenceRevision())
+	}
+	return &Fenced{records.FenceRevision()}, nil
+}
+
+func notFound(fence int64) error {
+	p := newProblem(http.StatusNotFound, "not-found", "there is no such key")
+	p.header.Set("Fence-Revision", strconv.FormatInt(fence, 10))
+	return p
+}

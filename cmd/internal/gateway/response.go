@@ -1,0 +1,78 @@
+package gateway
+
+import (
+	"crypto/tls"
+	"fmt"
+	"net"
+	"net/http"
+	"runtime/debug"
+	"time"
+)
+
+// writeTimeout is how long a caller may take to accept one write: an answer, or a part of a
+// stream. After that, its connection is closed.
+const writeTimeout = time.Minute
+
+// sendBuffer limits the kernel's queue for one connection. By default, it grows to megabytes
+// for each caller that does not read, and hides from a stream that its reader is behind.
+const sendBuffer = 128 << 10
+
+func limitSendBuffer(conn net.Conn, state http.ConnState) {
+	if secure, ok := conn.(*tls.Conn); ok {
+		conn = secure.NetConn()
+	}
+	if tcp, ok := conn.(*net.TCPConn); ok && state == http.StateNew {
+		_ = tcp.SetWriteBuffer(sendBuffer)
+	}
+}
+
+// response gives each write a deadline. One for the whole request would end streams, and
+// requests that wait for a lock.
+type response struct {
+	http.ResponseWriter
+	begun bool // the status has been set
+}
+
+func (w *response) WriteHeader(status int) {
+	w.begun = true
+	w.ResponseWriter.WriteHeader(status)
+}
+
+func (w *response) Write(text []byte) (int, error) {
+	w.begun = true
+	_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(time.Now().Add(writeTimeout))
+	return w.ResponseWriter.Write(text)
+}
+
+// Unwrap lets http.ResponseController flush.
+func (w *response) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+// serve calls the handler. If that panics, the caller gets a 500, or a broken connection if
+// the answer has begun.
+func (a *API) serve(w http.ResponseWriter, r *http.Request) {
+	out := &response{ResponseWriter: w}
+	err := a.catch(func() error {
+		a.handler.ServeHTTP(out, r)
+		return nil
+	})
+	if err == nil {
+		return
+	}
+	if out.begun {
+		panic(http.ErrAbortHandler)
+	}
+	clear(w.Header())
+	newProblem(http.StatusInternalServerError, "unexpected", err.Error()+". The request may have been applied").write(out)
+}
+
+// catch calls f. If f panics, catch logs that and returns an error. The gateway runs inside a
+// member and reads what any user has stored, so a panic on such input would end each member in turn.
+func (a *API) catch(f func() error) (err error) {
+	defer func() {
+		if value := recover(); value != nil {
+			a.log.Error("panic in the HTTP API", "panic", value, "stack", string(debug.Stack()))
+			err = fmt.Errorf("internal error, please report it: panic: %v", value)
+		}
+	}()
+	return f()
+}

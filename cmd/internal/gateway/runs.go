@@ -1,0 +1,78 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+const startRunDescription = "Acquire the job's lock first, anew for each tick. Only a 200 means that you run the job. " +
+	"A 409 of the type skipped has the run that is the reason: one of the same tick, or of a later one. The request is safe to retry."
+
+const finishRunDescription = "The first outcome that is recorded stays, and is returned, so the request is safe to retry. " +
+	"It does not release the lock."
+
+type startRunInput struct {
+	LockPath
+	Holder
+	Tick       string `query:"tick" required:"true" doc:"The time for which the run is scheduled: RFC 3339, in whole seconds."`
+	AtMostOnce bool   `query:"at_most_once" doc:"Nobody tries the tick again if its run fails or is interrupted."`
+}
+
+type finishRunInput struct {
+	LockPath
+	Holder
+	Outcome keys.Outcome `query:"outcome" required:"true" enum:"succeeded,failed" doc:"After a success, the tick never starts again."`
+	Error   string       `query:"error" doc:"Why the run has failed. It is cut after 1,024 bytes."`
+}
+
+type runOutput struct{ Body diagnose.Run }
+
+func (a *API) startRun(ctx context.Context, in *startRunInput) (*runOutput, error) {
+	seq, err := in.sequencer(in.Lock)
+	if err != nil {
+		return nil, err
+	}
+	tick, err := time.Parse(time.RFC3339, in.Tick)
+	if err != nil {
+		return nil, fmt.Errorf("%w %.60q: want a time such as 2026-01-31T02:00:00Z; in a URL, write + as %%2B",
+			client.ErrInvalidTick, in.Tick)
+	}
+	started, err := a.client.StartRun(ctx, seq, client.Job{Name: in.Lock, Tick: tick, AtMostOnce: in.AtMostOnce})
+	if err != nil {
+		return nil, err
+	}
+	run := diagnose.RunOf(started.Run)
+	if started.Skipped {
+		p := newProblem(http.StatusConflict, "skipped", run.WhySkipped(tick)+". Do not run the job, and release the lock")
+		p.Run = &run
+		return nil, p
+	}
+	return &runOutput{run}, nil
+}
+
+func (a *API) finishRun(ctx context.Context, in *finishRunInput) (*runOutput, error) {
+	seq, err := in.sequencer(in.Lock)
+	if err != nil {
+		return nil, err
+	}
+	var result error
+	switch {
+	case in.Outcome == keys.Failed:
+		result = errors.New(in.Error)
+	case in.Error != "":
+		return nil, newProblem(http.StatusBadRequest, "outcome",
+			"a run that has succeeded has no error: leave it out, or pass outcome=failed")
+	}
+	run, err := a.client.FinishRun(ctx, seq, result)
+	if err != nil {
+		return nil, err
+	}
+	return &runOutput{diagnose.RunOf(run.Run)}, nil
+}

@@ -1,0 +1,87 @@
+package gateway_test
+
+import (
+	"strings"
+	"testing"
+)
+
+// Ticks for the tests.
+const (
+	monday  = "2026-01-05T00:00:00Z"
+	tuesday = "2026-01-06T00:00:00Z"
+)
+
+// has checks that the body contains all parts.
+func (r reply) has(t *testing.T, parts ...string) {
+	t.Helper()
+	for _, part := range parts {
+		if !strings.Contains(r.body, part) {
+			t.Errorf("got %s, want it to contain %s", r.body, part)
+		}
+	}
+}
+
+func TestRunsOverHTTP(t *testing.T) {
+	a := serve(t, oneMember(t).Endpoints()...)
+	const start, finish, release = "POST /v1/runs/job?tick=", "PUT /v1/runs/job?outcome=", "DELETE /v1/locks/job"
+
+	ann := a.take("job", "ttl=60&owner=ann")
+	a.want(409, finish+"succeeded", "", ann).has(t, "#not-started")
+	a.want(200, start+monday, "", ann).has(t, `"outcome":"running"`, `"owner":"ann"`)
+	a.want(200, finish+"failed&error=no+disk", "", ann).has(t, `"outcome":"failed"`, `"error":"no disk"`, `"duration_ms":`)
+	a.want(204, release, "", ann)
+
+	ben := a.take("job", "ttl=60&owner=ben")
+	a.want(200, start+"2026-01-05T01:00:00%2B01:00", "", ben).has(t, monday)
+	a.want(200, finish+"succeeded", "", ben)
+	a.want(204, release, "", ben)
+	a.want(200, "GET /v1/locks/job", "").has(t, `"holders":[]`, `"last_run":{"tick":"`+monday+`","outcome":"succeeded","owner":"ben"`)
+
+	cid := a.take("job", "ttl=60&owner=cid")
+	a.want(409, start+monday, "", cid).has(t, "#skipped", `"run":{"tick":"`+monday+`","outcome":"succeeded","owner":"ben"`)
+	a.want(200, start+tuesday+"&at_most_once=true", "", cid)
+	a.want(204, release, "", cid)
+
+	dan := a.take("job", "ttl=60")
+	a.want(409, finish+"succeeded", "", cid)
+	a.want(409, start+tuesday, "", dan).has(t, "#skipped", `"outcome":"interrupted"`)
+	a.want(409, start+monday, "", dan).has(t, "#skipped", "the later tick "+tuesday)
+}
+
+// A proxy may deliver a request again at any later time.
+func TestDuplicatesOfRunRequests(t *testing.T) {
+	a := serve(t, oneMember(t).Endpoints()...)
+	const start, succeed = "POST /v1/runs/job?tick=", "PUT /v1/runs/job?outcome=succeeded"
+	first := a.take("job", "ttl=60")
+	started := a.want(200, start+monday, "", first)
+	a.want(200, start+monday, "", first).has(t, started.body)
+	finished := a.want(200, succeed, "", first)
+	a.want(200, succeed, "", first).has(t, finished.body)
+	a.want(200, "PUT /v1/runs/job?outcome=failed", "", first).has(t, finished.body)
+	a.want(409, start+monday, "", first).has(t, "#skipped")
+	a.want(400, start+tuesday, "", first).has(t, "#invalid-tick") // or a duplicate of succeed would finish it
+	a.want(204, "DELETE /v1/locks/job", "", first)
+
+	a.want(200, start+tuesday, "", a.take("job", "ttl=60"))
+	a.want(409, start+monday, "", first)
+	a.want(409, succeed, "", first)
+	a.want(200, "GET /v1/locks/job", "").has(t, `"tick":"`+tuesday+`","outcome":"running"`)
+}
+
+func TestBadRunRequests(t *testing.T) {
+	a := serve(t, oneMember(t).Endpoints()...)
+	held := a.take("job", "ttl=60")
+	for _, tick := range []string{"now", "2026-01-05T01:00:00+01:00", "2026-01-05T00:00:00.5Z", "0001-01-01T00:00:00Z", "2999-01-01T00:00:00Z"} {
+		a.want(400, "POST /v1/runs/job?tick="+tick, "", held).has(t, "#invalid-tick")
+	}
+	a.want(422, "POST /v1/runs/job", "", held)
+	a.want(428, "POST /v1/runs/job?tick="+monday, "")
+	a.want(403, "POST /v1/runs/other?tick="+monday, "", held)
+	a.want(400, "POST /v1/runs/shared?tick="+monday, "", a.take("shared", "ttl=60&shared=true"))
+	a.want(422, "PUT /v1/runs/job", "", held)
+	a.want(422, "PUT /v1/runs/job?outcome=running", "", held)
+	a.want(400, "PUT /v1/runs/job?outcome=succeeded&error=x", "", held)
+	if r := a.want(200, "GET /v1/locks/job", ""); strings.Contains(r.body, "last_run") {
+		t.Errorf("got %s, want no run", r.body)
+	}
+}

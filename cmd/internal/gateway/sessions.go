@@ -1,0 +1,51 @@
+package gateway
+
+import (
+	"context"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+)
+
+type openSessionInput struct {
+	TTL    int64  `query:"ttl" default:"15" minimum:"1" maximum:"60" doc:"Seconds until the session expires, unless it is renewed."`
+	Prefix string `query:"prefix" maxLength:"247" doc:"A prefix that the user was granted. The session is stored there."`
+}
+
+type sessionInput struct {
+	ID string `path:"session" maxLength:"400" doc:"The ID returned when the session was opened."`
+}
+
+// session is the response to a caller that has opened or renewed a session.
+type session struct {
+	ID  string `json:"session" doc:"The ID of the session. It needs no escaping in a URL."`
+	TTL int64  `json:"ttl" doc:"Seconds until the session and its locks expire, from when the request was sent."`
+}
+
+type sessionOutput struct {
+	ID   string `header:"Session"`
+	Body session
+}
+
+func newSessionOutput(id string, ttl time.Duration) *sessionOutput {
+	return &sessionOutput{id, session{id, int64(ttl / time.Second)}}
+}
+
+// sessionOf returns a session as the caller names it. The client refuses it if it is another user's.
+func sessionOf(ctx context.Context, id string) client.Detached {
+	return client.Detached{ID: id, User: callerOf(ctx).user}
+}
+
+func (a *API) openSession(ctx context.Context, in *openSessionInput) (*sessionOutput, error) {
+	opened, ttl, err := a.client.OpenDetached(ctx, callerOf(ctx).user, in.Prefix, time.Duration(in.TTL)*time.Second)
+	return newSessionOutput(opened.ID, ttl), err
+}
+
+func (a *API) renewSession(ctx context.Context, in *sessionInput) (*sessionOutput, error) {
+	ttl, err := a.client.RenewDetached(ctx, sessionOf(ctx, in.ID))
+	return newSessionOutput(in.ID, ttl), err
+}
+
+func (a *API) closeSession(ctx context.Context, in *sessionInput) (*struct{}, error) {
+	return nil, a.client.CloseDetached(ctx, sessionOf(ctx, in.ID))
+}

@@ -1,0 +1,257 @@
+package gateway_test
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// session is the ID of a session.
+type session string
+
+func (a api) open(query string) session {
+	a.t.Helper()
+	return session(a.want(200, "POST /v1/sessions?"+query, "").header.Get("Session"))
+}
+
+func (s session) path() string { return "/v1/sessions/" + string(s) }
+
+// request returns the query of a request in the session.
+func (s session) request(n int) string { return fmt.Sprintf("session=%s&request=%d", s, n) }
+
+func TestSessionOnAnyMember(t *testing.T) {
+	members := oneMember(t)
+	a, b := serve(t, members.Endpoints()...), serve(t, members.Endpoints()...)
+	s := a.open("ttl=60")
+	held := b.take("a", s.request(1))
+	if again := a.take("a", s.request(1)); again != held {
+		t.Errorf("a retry got %s, want %s", again, held)
+	}
+	a.want(204, "PUT /v1/kv/a?key=k", "v", held)
+	a.want(409, "PUT /v1/locks/a?ttl=5", "", held)
+	a.want(204, "DELETE /v1/locks/a", "", held)
+	b.want(409, "DELETE /v1/locks/a", "", held)
+	if r := b.want(200, "PUT "+s.path(), ""); r.text("ttl") != "60" {
+		t.Errorf("renewal: got %s, want a ttl of 60", r.body)
+	}
+
+	a.take("a", s.request(2)+"&shared=true")
+	a.take("a", s.request(3)+"&shared=true")
+	a.want(409, "POST /v1/locks/a?"+s.request(2), "") // in another mode
+	permit := a.take("s", s.request(4)+"&limit=1")
+	a.want(423, "POST /v1/locks/s?limit=1&"+s.request(5), "")
+	a.want(409, "POST /v1/locks/s?limit=2&"+s.request(6), "")
+	a.want(204, "DELETE /v1/locks/s", "", permit)
+	a.take("s", s.request(7)+"&limit=1")
+
+	b.want(204, "DELETE "+s.path(), "")
+	for _, what := range []string{"PUT " + s.path(), "DELETE " + s.path(), "POST /v1/locks/a?" + s.request(8)} {
+		a.want(410, what, "")
+	}
+	a.take("a", "")
+	a.take("s", "limit=1")
+}
+
+func TestSessionParameters(t *testing.T) {
+	a := serve(t, oneMember(t).Endpoints()...)
+	s := a.open("")
+	for _, query := range []string{
+		"request=1", "session=" + string(s), "session=x&request=1",
+		s.request(1) + "&id=x", s.request(1) + "&ttl=5", s.request(1) + "&reason=x",
+	} {
+		a.want(400, "POST /v1/locks/a?"+query, "")
+	}
+	a.want(422, "POST /v1/locks/a?"+s.request(0), "")
+	a.want(400, "POST /v1/sessions?prefix=a//", "")
+	a.want(400, "PUT /v1/sessions/1.Ly8", "")
+	a.want(200, "PUT "+a.open("prefix=%C3%A9%20%3F/").path(), "")
+}
+
+func TestSessionRequestsAreUsedOnce(t *testing.T) {
+	a := serve(t, oneMember(t).Endpoints()...)
+	s := a.open("ttl=60")
+	a.want(204, "DELETE /v1/locks/a", "", a.take("a", s.request(5)))
+	a.want(204, "DELETE /v1/locks/a?"+s.request(4), "") // before it has arrived
+	held := a.take("a", s.request(3))
+	a.want(423, "POST /v1/locks/a?"+s.request(2), "")
+	a.want(204, "DELETE /v1/locks/b?"+s.request(1+128), "")
+	a.take("b", s.request(3+128))
+	if again := a.take("a", s.request(3)); again != held {
+		t.Errorf("a retry that was overtaken got %s, want %s", again, held)
+	}
+	a.want(204, "DELETE /v1/locks/a?"+s.request(3), "")
+	for n := 1; n <= 5; n++ {
+		if r := a.want(409, "POST /v1/locks/a?"+s.request(n), ""); !strings.Contains(r.text("detail"), "new number") {
+			t.Errorf("request %d: got %s, want it to ask for a new number", n, r.body)
+		}
+	}
+	held = a.take("a", s.request(3+256))
+	a.want(204, "DELETE /v1/locks/a?"+s.request(3), "") // late, and its key is in use again
+	a.want(204, "DELETE /v1/locks/a", "", held)
+}
+
+func TestSessionWaiterKeepsItsPlace(t *testing.T) {
+	members := oneMember(t)
+	a, c := serve(t, members.Endpoints()...), newClient(t, client.Config{Endpoints: members.Endpoints()})
+	s := a.open("ttl=60")
+	held := a.take("a", s.request(1))
+	a.want(423, "POST /v1/locks/a?wait=1&"+s.request(1+128), "")
+	a.want(423, "POST /v1/locks/a?"+s.request(1+128), "")
+	a.handler.SetMaxWaiting(0)
+	a.want(429, "POST /v1/locks/a?wait=20&"+s.request(2), "")
+	a.handler.SetMaxWaiting(10)
+	second := a.polling(t.Context(), "POST /v1/locks/a?wait=20&"+s.request(2))
+	awaitClaims(t, c, "a", 3)
+
+	a.want(204, "DELETE /v1/locks/a", "", held)
+	a.take("a", s.request(1+128))
+	a.want(204, "DELETE /v1/locks/a?"+s.request(1+128), "")
+	if r := receive(t, second); r.status != 200 {
+		t.Errorf("the second waiter: got %d %s, want 200", r.status, r.body)
+	}
+}
+
+func TestSessionSharedByCallersStaysSmall(t *testing.T) {
+	members := oneMember(t)
+	a := serve(t, members.Endpoints()...)
+	s := a.open("ttl=60")
+	var numbers atomic.Int64
+	var holders [4]atomic.Int64
+	var callers sync.WaitGroup
+	for i := range 16 {
+		lock := fmt.Sprint("/v1/locks/", i%len(holders))
+		callers.Go(func() {
+			for range 25 {
+				r := receive(t, a.polling(t.Context(), "POST "+lock+"?wait=20&"+s.request(int(numbers.Add(1)))))
+				if r.status == 409 { // overtaken
+					continue
+				}
+				if n := holders[i%len(holders)].Add(1); r.status != 200 || n != 1 {
+					t.Errorf("got %d %s and %d holders, want 200 and one", r.status, r.body, n)
+				}
+				receive(t, a.polling(t.Context(), "GET "+lock)) // the work
+				holders[i%len(holders)].Add(-1)
+				receive(t, a.polling(t.Context(), "DELETE "+lock, "Fencing-Token: "+r.header.Get("Fencing-Token")))
+			}
+		})
+	}
+	callers.Wait()
+	stored, err := members.Client(t).Get(t.Context(), "fencelock/", clientv3.WithPrefix(), clientv3.WithCountOnly())
+	require.NoError(t, err)
+	if stored.Count != 128+2 {
+		t.Errorf("got %d keys, want the lanes, the user and the seal", stored.Count)
+	}
+}
+
+func TestSessionBelongsToItsUser(t *testing.T) {
+	members := oneMember(t)
+	ann := serve(t, members.Endpoints()...)
+	enableUsers(t, members)
+	ann.user, ann.password = "ann", "secret"
+	root := newClient(t, client.Config{Endpoints: members.Endpoints(), Username: "root", Password: "secret"}).Etcd()
+	do := func(_ any, err error) { require.NoError(t, err) }
+	do(root.UserAdd(t.Context(), "bob", "secret"))
+	do(root.UserGrantRole(t.Context(), "bob", "ann"))
+	bob := ann
+	bob.user = "bob"
+
+	ann.want(403, "POST /v1/sessions", "")
+	s := ann.open("ttl=60&prefix=ann/")
+	held := ann.take("ann/a", s.request(1))
+	ann.want(403, "POST /v1/locks/other?"+s.request(2), "")
+	for _, what := range []string{
+		"PUT " + s.path(), "DELETE " + s.path(), "POST /v1/locks/ann/b?" + s.request(2), "DELETE /v1/locks/ann/a?" + s.request(1),
+	} {
+		bob.want(410, what, "")
+	}
+	bob.want(409, "PUT /v1/locks/ann/a", "", held)
+	ann.want(204, "DELETE /v1/locks/ann/a", "", held)
+	ann.want(200, "PUT "+s.path(), "")
+
+	bobs := bob.open("ttl=60&prefix=ann/")
+	do(root.UserRevokeRole(t.Context(), "bob", "ann"))
+	bob.want(403, "PUT "+bobs.path(), "")
+
+	space, _ := keys.NewSpace("")
+	for _, r := range space.LockRanges("ann/") {
+		do(root.RoleGrantPermission(t.Context(), "ann", r.From, r.To, clientv3.PermissionType(clientv3.PermRead)))
+	}
+	ann.want(403, "PUT "+s.path(), "")
+}
+
+// The first session's seal is within the reader's prefix, and the second one's is not.
+func TestEventsOfASession(t *testing.T) {
+	for _, prefix := range []string{"in/", "out/"} {
+		a := serve(t, oneMember(t).Endpoints()...)
+		events := a.events("in/")
+		want := func(kind, lock string) {
+			t.Helper()
+			events.until(fmt.Sprintf(`"kind":%q,"lock":%q`, kind, lock))
+		}
+		s := a.open("ttl=60&prefix=" + prefix)
+		held := a.take("in/a", s.request(1))
+		a.want(423, "POST /v1/locks/in/a?"+s.request(2), "")
+		want("withdrawn", "in/a")
+		a.want(204, "DELETE /v1/locks/in/a", "", held)
+		want("released", "in/a")
+
+		_, token, _ := strings.Cut(a.take("in/b", s.request(3)), "#")
+		a.want(200, "POST /v1/break/in/b?token="+token, "")
+		want("broken", "in/b")
+		a.want(409, "POST /v1/locks/in/b?"+s.request(3), "")
+
+		a.take("in/c", s.request(4))
+		a.want(204, "DELETE "+s.path(), "")
+		want("released", "in/c")
+
+		s = a.open("ttl=2&prefix=" + prefix)
+		a.take("in/d", s.request(1))
+		want("lost", "in/d")
+		a.want(410, "PUT "+s.path(), "")
+	}
+}
+
+func TestOneRenewalKeepsAllLocks(t *testing.T) {
+	a := serve(t, oneMember(t).Endpoints()...)
+	s := a.open("ttl=2")
+	first, second := a.take("a", s.request(1)), a.take("b", s.request(2))
+	a.take("clock", "ttl=3")
+	require.Eventually(t, limit, 100*time.Millisecond, "a lock with a longer TTL has expired", func() bool {
+		a.want(200, "PUT "+s.path(), "")
+		return a.send("POST /v1/locks/clock", "").status == 200
+	})
+	a.want(204, "DELETE /v1/locks/a", "", first)
+	a.want(204, "DELETE /v1/locks/b", "", second)
+}
+
+func TestSessionInAFullStore(t *testing.T) {
+	member := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) { cfg.Quota = 4 << 20 }})
+	a := serve(t, member.Endpoints()...)
+	s := a.open("ttl=60")
+	held := a.take("a", s.request(1))
+	a.take("b", s.request(2))
+	a.take("c", s.request(3))
+	for i := 0; a.send(fmt.Sprintf("PUT /v1/kv/a?key=%d", i), strings.Repeat("x", 512<<10), held).status == 204; i++ {
+	}
+	a.want(507, "POST /v1/sessions", "")
+	a.want(507, "POST /v1/locks/d?"+s.request(4), "")
+	a.want(507, "DELETE /v1/locks/d?"+s.request(4), "") // its number cannot be used up
+	a.want(200, "PUT "+s.path(), "")
+	a.want(204, "DELETE /v1/locks/a", "", held)
+	a.want(204, "DELETE /v1/locks/b?"+s.request(2), "")
+	a.want(204, "DELETE "+s.path(), "")
+	if r := a.want(200, "GET /v1/locks", ""); strings.Contains(r.body, "holders") {
+		t.Errorf("got %s, want no locks", r.body)
+	}
+}

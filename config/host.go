@@ -1,0 +1,143 @@
+package config
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+)
+
+// lookupTimeout is the timeout for looking up the names of peers.
+const lookupTimeout = 5 * time.Second
+
+// host looks up addresses. Tests replace it.
+type host struct {
+	addresses func() (ownAddresses, error)
+	lookup    func(ctx context.Context, name string) ([]netip.Addr, error)
+	source    func(ctx context.Context, to string) (string, error) // returns the local address used to reach host:port
+}
+
+func thisHost() host {
+	return host{addresses: interfaceAddresses, lookup: lookupHost, source: sourceAddress}
+}
+
+// ownAddresses are the addresses of a host's interfaces.
+type ownAddresses []netip.Addr
+
+// has reports whether ip is one of the addresses, or a loopback address.
+func (a ownAddresses) has(ip netip.Addr) bool { return ip.IsLoopback() || slices.Contains(a, ip) }
+
+func interfaceAddresses() (ownAddresses, error) {
+	list, err := net.InterfaceAddrs()
+	if err != nil {
+		return nil, err
+	}
+	var own ownAddresses
+	for _, entry := range list {
+		if network, ok := entry.(*net.IPNet); ok {
+			if ip, ok := netip.AddrFromSlice(network.IP); ok {
+				own = append(own, ip.Unmap())
+			}
+		}
+	}
+	return own, nil
+}
+
+func lookupHost(ctx context.Context, name string) ([]netip.Addr, error) {
+	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", name)
+	for i := range ips {
+		ips[i] = ips[i].Unmap()
+	}
+	return ips, err
+}
+
+// lookupResult is the result of looking up a host.
+type lookupResult struct {
+	ips []netip.Addr
+	err error
+}
+
+// lookupAll looks up all peers at the same time.
+func (h host) lookupAll(ctx context.Context, peers peerList) []lookupResult {
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	all := make([]lookupResult, len(peers))
+	var wg sync.WaitGroup
+	for i, p := range peers {
+		wg.Go(func() { all[i] = h.resolve(ctx, p.host) })
+	}
+	wg.Wait()
+	return all
+}
+
+func (h host) resolve(ctx context.Context, name string) lookupResult {
+	if ip, err := netip.ParseAddr(name); err == nil {
+		return lookupResult{ips: []netip.Addr{ip.Unmap()}}
+	}
+	ips, err := h.lookup(ctx, name)
+	return lookupResult{ips: ips, err: err}
+}
+
+// listenAdvice is the end of listenAddress's errors.
+const listenAdvice = "pass --listen-peer and --listen-client, with 0.0.0.0:PORT for all interfaces"
+
+// listenAddress returns the address of this host that a name resolves to.
+func (h host) listenAddress(ctx context.Context, name string) (string, error) {
+	if name == "localhost" {
+		return name, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	own, err := h.addresses()
+	if err != nil {
+		return "", fmt.Errorf("list the addresses of this host: %w", err)
+	}
+	at := h.resolve(ctx, name)
+	if at.err != nil {
+		return "", fmt.Errorf("find out where to listen: %w; %s", at.err, listenAdvice)
+	}
+	return pickOwn(name, at.ips, own)
+}
+
+// pickOwn returns the first of a name's addresses that belongs to this host. A name must not
+// resolve to a loopback address, as Debian's 127.0.1.1: other hosts cannot reach it.
+func pickOwn(name string, ips []netip.Addr, own ownAddresses) (string, error) {
+	_, notIP := netip.ParseAddr(name)
+	loopback := false
+	for _, ip := range ips {
+		if own.has(ip) && (!ip.IsLoopback() || notIP == nil) {
+			return ip.String(), nil
+		}
+		loopback = loopback || ip.IsLoopback()
+	}
+	if loopback {
+		return "", fmt.Errorf("%s is a loopback address on this host, where the other members cannot reach it; %s", name, listenAdvice)
+	}
+	return "", fmt.Errorf("%s is not an address of this host; %s", name, listenAdvice)
+}
+
+// sourceFor returns the address from which this host reaches another one.
+func (h host) sourceFor(ctx context.Context, address string) (string, error) {
+	u, err := ParseAddress(address)
+	if err != nil {
+		return "", err
+	}
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	return h.source(ctx, u.Host)
+}
+
+// sourceAddress returns the local address used to reach another one. It sends nothing:
+// connecting a UDP socket only selects a route.
+func sourceAddress(ctx context.Context, to string) (string, error) {
+	conn, err := (&net.Dialer{}).DialContext(ctx, "udp", to)
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close()
+	host, _, err := net.SplitHostPort(conn.LocalAddr().String())
+	return host, err
+}

@@ -1,0 +1,62 @@
+package main
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/examples/internal/proctest"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+func TestMain(m *testing.M) { proctest.Main(m, run) }
+
+func start(t *testing.T) (c *client.Client, endpoints []string) {
+	t.Helper()
+	endpoints = clustertest.Start(t, 1).Endpoints()
+	c, err := client.New(client.Config{Endpoints: endpoints})
+	require.NoError(t, err)
+	t.Cleanup(func() { c.Close() })
+	return c, endpoints
+}
+
+func TestTransferNeedsTheMoney(t *testing.T) {
+	c, _ := start(t)
+	require.NoError(t, transfer(t.Context(), c, "bank/0", "bank/1", 60))
+	if err := transfer(t.Context(), c, "bank/0", "bank/1", 60); !errors.Is(err, errNoMoney) {
+		t.Errorf("the second transfer: got %v, want %v", err, errNoMoney)
+	}
+	for account, want := range map[string]string{"bank/0": "40", "bank/1": "160"} {
+		if got, err := c.Peek(t.Context(), account, "balance"); err != nil || string(got.Value) != want {
+			t.Errorf("%s: got %s, %v, want %s", account, got.Value, err, want)
+		}
+	}
+}
+
+// The processes do nothing but transfers, so that is where SIGKILL finds them.
+func TestTotalSurvivesKills(t *testing.T) {
+	c, endpoints := start(t)
+	for round := range 3 {
+		var processes []*proctest.Process
+		for range 4 {
+			processes = append(processes, proctest.Start(t, endpoints))
+		}
+		for _, p := range processes {
+			require.Eventually(t, 2*time.Minute, 10*time.Millisecond, "20 transfers", func() bool { return len(p.Lines()) >= 20 })
+		}
+		for _, p := range processes {
+			p.Kill(t)
+			for _, line := range p.Lines() {
+				if sum, ok := strings.CutPrefix(line, "total: "); ok && sum != "1000" {
+					t.Errorf("round %d: a process saw a total of %s, want 1000", round, sum)
+				}
+			}
+		}
+		if sum, err := total(t.Context(), c); err != nil || sum != 1000 {
+			t.Fatalf("round %d: got a total of %d, %v, want 1000", round, sum, err)
+		}
+	}
+}

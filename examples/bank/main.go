@@ -1,0 +1,116 @@
+// Bank moves money between ten accounts, each behind a lock of its own. A transfer changes both
+// accounts in one commit, so the total stays at 1000 however many processes you start, pause or kill.
+//
+//	fencelock server &
+//	go run ./bank
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"math/rand/v2"
+	"os"
+	"os/signal"
+	"strconv"
+	"syscall"
+
+	"github.com/fencelock/fencelock/client"
+)
+
+const openingBalance = 100
+
+var accounts = []string{"bank/0", "bank/1", "bank/2", "bank/3", "bank/4", "bank/5", "bank/6", "bank/7", "bank/8", "bank/9"}
+
+var errNoMoney = errors.New("not enough money in the account")
+
+func main() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	cfg, err := client.ConfigFromEnv()
+	if err != nil {
+		log.Fatal(err)
+	}
+	if err := run(ctx, cfg); err != nil {
+		log.Fatal(err)
+	}
+}
+
+// run makes random transfers until ctx ends, and prints the total after every 100 attempts.
+func run(ctx context.Context, cfg client.Config) error {
+	c, err := client.New(cfg)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	for n := 1; ctx.Err() == nil; n++ {
+		order := rand.Perm(len(accounts))
+		from, to, amount := accounts[order[0]], accounts[order[1]], 1+rand.IntN(50)
+		switch err := transfer(ctx, c, from, to, amount); {
+		case err == nil:
+			fmt.Printf("moved %d from %s to %s\n", amount, from, to)
+		case errors.Is(err, errNoMoney), ctx.Err() != nil:
+		case errors.Is(err, client.ErrUncertain): // all of it or none of it: to repeat it might pay twice
+			log.Print("the money may have moved: ", err)
+		case errors.Is(err, client.ErrUnavailable), errors.Is(err, client.ErrLost):
+			log.Print("nothing has moved: ", err)
+		default:
+			return err
+		}
+		if n%100 == 0 {
+			if sum, err := total(ctx, c); err == nil {
+				fmt.Println("total:", sum)
+			}
+		}
+	}
+	return nil
+}
+
+// transfer changes both accounts, or neither. The order of the names cannot cause a deadlock.
+func transfer(ctx context.Context, c *client.Client, from, to string, amount int) error {
+	return c.UpdateAll(ctx, []string{from, to}, func(ctx context.Context, txs *client.Txs) error {
+		if err := add(txs.Of(from), -amount); err != nil {
+			return err
+		}
+		return add(txs.Of(to), amount)
+	})
+}
+
+// total reads all accounts as they are at one moment.
+func total(ctx context.Context, c *client.Client) (sum int, err error) {
+	err = c.UpdateAll(ctx, accounts, func(ctx context.Context, txs *client.Txs) error {
+		sum = 0 // this function may run more than once
+		for _, account := range accounts {
+			n, err := balance(txs.Of(account))
+			if err != nil {
+				return err
+			}
+			sum += n
+		}
+		return nil
+	})
+	return sum, err
+}
+
+func add(tx *client.Tx, amount int) error {
+	n, err := balance(tx)
+	if err != nil {
+		return err
+	}
+	if n+amount < 0 {
+		return errNoMoney
+	}
+	return tx.Put("balance", []byte(strconv.Itoa(n+amount)))
+}
+
+func balance(tx *client.Tx) (int, error) {
+	value, err := tx.Get("balance")
+	if err != nil {
+		return 0, err
+	}
+	if value == nil {
+		return openingBalance, nil
+	}
+	return strconv.Atoi(string(value))
+}

@@ -1,0 +1,105 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/go-co-op/gocron/v2"
+	"github.com/google/uuid"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+func TestMain(m *testing.M) { clustertest.Main(m) }
+
+func TestThreeSchedulersRunEachTickOnce(t *testing.T) {
+	type call struct {
+		tick  time.Time
+		token fencing.Token
+	}
+	var (
+		mu    sync.Mutex
+		calls []call
+		tasks [3]int // that each scheduler has finished
+	)
+	job := func(ctx context.Context, tick time.Time, l *client.Lock) error {
+		seq, err := fencing.ForGuard(ctx, "reports/sales")
+		if err != nil {
+			t.Errorf("the job's context has no token: %v", err)
+		}
+		mu.Lock()
+		calls = append(calls, call{tick, seq.Token})
+		mu.Unlock()
+		return report(context.WithoutCancel(ctx), tick, l) // a run that failed at the shutdown would be tried again
+	}
+
+	endpoints := clustertest.Start(t, 1).Endpoints()
+	for i := range tasks {
+		c, err := client.New(client.Config{Endpoints: endpoints, TTL: time.Minute})
+		require.NoError(t, err)
+		t.Cleanup(func() { c.Close() })
+		count := gocron.AfterJobRuns(func(uuid.UUID, string) {
+			mu.Lock()
+			defer mu.Unlock()
+			tasks[i]++
+		})
+		s, err := gocron.NewScheduler(gocron.WithGlobalJobOptions(gocron.WithEventListeners(count)))
+		require.NoError(t, err)
+		t.Cleanup(func() { s.Shutdown() })
+		require.NoError(t, addJob(s, c, "reports/sales", "*/2 * * * * *", job))
+		s.Start()
+	}
+	require.Eventually(t, 2*time.Minute, 20*time.Millisecond, "three runs, and three ticks in each scheduler", func() bool {
+		mu.Lock()
+		defer mu.Unlock()
+		return min(len(calls), tasks[0], tasks[1], tasks[2]) >= 3
+	})
+
+	mu.Lock()
+	defer mu.Unlock()
+	var last call
+	for _, c := range calls {
+		if !c.tick.Equal(c.tick.Truncate(2 * time.Second)) {
+			t.Errorf("got the tick %v, want an even second", c.tick)
+		}
+		if !c.tick.After(last.tick) || c.token <= last.token {
+			t.Errorf("got %v after %v, want a later tick and a higher token", c, last)
+		}
+		last = c
+	}
+}
+
+func TestTickComesFromTheSchedule(t *testing.T) {
+	monday := time.Date(2026, time.March, 2, 9, 30, 0, 0, time.UTC)
+	tuesday, friday := monday.AddDate(0, 0, 1), monday.AddDate(0, 0, 4)
+	schedule := gocron.NewDefaultCron(true)
+	require.NoError(t, schedule.IsValid("30 9 * * 1-5", time.UTC, monday))
+	for name, test := range map[string]struct{ now, want time.Time }{
+		"on time":                  {tuesday, tuesday},
+		"a little early":           {tuesday.Add(-200 * time.Millisecond), tuesday},
+		"hours late":               {tuesday.Add(20 * time.Hour), tuesday},
+		"asleep until the weekend": {friday.AddDate(0, 0, 2), friday},
+	} {
+		if got := due(schedule, monday, test.now); !got.Equal(test.want) {
+			t.Errorf("%s: got %v, want %v", name, got, test.want)
+		}
+	}
+}
+
+func TestBadSchedulesAreRefused(t *testing.T) {
+	s, err := gocron.NewScheduler()
+	require.NoError(t, err)
+	defer s.Shutdown()
+	if err := addJob(s, nil, "job", "@every 5s", report); err == nil {
+		t.Error("@every: got no error, want one")
+	}
+	if err := addJob(s, nil, "job", "often", report); !errors.Is(err, gocron.ErrCronJobParse) {
+		t.Errorf("no crontab: got %v, want %v", err, gocron.ErrCronJobParse)
+	}
+}

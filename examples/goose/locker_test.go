@@ -1,0 +1,122 @@
+package main
+
+import (
+	"database/sql"
+	"errors"
+	"io/fs"
+	"os"
+	"testing"
+	"testing/fstest"
+	"time"
+
+	"github.com/pressly/goose/v3"
+	"github.com/pressly/goose/v3/lock"
+	"github.com/pressly/goose/v3/lock/locktesting"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/test/servers"
+)
+
+func TestMain(m *testing.M) { servers.Main(m) }
+
+const lockName = "migrations/shop"
+
+// shop is a member and an empty database.
+type shop struct {
+	config client.Config
+	url    string
+	db     *sql.DB
+}
+
+func start(t *testing.T) shop {
+	t.Helper()
+	url := servers.Postgres(t)
+	db, err := sql.Open("pgx", url)
+	require.NoError(t, err)
+	t.Cleanup(func() { db.Close() })
+	return shop{client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()}, url, db}
+}
+
+func (s shop) client(t *testing.T) *client.Client {
+	t.Helper()
+	c, err := client.New(s.config)
+	require.NoError(t, err)
+	t.Cleanup(func() { c.Close() })
+	return c
+}
+
+func (s shop) provider(t *testing.T, migrations fs.FS) *goose.Provider {
+	t.Helper()
+	p, err := newProvider(s.client(t), lockName, s.db, migrations)
+	require.NoError(t, err)
+	return p
+}
+
+func (s shop) mustHold(t *testing.T, want int) {
+	t.Helper()
+	var balance int
+	if err := s.db.QueryRow("SELECT balance FROM accounts").Scan(&balance); err != nil || balance != want {
+		t.Errorf("the account holds %d, %v, want %d", balance, err, want)
+	}
+}
+
+func TestProviderLocking(t *testing.T) {
+	s := start(t)
+	locktesting.TestProviderLocking(t, func(t *testing.T) *goose.Provider { return s.provider(t, os.DirFS("migrations")) })
+	s.mustHold(t, 10000)
+}
+
+func TestConcurrentLocking(t *testing.T) {
+	s := start(t)
+	// goose allows one timeout for Lock, holds the lock for two, and gives all of it one timeout and 5 s.
+	// 2.5 s leaves the most room, and a first use takes the set-up out of that time.
+	locktesting.TestConcurrentLocking(t, s.db, func(t *testing.T) lock.Locker {
+		l, err := newLocker(s.client(t), lockName)
+		require.NoError(t, err)
+		require.NoError(t, l.Lock(t.Context(), s.db))
+		require.NoError(t, l.Unlock(t.Context(), s.db))
+		return l
+	}, 2500*time.Millisecond)
+}
+
+// A process stalls in a migration and loses the lock. Another one applies that migration, then the first continues.
+func TestOvertakenMigrationIsRolledBack(t *testing.T) {
+	s, ctx := start(t), t.Context()
+	_, err := s.provider(t, os.DirFS("migrations")).UpTo(ctx, 1)
+	require.NoError(t, err)
+
+	gate, err := s.db.BeginTx(ctx, nil)
+	require.NoError(t, err)
+	_, err = gate.Exec("SELECT pg_advisory_xact_lock(1)")
+	require.NoError(t, err)
+	stalling := s.provider(t, fstest.MapFS{
+		"2_cents.sql": {Data: []byte("-- +goose Up\nSELECT pg_advisory_xact_lock(1);\nUPDATE accounts SET balance = balance * 100;\n")},
+	})
+	result := make(chan error, 1)
+	go func() {
+		_, err := stalling.Up(ctx)
+		result <- err
+	}()
+	require.Eventually(t, time.Minute, 10*time.Millisecond, "the migration stalls", func() (waits bool) {
+		require.NoError(t, s.db.QueryRow("SELECT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND NOT granted)").Scan(&waits))
+		return waits
+	})
+
+	c := s.client(t)
+	holder, err := c.Leader(ctx, lockName)
+	require.NoError(t, err)
+	require.NoError(t, c.Break(ctx, lockName, holder.Token))
+	require.NoError(t, run(ctx, s.config, s.url))
+	require.NoError(t, gate.Rollback())
+	if err := <-result; !errors.Is(err, fencing.ErrStale) {
+		t.Errorf("the overtaken migration: got %v, want %v", err, fencing.ErrStale)
+	}
+	s.mustHold(t, 10000)
+
+	_, err = s.provider(t, os.DirFS("migrations")).Down(ctx)
+	require.NoError(t, err)
+	s.mustHold(t, 100)
+}

@@ -1,0 +1,209 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/httpfence"
+)
+
+const (
+	applyTTL = 12 * time.Hour // Terraform does not renew its locks
+	maxState = 1 << 20        // bytes
+	stateKey = "state"
+	infoKey  = "terraform" // the label of a claim that has Terraform's own words about the lock
+)
+
+// backend answers Terraform. It remembers nothing, so several may serve behind one address.
+//
+// Terraform retries its requests, so a duplicate may arrive at any later time. Two rules make it harmless:
+//
+//  1. A lock ID gets one token, ever. Once that hold has ended, the ID can neither lock, unlock nor write.
+//  2. The states that are written with one ID must have rising serials.
+type backend struct {
+	client *client.Client
+}
+
+// lockInfo is what Terraform says about a lock, as far as it matters here.
+type lockInfo struct{ ID, Operation, Who string }
+
+// grant is the record of a lock ID. It is kept after the unlock.
+type grant struct {
+	Token  fencing.Token
+	Serial int64 // of the last state that it has written, or -1
+}
+
+func grantKey(id string) string { return "grants/" + id }
+
+func (b *backend) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	lock := "terraform" + r.URL.Path
+	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxState))
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusRequestEntityTooLarge)
+		return
+	}
+	switch r.Method {
+	case http.MethodGet:
+		err = b.read(r.Context(), w, lock)
+	case http.MethodPost:
+		err = b.write(r.Context(), lock, r.URL.Query().Get("ID"), body)
+	case "LOCK":
+		err = b.lock(r.Context(), lock, body)
+	case "UNLOCK":
+		err = b.unlock(r.Context(), lock, body)
+	default: // DELETE too: it has no ID, so a late one would delete somebody else's state
+		http.Error(w, "", http.StatusMethodNotAllowed)
+	}
+	if locked, ok := errors.AsType[*client.LockedError](err); ok && locked.Holder.Token.Valid() { // or else 500, and Terraform retries
+		http.Error(w, locked.Holder.Labels[infoKey], http.StatusLocked) // Terraform shows it
+	} else if err != nil {
+		httpfence.WriteError(w, err)
+	}
+}
+
+// read returns the state. Terraform reads it without a lock, too.
+func (b *backend) read(ctx context.Context, w http.ResponseWriter, lock string) error {
+	state, err := b.client.Peek(ctx, lock, stateKey)
+	switch {
+	case err != nil:
+		return err
+	case !state.Found:
+		w.WriteHeader(http.StatusNoContent)
+	default:
+		_, _ = w.Write(state.Value)
+	}
+	return nil
+}
+
+// write stores the state under the token of the apply's own lock.
+func (b *backend) write(ctx context.Context, lock, id string, state []byte) error {
+	var next struct{ Serial *int64 }
+	if err := json.Unmarshal(state, &next); err != nil || next.Serial == nil {
+		return fmt.Errorf("write: %w: want a state with a serial", fencing.ErrMalformed)
+	}
+	seq, err := b.sequencer(ctx, lock, id)
+	if err != nil {
+		return err
+	}
+	return b.updateGrant(ctx, seq, id, func(tx *client.Tx, g *grant) error {
+		if *next.Serial > g.Serial {
+			g.Serial = *next.Serial
+			return tx.Put(stateKey, state)
+		}
+		current, err := tx.Get(stateKey)
+		if err != nil || bytes.Equal(current, state) { // a retry of the last write succeeds
+			return err
+		}
+		return fmt.Errorf("%w: this apply has already written serial %d", fencing.ErrStale, g.Serial)
+	})
+}
+
+// lock takes the lock, or confirms that an earlier request with the same ID has it.
+func (b *backend) lock(ctx context.Context, lock string, body []byte) error {
+	info, err := parseInfo(body)
+	if err != nil {
+		return err
+	}
+	seq, err := b.sequencer(ctx, lock, info.ID)
+	if errors.Is(err, fencing.ErrNotHeld) {
+		seq, err = b.acquire(ctx, lock, info, string(body))
+	}
+	if err != nil {
+		return err
+	}
+	_, err = b.client.RenewHold(ctx, client.HoldID{Sequencer: seq}, applyTTL) // fails if the hold has ended
+	return err
+}
+
+// acquire takes the lock for a new ID, and records its token. It asks for only a minute, in case it
+// dies in between: nobody could unlock a hold that is not recorded.
+func (b *backend) acquire(ctx context.Context, lock string, info lockInfo, label string) (fencing.Sequencer, error) {
+	hold, err := b.client.AcquireHold(ctx, client.HoldRequest{
+		Name:   lock,
+		TTL:    time.Minute,
+		Owner:  info.Who,
+		Reason: info.Operation,
+		Labels: map[string]string{infoKey: label},
+	})
+	if locked, ok := errors.AsType[*client.LockedError](err); ok && locked.Holder.Labels[infoKey] == label {
+		hold.Sequencer = fencing.Sequencer{Lock: lock, Token: locked.Holder.Token} // a duplicate came first
+	} else if err != nil {
+		return fencing.Sequencer{}, err
+	}
+	err = b.updateGrant(ctx, hold.Sequencer, info.ID, func(*client.Tx, *grant) error { return nil })
+	if errors.Is(err, fencing.ErrNotHeld) { // a duplicate has locked and unlocked since this request began
+		_ = b.client.ReleaseHold(ctx, hold.HoldID)
+	}
+	return hold.Sequencer, err
+}
+
+// unlock ends the ID's own hold, and no other. It is no error if that has ended.
+func (b *backend) unlock(ctx context.Context, lock string, body []byte) error {
+	info, err := parseInfo(body)
+	if err != nil {
+		return err
+	}
+	seq, err := b.sequencer(ctx, lock, info.ID)
+	if err != nil {
+		return err
+	}
+	if err := b.client.ReleaseHold(ctx, client.HoldID{Sequencer: seq}); !errors.Is(err, fencing.ErrNotHeld) {
+		return err
+	}
+	return nil
+}
+
+// sequencer returns what an ID was granted, even if that has ended. If it never had the lock, the error is ErrNotHeld.
+func (b *backend) sequencer(ctx context.Context, lock, id string) (fencing.Sequencer, error) {
+	record, err := b.client.Peek(ctx, lock, grantKey(id))
+	if err != nil {
+		return fencing.Sequencer{}, err
+	}
+	if !record.Found {
+		return fencing.Sequencer{}, fmt.Errorf("%w: the state was never locked with the ID %q", fencing.ErrNotHeld, id)
+	}
+	var g grant
+	err = json.Unmarshal(record.Value, &g)
+	return fencing.Sequencer{Lock: lock, Token: g.Token}, err
+}
+
+// updateGrant commits fn's changes together with an ID's grant, behind the fence. A new ID gets the token of seq.
+func (b *backend) updateGrant(ctx context.Context, seq fencing.Sequencer, id string, fn func(*client.Tx, *grant) error) error {
+	records, err := b.client.KV(seq)
+	if err != nil {
+		return err
+	}
+	return records.Update(ctx, func(tx *client.Tx) error {
+		g := grant{Token: seq.Token, Serial: -1}
+		value, err := tx.Get(grantKey(id))
+		if value != nil {
+			err = json.Unmarshal(value, &g)
+		}
+		if err != nil {
+			return err
+		}
+		if g.Token != seq.Token {
+			return fmt.Errorf("%w: the lock with the ID %q has ended", fencing.ErrNotHeld, id)
+		}
+		if err := fn(tx, &g); err != nil {
+			return err
+		}
+		value, _ = json.Marshal(g) // two numbers
+		return tx.Put(grantKey(id), value)
+	})
+}
+
+func parseInfo(body []byte) (info lockInfo, _ error) {
+	if err := json.Unmarshal(body, &info); err != nil || info.ID == "" {
+		return info, fmt.Errorf(`%w: want Terraform's lock info with an ID; to unlock by force, use "fencelock break"`, fencing.ErrMalformed)
+	}
+	return info, nil
+}

@@ -1,0 +1,50 @@
+// Terraform keeps the state of Terraform and OpenTofu behind a lock, by the protocol of
+// their "http" backend. An apply that was paused until somebody had broken its lock cannot
+// overwrite the state of the next one: the fence refuses it.
+//
+//	fencelock server &
+//	go run ./terraform -listen 127.0.0.1:8080
+//
+//	terraform {
+//	  backend "http" {
+//	    address        = "http://127.0.0.1:8080/network"
+//	    lock_address   = "http://127.0.0.1:8080/network"
+//	    unlock_address = "http://127.0.0.1:8080/network"
+//	  }
+//	}
+//
+// A state may have 1 MiB. Put a proxy with TLS and a login before it: states hold secrets.
+// Each plan or apply leaves a record of about 100 bytes, by which its late requests are recognized.
+//
+// To free the lock of an apply that has died, use "fencelock inspect terraform/network" and "fencelock
+// break". A "force-unlock" that does not send the lock's ID, like that of Terraform 1.11, is refused: a
+// late duplicate of it would free the lock of the next apply.
+//
+// One duplicate cannot be recognized: that of a LOCK which was refused, because -lock-timeout sends the
+// same request again. If it finds the lock free, it takes it for nobody. The state is safe; break the lock.
+package main
+
+import (
+	"flag"
+	"log"
+	"net/http"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+)
+
+func main() {
+	listen := flag.String("listen", "127.0.0.1:8080", "where to serve")
+	flag.Parse()
+	cfg, err := client.ConfigFromEnv()
+	if err != nil {
+		log.Fatal(err)
+	}
+	c, err := client.New(cfg)
+	if err != nil {
+		log.Fatal(err)
+	}
+	b := &backend{c}
+	server := &http.Server{Addr: *listen, Handler: b, ReadHeaderTimeout: 5 * time.Second}
+	log.Fatal(server.ListenAndServe())
+}

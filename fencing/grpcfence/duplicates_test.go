@@ -1,0 +1,96 @@
+package grpcfence_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protodesc"
+	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/descriptorpb"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/grpcfence"
+	"github.com/fencelock/fencelock/fencing/memfence"
+)
+
+// retries is a policy that makes gRPC retry calls that fail as unavailable.
+const retries = `{"methodConfig": [{"name": [{"service": "test.Store"}], "retryPolicy": {"maxAttempts": 4,
+	"initialBackoff": "0.01s", "maxBackoff": "0.01s", "backoffMultiplier": 1, "retryableStatusCodes": ["UNAVAILABLE"]}}]}`
+
+// A handler does its work, but the call fails as unavailable, as if the connection
+// broke. gRPC retries the call, and the work is not repeated.
+func TestRetryPolicyRepeatsACall(t *testing.T) {
+	runs := 0
+	s := &store{unary: func(context.Context, []string) (string, error) {
+		runs++
+		return "", status.Error(codes.Unavailable, "gone")
+	}}
+	s.stream = s.talk
+	conn := s.serve(t, guardOf, memfence.New(memfence.Config{}), grpc.WithDefaultServiceConfig(retries))
+	ctx := fencing.NewContext(t.Context(), fencing.Sequencer{Lock: guard, Token: 33})
+	if err := conn.Invoke(ctx, unaryMethod, message("write", guard, "k", "v"), message()); !errors.Is(err, fencing.ErrUncertain) || runs != 1 {
+		t.Errorf("a call: got %v and %d runs, want ErrUncertain and 1", err, runs)
+	}
+	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}, streamMethod)
+	if err == nil {
+		err = stream.SendMsg(message("write", guard, "k", "v"))
+	}
+	if err == nil {
+		err = stream.RecvMsg(message())
+	}
+	if !errors.Is(err, fencing.ErrUncertain) || runs != 2 {
+		t.Errorf("a stream: got %v and %d runs, want ErrUncertain and 2", err, runs)
+	}
+	if err := conn.Invoke(ctx, unaryMethod, message("write", guard, "k", "v"), message()); !errors.Is(err, fencing.ErrUncertain) || runs != 3 {
+		t.Errorf("the next call: got %v and %d runs, want ErrUncertain and 3", err, runs)
+	}
+}
+
+// Only calls that have a name and may have effects are deduplicated.
+func TestCallsThatMayComeTwice(t *testing.T) {
+	method := func(name string, level descriptorpb.MethodOptions_IdempotencyLevel) *descriptorpb.MethodDescriptorProto {
+		message := proto.String(".google.protobuf.ListValue")
+		return &descriptorpb.MethodDescriptorProto{Name: &name, InputType: message, OutputType: message,
+			Options: &descriptorpb.MethodOptions{IdempotencyLevel: &level}}
+	}
+	file, err := protodesc.NewFile(&descriptorpb.FileDescriptorProto{
+		Name: proto.String("duplicates_test.proto"), Package: proto.String("test"), Dependency: []string{"google/protobuf/struct.proto"},
+		Service: []*descriptorpb.ServiceDescriptorProto{{Name: proto.String("Declared"), Method: []*descriptorpb.MethodDescriptorProto{
+			method("Read", descriptorpb.MethodOptions_NO_SIDE_EFFECTS), method("Write", descriptorpb.MethodOptions_IDEMPOTENT)}}},
+	}, protoregistry.GlobalFiles)
+	if err == nil {
+		err = protoregistry.GlobalFiles.RegisterFile(file)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		method, name string
+		runs         int
+	}{
+		{unaryMethod, "", 2},
+		{unaryMethod, "a", 1},
+		{"/test.Declared/Write", "a", 1},
+		{"/test.Declared/Read", "a", 2},
+	} {
+		runs := 0
+		intercept := grpcfence.UnaryServer(named(guard), memfence.New(memfence.Config{}))
+		md := metadata.Pairs(grpcfence.MetadataKey, guard+"#33")
+		if c.name != "" {
+			md.Set(grpcfence.RequestKey, c.name)
+		}
+		for range 2 {
+			_, _ = intercept(metadata.NewIncomingContext(t.Context(), md), nil, &grpc.UnaryServerInfo{FullMethod: c.method},
+				func(context.Context, any) (any, error) { runs++; return nil, nil })
+		}
+		if runs != c.runs {
+			t.Errorf("%s, %q: got %d runs, want %d", c.method, c.name, runs, c.runs)
+		}
+	}
+}

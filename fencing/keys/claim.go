@@ -1,0 +1,56 @@
+package keys
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/fencelock/fencelock/fencing"
+)
+
+// Claim is an entry in the queue of a lock or semaphore.
+type Claim struct {
+	ClaimValue // what the claim says about itself
+
+	Lock  string        // the name of the lock or semaphore
+	Key   string        // the claim's key in etcd
+	Token fencing.Token // the revision at which the claim was created
+	Lease int64         // the lease that it ends with; 0: it never ends by itself
+}
+
+// Exclusive reports whether the claim excludes all others while it holds a lock.
+func (c Claim) Exclusive() bool { return c.Mode != Shared }
+
+// Sort sorts claims in the order of their queue, the oldest first.
+func Sort(queue []Claim) {
+	slices.SortFunc(queue, func(a, b Claim) int { return cmp.Compare(a.Token, b.Token) })
+}
+
+// Rule decides which claims of a queue hold. They are always the oldest ones. The zero Rule is
+// that of a lock: the oldest claim holds, and if it is shared, so does every shared claim with no
+// exclusive one before it.
+//
+//	token   33        34       37          41
+//	mode    shared    shared   exclusive   shared
+//	        holds     holds    waits       waits
+type Rule struct {
+	Semaphore bool // as many claims hold as the limit allows
+	Limit     int
+}
+
+// Admits reports whether next holds, too, if the n claims ahead of it all hold. first is the
+// oldest claim of the queue.
+func (r Rule) Admits(n int, first, next Claim) bool {
+	if r.Semaphore {
+		return n < r.Limit
+	}
+	return n == 0 || !first.Exclusive() && !next.Exclusive()
+}
+
+// Split divides a sorted queue into holders and waiters.
+func (r Rule) Split(queue []Claim) (holders, waiters []Claim) {
+	n := 0
+	for n < len(queue) && r.Admits(n, queue[0], queue[n]) {
+		n++
+	}
+	return queue[:n:n], queue[n:]
+}

@@ -1,0 +1,74 @@
+//go:build linux
+
+package world
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os/exec"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+)
+
+// CrowdMode is the first argument of a crowd's process. Options.Self must pass the other
+// arguments to RunCrowd.
+const CrowdMode = "crowd"
+
+// crowdTTL is long enough for a crowd to keep most of its sessions, and short enough to wait for.
+const crowdTTL = 5 * time.Second
+
+// LaunchCrowd starts a process in which each of many sessions locks and unlocks without a
+// pause. It connects to the members directly, and records no history.
+func (w *World) LaunchCrowd(sessions int) (*Process, error) {
+	args := []string{CrowdMode, strconv.Itoa(sessions)}
+	for _, m := range w.Members {
+		args = append(args, m.Endpoint)
+	}
+	return Launch(&Host{}, exec.Command(w.options.Self, args...))
+}
+
+// RunCrowd runs the process of LaunchCrowd until ctx ends.
+func RunCrowd(ctx context.Context, args []string) error {
+	if len(args) < 2 {
+		return errors.New("a crowd needs a number of sessions, and endpoints")
+	}
+	sessions, err := strconv.Atoi(args[0])
+	if err != nil {
+		return err
+	}
+	clients := make([]*client.Client, 8)
+	for i := range clients {
+		if clients[i], err = client.New(client.Config{Endpoints: args[1:]}); err != nil {
+			return err
+		}
+		defer clients[i].Close()
+	}
+	var busy sync.WaitGroup
+	for i := range sessions {
+		busy.Go(func() {
+			_ = Until(ctx, func() error { return keepBusy(ctx, clients[i%len(clients)], fmt.Sprint("crowd/", i)) }) // ends with ctx
+		})
+	}
+	busy.Wait()
+	return nil
+}
+
+// keepBusy opens a session, and locks and unlocks until the session or ctx ends. It returns
+// the reason, which is never nil.
+func keepBusy(ctx context.Context, c *client.Client, name string) error {
+	s, err := c.NewSession(ctx, crowdTTL)
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	for ctx.Err() == nil && s.Err() == nil {
+		if err := s.Do(ctx, name, func(context.Context, *client.Lock) error { return nil }); err != nil {
+			time.Sleep(50 * time.Millisecond) // an overloaded member may refuse at once
+		}
+	}
+	return errors.Join(ctx.Err(), s.Err())
+}
