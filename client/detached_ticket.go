@@ -221,7 +221,7 @@ func (t *detachedTicket) withdraw(ctx context.Context, failure error) error {
 	c := t.client
 	switch {
 	case errors.Is(failure, queue.ErrClaimGone):
-		return t.ended()
+		return cmp.Or(t.whyGone(ctx), t.ended())
 	case errors.Is(failure, ErrLocked) && t.claim.Tentative:
 		now, err := c.deleteIfUnchanged(context.WithoutCancel(ctx), t.queue(t.asked.Name), t.claim)
 		switch {
@@ -230,10 +230,24 @@ func (t *detachedTicket) withdraw(ctx context.Context, failure error) error {
 		case now.Token != 0:
 			return t.checkGranted(ctx)
 		}
-	case t.token() != 0 && conn.Transient(failure) && !errors.Is(failure, ErrLocked) && !errors.Is(failure, ErrUnavailable):
+	case errors.Is(failure, ErrLocked): // a waiter does not watch its own claim, which may have been cancelled meanwhile
+		return cmp.Or(t.whyGone(ctx), failure)
+	case t.token() != 0 && conn.Transient(failure) && !errors.Is(failure, ErrUnavailable):
 		return c.conn.ReadError(ctx, "wait in the queue", failure)
 	}
 	return failure
+}
+
+// whyGone returns the error for a request whose claim, or whole session, is known to have ended, and otherwise nil.
+func (t *detachedTicket) whyGone(ctx context.Context) error {
+	state, err := t.send(ctx, t.client.conn.Read, "read its claim")
+	switch {
+	case errors.Is(err, errNoSession):
+		return err
+	case err == nil && state.claim.Token == 0:
+		return t.ended()
+	}
+	return nil
 }
 
 // checkGranted returns nil if a claim that somebody has made final holds. Any user of the queue may have rewritten it.

@@ -163,6 +163,24 @@ func (c *Client) RenewHold(ctx context.Context, id HoldID, ttl time.Duration) (H
 	})
 }
 
+// CheckHold returns nil if a hold, of any mode, still holds, and otherwise ErrNotHeld. It changes nothing.
+// A hold never comes back, so nil also means that it has held ever since it was granted.
+func (c *Client) CheckHold(ctx context.Context, id HoldID) error {
+	if err := id.check(); err != nil {
+		return err
+	}
+	return c.whileOpen(ctx, func(ctx context.Context) error {
+		ctx, cancel := c.conn.WithTimeout(ctx)
+		defer cancel()
+		q := c.queue(id.Lock, id.mode())
+		if err := q.AgreeOnLimit(ctx, c.conn); err != nil {
+			return err
+		}
+		_, err := c.findHolder(ctx, q, id.Token)
+		return err
+	})
+}
+
 // ReleaseHold ends a hold. It goes on for the request timeout even if ctx ends, since nobody else
 // would release it. If the hold has ended, it returns ErrNotHeld.
 func (c *Client) ReleaseHold(ctx context.Context, id HoldID) error {

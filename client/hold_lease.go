@@ -55,6 +55,20 @@ func (c *Client) findHold(ctx context.Context, q queue.Queue, read clientv3.Op, 
 	return h, q.Predecessor(found[1:]) == nil, nil
 }
 
+// findHolder is like findHold, but refuses a claim that does not hold in the mode of q.
+func (c *Client) findHolder(ctx context.Context, q queue.Queue, token fencing.Token) (holdClaim, error) {
+	h, holds, err := c.findHold(ctx, q, q.Tail(token), token)
+	switch {
+	case err != nil:
+		return holdClaim{}, err
+	case q.Mode != keys.Permit && q.Mode != h.Mode:
+		return holdClaim{}, fmt.Errorf("%w: token %v of %q belongs to a claim in the mode %q", ErrNotHeld, token, q.Lock, h.Mode)
+	case !holds:
+		return holdClaim{}, fmt.Errorf("%w: it still waits", ErrNotHeld)
+	}
+	return h, nil
+}
+
 // rewriteHold carries out operations that change or delete a claim, unless it has changed since it
 // was read. It returns the claim as it is afterwards, whoever has changed it.
 func (c *Client) rewriteHold(ctx context.Context, op string, h holdClaim, ops ...clientv3.Op) (holdClaim, error) {
@@ -79,18 +93,12 @@ func (c *Client) renewHold(ctx context.Context, id HoldID, ttl time.Duration) (t
 		return 0, err
 	}
 	for {
-		h, holds, err := c.findHold(ctx, q, q.Tail(token), token)
+		h, err := c.findHolder(ctx, q, token)
 		if err != nil {
 			return 0, err
 		}
 		if h.detached() {
 			return 0, fmt.Errorf("%w: token %v of %q belongs to a session: renew that instead", ErrNotHeld, token, q.Lock)
-		}
-		if q.Mode != keys.Permit && q.Mode != h.Mode {
-			return 0, fmt.Errorf("%w: token %v of %q belongs to a claim in the mode %q", ErrNotHeld, token, q.Lock, h.Mode)
-		}
-		if !holds {
-			return 0, fmt.Errorf("%w: it still waits", ErrNotHeld)
 		}
 		current, err := lease.Of(c.conn, c.clock, h.Lease).Renew(ctx)
 		if errors.Is(err, lease.ErrGone) {

@@ -176,6 +176,7 @@ func (a *API) routes(cfg Config) http.Handler {
 
 	route(a, api, "acquire", "POST /v1/locks/{lock...}", "Acquire a lock, or a permit of a semaphore", a.acquire, 409, 410, 423, 507)
 	route(a, api, "renew", "PUT /v1/locks/{lock...}", "Renew a lock", a.renew, 409, 428, 507)
+	route(a, api, "verify", "GET /v1/verify/{lock...}", "Verify that a lock is still held", a.verify, 409, 428)
 	route(a, api, "release", "DELETE /v1/locks/{lock...}", "Release a lock, or stop waiting for it", a.release, 409, 410, 428, 507)
 	route(a, api, "open-session", "POST /v1/sessions", "Open a session: one renewal for many locks", a.openSession, 507)
 	route(a, api, "renew-session", "PUT /v1/sessions/{session}", "Renew a session and all its locks", a.renewSession, 410)

@@ -95,6 +95,11 @@ type renewInput struct {
 	TTL int64 `query:"ttl" minimum:"0" maximum:"604800" doc:"The new TTL in seconds, up to 7 days. 0 keeps the current one."`
 }
 
+type verifyInput struct {
+	LockPath
+	Holder
+}
+
 type releaseInput struct {
 	LockPath
 	Holder
@@ -145,24 +150,33 @@ func (a *API) acquire(ctx context.Context, in *acquireInput) (*holdOutput, error
 	if in.Shared && in.Limit > 0 {
 		return nil, newProblem(http.StatusBadRequest, "limit", "shared is for locks and limit is for semaphores: pass only one")
 	}
-	if r.Wait == 0 {
-		return granted(a.client.AcquireHold(ctx, r))
+	held, err := a.acquireWithinQuota(ctx, r)
+	if err != nil && ctx.Err() != nil && (in.ID != "" || in.inSession()) { // whether or not it has a claim, a retry continues
+		return nil, stopping()
 	}
-	if leave, ok := a.waiting.enter(who); ok {
+	return granted(held, err)
+}
+
+// acquireWithinQuota lets a request wait only if its user has not too many that do.
+func (a *API) acquireWithinQuota(ctx context.Context, r client.HoldRequest) (client.Hold, error) {
+	if r.Wait == 0 {
+		return a.client.AcquireHold(ctx, r)
+	}
+	if leave, ok := a.waiting.enter(callerOf(ctx)); ok {
 		defer leave()
-		return granted(a.client.AcquireHold(ctx, r))
+		return a.client.AcquireHold(ctx, r)
 	}
 	r.Wait = 0 // over quota: try once without waiting
-	if in.inSession() {
+	if r.Session.ID != "" {
 		r.Wait = time.Nanosecond // a refused try would use up the number, and the request could not be retried
 	}
 	held, err := a.client.AcquireHold(ctx, r)
 	if errors.Is(err, client.ErrLocked) {
 		p := newProblem(http.StatusTooManyRequests, "waiting", err.Error()+", and too many of your requests are waiting. "+retryAdvice)
 		p.header.Set("Retry-After", "1")
-		return nil, p
+		return client.Hold{}, p
 	}
-	return granted(held, err)
+	return held, err
 }
 
 func (a *API) renew(ctx context.Context, in *renewInput) (*holdOutput, error) {
@@ -171,6 +185,14 @@ func (a *API) renew(ctx context.Context, in *renewInput) (*holdOutput, error) {
 		return nil, err
 	}
 	return granted(a.client.RenewHold(ctx, ref, time.Duration(in.TTL)*time.Second))
+}
+
+func (a *API) verify(ctx context.Context, in *verifyInput) (*struct{}, error) {
+	ref, err := in.ref(in.Lock)
+	if err != nil {
+		return nil, err
+	}
+	return nil, a.client.CheckHold(ctx, ref)
 }
 
 func (a *API) release(ctx context.Context, in *releaseInput) (*struct{}, error) {

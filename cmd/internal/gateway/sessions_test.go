@@ -255,3 +255,40 @@ func TestSessionInAFullStore(t *testing.T) {
 		t.Errorf("got %s, want no locks", r.body)
 	}
 }
+
+func TestVerify(t *testing.T) {
+	a := serve(t, oneMember(t).Endpoints()...)
+	s := a.open("ttl=60")
+	for i, query := range []string{"", "&shared=true", "&limit=2"} {
+		held := a.take("a", s.request(i+1)+query)
+		a.want(204, "GET /v1/verify/a", "", held)
+		a.want(204, "DELETE /v1/locks/a?"+s.request(i+1)+query, "")
+		a.want(409, "GET /v1/verify/a", "", held)
+	}
+	held := a.take("a", "ttl=60")
+	a.want(204, "GET /v1/verify/a", "", held)
+	a.want(409, "GET /v1/verify/a", "", held+"/shared")
+	_, token, _ := strings.Cut(held, "#")
+	a.want(200, "POST /v1/break/a?token="+token, "")
+	a.want(409, "GET /v1/verify/a", "", held)
+	a.want(428, "GET /v1/verify/a", "")
+}
+
+// Neither is told that it keeps its place.
+func TestWaitersWhoseRequestOrSessionHasEnded(t *testing.T) {
+	members := oneMember(t)
+	a, c := serve(t, members.Endpoints()...), newClient(t, client.Config{Endpoints: members.Endpoints()})
+	a.take("a", "ttl=60")
+	s, ended := a.open("ttl=60"), a.open("ttl=60")
+	cancelled := a.polling(t.Context(), "POST /v1/locks/a?wait=5&"+s.request(1))
+	orphaned := a.polling(t.Context(), "POST /v1/locks/a?wait=5&"+ended.request(1))
+	awaitClaims(t, c, "a", 3)
+	a.want(204, "DELETE /v1/locks/a?"+s.request(1), "")
+	a.want(204, "DELETE "+ended.path(), "")
+	if r := receive(t, cancelled); r.status != 409 {
+		t.Errorf("the cancelled request: got %d %s, want 409", r.status, r.body)
+	}
+	if r := receive(t, orphaned); r.status != 410 {
+		t.Errorf("the request whose session has ended: got %d %s, want 410", r.status, r.body)
+	}
+}
