@@ -24,6 +24,7 @@ type kind struct {
 	ready    string // what it prints when it accepts connections
 	shutdown syscall.Signal
 	orphaned syscall.Signal // sent by the kernel when the test process dies
+	keepUser bool           // under root, it does not run as nobody
 
 	dsn      string // with an address and a database
 	database string // with a number
@@ -31,9 +32,10 @@ type kind struct {
 	admin    string // the database for these
 	force    string // drops a database with open connections
 
-	prepare func(s *Server) error                   // fills an empty directory
-	args    func(s *Server) []string                // durable as in production if s.durable is set, otherwise fast
-	socket  func(s *Server, database string) string // nil: not supported
+	prepare   func(s *Server) error                   // fills an empty directory
+	configure func(s *Server) error                   // writes settings before each start; nil: they are all in args
+	args      func(s *Server) []string                // durable as in production if s.durable is set, otherwise fast
+	socket    func(s *Server, database string) string // nil: not supported
 }
 
 var postgres = kind{
@@ -131,6 +133,54 @@ var redis = kind{
 		return args
 	},
 	socket: func(s *Server, _ string) string { return filepath.Join(s.at.Sockets, "redis") },
+}
+
+// pgbouncer is a pool in transaction mode for all databases of the PostgreSQL at a port.
+func pgbouncer(postgresPort int) kind {
+	return kind{
+		name:     "PgBouncer",
+		program:  "/usr/sbin/pgbouncer",
+		debian:   "pgbouncer",
+		ready:    "process up",
+		shutdown: syscall.SIGTERM,
+		orphaned: syscall.SIGKILL,
+		dsn:      postgres.dsn,
+		prepare:  func(*Server) error { return nil },
+		configure: func(s *Server) error {
+			return os.WriteFile(s.sub("pgbouncer.ini"), fmt.Appendf(nil, pgbouncerSettings, postgresPort, s.port), 0o644)
+		},
+		args: func(s *Server) []string { return []string{s.sub("pgbouncer.ini")} },
+	}
+}
+
+// With server_round_robin, consecutive transactions of a client use different connections if the pool has several.
+const pgbouncerSettings = `[databases]
+* = host=127.0.0.1 port=%d user=postgres
+[pgbouncer]
+listen_addr = 127.0.0.1
+listen_port = %d
+unix_socket_dir =
+auth_type = any
+pool_mode = transaction
+server_round_robin = 1
+server_idle_timeout = 10
+ignore_startup_parameters = extra_float_digits
+`
+
+// member is "fencelock server", from the given binary. Its address is that of the HTTP API.
+func member(binary string) kind {
+	return kind{
+		name:     "a member",
+		program:  binary,
+		ready:    "ready name=",
+		shutdown: syscall.SIGTERM,
+		orphaned: syscall.SIGKILL,
+		keepUser: true,
+		prepare:  func(*Server) error { return nil },
+		args: func(s *Server) []string {
+			return []string{"server", "--data-dir", s.sub("data"), "--listen-http", s.Addr(), "--listen-metrics", "off"}
+		},
+	}
 }
 
 // find returns the path of the server's program.

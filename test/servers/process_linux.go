@@ -18,7 +18,7 @@ func (s *Server) command(program string, args ...string) *exec.Cmd {
 	cmd.Dir = s.at.Folder
 	// A separate process group: Ctrl-C is for the program that started the server.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: s.kind.orphaned, Setpgid: true}
-	if os.Geteuid() == 0 {
+	if os.Geteuid() == 0 && !s.kind.keepUser {
 		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: nobody, Gid: nobody}
 	}
 	return cmd

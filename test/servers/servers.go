@@ -80,6 +80,15 @@ func RunRedis() (*Server, error) { return run(redis, Place{}) }
 // RunRedisAt does the same at the given place.
 func RunRedisAt(at Place) (*Server, error) { return run(redis, at) }
 
+// RunPgBouncer starts a PgBouncer in transaction mode, in front of all databases of a PostgreSQL.
+func RunPgBouncer(postgres *Server) (*Server, error) { return run(pgbouncer(postgres.port), Place{}) }
+
+// RunMember starts "fencelock server" with additional arguments, and waits until its cluster is ready.
+// [Server.Addr] is the address of its HTTP API.
+func RunMember(binary string, args ...string) (*Server, error) {
+	return run(member(binary), Place{Args: args})
+}
+
 // shared holds the servers of this process. It must be a package variable, because the
 // servers outlive each test and exist only if a test needs them.
 var shared struct {
@@ -121,7 +130,7 @@ func share(t testing.TB, k kind) string {
 	require.NoError(t, err)
 	shared.databases++
 	database := fmt.Sprintf(k.database, shared.databases)
-	require.NoError(t, s.execute("CREATE DATABASE "+database))
+	require.NoError(t, s.CreateDatabase(database))
 	t.Cleanup(func() {
 		if err := s.execute("DROP DATABASE " + database + k.force); err != nil {
 			t.Error(err)
@@ -155,7 +164,7 @@ func run(k kind, at Place, databases ...string) (*Server, error) {
 		return nil, err
 	}
 	for _, database := range databases {
-		if err := s.execute("CREATE DATABASE " + database); err != nil {
+		if err := s.CreateDatabase(database); err != nil {
 			s.Remove()
 			return nil, err
 		}
@@ -221,6 +230,9 @@ func removeOrphans() {
 	}
 }
 
+// CreateDatabase creates an empty database. Those of Redis are numbers, and exist already.
+func (s *Server) CreateDatabase(name string) error { return s.execute("CREATE DATABASE " + name) }
+
 // DSN returns a database's address for clients. It does not change across restarts.
 func (s *Server) DSN(database string) string { return fmt.Sprintf(s.kind.dsn, s.Addr(), database) }
 
@@ -252,6 +264,11 @@ func (s *Server) Shutdown() error {
 
 // Launch is Start for programs. The additional arguments apply to this start only.
 func (s *Server) Launch(extra ...string) error {
+	if s.kind.configure != nil {
+		if err := s.kind.configure(s); err != nil {
+			return err
+		}
+	}
 	for {
 		p, err := startProcess(s.command(s.program, slices.Concat(s.kind.args(s), s.at.Args, extra)...), s.kind.ready)
 		if err == nil {

@@ -1,0 +1,139 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/fencelock/fencelock/cluster/certs"
+	"github.com/fencelock/fencelock/test/port"
+	"github.com/fencelock/fencelock/test/servers"
+)
+
+// clusterConfig is the body of POST /clusters.
+type clusterConfig struct {
+	Members     int  `json:"members"` // default 1
+	Users       bool `json:"users"`
+	TLS         bool `json:"tls"`
+	ClientCerts bool `json:"client_certs"` // implies TLS
+}
+
+// cluster is a set of member processes. Its exported fields are the response to POST /clusters.
+type cluster struct {
+	Control   string   `json:"control"`
+	HTTP      []string `json:"http"`
+	Endpoints []string `json:"endpoints"` // for gRPC
+	CA        string   `json:"ca,omitempty"`
+	Cert      string   `json:"cert,omitempty"` // of the user ann
+	Key       string   `json:"key,omitempty"`
+
+	members []*servers.Server
+}
+
+// password is that of all users.
+const password = "secret"
+
+func (r *rig) startCluster(cfg clusterConfig) (*cluster, error) {
+	n := cmp.Or(cfg.Members, 1)
+	c := &cluster{members: make([]*servers.Server, n)}
+	scheme := "http://"
+	var serverFlags, adminFlags []string
+	if cfg.TLS || cfg.ClientCerts {
+		dir, err := os.MkdirTemp(r.dir, "certs-")
+		if err != nil {
+			return nil, err
+		}
+		if _, err := certs.Create(certs.Config{Dir: dir, Hosts: []string{"127.0.0.1"}, Clients: []string{"root", "ann"}}); err != nil {
+			return nil, err
+		}
+		file := func(name string) string { return filepath.Join(dir, name) }
+		scheme = "https://"
+		c.CA = file("ca.pem")
+		c.Cert = file("ann.pem")
+		c.Key = file("ann.key")
+		serverFlags = []string{"--client-cert", file("127.0.0.1.pem"), "--client-key", file("127.0.0.1.key")}
+		if cfg.ClientCerts {
+			serverFlags = append(serverFlags, "--client-cacert", c.CA, "--client-cert-auth")
+		}
+		adminFlags = []string{"--cacert", c.CA, "--cert", file("root.pem"), "--key", file("root.key")}
+	}
+
+	var peers []string
+	for range n {
+		clientPort, clientErr := port.Free()
+		peerPort, peerErr := port.Free()
+		if err := errors.Join(clientErr, peerErr); err != nil {
+			return nil, err
+		}
+		c.Endpoints = append(c.Endpoints, fmt.Sprintf("127.0.0.1:%d", clientPort))
+		peers = append(peers, fmt.Sprintf("127.0.0.1:%d", peerPort))
+	}
+	var group errgroup.Group
+	for i := range n {
+		group.Go(func() (err error) {
+			flags := []string{"--peers", strings.Join(peers, ","), "--name", peers[i], "--listen-client", c.Endpoints[i]}
+			c.members[i], err = servers.RunMember(r.binary, append(flags, serverFlags...)...)
+			return err
+		})
+	}
+	err := group.Wait()
+	if err == nil && cfg.Users {
+		err = r.enableUsers(c, adminFlags)
+	}
+	if err != nil {
+		c.close()
+		return nil, err
+	}
+	for _, member := range c.members {
+		c.HTTP = append(c.HTTP, scheme+member.Addr())
+	}
+	return c, nil
+}
+
+// enableUsers creates root, and ann, who may use the locks under "orders/".
+func (r *rig) enableUsers(c *cluster, flags []string) error {
+	flags = append(flags, "--endpoints", strings.Join(c.Endpoints, ","), "--request-timeout", "60s")
+	for _, command := range []string{"auth user add root", "auth user add ann", "auth grant ann --prefix orders/", "auth enable"} {
+		cmd := exec.Command(r.binary, append(strings.Fields(command), flags...)...)
+		cmd.Env = []string{"FENCELOCK_NEW_PASSWORD=" + password}
+		if out, err := cmd.CombinedOutput(); err != nil {
+			return fmt.Errorf("fencelock %s: %w\n%s", command, err, out)
+		}
+	}
+	return nil
+}
+
+// fill raises the alarm NOSPACE, which has the effect of a full store. It supports neither users nor TLS.
+func (c *cluster) fill(ctx context.Context) error {
+	etcd, err := clientv3.New(clientv3.Config{Endpoints: c.Endpoints, Logger: zap.NewNop()})
+	if err != nil {
+		return err
+	}
+	defer etcd.Close()
+	status, err := etcd.Status(ctx, c.Endpoints[0])
+	if err != nil {
+		return err
+	}
+	alarm := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: status.Header.MemberId, Alarm: pb.AlarmType_NOSPACE}
+	_, err = pb.NewMaintenanceClient(etcd.ActiveConnection()).Alarm(ctx, alarm)
+	return err
+}
+
+// close kills the members. It may be called twice.
+func (c *cluster) close() {
+	for _, member := range c.members {
+		if member != nil {
+			member.Remove()
+		}
+	}
+}

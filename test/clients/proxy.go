@@ -1,0 +1,267 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+// fault is what happens to a request. README.md describes each.
+type fault string
+
+const (
+	loseRequest    fault = "lose-request"
+	loseAnswer     fault = "lose-answer"
+	lateAnswer     fault = "late-answer"
+	duplicate      fault = "duplicate"
+	duplicateLater fault = "duplicate-later"
+	hang           fault = "hang"
+	refuse         fault = "refuse"
+)
+
+// rule applies a fault to the requests that it matches. It is the body of POST /proxies/ID/rules.
+type rule struct {
+	Fault   fault   `json:"fault"`
+	Method  string  `json:"method"`  // empty: any
+	Path    string  `json:"path"`    // a prefix
+	Count   int     `json:"count"`   // how many requests it takes; 0: all
+	Seconds float64 `json:"seconds"` // of lateAnswer and hang; 0: until the proxy is healed
+	Status  int     `json:"status"`  // of refuse; default 503
+	Body    string  `json:"body"`    // of refuse
+
+	taken  int
+	healed chan struct{} // closed when the rule is removed
+}
+
+// request is a request that a proxy has seen.
+type request struct {
+	Method string `json:"method"`
+	Path   string `json:"path"`
+	Query  string `json:"query"`
+	Fault  fault  `json:"fault"`  // empty: it has passed
+	Status int    `json:"status"` // of the member's last answer; 0: none yet
+
+	header http.Header
+	url    url.URL
+	body   []byte
+}
+
+// proxy stands in front of the HTTP API of one member. It is safe for concurrent use.
+type proxy struct {
+	target    *url.URL
+	server    *httptest.Server
+	transport *http.Transport
+	ctx       context.Context // of requests that outlive their senders; ends with the proxy
+	cancel    context.CancelFunc
+
+	mu       sync.Mutex
+	rules    []*rule
+	requests []*request
+	kept     []*request // for deliver
+}
+
+func startProxy(target string) (*proxy, error) {
+	parsed, err := url.Parse(target)
+	if err != nil || parsed.Scheme != "http" {
+		return nil, fmt.Errorf("the target %q is not an http:// URL", target)
+	}
+	p := &proxy{target: parsed, transport: &http.Transport{MaxIdleConnsPerHost: 16}}
+	p.ctx, p.cancel = context.WithCancel(context.Background())
+	p.server = httptest.NewServer(p)
+	return p, nil
+}
+
+// close breaks all connections, and refuses new ones. It may be called twice.
+func (p *proxy) close() {
+	_ = p.server.Config.Close()
+	p.cancel()
+	p.server.Close()
+	p.transport.CloseIdleConnections()
+}
+
+// add adds a rule. If several rules match a request, the latest applies.
+func (p *proxy) add(r rule) error {
+	if !slices.Contains([]fault{loseRequest, loseAnswer, lateAnswer, duplicate, duplicateLater, hang, refuse}, r.Fault) {
+		return fmt.Errorf("unknown fault %q", r.Fault)
+	}
+	r.healed = make(chan struct{})
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.rules = append(p.rules, &r)
+	return nil
+}
+
+// heal removes all rules, sends late answers, and breaks the connections of hung requests.
+func (p *proxy) heal() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, r := range p.rules {
+		close(r.healed)
+	}
+	p.rules = nil
+}
+
+// deliver sends the requests that were kept to the member, in order, and returns the statuses of its answers.
+func (p *proxy) deliver() ([]int, error) {
+	p.mu.Lock()
+	kept := p.kept
+	p.kept = nil
+	p.mu.Unlock()
+	statuses := []int{}
+	for _, req := range kept {
+		answer, err := p.send(req)
+		if err != nil {
+			return nil, err
+		}
+		statuses = append(statuses, answer.status)
+	}
+	return statuses, nil
+}
+
+// seen returns the requests so far with that method (empty: any) whose path has that prefix.
+func (p *proxy) seen(method, path string) []request {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	seen := []request{}
+	for _, req := range p.requests {
+		if req.matches(method, path) {
+			seen = append(seen, *req)
+		}
+	}
+	return seen
+}
+
+func (r *request) matches(method, path string) bool {
+	return (method == "" || method == r.Method) && strings.HasPrefix(r.Path, path)
+}
+
+// admit records a request, and returns the rule that takes it, or nil.
+func (p *proxy) admit(req *request) *rule {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.requests = append(p.requests, req)
+	for _, r := range slices.Backward(p.rules) {
+		if req.matches(r.Method, r.Path) && (r.Count == 0 || r.taken < r.Count) {
+			r.taken++
+			req.Fault = r.Fault
+			if r.Fault == loseRequest || r.Fault == hang || r.Fault == duplicateLater {
+				p.kept = append(p.kept, req)
+			}
+			return r
+		}
+	}
+	return nil
+}
+
+func (p *proxy) ServeHTTP(w http.ResponseWriter, in *http.Request) {
+	body, err := io.ReadAll(in.Body)
+	if err != nil {
+		return
+	}
+	req := &request{Method: in.Method, Path: in.URL.Path, Query: in.URL.RawQuery, header: in.Header.Clone(), url: *in.URL, body: body}
+	r := p.admit(req)
+	if r == nil || r.Fault == duplicateLater {
+		p.pass(w, in, req)
+		return
+	}
+
+	switch r.Fault {
+	case refuse:
+		w.WriteHeader(cmp.Or(r.Status, http.StatusServiceUnavailable))
+		_, _ = io.WriteString(w, r.Body)
+		return
+	case hang:
+		r.wait(in.Context())
+	case loseAnswer:
+		_, _ = p.send(req)
+	case duplicate:
+		_, _ = p.send(req)
+		p.pass(w, in, req)
+		return
+	case lateAnswer:
+		if answer, err := p.send(req); err == nil {
+			r.wait(in.Context())
+			answer.write(w)
+			return
+		}
+	}
+	panic(http.ErrAbortHandler) // breaks the connection
+}
+
+// wait returns when the rule's seconds have passed, the rule is removed, or ctx ends.
+func (r *rule) wait(ctx context.Context) {
+	var timeout <-chan time.Time
+	if r.Seconds > 0 {
+		timeout = time.After(time.Duration(r.Seconds * float64(time.Second)))
+	}
+	select {
+	case <-timeout:
+	case <-r.healed:
+	case <-ctx.Done():
+	}
+}
+
+// pass forwards a request as an ordinary proxy does: the answer is streamed, and the member notices if the sender leaves.
+func (p *proxy) pass(w http.ResponseWriter, in *http.Request, req *request) {
+	in.Body = io.NopCloser(bytes.NewReader(req.body))
+	forward := httputil.ReverseProxy{
+		Rewrite:   func(r *httputil.ProxyRequest) { r.SetURL(p.target) },
+		Transport: p.transport,
+		ModifyResponse: func(resp *http.Response) error {
+			p.recordStatus(req, resp.StatusCode)
+			return nil
+		},
+		ErrorHandler: func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) },
+		ErrorLog:     log.New(io.Discard, "", 0),
+	}
+	forward.ServeHTTP(w, in)
+}
+
+// answer is a complete response of the member.
+type answer struct {
+	status int
+	header http.Header
+	body   []byte
+}
+
+// send delivers a request whether or not its sender still waits.
+func (p *proxy) send(req *request) (answer, error) {
+	out, err := http.NewRequestWithContext(p.ctx, req.Method, "http://"+p.target.Host+req.url.RequestURI(), bytes.NewReader(req.body))
+	if err != nil {
+		return answer{}, err
+	}
+	out.Header = req.header.Clone()
+	resp, err := p.transport.RoundTrip(out)
+	if err != nil {
+		return answer{}, err
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	p.recordStatus(req, resp.StatusCode)
+	return answer{resp.StatusCode, resp.Header, body}, err
+}
+
+func (a answer) write(w http.ResponseWriter) {
+	for name, values := range a.header {
+		w.Header()[name] = values
+	}
+	w.WriteHeader(a.status)
+	_, _ = w.Write(a.body)
+}
+
+func (p *proxy) recordStatus(req *request, status int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	req.Status = status
+}
