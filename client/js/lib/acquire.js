@@ -1,0 +1,107 @@
+// Waits in the queue of a lock or semaphore.
+
+import { LockedError, UnavailableError } from "./errors.js"
+import { Scope, atMost, sleep } from "./time.js"
+import { refusal } from "./transport.js"
+
+const POLL_SECONDS = 10
+const MIN_TRY = 5000 // how long the cluster has for its first answer, however short the timeout
+const WARN_AFTER = 2000 // of failed attempts
+const QUOTA_DELAY = 1000
+const WITHDRAW_WAIT = 1000 // after that, the claim is withdrawn in the background
+
+/**
+ * Returns a Claim that holds. Otherwise, it rejects, and withdraws what it may have left.
+ *
+ * The first request does not wait. So a free lock takes one short request, and a timeout can tell a
+ * lock that is held from a cluster that does not answer.
+ */
+export async function acquireClaim({ transport, sessions, warn, closed }, target) {
+  const { name, ttl, timeout, signal, shared, owner, labels } = target
+  const trying = new Scope([signal, closed], Math.max(timeout * 1000, MIN_TRY))
+  const waiting = new Scope([signal, closed], timeout * 1000)
+  const outage = reportOutage(name, warn)
+  let locked // the last answer, if it was that the lock is held
+  let claim
+
+  try {
+    await transport.requireOneCluster()
+    for (;;) {
+      if (locked && (timeout === 0 || waiting.signal.aborted)) throw lockedError(locked)
+      const limit = locked ? waiting.signal : trying.signal
+      claim ??= await sessions.claim(target, ttl, limit, outage.failed)
+      const wait = locked ? POLL_SECONDS : 0
+      const request = {
+        method: "POST",
+        query: { ...claim.query, wait, shared: shared || undefined, owner, labels },
+        wait: wait * 1000,
+        expect: (response) => response.json?.sequencer,
+      }
+      const scope = new Scope([limit, claim.signal])
+      const response = await claim
+        .send("locks", request, scope.signal, outage.failed)
+        .catch((error) => {
+          if (!claim.signal.aborted || limit.aborted) throw error
+        })
+        .finally(() => scope.abort())
+      if (response) outage.over()
+      if (response?.type === "gone") claim.session.end(response.detail)
+
+      if (!claim.session.alive()) {
+        claim = undefined // the place in the queue is lost, but nothing relied on it yet
+      } else if (response.ok) {
+        signal?.throwIfAborted()
+        claim.sequencer = response.json.sequencer
+        return claim
+      } else if (response.status === 423 && wait > 0) {
+        locked = response
+      } else if (response.status === 423 || response.type === "not-held") {
+        if (response.status === 423) locked = response
+        claim.forget() // its number is used up, so no duplicate can bring it back
+        claim = undefined
+      } else if (response.type === "waiting") {
+        await sleep(QUOTA_DELAY, limit)
+      } else {
+        throw refusal(`lock ${name}`, response)
+      }
+    }
+  } catch (error) {
+    if (claim) await atMost(WITHDRAW_WAIT, claim.withdraw())
+    signal?.throwIfAborted()
+    closed.throwIfAborted()
+    if (!(error instanceof UnavailableError)) throw error
+    if (locked && !outage.lasting()) throw lockedError(locked)
+    const message = `lock ${name} was not taken: ${error.message}. Try again later`
+    throw new UnavailableError(message, { cause: error.cause })
+  } finally {
+    trying.abort()
+    waiting.abort()
+    outage.over()
+  }
+}
+
+function lockedError({ detail, problem }) {
+  return Object.assign(new LockedError(detail), { owner: problem.owner })
+}
+
+// Warns once if attempts keep failing. A wait without a timeout would otherwise be silent forever.
+function reportOutage(name, warn) {
+  let timer
+  let last
+  let lasting = false
+  return {
+    failed(error) {
+      last = error
+      timer ??= setTimeout(() => {
+        lasting = true
+        warn(`still trying to take lock ${name}: ${last.message}`)
+      }, WARN_AFTER).unref()
+    },
+    over() {
+      clearTimeout(timer)
+      timer = undefined
+      lasting = false
+    },
+    lasting: () => lasting,
+  }
+}

@@ -1,0 +1,154 @@
+// The calls that take locks.
+
+import { acquireClaim } from "./acquire.js"
+import { refuseReentry, runHolding } from "./context.js"
+import { FencelockError } from "./errors.js"
+import { Hold, Lock, confirm, release } from "./lock.js"
+import { WAIT_OPTIONS, checkFunction, parseSettings, parseTarget } from "./options.js"
+import { formatTick, runOnce } from "./runs.js"
+import { Sessions } from "./session.js"
+import { Scope, keepAlive } from "./time.js"
+import { Transport } from "./transport.js"
+
+const LOCK_OPTIONS = [...WAIT_OPTIONS, "shared"]
+
+export class Client {
+  #endpoints
+  #defaults
+  #warn
+  #transport
+  #sessions
+  #scope = new Scope()
+
+  constructor(options) {
+    const { transport, defaults, warn } = parseSettings(options)
+    this.#endpoints = transport.endpoints
+    this.#defaults = defaults
+    this.#warn = warn
+    this.#transport = new Transport(transport)
+    this.#sessions = new Sessions(this.#transport, warn)
+  }
+
+  async lock(name, work, options) {
+    return this.#run(parseTarget(name, options, this.#defaults, LOCK_OPTIONS), work)
+  }
+
+  async semaphore(name, limit, work, options) {
+    if (limit === undefined) throw new TypeError("a semaphore needs a limit")
+    const allowed = [...WAIT_OPTIONS, "limit"]
+    return this.#run(parseTarget(name, { ...options, limit }, this.#defaults, allowed), work)
+  }
+
+  async acquire(name, options) {
+    const target = parseTarget(name, options, this.#defaults, [...LOCK_OPTIONS, "limit"])
+    return handleOf(await this.#acquire(target), target)
+  }
+
+  locked(name, work, options) {
+    return wrap(() => this, name, work, options)
+  }
+
+  async once(name, tick, work, options) {
+    const target = parseTarget(name, options, this.#defaults, [...WAIT_OPTIONS, "atMostOnce"])
+    const formatted = formatTick(tick)
+    checkFunction(work)
+    const claim = await this.#acquire(target)
+    try {
+      const job = () => this.#call(claim, target, work)
+      return await keepAlive(runOnce(claim, formatted, Boolean(options?.atMostOnce), job))
+    } finally {
+      await release(claim)
+    }
+  }
+
+  async close() {
+    this.#scope.abort(new FencelockError("the client is closed: create a new one"))
+    await keepAlive(this.#sessions.close())
+    this.#transport.close()
+  }
+
+  [Symbol.asyncDispose ?? Symbol.for("nodejs.asyncDispose")]() {
+    return this.close()
+  }
+
+  async #run(target, work) {
+    checkFunction(work)
+    const claim = await this.#acquire(target)
+    try {
+      const result = await keepAlive(this.#call(claim, target, work))
+      await confirm(claim)
+      return result
+    } finally {
+      await release(claim)
+    }
+  }
+
+  async #call(claim, target, work) {
+    try {
+      return await runHolding(handleOf(claim, target), target, this.#endpoints, work)
+    } catch (error) {
+      // Node's own functions wrap the reason of their signal in an AbortError.
+      const lost = error?.name === "AbortError" && claim.signal.aborted
+      throw lost && error.cause === claim.signal.reason ? error.cause : error
+    }
+  }
+
+  #acquire(target) {
+    refuseReentry(target, this.#endpoints)
+    const client = {
+      transport: this.#transport,
+      sessions: this.#sessions,
+      warn: this.#warn,
+      closed: this.#scope.signal,
+    }
+    return keepAlive(acquireClaim(client, target))
+  }
+}
+
+function handleOf(claim, { shared, limit }) {
+  return shared || limit ? new Hold(claim) : new Lock(claim)
+}
+
+// getClient is called with each call, since a module may wrap its functions before the program has
+// set FENCELOCK_HTTP.
+function wrap(getClient, name, work, options) {
+  checkFunction(work)
+  parseTarget(typeof name === "function" ? "unknown" : name, options, {}, LOCK_OPTIONS)
+  const wrapper = async function (...args) {
+    const lockName = typeof name === "function" ? name.apply(this, args) : name
+    return getClient().lock(lockName, () => work.apply(this, args), options)
+  }
+  // Frameworks go by both: Express, for one, knows an error handler by its four parameters.
+  return Object.defineProperties(wrapper, {
+    name: { value: work.name },
+    length: { value: work.length },
+  })
+}
+
+const defaultClients = new Map() // by FENCELOCK_HTTP
+
+function defaultClient() {
+  const endpoints = process.env.FENCELOCK_HTTP
+  if (!defaultClients.has(endpoints)) defaultClients.set(endpoints, new Client())
+  return defaultClients.get(endpoints)
+}
+
+export async function lock(name, work, options) {
+  return defaultClient().lock(name, work, options)
+}
+
+export async function semaphore(name, limit, work, options) {
+  return defaultClient().semaphore(name, limit, work, options)
+}
+
+export async function acquire(name, options) {
+  return defaultClient().acquire(name, options)
+}
+
+export async function once(name, tick, work, options) {
+  return defaultClient().once(name, tick, work, options)
+}
+
+export function locked(name, work, options) {
+  return wrap(defaultClient, name, work, options)
+}

@@ -1,0 +1,33 @@
+// One class for each decision that a caller makes. fencelock.d.ts says which.
+
+export class FencelockError extends Error {
+  name = "FencelockError"
+}
+
+export class LockedError extends FencelockError {
+  name = "LockedError"
+}
+
+export class LostError extends FencelockError {
+  name = "LostError"
+}
+
+export class StaleError extends LostError {
+  name = "StaleError"
+}
+
+export class UncertainError extends FencelockError {
+  name = "UncertainError"
+}
+
+export class UnavailableError extends FencelockError {
+  name = "UnavailableError"
+}
+
+export class ReentrantError extends FencelockError {
+  name = "ReentrantError"
+}
+
+export class SkippedError extends FencelockError {
+  name = "SkippedError"
+}

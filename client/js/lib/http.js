@@ -1,0 +1,117 @@
+// One HTTP exchange with one member.
+//
+// This does not use fetch, whose connections the whole program shares and may limit, and which
+// resolves the host for each new one. That happens in libuv's thread pool, behind the program's own
+// work with files, crypto and zlib.
+
+import dns from "node:dns"
+import http from "node:http"
+import https from "node:https"
+
+/** A member's answer. problem is set if it is one of fencelock's problem documents. */
+export class Response {
+  constructor(message, body) {
+    this.status = message.statusCode
+    this.headers = message.headers
+    this.body = body
+    this.ok = this.status >= 200 && this.status < 300
+    const type = message.headers["content-type"] ?? ""
+    this.json = type.includes("json") ? parseJSON(body) : undefined
+    this.problem = type.includes("problem+json") ? this.json : undefined
+    this.type = String(this.problem?.type).split("#")[1]
+    this.detail = this.problem?.detail ?? `status ${this.status}`
+  }
+}
+
+function parseJSON(body) {
+  try {
+    return JSON.parse(body)
+  } catch {
+    return undefined
+  }
+}
+
+export class Connections {
+  /** The last known addresses of each host. */
+  addresses
+  #resolving = new Set()
+  #agents
+  #authorization
+
+  constructor({ authorization, tls }, addresses = new Map()) {
+    const lookup = (host, options, callback) => this.#lookup(host, options, callback)
+    const options = { keepAlive: true, lookup }
+    this.addresses = addresses
+    this.#agents = { http: new http.Agent(options), https: new https.Agent({ ...tls, ...options }) }
+    this.#authorization = authorization ? { Authorization: authorization } : {}
+  }
+
+  /** Sends a request, and rejects if there is no complete answer before the timeout or signal. */
+  send(endpoint, { method, path, query = {}, headers, body }, timeout, signal) {
+    const url = new URL(endpoint)
+    const parameters = Object.entries(query).filter(([, value]) => value !== undefined)
+    const search = parameters.length > 0 ? `?${new URLSearchParams(parameters)}` : ""
+    const secure = url.protocol === "https:"
+    return new Promise((resolve, reject) => {
+      signal.throwIfAborted()
+      const request = (secure ? https : http).request(url, {
+        method,
+        path: `${url.pathname.replace(/\/$/, "")}/v1/${path}${search}`,
+        headers: { ...this.#authorization, ...headers },
+        agent: secure ? this.#agents.https : this.#agents.http,
+      })
+      const settle = (how, result) => {
+        clearTimeout(timer)
+        signal.removeEventListener("abort", abort)
+        how(result)
+      }
+      const fail = (error) => settle(reject, error)
+      const abort = () => {
+        fail(new Error("no answer in time"))
+        request.destroy()
+      }
+      const timer = setTimeout(abort, timeout).unref()
+      signal.addEventListener("abort", abort)
+      request.on("error", fail)
+      request.on("socket", (socket) => socket.unref())
+      request.on("response", (message) => {
+        const chunks = []
+        message.on("error", fail)
+        message.on("data", (chunk) => chunks.push(chunk))
+        message.on("end", () => settle(resolve, new Response(message, Buffer.concat(chunks))))
+      })
+      request.end(body)
+    })
+  }
+
+  /** Closes all sockets. */
+  close() {
+    this.#agents.http.destroy()
+    this.#agents.https.destroy()
+  }
+
+  // Answers with the last known addresses, and refreshes them for the next connection.
+  #lookup(host, options, callback) {
+    const answer = (addresses) => {
+      if (options.all) callback(null, addresses)
+      else callback(null, addresses[0].address, addresses[0].family)
+    }
+    const known = this.addresses.get(host)
+    if (known) {
+      setImmediate(answer, known)
+      if (this.#resolving.has(host)) return
+    }
+    this.#resolving.add(host)
+    dns.lookup(host, { ...options, all: true }, (error, addresses) => {
+      this.#resolving.delete(host)
+      if (!error) {
+        // Node.js 18 tries only the first address, and members listen on IPv4 by default.
+        addresses.sort((a, b) => a.family - b.family)
+        this.addresses.set(host, addresses)
+      }
+      if (known) return
+      if (error) callback(error)
+      else answer(addresses)
+    })
+  }
+}

@@ -1,0 +1,93 @@
+// The keeper renews sessions in a worker thread, so that a busy event loop does not lose its locks,
+// and so that they can be released in the "exit" event, where this thread can no longer do I/O.
+
+import { MessageChannel, Worker, receiveMessageOnPort } from "node:worker_threads"
+import { serve } from "./renewals.js"
+
+const EXIT_TIMEOUT = 2000
+
+let shared
+
+/** Returns the keeper that all clients share, once it runs. */
+export function startKeeper(warn) {
+  shared ??= startWorker().catch((error) => {
+    warn(
+      `no worker thread (${error.message}), so locks are lost while the event loop is blocked, ` +
+        `and are not released at exit. If you use a bundler, mark "fencelock" as external`,
+    )
+    const { port1, port2 } = new MessageChannel()
+    serve(port2)
+    port2.unref()
+    return new Keeper(port1)
+  })
+  return shared
+}
+
+function startWorker() {
+  return new Promise((resolve, reject) => {
+    const { port1, port2 } = new MessageChannel()
+    const worker = new Worker(new URL("./worker.js", import.meta.url), {
+      workerData: { port: port2 },
+      transferList: [port2],
+      // The program's loaders and preloaded modules have no business in this thread.
+      execArgv: [],
+      env: { ...process.env, NODE_OPTIONS: "" },
+    })
+    worker.unref()
+    worker.on("error", reject)
+    port1.once("message", () => resolve(new Keeper(port1, worker)))
+  })
+}
+
+class Keeper {
+  #port
+  #listeners = new Map() // by session ID, until the session has been closed
+
+  constructor(port, worker) {
+    this.#port = port
+    port.on("message", (event) => this.#dispatch(event))
+    port.unref()
+    if (!worker) return
+    const onExit = () => this.#exit()
+    process.on("exit", onExit)
+    worker.on("error", (error) => {
+      shared = undefined
+      process.off("exit", onExit)
+      for (const id of this.#listeners.keys()) {
+        this.#dispatch({ id, type: "gone", message: `the renewing thread has failed: ${error}` })
+        this.#dispatch({ id, type: "closed" })
+      }
+    })
+  }
+
+  /** Renews a session. The listener gets the events renewed, failed, gone, exit and closed. */
+  keep(session, listener) {
+    this.#listeners.set(session.id, listener)
+    this.#port.postMessage({ type: "keep", ...session })
+  }
+
+  /** Stops renewing a session, and ends it. */
+  close(id) {
+    this.#port.postMessage({ type: "close", id })
+  }
+
+  /** Delivers the events that are waiting for the event loop. */
+  flush() {
+    let received
+    while ((received = receiveMessageOnPort(this.#port))) this.#dispatch(received.message)
+  }
+
+  #dispatch(event) {
+    const listener = this.#listeners.get(event.id)
+    if (event.type === "closed") this.#listeners.delete(event.id)
+    listener?.(event)
+  }
+
+  #exit() {
+    if (this.#listeners.size === 0) return
+    for (const listener of this.#listeners.values()) listener({ type: "exit" })
+    const done = new Int32Array(new SharedArrayBuffer(4))
+    this.#port.postMessage({ type: "exit", done })
+    Atomics.wait(done, 0, 0, EXIT_TIMEOUT)
+  }
+}

@@ -1,0 +1,92 @@
+// What the caller holds.
+
+import { randomUUID } from "node:crypto"
+import { LostError, UncertainError } from "./errors.js"
+import { Records } from "./records.js"
+import { fence, transaction } from "./sql.js"
+import { atMost, keepAlive } from "./time.js"
+
+const RELEASE_WAIT = 5000 // after that, the release goes on in the background
+
+/** Releases a claim. It never rejects: a claim that is not released ends with its session. */
+export async function release(claim) {
+  await keepAlive(atMost(RELEASE_WAIT, claim.withdraw()))
+}
+
+/** Throws unless the claim has held until now. */
+export async function confirm(claim) {
+  claim.check()
+  try {
+    await keepAlive(claim.verify())
+  } catch (cause) {
+    if (cause instanceof LostError) throw cause
+    const message = `the work is done, but lock ${claim.name} may have been broken meanwhile`
+    throw new UncertainError(`${message}: ${cause.message}`, { cause })
+  }
+}
+
+/** A shared lock, or a permit of a semaphore. Neither excludes others, so neither has a token. */
+export class Hold {
+  #claim
+  #released
+
+  constructor(claim) {
+    this.#claim = claim
+    this.name = claim.name
+    this.signal = claim.signal
+  }
+
+  get held() {
+    return !this.signal.aborted && this.#claim.session.alive()
+  }
+
+  check() {
+    this.#claim.check()
+  }
+
+  release() {
+    this.#released ??= confirm(this.#claim).finally(() => release(this.#claim))
+    return this.#released
+  }
+
+  [Symbol.asyncDispose ?? Symbol.for("nodejs.asyncDispose")]() {
+    return this.release()
+  }
+}
+
+/** An exclusive lock. */
+export class Lock extends Hold {
+  #records
+
+  constructor(claim) {
+    super(claim)
+    this.sequencer = claim.sequencer
+    this.token = claim.sequencer.split("#").at(-1)
+    this.#records = new Records(claim)
+  }
+
+  get headers() {
+    this.check()
+    return { "Fencing-Token": this.sequencer, "Fencing-Request": randomUUID() }
+  }
+
+  get(key) {
+    return keepAlive(this.#records.get(key))
+  }
+
+  put(key, value) {
+    return keepAlive(this.#records.put(key, value))
+  }
+
+  delete(key) {
+    return keepAlive(this.#records.delete(key))
+  }
+
+  fence(dialect, tx) {
+    return fence(dialect, tx, this)
+  }
+
+  transaction(dialect, database, work) {
+    return transaction(dialect, database, this, work)
+  }
+}

@@ -1,0 +1,164 @@
+// Checks settings and arguments before anything is sent. No error here quotes an endpoint or a
+// login as it was given, because a mistake can put a password anywhere in it.
+
+import { hostname } from "node:os"
+import { createSecureContext } from "node:tls"
+
+const DEFAULT_ENDPOINT = "127.0.0.1:2382"
+const DEFAULT_TTL = 15
+const MAX_TTL = 60
+const MAX_NAME = 255 // bytes
+const MAX_LIMIT = 10_000
+
+const CLAIM_DEFAULTS = ["ttl", "owner", "labels"]
+export const WAIT_OPTIONS = [...CLAIM_DEFAULTS, "timeout", "signal"]
+
+/** Returns a client's settings: those of its transport, the defaults of its locks, and warn. */
+export function parseSettings(options = {}) {
+  checkKeys(options, ["endpoints", "user", "password", "tls", "logger", ...CLAIM_DEFAULTS])
+  const { tls, logger, ttl, owner, labels } = options
+  const given = options.endpoints ?? (process.env.FENCELOCK_HTTP || DEFAULT_ENDPOINT)
+  const list = typeof given === "string" ? given.split(",") : given
+  if (!Array.isArray(list) || list.length === 0) {
+    throw new TypeError("endpoints must be an array of URLs, or a string with commas between them")
+  }
+  const urls = list.map((text, index) => parseEndpoint(text, index, tls ? "https" : "http"))
+  if (tls !== undefined) {
+    checkKeys(tls, ["ca", "cert", "key", "passphrase", "pfx", "servername"])
+    createSecureContext(tls) // throws if a key or certificate is unusable
+    if (urls.some((url) => url.protocol !== "https:")) {
+      throw new TypeError("tls is set, but an endpoint begins with http://: use https://")
+    }
+  }
+  if (logger !== undefined && typeof logger?.warn !== "function") {
+    throw new TypeError("logger must have a method warn, as console does")
+  }
+  const defaults = { ttl, owner, labels }
+  parseTarget("defaults", defaults, {}, CLAIM_DEFAULTS)
+
+  const endpoints = new Set(urls.map((url) => url.origin + url.pathname.replace(/\/+$/, "")))
+  return {
+    transport: { endpoints: [...endpoints], authorization: parseLogin(options, urls), tls },
+    defaults,
+    warn: logger
+      ? (message) => logger.warn(`fencelock: ${message}`)
+      : (message) => process.emitWarning(message, "FencelockWarning"),
+  }
+}
+
+function parseEndpoint(given, index, scheme) {
+  const text = String(given).trim()
+  let url
+  try {
+    url = new URL(text.includes("://") ? text : `${scheme}://${text}`)
+    decodeURIComponent(url.username + url.password)
+  } catch {
+    url = undefined // the error has the text, so it must not become a cause
+  }
+  const valid =
+    ["http:", "https:"].includes(url?.protocol) &&
+    Boolean(url.username) === Boolean(url.password) &&
+    !url.pathname.includes("@") &&
+    !url.search &&
+    !url.hash
+  if (!valid) {
+    throw new TypeError(
+      `endpoint ${index + 1} is invalid: want host:port or http[s]://[user:password@]host:port, ` +
+        "with special characters in the password percent-encoded",
+    )
+  }
+  return url
+}
+
+// Returns the Authorization header, if there is a login.
+function parseLogin({ user, password }, urls) {
+  const inURLs = urls.filter((url) => url.username)
+  const logins = new Set(inURLs.map((url) => decodeURIComponent(`${url.username}:${url.password}`)))
+  if (user !== undefined || password !== undefined) {
+    if (!user || !password || typeof user !== "string" || typeof password !== "string") {
+      throw new TypeError("user and password must both be set, to strings that are not empty")
+    }
+    if (user.includes(":")) throw new TypeError("user must not contain a colon")
+    logins.add(`${user}:${password}`)
+  }
+  if (logins.size > 1) throw new TypeError("the settings have different logins: give only one")
+  const [login] = logins
+  return login && `Basic ${Buffer.from(login).toString("base64")}`
+}
+
+/** Returns what a call wants to acquire, and how. allowed lists the options that it takes. */
+export function parseTarget(name, options = {}, defaults, allowed) {
+  checkName(name)
+  checkKeys(options, allowed)
+  const {
+    ttl = defaults.ttl ?? DEFAULT_TTL,
+    owner = defaults.owner ?? `${hostname()}:${process.pid}`,
+    timeout = Infinity,
+    shared = false,
+    signal,
+  } = options
+  if (!Number.isInteger(ttl) || ttl < 1 || ttl > MAX_TTL) {
+    throw new RangeError(`ttl must be a whole number of seconds from 1 to ${MAX_TTL}, not ${ttl}`)
+  }
+  if (typeof timeout !== "number" || !(timeout >= 0)) {
+    throw new RangeError(`timeout must be a number of seconds, 0 or more, not ${timeout}`)
+  }
+  if (typeof owner !== "string") throw new TypeError("owner must be a string")
+  if (typeof shared !== "boolean") throw new TypeError("shared must be true or false")
+  if (signal !== undefined && typeof signal?.throwIfAborted !== "function") {
+    throw new TypeError("signal must be an AbortSignal")
+  }
+  const labels = formatLabels(defaults.labels, options.labels)
+  return { name, ttl, owner, timeout, shared, signal, labels, limit: checkLimit(options.limit) }
+}
+
+function checkName(name) {
+  const valid =
+    typeof name === "string" &&
+    Buffer.byteLength(name) <= MAX_NAME &&
+    !/\p{Cc}|\p{Cs}/u.test(name) &&
+    name.split("/").every((segment) => !["", ".", ".."].includes(segment))
+  if (!valid) {
+    throw new TypeError(
+      `${String(JSON.stringify(name)).slice(0, 80)} is not the name of a lock: want up to ` +
+        `${MAX_NAME} bytes of text, such as "accounts/42", with no empty, "." or ".." segment`,
+    )
+  }
+}
+
+function checkLimit(limit) {
+  if (limit === undefined || (Number.isInteger(limit) && limit >= 1 && limit <= MAX_LIMIT)) {
+    return limit
+  }
+  throw new RangeError(`limit must be a whole number from 1 to ${MAX_LIMIT}, not ${limit}`)
+}
+
+function formatLabels(defaults = {}, labels = {}) {
+  if (!isObject(labels)) throw new TypeError("labels must be an object of strings")
+  const pairs = Object.entries({ ...defaults, ...labels }).map(([key, value]) => {
+    if (!/^[^=,]+$/.test(key) || typeof value !== "string" || value.includes(",")) {
+      throw new TypeError(`label ${key}: want a key without "=" and ",", and a string without ","`)
+    }
+    return `${key}=${value}`
+  })
+  return pairs.join(",") || undefined
+}
+
+export function checkFunction(work) {
+  if (typeof work !== "function") {
+    throw new TypeError("pass the function to run before the options; or call acquire and release")
+  }
+  if (/GeneratorFunction/.test(work[Symbol.toStringTag])) {
+    throw new TypeError("a generator would run after the release: iterate inside an async function")
+  }
+}
+
+function checkKeys(options, allowed) {
+  if (!isObject(options)) throw new TypeError(`want an object with any of ${allowed.join(", ")}`)
+  const unknown = Object.keys(options).find((key) => !allowed.includes(key))
+  if (unknown) throw new TypeError(`unknown option ${unknown}: want ${allowed.join(", ")}`)
+}
+
+function isObject(value) {
+  return typeof value === "object" && value !== null && !Array.isArray(value)
+}

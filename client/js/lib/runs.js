@@ -1,0 +1,65 @@
+// Jobs that run once per tick, under their lock.
+
+import { SkippedError, UncertainError } from "./errors.js"
+import { refusal } from "./transport.js"
+
+const MAX_ERROR = 1024 // the member keeps no more
+
+/** Returns a tick as the HTTP API takes it. */
+export function formatTick(tick) {
+  if (!(tick instanceof Date) || tick.getTime() % 1000 !== 0) {
+    throw new TypeError(
+      "tick must be a Date in whole seconds, and the same in all processes: " +
+        "pass the time for which the run is scheduled, not the current time",
+    )
+  }
+  return tick.toISOString().replace(".000", "")
+}
+
+/** Calls work unless the tick has had its run, and records the outcome. */
+export async function runOnce(claim, tick, atMostOnce, work) {
+  const started = await send(claim, "POST", { tick, at_most_once: atMostOnce }).catch((error) => {
+    claim.check()
+    throw error
+  })
+  if (started.type === "skipped") {
+    const { run } = started.problem
+    const sameTick = Date.parse(run.tick) === Date.parse(tick)
+    if (sameTick && run.outcome === "succeeded") return { ran: false }
+    throw new SkippedError(`${claim.name}: ${started.detail}`)
+  }
+  if (!started.ok) throw errorOf(claim, started)
+
+  let value
+  try {
+    value = await work()
+  } catch (error) {
+    const text = String(error?.message ?? error).slice(0, MAX_ERROR)
+    // If this fails, the run counts as interrupted, which has the same consequences.
+    await send(claim, "PUT", { outcome: "failed", error: text }).catch(() => {})
+    throw error
+  }
+
+  claim.check()
+  const uncertain = (cause) => {
+    const message = `${claim.name} has run, but its success may not be recorded, so it may run again`
+    return new UncertainError(`${message}: ${cause.message}`, { cause })
+  }
+  const finished = await send(claim, "PUT", { outcome: "succeeded" }).catch((error) => {
+    throw uncertain(claim.signal.reason ?? error)
+  })
+  if (finished.ok) return { ran: true, value }
+  const error = errorOf(claim, finished)
+  throw finished.status === 409 && !finished.ambiguous ? error : uncertain(error)
+}
+
+function send(claim, method, query) {
+  const expect = (response) => response.json?.outcome
+  return claim.send("runs", { method, query, expect }, claim.signal)
+}
+
+function errorOf(claim, response) {
+  if (!["stale", "not-held"].includes(response.type)) return refusal(`run ${claim.name}`, response)
+  claim.broken()
+  return claim.signal.reason
+}

@@ -1,0 +1,284 @@
+// Sessions, and the claims that are made in them.
+
+import { FencelockError, LostError, UnavailableError } from "./errors.js"
+import { startKeeper } from "./keeper.js"
+import { Deadline, Scope, sleep } from "./time.js"
+import { pathOf, refusal } from "./transport.js"
+
+const MAX_CLAIMS = 100 // in a cluster with users, larger sessions slow everybody down
+const MAX_PREFIX = 247 // bytes
+const VERIFICATIONS_PER_RENEWAL = 20
+const WATCH_INTERVAL = 1000 // timers stand still during a suspend, so none may run for long
+
+/** The sessions of one client: one for each TTL, and more if those are full. */
+export class Sessions {
+  #transport
+  #warn
+  #open = new Set()
+  #opening = new Map() // by TTL: a promise that resolves when the attempt is over
+
+  constructor(transport, warn) {
+    this.#transport = transport
+    this.#warn = warn
+  }
+
+  /** Returns a new Claim in a session with this TTL, which is opened if necessary. */
+  async claim(target, ttl, signal, onFailure) {
+    for (;;) {
+      if (signal.aborted) throw new UnavailableError("no session could be opened in time")
+      const session = [...this.#open].find((candidate) => candidate.accepts(ttl))
+      if (session) return session.claim(target)
+      if (this.#opening.has(ttl)) {
+        // The other caller's failure may be its own: it has another name and another signal.
+        const scope = new Scope([signal])
+        this.#opening.get(ttl).then(() => scope.abort())
+        await new Promise((resolve) => scope.signal.addEventListener("abort", resolve))
+        continue
+      }
+      const opening = this.#openSession(target.name, ttl, signal, onFailure)
+      const over = () => this.#opening.delete(ttl)
+      this.#opening.set(ttl, opening.then(over, over))
+      await opening
+    }
+  }
+
+  async #openSession(name, ttl, signal, onFailure) {
+    const keeper = await startKeeper(this.#warn)
+    const request = {
+      method: "POST",
+      path: "sessions",
+      query: { ttl, prefix: prefixOf(name) },
+      expect: (response) => response.json?.session,
+    }
+    const response = await this.#transport.request(request, signal, onFailure)
+    if (!response.ok) throw refusal(`lock ${name}`, response)
+    const session = new Session(this.#transport, keeper, this.#warn, ttl, response)
+    this.#open.add(session)
+    session.closed.then(() => this.#open.delete(session))
+  }
+
+  /** Ends all sessions, and with them their locks. */
+  async close() {
+    await Promise.all(this.#opening.values())
+    await Promise.all([...this.#open].map((session) => session.end("the client was closed")))
+  }
+}
+
+// A session is stored under a prefix that its user must have been granted. Grants end with a slash,
+// so whoever may take a lock may use the part of its name up to the last slash. The session then
+// serves the user's other prefixes, too.
+function prefixOf(name) {
+  const start = Buffer.from(name).subarray(0, MAX_PREFIX)
+  return start.subarray(0, start.lastIndexOf("/") + 1).toString()
+}
+
+class Session {
+  #keeper
+  #askedTTL // seconds
+  #deadline = new Deadline()
+  #scope = new Scope()
+  #claims = new Set() // the one that was verified longest ago first
+  #lastNumber = 0
+  #retired = false
+  #idle = false // no claim was made since the last renewal
+  #failure // of the renewal that is under way
+  #onClosed
+
+  constructor(transport, keeper, warn, askedTTL, opened) {
+    this.id = opened.json.session
+    this.ttl = opened.json.ttl * 1000
+    this.transport = transport
+    this.warn = warn
+    /** Aborted when the session ends, with an Error that says why. */
+    this.signal = this.#scope.signal
+    this.closed = new Promise((resolve) => (this.#onClosed = resolve))
+    this.#keeper = keeper
+    this.#askedTTL = askedTTL
+    this.#deadline.extend(opened.sent, this.ttl)
+    const { id, ttl } = this
+    const kept = { id, ttl, deadline: this.#deadline.buffer, transport: transport.snapshot() }
+    keeper.keep(kept, (event) => this.#handle(event))
+    this.#watch()
+  }
+
+  /** Reports whether the session can still be relied on, and ends it if it cannot. */
+  alive() {
+    this.#keeper.flush()
+    if (!this.signal.aborted && this.#deadline.remaining() <= 0) {
+      const why = this.#failure?.message ?? "the process was paused, or no member answered"
+      this.end(`it was not renewed in time: ${why}`, this.#failure)
+    }
+    return !this.signal.aborted
+  }
+
+  accepts(ttl) {
+    const room = !this.#retired && this.#claims.size < MAX_CLAIMS
+    return ttl === this.#askedTTL && room && this.alive()
+  }
+
+  claim(target) {
+    const claim = new Claim(this, ++this.#lastNumber, target)
+    this.#claims.add(claim)
+    this.#idle = false
+    return claim
+  }
+
+  forget(claim) {
+    this.#claims.delete(claim)
+    if (this.#retired) this.retire()
+  }
+
+  /** Makes the session end with its last claim. */
+  retire() {
+    this.#retired = true
+    if (this.#claims.size === 0) this.end("its session was no longer needed")
+  }
+
+  /** Ends the session, and resolves when the keeper has told the cluster, or has given up. */
+  end(why, cause) {
+    if (!this.signal.aborted) {
+      this.#scope.abort(new Error(why, cause && { cause }))
+      this.#keeper.close(this.id)
+    }
+    return this.closed
+  }
+
+  async #watch() {
+    while (!this.signal.aborted) {
+      await sleep(Math.min(this.#deadline.remaining(), WATCH_INTERVAL), this.signal)
+      this.alive()
+    }
+  }
+
+  #handle({ type, message }) {
+    if (type === "closed") return this.#onClosed()
+    if (this.signal.aborted) return
+    switch (type) {
+      case "renewed":
+        this.#failure = undefined
+        this.#verifySome()
+        if (this.#idle) this.retire()
+        this.#idle = this.#claims.size === 0
+        break
+      case "failed":
+        if (!this.#failure && this.#claims.size > 0) this.warn(`renewal failed: ${message}`)
+        this.#failure = new FencelockError(message)
+        break
+      case "gone":
+        this.end(message, this.#failure ?? new FencelockError(message))
+        break
+      case "exit":
+        this.end("the process is exiting")
+    }
+  }
+
+  // A renewal does not say that one of the session's locks was broken, so they are asked in turn.
+  #verifySome() {
+    const due = [...this.#claims].filter((claim) => claim.sequencer && !claim.verifying)
+    for (const claim of due.slice(0, VERIFICATIONS_PER_RENEWAL)) {
+      this.#claims.delete(claim)
+      this.#claims.add(claim)
+      claim.verify().catch(() => {}) // the renewals report an outage, and the signal a break
+    }
+  }
+}
+
+/** One request for a lock or a permit, from before it is sent until it has been withdrawn. */
+class Claim {
+  /** Set once the claim holds. */
+  sequencer
+  verifying = false
+  #number
+  #limit
+  #scope = new Scope()
+  #withdrawn
+
+  constructor(session, number, { name, limit }) {
+    this.session = session
+    this.name = name
+    /** Aborted with a LostError when the claim ends. */
+    this.signal = this.#scope.signal
+    this.#number = number
+    this.#limit = limit
+    const lose = () => this.#lose(session.signal.reason.message, session.signal.reason.cause)
+    session.signal.addEventListener("abort", lose)
+    this.signal.addEventListener("abort", () => session.signal.removeEventListener("abort", lose))
+  }
+
+  /** Throws LostError unless the claim can be relied on. */
+  check() {
+    if (!this.signal.aborted) this.session.alive()
+    this.signal.throwIfAborted()
+  }
+
+  /** Sends a request about this claim's lock, with its sequencer if it has one. */
+  send(resource, request, signal, onFailure) {
+    const path = pathOf(resource, this.name)
+    const token = this.sequencer && { "Fencing-Token": this.sequencer }
+    const headers = { ...token, ...request.headers }
+    return this.session.transport.request({ ...request, path, headers }, signal, onFailure)
+  }
+
+  /** The parameters that identify the claim. */
+  get query() {
+    return { session: this.session.id, request: this.#number, limit: this.#limit }
+  }
+
+  /** Asks the cluster whether the claim holds, and throws LostError if it does not. */
+  async verify() {
+    this.verifying = true
+    try {
+      const request = { method: "GET", expect: (response) => response.status === 204 }
+      const response = await this.send("verify", request, this.signal)
+      if (response.status === 409) this.broken()
+      else if (!response.ok) throw refusal(`verify ${this.name}`, response)
+    } catch (error) {
+      this.check()
+      throw error
+    } finally {
+      this.verifying = false
+    }
+    this.check()
+  }
+
+  /** Ends the claim, because the cluster has said that it does not hold. */
+  broken() {
+    this.session.alive() // an expiry is the better explanation
+    this.#lose("it was broken, or its session was ended")
+  }
+
+  #lose(why, cause) {
+    if (this.signal.aborted) return
+    const advice = "Take it again and start from a fresh read; what was written before stays"
+    const message = `lock ${this.name} was lost: ${why}. ${advice}`
+    this.#scope.abort(new LostError(message, cause && { cause }))
+  }
+
+  /** Ends a claim of which nothing is left in the cluster. */
+  forget() {
+    const message = `lock ${this.name} was released: await all work before its function returns`
+    if (!this.signal.aborted) this.#scope.abort(new LostError(message))
+    this.session.forget(this)
+  }
+
+  /** Ends the claim, and resolves once it is gone from the cluster, or its session has ended. */
+  withdraw() {
+    this.#withdrawn ??= this.#cancel()
+    return this.#withdrawn
+  }
+
+  async #cancel() {
+    const { session } = this
+    const expect = (response) => response.status === 204
+    const path = pathOf("locks", this.name)
+    const request = { method: "DELETE", path, query: this.query, expect }
+    this.forget()
+    while (session.alive()) {
+      const response = await session.transport.request(request, session.signal).catch(() => {})
+      if (response?.ok || response?.type === "gone") return
+      session.retire() // if the refusals go on, only the end of the session removes the claim
+      await sleep(session.ttl / 3, session.signal)
+    }
+    await session.closed
+  }
+}

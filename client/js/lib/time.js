@@ -1,0 +1,99 @@
+// Clocks, and ways to wait. No timer here keeps the process alive, except that of keepAlive.
+
+import { setMaxListeners } from "node:events"
+import os from "node:os"
+
+// The uptime counts whole seconds on other systems.
+const UPTIME_RESOLUTION = ["linux", "win32"].includes(process.platform) ? 10 : 1000
+const MAX_TIMER = 2 ** 31 - 1 // a longer one would fire at once
+
+/** Reads two clocks that all threads share. The first is precise; the second counts suspend. */
+export function now() {
+  return {
+    monotonic: Number(process.hrtime.bigint() / 1_000_000n),
+    uptime: Math.round(os.uptime() * 1000),
+  }
+}
+
+/** The time until which a session may be trusted. One thread extends it, and another reads it. */
+export class Deadline {
+  #cells
+
+  /** Returns how much of a TTL is relied on. The member's clock may run faster than ours. */
+  static trusted(ttl) {
+    return Math.floor(ttl * 0.9)
+  }
+
+  constructor(buffer = new SharedArrayBuffer(16)) {
+    this.buffer = buffer
+    this.#cells = new BigInt64Array(buffer)
+  }
+
+  /** Records that a request, sent at a time from now(), has renewed the session. */
+  extend(sent, ttl) {
+    const trusted = Deadline.trusted(ttl)
+    Atomics.store(this.#cells, 0, BigInt(sent.monotonic + trusted))
+    Atomics.store(this.#cells, 1, BigInt(sent.uptime + trusted + UPTIME_RESOLUTION))
+  }
+
+  remaining() {
+    const { monotonic, uptime } = now()
+    return Math.min(
+      Number(Atomics.load(this.#cells, 0)) - monotonic,
+      Number(Atomics.load(this.#cells, 1)) - uptime,
+    )
+  }
+}
+
+/** Resolves after a time, or as soon as the signal is aborted. */
+export function sleep(duration, signal) {
+  return new Promise((resolve) => {
+    if (signal?.aborted) return resolve()
+    const wake = () => {
+      clearTimeout(timer)
+      signal?.removeEventListener("abort", wake)
+      resolve()
+    }
+    const timer = setTimeout(wake, Math.max(duration, 0)).unref()
+    signal?.addEventListener("abort", wake)
+  })
+}
+
+/** Waits for a promise, but no longer than a time. Resolves to undefined if it takes longer. */
+export async function atMost(duration, promise) {
+  const timer = new AbortController()
+  try {
+    return await Promise.race([promise, sleep(duration, timer.signal)])
+  } finally {
+    timer.abort()
+  }
+}
+
+/** Keeps the process alive until a promise is settled. */
+export async function keepAlive(promise) {
+  const timer = setInterval(() => {}, MAX_TIMER)
+  try {
+    return await promise
+  } finally {
+    clearInterval(timer)
+  }
+}
+
+/** An AbortController that follows other signals and a timeout. Abort it to let go of them. */
+export class Scope extends AbortController {
+  constructor(parents = [], timeout = Infinity) {
+    super()
+    setMaxListeners(0, this.signal)
+    for (const parent of parents.filter(Boolean)) {
+      if (parent.aborted) this.abort(parent.reason)
+      if (this.signal.aborted) return
+      const follow = () => this.abort(parent.reason)
+      parent.addEventListener("abort", follow)
+      this.signal.addEventListener("abort", () => parent.removeEventListener("abort", follow))
+    }
+    if (timeout <= MAX_TIMER) {
+      const timer = setTimeout(() => this.abort(), Math.max(timeout, 0)).unref()
+      this.signal.addEventListener("abort", () => clearTimeout(timer))
+    }
+  }
+}

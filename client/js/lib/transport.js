@@ -1,0 +1,254 @@
+// Requests to a cluster. Each goes to the member that answered last. If that fails or is slow, the
+// next member gets a duplicate, and so on. Each is retried on its own, and the first answer counts.
+
+import { FencelockError, UnavailableError } from "./errors.js"
+import { Connections } from "./http.js"
+import { Scope, atMost, now, sleep } from "./time.js"
+
+const HEDGE_DELAY = 400
+const PROBE_INTERVAL = 1000 // with HEDGE_DELAY, how long a hung member can delay a long poll
+const FIRST_TIMEOUT = 2000 // of an attempt; it doubles with each retry
+const MAX_TIMEOUT = 16_000
+const FIRST_BACKOFF = 50
+const MAX_BACKOFF = 1000
+const SURVEY_GRACE = 500 // how long the first lock waits for the other endpoints' cluster IDs
+const MAX_ACTIVE = 64 // first attempts in flight, so that a burst does not open a socket per lock
+
+const IDENTIFY = { method: "GET", path: "cluster", expect: (response) => response.json?.id }
+
+/** Returns the path of a lock's resource. */
+export function pathOf(resource, name) {
+  return `${resource}/${name.split("/").map(encodeURIComponent).join("/")}`
+}
+
+/** Returns the error for a refusal that the caller has no special way to handle. */
+export function refusal(action, response) {
+  const error = new FencelockError(`${action}: ${response.detail}`)
+  return Object.assign(error, { status: response.status })
+}
+
+export class Transport {
+  #settings
+  #connections
+  #endpoints // the preferred one first
+  #clusterIds // by endpoint, as far as they are known
+  #clusterId // of the cluster that this client uses
+  #survey
+  #polls = new Set() // for each long poll in flight, the function that hedges it
+  #probing = false
+  #active = 0
+  #queued = new Set() // for each request that waits for MAX_ACTIVE, the function that starts it
+
+  constructor(settings, learned = {}) {
+    this.#settings = settings
+    this.#connections = new Connections(settings, learned.addresses)
+    this.#endpoints = learned.endpoints ?? settings.endpoints
+    this.#clusterIds = learned.clusterIds ?? new Map()
+    this.#clusterId = learned.clusterId
+  }
+
+  /** Returns the arguments with which another thread constructs a transport like this one. */
+  snapshot() {
+    const learned = {
+      addresses: this.#connections.addresses,
+      endpoints: this.#endpoints,
+      clusterIds: this.#clusterIds,
+      clusterId: this.#clusterId,
+    }
+    return [this.#settings, learned]
+  }
+
+  close() {
+    this.#connections.close()
+  }
+
+  /**
+   * Sends a request until a member accepts or refuses it, and returns that Response. Its `sent` is
+   * when the answered attempt began. Rejects with UnavailableError once the signal is aborted, and
+   * with FencelockError if no endpoint is usable. On the response or error, `ambiguous` says that
+   * an attempt without an answer may have been applied, or may still be.
+   *
+   * request.wait is how long the member may hold the request; request.expect tells fencelock's
+   * success from that of another server; onFailure gets the error of each failed attempt.
+   */
+  request(request, signal, onFailure) {
+    return new Promise((resolve, reject) => {
+      const scope = new Scope([signal])
+      const untried = new Set(this.#endpoints)
+      const failures = new Map() // the last one of each endpoint
+      let unanswered = 0
+      let hedgeTimer
+      let leaveGate = () => {}
+
+      const finish = (how, result) => {
+        how(Object.assign(result, { ambiguous: unanswered > 0 }))
+        signal.removeEventListener("abort", giveUp)
+        clearTimeout(hedgeTimer)
+        this.#polls.delete(hedge)
+        leaveGate()
+        scope.abort()
+      }
+      const describe = () => [...failures.values()].map((error) => error.message).join("; ")
+      const giveUp = () => {
+        const message = describe() || `${this.#endpoints.join(", ")}: no answer in time`
+        finish(reject, new UnavailableError(message, { cause: [...failures.values()].at(-1) }))
+      }
+      const hedge = () => {
+        clearTimeout(hedgeTimer)
+        const endpoint = this.#endpoints.find((candidate) => untried.has(candidate))
+        if (!endpoint || scope.signal.aborted) return
+        untried.delete(endpoint)
+        hedgeTimer = setTimeout(hedge, (request.wait ?? 0) + HEDGE_DELAY).unref()
+        retry(endpoint)
+      }
+      const retry = async (endpoint) => {
+        for (let attempt = 0; !scope.signal.aborted; attempt++) {
+          const timeout = Math.min((request.timeout ?? FIRST_TIMEOUT) * 2 ** attempt, MAX_TIMEOUT)
+          try {
+            unanswered++
+            const response = await this.#attempt(endpoint, request, timeout, scope.signal)
+            if (scope.signal.aborted) return
+            unanswered--
+            finish(resolve, response)
+            // An old long poll that ends says less about its member than the probes do.
+            if (!request.wait) this.#prefer(endpoint)
+            return
+          } catch (error) {
+            if (scope.signal.aborted) return
+            if (error.unsent) unanswered--
+            failures.set(endpoint, error)
+            onFailure?.(error)
+          }
+          if (this.#endpoints.every((other) => failures.get(other)?.permanent)) {
+            return finish(reject, new FencelockError(describe(), { cause: failures.get(endpoint) }))
+          }
+          leaveGate()
+          if (attempt === 0) hedge()
+          const backoff = Math.min(FIRST_BACKOFF * 2 ** attempt, MAX_BACKOFF)
+          await sleep(backoff * (0.5 + Math.random() / 2), scope.signal)
+        }
+      }
+
+      if (signal.aborted) return giveUp()
+      signal.addEventListener("abort", giveUp)
+      if (request.wait) {
+        this.#polls.add(hedge)
+        this.#probe()
+        hedge()
+      } else {
+        leaveGate = this.#enterGate(hedge)
+      }
+    })
+  }
+
+  /** Refuses endpoints of two clusters, each of which would grant the same lock. */
+  async requireOneCluster() {
+    if (this.#endpoints.length === 1) return
+    const distinct = () => new Set(this.#clusterIds.values())
+    if (!this.#survey || distinct().size > 1) {
+      // After a disagreement, ask again: a cluster that was restored has a new ID.
+      const { signal } = new Scope()
+      const ask = (endpoint) => this.#identify(endpoint, MAX_TIMEOUT, signal).catch(() => {})
+      this.#survey = atMost(SURVEY_GRACE, Promise.all(this.#endpoints.map(ask)))
+    }
+    await this.#survey
+    if (distinct().size > 1) {
+      const list = [...this.#clusterIds].map(([endpoint, id]) => `${endpoint} is ${id}`).join(", ")
+      throw new FencelockError(`the endpoints lead to two clusters (${list}): list those of one`)
+    }
+  }
+
+  async #identify(endpoint, timeout, signal) {
+    const response = await this.#exchange(endpoint, IDENTIFY, timeout, signal)
+    if (!response.ok) throw failure(endpoint, response.detail, { permanent: true })
+    const { id } = response.json
+    this.#clusterIds.set(endpoint, id)
+    if (new Set(this.#clusterIds.values()).size === 1) this.#clusterId = id
+    if (id === this.#clusterId && !this.#clusterIds.has(this.#endpoints[0])) this.#prefer(endpoint)
+  }
+
+  // Sends a request once, unless the endpoint may belong to another cluster.
+  async #attempt(endpoint, request, timeout, signal) {
+    const trusted = () => this.#clusterId && this.#clusterIds.get(endpoint) === this.#clusterId
+    if (this.#endpoints.length > 1 && !trusted()) {
+      await this.#identify(endpoint, timeout, signal).catch((error) => {
+        throw Object.assign(error, { unsent: true })
+      })
+      if (!trusted()) {
+        const message = "the endpoints lead to two clusters: list those of one"
+        throw failure(endpoint, message, { permanent: true, unsent: true })
+      }
+    }
+    return this.#exchange(endpoint, request, timeout, signal)
+  }
+
+  // Returns fencelock's success or refusal, and rejects after any other outcome.
+  async #exchange(endpoint, request, timeout, signal) {
+    const sent = now()
+    let response
+    try {
+      const limit = (request.wait ?? 0) + timeout
+      response = await this.#connections.send(endpoint, request, limit, signal)
+    } catch (cause) {
+      const permanent = /CERT|SSL|TLS|EPROTO|SIGNATURE/.test(cause.code)
+      const unsent = ["connect", "getaddrinfo"].includes(cause.syscall)
+      throw failure(endpoint, cause.message || cause.code, { cause, permanent, unsent })
+    }
+    if (response.status >= 500 && response.type !== "full") throw failure(endpoint, response.detail)
+    if (response.ok ? !request.expect(response) : !response.problem) {
+      const message = `status ${response.status}, but not from fencelock's HTTP API: check the URL`
+      throw failure(endpoint, message, { permanent: ![408, 429].includes(response.status) })
+    }
+    return Object.assign(response, { sent })
+  }
+
+  #prefer(endpoint) {
+    if (endpoint === this.#endpoints[0]) return
+    const [previous, ...others] = this.#endpoints.filter((other) => other !== endpoint)
+    this.#endpoints = [endpoint, ...others, previous]
+    for (const hedge of this.#polls) hedge()
+  }
+
+  // A long poll is silent whether or not its member hangs. A short request finds out which, for all
+  // of them: if another member answers it first, that one is preferred, and the polls follow.
+  async #probe() {
+    if (this.#probing || this.#endpoints.length === 1) return
+    this.#probing = true
+    await sleep(PROBE_INTERVAL)
+    while (this.#polls.size > 0) {
+      const scope = new Scope([], FIRST_TIMEOUT)
+      await this.request(IDENTIFY, scope.signal).catch(() => {}) // the polls report failures
+      scope.abort()
+      await sleep(PROBE_INTERVAL)
+    }
+    this.#probing = false
+  }
+
+  // Calls start once fewer than MAX_ACTIVE requests are active. The result gives up the place.
+  #enterGate(start) {
+    let admitted = false
+    const admit = () => {
+      this.#queued.delete(admit)
+      admitted = true
+      this.#active++
+      start()
+    }
+    if (this.#active < MAX_ACTIVE) admit()
+    else this.#queued.add(admit)
+    return () => {
+      this.#queued.delete(admit)
+      if (!admitted) return
+      admitted = false
+      this.#active--
+      const [next] = this.#queued
+      next?.()
+    }
+  }
+}
+
+// The error of one attempt. permanent means that a retry at this endpoint will not help, and unsent
+// that the request cannot have arrived.
+function failure(endpoint, message, { cause, permanent = false, unsent = false } = {}) {
+  const error = new Error(`${endpoint}: ${message}`, cause && { cause })
+  return Object.assign(error, { permanent, unsent })
+}
