@@ -1,54 +1,196 @@
-/** A request was refused. Subclasses mark the cases that a program can handle. */
-export class FencelockError extends Error {}
-/** The lock did not become free before the timeout. */
-export class LockedError extends FencelockError {}
-/** The lock is no longer held. Take it again, and start from a fresh read. */
+/// <reference types="node" />
+
+/** The base of all errors below. On its own, a refusal whose message says what to do. */
+export class FencelockError extends Error {
+  /** The HTTP status, if a member has refused the request. */
+  readonly status?: number
+}
+
+/** Somebody else held the lock for the whole timeout. Try again later. */
+export class LockedError extends FencelockError {
+  /** The holder's owner, if the member has named one. */
+  readonly owner?: string
+}
+
+/**
+ * The lock is not held any more: it has expired, or was broken or released. Take it again, and
+ * start from a fresh read. Writes that were acknowledged before stay. If renewals have failed,
+ * `cause` is the last failure.
+ */
 export class LostError extends FencelockError {}
-/** No member answered, or another service has written too. Read before you write again. */
+
+/** A database's fence has refused the token, because it has seen a higher one. */
+export class StaleError extends LostError {}
+
+/** A write may or may not have been applied. Read before you write again. */
 export class UncertainError extends FencelockError {}
 
-export type Options = {
-  /** Seconds to wait for the lock. By default, there is no limit. */
-  timeout?: number
-  /** Seconds until the lock expires if this process dies, from 1 to 60. The default is 15. */
+/** No member has answered in time, and nothing was changed. Try again. */
+export class UnavailableError extends FencelockError {}
+
+/** The caller runs under the lock that it asks for, and would wait for itself. */
+export class ReentrantError extends FencelockError {}
+
+/** A tick was left out: a later one has started, or it has failed and is not tried again. */
+export class SkippedError extends FencelockError {}
+
+/** Options of each call. Those of a client are the defaults of its calls. */
+export interface ClaimOptions {
+  /** Seconds until others get the lock if this process dies, from 1 to 60. The default is 15. */
   ttl?: number
   /** Identifies the holder to operators. The default is host:pid. */
   owner?: string
+  /** Up to 20 labels that operators see. Keys contain no "=" or ",", and values no ",". */
+  labels?: Readonly<Record<string, string>>
 }
 
-/** Runs work under a lock, and returns its result. Rejects with LostError if the lock was lost in the meantime. */
-export function lock<T>(name: string, work: (lock: Lock) => T | Promise<T>, options?: Options): Promise<T>
+export interface WaitOptions extends ClaimOptions {
+  /**
+   * Seconds to wait, after which the call rejects with LockedError or UnavailableError. 0 tries
+   * once. The cluster always has 5 seconds for its first answer. By default, there is no limit.
+   */
+  timeout?: number
+  /** Ends the wait, and rejects with the signal's reason. It has no effect once the lock is held. */
+  signal?: AbortSignal
+}
 
-/** A cluster. endpoints are its members' URLs, separated by commas. The default is FENCELOCK_HTTP. */
+export interface ExclusiveOptions extends WaitOptions {
+  shared?: false
+}
+
+export interface LockOptions extends WaitOptions {
+  /** Holds the lock together with other shared holders, but not with an exclusive one. */
+  shared?: boolean
+}
+
+export interface AcquireOptions extends LockOptions {
+  /** Takes a permit of the semaphore with this name and limit, instead of a lock. */
+  limit?: number
+}
+
+export interface OnceOptions extends WaitOptions {
+  /** Nobody tries the tick again if its run fails or is interrupted. */
+  atMostOnce?: boolean
+}
+
+export interface ClientOptions extends ClaimOptions {
+  /**
+   * All members, each as host:port or http[s]://[user:password@]host:port[/path]; in a string, with
+   * commas between them. The default is FENCELOCK_HTTP, or else 127.0.0.1:2382.
+   */
+  endpoints?: string | readonly string[]
+  user?: string
+  password?: string
+  /** As for tls.connect: the contents of the files, not their names. */
+  tls?: {
+    ca?: string | Buffer | Array<string | Buffer>
+    cert?: string | Buffer
+    key?: string | Buffer
+    pfx?: Buffer
+    passphrase?: string
+    servername?: string
+  }
+  /** Is told of failed renewals and of outages. The default is process.emitWarning. */
+  logger?: { warn(message: string): void }
+}
+
+export type OnceResult<T> = { ran: true; value: T } | { ran: false; value?: undefined }
+
+/** A cluster. Create one client and share it. It connects on first use. */
 export class Client {
-  constructor(options?: { endpoints?: string; user?: string; password?: string })
+  /** Throws TypeError or RangeError if an option is unknown or invalid. */
+  constructor(options?: ClientOptions)
   lock: typeof lock
+  semaphore: typeof semaphore
+  acquire: typeof acquire
+  once: typeof once
+  locked: typeof locked
+  /** Ends all waits, and releases all locks, whose signals are aborted. Exiting does that, too. */
+  close(): Promise<void>
 }
 
-export interface Lock {
+/**
+ * Waits for a lock, runs work under it, releases it, and returns what work has returned. If work
+ * throws, so does lock. Otherwise, it rejects with LostError if the lock was lost meanwhile.
+ *
+ * This function and the next four use a shared client for FENCELOCK_HTTP.
+ */
+export function lock<T>(
+  name: string,
+  work: (lock: Lock) => T | PromiseLike<T>,
+  options?: ExclusiveOptions,
+): Promise<T>
+export function lock<T>(
+  name: string,
+  work: (hold: Hold) => T | PromiseLike<T>,
+  options: LockOptions,
+): Promise<T>
+
+/** Like lock, but up to limit callers run at a time. All of them must pass the same limit. */
+export function semaphore<T>(
+  name: string,
+  limit: number,
+  work: (permit: Hold) => T | PromiseLike<T>,
+  options?: WaitOptions,
+): Promise<T>
+
+/** Waits for a lock, for work that does not fit into a function. The caller must release it. */
+export function acquire(
+  name: string,
+  options?: ExclusiveOptions & { limit?: undefined },
+): Promise<Lock & Releasable>
+export function acquire(name: string, options: AcquireOptions): Promise<Hold & Releasable>
+
+/**
+ * Runs work under a lock, unless it has succeeded for this tick, here or in another process. The
+ * tick is the time for which the run is scheduled, in whole seconds. Rejects with SkippedError if
+ * the tick is left out, and with UncertainError if its success may not have been recorded.
+ */
+export function once<T>(
+  name: string,
+  tick: Date,
+  work: (lock: Lock) => T | PromiseLike<T>,
+  options?: OnceOptions,
+): Promise<OnceResult<T>>
+
+/** Wraps a function, so that each call runs under a lock. name may depend on the arguments. */
+export function locked<This, Args extends unknown[], T>(
+  name: string | ((this: This, ...args: Args) => string),
+  work: (this: This, ...args: Args) => T | PromiseLike<T>,
+  options?: LockOptions,
+): (this: This, ...args: Args) => Promise<T>
+
+/** Returns the innermost exclusive lock under which the caller was started, or throws. */
+export function currentLock(): Lock
+
+/** A lock in any mode, or a permit. Only an exclusive lock has a token. */
+export interface Hold {
   readonly name: string
-  /** The lock's name and token. */
+  /** Aborted, with a LostError as its reason, when the lock is lost or released. */
+  readonly signal: AbortSignal
+  /** False once the lock is released, is known to be lost, or may have expired. */
+  readonly held: boolean
+  /** Throws LostError unless the lock is held. It sends no request. */
+  check(): void
+}
+
+export interface Releasable {
+  /** Releases the lock, and rejects with LostError if it was lost before. May be called twice. */
+  release(): Promise<void>
+}
+
+/** An exclusive lock. */
+export interface Lock extends Hold {
+  /** The fencing token, in decimal: it may be too large for a number. */
+  readonly token: string
+  /** The lock's name and token, such as "accounts/42#1234". */
   readonly sequencer: string
   /** The headers for one request to a fenced service. Each use gives a new request name. */
   readonly headers: { "Fencing-Token": string; "Fencing-Request": string }
-  /** Aborted when the lock is lost. */
-  readonly signal: AbortSignal
-  /** Throws LostError if the lock is known to be lost, or may have expired. */
-  check(): void
   /** Reads a record behind the lock's fence. */
   get(key: string): Promise<Buffer | undefined>
-  /** Writes a record behind the lock's fence, or deletes it if value is null. */
-  put(key: string, value: string | Uint8Array | null): Promise<void>
-  /** Calls the function transaction with this lock and its sequencer. */
-  transaction<T>(dialect: Dialect, connection: Connection, work: () => T | Promise<T>): Promise<T>
+  /** Writes a record of up to 1 MiB. Any error but UncertainError means that it was not written. */
+  put(key: string, value: string | Uint8Array): Promise<void>
+  /** Deletes a record, if it exists. The errors are those of put. */
+  delete(key: string): Promise<void>
 }
-
-export type Dialect = "mysql" | "postgresql" | "sqlite"
-/** One connection, not a pool, without an open transaction: a Client of pg, a connection of mysql2/promise,
- * or your own wrapper of one connection, which must set singleConnection. */
-export type Connection = { query(sql: string): any; singleConnection?: true; totalCount?: never; getConnection?: never }
-
-/** Runs work in a transaction behind the fence of the lock named guard. A service that receives a Fencing-Token header
- * passes that as sequencer. Rejects with LostError if a newer holder has used the fence, and with FencelockError if
- * the connection may be a pool, has an open transaction, or is used by another call. */
-export function transaction<T>(dialect: Dialect, connection: Connection, guard: string, sequencer: string, work: () => T | Promise<T>): Promise<T>

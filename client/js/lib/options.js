@@ -116,12 +116,12 @@ function checkName(name) {
   const valid =
     typeof name === "string" &&
     Buffer.byteLength(name) <= MAX_NAME &&
-    !/\p{Cc}|\p{Cs}/u.test(name) &&
-    name.split("/").every((segment) => !["", ".", ".."].includes(segment))
+    !/#|\p{Cc}|\p{Cs}/u.test(name) &&
+    name.split("/").every((segment) => !["", ".", "..", "@"].includes(segment))
   if (!valid) {
     throw new TypeError(
       `${String(JSON.stringify(name)).slice(0, 80)} is not the name of a lock: want up to ` +
-        `${MAX_NAME} bytes of text, such as "accounts/42", with no empty, "." or ".." segment`,
+        `${MAX_NAME} bytes of text, such as "accounts/42", without "#" or a segment "", ".", ".." or "@"`,
     )
   }
 }

@@ -1,0 +1,2 @@
+export function fence() {}
+export function transaction() {}

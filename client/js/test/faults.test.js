@@ -1,0 +1,172 @@
+import assert from "node:assert/strict"
+import { describe, it } from "node:test"
+import { LostError, UnavailableError, UncertainError } from "fencelock"
+import { aborted, breakLock, cluster, connect, control, eventually, freed } from "./support.js"
+import { inspect, members, proxy, queued, unique } from "./support.js"
+
+// Returns a client of three members, and a function that hangs the one which it uses.
+async function threeProxies(t) {
+  const proxies = await Promise.all(members.map((member) => proxy(t, member)))
+  const client = connect(t, { endpoints: proxies.map(({ url }) => url) })
+  const hang = async (name) => {
+    for (const faults of proxies) {
+      if ((await faults.requests("POST", `/v1/locks/${name}`)).length === 0) continue
+      await faults.inject("hang", "", "/")
+      return faults
+    }
+  }
+  return { client, hang }
+}
+
+describe("a hung member", { concurrency: 4 }, () => {
+  it("delays neither a write nor a release, and is then avoided", async (t) => {
+    const { client, hang } = await threeProxies(t)
+    const name = unique()
+    let hung
+    await client.lock(name, async (lock) => {
+      hung = await hang(name)
+      await lock.put("key", "value")
+    })
+    await freed(name)
+    for (let i = 0; i < 10; i++) await client.lock(`${name}/later`, () => {})
+    assert((await hung.requests("POST", `/v1/locks/${name}/later`)).length < 10)
+  })
+
+  it("is found out during a long poll, and the waiter keeps its place", async (t) => {
+    const { client, hang } = await threeProxies(t)
+    const other = connect(t)
+    const holder = await other.acquire(unique())
+    const first = client.acquire(holder.name)
+    await queued(holder.name, 1)
+    const second = other.acquire(holder.name)
+    await queued(holder.name, 2)
+    const hung = await hang(holder.name)
+    await eventually("it is probed", async () => {
+      return (await hung.requests("GET", "/v1/cluster")).some(({ fault }) => fault === "hang")
+    })
+    await holder.release()
+    await (await first).release()
+    await second
+  })
+})
+
+describe("requests", { concurrency: 4 }, () => {
+  for (const fault of ["lose-request", "lose-answer", "duplicate", "duplicate-later", "refuse"]) {
+    it(`take and release a lock once despite the fault ${fault}`, async (t) => {
+      const faults = await proxy(t)
+      await faults.inject(fault, "POST", "/v1/sessions", { count: 1 })
+      await faults.inject(fault, "POST", "/v1/locks/", { count: 1 })
+      await faults.inject(fault, "GET", "/v1/verify/", { count: 1 })
+      await faults.inject(fault, "DELETE", "/v1/locks/", { count: 1 })
+      const client = connect(t, { endpoints: faults.url })
+      const name = unique()
+      await client.lock(name, () => {})
+      const next = await client.acquire(name, { timeout: 30 })
+      await faults.deliver()
+      await next.release()
+      await freed(name)
+    })
+  }
+
+  it("withdraw a claim whose grant never arrived, also after an outage", async (t) => {
+    const faults = await proxy(t)
+    await faults.inject("late-answer", "POST", "/v1/locks/")
+    await faults.inject("refuse", "DELETE", "/v1/")
+    const name = unique()
+    const controller = new AbortController()
+    const client = connect(t, { endpoints: faults.url })
+    const taking = client.acquire(name, { signal: controller.signal })
+    await eventually("it is granted", async () => (await inspect(name)).holders.length === 1)
+    controller.abort()
+    await assert.rejects(taking, { name: "AbortError" })
+    await faults.heal()
+    await freed(name)
+  })
+
+  it("do not pass off an unverified lock as unbroken", async (t) => {
+    const faults = await proxy(t)
+    await faults.inject("refuse", "GET", "/v1/verify/", { status: 200 })
+    const name = unique()
+    const client = connect(t, { endpoints: faults.url })
+    await assert.rejects(
+      client.lock(name, () => breakLock(name)),
+      UncertainError,
+    )
+  })
+
+  it("tell an absent cluster from a held lock, and warn while they wait", async (t) => {
+    const client = connect(t, { endpoints: "127.0.0.1:1" })
+    const waiting = assert.rejects(client.acquire("a"), /closed/)
+    await assert.rejects(client.acquire("a", { timeout: 0 }), UnavailableError)
+    await eventually("it warns", () => /ECONNREFUSED/.test(client.warnings))
+    await client.close()
+    await waiting
+  })
+
+  it("refuse endpoints of two clusters, although a third one hangs", async (t) => {
+    const [other, hung] = await Promise.all([cluster(t), proxy(t)])
+    await hung.inject("hang", "", "/")
+    const client = connect(t, { endpoints: [hung.url, members[0], other.http[0]] })
+    await eventually("both have answered", () =>
+      client.lock(unique(), () => false).catch((error) => /two clusters/.test(error.message)),
+    )
+    await assert.rejects(client.acquire(unique()), /two clusters/)
+  })
+
+  it("never go to another cluster that was absent at first", async (t) => {
+    const [own, foreign] = await Promise.all([proxy(t), proxy(t, (await cluster(t)).http[0])])
+    await foreign.inject("refuse", "", "/")
+    const lock = await connect(t, { endpoints: [own.url, foreign.url] }).acquire(unique())
+    await own.inject("refuse", "GET", "/v1/kv/", { count: 3 })
+    await foreign.heal()
+    await lock.get("key")
+    assert.deepEqual(await foreign.requests("GET", "/v1/kv/"), [])
+  })
+})
+
+describe("sessions", { concurrency: 4 }, () => {
+  const sessionOf = async (faults) => {
+    const [{ query }] = await faults.requests("POST", "/v1/locks/")
+    return new URLSearchParams(query).get("session")
+  }
+
+  it("are shared by up to 100 locks", async (t) => {
+    const faults = await proxy(t)
+    const client = connect(t, { endpoints: faults.url })
+    await Promise.all(Array.from({ length: 120 }, () => client.acquire(unique())))
+    const requests = await faults.requests("POST", "/v1/locks/")
+    const sessions = requests.map(({ query }) => new URLSearchParams(query).get("session"))
+    assert.equal(new Set(sessions).size, 2)
+  })
+
+  it("are replaced when they have ended, also during a wait", async (t) => {
+    const faults = await proxy(t)
+    const client = connect(t, { endpoints: faults.url })
+    const holder = await connect(t).acquire(unique())
+    const lost = await client.acquire(unique())
+    const waiting = client.acquire(holder.name)
+    await queued(holder.name, 1)
+    await control("DELETE", `${members[1]}/v1/sessions/${await sessionOf(faults)}`)
+    await holder.release()
+    await (await waiting).release()
+    await assert.rejects(lost.release(), LostError)
+  })
+
+  it("report failed renewals, which become the cause of the loss", async (t) => {
+    const faults = await proxy(t)
+    const client = connect(t, { endpoints: faults.url, ttl: 12 })
+    await faults.inject("refuse", "PUT", "/v1/sessions/", { status: 502 })
+    const lock = await client.acquire(unique())
+    await aborted(lock.signal)
+    assert.match(lock.signal.reason.cause.message, /502/)
+    assert.equal(client.warnings.filter((text) => /renewal failed.*502/.test(text)).length, 1)
+  })
+
+  it("do not repeat a refused login in haste", async (t) => {
+    const faults = await proxy(t)
+    await faults.inject("refuse", "PUT", "/v1/sessions/", { status: 401 })
+    const lock = await connect(t, { endpoints: faults.url, ttl: 6 }).acquire(unique())
+    await aborted(lock.signal)
+    assert((await faults.requests("PUT", "/v1/sessions/")).length <= 3)
+  })
+})

@@ -1,0 +1,204 @@
+import assert from "node:assert/strict"
+import { describe, it } from "node:test"
+import { setTimeout as sleep } from "node:timers/promises"
+import { LockedError, LostError, ReentrantError, SkippedError, currentLock } from "fencelock"
+import { aborted, breakLock, cli, connect, deferred, eventually } from "./support.js"
+import { freed, inspect, queued, unique } from "./support.js"
+
+describe("locks", { concurrency: 4 }, () => {
+  it("exclude each other, within a client and across clients", async (t) => {
+    const name = `${unique()}/ü ?%&+`
+    const clients = [connect(t), connect(t)]
+    const add = async (lock) => {
+      const count = Number((await lock.get("count")) ?? 0) + 1
+      await lock.put("count", String(count))
+      return count
+    }
+    const counts = await Promise.all([0, 1, 0, 1, 0, 1].map((i) => clients[i].lock(name, add)))
+    assert.deepEqual(counts.sort(), [1, 2, 3, 4, 5, 6])
+  })
+
+  it("show their owner and labels, and that a process holds them", async (t) => {
+    const name = unique()
+    const client = connect(t, { labels: { team: "a", job: "b" } })
+    const lock = await client.acquire(name, { owner: "report", labels: { job: "c=d" } })
+    const [holder] = (await inspect(name)).holders
+    assert.equal(holder.owner, "report")
+    assert.equal(String(holder.token), lock.token)
+    assert.deepEqual(holder.labels, { team: "a", job: "c=d" })
+    assert.doesNotMatch(await cli("inspect", name), /without a process/)
+  })
+
+  it("name each request to a service anew", async (t) => {
+    const lock = await connect(t).acquire(unique())
+    assert.equal(lock.headers["Fencing-Token"], lock.sequencer)
+    assert.notEqual(lock.headers["Fencing-Request"], lock.headers["Fencing-Request"])
+  })
+
+  it("leave nothing behind after a timeout or an abort", async (t) => {
+    const name = unique()
+    const client = connect(t)
+    await client.acquire(name, { owner: "first" })
+    for (const timeout of [0, 0.3]) {
+      const refused = client.lock(name, assert.fail, { timeout })
+      await assert.rejects(refused, { name: "LockedError", owner: "first" })
+    }
+    await queued(name, 0)
+    const controller = new AbortController()
+    const waiting = client.lock(name, assert.fail, { signal: controller.signal })
+    await queued(name, 1)
+    controller.abort(new Error("no longer wanted"))
+    await assert.rejects(waiting, /no longer wanted/)
+    await queued(name, 0)
+    await assert.rejects(client.acquire(unique(), { signal: controller.signal }), /no longer/)
+  })
+
+  it("are held exactly if a call that is aborted at any moment succeeds", async (t) => {
+    const client = connect(t)
+    for (let delay = 0; delay < 20; delay++) {
+      const name = unique()
+      const signal = AbortSignal.timeout(delay)
+      const lock = await client.acquire(name, { signal }).catch((error) => {
+        assert.equal(error, signal.reason)
+      })
+      await lock?.release()
+      await freed(name)
+    }
+  })
+
+  it("do not look held to work that outlives their function", async (t) => {
+    const name = unique()
+    let lock
+    const failing = connect(t).lock(name, (held) => {
+      lock = held
+      throw new Error("one step fails")
+    })
+    await assert.rejects(failing, /one step fails/)
+    assert.equal(lock.held, false)
+    assert(lock.signal.reason instanceof LostError)
+    assert.throws(() => lock.check(), /was released/)
+    assert.throws(() => lock.headers, /was released/)
+    await assert.rejects(lock.put("key", "late"), /was released/)
+    await freed(name)
+  })
+
+  it("end with an error if they were broken", async (t) => {
+    const client = connect(t)
+    for (const shared of [false, true]) {
+      const name = unique()
+      const broken = client.lock(name, () => breakLock(name), { shared })
+      await assert.rejects(broken, { name: "LostError", message: /broken/ })
+    }
+    const lock = await client.acquire(unique())
+    await breakLock(lock.name)
+    await assert.rejects(lock.release(), LostError)
+  })
+
+  it("abort their signal when they are broken, and leave the others alone", async (t) => {
+    const client = connect(t, { ttl: 12 })
+    const other = await client.acquire(unique())
+    const broken = client.lock(unique(), async ({ name, signal }) => {
+      await breakLock(name)
+      await sleep(60_000, undefined, { signal })
+    })
+    await assert.rejects(broken, { name: "LostError", message: /broken/ })
+    await other.release()
+  })
+
+  it("refuse a caller that would wait for itself", async (t) => {
+    const name = unique()
+    const client = connect(t)
+    const ended = deferred()
+    let later
+    await client.lock(name, async () => {
+      const nested = (options) => connect(t).lock(name, assert.fail, options)
+      await assert.rejects(nested({ timeout: 20 }), ReentrantError)
+      await assert.rejects(nested({ timeout: 20, shared: true }), ReentrantError)
+      await assert.rejects(nested({ timeout: 0 }), LockedError)
+      await client.semaphore(name, 2, () =>
+        client.semaphore(name, 2, () =>
+          assert.rejects(client.semaphore(name, 2, assert.fail, { timeout: 20 }), ReentrantError),
+        ),
+      )
+      later = ended.promise.then(() => client.lock(name, () => "taken"))
+    })
+    ended.resolve()
+    assert.equal(await later, "taken")
+  })
+
+  it("can be shared, or limited to a number of holders", async (t) => {
+    const client = connect(t)
+    for (const [options, excluded] of [
+      [{ shared: true }, {}],
+      [{ limit: 2 }, { limit: 2 }],
+    ]) {
+      const name = unique()
+      const holds = [await client.acquire(name, options), await client.acquire(name, options)]
+      assert.equal(holds[0].sequencer, undefined)
+      await assert.rejects(client.acquire(name, { ...excluded, timeout: 0 }), LockedError)
+      await Promise.all(holds.map((hold) => hold.release()))
+      await client.acquire(name, { ...excluded, timeout: 30 })
+    }
+    const { name } = await client.acquire(unique(), { limit: 2 })
+    await assert.rejects(client.semaphore(name, 3, assert.fail), { status: 409, message: /limit/ })
+  })
+
+  it("wrap a function", async (t) => {
+    const account = {
+      prefix: unique(),
+      pay: connect(t).locked(
+        function (id) {
+          return `${this.prefix}/${id}`
+        },
+        async function pay(id, amount) {
+          await sleep(1)
+          return [currentLock().name, this, amount]
+        },
+      ),
+    }
+    assert.deepEqual(await account.pay(42, 10), [`${account.prefix}/42`, account, 10])
+    assert.deepEqual([account.pay.name, account.pay.length], ["pay", 2])
+    assert.throws(currentLock, /outside/)
+  })
+
+  it("end with their client", async (t) => {
+    const client = connect(t)
+    const lock = await client.acquire(unique())
+    const waiting = assert.rejects(client.acquire(lock.name), /closed/)
+    await queued(lock.name, 1)
+    await client.close()
+    await Promise.all([waiting, aborted(lock.signal), freed(lock.name)])
+    await assert.rejects(client.acquire(unique()), /closed/)
+  })
+})
+
+describe("once", { concurrency: 4 }, () => {
+  const tick = new Date("2026-01-31T02:00:00Z")
+  const fail = () => Promise.reject(new Error("no paper"))
+
+  it("runs a tick in one of its callers", async (t) => {
+    const name = unique()
+    const call = () => connect(t).once(name, tick, () => "printed")
+    const results = await Promise.all([call(), call(), call()])
+    const ran = results.filter((result) => result.ran)
+    assert.deepEqual(ran, [{ ran: true, value: "printed" }])
+    await assert.rejects(connect(t).once(name, new Date(tick - 1000), assert.fail), SkippedError)
+  })
+
+  it("tries a failed tick again, unless it runs at most once", async (t) => {
+    const client = connect(t)
+    const [name, strict] = [unique(), unique()]
+    await assert.rejects(client.once(name, tick, fail), /no paper/)
+    await eventually("it is recorded", async () => (await inspect(name)).last_run.error)
+    assert.equal((await client.once(name, tick, () => {})).ran, true)
+    await assert.rejects(client.once(strict, tick, fail, { atMostOnce: true }), /no paper/)
+    await assert.rejects(client.once(strict, tick, assert.fail), SkippedError)
+  })
+
+  it("records no success after a break", async (t) => {
+    const name = unique()
+    const broken = connect(t).once(name, tick, () => breakLock(name))
+    await assert.rejects(broken, (error) => error instanceof LostError || /may run/.test(error))
+    assert.equal((await inspect(name)).last_run.outcome, "interrupted")
+  })
+})

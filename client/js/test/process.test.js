@@ -1,0 +1,119 @@
+import assert from "node:assert/strict"
+import { execFileSync } from "node:child_process"
+import { cpSync, mkdtempSync, rmSync } from "node:fs"
+import { tmpdir } from "node:os"
+import { join } from "node:path"
+import { describe, it } from "node:test"
+import { fileURLToPath } from "node:url"
+import { connect, eventually, freed, members, program, proxy, root, unique } from "./support.js"
+
+function temporaryDirectory(t) {
+  const directory = mkdtempSync(join(tmpdir(), "fencelock-"))
+  t.after(() => rmSync(directory, { recursive: true }))
+  return directory
+}
+
+describe("a process", { concurrency: 3, timeout: 300_000 }, () => {
+  it("keeps its lock while its event loop and thread pool are blocked", async (t) => {
+    const fifo = join(temporaryDirectory(t), "fifo")
+    execFileSync("mkfifo", [fifo])
+    const faults = await proxy(t)
+    // The first renewal loses its connection, so the next attempt needs the host's address.
+    await faults.inject("lose-answer", "PUT", "/v1/sessions/", { count: 1 })
+    const holder = program(
+      t,
+      `import fs from "node:fs"
+      import { lock } from "fencelock"
+      await lock("${unique()}", async () => {
+        const opened = fs.promises.open("${fifo}", "r")
+        fs.readFileSync(0)
+        fs.openSync("${fifo}", "w")
+        await (await opened).close()
+      }, { ttl: 12 })`,
+      {
+        env: {
+          FENCELOCK_HTTP: faults.url.replace("127.0.0.1", "localhost"),
+          UV_THREADPOOL_SIZE: "1",
+        },
+      },
+    )
+    await eventually("it has renewed for longer than its TTL", async () => {
+      return (await faults.requests("PUT", "/v1/sessions/")).length >= 4
+    })
+    holder.child.stdin.end()
+    await holder.exits()
+  })
+
+  for (const [how, ending, code] of [
+    ["runs out of work", "", 0],
+    ["calls process.exit", "process.exit(3)", 3],
+    ["throws", "throw new Error()", 1],
+  ]) {
+    it(`exits and releases its locks when it ${how}`, async (t) => {
+      const name = unique()
+      const source = `import { acquire } from "fencelock"
+        await acquire("${name}", { ttl: 60 })
+        ${ending}`
+      await program(t, source).exits(code)
+      await freed(name)
+    })
+  }
+
+  it("stays alive while it waits, and while its function runs", async (t) => {
+    const holder = await connect(t).acquire(unique())
+    const waiter = program(
+      t,
+      `import { lock } from "fencelock"
+      console.log("started")
+      const idle = () => new Promise((resolve) => setTimeout(resolve, 200).unref())
+      await lock("${holder.name}", idle, { ttl: 60 })`,
+    )
+    await waiter.line()
+    await holder.release()
+    await waiter.exits()
+  })
+
+  it("knows at once after a pause that it has lost its lock", async (t) => {
+    const name = unique()
+    const paused = program(
+      t,
+      `import fs from "node:fs"
+      import { lock } from "fencelock"
+      await lock("${name}", (l) => {
+        fs.writeSync(1, "held\\n")
+        fs.readFileSync(0)
+        console.log(l.held)
+      }, { ttl: 4 }).catch((error) => console.log(error.name))`,
+    )
+    await paused.line()
+    paused.child.kill("SIGSTOP")
+    await connect(t).acquire(name)
+    paused.child.stdin.end()
+    paused.child.kill("SIGCONT")
+    assert.deepEqual([await paused.line(), await paused.line()], ["false", "LostError"])
+  })
+
+  it("counts the time for which the machine was suspended", async (t) => {
+    const source = `import os from "node:os"
+      import { acquire } from "fencelock"
+      const lock = await acquire("${unique()}", { ttl: 60 })
+      const { uptime } = os
+      os.uptime = () => uptime() + 60
+      console.log(lock.held)`
+    assert.equal(await program(t, source).line(), "false")
+  })
+
+  it("renews without the worker thread if a bundler has left its file out", async (t) => {
+    const cwd = temporaryDirectory(t)
+    cpSync(fileURLToPath(root), cwd, { recursive: true })
+    rmSync(join(cwd, "lib/worker.js"))
+    const faults = await proxy(t, members[2])
+    const source = `import { once } from "node:events"
+      import { lock } from "fencelock"
+      await lock("${unique()}", () => once(process.stdin.resume(), "end"), { ttl: 12 })`
+    const holder = program(t, source, { cwd, env: { FENCELOCK_HTTP: faults.url } })
+    await eventually("it renews", async () => (await faults.requests("PUT", "/v1/sess")).length)
+    holder.child.stdin.end()
+    assert.match(await holder.exits(), /no worker thread/)
+  })
+})

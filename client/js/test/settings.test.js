@@ -1,0 +1,96 @@
+import assert from "node:assert/strict"
+import { readFileSync } from "node:fs"
+import { describe, it } from "node:test"
+import { inspect } from "node:util"
+import { Client } from "fencelock"
+import { cluster, connect, members, unique } from "./support.js"
+
+const everything = (value) => inspect(value, { depth: Infinity, showHidden: true, getters: true })
+const hidesPassword = (error) => !/hunter2|aHVudGVy|h1bnRlcj|odW50ZXIy/.test(everything(error))
+
+describe("settings", { concurrency: 4 }, () => {
+  it("are refused at once if they are wrong, without showing a password", () => {
+    for (const options of [
+      "http://ann:hunter2@a:1",
+      { endpoints: "" },
+      { endpoints: [] },
+      { endpoints: "a:1,,b:1" },
+      { endpoints: "ftp://ann:hunter2@a:1" },
+      { endpoints: "http://ann:hunter2@a:port" },
+      { endpoints: "http://ann:12/hunter2@a:1" },
+      { endpoints: "http://ann:12#hunter2@a:1" },
+      { endpoints: "http://ann:12,hunter2@a:1" },
+      { endpoints: "http://ann:hunter2%@a:1" },
+      { endpoints: "http://ann:hunter2@a:1", user: "ann", password: "other" },
+      { endpoints: "http://a:1", tls: {} },
+      { endpoint: "http://ann:hunter2@a:1" },
+      { password: "hunter2" },
+      { user: "ann" },
+      { logger: console.log },
+      { ttl: 15_000 },
+    ]) {
+      const refused = (error) => /^(Type|Range)Error/.test(error) && hidesPassword(error)
+      assert.throws(() => new Client(options), refused, inspect(options))
+    }
+  })
+
+  it("of a call are refused before any request", async (t) => {
+    const client = connect(t, { endpoints: "127.0.0.1:1" })
+    const work = () => {}
+    const calls = [
+      ...["", "/", "a//b", "a/", "a/../b", "a#1", "a\n", "\ud800", "a".repeat(256), undefined].map(
+        (name) => client.lock(name, work),
+      ),
+      ...[0, -1, 0.001, "abc", 61, NaN].map((ttl) => client.lock("a", work, { ttl })),
+      ...[-1, NaN, "5", null].map((timeout) => client.lock("a", work, { timeout })),
+      ...[0, 1.5, undefined].map((limit) => client.semaphore("a", limit, work)),
+      ...[new Date(1), new Date(NaN), 1000].map((tick) => client.once("a", tick, work)),
+      client.lock("a", work, { timeOut: 1 }),
+      client.lock("a", work, { labels: { a: "b,c=d" } }),
+      client.lock("a", work, { signal: new AbortController() }),
+      client.lock("a", { ttl: 5 }, work),
+      client.lock("a", async function* () {}),
+    ]
+    await Promise.all(calls.map((call) => assert.rejects(call, /^(Type|Range)Error/)))
+  })
+
+  it("take an endpoint in its common forms, and keep its path", async (t) => {
+    const address = new URL(members[0]).host
+    for (const endpoints of [address, ` ${members[0]}/, ${members[1]}`, [new URL(members[0])]]) {
+      await connect(t, { endpoints }).lock(unique(), () => {})
+    }
+    const staging = connect(t, { endpoints: `${members[0]}/staging` })
+    await assert.rejects(staging.acquire(unique()), { name: "FencelockError" })
+    const secure = connect(t, { endpoints: `https://${address}` })
+    await assert.rejects(secure.acquire(unique()), { name: "FencelockError" })
+  })
+
+  it("log in over TLS, with no need to name the user's prefix", async (t) => {
+    const { http, ca } = await cluster(t, { users: true, tls: true })
+    const tls = { ca: readFileSync(ca) }
+    const login = (password) => ({ endpoints: http[0].replace("//", `//ann:${password}@`), tls })
+    const client = connect(t, login("secret"))
+    const denied = assert.rejects(client.acquire("payroll/1"), { status: 403 })
+    await client.lock("orders/eu/1", async (lock) => {
+      await client.lock("orders/2", (inner) => inner.put("key", "value"))
+      assert.doesNotMatch(everything([client, lock]), /secret|Basic/)
+    })
+    await denied
+    await assert.rejects(
+      connect(t, login("hunter2")).acquire("orders/1"),
+      (error) => /wrong user name/.test(error.message) && hidesPassword(error),
+    )
+    await assert.rejects(connect(t, { endpoints: http }).acquire("orders/1"), /certificate/)
+  })
+
+  it("present a certificate, also in renewals", async (t) => {
+    const { http, ...files } = await cluster(t, { users: true, tls: true, client_certs: true })
+    const [ca, cert, key] = [files.ca, files.cert, files.key].map((file) => readFileSync(file))
+    const client = connect(t, { endpoints: http, tls: { ca, cert, key } })
+    await client.acquire("orders/1")
+    await client.close() // which is done by the thread that renews
+    const next = connect(t, { endpoints: http, tls: { ca, cert, key } })
+    await next.lock("orders/1", () => {}, { timeout: 30 })
+    await next.close()
+  })
+})

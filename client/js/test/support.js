@@ -1,0 +1,137 @@
+// What the tests share. They run in the rig of test/clients, whose README has its variables.
+
+import assert from "node:assert/strict"
+import { execFile, spawn } from "node:child_process"
+import { randomUUID } from "node:crypto"
+import { once } from "node:events"
+import { createInterface } from "node:readline"
+import { setTimeout as sleep } from "node:timers/promises"
+import { promisify } from "node:util"
+import { Client } from "fencelock"
+
+assert(process.env.TEST_RIG, "run the tests in the rig: go run ../../test/clients npm test")
+
+export const members = process.env.FENCELOCK_HTTP.split(",")
+export const root = new URL("..", import.meta.url)
+
+/** Returns a lock's name that no other test uses. */
+export const unique = () => `js/${randomUUID()}`
+
+const cleanups = new WeakMap()
+
+/** Like t.after, but in reverse order, so that a client is closed before its proxy. */
+export function defer(t, cleanup) {
+  if (!cleanups.has(t)) {
+    cleanups.set(t, [])
+    t.after(async () => {
+      for (const next of cleanups.get(t)) await next()
+    })
+  }
+  cleanups.get(t).unshift(cleanup)
+}
+
+/** Calls the rig's control API. */
+export async function control(method, url, body) {
+  const response = await fetch(url, { method, body: body && JSON.stringify(body) })
+  const text = await response.text()
+  assert(response.ok, text)
+  return text && JSON.parse(text)
+}
+
+/** Starts a fault proxy in front of a member. */
+export async function proxy(t, target = members[0]) {
+  const started = await control("POST", `${process.env.TEST_RIG}/proxies`, { target })
+  const at = started.control
+  defer(t, () => control("DELETE", at))
+  return {
+    url: started.url,
+    inject: (fault, method, path, more) =>
+      control("POST", `${at}/rules`, { fault, method, path, ...more }),
+    heal: () => control("DELETE", `${at}/rules`),
+    deliver: () => control("POST", `${at}/deliver`),
+    requests: async (method, path) =>
+      (await control("GET", `${at}/requests?method=${method}&path=${path}`)) ?? [],
+  }
+}
+
+/** Starts a cluster of the test's own. */
+export async function cluster(t, options = {}) {
+  const started = await control("POST", `${process.env.TEST_RIG}/clusters`, options)
+  defer(t, () => control("DELETE", started.control))
+  return started
+}
+
+/** Returns a client whose warnings are collected, and whose locks outlast a stalled machine. */
+export function connect(t, options) {
+  const warnings = []
+  const logger = { warn: (message) => warnings.push(message) }
+  const client = new Client({ ttl: 60, logger, ...options })
+  defer(t, () => client.close())
+  return Object.assign(client, { warnings })
+}
+
+/** Runs the command fencelock, and returns its output. */
+export async function cli(...args) {
+  return (await promisify(execFile)(process.env.FENCELOCK_BIN, args)).stdout
+}
+
+export async function inspect(name) {
+  const state = await control("GET", `${members[1]}/v1/locks/${name}`)
+  return { ...state, holders: state.holders ?? [], waiters: state.waiters ?? [] }
+}
+
+/** Takes a lock away from its first holder. */
+export async function breakLock(name) {
+  const { holders } = await inspect(name)
+  await control("POST", `${members[1]}/v1/break/${name}?token=${holders[0].token}`)
+}
+
+export async function eventually(what, condition, seconds = 60) {
+  const end = Date.now() + seconds * 1000
+  while (!(await condition())) {
+    assert(Date.now() < end, `after ${seconds} s, still waiting until ${what}`)
+    await sleep(25)
+  }
+}
+
+export function queued(name, count) {
+  return eventually(`${count} wait`, async () => (await inspect(name)).waiters.length === count)
+}
+
+/** Waits until a lock is free, for much less than the TTL of connect. */
+export function freed(name) {
+  return eventually("it is free", async () => (await inspect(name)).holders.length === 0, 30)
+}
+
+export function aborted(signal) {
+  return eventually("the signal is aborted", () => signal.aborted)
+}
+
+export function deferred() {
+  let resolve
+  const promise = new Promise((settle) => (resolve = settle))
+  return { promise, resolve }
+}
+
+/** Runs a module in a process of its own. line() returns its next line of output. */
+export function program(t, source, { env, cwd = root } = {}) {
+  const child = spawn(process.execPath, ["--input-type=module", "--eval", source], {
+    cwd,
+    env: { ...process.env, ...env },
+    stdio: ["pipe", "pipe", "pipe"],
+  })
+  defer(t, () => child.kill("SIGKILL"))
+  let stderr = ""
+  child.stderr.on("data", (chunk) => (stderr += chunk))
+  const lines = createInterface({ input: child.stdout })[Symbol.asyncIterator]()
+  const closed = once(child, "close")
+  return {
+    child,
+    line: async () => (await lines.next()).value ?? assert.fail(`no more output: ${stderr}`),
+    async exits(want = 0) {
+      const [code] = await closed
+      assert.equal(code, want, stderr)
+      return stderr
+    },
+  }
+}
