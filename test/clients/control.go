@@ -98,7 +98,7 @@ func (r *rig) createProxy(req *http.Request) (any, error) {
 	if err := decode(req, &body); err != nil {
 		return nil, err
 	}
-	p, err := startProxy(cmp.Or(body.Target, r.cluster.HTTP[0]))
+	p, err := startProxy(cmp.Or(body.Target, r.cluster.HTTP[0]), false)
 	if err != nil {
 		return nil, err
 	}

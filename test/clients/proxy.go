@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"maps"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -40,6 +42,7 @@ type rule struct {
 	Status  int     `json:"status"`  // of refuse; default 503
 	Body    string  `json:"body"`    // of refuse
 
+	only   func(body []byte) bool // if not nil, it selects among the requests that match
 	taken  int
 	healed chan struct{} // closed when the rule is removed
 }
@@ -57,7 +60,13 @@ type request struct {
 	body   []byte
 }
 
-// proxy stands in front of the HTTP API of one member. It is safe for concurrent use.
+// txnPath is the only gRPC method that rules apply to. Some others are streams, which have no end to wait for.
+const txnPath = "/etcdserverpb.KV/Txn"
+
+// connKey is the context key of a request's connection.
+type connKey struct{}
+
+// proxy stands in front of one member's HTTP API or gRPC port. It is safe for concurrent use.
 type proxy struct {
 	target    *url.URL
 	server    *httptest.Server
@@ -71,14 +80,24 @@ type proxy struct {
 	kept     []*request // for deliver
 }
 
-func startProxy(target string) (*proxy, error) {
+func startProxy(target string, grpc bool) (*proxy, error) {
 	parsed, err := url.Parse(target)
 	if err != nil || parsed.Scheme != "http" {
 		return nil, fmt.Errorf("the target %q is not an http:// URL", target)
 	}
 	p := &proxy{target: parsed, transport: &http.Transport{MaxIdleConnsPerHost: 16}}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
-	p.server = httptest.NewServer(p)
+	p.server = httptest.NewUnstartedServer(p)
+	p.server.Config.ErrorLog = log.New(io.Discard, "", 0)
+	p.server.Config.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
+		return context.WithValue(ctx, connKey{}, conn)
+	}
+	if grpc {
+		p.transport.Protocols = new(http.Protocols)
+		p.transport.Protocols.SetUnencryptedHTTP2(true)
+		p.server.Config.Protocols = p.transport.Protocols
+	}
+	p.server.Start()
 	return p, nil
 }
 
@@ -152,7 +171,7 @@ func (p *proxy) admit(req *request) *rule {
 	defer p.mu.Unlock()
 	p.requests = append(p.requests, req)
 	for _, r := range slices.Backward(p.rules) {
-		if req.matches(r.Method, r.Path) && (r.Count == 0 || r.taken < r.Count) {
+		if req.matches(r.Method, r.Path) && (r.only == nil || r.only(req.body)) && (r.Count == 0 || r.taken < r.Count) {
 			r.taken++
 			req.Fault = r.Fault
 			if r.Fault == loseRequest || r.Fault == hang || r.Fault == duplicateLater {
@@ -165,10 +184,15 @@ func (p *proxy) admit(req *request) *rule {
 }
 
 func (p *proxy) ServeHTTP(w http.ResponseWriter, in *http.Request) {
+	if in.ProtoMajor == 2 && in.URL.Path != txnPath {
+		p.pass(w, in, &request{})
+		return
+	}
 	body, err := io.ReadAll(in.Body)
 	if err != nil {
 		return
 	}
+	in.Body = io.NopCloser(bytes.NewReader(body))
 	req := &request{Method: in.Method, Path: in.URL.Path, Query: in.URL.RawQuery, header: in.Header.Clone(), url: *in.URL, body: body}
 	r := p.admit(req)
 	if r == nil || r.Fault == duplicateLater {
@@ -196,7 +220,15 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, in *http.Request) {
 			return
 		}
 	}
-	panic(http.ErrAbortHandler) // breaks the connection
+	breakConnection(in)
+}
+
+// breakConnection closes the connection of a request, with all its HTTP/2 streams, unless the sender has given up.
+func breakConnection(in *http.Request) {
+	if in.Context().Err() == nil {
+		_ = in.Context().Value(connKey{}).(net.Conn).Close()
+	}
+	panic(http.ErrAbortHandler)
 }
 
 // wait returns when the rule's seconds have passed, the rule is removed, or ctx ends.
@@ -214,7 +246,6 @@ func (r *rule) wait(ctx context.Context) {
 
 // pass forwards a request as an ordinary proxy does: the answer is streamed, and the member notices if the sender leaves.
 func (p *proxy) pass(w http.ResponseWriter, in *http.Request, req *request) {
-	in.Body = io.NopCloser(bytes.NewReader(req.body))
 	forward := httputil.ReverseProxy{
 		Rewrite:   func(r *httputil.ProxyRequest) { r.SetURL(p.target) },
 		Transport: p.transport,
@@ -222,7 +253,7 @@ func (p *proxy) pass(w http.ResponseWriter, in *http.Request, req *request) {
 			p.recordStatus(req, resp.StatusCode)
 			return nil
 		},
-		ErrorHandler: func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) },
+		ErrorHandler: func(http.ResponseWriter, *http.Request, error) { breakConnection(in) },
 		ErrorLog:     log.New(io.Discard, "", 0),
 	}
 	forward.ServeHTTP(w, in)
@@ -230,9 +261,10 @@ func (p *proxy) pass(w http.ResponseWriter, in *http.Request, req *request) {
 
 // answer is a complete response of the member.
 type answer struct {
-	status int
-	header http.Header
-	body   []byte
+	status  int
+	header  http.Header
+	body    []byte
+	trailer http.Header
 }
 
 // send delivers a request whether or not its sender still waits.
@@ -249,15 +281,16 @@ func (p *proxy) send(req *request) (answer, error) {
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
 	p.recordStatus(req, resp.StatusCode)
-	return answer{resp.StatusCode, resp.Header, body}, err
+	return answer{resp.StatusCode, resp.Header, body, resp.Trailer}, err
 }
 
 func (a answer) write(w http.ResponseWriter) {
-	for name, values := range a.header {
-		w.Header()[name] = values
-	}
+	maps.Copy(w.Header(), a.header)
 	w.WriteHeader(a.status)
 	_, _ = w.Write(a.body)
+	for name, values := range a.trailer {
+		w.Header()[http.TrailerPrefix+name] = values
+	}
 }
 
 func (p *proxy) recordStatus(req *request, status int) {

@@ -193,7 +193,7 @@ func (k kind) find() (string, error) {
 		found = []string{path}
 	}
 	if len(found) == 0 {
-		return "", fmt.Errorf("%s is not installed: apt-get install %s", k.name, k.debian)
+		return "", fmt.Errorf("%s is %w: apt-get install %s", k.name, ErrNotInstalled, k.debian)
 	}
 	return found[len(found)-1], nil // the newest of several versions
 }

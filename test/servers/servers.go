@@ -40,6 +40,9 @@ import (
 	"github.com/fencelock/fencelock/test/skip"
 )
 
+// ErrNotInstalled means that the program of a server is missing.
+var ErrNotInstalled = errors.New("not installed")
+
 // Postgres returns the URL of a fresh database, for pgx and psql.
 func Postgres(t testing.TB) string { t.Helper(); return share(t, postgres) }
 

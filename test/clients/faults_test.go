@@ -1,0 +1,401 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/fencelock/fencelock/test/netfault"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// scenarios is the suite of faults. The slowest come first.
+var scenarios = []struct {
+	name string
+	run  func(*scenario)
+}{
+	{"renewals pass a hung member", renewalsPassHungMember},
+	{"a hung member delays an acquisition little", hungMember(0)},
+	{"a hung member delays a write little", hungMember(1)},
+	{"a hung member delays a release little", hungMember(2)},
+	{"late answers", takesEffectOnce(lateAnswer)},
+	{"lost answers", takesEffectOnce(loseAnswer)},
+	{"lost requests", takesEffectOnce(loseRequest)},
+	{"duplicates", takesEffectOnce(duplicate)},
+	{"late duplicates", takesEffectOnce(duplicateLater)},
+	{"a paused holder", pausedHolder},
+	{"a read decides an uncertain write", readDecidesUncertainWrite},
+	{"an applied write is not refused by a proxy", appliedWriteThenRefusal},
+	{"an applied write is not refused after a break", appliedWriteThenBreak},
+	{"a break fails the block", breakFailsBlock},
+	{"a break is noticed in the block", breakIsNoticed},
+	{"a release without an answer", unansweredRelease(loseAnswer)},
+	{"a release that does not arrive", unansweredRelease(loseRequest)},
+	{"a released lock does not look held", releasedLock},
+	{"a wait that times out leaves no claim", waitTimesOut},
+	{"an acquisition without an answer leaves no claim", unansweredAcquisition(loseAnswer)},
+	{"an acquisition that arrives late leaves no claim", unansweredAcquisition(hang)},
+	{"a waiter keeps its place", waiterKeepsPlace},
+	{"two clusters are refused", twoClusters},
+	{"a full store", fullStore},
+}
+
+func TestFaults(t *testing.T) {
+	t.Parallel()
+	var group errgroup.Group
+	group.SetLimit(12) // scenarios mostly wait, so more run at a time than -parallel would allow
+	for _, sc := range scenarios {
+		for _, l := range languages {
+			group.Go(func() error {
+				t.Run(l.name+"/"+sc.name, func(t *testing.T) { sc.run(newScenario(t, l)) })
+				return nil
+			})
+		}
+	}
+	require.NoError(t, group.Wait())
+}
+
+// takesEffectOnce gives the first request of each operation at each member a fault. The program does not notice,
+// not even if those requests arrive in the middle of its next block, or after it.
+func takesEffectOnce(f fault) func(*scenario) {
+	return func(s *scenario) {
+		w := s.startWarm(patient)
+		s.during(f, acquire, 1, func() { w.do(ok, "lock", s.lock, "60") })
+		s.wantClaims(1, 0)
+		s.during(f, write, 1, func() { w.do(ok, "put", "balance", "100") })
+		w.do(ok, "put", "balance", "110")
+		s.deliver()
+		s.wantClaims(1, 0)
+		s.wantBalance("110", 2)
+		s.during(f, release, 1, func() { w.do(ok, "unlock") })
+		s.awaitClaims(0, 0)
+
+		s.during(f, acquire, 1, func() { w.do(ok, "lock", s.lock, "60") })
+		w.do(ok, "unlock")
+		w.do(ok, "lock", s.lock, "60")
+		s.deliver()
+		s.wantClaims(1, 0)
+		w.do(ok, "put", "balance", "120")
+		w.do(ok, "unlock")
+		s.awaitClaims(0, 0)
+		s.wantBalance("120", 3)
+	}
+}
+
+// The retry of a write that was applied finds the lock gone. A program that is told "lost" would repeat its deposit.
+func appliedWriteThenBreak(s *scenario) {
+	w := s.start(patient)
+	sequencer := w.do(ok, "lock", s.lock, "60")
+	s.during(loseAnswer, write, always, func() {
+		w.send("put", "balance", "110")
+		s.awaitBalance("110")
+		s.breakLock(sequencer)
+	})
+	w.expect(ok, uncertain)
+	w.do(lost, "unlock")
+	s.wantBalance("110", 1)
+}
+
+// The retries of a write that was applied get a 503, which says nothing about the first attempt.
+func appliedWriteThenRefusal(s *scenario) {
+	w := s.start(impatient)
+	w.retry("lock", s.lock, "60")
+	w.retry("get", "balance")
+	s.inject(refuse, write, always)
+	s.inject(loseAnswer, write, 1)
+	w.send("put", "balance", "110")
+	w.expect(ok, uncertain)
+	if _, writes := s.balance(); writes > 1 {
+		s.Errorf("the balance was written %d times, want once at most", writes)
+	}
+}
+
+// A write that got no answer is not applied after the holder's next read.
+func readDecidesUncertainWrite(s *scenario) {
+	w := s.start(impatient)
+	w.retry("lock", s.lock, "60")
+	w.retry("put", "balance", "100")
+	s.during(loseRequest, write, always, func() {
+		w.do(uncertain, "put", "balance", "90")
+		w.send("get", "balance")
+		w.expect(uncertain, unavailable)
+	})
+	read := w.retry("get", "balance")
+	s.deliver()
+	if now, _ := s.balance(); now != read {
+		s.Errorf("the holder has read %q, but the balance is %q after the write has arrived", read, now)
+	}
+	w.retry("put", "balance", "110")
+	w.do(ok, "unlock")
+}
+
+// Another holder has worked inside the block, which ends before any renewal could tell.
+func breakFailsBlock(s *scenario) {
+	w := s.start(patient)
+	s.breakLock(w.do(ok, "lock", s.lock, "60"))
+	next := s.takeOver()
+	w.do(lost, "unlock")
+	s.wantClaims(1, 0)
+	require.NoError(s, next.Unlock(s.Context()))
+	w.do(ok, "lock", s.lock, "60")
+	w.do(ok, "unlock")
+}
+
+// A holder that does nothing with its lock learns of the break, too.
+func breakIsNoticed(s *scenario) {
+	w := s.start(settings{ttl: 15, requestTimeout: 50})
+	s.breakLock(w.do(ok, "lock", s.lock, "60"))
+	w.do(ok, "await-end")
+	w.do(lost, "check")
+	w.do(lost, "put", "balance", "110")
+	w.do(lost, "unlock")
+	s.wantBalance("", 0)
+}
+
+// The block was healthy, so it does not fail. The client releases the lock as soon as it can.
+func unansweredRelease(f fault) func(*scenario) {
+	return func(s *scenario) {
+		w := s.start(impatient)
+		w.retry("lock", s.lock, "60")
+		s.during(f, release, always, func() { w.do(ok, "unlock") })
+		w.do(lost, "check")
+		s.awaitClaims(0, 0)
+	}
+}
+
+// Work that outlives its block is told that the lock is gone.
+func releasedLock(s *scenario) {
+	w := s.start(patient)
+	w.do(ok, "lock", s.lock, "60")
+	w.do(ok, "put", "balance", "100")
+	w.do(ok, "check")
+	w.do(ok, "unlock")
+	s.wantClaims(0, 0)
+	w.do(lost, "check")
+	w.do(ok, "await-end")
+	w.do(lost, "put", "balance", "110")
+	w.do(lost, "get", "balance")
+	s.wantBalance("100", 1)
+}
+
+func waitTimesOut(s *scenario) {
+	w := s.startWarm(patient)
+	holder := s.takeOver()
+	s.await("the worker is told who holds the lock", func() bool {
+		w.send("lock", s.lock, "1")
+		got, _ := w.expect(locked, unavailable, uncertain) // the second may pass before the first answer
+		return got == locked
+	})
+	s.awaitClaims(1, 0)
+	require.NoError(s, holder.Unlock(s.Context()))
+	s.awaitClaims(0, 0)
+}
+
+// The worker gives up, and its session lives on. Its request must not hold the lock for that long.
+func unansweredAcquisition(f fault) func(*scenario) {
+	return func(s *scenario) {
+		w := s.startWarm(impatient)
+		s.inject(f, acquire, always)
+		s.await("a request has had the fault", func() bool {
+			w.send("lock", s.lock, "1")
+			w.expect(unavailable, uncertain)
+			return s.faults() > 0
+		})
+		s.heal()
+		s.deliver()
+		s.awaitClaims(0, 0)
+		w.retry("lock", s.lock, "60")
+	}
+}
+
+// hungMember hangs each member in turn during one step of a block, so the one that the client prefers is among them.
+// A stall of the machine can only add to a delay, so one round within the bound is enough.
+func hungMember(step int) func(*scenario) {
+	const bound = 2 * time.Second
+	return func(s *scenario) {
+		w, links := s.startBehindLinks(patient)
+		steps := [][]string{{"lock", s.lock, "60"}, {"put", "balance", "100"}, {"unlock"}}
+		block := func(hung *netfault.Proxy) (delay time.Duration) {
+			for i, command := range steps {
+				if i != step || hung == nil {
+					w.do(ok, command...)
+					continue
+				}
+				hung.Stall()
+				began := time.Now()
+				w.do(ok, command...)
+				delay = time.Since(began)
+				if command[0] == "unlock" {
+					s.wantClaims(0, 0)
+				}
+				hung.Pass()
+			}
+			return delay
+		}
+		block(nil)
+		s.await("no member causes a delay of more than "+bound.String(), func() bool {
+			var longest time.Duration
+			for _, link := range links {
+				longest = max(longest, block(link))
+			}
+			s.Logf("the longest delay was %v", longest)
+			return longest <= bound
+		})
+		s.awaitClaims(0, 0)
+	}
+}
+
+// The member that has granted the lock hangs for longer than the TTL.
+func renewalsPassHungMember(s *scenario) {
+	const ttl = 20
+	w, links := s.startBehindLinks(settings{ttl: ttl, requestTimeout: 50})
+	w.do(ok, "lock", s.lock, "60")
+	busiest := links[0]
+	for _, link := range links {
+		if link.BytesUp() > busiest.BytesUp() {
+			busiest = link
+		}
+	}
+	busiest.Stall()
+
+	ctx, cancel := context.WithTimeout(s.Context(), (ttl+2)*time.Second)
+	defer cancel()
+	if _, err := s.observer.Lock(ctx, s.lock); !errors.Is(err, context.DeadlineExceeded) {
+		s.Fatalf("another client waits for longer than the TTL: got %v, want a timeout", err)
+	}
+	w.do(ok, "put", "balance", "100")
+	w.do(ok, "unlock")
+}
+
+// The write is the first thing that the holder does when it continues.
+func pausedHolder(s *scenario) {
+	w := s.start(settings{ttl: 4, requestTimeout: 50})
+	w.retry("lock", s.lock, "60")
+	w.send("get", "balance")
+	w.expect(ok, lost) // a stall may have come before the pause
+	w.pause()
+	next := s.takeOver()
+	_, err := next.KV().Put(s.Context(), "balance", []byte("90"))
+	require.NoError(s, errors.Join(err, next.Unlock(s.Context())))
+	w.send("put", "balance", "110")
+	w.signal(syscall.SIGCONT)
+	w.expect(lost)
+	w.do(lost, "check")
+	w.do(ok, "await-end")
+	w.do(lost, "unlock")
+	s.wantBalance("90", 1)
+	w.retry("lock", s.lock, "60") // in a new session
+}
+
+// All connections of the first waiter break, and one member stays away.
+func waiterKeepsPlace(s *scenario) {
+	holder := s.takeOver()
+	first, links := s.startBehindLinks(patient)
+	first.send("lock", s.lock, "120")
+	s.awaitClaims(1, 1)
+	second := s.start(patient)
+	second.send("lock", s.lock, "120")
+	s.awaitClaims(1, 2)
+	links[0].Refuse()
+	for _, link := range links {
+		link.Reset()
+	}
+	require.NoError(s, holder.Unlock(s.Context()))
+	first.expect(ok)
+	s.wantClaims(1, 1)
+	first.do(ok, "unlock")
+	second.expect(ok)
+	second.do(ok, "unlock")
+}
+
+// Two clusters would each grant the lock. A client does not wait long for an endpoint to name its cluster,
+// so in a stall it may get the lock from one of them: then the test starts over.
+func twoClusters(s *scenario) {
+	ours := s.addresses(s.rig.cluster)[0]
+	other := s.addresses(s.ownCluster())[0]
+	hung := netfault.New(s.T, ours)
+	hung.Stall()
+	for _, addresses := range [][]string{{ours, other}, {hung.Addr(), other, ours}} {
+		var w *worker
+		var text string
+		s.await("the endpoints are refused", func() bool {
+			var got outcome
+			w = s.startAt(patient, addresses...)
+			w.send("lock", "faults/"+s.rig.nextID(), "30")
+			got, text = w.expect(failed, ok)
+			return got == failed
+		})
+		if again := w.do(failed, "lock", s.lock, "30"); !strings.Contains(text, "two clusters") || !strings.Contains(again, "two clusters") {
+			s.Errorf("got %q and then %q, want refusals of two clusters", text, again)
+		}
+	}
+}
+
+// A full store plainly refuses a lock, but may have applied the write that filled it.
+func fullStore(s *scenario) {
+	c := s.ownCluster()
+	holder := s.startAt(patient, s.addresses(c)...)
+	holder.do(ok, "lock", s.lock, "60")
+	require.NoError(s, c.fill(s.Context()))
+	refusal := uncertain
+	if s.language.grpc { // the Go client can find out
+		refusal = failed
+	}
+	holder.do(refusal, "put", "balance", "100")
+	late := s.startAt(patient, s.addresses(c)...)
+	if text := late.do(failed, "lock", s.lock+"-other", "30"); !strings.Contains(text, "full") {
+		s.Errorf("got %q, want that the store is full", text)
+	}
+	holder.do(ok, "unlock")
+}
+
+// Holders in all languages add to one counter, while answers are lost and requests are duplicated.
+func TestHoldersExcludeEachOther(t *testing.T) {
+	t.Parallel()
+	const rounds = 20
+	counter := newScenario(t, languages[0])
+	var scenarios []*scenario
+	var workers []*worker
+	for _, l := range languages {
+		s := newScenario(t, l)
+		scenarios = append(scenarios, s)
+		workers = append(workers, s.startWarm(patient))
+	}
+	faults := []fault{loseAnswer, duplicate, loseRequest, duplicateLater}
+	for round := range rounds {
+		// Everybody queues up, each round in another order, before the first reads the counter.
+		var queue []*worker
+		for i := range workers {
+			n := (round + i) % len(workers)
+			scenarios[n].inject(faults[round/len(workers)%len(faults)], []operation{acquire, write, release}[round%3], 1)
+			queue = append(queue, workers[n])
+			workers[n].send("lock", counter.lock, "120")
+			counter.awaitClaims(1, i)
+		}
+		for i, w := range queue {
+			w.expect(ok)
+			value, _ := strconv.Atoi(w.do(ok, "get", "balance"))
+			w.do(ok, "put", "balance", strconv.Itoa(value+1))
+			for _, waiter := range queue[i+1:] {
+				select {
+				case answer := <-waiter.answers:
+					t.Fatalf("a waiter got %q while another worker holds the lock", answer)
+				default:
+				}
+			}
+			w.do(ok, "unlock")
+		}
+		for _, s := range scenarios {
+			s.heal()
+			s.deliver()
+		}
+		counter.awaitClaims(0, 0)
+	}
+	counter.wantBalance(strconv.Itoa(rounds*len(workers)), int64(rounds*len(workers)))
+}

@@ -1,0 +1,116 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+)
+
+// workerVariable makes the test binary the worker of the Go client.
+const workerVariable = "TEST_WORKER"
+
+// goWorker carries out the commands that [language] describes.
+type goWorker struct {
+	client *client.Client
+	lock   *client.Lock
+	leave  chan struct{} // ends the block
+	result chan error    // of the block
+}
+
+func runGoWorker(args []string) error {
+	c, err := client.New(client.Config{
+		Endpoints:      strings.Split(args[0], ","),
+		TTL:            seconds(args[1]),
+		RequestTimeout: seconds(args[2]),
+		Logger:         slog.Default(),
+	})
+	if err != nil {
+		return err
+	}
+	w := &goWorker{client: c}
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		words := strings.Fields(lines.Text())
+		text, err := w.run(words[0], words[1:])
+		if err != nil {
+			text = strings.ReplaceAll(err.Error(), "\n", " ")
+		}
+		fmt.Println(outcomeOf(err), text)
+	}
+	return c.Close()
+}
+
+func (w *goWorker) run(command string, args []string) (string, error) {
+	ctx := context.Background()
+	switch command {
+	case "lock":
+		return w.enter(args[0], seconds(args[1]))
+	case "unlock":
+		close(w.leave)
+		return "", <-w.result
+	case "get":
+		record, err := w.lock.KV().Get(ctx, args[0])
+		return string(record.Value), err
+	case "put":
+		_, err := w.lock.KV().Put(ctx, args[0], []byte(args[1]))
+		return "", err
+	case "check":
+		return "", w.lock.Err()
+	case "await-end":
+		<-w.lock.Done()
+		return "", nil
+	}
+	return "", fmt.Errorf("unknown command %q", command)
+}
+
+// enter starts a block, and returns when it runs or has failed.
+func (w *goWorker) enter(name string, wait time.Duration) (sequencer string, err error) {
+	entered := make(chan *client.Lock)
+	leave := make(chan struct{})
+	result := make(chan error)
+	go func() {
+		ctx, cancel := context.WithTimeout(context.Background(), wait)
+		defer cancel()
+		result <- w.client.Do(ctx, name, func(_ context.Context, l *client.Lock) error {
+			entered <- l
+			<-leave
+			return nil
+		})
+	}()
+	select {
+	case w.lock = <-entered:
+		w.leave = leave
+		w.result = result
+		return w.lock.Sequencer().String(), nil
+	case err := <-result:
+		return "", err
+	}
+}
+
+func outcomeOf(err error) outcome {
+	switch {
+	case err == nil:
+		return ok
+	case errors.Is(err, client.ErrUncertain):
+		return uncertain
+	case errors.Is(err, client.ErrLost), errors.Is(err, client.ErrStale), errors.Is(err, client.ErrNotHeld):
+		return lost
+	case errors.Is(err, client.ErrLocked):
+		return locked
+	case errors.Is(err, client.ErrUnavailable):
+		return unavailable
+	}
+	return failed
+}
+
+// seconds parses a number that the test has formatted.
+func seconds(text string) time.Duration {
+	d, _ := time.ParseDuration(text + "s")
+	return d
+}

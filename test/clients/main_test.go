@@ -1,0 +1,48 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/test/servers"
+	"github.com/fencelock/fencelock/test/skip"
+)
+
+// limit is how long a test waits for something that must happen.
+const limit = time.Minute
+
+// started is the rig of all tests. It starts with the first that needs it.
+var started struct {
+	once sync.Once
+	rig  *rig
+	err  error
+}
+
+func TestMain(m *testing.M) {
+	if os.Getenv(workerVariable) != "" {
+		if err := runGoWorker(os.Args[1:]); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			os.Exit(1)
+		}
+		return
+	}
+	m.Run()
+	if started.rig != nil {
+		started.rig.close()
+	}
+}
+
+func sharedRig(t *testing.T) *rig {
+	t.Helper()
+	started.once.Do(func() { started.rig, started.err = startRig() })
+	if errors.Is(started.err, servers.ErrNotInstalled) {
+		skip.Test(t, "%v", started.err)
+	}
+	require.NoError(t, started.err)
+	return started.rig
+}
