@@ -102,7 +102,7 @@ func appliedWriteThenBreak(s *scenario) {
 	s.wantBalance("110", 1)
 }
 
-// The retries of a write that was applied get a 503, which says nothing about the first attempt.
+// The retries of a write that was applied get a 429, which says nothing about the first attempt.
 func appliedWriteThenRefusal(s *scenario) {
 	w := s.start(impatient)
 	w.retry("lock", s.lock, "60")
@@ -116,12 +116,13 @@ func appliedWriteThenRefusal(s *scenario) {
 	}
 }
 
-// A write that got no answer is not applied after the holder's next read.
+// A write that got no answer is not applied after the holder's next read, even if its retries were refused.
 func readDecidesUncertainWrite(s *scenario) {
 	w := s.start(impatient)
 	w.retry("lock", s.lock, "60")
 	w.retry("put", "balance", "100")
-	s.during(loseRequest, write, always, func() {
+	s.inject(refuse, write, always)
+	s.during(loseRequest, write, 1, func() {
 		w.do(uncertain, "put", "balance", "90")
 		w.send("get", "balance")
 		w.expect(uncertain, unavailable)

@@ -13,7 +13,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 )
 
-// workerVariable makes the test binary the worker of the Go client.
+// workerVariable makes the test binary the worker of the Go client. Its value is the request timeout in seconds.
 const workerVariable = "TEST_WORKER"
 
 // goWorker carries out the commands that [language] describes.
@@ -28,7 +28,7 @@ func runGoWorker(args []string) error {
 	c, err := client.New(client.Config{
 		Endpoints:      strings.Split(args[0], ","),
 		TTL:            seconds(args[1]),
-		RequestTimeout: seconds(args[2]),
+		RequestTimeout: seconds(os.Getenv(workerVariable)),
 		Logger:         slog.Default(),
 	})
 	if err != nil {

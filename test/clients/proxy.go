@@ -43,6 +43,7 @@ type rule struct {
 	Body    string  `json:"body"`    // of refuse
 
 	only   func(body []byte) bool // if not nil, it selects among the requests that match
+	header http.Header            // of refuse
 	taken  int
 	healed chan struct{} // closed when the rule is removed
 }
@@ -202,8 +203,7 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, in *http.Request) {
 
 	switch r.Fault {
 	case refuse:
-		w.WriteHeader(cmp.Or(r.Status, http.StatusServiceUnavailable))
-		_, _ = io.WriteString(w, r.Body)
+		answer{status: cmp.Or(r.Status, http.StatusServiceUnavailable), header: r.header, body: []byte(r.Body)}.write(w)
 		return
 	case hang:
 		r.wait(in.Context())

@@ -117,8 +117,13 @@ func (s *scenario) inject(f fault, op operation, count int) {
 	if s.language.grpc {
 		r = rule{Fault: f, Path: txnPath, Count: count, only: writes}
 	}
-	if f == lateAnswer {
+	switch f {
+	case lateAnswer:
 		r.Seconds = 2 // longer than any client waits before it asks another member
+	case refuse:
+		r.Status = http.StatusTooManyRequests
+		r.header = http.Header{"Content-Type": {"application/problem+json"}}
+		r.Body = `{"type": "about:blank", "title": "Too Many Requests", "status": 429, "detail": "try again later"}`
 	}
 	for _, p := range s.proxies {
 		require.NoError(s, p.add(r))

@@ -17,7 +17,7 @@ import (
 
 // language says how to start the worker of one client.
 //
-// A worker's arguments are its endpoints, comma-separated, and its TTL and request timeout in seconds.
+// A worker's arguments are its endpoints, comma-separated, and its TTL in seconds.
 // It reads one command per line, and answers each with one line:
 //
 //	lock NAME SECONDS    waits that long for the lock, and enters a block under it; answers with the sequencer
@@ -27,8 +27,7 @@ import (
 //	check                asks the last lock whether it is held
 //	await-end            waits until the last lock signals its end
 //
-// An answer is an outcome, and then a value or the text of an error. At the end of its input, the worker
-// closes its client and exits.
+// An answer is an outcome, and then a value or the text of an error.
 type language struct {
 	name    string
 	command []string
@@ -57,7 +56,7 @@ const (
 	failed      outcome = "failed" // any other error
 )
 
-// settings are those of a worker's client, in seconds.
+// settings are those of a worker's client, in seconds. Only the Go client lets its user choose the request timeout.
 type settings struct{ ttl, requestTimeout int }
 
 var (
@@ -78,9 +77,9 @@ type worker struct {
 
 func startWorker(t *testing.T, l language, cfg settings, endpoints []string) *worker {
 	t.Helper()
-	args := slices.Concat(l.command[1:], []string{strings.Join(endpoints, ","), fmt.Sprint(cfg.ttl), fmt.Sprint(cfg.requestTimeout)})
+	args := slices.Concat(l.command[1:], []string{strings.Join(endpoints, ","), fmt.Sprint(cfg.ttl)})
 	cmd := exec.Command(l.command[0], args...)
-	cmd.Env = append(os.Environ(), workerVariable+"=1", "PYTHONPATH=../../client/python", "PYTHONDONTWRITEBYTECODE=1")
+	cmd.Env = append(os.Environ(), fmt.Sprint(workerVariable, "=", cfg.requestTimeout), "PYTHONPATH=../../client/python", "PYTHONDONTWRITEBYTECODE=1")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // or a stopped one is woken when the test's group is orphaned
 	var log strings.Builder
 	cmd.Stderr = &log
