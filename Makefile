@@ -18,7 +18,7 @@ CHECKS := ./test/rules ./test/protocol
 SLOW := ./client ./cmd/fencelock ./cmd/internal/cli/locks ./cmd/internal/cli/admin ./fencing/sqlfence ./cmd/internal/supervisor ./cluster ./cmd/internal/gateway
 
 # Packages that take minutes, or more than Go and databases.
-LONG := ./test/chaos/... ./test/clients ./cmd/internal/gateway/clients ./test/deploy ./test/interop
+LONG := ./test/chaos/... ./test/clients ./test/deploy ./test/interop
 
 # Packages in which goroutines share data. The race detector needs a C compiler.
 CONCURRENT := ./client/... ./cluster/... ./fencing/...

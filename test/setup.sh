@@ -47,6 +47,9 @@ elif [[ ${1:-} == --all ]]; then
 		"/usr/lib/python3/dist-packages/psycopg_pool:python3-psycopg-pool:connections that the Python client refuses"
 		"/usr/lib/python3/dist-packages/aiosqlite:python3-aiosqlite:connections that the Python client refuses"
 		"/usr/lib/python3/dist-packages/aiomysql:python3-aiomysql:connections that the Python client refuses"
+		"/usr/sbin/pgbouncer:pgbouncer:fences behind PgBouncer"
+		"/usr/lib/python3/dist-packages/pytest:python3-pytest:the Python client"
+		"black:black:the format of the Python client"
 		"mypy:mypy:the types of the Python client"
 		"node:nodejs:the JavaScript client"
 	)

@@ -240,7 +240,7 @@ func hungMember(step int) func(*scenario) {
 			return delay
 		}
 		block(nil)
-		s.await("no member causes a delay of more than "+bound.String(), func() bool {
+		require.Eventually(s, 3*limit, time.Second, "no member causes a delay of more than "+bound.String(), func() bool {
 			var longest time.Duration
 			for _, link := range links {
 				longest = max(longest, block(link))

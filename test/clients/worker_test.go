@@ -77,6 +77,7 @@ type worker struct {
 
 func startWorker(t *testing.T, l language, cfg settings, endpoints []string) *worker {
 	t.Helper()
+	need(t, l.command[0])
 	args := slices.Concat(l.command[1:], []string{strings.Join(endpoints, ","), fmt.Sprint(cfg.ttl)})
 	cmd := exec.Command(l.command[0], args...)
 	cmd.Env = append(os.Environ(), fmt.Sprint(workerVariable, "=", cfg.requestTimeout), "PYTHONPATH=../../client/python", "PYTHONDONTWRITEBYTECODE=1")

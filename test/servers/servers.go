@@ -8,6 +8,7 @@
 //	                            production, which the test may kill and start again.
 //	RunPostgres, …              do the same for a program that is not a test. It must
 //	                            call [Server.Remove].
+//	RunPgBouncer, RunMember     do so for PgBouncer, and for a member of a cluster.
 //
 // If a server is not installed, its tests are skipped with the name of the package to
 // install.
@@ -17,7 +18,7 @@
 // (PR_SET_PDEATHSIG), and the next test run removes the directories, which are named
 // after the dead process.
 //
-// Servers listen on a loopback port. Under root they run as "nobody", because
+// Servers listen on a loopback port. Under root the databases run as "nobody", because
 // PostgreSQL and MariaDB refuse to run as root. Outside Linux, tests that need a server
 // are skipped.
 package servers

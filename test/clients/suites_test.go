@@ -1,0 +1,68 @@
+package main
+
+import (
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/test/skip"
+)
+
+const (
+	pythonDir     = "../../client/python"
+	javaScriptDir = "../../client/js"
+)
+
+func TestPython(t *testing.T) {
+	t.Parallel()
+	runIn(t, pythonDir, sharedRig(t).variables(), python, "-m", "pytest", "-p", "no:cacheprovider")
+}
+
+func TestPythonFormat(t *testing.T) {
+	t.Parallel()
+	runIn(t, ".", nil, "black", "--check", "--diff", pythonDir, "worker.py")
+}
+
+func TestPythonTypes(t *testing.T) {
+	t.Parallel()
+	runIn(t, pythonDir, nil, "mypy", "--strict", "--cache-dir", os.DevNull, "fencelock")
+}
+
+func TestJavaScript(t *testing.T) {
+	t.Parallel()
+	files, err := filepath.Glob(javaScriptDir + "/test/*.test.js")
+	require.NoError(t, err)
+	args := []string{"--test"}
+	for _, file := range files {
+		args = append(args, "test/"+filepath.Base(file))
+	}
+	runIn(t, javaScriptDir, sharedRig(t).variables(), "node", args...)
+}
+
+// runIn runs a program in a directory, with additional variables, and shows its output if it fails.
+func runIn(t *testing.T, dir string, variables []string, program string, args ...string) {
+	t.Helper()
+	need(t, program)
+	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute) // go test gives up after ten, and would not show the output
+	defer cancel()
+	cmd := exec.CommandContext(ctx, program, args...)
+	cmd.Dir = dir
+	cmd.Env = append(cmd.Environ(), "PYTHONDONTWRITEBYTECODE=1")
+	cmd.Env = append(cmd.Env, variables...)
+	cmd.WaitDelay = 10 * time.Second // for children that keep its output open
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v\n%s", cmd, err, out)
+	}
+}
+
+// need skips the test if a program is not installed.
+func need(t *testing.T, program string) {
+	t.Helper()
+	if _, err := exec.LookPath(program); err != nil {
+		skip.Test(t, "%v: run test/setup.sh --all", err)
+	}
+}
