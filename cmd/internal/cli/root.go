@@ -58,6 +58,7 @@ holder a higher token than the last, and its store refuses lower ones.
 		locks.NewBreakCommand(a),
 		locks.NewCheckCommand(a),
 		locks.NewKVCommand(a),
+		admin.NewSQLCommand(a),
 	)
 	addGroup(root, "Observation:",
 		locks.NewLocksCommand(a),
