@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"testing"
 
@@ -18,7 +19,7 @@ func TestConformance(t *testing.T) {
 
 func TestConformanceBehindABadProxy(t *testing.T) {
 	t.Parallel()
-	s3test.Run(t, func(testing.TB) s3fence.Bucket { return &proxy{Bucket: &s3test.Bucket{}} })
+	s3test.Run(t, func(testing.TB) s3fence.Bucket { return &proxy{Bucket: &s3test.Bucket{}, lost: map[string]int{}} })
 }
 
 // proxy loses answers, repeats puts that were answered, and keeps duplicates that it
@@ -28,6 +29,7 @@ type proxy struct {
 
 	mu   sync.Mutex
 	kept []func()
+	lost map[string]int // how often each put has got no answer
 }
 
 func (p *proxy) Put(ctx context.Context, key string, data []byte, etag string) error {
@@ -36,10 +38,10 @@ func (p *proxy) Put(ctx context.Context, key string, data []byte, etag string) e
 		p.deliver()
 	}
 	switch n := rand.IntN(1000); {
-	case n < 2:
+	case n < 2 && p.mayLose(key, data):
 		p.keep(put)
 		return errors.New("the request is on its way")
-	case n < 50:
+	case n < 50 && p.mayLose(key, data):
 		_ = put()
 		return errors.New("the answer was lost")
 	case n < 250:
@@ -49,6 +51,18 @@ func (p *proxy) Put(ctx context.Context, key string, data []byte, etag string) e
 		p.keep(put)
 		return put()
 	}
+}
+
+// mayLose lets each put go unanswered at most three times. After the fourth, the fence rightly gives up.
+func (p *proxy) mayLose(key string, data []byte) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	put := key
+	if !strings.HasSuffix(key, ".fence.probe") { // a probe is repeated with new data
+		put += "\x00" + string(data)
+	}
+	p.lost[put]++
+	return p.lost[put] <= 3
 }
 
 func (p *proxy) keep(put func() error) {
