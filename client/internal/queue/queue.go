@@ -67,10 +67,21 @@ func (q Queue) Tail(token fencing.Token, opts ...clientv3.OpOption) clientv3.Op 
 // Place is like Tail, for [Queue.Position]. If it can, it reads only keys, which etcd has in
 // its index: that keeps long queues cheap.
 func (q Queue) Place(token fencing.Token, opts ...clientv3.OpOption) clientv3.Op {
+	opts = append(slices.Clip(opts), clientv3.WithMaxCreateRev(int64(token)))
 	if !q.placeHasValues() {
-		opts = append(slices.Clip(opts), clientv3.WithKeysOnly())
+		opts = append(opts, clientv3.WithKeysOnly())
 	}
-	return q.Tail(token, opts...)
+	return q.read(1+q.lookAhead(), clientv3.SortDescend, opts...)
+}
+
+// lookAhead returns how many more claims Place reads than it has to. When the first of a permit's nearest claims
+// ends, there are usually fewer than twice the limit ahead. Its waiter then knows them all, and need not read
+// the queue again.
+func (q Queue) lookAhead() int {
+	if q.Mode == keys.Permit && q.Limit <= maxNearest {
+		return q.Limit
+	}
+	return 0
 }
 
 // placeHasValues reports whether a waiter needs more than keys: the modes of the claims ahead, or their leases if

@@ -52,19 +52,45 @@ type Position struct {
 	Revision int64
 
 	nearest []*mvccpb.KeyValue // for a permit: the claims right ahead, one of which has to end first
+	all     []*mvccpb.KeyValue // for a permit: all claims ahead, if they are few; see [Queue.lookAhead]
 	length  int64              // of the queue, with the claims behind
 }
 
 // Position returns the position of a claim, given what [Queue.Place] has read at a revision.
 func (q Queue) Position(place *pb.ResponseOp, revision int64) Position {
 	ahead := Found(place)[1:] // the first one is the claim itself
-	at := Position{Ahead: q.Predecessor(ahead), Revision: revision, length: place.GetResponseRange().Count}
-	if q.Mode == keys.Permit {
-		at.nearest = ahead
+	at := q.behind(ahead, revision)
+	at.length = place.GetResponseRange().Count
+	if len(ahead) < 2*q.lookAhead() {
+		at.all = ahead
 	}
 	if at.Ahead != nil && (q.placeHasValues() || len(ahead) == 0) { // keys alone lack the lease
 		at.Endless = at.Ahead.Lease == 0
 	}
+	return at
+}
+
+// behind returns the position of a claim that has the given ones ahead of it, the latest first.
+func (q Queue) behind(ahead []*mvccpb.KeyValue, revision int64) Position {
+	if q.Mode != keys.Permit {
+		return Position{Ahead: q.Predecessor(ahead), Revision: revision}
+	}
+	nearest := ahead[:min(len(ahead), q.Limit)]
+	return Position{Ahead: q.Predecessor(nearest), Revision: revision, nearest: nearest}
+}
+
+// behindRest returns the position of a permit whose claims ahead were all known, and have been read again one by one.
+// No claim can have got ahead of it since.
+func (q Queue) behindRest(known []*mvccpb.KeyValue, resp *clientv3.TxnResponse) Position {
+	var rest []*mvccpb.KeyValue
+	for i, claim := range known {
+		if now := Found(resp.Responses[i]); len(now) > 0 && now[0].CreateRevision == claim.CreateRevision {
+			rest = append(rest, now[0])
+		}
+	}
+	at := q.behind(rest, resp.Header.Revision)
+	at.all = rest
+	at.Endless = at.Ahead != nil && at.Ahead.Lease == 0
 	return at
 }
 
@@ -133,9 +159,11 @@ func watched(entries []Entry, at Position, arrived bool) conn.Watched {
 // Locate reads the position of entries, and fails with [ErrClaimGone] unless they all exist. For a
 // semaphore, it updates the limit.
 //
-// last, if not nil, is their position so far. While the claims that it waits for exist, the
-// queues are not read. since, if not 0, is a revision that the current member has reached, and that
-// includes every change that matters; the read then needs no quorum.
+// last, if not nil, is their position so far. While the claims that it waits for exist, or all claims
+// ahead are known, the queues are not read.
+//
+// since, if not 0, is a revision that the current member has reached, and that includes every change that
+// matters; the read then needs no quorum.
 func Locate(ctx context.Context, c *conn.Conn, entries []Entry, last *Position, since int64) (Position, error) {
 	var opts []clientv3.OpOption
 	if since >= int64(entries[0].Token) {
@@ -153,7 +181,14 @@ func Locate(ctx context.Context, c *conn.Conn, entries []Entry, last *Position, 
 		unchanged = append(unchanged, first.hasLimit())
 	}
 	txn := conn.Txn{Then: reads}
-	if last != nil && len(last.nearest) <= maxNearest {
+	switch {
+	case last == nil:
+	case len(last.all) > 0:
+		txn = conn.Txn{If: unchanged, Else: reads}
+		for _, claim := range last.all {
+			txn.Then = append(txn.Then, clientv3.OpGet(string(claim.Key), opts...))
+		}
+	case len(last.nearest) <= maxNearest:
 		txn.If = append(unchanged, present(last.Ahead.Key, last.Ahead.Token))
 		for _, claim := range last.nearest {
 			txn.If = append(txn.If, present(string(claim.Key), fencing.Token(claim.CreateRevision)))
@@ -168,6 +203,8 @@ func Locate(ctx context.Context, c *conn.Conn, entries []Entry, last *Position, 
 		return Position{}, err
 	case resp.Header.Revision < since: // another member has answered, and it is behind
 		return Locate(ctx, c, entries, last, 0)
+	case len(txn.If) > 0 && resp.Succeeded && len(last.all) > 0:
+		return first.behindRest(last.all, resp), nil
 	case len(txn.If) > 0 && resp.Succeeded:
 		ahead := Decode(last.Ahead.Lock, Found(resp.Responses[0])[0])
 		return Position{Ahead: &ahead, Endless: ahead.Lease == 0, Revision: resp.Header.Revision, nearest: last.nearest}, nil
