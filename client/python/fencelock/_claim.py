@@ -1,0 +1,238 @@
+"""A claim on a lock, from the first request to the release.
+
+A numbered request may hold its lock for as long as the session lasts. So every way out
+leads through Claim.release, which goes on until a member has confirmed the release or
+the session has ended, whether or not anybody waits for it.
+"""
+
+import asyncio
+import contextlib
+import functools
+import math
+
+from . import _clock
+from ._engine import Lifetime, engine, logger
+from ._errors import (
+    DeadlockError,
+    FencelockError,
+    LockedError,
+    LostError,
+    UnavailableError,
+    UncertainError,
+)
+from ._http import Request, Response
+from ._session import Session, Sessions
+from ._settings import Options
+
+# In seconds.
+ANSWER_TIMEOUT = 5  # the least time that the cluster gets to answer, whatever the timeout
+RELEASE_TIMEOUT = 5  # for which a caller waits; the release goes on without it
+POLL = 10  # of one long poll, and so the cost of a response that is lost without a trace
+BUSY_DELAY = 1  # after a member has refused to let another request wait
+
+
+class Claim:
+    """One acquisition. Other threads may call check, and read the public attributes."""
+
+    def __init__(self, sessions: Sessions, options: Options) -> None:
+        self.options = options
+        self.engine = engine()
+        self.life = Lifetime()
+        self.sequencer = ""  # set once the lock is held
+        self._sessions = sessions
+        self._session: Session | None = None
+        self._number: int | None = None  # of the request that may have a claim
+        self._refusal: str | None = None  # names the holder
+        self._releasing: asyncio.Task[None] | None = None
+
+    @property
+    def released(self) -> bool:
+        return self._releasing is not None
+
+    def check_process(self) -> None:
+        if not self.engine.is_running():
+            raise FencelockError(
+                f"the lock {self.options.name!r} belongs to process {self.engine.pid}:"
+                " take the lock after the fork, or end the child with sys.exit"
+            )
+
+    def check(self) -> None:
+        """Raise LostError if the claim has ended, or may have expired."""
+        self.check_process()
+        self.life.check()
+        if self._session and (expiry := self._session.expiry()):
+            raise self._loss(expiry)
+
+    def _loss(self, reason: FencelockError) -> LostError:
+        error = LostError(f"the lock {self.options.name!r} is lost: {reason}")
+        error.__cause__ = reason.__cause__
+        return error
+
+    def lose(self, error: FencelockError) -> None:
+        if self.sequencer:  # a waiter moves to a new session instead
+            self.life.end(self._loss(error))
+
+    async def acquire(self, deadlock_after: float | None) -> None:
+        """Wait for the lock. A caller that is interrupted must call release.
+
+        If the caller may be the holder, it waits for at most deadlock_after seconds.
+        """
+        try:
+            await self._acquire(deadlock_after)
+        except FencelockError:
+            # In an outage, waiting for the release would only prolong the timeout.
+            outage = self._sessions.cluster.failure
+            await asyncio.wait([self.release()], timeout=0 if outage else RELEASE_TIMEOUT)
+            raise
+
+    async def _acquire(self, deadlock_after: float | None) -> None:
+        name = self.options.name
+        timeout = self.options.timeout if deadlock_after is None else deadlock_after
+        began = _clock.now()
+        end = math.inf if timeout is None else began + timeout
+        cluster = self._sessions.cluster
+        # An endpoint that has never answered is more likely a mistake than an outage.
+        patient = cluster.reached or timeout is not None
+        answer_by = max(end, began + ANSWER_TIMEOUT) if patient else began + ANSWER_TIMEOUT
+        try:
+            await self._request_until(answer_by, wait=False)
+            if not self.sequencer and _clock.now() < end:
+                await self._request_until(end, wait=True)
+        except TimeoutError:
+            if self._refusal is None:
+                raise UnavailableError(
+                    f"no member has answered the request for {name!r}"
+                    f" ({cluster.failure}): check the endpoints and fencelock status"
+                ) from cluster.failure
+        if self.sequencer:
+            return
+        if deadlock_after is not None:
+            raise DeadlockError(
+                f"{name!r} is held by this thread or task, or by the one that started it,"
+                " and locks are not reentrant: pass the lock to the code that needs it,"
+                " and use 'async with' in coroutines"
+            )
+        raise LockedError(self._refusal)
+
+    async def _request_until(self, end: float, wait: bool) -> None:
+        """Request the lock, in as many sessions as it takes."""
+        async with asyncio.timeout(None if end == math.inf else end - _clock.now()):
+            while True:
+                session = await self.life.run(self._join)
+                try:
+                    return await self.life.run(
+                        lambda: session.life.run(lambda: self._request(session, wait))
+                    )
+                except LostError:
+                    self.life.check()
+
+    async def _join(self) -> Session:
+        if not self._session or not self._session.is_alive():
+            self._number = None
+            options = self.options
+            self._session = await self._sessions.join(self, options.name, options.ttl)
+        return self._session
+
+    async def _request(self, session: Session, wait: bool) -> None:
+        options = self.options
+        while True:
+            self._number = self._number or next(session.numbers)
+            request = self._numbered(session, "acquire", "POST")
+            request.query = {**request.query, **options.description()}
+            request.wait = POLL if wait else 0
+            response = await self._sessions.cluster.send(request)
+            if response.problem == "gone":
+                session.lose(LostError("the session has ended"))
+            if not session.is_alive():  # never hand out a lock that may have expired
+                session.life.check()
+
+            if response.problem == "locked":
+                self._refusal = response.detail
+                if not wait:
+                    self._number = None  # a refused try leaves nothing behind
+                    return
+            elif response.problem == "not-held":  # overtaken, or broken while it waited
+                self._number = None
+            elif response.problem == "waiting":
+                await asyncio.sleep(BUSY_DELAY)
+            else:
+                self.sequencer = response.field("sequencer")
+                return
+
+    def _numbered(self, session: Session, verb: str, method: str) -> Request:
+        name = self.options.name
+        query = self.options.mode()
+        query.update(session=session.id, request=self._number)
+        return Request(f"{verb} {name!r}", method, f"locks/{name}", query)
+
+    def holder_request(self, purpose: str, method: str, resource: str) -> Request:
+        """Return a request that carries the sequencer."""
+        name = self.options.name
+        headers = {"Fencing-Token": self.sequencer}
+        return Request(f"{purpose} {name!r}", method, f"{resource}/{name}", {}, headers)
+
+    async def send(self, request: Request) -> Response:
+        """Send a holder's request for as long as the lock is held, or raise LostError."""
+        self.check()
+        response = await self.life.run(lambda: self._sessions.cluster.send(request))
+        if response.problem in ("not-held", "stale"):
+            if self.life.error is None:
+                logger.warning(
+                    "the lock %r is lost: %s", self.options.name, response.detail
+                )
+            self.lose(response.error())
+            self.life.check()
+        return response
+
+    async def verify(self) -> None:
+        """Raise LostError unless the cluster confirms that the claim still holds."""
+        if not self.sequencer:
+            return
+        response = await self.send(self.holder_request("verify", "GET", "verify"))
+        if response.status != 204:
+            raise UncertainError(
+                f"the block has run, but {self.options.name!r} may have been broken"
+                f" meanwhile: {response.detail}"
+            )
+
+    def release(self) -> asyncio.Task[None]:
+        """End the claim, in whatever state it is. It may be called again."""
+        if self._releasing is None:
+            name = self.options.name
+            self.life.end(LostError(f"the lock {name!r} was released: its block has ended"))
+            self._releasing = self.engine.spawn(self._withdraw())
+        return self._releasing
+
+    async def finish(self, verify: bool) -> None:
+        """Release the claim, and wait a while until that has taken effect."""
+        try:
+            if verify and not self.released:
+                await self.verify()
+        finally:
+            await asyncio.wait([self.release()], timeout=RELEASE_TIMEOUT)
+
+    async def _withdraw(self) -> None:
+        session = self._session
+        if session is None:
+            return
+        try:
+            if self._number:
+                with contextlib.suppress(LostError):  # the claim ends with its session
+                    await session.life.run(functools.partial(self._cancel, session))
+        finally:
+            session.claims.pop(self, None)
+            session.used = _clock.now()
+
+    async def _cancel(self, session: Session) -> None:
+        request = self._numbered(session, "release", "DELETE")
+        while True:
+            response = await self._sessions.cluster.send(request)
+            if response.status == 204 or response.problem in _NO_CLAIM:
+                return
+            if response.problem == "denied" and not self.sequencer and not self._refusal:
+                return  # so was the acquisition
+            logger.warning("%s: %s; retrying", request.purpose, response.detail)
+            await session.next_renewal()
+
+
+_NO_CLAIM = ("gone", "invalid-name")

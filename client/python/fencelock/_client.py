@@ -1,0 +1,236 @@
+"""The client, and the functions that use the default one."""
+
+import asyncio
+import atexit
+import contextlib
+import datetime
+import functools
+import os
+import ssl
+import weakref
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Self
+
+from . import _runs
+from ._acquisition import Acquisition, require_finished
+from ._engine import Engine, engine
+from ._errors import FencelockError
+from ._locks import AsyncLock, Lock
+from ._runs import Run
+from ._session import Sessions
+from ._settings import DEFAULT_TTL, Options, Settings
+
+
+class Client:
+    """A cluster. Create one client and share it: among threads, event loops and forks.
+
+    endpoints are the URLs of all members, in a list or separated by commas. The default
+    is the variable FENCELOCK_HTTP, or else http://127.0.0.1:2382. A login is given by
+    user and password, or in the first URL. ssl_context has the certificates for https.
+
+    The client connects on first use. Invalid settings raise ValueError or TypeError.
+    """
+
+    def __init__(
+        self,
+        endpoints: str | Sequence[str] | None = None,
+        *,
+        user: str | None = None,
+        password: str | None = None,
+        ssl_context: ssl.SSLContext | None = None,
+    ) -> None:
+        self._settings = Settings(endpoints, user, password, ssl_context)
+        self._by_process: dict[Engine, Sessions] = {}
+        self._closed = False
+
+    def __repr__(self) -> str:
+        return f"<fencelock.Client {','.join(map(str, self._settings.endpoints))}>"
+
+    def _sessions(self) -> Sessions:
+        if self._closed:
+            raise FencelockError("the client is closed")
+        current = engine()
+        if current not in self._by_process:
+            sessions = Sessions(self._settings)
+            _open[sessions] = current
+            self._by_process.setdefault(current, sessions)
+        return self._by_process[current]
+
+    def lock(
+        self,
+        name: str,
+        *,
+        timeout: float | None = None,
+        ttl: int = DEFAULT_TTL,
+        shared: bool = False,
+        owner: str | None = None,
+        labels: Mapping[str, str] | None = None,
+    ) -> Acquisition:
+        """Return a lock for ``with`` or ``async with``, or to decorate a function.
+
+        timeout is how many seconds to wait for it: None waits without a limit, and 0
+        tries once. If this process dies, others get the lock after ttl seconds, 1 to 60.
+        Shared holders exclude only exclusive ones, and have no token. owner (by default
+        host:pid) and labels are shown to those who inspect the lock.
+        """
+        options = Options(name, timeout, ttl, owner, labels, shared=shared)
+        return Acquisition(self._sessions, options)
+
+    def semaphore(
+        self,
+        name: str,
+        limit: int,
+        *,
+        timeout: float | None = None,
+        ttl: int = DEFAULT_TTL,
+        owner: str | None = None,
+        labels: Mapping[str, str] | None = None,
+    ) -> Acquisition:
+        """Return one of limit permits, which is used like a lock but has no token.
+
+        All callers must pass the same limit. The other arguments are those of lock.
+        """
+        if limit is None:
+            raise TypeError("limit must be an integer, not None")
+        options = Options(name, timeout, ttl, owner, labels, limit=limit)
+        return Acquisition(self._sessions, options)
+
+    def once(
+        self,
+        name: str,
+        tick: datetime.datetime,
+        job: Callable[[Lock], object],
+        *,
+        at_most_once: bool = False,
+        timeout: float | None = None,
+        ttl: int = DEFAULT_TTL,
+        owner: str | None = None,
+        labels: Mapping[str, str] | None = None,
+    ) -> Run:
+        """Call job under the lock, in one of all the callers that pass this tick.
+
+        tick is the time for which the run is scheduled. The others wait, and get a Run
+        with skipped set. If job raises, or its process dies, the next caller runs the
+        same tick, unless at_most_once is set.
+
+        It returns only if this tick has succeeded, here or elsewhere. Otherwise it
+        raises job's error, SkippedError, or an error of lock.
+        """
+        _runs.check_tick(tick)
+        taking = self.lock(name, timeout=timeout, ttl=ttl, owner=owner, labels=labels)
+        with taking as lock:
+            claim = lock._claim
+            call = claim.engine.call
+            if earlier := call(lambda: _runs.start(claim, tick, at_most_once)):
+                return earlier
+            try:
+                require_finished(job(lock))
+                taking._require_awaited(None)
+            except BaseException as error:
+                with contextlib.suppress(FencelockError):  # it counts as interrupted
+                    claim.check()
+                    call(functools.partial(_runs.finish, claim, error))
+                raise
+            claim.check()
+            return call(lambda: _runs.finish(claim, None))
+
+    async def once_async(
+        self,
+        name: str,
+        tick: datetime.datetime,
+        job: Callable[[AsyncLock], Awaitable[object]],
+        *,
+        at_most_once: bool = False,
+        timeout: float | None = None,
+        ttl: int = DEFAULT_TTL,
+        owner: str | None = None,
+        labels: Mapping[str, str] | None = None,
+    ) -> Run:
+        """Like once, for a coroutine function."""
+        _runs.check_tick(tick)
+        taking = self.lock(name, timeout=timeout, ttl=ttl, owner=owner, labels=labels)
+        async with taking as lock:
+            claim = lock._claim
+            call = claim.engine.call_async
+            if earlier := await call(lambda: _runs.start(claim, tick, at_most_once)):
+                return earlier
+            try:
+                await job(lock)
+                taking._require_awaited(None)
+            except (Exception, asyncio.CancelledError) as error:
+                with contextlib.suppress(FencelockError):  # it counts as interrupted
+                    claim.check()
+                    await call(functools.partial(_runs.finish, claim, error))
+                raise
+            claim.check()
+            return await call(lambda: _runs.finish(claim, None))
+
+    def close(self) -> None:
+        """Release all locks and end all waits, within three seconds.
+
+        It is optional: an unused session ends by itself, and so do all at the exit.
+        """
+        self._closed = True
+        for owner, sessions in list(self._by_process.items()):
+            if owner.is_running():
+                owner.call(sessions.close)
+
+    async def aclose(self) -> None:
+        """Like close, without blocking the event loop."""
+        self._closed = True
+        for owner, sessions in list(self._by_process.items()):
+            if owner.is_running():
+                await owner.call_async(sessions.close)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+
+_open: weakref.WeakKeyDictionary[Sessions, Engine] = weakref.WeakKeyDictionary()
+
+
+@atexit.register
+def _release_all() -> None:
+    """End all sessions. A later exit handler can still take locks, in a new one."""
+    ours = [sessions for sessions, owner in list(_open.items()) if owner.is_running()]
+
+    async def end() -> None:
+        await asyncio.gather(*(sessions.end() for sessions in ours))
+
+    if ours:
+        engine().call(end)
+
+
+class _DefaultClient(Client):
+    """The client behind the module's functions.
+
+    It reads FENCELOCK_HTTP when a lock is taken, since decorators run at import time.
+    """
+
+    def __init__(self) -> None:
+        self._clients: dict[str | None, Client] = {}
+
+    def __repr__(self) -> str:
+        return "<the default fencelock.Client>"
+
+    def _sessions(self) -> Sessions:
+        endpoints = os.environ.get("FENCELOCK_HTTP")
+        if endpoints not in self._clients:
+            self._clients.setdefault(endpoints, Client())
+        return self._clients[endpoints]._sessions()
+
+
+_default = _DefaultClient()
+lock = _default.lock
+semaphore = _default.semaphore
+once = _default.once
+once_async = _default.once_async

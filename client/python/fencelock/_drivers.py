@@ -1,0 +1,240 @@
+"""The connections that can be fenced. Any other object is refused.
+
+They are recognized by the names of their classes, so no driver is imported. Subclasses
+work, and so do tracing proxies, which report the class of what they wrap.
+"""
+
+import abc
+import contextlib
+import importlib
+import itertools
+import re
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from . import _sql
+from ._errors import FenceError
+from ._sequencer import Sequencer
+from ._sql import Dialect, Step
+
+_DIALECTS: dict[str, Dialect] = {
+    "postgresql": "postgresql",
+    "mysql": "mysql",
+    "mariadb": "mysql",
+    "sqlite": "sqlite",
+}
+
+
+def _dialect(name: str) -> Dialect:
+    if name not in _DIALECTS:
+        raise FenceError(f"there is no fence for {name}: use PostgreSQL, MySQL or SQLite")
+    return _DIALECTS[name]
+
+
+def _substitute(sql: str, placeholder: str) -> str:
+    """Replace each %s by a placeholder, in which {} stands for its number."""
+    numbers = itertools.count(1)
+    return re.sub("%s", lambda _: placeholder.format(next(numbers)), sql)
+
+
+class Driver(abc.ABC):
+    """A synchronous connection."""
+
+    def __init__(self, connection: Any) -> None:
+        self.connection = connection
+
+    @abc.abstractmethod
+    def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
+        ...
+
+
+class AsyncDriver(abc.ABC):
+    """An asynchronous connection."""
+
+    def __init__(self, connection: Any) -> None:
+        self.connection = connection
+
+    @abc.abstractmethod
+    async def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
+        ...
+
+    @abc.abstractmethod
+    def disable(self) -> None:
+        """Keep the transaction from committing, without waiting for anything."""
+
+
+class _DBAPI(Driver):
+    dialect: Dialect
+
+    def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
+        _sql.run(self, step, sequencers)
+
+    def execute(self, sql: str, parameters: tuple[object, ...] = ()) -> Sequence[Any]:
+        with contextlib.closing(self.connection.cursor()) as cursor:
+            cursor.execute(sql, parameters)
+            # In psycopg's pipeline mode, only fetching reports an error.
+            return list(cursor.fetchall()) if sql.startswith("SELECT") else []
+
+    def autocommits(self) -> bool:
+        return False  # the database reports it
+
+
+class _Psycopg(_DBAPI):
+    dialect: Dialect = "postgresql"
+
+    def __init__(self, connection: Any) -> None:
+        super().__init__(connection)
+        factory = connection.cursor_factory
+        if getattr(connection, "async_", False) or "psycopg.AsyncCursor" in _names(factory):
+            raise FenceError(
+                "nobody would wait for the statements of this connection: use a"
+                " synchronous one, or an AsyncConnection of psycopg 3"
+            )
+
+
+class _MySQL(_DBAPI):
+    dialect: Dialect = "mysql"
+
+
+class _SQLite(_DBAPI):
+    dialect: Dialect = "sqlite"
+
+    def execute(self, sql: str, parameters: tuple[object, ...] = ()) -> Sequence[Any]:
+        return super().execute(_substitute(sql, "?"), parameters)
+
+    def autocommits(self) -> bool:
+        return not self.connection.in_transaction
+
+
+class _Django(_DBAPI):
+    def __init__(self, connection: Any) -> None:
+        if not hasattr(connection, "vendor"):  # a cache has the same kind of proxy
+            raise FenceError("pass django.db.connection, or one of django.db.connections")
+        super().__init__(connection)
+        self.dialect = _dialect(connection.vendor)
+
+    def autocommits(self) -> bool:
+        return self.dialect == "sqlite" and not self.connection.connection.in_transaction
+
+
+class _AlchemyConnection(_DBAPI):
+    def __init__(self, connection: Any) -> None:
+        super().__init__(connection)
+        self.dialect = _dialect(connection.dialect.name)
+
+    def execute(self, sql: str, parameters: tuple[object, ...] = ()) -> Sequence[Any]:
+        text = importlib.import_module("sqlalchemy").text(_substitute(sql, ":p{}"))
+        named = {f"p{i}": value for i, value in enumerate(parameters, 1)}
+        with contextlib.closing(self.connection.execute(text, named)) as result:
+            return list(result) if sql.startswith("SELECT") else []
+
+    def autocommits(self) -> bool:
+        if not self.connection.in_transaction():  # SQLAlchemy 1 then commits each write
+            return True
+        pooled = self.connection.connection
+        return self.dialect == "sqlite" and not pooled.driver_connection.in_transaction
+
+
+class _AlchemySession(Driver):
+    def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
+        session = self.connection
+        if step == "leave":
+            session.flush()
+        _AlchemyConnection(session.connection()).run(step, sequencers)
+        if step == "advance":  # what was loaded earlier may be out of date
+            for instance in session.identity_map.values():
+                if not session.is_modified(instance) and instance not in session.deleted:
+                    session.expire(instance)
+
+
+class _AsyncAlchemy(AsyncDriver):
+    async def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
+        await self.connection.run_sync(lambda sync: synchronous(sync).run(step, sequencers))
+
+    def disable(self) -> None:
+        def refuse(*_: object) -> None:
+            raise FenceError("the fence was not awaited: write 'await lock.fence(...)'")
+
+        listen = importlib.import_module("sqlalchemy.event").listen
+        if hasattr(self.connection, "sync_session"):
+            listen(self.connection.sync_session, "before_commit", refuse)
+        else:  # an error in the event "commit" would leave the transaction open
+            listen(self.connection.sync_connection, "before_cursor_execute", refuse)
+
+
+class _AsyncPsycopg(AsyncDriver):
+    async def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
+        async with self.connection.cursor() as cursor:
+            for sql, parameters in _sql.statements("postgresql", step, sequencers):
+                await cursor.execute(sql, parameters)
+                await cursor.fetchall()
+
+    def disable(self) -> None:
+        self.connection.pgconn.finish()
+
+
+class _Asyncpg(AsyncDriver):
+    async def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
+        for sql, parameters in _sql.statements("postgresql", step, sequencers):
+            await self.connection.execute(_substitute(sql, "${}"), *parameters)
+
+    def disable(self) -> None:
+        self.connection.terminate()
+
+
+_DRIVERS: dict[str, Callable[[Any], Driver | AsyncDriver]] = {
+    "psycopg.Connection": _Psycopg,
+    "psycopg2.connection": _Psycopg,
+    "pymysql.Connection": _MySQL,
+    "MySQLdb.Connection": _MySQL,
+    "sqlite3.Connection": _SQLite,
+    "django.ConnectionProxy": _Django,
+    "django.BaseDatabaseWrapper": _Django,
+    "sqlalchemy.Connection": _AlchemyConnection,
+    "sqlalchemy.Session": _AlchemySession,
+    "sqlalchemy.scoped_session": lambda scoped: _AlchemySession(scoped()),
+    "psycopg.AsyncConnection": _AsyncPsycopg,
+    "asyncpg.Connection": _Asyncpg,
+    "asyncpg.PoolConnectionProxy": _Asyncpg,
+    "sqlalchemy.AsyncConnection": _AsyncAlchemy,
+    "sqlalchemy.AsyncSession": _AsyncAlchemy,
+    "sqlalchemy.async_scoped_session": lambda scoped: _AsyncAlchemy(scoped()),
+}
+
+
+def _names(kind: object) -> list[str]:
+    """Return "package.Class" for a class and its bases."""
+    bases = getattr(kind, "__mro__", ())
+    return [f"{base.__module__.partition('.')[0]}.{base.__name__}" for base in bases]
+
+
+def _find(connection: object) -> Driver | AsyncDriver:
+    names = _names(connection.__class__)
+    for name in names:
+        if name in _DRIVERS:
+            return _DRIVERS[name](connection)
+    raise FenceError(
+        f"{names[0]} cannot be fenced: pass the one connection that runs the transaction,"
+        " not a pool, an engine or a cursor. It can come from Django, SQLAlchemy (also a"
+        " session), psycopg, psycopg2, asyncpg, PyMySQL, mysqlclient or sqlite3"
+    )
+
+
+def synchronous(connection: object) -> Driver:
+    driver = _find(connection)
+    if not isinstance(driver, Driver):
+        raise FenceError(
+            "the connection is asynchronous: take the lock with 'async with' and await its"
+            " fence, or write 'await fencelock.fence_async(connection, lock)'"
+        )
+    return driver
+
+
+def asynchronous(connection: object) -> AsyncDriver:
+    driver = _find(connection)
+    if not isinstance(driver, AsyncDriver):
+        raise FenceError(
+            "the connection is synchronous: call fencelock.fence(connection, lock) in the"
+            " thread that runs the transaction"
+        )
+    return driver

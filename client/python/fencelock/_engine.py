@@ -1,0 +1,201 @@
+"""The thread on which the protocol runs.
+
+Each process has one engine: a daemon thread with a private event loop. Connections,
+sessions and claims belong to it. The program's threads and tasks hand it coroutines and
+wait for their results, so neither a signal handler nor a cancellation can stop the
+protocol halfway, and a blocked event loop of the program delays no renewal.
+"""
+
+import _thread
+import asyncio
+import contextlib
+import contextvars
+import copy
+import logging
+import os
+import selectors
+import sys
+import threading
+from collections.abc import Callable, Coroutine
+from typing import Any, Generic, TypeVar
+
+from ._errors import FencelockError
+
+T = TypeVar("T")
+Work = Callable[[], Coroutine[Any, Any, T]]
+
+logger = logging.getLogger("fencelock")
+
+
+class Engine:
+    """An event loop on a thread of its own."""
+
+    def __init__(self) -> None:
+        self.pid = os.getpid()
+        self._tasks: set[asyncio.Task[Any]] = set()  # the loop keeps only weak references
+        # A forked child shares an epoll instance with its parent, and would empty it on exit.
+        selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
+        self._loop = asyncio.SelectorEventLoop(selector())
+        self._loop.set_exception_handler(self._report)
+
+    def start(self) -> None:
+        start_thread = _thread.start_new_thread
+        if monkey := sys.modules.get("gevent.monkey"):
+            # In a greenlet, the loop would stand still whenever another one blocks, and
+            # all of them would seem to be asynchronous code, which Django refuses.
+            start_thread = monkey.get_original("_thread", "start_new_thread")
+        start_thread(self._run, ())
+
+    def _run(self) -> None:
+        with contextlib.closing(self._loop):
+            self._loop.run_forever()
+
+    def stop(self) -> None:
+        self.soon(self._loop.stop)
+
+    def _report(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        if self.is_running():
+            loop.default_exception_handler(context)
+
+    def is_running(self) -> bool:
+        """Report whether the thread exists: it survives neither a fork nor the exit."""
+        return self.pid == os.getpid() and not sys.is_finalizing()
+
+    def soon(self, callback: Callable[[], object]) -> None:
+        """Call back on the engine's thread, in order. Safe in any thread and in __del__."""
+        self._loop.call_soon_threadsafe(callback, context=contextvars.Context())
+
+    def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Start a task. Only for the engine's thread."""
+        task = self._loop.create_task(coroutine)
+        self._tasks.add(task)
+        task.add_done_callback(self._forget)
+        return task
+
+    def _forget(self, task: asyncio.Task[Any]) -> None:
+        self._tasks.discard(task)
+        error = None if task.cancelled() else task.exception()
+        if error and not isinstance(error, (FencelockError, OSError)):
+            logger.error("unexpected error", exc_info=error)
+
+    def call(self, work: Work[T]) -> T:
+        """Run work, and block until it ends. An interruption cancels it."""
+        # An interruption can leave the mutex of an Event or a Future locked, and the
+        # engine would wait for it. Releasing a plain lock never waits.
+        done = threading.Lock()
+        done.acquire()
+        call = _Call(self, work, done.release)
+        try:
+            self.soon(call.start)
+            while not done.acquire(timeout=1):  # not every system interrupts the wait
+                if not self.is_running():
+                    raise FencelockError("the process has forked or is exiting")
+        except BaseException:
+            self.soon(call.cancel)
+            raise
+        return call.result()
+
+    async def call_async(self, work: Work[T]) -> T:
+        """Run work, and wait on the caller's event loop. A cancellation cancels it."""
+        loop = asyncio.get_running_loop()
+        done = asyncio.Event()
+
+        def wake() -> None:
+            with contextlib.suppress(RuntimeError):  # the caller's loop is closed
+                loop.call_soon_threadsafe(done.set)
+
+        call = _Call(self, work, wake)
+        try:
+            self.soon(call.start)
+            await done.wait()
+        except BaseException:
+            self.soon(call.cancel)
+            raise
+        return call.result()
+
+
+class _Call(Generic[T]):
+    """Work that another thread waits for."""
+
+    def __init__(self, engine: Engine, work: Work[T], wake: Callable[[], None]) -> None:
+        self._engine = engine
+        self._work = work
+        self._wake = wake
+        self._task: asyncio.Task[T] | None = None
+
+    def start(self) -> None:
+        self._task = self._engine.spawn(self._work())
+        self._task.add_done_callback(lambda _: self._wake())
+
+    def cancel(self) -> None:
+        if self._task:
+            self._task.cancel()
+
+    def result(self) -> T:
+        assert self._task
+        return self._task.result()
+
+
+_engines: dict[int, Engine] = {}  # by process ID, since uWSGI forks without Python's hooks
+_inherited: list[Engine] = []  # kept, so that a child does not close its parent's streams
+
+
+def engine() -> Engine:
+    """Return this process's engine, and start it if necessary."""
+    if found := _engines.get(os.getpid()):
+        return found
+    new = Engine()
+    new.start()  # first, so that an interruption leaves no engine without a thread
+    found = _engines.setdefault(new.pid, new)
+    if found is not new:
+        new.stop()
+    return found
+
+
+def _after_fork() -> None:
+    _inherited.extend(_engines.values())
+    _engines.clear()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)
+
+
+class Lifetime:
+    """The time until a session or a claim ends. Any thread may read error."""
+
+    def __init__(self) -> None:
+        self.error: FencelockError | None = None
+        self._ended = asyncio.Event()
+        self._tasks: set[asyncio.Task[Any]] = set()
+
+    def end(self, error: FencelockError) -> None:
+        """End it, unless it has ended, and stop all that runs within it."""
+        if self.error is None:
+            self.error = error
+            self._ended.set()
+            for task in self._tasks:
+                task.cancel()
+
+    def check(self) -> None:
+        """Raise the reason for the end, if there is one."""
+        if self.error:  # a copy, because each raise adds to an error's traceback
+            raise copy.copy(self.error) from self.error.__cause__
+
+    async def wait(self) -> None:
+        await self._ended.wait()
+
+    async def run(self, work: Work[T]) -> T:
+        """Run work. If the lifetime ends first, cancel it and raise the reason."""
+        self.check()
+        task = engine().spawn(work())
+        self._tasks.add(task)
+        try:
+            return await task
+        except asyncio.CancelledError:
+            caller = asyncio.current_task()
+            if caller and not caller.cancelling():
+                self.check()
+            raise
+        finally:
+            self._tasks.discard(task)

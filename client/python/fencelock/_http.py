@@ -1,0 +1,234 @@
+"""HTTP/1.1 to one member. The standard library has no client for asyncio."""
+
+import asyncio
+import concurrent.futures
+import dataclasses
+import ipaddress
+import json
+import socket
+import threading
+import urllib.parse
+from collections.abc import Mapping
+from typing import Any
+
+from . import _clock
+from ._errors import FencelockError
+from ._settings import Endpoint, Settings
+
+MAX_IDLE = 16  # connections to one member
+IDLE_TIMEOUT = 30  # seconds; members close a connection after 120, proxies often after 60
+MAX_BODY = 8 << 20  # bytes; a record has up to 1 MiB
+
+
+@dataclasses.dataclass
+class Request:
+    """A request, and what has become of its attempts."""
+
+    purpose: str  # for messages, such as "renew the session"
+    method: str
+    path: str  # below /v1/, not escaped
+    query: Mapping[str, object] = dataclasses.field(default_factory=dict)
+    headers: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    body: bytes = b""
+    wait: int = 0  # seconds for which the member may hold the response back
+    login: bool = True
+
+    attempts: int = 0  # how many may have reached a member
+    answered: bool = False  # one of them has got a response that counts
+    failure: Exception | None = None  # of the last attempt that has failed
+
+
+@dataclasses.dataclass
+class Response:
+    endpoint: Endpoint
+    sent: float  # when the attempt began; a TTL counts from then
+    status: int
+    headers: dict[str, str]  # with names in lower case
+    body: bytes
+
+    def json(self) -> dict[str, Any]:
+        """Return the body, or nothing if it is not a JSON object."""
+        try:
+            document = json.loads(self.body)
+        except ValueError:
+            return {}
+        return document if isinstance(document, dict) else {}
+
+    def field(self, name: str) -> Any:
+        """Return a field of a successful response, or raise the refusal."""
+        document = self.json()
+        if self.status != 200 or name not in document:
+            raise self.error()
+        return document[name]
+
+    @property
+    def problem(self) -> str:
+        """The type of a refusal, such as "not-held". Empty if a proxy has answered."""
+        if self.status < 400:
+            return ""
+        return str(self.json().get("type", "")).partition("#")[2]
+
+    @property
+    def detail(self) -> str:
+        unknown = f"{self.status} from {self.endpoint}: is that fencelock's HTTP API?"
+        return str(self.json().get("detail") or unknown)
+
+    def error(self) -> FencelockError:
+        return FencelockError(self.detail)
+
+
+@dataclasses.dataclass
+class _Connection:
+    reader: asyncio.StreamReader
+    writer: asyncio.StreamWriter
+    used: float = 0
+
+    def is_usable(self) -> bool:
+        closed = self.reader.at_eof() or self.writer.is_closing()
+        return not closed and _clock.now() - self.used < IDLE_TIMEOUT
+
+    def close(self) -> None:
+        self.writer.transport.abort()
+
+
+class Pool:
+    """The connections to one member."""
+
+    def __init__(self, endpoint: Endpoint, settings: Settings) -> None:
+        self.endpoint = endpoint
+        self._settings = settings
+        self._idle: list[_Connection] = []
+        self._lookup: asyncio.Future[list[str]] | None = None
+
+    def close_idle(self) -> None:
+        while self._idle:
+            self._idle.pop().close()
+
+    async def send(self, request: Request) -> Response:
+        """Make one attempt, without a time limit. Every failure is an OSError."""
+        sent = _clock.now()
+        connection = await self._connect()
+        try:
+            request.attempts += 1
+            connection.writer.write(self._encode(request))
+            status, headers, body = await _read_response(connection.reader)
+        except (EOFError, ValueError, asyncio.LimitOverrunError) as error:
+            connection.close()
+            raise ConnectionError("the response is missing or is not HTTP") from error
+        except BaseException:
+            connection.close()
+            raise
+        if headers.get("connection") == "close" or len(self._idle) >= MAX_IDLE:
+            connection.close()
+        else:
+            connection.used = _clock.now()
+            self._idle.append(connection)
+        return Response(self.endpoint, sent, status, headers, body)
+
+    def _encode(self, request: Request) -> bytes:
+        target = "/v1/" + urllib.parse.quote(request.path)
+        query = dict(request.query)
+        if request.wait:
+            query["wait"] = request.wait
+        if query:
+            target += "?" + urllib.parse.urlencode(query, errors="replace")
+        headers = {"Host": self.endpoint.authority, **request.headers}
+        if request.method != "GET":
+            headers["Content-Length"] = str(len(request.body))
+        if request.login and self._settings.authorization:
+            headers["Authorization"] = self._settings.authorization
+        lines = [f"{request.method} {target} HTTP/1.1"]
+        lines += [f"{name}: {value}" for name, value in headers.items()]
+        return "\r\n".join(lines).encode() + b"\r\n\r\n" + request.body
+
+    async def _connect(self) -> _Connection:
+        while self._idle:
+            connection = self._idle.pop()
+            if connection.is_usable():
+                return connection
+            connection.close()
+        context = self._settings.ssl_context
+        failure = OSError("the host has no address")
+        for address in await self._resolve():
+            try:
+                reader, writer = await asyncio.open_connection(
+                    address,
+                    self.endpoint.port,
+                    ssl=context,
+                    server_hostname=self.endpoint.host if context else None,
+                )
+                return _Connection(reader, writer)
+            except OSError as error:
+                failure = error
+        raise failure
+
+    async def _resolve(self) -> list[str]:
+        """Look the host up, on one thread at a time.
+
+        asyncio would use an executor, which refuses work once the main thread has ended,
+        and whose hung lookups delay the exit.
+        """
+        host = self.endpoint.host
+        if _is_address(host):
+            return [host]
+        if self._lookup is None or self._lookup.done():
+            result: concurrent.futures.Future[list[str]] = concurrent.futures.Future()
+            threading.Thread(target=_look_up, args=(host, result), daemon=True).start()
+            self._lookup = asyncio.wrap_future(result)
+        return await asyncio.shield(self._lookup)
+
+
+def _is_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def _look_up(host: str, result: concurrent.futures.Future[list[str]]) -> None:
+    try:
+        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        result.set_result([str(address[0]) for *_, address in found])
+    except (OSError, UnicodeError) as error:
+        result.set_exception(OSError(f"look up {host}: {error}"))
+
+
+async def _read_response(
+    reader: asyncio.StreamReader,
+) -> tuple[int, dict[str, str], bytes]:
+    status = 100
+    while status < 200:
+        head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
+        first, *lines = head.rstrip().split("\r\n")
+        version, code, *_ = first.split(" ")
+        status = int(code)
+    fields = (line.partition(":") for line in lines)
+    headers = {name.lower(): value.strip() for name, _, value in fields}
+    if version != "HTTP/1.1":
+        headers["connection"] = "close"
+
+    body = b""
+    if status in (204, 304):
+        pass
+    elif headers.get("transfer-encoding", "").lower() == "chunked":
+        while size := int((await reader.readuntil(b"\r\n")).partition(b";")[0], 16):
+            _check_size(len(body) + size)
+            body += (await reader.readexactly(size + 2))[:-2]
+        while await reader.readuntil(b"\r\n") != b"\r\n":  # trailers
+            pass
+    elif "content-length" in headers:
+        size = int(headers["content-length"])
+        _check_size(size)
+        body = await reader.readexactly(size)
+    else:
+        headers["connection"] = "close"
+        while more := await reader.read(MAX_BODY):
+            body += more
+            _check_size(len(body))
+    return status, headers, body
+
+
+def _check_size(size: int) -> None:
+    if size > MAX_BODY:
+        raise ValueError("the response is too large")

@@ -1,0 +1,74 @@
+"""The runs of a scheduled job: one for each tick."""
+
+import dataclasses
+import datetime
+from typing import Any, Literal
+
+from ._claim import Claim
+from ._errors import FencelockError, SkippedError, UncertainError
+
+MAX_ERROR = 1024  # characters that are sent; the cluster keeps as many bytes
+
+
+@dataclasses.dataclass(frozen=True)
+class Run:
+    """The run that has succeeded. If skipped is true, another caller has made it."""
+
+    tick: datetime.datetime
+    outcome: Literal["running", "succeeded", "failed", "interrupted"]
+    owner: str
+    token: int
+    skipped: bool
+
+
+def _parse(document: dict[str, Any], skipped: bool) -> Run:
+    tick = datetime.datetime.fromisoformat(document["tick"])
+    owner = document.get("owner", "")
+    return Run(tick, document["outcome"], owner, int(document["token"]), skipped)
+
+
+def check_tick(tick: datetime.datetime) -> None:
+    if not isinstance(tick, datetime.datetime):
+        raise TypeError(f"the tick must be a datetime, not {type(tick).__name__}")
+    if tick.utcoffset() is None or tick.microsecond:
+        raise ValueError(
+            "the tick must have a time zone, and be in whole seconds: it is the time for"
+            " which the run is scheduled, the same on all hosts, and never a plain now()"
+        )
+
+
+async def start(claim: Claim, tick: datetime.datetime, at_most_once: bool) -> Run | None:
+    """Start a run. If the tick has succeeded already, return that run instead."""
+    request = claim.holder_request("start a run of", "POST", "runs")
+    request.query = {
+        "tick": tick.astimezone(datetime.UTC).isoformat(),
+        "at_most_once": str(bool(at_most_once)).lower(),
+    }
+    response = await claim.send(request)
+    if response.problem != "skipped":
+        response.field("tick")
+        return None
+    run = _parse(response.json()["run"], skipped=True)
+    if run.outcome != "succeeded" or run.tick.timestamp() != tick.timestamp():
+        raise SkippedError(response.detail)
+    claim.release()  # a loss from now on does not matter
+    return run
+
+
+async def finish(claim: Claim, error: BaseException | None) -> Run:
+    """Record how the run has ended."""
+    request = claim.holder_request("record the run of", "PUT", "runs")
+    request.query = {"outcome": "succeeded"}
+    if error is not None:
+        request.query = {"outcome": "failed", "error": repr(error)[:MAX_ERROR]}
+    try:
+        response = await claim.send(request)
+        response.field("outcome")
+    except FencelockError as failure:
+        if request.attempts > int(request.answered):
+            raise UncertainError(
+                f"the job has run, but its outcome may not be recorded: {failure}"
+            ) from failure
+        raise
+    claim.release()  # a loss from now on does not matter
+    return _parse(response.json(), skipped=False)

@@ -1,0 +1,202 @@
+"""Sessions: one renewal for all claims with the same TTL."""
+
+import asyncio
+import contextlib
+import itertools
+from typing import Protocol
+
+from . import _clock
+from ._cluster import Cluster
+from ._engine import Lifetime, engine, logger
+from ._errors import FencelockError, LostError
+from ._http import Request, Response
+from ._settings import Settings
+
+MAX_CLAIMS_WITH_USERS = 100  # etcd checks all locks of a session with each new one
+MAX_PREFIX = 247  # bytes
+VERIFIED_PER_RENEWAL = 16
+CLOSE_TIMEOUT = 3  # seconds
+TICK = 0.5  # seconds between looks at the clock: timers stand still during a suspend
+
+
+class Tenant(Protocol):
+    """What a session needs of a claim."""
+
+    def lose(self, error: FencelockError) -> None:
+        """Note that the session has ended."""
+
+    async def verify(self) -> None:
+        """Ask whether the claim was broken."""
+
+
+class Session:
+    """A session, which is renewed until it is lost, closed, or unused for a TTL."""
+
+    def __init__(self, cluster: Cluster, opened: Response) -> None:
+        self.id: str = opened.field("session")
+        self.life = Lifetime()
+        self.numbers = itertools.count(1)
+        self.claims: dict[Tenant, None] = {}  # the next to be verified comes first
+        self.used = _clock.now()
+        self._cluster = cluster
+        self._renewal = self._request("renew the session", "PUT")
+        self._renewed = asyncio.Event()
+        self._extend(opened)
+        for work in self._renew, self._watch, self._verify:
+            engine().spawn(self.life.run(work))
+
+    def _request(self, purpose: str, method: str) -> Request:
+        return Request(purpose, method, f"sessions/{self.id}")
+
+    def _extend(self, response: Response) -> None:
+        self._ttl: int = response.field("ttl")
+        self._due = response.sent + self._ttl / 3
+        # The margin is for clocks that run at different rates, and for the work to stop.
+        self._deadline = response.sent + self._ttl - max(self._ttl / 10, 0.5)
+
+    def expiry(self) -> LostError | None:
+        """Return an error if the session may have expired. Safe in any thread."""
+        if _clock.now() < self._deadline:
+            return None
+        cause = self._renewal.failure
+        reason = cause or "the process was paused, or other work has starved its renewals"
+        error = LostError(f"the session was not renewed within {self._ttl} s: {reason}")
+        error.__cause__ = cause
+        return error
+
+    def is_alive(self) -> bool:
+        if error := self.expiry():
+            self.lose(error)
+        return self.life.error is None
+
+    def lose(self, error: FencelockError) -> None:
+        if self.life.error is None and self.claims:
+            logger.warning("the locks of a session are lost: %s", error)
+        self._end(error)
+
+    def _end(self, error: FencelockError) -> None:
+        self.life.end(error)
+        for claim in list(self.claims):
+            claim.lose(error)
+        self._cluster.close_idle()
+
+    async def close(self) -> None:
+        """End the session, and release its locks. If no member answers, they expire."""
+        if self.life.error:
+            return
+        self._end(LostError("the client was closed, or the program is exiting"))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(CLOSE_TIMEOUT):
+                await self._cluster.send(self._request("end the session", "DELETE"))
+        self._cluster.close_idle()
+
+    async def next_renewal(self) -> None:
+        await self._renewed.wait()
+
+    async def _renew(self) -> None:
+        while True:
+            while (left := self._due - _clock.now()) > 0:
+                await asyncio.sleep(min(left, TICK))
+            response = await self._cluster.send(self._renewal)
+            if not self.is_alive():  # the program may have been told so already
+                return
+            if response.problem == "gone":
+                error = LostError("the session has expired, or was ended by somebody else")
+                error.__cause__ = self._renewal.failure or response.error()
+                self.lose(error)
+                return
+            try:
+                self._extend(response)
+            except FencelockError as refusal:
+                logger.warning("renew the session: %s", refusal)
+                self._renewal.failure = refusal
+                # Not sooner: a few wrong passwords lock out everybody at this address.
+                self._due = _clock.now() + self._ttl / 4
+                continue
+            self._renewal.failure = None
+            self._renewed.set()
+            self._renewed.clear()
+
+    async def _watch(self) -> None:
+        while self.is_alive():
+            if not self.claims and _clock.now() - self.used > self._ttl:
+                engine().spawn(self.close())
+            await asyncio.sleep(min(self._deadline - _clock.now(), TICK))
+
+    async def _verify(self) -> None:
+        """Verify the claims in turn. A renewal does not report that one was broken."""
+        while True:
+            await self.next_renewal()
+            for claim in list(itertools.islice(self.claims, VERIFIED_PER_RENEWAL)):
+                if claim in self.claims:
+                    self.claims[claim] = self.claims.pop(claim)
+                    with contextlib.suppress(FencelockError):
+                        await claim.verify()
+
+
+class Sessions:
+    """The sessions of one client in one process."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.cluster = Cluster(settings)
+        self._by_ttl: dict[int, list[Session]] = {}
+        self._opening = asyncio.Lock()
+        self._may_have_users = bool(settings.authorization or settings.ssl_context)
+        self._needs_prefix = False
+        self._life = Lifetime()
+
+    async def join(self, claim: Tenant, name: str, ttl: int) -> Session:
+        """Add a claim to a session, and open one if necessary."""
+
+        async def find_or_open() -> Session:
+            await self.cluster.require_one()
+            session = self._find(ttl)
+            if not session:
+                async with self._opening:
+                    session = self._find(ttl) or await self._open(name, ttl)
+            session.used = _clock.now()
+            return session
+
+        session = await self._life.run(find_or_open)
+        session.claims[claim] = None
+        return session
+
+    def _find(self, ttl: int) -> Session | None:
+        sessions = self._by_ttl.setdefault(ttl, [])
+        sessions[:] = [session for session in sessions if session.is_alive()]
+        for session in sessions:
+            if not self._may_have_users or len(session.claims) < MAX_CLAIMS_WITH_USERS:
+                return session
+        return None
+
+    async def _open(self, name: str, ttl: int) -> Session:
+        """Open a session. If the user may not use all names, store it beside this lock.
+
+        Whoever may take a lock was granted a prefix of its name, so the name itself
+        serves as the session's prefix. The session can hold the user's other locks, too.
+        """
+        query: dict[str, object] = {"ttl": ttl}
+        if self._needs_prefix:
+            query["prefix"] = name.encode()[:MAX_PREFIX].decode(errors="ignore")
+        request = Request("open a session", "POST", "sessions", query)
+        response = await self.cluster.send(request)
+        if response.problem == "denied":
+            if self._needs_prefix:
+                raise FencelockError(
+                    f"the user may not take the lock {name!r}: see fencelock auth grant"
+                )
+            self._needs_prefix = True
+            return await self._open(name, ttl)
+        session = Session(self.cluster, response)
+        self._by_ttl[ttl].append(session)
+        return session
+
+    async def close(self) -> None:
+        """End all sessions, and open no more."""
+        self._life.end(FencelockError("the client is closed"))
+        await self.end()
+
+    async def end(self) -> None:
+        sessions = itertools.chain.from_iterable(self._by_ttl.values())
+        await asyncio.gather(*(session.close() for session in sessions))
+        self.cluster.close_idle()

@@ -1,0 +1,176 @@
+"""Validation of what the caller passes. No message repeats a URL: it may hold a password."""
+
+import base64
+import dataclasses
+import math
+import os
+import re
+import socket
+import ssl
+import urllib.parse
+from collections.abc import Mapping, Sequence
+
+DEFAULT_ENDPOINT = "http://127.0.0.1:2382"
+DEFAULT_PORT = 2382
+DEFAULT_TTL = 15
+MAX_TTL = 60
+MAX_LIMIT = 10_000
+MAX_LABELS = 20
+MAX_NAME = 255  # bytes, also of an owner
+
+
+@dataclasses.dataclass(frozen=True)
+class Endpoint:
+    """The address of a member's HTTP API."""
+
+    host: str
+    port: int
+    tls: bool
+
+    @property
+    def authority(self) -> str:
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"{host}:{self.port}"
+
+    def __str__(self) -> str:
+        return f"{'https' if self.tls else 'http'}://{self.authority}"
+
+
+class Settings:
+    """How to reach a cluster."""
+
+    def __init__(
+        self,
+        endpoints: str | Sequence[str] | None,
+        user: str | None,
+        password: str | None,
+        ssl_context: ssl.SSLContext | None,
+    ) -> None:
+        if endpoints is None:
+            endpoints = os.environ.get("FENCELOCK_HTTP") or DEFAULT_ENDPOINT
+        urls = endpoints.split(",") if isinstance(endpoints, str) else endpoints
+        if not urls:
+            raise ValueError("endpoints is empty: list the URLs of the members")
+        if ssl_context is not None and not isinstance(ssl_context, ssl.SSLContext):
+            raise TypeError("ssl_context must be an ssl.SSLContext")
+
+        scheme = "https" if ssl_context else "http"
+        parsed = [_parse_url(url, scheme, i + 1) for i, url in enumerate(urls)]
+        self.endpoints = list(dict.fromkeys(endpoint for endpoint, _ in parsed))
+        tls = {endpoint.tls for endpoint in self.endpoints}
+        if False in tls and (True in tls or ssl_context):
+            raise ValueError("with TLS, all endpoints must begin with https://")
+        if True in tls and not ssl_context:
+            ssl_context = ssl.create_default_context()
+        self.ssl_context = ssl_context
+
+        logins = {login for _, login in parsed if login}
+        if logins and not parsed[0][1]:  # or a comma in a password has split a URL
+            raise ValueError("put the login into the first URL, with a comma as %2C")
+        if user is not None or password is not None:
+            logins.add((user or "", password or ""))
+        if len(logins) > 1:
+            raise ValueError("the URLs and arguments name different logins: pass one")
+        self.authorization = _basic(*logins.pop()) if logins else None
+
+
+def _parse_url(
+    text: str, scheme: str, position: int
+) -> tuple[Endpoint, tuple[str, str] | None]:
+    text = text.strip()
+    try:
+        url = urllib.parse.urlsplit(text if "://" in text else f"{scheme}://{text}")
+        port = url.port
+    except ValueError:  # its text may show the password, so it is not chained
+        url = None
+    if (
+        url is None
+        or url.scheme not in ("http", "https")
+        or not re.fullmatch(r"[\w.:%-]+", url.hostname or "", re.ASCII)
+        or port == 0
+        or url.path not in ("", "/")
+        or url.query
+        or url.fragment
+    ):
+        raise ValueError(
+            f"endpoint {position} is invalid: want http[s]://[user:password@]host:port,"
+            " without a path, and with the password percent-encoded"
+        )
+    tls = url.scheme == "https"
+    if port is None:
+        port = DEFAULT_PORT if "://" not in text else 443 if tls else 80
+    login = None
+    if url.username is not None:
+        unquote = urllib.parse.unquote
+        login = unquote(url.username), unquote(url.password or "")
+    return Endpoint(url.hostname or "", port, tls), login
+
+
+def _basic(user: str, password: str) -> str:
+    if not user or not password or ":" in user:
+        raise ValueError("a login needs a user name without a colon, and a password")
+    return "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
+
+
+@dataclasses.dataclass(frozen=True)
+class Options:
+    """What to acquire, and how. Client.lock and Client.semaphore describe the fields."""
+
+    name: str
+    timeout: float | None
+    ttl: int
+    owner: str | None
+    labels: Mapping[str, str] | None
+    shared: bool = False
+    limit: int | None = None
+
+    def __post_init__(self) -> None:
+        _check_text("the lock's name", self.name)
+        if {"", ".", ".."} & set(self.name.split("/")):
+            raise ValueError(f'{self.name!r} has a segment that is empty, "." or ".."')
+        _check_integer("ttl", self.ttl, MAX_TTL)
+        if self.limit is not None:
+            _check_integer("limit", self.limit, MAX_LIMIT)
+        if self.owner is not None:
+            _check_text("owner", self.owner)
+        if self.timeout is not None:
+            if type(self.timeout) is bool or not isinstance(self.timeout, (int, float)):
+                raise TypeError("timeout must be a number of seconds, or None")
+            if self.timeout < 0 or math.isnan(self.timeout):
+                raise ValueError("timeout must be 0 or more; None waits without a limit")
+        if len(self.labels or {}) > MAX_LABELS:
+            raise ValueError(f"a lock has at most {MAX_LABELS} labels")
+        for key, value in (self.labels or {}).items():
+            if not isinstance(key, str) or not isinstance(value, str):
+                raise TypeError("the keys and values of labels must be strings")
+            if not key or "=" in key or "," in key + value:
+                raise ValueError(f'label {key!r}: want a key without "=", and no commas')
+
+    def mode(self) -> dict[str, object]:
+        """Return the parameters that tell the kinds of claim apart."""
+        if self.limit:
+            return {"limit": self.limit}
+        return {"shared": "true"} if self.shared else {}
+
+    def description(self) -> dict[str, object]:
+        """Return the parameters that describe the holder."""
+        query: dict[str, object] = {
+            "owner": self.owner or f"{socket.gethostname()}:{os.getpid()}"
+        }
+        if self.labels:
+            query["labels"] = ",".join(f"{k}={v}" for k, v in self.labels.items())
+        return query
+
+
+def _check_text(what: str, text: str) -> None:
+    if not isinstance(text, str):
+        raise TypeError(f"{what} must be a string, not {type(text).__name__}")
+    if not 0 < len(text.encode()) <= MAX_NAME:
+        raise ValueError(f"{what} must have 1 to {MAX_NAME} bytes")
+
+
+def _check_integer(what: str, value: int, highest: int) -> None:
+    if type(value) is bool or not isinstance(value, int):
+        raise TypeError(f"{what} must be an integer, not {type(value).__name__}")
+    if not 1 <= value <= highest:
+        raise ValueError(f"{what} must be from 1 to {highest}, not {value}")
