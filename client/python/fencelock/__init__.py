@@ -21,14 +21,14 @@ How it works:
   until a member confirms it or the session ends (_claim).
 """
 
-from ._acquisition import Acquisition, current
+from ._acquisition import Acquisition, current_lock
 from ._client import Client, lock, once, once_async, semaphore
 from ._errors import (
-    DeadlockError,
     FenceError,
     FencelockError,
     LockedError,
     LostError,
+    ReentrantError,
     SkippedError,
     StaleError,
     UnavailableError,
@@ -45,7 +45,6 @@ __all__ = [
     "AsyncLock",
     "AsyncLostEvent",
     "Client",
-    "DeadlockError",
     "Fence",
     "FenceError",
     "FencelockError",
@@ -53,13 +52,14 @@ __all__ = [
     "LockedError",
     "LostError",
     "LostEvent",
+    "ReentrantError",
     "Run",
     "Sequencer",
     "SkippedError",
     "StaleError",
     "UnavailableError",
     "UncertainError",
-    "current",
+    "current_lock",
     "fence",
     "fence_async",
     "lock",

@@ -43,7 +43,9 @@ class _Entry:
 _enclosing: contextvars.ContextVar[tuple[_Entry, ...]] = contextvars.ContextVar(
     "fencelock.enclosing", default=()
 )
-_in_tasks: set[_Entry] = set()  # the blocks of all tasks; only atomic operations touch it
+_in_tasks: set[
+    _Entry
+] = set()  # the blocks of all tasks; only atomic operations touch it
 _current: contextvars.ContextVar[BaseLock] = contextvars.ContextVar("fencelock.current")
 
 
@@ -59,7 +61,9 @@ def _deadlock_after(entry: _Entry, blocking: bool) -> float | None:
         if other.thread == entry.thread and other.task in (None, entry.task)
     }
     if blocking and entry.task:  # the wait would stop all tasks of this thread
-        neighbors = (other for other in _in_tasks.copy() if other.thread == entry.thread)
+        neighbors = (
+            other for other in _in_tasks.copy() if other.thread == entry.thread
+        )
         own.update(filter(entry.competes_with, neighbors))
     capacity = options.limit or 1
     if len(own) >= capacity:
@@ -80,7 +84,7 @@ class Acquisition:
     """A lock that is yet to be taken: by one ``with`` or ``async with``, or as a decorator.
 
     Entering raises LockedError at the timeout, UnavailableError if no member answers,
-    and DeadlockError if the caller holds the lock itself. Leaving releases the lock. It
+    and ReentrantError if the caller holds the lock itself. Leaving releases the lock. It
     raises LostError if the lock was lost meanwhile, unless the block has raised an error.
     """
 
@@ -181,7 +185,9 @@ class Acquisition:
             claim.check_process()
         # A forked child that exits leaves the lock to its parent. A coroutine that is
         # being closed may not wait.
-        return claim if claim.engine.is_running() and kind is not GeneratorExit else None
+        return (
+            claim if claim.engine.is_running() and kind is not GeneratorExit else None
+        )
 
     def _require_awaited(self, error: BaseException | None) -> None:
         if self._lock and self._lock._unawaited and isinstance(error, Exception | None):
@@ -194,16 +200,22 @@ class Acquisition:
         """Decorate a function or a coroutine function: each call takes the lock.
 
         Fields in the name, as in ``"accounts/{account}"``, are filled in from the call's
-        arguments. ``fencelock.current()`` returns the lock.
+        arguments. ``fencelock.current_lock()`` returns the lock.
         """
-        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-            raise TypeError("a generator runs after its call: use a with statement in it")
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(
+            function
+        ):
+            raise TypeError(
+                "a generator runs after its call: use a with statement in it"
+            )
         template = self._options.name
         signature = inspect.signature(function)
         for _, field, _, _ in string.Formatter().parse(template):
             root = (field or "").partition(".")[0].partition("[")[0]
             if field is not None and root not in signature.parameters:
-                raise ValueError(f"{template!r}: the function has no parameter {root!r}")
+                raise ValueError(
+                    f"{template!r}: the function has no parameter {root!r}"
+                )
 
         def acquisition(*args: Any, **kwargs: Any) -> Acquisition:
             bound = signature.bind(*args, **kwargs)
@@ -231,7 +243,9 @@ class Acquisition:
                 finally:
                     _current.reset(previous)
 
-        return cast(F, locked_async if inspect.iscoroutinefunction(function) else locked)
+        return cast(
+            F, locked_async if inspect.iscoroutinefunction(function) else locked
+        )
 
 
 def require_finished(result: object) -> object:
@@ -245,12 +259,14 @@ def require_finished(result: object) -> object:
     return result
 
 
-def current() -> Any:
+def current_lock() -> Any:
     """Return the lock of the innermost decorated function that is running.
 
     It is a Lock in a function, and an AsyncLock in a coroutine function.
     """
     lock = _current.get(None)
     if lock is None:
-        raise FencelockError("current() is for functions with the decorator @lock(...)")
+        raise FencelockError(
+            "current_lock() is for functions with the decorator @lock(...)"
+        )
     return lock

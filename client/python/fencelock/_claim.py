@@ -13,7 +13,7 @@ import math
 from . import _clock
 from ._engine import Lifetime, engine, logger
 from ._errors import (
-    DeadlockError,
+    ReentrantError,
     FencelockError,
     LockedError,
     LostError,
@@ -25,9 +25,13 @@ from ._session import Session, Sessions
 from ._settings import Options
 
 # In seconds.
-ANSWER_TIMEOUT = 5  # the least time that the cluster gets to answer, whatever the timeout
+ANSWER_TIMEOUT = (
+    5  # the least time that the cluster gets to answer, whatever the timeout
+)
 RELEASE_TIMEOUT = 5  # for which a caller waits; the release goes on without it
-POLL = 10  # of one long poll, and so the cost of a response that is lost without a trace
+POLL = (
+    10  # of one long poll, and so the cost of a response that is lost without a trace
+)
 BUSY_DELAY = 1  # after a member has refused to let another request wait
 
 
@@ -82,7 +86,9 @@ class Claim:
         except FencelockError:
             # In an outage, waiting for the release would only prolong the timeout.
             outage = self._sessions.cluster.failure
-            await asyncio.wait([self.release()], timeout=0 if outage else RELEASE_TIMEOUT)
+            await asyncio.wait(
+                [self.release()], timeout=0 if outage else RELEASE_TIMEOUT
+            )
             raise
 
     async def _acquire(self, deadlock_after: float | None) -> None:
@@ -93,7 +99,9 @@ class Claim:
         cluster = self._sessions.cluster
         # An endpoint that has never answered is more likely a mistake than an outage.
         patient = cluster.reached or timeout is not None
-        answer_by = max(end, began + ANSWER_TIMEOUT) if patient else began + ANSWER_TIMEOUT
+        answer_by = (
+            max(end, began + ANSWER_TIMEOUT) if patient else began + ANSWER_TIMEOUT
+        )
         try:
             await self._request_until(answer_by, wait=False)
             if not self.sequencer and _clock.now() < end:
@@ -107,7 +115,7 @@ class Claim:
         if self.sequencer:
             return
         if deadlock_after is not None:
-            raise DeadlockError(
+            raise ReentrantError(
                 f"{name!r} is held by this thread or task, or by the one that started it,"
                 " and locks are not reentrant: pass the lock to the code that needs it,"
                 " and use 'async with' in coroutines"
@@ -199,7 +207,9 @@ class Claim:
         """End the claim, in whatever state it is. It may be called again."""
         if self._releasing is None:
             name = self.options.name
-            self.life.end(LostError(f"the lock {name!r} was released: its block has ended"))
+            self.life.end(
+                LostError(f"the lock {name!r} was released: its block has ended")
+            )
             self._releasing = self.engine.spawn(self._withdraw())
         return self._releasing
 
@@ -229,7 +239,11 @@ class Claim:
             response = await self._sessions.cluster.send(request)
             if response.status == 204 or response.problem in _NO_CLAIM:
                 return
-            if response.problem == "denied" and not self.sequencer and not self._refusal:
+            if (
+                response.problem == "denied"
+                and not self.sequencer
+                and not self._refusal
+            ):
                 return  # so was the acquisition
             logger.warning("%s: %s; retrying", request.purpose, response.detail)
             await session.next_renewal()

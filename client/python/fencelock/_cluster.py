@@ -73,7 +73,9 @@ class Cluster:
             if len(self._ids()) != 1:  # ask again: a restored cluster has a new ID
                 await self._survey()
             if len(self._ids()) > 1:
-                found = ", ".join(f"{m.endpoint}: {m.cluster_id}" for m in self._members)
+                found = ", ".join(
+                    f"{m.endpoint}: {m.cluster_id}" for m in self._members
+                )
                 raise FencelockError(
                     f"the endpoints lead to two clusters ({found}): list those of only one"
                 )
@@ -120,7 +122,9 @@ class Cluster:
                 member = members[index]
                 attempts[engine().spawn(self._attempt(member, request))] = member
                 delay = request.wait + min(HEDGE_DELAY * backoff, MAX_HEDGE_DELAY)
-                events: list[asyncio.Future[Response] | asyncio.Future[None]] = [*attempts]
+                events: list[asyncio.Future[Response] | asyncio.Future[None]] = [
+                    *attempts
+                ]
                 if request.wait and len(members) > 1:
                     events.append(member.silence())
                 await asyncio.wait(events, timeout=delay, return_when="FIRST_COMPLETED")

@@ -27,7 +27,9 @@ _DIALECTS: dict[str, Dialect] = {
 
 def _dialect(name: str) -> Dialect:
     if name not in _DIALECTS:
-        raise FenceError(f"there is no fence for {name}: use PostgreSQL, MySQL or SQLite")
+        raise FenceError(
+            f"there is no fence for {name}: use PostgreSQL, MySQL or SQLite"
+        )
     return _DIALECTS[name]
 
 
@@ -85,7 +87,9 @@ class _Psycopg(_DBAPI):
     def __init__(self, connection: Any) -> None:
         super().__init__(connection)
         factory = connection.cursor_factory
-        if getattr(connection, "async_", False) or "psycopg.AsyncCursor" in _names(factory):
+        if getattr(connection, "async_", False) or "psycopg.AsyncCursor" in _names(
+            factory
+        ):
             raise FenceError(
                 "nobody would wait for the statements of this connection: use a"
                 " synchronous one, or an AsyncConnection of psycopg 3"
@@ -109,12 +113,16 @@ class _SQLite(_DBAPI):
 class _Django(_DBAPI):
     def __init__(self, connection: Any) -> None:
         if not hasattr(connection, "vendor"):  # a cache has the same kind of proxy
-            raise FenceError("pass django.db.connection, or one of django.db.connections")
+            raise FenceError(
+                "pass django.db.connection, or one of django.db.connections"
+            )
         super().__init__(connection)
         self.dialect = _dialect(connection.vendor)
 
     def autocommits(self) -> bool:
-        return self.dialect == "sqlite" and not self.connection.connection.in_transaction
+        return (
+            self.dialect == "sqlite" and not self.connection.connection.in_transaction
+        )
 
 
 class _AlchemyConnection(_DBAPI):
@@ -143,13 +151,18 @@ class _AlchemySession(Driver):
         _AlchemyConnection(session.connection()).run(step, sequencers)
         if step == "advance":  # what was loaded earlier may be out of date
             for instance in session.identity_map.values():
-                if not session.is_modified(instance) and instance not in session.deleted:
+                if (
+                    not session.is_modified(instance)
+                    and instance not in session.deleted
+                ):
                     session.expire(instance)
 
 
 class _AsyncAlchemy(AsyncDriver):
     async def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
-        await self.connection.run_sync(lambda sync: synchronous(sync).run(step, sequencers))
+        await self.connection.run_sync(
+            lambda sync: synchronous(sync).run(step, sequencers)
+        )
 
     def disable(self) -> None:
         def refuse(*_: object) -> None:

@@ -32,7 +32,9 @@ class Engine:
 
     def __init__(self) -> None:
         self.pid = os.getpid()
-        self._tasks: set[asyncio.Task[Any]] = set()  # the loop keeps only weak references
+        self._tasks: set[
+            asyncio.Task[Any]
+        ] = set()  # the loop keeps only weak references
         # A forked child shares an epoll instance with its parent, and would empty it on exit.
         selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
         self._loop = asyncio.SelectorEventLoop(selector())
@@ -136,8 +138,12 @@ class _Call(Generic[T]):
         return self._task.result()
 
 
-_engines: dict[int, Engine] = {}  # by process ID, since uWSGI forks without Python's hooks
-_inherited: list[Engine] = []  # kept, so that a child does not close its parent's streams
+_engines: dict[
+    int, Engine
+] = {}  # by process ID, since uWSGI forks without Python's hooks
+_inherited: list[
+    Engine
+] = []  # kept, so that a child does not close its parent's streams
 
 
 def engine() -> Engine:

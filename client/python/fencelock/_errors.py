@@ -9,7 +9,7 @@ class LockedError(FencelockError):
     """Somebody else held the lock until the timeout. Try again later."""
 
 
-class DeadlockError(FencelockError):
+class ReentrantError(FencelockError):
     """The caller would wait for a lock that it holds itself. Locks are not reentrant."""
 
 

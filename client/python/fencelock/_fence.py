@@ -22,7 +22,9 @@ _entered: set[tuple[int, Sequencer]] = set()
 class _Fences:
     """The fences of several locks, on one connection."""
 
-    def __init__(self, connection: object, locks: Sequence["BaseLock | Sequencer"]) -> None:
+    def __init__(
+        self, connection: object, locks: Sequence["BaseLock | Sequencer"]
+    ) -> None:
         if not locks:
             raise TypeError("pass at least one lock")
         sequencers = set()
@@ -110,7 +112,9 @@ class Fence:
     ) -> None:
         if self._fences.unmark(self._ours, failed=kind is not None):
             # After an error, this closes protected tables in case the caller commits.
-            with contextlib.suppress(*([Exception] if kind else [])), _translated("leave"):
+            with contextlib.suppress(*([Exception] if kind else [])), _translated(
+                "leave"
+            ):
                 self._driver.run("leave", self._ours)
 
 
@@ -194,7 +198,9 @@ class AsyncFence(Coroutine[Any, Any, None]):
     ) -> None:
         tell = self._fences.unmark(self._ours, failed=kind is not None)
         if tell and isinstance(error, Exception | None):  # a cancellation does not wait
-            with contextlib.suppress(*([Exception] if kind else [])), _translated("leave"):
+            with contextlib.suppress(*([Exception] if kind else [])), _translated(
+                "leave"
+            ):
                 await self._driver.run("leave", self._ours)
 
 

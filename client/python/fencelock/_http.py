@@ -16,7 +16,9 @@ from ._errors import FencelockError
 from ._settings import Endpoint, Settings
 
 MAX_IDLE = 16  # connections to one member
-IDLE_TIMEOUT = 30  # seconds; members close a connection after 120, proxies often after 60
+IDLE_TIMEOUT = (
+    30  # seconds; members close a connection after 120, proxies often after 60
+)
 MAX_BODY = 8 << 20  # bytes; a record has up to 1 MiB
 
 

@@ -83,7 +83,10 @@ class BaseLock:
     def headers(self) -> dict[str, str]:
         """The headers for one request to a fenced service. Read it anew for each."""
         self._claim.check_process()
-        return {"Fencing-Token": str(self.sequencer), "Fencing-Request": uuid.uuid4().hex}
+        return {
+            "Fencing-Token": str(self.sequencer),
+            "Fencing-Request": uuid.uuid4().hex,
+        }
 
     def check(self) -> None:
         """Raise LostError if the lock was released, is known to be lost, or may have expired.

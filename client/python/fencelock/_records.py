@@ -16,9 +16,13 @@ MAX_VALUE = 1 << 20  # bytes
 
 def encode(value: bytes | str) -> bytes:
     if not isinstance(value, (bytes, str)):
-        raise TypeError(f"a value must be bytes or a string, not {type(value).__name__}")
+        raise TypeError(
+            f"a value must be bytes or a string, not {type(value).__name__}"
+        )
     value = value.encode() if isinstance(value, str) else value
-    if len(value) > MAX_VALUE:  # a member may hang up, which would look like a lost answer
+    if (
+        len(value) > MAX_VALUE
+    ):  # a member may hang up, which would look like a lost answer
         raise ValueError("a value must not be larger than 1 MiB")
     return value
 
@@ -26,7 +30,9 @@ def encode(value: bytes | str) -> bytes:
 class Records:
     def __init__(self, claim: Claim) -> None:
         self._claim = claim
-        self._mutex = asyncio.Lock()  # each request needs the revision of the one before
+        self._mutex = (
+            asyncio.Lock()
+        )  # each request needs the revision of the one before
         self._revision: str | None = None
         self._pending: Request | None = None
 

@@ -37,7 +37,9 @@ def check_tick(tick: datetime.datetime) -> None:
         )
 
 
-async def start(claim: Claim, tick: datetime.datetime, at_most_once: bool) -> Run | None:
+async def start(
+    claim: Claim, tick: datetime.datetime, at_most_once: bool
+) -> Run | None:
     """Start a run. If the tick has succeeded already, return that run instead."""
     request = claim.holder_request("start a run of", "POST", "runs")
     request.query = {

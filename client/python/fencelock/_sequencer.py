@@ -37,4 +37,6 @@ class Sequencer:
             sequencer = cls(name, int(token))
             if str(sequencer) == text:
                 return sequencer
-        raise FenceError(f"{text!r:.300} is not a sequencer of the exclusive lock {name!r}")
+        raise FenceError(
+            f"{text!r:.300} is not a sequencer of the exclusive lock {name!r}"
+        )

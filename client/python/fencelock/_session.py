@@ -59,7 +59,9 @@ class Session:
         if _clock.now() < self._deadline:
             return None
         cause = self._renewal.failure
-        reason = cause or "the process was paused, or other work has starved its renewals"
+        reason = (
+            cause or "the process was paused, or other work has starved its renewals"
+        )
         error = LostError(f"the session was not renewed within {self._ttl} s: {reason}")
         error.__cause__ = cause
         return error
@@ -101,7 +103,9 @@ class Session:
             if not self.is_alive():  # the program may have been told so already
                 return
             if response.problem == "gone":
-                error = LostError("the session has expired, or was ended by somebody else")
+                error = LostError(
+                    "the session has expired, or was ended by somebody else"
+                )
                 error.__cause__ = self._renewal.failure or response.error()
                 self.lose(error)
                 return

@@ -137,14 +137,18 @@ class Options:
             if type(self.timeout) is bool or not isinstance(self.timeout, (int, float)):
                 raise TypeError("timeout must be a number of seconds, or None")
             if self.timeout < 0 or math.isnan(self.timeout):
-                raise ValueError("timeout must be 0 or more; None waits without a limit")
+                raise ValueError(
+                    "timeout must be 0 or more; None waits without a limit"
+                )
         if len(self.labels or {}) > MAX_LABELS:
             raise ValueError(f"a lock has at most {MAX_LABELS} labels")
         for key, value in (self.labels or {}).items():
             if not isinstance(key, str) or not isinstance(value, str):
                 raise TypeError("the keys and values of labels must be strings")
             if not key or "=" in key or "," in key + value:
-                raise ValueError(f'label {key!r}: want a key without "=", and no commas')
+                raise ValueError(
+                    f'label {key!r}: want a key without "=", and no commas'
+                )
 
     def mode(self) -> dict[str, object]:
         """Return the parameters that tell the kinds of claim apart."""

@@ -70,7 +70,9 @@ def _advance_mysql(database: Database, sequencers: Sequence[Sequencer]) -> None:
         for statement in statements("mysql", "advance", sequencers):
             database.execute(*statement)
 
-    if _fails_with(_MYSQL_IN_TRANSACTION, database.execute, "SET TRANSACTION READ WRITE"):
+    if _fails_with(
+        _MYSQL_IN_TRANSACTION, database.execute, "SET TRANSACTION READ WRITE"
+    ):
         # An earlier read may have fixed the snapshot, which would hide what the previous
         # holder has written. PostgreSQL and SQLite refuse that by themselves.
         seen = [_passes(database, sequencer) for sequencer in sequencers]
