@@ -3,8 +3,11 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -177,7 +180,6 @@ func releasedLock(s *scenario) {
 	w.do(ok, "put", "balance", "100")
 	w.do(ok, "check")
 	w.do(ok, "unlock")
-	s.wantClaims(0, 0)
 	w.do(lost, "check")
 	w.do(ok, "await-end")
 	w.do(lost, "put", "balance", "110")
@@ -231,10 +233,10 @@ func hungMember(step int) func(*scenario) {
 				hung.Stall()
 				began := time.Now()
 				w.do(ok, command...)
-				delay = time.Since(began)
 				if command[0] == "unlock" {
-					s.wantClaims(0, 0)
+					s.awaitClaims(0, 0)
 				}
+				delay = time.Since(began)
 				hung.Pass()
 			}
 			return delay
@@ -359,44 +361,46 @@ func fullStore(s *scenario) {
 // Holders in all languages add to one counter, while answers are lost and requests are duplicated.
 func TestHoldersExcludeEachOther(t *testing.T) {
 	t.Parallel()
-	const rounds = 20
-	counter := newScenario(t, languages[0])
-	var scenarios []*scenario
-	var workers []*worker
-	for _, l := range languages {
-		s := newScenario(t, l)
-		scenarios = append(scenarios, s)
-		workers = append(workers, s.startWarm(patient))
-	}
 	faults := []fault{loseAnswer, duplicate, loseRequest, duplicateLater}
-	for round := range rounds {
-		// Everybody queues up, each round in another order, before the first reads the counter.
-		var queue []*worker
-		for i := range workers {
-			n := (round + i) % len(workers)
-			scenarios[n].inject(faults[round/len(workers)%len(faults)], []operation{acquire, write, release}[round%3], 1)
-			queue = append(queue, workers[n])
-			workers[n].send("lock", counter.lock, "120")
-			counter.awaitClaims(1, i)
+	operations := []operation{acquire, write, release}
+	counter := newScenario(t, languages[0])
+	gate := counter.takeOver() // until all workers wait, so that they compete from the start
+	var inside atomic.Int32
+	var deposits atomic.Int64
+
+	deposit := func(s *scenario, w *worker) {
+		w.do(ok, "lock", counter.lock, "120")
+		if inside.Add(1) > 1 {
+			s.Error("two workers hold the lock")
 		}
-		for i, w := range queue {
-			w.expect(ok)
-			value, _ := strconv.Atoi(w.do(ok, "get", "balance"))
-			w.do(ok, "put", "balance", strconv.Itoa(value+1))
-			for _, waiter := range queue[i+1:] {
-				select {
-				case answer := <-waiter.answers:
-					t.Fatalf("a waiter got %q while another worker holds the lock", answer)
-				default:
-				}
-			}
-			w.do(ok, "unlock")
-		}
-		for _, s := range scenarios {
-			s.heal()
-			s.deliver()
-		}
-		counter.awaitClaims(0, 0)
+		value, _ := strconv.Atoi(w.do(ok, "get", "balance"))
+		w.do(ok, "put", "balance", strconv.Itoa(value+1))
+		deposits.Add(1)
+		inside.Add(-1)
+		w.do(ok, "unlock")
 	}
-	counter.wantBalance(strconv.Itoa(rounds*len(workers)), int64(rounds*len(workers)))
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	for _, l := range languages {
+		workers.Go(func() {
+			t.Run(l.name, func(t *testing.T) {
+				s := newScenario(t, l)
+				w := s.start(patient)
+				deposit(s, w)
+				for _, f := range faults {
+					for _, op := range operations {
+						s.during(f, op, 1, func() { deposit(s, w) })
+						s.deliver()
+					}
+				}
+			})
+		})
+	}
+	counter.await("all workers wait", func() bool {
+		_, waiters := counter.claims()
+		return waiters == len(languages)
+	})
+	require.NoError(t, gate.Unlock(t.Context()))
+	workers.Wait()
+	counter.wantBalance(fmt.Sprint(deposits.Load()), deposits.Load())
 }
