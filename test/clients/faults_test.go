@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -362,22 +363,22 @@ func fullStore(s *scenario) {
 func TestHoldersExcludeEachOther(t *testing.T) {
 	t.Parallel()
 	faults := []fault{loseAnswer, duplicate, loseRequest, duplicateLater}
-	operations := []operation{acquire, write, release}
 	counter := newScenario(t, languages[0])
 	gate := counter.takeOver() // until all workers wait, so that they compete from the start
 	var inside atomic.Int32
 	var deposits atomic.Int64
 
-	deposit := func(s *scenario, w *worker) {
-		w.do(ok, "lock", counter.lock, "120")
+	deposit := func(s *scenario, w *worker, f fault) {
+		s.during(f, acquire, 1, func() { w.do(ok, "lock", counter.lock, "120") })
 		if inside.Add(1) > 1 {
 			s.Error("two workers hold the lock")
 		}
 		value, _ := strconv.Atoi(w.do(ok, "get", "balance"))
-		w.do(ok, "put", "balance", strconv.Itoa(value+1))
+		s.during(f, write, 1, func() { w.do(ok, "put", "balance", strconv.Itoa(value+1)) })
 		deposits.Add(1)
 		inside.Add(-1)
-		w.do(ok, "unlock")
+		s.during(f, release, 1, func() { w.do(ok, "unlock") })
+		s.deliver()
 	}
 	var workers sync.WaitGroup
 	defer workers.Wait()
@@ -385,13 +386,9 @@ func TestHoldersExcludeEachOther(t *testing.T) {
 		workers.Go(func() {
 			t.Run(l.name, func(t *testing.T) {
 				s := newScenario(t, l)
-				w := s.start(patient)
-				deposit(s, w)
-				for _, f := range faults {
-					for _, op := range operations {
-						s.during(f, op, 1, func() { deposit(s, w) })
-						s.deliver()
-					}
+				w := s.startWarm(patient)
+				for _, f := range slices.Repeat(faults, 3) {
+					deposit(s, w, f)
 				}
 			})
 		})
