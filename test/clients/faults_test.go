@@ -302,10 +302,10 @@ func waiterKeepsPlace(s *scenario) {
 	holder := s.takeOver()
 	first, links := s.startBehindLinks(patient)
 	first.send("lock", s.lock, "120")
-	s.awaitClaims(1, 1)
+	s.awaitQueue(1)
 	second := s.start(patient)
 	second.send("lock", s.lock, "120")
-	s.awaitClaims(1, 2)
+	s.awaitQueue(2)
 	links[0].Refuse()
 	for _, link := range links {
 		link.Reset()
@@ -393,10 +393,7 @@ func TestHoldersExcludeEachOther(t *testing.T) {
 			})
 		})
 	}
-	counter.await("all workers wait", func() bool {
-		_, waiters := counter.claims()
-		return waiters == len(languages)
-	})
+	counter.awaitQueue(len(languages))
 	require.NoError(t, gate.Unlock(t.Context()))
 	workers.Wait()
 	counter.wantBalance(fmt.Sprint(deposits.Load()), deposits.Load())

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -196,6 +197,15 @@ func (s *scenario) awaitClaims(wantHolders, wantWaiters int) {
 	require.Eventually(s, 40*time.Second, 50*time.Millisecond, "the lock has the expected claims", func() bool {
 		holders, waiters := s.claims()
 		return holders == wantHolders && waiters == wantWaiters
+	})
+}
+
+// awaitQueue waits until n claims have their places in the queue. That of a first try is tentative, and has none.
+func (s *scenario) awaitQueue(n int) {
+	s.Helper()
+	s.await(fmt.Sprint(n, " claims wait"), func() bool {
+		info, err := s.observer.Inspect(s.Context(), s.lock)
+		return err == nil && len(slices.DeleteFunc(info.Waiters, func(c client.Claim) bool { return c.Tentative })) == n
 	})
 }
 

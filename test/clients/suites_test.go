@@ -51,8 +51,7 @@ func runIn(t *testing.T, dir string, variables []string, program string, args ..
 	defer cancel()
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Dir = dir
-	cmd.Env = append(cmd.Environ(), "PYTHONDONTWRITEBYTECODE=1")
-	cmd.Env = append(cmd.Env, variables...)
+	cmd.Env = append(cmd.Environ(), variables...)
 	cmd.WaitDelay = 10 * time.Second // for children that keep its output open
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%s: %v\n%s", cmd, err, out)

@@ -80,7 +80,7 @@ func startWorker(t *testing.T, l language, cfg settings, endpoints []string) *wo
 	need(t, l.command[0])
 	args := slices.Concat(l.command[1:], []string{strings.Join(endpoints, ","), fmt.Sprint(cfg.ttl)})
 	cmd := exec.Command(l.command[0], args...)
-	cmd.Env = append(os.Environ(), fmt.Sprint(workerVariable, "=", cfg.requestTimeout), "PYTHONPATH=../../client/python", "PYTHONDONTWRITEBYTECODE=1")
+	cmd.Env = append(os.Environ(), fmt.Sprint(workerVariable, "=", cfg.requestTimeout), "PYTHONPATH=../../client/python")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // or a stopped one is woken when the test's group is orphaned
 	var log strings.Builder
 	cmd.Stderr = &log
