@@ -34,6 +34,9 @@ export class ReentrantError extends FencelockError {}
 /** A tick was left out: a later one has started, or it has failed and is not tried again. */
 export class SkippedError extends FencelockError {}
 
+/** The fence would protect nothing where it was called. Correct the program. */
+export class FenceError extends FencelockError {}
+
 /** Options of each call. Those of a client are the defaults of its calls. */
 export interface ClaimOptions {
   /** Seconds until others get the lock if this process dies, from 1 to 60. The default is 15. */
@@ -193,4 +196,66 @@ export interface Lock extends Hold {
   put(key: string, value: string | Uint8Array): Promise<void>
   /** Deletes a record, if it exists. The errors are those of put. */
   delete(key: string): Promise<void>
+  /** Calls the function fence with this lock. */
+  fence(dialect: Dialect, tx: Connection | QueryFunction): Promise<void>
+  fence<T>(dialect: Dialect, tx: Connection | QueryFunction, work: TransactionWork<T>): Promise<T>
+  /** Calls the function transaction with this lock. */
+  transaction<T>(dialect: Dialect, database: Connection | Pool, work: TransactionWork<T>): Promise<T>
 }
+
+/** "mysql" is also for MariaDB. */
+export type Dialect = "postgresql" | "mysql" | "sqlite"
+
+/** One connection of pg, mysql, mysql2 or sqlite3, or a wrapper around one of another driver. */
+export type Connection =
+  | { query: Function; escapeLiteral: Function }
+  | { query: Function; threadId: number | null }
+  | { all: Function; interrupt: Function }
+  | { query: QueryFunction; singleConnection: true }
+
+/** A pool of pg, mysql or mysql2. */
+export type Pool = { connect: Function; totalCount: number } | { getConnection: Function }
+
+/** Runs a statement in the caller's transaction, and returns its rows in any form. */
+export type QueryFunction = (sql: string, parameters?: any) => object | PromiseLike<unknown>
+
+/** A lock that is held here, or the name of one and the Fencing-Token header of its holder. */
+export type Guard = Lock | { name: string; sequencer: string | string[] | null | undefined }
+
+/** The handle of a fenced transaction. It refuses statements once its function has ended. */
+export interface Transaction {
+  /** Takes and returns what the driver's query does (all, for sqlite3), but always as a promise. */
+  query<Result = any>(statement: string | object, parameters?: unknown): Promise<Result>
+}
+
+export type TransactionWork<T> = (tx: Transaction) => T | PromiseLike<T>
+
+/**
+ * Passes the fence of one or more locks. Call it first in a transaction of your own, and roll back
+ * if it rejects: with StaleError if a newer holder has passed, with FenceError if tx is a pool or
+ * has no open transaction, or with the driver's error.
+ *
+ * With work, it then calls that, and rejects with UncertainError if the transaction ended meanwhile.
+ */
+export function fence(
+  dialect: Dialect,
+  tx: Connection | QueryFunction,
+  locks: Guard | readonly Guard[],
+): Promise<void>
+export function fence<T>(
+  dialect: Dialect,
+  tx: Connection | QueryFunction,
+  locks: Guard | readonly Guard[],
+  work: TransactionWork<T>,
+): Promise<T>
+
+/**
+ * Begins a transaction, passes the fence, calls work, and commits; if work throws, it rolls back.
+ * It has the errors of fence. UncertainError means that something may have been committed.
+ */
+export function transaction<T>(
+  dialect: Dialect,
+  database: Connection | Pool,
+  locks: Guard | readonly Guard[],
+  work: TransactionWork<T>,
+): Promise<T>

@@ -31,3 +31,7 @@ export class ReentrantError extends FencelockError {
 export class SkippedError extends FencelockError {
   name = "SkippedError"
 }
+
+export class FenceError extends FencelockError {
+  name = "FenceError"
+}

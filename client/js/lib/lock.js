@@ -2,6 +2,7 @@
 
 import { randomUUID } from "node:crypto"
 import { LostError, UncertainError } from "./errors.js"
+import { claims } from "./guards.js"
 import { Records } from "./records.js"
 import { fence, transaction } from "./sql.js"
 import { atMost, keepAlive } from "./time.js"
@@ -63,6 +64,7 @@ export class Lock extends Hold {
     this.sequencer = claim.sequencer
     this.token = claim.sequencer.split("#").at(-1)
     this.#records = new Records(claim)
+    claims.set(this, claim)
   }
 
   get headers() {
@@ -82,8 +84,8 @@ export class Lock extends Hold {
     return keepAlive(this.#records.delete(key))
   }
 
-  fence(dialect, tx) {
-    return fence(dialect, tx, this)
+  fence(dialect, tx, work) {
+    return fence(dialect, tx, this, work)
   }
 
   transaction(dialect, database, work) {

@@ -1,17 +1,11 @@
 import assert from "node:assert/strict"
 import { execFileSync } from "node:child_process"
-import { cpSync, mkdtempSync, rmSync } from "node:fs"
-import { tmpdir } from "node:os"
+import { cpSync, rmSync } from "node:fs"
 import { join } from "node:path"
 import { describe, it } from "node:test"
 import { fileURLToPath } from "node:url"
-import { connect, eventually, freed, members, program, proxy, root, unique } from "./support.js"
-
-function temporaryDirectory(t) {
-  const directory = mkdtempSync(join(tmpdir(), "fencelock-"))
-  t.after(() => rmSync(directory, { recursive: true }))
-  return directory
-}
+import { connect, eventually, freed, members, program, proxy } from "./support.js"
+import { root, temporaryDirectory, unique } from "./support.js"
 
 describe("a process", { concurrency: 3, timeout: 300_000 }, () => {
   it("keeps its lock while its event loop and thread pool are blocked", async (t) => {
@@ -105,7 +99,9 @@ describe("a process", { concurrency: 3, timeout: 300_000 }, () => {
 
   it("renews without the worker thread if a bundler has left its file out", async (t) => {
     const cwd = temporaryDirectory(t)
-    cpSync(fileURLToPath(root), cwd, { recursive: true })
+    for (const file of ["package.json", "fencelock.js", "lib"]) {
+      cpSync(fileURLToPath(new URL(file, root)), join(cwd, file), { recursive: true })
+    }
     rmSync(join(cwd, "lib/worker.js"))
     const faults = await proxy(t, members[2])
     const source = `import { once } from "node:events"

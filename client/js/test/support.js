@@ -1,11 +1,16 @@
 // What the tests share. They run in the rig of test/clients, whose README has its variables.
 
 import assert from "node:assert/strict"
-import { execFile, spawn } from "node:child_process"
+import { execFile, execFileSync, spawn } from "node:child_process"
 import { randomUUID } from "node:crypto"
 import { once } from "node:events"
+import { mkdtempSync, rmSync } from "node:fs"
+import { createRequire } from "node:module"
+import { tmpdir } from "node:os"
+import { join } from "node:path"
 import { createInterface } from "node:readline"
 import { setTimeout as sleep } from "node:timers/promises"
+import { fileURLToPath } from "node:url"
 import { promisify } from "node:util"
 import { Client } from "fencelock"
 
@@ -76,14 +81,15 @@ export async function cli(...args) {
 }
 
 export async function inspect(name) {
-  const state = await control("GET", `${members[1]}/v1/locks/${name}`)
+  const state = await control("GET", `${members[1]}/v1/locks/${encodeURIComponent(name)}`)
   return { ...state, holders: state.holders ?? [], waiters: state.waiters ?? [] }
 }
 
 /** Takes a lock away from its first holder. */
 export async function breakLock(name) {
   const { holders } = await inspect(name)
-  await control("POST", `${members[1]}/v1/break/${name}?token=${holders[0].token}`)
+  const path = `break/${encodeURIComponent(name)}?token=${holders[0].token}`
+  await control("POST", `${members[1]}/v1/${path}`)
 }
 
 export async function eventually(what, condition, seconds = 60) {
@@ -134,4 +140,16 @@ export function program(t, source, { env, cwd = root } = {}) {
       return stderr
     },
   }
+}
+
+/** Makes the drivers and TypeScript available, and returns a function that loads them. */
+export function modules() {
+  execFileSync(fileURLToPath(new URL("modules.sh", import.meta.url)), { stdio: "inherit" })
+  return createRequire(import.meta.url)
+}
+
+export function temporaryDirectory(t) {
+  const directory = mkdtempSync(join(tmpdir(), "fencelock-"))
+  defer(t, () => rmSync(directory, { recursive: true }))
+  return directory
 }

@@ -1,0 +1,271 @@
+import assert from "node:assert/strict"
+import { describe, it } from "node:test"
+import { FenceError, LostError, StaleError, UncertainError, fence, transaction } from "fencelock"
+import { database } from "./databases.js"
+import { breakLock, connect, deferred, unique } from "./support.js"
+
+const PRODUCTION = [
+  "lock_timeout = '500ms'",
+  "statement_timeout = '30s'",
+  "idle_in_transaction_session_timeout = '120s'",
+  "default_transaction_isolation = 'serializable'",
+]
+
+const setups = {
+  PostgreSQL: { dialect: "postgresql" },
+  "PgBouncer and production settings": { dialect: "postgresql", bouncer: true, settings: PRODUCTION },
+  MariaDB: { dialect: "mysql" },
+  SQLite: { dialect: "sqlite" },
+}
+
+const set = (balance) => `UPDATE accounts SET balance = ${balance}`
+const held = (name, token) => ({ name, sequencer: `${name}#${token}` })
+
+// The transaction of an ORM: it begins, commits, rolls back, and starts over after a conflict.
+async function ownTransaction(query, work) {
+  for (;;) {
+    await query("BEGIN")
+    try {
+      await work()
+      return await query("COMMIT")
+    } catch (error) {
+      await query("ROLLBACK").catch(() => {})
+      if (error.errno !== 1213 && error.code !== "40001") throw error
+    }
+  }
+}
+
+// Runs the tests of one database in turn, each with a balance of 100.
+function suite(title, setup, define) {
+  it(title, async (t) => {
+    const db = await database(t, setup)
+    const client = connect(t)
+    const tests = []
+    define({ db, client, test: (name, run) => tests.push([name, run]) })
+    for (const [name, run] of tests) {
+      await t.test(name, async () => {
+        await db.query(set(100))
+        await run(await db.open())
+      })
+    }
+  })
+}
+
+describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
+  for (const [title, setup] of Object.entries(setups)) {
+    suite(`in ${title}`, setup, ({ db, client, test }) => {
+      const { dialect } = setup
+      const overtake = async (name) => {
+        await breakLock(name)
+        const { connection } = await db.open()
+        await client.lock(name, (lock) =>
+          lock.transaction(dialect, connection, (tx) => tx.query(set(500))),
+        )
+      }
+
+      test("refuses a late write, however it is called", async ({ connection, query }) => {
+        const ways = [
+          (lock) => lock.transaction(dialect, connection, (tx) => tx.query(set(90))),
+          (lock) => lock.transaction(dialect, { query, singleConnection: true }, () => {}),
+          (lock) => ownTransaction(query, () => lock.fence(dialect, connection)),
+          (lock) => ownTransaction(query, () => lock.fence(dialect, (sql) => query(sql))),
+          (lock) => ownTransaction(query, () => lock.fence(dialect, query, () => query(set(90)))),
+        ]
+        for (const write of ways) {
+          const lock = await client.acquire(`${unique()}/it's?$1 ü😀\\`)
+          await write(lock)
+          await overtake(lock.name)
+          await assert.rejects(write(lock), StaleError)
+          assert.equal(lock.held, false)
+          assert.equal(await db.balance(), 500)
+        }
+      })
+
+      test("keeps all 63 bits of a token, and checks whose it is", async ({ connection }) => {
+        const name = unique()
+        const pass = (guard) => transaction(dialect, connection, guard, () => {})
+        await pass(held(name, "9223372036854775807"))
+        await assert.rejects(pass(held(name, "9223372036854775806")), StaleError)
+        for (const sequencer of [undefined, "other#1", `${name}#1/shared`, `${name}#1);--`, "%#1"]) {
+          await assert.rejects(pass({ name, sequencer }), FenceError)
+        }
+        await assert.rejects(pass(await client.acquire(name, { shared: true })), FenceError)
+      })
+
+      test("names the cure if the cluster is newer than the database", async ({ connection }) => {
+        const lock = await client.acquire(unique())
+        await transaction(dialect, connection, held(lock.name, 2n ** 62n), () => {})
+        await assert.rejects(
+          lock.transaction(dialect, connection, assert.fail),
+          (error) => !(error instanceof LostError) && /--token-floor now/.test(error.message),
+        )
+      })
+
+      test("refuses whatever would not be fenced", async ({ connection, query }) => {
+        const lock = await client.acquire(unique())
+        const refused = (tx, message) =>
+          assert.rejects(lock.fence(dialect, tx), { name: "FenceError", message })
+        await refused(connection, /no transaction/)
+        await refused((sql) => query(sql), /no transaction/)
+        await ownTransaction(query, async () => {
+          await refused(async (sql) => void query(sql), /did not return the rows/)
+          await refused((sql) => ({ sql }), /did not return the rows/)
+          await refused({ query }, /not known to be one connection/)
+          await refused(undefined, /not known to be one connection/)
+          if (db.pool) await refused(db.pool(), /is a pool/)
+        })
+        if (db.pool) await assert.rejects(lock.transaction(dialect, db.pool(), () => {}), /handle/)
+        await lock.release()
+        await assert.rejects(lock.transaction(dialect, connection, assert.fail), /was released/)
+      })
+
+      test("leaves the caller's open transaction alone", async ({ connection, query }) => {
+        const guard = held(unique(), 1)
+        const refused = (why) =>
+          assert.rejects(transaction(dialect, connection, guard, assert.fail), why)
+        await ownTransaction(query, async () => {
+          await query(set(90))
+          await refused(/open transaction/)
+        })
+        assert.equal(await db.balance(), 90)
+        await transaction(dialect, connection, guard, () => refused(/another transaction/))
+        await query(set(80)) // autocommit is back
+        assert.equal(await db.balance(), 80)
+      })
+
+      test("refuses the other branch of a Promise.all that has failed", async ({ connection }) => {
+        const lock = await client.acquire(unique())
+        const slow = deferred()
+        let branch
+        const failing = lock.transaction(dialect, db.pool?.() ?? connection, async (tx) => {
+          await tx.query(set(95))
+          branch = slow.promise.then(() => tx.query(set(90)))
+          await Promise.all([branch, Promise.reject(new Error("the mail server is down"))])
+        })
+        await assert.rejects(failing, /mail server/)
+        assert.equal(await db.balance(), 100)
+        await overtake(lock.name)
+        slow.resolve()
+        await assert.rejects(branch, /has ended/)
+        assert.equal(await db.balance(), 500)
+      })
+
+      test("allows savepoints after it, but notices one before", async ({ connection, query }) => {
+        const guard = held(unique(), 1)
+        await transaction(dialect, connection, guard, async (tx) => {
+          await tx.query(set(90))
+          await tx.query("SAVEPOINT later")
+          await tx.query(set(0))
+          await tx.query("ROLLBACK TO SAVEPOINT later")
+        })
+        const undone = ownTransaction(query, async () => {
+          await query("SAVEPOINT earlier")
+          await fence(dialect, connection, guard, async () => {
+            await query("ROLLBACK TO SAVEPOINT earlier")
+            await query(set(0))
+          })
+        })
+        await assert.rejects(undone, UncertainError)
+        assert.equal(await db.balance(), 90)
+      })
+
+      test("refuses a commit in the block, or reports it", async ({ connection, query }) => {
+        const lock = await client.acquire(unique())
+        const committing = lock.transaction(dialect, connection, async (tx) => {
+          await assert.rejects(tx.query("/* done */ commit"), /would end/)
+          await query("COMMIT")
+          await overtake(lock.name)
+        })
+        await assert.rejects(committing, UncertainError)
+      })
+
+      test("takes several locks in any order", async () => {
+        const guards = [held(unique(), 2), held(unique(), 2)]
+        const withdraw = async (locks) => {
+          const { connection } = await db.open()
+          // Equal tokens evict nobody, and so may meet the production lock_timeout.
+          const attempt = () =>
+            transaction(dialect, connection, locks, (tx) => tx.query(set("balance - 10"))).catch(
+              (error) => (error.code === "55P03" ? attempt() : Promise.reject(error)),
+            )
+          return attempt()
+        }
+        const reversed = [...guards].reverse()
+        await Promise.all([guards, reversed, guards, reversed].map(withdraw))
+        await assert.rejects(withdraw([guards[0], held(guards[1].name, 1)]), StaleError)
+        assert.equal(await db.balance(), 60)
+      })
+
+      if (dialect === "sqlite") {
+        test("sends nothing after an error that has rolled back", async ({ connection }) => {
+          const swallowing = transaction(dialect, connection, held(unique(), 1), (tx) =>
+            Promise.allSettled([
+              tx.query("INSERT OR ROLLBACK INTO accounts VALUES (42, 0)"),
+              tx.query(set(0)),
+            ]),
+          )
+          await assert.rejects(swallowing, /has rolled back/)
+          assert.equal(await db.balance(), 100)
+        })
+        return
+      }
+
+      test("evicts a holder that has stalled in its transaction", async ({ connection, query }) => {
+        const lock = await client.acquire(unique())
+        const stalled = lock.transaction(dialect, db.pool(), async (tx) => {
+          await tx.query(set(95))
+          await breakLock(lock.name)
+          const next = await client.acquire(lock.name)
+          await ownTransaction(query, async () => {
+            await next.fence(dialect, connection)
+            await query(set(500))
+          })
+          await tx.query(set(90))
+        })
+        await assert.rejects(stalled, LostError)
+        assert.equal(await db.balance(), 500)
+      })
+
+      test("evicts a holder from a transaction of its own", async ({ connection, query }) => {
+        const lock = await client.acquire(unique())
+        await query("BEGIN")
+        await lock.fence(dialect, connection)
+        await overtake(lock.name)
+        await assert.rejects(query(set(90)))
+        assert.equal(await db.balance(), 500)
+      })
+
+      test("does not roll back the writes of a pool's other users", async () => {
+        const pool = db.pool()
+        const declined = transaction(dialect, pool, held(unique(), 1), async (tx) => {
+          await tx.query("SELECT 1")
+          await new Promise((resolve) => pool.query(set(90), resolve))
+          throw new Error("declined")
+        })
+        await assert.rejects(declined, /declined/)
+        assert.equal(await db.balance(), 90)
+      })
+
+      test("reports a commit without an answer as uncertain", async ({ query }) => {
+        const lossy = async (sql) => {
+          const rows = await query(sql)
+          if (sql === "COMMIT") throw new Error("connection reset")
+          return rows
+        }
+        const connection = { query: lossy, singleConnection: true }
+        const write = transaction(dialect, connection, held(unique(), 1), (tx) => tx.query(set(90)))
+        await assert.rejects(write, UncertainError)
+        assert.equal(await db.balance(), 90)
+      })
+
+      if (dialect !== "postgresql") return
+      test("reports no success after an error that was swallowed", async ({ connection }) => {
+        const swallowing = transaction(dialect, connection, held(unique(), 1), async (tx) => {
+          await tx.query(set(90))
+          await tx.query("SELECT 1 / 0").catch(() => {})
+        })
+        await assert.rejects(swallowing, { code: "25P02" })
+      })
+    })
+  }
+})
