@@ -53,7 +53,7 @@ export interface WaitOptions extends ClaimOptions {
    * once. The cluster always has 5 seconds for its first answer. By default, there is no limit.
    */
   timeout?: number
-  /** Ends the wait, and rejects with the signal's reason. It has no effect once the lock is held. */
+  /** Ends the wait, and rejects with the signal's reason. It has no effect after the wait. */
   signal?: AbortSignal
 }
 
@@ -200,7 +200,7 @@ export interface Lock extends Hold {
   fence(dialect: Dialect, tx: Connection | QueryFunction): Promise<void>
   fence<T>(dialect: Dialect, tx: Connection | QueryFunction, work: TransactionWork<T>): Promise<T>
   /** Calls the function transaction with this lock. */
-  transaction<T>(dialect: Dialect, database: Connection | Pool, work: TransactionWork<T>): Promise<T>
+  transaction<T>(dialect: Dialect, db: Connection | Pool, work: TransactionWork<T>): Promise<T>
 }
 
 /** "mysql" is also for MariaDB. */
@@ -235,7 +235,7 @@ export type TransactionWork<T> = (tx: Transaction) => T | PromiseLike<T>
  * if it rejects: with StaleError if a newer holder has passed, with FenceError if tx is a pool or
  * has no open transaction, or with the driver's error.
  *
- * With work, it then calls that, and rejects with UncertainError if the transaction ended meanwhile.
+ * It then calls work, if any, and rejects with UncertainError if the transaction ends meanwhile.
  */
 export function fence(
   dialect: Dialect,

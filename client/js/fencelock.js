@@ -22,7 +22,7 @@
 //   lib/lock.js       a lock that is held
 //   lib/records.js    the records behind it
 //   lib/runs.js       jobs that run once per tick
-//   lib/sql.js        the fence in the caller's database, with guards.js, dialects.js and drivers.js
+//   lib/sql.js        the fence in a database, with guards.js, dialects.js and drivers.js
 //   lib/session.js    sessions and their claims
 //   lib/keeper.js     starts the worker thread, which runs lib/renewals.js
 //   lib/transport.js  hedges and retries requests; lib/http.js sends one

@@ -1,7 +1,7 @@
 // Turns what the caller passes for a database into a function query(sql, parameters).
 //
-// Only what is known to be one connection is accepted as one. Queries cannot expose a pool: while it
-// is idle, it runs them all on the same connection, and later lends the open transaction to others.
+// Only what is known to be one connection is accepted as one. Queries cannot expose a pool: while
+// it is idle, it runs them all on one connection, and later lends the open transaction to others.
 
 import { inspect, promisify } from "node:util"
 import { FenceError } from "./errors.js"
@@ -36,7 +36,7 @@ export async function queryFunction(dialect, connection) {
   if (!query) {
     throw new FenceError(
       `this is not known to be one connection to ${dialect}: pass one of pg, mysql, mysql2 or ` +
-        "sqlite3. With an ORM, call fence() in its transaction, with a function that runs SQL there",
+        "sqlite3. In an ORM's transaction, call fence() with a function that runs SQL there",
     )
   }
   return query

@@ -57,8 +57,8 @@ export async function explain(guard, cause) {
       return new StaleError(`${message}: roll back, and take the lock again`, { cause })
     }
     return new FencelockError(
-      `the database refuses token ${guard.token}, although it holds ${guard.name}, so taking the ` +
-        "lock again cannot help. If the cluster is newer than the database, create it with " +
+      `the database refuses token ${guard.token}, although it holds ${guard.name}, so taking ` +
+        "the lock again cannot help. If the cluster is newer than the database, create it with " +
         `--token-floor now; otherwise, repair the fence (${cause.message})`,
       { cause },
     )

@@ -35,6 +35,7 @@ function startWorker() {
     })
     worker.unref()
     worker.on("error", reject)
+    worker.on("exit", (code) => reject(new Error(`it has exited with code ${code}`)))
     port1.once("message", () => resolve(new Keeper(port1, worker)))
   })
 }

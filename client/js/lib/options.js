@@ -121,7 +121,8 @@ function checkName(name) {
   if (!valid) {
     throw new TypeError(
       `${String(JSON.stringify(name)).slice(0, 80)} is not the name of a lock: want up to ` +
-        `${MAX_NAME} bytes of text, such as "accounts/42", without "#" or a segment "", ".", ".." or "@"`,
+        `${MAX_NAME} bytes of text, such as "accounts/42", without "#", ` +
+        'and without a segment that is empty, ".", ".." or "@"',
     )
   }
 }

@@ -42,7 +42,7 @@ export async function runOnce(claim, tick, atMostOnce, work) {
 
   claim.check()
   const uncertain = (cause) => {
-    const message = `${claim.name} has run, but its success may not be recorded, so it may run again`
+    const message = `${claim.name} has run, but that may not be recorded, so it may run again`
     return new UncertainError(`${message}: ${cause.message}`, { cause })
   }
   const finished = await send(claim, "PUT", { outcome: "succeeded" }).catch((error) => {

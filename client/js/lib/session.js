@@ -2,7 +2,7 @@
 
 import { FencelockError, LostError, UnavailableError } from "./errors.js"
 import { startKeeper } from "./keeper.js"
-import { Deadline, Scope, sleep } from "./time.js"
+import { Deadline, Scope, sleep, untilAborted } from "./time.js"
 import { pathOf, refusal } from "./transport.js"
 
 const MAX_CLAIMS = 100 // in a cluster with users, larger sessions slow everybody down
@@ -30,9 +30,7 @@ export class Sessions {
       if (session) return session.claim(target)
       if (this.#opening.has(ttl)) {
         // The other caller's failure may be its own: it has another name and another signal.
-        const scope = new Scope([signal])
-        this.#opening.get(ttl).then(() => scope.abort())
-        await new Promise((resolve) => scope.signal.addEventListener("abort", resolve))
+        await untilAborted(signal, this.#opening.get(ttl))
         continue
       }
       const opening = this.#openSession(target.name, ttl, signal, onFailure)
@@ -43,7 +41,8 @@ export class Sessions {
   }
 
   async #openSession(name, ttl, signal, onFailure) {
-    const keeper = await startKeeper(this.#warn)
+    const keeper = await untilAborted(signal, startKeeper(this.#warn))
+    if (!keeper) return
     const request = {
       method: "POST",
       path: "sessions",
@@ -272,7 +271,9 @@ class Claim {
     const expect = (response) => response.status === 204
     const path = pathOf("locks", this.name)
     const request = { method: "DELETE", path, query: this.query, expect }
+    const lost = !session.alive()
     this.forget()
+    if (lost) return // the keeper ends the session; in an outage, that is not worth waiting for
     while (session.alive()) {
       const response = await session.transport.request(request, session.signal).catch(() => {})
       if (response?.ok || response?.type === "gone") return

@@ -12,7 +12,7 @@ const RETRY_LIMIT = 60_000 // for conflicts at the fence, before the caller's fu
 
 const COMMENTS = /^(\s|;|--.*\n|\/\*[^]*?\*\/)*/
 const ENDS_TRANSACTION =
-  /^(begin|start\s+transaction|commit|end|abort|prepare\s+transaction|rollback(?!(\s+\w+)?\s+to\b))\b/i
+  /^(begin|commit|end|abort|(start|prepare)\s+transaction|rollback(?!(\s+\w+)?\s+to\b))\b/i
 
 const busy = new WeakSet() // the connections that a call of transaction is using
 

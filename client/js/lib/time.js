@@ -61,7 +61,7 @@ export function sleep(duration, signal) {
 
 /** Waits for a promise, but no longer than a time. Resolves to undefined if it takes longer. */
 export async function atMost(duration, promise) {
-  const timer = new AbortController()
+  const timer = new Scope()
   try {
     return await Promise.race([promise, sleep(duration, timer.signal)])
   } finally {
@@ -79,21 +79,50 @@ export async function keepAlive(promise) {
   }
 }
 
+/** Waits for a promise, but no longer than until a signal is aborted. */
+export async function untilAborted(signal, promise) {
+  const scope = new Scope([signal])
+  try {
+    return await Promise.race([promise, sleep(MAX_TIMER, scope.signal)])
+  } finally {
+    scope.abort()
+  }
+}
+
+// The scopes that follow each signal. Thousands of waits may share the caller's signal, and Node.js
+// warns of a leak if it gets more than ten listeners.
+const followers = new WeakMap()
+
+function followersOf(signal) {
+  if (!followers.has(signal)) {
+    const scopes = new Set()
+    followers.set(signal, scopes)
+    signal.addEventListener("abort", () => scopes.forEach((scope) => scope.abort(signal.reason)))
+  }
+  return followers.get(signal)
+}
+
 /** An AbortController that follows other signals and a timeout. Abort it to let go of them. */
 export class Scope extends AbortController {
+  #parents
+  #timer
+
   constructor(parents = [], timeout = Infinity) {
     super()
     setMaxListeners(0, this.signal)
-    for (const parent of parents.filter(Boolean)) {
-      if (parent.aborted) this.abort(parent.reason)
-      if (this.signal.aborted) return
-      const follow = () => this.abort(parent.reason)
-      parent.addEventListener("abort", follow)
-      this.signal.addEventListener("abort", () => parent.removeEventListener("abort", follow))
-    }
+    this.#parents = parents.filter(Boolean)
+    for (const parent of this.#parents) followersOf(parent).add(this)
     if (timeout <= MAX_TIMER) {
-      const timer = setTimeout(() => this.abort(), Math.max(timeout, 0)).unref()
-      this.signal.addEventListener("abort", () => clearTimeout(timer))
+      this.#timer = setTimeout(() => this.abort(), Math.max(timeout, 0)).unref()
     }
+    const aborted = this.#parents.find((parent) => parent.aborted)
+    if (aborted) this.abort(aborted.reason)
+  }
+
+  // The default reason is not an error, whose stack trace would cost more than a request.
+  abort(reason = "ended") {
+    clearTimeout(this.#timer)
+    for (const parent of this.#parents) followersOf(parent).delete(this)
+    super.abort(reason)
   }
 }

@@ -10,11 +10,14 @@ work=$(mktemp -d)
 trap 'rm -rf "$work" "$target.$$"' EXIT
 cd "$work"
 
-# Only Debian's build of Node.js comes with @types/node.
-debian=$(apt-cache madison nodejs | awk '/dfsg/ { print $3; exit }')
-apt-get -qq -o APT::Sandbox::User="$(id -un)" download "nodejs=$debian" node-undici node-typescript \
-	node-pg node-split2 node-xtend node-sqlite3 node-mysql node-bignumber node-readable-stream \
-	node-safe-buffer node-inherits node-string-decoder node-util-deprecate node-core-util-is
+download() {
+	# Only Debian's build of Node.js comes with @types/node.
+	debian=$(apt-cache madison nodejs | awk '/dfsg/ { print $3; exit }')
+	apt-get -qq -o APT::Sandbox::User="$(id -un)" download "nodejs=$debian" node-undici node-typescript \
+		node-pg node-split2 node-xtend node-sqlite3 node-mysql node-bignumber node-readable-stream \
+		node-safe-buffer node-inherits node-string-decoder node-util-deprecate node-core-util-is
+}
+download || { apt-get -qq update && download; }
 for package in *.deb; do dpkg -x "$package" .; done
 mv usr/lib/*/nodejs/sqlite3 usr/share/nodejs
 

@@ -67,6 +67,13 @@ describe("a process", { concurrency: 3, timeout: 300_000 }, () => {
     await waiter.exits()
   })
 
+  it("lets many waits share a signal, without a warning", async (t) => {
+    const source = `import { lock } from "fencelock"
+      const options = { signal: new AbortController().signal, ttl: 60 }
+      await Promise.all(Array.from({ length: 12 }, () => lock("${unique()}", () => {}, options)))`
+    assert.doesNotMatch(await program(t, source).exits(), /MaxListeners/)
+  })
+
   it("knows at once after a pause that it has lost its lock", async (t) => {
     const name = unique()
     const paused = program(

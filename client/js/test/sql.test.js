@@ -6,14 +6,14 @@ import { breakLock, connect, deferred, unique } from "./support.js"
 
 const PRODUCTION = [
   "lock_timeout = '500ms'",
-  "statement_timeout = '30s'",
+  "statement_timeout = '90s'",
   "idle_in_transaction_session_timeout = '120s'",
   "default_transaction_isolation = 'serializable'",
 ]
 
 const setups = {
   PostgreSQL: { dialect: "postgresql" },
-  "PgBouncer and production settings": { dialect: "postgresql", bouncer: true, settings: PRODUCTION },
+  "PgBouncer, as in production": { dialect: "postgresql", bouncer: true, settings: PRODUCTION },
   MariaDB: { dialect: "mysql" },
   SQLite: { dialect: "sqlite" },
 }
@@ -86,7 +86,8 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         const pass = (guard) => transaction(dialect, connection, guard, () => {})
         await pass(held(name, "9223372036854775807"))
         await assert.rejects(pass(held(name, "9223372036854775806")), StaleError)
-        for (const sequencer of [undefined, "other#1", `${name}#1/shared`, `${name}#1);--`, "%#1"]) {
+        const wrong = [undefined, "other#1", `${name}#1/shared`, `${name}#1);--`, "%#1"]
+        for (const sequencer of wrong) {
           await assert.rejects(pass({ name, sequencer }), FenceError)
         }
         await assert.rejects(pass(await client.acquire(name, { shared: true })), FenceError)

@@ -1,0 +1,67 @@
+// How programs use the package. package.test.js has TypeScript check this; nothing runs it.
+
+import { readFileSync } from "node:fs"
+import type { IncomingMessage } from "node:http"
+import pg from "pg"
+import { Client, LockedError, LostError, StaleError } from "fencelock"
+import { acquire, currentLock, fence, lock, locked, once, semaphore, transaction } from "fencelock"
+
+declare const request: IncomingMessage
+declare const orm: { raw(sql: string): Promise<unknown[]> }
+const pool = new pg.Pool()
+const tls = { ca: readFileSync("ca.pem") }
+const client = new Client({ endpoints: ["a:2382"], tls, logger: console, labels: { team: "a" } })
+
+const balance: number = await client.lock("a", async (l) => {
+  await l.put("balance", new Uint8Array())
+  await l.fence("postgresql", await pool.connect())
+  await l.fence("postgresql", new pg.Client())
+  await l.fence("mysql", (sql) => orm.raw(sql))
+  // @ts-expect-error: a pool has no transaction
+  await l.fence("postgresql", pool)
+  // @ts-expect-error: the function drops its result
+  await l.fence("mysql", (sql) => void orm.raw(sql))
+  // @ts-expect-error: no such dialect
+  await l.fence("oracle", new pg.Client())
+  // @ts-expect-error: the record may be missing
+  ;(await l.get("balance")).toString()
+  // @ts-expect-error: only the caller of acquire releases
+  await l.release()
+  return l.transaction("postgresql", pool, async (tx) => {
+    const { rows } = await tx.query<pg.QueryResult<{ balance: number }>>("SELECT $1", [1])
+    return rows[0].balance
+  })
+})
+
+await lock("a", (hold) => hold.check(), { shared: true, signal: new AbortController().signal })
+// @ts-expect-error: a shared lock has no token
+await lock("a", (hold) => hold.sequencer, { shared: true })
+// @ts-expect-error: nor has a permit
+await semaphore("a", 3, (permit) => permit.sequencer)
+// @ts-expect-error: also if it is acquired
+;(await acquire("a", { limit: 3 })).sequencer
+
+const held = await acquire("a", { timeout: 0 })
+const holder = { name: "b", sequencer: request.headers["fencing-token"] }
+await fence("postgresql", new pg.Client(), [held, holder])
+const text: string = await transaction("postgresql", pool, holder, () => "done")
+await held.release()
+
+const result = await once("a", new Date(0), async () => balance, { atMostOnce: true })
+if (result.ran) result.value.toFixed()
+
+const rename = locked(
+  (id: number, _name: string) => `users/${id}`,
+  (_id, name) => currentLock().put("name", name),
+)
+const byID = locked(
+  (id) => `users/${id}`,
+  async (id: number, name: string) => `${id.toFixed()} ${name}`,
+)
+await rename(7, await byID(7, text))
+// @ts-expect-error: the wrapper has the parameters of its function
+await byID("7", text)
+
+const lost: LostError = new StaleError()
+if (lost.cause instanceof LockedError) lost.cause.owner?.toUpperCase()
+await client.close()
