@@ -54,7 +54,9 @@ export class Connections {
     const secure = url.protocol === "https:"
     return new Promise((resolve, reject) => {
       signal.throwIfAborted()
-      const request = (secure ? https : http).request(url, {
+      const request = (secure ? https : http).request({
+        host: url.hostname.replace(/^\[|\]$/g, ""),
+        port: url.port,
         method,
         path: `${url.pathname.replace(/\/$/, "")}/v1/${path}${search}`,
         headers: { ...this.#authorization, ...headers },
