@@ -4,7 +4,7 @@ import { fenceCode } from "./dialects.js"
 import { FenceError, FencelockError, StaleError } from "./errors.js"
 import { atMost, keepAlive } from "./time.js"
 
-const VERIFY_WAIT = 5000
+const VERIFY_WAIT = 15_000 // without an answer, a refused token counts as stale
 
 /** The Claim of each Lock of this process. */
 export const claims = new WeakMap()

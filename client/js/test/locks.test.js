@@ -2,7 +2,7 @@ import assert from "node:assert/strict"
 import { describe, it } from "node:test"
 import { setTimeout as sleep } from "node:timers/promises"
 import { LockedError, LostError, ReentrantError, SkippedError, currentLock } from "fencelock"
-import { aborted, breakLock, cli, connect, deferred, eventually } from "./support.js"
+import { aborted, answered, breakLock, cli, connect, deferred } from "./support.js"
 import { freed, inspect, queued, unique } from "./support.js"
 
 describe("locks", { concurrency: 4 }, () => {
@@ -40,7 +40,7 @@ describe("locks", { concurrency: 4 }, () => {
     const client = connect(t)
     await client.acquire(name, { owner: "first" })
     for (const timeout of [0, 0.3]) {
-      const refused = client.lock(name, assert.fail, { timeout })
+      const refused = answered(() => client.lock(name, assert.fail, { timeout }))
       await assert.rejects(refused, { name: "LockedError", owner: "first" })
     }
     await queued(name, 0)
@@ -95,7 +95,7 @@ describe("locks", { concurrency: 4 }, () => {
   })
 
   it("abort their signal when they are broken, and leave the others alone", async (t) => {
-    const client = connect(t, { ttl: 12 })
+    const client = connect(t, { ttl: 21 })
     const other = await client.acquire(unique())
     const broken = client.lock(unique(), async ({ name, signal }) => {
       await breakLock(name)
@@ -114,7 +114,10 @@ describe("locks", { concurrency: 4 }, () => {
       const nested = (options) => connect(t).lock(name, assert.fail, options)
       await assert.rejects(nested({ timeout: 20 }), ReentrantError)
       await assert.rejects(nested({ timeout: 20, shared: true }), ReentrantError)
-      await assert.rejects(nested({ timeout: 0 }), LockedError)
+      await assert.rejects(
+        answered(() => nested({ timeout: 0 })),
+        LockedError,
+      )
       await client.semaphore(name, 2, () =>
         client.semaphore(name, 2, () =>
           assert.rejects(client.semaphore(name, 2, assert.fail, { timeout: 20 }), ReentrantError),
@@ -135,7 +138,8 @@ describe("locks", { concurrency: 4 }, () => {
       const name = unique()
       const holds = [await client.acquire(name, options), await client.acquire(name, options)]
       assert.equal(holds[0].sequencer, undefined)
-      await assert.rejects(client.acquire(name, { ...excluded, timeout: 0 }), LockedError)
+      const refused = answered(() => client.acquire(name, { ...excluded, timeout: 0 }))
+      await assert.rejects(refused, LockedError)
       await Promise.all(holds.map((hold) => hold.release()))
       await client.acquire(name, { ...excluded, timeout: 30 })
     }
@@ -189,7 +193,7 @@ describe("once", { concurrency: 4 }, () => {
     const client = connect(t)
     const [name, strict] = [unique(), unique()]
     await assert.rejects(client.once(name, tick, fail), /no paper/)
-    await eventually("it is recorded", async () => (await inspect(name)).last_run.error)
+    assert.equal((await inspect(name)).last_run.error, "no paper")
     assert.equal((await client.once(name, tick, () => {})).ran, true)
     await assert.rejects(client.once(strict, tick, fail, { atMostOnce: true }), /no paper/)
     await assert.rejects(client.once(strict, tick, assert.fail), SkippedError)

@@ -187,7 +187,7 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
           // Equal tokens evict nobody, and so may meet the production lock_timeout.
           const attempt = () =>
             transaction(dialect, connection, locks, (tx) => tx.query(set("balance - 10"))).catch(
-              (error) => (error.code === "55P03" ? attempt() : Promise.reject(error)),
+              (error) => (/55P03|40001/.test(error.code) ? attempt() : Promise.reject(error)),
             )
           return attempt()
         }

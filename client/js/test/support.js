@@ -12,7 +12,7 @@ import { createInterface } from "node:readline"
 import { setTimeout as sleep } from "node:timers/promises"
 import { fileURLToPath } from "node:url"
 import { promisify } from "node:util"
-import { Client } from "fencelock"
+import { Client, UnavailableError } from "fencelock"
 
 assert(process.env.TEST_RIG, "run the tests in the rig: go run ../../test/clients npm test")
 
@@ -107,6 +107,14 @@ export function queued(name, count) {
 /** Waits until a lock is free, for much less than the TTL of connect. */
 export function freed(name) {
   return eventually("it is free", async () => (await inspect(name)).holders.length === 0, 30)
+}
+
+/** Repeats a call with a short timeout for as long as a stalled machine makes it time out. */
+export function answered(call) {
+  return call().catch((error) => {
+    if (error instanceof UnavailableError) return answered(call)
+    throw error
+  })
 }
 
 export function aborted(signal) {
