@@ -67,10 +67,6 @@ export class Client {
     this.#transport.close()
   }
 
-  [Symbol.asyncDispose ?? Symbol.for("nodejs.asyncDispose")]() {
-    return this.close()
-  }
-
   async #run(target, work) {
     checkFunction(work)
     const claim = await this.#acquire(target)

@@ -49,10 +49,6 @@ export class Hold {
     this.#released ??= confirm(this.#claim).finally(() => release(this.#claim))
     return this.#released
   }
-
-  [Symbol.asyncDispose ?? Symbol.for("nodejs.asyncDispose")]() {
-    return this.release()
-  }
 }
 
 /** An exclusive lock. */

@@ -15,6 +15,7 @@ const ENDS_TRANSACTION =
   /^(begin|commit|end|abort|(start|prepare)\s+transaction|rollback(?!(\s+\w+)?\s+to\b))\b/i
 
 const busy = new WeakSet() // the connections that a call of transaction is using
+const blocks = new WeakMap() // for each connection, the guards of the blocks that are running on it
 
 export async function fence(dialectName, connection, locks, work) {
   const dialect = dialectOf(dialectName)
@@ -26,12 +27,20 @@ export async function fence(dialectName, connection, locks, work) {
   await pass(query, guards, work ? dialect.enter : dialect.advance)
   if (dialectName === "postgresql") await pass(query, guards.slice(0, 1), dialect.leave)
   if (!work) return undefined
+
+  // Blocks of one lock do not nest in the database, so only the outermost one leaves.
+  const outer = blocks.get(connection) ?? []
+  const own = guards.filter(({ name }) => !outer.some((guard) => guard.name === name))
+  blocks.set(connection, [...outer, ...own])
   try {
-    return await runBlock(dialectName, query, guards, work)
+    return await runBlock(dialectName, query, own, work)
   } catch (error) {
     // The caller may still commit, and must not leave protected tables open.
-    if (dialectName !== "postgresql") await leave(dialect, query, guards).catch(() => {})
+    if (dialectName !== "postgresql") await leave(dialect, query, own).catch(() => {})
     throw error
+  } finally {
+    const others = blocks.get(connection)?.filter((guard) => !own.includes(guard))
+    blocks.set(connection, others)
   }
 }
 
@@ -61,7 +70,9 @@ export async function transaction(dialectName, database, locks, work) {
             "call fence() as its first statement instead",
         )
       }
-      return transact(dialectName, query, guards, work, state)
+      blocks.set(connection, guards)
+      const result = transact(dialectName, query, guards, work, state)
+      return result.finally(() => blocks.delete(connection))
     })
   } finally {
     if (!state.broken) connection?.off?.("error", onError)

@@ -170,6 +170,14 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         assert.equal(await db.balance(), 90)
       })
 
+      test("can be passed again inside its own block", async ({ connection }) => {
+        const guard = held(unique(), 1)
+        const inner = () => fence(dialect, connection, guard, (tx) => tx.query(set(90)))
+        const outer = () => fence(dialect, connection, guard, inner)
+        await transaction(dialect, connection, guard, outer)
+        assert.equal(await db.balance(), 90)
+      })
+
       test("refuses a commit in the block, or reports it", async ({ connection, query }) => {
         const lock = await client.acquire(unique())
         const committing = lock.transaction(dialect, connection, async (tx) => {
