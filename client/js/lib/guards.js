@@ -5,6 +5,7 @@ import { FenceError, FencelockError, StaleError } from "./errors.js"
 import { atMost, keepAlive } from "./time.js"
 
 const VERIFY_WAIT = 15_000 // without an answer, a refused token counts as stale
+const NO_SCHEMA = /fencelock_(advance|enter)\b.*does not exist|no such table: fencelock_/
 
 /** The Claim of each Lock of this process. */
 export const claims = new WeakMap()
@@ -65,7 +66,7 @@ export async function explain(guard, cause) {
   }
   if (code === "FL003") return noTransaction(cause)
   if (code) return new FencelockError(cause.message, { cause })
-  if (/fencelock_(advance|enter)\b.*does not exist|no such table: fencelock_/.test(cause?.message)) {
+  if (NO_SCHEMA.test(cause?.message)) {
     const message = "the database has no fence: install the schema that `fencelock sql` prints"
     return new FenceError(message, { cause })
   }
