@@ -226,7 +226,7 @@ func Example_sql() {
 	db.SetMaxOpenConns(1) // each connection has its own database in memory
 	check(db.Exec("CREATE TABLE accounts (id INTEGER PRIMARY KEY, balance INTEGER); INSERT INTO accounts VALUES (42, 100)"))
 	fence := check(sqlfence.New(sqlfence.Config{Dialect: sqlfence.SQLite}))
-	check(0, fence.CreateTable(ctx, db))
+	check(0, fence.Install(ctx, db))
 
 	withdraw := func(ctx context.Context, amount int) error {
 		return fence.Do(ctx, db, "accounts/42", func(tx *sql.Tx) error {

@@ -13,7 +13,7 @@ func inMySQL(ctx context.Context, locks *client.Client, db *sql.DB) error {
 	if err != nil {
 		return err
 	}
-	if err := fence.CreateTable(ctx, db); err != nil {
+	if err := fence.Install(ctx, db); err != nil {
 		return err
 	}
 	withdraw := func(ctx context.Context) error {

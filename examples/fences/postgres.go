@@ -13,7 +13,7 @@ func inPostgreSQL(ctx context.Context, locks *client.Client, db *sql.DB) error {
 	if err != nil {
 		return err
 	}
-	if err := fence.CreateTable(ctx, db); err != nil {
+	if err := fence.Install(ctx, db); err != nil {
 		return err
 	}
 	// From here on a write to the row with id 42 that has not passed the fence of the

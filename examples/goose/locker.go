@@ -47,7 +47,7 @@ func (l *locker) Lock(ctx context.Context, db *sql.DB) error {
 	}
 	ctx, cancel := held.Bind(ctx)
 	defer cancel()
-	err = l.fence.CreateTable(ctx, db)
+	err = l.fence.Install(ctx, db)
 	if err == nil {
 		err = l.fence.Do(ctx, db, l.name, func(*sql.Tx) error { return nil })
 	}

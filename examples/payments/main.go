@@ -82,7 +82,7 @@ func newService(ctx context.Context, locks *client.Client, db *sql.DB) (*service
 	if err != nil {
 		return nil, err
 	}
-	if err := fence.CreateTable(ctx, db); err != nil {
+	if err := fence.Install(ctx, db); err != nil {
 		return nil, err
 	}
 	_, err = db.ExecContext(ctx, "CREATE TABLE IF NOT EXISTS accounts (id TEXT PRIMARY KEY, balance INTEGER NOT NULL);"+

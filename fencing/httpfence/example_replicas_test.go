@@ -27,7 +27,7 @@ func Example_replicas() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if err := fence.CreateTable(context.Background(), db); err != nil {
+	if err := fence.Install(context.Background(), db); err != nil {
 		log.Fatal(err)
 	}
 	if _, err := db.Exec("CREATE TABLE requests (name TEXT UNIQUE); CREATE TABLE account AS SELECT 100 AS balance"); err != nil {

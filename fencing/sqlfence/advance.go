@@ -3,98 +3,144 @@ package sqlfence
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
 )
 
-// Advance claims the guard's fence in a transaction of your own. It must be the first
-// statement: anything read before it may be older than the fence. Until the transaction
-// ends, no other transaction gets past this fence.
+// Querier is a *sql.Tx, or what a library makes of one, such as GORM's tx.Statement.ConnPool.
+type Querier interface {
+	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
+	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
+}
+
+// ErrNoTransaction means that [Fence.Advance] was given a pool or a connection, where the
+// fence would be passed and left in one statement.
+var ErrNoTransaction = errors.New("not a transaction: begin one, and pass the fence first in it")
+
+// Advance passes the fences of guards in a transaction of your own, with their sequencers
+// in ctx. It must come first: anything read before it may be older than the fence. Until
+// the transaction ends, no other one gets past these fences. Name all guards in one call,
+// in any order; then two transactions cannot deadlock at the fences.
 //
-// If Advance returns an error, it has rolled the transaction back. The error is a
-// [*fencing.StaleError] if the fence has admitted a higher token, and
-// [fencing.ErrWrongGuard] if the sequencer belongs to a lock other than guard; see
-// [fencing.Sequencer.CheckGuard] for the others.
+// If Advance returns an error, it has rolled the transaction back. The errors are those of
+// [Fence.Do], [ErrNoTransaction] if tx has no method Rollback, and [ErrRestart]: in
+// PostgreSQL above READ COMMITTED if another transaction has passed meanwhile, and in
+// MySQL after a second at a busy fence, when an older holder has been evicted.
 //
-// A transaction of your own lacks one protection that [Fence.Do] gives. MySQL ends the
-// transaction after a deadlock (error 1213), and SQLite does so after ON CONFLICT
-// ROLLBACK and some other errors, such as a full disk. The fence is then open again, and
-// the statements that follow are committed one by one. After any error, roll back; never
-// retry a single statement.
-//
-// Verify, if set, is called inside the transaction, in MySQL with the guard's row locked.
-// [Fence.Do] calls it before it opens the transaction.
-func (f *Fence) Advance(ctx context.Context, tx *sql.Tx, guard string, seq fencing.Sequencer) error {
-	err := check(guard, seq)
-	if err == nil {
-		err = f.verify(ctx, tx, f.sql.Highest, seq)
+// Rolling back to a savepoint from before Advance undoes it. MySQL ends the transaction
+// after a deadlock (error 1213), and SQLite after ON CONFLICT ROLLBACK or on a full disk;
+// the statements that follow are committed one by one, without the fence. So after any
+// error, roll back; never retry a single statement. In these two, only Do can write to
+// tables under [Fence.Protect].
+func (f *Fence) Advance(ctx context.Context, tx Querier, guards ...string) error {
+	own, ok := tx.(interface{ Rollback() error })
+	if !ok {
+		return fmt.Errorf("%T is %w", tx, ErrNoTransaction)
 	}
-	if err == nil {
-		err = f.advance(ctx, tx, f.sql.Advance, seq)
-	}
+	err := f.advance(ctx, standard{tx}, guards)
 	if err != nil {
-		_ = tx.Rollback() // its only error is that the transaction is over
+		_ = own.Rollback() // its only error is that the transaction is over
 	}
 	return err
 }
 
-func check(guard string, seq fencing.Sequencer) error {
-	if err := keys.CheckName(guard); err != nil {
-		return err
-	}
-	return seq.CheckGuard(guard)
+// PgxTx is a pgx.Tx. The type parameters stand for pgx's types, and are inferred.
+type PgxTx[Tag any, Row interface{ Scan(dest ...any) error }] interface {
+	Exec(ctx context.Context, sql string, args ...any) (Tag, error)
+	QueryRow(ctx context.Context, sql string, args ...any) Row
+	Rollback(ctx context.Context) error
 }
 
-// verify asks Verify about a token that would raise the fence. A fence never falls, so
-// one that has admitted the token before admits or refuses it without asking.
-func (f *Fence) verify(ctx context.Context, db queryer, query string, seq fencing.Sequencer) error {
+// AdvancePgx is [Fence.Advance] for a transaction of pgx or pgxpool, version 5.7 or newer.
+func AdvancePgx[Tag any, Row interface{ Scan(dest ...any) error }](
+	ctx context.Context, f *Fence, tx PgxTx[Tag, Row], guards ...string,
+) error {
+	err := f.advance(ctx, native[Tag, Row]{tx}, guards)
+	if err != nil {
+		_ = tx.Rollback(ctx) // if this fails, pgx closes the connection
+	}
+	return err
+}
+
+func (f *Fence) advance(ctx context.Context, tx querier, guards []string) error {
+	seqs, err := sequencers(ctx, guards)
+	if err != nil {
+		return err
+	}
+	// In MySQL, reading a fence would either start the snapshot too early or wait for a
+	// stalled holder. There a token is verified after it has passed.
+	verifyFirst := f.config.Dialect != MySQL
+	if verifyFirst {
+		if err := f.verifyBefore(ctx, tx, seqs); err != nil {
+			return err
+		}
+	}
+	for _, seq := range seqs {
+		if err := f.pass(ctx, tx, f.calls.advance, seq); err != nil {
+			return err
+		}
+	}
+	if verifyFirst {
+		return nil
+	}
+	return f.verifyAfter(ctx, tx, seqs)
+}
+
+// verifyBefore asks Verify about the tokens that would raise a fence. A fence never falls,
+// so one that has admitted the token before admits or refuses it without asking.
+func (f *Fence) verifyBefore(ctx context.Context, db querier, seqs []fencing.Sequencer) error {
+	return f.verify(ctx, seqs, func(seq fencing.Sequencer) (bool, error) {
+		highest, err := f.highest(ctx, db, seq.Lock)
+		return highest < seq.Token, err
+	})
+}
+
+// verifyAfter asks Verify about the tokens that have raised a fence in this transaction of MySQL.
+func (f *Fence) verifyAfter(ctx context.Context, tx querier, seqs []fencing.Sequencer) error {
+	return f.verify(ctx, seqs, func(seq fencing.Sequencer) (raised bool, err error) {
+		err = tx.queryRow(ctx, `SELECT raised FROM fencelock_fence WHERE guard = ? FOR UPDATE`, seq.Lock).Scan(&raised)
+		return raised, err
+	})
+}
+
+func (f *Fence) verify(ctx context.Context, seqs []fencing.Sequencer, raises func(fencing.Sequencer) (bool, error)) error {
 	if f.config.Verify == nil {
 		return nil
 	}
-	stands, err := highest(ctx, db, query, seq.Lock)
-	if err != nil || stands >= seq.Token {
-		return err
-	}
-	if err := f.config.Verify(ctx, seq); err != nil {
-		return fmt.Errorf("verify %s: %w", seq, err)
-	}
-	return nil
-}
-
-// advance runs the upsert and reads the result.
-func (f *Fence) advance(ctx context.Context, tx *sql.Tx, statement string, seq fencing.Sequencer) error {
-	result, err := f.sql.exec(ctx, tx, statement, seq.Lock, int64(seq.Token))
-	if err != nil {
-		return fmt.Errorf("advance the fence of %q: %w", seq.Lock, err)
-	}
-	stands, err := f.verdict(ctx, tx, result, seq)
-	if err != nil {
-		return fmt.Errorf("advance the fence of %q: %w", seq.Lock, err)
-	}
-	if stands > seq.Token {
-		return &fencing.StaleError{Guard: seq.Lock, Token: seq.Token, Highest: stands}
-	}
-	return nil
-}
-
-// verdict returns the fence's token after the upsert.
-func (f *Fence) verdict(ctx context.Context, tx *sql.Tx, result sql.Result, seq fencing.Sequencer) (fencing.Token, error) {
-	if f.sql.fenceIsID {
-		id, err := result.LastInsertId()
-		if err == nil && fencing.Token(id) < seq.Token {
-			err = fmt.Errorf("the database reports the fence at %d, which is below %v: the table does not use InnoDB, or the driver does not return the last insert ID", id, seq.Token)
+	for _, seq := range seqs {
+		ask, err := raises(seq)
+		if err == nil && ask {
+			err = f.config.Verify(ctx, seq)
 		}
-		return fencing.Token(id), err
+		if err != nil {
+			return fmt.Errorf("verify %s: %w", seq, err)
+		}
 	}
-	affected, err := result.RowsAffected()
-	if err != nil || affected == 1 {
-		return seq.Token, err
-	}
-	stands, err := highest(ctx, tx, f.sql.Highest, seq.Lock)
-	if err == nil && stands <= seq.Token {
-		err = fmt.Errorf("refused %v, but the fence stands at %v", seq.Token, stands)
-	}
-	return stands, err
+	return nil
+}
+
+// standard is a querier of database/sql.
+type standard struct{ Querier }
+
+func (s standard) exec(ctx context.Context, statement string, args ...any) error {
+	_, err := s.ExecContext(ctx, statement, args...)
+	return err
+}
+
+func (s standard) queryRow(ctx context.Context, query string, args ...any) scanner {
+	return s.QueryRowContext(ctx, query, args...)
+}
+
+// native is a querier of pgx.
+type native[Tag any, Row scanner] struct{ PgxTx[Tag, Row] }
+
+func (n native[Tag, Row]) exec(ctx context.Context, statement string, args ...any) error {
+	_, err := n.Exec(ctx, statement, args...)
+	return err
+}
+
+func (n native[Tag, Row]) queryRow(ctx context.Context, query string, args ...any) scanner {
+	return n.QueryRow(ctx, query, args...)
 }

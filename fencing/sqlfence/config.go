@@ -13,20 +13,22 @@ type Dialect string
 
 // The databases that can keep a fence.
 const (
-	PostgreSQL Dialect = "postgresql" // 13 or newer
-	MySQL      Dialect = "mysql"      // MySQL 8 and MariaDB, tables in InnoDB
+	PostgreSQL Dialect = "postgresql" // 14 or newer
+	MySQL      Dialect = "mysql"      // MariaDB 10.6 or newer; MySQL 8.0.29 or newer is not tested
 	SQLite     Dialect = "sqlite"     // 3.24 or newer
 )
 
-// Config says where a database keeps its fences.
+func (d Dialect) validate() error {
+	if _, known := callsOf[d]; !known {
+		return fmt.Errorf("dialect %q: want %q, %q or %q", d, PostgreSQL, MySQL, SQLite)
+	}
+	return nil
+}
+
+// Config describes a database and how its fences are passed.
 type Config struct {
 	// Dialect has no default.
 	Dialect Dialect
-
-	// Table has one row for each guard; the default is "fencelock_fence". The name may
-	// include a schema, as in "billing.fence", and is quoted as it stands. The table must
-	// be in the same database as the data it guards.
-	Table string
 
 	// Verify is called with each token that would raise a fence; if it returns an error,
 	// the token is refused. The client's Check method is one. Without Verify, every
@@ -39,22 +41,8 @@ type Config struct {
 	Isolation sql.IsolationLevel
 }
 
-const defaultTable = "fencelock_fence"
-
-func (c Config) withDefaults() Config {
-	if c.Table == "" {
-		c.Table = defaultTable
-	}
-	return c
-}
-
 func (c Config) validate() error {
-	switch c.Dialect {
-	case PostgreSQL, MySQL, SQLite:
-	default:
-		return fmt.Errorf("dialect %q: want %q, %q or %q", c.Dialect, PostgreSQL, MySQL, SQLite)
-	}
-	if err := checkTable(c.Table); err != nil {
+	if err := c.Dialect.validate(); err != nil {
 		return err
 	}
 	if c.Isolation < sql.LevelDefault || c.Isolation > sql.LevelLinearizable {

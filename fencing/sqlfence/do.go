@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
 )
 
 // Do runs fn in a transaction that has passed the fence of guard, and commits it. It uses
@@ -18,8 +19,8 @@ import (
 // fn must read and write through tx only, and must neither commit nor roll back. In MySQL
 // it must not run statements that commit implicitly, such as CREATE TABLE. fn runs at
 // most once. A nested Do with the same guard would deadlock. In PostgreSQL, nothing
-// detects a ROLLBACK or COMMIT that fn runs as a statement; what follows it is written
-// without the fence. If db is a *sql.Conn, nothing else may use it until Do returns.
+// detects a ROLLBACK or COMMIT that fn runs as a statement; only [Fence.Protect]
+// refuses what follows it. If db is a *sql.Conn, nothing else may use it until Do returns.
 //
 // If the database ends the transaction while fn runs, for example because of a deadlock,
 // nothing that fn does afterwards takes effect, and Do returns an error: call it again.
@@ -48,10 +49,8 @@ func (f *Fence) DoAll(ctx context.Context, db DB, guards []string, fn func(tx *s
 		return err
 	}
 	defer release()
-	for _, seq := range seqs {
-		if err := f.verify(ctx, db, f.sql.glance, seq); err != nil {
-			return err
-		}
+	if err := f.verifyBefore(ctx, standard{db}, seqs); err != nil {
+		return err
 	}
 	tx, err := f.begin(ctx, db, seqs)
 	if err != nil {
@@ -61,12 +60,12 @@ func (f *Fence) DoAll(ctx context.Context, db DB, guards []string, fn func(tx *s
 	if err := fn(tx.Tx); err != nil {
 		return err
 	}
-	err = f.unmark(ctx, tx.Tx, seqs)
+	err = f.leave(ctx, tx.Tx, seqs)
 	if end := ended(ctx); end != nil {
 		return fmt.Errorf("rolled back before the commit: %w", end)
 	}
 	if err != nil {
-		tx.marked = true
+		tx.entered = true
 		return err
 	}
 	return tx.commit()
@@ -82,7 +81,7 @@ func sequencers(ctx context.Context, guards []string) ([]fencing.Sequencer, erro
 	for i, guard := range sorted {
 		seq, err := fencing.ForGuard(ctx, guard)
 		if err == nil {
-			err = check(guard, seq)
+			err = keys.CheckName(guard)
 		}
 		if err != nil {
 			return nil, err
@@ -92,93 +91,78 @@ func sequencers(ctx context.Context, guards []string) ([]fencing.Sequencer, erro
 	return seqs, nil
 }
 
-// attempts limits how many times a transaction is started. Nothing is lost by starting
-// over before fn has run, so errors after which databases expect a retry (deadlocks
-// between two holders of a new guard, serialization failures at the fence) are handled
-// without knowing any driver's error types. A permanent error costs this many attempts.
+// attempts limits how many times a transaction is started after errors that are not known
+// to pass, such as a broken connection. Nothing is lost by starting over before fn has run.
 const attempts = 5
 
-// begin opens a transaction and passes every fence, waiting until ctx ends. After each
-// wait it terminates the sessions of overtaken holders.
+// begin opens a transaction and passes every fence, waiting until ctx ends.
 func (f *Fence) begin(ctx context.Context, db DB, seqs []fencing.Sequencer) (*transaction, error) {
 	give, err := f.turns.take(ctx, db, seqs)
 	if err != nil {
 		return nil, err
 	}
 	defer give()
-	var evicted bool
-	var unable error
+	var cannotEvict error
 	for tries := 0; tries < attempts; {
 		var tx *transaction
 		tx, err = f.tryBegin(ctx, db, seqs)
-		switch {
-		case err == nil:
+		if err == nil {
 			return tx, nil
+		}
+		code, _ := parseRefusal(err)
+		switch {
 		case errors.Is(err, fencing.ErrStale):
 			return nil, err
 		case ctx.Err() != nil:
-			return nil, errors.Join(fmt.Errorf("wait for the fence: %w", ended(ctx)), unable)
-		case mustRestart(err):
-			continue
-		}
-		evicted, unable = f.evict(ctx, db, seqs)
-		if !evicted && !lockTimeout(err) {
+			return nil, errors.Join(fmt.Errorf("wait for the fence: %w", ended(ctx)), cannotEvict)
+		case code == codeCannotEvict: // the older holder may yet finish
+			cannotEvict = err
+		case !mustRestart(err):
 			tries++
 		}
 	}
 	return nil, err
 }
 
-// mustRestart reports whether PostgreSQL refused a transaction that was waiting at the
-// fence because another one has passed (40001), or a newer holder ended its session (57P01).
+// mustRestart reports whether a wait at the fence was merely cut short: by the schema, by
+// PostgreSQL's lock_timeout (55P03), or by a newer holder that ended the session (57P01).
 func mustRestart(err error) bool {
-	return sqlState(err) == "40001" || sqlState(err) == "57P01"
+	return errors.Is(err, ErrRestart) || hasState(err, "55P03") || hasState(err, "57P01")
 }
 
-// tryBegin opens a transaction, and waits at each fence for at most f.patience.
+// tryBegin opens a transaction and enters every fence.
 func (f *Fence) tryBegin(ctx context.Context, db DB, seqs []fencing.Sequencer) (*transaction, error) {
 	tx, err := f.open(ctx, db)
 	if err != nil {
 		return nil, fmt.Errorf("begin: %w", err)
 	}
-	if err := f.pass(ctx, tx.Tx, seqs); err != nil {
-		tx.close()
-		return nil, err
+	for _, seq := range seqs {
+		if err := f.pass(ctx, standard{tx.Tx}, f.calls.enter, seq); err != nil {
+			tx.close()
+			return nil, err
+		}
 	}
 	return tx, nil
 }
 
-// pass passes every fence, and leaves the session with its own lock timeout.
-func (f *Fence) pass(ctx context.Context, tx *sql.Tx, seqs []fencing.Sequencer) (err error) {
-	for _, seq := range seqs {
-		if err := f.advance(ctx, tx, f.sql.marking, seq); err != nil {
-			return err
-		}
-	}
-	if f.config.Dialect == MySQL {
-		_, err = tx.ExecContext(ctx, mysqlRestoreWait)
-	}
-	return err
-}
-
-// unmark removes the marks that tryBegin has set, so that no mark is ever committed. If a
-// mark is missing, the transaction that set it has ended.
-func (f *Fence) unmark(ctx context.Context, tx *sql.Tx, seqs []fencing.Sequencer) error {
-	if f.sql.unmark == "" {
+// leave closes the protected tables again, and fails if the transaction that entered has ended.
+func (f *Fence) leave(ctx context.Context, tx *sql.Tx, seqs []fencing.Sequencer) error {
+	if f.calls.leave == "" {
 		return nil
 	}
 	for _, seq := range seqs {
-		result, err := f.sql.exec(ctx, tx, f.sql.unmark, seq.Lock)
+		err := f.call(ctx, standard{tx}, f.calls.leave, seq)
+		if err == nil {
+			continue
+		}
 		if errors.Is(err, sql.ErrTxDone) {
 			return fmt.Errorf("the function behind the fence of %q committed or rolled back: %w: %w", seq.Lock, fencing.ErrUncertain, err)
 		}
-		if err != nil {
-			return fmt.Errorf("unmark the fence of %q: %w", seq.Lock, err)
+		if code, _ := parseRefusal(err); code == codeEnded {
+			return fmt.Errorf("the transaction behind the fence of %q ended before its function returned: "+
+				"the database aborted it, or the function committed or rolled back: %w", seq.Lock, sql.ErrTxDone)
 		}
-		if n, err := result.RowsAffected(); err != nil || n != 1 {
-			return fmt.Errorf("the transaction behind the fence of %q ended before its function returned: the database aborted it, or the function committed or rolled back: %w",
-				seq.Lock, errors.Join(err, sql.ErrTxDone))
-		}
+		return fmt.Errorf("leave the fence of %q: %w", seq.Lock, err)
 	}
 	return nil
 }

@@ -200,7 +200,7 @@ func TestCreateTableAtOnce(t *testing.T) {
 			}
 			errs := make(chan error, replicas)
 			for range replicas {
-				go func() { errs <- f.CreateTable(t.Context(), db) }()
+				go func() { errs <- f.Install(t.Context(), db) }()
 			}
 			for range replicas {
 				if err := <-errs; err != nil {

@@ -5,70 +5,59 @@
 //		… read and write through tx …
 //	})
 //
-// The package uses database/sql and imports no driver. If you use pgx, gorm or sqlc, run
-// the SQL in [Fence.Statements].
+// [Fence.Do] owns its transaction. In one of your own or your ORM's, call [Fence.Advance]
+// or [AdvancePgx] first. The package imports no driver.
 //
 // # How it works
 //
-// A table in the same database has one row for each guard, with the highest token that
-// was admitted. A transaction begins with an upsert that either raises the token or
-// refuses:
+// The fence is a function in the database, which [Fence.Install] or "fencelock sql" puts
+// there. The directory schema has its text, and docs/sql.md its contract, settings and
+// upkeep. This package calls it, as the clients in other languages do.
+//
+// A table has one row for each guard, with the highest token that was admitted:
 //
 //	BEGIN
-//	upsert: token := mine, if the row's is not higher     locks the row until
+//	token := mine, or an error if the row's is higher     locks the row until
 //	read and write whatever the guard protects            the transaction ends
 //	COMMIT                                                fence and data change together
 //
-// The row lock makes the check and the write one atomic step: between the upsert and the
+// The row lock makes the check and the write one atomic step: between the call and the
 // commit, no other holder, older or newer, gets past it. A transaction that rolls back
 // does not raise the fence. Transactions with the same guard run one after the other.
 //
-// # The upsert comes first
+// # The fence comes first
 //
-// The upsert must be the first statement of its transaction. If B reads first, and A
-// commits before B's upsert, then B's data does not include A's update:
+// If B reads first, and A commits before B passes the fence, then B's data does not
+// include A's update:
 //
 //	MySQL, REPEATABLE READ (the default)   A's update is lost even if B reads again: the
 //	                                       snapshot is as old as B's first read
 //	READ COMMITTED, any database           A's update is lost
-//	PostgreSQL, above READ COMMITTED       B's upsert fails to serialize
-//	SQLite                                 B's upsert fails with SQLITE_BUSY
+//	PostgreSQL, above READ COMMITTED       B fails with ErrRestart
+//	SQLite                                 B fails with SQLITE_BUSY
 //
-// [Fence.Do] takes care of this. With [Fence.Advance] and the plain statements, you have
-// to. In SQLite, a transaction that begins with the upsert waits for its turn as long as
-// busy_timeout allows, and some drivers leave that at 0. Use WAL mode, so that readers do
-// not make a commit fail.
+// [Fence.Do] takes care of this. With [Fence.Advance], you have to.
 //
 // # Stopped and disconnected holders
 //
 // A transaction holds its fence until it ends, even if its process is stopped or its
-// network is gone. A newer holder that has waited for a second in [Fence.Do] terminates
-// the sessions of lower tokens at its fence, and continues. Servers allow this between
-// sessions of the same database user; other users need PostgreSQL's pg_signal_backend or
-// MySQL's CONNECTION_ADMIN. In these cases the newer holder has to wait until the server
-// ends the session:
-//
-//   - It uses [Fence.Advance] or the plain statements.
-//   - In MySQL, the older holder used Advance. Its session cannot be told from others.
-//   - The holder's own connection was cut, and it comes back with the same token.
-//
+// network is gone. A newer holder that has waited for a second ends the sessions of lower
+// tokens at its fence, with its own privileges. A session with the same token is never
+// ended, so a holder whose connection was cut waits until the server gives that one up.
 // SQLite's lock belongs to the stopped process, and no other process can release it: kill
 // the process.
 //
 // # Tokens that were never issued
 //
 // Without Config.Verify, a number that no lock service has issued is admitted like any
-// other, and then locks out every later holder. [Fence.Repair] fixes that. So does this
-// statement in psql, with the number that is stored and the current holder's token, which
-// "fencelock inspect" shows:
+// other, and then locks out every later holder. [Fence.Repair] fixes that.
 //
-//	UPDATE fencelock_fence SET token = 1234 WHERE guard = 'accounts/42' AND token = 9223372036854775807;
+// # Removing rows
 //
-// # Rows are never removed
-//
-// A guard without a row admits any token, and the age of a row does not tell whether an
-// older holder is left: a stopped process can wake up at any time. A row takes about
-// fifty bytes.
+// The age of a row does not tell whether an older holder is left: a stopped process can
+// wake up at any time. So [Fence.Prune] first raises a floor, below which a guard without
+// a row refuses, and only then deletes the rows below it. A transaction that creates a row
+// reads the floor afterwards, so it cannot miss both.
 //
 // # Writes that forget the fence
 //
@@ -91,8 +80,6 @@
 // guards. With Config.Verify, a holder that has been overtaken since then is still
 // refused, unless its own token is the one that the fence has gone back to. Without
 // Verify, it is admitted until the current holder comes back. So after a failover or a
-// restore, before you let clients in, raise all fences to the lock cluster's revision,
-// which "fencelock status" shows, and then have the holders take their locks again:
-//
-//	UPDATE fencelock_fence SET token = 5678 WHERE token < 5678;
+// restore, before you let clients in, call [Fence.Prune] with the lock cluster's revision,
+// which "fencelock status" shows, and then have the holders take their locks again.
 package sqlfence

@@ -18,11 +18,11 @@ func TestTableOfFencesInAnotherEngine(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := f.CreateTable(t.Context(), db); !errors.Is(err, errors.ErrUnsupported) || !strings.Contains(err.Error(), "MyISAM") {
+	if err := f.Install(t.Context(), db); !errors.Is(err, errors.ErrUnsupported) || !strings.Contains(err.Error(), "MyISAM") {
 		t.Errorf("got %v, want ErrUnsupported that names the engine", err)
 	}
 	db.exec(t, "ALTER TABLE fencelock_fence ENGINE = InnoDB")
-	if err := f.CreateTable(t.Context(), db); err != nil {
+	if err := f.Install(t.Context(), db); err != nil {
 		t.Errorf("in InnoDB: %v", err)
 	}
 	if err := f.Do(as(t, 33), db, guard, func(*sql.Tx) error { return nil }); err != nil {
@@ -50,7 +50,7 @@ func TestTableOfFencesWithOtherColumns(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			err = f.CreateTable(t.Context(), db)
+			err = f.Install(t.Context(), db)
 			if c.names != "" && (!errors.Is(err, errors.ErrUnsupported) || !strings.Contains(err.Error(), "column "+c.names)) {
 				t.Errorf("%s, %s: got %v, want ErrUnsupported that names the column %s", c.guard, c.token, err, c.names)
 			} else if c.names == "" && err != nil {

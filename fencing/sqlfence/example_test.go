@@ -24,7 +24,7 @@ func bankInMemory(cfg sqlfence.Config) (*sql.DB, *sqlfence.Fence) {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if err := fence.CreateTable(context.Background(), db); err != nil {
+	if err := fence.Install(context.Background(), db); err != nil {
 		log.Fatal(err)
 	}
 	if _, err := db.Exec("CREATE TABLE accounts (id INTEGER PRIMARY KEY, balance INTEGER); INSERT INTO accounts VALUES (42, 100)"); err != nil {

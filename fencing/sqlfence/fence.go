@@ -9,48 +9,47 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// Fence gives access to the fences in one table. It is safe for concurrent use and holds
+// Fence gives access to the fences in a database. It is safe for concurrent use and holds
 // no connection.
 type Fence struct {
-	config   Config
-	sql      statements
-	turns    turns
-	patience int // seconds; see defaultPatience
+	config Config
+	calls  calls
+	turns  turns
 }
 
 // DB is a *sql.DB, a *sql.Conn, or a type that embeds one.
 type DB interface {
 	BeginTx(ctx context.Context, opts *sql.TxOptions) (*sql.Tx, error)
-	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
+	Querier
 }
 
-// New returns a Fence without connecting to the database; see [Fence.CreateTable].
+// New returns a Fence without connecting to the database; see [Fence.Install].
 func New(cfg Config) (*Fence, error) {
-	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
 		return nil, fmt.Errorf("sqlfence: %w", err)
 	}
-	return &Fence{config: cfg, sql: statementsOf(cfg.Dialect, cfg.Table, defaultPatience), patience: defaultPatience}, nil
+	return &Fence{config: cfg, calls: callsOf[cfg.Dialect]}, nil
 }
 
-// Statements returns the SQL of this fence, with the table's name filled in.
-func (f *Fence) Statements() Statements { return f.sql.Statements }
-
-// CreateTable creates the table if it does not exist. Any number of processes may call it
-// at once. The table's rows are the fences. They are never removed, because a guard
-// without a row admits any token. A guard is at most 255 bytes.
+// Install creates the tables and functions of [Dialect.Schema], for programs without a
+// migration tool. Any number of processes may call it at once, and again. In PostgreSQL
+// they go into the current schema, and only their owner can call Install again.
 //
-// If the table exists but cannot keep fences, because it loses digits of tokens or its
-// engine does not roll back, the error is [errors.ErrUnsupported].
-func (f *Fence) CreateTable(ctx context.Context, db DB) error {
-	err := f.inTurn(ctx, db, func(tx *sql.Tx) error {
-		if _, err := tx.ExecContext(ctx, f.sql.Schema); err != nil {
+// If the table of fences exists but cannot keep them, because it loses digits of tokens or
+// its engine does not roll back, the error is [errors.ErrUnsupported].
+func (f *Fence) Install(ctx context.Context, db DB) error {
+	statements, err := f.config.Dialect.Schema()
+	if err != nil {
+		return err
+	}
+	err = f.inTurn(ctx, db, func(tx *sql.Tx) error {
+		if err := execute(ctx, tx, statements...); err != nil {
 			return err
 		}
 		return f.mustKeep(ctx, tx)
 	})
 	if err != nil {
-		return fmt.Errorf("create table %s: %w", f.config.Table, err)
+		return fmt.Errorf("install the fence: %w", err)
 	}
 	return nil
 }
@@ -61,9 +60,9 @@ func (f *Fence) inTurn(ctx context.Context, db DB, change func(tx *sql.Tx) error
 	if err != nil {
 		return err
 	}
-	defer tx.Rollback() // does nothing after a commit
-	if f.sql.turn != "" {
-		if _, err := tx.ExecContext(ctx, f.sql.turn); err != nil {
+	defer tx.Rollback()                 // does nothing after a commit
+	if f.config.Dialect == PostgreSQL { // the key is an arbitrary constant
+		if _, err := tx.ExecContext(ctx, `SELECT pg_advisory_xact_lock(7310575183467340652)`); err != nil {
 			return err
 		}
 	}
@@ -76,7 +75,7 @@ func (f *Fence) inTurn(ctx context.Context, db DB, change func(tx *sql.Tx) error
 // Highest returns the highest token that the guard's fence has admitted, or 0 if there is
 // none. The answer may be outdated by the time it arrives.
 func (f *Fence) Highest(ctx context.Context, db DB, guard string) (fencing.Token, error) {
-	return highest(ctx, db, f.sql.glance, guard)
+	return f.highest(ctx, standard{db}, guard)
 }
 
 // Repair lowers a fence that was raised by a token that was never issued, which can
@@ -89,7 +88,7 @@ func (f *Fence) Repair(ctx context.Context, db DB, guard string, wrong, right fe
 		return fmt.Errorf("repair the fence of %q: %w: a token between 0 and %v is wanted, not %v", guard, fencing.ErrMalformed, wrong, right)
 	}
 	return f.inTurn(ctx, db, func(tx *sql.Tx) error {
-		result, err := tx.ExecContext(ctx, f.sql.repair, int64(right), guard, int64(wrong))
+		result, err := tx.ExecContext(ctx, f.calls.repair, int64(right), guard, int64(wrong))
 		if err != nil {
 			return fmt.Errorf("repair the fence of %q: %w", guard, err)
 		}
@@ -100,17 +99,31 @@ func (f *Fence) Repair(ctx context.Context, db DB, guard string, wrong, right fe
 	})
 }
 
-// queryer is a database or a transaction.
-type queryer interface {
-	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
+// Prune deletes the rows of locks that were last used with a token below oldest, except
+// those that a transaction holds. First it raises the floor to oldest: from then on, a
+// lock without a row refuses lower tokens. Take oldest from the client's OldestToken; a
+// higher number would refuse live holders.
+//
+// MySQL raises the floor only while no transaction that has created a row is open. After
+// waiting for a second, Prune fails with a lock timeout, and can be called again.
+func (f *Fence) Prune(ctx context.Context, db DB, oldest fencing.Token) error {
+	statement, err := f.config.Dialect.Prune(oldest)
+	if err == nil {
+		_, err = db.ExecContext(ctx, statement)
+	}
+	if err != nil {
+		return fmt.Errorf("prune the fences: %w", err)
+	}
+	return nil
 }
 
-// highest reads a fence; it returns 0 if there is none.
-func highest(ctx context.Context, db queryer, query, guard string) (fencing.Token, error) {
-	var token int64
-	err := db.QueryRowContext(ctx, query, guard).Scan(&token)
-	if err != nil && !errors.Is(err, sql.ErrNoRows) {
-		return 0, fmt.Errorf("read the fence of %q: %w", guard, err)
+// Prune returns the statement that [Fence.Prune] runs.
+func (d Dialect) Prune(oldest fencing.Token) (string, error) {
+	if err := d.validate(); err != nil {
+		return "", err
 	}
-	return fencing.Token(token), nil
+	if !oldest.Valid() {
+		return "", fmt.Errorf("token %v: %w: tokens are greater than zero", oldest, fencing.ErrMalformed)
+	}
+	return fmt.Sprintf(callsOf[d].prune, oldest), nil
 }

@@ -101,7 +101,7 @@ func (db *database) fence(t testing.TB, cfg sqlfence.Config) *sqlfence.Fence {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := f.CreateTable(context.Background(), db); err != nil {
+	if err := f.Install(context.Background(), db); err != nil {
 		t.Fatal(err)
 	}
 	return f

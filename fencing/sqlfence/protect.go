@@ -34,27 +34,58 @@ type Protection struct {
 // typed into the database's shell. Roll back the transaction of a refused statement. In
 // PostgreSQL and MySQL, the refusal has the SQL state [Unfenced].
 //
-// PostgreSQL identifies the transaction that has advanced a fence by its ID, so it does
-// not matter how the fence was advanced. MySQL and SQLite have no such ID. There, only
-// [Fence.Do] can write: it marks the fence's row and removes the mark before it commits.
-// Nobody else can see a mark that is never committed.
+// PostgreSQL identifies the transaction that has passed a fence by its ID, so it does not
+// matter how the fence was passed. MySQL and SQLite have no such ID. There, only
+// [Fence.Do] can write, or SQL between fencelock_enter and fencelock_leave.
 //
 // The package comment lists what triggers cannot refuse and privileges have to. If it is
 // clear beforehand that the triggers would leave a gap, the error is
 // [errors.ErrUnsupported].
 //
-// Calling Protect again is cheap, and applies a changed guard or column. The table of
-// fences must exist.
+// Calling Protect again is cheap, and applies a changed guard or column. The schema must be
+// installed; in MySQL, in the table's database.
 func (f *Fence) Protect(ctx context.Context, db DB, p Protection) error {
 	if err := p.validate(); err != nil {
 		return fmt.Errorf("protect: %w", err)
 	}
 	err := f.inTurn(ctx, db, func(tx *sql.Tx) error { return f.exchange(ctx, tx, p.Table, &p) })
 	if err != nil {
-		return fmt.Errorf("protect %s: %w", p.Table, err)
+		return fmt.Errorf("protect %s: %w", p.Table, suggestInstall(err))
 	}
 	return nil
 }
+
+// Triggers returns the statements with which [Fence.Protect] creates its triggers, for a
+// migration tool. They do not look for the gaps that Protect reports, and do not drop the
+// triggers of an earlier protection.
+func (d Dialect) Triggers(p Protection) ([]string, error) {
+	if err := errors.Join(d.validate(), p.validate()); err != nil {
+		return nil, err
+	}
+	triggers, err := d.triggers(p)
+	var statements []string
+	for _, t := range triggers {
+		statements = append(statements, t.create)
+	}
+	return statements, err
+}
+
+func (d Dialect) triggers(p Protection) ([]trigger, error) {
+	switch d {
+	case PostgreSQL:
+		return postgresTriggers(p), nil
+	case MySQL:
+		return mysqlTriggers(p), nil
+	default:
+		return sqliteTriggers(p)
+	}
+}
+
+// writes lists the events that triggers watch, and the rows whose guards each needs.
+var writes = []struct {
+	event string
+	rows  []string
+}{{"INSERT", []string{"NEW"}}, {"UPDATE", []string{"OLD", "NEW"}}, {"DELETE", []string{"OLD"}}}
 
 // Unprotect removes the triggers.
 func (f *Fence) Unprotect(ctx context.Context, db DB, table string) error {
@@ -70,6 +101,9 @@ func (f *Fence) Unprotect(ctx context.Context, db DB, table string) error {
 
 // Unfenced is the SQL state of a write that the triggers of [Fence.Protect] refuse.
 const Unfenced = "FENCE"
+
+// notEntered is the refusal in MySQL, which allows 128 characters, and in SQLite.
+const notEntered = "fencelock: refused: this transaction has not entered the fence of the row. Use fencelock_enter, or in Go Fence.Do."
 
 func (p Protection) validate() error {
 	if err := checkTable(p.Table); err != nil {
@@ -91,28 +125,25 @@ func (p Protection) validate() error {
 // same name do the same.
 type trigger struct {
 	name   string
-	create []string
+	create string
 }
 
 const (
 	triggerPrefix = "fencelock_"
-	ownName       = "\x00" // stands for the trigger's name in its statements
+	ownName       = "\x00" // stands for the trigger's name in its statement
 )
 
-// named inserts a name that depends on all statements into each of them.
-func named(statements ...string) trigger {
-	sum := sha256.Sum256([]byte(strings.Join(statements, ";")))
-	t := trigger{name: fmt.Sprintf("%s%x", triggerPrefix, sum[:8])}
-	for _, statement := range statements {
-		t.create = append(t.create, strings.ReplaceAll(statement, ownName, t.name))
-	}
-	return t
+// named inserts a name that depends on the statement.
+func named(statement string) trigger {
+	sum := sha256.Sum256([]byte(statement))
+	name := fmt.Sprintf("%s%x", triggerPrefix, sum[:8])
+	return trigger{name: name, create: strings.ReplaceAll(statement, ownName, name)}
 }
 
 // protector protects one table in one kind of database.
 type protector interface {
-	// triggers returns the triggers that p needs, or an error if they would leave a gap.
-	triggers(p Protection) ([]trigger, error)
+	// checkGaps returns an error if triggers would not see every write.
+	checkGaps() error
 	// present returns the names of the triggers on the table that belong to any
 	// protection.
 	present() ([]string, error)
@@ -122,13 +153,20 @@ type protector interface {
 // exchange replaces a table's triggers with those of p, or removes them if p is nil. It
 // creates new triggers before it drops old ones, so the table is never unprotected.
 func (f *Fence) exchange(ctx context.Context, tx *sql.Tx, table string, p *Protection) error {
-	on, err := f.protectorOf(ctx, tx, table)
+	s := site{ctx: ctx, tx: tx, dialect: f.config.Dialect, table: table}
+	on, err := s.protector()
 	if err != nil {
 		return err
 	}
 	var wanted []trigger
 	if p != nil {
-		if wanted, err = on.triggers(*p); err != nil {
+		if wanted, err = s.dialect.triggers(*p); err != nil {
+			return err
+		}
+		if err := s.hasColumn(p.Column); err != nil {
+			return err
+		}
+		if err := on.checkGaps(); err != nil {
 			return err
 		}
 	}
@@ -139,7 +177,7 @@ func (f *Fence) exchange(ctx context.Context, tx *sql.Tx, table string, p *Prote
 	for _, t := range wanted {
 		if i := slices.Index(present, t.name); i >= 0 {
 			present = slices.Delete(present, i, i+1)
-		} else if err := execute(ctx, tx, t.create...); err != nil {
+		} else if err := execute(ctx, tx, t.create); err != nil {
 			return err
 		}
 	}
@@ -151,11 +189,10 @@ func (f *Fence) exchange(ctx context.Context, tx *sql.Tx, table string, p *Prote
 	return nil
 }
 
-func (f *Fence) protectorOf(ctx context.Context, tx *sql.Tx, table string) (protector, error) {
-	s := site{ctx: ctx, tx: tx, dialect: f.config.Dialect, table: table, fence: f.config.Table}
-	switch f.config.Dialect {
+func (s site) protector() (protector, error) {
+	switch s.dialect {
 	case PostgreSQL:
-		return onPostgres(s)
+		return postgresTable{s}, nil
 	case MySQL:
 		return onMySQL(s)
 	default:
@@ -169,7 +206,6 @@ type site struct {
 	tx      *sql.Tx
 	dialect Dialect
 	table   string // as the caller spells it
-	fence   string // the table of fences
 }
 
 // hasColumn reports a misspelled column before any trigger is created.

@@ -9,7 +9,6 @@ import (
 type mysqlTable struct {
 	site
 	schema, name string
-	fences       string // the table of fences, quoted, with its schema
 }
 
 func onMySQL(s site) (protector, error) {
@@ -17,18 +16,12 @@ func onMySQL(s site) (protector, error) {
 	if err := s.tx.QueryRowContext(s.ctx, "SELECT COALESCE(DATABASE(), '')").Scan(&current); err != nil {
 		return nil, err
 	}
-	split := func(table string) (string, string) {
-		if schema, name, found := strings.Cut(table, "."); found {
-			return schema, name
-		}
-		return current, table
+	t := mysqlTable{site: s, schema: current, name: s.table}
+	if schema, name, found := strings.Cut(s.table, "."); found {
+		t.schema, t.name = schema, name
 	}
-	t := mysqlTable{site: s}
-	t.schema, t.name = split(s.table)
-	schema, name := split(s.fence)
-	t.fences = s.dialect.quote(schema + "." + name)
-	for _, table := range [][2]string{{schema, name}, {t.schema, t.name}} {
-		if err := s.inInnoDB(table[0], table[1]); err != nil {
+	for _, table := range []string{fenceTable, t.name} {
+		if err := s.inInnoDB(t.schema, table); err != nil {
 			return nil, err
 		}
 	}
@@ -49,38 +42,38 @@ func (s site) inInnoDB(schema, table string) error {
 	return nil
 }
 
-// mysqlCheck finds the mark that only Do sets, and that is never committed: a connection
-// that sees its own ID there is in the transaction that has passed the fence.
-const mysqlCheck = `IF NOT EXISTS (SELECT 1 FROM @fences WHERE guard = @guard AND writer = CONNECTION_ID()) THEN
-	SIGNAL SQLSTATE '@state' SET MESSAGE_TEXT = 'fencelock: refused: this transaction has not passed the fence of the row';
-END IF;
+// mysqlCheck looks whether this connection has entered the fence. The first read waits for
+// nobody. The second matters after a commit between fencelock_enter and fencelock_leave: it
+// sees whether somebody has passed since, and keeps others out again.
+const mysqlCheck = `    IF NOT EXISTS (SELECT 1 FROM fencelock_fence WHERE guard = @guard AND writer = CONNECTION_ID() AND entered) THEN
+        @refuse
+    ELSEIF NOT EXISTS (SELECT 1 FROM fencelock_fence WHERE guard = @guard AND writer = CONNECTION_ID() AND entered FOR UPDATE) THEN
+        @refuse
+    END IF;
 `
 
-func (t mysqlTable) triggers(p Protection) ([]trigger, error) {
-	if err := t.hasColumn(p.Column); err != nil {
-		return nil, err
-	}
-	if err := t.changesAlone(); err != nil {
-		return nil, err
+const mysqlRefuse = `SIGNAL SQLSTATE '` + Unfenced + `' SET MESSAGE_TEXT = '` + notEntered + `';`
+
+func mysqlTriggers(p Protection) []trigger {
+	name := ownName
+	if schema, _, found := strings.Cut(p.Table, "."); found {
+		name = MySQL.quote(schema) + "." + ownName
 	}
 	var all []trigger
-	for _, on := range []struct {
-		event string
-		rows  []string
-	}{{"INSERT", []string{"NEW"}}, {"UPDATE", []string{"OLD", "NEW"}}, {"DELETE", []string{"OLD"}}} {
+	for _, write := range writes {
 		body := ""
-		for _, row := range on.rows {
-			body += strings.NewReplacer("@fences", t.fences, "@guard", t.guard(p, row), "@state", Unfenced).Replace(mysqlCheck)
+		for _, row := range write.rows {
+			body += strings.NewReplacer("@guard", mysqlGuard(p, row), "@refuse", mysqlRefuse).Replace(mysqlCheck)
 		}
-		all = append(all, named("CREATE TRIGGER IF NOT EXISTS "+t.dialect.quote(t.schema)+"."+ownName+
-			" AFTER "+on.event+" ON "+t.dialect.quote(t.schema+"."+t.name)+" FOR EACH ROW BEGIN\n"+body+"END"))
+		all = append(all, named("CREATE TRIGGER IF NOT EXISTS "+name+" AFTER "+write.event+" ON "+MySQL.quote(p.Table)+
+			" FOR EACH ROW\nBEGIN\n"+body+"END"))
 	}
-	return all, nil
+	return all
 }
 
-// changesAlone refuses a table whose rows can be changed through a foreign key, because
+// checkGaps refuses a table whose rows can be changed through a foreign key, because
 // such changes run no triggers.
-func (t mysqlTable) changesAlone() error {
+func (t mysqlTable) checkGaps() error {
 	keys, err := t.names(`SELECT constraint_name FROM information_schema.referential_constraints
 WHERE constraint_schema = ? AND table_name = ?
 AND (delete_rule NOT IN ('RESTRICT', 'NO ACTION') OR update_rule NOT IN ('RESTRICT', 'NO ACTION'))`, t.schema, t.name)
@@ -90,12 +83,12 @@ AND (delete_rule NOT IN ('RESTRICT', 'NO ACTION') OR update_rule NOT IN ('RESTRI
 	return unsupported(fmt.Sprintf("through the foreign key %s a change of another table changes this one, and runs no triggers here", keys[0]))
 }
 
-// guard compares as UTF-8, whatever the column's character set is.
-func (t mysqlTable) guard(p Protection, row string) string {
+// mysqlGuard compares as UTF-8, whatever the column's character set is.
+func mysqlGuard(p Protection, row string) string {
 	if p.Column == "" {
 		return "CONVERT('" + p.Guard + "' USING utf8mb4)"
 	}
-	return "CONVERT(CONCAT('" + p.Guard + "', " + row + "." + t.dialect.quote(p.Column) + ") USING utf8mb4)"
+	return "CONVERT(CONCAT('" + p.Guard + "', " + row + "." + MySQL.quote(p.Column) + ") USING utf8mb4)"
 }
 
 func (t mysqlTable) present() ([]string, error) {

@@ -2,7 +2,6 @@ package sqlfence
 
 import (
 	"embed"
-	"fmt"
 	"regexp"
 	"strings"
 )
@@ -16,9 +15,12 @@ var statementEnd = regexp.MustCompile(`;\n\n\S`)
 // Schema returns the statements that create the fence's tables and functions, without
 // final semicolons. They can be run again. "fencelock sql" prints them.
 func (d Dialect) Schema() ([]string, error) {
+	if err := d.validate(); err != nil {
+		return nil, err
+	}
 	file, err := schemas.ReadFile("schema/" + string(d) + ".sql")
 	if err != nil {
-		return nil, fmt.Errorf("dialect %q: want %q, %q or %q", d, PostgreSQL, MySQL, SQLite)
+		return nil, err
 	}
 	var statements []string
 	start := 0

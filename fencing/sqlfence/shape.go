@@ -8,45 +8,35 @@ import (
 	"strings"
 )
 
+const fenceTable = "fencelock_fence"
+
 // mustKeep refuses an existing table that cannot keep fences: it stores tokens as
 // floating-point numbers, which lose digits above 2^53, compares guards
 // case-insensitively, or has an engine that neither locks rows nor rolls back.
 func (f *Fence) mustKeep(ctx context.Context, tx *sql.Tx) error {
-	s := site{ctx: ctx, tx: tx, dialect: f.config.Dialect, fence: f.config.Table}
+	s := site{ctx: ctx, tx: tx, dialect: f.config.Dialect, table: fenceTable}
 	switch s.dialect {
 	case PostgreSQL:
 		const types = `SELECT format_type(atttypid, NULL) FROM pg_attribute
 WHERE attrelid = $1::text::regclass AND attname = $2 AND NOT attisdropped`
-		return s.mustBe(types, s.dialect.quote(s.fence), []string{"bigint"}, []string{"text", "character varying"})
+		return s.mustBe(types, []string{"bigint"}, []string{"text", "character varying"})
 	case MySQL:
-		t, err := onMySQL(s.itself())
-		if err != nil {
+		if _, err := onMySQL(s); err != nil {
 			return err
 		}
 		const types = `SELECT data_type FROM information_schema.columns
-WHERE CONCAT(table_schema, '.', table_name) = ? AND column_name = ?`
-		table := t.(mysqlTable)
-		return s.mustBe(types, table.schema+"."+table.name, []string{"bigint"}, []string{"varbinary"})
+WHERE table_schema = DATABASE() AND table_name = ? AND column_name = ?`
+		return s.mustBe(types, []string{"bigint"}, []string{"varbinary"})
 	default:
-		const types = `SELECT lower(type) FROM pragma_table_info(?1) WHERE name = ?2`
-		schema, table, found := strings.Cut(s.fence, ".")
-		if !found {
-			schema, table = "main", s.fence
-		}
-		return s.mustBe(strings.Replace(types, "?1", "?1, '"+schema+"'", 1), table, []string{"integer", "bigint", "int"}, []string{"text"})
+		const types = `SELECT lower(type) FROM pragma_table_info(?1, 'main') WHERE name = ?2`
+		return s.mustBe(types, []string{"integer", "bigint", "int"}, []string{"text"})
 	}
 }
 
-// itself returns the site of the table of fences, as if that table were to be protected.
-func (s site) itself() site {
-	s.table = s.fence
-	return s
-}
-
 // mustBe checks the types of the two columns that a fence consists of.
-func (s site) mustBe(query, table string, token, guard []string) error {
+func (s site) mustBe(query string, token, guard []string) error {
 	for column, good := range map[string][]string{"token": token, "guard": guard} {
-		types, err := s.names(query, table, column)
+		types, err := s.names(query, s.table, column)
 		if err != nil {
 			return err
 		}

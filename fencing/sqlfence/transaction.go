@@ -25,14 +25,13 @@ type transaction struct {
 	conn      connection // nil in PostgreSQL
 	release   func()     // gives conn back
 	over      bool       // the server has said that it committed or rolled back
-	marked    bool       // fn may have committed the fence's mark of this connection
+	entered   bool       // fn may have committed between fencelock_enter and fencelock_leave
 	mayCommit atomic.Bool
 }
 
 // connection is a *sql.Conn, or a type that embeds one.
 type connection interface {
 	DB
-	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
 	Raw(f func(driverConn any) error) error
 }
 
@@ -48,7 +47,7 @@ func (f *Fence) open(ctx context.Context, db DB) (*transaction, error) {
 		}
 		db = t.conn
 	}
-	err := t.prepare(ctx, f.patience)
+	err := t.prepare(ctx)
 	if err == nil {
 		t.Tx, err = db.BeginTx(ctx, &sql.TxOptions{Isolation: f.config.Isolation})
 	}
@@ -78,10 +77,10 @@ func (t *transaction) pin(ctx context.Context, db DB) error {
 	return unsupported(fmt.Sprintf("%T is neither a *sql.DB nor a *sql.Conn, and embeds none", db))
 }
 
-func (t *transaction) prepare(ctx context.Context, patience int) error {
+func (t *transaction) prepare(ctx context.Context) error {
 	switch t.dialect {
 	case MySQL:
-		_, err := t.conn.ExecContext(ctx, fmt.Sprintf(mysqlPrepare, patience))
+		_, err := t.conn.ExecContext(ctx, `SET @fencelock_autocommit = @@autocommit, autocommit = 0`)
 		return err
 	case SQLite:
 		return t.hook(t.mayCommit.Load)
@@ -94,15 +93,15 @@ func (t *transaction) restore(ctx context.Context) error {
 	if t.dialect == SQLite {
 		return t.hook(nil)
 	}
-	if t.marked {
-		return driver.ErrBadConn // the mark would let anybody write here, see Protect
+	if t.entered {
+		return driver.ErrBadConn // protected tables would be open to the next user of this connection
 	}
 	if !t.over { // the next statement would commit what is open
 		if _, err := t.conn.ExecContext(ctx, "ROLLBACK"); err != nil {
 			return err
 		}
 	}
-	_, err := t.conn.ExecContext(ctx, mysqlRestore)
+	_, err := t.conn.ExecContext(ctx, `SET autocommit = @fencelock_autocommit`)
 	return err
 }
 

@@ -95,7 +95,7 @@ func sqlWrite(driver string, dialect sqlfence.Dialect, start func(context.Contex
 			must(db.ExecContext(ctx, "INSERT INTO "+table+" VALUES (42, 0)"))
 		}
 		fence := must(sqlfence.New(sqlfence.Config{Dialect: dialect}))
-		check(fence.CreateTable(ctx, db))
+		check(fence.Install(ctx, db))
 		if protected {
 			check(fence.Protect(ctx, db, sqlfence.Protection{Table: "fenced", Guard: "accounts/", Column: "id"}))
 		}

@@ -4,6 +4,7 @@ CREATE TABLE IF NOT EXISTS fencelock_fence (
     token BIGINT NOT NULL CHECK (token > 0),    -- the highest that was admitted
     writer BIGINT UNSIGNED NOT NULL DEFAULT 0,  -- the connection that passed last
     passes BIGINT UNSIGNED NOT NULL DEFAULT 0,  -- how often the fence was passed
+    raised BOOLEAN NOT NULL DEFAULT FALSE,      -- the last pass raised the token
     entered BOOLEAN NOT NULL DEFAULT FALSE      -- the writer is between fencelock_enter and fencelock_leave
 ) ENGINE = InnoDB;
 
@@ -12,8 +13,6 @@ CREATE TABLE IF NOT EXISTS fencelock_floor (
     id INT NOT NULL PRIMARY KEY CHECK (id = 1),
     token BIGINT NOT NULL CHECK (token > 0)
 ) ENGINE = InnoDB;
-
-INSERT INTO fencelock_floor SELECT 1, 1 FROM DUAL WHERE NOT EXISTS (SELECT 1 FROM fencelock_floor) ON DUPLICATE KEY UPDATE id = 1;
 
 -- fencelock_need_transaction fails in autocommit mode, where a savepoint does not outlast its statement.
 CREATE PROCEDURE IF NOT EXISTS fencelock_need_transaction() SQL SECURITY INVOKER
@@ -88,9 +87,9 @@ BEGIN
         END IF;
 
         SET innodb_lock_wait_timeout = patience;
-        INSERT INTO fencelock_fence VALUES (lock_name, lock_token, CONNECTION_ID(), 1, entering)
+        INSERT INTO fencelock_fence VALUES (lock_name, lock_token, CONNECTION_ID(), 1, TRUE, entering)
         ON DUPLICATE KEY UPDATE entered = entering OR (entered AND writer = CONNECTION_ID() AND token = lock_token),
-            writer = CONNECTION_ID(), passes = passes + 1, token = GREATEST(token, lock_token);
+            writer = CONNECTION_ID(), passes = passes + 1, raised = token < lock_token, token = GREATEST(token, lock_token);
         SELECT token, passes INTO highest, passed FROM fencelock_fence WHERE guard = lock_name FOR UPDATE;
         IF highest > lock_token THEN
             SET message = CONCAT('fencelock FL001: token ', lock_token, ' is stale: the fence is at ', highest,

@@ -67,7 +67,7 @@ func CreateTables(ctx context.Context, dsn string) error {
 		return err
 	}
 	defer t.close()
-	if err := t.fence.CreateTable(ctx, t.db); err != nil {
+	if err := t.fence.Install(ctx, t.db); err != nil {
 		return err
 	}
 	if _, err := t.db.ExecContext(ctx, schema); err != nil {
