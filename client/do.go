@@ -3,6 +3,9 @@ package client
 import (
 	"context"
 	"errors"
+	"fmt"
+
+	"github.com/fencelock/fencelock/fencing"
 )
 
 // Do runs fn while holding a lock. It waits for the lock like [Client.Lock], binds ctx to
@@ -10,6 +13,7 @@ import (
 // returns ErrLost, joined with fn's own error, if any. This does not undo what fn has done:
 // what a fence has accepted is valid, and only work without a fence may have overlapped with
 // another holder's. An unlock that gets no answer is not an error: the session repeats it.
+// If fn returns the refusal of a fence that no holder of this cluster can pass, Do returns [ErrFenceAhead].
 //
 // Every caller runs fn, one after the other. For a job that only one of them should run, use [Client.Once].
 //
@@ -31,7 +35,25 @@ func (l *Lock) do(ctx context.Context, fn func(context.Context, *Lock) error) (e
 		ended := l.Unlock(context.WithoutCancel(ctx)) // only the answer shows whether the lock was lost
 		if errors.Is(ended, ErrLost) || errors.Is(ended, ErrClosed) {
 			err = errors.Join(err, ended)
+		} else if ended == nil {
+			err = l.explainStale(ctx, err)
 		}
 	}()
 	return fn(bound, l)
+}
+
+// explainStale returns ErrFenceAhead instead of err if a fence has refused this holder for a
+// token that the cluster has not reached. The lock was held throughout, so that is likely.
+func (l *Lock) explainStale(ctx context.Context, err error) error {
+	stale, ok := errors.AsType[*fencing.StaleError](err)
+	if !ok || stale.Guard != l.Name() || stale.Token != l.Token() || stale.Highest <= stale.Token {
+		return err
+	}
+	info, unknown := l.session.client.Inspect(ctx, l.Name())
+	if unknown != nil || int64(stale.Highest)-1 <= info.Revision { // a floor can be the next token
+		return err
+	}
+	return fmt.Errorf("lock %q: %w: it is at %v, and the cluster's tokens at %d. If the cluster is newer than the data, "+
+		"create it with --token-floor now; if that number was never issued, repair the fence",
+		l.Name(), ErrFenceAhead, stale.Highest, info.Revision)
 }

@@ -52,6 +52,10 @@ var (
 	// endpoint does not answer. It then loses its locks and refuses all requests.
 	ErrTwoClusters = conn.ErrTwoClusters
 
+	// ErrFenceAhead means that a fence has refused the holder because of a token that this cluster
+	// has not issued. Unlike after ErrStale, taking the lock again cannot help; the message says what does.
+	ErrFenceAhead = errors.New("the fence is ahead of the cluster")
+
 	// ErrWrongLimit means that a semaphore has another limit than the caller has passed.
 	ErrWrongLimit = queue.ErrWrongLimit
 )

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"iter"
+	"math"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -140,6 +141,23 @@ func (c *Client) ListAfter(ctx context.Context, prefix, after string) iter.Seq2[
 			yield(LockInfo{}, fmt.Errorf("%s: %w", op, c.orClosed(err)))
 		}
 	}
+}
+
+// OldestToken returns the lowest token that a lock in this namespace has or can still get: that of
+// the oldest holder or waiter, or the next one if there is none. No fence will be shown a lower
+// one again, except by holders that have lost their locks. It reads all locks.
+func (c *Client) OldestToken(ctx context.Context) (fencing.Token, error) {
+	ctx, cancel := until(ctx, c.ctx)
+	defer cancel()
+	oldest := fencing.Token(math.MaxInt64)
+	revision, err := queue.Scan(ctx, c.conn, c.space, "", "", func(claims []Claim, _ int64) bool {
+		oldest = min(oldest, claims[0].Token)
+		return true
+	})
+	if err != nil {
+		return 0, fmt.Errorf("find the oldest token: %w", c.orClosed(err))
+	}
+	return min(oldest, fencing.Token(revision+1)), nil
 }
 
 // get reads one page of a scan.

@@ -1,4 +1,4 @@
-// Package fences holds the examples of docs/fencing.md, one file for each resource.
+// Package fences holds the examples of docs/fencing.md and docs/sql.md, one file for each resource.
 // Its tests run them on real systems, and hold the document to them letter by letter.
 package fences
 

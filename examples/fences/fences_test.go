@@ -24,6 +24,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/httpfence"
 	"github.com/fencelock/fencelock/fencing/s3fence"
 	"github.com/fencelock/fencelock/fencing/s3fence/s3test"
+	"github.com/fencelock/fencelock/test/require"
 	"github.com/fencelock/fencelock/test/servers"
 )
 
@@ -172,6 +173,13 @@ func TestDocumentShowsTestedCode(t *testing.T) {
 	shown := untested(string(document), source.String())
 	for _, code := range shown {
 		t.Errorf("docs/fencing.md shows code that is not in examples/fences:\n%s", code)
+	}
+	recipes := require.File(t, "../../docs/sql.md")
+	for _, code := range untested(recipes, source.String()) {
+		t.Errorf("docs/sql.md shows code that is not in examples/fences:\n%s", code)
+	}
+	if !strings.Contains(recipes, require.File(t, "withdraw.sql")) {
+		t.Error("docs/sql.md does not show withdraw.sql")
 	}
 	const resources = 9
 	if got := strings.Count(string(document), "```go\n"); got != resources+4 {

@@ -70,7 +70,7 @@ func TestPreparedTransactionHoldsTheFence(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b.admitted(b.fence.Advance(t.Context(), tx, guard, fencing.Sequencer{Lock: guard, Token: 33}))
+	b.admitted(b.fence.Advance(as(t, 33), tx, guard))
 	b.admitted(inside(debit, "PREPARE TRANSACTION 'first'")(tx))
 	_ = tx.Rollback() // a no-op: the transaction left this session
 	newer := make(chan error)
@@ -102,7 +102,7 @@ func TestReadOnlyTransaction(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		err = f.Advance(t.Context(), tx, guard, fencing.Sequencer{Lock: guard, Token: 33})
+		err = f.Advance(as(t, 33), tx, guard)
 		if err == nil || errors.Is(err, fencing.ErrStale) || errors.Is(err, fencing.ErrUncertain) {
 			t.Errorf("got %v, want the database's refusal", err)
 		}
@@ -122,7 +122,7 @@ func TestAdvanceTakenBackByASavepoint(t *testing.T) {
 		if err := inside("SAVEPOINT a")(tx); err != nil {
 			t.Fatal(err)
 		}
-		if err := f.Advance(t.Context(), tx, guard, fencing.Sequencer{Lock: guard, Token: 33}); err != nil {
+		if err := f.Advance(as(t, 33), tx, guard); err != nil {
 			t.Fatal(err)
 		}
 		if err := inside("ROLLBACK TO SAVEPOINT a")(tx); err != nil {
@@ -175,14 +175,14 @@ func TestProtectInSQLiteRefusesEveryWayToWrite(t *testing.T) {
 		b.refused(statement, b.plain(statement))
 	}
 	b.SetMaxOpenConns(1) // the following is per connection
-	b.exec(t, "CREATE TEMP TABLE fencelock_fence (guard TEXT PRIMARY KEY, token INTEGER, writer INTEGER)",
+	b.exec(t, "CREATE TEMP TABLE fencelock_fence (guard TEXT PRIMARY KEY, token INTEGER, entered INTEGER)",
 		"INSERT INTO temp.fencelock_fence VALUES ('"+guard+"', 33, 1)")
 	b.refused("a fence of one's own", b.plain(debit))
 	other := connect(t, sqlfence.SQLite, sqliteFile(t.TempDir()))
 	other.SetMaxOpenConns(1)
 	file, _, _ := strings.Cut(strings.TrimPrefix(b.dsn, "file:"), "?")
 	other.exec(t, "ATTACH '"+file+"' AS bank",
-		"CREATE TABLE fencelock_fence (guard TEXT PRIMARY KEY, token INTEGER, writer INTEGER)",
+		"CREATE TABLE fencelock_fence (guard TEXT PRIMARY KEY, token INTEGER, entered INTEGER)",
 		"INSERT INTO main.fencelock_fence VALUES ('"+guard+"', 33, 1)")
 	_, err := other.Exec(strings.ReplaceAll(debit, "accounts", "bank.accounts"))
 	b.refused("attached to another file", err)

@@ -19,18 +19,8 @@ func TestConformance(t *testing.T) {
 	}
 }
 
-func TestConformanceOfOtherSettings(t *testing.T) {
-	for name, c := range map[string]struct {
-		dialect sqlfence.Dialect
-		run     runner
-		cfg     sqlfence.Config
-	}{
-		"a schema in SQLite":    {sqlfence.SQLite, viaDo, sqlfence.Config{Table: "main.fences of mine"}},
-		"read committed MySQL":  {sqlfence.MySQL, viaDo, sqlfence.Config{Isolation: sql.LevelReadCommitted}},
-		"a schema, odd letters": {sqlfence.PostgreSQL, viaDo, sqlfence.Config{Table: "public.Fence-Ünïcode 50%s"}},
-	} {
-		t.Run(name, func(t *testing.T) { fencingtest.Run(t, configured(c.dialect, c.run, c.cfg)) })
-	}
+func TestConformanceUnderReadCommittedInMySQL(t *testing.T) {
+	fencingtest.Run(t, configured(sqlfence.MySQL, viaDo, sqlfence.Config{Isolation: sql.LevelReadCommitted}))
 }
 
 func harness(dialect sqlfence.Dialect, run runner) fencingtest.Harness {
@@ -43,7 +33,7 @@ func configured(dialect sqlfence.Dialect, run runner, cfg sqlfence.Config) fenci
 			cfg := cfg
 			cfg.Verify = verify
 			db := open(t, dialect)
-			return &table{db, db.fence(t, cfg), run}
+			return &table{db, db.patientFence(t, cfg), run} // the suite would count an eviction as a wrong refusal
 		},
 		Reopen: func(t testing.TB, r fencingtest.Resource) fencingtest.Resource {
 			old := r.(*table)
@@ -57,13 +47,15 @@ func configured(dialect sqlfence.Dialect, run runner, cfg sqlfence.Config) fenci
 // runner is one way to run a fenced transaction.
 type runner func(ctx context.Context, r *table, op fencingtest.Op, fn func(tx *sql.Tx) error) error
 
-// viaDo does not end the sessions of older holders, which the suite would count as a wrong
-// refusal.
-func viaDo(ctx context.Context, r *table, op fencingtest.Op, fn func(tx *sql.Tx) error) error {
-	if op.Sequencer != (fencing.Sequencer{}) {
-		ctx = fencing.NewContext(ctx, op.Sequencer)
+func carrying(ctx context.Context, op fencingtest.Op) context.Context {
+	if op.Sequencer == (fencing.Sequencer{}) {
+		return ctx
 	}
-	return r.fence.Patient().Do(ctx, r.db, op.Guard, fn)
+	return fencing.NewContext(ctx, op.Sequencer)
+}
+
+func viaDo(ctx context.Context, r *table, op fencingtest.Op, fn func(tx *sql.Tx) error) error {
+	return r.fence.Do(carrying(ctx, op), r.db, op.Guard, fn)
 }
 
 func viaAdvance(ctx context.Context, r *table, op fencingtest.Op, fn func(tx *sql.Tx) error) error {
@@ -72,7 +64,7 @@ func viaAdvance(ctx context.Context, r *table, op fencingtest.Op, fn func(tx *sq
 		return err
 	}
 	defer tx.Rollback()
-	if err := r.fence.Advance(ctx, tx, op.Guard, op.Sequencer); err != nil {
+	if err := r.fence.Advance(carrying(ctx, op), tx, op.Guard); err != nil {
 		return err
 	}
 	if err := fn(tx); err != nil {

@@ -5,7 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"slices"
+	"strings"
 	"testing"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -90,7 +90,7 @@ func TestRefusedAdvanceEndsTheTransaction(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = f.Advance(t.Context(), tx, guard, fencing.Sequencer{Lock: guard, Token: 33})
+		err = f.Advance(as(t, 33), tx, guard)
 		var got *fencing.StaleError
 		if want := (fencing.StaleError{Guard: guard, Token: 33, Highest: 34}); !errors.As(err, &got) || *got != want {
 			t.Errorf("got %v, want %v", err, &want)
@@ -189,23 +189,19 @@ func TestRepair(t *testing.T) {
 }
 
 // Replicas of a service start at the same moment.
-func TestCreateTableAtOnce(t *testing.T) {
+func TestInstallAtOnce(t *testing.T) {
 	each(t, func(t *testing.T, db *database) {
-		const replicas = 8
-		db.SetMaxIdleConns(replicas) // so that later rounds need not connect
-		for round := range 10 {
-			f, err := sqlfence.New(sqlfence.Config{Dialect: db.dialect, Table: fmt.Sprintf("fence_%d", round)})
-			if err != nil {
-				t.Fatal(err)
-			}
-			errs := make(chan error, replicas)
-			for range replicas {
-				go func() { errs <- f.Install(t.Context(), db) }()
-			}
-			for range replicas {
-				if err := <-errs; err != nil {
-					t.Error(err)
-				}
+		f, err := sqlfence.New(sqlfence.Config{Dialect: db.dialect})
+		if err != nil {
+			t.Fatal(err)
+		}
+		errs := make(chan error, 8)
+		for range cap(errs) {
+			go func() { errs <- f.Install(t.Context(), db) }()
+		}
+		for range cap(errs) {
+			if err := <-errs; err != nil {
+				t.Error(err)
 			}
 		}
 	})
@@ -213,16 +209,16 @@ func TestCreateTableAtOnce(t *testing.T) {
 
 // Retries do not depend on the driver: any error before fn has run is retried, and
 // eventually returned.
-func TestMissingTableIsTold(t *testing.T) {
+func TestMissingSchemaIsTold(t *testing.T) {
 	each(t, func(t *testing.T, db *database) {
-		f, err := sqlfence.New(sqlfence.Config{Dialect: db.dialect, Table: "nowhere"})
+		f, err := sqlfence.New(sqlfence.Config{Dialect: db.dialect})
 		if err != nil {
 			t.Fatal(err)
 		}
 		runs := 0
 		err = f.Do(as(t, 33), db, guard, func(*sql.Tx) error { runs++; return nil })
-		if err == nil || runs != 0 || errors.Is(err, fencing.ErrUncertain) {
-			t.Errorf("got %v after %d runs, want the database's error and none", err, runs)
+		if err == nil || !strings.Contains(err.Error(), "Fence.Install") || runs != 0 || errors.Is(err, fencing.ErrUncertain) {
+			t.Errorf("got %v after %d runs, want an error that names Install, and none", err, runs)
 		}
 	})
 }
@@ -231,14 +227,14 @@ func TestMissingTableIsTold(t *testing.T) {
 // costs another attempt, not an error.
 func TestSerializableHolderNeedsNoRetryOfItsOwn(t *testing.T) {
 	each(t, func(t *testing.T, db *database) {
-		f := db.fence(t, sqlfence.Config{Isolation: sql.LevelSerializable})
+		f := db.patientFence(t, sqlfence.Config{Isolation: sql.LevelSerializable})
 		if err := f.Do(as(t, 33), db, guard, insert(db, "first")); err != nil {
 			t.Fatal(err)
 		}
 		newer := make(chan error, 1)
 		err := f.Do(as(t, 33), db, guard, func(tx *sql.Tx) error {
 			go func() {
-				newer <- f.Patient().Do(as(t, 34), db, guard, func(tx *sql.Tx) error {
+				newer <- f.Do(as(t, 34), db, guard, func(tx *sql.Tx) error {
 					var names string
 					if err := tx.QueryRow("SELECT COUNT(*) FROM records").Scan(&names); err != nil || names != "2" {
 						return fmt.Errorf("the newer holder sees %s records, %w, want 2", names, err)
@@ -262,13 +258,6 @@ func TestNewRefusesBadConfig(t *testing.T) {
 	for name, cfg := range map[string]sqlfence.Config{
 		"no dialect":      {},
 		"another dialect": {Dialect: "oracle"},
-		"quotes":          {Dialect: sqlfence.PostgreSQL, Table: `a"b`},
-		"backquotes":      {Dialect: sqlfence.MySQL, Table: "a`b"},
-		"an empty part":   {Dialect: sqlfence.SQLite, Table: "a."},
-		"three parts":     {Dialect: sqlfence.PostgreSQL, Table: "a.b.c"},
-		"a long name":     {Dialect: sqlfence.PostgreSQL, Table: fmt.Sprint(slices.Repeat([]int{1}, 40))},
-		"NUL":             {Dialect: sqlfence.PostgreSQL, Table: "a\x00"},
-		"a placeholder":   {Dialect: sqlfence.MySQL, Table: "a?"},
 		"isolation":       {Dialect: sqlfence.PostgreSQL, Isolation: 99},
 	} {
 		if f, err := sqlfence.New(cfg); err == nil {

@@ -13,7 +13,8 @@ import (
 // check and write would not be atomic.
 func TestTableOfFencesInAnotherEngine(t *testing.T) {
 	db := open(t, sqlfence.MySQL)
-	db.exec(t, "CREATE TABLE fencelock_fence (guard VARBINARY(255) NOT NULL PRIMARY KEY, token BIGINT NOT NULL, writer BIGINT UNSIGNED NOT NULL DEFAULT 0) ENGINE = MyISAM")
+	db.exec(t, "CREATE TABLE fencelock_fence (guard VARBINARY(255) NOT NULL PRIMARY KEY, token BIGINT NOT NULL, writer BIGINT UNSIGNED NOT NULL DEFAULT 0,"+
+		" passes BIGINT, raised BOOLEAN, entered BOOLEAN) ENGINE = MyISAM")
 	f, err := sqlfence.New(sqlfence.Config{Dialect: sqlfence.MySQL})
 	if err != nil {
 		t.Fatal(err)
@@ -36,7 +37,7 @@ func TestTableOfFencesWithOtherColumns(t *testing.T) {
 		good := map[sqlfence.Dialect][]string{
 			sqlfence.PostgreSQL: {`guard text COLLATE "C" PRIMARY KEY`, "token bigint NOT NULL", ", xact xid8 NOT NULL"},
 			sqlfence.MySQL:      {"guard VARBINARY(255) NOT NULL PRIMARY KEY", "token BIGINT NOT NULL", ", writer BIGINT UNSIGNED NOT NULL DEFAULT 0"},
-			sqlfence.SQLite:     {"guard TEXT NOT NULL PRIMARY KEY", "token INTEGER NOT NULL", ", writer INTEGER NOT NULL DEFAULT 0"},
+			sqlfence.SQLite:     {"guard TEXT NOT NULL PRIMARY KEY", "token INTEGER NOT NULL", ", entered INTEGER NOT NULL DEFAULT 0"},
 		}[db.dialect]
 		for _, c := range []struct{ guard, token, names string }{
 			{good[0], "token DOUBLE PRECISION NOT NULL", "token"},

@@ -58,7 +58,7 @@ func ExampleFence_Do() {
 	fmt.Println(withdraw(ctx, 50))
 	// Output:
 	// <nil>
-	// true stale fencing token: token 33 of "accounts/42": the fence has admitted 34; take the lock again and redo the work from a fresh read
+	// true stale fencing token: token 33 of "accounts/42": the fence has admitted 34; take the lock again and redo the work from a fresh read (if new holders are refused too, create the cluster with --token-floor now, or repair the fence)
 	// sequencer for "accounts/42": missing in this context: use the one that Client.Do passes on, or Lock.Context
 }
 
@@ -73,7 +73,7 @@ func ExampleFence_Advance() {
 			return err
 		}
 		defer tx.Rollback()
-		if err := fence.Advance(ctx, tx, "accounts/42", seq); err != nil {
+		if err := fence.Advance(fencing.NewContext(ctx, seq), tx, "accounts/42"); err != nil {
 			return err
 		}
 		if _, err := tx.ExecContext(ctx, "UPDATE accounts SET balance = balance - 10 WHERE id = 42"); err != nil {
@@ -112,6 +112,6 @@ func ExampleFence_Protect() {
 	})
 	fmt.Println("fenced:", err)
 	// Output:
-	// forgotten: constraint failed: fencelock: refused: this transaction has not passed the fence of the row (1811)
+	// forgotten: constraint failed: fencelock: refused: this transaction has not entered the fence of the row. Use fencelock_enter, or in Go Fence.Do. (1811)
 	// fenced: <nil>
 }

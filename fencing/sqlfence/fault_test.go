@@ -7,7 +7,6 @@ import (
 	"errors"
 	"net"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -112,7 +111,7 @@ func TestLostCommitIsUncertain(t *testing.T) {
 // A commit in progress holds the fence: the next holder waits, and then sees it.
 func TestCommitUnderWayHoldsTheFence(t *testing.T) {
 	networked(t, func(t *testing.T, db, far *database, proxy *netfault.Proxy) {
-		f := db.fence(t, sqlfence.Config{})
+		f := db.patientFence(t, sqlfence.Config{})
 		slow := make(chan error, 1)
 		stalled := make(chan struct{})
 		go func() {
@@ -127,7 +126,7 @@ func TestCommitUnderWayHoldsTheFence(t *testing.T) {
 		next := make(chan error, 1)
 		var count string
 		go func() {
-			next <- f.Patient().Do(as(t, 34), db, guard, func(tx *sql.Tx) error {
+			next <- f.Do(as(t, 34), db, guard, func(tx *sql.Tx) error {
 				return tx.QueryRow("SELECT COUNT(*) FROM records").Scan(&count)
 			})
 		}()
@@ -142,36 +141,17 @@ func TestCommitUnderWayHoldsTheFence(t *testing.T) {
 	})
 }
 
-// An overtaken holder is refused, and cut off before it can roll back. Its transaction
-// locks the fence's row for as long as the server considers the connection alive.
-func TestRefusedHolderThatIsCutOffKeepsNobodyOut(t *testing.T) {
-	networked(t, func(t *testing.T, db, far *database, proxy *netfault.Proxy) {
-		f := db.fence(t, sqlfence.Config{})
+// An overtaken holder is refused, and is cut off before it can roll back.
+func TestRefusedHolderKeepsNobodyOut(t *testing.T) {
+	eachServer(t, func(t *testing.T, db *database) {
+		f := db.patientFence(t, sqlfence.Config{})
 		if err := f.Do(as(t, 34), db, guard, insert(db, "a")); err != nil {
 			t.Fatal(err)
 		}
-		late, cancel := context.WithCancel(as(t, 33))
-		var wait sync.WaitGroup
-		if db.dialect == sqlfence.MySQL {
-			conn := far.single(t)
-			set.Store(&tap{"INSERT INTO `fencelock_fence`", proxy.StallReplies})
-			wait.Go(func() { _ = f.Do(late, conn, guard, insert(db, "late")) })
-		} else if tx, err := far.BeginTx(late, nil); err != nil {
-			t.Fatal(err)
-		} else if _, err := tx.Exec(f.Statements().Advance, guard, 33); err != nil {
-			t.Fatal(err)
-		}
-		for db.value(t, "SELECT guard FROM fencelock_fence FOR UPDATE SKIP LOCKED") != "" {
-		}
-		proxy.Stall()
-		ctx, stop := context.WithTimeout(as(t, 34), 30*time.Second)
-		defer stop()
-		if err := f.Do(ctx, db, guard, insert(db, "b")); err != nil {
+		wantCode(t, "the late holder", inside(db.call("advance", "'"+guard+"', 33"))(db.begin(t, sql.LevelDefault)), "FL001")
+		if err := f.Do(within(t, 34), db, guard, insert(db, "b")); err != nil {
 			t.Errorf("the holder: %v", err)
 		}
-		cancel()
-		proxy.Pass()
-		wait.Wait()
 	})
 }
 
@@ -210,6 +190,7 @@ func TestRefusedCommitIsCertain(t *testing.T) {
 
 // The server is killed between any two steps of a transaction, and started again.
 func TestKilledServerKeepsTheFence(t *testing.T) {
+	t.Parallel()
 	for dialect, start := range map[sqlfence.Dialect]func(testing.TB, ...string) *servers.Server{
 		sqlfence.PostgreSQL: servers.StartPostgres, sqlfence.MySQL: servers.StartMariaDB,
 	} {
@@ -308,6 +289,7 @@ func TestDriverParameters(t *testing.T) {
 // A session may have a lock timeout of its own, and be the only connection that Do has.
 // It gets past an overtaken holder, and fn runs with the session's timeout.
 func TestSuccessorWithALockTimeout(t *testing.T) {
+	t.Parallel()
 	for dialect, option := range map[sqlfence.Dialect]string{sqlfence.PostgreSQL: "&lock_timeout=300001", sqlfence.MySQL: "?innodb_lock_wait_timeout=300001"} {
 		t.Run(string(dialect), func(t *testing.T) {
 			db := open(t, dialect)
@@ -333,19 +315,6 @@ func TestSuccessorWithALockTimeout(t *testing.T) {
 	}
 }
 
-// countingDB reports each transaction that is begun to look for sessions to end.
-type countingDB struct {
-	*database
-	evicts func()
-}
-
-func (db countingDB) BeginTx(ctx context.Context, opts *sql.TxOptions) (*sql.Tx, error) {
-	if opts.Isolation == sql.LevelReadUncommitted {
-		db.evicts()
-	}
-	return db.database.BeginTx(ctx, opts)
-}
-
 // A holder from before a restore waits for a slow one from after it, whose token has lower
 // low bits. It leaves that one's session alone, and abandons none of its own.
 func TestWaitingHarmsNobody(t *testing.T) {
@@ -354,14 +323,10 @@ func TestWaitingHarmsNobody(t *testing.T) {
 			db := open(t, dialect)
 			f, pool := db.fence(t, sqlfence.Config{}), connect(t, dialect, db.dsn)
 			session := pool.value(t, id)
-			rounds, old := make(chan struct{}, 1000), make(chan error, 1)
+			old := make(chan error, 1)
 			err := f.Do(as(t, 1<<50+1), db, guard, func(tx *sql.Tx) error {
-				go func() {
-					defer close(rounds)
-					old <- f.Do(as(t, 33), countingDB{pool, func() { rounds <- struct{}{} }}, guard, insert(db, "old"))
-				}()
-				<-rounds
-				<-rounds
+				go func() { old <- f.Do(as(t, 33), pool, guard, insert(db, "old")) }()
+				db.awaitSecondWait(t)
 				return insert(db, "new")(tx)
 			})
 			if refusal := <-old; err != nil || !errors.Is(refusal, fencing.ErrStale) {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
+	"github.com/fencelock/fencelock/test/require"
 	"github.com/fencelock/fencelock/test/servers"
 )
 
@@ -107,6 +108,50 @@ func (db *database) fence(t testing.TB, cfg sqlfence.Config) *sqlfence.Fence {
 	return f
 }
 
+// patientFence is like fence, but waits for older holders instead of ending their sessions,
+// however slow the machine is.
+func (db *database) patientFence(t testing.TB, cfg sqlfence.Config) *sqlfence.Fence {
+	t.Helper()
+	cfg.Dialect = db.dialect
+	f, err := sqlfence.New(cfg)
+	require.NoError(t, err)
+	statements, err := db.dialect.Schema()
+	require.NoError(t, err)
+	patient := strings.NewReplacer("interval := '1 second'", "interval := '1 hour'", "patience INT DEFAULT 1;", "patience INT DEFAULT 3600;")
+	for _, statement := range statements {
+		db.exec(t, patient.Replace(statement))
+	}
+	return f
+}
+
+// begin opens a transaction that is rolled back at the end of the test.
+func (db *database) begin(t testing.TB, isolation sql.IsolationLevel) *sql.Tx {
+	t.Helper()
+	tx, err := db.BeginTx(context.Background(), &sql.TxOptions{Isolation: isolation})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = tx.Rollback() })
+	return tx
+}
+
+// call returns a call of the schema with literal arguments, as docs/sql.md spells it.
+func (db *database) call(name, args string) string {
+	if db.dialect == sqlfence.PostgreSQL {
+		name = strings.NewReplacer("enter", "advance", "leave", "check").Replace(name)
+	}
+	return fmt.Sprintf(map[sqlfence.Dialect]string{
+		sqlfence.PostgreSQL: "SELECT fencelock_%s(%s)",
+		sqlfence.MySQL:      "CALL fencelock_%s(%s)",
+		sqlfence.SQLite:     "INSERT INTO fencelock_%s VALUES (%s)",
+	}[db.dialect], name, args)
+}
+
+// eachServer runs a test in PostgreSQL and MariaDB.
+func eachServer(t *testing.T, test func(t *testing.T, db *database)) {
+	for _, dialect := range []sqlfence.Dialect{sqlfence.PostgreSQL, sqlfence.MySQL} {
+		t.Run(string(dialect), func(t *testing.T) { test(t, open(t, dialect)) })
+	}
+}
+
 // each runs a test in every kind of database.
 func each(t *testing.T, test func(t *testing.T, db *database)) {
 	for _, dialect := range []sqlfence.Dialect{sqlfence.PostgreSQL, sqlfence.MySQL, sqlfence.SQLite} {
@@ -131,7 +176,8 @@ func (db *database) sql(query string) string {
 	return strings.Join(parts, "")
 }
 
-// awaitWaiter returns when a session waits for a lock that another holds.
+// awaitWaiter returns when a session waits for a lock that another holds. It sees the whole
+// server, so a test that uses it cannot be parallel.
 func (db *database) awaitWaiter(t testing.TB) { t.Helper(); db.awaitWaiters(t, 1) }
 
 // awaitWaiters returns when at least n sessions wait: in MySQL, a session keeps waiting
@@ -151,4 +197,53 @@ func (db *database) awaitWaiters(t testing.TB, n int) {
 		}
 		waiting, _ = strconv.Atoi(db.value(t, query))
 	}
+}
+
+// awaitSecondWait returns when the only waiter has looked for sessions to end, and waits again.
+func (db *database) awaitSecondWait(t testing.TB) {
+	t.Helper()
+	query := map[sqlfence.Dialect]string{
+		sqlfence.PostgreSQL: "SELECT waitstart::text FROM pg_locks WHERE NOT granted AND waitstart IS NOT NULL",
+		sqlfence.MySQL:      "SELECT variable_value FROM information_schema.global_status WHERE variable_name = 'innodb_row_lock_waits'",
+	}[db.dialect]
+	db.awaitWaiter(t)
+	first := ""
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
+		wait := db.value(t, query)
+		if first == "" {
+			first = wait
+		} else if wait != "" && wait != first {
+			return
+		}
+	}
+	t.Fatal("nobody waits a second time")
+}
+
+// within is like as, and ends after a minute.
+func within(t testing.TB, token fencing.Token) context.Context {
+	ctx, cancel := context.WithTimeout(as(t, token), time.Minute)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+// wantCode checks that err is the schema's error with this code.
+func wantCode(t testing.TB, what string, err error, code string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), "fencelock "+code+": ") {
+		t.Errorf("%s: got %v, want %s", what, err, code)
+	}
+}
+
+// asOrdinaryUser connects as a user who may only read and write.
+func (db *database) asOrdinaryUser(t *testing.T) *database {
+	t.Helper()
+	admin, create := "postgres", []string{"CREATE ROLE ordinary LOGIN", "GRANT SELECT, INSERT, UPDATE ON ALL TABLES IN SCHEMA public TO ordinary"}
+	drop := []string{"DROP OWNED BY ordinary", "DROP ROLE ordinary"}
+	if db.dialect == sqlfence.MySQL {
+		admin, create = "root", []string{"CREATE USER ordinary", "GRANT SELECT, INSERT, UPDATE, EXECUTE ON * TO ordinary"}
+		drop = []string{"DROP USER ordinary"}
+	}
+	db.exec(t, create...)
+	t.Cleanup(func() { db.exec(t, drop...) })
+	return connect(t, db.dialect, strings.Replace(db.dsn, admin+"@", "ordinary@", 1))
 }

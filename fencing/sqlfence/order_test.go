@@ -31,7 +31,7 @@ func TestReadingBeforeAdvance(t *testing.T) {
 			err := n.transaction(c.isolation, func(tx *sql.Tx) error {
 				seen := n.read(tx)
 				n.add(33)
-				if err := n.fence.Advance(t.Context(), tx, guard, fencing.Sequencer{Lock: guard, Token: 34}); err != nil {
+				if err := n.fence.Advance(as(t, 34), tx, guard); err != nil {
 					return err
 				}
 				return n.write(tx, seen+10)
@@ -57,7 +57,7 @@ func TestSnapshotOfMySQLIsOlderThanTheFence(t *testing.T) {
 			return err
 		}
 		n.add(33)
-		if err := n.fence.Advance(t.Context(), tx, guard, fencing.Sequencer{Lock: guard, Token: 34}); err != nil {
+		if err := n.fence.Advance(as(t, 34), tx, guard); err != nil {
 			return err
 		}
 		return n.write(tx, n.read(tx)+10)

@@ -13,7 +13,7 @@ import (
 
 // published is the statement that a psql user finds, for token 33.
 func (b *bank) published() string {
-	return strings.NewReplacer("$1", "'"+guard+"'", "$2", "33").Replace(b.fence.Statements().Advance)
+	return b.call("advance", "'"+guard+"', 33")
 }
 
 // Rolling back a savepoint undoes an Advance in it.

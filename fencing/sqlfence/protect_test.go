@@ -146,12 +146,14 @@ func TestProtectRefusesAStaleToken(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer tx.Rollback()
-		if _, err := tx.Exec(b.fence.Statements().Advance, guard, 33); err != nil {
-			t.Fatal(err)
+		if _, err := tx.Exec(b.call("enter", "'"+guard+"', 33")); err == nil {
+			t.Error("the stale token was admitted")
 		}
 		_, err = tx.Exec(debit)
-		_ = tx.Rollback()
-		b.refused("not looking at the answer", err)
+		_ = tx.Commit()
+		if got := b.sum(); err == nil || got != "200 of 2" {
+			t.Errorf("not looking at the answer: got %v and %s, want an error and 200 of 2", err, got)
+		}
 	})
 }
 
@@ -226,11 +228,6 @@ func TestUnprotect(t *testing.T) {
 			b.admitted(b.fence.Unprotect(t.Context(), b, "accounts"))
 			b.admitted(b.plain(debit))
 		}
-		if b.dialect == sqlfence.PostgreSQL {
-			if left := b.database.value(t, "SELECT COUNT(*) FROM pg_proc WHERE proname LIKE 'fencelock%'"); left != "0" {
-				t.Errorf("%s functions are left", left)
-			}
-		}
 	})
 }
 
@@ -285,12 +282,10 @@ func TestProtectRefusesBadInput(t *testing.T) {
 				t.Errorf("%s: accepted", name)
 			}
 		}
-		nowhere, err := sqlfence.New(sqlfence.Config{Dialect: db.dialect, Table: "nowhere"})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := nowhere.Protect(t.Context(), db, accounts()); err == nil {
-			t.Error("a fence whose table is not there: accepted")
+		bare := open(t, db.dialect)
+		bare.exec(t, "CREATE TABLE accounts (id INT PRIMARY KEY)")
+		if err := f.Protect(t.Context(), bare, accounts()); err == nil {
+			t.Error("a database without the schema: accepted")
 		}
 	})
 }

@@ -14,6 +14,7 @@ import (
 // Two schemas have a lock of the same name. A waiter in one does not end the session of
 // a holder in the other.
 func TestHoldersInOtherSchemasAreLeftAlone(t *testing.T) {
+	t.Parallel()
 	dsn := servers.Postgres(t)
 	connect(t, sqlfence.PostgreSQL, dsn).exec(t, "CREATE SCHEMA prod", "CREATE SCHEMA staging")
 	in := func(schema string) *database {

@@ -59,20 +59,6 @@ func TestStoppedHolderDoesNotKeepItsSuccessorOut(t *testing.T) {
 	}
 }
 
-// asOrdinaryUser connects as a user who may only read and write.
-func (db *database) asOrdinaryUser(t *testing.T) *database {
-	t.Helper()
-	admin, create := "postgres", []string{"CREATE ROLE ordinary LOGIN", "GRANT ALL ON ALL TABLES IN SCHEMA public TO ordinary"}
-	drop := []string{"DROP OWNED BY ordinary", "DROP ROLE ordinary"}
-	if db.dialect == sqlfence.MySQL {
-		admin, create = "root", []string{"CREATE USER ordinary", "GRANT SELECT, INSERT, UPDATE, DELETE ON * TO ordinary"}
-		drop = []string{"DROP USER ordinary"}
-	}
-	db.exec(t, create...)
-	t.Cleanup(func() { db.exec(t, drop...) })
-	return connect(t, db.dialect, strings.Replace(db.dsn, admin+"@", "ordinary@", 1))
-}
-
 // holdUntilTold is what the holder's process does.
 func holdUntilTold(db *database, t *testing.T) {
 	f, err := sqlfence.New(sqlfence.Config{Dialect: db.dialect})

@@ -63,6 +63,12 @@ func StartMariaDB(t testing.TB, args ...string) *Server { t.Helper(); return sta
 // only after its log is on disk.
 func StartRedis(t testing.TB, args ...string) *Server { t.Helper(); return start(t, redis, args) }
 
+// StartPgBouncer starts a PgBouncer for the test, as [RunPgBouncer] does.
+func StartPgBouncer(t testing.TB, postgres *Server) *Server {
+	t.Helper()
+	return start(t, pgbouncer(postgres.port), nil)
+}
+
 // Place is where a program's server stores its data. The zero Place is a new directory.
 type Place struct {
 	Folder  string   // for its data; must exist and be empty, and will belong to the server's user

@@ -2,7 +2,7 @@
 // It and the packages below it are the only ones that import cobra or decide on exit codes.
 //
 //	locks     lock, acquire, break, kv, inspect, watch: what users of locks do
-//	admin     status, member, snapshot, store, auth, cert: what operators do
+//	admin     status, member, snapshot, store, auth, cert, sql: what operators do
 //	serve     server, gateway, console: commands that run until they are stopped
 //	app       what all commands share: the process, the configuration, a client, exit codes
 //	output    tables, colors, and text that is safe to print

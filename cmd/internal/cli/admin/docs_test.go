@@ -19,6 +19,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 		"snapshot save, snapshot verify": {snapshotState{}},
 		"snapshot restore":               {restored{}},
 		"cert create":                    {certFiles{}, certFile{}},
+		"sql":                            {script{}},
 		"auth status":                    {authState{}},
 		"auth user list":                 {authUser{}},
 		"auth role list":                 {authRole{}, authRight{}},

@@ -1,0 +1,56 @@
+package admin
+
+import (
+	"database/sql"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+
+	_ "modernc.org/sqlite" // the driver "sqlite"
+
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+func TestSQLPrintsSchemaAndTriggers(t *testing.T) {
+	c := clitest.At(clitest.DeadEndpoint)
+	db, err := sql.Open("sqlite", ":memory:?_pragma=recursive_triggers(1)")
+	require.NoError(t, err)
+	defer db.Close()
+	db.SetMaxOpenConns(1)
+	printed := c.Run("sql", "sqlite", "--protect", "accounts", "--guard", "accounts/", "--column", "id").Want(t, app.ExitOK).Stdout
+	_, err = db.Exec("CREATE TABLE accounts (id INT);" + printed + printed)
+	require.NoError(t, err)
+	if _, err := db.Exec("INSERT INTO accounts VALUES (42)"); err == nil {
+		t.Error("a write without the fence was admitted")
+	}
+	_, err = db.Exec("BEGIN; INSERT INTO fencelock_enter VALUES ('accounts/42', 1); INSERT INTO accounts VALUES (42); ROLLBACK")
+	require.NoError(t, err)
+
+	var mysql script
+	require.NoError(t, json.Unmarshal([]byte(c.Run("sql", "mysql", "-o", "json").Want(t, app.ExitOK).Stdout), &mysql))
+	c.Run("sql", "mysql").Prints(t, "DELIMITER //\n\n"+strings.Join(mysql.Statements, "//\n\n")+"//\n\nDELIMITER ;\n")
+
+	c.Run("sql", "oracle").Want(t, app.ExitUsage, "postgresql")
+	c.Run("sql", "sqlite", "--guard", "a").Want(t, app.ExitUsage, "--protect TABLE")
+	c.Run("sql", "sqlite", "--protect", "a").Want(t, app.ExitUsage, "--guard")
+}
+
+func TestSQLPrunesUpToTheOldestLiveToken(t *testing.T) {
+	endpoints := clustertest.Start(t, 1).Endpoints()
+	c, locks := clitest.At(endpoints...), clitest.NewClient(t, endpoints)
+	older, newer := clitest.Lock(t, locks, "z"), clitest.Lock(t, locks, "a")
+	c.Run("sql", "postgresql", "--prune").Prints(t, fmt.Sprintf("SELECT fencelock_prune(%v);\n", older.Token()))
+	require.NoError(t, older.Unlock(t.Context()))
+	c.Run("sql", "postgresql", "--prune").Prints(t, fmt.Sprintf("SELECT fencelock_prune(%v);\n", newer.Token()))
+	require.NoError(t, newer.Unlock(t.Context()))
+
+	floor, err := locks.OldestToken(t.Context())
+	require.NoError(t, err)
+	if next := clitest.Lock(t, locks, "a").Token(); floor <= newer.Token() || floor > next {
+		t.Errorf("without locks: got %v, want more than %v and at most %v", floor, newer.Token(), next)
+	}
+}

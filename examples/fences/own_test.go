@@ -1,0 +1,214 @@
+package fences
+
+import (
+	"bufio"
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"io"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"gorm.io/driver/postgres"
+	"gorm.io/gorm"
+	"gorm.io/gorm/logger"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/sqlfence"
+	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/test/servers"
+)
+
+const withdraw = "UPDATE accounts SET balance = balance - 10 WHERE id = 42"
+
+// recipe withdraws as the holder in ctx, and calls beforeCommit if it gets that far.
+type recipe func(ctx context.Context, beforeCommit func()) error
+
+var recipes = map[string]func(t *testing.T, fence *sqlfence.Fence, dsn string) recipe{
+	"database-sql": func(t *testing.T, fence *sqlfence.Fence, dsn string) recipe {
+		db, err := sql.Open("pgx", dsn)
+		require.NoError(t, err)
+		t.Cleanup(func() { db.Close() })
+		return func(ctx context.Context, beforeCommit func()) error {
+			return withSQL(ctx, fence, db, func(tx *sql.Tx) error {
+				defer beforeCommit()
+				_, err := tx.ExecContext(ctx, withdraw)
+				return err
+			})
+		}
+	},
+	"pgxpool": func(t *testing.T, fence *sqlfence.Fence, dsn string) recipe {
+		pool, err := pgxpool.New(context.Background(), dsn)
+		require.NoError(t, err)
+		t.Cleanup(pool.Close)
+		return func(ctx context.Context, beforeCommit func()) error {
+			return withPgx(ctx, fence, pool, func(tx pgx.Tx) error {
+				defer beforeCommit()
+				_, err := tx.Exec(ctx, withdraw)
+				return err
+			})
+		}
+	},
+	"GORM": func(t *testing.T, fence *sqlfence.Fence, dsn string) recipe {
+		db := openGORM(t, dsn)
+		return func(ctx context.Context, beforeCommit func()) error {
+			return withGORM(ctx, fence, db, func(tx *gorm.DB) error {
+				defer beforeCommit()
+				return tx.Table("accounts").Where("id = 42").Update("balance", gorm.Expr("balance - 10")).Error
+			})
+		}
+	},
+	"psql": func(t *testing.T, _ *sqlfence.Fence, dsn string) recipe {
+		dsn, _, _ = strings.Cut(dsn, "&") // the rest is for pgx
+		psql, script := servers.Psql(t), require.File(t, "withdraw.sql")
+		return func(ctx context.Context, beforeCommit func()) error {
+			return runPsql(ctx, psql, dsn, script, beforeCommit)
+		}
+	},
+}
+
+func openGORM(t *testing.T, dsn string) *gorm.DB {
+	db, err := gorm.Open(postgres.Open(dsn), &gorm.Config{Logger: logger.Discard})
+	require.NoError(t, err)
+	pool, err := db.DB()
+	require.NoError(t, err)
+	t.Cleanup(func() { pool.Close() })
+	return db
+}
+
+// runPsql holds back the script's COMMIT until beforeCommit returns.
+func runPsql(ctx context.Context, psql, dsn, script string, beforeCommit func()) error {
+	seq, _ := fencing.Sole(ctx)
+	var stderr strings.Builder
+	cmd := exec.CommandContext(ctx, psql, "-X", dsn)
+	cmd.Env, cmd.Stderr = append(cmd.Environ(), "FENCELOCK_TOKEN="+seq.Token.String()), &stderr
+	in, inErr := cmd.StdinPipe()
+	out, outErr := cmd.StdoutPipe()
+	if err := errors.Join(inErr, outErr, cmd.Start()); err != nil {
+		return err
+	}
+	_, _ = io.WriteString(in, strings.TrimSuffix(script, "COMMIT;\n"))
+	for lines := bufio.NewScanner(out); lines.Scan(); {
+		if lines.Text() == "UPDATE 1" {
+			beforeCommit()
+			_, _ = io.WriteString(in, "COMMIT;\n")
+			in.Close()
+		}
+	}
+	err := cmd.Wait()
+	if err != nil && strings.Contains(stderr.String(), "fencelock FL001") {
+		err = fencing.ErrStale
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %s", err, &stderr)
+	}
+	return nil
+}
+
+func holding(t *testing.T, token fencing.Token) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	t.Cleanup(cancel)
+	return fencing.NewContext(ctx, fencing.Sequencer{Lock: "accounts/42", Token: token})
+}
+
+// fencedBank is a bank in PostgreSQL whose accounts are protected.
+func fencedBank(t *testing.T, dsn string) (*sql.DB, *sqlfence.Fence) {
+	db := bank(t, "pgx", dsn)
+	fence, err := sqlfence.New(sqlfence.Config{
+		Dialect: sqlfence.PostgreSQL,
+		Verify:  func(context.Context, fencing.Sequencer) error { return nil },
+	})
+	require.NoError(t, err)
+	require.NoError(t, fence.Install(t.Context(), db))
+	require.NoError(t, fence.Protect(t.Context(), db, sqlfence.Protection{Table: "accounts", Guard: "accounts/", Column: "id"}))
+	return db, fence
+}
+
+// A holder stalls before its commit. Its successor gets through, and the old one can neither
+// commit nor write later: on the server's defaults, and behind PgBouncer with timeouts.
+func TestRecipesWithAStalledHolder(t *testing.T) {
+	server := servers.StartPostgres(t, "-F")
+	db, fence := fencedBank(t, server.DSN("postgres"))
+	var token fencing.Token
+	check := func(t *testing.T, dsn string) {
+		for name, open := range recipes {
+			t.Run(name, func(t *testing.T) {
+				run := open(t, fence, dsn)
+				var before, after int
+				require.NoError(t, db.QueryRow("SELECT balance FROM accounts").Scan(&before))
+				token += 2
+				err := run(holding(t, token-1), func() {
+					if err := run(holding(t, token), func() {}); err != nil {
+						t.Errorf("the successor: %v", err)
+					}
+				})
+				if err == nil {
+					t.Error("the stalled holder has committed")
+				}
+				if err := run(holding(t, token-1), func() {}); !errors.Is(err, fencing.ErrStale) {
+					t.Errorf("the late write: got %v, want %v", err, fencing.ErrStale)
+				}
+				require.NoError(t, db.QueryRow("SELECT balance FROM accounts").Scan(&after))
+				if after != before-10 {
+					t.Errorf("the balance went from %d to %d, want the successor's 10 less", before, after)
+				}
+			})
+		}
+	}
+	t.Run("direct", func(t *testing.T) { check(t, server.DSN("postgres")) })
+	t.Run("PgBouncer", func(t *testing.T) {
+		_, err := db.Exec(`ALTER ROLE postgres SET lock_timeout = '300ms'; ALTER ROLE postgres SET statement_timeout = '30s';
+			ALTER ROLE postgres SET idle_in_transaction_session_timeout = '2min'`)
+		require.NoError(t, err)
+		check(t, servers.StartPgBouncer(t, server).DSN("postgres")+"&default_query_exec_mode=exec")
+	})
+}
+
+func TestGORMNeedsATransaction(t *testing.T) {
+	dsn := servers.Postgres(t)
+	_, fence := fencedBank(t, dsn)
+	db, ctx := openGORM(t, dsn), holding(t, 33)
+	if err := fence.Advance(ctx, db.Statement.ConnPool, "accounts/42"); !errors.Is(err, sqlfence.ErrNoTransaction) {
+		t.Errorf("outside a transaction: got %v, want %v", err, sqlfence.ErrNoTransaction)
+	}
+	require.NoError(t, withGORM(ctx, fence, db, func(tx *gorm.DB) error { return tx.Exec(withdraw).Error }))
+
+	err := withGORM(ctx, fence, db, func(tx *gorm.DB) error { return tx.Commit().Exec(withdraw).Error })
+	if !errors.Is(err, sql.ErrTxDone) {
+		t.Errorf("after a commit inside: got %v, want %v", err, sql.ErrTxDone)
+	}
+
+	// Only the protected table notices that a nested transaction has taken the fence with it.
+	err = db.Transaction(func(tx *gorm.DB) error {
+		_ = withGORM(ctx, fence, tx, func(*gorm.DB) error { return errors.New("roll back to the savepoint") })
+		return tx.Exec(withdraw).Error
+	})
+	if err == nil || !strings.Contains(err.Error(), sqlfence.Unfenced) {
+		t.Errorf("after a savepoint was rolled back: got %v, want %s", err, sqlfence.Unfenced)
+	}
+}
+
+func TestNewClusterBesideAnOldDatabase(t *testing.T) {
+	db, fence := fencedBank(t, servers.Postgres(t))
+	work := func(ctx context.Context, _ *client.Lock) error {
+		return withSQL(ctx, fence, db, func(*sql.Tx) error { return nil })
+	}
+	require.NoError(t, work(holding(t, 5000), nil))
+	locks, err := client.New(client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	require.NoError(t, err)
+	defer locks.Close()
+	for _, state := range []string{"with its row", "pruned"} {
+		err := locks.Do(t.Context(), "accounts/42", work)
+		if !errors.Is(err, client.ErrFenceAhead) || errors.Is(err, fencing.ErrStale) || !strings.Contains(err.Error(), "--token-floor") {
+			t.Errorf("%s: got %v, want only ErrFenceAhead, with the cure", state, err)
+		}
+		require.NoError(t, fence.Prune(t.Context(), db, 5001))
+	}
+}

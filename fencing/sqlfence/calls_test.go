@@ -1,0 +1,121 @@
+package sqlfence_test
+
+// The contract of docs/sql.md, by SQL alone.
+
+import (
+	"database/sql"
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/fencelock/fencelock/fencing/sqlfence"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+const token33 = "'" + guard + "', 33"
+
+// A caller ignores the error, writes and commits. SQLite cannot stop that without Protect.
+func TestInvalidCallsFailClosed(t *testing.T) {
+	each(t, func(t *testing.T, db *database) {
+		db.fence(t, sqlfence.Config{})
+		for _, args := range []string{
+			"NULL, 1", "'a', NULL", "'a', 0", "'a', -1", "'', 1", "'a#7', 7", "'a/', 1", "'/a', 1", "'a//b', 1", "'a/@/b', 1",
+			"'.', 1", "'a/..', 1", "'a\n', 1", "'" + strings.Repeat("é", 128) + "', 1",
+		} {
+			tx := db.begin(t, sql.LevelDefault)
+			wantCode(t, args, inside(db.call("advance", args))(tx), "FL004")
+			if db.dialect != sqlfence.SQLite {
+				_ = insert(db, "unfenced")(tx)
+			}
+			_ = tx.Commit()
+		}
+		if records, fences := db.count(t), db.value(t, "SELECT COUNT(*) FROM fencelock_fence"); records != "0" || fences != "0" {
+			t.Errorf("got %s records and %s fences, want none", records, fences)
+		}
+		tx := db.begin(t, sql.LevelDefault)
+		require.NoError(t, inside(db.call("advance", "'a/.../@b', '9007199254740993'"))(tx))
+		wantCode(t, "a lower token as text", inside(db.call("advance", "'a/.../@b', '9007199254740992'"))(tx), "FL001")
+	})
+}
+
+func TestAutocommitIsRefused(t *testing.T) {
+	each(t, func(t *testing.T, db *database) {
+		f, conn := db.fence(t, sqlfence.Config{}), db.single(t)
+		for _, notTx := range []sqlfence.Querier{db, conn} {
+			if err := f.Advance(as(t, 33), notTx, guard); !errors.Is(err, sqlfence.ErrNoTransaction) {
+				t.Errorf("%T: got %v, want ErrNoTransaction", notTx, err)
+			}
+		}
+		if db.dialect == sqlfence.SQLite {
+			return // only its driver knows
+		}
+		_, err := conn.ExecContext(t.Context(), db.call("advance", token33))
+		if db.dialect == sqlfence.PostgreSQL {
+			require.NoError(t, err)
+			_, err = conn.ExecContext(t.Context(), db.call("check", token33))
+		}
+		wantCode(t, "in autocommit mode", err, "FL003")
+	})
+}
+
+// The block's transaction ends early, and a newer holder comes. The call that ends the block
+// notices, and a protected table refuses the write at once.
+func TestBlockWhoseTransactionEnded(t *testing.T) {
+	eachBank(t, func(b *bank) {
+		conn := b.single(b)
+		run := func(statements ...string) (err error) {
+			for _, statement := range statements {
+				if _, err = conn.ExecContext(b.Context(), statement); err != nil {
+					break
+				}
+			}
+			return err
+		}
+		enter, leave := b.call("enter", token33), b.call("leave", token33)
+		b.admitted(run("BEGIN", enter, "SAVEPOINT a", debit, "ROLLBACK TO SAVEPOINT a", leave, "COMMIT"))
+		for _, ending := range [][]string{{"ROLLBACK TO SAVEPOINT a"}, {"ROLLBACK", "BEGIN"}} {
+			for _, next := range []string{leave, debit} {
+				b.admitted(errors.Join(run("BEGIN", "SAVEPOINT a", enter), run(ending...)))
+				err := run(next)
+				b.admitted(run("ROLLBACK"))
+				if next == leave {
+					wantCode(b, ending[0], err, "FL003")
+				} else {
+					b.refused(ending[0], err)
+				}
+			}
+		}
+
+		b.admitted(run("BEGIN", enter, "COMMIT"))
+		if b.dialect == sqlfence.MySQL { // a snapshot in which the fence is still entered
+			b.admitted(run("BEGIN", "SELECT * FROM accounts"))
+		}
+		b.admitted(b.do(34))
+		b.refused("after a commit", run(debit))
+		wantCode(b, "after a commit", run(leave), "FL003")
+	})
+}
+
+// Where transactions have no ID, a plain call must leave nothing that a later transaction could use.
+func TestAdvanceDoesNotOpenProtectedTablesToLaterTransactions(t *testing.T) {
+	eachBank(t, func(b *bank) {
+		b.SetMaxOpenConns(1)
+		b.admitted(b.plain(b.call("advance", token33)))
+		b.refused("the next transaction", b.plain(debit))
+	})
+}
+
+// What a migration runs protects the table, and Protect recognizes it.
+func TestTriggersForMigrations(t *testing.T) {
+	eachBank(t, func(b *bank) {
+		b.admitted(b.fence.Unprotect(b.Context(), b, "accounts"))
+		statements, err := b.dialect.Triggers(accounts())
+		require.NoError(b, err)
+		b.exec(b, statements...)
+		b.exec(b, statements...)
+		b.refused("without the fence", b.plain(debit))
+		b.admitted(b.do(33, debit))
+		b.admitted(b.fence.Unprotect(b.Context(), b, "accounts"))
+		b.admitted(b.plain(debit))
+	})
+}

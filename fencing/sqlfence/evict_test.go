@@ -1,0 +1,203 @@
+package sqlfence_test
+
+// Transactions of the caller's own that meet at a fence.
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/sqlfence"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// stall returns a transaction that has passed the fence and written.
+func (db *database) stall(t *testing.T, f *sqlfence.Fence, token fencing.Token) *sql.Tx {
+	t.Helper()
+	tx := db.begin(t, sql.LevelDefault)
+	require.NoError(t, errors.Join(f.Advance(as(t, token), tx, guard), insert(db, "stalled")(tx)))
+	return tx
+}
+
+// own runs fn behind the fences, and starts over when it is told to.
+func (db *database) own(ctx context.Context, f *sqlfence.Fence, guards []string, fn func(*sql.Tx) error) error {
+	for {
+		tx, err := db.BeginTx(ctx, nil)
+		if err != nil {
+			return err
+		}
+		err = f.Advance(ctx, tx, guards...)
+		if err == nil {
+			return errors.Join(fn(tx), tx.Commit())
+		}
+		if !errors.Is(err, sqlfence.ErrRestart) {
+			return err
+		}
+	}
+}
+
+// with connects with more parameters.
+func (db *database) with(t *testing.T, parameters string) *database {
+	if strings.Contains(db.dsn, "?") {
+		return connect(t, db.dialect, db.dsn+"&"+parameters)
+	}
+	return connect(t, db.dialect, db.dsn+"?"+parameters)
+}
+
+func TestOwnTransactionEvictsAStalledHolder(t *testing.T) {
+	t.Parallel()
+	settings := map[sqlfence.Dialect][]string{
+		sqlfence.PostgreSQL: {"default_transaction_isolation=serializable", "lock_timeout=50&idle_in_transaction_session_timeout=60000"},
+		sqlfence.MySQL:      {"tx_isolation=%27REPEATABLE-READ%27", "tx_isolation=%27SERIALIZABLE%27&autocommit=0"},
+	}
+	eachServer(t, func(t *testing.T, db *database) {
+		f := db.fence(t, sqlfence.Config{Verify: func(context.Context, fencing.Sequencer) error { return nil }})
+		for i, setting := range settings[db.dialect] { // first without a row, then with one
+			token := fencing.Token(33 + 2*i)
+			stalled := db.stall(t, f, token)
+			if err := db.with(t, setting).own(within(t, token+1), f, []string{guard}, inside()); err != nil {
+				t.Errorf("%s: %v", setting, err)
+			}
+			if err := stalled.Commit(); err == nil || db.count(t) != "0" {
+				t.Errorf("%s: the stalled holder got %v and wrote %s records, want an error and none", setting, err, db.count(t))
+			}
+		}
+	})
+}
+
+// A statement_timeout below a second does not end every call before it has evicted. On a slow
+// machine it may end some.
+func TestShortStatementTimeout(t *testing.T) {
+	t.Parallel()
+	db := open(t, sqlfence.PostgreSQL)
+	f, hasty, ctx := db.fence(t, sqlfence.Config{}), db.with(t, "statement_timeout=800"), within(t, 34)
+	db.stall(t, f, 33)
+	for {
+		err := hasty.own(ctx, f, []string{guard}, inside())
+		if err == nil {
+			return
+		}
+		if ctx.Err() != nil {
+			t.Fatalf("the successor never got through: %v", err)
+		}
+	}
+}
+
+// A transaction with the same token is not evicted, and the waiter's lock_timeout holds.
+func TestLockTimeoutEndsAWaitForTheSameToken(t *testing.T) {
+	db := open(t, sqlfence.PostgreSQL)
+	f := db.fence(t, sqlfence.Config{})
+	slow := db.stall(t, f, 33)
+	err := db.with(t, "lock_timeout=50").own(within(t, 33), f, []string{guard}, inside())
+	if err == nil || !strings.Contains(err.Error(), "55P03") {
+		t.Errorf("got %v, want a lock timeout", err)
+	}
+	require.NoError(t, slow.Commit())
+}
+
+// The row names an idle connection with a lower token, but somebody else has locked it.
+func TestMySQLEvictsOnlyWhoeverBlocks(t *testing.T) {
+	t.Parallel()
+	db := open(t, sqlfence.MySQL)
+	f, idle := db.fence(t, sqlfence.Config{}), db.single(t)
+	require.NoError(t, f.Do(as(t, 33), idle, guard, inside()))
+	require.NoError(t, inside("SELECT * FROM fencelock_fence FOR UPDATE")(db.begin(t, sql.LevelDefault)))
+	if err := f.Advance(as(t, 34), db.begin(t, sql.LevelDefault), guard); !errors.Is(err, sqlfence.ErrRestart) {
+		t.Errorf("got %v, want ErrRestart", err)
+	}
+	require.NoError(t, idle.PingContext(t.Context()))
+}
+
+func TestHolderOfAnotherUser(t *testing.T) {
+	t.Parallel()
+	eachServer(t, func(t *testing.T, db *database) {
+		f := db.fence(t, sqlfence.Config{})
+		ordinary := db.asOrdinaryUser(t)
+		holder := db
+		if db.dialect == sqlfence.PostgreSQL { // nobody but a superuser may end a superuser's session
+			db.exec(t, "CREATE ROLE other LOGIN IN ROLE ordinary")
+			t.Cleanup(func() { db.exec(t, "DROP ROLE other") })
+			holder = connect(t, db.dialect, strings.Replace(db.dsn, "postgres@", "other@", 1))
+		}
+		stalled := holder.stall(t, f, 33)
+		wantCode(t, "without the privilege", ordinary.own(within(t, 34), f, []string{guard}, inside()), "FL005")
+
+		db.exec(t, map[sqlfence.Dialect]string{
+			sqlfence.PostgreSQL: "GRANT pg_signal_backend TO ordinary",
+			sqlfence.MySQL:      "GRANT CONNECTION ADMIN ON *.* TO ordinary",
+		}[db.dialect])
+		require.NoError(t, connect(t, db.dialect, ordinary.dsn).own(within(t, 34), f, []string{guard}, inside()))
+		if err := stalled.Commit(); err == nil {
+			t.Error("the stalled holder has committed")
+		}
+	})
+}
+
+// Two transactions name the same locks in opposite orders, and queue up behind a third that has both.
+func TestSeveralGuardsInAnyOrder(t *testing.T) {
+	eachServer(t, func(t *testing.T, db *database) {
+		f := db.patientFence(t, sqlfence.Config{})
+		ctx := fencing.NewContext(within(t, 33), fencing.Sequencer{Lock: otherGuard, Token: 33})
+		ways := []func(tx *sql.Tx, a, b string) error{func(tx *sql.Tx, a, b string) error { return f.Advance(ctx, tx, a, b) }}
+		if db.dialect == sqlfence.PostgreSQL {
+			ways = append(ways, func(tx *sql.Tx, a, b string) error {
+				return inside(db.call("advance_all", "'{"+a+","+b+"}', '{33,33}'"))(tx)
+			})
+		}
+		for _, pass := range ways {
+			third, done := db.begin(t, sql.LevelDefault), make(chan error, 2)
+			require.NoError(t, pass(third, guard, otherGuard))
+			for _, names := range [][2]string{{guard, otherGuard}, {otherGuard, guard}} {
+				tx := db.begin(t, sql.LevelDefault)
+				go func() { done <- errors.Join(pass(tx, names[0], names[1]), tx.Commit()) }()
+			}
+			db.awaitWaiters(t, 2)
+			require.NoError(t, errors.Join(third.Commit(), <-done, <-done))
+		}
+	})
+}
+
+// Separate calls in opposite orders do deadlock. The function's short waits must not hide that from the server.
+func TestDeadlockAtTheFencesIsReported(t *testing.T) {
+	t.Parallel()
+	db := open(t, sqlfence.PostgreSQL)
+	f := db.fence(t, sqlfence.Config{})
+	db = db.with(t, "deadlock_timeout=1200")
+	ctx := fencing.NewContext(within(t, 33), fencing.Sequencer{Lock: otherGuard, Token: 33})
+	a, b, done := db.begin(t, sql.LevelDefault), db.begin(t, sql.LevelDefault), make(chan error, 1)
+	require.NoError(t, errors.Join(f.Advance(ctx, a, guard), f.Advance(ctx, b, otherGuard)))
+	go func() { done <- f.Advance(ctx, a, otherGuard) }()
+	if err := errors.Join(f.Advance(ctx, b, guard), <-done); !errors.Is(err, sqlfence.ErrRestart) {
+		t.Errorf("got %v, want ErrRestart", err)
+	}
+}
+
+// Passing the first fence must not start the snapshot, or it would miss what is committed behind the second.
+func TestSnapshotBeginsAfterTheLastFence(t *testing.T) {
+	db := open(t, sqlfence.MySQL)
+	f := db.fence(t, sqlfence.Config{Verify: func(context.Context, fencing.Sequencer) error { return nil }})
+	ctx := fencing.NewContext(as(t, 33), fencing.Sequencer{Lock: otherGuard, Token: 33})
+	tx := db.begin(t, sql.LevelRepeatableRead)
+	require.NoError(t, f.Advance(ctx, tx, guard))
+	require.NoError(t, f.Do(ctx, db, otherGuard, insert(db, "between")))
+	require.NoError(t, f.Advance(ctx, tx, otherGuard))
+	var count int
+	if err := tx.QueryRow("SELECT COUNT(*) FROM records").Scan(&count); err != nil || count != 1 {
+		t.Errorf("got %d records, %v, want 1", count, err)
+	}
+}
+
+// Holders of different locks do not fail each other under SERIALIZABLE, however small the table of fences is.
+func TestSerializableHoldersOfDifferentLocks(t *testing.T) {
+	db := open(t, sqlfence.PostgreSQL)
+	db.fence(t, sqlfence.Config{})
+	db.exec(t, db.call("advance", "'a', 1"), db.call("advance", "'b', 1"), "ANALYZE fencelock_fence")
+	a, b := db.begin(t, sql.LevelSerializable), db.begin(t, sql.LevelSerializable)
+	require.NoError(t, errors.Join(
+		inside(db.call("advance", "'a', 2"), db.call("check", "'a', 2"))(a),
+		inside(db.call("advance", "'b', 2"), db.call("check", "'b', 2"))(b),
+		a.Commit(), b.Commit()))
+}

@@ -1,0 +1,86 @@
+package sqlfence_test
+
+import (
+	"database/sql"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/sqlfence"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+func TestPrune(t *testing.T) {
+	each(t, func(t *testing.T, db *database) {
+		f := db.fence(t, sqlfence.Config{})
+		tx := db.begin(t, sql.LevelDefault)
+		for token := range 600 { // more than one batch of MySQL
+			require.NoError(t, inside(db.call("advance", fmt.Sprintf("'jobs/%d', %[1]d", token+1)))(tx))
+		}
+		require.NoError(t, tx.Commit())
+		require.NoError(t, f.Do(as(t, 34), db, guard, inside()))
+
+		require.NoError(t, f.Prune(t.Context(), db, 600))
+		require.NoError(t, f.Prune(t.Context(), db, 1)) // the floor does not fall
+		if got := db.value(t, "SELECT COUNT(*) FROM fencelock_fence"); got != "1" {
+			t.Errorf("%s rows are left, want that of token 600", got)
+		}
+		for _, token := range []fencing.Token{33, 599} {
+			err := f.Do(as(t, token), db, guard, insert(db, "late"))
+			if stale := new(fencing.StaleError); !errors.As(err, &stale) || stale.Highest != 600 || !strings.Contains(err.Error(), "pruned") {
+				t.Errorf("token %v: got %v, want it below the floor of 600", token, err)
+			}
+		}
+		require.NoError(t, f.Do(as(t, 600), db, guard, inside()))
+		if err := f.Prune(t.Context(), db, 0); !errors.Is(err, fencing.ErrMalformed) {
+			t.Errorf("token 0: got %v, want ErrMalformed", err)
+		}
+	})
+}
+
+// An old holder begins its transaction. Then a newer one comes and goes, and its row is pruned.
+func TestPruneAfterTheSnapshot(t *testing.T) {
+	eachServer(t, func(t *testing.T, db *database) {
+		f := db.fence(t, sqlfence.Config{})
+		for i, isolation := range []sql.IsolationLevel{sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable} {
+			token := fencing.Token(10 * (i + 1))
+			old := db.begin(t, isolation)
+			require.NoError(t, inside("SELECT * FROM records")(old))
+			require.NoError(t, f.Do(as(t, token+1), db, guard, inside()))
+			require.NoError(t, f.Prune(t.Context(), db, token+2))
+			if err := f.Advance(as(t, token), old, guard); !errors.Is(err, fencing.ErrStale) && !errors.Is(err, sqlfence.ErrRestart) {
+				t.Fatalf("%v: got %v, want a refusal", isolation, err)
+			}
+		}
+	})
+}
+
+// An old holder's call is already under way when the row goes.
+func TestPruneDuringTheCall(t *testing.T) {
+	db := open(t, sqlfence.PostgreSQL)
+	f := db.fence(t, sqlfence.Config{})
+	require.NoError(t, f.Do(as(t, 34), db, guard, inside()))
+	pruning, old := db.begin(t, sql.LevelDefault), make(chan error, 1)
+	require.NoError(t, inside(db.call("prune", "35"))(pruning))
+	go func() { old <- f.Do(as(t, 33), db, guard, insert(db, "late")) }()
+	db.awaitWaiter(t)
+	require.NoError(t, pruning.Commit())
+	if err := <-old; !errors.Is(err, fencing.ErrStale) {
+		t.Errorf("got %v, want ErrStale", err)
+	}
+}
+
+func TestPruneDoesNotWaitForAStalledHolder(t *testing.T) {
+	eachServer(t, func(t *testing.T, db *database) {
+		f := db.fence(t, sqlfence.Config{})
+		require.NoError(t, f.Do(as(t, 33), db, guard, inside()))
+		stalled := db.stall(t, f, 34)
+		require.NoError(t, f.Prune(within(t, 1), db, 35))
+		require.NoError(t, stalled.Commit())
+		if got, err := f.Highest(t.Context(), db, guard); err != nil || got != 34 {
+			t.Errorf("the fence is at %v, %v, want 34", got, err)
+		}
+	})
+}
