@@ -42,17 +42,15 @@ func (s site) inInnoDB(schema, table string) error {
 	return nil
 }
 
-// mysqlCheck looks whether this connection has entered the fence. The first read waits for
-// nobody. The second matters after a commit between fencelock_enter and fencelock_leave: it
-// sees whether somebody has passed since, and keeps others out again.
-const mysqlCheck = `    IF NOT EXISTS (SELECT 1 FROM fencelock_fence WHERE guard = @guard AND writer = CONNECTION_ID() AND entered) THEN
-        @refuse
-    ELSEIF NOT EXISTS (SELECT 1 FROM fencelock_fence WHERE guard = @guard AND writer = CONNECTION_ID() AND entered FOR UPDATE) THEN
-        @refuse
+// mysqlCheck looks whether this connection has entered the fence. The read locks, because
+// after a commit between fencelock_enter and fencelock_leave, a snapshot would not show that
+// somebody has passed since. It waits for nobody: a row that another has locked is not ours.
+const mysqlCheck = `    IF NOT EXISTS (
+        SELECT 1 FROM fencelock_fence WHERE guard = @guard AND writer = CONNECTION_ID() AND entered FOR UPDATE SKIP LOCKED
+    ) THEN
+        SIGNAL SQLSTATE '` + Unfenced + `' SET MESSAGE_TEXT = '` + notEntered + `';
     END IF;
 `
-
-const mysqlRefuse = `SIGNAL SQLSTATE '` + Unfenced + `' SET MESSAGE_TEXT = '` + notEntered + `';`
 
 func mysqlTriggers(p Protection) []trigger {
 	name := ownName
@@ -63,7 +61,7 @@ func mysqlTriggers(p Protection) []trigger {
 	for _, write := range writes {
 		body := ""
 		for _, row := range write.rows {
-			body += strings.NewReplacer("@guard", mysqlGuard(p, row), "@refuse", mysqlRefuse).Replace(mysqlCheck)
+			body += strings.ReplaceAll(mysqlCheck, "@guard", mysqlGuard(p, row))
 		}
 		all = append(all, named("CREATE TRIGGER IF NOT EXISTS "+name+" AFTER "+write.event+" ON "+MySQL.quote(p.Table)+
 			" FOR EACH ROW\nBEGIN\n"+body+"END"))
