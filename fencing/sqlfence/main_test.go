@@ -1,6 +1,7 @@
 package sqlfence_test
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"fmt"
@@ -208,15 +209,11 @@ func (db *database) awaitSecondWait(t testing.TB) {
 	}[db.dialect]
 	db.awaitWaiter(t)
 	first := ""
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
+	require.Eventually(t, time.Minute, 20*time.Millisecond, "a second wait", func() bool {
 		wait := db.value(t, query)
-		if first == "" {
-			first = wait
-		} else if wait != "" && wait != first {
-			return
-		}
-	}
-	t.Fatal("nobody waits a second time")
+		first = cmp.Or(first, wait)
+		return wait != "" && wait != first
+	})
 }
 
 // within is like as, and ends after a minute.

@@ -23,6 +23,9 @@ func TestMutantsFitTheSource(t *testing.T) {
 			t.Error(err)
 		}
 		for file, text := range texts {
+			if filepath.Ext(file) != ".go" {
+				continue
+			}
 			if _, err := parser.ParseFile(token.NewFileSet(), file, text, parser.SkipObjectResolution); err != nil {
 				t.Errorf("mutant %q: %v", m.name, err)
 			}
