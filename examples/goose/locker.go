@@ -9,6 +9,7 @@ import (
 	"github.com/pressly/goose/v3/database"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
 )
 
@@ -93,5 +94,5 @@ func (s fencedStore) passFence(ctx context.Context, db database.DBTxConn, versio
 	if !ok || version == 0 { // there is nothing to roll back, or goose creates its table, without the lock
 		return nil
 	}
-	return s.locker.fence.Advance(ctx, tx, s.locker.name, s.locker.held.Sequencer())
+	return s.locker.fence.Advance(fencing.NewContext(ctx, s.locker.held.Sequencer()), tx, s.locker.name)
 }

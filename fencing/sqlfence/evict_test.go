@@ -68,22 +68,24 @@ func TestOwnTransactionEvictsAStalledHolder(t *testing.T) {
 	})
 }
 
-// A statement_timeout below a second does not end every call before it has evicted. On a slow
+// A statement timeout below a second does not end every call before it has evicted. On a slow
 // machine it may end some.
 func TestShortStatementTimeout(t *testing.T) {
 	t.Parallel()
-	db := open(t, sqlfence.PostgreSQL)
-	f, hasty, ctx := db.fence(t, sqlfence.Config{}), db.with(t, "statement_timeout=800"), within(t, 34)
-	db.stall(t, f, 33)
-	for {
-		err := hasty.own(ctx, f, []string{guard}, inside())
-		if err == nil {
-			return
+	settings := map[sqlfence.Dialect]string{sqlfence.PostgreSQL: "statement_timeout=800", sqlfence.MySQL: "max_statement_time=0.8"}
+	eachServer(t, func(t *testing.T, db *database) {
+		f, hasty := db.fence(t, sqlfence.Config{}), db.with(t, settings[db.dialect])
+		db.stall(t, f, 33)
+		for ctx := within(t, 34); ; {
+			err := hasty.own(ctx, f, []string{guard}, inside())
+			if err == nil {
+				return
+			}
+			if ctx.Err() != nil {
+				t.Fatalf("the successor never got through: %v", err)
+			}
 		}
-		if ctx.Err() != nil {
-			t.Fatalf("the successor never got through: %v", err)
-		}
-	}
+	})
 }
 
 // A transaction with the same token is not evicted, and the waiter's lock_timeout holds.

@@ -71,7 +71,7 @@ BEGIN
             START TRANSACTION READ ONLY;
             RESIGNAL;
         END;
-        DECLARE EXIT HANDLER FOR 1205
+        DECLARE EXIT HANDLER FOR 1205, 1969 -- the wait has timed out, or max_statement_time of MariaDB has run out
         BEGIN
             SET innodb_lock_wait_timeout = own_timeout;
             ROLLBACK;
