@@ -74,10 +74,7 @@ def _deadlock_after(entry: _Entry, blocking: bool) -> float | None:
 
 
 def _current_task() -> asyncio.Task[Any] | None:
-    try:
-        return asyncio.current_task()
-    except RuntimeError:  # no event loop
-        return None
+    return asyncio.current_task() if asyncio._get_running_loop() else None
 
 
 class Acquisition:
@@ -255,6 +252,11 @@ def require_finished(result: object) -> object:
         raise TypeError(
             "the function has returned a coroutine, which would run without the lock:"
             " decorate the 'async def' itself, or use once_async"
+        )
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError(
+            "the function has returned a generator, which would run without the lock:"
+            " return a list, or use a with statement in the generator"
         )
     return result
 

@@ -29,6 +29,7 @@ ANSWER_TIMEOUT = (
     5  # the least time that the cluster gets to answer, whatever the timeout
 )
 RELEASE_TIMEOUT = 5  # for which a caller waits; the release goes on without it
+FIRST_POLL = 1
 POLL = (
     10  # of one long poll, and so the cost of a response that is lost without a trace
 )
@@ -103,9 +104,11 @@ class Claim:
             max(end, began + ANSWER_TIMEOUT) if patient else began + ANSWER_TIMEOUT
         )
         try:
-            await self._request_until(answer_by, wait=False)
-            if not self.sequencer and _clock.now() < end:
-                await self._request_until(end, wait=True)
+            # The first answer comes soon, and tells a busy lock from an absent cluster.
+            short = timeout is not None and timeout < FIRST_POLL
+            await self._request_until(answer_by, 0 if short else FIRST_POLL)
+            while not self.sequencer and _clock.now() < end:
+                await self._request_until(end, POLL)
         except TimeoutError:
             if self._refusal is None:
                 raise UnavailableError(
@@ -122,8 +125,8 @@ class Claim:
             )
         raise LockedError(self._refusal)
 
-    async def _request_until(self, end: float, wait: bool) -> None:
-        """Request the lock, in as many sessions as it takes."""
+    async def _request_until(self, end: float, wait: int) -> None:
+        """Get the lock or one refusal, in as many sessions as it takes."""
         async with asyncio.timeout(None if end == math.inf else end - _clock.now()):
             while True:
                 session = await self.life.run(self._join)
@@ -141,13 +144,13 @@ class Claim:
             self._session = await self._sessions.join(self, options.name, options.ttl)
         return self._session
 
-    async def _request(self, session: Session, wait: bool) -> None:
+    async def _request(self, session: Session, wait: int) -> None:
         options = self.options
         while True:
             self._number = self._number or next(session.numbers)
             request = self._numbered(session, "acquire", "POST")
             request.query = {**request.query, **options.description()}
-            request.wait = POLL if wait else 0
+            request.wait = wait
             response = await self._sessions.cluster.send(request)
             if response.problem == "gone":
                 session.lose(LostError("the session has ended"))
@@ -158,11 +161,13 @@ class Claim:
                 self._refusal = response.detail
                 if not wait:
                     self._number = None  # a refused try leaves nothing behind
-                    return
+                return
             elif response.problem == "not-held":  # overtaken, or broken while it waited
                 self._number = None
             elif response.problem == "waiting":
+                self._refusal = response.detail
                 await asyncio.sleep(BUSY_DELAY)
+                return
             else:
                 self.sequencer = response.field("sequencer")
                 return

@@ -155,7 +155,7 @@ class Client:
             if earlier := await call(lambda: _runs.start(claim, tick, at_most_once)):
                 return earlier
             try:
-                await job(lock)
+                require_finished(await job(lock))
                 taking._require_awaited(None)
             except (Exception, asyncio.CancelledError) as error:
                 with contextlib.suppress(FencelockError):  # it counts as interrupted

@@ -27,6 +27,33 @@ Work = Callable[[], Coroutine[Any, Any, T]]
 logger = logging.getLogger("fencelock")
 
 
+# Not epoll: a forked child shares that with its parent, and would empty it on exit.
+if sys.platform == "win32":
+    _BaseSelector = selectors.SelectSelector
+else:
+    _BaseSelector = selectors.PollSelector
+
+
+class _Selector(_BaseSelector):
+    """A selector that also works where gevent has made the thread a greenlet."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._pid = os.getpid()
+
+    def select(
+        self, timeout: float | None = None
+    ) -> list[tuple[selectors.SelectorKey, int]]:
+        # The other greenlets would count as asynchronous code, which Django refuses.
+        loop = asyncio.get_running_loop()
+        asyncio._set_running_loop(None)
+        ready = super().select(timeout)
+        if self._pid != os.getpid():  # unlike a thread, a greenlet survives a fork
+            threading.Event().wait()
+        asyncio._set_running_loop(loop)
+        return ready
+
+
 class Engine:
     """An event loop on a thread of its own."""
 
@@ -35,18 +62,12 @@ class Engine:
         self._tasks: set[
             asyncio.Task[Any]
         ] = set()  # the loop keeps only weak references
-        # A forked child shares an epoll instance with its parent, and would empty it on exit.
-        selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
-        self._loop = asyncio.SelectorEventLoop(selector())
+        self._loop = asyncio.SelectorEventLoop(_Selector())
         self._loop.set_exception_handler(self._report)
 
     def start(self) -> None:
-        start_thread = _thread.start_new_thread
-        if monkey := sys.modules.get("gevent.monkey"):
-            # In a greenlet, the loop would stand still whenever another one blocks, and
-            # all of them would seem to be asynchronous code, which Django refuses.
-            start_thread = monkey.get_original("_thread", "start_new_thread")
-        start_thread(self._run, ())
+        # Unlike Thread.start, this has no middle in which a signal could interrupt it.
+        _thread.start_new_thread(self._run, ())
 
     def _run(self) -> None:
         with contextlib.closing(self._loop):

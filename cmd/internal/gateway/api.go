@@ -247,7 +247,7 @@ func route[In, Out any](a *API, api huma.API, id, pattern, summary string, serve
 		Path:            path,
 		Summary:         summary,
 		Errors:          append(statuses, 400, 401, 403, 429, 503),
-		MaxBodyBytes:    maxValue,
+		MaxBodyBytes:    maxValue + 1, // huma refuses a body of exactly this size
 		BodyReadTimeout: bodyTimeout,
 	}
 	huma.Register(api, op, func(ctx context.Context, in *In) (*Out, error) {

@@ -1,0 +1,113 @@
+"""Access to the members, proxies and databases that test/clients has started."""
+
+import json
+import os
+import pathlib
+import subprocess
+import sys
+import textwrap
+import time
+import urllib.parse
+import urllib.request
+
+PACKAGE = pathlib.Path(__file__).parent.parent
+PATIENCE = 60  # seconds; any process can stall on a busy machine
+
+
+def call(method, url, body=None):
+    data = None if body is None else json.dumps(body).encode()
+    request = urllib.request.Request(url, data, method=method)
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with opener.open(request, timeout=PATIENCE) as response:
+        return json.loads(response.read() or "null")
+
+
+def control(path, **body):
+    return call("POST", os.environ["TEST_RIG"] + path, body)
+
+
+def members():
+    return os.environ["FENCELOCK_HTTP"].split(",")
+
+
+def command(*arguments, **variables):
+    """Run the fencelock command, and return its output."""
+    return subprocess.run(
+        [os.environ["FENCELOCK_BIN"], *arguments],
+        env={**os.environ, **variables},
+        stdout=subprocess.PIPE,
+        text=True,
+        check=True,
+    ).stdout
+
+
+def inspect(name):
+    return call("GET", f"{members()[0]}/v1/locks/{urllib.parse.quote(name)}")
+
+
+def claims(name):
+    """Return the numbers of a lock's holders and waiters."""
+    state = inspect(name)
+    return len(state.get("holders") or []), len(state.get("waiters") or [])
+
+
+def break_lock(name):
+    token = inspect(name)["holders"][0]["token"]
+    call("POST", f"{members()[0]}/v1/break/{urllib.parse.quote(name)}?token={token}")
+
+
+def eventually(condition, patience=PATIENCE):
+    end = time.monotonic() + patience
+    while not condition():
+        assert time.monotonic() < end, f"still false after {patience} s"
+        time.sleep(0.01)
+
+
+def await_claims(name, holders, waiters, patience=PATIENCE):
+    eventually(lambda: claims(name) == (holders, waiters), patience)
+
+
+def start_python(program, *arguments, **options):
+    return subprocess.Popen(
+        [sys.executable, "-c", textwrap.dedent(program), *arguments],
+        env={**os.environ, "PYTHONPATH": f"{PACKAGE}:{PACKAGE / 'tests'}"},
+        text=True,
+        **{"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **options},
+    )
+
+
+def run_python(program, *arguments):
+    """Run a program, which must succeed, and return its output and its error output."""
+    with start_python(program, *arguments) as process:
+        try:
+            output, errors = process.communicate(timeout=2 * PATIENCE)
+        finally:
+            process.kill()
+    assert process.returncode == 0, errors
+    return output, errors
+
+
+class Proxy:
+    """A proxy in front of a member. test/clients/README.md lists its faults."""
+
+    def __init__(self, target=None):
+        created = control("/proxies", target=target or members()[0])
+        self.url = created["url"]
+        self._control = created["control"]
+
+    def inject(self, fault, method="", path="", **rule):
+        rule.update(fault=fault, method=method, path=path)
+        call("POST", self._control + "/rules", rule)
+
+    def heal(self):
+        call("DELETE", self._control + "/rules")
+
+    def deliver(self):
+        return call("POST", self._control + "/deliver")
+
+    def requests(self, method="", path=""):
+        query = urllib.parse.urlencode({"method": method, "path": path})
+        return call("GET", f"{self._control}/requests?{query}") or []
+
+    def close(self):
+        call("DELETE", self._control)

@@ -1,0 +1,289 @@
+"""Taking and releasing locks. test/clients has the faults that all clients share."""
+
+import asyncio
+import contextlib
+import contextvars
+import datetime
+import os
+import time
+
+import pytest
+import rig
+
+import fencelock
+
+
+def take(client, name, **options):
+    with client.lock(name, **options) as lock:
+        return lock.token
+
+
+def test_threads_and_tasks_exclude_each_other(client, name, threads):
+    def add():
+        for _ in range(3):
+            with client.lock(name) as lock:
+                lock.put("n", str(int(lock.get("n") or 0) + 1))
+
+    async def add_async():
+        async with client.lock(name) as lock:
+            await lock.put("n", str(int(await lock.get("n") or 0) + 1))
+
+    async def main():
+        await asyncio.gather(*(add_async() for _ in range(6)))
+
+    futures = [threads.submit(add) for _ in range(3)]
+    asyncio.run(main())
+    for future in futures:
+        future.result(rig.PATIENCE)
+    with client.lock(name) as lock:
+        assert lock.get("n") == b"15"
+
+
+@pytest.mark.parametrize("timeout", [0, 0.2, 1.2])
+def test_timeout_names_the_holder_and_leaves_nothing(client, other, name, timeout):
+    with other.lock(name, owner="the report"):
+        began = time.monotonic()
+        with pytest.raises(fencelock.LockedError, match="the report"):
+            take(client, name, timeout=timeout)
+        assert time.monotonic() - began >= timeout - 0.01
+        rig.await_claims(name, 1, 0)
+
+
+def test_released_lock_does_not_look_held(client, name, threads):
+    with client.lock(name) as lock:
+        assert not lock.lost.wait(0.01)
+        waiting = threads.submit(lock.lost.wait)
+    assert lock.lost.is_set()
+    assert waiting.result(rig.PATIENCE)
+    for use in lock.check, lambda: lock.get("k"), lambda: lock.put("k", "v"):
+        with pytest.raises(fencelock.LostError, match="released"):
+            use()
+
+
+@pytest.mark.parametrize("shared", [False, True])
+def test_broken_lock_ends_its_block_with_an_error(client, name, shared):
+    with pytest.raises(fencelock.LostError), client.lock(name, shared=shared):
+        rig.break_lock(name)
+
+
+def test_error_of_the_block_wins(client, name):
+    with pytest.raises(KeyError), client.lock(name):
+        rig.break_lock(name)
+        raise KeyError
+
+
+def test_one_with_statement_for_each_call(client, name):
+    taking = client.lock(name)
+    with taking as lock:
+        with pytest.raises(fencelock.FencelockError, match="again"), taking:
+            pass
+        lock.put("k", "still held")
+
+
+def test_shared_locks(client, other, name):
+    with client.lock(name, shared=True) as lock, other.lock(name, shared=True):
+        with pytest.raises(fencelock.LockedError):
+            take(client, name, timeout=0)
+        for use in lambda: lock.token, lambda: lock.headers, lambda: lock.put("k", ""):
+            with pytest.raises(fencelock.FenceError, match="exclusive"):
+                use()
+    take(client, name, timeout=0)
+
+
+def test_semaphore(client, other, name):
+    with client.semaphore(name, 2), client.semaphore(name, 2):
+        with pytest.raises(fencelock.LockedError), other.semaphore(name, 2, timeout=0):
+            pass
+        with pytest.raises(fencelock.FencelockError, match="limit"):
+            with other.semaphore(name, 3):
+                pass
+        with pytest.raises(fencelock.ReentrantError), client.semaphore(name, 2):
+            pass
+        take(client, name)  # the lock of that name is another thing
+    with other.semaphore(name, 2, timeout=0), other.semaphore(name, 2, timeout=0):
+        pass
+
+
+def test_inspect_shows_a_process_and_its_labels(client, name):
+    with client.lock(name, labels={"job": "a=b & c", "team": "billing"}):
+        holder = rig.inspect(name)["holders"][0]
+        assert "without a process" not in rig.command("inspect", name)
+    assert holder["labels"] == {"job": "a=b & c", "team": "billing"}
+    assert holder["owner"].endswith(f":{os.getpid()}")
+
+
+def test_names_and_headers(client, name):
+    name += "/ä 100%?x=1+\N{LOCK}"
+    with client.lock(name) as lock:
+        first, second = lock.headers, lock.headers
+        lock.put("a key&=", "v")
+        assert lock.get("a key&=") == b"v"
+    assert first["Fencing-Request"] != second["Fencing-Request"]
+    parsed = fencelock.Sequencer.parse(first["Fencing-Token"], name=name)
+    assert parsed.token == lock.token
+
+
+def test_refused_name_leaves_no_request_behind(client, name):
+    with pytest.raises(fencelock.FencelockError, match="name"):
+        take(client, name + "#1")
+
+
+def test_closing_ends_locks_and_waits(client, other, name, threads):
+    with other.lock(name), pytest.raises(fencelock.LostError, match="closed"):
+        with client.lock(name + "/held"):
+            waiting = threads.submit(take, client, name)
+            rig.await_claims(name, 1, 1)
+            client.close()
+            with pytest.raises(fencelock.FencelockError, match="closed"):
+                waiting.result(rig.PATIENCE)
+
+
+class TestOwnLock:
+    def test_nested(self, client, name):
+        with client.lock(name):
+            with pytest.raises(fencelock.ReentrantError):
+                take(client, name)
+            with pytest.raises(fencelock.LockedError):  # a try does not wait
+                take(client, name, timeout=0)
+        take(client, name)
+
+    def test_upgrade(self, client, name):
+        with client.lock(name, shared=True), client.lock(name, shared=True):
+            with pytest.raises(fencelock.ReentrantError):
+                take(client, name)
+
+    def test_nested_in_a_task(self, client, name):
+        async def main():
+            async with client.lock(name), client.lock(name):
+                pass
+
+        with pytest.raises(fencelock.ReentrantError):
+            asyncio.run(main())
+
+    def test_blocking_the_loop_of_the_holder(self, client, name):
+        async def request():
+            with client.lock(name):
+                await asyncio.sleep(0)
+
+        async def main():
+            return await asyncio.gather(request(), request(), return_exceptions=True)
+
+        first, second = asyncio.run(main())
+        assert first is None
+        assert isinstance(second, fencelock.ReentrantError)
+
+    def test_task_that_the_holder_waits_for(self, client, name):
+        async def child():
+            async with client.lock(name, ttl=2):
+                pass
+
+        async def main():
+            async with client.lock(name):
+                await asyncio.gather(child())
+
+        with pytest.raises(fencelock.ReentrantError):
+            asyncio.run(main())
+
+    def test_task_that_outlives_the_block(self, client, name):
+        async def child():
+            async with client.lock(name, timeout=10 * rig.PATIENCE):
+                pass
+
+        async def main():
+            async with client.lock(name):
+                task = asyncio.create_task(child())
+                await asyncio.to_thread(rig.await_claims, name, 1, 1)
+            await task
+
+        asyncio.run(main())
+
+    def test_pool_thread_that_serves_another_request(self, client, name):
+        # FastAPI enters a dependency on a thread that it then lends to other requests.
+        with contextlib.ExitStack() as first:
+            contextvars.Context().run(first.enter_context, client.lock(name))
+            with pytest.raises(fencelock.LockedError):
+                contextvars.Context().run(take, client, name, timeout=0.1)
+
+
+class TestDecorator:
+    def test_function(self, client, name):
+        @client.lock(name + "/{account}/{currency}")
+        def pay(account, currency="EUR"):
+            """Pay."""
+            return fencelock.current_lock().name
+
+        assert pay(1) == name + "/1/EUR"
+        assert pay(currency="USD", account=2) == name + "/2/USD"
+        assert pay.__doc__ == "Pay."
+        with pytest.raises(fencelock.FencelockError):
+            fencelock.current_lock()
+
+    def test_coroutine_function(self, client, name):
+        @client.lock(name)
+        async def add():
+            lock = fencelock.current_lock()
+            n = int(await lock.get("n") or 0) + 1
+            await lock.put("n", str(n))
+            return n
+
+        async def main():
+            return await asyncio.gather(add(), add(), add())
+
+        assert sorted(asyncio.run(main())) == [1, 2, 3]
+
+    def test_work_that_would_run_after_the_release(self, client, name):
+        def generator():
+            yield
+
+        with pytest.raises(TypeError, match="generator"):
+            client.lock(name)(generator)
+        for hidden in lambda: asyncio.sleep(0), lambda: generator():
+            with pytest.raises(TypeError, match="without the lock"):
+                client.lock(name)(hidden)()
+
+    def test_unknown_field(self, client):
+        with pytest.raises(ValueError, match="acount"):
+            client.lock("accounts/{acount}")(lambda account: None)
+
+
+class TestOnce:
+    tick = datetime.datetime(2020, 1, 1, 12, tzinfo=datetime.UTC)
+
+    def test_one_of_all_callers_runs(self, client, name, threads):
+        ran = []
+        futures = [
+            threads.submit(client.once, name, self.tick, ran.append) for _ in range(3)
+        ]
+        runs = [future.result(rig.PATIENCE) for future in futures]
+        assert len(ran) == 1
+        assert sorted(run.skipped for run in runs) == [False, True, True]
+        assert {(run.tick, run.token) for run in runs} == {(self.tick, ran[0].token)}
+        with pytest.raises(fencelock.SkippedError):
+            client.once(name, self.tick - datetime.timedelta(hours=1), ran.append)
+
+    @pytest.mark.parametrize("at_most_once", [False, True])
+    def test_failure(self, client, name, at_most_once):
+        async def fail(lock):
+            raise KeyError("no report")
+
+        with pytest.raises(KeyError):
+            once = client.once_async(name, self.tick, fail, at_most_once=at_most_once)
+            asyncio.run(once)
+        assert "no report" in rig.inspect(name)["last_run"]["error"]
+        if at_most_once:
+            with pytest.raises(fencelock.SkippedError):
+                client.once(name, self.tick, print)
+        else:
+            assert not client.once(name, self.tick, print).skipped
+
+    def test_loss_and_unawaited_job_are_no_success(self, client, name):
+        with pytest.raises((fencelock.LostError, fencelock.UncertainError)):
+            client.once(name, self.tick, lambda lock: rig.break_lock(name))
+        with pytest.raises(TypeError, match="once_async"):
+            client.once(name, self.tick, lambda lock: asyncio.sleep(0))
+        assert not client.once(name, self.tick, print).skipped
+
+    def test_invalid_ticks(self, client, name):
+        for tick in self.tick.replace(tzinfo=None), self.tick.replace(microsecond=1):
+            with pytest.raises(ValueError, match="tick"):
+                client.once(name, tick, print)

@@ -1,0 +1,70 @@
+"""Records: a write is applied once, and its error never says less than is known."""
+
+import asyncio
+
+import pytest
+import rig
+
+import fencelock
+
+
+def test_values(client, name):
+    with client.lock(name) as lock:
+        assert lock.get("k") is None
+        largest = bytes(range(256)) * 4096
+        for value in b"", largest:
+            lock.put("k", value)
+            assert lock.get("k") == value
+        with pytest.raises(ValueError, match="1 MiB"):
+            lock.put("k", largest + b"!")
+        with pytest.raises(TypeError):
+            lock.put("k", None)
+        for _ in range(2):
+            lock.delete("k")
+            assert lock.get("k") is None
+
+
+def test_applied_write_is_not_reported_as_lost(connect, other, proxy, name, threads):
+    proxy.inject("late-answer", "PUT", "/v1/kv/")
+    with pytest.raises(fencelock.LostError), connect(proxy.url).lock(name) as lock:
+        writing = threads.submit(lock.put, "k", "v")
+        rig.eventually(
+            lambda: any(r["status"] for r in proxy.requests("PUT", "/v1/kv/"))
+        )
+        rig.break_lock(name)
+        with pytest.raises(fencelock.LostError):
+            lock._claim.engine.call(lock._claim.verify)  # as after the next renewal
+        with pytest.raises(fencelock.UncertainError):
+            writing.result(rig.PATIENCE)
+    with other.lock(name) as lock:
+        assert lock.get("k") == b"v"
+
+
+def test_cancelled_write_is_decided_before_the_next_read(connect, proxy, name):
+    async def main():
+        async with connect(proxy.url).lock(name) as lock:
+            await lock.put("k", "old")
+            proxy.inject("hang", "PUT", "/v1/kv/")
+            seen = len(proxy.requests("PUT", "/v1/kv/"))
+            writing = asyncio.create_task(lock.put("k", "new"))
+            await asyncio.to_thread(
+                rig.eventually, lambda: len(proxy.requests("PUT", "/v1/kv/")) > seen
+            )
+            writing.cancel()
+            await asyncio.wait([writing])
+            proxy.heal()
+            read = await lock.get("k")
+            proxy.deliver()
+            assert await lock.get("k") == read
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("status", [200, 404])
+def test_answer_of_a_proxy_is_no_record(connect, proxy, name, status):
+    with connect(proxy.url).lock(name) as lock:
+        proxy.inject(
+            "refuse", "GET", "/v1/kv/", status=status, body='{"message": "no"}'
+        )
+        with pytest.raises(fencelock.FencelockError, match=str(status)):
+            lock.get("k")

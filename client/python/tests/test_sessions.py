@@ -1,0 +1,178 @@
+"""Sessions, their renewals, and the members that serve them."""
+
+import contextlib
+import ssl
+import time
+
+import pytest
+import rig
+
+import fencelock
+from fencelock import _clock
+
+
+def take(client, name, **options):
+    with client.lock(name, **options) as lock:
+        return lock.token
+
+
+def sessions_used(proxy):
+    queries = (request["query"] for request in proxy.requests("POST", "/v1/locks/"))
+    return {str(query).partition("session=")[2].partition("&")[0] for query in queries}
+
+
+@pytest.fixture
+def skip_time(monkeypatch):
+    """Return a function that moves the client's clock, as a suspend does."""
+    real = _clock.now
+
+    def skip(seconds):
+        before = _clock.now() - real()
+        monkeypatch.setattr(_clock, "now", lambda: real() + before + seconds)
+
+    return skip
+
+
+def test_one_session_for_each_ttl(connect, proxy, name):
+    client = connect(proxy.url)
+    for i in range(6):
+        take(client, f"{name}/{i}", ttl=59 + i % 2)
+    assert len(sessions_used(proxy)) == 2
+
+
+def test_clock_counts_suspension():
+    before = time.clock_gettime(time.CLOCK_BOOTTIME)
+    assert before <= _clock.now() <= time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+def test_first_question_after_a_suspend(client, name, skip_time):
+    with pytest.raises(fencelock.LostError, match="paused"), client.lock(name) as lock:
+        skip_time(180)
+        assert lock.lost.is_set()
+    take(client, name + "/next")  # in a new session
+
+
+def test_failed_renewal_is_logged_and_the_cause(
+    connect, proxy, name, skip_time, caplog
+):
+    with pytest.raises(fencelock.LostError) as lost:
+        with connect(proxy.url).lock(name) as lock:
+            proxy.inject("refuse", "PUT", "/v1/sessions/", status=502)
+            skip_time(20)
+            rig.eventually(lambda: "renew the session" in caplog.text)
+            skip_time(40)
+            assert lock.lost.wait(rig.PATIENCE)
+    assert "502" in str(lost.value.__cause__)
+
+
+def test_refused_password_is_not_repeated_at_once(
+    connect, proxy, name, skip_time, caplog
+):
+    # Each wrong password counts against all programs at this address.
+    body = '{"type": "#login", "detail": "wrong user name or password"}'
+    with pytest.raises(fencelock.LostError, match="password") as lost:
+        with connect(proxy.url).lock(name) as lock:
+            proxy.inject("refuse", "PUT", "/v1/sessions/", status=401, body=body)
+            skip_time(20)
+            rig.eventually(lambda: "wrong user name" in caplog.text)
+            lock.lost.wait(0.5)
+            skip_time(40)
+    assert "password" in str(lost.value.__cause__)
+    assert caplog.text.count("renew the session: wrong user name") <= 3
+
+
+def test_waiter_moves_to_a_new_session(connect, other, proxy, name, threads):
+    with other.lock(name):
+        waiting = threads.submit(take, connect(proxy.url), name)
+        rig.await_claims(name, 1, 1)
+        (session,) = sessions_used(proxy)
+        rig.call("DELETE", f"{proxy.url}/v1/sessions/{session}")
+    waiting.result(rig.PATIENCE)
+
+
+def test_release_goes_on_without_its_caller(connect, proxy, name, monkeypatch):
+    monkeypatch.setattr("fencelock._claim.RELEASE_TIMEOUT", 0.1)
+    with connect(proxy.url).lock(name):
+        proxy.inject("refuse", "DELETE", "/v1/locks/")
+    assert rig.claims(name) == (1, 0)
+    proxy.heal()
+    rig.await_claims(name, 0, 0)
+
+
+def test_long_poll_leaves_a_hung_member(connect, other, name, threads, monkeypatch):
+    proxies = [rig.Proxy(member) for member in rig.members()]
+    client = connect([proxy.url for proxy in proxies])
+
+    def polled():
+        return [
+            p for p in proxies if "wait=60" in str(p.requests("POST", "/v1/locks/"))
+        ]
+
+    monkeypatch.setattr("fencelock._claim.FIRST_POLL", 60)
+    for proxy in proxies:
+        proxy.inject("hang", "POST", "/v1/locks/")
+    with other.lock(name, timeout=0):
+        waiting = threads.submit(take, client, name)
+        rig.eventually(polled)
+        hung = polled()[0]
+        hung.inject("hang")
+        for proxy in proxies:
+            if proxy is not hung:
+                proxy.heal()
+    waiting.result(30)
+    hung.heal()
+
+
+def test_cluster_that_never_answers(connect, proxy, name, monkeypatch):
+    monkeypatch.setattr("fencelock._claim.ANSWER_TIMEOUT", 0.3)
+    proxy.close()
+    proxy.heal = lambda: None
+    with pytest.raises(fencelock.UnavailableError, match="check the endpoints"):
+        take(connect(proxy.url), name)
+
+
+def test_slow_endpoint_of_another_cluster_is_never_used(connect, cluster, proxy, name):
+    foreign = rig.Proxy(cluster()["http"][0])
+    foreign.inject("hang")
+    client = connect([proxy.url, foreign.url])
+    with client.lock(name) as lock:
+        foreign.heal()
+        proxy.inject("refuse", "GET", "/v1/kv/", count=3)
+        assert lock.get("k") is None
+    assert {request["path"] for request in foreign.requests()} == {"/v1/cluster"}
+
+
+def test_users(connect, cluster, monkeypatch):
+    monkeypatch.setattr("fencelock._session.MAX_CLAIMS_WITH_USERS", 3)
+    proxy = rig.Proxy(cluster(users=True)["http"][0])
+    ann = connect(proxy.url.replace("//", "//ann:secret@"))
+    with pytest.raises(fencelock.FencelockError, match="auth grant"):
+        take(ann, "payroll/1")
+    with contextlib.ExitStack() as held:
+        for i in range(7):
+            held.enter_context(ann.lock(f"orders/{i}")).put("k", "v")
+        assert len(sessions_used(proxy)) == 3
+    with pytest.raises(fencelock.FencelockError, match="auth grant"):
+        take(ann, "payroll/1")
+    take(ann, "orders/" + "x" * 248)
+    with pytest.raises(fencelock.FencelockError, match="wrong user name") as refused:
+        take(connect(proxy.url, user="ann", password="hunter2"), "orders/1")
+    assert "hunter2" not in str(refused.value)
+
+
+def test_tls(connect, cluster, monkeypatch):
+    secure = cluster(users=True, tls=True, client_certs=True)
+    context = ssl.create_default_context(cafile=secure["ca"])
+    context.load_cert_chain(secure["cert"], secure["key"])
+    client = connect(secure["http"], ssl_context=context, user="ann", password="secret")
+    with client.lock("orders/1") as lock:
+        lock.put("k", "v")
+
+    monkeypatch.setattr("fencelock._claim.ANSWER_TIMEOUT", 0.5)
+    without_certificate = ssl.create_default_context(cafile=secure["ca"])
+    for context in (
+        without_certificate,
+        None,
+    ):  # the system does not know the cluster's CA
+        with pytest.raises(fencelock.UnavailableError):
+            take(connect(secure["http"], ssl_context=context), "orders/1")
