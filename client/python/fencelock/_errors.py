@@ -21,7 +21,7 @@ class LostError(FencelockError):
 
 
 class StaleError(LostError):
-    """A fence in a database has refused the token. Roll the transaction back."""
+    """The fence was not passed, because the lock is lost. Roll back, and retry."""
 
 
 class UncertainError(FencelockError):

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from . import _drivers, _sql
 from ._engine import engine, logger
-from ._errors import FenceError, FencelockError, StaleError
+from ._errors import FenceError, FencelockError, LostError, StaleError
 from ._sequencer import Sequencer
 
 if TYPE_CHECKING:
@@ -33,7 +33,12 @@ class _Fences:
             if isinstance(lock, Sequencer):
                 sequencers.add(lock)
             elif hasattr(lock, "_held_sequencer"):
-                sequencers.add(lock._held_sequencer())
+                try:
+                    sequencers.add(lock._held_sequencer())
+                except (
+                    LostError
+                ) as lost:  # callers retry the one error that wrote nothing
+                    raise StaleError(str(lost)) from lost.__cause__
                 self.locks.append(lock)
             else:
                 raise TypeError(
@@ -125,7 +130,7 @@ def fence(connection: object, *locks: "BaseLock | Sequencer") -> Fence:
     stalled inside its own transaction is evicted. connection is one of Django,
     SQLAlchemy (or a session), psycopg, psycopg2, PyMySQL, mysqlclient or sqlite3.
 
-    It raises StaleError or LostError if the holder has been overtaken, and FenceError in
+    It raises StaleError if the holder has lost a lock, and FenceError in
     autocommit mode or for any other object. Roll back after any error.
 
     The result can be ignored, or used in a ``with`` statement, which raises FenceError at

@@ -1,10 +1,12 @@
 import concurrent.futures
+import contextlib
 import functools
 import os
 import uuid
 
 import pytest
 import rig
+import stacks
 
 import fencelock
 
@@ -80,3 +82,69 @@ def cluster():
     yield start
     for cluster in started:
         rig.call("DELETE", cluster["control"])
+
+
+@pytest.fixture(scope="session")
+def databases(tmp_path_factory):
+    """Return the URLs of databases with the fence, and a table of accounts."""
+    postgresql = rig.control("/databases/postgresql")
+    urls = {
+        "postgresql": postgresql["url"],
+        "mysql": rig.control("/databases/mysql")["url"],
+        "sqlite": f"sqlite:///{tmp_path_factory.mktemp('sqlite')}/bank.db",
+    }
+    for url in urls.values():
+        stacks.install(url)
+        stacks.query(url, "CREATE TABLE accounts (id int PRIMARY KEY, balance int)")
+    alter = f"ALTER DATABASE {postgresql['url'].rpartition('/')[2]} SET"
+    stacks.query(  # as production databases have them
+        postgresql["url"],
+        f"{alter} lock_timeout = '200ms'",
+        f"{alter} statement_timeout = '60s'",
+        f"{alter} idle_in_transaction_session_timeout = '120s'",
+    )
+    return {**urls, "pgbouncer": postgresql["pgbouncer"]}
+
+
+@pytest.fixture
+def database():
+    """The key of the test's database. A parameter of this name overrides it."""
+    return "postgresql"
+
+
+class Account:
+    """A row with a balance of 100."""
+
+    def __init__(self, url):
+        self.url = url
+        self.id = uuid.uuid4().int % 2**31
+        self.name = f"accounts/{self.id}"
+        stacks.query(url, f"INSERT INTO accounts VALUES ({self.id}, 100)")
+
+    def set(self, balance):
+        return f"UPDATE accounts SET balance = {balance} WHERE id = {self.id}"
+
+    @property
+    def balance(self):
+        return stacks.query(
+            self.url, f"SELECT balance FROM accounts WHERE id = {self.id}"
+        )
+
+    def overtake(self, client):
+        """Break the account's lock, and set the balance to 500 as its next holder."""
+        rig.break_lock(self.name)
+        with contextlib.closing(stacks.connect(self.url)) as connection:
+            with client.lock(self.name) as lock:
+                lock.fence(connection)
+                connection.cursor().execute(self.set(500))
+                connection.commit()
+
+
+@pytest.fixture
+def open_account(databases, database):
+    return lambda: Account(databases[database])
+
+
+@pytest.fixture
+def account(open_account):
+    return open_account()

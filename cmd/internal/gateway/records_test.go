@@ -32,6 +32,7 @@ func TestRecordsOverHTTP(t *testing.T) {
 	a.want(404, "DELETE /v1/kv/a?key=k", "", held, fence(last))
 	a.want(428, "GET /v1/kv/a?key=k", "")
 	a.want(403, "GET /v1/kv/b?key=k", "", held)
+	a.want(204, "PUT /v1/kv/a?key=k", strings.Repeat("x", 1<<20), held)
 	a.want(413, "PUT /v1/kv/a?key=k", strings.Repeat("x", 1<<20+1), held)
 }
 

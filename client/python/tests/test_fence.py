@@ -1,0 +1,322 @@
+"""The fence in the caller's own transaction, with every driver and database."""
+
+import asyncio
+import contextlib
+import sqlite3
+
+import aiosqlite
+import asyncpg
+import django.db
+import psycopg
+import psycopg2.pool
+import psycopg_pool
+import pymysql.cursors
+import pytest
+import rig
+import sqlalchemy.ext.asyncio
+import sqlalchemy.orm
+import stacks
+import wrapt
+
+import fencelock
+from fencelock import FenceError, LostError, Sequencer, StaleError
+
+
+def with_stacks(*databases):
+    cases = [
+        pytest.param(database, kind, id=f"{database}-{kind.__name__}")
+        for database in databases
+        for kind in stacks.BY_DATABASE[database]
+    ]
+    return pytest.mark.parametrize("database, kind", cases)
+
+
+every_stack = with_stacks("postgresql", "mysql", "sqlite")
+
+
+@pytest.fixture
+def open_stack(account):
+    opened = []
+
+    def open_stack(kind, autocommit=False):
+        opened.append(kind(account.url, autocommit))
+        return opened[-1]
+
+    yield open_stack
+    for stack in opened:
+        with contextlib.suppress(Exception):  # its session may have been ended
+            stack.close()
+
+
+@pytest.fixture
+def stack(open_stack, kind):
+    return open_stack(kind)
+
+
+@with_stacks(*stacks.BY_DATABASE)
+def test_late_write(client, other, account, stack):
+    with pytest.raises(LostError), client.lock(account.name) as lock:
+        with stack.transaction():
+            stack.fence(lock)
+            stack.execute(account.set(90))
+        assert account.balance == 90
+        account.overtake(other)
+        # The sequencer leaves the decision to the database.
+        for late in lock.sequencer, lock:
+            with pytest.raises(StaleError), stack.transaction():
+                stack.fence(late)
+                stack.execute(account.set(80))
+    assert account.balance == 500
+
+
+@with_stacks("postgresql", "pgbouncer", "mysql")
+def test_stalled_holder(account, open_stack, kind):
+    stalled, successor = open_stack(kind), open_stack(kind)
+    overtaken = False
+    with pytest.raises(Exception), stalled.transaction():
+        stalled.fence(Sequencer(account.name, 2**53))
+        stalled.execute(account.set(90))
+        with successor.transaction():
+            successor.fence(Sequencer(account.name, 2**53 + 1))
+            successor.execute(account.set(500))
+        overtaken = True
+    assert overtaken
+    assert account.balance == 500
+
+
+@every_stack
+def test_autocommit(account, open_stack, kind):
+    with pytest.raises(FenceError, match="no transaction"):
+        open_stack(kind, autocommit=True).fence(Sequencer(account.name, 1))
+
+
+@every_stack
+def test_transaction_stays_the_callers(account, open_account, stack):
+    earlier = open_account()
+    with pytest.raises(KeyError), stack.transaction():
+        stack.execute(earlier.set(1))
+        stack.fence(Sequencer(account.name, 1))
+        raise KeyError
+    assert earlier.balance == 100
+    with stack.transaction():
+        stack.execute(earlier.set(2))
+        with stack.block(Sequencer(account.name, 1)):
+            with stack.block(Sequencer(account.name, 1)):
+                stack.execute(account.set(90))
+    assert (earlier.balance, account.balance) == (2, 90)
+
+
+@every_stack
+def test_block_notices_a_rollback_to_a_savepoint(account, stack):
+    with pytest.raises(FenceError, match="ended"), stack.transaction():
+        stack.execute(account.set(100))  # sqlite3 begins only now
+        stack.execute("SAVEPOINT early")
+        with stack.block(Sequencer(account.name, 1)):
+            stack.execute("ROLLBACK TO SAVEPOINT early")
+            stack.execute(account.set(90))
+    assert account.balance == 100
+
+
+@every_stack
+def test_block_notices_a_commit(client, other, account, stack):
+    with pytest.raises(LostError), client.lock(account.name) as lock:
+        with pytest.raises(FenceError, match="ended"), stack.transaction():
+            with stack.block(lock):
+                stack.commit()
+                account.overtake(other)
+                stack.execute(account.set(90))
+    assert account.balance == 500
+
+
+@pytest.mark.parametrize("database", ["postgresql", "mysql", "sqlite"])
+def test_several_locks(account, open_stack):
+    stack = open_stack(stacks.DBAPI)
+    a, b = account.name + "/a", account.name + "/ä"
+    with stack.transaction():
+        stack.fence(Sequencer(b, 5), Sequencer(a, 7))
+    for stale in (6, 5), (7, 4):
+        with pytest.raises(StaleError), stack.transaction():
+            stack.fence(Sequencer(a, stale[0]), Sequencer(b, stale[1]))
+
+
+def test_fences_are_passed_in_the_order_of_their_utf8(databases):
+    names = ["z", "\uffff", "\U0001f512"]
+    with contextlib.closing(stacks.connect(databases["sqlite"])) as connection:
+        seen = []
+        connection.set_trace_callback(seen.append)
+        fencelock.fence(connection, *(Sequencer(name, 1) for name in reversed(names)))
+    assert sorted(names, key=lambda name: "".join(seen).index(f"'{name}'")) == names
+
+
+@pytest.mark.parametrize("database", ["mysql"])
+def test_snapshot_from_before_the_previous_holder(client, other, account):
+    with contextlib.closing(stacks.connect(account.url)) as connection:
+        connection.cursorclass = pymysql.cursors.DictCursor
+        with client.lock(account.name) as lock:
+            lock.fence(connection)
+            connection.commit()
+        connection.cursor().execute("SELECT * FROM accounts")
+        with pytest.raises(LostError), client.lock(account.name):
+            account.overtake(other)
+        with client.lock(account.name) as lock:
+            with pytest.raises(FenceError, match="old rows"):
+                lock.fence(connection)
+            connection.rollback()
+            lock.fence(connection)
+
+
+@pytest.mark.parametrize("kind", [stacks.DBAPI, stacks.Asyncpg])
+def test_database_that_is_older_than_the_cluster(client, account, stack):
+    with stack.transaction():
+        stack.fence(Sequencer(account.name, 2**62))
+    with client.lock(account.name) as lock:
+        with pytest.raises(FenceError, match="--token-floor"), stack.transaction():
+            stack.fence(lock)
+
+
+@pytest.mark.parametrize("dialect", ["postgresql", "mysql", "sqlite"])
+def test_database_without_the_schema(dialect):
+    url = "sqlite:///:memory:"
+    if dialect != "sqlite":
+        url = rig.control(f"/databases/{dialect}")["url"]
+    with contextlib.closing(stacks.connect(url)) as connection:
+        with pytest.raises(FenceError, match="fencelock sql"):
+            fencelock.fence(connection, Sequencer("a", 1))
+
+
+class TestForgottenAwait:
+    @pytest.mark.parametrize("kind", stacks.ASYNCHRONOUS)
+    def test_nothing_is_written(self, client, account, stack, caplog):
+        with pytest.raises(FenceError, match="not awaited"):
+            with client.lock(account.name) as lock, stack.transaction():
+                stack.execute("SELECT 1")
+                fencelock.fence_async(stack.handle, lock)
+                stack.execute(account.set(90))
+        assert account.balance == 100
+        assert "not awaited" in caplog.text
+
+    @pytest.mark.parametrize("kind", stacks.ASYNCHRONOUS)
+    def test_synchronous_call(self, account, stack):
+        with pytest.raises(FenceError, match="asynchronous"):
+            fencelock.fence(stack.handle, Sequencer(account.name, 1))
+
+    def test_awaited_in_another_task(self, client, account):
+        async def main():
+            async with await psycopg.AsyncConnection.connect(account.url) as connection:
+                async with client.lock(account.name) as lock:
+                    await asyncio.wait_for(lock.fence(connection), rig.PATIENCE)
+                    await asyncio.create_task(lock.fence(connection))
+                    with pytest.raises(FenceError, match="is synchronous"):
+                        lock.fence(django.db.connection)
+
+        asyncio.run(main())
+
+
+class TestRefusedObjects:
+    def assert_refused(self, *objects):
+        for refused in objects:
+            for fence in fencelock.fence, fencelock.fence_async:
+                with pytest.raises(FenceError):
+                    fence(refused, Sequencer("a", 1))
+
+    def test_synchronous(self, account):
+        engine = sqlalchemy.create_engine(account.url)
+        with psycopg.connect(account.url) as connection:
+            self.assert_refused(
+                None,
+                account.url,
+                connection.cursor(),
+                psycopg_pool.ConnectionPool(account.url, open=False),
+                psycopg2.pool.SimpleConnectionPool(0, 1, account.url),
+                psycopg2.connect(account.url, async_=True),
+                engine,
+                sqlalchemy.orm.sessionmaker(engine),
+                django.db.connections,
+            )
+            connection.cursor_factory = psycopg.AsyncCursor
+            self.assert_refused(connection)
+
+    def test_asynchronous(self, account):
+        async def main():
+            engine = sqlalchemy.ext.asyncio.create_async_engine("postgresql+asyncpg://")
+            async with asyncpg.create_pool(account.url, min_size=0) as pool:
+                async with aiosqlite.connect(":memory:") as unknown:
+                    self.assert_refused(pool, pool.acquire(), engine, unknown)
+
+        asyncio.run(main())
+
+    def test_what_is_no_exclusive_lock(self, client, name):
+        connection = sqlite3.connect(":memory:")
+        for locks in [], ["a#1"], [client.lock(name)]:
+            with pytest.raises(TypeError):
+                fencelock.fence(connection, *locks)
+        with client.semaphore(name, 2) as permit, pytest.raises(FenceError):
+            permit.fence(connection)
+
+    def test_connection_that_commits_each_write(self, account):
+        with sqlalchemy.create_engine(account.url).connect() as connection:
+            if sqlalchemy.__version__.startswith("1."):
+                with pytest.raises(FenceError, match="no transaction"):
+                    fencelock.fence(connection, Sequencer(account.name, 1))
+
+
+@pytest.mark.parametrize("database", ["sqlite"])
+def test_subclasses_and_tracing_proxies(account):
+    class Mine(sqlite3.Connection):
+        pass
+
+    path = account.url.removeprefix("sqlite:///")
+    engine = sqlalchemy.create_engine(account.url)
+    for token, connection in enumerate(
+        [
+            sqlite3.connect(path, factory=Mine),
+            wrapt.ObjectProxy(sqlite3.connect(path)),
+            sqlalchemy.orm.scoped_session(sqlalchemy.orm.sessionmaker(engine)),
+        ],
+        start=2,
+    ):
+        fencelock.fence(connection, Sequencer(account.name, token))
+        connection.commit()
+        with pytest.raises(StaleError):
+            fencelock.fence(connection, Sequencer(account.name, token - 1))
+        connection.rollback()
+
+
+def test_pipeline_mode(account):
+    with psycopg.connect(account.url) as connection:
+        fencelock.fence(connection, Sequencer(account.name, 2))
+        connection.commit()
+        with connection.pipeline():
+            with pytest.raises(StaleError):
+                fencelock.fence(connection, Sequencer(account.name, 1))
+            connection.rollback()
+
+
+def test_session_forgets_what_it_has_loaded(client, other, account):
+    engine = sqlalchemy.create_engine(account.url)
+    with sqlalchemy.orm.Session(engine, expire_on_commit=False) as session:
+        loaded = session.get(stacks.Account, account.id)
+        with pytest.raises(LostError), client.lock(account.name):
+            account.overtake(other)
+        with client.lock(account.name) as lock:
+            lock.fence(session)
+            loaded.balance -= 10
+            session.commit()
+    assert account.balance == 490
+
+
+@pytest.mark.parametrize("database", ["mysql"])
+def test_forked_child_leaves_the_block_alone(account):
+    program = """
+        import os, sys
+        import fencelock, stacks
+        connection = stacks.connect(sys.argv[1])
+        with fencelock.fence(connection, fencelock.Sequencer(sys.argv[2], 1)):
+            connection.cursor().execute(sys.argv[3])
+            if os.fork() == 0:
+                sys.exit()
+            os.wait()
+        connection.commit()
+    """
+    rig.run_python(program, account.url, account.name, account.set(90))
+    assert account.balance == 90

@@ -1,0 +1,237 @@
+"""The code blocks of docs/python.md and README.md run as they are."""
+
+import asyncio
+import contextlib
+import datetime
+import os
+import re
+import subprocess
+import sys
+import types
+
+import apscheduler.events
+import asyncpg
+import django.db
+import django.db.migrations
+import django.db.models
+import django.test
+import django.urls
+import psycopg
+import pytest
+import rig
+import sqlalchemy.orm
+import stacks
+
+import fencelock
+
+GUIDE = (rig.PACKAGE / "../../docs/python.md").read_text()
+BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
+
+
+def source(heading):
+    return BLOCK.search(GUIDE, GUIDE.index(f"# {heading}")).group(1)
+
+
+def load(heading):
+    module = types.ModuleType("bank.recipe")
+    module.__package__ = "bank"
+    exec(source(heading), vars(module))
+    return module
+
+
+class Account(django.db.models.Model):
+    id = django.db.models.IntegerField(primary_key=True)
+    balance = django.db.models.IntegerField()
+
+    class Meta:
+        app_label = "bank"
+        db_table = "accounts"
+
+
+@contextlib.contextmanager
+def django_view(account, **settings):
+    sys.modules["bank"] = sys.modules["bank.models"] = sys.modules[__name__]
+    urls = types.ModuleType("urls")
+    urls.urlpatterns = [django.urls.path("<int:account_id>", load("A Django").withdraw)]
+    connection = stacks.django_database(account.url, "default", **settings)
+    with django.test.override_settings(ROOT_URLCONF=urls), contextlib.closing(
+        connection
+    ):
+        yield lambda: django.test.Client().post(f"/{account.id}", {"amount": 10})
+
+
+def django_view_with_atomic_requests(account):
+    return django_view(account, ATOMIC_REQUESTS=True)
+
+
+@contextlib.contextmanager
+def asyncio_worker(account):
+    async def main():
+        options = {"min_size": 0, "statement_cache_size": 0}
+        async with asyncpg.create_pool(account.url, **options) as pool:
+            await load("An asyncio worker").withdraw(pool, account.id, 10)
+
+    yield lambda: asyncio.run(main())
+
+
+def sessions(account):
+    engine = sqlalchemy.create_engine(account.url, poolclass=sqlalchemy.pool.NullPool)
+    return sqlalchemy.orm.sessionmaker(engine)
+
+
+@contextlib.contextmanager
+def transfer(account):
+    target = type(account)(account.url)
+    function = load("The fence with other drivers").transfer
+    yield lambda: function(sessions(account), stacks.Account, account.id, target.id, 10)
+
+
+@contextlib.contextmanager
+def celery_function(account):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("DATABASE_URL", account.url)
+        recipe = load("Celery")
+    yield lambda: recipe.withdraw(account.id, 10)
+    recipe.engine.dispose()
+
+
+RECIPES = [
+    django_view,
+    django_view_with_atomic_requests,
+    asyncio_worker,
+    transfer,
+    celery_function,
+]
+
+
+@contextlib.contextmanager
+def stalled_holder(client, account):
+    """A holder that has written and lost its lock must not commit after the block."""
+    with contextlib.closing(stacks.connect(account.url)) as connection:
+        with pytest.raises(fencelock.LostError), client.lock(account.name) as lock:
+            lock.fence(connection)
+            connection.cursor().execute(account.set(0))
+            rig.break_lock(account.name)
+        yield
+        with pytest.raises(connection.Error):
+            connection.commit()
+
+
+@pytest.mark.parametrize("database", ["postgresql", "pgbouncer"])
+@pytest.mark.parametrize("recipe", RECIPES)
+class TestRecipes:
+    def test_stalled_holder(self, client, account, recipe):
+        with recipe(account) as withdraw, stalled_holder(client, account):
+            withdraw()
+        assert account.balance == 90
+
+    def test_late_write(self, other, account, recipe, monkeypatch):
+        real = fencelock._fence._Fences.__init__
+
+        def pause_before_the_fence(*arguments):
+            monkeypatch.setattr("fencelock._fence._Fences.__init__", real)
+            real(*arguments)
+            account.overtake(other)
+
+        monkeypatch.setattr("fencelock._fence._Fences.__init__", pause_before_the_fence)
+        with recipe(account) as withdraw, pytest.raises(fencelock.StaleError):
+            withdraw()
+        assert account.balance == 500
+
+
+def test_schema_as_a_django_migration():
+    url = rig.control("/databases/postgresql")["url"]
+
+    operation = django.db.migrations.RunSQL([rig.command("sql", "postgresql")])
+    with contextlib.closing(stacks.django_database(url, "default")) as connection:
+        with connection.schema_editor() as editor:
+            operation.database_forwards("bank", editor, None, None)
+        with django.db.transaction.atomic():
+            fencelock.fence(django.db.connection, fencelock.Sequencer("a", 1))
+
+
+def test_fence_as_a_block(client, account):
+    def withdraw(session):
+        session.get(stacks.Account, account.id).balance -= 10
+
+    def commit_and_withdraw(session):
+        session.commit()
+        withdraw(session)
+
+    function = load("The fence ends").import_statement
+    with client.lock(account.name) as lock:
+        function(sessions(account), lock, withdraw)
+        with pytest.raises(fencelock.FenceError):
+            function(sessions(account), lock, commit_and_withdraw)
+    assert account.balance == 90
+
+
+def test_celery_worker(client, account, tmp_path, monkeypatch):
+    (tmp_path / "tasks.py").write_text(source("Celery"))
+    monkeypatch.setenv("DATABASE_URL", account.url)
+    monkeypatch.setenv("CELERY_BROKER_URL", os.environ["TEST_REDIS"])
+    monkeypatch.setenv("PYTHONPATH", f"{rig.PACKAGE}:{tmp_path}")
+    queue = f"queue-{account.id}"
+    command = [sys.executable, "-m", "celery", "-A", "tasks", "worker", "-Q", queue]
+    command += ["--concurrency=2", "--without-mingle", "--without-gossip"]
+    with load("Celery").app as app, subprocess.Popen(command) as worker:
+        try:
+            with stalled_holder(client, account):
+                for _ in range(5):
+                    app.send_task("tasks.withdraw", [account.id, 10], queue=queue)
+                rig.eventually(lambda: account.balance == 50, 2 * rig.PATIENCE)
+        finally:
+            worker.terminate()
+
+
+def test_apscheduler():
+    class Frozen(datetime.datetime):
+        @classmethod
+        def now(cls, zone):
+            return moment
+
+    moment = datetime.datetime.now(datetime.UTC)
+    tokens, finished = [], []
+    recipe = load("APScheduler")
+    recipe.datetime = Frozen  # or the hour could end between two replicas
+    recipe.fencelock = types.SimpleNamespace(
+        once=lambda name, *rest: fencelock.once(f"{name}/{os.getpid()}", *rest, ttl=60)
+    )
+    with contextlib.ExitStack() as running:
+        for _ in range(3):
+            scheduler = recipe.start_scheduler(lambda lock: tokens.append(lock.token))
+            running.callback(scheduler.shutdown)
+            scheduler.add_listener(
+                finished.append, apscheduler.events.EVENT_JOB_EXECUTED
+            )
+            scheduler.get_jobs()[0].modify(next_run_time=moment)
+        rig.eventually(lambda: len(finished) >= 3)
+    assert len(tokens) == 1
+
+
+def test_other_services(client, other, account):
+    stacks.query(account.url, "CREATE TABLE requests (name text PRIMARY KEY)")
+    withdraw = load("Other services").withdraw
+    with psycopg.connect(account.url) as connection:
+        with pytest.raises(fencelock.LostError), client.lock(account.name) as lock:
+            first, late = lock.headers, lock.headers
+            withdraw(connection, first, account.id, 10)
+            with pytest.raises(psycopg.errors.UniqueViolation):
+                withdraw(connection, first, account.id, 10)
+            assert account.balance == 90
+            account.overtake(other)
+        with pytest.raises(fencelock.StaleError):
+            withdraw(connection, late, account.id, 10)
+    assert account.balance == 500
+
+
+def test_records(client, name):
+    readme = BLOCK.search((rig.PACKAGE / "README.md").read_text()).group(1)
+    for program in source("Records"), readme:
+        exec(program.replace("accounts/42", name), {})
+    with client.lock(name) as lock:
+        assert lock.get("balance") == b"20"
+
+
+def test_no_block_is_left_out():
+    assert len(BLOCK.findall(GUIDE)) == 8
