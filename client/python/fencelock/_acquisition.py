@@ -20,7 +20,7 @@ from ._settings import Options
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-@dataclasses.dataclass(frozen=True, eq=False)
+@dataclasses.dataclass(eq=False)
 class _Entry:
     """A claim, and who has made it."""
 
@@ -28,6 +28,11 @@ class _Entry:
     sessions: Sessions
     thread: int
     task: asyncio.Task[Any] | None
+    left: bool = False  # the engine may not know yet
+
+    @property
+    def is_live(self) -> bool:
+        return not self.left and self.claim.life.error is None
 
     def competes_with(self, other: "_Entry") -> bool:
         mine, theirs = self.claim.options, other.claim.options
@@ -35,7 +40,7 @@ class _Entry:
             self.sessions is other.sessions
             and mine.name == theirs.name
             and bool(mine.limit) == bool(theirs.limit)
-            and other.claim.life.error is None
+            and other.is_live
         )
 
 
@@ -104,7 +109,7 @@ class Acquisition:
 
     def _register(self, entry: _Entry, blocking: bool) -> float | None:
         deadlock_after = _deadlock_after(entry, blocking)
-        live = (other for other in _enclosing.get() if other.claim.life.error is None)
+        live = (other for other in _enclosing.get() if other.is_live)
         _enclosing.set((*live, entry))
         if entry.task:
             _in_tasks.add(entry)
@@ -114,6 +119,7 @@ class Acquisition:
         """Release the claim without waiting. Every path ends here, some of them twice."""
         entry = self._entry
         if entry and entry.claim.engine.is_running():
+            entry.left = True
             if not entry.claim.released:
                 entry.claim.engine.soon(entry.claim.release)
             _in_tasks.discard(entry)

@@ -85,36 +85,33 @@ class Claim:
         try:
             await self._acquire(deadlock_after)
         except FencelockError:
-            # In an outage, waiting for the release would only prolong the timeout.
-            outage = self._sessions.cluster.failure
-            await asyncio.wait(
-                [self.release()], timeout=0 if outage else RELEASE_TIMEOUT
-            )
+            # Leave the queue first, unless an outage would prolong the timeout.
+            wait = self._refusal and not self._sessions.cluster.failure
+            await asyncio.wait([self.release()], timeout=RELEASE_TIMEOUT if wait else 0)
             raise
 
     async def _acquire(self, deadlock_after: float | None) -> None:
         name = self.options.name
-        timeout = self.options.timeout if deadlock_after is None else deadlock_after
-        began = _clock.now()
-        end = math.inf if timeout is None else began + timeout
         cluster = self._sessions.cluster
-        # An endpoint that has never answered is more likely a mistake than an outage.
-        patient = cluster.reached or timeout is not None
-        answer_by = (
-            max(end, began + ANSWER_TIMEOUT) if patient else began + ANSWER_TIMEOUT
-        )
-        try:
-            # The first answer comes soon, and tells a busy lock from an absent cluster.
-            short = timeout is not None and timeout < FIRST_POLL
-            await self._request_until(answer_by, 0 if short else FIRST_POLL)
-            while not self.sequencer and _clock.now() < end:
-                await self._request_until(end, POLL)
-        except TimeoutError:
-            if self._refusal is None:
-                raise UnavailableError(
-                    f"no member has answered the request for {name!r}"
-                    f" ({cluster.failure}): check the endpoints and fencelock status"
-                ) from cluster.failure
+        timeout = self.options.timeout if deadlock_after is None else deadlock_after
+        end = math.inf if timeout is None else _clock.now() + timeout
+
+        # 1. Get a first answer, which tells a busy lock from an absent cluster.
+        wait = 0 if timeout is not None and timeout < FIRST_POLL else FIRST_POLL
+        with contextlib.suppress(TimeoutError):
+            await self._request_for(max(timeout or 0, ANSWER_TIMEOUT), wait)
+        # Without a timeout, wait through an outage. But endpoints that have never
+        # answered are more likely a mistake.
+        if not (self.sequencer or self._refusal or timeout is None and cluster.reached):
+            raise UnavailableError(
+                f"no member has answered the request for {name!r}"
+                f" ({cluster.failure}): check the endpoints and fencelock status"
+            ) from cluster.failure
+
+        # 2. Wait in the queue.
+        with contextlib.suppress(TimeoutError):
+            while not self.sequencer and (left := end - _clock.now()) > 0:
+                await self._request_for(left, POLL)
         if self.sequencer:
             return
         if deadlock_after is not None:
@@ -125,9 +122,9 @@ class Claim:
             )
         raise LockedError(self._refusal)
 
-    async def _request_until(self, end: float, wait: int) -> None:
+    async def _request_for(self, seconds: float, wait: int) -> None:
         """Get the lock or one refusal, in as many sessions as it takes."""
-        async with asyncio.timeout(None if end == math.inf else end - _clock.now()):
+        async with asyncio.timeout(None if seconds == math.inf else seconds):
             while True:
                 session = await self.life.run(self._join)
                 try:

@@ -50,6 +50,8 @@ class Client:
         if self._closed:
             raise FencelockError("the client is closed")
         current = engine()
+        if (found := self._by_process.get(current)) and found.closed:
+            self._by_process.pop(current, None)  # a later exit handler takes a lock
         if current not in self._by_process:
             sessions = Sessions(self._settings)
             _open[sessions] = current
@@ -200,11 +202,11 @@ _open: weakref.WeakKeyDictionary[Sessions, Engine] = weakref.WeakKeyDictionary()
 
 @atexit.register
 def _release_all() -> None:
-    """End all sessions. A later exit handler can still take locks, in a new one."""
+    """End all sessions, so that nobody has to wait for their TTL."""
     ours = [sessions for sessions, owner in list(_open.items()) if owner.is_running()]
 
     async def end() -> None:
-        await asyncio.gather(*(sessions.end() for sessions in ours))
+        await asyncio.gather(*(sessions.close() for sessions in ours))
 
     if ours:
         engine().call(end)

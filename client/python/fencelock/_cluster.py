@@ -125,7 +125,7 @@ class Cluster:
                 events: list[asyncio.Future[Response] | asyncio.Future[None]] = [
                     *attempts
                 ]
-                if request.wait and len(members) > 1:
+                if request.wait and len(attempts) < len(members):
                     events.append(member.silence())
                 await asyncio.wait(events, timeout=delay, return_when="FIRST_COMPLETED")
 
@@ -138,9 +138,9 @@ class Cluster:
                         self._note_answer(sender, hedged=sender is not members[0])
                         return attempt.result()
                     self._note_failure(request, sender, failure)
-                if failure is None:
+                if request.failure is None:  # any other failure says more
                     self._note_failure(request, member, TimeoutError("no answer"))
-                elif index == len(members) - 1:
+                if failure and index == len(members) - 1:
                     await asyncio.sleep(min(RETRY_DELAY * backoff, MAX_RETRY_DELAY))
             raise AssertionError("unreachable")
         finally:

@@ -150,12 +150,8 @@ class _AlchemySession(Driver):
             session.flush()
         _AlchemyConnection(session.connection()).run(step, sequencers)
         if step == "advance":  # what was loaded earlier may be out of date
-            for instance in session.identity_map.values():
-                if (
-                    not session.is_modified(instance)
-                    and instance not in session.deleted
-                ):
-                    session.expire(instance)
+            session.flush()  # or expiring would discard the caller's changes
+            session.expire_all()
 
 
 class _AsyncAlchemy(AsyncDriver):

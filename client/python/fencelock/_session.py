@@ -99,6 +99,8 @@ class Session:
         while True:
             while (left := self._due - _clock.now()) > 0:
                 await asyncio.sleep(min(left, TICK))
+            if not self.is_alive():  # a renewal would only keep the successors waiting
+                return
             response = await self._cluster.send(self._renewal)
             if not self.is_alive():  # the program may have been told so already
                 return
@@ -195,12 +197,15 @@ class Sessions:
         self._by_ttl[ttl].append(session)
         return session
 
-    async def close(self) -> None:
-        """End all sessions, and open no more."""
-        self._life.end(FencelockError("the client is closed"))
-        await self.end()
+    @property
+    def closed(self) -> bool:
+        return self._life.error is not None
 
-    async def end(self) -> None:
+    async def close(self) -> None:
+        """End all sessions and all waits, and open no more."""
+        self._life.end(
+            FencelockError("the client was closed, or the program is exiting")
+        )
         sessions = itertools.chain.from_iterable(self._by_ttl.values())
         await asyncio.gather(*(session.close() for session in sessions))
         self.cluster.close_idle()

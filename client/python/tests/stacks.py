@@ -129,7 +129,8 @@ class Django(Stack):
         return django.db.transaction.atomic(self.handle.alias)
 
     def commit(self):
-        self.handle.connection.commit()
+        self.execute("COMMIT")  # atomic refuses commit()
+        self.execute("BEGIN")
 
     def close(self):
         del django.db.connections.databases[self.handle.alias]

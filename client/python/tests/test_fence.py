@@ -129,6 +129,23 @@ def test_block_notices_a_commit(client, other, account, stack):
 
 
 @pytest.mark.parametrize("database", ["postgresql", "mysql", "sqlite"])
+@pytest.mark.parametrize("kind", [stacks.AlchemySession])
+def test_only_a_protected_table_catches_a_commit_without_the_block(account, stack):
+    table = f"protected_{account.id}"
+    stacks.query(account.url, f"CREATE TABLE {table} (id int PRIMARY KEY)")
+    stacks.install(
+        account.url, "--protect", table, "--guard", "accounts/", "--column", "id"
+    )
+    with stack.transaction(), stack.block(Sequencer(account.name, 1)):
+        stack.execute(f"INSERT INTO {table} VALUES ({account.id})")
+    with pytest.raises(Exception, match="fencelock: "), stack.transaction():
+        stack.fence(Sequencer(account.name, 1))
+        stack.commit()
+        stack.execute(account.set(90))  # not fenced, and not refused
+        stack.execute(f"DELETE FROM {table}")
+
+
+@pytest.mark.parametrize("database", ["postgresql", "mysql", "sqlite"])
 def test_several_locks(account, open_stack):
     stack = open_stack(stacks.DBAPI)
     a, b = account.name + "/a", account.name + "/ä"
@@ -207,7 +224,7 @@ class TestForgottenAwait:
                     await asyncio.wait_for(lock.fence(connection), rig.PATIENCE)
                     await asyncio.create_task(lock.fence(connection))
                     with pytest.raises(FenceError, match="is synchronous"):
-                        lock.fence(django.db.connection)
+                        lock.fence(sqlite3.connect(":memory:"))
 
         asyncio.run(main())
 
@@ -292,25 +309,29 @@ def test_pipeline_mode(account):
             connection.rollback()
 
 
-def test_session_forgets_what_it_has_loaded(client, other, account):
+def test_session_forgets_what_it_has_loaded(client, other, account, open_account):
+    changed = open_account()
     engine = sqlalchemy.create_engine(account.url)
     with sqlalchemy.orm.Session(engine, expire_on_commit=False) as session:
         loaded = session.get(stacks.Account, account.id)
         with pytest.raises(LostError), client.lock(account.name):
             account.overtake(other)
+        session.get(stacks.Account, changed.id).balance = 1
         with client.lock(account.name) as lock:
             lock.fence(session)
             loaded.balance -= 10
             session.commit()
-    assert account.balance == 490
+    assert (account.balance, changed.balance) == (490, 1)
 
 
 @pytest.mark.parametrize("database", ["mysql"])
 def test_forked_child_leaves_the_block_alone(account):
     program = """
         import os, sys
-        import fencelock, stacks
-        connection = stacks.connect(sys.argv[1])
+        import fencelock, pymysql
+        connection = pymysql.connect(
+            host="127.0.0.1", port=int(sys.argv[1]), user="root", database=sys.argv[4]
+        )
         with fencelock.fence(connection, fencelock.Sequencer(sys.argv[2], 1)):
             connection.cursor().execute(sys.argv[3])
             if os.fork() == 0:
@@ -318,5 +339,6 @@ def test_forked_child_leaves_the_block_alone(account):
             os.wait()
         connection.commit()
     """
-    rig.run_python(program, account.url, account.name, account.set(90))
+    port, _, database = account.url.rpartition(":")[2].partition("/")
+    rig.run_python(program, port, account.name, account.set(90), database)
     assert account.balance == 90

@@ -19,9 +19,9 @@ LEAK = 30  # seconds after which a claim counts as leaked
 def test_forked_child_leaves_the_lock_alone(name, how):
     program = f"""
         import os, sqlite3, sys
-        import fencelock, pytest, rig
+        import fencelock, rig, unittest
         name = sys.argv[1]
-        with fencelock.lock(name, ttl=60) as lock:
+        with fencelock.lock(name, ttl=60, timeout=60) as lock:
             lock.put("by", "parent")
             if os.fork() == 0:
                 for use in (
@@ -32,9 +32,10 @@ def test_forked_child_leaves_the_lock_alone(name, how):
                     lambda: lock.put("by", "child"),
                     lambda: lock.fence(sqlite3.connect(":memory:")),
                 ):
-                    with pytest.raises(fencelock.FencelockError, match="after the fork"):
-                        use()
-                with fencelock.lock(name + "/own", ttl=60) as own:
+                    unittest.TestCase().assertRaisesRegex(
+                        fencelock.FencelockError, "after the fork", use
+                    )
+                with fencelock.lock(name + "/own", ttl=60, timeout=60) as own:
                     own.put("by", "child")
                 print("used", flush=True)
                 {how}
@@ -58,11 +59,11 @@ def test_exit_releases_what_daemon_threads_hold(name):
         import fencelock
         held = threading.Event()
         def hold():
-            with fencelock.lock(sys.argv[1], ttl=60):
+            with fencelock.lock(sys.argv[1], ttl=60, timeout=60):
                 held.set()
                 threading.Event().wait()
         def generator():
-            with fencelock.lock(sys.argv[1] + "/generator", ttl=60):
+            with fencelock.lock(sys.argv[1] + "/generator", ttl=60, timeout=60):
                 yield
         threading.Thread(target=hold, daemon=True).start()
         held.wait()
@@ -73,6 +74,22 @@ def test_exit_releases_what_daemon_threads_hold(name):
     _, errors = rig.run_python(program, name)
     assert "Traceback" not in errors and "destroyed" not in errors
     assert rig.claims(name) == rig.claims(name + "/generator") == (0, 0)
+
+
+def test_exit_ends_the_waits_of_daemon_threads(other, name):
+    program = """
+        import sys, threading
+        import fencelock, rig
+        def wait():
+            with fencelock.lock(sys.argv[1], ttl=60, timeout=600):
+                pass
+        threading.Thread(target=wait, daemon=True).start()
+        rig.await_claims(sys.argv[1], 1, 1)
+        fencelock._session.CLOSE_TIMEOUT = 60
+    """
+    with other.lock(name):
+        rig.run_python(program, name)
+        assert rig.claims(name) == (1, 0)
 
 
 def test_locks_after_the_main_thread_has_ended(name):
@@ -203,7 +220,7 @@ def test_gevent(name):
         add()
         if child:
             assert os.waitpid(child, 0)[1] == 0
-            with client.lock(sys.argv[1], ttl=60) as lock:
+            with client.lock(sys.argv[1], ttl=60, timeout=60) as lock:
                 assert lock.get("n") == b"7"
     """
     rig.run_python(program, name, rig.members()[0])

@@ -60,6 +60,7 @@ def test_failed_renewal_is_logged_and_the_cause(
             proxy.inject("refuse", "PUT", "/v1/sessions/", status=502)
             skip_time(20)
             rig.eventually(lambda: "renew the session" in caplog.text)
+            rig.eventually(lambda: "502" in str(lock._claim._session._renewal.failure))
             skip_time(40)
             assert lock.lost.wait(rig.PATIENCE)
     assert "502" in str(lost.value.__cause__)
@@ -97,6 +98,15 @@ def test_release_goes_on_without_its_caller(connect, proxy, name, monkeypatch):
     assert rig.claims(name) == (1, 0)
     proxy.heal()
     rig.await_claims(name, 0, 0)
+
+
+def test_release_passes_a_hung_member(connect, name):
+    proxies = [rig.Proxy(member) for member in rig.members()]
+    with connect([proxy.url for proxy in proxies]).lock(name):
+        hung = next(proxy for proxy in proxies if proxy.requests("POST", "/v1/locks/"))
+        hung.inject("hang")
+    assert rig.claims(name) == (0, 0)
+    hung.heal()
 
 
 def test_long_poll_leaves_a_hung_member(connect, other, name, threads, monkeypatch):
