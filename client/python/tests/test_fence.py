@@ -136,6 +136,10 @@ def test_only_a_protected_table_catches_a_commit_without_the_block(account, stac
     stacks.install(
         account.url, "--protect", table, "--guard", "accounts/", "--column", "id"
     )
+    if stacks.dialect(account.url) == "sqlite":
+        pragma = "PRAGMA recursive_triggers = on"
+        listen = sqlalchemy.event.listen
+        listen(stack.handle.bind, "connect", lambda raw, _: raw.execute(pragma))
     with stack.transaction(), stack.block(Sequencer(account.name, 1)):
         stack.execute(f"INSERT INTO {table} VALUES ({account.id})")
     with pytest.raises(Exception, match="fencelock: "), stack.transaction():

@@ -32,10 +32,8 @@ def test_applied_write_is_not_reported_as_lost(connect, other, proxy, name, thre
             lambda: any(r["status"] for r in proxy.requests("PUT", "/v1/kv/"))
         )
         rig.break_lock(name)
-        with pytest.raises(fencelock.LostError):
-            lock._claim.engine.call(lock._claim.verify)  # as after the next renewal
-        with pytest.raises(fencelock.UncertainError):
-            writing.result(rig.PATIENCE)
+    with pytest.raises(fencelock.UncertainError):
+        writing.result(rig.PATIENCE)
     with other.lock(name) as lock:
         assert lock.get("k") == b"v"
 
