@@ -335,7 +335,8 @@ func twoClusters(s *scenario) {
 			got, text = w.expect(failed, ok)
 			return got == failed
 		})
-		if again := w.do(failed, "lock", s.lock, "30"); !strings.Contains(text, "two clusters") || !strings.Contains(again, "two clusters") {
+		again := w.do(failed, "lock", s.lock, "30")
+		if !strings.Contains(text, "two clusters") || !strings.Contains(again, "two clusters") {
 			s.Errorf("got %q and then %q, want refusals of two clusters", text, again)
 		}
 	}

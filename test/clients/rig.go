@@ -47,7 +47,8 @@ func startRig() (*rig, error) {
 
 	var group errgroup.Group
 	group.Go(func() (err error) {
-		if out, err := exec.Command("go", "build", "-o", r.binary, "github.com/fencelock/fencelock/cmd/fencelock").CombinedOutput(); err != nil {
+		build := exec.Command("go", "build", "-o", r.binary, "github.com/fencelock/fencelock/cmd/fencelock")
+		if out, err := build.CombinedOutput(); err != nil {
 			return fmt.Errorf("build fencelock: %w\n%s", err, out)
 		}
 		r.cluster, err = r.startCluster(clusterConfig{Members: 3})

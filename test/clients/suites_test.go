@@ -32,6 +32,7 @@ func TestPythonTypes(t *testing.T) {
 	runIn(t, pythonDir, nil, "mypy", "--strict", "--cache-dir", os.DevNull, "fencelock")
 }
 
+// The tests of the JavaScript client also check its types with tsc. They fetch that and the drivers with test/modules.sh.
 func TestJavaScript(t *testing.T) {
 	t.Parallel()
 	files, err := filepath.Glob(javaScriptDir + "/test/*.test.js")
