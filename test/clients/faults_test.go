@@ -25,9 +25,10 @@ var scenarios = []struct {
 	run  func(*scenario)
 }{
 	{"renewals pass a hung member", renewalsPassHungMember},
-	{"a hung member delays an acquisition little", hungMember(0)},
-	{"a hung member delays a write little", hungMember(1)},
-	{"a hung member delays a release little", hungMember(2)},
+	{"a hung member delays an acquisition little", hungMember(timeAcquisition)},
+	{"a hung member delays a waiter little", hungMember(timeHandOver)},
+	{"a hung member delays a write little", hungMember(timeWrite)},
+	{"a hung member delays a release little", hungMember(timeRelease)},
 	{"late answers", takesEffectOnce(lateAnswer)},
 	{"lost answers", takesEffectOnce(loseAnswer)},
 	{"lost requests", takesEffectOnce(loseRequest)},
@@ -218,41 +219,59 @@ func unansweredAcquisition(f fault) func(*scenario) {
 	}
 }
 
-// hungMember hangs each member in turn during one step of a block, so the one that the client prefers is among them.
-// A stall of the machine can only add to a delay, so one round within the bound is enough.
-func hungMember(step int) func(*scenario) {
+// hungMember hangs each member in turn, so the one that the client prefers is among them. The block calls timed
+// with the step that is to suffer. A stall of the machine can only add to a delay, so one good round is enough.
+func hungMember(block func(s *scenario, w *worker, timed func(step func()))) func(*scenario) {
 	const bound = 2 * time.Second
 	return func(s *scenario) {
 		w, links := s.startBehindLinks(patient)
-		steps := [][]string{{"lock", s.lock, "60"}, {"put", "balance", "100"}, {"unlock"}}
-		block := func(hung *netfault.Proxy) (delay time.Duration) {
-			for i, command := range steps {
-				if i != step || hung == nil {
-					w.do(ok, command...)
-					continue
-				}
-				hung.Stall()
-				began := time.Now()
-				w.do(ok, command...)
-				if command[0] == "unlock" {
-					s.awaitClaims(0, 0)
-				}
-				delay = time.Since(began)
-				hung.Pass()
-			}
-			return delay
-		}
-		block(nil)
+		block(s, w, func(step func()) { step() })
 		require.Eventually(s, 3*limit, time.Second, "no member causes a delay of more than "+bound.String(), func() bool {
 			var longest time.Duration
 			for _, link := range links {
-				longest = max(longest, block(link))
+				block(s, w, func(step func()) {
+					link.Stall()
+					defer link.Pass()
+					began := time.Now()
+					step()
+					longest = max(longest, time.Since(began))
+				})
 			}
 			s.Logf("the longest delay was %v", longest)
 			return longest <= bound
 		})
 		s.awaitClaims(0, 0)
 	}
+}
+
+func timeAcquisition(s *scenario, w *worker, timed func(func())) {
+	timed(func() { w.do(ok, "lock", s.lock, "60") })
+	w.do(ok, "unlock")
+}
+
+func timeHandOver(s *scenario, w *worker, timed func(func())) {
+	holder := s.takeOver()
+	w.send("lock", s.lock, "120")
+	s.awaitQueue(1)
+	timed(func() {
+		require.NoError(s, holder.Unlock(s.Context()))
+		w.expect(ok)
+	})
+	w.do(ok, "unlock")
+}
+
+func timeWrite(s *scenario, w *worker, timed func(func())) {
+	w.do(ok, "lock", s.lock, "60")
+	timed(func() { w.do(ok, "put", "balance", "100") })
+	w.do(ok, "unlock")
+}
+
+func timeRelease(s *scenario, w *worker, timed func(func())) {
+	w.do(ok, "lock", s.lock, "60")
+	timed(func() {
+		w.do(ok, "unlock")
+		s.awaitClaims(0, 0)
+	})
 }
 
 // The member that has granted the lock hangs for longer than the TTL.
