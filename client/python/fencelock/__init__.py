@@ -10,15 +10,16 @@ data safe is the fence: ``lock.fence`` in a transaction of your own database, or
 
 How it works:
 
-* Threads. The protocol runs on one background thread per process (_engine). Callers only
-  hand work to it and wait, so ``with`` and ``async with`` share all of it, and a signal
-  or a cancellation cannot interrupt it halfway. A forked child starts its own.
+* Threads. The protocol runs on one background thread per process (_engine). Callers
+  only hand work to it and wait, so ``with`` and ``async with`` share all of it, and a
+  signal or a cancellation cannot interrupt it halfway. A forked child starts its own.
 * Requests. Each is safe to duplicate, and is hedged across the members (_cluster).
 * Time. Locks with the same TTL share a session, which is renewed every third of it
-  (_session). They count as lost shortly before a TTL has passed since the last successful
-  renewal was sent, on a clock that counts suspension, and without asking anybody.
-* Claims. A request for a lock has a number in its session. It is released by that number,
-  until a member confirms it or the session ends (_claim).
+  (_session). They count as lost shortly before a TTL has passed since the last
+  successful renewal was sent, on a clock that counts suspension, and without asking
+  anybody.
+* Claims. A request for a lock has a number in its session. It is released by that
+  number, until a member confirms it or the session ends (_claim).
 """
 
 from ._acquisition import Acquisition, current_lock

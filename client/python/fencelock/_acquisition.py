@@ -83,11 +83,12 @@ def _current_task() -> asyncio.Task[Any] | None:
 
 
 class Acquisition:
-    """A lock that is yet to be taken: by one ``with`` or ``async with``, or as a decorator.
+    """A lock to be taken: by one ``with`` or ``async with``, or as a decorator.
 
     Entering raises LockedError at the timeout, UnavailableError if no member answers,
-    and ReentrantError if the caller holds the lock itself. Leaving releases the lock. It
-    raises LostError if the lock was lost meanwhile, unless the block has raised an error.
+    and ReentrantError if the caller holds the lock itself. Leaving releases the lock.
+    It raises LostError if the lock was lost meanwhile, unless the block has raised an
+    error.
     """
 
     def __init__(self, sessions: Callable[[], Sessions], options: Options) -> None:
@@ -116,7 +117,7 @@ class Acquisition:
         return deadlock_after
 
     def _abandon(self) -> None:
-        """Release the claim without waiting. Every path ends here, some of them twice."""
+        """Release the claim without waiting. Every path ends here, some twice."""
         entry = self._entry
         if entry and entry.claim.engine.is_running():
             entry.left = True
@@ -202,8 +203,8 @@ class Acquisition:
     def __call__(self, function: F) -> F:
         """Decorate a function or a coroutine function: each call takes the lock.
 
-        Fields in the name, as in ``"accounts/{account}"``, are filled in from the call's
-        arguments. ``fencelock.current_lock()`` returns the lock.
+        Fields in the name, as in ``"accounts/{account}"``, are filled in from the
+        call's arguments. ``fencelock.current_lock()`` returns the lock.
         """
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(
             function

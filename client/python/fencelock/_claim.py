@@ -116,8 +116,8 @@ class Claim:
             return
         if deadlock_after is not None:
             raise ReentrantError(
-                f"{name!r} is held by this thread or task, or by the one that started it,"
-                " and locks are not reentrant: pass the lock to the code that needs it,"
+                f"{name!r} is held by this thread or task, or by its parent, and"
+                " locks are not reentrant: pass the lock to the code that needs it,"
                 " and use 'async with' in coroutines"
             )
         raise LockedError(self._refusal)
@@ -182,7 +182,7 @@ class Claim:
         return Request(f"{purpose} {name!r}", method, f"{resource}/{name}", {}, headers)
 
     async def send(self, request: Request) -> Response:
-        """Send a holder's request for as long as the lock is held, or raise LostError."""
+        """Send a holder's request while the lock is held, or raise LostError."""
         self.check()
         response = await self.life.run(lambda: self._sessions.cluster.send(request))
         if response.problem in ("not-held", "stale"):

@@ -71,9 +71,9 @@ class Client:
         """Return a lock for ``with`` or ``async with``, or to decorate a function.
 
         timeout is how many seconds to wait for it: None waits without a limit, and 0
-        tries once. If this process dies, others get the lock after ttl seconds, 1 to 60.
-        Shared holders exclude only exclusive ones, and have no token. owner (by default
-        host:pid) and labels are shown to those who inspect the lock.
+        tries once. If this process dies, others get the lock after ttl seconds, 1 to
+        60. Shared holders exclude only exclusive ones, and have no token. owner (by
+        default host:pid) and labels are shown to those who inspect the lock.
         """
         options = Options(name, timeout, ttl, owner, labels, shared=shared)
         return Acquisition(self._sessions, options)

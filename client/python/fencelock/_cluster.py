@@ -1,7 +1,8 @@
 """Hedged requests to the members of one cluster.
 
 Every request of the protocol is safe to duplicate. So a request goes to the member that
-answered last, and also to the next one if that fails or is slow. The first answer counts.
+answered last, and also to the next one if that fails or is slow. The first answer
+counts.
 """
 
 import asyncio
@@ -21,6 +22,12 @@ PROBE_TIMEOUT = 0.7
 RETRY_DELAY = 0.05  # after all members have failed
 MAX_RETRY_DELAY = 0.5
 
+# A burst of thousands of requests would be slow enough to be hedged, and use up the
+# process's file descriptors. So only a few are admitted at a time. One that takes long
+# gives up its slot, and a long poll does so early.
+SLOTS = 32
+POLL_SLOT_TIME = 0.2
+
 
 class _Member(Pool):
     def __init__(self, endpoint: Endpoint, settings: Settings) -> None:
@@ -36,7 +43,8 @@ class _Member(Pool):
     def silence(self) -> asyncio.Task[None]:
         """Return a task that ends when the member stops answering, or has no polls.
 
-        A long poll cannot tell a busy lock from a hung member. All polls share one probe.
+        A long poll cannot tell a busy lock from a hung member. All polls share one
+        probe.
         """
         if self._probing is None or self._probing.done():
             self._probing = engine().spawn(self._probe())
@@ -57,6 +65,7 @@ class Cluster:
     def __init__(self, settings: Settings) -> None:
         self._members = [_Member(endpoint, settings) for endpoint in settings.endpoints]
         self._surveying = asyncio.Lock()
+        self._slots = asyncio.Semaphore(SLOTS)
         self._id: str | None = None
         self.reached = False  # a member has answered at some time
         self.failure: Exception | None = None  # the latest, unless an answer came since
@@ -77,7 +86,7 @@ class Cluster:
                     f"{m.endpoint}: {m.cluster_id}" for m in self._members
                 )
                 raise FencelockError(
-                    f"the endpoints lead to two clusters ({found}): list those of only one"
+                    f"the endpoints lead to two clusters ({found}): list only one"
                 )
 
     def _ids(self) -> set[str]:
@@ -106,6 +115,19 @@ class Cluster:
 
         It keeps trying until it is cancelled, and logs once if all members have failed.
         """
+        if request.urgent:
+            return await self._hedge(request)
+        async with self._slots:
+            hedging = engine().spawn(self._hedge(request))
+            try:
+                slot_time = POLL_SLOT_TIME if request.wait else HEDGE_DELAY
+                await asyncio.wait([hedging], timeout=slot_time)
+            except asyncio.CancelledError:
+                hedging.cancel()
+                raise
+        return await hedging
+
+    async def _hedge(self, request: Request) -> Response:
         members = list(self._members)
         attempts: dict[asyncio.Future[Response], _Member] = {}  # the oldest first
         try:

@@ -223,9 +223,10 @@ def _find(connection: object) -> Driver | AsyncDriver:
         if name in _DRIVERS:
             return _DRIVERS[name](connection)
     raise FenceError(
-        f"{names[0]} cannot be fenced: pass the one connection that runs the transaction,"
-        " not a pool, an engine or a cursor. It can come from Django, SQLAlchemy (also a"
-        " session), psycopg, psycopg2, asyncpg, PyMySQL, mysqlclient or sqlite3"
+        f"{names[0]} cannot be fenced: pass the one connection that runs the"
+        " transaction, not a pool, an engine or a cursor. It can come from Django,"
+        " SQLAlchemy (also a session), psycopg, psycopg2, asyncpg, PyMySQL,"
+        " mysqlclient or sqlite3"
     )
 
 
@@ -233,8 +234,8 @@ def synchronous(connection: object) -> Driver:
     driver = _find(connection)
     if not isinstance(driver, Driver):
         raise FenceError(
-            "the connection is asynchronous: take the lock with 'async with' and await its"
-            " fence, or write 'await fencelock.fence_async(connection, lock)'"
+            "the connection is asynchronous: take the lock with 'async with' and await"
+            " its fence, or write 'await fencelock.fence_async(connection, lock)'"
         )
     return driver
 
@@ -243,7 +244,7 @@ def asynchronous(connection: object) -> AsyncDriver:
     driver = _find(connection)
     if not isinstance(driver, AsyncDriver):
         raise FenceError(
-            "the connection is synchronous: call fencelock.fence(connection, lock) in the"
-            " thread that runs the transaction"
+            "the connection is synchronous: call fencelock.fence(connection, lock) in"
+            " the thread that runs the transaction"
         )
     return driver

@@ -85,7 +85,7 @@ class Engine:
         return self.pid == os.getpid() and not sys.is_finalizing()
 
     def soon(self, callback: Callable[[], object]) -> None:
-        """Call back on the engine's thread, in order. Safe in any thread and in __del__."""
+        """Call back on the engine's thread, in order. Safe anywhere, even __del__."""
         self._loop.call_soon_threadsafe(callback, context=contextvars.Context())
 
     def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:

@@ -10,13 +10,14 @@ class LockedError(FencelockError):
 
 
 class ReentrantError(FencelockError):
-    """The caller would wait for a lock that it holds itself. Locks are not reentrant."""
+    """The caller would wait for a lock that it holds itself."""
 
 
 class LostError(FencelockError):
     """The lock is no longer held. Take it again, and start from a fresh read.
 
-    What was written before stays written. If renewals have failed, ``__cause__`` says why.
+    What was written before stays written. If renewals have failed, ``__cause__`` says
+    why.
     """
 
 

@@ -14,8 +14,8 @@ from ._sequencer import Sequencer
 if TYPE_CHECKING:
     from ._locks import BaseLock
 
-# Connections, by their id, that are inside a block. Blocks of one lock do not nest in the
-# database, so an inner one skips its calls.
+# Connections, by their id, that are inside a block. Blocks of one lock do not nest in
+# the database, so an inner one skips its calls.
 _entered: set[tuple[int, Sequencer]] = set()
 
 
@@ -61,7 +61,7 @@ class _Fences:
         _entered.difference_update((id(self._connection), s) for s in sequencers)
         if self._pid != os.getpid() and not failed:
             raise FenceError(
-                f"the transaction belongs to process {self._pid}: fork outside its block"
+                f"the transaction belongs to process {self._pid}: fork outside it"
             )
         return bool(sequencers) and self._pid == os.getpid()
 
@@ -89,9 +89,10 @@ def _translated(step: _sql.Step) -> Iterator[None]:
 
 def _too_high(stale: StaleError) -> FenceError:
     return FenceError(
-        "the lock is held, but its fence is higher, so taking it again cannot help. Either"
-        " the cluster is newer than the database (create it with --token-floor now), or"
-        f" the fence was raised by mistake (see fencelock sql --help). It says: {stale}"
+        "the lock is held, but its fence is higher, so taking it again cannot help."
+        " Either the cluster is newer than the database (create it with --token-floor"
+        " now), or the fence was raised by mistake (see fencelock sql --help)."
+        f" The database says: {stale}"
     )
 
 
@@ -133,8 +134,8 @@ def fence(connection: object, *locks: "BaseLock | Sequencer") -> Fence:
     It raises StaleError if the holder has lost a lock, and FenceError in
     autocommit mode or for any other object. Roll back after any error.
 
-    The result can be ignored, or used in a ``with`` statement, which raises FenceError at
-    its end if the fenced transaction has ended early.
+    The result can be ignored, or used in a ``with`` statement, which raises FenceError
+    at its end if the fenced transaction has ended early.
     """
     driver = _drivers.synchronous(connection)
     fences = _Fences(driver.connection, locks)

@@ -15,7 +15,7 @@ from . import _clock
 from ._errors import FencelockError
 from ._settings import Endpoint, Settings
 
-MAX_IDLE = 16  # connections to one member
+MAX_IDLE = 32  # connections to one member
 IDLE_TIMEOUT = (
     30  # seconds; members close a connection after 120, proxies often after 60
 )
@@ -34,6 +34,7 @@ class Request:
     body: bytes = b""
     wait: int = 0  # seconds for which the member may hold the response back
     login: bool = True
+    urgent: bool = False  # it does not queue behind other requests
 
     attempts: int = 0  # how many may have reached a member
     answered: bool = False  # one of them has got a response that counts
@@ -167,8 +168,8 @@ class Pool:
     async def _resolve(self) -> list[str]:
         """Look the host up, on one thread at a time.
 
-        asyncio would use an executor, which refuses work once the main thread has ended,
-        and whose hung lookups delay the exit.
+        asyncio would use an executor, which refuses work once the main thread has
+        ended, and whose hung lookups delay the exit.
         """
         host = self.endpoint.host
         if _is_address(host):

@@ -33,7 +33,7 @@ class LostEvent(_LostEvent):
     """Set once a lock is lost or released. It reads like a ``threading.Event``."""
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait until it is set, for at most timeout seconds, and return ``is_set()``."""
+        """Wait for at most timeout seconds, and return ``is_set()``."""
         if not self.is_set():
             self._claim.engine.call(lambda: self._wait(timeout))
         return self.is_set()
@@ -43,7 +43,7 @@ class AsyncLostEvent(_LostEvent):
     """Set once a lock is lost or released. It reads like an ``asyncio.Event``."""
 
     async def wait(self, timeout: float | None = None) -> bool:
-        """Wait until it is set, for at most timeout seconds, and return ``is_set()``."""
+        """Wait for at most timeout seconds, and return ``is_set()``."""
         if not self.is_set():
             await self._claim.engine.call_async(lambda: self._wait(timeout))
         return self.is_set()
@@ -89,7 +89,7 @@ class BaseLock:
         }
 
     def check(self) -> None:
-        """Raise LostError if the lock was released, is known to be lost, or may have expired.
+        """Raise LostError if the lock is released, lost, or may have expired.
 
         It does not ask the cluster. The lock can be lost a moment later: only a fence
         protects a write.

@@ -1,8 +1,8 @@
 """The records behind a lock.
 
-Each write names the fence's revision, so at most one of its attempts is applied. A write
-whose outcome is unknown stays pending, and is repeated until it is decided before any
-other request: otherwise it could be applied after a read that has missed it.
+Each write names the fence's revision, so at most one of its attempts is applied. A
+write whose outcome is unknown stays pending, and is repeated until it is decided before
+any other request: otherwise it could be applied after a read that has missed it.
 """
 
 import asyncio
@@ -53,7 +53,8 @@ class Records:
             request.body = value or b""
             if await self._write(request):
                 return
-            # The revision has moved: by a duplicate of this write, or by another service.
+            # The revision has moved: by a duplicate of this write, or by another
+            # service.
             try:
                 if await self._read(key) == value:
                     return
@@ -112,5 +113,6 @@ class Records:
 
 def _uncertain(key: str, reason: object) -> UncertainError:
     return UncertainError(
-        f"the write of {key!r} may have been applied: read before you repeat it ({reason})"
+        f"the write of {key!r} may have been applied: read before you repeat it"
+        f" ({reason})"
     )

@@ -32,8 +32,9 @@ def check_tick(tick: datetime.datetime) -> None:
         raise TypeError(f"the tick must be a datetime, not {type(tick).__name__}")
     if tick.utcoffset() is None or tick.microsecond:
         raise ValueError(
-            "the tick must have a time zone, and be in whole seconds: it is the time for"
-            " which the run is scheduled, the same on all hosts, and never a plain now()"
+            "the tick must have a time zone, and be in whole seconds: it is the time"
+            " for which the run is scheduled, the same on all hosts, and never a plain"
+            " now()"
         )
 
 

@@ -12,7 +12,7 @@ _UNESCAPED = bytes(byte for byte in range(0x21, 0x7F) if byte not in b"%#")
 
 @dataclasses.dataclass(frozen=True, order=True)
 class Sequencer:
-    """A lock's name and a token. ``str`` gives its text, such as ``accounts/42#1234``."""
+    """A lock's name and a token. ``str`` gives its text: ``accounts/42#1234``."""
 
     name: str
     token: int

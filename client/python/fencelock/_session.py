@@ -46,12 +46,13 @@ class Session:
             engine().spawn(self.life.run(work))
 
     def _request(self, purpose: str, method: str) -> Request:
-        return Request(purpose, method, f"sessions/{self.id}")
+        return Request(purpose, method, f"sessions/{self.id}", urgent=True)
 
     def _extend(self, response: Response) -> None:
         self._ttl: int = response.field("ttl")
         self._due = response.sent + self._ttl / 3
-        # The margin is for clocks that run at different rates, and for the work to stop.
+        # The margin is for clocks that run at different rates, and for the work to
+        # stop.
         self._deadline = response.sent + self._ttl - max(self._ttl / 10, 0.5)
 
     def expiry(self) -> LostError | None:
@@ -179,7 +180,8 @@ class Sessions:
         """Open a session. If the user may not use all names, store it beside this lock.
 
         Whoever may take a lock was granted a prefix of its name, so the name itself
-        serves as the session's prefix. The session can hold the user's other locks, too.
+        serves as the session's prefix. The session can hold the user's other locks,
+        too.
         """
         query: dict[str, object] = {"ttl": ttl}
         if self._needs_prefix:

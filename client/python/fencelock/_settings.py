@@ -1,4 +1,4 @@
-"""Validation of what the caller passes. No message repeats a URL: it may hold a password."""
+"""Validation of settings. No message repeats a URL, which may hold a password."""
 
 import base64
 import dataclasses
@@ -114,7 +114,7 @@ def _basic(user: str, password: str) -> str:
 
 @dataclasses.dataclass(frozen=True)
 class Options:
-    """What to acquire, and how. Client.lock and Client.semaphore describe the fields."""
+    """What to acquire, and how: the arguments of Client.lock and Client.semaphore."""
 
     name: str
     timeout: float | None

@@ -73,14 +73,14 @@ def _advance_mysql(database: Database, sequencers: Sequence[Sequencer]) -> None:
     if _fails_with(
         _MYSQL_IN_TRANSACTION, database.execute, "SET TRANSACTION READ WRITE"
     ):
-        # An earlier read may have fixed the snapshot, which would hide what the previous
-        # holder has written. PostgreSQL and SQLite refuse that by themselves.
+        # An earlier read may have fixed the snapshot, which would hide what the
+        # previous holder has written. PostgreSQL and SQLite refuse that by themselves.
         seen = [_passes(database, sequencer) for sequencer in sequencers]
         advance()
         if [_passes(database, sequencer) - 1 for sequencer in sequencers] != seen:
             raise FenceError(
-                "this transaction began before another one has passed the fence, and would"
-                " read old rows: roll back, and call the fence before any other statement"
+                "this transaction began before another one has passed the fence, and"
+                " would read old rows: roll back, and call the fence first"
             )
         return
     # To evict a holder, the fence ends the transaction. This one has nothing to lose.
@@ -110,7 +110,7 @@ def _fails_with(number: int, function: Callable[..., object], *args: object) -> 
 
 
 def translate(error: Exception, step: Step) -> FencelockError | None:
-    """Return the fence's refusal in a driver's error. Other errors stay the driver's."""
+    """Return the fence's refusal, if a driver's error is one."""
     if isinstance(error, FencelockError):
         return None
     original = getattr(error, "orig", error)

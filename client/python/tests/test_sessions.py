@@ -100,6 +100,25 @@ def test_release_goes_on_without_its_caller(connect, proxy, name, monkeypatch):
     rig.await_claims(name, 0, 0)
 
 
+def test_renewals_do_not_queue_behind_other_requests(connect, proxy, name, skip_time):
+    with connect(proxy.url).lock(name) as lock:
+        slots = lock._claim._sessions.cluster._slots
+
+        async def each_slot(action):
+            for _ in range(fencelock._cluster.SLOTS):
+                await action()
+
+        async def release():
+            slots.release()
+
+        lock._claim.engine.call(lambda: each_slot(slots.acquire))
+        try:
+            skip_time(20)
+            rig.eventually(lambda: proxy.requests("PUT", "/v1/sessions/"))
+        finally:
+            lock._claim.engine.call(lambda: each_slot(release))
+
+
 def test_release_passes_a_hung_member(connect, name):
     proxies = [rig.Proxy(member) for member in rig.members()]
     with connect([proxy.url for proxy in proxies]).lock(name):
