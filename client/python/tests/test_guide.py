@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import datetime
+import functools
 import os
 import re
 import subprocess
@@ -26,6 +27,13 @@ import fencelock
 
 GUIDE = (rig.PACKAGE / "../../docs/python.md").read_text()
 BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
+
+
+@pytest.fixture(autouse=True)
+def long_ttl(monkeypatch):
+    for function in fencelock.lock, fencelock.semaphore:
+        patient = functools.partial(function, ttl=60)
+        monkeypatch.setattr(fencelock, function.__name__, patient)
 
 
 def source(heading):
