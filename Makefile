@@ -55,7 +55,7 @@ test: ## every package on real members and databases, in five minutes once compi
 test-all: ## the rest: chaos, the simulator, other clients and servers, containers, Kubernetes, a browser; the race detector
 	@test/setup.sh --all "make test-all takes 20 minutes, and more the first time"
 	@status=0; set -x; \
-	go test -vet=off -p 1 $(LONG) || status=1; \
+	go test -vet=off -p 1 -timeout 20m $(LONG) || status=1; \
 	$(RACE) $(CONCURRENT) || status=1; \
 	for module in $(MODULES); do go test -C $$module -vet=off -timeout 20m ./... || status=1; done; \
 	go test ./test/protocol -full || status=1; \

@@ -81,6 +81,7 @@ func (r *rig) variables() []string {
 	return []string{
 		"FENCELOCK_HTTP=" + strings.Join(r.cluster.HTTP, ","),
 		"FENCELOCK_CLIENT_ENDPOINTS=" + strings.Join(r.cluster.Endpoints, ","),
+		"FENCELOCK_CLIENT_REQUEST_TIMEOUT=60s",
 		"FENCELOCK_BIN=" + r.binary,
 		"TEST_POSTGRESQL=" + postgresURL(r.postgres, firstDatabase),
 		"TEST_PGBOUNCER=" + postgresURL(r.pgbouncer, firstDatabase),

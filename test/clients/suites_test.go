@@ -48,8 +48,12 @@ func TestJavaScript(t *testing.T) {
 func runIn(t *testing.T, dir string, variables []string, program string, args ...string) {
 	t.Helper()
 	need(t, program)
-	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute) // go test gives up after ten, and would not show the output
-	defer cancel()
+	ctx := t.Context()
+	if deadline, ok := t.Deadline(); ok { // when go test gives up, it does not show the output
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-30*time.Second))
+		defer cancel()
+	}
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Dir = dir
 	cmd.Env = append(cmd.Environ(), variables...)

@@ -37,8 +37,12 @@ export function defer(t, cleanup) {
 
 /** Calls the rig's control API. */
 export async function control(method, url, body) {
-  const response = await fetch(url, { method, body: body && JSON.stringify(body) })
-  const text = await response.text()
+  let response, text
+  await eventually("the member has a leader", async () => {
+    response = await fetch(url, { method, body: body && JSON.stringify(body) })
+    text = await response.text()
+    return response.status !== 503 // a stall of the machine causes an election
+  })
   assert(response.ok, text)
   return text && JSON.parse(text)
 }

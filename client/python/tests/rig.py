@@ -7,6 +7,7 @@ import subprocess
 import sys
 import textwrap
 import time
+import urllib.error
 import urllib.parse
 import urllib.request
 
@@ -18,8 +19,16 @@ def call(method, url, body=None):
     data = None if body is None else json.dumps(body).encode()
     request = urllib.request.Request(url, data, method=method)
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(request, timeout=PATIENCE) as response:
-        return json.loads(response.read() or "null")
+    end = time.monotonic() + PATIENCE
+    while True:
+        try:
+            with opener.open(request, timeout=PATIENCE) as response:
+                return json.loads(response.read() or "null")
+        except urllib.error.HTTPError as error:
+            # A stall of the machine causes an election, and that a 503.
+            if error.code != 503 or time.monotonic() > end:
+                raise
+        time.sleep(0.05)
 
 
 def control(path, **body):

@@ -1,0 +1,77 @@
+package main
+
+import (
+	"database/sql"
+	"path/filepath"
+	"testing"
+
+	_ "modernc.org/sqlite" // the driver "sqlite"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/sqlfence"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// These programs raise a fence. Their arguments are a dialect, a URL, a lock's name, and a sequencer.
+const (
+	raiseInPython = `
+import sys
+import fencelock, stacks
+dialect, url, name, sequencer = sys.argv[1:]
+connection = stacks.connect(url)
+fencelock.fence(connection, fencelock.Sequencer.parse(sequencer, name=name))
+connection.commit()
+`
+	raiseInJavaScript = `
+import { transaction } from "fencelock"
+import { modules } from "./test/support.js"
+const require = modules()
+const [dialect, url, name, sequencer] = process.argv.slice(1)
+const open = {
+  postgresql: () => new (require("pg").Pool)({ connectionString: url }),
+  mysql: () => require("mysql").createPool(url),
+  sqlite: () => new (require("sqlite3").Database)(url.replace("sqlite:///", "")),
+}
+await transaction(dialect, open[dialect](), { name, sequencer }, () => {})
+process.exit()
+`
+)
+
+// A client that spelled a name in its own way would pass its own tests, but shut out no holder in another language.
+func TestClientsShareFences(t *testing.T) {
+	t.Parallel()
+	r := sharedRig(t)
+	name := firstDatabase + r.nextID()
+	require.NoError(t, r.postgres.CreateDatabase(name))
+	require.NoError(t, r.mariadb.CreateDatabase(name))
+	file := filepath.Join(t.TempDir(), name)
+	for _, d := range []struct {
+		dialect          sqlfence.Dialect
+		driver, dsn, url string
+	}{
+		{sqlfence.PostgreSQL, "pgx", r.postgres.DSN(name), postgresURL(r.postgres, name)},
+		{sqlfence.MySQL, "mysql", r.mariadb.DSN(name), r.mysqlURL(name)},
+		{sqlfence.SQLite, "sqlite", file, "sqlite:///" + file},
+	} {
+		t.Run(string(d.dialect), func(t *testing.T) {
+			db, err := sql.Open(d.driver, d.dsn)
+			require.NoError(t, err)
+			defer db.Close()
+			fence, err := sqlfence.New(sqlfence.Config{Dialect: d.dialect})
+			require.NoError(t, err)
+			require.NoError(t, fence.Install(t.Context(), db))
+
+			seq := fencing.Sequencer{Lock: `accounts/It's 100% ü😀\`, Token: 1 << 62}
+			raise := func(dir string, program ...string) {
+				seq.Token++
+				args := append(program[1:], string(d.dialect), d.url, seq.Lock, seq.String())
+				runIn(t, dir, append(r.variables(), "PYTHONPATH=tests"), program[0], args...)
+				if got, err := fence.Highest(t.Context(), db, seq.Lock); err != nil || got != seq.Token {
+					t.Errorf("after %s, Go finds the fence at %v, %v; want %v", program[0], got, err, seq.Token)
+				}
+			}
+			raise(pythonDir, python, "-c", raiseInPython)
+			raise(javaScriptDir, "node", "--input-type=module", "--eval", raiseInJavaScript)
+		})
+	}
+}
