@@ -32,7 +32,7 @@ const open = {
   mysql: () => require("mysql").createPool(url),
   sqlite: () => new (require("sqlite3").Database)(url.replace("sqlite:///", "")),
 }
-await transaction(dialect, open[dialect](), { name, sequencer }, () => {})
+await transaction(dialect, open[dialect](), { name, sequencer }, (tx) => tx.query("SELECT 1"))
 process.exit()
 `
 )
