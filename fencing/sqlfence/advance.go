@@ -26,8 +26,8 @@ var ErrNoTransaction = errors.New("not a transaction: begin one, and pass the fe
 //
 // If Advance returns an error, it has rolled the transaction back. The errors are those of
 // [Fence.Do], [ErrNoTransaction] if tx has no method Rollback, and [ErrRestart]: in
-// PostgreSQL above READ COMMITTED if another transaction has passed meanwhile, and in
-// MySQL after a second at a busy fence, when an older holder has been evicted.
+// PostgreSQL above READ COMMITTED and in MariaDB if another transaction has passed since
+// the snapshot began, and in MariaDB and MySQL after a second at a busy fence.
 //
 // Rolling back to a savepoint from before Advance undoes it. MySQL ends the transaction
 // after a deadlock (error 1213), and SQLite after ON CONFLICT ROLLBACK or on a full disk;

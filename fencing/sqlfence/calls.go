@@ -15,7 +15,7 @@ import (
 type calls struct {
 	advance string // (guard, token)
 	enter   string // (guard, token) advance, and opens protected tables
-	leave   string // (guard, token) closes them; "": the end of the transaction does
+	leave   string // (guard, token) closes them, and fails if the transaction that entered has ended
 	highest string // (guard)
 	repair  string // (right token, guard, wrong token)
 	prune   string // a format for one token
@@ -25,6 +25,7 @@ var callsOf = map[Dialect]calls{
 	PostgreSQL: {
 		advance: `SELECT fencelock_advance($1, $2)`,
 		enter:   `SELECT fencelock_advance($1, $2)`,
+		leave:   `SELECT fencelock_check($1, $2)`,
 		highest: `SELECT token FROM fencelock_fence WHERE guard = $1`,
 		repair:  `UPDATE fencelock_fence SET token = $1 WHERE guard = $2 AND token = $3`,
 		prune:   `SELECT fencelock_prune(%d)`,

@@ -18,20 +18,29 @@ import (
 //
 // fn must read and write through tx only, and must neither commit nor roll back. In MySQL
 // it must not run statements that commit implicitly, such as CREATE TABLE. fn runs at
-// most once. A nested Do with the same guard would deadlock. In PostgreSQL, nothing
-// detects a ROLLBACK or COMMIT that fn runs as a statement; only [Fence.Protect]
-// refuses what follows it. If db is a *sql.Conn, nothing else may use it until Do returns.
+// most once. A nested Do with the same guard would deadlock. If db is a *sql.Conn, nothing
+// else may use it until Do returns.
 //
 // If the database ends the transaction while fn runs, for example because of a deadlock,
-// nothing that fn does afterwards takes effect, and Do returns an error: call it again.
-// In MySQL and SQLite this requires a dedicated connection, so db must be a *sql.DB, a
-// *sql.Conn or a type that embeds one. The SQLite driver must support commit hooks, as
+// nothing that fn does afterwards takes effect, and Do returns an error. In MySQL and
+// SQLite this requires a dedicated connection, so db must be a *sql.DB, a *sql.Conn or a
+// type that embeds one. The SQLite driver must support commit hooks, as
 // modernc.org/sqlite and mattn/go-sqlite3 do.
 //
-// After any error except [fencing.ErrUncertain], nothing was written. ErrUncertain means
-// that the answer to the commit was lost. If the transaction is still running, it holds
-// the fence's row, so its outcome is settled before the next Do with this guard, by any
-// holder, can read or write.
+// After any error except [fencing.ErrUncertain], nothing was written. ErrUncertain has two
+// causes:
+//
+//   - The answer to the commit was lost. If the transaction is still running, it holds the
+//     fence's row, so its outcome is settled before the next Do with this guard, by any
+//     holder, can read or write.
+//   - The transaction ended while fn ran, so a part of its writes may be committed, even
+//     without the fence; only [Fence.Protect] refuses those. The error wraps that of fn.
+//     A deadlock that fn returns is not uncertain: call Do again.
+//
+// A commit by fn can go unreported if Do cannot ask the database any more: ctx has ended,
+// the connection is broken, or PostgreSQL has aborted the next transaction. Do then fails
+// with that error. In MySQL, Do succeeds after a commit by fn if nobody has passed the
+// fence since, because nothing was lost.
 func (f *Fence) Do(ctx context.Context, db DB, guard string, fn func(tx *sql.Tx) error) error {
 	return f.DoAll(ctx, db, []string{guard}, fn)
 }
@@ -39,7 +48,7 @@ func (f *Fence) Do(ctx context.Context, db DB, guard string, fn func(tx *sql.Tx)
 // DoAll is like [Fence.Do] with several guards at once, each with its own sequencer in
 // ctx. It passes the fences in the order of their names, so that two calls cannot
 // deadlock.
-func (f *Fence) DoAll(ctx context.Context, db DB, guards []string, fn func(tx *sql.Tx) error) error {
+func (f *Fence) DoAll(ctx context.Context, db DB, guards []string, fn func(tx *sql.Tx) error) (err error) {
 	seqs, err := sequencers(ctx, guards)
 	if err != nil {
 		return err
@@ -56,20 +65,29 @@ func (f *Fence) DoAll(ctx context.Context, db DB, guards []string, fn func(tx *s
 	if err != nil {
 		return err
 	}
-	defer tx.close()
+	defer func() {
+		if committed := tx.close(); committed && !errors.Is(err, fencing.ErrUncertain) {
+			err = errors.Join(errEndedEarly, err)
+		}
+	}()
 	if err := fn(tx.Tx); err != nil {
+		if ctx.Err() == nil && !hasState(err, "40001") && errors.Is(f.leave(ctx, tx.Tx, seqs), errEndedEarly) {
+			return fmt.Errorf("%w: %w", errEndedEarly, err)
+		}
 		return err
 	}
 	err = f.leave(ctx, tx.Tx, seqs)
-	if end := ended(ctx); end != nil {
+	if end := ended(ctx); end != nil && !errors.Is(err, errEndedEarly) {
 		return fmt.Errorf("rolled back before the commit: %w", end)
 	}
 	if err != nil {
-		tx.entered = true
 		return err
 	}
 	return tx.commit()
 }
+
+var errEndedEarly = fmt.Errorf("%w: the transaction ended before the function behind the fence returned; "+
+	"the function must not commit, roll back or ignore errors", fencing.ErrUncertain)
 
 // sequencers returns the sequencer of each guard, in the order of the guards' names.
 func sequencers(ctx context.Context, guards []string) ([]fencing.Sequencer, error) {
@@ -91,17 +109,17 @@ func sequencers(ctx context.Context, guards []string) ([]fencing.Sequencer, erro
 	return seqs, nil
 }
 
-// attempts limits how many times a transaction is started after errors that are not known
-// to pass, such as a broken connection. Nothing is lost by starting over before fn has run.
+// attempts limits how many times a transaction is started after errors that may not be
+// transient, such as a broken connection. Nothing is lost by starting over before fn has run.
 const attempts = 5
 
 // begin opens a transaction and passes every fence, waiting until ctx ends.
 func (f *Fence) begin(ctx context.Context, db DB, seqs []fencing.Sequencer) (*transaction, error) {
-	give, err := f.turns.take(ctx, db, seqs)
+	release, err := f.waiters.acquire(ctx, db, seqs)
 	if err != nil {
 		return nil, err
 	}
-	defer give()
+	defer release()
 	var cannotEvict error
 	for tries := 0; tries < attempts; {
 		var tx *transaction
@@ -142,25 +160,20 @@ func (f *Fence) tryBegin(ctx context.Context, db DB, seqs []fencing.Sequencer) (
 			return nil, err
 		}
 	}
+	tx.entered = seqs
 	return tx, nil
 }
 
 // leave closes the protected tables again, and fails if the transaction that entered has ended.
 func (f *Fence) leave(ctx context.Context, tx *sql.Tx, seqs []fencing.Sequencer) error {
-	if f.calls.leave == "" {
-		return nil
-	}
 	for _, seq := range seqs {
 		err := f.call(ctx, standard{tx}, f.calls.leave, seq)
 		if err == nil {
 			continue
 		}
-		if errors.Is(err, sql.ErrTxDone) {
-			return fmt.Errorf("the function behind the fence of %q committed or rolled back: %w: %w", seq.Lock, fencing.ErrUncertain, err)
-		}
-		if code, _ := parseRefusal(err); code == codeEnded {
-			return fmt.Errorf("the transaction behind the fence of %q ended before its function returned: "+
-				"the database aborted it, or the function committed or rolled back: %w", seq.Lock, sql.ErrTxDone)
+		// database/sql also ends the transaction when ctx ends.
+		if code, _ := parseRefusal(err); code == codeEnded || errors.Is(err, sql.ErrTxDone) && ctx.Err() == nil {
+			err = errEndedEarly
 		}
 		return fmt.Errorf("leave the fence of %q: %w", seq.Lock, err)
 	}

@@ -30,6 +30,7 @@
 // If B reads first, and A commits before B passes the fence, then B's data does not
 // include A's update:
 //
+//	MariaDB, REPEATABLE READ (the default) B fails with ErrRestart
 //	MySQL, REPEATABLE READ (the default)   A's update is lost even if B reads again: the
 //	                                       snapshot is as old as B's first read
 //	READ COMMITTED, any database           A's update is lost

@@ -15,6 +15,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // fn ignores the error of a statement that ended the transaction, and keeps writing.
@@ -44,8 +45,9 @@ func TestNothingLastsAfterTheEndOfTheTransaction(t *testing.T) {
 				_ = insert(db, "later")(tx)
 				return nil
 			})
-			if err == nil || errors.Is(err, fencing.ErrUncertain) {
-				t.Errorf("got %v, want an error other than ErrUncertain", err)
+			// PostgreSQL keeps a failed transaction open, so it is certain that nothing was committed.
+			if want := c.dialect != sqlfence.PostgreSQL; err == nil || errors.Is(err, fencing.ErrUncertain) != want {
+				t.Errorf("got %v, want an error; ErrUncertain: %v", err, want)
 			}
 			if got := db.count(t); got != "1" {
 				t.Errorf("%s records, want the one that was there", got)
@@ -88,8 +90,8 @@ func TestDeadlockInFn(t *testing.T) {
 		_, err := tx.Exec("UPDATE records SET value = ? WHERE guard = 'r' AND name = 'n'", seen+1)
 		return err
 	})
-	if err == nil || errors.Is(err, fencing.ErrUncertain) {
-		t.Errorf("got %v, want an error other than ErrUncertain", err)
+	if !errors.Is(err, fencing.ErrUncertain) {
+		t.Errorf("got %v, want ErrUncertain", err)
 	}
 	if got := db.value(t, "SELECT value FROM records WHERE name = 'n'"); got != "110" {
 		t.Errorf("the number is %s, want 110: the newer holder's update is lost", got)
@@ -197,27 +199,44 @@ func TestContextEndsAtAnyMoment(t *testing.T) {
 	})
 }
 
-// fn commits by itself, though it must not. That is not reported as success, and the
-// connection cannot write to a protected table afterwards.
+// fn ends the transaction, though it must not. That is reported as uncertain, also if fn then
+// fails, and the connection cannot write to a protected table afterwards.
 func TestFnCommits(t *testing.T) {
-	for name, c := range map[string]struct {
-		dialect sqlfence.Dialect
-		commit  func(tx *sql.Tx) error
-		want    error
-	}{
-		"postgresql":        {sqlfence.PostgreSQL, (*sql.Tx).Commit, fencing.ErrUncertain},
-		"mysql":             {sqlfence.MySQL, (*sql.Tx).Commit, fencing.ErrUncertain},
-		"mysql, autocommit": {sqlfence.MySQL, inside("SET autocommit = 1"), sql.ErrTxDone},
-	} {
-		t.Run(name, func(t *testing.T) {
-			b := newBank(t, c.dialect)
+	failure := errors.New("failure")
+	fail := func(*sql.Tx) error { return failure }
+	for _, dialect := range []sqlfence.Dialect{sqlfence.PostgreSQL, sqlfence.MySQL} {
+		t.Run(string(dialect), func(t *testing.T) {
+			b := newBank(t, dialect)
 			b.SetMaxOpenConns(1)
-			err := b.fence.Do(as(t, 33), b, guard, func(tx *sql.Tx) error { return errors.Join(inside(debit)(tx), c.commit(tx)) })
-			if !errors.Is(err, c.want) {
-				t.Errorf("got %v, want %v", err, c.want)
+			cases := map[string][]func(*sql.Tx) error{
+				"Commit":             {(*sql.Tx).Commit},
+				"Commit and failure": {(*sql.Tx).Commit, fail},
+				"COMMIT and failure": {inside("COMMIT", "BEGIN"), fail},
+				"ROLLBACK":           {inside("ROLLBACK")},
 			}
-			if err := b.plain(debit); err == nil {
-				t.Error("the connection could write without the fence")
+			if dialect == sqlfence.MySQL {
+				cases["autocommit"] = append(cases["autocommit"], inside("SET autocommit = 1"))
+			} else {
+				cases["COMMIT"] = append(cases["COMMIT"], inside("COMMIT", "BEGIN"))
+			}
+			for name, steps := range cases {
+				var cause error
+				err := b.fence.Do(as(t, 33), b, guard, func(tx *sql.Tx) error {
+					require.NoError(t, inside(debit)(tx))
+					for _, step := range steps {
+						cause = step(tx)
+					}
+					return cause
+				})
+				if !errors.Is(err, fencing.ErrUncertain) || cause != nil && !errors.Is(err, cause) {
+					t.Errorf("%s: got %v, want ErrUncertain with the cause %v", name, err, cause)
+				}
+				if err := b.plain(debit); err == nil {
+					t.Errorf("%s: the connection could write without the fence", name)
+				}
+			}
+			if err := b.fence.Do(as(t, 33), b, guard, fail); !errors.Is(err, failure) || errors.Is(err, fencing.ErrUncertain) {
+				t.Errorf("a plain failure: got %v, want it unchanged", err)
 			}
 		})
 	}

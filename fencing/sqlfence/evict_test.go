@@ -109,8 +109,55 @@ func TestMySQLEvictsOnlyWhoeverBlocks(t *testing.T) {
 	require.NoError(t, inside("SELECT * FROM fencelock_fence FOR UPDATE")(db.begin(t, sql.LevelDefault)))
 	if err := f.Advance(as(t, 34), db.begin(t, sql.LevelDefault), guard); !errors.Is(err, sqlfence.ErrRestart) {
 		t.Errorf("got %v, want ErrRestart", err)
+	} else if !strings.Contains(err.Error(), "nobody was evicted") {
+		t.Errorf("got %v, want it to say that nobody was evicted", err)
 	}
 	require.NoError(t, idle.PingContext(t.Context()))
+}
+
+// A session stalls in a transaction that did not pass the fence itself. Either it blocks nobody, or it is evicted.
+func TestMySQLStallOutsideTheFencedTransaction(t *testing.T) {
+	t.Parallel()
+	const enter, leave = "CALL fencelock_enter(" + token33 + ")", "CALL fencelock_leave(" + token33 + ")"
+	for name, c := range map[string]struct {
+		statements []string
+		refused    bool
+	}{
+		"refused write":               {[]string{enter, leave, "COMMIT", "BEGIN", debit}, true},
+		"refused write without a row": {[]string{debit}, true},
+		"write after a commit":        {[]string{enter, "COMMIT", "BEGIN", debit}, false},
+		"leave after a commit":        {[]string{enter, "COMMIT", "BEGIN", leave}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := newBank(t, sqlfence.MySQL)
+			stalled := b.begin(t, sql.LevelDefault)
+			if err := inside(c.statements...)(stalled); (err != nil) != c.refused {
+				t.Fatalf("got %v; want a refusal: %v", err, c.refused)
+			}
+			require.NoError(t, b.fence.Do(within(t, 34), b, guard, inside()))
+			if err := stalled.Commit(); (err == nil) != c.refused {
+				t.Errorf("the stalled session's commit: got %v; want it to succeed: %v", err, c.refused)
+			}
+		})
+	}
+}
+
+// A read before the fence starts the snapshot. That is refused if it hides what another holder has written.
+func TestSnapshotOlderThanTheFence(t *testing.T) {
+	eachServer(t, func(t *testing.T, db *database) {
+		f := db.fence(t, sqlfence.Config{})
+		for i, want := range []error{sqlfence.ErrRestart, sqlfence.ErrRestart, nil} { // without a row, with one, undisturbed
+			token, tx := fencing.Token(33+2*i), db.begin(t, sql.LevelRepeatableRead)
+			require.NoError(t, inside("SELECT * FROM records")(tx))
+			if want != nil {
+				require.NoError(t, f.Do(as(t, token), db, guard, inside()))
+			}
+			if err := f.Advance(as(t, token+1), tx, guard); !errors.Is(err, want) {
+				t.Errorf("round %d: got %v, want %v", i, err, want)
+			}
+		}
+	})
 }
 
 func TestHolderOfAnotherUser(t *testing.T) {

@@ -12,9 +12,9 @@ import (
 // Fence gives access to the fences in a database. It is safe for concurrent use and holds
 // no connection.
 type Fence struct {
-	config Config
-	calls  calls
-	turns  turns
+	config  Config
+	calls   calls
+	waiters waiters
 }
 
 // DB is a *sql.DB, a *sql.Conn, or a type that embeds one.
@@ -42,11 +42,11 @@ func (f *Fence) Install(ctx context.Context, db DB) error {
 	if err != nil {
 		return err
 	}
-	err = f.inTurn(ctx, db, func(tx *sql.Tx) error {
+	err = f.withSchemaLock(ctx, db, func(tx *sql.Tx) error {
 		if err := execute(ctx, tx, statements...); err != nil {
 			return err
 		}
-		return f.mustKeep(ctx, tx)
+		return f.checkFenceTable(ctx, tx)
 	})
 	if err != nil {
 		return fmt.Errorf("install the fence: %w", err)
@@ -54,14 +54,14 @@ func (f *Fence) Install(ctx context.Context, db DB) error {
 	return nil
 }
 
-// inTurn changes the schema in a transaction, one change at a time.
-func (f *Fence) inTurn(ctx context.Context, db DB, change func(tx *sql.Tx) error) error {
+// withSchemaLock changes the schema in a transaction, one change at a time.
+func (f *Fence) withSchemaLock(ctx context.Context, db DB, change func(tx *sql.Tx) error) error {
 	tx, err := db.BeginTx(ctx, nil)
 	if err != nil {
 		return err
 	}
 	defer tx.Rollback()                 // does nothing after a commit
-	if f.config.Dialect == PostgreSQL { // the key is an arbitrary constant
+	if f.config.Dialect == PostgreSQL { // the key is an arbitrary constant, which the schema uses too
 		if _, err := tx.ExecContext(ctx, `SELECT pg_advisory_xact_lock(7310575183467340652)`); err != nil {
 			return err
 		}
@@ -87,7 +87,7 @@ func (f *Fence) Repair(ctx context.Context, db DB, guard string, wrong, right fe
 	if !right.Valid() || right >= wrong {
 		return fmt.Errorf("repair the fence of %q: %w: a token between 0 and %v is wanted, not %v", guard, fencing.ErrMalformed, wrong, right)
 	}
-	return f.inTurn(ctx, db, func(tx *sql.Tx) error {
+	return f.withSchemaLock(ctx, db, func(tx *sql.Tx) error {
 		result, err := tx.ExecContext(ctx, f.calls.repair, int64(right), guard, int64(wrong))
 		if err != nil {
 			return fmt.Errorf("repair the fence of %q: %w", guard, err)
@@ -101,7 +101,7 @@ func (f *Fence) Repair(ctx context.Context, db DB, guard string, wrong, right fe
 
 // Prune deletes the rows of locks that were last used with a token below oldest, except
 // those that a transaction holds. First it raises the floor to oldest: from then on, a
-// lock without a row refuses lower tokens. Take oldest from the client's OldestToken; a
+// lock without a row refuses lower tokens. Pass the result of Client.OldestToken; a
 // higher number would refuse live holders.
 //
 // MySQL raises the floor only while no transaction that has created a row is open. After

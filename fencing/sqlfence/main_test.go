@@ -118,7 +118,7 @@ func (db *database) patientFence(t testing.TB, cfg sqlfence.Config) *sqlfence.Fe
 	require.NoError(t, err)
 	statements, err := db.dialect.Schema()
 	require.NoError(t, err)
-	patient := strings.NewReplacer("interval := '1 second'", "interval := '1 hour'", "patience INT DEFAULT 1;", "patience INT DEFAULT 3600;")
+	patient := strings.NewReplacer("interval := '1 second'", "interval := '1 hour'", "evict_after INT DEFAULT 1;", "evict_after INT DEFAULT 3600;")
 	for _, statement := range statements {
 		db.exec(t, patient.Replace(statement))
 	}

@@ -48,7 +48,7 @@ func (f *Fence) Protect(ctx context.Context, db DB, p Protection) error {
 	if err := p.validate(); err != nil {
 		return fmt.Errorf("protect: %w", err)
 	}
-	err := f.inTurn(ctx, db, func(tx *sql.Tx) error { return f.exchange(ctx, tx, p.Table, &p) })
+	err := f.withSchemaLock(ctx, db, func(tx *sql.Tx) error { return f.exchange(ctx, tx, p.Table, &p) })
 	if err != nil {
 		return fmt.Errorf("protect %s: %w", p.Table, suggestInstall(err))
 	}
@@ -92,7 +92,7 @@ func (f *Fence) Unprotect(ctx context.Context, db DB, table string) error {
 	if err := checkTable(table); err != nil {
 		return fmt.Errorf("unprotect: %w", err)
 	}
-	err := f.inTurn(ctx, db, func(tx *sql.Tx) error { return f.exchange(ctx, tx, table, nil) })
+	err := f.withSchemaLock(ctx, db, func(tx *sql.Tx) error { return f.exchange(ctx, tx, table, nil) })
 	if err != nil {
 		return fmt.Errorf("unprotect %s: %w", table, err)
 	}

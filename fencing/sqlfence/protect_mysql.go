@@ -42,14 +42,23 @@ func (s site) inInnoDB(schema, table string) error {
 	return nil
 }
 
-// mysqlCheck looks whether this connection has entered the fence. The read locks, because
-// after a commit between fencelock_enter and fencelock_leave, a snapshot would not show that
-// somebody has passed since. It waits for nobody: a row that another has locked is not ours.
-const mysqlCheck = `    IF NOT EXISTS (
-        SELECT 1 FROM fencelock_fence WHERE guard = @guard AND writer = CONNECTION_ID() AND entered FOR UPDATE SKIP LOCKED
-    ) THEN
+// mysqlCheck looks whether this connection has entered the fence, in three steps:
+//
+//  1. A plain read refuses most writes. It locks nothing, because the lock would outlast
+//     the refusal, and no holder could find out whom to evict.
+//  2. A locking read confirms it: after a commit between fencelock_enter and
+//     fencelock_leave, a snapshot would not show that somebody has passed since. It waits
+//     for nobody: a row that another has locked is not ours.
+//  3. A rise of passes shows fencelock_evict who has the lock, also after such a commit.
+const mysqlCheck = `    SELECT COUNT(*) INTO is_entered FROM fencelock_fence WHERE guard = @guard AND writer = CONNECTION_ID() AND entered;
+    IF is_entered THEN
+        SELECT COUNT(*) INTO is_entered FROM fencelock_fence WHERE guard = @guard AND writer = CONNECTION_ID() AND entered
+        FOR UPDATE SKIP LOCKED;
+    END IF;
+    IF NOT is_entered THEN
         SIGNAL SQLSTATE '` + Unfenced + `' SET MESSAGE_TEXT = '` + notEntered + `';
     END IF;
+    UPDATE fencelock_fence SET passes = passes + 1 WHERE guard = @guard;
 `
 
 func mysqlTriggers(p Protection) []trigger {
@@ -59,7 +68,7 @@ func mysqlTriggers(p Protection) []trigger {
 	}
 	var all []trigger
 	for _, write := range writes {
-		body := ""
+		body := "    DECLARE is_entered BOOLEAN;\n"
 		for _, row := range write.rows {
 			body += strings.ReplaceAll(mysqlCheck, "@guard", mysqlGuard(p, row))
 		}

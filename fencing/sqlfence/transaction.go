@@ -4,10 +4,13 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"errors"
 	"fmt"
 	"reflect"
 	"sync/atomic"
 	"time"
+
+	"github.com/fencelock/fencelock/fencing"
 )
 
 // transaction is the transaction of one Do. What fn writes takes effect with its commit
@@ -22,10 +25,10 @@ import (
 type transaction struct {
 	*sql.Tx
 	dialect   Dialect
-	conn      connection // nil in PostgreSQL
-	release   func()     // gives conn back
-	over      bool       // the server has said that it committed or rolled back
-	entered   bool       // fn may have committed between fencelock_enter and fencelock_leave
+	conn      connection          // nil in PostgreSQL
+	release   func()              // gives conn back
+	over      bool                // the server has said that it committed or rolled back
+	entered   []fencing.Sequencer // the fences that were entered, until Do has committed
 	mayCommit atomic.Bool
 }
 
@@ -93,16 +96,41 @@ func (t *transaction) restore(ctx context.Context) error {
 	if t.dialect == SQLite {
 		return t.hook(nil)
 	}
-	if t.entered {
-		return driver.ErrBadConn // protected tables would be open to the next user of this connection
-	}
 	if !t.over { // the next statement would commit what is open
 		if _, err := t.conn.ExecContext(ctx, "ROLLBACK"); err != nil {
 			return err
 		}
 	}
+	if err := t.checkLeft(ctx); err != nil {
+		return err
+	}
 	_, err := t.conn.ExecContext(ctx, `SET autocommit = @fencelock_autocommit`)
 	return err
+}
+
+var errStillEntered = errors.New("the connection has still entered a fence")
+
+// checkLeft returns errStillEntered if the rollback in MySQL has not undone fencelock_enter,
+// because fn has committed. Protected tables would be open to the connection's next user.
+func (t *transaction) checkLeft(ctx context.Context) error {
+	if len(t.entered) == 0 {
+		return nil
+	}
+	// In autocommit mode a read waits for no lock, even under SERIALIZABLE.
+	if _, err := t.conn.ExecContext(ctx, `SET autocommit = 1`); err != nil {
+		return err
+	}
+	for _, seq := range t.entered {
+		const query = `SELECT COUNT(*) FROM fencelock_fence WHERE guard = x'%x' AND writer = CONNECTION_ID() AND entered`
+		var entered bool
+		if err := t.conn.QueryRowContext(ctx, fmt.Sprintf(query, seq.Lock)).Scan(&entered); err != nil {
+			return err
+		}
+		if entered {
+			return errStillEntered
+		}
+	}
+	return nil
 }
 
 // hook makes SQLite call allow before each commit, or stop calling it if allow is nil. In
@@ -132,7 +160,9 @@ func (t *transaction) hook(allow func() bool) error {
 func (t *transaction) commit() error {
 	t.mayCommit.Store(true)
 	err := commit(t.Tx)
-	t.over = err == nil
+	if err == nil {
+		t.over, t.entered = true, nil
+	}
 	return err
 }
 
@@ -140,18 +170,21 @@ func (t *transaction) commit() error {
 const restoring = 2 * time.Second
 
 // close rolls back what was not committed, and returns the connection to the pool in its
-// original state, or closes it if that is not possible.
-func (t *transaction) close() {
+// original state, or closes it if that is not possible. It reports whether it found that fn
+// had committed.
+func (t *transaction) close() (committed bool) {
 	if t.Tx != nil && t.Rollback() == nil {
 		t.over = true
 	}
 	if t.conn == nil {
-		return
+		return false
 	}
 	defer t.release()
 	ctx, cancel := context.WithTimeout(context.Background(), restoring)
 	defer cancel()
-	if err := t.restore(ctx); err != nil {
+	err := t.restore(ctx)
+	if err != nil {
 		_ = t.conn.Raw(func(any) error { return driver.ErrBadConn })
 	}
+	return errors.Is(err, errStillEntered)
 }

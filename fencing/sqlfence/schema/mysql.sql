@@ -3,7 +3,7 @@ CREATE TABLE IF NOT EXISTS fencelock_fence (
     guard VARBINARY(255) NOT NULL PRIMARY KEY,
     token BIGINT NOT NULL CHECK (token > 0),    -- the highest that was admitted
     writer BIGINT UNSIGNED NOT NULL DEFAULT 0,  -- the connection that passed last
-    passes BIGINT UNSIGNED NOT NULL DEFAULT 0,  -- how often the fence was passed
+    passes BIGINT UNSIGNED NOT NULL DEFAULT 0,  -- raised by every transaction in which the writer locks the row
     raised BOOLEAN NOT NULL DEFAULT FALSE,      -- the last pass raised the token
     entered BOOLEAN NOT NULL DEFAULT FALSE      -- the writer is between fencelock_enter and fencelock_leave
 ) ENGINE = InnoDB;
@@ -24,8 +24,9 @@ BEGIN
 END;
 
 -- fencelock_evict ends the session that holds a fence with a lower token. Only a transaction of its own can read
--- that session's uncommitted row, so the caller's must have ended.
-CREATE PROCEDURE IF NOT EXISTS fencelock_evict(lock_name VARBINARY(255), lock_token BIGINT) SQL SECURITY INVOKER
+-- that session's uncommitted row, so the caller's must have ended. An uncommitted rise of passes proves that it is the
+-- writer who has locked the row. Without that proof nobody is evicted.
+CREATE PROCEDURE IF NOT EXISTS fencelock_evict(lock_name VARBINARY(255), lock_token BIGINT, OUT evicted BOOLEAN) SQL SECURITY INVOKER
 BEGIN
     DECLARE holder, uncommitted, committed BIGINT UNSIGNED;
     DECLARE CONTINUE HANDLER FOR NOT FOUND, 1094 BEGIN END; -- no such row, or the session has ended by itself
@@ -44,20 +45,23 @@ BEGIN
     START TRANSACTION READ ONLY;
     SELECT passes INTO committed FROM fencelock_fence WHERE guard = lock_name;
     COMMIT;
-    IF uncommitted > COALESCE(committed, 0) THEN
+    SET evicted = uncommitted > COALESCE(committed, 0);
+    IF evicted THEN
         KILL holder;
     END IF;
 END;
 
 -- fencelock_pass is fencelock_advance, and with entering it is fencelock_enter.
 -- All its reads lock: a plain read would start the transaction's snapshot before the next fence is passed.
+-- If the caller has started it, MariaDB's innodb_snapshot_isolation refuses a row that has changed since. MySQL skips that comment.
 CREATE PROCEDURE IF NOT EXISTS fencelock_pass(lock_text TEXT CHARACTER SET utf8mb4, lock_token BIGINT, entering BOOLEAN)
 SQL SECURITY INVOKER
 BEGIN
-    DECLARE patience INT DEFAULT 1; -- how many seconds an older holder may keep a newer one waiting
+    DECLARE evict_after INT DEFAULT 1; -- how many seconds an older holder may keep a newer one waiting
     DECLARE own_timeout BIGINT DEFAULT @@innodb_lock_wait_timeout;
     DECLARE lock_name BLOB DEFAULT CAST(lock_text AS BINARY);
     DECLARE highest, lowest, passed BIGINT;
+    DECLARE evicted BOOLEAN;
     DECLARE message VARCHAR(128);
 
     CALL fencelock_need_transaction();
@@ -75,10 +79,19 @@ BEGIN
         BEGIN
             SET innodb_lock_wait_timeout = own_timeout;
             ROLLBACK;
-            CALL fencelock_evict(lock_name, lock_token);
+            CALL fencelock_evict(lock_name, lock_token, evicted);
+            START TRANSACTION READ ONLY;
+            SET message = CONCAT('fencelock 40001: the fence was busy, and ', IF(evicted, 'an older holder', 'nobody'),
+                ' was evicted. Roll back and restart the transaction.');
+            SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213, MESSAGE_TEXT = message;
+        END;
+        DECLARE EXIT HANDLER FOR 1020 -- the row has changed since the snapshot
+        BEGIN
+            SET innodb_lock_wait_timeout = own_timeout;
+            ROLLBACK;
             START TRANSACTION READ ONLY;
             SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213, MESSAGE_TEXT =
-                'fencelock 40001: the fence was busy, and any older holder is now evicted. Roll back and restart the transaction.';
+                'fencelock 40001: a read before the fence hides what was written since. Roll back and restart the transaction.';
         END;
 
         IF (lock_token > 0 AND LENGTH(lock_name) <= 255
@@ -86,7 +99,8 @@ BEGIN
             SIGNAL SQLSTATE 'FL004' SET MESSAGE_TEXT = 'fencelock FL004: want the name of a lock and a token above 0';
         END IF;
 
-        SET innodb_lock_wait_timeout = patience;
+        SET innodb_lock_wait_timeout = evict_after;
+        /*M!100618 SET STATEMENT innodb_snapshot_isolation = ON FOR */
         INSERT INTO fencelock_fence VALUES (lock_name, lock_token, CONNECTION_ID(), 1, TRUE, entering)
         ON DUPLICATE KEY UPDATE entered = entering OR (entered AND writer = CONNECTION_ID() AND token = lock_token),
             writer = CONNECTION_ID(), passes = passes + 1, raised = token < lock_token, token = GREATEST(token, lock_token);
@@ -98,6 +112,7 @@ BEGIN
         END IF;
         IF passed = 1 THEN
             -- The floor is read after the insert: if the row was pruned, the floor was raised by then.
+            /*M!100618 SET STATEMENT innodb_snapshot_isolation = ON FOR */
             SELECT MAX(token) INTO lowest FROM fencelock_floor WHERE id = 1 LOCK IN SHARE MODE;
             IF lock_token < lowest THEN
                 SET message = CONCAT('fencelock FL002: token ', lock_token, ' is stale: the floor is at ', lowest,
@@ -121,7 +136,7 @@ CALL fencelock_pass(lock_name, lock_token, TRUE);
 CREATE PROCEDURE IF NOT EXISTS fencelock_leave(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT) SQL SECURITY INVOKER
 BEGIN
     DECLARE was_entered BOOLEAN;
-    UPDATE fencelock_fence SET entered = FALSE
+    UPDATE fencelock_fence SET entered = FALSE, passes = passes + 1
     WHERE guard = CAST(lock_name AS BINARY) AND token = lock_token AND writer = CONNECTION_ID() AND entered;
     SET was_entered = ROW_COUNT() = 1;
     CALL fencelock_need_transaction();

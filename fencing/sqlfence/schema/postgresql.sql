@@ -1,3 +1,6 @@
+-- Installations that each run in a transaction wait for each other. The key is an arbitrary constant.
+DO $$ BEGIN PERFORM pg_advisory_xact_lock(7310575183467340652); END $$;
+
 -- One row for each lock: the highest token that was admitted, and the transaction that passed last.
 CREATE TABLE IF NOT EXISTS fencelock_fence (
     guard text COLLATE "C" PRIMARY KEY,
@@ -16,14 +19,14 @@ INSERT INTO fencelock_floor VALUES (1, 1) ON CONFLICT DO NOTHING;
 -- fencelock_advance raises the fence or refuses the token, and keeps other holders out until the transaction ends.
 CREATE OR REPLACE FUNCTION fencelock_advance(lock_name text, lock_token bigint) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    patience CONSTANT interval := '1 second'; -- how long an older holder may keep a newer one waiting
+    evict_after CONSTANT interval := '1 second'; -- how long an older holder may keep a newer one waiting
     cure CONSTANT text := 'Take the lock again. If new holders are refused too, the cluster is newer than this database '
         '(create it with --token-floor now), or that number was never issued (see "fencelock sql --help").';
     own_timeout CONSTANT text := current_setting('lock_timeout');
     lock_limit CONSTANT interval := nullif(own_timeout, '0');
     statement_limit CONSTANT interval := nullif(current_setting('statement_timeout'), '0');
     deadline timestamptz := clock_timestamp() + lock_limit;
-    wait interval := least(patience, lock_limit, statement_limit / 4);
+    wait interval := least(evict_after, lock_limit, statement_limit / 4);
     tag CONSTANT bigint := hashtextextended(lock_name, 'fencelock_fence'::regclass::oid::bigint);
     is_new boolean;
     lowest bigint;
@@ -49,12 +52,12 @@ BEGIN
             EXIT;
         EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
             IF fencelock_evict(tag, lock_token) THEN
-                deadline := clock_timestamp() + patience + lock_limit; -- the session needs time to end
+                deadline := clock_timestamp() + evict_after + lock_limit; -- the session needs time to end
             ELSIF SQLSTATE = '40P01' OR clock_timestamp() >= deadline THEN
                 RAISE;
             END IF;
             -- The server looks for deadlocks only during a wait that outlasts deadlock_timeout.
-            wait := least(patience + current_setting('deadlock_timeout')::interval, lock_limit, statement_limit / 2);
+            wait := least(evict_after + current_setting('deadlock_timeout')::interval, lock_limit, statement_limit / 2);
         END;
     END LOOP;
     PERFORM set_config('lock_timeout', own_timeout, true);

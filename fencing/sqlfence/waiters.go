@@ -10,33 +10,33 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// turns lets only one goroutine at a time wait in the database for the fence of one
+// waiters lets only one goroutine at a time wait in the database for the fence of one
 // holder. Otherwise each of them would take up a connection, and above READ COMMITTED
 // PostgreSQL would refuse all of them whenever one gets through.
-type turns struct {
-	taken sync.Map // from turn to a chan struct{} that is closed when it is free again
+type waiters struct {
+	waiting sync.Map // from waiterKey to a chan struct{} that is closed when it is free again
 }
 
-type turn struct {
+type waiterKey struct {
 	db  DB
 	seq fencing.Sequencer
 }
 
-// take waits for the turns of all seqs, which are sorted by guard.
-func (t *turns) take(ctx context.Context, db DB, seqs []fencing.Sequencer) (give func(), err error) {
+// acquire blocks until no other goroutine waits for any of seqs, which are sorted by guard.
+func (w *waiters) acquire(ctx context.Context, db DB, seqs []fencing.Sequencer) (release func(), err error) {
 	if !reflect.ValueOf(db).Comparable() {
 		return func() {}, nil
 	}
 	free := make(chan struct{})
 	mine := 0
-	give = func() {
+	release = func() {
 		for _, seq := range seqs[:mine] {
-			t.taken.Delete(turn{db, seq})
+			w.waiting.Delete(waiterKey{db, seq})
 		}
 		close(free)
 	}
 	for mine < len(seqs) {
-		other, busy := t.taken.LoadOrStore(turn{db, seqs[mine]}, free)
+		other, busy := w.waiting.LoadOrStore(waiterKey{db, seqs[mine]}, free)
 		if !busy {
 			mine++
 			continue
@@ -45,15 +45,15 @@ func (t *turns) take(ctx context.Context, db DB, seqs []fencing.Sequencer) (give
 		case <-other.(chan struct{}):
 		case <-ctx.Done():
 			err := fmt.Errorf("wait for the fence of %q: %w", seqs[mine].Lock, ended(ctx))
-			give()
+			release()
 			return nil, err
 		}
 	}
-	return give, nil
+	return release, nil
 }
 
 // reserved has the drivers' connections that a Do is using through a *sql.Conn. It belongs
-// to the package, because several Fences can be given the same connection.
+// to the package, because several Fences can be releasen the same connection.
 var reserved sync.Map
 
 // reserve keeps other calls of Do off a single connection. database/sql lets two
