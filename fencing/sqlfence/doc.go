@@ -30,8 +30,8 @@
 // If B reads first, and A commits before B passes the fence, then B's data does not
 // include A's update:
 //
-//	MariaDB, REPEATABLE READ (the default) B fails with ErrRestart
-//	MySQL, REPEATABLE READ (the default)   A's update is lost even if B reads again: the
+//	MariaDB, REPEATABLE READ (its default) B fails with ErrRestart
+//	MySQL, REPEATABLE READ (its default)   A's update is lost even if B reads again: the
 //	                                       snapshot is as old as B's first read
 //	READ COMMITTED, any database           A's update is lost
 //	PostgreSQL, above READ COMMITTED       B fails with ErrRestart

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/go-sql-driver/mysql"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
@@ -29,12 +31,21 @@ func networked(t *testing.T, test func(t *testing.T, db, far *database, proxy *n
 			addr := addressOf(db.dsn)
 			proxy := netfault.New(t, addr)
 			dsn := strings.Replace(db.dsn, addr, proxy.Addr(), 1)
-			test(t, db, connect(t, dialect, strings.Replace(dsn, "tcp(", "tapped(", 1)), proxy)
+			dsn = strings.Replace(dsn, "tcp(", "tapped(", 1)
+			if dialect == sqlfence.PostgreSQL {
+				config, err := pgx.ParseConfig(dsn)
+				if err != nil {
+					t.Fatal(err)
+				}
+				config.DialFunc = func(ctx context.Context, _, addr string) (net.Conn, error) { return dialTapped(ctx, addr) }
+				dsn = stdlib.RegisterConnConfig(config)
+			}
+			test(t, db, connect(t, dialect, dsn), proxy)
 		})
 	}
 }
 
-// tap calls back once, when a MySQL client is about to send the given text.
+// tap calls back once, when a client is about to send the given text, in either case.
 type tap struct {
 	text string
 	call func()
@@ -45,7 +56,7 @@ var set atomic.Pointer[tap]
 type tapped struct{ net.Conn }
 
 func (c tapped) Write(b []byte) (int, error) {
-	if t := set.Load(); t != nil && bytes.Contains(b, []byte(t.text)) && set.CompareAndSwap(t, nil) {
+	if t := set.Load(); t != nil && bytes.Contains(bytes.ToUpper(b), bytes.ToUpper([]byte(t.text))) && set.CompareAndSwap(t, nil) {
 		t.call()
 	}
 	return c.Conn.Write(b)
@@ -85,13 +96,8 @@ func TestLostCommitIsUncertain(t *testing.T) {
 				}()
 			}
 			err := f.Do(as(t, 33), far, guard, func(tx *sql.Tx) error {
-				err := insert(db, name)(tx)
-				if db.dialect == sqlfence.MySQL { // another statement comes before the commit
-					set.Store(&tap{"COMMIT", lose})
-				} else {
-					lose()
-				}
-				return err
+				set.Store(&tap{"COMMIT", lose})
+				return insert(db, name)(tx)
 			})
 			if !errors.Is(err, fencing.ErrUncertain) {
 				t.Errorf("%s: got %v, want ErrUncertain", name, err)

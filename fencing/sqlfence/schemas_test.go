@@ -8,8 +8,22 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing/sqlfence"
+	"github.com/fencelock/fencelock/test/require"
 	"github.com/fencelock/fencelock/test/servers"
 )
+
+// Two migrations run the schema at once, each in a transaction.
+func TestOverlappingInstallations(t *testing.T) {
+	db := open(t, sqlfence.PostgreSQL)
+	statements, err := db.dialect.Schema()
+	require.NoError(t, err)
+	first, second, done := db.begin(t, sql.LevelDefault), db.begin(t, sql.LevelDefault), make(chan error, 1)
+	require.NoError(t, inside(statements...)(first))
+	go func() { done <- inside(statements...)(second) }()
+	db.awaitWaiter(t)
+	require.NoError(t, first.Commit())
+	require.NoError(t, <-done)
+}
 
 // Two schemas have a lock of the same name. A waiter in one does not end the session of
 // a holder in the other.

@@ -1,6 +1,8 @@
 package admin
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"io"
 
@@ -21,7 +23,7 @@ type script struct {
 // NewSQLCommand returns "fencelock sql".
 func NewSQLCommand(a *app.App) *cobra.Command {
 	var protection sqlfence.Protection
-	var prune bool
+	var prune, allowEmpty bool
 	cmd := &cobra.Command{
 		Use:   "sql postgresql|mysql|sqlite",
 		Short: "Print the SQL that puts a fence into a database",
@@ -31,7 +33,9 @@ want them. Use mysql for MariaDB too.
 
 With --protect, the schema is followed by triggers that refuse writes to a table
 which have not passed the fence. With --prune, the only statement is one that deletes
-the rows of unused locks; this asks the cluster for its oldest live token.
+the rows of unused locks; this asks the cluster for its oldest live token. It fails if
+nobody holds a lock in the namespace, because a mistyped namespace would make the
+database refuse live holders.
 
 If a number that was never issued has raised a fence, lower it to the token of the
 lock's current holder, which "fencelock inspect" shows:
@@ -51,7 +55,7 @@ lock's current holder, which "fencelock inspect" shows:
 			case prune && protect:
 				return app.Usagef(cmd, "want either --prune or --protect")
 			case prune:
-				return printPrune(a, cmd, dialect)
+				return printPrune(a, cmd, dialect, allowEmpty)
 			case protect:
 				triggers, err := dialect.Triggers(protection)
 				if err != nil {
@@ -71,11 +75,17 @@ lock's current holder, which "fencelock inspect" shows:
 	flags.StringVar(&protection.Guard, "guard", "", "the lock that guards the table, or with --column the first part of its `NAME`")
 	flags.StringVar(&protection.Column, "column", "", "the `COLUMN` that has the rest of the lock's name")
 	flags.BoolVar(&prune, "prune", false, "print the statement that deletes the rows of unused locks")
+	flags.BoolVar(&allowEmpty, "allow-empty", false, "with --prune, accept a namespace in which nobody holds a lock")
 	return cmd
 }
 
-func printPrune(a *app.App, cmd *cobra.Command, dialect sqlfence.Dialect) error {
+func printPrune(a *app.App, cmd *cobra.Command, dialect sqlfence.Dialect, allowEmpty bool) error {
 	return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+		if !allowEmpty {
+			if err := checkInUse(cmd.Context(), c); err != nil {
+				return err
+			}
+		}
 		oldest, err := c.OldestToken(cmd.Context())
 		if err != nil {
 			return err
@@ -86,6 +96,14 @@ func printPrune(a *app.App, cmd *cobra.Command, dialect sqlfence.Dialect) error 
 		}
 		return a.Print(cfg.Output, script{dialect, []string{statement}})
 	})
+}
+
+// checkInUse returns an error if the client's namespace has no locks.
+func checkInUse(ctx context.Context, c *client.Client) error {
+	for _, err := range c.List(ctx, "") {
+		return err
+	}
+	return errors.New("nobody holds a lock in this namespace: check --namespace, and if it is right, add --allow-empty")
 }
 
 // Table writes what the database's shell reads. MySQL's would end a procedure at its first semicolon.

@@ -50,6 +50,8 @@ func TestSQLPrunesUpToTheOldestLiveToken(t *testing.T) {
 
 	floor, err := locks.OldestToken(t.Context())
 	require.NoError(t, err)
+	c.Run("sql", "postgresql", "--prune").Want(t, app.ExitFailure, "--allow-empty")
+	c.Run("sql", "postgresql", "--prune", "--allow-empty").Want(t, app.ExitOK)
 	if next := clitest.Lock(t, locks, "a").Token(); floor <= newer.Token() || floor > next {
 		t.Errorf("without locks: got %v, want more than %v and at most %v", floor, newer.Token(), next)
 	}
