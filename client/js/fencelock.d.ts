@@ -19,7 +19,7 @@ export class LockedError extends FencelockError {
  */
 export class LostError extends FencelockError {}
 
-/** A database's fence has refused the token, because it has seen a higher one. */
+/** A transaction or record operation was refused, and wrote nothing. Take the lock again. */
 export class StaleError extends LostError {}
 
 /** A write may or may not have been applied. Read before you write again. */
@@ -28,14 +28,23 @@ export class UncertainError extends FencelockError {}
 /** No member has answered in time, and nothing was changed. Try again. */
 export class UnavailableError extends FencelockError {}
 
-/** The caller runs under the lock that it asks for, and would wait for itself. */
+/** The caller has waited 10 seconds for a lock under which it was started. Pass the lock on. */
 export class ReentrantError extends FencelockError {}
 
 /** A tick was left out: a later one has started, or it has failed and is not tried again. */
 export class SkippedError extends FencelockError {}
 
-/** The fence would protect nothing where it was called. Correct the program. */
+/**
+ * Nothing was written, and taking the lock again cannot help: the program uses the fence wrongly,
+ * or the fence is not installed, or is ahead of the cluster. The message says what to correct.
+ */
 export class FenceError extends FencelockError {}
+
+/** The login is wrong or missing, or its user lacks a grant for the lock. */
+export class DeniedError extends FencelockError {}
+
+/** TLS is set up wrongly: a file, the CA, the client certificate, or the scheme of an endpoint. */
+export class TLSError extends FencelockError {}
 
 /** Options of each call. Those of a client are the defaults of its calls. */
 export interface ClaimOptions {
@@ -84,7 +93,10 @@ export interface ClientOptions extends ClaimOptions {
   endpoints?: string | readonly string[]
   user?: string
   password?: string
-  /** As for tls.connect: the contents of the files, not their names. */
+  /**
+   * As for tls.connect: the contents of the files, not their names. The default is the files in
+   * FENCELOCK_CLIENT_CACERT, FENCELOCK_CLIENT_CERT and FENCELOCK_CLIENT_KEY.
+   */
   tls?: {
     ca?: string | Buffer | Array<string | Buffer>
     cert?: string | Buffer
@@ -101,7 +113,7 @@ export type OnceResult<T> = { ran: true; value: T } | { ran: false; value?: unde
 
 /** A cluster. Create one client and share it. It connects on first use. */
 export class Client {
-  /** Throws TypeError or RangeError if an option is unknown or invalid. */
+  /** Throws TypeError, RangeError or TLSError if an option is unknown or invalid. */
   constructor(options?: ClientOptions)
   lock: typeof lock
   semaphore: typeof semaphore
@@ -114,7 +126,8 @@ export class Client {
 
 /**
  * Waits for a lock, runs work under it, releases it, and returns what work has returned. If work
- * throws, so does lock. Otherwise, it rejects with LostError if the lock was lost meanwhile.
+ * throws, so does lock. If the lock was lost meanwhile, it rejects with LostError, whose cause is
+ * the error of work, if any; an error of this package is passed on as it is.
  *
  * This function and the next four use a shared client for FENCELOCK_HTTP.
  */
@@ -156,15 +169,20 @@ export function once<T>(
   options?: OnceOptions,
 ): Promise<OnceResult<T>>
 
-/** Wraps a function, so that each call runs under a lock. name may depend on the arguments. */
+/**
+ * Wraps a function, so that each call runs under a lock. work gets the lock, and then the call's
+ * arguments. name may depend on the arguments.
+ */
 export function locked<This, Args extends unknown[], T>(
   name: string | ((this: This, ...args: Args) => string),
-  work: (this: This, ...args: Args) => T | PromiseLike<T>,
-  options?: LockOptions,
+  work: (this: This, lock: Lock, ...args: Args) => T | PromiseLike<T>,
+  options?: ExclusiveOptions,
 ): (this: This, ...args: Args) => Promise<T>
-
-/** Returns the innermost exclusive lock under which the caller was started, or throws. */
-export function currentLock(): Lock
+export function locked<This, Args extends unknown[], T>(
+  name: string | ((this: This, ...args: Args) => string),
+  work: (this: This, hold: Hold, ...args: Args) => T | PromiseLike<T>,
+  options: LockOptions,
+): (this: This, ...args: Args) => Promise<T>
 
 /** A lock in any mode, or a permit. Only an exclusive lock has a token. */
 export interface Hold {
@@ -200,7 +218,12 @@ export interface Lock extends Hold {
   fence(dialect: Dialect, tx: Connection | QueryFunction): Promise<void>
   fence<T>(dialect: Dialect, tx: Connection | QueryFunction, work: TransactionWork<T>): Promise<T>
   /** Calls the function transaction with this lock. */
-  transaction<T>(dialect: Dialect, db: Connection | Pool, work: TransactionWork<T>): Promise<T>
+  transaction<T>(
+    dialect: Dialect,
+    db: Connection | Pool,
+    work: TransactionWork<T>,
+    options?: TransactionOptions,
+  ): Promise<T>
 }
 
 /** "mysql" is also for MariaDB. */
@@ -228,11 +251,16 @@ export interface Transaction {
   query<Result = any>(statement: string | object, parameters?: unknown): Promise<Result>
 }
 
+export interface TransactionOptions {
+  /** The default is that of the connection. SQLite is always serializable. */
+  isolation?: "read committed" | "repeatable read" | "serializable"
+}
+
 export type TransactionWork<T> = (tx: Transaction) => T | PromiseLike<T>
 
 /**
  * Passes the fence of one or more locks. Call it first in a transaction of your own, and roll back
- * if it rejects: with StaleError if a newer holder has passed, with FenceError if tx is a pool or
+ * if it rejects: with StaleError if the token is out of date, with FenceError if tx is a pool or
  * has no open transaction, or with the driver's error.
  *
  * It then calls work, if any, and rejects with UncertainError if the transaction ends meanwhile.
@@ -251,11 +279,13 @@ export function fence<T>(
 
 /**
  * Begins a transaction, passes the fence, calls work, and commits; if work throws, it rolls back.
- * It has the errors of fence. UncertainError means that something may have been committed.
+ * It has the errors of fence. UncertainError means that something may have been committed. If the
+ * rollback fails, it closes the connection.
  */
 export function transaction<T>(
   dialect: Dialect,
   database: Connection | Pool,
   locks: Guard | readonly Guard[],
   work: TransactionWork<T>,
+  options?: TransactionOptions,
 ): Promise<T>

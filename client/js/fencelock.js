@@ -17,17 +17,16 @@
 //
 //   lib/client.js     the calls that take locks
 //   lib/options.js    checks their arguments, and a client's settings
-//   lib/context.js    which locks the running code holds
+//   lib/context.js    notices code that waits for its own lock
 //   lib/acquire.js    waits in a lock's queue
 //   lib/lock.js       a lock that is held
 //   lib/records.js    the records behind it
 //   lib/runs.js       jobs that run once per tick
-//   lib/sql.js        the fence in a database, with guards.js, dialects.js and drivers.js
+//   lib/sql.js        the fence in a database, with block.js, guards.js, dialects.js and drivers.js
 //   lib/session.js    sessions and their claims
 //   lib/keeper.js     starts the worker thread, which runs lib/renewals.js
 //   lib/transport.js  hedges and retries requests; lib/http.js sends one
 
 export { Client, acquire, lock, locked, once, semaphore } from "./lib/client.js"
-export { currentLock } from "./lib/context.js"
 export * from "./lib/errors.js"
 export { fence, transaction } from "./lib/sql.js"

@@ -1,8 +1,9 @@
 // The calls that take locks.
 
 import { acquireClaim } from "./acquire.js"
-import { refuseReentry, runHolding } from "./context.js"
+import { runHolding, watchReentry } from "./context.js"
 import { FencelockError } from "./errors.js"
+import { explainFailure } from "./guards.js"
 import { Hold, Lock, confirm, release } from "./lock.js"
 import { WAIT_OPTIONS, checkFunction, parseSettings, parseTarget } from "./options.js"
 import { formatTick, runOnce } from "./runs.js"
@@ -85,19 +86,24 @@ export class Client {
     } catch (error) {
       // Node's own functions wrap the reason of their signal in an AbortError.
       const lost = error?.name === "AbortError" && claim.signal.aborted
-      throw lost && error.cause === claim.signal.reason ? error.cause : error
+      if (lost && error.cause === claim.signal.reason) throw error.cause
+      throw await explainFailure([claim], error)
     }
   }
 
-  #acquire(target) {
-    refuseReentry(target, this.#endpoints)
+  async #acquire(target) {
     const client = {
       transport: this.#transport,
       sessions: this.#sessions,
       warn: this.#warn,
       closed: this.#scope.signal,
     }
-    return keepAlive(acquireClaim(client, target))
+    const scope = watchReentry(target, this.#endpoints)
+    try {
+      return await keepAlive(acquireClaim(client, { ...target, signal: scope.signal }))
+    } finally {
+      scope.abort()
+    }
   }
 }
 
@@ -112,12 +118,12 @@ function wrap(getClient, name, work, options) {
   parseTarget(typeof name === "function" ? "unknown" : name, options, {}, LOCK_OPTIONS)
   const wrapper = async function (...args) {
     const lockName = typeof name === "function" ? name.apply(this, args) : name
-    return getClient().lock(lockName, () => work.apply(this, args), options)
+    return getClient().lock(lockName, (hold) => work.call(this, hold, ...args), options)
   }
   // Frameworks go by both: Express, for one, knows an error handler by its four parameters.
   return Object.defineProperties(wrapper, {
     name: { value: work.name },
-    length: { value: work.length },
+    length: { value: Math.max(work.length - 1, 0) },
   })
 }
 

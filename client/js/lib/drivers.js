@@ -46,13 +46,26 @@ export async function queryFunction(dialect, connection) {
 // So it has to return something that only the database computes.
 async function proven(query) {
   const result = await query("SELECT UPPER('fencelock proof') AS proof")
-  if (!inspect(result, { depth: 4, customInspect: false }).includes("FENCELOCK PROOF")) {
+  if (!textOf(result).includes("FENCELOCK PROOF")) {
     throw new FenceError(
       "the query function did not return the rows of its statement, so it would hide a refusal: " +
         "return the promise of the driver's or ORM's raw query",
     )
   }
   return async (...args) => query(...args)
+}
+
+/** Returns a result as text to search, since drivers and ORMs agree on no form for rows. */
+export function textOf(result) {
+  return inspect(result, { depth: 4, customInspect: false })
+}
+
+/** Closes a connection, which ends its transaction, and reports whether it knew how to. */
+export function close(connection) {
+  if ("processID" in connection) connection.end().catch(() => {})
+  else if ("threadId" in connection) connection.destroy()
+  else return false
+  return true
 }
 
 export function isPool(database) {

@@ -35,3 +35,11 @@ export class SkippedError extends FencelockError {
 export class FenceError extends FencelockError {
   name = "FenceError"
 }
+
+export class DeniedError extends FencelockError {
+  name = "DeniedError"
+}
+
+export class TLSError extends FencelockError {
+  name = "TLSError"
+}

@@ -16,11 +16,14 @@ export async function release(claim) {
 
 /** Throws unless the claim has held until now. */
 export async function confirm(claim) {
-  claim.check()
   try {
+    claim.check()
     await keepAlive(claim.verify())
   } catch (cause) {
-    if (cause instanceof LostError) throw cause
+    if (cause instanceof LostError) {
+      const message = "the work is done, and its acknowledged writes stay: do not repeat them. But"
+      throw new LostError(`${message} ${claim.ending}`, cause.cause && { cause: cause.cause })
+    }
     const message = `the work is done, but lock ${claim.name} may have been broken meanwhile`
     throw new UncertainError(`${message}: ${cause.message}`, { cause })
   }
@@ -84,7 +87,7 @@ export class Lock extends Hold {
     return fence(dialect, tx, this, work)
   }
 
-  transaction(dialect, database, work) {
-    return transaction(dialect, database, this, work)
+  transaction(dialect, database, work, options) {
+    return transaction(dialect, database, this, work, options)
   }
 }

@@ -1,8 +1,10 @@
 // Checks settings and arguments before anything is sent. No error here quotes an endpoint or a
 // login as it was given, because a mistake can put a password anywhere in it.
 
+import { readFileSync } from "node:fs"
 import { hostname } from "node:os"
 import { createSecureContext } from "node:tls"
+import { TLSError } from "./errors.js"
 
 const DEFAULT_ENDPOINT = "127.0.0.1:2382"
 const DEFAULT_TTL = 15
@@ -10,13 +12,20 @@ const MAX_TTL = 60
 const MAX_NAME = 255 // bytes
 const MAX_LIMIT = 10_000
 
+const ISOLATION_LEVELS = ["read committed", "repeatable read", "serializable"]
+const TLS_VARIABLES = {
+  ca: "FENCELOCK_CLIENT_CACERT",
+  cert: "FENCELOCK_CLIENT_CERT",
+  key: "FENCELOCK_CLIENT_KEY",
+}
+
 const CLAIM_DEFAULTS = ["ttl", "owner", "labels"]
 export const WAIT_OPTIONS = [...CLAIM_DEFAULTS, "timeout", "signal"]
 
 /** Returns a client's settings: those of its transport, the defaults of its locks, and warn. */
 export function parseSettings(options = {}) {
   checkKeys(options, ["endpoints", "user", "password", "tls", "logger", ...CLAIM_DEFAULTS])
-  const { tls, logger, ttl, owner, labels } = options
+  const { tls = readTLSFiles(), logger, ttl, owner, labels } = options
   const given = options.endpoints ?? (process.env.FENCELOCK_HTTP || DEFAULT_ENDPOINT)
   const list = typeof given === "string" ? given.split(",") : given
   if (!Array.isArray(list) || list.length === 0) {
@@ -25,8 +34,8 @@ export function parseSettings(options = {}) {
   const urls = list.map((text, index) => parseEndpoint(text, index, tls ? "https" : "http"))
   if (tls !== undefined) {
     checkKeys(tls, ["ca", "cert", "key", "passphrase", "pfx", "servername"])
-    createSecureContext(tls) // throws if a key or certificate is unusable
-    if (urls.some((url) => url.protocol !== "https:")) {
+    checkTLS(tls)
+    if (options.tls && urls.some((url) => url.protocol !== "https:")) {
       throw new TypeError("tls is set, but an endpoint begins with http://: use https://")
     }
   }
@@ -43,6 +52,31 @@ export function parseSettings(options = {}) {
     warn: logger
       ? (message) => logger.warn(`fencelock: ${message}`)
       : (message) => process.emitWarning(message, "FencelockWarning"),
+  }
+}
+
+// Returns the files that the command line would use, if any.
+function readTLSFiles() {
+  let tls
+  for (const [option, variable] of Object.entries(TLS_VARIABLES)) {
+    if (!process.env[variable]) continue
+    try {
+      tls = { ...tls, [option]: readFileSync(process.env[variable]) }
+    } catch (error) {
+      throw new TLSError(`${variable} must name a file that can be read (${error.code})`)
+    }
+  }
+  return tls
+}
+
+function checkTLS(tls) {
+  if (Boolean(tls.cert) !== Boolean(tls.key)) {
+    throw new TLSError("a client certificate and its key go together: give both")
+  }
+  try {
+    createSecureContext(tls)
+  } catch (cause) {
+    throw new TLSError(`a key or certificate is unusable: ${cause.message}`, { cause })
   }
 }
 
@@ -143,6 +177,14 @@ function formatLabels(defaults = {}, labels = {}) {
     return `${key}=${value}`
   })
   return pairs.join(",") || undefined
+}
+
+/** Returns the isolation level in the options of a transaction, if any. */
+export function parseIsolation(options = {}) {
+  checkKeys(options, ["isolation"])
+  const { isolation } = options
+  if (isolation === undefined || ISOLATION_LEVELS.includes(isolation)) return isolation
+  throw new TypeError(`isolation must be one of: ${ISOLATION_LEVELS.join(", ")}`)
 }
 
 export function checkFunction(work) {

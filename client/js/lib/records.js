@@ -4,7 +4,7 @@
 // duplicates is applied. For that, operations run one at a time. A write without an answer is
 // repeated before the next operation: once it has one, no duplicate can be applied any more.
 
-import { FencelockError, UncertainError } from "./errors.js"
+import { FencelockError, LostError, UncertainError } from "./errors.js"
 import { Scope } from "./time.js"
 import { refusal } from "./transport.js"
 
@@ -45,9 +45,13 @@ export class Records {
 
   #enqueue(operation) {
     const result = this.#queue.then(async () => {
-      this.#claim.check()
-      if (this.#undecided) await this.#decide()
-      return operation()
+      try {
+        this.#claim.check()
+        if (this.#undecided) await this.#decide()
+        return await operation()
+      } catch (error) {
+        throw error instanceof LostError ? this.#claim.staleError() : error
+      }
     })
     this.#queue = result.catch(() => {})
     return result

@@ -53,7 +53,7 @@ class Renewer {
     await sleep(due(), signal)
     while (!signal.aborted && this.#deadline.remaining() > 0) {
       const renewed = await this.#renew()
-      // A refusal is not retried in haste: each wrong password counts against this address.
+      // A refusal is not retried at once: it rarely passes, and members throttle wrong passwords.
       await sleep(renewed ? due() : interval, signal)
     }
   }

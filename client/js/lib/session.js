@@ -1,6 +1,6 @@
 // Sessions, and the claims that are made in them.
 
-import { FencelockError, LostError, UnavailableError } from "./errors.js"
+import { FencelockError, LostError, StaleError, UnavailableError } from "./errors.js"
 import { startKeeper } from "./keeper.js"
 import { Deadline, Scope, sleep, untilAborted } from "./time.js"
 import { pathOf, refusal } from "./transport.js"
@@ -8,6 +8,7 @@ import { pathOf, refusal } from "./transport.js"
 const MAX_CLAIMS = 100 // in a cluster with users, larger sessions slow everybody down
 const MAX_PREFIX = 247 // bytes
 const VERIFICATIONS_PER_RENEWAL = 20
+const MAX_NAMES = 10 // in a warning
 const WATCH_INTERVAL = 1000 // timers stand still during a suspend, so none may run for long
 
 /** The sessions of one client: one for each TTL, and more if those are full. */
@@ -16,6 +17,7 @@ export class Sessions {
   #warn
   #open = new Set()
   #opening = new Map() // by TTL: a promise that resolves when the attempt is over
+  #failure // the last one since a session was opened
 
   constructor(transport, warn) {
     this.#transport = transport
@@ -25,7 +27,9 @@ export class Sessions {
   /** Returns a new Claim in a session with this TTL, which is opened if necessary. */
   async claim(target, ttl, signal, onFailure) {
     for (;;) {
-      if (signal.aborted) throw new UnavailableError("no session could be opened in time")
+      if (signal.aborted) {
+        throw new UnavailableError(this.#failure?.message ?? "no session could be opened in time")
+      }
       const session = [...this.#open].find((candidate) => candidate.accepts(ttl))
       if (session) return session.claim(target)
       if (this.#opening.has(ttl)) {
@@ -49,7 +53,11 @@ export class Sessions {
       query: { ttl, prefix: prefixOf(name) },
       expect: (response) => response.json?.session,
     }
-    const response = await this.#transport.request(request, signal, onFailure)
+    const response = await this.#transport.request(request, signal, (error) => {
+      this.#failure = error
+      onFailure(error)
+    })
+    this.#failure = undefined
     if (!response.ok) throw refusal(`lock ${name}`, response)
     const session = new Session(this.#transport, keeper, this.#warn, ttl, response)
     this.#open.add(session)
@@ -105,7 +113,7 @@ class Session {
     this.#keeper.flush()
     if (!this.signal.aborted && this.#deadline.remaining() <= 0) {
       const why = this.#failure?.message ?? "the process was paused, or no member answered"
-      this.end(`it was not renewed in time: ${why}`, this.#failure)
+      this.#lose(`it was not renewed in time: ${why}`, this.#failure)
     }
     return !this.signal.aborted
   }
@@ -142,6 +150,18 @@ class Session {
     return this.closed
   }
 
+  #lose(why, cause) {
+    const names = this.#heldNames()
+    this.end(why, cause)
+    if (names) this.warn(`lost the session of ${names}: ${why}`)
+  }
+
+  #heldNames() {
+    const names = [...this.#claims].filter((claim) => claim.sequencer).map(({ name }) => name)
+    const more = names.length > MAX_NAMES ? ` and ${names.length - MAX_NAMES} more` : ""
+    return names.slice(0, MAX_NAMES).join(", ") + more
+  }
+
   async #watch() {
     while (!this.signal.aborted) {
       await sleep(Math.min(this.#deadline.remaining(), WATCH_INTERVAL), this.signal)
@@ -160,18 +180,20 @@ class Session {
         this.#idle = this.#claims.size === 0
         break
       case "failed":
-        if (!this.#failure && this.#claims.size > 0) this.warn(`renewal failed: ${message}`)
+        if (!this.#failure && this.#claims.size > 0) {
+          this.warn(`renewal failed for ${this.#heldNames() || "waiting requests"}: ${message}`)
+        }
         this.#failure = new FencelockError(message)
         break
       case "gone":
-        this.end(message, this.#failure ?? new FencelockError(message))
+        this.#lose(message, this.#failure ?? new FencelockError(message))
         break
       case "exit":
         this.end("the process is exiting")
     }
   }
 
-  // A renewal does not say that one of the session's locks was broken, so they are asked in turn.
+  // A renewal does not say that one of the session's locks was broken, so each one is verified.
   #verifySome() {
     const due = [...this.#claims].filter((claim) => claim.sequencer && !claim.verifying)
     for (const claim of due.slice(0, VERIFICATIONS_PER_RENEWAL)) {
@@ -186,6 +208,8 @@ class Session {
 class Claim {
   /** Set once the claim holds. */
   sequencer
+  /** Set once the claim has ended: a clause that says how. */
+  ending
   verifying = false
   #number
   #limit
@@ -208,6 +232,12 @@ class Claim {
   check() {
     if (!this.signal.aborted) this.session.alive()
     this.signal.throwIfAborted()
+  }
+
+  /** Returns the error for an operation that was not applied, because the claim has ended. */
+  staleError() {
+    const { message, cause } = this.signal.reason
+    return new StaleError(`this operation was refused, because ${message}`, cause && { cause })
   }
 
   /** Sends a request about this claim's lock, with its sequencer if it has one. */
@@ -248,15 +278,17 @@ class Claim {
 
   #lose(why, cause) {
     if (this.signal.aborted) return
+    this.ending = `lock ${this.name} was lost: ${why}`
     const advice = "Take it again and start from a fresh read; what was written before stays"
-    const message = `lock ${this.name} was lost: ${why}. ${advice}`
-    this.#scope.abort(new LostError(message, cause && { cause }))
+    this.#scope.abort(new LostError(`${this.ending}. ${advice}`, cause && { cause }))
   }
 
   /** Ends a claim of which nothing is left in the cluster. */
   forget() {
-    const message = `lock ${this.name} was released: await all work before its function returns`
-    if (!this.signal.aborted) this.#scope.abort(new LostError(message))
+    if (!this.signal.aborted) {
+      this.ending = `lock ${this.name} was released`
+      this.#scope.abort(new LostError(`${this.ending}: await all work before its function returns`))
+    }
     this.session.forget(this)
   }
 

@@ -1,21 +1,17 @@
 // The fence in the caller's database. It is a function there (docs/sql.md): this module only calls
 // it, and makes sure that the call and the caller's statements share one transaction.
 
+import { EndedEarlyError, enteredGuards, runBlock } from "./block.js"
 import { dialectOf, fenceCode, isConflict, refusesCommit } from "./dialects.js"
-import { checkOut, isPool, queryFunction } from "./drivers.js"
-import { FenceError, FencelockError, LostError, UncertainError } from "./errors.js"
-import { confirmed, explain, guardsOf, noTransaction } from "./guards.js"
-import { checkFunction } from "./options.js"
+import { checkOut, close, isPool, queryFunction } from "./drivers.js"
+import { FenceError, UncertainError } from "./errors.js"
+import { explainFailure, explainRefusal, guardsOf, noTransaction } from "./guards.js"
+import { checkFunction, parseIsolation } from "./options.js"
 import { now } from "./time.js"
 
 const RETRY_LIMIT = 60_000 // for conflicts at the fence, before the caller's function has run
 
-const COMMENTS = /^(\s|;|--.*\n|\/\*[^]*?\*\/)*/
-const ENDS_TRANSACTION =
-  /^(begin|commit|end|abort|(start|prepare)\s+transaction|rollback(?!(\s+\w+)?\s+to\b))\b/i
-
 const busy = new WeakSet() // the connections that a call of transaction is using
-const blocks = new WeakMap() // for each connection, the guards of the blocks that are running on it
 
 export async function fence(dialectName, connection, locks, work) {
   const dialect = dialectOf(dialectName)
@@ -23,37 +19,41 @@ export async function fence(dialectName, connection, locks, work) {
   if (work !== undefined) checkFunction(work)
   const query = await queryFunction(dialectName, connection)
   // In MySQL, the call itself fails outside a transaction.
-  if (dialectName === "sqlite" && !(await dialect.inTransaction(query))) throw noTransaction()
-  await pass(query, guards, work ? dialect.enter : dialect.advance)
-  if (dialectName === "postgresql") await pass(query, guards.slice(0, 1), dialect.leave)
-  if (!work) return undefined
+  if (dialectName !== "mysql" && !(await dialect.inTransaction(query))) throw noTransaction()
 
-  // Blocks of one lock do not nest in the database, so only the outermost one leaves.
-  const outer = blocks.get(connection) ?? []
-  const own = guards.filter(({ name }) => !outer.some((guard) => guard.name === name))
-  blocks.set(connection, [...outer, ...own])
+  // Blocks of one lock do not nest in the database, so only the outermost one enters and leaves.
+  const entered = dialect.enterOutlastsCommit ? enteredGuards(dialectName, connection, guards) : []
+  const own = work ? guards.filter((guard) => !entered.includes(guard)) : []
+  for (const guard of guards) {
+    await pass(dialect, query, guard, own.includes(guard) ? dialect.enter : dialect.advance)
+  }
+  if (!work) return undefined
   try {
-    return await runBlock(dialectName, query, own, work)
+    return await runBlock(dialectName, connection, query, own, work)
   } catch (error) {
-    // The caller may still commit, and must not leave protected tables open.
-    if (dialectName !== "postgresql") await leave(dialect, query, own).catch(() => {})
-    throw error
-  } finally {
-    const others = blocks.get(connection)?.filter((guard) => !own.includes(guard))
-    blocks.set(connection, others)
+    // A conflict keeps its form, by which ORMs know to run the transaction again.
+    throw isConflict(error) ? error : await explainFailure(claimsOf(guards), error)
   }
 }
 
-export async function transaction(dialectName, database, locks, work) {
-  dialectOf(dialectName)
+export async function transaction(dialectName, database, locks, work, options) {
+  const dialect = dialectOf(dialectName)
   const guards = guardsOf(locks)
   checkFunction(work)
+  const isolation = parseIsolation(options)
   if (typeof database === "function") {
     throw new FenceError("a function may use any connection: call fence() in its own transaction")
   }
   const pooled = isPool(database)
   if (pooled && work.length === 0) {
     throw new FenceError("queries on the pool are not fenced: use the handle, as in (tx) => ...")
+  }
+  const [entered] = enteredGuards(dialectName, database, guards)
+  if (entered) {
+    throw new FenceError(
+      `this code runs inside another transaction of ${entered.name}, and would wait for it: ` +
+        "pass its handle on, or start this one after it has ended",
+    )
   }
   const { connection, release } = pooled ? await checkOut(database) : { connection: database }
   const state = { broken: false }
@@ -63,16 +63,13 @@ export async function transaction(dialectName, database, locks, work) {
   try {
     const query = await queryFunction(dialectName, connection)
     return await exclusively(connection, async () => {
-      if (await dialectOf(dialectName).inTransaction(query)) {
+      if (await dialect.inTransaction(query)) {
         state.broken = pooled // or the pool would lend it out again
         throw new FenceError(
-          "the connection has an open transaction, which is not ours to end: " +
-            "call fence() as its first statement instead",
+          "the connection is already in a transaction: call fence() as its first statement instead",
         )
       }
-      blocks.set(connection, guards)
-      const result = transact(dialectName, query, guards, work, state)
-      return result.finally(() => blocks.delete(connection))
+      return transact({ dialectName, connection, query, guards, isolation, state }, work)
     })
   } finally {
     if (!state.broken) connection?.off?.("error", onError)
@@ -96,13 +93,12 @@ async function exclusively(connection, work) {
 }
 
 // Begins, fences, runs and ends a transaction. Sets state.broken if the connection is unusable.
-async function transact(dialectName, query, guards, work, state) {
+async function transact({ dialectName, connection, query, guards, isolation, state }, work) {
   const dialect = dialectOf(dialectName)
-  const cleanUp = (statement) => query(statement).catch(() => (state.broken = true))
   if (dialect.prepare) await query(dialect.prepare)
   try {
-    await begin(dialect, query, guards)
-    const result = await runBlock(dialectName, query, guards, work)
+    await begin(dialect, query, guards, isolation)
+    const result = await runBlock(dialectName, connection, query, guards, work)
     await query("COMMIT").catch((cause) => {
       if (refusesCommit(cause)) throw cause
       const message = "the transaction may have been committed: read before you run it again"
@@ -110,131 +106,72 @@ async function transact(dialectName, query, guards, work, state) {
     })
     return result
   } catch (error) {
-    await query("ROLLBACK").catch(() => {
-      state.broken ||= dialectName !== "sqlite" // which fails if it has rolled back by itself
-    })
-    throw state.broken ? await explainDisconnect(guards, error) : error
+    try {
+      await rollBack(query)
+      if (error instanceof EndedEarlyError && dialect.enterOutlastsCommit) {
+        await closeProtectedTables(dialect, query, guards)
+      }
+    } catch (failure) {
+      // The transaction may still be open, and the connection's next user would commit it.
+      state.broken = true
+      if (!close(connection)) {
+        throw new UncertainError(
+          `the rollback has failed (${failure.message}): close the connection, and read before ` +
+            `you run the transaction again (${error?.message ?? error})`,
+          { cause: error },
+        )
+      }
+    }
+    throw state.broken ? await explainFailure(claimsOf(guards), error) : error
   } finally {
     // On a connection whose rollback has failed, this could commit.
-    if (dialect.restore && !state.broken) await cleanUp(dialect.restore)
+    if (dialect.restore && !state.broken) {
+      await query(dialect.restore).catch(() => (state.broken = true))
+    }
   }
 }
 
-async function begin(dialect, query, guards) {
+async function begin(dialect, query, guards, isolation) {
   const end = now().monotonic + RETRY_LIMIT
   for (;;) {
-    await query(dialect.begin)
+    for (const statement of dialect.begin(isolation)) await query(statement)
     try {
-      return await pass(query, guards, dialect.enter)
+      for (const guard of guards) await pass(dialect, query, guard, dialect.enter)
+      return
     } catch (error) {
       if (!isConflict(error) || now().monotonic > end) throw error
     }
-    await query("ROLLBACK")
+    await rollBack(query)
   }
 }
 
-async function pass(query, guards, statement) {
-  for (const guard of guards) {
-    guard.claim?.check()
-    try {
-      await query(statement(guard))
-    } catch (error) {
-      throw await explain(guard, error)
-    }
-  }
-}
-
-async function leave(dialect, query, guards) {
-  for (const guard of guards) await query(dialect.leave(guard))
-}
-
-// Calls work with a handle, and then checks that the transaction is still the one that was fenced.
-async function runBlock(dialectName, query, guards, work) {
-  const dialect = dialectOf(dialectName)
-  // After some errors, SQLite rolls back, and would commit each later statement on its own.
-  const survives = dialectName === "sqlite" ? () => dialect.inTransaction(query) : () => true
-  const block = new Block(query, survives)
-  let result
+async function pass(dialect, query, guard, statement) {
+  const { claim } = guard
+  if (claim && (!claim.session.alive() || claim.signal.aborted)) throw claim.staleError()
   try {
-    result = await work({ query: (...args) => block.query(args) })
+    await query(statement(guard))
   } catch (error) {
-    await block.abort()
-    throw error
+    throw await explainRefusal(dialect, query, guard, error)
   }
-  await block.finish()
-  await leave(dialect, query, guards).catch((cause) => {
-    if (fenceCode(cause) !== "FL003") throw cause
-    throw new UncertainError(
-      "the fenced transaction ended before its function did, so some statements may have been " +
-        "committed without the fence: do not commit or roll back past the fence inside it",
-      { cause },
-    )
+}
+
+async function rollBack(query) {
+  await query("ROLLBACK").catch((error) => {
+    if (!/no transaction is active/.test(error.message)) throw error // SQLite has rolled back
   })
-  return result
 }
 
-// The statements of one function. They are sent one at a time, so none is left in the driver's own
-// queue when the transaction ends.
-class Block {
-  #query
-  #survives
-  #queue = Promise.resolve()
-  #closed = false // to new statements
-  #aborted = false // also those that are queued are refused
-
-  constructor(query, survives) {
-    this.#query = query
-    this.#survives = survives
-  }
-
-  async query(args) {
-    if (this.#closed) throw ended()
-    const [statement] = args
-    if (statement?.submit || args.some((arg) => typeof arg === "function")) {
-      throw new FenceError("this handle takes no callbacks, cursors or streams: await its result")
-    }
-    const text = String(statement?.text ?? statement?.sql ?? statement)
-    if (ENDS_TRANSACTION.test(text.replace(COMMENTS, ""))) {
-      throw new FenceError("this would end the fenced transaction: return or throw instead")
-    }
-    const result = this.#queue.then(() => {
-      if (this.#aborted) throw ended()
-      return this.#query(...args)
-    })
-    this.#queue = result.catch(async () => {
-      this.#aborted ||= !(await Promise.resolve(this.#survives()).catch(() => false))
-    })
-    return result
-  }
-
-  async finish() {
-    this.#closed = true
-    await this.#queue
-    if (this.#aborted) throw new FenceError("the database has rolled back after an earlier error")
-  }
-
-  async abort() {
-    this.#closed = true
-    this.#aborted = true
-    await this.#queue
-  }
-}
-
-function ended() {
-  return new FenceError(
-    "the fenced transaction has ended, so this statement was not sent: await all queries " +
-      "before its function returns",
-  )
-}
-
-// A holder that was evicted gets a connection error from its driver.
-async function explainDisconnect(guards, cause) {
-  if (cause instanceof FencelockError) return cause
+// A commit inside the block has also committed fencelock_enter, which a rollback does not undo.
+async function closeProtectedTables(dialect, query, guards) {
   for (const guard of guards) {
-    if (!(await confirmed(guard)) && guard.claim?.signal.aborted) {
-      const message = `${guard.claim.signal.reason.message}. Its transaction was rolled back`
-      return new LostError(message, { cause })
-    }
+    for (const statement of dialect.begin()) await query(statement)
+    await query(dialect.leave(guard)).catch((error) => {
+      if (fenceCode(error) !== "FL003") throw error // FL003: they are closed already
+    })
+    await query("COMMIT")
   }
-  return cause
+}
+
+function claimsOf(guards) {
+  return guards.map(({ claim }) => claim)
 }

@@ -1,7 +1,7 @@
 // Requests to a cluster. Each goes to the member that answered last. If that fails or is slow, the
 // next member gets a duplicate, and so on. Each is retried on its own, and the first answer counts.
 
-import { FencelockError, UnavailableError } from "./errors.js"
+import { DeniedError, FencelockError, TLSError, UnavailableError } from "./errors.js"
 import { Connections } from "./http.js"
 import { Scope, atMost, now, sleep } from "./time.js"
 
@@ -14,6 +14,9 @@ const MAX_BACKOFF = 1000
 const SURVEY_GRACE = 500 // how long the first lock waits for the other endpoints' cluster IDs
 const MAX_ACTIVE = 64 // first attempts in flight, so that a burst does not open a socket per lock
 
+const TLS_ADVICE =
+  "check that the port uses TLS, and the option tls or FENCELOCK_CLIENT_CACERT, _CERT and _KEY"
+
 const IDENTIFY = { method: "GET", path: "cluster", expect: (response) => response.json?.id }
 
 /** Returns the path of a lock's resource. */
@@ -23,8 +26,12 @@ export function pathOf(resource, name) {
 
 /** Returns the error for a refusal that the caller has no special way to handle. */
 export function refusal(action, response) {
-  const error = new FencelockError(`${action}: ${response.detail}`)
+  const error = new (classOf(response))(`${action}: ${response.detail}`)
   return Object.assign(error, { status: response.status })
+}
+
+function classOf(response) {
+  return [401, 403].includes(response.status) ? DeniedError : FencelockError
 }
 
 export class Transport {
@@ -65,11 +72,12 @@ export class Transport {
   /**
    * Sends a request until a member accepts or refuses it, and returns that Response. Its `sent` is
    * when the answered attempt began. Rejects with UnavailableError once the signal is aborted, and
-   * with FencelockError if no endpoint is usable. On the response or error, `ambiguous` says that
-   * an attempt without an answer may have been applied, or may still be.
+   * with TLSError, DeniedError or FencelockError if no endpoint is usable. On the response or
+   * error, `ambiguous` says that an attempt without an answer may have been applied, or may be yet.
    *
    * request.wait is how long the member may hold the request; request.expect tells fencelock's
-   * success from that of another server; onFailure gets the error of each failed attempt.
+   * success from that of another server; after each failed attempt, onFailure gets an error that
+   * names all members that were asked.
    */
   request(request, signal, onFailure) {
     return new Promise((resolve, reject) => {
@@ -88,7 +96,11 @@ export class Transport {
         leaveGate()
         scope.abort()
       }
-      const describe = () => [...failures.values()].map((error) => error.message).join("; ")
+      const describe = () =>
+        this.#endpoints
+          .filter((endpoint) => !untried.has(endpoint))
+          .map((endpoint) => failures.get(endpoint)?.message ?? `${endpoint}: no answer`)
+          .join("; ")
       const giveUp = () => {
         const message = describe() || `${this.#endpoints.join(", ")}: no answer in time`
         finish(reject, new UnavailableError(message, { cause: [...failures.values()].at(-1) }))
@@ -117,10 +129,11 @@ export class Transport {
             if (scope.signal.aborted) return
             if (error.unsent) unanswered--
             failures.set(endpoint, error)
-            onFailure?.(error)
+            onFailure?.(new Error(describe(), { cause: error }))
           }
           if (this.#endpoints.every((other) => failures.get(other)?.permanent)) {
-            return finish(reject, new FencelockError(describe(), { cause: failures.get(endpoint) }))
+            const cause = failures.get(endpoint)
+            return finish(reject, new cause.permanent(describe(), { cause }))
           }
           leaveGate()
           if (attempt === 0) hedge()
@@ -160,7 +173,7 @@ export class Transport {
 
   async #identify(endpoint, timeout, signal) {
     const response = await this.#exchange(endpoint, IDENTIFY, timeout, signal)
-    if (!response.ok) throw failure(endpoint, response.detail, { permanent: true })
+    if (!response.ok) throw failure(endpoint, response.detail, { permanent: classOf(response) })
     const { id } = response.json
     this.#clusterIds.set(endpoint, id)
     if (new Set(this.#clusterIds.values()).size === 1) this.#clusterId = id
@@ -176,7 +189,7 @@ export class Transport {
       })
       if (!trusted()) {
         const message = "the endpoints lead to two clusters: list those of one"
-        throw failure(endpoint, message, { permanent: true, unsent: true })
+        throw failure(endpoint, message, { permanent: FencelockError, unsent: true })
       }
     }
     return this.#exchange(endpoint, request, timeout, signal)
@@ -190,14 +203,21 @@ export class Transport {
       const limit = (request.wait ?? 0) + timeout
       response = await this.#connections.send(endpoint, request, limit, signal)
     } catch (cause) {
-      const permanent = /CERT|SSL|TLS|EPROTO|SIGNATURE/.test(cause.code)
+      if (/CERT|SSL|TLS|EPROTO|SIGNATURE/.test(cause.code)) {
+        const message = `${cause.reason ?? cause.message.trim()}: ${TLS_ADVICE}`
+        throw failure(endpoint, message, { cause, permanent: TLSError })
+      }
       const unsent = ["connect", "getaddrinfo"].includes(cause.syscall)
-      throw failure(endpoint, cause.message || cause.code, { cause, permanent, unsent })
+      throw failure(endpoint, cause.message || cause.code, { cause, unsent })
+    }
+    if (response.status === 400 && !response.problem && response.body.includes("HTTPS")) {
+      throw failure(endpoint, "this port expects TLS: use https://", { permanent: TLSError })
     }
     if (response.status >= 500 && response.type !== "full") throw failure(endpoint, response.detail)
     if (response.ok ? !request.expect(response) : !response.problem) {
       const message = `status ${response.status}, but not from fencelock's HTTP API: check the URL`
-      throw failure(endpoint, message, { permanent: ![408, 429].includes(response.status) })
+      const transient = [408, 429].includes(response.status)
+      throw failure(endpoint, message, { permanent: transient ? undefined : classOf(response) })
     }
     return Object.assign(response, { sent })
   }
@@ -246,9 +266,9 @@ export class Transport {
   }
 }
 
-// The error of one attempt. permanent means that a retry at this endpoint will not help, and unsent
-// that the request cannot have arrived.
-function failure(endpoint, message, { cause, permanent = false, unsent = false } = {}) {
+// The error of one attempt. If a retry at this endpoint will not help, permanent is the class of
+// error to report. unsent means that the request cannot have arrived.
+function failure(endpoint, message, { cause, permanent, unsent = false } = {}) {
   const error = new Error(`${endpoint}: ${message}`, cause && { cause })
   return Object.assign(error, { permanent, unsent })
 }

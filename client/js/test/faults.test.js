@@ -170,10 +170,21 @@ describe("sessions", { concurrency: 4 }, () => {
     const lock = await client.acquire(unique())
     await aborted(lock.signal)
     assert.match(lock.signal.reason.cause.message, /502|no answer/)
-    assert.match(client.warnings.join(), /renewal failed/)
+    assert.match(client.warnings.join(), new RegExp(`renewal failed for ${lock.name}`))
+    assert.match(client.warnings.join(), new RegExp(`lost the session of ${lock.name}`))
   })
 
-  it("do not repeat a refused login in haste", async (t) => {
+  it("name every member in an outage", async (t) => {
+    const [refusing, hanging] = [await proxy(t), await proxy(t)]
+    await refusing.inject("refuse", "GET", "/", { status: 502 })
+    await hanging.inject("hang", "GET", "/")
+    const client = connect(t, { endpoints: [refusing.url, hanging.url] })
+    const namesBoth = ({ message }) => [refusing, hanging].every(({ url }) => message.includes(url))
+    const attempt = () => assert.rejects(client.acquire(unique(), { timeout: 0 }), namesBoth)
+    await Promise.all([attempt(), attempt()])
+  })
+
+  it("do not repeat a refused login at once", async (t) => {
     const faults = await proxy(t)
     await faults.inject("refuse", "PUT", "/v1/sessions/", { status: 401 })
     const lock = await connect(t, { endpoints: faults.url, ttl: 6 }).acquire(unique())

@@ -1,7 +1,8 @@
 import assert from "node:assert/strict"
+import { AsyncResource } from "node:async_hooks"
 import { describe, it } from "node:test"
 import { setTimeout as sleep } from "node:timers/promises"
-import { LockedError, LostError, ReentrantError, SkippedError, currentLock } from "fencelock"
+import { LockedError, LostError, ReentrantError, SkippedError } from "fencelock"
 import { aborted, answered, breakLock, cli, connect, deferred } from "./support.js"
 import { freed, inspect, queued, unique } from "./support.js"
 
@@ -112,21 +113,44 @@ describe("locks", { concurrency: 4 }, () => {
     let later
     await client.lock(name, async () => {
       const nested = (options) => connect(t).lock(name, assert.fail, options)
-      await assert.rejects(nested({ timeout: 20 }), ReentrantError)
-      await assert.rejects(nested({ timeout: 20, shared: true }), ReentrantError)
       await assert.rejects(
         answered(() => nested({ timeout: 0 })),
         LockedError,
       )
-      await client.semaphore(name, 2, () =>
+      await Promise.all([
+        assert.rejects(nested(), ReentrantError),
+        assert.rejects(nested({ shared: true }), ReentrantError),
         client.semaphore(name, 2, () =>
-          assert.rejects(client.semaphore(name, 2, assert.fail, { timeout: 20 }), ReentrantError),
+          client.semaphore(name, 2, () =>
+            assert.rejects(client.semaphore(name, 2, assert.fail), ReentrantError),
+          ),
         ),
-      )
+      ])
       later = ended.promise.then(() => client.lock(name, () => "taken"))
     })
     ended.resolve()
     assert.equal(await later, "taken")
+  })
+
+  it("serve a caller that only shares the holder's async context", async (t) => {
+    const name = unique()
+    const client = connect(t)
+    // A pool with callbacks runs them in the context of whoever opened the connection.
+    const { waiting } = await client.lock(name, () => {
+      const connection = new AsyncResource("connection")
+      return { waiting: connection.runInAsyncScope(() => client.lock(name, () => "taken")) }
+    })
+    assert.equal(await waiting, "taken")
+  })
+
+  it("tell work that is done from a refused write, and explain a failure", async (t) => {
+    const client = connect(t)
+    const broken = (work) =>
+      client.lock(unique(), (lock) => breakLock(lock.name).then(() => work(lock)))
+    const cause = new Error("connection reset")
+    await assert.rejects(broken(() => {}), { name: "LostError", message: /work is done/ })
+    await assert.rejects(broken((lock) => lock.put("a", "1")), { name: "StaleError" })
+    await assert.rejects(broken(() => Promise.reject(cause)), { name: "LostError", cause })
   })
 
   it("can be shared, or limited to a number of holders", async (t) => {
@@ -154,15 +178,14 @@ describe("locks", { concurrency: 4 }, () => {
         function (id) {
           return `${this.prefix}/${id}`
         },
-        async function pay(id, amount) {
+        async function pay(lock, id, amount) {
           await sleep(1)
-          return [currentLock().name, this, amount]
+          return [lock.name, this, amount]
         },
       ),
     }
     assert.deepEqual(await account.pay(42, 10), [`${account.prefix}/42`, account, 10])
     assert.deepEqual([account.pay.name, account.pay.length], ["pay", 2])
-    assert.throws(currentLock, /outside/)
   })
 
   it("end with their client", async (t) => {

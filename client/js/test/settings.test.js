@@ -2,8 +2,8 @@ import assert from "node:assert/strict"
 import { readFileSync } from "node:fs"
 import { describe, it } from "node:test"
 import { inspect } from "node:util"
-import { Client } from "fencelock"
-import { cluster, connect, members, unique } from "./support.js"
+import { Client, DeniedError, TLSError } from "fencelock"
+import { cluster, connect, members, program, unique } from "./support.js"
 
 const everything = (value) => inspect(value, { depth: Infinity, showHidden: true, getters: true })
 const hidesPassword = (error) => !/hunter2|aHVudGVy|h1bnRlcj|odW50ZXIy/.test(everything(error))
@@ -62,7 +62,7 @@ describe("settings", { concurrency: 4 }, () => {
     const staging = connect(t, { endpoints: `${members[0]}/staging` })
     await assert.rejects(staging.acquire(unique()), { name: "FencelockError" })
     const secure = connect(t, { endpoints: `https://${address}` })
-    await assert.rejects(secure.acquire(unique()), { name: "FencelockError" })
+    await assert.rejects(secure.acquire(unique()), TLSError)
   })
 
   it("log in over TLS, with no need to name the user's prefix", async (t) => {
@@ -70,7 +70,7 @@ describe("settings", { concurrency: 4 }, () => {
     const tls = { ca: readFileSync(ca) }
     const login = (password) => ({ endpoints: http[0].replace("//", `//ann:${password}@`), tls })
     const client = connect(t, login("secret"))
-    const denied = assert.rejects(client.acquire("payroll/1"), { status: 403 })
+    const denied = assert.rejects(client.acquire("payroll/1"), { name: "DeniedError", status: 403 })
     await client.lock("orders/eu/1", async (lock) => {
       await client.lock("orders/2", (inner) => inner.put("key", "value"))
       assert.doesNotMatch(everything([client, lock]), /secret|Basic/)
@@ -78,9 +78,17 @@ describe("settings", { concurrency: 4 }, () => {
     await denied
     await assert.rejects(
       connect(t, login("hunter2")).acquire("orders/1"),
-      (error) => /wrong user name/.test(error.message) && hidesPassword(error),
+      (error) => error instanceof DeniedError && hidesPassword(error),
     )
-    await assert.rejects(connect(t, { endpoints: http }).acquire("orders/1"), /certificate/)
+    const plain = http[0].replace("https", "http")
+    for (const [options, name, message] of [
+      [{ endpoints: http }, "TLSError", /certificate/],
+      [{ endpoints: plain }, "TLSError", /use https/],
+      [{ endpoints: [plain, `${plain}/other`] }, "TLSError", /use https/],
+      [{ endpoints: http, tls }, "DeniedError", /./],
+    ]) {
+      await assert.rejects(connect(t, options).acquire("orders/1"), { name, message })
+    }
   })
 
   it("present a certificate, also in renewals", async (t) => {
@@ -92,5 +100,17 @@ describe("settings", { concurrency: 4 }, () => {
     const next = connect(t, { endpoints: http, tls: { ca, cert, key } })
     await next.lock("orders/1", () => {}, { timeout: 30 })
     await next.close()
+    await assert.rejects(connect(t, { endpoints: http, tls: { ca } }).acquire("orders/1"), TLSError)
+
+    const env = {
+      FENCELOCK_HTTP: new URL(http[0]).host,
+      FENCELOCK_CLIENT_CACERT: files.ca,
+      FENCELOCK_CLIENT_CERT: files.cert,
+      FENCELOCK_CLIENT_KEY: files.key,
+    }
+    const source = `import { acquire } from "fencelock"; await acquire("orders/2")`
+    await program(t, source, { env }).exits()
+    const missing = program(t, source, { env: { ...env, FENCELOCK_CLIENT_KEY: "missing" } })
+    assert.match(await missing.exits(1), /TLSError: FENCELOCK_CLIENT_KEY/)
   })
 })

@@ -35,7 +35,7 @@ async function ownTransaction(query, work) {
   }
 }
 
-// Runs the tests of one database in turn, each with a balance of 100.
+// Runs the tests of one database one by one, each with a balance of 100.
 function suite(title, setup, define) {
   it(title, async (t) => {
     const db = await database(t, setup)
@@ -77,6 +77,7 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
           await overtake(lock.name)
           await assert.rejects(write(lock), StaleError)
           assert.equal(lock.held, false)
+          await assert.rejects(write(lock), StaleError) // now without asking the database
           assert.equal(await db.balance(), 500)
         }
       })
@@ -87,8 +88,8 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         await pass(held(name, "9223372036854775807"))
         await assert.rejects(pass(held(name, "9223372036854775806")), StaleError)
         const wrong = [undefined, "other#1", `${name}#1/shared`, `${name}#1);--`, "%#1"]
-        for (const sequencer of wrong) {
-          await assert.rejects(pass({ name, sequencer }), FenceError)
+        for (const sequencer of [...wrong, `${name}#${2n ** 63n}`]) {
+          await assert.rejects(pass({ name, sequencer }), /FenceError: got no sequencer/)
         }
         await assert.rejects(pass(await client.acquire(name, { shared: true })), FenceError)
       })
@@ -98,7 +99,7 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         await transaction(dialect, connection, held(lock.name, 2n ** 62n), () => {})
         await assert.rejects(
           lock.transaction(dialect, connection, assert.fail),
-          (error) => !(error instanceof LostError) && /--token-floor now/.test(error.message),
+          (error) => error instanceof FenceError && /--token-floor now/.test(error.message),
         )
       })
 
@@ -126,10 +127,10 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
           assert.rejects(transaction(dialect, connection, guard, assert.fail), why)
         await ownTransaction(query, async () => {
           await query(set(90))
-          await refused(/open transaction/)
+          await refused(/already in a transaction/)
         })
         assert.equal(await db.balance(), 90)
-        await transaction(dialect, connection, guard, () => refused(/another transaction/))
+        await transaction(dialect, connection, held(unique(), 1), () => refused(/is using/))
         await query(set(80)) // autocommit is back
         assert.equal(await db.balance(), 80)
       })
@@ -170,12 +171,42 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         assert.equal(await db.balance(), 90)
       })
 
-      test("can be passed again inside its own block", async ({ connection }) => {
+      test("can be passed again inside its own block", async ({ connection, query }) => {
         const guard = held(unique(), 1)
-        const inner = () => fence(dialect, connection, guard, (tx) => tx.query(set(90)))
+        const fenced = (work) => fence(dialect, (sql) => query(sql), guard, work)
+        const inner = () => fenced((tx) => tx.query(set("balance - 10")))
         const outer = () => fence(dialect, connection, guard, inner)
         await transaction(dialect, connection, guard, outer)
-        assert.equal(await db.balance(), 90)
+        await ownTransaction(query, () => fenced(inner))
+        assert.equal(await db.balance(), 80)
+      })
+
+      test("refuses a transaction inside another of the same lock", async ({ connection }) => {
+        const guard = held(unique(), 1)
+        const pool = db.pool?.() ?? connection
+        const run = (work) => transaction(dialect, pool, guard, (tx) => work(tx))
+        await assert.rejects(run(() => run(assert.fail)), /FenceError.*inside another transaction/)
+      })
+
+      test("reports a commit also if the function then throws", async ({ connection, query }) => {
+        const guard = held(unique(), 1)
+        const cause = new Error("declined")
+        const work = async (tx) => {
+          await tx.query(set("balance - 10"))
+          if (dialect === "mysql") await tx.query("CREATE OR REPLACE TABLE staging (id INT)")
+          else if (dialect === "postgresql") await tx.query("SELECT 1; COMMIT")
+          else await query("COMMIT")
+          throw cause
+        }
+        for (const run of [
+          () => ownTransaction(query, () => fence(dialect, connection, guard, work)),
+          () => transaction(dialect, connection, guard, work),
+        ]) {
+          await assert.rejects(run, { name: "UncertainError", cause })
+          if (dialect === "postgresql") continue
+          assert.equal((await query("SELECT * FROM fencelock_fence WHERE entered")).length, 0)
+        }
+        assert.equal(await db.balance(), 80)
       })
 
       test("refuses a commit in the block, or reports it", async ({ connection, query }) => {
@@ -205,6 +236,30 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         assert.equal(await db.balance(), 60)
       })
 
+      test("is uncertain if it can neither roll back nor close", async ({ query }) => {
+        const deaf = (sql) => (sql === "ROLLBACK" && written ? assert.fail("timeout") : query(sql))
+        let written = false
+        const connection = { query: deaf, singleConnection: true }
+        const failing = transaction(dialect, connection, held(unique(), 1), () => {
+          written = true
+          throw new Error("declined")
+        })
+        await assert.rejects(failing, /UncertainError.*close the connection/)
+        await query("ROLLBACK")
+      })
+
+      test("tells a live holder to take the lock again after a restore", async ({ connection }) => {
+        const pass = (lock) => lock.transaction(dialect, connection, () => {})
+        const lock = await client.acquire(unique())
+        const { token } = await client.acquire(unique())
+        await db.query("DELETE FROM fencelock_floor")
+        await db.query(`INSERT INTO fencelock_floor VALUES (1, ${token})`)
+        await assert.rejects(pass(lock), StaleError)
+        await lock.release()
+        await client.lock(lock.name, pass)
+        await db.query("UPDATE fencelock_floor SET token = 1")
+      })
+
       if (dialect === "sqlite") {
         test("sends nothing after an error that has rolled back", async ({ connection }) => {
           const swallowing = transaction(dialect, connection, held(unique(), 1), (tx) =>
@@ -213,7 +268,7 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
               tx.query(set(0)),
             ]),
           )
-          await assert.rejects(swallowing, /has rolled back/)
+          await assert.rejects(swallowing, UncertainError)
           assert.equal(await db.balance(), 100)
         })
         return
@@ -267,7 +322,34 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         assert.equal(await db.balance(), 90)
       })
 
+      test("has the isolation level that was asked for", async ({ connection }) => {
+        const read = async (tx) => {
+          const result = await tx.query("SELECT balance FROM accounts")
+          return (result.rows ?? result)[0].balance
+        }
+        const change = async (tx) => {
+          const before = await read(tx)
+          await db.query(set("balance + 1"))
+          return (await read(tx)) - before
+        }
+        const at = (isolation) =>
+          transaction(dialect, connection, held(unique(), 1), change, { isolation })
+        assert.equal(await at("read committed"), 1)
+        assert.equal(await at("repeatable read"), 0)
+        await assert.rejects(at("serializable; COMMIT"), TypeError)
+      })
+
       if (dialect !== "postgresql") return
+      test("closes a connection whose rollback has timed out", async ({ connection, query }) => {
+        const failing = transaction(dialect, connection, held(unique(), 1), async (tx) => {
+          await tx.query("CREATE TABLE abandoned ()")
+          connection.connectionParameters.query_timeout = 100
+          await tx.query("SELECT pg_sleep(30)")
+        })
+        await assert.rejects(failing, /timeout/)
+        await assert.rejects(query("COMMIT"), /closed|not queryable/)
+      })
+
       test("reports no success after an error that was swallowed", async ({ connection }) => {
         const swallowing = transaction(dialect, connection, held(unique(), 1), async (tx) => {
           await tx.query(set(90))

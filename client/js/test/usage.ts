@@ -3,8 +3,8 @@
 import { readFileSync } from "node:fs"
 import type { IncomingMessage } from "node:http"
 import pg from "pg"
-import { Client, LockedError, LostError, StaleError } from "fencelock"
-import { acquire, currentLock, fence, lock, locked, once, semaphore, transaction } from "fencelock"
+import { Client, type Lock, LockedError, LostError, StaleError } from "fencelock"
+import { acquire, fence, lock, locked, once, semaphore, transaction } from "fencelock"
 
 declare const request: IncomingMessage
 declare const orm: { raw(sql: string): Promise<unknown[]> }
@@ -45,6 +45,7 @@ const held = await acquire("a", { timeout: 0 })
 const holder = { name: "b", sequencer: request.headers["fencing-token"] }
 await fence("postgresql", new pg.Client(), [held, holder])
 const text: string = await transaction("postgresql", pool, holder, () => "done")
+await held.transaction("postgresql", pool, (tx) => tx.query(""), { isolation: "serializable" })
 await held.release()
 
 const result = await once("a", new Date(0), async () => balance, { atMostOnce: true })
@@ -52,11 +53,11 @@ if (result.ran) result.value.toFixed()
 
 const rename = locked(
   (id: number, _name: string) => `users/${id}`,
-  (_id, name) => currentLock().put("name", name),
+  (l, _id, name) => l.put("name", name),
 )
 const byID = locked(
   (id) => `users/${id}`,
-  async (id: number, name: string) => `${id.toFixed()} ${name}`,
+  async (_l: Lock, id: number, name: string) => `${id.toFixed()} ${name}`,
 )
 await rename(7, await byID(7, text))
 // @ts-expect-error: the wrapper has the parameters of its function
