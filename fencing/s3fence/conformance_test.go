@@ -19,7 +19,7 @@ func TestConformance(t *testing.T) {
 
 func TestConformanceBehindABadProxy(t *testing.T) {
 	t.Parallel()
-	s3test.Run(t, func(testing.TB) s3fence.Bucket { return &proxy{Bucket: &s3test.Bucket{}, lost: map[string]int{}} })
+	s3test.Run(t, func(testing.TB) s3fence.Bucket { return &proxy{Bucket: &s3test.Bucket{}} })
 }
 
 // proxy loses answers, repeats puts that were answered, and keeps duplicates that it
@@ -60,6 +60,9 @@ func (p *proxy) mayLose(key string, data []byte) bool {
 	put := key
 	if !strings.HasSuffix(key, ".fence.probe") { // a probe is repeated with new data
 		put += "\x00" + string(data)
+	}
+	if p.lost == nil {
+		p.lost = map[string]int{}
 	}
 	p.lost[put]++
 	return p.lost[put] <= 3
