@@ -55,6 +55,7 @@ elif [[ ${1:-} == --all ]]; then
 		"/usr/lib/python3/dist-packages/apscheduler:python3-apscheduler:the Python recipe for APScheduler"
 		"/usr/lib/python3/dist-packages/gevent:python3-gevent:the Python client under gevent, and greenlet for SQLAlchemy"
 		"/usr/sbin/pgbouncer:pgbouncer:fences behind PgBouncer"
+		"/usr/lib/python3/dist-packages/eventlet:python3-eventlet:the Python client under eventlet"
 		"/usr/lib/python3/dist-packages/pytest:python3-pytest:the Python client"
 		"black:black:the format of the Python client"
 		"mypy:mypy:the types of the Python client"

@@ -19,12 +19,14 @@ How it works:
   successful renewal was sent, on a clock that counts suspension, and without asking
   anybody.
 * Claims. A request for a lock has a number in its session. It is released by that
-  number, until a member confirms it or the session ends (_claim).
+  number, until a member answers or the session ends (_claim).
 """
 
-from ._acquisition import Acquisition, current_lock
+from ._acquisition import Acquisition, current_async_lock, current_lock
 from ._client import Client, lock, once, once_async, semaphore
 from ._errors import (
+    ConflictError,
+    DeniedError,
     FenceError,
     FencelockError,
     LockedError,
@@ -32,6 +34,7 @@ from ._errors import (
     ReentrantError,
     SkippedError,
     StaleError,
+    TLSError,
     UnavailableError,
     UncertainError,
 )
@@ -46,6 +49,8 @@ __all__ = [
     "AsyncLock",
     "AsyncLostEvent",
     "Client",
+    "ConflictError",
+    "DeniedError",
     "Fence",
     "FenceError",
     "FencelockError",
@@ -58,8 +63,10 @@ __all__ = [
     "Sequencer",
     "SkippedError",
     "StaleError",
+    "TLSError",
     "UnavailableError",
     "UncertainError",
+    "current_async_lock",
     "current_lock",
     "fence",
     "fence_async",

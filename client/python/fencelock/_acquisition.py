@@ -1,18 +1,22 @@
 """``with``, ``async with`` and the decorator, over one claim."""
 
 import asyncio
+import contextlib
 import contextvars
 import dataclasses
 import functools
 import inspect
 import string
 import threading
-from collections.abc import Callable
+import weakref
+from collections.abc import Callable, Coroutine, Iterator
 from types import TracebackType
 from typing import Any, TypeVar, cast
 
+from . import _claim
 from ._claim import Claim
-from ._errors import FenceError, FencelockError
+from ._engine import Work, current_caller
+from ._errors import FencelockError, LostError, UncertainError
 from ._locks import AsyncLock, BaseLock, Lock
 from ._session import Sessions
 from ._settings import Options
@@ -40,7 +44,6 @@ class _Entry:
             self.sessions is other.sessions
             and mine.name == theirs.name
             and bool(mine.limit) == bool(theirs.limit)
-            and other.is_live
         )
 
 
@@ -48,18 +51,62 @@ class _Entry:
 _enclosing: contextvars.ContextVar[tuple[_Entry, ...]] = contextvars.ContextVar(
     "fencelock.enclosing", default=()
 )
-_in_tasks: set[
-    _Entry
-] = set()  # the blocks of all tasks; only atomic operations touch it
+# The blocks of all tasks. Only atomic operations touch it.
+_in_tasks: set[_Entry] = set()
 _current: contextvars.ContextVar[BaseLock] = contextvars.ContextVar("fencelock.current")
 
 
-def _deadlock_after(entry: _Entry, blocking: bool) -> float | None:
-    """Return how long a caller may wait, if it might be waiting for itself."""
+class _Retention:
+    """Keeps a lock after its block, until the fenced transaction has ended.
+
+    Otherwise the next holder would find the fence busy, and evict a healthy request.
+    Django calls this object after a commit, and drops it after a rollback.
+    """
+
+    def __init__(self, entry: _Entry) -> None:
+        self.entry = entry
+        self._ended = asyncio.Event()
+        entry.claim.retained_until.append(self._ended)
+        _retentions.add(weakref.ref(self, _retentions.discard))
+
+    def __call__(self) -> None:
+        self._end()
+        claim = self.entry.claim
+        if claim.engine.is_running():
+            claim.engine.call(lambda: claim.finish(verify=False))
+
+    def _end(self) -> None:
+        if self.entry.claim.engine.is_running():
+            self.entry.claim.engine.soon(self._ended.set)
+
+    __del__ = _end
+
+
+# Only atomic operations touch it.
+_retentions: set[weakref.ref[_Retention]] = set()
+
+
+def _release_retained(entry: _Entry) -> None:
+    """Let a transaction take the same lock a second time."""
+    for reference in _retentions.copy():
+        retention = reference()
+        if retention and retention.entry.thread == entry.thread:
+            if entry.competes_with(retention.entry):
+                _retentions.discard(reference)
+                retention()
+
+
+def _deadlock(entry: _Entry, blocking: bool) -> tuple[float | None, Callable[[], bool]]:
+    """Return how long a caller may wait if it might be waiting for itself.
+
+    The function reports whether the blocks that it would wait for are still running.
+    """
     options = entry.claim.options
-    if options.timeout == 0:
-        return None
-    enclosing = {other for other in _enclosing.get() if entry.competes_with(other)}
+
+    def exhaust_lock(entries: set[_Entry]) -> bool:
+        return sum(other.is_live for other in entries) >= (options.limit or 1)
+
+    enclosing = set(filter(entry.competes_with, _enclosing.get()))
     own = {
         other
         for other in enclosing
@@ -70,16 +117,12 @@ def _deadlock_after(entry: _Entry, blocking: bool) -> float | None:
             other for other in _in_tasks.copy() if other.thread == entry.thread
         )
         own.update(filter(entry.competes_with, neighbors))
-    capacity = options.limit or 1
-    if len(own) >= capacity:
-        return 0
-    if len(enclosing) >= capacity and options.timeout is None:
-        return options.ttl  # the block that has started this task may be waiting for it
-    return None
-
-
-def _current_task() -> asyncio.Task[Any] | None:
-    return asyncio.current_task() if asyncio._get_running_loop() else None
+    if options.timeout != 0 and exhaust_lock(own):
+        return 0, lambda: exhaust_lock(own)
+    if options.timeout is None and exhaust_lock(enclosing):
+        # The block that has started this task may be waiting for it.
+        return options.ttl, lambda: exhaust_lock(enclosing)
+    return None, lambda: False
 
 
 class Acquisition:
@@ -87,8 +130,8 @@ class Acquisition:
 
     Entering raises LockedError at the timeout, UnavailableError if no member answers,
     and ReentrantError if the caller holds the lock itself. Leaving releases the lock.
-    It raises LostError if the lock was lost meanwhile, unless the block has raised an
-    error.
+    It raises LostError if the lock was lost meanwhile. An exception of the block is
+    then its cause, unless that is one of this package's, which is passed on.
     """
 
     def __init__(self, sessions: Callable[[], Sessions], options: Options) -> None:
@@ -105,16 +148,17 @@ class Acquisition:
             )
         sessions = self._sessions()
         claim = Claim(sessions, self._options)
-        self._entry = _Entry(claim, sessions, threading.get_ident(), _current_task())
+        self._entry = _Entry(claim, sessions, *current_caller())
         return self._entry
 
-    def _register(self, entry: _Entry, blocking: bool) -> float | None:
-        deadlock_after = _deadlock_after(entry, blocking)
+    def _register(self, entry: _Entry, blocking: bool) -> Work[None]:
+        """Note who waits, and return the work that takes the lock."""
+        acquire = functools.partial(entry.claim.acquire, *_deadlock(entry, blocking))
         live = (other for other in _enclosing.get() if other.is_live)
         _enclosing.set((*live, entry))
         if entry.task:
             _in_tasks.add(entry)
-        return deadlock_after
+        return acquire
 
     def _abandon(self) -> None:
         """Release the claim without waiting. Every path ends here, some twice."""
@@ -134,8 +178,8 @@ class Acquisition:
         entry = self._begin()
         claim = entry.claim
         try:
-            deadlock_after = self._register(entry, blocking=True)
-            claim.engine.call(lambda: claim.acquire(deadlock_after))
+            _release_retained(entry)
+            claim.engine.call(self._register(entry, blocking=True))
             self._lock = lock = Lock(claim)
             return lock
         except BaseException:
@@ -146,8 +190,7 @@ class Acquisition:
         entry = self._begin()
         claim = entry.claim
         try:
-            deadlock_after = self._register(entry, blocking=False)
-            await claim.engine.call_async(lambda: claim.acquire(deadlock_after))
+            await claim.engine.call_async(self._register(entry, blocking=False))
             self._lock = lock = AsyncLock(claim)
             return lock
         except BaseException:
@@ -162,10 +205,11 @@ class Acquisition:
     ) -> None:
         try:
             if claim := self._claim_to_finish(kind):
-                claim.engine.call(functools.partial(claim.finish, verify=kind is None))
+                self._retain()
+                with _finishing(claim, error) as finish:
+                    claim.engine.call(finish)
         finally:
             self._abandon()
-        self._require_awaited(error)
 
     async def __aexit__(
         self,
@@ -175,11 +219,10 @@ class Acquisition:
     ) -> None:
         try:
             if claim := self._claim_to_finish(kind):
-                finish = functools.partial(claim.finish, verify=kind is None)
-                await claim.engine.call_async(finish)
+                with _finishing(claim, error) as finish:
+                    await claim.engine.call_async(finish)
         finally:
             self._abandon()
-        self._require_awaited(error)
 
     def _claim_to_finish(self, kind: type[BaseException] | None) -> Claim | None:
         if self._entry is None:
@@ -193,18 +236,17 @@ class Acquisition:
             claim if claim.engine.is_running() and kind is not GeneratorExit else None
         )
 
-    def _require_awaited(self, error: BaseException | None) -> None:
-        if self._lock and self._lock._unawaited and isinstance(error, Exception | None):
-            raise FenceError(
-                f"the fence of {self._options.name!r} was not awaited, and has not run:"
-                " write 'await lock.fence(connection)'"
-            ) from error
+    def _retain(self) -> None:
+        if self._entry and self._lock:
+            for transaction in self._lock._transactions.get(current_caller(), []):
+                if transaction.on_end and transaction.is_open():
+                    transaction.on_end(_Retention(self._entry))
 
     def __call__(self, function: F) -> F:
         """Decorate a function or a coroutine function: each call takes the lock.
 
         Fields in the name, as in ``"accounts/{account}"``, are filled in from the
-        call's arguments. ``fencelock.current_lock()`` returns the lock.
+        call's arguments. ``current_lock()`` or ``current_async_lock()`` returns it.
         """
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(
             function
@@ -243,7 +285,7 @@ class Acquisition:
             async with acquisition(*args, **kwargs) as lock:
                 previous = _current.set(lock)
                 try:
-                    return await function(*args, **kwargs)
+                    return require_finished(await function(*args, **kwargs))
                 finally:
                     _current.reset(previous)
 
@@ -252,9 +294,33 @@ class Acquisition:
         )
 
 
+@contextlib.contextmanager
+def _finishing(claim: Claim, error: BaseException | None) -> Iterator[Work[None]]:
+    """Yield the work that ends a block, and report a loss. error is the block's."""
+    if error is None:
+        try:
+            yield functools.partial(claim.finish, verify=True)
+        except LostError as lost:
+            lost.completed = True
+            raise
+    elif isinstance(error, Exception) and not isinstance(error, FencelockError):
+        # A holder that was evicted gets only a connection error from its driver.
+        try:
+            yield functools.partial(claim.finish, True, _claim.RELEASE_TIMEOUT)
+        except LostError as lost:
+            raise lost from error
+        except UncertainError:
+            pass
+    else:
+        yield functools.partial(claim.finish, verify=False)
+
+
+_UNENTERED = contextlib.ContextDecorator, contextlib.AsyncContextDecorator
+
+
 def require_finished(result: object) -> object:
     """Refuse the result of a function whose work would only begin after the release."""
-    if inspect.iscoroutine(result):
+    if isinstance(result, Coroutine):
         result.close()
         raise TypeError(
             "the function has returned a coroutine, which would run without the lock:"
@@ -265,17 +331,30 @@ def require_finished(result: object) -> object:
             "the function has returned a generator, which would run without the lock:"
             " return a list, or use a with statement in the generator"
         )
+    if isinstance(result, _UNENTERED):
+        raise TypeError(
+            "the function has returned a context manager, which would run without the"
+            " lock: use a with statement in it"
+        )
     return result
 
 
-def current_lock() -> Any:
-    """Return the lock of the innermost decorated function that is running.
-
-    It is a Lock in a function, and an AsyncLock in a coroutine function.
-    """
+def current_lock() -> Lock:
+    """Return the lock of the innermost decorated function that is running."""
     lock = _current.get(None)
-    if lock is None:
+    if not isinstance(lock, Lock):
         raise FencelockError(
-            "current_lock() is for functions with the decorator @lock(...)"
+            "current_lock() is for a 'def' with the decorator @lock(...): in an"
+            " 'async def', call current_async_lock()"
+        )
+    return lock
+
+
+def current_async_lock() -> AsyncLock:
+    """Like current_lock, for a coroutine function."""
+    lock = _current.get(None)
+    if not isinstance(lock, AsyncLock):
+        raise FencelockError(
+            "current_async_lock() is for an 'async def' with the decorator @lock(...)"
         )
     return lock

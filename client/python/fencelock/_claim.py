@@ -1,7 +1,7 @@
 """A claim on a lock, from the first request to the release.
 
 A numbered request may hold its lock for as long as the session lasts. So every way out
-leads through Claim.release, which goes on until a member has confirmed the release or
+leads through Claim.release, which goes on until a member has answered the release or
 the session has ended, whether or not anybody waits for it.
 """
 
@@ -9,14 +9,15 @@ import asyncio
 import contextlib
 import functools
 import math
+from collections.abc import Callable
 
 from . import _clock
 from ._engine import Lifetime, engine, logger
 from ._errors import (
-    ReentrantError,
     FencelockError,
     LockedError,
     LostError,
+    ReentrantError,
     UnavailableError,
     UncertainError,
 )
@@ -24,16 +25,16 @@ from ._http import Request, Response
 from ._session import Session, Sessions
 from ._settings import Options
 
-# In seconds.
-ANSWER_TIMEOUT = (
-    5  # the least time that the cluster gets to answer, whatever the timeout
-)
-RELEASE_TIMEOUT = 5  # for which a caller waits; the release goes on without it
+# All in seconds.
+# The minimum time that the cluster gets to answer, whatever the timeout.
+ANSWER_TIMEOUT = 5
+# How long a caller waits for a release, which then continues in the background.
+RELEASE_TIMEOUT = 5
 FIRST_POLL = 1
-POLL = (
-    10  # of one long poll, and so the cost of a response that is lost without a trace
-)
-BUSY_DELAY = 1  # after a member has refused to let another request wait
+# The length of a long poll, and so the delay that a silently lost response causes.
+POLL = 10
+# The backoff after a member has refused to let another request wait.
+BUSY_DELAY = 1
 
 
 class Claim:
@@ -44,6 +45,7 @@ class Claim:
         self.engine = engine()
         self.life = Lifetime()
         self.sequencer = ""  # set once the lock is held
+        self.retained_until: list[asyncio.Event] = []  # the release waits for these
         self._sessions = sessions
         self._session: Session | None = None
         self._number: int | None = None  # of the request that may have a claim
@@ -77,23 +79,50 @@ class Claim:
         if self.sequencer:  # a waiter moves to a new session instead
             self.life.end(self._loss(error))
 
-    async def acquire(self, deadlock_after: float | None) -> None:
+    async def acquire(
+        self, deadlock_after: float | None, is_deadlocked: Callable[[], bool]
+    ) -> None:
         """Wait for the lock. A caller that is interrupted must call release.
 
-        If the caller may be the holder, it waits for at most deadlock_after seconds.
+        If the caller may be the holder, is_deadlocked decides after deadlock_after
+        seconds whether it keeps waiting.
         """
         try:
-            await self._acquire(deadlock_after)
+            if deadlock_after is not None:
+                with contextlib.suppress(LockedError):
+                    return await self._acquire(deadlock_after)
+                if is_deadlocked():
+                    raise ReentrantError(
+                        f"{self.options.name!r} is held by this thread or task, or by"
+                        " its parent, and locks are not reentrant: pass the lock to"
+                        " the code that needs it, and use 'async with' in coroutines"
+                    )
+            await self._acquire(self.options.timeout)
         except FencelockError:
             # Leave the queue first, unless an outage would prolong the timeout.
             wait = self._refusal and not self._sessions.cluster.failure
             await asyncio.wait([self.release()], timeout=RELEASE_TIMEOUT if wait else 0)
             raise
 
-    async def _acquire(self, deadlock_after: float | None) -> None:
+    async def _acquire(self, timeout: float | None) -> None:
+        """Wait in the local queue, and then in the cluster's."""
+        queue = self._sessions.local_queue(self.options)
+        began = _clock.now()
+        async with contextlib.AsyncExitStack() as admitted:
+            if not queue.locked():
+                await admitted.enter_async_context(queue)
+            else:
+                # At the timeout, one try still finds out who holds the lock.
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(timeout):
+                        await admitted.enter_async_context(queue)
+                if timeout is not None:
+                    timeout = max(began + timeout - _clock.now(), 0)
+            await self._wait_in_cluster(timeout)
+
+    async def _wait_in_cluster(self, timeout: float | None) -> None:
         name = self.options.name
         cluster = self._sessions.cluster
-        timeout = self.options.timeout if deadlock_after is None else deadlock_after
         end = math.inf if timeout is None else _clock.now() + timeout
 
         # 1. Get a first answer, which tells a busy lock from an absent cluster.
@@ -112,15 +141,8 @@ class Claim:
         with contextlib.suppress(TimeoutError):
             while not self.sequencer and (left := end - _clock.now()) > 0:
                 await self._request_for(left, POLL)
-        if self.sequencer:
-            return
-        if deadlock_after is not None:
-            raise ReentrantError(
-                f"{name!r} is held by this thread or task, or by its parent, and"
-                " locks are not reentrant: pass the lock to the code that needs it,"
-                " and use 'async with' in coroutines"
-            )
-        raise LockedError(self._refusal)
+        if not self.sequencer:
+            raise LockedError(self._refusal)
 
     async def _request_for(self, seconds: float, wait: int) -> None:
         """Get the lock or one refusal, in as many sessions as it takes."""
@@ -195,7 +217,7 @@ class Claim:
         return response
 
     async def verify(self) -> None:
-        """Raise LostError unless the cluster confirms that the claim still holds."""
+        """Raise LostError unless the cluster verifies that the claim still holds."""
         if not self.sequencer:
             return
         response = await self.send(self.holder_request("verify", "GET", "verify"))
@@ -204,6 +226,11 @@ class Claim:
                 f"the block has run, but {self.options.name!r} may have been broken"
                 f" meanwhile: {response.detail}"
             )
+
+    async def revision(self) -> int:
+        """Return the cluster's revision, which no token exceeds."""
+        response = await self.send(self.holder_request("inspect", "GET", "locks"))
+        return int(response.field("revision"))
 
     def release(self) -> asyncio.Task[None]:
         """End the claim, in whatever state it is. It may be called again."""
@@ -215,13 +242,20 @@ class Claim:
             self._releasing = self.engine.spawn(self._withdraw())
         return self._releasing
 
-    async def finish(self, verify: bool) -> None:
-        """Release the claim, and wait a while until that has taken effect."""
+    async def finish(self, verify: bool, timeout: float | None = None) -> None:
+        """Release the claim, and wait a while until that has taken effect.
+
+        It can verify the claim first, for at most timeout seconds.
+        """
         try:
             if verify and not self.released:
-                await self.verify()
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(timeout):
+                        await self.verify()
         finally:
-            await asyncio.wait([self.release()], timeout=RELEASE_TIMEOUT)
+            releasing = self.release()
+            if all(event.is_set() for event in self.retained_until):
+                await asyncio.wait([releasing], timeout=RELEASE_TIMEOUT)
 
     async def _withdraw(self) -> None:
         session = self._session
@@ -236,17 +270,15 @@ class Claim:
             session.used = _clock.now()
 
     async def _cancel(self, session: Session) -> None:
+        for event in self.retained_until:
+            await event.wait()
         request = self._numbered(session, "release", "DELETE")
         while True:
             response = await self._sessions.cluster.send(request)
             if response.status == 204 or response.problem in _NO_CLAIM:
                 return
-            if (
-                response.problem == "denied"
-                and not self.sequencer
-                and not self._refusal
-            ):
-                return  # so was the acquisition
+            if response.problem == "denied" and not (self.sequencer or self._refusal):
+                return  # The acquisition was denied too, so there is no claim.
             logger.warning("%s: %s; retrying", request.purpose, response.detail)
             await session.next_renewal()
 

@@ -18,7 +18,7 @@ from ._errors import FencelockError
 from ._locks import AsyncLock, Lock
 from ._runs import Run
 from ._session import Sessions
-from ._settings import DEFAULT_TTL, Options, Settings
+from ._settings import DEFAULT_TTL, TLS_VARIABLES, Options, Settings
 
 
 class Client:
@@ -26,7 +26,8 @@ class Client:
 
     endpoints are the URLs of all members, in a list or separated by commas. The default
     is the variable FENCELOCK_HTTP, or else http://127.0.0.1:2382. A login is given by
-    user and password, or in the first URL. ssl_context has the certificates for https.
+    user and password, or in the first URL. ssl_context has the certificates for https;
+    the default loads the files in FENCELOCK_CLIENT_CACERT, _CERT and _KEY.
 
     The client connects on first use. Invalid settings raise ValueError or TypeError.
     """
@@ -127,7 +128,6 @@ class Client:
                 return earlier
             try:
                 require_finished(job(lock))
-                taking._require_awaited(None)
             except BaseException as error:
                 with contextlib.suppress(FencelockError):  # it counts as interrupted
                     claim.check()
@@ -158,7 +158,6 @@ class Client:
                 return earlier
             try:
                 require_finished(await job(lock))
-                taking._require_awaited(None)
             except (Exception, asyncio.CancelledError) as error:
                 with contextlib.suppress(FencelockError):  # it counts as interrupted
                     claim.check()
@@ -215,20 +214,20 @@ def _release_all() -> None:
 class _DefaultClient(Client):
     """The client behind the module's functions.
 
-    It reads FENCELOCK_HTTP when a lock is taken, since decorators run at import time.
+    It reads its variables when a lock is taken, since decorators run at import time.
     """
 
     def __init__(self) -> None:
-        self._clients: dict[str | None, Client] = {}
+        self._clients: dict[tuple[str | None, ...], Client] = {}
 
     def __repr__(self) -> str:
         return "<the default fencelock.Client>"
 
     def _sessions(self) -> Sessions:
-        endpoints = os.environ.get("FENCELOCK_HTTP")
-        if endpoints not in self._clients:
-            self._clients.setdefault(endpoints, Client())
-        return self._clients[endpoints]._sessions()
+        variables = tuple(map(os.environ.get, ["FENCELOCK_HTTP", *TLS_VARIABLES]))
+        if variables not in self._clients:
+            self._clients.setdefault(variables, Client())
+        return self._clients[variables]._sessions()
 
 
 _default = _DefaultClient()

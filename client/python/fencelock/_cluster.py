@@ -7,9 +7,10 @@ counts.
 
 import asyncio
 import itertools
+import ssl
 
 from ._engine import engine, logger
-from ._errors import FencelockError, UnavailableError
+from ._errors import FencelockError, TLSError, UnavailableError
 from ._http import Pool, Request, Response
 from ._settings import Endpoint, Settings
 
@@ -24,7 +25,8 @@ MAX_RETRY_DELAY = 0.5
 
 # A burst of thousands of requests would be slow enough to be hedged, and use up the
 # process's file descriptors. So only a few are admitted at a time. One that takes long
-# gives up its slot, and a long poll does so early.
+# gives up its slot, and a long poll does so early. Long polls have slots of their own,
+# so that they delay no holder.
 SLOTS = 32
 POLL_SLOT_TIME = 0.2
 
@@ -66,6 +68,7 @@ class Cluster:
         self._members = [_Member(endpoint, settings) for endpoint in settings.endpoints]
         self._surveying = asyncio.Lock()
         self._slots = asyncio.Semaphore(SLOTS)
+        self._poll_slots = asyncio.Semaphore(SLOTS)
         self._id: str | None = None
         self.reached = False  # a member has answered at some time
         self.failure: Exception | None = None  # the latest, unless an answer came since
@@ -114,10 +117,11 @@ class Cluster:
         """Return the first response that is not a server's failure.
 
         It keeps trying until it is cancelled, and logs once if all members have failed.
+        It raises TLSError only if no member has ever answered.
         """
         if request.urgent:
             return await self._hedge(request)
-        async with self._slots:
+        async with self._poll_slots if request.wait else self._slots:
             hedging = engine().spawn(self._hedge(request))
             try:
                 slot_time = POLL_SLOT_TIME if request.wait else HEDGE_DELAY
@@ -130,6 +134,7 @@ class Cluster:
     async def _hedge(self, request: Request) -> Response:
         members = list(self._members)
         attempts: dict[asyncio.Future[Response], _Member] = {}  # the oldest first
+        failures: dict[_Member, BaseException] = {}  # the latest of each member
         try:
             for count in itertools.count():
                 rounds, index = divmod(count, len(members))
@@ -159,9 +164,10 @@ class Cluster:
                         request.answered = True
                         self._note_answer(sender, hedged=sender is not members[0])
                         return attempt.result()
-                    self._note_failure(request, sender, failure)
-                if request.failure is None:  # any other failure says more
-                    self._note_failure(request, member, TimeoutError("no answer"))
+                    failures[sender] = failure
+                if not failure:  # any other failure says more
+                    failures.setdefault(member, TimeoutError("no answer"))
+                self._note_failures(request, failures)
                 if failure and index == len(members) - 1:
                     await asyncio.sleep(min(RETRY_DELAY * backoff, MAX_RETRY_DELAY))
             raise AssertionError("unreachable")
@@ -192,10 +198,24 @@ class Cluster:
             self._members.remove(member)
             self._members.insert(0, member)
 
-    def _note_failure(
-        self, request: Request, member: _Member, error: BaseException
+    def _note_failures(
+        self, request: Request, failures: dict[_Member, BaseException]
     ) -> None:
-        failure = UnavailableError(f"{member.endpoint}: {error}")
-        failure.__cause__ = error
-        request.failure = failure
-        self.failure = failure
+        text = "; ".join(f"{m.endpoint}: {error}" for m, error in failures.items())
+        errors = list(failures.values())
+        request.failure = UnavailableError(text)
+        request.failure.__cause__ = errors[0]
+        self.failure = request.failure
+
+        refusals = [error for error in errors if _is_tls_refusal(error)]
+        failed = [error for error in errors if not isinstance(error, TimeoutError)]
+        if refusals and len(failed) == len(self._members) and not self.reached:
+            raise TLSError(
+                f"{text}: check the URLs' scheme, and FENCELOCK_CLIENT_CACERT, _CERT"
+                " and _KEY, or the ssl_context"
+            ) from refusals[0]
+
+
+def _is_tls_refusal(error: BaseException) -> bool:
+    """Tell a refused handshake from a connection that has merely broken."""
+    return isinstance(error, ssl.SSLError) and error.errno == ssl.SSL_ERROR_SSL

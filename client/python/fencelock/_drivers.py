@@ -6,14 +6,16 @@ work, and so do tracing proxies, which report the class of what they wrap.
 
 import abc
 import contextlib
+import dataclasses
 import importlib
 import itertools
 import re
+import weakref
 from collections.abc import Callable, Sequence
 from typing import Any
 
 from . import _sql
-from ._errors import FenceError
+from ._errors import FenceError, UncertainError
 from ._sequencer import Sequencer
 from ._sql import Dialect, Step
 
@@ -39,11 +41,36 @@ def _substitute(sql: str, placeholder: str) -> str:
     return re.sub("%s", lambda _: placeholder.format(next(numbers)), sql)
 
 
+@dataclasses.dataclass
+class Transaction:
+    """What is known about a connection's current transaction."""
+
+    connection: Any  # the driver's own, below any framework
+    # A plain driver cannot tell this transaction from the next, and reports False.
+    is_open: Callable[[], bool] = lambda: False
+    # Registers a callback, which is called or dropped when the transaction ends.
+    on_end: Callable[[Callable[[], None]], None] | None = None
+
+    def __post_init__(self) -> None:
+        # Only PostgreSQL needs an address: the others give up on a busy fence.
+        self.address: object = None
+        if hasattr(self.connection, "pgconn") or hasattr(self.connection, "dsn"):
+            info = self.connection.info
+            self.address = info.host, info.port, info.dbname, info.options
+        elif hasattr(self.connection, "_addr"):  # asyncpg
+            parameters = self.connection._params
+            settings = parameters.server_settings
+            self.address = self.connection._addr, parameters.database, settings
+
+
 class Driver(abc.ABC):
     """A synchronous connection."""
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
+
+    def transaction(self) -> Transaction:
+        return Transaction(self.connection)
 
     @abc.abstractmethod
     def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
@@ -55,6 +82,9 @@ class AsyncDriver(abc.ABC):
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
+
+    async def transaction(self) -> Transaction:
+        return Transaction(self.connection)
 
     @abc.abstractmethod
     async def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
@@ -69,15 +99,20 @@ class _DBAPI(Driver):
     dialect: Dialect
 
     def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
-        _sql.run(self, step, sequencers)
+        for statement in _sql.statements(self.dialect, step, sequencers):
+            self.execute(*statement)
+        if self.autocommits():
+            raise _sql.no_transaction(step)
 
-    def execute(self, sql: str, parameters: tuple[object, ...] = ()) -> Sequence[Any]:
+    def execute(self, sql: str, parameters: tuple[object, ...] = ()) -> None:
         with contextlib.closing(self.connection.cursor()) as cursor:
             cursor.execute(sql, parameters)
             # In psycopg's pipeline mode, only fetching reports an error.
-            return list(cursor.fetchall()) if sql.startswith("SELECT") else []
+            if sql.startswith("SELECT"):
+                cursor.fetchall()
 
     def autocommits(self) -> bool:
+        """Report whether the last statement is known to have been committed."""
         return False  # the database reports it
 
 
@@ -103,8 +138,8 @@ class _MySQL(_DBAPI):
 class _SQLite(_DBAPI):
     dialect: Dialect = "sqlite"
 
-    def execute(self, sql: str, parameters: tuple[object, ...] = ()) -> Sequence[Any]:
-        return super().execute(_substitute(sql, "?"), parameters)
+    def execute(self, sql: str, parameters: tuple[object, ...] = ()) -> None:
+        super().execute(_substitute(sql, "?"), parameters)
 
     def autocommits(self) -> bool:
         return not self.connection.in_transaction
@@ -119,6 +154,16 @@ class _Django(_DBAPI):
         super().__init__(connection)
         self.dialect = _dialect(connection.vendor)
 
+    def transaction(self) -> Transaction:
+        with self.connection.cursor() as cursor:
+            wrapper = cursor.db  # connected, and not a proxy
+
+        def is_open() -> bool:
+            atomic = wrapper.in_atomic_block and wrapper.commit_on_exit
+            return bool(atomic and not wrapper.closed_in_transaction)
+
+        return Transaction(wrapper.connection, is_open, wrapper.on_commit)
+
     def autocommits(self) -> bool:
         return (
             self.dialect == "sqlite" and not self.connection.connection.in_transaction
@@ -130,11 +175,24 @@ class _AlchemyConnection(_DBAPI):
         super().__init__(connection)
         self.dialect = _dialect(connection.dialect.name)
 
-    def execute(self, sql: str, parameters: tuple[object, ...] = ()) -> Sequence[Any]:
+    def transaction(self) -> Transaction:
+        current = self.connection.get_transaction()
+        return Transaction(
+            self.connection.connection.driver_connection,
+            lambda: bool(current and current.is_active),
+        )
+
+    def execute(self, sql: str, parameters: tuple[object, ...] = ()) -> None:
         text = importlib.import_module("sqlalchemy").text(_substitute(sql, ":p{}"))
         named = {f"p{i}": value for i, value in enumerate(parameters, 1)}
-        with contextlib.closing(self.connection.execute(text, named)) as result:
-            return list(result) if sql.startswith("SELECT") else []
+        try:
+            self.connection.execute(text, named).close()
+        except Exception:
+            # The call has rolled back all savepoints. SQLAlchemy would roll back to
+            # its own, and raise that failure instead of the fence's error.
+            if self.dialect == "mysql" and self.connection.in_nested_transaction():
+                self.connection.invalidate()
+            raise
 
     def autocommits(self) -> bool:
         if not self.connection.in_transaction():  # SQLAlchemy 1 then commits each write
@@ -143,18 +201,58 @@ class _AlchemyConnection(_DBAPI):
         return self.dialect == "sqlite" and not pooled.driver_connection.in_transaction
 
 
+# The fences that each transaction of a session has passed.
+_passed: weakref.WeakKeyDictionary[Any, set[Sequencer]] = weakref.WeakKeyDictionary()
+
+
 class _AlchemySession(Driver):
+    def __init__(self, session: Any) -> None:
+        super().__init__(session)
+        binds = getattr(session, "_Session__binds", None)
+        binds = binds or getattr(session, "binds", {})
+        engines = {bind.engine for bind in [session.bind, *binds.values()] if bind}
+        if len(engines) > 1:
+            raise FenceError(
+                "the session has several binds: pass the connection that you write to,"
+                " session.connection(bind_arguments={'mapper': Model}), before you load"
+                " any object"
+            )
+
+    def transaction(self) -> Transaction:
+        return _AlchemyConnection(self.connection.connection()).transaction()
+
     def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
         session = self.connection
         if step == "leave":
+            if session.get_transaction() is None:
+                raise UncertainError(_sql.ENDED)
             session.flush()
-        _AlchemyConnection(session.connection()).run(step, sequencers)
-        if step == "advance":  # what was loaded earlier may be out of date
-            session.flush()  # or expiring would discard the caller's changes
-            session.expire_all()
+        connection = _AlchemyConnection(session.connection())
+        if step != "advance":
+            connection.run(step, sequencers)
+            return
+
+        passed = _passed.setdefault(session.get_transaction() or session, set())
+        changed = session.deleted or any(map(session.is_modified, session.dirty))
+        if changed and not passed.issuperset(sequencers):
+            raise FenceError(
+                "the session has changes from before the fence, which could overwrite"
+                " the previous holder's: roll back, and call the fence first. If the"
+                " changes do not need this lock, flush them before the fence"
+            )
+        connection.run(step, sequencers)
+        passed.update(sequencers)
+        session.flush()  # or expiring would discard the caller's changes
+        session.expire_all()  # what was loaded earlier may be out of date
 
 
 class _AsyncAlchemy(AsyncDriver):
+    async def transaction(self) -> Transaction:
+        transaction: Transaction = await self.connection.run_sync(
+            lambda sync: synchronous(sync).transaction()
+        )
+        return transaction
+
     async def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
         await self.connection.run_sync(
             lambda sync: synchronous(sync).run(step, sequencers)

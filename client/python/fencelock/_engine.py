@@ -23,35 +23,30 @@ from ._errors import FencelockError
 
 T = TypeVar("T")
 Work = Callable[[], Coroutine[Any, Any, T]]
+Caller = tuple[int, asyncio.Task[Any] | None]
 
 logger = logging.getLogger("fencelock")
 
 
-# Not epoll: a forked child shares that with its parent, and would empty it on exit.
-if sys.platform == "win32":
-    _BaseSelector = selectors.SelectSelector
-else:
-    _BaseSelector = selectors.PollSelector
+def _new_selector() -> selectors.BaseSelector:
+    """Return a selector that also works where the thread is a greenlet."""
+    pid = os.getpid()
+    # Not epoll: a forked child shares that with its parent, and would empty it on exit.
+    # Windows has no poll, and eventlet removes it.
+    base: Any = getattr(selectors, "PollSelector", selectors.SelectSelector)
 
+    class Selector(base):  # type: ignore[misc]
+        def select(self, timeout: float | None = None) -> Any:
+            # Other greenlets would count as asynchronous code, which Django refuses.
+            loop = asyncio.get_running_loop()
+            asyncio._set_running_loop(None)
+            ready = super().select(timeout)
+            if pid != os.getpid():  # unlike a thread, a greenlet survives a fork
+                threading.Event().wait()
+            asyncio._set_running_loop(loop)
+            return ready
 
-class _Selector(_BaseSelector):
-    """A selector that also works where gevent has made the thread a greenlet."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._pid = os.getpid()
-
-    def select(
-        self, timeout: float | None = None
-    ) -> list[tuple[selectors.SelectorKey, int]]:
-        # The other greenlets would count as asynchronous code, which Django refuses.
-        loop = asyncio.get_running_loop()
-        asyncio._set_running_loop(None)
-        ready = super().select(timeout)
-        if self._pid != os.getpid():  # unlike a thread, a greenlet survives a fork
-            threading.Event().wait()
-        asyncio._set_running_loop(loop)
-        return ready
+    return Selector()
 
 
 class Engine:
@@ -59,14 +54,13 @@ class Engine:
 
     def __init__(self) -> None:
         self.pid = os.getpid()
-        self._tasks: set[
-            asyncio.Task[Any]
-        ] = set()  # the loop keeps only weak references
-        self._loop = asyncio.SelectorEventLoop(_Selector())
+        # The loop keeps only weak references to its tasks.
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._loop = asyncio.SelectorEventLoop(_new_selector())
         self._loop.set_exception_handler(self._report)
 
     def start(self) -> None:
-        # Unlike Thread.start, this has no middle in which a signal could interrupt it.
+        # Unlike Thread.start, this cannot be interrupted halfway by a signal.
         _thread.start_new_thread(self._run, ())
 
     def _run(self) -> None:
@@ -159,12 +153,10 @@ class _Call(Generic[T]):
         return self._task.result()
 
 
-_engines: dict[
-    int, Engine
-] = {}  # by process ID, since uWSGI forks without Python's hooks
-_inherited: list[
-    Engine
-] = []  # kept, so that a child does not close its parent's streams
+# By process ID, since uWSGI forks without Python's hooks.
+_engines: dict[int, Engine] = {}
+# Kept, so that a child does not close its parent's streams.
+_inherited: list[Engine] = []
 
 
 def engine() -> Engine:
@@ -186,6 +178,12 @@ def _after_fork() -> None:
 
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)
+
+
+def current_caller() -> Caller:
+    """Return the calling thread's ID, and its running task, if any."""
+    task = asyncio.current_task() if asyncio._get_running_loop() else None
+    return threading.get_ident(), task
 
 
 class Lifetime:

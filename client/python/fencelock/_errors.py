@@ -14,15 +14,21 @@ class ReentrantError(FencelockError):
 
 
 class LostError(FencelockError):
-    """The lock is no longer held. Take it again, and start from a fresh read.
+    """The lock is no longer held. What was committed stays: read before you repeat it.
 
-    What was written before stays written. If renewals have failed, ``__cause__`` says
-    why.
+    ``__cause__`` is the error of the block, or else says why renewals have failed.
     """
 
+    completed = False
+    """True if the lock's block ran to its end without an error."""
 
-class StaleError(LostError):
-    """The fence was not passed, because the lock is lost. Roll back, and retry."""
+
+class StaleError(FencelockError):
+    """The fence was not passed. Roll back, and take the lock again."""
+
+
+class ConflictError(FencelockError):
+    """The fence was not passed. Roll back, and run the transaction again."""
 
 
 class UncertainError(FencelockError):
@@ -33,9 +39,17 @@ class UnavailableError(FencelockError):
     """No member has answered in time, and the lock was not taken. Try again."""
 
 
+class TLSError(FencelockError):
+    """The client and the members disagree about TLS. Correct the settings."""
+
+
+class DeniedError(FencelockError):
+    """The login is missing or wrong, or the user may not use this lock."""
+
+
 class SkippedError(FencelockError):
     """A tick was not run, and has not succeeded elsewhere either."""
 
 
 class FenceError(FencelockError):
-    """The fence would protect nothing where it was called. Correct the program."""
+    """The fence cannot work like this. Correct the program or the setup."""

@@ -1,20 +1,22 @@
 """The fence in the caller's own transaction. Nothing here commits."""
 
 import contextlib
+import functools
 import os
 from collections.abc import Coroutine, Generator, Iterator, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from . import _drivers, _sql
-from ._engine import engine, logger
-from ._errors import FenceError, FencelockError, LostError, StaleError
+from ._drivers import Transaction
+from ._engine import current_caller, engine, logger
+from ._errors import FenceError, FencelockError, LostError, StaleError, UncertainError
 from ._sequencer import Sequencer
 
 if TYPE_CHECKING:
     from ._locks import BaseLock
 
-# Connections, by their id, that are inside a block. Blocks of one lock do not nest in
+# The IDs of connections that are inside a block. Blocks of one lock do not nest in
 # the database, so an inner one skips its calls.
 _entered: set[tuple[int, Sequencer]] = set()
 
@@ -22,9 +24,7 @@ _entered: set[tuple[int, Sequencer]] = set()
 class _Fences:
     """The fences of several locks, on one connection."""
 
-    def __init__(
-        self, connection: object, locks: Sequence["BaseLock | Sequencer"]
-    ) -> None:
+    def __init__(self, locks: Sequence["BaseLock | Sequencer"]) -> None:
         if not locks:
             raise TypeError("pass at least one lock")
         sequencers = set()
@@ -35,9 +35,8 @@ class _Fences:
             elif hasattr(lock, "_held_sequencer"):
                 try:
                     sequencers.add(lock._held_sequencer())
-                except (
-                    LostError
-                ) as lost:  # callers retry the one error that wrote nothing
+                except LostError as lost:
+                    # Unlike LostError, this tells the caller that nothing was written.
                     raise StaleError(str(lost)) from lost.__cause__
                 self.locks.append(lock)
             else:
@@ -47,8 +46,34 @@ class _Fences:
                 )
         # Code points sort as their UTF-8 does, which is the order of all other clients.
         self.sequencers = sorted(sequencers)
-        self._connection = connection
+        self._connection: object = None
+        self._caller = current_caller()
         self._pid = os.getpid()
+
+    def bind(self, transaction: Transaction) -> None:
+        """Note the transaction, unless it would wait for another of the same caller."""
+        self._connection = transaction.connection
+        for lock in self.locks:
+            for thread, task in lock._transactions.copy():
+                if task and task.done():
+                    lock._transactions.pop((thread, task), None)
+            others = [
+                other
+                for other in lock._transactions.get(self._caller, [])
+                if other.connection is not transaction.connection
+                and (
+                    other.is_open()
+                    or (id(other.connection), lock.sequencer) in _entered
+                )
+            ]
+            address = transaction.address
+            if address and any(other.address == address for other in others):
+                raise FenceError(
+                    f"the fence of {lock.name!r} would wait forever for your own"
+                    " transaction on another connection: use that connection, or end"
+                    " its transaction first"
+                )
+            lock._transactions[self._caller] = [*others, transaction]
 
     def outermost(self) -> list[Sequencer]:
         return [s for s in self.sequencers if (id(self._connection), s) not in _entered]
@@ -65,16 +90,22 @@ class _Fences:
             )
         return bool(sequencers) and self._pid == os.getpid()
 
-    def can_verify(self) -> bool:
-        return len(self.locks) >= len(self.sequencers)
-
-    async def still_held(self) -> bool:
+    async def explain(self, stale: StaleError) -> None:
+        """Raise FenceError if the fence is at a token that was never issued."""
+        if len(self.locks) < len(self.sequencers):  # their cluster is unknown
+            return
         try:
-            for lock in self.locks:
-                await lock._claim.verify()
-        except FencelockError:
-            return False
-        return True
+            revision = max([await lock._claim.revision() for lock in self.locks])
+        except FencelockError:  # most likely, a lock is lost
+            return
+        if _sql.fence_level(stale) - 1 > revision:  # a floor can be the next token
+            raise FenceError(
+                f"the fence is ahead of the cluster, whose tokens are at {revision}, so"
+                " taking the lock again cannot help. Either the cluster is newer than"
+                " the database (create it with --token-floor now), or the fence was"
+                " raised by mistake (see fencelock sql --help)."
+                f" The database says: {stale}"
+            ) from stale.__cause__
 
 
 @contextlib.contextmanager
@@ -87,13 +118,22 @@ def _translated(step: _sql.Step) -> Iterator[None]:
         raise
 
 
-def _too_high(stale: StaleError) -> FenceError:
-    return FenceError(
-        "the lock is held, but its fence is higher, so taking it again cannot help."
-        " Either the cluster is newer than the database (create it with --token-floor"
-        " now), or the fence was raised by mistake (see fencelock sql --help)."
-        f" The database says: {stale}"
-    )
+@contextlib.contextmanager
+def _leaving(error: BaseException | None) -> Iterator[None]:
+    """Report how the call that ends a block has failed. error is the block's.
+
+    The call also follows an error, to close protected tables in case of a commit.
+    """
+    try:
+        with _translated("leave"):
+            yield
+    except Exception as failure:
+        if error is None:
+            raise
+        # In MySQL, the refusal of another fence ends the transaction, too.
+        ours = isinstance(error, FencelockError) or not isinstance(error, Exception)
+        if isinstance(failure, UncertainError) and not ours:
+            raise failure from error
 
 
 class Fence:
@@ -117,10 +157,7 @@ class Fence:
         traceback: TracebackType | None,
     ) -> None:
         if self._fences.unmark(self._ours, failed=kind is not None):
-            # After an error, this closes protected tables in case the caller commits.
-            with contextlib.suppress(*([Exception] if kind else [])), _translated(
-                "leave"
-            ):
+            with _leaving(error):
                 self._driver.run("leave", self._ours)
 
 
@@ -131,21 +168,23 @@ def fence(connection: object, *locks: "BaseLock | Sequencer") -> Fence:
     stalled inside its own transaction is evicted. connection is one of Django,
     SQLAlchemy (or a session), psycopg, psycopg2, PyMySQL, mysqlclient or sqlite3.
 
-    It raises StaleError if the holder has lost a lock, and FenceError in
-    autocommit mode or for any other object. Roll back after any error.
+    It raises StaleError if the token is stale, ConflictError if the transaction has to
+    start over, and FenceError if the fence would protect nothing, as in autocommit
+    mode. Roll back after any error.
 
-    The result can be ignored, or used in a ``with`` statement, which raises FenceError
-    at its end if the fenced transaction has ended early.
+    The result can be ignored, or used in a ``with`` statement, which raises
+    UncertainError at its end if the fenced transaction has ended early.
     """
     driver = _drivers.synchronous(connection)
-    fences = _Fences(driver.connection, locks)
+    fences = _Fences(locks)
+    fences.bind(driver.transaction())
     try:
         with _translated("advance"):
             driver.run("advance", fences.sequencers)
     except StaleError as stale:
-        if fences.can_verify() and engine().call(fences.still_held):
-            raise _too_high(stale) from stale.__cause__
+        engine().call(functools.partial(fences.explain, stale))
         raise
+    fences.bind(driver.transaction())  # the call may have begun it
     return Fence(driver, fences)
 
 
@@ -153,7 +192,7 @@ class AsyncFence(Coroutine[Any, Any, None]):
     """A fence that is passed by ``await`` or by ``async with``.
 
     If it is dropped without either, the program would write without a fence. So it then
-    disables the connection, and the lock's block ends with FenceError.
+    logs an error, and keeps the transaction from committing.
     """
 
     def __init__(self, driver: _drivers.AsyncDriver, fences: _Fences) -> None:
@@ -161,9 +200,6 @@ class AsyncFence(Coroutine[Any, Any, None]):
         self._fences = fences
         self._ours: list[Sequencer] = []
         self._coroutine: Coroutine[Any, Any, None] | None = None
-        self._ticket = object()
-        for lock in fences.locks:
-            lock._unawaited.add(self._ticket)
 
     def __del__(self) -> None:
         if self._coroutine is None:
@@ -173,8 +209,6 @@ class AsyncFence(Coroutine[Any, Any, None]):
     def _started(self) -> Coroutine[Any, Any, None]:
         if self._coroutine is None:
             self._coroutine = _advance_async(self._driver, self._fences)
-            for lock in self._fences.locks:
-                lock._unawaited.discard(self._ticket)
         return self._coroutine
 
     def __await__(self) -> Generator[Any, None, None]:
@@ -204,20 +238,19 @@ class AsyncFence(Coroutine[Any, Any, None]):
     ) -> None:
         tell = self._fences.unmark(self._ours, failed=kind is not None)
         if tell and isinstance(error, Exception | None):  # a cancellation does not wait
-            with contextlib.suppress(*([Exception] if kind else [])), _translated(
-                "leave"
-            ):
+            with _leaving(error):
                 await self._driver.run("leave", self._ours)
 
 
 async def _advance_async(driver: _drivers.AsyncDriver, fences: _Fences) -> None:
+    fences.bind(await driver.transaction())
     try:
         with _translated("advance"):
             await driver.run("advance", fences.sequencers)
     except StaleError as stale:
-        if fences.can_verify() and await engine().call_async(fences.still_held):
-            raise _too_high(stale) from stale.__cause__
+        await engine().call_async(functools.partial(fences.explain, stale))
         raise
+    fences.bind(await driver.transaction())  # the call may have begun it
 
 
 def fence_async(connection: object, *locks: "BaseLock | Sequencer") -> AsyncFence:
@@ -226,4 +259,4 @@ def fence_async(connection: object, *locks: "BaseLock | Sequencer") -> AsyncFenc
     Await the result, or use it in ``async with``.
     """
     driver = _drivers.asynchronous(connection)
-    return AsyncFence(driver, _Fences(driver.connection, locks))
+    return AsyncFence(driver, _Fences(locks))

@@ -1,24 +1,24 @@
 """HTTP/1.1 to one member. The standard library has no client for asyncio."""
 
+import _thread
 import asyncio
 import concurrent.futures
 import dataclasses
 import ipaddress
 import json
 import socket
-import threading
+import ssl
 import urllib.parse
 from collections.abc import Mapping
 from typing import Any
 
 from . import _clock
-from ._errors import FencelockError
+from ._errors import DeniedError, FencelockError
 from ._settings import Endpoint, Settings
 
 MAX_IDLE = 32  # connections to one member
-IDLE_TIMEOUT = (
-    30  # seconds; members close a connection after 120, proxies often after 60
-)
+# In seconds. Members close an idle connection after 120, proxies often after 60.
+IDLE_TIMEOUT = 30
 MAX_BODY = 8 << 20  # bytes; a record has up to 1 MiB
 
 
@@ -37,8 +37,8 @@ class Request:
     urgent: bool = False  # it does not queue behind other requests
 
     attempts: int = 0  # how many may have reached a member
-    answered: bool = False  # one of them has got a response that counts
-    failure: Exception | None = None  # of the last attempt that has failed
+    answered: bool = False  # one of them was answered
+    failure: Exception | None = None  # names each member that has failed
 
 
 @dataclasses.dataclass
@@ -77,7 +77,8 @@ class Response:
         return str(self.json().get("detail") or unknown)
 
     def error(self) -> FencelockError:
-        return FencelockError(self.detail)
+        kind = DeniedError if self.status in (401, 403) else FencelockError
+        return kind(self.detail)
 
 
 @dataclasses.dataclass
@@ -115,6 +116,8 @@ class Pool:
             request.attempts += 1
             connection.writer.write(self._encode(request))
             status, headers, body = await _read_response(connection.reader)
+            if status == 400 and b"HTTP request to an HTTPS server" in body:
+                raise ssl.SSLError(ssl.SSL_ERROR_SSL, "the port expects https://")
         except (EOFError, ValueError, asyncio.LimitOverrunError) as error:
             connection.close()
             raise ConnectionError("the response is missing or is not HTTP") from error
@@ -176,7 +179,9 @@ class Pool:
             return [host]
         if self._lookup is None or self._lookup.done():
             result: concurrent.futures.Future[list[str]] = concurrent.futures.Future()
-            threading.Thread(target=_look_up, args=(host, result), daemon=True).start()
+            # Thread.start would wait, and under gevent that runs other greenlets while
+            # the engine's loop is marked as running.
+            _thread.start_new_thread(_look_up, (host, result))
             self._lookup = asyncio.wrap_future(result)
         return await asyncio.shield(self._lookup)
 
@@ -191,7 +196,8 @@ def _is_address(host: str) -> bool:
 
 def _look_up(host: str, result: concurrent.futures.Future[list[str]]) -> None:
     try:
-        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        # No keywords: eventlet has other names for them.
+        found = socket.getaddrinfo(host, None, socket.AF_UNSPEC, socket.SOCK_STREAM)
         result.set_result([str(address[0]) for *_, address in found])
     except (OSError, UnicodeError) as error:
         result.set_exception(OSError(f"look up {host}: {error}"))

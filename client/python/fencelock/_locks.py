@@ -6,6 +6,8 @@ import uuid
 
 from . import _fence
 from ._claim import Claim
+from ._drivers import Transaction
+from ._engine import Caller
 from ._errors import FenceError, LostError
 from ._records import Records, encode
 from ._sequencer import Sequencer
@@ -55,7 +57,8 @@ class BaseLock:
     def __init__(self, claim: Claim) -> None:
         self._claim = claim
         self._records = Records(claim)
-        self._unawaited: set[object] = set()  # calls of the fence that have not run
+        # The transactions that have passed the fence, by thread and task.
+        self._transactions: dict[Caller, list[Transaction]] = {}
 
     def __repr__(self) -> str:
         return f"<fencelock.{type(self).__name__} {self._claim.sequencer}>"
@@ -81,10 +84,12 @@ class BaseLock:
 
     @property
     def headers(self) -> dict[str, str]:
-        """The headers for one request to a fenced service. Read it anew for each."""
-        self._claim.check_process()
+        """The headers for one request to a fenced service. Read it anew for each.
+
+        It raises LostError like check.
+        """
         return {
-            "Fencing-Token": str(self.sequencer),
+            "Fencing-Token": str(self._held_sequencer()),
             "Fencing-Request": uuid.uuid4().hex,
         }
 

@@ -20,9 +20,8 @@ def encode(value: bytes | str) -> bytes:
             f"a value must be bytes or a string, not {type(value).__name__}"
         )
     value = value.encode() if isinstance(value, str) else value
-    if (
-        len(value) > MAX_VALUE
-    ):  # a member may hang up, which would look like a lost answer
+    # A member may hang up on a larger one, which would look like a lost answer.
+    if len(value) > MAX_VALUE:
         raise ValueError("a value must not be larger than 1 MiB")
     return value
 
@@ -30,9 +29,8 @@ def encode(value: bytes | str) -> bytes:
 class Records:
     def __init__(self, claim: Claim) -> None:
         self._claim = claim
-        self._mutex = (
-            asyncio.Lock()
-        )  # each request needs the revision of the one before
+        # Each request needs the revision that the previous one returns.
+        self._mutex = asyncio.Lock()
         self._revision: str | None = None
         self._pending: Request | None = None
 
@@ -89,7 +87,7 @@ class Records:
     async def _write(self, request: Request) -> bool:
         """Return True if the write was applied, and False if the revision has moved."""
         key = str(request.query["key"])
-        self._pending = request  # it stays so if this call is cancelled
+        self._pending = request  # it stays pending if this call is cancelled
         try:
             response = await self._claim.send(request)
         except FencelockError as error:

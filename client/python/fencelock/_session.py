@@ -3,24 +3,32 @@
 import asyncio
 import contextlib
 import itertools
+import weakref
 from typing import Protocol
 
 from . import _clock
 from ._cluster import Cluster
 from ._engine import Lifetime, engine, logger
-from ._errors import FencelockError, LostError
+from ._errors import DeniedError, FencelockError, LostError
 from ._http import Request, Response
-from ._settings import Settings
+from ._settings import Options, Settings
 
 MAX_CLAIMS_WITH_USERS = 100  # etcd checks all locks of a session with each new one
 MAX_PREFIX = 247  # bytes
 VERIFIED_PER_RENEWAL = 16
 CLOSE_TIMEOUT = 3  # seconds
-TICK = 0.5  # seconds between looks at the clock: timers stand still during a suspend
+MAX_NAMES_LOGGED = 10
+# Clock polling interval, in seconds. Timers stand still during a suspend.
+TICK = 0.5
+# How many of a client's waiters for one lock join its queue in the cluster, where each
+# keeps a connection open. The others wait in this process.
+MAX_QUEUED = 8
 
 
-class Tenant(Protocol):
+class SessionClaim(Protocol):
     """What a session needs of a claim."""
+
+    options: Options
 
     def lose(self, error: FencelockError) -> None:
         """Note that the session has ended."""
@@ -36,7 +44,9 @@ class Session:
         self.id: str = opened.field("session")
         self.life = Lifetime()
         self.numbers = itertools.count(1)
-        self.claims: dict[Tenant, None] = {}  # the next to be verified comes first
+        self.claims: dict[
+            SessionClaim, None
+        ] = {}  # the next to be verified comes first
         self.used = _clock.now()
         self._cluster = cluster
         self._renewal = self._request("renew the session", "PUT")
@@ -74,7 +84,10 @@ class Session:
 
     def lose(self, error: FencelockError) -> None:
         if self.life.error is None and self.claims:
-            logger.warning("the locks of a session are lost: %s", error)
+            names = sorted({repr(claim.options.name) for claim in self.claims})
+            if len(names) > MAX_NAMES_LOGGED:
+                names[MAX_NAMES_LOGGED:] = [f"{len(names) - MAX_NAMES_LOGGED} more"]
+            logger.warning("the session of %s is lost: %s", ", ".join(names), error)
         self._end(error)
 
     def _end(self, error: FencelockError) -> None:
@@ -103,7 +116,7 @@ class Session:
             if not self.is_alive():  # a renewal would only keep the successors waiting
                 return
             response = await self._cluster.send(self._renewal)
-            if not self.is_alive():  # the program may have been told so already
+            if not self.is_alive():  # the loss may have been reported already
                 return
             if response.problem == "gone":
                 error = LostError(
@@ -117,7 +130,7 @@ class Session:
             except FencelockError as refusal:
                 logger.warning("renew the session: %s", refusal)
                 self._renewal.failure = refusal
-                # Not sooner: a few wrong passwords lock out everybody at this address.
+                # Back off after a refusal.
                 self._due = _clock.now() + self._ttl / 4
                 continue
             self._renewal.failure = None
@@ -131,7 +144,7 @@ class Session:
             await asyncio.sleep(min(self._deadline - _clock.now(), TICK))
 
     async def _verify(self) -> None:
-        """Verify the claims in turn. A renewal does not report that one was broken."""
+        """Verify the claims round-robin. A renewal does not report that one was broken."""
         while True:
             await self.next_renewal()
             for claim in list(itertools.islice(self.claims, VERIFIED_PER_RENEWAL)):
@@ -151,8 +164,15 @@ class Sessions:
         self._may_have_users = bool(settings.authorization or settings.ssl_context)
         self._needs_prefix = False
         self._life = Lifetime()
+        self._queues: weakref.WeakValueDictionary[object, asyncio.Semaphore]
+        self._queues = weakref.WeakValueDictionary()
 
-    async def join(self, claim: Tenant, name: str, ttl: int) -> Session:
+    def local_queue(self, options: Options) -> asyncio.Semaphore:
+        """Return the semaphore that admits waiters to a lock's queue in the cluster."""
+        key = options.name, bool(options.limit)
+        return self._queues.setdefault(key, asyncio.Semaphore(MAX_QUEUED))
+
+    async def join(self, claim: SessionClaim, name: str, ttl: int) -> Session:
         """Add a claim to a session, and open one if necessary."""
 
         async def find_or_open() -> Session:
@@ -190,7 +210,7 @@ class Sessions:
         response = await self.cluster.send(request)
         if response.problem == "denied":
             if self._needs_prefix:
-                raise FencelockError(
+                raise DeniedError(
                     f"the user may not take the lock {name!r}: see fencelock auth grant"
                 )
             self._needs_prefix = True

@@ -10,13 +10,16 @@ import ssl
 import urllib.parse
 from collections.abc import Mapping, Sequence
 
-DEFAULT_ENDPOINT = "http://127.0.0.1:2382"
+from ._errors import TLSError
+
+DEFAULT_ENDPOINT = "127.0.0.1:2382"
 DEFAULT_PORT = 2382
 DEFAULT_TTL = 15
 MAX_TTL = 60
 MAX_LIMIT = 10_000
 MAX_LABELS = 20
 MAX_NAME = 255  # bytes, also of an owner
+TLS_VARIABLES = [f"FENCELOCK_CLIENT_{file}" for file in ("CACERT", "CERT", "KEY")]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -46,6 +49,7 @@ class Settings:
         password: str | None,
         ssl_context: ssl.SSLContext | None,
     ) -> None:
+        has_files = any(map(os.environ.get, TLS_VARIABLES))
         if endpoints is None:
             endpoints = os.environ.get("FENCELOCK_HTTP") or DEFAULT_ENDPOINT
         urls = endpoints.split(",") if isinstance(endpoints, str) else endpoints
@@ -54,14 +58,14 @@ class Settings:
         if ssl_context is not None and not isinstance(ssl_context, ssl.SSLContext):
             raise TypeError("ssl_context must be an ssl.SSLContext")
 
-        scheme = "https" if ssl_context else "http"
+        scheme = "https" if ssl_context or has_files else "http"
         parsed = [_parse_url(url, scheme, i + 1) for i, url in enumerate(urls)]
         self.endpoints = list(dict.fromkeys(endpoint for endpoint, _ in parsed))
         tls = {endpoint.tls for endpoint in self.endpoints}
         if False in tls and (True in tls or ssl_context):
             raise ValueError("with TLS, all endpoints must begin with https://")
         if True in tls and not ssl_context:
-            ssl_context = ssl.create_default_context()
+            ssl_context = _default_ssl_context()
         self.ssl_context = ssl_context
 
         logins = {login for _, login in parsed if login}
@@ -72,6 +76,21 @@ class Settings:
         if len(logins) > 1:
             raise ValueError("the URLs and arguments name different logins: pass one")
         self.authorization = _basic(*logins.pop()) if logins else None
+
+
+def _default_ssl_context() -> ssl.SSLContext:
+    """Load the same files as the command line."""
+    ca, certificate, key = (os.environ.get(name) or None for name in TLS_VARIABLES)
+    if key and not certificate:
+        raise TLSError("FENCELOCK_CLIENT_KEY is set: set FENCELOCK_CLIENT_CERT, too")
+    try:
+        context = ssl.create_default_context(cafile=ca)
+        if certificate:
+            context.load_cert_chain(certificate, key)
+    except OSError as error:
+        names = ", ".join(filter(os.environ.get, TLS_VARIABLES))
+        raise TLSError(f"load the files in {names}: {error}") from error
+    return context
 
 
 def _parse_url(

@@ -1,20 +1,24 @@
 """The calls of docs/sql.md, for each database. The fence itself is in the database."""
 
 import re
-import time
-from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Literal, Protocol
+from collections.abc import Iterator, Sequence
+from typing import Literal
 
-from ._errors import FenceError, FencelockError, StaleError
+from ._errors import (
+    ConflictError,
+    FenceError,
+    FencelockError,
+    StaleError,
+    UncertainError,
+)
 from ._sequencer import Sequencer
 
 Dialect = Literal["postgresql", "mysql", "sqlite"]
 Step = Literal["advance", "enter", "leave"]  # pass the fences; begin a block; end it
 Statement = tuple[str, tuple[object, ...]]  # with %s for each parameter
 
-MYSQL_PATIENCE = 60  # seconds for which a busy fence is tried again
 _MYSQL_DEADLOCK = 1213
-_MYSQL_IN_TRANSACTION = 1568
+_POSTGRESQL_CONFLICTS = ("40001", "40P01")  # a serialization failure, a deadlock
 
 NO_TRANSACTION = (
     "no transaction is open, so the fence would protect nothing: begin one first, with"
@@ -22,30 +26,13 @@ NO_TRANSACTION = (
 )
 ENDED = (
     "the transaction that passed the fence has ended inside its block, by a commit or a"
-    " rollback: roll back what followed, and call the fence in each new transaction"
+    " rollback: some writes may be committed, so roll back and read before you repeat"
+    " them. Call the fence in each new transaction"
 )
 
 
-class Database(Protocol):
-    """A synchronous connection, of whatever driver."""
-
-    dialect: Dialect
-
-    def execute(self, sql: str, parameters: tuple[object, ...] = ()) -> Sequence[Any]:
-        """Run a statement, and return its rows."""
-
-    def autocommits(self) -> bool:
-        """Report whether the last statement is known to have been committed."""
-
-
-def run(database: Database, step: Step, sequencers: Sequence[Sequencer]) -> None:
-    if database.dialect == "mysql" and step == "advance":
-        _advance_mysql(database, sequencers)
-    else:
-        for statement in statements(database.dialect, step, sequencers):
-            database.execute(*statement)
-    if database.autocommits():
-        raise FenceError(ENDED if step == "leave" else NO_TRANSACTION)
+def no_transaction(step: Step) -> FencelockError:
+    return UncertainError(ENDED) if step == "leave" else FenceError(NO_TRANSACTION)
 
 
 def statements(
@@ -65,55 +52,28 @@ def statements(
         yield from (("SELECT fencelock_check(%s, %s)", call) for call in calls)
 
 
-def _advance_mysql(database: Database, sequencers: Sequence[Sequencer]) -> None:
-    def advance() -> None:
-        for statement in statements("mysql", "advance", sequencers):
-            database.execute(*statement)
-
-    if _fails_with(
-        _MYSQL_IN_TRANSACTION, database.execute, "SET TRANSACTION READ WRITE"
-    ):
-        # An earlier read may have fixed the snapshot, which would hide what the
-        # previous holder has written. PostgreSQL and SQLite refuse that by themselves.
-        seen = [_passes(database, sequencer) for sequencer in sequencers]
-        advance()
-        if [_passes(database, sequencer) - 1 for sequencer in sequencers] != seen:
-            raise FenceError(
-                "this transaction began before another one has passed the fence, and"
-                " would read old rows: roll back, and call the fence first"
-            )
-        return
-    # To evict a holder, the fence ends the transaction. This one has nothing to lose.
-    end = time.monotonic() + MYSQL_PATIENCE
-    while time.monotonic() < end:
-        if not _fails_with(_MYSQL_DEADLOCK, advance):
-            return
-        database.execute("ROLLBACK")
-    advance()
+def _is_conflict(error: BaseException) -> bool:
+    codes = (
+        getattr(candidate, attribute, None)
+        for candidate in (error, error.__cause__)  # Django wraps the driver's error
+        for attribute in ("sqlstate", "pgcode")
+    )
+    return error.args[:1] == (_MYSQL_DEADLOCK,) or any(
+        code in _POSTGRESQL_CONFLICTS for code in codes
+    )
 
 
-def _passes(database: Database, sequencer: Sequencer) -> int:
-    sql = "SELECT passes FROM fencelock_fence WHERE guard = %s"
-    for row in database.execute(sql, (sequencer.name.encode(),)):
-        return int(row["passes"] if isinstance(row, dict) else row[0])
-    return 0
-
-
-def _fails_with(number: int, function: Callable[..., object], *args: object) -> bool:
-    try:
-        function(*args)
-    except Exception as error:
-        if getattr(error, "orig", error).args[:1] != (number,):  # orig is SQLAlchemy's
-            raise
-        return True
-    return False
+def fence_level(stale: StaleError) -> int:
+    """Return the token that a refusal names, or 0: SQLite's names none."""
+    found = re.search(r"the (?:fence|floor) is at (\d+)", str(stale))
+    return int(found[1]) if found else 0
 
 
 def translate(error: Exception, step: Step) -> FencelockError | None:
     """Return the fence's refusal, if a driver's error is one."""
     if isinstance(error, FencelockError):
         return None
-    original = getattr(error, "orig", error)
+    original = getattr(error, "orig", None) or error  # SQLAlchemy wraps it
     text = next((arg for arg in original.args if isinstance(arg, str)), "")
     text = text.partition("\n")[0]
     if found := re.search(r"fencelock (FL\d{3}): (.*)", text):
@@ -121,8 +81,10 @@ def translate(error: Exception, step: Step) -> FencelockError | None:
         if code in ("FL001", "FL002"):
             return StaleError(message)
         if code == "FL003":
-            return FenceError(ENDED if step == "leave" else NO_TRANSACTION)
+            return no_transaction(step)
         return FenceError(message)
+    if step != "leave" and _is_conflict(original):
+        return ConflictError(f"roll back, and run the transaction again: {text}")
     if "fencelock_" in text and re.search("not exist|n't exist|no such table", text):
         return FenceError(
             "the database has no fence: install the schema that"

@@ -17,10 +17,10 @@ def pytest_sessionstart():
 
 
 @pytest.fixture(autouse=True)
-def patience(monkeypatch):
+def long_timeouts(monkeypatch):
     """Let a busy machine stall for longer than a real caller would wait."""
-    monkeypatch.setattr("fencelock._claim.ANSWER_TIMEOUT", rig.PATIENCE)
-    monkeypatch.setattr("fencelock._claim.RELEASE_TIMEOUT", rig.PATIENCE)
+    monkeypatch.setattr("fencelock._claim.ANSWER_TIMEOUT", rig.TIMEOUT)
+    monkeypatch.setattr("fencelock._claim.RELEASE_TIMEOUT", rig.TIMEOUT)
 
 
 @pytest.fixture
@@ -96,6 +96,7 @@ def databases(tmp_path_factory):
     for url in urls.values():
         stacks.install(url)
         stacks.query(url, "CREATE TABLE accounts (id int PRIMARY KEY, balance int)")
+    stacks.query(postgresql["url"], "CREATE TABLE finished_tasks (id text PRIMARY KEY)")
     alter = f"ALTER DATABASE {postgresql['url'].rpartition('/')[2]} SET"
     stacks.query(  # as production databases have them
         postgresql["url"],

@@ -12,17 +12,17 @@ import urllib.parse
 import urllib.request
 
 PACKAGE = pathlib.Path(__file__).parent.parent
-PATIENCE = 60  # seconds; any process can stall on a busy machine
+TIMEOUT = 60  # seconds; any process can stall on a busy machine
 
 
 def call(method, url, body=None):
     data = None if body is None else json.dumps(body).encode()
     request = urllib.request.Request(url, data, method=method)
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + TIMEOUT
     while True:
         try:
-            with opener.open(request, timeout=PATIENCE) as response:
+            with opener.open(request, timeout=TIMEOUT) as response:
                 return json.loads(response.read() or "null")
         except urllib.error.HTTPError as error:
             # A stall of the machine causes an election, and that a 503.
@@ -65,15 +65,15 @@ def break_lock(name):
     call("POST", f"{members()[0]}/v1/break/{urllib.parse.quote(name)}?token={token}")
 
 
-def eventually(condition, patience=PATIENCE):
-    end = time.monotonic() + patience
+def eventually(condition, timeout=TIMEOUT):
+    end = time.monotonic() + timeout
     while not condition():
-        assert time.monotonic() < end, f"still false after {patience} s"
+        assert time.monotonic() < end, f"still false after {timeout} s"
         time.sleep(0.01)
 
 
-def await_claims(name, holders, waiters, patience=PATIENCE):
-    eventually(lambda: claims(name) == (holders, waiters), patience)
+def await_claims(name, holders, waiters, timeout=TIMEOUT):
+    eventually(lambda: claims(name) == (holders, waiters), timeout)
 
 
 def start_python(program, *arguments, **options):
@@ -89,7 +89,7 @@ def run_python(program, *arguments):
     """Run a program, which must succeed, and return its output and its error output."""
     with start_python(program, *arguments) as process:
         try:
-            output, errors = process.communicate(timeout=2 * PATIENCE)
+            output, errors = process.communicate(timeout=2 * TIMEOUT)
         finally:
             process.kill()
     assert process.returncode == 0, errors

@@ -42,7 +42,7 @@ def connect(url, mysql=pymysql, autocommit=False):
     parts = urllib.parse.urlsplit(url)
     if parts.scheme == "sqlite":
         level = None if autocommit else ""
-        return sqlite3.connect(parts.path[1:], rig.PATIENCE, isolation_level=level)
+        return sqlite3.connect(parts.path[1:], rig.TIMEOUT, isolation_level=level)
     if parts.scheme == "mysql":
         address = {"host": parts.hostname, "port": parts.port, "db": parts.path[1:]}
         return mysql.connect(user="root", autocommit=autocommit, **address)

@@ -10,7 +10,6 @@ import django.db
 import psycopg
 import psycopg2.pool
 import psycopg_pool
-import pymysql.cursors
 import pytest
 import rig
 import sqlalchemy.ext.asyncio
@@ -19,7 +18,16 @@ import stacks
 import wrapt
 
 import fencelock
-from fencelock import FenceError, LostError, Sequencer, StaleError
+from fencelock import (
+    ConflictError,
+    FenceError,
+    LostError,
+    Sequencer,
+    StaleError,
+    UncertainError,
+)
+
+PSYCOPG2 = psycopg2.extensions.connection
 
 
 def with_stacks(*databases):
@@ -70,12 +78,15 @@ def test_late_write(client, other, account, stack):
 
 
 @with_stacks("postgresql", "pgbouncer", "mysql")
-def test_stalled_holder(account, open_stack, kind):
+def test_stalled_holder(account, open_stack, kind, database):
     stalled, successor = open_stack(kind), open_stack(kind)
     overtaken = False
     with pytest.raises(Exception), stalled.transaction():
         stalled.fence(Sequencer(account.name, 2**53))
         stalled.execute(account.set(90))
+        if database == "mysql":  # the eviction ends the successor's transaction, too
+            with pytest.raises(ConflictError), successor.transaction():
+                successor.fence(Sequencer(account.name, 2**53 + 1))
         with successor.transaction():
             successor.fence(Sequencer(account.name, 2**53 + 1))
             successor.execute(account.set(500))
@@ -108,7 +119,7 @@ def test_transaction_stays_the_callers(account, open_account, stack):
 
 @every_stack
 def test_block_notices_a_rollback_to_a_savepoint(account, stack):
-    with pytest.raises(FenceError, match="ended"), stack.transaction():
+    with pytest.raises(UncertainError, match="ended"), stack.transaction():
         stack.execute(account.set(100))  # sqlite3 begins only now
         stack.execute("SAVEPOINT early")
         with stack.block(Sequencer(account.name, 1)):
@@ -120,7 +131,7 @@ def test_block_notices_a_rollback_to_a_savepoint(account, stack):
 @every_stack
 def test_block_notices_a_commit(client, other, account, stack):
     with pytest.raises(LostError), client.lock(account.name) as lock:
-        with pytest.raises(FenceError, match="ended"), stack.transaction():
+        with pytest.raises(UncertainError, match="ended"), stack.transaction():
             with stack.block(lock):
                 stack.commit()
                 account.overtake(other)
@@ -170,20 +181,139 @@ def test_fences_are_passed_in_the_order_of_their_utf8(databases):
 
 
 @pytest.mark.parametrize("database", ["mysql"])
-def test_snapshot_from_before_the_previous_holder(client, other, account):
-    with contextlib.closing(stacks.connect(account.url)) as connection:
-        connection.cursorclass = pymysql.cursors.DictCursor
-        with client.lock(account.name) as lock:
-            lock.fence(connection)
-            connection.commit()
-        connection.cursor().execute("SELECT * FROM accounts")
-        with pytest.raises(LostError), client.lock(account.name):
-            account.overtake(other)
-        with client.lock(account.name) as lock:
-            with pytest.raises(FenceError, match="old rows"):
+def test_savepoints_do_not_mask_a_refusal(account, open_stack):
+    session, django = open_stack(stacks.AlchemySession), open_stack(stacks.Django)
+    with session.transaction():
+        session.fence(Sequencer(account.name, 2))
+    with pytest.raises(StaleError), session.handle.begin():
+        with session.handle.begin_nested():
+            session.fence(Sequencer(account.name, 1))
+    with pytest.raises(StaleError), django.transaction(), django.transaction():
+        django.fence(Sequencer(account.name, 1))
+    with session.transaction():
+        session.fence(Sequencer(account.name, 3))
+
+
+@pytest.mark.parametrize("database", ["postgresql", "mysql"])
+def test_snapshot_from_before_the_previous_holder(account, open_stack, database):
+    late, previous = open_stack(stacks.DBAPI), open_stack(stacks.DBAPI)
+    with previous.transaction():
+        previous.fence(Sequencer(account.name, 1))
+    with pytest.raises(ConflictError), late.transaction():
+        late.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+        late.execute("SELECT * FROM accounts")
+        with previous.transaction():
+            previous.fence(Sequencer(account.name, 2))
+        late.fence(Sequencer(account.name, 3))
+
+
+@pytest.mark.parametrize("kind", stacks.BY_DATABASE["postgresql"])
+def test_commit_in_a_block_that_then_fails(account, stack):
+    with pytest.raises(UncertainError) as uncertain, stack.transaction():
+        with stack.block(Sequencer(account.name, 1)):
+            stack.commit()
+            raise KeyError
+    assert isinstance(uncertain.value.__cause__, KeyError)
+    with pytest.raises(KeyError), stack.transaction():
+        with stack.block(Sequencer(account.name, 1)):
+            raise KeyError
+
+
+@pytest.mark.parametrize("kind", [*stacks.PORTABLE, stacks.Psycopg])
+def test_second_connection_of_the_holder(client, account, open_stack, kind):
+    first, second = open_stack(kind), open_stack(kind)
+    with client.lock(account.name) as lock:
+        with first.transaction(), first.block(lock):
+            with pytest.raises(FenceError, match="your own"), second.transaction():
+                second.fence(lock)
+        with second.transaction():
+            second.fence(lock)
+            if not isinstance(second.handle, (psycopg.Connection, PSYCOPG2)):
+                with pytest.raises(FenceError, match="your own"), first.transaction():
+                    first.fence(lock)
+
+
+def test_second_connection_of_a_task(client, account):
+    async def main():
+        pool = asyncpg.create_pool(account.url, min_size=0)
+        async with pool, client.lock(account.name) as lock, pool.acquire() as first:
+            async with first.transaction(), lock.fence(first), pool.acquire() as second:
+                with pytest.raises(FenceError, match="your own"):
+                    async with second.transaction():
+                        await lock.fence(second)
+
+    asyncio.run(main())
+
+
+def test_one_lock_in_two_databases(client, account, open_stack):
+    url = rig.control("/databases/postgresql")["url"]
+    stacks.install(url)
+    first = open_stack(stacks.DBAPI)
+    with contextlib.closing(stacks.connect(url)) as second:
+        with client.lock(account.name) as lock, first.transaction(), first.block(lock):
+            lock.fence(second)
+
+
+@pytest.mark.parametrize("database", ["mysql"])
+def test_nested_blocks_through_djangos_proxy(account):
+    sequencer = Sequencer(account.name, 1)
+    with contextlib.closing(stacks.django_database(account.url, "default")) as wrapper:
+        with django.db.transaction.atomic():
+            with fencelock.fence(django.db.connection, sequencer):
+                with fencelock.fence(wrapper, sequencer):
+                    pass
+
+
+@pytest.mark.parametrize("database", ["postgresql", "mysql"])
+@pytest.mark.parametrize("kind", [stacks.Django])
+@pytest.mark.parametrize("commit", [True, False])
+def test_lock_is_kept_until_the_outer_transaction_ends(client, account, stack, commit):
+    with contextlib.suppress(KeyError), stack.transaction():
+        for balance in 90, 80:  # as a TestCase calls a view twice
+            with client.lock(account.name, timeout=0) as lock, stack.transaction():
+                stack.fence(lock)
+                stack.execute(account.set(balance))
+            assert lock.lost.is_set()
+            assert rig.claims(account.name) == (1, 0)
+        if not commit:
+            raise KeyError
+    rig.await_claims(account.name, 0, 0)
+    assert account.balance == (80 if commit else 100)
+
+
+def test_new_grant_helps_after_a_restore(client, other, name):
+    url = rig.control("/databases/postgresql")["url"]
+    stacks.install(url)
+    with contextlib.closing(stacks.connect(url)) as connection:
+        with client.lock(name) as lock, other.lock(name + "/later") as later:
+            stacks.query(url, f"SELECT fencelock_prune({later.token})")
+            with pytest.raises(StaleError), connection:
                 lock.fence(connection)
-            connection.rollback()
+        with client.lock(name) as lock, connection:
             lock.fence(connection)
+
+
+def test_session_with_several_binds(databases):
+    default, routed = (
+        sqlalchemy.create_engine(databases[key]) for key in ("sqlite", "postgresql")
+    )
+    with sqlalchemy.orm.Session(default, binds={stacks.Account: routed}) as session:
+        with pytest.raises(FenceError, match="binds"):
+            fencelock.fence(session, Sequencer("binds", 1))
+    with sqlalchemy.orm.Session(routed, binds={stacks.Account: routed}) as session:
+        fencelock.fence(session, Sequencer("binds", 1))
+
+
+@pytest.mark.parametrize("delete", [False, True])
+def test_session_with_changes_from_before_the_fence(account, open_stack, delete):
+    session = open_stack(stacks.AlchemySession).handle
+    loaded = session.get(stacks.Account, account.id)
+    if delete:
+        session.delete(loaded)
+    else:
+        loaded.balance += 1
+    with pytest.raises(FenceError, match="before the fence"):
+        fencelock.fence(session, Sequencer(account.name, 1))
 
 
 @pytest.mark.parametrize("kind", [stacks.DBAPI, stacks.Asyncpg])
@@ -208,7 +338,7 @@ def test_database_without_the_schema(dialect):
 class TestForgottenAwait:
     @pytest.mark.parametrize("kind", stacks.ASYNCHRONOUS)
     def test_nothing_is_written(self, client, account, stack, caplog):
-        with pytest.raises(FenceError, match="not awaited"):
+        with pytest.raises(Exception, match="not awaited|closed"):
             with client.lock(account.name) as lock, stack.transaction():
                 stack.execute("SELECT 1")
                 fencelock.fence_async(stack.handle, lock)
@@ -225,7 +355,7 @@ class TestForgottenAwait:
         async def main():
             async with await psycopg.AsyncConnection.connect(account.url) as connection:
                 async with client.lock(account.name) as lock:
-                    await asyncio.wait_for(lock.fence(connection), rig.PATIENCE)
+                    await asyncio.wait_for(lock.fence(connection), rig.TIMEOUT)
                     await asyncio.create_task(lock.fence(connection))
                     with pytest.raises(FenceError, match="is synchronous"):
                         lock.fence(sqlite3.connect(":memory:"))
@@ -313,19 +443,18 @@ def test_pipeline_mode(account):
             connection.rollback()
 
 
-def test_session_forgets_what_it_has_loaded(client, other, account, open_account):
-    changed = open_account()
+def test_session_forgets_what_it_has_loaded(client, other, account):
     engine = sqlalchemy.create_engine(account.url)
     with sqlalchemy.orm.Session(engine, expire_on_commit=False) as session:
         loaded = session.get(stacks.Account, account.id)
         with pytest.raises(LostError), client.lock(account.name):
             account.overtake(other)
-        session.get(stacks.Account, changed.id).balance = 1
         with client.lock(account.name) as lock:
             lock.fence(session)
             loaded.balance -= 10
+            lock.fence(session)  # as a helper would
             session.commit()
-    assert (account.balance, changed.balance) == (490, 1)
+    assert account.balance == 490
 
 
 @pytest.mark.parametrize("database", ["mysql"])

@@ -18,6 +18,7 @@ import django.db.models
 import django.test
 import django.urls
 import psycopg
+import psycopg2
 import pytest
 import rig
 import sqlalchemy.orm
@@ -32,8 +33,8 @@ BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 @pytest.fixture(autouse=True)
 def long_ttl(monkeypatch):
     for function in fencelock.lock, fencelock.semaphore:
-        patient = functools.partial(function, ttl=60)
-        monkeypatch.setattr(fencelock, function.__name__, patient)
+        with_ttl = functools.partial(function, ttl=60)
+        monkeypatch.setattr(fencelock, function.__name__, with_ttl)
 
 
 def source(heading):
@@ -57,10 +58,10 @@ class Account(django.db.models.Model):
 
 
 @contextlib.contextmanager
-def django_view(account, **settings):
+def django_view(account, heading="A Django", **settings):
     sys.modules["bank"] = sys.modules["bank.models"] = sys.modules[__name__]
     urls = types.ModuleType("urls")
-    urls.urlpatterns = [django.urls.path("<int:account_id>", load("A Django").withdraw)]
+    urls.urlpatterns = [django.urls.path("<int:account_id>", load(heading).withdraw)]
     connection = stacks.django_database(account.url, "default", **settings)
     with django.test.override_settings(ROOT_URLCONF=urls), contextlib.closing(
         connection
@@ -99,11 +100,25 @@ def celery_function(account):
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("DATABASE_URL", account.url)
         recipe = load("Celery")
-    yield lambda: recipe.withdraw(account.id, 10)
+    yield lambda: recipe.withdraw.apply(
+        [account.id, 10], retries=3, throw=True
+    )  # the last try
     recipe.engine.dispose()
 
 
+@contextlib.contextmanager
+def plain_connection(account, connect=psycopg2.connect):
+    with contextlib.closing(connect(account.url)) as connection:
+        yield lambda: load("A plain connection").withdraw(connection, account.id, 10)
+
+
+def plain_connection_of_psycopg_3(account):
+    return plain_connection(account, psycopg.connect)
+
+
 RECIPES = [
+    plain_connection,
+    plain_connection_of_psycopg_3,
     django_view,
     django_view_with_atomic_requests,
     asyncio_worker,
@@ -147,6 +162,69 @@ class TestRecipes:
         assert account.balance == 500
 
 
+@pytest.mark.parametrize("database", ["postgresql", "mysql"])
+def test_atomic_requests_under_contention(account, threads, monkeypatch):
+    def respond(*arguments):  # after the block, and before the commit
+        held.append(rig.claims(account.name)[0])
+        return django.http.HttpResponse()
+
+    def request():
+        with contextlib.closing(django.db.connection):
+            return withdraw().status_code
+
+    held = []
+    monkeypatch.setattr("django.http.JsonResponse", respond)
+    with django_view_with_atomic_requests(account) as withdraw:
+        futures = [threads.submit(request) for _ in range(6)]
+        assert [future.result(rig.TIMEOUT) for future in futures] == [200] * 6
+    assert held == [1] * 6
+    assert account.balance == 40
+
+
+@pytest.mark.parametrize("database", ["mysql"])
+@pytest.mark.parametrize("atomic_requests", [False, True])
+def test_view_after_an_eviction(client, account, atomic_requests):
+    with django_view(account, "Errors", ATOMIC_REQUESTS=atomic_requests) as withdraw:
+        with stalled_holder(client, account):
+            assert [withdraw().status_code for _ in range(2)] == [409, 200]
+    assert account.balance == 90
+
+
+@pytest.mark.parametrize("evicted, status, balance", [(0, 200, 90), (1, 500, 500)])
+def test_view_that_loses_its_lock(
+    other, account, monkeypatch, evicted, status, balance
+):
+    real = Account.save
+
+    def save(self):
+        real(self)
+        if evicted:
+            account.overtake(other)
+        else:
+            rig.break_lock(account.name)
+
+    monkeypatch.setattr(Account, "save", save)
+    with django_view(account, "Errors") as withdraw:
+        assert withdraw().status_code == status
+    assert account.balance == balance
+
+
+@pytest.mark.parametrize("evicted, balance", [(False, 90), (True, 490)])
+def test_celery_task_that_loses_its_lock(other, account, monkeypatch, evicted, balance):
+    def lose(_):
+        if evicted:
+            account.overtake(other)
+        else:
+            rig.break_lock(account.name)
+
+    monkeypatch.setenv("DATABASE_URL", account.url)
+    recipe = load("Celery")
+    sqlalchemy.event.listen(recipe.engine, "commit", lose, once=True)
+    assert recipe.withdraw.apply([account.id, 10]).successful()
+    recipe.engine.dispose()
+    assert account.balance == balance
+
+
 def test_schema_as_a_django_migration():
     url = rig.control("/databases/postgresql")["url"]
 
@@ -169,7 +247,7 @@ def test_fence_as_a_block(client, account):
     function = load("The fence ends").import_statement
     with client.lock(account.name) as lock:
         function(sessions(account), lock, withdraw)
-        with pytest.raises(fencelock.FenceError):
+        with pytest.raises(fencelock.UncertainError):
             function(sessions(account), lock, commit_and_withdraw)
     assert account.balance == 90
 
@@ -187,7 +265,7 @@ def test_celery_worker(client, account, tmp_path, monkeypatch):
             with stalled_holder(client, account):
                 for _ in range(5):
                     app.send_task("tasks.withdraw", [account.id, 10], queue=queue)
-                rig.eventually(lambda: account.balance == 50, 2 * rig.PATIENCE)
+                rig.eventually(lambda: account.balance == 50, 2 * rig.TIMEOUT)
         finally:
             worker.terminate()
 
@@ -242,4 +320,4 @@ def test_records(client, name):
 
 
 def test_no_block_is_left_out():
-    assert len(BLOCK.findall(GUIDE)) == 8
+    assert len(BLOCK.findall(GUIDE)) == 10

@@ -34,7 +34,7 @@ def test_threads_and_tasks_exclude_each_other(client, name, threads):
     futures = [threads.submit(add) for _ in range(3)]
     asyncio.run(main())
     for future in futures:
-        future.result(rig.PATIENCE)
+        future.result(rig.TIMEOUT)
     with client.lock(name) as lock:
         assert lock.get("n") == b"15"
 
@@ -54,8 +54,8 @@ def test_released_lock_does_not_look_held(client, name, threads):
         assert not lock.lost.wait(0.01)
         waiting = threads.submit(lock.lost.wait)
     assert lock.lost.is_set()
-    assert waiting.result(rig.PATIENCE)
-    for use in lock.check, lambda: lock.get("k"), lambda: lock.put("k", "v"):
+    assert waiting.result(rig.TIMEOUT)
+    for use in lock.check, lambda: lock.headers, lambda: lock.put("k", "v"):
         with pytest.raises(fencelock.LostError, match="released"):
             use()
 
@@ -66,10 +66,34 @@ def test_broken_lock_ends_its_block_with_an_error(client, name, shared):
         rig.break_lock(name)
 
 
-def test_error_of_the_block_wins(client, name):
+def test_block_that_fails(client, name):
     with pytest.raises(KeyError), client.lock(name):
+        raise KeyError
+    with pytest.raises(fencelock.LostError) as lost, client.lock(name):
         rig.break_lock(name)
         raise KeyError
+    assert isinstance(lost.value.__cause__, KeyError)
+    assert not lost.value.completed
+
+
+def test_most_waiters_of_a_process_wait_locally(client, other, name):
+    async def wait():
+        async with client.lock(name):
+            pass
+
+    async def main():
+        with other.lock(name, owner="the report"):
+            tasks = [asyncio.create_task(wait()) for _ in range(20)]
+            await asyncio.to_thread(rig.await_claims, name, 1, 8)
+            for timeout in 0, 0.1:
+                with pytest.raises(fencelock.LockedError, match="the report"):
+                    await asyncio.to_thread(take, client, name, timeout=timeout)
+            assert rig.claims(name) == (1, 8)
+            tasks.pop().cancel()
+            tasks.pop(0).cancel()
+        await asyncio.gather(*tasks)
+
+    asyncio.run(main())
 
 
 def test_one_with_statement_for_each_call(client, name):
@@ -135,7 +159,7 @@ def test_closing_ends_locks_and_waits(client, other, name, threads):
             rig.await_claims(name, 1, 1)
             client.close()
             with pytest.raises(fencelock.FencelockError, match="closed"):
-                waiting.result(rig.PATIENCE)
+                waiting.result(rig.TIMEOUT)
 
 
 class TestOwnLock:
@@ -186,7 +210,7 @@ class TestOwnLock:
 
     def test_task_that_outlives_the_block(self, client, name):
         async def child():
-            async with client.lock(name, timeout=10 * rig.PATIENCE):
+            async with client.lock(name, timeout=10 * rig.TIMEOUT):
                 pass
 
         async def main():
@@ -194,6 +218,30 @@ class TestOwnLock:
                 task = asyncio.create_task(child())
                 await asyncio.to_thread(rig.await_claims, name, 1, 1)
             await task
+
+        asyncio.run(main())
+
+    def test_task_that_waits_for_somebody_else(self, client, other, name, threads):
+        async def child():
+            with contextlib.suppress(fencelock.LostError):  # its TTL is short
+                async with client.lock(name, ttl=2):
+                    pass
+
+        def hold():
+            with other.lock(name) as lock:
+                lock.lost.wait(2.5)
+
+        async def main():
+            async with client.lock(name):
+                holding = threads.submit(hold)
+                await asyncio.to_thread(rig.await_claims, name, 1, 1)
+                ended = time.monotonic() + 1.5
+                task = asyncio.create_task(child())
+                await asyncio.sleep(0)
+            stalled = time.monotonic() > ended  # then the error would be right
+            with contextlib.suppress(*[fencelock.ReentrantError] if stalled else []):
+                await task
+            holding.result(rig.TIMEOUT)
 
         asyncio.run(main())
 
@@ -221,7 +269,7 @@ class TestDecorator:
     def test_coroutine_function(self, client, name):
         @client.lock(name)
         async def add():
-            lock = fencelock.current_lock()
+            lock = fencelock.current_async_lock()
             n = int(await lock.get("n") or 0) + 1
             await lock.put("n", str(n))
             return n
@@ -237,9 +285,18 @@ class TestDecorator:
 
         with pytest.raises(TypeError, match="generator"):
             client.lock(name)(generator)
-        for hidden in lambda: asyncio.sleep(0), lambda: generator():
+        manager = contextlib.contextmanager(generator)
+        for hidden in lambda: asyncio.sleep(0), lambda: generator(), manager:
             with pytest.raises(TypeError, match="without the lock"):
                 client.lock(name)(hidden)()
+
+    def test_coroutine_that_returns_its_work(self, client, name):
+        @client.lock(name)
+        async def forgets_to_await():
+            return asyncio.sleep(0)
+
+        with pytest.raises(TypeError, match="without the lock"):
+            asyncio.run(forgets_to_await())
 
     def test_unknown_field(self, client):
         with pytest.raises(ValueError, match="acount"):
@@ -254,7 +311,7 @@ class TestOnce:
         futures = [
             threads.submit(client.once, name, self.tick, ran.append) for _ in range(3)
         ]
-        runs = [future.result(rig.PATIENCE) for future in futures]
+        runs = [future.result(rig.TIMEOUT) for future in futures]
         assert len(ran) == 1
         assert sorted(run.skipped for run in runs) == [False, True, True]
         assert {(run.tick, run.token) for run in runs} == {(self.tick, ran[0].token)}

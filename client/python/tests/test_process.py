@@ -227,6 +227,33 @@ def test_gevent(name):
 
 
 @pytest.mark.parametrize(
+    "prelude",
+    [
+        "import gevent.monkey; gevent.monkey.patch_all()",
+        "import eventlet; eventlet.monkey_patch()",
+        "import fencelock, eventlet; eventlet.monkey_patch()",
+    ],
+)
+def test_other_greenlets_do_not_count_as_asynchronous(name, prelude):
+    program = f"""
+        {prelude}
+        import asyncio, sys, threading, time
+        import fencelock
+        loops = set()
+        def bystander():
+            while True:
+                loops.add(asyncio._get_running_loop())
+                time.sleep(0)
+        threading.Thread(target=bystander, daemon=True).start()
+        with fencelock.Client(sys.argv[2].replace("127.0.0.1", "localhost")) as client:
+            with client.lock(sys.argv[1], ttl=60, timeout=60) as lock:
+                lock.put("k", "v")
+        assert loops == {{None}}  # or Django refuses to work
+    """
+    rig.run_python(program, name, rig.members()[0])
+
+
+@pytest.mark.parametrize(
     "prelude, library",
     [
         pytest.param("", "PyDLL", id="a call that keeps the GIL"),
@@ -255,7 +282,7 @@ def test_starved_renewals_are_reported(name, prelude, library):
         try:
             process.stdout.readline()
             rig.await_claims(name, 0, 0)
-            _, errors = process.communicate("\n", timeout=rig.PATIENCE)
+            _, errors = process.communicate("\n", timeout=rig.TIMEOUT)
         finally:
             process.kill()
     assert process.returncode == 0, errors

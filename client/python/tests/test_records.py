@@ -33,7 +33,7 @@ def test_applied_write_is_not_reported_as_lost(connect, other, proxy, name, thre
         )
         rig.break_lock(name)
     with pytest.raises(fencelock.UncertainError):
-        writing.result(rig.PATIENCE)
+        writing.result(rig.TIMEOUT)
     with other.lock(name) as lock:
         assert lock.get("k") == b"v"
 

@@ -62,14 +62,14 @@ def test_failed_renewal_is_logged_and_the_cause(
             rig.eventually(lambda: "renew the session" in caplog.text)
             rig.eventually(lambda: "502" in str(lock._claim._session._renewal.failure))
             skip_time(40)
-            assert lock.lost.wait(rig.PATIENCE)
+            assert lock.lost.wait(rig.TIMEOUT)
+            rig.eventually(lambda: f"the session of {name!r} is lost" in caplog.text)
     assert "502" in str(lost.value.__cause__)
 
 
 def test_refused_password_is_not_repeated_at_once(
     connect, proxy, name, skip_time, caplog
 ):
-    # Each wrong password counts against all programs at this address.
     body = '{"type": "#login", "detail": "wrong user name or password"}'
     with pytest.raises(fencelock.LostError, match="password") as lost:
         with connect(proxy.url).lock(name) as lock:
@@ -88,7 +88,7 @@ def test_waiter_moves_to_a_new_session(connect, other, proxy, name, threads):
         rig.await_claims(name, 1, 1)
         (session,) = sessions_used(proxy)
         rig.call("DELETE", f"{proxy.url}/v1/sessions/{session}")
-    waiting.result(rig.PATIENCE)
+    waiting.result(rig.TIMEOUT)
 
 
 def test_release_goes_on_without_its_caller(connect, proxy, name, monkeypatch):
@@ -160,6 +160,25 @@ def test_cluster_that_never_answers(connect, proxy, name, monkeypatch):
         take(connect(proxy.url), name)
 
 
+def test_outage_names_every_member(connect, name, caplog, threads):
+    proxies = [rig.Proxy() for _ in range(2)]
+    for proxy in proxies:
+        proxy.inject("refuse")
+    waiting = threads.submit(take, connect([proxy.url for proxy in proxies]), name)
+    rig.eventually(lambda: all(proxy.url in caplog.text for proxy in proxies))
+    for proxy in proxies:
+        proxy.heal()
+    waiting.result(rig.TIMEOUT)
+
+
+def test_holder_does_not_queue_behind_waits(connect, name):
+    with connect().lock(name) as lock:
+        slots = lock._claim._sessions.cluster._poll_slots
+        for _ in range(fencelock._cluster.SLOTS):
+            lock._claim.engine.call(slots.acquire)
+    assert rig.claims(name) == (0, 0)
+
+
 def test_slow_endpoint_of_another_cluster_is_never_used(connect, cluster, proxy, name):
     foreign = rig.Proxy(cluster()["http"][0])
     foreign.inject("hang")
@@ -175,16 +194,16 @@ def test_users(connect, cluster, monkeypatch):
     monkeypatch.setattr("fencelock._session.MAX_CLAIMS_WITH_USERS", 3)
     proxy = rig.Proxy(cluster(users=True)["http"][0])
     ann = connect(proxy.url.replace("//", "//ann:secret@"))
-    with pytest.raises(fencelock.FencelockError, match="auth grant"):
+    with pytest.raises(fencelock.DeniedError, match="auth grant"):
         take(ann, "payroll/1")
     with contextlib.ExitStack() as held:
         for i in range(7):
             held.enter_context(ann.lock(f"orders/{i}")).put("k", "v")
         assert len(sessions_used(proxy)) == 3
-    with pytest.raises(fencelock.FencelockError, match="auth grant"):
+    with pytest.raises(fencelock.DeniedError, match="auth grant"):
         take(ann, "payroll/1")
     take(ann, "orders/" + "x" * 248)
-    with pytest.raises(fencelock.FencelockError, match="wrong user name") as refused:
+    with pytest.raises(fencelock.DeniedError, match="wrong user name") as refused:
         take(connect(proxy.url, user="ann", password="hunter2"), "orders/1")
     assert "hunter2" not in str(refused.value)
 
@@ -197,11 +216,19 @@ def test_tls(connect, cluster, monkeypatch):
     with client.lock("orders/1") as lock:
         lock.put("k", "v")
 
-    monkeypatch.setattr("fencelock._claim.ANSWER_TIMEOUT", 0.5)
     without_certificate = ssl.create_default_context(cafile=secure["ca"])
-    for context in (
-        without_certificate,
-        None,
-    ):  # the system does not know the cluster's CA
-        with pytest.raises(fencelock.UnavailableError):
-            take(connect(secure["http"], ssl_context=context), "orders/1")
+    for wrong in (
+        connect(secure["http"], ssl_context=without_certificate),
+        connect(secure["http"]),  # the system does not know the cluster's CA
+        connect(secure["http"][0].replace("https:", "http:")),
+        connect(rig.members()[0].replace("http:", "https:")),
+    ):
+        with pytest.raises(fencelock.TLSError):
+            take(wrong, "orders/1")
+
+    monkeypatch.setenv(
+        "FENCELOCK_HTTP", secure["http"][0].replace("//", "//ann:secret@")
+    )
+    for variable, file in ("CACERT", "ca"), ("CERT", "cert"), ("KEY", "key"):
+        monkeypatch.setenv(f"FENCELOCK_CLIENT_{variable}", secure[file])
+    take(connect(), "orders/1")
