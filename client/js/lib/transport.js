@@ -77,7 +77,7 @@ export class Transport {
    *
    * request.wait is how long the member may hold the request; request.expect tells fencelock's
    * success from that of another server; after each failed attempt, onFailure gets an error that
-   * names all members that were asked.
+   * names all members.
    */
   request(request, signal, onFailure) {
     return new Promise((resolve, reject) => {
@@ -96,15 +96,14 @@ export class Transport {
         leaveGate()
         scope.abort()
       }
+      const silence = (endpoint) =>
+        `${endpoint}: ${untried.has(endpoint) ? "not asked yet" : "no answer"}`
       const describe = () =>
         this.#endpoints
-          .filter((endpoint) => !untried.has(endpoint))
-          .map((endpoint) => failures.get(endpoint)?.message ?? `${endpoint}: no answer`)
+          .map((endpoint) => failures.get(endpoint)?.message ?? silence(endpoint))
           .join("; ")
-      const giveUp = () => {
-        const message = describe() || `${this.#endpoints.join(", ")}: no answer in time`
-        finish(reject, new UnavailableError(message, { cause: [...failures.values()].at(-1) }))
-      }
+      const giveUp = () =>
+        finish(reject, new UnavailableError(describe(), { cause: [...failures.values()].at(-1) }))
       const hedge = () => {
         clearTimeout(hedgeTimer)
         const endpoint = this.#endpoints.find((candidate) => untried.has(candidate))
