@@ -28,7 +28,7 @@ type ClaimValue struct {
 	Reason string            `json:"reason,omitempty"` // why a hold was taken, for people
 	Since  time.Time         `json:"since,omitzero"`   // when it was put, by the owner's clock
 	Labels map[string]string `json:"labels,omitempty"` // chosen by the owner; they mean nothing to fencelock
-	Value  []byte            `json:"value,omitempty"`  // what a candidate announces in an election
+	Value  []byte            `json:"value,omitzero"`   // what a candidate announces in an election; nil if it is none
 	Seal   string            `json:"seal,omitempty"`   // where the session writes its seal, see SealAt
 
 	// Moving announces that a renewal is about to move a hold to another lease.

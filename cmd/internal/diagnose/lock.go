@@ -6,7 +6,8 @@
 // change hands, and what to do about it.
 //
 // A lock is stuck if somebody waits for it, and either its holder does not renew its session or
-// sessions wait for each other in a cycle. See [Graph.WhyStuck].
+// sessions wait for each other in a cycle. See [Graph.WhyStuck]. It is contended if somebody
+// waits for it, unless waiting is what it is for, as in an election. See [Use].
 package diagnose
 
 import (
@@ -111,18 +112,18 @@ func (c Claim) Who() string {
 	return Visible(c.Owner)
 }
 
-// Manual reports whether the claim is meant to last without a process that renews it: it is a
-// hold with a reason. Holds without one belong to programs that renew over HTTP.
-func (c Claim) Manual() bool { return c.Kind == keys.KindHold && c.Reason != "" }
+// Manual reports whether the claim is meant to last without a process that renews it.
+func (c Claim) Manual() bool { return c.value().Manual() }
 
-// Overdue returns how long ago the claim's session was last renewed, or 0 if no renewal has been
-// missed. Sessions are renewed every third of their TTL, and etcd rounds the time left down.
+// Overdue returns how long ago the claim's session was last renewed, or 0 if no renewal is known to have been missed.
 func (c Claim) Overdue() time.Duration {
-	if c.State != Alive || c.Manual() || c.Left >= c.TTL*2/3-1 {
+	if c.State != Alive {
 		return 0
 	}
-	return time.Duration(c.TTL-c.Left) * time.Second
+	return c.value().Overdue(c.Left, c.TTL)
 }
+
+func (c Claim) value() keys.ClaimValue { return keys.ClaimValue{Kind: c.Kind, Reason: c.Reason} }
 
 // Stale reports whether the claim's session is overdue or has ended, or whether it has none.
 func (c Claim) Stale() bool { return c.Lease == 0 || c.State == Ended || c.Overdue() > 0 }

@@ -53,13 +53,17 @@ func Inspect(ctx context.Context, c *client.Client, name string) (Report, error)
 	if info.LastRun != nil {
 		r.LastRun = new(RunOf(*info.LastRun))
 	}
-	r.checkClaims()
-	r.checkFence()
+	graph := NewGraph()
 	if len(r.Waiters) > 0 {
-		graph := readGraph(ctx, c)
-		r.addChain(graph.chain(ctx, r.Holders))
-		r.WhyStuck = graph.WhyStuck(ctx, r.Lock)
+		graph = readGraph(ctx, c)
 	}
+	contended := graph.Contended(r.Lock)
+	r.checkClaims(contended)
+	r.checkFence()
+	if contended {
+		r.addChain(graph.chain(ctx, r.Holders))
+	}
+	r.WhyStuck = graph.WhyStuck(ctx, r.Lock)
 	return r, nil
 }
 
@@ -95,7 +99,7 @@ func (r *Report) addf(format string, args ...any) {
 }
 
 // checkClaims adds findings about the claims themselves.
-func (r *Report) checkClaims() {
+func (r *Report) checkClaims(contended bool) {
 	for _, h := range r.Holders {
 		switch {
 		case h.Lease == 0:
@@ -105,7 +109,7 @@ func (r *Report) checkClaims() {
 		case h.State == Alive && h.Manual():
 			r.addf("%s holds the lock without a process, for %d s more unless it is renewed: %s; to release it, run: %s",
 				h.Who(), h.Left, Visible(h.Reason), releaseCommand(h))
-		case h.State == Alive && len(r.Waiters) > 0:
+		case h.State == Alive && contended:
 			r.addf("%s is renewing its session, so its process is running; "+
 				"others wait until it releases the lock, or somebody breaks it", h.Who())
 		}

@@ -24,7 +24,7 @@ func TestFindingsAboutAHolder(t *testing.T) {
 	} {
 		r := newReport(lockOf("a", []int64{1}, []int64{2}))
 		r.Holders[0].Session = Session{Alive, c.left, c.ttl}
-		r.checkClaims()
+		r.checkClaims(true)
 		if got := strings.Join(r.Findings, "; "); !strings.Contains(got, "p1 "+c.want) {
 			t.Errorf("%d s of %d s left: %q, want %q", c.left, c.ttl, got, c.want)
 		}

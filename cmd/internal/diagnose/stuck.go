@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/fencelock/fencelock/fencing/keys"
 )
 
 // deadlockAfter is how long a cycle of waits must have lasted before its locks count as stuck. A
@@ -21,7 +23,7 @@ func (g *Graph) WhyStuck(ctx context.Context, l Lock) string {
 	if blocker := l.Blocker(); blocker.Stale() {
 		return l.describeStale(blocker)
 	}
-	if l.Semaphore {
+	if l.Semaphore || !g.Contended(l) {
 		return ""
 	}
 	cycle := cycleIn(g.chain(ctx, l.Holders))
@@ -38,16 +40,10 @@ func (g *Graph) WhyStuck(ctx context.Context, l Lock) string {
 
 const maybeDeadlock = "if each holds and waits in the same task, this is a deadlock"
 
-// Blocker returns the holder that decides whether the waiters will get on. The lock must have
-// one. All shared holders have to leave, so one that is stale blocks the queue. A semaphore needs
-// only one holder to leave, so it is blocked only if all are stale.
+// Blocker returns the holder that decides whether the waiters will get on. The lock must have one.
 func (l Lock) Blocker() Claim {
-	for _, h := range l.Holders {
-		if h.Stale() != l.Semaphore {
-			return h
-		}
-	}
-	return l.Holders[0]
+	stale := func(i int) bool { return l.Holders[i].Stale() }
+	return l.Holders[keys.Rule{Semaphore: l.Semaphore}.Blocker(len(l.Holders), stale)]
 }
 
 // describeStale says what is wrong with a stale holder, and what will happen next.

@@ -2,6 +2,7 @@ package diagnose
 
 import (
 	"context"
+	"strings"
 )
 
 const (
@@ -20,15 +21,19 @@ type wait struct {
 type Graph struct {
 	waiters map[LeaseID][]Claim
 	holders map[string][]Claim // by lock
+	groups  map[string]bool    // that have workers, see [Partition]
 }
 
 // NewGraph returns an empty graph.
 func NewGraph() *Graph {
-	return &Graph{waiters: map[LeaseID][]Claim{}, holders: map[string][]Claim{}}
+	return &Graph{waiters: map[LeaseID][]Claim{}, holders: map[string][]Claim{}, groups: map[string]bool{}}
 }
 
 // Add adds the waits for a lock, which must not be a semaphore.
 func (g *Graph) Add(l Lock) {
+	if l.listsWorkers() {
+		g.groups[strings.TrimSuffix(l.Name, workersSuffix)] = true
+	}
 	for _, w := range l.Waiters {
 		if w.Lease != 0 { // claims without a lease have nothing in common
 			g.waiters[w.Lease] = append(g.waiters[w.Lease], w)
@@ -109,6 +114,9 @@ func (s *search) visitSession(ctx context.Context, lease LeaseID, depth int) int
 	for _, w := range s.waiters[lease] {
 		if depth == maxDepth {
 			break
+		}
+		if s.UseOf(Lock{Name: w.Lock, Holders: s.holders[w.Lock]}) != "" {
+			continue
 		}
 		s.steps++
 		lock := s.locks[w.Lock]
