@@ -24,16 +24,19 @@ import (
 // A waiter that is broken finds out when the claim ahead of it ends, and otherwise within 20 s.
 //
 // Break returns ErrNotHeld if no claim has the token, ErrUncertain or ErrUnavailable.
-func (c *Client) Break(ctx context.Context, name string, token fencing.Token) error {
-	return c.breakClaim(ctx, c.queue(name, keys.Exclusive), token)
+func (c *Client) Break(ctx context.Context, name string, token fencing.Token, reason string) error {
+	return c.breakClaim(ctx, c.queue(name, keys.Exclusive), token, reason)
 }
 
 // BreakPermit is like [Client.Break], for a claim on a semaphore. No fence knows about permits.
-func (c *Client) BreakPermit(ctx context.Context, name string, token fencing.Token) error {
-	return c.breakClaim(ctx, c.queue(name, keys.Permit), token)
+func (c *Client) BreakPermit(ctx context.Context, name string, token fencing.Token, reason string) error {
+	return c.breakClaim(ctx, c.queue(name, keys.Permit), token, reason)
 }
 
-func (c *Client) breakClaim(ctx context.Context, q queue.Queue, token fencing.Token) error {
+func (c *Client) breakClaim(ctx context.Context, q queue.Queue, token fencing.Token, reason string) error {
+	if err := keys.CheckBreakReason(reason); err != nil {
+		return err
+	}
 	if err := keys.CheckName(q.Lock); err != nil {
 		return err
 	}

@@ -19,7 +19,7 @@ import (
 
 func breakLock(t testing.TB, c *client.Client, name string, token fencing.Token) {
 	t.Helper()
-	if err := c.Break(context.Background(), name, token); err != nil {
+	if err := c.Break(context.Background(), name, token, ""); err != nil {
 		t.Fatalf("break %q, token %v: %v", name, token, err)
 	}
 }
@@ -173,10 +173,10 @@ func TestBreakOfAWrongToken(t *testing.T) {
 	other := hold(t, member(t, cluster, "other"), "other")
 	before := revision(t, etcd)
 	for _, token := range []fencing.Token{0, -1, 1, past.Token(), held.Token() - 1, held.Token() + 1, other.Token(), 1<<63 - 1} {
-		mustBe(t, "Break of "+token.String(), breaker.Break(t.Context(), "orders", token), client.ErrNotHeld)
+		mustBe(t, "Break of "+token.String(), breaker.Break(t.Context(), "orders", token, ""), client.ErrNotHeld)
 	}
-	mustBe(t, "Break of a bad name", breaker.Break(t.Context(), "a//b", 1), client.ErrInvalidName)
-	mustBe(t, "Break of a free lock", breaker.Break(t.Context(), "free", held.Token()), client.ErrNotHeld)
+	mustBe(t, "Break of a bad name", breaker.Break(t.Context(), "a//b", 1, ""), client.ErrInvalidName)
+	mustBe(t, "Break of a free lock", breaker.Break(t.Context(), "free", held.Token(), ""), client.ErrNotHeld)
 	if got := revision(t, etcd); got != before {
 		t.Errorf("they made %d commits, want none", got-before)
 	}
@@ -199,7 +199,7 @@ func TestBreakOfAForeignClaim(t *testing.T) {
 		}
 	}
 	claim := queueOf(t, etcd, "orders")[0]
-	mustBe(t, "Break of when it was rewritten", breaker.Break(t.Context(), "orders", fencing.Token(claim.ModRevision)), client.ErrNotHeld)
+	mustBe(t, "Break of when it was rewritten", breaker.Break(t.Context(), "orders", fencing.Token(claim.ModRevision), ""), client.ErrNotHeld)
 	awaitQueue(t, etcd, "orders", 1)
 	breakLock(t, breaker, "orders", fencing.Token(claim.CreateRevision))
 	awaitQueue(t, etcd, "orders", 0)
@@ -264,7 +264,7 @@ func TestBreakRaces(t *testing.T) {
 		var breaking sync.WaitGroup
 		errs := make([]error, 2)
 		for i, c := range breakers {
-			breaking.Go(func() { errs[i] = c.Break(context.Background(), "orders", held.Token()) })
+			breaking.Go(func() { errs[i] = c.Break(context.Background(), "orders", held.Token(), "") })
 		}
 		breaking.Wait()
 		if (errs[0] == nil) == (errs[1] == nil) || !errors.Is(errors.Join(errs...), client.ErrNotHeld) {
@@ -274,7 +274,7 @@ func TestBreakRaces(t *testing.T) {
 
 		held = hold(t, holder, "orders")
 		var broken, unlocked error
-		breaking.Go(func() { broken = breakers[0].Break(context.Background(), "orders", held.Token()) })
+		breaking.Go(func() { broken = breakers[0].Break(context.Background(), "orders", held.Token(), "") })
 		unlocked = held.Unlock(t.Context())
 		breaking.Wait()
 		if (broken == nil) == (unlocked == nil) {
@@ -339,7 +339,7 @@ func TestBreakOfAClaimWhoseKeyCameBack(t *testing.T) {
 		}
 		return r.Send()
 	})
-	mustBe(t, "Break", breaker.Break(t.Context(), "orders", fencing.Token(old.CreateRevision)), client.ErrNotHeld)
+	mustBe(t, "Break", breaker.Break(t.Context(), "orders", fencing.Token(old.CreateRevision), ""), client.ErrNotHeld)
 	unlock(t, held)
 	unlock(t, granted(t, waiting))
 }
@@ -384,7 +384,7 @@ func TestBreakWithoutAnAnswer(t *testing.T) {
 	breaker := connect(t, client.Config{Etcd: through(t, &f, cluster)})
 	held := hold(t, member(t, cluster, "victim"), "orders")
 	late := f.Set(1, claimDelete("orders"), grpcfault.Drop)
-	mustBe(t, "Break", breaker.Break(t.Context(), "orders", held.Token()), client.ErrUncertain)
+	mustBe(t, "Break", breaker.Break(t.Context(), "orders", held.Token(), ""), client.ErrUncertain)
 	request := intercepted(t, late)
 	unlock(t, held)
 	next := hold(t, breaker, "orders")
@@ -400,7 +400,7 @@ func TestBreakWithoutAnAnswer(t *testing.T) {
 	if err := breaker.Close(); err != nil {
 		t.Error(err)
 	}
-	mustBe(t, "Break after Close", breaker.Break(t.Context(), "orders", next.Token()), client.ErrClosed)
+	mustBe(t, "Break after Close", breaker.Break(t.Context(), "orders", next.Token(), ""), client.ErrClosed)
 }
 
 // A full store refuses the put of the fence. The holder is refused all the same, also once there

@@ -91,7 +91,7 @@ func TestEndsOfDetachedHolds(t *testing.T) {
 		holds = append(holds, must(c.AcquireHold(ctx, client.HoldRequest{Name: fmt.Sprint("a/", n), Session: s, Number: n + 1}))(t))
 	}
 	require.NoError(t, c.ReleaseHold(ctx, holds[0].HoldID))
-	require.NoError(t, c.Break(ctx, holds[1].Lock, holds[1].Token))
+	require.NoError(t, c.Break(ctx, holds[1].Lock, holds[1].Token, ""))
 	must(c.Etcd().Revoke(ctx, clientv3.LeaseID(queueOf(t, c.Etcd(), holds[2].Lock)[0].Lease)))(t)
 
 	got, seen := map[client.EventKind]int{}, 0

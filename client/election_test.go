@@ -264,7 +264,7 @@ func TestLeadCampaignsAgain(t *testing.T) {
 		})
 	})
 	first := receive(t, terms, "the first term")
-	require.NoError(t, c.Break(ctx, "scheduler", first.Token()))
+	require.NoError(t, c.Break(ctx, "scheduler", first.Token(), ""))
 	receive(t, first.Done(), "the end of the first term")
 	mustBe(t, "while its function runs", second(c.Leader(ctx, "scheduler")), client.ErrNoLeader)
 	close(finish)

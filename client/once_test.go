@@ -119,7 +119,7 @@ func TestOnceAfterALoss(t *testing.T) {
 			if got := lastRun(t, next); got.Outcome != keys.Running || got.Token != l.Token() {
 				t.Errorf("during the run: got %+v", got)
 			}
-			require.NoError(t, next.Break(bounded(t), "report", l.Token()))
+			require.NoError(t, next.Break(bounded(t), "report", l.Token(), ""))
 			if got := lastRun(t, next); got.Outcome != keys.Interrupted {
 				t.Errorf("after the loss: got %+v", got)
 			}

@@ -254,7 +254,7 @@ func TestUnlockOfABrokenLockIsLost(t *testing.T) {
 	f.faults.Set(grpcfault.All, claimDelete("orders"), grpcfault.Hang) // hedged duplicates
 	f.faults.Set(1, claimDelete("orders"), func(r grpcfault.Request) error {
 		other := connect(t, client.Config{Etcd: f.etcd})
-		if err := other.Break(context.Background(), "orders", l.Token()); err != nil {
+		if err := other.Break(context.Background(), "orders", l.Token(), ""); err != nil {
 			t.Errorf("break: %v", err)
 		}
 		f.faults.Clear()
@@ -279,7 +279,7 @@ func taken(lock string) meanwhile {
 
 func broken(lock string) meanwhile {
 	return func(t *testing.T, f *faulty, l *client.LockSet) {
-		if err := connect(t, client.Config{Etcd: f.etcd}).Break(context.Background(), lock, l.Token()); err != nil {
+		if err := connect(t, client.Config{Etcd: f.etcd}).Break(context.Background(), lock, l.Token(), ""); err != nil {
 			t.Errorf("break: %v", err)
 		}
 	}

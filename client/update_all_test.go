@@ -207,7 +207,7 @@ func TestUpdateAllOfAHolder(t *testing.T) {
 	mustBe(t, "a lock that it does not hold", set.UpdateAll(bounded(t), []string{"a", "x"}, move("a", "x")), client.ErrInvalidName)
 
 	err := set.UpdateAll(bounded(t), names, func(ctx context.Context, txs *client.Txs) error {
-		return errors.Join(move("a", "b")(ctx, txs), c.Break(bounded(t), "b", set.Token()))
+		return errors.Join(move("a", "b")(ctx, txs), c.Break(bounded(t), "b", set.Token(), ""))
 	})
 	if !errors.Is(err, client.ErrStale) && !errors.Is(err, client.ErrLost) {
 		t.Errorf("after one of its locks was broken: got %v, want a refusal", err)

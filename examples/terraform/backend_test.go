@@ -57,7 +57,7 @@ func breakLock(t *testing.T, c *client.Client) {
 	t.Helper()
 	holder, err := c.Leader(t.Context(), "terraform/network")
 	require.NoError(t, err)
-	require.NoError(t, c.Break(t.Context(), "terraform/network", holder.Token))
+	require.NoError(t, c.Break(t.Context(), "terraform/network", holder.Token, "the holder hangs"))
 }
 
 func TestStaleApplyIsRefused(t *testing.T) {

@@ -7,6 +7,8 @@
 //	lock/<name>/@/<lease ID in lowercase hex>-<n>   a claim in the lock's queue
 //	lock/<name>/@seal/<lease>/…                     what a session's journal puts with every write
 //	lock/<prefix>sessions/@seal/<lease>/…           the user and the request numbers of a detached session
+//	lock/<name>/@broken/<token>                     who has broken that claim, and why; for an hour
+//	semaphore/<name>/@broken/<token>                the same for a permit
 //	semaphore/<name>/@/<lease>-<n>                  a claim on a semaphore
 //	semaphore/<name>/@seal/<lease>/…                the same, if the session's first lock was a semaphore
 //	semaphore/<name>/limit                          how many can hold the semaphore, in decimal

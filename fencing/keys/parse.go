@@ -3,6 +3,8 @@ package keys
 import (
 	"iter"
 	"strings"
+
+	"github.com/fencelock/fencelock/fencing"
 )
 
 // KeyType says what a key is for.
@@ -20,6 +22,7 @@ const (
 	FenceKey                    // a lock's fence
 	NoteKey                     // a key beside the fence: [Space.Refused] or [Space.Writer]
 	RecordKey                   // a record behind a fence
+	BreakKey                    // the record of a break, on a lock or a semaphore: see [Space.BreakOf]
 )
 
 // Key is a parsed key.
@@ -79,10 +82,24 @@ func typeOf(dir, rest string) (typ KeyType, name string) {
 			return LimitAutoKey, name
 		}
 	}
+	if name, _, ok := cutBreak(rest); ok {
+		return BreakKey, name
+	}
 	if name, _, ok := strings.Cut(rest, "/@seal/"); ok {
 		return SealKey, name
 	}
 	return UnknownKey, ""
+}
+
+// cutBreak splits "<name>/@broken/<token>".
+func cutBreak(text string) (name string, token fencing.Token, ok bool) {
+	i := strings.LastIndex(text, breakSegment)
+	if i < 0 {
+		return "", 0, false
+	}
+	digits := text[i+len(breakSegment):]
+	token, err := fencing.ParseToken(digits)
+	return text[:i], token, err == nil && token.String() == digits
 }
 
 // ParseAny yields what a key is in each namespace in which it means something, the shortest

@@ -19,12 +19,14 @@ func PrefixRange(prefix string) Range {
 // KeyRange returns the range that contains only key.
 func KeyRange(key string) Range { return Range{key, key + "\x00"} }
 
-// LockRanges returns the sorted ranges of the claims and seals of all locks whose names
-// begin with prefix. The keys of the lock "a" begin with "a/", too, but "a" does not: the
+// LockRanges returns the sorted ranges of the claims, seals and breaks of all locks whose
+// names begin with prefix. The keys of the lock "a" begin with "a/", too, but "a" does not: the
 // ranges of the prefix "a/" leave them out.
 func (s Space) LockRanges(prefix string) []Range {
 	return rangesOf(s.Locks(""), prefix, func(parent string) []Range {
-		return []Range{PrefixRange(s.Queue(parent)), PrefixRange(s.seals(SealAt(parent, false)))}
+		return []Range{
+			PrefixRange(s.Queue(parent)), PrefixRange(s.breaks(parent, false)), PrefixRange(s.seals(SealAt(parent, false))),
+		}
 	})
 }
 
@@ -32,7 +34,7 @@ func (s Space) LockRanges(prefix string) []Range {
 func (s Space) SemaphoreRanges(prefix string) []Range {
 	return rangesOf(s.Semaphores(), prefix, func(parent string) []Range {
 		gaps := []Range{
-			PrefixRange(s.Permits(parent)), PrefixRange(s.seals(SealAt(parent, true))),
+			PrefixRange(s.Permits(parent)), PrefixRange(s.breaks(parent, true)), PrefixRange(s.seals(SealAt(parent, true))),
 			KeyRange(s.Limit(parent)), KeyRange(s.LimitAuto(parent)), KeyRange(s.LimitSet(parent)),
 		}
 		if above, ok := strings.CutSuffix(parent, "/limit"); ok { // two keys of the semaphore "a" begin with "a/limit/"

@@ -12,13 +12,14 @@ import (
 // with which its name begins.
 func TestKeysBelongToTheirNames(t *testing.T) {
 	space, _ := keys.NewSpace("")
-	names := []string{"a", "ab", "a/1", "a/z", "a/é", "a/@x", "a/@0", "a/@sealed", "a/limit", "a/limits", "a/b", "a/b/c", "a/fence/b"}
+	names := []string{"a", "ab", "a/1", "a/z", "a/é", "a/@x", "a/@0", "a/@sealed", "a/limit", "a/limits", "a/b", "a/b/c", "a/fence/b", "a/@brokens"}
 	for _, name := range names {
 		for key, kind := range map[string]keys.KeyType{
 			space.Claim(name, 1, 0): keys.ClaimKey, keys.ClaimIn(space.Permits(name), 1, 0): keys.PermitKey,
 			space.Seal(keys.SealAt(name, false), 1) + "/0": keys.SealKey, space.Seal(keys.SealAt(name, true), 1): keys.SealKey,
 			space.Limit(name): keys.LimitKey, space.LimitSet(name): keys.LimitSetKey, space.LimitAuto(name): keys.LimitAutoKey,
 			space.Fence(name): keys.FenceKey, space.Refused(name): keys.NoteKey, space.Writer(name): keys.NoteKey,
+			space.Break(name, false, 7): keys.BreakKey, space.Break(name, true, 7): keys.BreakKey,
 			space.Record(name, "\xff/@/limit"): keys.RecordKey,
 		} {
 			want := keys.Key{Space: space, Type: kind, Name: name}

@@ -13,6 +13,9 @@ const DefaultNamespace = "fencelock/"
 // separator ends a lock's name inside a key. No name contains it.
 const separator = "/@/"
 
+// breakSegment stands between a name and a token in the key of a break's record.
+const breakSegment = "/@broken/"
+
 // Space returns the keys of one namespace. Create it with [NewSpace]; the zero Space is
 // invalid.
 type Space struct{ prefix string }
@@ -91,6 +94,27 @@ func (s Space) SealOf(key string) (seal string, ok bool) {
 
 // seals returns the prefix of all seals at one lock or semaphore.
 func (s Space) seals(at string) string { return s.prefix + at + "/@seal/" }
+
+// Break returns the key of the record that the claim with this token, on a lock or on a
+// semaphore, was broken. Its value is a [BreakValue].
+func (s Space) Break(name string, semaphore bool, token fencing.Token) string {
+	return s.breaks(name, semaphore) + token.String()
+}
+
+// breaks returns the prefix of all records of breaks on one lock or semaphore.
+func (s Space) breaks(name string, semaphore bool) string {
+	return s.prefix + SealAt(name, semaphore) + breakSegment
+}
+
+// BreakOf is the inverse of [Space.Break]. For other keys, ok is false.
+func (s Space) BreakOf(key string) (name string, semaphore bool, token fencing.Token, ok bool) {
+	k := s.Parse(key)
+	if k.Type != BreakKey {
+		return "", false, 0, false
+	}
+	_, token, _ = cutBreak(key)
+	return k.Name, strings.HasPrefix(key, s.Semaphores()), token, true
+}
 
 // Permits returns the prefix of all claims on one semaphore.
 func (s Space) Permits(name string) string { return s.prefix + "semaphore/" + name + separator }

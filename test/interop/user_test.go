@@ -84,7 +84,7 @@ func mustEndWithTheLocks(t *testing.T, s server, etcd *clientv3.Client) {
 			"Campaign":      second(c.Campaign(soon(t), name, nil)),
 			"Locks":         firstError(c.List(soon(t), name)),
 			"Watch":         firstError(c.Watch(soon(t), name)),
-			"Break":         c.Break(soon(t), name, theirs.Token()),
+			"Break":         c.Break(soon(t), name, theirs.Token(), ""),
 			"Check":         c.Check(soon(t), store.Sequencer()),
 			"Get":           second(store.Get(soon(t), "k")),
 			"Put":           second(store.Put(soon(t), "k", nil)),

@@ -242,7 +242,7 @@ func TestLostElection(t *testing.T) {
 	<-mgr.Elected()
 	lock, err := locks.Inspect(t.Context(), "default/lost-election")
 	require.NoError(t, err)
-	require.NoError(t, locks.Break(t.Context(), lock.Name, lock.Holders[0].Token))
+	require.NoError(t, locks.Break(t.Context(), lock.Name, lock.Holders[0].Token, ""))
 	select {
 	case err := <-ended:
 		if err == nil {

@@ -122,7 +122,7 @@ func TestFeedRenewsItsRights(t *testing.T) {
 	root := newClient(t, client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "secret"})
 	held, err := root.Lock(t.Context(), "ann/a")
 	require.NoError(t, err)
-	require.NoError(t, root.Break(t.Context(), "ann/a", held.Token()))
+	require.NoError(t, root.Break(t.Context(), "ann/a", held.Token(), ""))
 	events.until(`"kind":"broken"`)
 }
 

@@ -105,7 +105,7 @@ func (a *API) breakLock(ctx context.Context, in *breakInput) (*breakOutput, erro
 	if err != nil {
 		return nil, err
 	}
-	if err := a.client.Break(ctx, in.Lock, token); err != nil {
+	if err := a.client.Break(ctx, in.Lock, token, ""); err != nil {
 		return nil, err
 	}
 	broken := brokenClaim{Lock: in.Lock, Token: token, Fenced: []string{}, NotFenced: []string{}}

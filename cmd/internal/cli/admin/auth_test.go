@@ -231,7 +231,7 @@ func useLocks(t *testing.T, endpoints []string, user, prefix string) {
 	_, err = c.Inspect(ctx, prefix+"1")
 	must("inspect", err)
 	must("check", c.Check(ctx, l.Sequencer()))
-	must("break", c.Break(ctx, prefix+"1", l.Token()))
+	must("break", c.Break(ctx, prefix+"1", l.Token(), ""))
 	shared, err := c.LockShared(ctx, prefix+"2")
 	must("lock shared", err)
 	must("unlock shared", shared.Unlock(ctx))

@@ -81,7 +81,7 @@ func (o *breakOptions) run(ctx context.Context, c *client.Client, format string)
 			return fmt.Errorf("break %q: %w", o.name, err)
 		}
 	}
-	if err := c.Break(ctx, o.name, o.token); err != nil {
+	if err := c.Break(ctx, o.name, o.token, ""); err != nil {
 		return err
 	}
 	return o.Print(format, claim)

@@ -25,9 +25,9 @@ func (c *Console) breakClaim(w http.ResponseWriter, r *http.Request) {
 	}
 	l := lock{Lock: diagnose.Lock{Name: r.PostFormValue("name"), Semaphore: r.PostFormValue("kind") == kindSemaphore}}
 	if l.Semaphore {
-		err = c.client.BreakPermit(r.Context(), l.Name, token)
+		err = c.client.BreakPermit(r.Context(), l.Name, token, "")
 	} else {
-		err = c.client.Break(r.Context(), l.Name, token)
+		err = c.client.Break(r.Context(), l.Name, token, "")
 	}
 	if err != nil && !errors.Is(err, client.ErrNotHeld) { // ErrNotHeld: the claim has already ended
 		writeError(w, err)

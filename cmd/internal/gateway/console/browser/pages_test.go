@@ -71,7 +71,7 @@ func (s *fixture) playIncident(b *browser, url string) {
 	s.put(s.space.Queue(stuck), "ci-runner-14:2210", 0, labels, "", s.lease(working, 60))
 	s.claim(s.space.Queue(stuck), "ci-runner-09:3317", 0, nil, "")
 	heldFor(12)
-	require.NoError(s, s.client("admin").Break(s.Context(), stuck, broken.Token))
+	require.NoError(s, s.client("admin").Break(s.Context(), stuck, broken.Token, ""))
 	s.claim(s.space.Queue(stuck), "release-bot:880", 0, nil, "")
 	b.until(`document.querySelector(".reason b").textContent.startsWith("ci-runner-14")`)
 	heldFor(22)

@@ -1,0 +1,101 @@
+package keys
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/fencelock/fencelock/fencing"
+)
+
+const (
+	// MaxBreakReason is the maximum length of a break's reason in bytes.
+	MaxBreakReason = 512
+
+	// BreakTTL is the TTL of a break record's lease, which nobody renews. It is an odd number of
+	// seconds, so that members can tell such a lease from a session's.
+	BreakTTL = time.Hour + 7*time.Second
+)
+
+// BreakValue is the record of a break, in JSON. It is put under [Space.Break] by the transaction
+// that deletes the claim.
+type BreakValue struct {
+	// User is the authenticated user, or "" if the cluster has no users. Members set it in every
+	// record that is put, so it cannot be forged. Plain etcd leaves it as the client has sent it.
+	User string `json:"user,omitempty"`
+
+	By     string `json:"by,omitempty"`     // what the breaker calls itself, such as "host:pid"; not verified
+	Reason string `json:"reason,omitempty"` // for people; may be empty
+}
+
+// Encode returns the JSON that is stored under the record's key.
+func (v BreakValue) Encode() string {
+	text, _ := json.Marshal(v) // cannot fail: all fields are strings
+	return string(text)
+}
+
+// Who names the breaker: "alice (host:pid)", "host:pid", or "an unnamed client".
+func (v BreakValue) Who() string {
+	if v.User != "" && v.By != "" {
+		return fmt.Sprintf("%s (%s)", v.User, v.By)
+	}
+	return cmp.Or(v.User, v.By, "an unnamed client")
+}
+
+// String describes the break: `broken by user alice (host:pid): "the job hangs"`.
+func (v BreakValue) String() string {
+	text := "broken by " + v.Who()
+	if v.User != "" {
+		text = "broken by user " + v.Who()
+	} else if v.By != "" {
+		text = "broken by client " + v.Who() // so that By cannot pass for a user
+	}
+	if v.Reason == "" {
+		return text + ", who gave no reason"
+	}
+	return fmt.Sprintf("%s: %q", text, v.Reason)
+}
+
+// DecodeBreak parses the record of a break. Its texts are safe to print: each is cut to
+// [MaxBreakReason] bytes and "…", and characters that control a terminal are replaced by spaces.
+func DecodeBreak(value []byte) (BreakValue, error) {
+	var v *BreakValue
+	if json.Unmarshal(value, &v) != nil || v == nil {
+		return BreakValue{}, fmt.Errorf("the record of a break holds %s: it was written by something other than fencelock",
+			show(string(value)))
+	}
+	return BreakValue{User: printable(v.User), By: printable(v.By), Reason: printable(v.Reason)}, nil
+}
+
+// CheckBreakReason reports whether a reason is one line of UTF-8, of at most [MaxBreakReason]
+// bytes. It may be empty.
+func CheckBreakReason(reason string) error {
+	switch {
+	case len(reason) > MaxBreakReason:
+		return fmt.Errorf("%w: the reason has %d bytes, at most %d are allowed", fencing.ErrMalformed, len(reason), MaxBreakReason)
+	case !utf8.ValidString(reason), strings.ContainsFunc(reason, controlsDisplay):
+		return fmt.Errorf("%w: the reason must be one line of UTF-8, without control characters", fencing.ErrMalformed)
+	}
+	return nil
+}
+
+func printable(text string) string {
+	if len(text) > MaxBreakReason {
+		text = strings.ToValidUTF8(text[:MaxBreakReason], "") + "…"
+	}
+	return strings.Map(func(r rune) rune {
+		if controlsDisplay(r) {
+			return ' '
+		}
+		return r
+	}, text)
+}
+
+// controlsDisplay reports whether r moves the cursor, begins an escape sequence or reorders text.
+func controlsDisplay(r rune) bool {
+	return unicode.In(r, unicode.Cc, unicode.Zl, unicode.Zp, unicode.Bidi_Control)
+}
