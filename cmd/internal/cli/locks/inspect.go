@@ -68,7 +68,7 @@ func (i inspection) state() string {
 	return "held, no waiters"
 }
 
-// runRows writes the last run of a job. It is a table, so that a terminal cuts long texts.
+// runRows writes the last run of a job.
 func runRows(w io.Writer, r diagnose.Run) {
 	output.Row(w, "")
 	output.Row(w, "last run", r.Status())

@@ -78,7 +78,7 @@ func encode(b []byte) (text, encoding string) {
 func (r record) Table(w io.Writer) { records{r}.Table(w) }
 
 func (list records) Table(w io.Writer) {
-	output.Row(w, "KEY", "REVISION", "VALUE")
+	output.Row(w, "KEY", "REVISION", output.Optional("VALUE"))
 	for _, r := range list {
 		value := output.Visible(string(r.raw.Value))
 		if r.base64 {

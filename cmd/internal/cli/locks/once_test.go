@@ -276,10 +276,8 @@ func TestInspectShowsTheLastRun(t *testing.T) {
 			t.Errorf("on the screen %q, want it to contain %q", seen, want)
 		}
 	}
-	for line := range strings.SplitSeq(seen, "\n") {
-		if len([]rune(line)) > 80 || strings.Contains(line, "\x1b") {
-			t.Errorf("line %q, want at most 80 columns and no control characters", line)
-		}
+	if strings.ContainsAny(seen, "\x1b\t") {
+		t.Errorf("on the screen %q, want no control characters", seen)
 	}
 	report := clitest.Decode(t, clitest.At(c.Endpoint(0)).Run("inspect", "job", "-o", "json").Want(t, app.ExitOK).Stdout)
 	run := report.(map[string]any)["last_run"].(map[string]any)

@@ -1,4 +1,16 @@
 // Package output formats results for people: tables that fit the terminal, colors, and text that is safe to print.
+//
+// No name, token or address is ever cut, because the next command needs what this one shows. In a pipe, a
+// row is one line. On a terminal, a table that is too wide gives way in three steps:
+//
+//  1. The gaps between the columns narrow.
+//  2. A cell that is wider than half the screen leaves its column: in the first column it gets a line above its
+//     row, elsewhere it goes below, as "holder: …". So one long name does not spoil the other rows.
+//  3. The columns on the right that still do not fit go below each row in the same way, unless they are [Optional].
+//     So tables list their columns by importance.
+//
+// Text wraps between words. A word that is wider than the screen is left to the terminal, which wraps it in such a
+// way that it is copied in one piece. Commands count as one word, see [Wrap].
 package output
 
 import (
@@ -10,114 +22,10 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/mattn/go-runewidth"
 	"golang.org/x/term"
 
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 )
-
-// Tabular is a result that can be printed as a table.
-type Tabular interface {
-	// Table writes rows, with a header if there can be several.
-	Table(w io.Writer)
-}
-
-// Row writes one line of a table. A line with a single cell is plain text.
-func Row(w io.Writer, cells ...string) {
-	fmt.Fprintln(w, strings.Join(cells, "\t"))
-}
-
-const (
-	columnGap      = 3 // spaces between columns
-	minColumnWidth = 6 // narrower columns are not cut; lines wrap instead
-)
-
-// LayOut aligns columns that are separated by tabs. On a terminal it cuts the widest
-// columns until the rows fit, and prints headers in bold. Lines without a tab separate
-// tables.
-func (s Screen) LayOut(text string) string {
-	var out strings.Builder
-	var table [][]string
-	for line := range strings.Lines(text) {
-		cells := strings.Split(strings.TrimSuffix(line, "\n"), "\t")
-		if len(cells) > 1 {
-			table = append(table, cells)
-			continue
-		}
-		s.writeTable(&out, table)
-		table = nil
-		out.WriteString(line)
-	}
-	s.writeTable(&out, table)
-	return out.String()
-}
-
-func (s Screen) writeTable(out *strings.Builder, table [][]string) {
-	widths := columnWidths(table)
-	if s.Width > 0 {
-		shrink(widths, s.Width)
-	}
-	for i, cells := range table {
-		line := formatRow(cells, widths)
-		if i == 0 && isHeader(cells) {
-			line = s.Paint(Bold, line)
-		}
-		out.WriteString(line + "\n")
-	}
-}
-
-func columnWidths(table [][]string) []int {
-	var widths []int
-	for _, cells := range table {
-		for i, cell := range cells {
-			if i == len(widths) {
-				widths = append(widths, 0)
-			}
-			widths[i] = max(widths[i], runewidth.StringWidth(cell))
-		}
-	}
-	return widths
-}
-
-// shrink narrows the widest column until all of them fit.
-func shrink(widths []int, room int) {
-	excess := columnGap*(len(widths)-1) - room
-	for _, w := range widths {
-		excess += w
-	}
-	for ; excess > 0; excess-- {
-		widest := 0
-		for i, w := range widths {
-			if w > widths[widest] {
-				widest = i
-			}
-		}
-		if widths[widest] <= minColumnWidth {
-			return
-		}
-		widths[widest]--
-	}
-}
-
-func formatRow(cells []string, widths []int) string {
-	var line strings.Builder
-	for i, cell := range cells {
-		if i > 0 {
-			line.WriteString(strings.Repeat(" ", columnGap))
-		}
-		cell = runewidth.Truncate(cell, widths[i], "…")
-		line.WriteString(cell)
-		if i < len(cells)-1 {
-			line.WriteString(strings.Repeat(" ", widths[i]-runewidth.StringWidth(cell)))
-		}
-	}
-	return strings.TrimRight(line.String(), " ")
-}
-
-// isHeader reports whether the cells are column names, which are in capitals.
-func isHeader(cells []string) bool {
-	return strings.ToUpper(cells[0]) == cells[0] && strings.ToLower(cells[0]) != cells[0]
-}
 
 // These colors are supported by terminals since the VT100.
 const (
@@ -134,7 +42,7 @@ const defaultWidth = 80
 
 // Screen describes the terminal, file or pipe to which text is written.
 type Screen struct {
-	Width  int // in columns; 0: not a terminal, nothing is cut
+	Width  int // in columns; 0: not a terminal, nothing is wrapped
 	Colors bool
 }
 

@@ -1,0 +1,206 @@
+package output
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/mattn/go-runewidth"
+)
+
+// Tabular is a result that can be printed as a table.
+type Tabular interface {
+	// Table writes rows, with a header in capitals if there can be several. The most important columns come first.
+	Table(w io.Writer)
+}
+
+// Row writes one line of a table. A line with a single cell is plain text.
+func Row(w io.Writer, cells ...string) {
+	fmt.Fprintln(w, strings.Join(cells, "\t"))
+}
+
+// Optional marks a cell of a header. If a terminal has no room for that column, it is left out, and a line below
+// the table says so. If it has, a cell that is longer than a line is cut, so this is not for names or addresses.
+func Optional(title string) string { return title + optionalMark }
+
+const optionalMark = "\x00" // [Visible] keeps it out of other cells
+
+// The spaces between columns.
+const (
+	wideGap   = 3
+	narrowGap = 2
+)
+
+// LayOut aligns columns that are separated by tabs. On a terminal it makes tables and text fit, and prints headers
+// in bold. Lines without a tab separate tables.
+func (s Screen) LayOut(text string) string {
+	var out strings.Builder
+	var rows [][]string
+	for line := range strings.Lines(text) {
+		line = strings.TrimSuffix(line, "\n")
+		if cells := strings.Split(line, "\t"); len(cells) > 1 {
+			rows = append(rows, cells)
+			continue
+		}
+		s.writeTable(&out, rows)
+		rows = nil
+		out.WriteString(Wrap(line, s.Width, hangingIndent(line)) + "\n")
+	}
+	s.writeTable(&out, rows)
+	return out.String()
+}
+
+// hangingIndent returns the indent for the continuation of a line: its own, including the mark of a finding.
+func hangingIndent(line string) int { return len(line) - len(strings.TrimLeft(line, " !")) }
+
+func (s Screen) writeTable(out *strings.Builder, rows [][]string) {
+	if len(rows) == 0 {
+		return
+	}
+	if !isHeader(rows[0]) {
+		widths := columnWidths(rows, 0)
+		for _, cells := range rows {
+			indent := totalWidth(widths[:len(cells)-1], wideGap) + wideGap
+			out.WriteString(Wrap(align(cells, widths, wideGap), s.Width, indent) + "\n")
+		}
+		return
+	}
+
+	t := table{screen: s, gap: wideGap}
+	untitled := len(columnWidths(rows, 0)) - len(rows[0])
+	rows[0] = append(rows[0], make([]string, untitled)...)
+	for i, title := range rows[0] {
+		title, optional := strings.CutSuffix(title, optionalMark)
+		rows[0][i] = title
+		t.optional = append(t.optional, optional)
+	}
+	t.titles = rows[0]
+	t.fit(rows)
+	out.WriteString(s.Paint(Bold, align(t.titles[:len(t.widths)], t.widths, t.gap)) + "\n")
+	for _, cells := range rows[1:] {
+		t.writeRow(out, cells)
+	}
+	if omitted := t.omitted(rows[1:]); len(omitted) > 0 {
+		note := "(no room for " + strings.Join(omitted, ", ") + `; add "| cat" to see all)`
+		out.WriteString(s.Paint(Dim, Wrap(note, s.Width, 1)) + "\n")
+	}
+}
+
+// table is the layout of rows that have a header.
+type table struct {
+	screen   Screen
+	titles   []string
+	optional []bool
+	widths   []int // of the columns that have room, which are the first ones
+	gap      int
+	maxCell  int // wider cells leave their column; 0: none does
+}
+
+// fit takes the steps that the package comment lists, until the rows fit.
+func (t *table) fit(rows [][]string) {
+	fits := func() bool { return t.screen.Width == 0 || totalWidth(t.widths, t.gap) <= t.screen.Width }
+	t.widths = columnWidths(rows, 0)
+	if fits() {
+		return
+	}
+	t.gap = narrowGap
+	if fits() {
+		return
+	}
+	t.maxCell = t.screen.Width / 2
+	t.widths = columnWidths(rows, t.maxCell)
+	for !fits() && len(t.widths) > 1 {
+		t.widths = t.widths[:len(t.widths)-1]
+	}
+}
+
+func (t *table) writeRow(out *strings.Builder, cells []string) {
+	const indent = "  "
+	inline := make([]string, len(t.widths))
+	var below []string
+	for i, cell := range cells {
+		hasColumn := i < len(t.widths)
+		switch {
+		case hasColumn && (t.maxCell == 0 || runewidth.StringWidth(cell) <= t.maxCell):
+			inline[i] = cell
+		case i == 0:
+			out.WriteString(cell + "\n")
+		case isBlank(cell), !hasColumn && t.optional[i]: // left out
+		case t.titles[i] == "":
+			below = append(below, cell)
+		case t.optional[i]:
+			field := strings.ToLower(t.titles[i]) + ": " + cell
+			below = append(below, runewidth.Truncate(field, t.screen.Width-len(indent), "…"))
+		default:
+			below = append(below, strings.ToLower(t.titles[i])+": "+cell)
+		}
+	}
+	if line := align(inline, t.widths, t.gap); line != "" {
+		out.WriteString(line + "\n")
+	}
+
+	line := ""
+	for _, field := range below {
+		if line != "" && runewidth.StringWidth(line+indent+field) > t.screen.Width {
+			out.WriteString(Wrap(line, t.screen.Width, 2*len(indent)) + "\n")
+			line = ""
+		}
+		line += indent + field
+	}
+	if line != "" {
+		out.WriteString(Wrap(line, t.screen.Width, 2*len(indent)) + "\n")
+	}
+}
+
+// omitted returns the titles of the optional columns that have no room, and are not blank.
+func (t *table) omitted(rows [][]string) []string {
+	var titles []string
+	for i := len(t.widths); i < len(t.titles); i++ {
+		filled := func(cells []string) bool { return i < len(cells) && !isBlank(cells[i]) }
+		if t.optional[i] && slices.ContainsFunc(rows, filled) {
+			titles = append(titles, t.titles[i])
+		}
+	}
+	return titles
+}
+
+func isBlank(cell string) bool { return cell == "" || cell == "-" }
+
+// columnWidths returns the width of each column, ignoring cells that are wider than maxCell unless that is 0.
+func columnWidths(rows [][]string, maxCell int) []int {
+	var widths []int
+	for _, cells := range rows {
+		for i, cell := range cells {
+			if i == len(widths) {
+				widths = append(widths, 0)
+			}
+			if width := runewidth.StringWidth(cell); maxCell == 0 || width <= maxCell {
+				widths[i] = max(widths[i], width)
+			}
+		}
+	}
+	return widths
+}
+
+func totalWidth(widths []int, gap int) int {
+	total := gap * (len(widths) - 1)
+	for _, width := range widths {
+		total += width
+	}
+	return total
+}
+
+func align(cells []string, widths []int, gap int) string {
+	var line strings.Builder
+	for i, cell := range cells {
+		line.WriteString(runewidth.FillRight(cell, widths[i]+gap))
+	}
+	return strings.TrimRight(line.String(), " ")
+}
+
+// isHeader reports whether the cells are column names, which are in capitals.
+func isHeader(cells []string) bool {
+	all := strings.Join(cells, " ")
+	return strings.ToUpper(all) == all && strings.ToLower(cells[0]) != cells[0]
+}
