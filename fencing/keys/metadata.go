@@ -4,3 +4,7 @@ package keys
 // nothing but the cluster's ID. Members answer that without a login, since a login is valid
 // in one cluster only. Plain etcd ignores the key.
 const ClusterIDOnly = "fencelock-cluster-id-only"
+
+// OnBehalf is the key of the gRPC metadata with which a member's process makes requests to that member on
+// behalf of a caller. Its value contains a secret of the member, and must not be sent to any other.
+const OnBehalf = "fencelock-behalf-bin"

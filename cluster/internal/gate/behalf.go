@@ -12,12 +12,14 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
+
+	"github.com/fencelock/fencelock/fencing/keys"
 )
 
 // behalfKey is the metadata key with which this process makes requests to its own member on
 // behalf of a caller. The value is the member's secret followed by the common name in the
 // caller's certificate.
-const behalfKey = "fencelock-behalf-bin"
+const behalfKey = keys.OnBehalf
 
 // Behalf lets this process make requests to its own member as one of its callers.
 type Behalf struct{ secret string }

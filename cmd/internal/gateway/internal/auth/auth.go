@@ -9,6 +9,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/metadata"
+
+	"github.com/fencelock/fencelock/fencing/keys"
 )
 
 // LoggedIn reports whether ctx carries the credentials of an etcd user.
@@ -21,7 +23,7 @@ func LoggedIn(ctx context.Context) bool {
 // contain a secret of the member in this process, and must not be sent to other members.
 func ByCertificate(ctx context.Context) bool {
 	md, _ := metadata.FromOutgoingContext(ctx)
-	return len(md.Get("fencelock-behalf-bin")) > 0
+	return len(md.Get(keys.OnBehalf)) > 0
 }
 
 // NeedsLogin reports whether err means that the caller has to log in, or to log in again.

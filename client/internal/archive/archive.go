@@ -1,0 +1,189 @@
+// Package archive reads the history that the members keep, and merges their records into one.
+//
+// Unlike all other requests, these go to every member, because each has its own gaps: it was
+// stopped, cut off, or not there yet. [Members.Read] collects their pages, and [Merge] unites them.
+package archive
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/fencelock/fencelock/client/internal/conn"
+	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// ErrNone is client.ErrNoHistory.
+var ErrNone = errors.New("the members keep no history")
+
+const (
+	op = "read the history"
+
+	// grace is how long the other members may take after the first answer, besides as long as that took.
+	grace = time.Second
+
+	// maxPageBytes limits an answer. Members keep to a few MiB, unless one revision has more events.
+	maxPageBytes = 256 << 20
+)
+
+// Members is a connection to each address at which a member may answer. It is not safe for concurrent use.
+type Members struct {
+	conn      *conn.Conn
+	cluster   uint64
+	voters    []*pb.Member
+	addresses []*grpc.ClientConn // that are still asked
+	all       []*grpc.ClientConn
+	missed    map[uint64]bool // the members that have left a request unanswered
+}
+
+// Dial lists the members, which needs no quorum. The caller must close the result.
+func Dial(ctx context.Context, c *conn.Conn) (*Members, error) {
+	list, err := conn.Call(ctx, c, op, func(ctx context.Context) (*clientv3.MemberListResponse, error) {
+		return c.Etcd.MemberList(ctx, clientv3.WithSerializable())
+	})
+	if err != nil {
+		return nil, err
+	}
+	m := &Members{conn: c, cluster: list.Header.GetClusterId(), missed: map[uint64]bool{}}
+	m.voters = slices.DeleteFunc(list.Members, func(member *pb.Member) bool { return member.IsLearner })
+
+	addresses := c.Etcd.Endpoints()
+	if login, _ := metadata.FromOutgoingContext(ctx); len(login.Get(keys.OnBehalf)) == 0 {
+		for _, member := range m.voters {
+			addresses = slices.Concat(addresses, member.ClientURLs)
+		}
+	}
+	dialed := map[string]bool{}
+	for _, address := range addresses {
+		host := address[strings.LastIndexByte(address, '/')+1:]
+		if dialed[host] {
+			continue
+		}
+		dialed[host] = true
+		if to, err := c.Etcd.Dial(address); err == nil { // otherwise its member counts as unanswered
+			m.all = append(m.all, to)
+		}
+	}
+	m.addresses = m.all
+	return m, nil
+}
+
+// Close closes the connections.
+func (m *Members) Close() {
+	for _, to := range m.all {
+		_ = to.Close() // it fails only if it is closed twice
+	}
+}
+
+// Unanswered returns the sorted names of the members that have left a request unanswered.
+func (m *Members) Unanswered() (names []string) {
+	for _, member := range m.voters {
+		if m.missed[member.ID] {
+			names = append(names, cmp.Or(member.Name, fmt.Sprintf("%x", member.ID)))
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// answer is what came from one address.
+type answer struct {
+	from *grpc.ClientConn
+	page history.Page
+	err  error
+}
+
+// Read returns a page of each member that answers in time, and an error if none does. Later calls
+// ask only those.
+func (m *Members) Read(ctx context.Context, req history.Request) ([]history.Page, error) {
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	ctx, cancel := m.conn.WithTimeout(ctx)
+	defer cancel()
+	began, asked := time.Now(), len(m.addresses)
+	answers := make(chan answer, asked)
+	for _, to := range m.addresses {
+		asking.Go(func() {
+			page, err := m.ask(ctx, to, req)
+			answers <- answer{to, page, err}
+		})
+	}
+
+	m.addresses = nil
+	pages := map[uint64]history.Page{}
+	var failure error
+	for ; asked > 0 && len(pages) < max(len(m.voters), 1); asked-- {
+		a := <-answers
+		if a.err != nil {
+			if failure == nil || rank(a.err) > rank(failure) {
+				failure = a.err
+			}
+			continue
+		}
+		if len(pages) == 0 {
+			defer time.AfterFunc(grace+time.Since(began), cancel).Stop()
+		}
+		if _, twice := pages[a.page.Member]; !twice {
+			pages[a.page.Member] = a.page
+			m.addresses = append(m.addresses, a.from)
+		}
+	}
+	for _, member := range m.voters {
+		if _, ok := pages[member.ID]; !ok {
+			m.missed[member.ID] = true
+		}
+	}
+
+	switch {
+	case len(pages) > 0:
+		return slices.Collect(maps.Values(pages)), nil
+	case status.Code(failure) == codes.Unimplemented:
+		return nil, fmt.Errorf("%s: %w: they are plain etcd, or run with --history-age off", op, ErrNone)
+	}
+	return nil, m.conn.ReadError(ctx, op, clientv3.ContextError(ctx, cmp.Or(failure, errNoMember)))
+}
+
+var errNoMember = status.Error(codes.Unavailable, "no member of this cluster is at its address")
+
+// rank says how much an error explains: a refusal most, and an address that does not answer least.
+func rank(err error) int {
+	switch {
+	case conn.Answered(err):
+		return 2
+	case status.Code(err) == codes.Unimplemented:
+		return 1
+	}
+	return 0
+}
+
+func (m *Members) ask(ctx context.Context, to *grpc.ClientConn, req history.Request) (page history.Page, _ error) {
+	text, _ := json.Marshal(req) // cannot fail: its times have been checked
+	var reply wrapperspb.BytesValue
+	err := to.Invoke(ctx, "/"+history.Service+"/"+history.Method, wrapperspb.Bytes(text), &reply, grpc.MaxCallRecvMsgSize(maxPageBytes))
+	if err != nil {
+		return page, err
+	}
+	if err := json.Unmarshal(reply.Value, &page); err != nil {
+		return page, fmt.Errorf("decode a member's answer: %w", err)
+	}
+	if page.Cluster != m.cluster { // an advertised address may mean something else on this host
+		return page, errNoMember
+	}
+	return page, nil
+}

@@ -1,0 +1,155 @@
+package archive
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/fencelock/fencelock/fencing/history"
+)
+
+// Merged is what several members know about one request. Its fields are those of client.History.
+type Merged struct {
+	Start       history.Point // at which Holders held
+	Holders     []history.Event
+	MoreHolders bool
+	Events      []history.Event
+	Gaps        []history.Gap
+	Cut         bool // there may be events of the period at or before Start
+}
+
+// Merge unites the members' answers to a request. The result does not depend on their order.
+func Merge(req history.Request, pages []history.Page, now time.Time) Merged {
+	end := cmp.Or(req.Until, now)
+	pages = slices.DeleteFunc(slices.Clone(pages), func(p history.Page) bool { return len(p.Spans) == 0 })
+	if len(pages) == 0 {
+		return Merged{Start: history.Point{Time: req.Since}, Gaps: []history.Gap{{To: end}}}
+	}
+	slices.SortFunc(pages, func(a, b history.Page) int { return cmp.Compare(a.Member, b.Member) })
+
+	base := firstPage(req, pages)
+	start := base.Spans[0].From
+	m := Merged{Start: start, Holders: slices.Clone(base.Holders), MoreHolders: base.MoreHolders, Cut: base.Cut}
+	switch {
+	case base.Cut:
+	case !start.Time.After(req.Since), start.Revision <= 1: // nothing precedes a store's first revision
+		m.Start.Time = req.Since
+	default:
+		m.Gaps = []history.Gap{{To: start.Time}}
+	}
+	m.Gaps = append(m.Gaps, gaps(pages, start, end)...)
+	m.Events = events(pages, start.Revision)
+
+	// Members differ in when they saw a grant, and a new one has not seen it at all.
+	granted := map[history.ClaimID]time.Time{}
+	for _, p := range pages {
+		for _, e := range slices.Concat(p.Holders, p.Events) {
+			granted[e.Claim()] = earlier(granted[e.Claim()], e.Granted)
+		}
+	}
+	for i, h := range m.Holders {
+		m.Holders[i].Granted = granted[h.Claim()]
+	}
+	for i, e := range m.Events {
+		switch {
+		case e.Kind == history.Granted:
+			granted[e.Claim()] = e.Time
+		case e.Kind.Ends():
+			m.Events[i].Granted = granted[e.Claim()]
+		}
+	}
+	return m
+}
+
+// firstPage returns the page with whose first span the result begins. Of those that go back as far as
+// they should, that is the one that begins last: a member that was catching up takes older events for part of
+// the period, and before a page that is cut, its member may know more. Otherwise it is the one that begins first.
+func firstPage(req history.Request, pages []history.Page) history.Page {
+	byStart := func(a, b history.Page) int {
+		from, other := a.Spans[0].From, b.Spans[0].From
+		return cmp.Or(cmp.Compare(from.Revision, other.Revision), from.Time.Compare(other.Time))
+	}
+	reaching := slices.DeleteFunc(slices.Clone(pages), func(p history.Page) bool {
+		return !p.Cut && p.Spans[0].From.Time.After(req.Since)
+	})
+	if len(reaching) == 0 {
+		return slices.MinFunc(pages, byStart)
+	}
+	return slices.MaxFunc(reaching, byStart)
+}
+
+// gaps returns the periods between start and end that no span covers, by revision or by time. A span
+// ends with its last event, but its member may have watched for longer.
+func gaps(pages []history.Page, start history.Point, end time.Time) (found []history.Gap) {
+	var spans []history.Span
+	complete := false
+	for _, p := range pages {
+		spans = append(spans, p.Spans...)
+		complete = complete || p.Complete
+	}
+	slices.SortStableFunc(spans, func(a, b history.Span) int { return cmp.Compare(a.From.Revision, b.From.Revision) })
+	covered := start
+	for _, s := range spans {
+		if s.From.Revision > covered.Revision && !s.From.Time.Before(covered.Time) {
+			found = append(found, history.Gap{From: covered.Time, To: s.From.Time})
+		}
+		covered.Revision = max(covered.Revision, s.To.Revision)
+		if s.To.Time.After(covered.Time) {
+			covered.Time = s.To.Time
+		}
+	}
+	if !complete {
+		found = append(found, history.Gap{From: earlier(covered.Time, end), To: end})
+	}
+	return found
+}
+
+// events returns each event after a revision once, as the member saw it that saw it first.
+func events(pages []history.Page, after int64) []history.Event {
+	var all []history.Event
+	for _, p := range pages {
+		all = append(all, p.Events...)
+	}
+	slices.SortStableFunc(all, order)
+	var merged []history.Event
+	for _, e := range all {
+		if e.Revision <= after {
+			continue
+		}
+		if len(merged) == 0 || order(merged[len(merged)-1], e) != 0 {
+			merged = append(merged, e)
+			continue
+		}
+		known := &merged[len(merged)-1]
+		owner := cmp.Or(known.Owner, e.Owner) // a member may have forgotten whose write was refused
+		if known.Late && !e.Late || known.Late == e.Late && e.Time.Before(known.Time) {
+			*known = e
+		}
+		known.Owner = owner
+	}
+	return merged
+}
+
+// order sorts events by revision. Within one, claims end before others are granted. It returns 0 for two
+// members' records of one event.
+func order(a, b history.Event) int {
+	phase := func(e history.Event) int {
+		switch e.Kind {
+		case history.Granted:
+			return 1
+		case history.Refused:
+			return 2
+		}
+		return 0
+	}
+	return cmp.Or(cmp.Compare(a.Revision, b.Revision), cmp.Compare(phase(a), phase(b)),
+		cmp.Compare(a.Lock, b.Lock), cmp.Compare(a.Token, b.Token), cmp.Compare(a.Mode, b.Mode))
+}
+
+// earlier returns the earlier of two times, of which zero ones are unknown.
+func earlier(a, b time.Time) time.Time {
+	if a.IsZero() || !b.IsZero() && b.Before(a) {
+		return b
+	}
+	return a
+}

@@ -1,0 +1,72 @@
+// Package history defines the lasting record of who held which lock: the events that members write
+// to their files, one JSON object a line, and the messages in which they hand them out. Programs
+// read it with client.Client.History.
+//
+// Every member derives the same events from the same revisions of the store, and adds the time at
+// which it saw them. Revisions therefore order and identify events; times only select them. A
+// member's time is never earlier than the event, so of several the earliest is the best.
+package history
+
+import (
+	"time"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// Kind says what an event means.
+type Kind string
+
+// The kinds of events.
+const (
+	Granted  Kind = "granted"  // the claim holds from now on
+	Released Kind = "released" // its owner has given it up, or closed its session
+	Expired  Kind = "expired"  // it has ended with its lease
+	Broken   Kind = "broken"   // somebody else has deleted it
+	Ended    Kind = "ended"    // the store does not show how: a claim of etcd's own recipe, or in a full store
+	Refused  Kind = "refused"  // fencelock's store has refused a write with the token
+
+	// Held is no change: it names a holder at the beginning of a period or a file.
+	Held Kind = "held"
+)
+
+// Ends reports whether a claim is gone after an event of this kind.
+func (k Kind) Ends() bool { return k == Released || k == Expired || k == Broken || k == Ended }
+
+// Event is one entry of the history. Its texts were chosen by users, and are abridged by [keys.Abridge].
+type Event struct {
+	Time      time.Time     `json:"time"`            // by a member's clock, in UTC; about 50 ms after the fact at most
+	Revision  int64         `json:"revision,string"` // of the store; several events may share one
+	Kind      Kind          `json:"kind"`
+	Late      bool          `json:"late,omitempty"`      // seen only while catching up: it happened at Time or any time before
+	Namespace string        `json:"namespace,omitempty"` // empty: keys.DefaultNamespace
+	Lock      string        `json:"lock"`                // the name of the lock or semaphore
+	Mode      keys.Mode     `json:"mode,omitempty"`      // keys.Permit for a semaphore; empty for Refused
+	Token     fencing.Token `json:"token"`
+	Owner     string        `json:"owner,omitempty"` // empty if it is not known
+
+	// Granted is when the claim was granted, for Held and for an end. It is zero if that is not known.
+	Granted time.Time `json:"granted,omitzero"`
+
+	// The rest is set only for Broken. User, By and Reason are empty if the claim was deleted with other tools.
+	Waiting bool   `json:"waiting,omitempty"` // the claim did not hold yet
+	User    string `json:"user,omitempty"`    // who broke it, as authenticated; empty if the cluster has no users
+	By      string `json:"by,omitempty"`      // who broke it, in the breaker's own words
+	Reason  string `json:"reason,omitempty"`
+}
+
+// ClaimID identifies a claim within a namespace.
+type ClaimID struct {
+	Lock      string
+	Semaphore bool
+	Token     fencing.Token
+}
+
+// Claim returns the claim that the event is about.
+func (e Event) Claim() ClaimID { return ClaimID{e.Lock, e.Mode == keys.Permit, e.Token} }
+
+// Gap is a period of which events may be missing.
+type Gap struct {
+	From time.Time `json:"from,omitzero"` // zero: there is no record of any time before To
+	To   time.Time `json:"to"`
+}

@@ -1,0 +1,52 @@
+package history
+
+import "time"
+
+// Service and Method name the gRPC call with which a member's client port hands out its record. It takes
+// a [Request] and returns a [Page], each as JSON in a google.protobuf.BytesValue.
+const (
+	Service = "fencelock.History"
+	Method  = "Read"
+)
+
+// MaxPage is the highest number of events that a member is asked for at once, and of the holders that it names.
+const MaxPage = 10_000
+
+// Request asks one member for the newest events after Since, up to and including Until.
+type Request struct {
+	Namespace string    `json:"namespace"`
+	Name      string    `json:"name,omitempty"`   // of one lock or semaphore
+	Prefix    string    `json:"prefix,omitempty"` // of the names, if there is no Name
+	Since     time.Time `json:"since,omitzero"`
+	Until     time.Time `json:"until,omitzero"` // zero: now
+	Limit     int       `json:"limit"`          // 1 to MaxPage; the events of a revision stay together
+
+	// Through, if set, is the revision at which the period ends. Until then only says when that was.
+	Through int64 `json:"through,omitempty,string"`
+}
+
+// Point is a revision of the store, and a time at which the store had reached it.
+type Point struct {
+	Revision int64     `json:"revision,string"`
+	Time     time.Time `json:"time"`
+}
+
+// Span is the revisions after From, up to and including To, of which a member has recorded all.
+type Span struct {
+	From Point `json:"from"`
+	To   Point `json:"to"`
+}
+
+// Page is a member's answer to a [Request].
+type Page struct {
+	Cluster uint64 `json:"cluster,string"`
+	Member  uint64 `json:"member,string"`
+
+	Spans       []Span  `json:"spans"`                  // the oldest first; none if the member knows nothing of the period
+	Holders     []Event `json:"holders"`                // at the beginning of the first span
+	MoreHolders bool    `json:"more_holders,omitempty"` // some were left out
+	Events      []Event `json:"events"`                 // in all spans, the oldest first
+
+	Cut      bool `json:"cut,omitempty"`      // the page is full, or took long: another request can go further back
+	Complete bool `json:"complete,omitempty"` // nothing has happened between the last span and the end of the period
+}
