@@ -70,20 +70,28 @@ func refused(err error) bool {
 	return false
 }
 
+// A connection that is closed does not say why. [Client.Probe] tells these two apart.
+var (
+	errClosed = errors.New("it closes the connection; is it a proxy, or a published port, with no member behind it? " +
+		"In a container, a member needs --listen-client 0.0.0.0:2379")
+	errClosedByTLS = errors.New("it uses TLS, and needs a client certificate or refuses this one; " +
+		"pass --tls-dir, or --cacert, --cert and --key")
+)
+
 // connectionAdvice says what to do about a failed connection. gRPC passes on its cause only as text.
 var connectionAdvice = []struct {
 	causes []string
-	advice string
+	advice error
 }{
-	{[]string{"no such host"}, "no such host; check --endpoints"},
-	{[]string{"unknown authority"}, "its certificate is not trusted; pass the CA that signed it with --cacert"},
+	{[]string{"no such host"}, errors.New("no such host; check --endpoints")},
+	{[]string{"unknown authority"}, errors.New("its certificate is not trusted; pass the CA that signed it with --cacert")},
 	{[]string{"certificate is valid for", "is not valid for any names", "doesn't contain any IP SANs"},
-		"its certificate is for another name; use the name in the certificate, or create one for this name"},
-	{[]string{"does not look like a TLS handshake"}, "it does not use TLS; write http://, and leave out --cacert, --cert and --key"},
-	{[]string{"frame too large", "bogus greeting"}, "it answers, but is not a member; is it another service?"},
-	{[]string{"remote error: tls:", "EOF", "connection reset", "broken pipe", "use of closed network connection"},
-		"it closes the connection; does it use TLS (https://, --cacert)? " +
-			"Otherwise it refuses this client's certificate or needs one (--cert, --key), or is another service"},
+		errors.New("its certificate is for another name; use the name in the certificate, or create one for this name")},
+	{[]string{"does not look like a TLS handshake"},
+		errors.New("it does not use TLS; write http://, and leave out --tls-dir, --cacert, --cert and --key")},
+	{[]string{"frame too large", "bogus greeting"}, errors.New("it answers, but is not a member; is it another service?")},
+	{[]string{"remote error: tls:"}, errClosedByTLS},
+	{[]string{"EOF", "connection reset", "broken pipe", "use of closed network connection"}, errClosed},
 }
 
 // explainEndpoint says why one endpoint has not told its status.
@@ -98,7 +106,7 @@ func explainEndpoint(err error) error {
 	}
 	for _, a := range connectionAdvice {
 		if slices.ContainsFunc(a.causes, func(cause string) bool { return strings.Contains(err.Error(), cause) }) {
-			return errors.New(a.advice)
+			return a.advice
 		}
 	}
 	return err

@@ -2,11 +2,14 @@ package admin
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"iter"
 	"slices"
+	"strings"
 	"sync"
+	"syscall"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -36,8 +39,13 @@ type State struct {
 	Errors   []string
 }
 
+// Down reports whether the member is known not to run: its own address refuses connections. A member
+// that is neither Reachable nor Down may be healthy behind a firewall, or inside a container network.
+func (s State) Down() bool { return errors.Is(s.Err, syscall.ECONNREFUSED) }
+
 // Survey returns the state of each member of list, in its order. It asks at the members' own
-// addresses and at the client's endpoints, and waits for at most the timeout of a request.
+// addresses and at the client's endpoints, matches the answers by member ID, and waits for at most
+// the timeout of a request. For a member without an answer, Err is the error of its own address.
 func (c *Client) Survey(ctx context.Context, list List) []State {
 	states := make([]State, len(list.Members))
 	for i, m := range list.Members {
@@ -45,6 +53,14 @@ func (c *Client) Survey(ctx context.Context, list List) []State {
 	}
 	left := len(states)
 	for s := range c.states(ctx, c.addresses(list)) {
+		if !s.Reachable {
+			for i, known := range states {
+				if !known.Reachable && slices.Contains(known.Clients, s.Endpoint) {
+					states[i].Err = s.Err
+				}
+			}
+			continue
+		}
 		i := slices.IndexFunc(states, func(known State) bool { return known.ID == s.ID && !known.Reachable })
 		if i < 0 || s.Cluster != list.Cluster {
 			continue
@@ -63,9 +79,37 @@ func (c *Client) Survey(ctx context.Context, list List) []State {
 // Learner are set. With [clientv3.WithRequireLeader], a member without a leader reports an error.
 func (c *Client) Probe(ctx context.Context) []State {
 	endpoints := c.etcd.Endpoints()
-	return slices.SortedFunc(c.states(ctx, endpoints), func(a, b State) int {
+	states := slices.SortedFunc(c.states(ctx, endpoints), func(a, b State) int {
 		return slices.Index(endpoints, a.Endpoint) - slices.Index(endpoints, b.Endpoint)
 	})
+	var handshakes sync.WaitGroup
+	for i, s := range states {
+		if errors.Is(s.Err, errClosed) {
+			handshakes.Go(func() {
+				if c.usesTLS(ctx, s.Endpoint) {
+					states[i].Err = errClosedByTLS
+				}
+			})
+		}
+	}
+	handshakes.Wait()
+	return states
+}
+
+// usesTLS reports whether an endpoint answers a TLS handshake. It sends no data, and so does not
+// verify the certificate.
+func (c *Client) usesTLS(ctx context.Context, endpoint string) bool {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	if _, address, ok := strings.Cut(endpoint, "://"); ok {
+		endpoint = address
+	}
+	dialer := tls.Dialer{Config: &tls.Config{MinVersion: tls.VersionTLS12, InsecureSkipVerify: true}}
+	conn, err := dialer.DialContext(ctx, "tcp", endpoint)
+	if err == nil {
+		_ = conn.Close()
+	}
+	return err == nil
 }
 
 // Status is like Probe, with the members' names. Its error is nil if the endpoints belong to one

@@ -54,7 +54,7 @@ func TestWhyNoAnswer(t *testing.T) {
 	for endpoint, want := range map[string]string{
 		silent:                  silent + ": it does not answer",
 		web:                     web + ": it answers, but is not a member",
-		rude:                    rude + ": it closes the connection",
+		rude:                    rude + ": it closes the connection; is it a proxy",
 		dead:                    dead + ": connection refused",
 		"https://" + rude:       "https://" + rude + ": it closes the connection",
 		"https://" + web:        "https://" + web + ": it does not use TLS",

@@ -100,7 +100,15 @@ func problems(s *snapshot) []problem {
 	}
 	var nearlyFull []string
 	for _, m := range s.members() {
-		if !m.Up {
+		if !m.Up && !m.Down() {
+			list = append(list, problem{
+				Summary: m.String() + " cannot be reached from here",
+				Impact:  "It may be healthy: a firewall or a container network can hide its address.",
+				Advice:  "Add an address at which it answers to --endpoints, or check it on its own host.",
+				Command: "fencelock status",
+			})
+		}
+		if m.Down() {
 			list = append(list, problem{
 				Summary: m.String() + " is down",
 				Impact:  "The cluster tolerates fewer failures until this member is back.",

@@ -81,7 +81,10 @@ func survey(ctx context.Context, cluster *admin.Client) []member {
 	var dials sync.WaitGroup
 	for i, m := range list.Members {
 		if len(m.Clients) > 0 { // otherwise it has never been started
-			dials.Go(func() { found[i].Up, found[i].Expires = dial(ctx, m.Clients[0]) })
+			dials.Go(func() {
+				found[i].Expires, found[i].Err = dial(ctx, m.Clients[0])
+				found[i].Up = found[i].Err == nil
+			})
 		}
 		if localOnly {
 			list.Members[i].Clients = nil
@@ -92,6 +95,7 @@ func survey(ctx context.Context, cluster *admin.Client) []member {
 	for i, state := range states {
 		if localOnly && !state.Reachable {
 			state.Leader = slices.ContainsFunc(states, func(other admin.State) bool { return other.LeaderID == state.ID })
+			state.Err = found[i].Err
 		}
 		found[i].State = state
 		found[i].Up = state.Reachable || localOnly && found[i].Up
@@ -101,10 +105,10 @@ func survey(ctx context.Context, cluster *admin.Client) []member {
 
 // dial connects to a member and returns when its certificate expires. It does not verify the
 // certificate, because it sends no data.
-func dial(ctx context.Context, address string) (ok bool, expires time.Time) {
+func dial(ctx context.Context, address string) (expires time.Time, _ error) {
 	u, err := url.Parse(address)
 	if err != nil {
-		return false, expires
+		return expires, err
 	}
 	dialContext := (&net.Dialer{}).DialContext
 	if u.Scheme == "https" {
@@ -122,7 +126,10 @@ func dial(ctx context.Context, address string) (ok bool, expires time.Time) {
 	if err == nil {
 		_ = conn.Close()
 	}
-	return err == nil || !expires.IsZero(), expires // a member that requires a client certificate hangs up
+	if !expires.IsZero() { // a member that requires a client certificate hangs up
+		return expires, nil
+	}
+	return expires, err
 }
 
 // alarmed returns the names of the members for which an alarm is active. Each member reports the
@@ -147,11 +154,13 @@ func alarmed(all []member, kind etcdserverpb.AlarmType) []string {
 	return names
 }
 
-// Role returns the member's role, or that it is down.
+// Role returns the member's role, or why it is not known.
 func (m member) Role() string {
 	switch {
-	case !m.Up:
+	case m.Down():
 		return "Down"
+	case !m.Up:
+		return "Unreachable"
 	case m.Learner:
 		return "Learner"
 	case m.Leader:
