@@ -14,6 +14,10 @@ import (
 // Config returns the configuration for client.New. It reads the TLS files only to report
 // what is wrong with them; the client reads them again for each connection.
 func (c Client) Config() (client.Config, error) {
+	c, err := c.withTLSDir()
+	if err != nil {
+		return client.Config{}, err
+	}
 	if err := c.check(); err != nil {
 		return client.Config{}, err
 	}
@@ -72,8 +76,9 @@ func (c Client) hasTLS() bool { return c.CACert != "" || c.Cert != "" }
 // TLS reads the files for a single connection, such as that of a member that joins. It
 // returns nil if there are none. For connections that last longer, use [Client.Config].
 func (c Client) TLS() (*tls.Config, error) {
-	if !c.hasTLS() {
-		return nil, nil
+	c, err := c.withTLSDir()
+	if err != nil || !c.hasTLS() {
+		return nil, err
 	}
 	return transport.TLSInfo{CertFile: c.Cert, KeyFile: c.Key, TrustedCAFile: c.CACert}.ClientConfig()
 }

@@ -28,6 +28,7 @@ type Client struct {
 
 	User, Password    string
 	CACert, Cert, Key string // PEM files
+	TLSDir            string // has the files that are not set; see certs.FindClient
 }
 
 // Server has the settings of one member. Addresses are host:port or URLs. The defaults of
@@ -60,6 +61,7 @@ type Server struct {
 
 	ClientTLS, PeerTLS ServerTLS
 	Tokens             ServerTokens
+	TLSDir             string // has the files that are not set; see certs.FindMember
 }
 
 // ServerTokens has the PEM files of the key that signs login tokens. Without a key,
@@ -73,6 +75,8 @@ type ServerTokens struct {
 type ServerTLS struct {
 	Cert, Key, CACert string
 	CertAuth          bool // refuse connections without a certificate signed by CACert
+
+	certAuthOff bool // CertAuth was set to false, which overrides the default of TLSDir
 }
 
 // Source is where the value of a setting came from.
@@ -128,6 +132,16 @@ func (c Config) ConnectionEnv() []string {
 		case s.Source == File && isRegular(s.From): // a pipe can be read only once
 			// As variables, the file's settings would override the child's own --config.
 			env = append(env, FileVariable+"="+absolute(s.From))
+		}
+	}
+	if found, err := c.Client.withTLSDir(); err == nil && found.TLSDir != "" { // the libraries know only the files
+		env = append(env,
+			c.setting("tls-dir").Variable+"="+absolute(found.TLSDir),
+			c.setting("client.cacert").Variable+"="+absolute(found.CACert),
+			c.setting("client.cert").Variable+"="+absolute(found.Cert),
+			c.setting("client.key").Variable+"="+absolute(found.Key))
+		if found.User != c.Client.User {
+			env = append(env, c.setting("client.user").Variable+"=")
 		}
 	}
 	return env

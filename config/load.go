@@ -59,6 +59,8 @@ func Load(from Sources) (Config, error) {
 	if len(errs) > 0 {
 		return Config{}, errors.Join(errs...)
 	}
+	c.Server.TLSDir = c.Client.TLSDir
+	c.Server.ClientTLS.certAuthOff = !c.Server.ClientTLS.CertAuth && c.setting("server.client-cert-auth").Source != Default
 	return c, nil
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/certs"
 )
 
 // Member returns the configuration for cluster.Start, without a Logger. If there are
@@ -41,13 +42,27 @@ func (s Server) member(ctx context.Context, here host) (cluster.Config, error) {
 		Tokens:          s.Tokens.member(),
 	}
 	cfg.ListenMetrics, cfg.MetricsOptional = optionalAddress(s.ListenMetrics, defaultMetrics)
-	if len(s.Join) > 0 {
-		return s.withJoin(ctx, cfg, here)
+	var err error
+	switch {
+	case len(s.Join) > 0:
+		cfg, err = s.withJoin(ctx, cfg, here)
+	case len(s.Peers) > 0:
+		cfg, err = s.withPeers(ctx, cfg, here)
+	case len(cfg.AdvertiseClient) == 0:
+		cfg.AdvertiseClient = advertised(cfg.ListenClient, loopback)
 	}
-	if len(s.Peers) == 0 {
-		return cfg, nil
+	if err != nil {
+		return cluster.Config{}, err
 	}
-	return s.withPeers(ctx, cfg, here)
+	return s.withTLSDir(cfg)
+}
+
+// loopback is the host of a single node that is given no other.
+const loopback = "127.0.0.1"
+
+// GatewayTLS returns the settings with which a gateway serves HTTP. They do not come from TLSDir.
+func (s Server) GatewayTLS() (cluster.TLS, error) {
+	return s.ClientTLS.member(), s.ClientTLS.check("client")
 }
 
 // check returns an error with the names of the flags if settings contradict each other.
@@ -55,6 +70,10 @@ func (s Server) member(ctx context.Context, here host) (cluster.Config, error) {
 func (s Server) check() error {
 	if s.Election < 5*s.Heartbeat {
 		return fmt.Errorf("--election %v: want at least 5 heartbeats, which are %v", s.Election, 5*s.Heartbeat)
+	}
+	if s.TLSDir != "" { // it fills in what is missing; Member reads it
+		files := certs.Files{CA: s.TLSDir, Cert: s.TLSDir, Key: s.TLSDir}
+		s.ClientTLS, s.PeerTLS = s.ClientTLS.or(files), s.PeerTLS.or(files)
 	}
 	return errors.Join(s.ClientTLS.check("client"), s.PeerTLS.check("peer"), s.Tokens.check())
 }

@@ -40,8 +40,9 @@ func (s setting) variable() string {
 // settings returns all settings, bound to c.
 func settings(c *Config) []setting {
 	output := setting{key: "output", value: oneOf(&c.Output, "table", "json", "yaml"), def: "table", usage: "output format", shorthand: "o"}
+	tlsDir := setting{key: "tls-dir", value: text(&c.Client.TLSDir), usage: `directory with the TLS files of "fencelock cert create"`}
 	return slices.Concat(
-		[]setting{output},
+		[]setting{output, tlsDir},
 		clientSettings(&c.Client),
 		serverSettings(&c.Server),
 		tokenSettings(&c.Server.Tokens),
@@ -63,7 +64,7 @@ func clientSettings(c *Client) []setting {
 		{key: "client.owner", value: checked(&c.Owner, checkOwner),
 			usage: "name shown as the lock's holder (default host:pid)"},
 		{key: "client.user", value: checked(&c.User, checkUser),
-			usage: "etcd user; the password is in " + prefix + "CLIENT_PASSWORD or the file"},
+			usage: "user, with a certificate in --tls-dir, or a password in " + prefix + "CLIENT_PASSWORD"},
 		{key: "client.password", value: text(&c.Password), secret: true},
 		{key: "client.cacert", value: text(&c.CACert), usage: "PEM file of the CA that signed the members' certificates"},
 		{key: "client.cert", value: text(&c.Cert), usage: "PEM file of the client's certificate"},
@@ -95,7 +96,7 @@ func serverSettings(s *Server) []setting {
 		{key: "server.listen-http", value: addressOrOff(&s.ListenHTTP),
 			usage: "address for the HTTP API, which uses the client port's TLS files (default 127.0.0.1:2382, if it is free)"},
 		{key: "server.http-hosts", value: list(&s.HTTPHosts, checkHostName),
-			usage: "host names that the HTTP API accepts, besides localhost and IP addresses"},
+			usage: "host names that the HTTP API accepts without TLS, besides localhost, IP addresses and its own"},
 		{key: "server.console-break", value: boolean(&s.Break), def: "false",
 			usage: "let people break locks in the console without logging in"},
 		{key: "server.heartbeat", value: atLeast(&s.Heartbeat, time.Millisecond), def: "100ms",
@@ -127,12 +128,15 @@ func tokenSettings(t *ServerTokens) []setting {
 // tlsSettings returns the TLS settings of one side of a member. Their flags begin with
 // the name of the side, to distinguish them from those of a client.
 func tlsSettings(side string, t *ServerTLS) []setting {
+	certAuth := "refuse clients without a certificate, and take its common name for the user (default with --tls-dir)"
+	if side == "peer" {
+		certAuth = "refuse peers without a certificate; always on with --peer-cert"
+	}
 	return []setting{
 		{key: "server." + side + "-cert", value: text(&t.Cert), usage: "PEM file of the certificate shown to " + side + "s"},
 		{key: "server." + side + "-key", value: text(&t.Key), usage: "PEM file of its key"},
 		{key: "server." + side + "-cacert", value: text(&t.CACert),
 			usage: "PEM file of the CA that signed the certificates of " + side + "s"},
-		{key: "server." + side + "-cert-auth", value: boolean(&t.CertAuth), def: "false",
-			usage: "refuse " + side + "s without a certificate"},
+		{key: "server." + side + "-cert-auth", value: boolean(&t.CertAuth), def: "false", usage: certAuth},
 	}
 }

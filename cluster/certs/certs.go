@@ -16,8 +16,8 @@
 // written under a temporary name and renamed, so a member that reloads them sees either
 // the old file or the new one.
 //
-// [LoadKeyPair] and [LoadPool] read such files, for members and clients alike. The package
-// needs only the standard library.
+// [FindMember] and [FindClient] choose among such files, and [LoadKeyPair] and [LoadPool] read
+// them. The package needs only the standard library.
 package certs
 
 import (

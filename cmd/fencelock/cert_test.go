@@ -15,16 +15,19 @@ import (
 func TestCertificatesAlone(t *testing.T) {
 	dir, peer, client := t.TempDir(), clustertest.FreeAddress(t), clustertest.FreeAddress(t)
 	made := run(t, "cert", "create", "--dir", dir, "--peers", peer, "--client", "root,billing", "--jwt", "-o", "json").want(t, 0)
-	var files struct{ Servers, Auth []string }
-	if err := json.Unmarshal([]byte(made.stdout), &files); err != nil || len(files.Servers) != 1 {
+	var files struct {
+		Server string
+		Auth   []string
+	}
+	if err := json.Unmarshal([]byte(made.stdout), &files); err != nil {
 		t.Fatalf("%s: %v", made.stdout, err)
 	}
-	args := strings.Fields(strings.TrimPrefix(files.Servers[0], "fencelock "))
+	args := strings.Fields(strings.TrimPrefix(files.Server, "fencelock "))
 	server := start(t, append(args, "--listen-client", client, "--data-dir", t.TempDir())...)
 	server.await(t, "ready ")
 	as := func(user string, args ...string) result {
 		t.Helper()
-		return run(t, append(args, "--endpoints", client, "--cacert", dir+"/ca.pem", "--cert", dir+"/"+user+".pem", "--key", dir+"/"+user+".key")...)
+		return run(t, append(args, "--endpoints", client, "--tls-dir", dir, "--user", user)...)
 	}
 	for _, command := range files.Auth {
 		run(t, append(strings.Fields(command)[1:], "--endpoints", client)...).want(t, 0)
@@ -53,7 +56,10 @@ func TestCertificatesAlone(t *testing.T) {
 	if !strings.HasPrefix(locked.stdout, "orders/1#") {
 		t.Errorf("the command printed %q, want a sequencer of orders/1", locked.stdout)
 	}
-	joinAsPrinted(t, as("root", "member", "add", clustertest.FreeAddress(t), "-o", "json").want(t, 0))
+	run(t, "lock", "--endpoints", client, "--tls-dir", ".", "--user", "billing", "orders/1", "--", "sh", "-c",
+		`cd / && "$0" kv put orders/1 a 2 && test "$FENCELOCK_CLIENT_CERT" -ef "$1"`, os.Getenv(binaryVariable), dir+"/billing.pem").want(t, 0)
+	joinAsPrinted(t, run(t, "member", "add", clustertest.FreeAddress(t), "-o", "json", "--endpoints", client,
+		"--cacert", dir+"/ca.pem", "--cert", dir+"/root.pem", "--key", dir+"/root.key").want(t, 0))
 	for line := ""; !strings.Contains(line, "no majority"); { // the second of two members has stopped
 		line, _ = server.await(t, "")
 	}

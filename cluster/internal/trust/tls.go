@@ -33,8 +33,8 @@ func (t Files) Load() error {
 	return err
 }
 
-// serverConfig returns a configuration with the current content of the files. If there is
-// a CA, clients must have a certificate, as in etcd.
+// serverConfig returns a configuration with the current content of the files. Unlike in etcd, a CA
+// alone does not make clients show a certificate.
 func (t Files) serverConfig(protocols ...string) (*tls.Config, error) {
 	pair, err := readPair(t.CertFile, t.KeyFile)
 	if err != nil {
@@ -52,7 +52,9 @@ func (t Files) serverConfig(protocols ...string) (*tls.Config, error) {
 	if cfg.ClientCAs, err = certs.LoadPool(t.CAFile); err != nil {
 		return nil, err
 	}
-	cfg.ClientAuth = tls.RequireAndVerifyClientCert
+	if t.ClientCertAuth {
+		cfg.ClientAuth = tls.RequireAndVerifyClientCert
+	}
 	return cfg, nil
 }
 

@@ -272,7 +272,8 @@ func Server(handler http.Handler) *http.Server {
 }
 
 // onlyHosts refuses requests for unknown host names, which may be a sign of DNS
-// rebinding. IP addresses and localhost cannot be rebound.
+// rebinding. IP addresses and localhost cannot be rebound, and with TLS the caller has
+// checked the name against the certificate.
 func onlyHosts(names []string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		host := r.Host
@@ -281,7 +282,7 @@ func onlyHosts(names []string, next http.Handler) http.Handler {
 		}
 		_, err := netip.ParseAddr(strings.Trim(host, "[]"))
 		isHost := func(name string) bool { return strings.EqualFold(name, host) }
-		if err != nil && !isHost("localhost") && !slices.ContainsFunc(names, isHost) {
+		if r.TLS == nil && err != nil && !isHost("localhost") && !slices.ContainsFunc(names, isHost) {
 			detail := fmt.Sprintf("unknown host %.100q: add it to --http-hosts", host)
 			newProblem(http.StatusMisdirectedRequest, "unknown-host", detail).write(w)
 			return

@@ -3,7 +3,6 @@ package admin
 import (
 	"fmt"
 	"io"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -40,10 +39,10 @@ type certFile struct {
 
 // certFiles has the files in the directory, and the commands that use them.
 type certFiles struct {
-	Files   []certFile `json:"files"`
-	Servers []string   `json:"servers"` // one command per host
-	Client  string     `json:"client,omitempty"`
-	Auth    []string   `json:"auth,omitempty"` // the commands that restrict the clients
+	Files  []certFile `json:"files"`
+	Server string     `json:"server,omitempty"` // the command for every host
+	Client string     `json:"client,omitempty"`
+	Auth   []string   `json:"auth,omitempty"` // the commands that restrict the clients
 }
 
 func newCertCreateCommand(a *app.App) *cobra.Command {
@@ -54,8 +53,8 @@ func newCertCreateCommand(a *app.App) *cobra.Command {
 		Long: `Create a CA for the client port, and certificates signed by it: one for each member in
 --peers, valid for its address there and for localhost, and one for each --client, whose
 common name is the user's name. For the peer port, each member gets a second certificate
-from a CA that signs no clients. The command prints how to use them. Every client
-has full access until you create users and run "fencelock auth enable".
+from a CA that signs no clients. Members and commands take the directory as --tls-dir.
+Every client has full access until you create users and run "fencelock auth enable".
 
 Existing files are kept. Run it with --renew before the certificates expire: members
 and clients use the new files for new connections, without a restart. Only this command
@@ -67,6 +66,9 @@ needs ca.key and peer-ca.key; keep them off the members.`,
 			cfg, err := a.LoadConfig(cmd)
 			if err != nil {
 				return err
+			}
+			if cfg.Client.TLSDir != "" && !cmd.Flags().Changed("dir") {
+				made.Dir = cfg.Client.TLSDir
 			}
 			if made.Hosts, err = cfg.Server.PeerHosts(); err != nil {
 				return app.Usagef(cmd, "%w", err)
@@ -81,11 +83,11 @@ needs ca.key and peer-ca.key; keep them off the members.`,
 			if err != nil {
 				return app.WithCommand(cmd, err)
 			}
-			return a.Print(cfg.Output, describeCerts(files, cfg.Server.Peers))
+			return a.Print(cfg.Output, describeCerts(files, made.Dir, cfg.Server.Peers))
 		}),
 	}
 	config.AddFlags(cmd.Flags(), "server.peers")
-	cmd.Flags().StringVar(&made.Dir, "dir", "fencelock-certs", "directory for the files")
+	cmd.Flags().StringVar(&made.Dir, "dir", "fencelock-certs", "directory for the files; --tls-dir sets it, too")
 	made.Days = certs.DefaultDays
 	cmd.Flags().Var(&app.IntValue{To: &made.Days, Min: 1, Max: certs.MaxDays}, "days", "how long certificates are valid")
 	cmd.Flags().StringSliceVar(&made.Clients, "client", nil, "name of a client's user; may be given more than once")
@@ -96,67 +98,40 @@ needs ca.key and peer-ca.key; keep them off the members.`,
 	return cmd
 }
 
-func describeCerts(files []certs.Made, peers []string) certFiles {
-	out := certFiles{Files: []certFile{}, Servers: []string{}}
-	var ca, peerCA, jwt string
-	asPeer := map[string]certs.Made{} // by host
-	for _, f := range files {
-		switch f.Kind {
-		case "ca":
-			ca = f.Cert
-		case "peer-ca":
-			peerCA = f.Cert
-		case "peer":
-			asPeer[f.Name] = f
-		case "jwt":
-			jwt = " --auth-jwt-key " + shellWord(f.Key)
-		}
-	}
+func describeCerts(files []certs.Made, dir string, peers []string) certFiles {
+	out := certFiles{Files: []certFile{}}
+	tlsDir := " --tls-dir " + shellWord(dir)
+	var clients []string
 	for _, f := range files {
 		out.Files = append(out.Files, certFile(f))
-		switch {
-		case f.Kind == "member":
-			command := "fencelock server --peers " + shellWord(strings.Join(peers, ","))
-			out.Servers = append(out.Servers, command+sideFlags("client", f, ca)+sideFlags("peer", asPeer[f.Name], peerCA)+jwt)
-		case f.Kind == "client" && out.Client == "":
-			out.Client = "fencelock status" + clientFlags(f, ca)
+		if f.Kind == "client" {
+			clients = append(clients, f.Name)
 		}
 	}
-	if out.Client != "" {
-		out.Auth = authCommands(files, ca)
+	if len(peers) > 0 {
+		out.Server = "fencelock server --peers " + shellWord(strings.Join(peers, ",")) + tlsDir
+	}
+	if len(clients) > 0 {
+		out.Client = "fencelock status" + tlsDir + " --user " + shellWord(clients[0])
+		out.Auth = authCommands(clients, dir)
 	}
 	return out
 }
 
-func clientFlags(f certs.Made, ca string) string {
-	return fmt.Sprintf(" --cacert %s --cert %s --key %s", shellWord(ca), shellWord(f.Cert), shellWord(f.Key))
-}
-
 // authCommands returns the commands that make users of the clients, each with its name as its
 // prefix. They use root's certificate, so nobody can turn authentication on without having it.
-func authCommands(files []certs.Made, ca string) (commands []string) {
-	dir := filepath.Dir(ca)
-	asRoot := clientFlags(certs.Made{Cert: filepath.Join(dir, admin.Root+".pem"), Key: filepath.Join(dir, admin.Root+".key")}, ca)
-	if !slices.ContainsFunc(files, func(f certs.Made) bool { return f.Kind == "client" && f.Name == admin.Root }) {
+func authCommands(clients []string, dir string) (commands []string) {
+	asRoot := " --tls-dir " + shellWord(dir) + " --user root"
+	if !slices.Contains(clients, admin.Root) {
 		commands = append(commands, "fencelock cert create --dir "+shellWord(dir)+" --client root")
 	}
 	commands = append(commands, "fencelock auth user add root --no-password"+asRoot)
-	for _, f := range files {
-		if f.Kind == "client" && f.Name != admin.Root {
-			commands = append(commands, fmt.Sprintf("fencelock auth grant %s --prefix %[1]s/ --no-password%s", shellWord(f.Name), asRoot))
+	for _, name := range clients {
+		if name != admin.Root {
+			commands = append(commands, fmt.Sprintf("fencelock auth grant %s --prefix %[1]s/ --no-password%s", shellWord(name), asRoot))
 		}
 	}
 	return append(commands, "fencelock auth enable"+asRoot)
-}
-
-// sideFlags returns a member's TLS flags for "client" or "peer". Without a CA, that side
-// does not need a certificate.
-func sideFlags(side string, f certs.Made, ca string) string {
-	flags := fmt.Sprintf(" --%s-cert %s --%s-key %s", side, shellWord(f.Cert), side, shellWord(f.Key))
-	if ca != "" {
-		flags += fmt.Sprintf(" --%s-cacert %s --%s-cert-auth", side, shellWord(ca), side)
-	}
-	return flags
 }
 
 // shellWord quotes a word for a shell if necessary.
@@ -185,9 +160,9 @@ func (c certFiles) Table(w io.Writer) {
 		}
 		output.Row(w, f.Kind, output.VisibleOr(f.Name, "-"), f.Cert, f.Key, expires, note)
 	}
-	if len(c.Servers) > 0 {
-		fmt.Fprintf(w, "\nCopy %s and each member's two certificates and keys to its host, and start it there:\n\n%s\n",
-			shared, strings.Join(c.Servers, "\n"))
+	if c.Server != "" {
+		fmt.Fprintf(w, "\nCopy %s and each member's own four files\nto that directory on its host, and run there:\n\n%s\n",
+			shared, c.Server)
 	}
 	if c.Client != "" {
 		fmt.Fprintf(w, "\nA client needs ca.pem and its own certificate and key:\n\n%s\n", c.Client)

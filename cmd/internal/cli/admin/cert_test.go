@@ -25,7 +25,7 @@ func TestCertCreate(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "new")
 	peers := "a.example:2380,b.example:2380,[::1]:2380"
 	files := createCerts(t, "--dir", dir, "--peers", peers, "--client", "root,billing", "--jwt")
-	if len(files.Files) != 11 || len(files.Servers) != 3 {
+	if len(files.Files) != 11 {
 		t.Fatalf("made %+v, want two CAs, two certificates for each of three members, two clients, a key pair", files)
 	}
 	for _, f := range files.Files {
@@ -33,14 +33,8 @@ func TestCertCreate(t *testing.T) {
 			t.Errorf("key %s: %v, %v; want mode 0600", f.Key, info, err)
 		}
 	}
-	for _, want := range []string{
-		"--peers 'a.example:2380,b.example:2380,[::1]:2380'",
-		"--peer-cert " + filepath.Join(dir, "b.example-peer.pem"),
-		"--peer-cacert " + filepath.Join(dir, "peer-ca.pem"),
-	} {
-		if got := files.Servers[1]; !strings.Contains(got, want) {
-			t.Errorf("command %q, want %q in it", got, want)
-		}
+	if want := "fencelock server --peers '" + peers + "' --tls-dir " + dir; files.Server != want {
+		t.Errorf("got the command %q, want %q", files.Server, want)
 	}
 	again := createCerts(t, "--dir", dir, "--peers", peers, "--client", "later")
 	if again.Files[1].Kept != true || again.Files[4].Kept {

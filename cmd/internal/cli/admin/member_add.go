@@ -119,6 +119,9 @@ func secureFlags(c config.Client, m admin.Member) string {
 	if err != nil {
 		return flags
 	}
+	if c.TLSDir != "" {
+		return flags + " --tls-dir " + shellWord(c.TLSDir)
+	}
 	dir := filepath.Dir(c.CACert)
 	file := filepath.Join(dir, strings.ReplaceAll(peer.Hostname(), ":", "-"))
 	own := certs.Made{Cert: file + ".pem", Key: file + ".key"}
@@ -136,6 +139,16 @@ func secureFlags(c config.Client, m admin.Member) string {
 	jwt := filepath.Join(dir, "jwt.key") // members do not report whether they use one
 	if _, err := os.Stat(jwt); err == nil && c.CACert != "" {
 		flags += " --auth-jwt-key " + shellWord(jwt)
+	}
+	return flags
+}
+
+// sideFlags returns a member's TLS flags for "client" or "peer". Without a CA, that side
+// does not need a certificate.
+func sideFlags(side string, f certs.Made, ca string) string {
+	flags := fmt.Sprintf(" --%s-cert %s --%s-key %s", side, shellWord(f.Cert), side, shellWord(f.Key))
+	if ca != "" {
+		flags += fmt.Sprintf(" --%s-cacert %s --%s-cert-auth", side, shellWord(ca), side)
 	}
 	return flags
 }

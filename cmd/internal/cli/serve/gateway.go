@@ -8,7 +8,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/console"
@@ -46,8 +45,11 @@ it is served over TLS.`,
 			if settings.Username != "" {
 				return app.Usagef(cmd, "the gateway has no user of its own: omit --user; callers log in as themselves")
 			}
-			files := cfg.Server.ClientTLS
-			tlsConfig, err := cluster.TLS{CertFile: files.Cert, KeyFile: files.Key, CAFile: files.CACert}.HTTPConfig(logger)
+			files, err := cfg.Server.GatewayTLS()
+			if err != nil {
+				return &app.UsageError{Err: err}
+			}
+			tlsConfig, err := files.HTTPConfig(logger)
 			if err != nil {
 				return fmt.Errorf("gateway: %w", err)
 			}
@@ -57,7 +59,7 @@ it is served over TLS.`,
 		}),
 	}
 	config.AddFlags(cmd.Flags(), "server.listen-http", "server.http-hosts", "server.console-break", "server.client-cert",
-		"server.client-key", "server.client-cacert")
+		"server.client-key", "server.client-cacert", "server.client-cert-auth")
 	return cmd
 }
 

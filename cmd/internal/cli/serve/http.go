@@ -46,7 +46,7 @@ func serveHTTP(ctx context.Context, address string, cfg gateway.Config, consoleC
 		return nil, errors.Join(fmt.Errorf("HTTP API: %w", err), ui.Close(), listener.Close())
 	}
 	s := &httpServer{
-		url:     "http://" + listener.Addr().String(),
+		url:     "http://" + dialable(listener),
 		console: ui,
 		api:     api,
 		server:  gateway.Server(api),
@@ -54,7 +54,7 @@ func serveHTTP(ctx context.Context, address string, cfg gateway.Config, consoleC
 	}
 	s.server.ErrorLog = log.New(io.Discard, "", 0) // callers receive their errors in the response
 	if tlsConfig != nil {
-		s.url = "https://" + listener.Addr().String()
+		s.url = "https://" + dialable(listener)
 		s.server.TLSConfig = tlsConfig
 	}
 	go func() {
@@ -65,6 +65,15 @@ func serveHTTP(ctx context.Context, address string, cfg gateway.Config, consoleC
 		}
 	}()
 	return s, nil
+}
+
+// dialable returns a listener's address, with loopback in place of "all interfaces".
+func dialable(listener net.Listener) string {
+	address := *listener.Addr().(*net.TCPAddr)
+	if address.IP.IsUnspecified() {
+		address.IP = net.IPv4(127, 0, 0, 1)
+	}
+	return address.String()
 }
 
 // shutdownTimeout is how long clients have to read their responses after Close.

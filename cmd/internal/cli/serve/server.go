@@ -39,6 +39,9 @@ The first start waits for all members, for a minute (--start-timeout). Later the
 command restarts a member. A member whose data is lost has to be replaced ("fencelock
 member replace"). If resources remember tokens of an older cluster, start the new one
 with --token-floor on every host.
+
+For TLS on all ports, pass the directory of "fencelock cert create" as --tls-dir. Clients
+then need a certificate, unless you add --client-cert-auth=false.
 ` + joinHelp + `
 The log goes to standard error, and so do the lines "ready name=NAME client=URL
 console=URL" and "stopped name=NAME".`,
@@ -81,7 +84,9 @@ func heapBallast() []byte {
 }
 
 // isClientFlag reports whether a global flag is meant for clients, and not for a member.
-func isClientFlag(inherited *pflag.Flag) bool { return inherited.Name != "config" }
+func isClientFlag(inherited *pflag.Flag) bool {
+	return inherited.Name != "config" && inherited.Name != "tls-dir"
+}
 
 // refuseClientFlags returns an error if a flag for clients is used: a member that ignored
 // --cert would serve without TLS. Members that join a cluster need some of these flags.
@@ -146,8 +151,8 @@ func runMember(ctx context.Context, all config.Config, start starter, log *zap.L
 const joinHelp = `
 To add a member to a running cluster, give it the client address of any member. It
 becomes a learner, copies the data, and then votes. Later the same command restarts it.
-If the cluster uses TLS or authentication, pass --cacert, --cert, --key and --user; the
-user needs the role root.
+If the cluster uses TLS, pass --tls-dir. If it has users, root's certificate must be in
+that directory, or pass a --user who has the role root.
 
   fencelock server --join http://a.example:2379
 `
@@ -208,7 +213,13 @@ func serveMemberAPI(ctx context.Context, m *cluster.Member, member cluster.Confi
 	}
 	toMember := client.Config{Endpoints: []string{endpoint}, TLS: member.ClientTLS.LoopbackConfig(), Namespace: all.Client.Namespace}
 	toMember.Logger = errorLogger(member.Logger)
-	api := gateway.Config{Client: toMember, Hosts: all.Server.HTTPHosts, OnBehalf: m.OnBehalf, AsMember: m.AsMember, Health: m.StallErr}
+	hosts := slices.Clone(all.Server.HTTPHosts)
+	for _, advertised := range member.AdvertiseClient {
+		if u, err := config.ParseAddress(advertised); err == nil {
+			hosts = append(hosts, u.Hostname())
+		}
+	}
+	api := gateway.Config{Client: toMember, Hosts: hosts, OnBehalf: m.OnBehalf, AsMember: m.AsMember, Health: m.StallErr}
 	server, err := serveHTTP(ctx, address, api, console.Config{Break: all.Server.Break}, tlsConfig)
 	if err != nil && optional {
 		member.Logger.Info("the HTTP API is disabled on this member: " + err.Error())

@@ -1,0 +1,98 @@
+package certs
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// Files has the paths with which one end of a connection uses TLS.
+type Files struct{ CA, Cert, Key string }
+
+// MemberFiles has the paths that one member uses.
+type MemberFiles struct {
+	Client, Peer Files  // for its two ports
+	JWTKey       string // empty if the directory has none
+}
+
+// FindMember returns a member's files in a directory that [Create] made, or in a copy of some of
+// it: those named after host, or else those of the only member there.
+func FindMember(dir, host string) (MemberFiles, error) {
+	members, _, err := list(dir)
+	if err != nil {
+		return MemberFiles{}, err
+	}
+	name := fileName(host)
+	if len(members) == 1 {
+		name = members[0]
+	}
+	if !slices.Contains(members, name) {
+		return MemberFiles{}, fmt.Errorf("%s has no %s.pem and %[2]s.key for this member; "+
+			`create them with "fencelock cert create --peers HOST:PORT", and copy them there`, dir, name)
+	}
+	found := MemberFiles{Client: filesOf(dir, "ca", name), Peer: filesOf(dir, "peer-ca", name+"-peer")}
+	if key := filepath.Join(dir, "jwt.key"); isRegular(key) {
+		found.JWTKey = key
+	}
+	return found, nil
+}
+
+// FindClient returns a client's files in such a directory, and the name of its certificate. That is
+// the first of these that is there: user's, the only client's, root's. In a directory without clients
+// it is a member's, which is no user, or none, and the name is empty.
+func FindClient(dir, user string) (files Files, name string, err error) {
+	members, clients, err := list(dir)
+	switch {
+	case err != nil:
+		return Files{}, "", err
+	case slices.Contains(clients, user):
+		name = user
+	case len(clients) == 1:
+		name = clients[0]
+	case slices.Contains(clients, "root"):
+		name = "root"
+	case len(clients) > 0:
+		return Files{}, "", fmt.Errorf("%s has the certificates of %s; choose one with --user", dir, strings.Join(clients, ", "))
+	case len(members) > 0:
+		return filesOf(dir, "ca", members[0]), "", nil
+	default:
+		return Files{CA: filepath.Join(dir, "ca.pem")}, "", nil
+	}
+	return filesOf(dir, "ca", name), name, nil
+}
+
+func filesOf(dir, ca, name string) Files {
+	return Files{CA: filepath.Join(dir, ca+".pem"), Cert: filepath.Join(dir, name+".pem"), Key: filepath.Join(dir, name+".key")}
+}
+
+// list returns the base names of the certificates for the client port that have a key beside them.
+func list(dir string) (members, clients []string, err error) {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, entry := range entries {
+		name, ok := strings.CutSuffix(entry.Name(), ".pem")
+		files := filesOf(dir, "ca", name)
+		if !ok || !isRegular(files.Cert) || !isRegular(files.Key) {
+			continue
+		}
+		cert, err := readCert(files.Cert)
+		switch {
+		case err != nil:
+			return nil, nil, err
+		case cert.Subject.CommonName == MemberName:
+			members = append(members, name)
+		case cert.Subject.CommonName != PeerName && !cert.IsCA:
+			clients = append(clients, name)
+		}
+	}
+	return members, clients, nil
+}
+
+func isRegular(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.Mode().IsRegular()
+}
