@@ -2,6 +2,7 @@
 # /data only, so that the rest can be read-only.
 #
 #   docker build -t fencelock .
+#   docker run -p 127.0.0.1:2379:2379 -p 127.0.0.1:2382:2382 fencelock
 #
 # Both bases can be others: a mirror's, or one that holds more than the program.
 
@@ -24,8 +25,12 @@ VOLUME /data
 # A folder below the volume's root, which may hold a lost+found, and may be open to
 # the volume's group.
 ENV FENCELOCK_SERVER_DATA_DIR=/data/member
-# Clients, members; health and metrics are at 2381, on loopback unless told otherwise.
-EXPOSE 2379 2380
+# A published port does not lead to the container's loopback, where a member listens by
+# default. What you publish decides who gets in.
+ENV FENCELOCK_SERVER_LISTEN_CLIENT=0.0.0.0:2379 FENCELOCK_SERVER_LISTEN_HTTP=0.0.0.0:2382
+# Clients, members, and the HTTP API with the console. Health and metrics are at 2381, on
+# loopback unless told otherwise.
+EXPOSE 2379 2380 2382
 # Alive, not ready: Swarm restarts what is unhealthy, and no restart brings a
 # majority back.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 CMD ["/fencelock", "health", "--live"]

@@ -4,6 +4,8 @@
 #
 #   docker compose up --detach --wait
 #   fencelock status --endpoints 127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379
+#
+# The console and the HTTP API are at http://127.0.0.1:2382, and at 22382 and 32382.
 
 x-container: &container
   image: ${FENCELOCK_IMAGE:-fencelock}
@@ -22,11 +24,10 @@ x-member: &member
     - server
     - --peers=m1:2380,m2:2380,m3:2380
     - --listen-peer=0.0.0.0:2380
-    - --listen-client=0.0.0.0:2379
+    # --tls-dir=/tls in place of these would make clients use TLS, too.
     - --peer-cert=/tls/m1-peer.pem
     - --peer-key=/tls/m1-peer.key
     - --peer-cacert=/tls/peer-ca.pem
-    - --peer-cert-auth
   restart: unless-stopped
   # Time to hand leadership over.
   stop_grace_period: 30s
@@ -53,15 +54,15 @@ services:
   m1:
     <<: *member
     volumes: ["m1:/data", "certs:/tls:ro"]
-    ports: ["127.0.0.1:${M1_PORT:-2379}:2379"]
+    ports: ["127.0.0.1:${M1_PORT:-2379}:2379", "127.0.0.1:${M1_HTTP_PORT:-2382}:2382"]
   m2:
     <<: *member
     volumes: ["m2:/data", "certs:/tls:ro"]
-    ports: ["127.0.0.1:${M2_PORT:-22379}:2379"]
+    ports: ["127.0.0.1:${M2_PORT:-22379}:2379", "127.0.0.1:${M2_HTTP_PORT:-22382}:2382"]
   m3:
     <<: *member
     volumes: ["m3:/data", "certs:/tls:ro"]
-    ports: ["127.0.0.1:${M3_PORT:-32379}:2379"]
+    ports: ["127.0.0.1:${M3_PORT:-32379}:2379", "127.0.0.1:${M3_HTTP_PORT:-32382}:2382"]
 
 volumes:
   certs:

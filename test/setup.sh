@@ -27,6 +27,7 @@ elif [[ ${1:-} == --all ]]; then
 	needs+=(
 		"$spin"
 		"gcc:gcc libc6-dev:the race detector"
+		"curl:curl:the commands of docs/operations.md"
 		"docker:docker.io:containers"
 		"docker-compose:docker-compose:containers"
 		"busybox:busybox-static:containers"

@@ -28,6 +28,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/filefence"
+	"github.com/fencelock/fencelock/test/docpage"
 	"github.com/fencelock/fencelock/test/netfault"
 	"github.com/fencelock/fencelock/test/require"
 )
@@ -40,7 +41,7 @@ const (
 // runbook runs the commands of docs/scaling.md. It replaces only addresses, the data directory and TOKEN.
 type runbook struct {
 	t        *testing.T
-	page     string
+	page     *docpage.Page
 	dir      string // the working directory, which all hosts share
 	old, new trio
 	clients  []*client.Client
@@ -49,10 +50,10 @@ type runbook struct {
 // newRunbook starts the old cluster, with the users that the page names.
 func newRunbook(t *testing.T) *runbook {
 	r := &runbook{t: t, dir: t.TempDir(), old: newTrio(t), new: newTrio(t)}
-	r.page = strings.NewReplacer(
+	r.page = docpage.Parse(strings.NewReplacer(
 		"a.example:2379,b.example:2379,c.example:2379", r.old.endpoints(),
 		"d.example:2379,e.example:2379,f.example:2379", r.new.endpoints(),
-	).Replace(require.File(t, scalingPage))
+	).Replace(require.File(t, scalingPage)))
 	for _, member := range []*process{r.old.start(t, 0), r.old.start(t, 1), r.old.start(t, 2)} {
 		member.await(t, "ready ")
 	}
@@ -65,27 +66,12 @@ func newRunbook(t *testing.T) *runbook {
 	return r
 }
 
-// blocks returns the shell blocks between the heading that begins with title and the next one.
-func (r *runbook) blocks(title string, want int) (blocks []string) {
-	r.t.Helper()
-	_, section, _ := strings.Cut(r.page, "# "+title)
-	section, _, _ = strings.Cut(section, "\n##")
-	for _, block := range strings.Split(section, "```sh\n")[1:] {
-		commands, _, _ := strings.Cut(block, "```")
-		blocks = append(blocks, commands)
-	}
-	if len(blocks) != want {
-		r.t.Fatalf("got %d blocks of commands under %q, want %d", len(blocks), title, want)
-	}
-	return blocks
-}
-
 // shell runs commands as root, with the page's variables, and returns their output. All must succeed.
 func (r *runbook) shell(commands string) string {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(r.t.Context(), testTime)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "sh", "-ec", r.blocks("Move a prefix", 1)[0]+commands)
+	cmd := exec.CommandContext(ctx, "sh", "-ec", r.page.Blocks(r.t, "Move a prefix", 1)[0]+commands)
 	cmd.Dir, cmd.WaitDelay = r.dir, time.Second
 	cmd.Env = []string{
 		"PATH=" + filepath.Dir(os.Getenv(binaryVariable)) + ":" + os.Getenv("PATH"),
@@ -101,13 +87,13 @@ func (r *runbook) shell(commands string) string {
 // step runs a section that has one block of commands.
 func (r *runbook) step(title string) string {
 	r.t.Helper()
-	return r.shell(r.blocks(title, 1)[0])
+	return r.shell(r.page.Blocks(r.t, title, 1)[0])
 }
 
 // restore runs step 4. Since the members share a host, it also tells each its name and its client address.
 func (r *runbook) restore() (members []*process) {
 	r.t.Helper()
-	blocks := r.blocks("4.", 2)
+	blocks := r.page.Blocks(r.t, "4.", 2)
 	peers := []string{clustertest.FreeAddress(r.t), clustertest.FreeAddress(r.t), clustertest.FreeAddress(r.t)}
 	dirs := []string{r.t.TempDir(), r.t.TempDir(), r.t.TempDir()}
 	onHost := func(i int, command string) string {
@@ -234,7 +220,7 @@ func TestMovePrefix(t *testing.T) {
 	wantError(t, "renew a hold after step 1", err, rpctypes.ErrPermissionDenied)
 	undisturbed()
 
-	endClaims := r.blocks("2.", 2)
+	endClaims := r.page.Blocks(r.t, "2.", 2)
 	r.shell(strings.ReplaceAll(endClaims[0], "TOKEN", hold.Token.String()))
 	r.shell(endClaims[1])
 	wantError(t, "the lock after step 2", oldLock.Err(), client.ErrLost)

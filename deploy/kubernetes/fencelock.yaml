@@ -61,26 +61,18 @@ spec:
             - {name: FENCELOCK_SERVER_ADVERTISE_CLIENT, value: "$(POD_NAME).fencelock-peers:2379"}
             - {name: FENCELOCK_SERVER_LISTEN_PEER, value: "0.0.0.0:2380"}
             - {name: FENCELOCK_SERVER_LISTEN_CLIENT, value: "0.0.0.0:2379"}
+            # The HTTP API and the console, with the TLS of the client port.
+            - {name: FENCELOCK_SERVER_LISTEN_HTTP, value: "0.0.0.0:2382"}
             # For the probes, which come from the node, and for Prometheus.
             - {name: FENCELOCK_SERVER_LISTEN_METRICS, value: "0.0.0.0:2381"}
             - {name: FENCELOCK_SERVER_LOG_FORMAT, value: json}
-            - {name: FENCELOCK_SERVER_CLIENT_CERT, value: /tls/tls.crt}
-            - {name: FENCELOCK_SERVER_CLIENT_KEY, value: /tls/tls.key}
-            - {name: FENCELOCK_SERVER_CLIENT_CACERT, value: /tls/ca.crt}
-            - {name: FENCELOCK_SERVER_CLIENT_CERT_AUTH, value: "true"}
-            # A peer can do everything, so the peers' CA signs no clients.
-            - {name: FENCELOCK_SERVER_PEER_CERT, value: /peer-tls/tls.crt}
-            - {name: FENCELOCK_SERVER_PEER_KEY, value: /peer-tls/tls.key}
-            - {name: FENCELOCK_SERVER_PEER_CACERT, value: /peer-tls/ca.crt}
-            - {name: FENCELOCK_SERVER_PEER_CERT_AUTH, value: "true"}
-            # For commands that are run in the pod, and for --join.
-            - {name: FENCELOCK_CLIENT_CERT, value: /root-tls/tls.crt}
-            - {name: FENCELOCK_CLIENT_KEY, value: /root-tls/tls.key}
-            - {name: FENCELOCK_CLIENT_CACERT, value: /root-tls/ca.crt}
+            # For the member, and for commands that are run in the pod.
+            - {name: FENCELOCK_TLS_DIR, value: /tls}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
+            - {name: https, containerPort: 2382}
           # Alive needs no majority: a restart would not bring one back.
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
@@ -104,16 +96,23 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tls, mountPath: /tls, readOnly: true}
-            - {name: peer-tls, mountPath: /peer-tls, readOnly: true}
-            - {name: root-tls, mountPath: /root-tls, readOnly: true}
       volumes:
-        # Readable for the group, which fsGroup makes the member's.
+        # The Secrets, under the names that "fencelock cert create" gives its files.
         - name: tls
-          secret: {secretName: fencelock-tls, defaultMode: 0440}
-        - name: peer-tls
-          secret: {secretName: fencelock-peer-tls, defaultMode: 0440}
-        - name: root-tls
-          secret: {secretName: fencelock-root-tls, defaultMode: 0440}
+          projected:
+            # Readable for the group, which fsGroup makes the member's.
+            defaultMode: 0440
+            sources:
+              - secret:
+                  name: fencelock-tls
+                  items: [{key: ca.crt, path: ca.pem}, {key: tls.crt, path: member.pem}, {key: tls.key, path: member.key}]
+              # A peer can do everything, so the peers' CA signs no clients.
+              - secret:
+                  name: fencelock-peer-tls
+                  items: [{key: ca.crt, path: peer-ca.pem}, {key: tls.crt, path: member-peer.pem}, {key: tls.key, path: member-peer.key}]
+              - secret:
+                  name: fencelock-root-tls
+                  items: [{key: tls.crt, path: root.pem}, {key: tls.key, path: root.key}]
   # A member's disk outlives it: one that comes back empty is refused.
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   volumeClaimTemplates:
@@ -137,6 +136,7 @@ spec:
   ports:
     - {name: peer, port: 2380, targetPort: peer}
     - {name: client, port: 2379, targetPort: client}
+    - {name: https, port: 2382, targetPort: https}
 ---
 # For programs that look around, not for those that hold locks: give them the three names
 # above. A connection to this one leads to a single member, and if that one hangs, the
@@ -150,6 +150,7 @@ spec:
   selector: {app.kubernetes.io/name: fencelock}
   ports:
     - {name: client, port: 2379, targetPort: client}
+    - {name: https, port: 2382, targetPort: https}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -187,6 +188,7 @@ spec:
             matchLabels: {fencelock/client: "true"}
       ports:
         - {protocol: TCP, port: client}
+        - {protocol: TCP, port: https}
     - from:
         - namespaceSelector:
             matchLabels: {kubernetes.io/metadata.name: monitoring}

@@ -17,7 +17,10 @@ import (
 // it writes behind the lock's fence, and logs how long that took.
 func TestContainers(t *testing.T) {
 	engine(t)
-	c := startContainers(t, image(t))
+	outside := newHost(t)
+	t.Run("docker run", outside.wantSingleMember)
+	c := startContainers(t, outside)
+	t.Run("seen from the host", func(t *testing.T) { outside.wantVisible(t, c) })
 	h := hold(t, c)
 
 	t.Run("hardened", func(t *testing.T) { c.wantHardened(t) })
@@ -38,7 +41,7 @@ func TestContainers(t *testing.T) {
 		}
 	})
 	t.Run("volume gone", func(t *testing.T) { c.wantRefused(t, h) })
-	t.Run("member replaced", func(t *testing.T) { c.replace(t, h) })
+	t.Run("member replaced", func(t *testing.T) { c.replace(t, h, outside) })
 	h.release(t)
 }
 
@@ -77,12 +80,9 @@ func (c *containers) wantRefused(t *testing.T, h *holder) {
 }
 
 // replace brings m3 back as the operations guide says, with its usual command.
-func (c *containers) replace(t *testing.T, h *holder) {
-	mustRun(t, "docker", "rm", "--force", c.id(t, "m3"))
-	mustRun(t, "docker", "volume", "rm", c.project+"_m3")
-	mustRun(t, "docker", "exec", c.id(t, "m1"), "/fencelock", "member", "replace", "m3:2380", "--yes")
+func (c *containers) replace(t *testing.T, h *holder, outside host) {
 	h.write(t, "replacement of a member", func() {
-		mustRun(t, c.compose("up", "--no-build", "--detach", "m3")...)
+		outside.shell(t, c.env, outside.composeReplace)
 		c.awaitHealth(t, "m3")
 	})
 }

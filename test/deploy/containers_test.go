@@ -14,23 +14,25 @@ import (
 )
 
 type containers struct {
-	project string
-	env     []string
-	ports   []int
+	project          string
+	env              []string
+	ports, httpPorts []int
 }
 
 var members = []string{"m1", "m2", "m3"}
 
-// startContainers runs deploy/compose.yaml with an image and waits until all are ready.
-func startContainers(t *testing.T, image string) *containers {
+// startContainers runs deploy/compose.yaml as the operations guide says, and waits until all are ready.
+func startContainers(t *testing.T, outside host) *containers {
 	t.Helper()
 	c := &containers{project: fmt.Sprintf("fencelock-test-%d", os.Getpid())}
-	c.env = []string{"env", "FENCELOCK_IMAGE=" + image}
+	c.env = []string{"env", "FENCELOCK_IMAGE=" + outside.image, "COMPOSE_PROJECT_NAME=" + c.project}
 	for i := range members {
 		free, err := port.Free()
 		require.NoError(t, err)
-		c.ports = append(c.ports, free)
-		c.env = append(c.env, fmt.Sprintf("M%d_PORT=%d", i+1, free))
+		http, err := port.Free()
+		require.NoError(t, err)
+		c.ports, c.httpPorts = append(c.ports, free), append(c.httpPorts, http)
+		c.env = append(c.env, fmt.Sprintf("M%d_PORT=%d", i+1, free), fmt.Sprintf("M%d_HTTP_PORT=%d", i+1, http))
 	}
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -39,10 +41,8 @@ func startContainers(t *testing.T, image string) *containers {
 		}
 		cleanUp(t, c.compose("down", "--volumes", "--timeout=5")...)
 	})
-	mustRun(t, c.compose("up", "--no-build", "--detach")...)
-	for _, member := range members {
-		c.awaitHealth(t, member)
-	}
+	endpoints := strings.NewReplacer("127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379", strings.Join(c.endpoints(), ","))
+	outside.shell(t, c.env, endpoints.Replace(outside.composeUp))
 	return c
 }
 
@@ -54,7 +54,7 @@ func cleanUp(t *testing.T, args ...string) {
 
 func (c *containers) compose(args ...string) []string {
 	file := filepath.Join(top, "deploy", "compose.yaml")
-	return append(append(c.env[:len(c.env):len(c.env)], "docker-compose", "--file="+file, "--project-name="+c.project), args...)
+	return append(append(c.env[:len(c.env):len(c.env)], "docker-compose", "--file="+file), args...)
 }
 
 func (c *containers) endpoints() []string {

@@ -12,6 +12,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/certs"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/test/require"
 )
@@ -30,6 +31,19 @@ type statefulSet struct {
 				EnableServiceLinks        *bool
 				TopologySpreadConstraints []spread
 				Containers                []container
+				Volumes                   []volume
+			}
+		}
+	}
+}
+
+// volume is a volume of a pod, with the files that it takes from Secrets.
+type volume struct {
+	Projected struct {
+		Sources []struct {
+			Secret struct {
+				Name  string
+				Items []struct{ Key, Path string }
 			}
 		}
 	}
@@ -60,11 +74,19 @@ func readStatefulSet(t *testing.T) statefulSet {
 	return set
 }
 
-// configured returns the member that an environment describes, without any look-up.
+// configured returns the member that an environment describes, without any look-up. Its TLS directory
+// is replaced by one that exists.
 func configured(t *testing.T, env []string) cluster.Config {
 	t.Helper()
 	cfg, err := config.Load(config.Sources{Env: env})
 	require.NoError(t, err)
+	if cfg.Server.TLSDir != "" {
+		cfg.Server.TLSDir = t.TempDir()
+		require.NoError(t, second(certs.Create(certs.Config{Dir: cfg.Server.TLSDir, Hosts: []string{"member"}})))
+	}
+	if cfg.Server.ListenHTTP != "0.0.0.0:2382" {
+		t.Errorf("the HTTP API is at %q, want 0.0.0.0:2382", cfg.Server.ListenHTTP)
+	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	member, err := cfg.Server.Member(ctx)
@@ -107,7 +129,7 @@ func TestKubernetesMembers(t *testing.T) {
 		}
 		wantOwnPeerCA(t, member)
 	}
-	if got := fmt.Sprint(c.Ports, c.LivenessProbe, c.ReadinessProbe); got != "[{client 2379} {peer 2380} {metrics 2381}] {{/livez metrics}} {{/readyz metrics}}" {
+	if got := fmt.Sprint(c.Ports, c.LivenessProbe, c.ReadinessProbe); got != "[{client 2379} {peer 2380} {metrics 2381} {https 2382}] {{/livez metrics}} {{/readyz metrics}}" {
 		t.Errorf("ports and probes: %s", got)
 	}
 }
@@ -180,7 +202,10 @@ func TestSystemdSettings(t *testing.T) {
 		t.Errorf("got member %q of %v, want b.example of three", member.Name, member.InitialCluster)
 	}
 	wantOwnPeerCA(t, member)
-	if known := strings.Count(strings.Join(env, "\n"), "FENCELOCK_SERVER_"); known != len(env) {
-		t.Errorf("%d settings of %d are a server's", known, len(env))
+	cfg, err := config.Load(config.Sources{Env: env})
+	require.NoError(t, err)
+	known := slices.DeleteFunc(cfg.Settings, func(s config.Setting) bool { return s.Source != config.Environment })
+	if len(known) != len(env) {
+		t.Errorf("%d variables of %d are settings", len(known), len(env))
 	}
 }

@@ -47,28 +47,28 @@ case "$*" in
 esac
 `
 
-// image builds the Dockerfile and returns the image's name.
-func image(t *testing.T) string {
+// image builds the Dockerfile and returns the image's name, and the path of a copy of its program.
+func image(t *testing.T) (name, program string) {
 	t.Helper()
 	suffix := fmt.Sprintf("test-%d", os.Getpid())
+	program, packages := compile(t)
 	base, name := "fencelock-builder:"+suffix, "fencelock:"+suffix
 	// Everything built from the image inherits the label, and can be found by it.
 	label := "fencelock.builder=" + suffix
-	require.NoError(t, second(run(t.Context(), limit, builderFiles(t), "docker", "import", "--change=LABEL "+label, "-", base)))
+	require.NoError(t, second(run(t.Context(), limit, builderFiles(t, program, packages), "docker", "import", "--change=LABEL "+label, "-", base)))
 	t.Cleanup(func() {
 		cleanUp(t, "sh", "-c", `docker rmi --force $(docker images --all --quiet --filter=label="$0")`, label)
 	})
 	require.NoError(t, second(run(t.Context(), buildLimit, nil, "docker", "build", "--force-rm", "--build-arg", "BUILD_IMAGE="+base, "--tag", name, top)))
 	t.Cleanup(func() { cleanUp(t, "docker", "rmi", "--force", name) })
-	return name
+	return name, program
 }
 
 // builderFiles is a tar file of the builder's image.
-func builderFiles(t *testing.T) []byte {
+func builderFiles(t *testing.T, program, packages string) []byte {
 	t.Helper()
 	shell, err := exec.LookPath("busybox")
 	require.NoError(t, err)
-	program, packages := compile(t)
 	var files bytes.Buffer
 	w := tar.NewWriter(&files)
 	add := func(header tar.Header, content []byte) {

@@ -18,7 +18,8 @@ import (
 // arguments and environment, the headless service's names, and the shared certificates.
 func TestPods(t *testing.T) {
 	engine(t)
-	p := startPods(t, image(t))
+	name, _ := image(t)
+	p := startPods(t, name)
 	var endpoints []string
 	for i := range p.ids {
 		awaitReady(t, p.ids[i])
@@ -31,12 +32,26 @@ func TestPods(t *testing.T) {
 			t.Errorf("status does not know %s:\n%s", endpoint, out)
 		}
 	}
-	if out, err := run(t.Context(), limit, nil, "docker", "exec", "--env=FENCELOCK_CLIENT_CERT=", "--env=FENCELOCK_CLIENT_KEY=",
+	if out, err := run(t.Context(), limit, nil, "docker", "exec", "--env=FENCELOCK_TLS_DIR=", "--env=FENCELOCK_CLIENT_CACERT=/tls/ca.pem",
 		p.ids[0], "/fencelock", "status", all, "--request-timeout=2s"); err == nil {
 		t.Errorf("a client without a certificate is let in:\n%s", out)
 	}
+	p.callAPI(t)
 	p.backUp(t)
 	p.replace(t, 2)
+}
+
+// callAPI calls the HTTP API by the name of the Service, as a client in another pod does.
+func (p *pods) callAPI(t *testing.T) {
+	t.Helper()
+	address := inspect(t, p.ids[0], "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}")
+	root := p.secrets["fencelock-root-tls"]
+	curl := []string{"curl", "-fsS", "--noproxy", "*", "--resolve", "fencelock:2382:" + address, "--cacert", root["ca.crt"],
+		"https://fencelock:2382/v1/cluster"}
+	mustRun(t, append(curl, "--cert", root["tls.crt"], "--key", root["tls.key"])...)
+	if out, err := run(t.Context(), limit, nil, curl...); err == nil {
+		t.Errorf("a caller without a certificate is let in:\n%s", out)
+	}
 }
 
 // backUp runs the pod of the CronJob twice: the second snapshot replaces the first.
@@ -48,7 +63,10 @@ func (p *pods) backUp(t *testing.T) {
 			JobTemplate struct {
 				Spec struct {
 					Template struct {
-						Spec struct{ Containers []container }
+						Spec struct {
+							Containers []container
+							Volumes    []volume
+						}
 					}
 				}
 			}
@@ -58,7 +76,7 @@ func (p *pods) backUp(t *testing.T) {
 	backup, c := t.TempDir(), job.Spec.JobTemplate.Spec.Template.Spec.Containers[0]
 	require.NoError(t, os.Chmod(backup, 0o777)) // only Kubernetes has fsGroup
 	args := []string{"docker", "run", "--rm", "--network=" + p.network, "--read-only", "--cap-drop=ALL",
-		p.mount("root-tls"), "--volume=" + backup + ":/backup"}
+		p.mount(t, job.Spec.JobTemplate.Spec.Template.Spec.Volumes), "--volume=" + backup + ":/backup"}
 	for _, entry := range c.environment("") {
 		args = append(args, "--env="+entry)
 	}
@@ -89,9 +107,10 @@ func awaitReady(t *testing.T, id string) {
 }
 
 type pods struct {
-	set                    statefulSet
-	image, network, secret string
-	ids                    []string
+	set            statefulSet
+	image, network string
+	secrets        map[string]map[string]string // paths, by Secret and key
+	ids            []string
 }
 
 func (s statefulSet) host(i int) string {
@@ -102,7 +121,7 @@ func startPods(t *testing.T, image string) *pods {
 	t.Helper()
 	set := readStatefulSet(t)
 	p := &pods{set: set, image: image, network: fmt.Sprintf("fencelock-pods-%d", os.Getpid()), ids: make([]string, set.Spec.Replicas)}
-	p.secret = secretFiles(t, image, set)
+	p.secrets = secretFiles(t, image, set)
 	mustRun(t, "docker", "network", "create", p.network)
 	t.Cleanup(func() { cleanUp(t, "docker", "network", "rm", p.network) })
 	for i := range p.ids {
@@ -114,9 +133,20 @@ func startPods(t *testing.T, image string) *pods {
 
 func (p *pods) volume(i int) string { return fmt.Sprintf("%s-%d", p.network, i) }
 
-// mount returns the argument that mounts a Secret.
-func (p *pods) mount(name string) string {
-	return "--volume=" + filepath.Join(p.secret, name) + ":/" + name + ":ro"
+// mount lays out the Secrets as a pod's volumes say, and returns the argument that mounts them.
+func (p *pods) mount(t *testing.T, volumes []volume) string {
+	t.Helper()
+	dir := t.TempDir()
+	require.NoError(t, os.Chmod(dir, 0o755)) // only Kubernetes has fsGroup
+	for _, v := range volumes {
+		for _, source := range v.Projected.Sources {
+			for _, item := range source.Secret.Items {
+				content := require.File(t, p.secrets[source.Secret.Name][item.Key])
+				require.NoError(t, os.WriteFile(filepath.Join(dir, item.Path), []byte(content), 0o644))
+			}
+		}
+	}
+	return "--volume=" + dir + ":/tls:ro"
 }
 
 func (p *pods) end(t *testing.T, i int) {
@@ -128,7 +158,7 @@ func (p *pods) end(t *testing.T, i int) {
 func (p *pods) start(t *testing.T, i int) {
 	t.Helper()
 	args := []string{"docker", "run", "--detach", "--network=" + p.network, "--network-alias=" + p.set.host(i), "--read-only", "--cap-drop=ALL",
-		p.mount("tls"), p.mount("peer-tls"), p.mount("root-tls"), "--volume=" + p.volume(i) + ":/data"}
+		p.mount(t, p.set.Spec.Template.Spec.Volumes), "--volume=" + p.volume(i) + ":/data"}
 	c := p.set.Spec.Template.Spec.Containers[0]
 	for _, entry := range c.environment(fmt.Sprintf("%s-%d", p.set.Metadata.Name, i)) {
 		args = append(args, "--env="+entry)
@@ -144,27 +174,22 @@ func (p *pods) start(t *testing.T, i int) {
 	})
 }
 
-// secretFiles runs the operations guide's command and lays the files out like its Secrets,
-// a directory for each.
-func secretFiles(t *testing.T, image string, set statefulSet) string {
+// secretFiles creates the certificates as docs/kubernetes.md says, and returns the files of its Secrets.
+func secretFiles(t *testing.T, image string, set statefulSet) map[string]map[string]string {
 	t.Helper()
-	made, secret := t.TempDir(), t.TempDir()
+	made := t.TempDir()
 	command := []string{"docker", "run", "--rm", "--user=0", "--volume=" + made + ":/made", image, "cert", "create", "--dir=/made",
-		"--peers=" + set.host(0) + ":2380", "--client=root"}
+		"--peers=" + set.host(0) + ":2380", "--also=fencelock", "--client=root"}
 	for i := 1; i < set.Spec.Replicas; i++ {
 		command = append(command, "--also="+set.host(i))
 	}
 	mustRun(t, command...)
-	for name, files := range map[string]struct{ ca, own string }{
-		"tls":      {"ca", set.host(0)},
-		"peer-tls": {"peer-ca", set.host(0) + "-peer"},
-		"root-tls": {"ca", "root"},
-	} {
-		require.NoError(t, os.Mkdir(filepath.Join(secret, name), 0o755))
-		for from, to := range map[string]string{files.ca + ".pem": "ca.crt", files.own + ".pem": "tls.crt", files.own + ".key": "tls.key"} {
-			content := []byte(require.File(t, made, from))
-			require.NoError(t, os.WriteFile(filepath.Join(secret, name, to), content, 0o644)) // only Kubernetes has fsGroup
-		}
+	secret := func(ca, own string) map[string]string {
+		return map[string]string{"ca.crt": made + "/" + ca + ".pem", "tls.crt": made + "/" + own + ".pem", "tls.key": made + "/" + own + ".key"}
 	}
-	return secret
+	return map[string]map[string]string{
+		"fencelock-tls":      secret("ca", set.host(0)),
+		"fencelock-peer-tls": secret("peer-ca", set.host(0)+"-peer"),
+		"fencelock-root-tls": secret("ca", "root"),
+	}
 }

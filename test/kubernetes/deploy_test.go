@@ -114,12 +114,14 @@ func (s *server) wantReachable(t *testing.T, from map[string]string) {
 			namespaces, err := meta.LabelSelectorAsSelector(peer.NamespaceSelector)
 			require.NoError(t, err)
 			if peer.PodSelector == nil && namespaces.Matches(labelset.Set(from)) {
-				ports = append(ports, rule.Ports[0].Port.String())
+				for _, port := range rule.Ports {
+					ports = append(ports, port.Port.String())
+				}
 			}
 		}
 	}
-	if !slices.Equal(ports, []string{"client"}) {
-		t.Errorf("a namespace with the labels %v reaches the ports %q, want client", from, ports)
+	if !slices.Equal(ports, []string{"client", "https"}) {
+		t.Errorf("a namespace with the labels %v reaches the ports %q, want client and https", from, ports)
 	}
 	kind := schema.GroupVersionResource{Group: "cert-manager.io", Version: "v1", Resource: "certificates"}
 	made, err := dynamic.NewForConfigOrDie(s.config(admin)).Resource(kind).Namespace("fencelock").Get(t.Context(), "fencelock-tls", meta.GetOptions{})

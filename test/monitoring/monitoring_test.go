@@ -15,6 +15,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
@@ -32,8 +33,8 @@ const deploy = "../../deploy"
 
 func TestMain(m *testing.M) { clustertest.Main(m) }
 
-// scraped has the names of all metrics of a member of three, with TLS, and of a client.
-func scraped(t *testing.T) map[string]bool {
+// scrape returns the metrics of a member of three, with TLS, and of a client.
+func scrape(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
 	_, err := certs.Create(certs.Config{Dir: dir, Hosts: []string{"127.0.0.1"}})
@@ -42,18 +43,28 @@ func scraped(t *testing.T) map[string]bool {
 		cfg.ListenMetrics = "127.0.0.1:0"
 		cfg.PeerTLS = cluster.TLS{CertFile: dir + "/127.0.0.1.pem", KeyFile: dir + "/127.0.0.1.key", CAFile: dir + "/ca.pem"}
 	}})
-	resp, err := http.Get("http://" + c.Members[0].MetricsAddr() + "/metrics")
-	require.NoError(t, err)
 	defer http.DefaultClient.CloseIdleConnections()
-	defer resp.Body.Close()
-	text, err := io.ReadAll(resp.Body)
-	require.NoError(t, err)
+	var text []byte
+	require.Eventually(t, time.Minute, 100*time.Millisecond, "the member has counted its locks", func() bool {
+		resp, err := http.Get("http://" + c.Members[0].MetricsAddr() + "/metrics")
+		require.NoError(t, err)
+		defer resp.Body.Close()
+		text, err = io.ReadAll(resp.Body)
+		require.NoError(t, err)
+		return bytes.Contains(text, []byte("\nfencelock_locks_held "))
+	})
 	own := prometheus.NewRegistry()
 	own.MustRegister(metrics.New())
 	client := httptest.NewRecorder()
 	promhttp.HandlerFor(own, promhttp.HandlerOpts{}).ServeHTTP(client, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+	return string(text) + client.Body.String()
+}
+
+// scraped returns the names of those metrics.
+func scraped(t *testing.T) map[string]bool {
+	t.Helper()
 	names := map[string]bool{}
-	for line := range strings.Lines(string(text) + client.Body.String()) {
+	for line := range strings.Lines(scrape(t)) {
 		names[regexp.MustCompile("^[a-z_]*").FindString(line)] = true
 	}
 	return names

@@ -31,21 +31,24 @@ spec:
               env:
                 - name: FENCELOCK_CLIENT_ENDPOINTS
                   value: fencelock-0.fencelock-peers:2379,fencelock-1.fencelock-peers:2379,fencelock-2.fencelock-peers:2379
-                - {name: FENCELOCK_CLIENT_CERT, value: /root-tls/tls.crt}
-                - {name: FENCELOCK_CLIENT_KEY, value: /root-tls/tls.key}
-                - {name: FENCELOCK_CLIENT_CACERT, value: /root-tls/ca.crt}
+                - {name: FENCELOCK_TLS_DIR, value: /tls}
               securityContext:
                 allowPrivilegeEscalation: false
                 readOnlyRootFilesystem: true
                 capabilities: {drop: [ALL]}
               volumeMounts:
                 - {name: backup, mountPath: /backup}
-                - {name: root-tls, mountPath: /root-tls, readOnly: true}
+                - {name: tls, mountPath: /tls, readOnly: true}
           volumes:
             - name: backup
               persistentVolumeClaim: {claimName: fencelock-backup}
-            - name: root-tls
-              secret: {secretName: fencelock-root-tls, defaultMode: 0440}
+            - name: tls
+              projected:
+                defaultMode: 0440
+                sources:
+                  - secret:
+                      name: fencelock-root-tls
+                      items: [{key: ca.crt, path: ca.pem}, {key: tls.crt, path: root.pem}, {key: tls.key, path: root.key}]
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim

@@ -1,0 +1,222 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/test/docpage"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// TestOperationsPage runs every block of docs/operations.md. Those for containers run in test/deploy.
+func TestOperationsPage(t *testing.T) {
+	t.Parallel()
+	page := docpage.Read(t, "../../docs/operations.md")
+	runPlainCluster(t, page)
+	runSecureCluster(t, page)
+	for _, block := range page.Unused("Run in containers") {
+		t.Errorf("no test runs this block:\n%s", block)
+	}
+}
+
+func runPlainCluster(t *testing.T, page *docpage.Page) {
+	s := newSite(t)
+	starting := page.Blocks(t, "Start a cluster", 2)
+	s.serve(starting[0], "a", "b", "c")
+	s.shell("a", starting[1], "leader")
+	s.shell("a", page.Blocks(t, "Health", 1)[0], "ready", "alive", "fencelock_locks_held")
+
+	once := page.Blocks(t, "Jobs that run once", 2)
+	s.shell("a", once[0], "backed up")
+	s.shell("a", once[1], "succeeded")
+	s.shell("b", once[0], "backed up")
+
+	s.shell("a", "fencelock lock orders/2025/1 -- fencelock kv put orders/2025/1 state paid")
+	s.shell("a", "fencelock lock orders/2026/1 -- fencelock kv put orders/2026/1 state open")
+	s.shell("a", page.Blocks(t, "When the store is full", 1)[0], "orders/")
+	s.shell("a", "! fencelock store usage orders/ | grep 2025/")
+
+	s.lose("c")
+	s.serve(printed(t, s.shell("a", page.Blocks(t, "Replace a dead member", 1)[0]), "server"), "c")
+
+	moving := page.Blocks(t, "Add, move or remove", 2)
+	s.serve(moving[0], "d")
+	s.shell("a", moving[1], "removed")
+	s.shell("a", "fencelock member list", s.address("d"))
+
+	backup := page.Blocks(t, "Backup and restore", 2)
+	s.shell("a", backup[0])
+	before := s.token()
+	s.lose("a", "b", "c", "d")
+	restore := printed(t, s.shell("a", backup[1]), "snapshot restore")
+	for _, host := range []string{"b", "c"} {
+		s.copy("backup.db", host, "")
+		s.shell(host, restore)
+	}
+	s.serve(starting[0], "a", "b", "c")
+	s.shell("a", "fencelock lock orders/2026/1 -- fencelock kv get orders/2026/1 state", "open")
+	restored := s.token()
+
+	s.lose("a", "b", "c")
+	s.serve(page.Blocks(t, "Token floor", 1)[0], "a", "b", "c")
+	if last := s.token(); restored <= before || last <= restored {
+		t.Errorf("got the token %d, then %d after a restore, then %d with a floor; want them to rise", before, restored, last)
+	}
+	s.lose("a", "b", "c")
+}
+
+func runSecureCluster(t *testing.T, page *docpage.Page) {
+	s := newSite(t)
+	distribute := func(host string, more ...string) {
+		own := s.address(host)
+		for _, file := range append(more, "ca.pem", "peer-ca.pem", "jwt.key", own+".pem", own+".key", own+"-peer.pem", own+"-peer.key") {
+			s.copy("fencelock-certs/"+file, host, "tls")
+		}
+	}
+	certificates := page.Blocks(t, "Certificates", 2)
+	s.shell("a", certificates[0], "--tls-dir fencelock-certs")
+	for _, host := range []string{"a", "b", "c"} {
+		distribute(host)
+	}
+	s.serve(certificates[1], "a", "b", "c")
+	s.shell("a", page.Blocks(t, "Users", 1)[0])
+	s.shell("a", "! fencelock locks reports/ --user billing", "permission denied")
+
+	s.shell("a", page.Blocks(t, "Renew certificates", 1)[0])
+	for _, host := range []string{"a", "b", "c"} {
+		distribute(host)
+	}
+	s.shell("a", "fencelock lock orders/1 --user billing -- true")
+
+	s.lose("c")
+	distribute("c", "root.pem", "root.key")
+	join := printed(t, s.shell("a", page.Blocks(t, "Replace a dead member", 1)[0]), "server")
+	s.serve(strings.Replace(join, "fencelock-certs", "/etc/fencelock/tls", 1), "c")
+	s.lose("a", "b", "c")
+}
+
+// site is the page's hosts, a.example to d.example. Each has a loopback address, on which it uses the
+// standard ports, and a directory. In commands, only names and absolute paths are replaced.
+type site struct {
+	t       *testing.T
+	network string // the first three bytes of the addresses
+	dir     string
+	exports string // the export lines that have run, as in one long shell session
+	members map[string]*process
+}
+
+// backupJob writes the page's job to the file $0. If this process wrote it, a child of a parallel test
+// could inherit the open file, and keep it from being run.
+const backupJob = `printf '#!/bin/sh\necho backed up\n' >"$0" && chmod +x "$0"`
+
+func newSite(t *testing.T) *site {
+	s := &site{t: t, dir: t.TempDir(), members: map[string]*process{}}
+	s.network = fmt.Sprintf("127.%d.%d.", 1+rand.IntN(250), rand.IntN(250))
+	for _, host := range []string{"a", "b", "c", "d"} {
+		require.NoError(t, os.MkdirAll(filepath.Join(s.dir, host, "tls"), 0o700))
+	}
+	require.NoError(t, exec.CommandContext(t.Context(), "sh", "-c", backupJob, filepath.Join(s.dir, "backup")).Run())
+	require.NoError(t, os.WriteFile(filepath.Join(s.dir, ".curlrc"), []byte("retry = 6\n"), 0o600)) // a busy member is not ready
+	return s
+}
+
+func (s *site) address(host string) string { return s.network + strconv.Itoa(int(host[0]-'a')+1) }
+
+// command returns a shell that runs a script on a host.
+func (s *site) command(ctx context.Context, host, script string) *exec.Cmd {
+	own, dir := s.address(host), filepath.Join(s.dir, host)
+	replacements := []string{
+		"127.0.0.1:", own + ":", "/var/lib/fencelock", "data", "--data-dir DIR", "--data-dir data", "/etc/fencelock/tls", "tls",
+	}
+	for _, name := range []string{"a", "b", "c", "d"} {
+		replacements = append(replacements, name+".example", s.address(name))
+	}
+	cmd := exec.CommandContext(ctx, "sh", "-ec", strings.NewReplacer(replacements...).Replace(script))
+	cmd.Dir, cmd.WaitDelay = dir, time.Second
+	cmd.Env = []string{
+		"PATH=" + filepath.Dir(os.Getenv(binaryVariable)) + ":" + s.dir + ":" + os.Getenv("PATH"),
+		"CURL_HOME=" + s.dir,
+		"FENCELOCK_CLIENT_REQUEST_TIMEOUT=30s",
+		// All loopback addresses are this machine's, so a member cannot find its own.
+		"FENCELOCK_SERVER_NAME=" + own + ":2380",
+		"FENCELOCK_SERVER_ADVERTISE_PEER=" + own + ":2380",
+		"FENCELOCK_SERVER_LISTEN_METRICS=" + own + ":2381",
+		"FENCELOCK_SERVER_LISTEN_HTTP=" + own + ":2382",
+	}
+	return cmd
+}
+
+// shell runs commands on a host, and returns their output. All must succeed, and print what is wanted.
+func (s *site) shell(host, script string, want ...string) string {
+	s.t.Helper()
+	ctx, cancel := context.WithTimeout(s.t.Context(), 2*testTime)
+	defer cancel()
+	out, err := s.command(ctx, host, s.exports+script).CombinedOutput()
+	if err != nil {
+		s.t.Fatalf("%s: %v\n%s", script, err, out)
+	}
+	for _, part := range want {
+		if !strings.Contains(string(out), part) {
+			s.t.Errorf("%s: got %s, want %q in it", script, out, part)
+		}
+	}
+	s.exports += strings.Join(regexp.MustCompile(`(?m)^export .*\n`).FindAllString(script, -1), "")
+	return string(out)
+}
+
+// serve starts a member on each of the hosts, and waits until all are ready.
+func (s *site) serve(command string, hosts ...string) {
+	s.t.Helper()
+	for _, host := range hosts {
+		s.members[host] = startCommand(s.t, s.command(s.t.Context(), host, "exec "+command))
+	}
+	for _, host := range hosts {
+		s.members[host].await(s.t, "ready ")
+	}
+}
+
+// lose kills the members on the hosts, and deletes their data.
+func (s *site) lose(hosts ...string) {
+	s.t.Helper()
+	for _, host := range hosts {
+		s.members[host].end(s.t, syscall.SIGKILL)
+		require.NoError(s.t, os.RemoveAll(filepath.Join(s.dir, host, "data")))
+	}
+}
+
+// copy copies a file from host a to a directory of a host.
+func (s *site) copy(file, host, dir string) {
+	s.t.Helper()
+	to := filepath.Join(s.dir, host, dir, filepath.Base(file))
+	require.NoError(s.t, os.WriteFile(to+".new", []byte(require.File(s.t, s.dir, "a", file)), 0o600))
+	require.NoError(s.t, os.Rename(to+".new", to))
+}
+
+// token takes a lock and returns its token.
+func (s *site) token() int64 {
+	s.t.Helper()
+	s.shell("a", "fencelock lock probe -- printenv FENCELOCK_TOKEN >token")
+	token, err := strconv.ParseInt(strings.TrimSpace(require.File(s.t, s.dir, "a", "token")), 10, 64)
+	require.NoError(s.t, err)
+	return token
+}
+
+// printed returns the fencelock command that another one has printed on a line of its own.
+func printed(t *testing.T, output, command string) string {
+	t.Helper()
+	found := regexp.MustCompile(`(?m)^ *(fencelock ` + command + ` .*)`).FindStringSubmatch(output)
+	if found == nil {
+		t.Fatalf("got %s, want the command %q in it", output, command)
+	}
+	return found[1]
+}

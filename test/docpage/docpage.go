@@ -1,0 +1,78 @@
+// Package docpage gives tests the blocks of commands in a page of docs/, so that they can run them.
+package docpage
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// Page is a Markdown file. It remembers which of its blocks a test has asked for.
+type Page struct{ blocks []*block }
+
+type block struct {
+	heading, text string
+	shell         bool // it is fenced, and marked as "sh"
+	used          bool
+}
+
+// Read reads a page.
+func Read(t testing.TB, path string) *Page {
+	t.Helper()
+	return Parse(require.File(t, path))
+}
+
+// Parse finds the blocks in a page's text, fenced or indented.
+func Parse(text string) *Page {
+	var (
+		p                 Page
+		heading, previous string
+		open              *block
+	)
+	for line := range strings.Lines(text) {
+		language, isFence := strings.CutPrefix(strings.TrimSpace(line), "```")
+		switch {
+		case open != nil && isFence:
+			open = nil
+		case open != nil:
+			open.text += line
+		case isFence:
+			open = &block{heading: heading, shell: language == "sh"}
+			p.blocks = append(p.blocks, open)
+		case strings.HasPrefix(line, "#"):
+			heading = strings.Trim(line, "# \n")
+		case previous == "\n" && strings.HasPrefix(line, "    "):
+			p.blocks = append(p.blocks, &block{heading: heading, text: line})
+		}
+		previous = line
+	}
+	return &p
+}
+
+// Blocks returns the shell blocks between the heading that begins with title and the next one. It
+// stops the test unless there are want of them.
+func (p *Page) Blocks(t testing.TB, title string, want int) (texts []string) {
+	t.Helper()
+	for _, b := range p.blocks {
+		if b.shell && strings.HasPrefix(b.heading, title) {
+			b.used = true
+			texts = append(texts, b.text)
+		}
+	}
+	if len(texts) != want {
+		t.Fatalf("got %d blocks of commands under %q, want %d", len(texts), title, want)
+	}
+	return texts
+}
+
+// Unused returns the blocks of any kind that Blocks has not returned, except under the given headings.
+func (p *Page) Unused(except ...string) (texts []string) {
+	for _, b := range p.blocks {
+		if !b.used && !(b.shell && slices.Contains(except, b.heading)) {
+			texts = append(texts, b.text)
+		}
+	}
+	return texts
+}
