@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/url"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -80,7 +81,7 @@ func survey(ctx context.Context, cluster *admin.Client) []member {
 	found := make([]member, len(list.Members))
 	var dials sync.WaitGroup
 	for i, m := range list.Members {
-		if len(m.Clients) > 0 { // otherwise it has never been started
+		if usesTLS(m) || localOnly && len(m.Clients) > 0 { // without an address, it has never been started
 			dials.Go(func() {
 				found[i].Expires, found[i].Err = dial(ctx, m.Clients[0])
 				found[i].Up = found[i].Err == nil
@@ -101,6 +102,10 @@ func survey(ctx context.Context, cluster *admin.Client) []member {
 		found[i].Up = state.Reachable || localOnly && found[i].Up
 	}
 	return found
+}
+
+func usesTLS(m admin.Member) bool {
+	return len(m.Clients) > 0 && strings.HasPrefix(m.Clients[0], "https:")
 }
 
 // dial connects to a member and returns when its certificate expires. It does not verify the
@@ -180,7 +185,7 @@ func (m member) Store() string {
 // Certificate returns how long the member's certificate remains valid.
 func (m member) Certificate() string {
 	switch {
-	case m.Expires.IsZero() && !m.Up:
+	case m.Expires.IsZero() && (!m.Up || usesTLS(m.Member)):
 		return "unknown"
 	case m.Expires.IsZero():
 		return "none"
