@@ -5,11 +5,18 @@ package cli
 import (
 	"strings"
 	"testing"
+	"time"
+	"unicode/utf8"
 
+	"github.com/spf13/cobra"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 func TestTableFitsTheTerminal(t *testing.T) {
@@ -37,4 +44,73 @@ func TestErrorOnATerminal(t *testing.T) {
 	if code != app.ExitUsage || !strings.HasPrefix(seen, output.Red+"fencelock:"+output.Plain+" ") {
 		t.Errorf("exit code %d, on the screen %q, want 2 and a red name", code, seen)
 	}
+}
+
+// screen runs a command on a terminal with 80 columns. It checks that the parts are there in one piece, and that
+// only lines with a single word or a command are left for the terminal to wrap.
+func screen(t *testing.T, endpoint, args string, parts ...string) string {
+	t.Helper()
+	env := []string{"NO_COLOR=1", "FENCELOCK_CLIENT_REQUEST_TIMEOUT=30s"}
+	seen, _ := clitest.OnTerminal(t, endpoint, "", env, strings.Fields(args)...)
+	for _, part := range parts {
+		if !strings.Contains(seen, part) {
+			t.Errorf("%s: on the screen\n%s\nwant it to contain %q", args, seen, part)
+		}
+	}
+	for line := range strings.SplitSeq(seen, "\n") {
+		unbreakable := !strings.Contains(line, " ") || strings.HasPrefix(line, "fencelock ")
+		if utf8.RuneCountInString(line) > 80 && !unbreakable || strings.Contains(line, "…") {
+			t.Errorf("%s: line %q, want at most 80 columns and nothing cut", args, line)
+		}
+	}
+	return seen
+}
+
+// After a restore, tokens have 16 digits.
+func TestNothingIsCutAt80Columns(t *testing.T) {
+	t.Parallel()
+	members := clustertest.StartConfig(t, clustertest.Config{
+		Members: 1,
+		Edit:    func(_ int, cfg *cluster.Config) { cfg.TokenFloor = 1798261090000000 },
+	})
+	endpoint := members.Endpoint(0)
+	const (
+		name  = "terraform/production/eu-central-1/networking"
+		owner = "ci-runner-7f9c6d5b8-x2k4q.eu-central-1.compute.internal:4711"
+	)
+	c, err := client.New(client.Config{Endpoints: []string{endpoint}, Owner: owner, TTL: time.Hour})
+	require.NoError(t, err)
+	defer c.Close()
+	token := clitest.Lock(t, c, name).Token().String()
+	_, err = c.Semaphore("uploads", 2).Acquire(clitest.Context(t))
+	require.NoError(t, err)
+	if len(token) != 16 {
+		t.Fatalf("got the token %s, want 16 digits", token)
+	}
+
+	screen(t, endpoint, "locks", name, token, owner, "uploads")
+	screen(t, endpoint, "inspect "+name, name, token, owner)
+	screen(t, endpoint, "semaphore uploads", owner)
+	screen(t, endpoint, "lock --try "+name+" -- true", name, token, owner)
+	screen(t, endpoint, "status", endpoint, "17982610900000")
+	screen(t, endpoint, "member list", endpoint, members.Members[0].PeerAddrs()[0], output.Hex(members.Members[0].ID()))
+	screen(t, endpoint, "config show", endpoint)
+}
+
+// Only examples may be longer, since they must work when pasted.
+func TestHelpFits80Columns(t *testing.T) {
+	visit(newRootCommand(&app.App{}), func(cmd *cobra.Command) {
+		args := append(strings.Fields(cmd.CommandPath())[1:], "--help")
+		for line := range strings.SplitSeq(clitest.Caller{}.Run(args...).Want(t, app.ExitOK).Stdout, "\n") {
+			example := strings.HasPrefix(line, " ") && strings.Contains(line, "fencelock ")
+			if utf8.RuneCountInString(line) > 80 && !example {
+				t.Errorf("%s: line %q, want at most 80 columns", cmd.CommandPath(), line)
+			}
+		}
+	})
+}
+
+func TestVersionFlag(t *testing.T) {
+	want := clitest.Caller{}.Run("version", "-o", "json").Want(t, app.ExitOK).Stdout
+	clitest.Caller{}.Run("--version", "-o", "json").Want(t, app.ExitOK).Prints(t, want)
 }

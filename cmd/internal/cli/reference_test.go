@@ -70,7 +70,7 @@ func visit(cmd *cobra.Command, f func(*cobra.Command)) {
 func section(cmd *cobra.Command) string {
 	var text strings.Builder
 	fmt.Fprintf(&text, "\n## %s\n\n", cmd.CommandPath())
-	block(&text, cmd.UseLine()+"\n\n"+commandText(cmd))
+	block(&text, cmd.UseLine()+"\n\n"+description(cmd))
 	if cmd.Example != "" {
 		text.WriteString("\nFor example:\n\n")
 		block(&text, cmd.Example)
@@ -86,18 +86,11 @@ func section(cmd *cobra.Command) string {
 	return text.String()
 }
 
-func commandText(cmd *cobra.Command) string {
-	if cmd.Long != "" {
-		return cmd.Long
-	}
-	return cmd.Short
-}
-
-// flagText describes the command's own flags, without --help.
+// flagText describes the command's own flags, without --help and --version.
 func flagText(cmd *cobra.Command) string {
 	own := pflag.NewFlagSet("", pflag.ContinueOnError)
 	cmd.NonInheritedFlags().VisitAll(func(flag *pflag.Flag) {
-		if flag.Name != "help" {
+		if flag.Name != "help" && flag.Name != "version" {
 			own.AddFlag(flag)
 		}
 	})

@@ -26,6 +26,7 @@ func Main(ctx context.Context, p app.Process) int {
 }
 
 func newRootCommand(a *app.App) *cobra.Command {
+	var showVersion bool
 	root := &cobra.Command{
 		Use:   "fencelock",
 		Short: "A distributed lock service with fencing tokens",
@@ -38,12 +39,19 @@ holder a higher token than the last, and its store refuses lower ones.
   fencelock demo                    see it happen, on a real cluster
   fencelock server                  start a single node
   fencelock lock NAME -- COMMAND    run a command while holding a lock`,
-		Args:              app.NoSuchCommand,
-		RunE:              func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+		Args: app.NoSuchCommand,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if showVersion {
+				return printVersion(a, cmd)
+			}
+			return cmd.Help()
+		},
 		SilenceErrors:     true,
 		SilenceUsage:      true,
 		CompletionOptions: cobra.CompletionOptions{DisableDefaultCmd: true},
 	}
+	root.Flags().BoolVar(&showVersion, "version", false, `the same as "fencelock version"`)
+	root.SetHelpFunc(printHelp)
 	root.SetFlagErrorFunc(app.ExplainFlag)
 	root.PersistentFlags().StringVar(&a.ConfigFile, "config", "", "configuration file in YAML (also "+config.FileVariable+")")
 	config.AddFlags(root.PersistentFlags(), config.GlobalKeys()...)

@@ -37,7 +37,7 @@ func TestWrongUsage(t *testing.T) {
 		{"statsu", `did you mean "status"?`},
 		{"--nonsense", `unknown flag: --nonsense; see "fencelock --help"`},
 		{"locks --prefix", `locks: unknown flag: --prefix; see "fencelock locks --help"`},
-		{"--version", `unknown flag: --version; did you mean "fencelock version"?`},
+		{"--status", `unknown flag: --status; did you mean "fencelock status"?`},
 		{"member lsit", `did you mean "list"?`},
 		{"defrag --now=maybe", `defrag: --now "maybe": want true or false; see "fencelock defrag --help"`},
 		{"cert create --client a --days soon", `--days "soon": want a number, 1 to 3650; see`},

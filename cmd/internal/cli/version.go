@@ -30,14 +30,16 @@ func newVersionCommand(a *app.App) *cobra.Command {
 		Use:   "version",
 		Short: "Show the version of fencelock, etcd and Go",
 		Args:  app.Args(0, 0, "no arguments"),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			cfg, err := a.LoadConfig(cmd)
-			if err != nil {
-				return err
-			}
-			return a.Print(cfg.Output, thisVersion())
-		},
+		RunE:  func(cmd *cobra.Command, _ []string) error { return printVersion(a, cmd) },
 	}
+}
+
+func printVersion(a *app.App, cmd *cobra.Command) error {
+	cfg, err := a.LoadConfig(cmd)
+	if err != nil {
+		return err
+	}
+	return a.Print(cfg.Output, thisVersion())
 }
 
 func thisVersion() version {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -156,15 +155,18 @@ func roleOf(s admin.State) string {
 }
 
 func (list memberStates) Table(w io.Writer) {
-	output.Row(w, "ID", "NAME", "PEER", "CLIENT", "ROLE", "STATE", "REVISION", "BEHIND", "DB SIZE")
+	output.Row(w, "NAME", "ROLE", "STATE", "BEHIND", "ID", "PEER", "CLIENT",
+		output.Optional("REVISION"), output.Optional("DB SIZE"))
 	for _, m := range list {
-		peers, clients := strings.Join(m.Peers, ","), strings.Join(m.Clients, ",")
-		cells := []string{m.ID, output.VisibleOr(m.Name, "-"), output.Visible(peers), output.VisibleOr(clients, "-"), m.Role}
-		numbers := []string{"-", "-", "-"}
+		peers := output.Visible(strings.Join(m.Peers, ","))
+		clients := output.VisibleOr(strings.Join(m.Clients, ","), "-")
+		behind, revision, size := "-", "-", "-"
 		if m.Reachable {
-			numbers = []string{strconv.FormatInt(m.Revision, 10), strconv.FormatUint(m.Behind, 10), output.Bytes(m.DBSize)}
+			behind = strconv.FormatUint(m.Behind, 10)
+			revision = strconv.FormatInt(m.Revision, 10)
+			size = output.Bytes(m.DBSize)
 		}
-		output.Row(w, slices.Concat(cells, []string{m.state()}, numbers)...)
+		output.Row(w, output.VisibleOr(m.Name, "-"), m.Role, m.state(), behind, m.ID, peers, clients, revision, size)
 	}
 }
 

@@ -41,10 +41,10 @@ func TestMemberList(t *testing.T) {
 	cluster.Kill(learner)
 	out := c.With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=3s").Run("member", "list").Want(t, app.ExitOK).Stdout
 	lines := strings.Split(out, "\n")
-	if got, want := strings.Join(strings.Fields(lines[0]), " "), "ID NAME PEER CLIENT ROLE STATE REVISION BEHIND DB SIZE"; got != want {
+	if got, want := strings.Join(strings.Fields(lines[0]), " "), "NAME ROLE STATE BEHIND ID PEER CLIENT REVISION DB SIZE"; got != want {
 		t.Errorf("header %q, want %q", got, want)
 	}
-	if got := strings.Fields(lines[2]); got[1] != "m1" || got[4] != "learner" || got[5] != "unreachable" {
+	if got := strings.Fields(lines[2]); got[0] != "m1" || got[1] != "learner" || got[2] != "unreachable" {
 		t.Errorf("the learner that is down: %q", lines[2])
 	}
 	c.Run("locks").Want(t, app.ExitOK)

@@ -93,7 +93,8 @@ type clusterState struct {
 }
 
 func (s clusterState) Table(w io.Writer) {
-	output.Row(w, "ENDPOINT", "NAME", "ROLE", "ETCD VERSION", "REVISION", "DB SIZE", "TERM", "ERRORS")
+	output.Row(w, "ENDPOINT", "NAME", "ROLE", "REVISION", "DB SIZE",
+		output.Optional("TERM"), output.Optional("ETCD VERSION"), "ERRORS")
 	down := 0
 	for _, e := range s.Endpoints {
 		errors := output.VisibleOr(strings.Join(e.Errors, "; "), "-")
@@ -102,8 +103,8 @@ func (s clusterState) Table(w io.Writer) {
 			output.Row(w, e.Endpoint, "-", "unreachable", "-", "-", "-", "-", errors)
 			continue
 		}
-		output.Row(w, e.Endpoint, output.VisibleOr(e.Name, "-"), e.role(), e.Version, strconv.FormatInt(e.Revision, 10),
-			output.Bytes(e.DBSize), strconv.FormatUint(e.Term, 10), errors)
+		output.Row(w, e.Endpoint, output.VisibleOr(e.Name, "-"), e.role(), strconv.FormatInt(e.Revision, 10),
+			output.Bytes(e.DBSize), strconv.FormatUint(e.Term, 10), e.Version, errors)
 	}
 	if down > 0 && s.Quorum { // without a quorum, the error is the summary
 		fmt.Fprintf(w, "\nThe cluster has a quorum, but %d of %d endpoints did not answer.\n", down, len(s.Endpoints))

@@ -47,7 +47,6 @@ func invalidValue(invalid *pflag.InvalidValueError) error {
 	return errors.New("want a whole number")
 }
 
-// Shorten truncates a long text for use in an error.
 // Shorten truncates a long value for an error message.
 func Shorten(text string) string {
 	if len(text) > 40 {

@@ -96,11 +96,14 @@ func (a *App) Write(text string) error {
 	return nil
 }
 
-// Note prints notes to standard error, one per line.
+// Note prints notes to standard error, one per line. On a terminal, long ones are wrapped.
 func (a *App) Note(notes ...string) {
+	const prefix = "fencelock:"
+	screen := a.Screen(a.Stderr)
 	for _, note := range notes {
 		if note != "" {
-			fmt.Fprintf(a.Stderr, "%s %s\n", a.Screen(a.Stderr).Paint(output.Red, "fencelock:"), note)
+			text := output.Wrap(prefix+" "+note, screen.Width, 2)
+			fmt.Fprintln(a.Stderr, screen.Paint(output.Red, prefix)+strings.TrimPrefix(text, prefix))
 		}
 	}
 }

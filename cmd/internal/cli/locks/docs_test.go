@@ -13,11 +13,13 @@ func TestFieldsAreDocumented(t *testing.T) {
 		Fence, Findings, Deadlock any
 		WhyStuck                  any `json:"why_stuck"`
 		LastRun                   any `json:"last_run"`
+		Semaphore                 any
+		HeldBelow                 any `json:"held_below"`
 	}
 	clitest.WantDocumented(t, map[string][]any{
 		"A claim":   {diagnose.Claim{}},
 		"A run":     {diagnose.Run{}},
-		"locks":     {diagnose.Lock{}},
+		"locks":     {listedLock{}},
 		"watch":     {event{}},
 		"semaphore": {struct{ Limit any }{}},
 		"break":     {broken{}},
@@ -26,7 +28,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 		"lock":      {announced{}, announcedLock{}},
 		"inspect":   {diagnose.Fence{}, findings{}},
 	})
-	if n := reflect.TypeFor[inspection]().NumField(); n != 6 {
+	if n := reflect.TypeFor[diagnose.Report]().NumField(); n != 6 {
 		t.Errorf("inspect has %d fields, want those of locks, embedded, and five more", n)
 	}
 }

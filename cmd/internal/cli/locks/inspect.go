@@ -1,22 +1,37 @@
 package locks
 
 import (
+	"cmp"
+	"context"
+	"errors"
 	"fmt"
 	"io"
+	"path"
 	"time"
 
 	"github.com/spf13/cobra"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
 )
 
 // inspection is the result of "inspect".
-type inspection diagnose.Report
+type inspection struct {
+	diagnose.Report
+	Namesake  *semaphoreState `json:"semaphore,omitempty"`  // a semaphore with the same name
+	HeldBelow int             `json:"held_below,omitempty"` // locks below the name, if it is free; up to maxBelow
+
+	workers int // of the group of partitions with this name
+}
+
+// maxBelow is how many locks below a name are counted.
+const maxBelow = 1000
 
 // NewInspectCommand returns "fencelock inspect".
 func NewInspectCommand(a *app.App) *cobra.Command {
@@ -26,24 +41,95 @@ func NewInspectCommand(a *app.App) *cobra.Command {
 		Long: `Show everything about one lock: who holds it and with which token, who waits in which
 order, the fence's token, and what may be blocking the lock: a holder that does not
 renew its session, a claim without a lease, a holder that waits for another lock, or a
-deadlock. For the lock of a job ("fencelock once"), it also shows the last run.`,
+deadlock. For the lock of a job ("fencelock once"), it also shows the last run.
+
+If NAME is a semaphore or a group of partitions, it shows that instead.`,
 		Args: app.Args(1, 1, "NAME"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			if err := keys.CheckName(args[0]); err != nil {
 				return app.WithCommand(cmd, err)
 			}
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
-				report, err := diagnose.Inspect(cmd.Context(), c, args[0])
+				result, err := inspect(cmd.Context(), c, args[0])
 				if err != nil {
 					return err
 				}
-				return a.Print(cfg.Output, inspection(report))
+				return a.Print(cfg.Output, result)
 			})
 		}),
 	}
 }
 
+// inspect reads the lock, and whatever else the user may mean by its name, as far as the user may read that.
+func inspect(ctx context.Context, c *client.Client, name string) (inspection, error) {
+	report, err := diagnose.Inspect(ctx, c, name)
+	if err != nil {
+		return inspection{}, err
+	}
+	i := inspection{Report: report}
+	switch semaphore, err := readSemaphore(ctx, c, name); {
+	case errors.Is(err, rpctypes.ErrPermissionDenied):
+	case errors.Is(err, client.ErrUnavailable), ctx.Err() != nil:
+		return inspection{}, cmp.Or(err, ctx.Err())
+	case err != nil:
+		i.Findings = append(i.Findings, err.Error())
+	case semaphore.exists():
+		i.Namesake = &semaphore
+	}
+	if len(i.Holders) > 0 {
+		return i, nil
+	}
+	for below, err := range c.List(ctx, name+"/") {
+		if app.IsAny(err, rpctypes.ErrPermissionDenied, fencing.ErrInvalidName) || i.HeldBelow == maxBelow {
+			break
+		}
+		if err != nil {
+			return inspection{}, err
+		}
+		l := diagnose.LockOf(below, nil)
+		if path.Dir(l.Name) == name && diagnose.NewGraph().UseOf(l) == diagnose.Workers {
+			i.workers = len(l.Holders)
+		} else {
+			i.HeldBelow++
+		}
+	}
+	return i, nil
+}
+
 func (i inspection) Table(w io.Writer) {
+	var parts []func(io.Writer)
+	if i.Namesake != nil {
+		parts = append(parts, i.Namesake.Table)
+	}
+	if i.HeldBelow > 0 || i.workers > 0 {
+		parts = append(parts, i.belowRows)
+	}
+	used := len(i.Holders) > 0 || i.Fence != nil || i.LastRun != nil || len(i.Findings) > 0
+	if used || len(parts) == 0 {
+		parts = append(parts, i.lockRows)
+	}
+	for n, write := range parts {
+		if n > 0 {
+			output.Row(w, "")
+		}
+		write(w)
+	}
+}
+
+func (i inspection) belowRows(w io.Writer) {
+	what := "not held itself, but a prefix of " + output.Count(i.HeldBelow, "held lock")
+	switch {
+	case i.workers > 0:
+		what = "a group of partitions with " + output.Count(i.workers, "worker") + " and " +
+			output.Count(i.HeldBelow, "held partition")
+	case i.HeldBelow == maxBelow:
+		what += " or more"
+	}
+	output.Row(w, output.Visible(i.Name)+": "+what)
+	output.Row(w, "to list them, run: fencelock locks "+output.Visible(i.Name+"/"))
+}
+
+func (i inspection) lockRows(w io.Writer) {
 	output.Row(w, "lock "+output.Visible(i.Name)+": "+i.state())
 	output.Row(w, "fence: "+describeFence(i.Fence))
 	if i.LastRun != nil {
@@ -62,6 +148,8 @@ func (i inspection) state() string {
 	switch {
 	case len(i.Holders) == 0:
 		return "free"
+	case i.WhyStuck != "":
+		return fmt.Sprintf("STUCK, %d waiting", len(i.Waiters))
 	case len(i.Waiters) > 0:
 		return fmt.Sprintf("held, %d waiting", len(i.Waiters))
 	}

@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"os"
 	"reflect"
+	"regexp"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -16,6 +18,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // inspected returns the output of inspect -o json for a lock.
@@ -180,5 +183,67 @@ func TestInspectOfAFencedHolder(t *testing.T) {
 	r := clitest.At(cluster.Endpoint(0)).Run("inspect", "a").Want(t, app.ExitOK)
 	if !strings.Contains(r.Stdout, "! the fence is above the holder's token "+held.Token().String()) {
 		t.Errorf("%q does not say that the holder is refused", r.Stdout)
+	}
+}
+
+// A claim without a lease never expires, so whoever waits behind it is stuck.
+func TestLocksMarksWhatIsStuck(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	ann := owned(t, cluster.Endpoint(0), "ann", time.Hour)
+	_, err := cluster.Client(t).Put(clitest.Context(t), "fencelock/lock/a/10/@/1", "")
+	require.NoError(t, err)
+	waitIn(t, ann, "a/10", 1)
+	clitest.Lock(t, ann, "a/2")
+	waitIn(t, owned(t, cluster.Endpoint(0), "ben", time.Hour), "a/2", 1)
+	_, err = ann.Semaphore("a/3", 2).Acquire(clitest.Context(t))
+	require.NoError(t, err)
+
+	c := clitest.At(cluster.Endpoint(0))
+	out := c.Run("locks").Want(t, app.ExitOK).Stdout
+	want := regexp.MustCompile(`\na/2 +held .*\na/3 +permit .*\na/10 +STUCK .*\n\n! a/10 is stuck: .* never expires\n$`)
+	if !want.MatchString(out) {
+		t.Errorf("got\n%s\nwant it to match %q", out, want)
+	}
+	list := clitest.Decode(t, c.Run("locks", "-o", "json").Want(t, app.ExitOK).Stdout).([]any)
+	busy, semaphore, stuck := list[0].(map[string]any), list[1].(map[string]any), list[2].(map[string]any)
+	if busy["why_stuck"] != nil || semaphore["semaphore"] != true || semaphore["limit"] != 2.0 || stuck["why_stuck"] == nil {
+		t.Errorf("got %v, want a busy lock, a semaphore with the limit 2, and a stuck lock", list)
+	}
+	if out := c.Run("inspect", "a/10").Want(t, app.ExitOK).Stdout; !strings.HasPrefix(out, "lock a/10: STUCK, 1 waiting\n") {
+		t.Errorf("inspect prints\n%s\nwant it to say that the lock is stuck", out)
+	}
+}
+
+func TestInspectOfWhatIsNoLock(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	ann := owned(t, cluster.Endpoint(0), "ann", time.Hour)
+	_, err := ann.Semaphore("uploads", 2).Acquire(clitest.Context(t))
+	require.NoError(t, err)
+	clitest.Lock(t, ann, "accounts/1")
+	var working sync.WaitGroup
+	defer working.Wait()
+	ctx, cancel := context.WithCancel(clitest.Context(t))
+	defer cancel()
+	working.Go(func() {
+		_ = ann.Partition(ctx, "orders", 2, func(ctx context.Context, _ int, _ *client.Lock) error {
+			<-ctx.Done()
+			return nil
+		})
+	})
+	require.Eventually(t, clitest.Timeout, 20*time.Millisecond, "both partitions are held", func() bool {
+		return len(clitest.Inspect(t, ann, "orders/0").Holders)+len(clitest.Inspect(t, ann, "orders/1").Holders) == 2
+	})
+
+	for name, want := range map[string]string{
+		"uploads":  "semaphore uploads: 1 of 2 permits held, 0 waiting\n",
+		"orders":   "orders: a group of partitions with 1 worker and 2 held partitions\n",
+		"accounts": "accounts: not held itself, but a prefix of 1 held lock\n",
+	} {
+		out := clitest.At(cluster.Endpoint(0)).Run("inspect", name).Want(t, app.ExitOK).Stdout
+		if !strings.HasPrefix(out, want) || strings.Contains(out, "free") {
+			t.Errorf("inspect %s prints\n%s\nwant it to begin with %q, and to call nothing free", name, out, want)
+		}
 	}
 }

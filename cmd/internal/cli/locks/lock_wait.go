@@ -67,19 +67,30 @@ func reportWaiting(ctx context.Context, a *app.App, c *client.Client, p *lockPla
 	}
 }
 
-// redraw keeps one line on a terminal up to date, and erases it when ctx ends.
+// redraw keeps one line on a terminal up to date, and erases it when ctx ends. A line that is too long to be
+// redrawn is printed above it instead, whenever the status changes.
 func (r *waitReporter) redraw(ctx context.Context) {
 	const eraseRest = "\x1b[K"
 	var status string
+	var printed *string // the status in the last line that was too long
 	var refreshed time.Time
 	for app.Sleep(ctx, reportInterval) {
 		if time.Since(refreshed) >= terminalRefresh {
 			refreshed = time.Now()
 			status = r.status(ctx)
 		}
-		if ctx.Err() == nil {
-			fmt.Fprint(r.stderr, "\r"+runewidth.Truncate(r.line(status), output.Width(r.stderr)-1, "…")+eraseRest)
+		if ctx.Err() != nil {
+			break
 		}
+		line := r.line(status)
+		if width := output.Width(r.stderr); runewidth.StringWidth(line) >= width {
+			if printed == nil || *printed != status {
+				fmt.Fprint(r.stderr, "\r"+eraseRest+output.Wrap(line, width, 2)+"\n")
+				printed = new(status)
+			}
+			line = fmt.Sprintf("fencelock: waiting for %v", time.Since(r.start).Round(time.Second))
+		}
+		fmt.Fprint(r.stderr, "\r"+line+eraseRest)
 	}
 	if !refreshed.IsZero() {
 		fmt.Fprint(r.stderr, "\r"+eraseRest)

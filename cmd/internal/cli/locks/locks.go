@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -17,25 +18,56 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/fencing/keys"
 )
 
+// listedLock is a lock or semaphore in the result of "locks".
+type listedLock struct {
+	diagnose.Lock
+	IsSemaphore bool   `json:"semaphore,omitempty"`
+	WhyStuck    string `json:"why_stuck,omitempty"`
+
+	use diagnose.Use
+}
+
 // lockList is the result of "locks".
-type lockList []diagnose.Lock
+type lockList []listedLock
+
+const (
+	// searchTimeout bounds the search for deadlocks, which starts anew from each lock that has waiters.
+	searchTimeout = 2 * time.Second
+
+	// maxExplained is for how many stuck locks the list gives the reason.
+	maxExplained = 10
+)
 
 // NewLocksCommand returns "fencelock locks".
 func NewLocksCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "locks [PREFIX]",
-		Short: "List the locks that are held",
-		Long: `List the locks that are held, or only those whose names begin with PREFIX. CLAIMED is
-when the holder asked for the lock; TTL LEFT is how long its session lives if it is
-not renewed. "-o json" lists the waiters, too; "fencelock inspect NAME" explains one
+		Short: "List the locks and semaphores that are held",
+		Long: `List the holders of all locks and semaphores, or of those whose names begin with PREFIX.
+STATE is one of:
+
+  held      an exclusive lock
+  shared    a shared lock
+  permit    a permit of a semaphore
+  leader    an election; its waiters stand by
+  worker    a worker that shares a group of partitions
+  STUCK     others wait, and the holder does not renew its session, or the
+            listed locks are in a deadlock; the reason follows the list
+
+CLAIMED is when the holder asked for the lock; TTL LEFT is how long its session lives if
+it is not renewed. "-o json" lists the waiters, too; "fencelock inspect NAME" explains one
 lock.`,
 		Args: app.Args(0, 1, "at most PREFIX"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			prefix := strings.Join(args, "")
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
 				list, err := readLocks(cmd.Context(), c, prefix)
+				if errors.Is(err, rpctypes.ErrPermissionDenied) {
+					return fmt.Errorf("%w. To list what this user may see, give its prefix, as in: fencelock locks orders/", err)
+				}
 				if err != nil {
 					return err
 				}
@@ -46,33 +78,86 @@ lock.`,
 }
 
 func readLocks(ctx context.Context, c *client.Client, prefix string) (lockList, error) {
-	var found []client.LockInfo
+	var locks []client.LockInfo
 	var holders []client.Claim
 	for info, err := range c.List(ctx, prefix) {
-		if errors.Is(err, rpctypes.ErrPermissionDenied) {
-			return nil, fmt.Errorf("%w. To list what this user may see, give its prefix, as in: fencelock locks orders/", err)
-		}
 		if err != nil {
 			return nil, err
 		}
-		found = append(found, info)
+		locks = append(locks, info)
+		holders = append(holders, info.Holders...)
+	}
+	semaphores, err := c.ListSemaphores(ctx, prefix)
+	if err != nil {
+		return nil, err
+	}
+	for _, info := range semaphores {
 		holders = append(holders, info.Holders...)
 	}
 	sessions := diagnose.Sessions(ctx, c, holders, nil)
+
 	list := lockList{}
-	for _, info := range found {
-		list = append(list, diagnose.LockOf(info, sessions))
+	graph := diagnose.NewGraph()
+	for _, info := range locks {
+		l := diagnose.LockOf(info, sessions)
+		graph.Add(l)
+		list = append(list, listedLock{Lock: l})
 	}
+	for _, info := range semaphores {
+		list = append(list, listedLock{Lock: diagnose.SemaphoreOf(info, sessions), IsSemaphore: true})
+	}
+	search, cancel := context.WithTimeout(ctx, searchTimeout)
+	defer cancel()
+	for i, l := range list {
+		list[i].WhyStuck = graph.WhyStuck(search, l.Lock)
+		list[i].use = graph.UseOf(l.Lock)
+	}
+	slices.SortStableFunc(list, func(a, b listedLock) int { return diagnose.CompareNames(a.Name, b.Name) })
 	return list, nil
 }
 
 func (list lockList) Table(w io.Writer) {
 	now := time.Now()
-	output.Row(w, "NAME", "TOKEN", "HOLDER", "CLAIMED", "TTL LEFT", "WAITERS", "LABELS")
+	output.Row(w, "NAME", "STATE", "TOKEN", "HOLDER", "WAITERS",
+		output.Optional("CLAIMED"), output.Optional("TTL LEFT"), output.Optional("LABELS"))
+	var stuck []listedLock
 	for _, l := range list {
+		name := output.Visible(l.Name)
+		waiters := "-"
+		if len(l.Waiters) > 0 {
+			waiters = strconv.Itoa(len(l.Waiters))
+		}
 		for _, h := range l.Holders {
-			output.Row(w, output.Visible(l.Name),
-				h.Token.String(), h.Who(), age(h, now), timeLeft(h), strconv.Itoa(len(l.Waiters)), notes(h))
+			output.Row(w, name, l.state(h), h.Token.String(), h.Who(), waiters, age(h, now), timeLeft(h), notes(h))
+		}
+		if len(l.Holders) == 0 { // a semaphore without a valid limit
+			output.Row(w, name, "no limit", "-", "-", waiters)
+		}
+		if l.WhyStuck != "" {
+			stuck = append(stuck, l)
 		}
 	}
+	if len(stuck) > 0 {
+		output.Row(w, "")
+	}
+	for _, l := range stuck[:min(len(stuck), maxExplained)] {
+		output.Row(w, "! "+output.Visible(l.Name)+" is stuck: "+l.WhyStuck)
+	}
+	if more := len(stuck) - maxExplained; more > 0 {
+		output.Row(w, fmt.Sprintf(`! and %d more; "fencelock inspect NAME" explains each`, more))
+	}
+}
+
+func (l listedLock) state(holder diagnose.Claim) string {
+	switch {
+	case l.WhyStuck != "":
+		return "STUCK"
+	case l.use == diagnose.Election:
+		return "leader"
+	case l.use == diagnose.Workers:
+		return "worker"
+	case holder.Mode == string(keys.Exclusive):
+		return "held"
+	}
+	return holder.Mode
 }

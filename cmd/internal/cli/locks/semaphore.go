@@ -1,6 +1,7 @@
 package locks
 
 import (
+	"context"
 	"fmt"
 	"io"
 
@@ -15,7 +16,10 @@ import (
 )
 
 // semaphoreState is the result of "semaphore".
-type semaphoreState diagnose.Lock
+type semaphoreState struct {
+	diagnose.Lock
+	WhyStuck string `json:"why_stuck,omitempty"`
+}
 
 // NewSemaphoreCommand returns "fencelock semaphore".
 func NewSemaphoreCommand(a *app.App) *cobra.Command {
@@ -41,11 +45,11 @@ those above it are shown as waiting until enough permits are released.`,
 						return err
 					}
 				}
-				report, err := diagnose.InspectSemaphore(cmd.Context(), c, args[0])
+				state, err := readSemaphore(cmd.Context(), c, args[0])
 				if err != nil {
 					return err
 				}
-				return a.Print(cfg.Output, semaphoreState(report.Lock))
+				return a.Print(cfg.Output, state)
 			})
 		}),
 	}
@@ -53,12 +57,24 @@ those above it are shown as waiting until enough permits are released.`,
 	return cmd
 }
 
+func readSemaphore(ctx context.Context, c *client.Client, name string) (semaphoreState, error) {
+	report, err := diagnose.InspectSemaphore(ctx, c, name)
+	return semaphoreState{Lock: report.Lock, WhyStuck: report.WhyStuck}, err
+}
+
+// exists reports whether anything is stored about the semaphore.
+func (s semaphoreState) exists() bool { return s.Limit > 0 || len(s.Holders)+len(s.Waiters) > 0 }
+
 func (s semaphoreState) Table(w io.Writer) {
-	if s.Limit == 0 {
+	if !s.exists() {
 		output.Row(w, fmt.Sprintf("semaphore %s: nobody has used it yet", output.Visible(s.Name)))
 		return
 	}
 	state := fmt.Sprintf("%d of %d permits held, %d waiting", len(s.Holders), s.Limit, len(s.Waiters))
 	output.Row(w, "semaphore "+output.Visible(s.Name)+": "+state)
 	claimRows(w, s.Holders, s.Waiters)
+	if s.WhyStuck != "" {
+		output.Row(w, "")
+		output.Row(w, "! it is stuck: "+s.WhyStuck)
+	}
 }
