@@ -52,7 +52,7 @@ type Config struct {
 	Election time.Duration
 
 	Quota     int64         // maximum size of the database in bytes; default 2 GiB, as in etcd
-	Retention time.Duration // age at which history is compacted, at least 1 s; default 5 min
+	Retention time.Duration // age at which the store is compacted, at least 1 s; default 5 min
 	// MaxRequestBytes limits the size of a request; default 1.5 MiB, as in etcd, and at
 	// most 10 MiB, above which etcd warns.
 	MaxRequestBytes int
@@ -79,7 +79,8 @@ type Config struct {
 	MetricsOptional bool
 	Namespace       string // where locks are counted; default "fencelock/"
 
-	Defrag Defrag
+	Defrag  Defrag
+	History History
 
 	StartTimeout time.Duration // how long Start may take; default 60 s
 
@@ -138,6 +139,13 @@ type Defrag struct {
 	Least int64         // bytes that must be free; default 64 MiB
 }
 
+// History limits the member's record of who held which lock, in the folder "history" of its data
+// directory. The oldest events go first, whichever limit is reached.
+type History struct {
+	Age  time.Duration // default 30 days; negative: keep no history
+	Size int64         // in bytes, at least 64 KiB; default 1 GiB
+}
+
 // LogQueue is the queue that keeps a member from waiting for its log. A program needs one of its own
 // only to send other output the same way, in order: it sets [Config.Logger] to q.Logger(log), writes
 // to q.Writer(w), and calls q.Flush before it exits. The zero value is ready to use.
@@ -158,6 +166,8 @@ func (c Config) withDefaults() Config {
 	c.Defrag.Every = cmp.Or(c.Defrag.Every, time.Hour)
 	c.Defrag.Share = cmp.Or(c.Defrag.Share, defrag.Share)
 	c.Defrag.Least = cmp.Or(c.Defrag.Least, 64<<20)
+	c.History.Age = cmp.Or(c.History.Age, 30*24*time.Hour)
+	c.History.Size = cmp.Or(c.History.Size, 1<<30)
 	c.Logger = cmp.Or(c.Logger, zap.NewNop())
 	if logqueue.Of(c.Logger) == nil {
 		c.Logger = new(LogQueue).Logger(c.Logger)
@@ -289,6 +299,8 @@ func (c Config) checkLimits() error {
 		return fmt.Errorf("quota %d: must not be negative", c.Quota)
 	case c.TokenFloor != FloorNow && (c.TokenFloor < 0 || c.TokenFloor > MaxFloor):
 		return fmt.Errorf("token floor %d: must be between 0 and %d, or FloorNow", c.TokenFloor, MaxFloor)
+	case c.History.Size < 64<<10:
+		return fmt.Errorf("history size %d: must be at least 64 KiB", c.History.Size)
 	case c.PasswordCost < 4 || c.PasswordCost > 31:
 		return fmt.Errorf("password cost %d: must be between 4 and 31", c.PasswordCost)
 	case c.MaxRequestBytes < 0 || c.MaxRequestBytes > 10<<20:

@@ -21,6 +21,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/monitor"
 	"github.com/fencelock/fencelock/cluster/internal/node"
 	"github.com/fencelock/fencelock/cluster/internal/overload"
+	"github.com/fencelock/fencelock/cluster/internal/recorder"
 	"github.com/fencelock/fencelock/cluster/internal/stall"
 	"github.com/fencelock/fencelock/cluster/internal/wait"
 	"github.com/fencelock/fencelock/fencing/keys"
@@ -42,6 +43,7 @@ type Member struct {
 	commits     *groupcommit.Committer
 	checkpoints *leases.Checkpointer
 	stalls      *stall.Detector
+	recorder    *recorder.Recorder // nil: no history
 	stats       *monitor.Counter
 	expiry      *monitor.Expiry // of the certificates
 	monitor     *monitor.Server // nil: none
@@ -123,7 +125,7 @@ func (m *Member) AsMember(ctx context.Context) context.Context {
 }
 
 // Close hands over leadership and stops the member. That takes about 1 s, and at most two
-// election timeouts plus 26 s. Later calls wait for the first one and return the same.
+// election timeouts plus 29 s. Later calls wait for the first one and return the same.
 //
 // Afterwards the directory and the ports are free. Some goroutines of etcd last longer, since
 // it does not close every connection: up to 5 min for connections between peers.
@@ -174,6 +176,9 @@ func (m *Member) stop(graceful bool) error {
 	}
 	m.tasks.Wait() // a defragmentation has no way to end early, and etcd would wait for it too
 	m.gate.Cut(cutTimeout)
+	if m.recorder != nil {
+		m.recorder.Stop()
+	}
 	if err := m.node.Stop(m.dir.Close); err != nil {
 		return fmt.Errorf("close member %q: %w", m.Name(), err)
 	}

@@ -25,6 +25,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/monitor"
 	"github.com/fencelock/fencelock/cluster/internal/node"
 	"github.com/fencelock/fencelock/cluster/internal/overload"
+	"github.com/fencelock/fencelock/cluster/internal/recorder"
 	"github.com/fencelock/fencelock/cluster/internal/stall"
 	"github.com/fencelock/fencelock/fencing/keys"
 )
@@ -168,10 +169,14 @@ func (m *Member) startEtcd() error {
 			RootLease:    defrag.LeaseID,
 		}),
 		[]grpc.ServerOption{
-			grpc.ChainUnaryInterceptor(m.commits.Unary),
+			grpc.ChainUnaryInterceptor(recorder.DelayCompaction, m.commits.Unary),
 			grpc.ChainStreamInterceptor(leases.NewRenewals(m.node, m.cfg.Election).Stream),
 		},
 	)
+	if limits := m.cfg.History; limits.Age > 0 {
+		m.recorder = recorder.New(m.node, recorder.Config{Dir: m.dir.HistoryPath(), Age: limits.Age, Size: limits.Size})
+		cfg.ServiceRegister = m.recorder.Register
+	}
 	if err := m.node.Start(cfg); err != nil {
 		return explainListen(err)
 	}
@@ -238,6 +243,9 @@ func (m *Member) serve() {
 	server, ctx := m.node.Server, m.running
 	m.node.CheckOnlyVoter()
 	m.node.MarkServing()
+	if m.recorder != nil {
+		m.recorder.Start()
+	}
 	m.gate.Open(uint64(server.Cluster().ID()), server.StoppingNotify())
 	m.serving.Store(true)
 

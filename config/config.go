@@ -53,6 +53,8 @@ type Server struct {
 	Heartbeat, Election time.Duration
 	Quota               int64 // bytes
 	Retention           time.Duration
+	HistoryAge          time.Duration // negative: no history
+	HistorySize         int64         // bytes
 	Defrag              time.Duration // negative: never
 	StartTimeout        time.Duration // 0: 1 minute, or 10 with Join
 

@@ -36,6 +36,7 @@ func (s Server) member(ctx context.Context, here host) (cluster.Config, error) {
 		Quota:           s.Quota,
 		Retention:       s.Retention,
 		Defrag:          cluster.Defrag{Every: s.Defrag},
+		History:         cluster.History{Age: s.HistoryAge, Size: s.HistorySize},
 		StartTimeout:    s.StartTimeout,
 		ClientTLS:       s.ClientTLS.member(),
 		PeerTLS:         s.PeerTLS.member(),

@@ -171,6 +171,47 @@ components:
           format: uri
           type: string
       type: object
+    Event:
+      additionalProperties: false
+      properties:
+        by:
+          type: string
+        granted:
+          format: date-time
+          type: string
+        kind:
+          type: string
+        late:
+          type: boolean
+        lock:
+          type: string
+        mode:
+          type: string
+        namespace:
+          type: string
+        owner:
+          type: string
+        reason:
+          type: string
+        revision:
+          format: int64
+          type: integer
+        time:
+          format: date-time
+          type: string
+        token:
+          type: string
+        user:
+          type: string
+        waiting:
+          type: boolean
+      required:
+        - time
+        - revision
+        - kind
+        - lock
+        - token
+      type: object
     Failed:
       additionalProperties: false
       properties:
@@ -198,6 +239,65 @@ components:
       type:
         - object
         - "null"
+    Gap:
+      additionalProperties: false
+      properties:
+        from:
+          format: date-time
+          type: string
+        to:
+          format: date-time
+          type: string
+      required:
+        - to
+      type: object
+    HistoryPage:
+      additionalProperties: false
+      properties:
+        events:
+          description: "Kinds: granted, released, expired, broken, ended and refused."
+          items:
+            $ref: "#/components/schemas/Event"
+          type:
+            - array
+            - "null"
+        gaps:
+          description: Periods of which events may be missing.
+          items:
+            $ref: "#/components/schemas/Gap"
+          type:
+            - array
+            - "null"
+        holders:
+          description: Who held at since or, if that is in a gap, when the gap began.
+          items:
+            $ref: "#/components/schemas/Event"
+          type:
+            - array
+            - "null"
+        more_holders:
+          description: There were more than 10,000 holders.
+          type: boolean
+        next:
+          description: The cursor for the page with the earlier events. Absent on the last page.
+          type: string
+        since:
+          description: The beginning of the period that this page describes.
+          format: date-time
+          type: string
+        unanswered:
+          description: The members that gave no answer. They may know more about the gaps.
+          items:
+            type: string
+          type:
+            - array
+            - "null"
+      required:
+        - holders
+        - events
+        - gaps
+        - unanswered
+      type: object
     Hold:
       additionalProperties: false
       properties:
@@ -642,6 +742,116 @@ paths:
                 $ref: "#/components/schemas/ErrorModel"
           description: Error
       summary: Watch changes of locks
+  /v1/history:
+    get:
+      description: The newest events of the period, the oldest of them first. To find out who held at some time, pass it as both since and until. Writes that other fences have refused are not recorded.
+      operationId: history
+      parameters:
+        - description: Only the lock, and the semaphore, with this name.
+          explode: false
+          in: query
+          name: name
+          schema:
+            description: Only the lock, and the semaphore, with this name.
+            type: string
+        - description: Only those whose names begin with this prefix.
+          explode: false
+          in: query
+          name: prefix
+          schema:
+            description: Only those whose names begin with this prefix.
+            type: string
+        - description: "Events after this time, in RFC 3339. Default: as far back as the history goes."
+          explode: false
+          in: query
+          name: since
+          schema:
+            description: "Events after this time, in RFC 3339. Default: as far back as the history goes."
+            format: date-time
+            type: string
+        - description: "Events up to this time. Default: now."
+          explode: false
+          in: query
+          name: until
+          schema:
+            description: "Events up to this time. Default: now."
+            format: date-time
+            type: string
+        - description: Events per page; more if they share a revision.
+          explode: false
+          in: query
+          name: limit
+          schema:
+            default: 100
+            description: Events per page; more if they share a revision.
+            format: int64
+            maximum: 1000
+            minimum: 1
+            type: integer
+        - description: "Cursor: the next value of the previous page."
+          explode: false
+          in: query
+          name: before
+          schema:
+            description: "Cursor: the next value of the previous page."
+            maxLength: 64
+            type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/HistoryPage"
+          description: OK
+        "400":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Bad Request
+        "401":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Unauthorized
+        "403":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Forbidden
+        "422":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Unprocessable Entity
+        "429":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Too Many Requests
+        "500":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Internal Server Error
+        "501":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Not Implemented
+        "503":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Service Unavailable
+      summary: Read who held which lock, and who broke it
   /v1/kv/{lock}:
     delete:
       description: With a Fence-Revision header, the request is applied only if nothing has been written since, so a delayed duplicate changes nothing. Without it, a proxy that retries the request can undo a later write.

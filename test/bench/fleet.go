@@ -45,6 +45,7 @@ func benchFleet(ctx context.Context, args []string) {
 		{"queue for a lock", queueRow("a lock", 0)},
 		{"queue for a semaphore", queueRow("a semaphore with a limit of 4", 4)},
 		{"HTTP with sessions", overHTTP},
+		{"cost of the history", historyCost},
 	}
 	opts.parse(args, slices.Concat(names(sizes, rateName), names(rows, func(r fleetRow) string { return r.name })))
 	if opts.divide < 1 || opts.clients < 1 || opts.ttl < 2*time.Second {
@@ -129,6 +130,18 @@ func queueRow(title string, limit int) func(context.Context, fleetOptions) {
 		printRow(title, samples[0].rate(), samples[1].rate(), ratios(samples[1].rates(), samples[0].rates()),
 			slices.Concat(samples...).total().sessionsLost)
 	}
+}
+
+// historyCost measures lock and unlock on members that keep a history, and on members that do not.
+func historyCost(ctx context.Context, opts fleetOptions) {
+	with := load{service: fencelockFleet(0), sessions: opts.scale(1024), clients: opts.clients}
+	without := with
+	without.service.start = func(ctx context.Context, s *deployment) { startFencelockWith(ctx, s, "--history-age", "off") }
+	samples := measureLoads(ctx, opts, []load{with, without})
+	on, off := samples[0].total(), samples[1].total()
+	printHeader("lock and unlock", "with history", "without", "ratio", "members, per pair", "without")
+	printRow(thousands(with.sessions)+" sessions", samples[0].rate(), samples[1].rate(), ratios(samples[0].rates(), samples[1].rates()),
+		on.perPair(on.memberCPU), off.perPair(off.memberCPU))
 }
 
 func printHeader(titles ...any) {

@@ -14,13 +14,18 @@ import (
 
 const metricsPort = ":2381"
 
-func startFencelock(ctx context.Context, s *deployment) {
+func startFencelock(ctx context.Context, s *deployment) { startFencelockWith(ctx, s) }
+
+// startFencelockWith is like startFencelock, and gives the members additional flags.
+func startFencelockWith(ctx context.Context, s *deployment, flags ...string) {
 	path := fencelockPath()
 	s.cluster(":2379", func(i int, dir string, addresses []string) *exec.Cmd {
 		own := addresses[i]
-		return exec.Command(path, "server", "--name", own+":2380", "--peers", strings.Join(addresses, ":2380,")+":2380",
+		cmd := exec.Command(path, "server", "--name", own+":2380", "--peers", strings.Join(addresses, ":2380,")+":2380",
 			"--data-dir", dir, "--listen-client", own+":2379", "--listen-peer", own+":2380",
 			"--listen-metrics", own+metricsPort, "--listen-http", own+httpPort)
+		cmd.Args = append(cmd.Args, flags...)
+		return cmd
 	})
 	s.await(ctx)
 }

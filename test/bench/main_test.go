@@ -137,8 +137,9 @@ func TestFleet(t *testing.T) {
 		`250 \| [\d.]+ % \| [\d.]+ % \| \d+ MiB`,
 		`50 \| 3s \| [\d.]+ s \| [\d.]+ s \| \d of 5 `,
 		`limit of 4 \| [\d,]+/s \| [\d,]+/s`,
+		`5 sessions \| [\d,]+/s \| [\d,]+/s`,
 	}
-	expect(t, 0, strings.Join(rows, "(?s:.*)"), "fleet", "-run", "256|16,000|idle|death|semaphore",
+	expect(t, 0, strings.Join(rows, "(?s:.*)"), "fleet", "-run", "256|16,000|idle|death|semaphore|history",
 		"-divide", "200", "-ttl", "3s", "-rounds", "1", "-turn", "200ms", "-svg", chart)
 	expectPicture(t, chart, "<polyline")
 }

@@ -65,17 +65,17 @@ func Merge(req history.Request, pages []history.Page, now time.Time) Merged {
 // they should, that is the one that begins last: a member that was catching up takes older events for part of
 // the period, and before a page that is cut, its member may know more. Otherwise it is the one that begins first.
 func firstPage(req history.Request, pages []history.Page) history.Page {
-	byStart := func(a, b history.Page) int {
-		from, other := a.Spans[0].From, b.Spans[0].From
-		return cmp.Or(cmp.Compare(from.Revision, other.Revision), from.Time.Compare(other.Time))
-	}
 	reaching := slices.DeleteFunc(slices.Clone(pages), func(p history.Page) bool {
 		return !p.Cut && p.Spans[0].From.Time.After(req.Since)
 	})
-	if len(reaching) == 0 {
-		return slices.MinFunc(pages, byStart)
+	direction := 1
+	if len(reaching) > 0 {
+		pages, direction = reaching, -1
 	}
-	return slices.MaxFunc(reaching, byStart)
+	return slices.MinFunc(pages, func(a, b history.Page) int {
+		from, other := a.Spans[0].From, b.Spans[0].From
+		return cmp.Or(direction*cmp.Compare(from.Revision, other.Revision), from.Time.Compare(other.Time))
+	})
 }
 
 // gaps returns the periods between start and end that no span covers, by revision or by time. A span
@@ -90,7 +90,7 @@ func gaps(pages []history.Page, start history.Point, end time.Time) (found []his
 	slices.SortStableFunc(spans, func(a, b history.Span) int { return cmp.Compare(a.From.Revision, b.From.Revision) })
 	covered := start
 	for _, s := range spans {
-		if s.From.Revision > covered.Revision && !s.From.Time.Before(covered.Time) {
+		if s.From.Revision > covered.Revision && s.From.Time.After(covered.Time) {
 			found = append(found, history.Gap{From: covered.Time, To: s.From.Time})
 		}
 		covered.Revision = max(covered.Revision, s.To.Revision)

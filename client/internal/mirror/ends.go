@@ -26,26 +26,17 @@ type sealChange struct {
 	revision int64
 }
 
-// sealsIn returns the seals that events have changed: true if one was put, false if it was
-// only deleted.
-func (m *Mirror) sealsIn(changes []*clientv3.Event) map[sealChange]bool {
-	put := map[sealChange]bool{}
+// sealsIn returns what events have done to seals.
+func (m *Mirror) sealsIn(changes []*clientv3.Event) keys.SealChanges {
+	seals := keys.SealChanges{}
 	for _, e := range changes {
-		if seal, ok := m.space.SealOf(string(e.Kv.Key)); ok {
-			at := sealChange{seal, e.Kv.ModRevision}
-			put[at] = put[at] || e.Type == clientv3.EventTypePut
-		}
+		seals.Note(m.space, string(e.Kv.Key), e.Kv.ModRevision, e.Type == clientv3.EventTypePut)
 	}
-	return put
+	return seals
 }
 
 // explainEnds changes events from Released or Withdrawn to Lost or Broken, if that is how
-// their claims have ended. A session puts its seal in the transaction that deletes a claim,
-// and the end of its lease deletes both:
-//
-//	the seal was put at that revision   the session deleted its own claim
-//	there is no seal any more           the lease had ended: lost
-//	the seal is older                   another client deleted the claim: broken
+// their claims have ended. [keys.SealChanges] has the rule.
 //
 // Usually the watch has shown the seal, too, and seen answers without a request. Otherwise
 // the history is read, for many claims at a time. After a gap, it is unknown at which revision
@@ -53,18 +44,18 @@ func (m *Mirror) sealsIn(changes []*clientv3.Event) map[sealChange]bool {
 //
 // Claims of other etcd clients have no seal. They were broken
 // if the fence was closed above them, and lost if the lease is gone.
-func (m *Mirror) explainEnds(ctx context.Context, events []Event, seen map[sealChange]bool, gap bool) {
+func (m *Mirror) explainEnds(ctx context.Context, events []Event, seen keys.SealChanges, gap bool) {
 	var unknown []*Event
 	for i := range events {
 		e := &events[i]
 		if e.Kind != Released && e.Kind != Withdrawn {
 			continue
 		}
-		put, changed := seen[sealChange{m.space.Seal(e.Claim.Seal, e.Claim.Lease), e.Revision}]
-		if !changed {
-			unknown = append(unknown, e)
-		} else if !put {
+		switch put, deleted := seen.Of(m.space, e.Claim, e.Revision); {
+		case deleted:
 			e.Kind = Lost
+		case !put:
+			unknown = append(unknown, e)
 		}
 	}
 	for _, ends := range m.batches(unknown) {

@@ -58,7 +58,7 @@ type Mirror struct {
 	space  keys.Space
 	prefix string
 	parts  []watchedRange
-	queues table
+	queues keys.Table
 }
 
 // watchedRange is the range of one watch.
@@ -237,7 +237,7 @@ func (m *Mirror) update(events []Event, lock string, gone []string, put []keys.C
 			added = append(added, c)
 		}
 	}
-	for _, c := range m.queues.Grant(lock) {
+	for _, c := range m.queues.Grant(lock, keys.Rule{}) {
 		events = append(events, Event{Kind: Acquired, Claim: c, Revision: revision})
 	}
 	for _, c := range added {

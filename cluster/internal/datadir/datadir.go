@@ -3,6 +3,7 @@
 //
 //	lock           locked while a member runs
 //	member/        etcd's log and database
+//	history/       who held which lock, see package recorder
 //	member.json    the name and the peers of the member that the directory belongs to
 //	origin.json    its birth ID and token floor, written before the first start
 //	decision.json  what the members of a new cluster have agreed on
@@ -81,6 +82,9 @@ func (dir *Dir) Close() { _ = dir.lock.Close() }
 
 // Path returns the directory's absolute path.
 func (dir *Dir) Path() string { return dir.path }
+
+// HistoryPath returns the path of the folder for the history, which may not exist.
+func (dir *Dir) HistoryPath() string { return filepath.Join(dir.path, "history") }
 
 // ProbeWrite writes one block to the lock file, which is open already, to find out whether the disk
 // hangs. Without sync, the page cache may take the write. Errors are left to etcd's own writes.

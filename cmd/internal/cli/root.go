@@ -72,6 +72,7 @@ holder a higher token than the last, and its store refuses lower ones.
 		locks.NewLocksCommand(a),
 		locks.NewInspectCommand(a),
 		locks.NewWatchCommand(a),
+		locks.NewHistoryCommand(a),
 		serve.NewConsoleCommand(a),
 	)
 	addGroup(root, "Clusters:",

@@ -183,6 +183,7 @@ func (a *API) routes(cfg Config) http.Handler {
 	route(a, api, "close-session", "DELETE /v1/sessions/{session}", "End a session, and release its locks", a.closeSession, 410)
 	route(a, api, "inspect", "GET /v1/locks/{lock...}", "Inspect a lock: its holders, its waiters, and why it is stuck", a.inspect)
 	route(a, api, "locks", "GET /v1/locks", "List the locks that are held", a.listLocks)
+	route(a, api, "history", "GET /v1/history", "Read who held which lock, and who broke it", a.history, 501)
 	route(a, api, "break", "POST /v1/break/{lock...}", "Break a lock: take it away from its holder", a.breakLock, 409, 500, 507)
 	route(a, api, "get", "GET /v1/kv/{lock...}", "Read a record that a lock guards", a.get, 404, 409, 428)
 	route(a, api, "list", "GET /v1/records/{lock...}", "Read several records at one revision", a.list, 409, 413, 428)
@@ -195,6 +196,7 @@ func (a *API) routes(cfg Config) http.Handler {
 		map[string]any{"change": Change{}, "alive": Alive{}, "failed": Failed{}}, a.events)
 
 	a.doc.Paths["/v1/locks/{lock...}"].Post.Description = acquireDescription
+	a.doc.Paths["/v1/history"].Get.Description = historyDescription
 	runs := a.doc.Paths["/v1/runs/{lock...}"]
 	runs.Post.Description = startRunDescription
 	runs.Put.Description = finishRunDescription

@@ -38,6 +38,7 @@ func AddCompletions(a *app.App, root *cobra.Command) {
 	}
 	for path, complete := range map[string]cobra.CompletionFunc{
 		"lock": c.commandLine, "once": c.commandLine, "locks": first(c.names), "watch": first(c.names),
+		"history": first(c.names),
 		"inspect": first(c.names), "break": first(c.names),
 		"check": first(c.sequencers), "kv get": first(c.names), "kv put": first(c.names),
 		"kv del": first(c.names), "kv list": first(c.names),

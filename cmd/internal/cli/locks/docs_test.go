@@ -6,6 +6,7 @@ import (
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/fencing/history"
 )
 
 func TestFieldsAreDocumented(t *testing.T) {
@@ -21,6 +22,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 		"A run":     {diagnose.Run{}},
 		"locks":     {listedLock{}},
 		"watch":     {event{}},
+		"history":   {history.Event{}, gapLine{}},
 		"semaphore": {struct{ Limit any }{}},
 		"break":     {broken{}},
 		"check":     {checked{}},

@@ -1,16 +1,14 @@
-package mirror
+package keys
 
 import (
 	"container/list"
 	"iter"
 	"maps"
-
-	"github.com/fencelock/fencelock/fencing/keys"
 )
 
-// table holds the queues of many locks, and follows their changes. A change takes constant
-// time, however long the queue is. The zero table is empty and ready to use.
-type table struct {
+// Table holds the queues of many locks, or of many semaphores, and follows their changes. A change
+// takes constant time, however long the queue is. The zero Table is empty and ready to use.
+type Table struct {
 	queues map[string]*lockQueue    // by lock
 	byKey  map[string]*list.Element // of an *entry
 }
@@ -18,17 +16,18 @@ type table struct {
 // lockQueue is one queue. Its holders come first.
 type lockQueue struct {
 	entries list.List
+	holders int
 	waiter  *list.Element // the first entry that has not been granted the lock; nil: none
 }
 
 type entry struct {
-	keys.Claim
+	Claim
 	holds bool
 }
 
-// Put adds a claim to the end of its queue, where it waits until [table.Grant] is called. If
+// Put adds a claim to the end of its queue, where it waits until [Table.Grant] is called. If
 // the table has a claim with that key, Put updates it, except for its mode, and returns false.
-func (t *table) Put(c keys.Claim) (added bool) {
+func (t *Table) Put(c Claim) (added bool) {
 	if known := t.byKey[c.Key]; known != nil {
 		e := known.Value.(*entry)
 		c.Mode = e.Mode
@@ -52,15 +51,18 @@ func (t *table) Put(c keys.Claim) (added bool) {
 }
 
 // Remove removes the claim with a key, if there is one, and reports whether it held its lock.
-func (t *table) Remove(key string) (c keys.Claim, held, ok bool) {
+func (t *Table) Remove(key string) (c Claim, held, ok bool) {
 	element := t.byKey[key]
 	if element == nil {
-		return keys.Claim{}, false, false
+		return Claim{}, false, false
 	}
 	e := element.Value.(*entry)
 	q := t.queues[e.Lock]
 	if q.waiter == element {
 		q.waiter = element.Next()
+	}
+	if e.holds {
+		q.holders--
 	}
 	q.entries.Remove(element)
 	delete(t.byKey, key)
@@ -70,15 +72,16 @@ func (t *table) Remove(key string) (c keys.Claim, held, ok bool) {
 	return e.Claim, e.holds, true
 }
 
-// Grant returns the claims on a lock that hold it now, and did not at the last call.
-func (t *table) Grant(lock string) (granted []keys.Claim) {
+// Grant returns the claims in a queue that hold by its rule now, and did not at the last call.
+func (t *Table) Grant(lock string, rule Rule) (granted []Claim) {
 	q := t.queues[lock]
 	for q != nil && q.waiter != nil {
 		first, next := q.entries.Front().Value.(*entry), q.waiter.Value.(*entry)
-		if next != first && !(keys.Rule{}).Admits(1, first.Claim, next.Claim) {
+		if !rule.Admits(q.holders, first.Claim, next.Claim) {
 			break
 		}
 		next.holds = true
+		q.holders++
 		granted = append(granted, next.Claim)
 		q.waiter = q.waiter.Next()
 	}
@@ -86,21 +89,21 @@ func (t *table) Grant(lock string) (granted []keys.Claim) {
 }
 
 // Holds reports whether the claim with a key has been granted its lock.
-func (t *table) Holds(key string) bool {
+func (t *Table) Holds(key string) bool {
 	element := t.byKey[key]
 	return element != nil && element.Value.(*entry).holds
 }
 
 // Locks yields the names of the locks that have claims, in no particular order.
-func (t *table) Locks() iter.Seq[string] { return maps.Keys(t.queues) }
+func (t *Table) Locks() iter.Seq[string] { return maps.Keys(t.queues) }
 
 // Claims returns a copy of a lock's queue, the oldest claim first.
-func (t *table) Claims(lock string) []keys.Claim {
+func (t *Table) Claims(lock string) []Claim {
 	q := t.queues[lock]
 	if q == nil {
 		return nil
 	}
-	all := make([]keys.Claim, 0, q.entries.Len())
+	all := make([]Claim, 0, q.entries.Len())
 	for element := q.entries.Front(); element != nil; element = element.Next() {
 		all = append(all, element.Value.(*entry).Claim)
 	}

@@ -1,0 +1,197 @@
+package recorder
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"math"
+	"os"
+	"slices"
+
+	"github.com/fencelock/fencelock/fencing/history"
+)
+
+const (
+	// A page is cut once this many bytes of segments have been searched, or decoded: about 0.2 s of work.
+	maxSearched = 128 << 20
+	maxDecoded  = 8 << 20
+)
+
+// selection says which lines a reader wants.
+type selection struct {
+	since, until []byte // in timeLayout
+	through      int64  // the last revision
+	recorded     int64  // lines beyond this revision may be half written
+
+	mark  []byte                   // occurs in the line of each wanted event
+	wants func(history.Event) bool // decides about those lines
+}
+
+func selectAll() selection {
+	return selection{
+		until:    []byte("~"),
+		through:  math.MaxInt64,
+		recorded: math.MaxInt64,
+		mark:     []byte(`,"lock":`),
+		wants:    func(history.Event) bool { return true },
+	}
+}
+
+// selectFor returns the selection for a request, of whose events only those are wanted that the caller may see.
+func selectFor(req history.Request, visible func(history.Event) bool) selection {
+	s := selectAll()
+	s.since, s.wants = appendTime(nil, req.Since), visible
+	if req.Through > 0 {
+		s.through = req.Through
+	} else if !req.Until.IsZero() {
+		s.until = appendTime(nil, req.Until)
+	}
+	if req.Name != "" {
+		s.mark = appendText(nil, "lock", req.Name)
+	} else if req.Prefix != "" {
+		s.mark = bytes.TrimSuffix(appendText(nil, "lock", req.Prefix), []byte{'"'})
+	}
+	return s
+}
+
+// part is what one segment has of a selection.
+type part struct {
+	begun   bool // its list of holders is whole; otherwise nothing else counts
+	span    history.Span
+	holders holders // at span.From
+	events  []history.Event
+	decoded int // bytes
+
+	torn    bool // it ends with a damaged line
+	stopped bool // it has lines after the selection
+	late    bool // the first of those may belong to the selection by its true time
+}
+
+// scan reads a segment up to the end of a selection.
+func scan(text []byte, s selection) part {
+	p := part{holders: holders{}}
+	var from, to line
+	for text := range bytes.Lines(text) {
+		l, ok := parseLine(text)
+		if !ok {
+			p.torn = true
+			break
+		}
+		if p.begun && l.revision > s.recorded {
+			break
+		}
+		if p.begun && (l.revision > s.through || bytes.Compare(l.time, s.until) > 0) {
+			p.stopped, p.late = true, l.late && l.revision <= s.through
+			break
+		}
+		var e *history.Event // most lines need none
+		wanted := bytes.Contains(text, s.mark)
+		if wanted {
+			p.decoded += len(text)
+			e = new(history.Event)
+			if json.Unmarshal(text, e) != nil {
+				p.torn = true
+				break
+			}
+			wanted = s.wants(*e)
+		}
+
+		before := !p.begun || len(p.events) == 0 && bytes.Compare(l.time, s.since) <= 0
+		switch {
+		case wanted && before:
+			p.holders.apply(*e)
+		case wanted:
+			p.events = append(p.events, *e)
+		}
+		if before {
+			from = l
+		}
+		to = l
+		p.begun = p.begun || !l.held
+	}
+	p.span = history.Span{From: from.point(), To: to.point()}
+	return p
+}
+
+// keepNewest moves the beginning of the part forward until n events are left, or all of one revision. It
+// reports whether that has dropped any.
+func (p *part) keepNewest(n int) (dropped bool) {
+	first := max(len(p.events)-max(n, 0), 0)
+	for 0 < first && first < len(p.events) && p.events[first-1].Revision == p.events[first].Revision {
+		first--
+	}
+	for _, e := range p.events[:first] {
+		p.holders.apply(e)
+		p.span.From = history.Point{Revision: e.Revision, Time: e.Time}
+	}
+	p.events = p.events[first:]
+	return first > 0
+}
+
+// read answers a request from the segments in dir, the newest first. live is how far they are written, or
+// nil. upToDate says that nothing had happened after that when the request came.
+func read(ctx context.Context, dir string, req history.Request, s selection, live *progress, upToDate bool) (history.Page, error) {
+	all, err := listSegments(dir)
+	if err != nil {
+		return history.Page{}, err
+	}
+	if live != nil {
+		s.recorded = live.revision
+	}
+	all = slices.DeleteFunc(all, func(seg segment) bool {
+		return seg.Revision >= s.through || bytes.Compare(appendTime(nil, seg.Time), s.until) > 0 ||
+			live != nil && seg.compare(live.segment) > 0
+	})
+
+	var page history.Page
+	var oldest part
+	searched, decoded := 0, 0
+	for _, seg := range slices.Backward(all) {
+		if searched >= maxSearched || decoded >= maxDecoded {
+			page.Cut = true
+			break
+		}
+		text, err := os.ReadFile(seg.path(dir))
+		if errors.Is(err, fs.ErrNotExist) { // it was pruned just now
+			continue
+		}
+		if err = errors.Join(err, ctx.Err()); err != nil {
+			return history.Page{}, err
+		}
+		p := scan(text, s)
+		if !p.begun {
+			continue
+		}
+		searched += len(text)
+		decoded += p.decoded
+		if len(page.Spans) == 0 {
+			if live != nil && seg.compare(live.segment) == 0 && !p.stopped && !p.torn {
+				p.span.To = history.Point{Revision: live.revision, Time: live.current.UTC()}
+				page.Complete = upToDate
+			}
+			page.Complete = page.Complete || p.stopped && !p.late || p.span.To.Revision >= s.through
+			if page.Complete && !req.Until.IsZero() {
+				p.span.To.Time = req.Until
+			}
+		}
+
+		page.Cut = p.keepNewest(req.Limit - len(page.Events))
+		page.Events = slices.Concat(p.events, page.Events)
+		page.Spans = slices.Insert(page.Spans, 0, p.span)
+		oldest = p
+		if page.Cut || !seg.Time.After(req.Since) {
+			break
+		}
+	}
+
+	page.Holders = oldest.holders.sorted()
+	if len(page.Holders) > history.MaxPage {
+		page.Holders, page.MoreHolders = page.Holders[:history.MaxPage], true
+	}
+	for i := range page.Holders {
+		page.Holders[i].Time, page.Holders[i].Revision = oldest.span.From.Time, oldest.span.From.Revision
+	}
+	return page, nil
+}

@@ -1,0 +1,226 @@
+// Package recorder keeps a member's history: who was granted which lock, how each claim ended, and
+// which writes were refused. It writes them to files outside of etcd's store, and hands them to clients.
+//
+//	store ──changes by revision──▶ tracker ──events──▶ writer ──▶ segments ──▶ reader ──▶ gRPC
+//	       (store.go)            (tracker.go)        (writer.go)  (segment.go)  (read.go)  (service.go)
+//
+// etcd's database is a log of revisions until it is compacted, and one goroutine reads its end every 50 ms.
+// So nothing on the path of a write knows of the recorder, and nothing is buffered for it: if it is slow, or
+// its disk hangs, it falls behind, and if a compaction overtakes it, its record has a gap. A watch was
+// rejected: while one is behind, etcd reads all that it has missed for every 1,000 revisions that it
+// delivers, and applies nothing meanwhile.
+//
+// The store has no times, so an event gets the time at which it is read. That is close to the truth as long as
+// the member is current: it has a leader, and has applied what is committed. Events that it reads after more than
+// two seconds without being current are marked as late. Readers prefer another member's time for those.
+package recorder
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/etcd/server/v3/storage/mvcc"
+	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/cluster/internal/node"
+	"github.com/fencelock/fencelock/cluster/internal/wait"
+	"github.com/fencelock/fencelock/fencing/history"
+)
+
+const (
+	pollEvery = 50 * time.Millisecond
+
+	// maxLag is how long after the member was last current an event still counts as seen in time.
+	maxLag = 2 * time.Second
+
+	// maxBacklog is how many committed entries a current member may have left to apply: a moment's worth.
+	maxBacklog = 1000
+
+	// confirmTimeout limits a linearizable read, which takes milliseconds if there is a quorum.
+	confirmTimeout = time.Second
+
+	// retryDelay is the pause after a failure, such as a full disk.
+	retryDelay = 5 * time.Second
+
+	// stopTimeout is how long Stop waits for a disk that hangs.
+	stopTimeout = 3 * time.Second
+)
+
+// Config says where the history is kept, and how much of it. All fields are required.
+type Config struct {
+	Dir  string // is created if it is missing
+	Age  time.Duration
+	Size int64 // in bytes
+}
+
+// Recorder records the history of one member, and serves it.
+type Recorder struct {
+	cfg   Config
+	node  *node.Node
+	turns *turns
+
+	progress atomic.Pointer[progress] // nil until a segment has been begun
+
+	stop    context.CancelFunc // nil before Start
+	stopped chan struct{}
+
+	// These belong to the goroutine that records.
+	backlogEnd int64     // the revisions up to this one were there before Start
+	current    time.Time // all that had happened by then is recorded, as far as the member can tell
+	failed     bool      // a failure was logged, and nothing has been recorded since
+}
+
+// progress says how far the files are complete.
+type progress struct {
+	segment  segment // that is being written
+	revision int64
+	current  time.Time
+}
+
+// New returns a recorder for a node that need not have been started yet.
+func New(n *node.Node, cfg Config) *Recorder {
+	return &Recorder{cfg: cfg, node: n, turns: newTurns(), stopped: make(chan struct{})}
+}
+
+// Start begins to record. The member must have just caught up with the cluster.
+func (r *Recorder) Start() {
+	_, r.backlogEnd = r.revisions()
+	r.current = time.Now()
+	var ctx context.Context
+	ctx, r.stop = context.WithCancel(context.Background())
+	go func() {
+		defer close(r.stopped)
+		r.run(ctx)
+	}()
+}
+
+// Stop records the last changes, and ends the recording. It waits for at most 3 s.
+func (r *Recorder) Stop() {
+	if r.stop != nil {
+		r.stop()
+		wait.For(r.stopped, stopTimeout)
+	}
+}
+
+// run records until ctx ends. After a failure, it begins again as it does after a restart.
+func (r *Recorder) run(ctx context.Context) {
+	for {
+		err := r.node.Catch(func() error { return r.record(ctx) })
+		delay := retryDelay
+		switch {
+		case ctx.Err() != nil, errors.Is(err, node.ErrStopping):
+			return
+		case errors.Is(err, mvcc.ErrCompacted):
+			delay = pollEvery
+		case !r.failed:
+			r.failed = true
+			r.node.Log.Warn("cannot record the history, still trying; locks are not affected", zap.Error(err))
+		}
+		if !wait.Sleep(ctx, delay) {
+			return
+		}
+	}
+}
+
+// record continues the files where they end, until ctx ends or something fails.
+func (r *Recorder) record(ctx context.Context) error {
+	t, w, err := r.resume(ctx)
+	if err != nil {
+		return err
+	}
+	defer w.close()
+	for {
+		running := wait.Sleep(ctx, pollEvery)
+		if err := r.poll(ctx, t, w); err != nil {
+			return err
+		}
+		if !running {
+			return w.checkpoint()
+		}
+	}
+}
+
+// resume begins a segment at the last recorded revision or, if that is compacted, at the oldest that is not.
+func (r *Recorder) resume(ctx context.Context) (*tracker, *writer, error) {
+	oldest, newest := r.revisions()
+	at, holders, err := recoverEnd(r.cfg.Dir)
+	if err != nil {
+		return nil, nil, err
+	}
+	if at.Revision > newest {
+		aside, err := moveAside(r.cfg.Dir)
+		if err != nil {
+			return nil, nil, err
+		}
+		r.node.Log.Warn("the history is ahead of this member's data, and was moved aside", zap.String("to", aside))
+		at, holders = history.Point{}, nil
+	}
+	if at.Revision < oldest {
+		at = history.Point{Revision: oldest, Time: time.Now()}
+	}
+
+	state, err := r.stateAt(ctx, at.Revision)
+	if err != nil {
+		return nil, nil, err
+	}
+	t := newTracker(state, holders)
+	w := &writer{cfg: r.cfg, at: at}
+	return t, w, w.begin(t.holders())
+}
+
+// poll records the revisions that are new. If ctx has ended, it records one page of them at most.
+func (r *Recorder) poll(ctx context.Context, t *tracker, w *writer) error {
+	began := time.Now()
+	current := r.node.HasLeader() && r.node.Backlog() <= maxBacklog
+	if current && began.Sub(r.current) > maxLag { // a member that is back hears of its leader before it gets the log
+		current = r.confirm(ctx)
+	}
+
+	_, newest := r.revisions()
+	for w.at.Revision < newest {
+		changes, through, err := r.changesAfter(w.at.Revision, newest)
+		if err != nil {
+			return err
+		}
+		if through == w.at.Revision {
+			return nil // etcd is replacing its database with a snapshot
+		}
+		now := time.Now()
+		events := t.apply(changes, now, r.storeIsFull())
+		for i, e := range events {
+			events[i].Late = e.Revision <= r.backlogEnd || now.Sub(r.current) > maxLag
+		}
+		if err := w.append(events, history.Point{Revision: through, Time: now}); err != nil {
+			return err
+		}
+		if err := w.maintain(t.holders); err != nil {
+			return err
+		}
+		if ctx.Err() != nil && through < newest {
+			return nil
+		}
+	}
+
+	if current {
+		r.current = began
+		w.advance(began)
+	}
+	if err := w.maintain(t.holders); err != nil {
+		return err
+	}
+	r.progress.Store(&progress{segment: w.segment, revision: w.at.Revision, current: r.current})
+	if r.failed {
+		r.failed = false
+		r.node.Log.Warn("the history is being recorded again")
+	}
+	return nil
+}
+
+// confirm reports whether a majority confirms that the member has applied all that was committed before the call.
+func (r *Recorder) confirm(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
+	defer cancel()
+	return r.node.HasLeader() && r.node.Server.LinearizableReadNotify(ctx) == nil
+}

@@ -1,0 +1,180 @@
+package recorder
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"hash/maphash"
+	"strings"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/server/v3/auth"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/fencelock/fencelock/cluster/internal/admission"
+	"github.com/fencelock/fencelock/cluster/internal/wait"
+	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// Register adds the method that package history names to a server, behind the server's interceptors.
+func (r *Recorder) Register(server *grpc.Server) {
+	info := &grpc.UnaryServerInfo{Server: r, FullMethod: "/" + history.Service + "/" + history.Method}
+	handle := func(_ any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
+		var req wrapperspb.BytesValue
+		if err := decode(&req); err != nil {
+			return nil, err
+		}
+		return intercept(ctx, &req, info, func(ctx context.Context, _ any) (any, error) { return r.serve(ctx, req.Value) })
+	}
+	server.RegisterService(&grpc.ServiceDesc{
+		ServiceName: history.Service,
+		Methods:     []grpc.MethodDesc{{MethodName: history.Method, Handler: handle}},
+	}, nil)
+}
+
+// DelayCompaction is an interceptor that lets the members record the newest revisions before a client has them
+// compacted, as "fencelock alarm clear" does. Periodic compactions are minutes behind anyway.
+func DelayCompaction(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	if _, ok := req.(*pb.CompactionRequest); ok {
+		wait.Sleep(ctx, 4*pollEvery)
+	}
+	return next(ctx, req)
+}
+
+func (r *Recorder) serve(ctx context.Context, text []byte) (*wrapperspb.BytesValue, error) {
+	req, space, err := parseRequest(text)
+	if err != nil {
+		return nil, status.Error(codes.InvalidArgument, err.Error())
+	}
+	user := admission.User(ctx)
+	visible, err := r.authorize(&user, space, req)
+	if err != nil {
+		return nil, err
+	}
+	upToDate := r.catchUp(ctx, req.Until)
+
+	done, err := r.turns.take(ctx, user.Username)
+	if err != nil {
+		return nil, status.FromContextError(err).Err()
+	}
+	defer done()
+	page, err := read(ctx, r.cfg.Dir, req, selectFor(req, visible), r.progress.Load(), upToDate)
+	if err != nil {
+		return nil, status.Errorf(codes.Aborted, "the member cannot read its history: %v", err)
+	}
+	page.Cluster, page.Member = uint64(r.node.Server.Cluster().ID()), uint64(r.node.Server.MemberID())
+	text, err = json.Marshal(page)
+	return wrapperspb.Bytes(text), err
+}
+
+func parseRequest(text []byte) (req history.Request, space keys.Space, err error) {
+	if err := json.Unmarshal(text, &req); err != nil {
+		return req, space, err
+	}
+	req.Limit = min(max(req.Limit, 1), history.MaxPage)
+	if space, err = keys.NewSpace(req.Namespace); err != nil {
+		return req, space, err
+	}
+	for _, key := range []string{space.Claim("a", 1, 1), space.Seal(keys.SealAt("a", false), 1)} {
+		if parseKey(key).Space != space {
+			return req, space, errors.New(`no history is kept of a namespace with "lock", "semaphore", "fence" or "kv" after a "/"`)
+		}
+	}
+	if req.Name != "" {
+		return req, space, keys.CheckName(req.Name)
+	}
+	return req, space, keys.CheckPrefix(req.Prefix)
+}
+
+// authorize returns a function that reports whether an event belongs to a request, and the user may see it. It
+// takes the right to read the claims of all the locks that the request names, or of all its semaphores.
+func (r *Recorder) authorize(user *auth.AuthInfo, space keys.Space, req history.Request) (func(history.Event) bool, error) {
+	mayRead := func(ranges ...keys.Range) error {
+		for _, some := range ranges {
+			if err := r.node.Server.AuthStore().IsRangePermitted(user, []byte(some.From), []byte(some.To)); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	var locks, semaphores error
+	if req.Name != "" {
+		locks, semaphores = mayRead(keys.PrefixRange(space.Queue(req.Name))), mayRead(keys.PrefixRange(space.Permits(req.Name)))
+	} else {
+		locks, semaphores = mayRead(space.LockRanges(req.Prefix)...), mayRead(space.SemaphoreRanges(req.Prefix)...)
+	}
+	switch {
+	case errors.Is(errors.Join(locks, semaphores), auth.ErrAuthOldRevision):
+		return nil, rpctypes.ErrGRPCAuthOldRevision
+	case locks != nil && semaphores != nil:
+		return nil, rpctypes.ErrGRPCPermissionDenied
+	}
+	return func(e history.Event) bool {
+		named := e.Lock == req.Name || req.Name == "" && strings.HasPrefix(e.Lock, req.Prefix)
+		allowed := e.Mode == keys.Permit && semaphores == nil || e.Mode != keys.Permit && locks == nil
+		return named && allowed && e.Namespace == namespaceOf(space)
+	}, nil
+}
+
+// catchUp waits until the files have all that happened before until or, if that is zero or yet to come, before
+// the call. It gives up without a quorum, or if the recorder is far behind.
+func (r *Recorder) catchUp(ctx context.Context, until time.Time) bool {
+	reached := func(t time.Time) bool {
+		live := r.progress.Load()
+		return live != nil && live.current.After(t)
+	}
+	if !until.IsZero() && reached(until) {
+		return true
+	}
+	if !r.confirm(ctx) {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, maxLag)
+	defer cancel()
+	confirmed := time.Now()
+	for !reached(confirmed) && wait.Sleep(ctx, pollEvery/5) {
+	}
+	return reached(confirmed)
+}
+
+// turns lets one request at a time read the files, so that readers take no more than one processor. Of each
+// user, one request waits for that, and the others wait for it: a user who sends many delays another by one.
+type turns struct {
+	seed    maphash.Seed
+	users   [64]chan struct{} // by a hash of the name; full while taken
+	reading chan struct{}
+}
+
+func newTurns() *turns {
+	t := &turns{seed: maphash.MakeSeed(), reading: make(chan struct{}, 1)}
+	for i := range t.users {
+		t.users[i] = make(chan struct{}, 1)
+	}
+	return t
+}
+
+// take waits for a user's turn, which lasts until done is called.
+func (t *turns) take(ctx context.Context, user string) (done func(), _ error) {
+	own := t.users[maphash.String(t.seed, user)%uint64(len(t.users))]
+	select {
+	case own <- struct{}{}:
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	select {
+	case t.reading <- struct{}{}:
+		return func() {
+			<-t.reading
+			<-own
+		}, nil
+	case <-ctx.Done():
+		<-own
+		return nil, ctx.Err()
+	}
+}

@@ -1,0 +1,133 @@
+package recorder
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/pkg/v3/traceutil"
+	"go.etcd.io/etcd/server/v3/storage/mvcc"
+	"go.etcd.io/etcd/server/v3/storage/schema"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// A page of changes ends with the revision that reaches one of these limits. While it is read, etcd cannot
+// grow its database, so it should take milliseconds.
+const (
+	pageRevisions = 1000
+	pageBytes     = 4 << 20
+)
+
+// change is a put or a delete of one of fencelock's keys.
+type change struct {
+	keys.Key
+	key      string
+	revision int64
+	deleted  bool
+
+	// These are set for a put.
+	value []byte
+	token fencing.Token // the key's create revision
+	lease int64
+}
+
+// changeOf returns the change that has put kv.
+func changeOf(kv *mvccpb.KeyValue) change {
+	key := string(kv.Key)
+	return change{
+		Key:      parseKey(key),
+		key:      key,
+		revision: kv.ModRevision,
+		value:    kv.Value,
+		token:    fencing.Token(kv.CreateRevision),
+		lease:    kv.Lease,
+	}
+}
+
+// parseKey returns what a key is in the shortest namespace in which it means something, so that a user's
+// record cannot pass for a claim.
+func parseKey(key string) keys.Key {
+	for parsed := range keys.ParseAny(key) {
+		return parsed
+	}
+	return keys.Key{}
+}
+
+// revisions returns the oldest and the newest revision at which the store can be read.
+func (r *Recorder) revisions() (oldest, newest int64) {
+	txn := r.node.Server.KV().Read(mvcc.SharedBufReadTxMode, traceutil.TODO())
+	defer txn.End()
+	return max(txn.FirstRev(), 1), txn.Rev()
+}
+
+// storeIsFull reports whether the store refuses puts, so that claims end without a seal or a break's record.
+func (r *Recorder) storeIsFull() bool {
+	return slices.ContainsFunc(r.node.Server.Alarms(), func(a *pb.AlarmMember) bool { return a.Alarm == pb.AlarmType_NOSPACE })
+}
+
+// attach calls f, which reads the database, unless etcd is about to close that.
+func (r *Recorder) attach(f func() error) error {
+	return r.node.Attach(func() error { return r.node.Catch(f) })
+}
+
+// stateAt returns the claims and limits at a revision, as the changes that have put them.
+func (r *Recorder) stateAt(ctx context.Context, revision int64) (state []change, _ error) {
+	err := r.attach(func() error {
+		return r.node.EachKey(ctx, keys.Range{From: "\x00", To: "\xff"}, revision, func(kv *mvccpb.KeyValue) error {
+			if typ := parseKey(string(kv.Key)).Type; typ != keys.ClaimKey && typ != keys.PermitKey && typ != keys.LimitKey {
+				return nil
+			}
+			found, err := r.node.Server.KV().Range(ctx, kv.Key, nil, mvcc.RangeOptions{Rev: revision})
+			if err != nil {
+				return fmt.Errorf("read %q: %w", kv.Key, err)
+			}
+			for _, kv := range found.KVs {
+				state = append(state, changeOf(kv))
+			}
+			return nil
+		})
+	})
+	return state, err
+}
+
+// changesAfter returns a page of the changes after a revision, up to newest at most, and the revision with
+// which it ends. It returns mvcc.ErrCompacted if some of them are gone.
+func (r *Recorder) changesAfter(after, newest int64) (changes []change, through int64, _ error) {
+	through = after
+	err := r.attach(func() error {
+		tx := r.node.Server.Backend().ConcurrentReadTx()
+		tx.RLock()
+		defer tx.RUnlock()
+		from := mvcc.RevToBytes(mvcc.Revision{Main: after + 1}, mvcc.NewRevBytes())
+		to := mvcc.RevToBytes(mvcc.Revision{Main: min(after+pageRevisions, newest) + 1}, mvcc.NewRevBytes())
+		revisions, values := tx.UnsafeRange(schema.Key, from, to, 0) // with a limit, it would return the newest first
+
+		size := 0
+		var kv mvccpb.KeyValue
+		for i, value := range values {
+			revision := mvcc.BytesToRev(revisions[i]).Main
+			if revision > through && size >= pageBytes {
+				break
+			}
+			through = revision
+			size += len(value)
+			if err := proto.Unmarshal(value, &kv); err != nil { // it copies key and value
+				return fmt.Errorf("read revision %d: %w", revision, err)
+			}
+			if c := changeOf(&kv); c.Type != keys.UnknownKey && c.Type != keys.RecordKey {
+				c.revision, c.deleted = revision, mvcc.IsTombstone(revisions[i])
+				changes = append(changes, c)
+			}
+		}
+		return nil
+	})
+	if oldest, _ := r.revisions(); err == nil && oldest > after { // etcd raises it before it deletes anything
+		err = mvcc.ErrCompacted
+	}
+	return changes, through, err
+}

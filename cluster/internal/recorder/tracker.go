@@ -1,0 +1,233 @@
+package recorder
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// rememberedOwners is of how many lost claims the owner is still known, at least, if a write with
+// their token is refused.
+const rememberedOwners = 10_000
+
+// tracker follows all queues, and turns changes of keys into events. It has no clock and does no I/O.
+type tracker struct {
+	queues keys.Table       // by the prefix of their keys, which tells namespaces, locks and semaphores apart
+	limits map[string]int   // of the semaphores, by the same prefix
+	held   holders          // its events have the kind Held
+	lost   [2]map[id]string // owners of claims that have ended without a release: the newer ones, and the older
+}
+
+// id identifies a claim in the store.
+type id struct {
+	namespace string
+	history.ClaimID
+}
+
+func idOf(e history.Event) id { return id{e.Namespace, e.Claim()} }
+
+// holders are the claims that hold at some point of the history.
+type holders map[id]history.Event
+
+// apply moves on to the point after an event.
+func (h holders) apply(e history.Event) {
+	switch {
+	case e.Kind == history.Held:
+		h[idOf(e)] = e
+	case e.Kind == history.Granted:
+		e.Kind, e.Granted, e.Late = history.Held, e.Time, false
+		h[idOf(e)] = e
+	case e.Kind.Ends():
+		delete(h, idOf(e))
+	}
+}
+
+// sorted returns the holders in the order of names and tokens.
+func (h holders) sorted() []history.Event {
+	all := make([]history.Event, 0, len(h))
+	for _, e := range h {
+		all = append(all, e)
+	}
+	slices.SortFunc(all, func(a, b history.Event) int {
+		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Lock, b.Lock), cmp.Compare(a.Token, b.Token),
+			cmp.Compare(a.Mode, b.Mode))
+	})
+	return all
+}
+
+// newTracker returns a tracker for the keys of one revision. known are the holders at that or an earlier
+// revision, with the times of their grants. They still hold if they exist, even above a limit that was lowered.
+func newTracker(state []change, known holders) *tracker {
+	t := &tracker{limits: map[string]int{}, held: holders{}, lost: [2]map[id]string{{}, {}}}
+	slices.SortStableFunc(state, func(a, b change) int { return cmp.Compare(a.token, b.token) })
+	for _, c := range state {
+		if c.Type == keys.LimitKey {
+			continue
+		}
+		if e, ok := known[idOf(c.event(history.Held, c.claim()))]; ok {
+			t.held.apply(e)
+		}
+	}
+	t.applyRevision(nil, state, time.Time{}, false) // when the others were granted is not known
+	return t
+}
+
+func (t *tracker) holders() []history.Event { return t.held.sorted() }
+
+// apply applies the changes of whole revisions, and returns their events.
+func (t *tracker) apply(changes []change, now time.Time, storeIsFull bool) []history.Event {
+	events := make([]history.Event, 0, len(changes)/2)
+	for len(changes) > 0 {
+		n := 1
+		for n < len(changes) && changes[n].revision == changes[0].revision {
+			n++
+		}
+		events = t.applyRevision(events, changes[:n], now, storeIsFull)
+		changes = changes[n:]
+	}
+	return events
+}
+
+// applyRevision appends the events of one revision. All claims end before any is granted: a waiter that
+// is deleted together with the holder has never held.
+func (t *tracker) applyRevision(events []history.Event, changes []change, now time.Time, storeIsFull bool) []history.Event {
+	emit := func(e history.Event) {
+		e.Time = now
+		t.held.apply(e)
+		events = append(events, e)
+	}
+	var evidence *evidence
+	for _, c := range changes {
+		switch isClaim := c.Type == keys.ClaimKey || c.Type == keys.PermitKey; {
+		case isClaim && !c.deleted:
+			t.queues.Put(c.claim())
+		case isClaim:
+			if evidence == nil {
+				evidence = evidenceIn(changes, storeIsFull)
+			}
+			if e, ok := t.remove(c, evidence); ok {
+				emit(e)
+			}
+		case c.Type == keys.LimitKey && c.deleted:
+			delete(t.limits, c.queue())
+		case c.Type == keys.LimitKey:
+			t.limits[c.queue()], _ = keys.ParseLimit(c.value) // an invalid one admits nobody
+		}
+	}
+
+	for _, c := range changes {
+		switch {
+		case c.Type == keys.ClaimKey, c.Type == keys.PermitKey, c.Type == keys.LimitKey:
+			queue := c.queue()
+			for _, claim := range t.queues.Grant(queue, keys.Rule{Semaphore: c.Type != keys.ClaimKey, Limit: t.limits[queue]}) {
+				e := c.event(history.Granted, claim)
+				if _, already := t.held[idOf(e)]; !already {
+					emit(e)
+				}
+			}
+		case c.Type == keys.NoteKey && !c.deleted && c.key == c.Space.Refused(c.Name):
+			if token, err := keys.ParseRefused(c.value); err == nil {
+				e := c.event(history.Refused, keys.Claim{Token: token})
+				e.Owner = cmp.Or(t.held[idOf(e)].Owner, t.lost[0][idOf(e)], t.lost[1][idOf(e)])
+				emit(e)
+			}
+		}
+	}
+	return events
+}
+
+// remove removes a claim that was deleted, and returns the event for that. The end of a waiter is one
+// only if it was broken.
+func (t *tracker) remove(c change, from *evidence) (_ history.Event, ok bool) {
+	claim, _, ok := t.queues.Remove(c.key)
+	if !ok {
+		return history.Event{}, false
+	}
+	e := c.event(history.Broken, claim)
+	holder, held := t.held[idOf(e)]
+	e.Granted, e.Waiting = holder.Granted, !held
+
+	record, recorded := from.breaks[idOf(e)]
+	switch sealPut, sealDeleted := from.seals.Of(c.Space, claim, c.revision); {
+	case recorded:
+		e.User, e.By, e.Reason = record.User, record.By, record.Reason
+	case !held:
+		return history.Event{}, false
+	case sealPut:
+		e.Kind = history.Released
+		return e, true
+	case sealDeleted:
+		e.Kind = history.Expired
+	case claim.Seal == "", from.storeIsFull:
+		e.Kind = history.Ended
+	}
+	if len(t.lost[0]) == rememberedOwners {
+		t.lost = [2]map[id]string{{}, t.lost[0]}
+	}
+	t.lost[0][idOf(e)] = e.Owner
+	return e, true
+}
+
+// evidence is what a revision shows about how its claims have ended.
+type evidence struct {
+	seals       keys.SealChanges
+	breaks      map[id]keys.BreakValue
+	storeIsFull bool
+}
+
+func evidenceIn(changes []change, storeIsFull bool) *evidence {
+	found := &evidence{seals: keys.SealChanges{}, breaks: map[id]keys.BreakValue{}, storeIsFull: storeIsFull}
+	for _, c := range changes {
+		switch {
+		case c.Type == keys.SealKey:
+			found.seals.Note(c.Space, c.key, c.revision, !c.deleted)
+		case c.Type == keys.BreakKey && !c.deleted:
+			name, semaphore, token, _ := c.Space.BreakOf(c.key)
+			broken := id{namespaceOf(c.Space), history.ClaimID{Lock: name, Semaphore: semaphore, Token: token}}
+			found.breaks[broken], _ = keys.DecodeBreak(c.value) // an invalid one names nobody
+		}
+	}
+	return found
+}
+
+// queue returns the prefix of the queue that a claim or a limit belongs to.
+func (c change) queue() string {
+	if c.Type == keys.ClaimKey {
+		return c.Space.Queue(c.Name)
+	}
+	return c.Space.Permits(c.Name)
+}
+
+// claim returns the claim that was put, with no more of its value than the history needs.
+func (c change) claim() keys.Claim {
+	whole := keys.DecodeClaim(c.value)
+	value := keys.ClaimValue{Owner: keys.Abridge(whole.Owner), Mode: whole.Mode, Seal: whole.Seal}
+	if c.Type == keys.PermitKey {
+		value.Mode = keys.Permit
+	}
+	return keys.Claim{ClaimValue: value, Lock: c.queue(), Key: c.key, Token: c.token, Lease: c.lease}
+}
+
+// event returns an event, without a time, that the change means for a claim on its lock.
+func (c change) event(kind history.Kind, claim keys.Claim) history.Event {
+	return history.Event{
+		Revision:  c.revision,
+		Kind:      kind,
+		Namespace: namespaceOf(c.Space),
+		Lock:      c.Name,
+		Mode:      claim.Mode,
+		Token:     claim.Token,
+		Owner:     claim.Owner,
+	}
+}
+
+// namespaceOf returns the Namespace of a space's events.
+func namespaceOf(space keys.Space) string {
+	if space.String() == keys.DefaultNamespace {
+		return ""
+	}
+	return space.String()
+}

@@ -1,0 +1,189 @@
+package recorder
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/fencelock/fencelock/fencing/history"
+)
+
+const (
+	// A segment takes this share of the limits on size and age, and goes as a whole. A reader reads it as
+	// a whole, too, so it has no more than maxSegment bytes of events.
+	segmentShare = 30
+	maxSegment   = 4 << 20
+
+	// checkpointEvery is how long revisions without events stay unrecorded. After a crash, the record continues
+	// from its last line, which the store should not have compacted.
+	checkpointEvery = time.Minute
+)
+
+// writer appends to the newest segment, begins others, and removes the oldest. It never syncs: what a crash
+// of the machine loses is still in the store, and is recorded again.
+type writer struct {
+	cfg Config
+	at  history.Point // up to which all events are written
+
+	file           *os.File
+	segment        segment
+	last           history.Point // of the last line
+	header, events int64         // bytes in the segment
+	buffer         []byte
+}
+
+func (w *writer) segmentSize() int64 { return min(w.cfg.Size/segmentShare, maxSegment) }
+
+// begin begins a segment with those who hold at w.at.
+func (w *writer) begin(holders []history.Event) error {
+	w.close()
+	if err := os.MkdirAll(w.cfg.Dir, 0o700); err != nil {
+		return err
+	}
+	var header []byte
+	for _, e := range holders {
+		e.Time, e.Revision = w.at.Time, w.at.Revision
+		header = appendLine(header, e)
+	}
+	header = appendCheckpoint(header, w.at)
+	w.segment = segment{Revision: w.at.Revision, Time: w.at.Time.UTC().Truncate(time.Millisecond)}
+	w.last, w.header, w.events = w.at, int64(len(header)), 0
+
+	// A segment with this name has nothing that this one will not have.
+	file, err := os.OpenFile(w.segment.path(w.cfg.Dir), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	if _, err := file.Write(header); err != nil {
+		return errors.Join(err, file.Close(), os.Remove(file.Name()))
+	}
+	w.file = file
+	return w.prune()
+}
+
+// append writes the events up to a point.
+func (w *writer) append(events []history.Event, through history.Point) error {
+	if len(events) == 0 {
+		w.at.Revision = through.Revision // not the time: the next page may have events that are late
+		return nil
+	}
+	if slices.ContainsFunc(events, func(e history.Event) bool { return e.Late }) {
+		if err := w.checkpoint(); err != nil { // until then, the member knew that nothing had happened
+			return err
+		}
+	}
+	w.buffer = w.buffer[:0]
+	for _, e := range events {
+		w.buffer = appendLine(w.buffer, e)
+	}
+	w.at = through
+	return w.write(w.buffer, history.Point{Revision: events[len(events)-1].Revision, Time: through.Time})
+}
+
+// advance notes that nothing else has happened until now.
+func (w *writer) advance(now time.Time) {
+	if now.After(w.at.Time) {
+		w.at.Time = now
+	}
+}
+
+// checkpoint writes how far the record has come, unless its last line says so.
+func (w *writer) checkpoint() error {
+	if w.last.Revision == w.at.Revision && w.last.Time.Equal(w.at.Time) {
+		return nil
+	}
+	return w.write(appendCheckpoint(nil, w.at), w.at)
+}
+
+func appendCheckpoint(b []byte, at history.Point) []byte {
+	return appendLine(b, history.Event{Time: at.Time, Revision: at.Revision, Kind: checkpoint})
+}
+
+func (w *writer) write(lines []byte, last history.Point) error {
+	w.last = last
+	w.events += int64(len(lines))
+	_, err := w.file.Write(lines)
+	return err
+}
+
+// maintain begins a segment or writes a checkpoint, if one is due. However many hold, their lists take
+// no more room than the events.
+func (w *writer) maintain(holders func() []history.Event) error {
+	switch {
+	case w.events >= max(w.segmentSize(), w.header), w.at.Time.Sub(w.segment.Time) >= w.cfg.Age/segmentShare:
+		if err := w.checkpoint(); err != nil {
+			return err
+		}
+		return w.begin(holders())
+	case w.at.Revision > w.last.Revision && w.at.Time.Sub(w.last.Time) >= checkpointEvery:
+		return w.checkpoint()
+	}
+	return nil
+}
+
+// prune removes the segments that have ended before the age limit, and those that leave no room for the newest.
+func (w *writer) prune() error {
+	all, err := listSegments(w.cfg.Dir)
+	if err != nil {
+		return err
+	}
+	room := w.cfg.Size - w.header - max(w.segmentSize(), w.header)
+	for i := len(all) - 2; i >= 0; i-- {
+		path := all[i].path(w.cfg.Dir)
+		if info, err := os.Stat(path); err == nil {
+			room -= info.Size()
+		}
+		if room < 0 || time.Since(all[i+1].Time) > w.cfg.Age {
+			if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (w *writer) close() {
+	if w.file != nil {
+		_ = w.file.Close() // every write has reported its own error
+		w.file = nil
+	}
+}
+
+// recoverEnd returns the point up to which the files are complete, and who held there. It is zero if there are none.
+func recoverEnd(dir string) (history.Point, holders, error) {
+	all, err := listSegments(dir)
+	if err != nil {
+		return history.Point{}, nil, err
+	}
+	for _, s := range slices.Backward(all) {
+		text, err := os.ReadFile(s.path(dir))
+		if err != nil {
+			return history.Point{}, nil, err
+		}
+		p := scan(text, selectAll())
+		if !p.begun { // a crash has torn its list of holders
+			if err := os.Remove(s.path(dir)); err != nil {
+				return history.Point{}, nil, err
+			}
+			continue
+		}
+		if p.torn { // the last revision may lack events; readers drop those that are recorded twice
+			p.span.To.Revision = max(p.span.To.Revision-1, s.Revision)
+		}
+		for _, e := range p.events {
+			if e.Revision <= p.span.To.Revision {
+				p.holders.apply(e)
+			}
+		}
+		return p.span.To, p.holders, nil
+	}
+	return history.Point{}, nil, nil
+}
+
+// moveAside renames a folder whose history is not that of this store, and returns its new path.
+func moveAside(dir string) (string, error) {
+	aside := fmt.Sprintf("%s-%s", dir, time.Now().UTC().Format(nameLayout))
+	return aside, os.Rename(dir, aside)
+}

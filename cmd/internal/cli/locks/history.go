@@ -1,0 +1,342 @@
+package locks
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// historyFlags are the flags of "history".
+type historyFlags struct {
+	since, until, at string
+	limit            int
+}
+
+// NewHistoryCommand returns "fencelock history".
+func NewHistoryCommand(a *app.App) *cobra.Command {
+	var flags historyFlags
+	cmd := &cobra.Command{
+		Use:   "history [NAME | PREFIX/]",
+		Short: "Show who held a lock, and who broke it",
+		Long: `Show the history of a lock or semaphore, of all whose names begin with PREFIX/, or
+of all. Members keep it for 30 days by default, and it needs no quorum.
+
+  granted    the owner holds the lock from then on
+  released   the owner gave it up
+  expired    its TTL ran out
+  broken     somebody took it away; the line says who and why
+  ended      a claim of etcd's own lock recipe, or in a full store, is gone
+  refused    fencelock's store refused a write with this token
+
+A TIME is "2026-12-25 14:05", "14:05" or "2026-12-25" in this machine's time zone,
+RFC 3339, or a time ago such as 90m or 3d. With "-o json" each event is an object on
+a line of its own.`,
+		Example: `  fencelock history billing
+  fencelock history billing --at "2026-12-25 14:05"
+  fencelock history orders/ --since 2h -o json`,
+		Args: app.Args(0, 1, "at most NAME or PREFIX/"),
+		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
+			q, err := flags.query(strings.Join(args, ""), time.Now())
+			if err != nil {
+				return app.Usagef(cmd, "%v", err)
+			}
+			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+				h, err := c.History(cmd.Context(), q)
+				if errors.Is(err, rpctypes.ErrPermissionDenied) && q.Name == "" {
+					return fmt.Errorf("%w. To see what this user may read, give its prefix, as in: fencelock history orders/", err)
+				}
+				if err != nil {
+					return err
+				}
+				result := historyResult{History: h, query: q, zone: time.Local}
+				if cfg.Output == "table" {
+					return a.Print(cfg.Output, result)
+				}
+				return result.stream(a, cfg.Output)
+			})
+		}),
+	}
+	cmd.Flags().StringVar(&flags.since, "since", "", "show only what happened after this `TIME`")
+	cmd.Flags().StringVar(&flags.until, "until", "", "show only what happened up to this `TIME`")
+	cmd.Flags().StringVar(&flags.at, "at", "", "show who held at this `TIME`")
+	cmd.Flags().IntVar(&flags.limit, "limit", 100, "show the newest `N` events")
+	return cmd
+}
+
+// query returns what the flags and the argument ask for. Times without a zone are in that of now.
+func (f historyFlags) query(subject string, now time.Time) (q client.HistoryQuery, err error) {
+	q.Limit, q.Name = f.limit, subject
+	if strings.HasSuffix(subject, "/") {
+		q.Name, q.Prefix = "", subject
+	}
+	var at time.Time
+	var errs [3]error
+	q.Since, errs[0] = parseTime("--since", f.since, now)
+	q.Until, errs[1] = parseTime("--until", f.until, now)
+	at, errs[2] = parseTime("--at", f.at, now)
+	switch err := cmp.Or(errs[:]...); {
+	case err != nil:
+		return q, err
+	case f.limit < 1:
+		return q, fmt.Errorf("--limit %d: want at least 1", f.limit)
+	case f.at != "" && (f.since != "" || f.until != ""):
+		return q, errors.New("--at cannot be used with --since or --until")
+	case f.at != "":
+		q.Since, q.Until = at, at
+	case f.until != "" && q.Until.Before(q.Since):
+		return q, errors.New("--until is before --since")
+	}
+	if q.Since.After(now) {
+		return q, fmt.Errorf("%s is in the future: it is %s here", q.Since.Format(zonedLayout), now.Format(zonedLayout))
+	}
+	return q, nil
+}
+
+const zonedLayout = time.DateTime + " MST"
+
+// parseTime parses the TIME of a flag. It is zero if text is empty.
+func parseTime(flag, text string, now time.Time) (time.Time, error) {
+	if text == "" {
+		return time.Time{}, nil
+	}
+	if ago, err := time.ParseDuration(text); err == nil && ago >= 0 {
+		return now.Add(-ago), nil
+	}
+	if number, ok := strings.CutSuffix(text, "d"); ok {
+		if days, err := strconv.ParseUint(number, 10, 16); err == nil {
+			return now.AddDate(0, 0, -int(days)), nil
+		}
+	}
+	for _, full := range []string{text, now.Format(time.DateOnly) + " " + text} {
+		for _, layout := range []string{time.RFC3339, time.DateTime, "2006-01-02 15:04", time.DateOnly} {
+			if t, err := time.ParseInLocation(layout, full, now.Location()); err == nil {
+				return t, nil
+			}
+		}
+	}
+	return time.Time{}, fmt.Errorf(`%s %q: want a time such as "2026-12-25 14:05" or 14:05, or a time ago such as 2h or 3d`, flag, text)
+}
+
+// historyResult is the result of "history".
+type historyResult struct {
+	client.History
+	query client.HistoryQuery
+	zone  *time.Location
+}
+
+// gapLine is a gap among the lines of events.
+type gapLine struct {
+	Kind string `json:"kind"` // "gap"
+	history.Gap
+}
+
+// stream prints gaps, holders and events one by one, and the other warnings to standard error.
+func (r historyResult) stream(a *app.App, format string) error {
+	for _, gap := range r.Gaps {
+		if err := a.PrintStream(format, gapLine{"gap", gap}, ""); err != nil {
+			return err
+		}
+	}
+	for _, e := range slices.Concat(r.Holders, r.Events) {
+		if err := a.PrintStream(format, e, ""); err != nil {
+			return err
+		}
+	}
+	a.Note(r.omissions()...)
+	return nil
+}
+
+func (r historyResult) Table(w io.Writer) {
+	instant := !r.query.Since.IsZero() && r.query.Since.Equal(r.query.Until)
+	if instant {
+		r.writeHolders(w)
+	} else {
+		r.writeEvents(w)
+	}
+
+	var warnings []string
+	for _, gap := range r.Gaps {
+		if gap.From.IsZero() {
+			warnings = append(warnings, fmt.Sprintf("No record before %s.", r.format(gap.To, time.DateTime)))
+		} else {
+			warnings = append(warnings, fmt.Sprintf("No record from %s to %s.", r.format(gap.From, time.DateTime), r.format(gap.To, time.DateTime)))
+		}
+	}
+	warnings = append(warnings, r.omissions()...)
+	if len(warnings) > 0 || !instant {
+		output.Row(w, "")
+	}
+	for _, warning := range warnings {
+		output.Row(w, "! "+warning)
+	}
+	if slices.ContainsFunc(r.Events, func(e history.Event) bool { return e.Late }) {
+		output.Row(w, `"<" marks what happened at some time before: the members saw it only later.`)
+	}
+	if !instant {
+		output.Row(w, "Writes refused by other fences (SQL, Redis, files, services) are not recorded.")
+	}
+}
+
+// omissions returns a sentence for each reason, besides gaps, why the result may not be all there is.
+func (r historyResult) omissions() (notes []string) {
+	if len(r.Unanswered) > 0 {
+		notes = append(notes, "No answer from "+output.Visible(strings.Join(r.Unanswered, ", "))+"; this is what the other members know.")
+	}
+	if r.Next != "" {
+		notes = append(notes, "There are earlier events: raise --limit, or set --until.")
+	}
+	if r.MoreHolders {
+		notes = append(notes, "There are more holders: give a longer prefix.")
+	}
+	return notes
+}
+
+// subject names the locks that were asked for.
+func (r historyResult) subject() string {
+	switch {
+	case r.query.Name != "":
+		return output.Visible(r.query.Name)
+	case r.query.Prefix != "":
+		return "the locks under " + output.Visible(r.query.Prefix)
+	}
+	return "all locks"
+}
+
+func (r historyResult) format(t time.Time, layout string) string { return t.In(r.zone).Format(layout) }
+
+// writeHolders answers who held at one time.
+func (r historyResult) writeHolders(w io.Writer) {
+	at := r.format(r.query.Since, zonedLayout)
+	switch {
+	case len(r.Gaps) > 0 && len(r.Holders) == 0:
+		output.Row(w, fmt.Sprintf("The holders of %s at %s are not known.", r.subject(), at))
+		return
+	case len(r.Gaps) > 0:
+		output.Row(w, fmt.Sprintf("The holders of %s at %s are not known.", r.subject(), at))
+		output.Row(w, "These held before the gap:")
+	case len(r.Holders) == 0 && r.query.Name != "":
+		output.Row(w, fmt.Sprintf("Nobody held %s at %s.", r.subject(), at))
+		return
+	case len(r.Holders) == 0:
+		output.Row(w, fmt.Sprintf("At %s, %s were free.", at, r.subject()))
+		return
+	default:
+		output.Row(w, fmt.Sprintf("Holders of %s at %s:", r.subject(), at))
+	}
+	output.Row(w, "")
+	row := r.rowWriter(w, r.Holders)
+	row(nil, "LOCK", "TOKEN", "OWNER", "MODE", "GRANTED")
+	for _, h := range r.Holders {
+		granted := "?"
+		if !h.Granted.IsZero() {
+			granted = r.format(h.Granted, time.DateTime)
+		}
+		row(nil, output.Visible(h.Lock), h.Token.String(), output.VisibleOr(h.Owner, "?"), string(h.Mode), granted)
+	}
+}
+
+// writeEvents lists who held at the beginning of the period, and what happened then.
+func (r historyResult) writeEvents(w io.Writer) {
+	events := slices.Concat(r.Holders, r.Events)
+	for i := range r.Holders {
+		events[i].Time = r.Since
+	}
+	if len(events) == 0 {
+		output.Row(w, fmt.Sprintf("No events of %s are recorded%s.", r.subject(), r.period()))
+		if r.query.Name != "" {
+			output.Row(w, fmt.Sprintf("For the locks below that name, ask for %s/", r.subject()))
+		}
+		return
+	}
+
+	// The title has what all times have in common.
+	first, last := events[0].Time, events[len(events)-1].Time
+	layout, title := time.TimeOnly, r.format(first, "on 2006-01-02 (MST)")
+	if r.format(first, time.DateOnly) != r.format(last, time.DateOnly) {
+		layout, title = "Jan 02 "+time.TimeOnly, r.format(first, "from 2006-01-02 (MST)")
+	}
+	if r.format(first, "MST") != r.format(last, "MST") {
+		layout += " MST"
+	}
+	output.Row(w, fmt.Sprintf("History of %s %s:", r.subject(), title))
+	output.Row(w, "")
+
+	row := r.rowWriter(w, events)
+	row([]string{"TIME", "EVENT"}, "LOCK", "TOKEN", "OWNER", "MODE", output.Optional("HELD FOR"))
+	for _, e := range events {
+		at, held := r.format(e.Time, layout), ""
+		switch {
+		case e.Late:
+			at = "<" + at
+		case !e.Granted.IsZero():
+			held = heldFor(e.Time.Sub(e.Granted))
+		}
+		rest := []string{held}
+		if e.Kind == history.Broken {
+			rest = append(rest, breakNote(e))
+		}
+		row([]string{at, string(e.Kind)}, output.Visible(e.Lock), e.Token.String(), output.VisibleOr(e.Owner, "?"), string(e.Mode), rest...)
+	}
+}
+
+// period describes the times that were asked for, after a space, or is empty.
+func (r historyResult) period() (text string) {
+	if !r.query.Since.IsZero() {
+		text += " since " + r.format(r.query.Since, zonedLayout)
+	}
+	if !r.query.Until.IsZero() {
+		text += " until " + r.format(r.query.Until, zonedLayout)
+	}
+	return text
+}
+
+// rowWriter returns a function that writes a row about a claim. It leaves out the lock if only one was asked
+// for, and the mode if all events are about exclusive claims.
+func (r historyResult) rowWriter(w io.Writer, events []history.Event) func(before []string, lock, token, owner, mode string, after ...string) {
+	modes := slices.ContainsFunc(events, func(e history.Event) bool { return e.Mode == keys.Shared || e.Mode == keys.Permit })
+	return func(cells []string, lock, token, owner, mode string, after ...string) {
+		if r.query.Name == "" {
+			cells = append(cells, lock)
+		}
+		cells = append(cells, token, owner)
+		if modes {
+			cells = append(cells, mode)
+		}
+		output.Row(w, append(cells, after...)...)
+	}
+}
+
+// heldFor formats how long a claim has held, no more precisely than the history knows it.
+func heldFor(d time.Duration) string {
+	if d < time.Second {
+		return "<1s"
+	}
+	return d.Round(time.Second).String()
+}
+
+// breakNote says who broke a claim, and why.
+func breakNote(e history.Event) string {
+	if e.User == "" && e.By == "" && e.Reason == "" {
+		return "deleted with another tool, by somebody unknown"
+	}
+	note := keys.BreakValue{User: e.User, By: e.By, Reason: e.Reason}.String()
+	if e.Waiting {
+		return "still waiting when it was " + note
+	}
+	return note
+}
