@@ -1,72 +1,134 @@
 package client
 
+// A break is one transaction. It deletes the claim, closes the fence if the claim held the lock
+// exclusively, and puts a record of who did it and why, under a lease of its own.
+//
+// The victim and watchers read that record. So does the breaker: a record under its own lease shows
+// that an attempt without an answer was applied, which makes a break safe to retry.
+
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client/internal/conn"
+	"github.com/fencelock/fencelock/client/internal/lease"
 	"github.com/fencelock/fencelock/client/internal/queue"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
 )
 
+// BrokenError says who has broken a claim, and why: it has the fields Lock, Token, User, By and Reason.
+// Find it with [errors.As]. It comes with the error that says what to do: ErrLost for a session's lock or
+// a waiter, ErrNotHeld for a hold, and ErrStale or ErrNotHeld from the store.
+//
+// It is absent if the break is more than an hour old, if the store was full, or if the session was
+// lost before the holder noticed the break. The cause of a lock's context also lacks it if the cluster
+// is slow, because the holder has to stop first; Unlock then looks again.
+type BrokenError = keys.BrokenError
+
+// BreakRequest says which claim to break, and why.
+type BreakRequest struct {
+	Name      string
+	Semaphore bool // Name is that of a semaphore
+	Token     fencing.Token
+
+	Reason string // for people: one line of at most 512 bytes; may be empty
+	By     string // for whom a service breaks the claim, such as its caller's address; default Config.Owner
+}
+
 // Break takes a lock away from the client whose claim has this token. It deletes the
 // claim. If the claim held the lock exclusively, the store's fence refuses the token from
-// then on. The client notices the break within a second.
+// then on. The client notices the break within a second, and gets a [*BrokenError] with the
+// authenticated user, Config.Owner and the reason: one line of at most 512 bytes, or "".
 //
 // SQL, Redis, files and other resources do not learn of a break. They refuse the client
 // as soon as the next holder has used them.
 //
 // A waiter that is broken finds out when the claim ahead of it ends, and otherwise within 20 s.
 //
-// Break returns ErrNotHeld if no claim has the token, ErrUncertain or ErrUnavailable.
+// Break returns ErrNotHeld if no claim has the token, ErrMalformed for an invalid reason,
+// ErrUnavailable, or ErrUncertain, after which it is safe to call it again.
 func (c *Client) Break(ctx context.Context, name string, token fencing.Token, reason string) error {
-	return c.breakClaim(ctx, c.queue(name, keys.Exclusive), token, reason)
+	return c.BreakClaim(ctx, BreakRequest{Name: name, Token: token, Reason: reason})
 }
 
 // BreakPermit is like [Client.Break], for a claim on a semaphore. No fence knows about permits.
 func (c *Client) BreakPermit(ctx context.Context, name string, token fencing.Token, reason string) error {
-	return c.breakClaim(ctx, c.queue(name, keys.Permit), token, reason)
+	return c.BreakClaim(ctx, BreakRequest{Name: name, Semaphore: true, Token: token, Reason: reason})
 }
 
-func (c *Client) breakClaim(ctx context.Context, q queue.Queue, token fencing.Token, reason string) error {
-	if err := keys.CheckBreakReason(reason); err != nil {
+// BreakClaim is Break or BreakPermit, for a service that breaks claims for others.
+func (c *Client) BreakClaim(ctx context.Context, req BreakRequest) error {
+	if err := cmp.Or(keys.CheckName(req.Name), keys.CheckBreakReason(req.Reason)); err != nil {
 		return err
 	}
-	if err := keys.CheckName(q.Lock); err != nil {
-		return err
+	b := breaker{
+		client: c,
+		op:     fmt.Sprintf("break %q, token %v", req.Name, req.Token),
+		victim: queue.Entry{Queue: c.queue(req.Name, keys.Exclusive), Token: req.Token},
+		record: keys.BreakValue{By: cmp.Or(req.By, c.config.Owner), Reason: req.Reason},
 	}
-	op := fmt.Sprintf("break %q, token %v", q.Lock, token)
-	if !token.Valid() {
-		return fmt.Errorf("%s: %w: tokens are greater than zero", op, ErrNotHeld)
+	if req.Semaphore {
+		b.victim.Mode = keys.Permit
 	}
-	return c.whileOpen(ctx, func(ctx context.Context) error {
-		ctx, cancel := c.conn.WithTimeout(ctx)
-		defer cancel()
-		for {
-			if done, err := c.breakOnce(ctx, op, q, token); done || err != nil {
-				return err
-			}
+	if !req.Token.Valid() {
+		return fmt.Errorf("%s: %w: tokens are greater than zero", b.op, ErrNotHeld)
+	}
+	return c.whileOpen(ctx, b.run)
+}
+
+// breaker is the state of one call that breaks a claim.
+type breaker struct {
+	client *Client
+	op     string
+	victim queue.Entry // without its key
+	record keys.BreakValue
+
+	lease     *lease.Lease // of the record; nil until the claim has been found
+	uncertain error        // of an attempt that may have been applied, or may still be
+}
+
+func (b *breaker) run(ctx context.Context) error {
+	ctx, cancel := b.client.conn.WithTimeout(ctx)
+	defer cancel()
+	var backoff conn.Backoff
+	for {
+		done, err := b.attempt(ctx)
+		switch {
+		case done:
+			return nil
+		case err == nil && (b.uncertain == nil || backoff.Sleep(ctx)):
+			continue
+		case b.uncertain != nil && !errors.Is(err, ErrNotHeld):
+			return b.uncertain
+		case b.lease != nil && !errors.Is(err, ErrUncertain):
+			b.client.revoke(ctx, b.lease)
 		}
-	})
+		return err
+	}
 }
 
-// breakOnce finds a claim and deletes it. It returns false if anything has changed in between.
+// attempt finds the claim and deletes it. It returns false and no error if anything has changed in between,
+// or if no answer came.
 //
 // It closes the fence only if the claim is exclusive and holds the lock. Closing it above the token
 // of a waiter or a shared holder would refuse the current holders, too.
-func (c *Client) breakOnce(ctx context.Context, op string, q queue.Queue, token fencing.Token) (done bool, err error) {
-	fenceKey := c.space.Fence(q.Lock)
-	resp, err := c.conn.Read(ctx, op, conn.Txn{Then: []clientv3.Op{q.Tail(token), clientv3.OpGet(fenceKey)}})
+func (b *breaker) attempt(ctx context.Context) (done bool, err error) {
+	c, q, token := b.client, b.victim.Queue, b.victim.Token
+	fenceKey, recordKey := c.space.Fence(q.Lock), breakKey(b.victim)
+	resp, err := c.conn.Read(ctx, b.op, conn.Txn{Then: []clientv3.Op{q.Tail(token), clientv3.OpGet(fenceKey), clientv3.OpGet(recordKey)}})
 	if err != nil {
 		return false, err
 	}
 	if first(resp, 0).GetCreateRevision() != int64(token) {
-		return false, fmt.Errorf("%s: %w: no claim has this token; inspect the lock to see who holds it now", op, ErrNotHeld)
+		return b.claimGone(first(resp, 2))
 	}
 	claim, fence := queue.Decode(q.Lock, first(resp, 0)), first(resp, 1)
 
@@ -83,18 +145,63 @@ func (c *Client) breakOnce(ctx context.Context, op string, q queue.Queue, token 
 		}
 	}
 
-	// It is not hedged: a duplicate that came first would look as if somebody else had ended the claim.
-	resp, err = c.conn.Etcd.Txn(ctx).If(ifs...).Then(then...).Commit()
-	if errors.Is(err, rpctypes.ErrNoSpace) {
-		// A full store refuses the put. The fence stays open, but every operation also compares its
-		// claim. If this compare fails, the refused transaction is the one that filled the store, and
-		// was applied; or the claim has just ended. It is gone either way.
+	if b.lease == nil {
+		b.lease, err = c.grantLease(ctx, b.op, keys.BreakTTL)
+	}
+	if err == nil {
+		then = append(then, clientv3.OpPut(recordKey, b.record.Encode(), clientv3.WithLease(b.lease.ID)))
+		resp, err = c.conn.Etcd.Txn(ctx).If(ifs...).Then(then...).Commit()
+	}
+	switch {
+	case err == nil:
+		return resp.Succeeded, nil
+	case errors.Is(err, rpctypes.ErrNoSpace):
+		// A full store refuses leases and puts. There is no record, and the fence stays open, but every
+		// operation also compares its claim. If this compare fails, the refused transaction is the one that
+		// filled the store, and was applied; or the claim has just ended. It is gone either way.
 		if _, err = c.conn.Etcd.Txn(ctx).If(ifs[0]).Then(then[0]).Commit(); err == nil {
 			return true, nil
 		}
+	case b.lease == nil:
+		return false, err
+	case conn.Transient(err):
+		b.uncertain = c.conn.WriteError(ctx, b.op, err)
+		return false, nil
 	}
+	return false, c.conn.WriteError(ctx, b.op, err)
+}
+
+// claimGone returns the result of a break whose claim does not exist, given the record of its break, if any.
+func (b *breaker) claimGone(record *mvccpb.KeyValue) (done bool, err error) {
+	if b.lease != nil && record.GetLease() == int64(b.lease.ID) {
+		return true, nil
+	}
+	why := cmp.Or(keys.Broken(b.victim.Lock, b.victim.Token, record.GetValue()), errors.New("no claim has this token"))
+	return false, fmt.Errorf("%s: %w: %w; inspect the lock to see who holds it now", b.op, ErrNotHeld, why)
+}
+
+func breakKey(e queue.Entry) string { return e.Space.Break(e.Lock, e.Mode == keys.Permit, e.Token) }
+
+// findBreakTimeout is how long an error waits to be explained by the record of a break.
+const findBreakTimeout = 2 * time.Second
+
+// findBreak returns a *BrokenError if one of the claims, which are gone, was broken. It returns nil
+// if there is no record of that, or if it cannot be read.
+func (c *Client) findBreak(ctx context.Context, claims ...queue.Entry) error {
+	ctx, cancel := context.WithTimeout(ctx, findBreakTimeout)
+	defer cancel()
+	var reads []clientv3.Op
+	for _, e := range claims {
+		reads = append(reads, clientv3.OpGet(breakKey(e)))
+	}
+	resp, err := c.conn.Read(ctx, "read who broke it", conn.Txn{Then: reads})
 	if err != nil {
-		return false, c.conn.WriteError(ctx, op, err)
+		return nil
 	}
-	return resp.Succeeded, nil
+	for i, e := range claims {
+		if broken := keys.Broken(e.Lock, e.Token, first(resp, i).GetValue()); broken != nil {
+			return broken
+		}
+	}
+	return nil
 }

@@ -221,6 +221,9 @@ func (t *detachedTicket) withdraw(ctx context.Context, failure error) error {
 	c := t.client
 	switch {
 	case errors.Is(failure, queue.ErrClaimGone):
+		if broken := c.findBreak(ctx, t.entries...); broken != nil {
+			return fmt.Errorf("%w: %w: %w", ErrNotHeld, failure, broken)
+		}
 		return cmp.Or(t.whyGone(ctx), t.ended())
 	case errors.Is(failure, ErrLocked) && t.claim.Tentative:
 		now, err := c.deleteIfUnchanged(context.WithoutCancel(ctx), t.queue(t.asked.Name), t.claim)

@@ -24,8 +24,8 @@ var (
 	ErrLocked = errors.New("locked")
 
 	// ErrLost means that the lock, or a place in its queue, was lost: the session ended,
-	// or the claim was broken. Stop the work. Locking again returns a new handle with a
-	// new token.
+	// or the claim was broken (see [BrokenError]). Stop the work. Locking again returns a
+	// new handle with a new token.
 	ErrLost = lease.ErrLost
 
 	// ErrReentrant means that the context already carries this lock. Locks are not

@@ -152,6 +152,8 @@ func (h *handle) Unlock(ctx context.Context) error {
 	if err == nil {
 		err = h.awaitDeletions(ctx, deletions)
 		h.observeEnd(held)
+	} else if errors.Is(err, errClaimGone) { // the holder was stopped before the break's record could be read
+		err = h.wasLost(h.claimGone(context.WithoutCancel(ctx)))
 	}
 	if err != nil {
 		return fmt.Errorf("release %v: %w", h.ticket.request, err)
@@ -207,34 +209,41 @@ func (h *handle) awaitDeletions(ctx context.Context, deletions []*journal.Write)
 		case deletion.Err != nil: // also if the session was closed: its lease may not have ended yet
 			return fmt.Errorf("%w: %w", ErrUncertain, deletion.Err)
 		case !deletion.Applied:
-			return h.wasLost(h.claimGone())
+			return h.wasLost(h.claimGone(context.WithoutCancel(ctx)))
 		}
 	}
 	return nil
 }
+
+// stopTimeout is how long a holder whose claim is gone goes on while the reason is looked for. Together with the
+// Monitor's delay, it is less than a second.
+const stopTimeout = 400 * time.Millisecond
+
+// errClaimGone is part of the error for a deleted claim of which no break is known.
+var errClaimGone = errors.New("is gone: it was broken, or the session's lease ended")
 
 // claimDeleted ends a handle of which somebody else has deleted a claim. A quick renewal first finds
 // out whether the whole lease has ended.
 func (h *handle) claimDeleted() {
 	s := h.session
 	s.client.background(func() {
-		ctx, cancel := context.WithTimeout(h.ctx, withdrawTimeout)
+		ctx, cancel := context.WithTimeout(h.ctx, stopTimeout)
 		defer cancel()
-		switch _, err := s.lease.Renew(ctx); {
-		case errors.Is(err, lease.ErrGone):
+		if _, err := s.lease.Renew(ctx); errors.Is(err, lease.ErrGone) {
 			s.lose(err)
-		case err == nil:
-			h.lose(fmt.Errorf("%w: the claim of token %v is gone: it was broken", ErrLost, h.ticket.token()))
-		case h.ctx.Err() == nil:
-			h.lose(h.claimGone())
+		} else if h.ctx.Err() == nil {
+			h.lose(h.claimGone(ctx))
 		}
 	})
 }
 
 // claimGone returns the error for a claim that somebody else has deleted.
-func (h *handle) claimGone() error {
+func (h *handle) claimGone(ctx context.Context) error {
+	if broken := h.session.client.findBreak(ctx, h.ticket.entries...); broken != nil {
+		return fmt.Errorf("%w: %w", ErrLost, broken)
+	}
 	h.session.keeper.RenewNow() // to find out whether the whole lease is gone
-	return fmt.Errorf("%w: the claim of token %v is gone: it was broken, or the session's lease ended", ErrLost, h.ticket.token())
+	return fmt.Errorf("%w: the claim of token %v %w", ErrLost, h.ticket.token(), errClaimGone)
 }
 
 // wasLost corrects the reason why the handle ended: it was lost, not released.

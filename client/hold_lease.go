@@ -44,6 +44,11 @@ func (c *Client) findHold(ctx context.Context, q queue.Queue, read clientv3.Op, 
 	}
 	found := queue.Found(resp.Responses[0])
 	if len(found) == 0 || token != 0 && found[0].CreateRevision != int64(token) {
+		if token != 0 {
+			if broken := c.findBreak(ctx, queue.Entry{Queue: q, Token: token}); broken != nil {
+				return holdClaim{}, false, fmt.Errorf("%w: %v: %w", ErrNotHeld, q, broken)
+			}
+		}
 		return holdClaim{}, false, fmt.Errorf("%w: there is no such claim on %v: it was released or broken, or its time has run out",
 			ErrNotHeld, q)
 	}

@@ -228,7 +228,8 @@ func (t *holdTicket) withdraw(ctx context.Context, failure error) error {
 func (t *holdTicket) explain(ctx context.Context, err error, leftBehind bool) error {
 	switch {
 	case errors.Is(err, ErrNotHeld), errors.Is(err, queue.ErrClaimGone):
-		return fmt.Errorf("%w: the claim left the queue while it waited: its time ran out, or somebody broke it", ErrUnavailable)
+		why := cmp.Or(t.client.findBreak(ctx, t.entries...), errors.New("its time ran out, or somebody broke it"))
+		return fmt.Errorf("%w: the claim left the queue while it waited: %w", ErrUnavailable, why)
 	case t.token() == 0, errors.Is(err, ErrLocked): // no claim is known, or it does not hold
 		return err
 	case !t.granted && !errors.Is(err, ErrUnavailable):

@@ -123,7 +123,7 @@ func (l *Lock) finishRun(started Run, result error) (Run, error) {
 	case l.Err() != nil:
 		err = l.Err()
 	case errors.Is(err, ErrStale), errors.Is(err, ErrNotHeld):
-		err = l.claimGone()
+		err = l.claimGone(context.WithoutCancel(ctx))
 	}
 	started.Outcome = keys.Interrupted
 	return started, errors.Join(result, fmt.Errorf("job %q has run, but its result may not be recorded: %w", l.Name(), err))

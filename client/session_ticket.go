@@ -202,6 +202,9 @@ func (t *sessionTicket) explain(ctx context.Context, err error) error {
 	case lost != nil:
 		return fmt.Errorf("%v: %w", req, lost)
 	case errors.Is(err, queue.ErrClaimGone):
+		if broken := s.client.findBreak(ctx, t.entries...); broken != nil {
+			return fmt.Errorf("%w: %w: %w", ErrLost, err, broken)
+		}
 		s.keeper.RenewNow() // to find out whether the whole lease is gone
 		return fmt.Errorf("%w: %w: it was broken, or the session's lease ended", ErrLost, err)
 	case errors.Is(ended, context.DeadlineExceeded):

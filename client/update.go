@@ -184,7 +184,7 @@ func (h *handle) updateAndRelease(caller context.Context, u *update) (conflict b
 	}
 	conflict, err = set.TryUpdate(caller, u.run(ctx))
 	if err != nil && refused.Load() && h.session.Err() == nil {
-		lost := h.claimGone()
+		lost := h.claimGone(caller)
 		h.lose(lost)
 		return false, fmt.Errorf("update %v: %w", u.request, lost)
 	}

@@ -25,6 +25,10 @@ func (m *Member) MetricsAddr() string {
 // startMonitor starts to serve ListenMetrics. It comes first, since the other steps of a start may take long.
 func (m *Member) startMonitor() error {
 	m.stats = monitor.NewCounter(m.count)
+	m.breaks = prometheus.NewCounter(prometheus.CounterOpts{
+		Name: "fencelock_breaks_total",
+		Help: "Claims that were broken through this member; add up the members. Breaks in a full store are not counted.",
+	})
 	m.expiry = monitor.NewExpiry(m.certFiles(), m.log)
 	if m.cfg.ListenMetrics == "" {
 		return nil
@@ -33,7 +37,7 @@ func (m *Member) startMonitor() error {
 		Name: "fencelock_log_lines_dropped_total",
 		Help: "Lines that were dropped because the log was not read fast enough.",
 	}, func() float64 { return float64(logqueue.Of(m.log).Dropped()) })
-	metrics := []prometheus.Collector{monitor.NewCollector(m.stats), m.expiry, dropped}
+	metrics := []prometheus.Collector{monitor.NewCollector(m.stats), m.expiry, m.breaks, dropped}
 	server, err := monitor.Listen(monitor.Config{
 		Address: m.cfg.ListenMetrics,
 		Alive:   m.checkAlive,

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.uber.org/zap"
@@ -45,6 +46,7 @@ type Member struct {
 	stalls      *stall.Detector
 	recorder    *recorder.Recorder // nil: no history
 	stats       *monitor.Counter
+	breaks      prometheus.Counter
 	expiry      *monitor.Expiry // of the certificates
 	monitor     *monitor.Server // nil: none
 

@@ -164,6 +164,7 @@ func (m *Member) startEtcd() error {
 		admission.Options(admission.Config{
 			Server:       func() *etcdserver.EtcdServer { return m.node.Server },
 			LeaseKeys:    func(id int64) int { return leases.KeyCount(m.node.Server, id) },
+			Breaks:       m.breaks,
 			Election:     m.cfg.Election,
 			PasswordCost: m.cfg.PasswordCost,
 			RootLease:    defrag.LeaseID,

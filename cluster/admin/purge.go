@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
 )
 
@@ -30,6 +31,9 @@ import (
 //   - If the lock has a holder, that this claim still exists. The transaction deletes it, and
 //     tokens are not reused. Comparing the fence would never succeed against a busy holder.
 //   - Otherwise the first condition, with the revision at which the last attempt failed.
+//
+// The same transaction puts the record of a break for each claim that was read just before, unless
+// the store is full.
 
 const (
 	// A commit ends with purgeBatch locks, of at most 128 operations that etcd allows, or
@@ -39,6 +43,10 @@ const (
 
 	// forceAttempts bounds the commits for a lock whose users keep changing.
 	forceAttempts = 10
+
+	// recordedClaims is how many claims of a queue get the record of a break, the oldest first. They
+	// share the limit of 128 operations with the batch that they are nested in.
+	recordedClaims = 64
 )
 
 // Purge selects the locks to delete.
@@ -47,6 +55,8 @@ type Purge struct {
 	Name   string // of one lock and semaphore
 	Prefix bool   // Name is the beginning of names
 	Force  bool   // also delete claims
+
+	Break keys.BreakValue // what their owners are told; members set the User
 }
 
 // Purged is the result of a purge.
@@ -92,6 +102,7 @@ type purgeRun struct {
 	Purge
 	client *Client
 	began  int64 // the store's revision
+	full   bool  // the store has refused the records of breaks
 
 	batch []target
 	keys  int // seen since the last commit
@@ -170,13 +181,21 @@ type attempt struct {
 
 // delete makes the attempts, and returns the next ones for the locks and semaphores in use.
 func (r *purgeRun) delete(ctx context.Context, batch []attempt) (retries []attempt, err error) {
+	records, err := r.breakRecords(ctx, batch)
+	if err != nil {
+		return nil, err
+	}
 	var deletions []clientv3.Op
 	for _, a := range batch {
-		deletions = append(deletions, r.deletion(a))
+		deletions = append(deletions, r.deletion(a, records[a.target]))
 	}
 	deleting, cancel := context.WithTimeout(ctx, r.client.timeout)
 	defer cancel()
 	resp, err := r.client.etcd.Txn(deleting).Then(deletions...).Commit()
+	if errors.Is(err, rpctypes.ErrNoSpace) && len(records) > 0 {
+		r.full = true
+		return r.delete(ctx, batch)
+	}
 	if errors.Is(err, rpctypes.ErrRequestTooLarge) && len(batch) > 1 {
 		for _, a := range batch { // members limit what a request reads, unless it has few ranges
 			retry, err := r.delete(ctx, []attempt{a})
@@ -194,7 +213,7 @@ func (r *purgeRun) delete(ctx context.Context, batch []attempt) (retries []attem
 		switch result := resp.Responses[i].GetResponseTxn(); {
 		case result.Succeeded:
 			for _, op := range result.Responses {
-				r.done.Keys += op.GetResponseDeleteRange().Deleted
+				r.done.Keys += op.GetResponseDeleteRange().GetDeleted()
 			}
 			if a.kind == wholeLock {
 				r.done.Records += result.Responses[0].GetResponseDeleteRange().Deleted
@@ -210,9 +229,61 @@ func (r *purgeRun) delete(ctx context.Context, batch []attempt) (retries []attem
 	return retries, nil
 }
 
+// breakRecords reads the claims that a forced purge is about to delete, and returns the operations that
+// record their breaks. Each applies only if its claim still exists.
+func (r *purgeRun) breakRecords(ctx context.Context, batch []attempt) (map[target][]clientv3.Op, error) {
+	if !r.Force || r.full {
+		return nil, nil
+	}
+	records := map[target][]clientv3.Op{}
+	lease := clientv3.NoLease
+	for _, a := range batch {
+		queue := r.Space.Queue(a.name)
+		if a.kind == wholeSemaphore {
+			queue = r.Space.Permits(a.name)
+		} else if a.kind == singleKey {
+			continue
+		}
+		claims, err := read(ctx, r.client, "read claims", func(ctx context.Context) (*clientv3.GetResponse, error) {
+			return r.client.etcd.Get(ctx, queue, clientv3.WithPrefix(), clientv3.WithKeysOnly(),
+				clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortAscend), clientv3.WithLimit(recordedClaims))
+		})
+		if err != nil {
+			return nil, err
+		}
+		if len(claims.Kvs) > 0 && lease == clientv3.NoLease {
+			if lease, err = r.grantBreakLease(ctx); err != nil || r.full {
+				return nil, err
+			}
+		}
+		for _, claim := range claims.Kvs {
+			key := r.Space.Break(a.name, a.kind == wholeSemaphore, fencing.Token(claim.CreateRevision))
+			exists := clientv3.Compare(clientv3.CreateRevision(string(claim.Key)), "=", claim.CreateRevision)
+			put := clientv3.OpPut(key, r.Break.Encode(), clientv3.WithLease(lease))
+			records[a.target] = append(records[a.target], clientv3.OpTxn([]clientv3.Cmp{exists}, []clientv3.Op{put}, nil))
+		}
+	}
+	return records, nil
+}
+
+// grantBreakLease returns a lease for the records of breaks, or notes that the store is full.
+func (r *purgeRun) grantBreakLease(ctx context.Context) (clientv3.LeaseID, error) {
+	granted, err := read(ctx, r.client, "grant a lease", func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
+		return r.client.etcd.Grant(ctx, int64(keys.BreakTTL.Seconds()))
+	})
+	if errors.Is(err, rpctypes.ErrNoSpace) {
+		r.full = true
+		return clientv3.NoLease, nil
+	}
+	if err != nil {
+		return clientv3.NoLease, err
+	}
+	return granted.ID, nil
+}
+
 // deletion returns the transaction for one attempt. For a lock, it deletes the records first. If
 // it fails for a lock or a semaphore, it reads the oldest claim.
-func (r *purgeRun) deletion(a attempt) clientv3.Op {
+func (r *purgeRun) deletion(a attempt, breakRecords []clientv3.Op) clientv3.Op {
 	space, name := r.Space, a.name
 	unchanged := func(key string) clientv3.Cmp { return clientv3.Compare(clientv3.ModRevision(key), "<", a.revision+1) }
 	below := func(prefix string) clientv3.Op { return clientv3.OpDelete(prefix, clientv3.WithPrefix()) }
@@ -227,6 +298,9 @@ func (r *purgeRun) deletion(a attempt) clientv3.Op {
 		default:
 			conditions = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(string(a.holder.Key)), "=", a.holder.CreateRevision)}
 		}
+		if len(breakRecords) > 0 { // etcd evaluates their compares before it deletes anything
+			deletes = append(deletes, clientv3.OpTxn(nil, breakRecords, nil))
+		}
 		oldest := clientv3.OpGet(queue, append(clientv3.WithFirstCreate(), clientv3.WithKeysOnly())...)
 		return clientv3.OpTxn(conditions, deletes, []clientv3.Op{oldest})
 	}
@@ -240,8 +314,9 @@ func (r *purgeRun) deletion(a attempt) clientv3.Op {
 			below(space.Permits(name)))
 	}
 	conditions := []clientv3.Cmp{unchanged(name)}
-	if space.Parse(name).Type == keys.SealKey {
-		// A session needs its seal for all its locks, whatever their names. It ends with the lease.
+	if typ := space.Parse(name).Type; typ == keys.SealKey || typ == keys.BreakKey {
+		// A session needs its seal for all its locks, whatever their names, and a victim the record of
+		// its break. Both end with their leases.
 		conditions = append(conditions, clientv3.Compare(clientv3.LeaseValue(name), "=", clientv3.NoLease))
 	}
 	return clientv3.OpTxn(conditions, []clientv3.Op{clientv3.OpDelete(name)}, nil)

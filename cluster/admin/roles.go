@@ -23,29 +23,40 @@ type Role struct {
 // Permission is the right to a range of keys. If To is empty, it is for the key From only.
 type Permission struct {
 	keys.Range
-	Type string // "read", "write" or "readwrite"
+	Type Access
 }
 
-// Prefixes returns the prefixes for which the role has all that [Client.GrantPrefix] gives, and its
-// other permissions.
-func (r Role) Prefixes(space keys.Space) (prefixes []string, others []Permission) {
-	lacks := func(part keys.Range) bool { return !slices.Contains(r.Permissions, Permission{part, "readwrite"}) }
-	covered := map[keys.Range]bool{}
+// Access is what a permission allows.
+type Access string
+
+// The kinds of access.
+const (
+	ReadWrite Access = "readwrite" // to take, break and write
+	ReadOnly  Access = "read"      // to look, and nothing else
+	WriteOnly Access = "write"     // only other tools grant it
+)
+
+// Prefixes returns the prefixes for which the role has all that [Client.GrantPrefix] gives, by their
+// access, and its other permissions.
+func (r Role) Prefixes(space keys.Space) (prefixes map[Access][]string, others []Permission) {
+	prefixes = map[Access][]string{}
+	covered := map[Permission]bool{}
 	for _, p := range r.Permissions {
 		prefix, ok := space.PrefixOf(p.Range)
-		if !ok || !strings.HasSuffix(prefix, "/") || covered[p.Range] {
+		if !ok || !strings.HasSuffix(prefix, "/") || covered[p] || p.Type == WriteOnly {
 			continue
 		}
 		ranges := space.Ranges(prefix)
+		lacks := func(part keys.Range) bool { return !slices.Contains(r.Permissions, Permission{part, p.Type}) }
 		if slices.ContainsFunc(ranges, lacks) {
 			continue
 		}
-		prefixes = append(prefixes, prefix)
+		prefixes[p.Type] = append(prefixes[p.Type], prefix)
 		for _, part := range ranges {
-			covered[part] = true
+			covered[Permission{part, p.Type}] = true
 		}
 	}
-	return prefixes, slices.DeleteFunc(slices.Clone(r.Permissions), func(p Permission) bool { return covered[p.Range] })
+	return prefixes, slices.DeleteFunc(slices.Clone(r.Permissions), func(p Permission) bool { return covered[p] })
 }
 
 // Role returns one role, or an error that matches [ErrNotFound].
@@ -59,7 +70,7 @@ func (c *Client) Role(ctx context.Context, name string) (Role, error) {
 	role := Role{Name: name}
 	for _, p := range resp.Perm {
 		r := keys.Range{From: string(p.Key), To: string(p.RangeEnd)}
-		role.Permissions = append(role.Permissions, Permission{r, strings.ToLower(p.PermType.String())})
+		role.Permissions = append(role.Permissions, Permission{r, Access(strings.ToLower(p.PermType.String()))})
 	}
 	return role, nil
 }
@@ -97,15 +108,19 @@ func (c *Client) DeleteRole(ctx context.Context, name string) error {
 	return c.write(ctx, "delete role "+name, func(ctx context.Context) (any, error) { return c.etcd.RoleDelete(ctx, name) })
 }
 
-// GrantPrefix lets a role read and write the queues, fences, records and semaphores under a prefix,
-// which must end with a slash. The prefix "orders/" does not include the lock "orders".
-func (c *Client) GrantPrefix(ctx context.Context, role string, space keys.Space, prefix string) error {
+// GrantPrefix gives a role access to the queues, fences, records and semaphores under a prefix, in place of the
+// access that it had. The prefix must end with a slash: "orders/" does not include the lock "orders".
+func (c *Client) GrantPrefix(ctx context.Context, role string, space keys.Space, prefix string, access Access) error {
 	if err := checkPrefix(prefix); err != nil {
+		return err
+	}
+	permission, err := clientv3.StrToPermissionType(string(access))
+	if err != nil {
 		return err
 	}
 	for _, r := range space.Ranges(prefix) {
 		err := c.write(ctx, fmt.Sprintf("grant keys from %s to role %s", r.From, role), func(ctx context.Context) (any, error) {
-			return c.etcd.RoleGrantPermission(ctx, role, r.From, r.To, clientv3.PermissionType(clientv3.PermReadWrite))
+			return c.etcd.RoleGrantPermission(ctx, role, r.From, r.To, permission)
 		})
 		if err != nil {
 			return err

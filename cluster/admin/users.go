@@ -106,9 +106,10 @@ func (c *Client) RevokeRole(ctx context.Context, user, role string) error {
 // OwnRole returns the name of the role that [Client.Grant] creates for a user.
 func OwnRole(user string) string { return user + ".locks" }
 
-// Grant lets a user work with the locks under a prefix, through its [OwnRole]. If the user does not
+// Grant gives a user access to the locks under a prefix, through its [OwnRole]. If the user does not
 // exist, Grant calls password and adds it, as [Client.AddUser] does.
-func (c *Client) Grant(ctx context.Context, user string, space keys.Space, prefix string, password func() (string, error)) error {
+func (c *Client) Grant(ctx context.Context, user string, space keys.Space, prefix string, access Access,
+	password func() (string, error)) error {
 	if err := errors.Join(checkPrefix(prefix), CheckName(user)); err != nil {
 		return err
 	}
@@ -122,7 +123,7 @@ func (c *Client) Grant(ctx context.Context, user string, space keys.Space, prefi
 	if err := c.ensureRole(ctx, role); err != nil {
 		return err
 	}
-	if err := c.GrantPrefix(ctx, role, space, prefix); err != nil {
+	if err := c.GrantPrefix(ctx, role, space, prefix, access); err != nil {
 		return err
 	}
 	return c.GrantRole(ctx, user, role)

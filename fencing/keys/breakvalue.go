@@ -21,6 +21,9 @@ const (
 	BreakTTL = time.Hour + 7*time.Second
 )
 
+// IsBreakLease reports whether a lease that was granted for ttl seconds is that of a break's record.
+func IsBreakLease(ttl int64) bool { return ttl == int64(BreakTTL/time.Second) }
+
 // BreakValue is the record of a break, in JSON. It is put under [Space.Break] by the transaction
 // that deletes the claim.
 type BreakValue struct {
@@ -69,6 +72,26 @@ func DecodeBreak(value []byte) (BreakValue, error) {
 			show(string(value)))
 	}
 	return BreakValue{User: printable(v.User), By: printable(v.By), Reason: printable(v.Reason)}, nil
+}
+
+// BrokenError says who has broken a claim, and why. It is returned together with an error that says
+// what to do, such as [fencing.ErrNotHeld].
+type BrokenError struct {
+	BreakValue
+	Lock  string // or semaphore
+	Token fencing.Token
+}
+
+// Error names the token, the breaker and the reason.
+func (e *BrokenError) Error() string { return fmt.Sprintf("token %v was %v", e.Token, e.BreakValue) }
+
+// Broken returns the [*BrokenError] for a stored record, or nil if record is empty or invalid.
+func Broken(lock string, token fencing.Token, record []byte) error {
+	v, err := DecodeBreak(record)
+	if err != nil {
+		return nil
+	}
+	return &BrokenError{BreakValue: v, Lock: lock, Token: token}
 }
 
 // CheckBreakReason reports whether a reason is one line of UTF-8, of at most [MaxBreakReason]

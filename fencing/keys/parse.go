@@ -93,11 +93,11 @@ func typeOf(dir, rest string) (typ KeyType, name string) {
 
 // cutBreak splits "<name>/@broken/<token>".
 func cutBreak(text string) (name string, token fencing.Token, ok bool) {
-	i := strings.LastIndex(text, breakSegment)
+	i := strings.LastIndex(text, BreakSegment)
 	if i < 0 {
 		return "", 0, false
 	}
-	digits := text[i+len(breakSegment):]
+	digits := text[i+len(BreakSegment):]
 	token, err := fencing.ParseToken(digits)
 	return text[:i], token, err == nil && token.String() == digits
 }

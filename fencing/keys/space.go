@@ -13,8 +13,8 @@ const DefaultNamespace = "fencelock/"
 // separator ends a lock's name inside a key. No name contains it.
 const separator = "/@/"
 
-// breakSegment stands between a name and a token in the key of a break's record.
-const breakSegment = "/@broken/"
+// BreakSegment stands between a name and a token in the key of a break's record.
+const BreakSegment = "/@broken/"
 
 // Space returns the keys of one namespace. Create it with [NewSpace]; the zero Space is
 // invalid.
@@ -103,7 +103,7 @@ func (s Space) Break(name string, semaphore bool, token fencing.Token) string {
 
 // breaks returns the prefix of all records of breaks on one lock or semaphore.
 func (s Space) breaks(name string, semaphore bool) string {
-	return s.prefix + SealAt(name, semaphore) + breakSegment
+	return s.prefix + SealAt(name, semaphore) + BreakSegment
 }
 
 // BreakOf is the inverse of [Space.Break]. For other keys, ok is false.

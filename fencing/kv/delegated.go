@@ -79,7 +79,7 @@ func (d *delegate) lookup(ctx context.Context, op string) error {
 	if err := d.checkIssued(ctx, op, claim); err != nil {
 		return err
 	}
-	if err := kv.checkState(state); err != nil {
+	if err := kv.checkState(ctx, state); err != nil {
 		return fmt.Errorf("%s: %w", req.Op, err)
 	}
 	kv.mu.Lock()
@@ -193,7 +193,7 @@ func (d *delegate) writeOnce(ctx context.Context, w write) (Response, error) {
 
 	// The compares also fail if a duplicate of this very request came first.
 	revision, err := d.appliedAt(ctx, w, name, resp)
-	refusal := d.refusal(req.Op, resp) // in any case, or the next write would compare the same revision
+	refusal := d.refusal(ctx, req.Op, resp) // in any case, or the next write would compare the same revision
 	switch {
 	case err != nil:
 		return Response{}, fmt.Errorf("%s: %w: %v", req.Op, fencing.ErrUncertain, err)
@@ -205,8 +205,8 @@ func (d *delegate) writeOnce(ctx context.Context, w write) (Response, error) {
 }
 
 // refusal is [Set.refusal], and learns from a conflict what the next attempt needs.
-func (d *delegate) refusal(op string, state Response) error {
-	err := Set{d.kv}.refusal(op, state)
+func (d *delegate) refusal(ctx context.Context, op string, state Response) error {
+	err := Set{d.kv}.refusal(ctx, op, state)
 	if errors.Is(err, ErrConflict) {
 		d.learn(state.Revision, state.first(stateFence).GetModRevision(), string(state.first(stateWriter).GetValue()))
 	}
@@ -300,7 +300,7 @@ func (d *delegate) barrier(ctx context.Context, op string, uncertain *write) err
 		kv.admitted(resp.Revision, resp.Revision)
 		return nil
 	}
-	if err := d.refusal(req.Op, resp); !errors.Is(err, ErrConflict) {
+	if err := d.refusal(ctx, req.Op, resp); !errors.Is(err, ErrConflict) {
 		return err
 	}
 	return nil

@@ -47,7 +47,7 @@ func (s Set) read(ctx context.Context, op string, reads ...clientv3.Op) (resp Re
 	case err != nil:
 		return Response{}, errors.Join(s[0].held(), err)
 	case !resp.Succeeded:
-		return Response{}, s.refusal(req.Op, resp)
+		return Response{}, s.refusal(ctx, req.Op, resp)
 	}
 	for i, kv := range s {
 		kv.admitted(resp.Revision, resp.first(len(reads)+i).GetModRevision())
@@ -97,7 +97,7 @@ func (s Set) commit(ctx context.Context, writes []write) (Response, error) {
 			return Response{}, err
 		}
 	}
-	return Response{}, s.refusal(req.Op, resp)
+	return Response{}, s.refusal(ctx, req.Op, resp)
 }
 
 // checkHeld refuses what can be refused without a request.
@@ -178,10 +178,10 @@ func (kv *KV) admitted(revision, fence int64) {
 }
 
 // refusal returns why the compares of a fenced request did not hold, given the state of each lock.
-func (s Set) refusal(op string, states Response) error {
+func (s Set) refusal(ctx context.Context, op string, states Response) error {
 	each := len(states.Results) / len(s)
 	for i, kv := range s {
-		if err := kv.checkState(Response{Results: states.Results[i*each:]}); err != nil {
+		if err := kv.checkState(ctx, Response{Results: states.Results[i*each:]}); err != nil {
 			return fmt.Errorf("%s: %w", op, err)
 		}
 	}
@@ -189,20 +189,38 @@ func (s Set) refusal(op string, states Response) error {
 }
 
 // checkState returns nil if the handle's claim holds the lock.
-func (kv *KV) checkState(state Response) error {
+func (kv *KV) checkState(ctx context.Context, state Response) error {
 	token, head := kv.seq.Token, state.first(stateHead)
 	highest, err := kv.overtakenBy(state.first(stateFence), head)
 	switch exists := state.first(stateClaim).GetCreateRevision() == int64(token); {
 	case err != nil:
 		return err
 	case highest >= token:
-		return &fencing.StaleError{Guard: kv.seq.Lock, Token: token, Highest: highest}
+		stale := &fencing.StaleError{Guard: kv.seq.Lock, Token: token, Highest: highest}
+		if broken := kv.findBreak(ctx); broken != nil {
+			return fmt.Errorf("%w: %w", broken, stale)
+		}
+		return stale
 	case !exists:
+		if broken := kv.findBreak(ctx); broken != nil {
+			return fmt.Errorf("%w: %w", fencing.ErrNotHeld, broken)
+		}
 		return fmt.Errorf("%w: the claim of token %v is gone: it was released, broken, or its session ended", fencing.ErrNotHeld, token)
 	case head.CreateRevision < int64(token) && !kv.shared:
 		return fmt.Errorf("%w: token %v still waits in the queue, behind token %v", fencing.ErrNotHeld, token, head.CreateRevision)
 	}
 	return nil
+}
+
+// findBreak returns a *keys.BrokenError if the handle's claim is known to have been broken, and otherwise nil.
+// It is a request of its own, so that only refused operations pay for it.
+func (kv *KV) findBreak(ctx context.Context) error {
+	read := clientv3.OpGet(kv.config.Space.Break(kv.seq.Lock, false, kv.seq.Token))
+	resp, err := kv.config.Backend.Read(ctx, Request{Op: "read who broke it", Then: []clientv3.Op{read}})
+	if err != nil {
+		return nil // the refusal stands without it
+	}
+	return keys.Broken(kv.seq.Lock, kv.seq.Token, resp.first(0).GetValue())
 }
 
 // overtakenBy returns a token that has overtaken the handle's: that of the fence, or that of

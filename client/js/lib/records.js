@@ -134,7 +134,7 @@ export class Records {
 
   #refusal(action, response) {
     if (response.status !== 409) return refusal(action, response)
-    this.#claim.broken()
+    this.#claim.broken(response)
     return this.#claim.signal.reason
   }
 }

@@ -60,6 +60,6 @@ function send(claim, method, query) {
 
 function errorOf(claim, response) {
   if (!["stale", "not-held"].includes(response.type)) return refusal(`run ${claim.name}`, response)
-  claim.broken()
+  claim.broken(response)
   return claim.signal.reason
 }

@@ -259,7 +259,7 @@ class Claim {
     try {
       const request = { method: "GET", expect: (response) => response.status === 204 }
       const response = await this.send("verify", request, this.signal)
-      if (response.status === 409) this.broken()
+      if (response.status === 409) this.broken(response)
       else if (!response.ok) throw refusal(`verify ${this.name}`, response)
     } catch (error) {
       this.check()
@@ -271,7 +271,9 @@ class Claim {
   }
 
   /** Ends the claim, because the cluster has said that it does not hold. */
-  broken() {
+  broken(response) {
+    // The detail of a break names the user and the reason.
+    if (response.json?.broken) this.#lose(response.json.detail)
     this.session.alive() // an expiry is the better explanation
     this.#lose("it was broken, or its session was ended")
   }

@@ -15,7 +15,8 @@
 // A login comes from a stranger by definition, and costs a bcrypt. Logins therefore wait for
 // their turn, and wrong ones get a fixed share of the processor (logins.go).
 //
-// These checks only ever refuse. What they admit, etcd checks again.
+// These checks only ever refuse. What they admit, etcd checks again. One value is changed on the way: the
+// record of a break gets the name of the authenticated user, so that nobody can blame another (breaks.go).
 package admission
 
 import (
@@ -24,6 +25,7 @@ import (
 	"encoding/binary"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"google.golang.org/grpc"
@@ -44,6 +46,9 @@ type Config struct {
 
 	// LeaseKeys returns how many keys are attached to a lease.
 	LeaseKeys func(id int64) int
+
+	// Breaks counts the claims that were broken through this member. It may be nil.
+	Breaks prometheus.Counter
 
 	Election     time.Duration // the election timeout
 	PasswordCost int           // of bcrypt
@@ -93,7 +98,12 @@ func (c *controller) unary(ctx context.Context, req any, info *grpc.UnaryServerI
 	if who.user != nil {
 		ctx = context.WithValue(ctx, userKey{}, who.user)
 	}
-	return next(ctx, req)
+	breaks := stampBreaks(req, who.name())
+	resp, err := next(ctx, req)
+	if txn, ok := resp.(*pb.TxnResponse); ok && breaks && err == nil && c.Breaks != nil {
+		c.Breaks.Add(float64(countBreaks(req.(*pb.TxnRequest), txn)))
+	}
+	return resp, err
 }
 
 func (c *controller) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {

@@ -23,6 +23,14 @@ type identity struct {
 	root bool           // it has all rights, as everybody has without users
 }
 
+// name returns the user's name, or "" if the cluster has no users.
+func (who identity) name() string {
+	if who.user == nil {
+		return ""
+	}
+	return who.user.Username
+}
+
 type userKey struct{}
 
 // User returns the user whose rights a call has been checked against. It is the zero value if the

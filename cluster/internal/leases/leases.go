@@ -48,6 +48,16 @@ func KeyCount(server *etcdserver.EtcdServer, id int64) int {
 	return 0
 }
 
+// TimeToLive returns the seconds that a lease has left, and those that it was granted; 0 and 0 if there is no
+// such lease. Only the leader knows the former: other members return the whole TTL.
+func TimeToLive(server *etcdserver.EtcdServer, id int64) (left, ttl int64) {
+	l := lessorOf(server).Lookup(lease.LeaseID(id))
+	if l == nil {
+		return 0, 0
+	}
+	return min(int64(l.Remaining().Seconds()), l.TTL()), l.TTL()
+}
+
 // leadingTerm returns the term in which the member leads, or 0.
 //
 // Server.Term is the term of the last applied entry, and etcd notes a new leader before it applies

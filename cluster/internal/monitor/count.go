@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
 
 	"github.com/fencelock/fencelock/cluster/internal/defrag"
+	"github.com/fencelock/fencelock/cluster/internal/leases"
 	"github.com/fencelock/fencelock/cluster/internal/node"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
@@ -93,7 +94,7 @@ func (t *tally) countLeases(ctx context.Context) error {
 		return fmt.Errorf("count leases: %w", err)
 	}
 	for _, l := range list.Leases {
-		if l.ID != defrag.LeaseID {
+		if _, ttl := leases.TimeToLive(t.node.Server, l.ID); l.ID != defrag.LeaseID && !keys.IsBreakLease(ttl) {
 			t.stats.Leases++
 		}
 	}

@@ -7,7 +7,7 @@
 //   - It has more than maxBacklog committed entries yet to apply.
 //
 // It then refuses new leases and new claims with etcd's own "too many requests", before it has done
-// anything for them. Everything else goes on: renewals, releases, the writes of holders, and reads.
+// anything for them. Everything else goes on: renewals, releases, breaks, the writes of holders, and reads.
 //
 // The processor's load is not looked at. It says nothing about a slow disk or a slow leader, and a member
 // that is fully used but answers in time is not behind.
@@ -125,7 +125,9 @@ func (s *Shedder) remove(write *list.Element) {
 // isNewWork reports whether a request asks for a new lease or a new claim, and for nothing that a holder needs.
 func isNewWork(req any) bool {
 	switch r := req.(type) {
-	case *pb.LeaseGrantRequest, *v3lockpb.LockRequest, *v3electionpb.CampaignRequest:
+	case *pb.LeaseGrantRequest:
+		return !keys.IsBreakLease(r.TTL)
+	case *v3lockpb.LockRequest, *v3electionpb.CampaignRequest:
 		return true
 	case *pb.TxnRequest:
 		var w work

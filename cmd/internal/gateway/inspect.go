@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"slices"
 
+	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/fencing"
 )
@@ -83,7 +84,9 @@ func (a *API) listLocks(ctx context.Context, in *locksInput) (*locksOutput, erro
 
 type breakInput struct {
 	LockPath
-	Token string `query:"token" required:"true" doc:"The token of the claim to break."`
+	Token     string `query:"token" required:"true" doc:"The token of the claim to break."`
+	Reason    string `query:"reason" doc:"Why, for the victim and the history: one line of at most 512 bytes."`
+	Semaphore bool   `query:"semaphore" doc:"Break a claim on the semaphore with this name instead of the lock."`
 }
 
 type brokenClaim struct {
@@ -101,11 +104,19 @@ func (a *API) breakLock(ctx context.Context, in *breakInput) (*breakOutput, erro
 	if err != nil {
 		return nil, err
 	}
-	info, err := a.client.Inspect(ctx, in.Lock)
+	var info client.LockInfo
+	if in.Semaphore {
+		var semaphore client.SemaphoreInfo
+		semaphore, err = a.client.InspectSemaphore(ctx, in.Lock)
+		info.Holders, info.Waiters = semaphore.Holders, semaphore.Waiters
+	} else {
+		info, err = a.client.Inspect(ctx, in.Lock)
+	}
 	if err != nil {
 		return nil, err
 	}
-	if err := a.client.Break(ctx, in.Lock, token, ""); err != nil {
+	req := client.BreakRequest{Name: in.Lock, Semaphore: in.Semaphore, Token: token, Reason: in.Reason, By: callerOf(ctx).address}
+	if err := a.client.BreakClaim(ctx, req); err != nil {
 		return nil, err
 	}
 	broken := brokenClaim{Lock: in.Lock, Token: token, Fenced: []string{}, NotFenced: []string{}}
@@ -114,7 +125,7 @@ func (a *API) breakLock(ctx context.Context, in *breakInput) (*breakOutput, erro
 			continue
 		}
 		broken.Owner = c.Owner
-		if i < len(info.Holders) && c.Exclusive() {
+		if i < len(info.Holders) && c.Exclusive() && !in.Semaphore {
 			broken.Fenced = []string{"records of the HTTP API and of fencelock kv"}
 			broken.NotFenced = []string{"SQL databases", "Redis", "files", "services"}
 		}

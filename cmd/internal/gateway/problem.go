@@ -20,6 +20,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/httpfence"
+	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
 )
 
@@ -45,6 +46,8 @@ type problem struct {
 	Guard   string        `json:"guard,omitempty"`
 	Highest fencing.Token `json:"highest,omitempty"` // the highest token that the guard has seen
 	Run     *diagnose.Run `json:"run,omitempty"`     // because of which a tick is skipped
+
+	Broken *keys.BreakValue `json:"broken,omitempty"` // who has broken the caller's claim, and why
 
 	header http.Header
 }
@@ -76,7 +79,14 @@ func (a *API) problemFor(ctx context.Context, err error) *problem {
 			return unavailable("the cached login is no longer valid. Retry the request")
 		}
 	}
-	return problemOf(err)
+	p := problemOf(err)
+	if broken, ok := errors.AsType[*client.BrokenError](err); ok && !errors.Is(err, fencing.ErrUncertain) {
+		p.Broken = &broken.BreakValue
+		if !strings.Contains(p.Detail, broken.Error()) {
+			p.Detail = broken.Error() + ": " + p.Detail
+		}
+	}
+	return p
 }
 
 func problemOf(err error) *problem {
@@ -86,7 +96,7 @@ func problemOf(err error) *problem {
 	case errors.As(err, &known):
 		return known
 	case errors.Is(err, rpctypes.ErrNoSpace):
-		detail := "the store is full: no lock can be taken, no TTL changed and no waiter broken. " +
+		detail := "the store is full: no lock can be taken, and no TTL changed. " +
 			"Holders can still renew with the TTL that they have, release, and delete records. "
 		if errors.Is(err, fencing.ErrUncertain) { // etcd applies the write that exceeds the quota, and returns the same error
 			detail += "If this request is what filled the store, it may have been applied: read before you write again. "
@@ -123,7 +133,7 @@ func problemOf(err error) *problem {
 			"this request needs a Fencing-Token header: acquire the lock, and send the header from that response")
 	case errors.Is(err, rpctypes.ErrPermissionDenied):
 		return newProblem(http.StatusForbidden, "denied",
-			"the user's roles do not allow this request: see fencelock auth grant. "+
+			"the user's roles do not allow this request: see fencelock auth grant. A read-only user may not take, break or write. "+
 				"To list locks or open a session, pass a prefix that the user was granted")
 	case errors.Is(err, rpctypes.ErrRequestTooLarge):
 		return newProblem(http.StatusRequestEntityTooLarge, "too-large",

@@ -53,6 +53,7 @@ func authCommand(a *app.App, use, short string, run operation) *cobra.Command {
 
 func newAuthGrantCommand(a *app.App) *cobra.Command {
 	var prefix string
+	var readOnly bool
 	var secret password
 	cmd := &cobra.Command{
 		Use:   "grant USER --prefix PREFIX/",
@@ -62,22 +63,39 @@ records and semaphores in the namespace, and nothing else. The user is created i
 does not exist, and so is its role, USER.locks. The prefix orders/ does not include the
 lock orders. The command prints all prefixes that the user has afterwards.
 
+With --read-only the user may look at these locks, their history and their records, but
+not take, break or write them. A grant replaces an earlier one for the same prefix; to
+take it back, run "fencelock auth role revoke USER.locks --prefix PREFIX/".
+
 ` + passwordHelp,
 		Example: `  fencelock auth grant billing --prefix orders/                  # asks for its password
-  fencelock auth grant billing --prefix orders/ --no-password    # its certificate's common name is billing`,
+  fencelock auth grant billing --prefix orders/ --no-password    # its certificate's common name is billing
+  fencelock auth grant support --prefix orders/ --read-only      # may look, but not break`,
 		Args: app.Args(1, 1, "USER"),
 		RunE: operate(a, func(ctx context.Context, op operator, args []string) error {
 			user := args[0]
-			err := op.cluster.Grant(ctx, user, op.space, prefix, func() (string, error) { return secret.read(ctx, a, user) })
-			if err != nil {
+			ask := func() (string, error) { return secret.read(ctx, a, user) }
+			if err := op.cluster.Grant(ctx, user, op.space, prefix, accessOf(readOnly), ask); err != nil {
 				return err
 			}
 			return op.printPrefixes(ctx, user)
 		}),
 	}
 	addPrefixFlag(cmd, &prefix)
+	addReadOnlyFlag(cmd, &readOnly)
 	secret.addFlag(cmd)
 	return cmd
+}
+
+func addReadOnlyFlag(cmd *cobra.Command, readOnly *bool) {
+	cmd.Flags().BoolVar(readOnly, "read-only", false, "allow looking at the locks, but not taking, breaking or writing them")
+}
+
+func accessOf(readOnly bool) admin.Access {
+	if readOnly {
+		return admin.ReadOnly
+	}
+	return admin.ReadWrite
 }
 
 func addPrefixFlag(cmd *cobra.Command, prefix *string) {
@@ -90,7 +108,7 @@ func (op operator) printPrefixes(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	var all []string
+	var writable, readable []string
 	more := ""
 	for _, name := range user.Roles {
 		role, err := op.cluster.Role(ctx, name)
@@ -98,14 +116,23 @@ func (op operator) printPrefixes(ctx context.Context, name string) error {
 			return err
 		}
 		prefixes, others := role.Prefixes(op.space)
-		all = append(all, prefixes...)
+		writable = append(writable, prefixes[admin.ReadWrite]...)
+		readable = append(readable, prefixes[admin.ReadOnly]...)
 		if len(others) > 0 || name == admin.Root {
 			more = `; it has other rights, too: see "fencelock auth role list"`
 		}
 	}
-	slices.Sort(all)
-	list := output.Visible(strings.Join(slices.Compact(all), ", "))
-	return op.printText(fmt.Sprintf("user %s may use the locks, records and semaphores under %s%s", name, list, more))
+	var rights []string
+	describe := func(verb string, prefixes []string) {
+		if len(prefixes) > 0 {
+			slices.Sort(prefixes)
+			list := output.Visible(strings.Join(slices.Compact(prefixes), ", "))
+			rights = append(rights, verb+" the locks, records and semaphores under "+list)
+		}
+	}
+	describe("use", writable)
+	describe("look at", readable)
+	return op.printText(fmt.Sprintf("user %s may %s%s", name, strings.Join(rights, ", and "), more))
 }
 
 func newAuthEnableCommand(a *app.App) *cobra.Command {

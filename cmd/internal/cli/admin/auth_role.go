@@ -14,14 +14,16 @@ import (
 
 func newAuthRoleCommand(a *app.App) *cobra.Command {
 	var prefix string
+	var readOnly bool
 	grant := authCommand(a, "grant ROLE --prefix PREFIX/", "Let a role work with the locks under a prefix",
 		func(ctx context.Context, op operator, args []string) error {
-			return op.cluster.GrantPrefix(ctx, args[0], op.space, prefix)
+			return op.cluster.GrantPrefix(ctx, args[0], op.space, prefix, accessOf(readOnly))
 		})
 	revoke := authCommand(a, "revoke ROLE --prefix PREFIX/", `Undo "grant"`, func(ctx context.Context, op operator, args []string) error {
 		return op.cluster.RevokePrefix(ctx, args[0], op.space, prefix)
 	})
 	addPrefixFlag(grant, &prefix)
+	addReadOnlyFlag(grant, &readOnly)
 	addPrefixFlag(revoke, &prefix)
 
 	cmd := &cobra.Command{Use: "role", Short: "Add, change and list roles", Args: app.NoSuchCommand, RunE: app.CommandMissing}
@@ -63,7 +65,7 @@ type authRight struct {
 func rightsOf(permissions []admin.Permission) []authRight {
 	rights := []authRight{}
 	for _, p := range permissions {
-		rights = append(rights, authRight{Type: p.Type, Key: p.From, RangeEnd: p.To, Prefix: p.To == clientv3.GetPrefixRangeEnd(p.From)})
+		rights = append(rights, authRight{Type: string(p.Type), Key: p.From, RangeEnd: p.To, Prefix: p.To == clientv3.GetPrefixRangeEnd(p.From)})
 	}
 	return rights
 }
@@ -84,7 +86,7 @@ type authRole struct {
 	Rights []authRight `json:"rights"`
 
 	// The table shows Rights as the prefixes that were granted, and the rest.
-	prefixes []string
+	prefixes map[admin.Access][]string
 	others   []authRight
 }
 
@@ -98,8 +100,10 @@ func (list authRoles) Table(w io.Writer) {
 			output.Row(w, name, "everything", "all")
 			continue
 		}
-		for _, prefix := range r.prefixes {
-			output.Row(w, name, "readwrite", "locks under "+output.Visible(prefix))
+		for _, access := range []admin.Access{admin.ReadWrite, admin.ReadOnly} {
+			for _, prefix := range r.prefixes[access] {
+				output.Row(w, name, string(access), "locks under "+output.Visible(prefix))
+			}
 		}
 		for _, right := range r.others {
 			output.Row(w, name, right.Type, right.keys())

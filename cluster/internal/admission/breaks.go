@@ -1,0 +1,81 @@
+package admission
+
+import (
+	"bytes"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// stampBreaks sets the user in every record of a break that a request may put, whatever the caller
+// has written there. It reports whether there is one. The user is "" if the cluster has no users.
+func stampBreaks(req any, user string) (found bool) {
+	stamp := func(key []byte, value *[]byte) {
+		if record, ok := breakIn(key, *value); ok {
+			record.User = user
+			*value = []byte(record.Encode())
+			found = true
+		}
+	}
+	switch r := req.(type) {
+	case *pb.PutRequest:
+		stamp(r.Key, &r.Value)
+	case *pb.TxnRequest:
+		eachPut(r, func(put *pb.PutRequest) { stamp(put.Key, &put.Value) })
+
+	// The service for elections puts any value, past every interceptor. The key of a candidate ends in
+	// its lease, which the caller can choose so that it reads as a token.
+	case *v3electionpb.CampaignRequest:
+		stamp(slices.Concat(r.Name, []byte("/1")), &r.Value)
+	case *v3electionpb.ProclaimRequest:
+		stamp(r.GetLeader().GetKey(), &r.Value)
+	}
+	return found
+}
+
+// breakIn returns the record of a break that a put contains, in any namespace. A value that is no
+// record is left alone: no reader accepts it, and its key may be a fence in another namespace.
+func breakIn(key, value []byte) (_ keys.BreakValue, ok bool) {
+	if !bytes.Contains(key, []byte(keys.BreakSegment)) { // spares all other puts the parsing
+		return keys.BreakValue{}, false
+	}
+	for parsed := range keys.ParseAny(string(key)) {
+		if parsed.Type == keys.BreakKey {
+			record, err := keys.DecodeBreak(value)
+			return record, err == nil
+		}
+	}
+	return keys.BreakValue{}, false
+}
+
+// eachPut calls f for the puts in both branches of a transaction, at any depth.
+func eachPut(txn *pb.TxnRequest, f func(*pb.PutRequest)) {
+	for _, branch := range [][]*pb.RequestOp{txn.Success, txn.Failure} {
+		for _, op := range branch {
+			if put := op.GetRequestPut(); put != nil {
+				f(put)
+			} else if nested := op.GetRequestTxn(); nested != nil {
+				eachPut(nested, f)
+			}
+		}
+	}
+}
+
+// countBreaks returns how many records of breaks a transaction has put, given its response.
+func countBreaks(txn *pb.TxnRequest, resp *pb.TxnResponse) (n int) {
+	branch := txn.Failure
+	if resp.GetSucceeded() {
+		branch = txn.Success
+	}
+	for i, result := range resp.GetResponses() {
+		if nested := branch[i].GetRequestTxn(); nested != nil {
+			n += countBreaks(nested, result.GetResponseTxn())
+		} else if _, ok := breakIn(branch[i].GetRequestPut().GetKey(), branch[i].GetRequestPut().GetValue()); ok {
+			n++
+		}
+	}
+	return n
+}
