@@ -331,3 +331,6 @@ func closeAll(sessions []*Session) error {
 	closing.Wait()
 	return errors.Join(errs...)
 }
+
+// Owner returns the name that this client gives in its claims: Config.Owner, or its default.
+func (c *Client) Owner() string { return c.config.Owner }

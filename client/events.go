@@ -29,6 +29,10 @@ type Event struct {
 	Claim    Claim
 	Revision int64 // of the store
 	Held     bool  // the claim has ended, and it held the lock rather than waited for it
+
+	// Break has the User, By and Reason of a Broken claim. It is nil if the store was full, or if another
+	// tool has deleted the claim.
+	Break *keys.BreakValue
 }
 
 // Watch yields the changes in the queues of all locks whose names begin with prefix, in
@@ -78,7 +82,7 @@ func (c *Client) StartWatch(ctx context.Context, prefix string) (iter.Seq2[Event
 		ctx, cancel := until(ctx, c.ctx)
 		defer cancel()
 		err := m.Follow(ctx, func(e mirror.Event) bool {
-			return yield(Event{Kind: EventKind(e.Kind), Claim: e.Claim, Revision: e.Revision, Held: e.Held}, nil)
+			return yield(Event{Kind: EventKind(e.Kind), Claim: e.Claim, Revision: e.Revision, Held: e.Held, Break: e.Break}, nil)
 		})
 		if err != nil && !errors.Is(err, mirror.ErrLeft) {
 			yield(Event{}, wrap(err))

@@ -71,6 +71,19 @@ groups:
         annotations:
           summary: "Member {{ $labels.instance }} refuses new locks"
           description: "Its writes wait for too long. Holders keep their locks. Reduce the load, or give the members more processors or faster disks."
+      - alert: FencelockLocksStuck
+        expr: max by (job, cluster) (fencelock_locks_stuck) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Clients wait for a lock that is stuck"
+          description: "Its holder does not renew, or sessions wait for each other. fencelock locks marks it, and fencelock inspect says why."
+      - alert: FencelockLockBroken
+        expr: sum by (job, cluster) (increase(fencelock_breaks_total[15m])) > 0
+        labels: {severity: info}
+        annotations:
+          summary: "Somebody has broken a lock"
+          description: "fencelock history says which, who did it and why. Make sure that the former holder has stopped."
       - alert: FencelockOldClaim
         expr: fencelock_oldest_claim_age_seconds > 7 * 86400
         for: 1h

@@ -205,6 +205,36 @@ tests:
             exp_annotations:
               summary: "A certificate of member a:2381 expires within 30 days, or has expired"
               description: "Replace /tls/tls.crt (peer), see the operations guide under Rotation. Once it has expired, connections fail."
+  - name: FencelockLocksStuck
+    interval: 1m
+    input_series:
+      - {series: 'fencelock_locks_stuck{job="fencelock",instance="a:2381"}', values: '0 1 1 0x6 1x9 0x10'}
+      - {series: 'fencelock_locks_stuck{job="fencelock",instance="b:2381"}', values: '0x30'}
+    alert_rule_test:
+      - {alertname: FencelockLocksStuck, eval_time: 2m, exp_alerts: []}
+      - alertname: FencelockLocksStuck
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: {severity: "warning", job: "fencelock"}
+            exp_annotations:
+              summary: "Clients wait for a lock that is stuck"
+              description: "Its holder does not renew, or sessions wait for each other. fencelock locks marks it, and fencelock inspect says why."
+      - {alertname: FencelockLocksStuck, eval_time: 25m, exp_alerts: []}
+  - name: FencelockLockBroken
+    interval: 1m
+    input_series:
+      - {series: 'fencelock_breaks_total{job="fencelock",instance="a:2381"}', values: '0x10 1x30'}
+      - {series: 'fencelock_breaks_total{job="fencelock",instance="b:2381"}', values: '3x4 0x36'}
+    alert_rule_test:
+      - {alertname: FencelockLockBroken, eval_time: 10m, exp_alerts: []}
+      - alertname: FencelockLockBroken
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: "info", job: "fencelock"}
+            exp_annotations:
+              summary: "Somebody has broken a lock"
+              description: "fencelock history says which, who did it and why. Make sure that the former holder has stopped."
+      - {alertname: FencelockLockBroken, eval_time: 30m, exp_alerts: []}
   - name: FencelockLocksLost
     interval: 1m
     input_series:

@@ -42,6 +42,7 @@ type Event struct {
 	Claim    keys.Claim
 	Revision int64
 	Held     bool
+	Break    *keys.BreakValue
 }
 
 var (
@@ -144,6 +145,7 @@ func (m *Mirror) watchOnce(ctx context.Context, yield func(Event) bool) error {
 			return err
 		}
 		events := m.apply(changes)
+		m.explainBreaks(events, changes)
 		m.explainEnds(ctx, events, m.sealsIn(changes), false)
 		if err := report(ctx, events, yield); err != nil {
 			return err

@@ -273,7 +273,7 @@ class Claim {
   /** Ends the claim, because the cluster has said that it does not hold. */
   broken(response) {
     // The detail of a break names the user and the reason.
-    if (response.json?.broken) this.#lose(response.json.detail)
+    if (response.json?.break) this.#lose(response.json.detail)
     this.session.alive() // an expiry is the better explanation
     this.#lose("it was broken, or its session was ended")
   }

@@ -15,16 +15,20 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/node"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/waitgraph"
 )
 
 // valuePage is the number of keys read at a time. A value can have 1.5 MiB, and a page
 // costs no round trip.
 const valuePage = 32
 
+// searchTime bounds the search for deadlocks, which starts anew from each contended lock.
+const searchTime = 2 * time.Second
+
 // Count counts the member's own data, and leaves Ready and At unset. It bypasses etcd's access
 // control, because the result contains no names.
 func Count(ctx context.Context, n *node.Node, space keys.Space) (Stats, error) {
-	t := tally{node: n, space: space, permits: map[string]int{}, limits: map[string]int{}}
+	t := tally{node: n, space: space, waits: waitgraph.New(), permits: map[string][]keys.Claim{}, limits: map[string]int{}}
 	err := n.Attach(func() error {
 		return n.Catch(func() error { return t.run(ctx) })
 	})
@@ -41,7 +45,11 @@ type tally struct {
 	lock   string // the lock whose queue is being read
 	claims []keys.Claim
 
-	permits, limits map[string]int // by semaphore: number of claims, and limit
+	waits     *waitgraph.Graph
+	contended [][]keys.Claim // the holders of each lock that has waiters, and is not stuck behind a stale one
+
+	permits map[string][]keys.Claim // by semaphore
+	limits  map[string]int
 }
 
 func (t *tally) run(ctx context.Context) error {
@@ -51,6 +59,7 @@ func (t *tally) run(ctx context.Context) error {
 		return err
 	}
 	t.endQueue()
+	t.countDeadlocked(ctx)
 	if err := t.eachValue(ctx, t.space.Semaphores(), t.permit); err != nil {
 		return err
 	}
@@ -110,9 +119,18 @@ func (t *tally) claim(kv *mvccpb.KeyValue) {
 		t.endQueue()
 		t.lock = name
 	}
-	value := keys.DecodeClaim(kv.Value)
-	t.seen(value.Since)
-	t.claims = append(t.claims, keys.Claim{ClaimValue: keys.ClaimValue{Mode: value.Mode}, Token: fencing.Token(kv.CreateRevision)})
+	t.claims = append(t.claims, t.decode(t.lock, kv))
+}
+
+// decode returns what the stats need of a claim, which is little however large its value is.
+func (t *tally) decode(lock string, kv *mvccpb.KeyValue) keys.Claim {
+	whole := keys.DecodeClaim(kv.Value)
+	t.seen(whole.Since)
+	value := keys.ClaimValue{Mode: whole.Mode, Since: whole.Since, Kind: whole.Kind, Reason: keys.Abridge(whole.Reason)}
+	if whole.Value != nil {
+		value.Value = []byte{} // a candidate
+	}
+	return keys.Claim{ClaimValue: value, Lock: lock, Token: fencing.Token(kv.CreateRevision), Lease: kv.Lease}
 }
 
 func (t *tally) endQueue() {
@@ -122,7 +140,37 @@ func (t *tally) endQueue() {
 		t.stats.Held++
 	}
 	t.stats.Waiters += len(waiters)
-	t.claims = t.claims[:0]
+	t.waits.Add(t.lock, holders, waiters)
+	if len(waiters) == 0 {
+		t.claims = t.claims[:0]
+		return
+	}
+	if t.blocked(keys.Rule{}, holders) {
+		t.stats.Stuck++
+	} else {
+		t.contended = append(t.contended, holders)
+	}
+	t.claims = nil // the graph keeps the holders
+}
+
+// blocked reports whether a stale holder keeps the waiters of a queue from getting on.
+func (t *tally) blocked(rule keys.Rule, holders []keys.Claim) bool {
+	stale := func(i int) bool {
+		left, ttl := leases.TimeToLive(t.node.Server, holders[i].Lease)
+		return holders[i].Lease == 0 || holders[i].Overdue(left, ttl) > 0
+	}
+	return len(holders) > 0 && stale(rule.Blocker(len(holders), stale))
+}
+
+// countDeadlocked counts the locks whose holders lead into a deadlock, as far as it gets in searchTime.
+func (t *tally) countDeadlocked(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, searchTime)
+	defer cancel()
+	for _, holders := range t.contended {
+		if t.waits.Deadlock(ctx, holders[0].Lock, holders) != nil {
+			t.stats.Stuck++
+		}
+	}
 }
 
 func (t *tally) permit(kv *mvccpb.KeyValue) {
@@ -132,16 +180,20 @@ func (t *tally) permit(kv *mvccpb.KeyValue) {
 	case limit:
 		t.limits[name], _ = keys.ParseLimit(kv.Value) // an invalid limit admits nobody
 	default:
-		t.seen(keys.DecodeClaim(kv.Value).Since)
-		t.permits[name]++
+		t.permits[name] = append(t.permits[name], t.decode(name, kv))
 	}
 }
 
 func (t *tally) endSemaphores() {
 	for name, claims := range t.permits {
-		held := min(claims, t.limits[name])
-		t.stats.Permits += held
-		t.stats.Waiters += claims - held
+		keys.Sort(claims)
+		rule := keys.Rule{Semaphore: true, Limit: t.limits[name]}
+		holders, waiters := rule.Split(claims)
+		t.stats.Permits += len(holders)
+		t.stats.Waiters += len(waiters)
+		if len(waiters) > 0 && t.blocked(rule, holders) {
+			t.stats.Stuck++
+		}
 	}
 }
 

@@ -18,6 +18,8 @@ func gauges() []gauge {
 	return []gauge{
 		newGauge("locks_held", "Locks that somebody holds.", func(s Stats) int { return s.Held }),
 		newGauge("waiters", "Claims that wait for a lock or a semaphore.", func(s Stats) int { return s.Waiters }),
+		newGauge("locks_stuck", "Locks and semaphores whose waiters are behind a holder that does not renew, or a deadlock. "+
+			"Only the leader sees missed renewals: take the maximum of the members.", func(s Stats) int { return s.Stuck }),
 		newGauge("permits_held", "Claims that hold a semaphore.", func(s Stats) int { return s.Permits }),
 		newGauge("sessions", "Leases, one for each session.", func(s Stats) int { return s.Leases }),
 		newGauge("fences", "Guards that have admitted a token.", func(s Stats) int { return s.Fences }),

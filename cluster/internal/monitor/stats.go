@@ -23,6 +23,7 @@ const (
 type Stats struct {
 	Held     int       // locks that are held
 	Waiters  int       // claims that wait for a lock or a semaphore
+	Stuck    int       // locks and semaphores; see package waitgraph
 	Permits  int       // claims that hold a semaphore
 	Leases   int       // one for each session
 	Fences   int       // guards that have a fence

@@ -7,6 +7,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/waitgraph"
 )
 
 // Report is a lock, and what is unusual about it.
@@ -133,18 +134,19 @@ func (r *Report) checkFence() {
 }
 
 // addChain adds findings about the other locks that the holders wait for.
-func (r *Report) addChain(chain []wait) {
+func (r *Report) addChain(chain []waitgraph.Wait) {
 	for _, w := range chain[:min(len(chain), maxReportedWaits)] {
-		r.addf("%s waits for %s, which %s holds with token %v", w.waiter.Who(), Visible(w.waiter.Lock), w.holder.Who(), w.holder.Token)
+		waiter, holder := ClaimOf(w.Waiter), ClaimOf(w.Holder)
+		r.addf("%s waits for %s, which %s holds with token %v", waiter.Who(), Visible(waiter.Lock), holder.Who(), holder.Token)
 	}
-	cycle := cycleIn(chain)
+	cycle := waitgraph.CycleIn(chain)
 	if len(cycle) == 0 {
 		return
 	}
 	for _, w := range cycle {
-		r.Deadlock = append(r.Deadlock, w.waiter.Who())
+		r.Deadlock = append(r.Deadlock, ClaimOf(w.Waiter).Who())
 	}
-	r.addf("these sessions wait for each other; %s; run: %s", maybeDeadlock, breakCommand(cycle[len(cycle)-1].holder))
+	r.addf("these sessions wait for each other; %s; run: %s", maybeDeadlock, breakCommand(ClaimOf(cycle[len(cycle)-1].Holder)))
 }
 
 func breakCommand(c Claim) string {

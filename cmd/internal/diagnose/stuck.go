@@ -3,16 +3,10 @@ package diagnose
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
-	"time"
 
 	"github.com/fencelock/fencelock/fencing/keys"
 )
-
-// deadlockAfter is how long a cycle of waits must have lasted before its locks count as stuck. A
-// client takes all its locks in one session, even for unrelated tasks, so short cycles are normal.
-const deadlockAfter = 30 * time.Second
 
 // WhyStuck returns why a lock is stuck, as a sentence without a full stop, or "" if it is not
 // known to be. If ctx ends, WhyStuck stops searching for a deadlock.
@@ -23,17 +17,16 @@ func (g *Graph) WhyStuck(ctx context.Context, l Lock) string {
 	if blocker := l.Blocker(); blocker.Stale() {
 		return l.describeStale(blocker)
 	}
-	if l.Semaphore || !g.Contended(l) {
+	if l.Semaphore {
 		return ""
 	}
-	cycle := cycleIn(g.chain(ctx, l.Holders))
-	recent := func(w wait) bool { return time.Since(w.waiter.Since) < deadlockAfter }
-	if len(cycle) < 2 || slices.ContainsFunc(cycle, recent) { // in a cycle of one, two tasks of a client take turns
+	cycle := g.waits.Deadlock(ctx, l.Name, stored(l.Holders))
+	if cycle == nil {
 		return ""
 	}
 	var waits []string
 	for _, w := range cycle[:min(len(cycle), maxReportedWaits)] {
-		waits = append(waits, w.waiter.Who()+" waits for "+Visible(w.waiter.Lock))
+		waits = append(waits, ClaimOf(w.Waiter).Who()+" waits for "+Visible(w.Waiter.Lock))
 	}
 	return strings.Join(waits, ", ") + "; " + maybeDeadlock
 }

@@ -2,147 +2,58 @@ package diagnose
 
 import (
 	"context"
-	"strings"
+
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/waitgraph"
 )
 
+const maxReportedWaits = 20
+
+// Use is what a lock is used for, if that changes what its waiters mean. It is "" for ordinary
+// locks and for semaphores.
+type Use = waitgraph.Use
+
+// The uses; see package waitgraph.
 const (
-	maxDepth         = 1000 // how far waits are followed from lock to lock
-	maxReportedWaits = 20
+	Election  = waitgraph.Election
+	Workers   = waitgraph.Workers
+	Partition = waitgraph.Partition
+	PoolLine  = waitgraph.PoolLine
 )
 
-// wait is one link in a chain: a session waits for a lock that another one holds.
-type wait struct {
-	waiter Claim
-	holder Claim
-}
-
-// Graph is a wait-for graph. Both sessions and locks are nodes: with an edge from each waiter to
-// each shared holder, its size would be quadratic.
-type Graph struct {
-	waiters map[LeaseID][]Claim
-	holders map[string][]Claim // by lock
-	groups  map[string]bool    // that have workers, see [Partition]
-}
+// Graph is a [waitgraph.Graph] of the locks of this package.
+type Graph struct{ waits *waitgraph.Graph }
 
 // NewGraph returns an empty graph.
-func NewGraph() *Graph {
-	return &Graph{waiters: map[LeaseID][]Claim{}, holders: map[string][]Claim{}, groups: map[string]bool{}}
-}
+func NewGraph() *Graph { return &Graph{waitgraph.New()} }
 
 // Add adds the waits for a lock, which must not be a semaphore.
-func (g *Graph) Add(l Lock) {
-	if l.listsWorkers() {
-		g.groups[strings.TrimSuffix(l.Name, workersSuffix)] = true
+func (g *Graph) Add(l Lock) { g.waits.Add(l.Name, stored(l.Holders), stored(l.Waiters)) }
+
+// UseOf returns what a lock is used for. It knows a partition only if its group's workers are in the graph.
+func (g *Graph) UseOf(l Lock) Use {
+	if l.Semaphore || len(l.Holders) == 0 {
+		return ""
 	}
-	for _, w := range l.Waiters {
-		if w.Lease != 0 { // claims without a lease have nothing in common
-			g.waiters[w.Lease] = append(g.waiters[w.Lease], w)
-			g.holders[l.Name] = l.Holders
-		}
-	}
+	return g.waits.UseOf(l.Name, stored(l.Holders[:1]))
 }
 
-// chain returns a chain of waits that starts with one of holders. It prefers a chain that leads
-// into a cycle, and then the longest one. It returns nil if ctx ends.
-func (g *Graph) chain(ctx context.Context, holders []Claim) []wait {
-	return newSearch(g).run(ctx, holders)
+// Contended reports whether somebody waits for an ordinary lock or a semaphore.
+func (g *Graph) Contended(l Lock) bool { return len(l.Waiters) > 0 && g.UseOf(l) == "" }
+
+func (g *Graph) chain(ctx context.Context, holders []Claim) []waitgraph.Wait {
+	return g.waits.Chain(ctx, stored(holders))
 }
 
-// search is a depth-first search of a graph. It visits each session and each lock once, and
-// stops at the first cycle.
-type search struct {
-	*Graph
-	sessions map[LeaseID]*visit
-	locks    map[string]*visit
-	cycle    bool
-	steps    int // edges followed
-}
-
-// visit is what the search knows of a node.
-type visit struct {
-	done   bool  // false: the node is on the path that is being followed
-	length int   // the number of waits in the longest chain from here
-	next   Claim // where that chain goes on: a session's waiting claim, or a lock's holder
-}
-
-func newSearch(g *Graph) *search {
-	return &search{Graph: g, sessions: map[LeaseID]*visit{}, locks: map[string]*visit{}}
-}
-
-func (s *search) run(ctx context.Context, holders []Claim) (chain []wait) {
-	start := &visit{}
-	s.visitHolders(ctx, start, holders, 0)
-	if ctx.Err() != nil || !s.cycle && start.length == 0 {
-		return nil
+// stored undoes [ClaimOf], as far as a graph needs it.
+func stored(claims []Claim) []keys.Claim {
+	list := make([]keys.Claim, len(claims))
+	for i, c := range claims {
+		value := keys.ClaimValue{Owner: c.Owner, Mode: keys.Mode(c.Mode), Since: c.Since}
+		if c.Candidate {
+			value.Value = []byte{}
+		}
+		list[i] = keys.Claim{ClaimValue: value, Lock: c.Lock, Key: c.Key, Token: c.Token, Lease: int64(c.Lease)}
 	}
-	inChain := map[LeaseID]bool{}
-	for at := start.next.Lease; !inChain[at] && s.sessions[at] != nil && s.sessions[at].next.Lease != 0; {
-		inChain[at] = true
-		waiter := s.sessions[at].next
-		holder := s.locks[waiter.Lock].next
-		chain = append(chain, wait{waiter, holder})
-		at = holder.Lease
-	}
-	return chain
-}
-
-// visitHolders finds the holder of a lock from which the longest chain starts.
-func (s *search) visitHolders(ctx context.Context, lock *visit, holders []Claim, depth int) {
-	var best Claim
-	for i, h := range holders {
-		s.steps++
-		lock.next = h // if the search comes back to this lock, the cycle goes through h
-		length := s.visitSession(ctx, h.Lease, depth)
-		if s.cycle || ctx.Err() != nil {
-			return
-		}
-		if i == 0 || length > lock.length {
-			best, lock.length = h, length
-		}
-	}
-	lock.next, lock.done = best, true
-}
-
-// visitSession returns the length of the longest chain that starts with a session.
-func (s *search) visitSession(ctx context.Context, lease LeaseID, depth int) int {
-	if known := s.sessions[lease]; known != nil {
-		s.cycle = !known.done
-		return known.length
-	}
-	session := &visit{}
-	s.sessions[lease] = session
-	for _, w := range s.waiters[lease] {
-		if depth == maxDepth {
-			break
-		}
-		if s.UseOf(Lock{Name: w.Lock, Holders: s.holders[w.Lock]}) != "" {
-			continue
-		}
-		s.steps++
-		lock := s.locks[w.Lock]
-		if lock == nil {
-			lock = &visit{}
-			s.locks[w.Lock] = lock
-			s.visitHolders(ctx, lock, s.holders[w.Lock], depth+1)
-		}
-		if !lock.done { // it is on the path, or a cycle was found beyond it, or ctx has ended
-			s.cycle, session.next = true, w
-			return 0
-		}
-		if lock.length+1 > session.length {
-			session.next, session.length = w, lock.length+1
-		}
-	}
-	session.done = true
-	return session.length
-}
-
-// cycleIn returns the waits at the end of a chain that form a cycle, if there is one.
-func cycleIn(chain []wait) []wait {
-	for i, w := range chain {
-		if w.waiter.Lease == chain[len(chain)-1].holder.Lease {
-			return chain[i:]
-		}
-	}
-	return nil
+	return list
 }

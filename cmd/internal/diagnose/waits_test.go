@@ -1,7 +1,6 @@
 package diagnose
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"testing"
@@ -60,35 +59,5 @@ func TestChains(t *testing.T) {
 			t.Errorf("%s: got %d waits and the deadlock %q, want %d and %q: %q",
 				c.name, len(chain), r.Deadlock, c.waits, c.deadlock, r.Findings)
 		}
-	}
-}
-
-// Each of 30 groups of sessions shares five locks, for all of which the previous group waits.
-// That makes 25 to the power of 30 chains.
-func TestSearchIsLinear(t *testing.T) {
-	const groups, size = 30, 5
-	group := func(i int64) (leases []int64) {
-		for j := range int64(size) {
-			leases = append(leases, 1+i*size+j)
-		}
-		return leases
-	}
-	var locks []Lock
-	for i := range int64(groups) {
-		for j := range size {
-			locks = append(locks, lockOf(fmt.Sprint(i, "/", j), group(i+1), group(i)))
-		}
-	}
-	s := newSearch(graphOf(locks...))
-	chain := s.run(t.Context(), locks[0].Holders)
-	if claims := 2 * size * len(locks); len(chain) != groups-1 || s.steps > claims {
-		t.Errorf("got %d waits in %d steps, want %d in at most %d", len(chain), s.steps, groups-1, claims)
-	}
-
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	s = newSearch(graphOf(locks...))
-	if chain := s.run(ctx, locks[0].Holders); chain != nil || s.steps > 2*groups {
-		t.Errorf("after its context has ended: got %d waits in %d steps, want none", len(chain), s.steps)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/danielgtaylor/huma/v2/sse"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
 )
 
 // Change is one event of a lock.
@@ -20,6 +21,8 @@ type Change struct {
 	Lock  string        `json:"lock"`
 	Token fencing.Token `json:"token"`
 	Owner string        `json:"owner"`
+
+	Break *keys.BreakValue `json:"break,omitempty" doc:"Who has broken the claim, and why. Absent if that is not known."`
 }
 
 // Alive shows that the stream is still open. It is the first event, after which no change is

@@ -47,7 +47,7 @@ type problem struct {
 	Highest fencing.Token `json:"highest,omitempty"` // the highest token that the guard has seen
 	Run     *diagnose.Run `json:"run,omitempty"`     // because of which a tick is skipped
 
-	Broken *keys.BreakValue `json:"broken,omitempty"` // who has broken the caller's claim, and why
+	Break *keys.BreakValue `json:"break,omitempty"` // who has broken the caller's claim, and why
 
 	header http.Header
 }
@@ -81,7 +81,7 @@ func (a *API) problemFor(ctx context.Context, err error) *problem {
 	}
 	p := problemOf(err)
 	if broken, ok := errors.AsType[*client.BrokenError](err); ok && !errors.Is(err, fencing.ErrUncertain) {
-		p.Broken = &broken.BreakValue
+		p.Break = &broken.BreakValue
 		if !strings.Contains(p.Detail, broken.Error()) {
 			p.Detail = broken.Error() + ": " + p.Detail
 		}

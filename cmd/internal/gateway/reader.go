@@ -55,7 +55,7 @@ func (s *feeds) publish(f *feed, e client.Event) {
 				continue
 			}
 			if shared == nil {
-				change := Change{string(e.Kind), e.Claim.Lock, e.Claim.Token, e.Claim.Owner}
+				change := Change{string(e.Kind), e.Claim.Lock, e.Claim.Token, e.Claim.Owner, e.Break}
 				shared = &event{text: appendEvent(nil, e.Revision, "change", change)}
 				s.queued += eventSize + cap(shared.text)
 			}

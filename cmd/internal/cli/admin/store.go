@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -152,7 +153,7 @@ It asks for confirmation on a terminal, and needs -y otherwise.`,
 				o.Name = args[0]
 				err = keys.CheckName(o.Name)
 			}
-			if err != nil {
+			if err := cmp.Or(err, keys.CheckBreakReason(o.Break.Reason)); err != nil {
 				return app.WithCommand(cmd, err)
 			}
 			if !o.yes && !a.CanAsk() {
@@ -163,12 +164,14 @@ It asks for confirmation on a terminal, and needs -y otherwise.`,
 	}
 	cmd.Flags().StringVar(&prefix, "prefix", "", "purge all names that begin with this; without a final slash, orders matches orders2, too")
 	cmd.Flags().BoolVar(&o.Force, "force", false, "also purge locks that are in use, and take them from their holders")
+	cmd.Flags().StringVar(&o.Break.Reason, "reason", "the lock was purged", "with --force: why, for the holders and the history")
 	cmd.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
 	return cmd
 }
 
 func (o *purgeOptions) run(ctx context.Context, op operator, _ []string) error {
 	o.Space = op.space
+	o.Break.By = op.owner
 	question := fmt.Sprintf("Delete all records of the lock %q for good?", o.Name)
 	if o.Prefix {
 		question = fmt.Sprintf("Delete the records of all locks that begin with %q for good?", o.Name)

@@ -2,6 +2,7 @@ package locks
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 
@@ -23,14 +24,16 @@ type broken struct {
 	Was    string        `json:"was"`    // "holder" or "waiter"; "claim" if it existed too briefly to tell
 	Mode   string        `json:"mode"`   // of the claim
 	Fenced bool          `json:"fenced"` // whether the fenced store refuses it from now on
+	Reason string        `json:"reason"`
 }
 
 // breakOptions are the arguments and flags of break.
 type breakOptions struct {
 	*app.App
-	name  string
-	token fencing.Token
-	yes   bool
+	name   string
+	token  fencing.Token
+	reason string
+	yes    bool
 }
 
 // NewBreakCommand returns "fencelock break".
@@ -38,16 +41,19 @@ func NewBreakCommand(a *app.App) *cobra.Command {
 	o := &breakOptions{App: a}
 	var token string
 	cmd := &cobra.Command{
-		Use:   "break NAME --token N",
+		Use:   "break NAME --token N [--reason TEXT]",
 		Short: "Take a lock away from its holder",
 		Long: `Take a lock away from the holder or waiter with this token; "fencelock inspect NAME"
 shows the tokens. From now on the fenced store ("fencelock kv") refuses the old holder.
 Fences in databases, Redis, files and services refuse it only after the next holder's
 first operation. Until then it can still write there, so stop it if you can.
 
+The old holder's error, "fencelock watch" and "fencelock history" name your user and the
+reason. If NAME is a semaphore, the permit with this token is taken away.
+
 On a terminal it asks for confirmation, unless -y is given. If nobody has the token,
 the exit code is 3.`,
-		Example: `  fencelock break nightly-report --token 33`,
+		Example: `  fencelock break nightly-report --token 33 --reason "hangs since 02:00"`,
 		Args:    app.Args(1, 1, "NAME"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) (err error) {
 			o.name = args[0]
@@ -60,10 +66,14 @@ the exit code is 3.`,
 			if o.token, err = fencing.ParseToken(token); err != nil {
 				return app.WithCommand(cmd, fmt.Errorf("--token: %w", err))
 			}
+			if err := keys.CheckBreakReason(o.reason); err != nil {
+				return app.WithCommand(cmd, fmt.Errorf("--reason: %w", err))
+			}
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error { return o.run(cmd.Context(), c, cfg.Output) })
 		}),
 	}
 	cmd.Flags().StringVar(&token, "token", "", "the token of the claim to break")
+	cmd.Flags().StringVar(&o.reason, "reason", "", "why, for the holder and the history: one line of at most 512 bytes")
 	cmd.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
 	return cmd
 }
@@ -73,7 +83,18 @@ func (o *breakOptions) run(ctx context.Context, c *client.Client, format string)
 	if err != nil && info.Name == "" { // otherwise, only the fence could not be read
 		return err
 	}
-	claim, found := o.find(info)
+	claim, found := o.find(info.Holders, info.Waiters)
+	isPermit := false
+	if !found { // a token belongs to one claim only, so there is no doubt which is meant
+		semaphore, err := c.InspectSemaphore(ctx, o.name)
+		if errors.Is(err, client.ErrUnavailable) {
+			return err
+		}
+		if claim, isPermit = o.find(semaphore.Holders, semaphore.Waiters); isPermit {
+			found, claim.Mode, claim.Fenced = true, string(keys.Permit), false
+		}
+	}
+	claim.Reason = o.reason
 	if found {
 		question := fmt.Sprintf("Break %s, token %v, whose %s is %s? It is not told to stop.", output.Visible(o.name), o.token, claim.Was,
 			claim.who())
@@ -81,20 +102,20 @@ func (o *breakOptions) run(ctx context.Context, c *client.Client, format string)
 			return fmt.Errorf("break %q: %w", o.name, err)
 		}
 	}
-	if err := c.Break(ctx, o.name, o.token, ""); err != nil {
+	if err := c.BreakClaim(ctx, client.BreakRequest{Name: o.name, Semaphore: isPermit, Token: o.token, Reason: o.reason}); err != nil {
 		return err
 	}
 	return o.Print(format, claim)
 }
 
 // find describes the claim with the token, if it exists.
-func (o *breakOptions) find(info client.LockInfo) (broken, bool) {
-	for _, h := range info.Holders {
+func (o *breakOptions) find(holders, waiters []client.Claim) (broken, bool) {
+	for _, h := range holders {
 		if h.Token == o.token {
 			return broken{Name: o.name, Token: o.token, Owner: h.Owner, Was: "holder", Mode: string(h.Mode), Fenced: h.Exclusive()}, true
 		}
 	}
-	for _, w := range info.Waiters {
+	for _, w := range waiters {
 		if w.Token == o.token {
 			return broken{Name: o.name, Token: o.token, Owner: w.Owner, Was: "waiter", Mode: string(w.Mode)}, true
 		}
@@ -114,7 +135,7 @@ func (v broken) Table(w io.Writer) {
 	if v.Fenced {
 		output.Row(w, "fenced: the store behind the lock's fence (fencelock kv) refuses it from now on")
 	}
-	if v.Was == "holder" {
+	if v.Was == "holder" && v.Mode != string(keys.Permit) {
 		output.Row(w, "not fenced: SQL, Redis, files and services refuse it only after the next holder's first operation; "+
 			"until then it can write there")
 	}

@@ -26,6 +26,7 @@ type handle interface {
 // holding is what a lockPlan has acquired.
 type holding struct {
 	handle
+	client     *client.Client
 	plan       *lockPlan
 	sequencers []fencing.Sequencer // in the order of the arguments; none for a shared lock or a permit
 }
@@ -82,7 +83,12 @@ func acquire(ctx context.Context, a *app.App, c *client.Client, p *lockPlan) (*h
 	case p.shared:
 		lock = p.lockShared
 	}
-	return lock(ctx, c)
+	h, err := lock(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	h.client = c
+	return h, nil
 }
 
 func (p *lockPlan) lockExclusive(ctx context.Context, c *client.Client) (*holding, error) {
@@ -144,7 +150,7 @@ func (h *holding) release() (note string, lost error) {
 	case err == nil:
 		return "", nil
 	case lost != nil:
-		return "", lost
+		return "", h.Err() // Unlock may have found out more
 	case errors.Is(err, client.ErrLost) && time.Now().Before(deadline):
 		return "", err // the claim had been deleted
 	}

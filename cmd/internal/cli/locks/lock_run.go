@@ -2,6 +2,7 @@ package locks
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/supervisor"
 	"github.com/fencelock/fencelock/fencing"
@@ -85,7 +87,28 @@ func (h *holding) keep(a *app.App, signals <-chan os.Signal) error {
 }
 
 func (h *holding) lostError(lost error, consequence string) error {
+	if !errors.As(lost, new(*client.BrokenError)) {
+		if broken := h.findBreak(); broken != nil {
+			lost = fmt.Errorf("%w: %w", client.ErrLost, broken)
+		}
+	}
 	return &app.ExitError{Code: exitLost, Err: fmt.Errorf("%v: %w; %s", h.plan, lost, consequence)}
+}
+
+// findBreak returns the *client.BrokenError of a lock that was lost, or nil. A holder that hung
+// while it was broken notices first that its session has expired.
+func (h *holding) findBreak() error {
+	if broken, ok := errors.AsType[*client.BrokenError](h.Err()); ok {
+		return broken
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second) // the cluster may be why it was lost
+	defer cancel()
+	for _, seq := range h.sequencers {
+		if broken, ok := errors.AsType[*client.BrokenError](h.client.Check(ctx, seq)); ok {
+			return broken
+		}
+	}
+	return nil
 }
 
 // announced is the output of "lock" without a command.

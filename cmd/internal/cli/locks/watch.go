@@ -23,6 +23,8 @@ type event struct {
 	Lock     string           `json:"lock"`
 	Revision int64            `json:"revision,string"`
 	Claim    diagnose.Claim   `json:"claim"` // without the state of its session
+
+	Break *keys.BreakValue `json:"break,omitempty"`
 }
 
 // NewWatchCommand returns "fencelock watch".
@@ -37,7 +39,7 @@ func NewWatchCommand(a *app.App) *cobra.Command {
   released    the holder released it
   withdrawn   a waiter gave up
   lost        the session of the holder or waiter ended
-  broken      somebody broke the holder's lock
+  broken      somebody broke the claim; the line says who, and why
 
 With "-o json" each event is an object on a line of its own.`,
 		Args: app.Args(0, 1, "at most PREFIX"),
@@ -67,6 +69,7 @@ func watch(ctx context.Context, a *app.App, c *client.Client, prefix, format str
 			Lock:     e.Claim.Lock,
 			Revision: e.Revision,
 			Claim:    diagnose.ClaimOf(e.Claim),
+			Break:    e.Break,
 		}
 		if err := a.PrintStream(format, shown, shown.line(a.Screen(a.Stdout))); err != nil {
 			return err
@@ -85,6 +88,9 @@ func (e event) line(on output.Screen) string {
 	}
 	if labels := notes(e.Claim); labels != "" {
 		line += "  " + labels
+	}
+	if e.Break != nil {
+		line += "  " + e.Break.String()
 	}
 	return line
 }

@@ -1,4 +1,4 @@
-package diagnose
+package waitgraph
 
 import (
 	"regexp"
@@ -9,7 +9,7 @@ import (
 )
 
 // Use is what a lock is used for, if that changes what its waiters mean. It is "" for ordinary
-// locks and for semaphores. With any other use, waiters are part of normal operation: the lock is
+// locks. With any other use, waiters are part of normal operation: the lock is
 // not contended, and its waits are no part of a deadlock. It is still stuck behind a stale holder.
 type Use string
 
@@ -26,29 +26,26 @@ const workersSuffix = "/workers"
 var poolLine = regexp.MustCompile(`\.pool-[0-9a-f]{8}$`)
 
 // UseOf returns what a lock is used for. It knows a partition only if its group's workers are in the graph.
-func (g *Graph) UseOf(l Lock) Use {
-	if l.Semaphore || len(l.Holders) == 0 {
+func (g *Graph) UseOf(lock string, holders []keys.Claim) Use {
+	if len(holders) == 0 {
 		return ""
 	}
-	switch slash := strings.LastIndexByte(l.Name, '/'); {
-	case l.listsWorkers():
+	switch slash := strings.LastIndexByte(lock, '/'); {
+	case listsWorkers(lock, holders):
 		return Workers
-	case l.Holders[0].Candidate:
+	case holders[0].Value != nil:
 		return Election
-	case strings.Contains(l.Name, ".pool-") && poolLine.MatchString(l.Name):
+	case strings.Contains(lock, ".pool-") && poolLine.MatchString(lock):
 		return PoolLine
-	case slash >= 0 && g.groups[l.Name[:slash]]:
-		if _, err := strconv.ParseUint(l.Name[slash+1:], 10, 16); err == nil {
+	case slash >= 0 && g.groups[lock[:slash]]:
+		if _, err := strconv.ParseUint(lock[slash+1:], 10, 16); err == nil {
 			return Partition
 		}
 	}
 	return ""
 }
 
-// Contended reports whether somebody waits for an ordinary lock or a semaphore.
-func (g *Graph) Contended(l Lock) bool { return len(l.Waiters) > 0 && g.UseOf(l) == "" }
-
-func (l Lock) listsWorkers() bool {
-	return strings.HasSuffix(l.Name, workersSuffix) && len(l.Holders) > 0 &&
-		l.Holders[0].Candidate && l.Holders[0].Mode == string(keys.Shared)
+func listsWorkers(lock string, holders []keys.Claim) bool {
+	return strings.HasSuffix(lock, workersSuffix) && len(holders) > 0 &&
+		holders[0].Value != nil && holders[0].Mode == keys.Shared
 }
