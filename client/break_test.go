@@ -383,8 +383,13 @@ func TestBreakWithoutAnAnswer(t *testing.T) {
 	var f grpcfault.Injector
 	breaker := connect(t, client.Config{Etcd: through(t, &f, cluster)})
 	held := hold(t, member(t, cluster, "victim"), "orders")
-	late := f.Set(1, claimDelete("orders"), grpcfault.Drop)
-	mustBe(t, "Break", breaker.Break(t.Context(), "orders", held.Token(), ""), client.ErrUncertain)
+	ctx, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
+	late := f.Set(1, claimDelete("orders"), func(r grpcfault.Request) error {
+		giveUp()
+		return grpcfault.Drop(r)
+	})
+	mustBe(t, "Break", breaker.Break(ctx, "orders", held.Token(), ""), client.ErrUncertain)
 	request := intercepted(t, late)
 	unlock(t, held)
 	next := hold(t, breaker, "orders")

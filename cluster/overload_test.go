@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/test/require"
 )
 
@@ -57,6 +58,12 @@ func TestOverloadRefusesOnlyNewWork(t *testing.T) {
 		_, err := etcd.Grant(ctx, 60)
 		return errors.Is(err, rpctypes.ErrTooManyRequests)
 	})
+
+	forBreak, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
+	defer cancel()
+	if _, err := etcd.Grant(forBreak, int64(keys.BreakTTL.Seconds())); errors.Is(err, rpctypes.ErrTooManyRequests) {
+		t.Error("the lease for the record of a break was refused")
+	}
 
 	unchanged := []clientv3.Cmp{clientv3.Compare(clientv3.ModRevision(key), "=", 5)}
 	for name, ops := range map[string][]clientv3.Op{

@@ -160,7 +160,9 @@ func breakIsNoticed(s *scenario) {
 	w.do(ok, "await-end")
 	w.do(lost, "check")
 	w.do(lost, "put", "balance", "110")
-	w.do(lost, "unlock")
+	if got := w.do(lost, "unlock"); !strings.Contains(got, "was broken by") || !strings.Contains(got, "a drill") {
+		s.Errorf("got the error %q, want it to say who broke the lock, and why", got)
+	}
 	s.wantBalance("", 0)
 }
 

@@ -255,7 +255,7 @@ func (s *scenario) breakLock(sequencer string) {
 	s.Helper()
 	seq, err := fencing.ParseSequencer(sequencer)
 	require.NoError(s, err)
-	require.NoError(s, s.observer.Break(s.Context(), s.lock, seq.Token, ""))
+	require.NoError(s, s.observer.Break(s.Context(), s.lock, seq.Token, "a drill"))
 }
 
 // ownCluster starts a cluster of one member for this scenario.

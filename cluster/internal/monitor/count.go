@@ -15,7 +15,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/node"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/internal/waitgraph"
+	"github.com/fencelock/fencelock/fencing/keys/waitgraph"
 )
 
 // valuePage is the number of keys read at a time. A value can have 1.5 MiB, and a page

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/internal/waitgraph"
+	"github.com/fencelock/fencelock/fencing/keys/waitgraph"
 )
 
 const maxReportedWaits = 20

@@ -133,3 +133,21 @@ func TestGatewayOfTwoClusters(t *testing.T) {
 		t.Errorf("got %s, want it to name the two clusters", r.body)
 	}
 }
+
+// A break is recorded under the caller's user and address, and the victim's problems repeat them.
+func TestBreakNamesItsCaller(t *testing.T) {
+	cluster := oneMember(t)
+	ann := serve(t, cluster.Endpoints()...)
+	ann.user, ann.password = "ann", "secret"
+	enableUsers(t, cluster)
+	held := ann.take("ann/a", "ttl=60")
+	_, token, _ := strings.Cut(held, "#")
+	ann.want(400, "POST /v1/break/ann/a?reason=%1B&token="+token, "")
+	ann.want(200, "POST /v1/break/ann/a?reason=hangs&token="+token, "")
+	for _, request := range []string{"GET /v1/verify/ann/a", "PUT /v1/locks/ann/a", "PUT /v1/kv/ann/a?key=k"} {
+		r := ann.want(409, request, "", held)
+		if got := r.text("detail"); !strings.Contains(got, "broken by user ann (127.0.0.1:") || !strings.Contains(got, `"hangs"`) {
+			t.Errorf("%s: got %q, want the user, its address and the reason", request, got)
+		}
+	}
+}

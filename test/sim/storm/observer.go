@@ -156,7 +156,12 @@ func (o *observer) finalFacts() (facts history.Facts) {
 			continue
 		}
 		check(err)
-		facts.Leases = len(leases.Leases)
+		facts.Leases = 0
+		for _, l := range leases.Leases { // that of a break's record is meant to last for an hour
+			if state, err := o.Etcd().TimeToLive(ctx, l.ID); err != nil || !keys.IsBreakLease(state.GrantedTTL) {
+				facts.Leases++
+			}
+		}
 		last, err = o.Etcd().Put(ctx, o.space.String()+"end", "")
 		if err != nil && time.Now().Before(deadline) {
 			continue

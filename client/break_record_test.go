@@ -1,0 +1,108 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/grpcfault"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+const whyBroken = "it hangs"
+
+// wantBroken fails unless err matches want, and says that "breaker" broke the claim for whyBroken.
+func wantBroken(t *testing.T, what string, err, want error) {
+	t.Helper()
+	mustBe(t, what, err, want)
+	broken, ok := errors.AsType[*client.BrokenError](err)
+	if !ok || broken.By != "breaker" || broken.Reason != whyBroken || !strings.Contains(err.Error(), `breaker: "it hangs"`) {
+		t.Errorf("%s: got %v, want a BrokenError that names the breaker and the reason", what, err)
+	}
+}
+
+func TestVictimsLearnWhoAndWhy(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd, ctx := cluster.Client(t), bounded(t)
+	breaker, victim := member(t, cluster, "breaker"), member(t, cluster, "victim")
+	events := must(breaker.StartWatch(ctx, "do"))(t)
+
+	err := victim.Do(ctx, "do", func(ctx context.Context, l *client.Lock) error {
+		require.NoError(t, breaker.Break(context.WithoutCancel(ctx), "do", l.Token(), whyBroken))
+		wantBroken(t, "Check", breaker.Check(t.Context(), l.Sequencer()), client.ErrStale)
+		wantBroken(t, "a second Break", breaker.Break(t.Context(), "do", l.Token(), "again"), client.ErrNotHeld)
+		return nil
+	})
+	wantBroken(t, "Do", err, client.ErrLost)
+	for e, err := range events {
+		require.NoError(t, err)
+		if e.Kind == client.Acquired {
+			continue
+		}
+		if want := (keys.BreakValue{By: "breaker", Reason: whyBroken}); e.Kind != client.Broken || e.Break == nil || *e.Break != want {
+			t.Errorf("got the event %+v, want it %v", e, want)
+		}
+		break
+	}
+
+	held := hold(t, breaker, "wait")
+	waiting := waitFor(t, etcd, victim, "wait", 2)
+	require.NoError(t, breaker.Break(ctx, "wait", fencing.Token(queueOf(t, etcd, "wait")[1].CreateRevision), whyBroken))
+	unlock(t, held)
+	wantBroken(t, "Lock of a waiter", receive(t, waiting, "the waiter").err, client.ErrLost)
+
+	for mode, limit := range map[keys.Mode]int{keys.Exclusive: 0, keys.Permit: 2} {
+		h := must(victim.AcquireHold(ctx, client.HoldRequest{Name: "hold", Mode: mode, Limit: limit, TTL: time.Minute}))(t)
+		req := client.BreakRequest{Name: "hold", Semaphore: limit > 0, Token: h.Token, By: "breaker", Reason: whyBroken}
+		require.NoError(t, victim.BreakClaim(ctx, req))
+		wantBroken(t, "RenewHold", second(victim.RenewHold(ctx, h.HoldID, 0)), client.ErrNotHeld)
+		wantBroken(t, "CheckHold", victim.CheckHold(ctx, h.HoldID), client.ErrNotHeld)
+		wantBroken(t, "ReleaseHold", victim.ReleaseHold(ctx, h.HoldID), client.ErrNotHeld)
+	}
+
+	// A slow machine may stop the holder before the record is read, but not every time.
+	eventually(t, limit, "the cause of a context names the break", func() bool {
+		l := hold(t, victim, "cause")
+		require.NoError(t, breaker.Break(t.Context(), "cause", l.Token(), whyBroken))
+		receive(t, l.Done(), "Done of the victim")
+		return errors.As(context.Cause(l.Context()), new(*client.BrokenError))
+	})
+	mustBe(t, "Break with an escape sequence", breaker.Break(t.Context(), "do", 1, "\x1b[2J"), client.ErrMalformed)
+}
+
+// The holder stops although the record cannot be read. Unlock reads it later.
+func TestVictimStopsWithoutTheRecord(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	var f grpcfault.Injector
+	held := hold(t, connect(t, client.Config{Etcd: through(t, &f, cluster)}), "orders")
+	f.Set(1000, func(txn *pb.TxnRequest) bool { return strings.Contains(txn.String(), keys.BreakSegment) }, grpcfault.Hang)
+	require.NoError(t, member(t, cluster, "breaker").Break(t.Context(), "orders", held.Token(), whyBroken))
+	receiveWithin(t, soon, held.Done(), "Done of the victim")
+	mustBe(t, "Err", held.Err(), client.ErrLost)
+	f.Clear()
+	wantBroken(t, "Unlock", held.Unlock(t.Context()), client.ErrLost)
+	wantBroken(t, "Err after Unlock", held.Err(), client.ErrLost)
+}
+
+// The breaker recognizes its own record, so a break succeeds whichever of its attempts was applied.
+func TestBreakIsRetried(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	var f grpcfault.Injector
+	breaker, victim := connect(t, client.Config{Etcd: through(t, &f, cluster)}), member(t, cluster, "victim")
+	for _, fault := range []grpcfault.Fault{grpcfault.Drop, grpcfault.LoseAnswer, grpcfault.Duplicate} {
+		held := hold(t, victim, "orders")
+		f.Set(1, claimDelete("orders"), fault)
+		breakLock(t, breaker, "orders", held.Token())
+		mustBe(t, "Unlock", held.Unlock(t.Context()), client.ErrLost)
+	}
+}

@@ -1,0 +1,50 @@
+package cluster_test
+
+import (
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// Waiting is not being stuck. A break counts once it is applied, and its lease is no session.
+func TestMetricsOfStuckLocksAndBreaks(t *testing.T) {
+	t.Parallel()
+	c := monitored(t, 1, nil)
+	m, etcd := c.Members[0], c.Client(t)
+	space, _ := keys.NewSpace("")
+	a, b, other := grant(t, etcd, 3000), grant(t, etcd, 3000), grant(t, etcd, 3000)
+	queue := func(prefix string, value []byte, leases ...int64) {
+		t.Helper()
+		claim := keys.ClaimValue{Since: time.Now().Add(-time.Hour), Value: value}
+		for n, lease := range leases {
+			_, err := etcd.Put(t.Context(), keys.ClaimIn(prefix, lease, n), claim.Encode(), clientv3.WithLease(clientv3.LeaseID(lease)))
+			require.NoError(t, err)
+		}
+	}
+	queue(space.Queue("busy"), nil, other, a)
+	queue(space.Queue("election"), []byte("me"), a, b)
+	queue(space.Queue("unwanted"), nil, 0)
+	put(t, etcd, space.Limit("one moves"), "2")
+	queue(space.Permits("one moves"), nil, 0, a, b)
+
+	queue(space.Queue("no lease"), nil, 0, other)
+	queue(space.Queue("cycle/1"), nil, a, b)
+	queue(space.Queue("cycle/2"), nil, b, a)
+	put(t, etcd, space.Limit("none moves"), "1")
+	queue(space.Permits("none moves"), nil, 0, a)
+
+	lease := clientv3.LeaseID(grant(t, etcd, int64(keys.BreakTTL.Seconds())))
+	record := func(name string) []clientv3.Op {
+		return []clientv3.Op{clientv3.OpPut(space.Break(name, false, 1), "{}", clientv3.WithLease(lease))}
+	}
+	_, err := etcd.Txn(t.Context()).Then(clientv3.OpTxn(nil, record("applied"), record("not applied"))).Commit()
+	require.NoError(t, err)
+
+	awaitMetric(t, m, "fencelock_locks_stuck", 4)
+	awaitMetric(t, m, "fencelock_sessions", 3)
+	awaitMetric(t, m, "fencelock_breaks_total", 1)
+}

@@ -1,0 +1,81 @@
+package admin
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// A read-only user looks and changes nothing. With the rights for the prefix, it breaks, under its own name.
+func TestWhoMayBreak(t *testing.T) {
+	cluster, root := secured(t)
+	ctx := clitest.Context(t)
+	root.With("FENCELOCK_NEW_PASSWORD=billing").Run("auth", "grant", "billing", "--prefix", "orders/").Want(t, app.ExitOK)
+	root.With("FENCELOCK_NEW_PASSWORD=alice").Run("auth", "grant", "alice", "--prefix", "orders/", "--read-only").Want(t, app.ExitOK).
+		Prints(t, "user alice may look at the locks, records and semaphores under orders/\n")
+	roles := strings.Join(strings.Fields(root.Run("auth", "role", "list").Want(t, app.ExitOK).Stdout), " ")
+	if want := "alice.locks read locks under orders/ billing.locks readwrite locks under orders/"; !strings.Contains(roles, want) {
+		t.Errorf("roles: got %q, want %q", roles, want)
+	}
+	alice, billing := loggedInAs(root, "alice"), loggedIn(t, cluster.Endpoints(), "billing")
+	held, err := billing.AcquireHold(ctx, client.HoldRequest{Name: "orders/1", TTL: time.Hour})
+	require.NoError(t, err)
+	token, sequencer := held.Token.String(), held.String()
+
+	for _, args := range []string{"locks orders/", "inspect orders/1", "status", "kv list orders/1 --peek", "check " + sequencer} {
+		alice.Run(strings.Fields(args)...).Want(t, app.ExitOK)
+	}
+	events, err := loggedIn(t, cluster.Endpoints(), "alice").StartWatch(ctx, "orders/")
+	require.NoError(t, err)
+	alice.Run("break", "orders/1", "--token", token).Want(t, app.ExitFailure, "is read-only")
+	for _, args := range []string{"acquire orders/2 --ttl 1h --reason r", "kv put orders/1 k v --sequencer " + sequencer, "release " + sequencer} {
+		// The code varies: on a slow machine a write is sent twice, and its refusal is then uncertain.
+		if r := alice.Run(strings.Fields(args)...); r.Code == app.ExitOK || !strings.Contains(r.Stderr, "permission denied") {
+			t.Errorf("%s: got %+v, want it denied", args, r)
+		}
+	}
+
+	root.Run("auth", "grant", "alice", "--prefix", "orders/").Want(t, app.ExitOK).
+		Prints(t, "user alice may use the locks, records and semaphores under orders/\n")
+	alice.Run("break", "orders/1", "--token", token, "--reason", "a\nb").Want(t, app.ExitUsage, "--reason")
+	alice.Run("break", "orders/1", "--token", token, "--reason", "hangs").Want(t, app.ExitOK)
+	for _, command := range []string{"renew", "release", "check"} {
+		if r := loggedInAs(root, "billing").Run(command, sequencer); !strings.Contains(r.Stderr, "broken by user alice") || r.Code != 3 {
+			t.Errorf("%s: got %+v, want exit code 3, and who broke it", command, r)
+		}
+	}
+	for e, err := range events {
+		require.NoError(t, err)
+		if e.Break == nil || e.Break.User != "alice" || e.Break.Reason != "hangs" {
+			t.Errorf("got the event %+v, want alice's break", e)
+		}
+		break
+	}
+
+	wantBroken := func(err error, reason string) {
+		t.Helper()
+		if broken, ok := errors.AsType[*client.BrokenError](err); !ok || broken.User != "alice" || broken.Reason != reason {
+			t.Errorf("got %v, want it broken by alice for the reason %q", err, reason)
+		}
+	}
+	permit, err := billing.AcquireHold(ctx, client.HoldRequest{Name: "orders/s", Mode: "permit", Limit: 2, TTL: time.Hour})
+	require.NoError(t, err)
+	alice.Run("break", "orders/s", "--token", permit.Token.String(), "--reason", "leaked").Want(t, app.ExitOK)
+	wantBroken(billing.CheckHold(ctx, permit.HoldID), "leaked")
+
+	purged := clitest.Lock(t, billing, "orders/3")
+	alice.Run("store", "purge", "--prefix", "orders/", "--force", "-y").Want(t, app.ExitOK)
+	wantBroken(purged.Unlock(ctx), "the lock was purged")
+	wantBroken(billing.CheckHold(ctx, held.HoldID), "hangs") // a purge leaves earlier records
+
+	root.Run("auth", "grant", "alice", "--prefix", "orders/", "--read-only").Want(t, app.ExitOK)
+	alice.Run("break", "orders/3", "--token", clitest.Lock(t, billing, "orders/3").Token().String()).Want(t, app.ExitFailure, "is read-only")
+	root.Run("auth", "role", "revoke", "alice.locks", "--prefix", "orders/").Want(t, app.ExitOK)
+	alice.Run("locks", "orders/").Want(t, app.ExitFailure, "permission denied")
+}
