@@ -3,6 +3,16 @@ components:
     Alive:
       additionalProperties: false
       type: object
+    BreakValue:
+      additionalProperties: false
+      properties:
+        by:
+          type: string
+        reason:
+          type: string
+        user:
+          type: string
+      type: object
     BrokenClaim:
       additionalProperties: false
       properties:
@@ -36,6 +46,9 @@ components:
     Change:
       additionalProperties: false
       properties:
+        break:
+          $ref: "#/components/schemas/BreakValue"
+          description: Who has broken the claim, and why. Absent if that is not known.
         kind:
           description: What happened to the claim.
           enum:
@@ -550,6 +563,20 @@ paths:
           schema:
             description: The token of the claim to break.
             type: string
+        - description: "Why, for the victim and the history: one line of at most 512 bytes."
+          explode: false
+          in: query
+          name: reason
+          schema:
+            description: "Why, for the victim and the history: one line of at most 512 bytes."
+            type: string
+        - description: Break a claim on the semaphore with this name instead of the lock.
+          explode: false
+          in: query
+          name: semaphore
+          schema:
+            description: Break a claim on the semaphore with this name instead of the lock.
+            type: boolean
       responses:
         "200":
           content:
