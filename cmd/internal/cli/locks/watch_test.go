@@ -57,7 +57,7 @@ func TestWatch(t *testing.T) {
 	p := watching(t, cluster.Endpoint(0), c)
 	held := clitest.Lock(t, c, "acct")
 	token := held.Token().String()
-	clitest.At(cluster.Endpoint(0)).Run("break", "acct", "--token", token).Want(t, app.ExitOK)
+	clitest.At(cluster.Endpoint(0)).Run("break", "acct", "--token", token, "--reason", "hangs").Want(t, app.ExitOK)
 	shared, err := c.LockShared(clitest.Context(t), "read\x7f") // refused
 	if err == nil {
 		t.Fatalf("locked %v", shared.Name())
@@ -70,7 +70,7 @@ func TestWatch(t *testing.T) {
 	}
 	for _, want := range []string{
 		`^\d\d:\d\d:\d\d\.\d{3}  acquired   acct  token ` + token + `  tester$`,
-		`^\d\d:\d\d:\d\d\.\d{3}  broken     acct  token ` + token + `  tester$`,
+		`^\d\d:\d\d:\d\d\.\d{3}  broken     acct  token ` + token + `  tester  broken by client .+: "hangs"$`,
 		`^\d\d:\d\d:\d\d\.\d{3}  acquired   read  token \d+  tester  shared$`,
 		`^\d\d:\d\d:\d\d\.\d{3}  released   read  token \d+  tester  shared$`,
 	} {
