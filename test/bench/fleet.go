@@ -42,6 +42,7 @@ func benchFleet(ctx context.Context, args []string) {
 	rows := []fleetRow{
 		{"idle holders", idleHolders},
 		{"death of many holders", massDeath},
+		{"slow members", slowMembers},
 		{"queue for a lock", queueRow("a lock", 0)},
 		{"queue for a semaphore", queueRow("a semaphore with a limit of 4", 4)},
 		{"HTTP with sessions", overHTTP},
@@ -115,6 +116,18 @@ func rateTable(ctx context.Context, opts fleetOptions, sizes []int) {
 	}
 	if opts.svg != "" {
 		check(os.WriteFile(opts.svg, drawCurves(curves), 0o644))
+	}
+}
+
+// slowMembers takes most of the processor from the members, under busy clients with one session each, for two TTLs.
+func slowMembers(ctx context.Context, opts fleetOptions) {
+	n := opts.scale(1024)
+	ours := load{service: fencelockFleet(0), sessions: n, clients: n, slowed: true}
+	loads := []load{ours, ours.on(mutexFleet())}
+	samples := measureLoads(ctx, opts, loads)
+	printHeader("members at an eighth of their speed", "service", "rate", "sessions lost", "failed calls")
+	for i, l := range loads {
+		printRow(thousands(n)+" clients", l.service.name, samples[i].rate(), samples[i].total().sessionsLost, samples[i].total().failures)
 	}
 }
 

@@ -16,6 +16,7 @@ type load struct {
 	clients  int  // how many clients the sessions share
 	oneLock  bool // all sessions want the same lock, instead of one each
 	holders  int  // additional sessions that only hold a lock
+	slowed   bool // after the warm-up, the members run for an eighth of the time
 }
 
 // on returns the same load for another service.
@@ -118,6 +119,11 @@ func (l load) turn(ctx context.Context, opts fleetOptions) sample {
 		sleep(ctx, 50*time.Millisecond)
 	}
 
+	if l.slowed {
+		length = 2 * opts.ttl
+		workers.Go(func() { servers.slowDown(working) })
+	}
+
 	begin, pairsBefore := time.Now(), pairs.Load()
 	clientsBefore, membersBefore := cpu(os.Getpid()), servers.cpu()
 	sleep(ctx, length)
@@ -130,6 +136,20 @@ func (l load) turn(ctx context.Context, opts fleetOptions) sample {
 		failures:     failures.Load(),
 		sessionsLost: busy.sessionsLost(),
 		locksLost:    holders.locksLost(),
+	}
+}
+
+// slowDown lets the servers run for 5 ms in every 40, until ctx ends.
+func (s *deployment) slowDown(ctx context.Context) {
+	for ctx.Err() == nil {
+		for _, one := range s.servers {
+			check(one.Pause())
+		}
+		sleep(ctx, 35*time.Millisecond)
+		for _, one := range s.servers {
+			check(one.Resume())
+		}
+		sleep(ctx, 5*time.Millisecond)
 	}
 }
 

@@ -17,6 +17,7 @@ const (
 // Backoff is the pause before a retry. It doubles with each one, and has jitter, so that clients
 // that have failed together do not come back together. The zero Backoff is ready to use.
 type Backoff struct {
+	Min time.Duration // default minBackoff
 	Max time.Duration // default maxBackoff
 
 	last time.Duration
@@ -24,7 +25,7 @@ type Backoff struct {
 
 // Sleep waits before the next retry. It returns false if ctx ends first.
 func (b *Backoff) Sleep(ctx context.Context) bool {
-	b.last = min(max(2*b.last, minBackoff), cmp.Or(b.Max, maxBackoff))
+	b.last = min(max(2*b.last, b.Min, minBackoff), cmp.Or(b.Max, maxBackoff))
 	return Sleep(ctx, jitter(b.last))
 }
 

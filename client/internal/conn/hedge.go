@@ -3,6 +3,7 @@ package conn
 import (
 	"context"
 	"errors"
+	"runtime"
 	"time"
 
 	"github.com/sourcegraph/conc/panics"
@@ -24,8 +25,13 @@ const (
 	maxDuplicates = 4
 
 	// duplicateTimeout is how long to wait for one of them. If a leader dies, a member may keep a
-	// request that was on its way to it.
-	duplicateTimeout = 2 * time.Second
+	// request that was on its way to it. But a slow member that is left too early has worked in vain.
+	duplicateTimeout = 2 * maxSlowDelay
+
+	// A process is starved if a goroutine waits this long for a processor. A request and its answer
+	// take fewer than handOvers such waits, as they pass between the goroutines of gRPC.
+	starved   = 10 * time.Millisecond
+	handOvers = 16
 )
 
 // answer is the answer of one member.
@@ -53,6 +59,7 @@ func Hedge[T any](ctx context.Context, c *Conn, send func(context.Context) (T, e
 	defer cancelFirst()
 	elsewhere := make(chan answer[T], 1)
 	hedging := time.AfterFunc(c.hedgeDelay(ctx), func() {
+		yieldToAnswers(first)
 		for !c.mayHedge(ctx, generation) && Sleep(first, jitter(minHedgeDelay)) {
 		}
 		elsewhere <- sendDuplicates(ctx, c, generation, send)
@@ -105,11 +112,13 @@ func orElse[T any](a, b answer[T]) answer[T] {
 }
 
 // sendDuplicates sends a request to one member after the other, until one of them answers. If the second
-// member is silent, too, the cause is rarely one that a third could help with, so it waits longer.
+// member is silent, too, the cause is rarely one that a third could help with, so it waits longer, and
+// from then on for as long as it has waited already.
 func sendDuplicates[T any](ctx context.Context, c *Conn, generation int64, send func(context.Context) (T, error)) answer[T] {
 	answers := make(chan answer[T], maxDuplicates)
 	delay := max(c.hedgeDelay(ctx), share(ctx, 3, maxHedgeDelay))
-	timeout := max(duplicateTimeout, 2*delay)
+	longest := max(delay, share(ctx, 2, maxSlowDelay))
+	began := time.Now()
 	var backoff Backoff
 	var sent, open int64
 	last := answer[T]{err: ctx.Err()}
@@ -119,11 +128,11 @@ func sendDuplicates[T any](ctx context.Context, c *Conn, generation int64, send 
 			sent++
 			a := answer[T]{n: sent}
 			go func() {
-				ctx, cancel := context.WithTimeout(ctx, timeout)
+				ctx, cancel := context.WithTimeout(ctx, max(duplicateTimeout, 2*delay))
 				defer cancel()
-				began := time.Now()
+				asked := time.Now()
 				a.panicked = panics.Try(func() { a.value, a.err = send(c.attempt(ctx, generation, a.n)) })
-				a.took = time.Since(began)
+				a.took = time.Since(asked)
 				answers <- a
 			}()
 		}
@@ -138,11 +147,23 @@ func sendDuplicates[T any](ctx context.Context, c *Conn, generation int64, send 
 				return last
 			}
 			due = open == 0 || !ranOut(a.err) // after a timeout, a later one is already under way
-		case <-time.After(delay):
-			due = open < maxDuplicates && c.mayHedge(ctx, generation)
+		case <-time.After(min(max(delay, time.Since(began)), longest)):
+			yieldToAnswers(ctx)
+			due = ctx.Err() == nil && len(answers) == 0 && open < maxDuplicates && c.mayHedge(ctx, generation)
 		}
 	}
 	return last
+}
+
+// yieldToAnswers waits for as long as this process may need to read an answer that has arrived. Usually
+// that is no time at all. But if goroutines wait for a processor, the silence may be the client's own, and
+// a duplicate would take more of its time.
+func yieldToAnswers(ctx context.Context) {
+	began := time.Now()
+	runtime.Gosched()
+	if queued := time.Since(began); queued > starved {
+		Sleep(ctx, share(ctx, 2, min(handOvers*queued, maxSlowDelay)))
+	}
 }
 
 // ranOut reports whether an error only says that time ran out.
@@ -174,6 +195,9 @@ func (c *Conn) hedgeDelay(ctx context.Context) time.Duration {
 	delay := min(max(8*time.Duration(c.latency.Load()), minHedgeDelay), maxHedgeDelay)
 	if last := c.last.Load(); last != nil && slowFactor*last.took > delay && time.Since(last.at) < slowMemory {
 		delay = max(delay, share(ctx, 2, min(slowFactor*last.took, maxSlowDelay)))
+	}
+	if c.refusedRecently() { // a refusal is quick, so the last answer says little
+		delay = max(delay, share(ctx, 2, maxSlowDelay))
 	}
 	return delay + time.Duration(size)*time.Microsecond
 }

@@ -12,8 +12,8 @@ import (
 
 // A cluster that is slow must not get more requests for that reason, or it never recovers. So a client
 // holds back in three ways: it bounds the writes that are under way, it has a budget for duplicates
-// and sends them later while answers are slow, and it backs off when a member refuses new work. Renewals are
-// exempt from the bound and the budget, so that whoever holds a lock keeps it.
+// and sends them later while answers are slow or work is refused, and it backs off after such a refusal.
+// Renewals are exempt from the bound and the budget, so that whoever holds a lock keeps it.
 
 const (
 	// maxWrites is how many sessions and holds of one client write at the same time, for each Priority.
@@ -71,6 +71,12 @@ func (c *Conn) noteOverload(err error) bool {
 		c.overloaded.Store(new(time.Now()))
 	}
 	return overloaded
+}
+
+// refusedRecently reports whether a member has lately refused a request because it was behind.
+func (c *Conn) refusedRecently() bool {
+	refused := c.overloaded.Load()
+	return refused != nil && time.Since(*refused) < slowMemory
 }
 
 // busy reports whether the current member is slow, but keeps answering. If a duplicate is faster then,

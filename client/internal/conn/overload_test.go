@@ -90,3 +90,39 @@ func TestOverloadIsMetWithBackoff(t *testing.T) {
 		}
 	})
 }
+
+// A fleet of small clients must not multiply the load on members that are all slow.
+func TestDuplicatesBackOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const latency = 7 * time.Second
+		conn, send, asked := members(slow(latency), slow(latency), slow(latency))
+		if _, err := Hedge(t.Context(), conn, send); err != nil {
+			t.Fatal(err)
+		}
+		if got, want := asked.Load(), int64(5); got != want {
+			t.Errorf("%d requests in %v, want %d: the first, and duplicates after 0.1, 1.1, 2.1 and 4.1 s", got, latency, want)
+		}
+	})
+}
+
+// The answer to a duplicate counts, even if it takes seconds.
+func TestSlowDuplicateIsAwaited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		conn, send, _ := members(hangs, slow(5*time.Second))
+		ctx, cancel := context.WithTimeout(t.Context(), 6*time.Second)
+		defer cancel()
+		if _, err := Hedge(ctx, conn, send); err != nil {
+			t.Errorf("got %v, want the second member's answer", err)
+		}
+	})
+}
+
+func TestRefusalDelaysDuplicates(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		conn, send, asked := members(slow(3*time.Second), slow(3*time.Second))
+		conn.noteOverload(rpctypes.ErrTooManyRequests)
+		if _, err := Hedge(t.Context(), conn, send); err != nil || asked.Load() != 1 {
+			t.Errorf("got %v after %d requests, want an answer to the only one", err, asked.Load())
+		}
+	})
+}

@@ -138,7 +138,7 @@ type Journal struct {
 func New(ctx context.Context, c *conn.Conn, space keys.Space, lease clientv3.LeaseID, over func(error)) *Journal {
 	j := &Journal{conn: c, space: space, lease: lease, ctx: ctx, over: over, sent: map[string][]group{}}
 	j.interrupt = func() {}
-	j.backoff.Max = conn.OverloadBackoff
+	j.backoff.Min, j.backoff.Max = conn.OverloadBackoff/2, conn.OverloadBackoff
 	j.idle = sync.NewCond(&j.mu)
 	return j
 }

@@ -168,8 +168,8 @@ func (r *Renewer) startWhatIsDue(ctx context.Context) (pause time.Duration, more
 	return r.keepers[0].next - now, true
 }
 
-// attempt renews a batch once. It takes at most half of the time that is left until the first
-// deadline, so that there is time for another attempt.
+// attempt renews a batch once. It waits until the first deadline: hedging finds another member if
+// one hangs, and if all are slow, a new attempt would only go to the end of their queues.
 func (r *Renewer) attempt(running context.Context, batch []*Keeper) {
 	if r.slots.Acquire(running, int64(len(batch))) != nil {
 		return
@@ -185,7 +185,7 @@ func (r *Renewer) attempt(running context.Context, batch []*Keeper) {
 		left = min(left, k.Left())
 		ids = append(ids, k.id)
 	}
-	ctx, cancel := context.WithTimeout(running, max(left/2, time.Millisecond))
+	ctx, cancel := context.WithTimeout(running, max(left, time.Millisecond))
 	defer cancel()
 	sent := r.clock.Now()
 	outcomes := r.renew(ctx, ids)
