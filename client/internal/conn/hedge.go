@@ -3,7 +3,9 @@ package conn
 import (
 	"context"
 	"errors"
+	"maps"
 	"runtime"
+	"slices"
 	"time"
 
 	"github.com/sourcegraph/conc/panics"
@@ -21,18 +23,19 @@ const (
 	maxSlowDelay = 4 * time.Second
 	slowMemory   = 10 * time.Second // how long an answer counts
 
-	// maxDuplicates is how many duplicates can be under way at the same time.
+	// maxDuplicates is how many duplicates can be under way at the same time. If a leader dies, a member may
+	// keep a request for good, so the oldest makes room for the next. None has a timeout of its own: a slow
+	// member that is left too early has worked in vain.
 	maxDuplicates = 4
-
-	// duplicateTimeout is how long to wait for one of them. If a leader dies, a member may keep a
-	// request that was on its way to it. But a slow member that is left too early has worked in vain.
-	duplicateTimeout = 2 * maxSlowDelay
 
 	// A process is starved if a goroutine waits this long for a processor. A request and its answer
 	// take fewer than handOvers such waits, as they pass between the goroutines of gRPC.
 	starved   = 10 * time.Millisecond
 	handOvers = 16
 )
+
+// errReplaced ends the oldest duplicate; see maxDuplicates.
+var errReplaced = errors.New("replaced by a later duplicate")
 
 // answer is the answer of one member.
 type answer[T any] struct {
@@ -112,44 +115,54 @@ func orElse[T any](a, b answer[T]) answer[T] {
 }
 
 // sendDuplicates sends a request to one member after the other, until one of them answers. If the second
-// member is silent, too, the cause is rarely one that a third could help with, so it waits longer, and
-// from then on for as long as it has waited already.
+// member is silent, too, the cause is rarely one that a third could help with. So it waits longer, and
+// then for as long as all have been silent. The caller cancels ctx afterwards.
 func sendDuplicates[T any](ctx context.Context, c *Conn, generation int64, send func(context.Context) (T, error)) answer[T] {
 	answers := make(chan answer[T], maxDuplicates)
-	delay := max(c.hedgeDelay(ctx), share(ctx, 3, maxHedgeDelay))
-	longest := max(delay, share(ctx, 2, maxSlowDelay))
-	began := time.Now()
+	open := map[int64]context.CancelCauseFunc{} // by answer.n
+	shortest := max(c.hedgeDelay(ctx), share(ctx, 3, maxHedgeDelay))
+	longest := max(shortest, share(ctx, 2, maxSlowDelay))
+	silentSince := time.Now()
 	var backoff Backoff
-	var sent, open int64
+	var sent int64
 	last := answer[T]{err: ctx.Err()}
-	for due := ctx.Err() == nil; due || open > 0; {
+	for due := ctx.Err() == nil; due || len(open) > 0; {
 		if due {
-			open++
 			sent++
 			a := answer[T]{n: sent}
+			ctx, cancel := context.WithCancelCause(ctx)
+			open[a.n] = cancel
 			go func() {
-				ctx, cancel := context.WithTimeout(ctx, max(duplicateTimeout, 2*delay))
-				defer cancel()
-				asked := time.Now()
+				defer cancel(nil)
+				began := time.Now()
 				a.panicked = panics.Try(func() { a.value, a.err = send(c.attempt(ctx, generation, a.n)) })
-				a.took = time.Since(asked)
+				a.took = time.Since(began)
+				if ranOut(a.err) && errors.Is(context.Cause(ctx), errReplaced) {
+					a.err = context.DeadlineExceeded // the caller has not canceled it
+				}
 				answers <- a
 			}()
 		}
 		select {
 		case a := <-answers:
-			open--
+			delete(open, a.n)
 			last = orElse(last, a)
 			if c.noteOverload(a.err) {
 				backoff.Max = OverloadBackoff
+			} else if !ranOut(a.err) {
+				silentSince = time.Now()
 			}
 			if a.final() || !backoff.Sleep(ctx) {
 				return last
 			}
-			due = open == 0 || !ranOut(a.err) // after a timeout, a later one is already under way
-		case <-time.After(min(max(delay, time.Since(began)), longest)):
+			due = true
+		case <-time.After(min(max(shortest, time.Since(silentSince)), longest)):
 			yieldToAnswers(ctx)
-			due = ctx.Err() == nil && len(answers) == 0 && open < maxDuplicates && c.mayHedge(ctx, generation)
+			due = ctx.Err() == nil && len(answers) == 0 && c.mayHedge(ctx, generation)
+			if due && len(open) == maxDuplicates {
+				open[slices.Min(slices.Collect(maps.Keys(open)))](errReplaced) // its end makes the next one due
+				due = false
+			}
 		}
 	}
 	return last

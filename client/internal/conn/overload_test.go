@@ -126,3 +126,21 @@ func TestRefusalDelaysDuplicates(t *testing.T) {
 		}
 	})
 }
+
+// While one member hangs and the others have no leader, they are asked about once a second, however long that takes.
+func TestLongElectionDoesNotSlowDownRetries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		elected := time.Now().Add(20 * time.Second)
+		follower := func(context.Context) (int, error) {
+			if time.Now().Before(elected) {
+				return 0, rpctypes.ErrNoLeader
+			}
+			return 0, nil
+		}
+		conn, send, _ := members(hangs, follower, follower)
+		_, err := Hedge(t.Context(), conn, send)
+		if late, want := time.Since(elected), 2*time.Second; err != nil || late > want {
+			t.Errorf("got %v, %v after the election, want an answer within %v", err, late, want)
+		}
+	})
+}

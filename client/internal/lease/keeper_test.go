@@ -211,22 +211,21 @@ func TestThreeRenewalsPerTTL(t *testing.T) {
 	})
 }
 
-// If a member hangs, there must be time to ask another one.
-func TestAttemptGetsHalfOfWhatIsLeft(t *testing.T) {
+// If all members are slow, a renewal that is given up early never succeeds.
+func TestSlowRenewalIsAwaited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const ttl, deadline = 15 * time.Second, 13500 * time.Millisecond
-		p := begin(t, ttl, silence)
-		p.lossAt(t)
-		due := ttl / 3
-		attempts := p.asked()
-		for i, a := range attempts[:min(5, len(attempts))] {
-			if want := (deadline - due) / 2; a.sent != due || a.limit != want {
-				t.Errorf("attempt %d: sent at %v for %v, want at %v for %v", i, a.sent, a.limit, due, want)
+		const ttl = 15 * time.Second
+		p := begin(t, ttl, func(ctx context.Context, _ int) (time.Duration, error) {
+			select {
+			case <-time.After(6 * time.Second):
+				return ttl, nil
+			case <-ctx.Done():
+				return 0, ctx.Err()
 			}
-			due = a.sent + a.limit
-		}
-		if len(attempts) < 5 || len(attempts) > 100 {
-			t.Errorf("%d attempts before the deadline, want about ten", len(attempts))
+		})
+		time.Sleep(10 * ttl)
+		if err := p.Err(); err != nil {
+			t.Errorf("got %v, want the lease to be kept", err)
 		}
 	})
 }
