@@ -91,7 +91,8 @@ func TestImports(t *testing.T) {
 func TestPublicPackages(t *testing.T) {
 	want := strings.Fields(`client client/metrics
 		cluster cluster/admin cluster/certs cluster/clustertest cluster/snapshot config
-		fencing fencing/fencingtest fencing/filefence fencing/grpcfence fencing/history fencing/httpfence fencing/keys fencing/kv
+		fencing fencing/fencingtest fencing/filefence fencing/grpcfence fencing/history fencing/httpfence fencing/keys
+		fencing/keys/waitgraph fencing/kv
 		fencing/memfence fencing/redisfence fencing/s3fence fencing/s3fence/s3test fencing/sqlfence`)
 	list := exec.CommandContext(t.Context(), "go", "list", "-f", `{{if ne .Name "main"}}{{.ImportPath}}{{end}}`, "./...")
 	list.Dir, list.Stderr = root, os.Stderr

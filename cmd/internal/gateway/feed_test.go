@@ -59,7 +59,7 @@ func TestUsersAndPrefixesShareAWatch(t *testing.T) {
 		watches int
 	}{
 		{"member", inMember, 1},
-		{"gateway", func(t *testing.T, c *clustertest.Cluster) api { return serve(t, c.Endpoints()...) }, 4}, // root's, and 3 parts of ann/
+		{"gateway", func(t *testing.T, c *clustertest.Cluster) api { return serve(t, c.Endpoints()...) }, 5}, // root's, and 4 parts of ann/
 	} {
 		t.Run(where.name, func(t *testing.T) {
 			cluster := oneMember(t)
