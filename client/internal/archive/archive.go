@@ -128,16 +128,18 @@ func (m *Members) Read(ctx context.Context, req history.Request) ([]history.Page
 	m.addresses = nil
 	pages := map[uint64]history.Page{}
 	var failure error
+	var stragglers *time.Timer
 	for ; asked > 0 && len(pages) < max(len(m.voters), 1); asked-- {
 		a := <-answers
+		if stragglers == nil && (a.err == nil || conn.Answered(a.err)) {
+			stragglers = time.AfterFunc(grace+time.Since(began), cancel)
+			defer stragglers.Stop()
+		}
 		if a.err != nil {
 			if failure == nil || rank(a.err) > rank(failure) {
 				failure = a.err
 			}
 			continue
-		}
-		if len(pages) == 0 {
-			defer time.AfterFunc(grace+time.Since(began), cancel).Stop()
 		}
 		if _, twice := pages[a.page.Member]; !twice {
 			pages[a.page.Member] = a.page
