@@ -1,0 +1,375 @@
+package recorder_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/admin"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/netfault"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+func TestMain(m *testing.M) { clustertest.Main(m) }
+
+func start(t *testing.T, members int, edit func(*cluster.Config)) *clustertest.Cluster {
+	t.Parallel()
+	return clustertest.StartConfig(t, clustertest.Config{Members: members, Edit: func(_ int, cfg *cluster.Config) {
+		cfg.PasswordCost = 4
+		if edit != nil {
+			edit(cfg)
+		}
+	}})
+}
+
+func connect(t *testing.T, cfg client.Config, endpoints ...string) *client.Client {
+	t.Helper()
+	cfg.Endpoints, cfg.TTL, cfg.RequestTimeout = endpoints, 10*time.Minute, time.Minute
+	c, err := client.New(cfg)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = c.Close() })
+	return c
+}
+
+// must returns a function that fails a test if err is not nil, and otherwise returns value.
+func must[T any](value T, err error) func(*testing.T) T {
+	return func(t *testing.T) T {
+		t.Helper()
+		require.NoError(t, err)
+		return value
+	}
+}
+
+func hold(t *testing.T, c *client.Client, name, owner string) client.Hold {
+	t.Helper()
+	return must(c.AcquireHold(t.Context(), client.HoldRequest{Name: name, Owner: owner, TTL: time.Hour}))(t)
+}
+
+// describe returns holders and events, as in "held a ann; released a ann", and then the kinds of the gaps.
+func describe(h client.History) string {
+	var parts []string
+	for _, e := range slices.Concat(h.Holders, h.Events) {
+		words := []string{string(e.Kind), e.Lock, e.Owner, e.User, e.By, e.Reason}
+		if e.Mode != keys.Exclusive {
+			words = append(words, string(e.Mode))
+		}
+		if e.Waiting {
+			words = append(words, "waiting")
+		}
+		parts = append(parts, strings.Join(strings.Fields(strings.Join(words, " ")), " "))
+	}
+	for _, gap := range h.Gaps {
+		if gap.From.IsZero() {
+			parts = append(parts, "no record before")
+		} else {
+			parts = append(parts, "gap")
+		}
+	}
+	return strings.Join(parts, "; ")
+}
+
+// await returns the first answer that [describe] turns into want. A slow member's may lack the newest events.
+func await(t *testing.T, c *client.Client, q client.HistoryQuery, want ...string) client.History {
+	t.Helper()
+	ticker := time.NewTicker(100 * time.Millisecond)
+	defer ticker.Stop()
+	for deadline := time.Now().Add(time.Minute); ; <-ticker.C {
+		h, err := c.History(t.Context(), q)
+		if err == nil && describe(h) == strings.Join(want, "; ") {
+			return h
+		}
+		if time.Now().After(deadline) {
+			t.Fatalf("%+v:\ngot  %s (%v)\nwant %s", q, describe(h), err, strings.Join(want, "; "))
+		}
+	}
+}
+
+// moment returns a time in a later millisecond than all before the call, and an earlier one than all after it.
+func moment() time.Time {
+	<-time.After(2 * time.Millisecond)
+	defer func() { <-time.After(2 * time.Millisecond) }()
+	return time.Now()
+}
+
+func at(t time.Time) client.HistoryQuery { return client.HistoryQuery{Since: t, Until: t} }
+
+func awaitWaiter(t *testing.T, c *client.Client, name string) keys.Claim {
+	t.Helper()
+	var info client.LockInfo
+	require.Eventually(t, time.Minute, 10*time.Millisecond, "a waiter", func() bool {
+		info = must(c.Inspect(t.Context(), name))(t)
+		return len(info.Waiters) > 0
+	})
+	return info.Waiters[0]
+}
+
+func TestKindsOfEvents(t *testing.T) {
+	members, ctx := start(t, 1, nil), t.Context()
+	c, etcd := connect(t, client.Config{Owner: "ann"}, members.Endpoints()...), members.Client(t)
+	want := func(name string, events ...string) {
+		t.Helper()
+		await(t, c, client.HistoryQuery{Name: name}, events...)
+	}
+
+	require.NoError(t, must(c.Lock(ctx, "unlocked"))(t).Unlock(ctx))
+	want("unlocked", "granted unlocked ann", "released unlocked ann")
+
+	// These revoke their leases, which is no expiry.
+	session := must(c.NewSession(ctx, time.Minute))(t)
+	must(session.Lock(ctx, "closed"))(t)
+	require.NoError(t, session.Close())
+	want("closed", "granted closed ann", "released closed ann")
+	moved := must(c.RenewHold(ctx, hold(t, c, "hold", "bob").HoldID, 2*time.Hour))(t)
+	require.NoError(t, c.ReleaseHold(ctx, moved.HoldID))
+	want("hold", "granted hold bob", "released hold bob")
+	detached, _, err := c.OpenDetached(ctx, "", "", time.Hour)
+	require.NoError(t, err)
+	must(c.AcquireHold(ctx, client.HoldRequest{Name: "http", Session: detached, Number: 1}))(t)
+	require.NoError(t, c.CloseDetached(ctx, detached))
+	want("http", "granted http ann", "released http ann")
+
+	expiring := hold(t, c, "expired", "bob")
+	must(etcd.Revoke(ctx, clientv3.LeaseID(must(c.Inspect(ctx, "expired"))(t).Holders[0].Lease)))(t)
+	hold(t, c, "expired", "cy")
+	if _, err := must(c.KV(expiring.Sequencer))(t).Put(ctx, "key", nil); !errors.Is(err, client.ErrStale) {
+		t.Fatalf("got %v, want a refusal", err)
+	}
+	want("expired", "granted expired bob", "expired expired bob", "granted expired cy", "refused expired bob")
+
+	holder := hold(t, c, "broken", "bob")
+	waiting, giveUp := context.WithCancel(ctx)
+	defer giveUp()
+	gaveUp := make(chan error, 1)
+	go func() {
+		_, err := c.AcquireHold(waiting, client.HoldRequest{Name: "broken", Owner: "cy", TTL: time.Hour, Wait: time.Hour})
+		gaveUp <- err
+	}()
+	require.NoError(t, c.Break(ctx, "broken", awaitWaiter(t, c, "broken").Token, "next"))
+	giveUp()
+	<-gaveUp
+	require.NoError(t, c.Break(ctx, "broken", holder.Token, "hangs"))
+	want("broken", "granted broken bob", "broken broken cy ann next waiting", "broken broken bob ann hangs")
+
+	hold(t, c, "deleted", "bob")
+	must(etcd.Delete(ctx, "fencelock/lock/deleted/@/", clientv3.WithPrefix()))(t)
+	want("deleted", "granted deleted bob", "broken deleted bob")
+
+	recipe := must(concurrency.NewSession(etcd, concurrency.WithTTL(600)))(t)
+	defer recipe.Close()
+	mutex := concurrency.NewMutex(recipe, "fencelock/lock/recipe/@")
+	require.NoError(t, mutex.Lock(ctx))
+	require.NoError(t, mutex.Unlock(ctx))
+	want("recipe", "granted recipe", "ended recipe")
+
+	for _, owner := range []string{"bob", "cy"} {
+		must(c.AcquireHold(ctx, client.HoldRequest{Name: "both", Owner: owner, TTL: time.Hour, Mode: keys.Shared}))(t)
+		must(c.AcquireHold(ctx, client.HoldRequest{Name: "both", Owner: owner, TTL: time.Hour, Mode: keys.Permit, Limit: 2}))(t)
+	}
+	want("both", "granted both bob shared", "granted both bob permit", "granted both cy shared", "granted both cy permit")
+
+	other := connect(t, client.Config{Namespace: "team/other"}, members.Endpoints()...)
+	hold(t, other, "unlocked", "dee")
+	await(t, other, client.HistoryQuery{}, "granted unlocked dee")
+	want("unlocked", "granted unlocked ann", "released unlocked ann")
+
+	full := hold(t, c, "full", "bob")
+	members.SetFull(t, true)
+	require.NoError(t, c.ReleaseHold(ctx, full.HoldID))
+	want("full", "granted full bob", "ended full bob")
+}
+
+func TestRestartAndTornLine(t *testing.T) {
+	members := start(t, 1, nil)
+	c := connect(t, client.Config{}, members.Endpoints()...)
+	before := moment()
+	first := hold(t, c, "a", "ann")
+	await(t, c, client.HistoryQuery{}, "granted a ann")
+	held := moment()
+	hold(t, c, "b", "bob")
+	await(t, c, client.HistoryQuery{}, "granted a ann", "granted b bob")
+
+	members.Stop(0)
+	files := must(filepath.Glob(filepath.Join(members.Config(0).DataDir, "history", "*")))(t)
+	text := require.File(t, files[len(files)-1])
+	require.NoError(t, os.Truncate(files[len(files)-1], int64(strings.Index(text, `"bob"`))))
+	members.Restart(0)
+
+	require.NoError(t, c.ReleaseHold(t.Context(), first.HoldID))
+	h := await(t, c, client.HistoryQuery{}, "granted a ann", "granted b bob", "released a ann")
+	if !h.Events[1].Late {
+		t.Errorf("got %+v, want it to be late: it was recorded again after the restart", h.Events[1])
+	}
+	await(t, c, at(before))
+	await(t, c, at(held), "gap") // the member no longer knows when b was granted
+	await(t, c, at(moment()), "held b bob")
+}
+
+func TestMembersFillEachOthersGaps(t *testing.T) {
+	members := start(t, 3, nil)
+	c := connect(t, client.Config{}, members.Endpoints()...)
+	one := connect(t, client.Config{}, members.Endpoint(0))
+	first := hold(t, c, "a", "ann")
+	awaitFile(t, members, 0, `"ann"`)
+
+	members.Stop(0)
+	require.NoError(t, c.ReleaseHold(t.Context(), first.HoldID))
+	second := hold(t, c, "a", "bob")
+	awaitFile(t, members, 1, `"bob"`)
+	awaitFile(t, members, 2, `"bob"`)
+	during := moment()
+	must(members.MemberClient(t, 1).Compact(t.Context(), int64(second.Token)))(t)
+	members.Restart(0)
+	awaitFile(t, members, 0, `"bob"`)
+	require.NoError(t, c.ReleaseHold(t.Context(), second.HoldID))
+	awaitFile(t, members, 0, `"released"`)
+
+	// The client finds the members that are not among its endpoints.
+	await(t, one, client.HistoryQuery{}, "granted a ann", "released a ann", "granted a bob", "released a bob")
+	await(t, one, at(during), "held a bob")
+
+	// Alone, and without a quorum, the member says what it does not know: the time when it was stopped, and now.
+	members.Kill(1)
+	members.Kill(2)
+	h := await(t, one, client.HistoryQuery{}, "granted a ann", "released a bob", "gap", "gap")
+	if gap := h.Gaps[0]; !slices.Equal(h.Unanswered, []string{"m1", "m2"}) || gap.From.After(during) || gap.To.Before(during) {
+		t.Errorf("got no answer from %q and the gap %v, want m1 and m2, and %v in the gap", h.Unanswered, gap, during)
+	}
+	await(t, one, at(during), "held a ann", "gap")
+}
+
+// awaitFile waits until a member's files contain a text.
+func awaitFile(t *testing.T, members *clustertest.Cluster, i int, text string) {
+	t.Helper()
+	require.Eventually(t, time.Minute, 10*time.Millisecond, fmt.Sprintf("%s in the history of member %d", text, i), func() bool {
+		files, _ := filepath.Glob(filepath.Join(members.Config(i).DataDir, "history", "*"))
+		return slices.ContainsFunc(files, func(path string) bool {
+			content, _ := os.ReadFile(path)
+			return strings.Contains(string(content), text)
+		})
+	})
+}
+
+func TestLocksWorkWhileNothingCanBeWritten(t *testing.T) {
+	members := start(t, 1, func(cfg *cluster.Config) {
+		require.NoError(t, os.MkdirAll(cfg.DataDir, 0o700))
+		require.NoError(t, os.WriteFile(filepath.Join(cfg.DataDir, "history"), nil, 0o600))
+	})
+	c := connect(t, client.Config{}, members.Endpoints()...)
+	hold(t, c, "a", "ann")
+	require.NoError(t, os.Remove(filepath.Join(members.Config(0).DataDir, "history")))
+	await(t, c, client.HistoryQuery{}, "granted a ann")
+}
+
+func TestTokenFloorBeginsTheHistory(t *testing.T) {
+	members := start(t, 1, func(cfg *cluster.Config) { cfg.TokenFloor = cluster.FloorNow })
+	c := connect(t, client.Config{}, members.Endpoints()...)
+	hold(t, c, "a", "ann")
+	await(t, c, client.HistoryQuery{}, "granted a ann", "no record before")
+}
+
+func TestSizeLimitAndPages(t *testing.T) {
+	const size = 64 << 10
+	members := start(t, 1, func(cfg *cluster.Config) { cfg.History.Size = size })
+	c := connect(t, client.Config{}, members.Endpoints()...)
+	hold(t, c, "old", "ann")
+	granted := await(t, c, client.HistoryQuery{}, "granted old ann").Events[0].Time
+	for i := range 50 {
+		name := fmt.Sprint("busy/", i)
+		require.NoError(t, c.ReleaseHold(t.Context(), hold(t, c, name, strings.Repeat("x", 1000)).HoldID))
+		awaitFile(t, members, 0, `"released","lock":"`+name+`"`) // a segment ends only between two polls
+	}
+
+	// The grant has been evicted, but every segment knows who holds.
+	await(t, c, client.HistoryQuery{Name: "old"}, "held old ann", "no record before")
+	var used int64
+	for _, entry := range must(os.ReadDir(filepath.Join(members.Config(0).DataDir, "history")))(t) {
+		if info, err := entry.Info(); err == nil {
+			used += info.Size()
+		}
+	}
+	if used < size/2 || used > size+size/4 {
+		t.Errorf("got %d bytes of history, want about %d", used, size)
+	}
+
+	members.Stop(0) // the same files answer all requests from here on
+	members.Restart(0)
+	if h := await(t, c, at(moment()), "held old ann"); !h.Holders[0].Granted.Equal(granted) {
+		t.Errorf("got the grant at %v, want %v", h.Holders[0].Granted, granted)
+	}
+	q := client.HistoryQuery{Prefix: "busy/"}
+	whole := must(c.History(t.Context(), q))(t).Events
+	var paged []history.Event
+	for q.Limit = 7; ; {
+		page := must(c.History(t.Context(), q))(t)
+		paged = slices.Concat(page.Events, paged)
+		if q.Cursor = page.Next; q.Cursor == "" {
+			break
+		}
+		if len(page.Events) != q.Limit || len(paged) > q.Limit && len(page.Gaps) > 0 { // the first may end with one
+			t.Fatalf("got %d events and the gaps %v, want %d and none", len(page.Events), page.Gaps, q.Limit)
+		}
+	}
+	if len(whole) < 20 || !slices.EqualFunc(paged, whole, func(a, b history.Event) bool { return a.Revision == b.Revision }) {
+		t.Errorf("got %d events in pages, and %d at once; want the same ones, and at least 20", len(paged), len(whole))
+	}
+}
+
+func TestRights(t *testing.T) {
+	members, ctx := start(t, 1, nil), t.Context()
+	nobody := connect(t, client.Config{}, members.Endpoints()...)
+	for _, name := range []string{"ann", "ann/a", "bob/b"} {
+		hold(t, nobody, name, "x")
+	}
+	operator := admin.New(admin.Config{Etcd: members.Client(t), Timeout: time.Minute})
+	require.NoError(t, operator.AddUser(ctx, "root", "secret"))
+	require.NoError(t, operator.Grant(ctx, "ann", must(keys.NewSpace(""))(t), "ann/", admin.ReadOnly, func() (string, error) { return "secret", nil }))
+	require.NoError(t, operator.EnableAuth(ctx))
+
+	ann := connect(t, client.Config{Username: "ann", Password: "secret"}, members.Endpoints()...)
+	await(t, ann, client.HistoryQuery{Prefix: "ann/"}, "granted ann/a x")
+	await(t, ann, client.HistoryQuery{Name: "ann/a"}, "granted ann/a x")
+	for _, q := range []client.HistoryQuery{{}, {Prefix: "ann"}, {Name: "ann"}, {Prefix: "bob/"}, {Name: "bob/b"}} {
+		if _, err := ann.History(ctx, q); !errors.Is(err, rpctypes.ErrPermissionDenied) {
+			t.Errorf("%+v: got %v, want a refusal", q, err)
+		}
+	}
+	if _, err := nobody.History(ctx, client.HistoryQuery{}); !errors.Is(err, rpctypes.ErrUserEmpty) {
+		t.Errorf("without a login: got %v, want a refusal", err)
+	}
+	root := connect(t, client.Config{Username: "root", Password: "secret"}, members.Endpoints()...)
+	await(t, root, client.HistoryQuery{}, "granted ann x", "granted ann/a x", "granted bob/b x")
+}
+
+func TestHungMemberIsLeftOut(t *testing.T) {
+	t.Parallel()
+	var proxy *netfault.Proxy
+	members := clustertest.StartConfig(t, clustertest.Config{Edit: func(i int, cfg *cluster.Config) {
+		if i == 2 {
+			proxy = netfault.New(t, cfg.ListenClient[0])
+			cfg.AdvertiseClient = []string{proxy.Addr()}
+		}
+	}})
+	c := connect(t, client.Config{}, members.Endpoint(0))
+	hold(t, c, "a", "ann")
+	proxy.Stall()
+	began := time.Now()
+	h := await(t, c, client.HistoryQuery{}, "granted a ann")
+	if took := time.Since(began); !slices.Contains(h.Unanswered, "m2") || took >= time.Minute {
+		t.Errorf("got no answer from %q after %v, want m2 among them before the request timeout", h.Unanswered, took)
+	}
+}
