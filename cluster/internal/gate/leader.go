@@ -2,6 +2,7 @@ package gate
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -139,7 +140,12 @@ func needsLeader(req any) bool {
 	switch r := req.(type) {
 	case *pb.RangeRequest:
 		return !r.Serializable
-	case *pb.TxnRequest, *pb.PutRequest, *pb.DeleteRangeRequest, *pb.LeaseGrantRequest, *pb.LeaseRevokeRequest, *pb.AuthenticateRequest:
+	case *pb.TxnRequest:
+		// One that executes nothing only checks permissions. Other serializable ones are those of waiters,
+		// which are better off at another member.
+		notLocal := func(op *pb.RequestOp) bool { return !op.GetRequestRange().GetSerializable() }
+		return len(r.Compare)+len(r.Success) > 0 || len(r.Failure) == 0 || slices.ContainsFunc(r.Failure, notLocal)
+	case *pb.PutRequest, *pb.DeleteRangeRequest, *pb.LeaseGrantRequest, *pb.LeaseRevokeRequest, *pb.AuthenticateRequest:
 		return true
 	}
 	return false

@@ -4,17 +4,25 @@ import (
 	"errors"
 	"net/http"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
 	"github.com/fencelock/fencelock/fencing"
 )
 
+var errMayNotBreak = errors.New("the viewer may not break this lock")
+
 func (c *Console) mayBreak(r *http.Request) bool { return c.config.Break || auth.LoggedIn(r.Context()) }
 
 // breakClaim deletes a claim and redirects to the lock's page.
 func (c *Console) breakClaim(w http.ResponseWriter, r *http.Request) {
 	if !c.mayBreak(r) {
+		if err := c.client.CheckRead(r.Context(), ""); auth.NeedsLogin(err) { // a browser may send its login only when asked
+			writeError(w, err)
+			return
+		}
 		http.Error(w, "Log in to break a lock, or start the member with --console-break.", http.StatusForbidden)
 		return
 	}
@@ -24,14 +32,15 @@ func (c *Console) breakClaim(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	l := lock{Lock: diagnose.Lock{Name: r.PostFormValue("name"), Semaphore: r.PostFormValue("kind") == kindSemaphore}}
-	if l.Semaphore {
-		err = c.client.BreakPermit(r.Context(), l.Name, token, "")
-	} else {
-		err = c.client.Break(r.Context(), l.Name, token, "")
-	}
-	if err != nil && !errors.Is(err, client.ErrNotHeld) { // ErrNotHeld: the claim has already ended
+	req := client.BreakRequest{Name: l.Name, Semaphore: l.Semaphore, Token: token, Reason: r.PostFormValue("reason"), By: r.RemoteAddr}
+	switch err := c.client.BreakClaim(r.Context(), req); {
+	case err == nil, errors.Is(err, client.ErrNotHeld): // the claim has already ended, and the page shows how
+		http.Redirect(w, r, l.Link(), http.StatusSeeOther)
+	case errors.Is(err, fencing.ErrMalformed), errors.Is(err, fencing.ErrInvalidName):
+		http.Error(w, err.Error(), http.StatusBadRequest)
+	case errors.Is(err, rpctypes.ErrPermissionDenied):
+		writeError(w, errMayNotBreak)
+	default:
 		writeError(w, err)
-		return
 	}
-	http.Redirect(w, r, l.Link(), http.StatusSeeOther)
 }

@@ -3,6 +3,7 @@ package console
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
@@ -24,12 +25,8 @@ type cache struct {
 	prefixes []string
 	idle     *time.Timer // drops the cache
 
-	credentials *auth.Renewable // of the last viewer who took a snapshot; for the watches
-	alive       context.Context // has those credentials, and ends when the cache is dropped
-
-	busy    chan struct{} // a mutex for the fields below that can be waited for with a context
-	latest  *snapshot
-	watcher *watcher
+	busy   chan struct{} // a mutex for taking a snapshot, which can be waited for with a context
+	latest atomic.Pointer[snapshot]
 }
 
 // cacheFor returns the cache for a set of prefixes, and postpones its end.
@@ -41,11 +38,8 @@ func (c *Console) cacheFor(prefixes []string) *cache {
 		known.idle.Reset(idleTimeout)
 		return known
 	}
-	credentials := auth.NewRenewable()
-	alive, cancel := context.WithCancel(credentials)
-	created := &cache{console: c, prefixes: prefixes, credentials: credentials, alive: alive, busy: make(chan struct{}, 1)}
+	created := &cache{console: c, prefixes: prefixes, busy: make(chan struct{}, 1)}
 	created.idle = time.AfterFunc(idleTimeout, func() {
-		cancel()
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.caches[key] == created {
@@ -58,7 +52,11 @@ func (c *Console) cacheFor(prefixes []string) *cache {
 
 // get returns the latest snapshot. If that has expired, it takes a new one with the credentials in
 // ctx. During an outage, the new one has the locks as they were last read.
-func (c *cache) get(ctx context.Context) (*snapshot, error) {
+func (c *cache) get(ctx context.Context, stream bool) (*snapshot, error) {
+	// In an outage, a new snapshot takes a request's timeout. That is left to the page's stream.
+	if s := c.latest.Load(); !stream && s != nil && s.outage && time.Since(s.at) < maxAge {
+		return s, nil
+	}
 	select {
 	case c.busy <- struct{}{}:
 		defer func() { <-c.busy }()
@@ -66,47 +64,40 @@ func (c *cache) get(ctx context.Context) (*snapshot, error) {
 		return nil, ctx.Err()
 	}
 	var s snapshot
-	if c.latest != nil {
-		s = *c.latest
+	latest := c.latest.Load()
+	if latest != nil {
+		s = *latest
 	}
 	if time.Now().Before(s.expires) {
-		return c.latest, nil
+		return latest, nil
 	}
 
 	s.at = time.Now()
-	err := c.refreshLocks(ctx, &s)
-	if err != nil && (c.latest == nil || auth.Refused(err)) {
+	wasOutage := s.outage
+	age := minAge
+	switch locks, semaphores, err := c.console.list(ctx, c.prefixes); {
+	case err == nil:
+		s.outage = false
+		s.local = false
+		s.read = s.at
+		s.setLocks(ctx, describe(ctx, c.console.client, locks, semaphores))
+		age = min(max(ageFactor*time.Since(s.at), minAge), maxAge)
+	case auth.Refused(err):
 		return nil, err
+	case latest == nil:
+		s.at = time.Now()
+		if err := c.console.readLocal(ctx, c.prefixes, &s); err != nil {
+			return nil, err
+		}
+	default:
+		s.at = time.Now() // the attempt has taken seconds
+		s.beginOutage(ctx)
 	}
-	age := min(max(ageFactor*time.Since(s.at), minAge), maxAge)
-	s.outage = err != nil
-	if s.outage {
-		age = minAge
-	}
-	s.sampleCluster(ctx, c.console.admin)
+	s.sampleCluster(ctx, c.console.admin, s.outage != wasOutage)
 	if ctx.Err() != nil { // the viewer has left, so failures say nothing about the cluster
 		return nil, ctx.Err()
 	}
 	s.expires = time.Now().Add(age)
-	c.latest = &s
-	return c.latest, nil
-}
-
-// refreshLocks reads the locks and their history into s. It starts the watcher if none is running.
-func (c *cache) refreshLocks(ctx context.Context, s *snapshot) error {
-	locks, semaphores, err := c.console.list(ctx, c.prefixes)
-	if err != nil {
-		return err
-	}
-	c.credentials.Renew(ctx) // they have just worked
-	if c.watcher == nil || c.watcher.stopped() {
-		c.watcher, err = c.console.watch(c.alive, c.prefixes)
-		if err != nil {
-			return err
-		}
-	}
-	s.read = s.at
-	s.history = c.watcher.history()
-	s.setLocks(ctx, describe(ctx, c.console.client, locks, semaphores))
-	return nil
+	c.latest.Store(&s)
+	return &s, nil
 }

@@ -3,10 +3,8 @@ package console
 import (
 	"cmp"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
-	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -22,7 +20,13 @@ type clusterPage struct {
 }
 
 // problem is something that is wrong, and how to fix it.
-type problem struct{ Summary, Impact, Advice, Command string }
+type problem struct {
+	Summary, Impact string
+	Steps           []step
+}
+
+// step is something to do about a problem.
+type step struct{ Advice, Command string }
 
 // chart is the course of a value over all samples.
 type chart struct {
@@ -30,18 +34,19 @@ type chart struct {
 	Path               string // SVG, in a box of 360 by 26
 }
 
-func newClusterPage(_ *http.Request, s *snapshot, f *frame) error {
+func newClusterPage(_ *viewer, s *snapshot, f *frame) error {
 	p := &clusterPage{Members: s.members(), Problems: problems(s)}
 	f.Template = "cluster"
 	f.Title = "Cluster"
 	f.Page = p
 
 	p.Headline = "The cluster is healthy."
-	switch spare := (len(p.Members) - 1) / 2; {
+	voting, _ := voters(p.Members)
+	switch spare := (voting - 1) / 2; {
 	case len(p.Problems) > 0:
 		p.Headline = p.Problems[0].Summary + "."
 		if more := len(p.Problems) - 1; more > 0 {
-			p.Subline = fmt.Sprintf("%d more below.", more)
+			p.Subline = count(more, "more problem is", "more problems are") + " below."
 		}
 	case len(p.Members) == 0:
 		p.Headline = "The cluster is reachable."
@@ -49,18 +54,21 @@ func newClusterPage(_ *http.Request, s *snapshot, f *frame) error {
 	case spare == 0:
 		p.Subline = "It has no member to spare: if one fails, locking stops."
 	default:
-		p.Subline = fmt.Sprintf("It can lose %d of its %d members and keep working.", spare, len(p.Members))
+		p.Subline = fmt.Sprintf("It can lose %d of its %d voting members and keep working.", spare, voting)
 	}
 	if len(p.Members) == 0 {
 		return nil
 	}
 
 	first := s.samples[0].at
-	p.Since = first.Format(time.TimeOnly)
+	p.Since = clock(first, s.at)
 	p.timeline = newTimeline(first, s.at, 0)
-	p.Unknown = p.x(first)
+	p.addUnknown(p.from, first)
 	for _, m := range p.Members {
 		p.addMember(m, s.samples)
+	}
+	if s.outage { // the numbers would be those from before
+		return nil
 	}
 	p.Load = []chart{
 		newChart("Holders", "%.0f", s.samples, func(s, _ sample) float64 { return float64(s.holders) }),
@@ -74,19 +82,13 @@ func newClusterPage(_ *http.Request, s *snapshot, f *frame) error {
 func problems(s *snapshot) []problem {
 	var list []problem
 	if s.outage {
-		list = append(list, problem{
-			Summary: "Locking is unavailable",
-			Impact:  "The cluster has no quorum. Holders lose their locks when their sessions expire.",
-			Advice:  "Start the members that are down, or repair the network between them.",
-			Command: "fencelock status",
-		})
+		list = append(list, outageProblem(s.members()))
 	}
-	if corrupt := alarmed(s.members(), etcdserverpb.AlarmType_CORRUPT); len(corrupt) > 0 {
+	if corrupt := alarmed(s.members(), etcdserverpb.AlarmType_CORRUPT); len(corrupt) > 0 && !s.outage {
 		list = append(list, problem{
 			Summary: "The data of " + strings.Join(corrupt, ", ") + " differs from the other members’",
 			Impact:  "Until this is fixed, no lock can be taken.",
-			Advice:  "Replace the affected members.",
-			Command: "fencelock member replace --help",
+			Steps:   []step{{"Replace the affected members.", "fencelock member replace --help"}},
 		})
 	}
 	full := len(alarmed(s.members(), etcdserverpb.AlarmType_NOSPACE)) > 0
@@ -94,34 +96,22 @@ func problems(s *snapshot) []problem {
 		list = append(list, problem{
 			Summary: "The store is full: no lock can be taken",
 			Impact:  "No record can be written either. Holders can still renew and release their locks.",
-			Advice:  "Purge what you no longer need, or give the members a larger --quota. Then run fencelock alarm clear.",
-			Command: "fencelock store usage",
+			Steps: []step{{
+				"Purge what you no longer need, or give the members a larger --quota. Then run fencelock alarm clear.",
+				"fencelock store usage",
+			}},
 		})
 	}
 	var nearlyFull []string
 	for _, m := range s.members() {
-		if !m.Up && !m.Down() {
-			list = append(list, problem{
-				Summary: m.String() + " cannot be reached from here",
-				Impact:  "It may be healthy: a firewall or a container network can hide its address.",
-				Advice:  "Add an address at which it answers to --endpoints, or check it on its own host.",
-				Command: "fencelock status",
-			})
-		}
-		if m.Down() {
-			list = append(list, problem{
-				Summary: m.String() + " is down",
-				Impact:  "The cluster tolerates fewer failures until this member is back.",
-				Advice:  "Restart the member. If its disk is lost, replace it.",
-				Command: "fencelock member replace " + cmp.Or(m.Name, m.Hex()),
-			})
+		if (!m.Up || m.leaderless()) && !s.outage {
+			list = append(list, memberProblem(m, s.members()))
 		}
 		if m.ExpiresSoon() {
 			list = append(list, problem{
 				Summary: "The certificate of " + m.Name + " expires on " + m.Expires.Format("2 January"),
 				Impact:  "After that, nobody can connect to it.",
-				Advice:  "Replace the certificate. The member reloads it automatically.",
-				Command: "fencelock cert create --help",
+				Steps:   []step{{"Replace the certificate. The member reloads it automatically.", "fencelock cert create --help"}},
 			})
 		}
 		if m.Quota > 0 && m.DBSize*100/m.Quota >= 80 {
@@ -132,27 +122,122 @@ func problems(s *snapshot) []problem {
 		list = append(list, problem{
 			Summary: "The store of " + strings.Join(nearlyFull, ", ") + " is nearly full",
 			Impact:  "While a store is full, no lock can be taken.",
-			Advice:  "Purge what you no longer need, then run fencelock alarm clear; or give the members a larger --quota.",
-			Command: "fencelock store usage",
+			Steps: []step{{
+				"Purge what you no longer need, then run fencelock alarm clear; or give the members a larger --quota.",
+				"fencelock store usage",
+			}},
 		})
 	}
 	return list
 }
 
+// outageProblem explains why the locks cannot be read. It never advises a change of members, which
+// needs a quorum itself.
+func outageProblem(members []member) problem {
+	all, up := voters(members)
+	var silent []string
+	down := 0
+	for _, m := range members {
+		if !m.Up && !m.Learner {
+			silent = append(silent, m.String())
+		}
+		if m.Down() && !m.Learner {
+			down++
+		}
+	}
+	const stopped = "No lock can be taken, renewed or released. Holders give up their locks when their TTL has passed."
+	restore := step{
+		"Only if a majority has lost its disks for good: stop the other members, and restore the latest snapshot on all hosts. " +
+			"Members cannot be replaced without a quorum.",
+		"fencelock snapshot restore --help",
+	}
+	switch {
+	case up == 0:
+		return problem{
+			Summary: "No member answers",
+			Impact:  "Either all members are down, or this console is cut off from them.",
+			Steps:   []step{{"Check from another host. Start the members that are down, with their usual commands.", "fencelock status"}},
+		}
+	case slices.ContainsFunc(members, func(m member) bool { return m.LeaderID != 0 }):
+		return problem{
+			Summary: "This console cannot read the locks",
+			Impact:  "The cluster has a leader, so locking may work. The member that this console asks may be overloaded or cut off.",
+			Steps:   []step{{"Ask all members, or open the console of another one.", "fencelock status"}},
+		}
+	case up <= all/2 && all-up-down > all/2:
+		return problem{
+			Summary: fmt.Sprintf("No quorum here: %d of %d members %s, and %d are needed", up, all, answer(up), all/2+1),
+			Impact:  "The others may be down. Or they have a quorum among themselves, and this console is cut off from them.",
+			Steps: []step{
+				{"Check " + strings.Join(silent, " and ") + " on their own hosts. Start them, or repair the network.", "fencelock status"},
+				restore,
+			},
+		}
+	case up <= all/2:
+		return problem{
+			Summary: fmt.Sprintf("No quorum: %d of %d members %s, and %d are needed", up, all, answer(up), all/2+1),
+			Impact:  stopped,
+			Steps: []step{
+				{"Start " + strings.Join(silent, " and ") + " with the usual commands and data, or repair the network.", ""},
+				restore,
+			},
+		}
+	}
+	return problem{
+		Summary: "No quorum: the members have no leader",
+		Impact:  stopped,
+		Steps:   []step{{"An election takes a few seconds. If this lasts, repair the network between the members.", "fencelock status"}},
+	}
+}
+
+func answer(members int) string {
+	if members == 1 {
+		return "answers"
+	}
+	return "answer"
+}
+
+// memberProblem describes a member that does not answer or has no leader, while the locks can be read.
+func memberProblem(m member, members []member) problem {
+	p := problem{
+		Summary: m.String() + " is down",
+		Impact:  "The cluster tolerates fewer failures until this member is back.",
+		Steps:   []step{{"Start it with its usual command.", ""}},
+	}
+	switch all, up := voters(members); {
+	case m.Up:
+		p.Summary = m.String() + " has no leader"
+		p.Impact = "It serves no requests. If this lasts, it is cut off from the other members."
+		p.Steps = []step{{"Check the network between the members.", "fencelock status"}}
+	case !m.Down():
+		p.Summary = m.String() + " cannot be reached from here"
+		p.Impact = "It may be healthy: a firewall or a container network can hide its address."
+		p.Steps = []step{{"Add an address at which it answers to --endpoints, or check it on its own host.", "fencelock status"}}
+	case m.Learner:
+		p.Impact = "It is a learner, so the quorum does not depend on it."
+	case up > all/2: // otherwise the quorum has just been lost, or only this console is cut off
+		p.Steps = append(p.Steps, step{"Only if its disk is lost, replace it.", "fencelock member replace " + cmp.Or(m.Name, m.Hex())})
+	}
+	return p
+}
+
 // addMember adds a lane that shows when a member led, followed or was down.
 func (p *clusterPage) addMember(m member, samples []sample) {
-	row := lane{Owner: m.String(), State: m.Role(), Warn: !m.Up}
+	row := lane{Owner: m.String(), State: m.Role(), Warn: !m.Up || m.leaderless()}
 	for i, s := range samples {
 		until := p.to
 		if i+1 < len(samples) {
 			until = samples[i+1].at
 		}
-		kind := markOverdue
-		if j := slices.IndexFunc(s.members, func(then member) bool { return then.ID == m.ID && then.Up }); j >= 0 {
-			kind = markWait
-			if s.members[j].Leader {
-				kind = markHold
-			}
+		j := slices.IndexFunc(s.members, func(then member) bool { return then.ID == m.ID })
+		kind := markWait
+		switch {
+		case j < 0: // it has joined later
+			continue
+		case !s.members[j].Up:
+			kind = markOverdue
+		case s.members[j].Leader:
+			kind = markHold
 		}
 		if last := len(row.Marks) - 1; last >= 0 && row.Marks[last].Kind == kind {
 			row.Marks[last].Width = round(p.x(until) - row.Marks[last].X)

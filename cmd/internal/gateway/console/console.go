@@ -18,13 +18,12 @@ const Path = "/console"
 // requestTimeout limits the requests that the console sends to etcd itself.
 const requestTimeout = 5 * time.Second
 
-//go:embed page.html lock.html cluster.html style.css script.js
+//go:embed page.html lock.html history.html cluster.html style.css script.js
 var files embed.FS
 
 // Config is the configuration of a [Console].
 type Config struct {
-	// Client says how to reach the cluster. It has no Username: viewers log in themselves. Its
-	// Logger also receives panics of background goroutines, which do not end the process.
+	// Client says how to reach the cluster. It has no Username: viewers log in themselves.
 	Client client.Config
 
 	// Break allows breaking locks without a login.
@@ -40,13 +39,13 @@ type Console struct {
 	space  keys.Space
 	mux    http.ServeMux
 
-	open    context.Context // canceled by Close
-	stop    context.CancelFunc
-	watches sync.WaitGroup
+	open context.Context // canceled by Close
+	stop context.CancelFunc
 
 	// Semaphores that leave processor time and memory to the member in this process.
-	compressing chan struct{}
-	listing     chan struct{}
+	compressing    chan struct{}
+	listing        chan struct{}
+	readingHistory chan struct{}
 
 	mu     sync.Mutex
 	caches map[string]*cache // by their quoted prefixes
@@ -63,18 +62,20 @@ func New(cfg Config) (*Console, error) {
 		return nil, err
 	}
 	c := &Console{
-		config:      cfg,
-		client:      locks,
-		admin:       admin.New(admin.Config{Etcd: locks.Etcd(), Timeout: requestTimeout}),
-		space:       space,
-		compressing: make(chan struct{}, maxCompressors),
-		listing:     make(chan struct{}, 1),
-		caches:      map[string]*cache{},
+		config:         cfg,
+		client:         locks,
+		admin:          admin.New(admin.Config{Etcd: locks.Etcd(), Timeout: requestTimeout}),
+		space:          space,
+		compressing:    make(chan struct{}, maxCompressors),
+		listing:        make(chan struct{}, 1),
+		readingHistory: make(chan struct{}, maxHistoryReads),
+		caches:         map[string]*cache{},
 	}
 	c.open, c.stop = context.WithCancel(context.Background())
 	c.mux.Handle("GET /{$}", http.RedirectHandler(Path, http.StatusSeeOther))
 	c.mux.Handle("GET "+Path, c.handle(c.locksPage))
 	c.mux.Handle("GET "+Path+"/lock", c.handle(c.lockPage))
+	c.mux.Handle("GET "+Path+"/history", c.handle(c.historyPage))
 	c.mux.Handle("GET "+Path+"/cluster", c.handle(newClusterPage))
 	c.mux.HandleFunc("POST "+Path+"/break", c.breakClaim)
 	for _, name := range []string{"style.css", "script.js"} {
@@ -86,9 +87,7 @@ func New(cfg Config) (*Console, error) {
 // Close ends all open pages. It may be called twice.
 func (c *Console) Close() error {
 	c.stop()
-	err := c.client.Close() // also ends the watches
-	c.watches.Wait()
-	return err
+	return c.client.Close()
 }
 
 const contentSecurityPolicy = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src data:; " +

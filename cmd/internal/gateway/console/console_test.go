@@ -24,9 +24,11 @@ func TestLoginAdvice(t *testing.T) {
 }
 
 func TestCertificateOfMember(t *testing.T) {
-	for up, want := range map[bool]string{true: "none", false: "unknown"} {
-		if got := (member{Up: up}).Certificate(); got != want {
-			t.Errorf("up %v: got %q, want %q", up, got, want)
+	for address, want := range map[string]string{"http://a:2379": "none", "https://a:2379": "unknown"} {
+		m := member{Up: true}
+		m.Clients = []string{address}
+		if got := m.Certificate(); got != want {
+			t.Errorf("%s: got %q, want %q", address, got, want)
 		}
 	}
 }
@@ -42,7 +44,7 @@ func TestFullStoreIsOnEveryPage(t *testing.T) {
 		if !strings.Contains(page, "fencelock alarm clear") {
 			t.Errorf("%q does not say what to do: %s", path, page)
 		}
-		for _, wrong := range []string{" fine.", "nearly full", "acquired immediately"} {
+		for _, wrong := range []string{"No lock is stuck", "nearly full"} {
 			if strings.Contains(page, wrong) {
 				t.Errorf("%q says %q", path, wrong)
 			}

@@ -1,17 +1,24 @@
 // Package console serves web pages that show what is locked, by whom, and whether everything
-// works: a list of locks, one lock with its timeline, and the cluster.
+// works: a list of locks, one lock with its timeline, the history, and the cluster.
 //
 // # Where the data comes from
 //
-// Pages are rendered from a snapshot: the client's lists of locks and semaphores, the holders'
+// The present comes from a snapshot: the client's lists of locks and semaphores, the holders'
 // sessions, and the operator's survey of the members. A request that finds the last snapshot
 // expired takes a new one, so a console that nobody looks at sends no requests. Viewers who may
 // read the same prefixes share snapshots through a cache, but each viewer's own permissions are
-// checked before every rendering.
+// checked before every rendering. The cache also has the samples for the cluster's charts, and is
+// dropped a minute after the last viewer has left.
 //
-// The console knows only the past that it has seen. While a cache has viewers, it watches its
-// locks to learn when they were granted and how their claims ended, and keeps samples for the
-// charts. All of that is dropped a minute after the last viewer has left.
+// The past of locks comes from client.Client.History, with the viewer's own credentials. That makes
+// the members read files, so only pages that show it ask for it, and spend at most about a
+// twentieth of their time on it.
+//
+// # Outages
+//
+// A page states only what has been read. If the locks cannot be read, it shows the last snapshot,
+// or else one member's own data, as the last known state. The sessions are left out, so that no
+// lock is called stuck and no expiry is predicted.
 //
 // # Pages
 //

@@ -4,13 +4,16 @@ import (
 	"cmp"
 	"fmt"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 )
 
+const unnamed = "somebody unnamed"
+
 // owner returns the name of a claim's owner.
-func owner(c diagnose.Claim) string { return cmp.Or(c.Owner, "somebody unnamed") }
+func owner(c diagnose.Claim) string { return cmp.Or(c.Owner, unnamed) }
 
 // thousands formats a number with commas, as in 1,284.
 func thousands(n int) string {
@@ -48,4 +51,27 @@ func longDuration(d time.Duration) string {
 		text += fmt.Sprintf(" %d s", int(d%time.Minute/time.Second))
 	}
 	return text
+}
+
+// clock formats a time of day in the console's zone, with the date unless that is the same as now's.
+func clock(t, now time.Time) string {
+	t = t.In(now.Location())
+	switch {
+	case t.Year() != now.Year():
+		return t.Format("2 Jan 2006 15:04:05")
+	case t.YearDay() != now.YearDay():
+		return t.Format("2 Jan 15:04:05")
+	}
+	return t.Format(time.TimeOnly)
+}
+
+// capitalize capitalizes a text that begins with an ASCII letter.
+func capitalize(s string) string { return strings.ToUpper(s[:1]) + s[1:] }
+
+// count formats a number with the singular or plural of what it counts.
+func count(n int, one, many string) string {
+	if n == 1 {
+		return "1 " + one
+	}
+	return thousands(n) + " " + many
 }

@@ -1,11 +1,8 @@
 package console
 
 import (
-	"context"
 	"fmt"
-	"log/slog"
 	"strings"
-	"sync/atomic"
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -50,10 +47,11 @@ func TestGarbageInTheStore(t *testing.T) {
 		"":                                   "0 of 0 permits",
 		"/lock?kind=semaphore&name=negative": "It has no permits",
 		"/lock?kind=semaphore&name=large":    "It has no permits",
-		"/lock?name=old":                     "has held it",
+		"/lock?name=old":                     "is held",
 		"/lock?name=huge":                    "no fence value",
 		"/lock?name=job":                     `\x1b&lt;b&gt;xxx`,
 		"/lock?name=long":                    "Show 1,188 more",
+		"/history":                           "Events",
 	} {
 		if page := await(t, s, path, want); len(page) > 100_000 {
 			t.Errorf("%s has %d bytes, want at most 100,000", path, len(page))
@@ -62,44 +60,5 @@ func TestGarbageInTheStore(t *testing.T) {
 
 	_, err := etcd.Delete(t.Context(), "fencelock/lock/long/", clientv3.WithPrefix())
 	require.NoError(t, err)
-	await(t, s, "/lock?name=long", "It can be acquired immediately")
-}
-
-// panicOnce is a Watcher whose first watch panics.
-type panicOnce struct {
-	clientv3.Watcher
-	done atomic.Bool
-}
-
-func (w *panicOnce) Watch(ctx context.Context, key string, opts ...clientv3.OpOption) clientv3.WatchChan {
-	if !w.done.Swap(true) {
-		panic("boom")
-	}
-	return w.Watcher.Watch(ctx, key, opts...)
-}
-
-// lines passes each entry of a log to a channel.
-type lines chan string
-
-func (l lines) Write(text []byte) (int, error) {
-	l <- string(text)
-	return len(text), nil
-}
-
-// Watches run in goroutines of their own. A panic there is logged, and a later page starts another.
-func TestPanicInAWatch(t *testing.T) {
-	etcd := clustertest.Start(t, 1).Client(t)
-	etcd.Watcher = &panicOnce{Watcher: etcd.Watcher}
-	log := make(lines, 100)
-	s := newConsole(t, client.Config{Etcd: etcd, Logger: slog.New(slog.NewTextHandler(log, nil))})
-	await(t, s, "", "Nothing is locked")
-	if entry := <-log; !strings.Contains(entry, "boom") || !strings.Contains(entry, "history.go") {
-		t.Errorf("got %s, want the panic and its stack", entry)
-	}
-	s.watches.Wait()
-	putClaim(t, etcd, s.space.Queue("a"), "ann", 0)
-	await(t, s, "/lock?name=a", "has held it")
-	_, err := etcd.Delete(t.Context(), s.space.Queue("a"), clientv3.WithPrefix())
-	require.NoError(t, err)
-	await(t, s, "/lock?name=a", "Released ")
+	await(t, s, "/lock?name=long", "Nobody holds it, or waits for it")
 }

@@ -1,114 +1,252 @@
 package console
 
 import (
+	"cmp"
 	"context"
-	"maps"
-	"runtime/debug"
-	"sync"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
 	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
-	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/fencing/keys"
 )
 
-// maxTenures is how many past holders a history keeps, of all its locks together.
-const maxTenures = 5000
+const (
+	// An open page reuses its history for ageFactor times as long as that took to read, within these bounds.
+	minHistoryAge = 2 * time.Second
+	maxHistoryAge = 2 * time.Minute
 
-// history is what a watcher has seen. Its times are those at which the events arrived.
-type history struct {
-	since   time.Time             // nothing is known about earlier times
-	granted map[claimID]time.Time // of the claims that hold their locks
-	ended   []tenure              // the oldest first; elements are never changed, so copies can share them
+	maxHistoryReads = 4 // at a time, for all viewers together
+)
+
+// past is what an open page has last read of the history.
+type past struct {
+	client.History
+	err     error // of the last attempt; History is then that of an earlier one, or zero
+	at      time.Time
+	expires time.Time
 }
 
-type claimID struct {
-	lock  string
-	token fencing.Token
+// readHistory reads the history into p with the viewer's rights, unless p is recent enough.
+func (c *Console) readHistory(ctx context.Context, p *past, q client.HistoryQuery, timeout time.Duration) {
+	start := time.Now()
+	if start.Before(p.expires) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	select {
+	case c.readingHistory <- struct{}{}:
+		var h client.History
+		h, p.err = c.client.History(ctx, q)
+		<-c.readingHistory
+		if p.err == nil {
+			p.History = h
+			p.at = start
+		}
+	case <-ctx.Done():
+		p.err = ctx.Err()
+	}
+	p.expires = time.Now().Add(min(max(ageFactor*time.Since(start), minHistoryAge), maxHistoryAge))
+}
+
+// known reports whether the history has been read.
+func (p *past) known() bool { return !p.at.IsZero() }
+
+// fault says why the history is missing, old or incomplete, or returns "".
+func (p *past) fault(now time.Time) string {
+	switch {
+	case errors.Is(p.err, client.ErrNoHistory):
+		return "The members keep no history: they are plain etcd, or have it turned off."
+	case errors.Is(p.err, rpctypes.ErrPermissionDenied):
+		return "Your roles do not allow you to read this history."
+	case errors.Is(p.err, client.ErrInvalidQuery):
+		return "This address is not valid: fill in the form again."
+	case !p.known():
+		return "The history could not be read in time. If the members are up, try a shorter period."
+	case p.err != nil:
+		return "The history could not be read again. This is as of " + clock(p.at, now) + "."
+	case len(p.Unanswered) > 0 && len(p.Gaps) > 0:
+		return strings.Join(p.Unanswered, " and ") + " did not answer, and may know more about the gaps."
+	}
+	return ""
 }
 
 // tenure is the time for which a claim held its lock.
 type tenure struct {
-	claimID
-	owner                   string
-	claimed, granted, ended time.Time
-	how                     client.EventKind // Released, Lost or Broken
+	history.Event           // its end; if none is recorded, its grant
+	granted       time.Time // zero if unknown
+	refused       []time.Time
 }
 
-// grantTime returns when a holder got its lock if that was seen, and otherwise when it claimed it.
-func (h *history) grantTime(c diagnose.Claim) time.Time {
-	if at, ok := h.granted[claimID{c.Lock, c.Token}]; ok {
-		return at
-	}
-	return c.Since
-}
-
-// watcher builds a history from the events of locks. Semaphores have no events.
-type watcher struct {
-	running context.Context // ends with the first watch that fails
-	stop    context.CancelFunc
-
-	mu   sync.Mutex
-	seen history
-}
-
-// watch starts a watcher, which runs until ctx ends, a watch fails, or the console is closed.
-func (c *Console) watch(ctx context.Context, prefixes []string) (*watcher, error) {
-	w := &watcher{seen: history{since: time.Now(), granted: map[claimID]time.Time{}}}
-	w.running, w.stop = context.WithCancel(ctx)
-	for _, prefix := range prefixes {
-		events, err := c.client.StartWatch(w.running, prefix)
-		if err != nil {
-			w.stop()
-			return nil, err
-		}
-		c.watches.Go(func() {
-			defer w.stop()
-			defer c.logPanic()
-			for e, err := range events {
-				if err != nil {
-					return // the next snapshot starts a new watcher
-				}
-				w.record(e, time.Now())
-			}
-		})
-	}
-	return w, nil
-}
-
-// logPanic must be deferred. It keeps a panic on some user's input from ending the member.
-func (c *Console) logPanic() {
-	if value := recover(); value != nil && c.config.Client.Logger != nil {
-		c.config.Client.Logger.Error("panic in the console", "panic", value, "stack", string(debug.Stack()))
-	}
-}
-
-func (w *watcher) stopped() bool { return w.running.Err() != nil }
-
-// history returns a copy of what has been seen so far.
-func (w *watcher) history() history {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	h := w.seen
-	h.granted = maps.Clone(h.granted)
-	return h
-}
-
-func (w *watcher) record(e client.Event, now time.Time) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	h := &w.seen
-	id := claimID{e.Claim.Lock, e.Claim.Token}
+// length says how long a claim has held that holds now, or returns "" if that is not known.
+func (t *tenure) length(now time.Time) string {
 	switch {
-	case e.Kind == client.Acquired:
-		h.granted[id] = now
-	case e.Held:
-		claim := diagnose.ClaimOf(e.Claim)
-		h.ended = append(h.ended, tenure{id, owner(claim), claim.Since, h.grantTime(claim), now, e.Kind})
-		delete(h.granted, id)
+	case !t.granted.IsZero():
+		return longDuration(now.Sub(t.granted))
+	case t.Time.IsZero() || t.Kind.Ends():
+		return ""
 	}
-	if len(h.ended) > maxTenures {
-		h.since = h.ended[0].ended
-		h.ended = h.ended[1:]
+	return "at least " + longDuration(now.Sub(t.Time))
+}
+
+// tenures returns those of a lock or semaphore, in the order in which they began.
+func (p *past) tenures(semaphore bool) []*tenure {
+	var list []*tenure
+	byClaim := map[history.ClaimID]*tenure{}
+	for _, e := range slices.Concat(p.Holders, p.Events) {
+		t := byClaim[e.Claim()]
+		switch {
+		case e.Claim().Semaphore != semaphore, e.Waiting, e.Kind == history.Refused && t == nil:
+			continue
+		case e.Kind == history.Refused:
+			t.refused = append(t.refused, e.Time)
+			continue
+		case t == nil:
+			t = &tenure{granted: e.Granted}
+			byClaim[e.Claim()] = t
+			list = append(list, t)
+		}
+		t.Event = e
+		if e.Kind == history.Granted && !e.Late {
+			t.granted = e.Time
+		}
 	}
+	return list
+}
+
+// recordedUntil returns the time up to which the history would show the end of a claim that held at from.
+func (p *past) recordedUntil(from time.Time) time.Time {
+	for _, gap := range p.Gaps {
+		if !gap.From.Before(from) {
+			return gap.From
+		}
+	}
+	return p.at
+}
+
+// eventList is the data for a table of events.
+type eventList struct {
+	Rows      []eventRow // the newest first
+	More      int        // the number of earlier events that are not shown
+	ShowLocks bool
+	Fault     string
+}
+
+// eventRow is an event, or a gap.
+type eventRow struct {
+	Time, Owner, Token string
+	Kind               history.Kind // empty for a gap
+	Lock               lock
+	Detail             string
+	By, Reason         string // of a break
+}
+
+// list returns the newest events that keep accepts, up to limit, and the gaps among them.
+func (p *past) list(keep func(history.Event) bool, limit int, now time.Time) eventList {
+	list := eventList{Fault: p.fault(now)}
+	gaps := p.Gaps
+	addGapsAfter := func(t time.Time) {
+		for len(gaps) > 0 && !gaps[len(gaps)-1].From.Before(t) {
+			list.Rows = append(list.Rows, gapRow(gaps[len(gaps)-1], now))
+			gaps = gaps[:len(gaps)-1]
+		}
+	}
+	for _, e := range slices.Backward(p.Events) {
+		switch {
+		case !keep(e):
+		case limit == 0:
+			list.More++
+		default:
+			limit--
+			addGapsAfter(e.Time)
+			list.Rows = append(list.Rows, rowOf(e, now))
+		}
+	}
+	if list.More == 0 {
+		addGapsAfter(time.Time{})
+	}
+	return list
+}
+
+func gapRow(gap history.Gap, now time.Time) eventRow {
+	if gap.From.IsZero() {
+		return eventRow{Detail: "Nothing is recorded before " + clock(gap.To, now) + "."}
+	}
+	return eventRow{Detail: fmt.Sprintf("Gap: nothing is recorded from %s to %s.", clock(gap.From, now), clock(gap.To, now))}
+}
+
+func rowOf(e history.Event, now time.Time) eventRow {
+	row := eventRow{
+		Time:   eventTime(e, now),
+		Owner:  cmp.Or(e.Owner, unnamed),
+		Token:  e.Token.String(),
+		Kind:   e.Kind,
+		Lock:   lock{Lock: diagnose.Lock{Name: e.Lock, Semaphore: e.Mode == keys.Permit}},
+		Reason: e.Reason,
+	}
+	var details []string
+	if e.Kind.Ends() && !e.Granted.IsZero() && !e.Late {
+		details = append(details, "held for "+longDuration(e.Time.Sub(e.Granted)))
+	}
+	switch e.Kind {
+	case history.Held:
+		row.Time = "unknown"
+		if !e.Granted.IsZero() {
+			row.Time = clock(e.Granted, now)
+		}
+		fallthrough
+	case history.Granted:
+		details = append(details, map[keys.Mode]string{keys.Shared: "shared", keys.Permit: "a permit"}[e.Mode])
+	case history.Broken:
+		if e.Waiting {
+			details = append(details, "still waiting")
+		}
+		row.By = breaker(e)
+		details = append(details, "broken by "+row.By)
+	case history.Expired:
+		details = append(details, "its session ended")
+	case history.Ended:
+		details = append(details, "the store does not show how")
+	case history.Refused:
+		row.Owner = cmp.Or(e.Owner, "unknown")
+		details = append(details, "a late write to fencelock’s store")
+	}
+	row.Detail = strings.Join(details, ", ")
+	return row
+}
+
+// eventTime formats the time of an event. A member that was catching up knows only an upper bound.
+func eventTime(e history.Event, now time.Time) string {
+	if e.Late {
+		return "by " + clock(e.Time, now)
+	}
+	return clock(e.Time, now)
+}
+
+// breaker says who has broken a claim. Only a user is authenticated, so a client cannot pass for one.
+func breaker(e history.Event) string {
+	switch {
+	case e.User != "":
+		return "user " + keys.BreakValue{User: e.User, By: e.By}.Who()
+	case e.By != "":
+		return "client " + e.By
+	}
+	return "somebody who left no record"
+}
+
+// Label returns the kind of the event as a capitalized word.
+func (r eventRow) Label() string { return capitalize(string(r.Kind)) }
+
+// Warn reports whether the event is one that should not happen.
+func (r eventRow) Warn() bool { return unusual(r.Kind) }
+
+func unusual(kind history.Kind) bool {
+	return kind == history.Broken || kind == history.Expired || kind == history.Refused
 }

@@ -2,8 +2,10 @@ package console
 
 import (
 	"bufio"
+	"cmp"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -12,28 +14,28 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing/history"
 	"github.com/fencelock/fencelock/test/require"
 )
 
-// A lock's page shows the last holders that the console has seen, and more on request.
+// A lock's page shows the last holders although no page was open in their time, and more on request.
 func TestPastHolders(t *testing.T) {
 	s := newConsole(t, client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
-	await(t, s, "", "Nothing is locked")
 	for range 9 {
 		l, err := s.client.Lock(t.Context(), "a")
 		require.NoError(t, err)
 		require.NoError(t, l.Unlock(t.Context()))
 	}
 	page := await(t, s, "/lock?name=a", "Show 3 more")
-	if n := strings.Count(page, "Released "); n != 6 {
+	if n := strings.Count(page, `class="past"`); n != 6 {
 		t.Errorf("got %d past holders, want 6: %s", n, page)
 	}
-	if n := strings.Count(await(t, s, "/lock?name=a&all=1", "Show fewer"), "Released "); n != 9 {
+	if n := strings.Count(await(t, s, "/lock?name=a&all=1", "Show fewer"), `class="past"`); n != 9 {
 		t.Errorf("the full page has %d past holders, want 9", n)
 	}
 }
 
-// A waiter whose session ends has never held the lock, even if it is older than the watch.
+// A waiter whose session ends has never held the lock.
 func TestLostWaiterIsNoPastHolder(t *testing.T) {
 	cluster := clustertest.Start(t, 1)
 	etcd := cluster.Client(t)
@@ -48,14 +50,14 @@ func TestLostWaiterIsNoPastHolder(t *testing.T) {
 		_, err = etcd.Revoke(t.Context(), clientv3.LeaseID(claim.Lease))
 		require.NoError(t, err)
 	}
-	if page := await(t, s, "/lock?name=a", "Lost "); strings.Contains(page, ">ben<") || !strings.Contains(page, ">ann<") {
+	if page := await(t, s, "/lock?name=a", `class="past"`); strings.Contains(page, ">ben<") || !strings.Contains(page, ">ann<") {
 		t.Errorf("want ann as the only past holder: %s", page)
 	}
 }
 
-// If a lock was granted before the history begins, its age comes from its claim. Its page keeps
-// updating while nothing is written.
-func TestLongHold(t *testing.T) {
+// A lock has been held since its grant, however old its claim says it is. Its page keeps updating
+// while nothing is written.
+func TestHeldSinceTheGrant(t *testing.T) {
 	cluster := clustertest.Start(t, 1)
 	s := newConsole(t, client.Config{Endpoints: cluster.Endpoints()})
 	putClaim(t, cluster.Client(t), s.space.Queue("a"), "ann", 3*time.Hour)
@@ -72,10 +74,10 @@ func TestLongHold(t *testing.T) {
 		if !lines.Scan() {
 			t.Fatalf("the stream ended after %d pages: %v", pages, lines.Err())
 		}
-		if line := lines.Text(); strings.Contains(line, "has held it for 3 h") {
-			pages++
+		if line := lines.Text(); strings.Contains(line, " for 3 h") {
+			t.Fatalf("got %s, want the time since the grant", line)
 		} else if strings.Contains(line, "has held it") {
-			t.Fatalf("got %s, want 3 h", line)
+			pages++
 		}
 	}
 }
@@ -88,6 +90,44 @@ func TestIdleConsole(t *testing.T) {
 	}
 	await(t, s, "", "Nothing is locked")
 	s.cacheFor([]string{""}).idle.Reset(0)
-	s.watches.Wait()
 	await(t, s, "", "Nothing is locked")
+}
+
+// What the history does not say is not made up.
+func TestGaps(t *testing.T) {
+	now := time.Date(2026, 12, 25, 14, 30, 0, 0, time.UTC)
+	minute := func(m time.Duration) time.Time { return now.Add((m - 30) * time.Minute) }
+	read := &past{at: now, History: client.History{
+		Since: minute(1),
+		Events: []history.Event{
+			{Time: minute(5), Kind: history.Granted, Lock: "a", Token: 5, Owner: "ann"},
+			{Time: minute(20), Kind: history.Released, Lock: "a", Token: 7, Owner: "ben", Late: true},
+		},
+		Gaps:       []history.Gap{{To: minute(1)}, {From: minute(10), To: minute(15)}},
+		Unanswered: []string{"m2"},
+	}}
+	s := &snapshot{at: now, read: now}
+	p := &lockPage{lock: s.find("a", false)}
+	p.listEvents(read)
+	p.drawTimeline(read)
+
+	var got []string
+	for _, row := range p.Events.Rows {
+		got = append(got, cmp.Or(row.Time, row.Detail))
+	}
+	want := []string{"by 14:20:00", "Gap: nothing is recorded from 14:10:00 to 14:15:00.", "14:05:00", "Nothing is recorded before 14:01:00."}
+	if !slices.Equal(got, want) || !strings.HasPrefix(p.Events.Fault, "m2 did not answer") {
+		t.Errorf("got %q and %q, want %q and that m2 did not answer", got, p.Events.Fault, want)
+	}
+	if ann, bar := p.Lanes[0], p.bar(markHold, minute(5), minute(10)); ann.State != "End not recorded" || ann.Marks[0] != bar {
+		t.Errorf("got %+v, want a hold without an end that reaches to the gap", ann)
+	}
+}
+
+func TestHistoryPageRefusesNonsense(t *testing.T) {
+	s := newConsole(t, client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	await(t, s, "/history?at=yesterday", "Pick a moment in the past")
+	await(t, s, "/history?at=9999-01-01T00:00", "Pick a moment in the past")
+	await(t, s, "/history?of=a//b", "is empty")
+	await(t, s, "/history?cursor=x", "This address is not valid")
 }

@@ -13,6 +13,7 @@ import (
 // lock is a lock or a semaphore, with the methods that the templates need.
 type lock struct {
 	diagnose.Lock
+	Use diagnose.Use
 	Why string // why it is stuck, if it is
 
 	snapshot *snapshot // in which it was read
@@ -22,6 +23,7 @@ type lock struct {
 const (
 	kindSemaphore = "semaphore"
 	kindElection  = "election"
+	kindPartition = "partition"
 	kindManual    = "hold"
 )
 
@@ -38,13 +40,21 @@ func (l lock) Kind() string {
 	switch {
 	case l.Semaphore:
 		return kindSemaphore
-	case l.Holder().Candidate:
+	case l.Use == diagnose.Election:
 		return kindElection
+	case l.Use == diagnose.Partition:
+		return kindPartition
 	case l.Holder().Manual():
 		return kindManual
 	}
 	return ""
 }
+
+// Contended reports whether somebody waits for the lock, and that is not what it is for.
+func (l lock) Contended() bool { return len(l.Waiters) > 0 && l.Use == "" }
+
+// Outage reports whether this is only the lock's last known state.
+func (l lock) Outage() bool { return l.snapshot.outage }
 
 // Link returns the address of the lock's own page.
 func (l lock) Link() string {
@@ -74,6 +84,8 @@ func (l lock) HeldBy() string {
 	switch {
 	case l.Semaphore:
 		return fmt.Sprintf("%d of %d permits", len(l.Holders), l.Limit)
+	case l.Use == diagnose.Workers:
+		return count(len(l.Holders), "worker", "workers")
 	case len(l.Holders) > 1:
 		return fmt.Sprintf("%d readers", len(l.Holders))
 	case len(l.Holders) == 0:
@@ -99,13 +111,19 @@ func (l lock) Reason() string {
 	return ""
 }
 
-// Note returns more about the holder: that it was elected, its reason, or its labels.
+// Note returns more about the holder: what it does, or its labels.
 func (l lock) Note() string {
-	switch l.Kind() {
-	case kindElection:
+	switch {
+	case l.Use == diagnose.Election && len(l.Waiters) > 0:
+		return "Elected, " + thousands(len(l.Waiters)) + " standing by"
+	case l.Use == diagnose.Election:
 		return "Elected"
-	case kindManual:
-		return "By hand: " + l.Reason()
+	case l.Use == diagnose.Partition && len(l.Waiters) > 0:
+		return "Partition, moving to " + owner(l.Waiters[0])
+	case l.Use == diagnose.Partition:
+		return "Partition"
+	case l.Use == diagnose.PoolLine:
+		return "Line for a pool, " + thousands(1+len(l.Waiters)) + " in it"
 	}
 	var labels []string
 	for key, value := range l.Holder().Labels {
@@ -115,24 +133,21 @@ func (l lock) Note() string {
 	return strings.Join(labels, ", ")
 }
 
-// granted returns when the holder got the lock. It is zero for claims of other etcd clients that
-// are older than the history.
-func (l lock) granted() time.Time { return l.snapshot.history.grantTime(l.Holder()) }
-
-// HeldFor returns how long the lock has been held, for use in a sentence.
-func (l lock) HeldFor() string {
-	if l.granted().IsZero() {
-		return "an unknown time"
-	}
-	return longDuration(l.snapshot.read.Sub(l.granted()))
-}
-
-// Age returns how long the lock has been held, for use in a table.
+// Age returns how long ago the holder asked for the lock, for use in a table. Claims of other etcd
+// clients do not say, and in an outage it is not known whether the holder is still there.
 func (l lock) Age() quantity {
-	if l.granted().IsZero() {
+	if l.Holder().Since.IsZero() || l.Outage() {
 		return quantity{}
 	}
-	return shortDuration(l.snapshot.read.Sub(l.granted()))
+	return shortDuration(l.snapshot.read.Sub(l.Holder().Since))
+}
+
+// Since returns when the holder asked for the lock, or "" if it does not say.
+func (l lock) Since() string {
+	if l.Holder().Since.IsZero() {
+		return ""
+	}
+	return clock(l.Holder().Since, l.snapshot.at)
 }
 
 // Left returns how long the lock stays held if it is not renewed.
@@ -143,5 +158,13 @@ func timeLeft(c diagnose.Claim) time.Duration { return time.Duration(c.Left) * t
 // PercentLeft returns how much of the holder's TTL is left.
 func (l lock) PercentLeft() int64 { return l.Holder().Left * 100 / max(l.Holder().TTL, 1) }
 
-// Until returns the time of day at which the lock expires if it is not renewed.
-func (l lock) Until() string { return l.snapshot.read.Add(l.Left()).Format("15:04") }
+// Until returns the time, to the minute, at which the lock expires if it is not renewed, or "" if that is not known.
+func (l lock) Until() string { return l.until(l.Holder()) }
+
+func (l lock) until(c diagnose.Claim) string {
+	if c.State != diagnose.Alive {
+		return ""
+	}
+	text := clock(l.snapshot.read.Add(timeLeft(c)), l.snapshot.at)
+	return text[:len(text)-len(":05")]
+}

@@ -3,7 +3,6 @@ package console
 import (
 	"fmt"
 	"iter"
-	"net/http"
 	"net/url"
 	"slices"
 	"strings"
@@ -25,7 +24,7 @@ type locksPage struct {
 	Tree                []filter
 	Kinds               []filter
 	Sections            []section
-	Total, Waiting      int // of all locks, shown or not
+	Total, Contended    int // of all locks, shown or not
 	Unchecked           int // locks with waiters that may be stuck
 	FirstStuck          *lock
 	Matches             int   // the number of locks that pass the search and the filters
@@ -55,18 +54,22 @@ type row struct {
 	Folded int // number of locks below the prefix; 0: it is a single lock
 }
 
-func (c *Console) locksPage(r *http.Request, s *snapshot, f *frame) error {
+func (c *Console) locksPage(v *viewer, s *snapshot, f *frame) error {
 	select { // this takes time in proportion to all locks
 	case c.listing <- struct{}{}:
 		defer func() { <-c.listing }()
-	case <-r.Context().Done():
-		return r.Context().Err()
+	case <-v.Context().Done():
+		return v.Context().Err()
 	}
 	f.Template = "locks"
-	f.Page = newLocksPage(s, r.URL.Query())
-	f.Title = fmt.Sprintf("%d locks", len(s.locks))
-	if s.stuck > 0 {
+	f.Page = newLocksPage(s, v.URL.Query())
+	switch {
+	case s.outage:
+		f.Title = "Not live"
+	case s.stuck > 0:
 		f.Title = fmt.Sprintf("%d stuck", s.stuck)
+	default:
+		f.Title = count(len(s.locks), "lock", "locks")
 	}
 	return nil
 }
@@ -79,7 +82,9 @@ func newLocksPage(s *snapshot, query url.Values) *locksPage {
 	for i := range s.locks {
 		l := &s.locks[i]
 		all = append(all, l)
-		p.Waiting += len(l.Waiters)
+		if l.Contended() {
+			p.Contended++
+		}
 		kinds[l.Kind()]++
 		if l.Why != "" && p.FirstStuck == nil {
 			p.FirstStuck = l
@@ -95,6 +100,7 @@ func newLocksPage(s *snapshot, query url.Values) *locksPage {
 	for _, kind := range []struct{ id, name string }{
 		{kindSemaphore, "Semaphores"},
 		{kindElection, "Elections"},
+		{kindPartition, "Partitions"},
 		{kindManual, "Held by hand"},
 	} {
 		if n := kinds[kind.id]; n > 0 {
@@ -116,9 +122,9 @@ func (p locksPage) Others(stuck int) string {
 	case p.Unchecked > 0:
 		return thousands(p.Unchecked) + " with waiters could not be checked."
 	case n > 1:
-		return "The other " + thousands(n) + " locks are fine."
+		return "The other " + thousands(n) + " are not."
 	case n == 1:
-		return "The other one is fine."
+		return "The other one is not."
 	}
 	return ""
 }
@@ -185,7 +191,7 @@ func (p *locksPage) addSections(locks []*lock) {
 		switch {
 		case l.Why != "":
 			stuck = append(stuck, l)
-		case len(l.Waiters) > 0:
+		case l.Contended():
 			contended = append(contended, l)
 		default:
 			held = append(held, l)
@@ -193,7 +199,7 @@ func (p *locksPage) addSections(locks []*lock) {
 	}
 	p.addSection("Stuck", stuck)
 	p.addSection("Contended", contended)
-	p.addSection("Held, no waiters", held)
+	p.addSection("Held", held)
 }
 
 func (p *locksPage) addSection(title string, locks []*lock) {
@@ -204,8 +210,9 @@ func (p *locksPage) addSection(title string, locks []*lock) {
 	fold := len(locks) > maxRows && p.Query == ""
 	for prefix, below := range byPrefix(locks, p.Prefix) {
 		if fold && len(below) > maxUnfolded {
-			oldest := *slices.MinFunc(below, func(a, b *lock) int { return a.granted().Compare(b.granted()) })
+			oldest := *slices.MinFunc(below, func(a, b *lock) int { return a.Holder().Since.Compare(b.Holder().Since) })
 			oldest.Name = prefix
+			oldest.Why = "" // it would be that of one lock only
 			s.add(row{lock: oldest, Folded: len(below)})
 			continue
 		}

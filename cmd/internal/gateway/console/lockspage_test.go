@@ -35,3 +35,28 @@ func TestUncheckedHolders(t *testing.T) {
 		}
 	}
 }
+
+// Leaders with candidates and the workers of partitions are not contended. Names sort by number.
+func TestSections(t *testing.T) {
+	candidates := []diagnose.Claim{{Lease: 1, Candidate: true}}
+	plain := []diagnose.Claim{{Lease: 2}}
+	var s snapshot
+	s.setLocks(t.Context(), []diagnose.Lock{
+		{Name: "mail/10", Holders: plain},
+		{Name: "mail/2", Holders: plain, Waiters: plain},
+		{Name: "mail/workers", Holders: []diagnose.Claim{{Lease: 1, Candidate: true, Mode: "shared"}}},
+		{Name: "leader", Holders: candidates, Waiters: candidates},
+		{Name: "orders/2", Holders: plain, Waiters: plain},
+	})
+	got := ""
+	for _, section := range newLocksPage(&s, nil).Sections {
+		got += section.Title + ":"
+		for _, r := range section.Rows {
+			got += " " + r.Name
+		}
+		got += ". "
+	}
+	if want := "Contended: orders/2. Held: leader mail/2 mail/10 mail/workers. "; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 
 	"github.com/fencelock/fencelock/cluster/admin"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
 )
 
@@ -42,12 +43,17 @@ type member struct {
 	Expires time.Time // of its certificate for clients; zero if it has none
 }
 
-// sampleCluster adds a sample to s if one is due, and a member answers.
-func (s *snapshot) sampleCluster(ctx context.Context, cluster *admin.Client) {
-	if n := len(s.samples); n > 0 && s.at.Sub(s.samples[n-1].at) < sampleInterval {
+// sampleCluster adds a sample to s if one is due, or if an outage has begun or ended.
+func (s *snapshot) sampleCluster(ctx context.Context, cluster *admin.Client, changed bool) {
+	if n := len(s.samples); n > 0 && !changed && s.at.Sub(s.samples[n-1].at) < sampleInterval {
 		return
 	}
 	next := sample{at: s.at, members: survey(ctx, cluster)}
+	if len(next.members) == 0 && s.outage { // none answers
+		for _, m := range s.members() {
+			next.members = append(next.members, member{State: admin.State{Member: m.Member}})
+		}
+	}
 	if len(next.members) == 0 {
 		return
 	}
@@ -79,6 +85,8 @@ func survey(ctx context.Context, cluster *admin.Client) []member {
 	defer cancel()
 	localOnly := auth.ByCertificate(ctx)
 	found := make([]member, len(list.Members))
+	ask := list
+	ask.Members = slices.Clone(list.Members)
 	var dials sync.WaitGroup
 	for i, m := range list.Members {
 		if usesTLS(m) || localOnly && len(m.Clients) > 0 { // without an address, it has never been started
@@ -88,10 +96,10 @@ func survey(ctx context.Context, cluster *admin.Client) []member {
 			})
 		}
 		if localOnly {
-			list.Members[i].Clients = nil
+			ask.Members[i].Clients = nil
 		}
 	}
-	states := cluster.Survey(ctx, list)
+	states := cluster.Survey(ctx, ask)
 	dials.Wait()
 	for i, state := range states {
 		if localOnly && !state.Reachable {
@@ -99,8 +107,10 @@ func survey(ctx context.Context, cluster *admin.Client) []member {
 			state.Err = found[i].Err
 		}
 		found[i].State = state
+		found[i].Clients = list.Members[i].Clients
 		found[i].Up = state.Reachable || localOnly && found[i].Up
 	}
+	slices.SortStableFunc(found, func(a, b member) int { return diagnose.CompareNames(a.Name, b.Name) })
 	return found
 }
 
@@ -159,6 +169,23 @@ func alarmed(all []member, kind etcdserverpb.AlarmType) []string {
 	return names
 }
 
+// voters returns the number of members that vote, and how many of them are up.
+func voters(members []member) (all, up int) {
+	for _, m := range members {
+		if m.Learner {
+			continue
+		}
+		all++
+		if m.Up {
+			up++
+		}
+	}
+	return all, up
+}
+
+// leaderless reports whether the member has said that it knows no leader.
+func (m member) leaderless() bool { return m.Reachable && m.LeaderID == 0 }
+
 // Role returns the member's role, or why it is not known.
 func (m member) Role() string {
 	switch {
@@ -166,6 +193,8 @@ func (m member) Role() string {
 		return "Down"
 	case !m.Up:
 		return "Unreachable"
+	case m.leaderless():
+		return "Has no leader"
 	case m.Learner:
 		return "Learner"
 	case m.Leader:
@@ -185,12 +214,14 @@ func (m member) Store() string {
 // Certificate returns how long the member's certificate remains valid.
 func (m member) Certificate() string {
 	switch {
-	case m.Expires.IsZero() && (!m.Up || usesTLS(m.Member)):
-		return "unknown"
-	case m.Expires.IsZero():
+	case m.Expires.IsZero() && m.Up && !usesTLS(m.Member):
 		return "none"
+	case m.Expires.IsZero():
+		return "unknown"
+	case time.Until(m.Expires) < 0:
+		return "expired"
 	}
-	return fmt.Sprintf("%d days", int(time.Until(m.Expires)/(24*time.Hour)))
+	return count(int(time.Until(m.Expires)/(24*time.Hour)), "day", "days")
 }
 
 // ExpiresSoon reports whether the member's certificate should be replaced.

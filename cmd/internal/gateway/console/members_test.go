@@ -4,11 +4,13 @@ import (
 	"crypto/x509"
 	"fmt"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/test/require"
 )
@@ -48,5 +50,34 @@ func TestMembersWithHiddenAddresses(t *testing.T) {
 	})
 	if text := fmt.Sprint(found); !strings.Contains(text, "m2 cannot be reached from here") || strings.Contains(text, "replace") {
 		t.Errorf("got %s, want m2 out of reach, and no advice to replace it", text)
+	}
+}
+
+// A member can be replaced only while there is a quorum.
+func TestAdviceAboutMembers(t *testing.T) {
+	down := member{State: admin.State{Err: syscall.ECONNREFUSED}}
+	leader := member{Up: true, State: admin.State{Reachable: true, Leader: true, LeaderID: 1}}
+	follower := member{Up: true, State: admin.State{Reachable: true, LeaderID: 1}}
+	alone := member{Up: true, State: admin.State{Reachable: true}}
+	for _, c := range []struct {
+		outage  bool
+		members []member
+		summary string
+		replace bool
+	}{
+		{false, []member{leader, follower, down}, "is down", true},
+		{false, []member{leader, down, down}, "is down", false},
+		{false, []member{leader, follower, alone}, "has no leader", false},
+		{true, []member{alone, down, down}, "No quorum: 1 of 3 members answers", false},
+		{true, []member{alone, {}, {}}, "No quorum here", false},
+		{true, []member{alone, alone, down}, "No quorum: the members have no leader", false},
+		{true, []member{leader, follower, down}, "This console cannot read the locks", false},
+		{true, []member{follower, {}, {}}, "This console cannot read the locks", false},
+		{true, []member{down, down, down}, "No member answers", false},
+	} {
+		list := problems(&snapshot{outage: c.outage, samples: []sample{{members: c.members}}})
+		if !strings.Contains(list[0].Summary, c.summary) || strings.Contains(fmt.Sprint(list), "member replace") != c.replace {
+			t.Errorf("got %v, want %q, and advice to replace: %v", list, c.summary, c.replace)
+		}
 	}
 }

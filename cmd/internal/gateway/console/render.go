@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
 )
@@ -29,6 +30,7 @@ var templates = template.Must(template.New("").Funcs(template.FuncMap{
 	"owner":     owner,
 	"duration":  longDuration,
 	"thousands": thousands,
+	"count":     count,
 	"visible":   diagnose.Visible,
 }).ParseFS(files, "*.html"))
 
@@ -39,7 +41,8 @@ type frame struct {
 	User     string
 	Host     string
 	At       time.Time
-	Fault    string // why the page is out of date, if it is
+	Fault    string // why the locks cannot be read, if they cannot
+	Age      string // how old they are in that case
 	Full     bool   // the NOSPACE alarm is active
 	Stuck    int    // the number of stuck locks
 	Up, All  int    // the numbers of members; 0 if unknown
@@ -47,7 +50,7 @@ type frame struct {
 }
 
 // pageFunc fills in the template, title and page of a frame from a snapshot.
-type pageFunc func(r *http.Request, s *snapshot, f *frame) error
+type pageFunc func(v *viewer, s *snapshot, f *frame) error
 
 // handle returns a handler that serves a page: once, or as a stream with an event for each change.
 func (c *Console) handle(page pageFunc) http.HandlerFunc {
@@ -64,11 +67,12 @@ func (c *Console) handle(page pageFunc) http.HandlerFunc {
 			writeError(w, err)
 			return
 		}
-		if r.Header.Get("Accept") == "text/event-stream" {
-			c.stream(w, r, prefixes, page)
+		v := &viewer{Request: r, prefixes: prefixes, stream: r.Header.Get("Accept") == "text/event-stream"}
+		if v.stream {
+			c.stream(w, v, page)
 			return
 		}
-		html, _, err := c.render(r, prefixes, page, "page")
+		html, _, err := c.render(v, page, "page")
 		if err != nil {
 			writeError(w, err)
 			return
@@ -79,10 +83,10 @@ func (c *Console) handle(page pageFunc) http.HandlerFunc {
 }
 
 // stream sends the body of a page whenever it has changed, until the viewer leaves or is refused.
-func (c *Console) stream(w http.ResponseWriter, r *http.Request, prefixes []string, page pageFunc) {
+func (c *Console) stream(w http.ResponseWriter, v *viewer, page pageFunc) {
 	var last []byte
 	for {
-		html, next, err := c.render(r, prefixes, page, "body")
+		html, next, err := c.render(v, page, "body")
 		if err != nil {
 			if last == nil {
 				writeError(w, err)
@@ -95,7 +99,7 @@ func (c *Console) stream(w http.ResponseWriter, r *http.Request, prefixes []stri
 		last = html
 		select {
 		case <-time.After(time.Until(next)):
-		case <-r.Context().Done():
+		case <-v.Context().Done():
 			return
 		}
 	}
@@ -111,19 +115,21 @@ func writeEvent(w http.ResponseWriter, html []byte) error {
 
 // render executes the template "page" or "body" with the current snapshot. It also returns when
 // the page should be rendered again.
-func (c *Console) render(r *http.Request, prefixes []string, page pageFunc, name string) (html []byte, next time.Time, err error) {
-	s, err := c.cacheFor(prefixes).get(r.Context())
+func (c *Console) render(v *viewer, page pageFunc, name string) (html []byte, next time.Time, err error) {
+	s, err := c.cacheFor(v.prefixes).get(v.Context(), v.stream)
 	if err != nil {
 		return nil, next, err
 	}
 	// Another viewer may have taken the snapshot. An outage does not end the page: it is what the
 	// viewer needs to see, and readablePrefixes has checked the permissions at the start.
-	if err := c.checkRead(r.Context(), prefixes); auth.Refused(err) {
-		return nil, next, err
+	if !s.silent() {
+		if err := c.checkRead(v.Context(), v.prefixes); auth.Refused(err) {
+			return nil, next, err
+		}
 	}
 	start := time.Now()
-	f := newFrame(r, s)
-	if err := page(r, s, &f); err != nil {
+	f := newFrame(v.Request, s)
+	if err := page(v, s, &f); err != nil {
 		return nil, next, err
 	}
 	var buf bytes.Buffer
@@ -144,7 +150,8 @@ func newFrame(r *http.Request, s *snapshot) frame {
 		All:   len(members),
 	}
 	if s.outage {
-		f.Fault = "No answer from the cluster. Showing the state as of " + s.read.Format(time.TimeOnly) + "."
+		f.Fault = outageProblem(members).Summary + "."
+		f.Age = s.describeAge()
 	}
 	for _, m := range members {
 		if m.Up {
@@ -190,8 +197,12 @@ func (w gzipResponse) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // writeError responds with a page that explains an error.
 func writeError(w http.ResponseWriter, err error) {
-	status, text := http.StatusServiceUnavailable, "The cluster has no quorum, or is unreachable. Reload this page to try again."
+	status, text := http.StatusServiceUnavailable, "The cluster has no quorum, or is unreachable."
 	switch {
+	case errors.Is(err, errMayNotBreak):
+		status, text = http.StatusForbidden, "Your roles do not allow you to break this lock."
+	case errors.Is(err, client.ErrUncertain):
+		text = "The cluster has not confirmed the break. Go back, and see who holds the lock now."
 	case errors.Is(err, rpctypes.ErrPermissionDenied):
 		status, text = http.StatusForbidden, "Your roles do not give you access to this page: see fencelock auth grant."
 	case auth.NeedsLogin(err):

@@ -65,6 +65,7 @@ function sync(old, next) {
 }
 
 document.addEventListener("input", ({target}) => {
+  if (target.type !== "search") return;
   clearTimeout(typing);
   typing = setTimeout(() => {
     history.replaceState(null, "", "?" + new URLSearchParams(new FormData(target.form)));
@@ -77,6 +78,7 @@ document.addEventListener("keydown", e => {
   const field = document.querySelector("input[type=search]"), rows = [...document.querySelectorAll("td.name a")];
   const step = {ArrowDown: 1, j: 1, ArrowUp: -1, k: -1}[e.key];
   if (e.ctrlKey || e.metaKey || e.altKey || e.target === field && e.key.length === 1) return;
+  if (e.target !== field && e.target.matches("input, select")) return;
   if (e.key === "/" && field) field.focus();
   else if (e.key === "Escape") document.querySelector("[rel=up]")?.click();
   else if (step && rows.length) rows[Math.min(Math.max(rows.indexOf(document.activeElement) + step, 0), rows.length - 1)].focus();

@@ -1,9 +1,9 @@
 package console
 
 import (
+	"cmp"
 	"context"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/fencelock/fencelock/client"
@@ -20,13 +20,13 @@ type snapshot struct {
 	at      time.Time
 	expires time.Time
 	outage  bool      // the locks could not be read
-	read    time.Time // when they last were
+	read    time.Time // when they last were; if local, the time of the latest claim
+	local   bool      // they have never been, and come from one member's own data
 
 	locks     []lock // and semaphores, sorted by name
 	stuck     int    // the number of stuck locks
 	unchecked int    // the number of locks that may be stuck, but were not examined in full
 
-	history history
 	samples []sample // of the cluster, the latest last
 }
 
@@ -81,12 +81,14 @@ func describe(ctx context.Context, c *client.Client, locks []client.LockInfo, se
 	for _, info := range semaphores {
 		list = append(list, diagnose.SemaphoreOf(info, sessions))
 	}
-	slices.SortStableFunc(list, func(a, b diagnose.Lock) int { return strings.Compare(a.Name, b.Name) })
 	return list
 }
 
 // setLocks replaces the locks of s, and finds out which are stuck.
 func (s *snapshot) setLocks(ctx context.Context, all []diagnose.Lock) {
+	slices.SortFunc(all, func(a, b diagnose.Lock) int {
+		return cmp.Or(diagnose.CompareNames(a.Name, b.Name), cmp.Compare(a.Limit, b.Limit)) // a lock before a semaphore
+	})
 	graph := diagnose.NewGraph()
 	for _, l := range all {
 		if !l.Semaphore {
@@ -99,7 +101,11 @@ func (s *snapshot) setLocks(ctx context.Context, all []diagnose.Lock) {
 	s.stuck = 0
 	s.unchecked = 0
 	for i, l := range all {
-		s.locks[i] = lock{Lock: l, Why: graph.WhyStuck(ctx, l), snapshot: s}
+		s.locks[i] = lock{Lock: l, Use: graph.UseOf(l), snapshot: s}
+		if s.outage {
+			continue
+		}
+		s.locks[i].Why = graph.WhyStuck(ctx, l)
 		switch {
 		case s.locks[i].Why != "":
 			s.stuck++

@@ -14,7 +14,7 @@ type timeline struct {
 	Axis    []mark
 	Now     float64
 	Later   float64 // the width of the future
-	Unknown float64 // the end of the time about which nothing is known
+	Unknown []mark  // the times about which nothing is known
 
 	from, to time.Time
 }
@@ -28,7 +28,7 @@ type lane struct {
 
 // mark is a shape on a lane, or a label on the axis.
 type mark struct {
-	Kind     string // a CSS class: one of the bars below, or how a claim has ended
+	Kind     string // a CSS class: one of the bars below, or the kind of an event
 	X, Width float64
 	Text     string
 }
@@ -39,12 +39,15 @@ const (
 	markHold     = "hold"    // solid; also a member that leads
 	markOverdue  = "overdue" // hatched; also a member that is down
 	markExpected = "next"    // dashed, in the future
+	markBeyond   = "beyond"  // an arrow: the bar goes on beyond the time shown
 )
 
 // newTimeline returns a timeline that begins at first, rounded to full steps, but no more
-// than 75 minutes ago. If ahead is set, the timeline extends into the future.
+// than 30 hours ago. If ahead is set, the timeline extends into the future.
 func newTimeline(first, now time.Time, ahead time.Duration) *timeline {
-	steps := []time.Duration{15 * time.Second, 30 * time.Second, time.Minute, 3 * time.Minute, 15 * time.Minute}
+	steps := []time.Duration{
+		15 * time.Second, 30 * time.Second, time.Minute, 3 * time.Minute, 15 * time.Minute, time.Hour, 6 * time.Hour,
+	}
 	step := steps[len(steps)-1]
 	if i := slices.IndexFunc(steps, func(d time.Duration) bool { return 5*d >= now.Sub(first) }); i >= 0 {
 		step = steps[i]
@@ -61,7 +64,7 @@ func newTimeline(first, now time.Time, ahead time.Duration) *timeline {
 	t.Later = round(100 - t.Now)
 	for at := t.from.Truncate(step).Add(step); at.Before(t.to); at = at.Add(step) {
 		label := mark{X: t.x(at), Text: at.Format(layout)}
-		if math.Abs(label.X-t.Now) <= 22 || label.X < 9 {
+		if math.Abs(label.X-t.Now) <= 22 || label.X < 9 || label.X > 91 {
 			label.Kind = "tight" // on a narrow screen
 		}
 		if math.Abs(label.X-t.Now) > 9 && label.X > 5 {
@@ -74,6 +77,13 @@ func newTimeline(first, now time.Time, ahead time.Duration) *timeline {
 // x returns the position of a time.
 func (t *timeline) x(at time.Time) float64 {
 	return round(min(max(float64(at.Sub(t.from))/float64(t.to.Sub(t.from))*100, 0), 100))
+}
+
+// addUnknown marks a time about which nothing is known.
+func (t *timeline) addUnknown(from, to time.Time) {
+	if t.x(to) > t.x(from) {
+		t.Unknown = append(t.Unknown, t.bar("", from, to))
+	}
 }
 
 func round(percent float64) float64 { return math.Round(percent*100) / 100 }

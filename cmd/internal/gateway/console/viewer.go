@@ -14,6 +14,17 @@ import (
 	"github.com/fencelock/fencelock/fencing/keys"
 )
 
+// viewer is a request for a page. If it is a stream, it lasts for many renderings.
+type viewer struct {
+	*http.Request
+	prefixes []string // of the names that the viewer may read; never empty
+	stream   bool
+
+	// Unlike snapshots, the history is read for each viewer, with its own rights.
+	past   past // of the period that the page shows
+	moment past // at its end, if the viewer has picked one
+}
+
 // readablePrefixes returns the prefixes of the names that the viewer may read. If there are none,
 // it returns the cluster's refusal.
 func (c *Console) readablePrefixes(r *http.Request) ([]string, error) {

@@ -3,6 +3,7 @@ package browser
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"image"
 	"image/color"
 	"image/png"
@@ -78,6 +79,46 @@ func (b *browser) until(condition string) {
 	}
 	text, _ := chromedp.Run(b.ctx, chromedp.Evaluate[string](`document.body.innerText`))
 	b.Fatalf("after a minute it does not hold that %s; the page says:\n%s", condition, text)
+}
+
+// says waits until the first element that a selector matches contains a text.
+func (b *browser) says(selector, text string) {
+	b.Helper()
+	b.until(fmt.Sprintf(`document.querySelector(%q).innerText.includes(%q)`, selector, text))
+}
+
+// lacks checks that the page contains none of the texts.
+func (b *browser) lacks(texts ...string) {
+	b.Helper()
+	page := do(b, chromedp.Evaluate[string](`document.body.innerText`))
+	for _, text := range texts {
+		if strings.Contains(page, text) {
+			b.Errorf("the page says %q:\n%s", text, page)
+		}
+	}
+}
+
+// awaitUpdate waits until the page has been updated.
+func (b *browser) awaitUpdate() {
+	b.Helper()
+	const shown = `document.querySelector(".live time").textContent`
+	b.until(fmt.Sprintf(`%s != %q`, shown, do(b, chromedp.Evaluate[string](shown))))
+}
+
+// clipped lists the texts that are cut off, or reach beyond their cells.
+const clipped = `[...document.querySelectorAll("td, td > a, td > div, dd, .lanes li > span, h1, .reason, .quote")]
+	.filter(e => e.clientWidth > 0 && e.scrollWidth > e.clientWidth + 1).map(e => e.innerText)`
+
+// checkLayout checks that the page fits on a screen with that width, and shows all its texts whole.
+func (b *browser) checkLayout(name string, width int64) {
+	b.Helper()
+	b.until(`document.readyState == "complete" && document.querySelector("h1")`)
+	if wide := do(b, chromedp.Evaluate[int64](`document.documentElement.scrollWidth`)); wide > width {
+		b.Errorf("%s has a width of %d on a screen of %d", name, wide, width)
+	}
+	if texts := do(b, chromedp.Evaluate[[]string](clipped)); len(texts) > 0 {
+		b.Errorf("%s, on a screen of %d, has no room for %q", name, width, texts)
+	}
 }
 
 func (b *browser) emulate(width int64, scheme string) {

@@ -11,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/console"
@@ -32,7 +33,8 @@ type fixture struct {
 
 func newFixture(t *testing.T, members int) *fixture {
 	t.Helper()
-	c := clustertest.StartConfig(t, clustertest.Config{Members: members})
+	floor := func(_ int, cfg *cluster.Config) { cfg.TokenFloor = 1798261093000000 } // 16 digits, as after any restore
+	c := clustertest.StartConfig(t, clustertest.Config{Members: members, Edit: floor})
 	space, err := keys.NewSpace("")
 	require.NoError(t, err)
 	return &fixture{t, c, c.Client(t), space, map[string]clientv3.LeaseID{}}
@@ -107,7 +109,7 @@ func (s *fixture) put(queue, owner string, ago time.Duration, labels map[string]
 	require.NoError(s, second(s.etcd.Put(context.WithoutCancel(s.Context()), key, v.Encode(), clientv3.WithLease(lease))))
 }
 
-// hold takes a lock for an hour over HTTP, so that it belongs to no process.
+// hold takes a lock for two hours over HTTP, so that it belongs to no process.
 func (s *fixture) hold(name, owner, reason string) {
 	s.Helper()
 	api := s.listen(false).Config.Handler
@@ -122,5 +124,5 @@ func (s *fixture) hold(name, owner, reason string) {
 		return w.Header().Get("Fencing-Token")
 	}
 	sequencer := send(http.MethodPost, url.Values{"owner": {owner}, "reason": {reason}}, "")
-	send(http.MethodPut, url.Values{"ttl": {"3600"}}, sequencer)
+	send(http.MethodPut, url.Values{"ttl": {"7200"}}, sequencer)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -34,6 +35,7 @@ func (s *fixture) services() {
 		s.claim(s.space.Queue(name), "payments-7c9f:4121", time.Duration(i)*time.Second, nil, "")
 	}
 	s.claim(s.space.Queue("leaders/billing"), "scheduler-2:901", 6*24*time.Hour, nil, "10.0.4.2:8080")
+	s.claim(s.space.Queue("leaders/billing"), "scheduler-0:884", 6*24*time.Hour, nil, "10.0.4.3:8080")
 	s.claim(s.space.Queue("leaders/cron"), "cron-1:204", 17*time.Hour, nil, "10.0.4.7:8080")
 	s.hold("deploy/search", "mara.k", "Reindex is running, please leave it")
 	require.NoError(s, second(s.etcd.Put(s.Context(), s.space.Limit("search/import"), "5")))
@@ -54,7 +56,7 @@ func (s *fixture) playIncident(b *browser, url string) {
 		return l
 	}
 	heldFor := func(seconds int) {
-		b.until(fmt.Sprintf(`document.querySelector(".reason").textContent.match(/for (\d+) s/)[1] >= %d`, seconds))
+		b.until(fmt.Sprintf(`(m => m[2] == "min" || m[1] >= %d)(document.querySelector(".reason").textContent.match(/for \D*(\d+) (s|min)/))`, seconds))
 	}
 	first := lock("ci-runner-07:1893")
 	s.services()
@@ -71,7 +73,7 @@ func (s *fixture) playIncident(b *browser, url string) {
 	s.put(s.space.Queue(stuck), "ci-runner-14:2210", 0, labels, "", s.lease(working, 60))
 	s.claim(s.space.Queue(stuck), "ci-runner-09:3317", 0, nil, "")
 	heldFor(12)
-	require.NoError(s, s.client("admin").Break(s.Context(), stuck, broken.Token, ""))
+	require.NoError(s, s.client("mara-laptop:7310").Break(s.Context(), stuck, broken.Token, "The deploy hangs in its migration, see incident 4711"))
 	s.claim(s.space.Queue(stuck), "release-bot:880", 0, nil, "")
 	b.until(`document.querySelector(".reason b").textContent.startsWith("ci-runner-14")`)
 	heldFor(22)
@@ -99,15 +101,13 @@ func TestPages(t *testing.T) {
 			for _, page := range []struct{ name, path string }{
 				{"locks", ""},
 				{"lock", "/lock?name=deploy/checkout"},
+				{"history", "/history?of=deploy/"},
 				{"cluster", "/cluster"},
 				{"hold", "/lock?name=deploy/search"},
 				{"semaphore", "/lock?name=search/import&kind=semaphore"},
 			} {
 				b.open(url + "/console" + page.path)
-				b.until(`document.querySelector("h1") != null`)
-				if wide := do(b, chromedp.Evaluate[int](`document.documentElement.scrollWidth`)); wide > int(width) {
-					t.Errorf("%s has a width of %d on a screen of %d", page.name, wide, width)
-				}
+				b.checkLayout(page.name, width)
 				size := do(b, chromedp.Evaluate[int](`performance.getEntries().reduce((sum, e) => sum + (e.encodedBodySize ?? 0), 0)`))
 				if size > 100_000 {
 					t.Errorf("%s takes %d bytes, want at most 100,000", page.name, size)
@@ -116,4 +116,114 @@ func TestPages(t *testing.T) {
 			}
 		}
 	}
+}
+
+// Long names, owners and reasons wrap. Nothing is cut off, and tokens keep out of the timeline.
+func TestLongTexts(t *testing.T) {
+	s := newFixture(t, 1)
+	name := "tenants/" + strings.Repeat("0f8fad5b", 8) + "/invoices/2026/december/close-the-books"
+	owner := "ledger-reconciliation-worker-7c9f6d5b4-x2kqp.eu-central-1.compute.internal:412100"
+	reason := strings.Repeat("The reindex is running, so please leave this lock alone. ", 4)
+	held, err := s.client(owner).Lock(t.Context(), name)
+	require.NoError(t, err)
+	require.NoError(t, s.client(owner).Break(t.Context(), name, held.Token(), reason))
+	s.hold(name, owner, reason)
+	s.claim(s.space.Queue(name), owner+"1", 0, nil, "")
+	s.claim(s.space.Queue("a"), "b", 0, map[string]string{"commit": strings.Repeat("0f8fad5b", 5)}, "")
+	address := s.serve(true)
+	b := newBrowser(t)
+	for page, path := range map[string]string{"locks": "", "lock": "/lock?name=" + name, "history": "/history"} {
+		b.open(address + "/console" + path)
+		b.says("main", strings.TrimSpace(reason))
+		for _, width := range []int64{1280, 1001, 761, 390} {
+			b.emulate(width, "light")
+			b.checkLayout(page, width)
+			b.screenshot(fmt.Sprintf("long-%s-%d", page, width))
+		}
+	}
+}
+
+// Without a quorum, the pages show the last known state as such: both a console that was open
+// before, and one that is first opened then.
+func TestNoQuorum(t *testing.T) {
+	s := newFixture(t, 3)
+	s.services()
+	b := newBrowser(t)
+	b.emulate(1280, "light")
+	warm := s.serve(true)
+	b.open(warm + "/console/lock?name=leaders/billing")
+	b.says(".reason", "1 other candidate stands by")
+	b.lacks("hung", "waiting", "What you can do")
+	b.open(warm + "/console/lock?name=deploy/search")
+	b.says(".reason", "expires at")
+	s.cluster.Kill(1)
+	s.cluster.Kill(2)
+
+	for _, console := range []struct{ name, address, age string }{
+		{"warm", warm, "This is the last known state, from "},
+		{"cold", s.serve(true), "This is the last state that one member knows. Its latest claim is from "},
+	} {
+		for _, page := range []struct{ name, path, selector, text string }{
+			{"locks", "", ".locks", "3 of 5 permits"},
+			{"hold", "/lock?name=deploy/search", "h1", "was held by hand"},
+			{"semaphore", "/lock?name=search/import&kind=semaphore", ".reason", "3 of 5 permits were taken"},
+		} {
+			b.open(console.address + "/console" + page.path)
+			b.says("#outage", "No quorum: 1 of 3 members answers, and 2 are needed. "+console.age)
+			b.says(page.selector, page.text)
+			b.lacks("expires at", "until ", "Until ", "Break…", "is stuck")
+			b.checkLayout(page.name, 1280)
+			b.screenshot("no-quorum-" + console.name + "-" + page.name)
+		}
+	}
+	b.open(warm + "/console/history?of=deploy/search")
+	b.says("#events", "mara.k")
+	b.screenshot("no-quorum-history")
+	b.open(warm + "/console/cluster")
+	b.says(".todo", "Start m1 and m2")
+	b.lacks("member replace")
+	b.screenshot("no-quorum-cluster")
+
+	s.cluster.Restart()
+	b.open(warm + "/console/lock?name=deploy/search")
+	b.says(".reason", "expires at")
+	b.lacks("No quorum")
+}
+
+// Afterwards, a console that was not open at the time says who held a lock, and who broke it why.
+func TestHistory(t *testing.T) {
+	s := newFixture(t, 1)
+	ctx := t.Context()
+	held, err := s.client("ann:1").Lock(ctx, "billing/payouts")
+	require.NoError(t, err)
+	b := newBrowser(t)
+	b.open(s.serve(false) + "/console/history")
+	b.says(".events .granted", "ann:1")
+	moment := time.Now().Add(time.Second).Truncate(time.Second) // the form has whole seconds
+	b.until(fmt.Sprint("Date.now() > ", moment.UnixMilli()))
+	require.NoError(t, s.client("eve:3").Break(ctx, "billing/payouts", held.Token(), "it hangs"))
+	store, err := s.client("ann:1").KV(held.Sequencer())
+	require.NoError(t, err)
+	if _, err := store.Put(ctx, "sum", nil); !errors.Is(err, fencing.ErrStale) {
+		t.Fatalf("a write with the broken lock's token: %v, want ErrStale", err)
+	}
+
+	b.open(s.serve(false) + "/console/lock?name=billing/payouts")
+	b.says("h1", "is free")
+	b.says(".events .broken", "by client eve:3: it hangs")
+	b.says(".events .refused", held.Token().String())
+	b.says(".lanes .past", "ann:1")
+	b.says("#events", "other fences")
+
+	b.click("#events .head a")
+	b.says("h1", "1 break, 1 refused write in the last 24 hours.")
+	const fill = `(form => { form.show.value = "breaks"; form.of.value = "billing/"; form.at.value = %q; return true })(document.forms.pick)`
+	do(b, chromedp.Evaluate[bool](fmt.Sprintf(fill, "")))
+	b.click("#pick button")
+	b.until(`document.querySelector(".events .broken .name") && !document.querySelector(".events .granted")`)
+	do(b, chromedp.Evaluate[bool](fmt.Sprintf(fill, moment.Format("2006-01-02T15:04:05"))))
+	b.click("#pick button")
+	b.says("h1", moment.Format(time.TimeOnly)+", ann:1 held billing/payouts.")
+	b.lacks("it hangs")
+	b.screenshot("moment")
 }

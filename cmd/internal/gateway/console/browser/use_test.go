@@ -44,7 +44,11 @@ func TestLeaderFails(t *testing.T) {
 	b.until(fmt.Sprintf(`document.querySelector("h1").textContent.startsWith("m%d is down.")`, leader))
 	b.until(`document.querySelector("code").textContent.startsWith("fencelock member replace")`)
 	s.cluster.Kill((leader + 1) % 3)
-	b.until(`document.querySelector("h1").textContent.startsWith("Locking is unavailable.")`)
+	b.says("h1", "No quorum: 1 of 3 members answers")
+	b.lacks("member replace")
+	s.cluster.Kill((leader + 2) % 3)
+	b.says("h1", "No member answers")
+	b.says("nav", "0 of 3 up")
 }
 
 // A browser allows six connections per server, so background tabs release theirs. A page
@@ -64,7 +68,7 @@ func TestTabsAndLostConnections(t *testing.T) {
 	b.open(server.URL + "/console")
 	b.until(`document.querySelector("h1").textContent.startsWith("Nothing is locked")`)
 	s.claim(s.space.Queue("a"), "ann", 0, nil, "")
-	b.until(`document.querySelector("h1").textContent.startsWith("The only lock is fine")`)
+	b.until(`document.querySelector("h1").textContent == "No lock is stuck. 1 is held."`)
 	require.NoError(t, server.Listener.Close())
 	server.CloseClientConnections()
 	b.until(`document.querySelector(".lost").textContent.startsWith("Not live: the connection is lost. Showing the state as of ")`)
@@ -106,10 +110,15 @@ func TestBreak(t *testing.T) {
 	b.until(`document.querySelector(".reason b").textContent == "first:1"`)
 	b.click(".choices a")
 	b.until(`document.querySelector(".ask h2").textContent == "Take deploy/checkout from first:1?"`)
+	b.until(`!document.querySelector(".ask").checkValidity()`) // without a reason
+	const reason = "job/42 hangs, ask jack"                    // with the keys that are shortcuts elsewhere
+	do(b, chromedp.SendKeys("input[name=reason]", reason))
+	b.awaitUpdate()
 	b.screenshot("break")
 	b.click(".ask button")
 	b.until(`document.querySelector(".reason b").textContent == "second:2"`)
 	b.until(`document.querySelector(".lanes").innerText.includes("Broken ")`)
+	b.says(".events .broken", reason)
 }
 
 // Any holder can be broken, even without waiters. The page says what will then refuse it.
@@ -123,19 +132,19 @@ func TestBreakAnyHolder(t *testing.T) {
 	s.hold("deploy/search", "ben:2", "Reindex is running")
 	b := newBrowser(t)
 	address := s.serve(true)
-	const gone = `!document.querySelector("li[id^=ben]") && document.querySelector("li[id^=ann]")`
 	const past = `document.querySelector("li[id^=ben].past")`
-	for _, c := range []struct{ page, fenced, after string }{
-		{"name=uploads&kind=semaphore", "Nothing: permits have no tokens", gone},
-		{"name=prices", "Other fences do not track shared holders", past},
-		{"name=deploy/search", "tell ben:2 first", past},
+	for _, c := range []struct{ page, fenced string }{
+		{"name=uploads&kind=semaphore", "Nothing: permits have no tokens"},
+		{"name=prices", "Other fences do not track shared holders"},
+		{"name=deploy/search", "tell ben:2 first"},
 	} {
 		b.open(address + "/console/lock?" + c.page)
 		b.until(`document.querySelector("li[id^=ben] .state a")`)
 		b.click("li[id^=ben] .state a")
 		b.until(fmt.Sprintf(`document.querySelector(".ask").innerText.includes(%q)`, c.fenced))
+		do(b, chromedp.SendKeys("input[name=reason]", "a test"))
 		b.click(".ask button")
-		b.until(c.after + ` && !document.querySelector(".ask, li[id^=ann].past")`)
+		b.until(past + ` && !document.querySelector(".ask, li[id^=ann].past")`)
 	}
 }
 
@@ -171,6 +180,15 @@ func TestLogin(t *testing.T) {
 	b.until(`document.querySelector(".choices a").textContent.startsWith("Take it away now")`)
 	b.click(".choices a")
 	b.until(`document.querySelector(".ask button")`)
+	do(b, chromedp.SendKeys("input[name=reason]", "it hangs"))
+	b.click(".ask button")
+	b.says(".events .broken", "by user mara")
+
+	b.click(`nav a[href$=history]`)
+	b.says("#events", "it hangs")
+	b.lacks("payouts")
+	b.open(strings.Replace(address, "//", "//mara:word@", 1) + "/console/history?of=billing/payouts")
+	b.says("h1", "Your roles do not allow")
 }
 
 // Names are untrusted: foreign clients can put anything in a queue.
@@ -204,7 +222,7 @@ func TestManyLocks(t *testing.T) {
 	b := newBrowser(t)
 	address := s.serve(false)
 	b.open(address + "/console")
-	b.until(`document.querySelector("h1").textContent.startsWith("All 100,000 locks are fine.")`)
+	b.until(`document.querySelector("h1").textContent.endsWith("100,000 are held.")`)
 	b.open(address + "/console?in=orders/")
 	b.until(`document.querySelectorAll("td.name").length == 50`)
 	began := time.Now()

@@ -1,0 +1,207 @@
+package console
+
+import (
+	"cmp"
+	"errors"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
+	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/fencing/keys"
+)
+
+// historyTimeout limits each of the page's two reads. Together with maxAge it stays below the 40 s of script.js.
+const historyTimeout = 8 * time.Second
+
+// historyPage is the data for the page about the past of a lock or a prefix.
+type historyPage struct {
+	Of, At, Zone      string // as in the form
+	Periods, Shows    []option
+	Prefixes          []filter // that the viewer may read, if there are several
+	Headline, Subline string
+	Read              bool       // the history has been read
+	Held              *eventList // the holders at the moment that the viewer has picked
+	Events            eventList
+	Earlier           string // the address of the page with earlier events
+}
+
+// option is a choice in the page's form.
+type option struct {
+	Value, Name string
+	Chosen      bool
+}
+
+// choose marks the option with a value, or else the first, and returns it.
+func choose(options []option, value string) option {
+	i := max(slices.IndexFunc(options, func(o option) bool { return o.Value == value }), 0)
+	options[i].Chosen = true
+	return options[i]
+}
+
+func historyLink(of string) string { return Path + "/history?" + url.Values{"of": {of}}.Encode() }
+
+func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
+	p := &historyPage{
+		Of:   cmp.Or(strings.TrimSpace(v.FormValue("of")), v.prefixes[0]),
+		At:   v.FormValue("at"),
+		Zone: s.at.Format("MST"),
+		Periods: []option{
+			{Value: "24h", Name: "24 hours"},
+			{Value: "1h", Name: "hour"},
+			{Value: "168h", Name: "7 days"},
+			{Value: "720h", Name: "30 days"},
+		},
+		Shows: []option{{Name: "All events"}, {Value: "breaks", Name: "Breaks"}, {Value: "unusual", Name: "Breaks, expiries, refusals"}},
+	}
+	f.Template = "history"
+	f.Title = strings.TrimSpace("History " + p.Of)
+	f.Page = p
+	if len(v.prefixes) > 1 {
+		for _, prefix := range v.prefixes {
+			p.Prefixes = append(p.Prefixes, filter{Name: prefix, Link: historyLink(prefix)})
+		}
+	}
+	period, show := choose(p.Periods, v.FormValue("period")), choose(p.Shows, v.FormValue("show"))
+	q, err := p.query(period)
+	if err != nil {
+		p.Headline = capitalize(err.Error()) + "."
+		return nil
+	}
+
+	if p.At != "" {
+		moment := q
+		moment.Since = q.Until
+		c.readHistory(v.Context(), &v.moment, moment, historyTimeout)
+	}
+	q.Cursor = v.FormValue("cursor")
+	q.Limit = maxRows
+	keep := func(history.Event) bool { return true }
+	if show.Value != "" {
+		q.Limit = history.MaxPage // members do not filter by kind
+		keep = func(e history.Event) bool {
+			return e.Kind == history.Broken || show.Value != "breaks" && unusual(e.Kind)
+		}
+	}
+	c.readHistory(v.Context(), &v.past, q, historyTimeout)
+	if auth.NeedsLogin(v.past.err) {
+		return v.past.err
+	}
+	if !v.past.known() {
+		p.Headline = v.past.fault(s.at)
+		return nil
+	}
+
+	p.Read = true
+	p.Events = v.past.list(keep, 2*maxRows, s.at) // the events of a revision may exceed the query's limit
+	p.Events.ShowLocks = q.Name == ""
+	if v.past.Next != "" {
+		earlier := v.URL.Query()
+		earlier.Set("cursor", v.past.Next)
+		p.Earlier = Path + "/history?" + earlier.Encode()
+	}
+	if p.At != "" && v.moment.known() {
+		p.describeMoment(&v.moment, q, s.at)
+	} else {
+		p.describePeriod(&v.past, q, period, s.at)
+	}
+	return nil
+}
+
+// query returns what the form asks for.
+func (p *historyPage) query(period option) (client.HistoryQuery, error) {
+	q := client.HistoryQuery{Name: p.Of}
+	if p.Of == "" || strings.HasSuffix(p.Of, "/") {
+		q = client.HistoryQuery{Prefix: p.Of}
+	}
+	if err := keys.CheckPrefix(p.Of); err != nil {
+		return q, err
+	}
+	if p.At != "" {
+		var err error
+		q.Until, err = time.ParseInLocation("2006-01-02T15:04:05", p.At, time.Local)
+		if err != nil { // browsers leave out seconds that are zero
+			q.Until, err = time.ParseInLocation("2006-01-02T15:04", p.At, time.Local)
+		}
+		if err != nil || q.Until.Year() < 1970 || q.Until.After(time.Now()) {
+			return q, errors.New("pick a moment in the past, or none")
+		}
+	}
+	length, _ := time.ParseDuration(period.Value) // one of the page's own options
+	q.Since = cmp.Or(q.Until, time.Now()).Add(-length)
+	return q, nil
+}
+
+// describeMoment says who held at the end of the period.
+func (p *historyPage) describeMoment(moment *past, q client.HistoryQuery, now time.Time) {
+	p.Held = &eventList{ShowLocks: q.Name == "", More: max(len(moment.Holders)-maxRows, 0)}
+	for _, h := range moment.Holders[:len(moment.Holders)-p.Held.More] {
+		p.Held.Rows = append(p.Held.Rows, rowOf(h, now))
+	}
+	at := "At " + clock(q.Until, now) + ", "
+	switch n := len(moment.Holders); {
+	case len(moment.Gaps) > 0:
+		p.Headline = "Nothing is recorded about " + clock(q.Until, now) + "."
+		if n > 0 {
+			p.Subline = "These held when the gap began."
+		}
+	case moment.MoreHolders:
+		p.Headline = at + "there were more than " + thousands(n) + " holders."
+	case n == 0 && q.Name == "":
+		p.Headline = at + "nothing was locked" + below(q.Prefix) + "."
+	case n == 0:
+		p.Headline = at + q.Name + " was free."
+	case n == 1:
+		p.Headline = at + p.Held.Rows[0].Owner + " held " + moment.Holders[0].Lock + "."
+	case q.Name == "":
+		p.Headline = at + "there were " + thousands(n) + " holders" + below(q.Prefix) + "."
+	default:
+		p.Headline = at + q.Name + " had " + thousands(n) + " holders."
+	}
+}
+
+func below(prefix string) string {
+	if prefix == "" {
+		return ""
+	}
+	return " below " + prefix
+}
+
+// describePeriod counts the events that should not happen, and says for which time that count holds.
+func (p *historyPage) describePeriod(read *past, q client.HistoryQuery, period option, now time.Time) {
+	counts := map[history.Kind]int{}
+	for _, e := range read.Events {
+		counts[e.Kind]++
+	}
+	var found []string
+	for _, k := range []struct {
+		kind      history.Kind
+		one, many string
+	}{
+		{history.Broken, "break", "breaks"},
+		{history.Expired, "expiry", "expiries"},
+		{history.Refused, "refused write", "refused writes"},
+	} {
+		if n := counts[k.kind]; n > 0 {
+			found = append(found, count(n, k.one, k.many))
+		}
+	}
+	summary := cmp.Or(strings.Join(found, ", "), "No recorded break, expiry or refused write")
+	if n := len(read.Gaps); n == 1 && read.Gaps[0].From.IsZero() {
+		p.Subline = "The record begins at " + clock(read.Gaps[0].To, now) + "."
+	} else if n > 0 {
+		p.Subline = "The record has gaps."
+	}
+	switch {
+	case read.Next != "" || q.Cursor != "":
+		p.Headline = summary + " among " + count(len(read.Events), "event", "events") + "."
+		p.Subline = "They go back to " + clock(read.Since, now) + ". " + p.Subline
+	case p.At != "":
+		p.Headline = summary + " in the " + period.Name + " before " + clock(q.Until, now) + "."
+	default:
+		p.Headline = summary + " in the last " + period.Name + "."
+	}
+}
