@@ -1,10 +1,12 @@
 package console
 
 import (
+	"context"
 	"errors"
 	"net/http"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
@@ -43,4 +45,19 @@ func (c *Console) breakClaim(w http.ResponseWriter, r *http.Request) {
 	default:
 		writeError(w, err)
 	}
+}
+
+// readOnly reports whether the cluster says that the viewer may not write to a lock or semaphore.
+//
+// It sends a transaction that is invalid, because it puts a key twice. A member checks the rights
+// first, and refuses it either way, without an entry in the Raft log.
+func (c *Console) readOnly(ctx context.Context, name string, semaphore bool) bool {
+	if !auth.LoggedIn(ctx) {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	put := clientv3.OpPut(c.space.Break(name, semaphore, 1), "")
+	_, err := c.client.Etcd().Txn(ctx).Else(put, put).Commit()
+	return errors.Is(err, rpctypes.ErrPermissionDenied)
 }

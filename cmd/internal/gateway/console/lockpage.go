@@ -50,6 +50,7 @@ type lockPage struct {
 	ShowAll   bool          // the viewer has asked for more claims
 	Hidden    int           // the number of claims that are not shown
 	MayBreak  bool
+	ReadOnly  bool            // the viewer's user may only look
 	Victim    *diagnose.Claim // the holder to break, while the page asks for confirmation
 
 	known time.Time // up to which the claims are known to have lasted
@@ -76,12 +77,13 @@ func (c *Console) lockPage(v *viewer, s *snapshot, f *frame) error {
 		} else if err != nil {
 			p.Fence = "Unknown: " + err.Error()
 		}
+		p.ReadOnly = len(p.Holders) > 0 && c.readOnly(v.Context(), name, p.Semaphore)
 		c.readHistory(v.Context(), &v.past, client.HistoryQuery{Name: name, Since: s.at.Add(-lockHistory)}, requestTimeout)
 	}
 	p.listEvents(&v.past)
 	p.drawTimeline(&v.past)
 	chosen := func(h diagnose.Claim) bool { return h.Token.String() == v.FormValue("break") }
-	if i := slices.IndexFunc(p.Holders, chosen); i >= 0 && !s.outage {
+	if i := slices.IndexFunc(p.Holders, chosen); i >= 0 && !s.outage && !p.ReadOnly {
 		p.Victim = &p.Holders[i]
 	}
 	f.Template = "lock"
@@ -254,7 +256,7 @@ func (p *lockPage) addHolder(h diagnose.Claim, granted time.Time) {
 	}
 	now := p.known
 	expires := now.Add(timeLeft(h))
-	row := lane{Owner: owner(h), Token: h.Token.String(), State: "Holding", Breakable: !p.Outage()}
+	row := lane{Owner: owner(h), Token: h.Token.String(), State: "Holding", Breakable: !p.Outage() && !p.ReadOnly}
 	row.Marks = []mark{p.bar(markWait, cmp.Or(h.Since, granted), granted)}
 	switch {
 	case p.Outage():

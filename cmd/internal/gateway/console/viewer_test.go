@@ -86,3 +86,40 @@ func TestOutermost(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+// A user who may only look is offered no way to break a lock.
+func TestReadOnlyViewer(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	etcd, ctx := cluster.Client(t), t.Context()
+	do := func(_ any, err error) {
+		t.Helper()
+		require.NoError(t, err)
+	}
+	space, _ := keys.NewSpace("")
+	for user, access := range map[string]clientv3.PermissionType{
+		"reader": clientv3.PermissionType(clientv3.PermRead), "writer": clientv3.PermissionType(clientv3.PermReadWrite),
+	} {
+		do(etcd.RoleAdd(ctx, user))
+		for _, r := range space.Ranges("team/") {
+			do(etcd.RoleGrantPermission(ctx, user, r.From, r.To, access))
+		}
+	}
+	for _, user := range []string{"root", "reader", "writer"} {
+		do(etcd.UserAdd(ctx, user, "secret"))
+		do(etcd.UserGrantRole(ctx, user, user))
+	}
+	putClaim(t, etcd, space.Queue("team/a"), "somebody", 0)
+	do(etcd.AuthEnable(ctx))
+	s := newConsole(t, client.Config{Endpoints: cluster.Endpoints()})
+	for user, want := range map[string]bool{"reader": false, "writer": true} {
+		login, err := etcd.Authenticate(ctx, user, "secret")
+		require.NoError(t, err)
+		asUser := metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, login.Token)
+		require.Eventually(t, time.Minute, 50*time.Millisecond, user+" sees the holder, and a link to break it only with the right", func() bool {
+			r, w := httptest.NewRequestWithContext(asUser, "GET", "/console/lock?name=team/a", nil), httptest.NewRecorder()
+			r.SetBasicAuth(user, "secret")
+			s.ServeHTTP(w, r)
+			return strings.Contains(w.Body.String(), "Holding") && strings.Contains(w.Body.String(), "break=") == want
+		})
+	}
+}
