@@ -11,7 +11,8 @@ import (
 	"github.com/fencelock/fencelock/client"
 )
 
-// README.md and docs/go.md show these functions; the house rules compare them.
+// README.md and docs/go.md show these functions, and withdraw of examples/fences/sql.go.
+// The house rules compare them.
 
 func deposit(ctx context.Context, c *client.Client, amount int) error { // c, err := client.New(client.Config{})
 	return c.Update(ctx, "accounts/42", func(ctx context.Context, tx *client.Tx) error {
@@ -26,7 +27,7 @@ func deposit(ctx context.Context, c *client.Client, amount int) error { // c, er
 
 func transfer(ctx context.Context, c *client.Client, from, to string, amount int) error {
 	return c.UpdateAll(ctx, []string{from, to}, func(ctx context.Context, txs *client.Txs) error {
-		return errors.Join(book(txs.Of(from), -amount), book(txs.Of(to), amount))
+		return errors.Join(book(txs.Of(from), -amount), book(txs.Of(to), amount)) // both or neither
 	})
 }
 
@@ -45,9 +46,9 @@ func book(account *client.Tx, amount int) error {
 func report(ctx context.Context, c *client.Client, build func(context.Context) error) error {
 	job := client.Job{Name: "reports/hourly", Tick: time.Now().Truncate(time.Hour)}
 	_, err := c.Once(ctx, job, func(ctx context.Context, _ *client.Lock) error {
-		return build(ctx) // ctx carries the token, and ends if the lock is lost
+		return build(ctx) // on one replica, while the others wait
 	})
-	return err // nil if this tick has succeeded, here or in another process
+	return err // nil if this hour's run has succeeded, here or elsewhere
 }
 
 func archive(ctx context.Context, c *client.Client, work func(context.Context) error) error {

@@ -26,7 +26,7 @@ import (
 	"github.com/fencelock/fencelock/test/servers"
 )
 
-const withdraw = "UPDATE accounts SET balance = balance - 10 WHERE id = 42"
+const debit = "UPDATE accounts SET balance = balance - 10 WHERE id = 42"
 
 // recipe withdraws as the holder in ctx, and calls beforeCommit if it gets that far.
 type recipe func(ctx context.Context, beforeCommit func()) error
@@ -39,7 +39,7 @@ var recipes = map[string]func(t *testing.T, fence *sqlfence.Fence, dsn string) r
 		return func(ctx context.Context, beforeCommit func()) error {
 			return withSQL(ctx, fence, db, func(tx *sql.Tx) error {
 				defer beforeCommit()
-				_, err := tx.ExecContext(ctx, withdraw)
+				_, err := tx.ExecContext(ctx, debit)
 				return err
 			})
 		}
@@ -51,7 +51,7 @@ var recipes = map[string]func(t *testing.T, fence *sqlfence.Fence, dsn string) r
 		return func(ctx context.Context, beforeCommit func()) error {
 			return withPgx(ctx, fence, pool, func(tx pgx.Tx) error {
 				defer beforeCommit()
-				_, err := tx.Exec(ctx, withdraw)
+				_, err := tx.Exec(ctx, debit)
 				return err
 			})
 		}
@@ -178,9 +178,9 @@ func TestGORMNeedsATransaction(t *testing.T) {
 	if err := fence.Advance(ctx, db.Statement.ConnPool, "accounts/42"); !errors.Is(err, sqlfence.ErrNoTransaction) {
 		t.Errorf("outside a transaction: got %v, want %v", err, sqlfence.ErrNoTransaction)
 	}
-	require.NoError(t, withGORM(ctx, fence, db, func(tx *gorm.DB) error { return tx.Exec(withdraw).Error }))
+	require.NoError(t, withGORM(ctx, fence, db, func(tx *gorm.DB) error { return tx.Exec(debit).Error }))
 
-	err := withGORM(ctx, fence, db, func(tx *gorm.DB) error { return tx.Commit().Exec(withdraw).Error })
+	err := withGORM(ctx, fence, db, func(tx *gorm.DB) error { return tx.Commit().Exec(debit).Error })
 	if !errors.Is(err, sql.ErrTxDone) {
 		t.Errorf("after a commit inside: got %v, want %v", err, sql.ErrTxDone)
 	}
@@ -188,7 +188,7 @@ func TestGORMNeedsATransaction(t *testing.T) {
 	// Only the protected table notices that a nested transaction has taken the fence with it.
 	err = db.Transaction(func(tx *gorm.DB) error {
 		_ = withGORM(ctx, fence, tx, func(*gorm.DB) error { return errors.New("roll back to the savepoint") })
-		return tx.Exec(withdraw).Error
+		return tx.Exec(debit).Error
 	})
 	if err == nil || !strings.Contains(err.Error(), sqlfence.Unfenced) {
 		t.Errorf("after a savepoint was rolled back: got %v, want %s", err, sqlfence.Unfenced)
@@ -211,4 +211,14 @@ func TestNewClusterBesideAnOldDatabase(t *testing.T) {
 		}
 		require.NoError(t, fence.Prune(t.Context(), db, 5001))
 	}
+}
+
+func TestWithdraw(t *testing.T) {
+	db, _ := fencedBank(t, servers.Postgres(t)) // refuses writes that have not passed the fence
+	c, err := client.New(client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	require.NoError(t, err)
+	defer c.Close()
+	fence, err := openFence(t.Context(), c, db, sqlfence.PostgreSQL)
+	require.NoError(t, err)
+	require.NoError(t, withdraw(t.Context(), c, fence, db))
 }

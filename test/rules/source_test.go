@@ -204,7 +204,8 @@ func TestTree(t *testing.T) {
 
 // The examples in README.md and docs/go.md are tested verbatim.
 func TestExamples(t *testing.T) {
-	tested := require.File(t, root, "client/readme_test.go") + require.File(t, root, "examples/payments/main.go") + require.File(t, root, "examples/payments/payments_test.go")
+	tested := require.File(t, root, "client/readme_test.go") + require.File(t, root, "examples/fences/sql.go")
+	tested += require.File(t, root, "examples/payments/main.go") + require.File(t, root, "examples/payments/payments_test.go")
 	for _, page := range []string{"README.md", "docs/go.md"} {
 		text := require.File(t, root, page)
 		if page == "README.md" && strings.Count(text, "\n") > 200 {
@@ -216,7 +217,7 @@ func TestExamples(t *testing.T) {
 		}
 		for _, block := range blocks {
 			if code, _, _ := strings.Cut(block, "```"); !strings.Contains(tested, code) {
-				t.Errorf("%s: neither in client/readme_test.go nor in examples/payments: %s", page, code)
+				t.Errorf("%s: neither in client/readme_test.go nor in examples: %s", page, code)
 			}
 		}
 	}

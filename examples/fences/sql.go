@@ -1,0 +1,26 @@
+package fences
+
+import (
+	"context"
+	"database/sql"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing/sqlfence"
+)
+
+func openFence(ctx context.Context, c *client.Client, db *sql.DB, dialect sqlfence.Dialect) (*sqlfence.Fence, error) {
+	fence, err := sqlfence.New(sqlfence.Config{Dialect: dialect, Verify: c.Check})
+	if err != nil {
+		return nil, err
+	}
+	return fence, fence.Install(ctx, db)
+}
+
+func withdraw(ctx context.Context, c *client.Client, fence *sqlfence.Fence, db *sql.DB) error {
+	return c.Do(ctx, "accounts/42", func(ctx context.Context, _ *client.Lock) error { // ctx carries the token
+		return fence.Do(ctx, db, "accounts/42", func(tx *sql.Tx) error { // the database refuses an old one
+			_, err := tx.ExecContext(ctx, "UPDATE accounts SET balance = balance - 10 WHERE id = 42")
+			return err
+		})
+	})
+}
