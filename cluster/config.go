@@ -86,7 +86,8 @@ type Config struct {
 
 	// Logger receives the member's log from a goroutine of its own, so it may block: up to 4 MiB
 	// of entries wait, and further ones are dropped and counted. Start and Close wait up to a
-	// second for it. Default: no log.
+	// second for it. At the level info it tells what happens to the cluster; most of etcd's own
+	// entries have the level debug. Default: no log.
 	Logger *zap.Logger
 
 	// UnsafeNoFsync acknowledges writes before they are on disk. A crash loses them,

@@ -253,6 +253,6 @@ func (v Via) dial(ctx context.Context, log *zap.Logger) (*clientv3.Client, *admi
 	if err != nil {
 		return nil, nil, fmt.Errorf("connect to %s: %w", strings.Join(v.Endpoints, ", "), err)
 	}
-	onWait := func(reason string) { log.Warn("waiting for " + reason) }
+	onWait := func(reason string) { log.Info("waiting for " + reason) }
 	return etcd, admin.New(admin.Config{Etcd: etcd, OnWait: onWait}), nil
 }

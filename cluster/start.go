@@ -182,6 +182,7 @@ func (m *Member) startEtcd() error {
 		return explainListen(err)
 	}
 	m.checkpoints = leases.NewCheckpointer(m.node.Server) // at once: peers may forward renewals before the member is ready
+	m.node.Server.GoAttach(func() { m.node.ReportCluster(m.cfg.Heartbeat, m.cfg.Election) })
 	return errors.Join(m.dir.MarkRan(), m.dir.DropStaged())
 }
 

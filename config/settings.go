@@ -114,8 +114,8 @@ func serverSettings(s *Server) []setting {
 			usage: "how often to check whether to defragment the database"},
 		{key: "server.start-timeout", value: atLeast(&s.StartTimeout, time.Second),
 			usage: "how long to wait for the other members at the start (default 1m, with --join 10m)"},
-		{key: "server.log-level", value: oneOf(&s.LogLevel, "debug", "info", "warn", "error"), def: "warn",
-			usage: "lowest level to log"},
+		{key: "server.log-level", value: oneOf(&s.LogLevel, "debug", "info", "warn", "error"), def: "info",
+			usage: "lowest level to log; debug adds all of etcd's and Raft's messages"},
 		{key: "server.log-format", value: oneOf(&s.LogFormat, "console", "json"), def: "console", usage: "log format"},
 	}
 }

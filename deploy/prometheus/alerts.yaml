@@ -97,7 +97,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Member {{ $labels.instance }} has not counted its locks for 5 minutes"
-          description: "Its fencelock_* metrics are out of date. Its log, at --log-level info, may say more."
+          description: "Its fencelock_* metrics are out of date. Its log, at --log-level debug, may say more."
       - alert: FencelockOtherJob
         expr: fencelock_ready{job!="fencelock"}
         for: 10m

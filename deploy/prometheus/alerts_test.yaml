@@ -176,7 +176,7 @@ tests:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
               summary: "Member a:2381 has not counted its locks for 5 minutes"
-              description: "Its fencelock_* metrics are out of date. Its log, at --log-level info, may say more."
+              description: "Its fencelock_* metrics are out of date. Its log, at --log-level debug, may say more."
   - name: FencelockOtherJob
     interval: 1m
     input_series:

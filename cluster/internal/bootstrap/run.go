@@ -113,7 +113,8 @@ func (r *run) decide(d Decision) error {
 	}
 	r.Self.Decision = &d
 	r.server.set(r.Self)
-	r.Log.Info("all members are new, and agree", zap.Any("decision", d))
+	r.Log.Info("all members are new, and agree to start a cluster")
+	r.Log.Debug("the decision of the first start", zap.Any("decision", d))
 	return nil
 }
 

@@ -48,17 +48,20 @@ type Node struct {
 	Log    *zap.Logger            // the member's
 
 	etcd      *embed.Etcd
+	etcdLog   *etcdLog
 	fatal     *failStop
 	onlyVoter atomic.Bool // as of the last CheckOnlyVoter
 }
 
 // New returns a Node that has not been started.
-func New(log *zap.Logger) *Node { return &Node{Log: log, fatal: newFailStop()} }
+func New(log *zap.Logger) *Node {
+	return &Node{Log: log, etcdLog: newEtcdLog(), fatal: newFailStop()}
+}
 
 // Start starts etcd. Where etcd would end the process, Start returns an error; what etcd had opened
 // by then stays open.
 func (n *Node) Start(cfg *embed.Config) error {
-	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(n.fatal.guard(bounded(n.Log.Named("etcd"))))
+	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(n.fatal.guard(n.etcdLog.wrap(n.Log.Named("etcd"))))
 	var (
 		etcd *embed.Etcd
 		err  error

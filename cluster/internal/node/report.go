@@ -1,0 +1,168 @@
+package node
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/types"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
+	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/cluster/internal/wait"
+)
+
+// unreachableAfter is for how many election timeouts a peer must be away to deserve a warning. A restart takes less.
+const unreachableAfter = 10
+
+// ReportCluster logs what happens to the cluster, each change once: who leads, who is added, promoted or removed,
+// and which peer is away or back. It looks at every heartbeat, and returns when etcd begins to stop. It blocks if
+// the apply loop does.
+func (n *Node) ReportCluster(heartbeat, election time.Duration) {
+	if !n.Log.Core().Enabled(zap.ErrorLevel) {
+		return
+	}
+	defer func() { n.etcdLog.sumUp(time.Now()) }()
+	r := reporter{Node: n, election: election, members: map[types.ID]*member{}}
+	tick := time.NewTicker(heartbeat)
+	defer tick.Stop()
+	for {
+		r.reportMembers()
+		r.reportLinks()
+		r.reportLeader()
+		n.etcdLog.sumUp(time.Now().Add(-repeatWindow))
+		select {
+		case <-tick.C:
+		case <-n.Server.StoppingNotify():
+			return
+		}
+	}
+}
+
+// reporter remembers what has been logged.
+type reporter struct {
+	*Node
+	election time.Duration
+	members  map[types.ID]*member
+	leader   types.ID // 0: none
+	current  bool     // members was read after the member had caught up, so that changes are news
+}
+
+type member struct {
+	name      string // its peer address, until it has started
+	started   bool
+	learner   bool
+	awaySince time.Time // zero while it is connected
+	warned    bool      // that it is away
+}
+
+func (r *reporter) reportMembers() {
+	caughtUp := wait.Closed(r.Server.ReadyNotify())
+	renamed := false
+	listed := map[types.ID]bool{}
+	for _, now := range r.Server.Cluster().Members() {
+		listed[now.ID] = true
+		name := nameOf(now)
+		m := r.members[now.ID]
+		switch {
+		case m == nil:
+			m = &member{}
+			r.members[now.ID] = m
+			r.announce("member %s has been added", name)
+		case m.learner && !now.IsLearner:
+			r.announce("member %s has caught up, and votes from now on", name)
+		}
+		renamed = renamed || m.name != name
+		m.name = name
+		m.started = now.IsStarted()
+		m.learner = now.IsLearner
+	}
+	for id, m := range r.members {
+		if !listed[id] {
+			r.announce("member %s has been removed", m.name)
+			delete(r.members, id)
+		}
+	}
+	r.current = caughtUp
+
+	if renamed {
+		var pairs []string
+		for id, m := range r.members {
+			pairs = append(pairs, id.String(), m.name)
+		}
+		r.etcdLog.names.Store(strings.NewReplacer(pairs...))
+	}
+}
+
+// nameOf returns a member's name or address, with control characters escaped.
+func nameOf(m *membership.Member) string {
+	quoted := fmt.Sprintf("%q", cmp.Or(m.Name, strings.Join(m.PeerURLs, ",")))
+	return quoted[1 : len(quoted)-1]
+}
+
+func (r *reporter) announce(format, name string) {
+	if r.current {
+		r.Log.Info(fmt.Sprintf(format, name))
+	}
+}
+
+func (r *reporter) reportLinks() {
+	for id, m := range r.members {
+		if id == r.Server.MemberID() || !m.started {
+			continue
+		}
+		link := r.etcdLog.link(id)
+		if m.awaySince.IsZero() {
+			if !link.up {
+				m.awaySince = time.Now()
+			}
+			continue
+		}
+		away := time.Since(m.awaySince)
+		switch {
+		case link.up:
+			text := fmt.Sprintf("member %s is connected, after %v away", m.name, away.Round(time.Second))
+			if m.warned {
+				r.Log.Warn(text) // whoever has seen the warning must see its end
+			} else if away >= r.election {
+				r.Log.Info(text)
+			}
+			m.awaySince = time.Time{}
+			m.warned = false
+		case !m.warned && away >= unreachableAfter*r.election:
+			r.warnUnreachable(m.name, away, link.reason)
+			m.warned = true
+		}
+	}
+}
+
+func (r *reporter) warnUnreachable(name string, away time.Duration, reason string) {
+	text := fmt.Sprintf("member %s has been unreachable for %v; start it, or check the network", name, away.Round(time.Second))
+	if r.HasLeader() { // otherwise no member can be replaced, and it may be this one that is cut off
+		text += `; if it is lost for good, see "fencelock member replace --help"`
+	}
+	if reason == "" {
+		r.Log.Warn(text)
+		return
+	}
+	r.Log.Warn(text, zap.String("error", r.etcdLog.withNames(reason)))
+}
+
+// reportLeader announces a new leader, unless there is nobody else who could lead.
+func (r *reporter) reportLeader() {
+	leader := r.Server.Leader()
+	r.etcdLog.leaderless.Store(leader == 0)
+	m := r.members[leader]
+	if leader == r.leader || leader != 0 && m == nil { // a member that joins may not know the leader's name yet
+		return
+	}
+	r.leader = leader
+	switch term := zap.Uint64("term", r.Server.Term()); {
+	case leader == 0 || len(r.members) == 1:
+	case leader == r.Server.MemberID():
+		r.Log.Info(fmt.Sprintf("member %s (this one) is the leader", m.name), term)
+	default:
+		r.Log.Info(fmt.Sprintf("member %s is the leader", m.name), term)
+	}
+}

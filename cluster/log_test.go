@@ -1,0 +1,90 @@
+package cluster_test
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// One member watches the others go and come back. A loaded machine adds elections, lost connections and warnings
+// about slowness, so the test asks for lines that must be there, and for those that never may.
+func TestLogOfAnOutage(t *testing.T) {
+	t.Parallel()
+	var logs [3]*observer.ObservedLogs
+	c := clustertest.StartConfig(t, clustertest.Config{
+		Heartbeat: 50 * time.Millisecond,
+		Election:  500 * time.Millisecond,
+		Edit: func(i int, cfg *cluster.Config) {
+			core, seen := observer.New(zap.InfoLevel)
+			cfg.Logger = zap.New(core)
+			logs[i] = seen
+		},
+	})
+	var ids []string
+	for _, m := range c.Members {
+		ids = append(ids, strconv.FormatUint(m.ID(), 16))
+	}
+	first := c.Leader(t.Context())
+	second, witness := (first+1)%3, (first+2)%3
+	log := logs[witness]
+	count := func(format string, args ...any) int {
+		return log.FilterMessageSnippet(fmt.Sprintf(format, args...)).Len()
+	}
+	await := func(what string, logged func() bool) {
+		t.Helper()
+		require.Eventually(t, time.Minute, 20*time.Millisecond, "the log says that "+what, logged)
+	}
+	leads := func(i int) bool {
+		return count("member m%d is the leader", i)+count("member m%d (this one) is the leader", i) > 0
+	}
+	defer func() {
+		if t.Failed() {
+			t.Logf("the log of m%d: %v", witness, log.All())
+		}
+	}()
+
+	await("somebody leads", func() bool { return count("is the leader") > 0 })
+	c.Kill(first)
+	await("another member leads", func() bool { return leads(second) || leads(witness) })
+	c.Kill(second)
+	await("the majority is lost", func() bool { return count("no majority") > 0 })
+	for _, i := range []int{first, second} {
+		await("a peer is away", func() bool { return count("member m%d has been unreachable", i) > 0 })
+	}
+	c.Restart(first, second)
+	await("the majority is back", func() bool { return count("the majority is back") == count("no majority") })
+	for _, i := range []int{first, second} {
+		await("a peer is back, and had one warning", func() bool {
+			back := log.FilterLevelExact(zap.WarnLevel).FilterMessageSnippet(fmt.Sprintf("member m%d is connected", i))
+			return back.Len() == count("member m%d has been unreachable", i)
+		})
+	}
+	c.AddLearner()
+	await("a member was added", func() bool { return count("has been added") == 1 })
+
+	for _, e := range log.All() {
+		line := fmt.Sprint(e.Message, e.ContextMap())
+		for _, chatter := range []string{"TCP streaming", "peer became", "ReadIndex", "became follower", "single port"} {
+			if strings.Contains(e.Message, chatter) && !strings.Contains(line, "error:") {
+				t.Errorf("got the line %q, want it only at the level debug", line)
+			}
+		}
+		if strings.Contains(line, "connection refused") && strings.HasPrefix(e.Message, "prober") {
+			t.Errorf("got the line %q, want it only at the level debug", line)
+		}
+		for _, id := range ids {
+			if strings.Contains(line, id) && e.Time.After(log.FilterMessageSnippet("is the leader").All()[0].Time) {
+				t.Errorf("got the line %q, want a name in place of %s", line, id)
+			}
+		}
+	}
+}
