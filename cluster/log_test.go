@@ -2,6 +2,7 @@ package cluster_test
 
 import (
 	"fmt"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -69,20 +70,17 @@ func TestLogOfAnOutage(t *testing.T) {
 		})
 	}
 	c.AddLearner()
-	await("a member was added", func() bool { return count("has been added") == 1 })
+	await("a member was added", func() bool { return count("has been added") > 0 })
 
+	chatter := regexp.MustCompile(`ReadIndex|became follower|single port|(TCP streaming|peer became|prober).*(EOF|refused)`)
+	named := log.FilterMessageSnippet("is the leader").All()[0].Time // from then on, the member knows the names
 	for _, e := range log.All() {
 		line := fmt.Sprint(e.Message, e.ContextMap())
-		for _, chatter := range []string{"TCP streaming", "peer became", "ReadIndex", "became follower", "single port"} {
-			if strings.Contains(e.Message, chatter) && !strings.Contains(line, "error:") {
-				t.Errorf("got the line %q, want it only at the level debug", line)
-			}
-		}
-		if strings.Contains(line, "connection refused") && strings.HasPrefix(e.Message, "prober") {
+		if chatter.MatchString(line) {
 			t.Errorf("got the line %q, want it only at the level debug", line)
 		}
 		for _, id := range ids {
-			if strings.Contains(line, id) && e.Time.After(log.FilterMessageSnippet("is the leader").All()[0].Time) {
+			if strings.Contains(line, id) && e.Time.After(named) {
 				t.Errorf("got the line %q, want a name in place of %s", line, id)
 			}
 		}

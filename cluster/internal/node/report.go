@@ -158,11 +158,11 @@ func (r *reporter) reportLeader() {
 		return
 	}
 	r.leader = leader
-	switch term := zap.Uint64("term", r.Server.Term()); {
+	switch {
 	case leader == 0 || len(r.members) == 1:
 	case leader == r.Server.MemberID():
-		r.Log.Info(fmt.Sprintf("member %s (this one) is the leader", m.name), term)
+		r.Log.Info(fmt.Sprintf("member %s (this one) is the leader", m.name))
 	default:
-		r.Log.Info(fmt.Sprintf("member %s is the leader", m.name), term)
+		r.Log.Info(fmt.Sprintf("member %s is the leader", m.name))
 	}
 }

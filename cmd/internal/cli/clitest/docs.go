@@ -26,7 +26,8 @@ func fieldsOf(result reflect.Type) (names []string) {
 	return names
 }
 
-// OutputSections returns the sections of docs/output.md by their titles.
+// OutputSections returns the sections of docs/output.md by their titles. An item of a list that begins with a title
+// in bold is a section, too.
 func OutputSections(t *testing.T) map[string]string {
 	t.Helper()
 	dir, err := os.Getwd()
@@ -36,6 +37,10 @@ func OutputSections(t *testing.T) map[string]string {
 	for section := range strings.SplitSeq(require.File(t, root, "docs/output.md"), "\n## ") {
 		title, body, _ := strings.Cut(section, "\n")
 		sections[strings.ReplaceAll(title, "`", "")] = body
+		for _, item := range strings.Split(body, "\n- **")[1:] {
+			title, text, _ := strings.Cut(item, "**")
+			sections[strings.ReplaceAll(title, "`", "")] = text
+		}
 	}
 	return sections
 }
