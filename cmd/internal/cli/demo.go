@@ -82,7 +82,7 @@ func runDemo(a *app.App, cmd *cobra.Command, html string) error {
 	signal.Ignore(syscall.SIGPIPE)
 	settings := demo.Config{Worker: []string{program, cmd.Name(), demoWorker}, Color: a.Screen(a.Stdout).Colors}
 	if cfg.Output == "table" {
-		settings.Text = a.Stdout
+		settings.Text = a.Screen(a.Stdout).Wrapping(a.Stdout)
 	}
 	report, err := demo.Run(ctx, settings)
 	if err != nil {

@@ -83,8 +83,8 @@ func (s scenario) description() string {
 func (t *text) details(r Report) {
 	if r.Check() == nil {
 		t.line(`
-No lock can prevent this: a process can pause after any check. %s can, because it
-refuses the late write where the data is.`, t.paint(bold, "A fence"))
+No lock can prevent this: a process can pause after any check. %s can,
+because it refuses the late write where the data is.`, t.paint(bold, "A fence"))
 	}
 	for _, result := range r.Cases[:2] {
 		t.line("\n%s", t.paint(bold, "With a "+scenario{result.Case, result.Fenced}.protection()))

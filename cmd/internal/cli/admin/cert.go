@@ -161,12 +161,12 @@ func (c certFiles) Table(w io.Writer) {
 		output.Row(w, f.Kind, output.VisibleOr(f.Name, "-"), f.Cert, f.Key, expires, note)
 	}
 	if c.Server != "" {
-		fmt.Fprintf(w, "\nCopy %s and each member's own four files\nto that directory on its host, and run there:\n\n%s\n",
+		fmt.Fprintf(w, "\nCopy %s and each member's own four files to that directory on its host, and run there:\n\n%s\n",
 			shared, c.Server)
 	}
 	if c.Client != "" {
 		fmt.Fprintf(w, "\nA client needs ca.pem and its own certificate and key:\n\n%s\n", c.Client)
-		fmt.Fprintf(w, "\nUntil authentication is on, every certificate has full access. Once the members run, create the users,\n"+
+		fmt.Fprintf(w, "\nUntil authentication is on, every certificate has full access. Once the members run, create the users, "+
 			"each with the prefix of its locks, and turn it on. If it is on already, only \"auth grant\" is needed:\n\n%s\n",
 			strings.Join(c.Auth, "\n"))
 	}

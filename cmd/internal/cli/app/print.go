@@ -21,7 +21,7 @@ func (a *App) Confirm(ctx context.Context, yes bool, question string) error {
 	if yes || !a.CanAsk() {
 		return nil
 	}
-	fmt.Fprint(a.Stderr, question+" [y/N] ")
+	fmt.Fprint(a.Stderr, output.Wrap(question+" [y/N]", a.Screen(a.Stderr).Width, 0)+" ")
 	answer, err := RunCancelable(ctx, func() (string, error) { return bufio.NewReader(a.Stdin).ReadString('\n') })
 	if err != nil && ctx.Err() != nil {
 		return err

@@ -3,6 +3,7 @@
 package locks
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 
@@ -16,10 +17,10 @@ func TestBreakAsksOnATerminal(t *testing.T) {
 	cluster := clustertest.Start(t, 1)
 	held := clitest.Lock(t, clitest.NewClient(t, cluster.Endpoints()), "acct")
 	args := []string{"break", "acct", "--token", held.Token().String()}
-	const question = `whose holder is tester? It is not told to stop. [y/N] `
+	question := regexp.MustCompile(strings.ReplaceAll(`whose holder is tester\? It is not told to stop\. \[y/N\] `, " ", `\s`))
 	for _, keys := range []string{"n\n", "\n", "\x04", "yep\n"} {
 		seen, code := clitest.OnTerminal(t, cluster.Endpoint(0), keys, nil, args...)
-		if code != app.ExitFailure || !strings.Contains(seen, question) || !strings.Contains(seen, "not confirmed; nothing was changed") {
+		if code != app.ExitFailure || !question.MatchString(seen) || !strings.Contains(seen, "not confirmed; nothing was changed") {
 			t.Errorf("%q: exit code %d, on the screen %q, want 1 and the question", keys, code, seen)
 		}
 	}
@@ -30,7 +31,7 @@ func TestBreakAsksOnATerminal(t *testing.T) {
 		t.Fatalf("the lock has ended: %v", err)
 	}
 	seen, code := clitest.OnTerminal(t, cluster.Endpoint(0), "y\n", nil, args...)
-	if code != app.ExitOK || !strings.Contains(seen, question) || !strings.Contains(seen, "broken: acct") {
+	if code != app.ExitOK || !question.MatchString(seen) || !strings.Contains(seen, "broken: acct") {
 		t.Errorf("exit code %d, on the screen %q, want 0", code, seen)
 	}
 	next := clitest.Lock(t, clitest.NewClient(t, cluster.Endpoints()), "acct")

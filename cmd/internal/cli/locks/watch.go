@@ -92,7 +92,7 @@ func (e event) line(on output.Screen) string {
 	if e.Break != nil {
 		line += "  " + e.Break.String()
 	}
-	return line
+	return output.Wrap(line, on.Width, len(at)+2)
 }
 
 func colorOf(kind client.EventKind) string {

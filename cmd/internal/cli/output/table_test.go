@@ -46,6 +46,7 @@ func TestLayOut(t *testing.T) {
 
 func TestWrap(t *testing.T) {
 	for line, want := range map[string]string{
+		Red + "one two three four" + Plain:     Red + "one two three four" + Plain,
 		"one two three four five six":          "one two three four\n  five six",
 		"one abcdefghijklmnopqrstuvwxyz b":     "one\nabcdefghijklmnopqrstuvwxyz\n  b",
 		`for more, see "fencelock help"`:       "for more, see\n  \"fencelock help\"",
