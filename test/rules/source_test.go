@@ -103,12 +103,12 @@ func loadSources(t *testing.T) (sources []source) {
 	t.Helper()
 	ignored := readIgnored(t)
 	err := filepath.WalkDir(root, func(file string, entry fs.DirEntry, err error) error {
-		name := entry.Name()
-		if entry.IsDir() && (name == ".git" || name == "testdata" || ignored(name)) {
+		name, fromTop := entry.Name(), strings.TrimPrefix(filepath.ToSlash(file), root+"/")
+		if entry.IsDir() && (name == ".git" || name == "testdata" || ignored(fromTop)) {
 			return filepath.SkipDir
 		}
 		if !entry.IsDir() && filepath.Ext(name) == ".go" {
-			sources = append(sources, parse(t, strings.TrimPrefix(filepath.ToSlash(file), root+"/"), require.File(t, file)))
+			sources = append(sources, parse(t, fromTop, require.File(t, file)))
 		}
 		return err
 	})
@@ -118,12 +118,17 @@ func loadSources(t *testing.T) (sources []source) {
 	return sources
 }
 
-// readIgnored parses the subset of .gitignore used here: names and wildcards.
-func readIgnored(t *testing.T) func(name string) bool {
+// readIgnored parses the subset of .gitignore used here: names and wildcards. A pattern that begins
+// with a slash matches a path from the top of the tree, and any other its last element.
+func readIgnored(t *testing.T) func(file string) bool {
 	t.Helper()
 	patterns := strings.Fields(require.File(t, root, ".gitignore"))
-	return func(name string) bool {
+	return func(file string) bool {
 		return slices.ContainsFunc(patterns, func(pattern string) bool {
+			name := path.Base(file)
+			if strings.HasPrefix(pattern, "/") {
+				name = file
+			}
 			ok, _ := path.Match(strings.Trim(pattern, "/"), name)
 			return ok
 		})

@@ -1,0 +1,150 @@
+package rules
+
+import (
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"unicode"
+
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// tree maps the path of each file and directory to its text, which is empty unless it is a page or a source.
+type tree map[string]string
+
+// textExtensions are those of the files that can refer to a page.
+var textExtensions = []string{".md", ".go", ".yaml", ".yml", ".json", ".toml", ".py", ".js", ".mjs", ".ts", ".html", ".sql", ".sh"}
+
+func loadTree(t *testing.T) tree {
+	t.Helper()
+	files, ignored := tree{}, readIgnored(t)
+	err := fs.WalkDir(os.DirFS(root), ".", func(file string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case entry.IsDir() && (file == ".git" || ignored(file)):
+			return fs.SkipDir
+		case entry.Type().IsRegular() && slices.Contains(textExtensions, path.Ext(file)):
+			files[file] = require.File(t, root, file)
+		default:
+			files[file] = ""
+		}
+		return nil
+	})
+	require.NoError(t, err)
+	files["test/rules/pages_test.go"] = "" // its samples break the rules
+	return files
+}
+
+func TestLinks(t *testing.T) {
+	report(t, loadTree(t).brokenLinks())
+
+	const target = "# The `Do` call: why, and how?\n## Twice\n## Twice\n<a id=\"by-hand\"></a>\n```sh\n# comment\n```\n"
+	for _, s := range []sample{
+		{false, "docs/a.md", "[a](b.md#the-do-call-why-and-how) [b](b.md#twice-1) [c](../docs/b.md#by-hand) [d](../docs/)"},
+		{false, "docs/a.md", "[a](https://example.com/c.md) `f[a](c)`\n```go\nf[a](c)\n```\n"},
+		{true, "docs/a.md", "[two\nlines](c.md)"},
+		{true, "docs/a.md", "[`code`](b.md#twice-2)"},
+		{true, "docs/a.md", "[a](b.md#comment)"},
+		{true, "docs/a.md", "[a](#twice)"},
+		{true, "docs/a.md", "[a]: c.md\n"},
+		{true, "docs/a.md", `<img src="c.svg">`},
+		{true, "a/README.md", "[a](" + repositoryURL + "c.md)"},
+		{false, "a.go", "// See docs/b.md, and docs/b.md#twice."},
+		{true, "a.go", "// See docs/c.md."},
+		{true, "a.yaml", "runbook_url: " + repositoryURL + "docs/b.md#thrice"},
+	} {
+		files := tree{"docs": "", "docs/b.md": target, s.path: s.text}
+		if got := files.brokenLinks(); (len(got) > 0) != s.broken {
+			t.Errorf("broken: %v, got objections %q to %s:\n%s", s.broken, got, s.path, s.text)
+		}
+	}
+}
+
+const repositoryURL = "https://github.com/fencelock/fencelock/blob/main/"
+
+var (
+	fencedBlock = regexp.MustCompile("(?ms)^ *```(\\w*).*?^ *```$")
+	codeSpan    = regexp.MustCompile("`[^`\n]*`")
+	link        = regexp.MustCompile(`(?m)(?:\]\(|^\[[^]]+\]: +|\b(?:src|href)=")([^\s)"]+)`)
+	mention     = regexp.MustCompile(`\bdocs/[\w-]+\.md(#[\w-]+)?`)
+	heading     = regexp.MustCompile(`(?m)^#+ (.*)`)
+	htmlAnchor  = regexp.MustCompile(`<a id="([^"]+)"`)
+)
+
+// brokenLinks checks the links of pages, and the pages that sources mention. It does not follow
+// links to other sites.
+func (files tree) brokenLinks() (objections []string) {
+	anchorsOf := map[string][]string{}
+	for file, text := range files {
+		if path.Ext(file) == ".md" {
+			anchorsOf[file] = anchors(text)
+		}
+	}
+	for _, file := range slices.Sorted(maps.Keys(files)) {
+		for _, target := range targets(file, files[file]) {
+			name, anchor, _ := strings.Cut(target, "#")
+			name = path.Clean(name)
+			if _, ok := files[name]; !ok {
+				objections = append(objections, fmt.Sprintf("%s: there is no %s", file, name))
+			} else if anchor != "" && !slices.Contains(anchorsOf[name], anchor) {
+				objections = append(objections, fmt.Sprintf("%s: %s has no heading #%s", file, name, anchor))
+			}
+		}
+	}
+	return objections
+}
+
+// targets returns what a file refers to, as paths from the top of the tree with optional anchors.
+func targets(file, text string) (found []string) {
+	if path.Ext(file) != ".md" {
+		return mention.FindAllString(text, -1)
+	}
+	prose := codeSpan.ReplaceAllString(fencedBlock.ReplaceAllString(text, ""), "")
+	for _, match := range link.FindAllStringSubmatch(prose, -1) {
+		target, absolute := strings.CutPrefix(match[1], repositoryURL)
+		switch {
+		case absolute:
+			found = append(found, target)
+		case strings.HasPrefix(target, "#"):
+			found = append(found, file+target)
+		case !strings.Contains(target, ":"):
+			found = append(found, path.Dir(file)+"/"+target)
+		}
+	}
+	return found
+}
+
+// anchors returns the anchors that GitHub gives a page.
+func anchors(text string) (found []string) {
+	prose, seen := fencedBlock.ReplaceAllString(text, ""), map[string]int{}
+	for _, match := range heading.FindAllStringSubmatch(prose, -1) {
+		anchor := strings.Map(anchorRune, match[1])
+		if n := seen[anchor]; n > 0 {
+			found = append(found, fmt.Sprintf("%s-%d", anchor, n))
+		} else {
+			found = append(found, anchor)
+		}
+		seen[anchor]++
+	}
+	for _, match := range htmlAnchor.FindAllStringSubmatch(prose, -1) {
+		found = append(found, match[1])
+	}
+	return found
+}
+
+func anchorRune(r rune) rune {
+	switch {
+	case r == ' ':
+		return '-'
+	case r == '-', r == '_', unicode.IsLetter(r), unicode.IsDigit(r):
+		return unicode.ToLower(r)
+	}
+	return -1
+}
