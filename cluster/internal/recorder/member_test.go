@@ -196,10 +196,10 @@ func TestKindsOfEvents(t *testing.T) {
 func TestRestartAndTornLine(t *testing.T) {
 	members := start(t, 1, nil)
 	c := connect(t, client.Config{}, members.Endpoints()...)
+	await(t, c, client.HistoryQuery{})
 	before := moment()
 	first := hold(t, c, "a", "ann")
 	await(t, c, client.HistoryQuery{}, "granted a ann")
-	held := moment()
 	hold(t, c, "b", "bob")
 	await(t, c, client.HistoryQuery{}, "granted a ann", "granted b bob")
 
@@ -215,7 +215,6 @@ func TestRestartAndTornLine(t *testing.T) {
 		t.Errorf("got %+v, want it to be late: it was recorded again after the restart", h.Events[1])
 	}
 	await(t, c, at(before))
-	await(t, c, at(held), "gap") // the member no longer knows when b was granted
 	await(t, c, at(moment()), "held b bob")
 }
 

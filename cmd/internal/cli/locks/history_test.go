@@ -1,0 +1,164 @@
+package locks
+
+import (
+	"encoding/json"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/admin"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// awaitHistory runs "history" until its output matches, and returns that. A slow member's answer may lack the newest events.
+func awaitHistory(t *testing.T, c clitest.Caller, want string, args ...string) string {
+	t.Helper()
+	var last clitest.Result
+	defer func() { t.Logf("history %q:\n%s%s", args, last.Stdout, last.Stderr) }()
+	require.Eventually(t, clitest.Timeout, 100*time.Millisecond, "an output like "+want, func() bool {
+		last = c.Run(append([]string{"history"}, args...)...)
+		return last.Code == app.ExitOK && regexp.MustCompile(want).MatchString(last.Stdout)
+	})
+	return last.Stdout
+}
+
+// A holder hangs, a user breaks its lock, and a member is lost and replaced. One command tells what has happened.
+func TestHistoryOfAnIncident(t *testing.T) {
+	t.Parallel()
+	members := clustertest.StartConfig(t, clustertest.Config{Edit: func(_ int, cfg *cluster.Config) { cfg.PasswordCost = 4 }})
+	anyone := clitest.At(members.Endpoints()...).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=30s")
+	ctx, c := t.Context(), clitest.NewClient(t, members.Endpoints())
+	hung, err := c.AcquireHold(ctx, client.HoldRequest{Name: "shop/billing", Owner: "worker-1", TTL: time.Hour})
+	require.NoError(t, err)
+	token := hung.Token.String()
+	awaitHistory(t, anyone, `granted +`+token, "shop/billing")
+	hanging := time.Now().Format(time.RFC3339Nano)
+	awaitHistory(t, anyone, `^Holders of [^!]*$`, "shop/billing", "--at", hanging)
+
+	operator := admin.New(admin.Config{Etcd: members.Client(t), Timeout: clitest.Timeout})
+	space, _ := keys.NewSpace("")
+	require.NoError(t, operator.AddUser(ctx, "root", "secret"))
+	require.NoError(t, operator.Grant(ctx, "alice", space, "shop/", admin.ReadWrite, func() (string, error) { return "secret", nil }))
+	require.NoError(t, operator.EnableAuth(ctx))
+	alice := anyone.With("FENCELOCK_CLIENT_USER=alice", "FENCELOCK_CLIENT_PASSWORD=secret", "FENCELOCK_CLIENT_OWNER=laptop")
+	alice.Run("break", "shop/billing", "--token", token, "--reason", "hangs since 02:00").Want(t, app.ExitOK)
+	alice.Run("history").Want(t, app.ExitFailure, "give its prefix")
+	root, err := client.New(client.Config{Endpoints: members.Endpoints(), Username: "root", Password: "secret", RequestTimeout: clitest.Timeout})
+	require.NoError(t, err)
+	defer root.Close()
+	require.NoError(t, admin.New(admin.Config{Etcd: root.Etcd(), Timeout: clitest.Timeout}).DisableAuth(ctx)) // for Join, which has no login
+
+	_, err = c.AcquireHold(ctx, client.HoldRequest{Name: "shop/billing", Owner: "worker-2", TTL: time.Hour})
+	require.NoError(t, err)
+	store, err := c.KV(hung.Sequencer)
+	require.NoError(t, err)
+	if _, err := store.Put(ctx, "total", nil); err == nil {
+		t.Fatal("the broken holder has written")
+	}
+
+	lost := (members.Leader(ctx) + 1) % 3
+	id := members.Members[lost].ID()
+	members.Kill(lost)
+	_, err = operator.Remove(ctx, id)
+	require.NoError(t, err)
+	newcomer := clitest.At(members.Endpoint(members.Join()))
+
+	awaitHistory(t, newcomer, `(?m)granted +`+token+` +worker-1\n`+
+		`.* broken +`+token+` +worker-1 .*user alice \(laptop\): "hangs since 02:00"\n`+
+		`.* granted +\d+ +worker-2\n`+
+		`.* refused +`+token+` +worker-1\n\n[^!]*$`, "shop/billing")
+	awaitHistory(t, newcomer, `^Holders of shop/billing at .*\n\n.*\n`+token+` +worker-1 +20.*\n$`, "shop/billing", "--at", hanging)
+
+	var kinds []string
+	for line := range strings.Lines(awaitHistory(t, newcomer, `^(.*"revision".*\n){4}$`, "--since", "1h", "-o", "json")) {
+		var e history.Event
+		require.NoError(t, json.Unmarshal([]byte(line), &e))
+		kinds = append(kinds, strings.TrimSpace(string(e.Kind)+" "+e.User))
+	}
+	if got, want := strings.Join(kinds, ", "), "granted, broken alice, granted, refused"; got != want {
+		t.Errorf("got the JSON lines %q, want %q", got, want)
+	}
+}
+
+func TestHistoryAt80Columns(t *testing.T) {
+	at := func(minute int) time.Time { return time.Date(2026, 12, 25, 13, minute, 0, 0, time.UTC) }
+	const token = 1798261091234567
+	holder := history.Event{Kind: history.Held, Lock: "billing", Mode: keys.Exclusive, Token: token, Owner: "ci-runner-7:4242", Granted: at(-120)}
+	broken := holder
+	broken.Kind, broken.Time, broken.User, broken.By, broken.Reason = history.Broken, at(5), "alice", "laptop:77", "hangs since noon"
+	period := historyResult{zone: time.FixedZone("CET", 3600), query: client.HistoryQuery{Name: "billing", Since: at(0)}, History: client.History{
+		Since:   at(0),
+		Holders: []history.Event{holder},
+		Events: []history.Event{
+			broken,
+			{Time: at(9), Late: true, Kind: history.Granted, Lock: "billing", Mode: keys.Exclusive, Token: token + 4, Owner: "ci-runner-9:17"},
+		},
+		Gaps:       []history.Gap{{From: at(6), To: at(8)}},
+		Unanswered: []string{"m2"},
+	}}
+	instant := period
+	instant.query, instant.Events = client.HistoryQuery{Since: at(7), Until: at(7)}, nil
+
+	for want, result := range map[string]historyResult{
+		`History of billing on 2026-12-25 (CET):
+
+TIME       EVENT    TOKEN             OWNER             HELD FOR
+14:00:00   held     1798261091234567  ci-runner-7:4242  2h0m0s
+14:05:00   broken   1798261091234567  ci-runner-7:4242  2h5m0s
+  broken by user alice (laptop:77): "hangs since noon"
+<14:09:00  granted  1798261091234571  ci-runner-9:17
+
+! No record from 2026-12-25 14:06:00 to 2026-12-25 14:08:00.
+! No answer from m2; this is what the other members know.
+"<" marks what happened at some time before: the members saw it only later.
+Writes refused by other fences (SQL, Redis, files, services) are not recorded.
+`: period,
+		`The holders of all locks at 2026-12-25 14:07:00 CET are not known.
+These held before the gap:
+
+LOCK      TOKEN              OWNER              GRANTED
+billing   1798261091234567   ci-runner-7:4242   2026-12-25 12:00:00
+
+! No record from 2026-12-25 14:06:00 to 2026-12-25 14:08:00.
+! No answer from m2; this is what the other members know.
+`: instant,
+	} {
+		var rows strings.Builder
+		result.Table(&rows)
+		if got := (output.Screen{Width: 80}).LayOut(rows.String()); got != want {
+			t.Errorf("got\n%s\nwant\n%s", got, want)
+		}
+	}
+}
+
+func TestHistoryTimes(t *testing.T) {
+	now := time.Date(2026, 12, 25, 15, 0, 0, 0, time.FixedZone("CET", 3600))
+	for text, want := range map[string]string{
+		"2026-12-24 14:05":     "2026-12-24 13:05:00",
+		"2026-12-24":           "2026-12-23 23:00:00",
+		"14:05:07":             "2026-12-25 13:05:07",
+		"2026-12-24T14:05:00Z": "2026-12-24 14:05:00",
+		"90m":                  "2026-12-25 12:30:00",
+		"3d":                   "2026-12-22 14:00:00",
+		"16:00":                "is in the future",
+		"yesterday":            "want a time such as",
+	} {
+		q, err := historyFlags{at: text, limit: 1}.query("", now)
+		got := q.Until.UTC().Format(time.DateTime)
+		if err != nil {
+			got = err.Error()
+		}
+		if !strings.Contains(got, want) {
+			t.Errorf("--at %q: got %q, want %q", text, got, want)
+		}
+	}
+}
