@@ -402,7 +402,7 @@ func leavesOnly(t *testing.T, etcd *clientv3.Client, began time.Time, prefix str
 
 func permitPrefix(name string) string { return "fencelock/semaphore/" + name + "/@/" }
 
-// claimsUnder counts claims, without the seals of sessions next to them.
+// claimsUnder counts claims, without the seals of sessions and the records of breaks next to them.
 func claimsUnder(t testing.TB, etcd *clientv3.Client, prefix string) int {
 	t.Helper()
 	resp, err := etcd.Get(context.Background(), prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
@@ -411,7 +411,7 @@ func claimsUnder(t testing.TB, etcd *clientv3.Client, prefix string) int {
 	}
 	n := 0
 	for _, found := range resp.Kvs {
-		if !bytes.Contains(found.Key, []byte("/@seal/")) {
+		if !bytes.Contains(found.Key, []byte("/@seal/")) && !bytes.Contains(found.Key, []byte(keys.BreakSegment)) {
 			n++
 		}
 	}
