@@ -209,15 +209,10 @@ func (d duplicated) http(status int, request, sequencer, body string) string {
 	return w.Header().Get("Fencing-Token")
 }
 
-// breakClaim breaks a claim. Break is not hedged, so if a proxy's duplicate overtakes it, it
-// truthfully reports that the claim is gone.
+// breakClaim breaks a claim. If a proxy's duplicate overtakes the request, Break finds its own record.
 func (d duplicated) breakClaim(claim client.Claim) {
 	d.Helper()
-	code := app.ExitOK
-	if d.proxy.overtaken {
-		code = app.ExitRefused
-	}
-	d.cli.Run("break", claim.Lock, "--token", claim.Token.String()).Want(d.T, code)
+	d.cli.Run("break", claim.Lock, "--token", claim.Token.String()).Want(d.T, app.ExitOK)
 }
 
 func (d duplicated) inspect(name string) client.LockInfo {
