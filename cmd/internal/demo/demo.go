@@ -16,6 +16,9 @@ const (
 	addA, addB     = 10, 20
 	balanceKey     = "balance"
 
+	// tokenFloor makes the tokens of the first run with a fence 33 and 34, as in the documentation.
+	tokenFloor = 16
+
 	// workerTTL is the shortest TTL that members with the default election timeout grant.
 	workerTTL = 2 * time.Second
 
@@ -58,6 +61,9 @@ func Run(ctx context.Context, cfg Config) (report Report, err error) {
 	report.Members = len(all)
 	for _, s := range scenarios() {
 		result, err := runScenario(ctx, s, c, cfg.Worker, dir)
+		for retries := 0; errors.Is(err, errTooSlow) && retries < 3; retries++ {
+			result, err = runScenario(ctx, s, c, cfg.Worker, dir)
+		}
 		if err != nil {
 			return report, fmt.Errorf("%s: %w", s, err)
 		}

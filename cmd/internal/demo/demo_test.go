@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"encoding/xml"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"os"
@@ -23,6 +24,8 @@ import (
 
 // mostTime is the timeout of a demo, and of its end. Both take seconds.
 const mostTime = 45 * time.Second
+
+var update = flag.Bool("update", false, "let TestJSONAndPicture write the README's two pictures")
 
 var program string // fencelock, built by TestMain
 
@@ -74,7 +77,7 @@ func TestText(t *testing.T) {
 	}
 	want := regexp.MustCompile(`(?s)LOST  lock alone  .* holds 110 instead of 130: B's 20 is gone\n` +
 		`  KEPT  lock and fence .* holds 130.*\n  LOST  lock alone .* holds 120 instead of 130: A's 10 is gone\n  KEPT .*` +
-		`With a lock alone\n.*A writes 110: B's 20 is gone\n.*With a lock and fence\n.*A writes 110: REFUSED`)
+		`With a lock alone\n.*A writes 110: B's 20 is gone\n.*With a lock and fence\n.*A writes 110 with token \d+: REFUSED`)
 	if !want.Match(out) {
 		t.Errorf("got\n%s\nwant what %s matches", out, want)
 	}
@@ -108,8 +111,15 @@ func TestJSONAndPicture(t *testing.T) {
 		}
 		svg, _, _ := strings.Cut(pictures[i], "</svg>")
 		mustBeXML(t, "<svg"+svg+"</svg>")
-		if strings.Contains(svg, ">refused<") != s.fenced || strings.Contains(svg, `<line class="lost"`) == s.fenced {
+		refusal := fmt.Sprintf(">fence is at %v<", r.Tokens.B)
+		if strings.Contains(svg, refusal) != s.fenced || strings.Contains(svg, `<g class="lost">`) == s.fenced {
 			t.Errorf("%s: the picture shows another outcome:\n%s", s, svg)
+		}
+		if *update && s.name == lateWriter {
+			file := map[bool]string{false: "lost.svg", true: "kept.svg"}[s.fenced]
+			if err := os.WriteFile("../../../docs/"+file, []byte("<svg"+svg+"</svg>\n"), 0o644); err != nil {
+				t.Error(err)
+			}
 		}
 	}
 	mustBeEmpty(t, dir)

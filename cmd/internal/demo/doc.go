@@ -15,6 +15,9 @@
 // with the balance behind the lock's fence. [Report.Check] checks that the four runs
 // ended as expected.
 //
+// B asks for the lock before A reads, so that their tokens are consecutive. In the first run
+// with a fence, they are usually 33 and 34; a slow machine can change them.
+//
 // A worker stops itself with SIGSTOP, and the demo continues it with SIGCONT. In the
 // crossing, B is also stopped for some milliseconds, so that A writes first.
 //

@@ -53,6 +53,7 @@ func startOnce(ctx context.Context, dir string) (members, error) {
 				Name:           name,
 				DataDir:        filepath.Join(dir, name),
 				InitialCluster: peers,
+				TokenFloor:     tokenFloor,
 				ListenPeer:     peers[name],
 				ListenClient:   addresses[2*i+1 : 2*i+2],
 			})

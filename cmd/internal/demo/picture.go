@@ -8,36 +8,49 @@ import (
 	"slices"
 )
 
-// Each run is a panel in which time runs from top to bottom. It is narrow enough for a
-// phone and can be used on its own as an SVG file. Each event is a row.
+// Each run is a panel in which time runs from top to bottom, with the balance between the
+// two workers. It is narrow enough for a phone and can be used on its own as an SVG file.
+// Each event is a row. To redraw the README's two panels:
+//
+//	go test ./cmd/internal/demo -run Picture -update
 const (
-	firstRow  = 88
-	rowHeight = 34
-	accountAt = 312
-	fenceAt   = 284
+	firstRow  = 128
+	rowHeight = 46
+	middle    = 200 // of the panel
+	barWidth  = 22
+
+	// These are distances from the middle.
+	toBalance = 28
+	toFence   = 31
+	toLabel   = 104
+	toWorker  = 168
 )
 
 type panel struct {
 	Title, Verdict string
+	AddA, AddB     int
 	Lost, Fenced   bool
 	Height, Card   int // of the picture and its frame
+	Column         int // the height of the balance's column
 	Bars           []bar
 	Rows           []row
 }
 
-// bar is a period in which a worker holds the lock, only believes that it holds it, or is
-// paused.
+// bar is a period in which a worker holds the lock, or is paused.
 type bar struct {
-	Class          string
-	X, Y, H, TextY int
-	Text           string
+	Class   string
+	X, Y, H int
 }
 
-// row is an event with its time and, if it reads or writes the account, an arrow.
+// row is an event, with an arrow if it reads or writes the account.
 type row struct {
-	Y, TextY, From, To int
-	Time, Class, Label string
-	Balance            int // after a write; 0: no change
+	Class        string
+	X, Y         int    // of the labels
+	From, To     int    // of the arrow; 0: none
+	Head         int    // the arrowhead's length; negative if it points to the right
+	Above, Below string // the labels
+	Balance      int    // of the account afterwards; 0: not shown
+	Fence        string // says why the write was refused
 }
 
 // WriteHTML draws the runs on an HTML page without external resources.
@@ -46,8 +59,14 @@ func (r Report) WriteHTML(w io.Writer) error {
 		Opening, AddA, AddB int
 		Panels              []panel
 	}{openingBalance, addA, addB, nil}
-	for i, result := range r.Cases {
-		page.Panels = append(page.Panels, result.panel(i+1))
+	rows := 0
+	for _, result := range r.Cases {
+		page.Panels = append(page.Panels, result.panel())
+		rows = max(rows, len(page.Panels[len(page.Panels)-1].Rows))
+	}
+	for i := range page.Panels { // panels side by side have the same height
+		page.Panels[i].Height = yOf(rows) - 8
+		page.Panels[i].Card = yOf(rows) - 10
 	}
 	if err := template.Must(template.New("page").Parse(pageText)).Execute(w, page); err != nil {
 		return fmt.Errorf("draw the runs: %w", err)
@@ -55,87 +74,89 @@ func (r Report) WriteHTML(w io.Writer) error {
 	return nil
 }
 
-func (r Result) panel(number int) panel {
-	s := scenario{r.Case, r.Fenced}
-	p := panel{Title: fmt.Sprintf("%d. %s; %s", number, s.protection(), s.description()), Lost: r.UpdateLost, Fenced: r.Fenced}
-	p.Height = yOf(len(r.events)) - 10
-	p.Card = p.Height - 2
-	p.Verdict = fmt.Sprintf("%d, as it should be: nothing is lost", r.Balance)
-	if r.UpdateLost {
-		p.Verdict = fmt.Sprintf("%d instead of %d: %s is lost", r.Balance, r.Due, r.lost())
+func (r Result) panel() panel {
+	p := panel{
+		Title:   "With a " + scenario{r.Case, r.Fenced}.protection(),
+		Verdict: fmt.Sprintf("%d, as it should be: nothing is lost", r.Balance),
+		AddA:    addA,
+		AddB:    addB,
+		Lost:    r.UpdateLost,
+		Fenced:  r.Fenced,
 	}
+	if r.UpdateLost {
+		p.Verdict = fmt.Sprintf("%d instead of %d: %s is gone", r.Balance, r.Due, r.lost())
+	}
+
+	// A worker writes as soon as it continues. B's pause only lets A write first.
+	r.events = slices.DeleteFunc(slices.Clone(r.events), func(e event) bool {
+		return e.Kind == eventResumed || e.Kind == eventPaused && e.Who == "B"
+	})
+	p.Column = len(r.events)*rowHeight - 6
 	for i, e := range r.events {
 		p.Rows = append(p.Rows, r.row(i, e))
+		top, bottom := yOf(i), yOf(r.next(i, e.Who, eventWritten, eventRefused))
+		x := middle + side(e.Who)*(toWorker+barWidth/2) - barWidth/2
 		switch e.Kind {
 		case eventRead:
-			p.Bars = append(p.Bars, r.holds(i, e)...)
+			p.Bars = append(p.Bars, bar{e.Who, x, top - 10, bottom - top + 20})
 		case eventPaused:
-			p.Bars = append(p.Bars, newBar("paused", e.Who, i, r.next(i, e.Who, eventResumed), "paused"))
-		case eventResumed, eventWritten, eventRefused:
+			p.Bars = append(p.Bars, bar{"paused", x, top - 10, bottom - top})
+		case eventGranted, eventResumed, eventWritten, eventRefused:
 		}
 	}
-	slices.SortStableFunc(p.Bars, func(a, b bar) int { // draw pauses on top
-		return len(a.Text) - len(b.Text)
-	})
 	return p
 }
 
 func yOf(event int) int { return firstRow + event*rowHeight }
 
-func xOf(who string) int {
+// side returns -1 for the worker on the left, and 1 for the other.
+func side(who string) int {
 	if who == "A" {
-		return 62
+		return -1
 	}
-	return 134
+	return 1
 }
 
-func newBar(class, who string, from, to int, text string) bar {
-	y := yOf(from)
-	return bar{Class: class, X: xOf(who), Y: y, H: yOf(to) - y, TextY: (y + yOf(to)) / 2, Text: text}
-}
-
-// next returns the first event after i of one of these kinds; who may be empty.
+// next returns the first event after i of one of these kinds, by this worker.
 func (r Result) next(i int, who string, kinds ...eventKind) int {
 	for j := i + 1; j < len(r.events); j++ {
-		if e := r.events[j]; slices.Contains(kinds, e.Kind) && (who == "" || e.Who == who) {
+		if e := r.events[j]; slices.Contains(kinds, e.Kind) && e.Who == who {
 			return j
 		}
 	}
 	return len(r.events)
 }
 
-// holds returns the bars of a lock from its grant to the worker's write. After the next
-// grant, the worker only believes that it holds the lock.
-func (r Result) holds(i int, e event) []bar {
-	end := r.next(i, e.Who, eventWritten, eventRefused)
-	overtaken := r.next(i, "", eventRead)
-	if overtaken >= end {
-		return []bar{newBar(e.Who, e.Who, i, end, "")}
-	}
-	return []bar{newBar(e.Who, e.Who, i, overtaken, ""), newBar(e.Who+" stale", e.Who, overtaken, end, "")}
-}
-
 func (r Result) row(i int, e event) row {
-	y := yOf(i)
-	drawn := row{Y: y, TextY: y - 5, From: xOf(e.Who) + 28, To: accountAt, Time: seconds(e.At), Class: "plain"}
+	out := side(e.Who)
+	worker, balance := middle+out*toWorker, middle+out*toBalance
+	drawn := row{Class: e.Who, X: middle + out*toLabel, Y: yOf(i), From: worker, To: balance, Head: out * 8, Balance: e.Balance}
+	token := ""
+	if r.Fenced {
+		token = fmt.Sprintf("token %v", e.Token)
+	}
 	switch e.Kind {
 	case eventRead:
-		drawn.Label = fmt.Sprintf("reads %d", e.Balance)
+		drawn.From, drawn.To, drawn.Head = balance, worker, -drawn.Head
+		drawn.Above = "gets the lock"
+		if r.Fenced {
+			drawn.Above = "lock, " + token
+		}
+		drawn.Below = fmt.Sprintf("reads %d", e.Balance)
+	case eventPaused:
+		return row{Class: "faint", X: drawn.X, Y: drawn.Y + 12, Above: "pauses, and", Below: "its lock expires"}
 	case eventWritten:
-		drawn.Label = fmt.Sprintf("writes %d", e.Balance)
-		drawn.Balance = e.Balance
-		switch {
-		case r.UpdateLost && i == len(r.events)-1:
+		drawn.Above, drawn.Below = fmt.Sprintf("writes %d", e.Balance), token
+		if r.UpdateLost && i == len(r.events)-1 {
 			drawn.Class = "lost"
-		case r.UpdateLost:
-			drawn.Class = "plain strike" // the last write overwrites it
+			drawn.Below = "erases " + r.lost()
 		}
 	case eventRefused:
-		drawn.Label = "refused"
 		drawn.Class = "refused"
-		drawn.To = fenceAt
-	case eventPaused, eventResumed:
-		drawn.To = 0
+		drawn.To, drawn.Balance = middle+out*(toFence), 0
+		drawn.Above, drawn.Below = fmt.Sprintf("writes %d", e.Balance), token
+		drawn.Fence = fmt.Sprintf("fence is at %v", e.Highest)
+	case eventGranted, eventResumed:
 	}
 	return drawn
 }

@@ -56,12 +56,15 @@ type event struct {
 type eventKind string
 
 const (
+	eventGranted eventKind = "holds" // and waits for the other worker; not reported
 	eventRead    eventKind = "reads" // right after taking the lock
 	eventPaused  eventKind = "stops" // before its write
 	eventResumed eventKind = "wakes"
 	eventWritten eventKind = "writes" // after the write was acknowledged
 	eventRefused eventKind = "refused"
 )
+
+var errTooSlow = errors.New("worker A lost its lock before it was paused; try again when the machine is less busy")
 
 // run is the state of a scenario in progress. After an error, its methods do
 // nothing.
@@ -94,9 +97,15 @@ func runScenario(ctx context.Context, s scenario, c *client.Client, command []st
 		r.job.File = filepath.Join(dir, s.name)
 	}
 	r.err = r.open(c)
-	a := r.startWorker("A", addA, true)
-	r.await(a, eventPaused)
 	b := r.startWorker("B", addB, s.name == crossing)
+	r.await(b, eventGranted)
+	a := r.startWorker("A", addA, true)
+	r.await(a, eventGranted)
+	r.events = nil
+	r.await(a, eventPaused, eventGranted)
+	if r.err == nil && r.events[len(r.events)-1].Kind == eventGranted {
+		r.err = errTooSlow
+	}
 	if s.name == crossing {
 		r.await(b, eventPaused)
 		r.resume(a)
@@ -144,6 +153,7 @@ func (r *run) startWorker(name string, add int, stop bool) *workerProcess {
 	j.Name = name
 	j.Add = add
 	j.Stop = stop
+	j.First = name == "A"
 	text, err := json.Marshal(j)
 	a := &workerProcess{name: name, cmd: exec.CommandContext(r.ctx, r.command[0], r.command[1:]...)}
 	a.cmd.Stdin = bytes.NewReader(text)

@@ -90,7 +90,7 @@ because it refuses the late write where the data is.`, t.paint(bold, "A fence"))
 		t.line("\n%s", t.paint(bold, "With a "+scenario{result.Case, result.Fenced}.protection()))
 		paused := false
 		for i, e := range result.events {
-			words := e.String()
+			words := e.describe(result.Fenced)
 			switch {
 			case e.Kind == eventResumed:
 				continue
@@ -108,19 +108,22 @@ because it refuses the late write where the data is.`, t.paint(bold, "A fence"))
 
 func seconds(d time.Duration) string { return fmt.Sprintf("%.2f s", d.Seconds()) }
 
-// String describes an event.
-func (e event) String() string {
+// describe describes an event. Without a fence, nothing uses the tokens, so they are left out.
+func (e event) describe(fenced bool) string {
+	token := ""
+	if fenced {
+		token = fmt.Sprintf(" with token %v", e.Token)
+	}
 	switch e.Kind {
 	case eventRead:
-		return fmt.Sprintf("%s gets the lock, token %v, and reads %d", e.Who, e.Token, e.Balance)
+		return fmt.Sprintf("%s gets the lock%s and reads %d", e.Who, token, e.Balance)
 	case eventPaused:
 		return fmt.Sprintf("%s still holds the lock, and is paused (SIGSTOP) just before it writes %d", e.Who, e.Balance)
-	case eventResumed:
-		return e.Who + " continues"
 	case eventWritten:
-		return fmt.Sprintf("%s writes %d", e.Who, e.Balance)
+		return fmt.Sprintf("%s writes %d%s", e.Who, e.Balance, token)
 	case eventRefused:
-		return fmt.Sprintf("%s writes %d: REFUSED, token %v is older than %v", e.Who, e.Balance, e.Token, e.Highest)
+		return fmt.Sprintf("%s writes %d%s: REFUSED, the fence is at %v", e.Who, e.Balance, token, e.Highest)
+	case eventGranted, eventResumed:
 	}
 	return string(e.Kind)
 }

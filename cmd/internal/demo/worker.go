@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"strconv"
+	"time"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
@@ -22,6 +23,7 @@ type job struct {
 	File      string // the file with the balance; empty: it is behind the lock's fence
 	Add       int
 	Stop      bool // whether to stop between the check of the lock and the write
+	First     bool // whether to take the lock before the other worker, and read once that waits for it
 }
 
 // Work runs a worker. It reads its job from in, adds to the account, starts over if it has
@@ -39,6 +41,11 @@ func Work(ctx context.Context, in io.Reader, out io.Writer) error {
 	}
 	defer c.Close()
 	w := worker{job: j, client: c, out: json.NewEncoder(out)}
+	if !j.First {
+		if err := w.goSecond(ctx); err != nil {
+			return err
+		}
+	}
 	err = w.add(ctx)
 	for errors.Is(err, fencing.ErrStale) || errors.Is(err, client.ErrLost) {
 		err = w.add(ctx)
@@ -59,6 +66,12 @@ func (w *worker) add(ctx context.Context) error {
 		return err
 	}
 	defer lock.Release()
+	if w.First && w.Stop {
+		err := w.await(ctx, func(info client.LockInfo) bool { return len(info.Waiters) > 0 || lock.Err() != nil })
+		if err != nil {
+			return err
+		}
+	}
 	// This is the handle of a service that works for the holder. Only the store can
 	// refuse it.
 	records, err := w.client.KV(lock.Sequencer())
@@ -93,6 +106,32 @@ func (w *worker) add(ctx context.Context) error {
 		return err
 	}
 	return errors.Join(err, w.out.Encode(e))
+}
+
+// goSecond returns once the other worker holds the lock. It first takes the lock itself,
+// because the first request of a session uses up two numbers.
+func (w *worker) goSecond(ctx context.Context) error {
+	lock, err := w.client.Lock(ctx, w.Lock)
+	if err != nil {
+		return err
+	}
+	if err := lock.Unlock(ctx); err != nil && !errors.Is(err, client.ErrLost) {
+		return err
+	}
+	return w.await(ctx, func(info client.LockInfo) bool { return len(info.Holders) > 0 && info.Holders[0].Token > lock.Token() })
+}
+
+// await reports a grant, and returns once the lock is in the wanted state.
+func (w *worker) await(ctx context.Context, wanted func(client.LockInfo) bool) error {
+	if err := w.out.Encode(event{Who: w.Name, Kind: eventGranted}); err != nil {
+		return err
+	}
+	for poll := time.Tick(10 * time.Millisecond); ; <-poll {
+		info, err := w.client.Inspect(ctx, w.Lock)
+		if err != nil || wanted(info) {
+			return err
+		}
+	}
 }
 
 func (w *worker) read(ctx context.Context, records *kv.KV) (int, error) {
