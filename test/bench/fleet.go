@@ -82,7 +82,7 @@ func rateName(sessions int) string { return "rate with " + thousands(sessions) +
 func rateTable(ctx context.Context, opts fleetOptions, sizes []int) {
 	printHeader("lock and unlock", "service", "rate", "fencelock against it", "sessions lost", "held locks lost", "failed calls",
 		"clients, per pair", "members, per pair")
-	curves := []curve{{name: "fencelock"}, {name: "etcd Mutex"}}
+	curves := []curve{{name: "fencelock", class: "fencelock"}, {name: "etcd Mutex", class: "etcd"}}
 	for _, size := range sizes {
 		ours := load{service: fencelockFleet(0), sessions: opts.scale(size), clients: opts.clients}
 		if size == smallFleet {
@@ -110,7 +110,7 @@ func rateTable(ctx context.Context, opts fleetOptions, sizes []int) {
 			printRow(thousands(l.sessions)+" sessions", l.service.name, s.rate(), against, s.total().sessionsLost, held, s.total().failures,
 				s.total().perPair(s.total().clientCPU), s.total().perPair(s.total().memberCPU))
 			if i < len(curves) {
-				curves[i].points = append(curves[i].points, point{l.sessions, median(s.rates())})
+				curves[i].points = append(curves[i].points, point{float64(l.sessions), median(s.rates())})
 			}
 		}
 	}

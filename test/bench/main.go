@@ -1,5 +1,5 @@
 // Command bench compares fencelock with other lock services on this machine. It needs
-// Linux. Run it without arguments to see its four commands:
+// Linux. Run it without arguments to see its commands:
 //
 //	go run -C test/bench .
 //
@@ -28,6 +28,7 @@ const usage = `Usage: go run -C test/bench . COMMAND [flags]
   speed    measure the locks of fencelock, etcd, ZooKeeper and Redis in turn
   fleet    measure thousands of sessions with one lock each: busy, idle, dying and waiting
   fences   measure each fenced write beside the same write without a fence
+  chart    draw the output of speed or fleet, from standard input, as an SVG
 
 COMMAND -help lists a command's flags.`
 
@@ -51,6 +52,8 @@ func main() {
 		benchFleet(ctx, args)
 	case "fences":
 		benchFences(ctx, args)
+	case "chart":
+		benchChart(args)
 	case "etcd": // a process that this program started, as are the following
 		runPlainEtcd(ctx, args[0], args[1], args[2:])
 	case "holders":

@@ -30,15 +30,17 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// expect runs the command, and checks its exit code and that its output matches want.
-func expect(t *testing.T, code int, want string, args ...string) {
+// expect runs the command, and checks its exit code and that its output matches want. It returns the output.
+func expect(t *testing.T, code int, want string, args ...string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, program, args...)
-	if out, err := cmd.CombinedOutput(); cmd.ProcessState.ExitCode() != code || !regexp.MustCompile(want).Match(out) {
+	out, err := cmd.CombinedOutput()
+	if cmd.ProcessState.ExitCode() != code || !regexp.MustCompile(want).Match(out) {
 		t.Errorf("%q: got %v and\n%s\nwant exit code %d and %q", args, err, out, code, want)
 	}
+	return string(out)
 }
 
 // needPeers skips a test unless etcd and ZooKeeper are installed.
@@ -50,15 +52,19 @@ func needPeers(t *testing.T) {
 	}
 }
 
-func expectPicture(t *testing.T, path, want string) {
+// expectChart checks that the chart of a table contains want.
+func expectChart(t *testing.T, table, want string) {
 	t.Helper()
-	if text, err := os.ReadFile(path); !strings.Contains(string(text), want) {
-		t.Errorf("got the picture %q, %v, want one with %q", text, err, want)
+	cmd := exec.Command(program, "chart")
+	cmd.Stdin = strings.NewReader(table)
+	if text, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(text), want) {
+		t.Errorf("got the chart %q, %v, want one with %q", text, err, want)
 	}
 }
 
 func TestMistakes(t *testing.T) {
 	expect(t, 2, "COMMAND")
+	expect(t, 1, "no table", "chart")
 	expect(t, 2, "not defined: -faults", "fences", "-faults", "network")
 	expect(t, 1, "none of these:(?s:.*)idle locks", "speed", "-run", "Chubby")
 	expect(t, 1, "none of these:(?s:.*)redsync", "lost", "-run", "Chubby")
@@ -118,10 +124,9 @@ func TestOwnZooKeeper(t *testing.T) {
 
 func TestSpeed(t *testing.T) {
 	needPeers(t)
-	chart := filepath.Join(t.TempDir(), "speed.svg")
-	expect(t, 0, `write, unlock \| [1-9]\d*/s( \| [\d.]+ \(.*?\)){3} \|\n\| the same with Update`,
-		"speed", "-run", "write, unlock|with Update", "-rounds", "1", "-turn", "1s", "-svg", chart)
-	expectPicture(t, chart, "the same with Update")
+	table := expect(t, 0, `write, unlock \| [1-9]\d*/s( \| [\d.]+ \(.*?\)){3} \|\n\| the same with Update`,
+		"speed", "-run", "write, unlock|with Update", "-rounds", "1", "-turn", "1s")
+	expectChart(t, table, "the same with Update")
 	expect(t, 0, `file \| \d+ µs \| \d+ µs`, "fences", "-run", "file", "-rounds", "1")
 	if got, want := ratios([]float64{2, 9, 40}, []float64{4, 3, 2}), "3.00 (0.50 to 20)"; got != want {
 		t.Errorf("got the ratios %q, want %q", got, want)
@@ -130,7 +135,6 @@ func TestSpeed(t *testing.T) {
 
 // TestFleet checks that each kind of row is printed, and nothing about its figures.
 func TestFleet(t *testing.T) {
-	chart := filepath.Join(t.TempDir(), "fleet.svg")
 	rows := []string{
 		`2 sessions \| etcd Mutex \| [\d,]+/s`,
 		`80 sessions \| fencelock \| [\d,]+/s .* \d of 2 `,
@@ -139,7 +143,7 @@ func TestFleet(t *testing.T) {
 		`limit of 4 \| [\d,]+/s \| [\d,]+/s`,
 		`5 sessions \| [\d,]+/s \| [\d,]+/s`,
 	}
-	expect(t, 0, strings.Join(rows, "(?s:.*)"), "fleet", "-run", "256|16,000|idle|death|semaphore|history",
-		"-divide", "200", "-ttl", "3s", "-rounds", "1", "-turn", "200ms", "-svg", chart)
-	expectPicture(t, chart, "<polyline")
+	table := expect(t, 0, strings.Join(rows, "(?s:.*)"), "fleet", "-run", "256|16,000|idle|death|semaphore|history",
+		"-divide", "200", "-ttl", "3s", "-rounds", "1", "-turn", "200ms")
+	expectChart(t, table, `<line class="curve fencelock"`)
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -22,22 +21,23 @@ type workload struct {
 	update     bool // a record is read and written
 	optimistic bool // fencelock does that with Update, which only locks if it has to
 	releasing  bool // fencelock releases its locks with Release
+	charted    bool // it is one of the few in the chart
 }
 
 // workloads are in the order of the report.
 func workloads() []workload {
 	return []workload{
-		{name: "lock and unlock, one caller", workers: 1, clients: 1, locks: 1},
+		{name: "lock and unlock, one caller", workers: 1, clients: 1, locks: 1, charted: true},
 		{name: "lock and Release, one caller", workers: 1, clients: 1, locks: 1, releasing: true},
-		{name: "64 locks, one client", workers: 64, clients: 1, locks: 64},
+		{name: "64 locks, one client", workers: 64, clients: 1, locks: 64, charted: true},
 		{name: "1,024 locks, one client", workers: 1024, clients: 1, locks: 1024},
-		{name: "64 locks, 64 clients", workers: 64, clients: 64, locks: 64},
+		{name: "64 locks, 64 clients", workers: 64, clients: 64, locks: 64, charted: true},
 		{name: "one lock among 2, with Release", workers: 2, clients: 2, locks: 1, releasing: true},
 		{name: "one lock among 8, with Release", workers: 8, clients: 8, locks: 1, releasing: true},
 		{name: "one lock among 32, with Release", workers: 32, clients: 32, locks: 1, releasing: true},
-		{name: "one lock among 8, with Unlock", workers: 8, clients: 8, locks: 1},
-		{name: "lock, read, write, unlock", workers: 1, clients: 1, locks: 1, update: true},
-		{name: "the same with Update", workers: 1, clients: 1, locks: 1, update: true, optimistic: true},
+		{name: "one lock among 8, with Unlock", workers: 8, clients: 8, locks: 1, charted: true},
+		{name: "lock, read, write, unlock", workers: 1, clients: 1, locks: 1, update: true, charted: true},
+		{name: "the same with Update", workers: 1, clients: 1, locks: 1, update: true, optimistic: true, charted: true},
 		{name: "Update of 64 records", workers: 64, clients: 1, locks: 64, update: true, optimistic: true},
 		{name: "Update of one record by 8 clients", workers: 8, clients: 8, locks: 1, update: true, optimistic: true},
 	}
@@ -46,7 +46,7 @@ func workloads() []workload {
 // benchSpeed starts the servers, measures all services and prints the report. etcd's Mutex
 // uses fencelock's members. All servers sync their logs to disk.
 func benchSpeed(ctx context.Context, args []string) {
-	opts := newOptions("speed").timed(8, 300*time.Millisecond).drawing("a bar chart of the rates")
+	opts := newOptions("speed").timed(8, 300*time.Millisecond)
 	rows := names(workloads(), func(w workload) string { return w.name })
 	opts.parse(args, slices.Concat(rows, names(conditions(), func(c condition) string { return c.name })))
 	var members, zookeeper, redis deployment
@@ -62,21 +62,18 @@ func benchSpeed(ctx context.Context, args []string) {
 		{"ZooKeeper", connectZooKeeper, zookeeper.endpoints},
 		{"Redis", connectRedis, redis.endpoints},
 	}
-	var measured []result
+	first := true
 	for _, w := range workloads() {
 		if !opts.run.MatchString(w.name) {
 			continue
 		}
-		if len(measured) == 0 {
+		if first {
+			first = false
 			fmt.Printf("| workload | fencelock | against %s | against %s | against %s |\n|%s\n", all[1].name, all[2].name, all[3].name, strings.Repeat("---|", 5))
 		}
 		all[0].dial = connectFencelock(w, "")
 		rates := w.measure(ctx, all, opts)
 		fmt.Printf("| %s | %.0f/s | %s | %s | %s |\n", w.name, median(rates[0]), ratios(rates[0], rates[1]), ratios(rates[0], rates[2]), ratios(rates[0], rates[3]))
-		measured = append(measured, result{w.name, rates})
-	}
-	if opts.svg != "" && len(measured) > 0 {
-		check(os.WriteFile(opts.svg, draw(all, measured), 0o644))
 	}
 	for _, condition := range conditions() {
 		if opts.run.MatchString(condition.name) {
