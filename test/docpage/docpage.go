@@ -1,4 +1,5 @@
-// Package docpage gives tests the blocks of commands in a page of docs/, so that they can run them.
+// Package docpage ties the blocks in a page of docs/ to tests: it hands out commands, so that a test can
+// run them, and checks that code is an excerpt of tested source files.
 package docpage
 
 import (
@@ -14,7 +15,7 @@ type Page struct{ blocks []*block }
 
 type block struct {
 	heading, text string
-	shell         bool // it is fenced, and marked as "sh"
+	language      string // as the fence marks it; empty if the block is indented
 	used          bool
 }
 
@@ -39,7 +40,7 @@ func Parse(text string) *Page {
 		case open != nil:
 			open.text += line
 		case isFence:
-			open = &block{heading: heading, shell: language == "sh"}
+			open = &block{heading: heading, language: language}
 			p.blocks = append(p.blocks, open)
 		case strings.HasPrefix(line, "#"):
 			heading = strings.Trim(line, "# \n")
@@ -56,7 +57,7 @@ func Parse(text string) *Page {
 func (p *Page) Blocks(t testing.TB, title string, want int) (texts []string) {
 	t.Helper()
 	for _, b := range p.blocks {
-		if b.shell && strings.HasPrefix(b.heading, title) {
+		if b.language == "sh" && strings.HasPrefix(b.heading, title) {
 			b.used = true
 			texts = append(texts, b.text)
 		}
@@ -67,10 +68,10 @@ func (p *Page) Blocks(t testing.TB, title string, want int) (texts []string) {
 	return texts
 }
 
-// Unused returns the blocks of any kind that Blocks has not returned, except under the given headings.
+// Unused returns the blocks of any kind that neither Blocks nor Excerpts has seen, except under the given headings.
 func (p *Page) Unused(except ...string) (texts []string) {
 	for _, b := range p.blocks {
-		if !b.used && !(b.shell && slices.Contains(except, b.heading)) {
+		if !b.used && !(b.language == "sh" && slices.Contains(except, b.heading)) {
 			texts = append(texts, b.text)
 		}
 	}

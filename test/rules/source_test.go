@@ -14,6 +14,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/fencelock/fencelock/test/docpage"
 	"github.com/fencelock/fencelock/test/require"
 )
 
@@ -207,24 +208,17 @@ func TestTree(t *testing.T) {
 	}
 }
 
-// The examples in README.md and docs/go.md are tested verbatim.
+// The Go code in these pages is taken from files that tests run.
 func TestExamples(t *testing.T) {
-	tested := require.File(t, root, "client/readme_test.go") + require.File(t, root, "examples/fences/sql.go")
-	tested += require.File(t, root, "examples/payments/main.go") + require.File(t, root, "examples/payments/payments_test.go")
-	for _, page := range []string{"README.md", "docs/go.md"} {
-		text := require.File(t, root, page)
-		if page == "README.md" && strings.Count(text, "\n") > 200 {
-			t.Error("README.md has more than 200 lines")
-		}
-		blocks := strings.Split(text, "```go\n")[1:]
-		if len(blocks) == 0 {
-			t.Errorf("%s has no example", page)
-		}
-		for _, block := range blocks {
-			if code, _, _ := strings.Cut(block, "```"); !strings.Contains(tested, code) {
-				t.Errorf("%s: neither in client/readme_test.go nor in examples: %s", page, code)
-			}
-		}
+	t.Chdir(root)
+	for page, sources := range map[string][]string{
+		"README.md":  {"client/readme_test.go", "examples/fences/sql.go"},
+		"docs/go.md": {"client/readme_test.go", "examples/payments/*.go"},
+	} {
+		t.Run(page, func(t *testing.T) { docpage.Read(t, page).Excerpts(t, "go", sources...) })
+	}
+	if lines := strings.Count(require.File(t, "README.md"), "\n"); lines > 200 {
+		t.Errorf("README.md has %d lines, want at most 200", lines)
 	}
 }
 
