@@ -220,9 +220,7 @@ func TestMovePrefix(t *testing.T) {
 	wantError(t, "renew a hold after step 1", err, rpctypes.ErrPermissionDenied)
 	undisturbed()
 
-	endClaims := r.page.Blocks(r.t, "2.", 2)
-	r.shell(strings.ReplaceAll(endClaims[0], "TOKEN", hold.Token.String()))
-	r.shell(endClaims[1])
+	r.shell(strings.ReplaceAll(r.page.Blocks(t, "2.", 1)[0], "TOKEN", hold.Token.String()))
 	wantError(t, "the lock after step 2", oldLock.Err(), client.ErrLost)
 	wantError(t, "the permit after step 2", permit.Err(), client.ErrLost)
 	<-refused
@@ -285,6 +283,10 @@ func TestMovePrefix(t *testing.T) {
 	tooLate, err := forgotten.Lock(ctx, "orders/ledger")
 	require.NoError(t, err)
 	wantError(t, "a write after going back too late", file.Write(ctx, tooLate.Sequencer(), []byte("late")), client.ErrStale)
+
+	if blocks := r.page.Unused(); len(blocks) > 0 {
+		t.Errorf("no test runs these blocks of the page: %q", blocks)
+	}
 }
 
 // Until step 6, the move can be called off.

@@ -66,7 +66,7 @@ func drawRatios(rows []ratioRow) []byte {
 	c.text("faint", redisAt, 64, "not replicated")
 	c.line("grid", redisAt-60, 12, redisAt-60, bottom+20)
 	for _, tick := range []float64{0.5, 1, 2, 4, 8} {
-		c.line("grid", x(tick), top-6, x(tick), bottom)
+		c.line("axis", x(tick), bottom-4, x(tick), bottom+2)
 		c.text("faint", x(tick), bottom+18, fmt.Sprintf("%g×", tick))
 	}
 	bar := func(class string, y, ratio float64) {
@@ -85,6 +85,7 @@ func drawRatios(rows []ratioRow) []byte {
 		bar("zookeeper", y+barHeight, r.zooKeeper)
 		c.text("faint", redisAt, y+barHeight+4, short(r.redis))
 	}
+	c.line("axis", x(0.5), bottom-4, x(8), bottom-4)
 	c.line("axis", one, top-24, one, bottom)
 	return c.svg(bottom + 32)
 }

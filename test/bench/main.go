@@ -107,12 +107,12 @@ func (o *options) drawing(what string) *options {
 func (o *options) parse(args, rows []string) {
 	check(o.Parse(args))
 	switch {
-	case o.NArg() > 0:
-		check(fmt.Errorf("unexpected argument %q, see -help", o.Arg(0)))
 	case o.Lookup("rounds") != nil && (o.rounds < 1 || o.turn <= 0):
 		check(errors.New("-rounds and -turn must be above zero"))
 	case !slices.ContainsFunc(rows, o.run.MatchString):
 		check(fmt.Errorf("-run matches none of these:\n  %s", strings.Join(rows, "\n  ")))
+	case o.NArg() > 0: // last, because TestQuotedCommands adds one to check the flags without a run
+		check(fmt.Errorf("unexpected argument %q, see -help", o.Arg(0)))
 	}
 }
 
