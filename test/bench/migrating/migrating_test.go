@@ -1,0 +1,156 @@
+// Package migrating runs the Go code of docs/migrating.md. It is in this module because it needs redsync.
+package migrating
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/go-redsync/redsync/v4"
+	"github.com/go-redsync/redsync/v4/redis/goredis/v9"
+	"github.com/redis/go-redis/v9"
+	"go.etcd.io/etcd/client/v3/concurrency"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/test/docpage"
+	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/test/servers"
+)
+
+func withRedsync(ctx context.Context, rs *redsync.Redsync, work func(context.Context) error) error {
+	m := rs.NewMutex("accounts:42")
+	if err := m.LockContext(ctx); err != nil {
+		return err
+	}
+	defer m.Unlock()
+	return work(ctx)
+}
+
+func withEtcd(ctx context.Context, s *concurrency.Session, work func(context.Context) error) error {
+	m := concurrency.NewMutex(s, "/locks/accounts/42")
+	if err := m.Lock(ctx); err != nil {
+		return err
+	}
+	defer m.Unlock(context.WithoutCancel(ctx))
+	return work(ctx)
+}
+
+func withFencelock(ctx context.Context, c *client.Client, work func(context.Context) error) error {
+	return c.Do(ctx, "accounts/42", func(ctx context.Context, _ *client.Lock) error {
+		return work(ctx) // ctx carries the token to a fence, and ends if the lock is lost
+	})
+}
+
+// The shell block runs in cmd/fencelock.
+func TestPage(t *testing.T) {
+	page := docpage.Read(t, "../../../docs/migrating.md")
+	page.Excerpts(t, "go", "migrating_test.go")
+	for _, block := range page.Unused("In the shell") {
+		t.Errorf("no test runs this block:\n%s", block)
+	}
+}
+
+// version is a release of a program: it calls work under the locks that it knows.
+type version func(ctx context.Context, work func(context.Context) error) error
+
+// connect returns the versions of the page, with the connections of one process.
+func connect(t *testing.T, cluster *clustertest.Cluster, redisServer *servers.Server) map[string]version {
+	pool := redis.NewClient(&redis.Options{Addr: redisServer.Addr()})
+	t.Cleanup(func() { pool.Close() })
+	rs := redsync.New(goredis.NewPool(pool))
+	s, err := concurrency.NewSession(cluster.Client(t))
+	require.NoError(t, err)
+	t.Cleanup(func() { s.Close() })
+	c, err := client.New(client.Config{Endpoints: cluster.Endpoints()})
+	require.NoError(t, err)
+	t.Cleanup(func() { c.Close() })
+
+	return map[string]version{
+		"redsync": func(ctx context.Context, work func(context.Context) error) error {
+			return withRedsync(ctx, rs, work)
+		},
+		"etcd": func(ctx context.Context, work func(context.Context) error) error {
+			return withEtcd(ctx, s, work)
+		},
+		"fencelock": func(ctx context.Context, work func(context.Context) error) error {
+			return withFencelock(ctx, c, work)
+		},
+		"fencelock and redsync": func(ctx context.Context, work func(context.Context) error) error {
+			err := withFencelock(ctx, c, func(ctx context.Context) error {
+				return withRedsync(ctx, rs, work) // or withEtcd
+			})
+			return err
+		},
+		"fencelock and etcd": func(ctx context.Context, work func(context.Context) error) error {
+			return withFencelock(ctx, c, func(ctx context.Context) error { return withEtcd(ctx, s, work) })
+		},
+	}
+}
+
+// Neighbouring steps of a switch-over exclude each other. The first and the last do not, even on one etcd.
+func TestWhoExcludesWhom(t *testing.T) {
+	for _, c := range []struct {
+		a, b        string
+		sameProcess bool
+		overlap     bool
+	}{
+		{a: "redsync", b: "fencelock and redsync"},
+		{a: "fencelock and redsync", b: "fencelock"},
+		{a: "redsync", b: "fencelock", overlap: true},
+		{a: "etcd", b: "fencelock and etcd"},
+		{a: "fencelock and etcd", b: "fencelock"},
+		{a: "etcd", b: "fencelock", overlap: true},
+		{a: "redsync", b: "redsync", sameProcess: true},
+		{a: "etcd", b: "etcd", sameProcess: true, overlap: true},
+		{a: "fencelock", b: "fencelock", sameProcess: true},
+	} {
+		for _, order := range [][2]string{{c.a, c.b}, {c.b, c.a}} {
+			t.Run(order[0]+", then "+order[1], func(t *testing.T) {
+				cluster, redisServer := clustertest.Start(t, 1), servers.StartRedis(t)
+				first := connect(t, cluster, redisServer)
+				second := first
+				if !c.sameProcess {
+					second = connect(t, cluster, redisServer)
+				}
+				wait := 300 * time.Millisecond // a slow machine can only hide an overlap
+				if c.overlap {
+					wait = time.Minute
+				}
+				if got := overlaps(t, first[order[0]], second[order[1]], wait); got != c.overlap {
+					t.Errorf("both work at the same time: got %v, want %v", got, c.overlap)
+				}
+			})
+		}
+	}
+}
+
+// overlaps reports whether second starts its work within wait, while first is at work.
+func overlaps(t *testing.T, first, second version, wait time.Duration) (entered bool) {
+	require.NoError(t, first(t.Context(), func(context.Context) error {
+		ctx, cancel := context.WithTimeout(t.Context(), wait)
+		defer cancel()
+		err := second(ctx, func(context.Context) error {
+			entered = true
+			return nil
+		})
+		t.Logf("the second returned %v", err)
+		return nil
+	}))
+	return entered
+}
+
+// From step 1 on, a fence finds the token.
+func TestWorkGetsTheToken(t *testing.T) {
+	versions := connect(t, clustertest.Start(t, 1), servers.StartRedis(t))
+	for _, name := range []string{"fencelock and redsync", "fencelock and etcd", "fencelock"} {
+		err := versions[name](t.Context(), func(ctx context.Context) error {
+			_, err := fencing.ForGuard(ctx, "accounts/42")
+			return err
+		})
+		if err != nil {
+			t.Errorf("%s: got %v, want a token in the context", name, err)
+		}
+	}
+}
