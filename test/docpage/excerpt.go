@@ -10,8 +10,8 @@ import (
 )
 
 // Excerpts checks that the page has blocks in a language, and that each is an excerpt of a file that
-// matches one of the patterns. An excerpt consists of whole, consecutive lines; their indentation
-// may differ. Name only files whose code a test runs.
+// matches one of the patterns. An excerpt consists of whole, consecutive lines, which may be
+// moved to the left together. Name only files whose code a test runs.
 func (p *Page) Excerpts(t testing.TB, language string, patterns ...string) {
 	t.Helper()
 	var sources []string
@@ -40,14 +40,25 @@ func (p *Page) Excerpts(t testing.TB, language string, patterns ...string) {
 	}
 }
 
-func isExcerpt(text, source string) bool { return strings.Contains(unindent(source), unindent(text)) }
-
-// unindent returns the lines without indentation, each between two line breaks.
-func unindent(text string) string {
-	var lines strings.Builder
-	lines.WriteString("\n")
-	for line := range strings.Lines(text) {
-		lines.WriteString(strings.TrimSpace(line) + "\n")
+func isExcerpt(text, source string) bool {
+	first, _, _ := strings.Cut(text, "\n")
+	for line := range strings.Lines(source) {
+		margin, ok := strings.CutSuffix(line, first+"\n")
+		if ok && strings.TrimSpace(margin) == "" && strings.Contains("\n"+source, "\n"+indent(text, margin)) {
+			return true
+		}
 	}
-	return lines.String()
+	return false
+}
+
+// indent puts margin before each line that is not empty.
+func indent(text, margin string) string {
+	var indented strings.Builder
+	for line := range strings.Lines(text) {
+		if line != "\n" {
+			indented.WriteString(margin)
+		}
+		indented.WriteString(line)
+	}
+	return indented.String()
 }

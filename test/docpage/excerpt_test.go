@@ -9,6 +9,7 @@ func TestIsExcerpt(t *testing.T) {
 		"if a {\n\tb()\n}\n": true,
 		"if a {\n}\n":        false,
 		"if a {\n\td()\n}\n": false,
+		"if a {\nb()\n}\n":   false,
 		"c()\n":              false,
 		"func f()\n":         false,
 	} {
