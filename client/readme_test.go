@@ -51,54 +51,10 @@ func report(ctx context.Context, c *client.Client, build func(context.Context) e
 	return err // nil if this hour's run has succeeded, here or elsewhere
 }
 
-func archive(ctx context.Context, c *client.Client, work func(context.Context) error) error {
-	return c.Do(ctx, "reports/archive", func(ctx context.Context, _ *client.Lock) error {
-		return work(ctx) // ctx ends if the lock is lost
-	})
-}
-
 func lead(ctx context.Context, c *client.Client, schedule func(context.Context) error) error {
-	return c.Lead(ctx, "jobs/scheduler", []byte("10.0.0.7:8080"), func(ctx context.Context, _ *client.Lock) error {
+	return c.Lead(ctx, "jobs/scheduler", nil, func(ctx context.Context, _ *client.Lock) error {
 		return schedule(ctx) // runs until ctx ends, which it does with the leadership
 	})
-}
-
-func testOnAnyPhone(ctx context.Context, c *client.Client, test func(ctx context.Context, phone string) error) error {
-	l, err := c.LockAny(ctx, "phones/a", "phones/b", "phones/c")
-	if err != nil {
-		return err
-	}
-	defer l.Release()
-	ctx, cancel := l.Bind(ctx) // carries the token, and ends if the lock is lost
-	defer cancel()
-	return test(ctx, l.Name())
-}
-
-func consume(ctx context.Context, c *client.Client, poll func(ctx context.Context, partition int, offset []byte) ([]byte, error)) error {
-	return c.Partition(ctx, "orders", 16, func(ctx context.Context, partition int, l *client.Lock) error {
-		for { // ctx ends when the partition moves to another worker
-			offset, err := l.KV().Get(ctx, "offset")
-			if err != nil {
-				return err
-			}
-			next, err := poll(ctx, partition, offset.Value)
-			if err != nil {
-				return err
-			}
-			if _, err := l.KV().Put(l.Context(), "offset", next); err != nil {
-				return err
-			}
-		}
-	})
-}
-
-func upload(ctx context.Context, c *client.Client, send func(context.Context) error) error {
-	p, err := c.Semaphore("media/uploads", 3).Acquire(ctx) // three at a time, in all processes together
-	if err != nil {
-		return err
-	}
-	defer p.Release()
-	return send(ctx)
 }
 
 // This example shows everyday uses of a client.
@@ -125,18 +81,12 @@ func ExampleClient() {
 		log.Fatal(err)
 	}
 	fmt.Printf("%s\n", balance.Value)
-	for _, use := range []func(context.Context, *client.Client, func(context.Context) error) error{report, archive, lead, upload} {
+	for _, use := range []func(context.Context, *client.Client, func(context.Context) error) error{report, lead} {
 		if err := use(ctx, c, func(ctx context.Context) error { return ctx.Err() }); err != nil {
 			log.Fatal(err)
 		}
 	}
-	if err := testOnAnyPhone(ctx, c, func(ctx context.Context, _ string) error { return ctx.Err() }); err != nil {
-		log.Fatal(err)
-	}
-	done := errors.New("done")
-	fmt.Println(errors.Is(consume(ctx, c, func(context.Context, int, []byte) ([]byte, error) { return nil, done }), done))
 	// Output:
 	// not enough money
 	// 25
-	// true
 }

@@ -1,7 +1,18 @@
 # Three members in the namespace that it is applied to, and what guards them.
 # Before it: the image under a name that the nodes can pull (below: fencelock:1), and
 # the Secrets fencelock-tls, fencelock-peer-tls and fencelock-root-tls, each with ca.crt,
-# tls.crt and tls.key, see docs/kubernetes.md.
+# tls.crt and tls.key. The component cert-manager creates them; see docs/kubernetes.md. By hand:
+#
+#   fencelock cert create --peers fencelock-0.fencelock-peers:2380 --client root \
+#       --also fencelock-1.fencelock-peers --also fencelock-2.fencelock-peers --also fencelock \
+#       --also '*.fencelock-peers.fencelock' --also fencelock.fencelock
+#   secret() {
+#       kubectl create secret generic "$1" --namespace fencelock --from-file=ca.crt="fencelock-certs/$2.pem" \
+#           --from-file=tls.crt="fencelock-certs/$3.pem" --from-file=tls.key="fencelock-certs/$3.key"
+#   }
+#   secret fencelock-tls ca fencelock-0.fencelock-peers                  # the client port
+#   secret fencelock-peer-tls peer-ca fencelock-0.fencelock-peers-peer   # the peer port
+#   secret fencelock-root-tls ca root                                    # commands in the pods, and backups
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -1,5 +1,5 @@
 // Package fences holds the examples of docs/fencing.md and docs/sql.md, one file for each resource.
-// Its tests run them on real systems, and hold the document to them letter by letter.
+// Its tests run them on real systems, and test/rules checks that the pages show this code.
 package fences
 
 import (

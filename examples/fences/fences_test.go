@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -24,7 +23,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/httpfence"
 	"github.com/fencelock/fencelock/fencing/s3fence"
 	"github.com/fencelock/fencelock/fencing/s3fence/s3test"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/fencing/sqlfence"
 	"github.com/fencelock/fencelock/test/servers"
 )
 
@@ -39,10 +38,14 @@ func TestOvertakenHoldersAreRefused(t *testing.T) {
 	t.Cleanup(func() { locks.Close() })
 	ctx := t.Context()
 	for name, example := range map[string]func(t *testing.T) error{
-		"PostgreSQL": func(t *testing.T) error { return inPostgreSQL(ctx, locks, bank(t, "pgx", servers.Postgres(t))) },
-		"MariaDB":    func(t *testing.T) error { return inMySQL(ctx, locks, bank(t, "mysql", servers.MariaDB(t))) },
+		"PostgreSQL": func(t *testing.T) error {
+			return inSQL(ctx, locks, sqlfence.PostgreSQL, bank(t, "pgx", servers.Postgres(t)))
+		},
+		"MariaDB": func(t *testing.T) error {
+			return inSQL(ctx, locks, sqlfence.MySQL, bank(t, "mysql", servers.MariaDB(t)))
+		},
 		"SQLite": func(t *testing.T) error {
-			return inSQLite(ctx, locks, bank(t, "sqlite", "file:"+filepath.Join(t.TempDir(), "bank.db")))
+			return inSQL(ctx, locks, sqlfence.SQLite, bank(t, "sqlite", "file:"+filepath.Join(t.TempDir(), "bank.db")))
 		},
 		"go-redis": func(t *testing.T) error { return inRedis(ctx, locks, viaGoRedis(dial(t, servers.Redis(t)))) },
 		"rueidis":  func(t *testing.T) error { return inRedis(ctx, locks, viaRueidis(dialRueidis(t, servers.Redis(t)))) },
@@ -61,6 +64,20 @@ func TestOvertakenHoldersAreRefused(t *testing.T) {
 			}
 		})
 	}
+}
+
+// inSQL runs withdraw, and then overtakes a holder at the same fence.
+func inSQL(ctx context.Context, locks *client.Client, dialect sqlfence.Dialect, db *sql.DB) error {
+	fence, err := openFence(ctx, locks, db, dialect)
+	if err != nil {
+		return err
+	}
+	if err := withdraw(ctx, locks, fence, db); err != nil {
+		return errors.New(err.Error()) // not the refusal that the test wants
+	}
+	return overtaken(ctx, locks, "accounts/42", func(ctx context.Context) error {
+		return fence.Do(ctx, db, "accounts/42", func(*sql.Tx) error { return nil })
+	})
 }
 
 // bank is a database with account 42.
@@ -150,57 +167,4 @@ func terraform(t *testing.T, bucket s3fence.Store) func(context.Context) error {
 		}
 		return ask(seq, http.MethodPost, `{"version": 4}`)
 	}
-}
-
-// The Go code of docs/fencing.md is that of this package, and the way to S3 that of
-// a module of its own, letter by letter.
-func TestDocumentShowsTestedCode(t *testing.T) {
-	document, err := os.ReadFile("../../docs/fencing.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	var source strings.Builder
-	files, _ := filepath.Glob("*.go")
-	for _, file := range append(files, "../../test/s3/aws.go") {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if !strings.HasSuffix(file, "_test.go") {
-			source.Write(text)
-		}
-	}
-	shown := untested(string(document), source.String())
-	for _, code := range shown {
-		t.Errorf("docs/fencing.md shows code that is not in examples/fences:\n%s", code)
-	}
-	recipes := require.File(t, "../../docs/sql.md")
-	for _, code := range untested(recipes, source.String()) {
-		t.Errorf("docs/sql.md shows code that is not in examples/fences:\n%s", code)
-	}
-	if !strings.Contains(recipes, require.File(t, "withdraw.sql")) {
-		t.Error("docs/sql.md does not show withdraw.sql")
-	}
-	const resources = 9
-	if got := strings.Count(string(document), "```go\n"); got != resources+4 {
-		t.Errorf("docs/fencing.md: got %d blocks of Go, want %d, the one that overtakes, a second client of Redis, the way to S3, and Terraform's", got, resources)
-	}
-}
-
-func TestDocumentRuleCanFail(t *testing.T) {
-	document := "```go\nfunc a() {}\n```\n```go\nfunc b() {}\n```\n"
-	if got := untested(document, "func a() {}\n"); len(got) != 1 {
-		t.Errorf("got objections %q, want one, to b", got)
-	}
-}
-
-// untested is the blocks of Go in a document that the source does not have.
-func untested(document, source string) (blocks []string) {
-	for _, block := range strings.Split(document, "```go\n")[1:] {
-		code, _, _ := strings.Cut(block, "```")
-		if !strings.Contains(source, code) {
-			blocks = append(blocks, code)
-		}
-	}
-	return blocks
 }

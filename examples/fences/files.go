@@ -9,7 +9,9 @@ import (
 )
 
 func inFile(ctx context.Context, locks *client.Client, path string) error {
-	report, err := filefence.New(filefence.Config{Path: path, Guard: "reports/daily", Verify: locks.Check})
+	report, err := filefence.New(filefence.Config{
+		Path: path, Guard: "reports/daily", Verify: locks.Check,
+	})
 	if err != nil {
 		return err
 	}

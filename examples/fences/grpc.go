@@ -15,8 +15,8 @@ import (
 )
 
 func overGRPC(ctx context.Context, locks *client.Client, listener net.Listener) error {
-	guard := func(_ context.Context, _ string, req any) string { // the health service stands in for yours
-		return req.(*healthpb.HealthCheckRequest).GetService()
+	guard := func(_ context.Context, _ string, req any) string { // names the lock of a call
+		return req.(*healthpb.HealthCheckRequest).GetService() // stands in for your request
 	}
 	fence := memfence.New(memfence.Config{Verify: locks.Check})
 	server := grpc.NewServer(grpc.UnaryInterceptor(grpcfence.UnaryServer(guard, fence)))
@@ -28,7 +28,7 @@ func overGRPC(ctx context.Context, locks *client.Client, listener net.Listener) 
 
 	conn, err := grpc.NewClient(listener.Addr().String(),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithUnaryInterceptor(grpcfence.UnaryClient(nil))) // sends the context's sequencer along
+		grpc.WithUnaryInterceptor(grpcfence.UnaryClient(nil))) // sends the sequencer in ctx
 	if err != nil {
 		return err
 	}

@@ -11,15 +11,15 @@ import (
 )
 
 func overHTTP(ctx context.Context, locks *client.Client) error {
+	mux := http.NewServeMux()
+	handler := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) })
 	guard := func(r *http.Request) string { return "accounts/" + r.PathValue("id") }
 	fence := memfence.New(memfence.Config{Verify: locks.Check})
-	mux := http.NewServeMux()
-	mux.Handle("PUT /accounts/{id}", httpfence.Handler(guard, fence,
-		http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { w.WriteHeader(http.StatusNoContent) })))
+	mux.Handle("PUT /accounts/{id}", httpfence.Handler(guard, fence, handler))
 	server := httptest.NewServer(mux)
 	defer server.Close()
 
-	sender := &http.Client{Transport: httpfence.Transport{}} // sends the context's sequencer along
+	sender := &http.Client{Transport: httpfence.Transport{}} // sends the sequencer in ctx
 	put := func(ctx context.Context) error {
 		req, err := http.NewRequestWithContext(ctx, http.MethodPut, server.URL+"/accounts/42", nil)
 		if err != nil {

@@ -13,7 +13,7 @@ func inKV(ctx context.Context, locks *client.Client) error {
 		if err != nil {
 			return err
 		}
-		records, err := locks.KV(seq) // with the lock at hand, use Lock.KV
+		records, err := locks.KV(seq) // with the lock at hand, use l.KV()
 		if err != nil {
 			return err
 		}

@@ -15,7 +15,9 @@ import (
 )
 
 func inObjectStore(ctx context.Context, locks *client.Client, bucket s3fence.Store) error {
-	latest, err := s3fence.New(s3fence.Config{Store: bucket, Key: "db/latest", Guard: "backups/db", Verify: locks.Check})
+	latest, err := s3fence.New(s3fence.Config{
+		Store: bucket, Key: "db/latest", Guard: "backups/db", Verify: locks.Check,
+	})
 	if err != nil {
 		return err
 	}
@@ -24,14 +26,20 @@ func inObjectStore(ctx context.Context, locks *client.Client, bucket s3fence.Sto
 		if err != nil {
 			return err
 		}
-		dump := fmt.Sprintf("db/%v.dump", seq.Token) // upload it here: no other holder writes under this name
+		dump := fmt.Sprintf("db/%v.dump", seq.Token) // upload it here: no other holder has this name
 		return latest.Write(ctx, seq, []byte(dump))
 	}
 	return overtaken(ctx, locks, "backups/db", backUp) // a *fencing.StaleError
 }
 
 // terraformState serves a state to the "http" backend of Terraform and OpenTofu,
-// which sends the sequencer as its password.
+// which sends the sequencer as its password. If state's Guard is "terraform/prod", run every
+// command that reads the state, "plan" and "output" too, like this:
+//
+//	export TF_HTTP_ADDRESS=http://127.0.0.1:8080/prod TF_HTTP_USERNAME=fencelock
+//	fencelock lock terraform/prod -- sh -c 'export TF_HTTP_PASSWORD=$FENCELOCK_SEQUENCER; terraform init && terraform apply'
+//
+// An apply that was overtaken gets a 409. If that is when it saves, it leaves its state in errored.tfstate.
 func terraformState(state *s3fence.Object) http.Handler {
 	shown := func(r *http.Request) fencing.Sequencer {
 		_, password, _ := r.BasicAuth()

@@ -1,6 +1,6 @@
 package sqlfence_test
 
-// The contract of docs/sql.md, by SQL alone.
+// The contract of schema/README.md, by SQL alone.
 
 import (
 	"database/sql"

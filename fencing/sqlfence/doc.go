@@ -11,7 +11,7 @@
 // # How it works
 //
 // The fence is a function in the database, which [Fence.Install] or "fencelock sql" puts
-// there. The directory schema has its text, and docs/sql.md its contract, settings and
+// there. The directory schema has its text and contract, and docs/sql.md its settings and
 // upkeep. This package calls it, as the clients in other languages do.
 //
 // A table has one row for each guard, with the highest token that was admitted:

@@ -134,7 +134,7 @@ func (db *database) begin(t testing.TB, isolation sql.IsolationLevel) *sql.Tx {
 	return tx
 }
 
-// call returns a call of the schema with literal arguments, as docs/sql.md spells it.
+// call returns a call of the schema with literal arguments, as schema/README.md spells it.
 func (db *database) call(name, args string) string {
 	if db.dialect == sqlfence.PostgreSQL {
 		name = strings.NewReplacer("enter", "advance", "leave", "check").Replace(name)

@@ -45,7 +45,7 @@ func (s site) inInnoDB(schema, table string) error {
 // mysqlCheck looks whether this connection has entered the fence, in three steps:
 //
 //  1. A plain read refuses most writes. It locks nothing, because the lock would outlast
-//     the refusal, and no holder could find out whom to evict. docs/sql.md lists the
+//     the refusal, and no holder could find out whom to evict. schema/README.md lists the
 //     settings under which InnoDB locks all the same.
 //  2. A locking read confirms it: after a commit between fencelock_enter and
 //     fencelock_leave, a snapshot would not show that somebody has passed since. It waits

@@ -174,7 +174,7 @@ func (p *pods) start(t *testing.T, i int) {
 	})
 }
 
-// secretFiles creates the certificates as docs/kubernetes.md says, and returns the files of its Secrets.
+// secretFiles creates the certificates as deploy/kubernetes/fencelock.yaml says, and returns the files of its Secrets.
 func secretFiles(t *testing.T, image string, set statefulSet) map[string]map[string]string {
 	t.Helper()
 	made := t.TempDir()

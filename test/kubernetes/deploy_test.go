@@ -75,7 +75,7 @@ func TestManifests(t *testing.T) {
 	for module, files := range foreign {
 		s.installKinds(t, module, files)
 	}
-	all := block(t, "kind: Kustomization")
+	all := require.File(t, top, "test/kubernetes/testdata/site.yaml")
 	for namespace, kustomization := range map[string]string{
 		"fencelock": all,
 		"single":    strings.Replace(all, "components:", "components:\n  - fencelock/deploy/kubernetes/single", 1),

@@ -214,7 +214,7 @@ func (s *server) install(t testing.TB) {
 			s.apply(t, "default", document)
 		}
 	}
-	s.apply(t, "default", block(t, "verbs: [impersonate]"))
+	s.apply(t, "default", require.File(t, top, "test/kubernetes/testdata/operator.yaml"))
 	s.apply(t, "default", require.File(t, top, "test/kubernetes/testdata/ledgers.yaml"))
 	s.operator = s.account(t, "operator")
 }

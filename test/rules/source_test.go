@@ -212,8 +212,7 @@ func TestTree(t *testing.T) {
 func TestExamples(t *testing.T) {
 	t.Chdir(root)
 	for page, sources := range map[string][]string{
-		"README.md":  {"client/readme_test.go", "examples/fences/sql.go"},
-		"docs/go.md": {"client/readme_test.go", "examples/payments/*.go"},
+		"README.md": {"client/readme_test.go", "examples/fences/sql.go"},
 	} {
 		t.Run(page, func(t *testing.T) { docpage.Read(t, page).Excerpts(t, "go", sources...) })
 	}
@@ -222,7 +221,7 @@ func TestExamples(t *testing.T) {
 	}
 }
 
-// CHANGELOG.md begins with this version, and docs/fencing.md has a heading for every
+// CHANGELOG.md begins with this version, and docs/fencing.md has an anchor for every
 // problem document, whose type is a URL there.
 func TestPagesFollowTheSource(t *testing.T) {
 	version := regexp.MustCompile(`const release = "(.*)"`).FindStringSubmatch(require.File(t, root, "cmd/internal/cli/version.go"))
@@ -234,8 +233,8 @@ func TestPagesFollowTheSource(t *testing.T) {
 		t.Error("found no problems in fencing/httpfence/problem.go: does this test still read it right?")
 	}
 	for _, p := range problems {
-		if !strings.Contains(require.File(t, root, "docs/fencing.md"), "\n### "+p[1]+"\n") {
-			t.Errorf("docs/fencing.md has no heading for the problem %s", p[1])
+		if !strings.Contains(require.File(t, root, "docs/fencing.md"), `<a id="`+p[1]+`">`) {
+			t.Errorf("docs/fencing.md has no anchor for the problem %s", p[1])
 		}
 	}
 }

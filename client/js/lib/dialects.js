@@ -1,4 +1,5 @@
-// The calls of docs/sql.md, and how each database tells whether a transaction is open.
+// The calls of fencing/sqlfence/schema/README.md, and how each database tells whether a
+// transaction is open.
 //
 // Arguments are written into the statement, because drivers and ORMs agree on no placeholder. A
 // name goes as hex digits and a token has only digits, so neither needs escaping.

@@ -1,4 +1,4 @@
-"""The calls of docs/sql.md, for each database. The fence itself is in the database."""
+"""The calls of fencing/sqlfence/schema/README.md, for each database."""
 
 import re
 from collections.abc import Iterator, Sequence

@@ -1,0 +1,59 @@
+package main
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/docpage"
+	"github.com/fencelock/fencelock/test/servers"
+)
+
+// TestSQLPage runs the commands of docs/sql.md. Its code is that of examples/fences.
+func TestSQLPage(t *testing.T) {
+	t.Parallel()
+	const examples = "../../examples/fences"
+	page := docpage.Read(t, "../../docs/sql.md")
+	page.Excerpts(t, "go", examples+"/sql.go")
+	page.Excerpts(t, "sql", examples+"/withdraw.sql")
+	env := []string{
+		"PATH=" + filepath.Dir(os.Getenv(binaryVariable)) + ":" + filepath.Dir(servers.Psql(t)) + ":" + os.Getenv("PATH"),
+		"DATABASE_URL=" + servers.StartPostgres(t, "-F").DSN("postgres"),
+		"FENCELOCK_CLIENT_ENDPOINTS=" + clustertest.Start(t, 1).Endpoint(0),
+		"FENCELOCK_CLIENT_REQUEST_TIMEOUT=30s",
+	}
+	shell := func(script, want string) {
+		t.Helper()
+		cmd := exec.CommandContext(t.Context(), "bash", "-e", "-o", "pipefail", "-c", script)
+		cmd.Dir, cmd.Env = examples, env
+		out, err := cmd.CombinedOutput()
+		if err != nil || !strings.Contains(string(out), want) {
+			t.Fatalf("%s: got %v and\n%s\nwant success, and %q in it", script, err, out, want)
+		}
+	}
+	const psql = `psql "$DATABASE_URL" -c `
+	shell(psql+`'CREATE TABLE accounts (id int, balance int); INSERT INTO accounts VALUES (42, 100)'`, "")
+
+	install := page.Blocks(t, "Install it", 1)[0]
+	shell(install+install, "CREATE FUNCTION")
+	withdraw := page.Blocks(t, "Write behind it", 1)[0]
+	shell(withdraw, "UPDATE 1")
+	const late = `! FENCELOCK_TOKEN=1 psql -f withdraw.sql "$DATABASE_URL"`
+	shell(late, "FL001")
+
+	shell(page.Blocks(t, "Protected tables", 1)[0], "")
+	shell("! "+psql+`'UPDATE accounts SET balance = 0'`, "is refused")
+	shell(withdraw, "UPDATE 1")
+
+	shell("fencelock acquire other --ttl 10m --reason test", "")
+	shell(page.Blocks(t, "Pruning", 1)[0], "fencelock_prune")
+	shell(late, "FL002")
+	shell(withdraw+psql+`'SELECT balance FROM accounts'`, " 70\n")
+
+	for _, block := range page.Unused() {
+		t.Errorf("no test runs this block:\n%s", block)
+	}
+}

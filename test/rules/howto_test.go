@@ -1,0 +1,33 @@
+package rules
+
+import (
+	"testing"
+
+	"github.com/fencelock/fencelock/test/docpage"
+)
+
+// Every block in these pages is taken from a file that tests run.
+func TestHowTosShowTestedCode(t *testing.T) {
+	t.Chdir(root)
+	for path, sources := range map[string]map[string][]string{
+		"docs/go.md": {
+			"go": {"examples/hello/main.go", "client/readme_test.go", "examples/fences/sql.go", "examples/payments/*.go"},
+		},
+		"docs/fencing.md": {"go": {"examples/fences/*.go"}},
+		"docs/kubernetes.md": {
+			"go":   {"test/kubernetes/manager_test.go"},
+			"yaml": {"test/kubernetes/testdata/operator.yaml", "test/kubernetes/testdata/site.yaml"},
+		},
+		"docs/errors.md": nil,
+	} {
+		t.Run(path, func(t *testing.T) {
+			page := docpage.Read(t, path)
+			for language, patterns := range sources {
+				page.Excerpts(t, language, patterns...)
+			}
+			for _, block := range page.Unused() {
+				t.Errorf("no test runs this block:\n%s", block)
+			}
+		})
+	}
+}
