@@ -61,7 +61,9 @@
 //
 // The holder notices a lost fence at its next operation: a handle that has claimed a
 // fence and finds it lower gets [ErrLost]. Until then, a holder that was overtaken is
-// admitted again if there is no Verify, or if the fence has gone back to its token. If
+// admitted again if there is no Verify, or if the fence has gone back to its token. And if
+// Redis loses only the holder's own last writes, the fence is unchanged: the holder notices
+// nothing, and its next write may rest on what it has read before the loss. If
 // you cannot accept that, keep the data behind a fence that does not forget: sqlfence or
 // fencing/kv.
 //

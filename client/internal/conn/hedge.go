@@ -129,6 +129,9 @@ func sendDuplicates[T any](ctx context.Context, c *Conn, generation int64, send 
 	for due := ctx.Err() == nil; due || len(open) > 0; {
 		if due {
 			sent++
+			if sent > 2 && sent == int64(len(c.config.Endpoints)) {
+				sent++ // not the first member yet: if all are silent, it is most likely a leader that hangs
+			}
 			a := answer[T]{n: sent}
 			ctx, cancel := context.WithCancelCause(ctx)
 			open[a.n] = cancel

@@ -20,7 +20,7 @@ type member = func(context.Context) (int, error)
 // members answers like a cluster in which each member behaves in its own way.
 func members(ways ...member) (c *Conn, send member, asked *atomic.Int64) {
 	asked = &atomic.Int64{}
-	return &Conn{}, func(ctx context.Context) (int, error) {
+	return &Conn{config: Config{Endpoints: make([]string, len(ways))}}, func(ctx context.Context) (int, error) {
 		asked.Add(1)
 		to := ctx.Value(attemptKey{}).(*attempt)
 		return ways[(to.generation+to.n.Load())%int64(len(ways))](ctx)

@@ -105,6 +105,26 @@ func TestDuplicatesBackOff(t *testing.T) {
 	})
 }
 
+// The leader hangs, and its followers swallow what they get until they have elected another one.
+func TestDuplicateAfterAnElectionAvoidsTheOldLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		follower := func(ctx context.Context) (int, error) {
+			if time.Since(began) < 2*time.Second {
+				return hangs(ctx)
+			}
+			return 0, nil
+		}
+		conn, send, _ := members(hangs, follower, follower)
+		if _, err := Hedge(t.Context(), conn, send); err != nil {
+			t.Fatal(err)
+		}
+		if got, want := time.Since(began), 2100*time.Millisecond; got != want {
+			t.Errorf("got an answer after %v, want %v", got, want)
+		}
+	})
+}
+
 // The answer to a duplicate counts, even if it takes seconds.
 func TestSlowDuplicateIsAwaited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -87,6 +87,24 @@ func goesBack(target, lock string, n int) func(*testing.T, *Input) {
 	}
 }
 
+// tornTransfer rolls Redis back between a holder's read and its transfer, or just before that read. The sum is different afterwards.
+func tornTransfer(afterRead bool) func(*testing.T, *Input) {
+	return func(t *testing.T, in *Input) {
+		read := find(t, in, "redis/bank/0", history.List, 3)
+		cut := read.Call - 1
+		if afterRead {
+			cut = read.Return
+		}
+		in.Faults = append(in.Faults, history.Fault{Kind: "power cut", Group: "resource", Round: 8, Begin: cut - 1, Healed: cut + 1,
+			Cost: history.Cost{Rollback: "redis", Since: cut - 1, SinceEnd: cut}})
+		for i := range in.Ops {
+			if o := &in.Ops[i]; o.Lock == read.Lock && o.Kind == history.List && o.Call > read.Return {
+				o.Sum -= 8
+			}
+		}
+	}
+}
+
 // staleGrant adds a holder that hears of its grant just after its successor, and holds on. A fault has come before both.
 func staleGrant(fault string, holdsOn history.Time) func(*testing.T, *Input) {
 	return func(_ *testing.T, in *Input) {
@@ -124,6 +142,7 @@ func excusedRuns() []wrongRun {
 		}},
 		{lost, "control loses", vanish("control/counter/0", 1)},
 		{lost, "as stated", goesBack("kv", "kv/counter/0", 5)},
+		{lost, "Redis went back between a read and its transfer", tornTransfer(true)},
 		{model, "as stated", goesBack("kv", "kv/counter/0", 5)},
 		{loss, "stood still", func(t *testing.T, in *Input) {
 			o := late(t, in)

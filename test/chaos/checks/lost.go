@@ -110,19 +110,37 @@ func (g *ledger) sums(l *lock) {
 	if l.workload != "bank" {
 		return
 	}
-	var first *op
+	var known []*op // the first read of each sum that is accepted
+	torn := g.torn(l)
 	for _, o := range l.data {
 		if o.Kind != history.List || !acknowledged(o) || o.Seen == "" {
 			continue
 		}
 		g.Counted++
-		if first == nil {
-			first = o
-		}
-		if o.Sum != first.Sum {
-			g.wrong(o, "read a sum of %d, but %s had read %d", o.Sum, first.Name(), first.Sum)
+		switch {
+		case slices.ContainsFunc(known, func(k *op) bool { return k.Sum == o.Sum }):
+		case len(known) == 0:
+			known = append(known, o)
+		case len(torn) > 0 && torn[0].Call < o.Return:
+			known, torn = append(known, o), torn[1:]
+		default:
+			last := known[len(known)-1]
+			g.wrong(o, "read a sum of %d, but %s had read %d", o.Sum, last.Name(), last.Sum)
 		}
 	}
+}
+
+// torn returns the transfers whose holder read before a database was rolled back, and wrote after it.
+// Each may change the sum once: two accounts get balances from a state that the others have lost.
+// A restore of the cluster excuses nothing, because it ends all locks.
+func (g *ledger) torn(l *lock) []*op {
+	return only(l.data, func(w *op) bool {
+		return w.Kind == history.Apply && w.Effective() && slices.ContainsFunc(g.rollbacks, func(f *history.Fault) bool {
+			return !f.Cost.Sessions && w.Return > f.Cost.SinceEnd && slices.ContainsFunc(l.data, func(o *op) bool {
+				return o.Kind == history.List && o.Client == w.Client && o.Hold == w.Hold && o.Seen == w.Prev && o.Call < f.Cost.SinceEnd
+			})
+		})
+	})
 }
 
 // register has the operations on one of a lock's registers or lists.

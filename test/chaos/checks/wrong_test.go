@@ -76,6 +76,7 @@ func wrongData() []wrongRun {
 			}
 		}},
 		{lost, "sum changes", change("file/bank/0", history.List, 3, func(o *history.Op) { o.Sum++ })},
+		{lost, "sum changes, but Redis went back before the read", tornTransfer(false)},
 		{lost, "accounts do not add up", func(_ *testing.T, in *Input) {
 			audit := history.Event{Client: "c1.1", ID: 10_000, Kind: history.Audit, Lock: "kv/accounts/0", Outcome: history.OK, Sum: 5}
 			in.Ops = append(in.Ops, history.Op{Event: audit})
