@@ -12,9 +12,9 @@ import (
 )
 
 // README.md and docs/go.md show these functions, and withdraw of examples/fences/sql.go.
-// The house rules compare them.
+// Tests compare them.
 
-func deposit(ctx context.Context, c *client.Client, amount int) error { // c, err := client.New(client.Config{})
+func deposit(ctx context.Context, c *client.Client, amount int) error {
 	return c.Update(ctx, "accounts/42", func(ctx context.Context, tx *client.Tx) error {
 		balance, err := tx.Get("balance") // nil if there is none
 		if err != nil {

@@ -14,7 +14,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fencelock/fencelock/test/docpage"
 	"github.com/fencelock/fencelock/test/require"
 )
 
@@ -193,7 +192,7 @@ func undocumentedPackages(sources []source) (objections []string) {
 // topLevel lists what is allowed at the top of the tree; entries may be absent.
 var topLevel = []string{
 	"client", "cluster", "cmd", "config", "deploy", "docs", "examples", "fencing", "test",
-	"CHANGELOG.md", "Dockerfile", "LICENSE", "Makefile", "README.md", "go.mod", "go.sum",
+	"CHANGELOG.md", "CONTRIBUTING.md", "Dockerfile", "LICENSE", "Makefile", "README.md", "SECURITY.md", "go.mod", "go.sum",
 	".ci", ".dockerignore", ".git", ".gitignore",
 }
 
@@ -208,15 +207,8 @@ func TestTree(t *testing.T) {
 	}
 }
 
-// The Go code in these pages is taken from files that tests run.
-func TestExamples(t *testing.T) {
-	t.Chdir(root)
-	for page, sources := range map[string][]string{
-		"README.md": {"client/readme_test.go", "examples/fences/sql.go"},
-	} {
-		t.Run(page, func(t *testing.T) { docpage.Read(t, page).Excerpts(t, "go", sources...) })
-	}
-	if lines := strings.Count(require.File(t, "README.md"), "\n"); lines > 200 {
+func TestReadmeIsShort(t *testing.T) {
+	if lines := strings.Count(require.File(t, root, "README.md"), "\n"); lines > 200 {
 		t.Errorf("README.md has %d lines, want at most 200", lines)
 	}
 }

@@ -103,7 +103,7 @@ because it refuses the late write where the data is.`, t.paint(bold, "A fence"))
 			t.line("  %s  %s", seconds(e.At), words)
 		}
 	}
-	t.line("\n\"demo --html FILE\" draws all four runs. Next: \"Use it\" in README.md, and docs/go.md.")
+	t.line("\n\"demo --html FILE\" draws all four runs. Next: docs/tutorial.md.")
 }
 
 func seconds(d time.Duration) string { return fmt.Sprintf("%.2f s", d.Seconds()) }

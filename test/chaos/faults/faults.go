@@ -12,10 +12,9 @@
 //	cpu        CPU starvation, and overload by a crowd of sessions
 //	clock      wall clocks jump
 //	lock       leases are revoked, claims are deleted
+//	resource   PostgreSQL and Redis are killed and stopped
 //
 // Compactions, breaks, and late or repeated requests are left to test/sim.
-//
-//	resource   PostgreSQL and Redis are killed and stopped
 //
 // # Rules for a kind
 //
