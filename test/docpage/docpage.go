@@ -31,6 +31,7 @@ func Parse(text string) *Page {
 		p                 Page
 		heading, previous string
 		open              *block
+		margin            string // of the open block's fence, in a list
 	)
 	for line := range strings.Lines(text) {
 		language, isFence := strings.CutPrefix(strings.TrimSpace(line), "```")
@@ -38,8 +39,9 @@ func Parse(text string) *Page {
 		case open != nil && isFence:
 			open = nil
 		case open != nil:
-			open.text += line
+			open.text += strings.TrimPrefix(line, margin)
 		case isFence:
+			margin, _, _ = strings.Cut(line, "```")
 			open = &block{heading: heading, language: language}
 			p.blocks = append(p.blocks, open)
 		case strings.HasPrefix(line, "#"):

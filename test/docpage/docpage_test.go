@@ -14,3 +14,10 @@ func TestUnused(t *testing.T) {
 		t.Errorf("got %q unused, want %q", got, want)
 	}
 }
+
+func TestBlockInAList(t *testing.T) {
+	p := Parse("# One\n1. Run:\n   ```sh\n   a |\n     b\n   ```\n")
+	if got, want := p.Blocks(t, "One", 1)[0], "a |\n  b\n"; got != want {
+		t.Errorf("got the block %q, want %q", got, want)
+	}
+}
