@@ -688,6 +688,7 @@ paths:
       summary: Get the ID of the cluster; needs no login
   /v1/events:
     get:
+      description: The first event is alive, which is repeated after 15 seconds of silence. Every change after the first alive is sent. The stream ends with failed if the reader falls 4 MiB behind, if it is furthest behind when all readers together have 16 MiB unread, or if its user may no longer read the prefix. A gateway serves up to 256 granted prefixes. A reader that accepts no bytes for a minute is disconnected without an event.
       operationId: events
       parameters:
         - description: Send only the events of locks whose names begin with this prefix.
@@ -1305,6 +1306,7 @@ paths:
       summary: List the locks that are held
   /v1/locks/{lock}:
     delete:
+      description: Name the lock by its Fencing-Token, by the id of its request, or by its session and request. Without a Fencing-Token, repeat the request's shared or limit. In a session, the response is 204 whether or not the request had arrived, and a duplicate that arrives later takes nothing; a wrong name or mode is not always noticed.
       operationId: release
       parameters:
         - description: The name of the lock. It may contain slashes.
@@ -1502,7 +1504,7 @@ paths:
           description: Service Unavailable
       summary: "Inspect a lock: its holders, its waiters, and why it is stuck"
     post:
-      description: Only a 200 means that you hold the lock. A 423 names the current holder. If you pass an id, you keep your place in the queue for ttl seconds after a 423, and can retry on any member. In a session, a request that waits keeps its place until you cancel it; one that does not wait leaves nothing after a 423. All users of a semaphore must pass the same limit.
+      description: Only a 200 means that you hold the lock. A 423 names the current holder. If you pass an id, you keep your place in the queue for ttl seconds after a 423, and can retry on any member. In a session, a request that waits keeps its place until you cancel it; one that does not wait leaves nothing after a 423. All users of a semaphore must pass the same limit. A retry keeps the ttl of the first attempt.
       operationId: acquire
       parameters:
         - description: The name of the lock. It may contain slashes.
@@ -1683,6 +1685,7 @@ paths:
           description: Insufficient Storage
       summary: Acquire a lock, or a permit of a semaphore
     put:
+      description: "It never acquires a lock that was lost. If a renewal with a different ttl gets no response, or a 500, the lock may have either ttl: renew it again. A lock in a session is renewed only with its session."
       operationId: renew
       parameters:
         - description: The name of the lock. It may contain slashes.
@@ -2107,6 +2110,7 @@ paths:
       summary: Record the outcome of a run
   /v1/sessions:
     post:
+      description: "Only a renewal of the session extends it. Threads may share it, and their requests may arrive out of order: one gets a 409 only if a number that is higher by a multiple of 128 came first. If the cluster has users, pass a prefix that the user was granted, or the name of one of its locks, and keep a session below about 100 locks: etcd checks the user's right to all of them with each new one, which slows down the whole cluster."
       operationId: open-session
       parameters:
         - description: Seconds until the session expires, unless it is renewed.

@@ -27,7 +27,8 @@ elif [[ ${1:-} == --all ]]; then
 	needs+=(
 		"$spin"
 		"gcc:gcc libc6-dev:the race detector"
-		"curl:curl:the commands of docs/operations.md"
+		"curl:curl:the commands of docs/operations.md and docs/http.md"
+		"jq:jq:the commands of docs/http.md"
 		"docker:docker.io:containers"
 		"docker-compose:docker-compose:containers"
 		"busybox:busybox-static:containers"

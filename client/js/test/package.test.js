@@ -1,11 +1,11 @@
 import assert from "node:assert/strict"
 import { execFile } from "node:child_process"
-import { readFileSync } from "node:fs"
+import { readFileSync, readdirSync } from "node:fs"
+import { dirname } from "node:path"
 import { describe, it } from "node:test"
 import { promisify } from "node:util"
 import * as fencelock from "fencelock"
-import { database } from "./databases.js"
-import { cluster, connect, modules, program, root } from "./support.js"
+import { cluster, connect, control, modules, program, root } from "./support.js"
 
 const read = (path) => readFileSync(new URL(path, root), "utf8")
 
@@ -24,16 +24,36 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
     await run.catch((error) => assert.fail(error.stdout + error.stderr))
   })
 
-  it("runs the examples of its documentation", async (t) => {
-    const [db, { http }] = await Promise.all([database(t, { dialect: "postgresql" }), cluster(t)])
-    await db.query("CREATE TABLE requests (name text PRIMARY KEY)")
-    const env = { DATABASE_URL: db.url, FENCELOCK_HTTP: http[0] }
-    const text = read("README.md") + read("../../docs/javascript.md")
-    for (const [, example] of text.matchAll(/^```js\n([^]*?)^```/gm)) {
-      await program(t, example, { env }).exits()
+  it("runs the code of its guide and its examples", async (t) => {
+    modules() // the code imports pg
+    const { url } = await control("POST", `${process.env.TEST_RIG}/databases/postgresql`)
+    const { http } = await cluster(t)
+    const PATH = `${dirname(process.env.FENCELOCK_BIN)}:${process.env.PATH}`
+    const env = { ...process.env, PATH, DATABASE_URL: url, FENCELOCK_HTTP: http[0] }
+    const run = async (...args) => (await promisify(execFile)(...args, { env })).stdout.trim()
+    const query = (sql) => run("psql", ["-XAtc", sql, url])
+    await query(`CREATE TABLE accounts (id int PRIMARY KEY, balance int);
+      INSERT INTO accounts VALUES (42, 100), (7, 0);
+      CREATE TABLE requests (name text PRIMARY KEY)`)
+
+    const guide = read("../../docs/javascript.md")
+    const block = /^ *```(.*)\n([^]*?)^ *```/gm
+    assert.doesNotMatch(guide.replace(block, ""), /\n\n {4}/, "an indented block is not run")
+    const readme = read("README.md")
+    for (const [, language, code] of (readme + guide).matchAll(block)) {
+      if (language === "js") await program(t, code, { env }).exits()
+      else if (language === "sh") await run("sh", ["-ec", code])
+      else assert.fail(`this block is not run:\n${code}`)
     }
-    assert.equal(await db.balance(), 60)
+    assert.equal(await query("SELECT balance FROM accounts WHERE id = 42"), "90")
     const lock = await connect(t, { endpoints: http }).acquire("accounts/42")
     assert.equal(String(await lock.get("balance")), "10")
+    await lock.release()
+
+    for (const file of readdirSync(new URL("examples", root))) {
+      assert(guide.includes(`examples/${file}`), `the guide does not link to ${file}`)
+      await program(t, read(`examples/${file}`), { env }).exits()
+    }
+    assert.equal(await query("SELECT balance FROM accounts ORDER BY id"), "10\n60")
   })
 })

@@ -1,10 +1,11 @@
-"""The code blocks of docs/python.md and README.md run as they are."""
+"""The examples and the code blocks of docs/python.md and README.md run as they are."""
 
 import asyncio
 import contextlib
 import datetime
 import functools
 import os
+import pathlib
 import re
 import subprocess
 import sys
@@ -27,7 +28,9 @@ import stacks
 import fencelock
 
 GUIDE = (rig.PACKAGE / "../../docs/python.md").read_text()
-BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
+EXAMPLES = rig.PACKAGE / "examples"
+# A fenced block in any language, or the first line of an indented one.
+BLOCK = re.compile(r"^ *```\w*\n(.*?)^ *```|(?<=\n\n) {4}", re.MULTILINE | re.DOTALL)
 
 
 @pytest.fixture(autouse=True)
@@ -37,14 +40,17 @@ def long_ttl(monkeypatch):
         monkeypatch.setattr(fencelock, function.__name__, with_ttl)
 
 
-def source(heading):
-    return BLOCK.search(GUIDE, GUIDE.index(f"# {heading}")).group(1)
+def source(recipe):
+    """Return an example file, or the first block under a heading of the guide."""
+    if recipe.endswith(".py"):
+        return (EXAMPLES / recipe).read_text()
+    return BLOCK.search(GUIDE, GUIDE.index(f"# {recipe}")).group(1)
 
 
-def load(heading):
+def load(recipe):
     module = types.ModuleType("bank.recipe")
     module.__package__ = "bank"
-    exec(source(heading), vars(module))
+    exec(source(recipe), vars(module))
     return module
 
 
@@ -58,10 +64,11 @@ class Account(django.db.models.Model):
 
 
 @contextlib.contextmanager
-def django_view(account, heading="A Django", **settings):
+def django_view(account, outcomes=False, **settings):
     sys.modules["bank"] = sys.modules["bank.models"] = sys.modules[__name__]
+    recipe = load("django_outcomes.py") if outcomes else load("Protect a row")
     urls = types.ModuleType("urls")
-    urls.urlpatterns = [django.urls.path("<int:account_id>", load(heading).withdraw)]
+    urls.urlpatterns = [django.urls.path("<int:account_id>", recipe.withdraw)]
     connection = stacks.django_database(account.url, "default", **settings)
     with django.test.override_settings(ROOT_URLCONF=urls), contextlib.closing(
         connection
@@ -78,7 +85,7 @@ def asyncio_worker(account):
     async def main():
         options = {"min_size": 0, "statement_cache_size": 0}
         async with asyncpg.create_pool(account.url, **options) as pool:
-            await load("An asyncio worker").withdraw(pool, account.id, 10)
+            await load("With asyncio").withdraw(pool, account.id, 10)
 
     yield lambda: asyncio.run(main())
 
@@ -91,7 +98,7 @@ def sessions(account):
 @contextlib.contextmanager
 def transfer(account):
     target = type(account)(account.url)
-    function = load("The fence with other drivers").transfer
+    function = load("transfer.py").transfer
     yield lambda: function(sessions(account), stacks.Account, account.id, target.id, 10)
 
 
@@ -99,7 +106,7 @@ def transfer(account):
 def celery_function(account):
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("DATABASE_URL", account.url)
-        recipe = load("Celery")
+        recipe = load("celery_task.py")
     yield lambda: recipe.withdraw.apply(
         [account.id, 10], retries=3, throw=True
     )  # the last try
@@ -109,7 +116,7 @@ def celery_function(account):
 @contextlib.contextmanager
 def plain_connection(account, connect=psycopg2.connect):
     with contextlib.closing(connect(account.url)) as connection:
-        yield lambda: load("A plain connection").withdraw(connection, account.id, 10)
+        yield lambda: load("plain_connection.py").withdraw(connection, account.id, 10)
 
 
 def plain_connection_of_psycopg_3(account):
@@ -184,7 +191,9 @@ def test_atomic_requests_under_contention(account, threads, monkeypatch):
 @pytest.mark.parametrize("database", ["mysql"])
 @pytest.mark.parametrize("atomic_requests", [False, True])
 def test_view_after_an_eviction(client, account, atomic_requests):
-    with django_view(account, "Errors", ATOMIC_REQUESTS=atomic_requests) as withdraw:
+    with django_view(
+        account, outcomes=True, ATOMIC_REQUESTS=atomic_requests
+    ) as withdraw:
         with stalled_holder(client, account):
             assert [withdraw().status_code for _ in range(2)] == [409, 200]
     assert account.balance == 90
@@ -204,7 +213,7 @@ def test_view_that_loses_its_lock(
             rig.break_lock(account.name)
 
     monkeypatch.setattr(Account, "save", save)
-    with django_view(account, "Errors") as withdraw:
+    with django_view(account, outcomes=True) as withdraw:
         assert withdraw().status_code == status
     assert account.balance == balance
 
@@ -218,7 +227,7 @@ def test_celery_task_that_loses_its_lock(other, account, monkeypatch, evicted, b
             rig.break_lock(account.name)
 
     monkeypatch.setenv("DATABASE_URL", account.url)
-    recipe = load("Celery")
+    recipe = load("celery_task.py")
     sqlalchemy.event.listen(recipe.engine, "commit", lose, once=True)
     assert recipe.withdraw.apply([account.id, 10]).successful()
     recipe.engine.dispose()
@@ -253,14 +262,14 @@ def test_fence_as_a_block(client, account):
 
 
 def test_celery_worker(client, account, tmp_path, monkeypatch):
-    (tmp_path / "tasks.py").write_text(source("Celery"))
+    (tmp_path / "tasks.py").write_text(source("celery_task.py"))
     monkeypatch.setenv("DATABASE_URL", account.url)
     monkeypatch.setenv("CELERY_BROKER_URL", os.environ["TEST_REDIS"])
     monkeypatch.setenv("PYTHONPATH", f"{rig.PACKAGE}:{tmp_path}")
     queue = f"queue-{account.id}"
     command = [sys.executable, "-m", "celery", "-A", "tasks", "worker", "-Q", queue]
     command += ["--concurrency=2", "--without-mingle", "--without-gossip"]
-    with load("Celery").app as app, subprocess.Popen(command) as worker:
+    with load("celery_task.py").app as app, subprocess.Popen(command) as worker:
         try:
             with stalled_holder(client, account):
                 for _ in range(5):
@@ -278,7 +287,7 @@ def test_apscheduler():
 
     moment = datetime.datetime.now(datetime.UTC)
     tokens, finished = [], []
-    recipe = load("APScheduler")
+    recipe = load("scheduler.py")
     recipe.datetime = Frozen  # or the hour could end between two replicas
     recipe.fencelock = types.SimpleNamespace(
         once=lambda name, *rest: fencelock.once(f"{name}/{os.getpid()}", *rest, ttl=60)
@@ -297,7 +306,7 @@ def test_apscheduler():
 
 def test_other_services(client, other, account):
     stacks.query(account.url, "CREATE TABLE requests (name text PRIMARY KEY)")
-    withdraw = load("Other services").withdraw
+    withdraw = load("service.py").withdraw
     with psycopg.connect(account.url) as connection:
         with pytest.raises(fencelock.LostError), client.lock(account.name) as lock:
             first, late = lock.headers, lock.headers
@@ -313,11 +322,26 @@ def test_other_services(client, other, account):
 
 def test_records(client, name):
     readme = BLOCK.search((rig.PACKAGE / "README.md").read_text()).group(1)
-    for program in source("Records"), readme:
+    for program in source("Store small values"), readme:
         exec(program.replace("accounts/42", name), {})
     with client.lock(name) as lock:
         assert lock.get("balance") == b"20"
 
 
-def test_no_block_is_left_out():
-    assert len(BLOCK.findall(GUIDE)) == 10
+def test_setup():
+    url = rig.control("/databases/postgresql")["url"]
+    path = f"{pathlib.Path(os.environ['FENCELOCK_BIN']).parent}:{os.environ['PATH']}"
+    variables = {**os.environ, "PATH": path, "DATABASE_URL": url}
+    subprocess.run(["sh", "-ec", source("Set up")], env=variables, check=True)
+    with psycopg.connect(url) as connection:
+        fencelock.fence(connection, fencelock.Sequencer("a", 1))
+
+
+def test_nothing_is_left_out():
+    """Each block and each example is named by a call of load or source above."""
+    tests = pathlib.Path(__file__).read_text()
+    recipes = set(re.findall(r'\b(?:load|source)\("(.+?)"\)', tests))
+    examples = {path.name for path in EXAMPLES.glob("*.py")}
+    assert examples <= recipes
+    assert examples == set(re.findall(r"examples/(\w+\.py)", GUIDE))
+    assert sorted(BLOCK.findall(GUIDE)) == sorted(map(source, recipes - examples))

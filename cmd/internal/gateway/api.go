@@ -149,7 +149,24 @@ func (a *API) OpenAPI() ([]byte, error) { return a.doc.YAML() }
 const acquireDescription = "Only a 200 means that you hold the lock. A 423 names the current holder. " +
 	"If you pass an id, you keep your place in the queue for ttl seconds after a 423, and can retry on any member. " +
 	"In a session, a request that waits keeps its place until you cancel it; one that does not wait leaves nothing after a 423. " +
-	"All users of a semaphore must pass the same limit."
+	"All users of a semaphore must pass the same limit. A retry keeps the ttl of the first attempt."
+
+const renewDescription = "It never acquires a lock that was lost. If a renewal with a different ttl gets no response, or a 500, " +
+	"the lock may have either ttl: renew it again. A lock in a session is renewed only with its session."
+
+const releaseDescription = "Name the lock by its Fencing-Token, by the id of its request, or by its session and request. " +
+	"Without a Fencing-Token, repeat the request's shared or limit. In a session, the response is 204 whether or not the request " +
+	"had arrived, and a duplicate that arrives later takes nothing; a wrong name or mode is not always noticed."
+
+const sessionDescription = "Only a renewal of the session extends it. Threads may share it, and their requests may arrive out of order: " +
+	"one gets a 409 only if a number that is higher by a multiple of 128 came first. " +
+	"If the cluster has users, pass a prefix that the user was granted, or the name of one of its locks, and keep a session below " +
+	"about 100 locks: etcd checks the user's right to all of them with each new one, which slows down the whole cluster."
+
+const eventsDescription = "The first event is alive, which is repeated after 15 seconds of silence. Every change after the first " +
+	"alive is sent. The stream ends with failed if the reader falls 4 MiB behind, if it is furthest behind when all readers " +
+	"together have 16 MiB unread, or if its user may no longer read the prefix. A gateway serves up to 256 granted prefixes. " +
+	"A reader that accepts no bytes for a minute is disconnected without an event."
 
 const writeDescription = "With a Fence-Revision header, the request is applied only if nothing has been written since, " +
 	"so a delayed duplicate changes nothing. Without it, a proxy that retries the request can undo a later write."
@@ -195,7 +212,12 @@ func (a *API) routes(cfg Config) http.Handler {
 	sse.Register(api, huma.Operation{OperationID: "events", Method: http.MethodGet, Path: "/v1/events", Summary: "Watch changes of locks"},
 		map[string]any{"change": Change{}, "alive": Alive{}, "failed": Failed{}}, a.events)
 
-	a.doc.Paths["/v1/locks/{lock...}"].Post.Description = acquireDescription
+	locks := a.doc.Paths["/v1/locks/{lock...}"]
+	locks.Post.Description = acquireDescription
+	locks.Put.Description = renewDescription
+	locks.Delete.Description = releaseDescription
+	a.doc.Paths["/v1/sessions"].Post.Description = sessionDescription
+	a.doc.Paths["/v1/events"].Get.Description = eventsDescription
 	a.doc.Paths["/v1/history"].Get.Description = historyDescription
 	runs := a.doc.Paths["/v1/runs/{lock...}"]
 	runs.Post.Description = startRunDescription

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -12,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // One copy of a write may be refused while another is applied. The caller must not be told
@@ -49,6 +52,22 @@ func TestErrorsKeepTheirCause(t *testing.T) {
 		got := problemOf(c.err)
 		if got.Status != c.status || !strings.Contains(got.Detail, c.detail) {
 			t.Errorf("%v: got %d %q, want %d with %q", c.err, got.Status, got.Detail, c.status, c.detail)
+		}
+	}
+}
+
+// The type of a problem is a link, which the check of links in test/rules cannot see.
+func TestProblemTypesAreDocumented(t *testing.T) {
+	page := require.File(t, "../../../docs/http.md")
+	files, err := filepath.Glob("*.go")
+	require.NoError(t, err)
+	call := regexp.MustCompile(`newProblem\(http\.\w+, "([^"]+)"`)
+	for _, file := range files {
+		for _, match := range call.FindAllStringSubmatch(require.File(t, file), -1) {
+			name := match[1]
+			if !strings.Contains(page, `<a id="`+name+`">`) && !strings.Contains(strings.ToLower(page), "\n## "+name+"\n") {
+				t.Errorf("%s: docs/http.md has no anchor for the problem %q", file, name)
+			}
 		}
 	}
 }

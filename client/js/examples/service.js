@@ -1,0 +1,33 @@
+// A service that passes the fence for its caller, who sends l.headers.
+//
+// A unique index on requests.name refuses a proxy's duplicate. Accept tokens only from callers that
+// you trust: one that is too high locks out all future holders.
+
+import { once } from "node:events"
+import { createServer } from "node:http"
+import pg from "pg"
+import { LostError, lock, transaction } from "fencelock"
+
+const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL })
+const service = createServer(async (request, response) => {
+  const holder = { name: "accounts/42", sequencer: request.headers["fencing-token"] }
+  try {
+    await transaction("postgresql", pool, holder, async (tx) => {
+      const name = request.headers["fencing-request"]
+      await tx.query("INSERT INTO requests (name) VALUES ($1)", [name])
+      await tx.query("UPDATE accounts SET balance = balance - 10 WHERE id = 42")
+    })
+  } catch (error) {
+    response.statusCode = error instanceof LostError ? 409 : 500
+  }
+  response.end()
+})
+await once(service.listen(0, "127.0.0.1"), "listening")
+
+const url = `http://127.0.0.1:${service.address().port}/withdraw`
+await lock("accounts/42", async (l) => {
+  const response = await fetch(url, { method: "POST", headers: l.headers, signal: l.signal })
+  if (!response.ok) throw new Error(`withdraw: status ${response.status}`)
+})
+service.close()
+await pool.end()

@@ -1,0 +1,31 @@
+"""A Django view that answers for every outcome of its lock."""
+
+import fencelock
+from django.db import connection, transaction
+from django.http import JsonResponse
+
+from .models import Account
+
+
+def withdraw(request, account_id):
+    try:
+        with fencelock.lock(
+            f"accounts/{account_id}", timeout=30
+        ) as lock, transaction.atomic():
+            lock.fence(connection)
+            account = Account.objects.get(id=account_id)
+            account.balance -= int(request.POST["amount"])
+            account.save()
+    except (fencelock.LockedError, fencelock.StaleError, fencelock.ConflictError):
+        return JsonResponse({"error": "nothing was withdrawn: try again"}, status=409)
+    except fencelock.UnavailableError:
+        return JsonResponse(
+            {"error": "nothing was withdrawn: try again later"}, status=503
+        )
+    except fencelock.LostError as lost:
+        if not lost.completed:  # the commit may have got no answer
+            return JsonResponse(
+                {"error": "check the balance before you try again"}, status=500
+            )
+        # The fence has admitted the withdrawal, so it is valid.
+    return JsonResponse({"balance": account.balance})

@@ -1,0 +1,22 @@
+"""A service that passes the fence for its caller, who sends lock.headers.
+
+A unique index on requests.name refuses a proxy's duplicate. Accept tokens only from
+callers that you trust: one that is too high locks out all future holders.
+"""
+
+import fencelock
+
+
+def withdraw(connection, headers, account_id, amount):  # a psycopg 3 connection
+    sequencer = fencelock.Sequencer.parse(
+        headers.get("Fencing-Token"), name=f"accounts/{account_id}"
+    )
+    with connection.transaction():
+        fencelock.fence(connection, sequencer)
+        connection.execute(
+            "INSERT INTO requests (name) VALUES (%s)", [headers["Fencing-Request"]]
+        )
+        connection.execute(
+            "UPDATE accounts SET balance = balance - %s WHERE id = %s",
+            [amount, account_id],
+        )

@@ -1,0 +1,78 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/test/docpage"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// TestHTTPGuide runs the blocks of docs/http.md. It replaces only the member's address and the time.
+func TestHTTPGuide(t *testing.T) {
+	t.Parallel()
+	need(t, "curl")
+	need(t, "jq")
+	member, err := sharedRig(t).startCluster(clusterConfig{})
+	require.NoError(t, err)
+	defer member.close()
+	page := docpage.Parse(strings.ReplaceAll(require.File(t, "../../docs/http.md"), "http://127.0.0.1:2382", member.HTTP[0]))
+	block := func(title string) string { return page.Blocks(t, title, 1)[0] }
+
+	dir := t.TempDir()
+	write := func(name, text string) {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o700))
+	}
+	write(".curlrc", "retry = 6\n") // a stalled member answers 503
+	address, _, _ := strings.Cut(block("Take a lock"), "\n")
+	prelude := fmt.Sprintf("%s\ndate() { command date -d @%d \"$@\"; }\n", address, time.Now().Unix()) // or the hour could end
+
+	// run runs commands, which must all succeed, and print each of the texts in want.
+	run := func(commands string, want ...string) {
+		t.Helper()
+		ctx, cancel := context.WithTimeout(t.Context(), 2*limit)
+		defer cancel()
+		cmd := exec.CommandContext(ctx, "sh", "-ec", prelude+commands)
+		cmd.Dir = dir
+		cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + dir}
+		cmd.WaitDelay = time.Second
+		out, err := cmd.CombinedOutput()
+		if err != nil {
+			t.Fatalf("%s: %v\n%s", commands, err, out)
+		}
+		for _, text := range want {
+			if !strings.Contains(string(out), text) {
+				t.Errorf("%s: got %s, want it to contain %s", commands, out, text)
+			}
+		}
+	}
+	const readBalance = `
+		T="Fencing-Token: $(curl -fsS -X POST "$F/locks/accounts/42?ttl=60" | jq -r .sequencer)"
+		echo "balance $(curl -fsS -H "$T" "$F/kv/accounts/42?key=balance")."
+		curl -fsS -H "$T" -X DELETE "$F/locks/accounts/42"`
+
+	run(block("Take a lock")+readBalance, `"sequencer":"accounts/42#`, `"status":409`, "balance 100.")
+	run(block("Writing behind the fence")+`echo "$R" | grep -E ': [0-9]+$'`+readBalance, "balance 110.")
+
+	write("report.sh", "#!/bin/sh\necho run >>runs\nexit 1\n")
+	run(block("Scheduled jobs"), `"outcome":"failed"`)
+	write("report.sh", "#!/bin/sh\necho run >>runs\n")
+	run(block("Scheduled jobs"), `"outcome":"succeeded"`)
+	run(block("Scheduled jobs"), "#skipped")
+	if got, want := require.File(t, dir, "runs"), "run\nrun\n"; got != want {
+		t.Errorf("got the runs %q, want %q: one failure and one success", got, want)
+	}
+
+	run(block("Sessions"), `"sequencer":"orders/1#`, `"sequencer":"orders/2#`)
+	run(`curl -fsS "$F/locks"`, `"locks":[]`)
+
+	if unused := page.Unused(); len(unused) > 0 {
+		t.Errorf("no test runs these blocks: %q", unused)
+	}
+}
