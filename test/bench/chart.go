@@ -137,8 +137,7 @@ func drawCurves(curves []curve) []byte {
 		c.text("faint", x(p), bottom+22, thousands(int(p.sessions)))
 	}
 	c.text("faint", (left+right)/2, bottom+42, "busy sessions, each with its own lock")
-	for i, service := range curves {
-		c.text("title start "+service.class, 500+105*float64(i), 28, service.name)
+	for _, service := range curves {
 		for j, p := range service.points {
 			if j > 0 {
 				c.line("curve "+service.class, x(service.points[j-1]), y(service.points[j-1]), x(p), y(p))
@@ -149,6 +148,15 @@ func drawCurves(curves []curve) []byte {
 				offset = -12
 			}
 			c.text(service.class, x(p), y(p)+offset, thousands(int(p.rate)))
+			if j < len(service.points)-1 {
+				continue
+			}
+			if p.sessions == most {
+				c.text("title "+service.class, x(p), y(p)+offset+math.Copysign(18, offset), service.name)
+			} else {
+				c.text("title start "+service.class, x(p)+28, y(p)+4, service.name)
+				c.text("faint start", x(p)+28, y(p)+21, "not measured further")
+			}
 		}
 	}
 	return c.svg(bottom + 56)
