@@ -27,7 +27,8 @@ func deposit(ctx context.Context, c *client.Client, amount int) error {
 
 func transfer(ctx context.Context, c *client.Client, from, to string, amount int) error {
 	return c.UpdateAll(ctx, []string{from, to}, func(ctx context.Context, txs *client.Txs) error {
-		return errors.Join(book(txs.Of(from), -amount), book(txs.Of(to), amount)) // both or neither
+		// Both accounts change, or neither.
+		return errors.Join(book(txs.Of(from), -amount), book(txs.Of(to), amount))
 	})
 }
 

@@ -17,8 +17,9 @@ func openFence(ctx context.Context, c *client.Client, db *sql.DB, dialect sqlfen
 }
 
 func withdraw(ctx context.Context, c *client.Client, fence *sqlfence.Fence, db *sql.DB) error {
-	return c.Do(ctx, "accounts/42", func(ctx context.Context, _ *client.Lock) error { // ctx carries the token
-		return fence.Do(ctx, db, "accounts/42", func(tx *sql.Tx) error { // the database refuses an old one
+	return c.Do(ctx, "accounts/42", func(ctx context.Context, _ *client.Lock) error {
+		// ctx carries the token, and the database refuses an old one.
+		return fence.Do(ctx, db, "accounts/42", func(tx *sql.Tx) error {
 			_, err := tx.ExecContext(ctx, "UPDATE accounts SET balance = balance - 10 WHERE id = 42")
 			return err
 		})

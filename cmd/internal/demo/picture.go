@@ -152,7 +152,6 @@ func (r Result) row(i int, e event) row {
 			drawn.Below = "erases " + r.lost()
 		}
 	case eventRefused:
-		drawn.Class = "refused"
 		drawn.To, drawn.Balance = middle+out*(toFence), 0
 		drawn.Above, drawn.Below = fmt.Sprintf("writes %d", e.Balance), token
 		drawn.Fence = fmt.Sprintf("fence is at %v", e.Highest)
