@@ -122,15 +122,15 @@ func (b *breaker) run(ctx context.Context) error {
 // of a waiter or a shared holder would refuse the current holders, too.
 func (b *breaker) attempt(ctx context.Context) (done bool, err error) {
 	c, q, token := b.client, b.victim.Queue, b.victim.Token
-	fenceKey, recordKey := c.space.Fence(q.Lock), breakKey(b.victim)
-	resp, err := c.conn.Read(ctx, b.op, conn.Txn{Then: []clientv3.Op{q.Tail(token), clientv3.OpGet(fenceKey), clientv3.OpGet(recordKey)}})
+	recordKey := breakKey(b.victim)
+	resp, err := c.conn.Read(ctx, b.op, conn.Txn{Then: []clientv3.Op{q.Tail(token), clientv3.OpGet(recordKey)}})
 	if err != nil {
 		return false, err
 	}
 	if first(resp, 0).GetCreateRevision() != int64(token) {
-		return b.claimGone(first(resp, 2))
+		return b.claimGone(first(resp, 1))
 	}
-	claim, fence := queue.Decode(q.Lock, first(resp, 0)), first(resp, 1)
+	claim := queue.Decode(q.Lock, first(resp, 0))
 
 	ifs := []clientv3.Cmp{queue.Entry{Key: claim.Key, Token: token}.Present()}
 	then := []clientv3.Op{clientv3.OpDelete(claim.Key)}
@@ -139,10 +139,7 @@ func (b *breaker) attempt(ctx context.Context) (done bool, err error) {
 	case ahead != nil: // it must still wait when it is deleted
 		ifs = append(ifs, queue.Entry{Key: ahead.Key, Token: ahead.Token}.Present())
 	default:
-		ifs = append(ifs, clientv3.Compare(clientv3.ModRevision(fenceKey), "=", fence.GetModRevision()))
-		if closed := keys.Closed(token); keys.FenceValue(fence.GetValue()) < closed {
-			then = append(then, clientv3.OpPut(fenceKey, string(closed)))
-		}
+		then = append(then, closeFence(c.space.Fence(q.Lock), token))
 	}
 
 	if b.lease == nil {
@@ -169,6 +166,13 @@ func (b *breaker) attempt(ctx context.Context) (done bool, err error) {
 		return false, nil
 	}
 	return false, c.conn.WriteError(ctx, b.op, err)
+}
+
+// closeFence makes a fence refuse a token, unless it does already. The member decides that as it applies the
+// break: every write of the holder puts the fence, so what the breaker has read of it may never be current.
+func closeFence(key string, token fencing.Token) clientv3.Op {
+	refuses := clientv3.Compare(clientv3.Value(key), ">", string(keys.Claimed(token))) // false if there is no fence
+	return clientv3.OpTxn([]clientv3.Cmp{refuses}, nil, []clientv3.Op{clientv3.OpPut(key, string(keys.Closed(token)))})
 }
 
 // claimGone returns the result of a break whose claim does not exist, given the record of its break, if any.

@@ -375,6 +375,23 @@ func TestBreakWhileTheFenceMoves(t *testing.T) {
 	}
 }
 
+// The holder writes between each read of the breaker and its transaction.
+func TestBreakOfAHolderThatKeepsWriting(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	var f grpcfault.Injector
+	breaker := connect(t, client.Config{Etcd: through(t, &f, cluster)})
+	held := hold(t, member(t, cluster, "holder"), "orders")
+	f.Set(grpcfault.All, claimDelete("orders"), func(r grpcfault.Request) error {
+		_ = put(held) // fails if an earlier attempt was applied
+		return r.Send()
+	})
+	breakLock(t, breaker, "orders", held.Token())
+	if got, want := fenceOf(t, cluster.Client(t), "orders"), keys.Closed(held.Token()); got != want {
+		t.Errorf("fence %s, want %s", got, want)
+	}
+}
+
 // If no answer comes, the outcome is unknown. A break that is applied late does no harm.
 func TestBreakWithoutAnAnswer(t *testing.T) {
 	t.Parallel()
