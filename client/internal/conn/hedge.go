@@ -205,17 +205,18 @@ func (c *Conn) recordLatency(took time.Duration) {
 }
 
 // hedgeDelay returns how long to wait for an answer before a duplicate is sent. It allows for a
-// slow disk or link, where a duplicate would only add to the load.
+// slow disk or link, where a duplicate would only add to the load, but takes at most half of the time
+// that ctx has left, unless that is less than minHedgeDelay.
 func (c *Conn) hedgeDelay(ctx context.Context) time.Duration {
 	size, _ := ctx.Value(sizeKey{}).(int)
 	delay := min(max(8*time.Duration(c.latency.Load()), minHedgeDelay), maxHedgeDelay)
-	if last := c.last.Load(); last != nil && slowFactor*last.took > delay && time.Since(last.at) < slowMemory {
-		delay = max(delay, share(ctx, 2, min(slowFactor*last.took, maxSlowDelay)))
+	if last := c.last.Load(); last != nil && time.Since(last.at) < slowMemory {
+		delay = max(delay, min(slowFactor*last.took, maxSlowDelay))
 	}
 	if c.refusedRecently() { // a refusal is quick, so the last answer says little
-		delay = max(delay, share(ctx, 2, maxSlowDelay))
+		delay = maxSlowDelay
 	}
-	return delay + time.Duration(size)*time.Microsecond
+	return max(share(ctx, 2, delay+time.Duration(size)*time.Microsecond), minHedgeDelay)
 }
 
 // share returns d, or the n-th part of the time that ctx has left if that is less. However slow the cluster
@@ -230,7 +231,7 @@ func share(ctx context.Context, n, d time.Duration) time.Duration {
 type sizeKey struct{}
 
 // WithSize makes [Hedge] wait longer before it duplicates a request with this many bytes: 1 s for
-// each megabyte.
+// each megabyte, as far as its deadline allows.
 func WithSize(ctx context.Context, bytes int) context.Context {
 	return context.WithValue(ctx, sizeKey{}, bytes)
 }

@@ -152,6 +152,32 @@ func TestHedgeDelay(t *testing.T) {
 	}
 }
 
+// Whatever delays a duplicate, it is sent in time. The deadline is that of a renewal with a TTL of 2 s.
+func TestHedgeSendsADuplicateBeforeTheDeadline(t *testing.T) {
+	for name, c := range map[string]struct {
+		size    int
+		latency time.Duration
+		refusal error
+	}{
+		"large request": {size: 1 << 20},
+		"slow answers":  {latency: 200 * time.Millisecond},
+		"all at once":   {1 << 20, time.Second, rpctypes.ErrTooManyRequests},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			conn, send, _ := members(hangs, slow(300*time.Millisecond))
+			for range 100 {
+				conn.recordLatency(c.latency)
+			}
+			conn.noteOverload(c.refusal)
+			ctx, cancel := context.WithTimeout(WithSize(t.Context(), c.size), 833*time.Millisecond)
+			defer cancel()
+			if _, err := Hedge(ctx, conn, send); err != nil {
+				t.Errorf("%s: got %v, want the second member's answer", name, err)
+			}
+		})
+	}
+}
+
 // A hedged attempt runs in a goroutine of its own, where nothing could recover a panic.
 func TestPanicOfHedgedAttemptReachesTheCaller(t *testing.T) {
 	conn, send, _ := members(hangs, func(context.Context) (int, error) { panic("boom") })
