@@ -4,11 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client/internal/lease"
 	"github.com/fencelock/fencelock/cluster/clustertest"
@@ -106,6 +110,59 @@ func TestGrantAfterTheDeadlineIsLost(t *testing.T) {
 	})
 	if l, err := s.Lock(t.Context(), "orders"); !errors.Is(err, ErrLost) {
 		t.Errorf("got %+v, %v, want ErrLost", l, err)
+	}
+}
+
+// slowGrants returns a client whose requests for a lease are answered by answer, which can advance its clock.
+func slowGrants(t *testing.T, answer func(clock *suspendedClock, send func() error) error) *Client {
+	t.Helper()
+	clock := &suspendedClock{Clock: lease.NewClock()}
+	intercept := grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, req, reply any,
+		cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		send := func() error { return invoke(ctx, method, req, reply, cc, opts...) }
+		if _, ok := req.(*pb.LeaseGrantRequest); ok {
+			return answer(clock, send)
+		}
+		return send()
+	})
+	etcd := new(grpcfault.Injector).Client(t, clientv3.Config{Endpoints: oneMember(t).Endpoints(), DialOptions: []grpc.DialOption{intercept}})
+	c, err := New(Config{Etcd: etcd})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = c.Close() })
+	c.clock = clock
+	c.renewer = lease.NewRenewer(c.conn, c.clock, c.config.Observer.Renewed)
+	return c
+}
+
+func TestRefusedGrantsDoNotCountAgainstTheTTL(t *testing.T) {
+	t.Parallel()
+	var first sync.Once
+	c := slowGrants(t, func(clock *suspendedClock, send func() error) error {
+		first.Do(func() {
+			clock.ahead.Add(int64(time.Hour))
+			send = func() error { return rpctypes.ErrGRPCRequestTooManyRequests }
+		})
+		return send()
+	})
+	s, err := c.NewSession(t.Context(), time.Minute)
+	if err == nil {
+		err = s.Err()
+	}
+	if err != nil {
+		t.Errorf("got %v, want a session that lasts", err)
+	}
+}
+
+func TestSessionGrantedAfterItsDeadlineIsAnError(t *testing.T) {
+	t.Parallel()
+	c := slowGrants(t, func(clock *suspendedClock, send func() error) error {
+		defer clock.ahead.Add(int64(time.Hour))
+		return send()
+	})
+	if _, err := c.NewSession(t.Context(), time.Minute); !errors.Is(err, ErrUnavailable) {
+		t.Errorf("got %v, want ErrUnavailable", err)
 	}
 }
 

@@ -113,6 +113,9 @@ func (c *Client) openSession(ctx context.Context, ttl time.Duration) (*Session, 
 		s.lose(refused)
 	}
 	s.keeper.Start()
+	if errors.Is(s.Err(), lease.ErrDeadline) {
+		return nil, fmt.Errorf("%s: %w: the answer took nearly the whole TTL of %v, or longer", op, ErrUnavailable, granted.TTL)
+	}
 	return s, nil
 }
 

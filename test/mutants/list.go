@@ -187,7 +187,7 @@ var mutants = []mutant{
 	{"deadline counted from the reply", "./client/internal/lease TestDeadlineCountsFromTheSend", nil, "client/internal/lease/renewer.go",
 		"k.record(sent, ", "k.record(sent+took, "},
 	{"first deadline counted from the reply", "./client TestFirstDeadlineCountsFromTheSend", nil, "client/internal/lease/lease.go",
-		"	return l, nil", "	l.sent = clock.Now()\n	return l, nil"},
+		"sent: sent}", "sent: max(sent, clock.Now())}"},
 	{"no safety margin before lease expiry", "./client/internal/lease TestMarginIsATenthAndAtLeastHalfASecond", nil, "client/internal/lease/keeper.go",
 		"return sent + ttl - max(ttl/10, minMargin)", "return sent + ttl - 0*max(ttl/10, minMargin)"},
 	{"late renewal revives a lost session", "./client/internal/lease TestReplyAfterASuspendRevivesNothing", nil, "client/internal/lease/keeper.go",

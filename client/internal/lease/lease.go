@@ -25,15 +25,20 @@ type Lease struct {
 // Grant requests a lease. If the answer is lost or late, it requests another. The spare
 // one ends after its TTL, with nothing attached to it.
 func Grant(ctx context.Context, c *conn.Conn, clock Clock, ttl time.Duration) (*Lease, error) {
-	l := &Lease{conn: c, clock: clock, sent: clock.Now()} // before the first attempt, so the lease is no older
-	granted, err := conn.Hedge(ctx, c, func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
-		return c.Etcd.Grant(ctx, int64((ttl+time.Second-1)/time.Second))
-	})
-	if err != nil {
-		return nil, err
+	return conn.Hedge(ctx, c, granter(c, clock, ttl))
+}
+
+// granter returns a function that requests a lease once. Each attempt gets a lease of its own, whose TTL
+// counts from when that attempt was sent.
+func granter(c *conn.Conn, clock Clock, ttl time.Duration) func(context.Context) (*Lease, error) {
+	return func(ctx context.Context) (*Lease, error) {
+		sent := clock.Now()
+		granted, err := c.Etcd.Grant(ctx, int64((ttl+time.Second-1)/time.Second))
+		if err != nil {
+			return nil, err
+		}
+		return &Lease{ID: granted.ID, TTL: time.Duration(granted.TTL) * time.Second, conn: c, clock: clock, sent: sent}, nil
 	}
-	l.ID, l.TTL = granted.ID, time.Duration(granted.TTL)*time.Second
-	return l, nil
 }
 
 // Of returns the lease with an ID, whoever has granted it.
