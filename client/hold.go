@@ -3,12 +3,14 @@ package client
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/client/internal/conn"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
 )
@@ -85,6 +87,9 @@ type HoldRequest struct {
 //
 // Unlike Lock, it fails with ErrUnavailable if its claim cannot be put within the request timeout. If ctx
 // ends while it has a claim, it takes up to the request timeout to delete that.
+//
+// It never returns a shorter TTL than was asked for, except with an IdempotencyKey. An overloaded cluster
+// refuses to raise a TTL above a minute; AcquireHold then keeps the lock, and retries for as long as it may wait.
 func (c *Client) AcquireHold(ctx context.Context, req HoldRequest) (Hold, error) {
 	if err := req.check(); err != nil {
 		return Hold{}, err
@@ -148,16 +153,25 @@ func checkMode(mode keys.Mode) error {
 // RenewHold extends a hold by ttl from now, or by its current TTL if ttl is 0. The token
 // stays the same. It never acquires the lock again: if the hold has ended, it returns
 // ErrNotHeld. After ErrUncertain, the hold has either TTL until it is renewed again. Of renewals
-// that overlap, any one may decide the TTL. A full store refuses another TTL, and the hold is
-// then renewed with the one it has. A hold in a detached session is renewed only with its session.
+// that overlap, any one may decide the TTL. A hold in a detached session is renewed only with its session.
+//
+// A full store and an overloaded cluster refuse another TTL. RenewHold then renews the hold with the one
+// it has, and returns an error. Under overload, that is ErrUnavailable, and comes with the Hold and its TTL.
 func (c *Client) RenewHold(ctx context.Context, id HoldID, ttl time.Duration) (Hold, error) {
 	if err := cmp.Or(id.check(), checkTTL(cmp.Or(ttl, MinTTL))); err != nil {
 		return Hold{}, err
 	}
 	return whileOpen(ctx, c, func(ctx context.Context) (Hold, error) {
 		granted, err := c.renewHold(ctx, id, ttl)
-		if err != nil {
+		refused := errors.Is(err, conn.ErrOverloaded)
+		if refused { // this also cancels an earlier change of the TTL that is still on its way
+			granted, err = c.renewHold(ctx, id, 0)
+		}
+		switch {
+		case err != nil:
 			return Hold{}, err
+		case refused:
+			return Hold{id, granted}, fmt.Errorf("renewed for %v as before, not for %v: %w: %w", granted, ttl, ErrUnavailable, conn.ErrOverloaded)
 		}
 		return Hold{id, granted}, nil
 	})

@@ -89,7 +89,8 @@ func (c *Client) rewriteHold(ctx context.Context, op string, h holdClaim, ops ..
 }
 
 // renewHold renews a claim that holds, and returns its TTL. A lease's TTL cannot change, so for
-// another one, the claim moves to a new lease.
+// another one, the claim moves to a new lease. If the members refuse that because they are behind, the
+// error is [conn.ErrOverloaded], and the old lease has just been renewed.
 func (c *Client) renewHold(ctx context.Context, id HoldID, ttl time.Duration) (time.Duration, error) {
 	ctx, cancel := c.conn.WithTimeout(ctx)
 	defer cancel()
@@ -138,9 +139,9 @@ func (c *Client) renewHold(ctx context.Context, id HoldID, ttl time.Duration) (t
 // not to carry the claim.
 func (c *Client) moveHold(ctx context.Context, q queue.Queue, h holdClaim, from, to time.Duration) (_ time.Duration, moved bool, _ error) {
 	op := fmt.Sprintf("change its TTL from %v to %v", from, to)
-	next, err := c.grantLease(ctx, op, to)
+	next, err := lease.TryGrant(ctx, c.conn, c.clock, to) // the claim's lease could end while Grant retries
 	if err != nil {
-		return 0, false, err
+		return 0, false, c.conn.ReadError(ctx, op, err)
 	}
 	if next.TTL != from && !h.Moving {
 		h, err = c.rewriteHold(ctx, op, h, h.put(true, clientv3.WithIgnoreLease()))

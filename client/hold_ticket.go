@@ -195,11 +195,26 @@ func (t *holdTicket) grant(ctx context.Context) (err error) {
 	t.granted = true
 	switch {
 	case t.extended():
-		t.ttl, err = t.client.renewHold(ctx, t.holdID(), t.asked.TTL)
+		t.ttl, err = t.extend(ctx)
 	case !t.alone:
 		t.ttl, err = t.client.renewHold(ctx, t.holdID(), 0)
 	}
 	return err
+}
+
+// extend gives the claim the TTL that was asked for. While the members refuse that because they are behind,
+// each attempt renews the TTL that the claim has, so it keeps the lock.
+func (t *holdTicket) extend(ctx context.Context) (time.Duration, error) {
+	backoff := conn.Backoff{Max: time.Second} // an earlier request with the same key may have chosen a short TTL
+	for {
+		ttl, err := t.client.renewHold(ctx, t.holdID(), t.asked.TTL)
+		if !errors.Is(err, conn.ErrOverloaded) {
+			return ttl, err
+		}
+		if !backoff.Sleep(ctx) {
+			return 0, fmt.Errorf("%w: %w: %w", ErrUnavailable, err, ctx.Err())
+		}
+	}
 }
 
 // withdraw deletes the claim, unless the caller comes back for it.

@@ -1685,7 +1685,7 @@ paths:
           description: Insufficient Storage
       summary: Acquire a lock, or a permit of a semaphore
     put:
-      description: "It never acquires a lock that was lost. If a renewal with a different ttl gets no response, or a 500, the lock may have either ttl: renew it again. A lock in a session is renewed only with its session."
+      description: "It never acquires a lock that was lost. If a renewal with a different ttl gets no response, or a 500, the lock may have either ttl: renew it again. An overloaded cluster refuses a different ttl with 503, and renews the one that the lock has. A lock in a session is renewed only with its session."
       operationId: renew
       parameters:
         - description: The name of the lock. It may contain slashes.

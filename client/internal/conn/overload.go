@@ -45,17 +45,21 @@ func (c *Conn) AcquireWrite(ctx context.Context, p Priority) (release func(), er
 	return func() { c.writes[p].Release(1) }, nil
 }
 
-// ErrOverloaded is how [Conn.Offer] reports that a member is behind.
+// ErrOverloaded is how [Offer] reports that a member is behind.
 var ErrOverloaded = errors.New(overloadText)
 
 // Offer is like [Conn.Send], but does not retry a transaction that a member refuses because it is behind.
 // A hedged duplicate may still be applied.
 func (c *Conn) Offer(ctx context.Context, txn Txn) (*clientv3.TxnResponse, error) {
-	send := txn.sender(c.Etcd)
-	return Hedge(ctx, c, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+	return Offer(ctx, c, txn.sender(c.Etcd))
+}
+
+// Offer is like [Hedge], but returns ErrOverloaded as soon as a member refuses the request because it is behind.
+func Offer[T any](ctx context.Context, c *Conn, send func(context.Context) (T, error)) (T, error) {
+	return Hedge(ctx, c, func(ctx context.Context) (T, error) {
 		resp, err := send(ctx)
 		if c.noteOverload(err) {
-			return nil, ErrOverloaded
+			err = ErrOverloaded
 		}
 		return resp, err
 	})

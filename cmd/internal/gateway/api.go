@@ -152,7 +152,8 @@ const acquireDescription = "Only a 200 means that you hold the lock. A 423 names
 	"All users of a semaphore must pass the same limit. A retry keeps the ttl of the first attempt."
 
 const renewDescription = "It never acquires a lock that was lost. If a renewal with a different ttl gets no response, or a 500, " +
-	"the lock may have either ttl: renew it again. A lock in a session is renewed only with its session."
+	"the lock may have either ttl: renew it again. An overloaded cluster refuses a different ttl with 503, and renews the one " +
+	"that the lock has. A lock in a session is renewed only with its session."
 
 const releaseDescription = "Name the lock by its Fencing-Token, by the id of its request, or by its session and request. " +
 	"Without a Fencing-Token, repeat the request's shared or limit. In a session, the response is 204 whether or not the request " +

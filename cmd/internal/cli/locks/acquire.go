@@ -118,7 +118,10 @@ func NewRenewCommand(a *app.App) *cobra.Command {
 		Short: "Renew a lock that was taken with acquire",
 		Long: `Renew a lock that was taken with "fencelock acquire" or over HTTP: from now on it is
 held for --ttl, or for as long as it was before. If the lock is no longer held, the exit
-code is 3.`,
+code is 3.
+
+A full store and an overloaded cluster refuse another --ttl. The lock is then renewed for
+as long as before, and the exit code is 1.`,
 		Example: `  fencelock renew deploy/prod#1234 --ttl 30m`,
 		Args:    app.Args(1, 1, "SEQUENCER"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
