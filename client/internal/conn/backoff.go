@@ -24,9 +24,12 @@ type Backoff struct {
 }
 
 // Sleep waits before the next retry. It returns false if ctx ends first.
-func (b *Backoff) Sleep(ctx context.Context) bool {
+func (b *Backoff) Sleep(ctx context.Context) bool { return Sleep(ctx, b.Next()) }
+
+// Next returns the pause before the next retry.
+func (b *Backoff) Next() time.Duration {
 	b.last = min(max(2*b.last, b.Min, minBackoff), cmp.Or(b.Max, maxBackoff))
-	return Sleep(ctx, jitter(b.last))
+	return jitter(b.last)
 }
 
 // Reset makes the next pause the shortest one again.

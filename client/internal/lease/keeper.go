@@ -59,6 +59,7 @@ type Keeper struct {
 	renewing bool          // a renewal is under way
 	again    bool          // and RenewNow has been called since it was sent
 	refusal  error         // the last refusal since a renewal succeeded, if any
+	backoff  conn.Backoff  // of the failures since then
 	cause    error         // why it ended; nil while it lasts
 }
 
@@ -81,18 +82,21 @@ func (k *Keeper) record(sent time.Duration, outcome renewal) {
 	r := k.renewer
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	due := sent + renewPause
-	switch {
-	case outcome.err == nil:
+	var pause time.Duration
+	if outcome.err == nil {
 		k.ttl, k.deadline, k.refusal = outcome.ttl, trustedUntil(sent, outcome.ttl), nil
+		k.backoff.Reset()
 		if !k.again {
-			due = sent + k.ttl/3
+			pause = k.ttl / 3
 		}
-	case conn.Answered(outcome.err): // explains later why the session ended; timeouts do not overwrite it
+	} else {
+		pause = min(k.backoff.Next(), (k.deadline-sent)/2) // shorter again as the deadline approaches
+	}
+	if conn.Answered(outcome.err) { // explains later why the session ended; timeouts do not overwrite it
 		k.refusal = outcome.err
 	}
 	k.renewing, k.again = false, false
-	r.schedule(k, due)
+	r.schedule(k, sent+max(pause, minRenewPause))
 }
 
 // Err returns nil while the lease can be trusted, and then the reason why it cannot. It

@@ -230,31 +230,39 @@ func TestSlowRenewalIsAwaited(t *testing.T) {
 	})
 }
 
-func TestErrorsAreRetriedUntilTheDeadline(t *testing.T) {
+// Leases that are refused together come back seldom, and not together, but until just before their deadline.
+func TestRefusedRenewalsBackOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := begin(t, 3*time.Second, func(context.Context, int) (time.Duration, error) { return 0, errors.New("refused") })
-		if got, want := p.lossAt(t), 2500*time.Millisecond; got != want {
-			t.Errorf("lost at %v, want %v", got, want)
+		const leases, ttl, deadline = 20, 15 * time.Second, 13500 * time.Millisecond
+		var all []*patient
+		for range leases {
+			all = append(all, begin(t, ttl, func(context.Context, int) (time.Duration, error) { return 0, rpctypes.ErrPermissionDenied }))
 		}
-		attempts := p.asked()
-		if len(attempts) < 20 {
-			t.Errorf("%d attempts, want one about every %v from 1 s to 2.5 s", len(attempts), renewPause)
-		}
-		for i := range min(28, len(attempts)) - 1 {
-			if got := attempts[i+1].sent - attempts[i].sent; got != renewPause {
-				t.Errorf("attempt %d came %v after the one before, want %v", i+1, got, renewPause)
+		fifth := map[time.Duration]bool{}
+		for _, p := range all {
+			if got := p.lossAt(t); got != deadline {
+				t.Errorf("lost at %v, want %v", got, deadline)
 			}
+			attempts := p.asked()
+			if n := len(attempts); n < 10 || n > 25 {
+				t.Fatalf("%d attempts, want 10 to 25", n)
+			}
+			if first, last := attempts[1].sent-ttl/3, deadline-attempts[len(attempts)-1].sent; first > 2*minRenewPause || last > minRenewPause {
+				t.Errorf("the first retry came after %v, and the last %v before the deadline, want about %v", first, last, minRenewPause)
+			}
+			fifth[attempts[4].sent] = true
+		}
+		if len(fifth) < leases/2 {
+			t.Errorf("the fifth attempts of %d leases came at %d moments, want them spread", leases, len(fifth))
 		}
 	})
 }
 
 func TestSuccessAfterErrorsKeepsTheLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := begin(t, 3*time.Second, func(_ context.Context, n int) (time.Duration, error) {
-			if n < 25 {
-				return 0, errors.New("refused")
-			}
-			return 3 * time.Second, nil
+		accepted := time.Now().Add(2400 * time.Millisecond) // 0.1 s before the deadline
+		p := begin(t, 3*time.Second, func(context.Context, int) (time.Duration, error) {
+			return 3 * time.Second, errIf(time.Now().Before(accepted), errors.New("refused"))
 		})
 		time.Sleep(time.Hour)
 		if err := p.Err(); err != nil {

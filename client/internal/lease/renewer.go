@@ -18,8 +18,10 @@ const (
 	// suspended, so a loss is noticed up to this long after it resumes.
 	clockPoll = 250 * time.Millisecond
 
-	// renewPause is the shortest time between attempts that fail at once.
-	renewPause = 50 * time.Millisecond
+	// minRenewPause and maxRenewPause limit the backoff after a renewal that has failed. A member that is
+	// down or slow does not cause one: [conn.Hedge] tries the others within the same renewal.
+	minRenewPause = 50 * time.Millisecond
+	maxRenewPause = 2 * time.Second
 
 	// maxBatch is how many renewals share a stream. They and their answers fit into its window.
 	maxBatch = 256
@@ -68,6 +70,7 @@ func (r *Renewer) Keep(l *Lease, onEnd func(cause error)) *Keeper {
 		deadline: trustedUntil(l.sent, l.TTL),
 		next:     l.sent + l.TTL/3,
 		index:    -1,
+		backoff:  conn.Backoff{Min: minRenewPause, Max: maxRenewPause},
 	}
 }
 
