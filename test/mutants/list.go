@@ -52,7 +52,7 @@ var mutants = []mutant{
 		"j.seal, j.m)\n	if err != nil {", "j.seal, j.m+1)\n	if err != nil {"},
 	{"compacted history treated as proof that nothing was applied", "./client/internal/journal TestLeaseEndsUnderWay", nil, "client/internal/journal/commit.go",
 		"j.seal, j.m)\n	if err != nil {\n		return ErrUnknown\n	}", "j.seal, j.m)\n	_ = err"},
-	{"no failover from a hung member", "./client/internal/conn TestAskLeavesAMemberThatHangs", nil, "client/internal/conn/hedge.go",
+	{"no failover from a hung member", "./client/internal/conn TestHedgeLeavesAMemberThatHangs", nil, "client/internal/conn/hedge.go",
 		"time.AfterFunc(c.hedgeDelay(ctx), ", "time.AfterFunc(time.Hour, "},
 	{"refused delete of a claim not retried", "./client/internal/journal TestWhatIsTakenBackIsTriedAgain", nil, "client/internal/journal/commit.go",
 		"	case !errors.Is(err, rpctypes.ErrNoSpace):\n		j.retryLater(w)", "	case !errors.Is(err, rpctypes.ErrNoSpace):"},

@@ -15,6 +15,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"math/rand/v2"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -46,6 +47,7 @@ type Conn struct {
 	Etcd *clientv3.Client
 
 	config      Config
+	gosched     func()                       // runtime.Gosched, except in tests
 	clusters    atomic.Pointer[clusterCheck] // nil while Dial logs in
 	unreachable atomic.Pointer[noConnection] // nil once a request has found a connection
 	generation  atomic.Int64                 // selects the member, among those that are connected
@@ -67,7 +69,7 @@ type Conn struct {
 
 // Dial returns a connection. It sends no request, unless it has to log in.
 func Dial(cfg Config) (*Conn, error) {
-	c := &Conn{Etcd: cfg.Etcd, config: cfg}
+	c := &Conn{Etcd: cfg.Etcd, config: cfg, gosched: runtime.Gosched}
 	c.writes[NewWork], c.writes[Urgent] = semaphore.NewWeighted(maxWrites), semaphore.NewWeighted(maxWrites)
 	c.generation.Store(rand.Int64N(256)) // clients spread over the members
 	if c.Etcd == nil {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"runtime"
 	"slices"
 	"time"
 
@@ -24,8 +23,8 @@ const (
 	slowMemory   = 10 * time.Second // how long an answer counts
 
 	// maxDuplicates is how many duplicates can be under way at the same time. If a leader dies, a member may
-	// keep a request for good, so the oldest makes room for the next. None has a timeout of its own: a slow
-	// member that is left too early has worked in vain.
+	// keep a request for good, so the oldest makes room for the next. None has a timeout of its own: canceling
+	// a request wastes the work that a slow member has already done on it.
 	maxDuplicates = 4
 
 	// A process is starved if a goroutine waits this long for a processor. A request and its answer
@@ -62,7 +61,7 @@ func Hedge[T any](ctx context.Context, c *Conn, send func(context.Context) (T, e
 	defer cancelFirst()
 	elsewhere := make(chan answer[T], 1)
 	hedging := time.AfterFunc(c.hedgeDelay(ctx), func() {
-		yieldToAnswers(first)
+		c.yieldToAnswers(first)
 		for !c.mayHedge(ctx, generation) && Sleep(first, jitter(minHedgeDelay)) {
 		}
 		elsewhere <- sendDuplicates(ctx, c, generation, send)
@@ -160,10 +159,10 @@ func sendDuplicates[T any](ctx context.Context, c *Conn, generation int64, send 
 			}
 			due = true
 		case <-time.After(min(max(shortest, time.Since(silentSince)), longest)):
-			yieldToAnswers(ctx)
+			c.yieldToAnswers(ctx)
 			due = ctx.Err() == nil && len(answers) == 0 && c.mayHedge(ctx, generation)
 			if due && len(open) == maxDuplicates {
-				open[slices.Min(slices.Collect(maps.Keys(open)))](errReplaced) // its end makes the next one due
+				open[slices.Min(slices.Collect(maps.Keys(open)))](errReplaced) // the next is sent when this one returns
 				due = false
 			}
 		}
@@ -174,9 +173,9 @@ func sendDuplicates[T any](ctx context.Context, c *Conn, generation int64, send 
 // yieldToAnswers waits for as long as this process may need to read an answer that has arrived. Usually
 // that is no time at all. But if goroutines wait for a processor, the silence may be the client's own, and
 // a duplicate would take more of its time.
-func yieldToAnswers(ctx context.Context) {
+func (c *Conn) yieldToAnswers(ctx context.Context) {
 	began := time.Now()
-	runtime.Gosched()
+	c.gosched()
 	if queued := time.Since(began); queued > starved {
 		Sleep(ctx, share(ctx, 2, min(handOvers*queued, maxSlowDelay)))
 	}
@@ -220,7 +219,7 @@ func (c *Conn) hedgeDelay(ctx context.Context) time.Duration {
 }
 
 // share returns d, or the n-th part of the time that ctx has left if that is less. However slow the cluster
-// is, a member may hang, so a duplicate must get its chance.
+// is, a member may hang, so there must be time left for a duplicate.
 func share(ctx context.Context, n, d time.Duration) time.Duration {
 	if deadline, ok := ctx.Deadline(); ok {
 		return min(d, time.Until(deadline)/n)

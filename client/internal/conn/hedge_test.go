@@ -20,7 +20,7 @@ type member = func(context.Context) (int, error)
 // members answers like a cluster in which each member behaves in its own way.
 func members(ways ...member) (c *Conn, send member, asked *atomic.Int64) {
 	asked = &atomic.Int64{}
-	return &Conn{config: Config{Endpoints: make([]string, len(ways))}}, func(ctx context.Context) (int, error) {
+	return &Conn{config: Config{Endpoints: make([]string, len(ways))}, gosched: func() {}}, func(ctx context.Context) (int, error) {
 		asked.Add(1)
 		to := ctx.Value(attemptKey{}).(*attempt)
 		return ways[(to.generation+to.n.Load())%int64(len(ways))](ctx)
@@ -41,7 +41,7 @@ func refuses(err error) member {
 }
 
 // One member hangs. Another one is asked after 100 ms, and is asked first from then on.
-func TestAskLeavesAMemberThatHangs(t *testing.T) {
+func TestHedgeLeavesAMemberThatHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		conn, send, _ := members(hangs, answers(1), answers(2))
 		for _, want := range []time.Duration{minHedgeDelay, 0} {

@@ -93,7 +93,7 @@ func (c *Conn) busy() bool {
 // hedgeBudget is a token bucket. The zero hedgeBudget is full.
 type hedgeBudget struct {
 	mu    sync.Mutex
-	empty time.Time // when it would have been empty, had it always been filling since
+	empty time.Time // the bucket has one token for each hedgeInterval since then, up to hedgeBurst
 }
 
 func (b *hedgeBudget) take() bool {

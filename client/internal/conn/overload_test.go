@@ -164,3 +164,37 @@ func TestLongElectionDoesNotSlowDownRetries(t *testing.T) {
 		}
 	})
 }
+
+// A process that waits for a processor may not have read an answer yet, so it sends fewer duplicates.
+func TestStarvedClientWaitsForAnswers(t *testing.T) {
+	for latency, want := range map[time.Duration]int64{
+		minHedgeDelay + 100*time.Millisecond: 1, // the first duplicate would be due
+		1700 * time.Millisecond:              2, // the second would be due, also after the wait for the first
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			conn, send, asked := members(slow(latency), slow(latency), slow(latency))
+			conn.gosched = func() { time.Sleep(2 * starved) }
+			if _, err := Hedge(t.Context(), conn, send); err != nil || asked.Load() != want {
+				t.Errorf("answers in %v: got %v after %d requests, want an answer after %d", latency, err, asked.Load(), want)
+			}
+		})
+	}
+}
+
+// A duplicate wins against a slow member. The client moves only if that member has stopped answering other requests.
+func TestClientStaysWithABusyMember(t *testing.T) {
+	for answering, want := range map[bool]int64{true: 0, false: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			conn, send, _ := members(hangs, answers(1))
+			for range 100 {
+				conn.recordLatency(minHedgeDelay)
+			}
+			if answering {
+				time.AfterFunc(conn.hedgeDelay(t.Context())-time.Millisecond, func() { conn.recordLatency(minHedgeDelay) })
+			}
+			if _, err := Hedge(t.Context(), conn, send); err != nil || conn.Generation() != want {
+				t.Errorf("other requests are answered: %t; got %v, and moved by %d, want %d", answering, err, conn.Generation(), want)
+			}
+		})
+	}
+}

@@ -96,8 +96,8 @@ func (o *breakOptions) run(ctx context.Context, c *client.Client, format string)
 	}
 	claim.Reason = o.reason
 	if found {
-		question := fmt.Sprintf("Break %s, token %v, whose %s is %s? It is not told to stop.", output.Visible(o.name), o.token, claim.Was,
-			claim.who())
+		question := fmt.Sprintf("Break %s, token %v, whose %s is %s? Its process may keep running.",
+			output.Visible(o.name), o.token, claim.Was, claim.who())
 		if err := o.Confirm(ctx, o.yes, question); err != nil {
 			return fmt.Errorf("break %q: %w", o.name, err)
 		}

@@ -17,7 +17,7 @@ func TestBreakAsksOnATerminal(t *testing.T) {
 	cluster := clustertest.Start(t, 1)
 	held := clitest.Lock(t, clitest.NewClient(t, cluster.Endpoints()), "acct")
 	args := []string{"break", "acct", "--token", held.Token().String()}
-	question := regexp.MustCompile(strings.ReplaceAll(`whose holder is tester\? It is not told to stop\. \[y/N\] `, " ", `\s`))
+	question := regexp.MustCompile(strings.ReplaceAll(`whose holder is tester\? Its process may keep running\. \[y/N\] `, " ", `\s`))
 	for _, keys := range []string{"n\n", "\n", "\x04", "yep\n"} {
 		seen, code := clitest.OnTerminal(t, cluster.Endpoint(0), keys, nil, args...)
 		if code != app.ExitFailure || !question.MatchString(seen) || !strings.Contains(seen, "not confirmed; nothing was changed") {
