@@ -22,8 +22,8 @@ const (
 	Granted  Kind = "granted"  // the claim holds from now on
 	Released Kind = "released" // its owner has given it up, or closed its session
 	Expired  Kind = "expired"  // it has ended with its lease
-	Broken   Kind = "broken"   // somebody else has deleted it
-	Ended    Kind = "ended"    // the store does not show how: a claim of etcd's own recipe, or in a full store
+	Broken   Kind = "broken"   // somebody has taken it away, and left a record of that
+	Ended    Kind = "ended"    // the store does not show how: another tool has deleted it, or the store was full
 	Refused  Kind = "refused"  // fencelock's store has refused a write with the token
 
 	// Held is no change: it names a holder at the beginning of a period or a file.
@@ -48,7 +48,7 @@ type Event struct {
 	// Granted is when the claim was granted, for Held and for an end. It is zero if that is not known.
 	Granted time.Time `json:"granted,omitzero"`
 
-	// The rest is set only for Broken. User, By and Reason are empty if the claim was deleted with other tools.
+	// The rest is set only for Broken.
 	Waiting bool   `json:"waiting,omitempty"` // the claim did not hold yet
 	User    string `json:"user,omitempty"`    // who broke it, as authenticated; empty if the cluster has no users
 	By      string `json:"by,omitempty"`      // who broke it, in the breaker's own words

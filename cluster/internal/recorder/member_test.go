@@ -167,7 +167,7 @@ func TestKindsOfEvents(t *testing.T) {
 
 	hold(t, c, "deleted", "bob")
 	must(etcd.Delete(ctx, "fencelock/lock/deleted/@/", clientv3.WithPrefix()))(t)
-	want("deleted", "granted deleted bob", "broken deleted bob")
+	want("deleted", "granted deleted bob", "ended deleted bob")
 
 	recipe := must(concurrency.NewSession(etcd, concurrency.WithTTL(600)))(t)
 	defer recipe.Close()

@@ -35,7 +35,7 @@ const (
 	// maxLag is how long after the member was last current an event still counts as seen in time.
 	maxLag = 2 * time.Second
 
-	// maxBacklog is how many committed entries a current member may have left to apply: a moment's worth.
+	// maxBacklog is how many committed entries a current member may still have to apply.
 	maxBacklog = 1000
 
 	// confirmTimeout limits a linearizable read, which takes milliseconds if there is a quorum.
@@ -188,7 +188,7 @@ func (r *Recorder) poll(ctx context.Context, t *tracker, w *writer) error {
 			return nil // etcd is replacing its database with a snapshot
 		}
 		now := time.Now()
-		events := t.apply(changes, now, r.storeIsFull())
+		events := t.apply(changes, now)
 		for i, e := range events {
 			events[i].Late = e.Revision <= r.backlogEnd || now.Sub(r.current) > maxLag
 		}

@@ -74,7 +74,7 @@ func TestTracker(t *testing.T) {
 		del(12, "semaphore/s/@/1"),
 		del(13, "semaphore/s/@/2"),
 		put(14, "kv/a/@/lock/b/@/1", ""), // a record
-	}, time.Now(), false)
+	}, time.Now())
 	var got []string
 	for _, e := range events {
 		got = append(got, fmt.Sprintf("%d %s %v", e.Revision, e.Kind, e.Token))
@@ -93,7 +93,7 @@ func BenchmarkPair(b *testing.B) {
 	for revision := int64(2); b.Loop(); revision += 2 {
 		const key, seal = "lock/busy/7/@/0-1", "lock/busy/7/@seal/0/1"
 		changes := []change{put(revision, seal, ""), put(revision, key, claim), put(revision+1, seal, ""), del(revision+1, key)}
-		for _, e := range t.apply(changes, time.Now(), false) {
+		for _, e := range t.apply(changes, time.Now()) {
 			lines = appendLine(lines[:0], e)
 		}
 	}

@@ -3,9 +3,7 @@ package recorder
 import (
 	"context"
 	"fmt"
-	"slices"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/pkg/v3/traceutil"
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
@@ -63,11 +61,6 @@ func (r *Recorder) revisions() (oldest, newest int64) {
 	txn := r.node.Server.KV().Read(mvcc.SharedBufReadTxMode, traceutil.TODO())
 	defer txn.End()
 	return max(txn.FirstRev(), 1), txn.Rev()
-}
-
-// storeIsFull reports whether the store refuses puts, so that claims end without a seal or a break's record.
-func (r *Recorder) storeIsFull() bool {
-	return slices.ContainsFunc(r.node.Server.Alarms(), func(a *pb.AlarmMember) bool { return a.Alarm == pb.AlarmType_NOSPACE })
 }
 
 // attach calls f, which reads the database, unless etcd is about to close that.

@@ -9,8 +9,8 @@ import (
 	"github.com/fencelock/fencelock/fencing/keys"
 )
 
-// rememberedOwners is of how many lost claims the owner is still known, at least, if a write with
-// their token is refused.
+// rememberedOwners is how many lost claims the tracker remembers at least, so that it can name the
+// owner when a write with such a token is refused.
 const rememberedOwners = 10_000
 
 // tracker follows all queues, and turns changes of keys into events. It has no clock and does no I/O.
@@ -71,21 +71,21 @@ func newTracker(state []change, known holders) *tracker {
 			t.held.apply(e)
 		}
 	}
-	t.applyRevision(nil, state, time.Time{}, false) // when the others were granted is not known
+	t.applyRevision(nil, state, time.Time{}) // when the others were granted is not known
 	return t
 }
 
 func (t *tracker) holders() []history.Event { return t.held.sorted() }
 
 // apply applies the changes of whole revisions, and returns their events.
-func (t *tracker) apply(changes []change, now time.Time, storeIsFull bool) []history.Event {
+func (t *tracker) apply(changes []change, now time.Time) []history.Event {
 	events := make([]history.Event, 0, len(changes)/2)
 	for len(changes) > 0 {
 		n := 1
 		for n < len(changes) && changes[n].revision == changes[0].revision {
 			n++
 		}
-		events = t.applyRevision(events, changes[:n], now, storeIsFull)
+		events = t.applyRevision(events, changes[:n], now)
 		changes = changes[n:]
 	}
 	return events
@@ -93,7 +93,7 @@ func (t *tracker) apply(changes []change, now time.Time, storeIsFull bool) []his
 
 // applyRevision appends the events of one revision. All claims end before any is granted: a waiter that
 // is deleted together with the holder has never held.
-func (t *tracker) applyRevision(events []history.Event, changes []change, now time.Time, storeIsFull bool) []history.Event {
+func (t *tracker) applyRevision(events []history.Event, changes []change, now time.Time) []history.Event {
 	emit := func(e history.Event) {
 		e.Time = now
 		t.held.apply(e)
@@ -106,7 +106,7 @@ func (t *tracker) applyRevision(events []history.Event, changes []change, now ti
 			t.queues.Put(c.claim())
 		case isClaim:
 			if evidence == nil {
-				evidence = evidenceIn(changes, storeIsFull)
+				evidence = evidenceIn(changes)
 			}
 			if e, ok := t.remove(c, evidence); ok {
 				emit(e)
@@ -161,7 +161,7 @@ func (t *tracker) remove(c change, from *evidence) (_ history.Event, ok bool) {
 		return e, true
 	case sealDeleted:
 		e.Kind = history.Expired
-	case claim.Seal == "", from.storeIsFull:
+	default: // a release in a full store looks the same as a delete with another tool
 		e.Kind = history.Ended
 	}
 	if len(t.lost[0]) == rememberedOwners {
@@ -171,15 +171,15 @@ func (t *tracker) remove(c change, from *evidence) (_ history.Event, ok bool) {
 	return e, true
 }
 
-// evidence is what a revision shows about how its claims have ended.
+// evidence is what a revision shows about how its claims have ended. Nothing else counts, such as
+// an alarm: members read a revision at different times, and must agree.
 type evidence struct {
-	seals       keys.SealChanges
-	breaks      map[id]keys.BreakValue
-	storeIsFull bool
+	seals  keys.SealChanges
+	breaks map[id]keys.BreakValue
 }
 
-func evidenceIn(changes []change, storeIsFull bool) *evidence {
-	found := &evidence{seals: keys.SealChanges{}, breaks: map[id]keys.BreakValue{}, storeIsFull: storeIsFull}
+func evidenceIn(changes []change) *evidence {
+	found := &evidence{seals: keys.SealChanges{}, breaks: map[id]keys.BreakValue{}}
 	for _, c := range changes {
 		switch {
 		case c.Type == keys.SealKey:

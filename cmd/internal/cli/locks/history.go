@@ -40,7 +40,7 @@ of all. Members keep it for 30 days by default, and it needs no quorum.
   released   the owner gave it up
   expired    its TTL ran out
   broken     somebody took it away; the line says who and why
-  ended      a claim of etcd's own lock recipe, or in a full store, is gone
+  ended      it is gone: another tool deleted it, or the store was full
   refused    fencelock's store refused a write with this token
 
 A TIME is "2026-12-25 14:05", "14:05" or "2026-12-25" in this machine's time zone,
@@ -331,9 +331,6 @@ func heldFor(d time.Duration) string {
 
 // breakNote says who broke a claim, and why.
 func breakNote(e history.Event) string {
-	if e.User == "" && e.By == "" && e.Reason == "" {
-		return "deleted with another tool, by somebody unknown"
-	}
 	note := keys.BreakValue{User: e.User, By: e.By, Reason: e.Reason}.String()
 	if e.Waiting {
 		return "still waiting when it was " + note
