@@ -46,7 +46,8 @@ type Event struct {
 	Owner     string        `json:"owner,omitempty"` // empty if it is not known
 
 	// Granted is when the claim was granted, for Held and for an end. It is zero if that is not known.
-	Granted time.Time `json:"granted,omitzero"`
+	Granted     time.Time `json:"granted,omitzero"`
+	GrantedLate bool      `json:"granted_late,omitempty"` // the grant was Late: it happened at Granted or any time before
 
 	// The rest is set only for Broken.
 	Waiting bool   `json:"waiting,omitempty"` // the claim did not hold yet

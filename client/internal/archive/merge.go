@@ -39,26 +39,52 @@ func Merge(req history.Request, pages []history.Page, now time.Time) Merged {
 	}
 	m.Gaps = append(m.Gaps, gaps(pages, start, end)...)
 	m.Events = events(pages, start.Revision)
-
-	// Members differ in when they saw a grant, and a new one has not seen it at all.
-	granted := map[history.ClaimID]time.Time{}
-	for _, p := range pages {
-		for _, e := range slices.Concat(p.Holders, p.Events) {
-			granted[e.Claim()] = earlier(granted[e.Claim()], e.Granted)
-		}
-	}
-	for i, h := range m.Holders {
-		m.Holders[i].Granted = granted[h.Claim()]
-	}
-	for i, e := range m.Events {
-		switch {
-		case e.Kind == history.Granted:
-			granted[e.Claim()] = e.Time
-		case e.Kind.Ends():
-			m.Events[i].Granted = granted[e.Claim()]
-		}
-	}
+	m.dateGrants(pages)
 	return m
+}
+
+// dateGrants sets when the holders, and the claims that end, were granted. Members differ in when they
+// saw a grant, and a new one has not seen it at all.
+func (m *Merged) dateGrants(pages []history.Page) {
+	seen := map[history.ClaimID][]sighting{}
+	for _, p := range pages {
+		own := map[history.ClaimID]sighting{}
+		for _, e := range slices.Concat(p.Holders, p.Events) {
+			if !e.Granted.IsZero() {
+				own[e.Claim()] = sighting{e.Granted, e.GrantedLate}
+			}
+		}
+		for claim, s := range own {
+			seen[claim] = append(seen[claim], s)
+		}
+	}
+	for _, list := range [][]history.Event{m.Holders, m.Events} {
+		for i, e := range list {
+			switch {
+			case e.Kind == history.Granted:
+				seen[e.Claim()] = []sighting{{e.Time, e.Late}}
+			case e.Kind != history.Refused && len(seen[e.Claim()]) > 0:
+				list[i].Granted, list[i].GrantedLate = bestTime(seen[e.Claim()])
+			}
+		}
+	}
+}
+
+// sighting is when one member saw an event.
+type sighting struct {
+	time time.Time
+	late bool
+}
+
+// bestTime returns the time of an event that at least one member has seen: the earliest of the exact
+// times or, if there is none, of the upper bounds.
+func bestTime(seen []sighting) (_ time.Time, late bool) {
+	slices.SortFunc(seen, func(a, b sighting) int { return a.time.Compare(b.time) })
+	exact := slices.DeleteFunc(slices.Clone(seen), func(s sighting) bool { return s.late })
+	if len(exact) == 0 {
+		return seen[0].time, true
+	}
+	return exact[0].time, false
 }
 
 // firstPage returns the page with whose first span the result begins. Of those that go back as far as
@@ -104,7 +130,7 @@ func gaps(pages []history.Page, start history.Point, end time.Time) (found []his
 	return found
 }
 
-// events returns each event after a revision once, as the member saw it that saw it first.
+// events returns each event after a revision once, with its [bestTime].
 func events(pages []history.Page, after int64) []history.Event {
 	var all []history.Event
 	for _, p := range pages {
@@ -112,20 +138,17 @@ func events(pages []history.Page, after int64) []history.Event {
 	}
 	slices.SortStableFunc(all, order)
 	var merged []history.Event
-	for _, e := range all {
-		if e.Revision <= after {
-			continue
+	for len(all) > 0 {
+		e := all[0]
+		var seen []sighting
+		for ; len(all) > 0 && order(all[0], e) == 0; all = all[1:] {
+			seen = append(seen, sighting{all[0].Time, all[0].Late})
+			e.Owner = cmp.Or(e.Owner, all[0].Owner) // a member may have forgotten whose write was refused
 		}
-		if len(merged) == 0 || order(merged[len(merged)-1], e) != 0 {
+		if e.Revision > after {
+			e.Time, e.Late = bestTime(seen)
 			merged = append(merged, e)
-			continue
 		}
-		known := &merged[len(merged)-1]
-		owner := cmp.Or(known.Owner, e.Owner) // a member may have forgotten whose write was refused
-		if known.Late && !e.Late || known.Late == e.Late && e.Time.Before(known.Time) {
-			*known = e
-		}
-		known.Owner = owner
 	}
 	return merged
 }

@@ -78,3 +78,19 @@ func TestMerge(t *testing.T) {
 		}
 	}
 }
+
+func TestTimeOfAGrant(t *testing.T) {
+	page := func(granted int64, late bool) history.Page {
+		holder := history.Event{Kind: history.Held, Granted: second(granted), GrantedLate: late}
+		return history.Page{Spans: []history.Span{span(10, 90)}, Holders: []history.Event{holder}, Complete: true}
+	}
+	for want, pages := range map[string][]history.Page{
+		"5, late: false": {page(8, true), page(5, false)},
+		"7, late: true":  {page(8, true), page(7, true)},
+	} {
+		h := Merge(history.Request{Since: second(10)}, pages, second(90)).Holders[0]
+		if got := fmt.Sprintf("%d, late: %t", h.Granted.Unix(), h.GrantedLate); got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+}

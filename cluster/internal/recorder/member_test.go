@@ -200,7 +200,7 @@ func TestRestartAndTornLine(t *testing.T) {
 	before := moment()
 	first := hold(t, c, "a", "ann")
 	await(t, c, client.HistoryQuery{}, "granted a ann")
-	hold(t, c, "b", "bob")
+	second := hold(t, c, "b", "bob")
 	await(t, c, client.HistoryQuery{}, "granted a ann", "granted b bob")
 
 	members.Stop(0)
@@ -215,7 +215,17 @@ func TestRestartAndTornLine(t *testing.T) {
 		t.Errorf("got %+v, want it to be late: it was recorded again after the restart", h.Events[1])
 	}
 	await(t, c, at(before))
-	await(t, c, at(moment()), "held b bob")
+
+	// The time of that grant stays an upper bound, also in the next segment.
+	members.Stop(0)
+	members.Restart(0)
+	holder := await(t, c, at(moment()), "held b bob").Holders[0]
+	since := moment()
+	require.NoError(t, c.ReleaseHold(t.Context(), second.HoldID))
+	end := await(t, c, client.HistoryQuery{Since: since}, "held b bob", "released b bob").Events[0]
+	if !holder.GrantedLate || !end.GrantedLate {
+		t.Errorf("got %+v and %+v, want both to say that the grant was late", holder, end)
+	}
 }
 
 func TestMembersFillEachOthersGaps(t *testing.T) {

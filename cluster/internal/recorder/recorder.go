@@ -188,10 +188,7 @@ func (r *Recorder) poll(ctx context.Context, t *tracker, w *writer) error {
 			return nil // etcd is replacing its database with a snapshot
 		}
 		now := time.Now()
-		events := t.apply(changes, now)
-		for i, e := range events {
-			events[i].Late = e.Revision <= r.backlogEnd || now.Sub(r.current) > maxLag
-		}
+		events := t.apply(changes, now, func(revision int64) bool { return revision <= r.backlogEnd || now.Sub(r.current) > maxLag })
 		if err := w.append(events, history.Point{Revision: through, Time: now}); err != nil {
 			return err
 		}

@@ -84,6 +84,9 @@ func appendLine(b []byte, e history.Event) []byte {
 	if !e.Granted.IsZero() {
 		b = append(appendTime(append(b, `,"granted":"`...), e.Granted), '"')
 	}
+	if e.GrantedLate {
+		b = append(b, `,"granted_late":true`...)
+	}
 	if e.Waiting {
 		b = append(b, `,"waiting":true`...)
 	}

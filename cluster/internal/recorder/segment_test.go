@@ -19,7 +19,7 @@ func TestLinesAreJSON(t *testing.T) {
 	for _, text := range []string{"a<b", `a<"b\`, "a<ü\u2028", "a<\n\x00" + `,"lock":"b"`} {
 		want := history.Event{
 			Time: at, Revision: 1 << 52, Kind: history.Broken, Late: true, Namespace: text, Lock: text, Mode: keys.Shared, Token: 7,
-			Owner: text, Granted: at.Add(-time.Hour), Waiting: true, User: text, By: text, Reason: text,
+			Owner: text, Granted: at.Add(-time.Hour), GrantedLate: true, Waiting: true, User: text, By: text, Reason: text,
 		}
 		written := appendLine(nil, want)
 		var got history.Event
@@ -64,6 +64,8 @@ func del(revision int64, key string) change {
 	return c
 }
 
+func neverLate(int64) bool { return false }
+
 func TestTracker(t *testing.T) {
 	events := newTracker(nil, nil).apply([]change{
 		put(2, "lock/a/@/1", ""), put(3, "lock/a/@/2", ""), put(4, "lock/a/@/3", ""),
@@ -74,7 +76,7 @@ func TestTracker(t *testing.T) {
 		del(12, "semaphore/s/@/1"),
 		del(13, "semaphore/s/@/2"),
 		put(14, "kv/a/@/lock/b/@/1", ""), // a record
-	}, time.Now())
+	}, time.Now(), neverLate)
 	var got []string
 	for _, e := range events {
 		got = append(got, fmt.Sprintf("%d %s %v", e.Revision, e.Kind, e.Token))
@@ -93,7 +95,7 @@ func BenchmarkPair(b *testing.B) {
 	for revision := int64(2); b.Loop(); revision += 2 {
 		const key, seal = "lock/busy/7/@/0-1", "lock/busy/7/@seal/0/1"
 		changes := []change{put(revision, seal, ""), put(revision, key, claim), put(revision+1, seal, ""), del(revision+1, key)}
-		for _, e := range t.apply(changes, time.Now()) {
+		for _, e := range t.apply(changes, time.Now(), neverLate) {
 			lines = appendLine(lines[:0], e)
 		}
 	}

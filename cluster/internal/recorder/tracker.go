@@ -38,7 +38,8 @@ func (h holders) apply(e history.Event) {
 	case e.Kind == history.Held:
 		h[idOf(e)] = e
 	case e.Kind == history.Granted:
-		e.Kind, e.Granted, e.Late = history.Held, e.Time, false
+		e.Granted, e.GrantedLate = e.Time, e.Late
+		e.Kind, e.Late = history.Held, false
 		h[idOf(e)] = e
 	case e.Kind.Ends():
 		delete(h, idOf(e))
@@ -71,21 +72,22 @@ func newTracker(state []change, known holders) *tracker {
 			t.held.apply(e)
 		}
 	}
-	t.applyRevision(nil, state, time.Time{}) // when the others were granted is not known
+	t.applyRevision(nil, state, time.Time{}, false) // when the others were granted is not known
 	return t
 }
 
 func (t *tracker) holders() []history.Event { return t.held.sorted() }
 
-// apply applies the changes of whole revisions, and returns their events.
-func (t *tracker) apply(changes []change, now time.Time) []history.Event {
+// apply applies the changes of whole revisions, and returns their events. late reports whether
+// a revision may be much older than now.
+func (t *tracker) apply(changes []change, now time.Time, late func(revision int64) bool) []history.Event {
 	events := make([]history.Event, 0, len(changes)/2)
 	for len(changes) > 0 {
 		n := 1
 		for n < len(changes) && changes[n].revision == changes[0].revision {
 			n++
 		}
-		events = t.applyRevision(events, changes[:n], now)
+		events = t.applyRevision(events, changes[:n], now, late(changes[0].revision))
 		changes = changes[n:]
 	}
 	return events
@@ -93,9 +95,9 @@ func (t *tracker) apply(changes []change, now time.Time) []history.Event {
 
 // applyRevision appends the events of one revision. All claims end before any is granted: a waiter that
 // is deleted together with the holder has never held.
-func (t *tracker) applyRevision(events []history.Event, changes []change, now time.Time) []history.Event {
+func (t *tracker) applyRevision(events []history.Event, changes []change, now time.Time, late bool) []history.Event {
 	emit := func(e history.Event) {
-		e.Time = now
+		e.Time, e.Late = now, late
 		t.held.apply(e)
 		events = append(events, e)
 	}
@@ -148,7 +150,8 @@ func (t *tracker) remove(c change, from *evidence) (_ history.Event, ok bool) {
 	}
 	e := c.event(history.Broken, claim)
 	holder, held := t.held[idOf(e)]
-	e.Granted, e.Waiting = holder.Granted, !held
+	e.Granted, e.GrantedLate = holder.Granted, holder.GrantedLate
+	e.Waiting = !held
 
 	record, recorded := from.breaks[idOf(e)]
 	switch sealPut, sealDeleted := from.seals.Of(c.Space, claim, c.revision); {

@@ -184,7 +184,8 @@ func (r historyResult) Table(w io.Writer) {
 	for _, warning := range warnings {
 		output.Row(w, "! "+warning)
 	}
-	if slices.ContainsFunc(r.Events, func(e history.Event) bool { return e.Late }) {
+	if slices.ContainsFunc(r.Events, func(e history.Event) bool { return e.Late }) ||
+		instant && slices.ContainsFunc(r.Holders, func(e history.Event) bool { return e.GrantedLate }) {
 		output.Row(w, `"<" marks what happened at some time before: the members saw it only later.`)
 	}
 	if !instant {
@@ -246,6 +247,9 @@ func (r historyResult) writeHolders(w io.Writer) {
 		if !h.Granted.IsZero() {
 			granted = r.format(h.Granted, time.DateTime)
 		}
+		if h.GrantedLate {
+			granted = "<" + granted
+		}
 		row(nil, output.Visible(h.Lock), h.Token.String(), output.VisibleOr(h.Owner, "?"), string(h.Mode), granted)
 	}
 }
@@ -284,7 +288,7 @@ func (r historyResult) writeEvents(w io.Writer) {
 		case e.Late:
 			at = "<" + at
 		case !e.Granted.IsZero():
-			held = heldFor(e.Time.Sub(e.Granted))
+			held = heldFor(e)
 		}
 		rest := []string{held}
 		if e.Kind == history.Broken {
@@ -322,8 +326,12 @@ func (r historyResult) rowWriter(w io.Writer, events []history.Event) func(befor
 }
 
 // heldFor formats how long a claim has held, no more precisely than the history knows it.
-func heldFor(d time.Duration) string {
-	if d < time.Second {
+func heldFor(e history.Event) string {
+	d := e.Time.Sub(e.Granted)
+	switch {
+	case e.GrantedLate:
+		return ">" + max(d, 0).Truncate(time.Second).String()
+	case d < time.Second:
 		return "<1s"
 	}
 	return d.Round(time.Second).String()

@@ -101,21 +101,25 @@ func TestHistoryAt80Columns(t *testing.T) {
 		Events: []history.Event{
 			broken,
 			{Time: at(9), Late: true, Kind: history.Granted, Lock: "billing", Mode: keys.Exclusive, Token: token + 4, Owner: "ci-runner-9:17"},
+			{Time: at(11), Kind: history.Released, Token: token + 4, Owner: "ci-runner-9:17", Granted: at(9), GrantedLate: true},
 		},
 		Gaps:       []history.Gap{{From: at(6), To: at(8)}},
 		Unanswered: []string{"m2"},
 	}}
 	instant := period
 	instant.query, instant.Events = client.HistoryQuery{Since: at(7), Until: at(7)}, nil
+	holder.GrantedLate = true
+	instant.Holders = []history.Event{holder}
 
 	for want, result := range map[string]historyResult{
 		`History of billing on 2026-12-25 (CET):
 
-TIME       EVENT    TOKEN             OWNER             HELD FOR
-14:00:00   held     1798261091234567  ci-runner-7:4242  2h0m0s
-14:05:00   broken   1798261091234567  ci-runner-7:4242  2h5m0s
+TIME       EVENT     TOKEN             OWNER             HELD FOR
+14:00:00   held      1798261091234567  ci-runner-7:4242  2h0m0s
+14:05:00   broken    1798261091234567  ci-runner-7:4242  2h5m0s
   broken by user alice (laptop:77): "hangs since noon"
-<14:09:00  granted  1798261091234571  ci-runner-9:17
+<14:09:00  granted   1798261091234571  ci-runner-9:17
+14:11:00   released  1798261091234571  ci-runner-9:17    >2m0s
 
 ! No record from 2026-12-25 14:06:00 to 2026-12-25 14:08:00.
 ! No answer from m2; this is what the other members know.
@@ -126,10 +130,11 @@ Writes refused by other fences (SQL, Redis, files, services) are not recorded.
 These held before the gap:
 
 LOCK      TOKEN              OWNER              GRANTED
-billing   1798261091234567   ci-runner-7:4242   2026-12-25 12:00:00
+billing   1798261091234567   ci-runner-7:4242   <2026-12-25 12:00:00
 
 ! No record from 2026-12-25 14:06:00 to 2026-12-25 14:08:00.
 ! No answer from m2; this is what the other members know.
+"<" marks what happened at some time before: the members saw it only later.
 `: instant,
 	} {
 		var rows strings.Builder
