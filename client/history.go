@@ -51,7 +51,7 @@ type History struct {
 	Holders     []history.Event
 	MoreHolders bool
 
-	Events []history.Event // the oldest first
+	Events []history.Event // the oldest first; after a gap, those of the Kind history.Held say who held then
 
 	// Gaps are the periods, the oldest first, that no member which has answered has recorded. Claims may
 	// have been granted, or have ended, in them. The last one reaches to the end of the period if no such

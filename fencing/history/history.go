@@ -26,7 +26,7 @@ const (
 	Ended    Kind = "ended"    // the store does not show how: another tool has deleted it, or the store was full
 	Refused  Kind = "refused"  // fencelock's store has refused a write with the token
 
-	// Held is no change: it names a holder at the beginning of a period or a file.
+	// Held is no change: it names a holder at the beginning of a period or a file, or after a gap.
 	Held Kind = "held"
 )
 

@@ -35,6 +35,8 @@ type Point struct {
 type Span struct {
 	From Point `json:"from"`
 	To   Point `json:"to"`
+
+	Holders []Event `json:"holders,omitempty"` // at From, if there is a gap between the previous span and this one
 }
 
 // Page is a member's answer to a [Request].
@@ -44,7 +46,7 @@ type Page struct {
 
 	Spans       []Span  `json:"spans"`                  // the oldest first; none if the member knows nothing of the period
 	Holders     []Event `json:"holders"`                // at the beginning of the first span
-	MoreHolders bool    `json:"more_holders,omitempty"` // some were left out
+	MoreHolders bool    `json:"more_holders,omitempty"` // some were left out, here or in a span
 	Events      []Event `json:"events"`                 // in all spans, the oldest first
 
 	Cut      bool `json:"cut,omitempty"`      // the page is full, or took long: another request can go further back

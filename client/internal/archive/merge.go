@@ -37,8 +37,10 @@ func Merge(req history.Request, pages []history.Page, now time.Time) Merged {
 	default:
 		m.Gaps = []history.Gap{{To: start.Time}}
 	}
-	m.Gaps = append(m.Gaps, gaps(pages, start, end)...)
-	m.Events = events(pages, start.Revision)
+	later, heldAfter := gaps(pages, start, end)
+	m.Gaps = append(m.Gaps, later...)
+	m.Events = append(events(pages, start.Revision), heldAfter...)
+	slices.SortStableFunc(m.Events, order)
 	m.dateGrants(pages)
 	return m
 }
@@ -104,9 +106,9 @@ func firstPage(req history.Request, pages []history.Page) history.Page {
 	})
 }
 
-// gaps returns the periods between start and end that no span covers, by revision or by time. A span
-// ends with its last event, but its member may have watched for longer.
-func gaps(pages []history.Page, start history.Point, end time.Time) (found []history.Gap) {
+// gaps returns the periods between start and end that no span covers, by revision or by time, and who
+// held after them. A span ends with its last event, but its member may have watched for longer.
+func gaps(pages []history.Page, start history.Point, end time.Time) (found []history.Gap, heldAfter []history.Event) {
 	var spans []history.Span
 	complete := false
 	for _, p := range pages {
@@ -118,6 +120,7 @@ func gaps(pages []history.Page, start history.Point, end time.Time) (found []his
 	for _, s := range spans {
 		if s.From.Revision > covered.Revision && s.From.Time.After(covered.Time) {
 			found = append(found, history.Gap{From: covered.Time, To: s.From.Time})
+			heldAfter = append(heldAfter, s.Holders...)
 		}
 		covered.Revision = max(covered.Revision, s.To.Revision)
 		if s.To.Time.After(covered.Time) {
@@ -127,7 +130,7 @@ func gaps(pages []history.Page, start history.Point, end time.Time) (found []his
 	if !complete {
 		found = append(found, history.Gap{From: earlier(covered.Time, end), To: end})
 	}
-	return found
+	return found, heldAfter
 }
 
 // events returns each event after a revision once, with its [bestTime].

@@ -254,7 +254,7 @@ func TestMembersFillEachOthersGaps(t *testing.T) {
 	// Alone, and without a quorum, the member says what it does not know: the time when it was stopped, and now.
 	members.Kill(1)
 	members.Kill(2)
-	h := await(t, one, client.HistoryQuery{}, "granted a ann", "released a bob", "gap", "gap")
+	h := await(t, one, client.HistoryQuery{}, "granted a ann", "held a bob", "released a bob", "gap", "gap")
 	if gap := h.Gaps[0]; !slices.Equal(h.Unanswered, []string{"m1", "m2"}) || gap.From.After(during) || gap.To.Before(during) {
 		t.Errorf("got no answer from %q and the gap %v, want m1 and m2, and %v in the gap", h.Unanswered, gap, during)
 	}

@@ -147,6 +147,16 @@ func read(ctx context.Context, dir string, req history.Request, s selection, liv
 
 	var page history.Page
 	var oldest part
+	oldestHolders := func() []history.Event {
+		list := oldest.holders.sorted()
+		if len(list) > history.MaxPage {
+			list, page.MoreHolders = list[:history.MaxPage], true
+		}
+		for i := range list {
+			list[i].Time, list[i].Revision = oldest.span.From.Time, oldest.span.From.Revision
+		}
+		return list
+	}
 	searched, decoded := 0, 0
 	for _, seg := range slices.Backward(all) {
 		if searched >= maxSearched || decoded >= maxDecoded {
@@ -175,6 +185,8 @@ func read(ctx context.Context, dir string, req history.Request, s selection, liv
 			if page.Complete && !req.Until.IsZero() {
 				p.span.To.Time = req.Until
 			}
+		} else if p.span.To.Revision < oldest.span.From.Revision {
+			page.Spans[0].Holders = oldestHolders()
 		}
 
 		page.Cut = p.keepNewest(req.Limit - len(page.Events))
@@ -186,12 +198,6 @@ func read(ctx context.Context, dir string, req history.Request, s selection, liv
 		}
 	}
 
-	page.Holders = oldest.holders.sorted()
-	if len(page.Holders) > history.MaxPage {
-		page.Holders, page.MoreHolders = page.Holders[:history.MaxPage], true
-	}
-	for i := range page.Holders {
-		page.Holders[i].Time, page.Holders[i].Revision = oldest.span.From.Time, oldest.span.From.Revision
-	}
+	page.Holders = oldestHolders()
 	return page, nil
 }

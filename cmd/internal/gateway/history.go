@@ -26,7 +26,7 @@ type historyPage struct {
 	Since       time.Time       `json:"since,omitzero" doc:"The beginning of the period that this page describes."`
 	Holders     []history.Event `json:"holders" doc:"Who held at since or, if that is in a gap, when the gap began."`
 	MoreHolders bool            `json:"more_holders,omitempty" doc:"There were more than 10,000 holders."`
-	Events      []history.Event `json:"events" doc:"Kinds: granted, released, expired, broken, ended and refused."`
+	Events      []history.Event `json:"events" doc:"Kinds: granted, released, expired, broken, ended and refused; held for who held after a gap."`
 	Gaps        []history.Gap   `json:"gaps" doc:"Periods of which events may be missing."`
 	Unanswered  []string        `json:"unanswered" doc:"The members that gave no answer. They may know more about the gaps."`
 	Next        string          `json:"next,omitempty" doc:"The cursor for the page with the earlier events. Absent on the last page."`

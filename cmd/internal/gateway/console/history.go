@@ -196,13 +196,7 @@ func rowOf(e history.Event, now time.Time) eventRow {
 		details = append(details, "held for "+longDuration(e.Time.Sub(e.Granted)))
 	}
 	switch e.Kind {
-	case history.Held:
-		row.Time = "unknown"
-		if !e.Granted.IsZero() {
-			row.Time = clock(e.Granted, now)
-		}
-		fallthrough
-	case history.Granted:
+	case history.Held, history.Granted:
 		details = append(details, map[keys.Mode]string{keys.Shared: "shared", keys.Permit: "a permit"}[e.Mode])
 	case history.Broken:
 		if e.Waiting {

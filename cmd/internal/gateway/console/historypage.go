@@ -139,7 +139,12 @@ func (p *historyPage) query(period option) (client.HistoryQuery, error) {
 func (p *historyPage) describeMoment(moment *past, q client.HistoryQuery, now time.Time) {
 	p.Held = &eventList{ShowLocks: q.Name == "", More: max(len(moment.Holders)-maxRows, 0)}
 	for _, h := range moment.Holders[:len(moment.Holders)-p.Held.More] {
-		p.Held.Rows = append(p.Held.Rows, rowOf(h, now))
+		row := rowOf(h, now)
+		row.Time = "unknown"
+		if !h.Granted.IsZero() {
+			row.Time = eventTime(history.Event{Time: h.Granted, Late: h.GrantedLate}, now)
+		}
+		p.Held.Rows = append(p.Held.Rows, row)
 	}
 	at := "At " + clock(q.Until, now) + ", "
 	switch n := len(moment.Holders); {
