@@ -3,8 +3,8 @@
 // read it with client.Client.History.
 //
 // Every member derives the same events from the same revisions of the store, and adds the time at
-// which it saw them. Revisions therefore order and identify events; times only select them. A
-// member's time is never earlier than the event, so of several the earliest is the best.
+// which it saw them. Revisions therefore order and identify events; times only select them. Of
+// several members' times, readers take the median.
 package history
 
 import (

@@ -78,24 +78,30 @@ type sighting struct {
 	late bool
 }
 
-// bestTime returns the time of an event that at least one member has seen: the earliest of the exact
-// times or, if there is none, of the upper bounds.
+// bestTime returns the time of an event that at least one member has seen: the median of the exact
+// times, so that one wrong clock of three does not count, or else the earliest upper bound.
 func bestTime(seen []sighting) (_ time.Time, late bool) {
 	slices.SortFunc(seen, func(a, b sighting) int { return a.time.Compare(b.time) })
 	exact := slices.DeleteFunc(slices.Clone(seen), func(s sighting) bool { return s.late })
 	if len(exact) == 0 {
 		return seen[0].time, true
 	}
-	return exact[0].time, false
+	return exact[(len(exact)-1)/2].time, false
 }
 
 // firstPage returns the page with whose first span the result begins. Of those that go back as far as
 // they should, that is the one that begins last: a member that was catching up takes older events for part of
 // the period, and before a page that is cut, its member may know more. Otherwise it is the one that begins first.
+// If at least three members know who held at an instant, the median decides, as in [bestTime].
 func firstPage(req history.Request, pages []history.Page) history.Page {
 	reaching := slices.DeleteFunc(slices.Clone(pages), func(p history.Page) bool {
 		return !p.Cut && p.Spans[0].From.Time.After(req.Since)
 	})
+	sure := slices.DeleteFunc(slices.Clone(reaching), func(p history.Page) bool { return !p.Complete })
+	if len(sure) >= 3 && !req.Until.IsZero() && req.Until.Equal(req.Since) && req.Through == 0 {
+		slices.SortStableFunc(sure, func(a, b history.Page) int { return cmp.Compare(a.Spans[0].From.Revision, b.Spans[0].From.Revision) })
+		return sure[len(sure)/2]
+	}
 	direction := 1
 	if len(reaching) > 0 {
 		pages, direction = reaching, -1

@@ -41,8 +41,12 @@ func TestHistoryOfAnIncident(t *testing.T) {
 	require.NoError(t, err)
 	token := hung.Token.String()
 	awaitHistory(t, anyone, `granted +`+token, "shop/billing")
-	hanging := time.Now().Format(time.RFC3339Nano)
-	awaitHistory(t, anyone, `^Holders of [^!]*$`, "shop/billing", "--at", hanging)
+	var hanging string
+	require.Eventually(t, clitest.Timeout, 100*time.Millisecond, "a time by which most members have seen the grant", func() bool {
+		hanging = time.Now().Format(time.RFC3339Nano)
+		shown := anyone.Run("history", "shop/billing", "--at", hanging).Stdout
+		return strings.HasPrefix(shown, "Holders of") && !strings.Contains(shown, "!")
+	})
 
 	operator := admin.New(admin.Config{Etcd: members.Client(t), Timeout: clitest.Timeout})
 	space, _ := keys.NewSpace("")
