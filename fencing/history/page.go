@@ -49,6 +49,8 @@ type Page struct {
 	MoreHolders bool    `json:"more_holders,omitempty"` // some were left out, here or in a span
 	Events      []Event `json:"events"`                 // in all spans, the oldest first
 
+	Begins time.Time `json:"begins,omitzero"` // when the member's whole record begins; zero if it has none
+
 	Cut      bool `json:"cut,omitempty"`      // the page is full, or took long: another request can go further back
 	Complete bool `json:"complete,omitempty"` // nothing has happened between the last span and the end of the period
 }

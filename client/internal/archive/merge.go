@@ -21,8 +21,15 @@ type Merged struct {
 // Merge unites the members' answers to a request. The result does not depend on their order.
 func Merge(req history.Request, pages []history.Page, now time.Time) Merged {
 	end := cmp.Or(req.Until, now)
+	var begins time.Time
+	for _, p := range pages {
+		begins = earlier(begins, p.Begins)
+	}
 	pages = slices.DeleteFunc(slices.Clone(pages), func(p history.Page) bool { return len(p.Spans) == 0 })
 	if len(pages) == 0 {
+		if begins.After(end) {
+			end = begins
+		}
 		return Merged{Start: history.Point{Time: req.Since}, Gaps: []history.Gap{{To: end}}}
 	}
 	slices.SortFunc(pages, func(a, b history.Page) int { return cmp.Compare(a.Member, b.Member) })

@@ -288,7 +288,10 @@ func TestTokenFloorBeginsTheHistory(t *testing.T) {
 	members := start(t, 1, func(cfg *cluster.Config) { cfg.TokenFloor = cluster.FloorNow })
 	c := connect(t, client.Config{}, members.Endpoints()...)
 	hold(t, c, "a", "ann")
-	await(t, c, client.HistoryQuery{}, "granted a ann", "no record before")
+	begins := await(t, c, client.HistoryQuery{}, "granted a ann", "no record before").Gaps[0].To
+	if got := await(t, c, at(begins.Add(-time.Hour)), "no record before").Gaps[0].To; !got.Equal(begins) {
+		t.Errorf("an hour earlier: got no record before %v, want %v", got, begins)
+	}
 }
 
 func TestSizeLimitAndPages(t *testing.T) {

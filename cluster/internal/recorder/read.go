@@ -137,6 +137,10 @@ func read(ctx context.Context, dir string, req history.Request, s selection, liv
 	if err != nil {
 		return history.Page{}, err
 	}
+	var page history.Page
+	if len(all) > 0 {
+		page.Begins = all[0].Time
+	}
 	if live != nil {
 		s.recorded = live.revision
 	}
@@ -145,7 +149,6 @@ func read(ctx context.Context, dir string, req history.Request, s selection, liv
 			live != nil && seg.compare(live.segment) > 0
 	})
 
-	var page history.Page
 	var oldest part
 	oldestHolders := func() []history.Event {
 		list := oldest.holders.sorted()

@@ -16,6 +16,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing/history"
 	"github.com/fencelock/fencelock/fencing/keys"
@@ -63,6 +64,7 @@ a line of its own.`,
 				if err != nil {
 					return err
 				}
+				slices.SortStableFunc(h.Holders, func(a, b history.Event) int { return diagnose.CompareNames(a.Lock, b.Lock) })
 				result := historyResult{History: h, query: q, zone: time.Local}
 				if cfg.Output == "table" {
 					return a.Print(cfg.Output, result)
