@@ -20,8 +20,8 @@ type Kind string
 // The kinds of events.
 const (
 	Granted  Kind = "granted"  // the claim holds from now on
-	Released Kind = "released" // its owner has given it up, or closed its session
-	Expired  Kind = "expired"  // it has ended with its lease
+	Released Kind = "released" // by its owner, or by anybody with its sequencer; the history does not say who
+	Expired  Kind = "expired"  // its lease has run out, or somebody has revoked it
 	Broken   Kind = "broken"   // somebody has taken it away, and left a record of that
 	Ended    Kind = "ended"    // the store does not show how: another tool has deleted it, or the store was full
 	Refused  Kind = "refused"  // fencelock's store has refused a write with the token
@@ -49,11 +49,13 @@ type Event struct {
 	Granted     time.Time `json:"granted,omitzero"`
 	GrantedLate bool      `json:"granted_late,omitempty"` // the grant was Late: it happened at Granted or any time before
 
+	// Reason is why a hold was taken, for Granted and Held, or why the claim was Broken.
+	Reason string `json:"reason,omitempty"`
+
 	// The rest is set only for Broken.
 	Waiting bool   `json:"waiting,omitempty"` // the claim did not hold yet
 	User    string `json:"user,omitempty"`    // who broke it, as authenticated; empty if the cluster has no users
 	By      string `json:"by,omitempty"`      // who broke it, in the breaker's own words
-	Reason  string `json:"reason,omitempty"`
 }
 
 // ClaimID identifies a claim within a namespace.

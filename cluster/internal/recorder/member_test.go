@@ -143,6 +143,10 @@ func TestKindsOfEvents(t *testing.T) {
 	require.NoError(t, c.CloseDetached(ctx, detached))
 	want("http", "granted http ann", "released http ann")
 
+	explained := must(c.AcquireHold(ctx, client.HoldRequest{Name: "why", TTL: time.Hour, Reason: "migration"}))(t)
+	require.NoError(t, c.ReleaseHold(ctx, explained.HoldID))
+	want("why", "granted why ann migration", "released why ann")
+
 	expiring := hold(t, c, "expired", "bob")
 	must(etcd.Revoke(ctx, clientv3.LeaseID(must(c.Inspect(ctx, "expired"))(t).Holders[0].Lease)))(t)
 	hold(t, c, "expired", "cy")

@@ -126,6 +126,7 @@ func (t *tracker) applyRevision(events []history.Event, changes []change, now ti
 			queue := c.queue()
 			for _, claim := range t.queues.Grant(queue, keys.Rule{Semaphore: c.Type != keys.ClaimKey, Limit: t.limits[queue]}) {
 				e := c.event(history.Granted, claim)
+				e.Reason = claim.Reason
 				if _, already := t.held[idOf(e)]; !already {
 					emit(e)
 				}
@@ -207,7 +208,7 @@ func (c change) queue() string {
 // claim returns the claim that was put, with no more of its value than the history needs.
 func (c change) claim() keys.Claim {
 	whole := keys.DecodeClaim(c.value)
-	value := keys.ClaimValue{Owner: keys.Abridge(whole.Owner), Mode: whole.Mode, Seal: whole.Seal}
+	value := keys.ClaimValue{Owner: keys.Abridge(whole.Owner), Reason: keys.Abridge(whole.Reason), Mode: whole.Mode, Seal: whole.Seal}
 	if c.Type == keys.PermitKey {
 		value.Mode = keys.Permit
 	}

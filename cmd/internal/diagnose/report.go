@@ -6,7 +6,6 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/keys/waitgraph"
 )
 
@@ -108,8 +107,9 @@ func (r *Report) checkClaims(contended bool) {
 		case h.Stale():
 			r.addf("%s", r.describeStale(h))
 		case h.State == Alive && h.Manual():
-			r.addf("%s holds the lock without a process, for %d s more unless it is renewed: %s; to release it, run: %s",
-				h.Who(), h.Left, Visible(h.Reason), releaseCommand(h))
+			r.addf("%s holds the lock without a process, for %d s more unless it is renewed: %s; "+
+				"to take it away, run: %s --reason TEXT",
+				h.Who(), h.Left, Visible(h.Reason), breakCommand(h))
 		case h.State == Alive && contended:
 			r.addf("%s is renewing its session, so its process is running; "+
 				"others wait until it releases the lock, or somebody breaks it", h.Who())
@@ -151,12 +151,4 @@ func (r *Report) addChain(chain []waitgraph.Wait) {
 
 func breakCommand(c Claim) string {
 	return fmt.Sprintf("fencelock break %s --token %v", Visible(c.Lock), c.Token)
-}
-
-func releaseCommand(c Claim) string {
-	id := client.HoldID{Sequencer: fencing.Sequencer{Lock: c.Lock, Token: c.Token}}
-	if c.Mode == string(keys.Shared) {
-		id.Mode = keys.Shared
-	}
-	return "fencelock release " + id.String()
 }

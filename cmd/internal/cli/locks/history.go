@@ -38,11 +38,13 @@ func NewHistoryCommand(a *app.App) *cobra.Command {
 of all. Members keep it for 30 days by default, and it needs no quorum.
 
   granted    the owner holds the lock from then on
-  released   the owner gave it up
-  expired    its TTL ran out
+  released   by the owner, or by anybody with its sequencer
+  expired    its TTL ran out, or somebody revoked its lease
   broken     somebody took it away; the line says who and why
   ended      it is gone: another tool deleted it, or the store was full
   refused    fencelock's store refused a write with this token
+
+Only "broken" says who did it. The name on every line is that of the lock's owner.
 
 A TIME is "2026-12-25 14:05", "14:05" or "2026-12-25" in this machine's time zone,
 RFC 3339, or a time ago such as 90m or 3d. With "-o json" each event is an object on
@@ -295,6 +297,8 @@ func (r historyResult) writeEvents(w io.Writer) {
 		rest := []string{held}
 		if e.Kind == history.Broken {
 			rest = append(rest, breakNote(e))
+		} else if e.Reason != "" {
+			rest = append(rest, fmt.Sprintf("reason: %q", e.Reason))
 		}
 		row([]string{at, string(e.Kind)}, output.Visible(e.Lock), e.Token.String(), output.VisibleOr(e.Owner, "?"), string(e.Mode), rest...)
 	}

@@ -145,7 +145,8 @@ type eventRow struct {
 	Kind               history.Kind // empty for a gap
 	Lock               lock
 	Detail             string
-	By, Reason         string // of a break
+	By                 string // of a break
+	Reason             string // of a break or a hold
 }
 
 // list returns the newest events that keep accepts, up to limit, and the gaps among them.
