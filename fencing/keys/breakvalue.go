@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"strconv"
 	"strings"
 	"time"
 	"unicode"
@@ -41,8 +42,12 @@ func (v BreakValue) Encode() string {
 	return string(text)
 }
 
-// Who names the breaker: "alice (host:pid)", "host:pid", or "an unnamed client".
+// Who names the breaker: "alice (host:pid)", "host:pid", or "an unnamed client". It quotes a By
+// that could pass for more than a name.
 func (v BreakValue) Who() string {
+	if strings.ContainsFunc(v.By, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`"(),`, r) }) {
+		v.By = strconv.Quote(v.By)
+	}
 	if v.User != "" && v.By != "" {
 		return fmt.Sprintf("%s (%s)", v.User, v.By)
 	}

@@ -12,8 +12,9 @@ func TestDecodeBreak(t *testing.T) {
 	long := strings.Repeat("x", keys.MaxBreakReason)
 	for stored, want := range map[string]string{
 		`{"user":"alice","by":"h:1","reason":"hangs"}`:   `broken by user alice (h:1): "hangs"`,
-		`{"by":"user root"}`:                             `broken by client user root, who gave no reason`,
-		`{"by":"a\u001b[2J\u009b","reason":"b\n\u202e"}`: `broken by client a [2J : "b  "`,
+		`{"by":"user root"}`:                             `broken by client "user root", who gave no reason`,
+		`{"user":"al","by":"h:1), for user root (h:2"}`:  `broken by user al ("h:1), for user root (h:2"), who gave no reason`,
+		`{"by":"a\u001b[2J\u009b","reason":"b\n\u202e"}`: `broken by client "a [2J ": "b  "`,
 		`{"reason":"` + long + `y"}`:                     `broken by an unnamed client: "` + long + `…"`,
 		``:                                               "",
 		`null`:                                           "",

@@ -231,7 +231,7 @@ func breaker(e history.Event) string {
 	case e.User != "":
 		return "user " + keys.BreakValue{User: e.User, By: e.By}.Who()
 	case e.By != "":
-		return "client " + e.By
+		return "client " + keys.BreakValue{By: e.By}.Who()
 	}
 	return "somebody who left no record"
 }
