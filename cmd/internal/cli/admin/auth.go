@@ -78,7 +78,7 @@ take it back, run "fencelock auth role revoke USER.locks --prefix PREFIX/".
 			if err := op.cluster.Grant(ctx, user, op.space, prefix, accessOf(readOnly), ask); err != nil {
 				return err
 			}
-			return op.printPrefixes(ctx, user)
+			return op.printPrefixes(ctx, a, user)
 		}),
 	}
 	addPrefixFlag(cmd, &prefix)
@@ -102,8 +102,9 @@ func addPrefixFlag(cmd *cobra.Command, prefix *string) {
 	cmd.Flags().StringVar(prefix, "prefix", "", "prefix of the locks' names, ending with a slash: orders/")
 }
 
-// printPrefixes prints all prefixes that a user has through its roles.
-func (op operator) printPrefixes(ctx context.Context, name string) error {
+// printPrefixes prints all prefixes that a user has through its roles, and warns of those that only
+// seem to be read-only.
+func (op operator) printPrefixes(ctx context.Context, a *app.App, name string) error {
 	user, err := op.cluster.User(ctx, name)
 	if err != nil {
 		return err
@@ -120,6 +121,12 @@ func (op operator) printPrefixes(ctx context.Context, name string) error {
 		readable = append(readable, prefixes[admin.ReadOnly]...)
 		if len(others) > 0 || name == admin.Root {
 			more = `; it has other rights, too: see "fencelock auth role list"`
+		}
+	}
+	for _, prefix := range readable {
+		if i := slices.IndexFunc(writable, func(wider string) bool { return strings.HasPrefix(prefix, wider) }); i >= 0 {
+			a.Note(fmt.Sprintf("warning: rights add up: %s may still take, break and write under %s, through the right to %s",
+				name, output.Visible(prefix), output.Visible(writable[i])))
 		}
 	}
 	var rights []string

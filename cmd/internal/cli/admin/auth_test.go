@@ -355,3 +355,13 @@ func TestRightsEndWithTheirUser(t *testing.T) {
 	c.Run("auth", "user", "grant", "billing", "audit.locks").Want(t, app.ExitOK)
 	grant("orders/", "invoices/, logs/, orders/")
 }
+
+func TestReadOnlyBelowAWiderRightWarns(t *testing.T) {
+	c := clitest.At(clustertest.Start(t, 1).Endpoints()...)
+	c.Run("auth", "grant", "alice", "--prefix", "orders/", "--no-password").Want(t, app.ExitOK)
+	c.Run("auth", "grant", "alice", "--prefix", "logs/", "--read-only").Want(t, app.ExitOK) // without a warning
+	r := c.Run("auth", "grant", "alice", "--prefix", "orders/prod/", "--read-only")
+	if want := "may still take, break and write under orders/prod/"; r.Code != app.ExitOK || !strings.Contains(r.Stderr, want) {
+		t.Errorf("got code %d, %q; want success, and a warning that alice %s", r.Code, r.Stderr, want)
+	}
+}
