@@ -192,6 +192,8 @@ components:
         granted:
           format: date-time
           type: string
+        granted_late:
+          type: boolean
         kind:
           type: string
         late:
@@ -268,7 +270,7 @@ components:
       additionalProperties: false
       properties:
         events:
-          description: "Kinds: granted, released, expired, broken, ended and refused."
+          description: "Kinds: granted, released, expired, broken, ended and refused; held for who held after a gap."
           items:
             $ref: "#/components/schemas/Event"
           type:
