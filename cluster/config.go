@@ -42,7 +42,8 @@ type Config struct {
 
 	// TokenFloor makes a new cluster issue only higher tokens, for resources that
 	// remember an older cluster. It is at most MaxFloor, or FloorNow. Default 0: none. It
-	// must be the same on all members, and is ignored if there is data.
+	// must be the same on all members, and is ignored if there is data: the member then
+	// logs a warning if its tokens are below the floor.
 	TokenFloor int64
 
 	Heartbeat time.Duration // whole milliseconds; default 100 ms, as in etcd

@@ -8,6 +8,9 @@ import (
 	"testing"
 	"time"
 
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 )
@@ -45,6 +48,33 @@ func TestTokenFloorSingleNode(t *testing.T) {
 	cfg.TokenFloor = 6_000_000_000 // no effect, because there is data
 	if got := tokenOf(t, start(t, cfg)); got > floor+100 {
 		t.Errorf("after a restart with another floor: token %d, want just above %d", got, int64(floor))
+	}
+}
+
+func TestTokenFloorWarnsIfIgnored(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		name           string
+		first, restart int64
+		warnings       int
+	}{
+		{"now is added", 0, cluster.FloorNow, 1},
+		{"now is kept", cluster.FloorNow, cluster.FloorNow, 0},
+		{"a number is raised", 5_000, 6_000, 1},
+		{"a number is kept", 5_000, 5_000, 0},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			core, logs := observer.New(zap.WarnLevel)
+			cfg := single(t)
+			cfg.Logger = zap.New(core)
+			for _, floor := range []int64{tt.first, tt.restart} {
+				cfg.TokenFloor = floor
+				shut(t, start(t, cfg))
+			}
+			if got := logs.FilterMessageSnippet("--token-floor is ignored").Len(); got != tt.warnings {
+				t.Errorf("got %d warnings, want %d", got, tt.warnings)
+			}
+		})
 	}
 }
 

@@ -268,6 +268,7 @@ func (m *Member) serve() {
 
 	m.warnIfTwoVoters()
 	m.warnIfPeersBypassUsers()
+	m.warnIfBelowFloor()
 }
 
 func (m *Member) warnIfNoTLS() {
@@ -300,6 +301,24 @@ func (m *Member) warnIfPeersBypassUsers() {
 	if len(open) > 0 && !m.cfg.PeerTLS.files().Enabled() && m.node.Server.AuthStore().IsAuthEnabled() {
 		m.log.Warn("users are enabled, but the peer port has no TLS: anyone who can reach it can become root; "+
 			`let only members reach it, or use the peer certificates of "fencelock cert create"`, zap.Strings("listen", open))
+	}
+}
+
+// minClockFloor is 2001 in microseconds since 1970. A cluster that took its floor from a clock is above it,
+// and no cluster gets there by counting its writes.
+const minClockFloor = 1e15
+
+// warnIfBelowFloor warns if the token floor came too late to have an effect. A floor that the tokens
+// are above is no news: the command of the first start is also that of every restart.
+func (m *Member) warnIfBelowFloor() {
+	floor := m.cfg.TokenFloor
+	if floor == FloorNow {
+		floor = minClockFloor
+	}
+	if revision := m.Revision(); revision < floor {
+		m.log.Warn("--token-floor is ignored, and tokens are below it: it works on a cluster's first start only; "+
+			"to raise them, save a snapshot and restore it, or start with empty data directories if you need nothing in them",
+			zap.Int64("revision", revision))
 	}
 }
 
