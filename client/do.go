@@ -53,7 +53,8 @@ func (l *Lock) explainStale(ctx context.Context, err error) error {
 	if unknown != nil || int64(stale.Highest)-1 <= info.Revision { // a floor can be the next token
 		return err
 	}
-	return fmt.Errorf("lock %q: %w: it is at %v, and the cluster's tokens at %d. If the cluster is newer than the data, "+
-		"create it with --token-floor now; if that number was never issued, repair the fence",
+	return fmt.Errorf("lock %q: %w: it is at %v, and the cluster's tokens at %d. "+
+		"If fencelock's data was recreated, its tokens restarted: use --token-floor now, which works on its first start only. "+
+		"If that number was never issued, repair the fence",
 		l.Name(), ErrFenceAhead, stale.Highest, info.Revision)
 }

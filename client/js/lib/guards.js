@@ -86,8 +86,9 @@ async function explainStale(dialect, query, guard, cause) {
     if (highest && revision && BigInt(highest) > revision + 1n) {
       return new FenceError(
         `the fence of ${name} is at ${highest}, and the cluster's tokens at ${revision}, so ` +
-          "taking the lock again cannot help. If the cluster is newer than the database, create " +
-          "it with --token-floor now; if that number was never issued, repair the fence",
+          "taking the lock again cannot help. If fencelock's data was recreated, its tokens " +
+          "restarted: use --token-floor now, which works on its first start only. " +
+          "If that number was never issued, repair the fence",
         { cause },
       )
     }

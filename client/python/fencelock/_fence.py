@@ -101,8 +101,9 @@ class _Fences:
         if _sql.fence_level(stale) - 1 > revision:  # a floor can be the next token
             raise FenceError(
                 f"the fence is ahead of the cluster, whose tokens are at {revision}, so"
-                " taking the lock again cannot help. Either the cluster is newer than"
-                " the database (create it with --token-floor now), or the fence was"
+                " taking the lock again cannot help. Either fencelock's data was"
+                " recreated, so its tokens restarted (use --token-floor now, which"
+                " works on its first start only), or the fence was"
                 " raised by mistake (see fencelock sql --help)."
                 f" The database says: {stale}"
             ) from stale.__cause__

@@ -20,8 +20,9 @@ INSERT INTO fencelock_floor VALUES (1, 1) ON CONFLICT DO NOTHING;
 CREATE OR REPLACE FUNCTION fencelock_advance(lock_name text, lock_token bigint) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     evict_after CONSTANT interval := '1 second'; -- how long an older holder may keep a newer one waiting
-    cure CONSTANT text := 'Take the lock again. If new holders are refused too, the cluster is newer than this database '
-        '(create it with --token-floor now), or that number was never issued (see "fencelock sql --help").';
+    cure CONSTANT text := 'Take the lock again. If new holders are refused too, either fencelock''s data was recreated, '
+        'so its tokens restarted (use --token-floor now, which works on its first start only), '
+        'or that number was never issued (see "fencelock sql --help").';
     own_timeout CONSTANT text := current_setting('lock_timeout');
     lock_limit CONSTANT interval := nullif(own_timeout, '0');
     statement_limit CONSTANT interval := nullif(current_setting('statement_timeout'), '0');

@@ -31,10 +31,11 @@ BEGIN
         AND '/' || NEW.lock_name || '/' NOT GLOB '*/[@.]/*'
         AND '/' || NEW.lock_name || '/' NOT GLOB '*/../*') IS NOT TRUE;
 
-    SELECT RAISE(ABORT, 'fencelock FL001: the token is stale. Take the lock again. New cluster? Use --token-floor now.')
+    SELECT RAISE(ABORT, 'fencelock FL001: the token is stale. Take the lock again. New cluster? Its first start needs --token-floor now.')
     FROM fencelock_fence WHERE guard = NEW.lock_name AND token > CAST(NEW.lock_token AS INTEGER);
 
-    SELECT RAISE(ABORT, 'fencelock FL002: the token is below the floor. Take the lock again. New cluster? Use --token-floor now.')
+    SELECT RAISE(ABORT,
+        'fencelock FL002: the token is below the floor. Take the lock again. New cluster? Its first start needs --token-floor now.')
     FROM fencelock_floor
     WHERE token > CAST(NEW.lock_token AS INTEGER) AND NOT EXISTS (SELECT 1 FROM fencelock_fence WHERE guard = NEW.lock_name);
 
