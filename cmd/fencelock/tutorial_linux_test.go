@@ -17,12 +17,14 @@ import (
 )
 
 // TestTutorial runs every block of docs/tutorial.md, and compares all that the second shell prints with
-// the page. Only the ports and the directory differ from the reader's.
+// the page. It runs the steps twice, as a reader may. Only the ports and the directory differ from the reader's.
 func TestTutorial(t *testing.T) {
 	page := docpage.Read(t, "../../docs/tutorial.md")
 	setup := page.Blocks(t, "1.", 2)
-	script := setup[1] + page.Blocks(t, "2.", 1)[0] + page.Blocks(t, "3.", 1)[0] + strings.Join(page.Blocks(t, "4.", 2), "")
-	want := page.Output(t, "2.") + page.Output(t, "4.")
+	last := page.Blocks(t, "4.", 2)
+	steps := setup[1] + page.Blocks(t, "2.", 1)[0] + page.Blocks(t, "3.", 1)[0] + last[0]
+	script := steps + steps + last[1]
+	want := strings.Repeat(page.Output(t, "2.")+page.Output(t, "4."), 2)
 	for _, block := range page.Unused() {
 		t.Errorf("no test runs this block:\n%s", block)
 	}
@@ -56,7 +58,7 @@ func TestTutorial(t *testing.T) {
 	defer server.end(t, syscall.SIGINT)
 	server.await(t, "ready ")
 
-	ctx, cancel := context.WithTimeout(t.Context(), 3*testTime)
+	ctx, cancel := context.WithTimeout(t.Context(), 6*testTime)
 	defer cancel()
 	out, err := shell(ctx, script).CombinedOutput()
 	if err != nil || !outputPattern(want).Match(out) {
@@ -64,9 +66,8 @@ func TestTutorial(t *testing.T) {
 	}
 }
 
-// outputPattern matches the output that a page shows, with any tokens, any text in place of "…", and
-// empty lines, which psql prints for the fence's function.
+// outputPattern matches the output that a page shows, with any tokens, and any text in place of "…".
 func outputPattern(shown string) *regexp.Regexp {
-	pattern := regexp.MustCompile(`(token|fence is at) \d+`).ReplaceAllString(regexp.QuoteMeta(shown), `$1 \d+`)
-	return regexp.MustCompile("^" + strings.NewReplacer("…", ".*", "\n", `\n+`).Replace(pattern) + "$")
+	pattern := regexp.MustCompile(`(token |fence is at |account#)\d+`).ReplaceAllString(regexp.QuoteMeta(shown), `$1\d+`)
+	return regexp.MustCompile("^" + strings.ReplaceAll(pattern, "…", ".*") + "$")
 }

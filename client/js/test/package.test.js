@@ -28,13 +28,10 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
     modules() // the code imports pg
     const { url } = await control("POST", `${process.env.TEST_RIG}/databases/postgresql`)
     const { http } = await cluster(t)
-    const PATH = `${dirname(process.env.FENCELOCK_BIN)}:${process.env.PATH}`
-    const env = { ...process.env, PATH, DATABASE_URL: url, FENCELOCK_HTTP: http[0] }
-    const run = async (...args) => (await promisify(execFile)(...args, { env })).stdout.trim()
+    const cwd = dirname(process.env.FENCELOCK_BIN)
+    const env = { ...process.env, DATABASE_URL: url, FENCELOCK_HTTP: http[0] }
+    const run = async (...args) => (await promisify(execFile)(...args, { cwd, env })).stdout.trim()
     const query = (sql) => run("psql", ["-XAtc", sql, url])
-    await query(`CREATE TABLE accounts (id int PRIMARY KEY, balance int);
-      INSERT INTO accounts VALUES (42, 100), (7, 0);
-      CREATE TABLE requests (name text PRIMARY KEY)`)
 
     const guide = read("../../docs/javascript.md")
     const block = /^ *```(.*)\n([^]*?)^ *```/gm
@@ -50,6 +47,7 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
     assert.equal(String(await lock.get("balance")), "10")
     await lock.release()
 
+    await query("INSERT INTO accounts VALUES (7, 0); CREATE TABLE requests (name text PRIMARY KEY)")
     for (const file of readdirSync(new URL("examples", root))) {
       assert(guide.includes(`examples/${file}`), `the guide does not link to ${file}`)
       await program(t, read(`examples/${file}`), { env }).exits()

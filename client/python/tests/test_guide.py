@@ -320,19 +320,25 @@ def test_other_services(client, other, account):
     assert account.balance == 500
 
 
-def test_records(client, name):
+def test_records(client, name, capsys):
     readme = BLOCK.search((rig.PACKAGE / "README.md").read_text()).group(1)
-    for program in source("Store small values"), readme:
+    for program in source("Take a lock"), readme:
         exec(program.replace("accounts/42", name), {})
     with client.lock(name) as lock:
         assert lock.get("balance") == b"20"
+    assert capsys.readouterr().out == "10\n"
+
+
+def test_shared_locks():
+    load("Share a lock")
 
 
 def test_setup():
     url = rig.control("/databases/postgresql")["url"]
-    path = f"{pathlib.Path(os.environ['FENCELOCK_BIN']).parent}:{os.environ['PATH']}"
-    variables = {**os.environ, "PATH": path, "DATABASE_URL": url}
-    subprocess.run(["sh", "-ec", source("Set up")], env=variables, check=True)
+    clone = pathlib.Path(os.environ["FENCELOCK_BIN"]).parent
+    variables = {**os.environ, "DATABASE_URL": url}
+    command = ["sh", "-ec", source("Install the fence")]
+    subprocess.run(command, cwd=clone, env=variables, check=True)
     with psycopg.connect(url) as connection:
         fencelock.fence(connection, fencelock.Sequencer("a", 1))
 
