@@ -61,7 +61,8 @@ a line of its own.`,
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
 				h, err := c.History(cmd.Context(), q)
 				if errors.Is(err, rpctypes.ErrPermissionDenied) && q.Name == "" {
-					return fmt.Errorf("%w. To see what this user may read, give its prefix, as in: fencelock history orders/", err)
+					return fmt.Errorf("%w: this user may not read the history of %s; give its prefix, as in: fencelock history orders/",
+						rpctypes.ErrPermissionDenied, historyResult{query: q}.subject())
 				}
 				if err != nil {
 					return err
