@@ -82,6 +82,7 @@ func (p *past) fault(now time.Time) string {
 type tenure struct {
 	history.Event           // its end; if none is recorded, its grant
 	granted       time.Time // zero if unknown
+	grantedLate   bool      // granted is only an upper bound
 	refused       []time.Time
 }
 
@@ -89,11 +90,19 @@ type tenure struct {
 func (t *tenure) length(now time.Time) string {
 	switch {
 	case !t.granted.IsZero():
-		return longDuration(now.Sub(t.granted))
+		return heldFor(now.Sub(t.granted), t.grantedLate)
 	case t.Time.IsZero() || t.Kind.Ends():
 		return ""
 	}
-	return "at least " + longDuration(now.Sub(t.Time))
+	return heldFor(now.Sub(t.Time), true)
+}
+
+// heldFor formats how long a claim has held, which may be only a lower bound.
+func heldFor(d time.Duration, atLeast bool) string {
+	if atLeast {
+		return "at least " + longDuration(d)
+	}
+	return longDuration(d)
 }
 
 // tenures returns those of a lock or semaphore, in the order in which they began.
@@ -109,13 +118,13 @@ func (p *past) tenures(semaphore bool) []*tenure {
 			t.refused = append(t.refused, e.Time)
 			continue
 		case t == nil:
-			t = &tenure{granted: e.Granted}
+			t = &tenure{granted: e.Granted, grantedLate: e.GrantedLate}
 			byClaim[e.Claim()] = t
 			list = append(list, t)
 		}
 		t.Event = e
-		if e.Kind == history.Granted && !e.Late {
-			t.granted = e.Time
+		if e.Kind == history.Granted {
+			t.granted, t.grantedLate = e.Time, e.Late
 		}
 	}
 	return list
@@ -194,7 +203,7 @@ func rowOf(e history.Event, now time.Time) eventRow {
 	}
 	var details []string
 	if e.Kind.Ends() && !e.Granted.IsZero() && !e.Late {
-		details = append(details, "held for "+longDuration(e.Time.Sub(e.Granted)))
+		details = append(details, "held for "+heldFor(e.Time.Sub(e.Granted), e.GrantedLate))
 	}
 	switch e.Kind {
 	case history.Held, history.Granted:

@@ -124,6 +124,20 @@ func TestGaps(t *testing.T) {
 	}
 }
 
+func TestLateGrantGivesALowerBound(t *testing.T) {
+	now := time.Now()
+	granted := now.Add(-2 * time.Minute)
+	want := "at least " + longDuration(2*time.Minute)
+	read := &past{History: client.History{Holders: []history.Event{{Kind: history.Held, Granted: granted, GrantedLate: true}}}}
+	if got := read.tenures(false)[0].length(now); got != want {
+		t.Errorf("a holder: got %q, want %q", got, want)
+	}
+	end := history.Event{Time: now, Kind: history.Released, Granted: granted, GrantedLate: true}
+	if got := rowOf(end, now).Detail; got != "held for "+want {
+		t.Errorf("a release: got %q, want %q", got, "held for "+want)
+	}
+}
+
 func TestHistoryPageRefusesNonsense(t *testing.T) {
 	s := newConsole(t, client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
 	await(t, s, "/history?at=yesterday", "Pick a moment in the past")

@@ -186,7 +186,9 @@ func (p *lockPage) drawTimeline(read *past) {
 		_, current := granted[t.Token]
 		switch {
 		case current:
-			granted[t.Token] = t.granted
+			if !t.grantedLate {
+				granted[t.Token] = t.granted
+			}
 			if t.Token == p.Holder().Token {
 				p.HeldFor = t.length(now)
 			}
