@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// A segment takes this share of the limits on size and age, and goes as a whole. A reader reads it as
-	// a whole, too, so it has no more than maxSegment bytes of events.
+	// A segment takes this share of the limits on size and age. It is deleted whole, and read
+	// whole, so it has no more than maxSegment bytes of events.
 	segmentShare = 30
 	maxSegment   = 4 << 20
 
