@@ -271,6 +271,24 @@ func TestSuccessAfterErrorsKeepsTheLease(t *testing.T) {
 	})
 }
 
+// The deadline ends the only Keeper, and with it the Renewer, before the renewal has returned.
+func TestRenewalThatMissesTheDeadlineIsObserved(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := testRenewer(&bubbleClock{origin: time.Now()}, func(ctx context.Context, _ []clientv3.LeaseID) []renewal {
+			<-ctx.Done()
+			time.Sleep(time.Millisecond)
+			return []renewal{{err: ctx.Err()}}
+		})
+		var observed []error
+		r.observe = func(_ time.Duration, err error) { observed = append(observed, err) }
+		r.Keep(&Lease{TTL: 3 * time.Second}, func(error) {}).Start()
+		r.Wait()
+		if len(observed) != 1 || observed[0] == nil {
+			t.Errorf("observed %v, want one failure", observed)
+		}
+	})
+}
+
 func TestLeaseGoneEndsAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := begin(t, 15*time.Second, func(context.Context, int) (time.Duration, error) { return 0, ErrGone })

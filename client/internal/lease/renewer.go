@@ -3,6 +3,7 @@ package lease
 import (
 	"container/heap"
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -194,7 +195,8 @@ func (r *Renewer) attempt(running context.Context, batch []*Keeper) {
 	outcomes := r.renew(ctx, ids)
 	took := r.clock.Now() - sent
 	for i, k := range batch {
-		if outcomes[i].err == nil || running.Err() == nil { // a renewal that was cut short says nothing
+		// A renewal that was cut short says nothing, unless the deadline did that by ending the last Keeper.
+		if outcomes[i].err == nil || running.Err() == nil || errors.Is(k.Err(), ErrDeadline) {
 			r.observe(took, outcomes[i].err)
 		}
 		k.record(sent, outcomes[i])
