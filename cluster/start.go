@@ -69,6 +69,15 @@ func start(ctx context.Context, cfg Config, via *Via) (_ *Member, err error) {
 		}
 	}()
 	restart := m.dir.HasData()
+	if limits := cfg.History; limits.Age > 0 {
+		m.recorder = recorder.New(m.node, recorder.Config{
+			Dir:   m.dir.HistoryPath(),
+			Store: m.dir.StorePath(),
+			Age:   limits.Age,
+			Size:  limits.Size,
+		})
+		m.recorder.MakeRoom()
+	}
 
 	if err := m.startMonitor(); err != nil {
 		return nil, err
@@ -174,8 +183,7 @@ func (m *Member) startEtcd() error {
 			grpc.ChainStreamInterceptor(leases.NewRenewals(m.node, m.cfg.Election).Stream),
 		},
 	)
-	if limits := m.cfg.History; limits.Age > 0 {
-		m.recorder = recorder.New(m.node, recorder.Config{Dir: m.dir.HistoryPath(), Age: limits.Age, Size: limits.Size})
+	if m.recorder != nil {
 		cfg.ServiceRegister = m.recorder.Register
 	}
 	if err := m.node.Start(cfg); err != nil {

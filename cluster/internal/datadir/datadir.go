@@ -98,7 +98,9 @@ func (dir *Dir) ProbeWrite(sync bool) {
 }
 
 func (dir *Dir) identityPath() string { return filepath.Join(dir.path, "member.json") }
-func (dir *Dir) storePath() string    { return filepath.Join(dir.path, "member", "snap", "db") }
+
+// StorePath returns the path of etcd's database, which may not exist.
+func (dir *Dir) StorePath() string { return filepath.Join(dir.path, "member", "snap", "db") }
 
 // HasData reports whether the directory has a log of etcd.
 func (dir *Dir) HasData() bool { return wal.Exist(filepath.Join(dir.path, "member", "wal")) }
@@ -115,7 +117,7 @@ func (dir *Dir) Claim(cfg Config) error {
 	if err != nil {
 		return err
 	}
-	stored, err := storedMembers(dir.storePath())
+	stored, err := storedMembers(dir.StorePath())
 	if err != nil {
 		return err
 	}

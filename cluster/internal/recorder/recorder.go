@@ -50,9 +50,10 @@ const (
 
 // Config says where the history is kept, and how much of it. All fields are required.
 type Config struct {
-	Dir  string // is created if it is missing
-	Age  time.Duration
-	Size int64 // in bytes
+	Dir   string // is created if it is missing
+	Store string // the file of etcd's database, for which the history leaves room
+	Age   time.Duration
+	Size  int64 // in bytes
 }
 
 // Recorder records the history of one member, and serves it.
@@ -70,6 +71,7 @@ type Recorder struct {
 	backlogEnd int64     // the revisions up to this one were there before Start
 	current    time.Time // all that had happened by then is recorded, as far as the member can tell
 	failed     bool      // a failure was logged, and nothing has been recorded since
+	gaveWay    bool      // it was logged that segments have gone for lack of space
 }
 
 // progress says how far the files are complete.
@@ -126,16 +128,22 @@ func (r *Recorder) run(ctx context.Context) {
 
 // record continues the files where they end, until ctx ends or something fails.
 func (r *Recorder) record(ctx context.Context) error {
-	t, w, err := r.resume(ctx)
+	w := &writer{cfg: r.cfg}
+	defer w.close()
+	defer r.warnIfGaveWay(w)
+	if err := w.makeRoom(0); err != nil { // before resume reads all keys in vain
+		return err
+	}
+	t, err := r.resume(ctx, w)
 	if err != nil {
 		return err
 	}
-	defer w.close()
 	for {
 		running := wait.Sleep(ctx, pollEvery)
 		if err := r.poll(ctx, t, w); err != nil {
 			return err
 		}
+		r.warnIfGaveWay(w)
 		if !running {
 			return w.checkpoint()
 		}
@@ -143,16 +151,16 @@ func (r *Recorder) record(ctx context.Context) error {
 }
 
 // resume begins a segment at the last recorded revision or, if that is compacted, at the oldest that is not.
-func (r *Recorder) resume(ctx context.Context) (*tracker, *writer, error) {
+func (r *Recorder) resume(ctx context.Context, w *writer) (*tracker, error) {
 	oldest, newest := r.revisions()
 	at, holders, err := recoverEnd(r.cfg.Dir)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	if at.Revision > newest {
 		aside, err := moveAside(r.cfg.Dir)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		r.node.Log.Warn("the history is ahead of this member's data, and was moved aside", zap.String("to", aside))
 		at, holders = history.Point{}, nil
@@ -163,11 +171,11 @@ func (r *Recorder) resume(ctx context.Context) (*tracker, *writer, error) {
 
 	state, err := r.stateAt(ctx, at.Revision)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	t := newTracker(state, holders)
-	w := &writer{cfg: r.cfg, at: at}
-	return t, w, w.begin(t.holders())
+	w.at = at
+	return t, w.begin(t.holders())
 }
 
 // poll records the revisions that are new. If ctx has ended, it records one page of them at most.

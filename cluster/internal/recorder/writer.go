@@ -32,6 +32,7 @@ type writer struct {
 	last           history.Point // of the last line
 	header, events int64         // bytes in the segment
 	buffer         []byte
+	gaveWay        bool // segments were removed for lack of space
 }
 
 func (w *writer) segmentSize() int64 { return min(w.cfg.Size/segmentShare, maxSegment) }
@@ -50,6 +51,12 @@ func (w *writer) begin(holders []history.Event) error {
 	header = appendCheckpoint(header, w.at)
 	w.segment = segment{Revision: w.at.Revision, Time: w.at.Time.UTC().Truncate(time.Millisecond)}
 	w.last, w.header, w.events = w.at, int64(len(header)), 0
+	if err := w.prune(); err != nil { // first, since the disk may be full
+		return err
+	}
+	if err := w.makeRoom(w.header); err != nil {
+		return err
+	}
 
 	// A segment with this name has nothing that this one will not have.
 	file, err := os.OpenFile(w.segment.path(w.cfg.Dir), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
@@ -60,7 +67,7 @@ func (w *writer) begin(holders []history.Event) error {
 		return errors.Join(err, file.Close(), os.Remove(file.Name()))
 	}
 	w.file = file
-	return w.prune()
+	return nil
 }
 
 // append writes the events up to a point.
@@ -102,6 +109,9 @@ func appendCheckpoint(b []byte, at history.Point) []byte {
 }
 
 func (w *writer) write(lines []byte, last history.Point) error {
+	if err := w.makeRoom(int64(len(lines))); err != nil {
+		return err
+	}
 	w.last = last
 	w.events += int64(len(lines))
 	_, err := w.file.Write(lines)
@@ -120,15 +130,17 @@ func (w *writer) maintain(holders func() []history.Event) error {
 	case w.at.Revision > w.last.Revision && w.at.Time.Sub(w.last.Time) >= checkpointEvery:
 		return w.checkpoint()
 	}
-	return nil
+	return w.makeRoom(0) // etcd grows without events, too
 }
 
-// prune removes the segments that have ended before the age limit, and those that leave no room for the newest.
+// prune removes the segments that have ended before the age limit, and those that leave no room for w.segment,
+// which is about to be written.
 func (w *writer) prune() error {
 	all, err := listSegments(w.cfg.Dir)
 	if err != nil {
 		return err
 	}
+	all = append(all, w.segment)
 	room := w.cfg.Size - w.header - max(w.segmentSize(), w.header)
 	for i := len(all) - 2; i >= 0; i-- {
 		path := all[i].path(w.cfg.Dir)
