@@ -187,6 +187,12 @@ func (r *Recorder) poll(ctx context.Context, t *tracker, w *writer) error {
 	}
 
 	_, newest := r.revisions()
+	if !w.intact() {
+		r.node.Log.Warn("the history's newest file was removed or truncated; beginning another", zap.String("file", w.file.Name()))
+		if err := w.begin(t.holders()); err != nil {
+			return err
+		}
+	}
 	for w.at.Revision < newest {
 		changes, through, err := r.changesAfter(w.at.Revision, newest)
 		if err != nil {

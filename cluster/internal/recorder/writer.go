@@ -59,7 +59,7 @@ func (w *writer) begin(holders []history.Event) error {
 	}
 
 	// A segment with this name has nothing that this one will not have.
-	file, err := os.OpenFile(w.segment.path(w.cfg.Dir), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	file, err := os.OpenFile(w.segment.path(w.cfg.Dir), os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
@@ -116,6 +116,18 @@ func (w *writer) write(lines []byte, last history.Point) error {
 	w.events += int64(len(lines))
 	_, err := w.file.Write(lines)
 	return err
+}
+
+// intact reports whether the segment is still there. Somebody, such as logrotate, may have moved or emptied it.
+func (w *writer) intact() bool {
+	open, openErr := w.file.Stat()
+	named, namedErr := os.Stat(w.file.Name())
+	if openErr != nil || namedErr != nil || !os.SameFile(open, named) {
+		return false
+	}
+	var first [1]byte // the size does not tell: a write to a truncated file leaves a hole
+	_, err := w.file.ReadAt(first[:], 0)
+	return err == nil && first[0] == '{'
 }
 
 // maintain begins a segment or writes a checkpoint, if one is due. However many hold, their lists take
