@@ -38,6 +38,9 @@ func (m *Member) startMonitor() error {
 		Help: "Lines that were dropped because the log was not read fast enough.",
 	}, func() float64 { return float64(logqueue.Of(m.log).Dropped()) })
 	metrics := []prometheus.Collector{monitor.NewCollector(m.stats), m.expiry, m.breaks, dropped}
+	if m.recorder != nil {
+		metrics = append(metrics, m.recorder.Metric())
+	}
 	server, err := monitor.Listen(monitor.Config{
 		Address: m.cfg.ListenMetrics,
 		Alive:   m.checkAlive,

@@ -84,6 +84,13 @@ groups:
         annotations:
           summary: "Somebody has broken a lock"
           description: "fencelock history says which, who did it and why. Make sure that the former holder has stopped."
+      - alert: FencelockHistoryStalled
+        expr: fencelock_history_lag_seconds > 30
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Member {{ $labels.instance }} is not recording its history"
+          description: "Locks are not affected. Its disk is nearly full or hangs, or it is overloaded: see its log. What no member records within --retention is lost."
       - alert: FencelockOldClaim
         expr: fencelock_oldest_claim_age_seconds > 7 * 86400
         for: 1h

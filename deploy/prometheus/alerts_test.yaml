@@ -235,6 +235,20 @@ tests:
               summary: "Somebody has broken a lock"
               description: "fencelock history says which, who did it and why. Make sure that the former holder has stopped."
       - {alertname: FencelockLockBroken, eval_time: 30m, exp_alerts: []}
+  - name: FencelockHistoryStalled
+    interval: 1m
+    input_series:
+      - {series: 'fencelock_history_lag_seconds{job="fencelock",instance="a:2381"}', values: '0x4 40 0x4 60+60x9 0x10'}
+    alert_rule_test:
+      - {alertname: FencelockHistoryStalled, eval_time: 6m, exp_alerts: []}
+      - alertname: FencelockHistoryStalled
+        eval_time: 13m
+        exp_alerts:
+          - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
+            exp_annotations:
+              summary: "Member a:2381 is not recording its history"
+              description: "Locks are not affected. Its disk is nearly full or hangs, or it is overloaded: see its log. What no member records within --retention is lost."
+      - {alertname: FencelockHistoryStalled, eval_time: 25m, exp_alerts: []}
   - name: FencelockLocksLost
     interval: 1m
     input_series:

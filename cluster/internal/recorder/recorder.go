@@ -18,6 +18,7 @@ package recorder
 import (
 	"context"
 	"errors"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -62,7 +63,9 @@ type Recorder struct {
 	node  *node.Node
 	turns *turns
 
-	progress atomic.Pointer[progress] // nil until a segment has been begun
+	progress atomic.Pointer[progress]  // nil until a segment has been begun
+	caughtUp atomic.Pointer[time.Time] // when the last complete poll began; nil before Start
+	stalled  atomic.Bool               // a stall was logged, and no poll has been completed since
 
 	stop    context.CancelFunc // nil before Start
 	stopped chan struct{}
@@ -89,12 +92,18 @@ func New(n *node.Node, cfg Config) *Recorder {
 // Start begins to record. The member must have just caught up with the cluster.
 func (r *Recorder) Start() {
 	_, r.backlogEnd = r.revisions()
-	r.current = time.Now()
+	now := time.Now()
+	r.current = now
+	r.caughtUp.Store(&now)
 	var ctx context.Context
 	ctx, r.stop = context.WithCancel(context.Background())
 	go func() {
 		defer close(r.stopped)
+		var watcher sync.WaitGroup
+		watcher.Go(func() { r.watchLag(ctx) })
 		r.run(ctx)
+		r.stop()
+		watcher.Wait()
 	}()
 }
 
@@ -222,7 +231,8 @@ func (r *Recorder) poll(ctx context.Context, t *tracker, w *writer) error {
 		return err
 	}
 	r.progress.Store(&progress{segment: w.segment, revision: w.at.Revision, current: r.current})
-	if r.failed {
+	r.caughtUp.Store(&began)
+	if r.stalled.Swap(false) || r.failed {
 		r.failed = false
 		r.node.Log.Warn("the history is being recorded again")
 	}
