@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/snapshot"
 	"github.com/fencelock/fencelock/test/require"
 )
 
@@ -25,4 +26,25 @@ func TestNewestFileIsTakenAway(t *testing.T) {
 			await(t, c, client.HistoryQuery{}, "held a ann", "granted b bob", "no record before")
 		})
 	}
+}
+
+func TestFilesAreCopiedIntoARestoredMember(t *testing.T) {
+	members, ctx := start(t, 1, nil), t.Context()
+	c := connect(t, client.Config{}, members.Endpoints()...)
+	require.NoError(t, c.ReleaseHold(ctx, hold(t, c, "a", "ann").HoldID))
+	await(t, c, client.HistoryQuery{}, "granted a ann", "released a ann")
+	file, dir := filepath.Join(t.TempDir(), "snapshot.db"), members.Config(0).DataDir
+	must(snapshot.Save(ctx, members.Client(t), snapshot.SaveConfig{Path: file}))(t)
+	members.Stop(0)
+
+	require.NoError(t, os.Rename(dir, dir+"-old"))
+	must(snapshot.Restore(ctx, snapshot.RestoreConfig{Snapshot: file, DataDir: dir}))(t)
+	members.Restart(0)
+	members.Stop(0)
+	require.NoError(t, os.CopyFS(filepath.Join(dir, "history"), os.DirFS(filepath.Join(dir+"-old", "history"))))
+	members.Restart(0)
+
+	c = connect(t, client.Config{}, members.Endpoints()...)
+	hold(t, c, "b", "bob")
+	await(t, c, client.HistoryQuery{}, "granted a ann", "released a ann", "granted b bob", "gap")
 }
