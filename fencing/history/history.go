@@ -33,7 +33,7 @@ const (
 // Ends reports whether a claim is gone after an event of this kind.
 func (k Kind) Ends() bool { return k == Released || k == Expired || k == Broken || k == Ended }
 
-// Event is one entry of the history. Its texts were chosen by users, and are abridged by [keys.Abridge].
+// Event is one entry of the history. Its texts were chosen by users, and are cut to about 1 KiB of JSON each.
 type Event struct {
 	Time      time.Time     `json:"time"`            // by a member's clock, in UTC; about 50 ms after the fact at most
 	Revision  int64         `json:"revision,string"` // of the store; several events may share one

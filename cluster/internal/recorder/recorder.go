@@ -211,12 +211,15 @@ func (r *Recorder) poll(ctx context.Context, t *tracker, w *writer) error {
 			return nil // etcd is replacing its database with a snapshot
 		}
 		now := time.Now()
-		events := t.apply(changes, now, func(revision int64) bool { return revision <= r.backlogEnd || now.Sub(r.current) > maxLag })
-		if err := w.append(events, history.Point{Revision: through, Time: now}); err != nil {
-			return err
-		}
-		if err := w.maintain(t.holders); err != nil {
-			return err
+		late := func(revision int64) bool { return revision <= r.backlogEnd || now.Sub(r.current) > maxLag }
+		for changes, through := range batches(changes, through) {
+			events := t.apply(changes, now, late)
+			if err := w.append(events, history.Point{Revision: through, Time: now}); err != nil {
+				return err
+			}
+			if err := w.maintain(t.holders); err != nil {
+				return err
+			}
 		}
 		if ctx.Err() != nil && through < newest {
 			return nil

@@ -24,6 +24,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/fencelock/fencelock/fencing/history"
 )
@@ -119,6 +120,28 @@ func appendText(b []byte, field, text string) []byte {
 		}
 	}
 	return append(append(append(b, '"'), text...), '"')
+}
+
+// maxText is how many bytes of a line an owner or a reason may take, apart from "…".
+const maxText = 1024
+
+// abridge is like keys.Abridge, but counts the bytes that appendText writes: up to six for one.
+func abridge(text string) string {
+	size := 0
+	for i, r := range text {
+		switch {
+		case r == '"', r == '\\':
+			size += 2
+		case r < ' ', r == '\u2028', r == '\u2029', r == utf8.RuneError:
+			size += len(`\u0000`)
+		default:
+			size += utf8.RuneLen(r)
+		}
+		if size > maxText {
+			return text[:i] + "…"
+		}
+	}
+	return text
 }
 
 // line is a line of a segment, of which only the first fields are parsed.

@@ -1,6 +1,7 @@
 package recorder
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -69,8 +70,11 @@ func (r *Recorder) serve(ctx context.Context, text []byte) (*wrapperspb.BytesVal
 		return nil, status.Errorf(codes.Aborted, "the member cannot read its history: %v", err)
 	}
 	page.Cluster, page.Member = uint64(r.node.Server.Cluster().ID()), uint64(r.node.Server.MemberID())
-	text, err = json.Marshal(page)
-	return wrapperspb.Bytes(text), err
+	var answer bytes.Buffer
+	encoder := json.NewEncoder(&answer)
+	encoder.SetEscapeHTML(false) // so that events are no larger than in the files
+	err = encoder.Encode(page)
+	return wrapperspb.Bytes(answer.Bytes()), err
 }
 
 func parseRequest(text []byte) (req history.Request, space keys.Space, err error) {

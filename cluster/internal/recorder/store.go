@@ -3,6 +3,7 @@ package recorder
 import (
 	"context"
 	"fmt"
+	"iter"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/pkg/v3/traceutil"
@@ -20,6 +21,27 @@ const (
 	pageRevisions = 1000
 	pageBytes     = 4 << 20
 )
+
+// batchChanges is after how many changes their events are written, and a segment may end. A small change can
+// make a line of about 5 KB at most, so that a batch is less than maxSegment.
+const batchChanges = 500
+
+// batches yields a page of changes in batches of whole revisions, each with the revision up to which it
+// is complete. The last one, which may be empty, has the page's.
+func batches(changes []change, through int64) iter.Seq2[[]change, int64] {
+	return func(yield func([]change, int64) bool) {
+		begin := 0
+		for i := range changes {
+			if i-begin >= batchChanges && changes[i].revision != changes[i-1].revision {
+				if !yield(changes[begin:i], changes[i-1].revision) {
+					return
+				}
+				begin = i
+			}
+		}
+		yield(changes[begin:], through)
+	}
+}
 
 // change is a put or a delete of one of fencelock's keys.
 type change struct {

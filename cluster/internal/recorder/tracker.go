@@ -15,10 +15,28 @@ const rememberedOwners = 10_000
 
 // tracker follows all queues, and turns changes of keys into events. It has no clock and does no I/O.
 type tracker struct {
-	queues keys.Table       // by the prefix of their keys, which tells namespaces, locks and semaphores apart
-	limits map[string]int   // of the semaphores, by the same prefix
-	held   holders          // its events have the kind Held
-	lost   [2]map[id]string // owners of claims that have ended without a release: the newer ones, and the older
+	queues  keys.Table     // by the prefix of their keys, which tells namespaces, locks and semaphores apart
+	limits  map[string]int // of the semaphores, by the same prefix
+	held    holders        // its events have the kind Held
+	lost    recent         // claims that have ended without a release
+	refused recent         // tokens whose refusal is recorded
+}
+
+// recent has the owners of the claims that were added last: the newer ones, and the older.
+type recent [2]map[id]string
+
+func (r *recent) add(e history.Event) {
+	if r[0] == nil || len(r[0]) == rememberedOwners {
+		*r = recent{{}, r[0]}
+	}
+	r[0][idOf(e)] = e.Owner
+}
+
+func (r *recent) owner(e history.Event) (owner string, found bool) {
+	if owner, found = r[0][idOf(e)]; !found {
+		owner, found = r[1][idOf(e)]
+	}
+	return owner, found
 }
 
 // id identifies a claim in the store.
@@ -62,7 +80,7 @@ func (h holders) sorted() []history.Event {
 // newTracker returns a tracker for the keys of one revision. known are the holders at that or an earlier
 // revision, with the times of their grants. They still hold if they exist, even above a limit that was lowered.
 func newTracker(state []change, known holders) *tracker {
-	t := &tracker{limits: map[string]int{}, held: holders{}, lost: [2]map[id]string{{}, {}}}
+	t := &tracker{limits: map[string]int{}, held: holders{}}
 	slices.SortStableFunc(state, func(a, b change) int { return cmp.Compare(a.token, b.token) })
 	for _, c := range state {
 		if c.Type == keys.LimitKey {
@@ -134,8 +152,12 @@ func (t *tracker) applyRevision(events []history.Event, changes []change, now ti
 		case c.Type == keys.NoteKey && !c.deleted && c.key == c.Space.Refused(c.Name):
 			if token, err := keys.ParseRefused(c.value); err == nil {
 				e := c.event(history.Refused, keys.Claim{Token: token})
-				e.Owner = cmp.Or(t.held[idOf(e)].Owner, t.lost[0][idOf(e)], t.lost[1][idOf(e)])
-				emit(e)
+				former, _ := t.lost.owner(e)
+				e.Owner = cmp.Or(t.held[idOf(e)].Owner, former)
+				if _, repeated := t.refused.owner(e); !repeated {
+					t.refused.add(e)
+					emit(e)
+				}
 			}
 		}
 	}
@@ -168,10 +190,7 @@ func (t *tracker) remove(c change, from *evidence) (_ history.Event, ok bool) {
 	default: // a release in a full store looks the same as a delete with another tool
 		e.Kind = history.Ended
 	}
-	if len(t.lost[0]) == rememberedOwners {
-		t.lost = [2]map[id]string{{}, t.lost[0]}
-	}
-	t.lost[0][idOf(e)] = e.Owner
+	t.lost.add(e)
 	return e, true
 }
 
@@ -208,7 +227,7 @@ func (c change) queue() string {
 // claim returns the claim that was put, with no more of its value than the history needs.
 func (c change) claim() keys.Claim {
 	whole := keys.DecodeClaim(c.value)
-	value := keys.ClaimValue{Owner: keys.Abridge(whole.Owner), Reason: keys.Abridge(whole.Reason), Mode: whole.Mode, Seal: whole.Seal}
+	value := keys.ClaimValue{Owner: abridge(whole.Owner), Reason: abridge(whole.Reason), Mode: whole.Mode, Seal: whole.Seal}
 	if c.Type == keys.PermitKey {
 		value.Mode = keys.Permit
 	}

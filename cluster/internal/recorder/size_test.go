@@ -1,0 +1,67 @@
+package recorder_test
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// Small writes make large events, which the recorder finds all at once.
+func TestFloodStaysWithinBounds(t *testing.T) {
+	const locks, perTxn, segmentSize = 2000, 125, 1 << 20
+	var blocker string
+	members := start(t, 1, func(cfg *cluster.Config) {
+		cfg.History.Size = 30 * segmentSize
+		blocker = filepath.Join(cfg.DataDir, "history")
+		require.NoError(t, os.MkdirAll(cfg.DataDir, 0o700))
+		require.NoError(t, os.WriteFile(blocker, nil, 0o600))
+	})
+	etcd, space := members.Client(t), must(keys.NewSpace(""))(t)
+	commit := func(ops []clientv3.Op) int64 {
+		return must(etcd.Txn(t.Context()).Then(ops...).Commit())(t).Header.Revision
+	}
+	claim := keys.ClaimValue{Owner: strings.Repeat("\x01", 1024), Mode: keys.Exclusive}.Encode()
+	var refusals []clientv3.Op
+	for first := 0; first < locks; first += perTxn {
+		var puts, deletes []clientv3.Op
+		for i := range perTxn {
+			key := space.Claim(fmt.Sprint(first+i), 1, 1)
+			puts, deletes = append(puts, clientv3.OpPut(key, claim)), append(deletes, clientv3.OpDelete(key))
+		}
+		token := commit(puts)
+		commit(deletes)
+		for i := range perTxn {
+			refusals = append(refusals, clientv3.OpPut(space.Refused(fmt.Sprint(first+i)), fmt.Sprint(token)))
+		}
+	}
+	for ops := range slices.Chunk(slices.Repeat(refusals, 2), perTxn) {
+		commit(ops)
+	}
+	c := connect(t, client.Config{}, members.Endpoints()...)
+	hold(t, c, "last", "ann")
+	require.NoError(t, os.Remove(blocker))
+	await(t, c, client.HistoryQuery{Name: "last"}, "granted last ann")
+
+	refused := 0
+	for _, path := range must(filepath.Glob(filepath.Join(blocker, "*")))(t) {
+		text := require.File(t, path)
+		refused += strings.Count(text, string(history.Refused))
+		if len(text) > 2*segmentSize {
+			t.Errorf("got a segment of %d bytes, want at most %d", len(text), 2*segmentSize)
+		}
+	}
+	if refused != locks {
+		t.Errorf("got %d refusals, want one for each of %d tokens", refused, locks)
+	}
+}
