@@ -13,8 +13,10 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // request sends one request, and returns the status and the text of the answer.
@@ -90,6 +92,62 @@ func TestHTTPWithCertificates(t *testing.T) {
 		}
 	}
 	server.end(t, syscall.SIGTERM)
+}
+
+// The owner of a certificate needs no quorum for a member's console, and sees only its own locks.
+func TestConsoleWithACertificate(t *testing.T) {
+	t.Parallel()
+	ca := certificates(t, "root", "ann")
+	peers := []string{clustertest.FreeAddress(t), clustertest.FreeAddress(t), clustertest.FreeAddress(t)}
+	var servers []*process
+	var client, at string // of the last member
+	for _, peer := range peers {
+		client, at = clustertest.FreeAddress(t), clustertest.FreeAddress(t)
+		servers = append(servers, start(t, "server", "--peers", strings.Join(peers, ","), "--name", peer, "--data-dir", t.TempDir(),
+			"--listen-client", client, "--listen-http", at, "--tls-dir", ca(""), "--token-floor", "now"))
+	}
+	for _, server := range servers {
+		server.await(t, "ready ")
+	}
+	root := []string{"--endpoints", client, "--cacert", ca("ca.pem"), "--cert", ca("root.pem"), "--key", ca("root.key")}
+	for _, command := range []string{
+		"auth user add root --no-password",
+		"auth grant ann --prefix ann/ --no-password",
+		"auth enable",
+		"acquire ann/orders --ttl 1h --reason test",
+		"acquire ben/payouts --ttl 1h --reason test",
+	} {
+		run(t, append(strings.Fields(command), root...)...).want(t, 0)
+	}
+	ann := certified(t, ca, "ann")
+	says := func(path, want string) string {
+		t.Helper()
+		var text string
+		defer func() {
+			if t.Failed() {
+				t.Log(text)
+			}
+		}()
+		require.Eventually(t, time.Minute, 100*time.Millisecond, fmt.Sprintf("%s says %q", path, want), func() bool {
+			_, text = request(t, ann, "GET", "https://"+at+path)
+			return strings.Contains(text, want)
+		})
+		if strings.Contains(text, "payouts") {
+			t.Errorf("%s shows another user's lock: %s", path, text)
+		}
+		return text
+	}
+
+	servers[0].end(t, syscall.SIGKILL)
+	servers[1].end(t, syscall.SIGKILL)
+	says("/console/cluster", "No quorum: 1 of 3 members answers")
+	says("/console", "orders")
+	says("/console/lock?name=ann/orders", "was held by hand")
+	says("/console/history", "orders")
+	if status, text := request(t, certified(t, ca, "127.0.0.1"), "GET", "https://"+at+"/console"); status == 200 {
+		t.Errorf("a certificate without a user gets the page: %s", text)
+	}
+	servers[2].end(t, syscall.SIGKILL)
 }
 
 // certified returns a client with a certificate of its own.

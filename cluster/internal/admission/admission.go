@@ -15,7 +15,7 @@
 // A login comes from a stranger by definition, and costs a bcrypt. Logins therefore wait for
 // their turn, and wrong ones get a fixed share of the processor (logins.go).
 //
-// These checks only ever refuse. What they admit, etcd checks again. One value is changed on the way: the
+// These checks grant nothing. What they pass on, etcd checks again. One value is changed on the way: the
 // record of a break gets the name of the authenticated user, so that nobody can blame another (breaks.go).
 package admission
 
@@ -86,6 +86,9 @@ func (c *controller) unary(ctx context.Context, req any, info *grpc.UnaryServerI
 	if err != nil {
 		return nil, err
 	}
+	if resp, ok := c.ownRoles(who, req); ok {
+		return resp, nil
+	}
 	if err := validate(req); err != nil {
 		return nil, err
 	}
@@ -154,6 +157,24 @@ func (c *controller) authStatus(ctx context.Context) (*pb.AuthStatusResponse, er
 		Enabled:      s.AuthStore().IsAuthEnabled(),
 		AuthRevision: s.AuthStore().Revision(),
 	}, nil
+}
+
+// ownRoles answers a user's question about itself, or about one of its roles, if the member has no leader.
+// etcd would wait for one, and the console could not find out which locks to show during an outage.
+func (c *controller) ownRoles(who identity, req any) (resp any, ok bool) {
+	if who.user == nil || c.Server().Lead() != 0 {
+		return nil, false
+	}
+	store := c.Server().AuthStore()
+	switch r := req.(type) {
+	case *pb.AuthUserGetRequest:
+		user, err := store.UserGet(r)
+		return user, err == nil && r.Name == who.name()
+	case *pb.AuthRoleGetRequest:
+		role, err := store.RoleGet(r)
+		return role, err == nil && store.HasRole(who.name(), r.Role)
+	}
+	return nil, false
 }
 
 // catchUp waits until the member has applied everything that was committed before the call.

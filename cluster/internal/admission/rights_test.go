@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -105,6 +106,39 @@ func TestRightsCountAtOnceOnEveryMember(t *testing.T) {
 		m.want("a put after a grant", err, nil)
 		_, err = follower.kv().Put(m.logIn("ann"), key, "v")
 		m.want("a put after a login", err, nil)
+	}
+}
+
+// A member without a leader tells users their own roles, and nobody else's.
+func TestOwnRolesWithoutALeader(t *testing.T) {
+	c := clustertest.StartConfig(t, clustertest.Config{Edit: func(_ int, cfg *cluster.Config) { cfg.PasswordCost = 4 }})
+	m := connect(t, c.Endpoint(0)).withUsers()
+	auth := clientv3.NewAuthFromAuthClient(pb.NewAuthClient(m.conn), nil)
+	_, err := auth.RoleAdd(m.root, "other")
+	require.NoError(t, err)
+	c.Kill(1)
+	c.Kill(2)
+	ctx, cancel := context.WithTimeout(m.ann, time.Minute)
+	defer cancel()
+	require.Eventually(t, time.Minute, 20*time.Millisecond, "the member has no leader", func() bool {
+		status, err := pb.NewMaintenanceClient(m.conn).Status(ctx, &pb.StatusRequest{})
+		return err == nil && status.Leader == 0
+	})
+	if user, err := auth.UserGet(ctx, "ann"); err != nil || len(user.Roles) != 1 {
+		t.Errorf("got %v, %v, want ann's role", user, err)
+	}
+	if role, err := auth.RoleGet(ctx, "ann"); err != nil || len(role.Perm) != 1 {
+		t.Errorf("got %v, %v, want the role's permission", role, err)
+	}
+	for what, ask := range map[string]func(context.Context) (any, error){
+		"user": func(ctx context.Context) (any, error) { return auth.UserGet(ctx, "root") },
+		"role": func(ctx context.Context) (any, error) { return auth.RoleGet(ctx, "other") },
+	} {
+		brief, cancel := context.WithTimeout(ctx, time.Second)
+		if got, err := ask(brief); err == nil {
+			t.Errorf("another %s: got %v, want an error", what, got)
+		}
+		cancel()
 	}
 }
 

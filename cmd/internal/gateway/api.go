@@ -53,18 +53,35 @@ type Config struct {
 	Health func() error
 
 	// Console is served beside the API, behind the same checks. It may be nil.
-	Console http.Handler
+	Console Console
 
 	// ConsoleOnly leaves out the API. The console can do less without a login, and is
 	// served with certificates that belong to the person who started it.
 	ConsoleOnly bool
 }
 
+// Console serves the web pages at / and below /console.
+type Console interface {
+	http.Handler
+
+	// ServeLoginError responds to a viewer whose login has failed.
+	ServeLoginError(http.ResponseWriter, error)
+}
+
+// isPage reports whether a request is for the console.
+func isPage(r *http.Request) bool {
+	return r.URL.Path == "/" || r.URL.Path == "/console" || strings.HasPrefix(r.URL.Path, "/console/")
+}
+
+// isAsset reports whether a request is for the console's style sheet or script, which need no login.
+func isAsset(r *http.Request) bool { return isPage(r) && path.Ext(r.URL.Path) != "" }
+
 // API is an HTTP handler. It keeps a connection to the cluster but no state between
 // requests, so any member can answer the next one.
 type API struct {
 	client   *client.Client
 	logins   *logins
+	console  Console
 	onBehalf func(context.Context, *x509.Certificate) context.Context
 	asMember func(context.Context) context.Context
 	health   func() error
@@ -92,6 +109,7 @@ func New(cfg Config) (*API, error) {
 	a := &API{
 		client:   c,
 		logins:   newLogins(c.Etcd()),
+		console:  cfg.Console,
 		waiting:  newWaiterQuota(maxWaiting),
 		onBehalf: cfg.OnBehalf,
 		asMember: cfg.AsMember,
@@ -101,8 +119,8 @@ func New(cfg Config) (*API, error) {
 	}
 	a.open, a.stop = context.WithCancel(context.Background())
 	protect := http.NewCrossOriginProtection()
-	protect.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		newProblem(http.StatusForbidden, "cross-origin", "cross-origin requests from browsers are not allowed").write(w)
+	protect.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		newProblem(http.StatusForbidden, "cross-origin", "cross-origin requests from browsers are not allowed").respond(w, r)
 	}))
 	a.handler = onlyHosts(cfg.Hosts, protect.Handler(a.authenticate(a.routes(cfg))))
 	return a, nil
@@ -111,12 +129,12 @@ func New(cfg Config) (*API, error) {
 // ServeHTTP implements [http.Handler].
 func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if !a.running.TryRLock() { // Close waits for a request
-		stopping().write(w)
+		stopping().respond(w, r)
 		return
 	}
 	defer a.running.RUnlock()
 	if a.open.Err() != nil {
-		stopping().write(w)
+		stopping().respond(w, r)
 		return
 	}
 	if a.health != nil && strings.HasPrefix(r.URL.Path, "/v1/") {
@@ -238,7 +256,7 @@ func (a *API) routes(cfg Config) http.Handler {
 func onlyWellFormed(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch p := r.URL.Path; {
-		case path.Clean(p) != p: // the mux would redirect, and clients would follow with a GET, whose 200 grants no lock
+		case path.Clean(p) != p && !isPage(r): // the mux would redirect, and clients would follow with a GET, whose 200 grants no lock
 			newProblem(http.StatusBadRequest, "invalid-name", `the path has a segment that is empty, "." or ".."`).write(w)
 		case strings.HasPrefix(p, "/v1/") && !strings.HasPrefix(p, "/v1/kv/") && hasBody(w, r):
 			newProblem(http.StatusBadRequest, "body", "this request takes no body: put its parameters in the query string").write(w)
@@ -309,7 +327,7 @@ func onlyHosts(names []string, next http.Handler) http.Handler {
 		isHost := func(name string) bool { return strings.EqualFold(name, host) }
 		if r.TLS == nil && err != nil && !isHost("localhost") && !slices.ContainsFunc(names, isHost) {
 			detail := fmt.Sprintf("unknown host %.100q: add it to --http-hosts", host)
-			newProblem(http.StatusMisdirectedRequest, "unknown-host", detail).write(w)
+			newProblem(http.StatusMisdirectedRequest, "unknown-host", detail).respond(w, r)
 			return
 		}
 		next.ServeHTTP(w, r)

@@ -15,13 +15,17 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/singleflight"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 )
 
 const (
 	loginTTL     = 30 * time.Second // how long a token is reused; an old password stays valid as long
 	loginTimeout = 5 * time.Second
 	maxLogins    = 10_000 // in the cache
+
+	renewalTimeout = time.Second // after which a page of the console tries its previous token
 )
 
 // logins exchanges the names and passwords of callers for etcd's auth tokens, so that etcd itself
@@ -53,9 +57,7 @@ func newLogins(etcd *clientv3.Client) *logins {
 
 // token returns etcd's token for a user who calls from an address.
 func (l *logins) token(ctx context.Context, address, user, password string) (string, error) {
-	mac := hmac.New(sha256.New, l.key)
-	fmt.Fprintf(mac, "%q%q", user, password)
-	id := string(mac.Sum(nil))
+	id := l.id(user, password)
 	for ctx.Err() == nil {
 		token, err, _ := l.flights.Do(id, func() (any, error) { return l.lookup(ctx, id, address, user, password) })
 		if !errors.Is(err, errAbandoned) {
@@ -63,6 +65,42 @@ func (l *logins) token(ctx context.Context, address, user, password string) (str
 		}
 	}
 	return "", ctx.Err()
+}
+
+// viewerToken is like token, for a page of the console, which is needed most when there is no quorum. A
+// login needs one. So if the cluster does not answer, viewerToken returns the token that the same name
+// and password got last time, provided that a member still accepts it. The members check it with every
+// request, and refuse it once the password has been changed.
+func (l *logins) viewerToken(ctx context.Context, address, user, password string) (string, error) {
+	l.mu.Lock()
+	previous, known := l.cache[l.id(user, password)]
+	l.mu.Unlock()
+	if !known {
+		return l.token(ctx, address, user, password)
+	}
+	renewal, cancel := context.WithTimeout(ctx, renewalTimeout)
+	defer cancel()
+	if token, err := l.token(renewal, address, user, password); !unanswered(err) {
+		return token, err
+	}
+	check, cancel := context.WithTimeout(withCaller(ctx, caller{token: previous.token}), 2*renewalTimeout)
+	defer cancel()
+	if _, err := l.etcd.MemberList(check, clientv3.WithSerializable()); err == nil {
+		return previous.token, nil
+	}
+	return l.token(ctx, address, user, password) // the cluster may only be slow
+}
+
+// unanswered reports whether a login has failed without a verdict on the password.
+func unanswered(err error) bool {
+	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, rpctypes.ErrNoLeader) || status.Code(err) == codes.Unavailable
+}
+
+// id returns the key of a login in the cache.
+func (l *logins) id(user, password string) string {
+	mac := hmac.New(sha256.New, l.key)
+	fmt.Fprintf(mac, "%q%q", user, password)
+	return string(mac.Sum(nil))
 }
 
 // lookup returns the cached token, or logs in if that has expired.
@@ -81,15 +119,18 @@ func (l *logins) lookup(ctx context.Context, id, address, user, password string)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	delete(l.cache, id)
 	switch {
 	case err == nil:
 		token = resp.Token
 	case ctx.Err() != nil:
 		return "", errAbandoned
+	case unanswered(err):
+		return "", err
 	case !errors.Is(err, rpctypes.ErrAuthNotEnabled):
+		delete(l.cache, id)
 		return "", err
 	}
+	delete(l.cache, id)
 	for victim := range l.cache { // a random one: without users, every password is right
 		if len(l.cache) < maxLogins {
 			break
@@ -126,15 +167,16 @@ func callerOf(ctx context.Context) caller {
 func (a *API) authenticate(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		who := caller{address: r.RemoteAddr}
-		if user, password, ok := r.BasicAuth(); ok {
-			ctx, cancel := context.WithTimeout(r.Context(), loginTimeout)
-			token, err := a.logins.token(ctx, r.RemoteAddr, user, password)
-			cancel()
-			if errors.Is(err, context.DeadlineExceeded) {
-				err = unavailable("the login timed out: the cluster has no quorum, or many other logins are waiting. " + retryAdvice)
+		if user, password, ok := r.BasicAuth(); ok && !isAsset(r) {
+			logIn := a.logins.token
+			if isPage(r) && r.Method == http.MethodGet {
+				logIn = a.logins.viewerToken
 			}
+			ctx, cancel := context.WithTimeout(r.Context(), loginTimeout)
+			token, err := logIn(ctx, r.RemoteAddr, user, password)
+			cancel()
 			if err != nil {
-				problemOf(err).write(w)
+				a.refuseLogin(w, r, err)
 				return
 			}
 			who = caller{user: user, token: token, password: true, address: r.RemoteAddr}
@@ -147,6 +189,21 @@ func (a *API) authenticate(next http.Handler) http.Handler {
 		}
 		next.ServeHTTP(w, r.WithContext(withCaller(ctx, who)))
 	})
+}
+
+// refuseLogin responds to a request whose login has failed: with a page, if it asks for one.
+func (a *API) refuseLogin(w http.ResponseWriter, r *http.Request, err error) {
+	switch {
+	case withoutPassword(err):
+		err = rpctypes.ErrAuthFailed
+	case errors.Is(err, context.DeadlineExceeded):
+		err = unavailable("the login timed out: the cluster has no quorum, or many other logins are waiting. " + retryAdvice)
+	}
+	if a.console != nil && isPage(r) {
+		a.console.ServeLoginError(w, err)
+		return
+	}
+	problemOf(err).write(w)
 }
 
 // withCaller returns a context whose requests to etcd are made as the caller.

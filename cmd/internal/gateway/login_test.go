@@ -64,3 +64,59 @@ func TestRequestsShareALogin(t *testing.T) {
 		logIn("secret", nil, 2)
 	})
 }
+
+// outage is a cluster that answers logins only while it has a quorum.
+type outage struct {
+	clientv3.Auth
+	clientv3.Cluster
+	quorum   bool
+	password string // and the only valid token
+}
+
+func (o *outage) Authenticate(ctx context.Context, _, password string) (*clientv3.AuthenticateResponse, error) {
+	if !o.quorum {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	if password != o.password {
+		return nil, rpctypes.ErrAuthFailed
+	}
+	return &clientv3.AuthenticateResponse{Token: password}, nil
+}
+
+func (o *outage) MemberList(ctx context.Context, _ ...clientv3.OpOption) (*clientv3.MemberListResponse, error) {
+	if callerOf(ctx).token != o.password {
+		return nil, rpctypes.ErrInvalidAuthToken
+	}
+	return &clientv3.MemberListResponse{}, nil
+}
+
+// Without a quorum, only a viewer who was logged in gets a token, and only while its password is valid.
+func TestLoginsWithoutAQuorum(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := &outage{quorum: true, password: "old"}
+		l := newLogins(&clientv3.Client{Auth: cluster, Cluster: cluster})
+		try := func(logIn func(context.Context, string, string, string) (string, error), user, password string, want error) {
+			t.Helper()
+			time.Sleep(loginTTL + time.Second)
+			ctx, cancel := context.WithTimeout(t.Context(), loginTimeout)
+			defer cancel()
+			if token, err := logIn(ctx, "127.0.0.1:80", user, password); !errors.Is(err, want) || (token == "") != (want != nil) {
+				t.Errorf("%s with %s: got %q and %v, want %v", user, password, token, err, want)
+			}
+		}
+		try(l.viewerToken, "ann", "old", nil)
+
+		cluster.quorum = false
+		try(l.token, "ann", "old", context.DeadlineExceeded)
+		try(l.viewerToken, "ann", "old", nil)
+		try(l.viewerToken, "ann", "guess", context.DeadlineExceeded)
+		try(l.viewerToken, "ben", "old", context.DeadlineExceeded)
+
+		cluster.password = "new"
+		try(l.viewerToken, "ann", "old", context.DeadlineExceeded)
+		cluster.quorum = true
+		try(l.viewerToken, "ann", "old", rpctypes.ErrAuthFailed)
+		try(l.viewerToken, "ann", "new", nil)
+	})
+}

@@ -12,8 +12,6 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
@@ -68,6 +66,15 @@ func (p *problem) write(w http.ResponseWriter) {
 	w.Header().Set("Content-Type", contentType)
 	w.WriteHeader(p.Status)
 	_ = json.NewEncoder(w).Encode(p)
+}
+
+// respond is like write, but in plain text if a person has asked for a page.
+func (p *problem) respond(w http.ResponseWriter, r *http.Request) {
+	if isPage(r) {
+		http.Error(w, p.Detail, p.Status)
+		return
+	}
+	p.write(w)
 }
 
 // problemFor converts an error into a response. If the caller's login is no longer valid, it
@@ -138,9 +145,9 @@ func problemOf(err error) *problem {
 	case errors.Is(err, rpctypes.ErrRequestTooLarge):
 		return newProblem(http.StatusRequestEntityTooLarge, "too-large",
 			"the request or its response is too large: use a longer prefix to read fewer records")
-	case auth.NeedsLogin(err), withoutPassword(err):
+	case auth.NeedsLogin(err):
 		detail := "this cluster has users: send a user name and password (Basic authentication)"
-		if errors.Is(err, rpctypes.ErrAuthFailed) || withoutPassword(err) {
+		if errors.Is(err, rpctypes.ErrAuthFailed) {
 			detail = "wrong user name or password"
 		}
 		p := newProblem(http.StatusUnauthorized, "login", detail)
@@ -152,7 +159,7 @@ func problemOf(err error) *problem {
 		return stopping()
 	case errors.Is(err, rpctypes.ErrTooManyRequests):
 		return unavailable("the member is too far behind the others. " + retryAdvice)
-	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, rpctypes.ErrNoLeader), status.Code(err) == codes.Unavailable: // of a login
+	case unanswered(err): // of a login
 		return unavailable("no majority of the members answered in time. " + retryAdvice)
 	}
 	return refusalOf(err)

@@ -62,7 +62,7 @@ func (a *API) serve(w http.ResponseWriter, r *http.Request) {
 		panic(http.ErrAbortHandler)
 	}
 	clear(w.Header())
-	newProblem(http.StatusInternalServerError, "unexpected", err.Error()+". The request may have been applied").write(out)
+	newProblem(http.StatusInternalServerError, "unexpected", err.Error()+". The request may have been applied").respond(out, r)
 }
 
 // catch calls f. If f panics, catch logs that and returns an error. The gateway runs inside a

@@ -95,11 +95,20 @@ const contentSecurityPolicy = "default-src 'none'; style-src 'self'; script-src 
 
 // ServeHTTP implements [http.Handler].
 func (c *Console) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	h := w.Header()
+	setHeaders(w.Header())
+	c.mux.ServeHTTP(w, r)
+}
+
+// ServeLoginError responds with a page that says why a viewer could not log in.
+func (c *Console) ServeLoginError(w http.ResponseWriter, err error) {
+	setHeaders(w.Header())
+	writeError(w, err)
+}
+
+func setHeaders(h http.Header) {
 	h.Set("Content-Security-Policy", contentSecurityPolicy)
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Referrer-Policy", "same-origin")
 	h.Set("Cache-Control", "no-cache")
 	h.Set("Vary", "Accept, Accept-Encoding")
-	c.mux.ServeHTTP(w, r)
 }

@@ -77,7 +77,7 @@ func (c *Console) lockPage(v *viewer, s *snapshot, f *frame) error {
 		} else if err != nil {
 			p.Fence = "Unknown: " + err.Error()
 		}
-		p.ReadOnly = len(p.Holders) > 0 && c.readOnly(v.Context(), name, p.Semaphore)
+		p.ReadOnly = len(p.Holders) > 0 && !s.outage && c.readOnly(v.Context(), name, p.Semaphore)
 		c.readHistory(v.Context(), &v.past, client.HistoryQuery{Name: name, Since: s.at.Add(-lockHistory)}, requestTimeout)
 	}
 	p.listEvents(&v.past)

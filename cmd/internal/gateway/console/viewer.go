@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -13,6 +14,10 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
 	"github.com/fencelock/fencelock/fencing/keys"
 )
+
+// denialTimeout is how long to wait for the answer whether a user may read everything. A member without a
+// leader allows what it can, but denies nothing, because the others may know of newer grants.
+const denialTimeout = time.Second
 
 // viewer is a request for a page. If it is a stream, it lasts for many renderings.
 type viewer struct {
@@ -30,20 +35,25 @@ type viewer struct {
 func (c *Console) readablePrefixes(r *http.Request) ([]string, error) {
 	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
 	defer cancel()
-	denied := c.client.CheckRead(ctx, "")
-	if !auth.LoggedIn(ctx) || !errors.Is(denied, rpctypes.ErrPermissionDenied) {
-		return []string{""}, denied
+	all := []string{""}
+	if !auth.LoggedIn(ctx) {
+		return all, c.checkRead(ctx, all)
+	}
+	brief, cancel := context.WithTimeout(ctx, denialTimeout)
+	defer cancel()
+	if err := c.checkRead(brief, all); err == nil || auth.NeedsLogin(err) {
+		return all, err
 	}
 	user, _, _ := r.BasicAuth()
 	if user == "" {
 		user = r.TLS.PeerCertificates[0].Subject.CommonName
 	}
 	prefixes, err := c.grantedPrefixes(ctx, user)
-	if err != nil {
+	if err != nil && !errors.Is(err, rpctypes.ErrUserNotFound) { // a cluster without users ignores certificates
 		return nil, err
 	}
 	if len(prefixes) == 0 {
-		return nil, denied
+		prefixes = all
 	}
 	return prefixes, c.checkRead(ctx, prefixes)
 }
@@ -53,6 +63,9 @@ func (c *Console) grantedPrefixes(ctx context.Context, name string) ([]string, e
 	user, err := c.client.Etcd().UserGet(ctx, name)
 	if err != nil {
 		return nil, err
+	}
+	if slices.Contains(user.Roles, "root") {
+		return []string{""}, nil
 	}
 	var prefixes []string
 	for _, name := range user.Roles {

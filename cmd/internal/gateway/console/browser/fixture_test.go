@@ -126,3 +126,18 @@ func (s *fixture) hold(name, owner, reason string) {
 	sequencer := send(http.MethodPost, url.Values{"owner": {owner}, "reason": {reason}}, "")
 	send(http.MethodPut, url.Values{"ttl": {"7200"}}, sequencer)
 }
+
+// enableUsers adds root with the password "secret", and mara with "word", who may use the locks below orders/.
+func (s *fixture) enableUsers() {
+	s.Helper()
+	ctx := s.Context()
+	require.NoError(s, second(s.etcd.UserAdd(ctx, "root", "secret")))
+	require.NoError(s, second(s.etcd.UserGrantRole(ctx, "root", "root")))
+	require.NoError(s, second(s.etcd.UserAdd(ctx, "mara", "word")))
+	require.NoError(s, second(s.etcd.RoleAdd(ctx, "orders")))
+	require.NoError(s, second(s.etcd.UserGrantRole(ctx, "mara", "orders")))
+	for _, r := range s.space.Ranges("orders/") {
+		require.NoError(s, second(s.etcd.RoleGrantPermission(ctx, "orders", r.From, r.To, clientv3.PermissionType(clientv3.PermReadWrite))))
+	}
+	require.NoError(s, second(s.etcd.AuthEnable(ctx)))
+}

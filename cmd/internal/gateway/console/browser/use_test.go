@@ -153,19 +153,10 @@ func TestBreakAnyHolder(t *testing.T) {
 func TestLogin(t *testing.T) {
 	s := newFixture(t, 1)
 	address := s.serve(false)
-	ctx := t.Context()
-	require.NoError(t, second(s.etcd.UserAdd(ctx, "root", "secret")))
-	require.NoError(t, second(s.etcd.UserGrantRole(ctx, "root", "root")))
-	require.NoError(t, second(s.etcd.UserAdd(ctx, "mara", "word")))
-	require.NoError(t, second(s.etcd.RoleAdd(ctx, "orders")))
-	require.NoError(t, second(s.etcd.UserGrantRole(ctx, "mara", "orders")))
-	for _, r := range s.space.Ranges("orders/") {
-		require.NoError(t, second(s.etcd.RoleGrantPermission(ctx, "orders", r.From, r.To, clientv3.PermissionType(clientv3.PermReadWrite))))
-	}
 	s.claim(s.space.Queue("orders/eu/1"), "payments:1", 0, nil, "")
 	s.claim(s.space.Queue("orders/eu/1"), "payments:2", 0, nil, "")
 	s.claim(s.space.Queue("billing/payouts"), "payouts:1", 0, nil, "")
-	require.NoError(t, second(s.etcd.AuthEnable(ctx)))
+	s.enableUsers()
 	defer http.DefaultClient.CloseIdleConnections()
 	resp, err := http.Get(address + "/console")
 	if err != nil || resp.Body.Close() != nil || resp.StatusCode != http.StatusUnauthorized || resp.Header.Get("WWW-Authenticate") == "" {

@@ -1,0 +1,76 @@
+package browser
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// Without a quorum, those who were logged in keep their pages. Nobody else gets in.
+func TestUsersWithoutAQuorum(t *testing.T) {
+	s := newFixture(t, 3)
+	s.claim(s.space.Queue("orders/1"), "payments:1", 0, nil, "")
+	s.claim(s.space.Queue("billing/payouts"), "payouts:1", 0, nil, "")
+	s.enableUsers()
+	address := s.serve(false)
+	as := func(login string) string { return strings.Replace(address, "//", "//"+login+"@", 1) }
+	get := func(login string) (status int, page string) {
+		resp, err := http.Get(as(login) + "/console")
+		require.NoError(t, err)
+		defer resp.Body.Close()
+		body, err := io.ReadAll(resp.Body)
+		require.NoError(t, err)
+		if kind := resp.Header.Get("Content-Type"); !strings.HasPrefix(kind, "text/html") {
+			t.Errorf("%s: got %s, want a page: %s", login, kind, body)
+		}
+		return resp.StatusCode, string(body)
+	}
+	defer http.DefaultClient.CloseIdleConnections()
+	b := newBrowser(t)
+	b.emulate(1280, "light")
+	b.open(as("mara:word") + "/console")
+	b.says(".locks", "payments:1")
+	b.awaitUpdate()
+	s.cluster.Kill(1)
+	s.cluster.Kill(2)
+	expired := time.Now().Add(30 * time.Second) // the gateway's loginTTL
+	b.says("#outage", "No quorum")
+	b.until(fmt.Sprint("Date.now() > ", expired.UnixMilli()))
+
+	b.click("#outage a")
+	b.says(".todo", "Start m1 and m2")
+	for _, page := range []struct{ name, path, selector, text string }{
+		{"locks", "", ".locks", "payments:1"},
+		{"lock", "/lock?name=orders/1", "h1", "was held"},
+		{"history", "/history", "#events", "payments:1"},
+		{"cluster", "/cluster", "h1", "No quorum: 1 of 3 members answers"},
+	} {
+		b.open(as("mara:word") + "/console" + page.path)
+		b.says(page.selector, page.text)
+		b.lacks("payouts")
+		b.screenshot("no-quorum-user-" + page.name)
+	}
+	for _, login := range []string{"mara:guess", "root:secret"} {
+		if status, page := get(login); status != http.StatusServiceUnavailable || !strings.Contains(page, "password needs a quorum") {
+			t.Errorf("%s: got %d, want 503 and the reason: %s", login, status, page)
+		}
+	}
+
+	s.cluster.Restart()
+	root, err := client.New(client.Config{Endpoints: s.cluster.Endpoints(), Username: "root", Password: "secret"})
+	require.NoError(t, err)
+	defer root.Close()
+	require.NoError(t, second(root.Etcd().UserChangePassword(t.Context(), "mara", "other")))
+	for login, want := range map[string]int{"mara:word": http.StatusUnauthorized, "mara:other": http.StatusOK} {
+		require.Eventually(t, time.Minute, 100*time.Millisecond, fmt.Sprint(login, " gets ", want), func() bool {
+			status, _ := get(login)
+			return status == want
+		})
+	}
+}
