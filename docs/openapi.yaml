@@ -296,6 +296,9 @@ components:
         next:
           description: The cursor for the page with the earlier events. Absent on the last page.
           type: string
+        note:
+          description: "Present if the unanswered members were not asked: why, and what to do."
+          type: string
         since:
           description: The beginning of the period that this page describes.
           format: date-time

@@ -138,6 +138,13 @@ func TestConsoleWithACertificate(t *testing.T) {
 		return text
 	}
 
+	// The member cannot ask the others in her name, which is not their fault.
+	for _, path := range []string{"/console/history", "/console/lock?name=ann/orders", "/v1/history?prefix=ann/"} {
+		if text := says(path, "Only this member was asked"); strings.Contains(text, "did not answer") {
+			t.Errorf("%s blames healthy members: %s", path, text)
+		}
+	}
+
 	servers[0].end(t, syscall.SIGKILL)
 	servers[1].end(t, syscall.SIGKILL)
 	says("/console/cluster", "No quorum: 1 of 3 members answers")

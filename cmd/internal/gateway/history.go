@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
 	"github.com/fencelock/fencelock/fencing/history"
 )
 
@@ -29,6 +30,7 @@ type historyPage struct {
 	Events      []history.Event `json:"events" doc:"Kinds: granted, released, expired, broken, ended and refused; held for who held after a gap."`
 	Gaps        []history.Gap   `json:"gaps" doc:"Periods of which events may be missing."`
 	Unanswered  []string        `json:"unanswered" doc:"The members that gave no answer. They may know more about the gaps."`
+	Note        string          `json:"note,omitempty" doc:"Present if the unanswered members were not asked: why, and what to do."`
 	Next        string          `json:"next,omitempty" doc:"The cursor for the page with the earlier events. Absent on the last page."`
 }
 
@@ -46,6 +48,10 @@ func (a *API) history(ctx context.Context, in *historyInput) (*historyOutput, er
 	case err != nil:
 		return nil, err
 	}
+	var note string
+	if len(h.Unanswered) > 0 && auth.ByCertificate(ctx) {
+		note = auth.OwnHistoryOnly
+	}
 	return &historyOutput{historyPage{
 		Since:       h.Since,
 		Holders:     append([]history.Event{}, h.Holders...),
@@ -53,6 +59,7 @@ func (a *API) history(ctx context.Context, in *historyInput) (*historyOutput, er
 		Events:      append([]history.Event{}, h.Events...),
 		Gaps:        append([]history.Gap{}, h.Gaps...),
 		Unanswered:  append([]string{}, h.Unanswered...),
+		Note:        note,
 		Next:        h.Next,
 	}}, nil
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
 	"github.com/fencelock/fencelock/fencing/history"
 	"github.com/fencelock/fencelock/fencing/keys"
 )
@@ -31,6 +32,7 @@ type past struct {
 	err     error // of the last attempt; History is then that of an earlier one, or zero
 	at      time.Time
 	expires time.Time
+	ownOnly bool // the viewer's credentials are valid only at the member in this process
 }
 
 // readHistory reads the history into p with the viewer's rights, unless p is recent enough.
@@ -49,6 +51,7 @@ func (c *Console) readHistory(ctx context.Context, p *past, q client.HistoryQuer
 		if p.err == nil {
 			p.History = h
 			p.at = start
+			p.ownOnly = auth.ByCertificate(ctx)
 		}
 	case <-ctx.Done():
 		p.err = ctx.Err()
@@ -72,6 +75,8 @@ func (p *past) fault(now time.Time) string {
 		return "The history could not be read in time. If the members are up, try a shorter period."
 	case p.err != nil:
 		return "The history could not be read again. This is as of " + clock(p.at, now) + "."
+	case len(p.Unanswered) > 0 && len(p.Gaps) > 0 && p.ownOnly:
+		return auth.OwnHistoryOnly
 	case len(p.Unanswered) > 0 && len(p.Gaps) > 0:
 		return strings.Join(p.Unanswered, " and ") + " did not answer, and may know more about the gaps."
 	}

@@ -26,6 +26,10 @@ func ByCertificate(ctx context.Context) bool {
 	return len(md.Get(keys.OnBehalf)) > 0
 }
 
+// OwnHistoryOnly tells a caller for whom [ByCertificate] holds why the other members are missing from the history.
+const OwnHistoryOnly = "Only this member was asked, because it cannot pass your certificate on to the others. " +
+	"They may know more about the gaps: use fencelock history, or log in with a password, here or at fencelock console."
+
 // NeedsLogin reports whether err means that the caller has to log in, or to log in again.
 func NeedsLogin(err error) bool {
 	return errors.Is(err, rpctypes.ErrAuthFailed) ||
