@@ -1,7 +1,6 @@
 package console
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -209,6 +208,13 @@ func memberProblem(m member, members []member) problem {
 		p.Summary = m.String() + " has no leader"
 		p.Impact = "It serves no requests. If this lasts, it is cut off from the other members."
 		p.Steps = []step{{"Check the network between the members.", "fencelock status"}}
+	case m.Name == "":
+		p.Summary = "The new member at " + strings.Join(m.Peers, ",") + " has not been started"
+		p.Impact = "It was added to the cluster, but has never run. The cluster does not gain from it until it has joined."
+		p.Steps = []step{
+			{"Start it on its own host, with an empty data directory and the command that was printed when it was added.", ""},
+			{"If you no longer want it, remove it.", "fencelock member remove " + m.Hex()},
+		}
 	case !m.Down():
 		p.Summary = m.String() + " cannot be reached from here"
 		p.Impact = "It may be healthy: a firewall or a container network can hide its address."
@@ -216,7 +222,7 @@ func memberProblem(m member, members []member) problem {
 	case m.Learner:
 		p.Impact = "It is a learner, so the quorum does not depend on it."
 	case up > all/2: // otherwise the quorum has just been lost, or only this console is cut off
-		p.Steps = append(p.Steps, step{"Only if its disk is lost, replace it.", "fencelock member replace " + cmp.Or(m.Name, m.Hex())})
+		p.Steps = append(p.Steps, step{"Only if its disk is lost, replace it.", "fencelock member replace " + m.Name})
 	}
 	return p
 }

@@ -73,6 +73,7 @@ func New(cfg Config) (*Console, error) {
 	}
 	c.open, c.stop = context.WithCancel(context.Background())
 	c.mux.Handle("GET /{$}", http.RedirectHandler(Path, http.StatusSeeOther))
+	c.mux.Handle("GET "+Path+"/{$}", http.RedirectHandler(Path, http.StatusSeeOther))
 	c.mux.Handle("GET "+Path, c.handle(c.locksPage))
 	c.mux.Handle("GET "+Path+"/lock", c.handle(c.lockPage))
 	c.mux.Handle("GET "+Path+"/history", c.handle(c.historyPage))

@@ -191,6 +191,8 @@ func (m member) Role() string {
 	switch {
 	case m.Down():
 		return "Down"
+	case !m.Up && m.Name == "":
+		return "Not started"
 	case !m.Up:
 		return "Unreachable"
 	case m.leaderless():

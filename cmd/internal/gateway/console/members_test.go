@@ -55,7 +55,7 @@ func TestMembersWithHiddenAddresses(t *testing.T) {
 
 // A member can be replaced only while there is a quorum.
 func TestAdviceAboutMembers(t *testing.T) {
-	down := member{State: admin.State{Err: syscall.ECONNREFUSED}}
+	down := member{State: admin.State{Member: admin.Member{Name: "m2"}, Err: syscall.ECONNREFUSED}}
 	leader := member{Up: true, State: admin.State{Reachable: true, Leader: true, LeaderID: 1}}
 	follower := member{Up: true, State: admin.State{Reachable: true, LeaderID: 1}}
 	alone := member{Up: true, State: admin.State{Reachable: true}}

@@ -13,6 +13,7 @@ import (
 	"github.com/chromedp/chromedp"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/test/require"
 )
 
@@ -49,6 +50,20 @@ func TestLeaderFails(t *testing.T) {
 	s.cluster.Kill((leader + 2) % 3)
 	b.says("h1", "No member answers")
 	b.says("nav", "0 of 3 up")
+}
+
+// A member that was added, but has yet to be started, is not blamed on the network.
+func TestMemberNotStarted(t *testing.T) {
+	s := newFixture(t, 1)
+	peer := "http://" + clustertest.FreeAddress(t)
+	require.NoError(t, second(s.etcd.MemberAddAsLearner(t.Context(), []string{peer})))
+	b := newBrowser(t)
+	b.emulate(1280, "light")
+	b.open(s.serve(false) + "/console/cluster")
+	b.says("h1", "The new member at "+peer+" has not been started.")
+	b.lacks("firewall", "Unreachable")
+	b.checkLayout("cluster", 1280)
+	b.screenshot("not-started")
 }
 
 // A browser allows six connections per server, so background tabs release theirs. A page
