@@ -48,3 +48,33 @@ func TestMetricsOfStuckLocksAndBreaks(t *testing.T) {
 	awaitMetric(t, m, "fencelock_sessions", 3)
 	awaitMetric(t, m, "fencelock_breaks_total", 1)
 }
+
+// Only those count as waiting who expect to get their turn.
+func TestMetricOfTheOldestWaiter(t *testing.T) {
+	t.Parallel()
+	space, _ := keys.NewSpace("")
+	for _, prefix := range []string{space.Queue("hung"), space.Permits("hung")} {
+		c := monitored(t, 1, nil)
+		m, etcd := c.Members[0], c.Client(t)
+		queue := func(prefix string, claim keys.ClaimValue, ages ...time.Duration) {
+			t.Helper()
+			for n, age := range ages {
+				claim.Since = time.Now().Add(-age)
+				lease := grant(t, etcd, 3000)
+				_, err := etcd.Put(t.Context(), keys.ClaimIn(prefix, lease, n), claim.Encode(), clientv3.WithLease(clientv3.LeaseID(lease)))
+				require.NoError(t, err)
+			}
+		}
+		const day = 24 * time.Hour
+		queue(space.Queue("election"), keys.ClaimValue{Value: []byte("me")}, day, day)
+		queue(space.Queue("group/0"), keys.ClaimValue{}, day, day)
+		queue(space.Queue("group/workers"), keys.ClaimValue{Value: []byte("me"), Mode: keys.Shared}, day, day)
+		put(t, etcd, space.Limit("hung"), "1")
+		queue(prefix, keys.ClaimValue{}, day, time.Hour, time.Minute)
+
+		awaitMetric(t, m, "fencelock_waiters", 4)
+		if got := metric(t, m, "fencelock_oldest_waiter_age_seconds"); got < 3600 || got > 7200 {
+			t.Errorf("%s: got %v s, want about an hour", prefix, got)
+		}
+	}
+}

@@ -78,6 +78,15 @@ groups:
         annotations:
           summary: "Clients wait for a lock that is stuck"
           description: "Its holder does not renew, or sessions wait for each other. fencelock locks marks it, and fencelock inspect says why."
+      # A holder that hangs but renews looks like one that is busy. Set the threshold, in seconds, above
+      # your longest normal wait; that includes replicas that wait for the run of a scheduled job.
+      - alert: FencelockLongWait
+        expr: max by (job, cluster) (fencelock_oldest_waiter_age_seconds) > 900
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A client has waited for a lock for {{ $value | humanizeDuration }}"
+          description: "The holder may hang, even if it renews. fencelock locks shows which locks have waiters, and who holds them."
       - alert: FencelockLockBroken
         expr: sum by (job, cluster) (increase(fencelock_breaks_total[15m])) > 0
         labels: {severity: info}

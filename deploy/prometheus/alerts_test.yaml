@@ -220,6 +220,21 @@ tests:
               summary: "Clients wait for a lock that is stuck"
               description: "Its holder does not renew, or sessions wait for each other. fencelock locks marks it, and fencelock inspect says why."
       - {alertname: FencelockLocksStuck, eval_time: 25m, exp_alerts: []}
+  - name: FencelockLongWait
+    interval: 1m
+    input_series:
+      - {series: 'fencelock_oldest_waiter_age_seconds{job="fencelock",instance="a:2381"}', values: '0+60x20 0x10'}
+      - {series: 'fencelock_oldest_waiter_age_seconds{job="fencelock",instance="b:2381"}', values: '0+60x20 0x10'}
+    alert_rule_test:
+      - {alertname: FencelockLongWait, eval_time: 15m, exp_alerts: []}
+      - alertname: FencelockLongWait
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: "warning", job: "fencelock"}
+            exp_annotations:
+              summary: "A client has waited for a lock for 20m 0s"
+              description: "The holder may hang, even if it renews. fencelock locks shows which locks have waiters, and who holds them."
+      - {alertname: FencelockLongWait, eval_time: 25m, exp_alerts: []}
   - name: FencelockLockBroken
     interval: 1m
     input_series:

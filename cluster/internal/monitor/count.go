@@ -46,10 +46,16 @@ type tally struct {
 	claims []keys.Claim
 
 	waits     *waitgraph.Graph
-	contended [][]keys.Claim // the holders of each lock that has waiters, and is not stuck behind a stale one
+	contended []queue // the locks that have waiters
 
 	permits map[string][]keys.Claim // by semaphore
 	limits  map[string]int
+}
+
+// queue is a lock that has waiters.
+type queue struct {
+	name             string
+	holders, waiters []keys.Claim
 }
 
 func (t *tally) run(ctx context.Context) error {
@@ -59,7 +65,7 @@ func (t *tally) run(ctx context.Context) error {
 		return err
 	}
 	t.endQueue()
-	t.countDeadlocked(ctx)
+	t.countContended(ctx)
 	if err := t.eachValue(ctx, t.space.Semaphores(), t.permit); err != nil {
 		return err
 	}
@@ -125,7 +131,7 @@ func (t *tally) claim(kv *mvccpb.KeyValue) {
 // decode returns what the stats need of a claim, which is little however large its value is.
 func (t *tally) decode(lock string, kv *mvccpb.KeyValue) keys.Claim {
 	whole := keys.DecodeClaim(kv.Value)
-	t.seen(whole.Since)
+	t.stats.Oldest = earlier(t.stats.Oldest, whole.Since)
 	value := keys.ClaimValue{Mode: whole.Mode, Since: whole.Since, Kind: whole.Kind, Reason: keys.Abridge(whole.Reason)}
 	if whole.Value != nil {
 		value.Value = []byte{} // a candidate
@@ -145,11 +151,7 @@ func (t *tally) endQueue() {
 		t.claims = t.claims[:0]
 		return
 	}
-	if t.blocked(keys.Rule{}, holders) {
-		t.stats.Stuck++
-	} else {
-		t.contended = append(t.contended, holders)
-	}
+	t.contended = append(t.contended, queue{t.lock, holders, waiters})
 	t.claims = nil // the graph keeps the holders
 }
 
@@ -162,14 +164,24 @@ func (t *tally) blocked(rule keys.Rule, holders []keys.Claim) bool {
 	return len(holders) > 0 && stale(rule.Blocker(len(holders), stale))
 }
 
-// countDeadlocked counts the locks whose holders lead into a deadlock, as far as it gets in searchTime.
-func (t *tally) countDeadlocked(ctx context.Context) {
+// countContended counts the locks that are stuck, and finds the oldest waiter. It needs the whole graph, and
+// finds deadlocks as far as it gets in searchTime.
+func (t *tally) countContended(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, searchTime)
 	defer cancel()
-	for _, holders := range t.contended {
-		if t.waits.Deadlock(ctx, holders[0].Lock, holders) != nil {
+	for _, q := range t.contended {
+		if t.blocked(keys.Rule{}, q.holders) || t.waits.Deadlock(ctx, q.name, q.holders) != nil {
 			t.stats.Stuck++
 		}
+		if t.waits.UseOf(q.name, q.holders) == "" {
+			t.recordWaiters(q.waiters)
+		}
+	}
+}
+
+func (t *tally) recordWaiters(waiters []keys.Claim) {
+	for _, w := range waiters {
+		t.stats.Waiting = earlier(t.stats.Waiting, w.Since)
 	}
 }
 
@@ -191,15 +203,17 @@ func (t *tally) endSemaphores() {
 		holders, waiters := rule.Split(claims)
 		t.stats.Permits += len(holders)
 		t.stats.Waiters += len(waiters)
+		t.recordWaiters(waiters)
 		if len(waiters) > 0 && t.blocked(rule, holders) {
 			t.stats.Stuck++
 		}
 	}
 }
 
-// seen records a claim's age. Claims of other etcd clients have none.
-func (t *tally) seen(since time.Time) {
-	if !since.IsZero() && (t.stats.Oldest.IsZero() || since.Before(t.stats.Oldest)) {
-		t.stats.Oldest = since
+// earlier returns the earlier of two times. A zero time is unknown, like that of another etcd client's claim.
+func earlier(a, b time.Time) time.Time {
+	if a.IsZero() || !b.IsZero() && b.Before(a) {
+		return b
 	}
+	return a
 }

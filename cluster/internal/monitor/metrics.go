@@ -23,7 +23,11 @@ func gauges() []gauge {
 		newGauge("permits_held", "Claims that hold a semaphore.", func(s Stats) int { return s.Permits }),
 		newGauge("sessions", "Leases, one for each session.", func(s Stats) int { return s.Leases }),
 		newGauge("fences", "Guards that have admitted a token.", func(s Stats) int { return s.Fences }),
-		newGauge("oldest_claim_age_seconds", "Age of the oldest claim, by its owner's clock; 0 without one.", oldestAge),
+		newGauge("oldest_claim_age_seconds", "Age of the oldest claim, by its owner's clock; 0 without one.",
+			func(s Stats) float64 { return age(s.Oldest) }),
+		newGauge("oldest_waiter_age_seconds", "How long the oldest waiter for a lock or a semaphore has waited, by its own clock; "+
+			"0 without one. Those who stand by in an election, for a partition or in a pool's line do not count.",
+			func(s Stats) float64 { return age(s.Waiting) }),
 		newGauge("revision", "Revision of the member's own data.", func(s Stats) int64 { return s.Revision }),
 		newGauge("ready", "Whether /readyz would answer 200: 1 or 0.", func(s Stats) float64 { return number(s.Ready) }),
 		newGauge("stats_age_seconds", "How old these numbers are; they are counted when scraped, at most every 5 s.",
@@ -35,11 +39,11 @@ func newGauge[T int | int64 | float64](name, help string, value func(Stats) T) g
 	return gauge{prometheus.NewDesc("fencelock_"+name, help, nil, nil), func(s Stats) float64 { return float64(value(s)) }}
 }
 
-func oldestAge(s Stats) float64 {
-	if s.Oldest.IsZero() {
+func age(since time.Time) float64 {
+	if since.IsZero() {
 		return 0
 	}
-	return max(0, time.Since(s.Oldest).Seconds())
+	return max(0, time.Since(since).Seconds())
 }
 
 func number(b bool) float64 {
