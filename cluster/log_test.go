@@ -1,6 +1,7 @@
 package cluster_test
 
 import (
+	"errors"
 	"fmt"
 	"regexp"
 	"strconv"
@@ -11,6 +12,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
+	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/test/require"
@@ -83,6 +85,80 @@ func TestLogOfAnOutage(t *testing.T) {
 			if strings.Contains(line, id) && e.Time.After(named) {
 				t.Errorf("got the line %q, want a name in place of %s", line, id)
 			}
+		}
+	}
+}
+
+// logged starts a single member, and returns its log.
+func logged(t *testing.T) (*clustertest.Cluster, *observer.ObservedLogs) {
+	t.Helper()
+	core, log := observer.New(zap.InfoLevel)
+	edit := func(_ int, cfg *cluster.Config) { cfg.Logger = zap.New(core) }
+	return clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: edit}), log
+}
+
+// A break that is applied gets a line, with the user that the member has authenticated.
+func TestLogOfABreak(t *testing.T) {
+	t.Parallel()
+	c, log := logged(t)
+	etcd, ctx := c.Client(t), t.Context()
+	do := func(_ any, err error) { require.NoError(t, err) }
+	do(etcd.UserAdd(ctx, "root", "secret"))
+	do(etcd.UserGrantRole(ctx, "root", "root"))
+	do(etcd.AuthEnable(ctx))
+	root, err := client.New(client.Config{Endpoints: c.Endpoints(), Username: "root", Password: "secret", Owner: "laptop:7"})
+	require.NoError(t, err)
+	defer root.Close()
+	held, err := root.Lock(ctx, "billing")
+	require.NoError(t, err)
+	if err := root.Break(ctx, "billing", held.Token()+1, "a wrong token"); !errors.Is(err, client.ErrNotHeld) {
+		t.Fatalf("got %v, want ErrNotHeld", err)
+	}
+	require.NoError(t, root.Break(ctx, "billing", held.Token(), "it hangs"))
+
+	lines := func() []observer.LoggedEntry { return log.FilterMessage("a lock has been broken").All() }
+	require.Eventually(t, time.Minute, 20*time.Millisecond, "the break is logged", func() bool { return len(lines()) > 0 })
+	want := map[string]any{"name": "billing", "token": held.Token().String(), "user": "root", "by": "laptop:7", "reason": "it hangs"}
+	for field, value := range want {
+		if got := lines(); len(got) != 1 || got[0].ContextMap()[field] != value {
+			t.Errorf("got %v, want one line with the %s %v", got, field, value)
+		}
+	}
+}
+
+// A member that joins takes the place of its placeholder. However quickly that happens, the last line says that it is there.
+func TestLogOfAReplacedPlaceholder(t *testing.T) {
+	t.Parallel()
+	c, log := logged(t)
+	etcd, peers := c.Client(t), []string{"http://" + clustertest.FreeAddress(t)}
+	lines := func() (texts []string) {
+		for _, e := range log.FilterMessageSnippet("member " + peers[0] + " has been").All() {
+			texts = append(texts, e.Message)
+		}
+		return texts
+	}
+	var id uint64
+	replace := func() {
+		if id != 0 {
+			_, err := etcd.MemberRemove(t.Context(), id)
+			require.NoError(t, err)
+		}
+		added, err := etcd.MemberAddAsLearner(t.Context(), peers)
+		require.NoError(t, err)
+		id = added.Member.ID
+	}
+	require.Eventually(t, time.Minute, time.Second, "a placeholder is replaced, after the member has begun to report", func() bool {
+		replace()
+		return len(lines()) >= 3
+	})
+	require.Eventually(t, time.Minute, 20*time.Millisecond, "the last line says that it was added", func() bool {
+		got := lines()
+		return strings.HasSuffix(got[len(got)-1], "added")
+	})
+	got := lines()
+	for i := 1; i < len(got); i++ {
+		if got[i] == got[i-1] || strings.HasSuffix(got[i], "removed") {
+			t.Fatalf("got %q, want a placeholder that is added and dropped in turn", got)
 		}
 	}
 }

@@ -174,6 +174,7 @@ func (m *Member) startEtcd() error {
 			Server:       func() *etcdserver.EtcdServer { return m.node.Server },
 			LeaseKeys:    func(id int64) int { return leases.KeyCount(m.node.Server, id) },
 			Breaks:       m.breaks,
+			Log:          m.log,
 			Election:     m.cfg.Election,
 			PasswordCost: m.cfg.PasswordCost,
 			RootLease:    defrag.LeaseID,

@@ -28,6 +28,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/server/v3/etcdserver"
+	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -47,8 +48,9 @@ type Config struct {
 	// LeaseKeys returns how many keys are attached to a lease.
 	LeaseKeys func(id int64) int
 
-	// Breaks counts the claims that were broken through this member. It may be nil.
+	// Breaks counts the claims that were broken through this member, and Log gets a line for each.
 	Breaks prometheus.Counter
+	Log    *zap.Logger
 
 	Election     time.Duration // the election timeout
 	PasswordCost int           // of bcrypt
@@ -103,8 +105,8 @@ func (c *controller) unary(ctx context.Context, req any, info *grpc.UnaryServerI
 	}
 	breaks := stampBreaks(req, who.name())
 	resp, err := next(ctx, req)
-	if txn, ok := resp.(*pb.TxnResponse); ok && breaks && err == nil && c.Breaks != nil {
-		c.Breaks.Add(float64(countBreaks(req.(*pb.TxnRequest), txn)))
+	if txn, ok := resp.(*pb.TxnResponse); ok && breaks && err == nil {
+		c.reportBreaks(req.(*pb.TxnRequest), txn)
 	}
 	return resp, err
 }

@@ -6,6 +6,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/fencing/keys"
 )
@@ -14,7 +15,7 @@ import (
 // has written there. It reports whether there is one. The user is "" if the cluster has no users.
 func stampBreaks(req any, user string) (found bool) {
 	stamp := func(key []byte, value *[]byte) {
-		if record, ok := breakIn(key, *value); ok {
+		if _, record, ok := breakIn(key, *value); ok {
 			record.User = user
 			*value = []byte(record.Encode())
 			found = true
@@ -36,19 +37,19 @@ func stampBreaks(req any, user string) (found bool) {
 	return found
 }
 
-// breakIn returns the record of a break that a put contains, in any namespace. A value that is no
+// breakIn returns the key and the record of a break that a put contains, in any namespace. A value that is no
 // record is left alone: no reader accepts it, and its key may be a fence in another namespace.
-func breakIn(key, value []byte) (_ keys.BreakValue, ok bool) {
+func breakIn(key, value []byte) (_ keys.Key, _ keys.BreakValue, ok bool) {
 	if !bytes.Contains(key, []byte(keys.BreakSegment)) { // spares all other puts the parsing
-		return keys.BreakValue{}, false
+		return keys.Key{}, keys.BreakValue{}, false
 	}
 	for parsed := range keys.ParseAny(string(key)) {
 		if parsed.Type == keys.BreakKey {
 			record, err := keys.DecodeBreak(value)
-			return record, err == nil
+			return parsed, record, err == nil
 		}
 	}
-	return keys.BreakValue{}, false
+	return keys.Key{}, keys.BreakValue{}, false
 }
 
 // eachPut calls f for the puts in both branches of a transaction, at any depth.
@@ -64,18 +65,29 @@ func eachPut(txn *pb.TxnRequest, f func(*pb.PutRequest)) {
 	}
 }
 
-// countBreaks returns how many records of breaks a transaction has put, given its response.
-func countBreaks(txn *pb.TxnRequest, resp *pb.TxnResponse) (n int) {
+// reportBreaks counts and logs the records of breaks that a transaction has put, given its response.
+func (c *controller) reportBreaks(txn *pb.TxnRequest, resp *pb.TxnResponse) {
 	branch := txn.Failure
 	if resp.GetSucceeded() {
 		branch = txn.Success
 	}
 	for i, result := range resp.GetResponses() {
 		if nested := branch[i].GetRequestTxn(); nested != nil {
-			n += countBreaks(nested, result.GetResponseTxn())
-		} else if _, ok := breakIn(branch[i].GetRequestPut().GetKey(), branch[i].GetRequestPut().GetValue()); ok {
-			n++
+			c.reportBreaks(nested, result.GetResponseTxn())
+			continue
 		}
+		put := branch[i].GetRequestPut()
+		key, record, ok := breakIn(put.GetKey(), put.GetValue())
+		if !ok {
+			continue
+		}
+		c.Breaks.Inc()
+		name, semaphore, token, _ := key.Space.BreakOf(string(put.Key))
+		text := "a lock has been broken"
+		if semaphore {
+			text = "a permit of a semaphore has been broken"
+		}
+		c.Log.Info(text, zap.String("name", name), zap.Stringer("token", token), zap.String("user", record.User),
+			zap.String("by", record.By), zap.String("reason", record.Reason), zap.Stringer("namespace", key.Space))
 	}
-	return n
 }

@@ -3,6 +3,7 @@ package node
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -60,9 +61,22 @@ type member struct {
 func (r *reporter) reportMembers() {
 	caughtUp := wait.Closed(r.Server.ReadyNotify())
 	renamed := false
-	listed := map[types.ID]bool{}
-	for _, now := range r.Server.Cluster().Members() {
-		listed[now.ID] = true
+	listed := r.Server.Cluster().Members()
+
+	// Removals come first: an address is free before it is added again. A member that joins replaces the
+	// placeholder that "member add" or "member replace" has left for it.
+	for id, m := range r.members {
+		if slices.ContainsFunc(listed, func(now *membership.Member) bool { return now.ID == id }) {
+			continue
+		}
+		if m.started {
+			r.announce("member %s has been removed", m.name)
+		} else {
+			r.announce("the placeholder for member %s has been dropped, which is normal when that member joins", m.name)
+		}
+		delete(r.members, id)
+	}
+	for _, now := range listed {
 		name := nameOf(now)
 		m := r.members[now.ID]
 		switch {
@@ -77,12 +91,6 @@ func (r *reporter) reportMembers() {
 		m.name = name
 		m.started = now.IsStarted()
 		m.learner = now.IsLearner
-	}
-	for id, m := range r.members {
-		if !listed[id] {
-			r.announce("member %s has been removed", m.name)
-			delete(r.members, id)
-		}
 	}
 	r.current = caughtUp
 

@@ -194,6 +194,9 @@ func newMemberReplaceCommand(a *app.App) *cobra.Command {
 print the command that starts the new one, with an empty data directory. The new member has
 the peer address of the old one, unless --peer is given.
 
+The old member's history goes with it: only the other members still know the time before
+the replacement (docs/history.md).
+
 If the command is interrupted, run it again.`,
 		Args: app.Args(1, 1, "NAME or ID"),
 		RunE: o.action(a, func(ctx context.Context, op operator, args []string) error { return op.replace(ctx, args[0], o) }),
