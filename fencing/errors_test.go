@@ -24,7 +24,7 @@ func TestStaleErrorNamesBothTokens(t *testing.T) {
 // A fence that was closed above a token refuses that token too.
 func TestStaleErrorOfAClosedFence(t *testing.T) {
 	err := &fencing.StaleError{Guard: "acct", Token: 33, Highest: 33}
-	if got, want := err.Error(), "closed above"; !strings.Contains(got, want) {
+	if got, want := err.Error(), "refuses it and older"; !strings.Contains(got, want) {
 		t.Errorf("got %q, want it to say %q", got, want)
 	}
 }

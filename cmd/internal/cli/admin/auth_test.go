@@ -46,6 +46,9 @@ func TestAuthGrant(t *testing.T) {
 	clerk := loggedInAs(root, "clerk")
 	useLocks(t, cluster.Endpoints(), "clerk", "orders/")
 	clerk.Run("locks", "orders/").Want(t, app.ExitOK)
+	if got := clerk.Run("locks").Want(t, app.ExitFailure, "name its prefix").Stderr; strings.Contains(got, "grant") {
+		t.Errorf("got %q, want no advice to grant more rights", got)
+	}
 	clerk.Run("status").Want(t, app.ExitOK)
 	for _, name := range []string{"orders2/1", "order", "orders", "bills/7"} {
 		clerk.Run("locks", name).Want(t, app.ExitFailure, "permission denied", name, "fencelock auth grant USER --prefix")

@@ -150,6 +150,8 @@ func (i inspection) state() string {
 		return "free"
 	case i.WhyStuck != "":
 		return fmt.Sprintf("STUCK, %d waiting", len(i.Waiters))
+	case diagnose.NewGraph().UseOf(i.Lock) == diagnose.Election:
+		return fmt.Sprintf("an election; %s leads, %d standing by", i.Holders[0].Who(), len(i.Waiters))
 	case len(i.Waiters) > 0:
 		return fmt.Sprintf("held, %d waiting", len(i.Waiters))
 	}
@@ -177,7 +179,7 @@ func describeFence(f *diagnose.Fence) string {
 	case f == nil:
 		return "none yet in the fenced store (fencelock kv)"
 	case f.State == diagnose.FenceClosed:
-		return "closed above token " + f.Token.String()
+		return "refuses token " + f.Token.String() + " and older"
 	}
 	return "last used by token " + f.Token.String() + "; older ones are refused"
 }

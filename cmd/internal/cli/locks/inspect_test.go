@@ -232,14 +232,28 @@ func TestInspectOfWhatIsNoLock(t *testing.T) {
 			return nil
 		})
 	})
+	leading := make(chan struct{}, 1)
+	working.Go(func() {
+		_ = ann.Lead(ctx, "scheduler", []byte("10.0.0.1"), func(ctx context.Context, _ *client.Lock) error {
+			leading <- struct{}{}
+			<-ctx.Done()
+			return nil
+		})
+	})
+	select {
+	case <-leading:
+	case <-ctx.Done():
+		t.Fatal("nobody was elected")
+	}
 	require.Eventually(t, clitest.Timeout, 20*time.Millisecond, "both partitions are held", func() bool {
 		return len(clitest.Inspect(t, ann, "orders/0").Holders)+len(clitest.Inspect(t, ann, "orders/1").Holders) == 2
 	})
 
 	for name, want := range map[string]string{
-		"uploads":  "semaphore uploads: 1 of 2 permits held, 0 waiting\n",
-		"orders":   "orders: a group of partitions with 1 worker and 2 held partitions\n",
-		"accounts": "accounts: not held itself, but a prefix of 1 held lock\n",
+		"uploads":   "semaphore uploads: 1 of 2 permits held, 0 waiting\n",
+		"orders":    "orders: a group of partitions with 1 worker and 2 held partitions\n",
+		"scheduler": "lock scheduler: an election; ann leads, 0 standing by\n",
+		"accounts":  "accounts: not held itself, but a prefix of 1 held lock\n",
 	} {
 		out := clitest.At(cluster.Endpoint(0)).Run("inspect", name).Want(t, app.ExitOK).Stdout
 		if !strings.HasPrefix(out, want) || strings.Contains(out, "free") {

@@ -65,8 +65,8 @@ lock.`,
 			prefix := strings.Join(args, "")
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
 				list, err := readLocks(cmd.Context(), c, prefix)
-				if errors.Is(err, rpctypes.ErrPermissionDenied) {
-					return fmt.Errorf("%w. To list what this user may see, give its prefix, as in: fencelock locks orders/", err)
+				if errors.Is(err, rpctypes.ErrPermissionDenied) && prefix == "" {
+					return errors.New("permission denied: this user may not list all locks; name its prefix, as in: fencelock locks orders/")
 				}
 				if err != nil {
 					return err

@@ -109,6 +109,7 @@ func TestReadOnlyViewer(t *testing.T) {
 		do(etcd.UserGrantRole(ctx, user, user))
 	}
 	putClaim(t, etcd, space.Queue("team/a"), "somebody", 0)
+	putClaim(t, etcd, space.Queue("team/a"), "somebody else", 0)
 	do(etcd.AuthEnable(ctx))
 	s := newConsole(t, client.Config{Endpoints: cluster.Endpoints()})
 	for user, want := range map[string]bool{"reader": false, "writer": true} {
@@ -119,7 +120,8 @@ func TestReadOnlyViewer(t *testing.T) {
 			r, w := httptest.NewRequestWithContext(asUser, "GET", "/console/lock?name=team/a", nil), httptest.NewRecorder()
 			r.SetBasicAuth(user, "secret")
 			s.ServeHTTP(w, r)
-			return strings.Contains(w.Body.String(), "Holding") && strings.Contains(w.Body.String(), "break=") == want
+			says := func(text string) bool { return strings.Contains(w.Body.String(), text) }
+			return says("Holding") && says("break=") == want && says("ask someone who may break locks") != want
 		})
 	}
 }
