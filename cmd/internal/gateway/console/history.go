@@ -234,7 +234,7 @@ func rowOf(e history.Event, now time.Time) eventRow {
 // eventTime formats the time of an event. A member that was catching up knows only an upper bound.
 func eventTime(e history.Event, now time.Time) string {
 	if e.Late {
-		return "by " + clock(e.Time, now)
+		return clock(e.Time, now) + " or earlier"
 	}
 	return clock(e.Time, now)
 }

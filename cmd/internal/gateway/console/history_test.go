@@ -115,7 +115,9 @@ func TestGaps(t *testing.T) {
 	for _, row := range p.Events.Rows {
 		got = append(got, cmp.Or(row.Time, row.Detail))
 	}
-	want := []string{"by 14:20:00", "Gap: nothing is recorded from 14:10:00 to 14:15:00.", "14:05:00", "Nothing is recorded before 14:01:00."}
+	want := []string{
+		"14:20:00 or earlier", "Gap: nothing is recorded from 14:10:00 to 14:15:00.", "14:05:00", "Nothing is recorded before 14:01:00.",
+	}
 	if !slices.Equal(got, want) || !strings.HasPrefix(p.Events.Fault, "m2 did not answer") {
 		t.Errorf("got %q and %q, want %q and that m2 did not answer", got, p.Events.Fault, want)
 	}

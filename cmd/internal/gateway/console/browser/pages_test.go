@@ -227,3 +227,24 @@ func TestHistory(t *testing.T) {
 	b.lacks("it hangs")
 	b.screenshot("moment")
 }
+
+// A member that has joined later knows only that a break happened before it caught up.
+func TestTimesThatAreUpperBounds(t *testing.T) {
+	s := newFixture(t, 1)
+	held, err := s.client("ann:1").Lock(t.Context(), "billing")
+	require.NoError(t, err)
+	require.NoError(t, s.client("eve:3").Break(t.Context(), "billing", held.Token(), "it hangs"))
+	s.cluster.Join()
+	s.cluster.Join()
+	address := s.serve(false)
+	s.cluster.Kill(0)
+	b := newBrowser(t)
+	b.open(address + "/console/lock?name=billing")
+	b.until(`/^At .+ or earlier, client eve:3 took it/m.test(document.querySelector(".facts").innerText)`)
+	b.until(`/^Broken .+ or earlier$/.test(document.querySelector(".past .state").innerText)`)
+	for _, width := range []int64{1280, 761, 390} {
+		b.emulate(width, "light")
+		b.checkLayout("lock", width)
+		b.screenshot(fmt.Sprint("late-", width))
+	}
+}
