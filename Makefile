@@ -53,7 +53,7 @@ test: ## every package on real members and databases, in five minutes once compi
 	go test -vet=off -p 6 -parallel 4 $(SLOW) $$(go list ./... | grep -vxFf <(go list $(CHECKS) $(LONG) ./test/sim))
 
 test-all: ## the rest: chaos, the simulator, other clients and servers, containers, Kubernetes, a browser; the race detector
-	@test/setup.sh --all "make test-all takes 20 minutes, and more the first time"
+	@test/setup.sh --all "make test-all takes half an hour, and more the first time"
 	@status=0; set -x; \
 	go test -vet=off -p 1 -timeout 20m $(LONG) || status=1; \
 	$(RACE) $(CONCURRENT) || status=1; \
