@@ -140,6 +140,19 @@ func TestLateGrantGivesALowerBound(t *testing.T) {
 	}
 }
 
+func TestHoldersOfAMomentSortByNumber(t *testing.T) {
+	moment := &past{History: client.History{Holders: []history.Event{{Lock: "shard/1"}, {Lock: "shard/10"}, {Lock: "shard/2"}}}}
+	var page historyPage
+	page.describeMoment(moment, client.HistoryQuery{Until: time.Now()}, time.Now())
+	var got []string
+	for _, row := range page.Held.Rows {
+		got = append(got, row.Lock.Name)
+	}
+	if want := []string{"shard/1", "shard/2", "shard/10"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestHistoryPageRefusesNonsense(t *testing.T) {
 	s := newConsole(t, client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
 	await(t, s, "/history?at=yesterday", "Pick a moment in the past")

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
 	"github.com/fencelock/fencelock/fencing/history"
 	"github.com/fencelock/fencelock/fencing/keys"
@@ -138,7 +139,10 @@ func (p *historyPage) query(period option) (client.HistoryQuery, error) {
 // describeMoment says who held at the end of the period.
 func (p *historyPage) describeMoment(moment *past, q client.HistoryQuery, now time.Time) {
 	p.Held = &eventList{ShowLocks: q.Name == "", More: max(len(moment.Holders)-maxRows, 0)}
-	for _, h := range moment.Holders[:len(moment.Holders)-p.Held.More] {
+	holders := slices.SortedStableFunc(slices.Values(moment.Holders), func(a, b history.Event) int {
+		return diagnose.CompareNames(a.Lock, b.Lock)
+	})
+	for _, h := range holders[:len(holders)-p.Held.More] {
 		row := rowOf(h, now)
 		row.Time = "unknown"
 		if !h.Granted.IsZero() {
