@@ -171,9 +171,10 @@ func (c *Client) RenewHold(ctx context.Context, id HoldID, ttl time.Duration) (H
 		case err != nil:
 			return Hold{}, err
 		case refused:
-			return Hold{id, granted}, fmt.Errorf("renewed for %v as before, not for %v: %w: %w", granted, ttl, ErrUnavailable, conn.ErrOverloaded)
+			err = fmt.Errorf("renewed for %v as before, not for %v: %w: %w",
+				granted, ttl, ErrUnavailable, conn.ErrOverloaded)
 		}
-		return Hold{id, granted}, nil
+		return Hold{id, granted}, err
 	})
 }
 

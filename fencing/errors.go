@@ -56,7 +56,8 @@ type StaleError struct {
 // Error names the guard and both tokens, and says what to do.
 func (e *StaleError) Error() string {
 	if e.Highest <= e.Token {
-		return fmt.Sprintf("%v: token %v of %q: the fence refuses it and older ones (the lock was broken, or the cluster restored); take the lock again",
+		return fmt.Sprintf("%v: token %v of %q: the fence refuses it and older ones "+
+			"(the lock was broken, or the cluster restored); take the lock again",
 			ErrStale, e.Token, e.Guard)
 	}
 	return fmt.Sprintf("%v: token %v of %q: the fence has admitted %v; take the lock again and redo the work from a fresh read",
