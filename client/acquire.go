@@ -110,7 +110,7 @@ func (cs *claimSet) token() fencing.Token {
 // wait returns nil when the claims hold, and a *LockedError if the request's time is up before that.
 func (cs *claimSet) wait(ctx context.Context, at queue.Position) error {
 	if cs.request.try {
-		return cs.giveUp(ctx)
+		return cs.giveUp(ctx, true)
 	}
 	waiting := ctx
 	if cs.request.maxWait > 0 {
@@ -123,31 +123,36 @@ func (cs *claimSet) wait(ctx context.Context, at queue.Position) error {
 	case err == nil && at.Ahead != nil: // that claim will never end
 		return lockedBy(cs.queue(at.Ahead.Lock), at.Ahead, 0)
 	case err != nil && !errors.Is(err, queue.ErrClaimGone) && errors.Is(waiting.Err(), context.DeadlineExceeded):
-		return cs.giveUp(ctx)
+		return cs.giveUp(ctx, true)
 	}
 	return err
 }
 
 // giveUp returns a *LockedError that names the holder, for a request that waits no longer. It returns
 // nil if the claims have come to hold at the last moment, while ctx lasts.
-func (cs *claimSet) giveUp(ctx context.Context) error {
+//
+// Once ctx has ended, there is little time for reading the holder, and silence proves no outage. So if
+// the request is known to have waited behind a claim, the error stays a *LockedError, without a name.
+// It reports an outage only if no member can be reached, or if the members say that they have no leader.
+func (cs *claimSet) giveUp(ctx context.Context, behindClaim bool) error {
 	c, ended := cs.client, conn.CallerErr(ctx)
 	if ended != nil {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), withdrawTimeout)
+		ctx, cancel = context.WithTimeout(clientv3.WithRequireLeader(context.WithoutCancel(ctx)), withdrawTimeout)
 		defer cancel()
 	}
 	locked := &LockedError{what: cs.request.String()}
 	first := 0 // in how many queues its own claim is the first
 	for _, name := range cs.request.names {
 		holder, ahead, err := cs.queue(name).Holder(ctx, c.conn, cs.token())
-		if err != nil && ended != nil {
+		switch {
+		case ended != nil && behindClaim && errors.Is(err, conn.ErrSilent):
+			return fmt.Errorf("%w, or was when the cluster last answered; gave up waiting: %w", locked, ended)
+		case ended != nil && err != nil:
 			return fmt.Errorf("%w: %w", c.conn.Unavailable(), ended)
-		}
-		if err != nil {
+		case err != nil:
 			return err
-		}
-		if holder == nil {
+		case holder == nil:
 			continue
 		}
 		if holder.Token != cs.token() {

@@ -13,6 +13,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/test/grpcfault"
 )
 
@@ -207,6 +208,84 @@ func TestEveryCancelledWaitLeavesNothing(t *testing.T) {
 		unlock(t, k.get(t, s))
 	})
 }
+
+// A cluster that is too slow to name the holder is not reported as an outage.
+func TestTimeOutWhileTheClusterIsSlow(t *testing.T) {
+	t.Parallel()
+	eachKind(t, func(t *testing.T, k kind) {
+		cluster := oneMember(t)
+		var f grpcfault.Injector
+		k.block(t, member(t, cluster, "holder"))
+		s := session(t, connect(t, client.Config{Etcd: through(t, &f, cluster)}), time.Minute)
+		ctx, expire := withManualDeadline(t)
+		waiting := k.goGet(ctx, s)
+		awaitClaims(t, cluster.Client(t), k.under, 1+k.claims)
+		reads := f.Set(grpcfault.All, grpcfault.Any, grpcfault.Hang)
+		defer f.Clear()
+		eventually(t, limit, "the waiter reads its queue", func() bool { return len(reads.Taken()) > 0 })
+		expire()
+		err := receive(t, waiting, "the end of the wait").err
+		mustBe(t, "a wait that timed out", err, context.DeadlineExceeded, client.ErrLocked)
+		mustNotBe(t, "a wait that timed out", err, client.ErrUnavailable)
+	})
+}
+
+// The same is true of a goroutine that waits in memory, behind another one of its session.
+func TestTimeOutAtTheTurnstileWhileTheClusterIsSlow(t *testing.T) {
+	t.Parallel()
+	var f grpcfault.Injector
+	s := session(t, connect(t, client.Config{Etcd: through(t, &f, oneMember(t))}), time.Minute)
+	hold(t, s, "orders")
+	f.Set(grpcfault.All, grpcfault.Any, grpcfault.Hang)
+	defer f.Clear()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	_, err := s.Lock(ctx, "orders")
+	mustBe(t, "a wait behind a holder", err, context.DeadlineExceeded, client.ErrLocked)
+
+	// Nobody is known to hold this one, whichever of the two goroutines passes the turnstile.
+	ctx, cancel = context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	for _, waiting := range []<-chan result[*client.Lock]{goLock(ctx, s, "free"), goLock(ctx, s, "free")} {
+		mustBe(t, "a wait without any answer", receive(t, waiting, "the end of the wait").err, client.ErrUnavailable)
+	}
+}
+
+// A cluster that is known to be down is reported as that, although the lock was last seen held.
+func TestTimeOutDuringAnOutage(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 3)
+	s := session(t, member(t, cluster, "holder"), time.Hour)
+	hold(t, s, "orders")
+	reportsOutage := func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
+		defer cancel()
+		return errors.Is(second(s.Lock(ctx, "orders")), client.ErrUnavailable)
+	}
+	cluster.Kill(0)
+	cluster.Kill(1)
+	eventually(t, limit, "a member without a leader counts as an outage", reportsOutage)
+	cluster.Kill(2)
+	eventually(t, limit, "refused connections count as an outage", reportsOutage)
+}
+
+// withManualDeadline returns a context whose deadline passes when the test says so.
+func withManualDeadline(t *testing.T) (_ context.Context, expire func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	return manualDeadline{ctx}, cancel
+}
+
+type manualDeadline struct{ context.Context }
+
+func (d manualDeadline) Err() error {
+	if d.Context.Err() != nil {
+		return context.DeadlineExceeded
+	}
+	return nil
+}
+
+// Value hides the context inside, whose error the contexts derived from this one would take over.
+func (manualDeadline) Value(any) any { return nil }
 
 // The first lock of a session writes more than later ones. Its caller can leave in time,
 // too.

@@ -30,9 +30,10 @@ type Lock struct {
 // the default session, Lock queues again in a new one. A call that fails leaves no claim behind; to
 // name the holder and delete the claim, it may return up to 500 ms after ctx has ended.
 //
-// If ctx times out, the error matches context.DeadlineExceeded, and either ErrLocked (a
-// *LockedError that names the holder) or ErrUnavailable. Other errors are ErrLost if the claim was
-// broken or its lease was revoked during the wait, ErrReentrant, ErrInvalidName and ErrClosed.
+// If ctx times out, the error matches context.DeadlineExceeded, and either ErrLocked or ErrUnavailable.
+// It is ErrLocked (a *LockedError, which names the holder if the cluster answers within 250 ms) if the call
+// has waited behind another claim, unless the cluster is known to be down. Other errors are ErrLost if the
+// claim was broken or its lease was revoked during the wait, ErrReentrant, ErrInvalidName and ErrClosed.
 //
 // In two cases, waiting would not help. Behind a key that another tool has put without a lease, Lock
 // returns ErrLocked at once. If the TLS handshake fails, it returns ErrUnavailable after the request timeout.

@@ -30,7 +30,7 @@ func (t *sessionTicket) enqueue(ctx context.Context) (at queue.Position, err err
 	s, req := t.session, t.request
 	t.turnstile, err = s.turnstiles.enter(ctx, req)
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = t.giveUp(ctx)
+		err = t.giveUp(ctx, s.turnstiles.hadClaim(req.names[0]))
 	}
 	if err != nil {
 		return at, err
@@ -58,6 +58,7 @@ func (t *sessionTicket) enqueue(ctx context.Context) (at queue.Position, err err
 		case put.Err != nil:
 			return at, put.Err
 		case put.Applied:
+			t.turnstile.noteClaim()
 			return t.position(ctx, put)
 		}
 		// Nothing was written: another claim came before a try, a key was taken, or the limit has changed.

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 
 	"github.com/fencelock/fencelock/fencing/keys"
 )
@@ -22,6 +23,24 @@ type turnstile struct {
 	lock  string
 	taken chan struct{} // full while a goroutine is past the turnstile
 	users int           // that goroutine and those that wait; under turnstiles.mu
+
+	claimed atomic.Bool // one of its users has put a claim
+}
+
+// noteClaim notes that the goroutine past the turnstile has put its claim. t may be nil.
+func (t *turnstile) noteClaim() {
+	if t != nil {
+		t.claimed.Store(true)
+	}
+}
+
+// hadClaim reports whether those who wait at a lock's turnstile are behind a claim, and not only behind
+// a goroutine that the cluster has never answered.
+func (all *turnstiles) hadClaim(lock string) bool {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	t := all.byLock[lock]
+	return t != nil && t.claimed.Load()
 }
 
 // enter waits until no other goroutine has a claim on the request's lock, and returns the turnstile to

@@ -92,12 +92,10 @@ func (m *Member) decideWithPeers(ctx context.Context, origin snapshot.Origin) (b
 	}
 	self.Decision = recorded
 
-	peerTLS := m.cfg.PeerTLS.files().Info()
-	peerTLS.AllowedCNs = m.peerNames
 	decision, err := bootstrap.Run(ctx, bootstrap.Config{
 		Self:      self,
 		Listen:    m.addrs.ListenPeer,
-		TLS:       peerTLS,
+		TLS:       m.cfg.PeerTLS.files().Info(),
 		ClusterID: func(d bootstrap.Decision) string { return clusterID(m.addrs.Peers, d) },
 		Record:    m.dir.RecordDecision,
 		Log:       m.log,

@@ -64,9 +64,8 @@ type Config struct {
 
 	ClientTLS TLS
 	// PeerTLS needs a CAFile, and peers must always show a certificate. A peer can do
-	// everything, so that CA should sign members only. If it is also the clients' CA, or one
-	// has signed the other, only the common names "fencelock peer" and "fencelock member"
-	// are accepted as peers, and Start fails if the member's own is neither.
+	// everything, so that CA must sign members only. Start fails if it is also the clients'
+	// CA, or if one has signed the other.
 	PeerTLS TLS
 	Tokens  Tokens // issued to users who log in
 	// PasswordCost is the cost of bcrypt, 4 to 31. A higher cost makes stolen passwords
@@ -229,24 +228,23 @@ func (c Config) parseAddresses() (address.Set, error) {
 	return a, first
 }
 
-// checkFiles reads all TLS files, and returns the common names that peers may have; nil: any.
-func (c Config) checkFiles(addrs address.Set) (peerNames []string, err error) {
+// checkFiles reads all TLS files.
+func (c Config) checkFiles(addrs address.Set) error {
 	client, peer := c.ClientTLS.files(), c.PeerTLS.files()
 	if err := client.Load(); err != nil {
-		return nil, fmt.Errorf("client TLS: %w", err)
+		return fmt.Errorf("client TLS: %w", err)
 	}
 	dialed := addrs.AdvertisePeer
 	if len(c.InitialCluster) == 1 && !c.Existing {
 		dialed = nil // a single node has no peers
 	}
 	if err := peer.VerifyAsPeer(dialed); err != nil {
-		return nil, fmt.Errorf("peer TLS: %w", err)
+		return fmt.Errorf("peer TLS: %w", err)
 	}
-	peerNames, err = trust.PeerNames(peer, client)
-	if err != nil {
-		return nil, fmt.Errorf("peer TLS: %w", err)
+	if err := trust.CheckPeerCA(peer, client); err != nil {
+		return fmt.Errorf("peer TLS: %w", err)
 	}
-	return peerNames, nil
+	return nil
 }
 
 // dataDir returns what the data directory has to know about its member.

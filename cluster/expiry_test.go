@@ -28,8 +28,9 @@ func TestCertificateExpiry(t *testing.T) {
 	member, ca := create(20, false)
 	core, seen := observer.New(zap.WarnLevel)
 	m := monitored(t, 1, func(cfg *cluster.Config) {
-		files := cluster.TLS{CertFile: filepath.Join(dir, "127.0.0.1.pem"), KeyFile: filepath.Join(dir, "127.0.0.1.key"), CAFile: filepath.Join(dir, "ca.pem")}
-		cfg.ClientTLS, cfg.PeerTLS, cfg.Logger = files, files, zap.New(core)
+		path := func(name string) string { return filepath.Join(dir, name) }
+		cfg.ClientTLS = cluster.TLS{CertFile: path("127.0.0.1.pem"), KeyFile: path("127.0.0.1.key"), CAFile: path("ca.pem")}
+		cfg.PeerTLS, cfg.Logger = peerFiles(path), zap.New(core)
 	}).Members[0]
 	if n := seen.FilterMessageSnippet("certificate expires soon").Len(); n != 2 {
 		t.Errorf("%d warnings of certificates that expire in 20 days, want 2, one for each use", n)

@@ -74,7 +74,7 @@ func TestJoinThroughFollower(t *testing.T) {
 	files, dir := certificates(t)
 	c := clustertest.StartConfig(t, clustertest.Config{
 		Members: 2,
-		Edit:    func(_ int, cfg *cluster.Config) { cfg.ClientTLS, cfg.PeerTLS = files, files },
+		Edit:    func(_ int, cfg *cluster.Config) { cfg.ClientTLS, cfg.PeerTLS = files, peerFiles(dir) },
 	})
 	way := cluster.Via{TLS: clientTLS(t, dir, true)}
 	etcd := tlsClient(t, c, way.TLS)
@@ -87,7 +87,7 @@ func TestJoinThroughFollower(t *testing.T) {
 	enableUsers(t, etcd)
 	way.Endpoints = []string{c.Endpoint(1 - c.Leader(t.Context()))}
 	cfg := guest(t, "new")
-	cfg.ClientTLS, cfg.PeerTLS, cfg.AdvertisePeer = files, files, nil
+	cfg.ClientTLS, cfg.PeerTLS, cfg.AdvertisePeer = files, peerFiles(dir), nil
 	cfg.StartTimeout = 2 * time.Second
 	bare := way
 	bare.TLS = clientTLS(t, dir, false)

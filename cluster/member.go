@@ -30,11 +30,10 @@ import (
 
 // Member is a running member. Its methods may be called from several goroutines.
 type Member struct {
-	cfg       Config // with defaults
-	addrs     address.Set
-	peerNames []string // the common names that peers may have; nil: any
-	space     keys.Space
-	log       *zap.Logger
+	cfg   Config // with defaults
+	addrs address.Set
+	space keys.Space
+	log   *zap.Logger
 
 	dir         *datadir.Dir
 	node        *node.Node

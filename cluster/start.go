@@ -116,8 +116,7 @@ func newMember(cfg Config) (*Member, error) {
 	if err != nil {
 		return nil, err
 	}
-	peerNames, err := cfg.checkFiles(addrs)
-	if err != nil {
+	if err := cfg.checkFiles(addrs); err != nil {
 		return nil, err
 	}
 	space, err := keys.NewSpace(cfg.Namespace)
@@ -125,16 +124,15 @@ func newMember(cfg Config) (*Member, error) {
 		return nil, fmt.Errorf("namespace: %w", err)
 	}
 	m := &Member{
-		cfg:       cfg,
-		addrs:     addrs,
-		peerNames: peerNames,
-		space:     space,
-		log:       cfg.Logger,
-		node:      node.New(cfg.Logger),
-		gate:      gate.New(cfg.Election),
-		behalf:    gate.NewBehalf(),
-		commits:   groupcommit.New(groupcommit.Config{User: admission.User, MaxRequestBytes: cfg.MaxRequestBytes}),
-		errs:      make(chan error, 1),
+		cfg:     cfg,
+		addrs:   addrs,
+		space:   space,
+		log:     cfg.Logger,
+		node:    node.New(cfg.Logger),
+		gate:    gate.New(cfg.Election),
+		behalf:  gate.NewBehalf(),
+		commits: groupcommit.New(groupcommit.Config{User: admission.User, MaxRequestBytes: cfg.MaxRequestBytes}),
+		errs:    make(chan error, 1),
 	}
 	m.shedder = overload.New(m.node.Backlog)
 	m.running, m.beginClose = context.WithCancel(context.Background())
@@ -160,7 +158,6 @@ func (m *Member) startEtcd() error {
 	if err != nil {
 		return err
 	}
-	cfg.PeerTLSInfo.AllowedCNs = m.peerNames
 	cfg.GRPCAdditionalServerOptions = slices.Concat(
 		cfg.GRPCAdditionalServerOptions,
 		[]grpc.ServerOption{

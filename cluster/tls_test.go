@@ -23,7 +23,7 @@ func TestTLS(t *testing.T) {
 	core, said := observer.New(zapcore.WarnLevel)
 	c := clustertest.StartConfig(t, clustertest.Config{
 		Edit: func(_ int, cfg *cluster.Config) {
-			cfg.ClientTLS, cfg.PeerTLS, cfg.Logger = files, files, zap.New(core)
+			cfg.ClientTLS, cfg.PeerTLS, cfg.Logger = files, peerFiles(dir), zap.New(core)
 		},
 	})
 	if ignored := said.FilterMessageSnippet("ignoring"); ignored.Len() > 0 {
@@ -72,6 +72,11 @@ func certificates(t *testing.T) (cluster.TLS, func(name string) string) {
 	t.Helper()
 	dir := makeFiles(t)
 	return cluster.TLS{CertFile: dir("127.0.0.1.pem"), KeyFile: dir("127.0.0.1.key"), CAFile: dir("ca.pem"), ClientCertAuth: true}, dir
+}
+
+// peerFiles returns the files for a member's peer port, given the function for their paths.
+func peerFiles(dir func(string) string) cluster.TLS {
+	return cluster.TLS{CertFile: dir("127.0.0.1-peer.pem"), KeyFile: dir("127.0.0.1-peer.key"), CAFile: dir("peer-ca.pem")}
 }
 
 // clientTLS returns the settings of a client with or without a certificate.

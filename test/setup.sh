@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Makes this machine ready for tests, and says first what that installs:
 #
-#	setup.sh [--check | --all] [what is about to run, and how long it takes]
+#	setup.sh [--check | --all | --release] [what is about to run, and how long it takes]
 #
-# Without a flag it prepares "make test"; --check is for "make check", --all for everything.
+# Without a flag it prepares "make test", which needs only databases. --check is for "make check",
+# --all for these and "make test-all", and --release for everything.
 # Root on a Debian machine gets what is missing installed, unless that would upgrade or remove
 # a package. Anyone else is told what will be done without. In CI (CI=true) upgrades are
 # allowed, and doing without is an error.
@@ -15,17 +16,29 @@ needs=(
 	"/usr/lib/postgresql/*/bin/postgres:postgresql:fences in PostgreSQL"
 	"/usr/sbin/mariadbd:mariadb-server-core:fences in MariaDB"
 	"redis-server:redis-server:fences in Redis"
-	"haproxy:haproxy:a proxy that repeats requests"
-	"promtool:prometheus:the alert rules"
 )
 spin="spin:spin gcc libc6-dev:models of the protocol"
-if [[ ${1:-} == --check ]]; then
+level=
+if [[ ${1:-} == --* ]]; then
+	level=$1
 	shift
+fi
+if [[ $level == --check ]]; then
 	needs=("$spin")
-elif [[ ${1:-} == --all ]]; then
-	shift
+fi
+if [[ $level == --release ]]; then
+	needs+=(
+		"/usr/sbin/nft:nftables:packets that are lost or reset"
+		"strace:strace:disks that fail or lie"
+		"etcd:etcd-server:the comparison with other locks"
+		"/usr/share/java/zookeeper.jar:zookeeper:the comparison with other locks"
+	)
+fi
+if [[ $level == --all || $level == --release ]]; then
 	needs+=(
 		"$spin"
+		"haproxy:haproxy:a proxy that repeats requests"
+		"promtool:prometheus:the alert rules"
 		"gcc:gcc libc6-dev:the race detector"
 		"curl:curl:the commands of docs/operations.md and docs/http.md"
 		"jq:jq:the commands of docs/http.md"
@@ -34,12 +47,8 @@ elif [[ ${1:-} == --all ]]; then
 		"busybox:busybox-static:containers"
 		"systemd-analyze:systemd:the systemd unit"
 		"ip:iproute2:networks that are cut"
-		"/usr/sbin/nft:nftables:packets that are lost or reset"
 		"/usr/sbin/mkfs.ext4:e2fsprogs:power cuts"
 		"/usr/sbin/losetup:mount:power cuts"
-		"strace:strace:disks that fail or lie"
-		"etcd:etcd-server:the comparison with other locks"
-		"/usr/share/java/zookeeper.jar:zookeeper:the comparison with other locks"
 		"chromium:chromium fonts-liberation:the console in a browser"
 		"/usr/bin/python3:python3:the Python client"
 		"/usr/lib/python3/dist-packages/psycopg2:python3-psycopg2:the Python client's fence in PostgreSQL"

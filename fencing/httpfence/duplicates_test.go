@@ -47,6 +47,9 @@ func (c slowConn) Read(b []byte) (int, error) { <-c.release; return c.Conn.Read(
 // seconds without an answer.
 func startProxy(t *testing.T, service string) (addr string) {
 	t.Helper()
+	if testing.Short() {
+		t.Skip(`HAProxy is installed for "make test-all", which runs this test`)
+	}
 	program, err := exec.LookPath("haproxy")
 	if err != nil {
 		skip.Test(t, "no HAProxy here: apt-get install haproxy")

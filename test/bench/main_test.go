@@ -48,7 +48,7 @@ func needPeers(t *testing.T) {
 	_, noEtcd := exec.LookPath("etcd")
 	_, noZooKeeper := os.Stat(zooKeeperJar)
 	if err := errors.Join(noEtcd, noZooKeeper); err != nil {
-		skip.Test(t, "run test/setup.sh --all: %v", err)
+		skip.Test(t, "run test/setup.sh --release: %v", err)
 	}
 }
 

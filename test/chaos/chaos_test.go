@@ -38,6 +38,9 @@ func TestFaultsAlone(t *testing.T) {
 }
 
 func chaos(t *testing.T, args ...string) {
+	if testing.Short() {
+		t.Skip(`runs by the clock, so it is a part of "make test-release"`)
+	}
 	if os.Getenv("CI") == "true" {
 		args = append(args, "-strict")
 	}

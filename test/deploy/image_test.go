@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/test/skip"
 )
 
 // engine skips the test if no Docker engine answers or no client is installed.
@@ -18,7 +19,7 @@ func engine(t *testing.T) {
 	t.Helper()
 	for _, args := range [][]string{{"docker", "version"}, {"docker-compose", "version"}, {"busybox", "true"}} {
 		if _, err := run(t.Context(), limit, nil, args...); err != nil {
-			t.Skipf("no containers here: %v", err)
+			skip.Test(t, "no containers here: %v", err)
 		}
 	}
 }

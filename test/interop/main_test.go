@@ -3,6 +3,8 @@
 // Package interop tests fencelock's client alongside etcd's own locks, as shipped:
 // concurrency.Mutex, the v3lock service, and etcdctl. It also tests the client on the
 // oldest supported etcd server, and as an etcd user with few permissions.
+//
+// etcdctl and the old server take minutes to build, so -short leaves them out, and "make test-release" runs all.
 package interop
 
 import (
@@ -36,9 +38,10 @@ var (
 func TestMain(m *testing.M) {
 	_ = flag.Set("test.parallel", "4") // they wait most of the time
 	testbinary.Main(m, func(dir string) (string, error) {
-		// The first build takes a minute or two, so it happens before the tests.
-		if err := errors.Join(second(etcdctl.Build()), second(etcd35.Build())); err != nil {
-			return "", err
+		if !testing.Short() { // the first build takes a minute or two, so it happens before the tests
+			if err := errors.Join(second(etcdctl.Build()), second(etcd35.Build())); err != nil {
+				return "", err
+			}
 		}
 		return world.Build(context.Background(), dir, "", world.Program)
 	})
@@ -68,6 +71,9 @@ func onEach(t *testing.T, test func(t *testing.T, s server)) {
 // ready quickly, and lets it grant TTLs of 1 s.
 func start(t *testing.T, kind string) server {
 	t.Helper()
+	if kind != "fencelock" && testing.Short() {
+		t.Skip("builds " + kind)
+	}
 	host, dir := world.Loopback(1, 0).Members[0].Address, filepath.Join(t.TempDir(), "data")
 	client, peer := host+":2379", host+":2380"
 	cmd := exec.Command(testbinary.Path(), "server", "--data-dir="+dir, "--listen-client="+client, "--listen-peer="+peer,

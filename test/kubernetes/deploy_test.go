@@ -29,7 +29,7 @@ var foreign = map[string][]string{
 		"example/prometheus-operator-crd/monitoring.coreos.com_podmonitors.yaml"},
 }
 
-// contents lists the objects of each file in deploy/kubernetes, except the fence.
+// contents lists the objects of each file in deploy/kubernetes.
 var contents = map[string][]string{
 	"fencelock.yaml": {"StatefulSet fencelock", "Service fencelock-peers", "Service fencelock",
 		"PodDisruptionBudget fencelock", "NetworkPolicy fencelock"},
@@ -71,7 +71,7 @@ func render(t *testing.T, kustomization string) string {
 
 // The API server accepts the manifests, with all components and with one member.
 func TestManifests(t *testing.T) {
-	s := api(t)
+	s := startServer(t)
 	for module, files := range foreign {
 		s.installKinds(t, module, files)
 	}
@@ -137,7 +137,7 @@ func (s *server) wantReachable(t *testing.T, from map[string]string) {
 
 // An unknown field is rejected, so the test above catches misspellings.
 func TestMisspelt(t *testing.T) {
-	s := api(t)
+	s := startServer(t)
 	object := `{apiVersion: v1, kind: Service, metadata: {name: misspelt}, spec: {clusterIP: None, publishNotReadyAddress: true}}`
 	if err := s.applyOne(t, "default", []byte(object)); err == nil || !strings.Contains(err.Error(), "publishNotReadyAddress") {
 		t.Errorf("got %v, want the unknown field", err)

@@ -2,70 +2,20 @@ package kubernetes
 
 import (
 	"bufio"
-	"context"
 	"errors"
-	"fmt"
 	"io"
 	"strings"
 	"testing"
 
-	core "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/types"
 	yamlutil "k8s.io/apimachinery/pkg/util/yaml"
 	"k8s.io/client-go/dynamic"
-	"k8s.io/client-go/kubernetes"
-	typed "k8s.io/client-go/kubernetes/typed/core/v1"
-	"k8s.io/client-go/rest"
 	"k8s.io/client-go/restmapper"
 	"sigs.k8s.io/yaml"
-
-	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/kubefence"
-	"github.com/fencelock/fencelock/test/require"
 )
-
-func under(ctx context.Context, lock string, token int64) context.Context {
-	return fencing.NewContext(ctx, fencing.Sequencer{Lock: lock, Token: fencing.Token(token)})
-}
-
-func (s *server) fenced(t testing.TB, token string) *rest.Config {
-	t.Helper()
-	cfg := s.config(token)
-	require.NoError(t, kubefence.Wrap(t.Context(), cfg, nil))
-	return cfg
-}
-
-func (s *server) configMaps(t testing.TB, token string) typed.ConfigMapInterface {
-	t.Helper()
-	return kubernetes.NewForConfigOrDie(s.fenced(t, token)).CoreV1().ConfigMaps("default")
-}
-
-// newAccount creates an object that nobody has fenced yet.
-func (s *server) newAccount(t testing.TB) string {
-	t.Helper()
-	cm, err := s.admin().CoreV1().ConfigMaps("default").Create(t.Context(),
-		&core.ConfigMap{ObjectMeta: metav1.ObjectMeta{GenerateName: "account-"}, Data: map[string]string{"balance": "100"}}, metav1.CreateOptions{})
-	require.NoError(t, err)
-	return cm.Name
-}
-
-// setBalance sends an unconditional patch, as many controllers do.
-func setBalance(ctx context.Context, c typed.ConfigMapInterface, name, balance string) error {
-	_, err := c.Patch(ctx, name, types.MergePatchType, fmt.Appendf(nil, `{"data":{"balance":%q}}`, balance), metav1.PatchOptions{})
-	return err
-}
-
-// claim reads an account and raises its fence: an empty patch.
-func claim(ctx context.Context, c typed.ConfigMapInterface, name string) (string, error) {
-	cm, err := c.Patch(ctx, name, types.MergePatchType, []byte("{}"), metav1.PatchOptions{})
-	if err != nil {
-		return "", err
-	}
-	return cm.Data["balance"], nil
-}
 
 // apply applies a YAML stream with a default namespace, and returns the kinds and names.
 func (s *server) apply(t testing.TB, namespace, stream string) []string {

@@ -1,3 +1,7 @@
+// Package kubernetes applies the manifests in deploy/kubernetes to a real API server, which keeps its
+// objects in a fencelock member. Building that server takes minutes, so this is a part of "make test-release":
+//
+//	go test -C test/kubernetes ./...
 package kubernetes
 
 import (
@@ -13,14 +17,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
 
-	authentication "k8s.io/api/authentication/v1"
-	core "k8s.io/api/core/v1"
 	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/rest"
@@ -41,34 +41,16 @@ type server struct {
 	dir, url, endpoint string
 	member             *cluster.Member
 	process            *exec.Cmd
-	operator           string // token of the service account "operator", which the tests write as
-	older              bool
 }
 
-// started is the server of this process, once a test has asked for it.
-var started *server
-
-var startOnce sync.Once
-
-func api(t testing.TB) *server {
+// startServer runs an API server until the test ends.
+func startServer(t *testing.T) *server {
 	t.Helper()
-	startOnce.Do(func() {
-		started = &server{}
-		started.start(t)
-	})
-	if started.operator == "" {
-		t.Fatal("no API server")
-	}
-	return started
-}
-
-// olderAPI is a separate API server that emulates the oldest version it can, which
-// lacks MutatingAdmissionPolicy.
-func olderAPI(t testing.TB) *server {
-	t.Helper()
-	s := &server{older: true}
-	t.Cleanup(s.end)
-	s.start(t, "--emulated-version=1.34")
+	s := &server{dir: t.TempDir()}
+	t.Cleanup(s.stop)
+	require.NoError(t, s.runMember(t))
+	require.NoError(t, s.run(t))
+	s.awaitReady(t)
 	return s
 }
 
@@ -89,37 +71,8 @@ func build() (string, error) {
 	return path, nil
 }
 
-// The server is built by whichever test needs it first. "make prebuild" runs only this one.
-func TestBuild(t *testing.T) {
-	_, err := build()
-	require.NoError(t, err)
-}
-
-// start runs the server, and installs the fence and the operator's account.
-func (s *server) start(t testing.TB, flags ...string) {
-	t.Helper()
-	require.NoError(t, errors.Join(s.runMember(t), s.run(t, flags...)))
-	s.awaitReady(t)
-	s.install(t)
-	s.awaitFence(t)
-}
-
-// sibling is a second API server for the same objects.
-func (s *server) sibling(t testing.TB) *server {
-	t.Helper()
-	second := &server{dir: s.dir, endpoint: s.endpoint, operator: s.operator}
-	t.Cleanup(second.stop)
-	require.NoError(t, second.run(t))
-	second.awaitReady(t)
-	second.awaitFence(t)
-	return second
-}
-
 // runMember runs the member that stores the objects, and writes the list of known users.
 func (s *server) runMember(t testing.TB) (err error) {
-	if s.dir, err = os.MkdirTemp("", "fencelock-kubernetes-"); err != nil {
-		return err
-	}
 	if err := writeKey(filepath.Join(s.dir, "key.pem")); err != nil {
 		return err
 	}
@@ -132,7 +85,7 @@ func (s *server) runMember(t testing.TB) (err error) {
 	return err
 }
 
-func (s *server) run(t testing.TB, flags ...string) error {
+func (s *server) run(t testing.TB) error {
 	program, err := build()
 	if err != nil {
 		return err
@@ -151,10 +104,10 @@ func (s *server) run(t testing.TB, flags ...string) error {
 		}
 	})
 	key := filepath.Join(s.dir, "key.pem")
-	s.process = exec.Command(program, append(flags, "--etcd-servers=http://"+s.endpoint, "--bind-address=127.0.0.1", "--secure-port="+port,
+	s.process = exec.Command(program, "--etcd-servers=http://"+s.endpoint, "--bind-address=127.0.0.1", "--secure-port="+port,
 		"--endpoint-reconciler-type=none", "--cert-dir="+filepath.Join(s.dir, "certs-"+port), "--token-auth-file="+filepath.Join(s.dir, "tokens.csv"),
 		"--authorization-mode=RBAC", "--service-cluster-ip-range=10.0.0.0/24", "--disable-admission-plugins=ServiceAccount",
-		"--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file="+key, "--service-account-signing-key-file="+key)...)
+		"--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file="+key, "--service-account-signing-key-file="+key)
 	s.process.Stdout, s.process.Stderr = log, log
 	s.process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	return s.process.Start()
@@ -175,14 +128,9 @@ func (s *server) stop() {
 		_ = s.process.Process.Kill()
 		_ = s.process.Wait()
 	}
-}
-
-func (s *server) end() {
-	s.stop()
 	if s.member != nil {
 		_ = s.member.Kill()
 	}
-	_ = os.RemoveAll(s.dir)
 }
 
 func (s *server) config(token string) *rest.Config {
@@ -206,44 +154,6 @@ func (s *server) awaitReady(t testing.TB) {
 	})
 }
 
-// install does what docs/kubernetes.md says, for a service account named operator.
-func (s *server) install(t testing.TB) {
-	t.Helper()
-	for _, document := range strings.Split(require.File(t, top, "deploy/kubernetes/fence.yaml"), "\n---\n") {
-		if !s.older || !strings.Contains(document, "kind: MutatingAdmissionPolicy") {
-			s.apply(t, "default", document)
-		}
-	}
-	s.apply(t, "default", require.File(t, top, "test/kubernetes/testdata/operator.yaml"))
-	s.apply(t, "default", require.File(t, top, "test/kubernetes/testdata/ledgers.yaml"))
-	s.operator = s.account(t, "operator")
-}
-
-// account creates a service account and returns its token.
-func (s *server) account(t testing.TB, name string) string {
-	t.Helper()
-	accounts := s.admin().CoreV1().ServiceAccounts("default")
-	require.NoError(t, second(accounts.Create(t.Context(), &core.ServiceAccount{ObjectMeta: meta.ObjectMeta{Name: name}}, meta.CreateOptions{})))
-	token, err := accounts.CreateToken(t.Context(), name, &authentication.TokenRequest{}, meta.CreateOptions{})
-	require.NoError(t, err)
-	return token.Status.Token
-}
-
-func (s *server) awaitFence(t testing.TB) {
-	t.Helper()
-	maps := s.configMaps(t, s.operator)
-	eventually(t, "the fence is in force", func() error {
-		name := s.newAccount(t)
-		if err := setBalance(under(t.Context(), "canary", 2), maps, name, "0"); err != nil {
-			return err
-		}
-		if err := setBalance(under(t.Context(), "canary", 1), maps, name, "1"); err == nil {
-			return errors.New("a lower token was admitted")
-		}
-		return nil
-	})
-}
-
 func eventually(t testing.TB, what string, holds func() error) {
 	t.Helper()
 	deadline := time.Now().Add(startup)
@@ -257,5 +167,3 @@ func eventually(t testing.TB, what string, holds func() error) {
 		}
 	}
 }
-
-func second[A any](_ A, err error) error { return err }

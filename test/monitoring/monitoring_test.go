@@ -41,7 +41,7 @@ func scrape(t *testing.T) string {
 	require.NoError(t, err)
 	c := clustertest.StartConfig(t, clustertest.Config{Edit: func(_ int, cfg *cluster.Config) {
 		cfg.ListenMetrics = "127.0.0.1:0"
-		cfg.PeerTLS = cluster.TLS{CertFile: dir + "/127.0.0.1.pem", KeyFile: dir + "/127.0.0.1.key", CAFile: dir + "/ca.pem"}
+		cfg.PeerTLS = cluster.TLS{CertFile: dir + "/127.0.0.1-peer.pem", KeyFile: dir + "/127.0.0.1-peer.key", CAFile: dir + "/peer-ca.pem"}
 	}})
 	defer http.DefaultClient.CloseIdleConnections()
 	var text []byte

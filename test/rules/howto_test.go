@@ -13,12 +13,9 @@ func TestHowTosShowTestedCode(t *testing.T) {
 		"docs/go.md": {
 			"go": {"examples/hello/main.go", "client/readme_test.go", "examples/fences/sql.go", "examples/payments/*.go"},
 		},
-		"docs/fencing.md": {"go": {"examples/fences/*.go"}},
-		"docs/kubernetes.md": {
-			"go":   {"test/kubernetes/manager_test.go"},
-			"yaml": {"test/kubernetes/testdata/operator.yaml", "test/kubernetes/testdata/site.yaml"},
-		},
-		"docs/errors.md": nil,
+		"docs/fencing.md":    {"go": {"examples/fences/*.go"}},
+		"docs/kubernetes.md": {"yaml": {"test/kubernetes/testdata/site.yaml"}},
+		"docs/errors.md":     nil,
 	} {
 		t.Run(path, func(t *testing.T) {
 			page := docpage.Read(t, path)

@@ -29,14 +29,6 @@ import (
 	"github.com/fencelock/fencelock/test/tools"
 )
 
-// The servers are built by whichever test needs them first. "make prebuild" runs only this one.
-func TestBuild(t *testing.T) {
-	for _, build := range []func() (string, error){versitygw, versitygw17} {
-		_, err := build()
-		require.NoError(t, err)
-	}
-}
-
 func TestConformance(t *testing.T) {
 	for name, client := range clients {
 		t.Run(name, func(t *testing.T) {

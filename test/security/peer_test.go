@@ -88,50 +88,36 @@ func TestPeerPortRefusesClients(t *testing.T) {
 	f := newFolder(t, "root", "localhost")
 	f.sign(t, "ca", "like-host", "127.0.0.1")
 	f.sign(t, "ca", "like-peer", certs.PeerName)
-	clients := []string{"root", "localhost", "like-host"}
-	for name, test := range map[string]struct {
-		client, peer cluster.TLS
-		member       string
-		refused      []string
-	}{
-		"two CAs":              {f.member(), f.peer(), "127.0.0.1-peer", append([]string{"like-peer", "127.0.0.1"}, clients...)},
-		"one CA":               {f.member(), f.member(), "127.0.0.1", clients},
-		"one CA, marked peers": {f.member(), f.side("like-peer", "ca"), "like-peer", clients},
-		"plain client port":    {cluster.TLS{}, f.member(), "127.0.0.1", clients},
-	} {
-		t.Run(name, func(t *testing.T) {
-			check := func(cfg cluster.Config, paths ...string) {
-				t.Helper()
-				for _, path := range paths {
-					url := "https://" + cfg.ListenPeer[0] + path
-					require.Eventually(t, testTime, 10*time.Millisecond, "a member gets an answer from "+path, func() bool {
-						return answers(t, url, f.pair(t, test.member))
-					})
-					for _, file := range test.refused {
-						if answers(t, url, f.pair(t, file)) {
-							t.Errorf("%s answers %s.pem, want it refused", path, file)
-						}
-					}
-					if answers(t, url, tls.Certificate{}) {
-						t.Errorf("%s answers without a certificate, want it refused", path)
-					}
+	check := func(cfg cluster.Config, paths ...string) {
+		t.Helper()
+		for _, path := range paths {
+			url := "https://" + cfg.ListenPeer[0] + path
+			require.Eventually(t, testTime, 10*time.Millisecond, "a member gets an answer from "+path, func() bool {
+				return answers(t, url, f.pair(t, "127.0.0.1-peer"))
+			})
+			for _, file := range []string{"root", "localhost", "like-host", "like-peer", "127.0.0.1"} {
+				if answers(t, url, f.pair(t, file)) {
+					t.Errorf("%s answers %s.pem, want it refused", path, file)
 				}
 			}
-			edit := func(_ int, cfg *cluster.Config) { cfg.ClientTLS, cfg.PeerTLS = test.client, test.peer }
-			running := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: edit})
-			check(running.Config(0), "/raft", "/raft/snapshot", "/leases", "/members")
-
-			waiting := clustertest.Configs(t, clustertest.Config{Edit: edit})[0] // for two members that never start
-			ctx, cancel := context.WithCancel(t.Context())
-			ended := make(chan error)
-			go func() { ended <- second(cluster.Start(ctx, waiting)) }()
-			defer func() {
-				cancel()
-				<-ended
-			}()
-			check(waiting, "/fencelock/bootstrap")
-		})
+			if answers(t, url, tls.Certificate{}) {
+				t.Errorf("%s answers without a certificate, want it refused", path)
+			}
+		}
 	}
+	edit := func(_ int, cfg *cluster.Config) { cfg.ClientTLS, cfg.PeerTLS = f.member(), f.peer() }
+	running := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: edit})
+	check(running.Config(0), "/raft", "/raft/snapshot", "/leases", "/members")
+
+	waiting := clustertest.Configs(t, clustertest.Config{Edit: edit})[0] // for two members that never start
+	ctx, cancel := context.WithCancel(t.Context())
+	ended := make(chan error)
+	go func() { ended <- second(cluster.Start(ctx, waiting)) }()
+	defer func() {
+		cancel()
+		<-ended
+	}()
+	check(waiting, "/fencelock/bootstrap")
 }
 
 // A member does not start if it could not tell its peers from clients.
@@ -145,12 +131,14 @@ func TestPeersMustDifferFromClients(t *testing.T) {
 		f.sign(t, ca+"-ca", ca, "a.example")
 	}
 	write(t, f.path("bundle.pem"), require.File(t, f.path("other-ca.pem"))+require.File(t, f.path("top-ca.pem")))
+	created := newFolder(t)
 	const cure = "give the peers a CA of their own"
 	for name, test := range map[string]struct {
 		client, peer cluster.TLS
 		want         string // "": it starts
 	}{
 		"one CA":                   {f.side("top", "top-ca"), f.side("top", "top-ca"), cure},
+		"the client port's files":  {cluster.TLS{}, created.member(), cure},
 		"in a bundle":              {f.side("top", "top-ca"), f.side("other", "bundle"), cure},
 		"clients' CA below peers'": {f.side("left", "left-ca"), f.side("top", "top-ca"), cure},
 		"peers' CA below clients'": {f.side("top", "top-ca"), f.side("left", "left-ca"), cure},
@@ -181,39 +169,6 @@ func TestMemberIsNoUser(t *testing.T) {
 	enableAuth(t, connect(t, c, client.Config{TLSFiles: f.client("root")}).Etcd(), "127.0.0.1", false)
 	if err := use(t, connect(t, c, client.Config{TLSFiles: f.client("127.0.0.1")}), "orders/1"); err == nil {
 		t.Error("a member's certificate has the rights of a user named like its host")
-	}
-}
-
-// Peers that share a CA with clients get one of their own, with one member stopped at a time.
-func TestPeersMoveToTheirOwnCA(t *testing.T) {
-	f := newFolder(t)
-	install := func(file string, cas ...string) {
-		write(t, f.path("own.pem"), require.File(t, f.path(file+".pem")))
-		write(t, f.path("own.key"), require.File(t, f.path(file+".key")))
-		bundle := ""
-		for _, ca := range cas {
-			bundle += require.File(t, f.path(ca+".pem"))
-		}
-		write(t, f.path("bundle.pem"), bundle)
-	}
-	install("127.0.0.1", "ca")
-	c := clustertest.StartConfig(t, clustertest.Config{
-		Heartbeat: 20 * time.Millisecond,
-		Election:  200 * time.Millisecond,
-		Edit:      func(_ int, cfg *cluster.Config) { cfg.ClientTLS, cfg.PeerTLS = f.member(), f.side("own", "bundle") },
-	})
-	restartAll := func() {
-		for i := range c.Members {
-			c.Stop(i)
-			c.Restart(i) // waits until the others have accepted it
-		}
-	}
-	install("127.0.0.1", "ca", "peer-ca")
-	restartAll()
-	install("127.0.0.1-peer", "peer-ca")
-	restartAll()
-	if answers(t, "https://"+c.Config(0).ListenPeer[0]+"/members", f.pair(t, "127.0.0.1")) {
-		t.Error("the old certificate is still accepted")
 	}
 }
 

@@ -70,6 +70,10 @@ func Transient(err error) bool {
 	return Overloaded(err) || errors.Is(err, context.DeadlineExceeded)
 }
 
+// ErrSilent means that the caller's deadline passed while a request was under way, and that nothing else
+// went wrong. It is no proof of an outage: the cluster, or this process, may only be slow.
+var ErrSilent = errors.New("no answer")
+
 const overloadText = "the members are overloaded, and refuse new work for now; try again later, or see docs/scaling.md"
 
 // ReadError returns the error for a request that cannot have changed anything. op describes the
@@ -81,6 +85,8 @@ func (c *Conn) ReadError(ctx context.Context, op string, err error) error {
 		return fmt.Errorf("%s: %w: %s", op, fencing.ErrUnavailable, overloadText)
 	case Overloaded(err) && errors.Is(ended, context.DeadlineExceeded):
 		return fmt.Errorf("%s: %w: %s: %w", op, fencing.ErrUnavailable, overloadText, ended)
+	case errors.Is(ended, context.DeadlineExceeded) && ranOut(err) && c.unreachable.Load() == nil:
+		return fmt.Errorf("%s: %w: %w from %s in time: %w", op, fencing.ErrUnavailable, ErrSilent, c.endpoints(), ended)
 	case errors.Is(ended, context.DeadlineExceeded):
 		if errors.As(err, new(noConnection)) {
 			ended = fmt.Errorf("%v: %w", err, ended)

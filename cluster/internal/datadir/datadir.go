@@ -144,11 +144,9 @@ func (dir *Dir) noteTiming(cfg Config, last identity) error {
 	if last.timing == now {
 		return nil
 	}
-	if last.timing != (timing{}) {
-		cfg.Logger.Warn("--heartbeat or --election has changed since the last start; "+
-			"they have to be the same on all members: restart the others with the new values, one at a time",
-			zap.Stringer("last", last.timing), zap.Stringer("now", now))
-	}
+	cfg.Logger.Warn("--heartbeat or --election has changed since the last start; "+
+		"they have to be the same on all members: restart the others with the new values, one at a time",
+		zap.Stringer("last", last.timing), zap.Stringer("now", now))
 	last.timing = now
 	return writeIdentity(dir.identityPath(), last)
 }

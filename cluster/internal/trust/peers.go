@@ -6,7 +6,6 @@ import (
 	"encoding/pem"
 	"fmt"
 	"net/url"
-	"slices"
 
 	"github.com/fencelock/fencelock/cluster/certs"
 )
@@ -45,43 +44,35 @@ func (t Files) VerifyAsPeer(dialed []url.URL) error {
 	return nil
 }
 
-// PeerNames returns the common names that a peer's certificate may have, or nil if the
-// peers' CA signs members only, so that any name will do.
+// CheckPeerCA returns an error if the peers' CA is known to sign clients, too.
 //
 // The peer port knows no users: whoever completes its TLS handshake can propose Raft
-// entries in root's name. So the handshake alone must keep clients out. A CA for members
-// only does that, and is what package certs creates. If the peers' CA also signs clients,
-// members must be marked by a common name that package certs gives to no client, and a
-// member without the mark does not start. Host names are no mark: many CAs put them into
-// clients' certificates, too.
+// entries in root's name. So the handshake alone must keep clients out, and that takes a
+// CA for members only, such as the one that package certs creates.
 //
 // The peers' CA is known to sign clients if it overlaps with the clients' CA, or if this
 // member's peer certificate is the one that package certs created for the client port.
-func PeerNames(peer, client Files) ([]string, error) {
+func CheckPeerCA(peer, client Files) error {
 	if !peer.Enabled() {
-		return nil, nil
+		return nil
 	}
 	own, err := readPair(peer.CertFile, peer.KeyFile)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	overlap, err := authoritiesOverlap(peer, client)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	name := own.Leaf.Subject.CommonName
-	if !overlap && name != certs.MemberName {
-		return nil, nil
+	const danger = `so a client could pose as a member and make itself root; ` +
+		`give the peers a CA of their own, as "fencelock cert create" does`
+	switch {
+	case overlap:
+		return fmt.Errorf("the peers' CA %s and the clients' CA %s are the same or sign each other, %s", peer.CAFile, client.CAFile, danger)
+	case own.Leaf.Subject.CommonName == certs.MemberName:
+		return fmt.Errorf("certificate %s is for the client port, and its CA signs clients, %s", peer.CertFile, danger)
 	}
-	// With both names, a cluster can move from one CA to two, a member at a time.
-	names := []string{certs.MemberName, certs.PeerName}
-	if !slices.Contains(names, name) {
-		return nil, fmt.Errorf("the peers' CA %s and the clients' CA %s are the same or sign each other, "+
-			"so a client could pose as a member and make itself root; give the peers a CA of their own, as \"fencelock cert create\" does, "+
-			"or give all members, and no client, the common name %q (%s has %q)",
-			peer.CAFile, client.CAFile, certs.PeerName, peer.CertFile, name)
-	}
-	return names, nil
+	return nil
 }
 
 // authoritiesOverlap reports whether a CA for peers and a CA for clients have the same

@@ -85,8 +85,8 @@ func (t Files) Rotating(log *zap.Logger, protocols ...string) (*tls.Config, erro
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: current}, nil
 }
 
-// Info returns the settings in etcd's format. [PeerNames] says which
-// certificates belong to members. etcd would also look up the names in a peer's
+// Info returns the settings in etcd's format. Every certificate of the peers' CA belongs
+// to a member; see [CheckPeerCA]. etcd would also look up the names in a peer's
 // certificate and compare addresses, which fails behind NAT, on hosts with several
 // addresses, and for containers whose names are not published yet.
 func (t Files) Info() transport.TLSInfo {

@@ -13,7 +13,7 @@ import (
 )
 
 // release is the latest version in CHANGELOG.md.
-const release = "0.2.0"
+const release = "0.1.0"
 
 // version is the result of "version".
 type version struct {

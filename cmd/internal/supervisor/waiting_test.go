@@ -38,7 +38,10 @@ func TestWaitingOfSeveralKinds(t *testing.T) {
 		"--limit 1 s -- true": `waiting for semaphore "s" for …s: held by `,
 	} {
 		p := start(t, other.endpoint, append([]string{"fencelock", "lock", "-w", "3s"}, strings.Fields(args)...)...)
-		p.await("end", p.ended) // with 124, or with 125 if the member is too slow to name the holder once more
+		p.await("end", p.ended)
+		if got := p.cmd.ProcessState.ExitCode(); got != 124 {
+			t.Errorf("%s: exit code %d, want 124: %s", args, got, p.stderr)
+		}
 		for part := range strings.SplitSeq(want, "…") {
 			if !strings.Contains(p.stderr.String(), part) {
 				t.Errorf("%s: standard error is %q, want %q in it", args, p.stderr, part)

@@ -54,7 +54,6 @@ func NewLockCommand(a *app.App) *cobra.Command {
 	flags.BoolVarP(&o.shared, "shared", "s", false, "share the lock with others that use --shared")
 	flags.Var(&app.IntValue{To: &o.limit, Min: 1, Max: client.MaxLimit}, "limit", "take one of the N permits of the semaphore NAME")
 	flags.BoolVar(&o.noCommand, "no-command", false, "all arguments are names of locks; hold them until standard input ends")
-	cmd.SetFlagErrorFunc(explainLockFlag)
 	return cmd
 }
 
@@ -69,18 +68,6 @@ func (o *lockOptions) addFlags(flags *pflag.FlagSet) {
 	flags.Var(&app.DurationValue{To: &o.grace}, "grace",
 		"time between SIGTERM and SIGKILL if the lock is being lost, at most a third of the TTL (default a fifth)")
 	flags.VarP(&app.IntValue{To: &o.conflictCode, Max: 255}, "conflict-exit-code", "E", "exit code if somebody else holds the lock")
-}
-
-// explainLockFlag is like [app.ExplainFlag], and names the replacement of a flag that old crontabs may have.
-func explainLockFlag(cmd *cobra.Command, err error) error {
-	var unknown *pflag.NotExistError
-	if errors.As(err, &unknown) && unknown.GetSpecifiedName() == "at-least" {
-		return &app.UsageError{
-			Err:  errors.New(`lock: --at-least has been replaced by "fencelock once NAME --every DURATION -- COMMAND"`),
-			Hint: `see "fencelock once --help"`,
-		}
-	}
-	return app.ExplainFlag(cmd, err)
 }
 
 // runLock acquires the lock, runs the command or waits in its place, and releases the lock.

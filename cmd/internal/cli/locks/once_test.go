@@ -250,7 +250,6 @@ func TestWrongUsageOfOnce(t *testing.T) {
 		"once job --every 1h true":                          `want one NAME, then "--"`,
 		"once a b --every 1h -- true":                       `want one NAME, then "--"`,
 		"once a//b --every 1h -- true":                      "invalid name",
-		"lock --at-least 10m job -- true":                   `replaced by "fencelock once`,
 	} {
 		clitest.Start(t, clitest.DeadEndpoint, strings.Fields(args)...).Wait(exitLockFailure, want)
 	}
