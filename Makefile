@@ -29,7 +29,7 @@ RACE := $(if $(shell command -v gcc),-race)
 
 # COMPILE compiles packages and their tests, and runs nothing. Each target does that first, because the compiler
 # would starve tests that have deadlines. GOGC=400 lets it use more memory and less time.
-COMPILE := GOGC=400 go list -export -test -f ''
+COMPILE := GOGC=400 go list -export -test -f '{{if false}}{{end}}'
 
 # TEST leaves no process and no file behind, even if it times out or is interrupted.
 TEST := go run ./test/reap go test

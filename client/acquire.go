@@ -142,6 +142,9 @@ func (cs *claimSet) giveUp(ctx context.Context, behindClaim bool) error {
 		defer cancel()
 	}
 	locked := &LockedError{what: cs.request.String()}
+	if len(cs.request.names) > 1 {
+		locked.what = "one of the " + locked.what
+	}
 	first := 0 // in how many queues its own claim is the first
 	for _, name := range cs.request.names {
 		holder, ahead, err := cs.queue(name).Holder(ctx, c.conn, cs.token())

@@ -3,12 +3,13 @@ package client_test
 import (
 	"context"
 	"fmt"
-	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/test/netfault"
@@ -37,29 +38,22 @@ func TestLockIsHeldUntilUnlock(t *testing.T) {
 	}
 }
 
-// etcd serves watches that start in the past only every 100 ms. A wait that starts with
-// such a watch takes that long.
-func TestHandOverTakesMilliseconds(t *testing.T) {
-	cluster := clustertest.Start(t, 3)
-	etcd := cluster.Client(t)
-	clients := []*client.Client{member(t, cluster, "a"), member(t, cluster, "b")}
-	held := hold(t, clients[0], "orders")
-	var took []time.Duration
-	for i := range 20 {
-		next := waitFor(t, etcd, clients[(i+1)%2], "orders", 2)
-		start := time.Now()
-		unlock(t, held)
-		got := receive(t, next, "the next holder")
-		if got.err != nil {
-			t.Fatalf("hand-over %d: %v", i, got.err)
+// etcd serves watches that start in the past only every 100 ms, so a hand-over would take that long.
+func TestWaitersNeverWatchThePast(t *testing.T) {
+	cluster := oneMember(t)
+	var watches atomic.Int64
+	hooks := watchHooks{request: func(create *pb.WatchCreateRequest) {
+		watches.Add(1)
+		if create.StartRevision != 0 {
+			t.Errorf("the watch of %s starts at revision %d, want it to start now", create.Key, create.StartRevision)
 		}
-		held = got.handle
-		took = append(took, got.at.Sub(start))
-	}
-	slices.Sort(took)
-	if median := took[len(took)/2]; median > 50*time.Millisecond {
-		t.Errorf("hand-overs took %v in the median, want milliseconds; all: %v", median, took)
-	}
+	}}
+	waiter := connect(t, client.Config{Etcd: dial(t, cluster.Endpoints(), hooks.option())})
+	held := hold(t, member(t, cluster, "holder"), "orders")
+	waiting := waitFor(t, cluster.Client(t), waiter, "orders", 2)
+	eventually(t, limit, "the waiter watches", func() bool { return watches.Load() > 0 })
+	unlock(t, held)
+	granted(t, waiting)
 }
 
 func TestTokenIsTheCreateRevisionOfTheClaim(t *testing.T) {

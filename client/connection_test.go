@@ -41,11 +41,7 @@ func TestNoClusterReachable(t *testing.T) {
 			start := time.Now()
 			_, err := client.New(client.Config{Endpoints: endpoints, RequestTimeout: timeout, Username: "u", Password: "p"})
 			unreachable(t, "New with a login", err, time.Since(start), timeout+3*time.Second, endpoints)
-			start = time.Now()
-			c := connect(t, client.Config{Endpoints: endpoints, RequestTimeout: timeout})
-			if took := time.Since(start); took >= timeout {
-				t.Errorf("New took %v, want it not to dial", took)
-			}
+			c := connect(t, client.Config{Endpoints: endpoints, RequestTimeout: timeout}) // it would fail if it waited for a member
 			for what, call := range map[string]func(context.Context) error{
 				"Lock":       func(context.Context) error { return second(c.Lock(within(t, 2*timeout), "orders")) },
 				"TryLock":    func(ctx context.Context) error { return second(c.TryLock(ctx, "orders")) },

@@ -46,10 +46,10 @@ func connect(t testing.TB, cfg client.Config) *client.Client {
 	return c
 }
 
-// member returns a client of all members of the cluster, with this owner.
+// member returns a client of all members of the cluster, with this owner. Its requests are patient enough for a busy machine.
 func member(t testing.TB, cluster *clustertest.Cluster, owner string) *client.Client {
 	t.Helper()
-	return connect(t, client.Config{Endpoints: cluster.Endpoints(), Owner: owner})
+	return connect(t, client.Config{Endpoints: cluster.Endpoints(), Owner: owner, RequestTimeout: limit})
 }
 
 // session opens a session, for tests that need to know its lease.

@@ -237,51 +237,64 @@ func eventsPerHandOver(t *testing.T, waiters int, together bool) float64 {
 
 // When a lock passes from client to client, each hand-over costs one write, which
 // contains the end of the last claim and the next claim, as well as a watch and a read.
-// On a busy machine, long waits cost more, so the cheapest of several rounds counts.
 func TestCostOfAHandOver(t *testing.T) {
 	t.Parallel()
 	for _, clients := range []int{2, 5} {
 		t.Run(fmt.Sprint(clients, " clients"), func(t *testing.T) {
-			cluster := oneMember(t)
-			for retries := 5; ; retries-- {
-				writes, reads, watches := costOfHandOvers(t, cluster, clients)
-				t.Logf("for each hand-over %.2f writes, %.2f reads, %.2f watches", writes, reads, watches)
-				if writes <= 1.2 && reads <= 1.2 && watches <= 1.1 {
-					return
-				}
-				if retries == 0 {
-					t.Fatal("want one write, one watch, and one read")
-				}
+			const rounds = 60
+			cost := countHandOvers(t, clients, rounds)
+			quick, slow := int64(clients*rounds*6/5), cost.slow.Load() // a fifth more, for the first and the last ones
+			t.Logf("%d hand-overs, %d of them slow: %d commits, %d reads, %d watches",
+				clients*rounds, slow, cost.commits, cost.reads.Load(), cost.watches.Load())
+			if got, want := cost.commits, quick+slow; got > want {
+				t.Errorf("got %d commits, want at most %d", got, want)
+			}
+			if got, want := cost.reads.Load(), quick+2*slow; got > want {
+				t.Errorf("got %d reads, want at most %d", got, want)
+			}
+			if got, want := cost.watches.Load(), quick+slow; got > want {
+				t.Errorf("got %d watches, want at most %d", got, want)
 			}
 		})
 	}
 }
 
-// costOfHandOvers makes clients lock and release one lock again and again, and returns
-// the cost of each hand-over.
-func costOfHandOvers(t *testing.T, cluster *clustertest.Cluster, clients int) (writes, reads, watches float64) {
+// handOverCost is what all clients have spent together.
+type handOverCost struct {
+	commits        int64
+	reads, watches atomic.Int64
+
+	// slow counts the calls that took 100 ms or more, as some do on a busy machine. The client's timers then
+	// fire: it looks at the queue without an event, and repeats what has not been answered.
+	slow atomic.Int64
+}
+
+// countHandOvers makes each of some clients lock and release one lock for a number of rounds.
+func countHandOvers(t *testing.T, clients, rounds int) *handOverCost {
 	t.Helper()
-	const rounds = 60
-	var cost struct{ writes, reads, watches atomic.Int64 }
+	cluster, cost := oneMember(t), &handOverCost{}
 	transactions := onCall(func(request any) {
-		switch txn, ok := request.(*pb.TxnRequest); {
-		case ok && grpcfault.Writes(txn):
-			cost.writes.Add(1)
-		case ok:
+		if txn, ok := request.(*pb.TxnRequest); ok && !grpcfault.Writes(txn) {
 			cost.reads.Add(1)
 		}
 	})
 	hooks := watchHooks{request: func(*pb.WatchCreateRequest) { cost.watches.Add(1) }}
+	etcd := cluster.Client(t)
+	before := revision(t, etcd)
 	var going sync.WaitGroup
 	for range clients {
 		c := connect(t, client.Config{Etcd: dial(t, cluster.Endpoints(), transactions, hooks.option()), TTL: time.Minute})
 		going.Go(func() {
 			for range rounds {
+				began := time.Now()
 				hold(t, c, "orders").Release()
+				if time.Since(began) >= 100*time.Millisecond {
+					cost.slow.Add(1)
+				}
 			}
 		})
 	}
 	going.Wait()
-	per := func(n *atomic.Int64) float64 { return float64(n.Load()) / rounds / float64(clients) }
-	return per(&cost.writes), per(&cost.reads), per(&cost.watches)
+	cost.commits = revision(t, etcd) - before
+	return cost
 }

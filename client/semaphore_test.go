@@ -99,23 +99,17 @@ func TestAnyFreePermitWakesTheNext(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	holder, waiter := member(t, cluster, "holder").Semaphore("jobs", 2), member(t, cluster, "waiter").Semaphore("jobs", 2)
-	var took []time.Duration
-	for range 3 {
-		first, second := permit(t, holder), permit(t, holder)
-		waiting := goPermit(t.Context(), waiter)
-		awaitClaims(t, etcd, permitPrefix("jobs"), 3)
-		<-time.After(time.Second) // it checks again when a second member watches, and then not for ten seconds
-		notYet(t, waiting, "a waiter behind two permits")
-		began := time.Now()
-		unlock(t, second) // not the oldest
-		third := granted(t, waiting)
-		took = append(took, time.Since(began))
-		unlock(t, first)
-		unlock(t, third)
-	}
-	slices.Sort(took)
-	if median := took[len(took)/2]; median > time.Second {
-		t.Errorf("it took %v in the median until the waiter had the permit, want milliseconds; all: %v", median, took)
+	permit(t, holder)
+	second := permit(t, holder)
+	waiting := goPermit(t.Context(), waiter)
+	awaitClaims(t, etcd, permitPrefix("jobs"), 3)
+	<-time.After(time.Second) // it checks again when a second member watches, and then not for ten seconds
+	notYet(t, waiting, "a waiter behind two permits")
+	began := time.Now()
+	unlock(t, second) // not the oldest
+	granted(t, waiting)
+	if took := time.Since(began); took > soon {
+		t.Errorf("it took %v until the waiter had the permit, want it not to wait for its next poll", took)
 	}
 }
 

@@ -182,7 +182,7 @@ func TestTryLockAmidHandOversNamesAHolder(t *testing.T) {
 		})
 	}
 	refused, won := 0, 0
-	for deadline := time.Now().Add(limit); refused < 300 && time.Now().Before(deadline); {
+	for refused < 300 && won < 10_000 {
 		l, err := c.TryLock(ctx, "orders")
 		var locked *client.LockedError
 		switch {

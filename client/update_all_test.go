@@ -112,15 +112,19 @@ func TestTransfersAmidEverything(t *testing.T) {
 	}
 	var working sync.WaitGroup
 	for i := range clients {
-		c, ctx := member(t, cluster, fmt.Sprint("client ", i)), within(t, 4*limit)
-		for _, step := range []func(names []string) error{
-			func(names []string) error { return c.UpdateAll(ctx, names, move(names[0], names[1])) },
-			func(names []string) error { return c.UpdateAll(ctx, names, move(names[1], names[0])) },
-			func([]string) error { return c.UpdateAll(ctx, accounts, audit) },
-			func(names []string) error {
+		c := member(t, cluster, fmt.Sprint("client ", i))
+		for _, step := range []func(ctx context.Context, names []string) error{
+			func(ctx context.Context, names []string) error {
+				return c.UpdateAll(ctx, names, move(names[0], names[1]))
+			},
+			func(ctx context.Context, names []string) error {
+				return c.UpdateAll(ctx, names, move(names[1], names[0]))
+			},
+			func(ctx context.Context, _ []string) error { return c.UpdateAll(ctx, accounts, audit) },
+			func(ctx context.Context, names []string) error {
 				return c.Update(ctx, names[0], func(_ context.Context, tx *client.Tx) error { return touch(tx) })
 			},
-			func(names []string) error {
+			func(ctx context.Context, names []string) error {
 				set, err := c.LockAll(ctx, names...)
 				if err != nil {
 					return err
@@ -128,7 +132,7 @@ func TestTransfersAmidEverything(t *testing.T) {
 				defer set.Release()
 				return set.UpdateAll(ctx, names, move(names[0], names[1]))
 			},
-			func(names []string) error {
+			func(ctx context.Context, names []string) error {
 				return c.Do(ctx, names[0], func(ctx context.Context, l *client.Lock) error {
 					return must(c.KV(l.Sequencer()))(t).Update(ctx, touch)
 				})
@@ -136,7 +140,7 @@ func TestTransfersAmidEverything(t *testing.T) {
 		} {
 			working.Go(func() {
 				for range rounds {
-					if err := step(pair()); err != nil {
+					if err := step(within(t, 2*limit), pair()); err != nil {
 						t.Error(err)
 						return
 					}

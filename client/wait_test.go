@@ -182,8 +182,7 @@ func TestLockThatIsFreedBeforeTheWatch(t *testing.T) {
 	var watches watchFaults
 	etcd := dial(t, cluster.Endpoints(), watches.option())
 	holder, waiter := member(t, cluster, "holder"), connect(t, client.Config{Etcd: etcd})
-	var took []time.Duration
-	for i := range 15 {
+	for i := range 3 {
 		name := fmt.Sprint("orders/", i) // a new name, so no earlier watch exists
 		held := hold(t, holder, name)
 		freed := make(chan time.Time, 1)
@@ -193,12 +192,10 @@ func TestLockThatIsFreedBeforeTheWatch(t *testing.T) {
 		}
 		watches.before.Store(&free)
 		next := hold(t, waiter, name)
-		took = append(took, time.Since(receive(t, freed, "the unlock")))
+		if took := time.Since(receive(t, freed, "the unlock")); took > soon {
+			t.Fatalf("it took %v until the waiter had the lock, want it not to wait for its next poll", took)
+		}
 		unlock(t, next)
-	}
-	slices.Sort(took)
-	if median := took[len(took)/2]; median > 100*time.Millisecond {
-		t.Errorf("it took %v in the median until the waiter had the lock, want milliseconds; all: %v", median, took)
 	}
 }
 

@@ -17,15 +17,15 @@ import (
 func TestCertificateExpiry(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	create := func(days int, renew bool) (member, ca float64) {
+	create := func(days int, renew bool) []certs.Made {
 		t.Helper()
 		made, err := certs.Create(certs.Config{Dir: dir, Hosts: []string{"127.0.0.1"}, Days: days, Renew: renew})
 		if err != nil {
 			t.Fatal(err)
 		}
-		return float64(made[1].Expires.Unix()), float64(made[0].Expires.Unix())
+		return made
 	}
-	member, ca := create(20, false)
+	made := create(20, false)
 	core, seen := observer.New(zap.WarnLevel)
 	m := monitored(t, 1, func(cfg *cluster.Config) {
 		path := func(name string) string { return filepath.Join(dir, name) }
@@ -35,20 +35,16 @@ func TestCertificateExpiry(t *testing.T) {
 	if n := seen.FilterMessageSnippet("certificate expires soon").Len(); n != 2 {
 		t.Errorf("%d warnings of certificates that expire in 20 days, want 2, one for each use", n)
 	}
-	check := func(member float64) {
+	check := func(made []certs.Made) {
 		t.Helper()
-		for use, want := range map[string]float64{"client": member, "client_ca": ca, "peer": member, "peer_ca": ca} {
-			file := "127.0.0.1.pem"
-			if use == "client_ca" || use == "peer_ca" {
-				file = "ca.pem"
-			}
-			name := fmt.Sprintf("fencelock_certificate_expiry_timestamp_seconds{file=%q,use=%q}", filepath.Join(dir, file), use)
-			if got := metric(t, m, name); got != want {
-				t.Errorf("%s: got %v, want %v", use, time.Unix(int64(got), 0), time.Unix(int64(want), 0))
+		uses := map[string]string{"ca": "client_ca", "member": "client", "peer-ca": "peer_ca", "peer": "peer"}
+		for _, cert := range made {
+			name := fmt.Sprintf("fencelock_certificate_expiry_timestamp_seconds{file=%q,use=%q}", cert.Cert, uses[cert.Kind])
+			if got := metric(t, m, name); got != float64(cert.Expires.Unix()) {
+				t.Errorf("%s: got %v, want %v", name, time.Unix(int64(got), 0), cert.Expires)
 			}
 		}
 	}
-	check(member)
-	member, _ = create(200, true)
-	check(member)
+	check(made)
+	check(create(200, true))
 }

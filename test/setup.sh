@@ -28,7 +28,6 @@ if [[ $level == --check ]]; then
 fi
 if [[ $level == --release ]]; then
 	needs+=(
-		"/usr/sbin/nft:nftables:packets that are lost or reset"
 		"strace:strace:disks that fail or lie"
 		"etcd:etcd-server:the comparison with other locks"
 		"/usr/share/java/zookeeper.jar:zookeeper:the comparison with other locks"
@@ -47,6 +46,7 @@ if [[ $level == --all || $level == --release ]]; then
 		"busybox:busybox-static:containers"
 		"systemd-analyze:systemd:the systemd unit"
 		"ip:iproute2:networks that are cut"
+		"/usr/sbin/nft:nftables:packets that are lost or reset"
 		"/usr/sbin/mkfs.ext4:e2fsprogs:power cuts"
 		"/usr/sbin/losetup:mount:power cuts"
 		"chromium:chromium fonts-liberation:the console in a browser"

@@ -111,7 +111,10 @@ func startCommand(t *testing.T, cmd *exec.Cmd) *process {
 	if err := p.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { p.tell(t) })
+	t.Cleanup(func() {
+		p.tell(t)
+		_ = p.cmd.Wait() // it was killed with the test's context, and must not write while its directory is removed
+	})
 	go func() {
 		defer close(p.lines)
 		for scanner := bufio.NewScanner(stderr); scanner.Scan(); {

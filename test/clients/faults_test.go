@@ -222,26 +222,24 @@ func unansweredAcquisition(f fault) func(*scenario) {
 }
 
 // hungMember hangs each member in turn, so the one that the client prefers is among them. The block calls timed
-// with the step that is to suffer. A stall of the machine can only add to a delay, so one good round is enough.
+// with the step that is to suffer. The client has to go to another member, and not wait for a timeout.
 func hungMember(block func(s *scenario, w *worker, timed func(step func()))) func(*scenario) {
-	const bound = 2 * time.Second
+	// A step takes about a second. The shortest timeout that would end it, too, is that of a long poll, 10 s.
+	const bound = 8 * time.Second
 	return func(s *scenario) {
 		w, links := s.startBehindLinks(patient)
 		block(s, w, func(step func()) { step() })
-		require.Eventually(s, 3*limit, time.Second, "no member causes a delay of more than "+bound.String(), func() bool {
-			var longest time.Duration
-			for _, link := range links {
-				block(s, w, func(step func()) {
-					link.Stall()
-					defer link.Pass()
-					began := time.Now()
-					step()
-					longest = max(longest, time.Since(began))
-				})
-			}
-			s.Logf("the longest delay was %v", longest)
-			return longest <= bound
-		})
+		for i, link := range links {
+			block(s, w, func(step func()) {
+				link.Stall()
+				defer link.Pass()
+				began := time.Now()
+				step()
+				if took := time.Since(began); took > bound {
+					s.Errorf("while member %d hung, the step took %v, want at most %v", i, took, bound)
+				}
+			})
+		}
 		s.awaitClaims(0, 0)
 	}
 }

@@ -37,8 +37,6 @@ var (
 	ours      = way{"ours", own((*client.Client).Lock)}
 	ourShared = way{"ours, shared", own((*client.Client).LockShared)}
 
-	// foreign lists etcd's own ways.
-	foreign = []way{{"concurrency.Mutex", beginMutex}, {"v3lock", beginV3Lock}, {"etcdctl lock", beginEtcdctl}}
 )
 
 func own[L interface{ Unlock(context.Context) error }](lock func(*client.Client, context.Context, string) (L, error)) func(*testing.T, server, string) acquire {
@@ -97,6 +95,9 @@ func beginEtcdctl(t *testing.T, s server, name string) acquire {
 // lockWithEtcdctl starts an etcdctl that waits for a lock, and holds it until it ends.
 func lockWithEtcdctl(t *testing.T, s server, name string, ttl int) *world.Process {
 	t.Helper()
+	if testing.Short() {
+		t.Skip("builds etcdctl")
+	}
 	path, err := etcdctl.Build()
 	must(t, "etcdctl", err)
 	return launch(t, exec.Command(path, "--endpoints=http://"+s.endpoint, "lock", fmt.Sprintf("--ttl=%d", ttl), queueOf(name)))
@@ -151,7 +152,11 @@ func (c *contender) release(t *testing.T) {
 // All contenders share one queue. Package client tests the effects of one foreign client.
 func TestQueue(t *testing.T) {
 	onEach(t, func(t *testing.T, s server) {
-		t.Run("in turn", func(t *testing.T) { t.Parallel(); inTurn(t, s, append([]way{ours}, foreign...)) })
+		ways := []way{ours, {"concurrency.Mutex", beginMutex}, {"v3lock", beginV3Lock}}
+		if !testing.Short() {
+			ways = append(ways, way{"etcdctl lock", beginEtcdctl})
+		}
+		t.Run("in turn", func(t *testing.T) { t.Parallel(); inTurn(t, s, ways) })
 		t.Run("some die", func(t *testing.T) { t.Parallel(); foreignDie(t, s) })
 	})
 }

@@ -46,7 +46,10 @@ func Start(t *testing.T, endpoint string, args ...string) *Process {
 	if err := p.Cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = p.Cmd.Process.Kill() })
+	t.Cleanup(func() {
+		_ = p.Cmd.Process.Kill()
+		_, _ = p.Cmd.Process.Wait() // or it could write to a directory that is being removed
+	})
 	return p
 }
 

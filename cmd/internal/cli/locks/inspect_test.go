@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
@@ -191,9 +193,14 @@ func TestLocksMarksWhatIsStuck(t *testing.T) {
 	t.Parallel()
 	cluster := clustertest.Start(t, 1)
 	ann := owned(t, cluster.Endpoint(0), "ann", time.Hour)
-	_, err := cluster.Client(t).Put(clitest.Context(t), "fencelock/lock/a/10/@/1", "")
+	etcd := cluster.Client(t)
+	_, err := etcd.Put(clitest.Context(t), "fencelock/lock/a/10/@/1", "")
 	require.NoError(t, err)
-	waitIn(t, ann, "a/10", 1)
+	lease, err := etcd.Grant(clitest.Context(t), 3600)
+	require.NoError(t, err)
+	// The waiter is another tool's, because fencelock's client would give up behind such a claim.
+	_, err = etcd.Put(clitest.Context(t), "fencelock/lock/a/10/@/2", "", clientv3.WithLease(lease.ID))
+	require.NoError(t, err)
 	clitest.Lock(t, ann, "a/2")
 	waitIn(t, owned(t, cluster.Endpoint(0), "ben", time.Hour), "a/2", 1)
 	_, err = ann.Semaphore("a/3", 2).Acquire(clitest.Context(t))
