@@ -19,6 +19,8 @@ import (
 	"go.etcd.io/etcd/tests/v3/robustness/validate"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+	"go.uber.org/zap/zaptest"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fencelock/fencelock/test/require"
@@ -46,8 +48,7 @@ type verdicts struct {
 // judge runs a scenario, and returns what etcd's checker says about it. It stops the test if the run itself fails.
 func judge(t *testing.T, s scenario) (verdicts, tally) {
 	t.Helper()
-	log, err := zap.NewDevelopment(zap.IncreaseLevel(zap.WarnLevel), zap.AddStacktrace(zap.FatalLevel))
-	require.NoError(t, err)
+	log := newLogger(t)
 	c := startCluster(t, s.binary)
 	began := time.Now()
 	reports := c.record(t, log, s)
@@ -73,6 +74,12 @@ func judge(t *testing.T, s scenario) (verdicts, tally) {
 	require.NoError(t, result.Assumptions.Error())
 	t.Logf("checked against %d requests of the log in %.1f s; objection: %v", len(persisted), time.Since(began).Seconds(), result.Error())
 	return verdicts{result.Linearization.Status, result.Watch.Status, result.Serializable.Status}, figures
+}
+
+// newLogger returns a logger for etcd's packages. They log every wrong answer, so it keeps the first few of each kind.
+func newLogger(t *testing.T) *zap.Logger {
+	sample := func(core zapcore.Core) zapcore.Core { return zapcore.NewSamplerWithOptions(core, time.Hour, 3, 0) }
+	return zaptest.NewLogger(t, zaptest.Level(zap.WarnLevel), zaptest.WrapOptions(zap.WrapCore(sample)))
 }
 
 // record runs etcd's traffic until all faults are over, and returns what its clients have seen.
