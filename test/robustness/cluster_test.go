@@ -27,7 +27,8 @@ const root = "../.."
 func build(t *testing.T, overlay string) (binary string) {
 	t.Helper()
 	binary = filepath.Join(t.TempDir(), "fencelock")
-	cmd := exec.CommandContext(t.Context(), "go", "build", "-C", root, "-overlay="+overlay, "-ldflags=-s -w", "-o", binary, "./cmd/fencelock")
+	cmd := exec.CommandContext(t.Context(), "go", "build", "-overlay="+overlay, "-ldflags=-s -w", "-o", binary, "./cmd/fencelock")
+	cmd.Dir = root
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("build fencelock: %v\n%s", err, out)
 	}
@@ -59,7 +60,8 @@ func startCluster(t *testing.T, binary string) *cluster {
 	c := &cluster{}
 	peers := []string{address(), address(), address()}
 	for i := range peers {
-		c.members = append(c.members, &member{name: fmt.Sprintf("m%d", i+1), endpoint: address(), dataDir: filepath.Join(t.TempDir(), "data")})
+		dataDir := filepath.Join(t.TempDir(), "data")
+		c.members = append(c.members, &member{name: fmt.Sprintf("m%d", i+1), endpoint: address(), dataDir: dataDir})
 	}
 	var starting errgroup.Group
 	for i, m := range c.members {

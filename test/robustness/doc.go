@@ -8,7 +8,7 @@
 //
 // Without -count=1, go test may repeat an earlier result, because it does not know that the tests build the members.
 // The flag -seed chooses the order of the faults. It does not replay a run, since etcd's traffic takes no seed, so a
-// run that fails saves the clients' histories and the members' logs in etcd's format, and prints where they are.
+// run that fails saves the clients' histories and the members' Raft logs in etcd's format, and prints where they are.
 //
 // # What is judged
 //
@@ -20,7 +20,7 @@
 //   - A read at an earlier revision returns what the Raft log says. The checker calls such reads serializable.
 //
 // Only "Success" passes: the checker also has verdicts for a search that timed out and for a check that it skipped.
-// The members must also have the same entries in their logs, and the same hash of their data at the end.
+// The members must also have the same hash of their data at the end.
 //
 // TestDefects shows that each of the three verdicts can go against a member, with the defects in testdata/defects.go.
 //
@@ -30,8 +30,8 @@
 // compactions, but it takes no lock, and writes no seal or fence. So group commit passes every transaction on
 // unchanged, the sweep finds nothing to remove, and fencelock's client is not involved. The requests are too small and
 // too few for the limits of admission and overload, and there are no users. No lease is renewed or expires, because
-// etcd's model has no clock, so the members' own renewals and revocations do not run. Nothing is defragmented, the log
-// is too short for a member to need a snapshot, and neither networks nor disks fail. See test/chaos and test/sim for those.
+// etcd's model has no clock, so the members' own renewals and revocations do not run. Nothing is defragmented, no member
+// falls far enough behind to need a snapshot, and neither networks nor disks fail.
 //
 // # What was adapted
 //

@@ -29,7 +29,7 @@ import (
 // These limits only end a run that is stuck. It normally takes a fraction of them.
 const (
 	trafficLimit = 4 * time.Minute
-	searchLimit  = 2 * time.Minute // for a linearization
+	searchLimit  = 5 * time.Minute // for a linearization, as in etcd's own tests
 )
 
 // scenario describes one run on a new cluster.
@@ -159,7 +159,7 @@ func copyLog(t *testing.T, log *zap.Logger, m *member) (dataDir string) {
 	return dataDir
 }
 
-// save keeps the histories and the logs of a run in a directory that outlives the test.
+// save keeps the histories and the Raft logs of a run in a directory that outlives the test.
 func save(t *testing.T, log *zap.Logger, s scenario, reports []report.ClientReport, dirs []string) {
 	t.Helper()
 	folder, err := os.MkdirTemp("", "fencelock-robustness-")
@@ -169,7 +169,7 @@ func save(t *testing.T, log *zap.Logger, s scenario, reports []report.ClientRepo
 	require.NoError(t, err)
 	saved.SetClientReports(reports)
 	require.NoError(t, saved.SaveEtcdData())
-	t.Logf("the histories and logs are in %s", folder)
+	t.Logf("the histories and Raft logs are in %s", folder)
 }
 
 // tally counts what the checker has to judge.
