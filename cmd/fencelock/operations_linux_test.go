@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/test/docpage"
+	"github.com/fencelock/fencelock/test/port"
 	"github.com/fencelock/fencelock/test/require"
 )
 
@@ -105,11 +106,12 @@ func runSecureCluster(t *testing.T, page *docpage.Page) {
 	s.lose("a", "b", "c")
 }
 
-// site is the page's hosts, a.example to d.example. Each has a loopback address, on which it uses the
-// standard ports, and a directory. In commands, only names and absolute paths are replaced.
+// site is the page's hosts, a.example to d.example. Each has a loopback address and a directory.
+// In commands, only names, ports and absolute paths are replaced.
 type site struct {
 	t       *testing.T
-	network string // the first three bytes of the addresses
+	network string            // the first three bytes of the addresses
+	ports   map[string]string // a free one for each of the standard ports
 	dir     string
 	exports string // the export lines that have run, as in one long shell session
 	members map[string]*process
@@ -120,7 +122,12 @@ type site struct {
 const backupJob = `printf '#!/bin/sh\necho backed up\n' >"$0" && chmod +x "$0"`
 
 func newSite(t *testing.T) *site {
-	s := &site{t: t, dir: t.TempDir(), members: map[string]*process{}}
+	s := &site{t: t, dir: t.TempDir(), members: map[string]*process{}, ports: map[string]string{}}
+	for _, standard := range []string{":2379", ":2380", ":2381", ":2382"} {
+		free, err := port.Free()
+		require.NoError(t, err)
+		s.ports[standard] = fmt.Sprint(":", free)
+	}
 	s.network = fmt.Sprintf("127.%d.%d.", 1+rand.IntN(250), rand.IntN(250))
 	for _, host := range []string{"a", "b", "c", "d"} {
 		require.NoError(t, os.MkdirAll(filepath.Join(s.dir, host, "tls"), 0o700))
@@ -136,10 +143,13 @@ func (s *site) address(host string) string { return s.network + strconv.Itoa(int
 func (s *site) command(ctx context.Context, host, script string) *exec.Cmd {
 	own, dir := s.address(host), filepath.Join(s.dir, host)
 	replacements := []string{
-		"127.0.0.1:", own + ":", "/var/lib/fencelock", "data", "--data-dir DIR", "--data-dir data", "/etc/fencelock/tls", "tls",
+		"127.0.0.1", own, "/var/lib/fencelock", "data", "--data-dir DIR", "--data-dir data", "/etc/fencelock/tls", "tls",
 	}
 	for _, name := range []string{"a", "b", "c", "d"} {
 		replacements = append(replacements, name+".example", s.address(name))
+	}
+	for standard, free := range s.ports {
+		replacements = append(replacements, standard, free)
 	}
 	cmd := exec.CommandContext(ctx, "sh", "-ec", strings.NewReplacer(replacements...).Replace(script))
 	cmd.Dir, cmd.WaitDelay = dir, time.Second
@@ -148,10 +158,11 @@ func (s *site) command(ctx context.Context, host, script string) *exec.Cmd {
 		"CURL_HOME=" + s.dir,
 		"FENCELOCK_CLIENT_REQUEST_TIMEOUT=30s",
 		// All loopback addresses are this machine's, so a member cannot find its own.
-		"FENCELOCK_SERVER_NAME=" + own + ":2380",
-		"FENCELOCK_SERVER_ADVERTISE_PEER=" + own + ":2380",
-		"FENCELOCK_SERVER_LISTEN_METRICS=" + own + ":2381",
-		"FENCELOCK_SERVER_LISTEN_HTTP=" + own + ":2382",
+		"FENCELOCK_SERVER_NAME=" + own + s.ports[":2380"],
+		"FENCELOCK_SERVER_ADVERTISE_PEER=" + own + s.ports[":2380"],
+		"FENCELOCK_SERVER_LISTEN_CLIENT=" + own + s.ports[":2379"],
+		"FENCELOCK_SERVER_LISTEN_METRICS=" + own + s.ports[":2381"],
+		"FENCELOCK_SERVER_LISTEN_HTTP=" + own + s.ports[":2382"],
 	}
 	return cmd
 }

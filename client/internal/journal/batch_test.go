@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fencelock/fencelock/client/internal/conn"
 	"github.com/fencelock/fencelock/client/internal/journal"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/test/grpcfault"
@@ -129,6 +130,29 @@ func TestRefusedTogetherAndNotRepeated(t *testing.T) {
 			t.Errorf("%s: told %v, and it has landed", w.Locks, w.Err)
 		}
 	}
+}
+
+// A batch is split, and the half with the claim is refused for overload. The holder's write in the
+// other half does not wait for the end of the overload.
+func TestUrgentHalfPassesARefusedClaim(t *testing.T) {
+	t.Parallel()
+	s := newSession(t, clustertest.Start(t, 1))
+	claim, urgent := put("claim"), put("urgent")
+	claim.Enqueues = true
+	s.together(func(r grpcfault.Request) error {
+		switch hasClaim := grpcfault.Puts("claim")(r.Txn); {
+		case hasClaim && grpcfault.Puts("urgent")(r.Txn):
+			return rpctypes.ErrGRPCRequestTooLarge
+		case hasClaim:
+			return rpctypes.ErrGRPCRequestTooManyRequests
+		}
+		return r.Send()
+	}, func() {
+		s.Hand(claim)
+		s.Hand(urgent)
+	})
+	s.want(urgent, true, nil)
+	s.want(claim, false, conn.ErrOverloaded)
 }
 
 // The journal is flushed while a write lingers, and the write is withdrawn.

@@ -123,6 +123,7 @@ type Journal struct {
 	n       int                // the seal's number
 	m       int64              // the seal's mod revision; 0: there is no seal
 	sent    map[string][]group // what was sent with m, by name
+	batch   []group            // what is being written, perhaps in parts
 	backoff conn.Backoff       // after refusals for overload
 
 	mu        sync.Mutex
@@ -257,7 +258,9 @@ func (j *Journal) wake() {
 func (j *Journal) run() {
 	for !j.stopIfIdle() {
 		release := j.acquireWrite()
-		j.write(j.next())
+		j.batch = j.next()
+		j.write(j.batch)
+		j.batch = nil
 		release()
 	}
 }
@@ -274,13 +277,16 @@ func (j *Journal) acquireWrite() (release func()) {
 	return release
 }
 
-// untilUrgent returns a context for the writer that ends once an urgent write is in line.
+// untilUrgent returns a context for the writer that ends once an urgent write is in line. That may also be
+// in another part of its own batch, if the batch was split.
 func (j *Journal) untilUrgent() (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(j.ctx)
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.interrupt = cancel
-	if slices.ContainsFunc(j.waiting, (*Write).urgent) {
+	inLine := func(w *Write) bool { return w.urgent() && !w.finished() }
+	hasOne := func(g group) bool { return slices.ContainsFunc(g, inLine) }
+	if slices.ContainsFunc(j.waiting, inLine) || slices.ContainsFunc(j.batch, hasOne) {
 		cancel()
 	}
 	return ctx, cancel
