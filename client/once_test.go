@@ -115,6 +115,7 @@ func TestOnceAfterALoss(t *testing.T) {
 	for tick, atMostOnce := range []bool{false, true} {
 		job := reportAt(tick)
 		job.AtMostOnce = atMostOnce
+		var want keys.Run // the record before the first runner returns
 		run, err := first.Once(bounded(t), job, func(_ context.Context, l *client.Lock) error {
 			if got := lastRun(t, next); got.Outcome != keys.Running || got.Token != l.Token() {
 				t.Errorf("during the run: got %+v", got)
@@ -128,10 +129,14 @@ func TestOnceAfterALoss(t *testing.T) {
 			} else if run, err := next.Once(bounded(t), job, succeed); err != nil || run.Skipped {
 				t.Errorf("the successor: got %+v, %v", run, err)
 			}
+			want = *lastRun(t, next)
 			return nil
 		})
 		if !errors.Is(err, client.ErrLost) || run.Outcome != keys.Interrupted {
 			t.Errorf("the first runner: got %+v, %v, want ErrLost", run, err)
+		}
+		if got := *lastRun(t, next); got != want {
+			t.Errorf("after the first runner has returned: got the record %+v, want it unchanged: %+v", got, want)
 		}
 	}
 }

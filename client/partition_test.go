@@ -45,7 +45,7 @@ func (g *group) join(cfg client.Config) (leave func()) {
 			g.begin(cfg.Owner, partition, l)
 			defer g.end(partition, l)
 			<-ctx.Done()
-			if _, err := l.KV().Put(l.Context(), "offset", nil); err != nil && l.Err() == nil {
+			if _, err := l.KV().Put(l.Context(), "offset", nil); err != nil && !errors.Is(l.Err(), client.ErrLost) {
 				g.t.Errorf("the last write of %v: %v", l.Sequencer(), err)
 			}
 			return ctx.Err()
@@ -62,7 +62,8 @@ func (g *group) join(cfg client.Config) (leave func()) {
 func (g *group) begin(owner string, partition int, l *client.Lock) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if before := g.locks[partition]; before != nil && before.Err() == nil {
+	// The function of the last holder is still running. Only a loss excuses that, and a release does not.
+	if before := g.locks[partition]; before != nil && !errors.Is(before.Err(), client.ErrLost) {
 		g.t.Errorf("%v starts before %v has finished", l.Sequencer(), before.Sequencer())
 	}
 	g.locks[partition], g.owners[partition] = l, owner
@@ -150,6 +151,46 @@ func BenchmarkRebalance(b *testing.B) {
 	for unit, value := range longest {
 		b.ReportMetric(value, unit)
 	}
+}
+
+// A function that is told to stop keeps its lock for as long as it needs to finish.
+func TestPartitionIsKeptUntilItsFunctionReturns(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c, other := connect(t, client.Config{Endpoints: cluster.Endpoints(), TTL: time.Minute}), member(t, cluster, "other")
+	started, stopping := make(chan struct{}, 2), make(chan *client.Lock, 2)
+	finishing, finish := context.WithCancel(t.Context())
+	ctx, leave := context.WithCancel(t.Context())
+	defer leave()
+	ended := goCall(func() error {
+		return c.Partition(ctx, "orders", 2, func(ctx context.Context, _ int, l *client.Lock) error {
+			started <- struct{}{}
+			<-ctx.Done()
+			stopping <- l
+			<-finishing.Done()
+			return nil
+		})
+	})
+	receive(t, started, "the first partition")
+	receive(t, started, "the second partition")
+	isKept := func(when string) {
+		t.Helper()
+		l := receive(t, stopping, when)
+		_, err := other.TryLock(bounded(t), l.Name())
+		mustBe(t, when+": another client tries the lock", err, client.ErrLocked)
+		if _, err := l.KV().Put(l.Context(), "offset", nil); err != nil || l.Err() != nil {
+			t.Errorf("%s: got %v from the last write and %v from the lock, want no errors", when, err, l.Err())
+		}
+	}
+
+	g := newGroup(t, cluster, 2)
+	g.join(client.Config{Owner: "next"})
+	isKept("a partition moves")
+	leave()
+	isKept("the worker leaves")
+	finish()
+	mustBe(t, "the end of the worker", receive(t, ended, "the end of the worker"), context.Canceled)
+	g.balanced(1)
 }
 
 func TestWorkerComesBack(t *testing.T) {

@@ -178,6 +178,35 @@ func TestUpdateAllDependsOnWhatItOnlyReads(t *testing.T) {
 	}
 }
 
+// A holder has read its record, and has not written yet, so only its claim keeps a transfer from coming in between.
+func TestUpdateAllWaitsForEachHolder(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd, holder, payer := cluster.Client(t), member(t, cluster, "holder"), member(t, cluster, "payer")
+	names := []string{"a", "b", "c"}
+	deposit := func(_ context.Context, txs *client.Txs) error {
+		return errors.Join(addTo(txs.Of("a"), 1), addTo(txs.Of("b"), 1), addTo(txs.Of("c"), 1))
+	}
+	require.NoError(t, payer.UpdateAll(bounded(t), names, deposit)) // without fences, it would take the locks anyway
+	for _, name := range names {
+		for _, other := range names {
+			awaitQueue(t, etcd, other, 0)
+		}
+		l := hold(t, holder, name)
+		before := counted(t, etcd, name)
+		deposited := goCall(func() error { return payer.UpdateAll(bounded(t), names, deposit) })
+		eventually(t, limit, "the update waits or returns", func() bool { return len(deposited) > 0 || len(queueOf(t, etcd, name)) > 1 })
+		if got := counted(t, etcd, name); got != before {
+			t.Errorf("while %s is held: counted %d, want %d, which its holder has read", name, got, before)
+		}
+		unlock(t, l)
+		require.NoError(t, receive(t, deposited, "the update"))
+		if got := counted(t, etcd, name); got != before+1 {
+			t.Errorf("after %s was released: counted %d, want %d", name, got, before+1)
+		}
+	}
+}
+
 // A transfer waits for a, whose holder wants b.
 func TestWaitingUpdateAllIsNotInTheWay(t *testing.T) {
 	t.Parallel()

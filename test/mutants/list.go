@@ -1,10 +1,14 @@
 package main
 
-// mutant is a small source change that opens one hole in the protocol. Unnamed entries
+// entry is a small source change that opens one hole in the protocol. Unnamed entries
 // that follow it are further changes of the same mutant.
-type mutant struct {
-	name     string
-	tests    string   // tests that must fail: a package and a go test -run pattern
+type entry struct {
+	name string
+
+	// The tests that must fail: a package and a pattern for go test -run, or a file of tests and
+	// a pattern for pytest -k or node --test-name-pattern.
+	tests string
+
 	chaos    []string // arguments of a run of test/chaos that must find it, too
 	file     string
 	old, new string // old occurs once in the file
@@ -24,7 +28,8 @@ func storm(minutes, faults, targets, workloads string) []string {
 	return []string{"-minutes", minutes, "-faults", faults, "-together", "1", "-targets", targets, "-workloads", workloads}
 }
 
-var mutants = []mutant{
+// list has the mutants in the order in which they run. Those whose tests take minutes come last.
+var list = []entry{
 	// client/internal/journal: a write lands twice, or its writer is told the wrong outcome.
 	{"writes sent in the transaction that creates the seal", "./client/internal/journal TestNothingLandsOnceItsSealIsDeleted", nil, "client/internal/journal/commit.go",
 		"		if err := j.putSeal(); err != nil {\n			j.refuseAll(batch, err)\n			return\n		}\n", ""},
@@ -75,6 +80,8 @@ var mutants = []mutant{
 	// client.Update: an update or a released lock is lost.
 	{"update without a claim ignores holders", "./client TestUpdatesAmidEverything", nil, "fencing/kv/update.go",
 		`space.Queue(lock)), "=", 0)`, `space.Queue(lock)), ">", -1)`},
+	{"update ignores the holders of all but its first lock", "./client TestUpdateAllWaitsForEachHolder", nil, "fencing/kv/update.go",
+		"range txs.locks {", "range txs.locks[:1] {"},
 	{"update misses concurrent writes", "./client TestUpdateThatIsOvertakenRunsAgain", nil, "fencing/kv/update.go",
 		"		req.If = append(req.If, modRevisionIs(fence, tx.fence))\n", ""},
 	{"update misses writes behind a lock that it only reads", "./client TestUpdateAllDependsOnWhatItOnlyReads", nil, "fencing/kv/update.go",
@@ -235,6 +242,15 @@ var mutants = []mutant{
 	// client: the calls that are built from locks.
 	{"a tick that has succeeded runs again", "./client TestOnceRunsEachTickInOneProcess", nil, "client/once.go",
 		"last.Outcome == keys.Succeeded || last.AtMostOnce", "last.AtMostOnce"},
+	{"a run is recorded as a success after its lock was lost", "./client TestOnceAfterALoss", nil, "client/once.go",
+		"	started.Outcome = keys.Interrupted\n",
+		"	started.Outcome = keys.Succeeded\n" +
+			"	record := func(_ context.Context, tx *Tx) error { return tx.Put(keys.RunKey, started.Encode()) }\n" +
+			"	_ = l.session.client.Update(context.Background(), l.Name(), record)\n" +
+			"	started.Outcome = keys.Interrupted\n"},
+	{"a partition is released before its function has returned", "./client TestPartitionIsKeptUntilItsFunctionReturns", nil,
+		"client/partition.go",
+		"		err := w.fn(ctx, partition, l)\n", "		defer context.AfterFunc(ctx, l.Release)()\n		err := w.fn(ctx, partition, l)\n"},
 	{"a waiting update keeps its other locks", "./client TestWaitingUpdateAllIsNotInTheWay", nil, "client/update.go",
 		"if len(req.names) == 1 {", "if len(req.names) > 0 {"},
 
@@ -278,12 +294,6 @@ var mutants = []mutant{
 		"d.last == nil || d.stored != l.TTL() || !d.settled()", "d.last == nil"},
 	{"a former leader's checkpoint is forwarded", "./cluster/internal/leases TestCheckpointOfAFormerLeader", nil, "cluster/internal/leases/leases.go",
 		"Term: &term}", "Term: new(0 * term)}"},
-
-	// cluster: a holder is overtaken before its deadline.
-	{"a former leader revokes leases", "./test/sim TestFormerLeader", nil, "cluster/start.go",
-		"	leases.TakeOverRevocation(m.node.Server)\n", ""},
-	{"a former leader renews leases", "./test/sim TestFormerLeader", nil, "cluster/internal/leases/renew.go",
-		"return r.confirmed.After(arrived.Add(-r.maxAge))", "return !arrived.IsZero()"},
 
 	// cluster/internal/groupcommit: transactions that share an entry do not behave as they would alone.
 	{"two claims on a lock share an entry", "./cluster/internal/groupcommit TestGroupedClaims", nil,
@@ -382,6 +392,57 @@ var mutants = []mutant{
 	{"redis: lost answer reported as success", "./fencing/redisfence TestLostAnswer", nil, "fencing/redisfence/call.go",
 		`		return nil, fmt.Errorf("%w: %w", fencing.ErrUncertain, err)`, `		return words{"ok", version}, nil`},
 
+	// fencing/s3fence.
+	{"s3: lower token admitted", "./fencing/s3fence TestConformance", nil, "fencing/s3fence/operation.go",
+		"	if found.Token > op.seq.Token {", "	if found.Token < 0 {"},
+	{"s3: read does not raise the fence", "./fencing/s3fence TestConformance", nil, "fencing/s3fence/operation.go",
+		"found.next(op.seq.Token, found.Deleted, put)", "found.next(found.Token, found.Deleted, put)"},
+	{"s3: token not compared again after a failed put", "./fencing/s3fence TestFailedPut", nil, "fencing/s3fence/operation.go",
+		"		found = now\n", "		now.Token = found.Token\n		found = now\n"},
+	{"s3: an ETag comes back", "./fencing/s3fence TestAbandonedPutCannotLandLate", nil, "fencing/s3fence/operation.go",
+		"	return binary.BigEndian.Uint64(b[:])", "	return 0 * binary.BigEndian.Uint64(b[:])"},
+	{"s3: read overtakes an abandoned put", "./fencing/s3fence TestAbandonedPutCannotLandLate", nil, "fencing/s3fence/operation.go",
+		"!op.writes && o.settled && ", "!op.writes && "},
+	{"s3: applied put is repeated", "./fencing/s3fence TestFailedPut", nil, "fencing/s3fence/operation.go",
+		"		case op.writes && now.has(put):\n			return found, nil\n", ""},
+	{"s3: forgotten put counts as not applied", "./fencing/s3fence TestFailedPut", nil, "fencing/s3fence/operation.go",
+		"case op.writes && !now.has(found.Puts[0]):", "case false:"},
+	{"s3: store that ignores conditions is used", "./fencing/s3fence TestStoreThatIgnoresConditions", nil, "fencing/s3fence/check.go",
+		"	if o.tried {", "	if !o.tried {"},
+	{"s3: object without a fence treated as new", "./fencing/s3fence TestAdopt", nil, "fencing/s3fence/operation.go",
+		"	if !ok && o.config.Adopt {", "	if !ok {"},
+	{"s3: damaged fence trusted", "./fencing/s3fence TestBrokenMark", nil, "fencing/s3fence/mark.go",
+		" || binary.BigEndian.Uint32(record[sum:]) != crc32.ChecksumIEEE(record[:sum]) {", " || sum < 0 {"},
+	{"s3: cleaning removes the holder's upload", "./fencing/s3fence TestClean", nil, "fencing/s3fence/large.go",
+		"token < now.Token", "token <= now.Token"},
+	{"s3: cleaning removes the current data", "./fencing/s3fence TestClean", nil, "fencing/s3fence/large.go",
+		" && name != string(now.data)", ""},
+
+	// fencing/grpcfence.
+	{"grpc: call bypasses the fence", "./fencing/grpcfence TestServerAnswers", nil, "fencing/grpcfence/server.go",
+		"calls.Fence(fence, ", "calls.Fence(InHandler{}, "},
+	{"grpc: handler does not hold the guard", "./fencing/grpcfence TestNewerCallWaitsForOlderHandler", nil, "fencing/grpcfence/server.go",
+		"		defer leave()", "		leave()"},
+	{"grpc: sequencer of another lock admitted", "./fencing/grpcfence TestInHandlerRefusesWhatNoFenceAdmits", nil,
+		"fencing/grpcfence/server.go",
+		"		err = seq.CheckGuard(guard)", "		guard = seq.Lock"},
+	{"grpc: duplicate call admitted", "./fencing/grpcfence TestCallsThatMayComeTwice", nil, "fencing/grpcfence/server.go",
+		"	return names[0]", `	return ""`},
+	{"grpc: duplicate stream admitted", "./fencing/grpcfence TestRetryPolicyRepeatsACall", nil, "fencing/grpcfence/stream.go",
+		"streams.Fence(fence, callName(ctx, info.FullMethod))", `streams.Fence(fence, "")`},
+	{"grpc: client does not name its calls", "./fencing/grpcfence TestRetryPolicyRepeatsACall", nil, "fencing/grpcfence/client.go",
+		"seq.String(), RequestKey, dedup.NewName())", "seq.String())"},
+	{"grpc: only a stream's first message is checked", "./fencing/grpcfence TestIdleStreamIsOvertaken", nil, "fencing/grpcfence/stream.go",
+		"	return s.fence\n", "	return InHandler{}\n"},
+	{"grpc: guard not held during the work on a message", "./fencing/grpcfence TestNewerMessageWaitsForOlderOne", nil,
+		"fencing/grpcfence/stream.go",
+		"	s.name, s.now = name, v\n", "	s.name = name\n	v.leave()\n"},
+	{"grpc: work after the last message not fenced", "./fencing/grpcfence TestLastMessageOfAnOvertakenStream", nil,
+		"fencing/grpcfence/stream.go",
+		"	if end != nil && end != io.EOF {", "	if end != nil || end == io.EOF {"},
+	{"grpc: handler that sends first not fenced", "./fencing/grpcfence TestHandlerSpeaksFirst", nil, "fencing/grpcfence/stream.go",
+		"name = s.guard(s.ctx, s.info.FullMethod, nil)", "name = Unguarded"},
+
 	// Other fences.
 	{"file: no flock", "./fencing/filefence TestNobodyGetsInBetweenSteps", nil, "fencing/filefence/flock_unix.go",
 		"syscall.LOCK_EX|syscall.LOCK_NB", "syscall.LOCK_SH|syscall.LOCK_NB"},
@@ -405,6 +466,110 @@ var mutants = []mutant{
 		"			err = seq.CheckGuard(name)", "			name = seq.Lock"},
 	{"http: duplicate request admitted", "./fencing/httpfence TestDuplicates", nil, "fencing/httpfence/handler.go",
 		"	return r.Header.Get(RequestHeader)", `	return ""`},
+	{"http: client does not name its requests", "./fencing/httpfence TestTransportNamesRequests", nil, "fencing/httpfence/transport.go",
+		"r.Header.Set(RequestHeader, dedup.NewName())", "_ = dedup.NewName()"},
+	{"memory: newer holder does not wait for older work", "./fencing/memfence TestNewerWaitsForOlderWork", nil,
+		"fencing/memfence/memfence.go",
+		"	if g.older > 0 {", "	if g.older < 0 {"},
+	{"memory: sequencer of another lock admitted", "./fencing/memfence TestConformance", nil, "fencing/memfence/memfence.go",
+		"seq.CheckGuard(guard); err", "seq.CheckGuard(seq.Lock); err"},
 	{"memory: lower token admitted", "./fencing/memfence TestConformance", nil, "fencing/memfence/memfence.go",
 		"	if seq.Token < g.highest {", "	if seq.Token < 0 {"},
+
+	// client/python.
+	{"python: deadline not checked after a suspend", "client/python/tests/test_sessions.py test_first_question_after_a_suspend", nil,
+		"client/python/fencelock/_claim.py",
+		"if self._session and (expiry := ", "if False and (expiry := "},
+	{"python: clock stands still during a suspend", "client/python/tests/test_sessions.py test_clock_counts_suspension", nil,
+		"client/python/fencelock/_clock.py",
+		"time.CLOCK_BOOTTIME", "time.CLOCK_MONOTONIC"},
+	{"python: deadline counted from the reply", "client/python/tests/test_sessions.py test_deadline_counts_from_the_send", nil,
+		"client/python/fencelock/_session.py",
+		"self._deadline = response.sent", "self._deadline = _clock.now()"},
+	{"python: no safety margin", "client/python/tests/test_sessions.py test_deadline_counts_from_the_send", nil,
+		"client/python/fencelock/_session.py",
+		" - max(self._ttl / 10, 0.5)", ""},
+	{"python: late renewal revives a lost lock", "client/python/tests/test_sessions.py test_late_renewal_revives_nothing", nil,
+		"client/python/fencelock/_session.py",
+		"if not self.is_alive():  # the loss may", "if False:  # the loss may"},
+	{"python: two requests share a number", "client/python/tests/test_locks.py test_nested and not task", nil, "client/python/fencelock/_claim.py",
+		"or next(session.numbers)", "or 1"},
+	{"python: each poll makes another claim", "client/python/tests/test_sessions.py test_waiter_polls_with_one_number", nil,
+		"client/python/fencelock/_claim.py",
+		"self._number or next(", "next("},
+	{"python: cancelled request not withdrawn", "client/python/tests/test_process.py test_cancelled_request_that_arrives_late", nil,
+		"client/python/fencelock/_claim.py",
+		"            if self._number:", "            if self.sequencer:"},
+	{"python: block of a broken lock succeeds", "client/python/tests/test_locks.py test_broken_lock_ends_its_block", nil,
+		"client/python/fencelock/_acquisition.py",
+		"claim.finish, verify=True)", "claim.finish, verify=False)"},
+	{"python: request sent to another cluster", "client/python/tests/test_sessions.py test_slow_endpoint_of_another_cluster", nil,
+		"client/python/fencelock/_cluster.py",
+		"if member.cluster_id != self._id:", "if False:"},
+	{"python: write does not name the fence's revision", "client/python/tests/test_records.py test_late_duplicate", nil,
+		"client/python/fencelock/_records.py",
+		`, "Fence-Revision": str(self._revision)}`, "}"},
+	{"python: read overtakes an unanswered write", "client/python/tests/test_records.py test_cancelled_write", nil,
+		"client/python/fencelock/_records.py",
+		"        if self._pending:", "        if False:"},
+	{"python: applied write reported as refused", "client/python/tests/test_records.py test_applied_write", nil,
+		"client/python/fencelock/_records.py",
+		"if request.attempts > int(request.answered):", "if False:"},
+	{"python: tokens rounded above 2^53", "client/python/tests/test_fence.py test_large_tokens and DBAPI", nil,
+		"client/python/fencelock/_sql.py",
+		"(sequencer.name, sequencer.token)", "(sequencer.name, int(float(sequencer.token)))"},
+	{"python: fence outside a transaction", "client/python/tests/test_fence.py test_autocommit and postgresql", nil,
+		"client/python/fencelock/_sql.py",
+		`yield "SELECT fencelock_check(%s, %s)", calls[0]`, "pass"},
+	{"python: commit inside a block not noticed", "client/python/tests/test_fence.py test_block_notices_a_commit and DBAPI", nil,
+		"client/python/fencelock/_fence.py",
+		"if self._fences.unmark(self._ours, failed=kind is not None):", "if self._fences.unmark(self._ours, failed=True) and False:"},
+
+	// client/js.
+	{"js: deadline not checked after a suspend", "client/js/test/process.test.js machine was suspended", nil, "client/js/lib/lock.js",
+		" && this.#claim.session.alive()", ""},
+	{"js: clock stands still during a suspend", "client/js/test/process.test.js machine was suspended", nil, "client/js/lib/time.js",
+		"      Number(Atomics.load(this.#cells, 1)) - uptime,\n", ""},
+	{"js: a loss is not final", "client/js/test/process.test.js machine was suspended", nil, "client/js/lib/session.js",
+		"this.#lose(`it was not renewed in time: ${why}`, this.#failure)", "return false"},
+	{"js: deadline counted from the reply", "client/js/test/process.test.js counts its TTL from", nil, "client/js/lib/transport.js",
+		"Object.assign(response, { sent })", "Object.assign(response, { sent: now() })"},
+	{"js: no safety margin", "client/js/test/process.test.js counts its TTL from", nil, "client/js/lib/time.js",
+		"ttl * 0.9", "ttl"},
+	{"js: two requests share a number", "client/js/test/locks.test.js leave nothing behind", nil, "client/js/lib/session.js",
+		"++this.#lastNumber", "1"},
+	{"js: cancelled request not withdrawn", "client/js/test/locks.test.js when they are aborted", nil, "client/js/lib/acquire.js",
+		"    if (claim) await atMost(WITHDRAW_WAIT, claim.withdraw())\n", ""},
+	{"js: function of a broken lock succeeds", "client/js/test/locks.test.js end with an error if they were broken", nil,
+		"client/js/lib/lock.js",
+		"    await keepAlive(claim.verify())\n", ""},
+	{"js: request sent to another cluster", "client/js/test/faults.test.js never go to another cluster", nil, "client/js/lib/transport.js",
+		"this.#clusterId && this.#clusterIds.get(endpoint) === this.#clusterId", "this.#clusterIds.has(endpoint)"},
+	{"js: write does not name the fence's revision", "client/js/test/records.test.js are written once despite", nil,
+		"client/js/lib/records.js",
+		`{ "Fence-Revision": this.#revision }`, "{}"},
+	{"js: read overtakes an unanswered write", "client/js/test/records.test.js are not read while an earlier write", nil,
+		"client/js/lib/records.js",
+		"        if (this.#undecided) await this.#decide()\n", ""},
+	{"js: applied write reported as refused", "client/js/test/records.test.js whose answer and lock were lost", nil,
+		"client/js/lib/records.js",
+		"throw response.ambiguous || response.type", "throw response.type"},
+	{"", "", nil, "client/js/lib/records.js", "if (!error.ambiguous) {", "if (error) {"},
+	{"js: tokens rounded above 2^53", "client/js/test/sql.test.js in SQLite|keeps all 63 bits", nil, "client/js/lib/guards.js",
+		"{ name: lock.name, token, claim", "{ name: lock.name, token: Number(token), claim"},
+	{"js: fence outside a transaction", "client/js/test/sql.test.js in SQLite|refuses whatever would not be fenced", nil,
+		"client/js/lib/sql.js",
+		"!(await dialect.inTransaction(query))) throw noTransaction()", "false) throw noTransaction()"},
+	{"js: commit inside a block not noticed", "client/js/test/sql.test.js in SQLite|refuses a commit in the block", nil,
+		"client/js/lib/block.js",
+		"    throw committed(failure) || gone(failure) ? new EndedEarlyError(failure) : failure\n", ""},
+	{"js: statement sent after its transaction", "client/js/test/sql.test.js in SQLite|refuses the other branch", nil,
+		"client/js/lib/block.js",
+		"    await statements.abort()\n", ""},
+
+	// cluster: a holder is overtaken before its deadline.
+	{"a former leader revokes leases", "./test/sim TestFormerLeader", nil, "cluster/start.go",
+		"	leases.TakeOverRevocation(m.node.Server)\n", ""},
+	{"a former leader renews leases", "./test/sim TestFormerLeader", nil, "cluster/internal/leases/renew.go",
+		"return r.confirmed.After(arrived.Add(-r.maxAge))", "return !arrived.IsZero()"},
 }

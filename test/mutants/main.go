@@ -1,11 +1,22 @@
 // Mutants proves that the tests catch protocol bugs. It reopens each hole that the
 // protocol closes with one small source change (see list.go), and runs the tests that
-// must fail, and for some mutants test/chaos as well:
+// must fail. Then it runs test/chaos on the few mutants that it must find as well:
 //
-//	go run ./test/mutants [-run REGEX] [-chaos=false | -tests=false | -sim [-seeds N]]
+//	go run ./test/mutants [-run REGEX] [-parallel N] [-chaos=false | -tests=false | -sim [-seeds N]]
 //
-// The source is never modified: the go command reads the changes through -overlay. Each
-// test must first pass without the mutant. Mutants exits with 1 unless all are killed.
+// The source is never modified. The go command reads the changes through -overlay, and the
+// tests of the clients for Python and JavaScript run in a changed copy of their folder.
+//
+// # What counts as a kill
+//
+// A test must first pass without the mutant, and then fail with a message of its own. A test
+// binary that times out or crashes kills nothing, because any bug could do that, and so could
+// a busy machine. But no program can tell an assertion from a test that has merely tired of
+// waiting. So each line of the output has the test's first message: if that says that a wait
+// ran out, the rule had better be one whose absence stops progress.
+//
+// Mutants exits with 1 unless all are killed. With -sim, survivors are only counted: the
+// simulator does not claim to find every hole.
 package main
 
 import (
@@ -16,68 +27,125 @@ import (
 	"os"
 	"os/signal"
 	"regexp"
-	"strings"
+	"runtime"
+	"slices"
+	"sync"
 	"syscall"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 )
 
+// options are the command's flags.
+type options struct {
+	which             string
+	tests, chaos, sim bool
+	seeds, parallel   int
+	timeout           time.Duration
+}
+
 func main() {
-	which := flag.String("run", "", "run only mutants whose names match this regular expression")
-	tests := flag.Bool("tests", true, "run the tests that must kill each mutant")
-	chaos := flag.Bool("chaos", true, "run test/chaos on the mutants that it must kill")
-	sim := flag.Bool("sim", false, "instead, run the simulator on each mutant of the client and the store")
-	seeds := flag.Int("seeds", 36, "with -sim: the seeds for each mutant; 36 take about a minute of processor time")
+	var opts options
+	flag.StringVar(&opts.which, "run", "", "run only mutants whose names match this regular expression")
+	flag.BoolVar(&opts.tests, "tests", true, "run the tests that must kill each mutant")
+	flag.BoolVar(&opts.chaos, "chaos", true, "run test/chaos on the mutants that it must kill")
+	flag.BoolVar(&opts.sim, "sim", false, "instead, run the simulator on each mutant that is linked into it")
+	flag.IntVar(&opts.seeds, "seeds", 36, "with -sim: the seeds for each mutant; 36 take about a minute of processor time")
+	flag.IntVar(&opts.parallel, "parallel", runtime.NumCPU(), "mutants at the same time; runs of test/chaos are always alone")
+	flag.DurationVar(&opts.timeout, "timeout", 15*time.Minute, "how long one run of a test, of test/chaos or of the simulator may take")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if !*sim {
-		*seeds = 0
-	}
-	if err := judge(ctx, regexp.MustCompile(*which), *tests && !*sim, *chaos && !*sim, *seeds); err != nil {
+	if err := judge(ctx, opts); err != nil {
 		fmt.Fprintln(os.Stderr, "mutants:", err)
 		os.Exit(1)
 	}
 }
 
-// simulated matches the files of the client, the journal and the store.
-var simulated = regexp.MustCompile(`^(client/|fencing/kv/|fencing/keys/claim\.go)`)
-
-func judge(ctx context.Context, which *regexp.Regexp, tests, chaos bool, seeds int) error {
-	folder, err := os.MkdirTemp("", "mutants")
+func judge(ctx context.Context, opts options) error {
+	which, err := regexp.Compile(opts.which)
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(folder)
-	h := hunt{folder: folder, sound: map[string]error{}}
-	judged, survived := 0, 0
-	for i, m := range mutants {
-		var hunters []hunter
-		if tests {
-			hunters = append(hunters, hunter{h.test, strings.Fields(m.tests)})
-		}
-		if chaos && m.chaos != nil {
-			hunters = append(hunters, hunter{h.chaos, m.chaos})
-		}
-		if seeds > 0 && simulated.MatchString(m.file) {
-			hunters = append(hunters, hunter{h.sim, strings.Fields(fmt.Sprint("-first 1 -for 1m -minutes 9 -failfast -seeds ", seeds))})
-		}
-		if m.name == "" || !which.MatchString(m.name) || len(hunters) == 0 {
-			continue
-		}
-		began, verdict := time.Now(), "killed by "
-		killers, err := h.kill(ctx, i, hunters)
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-		if judged++; err != nil {
-			survived++
-			verdict = "SURVIVED: " + err.Error()
-		}
-		fmt.Printf("%5.1f s  %s: %s%s\n", time.Since(began).Seconds(), m.name, verdict, strings.Join(killers, ", and by "))
+	chosen := slices.DeleteFunc(mutants(), func(m mutant) bool { return !which.MatchString(m.name) })
+	h, err := newHunt(ctx, opts.timeout)
+	if err != nil {
+		return err
 	}
-	fmt.Printf("mutants: %d, survived: %d\n", judged, survived)
-	if judged == 0 || survived > 0 {
-		return errors.New("want at least one mutant and no survivors")
+	defer h.close()
+
+	var rounds []round
+	if opts.sim {
+		linked, err := h.linkedIntoSim(chosen)
+		if err != nil {
+			return err
+		}
+		fmt.Printf("the simulator can run %d of %d mutants\n", len(linked), len(chosen))
+		rounds = append(rounds, round{"sim", linked, opts.parallel, h.sim(opts.seeds)})
+	}
+	if opts.tests && !opts.sim {
+		rounds = append(rounds, round{"tests", chosen, opts.parallel, h.tests()})
+	}
+	if opts.chaos && !opts.sim {
+		// A run that has to share the processors finds violations without a mutant.
+		stormy := slices.DeleteFunc(slices.Clone(chosen), func(m mutant) bool { return m.chaos == nil })
+		rounds = append(rounds, round{"chaos", stormy, 1, h.chaos()})
+	}
+
+	judged, failed := 0, 0
+	for _, r := range rounds {
+		counts := r.run(ctx, h)
+		judged += len(r.mutants)
+		failed += counts[notJudged]
+		if !opts.sim {
+			failed += counts[survived] + counts[timedOut] + counts[crashed]
+		}
+	}
+	switch {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case judged == 0:
+		return errors.New("there is no such mutant")
+	case failed > 0:
+		return fmt.Errorf("%d of %d runs have not killed their mutant", failed, judged)
 	}
 	return nil
+}
+
+// round sets one hunter on some mutants.
+type round struct {
+	name     string
+	mutants  []mutant
+	parallel int
+	hunter   hunter
+}
+
+// run prints a line for each mutant as soon as it is judged, and then a summary.
+func (r round) run(ctx context.Context, h *hunt) map[outcome]int {
+	began := time.Now()
+	counts := map[outcome]int{}
+	var mu sync.Mutex
+	var group errgroup.Group
+	group.SetLimit(max(r.parallel, 1))
+	for _, m := range r.mutants {
+		group.Go(func() error {
+			if ctx.Err() != nil {
+				return nil
+			}
+			began := time.Now()
+			v := h.judge(r.hunter, m)
+			mu.Lock()
+			defer mu.Unlock()
+			if ctx.Err() == nil {
+				counts[v.outcome]++
+				fmt.Printf("%5.1f s  %s: %s: %s\n", time.Since(began).Seconds(), m.name, v.outcome, v.text)
+			}
+			return nil
+		})
+	}
+	_ = group.Wait()
+	fmt.Printf("%s: %d mutants in %v: %d killed, %d survived, %d timed out, %d crashed, %d not judged\n",
+		r.name, len(r.mutants), time.Since(began).Round(time.Second),
+		counts[killed], counts[survived], counts[timedOut], counts[crashed], counts[notJudged])
+	return counts
 }

@@ -36,7 +36,7 @@ describe("locks", { concurrency: 4 }, () => {
     assert.notEqual(lock.headers["Fencing-Request"], lock.headers["Fencing-Request"])
   })
 
-  it("leave nothing behind after a timeout or an abort", async (t) => {
+  it("leave nothing behind after a timeout", async (t) => {
     const name = unique()
     const client = connect(t)
     await client.acquire(name, { owner: "first" })
@@ -45,12 +45,20 @@ describe("locks", { concurrency: 4 }, () => {
       await assert.rejects(refused, { name: "LockedError", owner: "first" })
     }
     await queued(name, 0)
+  })
+
+  it("leave the queue when they are aborted", async (t) => {
+    const { name } = await connect(t).acquire(unique())
+    const client = connect(t)
     const controller = new AbortController()
     const waiting = client.lock(name, assert.fail, { signal: controller.signal })
     await queued(name, 1)
+    const began = performance.now()
     controller.abort(new Error("no longer wanted"))
     await assert.rejects(waiting, /no longer wanted/)
-    await queued(name, 0)
+    // The call waits for its withdrawal for a second, which a busy machine can exceed.
+    if (performance.now() - began > 900) await queued(name, 0)
+    assert.equal((await inspect(name)).waiters.length, 0)
     await assert.rejects(client.acquire(unique(), { signal: controller.signal }), /no longer/)
   })
 

@@ -103,8 +103,32 @@ describe("a process", { concurrency: 4, timeout: 300_000 }, () => {
       const lock = await acquire("${unique()}", { ttl: 60 })
       const { uptime } = os
       os.uptime = () => uptime() + 60
+      console.log(lock.held)
+      os.uptime = uptime // as if a late renewal had moved the deadline
       console.log(lock.held)`
-    assert.equal(await program(t, source).line(), "false")
+    const holder = program(t, source)
+    assert.equal(await holder.line(), "false")
+    assert.equal(await holder.line(), "false", "a lock that was lost is held again")
+  })
+
+  it("counts its TTL from when a request was sent, and keeps a margin", async (t) => {
+    const faults = await proxy(t)
+    await faults.inject("refuse", "PUT", "/v1/sessions/")
+    // The answer that opens the session takes 10 s. The margin is a tenth of the TTL.
+    const source = `import { subscribe } from "node:diagnostics_channel"
+      import os from "node:os"
+      import { acquire } from "fencelock"
+      const { uptime } = os
+      let skipped = 0
+      os.uptime = () => uptime() + skipped
+      subscribe("http.client.response.finish", ({ request }) => {
+        if (request.path.startsWith("/v1/sessions?")) skipped += 10
+      })
+      const lock = await acquire("${unique()}", { ttl: 60 })
+      skipped += 45
+      console.log(lock.held)`
+    const holder = program(t, source, { env: { FENCELOCK_HTTP: faults.url } })
+    assert.equal(await holder.line(), "false")
   })
 
   it("renews without the worker thread if a bundler has left its file out", async (t) => {

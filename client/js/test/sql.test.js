@@ -85,6 +85,8 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
       test("keeps all 63 bits of a token, and checks whose it is", async ({ connection }) => {
         const name = unique()
         const pass = (guard) => transaction(dialect, connection, guard, () => {})
+        await pass(held(name, 2n ** 53n + 1n))
+        await assert.rejects(pass(held(name, 2n ** 53n)), StaleError) // the same, as a Number
         await pass(held(name, "9223372036854775807"))
         await assert.rejects(pass(held(name, "9223372036854775806")), StaleError)
         const wrong = [undefined, "other#1", `${name}#1/shared`, `${name}#1);--`, "%#1"]

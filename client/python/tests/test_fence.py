@@ -96,6 +96,14 @@ def test_stalled_holder(account, open_stack, kind, database):
 
 
 @every_stack
+def test_large_tokens(account, stack):
+    with stack.transaction():
+        stack.fence(Sequencer(account.name, 2**53 + 1))
+    with pytest.raises(StaleError), stack.transaction():
+        stack.fence(Sequencer(account.name, 2**53))  # the same, as a float
+
+
+@every_stack
 def test_autocommit(account, open_stack, kind):
     with pytest.raises(FenceError, match="no transaction"):
         open_stack(kind, autocommit=True).fence(Sequencer(account.name, 1))

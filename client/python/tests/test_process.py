@@ -176,21 +176,20 @@ def test_cancellation_at_every_await(client, name):
 
 
 def test_cancelled_request_that_arrives_late(connect, proxy, name):
-    client = connect(proxy.url)
+    taking = connect(proxy.url).lock(name)
 
     async def main():
         proxy.inject("hang", "POST", "/v1/locks/")
-        task = asyncio.create_task(client.lock(name).__aenter__())
+        task = asyncio.create_task(taking.__aenter__())
         await asyncio.to_thread(
             rig.eventually, lambda: proxy.requests("POST", "/v1/locks/")
         )
         task.cancel()
 
     asyncio.run(main())
-    rig.eventually(
-        lambda: any(r["status"] for r in proxy.requests("DELETE", "/v1/locks/"))
-    )
-    proxy.deliver()
+    session = taking._entry.claim._session
+    rig.eventually(lambda: not session.claims)  # the client has done all that it will
+    assert proxy.deliver()
     assert rig.claims(name) == (0, 0)
 
 

@@ -24,6 +24,15 @@ def test_values(client, name):
             assert lock.get("k") is None
 
 
+def test_late_duplicate_is_not_applied(connect, proxy, name):
+    with connect(proxy.url).lock(name) as lock:
+        proxy.inject("duplicate-later", "PUT", "/v1/kv/", count=1)
+        lock.put("k", "old")
+        lock.put("k", "new")
+        assert proxy.deliver()
+        assert lock.get("k") == b"new"
+
+
 def test_applied_write_is_not_reported_as_lost(connect, other, proxy, name, threads):
     proxy.inject("late-answer", "PUT", "/v1/kv/")
     with pytest.raises(fencelock.LostError), connect(proxy.url).lock(name) as lock:

@@ -8,7 +8,7 @@ import pytest
 import rig
 
 import fencelock
-from fencelock import _clock
+from fencelock import _clock, _http
 
 
 def take(client, name, **options):
@@ -33,6 +33,23 @@ def skip_time(monkeypatch):
     return skip
 
 
+@pytest.fixture
+def on_answer(monkeypatch):
+    """Return a function that sets a callback for answers that are about to arrive."""
+    real = _http.Pool.send
+
+    def on_answer(purpose, callback):
+        async def send(pool, request):
+            response = await real(pool, request)
+            if request.purpose == purpose:
+                callback()
+            return response
+
+        monkeypatch.setattr(_http.Pool, "send", send)
+
+    return on_answer
+
+
 def test_one_session_for_each_ttl(connect, proxy, name):
     client = connect(proxy.url)
     for i in range(6):
@@ -40,9 +57,39 @@ def test_one_session_for_each_ttl(connect, proxy, name):
     assert len(sessions_used(proxy)) == 2
 
 
-def test_clock_counts_suspension():
-    before = time.clock_gettime(time.CLOCK_BOOTTIME)
-    assert before <= _clock.now() <= time.clock_gettime(time.CLOCK_BOOTTIME)
+def test_clock_counts_suspension(monkeypatch):
+    real = time.clock_gettime
+
+    def after_a_suspend(clock):  # until the first one, the clocks are equal
+        return real(clock) + (3600 if clock == time.CLOCK_BOOTTIME else 0)
+
+    before = _clock.now()
+    monkeypatch.setattr(time, "clock_gettime", after_a_suspend)
+    assert _clock.now() - before >= 3600
+
+
+def test_deadline_counts_from_the_send(connect, proxy, name, skip_time, on_answer):
+    proxy.inject("refuse", "PUT", "/v1/sessions/")
+    on_answer("open a session", lambda: skip_time(10))
+    with pytest.raises(fencelock.LostError), connect(proxy.url).lock(name) as lock:
+        skip_time(44)  # the TTL is 60 s, and the margin a tenth of it
+        assert lock.lost.is_set()
+
+
+def test_late_renewal_revives_nothing(client, name, skip_time, on_answer):
+    told = []
+
+    def pass_the_deadline():
+        skip_time(35)
+        told.append(lock.lost.is_set())
+
+    with pytest.raises(fencelock.LostError), client.lock(name) as lock:
+        session = lock._claim._session
+        deadline = session._deadline
+        on_answer("renew the session", pass_the_deadline)
+        skip_time(20)
+        rig.eventually(lambda: session.life.error or session._deadline > deadline)
+        assert lock.lost.is_set(), f"held again, after is_set() had returned {told}"
 
 
 def test_first_question_after_a_suspend(client, name, skip_time):
@@ -88,6 +135,20 @@ def test_waiter_moves_to_a_new_session(connect, other, proxy, name, threads):
         rig.await_claims(name, 1, 1)
         (session,) = sessions_used(proxy)
         rig.call("DELETE", f"{proxy.url}/v1/sessions/{session}")
+    waiting.result(rig.TIMEOUT)
+
+
+def test_waiter_polls_with_one_number(
+    connect, other, proxy, name, threads, monkeypatch
+):
+    def polls():
+        return proxy.requests("POST", "/v1/locks/")
+
+    monkeypatch.setattr("fencelock._claim.POLL", 1)
+    with other.lock(name):
+        waiting = threads.submit(take, connect(proxy.url), name)
+        rig.eventually(lambda: sum(poll["status"] == 423 for poll in polls()) >= 2)
+        assert rig.claims(name) == (1, 1)
     waiting.result(rig.TIMEOUT)
 
 
