@@ -87,8 +87,15 @@ func goesBack(target, lock string, n int) func(*testing.T, *Input) {
 	}
 }
 
-// tornTransfer rolls Redis back between a holder's read and its transfer, or just before that read. The sum is different afterwards.
-func tornTransfer(afterRead bool) func(*testing.T, *Input) {
+// jump changes the sum of the bank in Redis, from its nth read on.
+type jump struct {
+	n  int
+	by int64
+}
+
+// tornTransfer rolls Redis back between a holder's read and its transfer, or just before that read.
+// The read that shows this transfer is number 4, and the sum is 500.
+func tornTransfer(afterRead bool, jumps ...jump) func(*testing.T, *Input) {
 	return func(t *testing.T, in *Input) {
 		read := find(t, in, "redis/bank/0", history.List, 3)
 		cut := read.Call - 1
@@ -97,11 +104,31 @@ func tornTransfer(afterRead bool) func(*testing.T, *Input) {
 		}
 		in.Faults = append(in.Faults, history.Fault{Kind: "power cut", Group: "resource", Round: 8, Begin: cut - 1, Healed: cut + 1,
 			Cost: history.Cost{Rollback: "redis", Since: cut - 1, SinceEnd: cut}})
-		for i := range in.Ops {
-			if o := &in.Ops[i]; o.Lock == read.Lock && o.Kind == history.List && o.Call > read.Return {
-				o.Sum -= 8
+		for _, j := range jumps {
+			first := find(t, in, read.Lock, history.List, j.n)
+			for i := range in.Ops {
+				if o := &in.Ops[i]; o.Lock == read.Lock && o.Kind == history.List && o.Call >= first.Call {
+					o.Sum += j.by
+				}
 			}
 		}
+	}
+}
+
+// restoreAmidHold adds a holder whose claim a restore has deleted, and who holds on after its successor's grant.
+func restoreAmidHold(holdsOn history.Time) func(*testing.T, *Input) {
+	return func(_ *testing.T, in *Input) {
+		at := in.Ops[len(in.Ops)-1].Return + 10*second
+		hold := func(client string, token int64, from, to history.Time) {
+			e := history.Event{Client: client, ID: 1, Kind: history.Acquire, Lock: "file/counter/1", Token: token, Outcome: history.OK}
+			in.Ops = append(in.Ops, history.Op{Event: e, Call: from - ms, Return: from})
+			e.ID, e.Hold, e.Kind = 2, 1, history.Release
+			in.Ops = append(in.Ops, history.Op{Event: e, Call: to, Return: to + ms})
+		}
+		hold("c5.1", 1, at, at+second+holdsOn)
+		hold("c6.1", 2, at+second, at+second+ms)
+		in.Faults = append(in.Faults, history.Fault{Kind: "restore", Group: "cluster", Round: 8, Begin: at + ms, Healed: at + 2*ms,
+			Cost: history.Cost{Rollback: "kv", Sessions: true}})
 	}
 }
 
@@ -142,7 +169,9 @@ func excusedRuns() []wrongRun {
 		}},
 		{lost, "control loses", vanish("control/counter/0", 1)},
 		{lost, "as stated", goesBack("kv", "kv/counter/0", 5)},
-		{lost, "Redis went back between a read and its transfer", tornTransfer(true)},
+		{lost, "Redis went back between a read and its transfer", tornTransfer(true, jump{4, -8})},
+		{lost, "Redis went back, and no sum has changed", tornTransfer(true)},
+		{both, "until the deadline after a restore", restoreAmidHold(2 * second)},
 		{model, "as stated", goesBack("kv", "kv/counter/0", 5)},
 		{loss, "stood still", func(t *testing.T, in *Input) {
 			o := late(t, in)
@@ -239,6 +268,31 @@ func TestSets(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := Run(Input{Ops: c.ops})[0]
+			if r.OK() != c.right {
+				t.Errorf("right: %t, want %t: %v", r.OK(), c.right, r.Violations)
+			}
+		})
+	}
+}
+
+// A rollback from 10 to 20 may lose an element or bring it back, but only until it is over.
+func TestSetsAfterARollback(t *testing.T) {
+	rollback := history.Fault{Begin: 15, Healed: 20, Cost: history.Cost{Rollback: "kv", Since: 10}}
+	add := added(1, 11, "ok")
+	for name, c := range map[string]struct {
+		right bool
+		ops   []history.Op
+	}{
+		"lost":                   {true, []history.Op{add, listed(1, 12, "x"), listed(2, 21), listed(3, 22)}},
+		"kept, and deleted":      {true, []history.Op{add, listed(2, 21, "x"), deleted(2, 22, "ok"), listed(3, 23)}},
+		"deletion is lost":       {true, []history.Op{added(1, 1, "ok"), deleted(1, 11, "ok"), listed(1, 12), listed(2, 21, "x")}},
+		"unknown deletion, late": {true, []history.Op{add, deleted(1, 12, "unknown"), listed(1, 21, "x"), listed(1, 22)}},
+		"kept, and lost later":   {false, []history.Op{add, listed(2, 21, "x"), listed(3, 22)}},
+		"lost, and back later":   {false, []history.Op{add, listed(2, 21), listed(3, 22, "x")}},
+		"later deletion is lost": {false, []history.Op{add, deleted(2, 21, "ok"), listed(3, 22, "x")}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := Run(Input{Ops: c.ops, Faults: []history.Fault{rollback}})[0]
 			if r.OK() != c.right {
 				t.Errorf("right: %t, want %t: %v", r.OK(), c.right, r.Violations)
 			}

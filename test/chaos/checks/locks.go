@@ -70,7 +70,7 @@ func (l *lock) spans(last map[string]history.Time) []span {
 // that it had a successor. If its claim was deleted, it must know by its deadline.
 func (r *run) excusedOverlap(s span, late time.Duration) bool {
 	taken := r.during(s.from, s.to, func(f *history.Fault) bool {
-		return f.Cost.Rollback == "kv" || f.Group == "lock" && late <= r.TTL+noticing
+		return (f.Cost.Rollback == "kv" || f.Group == "lock") && late <= r.TTL+noticing
 	})
 	return taken || r.during(s.to.Add(-noticing), s.to, func(f *history.Fault) bool {
 		if f.Group == "cpu" {

@@ -1,7 +1,9 @@
 package checks
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/fencelock/fencelock/test/chaos/history"
@@ -107,38 +109,54 @@ func (g *ledger) sums(l *lock) {
 			g.wrong(o, "read accounts with a sum of %d, not 0", o.Sum)
 		}
 	}
-	if l.workload != "bank" {
-		return
+	if l.workload == "bank" {
+		g.bank(l)
 	}
-	var known []*op // the first read of each sum that is accepted
-	torn := g.torn(l)
+}
+
+// bank compares the sum of each state of a bank with that of the state which its transfer has read.
+// Only a torn transfer may change the sum, and so only the state that it has written may show the change.
+// Its two accounts get balances from one state, and the others keep those of another. No balance
+// is negative, so the new sum is at most those of both states together.
+func (g *ledger) bank(l *lock) {
+	transfers := map[string]*op{} // by the state that they have written
+	for _, o := range only(l.data, (*op).Effective) {
+		transfers[o.Value] = o
+	}
+	reads := map[string]*op{} // the first one of each state
+	var opening *op           // the first one of all
+	var highest int64
 	for _, o := range l.data {
 		if o.Kind != history.List || !acknowledged(o) || o.Seen == "" {
 			continue
 		}
 		g.Counted++
-		switch {
-		case slices.ContainsFunc(known, func(k *op) bool { return k.Sum == o.Sum }):
-		case len(known) == 0:
-			known = append(known, o)
-		case len(torn) > 0 && torn[0].Call < o.Return:
-			known, torn = append(known, o), torn[1:]
-		default:
-			last := known[len(known)-1]
-			g.wrong(o, "read a sum of %d, but %s had read %d", o.Sum, last.Name(), last.Sum)
+		opening = cmp.Or(opening, o)
+		before, torn := reads[o.Seen], false
+		if before == nil {
+			reads[o.Seen], before = o, opening
+			if w := transfers[o.Seen]; w != nil && reads[w.Prev] != nil {
+				before = reads[w.Prev]
+				torn = o.Sum != before.Sum && g.torn(l, w)
+			}
 		}
+		switch {
+		case o.Sum == before.Sum:
+		case !torn:
+			g.wrong(o, "read a sum of %d, but %s had read %d", o.Sum, before.Name(), before.Sum)
+		case o.Sum < 0 || o.Sum > before.Sum+highest:
+			g.wrong(o, "read a sum of %d, but a rollback explains only 0 to %d", o.Sum, before.Sum+highest)
+		}
+		highest = max(highest, o.Sum)
 	}
 }
 
-// torn returns the transfers whose holder read before a database was rolled back, and wrote after it.
-// Each may change the sum once: two accounts get balances from a state that the others have lost.
-// A restore of the cluster excuses nothing, because it ends all locks.
-func (g *ledger) torn(l *lock) []*op {
-	return only(l.data, func(w *op) bool {
-		return w.Kind == history.Apply && w.Effective() && slices.ContainsFunc(g.rollbacks, func(f *history.Fault) bool {
-			return !f.Cost.Sessions && w.Return > f.Cost.SinceEnd && slices.ContainsFunc(l.data, func(o *op) bool {
-				return o.Kind == history.List && o.Client == w.Client && o.Hold == w.Hold && o.Seen == w.Prev && o.Call < f.Cost.SinceEnd
-			})
+// torn reports whether the holder of a transfer has read before a database was rolled back, and written
+// after it. A restore of the cluster tears nothing, because it ends all locks.
+func (g *ledger) torn(l *lock, w *op) bool {
+	return slices.ContainsFunc(g.rollbacks, func(f *history.Fault) bool {
+		return !f.Cost.Sessions && w.Return > f.Cost.SinceEnd && slices.ContainsFunc(l.data, func(o *op) bool {
+			return o.Kind == history.List && holdOf(o) == holdOf(w) && o.Seen == w.Prev && o.Call < f.Cost.SinceEnd
 		})
 	})
 }
@@ -330,6 +348,7 @@ type element struct {
 	survived int64        // the highest token that has seen it
 	missed   bool         // a violation was already reported
 	free     bool         // a fault has stated that it may be lost, or come back
+	healed   history.Time // when the last such fault was over
 }
 
 // mayBeGone reports whether a deletion may have been applied before o returned. One
@@ -373,6 +392,42 @@ func (g *ledger) set(ops []*op) {
 		last = o
 	}
 	g.freed(s, last)
+	lists := only(ops, func(o *op) bool { return o.Kind == history.List && acknowledged(o) })
+	for _, value := range slices.Sorted(maps.Keys(s.all)) {
+		if e := s.all[value]; e.free && e.add != nil && acknowledged(e.add) {
+			g.afterRollback(e, lists)
+		}
+	}
+}
+
+// afterRollback ends the excuse of an element that a rollback may have lost or brought back. Once that
+// is over, the element does not appear again, and disappears only by a deletion.
+func (g *ledger) afterRollback(e *element, lists []*op) {
+	after := max(e.healed, e.add.Return)
+	deletes := only(e.deletes, func(d *op) bool { return d.Return > e.healed })
+	var shown *op
+	gone := history.Never
+	for _, d := range deletes {
+		if acknowledged(d) && d.Call > after {
+			gone = min(gone, d.Return)
+		}
+	}
+	for _, o := range lists[search(lists, func(o *op) bool { return o.Call > after }):] {
+		present := slices.Contains(o.Items, e.add.Value)
+		deleted := slices.ContainsFunc(deletes, func(d *op) bool { return d.Call <= o.Return })
+		switch {
+		case present && gone < o.Call:
+			g.wrong(o, "read %s, which was gone after the rollback", e.add.Value)
+			return
+		case present:
+			shown = cmp.Or(shown, o)
+		case shown != nil && shown.Return < o.Call && !deleted:
+			g.wrong(e.add, "has outlasted a rollback and is lost: %s did not see it", o.Name())
+			return
+		default:
+			gone = min(gone, o.Return)
+		}
+	}
 }
 
 // freed counts what is lost as stated: elements that the last list does not show.
@@ -402,7 +457,11 @@ func (g *ledger) elements(ops []*op) *set {
 			e = &element{from: history.Never, gone: history.Never}
 			s.all[o.Value] = e
 		}
-		e.free = e.free || stated(g.rollbacks, o)
+		for _, f := range g.rollbacks {
+			if stated([]*history.Fault{f}, o) {
+				e.free, e.healed = true, max(e.healed, f.Healed)
+			}
+		}
 		e.take(o)
 	}
 	return s

@@ -76,7 +76,12 @@ func wrongData() []wrongRun {
 			}
 		}},
 		{lost, "sum changes", change("file/bank/0", history.List, 3, func(o *history.Op) { o.Sum++ })},
-		{lost, "sum changes, but Redis went back before the read", tornTransfer(false)},
+		{lost, "sum changes, but Redis went back before the read", tornTransfer(false, jump{4, -8})},
+		{lost, "sum changes long after Redis went back", tornTransfer(true, jump{7, 1_000_000})},
+		{lost, "sum changes one transfer after the torn one", tornTransfer(true, jump{5, -8})},
+		{lost, "sum changes back after a torn transfer", tornTransfer(true, jump{4, -8}, jump{6, 8})},
+		{lost, "torn transfer more than doubles the sum", tornTransfer(true, jump{4, 501})},
+		{lost, "torn transfer leaves debts", tornTransfer(true, jump{4, -501})},
 		{lost, "accounts do not add up", func(_ *testing.T, in *Input) {
 			audit := history.Event{Client: "c1.1", ID: 10_000, Kind: history.Audit, Lock: "kv/accounts/0", Outcome: history.OK, Sum: 5}
 			in.Ops = append(in.Ops, history.Op{Event: audit})
@@ -208,6 +213,7 @@ func wrongHolds() []wrongRun {
 		{loss, "later than a busy machine explains", change("kv/counter/0", history.Lost, 0, func(o *history.Op) { o.Deadline, o.Starved = o.Call-second, 400*time.Millisecond })},
 		{loss, "much too late", late(20 * time.Second)},
 		{loss, "handle goes on", admitStale},
+		{both, "long after a restore", restoreAmidHold(60 * second)},
 		{both, "loss is never told", change("kv/counter/0", history.Lost, 0, func(o *history.Op) { o.Hold = 0 })},
 		{both, "gives back late", unlockLate},
 		{both, "hears late of a claim that nobody has ended", staleGrant("deleted seals", second)},
