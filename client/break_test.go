@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -72,14 +73,17 @@ func TestBreakFencesItsVictim(t *testing.T) {
 func TestBreakFencesAVictimThatDoesNotKnow(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
-	breaker, victim := member(t, cluster, "breaker"), member(t, cluster, "victim")
+	etcd, breaker, victim := cluster.Client(t), member(t, cluster, "breaker"), member(t, cluster, "victim")
 	for range 10 {
 		held := hold(t, victim, "orders")
 		if err := put(held); err != nil {
 			t.Fatal(err)
 		}
 		breakLock(t, breaker, "orders", held.Token())
-		if err := put(held); held.Err() == nil { // the victim checks its claims only once a second
+		if got, want := fenceOf(t, etcd, "orders"), keys.Closed(held.Token()); got != want {
+			t.Errorf("got the fence %s, want %s", got, want)
+		}
+		if err := put(held); !errors.Is(err, client.ErrLost) { // unless the victim has noticed already
 			stale(t, "a put of the victim", err, held.Token())
 		}
 		mustBe(t, "Unlock", held.Unlock(t.Context()), client.ErrLost)
@@ -382,11 +386,18 @@ func TestBreakOfAHolderThatKeepsWriting(t *testing.T) {
 	var f grpcfault.Injector
 	breaker := connect(t, client.Config{Etcd: through(t, &f, cluster)})
 	held := hold(t, member(t, cluster, "holder"), "orders")
+	const many = 50 // more than the hedged duplicates of one request
+	var writes atomic.Int64
 	f.Set(grpcfault.All, claimDelete("orders"), func(r grpcfault.Request) error {
-		_ = put(held) // fails if an earlier attempt was applied
+		if writes.Load() < many && put(held) == nil { // fails if an earlier attempt was applied
+			writes.Add(1)
+		}
 		return r.Send()
 	})
 	breakLock(t, breaker, "orders", held.Token())
+	if got := writes.Load(); got >= many {
+		t.Errorf("the break succeeded only when the holder had stopped after %d writes, want it to succeed before", got)
+	}
 	if got, want := fenceOf(t, cluster.Client(t), "orders"), keys.Closed(held.Token()); got != want {
 		t.Errorf("fence %s, want %s", got, want)
 	}

@@ -108,6 +108,8 @@ func TestTryLockWaitsUntilAbandonedClaimsAreGone(t *testing.T) {
 			if try.err == nil {
 				holders[try.handle.Token()] = true
 				unlock(t, try.handle)
+			} else {
+				mustBe(t, "TryLock", try.err, client.ErrLocked)
 			}
 		}
 		for _, try := range tried {

@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -133,7 +134,8 @@ func TestSemaphoreLimitIsSetOnce(t *testing.T) {
 			limit := 2 + i%2
 			p, err := clients[i/2%2].Semaphore("jobs", limit).Acquire(context.Background())
 			if err != nil {
-				if text := err.Error(); !strings.Contains(text, "2") || !strings.Contains(text, "3") || !strings.Contains(text, `"jobs"`) {
+				both := fmt.Sprintf("is %d, not %d", 5-limit, limit)
+				if text := err.Error(); !strings.Contains(text, both) || !strings.Contains(text, `"jobs"`) {
 					t.Errorf("got %v, want an error that names the semaphore and both limits", err)
 				}
 				return
@@ -167,8 +169,8 @@ func TestSemaphoreWithAnotherLimit(t *testing.T) {
 			"Acquire": c.Semaphore("jobs", limit).Acquire, "TryAcquire": c.Semaphore("jobs", limit).TryAcquire,
 		} {
 			_, err := call(bounded(t))
-			if err == nil || !strings.Contains(err.Error(), "2") {
-				t.Errorf("%s with limit %d: got %v, want an error that names the limit of 2", how, limit, err)
+			if err == nil || !strings.Contains(err.Error(), fmt.Sprint("is 2, not ", limit)) {
+				t.Fatalf("%s with limit %d: got %v, want an error that names the limit of 2", how, limit, err)
 			}
 			mustNotBe(t, how, err, client.ErrLocked, client.ErrUnavailable)
 		}

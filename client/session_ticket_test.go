@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -152,7 +153,14 @@ func TestExistingClaimIsNotAdopted(t *testing.T) {
 		t.Fatal(err)
 	}
 	waiting := goLock(t.Context(), f, "orders")
-	awaitQueue(t, f.etcd, "orders", 2)
+	var queue []*mvccpb.KeyValue
+	eventually(t, limit, "it has put its claim", func() bool {
+		queue = queueOf(t, f.etcd, "orders")
+		return len(queue) != 1 || queue[0].Version > 1
+	})
+	if len(queue) != 2 {
+		t.Fatalf("got the queue %v, want a new claim behind %s", keysOf(queue), key)
+	}
 	if _, err := f.etcd.Delete(t.Context(), key); err != nil {
 		t.Fatal(err)
 	}

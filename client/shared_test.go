@@ -3,6 +3,7 @@ package client_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -142,33 +143,45 @@ func TestTryLockSharedRaces(t *testing.T) {
 	}
 	racing.Wait()
 	var readers, writers, refused atomic.Int64
-	for i := range 24 {
+	write := func(c *client.Client) error {
+		l, err := c.TryLock(context.Background(), "orders")
+		if err != nil {
+			return err
+		}
+		if w, r := writers.Add(1), readers.Load(); w != 1 || r != 0 {
+			t.Errorf("%d writers beside %d readers", w, r)
+		}
+		revision(t, etcd) // takes a moment, so that an overlap is seen
+		writers.Add(-1)
+		return l.Unlock(context.Background())
+	}
+	read := func(c *client.Client) error {
+		l, err := c.TryLockShared(context.Background(), "orders")
+		if err != nil {
+			return err
+		}
+		readers.Add(1)
+		if w := writers.Load(); w != 0 {
+			t.Errorf("a reader beside %d writers", w)
+		}
+		revision(t, etcd)
+		readers.Add(-1)
+		return l.Unlock(context.Background())
+	}
+	for i, try := range slices.Repeat([]func(*client.Client) error{write, read, read, read}, 6) {
 		racing.Go(func() {
 			for range 20 {
-				if i%4 == 0 {
-					if l, err := clients[i%3].TryLock(context.Background(), "orders"); err == nil {
-						if w, r := writers.Add(1), readers.Load(); w != 1 || r != 0 {
-							t.Errorf("%d writers beside %d readers", w, r)
-						}
-						writers.Add(-1)
-						unlock(t, l)
-						continue
-					}
-				} else if l, err := clients[i%3].TryLockShared(context.Background(), "orders"); err == nil {
-					readers.Add(1)
-					if w := writers.Load(); w != 0 {
-						t.Errorf("a reader beside %d writers", w)
-					}
-					readers.Add(-1)
-					unlock(t, l)
-					continue
+				if err := try(clients[i%3]); err != nil {
+					mustBe(t, "a try", err, client.ErrLocked)
+					refused.Add(1)
 				}
-				refused.Add(1)
 			}
 		})
 	}
 	racing.Wait()
-	t.Logf("%d tries refused of 480", refused.Load())
+	if got := refused.Load(); got == 480 {
+		t.Errorf("%d tries were refused, want some to succeed", got)
+	}
 	awaitQueue(t, etcd, "orders", 0)
 }
 

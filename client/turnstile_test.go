@@ -412,13 +412,18 @@ func TestRandomCancelsAtTheGate(t *testing.T) {
 	for i := range 24 {
 		rng := rand.New(rand.NewPCG(rng.Uint64(), 0))
 		working.Go(func() {
-			for range 60 {
-				ctx, cancel := context.WithTimeout(context.Background(), time.Duration(rng.IntN(1<<rng.IntN(18)))*time.Microsecond)
+			for round := range 60 {
+				timeout := time.Duration(rng.IntN(1<<rng.IntN(18))) * time.Microsecond
+				patient := round == i // so that there are tokens to compare, however slow the machine is
+				if patient {
+					timeout = 2 * limit
+				}
+				ctx, cancel := context.WithTimeout(context.Background(), timeout)
 				l, err := clients[i%2].Lock(ctx, "orders")
 				if err == nil {
 					served.enter(t, i%2, l.Token())
 					unlock(t, l)
-				} else if ctx.Err() == nil {
+				} else if patient || ctx.Err() == nil {
 					t.Errorf("lock: %v", err)
 				}
 				cancel()

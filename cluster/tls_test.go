@@ -3,6 +3,7 @@ package cluster_test
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"strings"
 	"testing"
 	"time"
 
@@ -36,9 +37,9 @@ func TestTLS(t *testing.T) {
 	<-watch
 	without := clientTLS(t, dir, false)
 	if conn, err := tls.Dial("tcp", c.Endpoint(0), without); err == nil {
-		_ = conn.SetDeadline(time.Now().Add(10 * time.Second))
-		if _, err := conn.Read(make([]byte, 1)); err == nil {
-			t.Error("connection without a certificate: got a reply, want none")
+		_ = conn.SetDeadline(time.Now().Add(time.Minute))
+		if _, err := conn.Read(make([]byte, 1)); err == nil || !strings.Contains(err.Error(), "certificate") {
+			t.Errorf("connection without a certificate: got %v, want it refused for that", err)
 		}
 		_ = conn.Close()
 	}

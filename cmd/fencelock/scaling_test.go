@@ -331,7 +331,11 @@ func TestScalingMetricsExist(t *testing.T) {
 	for _, family := range families {
 		exported += "# TYPE " + family.GetName() + " \n"
 	}
-	for _, name := range regexp.MustCompile(`\b(fencelock|etcd|process)_\w+`).FindAllString(require.File(t, scalingPage), -1) {
+	named := regexp.MustCompile(`\b(fencelock|etcd|process)_\w+`).FindAllString(require.File(t, scalingPage), -1)
+	if len(named) == 0 {
+		t.Errorf("got no metrics in %s, want some", scalingPage)
+	}
+	for _, name := range named {
 		if !strings.Contains(exported, "# TYPE "+name+" ") {
 			t.Errorf("neither a member nor a client exports %s", name)
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/redisfence"
 	"github.com/fencelock/fencelock/test/netfault"
+	"github.com/fencelock/fencelock/test/require"
 	"github.com/fencelock/fencelock/test/servers"
 )
 
@@ -281,11 +282,9 @@ func TestReplicaThatTakesOver(t *testing.T) {
 	}})
 	a, b := holder(t, f, 33), holder(t, f, 34)
 	set(t, a, "k", "a")
-	for next.Get(t.Context(), f.Key(guard, "k")).Val() != "a" {
-		if t.Context().Err() != nil {
-			t.Fatal("the replica does not follow")
-		}
-	}
+	require.Eventually(t, time.Minute, 10*time.Millisecond, "the replica follows", func() bool {
+		return next.Get(t.Context(), f.Key(guard, "k")).Val() == "a"
+	})
 	link.Stall()
 	if got := value(t, b, "k"); got != "a" {
 		t.Fatalf("got %q, want a", got)

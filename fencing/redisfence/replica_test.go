@@ -4,11 +4,13 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/redisfence"
+	"github.com/fencelock/fencelock/test/require"
 	"github.com/fencelock/fencelock/test/servers"
 )
 
@@ -22,11 +24,9 @@ func TestReplicaIsNotRead(t *testing.T) {
 	f := newFence(t, redisfence.Config{Eval: viaGoRedis(dial(t, master.DSN("0")))})
 	astray := newFence(t, redisfence.Config{Eval: viaGoRedis(there)})
 	set(t, holder(t, f, 33), "k", "v")
-	for there.Get(t.Context(), f.Key(guard, "k")).Val() != "v" {
-		if t.Context().Err() != nil {
-			t.Fatal("the replica does not follow")
-		}
-	}
+	require.Eventually(t, time.Minute, 10*time.Millisecond, "the replica follows", func() bool {
+		return there.Get(t.Context(), f.Key(guard, "k")).Val() == "v"
+	})
 	for name, operation := range map[string]func(*redisfence.Handle) error{
 		"get":     func(h *redisfence.Handle) error { _, _, err := h.Get(t.Context(), "k"); return err },
 		"advance": func(h *redisfence.Handle) error { return h.Advance(t.Context()) },
@@ -74,11 +74,9 @@ func TestUserWithFewRights(t *testing.T) {
 		t.Errorf("got %q, want v", got)
 	}
 	f := few(there)
-	for there.Get(t.Context(), f.Key(guard, "k")).Val() != "v" {
-		if t.Context().Err() != nil {
-			t.Fatal("the replica does not follow")
-		}
-	}
+	require.Eventually(t, time.Minute, 10*time.Millisecond, "the replica follows", func() bool {
+		return there.Get(t.Context(), f.Key(guard, "k")).Val() == "v"
+	})
 	if _, _, err := holder(t, f, 33).Get(t.Context(), "k"); err == nil || !strings.Contains(err.Error(), "READONLY") {
 		t.Errorf("get at a replica: got %v, want READONLY", err)
 	}

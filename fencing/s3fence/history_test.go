@@ -83,4 +83,7 @@ func TestEveryWriteLandsOnceOrNever(t *testing.T) {
 		counts[fmt.Sprintf("landed %d, stale %t, uncertain %t", n, errors.Is(err, fencing.ErrStale), errors.Is(err, fencing.ErrUncertain))]++
 	}
 	t.Log(counts)
+	if counts["landed 1, stale false, uncertain false"] == 0 {
+		t.Error("got no acknowledged write, want some")
+	}
 }

@@ -2,9 +2,10 @@ package s3fence_test
 
 import (
 	"context"
-	"errors"
 	"io/fs"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/s3fence"
@@ -79,15 +80,17 @@ func TestConfig(t *testing.T) {
 
 // An operation waits for the previous one, for as long as its context allows.
 func TestOneOperationAtATime(t *testing.T) {
-	w := &wire{}
-	o := open(t, w)
-	ctx, cancel := context.WithCancel(t.Context())
-	w.onPut = func(put func() error) error {
-		cancel()
-		mustBe(t, "the second", o.Advance(ctx, holder(1)), context.Canceled)
-		return put()
-	}
-	write(t, o, 1, "a")
+	synctest.Test(t, func(t *testing.T) {
+		w := &wire{}
+		o := open(t, w)
+		w.onPut = func(put func() error) error {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+			defer cancel()
+			mustBe(t, "the second", o.Advance(ctx, holder(1)), context.DeadlineExceeded)
+			return put()
+		}
+		write(t, o, 1, "a")
+	})
 }
 
 // The cost of a handle, in requests for the object's key.
@@ -110,9 +113,7 @@ func TestRequests(t *testing.T) {
 		{"a read", func() error { return o.Advance(t.Context(), holder(1)) }, 1, 0},
 		{"a read that raises the fence", func() error { return o.Advance(t.Context(), holder(2)) }, 1, 1},
 		{"a read that is refused", func() error {
-			if err := o.Advance(t.Context(), holder(1)); !errors.Is(err, fencing.ErrStale) {
-				return err
-			}
+			mustBe(t, "a read that is refused", o.Advance(t.Context(), holder(1)), fencing.ErrStale)
 			return nil
 		}, 1, 0},
 	} {

@@ -115,7 +115,11 @@ func TestAlerts(t *testing.T) {
 		}
 	}
 	tests := require.File(t, deploy, "prometheus/alerts_test.yaml")
-	for _, found := range regexp.MustCompile("(?m)- alert: (.*)$").FindAllStringSubmatch(require.File(t, deploy, "prometheus/alerts.yaml"), -1) {
+	alerts := regexp.MustCompile("(?m)- alert: (.*)$").FindAllStringSubmatch(require.File(t, deploy, "prometheus/alerts.yaml"), -1)
+	if len(alerts) == 0 {
+		t.Error("got no alerts, want some: does this test still read alerts.yaml right?")
+	}
+	for _, found := range alerts {
 		if strings.Count(tests, "alertname: "+found[1]) < 2 {
 			t.Errorf("alert %s: has no test that it fires, and that it does not", found[1])
 		}

@@ -78,7 +78,7 @@ var list = []entry{
 		"c.pending.wait(ctx, req.Locks...); err", "ctx.Err(); err"},
 
 	// client.Update: an update or a released lock is lost.
-	{"update without a claim ignores holders", "./client TestUpdatesAmidEverything", nil, "fencing/kv/update.go",
+	{"update without a claim ignores holders", "./client TestUpdateAllWaitsForEachHolder", nil, "fencing/kv/update.go",
 		`space.Queue(lock)), "=", 0)`, `space.Queue(lock)), ">", -1)`},
 	{"update ignores the holders of all but its first lock", "./client TestUpdateAllWaitsForEachHolder", nil, "fencing/kv/update.go",
 		"range txs.locks {", "range txs.locks[:1] {"},
@@ -259,9 +259,9 @@ var list = []entry{
 		`CreateRevision(key), "=", 0)`, `CreateRevision(key), ">", -1)`},
 	{"token of a waiter is not the revision of its claim", "./client TestTokenIsOfTheEnqueue|TestTokenIsTheCreateRevisionOfTheClaim", nil, "client/internal/queue/wait.go",
 		"	}\n	return at, nil\n}\n\n// watched", "	}\n	entries[0].Token++\n	return at, nil\n}\n\n// watched"},
-	{"TryLock that waits", "./client TestTryThatIsOvertakenWaitsForNobody|TestTryLockSharedRaces", nil, "client/acquire.go",
+	{"TryLock that waits", "./client TestTryThatIsOvertakenWaitsForNobody", nil, "client/acquire.go",
 		"	if cs.request.try {\n", "	if cs.request.try && at.Ahead == nil {\n"},
-	{"semaphore's limit not compared", "./client TestSemaphoreWithAnotherLimit|TestSemaphoreLimitIsChanged", nil, "client/internal/queue/queue.go",
+	{"semaphore's limit not compared", "./client TestSemaphoreWithAnotherLimit", nil, "client/internal/queue/queue.go",
 		"		ifs = append(ifs, q.hasLimit())\n", ""},
 
 	// client: a lock is granted to the wrong client, or never.
@@ -403,6 +403,8 @@ var list = []entry{
 		"	return binary.BigEndian.Uint64(b[:])", "	return 0 * binary.BigEndian.Uint64(b[:])"},
 	{"s3: read overtakes an abandoned put", "./fencing/s3fence TestAbandonedPutCannotLandLate", nil, "fencing/s3fence/operation.go",
 		"!op.writes && o.settled && ", "!op.writes && "},
+	{"s3: operations of one Object overlap", "./fencing/s3fence TestOneOperationAtATime", nil, "fencing/s3fence/object.go",
+		"make(chan struct{}, 1)", "make(chan struct{}, 2)"},
 	{"s3: applied put is repeated", "./fencing/s3fence TestFailedPut", nil, "fencing/s3fence/operation.go",
 		"		case op.writes && now.has(put):\n			return found, nil\n", ""},
 	{"s3: forgotten put counts as not applied", "./fencing/s3fence TestFailedPut", nil, "fencing/s3fence/operation.go",
@@ -563,6 +565,8 @@ var list = []entry{
 	{"js: commit inside a block not noticed", "client/js/test/sql.test.js in SQLite|refuses a commit in the block", nil,
 		"client/js/lib/block.js",
 		"    throw committed(failure) || gone(failure) ? new EndedEarlyError(failure) : failure\n", ""},
+	{"js: handle sends a commit", "client/js/test/sql.test.js in SQLite|refuses a commit in the block", nil, "client/js/lib/block.js",
+		`if (ENDS_TRANSACTION.test(text.replace(COMMENTS, ""))) {`, "if (false) {"},
 	{"js: statement sent after its transaction", "client/js/test/sql.test.js in SQLite|refuses the other branch", nil,
 		"client/js/lib/block.js",
 		"    await statements.abort()\n", ""},

@@ -213,12 +213,15 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
 
       test("refuses a commit in the block, or reports it", async ({ connection, query }) => {
         const lock = await client.acquire(unique())
+        let refusal // an assertion that fails in the block would become the UncertainError
         const committing = lock.transaction(dialect, connection, async (tx) => {
-          await assert.rejects(tx.query("/* done */ commit"), /would end/)
+          refusal = await tx.query("/* done */ commit").catch((error) => error)
           await query("COMMIT")
           await overtake(lock.name)
         })
         await assert.rejects(committing, UncertainError)
+        assert.match(String(refusal), /would end/)
+        assert.equal(await db.balance(), 500)
       })
 
       test("takes several locks in any order", async () => {

@@ -23,6 +23,21 @@ def long_timeouts(monkeypatch):
     monkeypatch.setattr("fencelock._claim.RELEASE_TIMEOUT", rig.TIMEOUT)
 
 
+@pytest.fixture(autouse=True)
+def unmasked_assertions(monkeypatch):
+    """Let a failed assertion leave the block of a lock that is lost.
+
+    Like any other error, it would become the LostError that many tests expect.
+    """
+    real = fencelock._acquisition._finishing
+
+    def finishing(claim, error):
+        passed_on = fencelock.FencelockError()
+        return real(claim, passed_on if isinstance(error, AssertionError) else error)
+
+    monkeypatch.setattr("fencelock._acquisition._finishing", finishing)
+
+
 @pytest.fixture
 def name():
     return f"python/{uuid.uuid4().hex}"

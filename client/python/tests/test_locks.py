@@ -148,8 +148,12 @@ def test_names_and_headers(client, name):
 
 
 def test_refused_name_leaves_no_request_behind(client, name):
-    with pytest.raises(fencelock.FencelockError, match="name"):
-        take(client, name + "#1")
+    taking = client.lock(name + "#1")
+    with pytest.raises(fencelock.FencelockError, match="name"), taking:
+        pass
+    session = taking._entry.claim._session
+    rig.eventually(lambda: not session.claims)
+    assert session.life.error is None  # it has not simply ended
 
 
 def test_closing_ends_locks_and_waits(client, other, name, threads):

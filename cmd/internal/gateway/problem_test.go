@@ -62,12 +62,17 @@ func TestProblemTypesAreDocumented(t *testing.T) {
 	files, err := filepath.Glob("*.go")
 	require.NoError(t, err)
 	call := regexp.MustCompile(`newProblem\(http\.\w+, "([^"]+)"`)
+	found := 0
 	for _, file := range files {
 		for _, match := range call.FindAllStringSubmatch(require.File(t, file), -1) {
+			found++
 			name := match[1]
 			if !strings.Contains(page, `<a id="`+name+`">`) && !strings.Contains(strings.ToLower(page), "\n## "+name+"\n") {
 				t.Errorf("%s: docs/http.md has no anchor for the problem %q", file, name)
 			}
 		}
+	}
+	if found == 0 {
+		t.Error("got no calls of newProblem, want some: does this test still read the source right?")
 	}
 }

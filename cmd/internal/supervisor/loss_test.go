@@ -105,7 +105,9 @@ func TestDeadBeforeTheNextHolder(t *testing.T) {
 	pids := p.family()
 	granted := other.nextHolder("x")
 	proxy.Stall()
-	<-granted
+	if at := <-granted; at.IsZero() {
+		t.Fatal("the lock was not freed by its TTL")
+	}
 	wantGone(t, pids)
 	p.ends(123, "lock lost")
 }

@@ -15,9 +15,6 @@ func TestClockJumpsAndTimeGoesOn(t *testing.T) {
 	const variable = "FENCELOCK_CHAOS_CLOCKS"
 	clocks := Clocks(os.Getenv(variable))
 	if clocks == "" {
-		if testing.Short() {
-			t.Skip("builds the standard library anew")
-		}
 		clocks = Clocks(t.TempDir())
 		overlay, err := clocks.Overlay()
 		require.NoError(t, err)
