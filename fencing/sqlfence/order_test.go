@@ -64,6 +64,9 @@ func TestAdvanceFirst(t *testing.T) {
 				if got := n.now(); got < n.acknowledged || got > n.acknowledged+n.uncertain {
 					t.Errorf("%s: the number is %d after %d acknowledged and %d uncertain additions", dialect, got, n.acknowledged, n.uncertain)
 				}
+				if n.acknowledged == 0 {
+					t.Errorf("%s: got no acknowledged addition, want some", dialect)
+				}
 			}
 		})
 	}

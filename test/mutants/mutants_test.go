@@ -46,8 +46,6 @@ func TestMutantsFitTheSource(t *testing.T) {
 		case ".py":
 			names = strings.Fields(pattern)[:1] // the rest selects parameters
 			before = "def "
-		case ".js":
-			names = names[len(names)-1:] // the others select parents
 		}
 		for _, name := range names {
 			if !slices.ContainsFunc(files, func(file string) bool { return strings.Contains(require.File(t, file), before+name+after) }) {

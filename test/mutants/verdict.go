@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"encoding/xml"
 	"fmt"
+	"html"
 	"regexp"
 	"strings"
 )
@@ -100,7 +101,7 @@ func junitVerdict(report []byte, output string, ok bool) verdict {
 		case f.Type == "testTimeoutFailure", strings.HasPrefix(f.Message, "TimeoutError"):
 			timeout = test.Name
 		case f.Type == "", f.Type == "testCodeFailure": // pytest names no type
-			return kill(test.Name, f.Message)
+			return kill(test.Name, html.UnescapeString(f.Message)) // Node escapes it twice
 		}
 	}
 	switch {
