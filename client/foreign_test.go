@@ -111,15 +111,15 @@ func TestKeyWithoutALeaseIsReported(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	isReported := func(what string, err error) {
-		t.Helper()
+	for what, err := range map[string]error{
+		"Lock":    receive(t, goLock(t.Context(), c, "orders"), "Lock").err,
+		"TryLock": second(c.TryLock(t.Context(), "orders")),
+	} {
 		lockedError(t, what, err, "somebody", fencing.Token(put.Header.Revision))
-		if err == nil || !strings.Contains(err.Error(), key) {
-			t.Fatalf("%s: got %v, want an error that names the key %s", what, err, key)
+		if err != nil && !strings.Contains(err.Error(), key) {
+			t.Errorf("%s: got %q, want it to name the key %s", what, err, key)
 		}
 	}
-	isReported("TryLock", second(c.TryLock(t.Context(), "orders")))
-	isReported("Lock", receive(t, goLock(t.Context(), c, "orders"), "Lock").err)
 	if got := keysOf(queueOf(t, etcd, "orders")); len(got) != 1 || got[0] != key {
 		t.Errorf("queue %v, want %s alone: it is not ours to delete", got, key)
 	}

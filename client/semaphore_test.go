@@ -165,10 +165,12 @@ func TestSemaphoreWithAnotherLimit(t *testing.T) {
 	c := member(t, cluster, "a")
 	held := permit(t, c.Semaphore("jobs", 2))
 	for _, limit := range []int{1, 3, 20} {
-		for how, call := range map[string]func(context.Context) (*client.Permit, error){
-			"Acquire": c.Semaphore("jobs", limit).Acquire, "TryAcquire": c.Semaphore("jobs", limit).TryAcquire,
-		} {
-			_, err := call(bounded(t))
+		for _, how := range []string{"TryAcquire", "Acquire"} {
+			acquire := c.Semaphore("jobs", limit).TryAcquire
+			if how == "Acquire" {
+				acquire = c.Semaphore("jobs", limit).Acquire
+			}
+			_, err := acquire(bounded(t))
 			if err == nil || !strings.Contains(err.Error(), fmt.Sprint("is 2, not ", limit)) {
 				t.Fatalf("%s with limit %d: got %v, want an error that names the limit of 2", how, limit, err)
 			}
