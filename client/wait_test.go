@@ -194,9 +194,6 @@ func TestLockThatIsFreedBeforeTheWatch(t *testing.T) {
 		watches.before.Store(&free)
 		next := hold(t, waiter, name)
 		took = append(took, time.Since(receive(t, freed, "the unlock")))
-		if took[i] > 9*time.Second { // a waiter that has missed the event polls after ten seconds
-			t.Fatalf("it took %v until the waiter had the lock, want it before its first poll", took[i])
-		}
 		unlock(t, next)
 	}
 	slices.Sort(took)

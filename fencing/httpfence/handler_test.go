@@ -176,7 +176,7 @@ func TestNewerRequestWaitsForOlderHandler(t *testing.T) {
 	<-inside
 	go func() { newer <- serve(h, "accounts/42#34") }()
 	if err := <-told; !errors.Is(err, fencing.ErrStale) {
-		t.Errorf("the older handler is told %v, want ErrStale", err)
+		t.Fatalf("the older handler is told %v, want ErrStale", err)
 	}
 	wantStatus(t, serve(h, "accounts/42#33"), 409)
 	select {

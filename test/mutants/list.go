@@ -366,6 +366,7 @@ var list = []entry{
 	{"sql: check and write in separate transactions", "./fencing/sqlfence TestConformance", nil, "fencing/sqlfence/do.go",
 		"	tx, err := f.begin(ctx, db, seqs)",
 		"	fence, err := f.begin(ctx, db, seqs)\n	if err != nil {\n		return err\n	}\n	err = fence.commit()\n	fence.close()\n	if err != nil {\n		return err\n	}\n	tx, err := f.begin(ctx, db, nil)"},
+	{"", "", nil, "fencing/sqlfence/do.go", "	err = f.leave(ctx, tx.Tx, seqs)", "	err = f.leave(ctx, tx.Tx, nil)"},
 	{"sql: statements after a deadlock are committed", "./fencing/sqlfence TestDeadlockInFn", nil, "fencing/sqlfence/schema/mysql.sql",
 		"IF NOT was_entered THEN", "IF FALSE THEN"},
 	{"sql: stopped holder's session not terminated", "./fencing/sqlfence TestStoppedHolderDoesNotKeepItsSuccessorOut", nil,

@@ -73,6 +73,12 @@ func TestOnlyAnAssertionKills(t *testing.T) {
 					if got := answer(); got != 42 { t.Errorf("got %d, want 42", got) }
 				})
 			}
+			func check(t *testing.T) {
+				t.Helper()
+				t.Log("this is no objection")
+				if answer() != 42 { t.Error("a wrong answer") }
+			}
+			func TestHelper(t *testing.T) { check(t) }
 			func TestSkipped(t *testing.T) { t.SkipNow() }
 			func TestBroken(t *testing.T) { t.Error("always") }`,
 	} {
@@ -87,6 +93,7 @@ func TestOnlyAnAssertionKills(t *testing.T) {
 		text       string
 	}{
 		{"TestAnswer", "return 41", killed, "TestAnswer/sub: subject_test.go:7: got 41, want 42"},
+		{"TestHelper", "return 41", killed, "a wrong answer"},
 		{"TestAnswer", "return 6 * 7", survived, "passes"},
 		{"TestAnswer", `panic("oh")`, crashed, "panic: oh"},
 		{"TestAnswer", "os.Exit(1); return 0", crashed, ""},

@@ -49,24 +49,32 @@ var (
 	goSkip    = regexp.MustCompile(`--- SKIP: .*|no tests to run`)
 )
 
-// goVerdict judges the output of a test binary that has run with -test.v. A failure looks like a log
-// message there, so it ignores the positions at which the tests also log when they pass.
+// goVerdict judges the output of a test binary that has run with -test.v. A failure looks like a log message
+// there, so it prefers messages from positions that are not in logs. After a panic, only those count.
 func goVerdict(output string, ok bool, logs map[string]bool) verdict {
 	failed := map[string]bool{}
 	for _, found := range goFailure.FindAllStringSubmatch(output, -1) {
 		failed[found[1]] = true
 	}
-	test := ""
+	var test string
+	var last verdict // a helper may log and fail at one position
 	positions := map[string]bool{}
 	for line := range strings.Lines(output) {
 		if found := goSpeaker.FindStringSubmatch(line); found != nil {
 			test = found[1]
 		} else if found := goMessage.FindStringSubmatch(line); found != nil {
-			if failed[test] && !logs[found[1]] {
-				return kill(test, line)
-			}
 			positions[found[1]] = true
+			if !failed[test] {
+				continue
+			}
+			last = kill(test, line)
+			if !logs[found[1]] {
+				return last
+			}
 		}
+	}
+	if last.outcome == killed && !panicked.MatchString(output) {
+		return last
 	}
 	if !ok {
 		return crash(output)
