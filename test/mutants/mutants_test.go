@@ -77,6 +77,7 @@ func TestOnlyAnAssertionKills(t *testing.T) {
 				t.Helper()
 				t.Log("this is no objection")
 				if answer() != 42 { t.Error("a wrong answer") }
+				t.Log("it has answered", answer())
 			}
 			func TestHelper(t *testing.T) { check(t) }
 			func TestSkipped(t *testing.T) { t.SkipNow() }

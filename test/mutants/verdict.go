@@ -25,7 +25,7 @@ const (
 type verdict struct {
 	outcome outcome
 	text    string          // after a kill, who has objected and the first message
-	logs    map[string]bool // after Go tests have passed, the positions of their messages, as "file.go:line"
+	logs    map[string]bool // after Go tests have passed, their messages and the positions of those
 }
 
 func kill(by, message string) verdict {
@@ -44,37 +44,33 @@ func crash(output string) verdict {
 
 var (
 	goSpeaker = regexp.MustCompile(`^=== (?:RUN|CONT|NAME) +(\S+)`)
-	goMessage = regexp.MustCompile(`^ +(\w+\.go:\d+): `)
+	goMessage = regexp.MustCompile(`^ +(\w+\.go:\d+)(: .*)`)
 	goFailure = regexp.MustCompile(`(?m)^ *--- FAIL: (\S+)`)
 	goSkip    = regexp.MustCompile(`--- SKIP: .*|no tests to run`)
+	number    = regexp.MustCompile(`\d[\w.µ]*`) // with its unit
 )
 
-// goVerdict judges the output of a test binary that has run with -test.v. A failure looks like a log message
-// there, so it prefers messages from positions that are not in logs. After a panic, only those count.
+// goVerdict judges the output of a test binary that has run with -test.v. A failure looks like a log message there,
+// so it ignores what the tests also log when they pass. The numbers in those messages may differ. After a panic, which
+// also fails a test, it ignores everything else from their positions, too.
 func goVerdict(output string, ok bool, logs map[string]bool) verdict {
 	failed := map[string]bool{}
 	for _, found := range goFailure.FindAllStringSubmatch(output, -1) {
 		failed[found[1]] = true
 	}
+	hasPanicked := panicked.MatchString(output)
 	var test string
-	var last verdict // a helper may log and fail at one position
-	positions := map[string]bool{}
+	logged := map[string]bool{}
 	for line := range strings.Lines(output) {
 		if found := goSpeaker.FindStringSubmatch(line); found != nil {
 			test = found[1]
 		} else if found := goMessage.FindStringSubmatch(line); found != nil {
-			positions[found[1]] = true
-			if !failed[test] {
-				continue
+			position, message := found[1], found[1]+number.ReplaceAllString(found[2], "")
+			if failed[test] && !logs[message] && !(hasPanicked && logs[position]) {
+				return kill(test, line)
 			}
-			last = kill(test, line)
-			if !logs[found[1]] {
-				return last
-			}
+			logged[position], logged[message] = true, true
 		}
-	}
-	if last.outcome == killed && !panicked.MatchString(output) {
-		return last
 	}
 	if !ok {
 		return crash(output)
@@ -82,7 +78,7 @@ func goVerdict(output string, ok bool, logs map[string]bool) verdict {
 	if skip := goSkip.FindString(output); skip != "" {
 		return verdict{outcome: notJudged, text: skip}
 	}
-	return verdict{outcome: survived, logs: positions}
+	return verdict{outcome: survived, logs: logged}
 }
 
 // junitVerdict judges the report of pytest or of Node's test runner.
