@@ -73,7 +73,8 @@ func (h *hunt) sim(seeds int) hunter {
 		key: func(mutant) string { return "sim " + flags },
 		run: func(t trial) (verdict, error) {
 			// The simulator's own limit is out of reach: it would report success for the seeds that it has not run.
-			args := []string{"run", "./test/sim", "-overlay=" + t.overlay, "-failfast", "-parallel=1", fmt.Sprint("-minutes=", 2*h.timeout.Minutes())}
+			minutes := fmt.Sprint("-minutes=", 2*h.timeout.Minutes())
+			args := []string{"run", "./test/sim", "-overlay=" + t.overlay, "-failfast", "-parallel=1", minutes}
 			text, ok, err := h.run("", nil, "go", append(args, strings.Fields(flags)...)...)
 			return simVerdict(text, ok), err
 		},

@@ -70,7 +70,7 @@ func TestOnlyAnAssertionKills(t *testing.T) {
 				t.Log("this is no objection")
 				t.Run("sub", func(t *testing.T) {
 					t.Log("nor is this")
-					if got := answer(); got != 42 { t.Errorf("got %d, want 42", got) }
+					if got := answer(); got != 42 { t.Errorf("got %d,\nwant 42", got) }
 				})
 			}
 			func check(t *testing.T) {

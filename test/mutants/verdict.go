@@ -48,6 +48,9 @@ var (
 	goFailure = regexp.MustCompile(`(?m)^ *--- FAIL: (\S+)`)
 	goSkip    = regexp.MustCompile(`--- SKIP: .*|no tests to run`)
 	number    = regexp.MustCompile(`\d[\w.µ]*`) // with its unit
+
+	// continuation matches the start of a message's second or later line. The results of subtests are indented, too.
+	continuation = regexp.MustCompile(`\n {8,}([^ -])`)
 )
 
 // goVerdict judges the output of a test binary that has run with -test.v. A failure looks like a log message there,
@@ -61,7 +64,7 @@ func goVerdict(output string, ok bool, logs map[string]bool) verdict {
 	hasPanicked := panicked.MatchString(output)
 	var test string
 	logged := map[string]bool{}
-	for line := range strings.Lines(output) {
+	for line := range strings.Lines(continuation.ReplaceAllString(output, " $1")) {
 		if found := goSpeaker.FindStringSubmatch(line); found != nil {
 			test = found[1]
 		} else if found := goMessage.FindStringSubmatch(line); found != nil {
