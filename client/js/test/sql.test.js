@@ -85,6 +85,8 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
       test("keeps all 63 bits of a token, and checks whose it is", async ({ connection }) => {
         const name = unique()
         const pass = (guard) => transaction(dialect, connection, guard, () => {})
+        await pass(held(name, 2n ** 53n + 1n))
+        await assert.rejects(pass(held(name, 2n ** 53n)), StaleError) // the same, as a Number
         await pass(held(name, "9223372036854775807"))
         await assert.rejects(pass(held(name, "9223372036854775806")), StaleError)
         const wrong = [undefined, "other#1", `${name}#1/shared`, `${name}#1);--`, "%#1"]
@@ -211,12 +213,15 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
 
       test("refuses a commit in the block, or reports it", async ({ connection, query }) => {
         const lock = await client.acquire(unique())
+        let refusal // an assertion that fails in the block would become the UncertainError
         const committing = lock.transaction(dialect, connection, async (tx) => {
-          await assert.rejects(tx.query("/* done */ commit"), /would end/)
+          refusal = await tx.query("/* done */ commit").catch((error) => error)
           await query("COMMIT")
           await overtake(lock.name)
         })
         await assert.rejects(committing, UncertainError)
+        assert.match(String(refusal), /would end/)
+        assert.equal(await db.balance(), 500)
       })
 
       test("takes several locks in any order", async () => {
