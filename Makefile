@@ -68,6 +68,7 @@ test: ## every package on real members and databases, in five minutes once compi
 test-all: ## the simulator, Python, JavaScript, containers, a browser, the examples, the race detector
 	@test/setup.sh --all "make test-all takes ten minutes, and more the first time"
 	$(COMPILE) $(SUITES)
+	CGO_ENABLED=0 $(COMPILE) ./cmd/fencelock # for the image
 	CGO_ENABLED=1 $(COMPILE) $(RACE) $(CONCURRENT)
 	for module in $(MODULES); do (cd $$module && $(COMPILE) ./...); done
 	@status=0; set -x; \
@@ -102,7 +103,7 @@ soak: ## two hours of faults that restart no process; checks for growth. Longer:
 
 mutants: ## reopen each hole in the protocol, and check that the tests notice; half an hour
 	@test/setup.sh --release "make mutants takes half an hour"
-	go run ./test/mutants
+	go run ./test/reap go run ./test/mutants
 
 fmt: ## gofmt everything
 	gofmt -w .

@@ -24,6 +24,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/test/chaos/world"
+	"github.com/fencelock/fencelock/test/port"
 	"github.com/fencelock/fencelock/test/require"
 	"github.com/fencelock/fencelock/test/testbinary"
 	"github.com/fencelock/fencelock/test/tools"
@@ -74,10 +75,9 @@ func start(t *testing.T, kind string) server {
 	if kind != "fencelock" && testing.Short() {
 		t.Skip("builds " + kind)
 	}
-	host, dir := world.Loopback(1, 0).Members[0].Address, filepath.Join(t.TempDir(), "data")
-	client, peer := host+":2379", host+":2380"
+	client, peer, dir := freeAddress(t), freeAddress(t), filepath.Join(t.TempDir(), "data")
 	cmd := exec.Command(testbinary.Path(), "server", "--data-dir="+dir, "--listen-client="+client, "--listen-peer="+peer,
-		"--listen-metrics=off", "--heartbeat=20ms", "--election=200ms")
+		"--listen-metrics=off", "--listen-http=off", "--heartbeat=20ms", "--election=200ms")
 	if kind != "fencelock" {
 		path, err := etcd35.Build()
 		must(t, kind, err)
@@ -90,6 +90,13 @@ func start(t *testing.T, kind string) server {
 	etcd := s.etcd(t, "")
 	require.Eventually(t, limit, poll, kind+" is ready", func() bool { return second(etcd.Get(soon(t), "k")) == nil })
 	return s
+}
+
+func freeAddress(t *testing.T) string {
+	t.Helper()
+	free, err := port.Free()
+	require.NoError(t, err)
+	return fmt.Sprint("127.0.0.1:", free)
 }
 
 // launch starts a process that ends with the test.

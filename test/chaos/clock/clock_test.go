@@ -15,6 +15,9 @@ func TestClockJumpsAndTimeGoesOn(t *testing.T) {
 	const variable = "FENCELOCK_CHAOS_CLOCKS"
 	clocks := Clocks(os.Getenv(variable))
 	if clocks == "" {
+		if testing.Short() {
+			t.Skip(`compiles the standard library again, so it is a part of "make test-release"`)
+		}
 		clocks = Clocks(t.TempDir())
 		overlay, err := clocks.Overlay()
 		require.NoError(t, err)
