@@ -57,11 +57,19 @@ func setIdentity(c *embed.Config, cfg Config, a address.Set) {
 	c.ForceNewCluster = false
 }
 
+// These are etcd's defaults. A member that is further behind than the log reaches gets the leader's database.
+const (
+	snapshotEntries = 10_000 // the Raft log is cut after this many entries
+	catchUpEntries  = 5_000  // how many of them it keeps
+)
+
 func setRaft(c *embed.Config, cfg Config) {
 	c.TickMs = uint(cfg.Heartbeat.Milliseconds())
 	c.ElectionMs = uint(cfg.Election.Milliseconds())
 	c.PreVote = true             // a member that comes back does not depose the leader
 	c.StrictReconfigCheck = true // no change of members that would lose the quorum
+	c.SnapshotCount = snapshotEntries
+	c.SnapshotCatchUpEntries = catchUpEntries
 	c.UnsafeNoFsync = cfg.UnsafeNoFsync
 }
 

@@ -14,6 +14,7 @@ import (
 // verdict is a run, and the promises that it has broken.
 type verdict struct {
 	record.Run
+	knobs      []setting
 	violations []violation
 }
 

@@ -3,10 +3,16 @@
 //
 //	go run ./test/sim -minutes 10      new seeds on all cores, for ten minutes
 //	go run ./test/sim -seed 4711       one seed, with the history that led to its failure
+//	go run ./test/sim -gate            the fixed seeds that go test runs
 //
 // It runs from the top of the repository. The traffic, the histories and the checks are those of
 // test/chaos. Package storm is one run, package bubble its virtual time and network, and package patch
 // the copy of Go's runtime that they need. That ties the simulator to one release of Go, on Linux.
+//
+// A run proves nothing about code that it has not reached. So a seed also turns knobs, which are constants
+// of the product that hide rare paths (knobs.go), and each run counts how often it passes the marks, which
+// are places that matter (marks.go). Both are edits to a copy of the source: the product knows of neither.
+// The gate fails if none of its seeds reaches a mark.
 //
 // A seed gives the same history only with the same source and the same version of Go.
 package main
@@ -17,13 +23,13 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"iter"
 	"math/rand/v2"
 	"os"
 	"os/signal"
 	"runtime"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
@@ -36,6 +42,7 @@ type options struct {
 	seed     uint64
 	first    uint64
 	seeds    int
+	gate     bool
 	parallel int
 	failFast bool
 	overlay  string
@@ -50,6 +57,7 @@ func main() {
 	flag.Uint64Var(&opts.seed, "seed", 0, "replay this seed, and print the history near its first violation")
 	flag.Uint64Var(&opts.first, "first", 0, "the first seed; default: a random one")
 	flag.IntVar(&opts.seeds, "seeds", 0, "stop after this many seeds; default: no limit")
+	flag.BoolVar(&opts.gate, "gate", false, "run the fixed seeds of the gate; without -overlay, fail if they miss a mark")
 	flag.IntVar(&opts.parallel, "parallel", runtime.NumCPU(), "seeds at the same time")
 	flag.BoolVar(&opts.failFast, "failfast", false, "stop at the first seed that fails")
 	flag.StringVar(&opts.overlay, "overlay", "", "build with these replacements of source files, as go build -overlay does")
@@ -59,10 +67,11 @@ func main() {
 	flag.Duration("ttl", 0, "TTL of the sessions; default: the seed chooses")
 	flag.String("faults", "", "regular expression for the kinds of faults; default: the seed chooses half of all")
 	flag.String("workload", "", strings.Join(traffic.SimWorkloads(), ", ")+"; default: the seed chooses some")
+	flag.Bool("knobs", true, "let the seed choose other values for some constants of the product")
 	flag.Parse()
 	flag.Visit(func(f *flag.Flag) {
-		if slices.Contains([]string{"for", "ttl", "faults", "workload"}, f.Name) {
-			opts.storm = append(opts.storm, "-"+f.Name, f.Value.String())
+		if slices.Contains([]string{"for", "ttl", "faults", "workload", "knobs"}, f.Name) {
+			opts.storm = append(opts.storm, "-"+f.Name+"="+f.Value.String())
 		}
 	})
 
@@ -88,94 +97,47 @@ func simulate(ctx context.Context, opts options) error {
 	if opts.seed != 0 {
 		return replay(ctx, s, opts)
 	}
-	return search(ctx, s, opts)
+	seeds := slices.Values(gate())
+	if !opts.gate {
+		seeds = newSeeds(opts)
+	}
+	sum := s.search(ctx, seeds, opts.parallel, opts.failFast, os.Stdout)
+	fmt.Println(sum)
+	if err := cmp.Or(sum.checkPromises(), ctx.Err()); err != nil {
+		return err
+	}
+	if opts.gate && opts.overlay == "" { // a mutant may remove a mark, or the way to it
+		return sum.checkReach()
+	}
+	return nil
+}
+
+// newSeeds yields one seed after the other, until there are enough or the time is up.
+func newSeeds(opts options) iter.Seq[trial] {
+	first := cmp.Or(opts.first, 1+rand.Uint64N(1e9))
+	fmt.Printf("seeds from %d on, %d at a time, for at most %v minutes\n", first, opts.parallel, opts.minutes)
+	end := time.Now().Add(time.Duration(opts.minutes * float64(time.Minute)))
+	return func(yield func(trial) bool) {
+		for n := 0; (opts.seeds == 0 || n < opts.seeds) && time.Now().Before(end); n++ {
+			if !yield(trial{first + uint64(n), opts.storm}) {
+				return
+			}
+		}
+	}
 }
 
 // replay runs one seed, and shows its history.
 func replay(ctx context.Context, s *simulator, opts options) error {
-	v, err := s.run(ctx, opts.seed, os.Stdout, append(opts.storm, fmt.Sprint("-logs=", opts.logs))...)
+	v, err := s.run(ctx, trial{opts.seed, append(opts.storm, fmt.Sprint("-logs=", opts.logs))}, os.Stdout)
 	if err != nil {
 		return err
 	}
 	v.printTimeline(opts.all)
-	fmt.Printf("seed %d: %s\n", opts.seed, v.Setup)
+	fmt.Printf("seed %d: %s\n%s\n", opts.seed, v.Setup, describeKnobs(v.knobs))
 	fmt.Printf("%d operations, %d faults, history %s\n", len(v.Input.Ops), len(v.Input.Faults), v.digest())
 	v.printViolations()
 	if len(v.violations) > 0 {
 		return errors.New("a promise was broken")
 	}
 	return nil
-}
-
-// totals adds up the runs of a search.
-type totals struct {
-	seeds, failed      int
-	operations, faults int
-	stormy             time.Duration
-}
-
-// search runs one seed after the other until the time is up.
-func search(ctx context.Context, s *simulator, opts options) error {
-	first := cmp.Or(opts.first, 1+rand.Uint64N(1e9))
-	next := first
-	fmt.Printf("seeds from %d on, %d at a time, for at most %v minutes\n", first, opts.parallel, opts.minutes)
-	end := time.Now().Add(time.Duration(opts.minutes * float64(time.Minute)))
-
-	building := processorTime()
-	var mu sync.Mutex
-	var sum totals
-	take := func() (seed uint64, ok bool) {
-		mu.Lock()
-		defer mu.Unlock()
-		next++
-		enough := opts.seeds > 0 && next-first > uint64(opts.seeds) || opts.failFast && sum.failed > 0
-		return next - 1, !enough && ctx.Err() == nil && time.Now().Before(end)
-	}
-	var workers sync.WaitGroup
-	for range opts.parallel {
-		workers.Go(func() {
-			for seed, ok := take(); ok; seed, ok = take() {
-				v, err := s.run(ctx, seed, nil, opts.storm...)
-				if ctx.Err() != nil {
-					return
-				}
-				mu.Lock()
-				sum.add(v)
-				if len(v.violations) > 0 {
-					err = errors.New(v.violations[0].String())
-				}
-				if err != nil {
-					sum.failed++
-					fmt.Printf("FAIL %v\n     %s    # history %s\n", err, replayCommand(seed, opts), v.digest())
-				}
-				mu.Unlock()
-			}
-		})
-	}
-	workers.Wait()
-
-	fmt.Printf("%d seeds: %.1f virtual hours under %d faults, %d operations, in %v of processor time\n",
-		sum.seeds, sum.stormy.Hours(), sum.faults, sum.operations, (processorTime() - building).Round(time.Second))
-	if sum.failed > 0 {
-		return fmt.Errorf("%d of %d seeds failed", sum.failed, sum.seeds)
-	}
-	return ctx.Err()
-}
-
-func (t *totals) add(v verdict) {
-	t.seeds++
-	t.operations += len(v.Input.Ops)
-	t.faults += len(v.Input.Faults)
-	t.stormy += v.Stormy
-}
-
-func replayCommand(seed uint64, opts options) string {
-	words := []string{"go run ./test/sim -seed", fmt.Sprint(seed)}
-	for i := 0; i < len(opts.storm); i += 2 {
-		words = append(words, fmt.Sprintf("%s '%s'", opts.storm[i], opts.storm[i+1]))
-	}
-	if opts.overlay != "" {
-		words = append(words, "-overlay", opts.overlay)
-	}
-	return strings.Join(words, " ")
 }

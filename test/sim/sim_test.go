@@ -1,9 +1,13 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"os"
 	"runtime"
+	"slices"
+	"strings"
+	"sync"
 	"testing"
 
 	"github.com/fencelock/fencelock/test/require"
@@ -11,45 +15,79 @@ import (
 	"github.com/fencelock/fencelock/test/skip"
 )
 
-func newSimulator(t *testing.T) *simulator {
-	t.Chdir("../..")
-	s, err := build(t.Context(), os.Getenv("MUTANT_OVERLAY")) // see test/mutants
-	if errors.Is(err, patch.ErrUnsupported) {
-		skip.Test(t, "%v", err)
-	}
-	require.NoError(t, err)
-	t.Cleanup(s.close)
-	return s
+// shared is the simulator of all tests, which the first one builds.
+var shared struct {
+	once      sync.Once
+	simulator *simulator
+	err       error
 }
 
-// searchSeeds runs the first n seeds with some flags.
-func searchSeeds(t *testing.T, s *simulator, n int, flags ...string) {
+func TestMain(m *testing.M) {
+	m.Run()
+	if shared.simulator != nil {
+		shared.simulator.close()
+	}
+}
+
+func sharedSimulator(t *testing.T) *simulator {
+	shared.once.Do(func() {
+		t.Chdir("../..")
+		shared.simulator, shared.err = build(context.Background(), os.Getenv("MUTANT_OVERLAY")) // see test/mutants
+	})
+	if errors.Is(shared.err, patch.ErrUnsupported) {
+		skip.Test(t, "%v", shared.err)
+	}
+	require.NoError(t, shared.err)
+	return shared.simulator
+}
+
+// runTrials fails the test if one of the trials breaks a promise.
+func runTrials(t *testing.T, all []trial) *totals {
 	t.Helper()
-	opts := options{first: 1, seeds: n, minutes: 15, parallel: runtime.NumCPU(), failFast: true, storm: flags}
-	require.NoError(t, search(t.Context(), s, opts))
+	sum := sharedSimulator(t).search(t.Context(), slices.Values(all), runtime.NumCPU(), true, t.Output())
+	require.NoError(t, sum.checkPromises())
+	return sum
+}
+
+func TestGate(t *testing.T) {
+	sum := runTrials(t, gate())
+	t.Logf("\n%v", sum)
+	require.NoError(t, sum.checkReach())
+}
+
+// A leader that wakes from a pause neither ends nor renews leases behind its successor's back.
+func TestFormerLeader(t *testing.T) {
+	sum := runTrials(t, formerLeader())
+	for _, mark := range []string{droppedRevocation, refusedRenewal} {
+		if sum.reached[mark].times == 0 && os.Getenv("MUTANT_OVERLAY") == "" { // only a broken promise kills a mutant
+			t.Errorf("%s: got it in no seed, want at least one", mark)
+		}
+	}
+}
+
+// A seed without faults and without a job does not get past the check of the gate.
+func TestUnreachedMarks(t *testing.T) {
+	err := runTrials(t, trials(1, 1, "-for=5s", "-faults=^compaction$", "-workload=counter")).checkReach()
+	const missed = "once: a success is recorded"
+	if err == nil || !strings.Contains(err.Error(), missed) {
+		t.Errorf("got %v, want an error that names %q", err, missed)
+	}
 }
 
 func TestSeedsRepeat(t *testing.T) {
-	s := newSimulator(t)
+	s := sharedSimulator(t)
 	digests := map[string]bool{}
-	for seed := range uint64(2) {
-		first, err := s.run(t.Context(), seed+1, nil)
+	for _, quiet := range trials(1, 2, "-for=30s") {
+		first, err := s.run(t.Context(), quiet, nil)
 		require.NoError(t, err)
-		second, err := s.run(t.Context(), seed+1, nil, "-logs")
+		second, err := s.run(t.Context(), trial{quiet.seed, append(quiet.flags, "-logs")}, nil)
 		require.NoError(t, err)
 		if first.digest() != second.digest() {
-			t.Errorf("seed %d: got the histories %s and %s, want the same", seed+1, first.digest(), second.digest())
+			t.Errorf("seed %d: got the histories %s and %s, want the same", quiet.seed, first.digest(), second.digest())
 		}
 		digests[first.digest()] = true
 	}
 	if len(digests) != 2 {
 		t.Errorf("two seeds gave %d different histories, want 2", len(digests))
 	}
-}
-
-// A leader that wakes from a pause neither ends nor renews leases behind its successor's back.
-func TestFormerLeader(t *testing.T) {
-	s := newSimulator(t)
-	searchSeeds(t, s, 20, "-faults", "^pause$", "-ttl", "3s", "-workload", "office")
-	searchSeeds(t, s, 40, "-faults", "with a pause", "-ttl", "15s", "-workload", "office")
 }

@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"syscall"
 	"time"
 
@@ -30,6 +31,7 @@ const (
 type simulator struct {
 	dir     string
 	program string
+	overlay string // that it was built with, besides its own
 }
 
 // build builds the simulator. The first time, that compiles everything again, for some minutes.
@@ -42,8 +44,8 @@ func build(ctx context.Context, extraOverlay string) (*simulator, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &simulator{dir: dir, program: filepath.Join(dir, "storm")}
-	overlay, err := patch.Write(ctx, root, dir, extraOverlay)
+	s := &simulator{dir: dir, program: filepath.Join(dir, "storm"), overlay: extraOverlay}
+	overlay, err := patch.Write(ctx, root, dir, extraOverlay, patch.Probes{Knobs: knobs(), Marks: marks()})
 	if err != nil {
 		s.close()
 		return nil, err
@@ -65,7 +67,7 @@ var crash = regexp.MustCompile(`(?m)^(panic|fatal error|SIGQUIT): .*`)
 
 // run runs one seed in a process of its own, and judges it. What that process writes to its
 // standard error goes to out, which may be nil.
-func (s *simulator) run(ctx context.Context, seed uint64, out io.Writer, args ...string) (verdict, error) {
+func (s *simulator) run(ctx context.Context, t trial, out io.Writer) (verdict, error) {
 	dir, err := dataDir()
 	if err != nil {
 		return verdict{}, err
@@ -74,11 +76,18 @@ func (s *simulator) run(ctx context.Context, seed uint64, out io.Writer, args ..
 	ctx, cancel := context.WithTimeout(ctx, hangLimit)
 	defer cancel()
 
-	cmd := exec.CommandContext(ctx, s.program, append([]string{"-seed", fmt.Sprint(seed)}, args...)...)
+	cmd := exec.CommandContext(ctx, s.program, append([]string{"-seed", fmt.Sprint(t.seed)}, t.flags...)...)
 	cmd.Dir = dir
 	cmd.Env = []string{
 		"GOMAXPROCS=1",
 		"GRPC_GO_EXPERIMENTAL_HTTP_FRAMER_READ_BUFFER_POOLING=false", // or gRPC reads from the unused sockets
+	}
+	var chosen []setting
+	if !slices.Contains(t.flags, "-knobs=false") {
+		chosen = chooseKnobs(t.seed)
+	}
+	for _, setting := range chosen {
+		cmd.Env = append(cmd.Env, setting.environment())
 	}
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) } // prints the stacks
 	var stdout, stderr bytes.Buffer
@@ -97,7 +106,9 @@ func (s *simulator) run(ctx context.Context, seed uint64, out io.Writer, args ..
 	if err := json.Unmarshal(stdout.Bytes(), &run); err != nil {
 		return verdict{}, err
 	}
-	return judge(run, dir)
+	v, err := judge(run, dir)
+	v.knobs = chosen
+	return v, err
 }
 
 // cancelAfter calls cancel when a process has used an amount of processor time. It returns when ctx ends.

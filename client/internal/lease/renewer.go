@@ -55,7 +55,7 @@ func NewRenewer(c *conn.Conn, clock Clock, observe func(took time.Duration, err 
 		renew:   renew,
 		observe: observe,
 		wake:    make(chan struct{}, 1),
-		slots:   semaphore.NewWeighted(maxBatches * maxBatch),
+		slots:   semaphore.NewWeighted(int64(maxBatches * maxBatch)),
 	}
 }
 

@@ -31,6 +31,8 @@ func exact() []check {
 			"and each replaces the value that its writer had read", appliedOnce, fencedData},
 		{"a job runs once for each tick", "no tick starts after its success or after a later one, none that is to run at most once " +
 			"starts twice, and none is skipped without such a reason", oncePerTick, anyJob},
+		{"a run is recorded behind the fence", "only the holder of a job's lock records its run, " +
+			"and no caller is told of a success that was not recorded", recordedRuns, anyJob},
 	}
 }
 

@@ -44,3 +44,25 @@ func oncePerTick(r *run, result *Result) {
 		}
 	}
 }
+
+func recordedRuns(r *run, result *Result) {
+	for _, l := range r.locks {
+		tenures := r.tenures(l.name)
+		succeeded := map[int64]bool{} // by token
+		for _, s := range r.Store.Runs {
+			if s.Lock != l.name {
+				continue
+			}
+			result.Counted++
+			succeeded[s.Token] = succeeded[s.Token] || s.Succeeded
+			if t := tenures[s.Token]; !t.holds(s.Revision-1, s.Revision-1) {
+				result.violate(t.From, l.name, "revision %d recorded the run with token %d, which did not hold", s.Revision, s.Token)
+			}
+		}
+		for _, o := range l.ticks {
+			if o.Claim != 0 && !succeeded[o.Claim] {
+				result.violate(o.Return, l.name, "%s was told of a success with token %d, which was never recorded", o.Name(), o.Claim)
+			}
+		}
+	}
+}

@@ -44,3 +44,23 @@ func TestOncePerTick(t *testing.T) {
 		}
 	}
 }
+
+func TestRecordedRuns(t *testing.T) {
+	const lock = "kv/job/0"
+	told := history.Event{Kind: history.Once, Client: "c1.1", Lock: lock, Claim: 10, Outcome: history.OK}
+	for name, c := range map[string]struct {
+		right bool
+		run   history.StoredRun
+	}{
+		"recorded by the holder":    {true, history.StoredRun{Lock: lock, Token: 10, Succeeded: true, Revision: 12}},
+		"recorded after a loss":     {false, history.StoredRun{Lock: lock, Token: 10, Succeeded: true, Revision: 21}},
+		"the success is only named": {false, history.StoredRun{Lock: lock, Token: 10, Revision: 12}},
+	} {
+		store := &history.Store{Claims: []history.Claim{{Lock: lock, Token: 10, Ended: 20}}, Runs: []history.StoredRun{c.run}}
+		var got Result
+		recordedRuns(newRun(Input{Ops: []history.Op{{Event: told}}, Store: store}), &got)
+		if got.OK() != c.right {
+			t.Errorf("%s: right: %t, want %t: %v", name, got.OK(), c.right, got.Violations)
+		}
+	}
+}

@@ -296,9 +296,10 @@ type Facts struct {
 
 // Store is what the cluster's own history shows, from a watch that has missed nothing.
 type Store struct {
-	Claims   []Claim  // in the order of their tokens
-	Writes   []Stored // in the order in which they were applied
-	Fences   []Fence  // in the same order
+	Claims   []Claim     // in the order of their tokens
+	Writes   []Stored    // in the order in which they were applied
+	Fences   []Fence     // in the same order
+	Runs     []StoredRun // in the same order
 	Renewals []Renewal
 }
 
@@ -333,6 +334,14 @@ type Claim struct {
 type Stored struct {
 	Lock, Key string
 	Value     string // the write's identity
+	Revision  int64
+}
+
+// StoredRun is a write of the record of a job's last run.
+type StoredRun struct {
+	Lock      string
+	Token     int64 // of the run
+	Succeeded bool
 	Revision  int64
 }
 

@@ -1,6 +1,7 @@
 package traffic
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -16,26 +17,20 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// httpHold takes a lock and uses its records through the HTTP API, by the rules of docs/http.md.
-// It is both a handle and a store.
-type httpHold struct {
-	*task
-	api int // the one that has answered last
-	seq fencing.Sequencer
-	ctx context.Context // ends with the hold
-	end context.CancelCauseFunc
+// Only the simulator uses the HTTP API. Its processes run one goroutine at a time, so there are no mutexes here.
 
-	session string // its ID, if the hold has one
-	claim   string // the path of its request, once that has been granted in a session
+const (
+	// hedgeDelay is how long an answer may be overdue before the next API gets the request, too.
+	hedgeDelay = 300 * time.Millisecond
 
-	deadline time.Time // processes of the simulator need no mutex
-
-	revision   string   // the last Fence-Revision
-	unanswered *request // a write that has to be sent again before anything is read
-}
+	// retryPause follows a failure, and pollPause a wait without a grant: that returns at once behind a claim that never ends.
+	retryPause = 20 * time.Millisecond
+	pollPause  = 50 * time.Millisecond
+)
 
 type request struct {
 	method, path string
+	seq          fencing.Sequencer
 	revision     string
 	body         string
 	wait         time.Duration // how long the server may keep it
@@ -54,35 +49,71 @@ func (r response) err() error {
 	return fmt.Errorf("HTTP %d: %s", r.status, r.body)
 }
 
-// send sends a request to one API after the other, until it gets an answer that is not a failure.
-func (h *httpHold) send(ctx context.Context, r request) (response, error) {
-	for {
-		resp, err := h.sendOnce(ctx, r)
-		if err == nil && resp.status < http.StatusInternalServerError {
-			return resp, nil
-		}
-		h.api++
-		if !rest(ctx, 20*time.Millisecond) {
-			return response{}, fmt.Errorf("%w: %s %s: %d, %v", fencing.ErrUnavailable, r.method, r.path, resp.status, err)
-		}
+// want returns an error unless the response has a status.
+func (r response) want(status int) error {
+	if r.status == status {
+		return nil
 	}
+	return r.err()
 }
 
-func (h *httpHold) sendOnce(ctx context.Context, r request) (response, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.wait+h.cfg.TTL/6)
+// stillHolds is like want, for a request whose refusal means a loss.
+func (r response) stillHolds(status int) error {
+	if r.status == http.StatusConflict || r.status == http.StatusGone {
+		return fmt.Errorf("%w: a renewal or verification was refused", client.ErrLost)
+	}
+	return r.want(status)
+}
+
+// send sends a request to one API after the other, until it gets an answer that is not a failure. An attempt
+// goes on while later ones are sent, and the API that answers is asked first next time.
+func (p *process) send(ctx context.Context, r request) (response, error) {
+	type answer struct {
+		response
+		api     int
+		failure error
+	}
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	apis := h.cfg.Sim.APIs
-	req, err := http.NewRequestWithContext(ctx, r.method, apis[h.api%len(apis)]+"/v1/"+r.path, strings.NewReader(r.body))
+	answers := make(chan answer)
+	var last answer
+	for api := p.api; ctx.Err() == nil; api++ {
+		go func() {
+			resp, err := p.sendOnce(ctx, api, r)
+			select {
+			case answers <- answer{resp, api, err}:
+			case <-ctx.Done():
+			}
+		}()
+		select {
+		case last = <-answers:
+			if last.failure == nil && last.status < http.StatusInternalServerError {
+				p.api = last.api
+				return last.response, nil
+			}
+			rest(ctx, retryPause)
+		case <-time.After(r.wait + hedgeDelay):
+		case <-ctx.Done():
+		}
+	}
+	return response{}, fmt.Errorf("%w: %s %s: %d, %v", fencing.ErrUnavailable, r.method, r.path, last.status, last.failure)
+}
+
+func (p *process) sendOnce(ctx context.Context, api int, r request) (response, error) {
+	apis := p.cfg.Sim.APIs
+	ctx, cancel := context.WithTimeout(ctx, r.wait+time.Duration(len(apis))*hedgeDelay)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, r.method, apis[api%len(apis)]+"/v1/"+r.path, strings.NewReader(r.body))
 	if err != nil {
 		return response{}, err
 	}
-	if h.seq.Token != 0 {
-		req.Header.Set("Fencing-Token", h.seq.String())
+	if r.seq.Token != 0 {
+		req.Header.Set("Fencing-Token", r.seq.String())
 	}
 	if r.revision != "" {
 		req.Header.Set("Fence-Revision", r.revision)
 	}
-	resp, err := h.cfg.Sim.Transport.RoundTrip(req)
+	resp, err := p.cfg.Sim.Transport.RoundTrip(req)
 	if err != nil {
 		return response{}, err
 	}
@@ -91,137 +122,137 @@ func (h *httpHold) sendOnce(ctx context.Context, r request) (response, error) {
 	return response{resp.StatusCode, resp.Header, body}, err
 }
 
-// takeOverHTTP waits for a hold, and renews it until it is released. Every other one is in a session.
-func (t *task) takeOverHTTP(ctx context.Context) (handle, error) {
-	h := &httpHold{task: t, api: t.rand.IntN(len(t.cfg.Sim.APIs))}
-	claim := fmt.Sprintf("locks/%s?id=%s", t.lock, rand.Text())
-	options := fmt.Sprintf("&ttl=%d", t.cfg.TTL/time.Second)
-	if t.rand.IntN(2) == 0 {
-		if err := h.openSession(ctx); err != nil {
-			return nil, err
-		}
-		claim, options = fmt.Sprintf("locks/%s?session=%s&request=1", t.lock, h.session), ""
+var errNoRenewal = fmt.Errorf("%w: no renewal before the deadline", client.ErrLost)
+
+// httpTrust says how long a hold or a session can be relied on.
+type httpTrust struct {
+	ctx     context.Context // ends with it
+	end     context.CancelCauseFunc
+	ttl     time.Duration
+	renewed time.Time // when the last request was sent that has renewed it
+}
+
+func (p *process) newTrust(parent context.Context, sent time.Time) *httpTrust {
+	t := &httpTrust{ttl: p.cfg.TTL, renewed: sent}
+	t.ctx, t.end = context.WithCancelCause(parent)
+	return t
+}
+
+func (t *httpTrust) deadline() time.Time {
+	return t.renewed.Add(t.ttl - max(t.ttl/10, 500*time.Millisecond))
+}
+
+// err returns why it has ended, or nil. It reads the clock, so it is right as soon as a paused process continues.
+func (t *httpTrust) err() error {
+	if !time.Now().Before(t.deadline()) {
+		t.end(errNoRenewal)
 	}
-	acquire := request{method: http.MethodPost, wait: time.Second}
-	acquire.path = fmt.Sprintf("%s&wait=1&owner=%s%s", claim, t.cfg.Client, options)
-	resp, err := h.send(ctx, acquire)
-	for err == nil && resp.status == http.StatusLocked {
-		if h.session != "" {
-			_ = h.renew(ctx) // if the session has ended, the next request says so
+	return context.Cause(t.ctx)
+}
+
+// keep calls renew three times in each TTL, until that reports a loss, the deadline passes, or end is called.
+func (t *httpTrust) keep(renew func(context.Context) error) {
+	for rest(t.ctx, time.Until(t.renewed.Add(t.ttl/3))) && t.err() == nil {
+		ctx, cancel := context.WithDeadline(t.ctx, t.deadline())
+		sent := time.Now()
+		switch err := renew(ctx); {
+		case errors.Is(err, client.ErrLost):
+			t.end(err)
+		case err != nil:
+			rest(ctx, retryPause)
+		case t.err() == nil:
+			t.renewed = sent
 		}
+		cancel()
+	}
+}
+
+// httpHold holds a lock and uses its records through the HTTP API, by the rules of docs/http.md.
+// It is both a handle and a store.
+type httpHold struct {
+	*task
+	seq     fencing.Sequencer
+	trust   *httpTrust
+	session *httpTrust // nil if the hold has a lease of its own
+
+	// release ends the claim, given why it was lost, if it was. It returns nil only if this call has deleted the claim.
+	release func(ctx context.Context, lost error) error
+
+	revision   string   // the last Fence-Revision
+	unanswered *request // a write that has to be sent again before anything is read
+}
+
+// send sends a request with the hold's sequencer.
+func (h *httpHold) send(ctx context.Context, r request) (response, error) {
+	r.seq = h.seq
+	return h.process.send(ctx, r)
+}
+
+// takeOverHTTP waits for a hold with a lease of its own, and renews it until it is released.
+func (t *task) takeOverHTTP(ctx context.Context) (handle, error) {
+	h := &httpHold{task: t}
+	claim := fmt.Sprintf("locks/%s?id=%s", t.lock, rand.Text())
+	acquire := request{method: http.MethodPost, wait: time.Second}
+	acquire.path = fmt.Sprintf("%s&wait=1&owner=%s&ttl=%d", claim, t.cfg.Client, t.cfg.TTL/time.Second)
+	resp, err := h.send(ctx, acquire)
+	for resp.status == http.StatusLocked {
+		rest(ctx, pollPause)
 		resp, err = h.send(ctx, acquire)
 	}
-	if err == nil && resp.status != http.StatusOK {
-		err = resp.err()
-	}
-	if err == nil {
+	if err = cmp.Or(err, resp.want(http.StatusOK)); err == nil {
 		h.seq, err = fencing.ParseSequencer(resp.header.Get("Fencing-Token"))
-	}
-	if h.session != "" {
-		h.claim = claim
 	}
 
 	// The request may have waited, so only a renewal says how long the hold lasts.
+	h.trust = t.newTrust(context.Background(), time.Now())
 	if err == nil {
 		err = h.renew(ctx)
 	}
-	if err == nil && time.Now().After(h.deadline) {
-		err = errNoRenewal
-	}
-	if err != nil {
+	if err := cmp.Or(err, h.trust.err()); err != nil {
 		withdraw, cancel := context.WithTimeout(context.Background(), opTimeout)
 		defer cancel()
 		_, _ = h.send(withdraw, request{method: http.MethodDelete, path: claim}) // or it expires
 		return nil, err
 	}
-	h.ctx, h.end = context.WithCancelCause(context.Background())
-	go h.keepAlive()
+	h.release = func(ctx context.Context, _ error) error {
+		resp, err := h.send(ctx, request{method: http.MethodDelete, path: "locks/" + h.lock})
+		return cmp.Or(err, resp.want(http.StatusNoContent)) // after a refusal, a duplicate may have released it
+	}
+	go h.trust.keep(h.renew)
 	return h, nil
 }
-
-// openSession opens a session that is left to expire, so that late duplicates of its requests still find it.
-func (h *httpHold) openSession(ctx context.Context) error {
-	resp, err := h.send(ctx, request{method: http.MethodPost, path: fmt.Sprintf("sessions?ttl=%d", h.cfg.TTL/time.Second)})
-	if err != nil {
-		return err
-	}
-	if resp.status != http.StatusOK {
-		return resp.err()
-	}
-	h.session = resp.header.Get("Session")
-	return nil
-}
-
-var errNoRenewal = fmt.Errorf("%w: no renewal before the deadline", client.ErrLost)
-
-// keepAlive renews the hold three times in each TTL, and ends it at its deadline.
-func (h *httpHold) keepAlive() {
-	for h.ctx.Err() == nil {
-		ctx, cancel := context.WithDeadlineCause(h.ctx, h.deadline, errNoRenewal)
-		stop := context.AfterFunc(ctx, func() { h.end(context.Cause(ctx)) }) // a proxy may keep the request for longer
-		rest(ctx, time.Until(h.deadline.Add(h.cfg.TTL/3-h.trust())))
-		if err := h.renew(ctx); errors.Is(err, client.ErrLost) {
-			h.end(err)
-		} else if err != nil {
-			rest(ctx, 50*time.Millisecond)
-		}
-		stop()
-		cancel()
-	}
-}
-
-// trust returns how long the hold can be trusted after a renewal was sent.
-func (h *httpHold) trust() time.Duration { return h.cfg.TTL - max(h.cfg.TTL/10, 500*time.Millisecond) }
 
 // renew sometimes asks for one more second, which moves the hold to another lease. It does not
 // count on that second: an earlier renewal may still be on its way.
 func (h *httpHold) renew(ctx context.Context) error {
-	sent, seconds := time.Now(), int(h.cfg.TTL/time.Second)+h.rand.IntN(2)
-	path := fmt.Sprintf("locks/%s?ttl=%d", h.lock, seconds)
-	if h.session != "" {
-		path = "sessions/" + h.session
-	}
-	resp, err := h.send(ctx, request{method: http.MethodPut, path: path})
-	if err == nil && resp.status == http.StatusOK && h.claim != "" { // a session's renewal does not show a break
-		resp, err = h.send(ctx, request{method: http.MethodPost, path: h.claim + "&wait=1"})
-	}
-	switch {
-	case err != nil:
-		return err
-	case resp.status == http.StatusConflict, resp.status == http.StatusGone:
-		return fmt.Errorf("%w: a renewal was refused", client.ErrLost)
-	case resp.status != http.StatusOK:
-		return resp.err()
-	case ctx.Err() == nil:
-		h.deadline = sent.Add(h.trust())
-	}
-	return nil
+	seconds := int(h.cfg.TTL/time.Second) + h.rand.IntN(2)
+	resp, err := h.send(ctx, request{method: http.MethodPut, path: fmt.Sprintf("locks/%s?ttl=%d", h.lock, seconds)})
+	return cmp.Or(err, resp.stillHolds(http.StatusOK))
 }
 
-func (h *httpHold) Context() context.Context { return h.ctx }
+func (h *httpHold) Context() context.Context { return h.trust.ctx }
 
-func (h *httpHold) Done() <-chan struct{} { return h.ctx.Done() }
+func (h *httpHold) Done() <-chan struct{} { return h.trust.ctx.Done() }
 
-func (h *httpHold) Deadline() time.Time { return h.deadline }
+func (h *httpHold) Deadline() time.Time {
+	if h.session != nil && h.session.deadline().Before(h.trust.deadline()) {
+		return h.session.deadline()
+	}
+	return h.trust.deadline()
+}
 
 func (h *httpHold) Unlock(ctx context.Context) error {
-	if time.Now().After(h.deadline) {
-		h.end(errNoRenewal)
+	if h.session != nil {
+		_ = h.session.err() // ends the hold, too
 	}
-	lost := context.Cause(h.ctx)
-	h.end(nil)
+	lost := h.trust.err()
+	h.trust.end(nil)
 	ctx, cancel := context.WithTimeout(ctx, opTimeout)
 	defer cancel()
-	resp, err := h.send(ctx, request{method: http.MethodDelete, path: "locks/" + h.lock})
-	switch {
-	case lost != nil:
-		return lost
-	case err != nil, resp.status == http.StatusConflict: // a duplicate may have released it
+	if err := h.release(ctx, lost); err != nil && lost == nil {
 		return fencing.ErrUncertain
-	case resp.status != http.StatusNoContent:
-		return resp.err()
 	}
-	return nil
+	return lost
 }
 
 // decide sends the last write again until it can no longer be applied. It reports whether
@@ -265,7 +296,7 @@ func (h *httpHold) read(ctx context.Context, path string) (response, error) {
 	case err != nil:
 		return resp, err
 	case resp.status == http.StatusConflict:
-		h.end(fmt.Errorf("%w: a read was refused", client.ErrLost))
+		h.trust.end(fmt.Errorf("%w: a read was refused", client.ErrLost))
 		return resp, resp.err()
 	case resp.status != http.StatusOK && resp.status != http.StatusNotFound:
 		return resp, resp.err()

@@ -134,6 +134,7 @@ const (
 	tickEvery   = 3 * time.Second
 	lateTicks   = 25 // the percentage of calls that name one of the two ticks before the current one
 	failingRuns = 40 // the percentage of runs that fail
+	longRuns    = 20 // the percentage of runs that take long enough to lose their lock
 )
 
 // runJob calls Once. The ticks are the first seconds of 1970, so they are ahead of no client's clock.
@@ -149,7 +150,11 @@ func (t *task) runJob(ctx context.Context) {
 	call := t.log.Call(history.Event{Kind: history.Once, Lock: t.lock, Tick: tick, AtMostOnce: this.AtMostOnce})
 	run, err := t.client.Once(waiting, this, func(_ context.Context, l *client.Lock) (err error) {
 		e := t.log.Call(history.Event{Kind: history.Run, Lock: t.lock, Token: int64(l.Token()), Tick: tick, AtMostOnce: this.AtMostOnce})
-		(&hold{task: t}).think(ctx)
+		if t.percent(longRuns) {
+			rest(ctx, t.upTo(longThought))
+		} else {
+			(&hold{task: t}).think(ctx)
+		}
 		if t.percent(failingRuns) {
 			err = errors.New("the job fails")
 		}

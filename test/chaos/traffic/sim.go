@@ -19,7 +19,11 @@ type Sim struct {
 	Pause   time.Duration // the longest pause between a task's acquisitions
 	Updates int           // the percentage of them that are an Update, on a counter, bank or set
 
-	APIs      []string // URLs of the HTTP API
+	// Username makes the client spread its locks over several sessions, as it does in a cluster with users. It may be empty.
+	Username string
+
+	OverHTTP  int      // the percentage of the other acquisitions that use the HTTP API
+	APIs      []string // URLs of the HTTP API; the first is asked first
 	Transport http.RoundTripper
 
 	// LimitIsSet says that an operator has set the semaphore's limit, so programs may pass any other.
@@ -58,31 +62,48 @@ func (t *task) chooseOther() (w way, ok bool) {
 		w = t.permit(longWait, (*client.Semaphore).TryAcquire)
 		w.try = true
 	case workload == permits:
-	case n < 12 && workload != "bank": // the HTTP API has no transactions
-		w.mode, w.take = history.HTTP, t.takeOverHTTP
+	case workload != "bank" && t.percent(t.cfg.Sim.OverHTTP): // the HTTP API has no transactions
+		w = t.chooseHTTP()
 	case workload == office:
 		w.take = func(ctx context.Context) (handle, error) { return t.client.Campaign(ctx, t.lock, []byte(t.cfg.Client)) }
-	case n < 18:
+	case n < 7:
 		w.mode, w.try = history.Shared, true
 		w.take = func(ctx context.Context) (handle, error) { return t.client.TryLockShared(ctx, t.lock) }
-	case n < 24:
+	case n < 14:
 		w.try = true
 		w.take = func(ctx context.Context) (handle, error) { return t.client.TryLock(ctx, t.lock) }
-	case n < 28:
+	case n < 18:
 		w.wait = t.upTo(2 * time.Millisecond) // it ends in the middle of a request
-	case n < 38: // no other goroutine can take over a claim with these labels
+	case n < 30: // no other goroutine can take over a claim with these labels
 		w.wait = t.upTo(2*t.cfg.Think + 5*time.Millisecond)
 		request := client.Request{Name: t.lock, Labels: map[string]string{"task": strconv.Itoa(t.number)}}
 		w.take = func(ctx context.Context) (handle, error) { return t.client.Acquire(ctx, request) }
-	case n < 48 && t.inPair():
+	case n < 41 && t.inPair():
 		w = t.lockAll(pair())
-	case n < 60 && t.inPair():
+	case n < 55 && t.inPair():
 		w.names = pair()
 		w.take = func(ctx context.Context) (handle, error) { return t.client.LockAny(ctx, pair()...) }
 	default:
 		return w, false
 	}
 	return w, true
+}
+
+// chooseHTTP picks a way to take a lock through the HTTP API, which is usually a request in the session of the process.
+func (t *task) chooseHTTP() way {
+	w := way{names: []string{t.lock}, mode: history.HTTP, wait: longWait}
+	w.take = func(ctx context.Context) (handle, error) { return t.takeInSession(ctx, w.try) }
+	switch n := t.rand.IntN(100); {
+	case n < 25:
+		w.take = t.takeOverHTTP
+	case n < 45:
+		w.try = true
+	case n < 55:
+		w.wait = t.upTo(2 * time.Millisecond) // the cancellation races with the request
+	case n < 65:
+		w.wait = t.upTo(2*t.cfg.Think + 5*time.Millisecond) // or with the grant
+	}
+	return w
 }
 
 // stay keeps an office or a permit for so long that its lease has to be renewed.

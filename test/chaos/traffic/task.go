@@ -21,13 +21,22 @@ type process struct {
 	client  *client.Client
 	targets map[string]target // all except kv, which the client provides
 	still   *standstill
+
+	// These are for the HTTP API.
+	api     int           // the one that has answered last
+	session *httpSession  // the latest one, or nil
+	opening chan struct{} // full while a task looks for a session, or opens one
 }
 
 func newProcess(cfg Config, log *history.Writer) (p *process, err error) {
 	still := &standstill{tasks: len(WorkloadsOn(cfg.Targets[0], cfg.Workloads)), stop: stopProcess}
-	p = &process{cfg: cfg, log: log, targets: map[string]target{}, still: still}
+	p = &process{cfg: cfg, log: log, targets: map[string]target{}, still: still, opening: make(chan struct{}, 1)}
+	own := client.Config{Endpoints: cfg.Endpoints, TTL: cfg.TTL, Owner: cfg.Client, RequestTimeout: opTimeout}
+	if cfg.Sim != nil {
+		own.Username = cfg.Sim.Username
+	}
 	if cfg.Locks == nil {
-		p.client, err = client.New(client.Config{Endpoints: cfg.Endpoints, TTL: cfg.TTL, Owner: cfg.Client, RequestTimeout: opTimeout})
+		p.client, err = client.New(own)
 		if err != nil {
 			return nil, err
 		}
@@ -46,6 +55,9 @@ func newProcess(cfg Config, log *history.Writer) (p *process, err error) {
 }
 
 func (p *process) close() error {
+	if p.session != nil {
+		p.session.close()
+	}
 	var errs []error
 	if p.client != nil {
 		errs = append(errs, p.client.Close())

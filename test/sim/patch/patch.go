@@ -3,6 +3,8 @@
 //
 // The edits find their places by pattern, and depend on the runtime's internals. So they are
 // only applied to the versions of Go with which they have been tried.
+//
+// The same overlay has a copy of the product with the simulator's [Probes].
 package patch
 
 import (
@@ -12,6 +14,8 @@ import (
 	"errors"
 	"fmt"
 	"go/version"
+	"hash/crc32"
+	"maps"
 	"os"
 	"os/exec"
 	"path"
@@ -114,8 +118,8 @@ type Overlay struct {
 
 // Write writes the patched files into dir, and returns the path of the overlay. root is the
 // top of this repository. The overlay also has the replacements of the one at extra, if that is
-// not empty.
-func Write(ctx context.Context, root, dir, extra string) (overlay string, err error) {
+// not empty; the probes are applied on top of those.
+func Write(ctx context.Context, root, dir, extra string, probes Probes) (overlay string, err error) {
 	texts, err := patchedFiles(ctx, root)
 	if err != nil {
 		return "", err
@@ -130,11 +134,16 @@ func Write(ctx context.Context, root, dir, extra string) (overlay string, err er
 			return "", fmt.Errorf("%s: %w", extra, err)
 		}
 	}
+	probed, err := probes.apply(root, all)
+	if err != nil {
+		return "", err
+	}
+	maps.Copy(texts, probed)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return "", err
 	}
 	for file, text := range texts {
-		all.Replace[file] = filepath.Join(dir, filepath.Base(filepath.Dir(file))+"_"+filepath.Base(file)+".txt")
+		all.Replace[file] = filepath.Join(dir, fmt.Sprintf("%x_%s.txt", crc32.ChecksumIEEE([]byte(file)), filepath.Base(file)))
 		if err := os.WriteFile(all.Replace[file], text, 0o644); err != nil {
 			return "", err
 		}
@@ -178,7 +187,7 @@ func patchedFiles(ctx context.Context, root string) (map[string][]byte, error) {
 			return nil, err
 		}
 	}
-	// The one change to the product: it reads a clock of the kernel, which has no virtual time.
+	// The product reads a clock of the kernel, which has no virtual time.
 	texts[filepath.Join(root, "client/internal/lease/clock_linux.go")], err = added.ReadFile("lease.go.txt")
 	return texts, err
 }

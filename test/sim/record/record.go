@@ -11,12 +11,13 @@ import (
 
 // Run is the record of one seed.
 type Run struct {
-	Setup     string        // what the seed has chosen, in words
-	Stormy    time.Duration // the virtual time under faults
-	Histories []string      // the clients' files, in the run's directory
-	Input     checks.Input  // without Ops, which are in those files
-	Notes     []Line        // what the store's own history shows
-	Aborted   string        // why the run could not go on; empty if it is complete
+	Setup     string         // what the seed has chosen, in words
+	Stormy    time.Duration  // the virtual time under faults
+	Histories []string       // the clients' files, in the run's directory
+	Input     checks.Input   // without Ops, which are in those files
+	Notes     []Line         // what the store's own history shows
+	Reached   map[string]int // how often, by the name of the mark
+	Aborted   string         // why the run could not go on; empty if it is complete
 	Ended     history.Time
 }
 

@@ -27,6 +27,7 @@ import (
 	"github.com/fencelock/fencelock/test/chaos/checks"
 	"github.com/fencelock/fencelock/test/chaos/history"
 	"github.com/fencelock/fencelock/test/sim/bubble"
+	"github.com/fencelock/fencelock/test/sim/probe"
 	"github.com/fencelock/fencelock/test/sim/record"
 )
 
@@ -51,6 +52,7 @@ func main() {
 	flag.StringVar(&opts.workload, "workload", "", "")
 	flag.DurationVar(&opts.ttl, "ttl", 0, "")
 	flag.BoolVar(&opts.logs, "logs", false, "")
+	flag.Bool("knobs", true, "") // their values are in the environment
 	flag.Parse()
 
 	wal.SegmentSizeBytes = 1 << 20 // instead of 64 MB, which would be copied at each kill
@@ -99,6 +101,7 @@ func (w *world) finish() int {
 		Histories: w.histories,
 		Input:     checks.Input{Faults: w.struck, End: w.end, TTL: w.ttl, Election: election, Store: &w.store},
 		Notes:     w.notes,
+		Reached:   probe.Counts(),
 		Aborted:   w.aborted,
 		Ended:     history.Now(),
 	}

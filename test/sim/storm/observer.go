@@ -81,6 +81,12 @@ func (o *observer) record(deleted bool, kv *mvccpb.KeyValue) {
 	switch parsed := o.space.Parse(key); {
 	case parsed.Type == keys.RecordKey && !deleted:
 		name := strings.TrimPrefix(key, o.space.Records(parsed.Name))
+		if run, err := keys.ParseRun(kv.Value); name == keys.RunKey && err == nil {
+			stored := history.StoredRun{Lock: parsed.Name, Token: int64(run.Token), Revision: kv.ModRevision}
+			stored.Succeeded = run.Outcome == keys.Succeeded
+			o.store.Runs = append(o.store.Runs, stored)
+			o.world.note(parsed.Name, "revision %d records the run with token %d as %s", kv.ModRevision, run.Token, run.Outcome)
+		}
 		if id := traffic.IdentityOf(name, kv.Value); id != "" {
 			o.store.Writes = append(o.store.Writes, history.Stored{Lock: parsed.Name, Key: name, Value: id, Revision: kv.ModRevision})
 			o.world.note(parsed.Name, "revision %d applies %s", kv.ModRevision, id)

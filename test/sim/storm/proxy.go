@@ -246,7 +246,8 @@ func (s stream) RecvMsg(m any) error {
 	return nil
 }
 
-// httpProxy is the same proxy for HTTP, where it repeats requests and loses answers.
+// httpProxy is the same proxy for HTTP, where it repeats requests and loses answers. It disturbs only those that name
+// a session: a late duplicate of a request for any other hold takes the lock for a TTL, so it is a fault.
 type httpProxy struct {
 	http.RoundTripper
 	client *clientHost
@@ -254,7 +255,11 @@ type httpProxy struct {
 
 func (p httpProxy) RoundTrip(req *http.Request) (resp *http.Response, err error) {
 	theWorld.aimAt(p.client)
-	err = p.client.relay(req.Context(), request{send: func(ctx context.Context, wanted bool) error {
+	pass := p.client.relay
+	if req.URL.Query().Has("session") && theWorld.noisy() {
+		pass = disturb
+	}
+	err = pass(req.Context(), request{send: func(ctx context.Context, wanted bool) error {
 		clone := req.Clone(ctx)
 		if req.GetBody != nil {
 			clone.Body, _ = req.GetBody() // of a string

@@ -94,6 +94,7 @@ type memberHost struct {
 
 type clientHost struct {
 	host
+	overHTTP     int             // percent
 	idle, exited <-chan struct{} // of the current life
 	proxy
 }
@@ -138,7 +139,7 @@ func newWorld(network *bubble.Network, opts options) *world {
 		w.members = append(w.members, &memberHost{host: w.newHost("m", i), client: address(100), peer: address(200), http: address(300)})
 	}
 	for i := range 2 + rand.IntN(4) {
-		w.clients = append(w.clients, &clientHost{host: w.newHost("c", i+1)})
+		w.clients = append(w.clients, &clientHost{host: w.newHost("c", i+1), overHTTP: pick(12, 12, 12, 100)})
 	}
 	w.chooseFaults()
 	theWorld = w
@@ -251,6 +252,7 @@ func (w *world) trafficConfig(life string) traffic.Config {
 	for _, m := range w.members {
 		apis = append(apis, "http://"+m.http)
 	}
+	rand.Shuffle(len(apis), func(i, j int) { apis[i], apis[j] = apis[j], apis[i] })
 	w.histories = append(w.histories, life+".history")
 	return traffic.Config{
 		Client:    life,
@@ -278,6 +280,12 @@ func (w *world) startClient(c *clientHost) {
 	c.lives++
 	cfg := w.trafficConfig(c.life())
 	cfg.Hasty = pick(0, 0, 300*time.Microsecond, 50*time.Millisecond)
+	cfg.Sim.Username = pick("", "user") // the cluster has no users, and without a password there is no login
+	cfg.Sim.OverHTTP = c.overHTTP
+	if c.overHTTP == 100 { // like a service in Python, it has many requests in its session
+		cfg.Workloads = slices.Repeat(cfg.Workloads, 2)
+		cfg.Sim.Updates = 0
+	}
 	idle := make(chan struct{})
 	cfg.Sim.Transport = httpProxy{&http.Transport{}, c}
 	cfg.Sim.Idle = func() {

@@ -1,0 +1,104 @@
+package main
+
+import (
+	"fmt"
+	"hash/fnv"
+	"math/rand/v2"
+	"strings"
+	"time"
+
+	"github.com/fencelock/fencelock/test/sim/patch"
+	"github.com/fencelock/fencelock/test/sim/probe"
+)
+
+// knobs returns the constants whose values a seed may choose. The product's own values suit thousands of
+// clients and days of work. With a few clients and a minute, they would keep a run off the paths behind them.
+//
+// No promise may depend on any of them: a seed that fails with a knob has found a bug.
+func knobs() []patch.Knob {
+	const ms = time.Millisecond
+	return []patch.Knob{
+		knob("entries in flight before grouping", "cluster/internal/groupcommit/groupcommit.go", "maxInFlight", 0, 0, 1),
+		knob("transactions in an entry", "cluster/internal/groupcommit/groupcommit.go", "maxTxns", 2, 3),
+		knob("pending writes before overload", "cluster/internal/overload/overload.go", "minPending", 0, 2),
+		knob("age of garbage", "cluster/internal/maintenance/sweep.go", "garbageAge", 100*ms, 2*time.Second),
+		knob("young garbage that is kept", "cluster/internal/maintenance/sweep.go", "youngGarbage", 0),
+		knob("pause between sweeps", "cluster/internal/maintenance/sweep.go", "sweepPause", 200*ms),
+		knob("removals in a commit", "cluster/internal/maintenance/sweep.go", "sweepBatch", 1),
+		knob("revocations in a batch", "cluster/internal/leases/revoke.go", "minBatch", 1),
+		knob("checkpoints in a batch", "cluster/internal/leases/checkpoint.go", "checkpointBatch", 1),
+		knob("lag of a checkpoint", "cluster/internal/leases/checkpoint.go", "maxLag", int64(1)),
+		knob("renewals that are set aside", "cluster/internal/leases/renew.go", "maxWaiting", 1),
+		knob("entries between snapshots", "cluster/embed.go", "snapshotEntries", uint64(50), 300),
+		knob("entries kept for slow members", "cluster/embed.go", "catchUpEntries", uint64(10)),
+
+		knob("lanes of a detached session", "client/detached_ticket.go", "lanes", int64(1), 2, 4),
+		knob("locks in a session", "client/retire.go", "retireThreshold", 1, 2),
+		knob("renewals in a batch", "client/internal/lease/renewer.go", "maxBatch", 1, 2),
+		knob("writes in a batch", "client/internal/journal/write.go", "maxBatch", 1, 2),
+		knob("wait for more writes", "client/internal/journal/journal.go", "linger", 20*ms),
+		knob("wait before another transaction", "client/internal/journal/commit.go", "stuckTime", 500*ms),
+		knob("writes under way", "client/internal/conn/overload.go", "maxWrites", int64(1), 2),
+		knob("wait before a duplicate", "client/internal/conn/hedge.go", "minHedgeDelay", 20*ms),
+		knob("length of a long queue", "client/internal/queue/wait.go", "longQueue", 0),
+		knob("claims in a read of the monitor", "client/internal/queue/monitor.go", "claimsPerRead", 1),
+		knob("first wait of UpdateAll", "client/update.go", "firstUpdateWait", 10*ms),
+		knob("records in the first page", "fencing/kv/scanner.go", "firstPage", 1, 2),
+
+		// A fence is removed only while its lock has no records.
+		knob("elements of the set", "test/chaos/traffic/workloads.go", "maxElements", 1, 1, 3),
+	}
+}
+
+// knob returns a knob whose variable has the type of its values.
+func knob[T ~int | ~int64 | ~uint64](name, file, constant string, values ...T) patch.Knob {
+	k := patch.Knob{Name: name, File: file, Constant: constant, Type: fmt.Sprintf("%T", values[0])}
+	for _, value := range values {
+		k.Values = append(k.Values, int64(value))
+	}
+	return k
+}
+
+// setting is the value that a seed has chosen for a knob.
+type setting struct {
+	knob  patch.Knob
+	value int64
+}
+
+// chooseKnobs returns the knobs that a seed turns. Every fourth seed turns none, and the others each knob
+// with a chance of two in three. A knob has random numbers of its own, so a new one does not change the others.
+func chooseKnobs(seed uint64) (chosen []setting) {
+	if seed%4 == 0 {
+		return nil
+	}
+	for _, k := range knobs() {
+		name := fnv.New64a()
+		fmt.Fprint(name, k.Name, seed)
+		if random := rand.New(rand.NewPCG(seed, name.Sum64())); random.IntN(3) > 0 {
+			chosen = append(chosen, setting{k, k.Values[random.IntN(len(k.Values))]})
+		}
+	}
+	return chosen
+}
+
+// environment returns the setting as package probe reads it.
+func (s setting) environment() string { return fmt.Sprint(probe.Variable(s.knob.Name), "=", s.value) }
+
+func (s setting) String() string {
+	var value any = s.value
+	if s.knob.Type == "time.Duration" {
+		value = time.Duration(s.value)
+	}
+	return fmt.Sprintf("%s (%s): %v", s.knob.Name, s.knob.Constant, value)
+}
+
+func describeKnobs(chosen []setting) string {
+	if len(chosen) == 0 {
+		return "all knobs have the product's values"
+	}
+	lines := []string{"knobs that do not have the product's values:"}
+	for _, s := range chosen {
+		lines = append(lines, s.String())
+	}
+	return strings.Join(lines, "\n  ")
+}

@@ -1,0 +1,155 @@
+package main
+
+import "github.com/fencelock/fencelock/test/sim/patch"
+
+// marks returns the mechanisms and rare branches that the seeds of the gate have to reach. A mark is a name,
+// a file, the beginning of one of its lines, and perhaps a condition; see [patch.Mark].
+//
+// If a mark is no longer reached, give the seeds a knob, traffic or a fault that leads there. Remove it only
+// with its mechanism.
+func marks() []patch.Mark {
+	var all []patch.Mark
+	var file string
+	in := func(name string) { file = name }
+	atIf := func(name, place, condition string) {
+		all = append(all, patch.Mark{Name: name, File: file, Place: place, If: condition})
+	}
+	at := func(name, place string) { atIf(name, place, "") }
+
+	// Members.
+	in("cluster/internal/groupcommit/groupcommit.go")
+	at("group commit: an entry has several transactions", "c.entries.Inc()")
+	at("group commit: a lock is in the entry already", "if _, taken := e.scopes[scope]; taken {")
+	at("group commit: an entry is refused, and split", "case isRefusal(e.err):")
+	at("group commit: a caller leaves its entry", "e.left++")
+	in("cluster/internal/overload/overload.go")
+	at("overload: a member refuses new work", "s.refused.Inc()")
+	in("cluster/internal/leases/revoke.go")
+	at("leases: expired ones are revoked", "r.revoked.Add(")
+	atIf("leases: revocations take several batches", "if took := r.revoke(batch)", "len(leases) > 0")
+	atIf(droppedRevocation, "case <-ctx.Done():", "r.server.Term() != term")
+	in("cluster/internal/leases/renew.go")
+	atIf(refusedRenewal, "if !wait.Sleep(ctx, node.RetryDelay)", "r.node.IsLeader()")
+	at("leases: a follower forwards a renewal", "case s.forwarded <- struct{}{}:")
+	at("leases: a renewal holds up its stream", "return s.renewals.confirmLeader(")
+	in("cluster/internal/leases/checkpoint.go")
+	at("leases: a checkpoint lowers the time left", "later = append(later,")
+	at("leases: a renewal raises a checkpoint", "p = c.propose(")
+	at("leases: a new leader continues a checkpoint", "d.ends = fromNow(seconds)")
+	in("cluster/internal/maintenance/sweep.go")
+	at("sweep: a semaphore's limit is garbage", "garbage = append(garbage,")
+	in("test/sim/storm/observer.go")
+	atIf("sweep: a fence is removed", "case parsed.Type == keys.FenceKey:", "deleted")
+	in("cluster/internal/node/levels.go")
+	atIf("raft: a member catches up from a snapshot", "if e.Level == zapcore.InfoLevel", `e.Message == "applied snapshot"`)
+
+	// Requests, and the journal.
+	in("client/internal/conn/hedge.go")
+	atIf("hedge: a duplicate is answered first", "slow := c.busy()", "silent && a.n > 0")
+	at("hedge: the client moves to another member", "c.move(generation, a.n)")
+	at("hedge: the oldest duplicate is replaced", "if due && len(open) == maxDuplicates {")
+	in("client/internal/conn/history.go")
+	atIf("history: a watch finds it compacted", "return nil, err", "r.CompactRevision != 0")
+	in("client/internal/journal/write.go")
+	at("journal: a batch is full", "b.full = true")
+	at("journal: a write waits for one on its lock", "b.locks[lock] = lockState{deferred: true}")
+	in("client/internal/journal/commit.go")
+	atIf("journal: writes share a transaction", "name := rand.Text()", "len(batch) > 1")
+	at("journal: a flat write is sent again in full", "batch[0][0].notFlat = true")
+	at("journal: the seal shows a lost outcome", "j.resolve(applied, found[1:])")
+	atIf("journal: a mark shows an Else branch", "g.complete(j.m, !not[j.mark(i)], nil)", "not[j.mark(i)]")
+	at("journal: the history shows a lost outcome", "j.resolve(applied, first[1:])")
+	at("journal: an outcome stays unknown", "w.fail(ErrUnknown)")
+	at("journal: a transaction is stuck", "w.stuck = true")
+	at("journal: a refused batch is split", "case len(batch) > 1:")
+	at("journal: it backs off from overload", "func (j *Journal) backOff() bool {")
+	at("journal: a deleted seal is replaced", "j.n++")
+	at("journal: a full store takes a delete without a seal", "var attempts atomic.Int64")
+	at("journal: a refused delete is retried", "retry := NewDelete(")
+
+	// Sessions and queues.
+	in("client/session.go")
+	atIf("session: it is lost at its deadline", "func (s *Session) ended(cause error) {", "errors.Is(cause, lease.ErrDeadline)")
+	atIf("session: its lease is found gone", "func (s *Session) ended(cause error) {", "errors.Is(cause, journal.ErrLeaseGone)")
+	in("client/retire.go")
+	at("session: a retired one is closed", "s.client.background(")
+	in("client/internal/lease/renewer.go")
+	atIf("session: renewals share a batch", "left := batch[0].Left()", "len(batch) > 1")
+	in("client/turnstile.go")
+	atIf("queue: goroutines share a turnstile", "t.users++", "t.users > 0")
+	in("client/session_ticket.go")
+	at("queue: a caller leaves before its claim is answered", "if t.put != nil {")
+	atIf("queue: LockAll waits", "if at.Ahead != nil {", "len(t.entries) > 1")
+	in("client/acquire.go")
+	at("queue: a claim without a lease is ahead", "case err == nil && at.Ahead != nil:")
+	in("client/internal/queue/wait.go")
+	at("queue: a waiter finds its claim gone", `return Position{}, fmt.Errorf("%v: %w", e.Queue, ErrClaimGone)`)
+	at("queue: a read meets a member that is behind", "case resp.Header.Revision < since:")
+	at("semaphore: a waiter watches the whole queue", "matters := map[string]bool{entries[0].Key: true}")
+	atIf("semaphore: a waiter watches single claims", "if len(entries) > 1", "len(w.Keys) > 1")
+	in("client/internal/conn/watch.go")
+	at("queue: the standby watch wakes a waiter", "case <-late:")
+	in("client/internal/queue/monitor.go")
+	at("monitor: a watch shows a holder its loss", "if last := resp.Events[len(resp.Events)-1]; last.Kv.ModRevision > int64(claim.Token) {")
+	in("client/pool.go")
+	at("pool: a waiter is first in line", "first = true")
+	in("client/break.go")
+	at("break: of a holder", "then = append(then, closeFence(")
+	at("break: of a waiter", "case ahead != nil:")
+
+	// Holds, and sessions over HTTP.
+	in("client/hold_ticket.go")
+	at("hold: a repeated request finds its claim", "t.record(earlier)")
+	in("client/hold_lease.go")
+	at("hold: it moves to another lease", "return next.TTL, true, nil")
+	in("client/detached_ticket.go")
+	atIf("detached: a lane is reused", "t.claim, t.alone = found, state.alone", "req.Number > lanes")
+	at("detached: a lane's key is taken", "case state.keyTaken:")
+	at("detached: a request is late or overtaken", "case state.used:")
+	at("detached: a cancellation overtakes its request", "if err == nil && !state.used {")
+	atIf("detached: a release finds its lane moved on", "return c.deleteClaim(", "state.claim.Token != 0")
+	at("detached: a try is made final", "final := t.claim")
+	at("detached: a try is withdrawn", "case errors.Is(failure, ErrLocked) && t.claim.Tentative:")
+	at("detached: a waiter's claim is gone", "case errors.Is(failure, queue.ErrClaimGone):")
+	at("detached: a request finds its session ended", "return requestState{}, errNoSession")
+	in("client/detached.go")
+	at("detached: a session is closed with claims", "for some := range slices.Chunk(deletes, deletesPerTxn) {")
+
+	// The store.
+	in("fencing/kv/fence.go")
+	at("fence: it refuses a stale token", "case highest >= token:")
+	at("fence: it refuses a waiter", "case head.CreateRevision < int64(token) && !kv.shared:")
+	in("fencing/kv/delegated.go")
+	at("sequencer: a duplicate has applied the write", "case revision > 0:")
+	at("sequencer: the history decides a write", "deleted, err := kv.config.Backend.DeletedAt(")
+	at("sequencer: a barrier follows an uncertain write", "case uncertain != nil:")
+	in("client/pending.go")
+	at("store: a read waits for a pending write", "for _, done := range writes {")
+	in("fencing/kv/update.go")
+	atIf("update: it commits without a lock", "return err == nil && !resp.Succeeded, err", "resp.Succeeded")
+	atIf("update: a commit without a lock conflicts", "return err == nil && !resp.Succeeded, err", "err == nil && !resp.Succeeded")
+	atIf("update: UpdateAll commits without locks", "return err == nil && !resp.Succeeded, err", "resp.Succeeded && len(locks) > 1")
+	in("client/update.go")
+	at("update: it falls back to the lock", "err = l.updateLocked(ctx, u)")
+	at("update: UpdateAll waits for one lock alone", `case locked.Holder.Lock != "":`)
+
+	// Jobs and partitions.
+	in("client/once.go")
+	at("once: a success is recorded", "run.Outcome = keys.Succeeded")
+	at("once: a tick is skipped without the lock", "return Run{Run: last, Skipped: true}, nil")
+	at("once: a tick is skipped under the lock", "case skip || repeated:")
+	atIf("once: a tick is tried again", "repeated := last.Token == token", "!skip && last.Token != token && last.Tick.Equal(job.Tick)")
+	at("once: the lock is lost before the result is recorded", "started.Outcome = keys.Interrupted")
+	atIf("once: the fence refuses a success", "started.Outcome = keys.Interrupted", "result == nil")
+	in("client/partition.go")
+	at("partition: it is handed over", "case !mine && stop[partition] != nil:")
+	in("client/election.go")
+	at("partition or Lead: it starts over after a loss", `c.log.Warn("interrupted, taking the lock again"`)
+	return all
+}
+
+// These marks are the subject of TestFormerLeader.
+const (
+	droppedRevocation = "leases: a former leader's revocation is dropped"
+	refusedRenewal    = "leases: an unconfirmed leader refuses a renewal"
+)
