@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"time"
 
@@ -21,6 +22,7 @@ func knobs() []patch.Knob {
 		knob("entries in flight before grouping", "cluster/internal/groupcommit/groupcommit.go", "maxInFlight", 0, 0, 1),
 		knob("transactions in an entry", "cluster/internal/groupcommit/groupcommit.go", "maxTxns", 2, 3),
 		knob("pending writes before overload", "cluster/internal/overload/overload.go", "minPending", 0, 2),
+		knob("delay before overload", "cluster/internal/overload/overload.go", "maxDelay", 50*ms),
 		knob("age of garbage", "cluster/internal/maintenance/sweep.go", "garbageAge", 100*ms, 2*time.Second),
 		knob("young garbage that is kept", "cluster/internal/maintenance/sweep.go", "youngGarbage", 0),
 		knob("pause between sweeps", "cluster/internal/maintenance/sweep.go", "sweepPause", 200*ms),
@@ -33,14 +35,14 @@ func knobs() []patch.Knob {
 		knob("entries kept for slow members", "cluster/embed.go", "catchUpEntries", uint64(10)),
 
 		knob("lanes of a detached session", "client/detached_ticket.go", "lanes", int64(1), 2, 4),
-		knob("locks in a session", "client/retire.go", "retireThreshold", 1, 2),
-		knob("renewals in a batch", "client/internal/lease/renewer.go", "maxBatch", 1, 2),
-		knob("writes in a batch", "client/internal/journal/write.go", "maxBatch", 1, 2),
+		knob("locks in a session", "client/retire.go", "retireThreshold", 1, 1, 2),
+		knob("renewals in a batch", "client/internal/lease/renewer.go", "maxBatch", 2),
+		knob("writes in a batch", "client/internal/journal/write.go", "maxBatch", 2, 3),
 		knob("wait for more writes", "client/internal/journal/journal.go", "linger", 20*ms),
 		knob("wait before another transaction", "client/internal/journal/commit.go", "stuckTime", 500*ms),
 		knob("writes under way", "client/internal/conn/overload.go", "maxWrites", int64(1), 2),
 		knob("wait before a duplicate", "client/internal/conn/hedge.go", "minHedgeDelay", 20*ms),
-		knob("length of a long queue", "client/internal/queue/wait.go", "longQueue", 0),
+		knob("length of a long queue", "client/internal/queue/wait.go", "longQueue", 1),
 		knob("claims in a read of the monitor", "client/internal/queue/monitor.go", "claimsPerRead", 1),
 		knob("first wait of UpdateAll", "client/update.go", "firstUpdateWait", 10*ms),
 		knob("records in the first page", "fencing/kv/scanner.go", "firstPage", 1, 2),
@@ -67,14 +69,15 @@ type setting struct {
 
 // chooseKnobs returns the knobs that a seed turns. Every fourth seed turns none, and the others each knob
 // with a chance of two in three. A knob has random numbers of its own, so a new one does not change the others.
-func chooseKnobs(seed uint64) (chosen []setting) {
-	if seed%4 == 0 {
+func chooseKnobs(t trial) (chosen []setting) {
+	all := slices.Contains(t.flags, "-knobs=all")
+	if t.seed%4 == 0 && !all || slices.Contains(t.flags, "-knobs=none") {
 		return nil
 	}
 	for _, k := range knobs() {
 		name := fnv.New64a()
-		fmt.Fprint(name, k.Name, seed)
-		if random := rand.New(rand.NewPCG(seed, name.Sum64())); random.IntN(3) > 0 {
+		fmt.Fprint(name, k.Name, t.seed)
+		if random := rand.New(rand.NewPCG(t.seed, name.Sum64())); random.IntN(3) > 0 || all {
 			chosen = append(chosen, setting{k, k.Values[random.IntN(len(k.Values))]})
 		}
 	}

@@ -66,25 +66,35 @@ func main() {
 	flag.Duration("for", 2*time.Minute, "virtual time under faults, for each seed")
 	flag.Duration("ttl", 0, "TTL of the sessions; default: the seed chooses")
 	flag.String("faults", "", "regular expression for the kinds of faults; default: the seed chooses half of all")
-	flag.String("workload", "", strings.Join(traffic.SimWorkloads(), ", ")+"; default: the seed chooses some")
-	flag.Bool("knobs", true, "let the seed choose other values for some constants of the product")
+	flag.String("workload", "", "some of "+strings.Join(traffic.SimWorkloads(), ",")+"; default: the seed chooses some")
+	flag.String("knobs", "", "all or none: which constants of the product get other values; default: the seed chooses")
+	flag.String("dense", "", "far more faults than any seed would choose, while locks are mostly taken or mostly free: taken or free")
 	flag.Parse()
 	flag.Visit(func(f *flag.Flag) {
-		if slices.Contains([]string{"for", "ttl", "faults", "workload", "knobs"}, f.Name) {
+		if slices.Contains([]string{"for", "ttl", "faults", "workload", "knobs", "dense"}, f.Name) {
 			opts.storm = append(opts.storm, "-"+f.Name+"="+f.Value.String())
 		}
 	})
 
-	if name := flag.Lookup("workload").Value.String(); name != "" && !slices.Contains(traffic.SimWorkloads(), name) {
-		fmt.Fprintf(os.Stderr, "sim: there is no workload %q: want one of %q\n", name, traffic.SimWorkloads())
-		os.Exit(2)
-	}
+	checkFlag("workload", traffic.SimWorkloads())
+	checkFlag("knobs", []string{"all", "none"})
+	checkFlag("dense", []string{"taken", "free"})
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	if err := simulate(ctx, opts); err != nil {
 		fmt.Fprintln(os.Stderr, "sim:", err)
 		os.Exit(1)
+	}
+}
+
+// checkFlag exits unless a flag is empty, or has only valid words between its commas.
+func checkFlag(name string, valid []string) {
+	for word := range strings.SplitSeq(flag.Lookup(name).Value.String(), ",") {
+		if word != "" && !slices.Contains(valid, word) {
+			fmt.Fprintf(os.Stderr, "sim: -%s: got %q, want one of %q\n", name, word, valid)
+			os.Exit(2)
+		}
 	}
 }
 

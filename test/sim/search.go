@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"iter"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -140,17 +139,4 @@ func (t *totals) checkReach() error {
 		return fmt.Errorf("no seed has reached these marks of test/sim/marks.go:\n  %s", strings.Join(missed, "\n  "))
 	}
 	return nil
-}
-
-// gate returns the fixed seeds that must keep all promises, and reach all marks.
-func gate() []trial {
-	return slices.Concat(trials(1, 24, "-for=1m"), formerLeader())
-}
-
-// formerLeader returns the seeds of the gate in which a leader wakes from a pause, and has a successor.
-func formerLeader() []trial {
-	return slices.Concat(
-		trials(1, 4, "-for=1m", "-faults=^pause$", "-ttl=3s", "-workload=office"),
-		trials(1, 4, "-for=1m", "-faults=with a pause", "-ttl=15s", "-workload=office"),
-	)
 }

@@ -10,7 +10,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"syscall"
 	"time"
 
@@ -82,10 +81,7 @@ func (s *simulator) run(ctx context.Context, t trial, out io.Writer) (verdict, e
 		"GOMAXPROCS=1",
 		"GRPC_GO_EXPERIMENTAL_HTTP_FRAMER_READ_BUFFER_POOLING=false", // or gRPC reads from the unused sockets
 	}
-	var chosen []setting
-	if !slices.Contains(t.flags, "-knobs=false") {
-		chosen = chooseKnobs(t.seed)
-	}
+	chosen := chooseKnobs(t)
 	for _, setting := range chosen {
 		cmd.Env = append(cmd.Env, setting.environment())
 	}

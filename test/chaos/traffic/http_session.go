@@ -20,6 +20,9 @@ const (
 	// firstTry is the percentage of waiters that begin with a try, as in JavaScript. The others wait at once, as in Python.
 	firstTry = 50
 
+	// closers is the percentage of a session's last claims that end with it, as when a program exits.
+	closers = 5
+
 	// closeTimeout is how long the cluster is told that a session has ended. After that, it is left to expire.
 	closeTimeout = 3 * time.Second
 )
@@ -88,13 +91,14 @@ func (s *httpSession) close() {
 // numbered is a request in a session, which may have a claim.
 type numbered struct {
 	*httpSession
-	path string
+	path   string
+	closes bool // if it is the last one, it closes the session instead of being cancelled
 }
 
-func (s *httpSession) newRequest(lock string) *numbered {
+func (s *httpSession) newRequest(t *task) *numbered {
 	s.number++
 	s.claims++
-	return &numbered{s, fmt.Sprintf("locks/%s?session=%s&request=%d", lock, s.id, s.number)}
+	return &numbered{s, fmt.Sprintf("locks/%s?session=%s&request=%d", t.lock, s.id, s.number), t.percent(closers)}
 }
 
 // acquire sends the request, which waits for some seconds, or is a try. It ends with the session.
@@ -118,6 +122,9 @@ func (n *numbered) forget() {
 
 // cancel cancels the request in the background, until that is answered or the session ends. The channel gets the result.
 func (n *numbered) cancel() <-chan error {
+	if n.closes && n.claims == 1 {
+		n.trust.end(errSessionClosed)
+	}
 	result := make(chan error, 1)
 	go func() {
 		defer n.forget()
@@ -140,7 +147,7 @@ func (t *task) takeInSession(ctx context.Context, try bool) (handle, error) {
 			if err != nil {
 				return nil, err
 			}
-			n = s.newRequest(t.lock)
+			n = s.newRequest(t)
 		}
 		resp, err := n.acquire(ctx, seconds)
 		switch {

@@ -212,12 +212,14 @@ func (w *world) partition(v victim, d time.Duration, f *history.Fault) bool {
 	return w.onLinks(w.network.Cut, func(l bubble.Link, _ bubble.Host) bool { return minority[l.From] != minority[l.To] })(v, d, f)
 }
 
-// partitionAndPause pauses a member at the beginning of a partition. If it is the leader, it wakes
-// among clients that have no other member to ask, and has not heard of its successor.
+// partitionAndPause pauses the leader at the beginning of a partition. It wakes among clients that have no other
+// member to ask, and has not heard of its successor. A second one at the same time would leave no majority.
 func (w *world) partitionAndPause(v victim, _ time.Duration, f *history.Fault) bool {
-	if v.member == nil {
+	if v.member != w.leader() || w.partitioned {
 		return false
 	}
+	w.partitioned = true
+	defer func() { w.partitioned = false }()
 	v.member.process.Pause()
 	time.AfterFunc(w.ttl/4+upTo(w.ttl/2), v.member.process.Resume)
 	return w.partition(v, 2*w.ttl, f)

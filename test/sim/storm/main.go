@@ -38,6 +38,7 @@ type options struct {
 	faults   string
 	workload string
 	ttl      time.Duration
+	dense    string
 	logs     bool
 }
 
@@ -52,7 +53,8 @@ func main() {
 	flag.StringVar(&opts.workload, "workload", "", "")
 	flag.DurationVar(&opts.ttl, "ttl", 0, "")
 	flag.BoolVar(&opts.logs, "logs", false, "")
-	flag.Bool("knobs", true, "") // their values are in the environment
+	flag.StringVar(&opts.dense, "dense", "", "")
+	flag.String("knobs", "", "") // their values are in the environment
 	flag.Parse()
 
 	wal.SegmentSizeBytes = 1 << 20 // instead of 64 MB, which would be copied at each kill

@@ -62,16 +62,17 @@ type world struct {
 	working context.Context // ends when the clients are to stop working
 	closing chan struct{}   // closed when they are to close
 
-	storming  bool
-	round     int // of overlapping faults
-	active    int // faults
-	struck    []history.Fault
-	applied   int64 // see revision
-	store     history.Store
-	notes     []record.Line // what else the timeline shows
-	histories []string
-	end       history.Facts
-	aborted   string
+	storming    bool
+	partitioned bool // by partitionAndPause
+	round       int  // of overlapping faults
+	active      int  // faults
+	struck      []history.Fault
+	applied     int64 // see revision
+	store       history.Store
+	notes       []record.Line // what else the timeline shows
+	histories   []string
+	end         history.Facts
+	aborted     string
 }
 
 // host is a machine with one process.
@@ -94,7 +95,7 @@ type memberHost struct {
 
 type clientHost struct {
 	host
-	overHTTP     int             // percent
+	onlyHTTP     bool            // where its workloads allow
 	idle, exited <-chan struct{} // of the current life
 	proxy
 }
@@ -126,20 +127,32 @@ func newWorld(network *bubble.Network, opts options) *world {
 		limitSet: oneIn(2),
 		closing:  make(chan struct{}),
 	}
+	clients, service := 2+rand.IntN(4), oneIn(2) // service: the first client uses only the HTTP API
+	if w.dense != "" {
+		clients, service, w.limitSet = 4, true, false
+		w.together, w.lull, w.aim = 2, 2*time.Second, 30
+		w.think, w.pause = 200*time.Millisecond, time.Second
+		if w.dense == "free" {
+			w.think, w.pause = 40*time.Millisecond, 5*time.Second
+		}
+	}
 	w.ttl = cmp.Or(w.ttl, pick[time.Duration](2, 3, 5, 15)*time.Second)
 	for range 2 + rand.IntN(3) {
-		w.workloads = append(w.workloads, cmp.Or(w.workload, pick(append(traffic.SimWorkloads(), "counter", "counter")...)))
+		w.workloads = append(w.workloads, pick(append(traffic.SimWorkloads(), "counter", "counter")...))
 	}
-	if w.workload == "" && oneIn(4) { // the two that are taken together
+	if oneIn(4) { // the two that are taken together
 		w.workloads[0], w.workloads[1] = "counter", "set"
+	}
+	if w.workload != "" {
+		w.workloads = strings.Split(w.workload, ",")
 	}
 	slices.Sort(w.workloads)
 	for i := 1; i <= 3; i++ {
 		address := func(base int) string { return fmt.Sprint("127.0.0.1:", base+i) }
 		w.members = append(w.members, &memberHost{host: w.newHost("m", i), client: address(100), peer: address(200), http: address(300)})
 	}
-	for i := range 2 + rand.IntN(4) {
-		w.clients = append(w.clients, &clientHost{host: w.newHost("c", i+1), overHTTP: pick(12, 12, 12, 100)})
+	for i := range clients {
+		w.clients = append(w.clients, &clientHost{host: w.newHost("c", i+1), onlyHTTP: service && i == 0})
 	}
 	w.chooseFaults()
 	theWorld = w
@@ -281,10 +294,10 @@ func (w *world) startClient(c *clientHost) {
 	cfg := w.trafficConfig(c.life())
 	cfg.Hasty = pick(0, 0, 300*time.Microsecond, 50*time.Millisecond)
 	cfg.Sim.Username = pick("", "user") // the cluster has no users, and without a password there is no login
-	cfg.Sim.OverHTTP = c.overHTTP
-	if c.overHTTP == 100 { // like a service in Python, it has many requests in its session
+	cfg.Sim.OverHTTP = 12
+	if c.onlyHTTP { // like a service in Python, it has many requests in its session
 		cfg.Workloads = slices.Repeat(cfg.Workloads, 2)
-		cfg.Sim.Updates = 0
+		cfg.Sim.OverHTTP, cfg.Sim.Updates = 100, 0
 	}
 	idle := make(chan struct{})
 	cfg.Sim.Transport = httpProxy{&http.Transport{}, c}
