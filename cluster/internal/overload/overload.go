@@ -151,20 +151,22 @@ func (w *work) add(txn *pb.TxnRequest) {
 		case *pb.RequestOp_RequestDeleteRange:
 			w.holds = true
 		case *pb.RequestOp_RequestPut:
-			w.addPut(op.RequestPut.Key, txn.Compare)
+			w.addPut(op.RequestPut, txn.Compare)
 		}
 	}
 }
 
-func (w *work) addPut(key []byte, compares []*pb.Compare) {
+// addPut considers all that a key may mean. The claims of a lock named "kv/a" look like records in another
+// namespace, but records have no lease.
+func (w *work) addPut(put *pb.PutRequest, compares []*pb.Compare) {
 	exists := slices.ContainsFunc(compares, func(c *pb.Compare) bool {
-		return bytes.Equal(c.Key, key) && c.Result == pb.Compare_EQUAL && max(c.GetModRevision(), c.GetCreateRevision()) > 0
+		return bytes.Equal(c.Key, put.Key) && c.Result == pb.Compare_EQUAL && max(c.GetModRevision(), c.GetCreateRevision()) > 0
 	})
-	for parsed := range keys.ParseAny(string(key)) {
+	for parsed := range keys.ParseAny(string(put.Key)) {
 		isClaim := parsed.Type == keys.ClaimKey || parsed.Type == keys.PermitKey
 		if isClaim && !exists {
 			w.claims = true
-		} else if isClaim || parsed.Type == keys.RecordKey {
+		} else if isClaim || parsed.Type == keys.RecordKey && put.Lease == 0 {
 			w.holds = true
 		}
 	}
