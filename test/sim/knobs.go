@@ -21,7 +21,7 @@ func knobs() []patch.Knob {
 	return []patch.Knob{
 		knob("entries in flight before grouping", "cluster/internal/groupcommit/groupcommit.go", "maxInFlight", 0, 0, 1),
 		knob("transactions in an entry", "cluster/internal/groupcommit/groupcommit.go", "maxTxns", 2, 3),
-		knob("pending writes before overload", "cluster/internal/overload/overload.go", "minPending", 0, 2),
+		knob("pending writes before overload", "cluster/internal/overload/overload.go", "minPending", 0, 0, 2),
 		knob("delay before overload", "cluster/internal/overload/overload.go", "maxDelay", 50*ms),
 		knob("age of garbage", "cluster/internal/maintenance/sweep.go", "garbageAge", 100*ms, 2*time.Second),
 		knob("young garbage that is kept", "cluster/internal/maintenance/sweep.go", "youngGarbage", 0),
@@ -42,13 +42,15 @@ func knobs() []patch.Knob {
 		knob("wait before another transaction", "client/internal/journal/commit.go", "stuckTime", 500*ms),
 		knob("writes under way", "client/internal/conn/overload.go", "maxWrites", int64(1), 2),
 		knob("wait before a duplicate", "client/internal/conn/hedge.go", "minHedgeDelay", 20*ms),
+		knob("duplicates under way", "client/internal/conn/hedge.go", "maxDuplicates", 2),
 		knob("length of a long queue", "client/internal/queue/wait.go", "longQueue", 1),
 		knob("claims in a read of the monitor", "client/internal/queue/monitor.go", "claimsPerRead", 1),
 		knob("first wait of UpdateAll", "client/update.go", "firstUpdateWait", 10*ms),
 		knob("records in the first page", "fencing/kv/scanner.go", "firstPage", 1, 2),
 
-		// A fence is removed only while its lock has no records.
+		// These belong to the traffic. A fence is removed only while its lock has no records.
 		knob("elements of the set", "test/chaos/traffic/workloads.go", "maxElements", 1, 1, 3),
+		knob("time between the ticks of the job", "test/chaos/traffic/managed.go", "tickEvery", 300*ms),
 	}
 }
 

@@ -123,7 +123,7 @@ func (w *world) putForeignClaim(v victim, d time.Duration, f *history.Fault) boo
 	}
 	queue := w.observer.space.Queue(beside.Lock)
 	key := pick(queue+"foreign", keys.ClaimIn(queue, int64(beside.lease), 0), keys.ClaimIn(queue, int64(beside.lease), 1))
-	lease := pick(beside.lease, beside.lease, clientv3.NoLease)
+	lease := pick(beside.lease, clientv3.NoLease)
 	f.Victims, f.Detail, f.Cost.Sessions = nil, key, false
 	etcd := w.observer.Etcd()
 	attempt(func(ctx context.Context) error {
