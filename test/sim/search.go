@@ -102,6 +102,19 @@ func (t *totals) add(v verdict) {
 	}
 }
 
+// merge adds the runs of another search.
+func (t *totals) merge(other *totals) {
+	t.seeds += other.seeds
+	t.failed += other.failed
+	t.operations += other.operations
+	t.faults += other.faults
+	t.stormy += other.stormy
+	t.cost += other.cost
+	for mark, r := range other.reached {
+		t.reached[mark] = reach{t.reached[mark].times + r.times, t.reached[mark].seeds + r.seeds}
+	}
+}
+
 // String returns the table of what was reached, and a summary.
 func (t *totals) String() string {
 	var table strings.Builder

@@ -15,11 +15,13 @@ import (
 	"github.com/fencelock/fencelock/test/skip"
 )
 
-// shared is the simulator of all tests, which the first one builds.
+// shared has what is too expensive for each test to make for itself.
 var shared struct {
 	once      sync.Once
 	simulator *simulator
 	err       error
+
+	formerLeader *totals
 }
 
 func TestMain(m *testing.M) {
@@ -49,15 +51,24 @@ func runTrials(t *testing.T, all []trial) *totals {
 	return sum
 }
 
+func runFormerLeader(t *testing.T) *totals {
+	t.Helper()
+	if shared.formerLeader == nil {
+		shared.formerLeader = runTrials(t, formerLeader())
+	}
+	return shared.formerLeader
+}
+
 func TestGate(t *testing.T) {
-	sum := runTrials(t, gate())
+	sum := runTrials(t, general())
+	sum.merge(runFormerLeader(t))
 	t.Logf("\n%v", sum)
 	require.NoError(t, sum.checkReach())
 }
 
 // A leader that wakes from a pause neither ends nor renews leases behind its successor's back.
 func TestFormerLeader(t *testing.T) {
-	sum := runTrials(t, formerLeader())
+	sum := runFormerLeader(t)
 	for _, mark := range []string{droppedRevocation, refusedRenewal} {
 		if sum.reached[mark].times == 0 && os.Getenv("MUTANT_OVERLAY") == "" { // only a broken promise kills a mutant
 			t.Errorf("%s: got it in no seed, want at least one", mark)
@@ -65,19 +76,19 @@ func TestFormerLeader(t *testing.T) {
 	}
 }
 
-// A seed without faults and without a job does not get past the check of the gate.
-func TestUnreachedMarks(t *testing.T) {
-	err := runTrials(t, trials(1, 1, "-for=5s", "-faults=^compaction$", "-workload=counter")).checkReach()
-	const missed = "once: a success is recorded"
-	if err == nil || !strings.Contains(err.Error(), missed) {
-		t.Errorf("got %v, want an error that names %q", err, missed)
+// A seed without a job does not pass the gate, and the error names only what it has missed.
+func TestMissedMarks(t *testing.T) {
+	const missed, reached = "once: a success is recorded", "leases: a follower forwards a renewal"
+	err := runTrials(t, trials(1, 1, "-for=10s", "-dense=taken", "-faults=compaction", "-workload=office", "-ttl=2s")).checkReach()
+	if err == nil || !strings.Contains(err.Error(), missed) || strings.Contains(err.Error(), reached) {
+		t.Errorf("got %v, want an error that names %q and not %q", err, missed, reached)
 	}
 }
 
 func TestSeedsRepeat(t *testing.T) {
 	s := sharedSimulator(t)
 	digests := map[string]bool{}
-	for _, quiet := range trials(1, 2, "-for=30s") {
+	for _, quiet := range trials(1, 2, "-for=20s", "-dense=free", "-knobs=all") {
 		first, err := s.run(t.Context(), quiet, nil)
 		require.NoError(t, err)
 		second, err := s.run(t.Context(), trial{quiet.seed, append(quiet.flags, "-logs")}, nil)

@@ -109,7 +109,7 @@ func (m Mark) insert(text string, mutated bool) (string, error) {
 	if mutated && m.If != "" {
 		return "", errors.New("its condition may not compile")
 	}
-	const earlierMarks = `(?:if .*? \{ simprobe\.Count\(".*?"\) \}; )*`
+	const earlierMarks = `(?:if .*? \{ simprobe\.Count\(".*?"\) \};)*`
 	found := regexp.MustCompile(`(?m)^\t*`+earlierMarks+`(`+regexp.QuoteMeta(m.Place)+`)`).FindAllStringSubmatchIndex(text, -1)
 	if len(found) != 1 {
 		return "", fmt.Errorf("%d lines begin with `%s`, want 1", len(found), m.Place)
@@ -118,7 +118,7 @@ func (m Mark) insert(text string, mutated bool) (string, error) {
 	if strings.HasSuffix(m.Place, "{") || strings.HasSuffix(m.Place, ":") {
 		at = found[0][3]
 	}
-	text = text[:at] + fmt.Sprintf("if %s { simprobe.Count(%q) }; ", cmp.Or(m.If, "true"), m.Name) + text[at:]
+	text = text[:at] + fmt.Sprintf("if %s { simprobe.Count(%q) };", cmp.Or(m.If, "true"), m.Name) + text[at:]
 	if _, err := parse(text); err != nil {
 		return "", fmt.Errorf("no statement fits at `%s`: %w", m.Place, err)
 	}

@@ -130,7 +130,7 @@ func newWorld(network *bubble.Network, opts options) *world {
 	clients, service := 2+rand.IntN(4), oneIn(2) // service: the first client uses only the HTTP API
 	if w.dense != "" {
 		clients, service, w.limitSet = 4, true, false
-		w.together, w.lull, w.aim = 2, 2*time.Second, 30
+		w.together, w.lull, w.aim, w.noise = 2, 2*time.Second, 30, 12
 		w.think, w.pause = 200*time.Millisecond, time.Second
 		if w.dense == "free" {
 			w.think, w.pause = 40*time.Millisecond, 5*time.Second
