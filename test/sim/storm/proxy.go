@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"slices"
 	"strings"
@@ -39,7 +40,14 @@ type proxy struct {
 	// Until then, writes are held back and renewals get no answer, while reads pass.
 	heldUntil     history.Time
 	refusesRevoke bool // in that time
+
+	// Until then, the client holds back its duplicates for seconds, because a member was overloaded. A request
+	// without an answer would cost it more than a moment, so none is disturbed.
+	holdsBackUntil history.Time
 }
+
+// holdingBack is how long a client remembers an overload, on the slowest clock.
+const holdingBack = 10500 * time.Millisecond
 
 // request is a call on its way through a proxy.
 type request struct {
@@ -172,10 +180,13 @@ func intercept(ctx context.Context, method string, req, reply any, conn *grpc.Cl
 	sent := history.Now()
 	w.aimAt(c)
 	var err error
-	if w.noisy() && c.heldUntil < sent {
+	if w.noisy() && max(c.heldUntil, c.holdsBackUntil) < sent {
 		err = disturb(ctx, r)
 	} else {
 		err = c.relay(ctx, r)
+	}
+	if errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
+		c.holdsBackUntil = history.Now().Add(holdingBack)
 	}
 	if w.aimAt(c) && oneIn(2) {
 		return errReset
