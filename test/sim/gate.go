@@ -19,11 +19,11 @@ func general() (all []trial) {
 		{"^pause$|cut off|break", "counter,partitions,job", "2s"},
 		{"full store|break|lost answers", "bank,set,permits", "5s"},
 		{"deleted seals|compaction|revocation|lost answers|refused writes", "accounts,list", "3s"},
-		{"foreign claim|revocation|duplicates", "counter,set,job", "5s"},
+		{"foreign claim|revocation", "counter,set,job", "5s"},
 		{"held writes|refused writes|lost answers|break|^pause$", "set,set", "2s"},
 		{"delay", "accounts,counter,permits", "5s"},
 		{"kill|restart|cut from|break", "office,partitions,job", "5s"},
-		{"break", "job,job", "3s"},
+		{"break|foreign claim", "job,job", "3s"},
 	}
 	for _, locks := range []string{"taken", "free"} {
 		for _, aim := range aims {

@@ -103,6 +103,7 @@ func marks() []patch.Mark {
 	at("hold: it moves to another lease", "return next.TTL, true, nil")
 	in("client/detached_ticket.go")
 	atIf("detached: a lane is reused", "t.claim, t.alone = found, state.alone", "req.Number > lanes")
+	atIf("detached: a request is for a permit", "t.claim, t.alone = found, state.alone", "q.Mode == keys.Permit")
 	at("detached: a lane's key is taken", "case state.keyTaken:")
 	at("detached: a request is late or overtaken", "case state.used:")
 	at("detached: a cancellation overtakes its request", "if err == nil && !state.used {")

@@ -42,6 +42,7 @@ func describe(o history.Op) string {
 	add(o.Key != "", "%s", o.Key)
 	add(o.Kind == history.Delete, "%s", o.Value)
 	add(o.Mode != "", "(%s)", o.Mode)
+	add(o.HTTP, "over HTTP")
 	add(o.Try, "try")
 	add(o.Tick != 0, "tick %d", o.Tick)
 	add(o.AtMostOnce, "at most once")

@@ -101,7 +101,7 @@ func trustEnds(r *run, result *Result) {
 	}
 	for i := range r.Ops {
 		o := &r.Ops[i]
-		if o.Deadline == 0 || o.Mode == history.HTTP {
+		if o.Deadline == 0 || o.HTTP {
 			continue
 		}
 		result.Counted++
@@ -188,7 +188,7 @@ func holdersOnly(r *run, result *Result) {
 			if acknowledged(o) && !t.holds(o.Before, o.Revision) {
 				result.violate(o.Return, l.name, "%s was admitted, but claim %d had ended at revision %d", o.Name(), t.Token, t.Ended)
 			}
-			if o.Reason != history.NotHeld || o.Mode == history.HTTP || shared(o) {
+			if o.Reason != history.NotHeld || o.HTTP || shared(o) {
 				continue
 			}
 			for _, next := range tenures {
@@ -238,7 +238,7 @@ func endings(r *run, result *Result) {
 				result.violate(end.Call, l.name, "claim %d ended at revision %d, before the deadline of %s", t.Token, t.Ended, grant.Name())
 			}
 			unaware := &op{Event: grant.Event, Call: max(t.Until, grant.Return), Return: end.Call}
-			if late := end.Call.Sub(unaware.Call); late > breakNoticed && grant.Mode != history.HTTP && !r.hindered(unaware) {
+			if late := end.Call.Sub(unaware.Call); late > breakNoticed && !grant.HTTP && !r.hindered(unaware) {
 				result.violate(end.Call, l.name, "%s still trusted claim %d %s after it had ended", grant.Name(), t.Token, seconds(late))
 			}
 		}
@@ -324,7 +324,7 @@ func tries(r *run, result *Result) {
 	for _, l := range r.locks {
 		released := map[int64]*op{} // by token
 		for _, grant := range l.grants {
-			if grant.Mode != history.HTTP && grant.Claim != 0 {
+			if !grant.HTTP && grant.Claim != 0 {
 				released[grant.Claim] = l.given[holdOf(grant)]
 			}
 		}

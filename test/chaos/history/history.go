@@ -103,7 +103,6 @@ const (
 	Shared    = "shared"    // LockShared: reads only
 	All       = "all"       // LockAll: one token for several locks
 	Permit    = "permit"    // one of the Permits of a semaphore, which guards no data
-	HTTP      = "http"      // a hold, taken and used through the HTTP API
 	Update    = "update"    // Update: no Acquire and no token; Hold names the goroutine
 )
 
@@ -121,7 +120,8 @@ type Event struct {
 	Lock string `json:"lock,omitempty"` // the guard: <target>/<workload>/<n>
 	Hold int    `json:"hold,omitempty"` // the ID of the Acquire that it belongs to
 	Mode string `json:"mode,omitempty"`
-	Try  bool   `json:"try,omitempty"` // for an Acquire: it must not wait
+	Try  bool   `json:"try,omitempty"`  // for an Acquire: it must not wait
+	HTTP bool   `json:"http,omitempty"` // the lock is taken and used through the HTTP API
 
 	// Claim is the create revision of the claim: like Token, but known for shared holders, too.
 	// For an Acquire that finds the lock taken, it is the holder's.

@@ -30,6 +30,7 @@ type hold struct {
 	*task
 	handle    handle
 	mode      string
+	http      bool
 	token     int64 // 0: shared
 	claim     int64 // the token, or that of a shared claim; 0: a permit
 	parts     []*part
@@ -52,7 +53,7 @@ type part struct {
 }
 
 func (t *task) newHold(h handle, mode string, calls []history.Event) *hold {
-	now := &hold{task: t, handle: h, mode: mode, deadline: deadlineOf(h)}
+	now := &hold{task: t, handle: h, mode: mode, http: calls[0].HTTP, deadline: deadlineOf(h)}
 	for _, call := range calls {
 		p := &part{hold: now, lock: call.Lock, id: call.ID}
 		switch l := h.(type) {
@@ -65,11 +66,16 @@ func (t *task) newHold(h handle, mode string, calls []history.Event) *hold {
 		case lockHandle:
 			p.seq.Lock = p.lock
 		case *httpHold:
-			p.seq = l.seq
+			if mode == history.Bare {
+				p.seq = l.id.Sequencer
+			}
 		}
 		now.token, now.claim = int64(p.seq.Token), int64(p.seq.Token)
 		if l, ok := h.(*client.SharedLock); ok {
 			now.claim = int64(l.Token())
+		}
+		if l, ok := h.(*httpHold); ok && mode == history.Shared {
+			now.claim = int64(l.id.Token)
 		}
 		p.store, p.unopened = p.open()
 		now.parts = append(now.parts, p)
@@ -105,9 +111,15 @@ func (p *part) open() (store, error) {
 	return p.targets[target].open(p.seq)
 }
 
+// own returns an event as one of this part.
+func (p *part) own(e history.Event) history.Event {
+	e.Lock, e.Hold, e.Mode, e.Token, e.HTTP = p.lock, p.id, p.mode, p.token, p.http
+	return e
+}
+
 // call records the call of an operation.
 func (p *part) call(e history.Event) history.Event {
-	e.Lock, e.Hold, e.Mode, e.Token = p.lock, p.id, p.mode, p.token
+	e = p.own(e)
 	if p.cfg.Sim != nil && p.handle != nil {
 		e.Deadline = deadlineOf(p.handle)
 	}
@@ -168,8 +180,7 @@ func (p *part) mayOpenAnother() bool {
 func (h *hold) release() {
 	var calls []history.Event
 	for _, p := range h.parts {
-		e := history.Event{Kind: history.Release, Lock: p.lock, Hold: p.id, Mode: p.mode, Token: p.token, Deadline: deadlineOf(h.handle)}
-		calls = append(calls, h.log.Call(e))
+		calls = append(calls, h.log.Call(p.own(history.Event{Kind: history.Release, Deadline: deadlineOf(h.handle)})))
 	}
 	var err error
 	if l, ok := h.handle.(interface{ Release() }); ok && h.cfg.Sim != nil && h.percent(unawaitedRelease) {
@@ -210,7 +221,7 @@ func (h *hold) follow() {
 			return
 		}
 		for _, p := range h.parts {
-			e := h.log.Call(history.Event{Kind: history.Lost, Lock: p.lock, Hold: p.id, Mode: p.mode, Token: p.token, Deadline: h.deadline, Starved: starved})
+			e := h.log.Call(p.own(history.Event{Kind: history.Lost, Deadline: h.deadline, Starved: starved}))
 			e.Outcome, e.Reason = history.OK, cause.Error()
 			h.log.Return(e)
 		}

@@ -30,7 +30,7 @@ const (
 
 type request struct {
 	method, path string
-	seq          fencing.Sequencer
+	holder       client.HoldID
 	revision     string
 	body         string
 	wait         time.Duration // how long the server may keep it
@@ -107,8 +107,8 @@ func (p *process) sendOnce(ctx context.Context, api int, r request) (response, e
 	if err != nil {
 		return response{}, err
 	}
-	if r.seq.Token != 0 {
-		req.Header.Set("Fencing-Token", r.seq.String())
+	if r.holder.Token != 0 {
+		req.Header.Set("Fencing-Token", r.holder.String())
 	}
 	if r.revision != "" {
 		req.Header.Set("Fence-Revision", r.revision)
@@ -171,7 +171,7 @@ func (t *httpTrust) keep(renew func(context.Context) error) {
 // It is both a handle and a store.
 type httpHold struct {
 	*task
-	seq     fencing.Sequencer
+	id      client.HoldID
 	trust   *httpTrust
 	session *httpTrust // nil if the hold has a lease of its own
 
@@ -184,7 +184,7 @@ type httpHold struct {
 
 // send sends a request with the hold's sequencer.
 func (h *httpHold) send(ctx context.Context, r request) (response, error) {
-	r.seq = h.seq
+	r.holder = h.id
 	return h.process.send(ctx, r)
 }
 
@@ -200,7 +200,7 @@ func (t *task) takeOverHTTP(ctx context.Context) (handle, error) {
 		resp, err = h.send(ctx, acquire)
 	}
 	if err = cmp.Or(err, resp.want(http.StatusOK)); err == nil {
-		h.seq, err = fencing.ParseSequencer(resp.header.Get("Fencing-Token"))
+		h.id, err = client.ParseHoldID(resp.header.Get("Fencing-Token"))
 	}
 
 	// The request may have waited, so only a renewal says how long the hold lasts.

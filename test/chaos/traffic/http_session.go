@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/test/chaos/history"
 )
 
 // This file sends what the Python and JavaScript clients send. All tasks of a process share one session, and
@@ -95,10 +95,17 @@ type numbered struct {
 	closes bool // if it is the last one, it closes the session instead of being cancelled
 }
 
-func (s *httpSession) newRequest(t *task) *numbered {
+func (s *httpSession) newRequest(t *task, mode string) *numbered {
 	s.number++
 	s.claims++
-	return &numbered{s, fmt.Sprintf("locks/%s?session=%s&request=%d", t.lock, s.id, s.number), t.percent(closers)}
+	path := fmt.Sprintf("locks/%s?session=%s&request=%d", t.lock, s.id, s.number)
+	switch mode {
+	case history.Shared:
+		path += "&shared=true"
+	case history.Permit:
+		path += fmt.Sprint("&limit=", t.limit())
+	}
+	return &numbered{httpSession: s, path: path, closes: t.percent(closers)}
 }
 
 // acquire sends the request, which waits for some seconds, or is a try. It ends with the session.
@@ -135,7 +142,7 @@ func (n *numbered) cancel() <-chan error {
 }
 
 // takeInSession takes the task's lock in the session of its process, in as many requests and sessions as that takes.
-func (t *task) takeInSession(ctx context.Context, try bool) (handle, error) {
+func (t *task) takeInSession(ctx context.Context, mode string, try bool) (handle, error) {
 	seconds := 1
 	if try || t.percent(firstTry) {
 		seconds = 0
@@ -147,7 +154,7 @@ func (t *task) takeInSession(ctx context.Context, try bool) (handle, error) {
 			if err != nil {
 				return nil, err
 			}
-			n = s.newRequest(t)
+			n = s.newRequest(t, mode)
 		}
 		resp, err := n.acquire(ctx, seconds)
 		switch {
@@ -174,12 +181,12 @@ func (t *task) takeInSession(ctx context.Context, try bool) (handle, error) {
 // holdInSession returns the hold of a request that was granted. The renewals of a session do not show a break,
 // so the hold is verified as often as those are sent, and once more before it is released.
 func (t *task) holdInSession(n *numbered, granted response) (handle, error) {
-	seq, err := fencing.ParseSequencer(granted.header.Get("Fencing-Token"))
+	id, err := client.ParseHoldID(granted.header.Get("Fencing-Token"))
 	if err != nil {
 		n.cancel()
 		return nil, err
 	}
-	h := &httpHold{task: t, seq: seq, trust: t.newTrust(n.trust.ctx, time.Now()), session: n.trust}
+	h := &httpHold{task: t, id: id, trust: t.newTrust(n.trust.ctx, time.Now()), session: n.trust}
 	verify := func(ctx context.Context) error {
 		resp, err := h.send(ctx, request{method: http.MethodGet, path: "verify/" + h.lock})
 		return cmp.Or(err, resp.stillHolds(http.StatusNoContent))

@@ -52,18 +52,20 @@ const (
 	longPermit       = 15 // of the permits are kept while several others come and go
 	probing          = 10 // of the acquisitions follow a probe
 	leading          = 30 // of the campaigns for the office are left to Lead
+	ownLease         = 25 // of the locks that are taken over HTTP belong to no session
+	sharedOverHTTP   = 15 // of the others are shared
 )
 
 // chooseOther sometimes picks a way that only the simulator uses.
 func (t *task) chooseOther() (w way, ok bool) {
 	w = t.waiting(longWait)
 	switch n, workload := t.rand.IntN(100), history.Workload(t.lock); {
+	case workload != "bank" && t.percent(t.cfg.Sim.OverHTTP): // the HTTP API has no transactions
+		w = t.chooseHTTP()
 	case workload == permits && n < 15:
 		w = t.permit(longWait, (*client.Semaphore).TryAcquire)
 		w.try = true
 	case workload == permits:
-	case workload != "bank" && t.percent(t.cfg.Sim.OverHTTP): // the HTTP API has no transactions
-		w = t.chooseHTTP()
 	case workload == office:
 		w.take = func(ctx context.Context) (handle, error) { return t.client.Campaign(ctx, t.lock, []byte(t.cfg.Client)) }
 	case n < 7:
@@ -91,16 +93,23 @@ func (t *task) chooseOther() (w way, ok bool) {
 
 // chooseHTTP picks a way to take a lock through the HTTP API, which is usually a request in the session of the process.
 func (t *task) chooseHTTP() way {
-	w := way{names: []string{t.lock}, mode: history.HTTP, wait: longWait}
-	w.take = func(ctx context.Context) (handle, error) { return t.takeInSession(ctx, w.try) }
+	w := way{names: []string{t.lock}, mode: history.Bare, http: true, wait: longWait}
+	switch workload := history.Workload(t.lock); {
+	case workload == permits:
+		w.mode = history.Permit
+	case t.percent(ownLease):
+		w.take = t.takeOverHTTP
+		return w
+	case workload != office && t.percent(sharedOverHTTP):
+		w.mode = history.Shared
+	}
+	w.take = func(ctx context.Context) (handle, error) { return t.takeInSession(ctx, w.mode, w.try) }
 	switch n := t.rand.IntN(100); {
 	case n < 25:
-		w.take = t.takeOverHTTP
-	case n < 45:
 		w.try = true
-	case n < 55:
+	case n < 40:
 		w.wait = t.upTo(2 * time.Millisecond) // the cancellation races with the request
-	case n < 65:
+	case n < 55:
 		w.wait = t.upTo(2*t.cfg.Think + 5*time.Millisecond) // or with the grant
 	}
 	return w
@@ -133,12 +142,16 @@ func (h *hold) stay(ctx context.Context) {
 
 func (t *task) permit(wait time.Duration, acquire func(*client.Semaphore, context.Context) (*client.Permit, error)) way {
 	return way{names: []string{t.lock}, mode: history.Permit, wait: wait, take: func(ctx context.Context) (handle, error) {
-		limit := history.Permits
-		if t.cfg.Sim.LimitIsSet {
-			limit += t.rand.IntN(2)
-		}
-		return acquire(t.client.Semaphore(t.lock, limit), ctx)
+		return acquire(t.client.Semaphore(t.lock, t.limit()), ctx)
 	}}
+}
+
+// limit returns the limit to pass for the semaphore.
+func (t *task) limit() int {
+	if t.cfg.Sim.LimitIsSet {
+		return history.Permits + t.rand.IntN(2)
+	}
+	return history.Permits
 }
 
 // probe presents a token that this task was not granted: that of any claim in the queue, or a made-up one.

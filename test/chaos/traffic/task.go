@@ -210,7 +210,7 @@ func (t *task) percent(n int) bool { return t.rand.IntN(100) < n }
 
 // work does the rounds of one hold.
 func (h *hold) work(ctx context.Context) {
-	if h.percent(idleHold) {
+	if h.percent(idleHold) || h.http && h.mode == history.Shared { // the HTTP API shows records only to exclusive holders
 		h.think(ctx)
 		return
 	}
@@ -249,6 +249,7 @@ type way struct {
 	names []string
 	mode  string
 	try   bool
+	http  bool
 	wait  time.Duration
 	take  func(context.Context) (handle, error)
 }
@@ -336,7 +337,7 @@ func (t *task) acquire(ctx context.Context, w way) *hold {
 
 func (t *task) callAcquire(w way) (calls []history.Event) {
 	for _, name := range w.names {
-		calls = append(calls, t.log.Call(history.Event{Kind: history.Acquire, Lock: name, Mode: w.mode, Try: w.try}))
+		calls = append(calls, t.log.Call(history.Event{Kind: history.Acquire, Lock: name, Mode: w.mode, Try: w.try, HTTP: w.http}))
 	}
 	return calls
 }

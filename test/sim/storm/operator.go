@@ -122,7 +122,7 @@ func (w *world) putForeignClaim(v victim, d time.Duration, f *history.Fault) boo
 		return false
 	}
 	queue := w.observer.space.Queue(beside.Lock)
-	key := pick(queue+"foreign", keys.ClaimIn(queue, int64(beside.lease), 0), keys.ClaimIn(queue, int64(beside.lease), 1))
+	key := pick(queue+"foreign", keys.ClaimIn(queue, int64(beside.lease), pick(0, 1)))
 	lease := pick(beside.lease, clientv3.NoLease)
 	f.Victims, f.Detail, f.Cost.Sessions = nil, key, false
 	etcd := w.observer.Etcd()
