@@ -36,10 +36,10 @@ func general() (all []trial) {
 }
 
 // formerLeader returns seeds in which a leader wakes from a pause, and has a successor. If the members let it revoke
-// leases, about one in three of the first kind fails, and likewise of the second if they let it renew them.
+// leases, nearly all of the first kind fail. If they let it renew them, about one in three of the second kind does.
 func formerLeader() []trial {
 	return slices.Concat(
-		trials(201, 10, "-for=1m", "-dense=taken", "-faults=^pause$", "-ttl=3s", "-workload=office"),
-		trials(301, 10, "-for=2m", "-dense=taken", "-faults=with a pause", "-ttl=10s", "-workload=office"),
+		trials(201, 6, "-for=2m", "-dense=taken", "-faults=beyond the TTL", "-ttl=3s", "-workload=office"),
+		trials(301, 14, "-for=2m", "-dense=taken", "-faults=with a pause", "-ttl=10s", "-workload=office"),
 	)
 }

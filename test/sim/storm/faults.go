@@ -60,7 +60,7 @@ func (w *world) allFaults() []faultKind {
 		{name: "cut outbound", group: "network", strike: w.onLinks(cut, outOf)},
 		{name: "cut some links", group: "network", strike: w.onLinks(cut, some)},
 		{name: "partition", group: "network", strike: w.partition},
-		{name: "partition with a pause", group: "network", strike: exclusively(w.partitionAndPause)},
+		{name: "partition with a pause", group: "network", strike: w.onLeader(w.partitionAndPause)},
 		{name: "delay inbound", group: "network", lingers: 3 * time.Second, strike: w.onLinks(delay, into)},
 		{name: "delay outbound", group: "network", lingers: 3 * time.Second, strike: w.onLinks(delay, outOf)},
 		{name: "reset", group: "network", mild: true, strike: w.reset},
@@ -69,6 +69,7 @@ func (w *world) allFaults() []faultKind {
 		{name: "refused writes", group: "proxy", lingers: maxLateness, strike: onClient(func(c *clientHost) *int { return &c.refusals })},
 		{name: "held writes", group: "proxy", lingers: time.Second, strike: w.holdWrites},
 		{name: "pause", group: "process", mild: true, pauses: true, strike: exclusively(w.pauseProcess)},
+		{name: "pause beyond the TTL", group: "process", mild: true, pauses: true, strike: w.onLeader(w.pauseBeyondTTL)},
 		{name: "restart", group: "process", mild: true, strike: exclusively(w.restart)},
 		{name: "kill -9", group: "process", mild: true, strike: exclusively(w.kill)},
 		{name: "break", group: "lock", brief: true, strike: w.breakClaim},
@@ -213,13 +214,8 @@ func (w *world) partition(v victim, d time.Duration, f *history.Fault) bool {
 }
 
 // partitionAndPause pauses the leader at the beginning of a partition. It wakes among clients that have no other
-// member to ask, and has not heard of its successor. A second one at the same time would leave no majority.
+// member to ask, and has not heard of its successor.
 func (w *world) partitionAndPause(v victim, _ time.Duration, f *history.Fault) bool {
-	if v.member != w.leader() || w.partitioned {
-		return false
-	}
-	w.partitioned = true
-	defer func() { w.partitioned = false }()
 	v.member.process.Pause()
 	time.AfterFunc(w.ttl/4+upTo(w.ttl/2), v.member.process.Resume)
 	return w.partition(v, 2*w.ttl, f)
@@ -266,6 +262,23 @@ func exclusively(harm strike) strike {
 		defer func() { h.busy = false }()
 		return harm(v, d, f)
 	}
+}
+
+// onLeader lets a fault strike only the leader, and not its successor at the same time: that would leave no majority.
+func (w *world) onLeader(harm strike) strike {
+	return exclusively(func(v victim, d time.Duration, f *history.Fault) bool {
+		if v.member != w.leader() || w.deposing {
+			return false
+		}
+		w.deposing = true
+		defer func() { w.deposing = false }()
+		return harm(v, d, f)
+	})
+}
+
+// pauseBeyondTTL pauses the leader until all leases have expired by its clock, while its successor renews them.
+func (w *world) pauseBeyondTTL(v victim, _ time.Duration, f *history.Fault) bool {
+	return w.pauseProcess(v, w.ttl+upTo(time.Second), f)
 }
 
 func (w *world) pauseProcess(v victim, d time.Duration, _ *history.Fault) bool {

@@ -62,17 +62,17 @@ type world struct {
 	working context.Context // ends when the clients are to stop working
 	closing chan struct{}   // closed when they are to close
 
-	storming    bool
-	partitioned bool // by partitionAndPause
-	round       int  // of overlapping faults
-	active      int  // faults
-	struck      []history.Fault
-	applied     int64 // see revision
-	store       history.Store
-	notes       []record.Line // what else the timeline shows
-	histories   []string
-	end         history.Facts
-	aborted     string
+	storming  bool
+	deposing  bool // see onLeader
+	round     int  // of overlapping faults
+	active    int  // faults
+	struck    []history.Fault
+	applied   int64 // see revision
+	store     history.Store
+	notes     []record.Line // what else the timeline shows
+	histories []string
+	end       history.Facts
+	aborted   string
 }
 
 // host is a machine with one process.
