@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -66,22 +67,22 @@ func (h *hunt) chaos() hunter {
 	}
 }
 
-// sim runs the first seeds of the simulator, one at a time.
-func (h *hunt) sim(seeds int) hunter {
-	flags := fmt.Sprint("-first 1 -for 1m -seeds ", seeds)
+// sim runs the seeds of the simulator's gate, one at a time: the first n, or all if n is 0.
+func (h *hunt) sim(n int) hunter {
 	return hunter{
-		key: func(mutant) string { return "sim " + flags },
+		key: func(mutant) string { return "sim" },
 		run: func(t trial) (verdict, error) {
-			// The simulator's own limit is out of reach: it would report success for the seeds that it has not run.
-			minutes := fmt.Sprint("-minutes=", 2*h.timeout.Minutes())
-			args := []string{"run", "./test/sim", "-overlay=" + t.overlay, "-failfast", "-parallel=1", minutes}
-			text, ok, err := h.run("", nil, "go", append(args, strings.Fields(flags)...)...)
+			text, ok, err := h.run("", nil, "go", "run", "./test/sim", "-overlay="+t.overlay,
+				"-gate", fmt.Sprint("-seeds=", n), "-failfast", "-parallel=1")
 			return simVerdict(text, ok), err
 		},
 	}
 }
 
-// linkedIntoSim returns the mutants that change only files of which the simulator is built.
+// otherFence matches the files of the fences that the simulator links for the sake of test/chaos, and never calls.
+var otherFence = regexp.MustCompile(`^fencing/\w+fence/`)
+
+// linkedIntoSim returns the mutants that change only files which the simulator runs.
 func (h *hunt) linkedIntoSim(all []mutant) ([]mutant, error) {
 	const format = `{{range .GoFiles}}{{$.Dir}}/{{println .}}{{end}}{{range .EmbedFiles}}{{$.Dir}}/{{println .}}{{end}}`
 	text, ok, err := h.run("", []string{"CGO_ENABLED=0"}, "go", "list", "-deps", "-tags=sim", "-f", format, "./test/sim/storm")
@@ -89,6 +90,8 @@ func (h *hunt) linkedIntoSim(all []mutant) ([]mutant, error) {
 		return nil, fmt.Errorf("list the files of the simulator: %v\n%s", err, text)
 	}
 	files := strings.Split(text, "\n")
-	absent := func(c change) bool { return !slices.Contains(files, filepath.Join(h.root, c.file)) }
+	absent := func(c change) bool {
+		return !slices.Contains(files, filepath.Join(h.root, c.file)) || otherFence.MatchString(c.file)
+	}
 	return slices.DeleteFunc(slices.Clone(all), func(m mutant) bool { return slices.ContainsFunc(m.changes, absent) }), nil
 }

@@ -50,7 +50,7 @@ func main() {
 	flag.BoolVar(&opts.tests, "tests", true, "run the tests that must kill each mutant")
 	flag.BoolVar(&opts.chaos, "chaos", true, "run test/chaos on the mutants that it must kill")
 	flag.BoolVar(&opts.sim, "sim", false, "instead, run the simulator on each mutant that is linked into it")
-	flag.IntVar(&opts.seeds, "seeds", 36, "with -sim: the seeds for each mutant; 36 take about a minute of processor time")
+	flag.IntVar(&opts.seeds, "seeds", 0, "with -sim: only the first so many seeds of its gate; default: all, which take two minutes for each survivor")
 	flag.IntVar(&opts.parallel, "parallel", runtime.NumCPU(), "mutants at the same time; runs of test/chaos are always alone")
 	flag.DurationVar(&opts.timeout, "timeout", 15*time.Minute, "how long one run of a test, of test/chaos or of the simulator may take")
 	flag.Parse()
