@@ -36,7 +36,6 @@ type (
 var (
 	ours      = way{"ours", own((*client.Client).Lock)}
 	ourShared = way{"ours, shared", own((*client.Client).LockShared)}
-
 )
 
 func own[L interface{ Unlock(context.Context) error }](lock func(*client.Client, context.Context, string) (L, error)) func(*testing.T, server, string) acquire {

@@ -337,8 +337,10 @@ var list = []entry{
 		"	case info.Revision < cfg.AtLeast:", "	case info.Revision < 0:"},
 
 	// cluster/internal/bootstrap: two histories begin.
-	{"first start without round 1", "./cluster/internal/bootstrap TestNoSecondHistory", nil, "cluster/internal/bootstrap/next.go",
+	{"first start without round 1", "./cluster/internal/bootstrap TestNoDecisionWithoutAllMembers", nil, "cluster/internal/bootstrap/next.go",
 		"	case anySilent(heard):\n		return Action{Step: Wait}", "	case anySilent(heard) && stranger != \"\":\n		return Action{Step: Wait}"},
+	{"", "", nil, "cluster/internal/bootstrap/next.go",
+		"		d.Births[member] = h.Answer.Birth\n", "		if h.Answer == nil {\n			continue\n		}\n		d.Births[member] = h.Answer.Birth\n"},
 	{"first start without round 2", "./cluster/internal/bootstrap TestNoSecondHistory", nil, "cluster/internal/bootstrap/next.go",
 		"	case shown == len(heard):", "	case shown >= 0:"},
 	{"another data directory's decision adopted", "./cluster/internal/bootstrap TestNoSecondHistory", nil, "cluster/internal/bootstrap/next.go",

@@ -303,3 +303,11 @@ func TestModelCanFail(t *testing.T) {
 		t.Error("members that start at once: no dead end found")
 	}
 }
+
+// A decision names the directory of every member. One that left out a silent member could never be adopted by it.
+func TestNoDecisionWithoutAllMembers(t *testing.T) {
+	heard := map[string]Heard{"b": {Answer: new(answerOf(1, 0, 0, false))}, "c": {}}
+	if got := Next(answerOf(0, 0, 0, false), heard, clusterName); got.Step != Wait {
+		t.Errorf("while c is silent: got step %v with the decision %v, want to wait", got.Step, got.Decision)
+	}
+}
