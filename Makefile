@@ -5,10 +5,10 @@ SHELL := bash
 STATICCHECK := go tool -modfile=test/tools/lint/go.mod staticcheck
 
 # There are three sets of tests: "make test" needs Go and databases, "make test-all" is the rest of what
-# every change must pass, and "make test-release" has what takes a large foreign build or runs by the clock.
+# every change must pass, and "make test-release" has what takes a large foreign build or depends on real time.
 # A package that has tests of two sets leaves out those of the later one under -short.
 
-# Modules of their own, for the sake of their dependencies. Those for a release build S3 servers, Kubernetes'
+# Modules of their own, for the sake of their dependencies. The release modules build S3 servers, Kubernetes'
 # API server and etcd's own checker.
 MODULES := examples client/oteltrace cmd/internal/gateway/console/browser
 RELEASE_MODULES := test/bench test/robustness test/s3 test/kubernetes
@@ -21,7 +21,7 @@ SUITES := ./test/clients ./test/deploy ./test/interop ./test/monitoring ./test/c
 
 # The packages of "make test". The slowest start first.
 SLOW := ./client ./cmd/fencelock ./cmd/internal/cli/locks ./cmd/internal/cli/admin ./fencing/sqlfence ./cmd/internal/supervisor ./cluster ./cmd/internal/gateway
-PACKAGES = $(SLOW) $$(go list ./... | grep -vxFf <(go list $(CHECKS) $(SUITES) ./test/sim))
+PACKAGES = $(SLOW) $$(go list -e ./... | grep -vxFf <(go list -e $(CHECKS) $(SUITES) ./test/sim))
 
 # Packages in which goroutines share data. The race detector needs a C compiler.
 CONCURRENT := ./client/... ./cluster/... ./fencing/...
@@ -80,7 +80,7 @@ test-all: ## the simulator, Python, JavaScript, containers, a browser, the examp
 	exit $$status
 
 test-release: ## before a release: chaos, etcd 3.5, etcd's own checker, S3 servers, Kubernetes, the benchmarks' tests
-	@test/setup.sh --release "make test-release takes half an hour, and more the first time"
+	@test/setup.sh --release "make test-release takes about an hour the first time"
 	@status=0; set -x; \
 	$(TEST) $(TESTFLAGS) -p 1 ./test/chaos/... ./test/interop || status=1; \
 	$(TEST) $(TESTFLAGS) ./test/protocol -full || status=1; \

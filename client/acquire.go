@@ -118,22 +118,28 @@ func (cs *claimSet) wait(ctx context.Context, at queue.Position) error {
 		waiting, cancel = context.WithTimeout(ctx, cs.request.maxWait)
 		defer cancel()
 	}
-	at, err := queue.Wait(waiting, cs.client.conn, cs.entries, at)
+	// After the caller's deadline, there is no time to tell a slow cluster from one that hangs. So a
+	// last read begins early enough to have the whole request timeout.
+	var lookAt time.Time
+	if deadline, ok := ctx.Deadline(); ok {
+		lookAt = deadline.Add(-cs.client.conn.Timeout() * 3 / 2)
+	}
+	at, err := queue.Wait(waiting, cs.client.conn, cs.entries, at, lookAt)
 	switch {
 	case err == nil && at.Ahead != nil: // that claim will never end
 		return lockedBy(cs.queue(at.Ahead.Lock), at.Ahead, 0)
 	case err != nil && !errors.Is(err, queue.ErrClaimGone) && errors.Is(waiting.Err(), context.DeadlineExceeded):
-		return cs.giveUp(ctx, true)
+		return cs.giveUp(ctx, !errors.Is(err, ErrUnavailable))
 	}
 	return err
 }
 
-// giveUp returns a *LockedError that names the holder, for a request that waits no longer. It returns
+// giveUp reads who holds the lock, and returns a *LockedError for a request that waits no longer. It returns
 // nil if the claims have come to hold at the last moment, while ctx lasts.
 //
-// Once ctx has ended, there is little time for reading the holder, and silence proves no outage. So if
-// the request is known to have waited behind a claim, the error stays a *LockedError, without a name.
-// It reports an outage only if no member can be reached, or if the members say that they have no leader.
+// Once ctx has ended, there is little time for that read, and so short a silence proves no outage. behindClaim says
+// that the request was waiting behind a claim, with no sign of an outage. The error then stays a *LockedError, without
+// a name, unless no member can be reached, or the members say that they have no leader.
 func (cs *claimSet) giveUp(ctx context.Context, behindClaim bool) error {
 	c, ended := cs.client, conn.CallerErr(ctx)
 	if ended != nil {
@@ -149,8 +155,9 @@ func (cs *claimSet) giveUp(ctx context.Context, behindClaim bool) error {
 	for _, name := range cs.request.names {
 		holder, ahead, err := cs.queue(name).Holder(ctx, c.conn, cs.token())
 		switch {
-		case ended != nil && behindClaim && errors.Is(err, conn.ErrSilent):
-			return fmt.Errorf("%w, or was when the cluster last answered; gave up waiting: %w", locked, ended)
+		case behindClaim && errors.Is(err, conn.ErrSilent):
+			locked.unconfirmed = true
+			return fmt.Errorf("%w; gave up waiting: %w", locked, context.DeadlineExceeded)
 		case ended != nil && err != nil:
 			return fmt.Errorf("%w: %w", c.conn.Unavailable(), ended)
 		case err != nil:

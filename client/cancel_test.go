@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/goleak"
 
@@ -216,7 +217,7 @@ func TestTimeOutWhileTheClusterIsSlow(t *testing.T) {
 		cluster := oneMember(t)
 		var f grpcfault.Injector
 		k.block(t, member(t, cluster, "holder"))
-		s := session(t, connect(t, client.Config{Etcd: through(t, &f, cluster)}), time.Minute)
+		s := session(t, connect(t, client.Config{Etcd: through(t, &f, cluster), RequestTimeout: limit}), time.Minute)
 		ctx, expire := withManualDeadline(t)
 		waiting := k.goGet(ctx, s)
 		awaitClaims(t, cluster.Client(t), k.under, 1+k.claims)
@@ -230,12 +231,48 @@ func TestTimeOutWhileTheClusterIsSlow(t *testing.T) {
 	})
 }
 
-// The same is true of a goroutine that waits in memory, behind another one of its session.
+// An update of several locks leaves their queues, and joins one again. Its deadline passes just then.
+func TestTimeOutOfAnUpdateBetweenItsWaits(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	var f grpcfault.Injector
+	hold(t, member(t, cluster, "holder"), "b")
+	c := connect(t, client.Config{Etcd: through(t, &f, cluster), RequestTimeout: limit, TTL: time.Minute})
+	alone := f.Set(grpcfault.All, func(txn *pb.TxnRequest) bool { return claimPut("b")(txn) && !claimPut("a")(txn) }, grpcfault.Hang)
+	defer f.Clear()
+	ctx, expire := withManualDeadline(t)
+	updated := goCall(func() error { return c.UpdateAll(ctx, []string{"a", "b"}, move("a", "b")) })
+	intercepted(t, alone)
+	expire()
+	mustBe(t, "UpdateAll", receive(t, updated, "the end of the update"), context.DeadlineExceeded, client.ErrLocked)
+}
+
+// A read that has had no answer for the request timeout is an outage, although the member still renews the session.
+func TestTimeOutWhileReadsHang(t *testing.T) {
+	t.Parallel()
+	const timeout = 3 * time.Second
+	cluster := oneMember(t)
+	var f grpcfault.Injector
+	hold(t, member(t, cluster, "holder"), "orders")
+	c := connect(t, client.Config{Etcd: through(t, &f, cluster), RequestTimeout: timeout, TTL: time.Minute})
+	reads := f.Set(grpcfault.All, func(txn *pb.TxnRequest) bool { return !grpcfault.Writes(txn) }, grpcfault.Hang)
+	ctx, expire := withManualDeadline(t)
+	waiting := goLock(ctx, c, "orders")
+	awaitQueue(t, cluster.Client(t), "orders", 2)
+	eventually(t, limit, "the waiter reads its queue", func() bool { return len(reads.Taken()) > 0 })
+	<-time.After(timeout)
+	expire()
+	err := receive(t, waiting, "the end of the wait").err
+	mustBe(t, "a wait that timed out", err, context.DeadlineExceeded, client.ErrUnavailable)
+	mustNotBe(t, "a wait that timed out", err, client.ErrLocked)
+}
+
+// A goroutine that waits in memory reports that the lock is held only if the one ahead of it has a claim.
 func TestTimeOutAtTheTurnstileWhileTheClusterIsSlow(t *testing.T) {
 	t.Parallel()
 	var f grpcfault.Injector
 	s := session(t, connect(t, client.Config{Etcd: through(t, &f, oneMember(t))}), time.Minute)
-	hold(t, s, "orders")
+	held := hold(t, s, "orders")
 	f.Set(grpcfault.All, grpcfault.Any, grpcfault.Hang)
 	defer f.Clear()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -243,12 +280,17 @@ func TestTimeOutAtTheTurnstileWhileTheClusterIsSlow(t *testing.T) {
 	_, err := s.Lock(ctx, "orders")
 	mustBe(t, "a wait behind a holder", err, context.DeadlineExceeded, client.ErrLocked)
 
-	// Nobody is known to hold this one, whichever of the two goroutines passes the turnstile.
+	// After a release, the next goroutine gets no answer, and nobody is known to hold the lock.
+	next := goLock(t.Context(), s, "orders")
+	eventually(t, limit, "one waits at the turnstile", func() bool { return s.WaitersAtGate("orders") == 1 })
+	held.Release()
+	eventually(t, limit, "it has passed the turnstile", func() bool { return s.WaitersAtGate("orders") == 0 })
 	ctx, cancel = context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
-	for _, waiting := range []<-chan result[*client.Lock]{goLock(ctx, s, "free"), goLock(ctx, s, "free")} {
-		mustBe(t, "a wait without any answer", receive(t, waiting, "the end of the wait").err, client.ErrUnavailable)
-	}
+	_, err = s.Lock(ctx, "orders")
+	mustBe(t, "a wait behind a goroutine without a claim", err, client.ErrUnavailable)
+	f.Clear()
+	granted(t, next)
 }
 
 // A cluster that is known to be down is reported as that, although the lock was last seen held.

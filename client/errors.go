@@ -99,7 +99,8 @@ type LockedError struct {
 	// Ahead is how many claims were ahead of the caller's, or 0 if they were not counted.
 	Ahead int
 
-	what string // what is locked: lock "…" or semaphore "…"
+	what        string // what is locked: lock "…" or semaphore "…"
+	unconfirmed bool   // the cluster did not answer in time when the caller gave up
 }
 
 func lockedBy(q queue.Queue, holder *Claim, ahead int) *LockedError {
@@ -110,6 +111,9 @@ func lockedBy(q queue.Queue, holder *Claim, ahead int) *LockedError {
 
 // Error returns a text with the lock's name, its holder, and the time of the claim.
 func (e *LockedError) Error() string {
+	if e.unconfirmed {
+		return e.what + " was held when the cluster last answered"
+	}
 	if e.Holder.Token == 0 {
 		return e.what + " is held by another client"
 	}

@@ -242,16 +242,17 @@ func TestCostOfAHandOver(t *testing.T) {
 		t.Run(fmt.Sprint(clients, " clients"), func(t *testing.T) {
 			const rounds = 60
 			cost := countHandOvers(t, clients, rounds)
-			quick, slow := int64(clients*rounds*6/5), cost.slow.Load() // a fifth more, for the first and the last ones
+			// One more request of a kind would double its count. A goroutine that is descheduled causes a few.
+			most, slow := int64(clients*rounds*3/2), cost.slow.Load()
 			t.Logf("%d hand-overs, %d of them slow: %d commits, %d reads, %d watches",
 				clients*rounds, slow, cost.commits, cost.reads.Load(), cost.watches.Load())
-			if got, want := cost.commits, quick+slow; got > want {
+			if got, want := cost.commits, most; got > want {
 				t.Errorf("got %d commits, want at most %d", got, want)
 			}
-			if got, want := cost.reads.Load(), quick+2*slow; got > want {
+			if got, want := cost.reads.Load(), most+slow; got > want {
 				t.Errorf("got %d reads, want at most %d", got, want)
 			}
-			if got, want := cost.watches.Load(), quick+slow; got > want {
+			if got, want := cost.watches.Load(), most; got > want {
 				t.Errorf("got %d watches, want at most %d", got, want)
 			}
 		})
@@ -263,8 +264,8 @@ type handOverCost struct {
 	commits        int64
 	reads, watches atomic.Int64
 
-	// slow counts the calls that took 100 ms or more, as some do on a busy machine. The client's timers then
-	// fire: it looks at the queue without an event, and repeats what has not been answered.
+	// slow counts the calls that took 100 ms or more, as some do on a busy machine. Such a waiter
+	// reads its queue once more, without an event.
 	slow atomic.Int64
 }
 

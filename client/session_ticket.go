@@ -30,7 +30,7 @@ func (t *sessionTicket) enqueue(ctx context.Context) (at queue.Position, err err
 	s, req := t.session, t.request
 	t.turnstile, err = s.turnstiles.enter(ctx, req)
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = t.giveUp(ctx, s.turnstiles.hadClaim(req.names[0]))
+		err = t.giveUp(ctx, s.turnstiles.hasClaim(req.names[0]))
 	}
 	if err != nil {
 		return at, err

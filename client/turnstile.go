@@ -24,7 +24,7 @@ type turnstile struct {
 	taken chan struct{} // full while a goroutine is past the turnstile
 	users int           // that goroutine and those that wait; under turnstiles.mu
 
-	claimed atomic.Bool // one of its users has put a claim
+	claimed atomic.Bool // the goroutine that is past it has put its claim
 }
 
 // noteClaim notes that the goroutine past the turnstile has put its claim. t may be nil.
@@ -34,9 +34,9 @@ func (t *turnstile) noteClaim() {
 	}
 }
 
-// hadClaim reports whether those who wait at a lock's turnstile are behind a claim, and not only behind
-// a goroutine that the cluster has never answered.
-func (all *turnstiles) hadClaim(lock string) bool {
+// hasClaim reports whether those who wait at a lock's turnstile are behind a claim, and not only behind
+// a goroutine that the cluster has not answered.
+func (all *turnstiles) hasClaim(lock string) bool {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	t := all.byLock[lock]
@@ -71,6 +71,7 @@ func (all *turnstiles) enter(ctx context.Context, req request) (*turnstile, erro
 // leave lets the next goroutine pass. t may be nil.
 func (all *turnstiles) leave(t *turnstile) {
 	if t != nil {
+		t.claimed.Store(false)
 		<-t.taken
 		all.forget(t)
 	}

@@ -126,18 +126,30 @@ func (l locker) lockForUpdate(ctx context.Context, req request) (*handle, error)
 	if len(req.names) == 1 {
 		return l.lock(ctx, req)
 	}
+	var seen *LockedError
+	var seenAt time.Time
+	// The deadline may pass between two waits, while a claim is on its way. That is no outage.
+	explain := func(err error) error {
+		recent := seen != nil && time.Since(seenAt) < l.client.conn.Timeout()
+		if recent && errors.Is(err, ErrUnavailable) && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			return withCause(seen, ctx.Err())
+		}
+		return err
+	}
 	for req.maxWait = firstUpdateWait; ; req.maxWait *= 2 {
 		h, err := l.lock(ctx, req)
 		locked, ok := errors.AsType[*LockedError](err)
 		switch {
 		case !ok:
-			return h, err
+			return h, explain(err)
 		case ctx.Err() != nil:
 			return nil, withCause(err, ctx.Err())
-		case locked.Holder.Lock != "":
+		}
+		seen, seenAt = locked, time.Now()
+		if locked.Holder.Lock != "" {
 			alone, err := l.lock(ctx, request{names: []string{locked.Holder.Lock}, mode: req.mode})
 			if err != nil {
-				return nil, err
+				return nil, explain(err)
 			}
 			alone.Release()
 		}

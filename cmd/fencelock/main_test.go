@@ -50,7 +50,8 @@ const testTime = time.Minute
 func fencelock(t *testing.T, args ...string) *exec.Cmd {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), os.Getenv(binaryVariable), args...)
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "FENCELOCK_SERVER_LISTEN_METRICS=off"} // tests that need it pass the flag
+	// Tests that need these two listeners pass a flag with a free port.
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "FENCELOCK_SERVER_LISTEN_METRICS=off", "FENCELOCK_SERVER_LISTEN_HTTP=off"}
 	return cmd
 }
 

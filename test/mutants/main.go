@@ -11,8 +11,8 @@
 //
 // A test must first pass without the mutant, and then fail with a message of its own. A test
 // binary that times out or crashes kills nothing, because any bug could do that, and so could
-// a busy machine. But no program can tell an assertion from a test that has merely tired of
-// waiting. So each line of the output has the test's first message: if that says that a wait
+// a busy machine. But no program can tell an assertion from a test that has merely timed
+// out. So each line of the output has the test's first message: if that says that a wait
 // ran out, the rule had better be one whose absence stops progress.
 //
 // Mutants exits with 1 unless all are killed. With -sim, survivors are only counted: the

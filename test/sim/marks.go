@@ -130,7 +130,7 @@ func marks() []patch.Mark {
 	atIf("update: UpdateAll commits without locks", "return err == nil && !resp.Succeeded, err", "resp.Succeeded && len(locks) > 1")
 	in("client/update.go")
 	at("update: it falls back to the lock", "err = l.updateLocked(ctx, u)")
-	at("update: UpdateAll waits for one lock alone", `case locked.Holder.Lock != "":`)
+	at("update: UpdateAll waits for one lock alone", "alone, err := l.lock(")
 
 	// Jobs and partitions.
 	in("client/once.go")

@@ -206,6 +206,9 @@ func Call[T any](ctx context.Context, c *Conn, op string, send func(context.Cont
 // errTimeout is the cause of a context that was ended by WithTimeout, and not by the caller.
 var errTimeout = errors.New("request took too long")
 
+// Timeout returns the request timeout.
+func (c *Conn) Timeout() time.Duration { return c.config.Timeout }
+
 // WithTimeout limits ctx to the request timeout. [Conn.ReadError] and [Conn.WriteError] can tell
 // which of the two has ended a request.
 func (c *Conn) WithTimeout(ctx context.Context) (context.Context, context.CancelFunc) {

@@ -85,13 +85,14 @@ func (c *Conn) ReadError(ctx context.Context, op string, err error) error {
 		return fmt.Errorf("%s: %w: %s", op, fencing.ErrUnavailable, overloadText)
 	case Overloaded(err) && errors.Is(ended, context.DeadlineExceeded):
 		return fmt.Errorf("%s: %w: %s: %w", op, fencing.ErrUnavailable, overloadText, ended)
-	case errors.Is(ended, context.DeadlineExceeded) && ranOut(err) && c.unreachable.Load() == nil:
-		return fmt.Errorf("%s: %w: %w from %s in time: %w", op, fencing.ErrUnavailable, ErrSilent, c.endpoints(), ended)
 	case errors.Is(ended, context.DeadlineExceeded):
+		noAnswer := errors.New("no answer")
 		if errors.As(err, new(noConnection)) {
 			ended = fmt.Errorf("%v: %w", err, ended)
+		} else if ranOut(err) && c.unreachable.Load() == nil {
+			noAnswer = ErrSilent
 		}
-		return fmt.Errorf("%s: %w: no answer from %s in time: %w", op, fencing.ErrUnavailable, c.endpoints(), ended)
+		return fmt.Errorf("%s: %w: %w from %s in time: %w", op, fencing.ErrUnavailable, noAnswer, c.endpoints(), ended)
 	case ended != nil:
 		return fmt.Errorf("%s: %w", op, ended)
 	case Transient(err), codeOf(err) == codes.Canceled:

@@ -40,12 +40,22 @@ type Watched struct {
 	Matters func(key []byte) bool // whether a change of this key requires a read; nil: any does
 	Known   int64                 // the revision at which the caller has read it
 	Poll    time.Duration         // how often to look without an event, at least; the intervals are random, up to twice as long
+	LookAt  time.Time             // when to look once more, if that is still to come
 }
 
 // wakes reports whether a response requires a read.
 func (w Watched) wakes(r clientv3.WatchResponse) bool {
 	matters := func(e *clientv3.Event) bool { return w.Matters(e.Kv.Key) }
 	return w.Matters == nil || len(r.Events) == 0 || slices.ContainsFunc(r.Events, matters)
+}
+
+// nextPoll returns how long to wait for an event.
+func (w Watched) nextPoll() time.Duration {
+	interval := w.Poll + rand.N(w.Poll)
+	if left := time.Until(w.LookAt); left > 0 {
+		return min(interval, left)
+	}
+	return interval
 }
 
 // WaitForChange calls changed soon after its watch has begun, and then whenever the watched keys may have
@@ -75,7 +85,7 @@ func (c *Conn) WaitForChange(ctx context.Context, w Watched, changed func(since 
 	look := since > w.Known // something has changed before the watch began
 	for {
 		if look {
-			poll.Reset(w.Poll + rand.N(w.Poll))
+			poll.Reset(w.nextPoll())
 			done, err := changed(since)
 			if done || err != nil || generation != c.Generation() {
 				return err

@@ -108,15 +108,28 @@ func (at Position) sameAs(other Position) bool {
 // A waiter watches only its predecessor, so a release wakes one waiter however many there are. It
 // then reads the queue, because there may be others ahead, and its own claim may be gone. Entries
 // that were put at one revision have the same order in all their queues, so they cannot deadlock.
-func Wait(ctx context.Context, c *conn.Conn, entries []Entry, at Position) (Position, error) {
+//
+// If ctx ends while a read has been unanswered for the request timeout, the error matches [fencing.ErrUnavailable], too.
+// A watch is just as silent if its member hangs, so the waiter also reads its queue at lookAt, unless that is zero.
+func Wait(ctx context.Context, c *conn.Conn, entries []Entry, at Position, lookAt time.Time) (Position, error) {
+	locate := func(last *Position, since int64) (Position, error) {
+		began := time.Now()
+		at, err := Locate(ctx, c, entries, last, since)
+		if err != nil && ctx.Err() != nil && time.Since(began) >= c.Timeout() {
+			err = fmt.Errorf("%w: %w", c.Unavailable(), ctx.Err())
+		}
+		return at, err
+	}
 	for arrived := true; at.Ahead != nil && !at.Endless; arrived = false {
 		before := at
-		err := c.WaitForChange(ctx, watched(entries, before, arrived), func(since int64) (_ bool, err error) {
-			at, err = Locate(ctx, c, entries, &before, since)
+		w := watched(entries, before, arrived)
+		w.LookAt = lookAt
+		err := c.WaitForChange(ctx, w, func(since int64) (_ bool, err error) {
+			at, err = locate(&before, since)
 			return !at.sameAs(before), err
 		})
 		if err == nil && at.sameAs(before) { // the watch has failed
-			at, err = Locate(ctx, c, entries, &before, 0)
+			at, err = locate(&before, 0)
 		}
 		if err != nil {
 			return Position{}, err

@@ -98,7 +98,7 @@ func TestRefusalIsToldAtOnce(t *testing.T) {
 func TestWhyNoAnswerToJoin(t *testing.T) {
 	t.Parallel()
 	rude, dead := answering(t, func(net.Conn) {}), clitest.DeadEndpoint
-	r := clitest.At(dead).Run("server", "--join", rude, "--listen-metrics", "off", "--data-dir", t.TempDir(),
+	r := clitest.At(dead).Run("server", "--join", rude, "--listen-metrics", "off", "--listen-http", "off", "--data-dir", t.TempDir(),
 		"--listen-client", clustertest.FreeAddress(t), "--listen-peer", clustertest.FreeAddress(t))
 	r.Want(t, app.ExitFailure, rude+": it closes the connection")
 	if strings.Contains(r.Stderr, dead) {
