@@ -151,9 +151,9 @@ func (c *contender) release(t *testing.T) {
 // All contenders share one queue. Package client tests the effects of one foreign client.
 func TestQueue(t *testing.T) {
 	onEach(t, func(t *testing.T, s server) {
-		ways := []way{ours, {"concurrency.Mutex", beginMutex}, {"v3lock", beginV3Lock}}
-		if !testing.Short() {
-			ways = append(ways, way{"etcdctl lock", beginEtcdctl})
+		ways := []way{ours, {"concurrency.Mutex", beginMutex}, {"v3lock", beginV3Lock}, {"etcdctl lock", beginEtcdctl}}
+		if testing.Short() {
+			ways[3] = ways[1] // etcdctl runs that Mutex
 		}
 		t.Run("in turn", func(t *testing.T) { t.Parallel(); inTurn(t, s, ways) })
 		t.Run("some die", func(t *testing.T) { t.Parallel(); foreignDie(t, s) })
