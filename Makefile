@@ -66,18 +66,22 @@ test: ## every package on real members and databases, in five minutes once compi
 	@$(COMPILE) $(PACKAGES)
 	@$(TEST) $(TESTFLAGS) -short -p 6 -parallel 4 $(PACKAGES)
 
+# The simulator has no deadlines, so it runs beside the tests of the modules, which mostly wait.
 test-all: ## the simulator, Python, JavaScript, containers, a browser, the examples, the race detector
-	@test/setup.sh --all "make test-all takes ten minutes, and more the first time"
+	@test/setup.sh --all "make test-all takes a quarter of an hour, and more the first time"
 	$(COMPILE) $(SUITES)
 	CGO_ENABLED=0 $(COMPILE) ./cmd/fencelock # for the image
 	CGO_ENABLED=1 $(COMPILE) $(RACE) $(CONCURRENT)
 	for module in $(MODULES); do (cd $$module && $(COMPILE) ./...); done
+	cd test/bench && $(COMPILE) ./migrating
+	go run ./test/sim -gate -seeds 1 >/dev/null # compiles the simulator
 	@status=0; set -x; \
 	$(TEST) $(TESTFLAGS) -short -p 3 $(SUITES) || status=1; \
 	CGO_ENABLED=1 $(TEST) $(TESTFLAGS) $(RACE) -p 3 -parallel 4 $(CONCURRENT) || status=1; \
+	nice $(TEST) $(TESTFLAGS) -v ./test/sim & \
 	for module in $(MODULES); do $(TEST) -C $$module $(TESTFLAGS) ./... || status=1; done; \
 	$(TEST) -C test/bench $(TESTFLAGS) ./migrating || status=1; \
-	$(TEST) $(TESTFLAGS) -v ./test/sim || status=1; \
+	wait $$! || status=1; \
 	exit $$status
 
 test-release: ## before a release: chaos, etcd 3.5, etcd's own checker, S3 servers, Kubernetes, the benchmarks' tests
@@ -102,7 +106,7 @@ soak: ## two hours of faults that restart no process; checks for growth. Longer:
 	@test/setup.sh --release "make soak takes $(or $(MINUTES),120) minutes"
 	go run ./test/chaos -minutes $(or $(MINUTES),120) -clients 2 -workloads counter,bank -faults '^(network|link|lock|SIGSTOP|leadership|a client st)' -html chaos.html -json chaos.json
 
-mutants: ## reopen each hole in the protocol, and check that the tests notice; half an hour
+mutants: ## reopen each hole in the protocol, and check that the tests notice; about half an hour
 	@test/setup.sh --release "make mutants takes half an hour"
 	go run ./test/reap go run ./test/mutants
 

@@ -129,14 +129,15 @@ func receiveWithin[T any](t testing.TB, d time.Duration, from <-chan T, what str
 }
 
 // timeOut calls acquire, which must wait for a lock, with a timeout, and returns its error. A busy
-// machine can use up the timeout before the call has seen the holder. Then timeOut tries again with
-// a longer one.
+// machine can use up the timeout before the call has seen the holder, or be too slow to confirm it at
+// the end. Then timeOut tries again with a longer one.
 func timeOut(t testing.TB, timeout time.Duration, acquire func(context.Context) error) error {
 	for ; ; timeout *= 4 {
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		err := acquire(ctx)
 		cancel()
-		if errors.Is(err, client.ErrLocked) || !errors.Is(err, context.DeadlineExceeded) || timeout > limit/4 {
+		confirmed := errors.Is(err, client.ErrLocked) && !strings.Contains(err.Error(), "when the cluster last answered")
+		if confirmed || !errors.Is(err, context.DeadlineExceeded) || timeout > limit/4 {
 			return err
 		}
 	}

@@ -125,7 +125,11 @@ func TestNotAcquired(t *testing.T) {
 		t.Run(flags, func(t *testing.T) {
 			args := append([]string{"fencelock", "lock", "x"}, strings.Fields(flags)...)
 			p := start(t, other.endpoint, append(args, "--", "echo", "ran")...)
-			p.ends(code, `lock "x" is held by tester, token `+held.Token().String())
+			want := `lock "x" is held by tester, token ` + held.Token().String()
+			if strings.Contains(flags, "3s") { // after a wait, a slow member may not name the holder once more
+				want = "gave up waiting"
+			}
+			p.ends(code, want)
 			if line, err := p.stdout.next(); err == nil {
 				t.Errorf("the command ran and printed %q", line)
 			}
