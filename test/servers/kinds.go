@@ -87,7 +87,8 @@ var mariadb = kind{
 	args: func(s *Server) []string {
 		args := []string{"--no-defaults", "--datadir=" + s.sub("data"), "--socket=" + s.sub("socket"), "--pid-file=" + s.sub("pid"),
 			"--bind-address=127.0.0.1", fmt.Sprintf("--port=%d", s.port), "--skip-name-resolve", "--max-connections=200",
-			"--innodb-buffer-pool-size=64M", "--innodb-log-file-size=16M"}
+			"--innodb-buffer-pool-size=64M", "--innodb-log-file-size=16M",
+			"--tmpdir=" + s.at.Folder} // a server that starts deletes all temporary tables in that directory, whoever owns them
 		if !s.durable {
 			args = append(args, "--innodb-flush-log-at-trx-commit=0", "--innodb-doublewrite=0")
 		}
