@@ -35,9 +35,9 @@ func TestSQLPage(t *testing.T) {
 		}
 	}
 	const psql = `psql "$DATABASE_URL" -c `
-	shell(psql+`'CREATE TABLE accounts (id int, balance int); INSERT INTO accounts VALUES (42, 100)'`, "")
+	shell(psql+`'CREATE TABLE accounts (id int, balance int); INSERT INTO accounts VALUES (42, 100); CREATE ROLE app'`, "")
 
-	install := page.Blocks(t, "Install it", 1)[0]
+	install := strings.Join(page.Blocks(t, "Install it", 2), "")
 	shell(install+install, "CREATE FUNCTION")
 	withdraw := page.Blocks(t, "Write behind it", 1)[0]
 	shell(withdraw, "UPDATE 1")
@@ -48,8 +48,8 @@ func TestSQLPage(t *testing.T) {
 	shell("! "+psql+`'UPDATE accounts SET balance = 0'`, "is refused")
 	shell(withdraw, "UPDATE 1")
 
-	shell("fencelock acquire other --ttl 10m --reason test", "")
-	shell(page.Blocks(t, "Pruning", 1)[0], "fencelock_prune")
+	shell("fencelock acquire accounts/43 --ttl 10m --reason test", "")
+	shell(page.Blocks(t, "Pruning", 1)[0], "prune")
 	shell(late, "FL002")
 	shell(withdraw+psql+`'SELECT balance FROM accounts'`, " 70\n")
 

@@ -209,7 +209,7 @@ func TestNewClusterBesideAnOldDatabase(t *testing.T) {
 		if !errors.Is(err, client.ErrFenceAhead) || errors.Is(err, fencing.ErrStale) || !strings.Contains(err.Error(), "--token-floor") {
 			t.Errorf("%s: got %v, want only ErrFenceAhead, with the cure", state, err)
 		}
-		require.NoError(t, fence.Prune(t.Context(), db, 5001))
+		require.NoError(t, fence.Prune(t.Context(), db, "", 5001))
 	}
 }
 

@@ -13,6 +13,7 @@
 //
 //	lower tokens refused, equal ones admitted, higher ones adopted, for every kind of operation
 //	the crossing: a newer holder's read stops the older writer before any newer write
+//	if that read is rolled back, either the older writer or the newer one is refused
 //	missing, impossible and malformed sequencers, and those of another lock
 //	tokens that text, float64 and 32 bits would confuse; tokens above 2^53
 //	Verify is called with tokens that would raise the fence, and with no others

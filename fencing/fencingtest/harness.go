@@ -40,6 +40,10 @@ type Op struct {
 	Key   string // a short lowercase word; also set for Advance, for fences that are stored with the data
 	Value string // what Write writes
 
+	// RollBack asks a resource that has transactions to end this Read with a rollback, as ORMs
+	// do, and to return what it found. Other resources ignore it.
+	RollBack bool
+
 	// Sequencer is passed in the adapter's own way: as an argument, in the context or in
 	// a header. If it is the zero Sequencer, pass none.
 	Sequencer fencing.Sequencer

@@ -21,6 +21,7 @@ type faults struct {
 	readsPass         bool // reads are neither checked nor raise the fence
 	readsDoNotRaise   bool // a read is checked, but only writes raise the fence
 	firstReadPasses   bool // reading a missing key does not raise the fence
+	rollbackForgets   bool // a read that is rolled back leaves no trace
 	advanceDoesNot    bool // Advance is admitted and forgotten
 	deleteForgets     bool // the fence is stored with the data
 	deletePasses      bool // a delete is not checked
@@ -192,7 +193,7 @@ func (m *model) admit(ctx context.Context, op Op, seq fencing.Sequencer) error {
 			return err
 		}
 	}
-	if raises && !m.keepsFence(op) {
+	if raises && !m.keepsFence(op) && !(op.RollBack && m.rollbackForgets) {
 		m.fence[place] = seq.Token
 	}
 	return nil

@@ -12,6 +12,7 @@ func orderCases() []testCase {
 		{name: "the late writer", check: lateWriter},
 		{name: "the crossing", check: crossing},
 		{name: "the crossing after an advance", check: crossingAfterAdvance},
+		{name: "the crossing after a rollback", check: crossingAfterRollback},
 	}
 }
 
@@ -83,6 +84,29 @@ func crossing(p *probe) {
 
 func crossingAfterAdvance(p *probe) {
 	p.cross(func(b fencing.Token) { p.admit(as(b, Advance, "")) })
+}
+
+// crossingAfterRollback lets B's read end with a rollback. If that undoes the fence and A's write
+// is admitted, then B must be refused before it overwrites it.
+func crossingAfterRollback(p *probe) {
+	for _, guarded := range []bool{false, true} { // whether A has passed the fence before
+		fresh := newProbe(p.TB, p.harness)
+		a := fresh.next()
+		if guarded {
+			fresh.write(a, "100")
+		}
+		b := fresh.next()
+		read := as(b, Read, "")
+		read.RollBack = true
+		fresh.admit(read)
+		fresh.admit(read) // nothing has happened in between
+		if _, err := fresh.do(as(a, Write, "110")); err != nil {
+			fresh.write(b, "120")
+			continue
+		}
+		fresh.refuse(as(b, Write, "120"), fencing.ErrStale)
+		fresh.holds(fresh.next(), "110")
+	}
 }
 
 func (p *probe) cross(first func(b fencing.Token)) {

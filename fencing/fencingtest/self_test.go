@@ -61,6 +61,7 @@ func wrongFences() map[string]struct {
 		"reads pass":                      of(faults{readsPass: true}, "lower is refused", "the crossing"),
 		"reads do not raise":              of(faults{readsDoNotRaise: true}, "higher is adopted by any operation", "the crossing", "a restart keeps the fence that a read raised"),
 		"reads of nothing do not raise":   of(faults{firstReadPasses: true}, "the first operation claims the fence"),
+		"a rollback undoes the fence":     of(faults{rollbackForgets: true}, "the crossing after a rollback"),
 		"advance does nothing":            of(faults{advanceDoesNot: true}, "the crossing after an advance"),
 		"deletes pass":                    of(faults{deletePasses: true}, "lower is refused", "a delete keeps the fence"),
 		"a delete forgets":                of(faults{deleteForgets: true}, "a delete keeps the fence", "a restart keeps the fence of what was deleted"),

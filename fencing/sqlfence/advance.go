@@ -26,8 +26,13 @@ var ErrNoTransaction = errors.New("not a transaction: begin one, and pass the fe
 //
 // If Advance returns an error, it has rolled the transaction back. The errors are those of
 // [Fence.Do], [ErrNoTransaction] if tx has no method Rollback, and [ErrRestart]: in
-// PostgreSQL above READ COMMITTED and in MariaDB if another transaction has passed since
-// the snapshot began, and in MariaDB and MySQL after a second at a busy fence.
+// PostgreSQL and MariaDB above READ COMMITTED if another transaction has passed since the
+// snapshot began, and in MariaDB after a second at a busy fence.
+//
+// A rollback undoes Advance, so an older holder can write between two transactions of a
+// newer one. The second then fails with [fencing.ErrStale], provided that both use this
+// Fence. A service with several replicas cannot rely on that: it must use Do, or commit
+// transactions that only read, too.
 //
 // Rolling back to a savepoint from before Advance undoes it. MySQL ends the transaction
 // after a deadlock (error 1213), and SQLite after ON CONFLICT ROLLBACK or on a full disk;
@@ -77,15 +82,17 @@ func (f *Fence) advance(ctx context.Context, tx querier, guards []string) error 
 			return err
 		}
 	}
-	for _, seq := range seqs {
-		if err := f.pass(ctx, tx, f.calls.advance, seq); err != nil {
+	receipts, err := f.pass(ctx, tx, seqs, false)
+	if err != nil {
+		return err
+	}
+	if !verifyFirst {
+		if err := f.verifyAfter(ctx, tx, seqs); err != nil {
 			return err
 		}
 	}
-	if verifyFirst {
-		return nil
-	}
-	return f.verifyAfter(ctx, tx, seqs)
+	f.receipts.add(seqs, receipts)
+	return nil
 }
 
 // verifyBefore asks Verify about the tokens that would raise a fence. A fence never falls,

@@ -203,7 +203,7 @@ func TestTableOfFencesHoldsTokensOnly(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, bad := range []string{"0", "-1", "NULL"} {
-			if _, err := db.Exec("UPDATE fencelock_fence SET token = " + bad); err == nil {
+			if _, err := db.Exec("UPDATE " + db.table("fence") + " SET token = " + bad); err == nil {
 				t.Errorf("the fence was set to %s by hand", bad)
 			}
 		}

@@ -11,40 +11,32 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// calls is how one dialect calls what its schema defines.
+// calls is how one dialect calls what its schema defines. See [Fence.localize] for PostgreSQL's names.
 type calls struct {
-	advance string // (guard, token)
-	enter   string // (guard, token) advance, and opens protected tables
-	leave   string // (guard, token) closes them, and fails if the transaction that entered has ended
+	leave   string // (guard, token) closes protected tables, and fails if the transaction that entered has ended
 	highest string // (guard)
 	repair  string // (right token, guard, wrong token)
-	prune   string // a format for one token
+	prune   string // a format for a prefix and a token
 }
 
 var callsOf = map[Dialect]calls{
 	PostgreSQL: {
-		advance: `SELECT fencelock_advance($1, $2)`,
-		enter:   `SELECT fencelock_advance($1, $2)`,
-		leave:   `SELECT fencelock_check($1, $2)`,
-		highest: `SELECT token FROM fencelock_fence WHERE guard = $1`,
-		repair:  `UPDATE fencelock_fence SET token = $1 WHERE guard = $2 AND token = $3`,
-		prune:   `SELECT fencelock_prune(%d)`,
+		leave:   `SELECT fencelock.check($1, $2)`,
+		highest: `SELECT token FROM fencelock.fence WHERE guard = $1`,
+		repair:  `UPDATE fencelock.fence SET token = $1 WHERE guard = $2 AND token = $3`,
+		prune:   `SELECT fencelock.prune('%s', %d)`,
 	},
 	MySQL: {
-		advance: `CALL fencelock_advance(?, ?)`,
-		enter:   `CALL fencelock_enter(?, ?)`,
 		leave:   `CALL fencelock_leave(?, ?)`,
 		highest: `SELECT token FROM fencelock_fence WHERE guard = ?`,
 		repair:  `UPDATE fencelock_fence SET token = ? WHERE guard = ? AND token = ?`,
-		prune:   `CALL fencelock_prune(%d)`,
+		prune:   `CALL fencelock_prune('%s', %d)`,
 	},
 	SQLite: {
-		advance: `INSERT INTO fencelock_advance VALUES (?, ?)`,
-		enter:   `INSERT INTO fencelock_enter VALUES (?, ?)`,
 		leave:   `INSERT INTO fencelock_leave VALUES (?, ?)`,
 		highest: `SELECT token FROM fencelock_fence WHERE guard = ?`,
 		repair:  `UPDATE fencelock_fence SET token = ? WHERE guard = ? AND token = ?`,
-		prune:   `INSERT INTO fencelock_prune VALUES (%d)`,
+		prune:   `INSERT INTO fencelock_prune VALUES ('%s', %d)`,
 	},
 }
 
@@ -58,6 +50,7 @@ const (
 	codeBelowFloor  = "FL002"
 	codeEnded       = "FL003"
 	codeCannotEvict = "FL005"
+	codeCrossed     = "FL006"
 )
 
 // refusalText matches the schemas' errors by their text, because not every driver reports
@@ -82,35 +75,73 @@ type querier interface {
 
 type scanner interface{ Scan(dest ...any) error }
 
-// call runs one of the calls that take a guard and a token.
-func (f *Fence) call(ctx context.Context, tx querier, statement string, seq fencing.Sequencer) error {
-	if f.config.Dialect != MySQL {
-		return tx.exec(ctx, statement, seq.Lock, int64(seq.Token))
-	}
-	// With arguments, go-sql-driver prepares, runs and closes the statement, which costs a round trip.
-	// Hexadecimal digits need no quoting, and are the same bytes in every character set.
-	return tx.exec(ctx, strings.Replace(statement, "?, ?", fmt.Sprintf("x'%x', %d", seq.Lock, seq.Token), 1))
+// mysqlArguments returns a guard and a token as literals. With placeholders, go-sql-driver prepares, runs and closes
+// the statement, which costs a round trip. Hexadecimal digits need no quoting, and are the same bytes in every character set.
+func mysqlArguments(seq fencing.Sequencer) string {
+	return fmt.Sprintf("x'%x', %d", seq.Lock, seq.Token)
 }
 
-// pass runs advance or enter, and translates the database's refusal.
-func (f *Fence) pass(ctx context.Context, tx querier, statement string, seq fencing.Sequencer) error {
-	err := f.call(ctx, tx, statement, seq)
-	if err == nil {
-		return nil
+// callLeave ends the block that a pass has entered.
+func (f *Fence) callLeave(ctx context.Context, tx querier, seq fencing.Sequencer) error {
+	if f.config.Dialect == MySQL {
+		return tx.exec(ctx, strings.Replace(f.calls.leave, "?, ?", mysqlArguments(seq), 1))
 	}
+	return tx.exec(ctx, f.calls.leave, seq.Lock, int64(seq.Token))
+}
+
+// callPass passes a fence, and returns the receipt. With entering, it also opens protected tables until callLeave.
+func (f *Fence) callPass(ctx context.Context, tx querier, seq fencing.Sequencer, entering bool) (receipt string, err error) {
+	earlier := f.receipts.of(seq)
+	switch f.config.Dialect {
+	case PostgreSQL: // passing the fence always opens protected tables
+		err = tx.queryRow(ctx, f.localize(`SELECT fencelock.advance($1, $2, $3)`), seq.Lock, int64(seq.Token), earlier).Scan(&receipt)
+	case MySQL:
+		err = tx.queryRow(ctx, fmt.Sprintf(`CALL fencelock_pass(%s, x'%x', %t)`, mysqlArguments(seq), earlier, entering)).Scan(&receipt)
+	case SQLite:
+		err = tx.exec(ctx, `INSERT INTO fencelock_pass VALUES (?, ?, ?, ?)`, seq.Lock, int64(seq.Token), earlier, entering)
+		if err == nil {
+			err = tx.queryRow(ctx, `SELECT receipt FROM main.fencelock_fence WHERE guard = ?`, seq.Lock).Scan(&receipt)
+		}
+	}
+	return receipt, err
+}
+
+// pass passes the fences in order, and returns a receipt for each. The caller keeps these if the holder gets to read anything.
+func (f *Fence) pass(ctx context.Context, tx querier, seqs []fencing.Sequencer, entering bool) ([]string, error) {
+	var receipts []string
+	for _, seq := range seqs {
+		receipt, err := f.callPass(ctx, tx, seq, entering)
+		if err != nil {
+			return nil, f.translate(ctx, tx, seq, err)
+		}
+		receipts = append(receipts, receipt)
+	}
+	return receipts, nil
+}
+
+// translate turns the database's error at a fence into one of ours.
+func (f *Fence) translate(ctx context.Context, tx querier, seq fencing.Sequencer, err error) error {
 	code, at := parseRefusal(err)
 	switch {
 	case code == codeStale || code == codeBelowFloor:
 		if f.config.Dialect == SQLite { // its errors are fixed texts, and leave the transaction open
-			const query = `SELECT COALESCE((SELECT token FROM fencelock_fence WHERE guard = ?), (SELECT token FROM fencelock_floor))`
+			const query = `SELECT COALESCE((SELECT token FROM fencelock_fence WHERE guard = ?1),
+	(SELECT max(token) FROM fencelock_floor WHERE substr(?1, 1, length(prefix)) = prefix))`
 			_ = tx.queryRow(ctx, query, seq.Lock).Scan(&at) // the token is stale even if this fails
 		}
 		return stale(seq, at, code)
+	case code == codeCrossed:
+		err = errCrossed
+	case code == codeEnded:
+		err = ErrNoTransaction
 	case hasState(err, "40001") || hasState(err, "40P01"):
 		err = fmt.Errorf("%w: %w", ErrRestart, err)
 	}
 	return fmt.Errorf("pass the fence of %q: %w", seq.Lock, suggestInstall(err))
 }
+
+var errCrossed = fmt.Errorf("%w: another holder may have written since an earlier transaction of this one was rolled back; "+
+	"take the lock again and redo the work from a fresh read", fencing.ErrStale)
 
 // stale returns a [*fencing.StaleError] that also names the other reasons for a refusal.
 func stale(seq fencing.Sequencer, at fencing.Token, code string) error {
@@ -126,12 +157,18 @@ func hasState(err error, state string) bool {
 	return sqlState(err) == state || strings.Contains(err.Error(), "("+state+")")
 }
 
-// missingSchema matches what the three databases say about a table or function that does not exist.
-var missingSchema = regexp.MustCompile(`no such table: \S*fencelock_|fencelock_\w+\S*( \w+\))? (does not|doesn't) exist`)
+// missingSchema matches what the three databases say about a schema, table or function that does not exist.
+var missingSchema = regexp.MustCompile(`no such table: \S*fencelock_|(fencelock[._]\w+|schema "\w+")[\w(), ."']* (does not|doesn't) exist`)
+
+// deniedSchema matches what PostgreSQL says to a role that the installation has not named.
+var deniedSchema = regexp.MustCompile(`permission denied for (schema fencelock|function (fencelock_)?advance)`)
 
 func suggestInstall(err error) error {
-	if missingSchema.MatchString(err.Error()) {
+	switch {
+	case missingSchema.MatchString(err.Error()):
 		return fmt.Errorf(`%w; install the schema with Fence.Install or "fencelock sql"`, err)
+	case deniedSchema.MatchString(err.Error()):
+		return fmt.Errorf(`%w; the fence's owner can let this role in with Fence.Install or "fencelock sql postgresql --grant ROLE"`, err)
 	}
 	return err
 }

@@ -29,7 +29,7 @@ func TestInvalidCallsFailClosed(t *testing.T) {
 			}
 			_ = tx.Commit()
 		}
-		if records, fences := db.count(t), db.value(t, "SELECT COUNT(*) FROM fencelock_fence"); records != "0" || fences != "0" {
+		if records, fences := db.count(t), db.value(t, "SELECT COUNT(*) FROM "+db.table("fence")); records != "0" || fences != "0" {
 			t.Errorf("got %s records and %s fences, want none", records, fences)
 		}
 		tx := db.begin(t, sql.LevelDefault)
@@ -50,12 +50,26 @@ func TestAutocommitIsRefused(t *testing.T) {
 			return // only its driver knows
 		}
 		_, err := conn.ExecContext(t.Context(), db.call("advance", token33))
-		if db.dialect == sqlfence.PostgreSQL {
-			require.NoError(t, err)
-			_, err = conn.ExecContext(t.Context(), db.call("check", token33))
-		}
 		wantCode(t, "in autocommit mode", err, "FL003")
+		_, err = conn.ExecContext(t.Context(), db.sql(db.call("advance", "?, ?")), guard, 33)
+		wantCode(t, "prepared, in autocommit mode", err, "FL003")
 	})
+}
+
+// PostgreSQL runs these in one transaction, although the caller has not begun one in an earlier message.
+func TestTransactionInOneMessage(t *testing.T) {
+	db := open(t, sqlfence.PostgreSQL)
+	db.fence(t, sqlfence.Config{})
+	const write = "INSERT INTO records VALUES ('a', gen_random_uuid(), '')"
+	db.exec(t,
+		db.call("advance", token33)+"; "+write,
+		"CREATE FUNCTION cash_advance() RETURNS void LANGUAGE sql AS $$ "+db.call("advance", token33)+"; "+write+" $$",
+		"SELECT cash_advance()")
+	tx := db.begin(t, sql.LevelDefault)
+	require.NoError(t, errors.Join(inside("SET CONSTRAINTS ALL IMMEDIATE", db.call("advance", token33), write)(tx), tx.Commit()))
+	if got := db.count(t); got != "3" {
+		t.Errorf("got %s records, want 3", got)
+	}
 }
 
 // The block's transaction ends early, and a newer holder comes. The call that ends the block
@@ -109,7 +123,7 @@ func TestAdvanceDoesNotOpenProtectedTablesToLaterTransactions(t *testing.T) {
 func TestTriggersForMigrations(t *testing.T) {
 	eachBank(t, func(b *bank) {
 		b.admitted(b.fence.Unprotect(b.Context(), b, "accounts"))
-		statements, err := b.dialect.Triggers(accounts())
+		statements, err := b.fence.ProtectSQL(accounts())
 		require.NoError(b, err)
 		b.exec(b, statements...)
 		b.exec(b, statements...)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"regexp"
 
 	"github.com/fencelock/fencelock/fencing"
 )
@@ -30,6 +31,12 @@ type Config struct {
 	// Dialect has no default.
 	Dialect Dialect
 
+	// Schema is the schema of PostgreSQL in which the fence is installed; the default is
+	// "fencelock", a schema of its own. Name another one only if you cannot create schemas.
+	// A database has one fence, so all programs must agree. The other dialects use the
+	// current database, and Schema must be empty.
+	Schema string
+
 	// Verify is called with each token that would raise a fence; if it returns an error,
 	// the token is refused. The client's Check method is one. Without Verify, every
 	// number is admitted, and one that was never issued locks out all later holders until
@@ -41,9 +48,17 @@ type Config struct {
 	Isolation sql.IsolationLevel
 }
 
+var schemaName = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,62}$`)
+
 func (c Config) validate() error {
 	if err := c.Dialect.validate(); err != nil {
 		return err
+	}
+	if c.Schema != "" && c.Dialect != PostgreSQL {
+		return fmt.Errorf("schema %q: only PostgreSQL has schemas", c.Schema)
+	}
+	if c.Schema != "" && !schemaName.MatchString(c.Schema) {
+		return fmt.Errorf("schema %q: want up to %d lowercase letters, digits and underscores", c.Schema, maxIdentifier)
 	}
 	if c.Isolation < sql.LevelDefault || c.Isolation > sql.LevelLinearizable {
 		return fmt.Errorf("isolation: no such level: %d", c.Isolation)

@@ -85,10 +85,13 @@ func (r *table) Do(ctx context.Context, op fencingtest.Op) (value string, err er
 		switch op.Kind {
 		case fencingtest.Read:
 			err := tx.QueryRowContext(ctx, r.db.sql("SELECT value FROM records WHERE guard = ? AND name = ?"), op.Guard, op.Key).Scan(&value)
-			if errors.Is(err, sql.ErrNoRows) {
-				return nil
+			switch {
+			case err != nil && !errors.Is(err, sql.ErrNoRows):
+				return err
+			case op.RollBack:
+				return errNothingToDo
 			}
-			return err
+			return nil
 		case fencingtest.Write:
 			return put(ctx, tx, r.db, op.Guard, op.Key, op.Value)
 		case fencingtest.Delete:
@@ -97,6 +100,9 @@ func (r *table) Do(ctx context.Context, op fencingtest.Op) (value string, err er
 		}
 		return nil
 	})
+	if errors.Is(err, errNothingToDo) {
+		return value, nil
+	}
 	return value, err
 }
 

@@ -21,6 +21,10 @@ import (
 // most once. A nested Do with the same guard would deadlock. If db is a *sql.Conn, nothing
 // else may use it until Do returns.
 //
+// If fn fails, Do rolls back, and then raises the fence in a transaction of its own, so that
+// what fn has read stays true. If another holder has slipped in between the two, the error is
+// [fencing.ErrStale] instead of that of fn.
+//
 // If the database ends the transaction while fn runs, for example because of a deadlock,
 // nothing that fn does afterwards takes effect, and Do returns an error. In MySQL and
 // SQLite this requires a dedicated connection, so db must be a *sql.DB, a *sql.Conn or a
@@ -48,7 +52,7 @@ func (f *Fence) Do(ctx context.Context, db DB, guard string, fn func(tx *sql.Tx)
 // DoAll is like [Fence.Do] with several guards at once, each with its own sequencer in
 // ctx. It passes the fences in the order of their names, so that two calls cannot
 // deadlock.
-func (f *Fence) DoAll(ctx context.Context, db DB, guards []string, fn func(tx *sql.Tx) error) (err error) {
+func (f *Fence) DoAll(ctx context.Context, db DB, guards []string, fn func(tx *sql.Tx) error) error {
 	seqs, err := sequencers(ctx, guards)
 	if err != nil {
 		return err
@@ -61,10 +65,34 @@ func (f *Fence) DoAll(ctx context.Context, db DB, guards []string, fn func(tx *s
 	if err := f.verifyBefore(ctx, standard{db}, seqs); err != nil {
 		return err
 	}
-	tx, err := f.begin(ctx, db, seqs)
+	tx, err := f.begin(ctx, db, seqs, true)
 	if err != nil {
 		return err
 	}
+	err = f.run(ctx, tx, seqs, fn)
+	if err == nil || errors.Is(err, fencing.ErrUncertain) {
+		return err
+	}
+	if crossed := f.raise(ctx, db, seqs); errors.Is(crossed, errCrossed) {
+		// The caller must not act on fn's error, which may rest on what fn has read.
+		return fmt.Errorf("%w (the transaction had failed with: %v)", crossed, err)
+	}
+	return err
+}
+
+// raise passes the fences in a transaction that does nothing else. It follows a rollback, which has
+// undone the pass but not what the holder has learned: its next transaction may reach another process.
+func (f *Fence) raise(ctx context.Context, db DB, seqs []fencing.Sequencer) error {
+	tx, err := f.begin(ctx, db, seqs, false)
+	if err != nil {
+		return err
+	}
+	defer tx.close()
+	return tx.commit()
+}
+
+// run runs fn in tx, and ends tx.
+func (f *Fence) run(ctx context.Context, tx *transaction, seqs []fencing.Sequencer, fn func(tx *sql.Tx) error) (err error) {
 	defer func() {
 		if committed := tx.close(); committed && !errors.Is(err, fencing.ErrUncertain) {
 			err = errors.Join(errEndedEarly, err)
@@ -114,7 +142,7 @@ func sequencers(ctx context.Context, guards []string) ([]fencing.Sequencer, erro
 const attempts = 5
 
 // begin opens a transaction and passes every fence, waiting until ctx ends.
-func (f *Fence) begin(ctx context.Context, db DB, seqs []fencing.Sequencer) (*transaction, error) {
+func (f *Fence) begin(ctx context.Context, db DB, seqs []fencing.Sequencer, entering bool) (*transaction, error) {
 	release, err := f.waiters.acquire(ctx, db, seqs)
 	if err != nil {
 		return nil, err
@@ -123,7 +151,7 @@ func (f *Fence) begin(ctx context.Context, db DB, seqs []fencing.Sequencer) (*tr
 	var cannotEvict error
 	for tries := 0; tries < attempts; {
 		var tx *transaction
-		tx, err = f.tryBegin(ctx, db, seqs)
+		tx, err = f.tryBegin(ctx, db, seqs, entering)
 		if err == nil {
 			return tx, nil
 		}
@@ -148,26 +176,28 @@ func mustRestart(err error) bool {
 	return errors.Is(err, ErrRestart) || hasState(err, "55P03") || hasState(err, "57P01")
 }
 
-// tryBegin opens a transaction and enters every fence.
-func (f *Fence) tryBegin(ctx context.Context, db DB, seqs []fencing.Sequencer) (*transaction, error) {
+// tryBegin opens a transaction and passes every fence.
+func (f *Fence) tryBegin(ctx context.Context, db DB, seqs []fencing.Sequencer, entering bool) (*transaction, error) {
 	tx, err := f.open(ctx, db)
 	if err != nil {
 		return nil, fmt.Errorf("begin: %w", err)
 	}
-	for _, seq := range seqs {
-		if err := f.pass(ctx, standard{tx.Tx}, f.calls.enter, seq); err != nil {
-			tx.close()
-			return nil, err
-		}
+	receipts, err := f.pass(ctx, standard{tx.Tx}, seqs, entering)
+	if err != nil {
+		tx.close()
+		return nil, err
 	}
-	tx.entered = seqs
+	f.receipts.add(seqs, receipts)
+	if entering {
+		tx.entered = seqs
+	}
 	return tx, nil
 }
 
 // leave closes the protected tables again, and fails if the transaction that entered has ended.
 func (f *Fence) leave(ctx context.Context, tx *sql.Tx, seqs []fencing.Sequencer) error {
 	for _, seq := range seqs {
-		err := f.call(ctx, standard{tx}, f.calls.leave, seq)
+		err := f.callLeave(ctx, standard{tx}, seq)
 		if err == nil {
 			continue
 		}

@@ -38,9 +38,6 @@ func TestWhatFnReturnsRollsBack(t *testing.T) {
 		if got := db.count(t); got != "0" {
 			t.Errorf("%s records, want none", got)
 		}
-		if got, err := f.Highest(t.Context(), db, guard); err != nil || got != 0 {
-			t.Errorf("the fence stands at %v, %v, want it where it was", got, err)
-		}
 	})
 }
 

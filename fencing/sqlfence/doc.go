@@ -1,5 +1,5 @@
-// Package sqlfence fences data in PostgreSQL, MySQL, MariaDB and SQLite: a holder that
-// has been overtaken can neither read nor write it.
+// Package sqlfence fences data in PostgreSQL, MariaDB and SQLite: a holder that has been
+// overtaken can neither read nor write it. MySQL itself has not been tested.
 //
 //	err := fence.Do(ctx, db, "accounts/42", func(tx *sql.Tx) error {
 //		… read and write through tx …
@@ -22,8 +22,20 @@
 //	COMMIT                                                fence and data change together
 //
 // The row lock makes the check and the write one atomic step: between the call and the
-// commit, no other holder, older or newer, gets past it. A transaction that rolls back
-// does not raise the fence. Transactions with the same guard run one after the other.
+// commit, no other holder, older or newer, gets past it. Transactions with the same guard
+// run one after the other.
+//
+// # Reads that are rolled back
+//
+// A rollback undoes the raising of the fence, but the holder still knows what it has read.
+// If an older holder now writes, the newer one's next transaction would overwrite that. So
+// each pass returns a receipt, which identifies the last pass with a lower token. As long as
+// no older holder gets in, all passes with one token get the same receipt. The Fence shows the
+// database a holder's earlier receipts, and the database refuses the holder if they differ.
+//
+// Receipts are kept in memory, for at least the last 50,000 holders. They do not help if a
+// holder's requests reach several processes. So [Fence.Do] also raises the fence again after
+// a rollback, before it returns.
 //
 // # The fence comes first
 //
@@ -31,9 +43,7 @@
 // include A's update:
 //
 //	MariaDB, REPEATABLE READ (its default) B fails with ErrRestart
-//	MySQL, REPEATABLE READ (its default)   A's update is lost even if B reads again: the
-//	                                       snapshot is as old as B's first read
-//	READ COMMITTED, any database           A's update is lost
+//	READ COMMITTED, any database           A's update is lost, unless B reads again
 //	PostgreSQL, above READ COMMITTED       B fails with ErrRestart
 //	SQLite                                 B fails with SQLITE_BUSY
 //
@@ -56,9 +66,9 @@
 // # Removing rows
 //
 // The age of a row does not tell whether an older holder is left: a stopped process can
-// wake up at any time. So [Fence.Prune] first raises a floor, below which a guard without
-// a row refuses, and only then deletes the rows below it. A transaction that creates a row
-// reads the floor afterwards, so it cannot miss both.
+// wake up at any time. So [Fence.Prune] first raises the floor of a prefix, below which
+// a guard without a row refuses, and only then deletes the rows below it. A transaction that
+// creates a row reads the floor afterwards, so it cannot miss both.
 //
 // # Writes that forget the fence
 //

@@ -118,7 +118,7 @@ func TestMySQLEvictsOnlyWhoeverBlocks(t *testing.T) {
 // A session stalls in a transaction that did not pass the fence itself. Either it blocks nobody, or it is evicted.
 func TestMySQLStallOutsideTheFencedTransaction(t *testing.T) {
 	t.Parallel()
-	const enter, leave = "CALL fencelock_enter(" + token33 + ")", "CALL fencelock_leave(" + token33 + ")"
+	const enter, leave = "CALL fencelock_pass(" + token33 + ", '', TRUE)", "CALL fencelock_leave(" + token33 + ")"
 	for name, c := range map[string]struct {
 		statements []string
 		refused    bool
@@ -185,6 +185,82 @@ func TestHolderOfAnotherUser(t *testing.T) {
 	})
 }
 
+// All holders log in as one user, and then take a role, which has no rights over that user's sessions.
+func TestEvictionAfterSetRole(t *testing.T) {
+	t.Parallel()
+	db := open(t, sqlfence.PostgreSQL)
+	db.createRole(t, "service", "")
+	db.exec(t, "GRANT ALL ON records TO service")
+	rotating := db.createRole(t, "rotating", "IN ROLE service")
+	db.exec(t, "ALTER ROLE rotating SET role = service")
+	f := db.fence(t, sqlfence.Config{})
+	require.NoError(t, f.Install(t.Context(), db, "service"))
+
+	stalled := rotating.stall(t, f, 33)
+	require.NoError(t, rotating.own(within(t, 34), f, []string{guard}, func(tx *sql.Tx) error {
+		var role string
+		err := tx.QueryRow("SELECT current_user").Scan(&role)
+		if role != "service" {
+			t.Errorf("after the eviction, the role is %q, want service", role)
+		}
+		return err
+	}))
+	if err := stalled.Commit(); err == nil {
+		t.Error("the stalled holder has committed")
+	}
+}
+
+// A role without rights sees the advisory locks by which a holder announces its token, and takes them itself.
+func TestStrangerCannotTurnOffEviction(t *testing.T) {
+	t.Parallel()
+	db := open(t, sqlfence.PostgreSQL)
+	f, stranger := db.fence(t, sqlfence.Config{}), db.createRole(t, "snooper", "").single(t)
+	first := db.stall(t, f, 33)
+	_, err := stranger.ExecContext(t.Context(), `CREATE TEMP TABLE seen AS SELECT classid::int, objid::int FROM pg_locks
+		WHERE locktype = 'advisory' AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`)
+	require.NoError(t, errors.Join(err, first.Rollback()))
+	taken, err := stranger.ExecContext(t.Context(), "SELECT pg_advisory_lock(classid, objid) FROM seen")
+	require.NoError(t, err)
+	if n, _ := taken.RowsAffected(); n != 2 {
+		t.Fatalf("the stranger has taken %d locks, want 2", n)
+	}
+
+	db.stall(t, f, 33)
+	if err := db.with(t, "lock_timeout=50").own(within(t, 34), f, []string{guard}, inside()); err != nil {
+		t.Errorf("the stalled holder was not evicted: %v", err)
+	}
+	require.NoError(t, stranger.PingContext(t.Context()))
+}
+
+// A user who may write to the table of fences blocks a row, and names somebody else's connection in it.
+func TestMySQLEvictsWhoeverForgesARow(t *testing.T) {
+	t.Parallel()
+	for name, forgery := range map[string]string{
+		"insert": "INSERT INTO fencelock_fence (guard, token, writer, passes) VALUES ('" + guard + "', 1, @victim, 1)",
+		"update": "UPDATE fencelock_fence SET guard = '" + guard + "', writer = @victim",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			db := open(t, sqlfence.MySQL)
+			f, victim, forger := db.fence(t, sqlfence.Config{}), db.single(t), db.begin(t, sql.LevelDefault)
+			require.NoError(t, f.Do(fencing.NewContext(t.Context(), fencing.Sequencer{Lock: otherGuard, Token: 1}), victim, otherGuard, inside()))
+			var id string
+			require.NoError(t, victim.QueryRowContext(t.Context(), "SELECT CONNECTION_ID()").Scan(&id))
+			require.NoError(t, inside("SET @victim = "+id, forgery)(forger))
+
+			if err := f.Advance(as(t, 34), db.begin(t, sql.LevelDefault), guard); !errors.Is(err, sqlfence.ErrRestart) {
+				t.Errorf("got %v, want ErrRestart", err)
+			}
+			if err := victim.PingContext(t.Context()); err != nil {
+				t.Errorf("the connection that the row names was ended: %v", err)
+			}
+			if err := forger.Commit(); err == nil {
+				t.Error("the forger was not evicted")
+			}
+		})
+	}
+}
+
 // Two transactions name the same locks in opposite orders, and queue up behind a third that has both.
 func TestSeveralGuardsInAnyOrder(t *testing.T) {
 	eachServer(t, func(t *testing.T, db *database) {
@@ -224,26 +300,25 @@ func TestDeadlockAtTheFencesIsReported(t *testing.T) {
 	}
 }
 
-// Passing the first fence must not start the snapshot, or it would miss what is committed behind the second.
-func TestSnapshotBeginsAfterTheLastFence(t *testing.T) {
-	db := open(t, sqlfence.MySQL)
-	f := db.fence(t, sqlfence.Config{Verify: func(context.Context, fencing.Sequencer) error { return nil }})
-	ctx := fencing.NewContext(as(t, 33), fencing.Sequencer{Lock: otherGuard, Token: 33})
-	tx := db.begin(t, sql.LevelRepeatableRead)
-	require.NoError(t, f.Advance(ctx, tx, guard))
-	require.NoError(t, f.Do(ctx, db, otherGuard, insert(db, "between")))
-	require.NoError(t, f.Advance(ctx, tx, otherGuard))
-	var count int
-	if err := tx.QueryRow("SELECT COUNT(*) FROM records").Scan(&count); err != nil || count != 1 {
-		t.Errorf("got %d records, %v, want 1", count, err)
-	}
+// Passing the first fence starts the snapshot, which then misses what is committed behind the second.
+func TestSnapshotOlderThanTheSecondFence(t *testing.T) {
+	eachServer(t, func(t *testing.T, db *database) {
+		f := db.fence(t, sqlfence.Config{})
+		ctx := fencing.NewContext(as(t, 33), fencing.Sequencer{Lock: otherGuard, Token: 33})
+		tx := db.begin(t, sql.LevelRepeatableRead)
+		require.NoError(t, f.Advance(ctx, tx, guard))
+		require.NoError(t, f.Do(ctx, db, otherGuard, insert(db, "between")))
+		if err := f.Advance(ctx, tx, otherGuard); !errors.Is(err, sqlfence.ErrRestart) {
+			t.Errorf("got %v, want ErrRestart", err)
+		}
+	})
 }
 
 // Holders of different locks do not fail each other under SERIALIZABLE, however small the table of fences is.
 func TestSerializableHoldersOfDifferentLocks(t *testing.T) {
 	db := open(t, sqlfence.PostgreSQL)
 	db.fence(t, sqlfence.Config{})
-	db.exec(t, db.call("advance", "'a', 1"), db.call("advance", "'b', 1"), "ANALYZE fencelock_fence")
+	db.exec(t, db.call("advance", "'a', 1")+"; "+db.call("advance", "'b', 1"), "ANALYZE fencelock.fence")
 	a, b := db.begin(t, sql.LevelSerializable), db.begin(t, sql.LevelSerializable)
 	require.NoError(t, errors.Join(
 		inside(db.call("advance", "'a', 2"), db.call("check", "'a', 2"))(a),

@@ -18,6 +18,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
 	"github.com/fencelock/fencelock/test/netfault"
+	"github.com/fencelock/fencelock/test/require"
 	"github.com/fencelock/fencelock/test/servers"
 )
 
@@ -173,6 +174,7 @@ func TestCutBeforeTheCommitIsCertain(t *testing.T) {
 			t.Errorf("got %v, want an error other than ErrUncertain", err)
 		}
 		proxy.Refuse()
+		proxy.Reset()
 		if err := f.Do(as(t, 33), far, guard, insert(db, "a")); err == nil || errors.Is(err, fencing.ErrUncertain) {
 			t.Errorf("without a connection: got %v, want an error other than ErrUncertain", err)
 		}
@@ -202,7 +204,8 @@ func TestKilledServerKeepsTheFence(t *testing.T) {
 	} {
 		t.Run(string(dialect), func(t *testing.T) {
 			s := start(t)
-			db := connect(t, dialect, s.DSN(map[sqlfence.Dialect]string{sqlfence.PostgreSQL: "postgres", sqlfence.MySQL: "mysql"}[dialect]))
+			require.NoError(t, s.CreateDatabase("bank"))
+			db := connect(t, dialect, s.DSN("bank"))
 			db.SetMaxIdleConns(0) // reads that bypass the fence need a live connection
 			db.exec(t, "CREATE TABLE records (guard VARCHAR(255), name VARCHAR(255), value VARCHAR(255), PRIMARY KEY (guard, name))")
 			f := db.fence(t, sqlfence.Config{})
@@ -228,22 +231,22 @@ func TestKilledServerKeepsTheFence(t *testing.T) {
 			if err := holder(34, func(*sql.Tx) error { again(); return nil }); err == nil {
 				t.Error("killed after the advance: the holder was told that it is done")
 			}
-			want("after the advance", 33, "1")
+			want("after the advance", 34, "1") // Do has raised the fence again
 			if err := holder(34, func(tx *sql.Tx) error { err := insert(db, "b")(tx); again(); return err }); err == nil {
 				t.Error("killed before the commit: the holder was told that it is done")
 			}
-			want("before the commit", 33, "1")
-			if err := holder(34, func(*sql.Tx) error { return nil }); err != nil { // a read claims the fence too
+			want("before the commit", 34, "1")
+			if err := holder(35, func(*sql.Tx) error { return nil }); err != nil { // a read claims the fence too
 				t.Error(err)
 			}
 			again()
-			want("after a read", 34, "1")
+			want("after a read", 35, "1")
 			if err := holder(33, insert(db, "late")); !errors.Is(err, fencing.ErrStale) {
 				t.Errorf("the holder before: got %v, want ErrStale", err)
 			}
 			s.Stop(t)
 			s.Start(t)
-			want("not, but stopped", 34, "1")
+			want("not, but stopped", 35, "1")
 		})
 	}
 }

@@ -7,14 +7,16 @@ import (
 	"fmt"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
 )
 
 // Fence gives access to the fences in a database. It is safe for concurrent use and holds
-// no connection.
+// no connection. Create one and share it: it remembers what each holder's transactions saw.
 type Fence struct {
-	config  Config
-	calls   calls
-	waiters waiters
+	config   Config
+	calls    calls
+	waiters  waiters
+	receipts receipts
 }
 
 // DB is a *sql.DB, a *sql.Conn, or a type that embeds one.
@@ -28,30 +30,10 @@ func New(cfg Config) (*Fence, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, fmt.Errorf("sqlfence: %w", err)
 	}
-	return &Fence{config: cfg, calls: callsOf[cfg.Dialect]}, nil
-}
-
-// Install creates the tables and functions of [Dialect.Schema], for programs without a
-// migration tool. Any number of processes may call it at once, and again. In PostgreSQL
-// they go into the current schema, and only their owner can call Install again.
-//
-// If the table of fences exists but cannot keep them, because it loses digits of tokens or
-// its engine does not roll back, the error is [errors.ErrUnsupported].
-func (f *Fence) Install(ctx context.Context, db DB) error {
-	statements, err := f.config.Dialect.Schema()
-	if err != nil {
-		return err
-	}
-	err = f.withSchemaLock(ctx, db, func(tx *sql.Tx) error {
-		if err := execute(ctx, tx, statements...); err != nil {
-			return err
-		}
-		return f.checkFenceTable(ctx, tx)
-	})
-	if err != nil {
-		return fmt.Errorf("install the fence: %w", err)
-	}
-	return nil
+	f := &Fence{config: cfg}
+	c := callsOf[cfg.Dialect]
+	f.calls = calls{leave: f.localize(c.leave), highest: f.localize(c.highest), repair: f.localize(c.repair), prune: f.localize(c.prune)}
+	return f, nil
 }
 
 // withSchemaLock changes the schema in a transaction, one change at a time.
@@ -99,15 +81,18 @@ func (f *Fence) Repair(ctx context.Context, db DB, guard string, wrong, right fe
 	})
 }
 
-// Prune deletes the rows of locks that were last used with a token below oldest, except
-// those that a transaction holds. First it raises the floor to oldest: from then on, a
-// lock without a row refuses lower tokens. Pass the result of Client.OldestToken; a
-// higher number would refuse live holders.
+// Prune deletes the rows of the locks whose names begin with prefix and which were last used
+// with a token below oldest, except those that a transaction holds. First it raises the floor
+// of that prefix to oldest: from then on, such a lock without a row refuses lower tokens.
 //
-// MySQL raises the floor only while no transaction that has created a row is open. After
+// Pass the result of Client.OldestToken; a higher number would refuse live holders. For the same
+// reason, all locks under prefix must belong to that client's cluster and namespace. The
+// prefix "" covers all locks.
+//
+// MariaDB raises a floor only while no transaction that has created a row is open. After
 // waiting for a second, Prune fails with a lock timeout, and can be called again.
-func (f *Fence) Prune(ctx context.Context, db DB, oldest fencing.Token) error {
-	statement, err := f.config.Dialect.Prune(oldest)
+func (f *Fence) Prune(ctx context.Context, db DB, prefix string, oldest fencing.Token) error {
+	statement, err := f.PruneSQL(prefix, oldest)
 	if err == nil {
 		_, err = db.ExecContext(ctx, statement)
 	}
@@ -117,13 +102,13 @@ func (f *Fence) Prune(ctx context.Context, db DB, oldest fencing.Token) error {
 	return nil
 }
 
-// Prune returns the statement that [Fence.Prune] runs.
-func (d Dialect) Prune(oldest fencing.Token) (string, error) {
-	if err := d.validate(); err != nil {
+// PruneSQL returns the statement that [Fence.Prune] runs.
+func (f *Fence) PruneSQL(prefix string, oldest fencing.Token) (string, error) {
+	if err := errors.Join(keys.CheckPrefix(prefix), checkLiteral(prefix)); err != nil {
 		return "", err
 	}
 	if !oldest.Valid() {
 		return "", fmt.Errorf("token %v: %w: tokens are greater than zero", oldest, fencing.ErrMalformed)
 	}
-	return fmt.Sprintf(callsOf[d].prune, oldest), nil
+	return fmt.Sprintf(f.calls.prune, prefix, oldest), nil
 }

@@ -116,7 +116,7 @@ func (db *database) patientFence(t testing.TB, cfg sqlfence.Config) *sqlfence.Fe
 	cfg.Dialect = db.dialect
 	f, err := sqlfence.New(cfg)
 	require.NoError(t, err)
-	statements, err := db.dialect.Schema()
+	statements, err := f.InstallSQL()
 	require.NoError(t, err)
 	patient := strings.NewReplacer("interval := '1 second'", "interval := '1 hour'", "evict_after INT DEFAULT 1;", "evict_after INT DEFAULT 3600;")
 	for _, statement := range statements {
@@ -136,14 +136,25 @@ func (db *database) begin(t testing.TB, isolation sql.IsolationLevel) *sql.Tx {
 
 // call returns a call of the schema with literal arguments, as schema/README.md spells it.
 func (db *database) call(name, args string) string {
-	if db.dialect == sqlfence.PostgreSQL {
+	switch {
+	case db.dialect == sqlfence.PostgreSQL:
 		name = strings.NewReplacer("enter", "advance", "leave", "check").Replace(name)
+	case name == "enter":
+		name, args = "pass", args+", '', TRUE"
 	}
 	return fmt.Sprintf(map[sqlfence.Dialect]string{
-		sqlfence.PostgreSQL: "SELECT fencelock_%s(%s)",
+		sqlfence.PostgreSQL: "SELECT fencelock.%s(%s)",
 		sqlfence.MySQL:      "CALL fencelock_%s(%s)",
 		sqlfence.SQLite:     "INSERT INTO fencelock_%s VALUES (%s)",
 	}[db.dialect], name, args)
+}
+
+// table returns the name of one of the fence's tables.
+func (db *database) table(name string) string {
+	if db.dialect == sqlfence.PostgreSQL {
+		return "fencelock." + name
+	}
+	return "fencelock_" + name
 }
 
 // eachServer runs a test in PostgreSQL and MariaDB.
@@ -242,5 +253,8 @@ func (db *database) asOrdinaryUser(t *testing.T) *database {
 	}
 	db.exec(t, create...)
 	t.Cleanup(func() { db.exec(t, drop...) })
+	if db.dialect == sqlfence.PostgreSQL {
+		require.NoError(t, db.fence(t, sqlfence.Config{}).Install(t.Context(), db, "ordinary"))
+	}
 	return connect(t, db.dialect, strings.Replace(db.dsn, admin+"@", "ordinary@", 1))
 }

@@ -3,7 +3,10 @@ package sqlfence
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
+
+	"github.com/fencelock/fencelock/fencing"
 )
 
 // maxIdentifier is PostgreSQL's limit, in bytes. PostgreSQL silently truncates longer
@@ -34,6 +37,30 @@ func checkIdentifier(name string) error {
 		return errors.New("a name holds a quote, a backslash, one of $ and ?, or a control character")
 	}
 	return nil
+}
+
+// checkLiteral refuses a part of a lock's name that would need escaping in a string literal.
+func checkLiteral(name string) error {
+	if strings.ContainsAny(name, `'\`) {
+		return fmt.Errorf("%w: %q contains a quote or a backslash", fencing.ErrInvalidName, name)
+	}
+	return nil
+}
+
+// ownSchema is the schema of PostgreSQL that the fence has to itself.
+const ownSchema = "fencelock"
+
+// ownObject matches the name of a table or function in that schema.
+var ownObject = regexp.MustCompile(`\bfencelock\.(\w)`)
+
+// localize rewrites SQL for Config.Schema. In a schema that the fence shares with others, its names
+// have a prefix, as they do in the other dialects: fencelock.advance becomes "app".fencelock_advance.
+func (f *Fence) localize(sql string) string {
+	if f.config.Schema == "" || f.config.Schema == ownSchema {
+		return sql
+	}
+	sql = strings.ReplaceAll(sql, "name := '"+ownSchema+"'", "name := '"+f.config.Schema+"'")
+	return ownObject.ReplaceAllString(sql, PostgreSQL.quote(f.config.Schema)+".fencelock_$1")
 }
 
 // quote returns a name, or "schema.table", as quoted identifiers of the dialect.

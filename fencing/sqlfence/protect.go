@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
 )
 
@@ -36,7 +35,7 @@ type Protection struct {
 //
 // PostgreSQL identifies the transaction that has passed a fence by its ID, so it does not
 // matter how the fence was passed. MySQL and SQLite have no such ID. There, only
-// [Fence.Do] can write, or SQL between fencelock_enter and fencelock_leave.
+// [Fence.Do] can write, or SQL in a block as schema/README.md describes it.
 //
 // The package comment lists what triggers cannot refuse and privileges have to. If it is
 // clear beforehand that the triggers would leave a gap, the error is
@@ -55,14 +54,14 @@ func (f *Fence) Protect(ctx context.Context, db DB, p Protection) error {
 	return nil
 }
 
-// Triggers returns the statements with which [Fence.Protect] creates its triggers, for a
+// ProtectSQL returns the statements with which [Fence.Protect] creates its triggers, for a
 // migration tool. They do not look for the gaps that Protect reports, and do not drop the
 // triggers of an earlier protection.
-func (d Dialect) Triggers(p Protection) ([]string, error) {
-	if err := errors.Join(d.validate(), p.validate()); err != nil {
+func (f *Fence) ProtectSQL(p Protection) ([]string, error) {
+	if err := p.validate(); err != nil {
 		return nil, err
 	}
-	triggers, err := d.triggers(p)
+	triggers, err := f.triggers(p)
 	var statements []string
 	for _, t := range triggers {
 		statements = append(statements, t.create)
@@ -70,10 +69,10 @@ func (d Dialect) Triggers(p Protection) ([]string, error) {
 	return statements, err
 }
 
-func (d Dialect) triggers(p Protection) ([]trigger, error) {
-	switch d {
+func (f *Fence) triggers(p Protection) ([]trigger, error) {
+	switch f.config.Dialect {
 	case PostgreSQL:
-		return postgresTriggers(p), nil
+		return f.postgresTriggers(p), nil
 	case MySQL:
 		return mysqlTriggers(p), nil
 	default:
@@ -103,14 +102,14 @@ func (f *Fence) Unprotect(ctx context.Context, db DB, table string) error {
 const Unfenced = "FENCE"
 
 // notEntered is the refusal in MySQL, which allows 128 characters, and in SQLite.
-const notEntered = "fencelock: refused: this transaction has not entered the fence of the row. Use fencelock_enter, or in Go Fence.Do."
+const notEntered = "fencelock: refused: this transaction has not entered the fence of the row. Use the fence as a block, or in Go Fence.Do."
 
 func (p Protection) validate() error {
 	if err := checkTable(p.Table); err != nil {
 		return err
 	}
-	if strings.ContainsAny(p.Guard, `'\`) {
-		return fmt.Errorf("%w: guard %q: no quote and no backslash, please", fencing.ErrInvalidName, p.Guard)
+	if err := checkLiteral(p.Guard); err != nil {
+		return err
 	}
 	if p.Column == "" {
 		return keys.CheckName(p.Guard)
@@ -160,7 +159,7 @@ func (f *Fence) exchange(ctx context.Context, tx *sql.Tx, table string, p *Prote
 	}
 	var wanted []trigger
 	if p != nil {
-		if wanted, err = s.dialect.triggers(*p); err != nil {
+		if wanted, err = f.triggers(*p); err != nil {
 			return err
 		}
 		if err := s.hasColumn(p.Column); err != nil {

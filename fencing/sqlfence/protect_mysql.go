@@ -5,6 +5,8 @@ import (
 	"strings"
 )
 
+const fenceTable = "fencelock_fence"
+
 // mysqlTable is a table in its schema.
 type mysqlTable struct {
 	site
@@ -47,8 +49,8 @@ func (s site) inInnoDB(schema, table string) error {
 //  1. A plain read refuses most writes. It locks nothing, because the lock would outlast
 //     the refusal, and no holder could find out whom to evict. schema/README.md lists the
 //     settings under which InnoDB locks all the same.
-//  2. A locking read confirms it: after a commit between fencelock_enter and
-//     fencelock_leave, a snapshot would not show that somebody has passed since. It waits
+//  2. A locking read confirms it: after a commit inside a
+//     block, a snapshot would not show that somebody has passed since. It waits
 //     for nobody: a row that another has locked is not ours.
 //  3. A rise of passes shows fencelock_evict who has the lock, also after such a commit.
 const mysqlCheck = `    SELECT COUNT(*) INTO is_entered FROM fencelock_fence WHERE guard = @guard AND writer = CONNECTION_ID() AND entered;

@@ -7,7 +7,8 @@ import (
 
 // postgresTriggers check after each row, when no other trigger can change it any more. The
 // functions are bound when the trigger is created, so a writer's search path does not matter.
-func postgresTriggers(p Protection) []trigger {
+func (f *Fence) postgresTriggers(p Protection) []trigger {
+	passed, refuse, advance := f.localize("fencelock.passed"), f.localize("fencelock.refuse"), f.localize("fencelock.advance")
 	create, on := "CREATE OR REPLACE TRIGGER "+ownName, " ON "+PostgreSQL.quote(p.Table)
 	lock := p.Guard
 	if p.Column != "" {
@@ -17,14 +18,14 @@ func postgresTriggers(p Protection) []trigger {
 	for _, write := range writes {
 		var unfenced []string
 		for _, row := range write.rows {
-			unfenced = append(unfenced, "fencelock_passed("+postgresGuard(p, row)+") IS NULL")
+			unfenced = append(unfenced, passed+"("+postgresGuard(p, row)+") IS NULL")
 		}
 		all = append(all, named(create+" AFTER "+write.event+on+" FOR EACH ROW\n"+
 			"WHEN ("+strings.Join(unfenced, " OR ")+")\n"+
-			"EXECUTE FUNCTION fencelock_refuse('this transaction has not passed the fence of "+lock+". Call fencelock_advance first.')"))
+			"EXECUTE FUNCTION "+refuse+"('this transaction has not passed the fence of "+lock+". Call "+advance+" first.')"))
 	}
 	return append(all, named(create+" BEFORE TRUNCATE"+on+"\n"+
-		"EXECUTE FUNCTION fencelock_refuse('it names no rows, and so no lock. Use DELETE.')"))
+		"EXECUTE FUNCTION "+refuse+"('it names no rows, and so no lock. Use DELETE.')"))
 }
 
 // postgresGuard returns the expression for a row's guard, which is NULL if the column is.

@@ -61,13 +61,13 @@ func TestProtectAfterARestore(t *testing.T) {
 	b.admitted(b.do(33))
 	var tx *sql.Tx
 	for same := false; !same; { // the server's autovacuum may take the ID
-		b.exec(t, "UPDATE fencelock_fence SET xact = (pg_current_xact_id()::text::bigint + 1)::text::xid8")
+		b.exec(t, "UPDATE fencelock.fence SET xact = (pg_current_xact_id()::text::bigint + 1)::text::xid8")
 		var err error
 		if tx, err = b.BeginTx(t.Context(), nil); err != nil {
 			t.Fatal(err)
 		}
 		defer tx.Rollback()
-		if err := tx.QueryRow("SELECT xact = pg_current_xact_id() FROM fencelock_fence").Scan(&same); err != nil {
+		if err := tx.QueryRow("SELECT xact = pg_current_xact_id() FROM fencelock.fence").Scan(&same); err != nil {
 			t.Fatal(err)
 		}
 	}

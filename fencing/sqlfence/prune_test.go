@@ -22,9 +22,9 @@ func TestPrune(t *testing.T) {
 		require.NoError(t, tx.Commit())
 		require.NoError(t, f.Do(as(t, 34), db, guard, inside()))
 
-		require.NoError(t, f.Prune(t.Context(), db, 600))
-		require.NoError(t, f.Prune(t.Context(), db, 1)) // the floor does not fall
-		if got := db.value(t, "SELECT COUNT(*) FROM fencelock_fence"); got != "1" {
+		require.NoError(t, f.Prune(t.Context(), db, "", 600))
+		require.NoError(t, f.Prune(t.Context(), db, "", 1)) // the floor does not fall
+		if got := db.value(t, "SELECT COUNT(*) FROM "+db.table("fence")); got != "1" {
 			t.Errorf("%s rows are left, want that of token 600", got)
 		}
 		for _, token := range []fencing.Token{33, 599} {
@@ -34,8 +34,32 @@ func TestPrune(t *testing.T) {
 			}
 		}
 		require.NoError(t, f.Do(as(t, 600), db, guard, inside()))
-		if err := f.Prune(t.Context(), db, 0); !errors.Is(err, fencing.ErrMalformed) {
+		if err := f.Prune(t.Context(), db, "", 0); !errors.Is(err, fencing.ErrMalformed) {
 			t.Errorf("token 0: got %v, want ErrMalformed", err)
+		}
+	})
+}
+
+// Two clusters share a database, and the tokens of one are far ahead of the other's.
+func TestPruneLeavesOtherPrefixesAlone(t *testing.T) {
+	each(t, func(t *testing.T, db *database) {
+		f := db.fence(t, sqlfence.Config{})
+		do := func(lock string, token fencing.Token) error {
+			return f.Do(fencing.NewContext(t.Context(), fencing.Sequencer{Lock: lock, Token: token}), db, lock, inside())
+		}
+		require.NoError(t, errors.Join(do("é_/a", 9000), do("éx/a", 5)))
+		require.NoError(t, f.Prune(t.Context(), db, "é_/", 9001))
+
+		if err := errors.Join(do("éx/a", 6), do("éx/new", 7), do("É_/new", 8)); err != nil {
+			t.Errorf("the other cluster's holders: %v", err)
+		}
+		for lock, token := range map[string]fencing.Token{"é_/a": 9000, "éx/a": 5} {
+			if err := do(lock, token); !errors.Is(err, fencing.ErrStale) {
+				t.Errorf("%s with token %v: got %v, want ErrStale", lock, token, err)
+			}
+		}
+		if got, err := f.Highest(t.Context(), db, "é_/a"); err != nil || got != 0 {
+			t.Errorf("the pruned fence is at %v, %v, want no row", got, err)
 		}
 	})
 }
@@ -49,7 +73,7 @@ func TestPruneAfterTheSnapshot(t *testing.T) {
 			old := db.begin(t, isolation)
 			require.NoError(t, inside("SELECT * FROM records")(old))
 			require.NoError(t, f.Do(as(t, token+1), db, guard, inside()))
-			require.NoError(t, f.Prune(t.Context(), db, token+2))
+			require.NoError(t, f.Prune(t.Context(), db, "", token+2))
 			if err := f.Advance(as(t, token), old, guard); !errors.Is(err, fencing.ErrStale) && !errors.Is(err, sqlfence.ErrRestart) {
 				t.Fatalf("%v: got %v, want a refusal", isolation, err)
 			}
@@ -63,7 +87,7 @@ func TestPruneDuringTheCall(t *testing.T) {
 	f := db.fence(t, sqlfence.Config{})
 	require.NoError(t, f.Do(as(t, 34), db, guard, inside()))
 	pruning, old := db.begin(t, sql.LevelDefault), make(chan error, 1)
-	require.NoError(t, inside(db.call("prune", "35"))(pruning))
+	require.NoError(t, inside(db.call("prune", "'', 35"))(pruning))
 	go func() { old <- f.Do(as(t, 33), db, guard, insert(db, "late")) }()
 	db.awaitWaiter(t)
 	require.NoError(t, pruning.Commit())
@@ -77,7 +101,7 @@ func TestPruneDoesNotWaitForAStalledHolder(t *testing.T) {
 		f := db.fence(t, sqlfence.Config{})
 		require.NoError(t, f.Do(as(t, 33), db, guard, inside()))
 		stalled := db.stall(t, f, 34)
-		require.NoError(t, f.Prune(within(t, 1), db, 35))
+		require.NoError(t, f.Prune(within(t, 1), db, "", 35))
 		require.NoError(t, stalled.Commit())
 		if got, err := f.Highest(t.Context(), db, guard); err != nil || got != 34 {
 			t.Errorf("the fence is at %v, %v, want 34", got, err)

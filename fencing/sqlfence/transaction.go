@@ -110,7 +110,7 @@ func (t *transaction) restore(ctx context.Context) error {
 
 var errStillEntered = errors.New("the connection has still entered a fence")
 
-// checkLeft returns errStillEntered if the rollback in MySQL has not undone fencelock_enter,
+// checkLeft returns errStillEntered if the rollback in MySQL has not undone the pass that entered,
 // because fn has committed. Protected tables would be open to the connection's next user.
 func (t *transaction) checkLeft(ctx context.Context) error {
 	if len(t.entered) == 0 {

@@ -53,7 +53,7 @@ func (w *waiters) acquire(ctx context.Context, db DB, seqs []fencing.Sequencer) 
 }
 
 // reserved has the drivers' connections that a Do is using through a *sql.Conn. It belongs
-// to the package, because several Fences can be releasen the same connection.
+// to the package, because several Fences can be given the same connection.
 var reserved sync.Map
 
 // reserve keeps other calls of Do off a single connection. database/sql lets two

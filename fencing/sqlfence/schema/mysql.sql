@@ -1,21 +1,43 @@
+-- The fence of fencelock, version 1. Running this again is safe, and upgrades an earlier version.
+-- This table has one row. Without it, the fence refuses everybody.
+CREATE TABLE IF NOT EXISTS fencelock_installation (
+    id INT NOT NULL PRIMARY KEY CHECK (id = 1),
+    version INT NOT NULL,
+    nonce VARBINARY(36) NOT NULL, -- tells this database's receipts from those of others
+    CONSTRAINT `fencelock FL007: a newer version of the fence is installed` CHECK (version > 0)
+) ENGINE = InnoDB;
+
+INSERT INTO fencelock_installation VALUES (1, 1, UUID()) ON DUPLICATE KEY UPDATE version = IF(version > 1, 0, 1);
+
 -- One row for each lock. Names are bytes, because text would compare "a", "A" and "a " as equal.
 CREATE TABLE IF NOT EXISTS fencelock_fence (
     guard VARBINARY(255) NOT NULL PRIMARY KEY,
-    token BIGINT NOT NULL CHECK (token > 0),    -- the highest that was admitted
-    writer BIGINT UNSIGNED NOT NULL DEFAULT 0,  -- the connection that passed last
-    passes BIGINT UNSIGNED NOT NULL DEFAULT 0,  -- raised by every transaction in which the writer locks the row
-    raised BOOLEAN NOT NULL DEFAULT FALSE,      -- the last pass raised the token
-    entered BOOLEAN NOT NULL DEFAULT FALSE      -- the writer is between fencelock_enter and fencelock_leave
+    token BIGINT NOT NULL CHECK (token > 0),       -- the highest that was admitted
+    writer BIGINT UNSIGNED NOT NULL DEFAULT 0,     -- the connection that passed last
+    passes BIGINT UNSIGNED NOT NULL DEFAULT 0,     -- raised by every transaction in which the writer locks the row
+    predecessor VARBINARY(48) NOT NULL DEFAULT '', -- identifies the last pass with a lower token
+    raised BOOLEAN NOT NULL DEFAULT FALSE,         -- the last pass raised the token
+    entered BOOLEAN NOT NULL DEFAULT FALSE         -- the writer has entered a block, and not yet called fencelock_leave
 ) ENGINE = InnoDB;
 
--- A lock that has no row refuses tokens below the floor.
+-- fencelock_evict ends the connection that a row names. Because of these two triggers, a user who writes to the table by hand
+-- can only name its own. Creating them waits for the open transactions at the fence, and holds up new ones meanwhile.
+/*M! SET STATEMENT lock_wait_timeout = 5 FOR */
+CREATE TRIGGER IF NOT EXISTS fencelock_sign_insert BEFORE INSERT ON fencelock_fence FOR EACH ROW
+SET NEW.writer = CONNECTION_ID();
+
+/*M! SET STATEMENT lock_wait_timeout = 5 FOR */
+CREATE TRIGGER IF NOT EXISTS fencelock_sign_update BEFORE UPDATE ON fencelock_fence FOR EACH ROW
+SET NEW.writer = IF(NEW.guard = OLD.guard AND NEW.passes = OLD.passes, OLD.writer, CONNECTION_ID());
+
+-- A lock that has no row refuses tokens below the floor of any prefix of its name.
 CREATE TABLE IF NOT EXISTS fencelock_floor (
-    id INT NOT NULL PRIMARY KEY CHECK (id = 1),
+    prefix VARBINARY(255) NOT NULL PRIMARY KEY,
     token BIGINT NOT NULL CHECK (token > 0)
 ) ENGINE = InnoDB;
 
 -- fencelock_need_transaction fails in autocommit mode, where a savepoint does not outlast its statement.
-CREATE PROCEDURE IF NOT EXISTS fencelock_need_transaction() SQL SECURITY INVOKER
+CREATE OR REPLACE PROCEDURE fencelock_need_transaction() SQL SECURITY INVOKER
 BEGIN
     DECLARE EXIT HANDLER FOR 1305
         SIGNAL SQLSTATE 'FL003' SET MESSAGE_TEXT = 'fencelock FL003: no transaction is open, so nothing is fenced. Begin one first.';
@@ -26,7 +48,7 @@ END;
 -- fencelock_evict ends the session that holds a fence with a lower token. Only a transaction of its own can read
 -- that session's uncommitted row, so the caller's must have ended. An uncommitted rise of passes proves that it is the
 -- writer who has locked the row. Without that proof nobody is evicted.
-CREATE PROCEDURE IF NOT EXISTS fencelock_evict(lock_name VARBINARY(255), lock_token BIGINT, OUT evicted BOOLEAN) SQL SECURITY INVOKER
+CREATE OR REPLACE PROCEDURE fencelock_evict(lock_name VARBINARY(255), lock_token BIGINT, OUT evicted BOOLEAN) SQL SECURITY INVOKER
 BEGIN
     DECLARE holder, uncommitted, committed BIGINT UNSIGNED;
     DECLARE CONTINUE HANDLER FOR NOT FOUND, 1094 BEGIN END; -- no such row, or the session has ended by itself
@@ -51,16 +73,16 @@ BEGIN
     END IF;
 END;
 
--- fencelock_pass is fencelock_advance, and with entering it is fencelock_enter.
--- All its reads lock: a plain read would start the transaction's snapshot before the next fence is passed.
--- If the caller has started it, MariaDB's innodb_snapshot_isolation refuses a row that has changed since. MySQL skips that comment.
-CREATE PROCEDURE IF NOT EXISTS fencelock_pass(lock_text TEXT CHARACTER SET utf8mb4, lock_token BIGINT, entering BOOLEAN)
+-- fencelock_admit is the work of fencelock_pass and fencelock_advance.
+CREATE OR REPLACE PROCEDURE fencelock_admit(lock_text TEXT CHARACTER SET utf8mb4, lock_token BIGINT,
+    receipts BLOB, entering BOOLEAN, OUT receipt VARBINARY(80))
 SQL SECURITY INVOKER
 BEGIN
     DECLARE evict_after INT DEFAULT 1; -- how many seconds an older holder may keep a newer one waiting
     DECLARE own_timeout BIGINT DEFAULT @@innodb_lock_wait_timeout;
     DECLARE lock_name BLOB DEFAULT CAST(lock_text AS BINARY);
-    DECLARE highest, lowest, passed BIGINT;
+    DECLARE highest, lowest, passed, passed_in_snapshot, lowest_in_snapshot BIGINT;
+    DECLARE earlier, issuer VARBINARY(48);
     DECLARE evicted BOOLEAN;
     DECLARE message VARCHAR(128);
 
@@ -85,7 +107,7 @@ BEGIN
                 ' was evicted. Roll back and restart the transaction.');
             SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213, MESSAGE_TEXT = message;
         END;
-        DECLARE EXIT HANDLER FOR 1020 -- the row has changed since the snapshot
+        DECLARE EXIT HANDLER FOR 1020 -- a row has changed since the snapshot
         BEGIN
             SET innodb_lock_wait_timeout = own_timeout;
             ROLLBACK;
@@ -94,46 +116,80 @@ BEGIN
                 'fencelock 40001: a read before the fence hides what was written since. Roll back and restart the transaction.';
         END;
 
-        IF (lock_token > 0 AND LENGTH(lock_name) <= 255
+        IF (lock_token > 0 AND LENGTH(lock_name) <= 255 AND receipts IS NOT NULL AND entering IS NOT NULL
             AND lock_text NOT REGEXP '[#[:cntrl:]]|(^|/)(@|[.]|[.][.]){0,1}(/|$)') IS NOT TRUE THEN
             SIGNAL SQLSTATE 'FL004' SET MESSAGE_TEXT = 'fencelock FL004: want the name of a lock and a token above 0';
         END IF;
 
         SET innodb_lock_wait_timeout = evict_after;
-        /*M!100618 SET STATEMENT innodb_snapshot_isolation = ON FOR */
-        INSERT INTO fencelock_fence VALUES (lock_name, lock_token, CONNECTION_ID(), 1, TRUE, entering)
-        ON DUPLICATE KEY UPDATE entered = entering OR (entered AND writer = CONNECTION_ID() AND token = lock_token),
-            writer = CONNECTION_ID(), passes = passes + 1, raised = token < lock_token, token = GREATEST(token, lock_token);
-        SELECT token, passes INTO highest, passed FROM fencelock_fence WHERE guard = lock_name FOR UPDATE;
+        INSERT INTO fencelock_fence (guard, token) VALUES (lock_name, lock_token)
+        ON DUPLICATE KEY UPDATE guard = guard; -- locks the row, and leaves it as it is
+        SELECT token, passes, predecessor INTO highest, passed, earlier FROM fencelock_fence WHERE guard = lock_name FOR UPDATE;
         IF highest > lock_token THEN
             SET message = CONCAT('fencelock FL001: token ', lock_token, ' is stale: the fence is at ', highest,
                 '. New cluster? Use --token-floor now.');
             SIGNAL SQLSTATE 'FL001' SET MESSAGE_TEXT = message;
         END IF;
-        IF passed = 1 THEN
-            -- The floor is read after the insert: if the row was pruned, the floor was raised by then.
-            /*M!100618 SET STATEMENT innodb_snapshot_isolation = ON FOR */
-            SELECT MAX(token) INTO lowest FROM fencelock_floor WHERE id = 1 LOCK IN SHARE MODE;
+
+        -- A locking read sees the latest commit, and a plain one sees the transaction's snapshot. If they differ, the caller
+        -- has started the snapshot too early, and would not see the previous holder's writes either.
+        SELECT MAX(passes) INTO passed_in_snapshot FROM fencelock_fence WHERE guard = lock_name;
+        IF passed = 0 THEN
+            -- The row is new. The floor is read after the insert: if the row was pruned, the floor was raised by then.
+            SELECT COALESCE(MAX(token), 0) INTO lowest FROM fencelock_floor
+            WHERE LEFT(lock_name, LENGTH(prefix)) = prefix LOCK IN SHARE MODE;
+            SELECT COALESCE(MAX(token), 0) INTO lowest_in_snapshot FROM fencelock_floor WHERE LEFT(lock_name, LENGTH(prefix)) = prefix;
             IF lock_token < lowest THEN
                 SET message = CONCAT('fencelock FL002: token ', lock_token, ' is stale: the floor is at ', lowest,
                     '. New cluster? Use --token-floor now.');
                 SIGNAL SQLSTATE 'FL002' SET MESSAGE_TEXT = message;
             END IF;
+            SET earlier = CONCAT('floor.', lowest); -- whoever has passed before has been pruned, which has changed the floor
+        ELSEIF highest < lock_token THEN
+            SET earlier = CONCAT(highest, '.', passed);
         END IF;
+        IF NOT (passed <=> passed_in_snapshot AND lowest <=> lowest_in_snapshot) THEN
+            SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1020;
+        END IF;
+
+        SELECT CONCAT('receipt:', LEFT(SHA2(CONCAT(MAX(nonce), DATABASE()), 256), 16), ':') INTO issuer FROM fencelock_installation;
+        IF issuer IS NULL THEN
+            SIGNAL SQLSTATE 'FL007' SET MESSAGE_TEXT = 'fencelock FL007: the fence cannot see its own rows. Install it again.';
+        END IF;
+        SET receipt = CONCAT(issuer, earlier);
+        IF INSTR(REPLACE(CONCAT(receipts, ' '), CONCAT(receipt, ' '), ''), issuer) THEN
+            SIGNAL SQLSTATE 'FL006' SET MESSAGE_TEXT =
+                'fencelock FL006: another holder may have written since a rollback. Take the lock again, and read afresh.';
+        END IF;
+
+        UPDATE fencelock_fence
+        SET entered = entering OR (entered AND writer = CONNECTION_ID() AND token = lock_token),
+            raised = passed = 0 OR token < lock_token, token = lock_token, passes = passes + 1, predecessor = earlier
+        WHERE guard = lock_name;
         SET innodb_lock_wait_timeout = own_timeout;
     END;
 END;
 
--- fencelock_advance raises the fence or refuses the token, and keeps other holders out until the transaction ends.
-CREATE PROCEDURE IF NOT EXISTS fencelock_advance(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT) SQL SECURITY INVOKER
-CALL fencelock_pass(lock_name, lock_token, FALSE);
+-- fencelock_pass raises the fence or refuses the token, and keeps other holders out until the transaction ends. With entering,
+-- it opens protected tables to this connection until fencelock_leave. It selects a receipt. A rollback undoes the pass,
+-- so a holder shows its earlier receipts when it comes again, and is refused if somebody else has passed in the meantime.
+CREATE OR REPLACE PROCEDURE fencelock_pass(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT, receipts BLOB, entering BOOLEAN)
+SQL SECURITY INVOKER
+BEGIN
+    DECLARE issued VARBINARY(80);
+    CALL fencelock_admit(lock_name, lock_token, receipts, entering, issued);
+    SELECT CONVERT(issued USING ascii) AS receipt;
+END;
 
--- fencelock_enter is fencelock_advance, and opens protected tables to this connection until fencelock_leave.
-CREATE PROCEDURE IF NOT EXISTS fencelock_enter(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT) SQL SECURITY INVOKER
-CALL fencelock_pass(lock_name, lock_token, TRUE);
+-- fencelock_advance is fencelock_pass for a holder's only transaction. It selects nothing.
+CREATE OR REPLACE PROCEDURE fencelock_advance(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT) SQL SECURITY INVOKER
+BEGIN
+    DECLARE issued VARBINARY(80);
+    CALL fencelock_admit(lock_name, lock_token, '', FALSE, issued);
+END;
 
--- fencelock_leave comes before the commit. It fails if fencelock_enter was rolled back, or somebody else has passed since.
-CREATE PROCEDURE IF NOT EXISTS fencelock_leave(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT) SQL SECURITY INVOKER
+-- fencelock_leave comes before the commit. It fails if the pass that entered was rolled back, or somebody else has passed since.
+CREATE OR REPLACE PROCEDURE fencelock_leave(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT) SQL SECURITY INVOKER
 BEGIN
     DECLARE was_entered BOOLEAN;
     UPDATE fencelock_fence SET entered = FALSE, passes = passes + 1
@@ -148,10 +204,11 @@ BEGIN
     END IF;
 END;
 
--- fencelock_prune raises the floor, then deletes the rows below it that are not in use, and selects their number.
--- It commits as it goes.
-CREATE PROCEDURE IF NOT EXISTS fencelock_prune(oldest_live_token BIGINT) SQL SECURITY INVOKER
+-- fencelock_prune raises the floor of the locks whose names begin with a prefix. Then it deletes their rows that are
+-- below the floor and not in use, and selects how many these were. It commits as it goes.
+CREATE OR REPLACE PROCEDURE fencelock_prune(prefix_text TEXT CHARACTER SET utf8mb4, oldest_live_token BIGINT) SQL SECURITY INVOKER
 BEGIN
+    DECLARE name_prefix BLOB DEFAULT CAST(prefix_text AS BINARY);
     DECLARE own_timeout BIGINT DEFAULT @@innodb_lock_wait_timeout;
     DECLARE lock_name VARBINARY(255) DEFAULT '';
     DECLARE deleted, batch BIGINT DEFAULT 0;
@@ -162,13 +219,14 @@ BEGIN
         RESIGNAL;
     END;
 
-    IF (oldest_live_token > 0) IS NOT TRUE THEN
-        SIGNAL SQLSTATE 'FL004' SET MESSAGE_TEXT = 'fencelock FL004: want a token above 0';
+    IF (oldest_live_token > 0 AND LENGTH(name_prefix) <= 255) IS NOT TRUE THEN
+        SIGNAL SQLSTATE 'FL004' SET MESSAGE_TEXT = 'fencelock FL004: want a prefix and a token above 0';
     END IF;
     -- This waits for transactions that have created a row, and new ones wait behind it.
     SET innodb_lock_wait_timeout = 1;
     START TRANSACTION;
-    INSERT INTO fencelock_floor VALUES (1, oldest_live_token) ON DUPLICATE KEY UPDATE token = GREATEST(token, oldest_live_token);
+    INSERT INTO fencelock_floor VALUES (name_prefix, oldest_live_token)
+    ON DUPLICATE KEY UPDATE token = GREATEST(token, oldest_live_token);
     COMMIT;
     SET innodb_lock_wait_timeout = own_timeout;
 
@@ -177,7 +235,8 @@ BEGIN
         SET TRANSACTION ISOLATION LEVEL READ COMMITTED; -- locks neither gaps nor the rows that stay
         START TRANSACTION;
         BEGIN
-            DECLARE unused CURSOR FOR SELECT guard FROM fencelock_fence WHERE guard > lock_name AND token < oldest_live_token
+            DECLARE unused CURSOR FOR SELECT guard FROM fencelock_fence
+                WHERE guard > lock_name AND LEFT(guard, LENGTH(name_prefix)) = name_prefix AND token < oldest_live_token
                 ORDER BY guard LIMIT 500 FOR UPDATE SKIP LOCKED;
             DECLARE EXIT HANDLER FOR NOT FOUND BEGIN END;
             OPEN unused;

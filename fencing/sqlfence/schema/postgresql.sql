@@ -1,23 +1,77 @@
--- Installations that each run in a transaction wait for each other. The key is an arbitrary constant.
-DO $$ BEGIN PERFORM pg_advisory_xact_lock(7310575183467340652); END $$;
+-- The fence of fencelock, version 1. Running this again is safe, and upgrades an earlier version.
+DO $$
+DECLARE
+    home CONSTANT name := 'fencelock';
+    other name;
+    stranger text;
+BEGIN
+    -- Installations that each run in a transaction wait for each other. The key is an arbitrary constant.
+    PERFORM pg_advisory_xact_lock(7310575183467340652);
 
--- One row for each lock: the highest token that was admitted, and the transaction that passed last.
-CREATE TABLE IF NOT EXISTS fencelock_fence (
-    guard text COLLATE "C" PRIMARY KEY,
-    token bigint NOT NULL CHECK (token > 0),
-    xact xid8 NOT NULL
+    -- With two fences in one database, two holders of a lock could each pass their own, and write to the same table.
+    SELECT nspname INTO other FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
+    WHERE relname IN ('installation', 'fencelock_installation') AND relpersistence = 'p' AND nspname <> home
+        AND obj_description(pg_class.oid, 'pg_class') = 'Marks the one fence of fencelock in this database.';
+    IF FOUND THEN
+        RAISE SQLSTATE 'FL007' USING MESSAGE = concat('fencelock FL007: this database already has a fence, in the schema ',
+            other, '. Use that one: its owner can let you in with "fencelock sql postgresql --schema ', other, ' --grant ROLE".');
+    END IF;
+
+    IF to_regnamespace(quote_ident(home)) IS NULL THEN
+        IF NOT has_database_privilege(current_database(), 'CREATE') THEN
+            RAISE SQLSTATE 'FL007' USING MESSAGE = concat('fencelock FL007: ', current_user, ' may not create the schema ', home,
+                '. Install as the owner of the database, or name an existing schema with "fencelock sql postgresql --schema NAME".');
+        END IF;
+        EXECUTE format('CREATE SCHEMA %I', home);
+        FOR stranger IN -- whom the database's default privileges have let in
+            SELECT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
+            FROM pg_namespace, aclexplode(nspacl) WHERE nspname = home AND grantee <> nspowner
+        LOOP
+            EXECUTE format('REVOKE ALL ON SCHEMA %I FROM %s', home, stranger);
+        END LOOP;
+    END IF;
+
+    IF to_regclass('fencelock.installation') IS NOT NULL THEN
+        IF (SELECT version FROM fencelock.installation) > 1 THEN
+            RAISE SQLSTATE 'FL007' USING MESSAGE = 'fencelock FL007: a newer version of the fence is installed. Upgrade this program.';
+        END IF;
+    END IF;
+END $$;
+
+-- One row, which the last step of the installation inserts. Without it, the fence refuses everybody.
+CREATE TABLE IF NOT EXISTS fencelock.installation (
+    id int PRIMARY KEY CHECK (id = 1),
+    version int NOT NULL,
+    secret uuid NOT NULL DEFAULT gen_random_uuid(), -- keeps roles without rights from interfering with evictions
+    prunes bigint NOT NULL DEFAULT 0
 );
 
--- A lock that has no row refuses tokens below the floor.
-CREATE TABLE IF NOT EXISTS fencelock_floor (
-    id int PRIMARY KEY CHECK (id = 1),
+COMMENT ON TABLE fencelock.installation IS 'Marks the one fence of fencelock in this database.';
+
+-- One row for each lock.
+CREATE TABLE IF NOT EXISTS fencelock.fence (
+    guard text COLLATE "C" PRIMARY KEY,
+    token bigint NOT NULL CHECK (token > 0), -- the highest that was admitted
+    xact xid8 NOT NULL,                      -- the transaction that passed last
+    predecessor text NOT NULL                -- identifies the last pass with a lower token
+);
+
+-- A lock that has no row refuses tokens below the floor of any prefix of its name.
+CREATE TABLE IF NOT EXISTS fencelock.floor (
+    prefix text COLLATE "C" PRIMARY KEY,
     token bigint NOT NULL CHECK (token > 0)
 );
 
-INSERT INTO fencelock_floor VALUES (1, 1) ON CONFLICT DO NOTHING;
+-- digest returns 64 bits, as hex digits, that depend on a text and cannot be computed without the secret.
+-- A copy of the database has the same secret, but another name.
+CREATE OR REPLACE FUNCTION fencelock.digest(secret uuid, input text) RETURNS text LANGUAGE sql STABLE
+RETURN left(encode(sha256(convert_to(concat_ws('/', secret, current_database(), input), 'UTF8')), 'hex'), 16);
 
--- fencelock_advance raises the fence or refuses the token, and keeps other holders out until the transaction ends.
-CREATE OR REPLACE FUNCTION fencelock_advance(lock_name text, lock_token bigint) RETURNS void LANGUAGE plpgsql AS $$
+-- advance raises the fence or refuses the token, and keeps other holders out until the transaction ends.
+-- It returns a receipt. A rollback undoes the pass, so a holder shows its earlier receipts when it comes again,
+-- and is refused if somebody else has passed in the meantime.
+CREATE OR REPLACE FUNCTION fencelock.advance(lock_name text, lock_token bigint, receipts text DEFAULT '') RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off AS $$
 DECLARE
     evict_after CONSTANT interval := '1 second'; -- how long an older holder may keep a newer one waiting
     cure CONSTANT text := 'Take the lock again. If new holders are refused too, either fencelock''s data was recreated, '
@@ -28,18 +82,25 @@ DECLARE
     statement_limit CONSTANT interval := nullif(current_setting('statement_timeout'), '0');
     deadline timestamptz := clock_timestamp() + lock_limit;
     wait interval := least(evict_after, lock_limit, statement_limit / 4);
-    tag CONSTANT bigint := hashtextextended(lock_name, 'fencelock_fence'::regclass::oid::bigint);
-    is_new boolean;
+    secret CONSTANT uuid := (SELECT secret FROM fencelock.installation WHERE id = 1);
+    tag bigint;
+    earlier text;
     lowest bigint;
+    issuer text;
 BEGIN
-    IF (lock_token > 0 AND octet_length(lock_name) <= 255
+    IF (lock_token > 0 AND octet_length(lock_name) <= 255 AND receipts IS NOT NULL
         AND lock_name COLLATE "C" !~ '[#[:cntrl:]]|(^|/)(|@|[.]|[.][.])(/|$)') IS NOT TRUE THEN
         RAISE SQLSTATE 'FL004' USING MESSAGE = concat('fencelock FL004: want the name of a lock and a token above 0, got ',
             quote_nullable(left(lock_name, 60)), ' and ', quote_nullable(lock_token));
     END IF;
+    IF secret IS NULL THEN
+        RAISE SQLSTATE 'FL007' USING MESSAGE = 'fencelock FL007: the fence cannot see its own rows. Install it again.';
+    END IF;
 
     -- Other sessions cannot see an uncommitted token, but they can see advisory locks. These two exclude nobody:
-    -- each has one half of the tag and one half of the token as its key.
+    -- each has one half of the tag and one half of the token as its key. The tag is new in every transaction,
+    -- so a role that does not know the secret can neither take these locks first nor imitate them.
+    tag := ('x' || fencelock.digest(secret, pg_current_xact_id()::xid || '/' || lock_name))::bit(64)::bigint;
     PERFORM pg_try_advisory_xact_lock_shared(tag::bit(32)::int, lock_token::bit(32)::int),
         pg_try_advisory_xact_lock_shared((tag >> 32)::int, (lock_token >> 32)::int);
 
@@ -47,12 +108,14 @@ BEGIN
         BEGIN
             PERFORM set_config('lock_timeout', ceil(extract(epoch FROM wait) * 1000)::text, true);
             -- An equal token updates the row too: above READ COMMITTED, that fails whoever has an older snapshot.
-            INSERT INTO fencelock_fence AS fence VALUES (lock_name, lock_token, pg_current_xact_id())
-            ON CONFLICT (guard) DO UPDATE SET token = excluded.token, xact = excluded.xact WHERE fence.token <= excluded.token
-            RETURNING fence.xmax = 0 INTO is_new;
+            INSERT INTO fencelock.fence AS fence VALUES (lock_name, lock_token, pg_current_xact_id(), '')
+            ON CONFLICT (guard) DO UPDATE SET token = excluded.token, xact = excluded.xact,
+                predecessor = CASE WHEN fence.token < excluded.token THEN fence.token || '.' || fence.xact ELSE fence.predecessor END
+            WHERE fence.token <= excluded.token
+            RETURNING fence.predecessor INTO earlier;
             EXIT;
         EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
-            IF fencelock_evict(tag, lock_token) THEN
+            IF fencelock.evict(secret, lock_name, lock_token) THEN
                 deadline := clock_timestamp() + evict_after + lock_limit; -- the session needs time to end
             ELSIF SQLSTATE = '40P01' OR clock_timestamp() >= deadline THEN
                 RAISE;
@@ -63,102 +126,184 @@ BEGIN
     END LOOP;
     PERFORM set_config('lock_timeout', own_timeout, true);
 
-    IF is_new IS NULL THEN
+    IF earlier IS NULL THEN
         RAISE SQLSTATE 'FL001' USING MESSAGE = concat('fencelock FL001: token ', lock_token, ' is stale: the fence is at ',
-            (SELECT token FROM fencelock_fence WHERE guard = lock_name), ' for lock ', quote_literal(lock_name), '. ', cure);
-    ELSIF is_new THEN
-        -- The floor is read after the insert: if the row was pruned, the floor was raised by then.
+            (SELECT token FROM fencelock.fence WHERE guard = lock_name), ' for lock ', quote_literal(lock_name), '. ', cure);
+    ELSIF earlier = '' THEN
+        -- The row is new. The floor is read after the insert: if the row was pruned, the floor was raised by then.
         IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
-            -- This locks nothing, and fails with 40001 if the floor has changed since the snapshot.
-            INSERT INTO fencelock_floor VALUES (1, 1) ON CONFLICT DO NOTHING;
+            -- This locks nothing, and fails with 40001 if there has been a prune since the snapshot.
+            INSERT INTO fencelock.installation VALUES (1, 1) ON CONFLICT DO NOTHING;
         END IF;
-        SELECT token INTO lowest FROM fencelock_floor;
+        SELECT coalesce(max(token), 0) INTO lowest FROM fencelock.floor WHERE starts_with(lock_name, prefix);
         IF lock_token < lowest THEN
             RAISE SQLSTATE 'FL002' USING MESSAGE = concat('fencelock FL002: token ', lock_token, ' is stale: the floor is at ',
                 lowest, ' and lock ', quote_literal(lock_name), ' has no fence. ', cure);
         END IF;
+        -- Whoever has passed before has been pruned, which has changed the floor.
+        earlier := 'floor.' || lowest;
+        INSERT INTO fencelock.fence VALUES (lock_name, lock_token, pg_current_xact_id(), earlier)
+        ON CONFLICT (guard) DO UPDATE SET predecessor = excluded.predecessor; -- under SERIALIZABLE, an UPDATE would also read
+    END IF;
+
+    issuer := 'receipt:' || fencelock.digest(secret, '') || ':';
+    IF strpos(replace(receipts || ' ', issuer || earlier || ' ', ''), issuer) > 0 THEN
+        RAISE SQLSTATE 'FL006' USING MESSAGE = concat('fencelock FL006: another holder of lock ', quote_literal(lock_name),
+            ' may have written since an earlier transaction of this one was rolled back. Take the lock again, and read afresh.');
+    END IF;
+
+    IF current_query() ~* '^\s*select\s+(\*?\s*from\s+)?[\w."]*fencelock[._]advance(_all)?\s*\([^;]*;?\s*$' THEN
+        PERFORM set_config('fencelock_call.bare', extract(epoch FROM statement_timestamp())::text, true);
+    END IF;
+    RETURN issuer || earlier;
+END $$;
+
+-- refuse_autocommit runs during the commit. It fails if the statement that commits is also one that did nothing but
+-- call advance. A function that passes the fence and then writes is one transaction, and is not refused.
+CREATE OR REPLACE FUNCTION fencelock.refuse_autocommit() RETURNS trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF current_setting('fencelock_call.bare', true) = extract(epoch FROM statement_timestamp())::text THEN
+        RAISE SQLSTATE 'FL003' USING MESSAGE = 'fencelock FL003: no transaction is open, so nothing is fenced. Begin one first.';
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- Creating a trigger waits for every open transaction at the fence, so it is done only once.
+DO $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'fencelock.fence'::regclass AND tgname = 'refuse_autocommit') THEN
+        CREATE CONSTRAINT TRIGGER refuse_autocommit AFTER INSERT OR UPDATE ON fencelock.fence
+        INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION fencelock.refuse_autocommit();
     END IF;
 END $$;
 
--- fencelock_evict ends the sessions that have announced a lower token, and reports whether there were any.
-CREATE OR REPLACE FUNCTION fencelock_evict(tag bigint, lock_token bigint) RETURNS boolean LANGUAGE plpgsql AS $$
+-- evict ends the sessions that have announced a lower token, and reports whether there were any.
+CREATE OR REPLACE FUNCTION fencelock.evict(secret uuid, lock_name text, lock_token bigint) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     holder int;
 BEGIN
     FOR holder IN
-        WITH announced AS MATERIALIZED (
-            SELECT pid, classid, objid FROM pg_locks
-            WHERE locktype = 'advisory' AND objsubid = 2 AND pid <> pg_backend_pid()
-                AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+        WITH locks AS MATERIALIZED (SELECT * FROM pg_locks WHERE granted AND pid <> pg_backend_pid()),
+        announced AS (SELECT pid, classid, objid FROM locks WHERE locktype = 'advisory' AND objsubid = 2),
+        tagged AS MATERIALIZED (
+            SELECT pid, ('x' || fencelock.digest(secret, transactionid || '/' || lock_name))::bit(64)::bigint AS tag
+            FROM locks WHERE locktype = 'transactionid'
         )
-        SELECT pid FROM announced low JOIN announced high USING (pid)
+        SELECT pid FROM tagged JOIN announced low USING (pid) JOIN announced high USING (pid)
         WHERE low.classid = tag::bit(32)::int::oid AND high.classid = (tag >> 32)::int::oid
         GROUP BY pid HAVING max(high.objid::bigint << 32 | low.objid::bigint) < lock_token
     LOOP
-        PERFORM pg_terminate_backend(holder);
+        BEGIN
+            PERFORM pg_terminate_backend(holder);
+        EXCEPTION WHEN insufficient_privilege THEN
+            PERFORM fencelock.terminate_as_login(holder);
+        END;
     END LOOP;
     RETURN FOUND;
 EXCEPTION WHEN insufficient_privilege THEN
     RAISE SQLSTATE 'FL005' USING MESSAGE = concat('fencelock FL005: an older holder blocks the fence in session ', holder,
-        ', which ', current_user, ' may not end. Let all holders use one role that is no superuser, or grant pg_signal_backend.');
+        ', whose login ', (SELECT usename FROM pg_stat_activity WHERE pid = holder), ' cannot be ended by the login ', session_user,
+        '. Let all holders use one login that is no superuser, or grant pg_signal_backend to ', current_user, '.');
 END $$;
 
--- fencelock_advance_all passes several fences in the order of their names, so that two calls cannot deadlock.
-CREATE OR REPLACE FUNCTION fencelock_advance_all(lock_names text[], lock_tokens bigint[]) RETURNS void LANGUAGE plpgsql AS $$
+-- terminate_as_login is for a session that has run SET ROLE. Its role may not end the sessions of its own login.
+CREATE OR REPLACE FUNCTION fencelock.terminate_as_login(holder int) RETURNS boolean LANGUAGE sql SET role = 'none'
+RETURN pg_terminate_backend(holder);
+
+-- advance_all passes several fences in the order of their names, so that two calls cannot deadlock.
+CREATE OR REPLACE FUNCTION fencelock.advance_all(lock_names text[], lock_tokens bigint[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     held record;
 BEGIN
     FOR held IN SELECT * FROM unnest(lock_names, lock_tokens) AS given (name, token) ORDER BY name COLLATE "C" LOOP
-        PERFORM fencelock_advance(held.name, held.token);
+        PERFORM fencelock.advance(held.name, held.token);
     END LOOP;
     IF NOT FOUND THEN
         RAISE SQLSTATE 'FL004' USING MESSAGE = 'fencelock FL004: want at least one lock';
     END IF;
 END $$;
 
--- fencelock_passed returns the token with which this transaction has passed the fence, or NULL.
+-- passed returns the token with which this transaction has passed the fence, or NULL.
 -- Transaction IDs can repeat in a database that was restored from a dump, but then the row is older than the transaction.
 -- Under SERIALIZABLE, a sequential scan would conflict with the holders of all other locks.
-CREATE OR REPLACE FUNCTION fencelock_passed(lock_name text) RETURNS bigint LANGUAGE plpgsql SET enable_seqscan = off AS $$
+CREATE OR REPLACE FUNCTION fencelock.passed(lock_name text) RETURNS bigint
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 BEGIN
-    RETURN (SELECT token FROM fencelock_fence WHERE guard = lock_name AND xact = pg_current_xact_id() AND age(xmin) <= 0);
+    RETURN (SELECT token FROM fencelock.fence WHERE guard = lock_name AND xact = pg_current_xact_id() AND age(xmin) <= 0);
 END $$;
 
--- fencelock_check fails unless this transaction has passed the fence with this token.
-CREATE OR REPLACE FUNCTION fencelock_check(lock_name text, lock_token bigint) RETURNS void LANGUAGE plpgsql AS $$
+-- check fails unless this transaction has passed the fence with this token.
+CREATE OR REPLACE FUNCTION fencelock.check(lock_name text, lock_token bigint) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF (fencelock_passed(lock_name) = lock_token) IS NOT TRUE THEN
+    IF (fencelock.passed(lock_name) = lock_token) IS NOT TRUE THEN
         RAISE SQLSTATE 'FL003' USING MESSAGE = concat('fencelock FL003: this transaction has not passed the fence of ',
-            quote_nullable(lock_name), '. Call fencelock_advance inside a transaction, and do not end that before the work is done.');
+            quote_nullable(lock_name), '. Call fencelock.advance inside a transaction, and do not end that before the work is done.');
     END IF;
 END $$;
 
--- fencelock_refuse is what the triggers of a protected table run.
-CREATE OR REPLACE FUNCTION fencelock_refuse() RETURNS trigger LANGUAGE plpgsql AS $$
+-- refuse is what the triggers of a protected table run.
+CREATE OR REPLACE FUNCTION fencelock.refuse() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     RAISE SQLSTATE 'FENCE' USING MESSAGE = concat('fencelock: ', TG_OP, ' of ', TG_TABLE_NAME, ' is refused: ', TG_ARGV[0]);
 END $$;
 
--- fencelock_prune raises the floor, then deletes the rows below it that are not in use, and returns their number.
-CREATE OR REPLACE FUNCTION fencelock_prune(oldest_live_token bigint) RETURNS bigint LANGUAGE plpgsql AS $$
+-- prune raises the floor of the locks whose names begin with a prefix. Then it deletes their rows that are
+-- below the floor and not in use, and returns how many these were.
+CREATE OR REPLACE FUNCTION fencelock.prune(name_prefix text, oldest_live_token bigint) RETURNS bigint
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off AS $$
 DECLARE
     deleted bigint;
 BEGIN
-    INSERT INTO fencelock_floor AS floor VALUES (1, oldest_live_token)
-    ON CONFLICT (id) DO UPDATE SET token = excluded.token WHERE floor.token < excluded.token;
-    DELETE FROM fencelock_fence
-    WHERE guard IN (SELECT guard FROM fencelock_fence WHERE token < oldest_live_token FOR UPDATE SKIP LOCKED);
+    UPDATE fencelock.installation SET prunes = prunes + 1;
+    INSERT INTO fencelock.floor AS floor VALUES (name_prefix, oldest_live_token)
+    ON CONFLICT (prefix) DO UPDATE SET token = excluded.token WHERE floor.token < excluded.token;
+    DELETE FROM fencelock.fence WHERE guard IN (
+        SELECT guard FROM fencelock.fence WHERE starts_with(guard, name_prefix) AND token < oldest_live_token FOR UPDATE SKIP LOCKED);
     GET DIAGNOSTICS deleted = ROW_COUNT;
     RETURN deleted;
 END $$;
 
--- The functions use the tables of this schema, whatever the caller's search path is.
+-- Whoever can call advance can shut out every holder with a made-up token. So only the owner, the roles that are named here
+-- and those that an earlier installation has named get any rights, whatever the database's default privileges say.
 DO $$
 DECLARE
-    name text;
+    home CONSTANT name := 'fencelock';
+    holders regrole[] := '{}';
+    tables CONSTANT regclass[] := ARRAY['fencelock.installation', 'fencelock.fence', 'fencelock.floor'];
+    for_holders CONSTANT regproc[] := ARRAY['fencelock.advance', 'fencelock.advance_all', 'fencelock.check', 'fencelock.passed',
+        'fencelock.digest', 'fencelock.evict', 'fencelock.terminate_as_login', 'fencelock.refuse'];
+    for_owner CONSTANT regproc[] := ARRAY['fencelock.prune', 'fencelock.refuse_autocommit'];
+    privilege record;
+    holder regrole;
 BEGIN
-    FOREACH name IN ARRAY ARRAY['advance', 'advance_all', 'passed', 'check', 'prune'] LOOP
-        EXECUTE concat('ALTER FUNCTION ', quote_ident(current_schema()), '.fencelock_', name,
-            ' SET search_path = ', quote_ident(current_schema()), ', pg_temp');
+    INSERT INTO fencelock.installation VALUES (1, 1) ON CONFLICT DO NOTHING;
+    IF NOT FOUND THEN
+        UPDATE fencelock.installation SET version = 1 WHERE version < 1;
+        holders := holders || ARRAY(SELECT grantee::regrole FROM pg_proc, aclexplode(proacl)
+            WHERE oid = 'fencelock.advance'::regproc AND grantee NOT IN (0, proowner));
+    END IF;
+
+    FOR privilege IN
+        SELECT 'TABLE ' || oid::regclass AS object, grantee FROM pg_class, aclexplode(relacl)
+        WHERE oid = ANY (tables) AND grantee <> relowner
+        UNION
+        SELECT 'FUNCTION ' || oid::regprocedure, grantee FROM pg_proc, aclexplode(coalesce(proacl, acldefault('f', proowner)))
+        WHERE oid = ANY (for_holders || for_owner) AND grantee <> proowner
+    LOOP
+        EXECUTE format('REVOKE ALL ON %s FROM %s CASCADE', privilege.object,
+            CASE privilege.grantee WHEN 0 THEN 'PUBLIC' ELSE privilege.grantee::regrole::text END);
+    END LOOP;
+
+    FOREACH holder IN ARRAY holders LOOP
+        IF NOT has_schema_privilege(holder, home, 'USAGE') THEN
+            EXECUTE format('GRANT USAGE ON SCHEMA %I TO %s', home, holder);
+        END IF;
+        EXECUTE format('GRANT SELECT, INSERT, UPDATE ON fencelock.fence TO %s', holder);
+        EXECUTE format('GRANT SELECT, INSERT ON fencelock.installation TO %s', holder);
+        EXECUTE format('GRANT SELECT ON fencelock.floor TO %s', holder);
+        EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO %s', array_to_string(for_holders, ', '), holder);
     END LOOP;
 END $$;

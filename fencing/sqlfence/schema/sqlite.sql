@@ -1,27 +1,38 @@
+-- The fence of fencelock, version 1. Running this again is safe, and upgrades an earlier version.
+-- This table has one row. Without it, the fence refuses everybody.
+CREATE TABLE IF NOT EXISTS fencelock_installation (
+    id INTEGER PRIMARY KEY CHECK (id = 1),
+    version INTEGER NOT NULL CONSTRAINT "fencelock FL007: a newer version of the fence is installed" CHECK (version > 0),
+    issuer TEXT NOT NULL -- how this database's receipts begin
+);
+
+INSERT INTO fencelock_installation VALUES (1, 1, 'receipt:' || lower(hex(randomblob(8))) || ':')
+ON CONFLICT (id) DO UPDATE SET version = CASE WHEN version > excluded.version THEN 0 ELSE excluded.version END;
+
 -- One row for each lock.
 CREATE TABLE IF NOT EXISTS fencelock_fence (
     guard TEXT NOT NULL PRIMARY KEY CHECK (typeof(guard) = 'text'),
     token INTEGER NOT NULL CHECK (typeof(token) = 'integer' AND token > 0), -- the highest that was admitted
-    entered INTEGER NOT NULL DEFAULT 0 -- the writer is between fencelock_enter and fencelock_leave
+    passes INTEGER NOT NULL,
+    receipt TEXT NOT NULL,   -- identifies the last pass with a lower token
+    entered INTEGER NOT NULL -- the writer has entered a block, and not yet called fencelock_leave
 ) WITHOUT ROWID;
 
--- A lock that has no row refuses tokens below the floor.
+-- A lock that has no row refuses tokens below the floor of any prefix of its name.
 CREATE TABLE IF NOT EXISTS fencelock_floor (
-    id INTEGER PRIMARY KEY CHECK (id = 1),
+    prefix TEXT NOT NULL PRIMARY KEY,
     token INTEGER NOT NULL CHECK (typeof(token) = 'integer' AND token > 0)
-);
+) WITHOUT ROWID;
 
--- SQLite has no procedures. An insert into one of these views stands for a call.
-CREATE VIEW IF NOT EXISTS fencelock_advance (lock_name, lock_token) AS SELECT NULL, NULL WHERE 0;
+-- SQLite has no procedures. An insert into one of these views stands for a call. Dropping a view drops its trigger.
+DROP VIEW IF EXISTS fencelock_pass;
 
-CREATE VIEW IF NOT EXISTS fencelock_enter (lock_name, lock_token) AS SELECT NULL, NULL WHERE 0;
+CREATE VIEW fencelock_pass (lock_name, lock_token, receipts, entering) AS SELECT NULL, NULL, NULL, NULL WHERE 0;
 
-CREATE VIEW IF NOT EXISTS fencelock_leave (lock_name, lock_token) AS SELECT NULL, NULL WHERE 0;
-
-CREATE VIEW IF NOT EXISTS fencelock_prune (oldest_live_token) AS SELECT NULL WHERE 0;
-
--- fencelock_advance raises the fence or refuses the token. It takes the write lock of the database.
-CREATE TRIGGER IF NOT EXISTS fencelock_advance INSTEAD OF INSERT ON fencelock_advance
+-- fencelock_pass raises the fence or refuses the token. It takes the write lock of the database. With entering, it opens
+-- protected tables until fencelock_leave. It leaves a receipt in the lock's row. A rollback undoes the pass, so a holder
+-- shows its earlier receipts when it comes again, and is refused if somebody else has passed in the meantime.
+CREATE TRIGGER fencelock_pass INSTEAD OF INSERT ON fencelock_pass
 BEGIN
     SELECT RAISE(ABORT, 'fencelock FL004: want the name of a lock and a token above 0')
     WHERE (CAST(NEW.lock_token AS INTEGER) > 0 AND CAST(NEW.lock_token AS INTEGER) || '' = NEW.lock_token || ''
@@ -29,7 +40,11 @@ BEGIN
         AND NEW.lock_name NOT GLOB '*[#' || char(1) || '-' || char(31, 127) || ']*'
         AND '/' || NEW.lock_name || '/' NOT GLOB '*//*'
         AND '/' || NEW.lock_name || '/' NOT GLOB '*/[@.]/*'
-        AND '/' || NEW.lock_name || '/' NOT GLOB '*/../*') IS NOT TRUE;
+        AND '/' || NEW.lock_name || '/' NOT GLOB '*/../*'
+        AND NEW.receipts IS NOT NULL AND NEW.entering IN (0, 1)) IS NOT TRUE;
+
+    SELECT RAISE(ABORT, 'fencelock FL007: the fence cannot see its own rows. Install it again.')
+    WHERE NOT EXISTS (SELECT 1 FROM fencelock_installation);
 
     SELECT RAISE(ABORT, 'fencelock FL001: the token is stale. Take the lock again. New cluster? Its first start needs --token-floor now.')
     FROM fencelock_fence WHERE guard = NEW.lock_name AND token > CAST(NEW.lock_token AS INTEGER);
@@ -37,30 +52,56 @@ BEGIN
     SELECT RAISE(ABORT,
         'fencelock FL002: the token is below the floor. Take the lock again. New cluster? Its first start needs --token-floor now.')
     FROM fencelock_floor
-    WHERE token > CAST(NEW.lock_token AS INTEGER) AND NOT EXISTS (SELECT 1 FROM fencelock_fence WHERE guard = NEW.lock_name);
+    WHERE substr(NEW.lock_name, 1, length(prefix)) = prefix AND token > CAST(NEW.lock_token AS INTEGER)
+        AND NOT EXISTS (SELECT 1 FROM fencelock_fence WHERE guard = NEW.lock_name);
 
-    INSERT INTO fencelock_fence (guard, token) VALUES (NEW.lock_name, NEW.lock_token)
-    ON CONFLICT (guard) DO UPDATE SET token = excluded.token, entered = 0 WHERE token <> excluded.token;
+    -- If the row is new, whoever has passed before has been pruned, which has changed the floor.
+    INSERT INTO fencelock_fence
+    SELECT NEW.lock_name, NEW.lock_token, 1, issuer || 'floor.' ||
+        (SELECT coalesce(max(token), 0) FROM fencelock_floor WHERE substr(NEW.lock_name, 1, length(prefix)) = prefix), NEW.entering
+    FROM fencelock_installation WHERE TRUE
+    ON CONFLICT (guard) DO UPDATE SET token = excluded.token, passes = passes + 1,
+        entered = excluded.entered OR (entered AND token = excluded.token),
+        receipt = CASE WHEN token < excluded.token THEN (SELECT issuer FROM fencelock_installation) || token || '.' || passes
+            ELSE receipt END;
+
+    SELECT RAISE(ABORT, 'fencelock FL006: another holder may have written since a rollback. Take the lock again, and read afresh.')
+    FROM fencelock_fence, fencelock_installation
+    WHERE guard = NEW.lock_name AND instr(replace(NEW.receipts || ' ', receipt || ' ', ''), issuer);
 END;
 
--- fencelock_enter is fencelock_advance, and opens protected tables until fencelock_leave.
-CREATE TRIGGER IF NOT EXISTS fencelock_enter INSTEAD OF INSERT ON fencelock_enter
+DROP VIEW IF EXISTS fencelock_advance;
+
+CREATE VIEW fencelock_advance (lock_name, lock_token) AS SELECT NULL, NULL WHERE 0;
+
+-- fencelock_advance is fencelock_pass for a holder's only transaction.
+CREATE TRIGGER fencelock_advance INSTEAD OF INSERT ON fencelock_advance
 BEGIN
-    INSERT INTO fencelock_advance VALUES (NEW.lock_name, NEW.lock_token);
-    UPDATE fencelock_fence SET entered = 1 WHERE guard = NEW.lock_name;
+    INSERT INTO fencelock_pass VALUES (NEW.lock_name, NEW.lock_token, '', 0);
 END;
 
--- fencelock_leave comes before the commit. It fails if fencelock_enter was rolled back, or somebody else has passed since.
-CREATE TRIGGER IF NOT EXISTS fencelock_leave INSTEAD OF INSERT ON fencelock_leave
+DROP VIEW IF EXISTS fencelock_leave;
+
+CREATE VIEW fencelock_leave (lock_name, lock_token) AS SELECT NULL, NULL WHERE 0;
+
+-- fencelock_leave comes before the commit. It fails if the pass that entered was rolled back, or somebody else has passed since.
+CREATE TRIGGER fencelock_leave INSTEAD OF INSERT ON fencelock_leave
 BEGIN
     SELECT RAISE(ABORT, 'fencelock FL003: the transaction that passed the fence has ended. Roll back and restart the transaction.')
     WHERE NOT EXISTS (SELECT 1 FROM fencelock_fence WHERE guard = NEW.lock_name AND token = CAST(NEW.lock_token AS INTEGER) AND entered);
     UPDATE fencelock_fence SET entered = 0 WHERE guard = NEW.lock_name;
 END;
 
--- fencelock_prune raises the floor, then deletes the rows below it.
-CREATE TRIGGER IF NOT EXISTS fencelock_prune INSTEAD OF INSERT ON fencelock_prune
+DROP VIEW IF EXISTS fencelock_prune;
+
+CREATE VIEW fencelock_prune (name_prefix, oldest_live_token) AS SELECT NULL, NULL WHERE 0;
+
+-- fencelock_prune raises the floor of the locks whose names begin with a prefix, and then deletes their rows that are below it.
+CREATE TRIGGER fencelock_prune INSTEAD OF INSERT ON fencelock_prune
 BEGIN
-    INSERT INTO fencelock_floor VALUES (1, NEW.oldest_live_token) ON CONFLICT (id) DO UPDATE SET token = max(token, excluded.token);
-    DELETE FROM fencelock_fence WHERE token < (SELECT token FROM fencelock_floor);
+    INSERT INTO fencelock_floor VALUES (NEW.name_prefix, NEW.oldest_live_token)
+    ON CONFLICT (prefix) DO UPDATE SET token = max(token, excluded.token);
+    DELETE FROM fencelock_fence
+    WHERE substr(guard, 1, length(NEW.name_prefix)) = NEW.name_prefix
+        AND token < (SELECT token FROM fencelock_floor WHERE prefix = NEW.name_prefix);
 END;

@@ -2,9 +2,9 @@ package admin
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
+	"os"
 
 	"github.com/spf13/cobra"
 
@@ -20,44 +20,64 @@ type script struct {
 	Statements []string         `json:"statements"` // without final semicolons
 }
 
+// schemaVariable is also read by the clients for Python and JavaScript.
+const schemaVariable = "FENCELOCK_SQL_SCHEMA"
+
 // NewSQLCommand returns "fencelock sql".
 func NewSQLCommand(a *app.App) *cobra.Command {
 	var protection sqlfence.Protection
-	var prune, allowEmpty bool
+	var schema, prefix string
+	var roles []string
+	var allowEmpty bool
 	cmd := &cobra.Command{
 		Use:   "sql postgresql|mysql|sqlite",
 		Short: "Print the SQL that puts a fence into a database",
 		Long: `Print the SQL that puts a fence into a database, for its shell or a migration tool.
-It can be run again. With --output json, the statements come one by one, as drivers
-want them. Use mysql for MariaDB too.
+It can be run again, and upgrades an earlier version. With --output json, the
+statements come one by one, as drivers want them. Use mysql for MariaDB.
+
+In PostgreSQL, the fence gets the schema "fencelock" to itself; if you cannot create
+schemas, name an existing one with --schema. Only the role that installs it can use
+it, and those that you name with --grant, now or in an earlier installation.
 
 With --protect, the schema is followed by triggers that refuse writes to a table
-which have not passed the fence. With --prune, the only statement is one that deletes
-the rows of unused locks; this asks the cluster for its oldest live token. It fails if
-nobody holds a lock in the namespace, because a mistyped namespace would make the
-database refuse live holders.
+which have not passed the fence.
+
+With --prune, the only statement is one that deletes the rows of unused locks under a
+prefix; this asks the cluster for its oldest live token. All those locks must belong
+to this cluster and namespace, or the database will refuse their holders. So the
+command fails if nobody holds a lock under the prefix. The prefix "" means all locks.
 
 If a number that was never issued has raised a fence, lower it to the token of the
-lock's current holder, which "fencelock inspect" shows:
+lock's current holder, which "fencelock inspect" shows. Outside the schema
+"fencelock", the table is called fencelock_fence.
 
-  UPDATE fencelock_fence SET token = 1234 WHERE guard = 'a/b' AND token = 999999999;`,
-		Example: `  fencelock sql postgresql | psql -1 -v ON_ERROR_STOP=1 "$DATABASE_URL"
+  UPDATE fencelock.fence SET token = 1234 WHERE guard = 'a/b' AND token = 999999999;`,
+		Example: `  fencelock sql postgresql --grant app | psql -1 -v ON_ERROR_STOP=1 "$ADMIN_URL"
   fencelock sql postgresql --protect accounts --guard accounts/ --column id
-  fencelock sql postgresql --prune | psql -v ON_ERROR_STOP=1 "$DATABASE_URL"`,
+  fencelock sql postgresql --prune accounts/ | psql -v ON_ERROR_STOP=1 "$ADMIN_URL"`,
 		Args:      app.Args(1, 1, "postgresql, mysql or sqlite"),
 		ValidArgs: []string{"postgresql", "mysql", "sqlite"},
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
-			dialect, protect := sqlfence.Dialect(args[0]), protection != sqlfence.Protection{}
-			statements, err := dialect.Schema()
+			dialect := sqlfence.Dialect(args[0])
+			if dialect == sqlfence.PostgreSQL && schema == "" {
+				schema = os.Getenv(schemaVariable)
+			}
+			fence, err := sqlfence.New(sqlfence.Config{Dialect: dialect, Schema: schema})
+			if err != nil {
+				return app.Usagef(cmd, "%v", err)
+			}
+			prune, protect := cmd.Flags().Changed("prune"), protection != sqlfence.Protection{}
+			statements, err := fence.InstallSQL(roles...)
 			switch {
 			case err != nil:
 				return app.Usagef(cmd, "%v", err)
-			case prune && protect:
-				return app.Usagef(cmd, "want either --prune or --protect")
+			case prune && (protect || len(roles) > 0):
+				return app.Usagef(cmd, "--prune installs nothing, so it cannot be used with --protect or --grant")
 			case prune:
-				return printPrune(a, cmd, dialect, allowEmpty)
+				return printPrune(a, cmd, dialect, fence, prefix, allowEmpty)
 			case protect:
-				triggers, err := dialect.Triggers(protection)
+				triggers, err := fence.ProtectSQL(protection)
 				if err != nil {
 					return app.Usagef(cmd, "want --protect TABLE with --guard, --column or both: %v", err)
 				}
@@ -71,18 +91,20 @@ lock's current holder, which "fencelock inspect" shows:
 		}),
 	}
 	flags := cmd.Flags()
+	flags.StringArrayVar(&roles, "grant", nil, "let this `ROLE` of PostgreSQL pass the fence; can be repeated")
+	flags.StringVar(&schema, "schema", "", "the `NAME` of the fence's schema in PostgreSQL (default $"+schemaVariable+", or fencelock)")
 	flags.StringVar(&protection.Table, "protect", "", "add the triggers that protect `TABLE`")
 	flags.StringVar(&protection.Guard, "guard", "", "the lock that guards the table, or with --column the first part of its `NAME`")
 	flags.StringVar(&protection.Column, "column", "", "the `COLUMN` that has the rest of the lock's name")
-	flags.BoolVar(&prune, "prune", false, "print the statement that deletes the rows of unused locks")
-	flags.BoolVar(&allowEmpty, "allow-empty", false, "with --prune, accept a namespace in which nobody holds a lock")
+	flags.StringVar(&prefix, "prune", "", "print the statement that deletes the rows of unused locks under `PREFIX`")
+	flags.BoolVar(&allowEmpty, "allow-empty", false, "with --prune, accept a prefix under which nobody holds a lock")
 	return cmd
 }
 
-func printPrune(a *app.App, cmd *cobra.Command, dialect sqlfence.Dialect, allowEmpty bool) error {
+func printPrune(a *app.App, cmd *cobra.Command, dialect sqlfence.Dialect, fence *sqlfence.Fence, prefix string, allowEmpty bool) error {
 	return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
 		if !allowEmpty {
-			if err := checkInUse(cmd.Context(), c); err != nil {
+			if err := checkInUse(cmd.Context(), c, prefix); err != nil {
 				return err
 			}
 		}
@@ -90,7 +112,7 @@ func printPrune(a *app.App, cmd *cobra.Command, dialect sqlfence.Dialect, allowE
 		if err != nil {
 			return err
 		}
-		statement, err := dialect.Prune(oldest)
+		statement, err := fence.PruneSQL(prefix, oldest)
 		if err != nil {
 			return err
 		}
@@ -98,12 +120,13 @@ func printPrune(a *app.App, cmd *cobra.Command, dialect sqlfence.Dialect, allowE
 	})
 }
 
-// checkInUse returns an error if the client's namespace has no locks.
-func checkInUse(ctx context.Context, c *client.Client) error {
-	for _, err := range c.List(ctx, "") {
+// checkInUse returns an error if the client's namespace has no locks under prefix.
+func checkInUse(ctx context.Context, c *client.Client, prefix string) error {
+	for _, err := range c.List(ctx, prefix) {
 		return err
 	}
-	return errors.New("nobody holds a lock in this namespace: check --namespace, and if it is right, add --allow-empty")
+	return fmt.Errorf("nobody holds a lock under %q: check the prefix, --endpoints and --namespace, "+
+		"and if they are right, add --allow-empty", prefix)
 }
 
 // Table writes what the database's shell reads. MySQL's would end a procedure at its first semicolon.

@@ -27,13 +27,16 @@ func TestSQLPrintsSchemaAndTriggers(t *testing.T) {
 	if _, err := db.Exec("INSERT INTO accounts VALUES (42)"); err == nil {
 		t.Error("a write without the fence was admitted")
 	}
-	_, err = db.Exec("BEGIN; INSERT INTO fencelock_enter VALUES ('accounts/42', 1); INSERT INTO accounts VALUES (42); ROLLBACK")
+	_, err = db.Exec("BEGIN; INSERT INTO fencelock_pass VALUES ('accounts/42', 1, '', 1); INSERT INTO accounts VALUES (42); ROLLBACK")
 	require.NoError(t, err)
 
 	var mysql script
 	require.NoError(t, json.Unmarshal([]byte(c.Run("sql", "mysql", "-o", "json").Want(t, app.ExitOK).Stdout), &mysql))
 	c.Run("sql", "mysql").Prints(t, "DELIMITER //\n\n"+strings.Join(mysql.Statements, "//\n\n")+"//\n\nDELIMITER ;\n")
 
+	c.Run("sql", "mysql", "--grant", "app").Want(t, app.ExitUsage, "PostgreSQL")
+	c.Run("sql", "postgresql", "--grant", "a'b").Want(t, app.ExitUsage, "quote")
+	c.Run("sql", "postgresql", "--schema", "a.b").Want(t, app.ExitUsage, "lowercase")
 	c.Run("sql", "oracle").Want(t, app.ExitUsage, "postgresql")
 	c.Run("sql", "sqlite", "--guard", "a").Want(t, app.ExitUsage, "--protect TABLE")
 	c.Run("sql", "sqlite", "--protect", "a").Want(t, app.ExitUsage, "--guard")
@@ -43,15 +46,18 @@ func TestSQLPrunesUpToTheOldestLiveToken(t *testing.T) {
 	endpoints := clustertest.Start(t, 1).Endpoints()
 	c, locks := clitest.At(endpoints...), clitest.NewClient(t, endpoints)
 	older, newer := clitest.Lock(t, locks, "z"), clitest.Lock(t, locks, "a")
-	c.Run("sql", "postgresql", "--prune").Prints(t, fmt.Sprintf("SELECT fencelock_prune(%v);\n", older.Token()))
+	c.Run("sql", "postgresql", "--prune", "").Prints(t, fmt.Sprintf("SELECT fencelock.prune('', %v);\n", older.Token()))
+	c.Run("sql", "postgresql", "--prune", "z", "--schema", "app").Prints(t, fmt.Sprintf("SELECT \"app\".fencelock_prune('z', %v);\n", older.Token()))
+	c.Run("sql", "postgresql", "--prune", "of-another-cluster/").Want(t, app.ExitFailure, "--allow-empty")
+	c.Run("sql", "postgresql", "--prune").Want(t, app.ExitUsage, "--prune")
 	require.NoError(t, older.Unlock(t.Context()))
-	c.Run("sql", "postgresql", "--prune").Prints(t, fmt.Sprintf("SELECT fencelock_prune(%v);\n", newer.Token()))
+	c.Run("sql", "postgresql", "--prune", "").Prints(t, fmt.Sprintf("SELECT fencelock.prune('', %v);\n", newer.Token()))
 	require.NoError(t, newer.Unlock(t.Context()))
 
 	floor, err := locks.OldestToken(t.Context())
 	require.NoError(t, err)
-	c.Run("sql", "postgresql", "--prune").Want(t, app.ExitFailure, "--allow-empty")
-	c.Run("sql", "postgresql", "--prune", "--allow-empty").Want(t, app.ExitOK)
+	c.Run("sql", "postgresql", "--prune", "").Want(t, app.ExitFailure, "--allow-empty")
+	c.Run("sql", "postgresql", "--prune", "", "--allow-empty").Want(t, app.ExitOK)
 	if next := clitest.Lock(t, locks, "a").Token(); floor <= newer.Token() || floor > next {
 		t.Errorf("without locks: got %v, want more than %v and at most %v", floor, newer.Token(), next)
 	}

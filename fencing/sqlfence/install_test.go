@@ -1,0 +1,150 @@
+package sqlfence_test
+
+import (
+	"database/sql"
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/sqlfence"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// createRole creates a role in PostgreSQL, and connects as that role. Roles belong to the server, so each test needs its own names.
+func (db *database) createRole(t *testing.T, name, options string) *database {
+	t.Helper()
+	db.exec(t, "CREATE ROLE "+name+" LOGIN "+options)
+	t.Cleanup(func() { db.exec(t, "DROP OWNED BY "+name+" CASCADE", "DROP ROLE "+name) })
+	return connect(t, db.dialect, strings.Replace(db.dsn, "postgres@", name+"@", 1))
+}
+
+func newFence(t testing.TB, cfg sqlfence.Config) *sqlfence.Fence {
+	t.Helper()
+	f, err := sqlfence.New(cfg)
+	require.NoError(t, err)
+	return f
+}
+
+// Two migrations run the schema at once, each in a transaction.
+func TestOverlappingInstallations(t *testing.T) {
+	db := open(t, sqlfence.PostgreSQL)
+	statements, err := newFence(t, sqlfence.Config{Dialect: db.dialect}).InstallSQL()
+	require.NoError(t, err)
+	first, second, done := db.begin(t, sql.LevelDefault), db.begin(t, sql.LevelDefault), make(chan error, 1)
+	require.NoError(t, inside(statements...)(first))
+	go func() { done <- inside(statements...)(second) }()
+	db.awaitWaiter(t)
+	require.NoError(t, first.Commit())
+	require.NoError(t, <-done)
+}
+
+// A program installs the fence whenever it starts, while its other replicas work.
+func TestInstallDoesNotWaitForHolders(t *testing.T) {
+	eachServer(t, func(t *testing.T, db *database) {
+		f := db.fence(t, sqlfence.Config{})
+		working := db.stall(t, f, 33)
+		require.NoError(t, f.Install(within(t, 1), db))
+		require.NoError(t, working.Commit())
+	})
+}
+
+func TestInstallUpgrades(t *testing.T) {
+	admitAll := map[sqlfence.Dialect][]string{
+		sqlfence.PostgreSQL: {"CREATE OR REPLACE FUNCTION fencelock.advance(lock_name text, lock_token bigint, receipts text DEFAULT '') " +
+			"RETURNS text LANGUAGE sql RETURN ''"},
+		sqlfence.MySQL:  {"CREATE OR REPLACE PROCEDURE fencelock_pass(a TEXT, b BIGINT, c BLOB, d BOOLEAN) SELECT ''"},
+		sqlfence.SQLite: {"DROP TRIGGER fencelock_pass", "CREATE TRIGGER fencelock_pass INSTEAD OF INSERT ON fencelock_pass BEGIN SELECT 1; END"},
+	}
+	each(t, func(t *testing.T, db *database) {
+		f := db.fence(t, sqlfence.Config{})
+		require.NoError(t, f.Do(as(t, 34), db, guard, inside()))
+		db.exec(t, admitAll[db.dialect]...)
+		require.NoError(t, f.Install(t.Context(), db))
+		if err := f.Do(as(t, 33), db, guard, inside()); !errors.Is(err, fencing.ErrStale) {
+			t.Errorf("got %v, want ErrStale", err)
+		}
+
+		db.exec(t, "UPDATE "+db.table("installation")+" SET version = version + 1")
+		wantCode(t, "over a newer version", f.Install(t.Context(), db), "FL007")
+	})
+}
+
+func TestFenceThatCannotSeeItsRows(t *testing.T) {
+	each(t, func(t *testing.T, db *database) {
+		f := db.fence(t, sqlfence.Config{})
+		db.exec(t, "DELETE FROM "+db.table("installation"))
+		wantCode(t, "without its row", f.Do(as(t, 33), db, guard, inside()), "FL007")
+	})
+
+	// Hosted databases advise turning on row-level security for every table.
+	t.Run("row-level security", func(t *testing.T) {
+		db := open(t, sqlfence.PostgreSQL)
+		f, app := db.fence(t, sqlfence.Config{}), db.createRole(t, "filtered", "")
+		require.NoError(t, errors.Join(f.Install(t.Context(), db, "filtered"), f.Prune(t.Context(), db, "", 34)))
+		db.exec(t, "ALTER TABLE fencelock.floor ENABLE ROW LEVEL SECURITY")
+		if err := f.Do(as(t, 33), app, guard, inside()); err == nil {
+			t.Error("a token below the hidden floor has passed")
+		}
+	})
+}
+
+// The database gives a role all privileges on everything new, as hosted ones do for anonymous requests.
+func TestOnlyNamedRolesGetRights(t *testing.T) {
+	for _, schema := range []string{"fencelock", "public"} {
+		t.Run(schema, func(t *testing.T) {
+			db := open(t, sqlfence.PostgreSQL)
+			anonymous, app := db.createRole(t, "anonymous", ""), db.createRole(t, "named", "")
+			for _, kind := range []string{"SCHEMAS", "TABLES", "FUNCTIONS"} {
+				db.exec(t, "ALTER DEFAULT PRIVILEGES GRANT ALL ON "+kind+" TO anonymous")
+			}
+			f := newFence(t, sqlfence.Config{Dialect: db.dialect, Schema: schema})
+			require.NoError(t, f.Install(t.Context(), db, "named"))
+			require.NoError(t, f.Install(t.Context(), db)) // an upgrade keeps the roles
+
+			require.NoError(t, f.Do(as(t, 33), app, guard, inside()))
+			if err := f.Prune(t.Context(), app, "", 1); err == nil {
+				t.Error("a holder has pruned")
+			}
+			if err := f.Do(as(t, 99), anonymous, guard, inside()); err == nil || !strings.Contains(err.Error(), "--grant") {
+				t.Errorf("a role that was not named: got %v, want a refusal that names --grant", err)
+			}
+			rights := db.value(t, `
+				SELECT string_agg(name, ', ') FROM (
+					SELECT relname::text FROM pg_class WHERE relkind = 'r' AND oid::regclass::text LIKE 'fencelock%'
+						AND has_table_privilege('anonymous', oid, 'SELECT, INSERT, UPDATE, DELETE, TRUNCATE, TRIGGER')
+					UNION SELECT proname FROM pg_proc WHERE pronamespace = '`+schema+`'::regnamespace
+						AND has_function_privilege('anonymous', oid, 'EXECUTE')
+					UNION SELECT nspname FROM pg_namespace WHERE nspname = 'fencelock' AND has_schema_privilege('anonymous', oid, 'USAGE, CREATE')
+					UNION SELECT '') AS rights (name)`)
+			if rights != "" {
+				t.Errorf("the anonymous role has rights on %s", rights)
+			}
+		})
+	}
+}
+
+// Two services have a schema each, and may create no other.
+func TestOneFenceInEachDatabase(t *testing.T) {
+	db := open(t, sqlfence.PostgreSQL)
+	billing, shop := db.createRole(t, "billing", ""), db.createRole(t, "shop", "")
+	db.exec(t, "CREATE SCHEMA AUTHORIZATION billing", "CREATE SCHEMA AUTHORIZATION shop", "ALTER TABLE records OWNER TO billing")
+	in := func(schema string) *sqlfence.Fence {
+		return newFence(t, sqlfence.Config{Dialect: db.dialect, Schema: schema})
+	}
+	if err := in("").Install(t.Context(), billing); err == nil || !strings.Contains(err.Error(), "--schema") {
+		t.Errorf("got %v, want an error that names --schema", err)
+	}
+	f := in("billing")
+	require.NoError(t, f.Install(t.Context(), billing, "shop"))
+	wantCode(t, "a second fence", in("shop").Install(t.Context(), shop), "FL007")
+	wantCode(t, "a second fence in the default schema", in("").Install(t.Context(), db), "FL007")
+
+	require.NoError(t, f.Protect(t.Context(), billing, sqlfence.Protection{Table: "records", Guard: guard}))
+	require.NoError(t, f.Do(as(t, 34), billing, guard, insert(db, "billing")))
+	if err := f.Do(as(t, 33), shop, guard, inside()); !errors.Is(err, fencing.ErrStale) {
+		t.Errorf("got %v, want ErrStale", err)
+	}
+	_, err := shop.Exec(`SELECT billing.fencelock_advance('a', 1)`)
+	wantCode(t, "in autocommit mode", err, "FL003")
+}

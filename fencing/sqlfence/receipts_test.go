@@ -1,0 +1,81 @@
+package sqlfence_test
+
+import (
+	"database/sql"
+	"errors"
+	"testing"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/sqlfence"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// look passes the fence in a transaction that is rolled back, as a read usually is.
+func (db *database) look(t *testing.T, f *sqlfence.Fence, token fencing.Token) {
+	t.Helper()
+	tx := db.begin(t, sql.LevelDefault)
+	require.NoError(t, errors.Join(f.Advance(as(t, token), tx, guard), tx.Rollback()))
+}
+
+// The older holder's row is pruned, so that the fence has no row before its write and none after it.
+func TestCrossingIsNoticedAfterAPrune(t *testing.T) {
+	each(t, func(t *testing.T, db *database) {
+		f := db.fence(t, sqlfence.Config{})
+		db.look(t, f, 34)
+		require.NoError(t, f.Do(as(t, 33), db, guard, insert(db, "late")))
+		require.NoError(t, f.Prune(t.Context(), db, "", 34))
+		if err := f.Do(as(t, 34), db, guard, inside()); !errors.Is(err, fencing.ErrStale) {
+			t.Errorf("got %v, want ErrStale", err)
+		}
+	})
+}
+
+// A holder's receipts of one database mean nothing in another, and a prune does not void those of a committed pass.
+func TestReceiptsOfTwoDatabases(t *testing.T) {
+	each(t, func(t *testing.T, db *database) {
+		f, other := db.fence(t, sqlfence.Config{}), open(t, db.dialect)
+		require.NoError(t, f.Install(t.Context(), other))
+		require.NoError(t, f.Do(as(t, 33), other, guard, inside()))
+		db.look(t, f, 34)
+		other.look(t, f, 34)
+		require.NoError(t, f.Do(as(t, 34), db, guard, inside()))
+		require.NoError(t, f.Prune(t.Context(), db, "", 34))
+		require.NoError(t, f.Do(as(t, 34), db, guard, inside()))
+
+		require.NoError(t, f.Do(as(t, 33), other, guard, inside()))
+		if err := f.Do(as(t, 34), other, guard, inside()); !errors.Is(err, fencing.ErrStale) {
+			t.Errorf("got %v, want ErrStale", err)
+		}
+	})
+}
+
+var errNothingToDo = errors.New("nothing to do")
+
+// The holder's next request may reach another replica of a service, which has no receipt.
+func TestDoRaisesTheFenceAfterARollback(t *testing.T) {
+	each(t, func(t *testing.T, db *database) {
+		f := db.fence(t, sqlfence.Config{})
+		if err := f.Do(as(t, 34), db, guard, func(*sql.Tx) error { return errNothingToDo }); !errors.Is(err, errNothingToDo) {
+			t.Errorf("got %v, want the function's error", err)
+		}
+		if err := f.Do(as(t, 33), db, guard, inside()); !errors.Is(err, fencing.ErrStale) {
+			t.Errorf("the older holder got %v, want ErrStale", err)
+		}
+	})
+}
+
+// The older holder is already waiting at the fence, and gets in as soon as Do rolls back.
+func TestDoWithholdsAnErrorThatIsOutOfDate(t *testing.T) {
+	db := open(t, sqlfence.MySQL) // it grants a row to its waiters in order
+	f, older := db.patientFence(t, sqlfence.Config{}), make(chan error, 1)
+	require.NoError(t, f.Do(as(t, 33), db, guard, inside()))
+	err := f.Do(as(t, 34), db, guard, func(*sql.Tx) error {
+		go func() { older <- f.Do(as(t, 33), db, guard, insert(db, "late")) }()
+		db.awaitWaiter(t)
+		return errNothingToDo
+	})
+	require.NoError(t, <-older)
+	if !errors.Is(err, fencing.ErrStale) || errors.Is(err, errNothingToDo) {
+		t.Errorf("got %v, want ErrStale instead of the function's error", err)
+	}
+}
