@@ -30,8 +30,8 @@ var ErrNoTransaction = errors.New("not a transaction: begin one, and pass the fe
 // snapshot began, and in MariaDB after a second at a busy fence.
 //
 // A rollback undoes Advance, so an older holder can write between two transactions of a
-// newer one. The second then fails with [fencing.ErrStale], provided that both use this
-// Fence. A service with several replicas cannot rely on that: it must use Do, or commit
+// newer one. The second then fails with [fencing.ErrStale], provided that both run in this
+// process. A service with several replicas cannot rely on that: it must use Do, or commit
 // transactions that only read, too.
 //
 // Rolling back to a savepoint from before Advance undoes it. MySQL ends the transaction
@@ -91,7 +91,7 @@ func (f *Fence) advance(ctx context.Context, tx querier, guards []string) error 
 			return err
 		}
 	}
-	f.receipts.add(seqs, receipts)
+	remembered.add(seqs, receipts)
 	return nil
 }
 

@@ -91,7 +91,7 @@ func (f *Fence) callLeave(ctx context.Context, tx querier, seq fencing.Sequencer
 
 // callPass passes a fence, and returns the receipt. With entering, it also opens protected tables until callLeave.
 func (f *Fence) callPass(ctx context.Context, tx querier, seq fencing.Sequencer, entering bool) (receipt string, err error) {
-	earlier := f.receipts.of(seq)
+	earlier := remembered.of(seq)
 	switch f.config.Dialect {
 	case PostgreSQL: // passing the fence always opens protected tables
 		err = tx.queryRow(ctx, f.localize(`SELECT fencelock.advance($1, $2, $3)`), seq.Lock, int64(seq.Token), earlier).Scan(&receipt)

@@ -187,7 +187,7 @@ func (f *Fence) tryBegin(ctx context.Context, db DB, seqs []fencing.Sequencer, e
 		tx.close()
 		return nil, err
 	}
-	f.receipts.add(seqs, receipts)
+	remembered.add(seqs, receipts)
 	if entering {
 		tx.entered = seqs
 	}

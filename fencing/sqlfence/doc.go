@@ -30,8 +30,8 @@
 // A rollback undoes the raising of the fence, but the holder still knows what it has read.
 // If an older holder now writes, the newer one's next transaction would overwrite that. So
 // each pass returns a receipt, which identifies the last pass with a lower token. As long as
-// no older holder gets in, all passes with one token get the same receipt. The Fence shows the
-// database a holder's earlier receipts, and the database refuses the holder if they differ.
+// no older holder gets in, all passes with one token get the same receipt. Each pass shows the
+// database the holder's earlier receipts, and the database refuses the holder if they differ.
 //
 // Receipts are kept in memory, for at least the last 50,000 holders. They do not help if a
 // holder's requests reach several processes. So [Fence.Do] also raises the fence again after
@@ -66,9 +66,9 @@
 // # Removing rows
 //
 // The age of a row does not tell whether an older holder is left: a stopped process can
-// wake up at any time. So [Fence.Prune] first raises the floor of a prefix, below which
-// a guard without a row refuses, and only then deletes the rows below it. A transaction that
-// creates a row reads the floor afterwards, so it cannot miss both.
+// wake up at any time. So [Fence.Prune] first raises the floor of a prefix, and only then
+// deletes the rows below it. A guard without a row refuses tokens below its floor. A
+// transaction that creates a row reads the floor afterwards, so it cannot miss both.
 //
 // # Writes that forget the fence
 //
@@ -79,7 +79,7 @@
 //     session_replication_role, and logical replication does so when it applies changes;
 //     TRUNCATE of a single partition; tables that inherit from this one later; anyone who
 //     can write to the table of fences can pose as a holder.
-//   - MySQL: TRUNCATE, which needs the DROP privilege; foreign keys added later, which
+//   - MariaDB: TRUNCATE, which needs the DROP privilege; foreign keys added later, which
 //     change rows of this table without running triggers.
 //   - SQLite: anyone who can write the file can drop the triggers. Every connection that
 //     writes to the table needs PRAGMA recursive_triggers, and is refused without it.

@@ -11,12 +11,11 @@ import (
 )
 
 // Fence gives access to the fences in a database. It is safe for concurrent use and holds
-// no connection. Create one and share it: it remembers what each holder's transactions saw.
+// no connection. Create one and share it.
 type Fence struct {
-	config   Config
-	calls    calls
-	waiters  waiters
-	receipts receipts
+	config  Config
+	calls   calls
+	waiters waiters
 }
 
 // DB is a *sql.DB, a *sql.Conn, or a type that embeds one.
@@ -42,11 +41,15 @@ func (f *Fence) withSchemaLock(ctx context.Context, db DB, change func(tx *sql.T
 	if err != nil {
 		return err
 	}
-	defer tx.Rollback()                 // does nothing after a commit
-	if f.config.Dialect == PostgreSQL { // the key is an arbitrary constant, which the schema uses too
-		if _, err := tx.ExecContext(ctx, `SELECT pg_advisory_xact_lock(7310575183467340652)`); err != nil {
-			return err
-		}
+	defer tx.Rollback() // does nothing after a commit
+	switch f.config.Dialect {
+	case PostgreSQL: // the key is an arbitrary constant, which the schema uses too
+		err = execute(ctx, tx, `SELECT pg_advisory_xact_lock(7310575183467340652)`)
+	case SQLite: // a transaction that has read cannot wait for the write lock
+		err = execute(ctx, tx, `ROLLBACK`, `BEGIN IMMEDIATE`)
+	}
+	if err != nil {
+		return err
 	}
 	if err := change(tx); err != nil {
 		return err

@@ -8,8 +8,11 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// rememberedHolders is the least number of holders whose receipts a Fence keeps. It keeps at most
-// twice as many, at about 150 bytes each.
+// remembered belongs to the process, so that it also protects a holder who creates a Fence for each transaction.
+var remembered receipts
+
+// rememberedHolders is the least number of holders whose receipts are kept. At most twice as many
+// are kept, at about 150 bytes each.
 const rememberedHolders = 50_000
 
 // receipts has what the database has answered to the passes of the most recent holders: one

@@ -30,6 +30,15 @@ func TestCrossingIsNoticedAfterAPrune(t *testing.T) {
 	})
 }
 
+func TestCrossingIsNoticedByAnotherFence(t *testing.T) {
+	db := open(t, sqlfence.SQLite)
+	db.look(t, db.fence(t, sqlfence.Config{}), 34)
+	require.NoError(t, db.fence(t, sqlfence.Config{}).Do(as(t, 33), db, guard, insert(db, "late")))
+	if err := db.fence(t, sqlfence.Config{}).Do(as(t, 34), db, guard, inside()); !errors.Is(err, fencing.ErrStale) {
+		t.Errorf("got %v, want ErrStale", err)
+	}
+}
+
 // A holder's receipts of one database mean nothing in another, and a prune does not void those of a committed pass.
 func TestReceiptsOfTwoDatabases(t *testing.T) {
 	each(t, func(t *testing.T, db *database) {

@@ -377,7 +377,7 @@ var list = []entry{
 	{"sql: Protect accepts an earlier transaction's fence check", "./fencing/sqlfence TestProtectRefusesTheNextTransactionOfAConnection", nil,
 		"fencing/sqlfence/schema/postgresql.sql", " AND xact = pg_current_xact_id() AND age(xmin) <= 0);", ");"},
 	{"sql: receipts are not shown", "./fencing/sqlfence TestConformance", nil, "fencing/sqlfence/calls.go",
-		"earlier := f.receipts.of(seq)", `earlier := ""`},
+		"earlier := remembered.of(seq)", `earlier := ""`},
 	{"sql: a receipt survives the pruning of an older holder", "./fencing/sqlfence TestCrossingIsNoticedAfterAPrune", nil,
 		"fencing/sqlfence/schema/postgresql.sql", "earlier := 'floor.' || lowest;", "earlier := 'floor';"},
 	{"sql: Do leaves the fence low after a rollback", "./fencing/sqlfence TestDoRaisesTheFenceAfterARollback", nil, "fencing/sqlfence/do.go",
