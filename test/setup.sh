@@ -15,6 +15,7 @@ set -euo pipefail
 needs=(
 	"/usr/lib/postgresql/*/bin/postgres:postgresql:fences in PostgreSQL"
 	"/usr/sbin/mariadbd:mariadb-server-core:fences in MariaDB"
+	"mariadb:mariadb-client-core:the installation in MariaDB"
 	"redis-server:redis-server:fences in Redis"
 )
 spin="spin:spin gcc libc6-dev:models of the protocol"

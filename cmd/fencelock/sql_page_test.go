@@ -1,6 +1,8 @@
 package main
 
 import (
+	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -10,6 +12,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/test/docpage"
 	"github.com/fencelock/fencelock/test/servers"
+	"github.com/fencelock/fencelock/test/skip"
 )
 
 // TestSQLPage runs the commands of docs/sql.md. Its code is that of examples/fences.
@@ -52,6 +55,15 @@ func TestSQLPage(t *testing.T) {
 	shell(page.Blocks(t, "Pruning", 1)[0], "prune")
 	shell(late, "FL002")
 	shell(withdraw+psql+`'SELECT balance FROM accounts'`, " 70\n")
+
+	if _, err := exec.LookPath("mariadb"); err != nil {
+		skip.Test(t, "MariaDB's shell is not installed: apt-get install mariadb-client-core")
+	}
+	host, port, _ := net.SplitHostPort(servers.StartMariaDB(t).Addr())
+	login := fmt.Sprintf("mariadb() { command mariadb --no-defaults -u root -h %s -P %s \"$@\"; }\n", host, port)
+	install = page.Blocks(t, "MariaDB", 1)[0]
+	shell(login+"mariadb -e 'CREATE DATABASE bank'\n"+install+install, "")
+	shell(login+`! mariadb bank -e "BEGIN; CALL fencelock_advance('a', 2); COMMIT; BEGIN; CALL fencelock_advance('a', 1)"`, "FL001")
 
 	for _, block := range page.Unused() {
 		t.Errorf("no test runs this block:\n%s", block)

@@ -67,6 +67,8 @@ func TestInstallUpgrades(t *testing.T) {
 
 		db.exec(t, "UPDATE "+db.table("installation")+" SET version = version + 1")
 		wantCode(t, "over a newer version", f.Install(t.Context(), db), "FL007")
+		// A shell may go on after that error, and replace the newer code.
+		wantCode(t, "older code on newer tables", f.Do(as(t, 34), db, guard, inside()), "FL007")
 	})
 }
 

@@ -152,9 +152,10 @@ BEGIN
             SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1020;
         END IF;
 
-        SELECT CONCAT('receipt:', LEFT(SHA2(CONCAT(MAX(nonce), DATABASE()), 256), 16), ':') INTO issuer FROM fencelock_installation;
+        SELECT CONCAT('receipt:', LEFT(SHA2(CONCAT(MAX(nonce), DATABASE()), 256), 16), ':') INTO issuer
+        FROM fencelock_installation WHERE version = 1;
         IF issuer IS NULL THEN
-            SIGNAL SQLSTATE 'FL007' SET MESSAGE_TEXT = 'fencelock FL007: the fence cannot see its own rows. Install it again.';
+            SIGNAL SQLSTATE 'FL007' SET MESSAGE_TEXT = 'fencelock FL007: the fence cannot see its own rows. Install its newest version.';
         END IF;
         SET receipt = CONCAT(issuer, earlier);
         IF INSTR(REPLACE(CONCAT(receipts, ' '), CONCAT(receipt, ' '), ''), issuer) THEN

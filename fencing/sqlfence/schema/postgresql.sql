@@ -31,22 +31,20 @@ BEGIN
         END LOOP;
     END IF;
 
-    IF to_regclass('fencelock.installation') IS NOT NULL THEN
-        IF (SELECT version FROM fencelock.installation) > 1 THEN
-            RAISE SQLSTATE 'FL007' USING MESSAGE = 'fencelock FL007: a newer version of the fence is installed. Upgrade this program.';
-        END IF;
+    -- The table is created here so that a shell which goes on after the errors above leaves no working fence behind.
+    -- It has one row, which the last step of the installation inserts. Without that, the fence refuses everybody.
+    CREATE TABLE IF NOT EXISTS fencelock.installation (
+        id int PRIMARY KEY CHECK (id = 1),
+        version int NOT NULL,
+        secret uuid NOT NULL DEFAULT gen_random_uuid(), -- keeps roles without rights from interfering with evictions
+        prunes bigint NOT NULL DEFAULT 0
+    );
+    COMMENT ON TABLE fencelock.installation IS 'Marks the one fence of fencelock in this database.';
+
+    IF (SELECT version FROM fencelock.installation) > 1 THEN
+        RAISE SQLSTATE 'FL007' USING MESSAGE = 'fencelock FL007: a newer version of the fence is installed. Upgrade this program.';
     END IF;
 END $$;
-
--- One row, which the last step of the installation inserts. Without it, the fence refuses everybody.
-CREATE TABLE IF NOT EXISTS fencelock.installation (
-    id int PRIMARY KEY CHECK (id = 1),
-    version int NOT NULL,
-    secret uuid NOT NULL DEFAULT gen_random_uuid(), -- keeps roles without rights from interfering with evictions
-    prunes bigint NOT NULL DEFAULT 0
-);
-
-COMMENT ON TABLE fencelock.installation IS 'Marks the one fence of fencelock in this database.';
 
 -- One row for each lock.
 CREATE TABLE IF NOT EXISTS fencelock.fence (
@@ -82,7 +80,7 @@ DECLARE
     statement_limit CONSTANT interval := nullif(current_setting('statement_timeout'), '0');
     deadline timestamptz := clock_timestamp() + lock_limit;
     wait interval := least(evict_after, lock_limit, statement_limit / 4);
-    secret CONSTANT uuid := (SELECT secret FROM fencelock.installation WHERE id = 1);
+    secret CONSTANT uuid := (SELECT secret FROM fencelock.installation WHERE id = 1 AND version = 1);
     tag bigint;
     earlier text;
     lowest bigint;
@@ -94,7 +92,7 @@ BEGIN
             quote_nullable(left(lock_name, 60)), ' and ', quote_nullable(lock_token));
     END IF;
     IF secret IS NULL THEN
-        RAISE SQLSTATE 'FL007' USING MESSAGE = 'fencelock FL007: the fence cannot see its own rows. Install it again.';
+        RAISE SQLSTATE 'FL007' USING MESSAGE = 'fencelock FL007: the fence cannot see its own rows. Install its newest version.';
     END IF;
 
     -- Other sessions cannot see an uncommitted token, but they can see advisory locks. These two exclude nobody:

@@ -43,8 +43,8 @@ BEGIN
         AND '/' || NEW.lock_name || '/' NOT GLOB '*/../*'
         AND NEW.receipts IS NOT NULL AND NEW.entering IN (0, 1)) IS NOT TRUE;
 
-    SELECT RAISE(ABORT, 'fencelock FL007: the fence cannot see its own rows. Install it again.')
-    WHERE NOT EXISTS (SELECT 1 FROM fencelock_installation);
+    SELECT RAISE(ABORT, 'fencelock FL007: the fence cannot see its own rows. Install its newest version.')
+    WHERE NOT EXISTS (SELECT 1 FROM fencelock_installation WHERE version = 1);
 
     SELECT RAISE(ABORT, 'fencelock FL001: the token is stale. Take the lock again. New cluster? Its first start needs --token-floor now.')
     FROM fencelock_fence WHERE guard = NEW.lock_name AND token > CAST(NEW.lock_token AS INTEGER);

@@ -129,12 +129,12 @@ func checkInUse(ctx context.Context, c *client.Client, prefix string) error {
 		"and if they are right, add --allow-empty", prefix)
 }
 
-// Table writes what the database's shell reads. MySQL's would end a procedure at its first semicolon.
+// Table writes what the database's shell reads. MariaDB's would end a procedure at its first semicolon.
 func (s script) Table(w io.Writer) {
 	end := ";"
 	if s.Dialect == sqlfence.MySQL {
-		end = "//"
-		fmt.Fprint(w, "DELIMITER //\n\n")
+		end = "$$"
+		fmt.Fprint(w, "DELIMITER $$\n\n")
 		defer fmt.Fprint(w, "\nDELIMITER ;\n")
 	}
 	for i, statement := range s.Statements {

@@ -32,7 +32,7 @@ func TestSQLPrintsSchemaAndTriggers(t *testing.T) {
 
 	var mysql script
 	require.NoError(t, json.Unmarshal([]byte(c.Run("sql", "mysql", "-o", "json").Want(t, app.ExitOK).Stdout), &mysql))
-	c.Run("sql", "mysql").Prints(t, "DELIMITER //\n\n"+strings.Join(mysql.Statements, "//\n\n")+"//\n\nDELIMITER ;\n")
+	c.Run("sql", "mysql").Prints(t, "DELIMITER $$\n\n"+strings.Join(mysql.Statements, "$$\n\n")+"$$\n\nDELIMITER ;\n")
 
 	c.Run("sql", "mysql", "--grant", "app").Want(t, app.ExitUsage, "PostgreSQL")
 	c.Run("sql", "postgresql", "--grant", "a'b").Want(t, app.ExitUsage, "quote")
