@@ -11,13 +11,13 @@ import importlib
 import itertools
 import re
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any
 
 from . import _sql
 from ._errors import FenceError, UncertainError
 from ._sequencer import Sequencer
-from ._sql import Dialect, Step
+from ._sql import Call, Dialect, Statement
 
 _DIALECTS: dict[str, Dialect] = {
     "postgresql": "postgresql",
@@ -73,7 +73,7 @@ class Driver(abc.ABC):
         return Transaction(self.connection)
 
     @abc.abstractmethod
-    def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
+    def run(self, call: Call) -> None:
         ...
 
 
@@ -87,7 +87,7 @@ class AsyncDriver(abc.ABC):
         return Transaction(self.connection)
 
     @abc.abstractmethod
-    async def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
+    async def run(self, call: Call) -> None:
         ...
 
     @abc.abstractmethod
@@ -98,18 +98,17 @@ class AsyncDriver(abc.ABC):
 class _DBAPI(Driver):
     dialect: Dialect
 
-    def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
-        for statement in _sql.statements(self.dialect, step, sequencers):
-            self.execute(*statement)
+    def run(self, call: Call) -> None:
+        for statement in call.statements(self.dialect):
+            statement.note(self.execute(statement))
         if self.autocommits():
-            raise _sql.no_transaction(step)
+            raise _sql.no_transaction(call.step)
 
-    def execute(self, sql: str, parameters: tuple[object, ...] = ()) -> None:
+    def execute(self, statement: Statement) -> object:
+        """Run a statement, and return its rows."""
         with contextlib.closing(self.connection.cursor()) as cursor:
-            cursor.execute(sql, parameters)
-            # In psycopg's pipeline mode, only fetching reports an error.
-            if sql.startswith("SELECT"):
-                cursor.fetchall()
+            cursor.execute(statement.sql, statement.parameters)
+            return cursor.fetchall() if cursor.description else None
 
     def autocommits(self) -> bool:
         """Report whether the last statement is known to have been committed."""
@@ -131,6 +130,18 @@ class _Psycopg(_DBAPI):
             )
 
 
+class _Psycopg3(_Psycopg):
+    def execute(self, statement: Statement) -> object:
+        with self.connection.cursor(row_factory=_tuple_row) as cursor:
+            # Behind PgBouncer, the next transaction may not find a prepared statement.
+            cursor.execute(statement.sql, statement.parameters, prepare=False)
+            return cursor.fetchall()  # in pipeline mode, only this reports an error
+
+
+def _tuple_row(cursor: object) -> object:
+    return tuple
+
+
 class _MySQL(_DBAPI):
     dialect: Dialect = "mysql"
 
@@ -138,8 +149,11 @@ class _MySQL(_DBAPI):
 class _SQLite(_DBAPI):
     dialect: Dialect = "sqlite"
 
-    def execute(self, sql: str, parameters: tuple[object, ...] = ()) -> None:
-        super().execute(_substitute(sql, "?"), parameters)
+    def execute(self, statement: Statement) -> object:
+        with contextlib.closing(self.connection.cursor()) as cursor:
+            cursor.row_factory = None
+            cursor.execute(_substitute(statement.sql, "?"), statement.parameters)
+            return cursor.fetchall()
 
     def autocommits(self) -> bool:
         return not self.connection.in_transaction
@@ -182,11 +196,13 @@ class _AlchemyConnection(_DBAPI):
             lambda: bool(current and current.is_active),
         )
 
-    def execute(self, sql: str, parameters: tuple[object, ...] = ()) -> None:
-        text = importlib.import_module("sqlalchemy").text(_substitute(sql, ":p{}"))
-        named = {f"p{i}": value for i, value in enumerate(parameters, 1)}
+    def execute(self, statement: Statement) -> object:
+        sql = _substitute(statement.sql, ":p{}")
+        text = importlib.import_module("sqlalchemy").text(sql)
+        named = {f"p{i}": value for i, value in enumerate(statement.parameters, 1)}
         try:
-            self.connection.execute(text, named).close()
+            result = self.connection.execute(text, named)
+            return result.fetchall() if result.returns_rows else None
         except Exception:
             # The call has rolled back all savepoints. SQLAlchemy would roll back to
             # its own, and raise that failure instead of the fence's error.
@@ -221,27 +237,27 @@ class _AlchemySession(Driver):
     def transaction(self) -> Transaction:
         return _AlchemyConnection(self.connection.connection()).transaction()
 
-    def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
+    def run(self, call: Call) -> None:
         session = self.connection
-        if step == "leave":
+        if call.step == "leave":
             if session.get_transaction() is None:
                 raise UncertainError(_sql.ENDED)
             session.flush()
         connection = _AlchemyConnection(session.connection())
-        if step != "advance":
-            connection.run(step, sequencers)
+        if call.step != "advance":
+            connection.run(call)
             return
 
         passed = _passed.setdefault(session.get_transaction() or session, set())
         changed = session.deleted or any(map(session.is_modified, session.dirty))
-        if changed and not passed.issuperset(sequencers):
+        if changed and not passed.issuperset(call.sequencers):
             raise FenceError(
                 "the session has changes from before the fence, which could overwrite"
                 " the previous holder's: roll back, and call the fence first. If the"
                 " changes do not need this lock, flush them before the fence"
             )
-        connection.run(step, sequencers)
-        passed.update(sequencers)
+        connection.run(call)
+        passed.update(call.sequencers)
         session.flush()  # or expiring would discard the caller's changes
         session.expire_all()  # what was loaded earlier may be out of date
 
@@ -253,10 +269,8 @@ class _AsyncAlchemy(AsyncDriver):
         )
         return transaction
 
-    async def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
-        await self.connection.run_sync(
-            lambda sync: synchronous(sync).run(step, sequencers)
-        )
+    async def run(self, call: Call) -> None:
+        await self.connection.run_sync(lambda sync: synchronous(sync).run(call))
 
     def disable(self) -> None:
         def refuse(*_: object) -> None:
@@ -270,27 +284,28 @@ class _AsyncAlchemy(AsyncDriver):
 
 
 class _AsyncPsycopg(AsyncDriver):
-    async def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
-        async with self.connection.cursor() as cursor:
-            for sql, parameters in _sql.statements("postgresql", step, sequencers):
-                await cursor.execute(sql, parameters)
-                await cursor.fetchall()
+    async def run(self, call: Call) -> None:
+        async with self.connection.cursor(row_factory=_tuple_row) as cursor:
+            for statement in call.statements("postgresql"):
+                await cursor.execute(statement.sql, statement.parameters, prepare=False)
+                statement.note(await cursor.fetchall())
 
     def disable(self) -> None:
         self.connection.pgconn.finish()
 
 
 class _Asyncpg(AsyncDriver):
-    async def run(self, step: Step, sequencers: Sequence[Sequencer]) -> None:
-        for sql, parameters in _sql.statements("postgresql", step, sequencers):
-            await self.connection.execute(_substitute(sql, "${}"), *parameters)
+    async def run(self, call: Call) -> None:
+        for statement in call.statements("postgresql"):
+            sql = _substitute(statement.sql, "${}")
+            statement.note(await self.connection.fetchval(sql, *statement.parameters))
 
     def disable(self) -> None:
         self.connection.terminate()
 
 
 _DRIVERS: dict[str, Callable[[Any], Driver | AsyncDriver]] = {
-    "psycopg.Connection": _Psycopg,
+    "psycopg.Connection": _Psycopg3,
     "psycopg2.connection": _Psycopg,
     "pymysql.Connection": _MySQL,
     "MySQLdb.Connection": _MySQL,

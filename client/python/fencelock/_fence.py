@@ -24,7 +24,10 @@ _entered: set[tuple[int, Sequencer]] = set()
 class _Fences:
     """The fences of several locks, on one connection."""
 
-    def __init__(self, locks: Sequence["BaseLock | Sequencer"]) -> None:
+    def __init__(
+        self, locks: Sequence["BaseLock | Sequencer"], schema: str | None
+    ) -> None:
+        self._prefix = _sql.function_prefix(schema)
         if not locks:
             raise TypeError("pass at least one lock")
         sequencers = set()
@@ -74,6 +77,9 @@ class _Fences:
                     " its transaction first"
                 )
             lock._transactions[self._caller] = [*others, transaction]
+
+    def call(self, step: _sql.Step, sequencers: list[Sequencer]) -> _sql.Call:
+        return _sql.Call(step, sequencers, self._prefix)
 
     def outermost(self) -> list[Sequencer]:
         return [s for s in self.sequencers if (id(self._connection), s) not in _entered]
@@ -148,7 +154,7 @@ class Fence:
     def __enter__(self) -> None:
         self._ours = self._fences.outermost()
         with _translated("enter"):
-            self._driver.run("enter", self._ours)
+            self._driver.run(self._fences.call("enter", self._ours))
         self._fences.mark(self._ours)
 
     def __exit__(
@@ -159,15 +165,19 @@ class Fence:
     ) -> None:
         if self._fences.unmark(self._ours, failed=kind is not None):
             with _leaving(error):
-                self._driver.run("leave", self._ours)
+                self._driver.run(self._fences.call("leave", self._ours))
 
 
-def fence(connection: object, *locks: "BaseLock | Sequencer") -> Fence:
+def fence(
+    connection: object, *locks: "BaseLock | Sequencer", schema: str | None = None
+) -> Fence:
     """Pass the fences of these locks, first in the connection's current transaction.
 
     Until that transaction ends, no other holder passes them. An older holder that has
     stalled inside its own transaction is evicted. connection is one of Django,
     SQLAlchemy (or a session), psycopg, psycopg2, PyMySQL, mysqlclient or sqlite3.
+    schema is where the fence is installed in PostgreSQL; the default is the variable
+    FENCELOCK_SQL_SCHEMA, or else "fencelock".
 
     It raises StaleError if the token is stale, ConflictError if the transaction has to
     start over, and FenceError if the fence would protect nothing, as in autocommit
@@ -177,11 +187,11 @@ def fence(connection: object, *locks: "BaseLock | Sequencer") -> Fence:
     UncertainError at its end if the fenced transaction has ended early.
     """
     driver = _drivers.synchronous(connection)
-    fences = _Fences(locks)
+    fences = _Fences(locks, schema)
     fences.bind(driver.transaction())
     try:
         with _translated("advance"):
-            driver.run("advance", fences.sequencers)
+            driver.run(fences.call("advance", fences.sequencers))
     except StaleError as stale:
         engine().call(functools.partial(fences.explain, stale))
         raise
@@ -228,7 +238,7 @@ class AsyncFence(Coroutine[Any, Any, None]):
         await self
         self._ours = self._fences.outermost()
         with _translated("enter"):
-            await self._driver.run("enter", self._ours)
+            await self._driver.run(self._fences.call("enter", self._ours))
         self._fences.mark(self._ours)
 
     async def __aexit__(
@@ -240,24 +250,26 @@ class AsyncFence(Coroutine[Any, Any, None]):
         tell = self._fences.unmark(self._ours, failed=kind is not None)
         if tell and isinstance(error, Exception | None):  # a cancellation does not wait
             with _leaving(error):
-                await self._driver.run("leave", self._ours)
+                await self._driver.run(self._fences.call("leave", self._ours))
 
 
 async def _advance_async(driver: _drivers.AsyncDriver, fences: _Fences) -> None:
     fences.bind(await driver.transaction())
     try:
         with _translated("advance"):
-            await driver.run("advance", fences.sequencers)
+            await driver.run(fences.call("advance", fences.sequencers))
     except StaleError as stale:
         await engine().call_async(functools.partial(fences.explain, stale))
         raise
     fences.bind(await driver.transaction())  # the call may have begun it
 
 
-def fence_async(connection: object, *locks: "BaseLock | Sequencer") -> AsyncFence:
+def fence_async(
+    connection: object, *locks: "BaseLock | Sequencer", schema: str | None = None
+) -> AsyncFence:
     """Like fence, for asyncpg, and the asynchronous classes of psycopg and SQLAlchemy.
 
     Await the result, or use it in ``async with``.
     """
     driver = _drivers.asynchronous(connection)
-    return AsyncFence(driver, _Fences(locks))
+    return AsyncFence(driver, _Fences(locks, schema))

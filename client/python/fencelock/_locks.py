@@ -135,9 +135,9 @@ class Lock(BaseLock):
         self._held_sequencer()
         self._claim.engine.call(lambda: self._records.put(key, None))
 
-    def fence(self, connection: object) -> _fence.Fence:
+    def fence(self, connection: object, *, schema: str | None = None) -> _fence.Fence:
         """Fence the connection's current transaction: see ``fencelock.fence``."""
-        return _fence.fence(connection, self)
+        return _fence.fence(connection, self, schema=schema)
 
 
 class AsyncLock(BaseLock):
@@ -169,6 +169,8 @@ class AsyncLock(BaseLock):
         self._held_sequencer()
         await self._claim.engine.call_async(lambda: self._records.put(key, None))
 
-    def fence(self, connection: object) -> _fence.AsyncFence:
+    def fence(
+        self, connection: object, *, schema: str | None = None
+    ) -> _fence.AsyncFence:
         """Fence the connection's current transaction: see ``fencelock.fence_async``."""
-        return _fence.fence_async(connection, self)
+        return _fence.fence_async(connection, self, schema=schema)

@@ -1,9 +1,12 @@
 """The calls of fencing/sqlfence/schema/README.md, for each database."""
 
+import dataclasses
+import os
 import re
 from collections.abc import Iterator, Sequence
 from typing import Literal
 
+from . import _receipts
 from ._errors import (
     ConflictError,
     FenceError,
@@ -15,10 +18,12 @@ from ._sequencer import Sequencer
 
 Dialect = Literal["postgresql", "mysql", "sqlite"]
 Step = Literal["advance", "enter", "leave"]  # pass the fences; begin a block; end it
-Statement = tuple[str, tuple[object, ...]]  # with %s for each parameter
 
 _MYSQL_DEADLOCK = 1213
 _POSTGRESQL_CONFLICTS = ("40001", "40P01")  # a serialization failure, a deadlock
+_MISSING = re.compile(
+    r'no such table: \S*fencelock_|(fencelock[._]|schema ").* does(n.t| not) exist'
+)
 
 NO_TRANSACTION = (
     "no transaction is open, so the fence would protect nothing: begin one first, with"
@@ -35,21 +40,69 @@ def no_transaction(step: Step) -> FencelockError:
     return UncertainError(ENDED) if step == "leave" else FenceError(NO_TRANSACTION)
 
 
-def statements(
-    dialect: Dialect, step: Step, sequencers: Sequence[Sequencer]
-) -> Iterator[Statement]:
-    """Yield the statements of a step. The sequencers must be sorted."""
-    calls = [(sequencer.name, sequencer.token) for sequencer in sequencers]
-    if dialect == "mysql":
-        yield from ((f"CALL fencelock_{step}(%s, %s)", call) for call in calls)
-    elif dialect == "sqlite":
-        yield from ((f"INSERT INTO fencelock_{step} VALUES (%s, %s)", c) for c in calls)
-    elif step == "advance":
-        yield from (("SELECT fencelock_advance(%s, %s)", call) for call in calls)
-        # This fails in autocommit mode, however many wrappers hide the driver.
-        yield "SELECT fencelock_check(%s, %s)", calls[0]
-    elif step == "leave":
-        yield from (("SELECT fencelock_check(%s, %s)", call) for call in calls)
+@dataclasses.dataclass(frozen=True)
+class Statement:
+    sql: str  # with %s for each parameter
+    parameters: tuple[object, ...] = ()
+    receipt_for: Sequencer | None = None  # whose receipt it returns
+
+    def note(self, rows: object) -> None:
+        """Take note of the statement's result."""
+        if self.receipt_for:
+            _receipts.keep(self.receipt_for, rows)
+
+
+@dataclasses.dataclass(frozen=True)
+class Call:
+    """One step, for the fences of several locks."""
+
+    step: Step
+    sequencers: Sequence[Sequencer]  # sorted
+    prefix: str  # of the functions' names in PostgreSQL
+
+    def statements(self, dialect: Dialect) -> Iterator[Statement]:
+        for sequencer in self.sequencers:
+            holder = (sequencer.name, sequencer.token)
+            if self.step == "leave":
+                yield Statement(_LEAVE[dialect].format(self.prefix), holder)
+                continue
+            shown = (*holder, _receipts.of(sequencer))
+            entering = (*shown, self.step == "enter")
+            if dialect == "mysql":
+                yield Statement(
+                    "CALL fencelock_pass(%s, %s, %s, %s)", entering, sequencer
+                )
+            elif dialect == "sqlite":
+                yield Statement(
+                    "INSERT INTO fencelock_pass VALUES (%s, %s, %s, %s)", entering
+                )
+                select = "SELECT receipt FROM main.fencelock_fence WHERE guard = %s"
+                yield Statement(select, (sequencer.name,), sequencer)
+            elif self.step == "advance":  # which always opens protected tables
+                yield Statement(
+                    f"SELECT {self.prefix}advance(%s, %s, %s)", shown, sequencer
+                )
+                if sequencer == self.sequencers[-1]:
+                    # This fails in autocommit mode, whatever hides the driver.
+                    yield Statement(f"SELECT {self.prefix}check(%s, %s)", holder)
+
+
+_LEAVE = {
+    "postgresql": "SELECT {}check(%s, %s)",
+    "mysql": "CALL fencelock_leave(%s, %s)",
+    "sqlite": "INSERT INTO fencelock_leave VALUES (%s, %s)",
+}
+
+
+def function_prefix(schema: str | None) -> str:
+    """Return how the names of the fence's functions begin in PostgreSQL."""
+    if schema is None:
+        schema = os.environ.get("FENCELOCK_SQL_SCHEMA") or "fencelock"
+    if not re.fullmatch(r"[a-z_][a-z0-9_]{0,62}", schema):
+        raise ValueError(
+            f"schema {schema!r}: want up to 63 lowercase letters, digits and underscores"
+        )
+    return "fencelock." if schema == "fencelock" else f'"{schema}".fencelock_'
 
 
 def _is_conflict(error: BaseException) -> bool:
@@ -78,16 +131,22 @@ def translate(error: Exception, step: Step) -> FencelockError | None:
     text = text.partition("\n")[0]
     if found := re.search(r"fencelock (FL\d{3}): (.*)", text):
         code, message = found.groups()
-        if code in ("FL001", "FL002"):
+        if code in ("FL001", "FL002", "FL006"):
             return StaleError(message)
         if code == "FL003":
             return no_transaction(step)
         return FenceError(message)
     if step != "leave" and _is_conflict(original):
         return ConflictError(f"roll back, and run the transaction again: {text}")
-    if "fencelock_" in text and re.search("not exist|n't exist|no such table", text):
+    if _MISSING.search(text):
         return FenceError(
             "the database has no fence: install the schema that"
-            " 'fencelock sql postgresql', 'mysql' or 'sqlite' prints"
+            " 'fencelock sql postgresql', 'mysql' or 'sqlite' prints. If it was"
+            " installed with --schema, set FENCELOCK_SQL_SCHEMA"
+        )
+    if re.search(r"permission denied for (schema|function \w*advance)", text):
+        return FenceError(
+            f"{text}: the fence's owner can let this role in with"
+            " 'fencelock sql postgresql --grant ROLE'"
         )
     return None

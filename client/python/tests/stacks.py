@@ -116,9 +116,7 @@ class Mysqlclient(DBAPI):
 
 class Psycopg(DBAPI):
     def __init__(self, url, autocommit):
-        self.handle = psycopg.connect(
-            url, autocommit=autocommit, prepare_threshold=None
-        )
+        self.handle = psycopg.connect(url, autocommit=autocommit)
 
 
 class Django(Stack):
@@ -201,9 +199,7 @@ class AsyncStack(Stack):
 
 class AsyncPsycopg(AsyncStack):
     def connect(self, url, autocommit):
-        return psycopg.AsyncConnection.connect(
-            url, autocommit=autocommit, prepare_threshold=None
-        )
+        return psycopg.AsyncConnection.connect(url, autocommit=autocommit)
 
 
 class Asyncpg(AsyncStack):

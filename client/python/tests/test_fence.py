@@ -95,6 +95,44 @@ def test_stalled_holder(account, open_stack, kind, database):
     assert account.balance == 500
 
 
+@with_stacks(*stacks.BY_DATABASE)
+def test_older_holder_that_passes_after_a_rollback(account, stack, open_stack):
+    older, newer = Sequencer(account.name, 1), Sequencer(account.name, 2)
+    for _ in range(2):  # a rollback alone is no reason to refuse
+        with pytest.raises(KeyError), stack.transaction():
+            stack.fence(newer)
+            raise KeyError
+    late = open_stack(stacks.DBAPI)
+    with late.transaction():
+        late.fence(older)
+        late.execute(account.set(500))
+    with pytest.raises(StaleError, match="may have written"), stack.transaction():
+        stack.fence(newer)
+
+
+@pytest.mark.parametrize("database", ["pgbouncer"])
+@pytest.mark.parametrize("kind", [stacks.Psycopg, stacks.AsyncPsycopg])
+def test_nothing_is_prepared_behind_pgbouncer(account, open_stack, kind):
+    for stack in open_stack(kind), open_stack(kind):  # they share a server connection
+        for _ in range(7):  # psycopg prepares what it has run five times
+            with stack.transaction(), stack.block(Sequencer(account.name, 1)):
+                pass
+
+
+def test_fence_in_another_schema(monkeypatch):
+    url = rig.control("/databases/postgresql")["url"]
+    stacks.install(url, "--schema", "public")
+    with psycopg.connect(url, row_factory=psycopg.rows.dict_row) as connection:
+        with pytest.raises(FenceError, match="SQL_SCHEMA"), connection.transaction():
+            fencelock.fence(connection, Sequencer("a", 2))
+        with fencelock.fence(connection, Sequencer("a", 2), schema="public"):
+            monkeypatch.setenv("FENCELOCK_SQL_SCHEMA", "public")
+        with pytest.raises(StaleError):
+            fencelock.fence(connection, Sequencer("a", 1))
+        with pytest.raises(ValueError):
+            fencelock.fence(connection, Sequencer("a", 2), schema='a"b')
+
+
 @every_stack
 def test_large_tokens(account, stack):
     with stack.transaction():
@@ -294,7 +332,7 @@ def test_new_grant_helps_after_a_restore(client, other, name):
     stacks.install(url)
     with contextlib.closing(stacks.connect(url)) as connection:
         with client.lock(name) as lock, other.lock(name + "/later") as later:
-            stacks.query(url, f"SELECT fencelock_prune({later.token})")
+            stacks.query(url, f"SELECT fencelock.prune('', {later.token})")
             with pytest.raises(StaleError), connection:
                 lock.fence(connection)
         with client.lock(name) as lock, connection:
