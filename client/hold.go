@@ -178,8 +178,9 @@ func (c *Client) RenewHold(ctx context.Context, id HoldID, ttl time.Duration) (H
 	})
 }
 
-// CheckHold returns nil if a hold, of any mode, still holds, and otherwise ErrNotHeld. It changes nothing.
-// A hold never comes back, so nil also means that it has held ever since it was granted.
+// CheckHold returns nil if the claim with this ID holds, and ErrNotHeld if it waits or has ended. The claim may have
+// any mode, and may be that of a [Hold] or of a [Session]. CheckHold changes nothing. A claim never comes back, so
+// nil also means that it has held ever since it was granted.
 func (c *Client) CheckHold(ctx context.Context, id HoldID) error {
 	if err := id.check(); err != nil {
 		return err

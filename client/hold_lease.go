@@ -35,9 +35,17 @@ func (h holdClaim) put(moving bool, lease clientv3.OpOption) clientv3.Op {
 	return clientv3.OpPut(h.Key, h.Encode(), lease)
 }
 
-// findHold reads a claim, and reports whether it holds if read also returns the claims ahead. If
-// token is not 0, the claim must have it. findHold refuses the claims of sessions that are not detached.
-func (c *Client) findHold(ctx context.Context, q queue.Queue, read clientv3.Op, token fencing.Token) (_ holdClaim, holds bool, _ error) {
+// checkIsHold refuses the claim of a session that is not detached: only its process may renew or release it.
+func (h holdClaim) checkIsHold() error {
+	if h.Kind != keys.KindHold && !h.detached() {
+		return fmt.Errorf("%w: token %v of %q belongs to a session, which renews and releases it itself", ErrNotHeld, h.Token, h.Lock)
+	}
+	return nil
+}
+
+// findClaim reads a claim of any kind, and reports whether the queue's rule admits it if read also returns the
+// claims ahead. If token is not 0, the claim must have it.
+func (c *Client) findClaim(ctx context.Context, q queue.Queue, read clientv3.Op, token fencing.Token) (_ holdClaim, holds bool, _ error) {
 	resp, err := c.conn.Read(ctx, "read its claim", conn.Txn{Then: []clientv3.Op{read}})
 	if err != nil {
 		return holdClaim{}, false, err
@@ -53,16 +61,17 @@ func (c *Client) findHold(ctx context.Context, q queue.Queue, read clientv3.Op, 
 			ErrNotHeld, q)
 	}
 	h := holdClaim{queue.Decode(q.Lock, found[0]), found[0].ModRevision}
-	if h.Kind != keys.KindHold && !h.detached() {
-		return holdClaim{}, false, fmt.Errorf("%w: token %v of %q belongs to a session, which renews and releases it itself",
-			ErrNotHeld, h.Token, q.Lock)
-	}
 	return h, q.Predecessor(found[1:]) == nil, nil
 }
 
-// findHolder is like findHold, but refuses a claim that does not hold in the mode of q.
+// findHolder is like findClaim, but refuses a claim that does not hold in the mode of q.
 func (c *Client) findHolder(ctx context.Context, q queue.Queue, token fencing.Token) (holdClaim, error) {
-	h, holds, err := c.findHold(ctx, q, q.Tail(token), token)
+	h, holds, err := c.findClaim(ctx, q, q.Tail(token), token)
+	if err == nil && !holds && q.Mode == keys.Permit { // it may have been granted under a higher limit
+		var last fencing.Token
+		last, err = c.readLastGranted(ctx, q.Lock)
+		holds = token <= last
+	}
 	switch {
 	case err != nil:
 		return holdClaim{}, err
@@ -101,6 +110,9 @@ func (c *Client) renewHold(ctx context.Context, id HoldID, ttl time.Duration) (t
 	for {
 		h, err := c.findHolder(ctx, q, token)
 		if err != nil {
+			return 0, err
+		}
+		if err := h.checkIsHold(); err != nil {
 			return 0, err
 		}
 		if h.detached() {
@@ -172,8 +184,11 @@ func (c *Client) moveHold(ctx context.Context, q queue.Queue, h holdClaim, from,
 func (c *Client) deleteHold(ctx context.Context, q queue.Queue, read clientv3.Op, token fencing.Token) error {
 	ctx, cancel := c.conn.WithTimeout(context.WithoutCancel(ctx))
 	defer cancel()
-	h, _, err := c.findHold(ctx, q, read, token)
+	h, _, err := c.findClaim(ctx, q, read, token)
 	if err != nil {
+		return err
+	}
+	if err := h.checkIsHold(); err != nil {
 		return err
 	}
 	return c.deleteClaim(ctx, q, h)

@@ -6,7 +6,10 @@ import (
 	"maps"
 	"slices"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
 	"github.com/fencelock/fencelock/client/internal/queue"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
 )
@@ -15,7 +18,7 @@ import (
 type SemaphoreInfo struct {
 	Name     string
 	Limit    int     // how many claims can hold at once; 0 if none is stored, as for a semaphore that is not in use
-	Holders  []Claim // at most Limit, in order of arrival
+	Holders  []Claim // in order of arrival; more than Limit only after that was lowered
 	Waiters  []Claim // in the order in which they will get a permit
 	Revision int64   // of the store when this was read
 }
@@ -26,7 +29,11 @@ func (c *Client) InspectSemaphore(ctx context.Context, name string) (SemaphoreIn
 	if err := keys.CheckName(name); err != nil {
 		return SemaphoreInfo{}, err
 	}
-	all, others, revision, err := c.readQueue(ctx, name, c.space.Permits(name), c.space.Limit(name))
+	all, others, revision, err := c.readQueue(ctx, name, c.space.Permits(name), c.space.Limit(name), c.space.LimitSet(name))
+	if err != nil {
+		return SemaphoreInfo{}, fmt.Errorf("inspect semaphore %q: %w", name, err)
+	}
+	last, err := c.lastGranted(ctx, name, others[1])
 	if err != nil {
 		return SemaphoreInfo{}, fmt.Errorf("inspect semaphore %q: %w", name, err)
 	}
@@ -34,7 +41,7 @@ func (c *Client) InspectSemaphore(ctx context.Context, name string) (SemaphoreIn
 	if stored := others[0]; stored != nil {
 		limit, err = keys.ParseLimit(stored.Value)
 	}
-	info := semaphoreInfoOf(name, limit, all, revision)
+	info := semaphoreInfoOf(name, limit, last, all, revision)
 	if err != nil {
 		return info, fmt.Errorf("inspect semaphore %q: %w", name, err)
 	}
@@ -47,29 +54,40 @@ func (c *Client) ListSemaphores(ctx context.Context, prefix string) ([]Semaphore
 	if err := keys.CheckPrefix(prefix); err != nil {
 		return nil, err
 	}
-	limits, taken := map[string]int{}, map[string][]Claim{}
+	limits := map[string]int{}
+	sets := map[string]*mvccpb.KeyValue{}
+	taken := map[string][]Claim{}
 	r := kv.Scanner{Prefix: c.space.Semaphores() + prefix, Within: c.space.SemaphoreRanges(prefix)}
 	for found, err := range r.Keys(ctx, c.get) {
 		if err != nil {
 			return nil, fmt.Errorf("list semaphores: %w", err)
 		}
-		switch name, isLimit, ok := c.space.SemaphoreOf(string(found.Key)); {
-		case !ok:
-		case isLimit:
-			limits[name], _ = keys.ParseLimit(found.Value)
-		default:
-			taken[name] = append(taken[name], queue.DecodeAbridged(name, found))
+		switch key := c.space.Parse(string(found.Key)); key.Type {
+		case keys.LimitKey:
+			limits[key.Name], _ = keys.ParseLimit(found.Value)
+		case keys.LimitSetKey:
+			sets[key.Name] = found
+		case keys.PermitKey:
+			taken[key.Name] = append(taken[key.Name], queue.DecodeAbridged(key.Name, found))
 		}
 	}
 	var list []SemaphoreInfo
 	for _, name := range slices.Sorted(maps.Keys(taken)) {
-		list = append(list, semaphoreInfoOf(name, limits[name], taken[name], r.Revision))
+		last, err := c.lastGranted(ctx, name, sets[name])
+		if err != nil {
+			return nil, fmt.Errorf("list semaphores: %w", err)
+		}
+		list = append(list, semaphoreInfoOf(name, limits[name], last, taken[name], r.Revision))
 	}
 	return list, nil
 }
 
-func semaphoreInfoOf(name string, limit int, all []Claim, revision int64) SemaphoreInfo {
+func semaphoreInfoOf(name string, limit int, lastGranted fencing.Token, all []Claim, revision int64) SemaphoreInfo {
 	keys.Sort(all)
-	holders, waiters := keys.Rule{Semaphore: true, Limit: limit}.Split(all)
+	granted := 0
+	for granted < len(all) && all[granted].Token <= lastGranted {
+		granted++
+	}
+	holders, waiters := keys.Rule{Semaphore: true, Limit: max(limit, granted)}.Split(all)
 	return SemaphoreInfo{Name: name, Limit: limit, Holders: holders, Waiters: waiters, Revision: revision}
 }

@@ -62,7 +62,16 @@ func (c *Client) SetSemaphoreLimit(ctx context.Context, name string, limit int) 
 	if err := cmp.Or(keys.CheckName(name), checkLimit(name, limit)); err != nil {
 		return err
 	}
-	return c.whileOpen(ctx, func(ctx context.Context) error { return c.setLimit(ctx, name, strconv.Itoa(limit)) })
+	return c.whileOpen(ctx, func(ctx context.Context) error {
+		if err := c.setLimit(ctx, name, strconv.Itoa(limit)); err != nil {
+			return err
+		}
+		if err := c.recordLastGranted(ctx, name); err != nil {
+			return fmt.Errorf("%w: the limit of semaphore %q was set, but its holders were not recorded: set it again: %v",
+				ErrUncertain, name, err)
+		}
+		return nil
+	})
 }
 
 // setLimit puts a limit on condition that it has not changed since it was read, so that a

@@ -2334,6 +2334,7 @@ paths:
       summary: Renew a session and all its locks
   /v1/verify/{lock}:
     get:
+      description: "It answers 204 for every holder, whether that took its lock over HTTP, in Go or on the command line, and 409 for a waiter or a former holder. The sequencer of a shared lock ends in /shared, and that of a permit in /permit. The answer may be out of date when it arrives: only a fence protects data."
       operationId: verify
       parameters:
         - description: The name of the lock. It may contain slashes.
@@ -2407,4 +2408,4 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Service Unavailable
-      summary: Verify that a lock is still held
+      summary: Verify that a lock or permit is still held

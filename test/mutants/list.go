@@ -593,6 +593,22 @@ var list = []entry{
 		"client/js/lib/block.js",
 		"    await statements.abort()\n", ""},
 
+	// Verification, caches and the command line: somebody is told the wrong thing about a holder.
+	{"permit above a lowered limit is not held", "./client TestPermitsOutlastALowerLimit", nil, "client/hold_lease.go",
+		"holds = token <= last", "holds = token <= last && false"},
+	{"holders not recorded with a new limit", "./client TestPermitsOutlastALowerLimit", nil, "client/semaphore_granted.go",
+		"set == nil || len(set.Value) > 0 {", "set == nil || len(set.Value) >= 0 {"},
+	{"second change of a limit forgets the holders of the first", "./client TestPermitsOutlastALowerLimit", nil,
+		"client/semaphore_granted.go",
+		"last = max(last, fencing.Token(holder.CreateRevision))", "last = fencing.Token(holder.CreateRevision)"},
+	{"session's claim renewed as a hold", "./cmd/internal/cli/locks TestSessionIsNoHold", nil, "client/hold_lease.go",
+		"if h.Kind != keys.KindHold && !h.detached() {", "if false {"},
+	{"answers may be cached", "./cmd/internal/gateway TestNoAnswerMayBeCached", nil, "cmd/internal/gateway/response.go",
+		`w.Header().Set("Cache-Control", "no-store")`, ""},
+	{"acquire dies of a closed pipe", "./cmd/internal/cli/locks TestAcquireThatCannotPrintLeavesNoHold", nil,
+		"cmd/internal/cli/locks/acquire.go",
+		"signal.Notify(brokenPipe, syscall.SIGPIPE)", "signal.Notify(brokenPipe, syscall.SIGHUP)"},
+
 	// cluster: a holder is overtaken before its deadline.
 	{"a former leader revokes leases", "./test/sim TestFormerLeader", nil, "cluster/start.go",
 		"	leases.TakeOverRevocation(m.node.Server)\n", ""},

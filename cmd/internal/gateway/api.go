@@ -127,7 +127,8 @@ func New(cfg Config) (*API, error) {
 }
 
 // ServeHTTP implements [http.Handler].
-func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (a *API) ServeHTTP(direct http.ResponseWriter, r *http.Request) {
+	w := newResponse(direct)
 	if !a.running.TryRLock() { // Close waits for a request
 		stopping().respond(w, r)
 		return
@@ -173,6 +174,10 @@ const renewDescription = "It never acquires a lock that was lost. If a renewal w
 	"the lock may have either ttl: renew it again. An overloaded cluster refuses a different ttl with 503, and renews the one " +
 	"that the lock has. A lock in a session is renewed only with its session."
 
+const verifyDescription = "It answers 204 for every holder, whether that took its lock over HTTP, in Go or on the command line, " +
+	"and 409 for a waiter or a former holder. The sequencer of a shared lock ends in /shared, and that of a permit in /permit. " +
+	"The answer may be out of date when it arrives: only a fence protects data."
+
 const releaseDescription = "Name the lock by its Fencing-Token, by the id of its request, or by its session and request. " +
 	"Without a Fencing-Token, repeat the request's shared or limit. In a session, the response is 204 whether or not the request " +
 	"had arrived, and a duplicate that arrives later takes nothing; a wrong name or mode is not always noticed."
@@ -212,7 +217,7 @@ func (a *API) routes(cfg Config) http.Handler {
 
 	route(a, api, "acquire", "POST /v1/locks/{lock...}", "Acquire a lock, or a permit of a semaphore", a.acquire, 409, 410, 423, 507)
 	route(a, api, "renew", "PUT /v1/locks/{lock...}", "Renew a lock", a.renew, 409, 428, 507)
-	route(a, api, "verify", "GET /v1/verify/{lock...}", "Verify that a lock is still held", a.verify, 409, 428)
+	route(a, api, "verify", "GET /v1/verify/{lock...}", "Verify that a lock or permit is still held", a.verify, 409, 428)
 	route(a, api, "release", "DELETE /v1/locks/{lock...}", "Release a lock, or stop waiting for it", a.release, 409, 410, 428, 507)
 	route(a, api, "open-session", "POST /v1/sessions", "Open a session: one renewal for many locks", a.openSession, 507)
 	route(a, api, "renew-session", "PUT /v1/sessions/{session}", "Renew a session and all its locks", a.renewSession, 410)
@@ -235,6 +240,7 @@ func (a *API) routes(cfg Config) http.Handler {
 	locks.Post.Description = acquireDescription
 	locks.Put.Description = renewDescription
 	locks.Delete.Description = releaseDescription
+	a.doc.Paths["/v1/verify/{lock...}"].Get.Description = verifyDescription
 	a.doc.Paths["/v1/sessions"].Post.Description = sessionDescription
 	a.doc.Paths["/v1/events"].Get.Description = eventsDescription
 	a.doc.Paths["/v1/history"].Get.Description = historyDescription

@@ -6,6 +6,9 @@
 // and release it, through any member. Members keep no state between requests: the key of
 // a claim is derived from the id that the caller repeats.
 //
+// Every answer, of the API and of the console, has Cache-Control: no-store. Reads carry their sequencer
+// in a header, which is no part of a cache's key, so a stored answer would pass by the fence.
+//
 // The gateway has no user of its own. Callers' names and passwords go to etcd, and the auth token
 // that etcd returns is sent with every request made for them, so they have the same permissions
 // as with a gRPC client.

@@ -26,15 +26,26 @@ func limitSendBuffer(conn net.Conn, state http.ConnState) {
 	}
 }
 
-// response gives each write a deadline. One for the whole request would end streams, and
-// requests that wait for a lock.
+// response keeps every answer out of caches, and gives each write a deadline. One deadline for the
+// whole request would end streams, and requests that wait for a lock.
 type response struct {
 	http.ResponseWriter
 	begun bool // the status has been set
 }
 
+func newResponse(direct http.ResponseWriter) *response {
+	w := &response{ResponseWriter: direct}
+	w.forbidCaching()
+	return w
+}
+
+// forbidCaching keeps a proxy from repeating an answer. It would tell a former holder that it still holds, or
+// serve an old record to the next holder without asking the fence.
+func (w *response) forbidCaching() { w.Header().Set("Cache-Control", "no-store") }
+
 func (w *response) WriteHeader(status int) {
 	w.begun = true
+	w.forbidCaching() // again, because net/http removes the header from the errors of its file server
 	w.ResponseWriter.WriteHeader(status)
 }
 
@@ -49,20 +60,19 @@ func (w *response) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // serve calls the handler. If that panics, the caller gets a 500, or a broken connection if
 // the answer has begun.
-func (a *API) serve(w http.ResponseWriter, r *http.Request) {
-	out := &response{ResponseWriter: w}
+func (a *API) serve(w *response, r *http.Request) {
 	err := a.catch(func() error {
-		a.handler.ServeHTTP(out, r)
+		a.handler.ServeHTTP(w, r)
 		return nil
 	})
 	if err == nil {
 		return
 	}
-	if out.begun {
+	if w.begun {
 		panic(http.ErrAbortHandler)
 	}
 	clear(w.Header())
-	newProblem(http.StatusInternalServerError, "unexpected", err.Error()+". The request may have been applied").respond(out, r)
+	newProblem(http.StatusInternalServerError, "unexpected", err.Error()+". The request may have been applied").respond(w, r)
 }
 
 // catch calls f. If f panics, catch logs that and returns an error. The gateway runs inside a

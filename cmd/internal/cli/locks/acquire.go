@@ -2,11 +2,14 @@ package locks
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"os/signal"
 	"os/user"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -49,7 +52,9 @@ person. "fencelock locks" shows it with its reason and the time left. An electio
 of the cluster never shortens that time, and adds up to 10 s plus the time without a leader.
 
 To hold a lock while a command runs, use "fencelock lock", which releases it as soon as
-the command ends. If somebody else holds the lock, the exit code is 3.
+the command ends. If somebody else holds the lock, the exit code is 3. If the sequencer
+cannot be written, as to a closed pipe or a full disk, the lock is released and the exit
+code is 1.
 
 If the cluster stops answering, the exit code is 5, and the lock may be taken all the same:
 for at most a minute or, if the error names its sequencer, until you release it or --ttl ends.`,
@@ -67,6 +72,12 @@ for at most a minute or, if the error names its sequencer, until you release it 
 			if reason == "" {
 				return app.Usagef(cmd, "--reason is missing: it tells others why the lock is taken")
 			}
+
+			// By default, a write to a closed pipe ends the process, which could then not release the lock.
+			brokenPipe := make(chan os.Signal, 1)
+			signal.Notify(brokenPipe, syscall.SIGPIPE)
+			defer signal.Stop(brokenPipe)
+
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
 				req := client.HoldRequest{Name: args[0], TTL: ttl, Wait: wait, Owner: cmp.Or(cfg.Client.Owner, person()), Reason: reason}
 				got, err := c.AcquireHold(cmd.Context(), req)
@@ -76,10 +87,7 @@ for at most a minute or, if the error names its sequencer, until you release it 
 				case err != nil:
 					return fmt.Errorf("acquire %q: %w", args[0], err)
 				}
-				if err := a.Print(cfg.Output, keptOf(got)); err != nil {
-					return errors.Join(err, c.ReleaseHold(cmd.Context(), got.HoldID)) // no one has the sequencer
-				}
-				return nil
+				return handOver(cmd.Context(), a, c, cfg.Output, got)
 			})
 		}),
 	}
@@ -87,6 +95,19 @@ for at most a minute or, if the error names its sequencer, until you release it 
 	cmd.Flags().StringVar(&reason, "reason", "", "why the lock is taken, for anyone who looks at it")
 	cmd.Flags().DurationVar(&wait, "wait", 0, "how long to wait for the lock")
 	return cmd
+}
+
+// handOver prints a new hold. If that fails or is interrupted, nobody has the sequencer, so it releases the hold.
+func handOver(ctx context.Context, a *app.App, c *client.Client, format string, h client.Hold) error {
+	_, err := app.RunCancelable(ctx, func() (struct{}, error) { return struct{}{}, a.Print(format, keptOf(h)) })
+	if err == nil {
+		return nil
+	}
+	if failure := c.ReleaseHold(ctx, h.HoldID); failure != nil && !errors.Is(failure, client.ErrNotHeld) {
+		return fmt.Errorf("acquire %q: %w; the lock may stay taken for up to %v (%w); to release it, run: fencelock release %s",
+			h.Lock, err, h.TTL, failure, h.HoldID)
+	}
+	return fmt.Errorf("acquire %q: %w; the lock was released", h.Lock, err)
 }
 
 // person returns the user who runs the command. The process ID would be useless, because

@@ -1,6 +1,8 @@
 package locks
 
 import (
+	"context"
+	"fmt"
 	"io"
 
 	"github.com/spf13/cobra"
@@ -10,14 +12,15 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
 )
 
 // checked is the result of "check": a sequencer that belongs to the current holder.
 type checked struct {
-	Sequencer fencing.Sequencer `json:"sequencer"`
-	Lock      string            `json:"lock"`
-	Token     fencing.Token     `json:"token"`
-	Held      bool              `json:"held"`
+	Sequencer string        `json:"sequencer"`
+	Lock      string        `json:"lock"`
+	Token     fencing.Token `json:"token"`
+	Held      bool          `json:"held"`
 }
 
 // NewCheckCommand returns "fencelock check".
@@ -26,21 +29,34 @@ func NewCheckCommand(a *app.App) *cobra.Command {
 		Use:   "check SEQUENCER",
 		Short: "Check whether a sequencer is the current holder's",
 		Long: `Check whether a sequencer is the current holder's. The exit code is 0 if it is, and 3
-if not. The answer may be out of date when it arrives: only a fence protects data.`,
+if not. The answer may be out of date when it arrives: only a fence protects data.
+
+For a shared lock, add "/shared" to NAME#TOKEN, and for a semaphore's permit, "/permit".`,
 		Args: app.Args(1, 1, "SEQUENCER"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
-			seq, err := fencing.ParseSequencer(args[0])
+			id, err := client.ParseHoldID(args[0])
 			if err != nil {
 				return app.WithCommand(cmd, err)
 			}
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
-				if err := c.Check(cmd.Context(), seq); err != nil {
+				if err := check(cmd.Context(), c, id); err != nil {
 					return err
 				}
-				return a.Print(cfg.Output, checked{Sequencer: seq, Lock: seq.Lock, Token: seq.Token, Held: true})
+				return a.Print(cfg.Output, checked{Sequencer: id.String(), Lock: id.Lock, Token: id.Token, Held: true})
 			})
 		}),
 	}
 }
 
-func (c checked) Table(w io.Writer) { output.Row(w, c.Sequencer.String()+" holds the lock") }
+// check asks the fence about an exclusive holder, because its refusals say more: who came next, or that the token was never issued.
+func check(ctx context.Context, c *client.Client, id client.HoldID) error {
+	if id.Mode == keys.Exclusive {
+		return c.Check(ctx, id.Sequencer)
+	}
+	if err := c.CheckHold(ctx, id); err != nil {
+		return fmt.Errorf("check %s: %w", id, err)
+	}
+	return nil
+}
+
+func (c checked) Table(w io.Writer) { output.Row(w, c.Sequencer+" holds the lock") }

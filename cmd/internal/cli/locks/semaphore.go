@@ -31,7 +31,7 @@ func NewSemaphoreCommand(a *app.App) *cobra.Command {
 first sets its limit, with "fencelock lock --limit N NAME" or in Go.
 
 --limit changes the limit for all users. Nobody loses a permit: if the limit is lowered,
-those above it are shown as waiting until enough permits are released.`,
+there are more holders than it allows until enough permits are released.`,
 		Example: `  fencelock semaphore uploads
   fencelock semaphore uploads --limit 5`,
 		Args: app.Args(1, 1, "NAME"),

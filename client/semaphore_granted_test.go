@@ -1,0 +1,85 @@
+package client_test
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// Whatever happens to the limit, those who were granted a permit hold it, and those who were not still wait.
+func TestPermitsOutlastALowerLimit(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c, etcd, ctx := member(t, cluster, "owner"), cluster.Client(t), bounded(t)
+	var ids []client.HoldID
+	for _, key := range []string{"a", "b", "c", "d", "e"} {
+		_, err := c.AcquireHold(ctx, client.HoldRequest{Name: "s", Mode: keys.Permit, Limit: 3, TTL: time.Minute, IdempotencyKey: key})
+		if !errors.Is(err, client.ErrLocked) { // a waiter keeps its place
+			require.NoError(t, err)
+		}
+	}
+	info, err := c.InspectSemaphore(ctx, "s")
+	require.NoError(t, err)
+	for _, claim := range append(info.Holders, info.Waiters...) {
+		ids = append(ids, client.HoldID{Sequencer: fencing.Sequencer{Lock: "s", Token: claim.Token}, Mode: keys.Permit})
+	}
+
+	wantHolders := func(when string, n int) {
+		t.Helper()
+		for i, id := range ids {
+			var want error
+			if i >= n {
+				want = client.ErrNotHeld
+			}
+			if err := c.CheckHold(ctx, id); !errors.Is(err, want) {
+				t.Errorf("%s: check claim %d: got %v, want %v", when, i, err, want)
+			}
+			if _, err := c.RenewHold(ctx, id, 0); !errors.Is(err, want) {
+				t.Errorf("%s: renew claim %d: got %v, want %v", when, i, err, want)
+			}
+		}
+		inspected, err := c.InspectSemaphore(ctx, "s")
+		require.NoError(t, err)
+		listed, err := c.ListSemaphores(ctx, "")
+		require.NoError(t, err)
+		if len(inspected.Holders) != n || len(listed[0].Holders) != n {
+			t.Errorf("%s: got %d holders, and %d in the list; want %d", when, len(inspected.Holders), len(listed[0].Holders), n)
+		}
+	}
+	compact := func() {
+		_, err := etcd.Put(ctx, "other", "")
+		require.NoError(t, err)
+		_, err = etcd.Compact(ctx, revision(t, etcd))
+		require.NoError(t, err)
+	}
+	setLimitHalfway := func(limit string) {
+		const key = "fencelock/semaphore/s/limit"
+		_, err := etcd.Txn(ctx).Then(clientv3.OpPut(key, limit), clientv3.OpPut(key+"/@set", "")).Commit()
+		require.NoError(t, err)
+	}
+
+	setLimitHalfway("2")
+	wantHolders("before the holders are recorded", 3)
+	require.NoError(t, c.SetSemaphoreLimit(ctx, "s", 1))
+	compact()
+	wantHolders("after two changes and a compaction", 3)
+
+	require.NoError(t, c.ReleaseHold(ctx, ids[0]))
+	ids = ids[1:]
+	wantHolders("after a release", 2)
+
+	require.NoError(t, c.SetSemaphoreLimit(ctx, "s", 3))
+	require.NoError(t, c.SetSemaphoreLimit(ctx, "s", 1))
+	wantHolders("after the limit was raised and lowered", 3)
+
+	setLimitHalfway("1")
+	compact()
+	wantHolders("if the holders can no longer be found out", 4)
+}

@@ -1,0 +1,235 @@
+//go:build unix
+
+package locks
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/cmd/internal/gateway"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// doors are the ways to one cluster: Go, the command line and HTTP.
+type doors struct {
+	endpoint string
+	client   *client.Client
+	api      *gateway.API
+}
+
+func openDoors(t *testing.T) doors {
+	endpoints := clustertest.Start(t, 1).Endpoints()
+	api, err := gateway.New(gateway.Config{Client: client.Config{Endpoints: endpoints}})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = api.Close() })
+	return doors{endpoint: endpoints[0], client: clitest.NewClient(t, endpoints), api: api}
+}
+
+func (d doors) send(ctx context.Context, method, path, sequencer string) *httptest.ResponseRecorder {
+	r := httptest.NewRequestWithContext(ctx, method, "http://localhost/v1/"+path, nil)
+	r.Header.Set("Fencing-Token", sequencer)
+	w := httptest.NewRecorder()
+	d.api.ServeHTTP(w, r)
+	return w
+}
+
+// awaitClaims waits until a queue has n claims, and returns their IDs, the oldest first.
+func (d doors) awaitClaims(t *testing.T, name string, mode keys.Mode, n int) []client.HoldID {
+	t.Helper()
+	ctx := clitest.Context(t)
+	for {
+		var claims []client.Claim
+		if mode == keys.Permit {
+			info, err := d.client.InspectSemaphore(ctx, name)
+			require.NoError(t, err)
+			claims = slices.Concat(info.Holders, info.Waiters)
+		} else {
+			info, err := d.client.Inspect(ctx, name)
+			require.NoError(t, err)
+			claims = slices.Concat(info.Holders, info.Waiters)
+		}
+		if len(claims) == n {
+			var ids []client.HoldID
+			for _, claim := range claims {
+				ids = append(ids, client.HoldID{Sequencer: fencing.Sequencer{Lock: name, Token: claim.Token}, Mode: mode})
+			}
+			return ids
+		}
+		app.Sleep(ctx, 5*time.Millisecond)
+	}
+}
+
+// wantHeld asks each door whether a claim holds.
+func (d doors) wantHeld(t *testing.T, who string, id client.HoldID, held bool) {
+	t.Helper()
+	status, code, refusal := http.StatusNoContent, app.ExitOK, error(nil)
+	if !held {
+		status, code, refusal = http.StatusConflict, app.ExitRefused, client.ErrNotHeld
+	}
+	if got := d.send(t.Context(), "GET", "verify/"+id.Lock, id.String()); got.Code != status {
+		t.Errorf("%s, over HTTP: got %d %s, want %d", who, got.Code, got.Body, status)
+	}
+	if got := clitest.At(d.endpoint).Run("check", id.String()); got.Code != code {
+		t.Errorf("%s, on the command line: got %+v, want the exit code %d", who, got, code)
+	}
+	if err := d.client.CheckHold(t.Context(), id); !errors.Is(err, refusal) {
+		t.Errorf("%s, in Go: got %v, want %v", who, err, refusal)
+	}
+}
+
+// taker begins to acquire name, and returns a function that releases it after it was granted.
+type taker func(t *testing.T, name string) (release func(client.HoldID))
+
+// inBackground calls acquire in a goroutine. The result waits for it, and then calls release.
+func inBackground[H any](acquire func() H, release func(H, client.HoldID)) func(client.HoldID) {
+	done := make(chan H, 1)
+	go func() { done <- acquire() }()
+	return func(id client.HoldID) { release(<-done, id) }
+}
+
+func inGo[H interface{ Unlock(context.Context) error }](acquire func(context.Context, string) (H, error)) taker {
+	type result struct {
+		handle H
+		err    error
+	}
+	return func(t *testing.T, name string) func(client.HoldID) {
+		return inBackground(func() result {
+			handle, err := acquire(t.Context(), name)
+			return result{handle, err}
+		}, func(r result, _ client.HoldID) {
+			require.NoError(t, r.err)
+			require.NoError(t, r.handle.Unlock(t.Context()))
+		})
+	}
+}
+
+func (d doors) withLockCommand(flags ...string) taker {
+	return func(t *testing.T, name string) func(client.HoldID) {
+		command := []string{name, "--", "sh", "-c", "echo running; exec sleep 60"}
+		p := clitest.Start(t, d.endpoint, slices.Concat([]string{"lock"}, flags, command)...)
+		return func(client.HoldID) {
+			p.Line()
+			require.NoError(t, p.Cmd.Process.Signal(syscall.SIGTERM))
+			_ = p.Cmd.Wait()
+		}
+	}
+}
+
+func (d doors) withAcquireCommand(t *testing.T, name string) func(client.HoldID) {
+	c := clitest.At(d.endpoint)
+	return inBackground(func() clitest.Result {
+		return c.RunContext(t.Context(), "acquire", name, "--ttl", "1m", "--wait", "1m", "--reason", "x")
+	}, func(r clitest.Result, id client.HoldID) {
+		r.Want(t, app.ExitOK)
+		c.Run("release", id.String()).Want(t, app.ExitOK)
+	})
+}
+
+func (d doors) overHTTP(query string, inSession bool) taker {
+	return func(t *testing.T, name string) func(client.HoldID) {
+		path := "locks/" + name + "?wait=60" + query
+		if inSession {
+			var opened struct{ Session string }
+			require.NoError(t, json.Unmarshal(d.send(t.Context(), "POST", "sessions?ttl=60", "").Body.Bytes(), &opened))
+			path += "&request=1&session=" + opened.Session
+		}
+		return inBackground(func() *httptest.ResponseRecorder {
+			return d.send(t.Context(), "POST", path, "")
+		}, func(granted *httptest.ResponseRecorder, _ client.HoldID) {
+			if got := d.send(t.Context(), "DELETE", "locks/"+name, granted.Header().Get("Fencing-Token")); got.Code != http.StatusNoContent {
+				t.Fatalf("release after %s: got %d %s, want 204", granted.Body, got.Code, got.Body)
+			}
+		})
+	}
+}
+
+// Each door knows the waiters, holders and former holders of all doors, in all modes.
+func TestEveryDoorVerifiesEveryHolder(t *testing.T) {
+	t.Parallel()
+	d := openDoors(t)
+	c := d.client
+	campaign := func(ctx context.Context, name string) (*client.Lock, error) {
+		return c.Campaign(ctx, name, []byte("me"))
+	}
+	permit := func(ctx context.Context, name string) (*client.Permit, error) {
+		return c.Semaphore(name, 1).Acquire(ctx)
+	}
+	for mode, takers := range map[keys.Mode]map[string]taker{
+		keys.Exclusive: {
+			"go": inGo(c.Lock), "leader": inGo(campaign),
+			"lock": d.withLockCommand(), "acquire": d.withAcquireCommand,
+			"http": d.overHTTP("", false), "session": d.overHTTP("", true),
+		},
+		keys.Shared: {
+			"go": inGo(c.LockShared), "lock": d.withLockCommand("--shared"),
+			"http": d.overHTTP("&shared=true", false), "session": d.overHTTP("&shared=true", true),
+		},
+		keys.Permit: {
+			"go": inGo(permit), "lock": d.withLockCommand("--limit", "1"),
+			"http": d.overHTTP("&limit=1", false), "session": d.overHTTP("&limit=1", true),
+		},
+	} {
+		for door, take := range takers {
+			name := fmt.Sprintf("%s-%s", mode, door)
+			t.Run(name, func(t *testing.T) {
+				request := client.HoldRequest{Name: name, TTL: time.Minute}
+				if mode == keys.Permit {
+					request.Mode, request.Limit = mode, 1
+				}
+				ahead, err := c.AcquireHold(t.Context(), request)
+				require.NoError(t, err)
+				release := take(t, name)
+				id := d.awaitClaims(t, name, mode, 2)[1]
+				d.wantHeld(t, "a waiter", id, false)
+
+				require.NoError(t, c.ReleaseHold(t.Context(), ahead.HoldID))
+				d.wantHeld(t, "a holder", id, true)
+				for _, other := range []keys.Mode{keys.Exclusive, keys.Shared, keys.Permit} {
+					d.wantHeld(t, "a holder in the mode "+string(other), client.HoldID{Sequencer: id.Sequencer, Mode: other}, other == mode)
+				}
+
+				release(id)
+				d.wantHeld(t, "a former holder", id, false)
+			})
+		}
+	}
+}
+
+// Permits above a lowered limit are kept, and every door says so.
+func TestEveryDoorVerifiesPermitsAboveTheLimit(t *testing.T) {
+	t.Parallel()
+	d := openDoors(t)
+	for range 2 {
+		_, err := d.client.Semaphore("s", 3).Acquire(t.Context())
+		require.NoError(t, err)
+	}
+	d.send(t.Context(), "POST", "locks/s?limit=3&ttl=60", "")
+	d.send(t.Context(), "POST", "locks/s?limit=3&ttl=60&id=waits", "")
+	ids := d.awaitClaims(t, "s", keys.Permit, 4)
+
+	shown := clitest.At(d.endpoint).Run("semaphore", "s", "--limit", "1").Want(t, app.ExitOK).Stdout
+	if want := "3 of 1 permits held, 1 waiting"; !strings.Contains(shown, want) {
+		t.Errorf("got %q, want %q", shown, want)
+	}
+	for i, id := range ids {
+		d.wantHeld(t, fmt.Sprint("claim ", i), id, i < 3)
+	}
+	if got := d.send(t.Context(), "PUT", "locks/s", ids[2].String()); got.Code != http.StatusOK {
+		t.Errorf("renew the third permit: got %d %s, want 200", got.Code, got.Body)
+	}
+}
