@@ -3,17 +3,20 @@ package migrating
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
 	"github.com/go-redsync/redsync/v4"
 	"github.com/go-redsync/redsync/v4/redis/goredis/v9"
 	"github.com/redis/go-redis/v9"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/memfence"
 	"github.com/fencelock/fencelock/test/docpage"
 	"github.com/fencelock/fencelock/test/require"
 	"github.com/fencelock/fencelock/test/servers"
@@ -41,6 +44,23 @@ func withFencelock(ctx context.Context, c *client.Client, work func(context.Cont
 	return c.Do(ctx, "accounts/42", func(ctx context.Context, _ *client.Lock) error {
 		return work(ctx) // ctx carries the token to a fence, and ends if the lock is lost
 	})
+}
+
+func withEtcdAndFence(ctx context.Context, s *concurrency.Session, work func(context.Context) error) error {
+	m := concurrency.NewMutex(s, "/locks/accounts/42")
+	if err := m.Lock(ctx); err != nil {
+		return err
+	}
+	defer m.Unlock(context.WithoutCancel(ctx))
+	own, err := s.Client().Txn(ctx).If(m.IsOwner()).Then(clientv3.OpGet(m.Key())).Commit()
+	if err != nil {
+		return err
+	}
+	if !own.Succeeded {
+		return concurrency.ErrSessionExpired
+	}
+	token := fencing.Token(own.Responses[0].GetResponseRange().Kvs[0].CreateRevision)
+	return work(fencing.NewContext(ctx, fencing.Sequencer{Lock: "accounts/42", Token: token}))
 }
 
 // The shell block runs in cmd/fencelock.
@@ -151,6 +171,78 @@ func TestWorkGetsTheToken(t *testing.T) {
 		})
 		if err != nil {
 			t.Errorf("%s: got %v, want a token in the context", name, err)
+		}
+	}
+}
+
+// withHeaderRevision is what the page warns of.
+func withHeaderRevision(ctx context.Context, s *concurrency.Session, work func(context.Context) error) error {
+	m := concurrency.NewMutex(s, "/locks/accounts/42")
+	if err := m.Lock(ctx); err != nil {
+		return err
+	}
+	defer m.Unlock(context.WithoutCancel(ctx))
+	return work(fencing.NewContext(ctx, fencing.Sequencer{Lock: "accounts/42", Token: fencing.Token(m.Header().Revision)}))
+}
+
+type etcdRecipe func(context.Context, *concurrency.Session, func(context.Context) error) error
+
+// twoWaiters queues two callers behind a holder, and returns the sequencers with which they work, one after the other.
+func twoWaiters(t *testing.T, etcd *clientv3.Client, first, second etcdRecipe) (older, newer fencing.Sequencer) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	session := func() *concurrency.Session {
+		s, err := concurrency.NewSession(etcd)
+		require.NoError(t, err)
+		t.Cleanup(func() { s.Close() })
+		return s
+	}
+	holder := concurrency.NewMutex(session(), "/locks/accounts/42")
+	require.NoError(t, holder.Lock(ctx))
+	queued := etcd.Watch(ctx, "/locks/", clientv3.WithPrefix(), clientv3.WithRev(holder.Header().Revision+1))
+
+	done := make(chan error, 2)
+	enqueue := func(with etcdRecipe, seq *fencing.Sequencer) {
+		s := session()
+		go func() {
+			done <- with(ctx, s, func(ctx context.Context) (err error) {
+				*seq, err = fencing.ForGuard(ctx, "accounts/42")
+				return err
+			})
+		}()
+		<-queued
+	}
+	enqueue(first, &older)
+	enqueue(second, &newer)
+	require.NoError(t, holder.Unlock(ctx))
+	require.NoError(t, errors.Join(<-done, <-done))
+	return older, newer
+}
+
+// After a wait, only the create revision puts holders in order at a fence.
+func TestTokenOfEtcdsLock(t *testing.T) {
+	etcd := clustertest.Start(t, 1).Client(t)
+	admits := func(f *memfence.Fence, seq fencing.Sequencer) bool {
+		_, leave, err := f.Enter(t.Context(), seq.Lock, seq)
+		if errors.Is(err, fencing.ErrStale) {
+			return false
+		}
+		require.NoError(t, err)
+		leave()
+		return true
+	}
+	for _, c := range []struct {
+		name  string
+		first etcdRecipe
+		want  [3]bool // whether the fence admits the first holder, the next one, and then a late write of the first
+	}{
+		{"create revision", withEtcdAndFence, [3]bool{true, true, false}},
+		{"header's revision", withHeaderRevision, [3]bool{true, false, true}},
+	} {
+		older, newer := twoWaiters(t, etcd, c.first, withEtcdAndFence)
+		f := memfence.New(memfence.Config{})
+		if got := [3]bool{admits(f, older), admits(f, newer), admits(f, older)}; got != c.want {
+			t.Errorf("%s: the fence admits %v, %v and %v again: got %v, want %v", c.name, older, newer, older, got, c.want)
 		}
 	}
 }
