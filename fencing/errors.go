@@ -31,8 +31,16 @@ var (
 	// guards the resource.
 	ErrWrongGuard = errors.New("sequencer of another lock")
 
-	// ErrUncertain means that there was no answer, so the operation may or may not have
-	// been applied. It is applied at most once, and not after a later operation of the
+	// ErrFenceLost means that the resource no longer has what this holder has read or written
+	// there before, as after a failover, an eviction, a restore or a delete. An older holder
+	// may have been admitted since. This operation has written nothing, and the holder's later
+	// ones are refused, too. Take the lock again, and check the data.
+	ErrFenceLost = errors.New("the fence has gone back")
+
+	// ErrUncertain means that no answer proves what has happened, so the operation may or may
+	// not have been applied. Each fence lists the answers that it takes as proof.
+	//
+	// The operation is applied at most once, and not after a later operation of the
 	// same handle has been acknowledged. Read through that handle before you decide
 	// whether to repeat it: a read elsewhere may come before the operation.
 	ErrUncertain = errors.New("outcome unknown")

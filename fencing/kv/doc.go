@@ -55,11 +55,24 @@
 // If somebody else has written first, the handle retries with the new m. If no answer comes, the
 // outcome is unknown ([fencing.ErrUncertain]), and the handle's next operation changes m first.
 //
+// # Writes that fail
+//
+// Only these answers prove that a write was not applied, and never will be:
+//
+//   - The write was not sent, because the lock is lost, the context has ended, or a read before it has failed.
+//   - Its compares did not hold, and the session or the writer's key shows that no duplicate came first.
+//   - etcd has refused the only request that was sent with an error of its own that precedes any change,
+//     such as a missing permission or a request that is too large.
+//
+// Everything else is [fencing.ErrUncertain]: a time-out, an error of a proxy, the refusal of one duplicate
+// among several, and a full store, which applies the write that fills it.
+//
 // # Limitations
 //
 // A service that is far from the cluster may find m changed each time, if others write without a
 // break. It then gets [ErrConflict] after the request timeout.
 //
 // [Peek] and etcd's own client read without the fence. Permissions in etcd can keep users
-// away from other locks, but do not protect a lock's records from its own users.
+// away from other locks, but do not protect a lock's records from its own users. A holder is not told
+// if one of them changes or deletes its records with etcd's client.
 package kv

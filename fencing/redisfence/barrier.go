@@ -22,15 +22,16 @@ type pending struct {
 // A write without a version needs no barrier: it is only admitted if it raises the fence,
 // and by then the holder's next operation has done that.
 func (h *Handle) settle(ctx context.Context) error {
+	barrier := operation{name: "barrier"}
 	for _, d := range h.fence.pendingOf(h.seq) {
 		_, verified := h.known()
-		answer, err := h.send(ctx, operation{name: "barrier"}, d.version, verified)
+		answer, err := h.send(ctx, barrier, d.version, verified)
 		if err != nil {
 			return err
 		}
-		switch verdict := answer.at(0); verdict {
+		switch answer.at(0) {
 		case "error":
-			return h.refusal(verdict, answer.at(1))
+			return h.refusal(barrier, answer)
 		case "ok":
 			h.learn(d.version, answer.at(1))
 		}
@@ -61,7 +62,7 @@ func (f *Fence) addPending(d pending) {
 	}
 	if !f.pending[d.seq][d.version] {
 		f.pending[d.seq][d.version] = true
-		time.AfterFunc(2*memory, func() { f.settled(d) })
+		time.AfterFunc(2*retention, func() { f.settled(d) })
 	}
 }
 

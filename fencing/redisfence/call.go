@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/internal/memory"
 )
 
 // operation is one run of the script.
@@ -44,20 +45,29 @@ func (h *Handle) do(ctx context.Context, op operation) (any, error) {
 
 // perform sends op until it is done or refused. It only repeats op after an answer that
 // says that nothing was done.
-func (h *Handle) perform(ctx context.Context, op operation) (any, error) {
-	for {
-		version, verified := h.known()
-		answer, err := h.send(ctx, op, version, verified)
-		if op.writes && (err != nil || answer.at(0) == "error" && answer.at(2) == "") {
-			h.fence.addPending(pending{h.seq, version}) // also if it was refused: a duplicate may not be
+func (h *Handle) perform(ctx context.Context, op operation) (_ any, err error) {
+	var version string
+	defer func() {
+		if errors.Is(err, fencing.ErrUncertain) {
+			h.fence.addPending(pending{h.seq, version})
 		}
+	}()
+	for {
+		var verified bool
+		version, verified = h.known()
+		answer, err := h.send(ctx, op, version, verified)
 		if err != nil {
 			return nil, err
 		}
-		switch verdict := answer.at(0); verdict {
+		switch answer.at(0) {
 		case "ok":
+			reached := memory.Position{Token: h.seq.Token}
+			if _, err := fmt.Sscanf(answer.at(2), "%x %d", &reached.Origin, &reached.Count); err != nil {
+				return nil, op.unknown(fmt.Errorf("redis answers %q, want the fence's position", answer.at(2)))
+			}
+			h.holder().Remember(reached)
 			h.learn(version, answer.at(1))
-			return answer.rest(2), nil
+			return answer.rest(3), nil
 		case "moved":
 			h.learn(version, answer.at(1))
 			if version == "" { // others have written with this token, and may have given up on a write
@@ -71,7 +81,7 @@ func (h *Handle) perform(ctx context.Context, op operation) (any, error) {
 				return nil, err
 			}
 		default:
-			return nil, h.refusal(verdict, answer.at(1))
+			return nil, h.refusal(op, answer)
 		}
 	}
 }
@@ -81,6 +91,14 @@ func (h *Handle) perform(ctx context.Context, op operation) (any, error) {
 func (h *Handle) send(ctx context.Context, op operation, version string, verified bool) (words, error) {
 	if ctx.Err() != nil {
 		return nil, fmt.Errorf("nothing was sent: %w", context.Cause(ctx))
+	}
+	recalled, err := h.holder().Recall()
+	if err != nil {
+		return nil, err
+	}
+	seen := ""
+	if recalled.Token.Valid() {
+		seen = fmt.Sprintf("%x %d", recalled.Origin, recalled.Count)
 	}
 	w, number := &writer{}, ""
 	if op.writes {
@@ -94,18 +112,24 @@ func (h *Handle) send(ctx context.Context, op operation, version string, verifie
 	}
 	fence := h.fence.fenceKey(h.seq.Lock)
 	keys := []string{fence, fence + "#", fence + "#" + w.name}
-	args := []string{h.seq.Token.String(), version, freshVersion(), may, op.name, number, fmt.Sprint(memory.Milliseconds())}
+	args := []string{h.seq.Token.String(), version, freshVersion(), may, op.name, number, fmt.Sprint(retention.Milliseconds()), seen}
 	start := time.Now()
 	answer, err := h.fence.config.Eval(ctx, op.script(), append(keys, op.keys...), append(args, op.args...))
 	switch {
 	case err == nil:
 		return op.parseReply(answer, time.Since(start))
-	case refused(err):
-		return nil, err
-	case op.writes:
-		return nil, fmt.Errorf("%w: %w", fencing.ErrUncertain, err)
+	case op.name == "run" && strings.Contains(err.Error(), "Error compiling script"):
+		return nil, err // no attempt can have run
 	}
-	return nil, fmt.Errorf("%w: %w", fencing.ErrUnavailable, err)
+	return nil, op.unknown(err)
+}
+
+// unknown returns the error for an answer that proves nothing.
+func (op operation) unknown(err error) error {
+	if op.writes {
+		return fmt.Errorf("%w: %w", fencing.ErrUncertain, err)
+	}
+	return fmt.Errorf("%w: %w", fencing.ErrUnavailable, err)
 }
 
 // parseReply reads an answer that took the given time. An answer that nothing was done
@@ -113,10 +137,13 @@ func (h *Handle) send(ctx context.Context, op operation, version string, verifie
 // then, it proves nothing.
 func (op operation) parseReply(answer any, after time.Duration) (words, error) {
 	words, err := list(answer)
-	if err == nil && op.writes && words.at(0) != "ok" && after > memory/2 {
-		return nil, fmt.Errorf("%w: redis answers %q after %v", fencing.ErrUncertain, words.at(0), after)
+	if err != nil {
+		return nil, op.unknown(err)
 	}
-	return words, err
+	if op.writes && words.at(0) != "ok" && after > retention/2 {
+		return nil, op.unknown(fmt.Errorf("redis answers %q after %v", words.at(0), after))
+	}
+	return words, nil
 }
 
 func (h *Handle) verify(ctx context.Context) error {
@@ -129,41 +156,30 @@ func (h *Handle) verify(ctx context.Context) error {
 	return nil
 }
 
-// refusal returns the error for a verdict.
-func (h *Handle) refusal(verdict, detail string) error {
+// refusal returns the error for a verdict. The package comment lists those that prove that nothing was written.
+func (h *Handle) refusal(op operation, answer words) error {
+	verdict, detail := answer.at(0), answer.at(1)
 	switch verdict {
 	case "stale":
-		highest, err := fencing.ParseToken(detail)
-		if err != nil {
-			return err
+		if highest, err := fencing.ParseToken(detail); err == nil {
+			return &fencing.StaleError{Guard: h.seq.Lock, Token: h.seq.Token, Highest: highest}
 		}
-		return &fencing.StaleError{Guard: h.seq.Lock, Token: h.seq.Token, Highest: highest}
-	case "done":
-		return fmt.Errorf("%w: it was done, once, and its result is lost", fencing.ErrUncertain)
 	case "lost":
-		return fmt.Errorf("%w: it is at %s, but this handle had raised it to %v", ErrLost, detail, h.seq.Token)
+		return h.holder().Lose()
 	case "broken":
 		return notAFence(detail)
+	case "done":
+		return op.unknown(errors.New("it was done, once, and its result is lost"))
 	case "error":
-		return fmt.Errorf("redis: %s", detail)
+		err := fmt.Errorf("redis: %s", detail)
+		if op.name == "run" || op.writes && answer.at(2) != "noted" {
+			return op.unknown(err)
+		}
+		return err
 	}
-	return fmt.Errorf("redis answers %q, which is no verdict of this package's script", verdict)
+	return op.unknown(fmt.Errorf("redis answers %q, which is no verdict of this package's script", verdict))
 }
 
 func notAFence(value string) error {
 	return fmt.Errorf("the fence's key holds %.40q, which is no fence: something else has written it", value)
-}
-
-// refused reports whether the server refused the request before it ran the script, for a
-// reason that applies to every attempt. LOADING, for example, is not such a
-// reason: an earlier attempt may have been applied. go-redis and rueidis mark errors that
-// came from the server; any error of another client is treated as a missing answer.
-func refused(err error) bool {
-	var goRedis interface{ RedisError() }
-	var rueidis interface{ IsNoScript() bool }
-	if !errors.As(err, &goRedis) && !errors.As(err, &rueidis) {
-		return false
-	}
-	code, _, _ := strings.Cut(err.Error(), " ")
-	return code != strings.ToUpper(code) || code == "ERR" || code == "NOPERM"
 }

@@ -9,7 +9,7 @@
 //
 // # How it works
 //
-//	fencelock:{accounts/42}            the fence: the highest admitted token, and a version
+//	fencelock:{accounts/42}            the fence: the highest admitted token, a version, a count of writes
 //	fencelock:{accounts/42}/balance    data
 //	fencelock:{accounts/42}#…          the last writes, remembered for a minute
 //
@@ -17,6 +17,21 @@
 // runs nothing else in the meantime. The braces keep all keys of a guard in the same hash
 // slot of a cluster. The fence is a separate key that does not expire, so data may be
 // deleted or expire.
+//
+// # Writes that fail
+//
+// Only these answers prove that a write was not applied, and never will be:
+//
+//   - It was not sent, or Redis cannot compile its script.
+//   - The script, having looked for an earlier attempt, says that the fence is higher, has
+//     gone back or is damaged, or that the token must be verified first.
+//   - The command behind Set, Delete or CompareAndSet has failed, and Redis has recorded
+//     that for the request's duplicates.
+//
+// Everything else is [fencing.ErrUncertain]. No other error of Eval is proof: twemproxy says
+// "ERR Connection timed out" of a command that still runs, and Redis may have refused only the
+// second attempt. That goes for a replica and a full Redis, too. Your own script's error is no
+// proof either, since it may have written before.
 //
 // # Writes without an answer
 //
@@ -47,8 +62,8 @@
 //     appendfsync always loses nothing that was acknowledged.
 //   - maxmemory-policy allkeys-… evicts fences like any other key. volatile-… never does,
 //     because they do not expire, but it can evict what Redis remembers of the last
-//     writes, and a duplicate may then be mistaken for a new write. With noeviction, Redis
-//     refuses writes when it is full, and nothing is lost.
+//     writes, and a duplicate may then be mistaken for a new write, if another write has
+//     come in between. With noeviction, Redis refuses writes when it is full, and nothing is lost.
 //   - FLUSHDB, a program that deletes the key or makes it expire, an old backup.
 //
 // While a cluster moves a guard's keys from one node to another, it answers TRYAGAIN, and
@@ -59,13 +74,15 @@
 // another has taken over looks just like the current one. min-replicas-to-write makes it
 // refuse writes, and with them a holder's first operation.
 //
-// The holder notices a lost fence at its next operation: a handle that has claimed a
-// fence and finds it lower gets [ErrLost]. Until then, a holder that was overtaken is
-// admitted again if there is no Verify, or if the fence has gone back to its token. And if
-// Redis loses only the holder's own last writes, the fence is unchanged: the holder notices
-// nothing, and its next write may rest on what it has read before the loss. If
-// you cannot accept that, keep the data behind a fence that does not forget: sqlfence or
-// fencing/kv.
+// The holder notices at its next operation. The fence counts writes, and a [Fence] remembers how
+// far each holder has come, through whichever handle. A holder that finds less gets
+// [fencing.ErrFenceLost] from then on. Until then, a holder that was overtaken may be admitted
+// again, if there is no Verify, or if the fence has gone back to its token.
+//
+// Two losses go unnoticed. One is that of a data key alone, which allkeys-… can evict without
+// the fence. The other is hidden by writes with the same token, through another Fence or already
+// under way, that make up the count before the holder looks again. If you cannot accept that,
+// keep the data in a store that does not forget: sqlfence or fencing/kv.
 //
 // # Tokens that were never issued
 //

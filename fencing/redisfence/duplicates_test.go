@@ -115,8 +115,8 @@ func TestDuplicateIsAnsweredLikeTheFirst(t *testing.T) {
 			t.Errorf("%d: got %#v, %v, want %#v", i, got, err, c.want)
 		}
 	}
-	if _, err := run("redis.call('INCR', KEYS[1]) error('no more')")(); err == nil || !strings.Contains(err.Error(), "no more") || errors.Is(err, fencing.ErrUncertain) {
-		t.Errorf("a script that fails: got %v, want its error, not ErrUncertain", err)
+	if _, err := run("redis.call('INCR', KEYS[1]) error('no more')")(); err == nil || !strings.Contains(err.Error(), "no more") {
+		t.Errorf("a script that fails: got %v, want its error", err)
 	}
 	if _, err := run("redis.call('INCR', KEYS[1]) return string.rep('x', 5000)")(); !errors.Is(err, fencing.ErrUncertain) {
 		t.Errorf("a long result: got %v, want ErrUncertain", err)
@@ -198,10 +198,11 @@ func TestDuplicateOfARefusedWrite(t *testing.T) {
 	h := holder(t, f, 33)
 	set(t, h, "k", "before")
 	rdb.ConfigSet(t.Context(), "min-replicas-to-write", "1")
-	if err := h.Set(t.Context(), "k", []byte("refused"), 0); err == nil || errors.Is(err, fencing.ErrUncertain) {
-		t.Errorf("got %v, want an error, not ErrUncertain", err)
+	sent := len(r.sent)
+	if err := h.Set(t.Context(), "k", []byte("refused"), 0); !errors.Is(err, fencing.ErrUncertain) {
+		t.Errorf("got %v, want ErrUncertain", err)
 	}
-	late := r.sent[len(r.sent)-1]
+	late := r.sent[sent]
 	rdb.ConfigSet(t.Context(), "min-replicas-to-write", "0")
 	forgetWriters()
 	set(t, h, "k", "acknowledged")
@@ -241,19 +242,36 @@ type serverError string
 func (e serverError) Error() string { return string(e) }
 func (serverError) RedisError()     {}
 
-// Redis's answer to a duplicate while it is starting or losing its slots says nothing about
-// the original request.
-func TestServerErrorThatPasses(t *testing.T) {
-	for text, uncertain := range map[string]bool{
-		"LOADING Redis is loading the dataset in memory": true, "CLUSTERDOWN The cluster is down": true,
-		"ERR unknown command 'EVALSHA'": false, "unknown command 'EVALSHA'": false, "NOPERM no permissions": false,
+// An error may come from a proxy, or be Redis's answer to a duplicate. It says nothing about the original request.
+func TestServerErrorsAreUncertain(t *testing.T) {
+	for _, text := range []string{
+		"LOADING Redis is loading the dataset in memory", "CLUSTERDOWN The cluster is down", "ERR Connection timed out",
+		"ERR max number of clients reached", "upstream failure", "ERR unknown command 'EVALSHA'", "NOPERM no permissions",
 	} {
 		h := holder(t, newFence(t, redisfence.Config{Eval: func(context.Context, string, []string, []string) (any, error) {
 			return nil, serverError(text)
 		}}), 33)
-		if err := h.Set(t.Context(), "k", nil, 0); errors.Is(err, fencing.ErrUncertain) != uncertain {
-			t.Errorf("got %v, want ErrUncertain: %v", err, uncertain)
+		if err := h.Set(t.Context(), "k", nil, 0); !errors.Is(err, fencing.ErrUncertain) {
+			t.Errorf("got %v, want ErrUncertain", err)
 		}
+	}
+}
+
+// Redis evicts what it remembers of a write before the duplicate arrives.
+func TestDuplicateAfterAnEviction(t *testing.T) {
+	rdb, r, f := newRepeater(t)
+	h := holder(t, f, 33)
+	set(t, h, "n", "0")
+	r.lose = func() bool {
+		r.lose = nil
+		rdb.Del(t.Context(), rdb.Keys(t.Context(), "fencelock:{accounts/42}#*").Val()...)
+		return true
+	}
+	if _, err := h.Run(t.Context(), "return redis.call('INCR', KEYS[1])", []string{"n"}, nil); !errors.Is(err, fencing.ErrUncertain) {
+		t.Errorf("got %v, want ErrUncertain", err)
+	}
+	if got := value(t, h, "n"); got != "1" {
+		t.Errorf("counted %s, want 1", got)
 	}
 }
 

@@ -233,13 +233,12 @@ func TestReadWithoutAnAnswerIsUnavailable(t *testing.T) {
 	}
 }
 
-// A write that Redis refuses before running the script was certainly not applied.
-func TestRefusalByTheServerIsCertain(t *testing.T) {
+// Only a script that does not compile is certain to have been refused at every attempt.
+func TestScriptThatDoesNotCompileIsCertain(t *testing.T) {
 	for name, client := range clients {
 		t.Run(name, func(t *testing.T) {
-			s := servers.StartRedis(t, "--rename-command", "EVAL", "", "--rename-command", "EVALSHA", "")
-			h := holder(t, newFence(t, redisfence.Config{Eval: client(t, s.DSN("0"))}), 33)
-			if err := h.Set(t.Context(), "k", nil, 0); err == nil || errors.Is(err, fencing.ErrUncertain) {
+			h := holder(t, newFence(t, redisfence.Config{Eval: client(t, servers.Redis(t))}), 33)
+			if _, err := h.Run(t.Context(), "this is no Lua", nil, nil); err == nil || errors.Is(err, fencing.ErrUncertain) {
 				t.Errorf("got %v, want Redis's error, not ErrUncertain", err)
 			}
 		})
@@ -268,7 +267,7 @@ func TestKilledServerKeepsTheFence(t *testing.T) {
 	}
 }
 
-// A replica takes over without the last writes: the old holder is admitted, as the
+// A replica takes over without the last pass: the old holder is admitted, as the
 // package comment says, and the current one notices.
 func TestReplicaThatTakesOver(t *testing.T) {
 	master := servers.StartRedis(t)
@@ -299,11 +298,11 @@ func TestReplicaThatTakesOver(t *testing.T) {
 	now = next
 	set(t, a, "k", "late")
 	for range 2 {
-		if err := b.Set(t.Context(), "k", []byte("from what b has read"), 0); !errors.Is(err, redisfence.ErrLost) {
-			t.Errorf("the present holder: got %v, want ErrLost", err)
+		if err := b.Set(t.Context(), "k", []byte("from what b has read"), 0); !errors.Is(err, fencing.ErrFenceLost) {
+			t.Errorf("the present holder: got %v, want ErrFenceLost", err)
 		}
 	}
-	again := holder(t, f, 34)
+	again := holder(t, f, 35)
 	if got := value(t, again, "k"); got != "late" {
 		t.Errorf("a fresh read finds %q, want late", got)
 	}
@@ -314,7 +313,7 @@ func TestReplicaThatTakesOver(t *testing.T) {
 
 // Redis is full. Whether it forgets fences depends on its eviction policy.
 func TestEviction(t *testing.T) {
-	for policy, want := range map[string]error{"allkeys-lru": redisfence.ErrLost, "volatile-lru": nil, "noeviction": nil} {
+	for policy, want := range map[string]error{"allkeys-lru": fencing.ErrFenceLost, "volatile-lru": nil, "noeviction": nil} {
 		t.Run(policy, func(t *testing.T) {
 			s := servers.StartRedis(t, "--maxmemory", "4mb", "--maxmemory-policy", policy)
 			rdb := dial(t, s.DSN("0"))
@@ -333,8 +332,8 @@ func TestEviction(t *testing.T) {
 				t.Errorf("got %v, want %v", err, want)
 			}
 			err := h.Set(t.Context(), "k", filler, 0)
-			if full := policy == "noeviction"; full && (err == nil || !strings.Contains(err.Error(), "OOM") || errors.Is(err, fencing.ErrUncertain)) {
-				t.Errorf("writing to a full Redis: got %v, want OOM, not ErrUncertain", err)
+			if full := policy == "noeviction"; full && (err == nil || !strings.Contains(err.Error(), "OOM")) {
+				t.Errorf("writing to a full Redis: got %v, want OOM", err)
 			}
 		})
 	}

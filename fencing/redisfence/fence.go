@@ -3,7 +3,7 @@ package redisfence
 import (
 	"context"
 	"crypto/rand"
-	"errors"
+	"encoding/binary"
 	"fmt"
 	"strconv"
 	"strings"
@@ -12,9 +12,11 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// Fence gives access to the fences in one Redis. It is safe for concurrent use.
+// Fence gives access to the fences in one Redis. It is safe for concurrent use. Create it
+// once: it is the Fence that notices when Redis has lost a holder's writes.
 type Fence struct {
 	config  Config
+	place   string    // a random name, under which the process remembers the holders here
 	writers sync.Pool // of *writer
 
 	mu      sync.Mutex
@@ -38,17 +40,14 @@ func New(cfg Config) (*Fence, error) {
 	}
 	return &Fence{
 		config:  cfg,
+		place:   rand.Text(),
 		writers: sync.Pool{New: func() any { return &writer{name: freshVersion()} }},
 		pending: map[fencing.Sequencer]map[string]bool{},
 	}, nil
 }
 
-// ErrLost means that the fence is below the token for which this handle has claimed it.
-// Redis has lost the fence: a replica without the last writes took over, the key was
-// evicted or deleted, or an old backup was restored. Nothing was written, but an older
-// holder may have changed what the handle has read. Continue with a new handle and a
-// fresh read, and check how Redis is operated.
-var ErrLost = errors.New("the fence itself was lost")
+// ErrLost is [fencing.ErrFenceLost].
+var ErrLost = fencing.ErrFenceLost
 
 // Key returns the Redis key of a record. All keys of a guard are in the same hash slot of
 // a cluster.
@@ -105,9 +104,9 @@ func (f *Fence) Repair(ctx context.Context, guard string, wrong, right fencing.T
 	return nil
 }
 
-// freshVersion returns a version that no fence has had.
+// freshVersion returns a version that no fence has had: a number in hex, without leading zeros.
 func freshVersion() string {
 	var b [8]byte
 	_, _ = rand.Read(b[:]) // never fails
-	return fmt.Sprintf("%x", b)
+	return fmt.Sprintf("%x", binary.BigEndian.Uint64(b[:]))
 }

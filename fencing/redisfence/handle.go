@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/internal/memory"
 	"github.com/fencelock/fencelock/fencing/keys"
 )
 
@@ -23,9 +24,9 @@ type Handle struct {
 // has no sequencer, the error is [fencing.ErrMissing]; if it only has those of other
 // locks, [fencing.ErrWrongGuard]. Open does not send anything.
 //
-// Keep the handle as long as the work under the lock lasts, because it notices if the
-// fence is lost ([ErrLost]). The first write through another handle with the same token,
-// or through one that was idle for a minute, takes one or two more round trips.
+// Keep the handle as long as the work under the lock lasts. The first write through another
+// handle with the same token, or through one that was idle for a minute, takes
+// one or two more round trips.
 func (f *Fence) Open(ctx context.Context, guard string) (*Handle, error) {
 	if err := keys.CheckName(guard); err != nil {
 		return nil, err
@@ -39,6 +40,10 @@ func (f *Fence) Open(ctx context.Context, guard string) (*Handle, error) {
 
 // Sequencer returns the sequencer that the handle uses.
 func (h *Handle) Sequencer() fencing.Sequencer { return h.seq }
+
+func (h *Handle) holder() memory.Holder {
+	return memory.Holder{Place: h.fence.place, Sequencer: h.seq}
+}
 
 // known returns what a request says about the fence.
 func (h *Handle) known() (version string, verified bool) {

@@ -161,14 +161,15 @@ func TestRunRefuses(t *testing.T) {
 		"return redis.error_reply('no, thanks')":       "no, thanks",
 		"error('my own')":                              "my own",
 		"return nothing.field":                         "nothing",
-		"this is no Lua":                               "compil",
-		"#!lua name=x\nreturn 1":                       "#!",
 		"return redis.pcall('LPUSH', KEYS[1], 'x')":    "WRONGTYPE",
 		"redis.call('SET', KEYS[1], 1) return nil + 1": "arithmetic",
 	} {
-		if _, err := h.Run(t.Context(), script, []string{"k"}, nil); err == nil || errors.Is(err, fencing.ErrUncertain) || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: got %v, want %q, not ErrUncertain", script, err, want)
+		if _, err := h.Run(t.Context(), script, []string{"k"}, nil); !errors.Is(err, fencing.ErrUncertain) || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want ErrUncertain with %q", script, err, want)
 		}
+	}
+	if _, err := h.Run(t.Context(), "#!lua name=x\nreturn 1", nil, nil); err == nil || !strings.Contains(err.Error(), "#!") {
+		t.Errorf("a script with a first line for Redis: got %v, want it refused", err)
 	}
 	if got := rdb.Get(t.Context(), f.Key(guard, "k")).Val(); got != "1" {
 		t.Errorf("k is %s, want 1: what a script wrote before it failed stays", got)
@@ -322,10 +323,10 @@ func TestBadInputIsFoundWithoutRedis(t *testing.T) {
 
 // Answers that no script of this package gives.
 func TestStrangeAnswersAreErrors(t *testing.T) {
-	for _, answer := range []any{nil, "OK", int64(1), []any{}, []any{nil}, []any{"no verdict"}, []any{int64(1)}, []any{"stale", "x"}} {
+	for _, answer := range []any{nil, "OK", int64(1), []any{}, []any{nil}, []any{"no verdict"}, []any{int64(1)}, []any{"stale", "x"}, []any{"ok"}} {
 		h := holder(t, newFence(t, redisfence.Config{Eval: func(context.Context, string, []string, []string) (any, error) { return answer, nil }}), 33)
-		if err := h.Set(t.Context(), "k", nil, 0); err == nil {
-			t.Errorf("%#v: taken for success", answer)
+		if err := h.Set(t.Context(), "k", nil, 0); !errors.Is(err, fencing.ErrUncertain) {
+			t.Errorf("%#v: got %v, want ErrUncertain", answer, err)
 		}
 	}
 }

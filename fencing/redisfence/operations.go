@@ -60,7 +60,8 @@ func (h *Handle) CompareAndSet(ctx context.Context, key string, old, new []byte,
 // the guard's keys with these names, as Set writes them, and its ARGV are args. Run
 // returns what the script returns, in the form that Eval delivers.
 //
-// Redis does not roll back: if a script fails, what it has written before stays.
+// Redis does not roll back: if a script fails, what it has written before stays. So a script's
+// error is [fencing.ErrUncertain]. A script that declines to write should return a value.
 func (h *Handle) Run(ctx context.Context, script string, names, args []string) (any, error) {
 	if strings.HasPrefix(script, "#!") {
 		return nil, errors.New("run script: it begins with a line of its own for Redis (#!), which has no place inside another script")
@@ -106,7 +107,7 @@ func yes(result any, err error) (bool, error) {
 	}
 	n, ok := result.(int64)
 	if !ok {
-		return false, fmt.Errorf("redis answers %T, want a number", result)
+		return false, fmt.Errorf("%w: redis answers %T, want a number", fencing.ErrUncertain, result)
 	}
 	return n == 1, nil
 }

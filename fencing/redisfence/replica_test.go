@@ -1,7 +1,6 @@
 package redisfence_test
 
 import (
-	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -43,8 +42,8 @@ func TestReplicaIsNotRead(t *testing.T) {
 	} {
 		for _, token := range []fencing.Token{33, 34} {
 			err := operation(holder(t, astray, token))
-			if err == nil || !strings.Contains(err.Error(), "READONLY") || errors.Is(err, fencing.ErrUncertain) {
-				t.Errorf("%s under %v at a replica: got %v, want READONLY, not ErrUncertain", name, token, err)
+			if err == nil || !strings.Contains(err.Error(), "READONLY") {
+				t.Errorf("%s under %v at a replica: got %v, want READONLY", name, token, err)
 			}
 		}
 	}

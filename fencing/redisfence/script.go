@@ -5,39 +5,42 @@ import (
 	"time"
 )
 
-// memory is how long Redis remembers a version, and the last write of each writer.
-const memory = time.Minute
+// retention is how long Redis remembers a version, and the last write of each writer.
+const retention = time.Minute
 
-// script is what every operation runs. The fence's value is "TOKEN VERSION". The version
-// changes whenever requests with the old one must not be applied any more.
+// script is what every operation runs. The fence's value is "TOKEN VERSION ORIGIN COUNT LAST", or only
+// the first two after a repair. The version changes whenever requests with the old one must not be
+// applied any more. ORIGIN and COUNT are those of a [memory.Position], and LAST is the fresh version
+// of the last write.
 //
 //	KEYS  the fence, the key that keeps its version open, the writer's, the operation's own
 //	ARGV  token, the version that the handle knows or "", a fresh version, "ask" or
-//	      "raise", the operation, the write's number or "", memory, the operation's own
+//	      "raise", the operation, the write's number or "", retention, the position that
+//	      the holder has seen or "", the operation's own
 //
-// It returns a list, whose first element is the verdict:
+// It returns a list, whose first element is the verdict. A position is "ORIGIN COUNT".
 //
-//	ok VERSION [RESULT]   admitted and done, by this request or by an earlier attempt
-//	done                  done by an earlier attempt, whose result was too long to keep
-//	moved VERSION         not done: the fence's version differs from the handle's
-//	ask                   not done: the token would raise the fence, verify it first
-//	stale TOKEN           refused: the fence is higher
-//	lost TOKEN            refused: the fence is lower than what this handle claimed
-//	broken VALUE          refused: this value is not a fence
-//	error TEXT [noted]    Redis's error; nothing of the operation was done or, with a
-//	                      user's script, only what it did before the error. Unless noted
-//	                      is there, a duplicate can still be done
+//	ok VERSION POSITION [RESULT]   admitted and done, by this request or by an earlier attempt
+//	done                           done by an earlier attempt, whose result was not kept
+//	moved VERSION                  not done: the fence's version differs from the handle's
+//	ask                            not done: the token would raise the fence, verify it first
+//	stale TOKEN                    refused: the fence is higher
+//	lost                           refused: the fence is behind what this holder has seen
+//	broken VALUE                   refused: this value is not a fence
+//	error TEXT [noted]             Redis's error; nothing of the operation was done or, with a
+//	                               user's script, only what it did before the error. Unless
+//	                               noted is there, a duplicate can still be done
 //
 // Errors are caught and returned this way so that it does not matter how a client library
 // distinguishes errors of the server from those of the network.
 //
 // No write is applied twice. A write is applied only with an open version, which stays
-// open for the duration of memory, and every write with that version is remembered for at
+// open for the duration of retention, and every write with that version is remembered for at
 // least as long. Anything forgotten was therefore sent with a version that has been
 // closed.
-const script = `
+const script = parseFence + `
 local fence, open, writer = KEYS[1], KEYS[2], KEYS[3]
-local token, known, fresh, may, op, number, memory = unpack(ARGV, 1, 7)
+local token, known, fresh, may, op, number, retention, seen = unpack(ARGV, 1, 8)
 local writes = number ~= ''
 
 -- Tokens are decimal text: numbers lose digits beyond 2^53. The operator < asks
@@ -59,45 +62,56 @@ local function short(result)
 	return type(result) ~= 'string' or #result < 1000
 end
 
+local value = redis.pcall('GET', fence)
+if failed(value) then return {'error', value.err} end
+local stands, version, origin, count, last = '0', '', '0', 0, '0'
+if value then stands, version, origin, count, last = parse(value) end
+
+local function position()
+	return string.format('%s %d', origin, count)
+end
+
+local function store(version)
+	return failed(redis.pcall('SET', fence, table.concat({token, version, position(), last}, ' ')))
+end
+
 local function stand(version)
-	return failed(redis.pcall('SET', fence, token .. ' ' .. version))
-		or failed(redis.pcall('SET', open, version, 'PX', memory))
+	return store(version) or failed(redis.pcall('SET', open, version, 'PX', retention))
 end
 
 -- A duplicate is answered like the request, wherever the fence stands by now.
-local last = writes and redis.pcall('GET', writer)
-if failed(last) then return {'error', last.err} end
-if last then
-	local done, kept, result = cmsgpack.unpack(last)
+local note = writes and redis.pcall('GET', writer)
+if failed(note) then return {'error', note.err} end
+if note then
+	local done, reached, kept, result = cmsgpack.unpack(note)
 	if done >= tonumber(number) then
 		if not kept then return {'done'} end
 		if failed(result) then return {'error', result.err, 'noted'} end
-		return {'ok', known == '' and fresh or known, result}
+		return {'ok', known == '' and fresh or known, reached, result}
 	end
 end
+if last == fresh then return {'done'} end -- the note was evicted
 
-local value = redis.pcall('GET', fence)
-if failed(value) then return {'error', value.err} end
-local stands, version = '0', ''
-if value then
-	stands, version = string.match(value, '^([1-9]%d*) (%x+)$')
-	if not stands then return {'broken', value} end
-end
-
+if not stands then return {'broken', value} end
 if higher(stands, token) then return {'stale', stands} end
 
 -- Nothing is read where nothing could be written: a replica has an old fence, and
 -- old data. Since the fence is there this SET changes nothing. It is also one that a
--- full Redis refuses, or Redis would let all later writes of the script pass. What
--- writes in any case needs none.
-if value and op ~= 'set' and op ~= 'delete' then
+-- full Redis refuses, or Redis would let all later writes of the script pass.
+if value then
 	local written = redis.pcall('SET', fence, value, 'NX')
 	if failed(written) and string.find(written.err, 'READONLY') then return {'error', written.err} end
 end
 
+if seen ~= '' then
+	local seenOrigin, seenCount = string.match(seen, '^(%x+) (%d+)$')
+	if origin ~= seenOrigin or count < tonumber(seenCount) then return {'lost'} end
+end
+
 if stands ~= token then
-	if known ~= '' then return {'lost', stands} end
+	if known ~= '' or seen ~= '' then return {'lost'} end
 	if may == 'ask' then return {'ask'} end
+	origin, count = fresh, 0
 	local err = stand(fresh)
 	if err then return {'error', err} end
 	version = fresh
@@ -131,23 +145,37 @@ local result
 if op == 'get' then
 	result = redis.pcall('GET', KEYS[4])
 elseif op == 'set' then
-	result = expiring(KEYS[4], ARGV[8], ARGV[9])
+	result = expiring(KEYS[4], ARGV[9], ARGV[10])
 elseif op == 'delete' then
 	result = redis.pcall('DEL', KEYS[4])
 elseif op == 'cas' then
-	result = cas(KEYS[4], ARGV[8], ARGV[9], ARGV[10], ARGV[11], ARGV[12])
+	result = cas(KEYS[4], unpack(ARGV, 9, 13))
 elseif op == 'run' then
 	local fine
-	fine, result = pcall(user, {unpack(KEYS, 4)}, {unpack(ARGV, 8)})
+	fine, result = pcall(user, {unpack(KEYS, 4)}, {unpack(ARGV, 9)})
 	if not fine then result = {err = failed(result) or tostring(result)} end
 end
 local noted
 if writes then
+	-- This comes last, so that a full Redis decides by the operation's own command. It can
+	-- only fail if that has written nothing.
+	count, last = count + 1, fresh
+	if store(version) then count = count - 1 end
 	local kept = short(result)
-	noted = not failed(redis.pcall('SET', writer, cmsgpack.pack(tonumber(number), kept, kept and result), 'PX', memory))
+	local note = cmsgpack.pack(tonumber(number), position(), kept, kept and result)
+	noted = not failed(redis.pcall('SET', writer, note, 'PX', retention))
 end
 if failed(result) then return {'error', result.err, noted and 'noted' or ''} end
-return {'ok', version, result}
+return {'ok', version, position(), result}
+`
+
+// parseFence begins every script. Its function returns the parts of a fence's value, or nil.
+const parseFence = `
+local function parse(value)
+	if string.match(value, '^%d+ %x+$') then value = value .. ' 0 0 0' end
+	local token, version, origin, count, last = string.match(value, '^([1-9]%d*) (%x+) (%x+) (%d+) (%x+)$')
+	return token, version, origin, count and tonumber(count), last
+end
 `
 
 // withUser inserts the user's script, as a function whose parameters have the names of
@@ -158,9 +186,9 @@ func withUser(text string) string {
 
 // lowerScript repairs a fence: it lowers it from ARGV[1] to ARGV[2], with the version
 // ARGV[3]. A duplicate of the request finds the fence repaired.
-const lowerScript = `
+const lowerScript = parseFence + `
 local value = redis.call('GET', KEYS[1])
-local stands = value and string.match(value, '^([1-9]%d*) %x+$')
+local stands = value and parse(value)
 local repaired = ARGV[2] .. ' ' .. ARGV[3]
 if stands ~= ARGV[1] and value ~= repaired then return {'stands', stands or ''} end
 redis.call('SET', KEYS[1], repaired)
@@ -168,10 +196,10 @@ return {'ok'}
 `
 
 // highestScript reads a fence.
-const highestScript = `
+const highestScript = parseFence + `
 local value = redis.call('GET', KEYS[1])
 if not value then return {'none'} end
-local stands = string.match(value, '^([1-9]%d*) %x+$')
+local stands = parse(value)
 if not stands then return {'broken', value} end
 return {'stands', stands}
 `

@@ -9,8 +9,9 @@
 //
 // # How it works
 //
-// The fence is stored in the object itself, as about six hundred blank lines after the
-// data: the highest admitted token, and random numbers that identify the last eight puts.
+// The fence is stored in the object itself, as about eight hundred blank lines after the
+// data: a digest of the lock's name, the highest admitted token, a count of its puts, and
+// random numbers that identify the last eight puts.
 // Programs that read JSON, YAML and TOML do not notice. A file in which every byte
 // counts, such as an archive or a database, needs [Large].
 //
@@ -29,14 +30,26 @@
 // was written: a client or proxy also gets them if it resends a put whose answer was
 // lost. If the put's number is in the mark, the put was applied. If only the number
 // before it is there, the put was not applied and never will be. If the object is
-// unchanged, the put is repeated, up to three times. If the outcome cannot be determined,
-// because the store does not answer or too many puts have followed, the error is
-// [fencing.ErrUncertain].
+// unchanged, the put is repeated, up to three times.
+//
+// So there are only two proofs that a write was not applied: its put was never sent, or a
+// later version's mark lacks it. No answer to a put is proof, not even 403, because an SDK
+// may have sent the put before. In every other case the error is [fencing.ErrUncertain]:
+// the object is still unchanged or cannot be read, or too many puts have followed.
 //
 // A put that was given up can still be applied until something else is written. So the
 // first read of an Object writes the data back, and so does the next read after a
 // [fencing.ErrUncertain]: what a holder has read does not change unnoticed. This holds if
 // the holder does all its work through one Object at a time.
+//
+// # Objects that go back
+//
+// Deleting the object, by hand or by a lifecycle rule, deletes its fence, and restoring an
+// older version restores the old fence. The process remembers how far each holder has come,
+// and a holder that finds less gets [fencing.ErrFenceLost] from then on. That works across
+// Objects whose Stores are equal (==), so create the Store once. It does not work across
+// processes: there, an older holder is admitted again unless Verify refuses it, and writes
+// with the same token can hide the loss.
 //
 // # Which stores
 //
@@ -49,10 +62,8 @@
 // # Limitations
 //
 // Programs that write the object without this package bypass the fence. Such a write
-// removes the mark, and the next operation returns [ErrUnmarked]. Deleting the object, by
-// hand or by a lifecycle rule, deletes its fence, and restoring an older version restores
-// the old fence. If a bucket is replicated to another region, the copy has no fence of
-// its own: write to only one of them.
+// removes the mark, and the next operation returns [ErrUnmarked]. If a bucket is
+// replicated to another region, the copy has no fence of its own: write to only one of them.
 //
 // Without Verify, an invented huge token is accepted, and locks out every later holder.
 // To repair that, stop all programs that use the object, write its data again without the

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/internal/memory"
 )
 
 // Large is fenced data that is too large to be read and written back, or whose format
@@ -57,7 +58,8 @@ func (l *Large) Read(ctx context.Context, seq fencing.Sequencer) ([]byte, error)
 		case !errors.Is(err, fs.ErrNotExist):
 			return nil, fmt.Errorf("read %s: %w: %w", name, fencing.ErrUnavailable, err)
 		case string(name) == before:
-			return nil, fmt.Errorf("read %s: it names %s, which is gone", l.pointer.config.Key, name)
+			holder := memory.Holder{Place: l.pointer.place, Sequencer: seq}
+			return nil, fmt.Errorf("read %s: it names %s, which does not exist: %w", l.pointer.config.Key, name, holder.Lose())
 		}
 		before = string(name) // it was replaced in the meantime: look again
 	}

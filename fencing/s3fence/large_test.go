@@ -2,6 +2,7 @@ package s3fence_test
 
 import (
 	"context"
+	"errors"
 	"io/fs"
 	"slices"
 	"strings"
@@ -109,8 +110,8 @@ func TestDataReplacedWhileItIsRead(t *testing.T) {
 	if err := w.Delete(t.Context(), names[0]); err != nil {
 		t.Fatal(err)
 	}
-	if data, err := l.Read(t.Context(), holder(1)); err == nil {
-		t.Errorf("of data that somebody has removed: got %q and no error", data)
+	if data, err := l.Read(t.Context(), holder(1)); !errors.Is(err, fencing.ErrFenceLost) {
+		t.Errorf("of data that somebody has removed: got %q, %v, want ErrFenceLost", data, err)
 	}
 }
 

@@ -2,26 +2,44 @@ package s3fence
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"encoding/binary"
 	"hash/crc32"
 	"slices"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/internal/memory"
 )
 
 // mark is an object's fence. It makes each version of the object different from all
 // earlier ones, so that no ETag is ever repeated.
 type mark struct {
+	Guard   [8]byte       // see guardDigest; zero if there is no fence
 	Token   fencing.Token // the highest admitted token
+	Origin  uint64        // the put that raised the fence to Token
+	Count   uint64        // of the puts since then
 	Deleted bool
 	Puts    [8]uint64 // random numbers that identify the last puts, the latest first
 }
 
+// guardDigest stands for a lock's name, which would take up to two thousand lines.
+func guardDigest(lock string) [8]byte {
+	sum := sha256.Sum256([]byte(lock))
+	return [8]byte(sum[:8])
+}
+
 // next returns the mark of a put that replaces an object with the mark m.
-func (m mark) next(token fencing.Token, deleted bool, put uint64) mark {
-	next := mark{Token: token, Deleted: deleted, Puts: [8]uint64{put}}
+func (m mark) next(seq fencing.Sequencer, deleted bool, put uint64) mark {
+	next := mark{Guard: guardDigest(seq.Lock), Token: seq.Token, Origin: put, Deleted: deleted, Puts: [8]uint64{put}}
+	if seq.Token == m.Token {
+		next.Origin, next.Count = m.Origin, m.Count+1
+	}
 	copy(next.Puts[1:], m.Puts[:])
 	return next
+}
+
+func (m mark) position() memory.Position {
+	return memory.Position{Token: m.Token, Origin: m.Origin, Count: m.Count}
 }
 
 // has reports whether the put is among the last ones. Put 0 stands for the state before

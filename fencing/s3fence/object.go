@@ -19,7 +19,8 @@ type Config struct {
 	// ".fence." are reserved for this package.
 	Key string
 
-	// Guard is the lock that guards the object.
+	// Guard is the lock that guards the object. The first operation records it in the
+	// fence, which refuses the holders of all other locks from then on.
 	Guard string
 
 	// Adopt accepts an object without a fence and gives it one. Otherwise, such an object
@@ -40,11 +41,12 @@ type Config struct {
 //
 // In addition to the errors that each method describes, methods return
 // *fencing.StaleError if a newer holder has used the object, fencing.ErrMissing,
-// ErrMalformed or ErrWrongGuard, the error that Verify returned, ErrUnmarked,
+// ErrMalformed, ErrWrongGuard or ErrFenceLost, the error that Verify returned, ErrUnmarked,
 // ErrUnsafeStore, and fencing.ErrUnavailable with the store's error. After any error
 // except fencing.ErrUncertain, the data is unchanged.
 type Object struct {
 	config Config
+	place  string        // see placeOf
 	turn   chan struct{} // holds one element while an operation runs
 
 	// The fields below belong to the operation that has the turn.
@@ -58,7 +60,7 @@ func New(cfg Config) (*Object, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, fmt.Errorf("s3fence: %w", err)
 	}
-	return &Object{config: cfg, turn: make(chan struct{}, 1)}, nil
+	return &Object{config: cfg, place: placeOf(cfg), turn: make(chan struct{}, 1)}, nil
 }
 
 func (c Config) validate() error {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/internal/memory"
 )
 
 // version is the result of a Get. If there is no object, it is marked as deleted and has
@@ -25,6 +26,9 @@ type operation struct {
 	label    string // for errors
 	seq      fencing.Sequencer
 	verified bool // whether the token may raise the fence
+
+	holder   memory.Holder
+	recalled memory.Position // where the holder has seen the fence before this operation
 
 	// An operation that does not write puts back the existing data, if it puts anything.
 	writes  bool
@@ -54,6 +58,11 @@ func (o *Object) inTurn(ctx context.Context, op *operation) (version, error) {
 	case <-ctx.Done():
 		return version{}, context.Cause(ctx)
 	}
+	op.holder = memory.Holder{Place: o.place, Sequencer: op.seq}
+	var err error
+	if op.recalled, err = op.holder.Recall(); err != nil {
+		return version{}, err
+	}
 	return o.replace(ctx, op)
 }
 
@@ -70,14 +79,17 @@ func (o *Object) replace(ctx context.Context, op *operation) (version, error) {
 			return version{}, err
 		}
 		if !op.writes && o.settled && found.Token == op.seq.Token {
+			op.holder.Remember(found.position())
 			return found, nil
 		}
 		if err := o.tryConditions(ctx); err != nil { // only before the first put
 			return version{}, err
 		}
-		lost := o.config.Store.Put(ctx, o.config.Key, op.over(found, put), found.etag)
+		data, next := op.over(found, put)
+		lost := o.config.Store.Put(ctx, o.config.Key, appendMark(data, next), found.etag)
 		if lost == nil {
 			o.settled = true
+			op.holder.Remember(next.position())
 			return found, nil
 		}
 		now, err := o.look(ctx)
@@ -91,9 +103,10 @@ func (o *Object) replace(ctx context.Context, op *operation) (version, error) {
 				return version{}, op.unknown(lost, err)
 			}
 		case op.writes && now.has(put):
+			op.holder.Remember(next.position())
 			return found, nil
 		case op.writes && !now.has(found.Puts[0]):
-			return version{}, op.unknown(lost, errors.New("the object was written too often since"))
+			return version{}, op.unknown(lost, errors.New("the object was written too often since, or has gone back"))
 		}
 		found = now
 	}
@@ -129,8 +142,14 @@ func (o *Object) look(ctx context.Context) (version, error) {
 
 // admit compares op's token with the fence of the version that op would replace.
 func (o *Object) admit(ctx context.Context, op *operation, found version) error {
+	if found.Token.Valid() && found.Guard != guardDigest(op.seq.Lock) {
+		return fmt.Errorf("%w: the object's fence belongs to a lock other than %q", fencing.ErrWrongGuard, op.seq.Lock)
+	}
 	if found.Token > op.seq.Token {
 		return &fencing.StaleError{Guard: op.seq.Lock, Token: op.seq.Token, Highest: found.Token}
+	}
+	if err := op.holder.Check(op.recalled, found.position()); err != nil {
+		return err
 	}
 	if found.Token == op.seq.Token || op.verified || o.config.Verify == nil {
 		return nil
@@ -142,12 +161,12 @@ func (o *Object) admit(ctx context.Context, op *operation, found version) error 
 	return nil
 }
 
-// over returns the object that replaces found.
-func (op *operation) over(found version, put uint64) []byte {
+// over returns the data and the mark that replace found.
+func (op *operation) over(found version, put uint64) ([]byte, mark) {
 	if !op.writes {
-		return appendMark(found.data, found.next(op.seq.Token, found.Deleted, put))
+		return found.data, found.next(op.seq, found.Deleted, put)
 	}
-	return appendMark(op.data, found.next(op.seq.Token, op.deletes, put))
+	return op.data, found.next(op.seq, op.deletes, put)
 }
 
 // unknown is the error of an operation whose put failed but may have been applied, or may

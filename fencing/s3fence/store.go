@@ -1,8 +1,14 @@
 package s3fence
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
+	"reflect"
+	"sync"
+
+	"github.com/fencelock/fencelock/fencing/internal/memory"
 )
 
 // Store reads and writes the objects of one bucket. It must be safe for concurrent use.
@@ -43,3 +49,22 @@ var (
 	// Such a store cannot keep a fence.
 	ErrUnsafeStore = errors.New("the store does not honour conditions")
 )
+
+// storeNames has a random name for each Store that was opened recently. It is small, because it keeps them alive.
+var (
+	storeNamesMu sync.Mutex
+	storeNames   = memory.Recent[Store, string]{Size: 100}
+)
+
+// placeOf returns the name under which the process remembers an object's holders. Objects with the same
+// key in equal Stores share it.
+func placeOf(cfg Config) string {
+	name := rand.Text()
+	if reflect.ValueOf(cfg.Store).Comparable() {
+		storeNamesMu.Lock()
+		defer storeNamesMu.Unlock()
+		name = cmp.Or(storeNames.Get(cfg.Store), name)
+		storeNames.Set(cfg.Store, name)
+	}
+	return name + " " + cfg.Key
+}

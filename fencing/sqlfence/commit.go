@@ -26,16 +26,16 @@ func commit(tx *sql.Tx) error {
 // PostgreSQL therefore answered COMMIT with ROLLBACK.
 const failedBefore = "commit unexpectedly resulted in rollback"
 
-// refused reports whether the database itself said that the transaction was rolled back:
-// after a serialization failure, or when a deferred constraint failed at the commit. With
-// drivers that do not report the SQL state the outcome stays uncertain, and so does
-// 40003, "statement completion unknown".
+// refused reports whether the database itself said that the transaction was rolled back. The package
+// comment lists these answers. Any other may come from a proxy, or from a server that has committed.
 func refused(err error) bool {
-	if strings.Contains(err.Error(), failedBefore) {
+	switch state := sqlState(err); {
+	case state == "40001", state == "40002", state == "40P01":
+		return true
+	case strings.HasPrefix(state, "23"), strings.HasPrefix(state, "P0"):
 		return true
 	}
-	state := sqlState(err)
-	return state != "40003" && (strings.HasPrefix(state, "40") || strings.HasPrefix(state, "23") || strings.HasPrefix(state, "P0"))
+	return strings.HasSuffix(err.Error(), failedBefore)
 }
 
 // sqlState returns the SQLSTATE in err, or "" if the driver reports none.

@@ -49,6 +49,19 @@
 //
 // [Fence.Do] takes care of this. With [Fence.Advance], you have to.
 //
+// # Commits that fail
+//
+// Only these answers to a commit prove that nothing was written:
+//
+//   - a serialization failure or a deadlock (SQLSTATE 40001, 40P01);
+//   - a deferred constraint that does not hold (40002, class 23), or a deferred trigger that raises
+//     an exception (class P0);
+//   - pgx's report that PostgreSQL has rolled back, because a statement had failed before.
+//
+// [Fence.Do] reports every other error of its commit as [fencing.ErrUncertain]. That includes the errors of
+// PgBouncer and other proxies, a server that shuts down or cancels the commit, and all errors of drivers that
+// have no method SQLState. After [Fence.Advance], the commit is yours: treat its errors in the same way.
+//
 // # Stopped and disconnected holders
 //
 // A transaction holds its fence until it ends, even if its process is stopped or its
@@ -92,5 +105,6 @@
 // refused, unless its own token is the one that the fence has gone back to. Without
 // Verify, it is admitted until the current holder comes back. So after a failover or a
 // restore, before you let clients in, call [Fence.Prune] with the lock cluster's revision,
-// which "fencelock status" shows, and then have the holders take their locks again.
+// which "fencelock status" shows, and then have the holders take their locks again. A holder
+// is not told if the database has lost only its own last commits.
 package sqlfence
