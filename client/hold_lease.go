@@ -69,7 +69,7 @@ func (c *Client) findHolder(ctx context.Context, q queue.Queue, token fencing.To
 	h, holds, err := c.findClaim(ctx, q, q.Tail(token), token)
 	if err == nil && !holds && q.Mode == keys.Permit { // it may have been granted under a higher limit
 		var last fencing.Token
-		last, err = c.readLastGranted(ctx, q.Lock)
+		last, err = q.ReadLastGranted(ctx, c.conn)
 		holds = token <= last
 	}
 	switch {

@@ -33,7 +33,7 @@ func (c *Client) InspectSemaphore(ctx context.Context, name string) (SemaphoreIn
 	if err != nil {
 		return SemaphoreInfo{}, fmt.Errorf("inspect semaphore %q: %w", name, err)
 	}
-	last, err := c.lastGranted(ctx, name, others[1])
+	last, err := c.queue(name, keys.Permit).LastGranted(ctx, c.conn, others[1])
 	if err != nil {
 		return SemaphoreInfo{}, fmt.Errorf("inspect semaphore %q: %w", name, err)
 	}
@@ -73,7 +73,7 @@ func (c *Client) ListSemaphores(ctx context.Context, prefix string) ([]Semaphore
 	}
 	var list []SemaphoreInfo
 	for _, name := range slices.Sorted(maps.Keys(taken)) {
-		last, err := c.lastGranted(ctx, name, sets[name])
+		last, err := c.queue(name, keys.Permit).LastGranted(ctx, c.conn, sets[name])
 		if err != nil {
 			return nil, fmt.Errorf("list semaphores: %w", err)
 		}

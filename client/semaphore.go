@@ -66,7 +66,7 @@ func (c *Client) SetSemaphoreLimit(ctx context.Context, name string, limit int) 
 		if err := c.setLimit(ctx, name, strconv.Itoa(limit)); err != nil {
 			return err
 		}
-		if err := c.recordLastGranted(ctx, name); err != nil {
+		if err := c.queue(name, keys.Permit).RecordLastGranted(ctx, c.conn); err != nil {
 			return fmt.Errorf("%w: the limit of semaphore %q was set, but its holders were not recorded: set it again: %v",
 				ErrUncertain, name, err)
 		}

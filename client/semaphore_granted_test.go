@@ -18,10 +18,13 @@ func TestPermitsOutlastALowerLimit(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	c, etcd, ctx := member(t, cluster, "owner"), cluster.Client(t), bounded(t)
+	acquire := func(key string) error {
+		_, err := c.AcquireHold(ctx, client.HoldRequest{Name: "s", Mode: keys.Permit, Limit: 3, TTL: time.Minute, IdempotencyKey: key})
+		return err
+	}
 	var ids []client.HoldID
 	for _, key := range []string{"a", "b", "c", "d", "e"} {
-		_, err := c.AcquireHold(ctx, client.HoldRequest{Name: "s", Mode: keys.Permit, Limit: 3, TTL: time.Minute, IdempotencyKey: key})
-		if !errors.Is(err, client.ErrLocked) { // a waiter keeps its place
+		if err := acquire(key); !errors.Is(err, client.ErrLocked) { // a waiter keeps its place
 			require.NoError(t, err)
 		}
 	}
@@ -78,8 +81,10 @@ func TestPermitsOutlastALowerLimit(t *testing.T) {
 	require.NoError(t, c.SetSemaphoreLimit(ctx, "s", 3))
 	require.NoError(t, c.SetSemaphoreLimit(ctx, "s", 1))
 	wantHolders("after the limit was raised and lowered", 3)
+	require.NoError(t, acquire("d")) // its turn came while it was away
+	mustBe(t, "the last waiter", acquire("e"), client.ErrLocked)
 
 	setLimitHalfway("1")
 	compact()
-	wantHolders("if the holders can no longer be found out", 4)
+	wantHolders("if the holders can no longer be found out", 1)
 }

@@ -89,7 +89,9 @@ func (q Queue) lookAhead() int {
 func (q Queue) placeHasValues() bool { return q.Mode == keys.Shared || q.Limit > maxNearest }
 
 // Head reads the oldest claims: as many as decide whether a new claim would hold at once.
-func (q Queue) Head(opts ...clientv3.OpOption) clientv3.Op { return q.read(0, clientv3.SortAscend, opts...) }
+func (q Queue) Head(opts ...clientv3.OpOption) clientv3.Op {
+	return q.read(0, clientv3.SortAscend, opts...)
+}
 
 func (q Queue) read(extra int, order clientv3.SortOrder, opts ...clientv3.OpOption) clientv3.Op {
 	limit := 1 + extra

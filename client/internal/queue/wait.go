@@ -191,6 +191,7 @@ func Locate(ctx context.Context, c *conn.Conn, entries []Entry, last *Position, 
 	first := &entries[0]
 	if first.Mode == keys.Permit {
 		reads = append(reads, clientv3.OpGet(first.Space.Limit(first.Lock), opts...))
+		reads = append(reads, clientv3.OpGet(first.Space.LimitSet(first.Lock), opts...))
 		unchanged = append(unchanged, first.hasLimit())
 	}
 	txn := conn.Txn{Then: reads}
@@ -233,10 +234,18 @@ func Locate(ctx context.Context, c *conn.Conn, entries []Entry, last *Position, 
 			at = e.Position(resp.Responses[i], resp.Header.Revision)
 		}
 	}
-	if stored := Found(resp.Responses[len(resp.Responses)-1]); first.Mode == keys.Permit && len(stored) > 0 {
-		if limit, err := keys.ParseLimit(stored[0].Value); err == nil && limit != first.Limit {
-			first.Limit = limit
-			return Locate(ctx, c, entries, nil, 0)
+	if first.Mode != keys.Permit {
+		return at, nil
+	}
+	stored, set := single(resp.Responses[len(entries)]), single(resp.Responses[len(entries)+1])
+	if limit, err := keys.ParseLimit(stored.GetValue()); err == nil && limit != first.Limit {
+		first.Limit = limit
+		return Locate(ctx, c, entries, nil, 0)
+	}
+	if at.Ahead != nil && set.GetModRevision() > int64(first.Token) {
+		// Its turn may have come before the limit was lowered. If that cannot be found out now, waiting on is safe.
+		if last, err := first.LastGranted(ctx, c, set); err == nil && first.Token <= last {
+			return Position{Revision: at.Revision}, nil
 		}
 	}
 	return at, nil
