@@ -72,6 +72,7 @@ if [[ $level == --all || $level == --release ]]; then
 		"black:black:the format of the Python client"
 		"mypy:mypy:the types of the Python client"
 		"node:nodejs:the JavaScript client"
+		"esbuild:esbuild:the JavaScript client in a bundle"
 	)
 fi
 

@@ -17,10 +17,16 @@ export class LockedError extends FencelockError {
  * start from a fresh read. Writes that were acknowledged before stay. If renewals have failed,
  * `cause` is the last failure.
  */
-export class LostError extends FencelockError {}
+export class LostError extends FencelockError {
+  /** The lock's function has returned, and its transactions have ended: do not repeat the work. */
+  readonly completed: boolean
+}
 
 /** A transaction or record operation was refused, and wrote nothing. Take the lock again. */
-export class StaleError extends LostError {}
+export class StaleError extends FencelockError {}
+
+/** The fence was busy, or the transaction has read too early. Roll back, and run it again. */
+export class ConflictError extends FencelockError {}
 
 /** A write may or may not have been applied. Read before you write again. */
 export class UncertainError extends FencelockError {}
@@ -95,7 +101,8 @@ export interface ClientOptions extends ClaimOptions {
   password?: string
   /**
    * As for tls.connect: the contents of the files, not their names. The default is the files in
-   * FENCELOCK_CLIENT_CACERT, FENCELOCK_CLIENT_CERT and FENCELOCK_CLIENT_KEY.
+   * FENCELOCK_CLIENT_CACERT, FENCELOCK_CLIENT_CERT and FENCELOCK_CLIENT_KEY, which are read again
+   * for each new connection.
    */
   tls?: {
     ca?: string | Buffer | Array<string | Buffer>
@@ -129,6 +136,9 @@ export class Client {
  * throws, so does lock. If the lock was lost meanwhile, it rejects with LostError, whose cause is
  * the error of work, if any; an error of this package is passed on as it is.
  *
+ * work must contain the whole of each transaction that it fences. One that is still open when work
+ * ends cannot commit, and lock rejects with FenceError.
+ *
  * This function and the next four use a shared client for FENCELOCK_HTTP.
  */
 export function lock<T>(
@@ -160,7 +170,8 @@ export function acquire(name: string, options: AcquireOptions): Promise<Hold & R
 /**
  * Runs work under a lock, unless it has succeeded for this tick, here or in another process. The
  * tick is the time for which the run is scheduled, in whole seconds. Rejects with SkippedError if
- * the tick is left out, and with UncertainError if its success may not have been recorded.
+ * the tick is left out, and with UncertainError if its success may not have been recorded. Inside
+ * a fenced transaction, it rejects with FenceError.
  */
 export function once<T>(
   name: string,
@@ -196,7 +207,10 @@ export interface Hold {
 }
 
 export interface Releasable {
-  /** Releases the lock, and rejects with LostError if it was lost before. May be called twice. */
+  /**
+   * Releases the lock. It rejects with LostError if that was lost before, and with FenceError if a
+   * transaction that it has fenced is open, which then cannot commit. May be called twice.
+   */
   release(): Promise<void>
 }
 
@@ -215,8 +229,13 @@ export interface Lock extends Hold {
   /** Deletes a record, if it exists. The errors are those of put. */
   delete(key: string): Promise<void>
   /** Calls the function fence with this lock. */
-  fence(dialect: Dialect, tx: Connection | QueryFunction): Promise<void>
-  fence<T>(dialect: Dialect, tx: Connection | QueryFunction, work: TransactionWork<T>): Promise<T>
+  fence(dialect: Dialect, tx: Connection | QueryFunction, options?: FenceOptions): Promise<void>
+  fence<T>(
+    dialect: Dialect,
+    tx: Connection | QueryFunction,
+    work: TransactionWork<T>,
+    options?: FenceOptions,
+  ): Promise<T>
   /** Calls the function transaction with this lock. */
   transaction<T>(
     dialect: Dialect,
@@ -242,8 +261,18 @@ export type Pool = { connect: Function; totalCount: number } | { getConnection: 
 /** Runs a statement in the caller's transaction, and returns its rows in any form. */
 export type QueryFunction = (sql: string, parameters?: any) => object | PromiseLike<unknown>
 
-/** A lock that is held here, or the name of one and the Fencing-Token header of its holder. */
-export type Guard = Lock | { name: string; sequencer: string | string[] | null | undefined }
+/** The name and token of an exclusive lock that is held elsewhere. */
+export class Sequencer {
+  /** Parses a Fencing-Token header. Throws FenceError unless it is of the lock with this name. */
+  static parse(text: string | string[] | null | undefined, options: { name: string }): Sequencer
+  constructor(name: string, token: string | bigint)
+  readonly name: string
+  readonly token: string
+  /** Returns the text, such as "accounts/42#1234". */
+  toString(): string
+}
+
+export type Guard = Lock | Sequencer
 
 /** The handle of a fenced transaction. It refuses statements once its function has ended. */
 export interface Transaction {
@@ -251,7 +280,12 @@ export interface Transaction {
   query<Result = any>(statement: string | object, parameters?: unknown): Promise<Result>
 }
 
-export interface TransactionOptions {
+export interface FenceOptions {
+  /** The fence's schema in PostgreSQL. The default is FENCELOCK_SQL_SCHEMA, or else "fencelock". */
+  schema?: string
+}
+
+export interface TransactionOptions extends FenceOptions {
   /** The default is that of the connection. SQLite is always serializable. */
   isolation?: "read committed" | "repeatable read" | "serializable"
 }
@@ -259,9 +293,10 @@ export interface TransactionOptions {
 export type TransactionWork<T> = (tx: Transaction) => T | PromiseLike<T>
 
 /**
- * Passes the fence of one or more locks. Call it first in a transaction of your own, and roll back
- * if it rejects: with StaleError if the token is out of date, with FenceError if tx is a pool or
- * has no open transaction, or with the driver's error.
+ * Passes the fence of one or more locks. Call it first in a transaction of your own, await it at
+ * once, and roll back if it rejects: with StaleError if the token is out of date, with
+ * ConflictError if the transaction has to start over, with FenceError if tx is a pool, is read-only
+ * or has no open transaction, or with the driver's error.
  *
  * It then calls work, if any, and rejects with UncertainError if the transaction ends meanwhile.
  */
@@ -269,18 +304,21 @@ export function fence(
   dialect: Dialect,
   tx: Connection | QueryFunction,
   locks: Guard | readonly Guard[],
+  options?: FenceOptions,
 ): Promise<void>
 export function fence<T>(
   dialect: Dialect,
   tx: Connection | QueryFunction,
   locks: Guard | readonly Guard[],
   work: TransactionWork<T>,
+  options?: FenceOptions,
 ): Promise<T>
 
 /**
- * Begins a transaction, passes the fence, calls work, and commits; if work throws, it rolls back.
- * It has the errors of fence. UncertainError means that something may have been committed. If the
- * rollback fails, it closes the connection.
+ * Begins a transaction, passes the fence, calls work, and commits. If work throws, it rolls back,
+ * raises the fence in a transaction of its own, and throws the same error. It has the errors of
+ * fence. UncertainError means that something may have been committed. If the rollback fails, it
+ * closes the connection.
  */
 export function transaction<T>(
   dialect: Dialect,

@@ -23,10 +23,12 @@
 //   lib/records.js    the records behind it
 //   lib/runs.js       jobs that run once per tick
 //   lib/sql.js        the fence in a database, with block.js, guards.js, dialects.js and drivers.js
+//   lib/spans.js      keeps a transaction inside the function of its lock
 //   lib/session.js    sessions and their claims
 //   lib/keeper.js     starts the worker thread, which runs lib/renewals.js
 //   lib/transport.js  hedges and retries requests; lib/http.js sends one
 
 export { Client, acquire, lock, locked, once, semaphore } from "./lib/client.js"
 export * from "./lib/errors.js"
+export { Sequencer } from "./lib/sequencer.js"
 export { fence, transaction } from "./lib/sql.js"

@@ -1,16 +1,14 @@
 // A block: the caller's function behind a fence, and the check that its transaction has lasted.
 
 import { AsyncLocalStorage } from "node:async_hooks"
-import { dialectOf, fenceCode, isConflict } from "./dialects.js"
+import { fenceCode, isConflict, isMissingSavepoint, newSavepoint } from "./dialects.js"
+import { kindOf } from "./drivers.js"
 import { FenceError, UncertainError } from "./errors.js"
-
-const COMMENTS = /^(\s|;|--.*\n|\/\*[^]*?\*\/)*/
-const ENDS_TRANSACTION =
-  /^(begin|commit|end|abort|(start|prepare)\s+transaction|rollback(?!(\s+\w+)?\s+to\b))\b/i
+import { Span, tooLate } from "./spans.js"
+import { untilAborted } from "./time.js"
 
 const running = new Set() // { dialectName, connection, guards } for each block
 const storage = new AsyncLocalStorage() // an array of those in which the caller was started
-let savepoints = 0
 
 /**
  * Returns the guards that an enclosing block has entered: one on the same connection, or one in
@@ -41,39 +39,47 @@ export class EndedEarlyError extends UncertainError {
  * Calls work with a handle. Whether that returns or throws, it then leaves the guards, and throws
  * EndedEarlyError if the transaction is no longer the one that has entered them.
  */
-export async function runBlock(dialectName, connection, query, guards, work) {
-  const dialect = dialectOf(dialectName)
+export async function runBlock({ dialect, connection, pool, query, fenced }, guards, work) {
   // Where fencelock_leave accepts a commit, the loss of a savepoint shows it.
-  const savepoint = dialect.enterOutlastsCommit && guards.length > 0 && `fencelock_${++savepoints}`
+  const savepoint = dialect.enterOutlastsCommit && guards.length > 0 && newSavepoint()
   if (savepoint) await query(`SAVEPOINT ${savepoint}`)
   const leave = async () => {
     for (const guard of guards) await query(dialect.leave(guard))
     if (savepoint) await query(`RELEASE SAVEPOINT ${savepoint}`)
   }
-  const committed = (error) => /SAVEPOINT \w+ does not exist|no such savepoint/.test(error?.message)
   const gone = (error) => fenceCode(error) === "FL003"
 
   // After some errors, SQLite rolls back, and would commit each later statement on its own.
-  const survives = dialectName === "sqlite" ? () => dialect.inTransaction(query) : () => true
+  const survives = dialect.name === "sqlite" ? () => dialect.inTransaction(query) : () => true
   const statements = new Statements(query, survives)
-  const block = { dialectName, connection, guards }
+  const block = { dialectName: dialect.name, connection, guards }
   const context = [...(storage.getStore() ?? []).filter((outer) => running.has(outer)), block]
+  const handle = { query: (...args) => statements.query(args) }
+  const span = new Span({ pool })
+  fenced.confine(connection, [span])
+  fenced.passed()
   let result
   running.add(block)
   try {
-    result = await storage.run(context, work, { query: (...args) => statements.query(args) })
+    try {
+      fenced.signal.throwIfAborted()
+      result = await untilAborted(fenced.signal, span.run(() => storage.run(context, work, handle)))
+      fenced.signal.throwIfAborted()
+    } finally {
+      span.ended = true
+    }
     await statements.finish()
   } catch (error) {
     await statements.abort()
     const failure = await leave().catch((failure) => failure)
     // In MySQL, a deadlock ends the transaction too, but by rolling it back.
-    const endedEarly = committed(failure) || (gone(failure) && !isConflict(error))
+    const endedEarly = isMissingSavepoint(failure) || (gone(failure) && !isConflict(error))
     throw endedEarly ? new EndedEarlyError(error) : error
   } finally {
     running.delete(block)
   }
   await leave().catch((failure) => {
-    throw committed(failure) || gone(failure) ? new EndedEarlyError(failure) : failure
+    throw isMissingSavepoint(failure) || gone(failure) ? new EndedEarlyError(failure) : failure
   })
   return result
 }
@@ -93,17 +99,16 @@ class Statements {
   }
 
   async query(args) {
-    if (this.#closed) throw ended()
+    if (this.#closed) throw tooLate()
     const [statement] = args
     if (statement?.submit || args.some((arg) => typeof arg === "function")) {
       throw new FenceError("this handle takes no callbacks, cursors or streams: await its result")
     }
-    const text = String(statement?.text ?? statement?.sql ?? statement)
-    if (ENDS_TRANSACTION.test(text.replace(COMMENTS, ""))) {
+    if (["begin", "commit", "rollback"].includes(kindOf(statement))) {
       throw new FenceError("this would end the fenced transaction: return or throw instead")
     }
     const result = this.#queue.then(() => {
-      if (this.#aborted) throw ended()
+      if (this.#aborted) throw tooLate()
       return this.#query(...args)
     })
     this.#queue = result.catch(async () => {
@@ -122,11 +127,4 @@ class Statements {
     this.#aborted = true
     await this.#queue
   }
-}
-
-function ended() {
-  return new FenceError(
-    "the fenced transaction has ended, so this statement was not sent: await all queries " +
-      "before its function returns",
-  )
 }

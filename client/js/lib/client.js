@@ -8,6 +8,7 @@ import { Hold, Lock, confirm, release } from "./lock.js"
 import { WAIT_OPTIONS, checkFunction, parseSettings, parseTarget } from "./options.js"
 import { formatTick, runOnce } from "./runs.js"
 import { Sessions } from "./session.js"
+import { refuseInsideTransaction } from "./spans.js"
 import { Scope, keepAlive } from "./time.js"
 import { Transport } from "./transport.js"
 
@@ -53,6 +54,7 @@ export class Client {
     const target = parseTarget(name, options, this.#defaults, [...WAIT_OPTIONS, "atMostOnce"])
     const formatted = formatTick(tick)
     checkFunction(work)
+    await refuseInsideTransaction()
     const claim = await this.#acquire(target)
     try {
       const job = () => this.#call(claim, target, work)
@@ -81,14 +83,19 @@ export class Client {
   }
 
   async #call(claim, target, work) {
+    const hold = handleOf(claim, target)
+    let result
     try {
-      return await runHolding(handleOf(claim, target), target, this.#endpoints, work)
-    } catch (error) {
+      result = await claim.span.run(runHolding, hold, target, this.#endpoints, work)
+    } catch (thrown) {
+      const error = await claim.span.fail(thrown)
       // Node's own functions wrap the reason of their signal in an AbortError.
       const lost = error?.name === "AbortError" && claim.signal.aborted
       if (lost && error.cause === claim.signal.reason) throw error.cause
       throw await explainFailure([claim], error)
     }
+    await claim.span.end()
+    return result
   }
 
   async #acquire(target) {

@@ -5,53 +5,122 @@
 // name goes as hex digits and a token has only digits, so neither needs escaping.
 
 import { textOf } from "./drivers.js"
-import { FenceError } from "./errors.js"
+import { UncertainError } from "./errors.js"
+
+const OWN_SCHEMA = "fencelock"
+const DOOMED = "fencelock: this transaction must not commit"
+const BROKEN = /connection (error|lost)|terminat|killed|after fatal error|ECONNRESET|EPIPE/i
 
 const hex = (name) => Buffer.from(name).toString("hex")
+const postgresqlName = ({ name }) => `convert_from(decode('${hex(name)}', 'hex'), 'UTF8')`
+const mysqlName = ({ name }) => `_utf8mb4 x'${hex(name)}'`
+const sqliteName = ({ name }) => `CAST(x'${hex(name)}' AS TEXT)`
 
-// The cast is for ORMs that cannot read a column of the type void.
-const select = (name) => (guard) =>
-  `SELECT ${name}(convert_from(decode('${hex(guard.name)}', 'hex'), 'UTF8'), ${guard.token})::text`
-const call = (name) => (guard) => `CALL ${name}(_utf8mb4 x'${hex(guard.name)}', ${guard.token})`
-const insert = (name) => (guard) =>
-  `INSERT INTO ${name} VALUES (CAST(x'${hex(guard.name)}' AS TEXT), ${guard.token})`
+let savepoints = 0
+
+/** Returns a name that no other savepoint has. */
+export const newSavepoint = () => `fencelock_${++savepoints}`
+
+export const isMissingSavepoint = (error) =>
+  /SAVEPOINT \w+ does not exist|no such savepoint/.test(error?.message)
+
+// Besides the calls of the contract, each dialect has:
+//
+//   mark(query, guard)  notes which transaction has just passed, and returns a function doom. That
+//                       undoes the transaction if it is still open, and says whether it was. It
+//                       leaves one for the caller to roll back, and has no effect on any other.
+//   halt                statements that make whatever is open fail, without waiting for answers
+//   session             an expression that differs from one connection to the next
+const postgresql = (prefix) => ({
+  name: "postgresql",
+  session: "pg_backend_pid()",
+  begin: (level) => [level ? `BEGIN ISOLATION LEVEL ${level}` : "BEGIN"],
+  pass: (guard, receipts) => [
+    `SELECT ${prefix}advance(${postgresqlName(guard)}, ${guard.token}, '${receipts}') AS receipt`,
+  ],
+  // The cast is for ORMs that cannot read a column of the type void.
+  leave: (guard) => `SELECT ${prefix}check(${postgresqlName(guard)}, ${guard.token})::text`,
+  halt: [`DO 'BEGIN RAISE ''${DOOMED}''; END'`],
+  mark: (query, guard) => () => {
+    const passed = `${prefix}passed(${postgresqlName(guard)}) = ${guard.token}`
+    const block = `BEGIN IF ${passed} THEN RAISE '${DOOMED}'; END IF; END`
+    return query(`DO '${block.replaceAll("'", "''")}'`).then(
+      () => false,
+      (error) => /must not commit|transaction is aborted/.test(error?.message) || closed(error),
+    )
+  },
+  async inTransaction(query) {
+    // A local setting outlives its statement only in a transaction.
+    await query("SELECT set_config('fencelock.probe', 'fencelock open', true)")
+    const result = await query("SELECT upper(current_setting('fencelock.probe', true)) AS probe")
+    return textOf(result).includes("FENCELOCK OPEN")
+  },
+})
 
 const dialects = {
-  postgresql: {
-    begin: (level) => [level ? `BEGIN ISOLATION LEVEL ${level}` : "BEGIN"],
-    advance: select("fencelock_advance"),
-    enter: select("fencelock_advance"),
-    leave: select("fencelock_check"),
-    async inTransaction(query) {
-      // A local setting outlives its statement only in a transaction.
-      await query("SELECT set_config('fencelock.probe', 'fencelock open', true)")
-      const result = await query("SELECT upper(current_setting('fencelock.probe', true)) AS probe")
-      return textOf(result).includes("FENCELOCK OPEN")
-    },
-  },
   mysql: {
+    name: "mysql",
+    session: "CONNECTION_ID()",
     // If the server ends the transaction, as after a deadlock, later statements must not commit.
     prepare: "SET @fencelock_autocommit = @@autocommit, autocommit = 0",
     restore: "SET autocommit = @fencelock_autocommit",
     begin: (level) => (level ? [`SET TRANSACTION ISOLATION LEVEL ${level}`, "BEGIN"] : ["BEGIN"]),
     enterOutlastsCommit: true,
-    advance: call("fencelock_advance"),
-    enter: call("fencelock_enter"),
-    leave: call("fencelock_leave"),
+    pass: (guard, receipts, entering) => [
+      `CALL fencelock_pass(${mysqlName(guard)}, ${guard.token}, '${receipts}', ${entering})`,
+    ],
+    leave: (guard) => `CALL fencelock_leave(${mysqlName(guard)}, ${guard.token})`,
+    halt: ["ROLLBACK", "START TRANSACTION READ ONLY"],
+    mark: (query) => markWithSavepoint(query, "START TRANSACTION READ ONLY"),
     inTransaction: (query) => failsInTransaction(query, "SET TRANSACTION READ WRITE"),
   },
   sqlite: {
+    name: "sqlite",
     begin: () => ["BEGIN IMMEDIATE"], // always serializable
     enterOutlastsCommit: true,
-    advance: insert("fencelock_advance"),
-    enter: insert("fencelock_enter"),
-    leave: insert("fencelock_leave"),
+    pass: (guard, receipts, entering) => [
+      "INSERT INTO fencelock_pass " +
+        `VALUES (${sqliteName(guard)}, ${guard.token}, '${receipts}', ${entering})`,
+      `SELECT receipt FROM main.fencelock_fence WHERE guard = ${sqliteName(guard)}`,
+    ],
+    leave: (guard) => `INSERT INTO fencelock_leave VALUES (${sqliteName(guard)}, ${guard.token})`,
+    halt: ["PRAGMA query_only = 1", "ROLLBACK"],
+    resume: "PRAGMA query_only = 0",
+    mark: (query) => markWithSavepoint(query, "BEGIN"),
     inTransaction: (query) => failsInTransaction(query, "BEGIN"),
     // The number that other databases put into a refusal.
     describeFence: (guard) =>
-      "SELECT 'the fence is at ' || coalesce(max(token), (SELECT token FROM fencelock_floor)) " +
-      `AS fence FROM fencelock_fence WHERE guard = CAST(x'${hex(guard.name)}' AS TEXT)`,
+      "SELECT 'the fence is at ' || coalesce(max(token), (SELECT max(token) FROM fencelock_floor " +
+      `WHERE substr(${sqliteName(guard)}, 1, length(prefix)) = prefix)) ` +
+      `AS fence FROM fencelock_fence WHERE guard = ${sqliteName(guard)}`,
   },
+}
+
+async function markWithSavepoint(query, begin) {
+  const savepoint = newSavepoint()
+  await query(`SAVEPOINT ${savepoint}`)
+  return async () => {
+    try {
+      await query(`ROLLBACK TO SAVEPOINT ${savepoint}`)
+    } catch (error) {
+      return closed(error)
+    }
+    // The work is undone by now, so a failure of the rest does no harm.
+    await query("ROLLBACK")
+      .then(() => query(begin))
+      .catch(() => {})
+    return true
+  }
+}
+
+// Interprets the failure of doom. An ORM refuses it once its transaction is over, in its own words.
+function closed(cause) {
+  if (!BROKEN.test(cause?.message)) return false
+  throw new UncertainError(
+    "the connection has broken, and the fenced transaction was not seen to commit: " +
+      `read before you run it again (${cause.message})`,
+    { cause },
+  )
 }
 
 async function failsInTransaction(query, statement) {
@@ -65,9 +134,18 @@ async function failsInTransaction(query, statement) {
   return false
 }
 
-export function dialectOf(name) {
+/** Returns a dialect. schema is where the fence is in PostgreSQL. */
+export function dialectOf(name, schema) {
+  if (name === "postgresql") {
+    schema ??= process.env.FENCELOCK_SQL_SCHEMA || OWN_SCHEMA
+    if (typeof schema !== "string" || !/^[^"`'\\$?\p{Cc}]+$/u.test(schema)) {
+      throw new TypeError("schema must be a name without quotes, backslashes, $ or ?")
+    }
+    return postgresql(schema === OWN_SCHEMA ? "fencelock." : `"${schema}".fencelock_`)
+  }
+  if (schema !== undefined) throw new TypeError("only PostgreSQL takes the option schema")
   if (!Object.hasOwn(dialects, name)) {
-    throw new FenceError('the first argument must be "postgresql", "mysql" or "sqlite"')
+    throw new TypeError('the first argument must be "postgresql", "mysql" or "sqlite"')
   }
   return dialects[name]
 }

@@ -1,7 +1,7 @@
 // Turns what the caller passes for a database into a function query(sql, parameters).
 //
-// Only what is known to be one connection is accepted as one. Queries cannot expose a pool: while
-// it is idle, it runs them all on one connection, and later lends the open transaction to others.
+// Only what is known to be one connection is accepted as one. Queries do not always expose a pool:
+// while it is idle, it runs them on one connection, and later lends the open transaction to others.
 
 import { inspect, promisify } from "node:util"
 import { FenceError } from "./errors.js"
@@ -21,8 +21,11 @@ function knownDriver(dialect, connection) {
   return undefined
 }
 
-/** Returns the query function of one connection, or of the caller's own function or wrapper. */
-export async function queryFunction(dialect, connection) {
+/**
+ * Returns the query function of one connection, or of the caller's own function or wrapper. known
+ * is set for a driver's connection; anything else has to be checked with prove.
+ */
+export function queryFunction(dialect, connection) {
   if (isPool(connection)) {
     throw new FenceError(
       "this is a pool, whose queries share no transaction: take one connection from it and " +
@@ -30,8 +33,10 @@ export async function queryFunction(dialect, connection) {
     )
   }
   // A Knex instance is a function, too, but does not run what it is called with.
-  if (typeof connection === "function" && !("raw" in connection)) return proven(connection)
-  if (connection?.singleConnection === true) return proven((...args) => connection.query(...args))
+  if (typeof connection === "function" && !("raw" in connection)) return { query: connection }
+  if (connection?.singleConnection === true) {
+    return { query: (...args) => connection.query(...args) }
+  }
   const query = typeof connection === "object" && connection && knownDriver(dialect, connection)
   if (!query) {
     throw new FenceError(
@@ -39,25 +44,112 @@ export async function queryFunction(dialect, connection) {
         "sqlite3. In an ORM's transaction, call fence() with a function that runs SQL there",
     )
   }
-  return query
+  return { query, known: true }
 }
 
-// A function that does not run its statement, or does not wait for it, reports no refusal either.
-// So it has to return something that only the database computes.
-async function proven(query) {
-  const result = await query("SELECT UPPER('fencelock proof') AS proof")
-  if (!textOf(result).includes("FENCELOCK PROOF")) {
+/**
+ * Checks the caller's query function. One that does not run its statement, or does not wait for it,
+ * reports no refusal either, so it has to return something that only the database computes. That
+ * includes the value of an expression, which is returned.
+ */
+export async function prove(query, expression) {
+  const text = expression ? `CONCAT('fencelock proof ', ${expression})` : "'fencelock proof 0'"
+  const result = await query(`SELECT UPPER(${text}) AS proof`)
+  const value = /FENCELOCK PROOF (\d+)/.exec(textOf(result))?.[1]
+  if (value === undefined) {
     throw new FenceError(
       "the query function did not return the rows of its statement, so it would hide a refusal: " +
         "return the promise of the driver's or ORM's raw query",
     )
   }
-  return async (...args) => query(...args)
+  return value
+}
+
+/** Like prove, and refuses a function that leads to a pool, which two statements at once expose. */
+export async function proveOneSession(query, session) {
+  const [first, second] = await Promise.all([prove(query, session), prove(query, session)])
+  if (first !== second) {
+    throw new FenceError(
+      "the query function uses several connections, as a pool or a router does, so no " +
+        "transaction would be fenced: run its statement on the object of the ORM's transaction",
+    )
+  }
+}
+
+const COMMENTS = /^(\s|;|--.*\n|\/\*[^]*?\*\/)*/
+const KINDS = {
+  begin: /^(begin|start\s+transaction)\b/i,
+  commit: /^(commit|end|prepare\s+transaction)\b/i,
+  rollback: /^(abort|rollback(?!(\s+\w+)?\s+to\b))\b/i,
+  select: /^(select|show)\b/i,
+  set: /^set\b/i,
+}
+
+/** Returns a key of KINDS, or undefined, for a statement in any form that a driver takes. */
+export function kindOf(statement) {
+  const text = String(statement?.text ?? statement?.sql ?? statement).replace(COMMENTS, "")
+  return Object.keys(KINDS).find((kind) => KINDS[kind].test(text))
+}
+
+const METHODS = {
+  postgresql: ["query"],
+  mysql: ["query", "execute"],
+  sqlite: ["run", "get", "all", "each", "exec"],
+}
+
+/**
+ * Calls admit({ kind, onBehalf }) before each statement that is sent through the methods of a
+ * connection or pool. If that throws, the statement fails instead. If it returns a function, that
+ * is called when the statement has succeeded.
+ *
+ * Drivers lose track of the async context in two ways. The pool of pg sends the statement of its
+ * next user in the context of its last one, always with a callback: that sets onBehalf. And
+ * callbacks run in the context of whoever opened the socket, so they are called through detach.
+ */
+export function intercept(dialect, target, admit, detach = (callback) => callback()) {
+  const promises = dialect === "postgresql" || "Promise" in target
+  const replace = (method, wrapper) => {
+    const original = target[method]
+    if (typeof original !== "function") return
+    const value = (...args) => wrapper((...sent) => original.apply(target, sent), args)
+    Object.defineProperty(target, method, { value, writable: true, configurable: true })
+  }
+  const withCallback = (args, succeeded) => {
+    const callback = args.at(-1)
+    if (typeof callback !== "function") return args
+    const detached = function (error, ...results) {
+      if (!error) succeeded?.()
+      return detach(() => callback.call(this, error, ...results))
+    }
+    return [...args.slice(0, -1), detached]
+  }
+
+  const send = (original, args) => {
+    const callback = typeof args.at(-1) === "function" ? args.at(-1) : undefined
+    const awaited = promises && !callback && !args[0]?.submit && !args[0]?.callback
+    let succeeded
+    try {
+      succeeded = admit({ kind: kindOf(args[0]), onBehalf: dialect === "postgresql" && !awaited })
+    } catch (error) {
+      if (awaited) return Promise.reject(error)
+      if (!callback) throw error
+      return process.nextTick(callback, error)
+    }
+    const result = original(...withCallback(args, succeeded))
+    if (!awaited || !succeeded) return result
+    return result.then((value) => {
+      succeeded()
+      return value
+    })
+  }
+  for (const method of METHODS[dialect]) replace(method, send)
+  // The pool of mysql hands a connection to its next user in the callback of a ping.
+  replace("ping", (original, args) => original(...withCallback(args)))
 }
 
 /** Returns a result as text to search, since drivers and ORMs agree on no form for rows. */
 export function textOf(result) {
-  return inspect(result, { depth: 4, customInspect: false })
+  return inspect(result, { depth: 4, customInspect: false, maxStringLength: null })
 }
 
 /** Closes a connection, which ends its transaction, and reports whether it knew how to. */

@@ -10,10 +10,15 @@ export class LockedError extends FencelockError {
 
 export class LostError extends FencelockError {
   name = "LostError"
+  completed = false
 }
 
-export class StaleError extends LostError {
+export class StaleError extends FencelockError {
   name = "StaleError"
+}
+
+export class ConflictError extends FencelockError {
+  name = "ConflictError"
 }
 
 export class UncertainError extends FencelockError {

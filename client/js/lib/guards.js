@@ -1,13 +1,15 @@
 // The locks that a transaction is fenced with, and what a database's refusal means for them.
 
-import { fenceCode } from "./dialects.js"
+import { fenceCode, isConflict } from "./dialects.js"
 import { textOf } from "./drivers.js"
-import { FenceError, FencelockError, LostError, StaleError } from "./errors.js"
+import { ConflictError, FenceError, FencelockError, LostError, StaleError } from "./errors.js"
+import { Sequencer } from "./sequencer.js"
 import { Scope, atMost, keepAlive } from "./time.js"
 
 const EXPLAIN_WAIT = 15_000 // for the cluster, whose answer only improves an error
-const MAX_TOKEN = 2n ** 63n - 1n
-const NO_SCHEMA = /fencelock_(advance|enter)\b.*does not exist|no such table: fencelock_/
+const NO_SCHEMA = /(fencelock[._]\w+\b.*|schema ".*") does not exist|no such table: fencelock_/
+const NO_RIGHTS = /permission denied for (schema|function)|execute command denied/
+const READ_ONLY = /read[- ]?only|during recovery/i
 
 /** The Claim of each Lock of this process. */
 export const claims = new WeakMap()
@@ -15,33 +17,19 @@ export const claims = new WeakMap()
 /** Returns { name, token, claim } for each lock, in the order in which fences are passed. */
 export function guardsOf(locks) {
   const guards = [locks].flat().map(guardOf)
-  if (guards.length === 0) throw new FenceError("pass at least one lock")
+  if (guards.length === 0) throw new TypeError("pass at least one lock")
   if (new Set(guards.map(({ name }) => name)).size < guards.length) {
-    throw new FenceError("pass each lock only once")
+    throw new TypeError("pass each lock only once")
   }
   return guards.sort((a, b) => Buffer.compare(Buffer.from(a.name), Buffer.from(b.name)))
 }
 
 function guardOf(lock) {
   if (typeof lock?.name !== "string") {
-    throw new FenceError("pass an exclusive lock, or { name, sequencer } for one held elsewhere")
+    throw new TypeError("pass an exclusive lock, or Sequencer.parse() of one held elsewhere")
   }
-  const [, encoded, token] = /^([^#]+)#([1-9]\d{0,18})$/.exec(lock.sequencer) ?? []
-  if (!token || BigInt(token) > MAX_TOKEN || decode(encoded) !== lock.name) {
-    throw new FenceError(
-      `got no sequencer of the exclusive lock ${lock.name}: send the Fencing-Token header of ` +
-        "that lock. Shared locks and permits have none",
-    )
-  }
-  return { name: lock.name, token, claim: claims.get(lock) }
-}
-
-function decode(text) {
-  try {
-    return decodeURIComponent(text)
-  } catch {
-    return undefined
-  }
+  const { name, token } = lock instanceof Sequencer ? lock : Sequencer.parse(lock.sequencer, lock)
+  return { name, token, claim: claims.get(lock) }
 }
 
 // Asks the cluster whether a claim holds, and reports whether it is known to have ended.
@@ -102,10 +90,31 @@ export async function explainRefusal(dialect, query, guard, cause) {
   const code = fenceCode(cause)
   if (["FL001", "FL002"].includes(code)) return explainStale(dialect, query, guard, cause)
   if (code === "FL003") return noTransaction(cause)
+  if (code === "FL006") {
+    const message = `another holder of ${guard.name} may have written since a rollback of this one`
+    return new StaleError(`${message}: roll back, take the lock again, and read afresh`, { cause })
+  }
   if (code) return new FenceError(cause.message, { cause })
+  if (isConflict(cause)) {
+    const message = `the fence of ${guard.name} was not passed: roll back, and run the transaction`
+    const error = new ConflictError(`${message} again (${cause.message})`, { cause })
+    // By these, ORMs know to do that.
+    return Object.assign(error, { code: cause.code, errno: cause.errno })
+  }
+  if (READ_ONLY.test(cause?.message)) {
+    const message = "this connection cannot write, so it cannot be fenced: read and write on the"
+    return new FenceError(`${message} primary, not on a replica (${cause.message})`, { cause })
+  }
+  if (NO_RIGHTS.test(cause?.message)) {
+    const message = "this role may not pass the fence: let it in with `fencelock sql --grant`"
+    return new FenceError(`${message} (${cause.message})`, { cause })
+  }
   if (NO_SCHEMA.test(cause?.message)) {
-    const message = "the database has no fence: install the schema that `fencelock sql` prints"
-    return new FenceError(message, { cause })
+    return new FenceError(
+      "the database has no fence: install what `fencelock sql` prints. " +
+        "If it is in another schema of PostgreSQL, set the option schema or FENCELOCK_SQL_SCHEMA",
+      { cause },
+    )
   }
   return cause
 }

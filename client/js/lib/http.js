@@ -7,6 +7,7 @@
 import dns from "node:dns"
 import http from "node:http"
 import https from "node:https"
+import { RenewingAgent } from "./tls.js"
 
 /** A member's answer. problem is set if it is one of fencelock's problem documents. */
 export class Response {
@@ -38,11 +39,16 @@ export class Connections {
   #agents
   #authorization
 
-  constructor({ authorization, tls }, addresses = new Map()) {
+  constructor({ authorization, tls, tlsFiles }, addresses = new Map()) {
     const lookup = (host, options, callback) => this.#lookup(host, options, callback)
     const options = { keepAlive: true, lookup }
     this.addresses = addresses
-    this.#agents = { http: new http.Agent(options), https: new https.Agent({ ...tls, ...options }) }
+    this.#agents = {
+      http: new http.Agent(options),
+      https: tlsFiles
+        ? new RenewingAgent(options, tls, tlsFiles)
+        : new https.Agent({ ...tls, ...options }),
+    }
     this.#authorization = authorization ? { Authorization: authorization } : {}
   }
 

@@ -26,7 +26,7 @@ export function startKeeper(warn) {
 function startWorker() {
   return new Promise((resolve, reject) => {
     const { port1, port2 } = new MessageChannel()
-    const worker = new Worker(new URL("./worker.js", import.meta.url), {
+    const worker = new Worker(new URL("./fencelock-keeper.js", import.meta.url), {
       workerData: { port: port2 },
       transferList: [port2],
       // The program's loaders and preloaded modules have no business in this thread.

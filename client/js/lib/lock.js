@@ -20,10 +20,7 @@ export async function confirm(claim) {
     claim.check()
     await keepAlive(claim.verify())
   } catch (cause) {
-    if (cause instanceof LostError) {
-      const message = "the work is done, and its acknowledged writes stay: do not repeat them. But"
-      throw new LostError(`${message} ${claim.ending}`, cause.cause && { cause: cause.cause })
-    }
+    if (cause instanceof LostError) throw claim.lostAfterWork()
     const message = `the work is done, but lock ${claim.name} may have been broken meanwhile`
     throw new UncertainError(`${message}: ${cause.message}`, { cause })
   }
@@ -49,7 +46,10 @@ export class Hold {
   }
 
   release() {
-    this.#released ??= confirm(this.#claim).finally(() => release(this.#claim))
+    this.#released ??= this.#claim.span
+      .end()
+      .then(() => confirm(this.#claim))
+      .finally(() => release(this.#claim))
     return this.#released
   }
 }
@@ -83,8 +83,8 @@ export class Lock extends Hold {
     return keepAlive(this.#records.delete(key))
   }
 
-  fence(dialect, tx, work) {
-    return fence(dialect, tx, this, work)
+  fence(dialect, tx, ...rest) {
+    return fence(dialect, tx, this, ...rest)
   }
 
   transaction(dialect, database, work, options) {

@@ -1,10 +1,8 @@
 // Checks settings and arguments before anything is sent. No error here quotes an endpoint or a
 // login as it was given, because a mistake can put a password anywhere in it.
 
-import { readFileSync } from "node:fs"
 import { hostname } from "node:os"
-import { createSecureContext } from "node:tls"
-import { TLSError } from "./errors.js"
+import { checkTLS, findTLSFiles, readTLSFiles } from "./tls.js"
 
 const DEFAULT_ENDPOINT = "127.0.0.1:2382"
 const DEFAULT_TTL = 15
@@ -12,12 +10,10 @@ const MAX_TTL = 60
 const MAX_NAME = 255 // bytes
 const MAX_LIMIT = 10_000
 
+// What a template makes of an object, of a Date in the local time zone, and of a missing value.
+const ACCIDENTAL_NAME = /\[object \w+\]|:\d\d GMT[+-]\d{4} \(|(^|[/:])(undefined|NaN)($|[/:])/
+
 const ISOLATION_LEVELS = ["read committed", "repeatable read", "serializable"]
-const TLS_VARIABLES = {
-  ca: "FENCELOCK_CLIENT_CACERT",
-  cert: "FENCELOCK_CLIENT_CERT",
-  key: "FENCELOCK_CLIENT_KEY",
-}
 
 const CLAIM_DEFAULTS = ["ttl", "owner", "labels"]
 export const WAIT_OPTIONS = [...CLAIM_DEFAULTS, "timeout", "signal"]
@@ -25,7 +21,8 @@ export const WAIT_OPTIONS = [...CLAIM_DEFAULTS, "timeout", "signal"]
 /** Returns a client's settings: those of its transport, the defaults of its locks, and warn. */
 export function parseSettings(options = {}) {
   checkKeys(options, ["endpoints", "user", "password", "tls", "logger", ...CLAIM_DEFAULTS])
-  const { tls = readTLSFiles(), logger, ttl, owner, labels } = options
+  const tlsFiles = options.tls === undefined ? findTLSFiles() : undefined
+  const { tls = tlsFiles && readTLSFiles(tlsFiles), logger, ttl, owner, labels } = options
   const given = options.endpoints ?? (process.env.FENCELOCK_HTTP || DEFAULT_ENDPOINT)
   const list = typeof given === "string" ? given.split(",") : given
   if (!Array.isArray(list) || list.length === 0) {
@@ -46,37 +43,13 @@ export function parseSettings(options = {}) {
   parseTarget("defaults", defaults, {}, CLAIM_DEFAULTS)
 
   const endpoints = new Set(urls.map((url) => url.origin + url.pathname.replace(/\/+$/, "")))
+  const authorization = parseLogin(options, urls)
   return {
-    transport: { endpoints: [...endpoints], authorization: parseLogin(options, urls), tls },
+    transport: { endpoints: [...endpoints], authorization, tls, tlsFiles },
     defaults,
     warn: logger
       ? (message) => logger.warn(`fencelock: ${message}`)
       : (message) => process.emitWarning(message, "FencelockWarning"),
-  }
-}
-
-// Returns the files that the command line would use, if any.
-function readTLSFiles() {
-  let tls
-  for (const [option, variable] of Object.entries(TLS_VARIABLES)) {
-    if (!process.env[variable]) continue
-    try {
-      tls = { ...tls, [option]: readFileSync(process.env[variable]) }
-    } catch (error) {
-      throw new TLSError(`${variable} must name a file that can be read (${error.code})`)
-    }
-  }
-  return tls
-}
-
-function checkTLS(tls) {
-  if (Boolean(tls.cert) !== Boolean(tls.key)) {
-    throw new TLSError("a client certificate and its key go together: give both")
-  }
-  try {
-    createSecureContext(tls)
-  } catch (cause) {
-    throw new TLSError(`a key or certificate is unusable: ${cause.message}`, { cause })
   }
 }
 
@@ -159,6 +132,12 @@ function checkName(name) {
         'and without a segment that is empty, ".", ".." or "@"',
     )
   }
+  if (ACCIDENTAL_NAME.test(name)) {
+    throw new TypeError(
+      `the name ${name} was made from an object or a missing value, so callers would not agree ` +
+        "on it: use an ID, or toISOString() of a date",
+    )
+  }
 }
 
 function checkLimit(limit) {
@@ -179,11 +158,11 @@ function formatLabels(defaults = {}, labels = {}) {
   return pairs.join(",") || undefined
 }
 
-/** Returns the isolation level in the options of a transaction, if any. */
-export function parseIsolation(options = {}) {
-  checkKeys(options, ["isolation"])
+/** Returns the options of fence or transaction. */
+export function parseFenceOptions(options = {}, allowed) {
+  checkKeys(options, allowed)
   const { isolation } = options
-  if (isolation === undefined || ISOLATION_LEVELS.includes(isolation)) return isolation
+  if (isolation === undefined || ISOLATION_LEVELS.includes(isolation)) return options
   throw new TypeError(`isolation must be one of: ${ISOLATION_LEVELS.join(", ")}`)
 }
 

@@ -1,6 +1,6 @@
 // Jobs that run once per tick, under their lock.
 
-import { SkippedError, UncertainError } from "./errors.js"
+import { LostError, SkippedError, UncertainError } from "./errors.js"
 import { refusal } from "./transport.js"
 
 const MAX_ERROR = 1024 // the member keeps no more
@@ -40,7 +40,7 @@ export async function runOnce(claim, tick, atMostOnce, work) {
     throw error
   }
 
-  claim.check()
+  if (!claim.session.alive() || claim.signal.aborted) throw claim.lostAfterWork()
   const uncertain = (cause) => {
     const message = `${claim.name} has run, but that may not be recorded, so it may run again`
     return new UncertainError(`${message}: ${cause.message}`, { cause })
@@ -50,7 +50,8 @@ export async function runOnce(claim, tick, atMostOnce, work) {
   })
   if (finished.ok) return { ran: true, value }
   const error = errorOf(claim, finished)
-  throw finished.status === 409 && !finished.ambiguous ? error : uncertain(error)
+  if (finished.status !== 409 || finished.ambiguous) throw uncertain(error)
+  throw error instanceof LostError ? claim.lostAfterWork() : error
 }
 
 function send(claim, method, query) {

@@ -2,6 +2,7 @@
 
 import { FencelockError, LostError, StaleError, UnavailableError } from "./errors.js"
 import { startKeeper } from "./keeper.js"
+import { Span } from "./spans.js"
 import { Deadline, Scope, sleep, untilAborted } from "./time.js"
 import { pathOf, refusal } from "./transport.js"
 
@@ -211,6 +212,8 @@ class Claim {
   /** Set once the claim has ended: a clause that says how. */
   ending
   verifying = false
+  /** The time for which the caller has the lock, and the transactions that it has fenced. */
+  span = new Span()
   #number
   #limit
   #scope = new Scope()
@@ -238,6 +241,14 @@ class Claim {
   staleError() {
     const { message, cause } = this.signal.reason
     return new StaleError(`this operation was refused, because ${message}`, cause && { cause })
+  }
+
+  /** Returns the error for work that is complete, although the claim has ended before it did. */
+  lostAfterWork() {
+    const { cause } = this.signal.reason
+    const message = "the work is done, and its acknowledged writes stay: do not repeat them. But"
+    const error = new LostError(`${message} ${this.ending}`, cause && { cause })
+    return Object.assign(error, { completed: true })
   }
 
   /** Sends a request about this claim's lock, with its sequencer if it has one. */

@@ -19,14 +19,15 @@ async function postgresql(t, { bouncer, settings = [] }) {
     const connection = new pg.Client({ connectionString }).on("error", () => {})
     await connection.connect()
     defer(t, () => void connection.end())
-    return { connection, query: async (sql) => (await connection.query(sql)).rows }
+    const query = connection.query.bind(connection)
+    return { connection, query: async (sql) => (await query(sql)).rows }
   }
   const { query } = await open(created.url)
   for (const setting of settings) {
     await query(`ALTER DATABASE "${new URL(created.url).pathname.slice(1)}" SET ${setting}`)
   }
-  const pool = () => {
-    const started = new pg.Pool({ connectionString: url })
+  const pool = (max) => {
+    const started = new pg.Pool({ connectionString: url, max })
     defer(t, () => started.end())
     return started
   }
@@ -40,8 +41,8 @@ async function mariadb(t) {
     defer(t, () => connection.destroy())
     return { connection, query: promisify(connection.query).bind(connection) }
   }
-  const pool = () => {
-    const started = mysql.createPool(url)
+  const pool = (max) => {
+    const started = mysql.createPool(`${url}?connectionLimit=${max ?? 10}`)
     defer(t, promisify(started.end).bind(started))
     return started
   }
@@ -58,16 +59,14 @@ async function sqlite(t) {
     defer(t, promisify(connection.close).bind(connection))
     return { connection, query }
   }
-  return { open }
+  return { path, open }
 }
 
-const schemas = new Map()
-
-export async function database(t, { dialect, ...options }) {
+export async function database(t, { dialect, flags = [], ...options }) {
   const db = await { postgresql, mysql: mariadb, sqlite }[dialect](t, options)
-  if (!schemas.has(dialect)) schemas.set(dialect, cli("sql", dialect, "--output", "json"))
+  const schema = await cli("sql", dialect, "--output", "json", ...flags)
   const { query } = await db.open()
-  for (const statement of JSON.parse(await schemas.get(dialect)).statements) await query(statement)
+  for (const statement of JSON.parse(schema).statements) await query(statement)
   await query("CREATE TABLE accounts (id INT PRIMARY KEY, balance INT)")
   await query("INSERT INTO accounts VALUES (42, 100)")
   const balance = async () => (await query("SELECT balance FROM accounts"))[0].balance

@@ -5,6 +5,7 @@ import { dirname } from "node:path"
 import { describe, it } from "node:test"
 import { promisify } from "node:util"
 import * as fencelock from "fencelock"
+import { database } from "./databases.js"
 import { cluster, connect, control, modules, program, root } from "./support.js"
 
 const read = (path) => readFileSync(new URL(path, root), "utf8")
@@ -25,11 +26,13 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
   })
 
   it("runs the code of its guide and its examples", async (t) => {
-    modules() // the code imports pg
     const { url } = await control("POST", `${process.env.TEST_RIG}/databases/postgresql`)
     const { http } = await cluster(t)
     const cwd = dirname(process.env.FENCELOCK_BIN)
-    const env = { ...process.env, DATABASE_URL: url, FENCELOCK_HTTP: http[0] }
+    const mariadb = await database(t, { dialect: "mysql" })
+    const sqlite = await database(t, { dialect: "sqlite" })
+    const databases = { DATABASE_URL: url, MARIADB_URL: mariadb.url, SQLITE_FILE: sqlite.path }
+    const env = { ...process.env, ...databases, FENCELOCK_HTTP: http[0] }
     const run = async (...args) => (await promisify(execFile)(...args, { cwd, env })).stdout.trim()
     const query = (sql) => run("psql", ["-XAtc", sql, url])
 
@@ -43,6 +46,7 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
       else assert.fail(`this block is not run:\n${code}`)
     }
     assert.equal(await query("SELECT balance FROM accounts WHERE id = 42"), "90")
+    assert.deepEqual([await mariadb.balance(), await sqlite.balance()], [90, 90])
     const lock = await connect(t, { endpoints: http }).acquire("accounts/42")
     assert.equal(String(await lock.get("balance")), "10")
     await lock.release()

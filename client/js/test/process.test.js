@@ -1,9 +1,8 @@
 import assert from "node:assert/strict"
 import { execFileSync } from "node:child_process"
-import { cpSync, rmSync } from "node:fs"
+import { writeFileSync } from "node:fs"
 import { join } from "node:path"
 import { describe, it } from "node:test"
-import { fileURLToPath } from "node:url"
 import { connect, eventually, inspect, members, program, proxy } from "./support.js"
 import { root, temporaryDirectory, unique } from "./support.js"
 
@@ -131,19 +130,20 @@ describe("a process", { concurrency: 4, timeout: 300_000 }, () => {
     assert.equal(await holder.line(), "false")
   })
 
-  it("renews without the worker thread if a bundler has left its file out", async (t) => {
+  it("starts once, and renews from its event loop, if it is bundled as worker.js", async (t) => {
     const cwd = temporaryDirectory(t)
-    for (const file of ["package.json", "fencelock.js", "lib"]) {
-      cpSync(fileURLToPath(new URL(file, root)), join(cwd, file), { recursive: true })
-    }
-    rmSync(join(cwd, "lib/worker.js"))
-    const faults = await proxy(t, members[2])
-    const source = `import { once } from "node:events"
-      import { lock } from "fencelock"
+    const input = `import { once } from "node:events"
+      import { isMainThread } from "node:worker_threads"
+      import { lock } from "./fencelock.js"
+      if (!isMainThread) throw new Error("the application was started again")
       await lock("${unique()}", () => once(process.stdin.resume(), "end"), { ttl: 21 })`
-    const holder = program(t, source, { cwd, env: { FENCELOCK_HTTP: faults.url } })
+    const flags = ["--bundle", "--minify", "--platform=node", "--format=esm", "--log-level=error"]
+    execFileSync("esbuild", [...flags, `--outfile=${cwd}/worker.js`], { cwd: root, input })
+    writeFileSync(join(cwd, "package.json"), '{"type": "module"}')
+    const faults = await proxy(t, members[2])
+    const holder = program(t, 'import "./worker.js"', { cwd, env: { FENCELOCK_HTTP: faults.url } })
     await eventually("it renews", async () => (await faults.requests("PUT", "/v1/sess")).length)
     holder.child.stdin.end()
-    assert.match(await holder.exits(), /no worker thread/)
+    assert.match(await holder.exits(), /no worker thread \(Cannot find module/)
   })
 })

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict"
 import { describe, it } from "node:test"
-import { LostError, UncertainError } from "fencelock"
+import { StaleError, UncertainError } from "fencelock"
 import { breakLock, cluster, connect, control, eventually } from "./support.js"
 import { members, proxy, unique } from "./support.js"
 
@@ -45,7 +45,7 @@ describe("records", { concurrency: 4 }, () => {
     await breakLock(lock.name)
     await faults.heal()
     await writing
-    await assert.rejects(lock.put("balance", "120"), LostError)
+    await assert.rejects(lock.put("balance", "120"), StaleError)
   })
 
   it("report a write as uncertain if the read that would decide it fails", async (t) => {

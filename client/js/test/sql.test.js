@@ -1,6 +1,9 @@
 import assert from "node:assert/strict"
+import { AsyncResource } from "node:async_hooks"
 import { describe, it } from "node:test"
-import { FenceError, LostError, StaleError, UncertainError, fence, transaction } from "fencelock"
+import { promisify } from "node:util"
+import { FenceError, LostError, Sequencer, StaleError, UncertainError } from "fencelock"
+import { fence, transaction } from "fencelock"
 import { database } from "./databases.js"
 import { breakLock, connect, deferred, unique } from "./support.js"
 
@@ -19,7 +22,15 @@ const setups = {
 }
 
 const set = (balance) => `UPDATE accounts SET balance = ${balance}`
-const held = (name, token) => ({ name, sequencer: `${name}#${token}` })
+const held = (name, token) => new Sequencer(name, BigInt(token))
+
+const TICK = new Date("2026-01-31T02:00:00Z")
+
+// Sends a statement as a program does. The query functions of databases.js are not watched.
+function direct(connection, sql) {
+  if ("processID" in connection || "totalCount" in connection) return connection.query(sql)
+  return promisify(connection.query ?? connection.all).call(connection, sql)
+}
 
 // The transaction of an ORM: it begins, commits, rolls back, and starts over after a conflict.
 async function ownTransaction(query, work) {
@@ -52,6 +63,17 @@ function suite(title, setup, define) {
 }
 
 describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
+  it("can be in another schema", async (t) => {
+    const db = await database(t, { dialect: "postgresql", flags: ["--schema", "public"] })
+    const { connection, query } = await db.open()
+    const options = { schema: "public" }
+    await connect(t).lock(unique(), async (lock) => {
+      await assert.rejects(lock.transaction("postgresql", connection, () => {}), /option schema/)
+      await lock.transaction("postgresql", connection, (tx) => tx.query(set(90)), options)
+      await ownTransaction(query, () => lock.fence("postgresql", connection, options))
+    })
+  })
+
   for (const [title, setup] of Object.entries(setups)) {
     suite(`in ${title}`, setup, ({ db, client, test }) => {
       const { dialect } = setup
@@ -91,7 +113,7 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         await assert.rejects(pass(held(name, "9223372036854775806")), StaleError)
         const wrong = [undefined, "other#1", `${name}#1/shared`, `${name}#1);--`, "%#1"]
         for (const sequencer of [...wrong, `${name}#${2n ** 63n}`]) {
-          await assert.rejects(pass({ name, sequencer }), /FenceError: got no sequencer/)
+          assert.throws(() => Sequencer.parse(sequencer, { name }), /FenceError: got no sequencer/)
         }
         await assert.rejects(pass(await client.acquire(name, { shared: true })), FenceError)
       })
@@ -257,12 +279,151 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         const pass = (lock) => lock.transaction(dialect, connection, () => {})
         const lock = await client.acquire(unique())
         const { token } = await client.acquire(unique())
-        await db.query("DELETE FROM fencelock_floor")
-        await db.query(`INSERT INTO fencelock_floor VALUES (1, ${token})`)
+        const floor = dialect === "postgresql" ? "fencelock.floor" : "fencelock_floor"
+        await db.query(`INSERT INTO ${floor} VALUES ('${lock.name}', ${token})`)
         await assert.rejects(pass(lock), StaleError)
         await lock.release()
         await client.lock(lock.name, pass)
-        await db.query("UPDATE fencelock_floor SET token = 1")
+      })
+
+      test("notices an older holder after a rollback", async ({ connection, query }) => {
+        const name = unique()
+        await query("BEGIN")
+        await fence(dialect, connection, held(name, 2))
+        await query("ROLLBACK")
+        await transaction(dialect, connection, held(name, 1), (tx) => tx.query(set(110)))
+        await assert.rejects(
+          transaction(dialect, connection, held(name, 2), assert.fail),
+          /StaleError: another holder/,
+        )
+      })
+
+      test("stays raised after a function that throws", async ({ connection }) => {
+        const name = unique()
+        const declined = new Error("declined")
+        const failing = transaction(dialect, connection, held(name, 2), () => {
+          throw declined
+        })
+        await assert.rejects(failing, (error) => error === declined)
+        await assert.rejects(transaction(dialect, connection, held(name, 1), () => {}), StaleError)
+      })
+
+      test("lets no transaction outlive its lock", async ({ connection, query }) => {
+        const byHand = async (name, work) => {
+          const lock = await client.acquire(name)
+          await work(lock)
+          await lock.release()
+        }
+        const name = unique()
+        const ways = [
+          (work) => client.lock(name, work),
+          (work) => client.once(name, TICK, work),
+          (work) => byHand(name, work),
+          (work) => client.lock(name, (lock) => work(lock).then(() => breakLock(name))),
+        ]
+        for (const underLock of ways) {
+          for (const tx of [connection, query]) {
+            await query("BEGIN")
+            const write = (lock) => lock.fence(dialect, tx).then(() => query(set(90)))
+            await assert.rejects(underLock(write), /FenceError.*Take the lock first/)
+            await query("COMMIT")
+            assert.equal(await db.balance(), 100)
+          }
+        }
+        assert.equal((await client.once(name, TICK, () => {})).ran, true)
+
+        await query("BEGIN")
+        const failing = client.lock(name, async (lock) => {
+          await lock.fence(dialect, connection, (tx) => tx.query(set(90)))
+          throw new Error("declined")
+        })
+        await assert.rejects(failing, /declined/)
+        await assert.rejects(direct(connection, "COMMIT"), FenceError)
+        await query("COMMIT")
+        assert.equal(await db.balance(), 100)
+      })
+
+      test("does not harm the connection's next transaction", async ({ connection, query }) => {
+        for (const tx of [connection, query]) {
+          await client.lock(unique(), async (lock) => {
+            await ownTransaction(query, () => lock.fence(dialect, tx))
+            await query("BEGIN")
+            await query(set("balance - 10"))
+          })
+          await direct(connection, "COMMIT")
+        }
+        assert.equal(await db.balance(), 80)
+      })
+
+      test("rolls back a transaction that is not awaited", async ({ connection }) => {
+        const forgetful = client.lock(unique(), async (lock) => {
+          const written = deferred()
+          lock.transaction(dialect, db.pool?.() ?? connection, async (tx) => {
+            written.resolve(await tx.query(set(90)))
+            await deferred().promise
+          })
+          await written.promise
+        })
+        await assert.rejects(forgetful, /FenceError.*await the whole transaction/)
+        await db.query(set("balance + 1")) // which would wait for an open transaction
+        assert.equal(await db.balance(), 101)
+      })
+
+      test("refuses once inside a transaction", async ({ connection, query }) => {
+        const job = () => client.once(unique(), TICK, assert.fail)
+        const refused = (work) => assert.rejects(client.lock(unique(), work), /FenceError: once/)
+        await refused((lock) => lock.transaction(dialect, connection, job))
+        await refused((lock) => ownTransaction(query, () => lock.fence(dialect, query).then(job)))
+        await client.lock(unique(), async (lock) => {
+          await ownTransaction(query, () => lock.fence(dialect, query))
+          await client.once(unique(), TICK, () => {})
+        })
+      })
+
+      test("refuses to be overtaken by a statement", async ({ connection, query }) => {
+        const send = (sql) => direct(connection, sql)
+        for (const [run, hasty] of [
+          [send, (lock) => (lock.fence(dialect, connection), send(set(90)))],
+          [send, (lock) => Promise.all([lock.fence(dialect, connection), send(set(90))])],
+          [query, (lock) => (lock.fence(dialect, query), query(set(90)))],
+        ]) {
+          const work = (lock) => ownTransaction(run, () => hasty(lock))
+          await assert.rejects(client.lock(unique(), work), /FenceError: the fence was not awaited/)
+          assert.equal(await db.balance(), 100)
+          await send(set(100)) // the connection is usable again
+        }
+      })
+
+      test("refuses a late branch that uses the connection itself", async ({ connection }) => {
+        const send = (sql) => direct(connection, sql)
+        let slow, branch
+        const work = () => {
+          slow = deferred()
+          branch = slow.promise.then(() => send(set(90)))
+          return Promise.all([branch, Promise.reject(new Error("the mail server is down"))])
+        }
+        const arrives = () => {
+          slow.resolve()
+          return assert.rejects(branch, /FenceError: the fenced transaction has ended/)
+        }
+        const own = (lock) => ownTransaction(send, () => lock.fence(dialect, connection).then(work))
+        for (const failing of [
+          own,
+          (lock) => lock.transaction(dialect, connection, work),
+          (lock) => ownTransaction(send, () => lock.fence(dialect, connection, work)),
+        ]) {
+          await client.lock(unique(), (lock) => failing(lock).catch(arrives))
+          await assert.rejects(client.lock(unique(), failing), /mail server/)
+          await ownTransaction(send, arrives) // that of the connection's next user
+          assert.equal(await db.balance(), 100)
+        }
+      })
+
+      test("refuses a connection that cannot write", async ({ connection, query }) => {
+        if (dialect === "sqlite") await query("PRAGMA query_only = 1")
+        await query(dialect === "sqlite" ? "BEGIN" : "START TRANSACTION READ ONLY")
+        await assert.rejects(fence(dialect, connection, held(unique(), 1)), /FenceError.*replica/)
+        await query("ROLLBACK")
       })
 
       if (dialect === "sqlite") {
@@ -306,13 +467,50 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
 
       test("does not roll back the writes of a pool's other users", async () => {
         const pool = db.pool()
+        const write = () => new Promise((resolve) => pool.query(set(90), resolve))
+        const otherUser = AsyncResource.bind(write)
         const declined = transaction(dialect, pool, held(unique(), 1), async (tx) => {
           await tx.query("SELECT 1")
-          await new Promise((resolve) => pool.query(set(90), resolve))
+          assert.match(String(await write()), /FenceError: a query on the pool/)
+          await otherUser()
           throw new Error("declined")
         })
         await assert.rejects(declined, /declined/)
         assert.equal(await db.balance(), 90)
+      })
+
+      test("refuses a function that leads to a pool", async () => {
+        const pool = db.pool()
+        const query = (sql) => direct(pool, sql)
+        await query("BEGIN")
+        await assert.rejects(fence(dialect, query, held(unique(), 1)), /several connections/)
+      })
+
+      test("serves a pool's next users, in whatever context it calls them", async () => {
+        const pool = db.pool(1)
+        const take = promisify(pool.getConnection ?? pool.connect).bind(pool)
+        const write = AsyncResource.bind(() => direct(pool, set("balance + 1")))
+        let waiting
+        await client.lock(unique(), async (lock) => {
+          const connection = await take()
+          await direct(connection, "BEGIN")
+          await lock.fence(dialect, connection)
+          waiting = write()
+          await direct(connection, "ROLLBACK")
+          connection.release()
+        })
+        await waiting
+        await write()
+        assert.equal(await db.balance(), 102)
+      })
+
+      test("does not call an evicted holder's work complete", async ({ connection, query }) => {
+        await query("BEGIN")
+        const evicted = client.lock(unique(), async (lock) => {
+          await lock.fence(dialect, connection)
+          await overtake(lock.name)
+        })
+        await assert.rejects(evicted, UncertainError)
       })
 
       test("reports a commit without an answer as uncertain", async ({ query }) => {

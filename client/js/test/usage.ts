@@ -3,7 +3,7 @@
 import { readFileSync } from "node:fs"
 import type { IncomingMessage } from "node:http"
 import pg from "pg"
-import { Client, type Lock, LockedError, LostError, StaleError } from "fencelock"
+import { Client, type Lock, LockedError, LostError, Sequencer } from "fencelock"
 import { acquire, fence, lock, locked, once, semaphore, transaction } from "fencelock"
 
 declare const request: IncomingMessage
@@ -42,8 +42,8 @@ await semaphore("a", 3, (permit) => permit.sequencer)
 ;(await acquire("a", { limit: 3 })).sequencer
 
 const held = await acquire("a", { timeout: 0 })
-const holder = { name: "b", sequencer: request.headers["fencing-token"] }
-await fence("postgresql", new pg.Client(), [held, holder])
+const holder = Sequencer.parse(request.headers["fencing-token"], { name: "b" })
+await fence("postgresql", new pg.Client(), [held, holder], { schema: "app" })
 const text: string = await transaction("postgresql", pool, holder, () => "done")
 await held.transaction("postgresql", pool, (tx) => tx.query(""), { isolation: "serializable" })
 await held.release()
@@ -63,6 +63,6 @@ await rename(7, await byID(7, text))
 // @ts-expect-error: the wrapper has the parameters of its function
 await byID("7", text)
 
-const lost: LostError = new StaleError()
-if (lost.cause instanceof LockedError) lost.cause.owner?.toUpperCase()
+const lost = new LostError()
+if (!lost.completed && lost.cause instanceof LockedError) lost.cause.owner?.toUpperCase()
 await client.close()
