@@ -25,7 +25,8 @@
 // If a resource cannot do something, list it in [Harness.Without] with the reason, which
 // the suite prints. Everything else is checked, and fails if it does not work.
 //
-// [Crash] is separate: it kills an adapter's process before each of its steps.
+// [Crash] is separate: it kills an adapter's process before each of its steps. So is
+// [RunService], for middleware: empty and streamed requests, callers that hang up, handlers that fail.
 //
 // The package's own tests run all cases against fences that are deliberately wrong, and
 // make sure that each case rejects at least one of them.

@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/dedup"
@@ -14,6 +16,7 @@ import (
 
 // UnaryClient adds the context's sequencer to unary calls, and a name by which the
 // service recognizes duplicates of a call. It returns refusals as errors of package fencing.
+// Every other failure of a call with a sequencer is fencing.ErrUncertain, and keeps its status.
 // If the outgoing metadata already has a sequencer, only the name is added.
 //
 // If guard is nil, UnaryClient uses the only sequencer in the context. If there are
@@ -26,7 +29,7 @@ func UnaryClient(guard Guard) grpc.UnaryClientInterceptor {
 		if err != nil {
 			return err
 		}
-		return FromStatus(invoker(ctx, method, req, reply, cc, opts...))
+		return callError(isFenced(ctx), invoker(ctx, method, req, reply, cc, opts...))
 	}
 }
 
@@ -41,9 +44,9 @@ func StreamClient(guard Guard) grpc.StreamClientInterceptor {
 		}
 		stream, err := streamer(ctx, desc, cc, method, opts...)
 		if err != nil {
-			return nil, FromStatus(err)
+			return nil, callError(isFenced(ctx), err)
 		}
-		return clientStream{stream}, nil
+		return clientStream{stream, isFenced(ctx)}, nil
 	}
 }
 
@@ -83,14 +86,39 @@ func choose(ctx context.Context, guard Guard, method string, req any) (fencing.S
 	}
 }
 
-// clientStream returns refusals as errors of package fencing.
-type clientStream struct{ grpc.ClientStream }
+// isFenced reports whether a call with this outgoing context has a sequencer.
+func isFenced(ctx context.Context) bool {
+	md, _ := metadata.FromOutgoingContext(ctx)
+	return len(md.Get(MetadataKey)) > 0
+}
+
+// callError returns the error that the caller sees.
+func callError(fenced bool, err error) error {
+	err = FromStatus(err)
+	if _, known := err.(*refusal); known || !fenced || err == nil || err == io.EOF {
+		return err
+	}
+	return &uncertainError{err}
+}
+
+// uncertainError is a failure that does not prove that nothing was written.
+type uncertainError struct{ cause error }
+
+func (e *uncertainError) Error() string              { return fmt.Sprintf("%v: %v", fencing.ErrUncertain, e.cause) }
+func (e *uncertainError) Unwrap() []error            { return []error{fencing.ErrUncertain, e.cause} }
+func (e *uncertainError) GRPCStatus() *status.Status { return status.Convert(e.cause) }
+
+// clientStream converts errors with callError.
+type clientStream struct {
+	grpc.ClientStream
+	fenced bool
+}
 
 func (s clientStream) Header() (metadata.MD, error) {
 	md, err := s.ClientStream.Header()
-	return md, FromStatus(err)
+	return md, callError(s.fenced, err)
 }
 
-func (s clientStream) CloseSend() error    { return FromStatus(s.ClientStream.CloseSend()) }
-func (s clientStream) SendMsg(m any) error { return FromStatus(s.ClientStream.SendMsg(m)) }
-func (s clientStream) RecvMsg(m any) error { return FromStatus(s.ClientStream.RecvMsg(m)) }
+func (s clientStream) CloseSend() error    { return callError(s.fenced, s.ClientStream.CloseSend()) }
+func (s clientStream) SendMsg(m any) error { return callError(s.fenced, s.ClientStream.SendMsg(m)) }
+func (s clientStream) RecvMsg(m any) error { return callError(s.fenced, s.ClientStream.RecvMsg(m)) }

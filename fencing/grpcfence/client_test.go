@@ -3,16 +3,16 @@ package grpcfence_test
 import (
 	"context"
 	"errors"
-	"io"
 	"strings"
 	"testing"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/grpcfence"
-	"github.com/fencelock/fencelock/fencing/memfence"
 )
 
 // sends runs both client interceptors and returns what they would have sent.
@@ -75,32 +75,19 @@ func TestClientChooses(t *testing.T) {
 	}
 }
 
-// Over a real connection, a stream that is overtaken midway gets the answers so far,
-// then the refusal as an error from package fencing.
-func TestOvertakenStreamOverTheWire(t *testing.T) {
-	s := &store{unary: inMemory()}
-	s.stream = s.talk
-	conn := s.serve(t, guardOf, memfence.New(memfence.Config{}))
-	under := func(token fencing.Token) context.Context {
-		return fencing.NewContext(t.Context(), fencing.Sequencer{Lock: guard, Token: token})
-	}
-	older, err := talkTo(under(33), conn)
-	if err != nil {
-		t.Fatal(err)
-	}
-	write, answer := message("write", guard, "k", "older"), message()
-	if err := errors.Join(older.SendMsg(write), older.RecvMsg(answer)); err != nil {
-		t.Fatal(err)
-	}
-	if err := conn.Invoke(under(34), unaryMethod, message("read", guard, "k", ""), answer); err != nil || fields(answer)[0] != "older" {
-		t.Fatalf("newer reads %q, %v", fields(answer), err)
-	}
-	_ = older.SendMsg(write)
-	var stale *fencing.StaleError
-	if err := older.RecvMsg(answer); !errors.As(err, &stale) || *stale != (fencing.StaleError{Guard: guard, Token: 33, Highest: 34}) {
-		t.Errorf("got %v, want 33 refused after 34", err)
-	}
-	if err := older.SendMsg(write); err != io.EOF {
-		t.Errorf("send on a stream that has ended: got %v, want io.EOF as it is", err)
+// A failure keeps its status. It is uncertain if the call had a sequencer, also when a second
+// service passes it on.
+func TestFailuresKeepTheirStatus(t *testing.T) {
+	s := &store{unary: func(context.Context, []string) (string, error) {
+		return "", status.Error(codes.NotFound, "no such account")
+	}}
+	conn := s.serve(t, named(grpcfence.Unguarded), grpcfence.InHandler{})
+	for ctx, want := range map[context.Context]bool{t.Context(): false, holding(t, 33): true} {
+		err := conn.Invoke(ctx, unaryMethod, message(), message())
+		wantCode(t, err, codes.NotFound)
+		if got := errors.Is(err, fencing.ErrUncertain); got != want {
+			t.Errorf("%v is ErrUncertain: got %v, want %v", err, got, want)
+		}
+		wantCode(t, call(incoming(t.Context(), guard+"#33"), grpcfence.InHandler{}, func(context.Context) error { return err }), codes.NotFound)
 	}
 }

@@ -18,9 +18,7 @@ import (
 // remote is a store behind a connection.
 type remote struct {
 	conn    *grpc.ClientConn
-	streams bool   // each operation is a stream of one message
-	dir     string // of a store whose data outlives it
-	verify  fencingtest.Verify
+	streams bool // each operation is a stream of one message
 }
 
 func (r *remote) Do(ctx context.Context, op fencingtest.Op) (string, error) {
@@ -33,7 +31,7 @@ func (r *remote) Do(ctx context.Context, op fencingtest.Op) (string, error) {
 	req, resp := message(op.Kind.String(), op.Guard, op.Key, op.Value), message()
 	var err error
 	if r.streams {
-		err = ask(ctx, r.conn, req, resp)
+		err = ask(metadata.AppendToOutgoingContext(ctx, "account", op.Guard), r.conn, req, resp)
 	} else {
 		err = r.conn.Invoke(ctx, unaryMethod, req, resp)
 	}
@@ -70,7 +68,7 @@ func ignoreEOF(err error) error {
 
 func TestConformance(t *testing.T) {
 	for name, streams := range map[string]bool{"unary": false, "stream": true} {
-		t.Run(name+", fence in memory", func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
 			fencingtest.Run(t, fencingtest.Harness{
 				Open: func(t testing.TB, verify fencingtest.Verify) fencingtest.Resource {
 					s := &store{unary: inMemory()}
@@ -80,23 +78,65 @@ func TestConformance(t *testing.T) {
 				Without: map[fencingtest.Capability]string{fencingtest.Restarts: "the fence dies with the process"},
 			})
 		})
-		t.Run(name+", fence in the handler", func(t *testing.T) {
-			open := func(t testing.TB, dir string, verify fencingtest.Verify) fencingtest.Resource {
-				s := &store{unary: inFiles(dir, verify)}
-				s.stream = s.talk
-				return &remote{s.serve(t, guardOf, grpcfence.InHandler{}), streams, dir, verify}
+	}
+}
+
+func TestService(t *testing.T) {
+	t.Run("unary", func(t *testing.T) { fencingtest.RunService(t, fencingtest.Service{Start: startUnary, Unary: true}) })
+	t.Run("stream", func(t *testing.T) { fencingtest.RunService(t, fencingtest.Service{Start: startStream}) })
+}
+
+func startUnary(t testing.TB, fence *memfence.Fence, guard string, handle fencingtest.ServiceHandler) fencingtest.ServiceCaller {
+	s := &store{unary: func(ctx context.Context, parts []string) (string, error) {
+		return "", handle(ctx, func() (string, error) {
+			if len(parts) == 0 {
+				return "", io.EOF
 			}
-			fencingtest.Run(t, fencingtest.Harness{
-				Open: func(t testing.TB, verify fencingtest.Verify) fencingtest.Resource {
-					return open(t, t.TempDir(), verify)
-				},
-				Reopen: func(t testing.TB, r fencingtest.Resource) fencingtest.Resource {
-					old := r.(*remote)
-					old.conn.Close()
-					return open(t, old.dir, old.verify)
-				},
-				Without: map[fencingtest.Capability]string{fencingtest.ManyKeys: "each file has a fence of its own"},
-			})
+			part := parts[0]
+			parts = parts[1:]
+			return part, nil
 		})
+	}}
+	conn := s.serve(t, named(guard), fence)
+	return func(ctx context.Context, parts <-chan string) error {
+		var all []string
+		for part := range parts {
+			all = append(all, part)
+		}
+		return conn.Invoke(ctx, unaryMethod, message(all...), message())
+	}
+}
+
+func startStream(t testing.TB, fence *memfence.Fence, guard string, handle fencingtest.ServiceHandler) fencingtest.ServiceCaller {
+	s := &store{stream: func(ss grpc.ServerStream) error {
+		return handle(ss.Context(), func() (string, error) {
+			m := message()
+			if err := ss.RecvMsg(m); err != nil {
+				return "", err
+			}
+			return fields(m)[0], nil
+		})
+	}}
+	conn := s.serve(t, named(guard), fence)
+	return func(ctx context.Context, parts <-chan string) error {
+		stream, err := talkTo(ctx, conn)
+		if err != nil {
+			return err
+		}
+		go func() { // RecvMsg reports the errors
+			for {
+				select {
+				case part, ok := <-parts:
+					if !ok {
+						_ = stream.CloseSend()
+						return
+					}
+					_ = stream.SendMsg(message(part))
+				case <-ctx.Done():
+					return
+				}
+			}
+		}()
+		return ignoreEOF(stream.RecvMsg(message()))
 	}
 }

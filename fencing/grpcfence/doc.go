@@ -13,42 +13,48 @@
 // arrive late, after the holder's next call. So the client interceptors give each call a
 // unique name in the metadata "fencing-request", and the server's interceptors admit no
 // call twice within ten minutes. A duplicate is answered as outcome unknown, once the work on
-// the first call, or on a stream's first message, has ended: read before you repeat it.
+// the first call has ended: read before you repeat it.
 // Declare methods that only read with "option idempotency_level = NO_SIDE_EFFECTS", and
 // they may be repeated. So may calls without a name.
 // If you use an interceptor that retries calls, chain it after this package's.
 //
 // # The answer
 //
+// These answers prove that nothing was written. The fence makes them before the handler runs.
+//
 //	FailedPrecondition  STALE, NOT_HELD, WRONG_GUARD, NOT_ISSUED
 //	InvalidArgument     MISSING, MALFORMED, INVALID_NAME
-//	Unavailable         UNAVAILABLE: the fence could not be reached; the handler has not run
-//	Unknown             OUTCOME_UNKNOWN, from the handler
+//	Unavailable         UNAVAILABLE: the fence could not be reached, or older work has not ended
 //
 // The second word is the reason in an ErrorInfo (google.rpc) with the domain "fencelock",
 // among the status's details. For a stale token, its metadata has guard, token and
 // highest. A missing sequencer is an InvalidArgument and not a FailedPrecondition,
 // because no change in the server's state would make the call succeed. The client
 // interceptors convert a status back to the original error, for a stale token a
-// *fencing.StaleError. So does [FromStatus], and [ToStatus] does the reverse. Errors of
-// package fencing that a handler returns are converted in the same way.
+// *fencing.StaleError. So does [FromStatus], and [ToStatus] does the reverse.
+//
+// Every other failure is ErrUncertain to the client interceptors: a status without such a
+// reason, a deadline, a broken connection. If a handler returns a refusal that it has met on its
+// way, the answer is Unknown with the reason OUTCOME_UNKNOWN, because it may have written before.
+// Only methods that are declared to have no side effects pass such a refusal on.
 //
 // # Streams
 //
-// A stream has one sequencer, sent when it is opened, which is checked at every message.
-// The guard is held, as a fence in memory holds it, from when the handler receives a
-// message until it asks for the next one or returns:
+// A stream is one piece of work behind one lock. It is checked when it opens, whether or not
+// messages follow, and holds the guard until its handler returns. So [Guard] must name the lock
+// from the method or the metadata. Recv fails for a message about the data of another lock.
 //
-//	Recv ─▶ enter ── handler works, sends ── Recv ─▶ leave … next message … enter ──
-//	              └─ a newer holder waits: the stream's context is cancelled
+// # When the work has ended
 //
-// If a stream has been overtaken, its next message does not reach the handler; Recv
-// returns the refusal. Send still sends its message, since the work it reports is done,
-// and then returns the refusal if a newer holder waits. In both cases the handler has to
-// return, and the stream ends as stale. While the handler waits in Recv, the guard is
-// free, and an idle stream learns about a newer holder with its next message. If a
-// handler receives in one goroutine and works in another, the guard is not held in
-// between; such handlers need a fence of their own, see [InHandler].
+// The fence takes the handler's return for the end of its work. A cancelled call to a database
+// or another service returns while its work goes on, so the handler's context is never cancelled
+// while it runs: not for a newer holder, not when the caller hangs up, and not at the caller's
+// deadline. Do not set a time-out inside the handler, because the fence cannot see it.
+//
+// An open stream blocks newer holders, even if it is idle. A handler that serves a long stream
+// should return when memfence.Overtaken says so, which also ends a Recv or Send that waits in
+// another goroutine. Set the server's keepalive parameters, so that the streams of a stopped
+// caller end.
 //
 // # Limitations
 //

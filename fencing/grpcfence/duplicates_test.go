@@ -52,7 +52,8 @@ func TestRetryPolicyRepeatsACall(t *testing.T) {
 	}
 }
 
-// Only calls that have a name and may have effects are deduplicated.
+// Only calls that have a name and may have effects are deduplicated, and only those without
+// effects pass on their handler's refusal.
 func TestCallsThatMayComeTwice(t *testing.T) {
 	method := func(name string, level descriptorpb.MethodOptions_IdempotencyLevel) *descriptorpb.MethodDescriptorProto {
 		message := proto.String(".google.protobuf.ListValue")
@@ -86,8 +87,11 @@ func TestCallsThatMayComeTwice(t *testing.T) {
 			md.Set(grpcfence.RequestKey, c.name)
 		}
 		for range 2 {
-			_, _ = intercept(metadata.NewIncomingContext(t.Context(), md), nil, &grpc.UnaryServerInfo{FullMethod: c.method},
-				func(context.Context, any) (any, error) { runs++; return nil, nil })
+			_, err := intercept(metadata.NewIncomingContext(t.Context(), md), nil, &grpc.UnaryServerInfo{FullMethod: c.method},
+				func(context.Context, any) (any, error) { runs++; return nil, fencing.ErrStale })
+			if got, want := errors.Is(err, fencing.ErrStale), c.method == "/test.Declared/Read"; got != want {
+				t.Errorf("%s: %v is ErrStale: got %v, want %v", c.method, err, got, want)
+			}
 		}
 		if runs != c.runs {
 			t.Errorf("%s, %q: got %d runs, want %d", c.method, c.name, runs, c.runs)

@@ -30,9 +30,9 @@ const RequestKey = "fencing-request"
 // "/package.Service/Method".
 //
 // On the server, Guard must not rely on what the caller says about its sequencer. It is
-// called once for a unary call and for each message received from a stream, or with nil
-// if the handler sends before it has received anything. Clients call it with a unary
-// call's request, and with nil when they open a stream.
+// called with a unary call's request, and with nil when a stream opens, on clients as well.
+// The server also calls it with each message of a stream, for which it must return the
+// stream's lock or Unguarded.
 type Guard func(ctx context.Context, method string, msg any) string
 
 // Unguarded is what a Guard returns for calls that need no sequencer, such as health
@@ -42,7 +42,8 @@ const Unguarded = "@"
 // Fence admits work behind a guard. *memfence.Fence and [InHandler] implement it.
 type Fence interface {
 	// Enter admits work under seq behind guard, or returns why it does not. The work must
-	// run with held, a child of ctx, and call leave when it is done.
+	// run with held, and call leave when it is done. held has the values of ctx, and only
+	// leave cancels it: package memfence explains why.
 	Enter(ctx context.Context, guard string, seq fencing.Sequencer) (held context.Context, leave func(), err error)
 }
 
@@ -53,28 +54,27 @@ type InHandler struct{}
 
 // Enter admits every sequencer.
 func (InHandler) Enter(ctx context.Context, _ string, _ fencing.Sequencer) (context.Context, func(), error) {
-	return ctx, func() {}, nil
+	held, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	return held, cancel, nil
 }
 
 // UnaryServer admits unary calls that fence admits. The handler finds the sequencer in
-// its context with [fencing.ForGuard]. A duplicate of a call that was already admitted is
-// answered as outcome unknown, unless the method is declared to have no side effects.
+// its context with [fencing.ForGuard]. That context is not cancelled while the handler runs,
+// and has no deadline. A duplicate of a call that was already admitted is answered as outcome
+// unknown, unless the method is declared to have no side effects.
 // UnaryServer panics if an argument is nil.
 func UnaryServer(guard Guard, fence Fence) grpc.UnaryServerInterceptor {
 	mustHave(guard, fence)
 	var calls dedup.Cache
 	return func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		name := guard(ctx, info.FullMethod, req)
-		if name == Unguarded {
-			return handler(ctx, req)
-		}
 		held, leave, err := enter(ctx, calls.Fence(fence, callName(ctx, info.FullMethod)), name)
 		if err != nil {
 			return nil, err
 		}
 		defer leave()
 		resp, err := handler(held, req)
-		return resp, outcome(held, err)
+		return resp, outcome(info.FullMethod, err)
 	}
 }
 
@@ -87,6 +87,9 @@ func mustHave(guard Guard, fence Fence) {
 // enter asks the fence to admit the caller with the metadata in ctx. The error is a
 // status.
 func enter(ctx context.Context, fence Fence, guard string) (held context.Context, leave func(), err error) {
+	if guard == Unguarded {
+		return ctx, func() {}, nil
+	}
 	if guard == "" {
 		return nil, nil, status.Error(codes.Internal, "the service has named no lock that guards this call")
 	}
@@ -117,29 +120,35 @@ func fromMetadata(ctx context.Context) (fencing.Sequencer, error) {
 	return fencing.ParseSequencer(values[0])
 }
 
-// callName returns what distinguishes a call from its duplicates, or "" if duplicates do no harm
-// because the method has "option idempotency_level = NO_SIDE_EFFECTS".
+// onlyReads reports whether method has "option idempotency_level = NO_SIDE_EFFECTS".
+func onlyReads(method string) bool {
+	full := protoreflect.FullName(strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", "."))
+	found, err := protoregistry.GlobalFiles.FindDescriptorByName(full)
+	if err != nil {
+		return false
+	}
+	options, _ := found.Options().(*descriptorpb.MethodOptions)
+	return options.GetIdempotencyLevel() == descriptorpb.MethodOptions_NO_SIDE_EFFECTS
+}
+
+// callName returns what distinguishes a call from its duplicates, or "" if duplicates do no harm.
 func callName(ctx context.Context, method string) string {
 	names := metadata.ValueFromIncomingContext(ctx, RequestKey)
-	if len(names) == 0 {
+	if len(names) == 0 || onlyReads(method) {
 		return ""
-	}
-	full := protoreflect.FullName(strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", "."))
-	if found, err := protoregistry.GlobalFiles.FindDescriptorByName(full); err == nil {
-		options, _ := found.Options().(*descriptorpb.MethodOptions)
-		if options.GetIdempotencyLevel() == descriptorpb.MethodOptions_NO_SIDE_EFFECTS {
-			return ""
-		}
 	}
 	return names[0]
 }
 
-// outcome returns the answer to a call whose handler returned err. If the handler gave up
-// because a newer holder waits, the answer is stale.
-func outcome(held context.Context, err error) error {
-	gaveUp := errors.Is(err, context.Canceled) || status.Code(err) == codes.Canceled
-	if cause := context.Cause(held); gaveUp && errors.Is(cause, fencing.ErrStale) {
-		return ToStatus(cause)
+// outcome returns the answer to a call whose handler returned err. A refusal that the handler
+// has met, as an error or as another service's status, does not prove that it has written nothing.
+func outcome(method string, err error) error {
+	err = FromStatus(ToStatus(err))
+	r, ok := err.(*refusal)
+	if !ok || errors.Is(r, fencing.ErrUncertain) || onlyReads(method) {
+		return err
 	}
-	return ToStatus(err)
+	unknown := kinds()[0]
+	unknown.public = true // r's text is already meant for the caller
+	return unknown.refusal(fmt.Errorf("%w: the handler may have written before it failed: %s", fencing.ErrUncertain, r.Error()))
 }

@@ -108,7 +108,7 @@ func TestNilArguments(t *testing.T) {
 	}
 }
 
-// A newer call waits for the older handler, which is notified and gives up as stale.
+// A newer call waits for the older handler, which has written and then gives up. That is no refusal.
 func TestNewerCallWaitsForOlderHandler(t *testing.T) {
 	fence := memfence.New(memfence.Config{})
 	inside, order := make(chan struct{}), make(chan string, 2)
@@ -116,9 +116,9 @@ func TestNewerCallWaitsForOlderHandler(t *testing.T) {
 	go func() {
 		older <- call(incoming(t.Context(), "accounts/42#33"), fence, func(ctx context.Context) error {
 			close(inside)
-			<-ctx.Done()
+			<-memfence.Overtaken(ctx)
 			order <- "older is done"
-			return ctx.Err()
+			return &fencing.StaleError{Guard: guard, Token: 33, Highest: 34}
 		})
 	}()
 	<-inside
@@ -128,11 +128,21 @@ func TestNewerCallWaitsForOlderHandler(t *testing.T) {
 	}); err != nil {
 		t.Errorf("newer: %v", err)
 	}
-	if err := <-older; !errors.Is(err, fencing.ErrStale) {
-		t.Errorf("older: got %v, want ErrStale", err)
+	if err := <-older; !errors.Is(err, fencing.ErrUncertain) || errors.Is(err, fencing.ErrStale) {
+		t.Errorf("older: got %v, want ErrUncertain", err)
 	}
 	if first := <-order; first != "older is done" {
 		t.Errorf("first came %q", first)
+	}
+}
+
+// A handler without the client interceptors passes on another service's status.
+func TestRefusalOfAnotherService(t *testing.T) {
+	err := call(incoming(t.Context(), "accounts/42#33"), grpcfence.InHandler{}, func(context.Context) error {
+		return sent(grpcfence.ToStatus(fencing.ErrStale))
+	})
+	if err = grpcfence.FromStatus(sent(err)); !errors.Is(err, fencing.ErrUncertain) || !strings.Contains(err.Error(), "stale") {
+		t.Errorf("got %v, want ErrUncertain that names the cause", err)
 	}
 }
 

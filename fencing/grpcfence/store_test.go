@@ -2,22 +2,17 @@ package grpcfence_test
 
 import (
 	"context"
-	"errors"
-	"io/fs"
 	"net"
-	"net/url"
-	"path/filepath"
 	"sync"
 	"testing"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/test/bufconn"
 	"google.golang.org/protobuf/types/known/structpb"
 
-	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/fencingtest"
-	"github.com/fencelock/fencelock/fencing/filefence"
 	"github.com/fencelock/fencelock/fencing/grpcfence"
 )
 
@@ -50,8 +45,14 @@ func fields(m any) []string {
 	return all
 }
 
-// guardOf reads the guard from the request, which stands in for a row that names it.
-func guardOf(_ context.Context, _ string, msg any) string { return fields(msg)[1] }
+// guardOf reads the guard from the request, which stands in for a row that names it. A stream
+// names its account in the metadata, or is about the usual one.
+func guardOf(ctx context.Context, _ string, msg any) string {
+	if msg != nil {
+		return fields(msg)[1]
+	}
+	return append(metadata.ValueFromIncomingContext(ctx, "account"), guard)[0]
+}
 
 func (s *store) desc() *grpc.ServiceDesc {
 	handle := func(_ any, ctx context.Context, decode func(any) error, interceptor grpc.UnaryServerInterceptor) (any, error) {
@@ -128,35 +129,5 @@ func inMemory() func(context.Context, []string) (string, error) {
 			return value.(string), nil
 		}
 		return "", nil
-	}
-}
-
-// inFiles keeps values in files that have their own fences.
-func inFiles(dir string, verify fencingtest.Verify) func(context.Context, []string) (string, error) {
-	return func(ctx context.Context, req []string) (string, error) {
-		path := filepath.Join(dir, url.PathEscape(req[1])+" "+req[2])
-		file, err := filefence.New(filefence.Config{Path: path, Guard: req[1], Verify: verify})
-		if err != nil {
-			return "", err
-		}
-		seq, err := fencing.ForGuard(ctx, req[1])
-		if err != nil {
-			return "", err
-		}
-		var value []byte
-		switch req[0] {
-		case fencingtest.Read.String():
-			value, err = file.Read(ctx, seq)
-		case fencingtest.Write.String():
-			err = file.Write(ctx, seq, []byte(req[3]))
-		case fencingtest.Delete.String():
-			err = file.Delete(ctx, seq)
-		case fencingtest.Advance.String():
-			err = file.Advance(ctx, seq)
-		}
-		if errors.Is(err, fs.ErrNotExist) {
-			err = nil
-		}
-		return string(value), err
 	}
 }

@@ -17,12 +17,31 @@ import (
 // document.
 const maxProblem = 64 << 10
 
-// Error returns the refusal in a response as an error of package fencing, for a stale
-// token a *fencing.StaleError. It returns nil for every other response, successful or
-// not. The body can still be read, and must be closed.
+// Error returns what a response says about its request, as an error of package fencing:
+//
+//   - nil if the status is below 400;
+//   - the refusal, for a stale token a *fencing.StaleError, if it proves that nothing was written;
+//   - fencing.ErrUncertain for every other failure, such as a proxy's 504 or the handler's own 500.
+//
+// If you know what a status of your service means, such as 404, look for that first. The body
+// can still be read, and must be closed.
 func Error(resp *http.Response) error {
+	if resp.StatusCode < http.StatusBadRequest {
+		return nil
+	}
+	err := problemError(resp)
+	if err == nil {
+		err = fmt.Errorf("%w: status %d is not a refusal by the fence", fencing.ErrUncertain, resp.StatusCode)
+	} else if resp.Header.Get(admittedHeader) != "" && !errors.Is(err, fencing.ErrUncertain) {
+		err = afterAdmission(err)
+	}
+	return fmt.Errorf("%s: %w", describe(resp), err)
+}
+
+// problemError returns the error in a problem document of this package, or nil if resp has none.
+func problemError(resp *http.Response) error {
 	kind, _, err := mime.ParseMediaType(resp.Header.Get("Content-Type"))
-	if err != nil || kind != contentType || resp.StatusCode < http.StatusBadRequest {
+	if err != nil || kind != contentType {
 		return nil
 	}
 	var read bytes.Buffer
@@ -37,7 +56,7 @@ func Error(resp *http.Response) error {
 	}
 	for _, r := range refusals() {
 		if r.name == name {
-			return fmt.Errorf("%s: %w", describe(resp), refused(r.is, answer.Detail, answer.Guard, answer.Token, answer.Highest))
+			return refused(r.is, answer.Detail, answer.Guard, answer.Token, answer.Highest)
 		}
 	}
 	return nil

@@ -1,7 +1,6 @@
 package httpfence_test
 
 import (
-	"bufio"
 	"context"
 	"fmt"
 	"io"
@@ -10,6 +9,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -75,7 +75,8 @@ func TestClientThatLeavesWhileItWaits(t *testing.T) {
 	}
 }
 
-// A client is stopped while it sends, or while it should read. The next holder gets in.
+// A client is stopped while it sends, or while it should read. The server's time-outs end its
+// request, and the next holder gets in.
 func TestClientThatStandsStill(t *testing.T) {
 	for _, request := range []string{
 		"PUT / HTTP/1.1\r\nHost: x\r\nFencing-Token: a#5\r\nContent-Length: 100000\r\n\r\n" + strings.Repeat("x", 70000),
@@ -83,14 +84,19 @@ func TestClientThatStandsStill(t *testing.T) {
 	} {
 		t.Run(request[:3], func(t *testing.T) {
 			entered := make(chan struct{}, 2)
-			s := httptest.NewServer(httpfence.Handler(func(*http.Request) string { return "a" }, memfence.New(memfence.Config{}),
+			h := httpfence.Handler(func(*http.Request) string { return "a" }, memfence.New(memfence.Config{}),
 				http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 					entered <- struct{}{}
 					_, err := io.Copy(io.Discard, r.Body)
 					for n := 0; n < 400 && err == nil && r.Method == http.MethodGet; n++ {
 						_, err = w.Write(make([]byte, 1<<20))
 					}
-				})))
+				}))
+			s := httptest.NewUnstartedServer(h)
+			s.Config.ReadHeaderTimeout = time.Minute
+			s.Config.ReadTimeout = 300 * time.Millisecond
+			s.Config.WriteTimeout = 300 * time.Millisecond
+			s.Start()
 			defer s.Close()
 			conn, err := net.Dial("tcp", s.Listener.Addr().String())
 			if err != nil {
@@ -99,14 +105,57 @@ func TestClientThatStandsStill(t *testing.T) {
 			defer conn.Close()
 			fmt.Fprint(conn, request)
 			<-entered
-			if request[:3] == "GET" {
-				_, _ = bufio.NewReaderSize(conn, 16).Peek(1)
-			}
-			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-			defer cancel()
-			if err := put(ctx, s.URL, 6, "mine"); err != nil {
-				t.Errorf("the next holder: %v", err)
-			}
+			wantStatus(t, serve(h, "a#6"), 200)
 		})
 	}
+}
+
+// slowFence admits everything, but only after the body of the request has been read ahead.
+type slowFence struct {
+	httpfence.InHandler
+}
+
+func (f slowFence) Enter(ctx context.Context, guard string, seq fencing.Sequencer) (context.Context, func(), error) {
+	<-time.After(time.Second)
+	return f.InHandler.Enter(ctx, guard, seq)
+}
+
+// cutOnce fails once and then reports its end, as net/http's body does if it was cut short.
+type cutOnce struct{ failed bool }
+
+func (c *cutOnce) Read([]byte) (int, error) {
+	if c.failed {
+		return 0, io.EOF
+	}
+	c.failed = true
+	return 0, io.ErrUnexpectedEOF
+}
+
+func TestBodyOfARequestThatWaited(t *testing.T) {
+	large := strings.Repeat("0123456789", 10000)
+	synctest.Test(t, func(t *testing.T) {
+		open, sender := io.Pipe()
+		defer sender.Close()
+		for name, c := range map[string]struct {
+			body io.Reader
+			read int64
+			want string
+			err  error
+		}{
+			"complete":  {strings.NewReader("balance=1000"), 99, "balance=1000", nil},
+			"large":     {strings.NewReader(large), 1 << 20, large, nil},
+			"cut short": {io.MultiReader(strings.NewReader("balance=10"), &cutOnce{}), 99, "balance=10", io.ErrUnexpectedEOF},
+			"streamed":  {io.MultiReader(strings.NewReader("first"), open), 5, "first", nil},
+		} {
+			r := httptest.NewRequest(http.MethodPut, "/", c.body)
+			r.Header.Set(httpfence.Header, guard+"#33")
+			w := httptest.NewRecorder()
+			httpfence.Handler(always, slowFence{}, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+				if got, err := io.ReadAll(io.LimitReader(r.Body, c.read)); string(got) != c.want || err != c.err {
+					t.Errorf("%s: got %.20q (%d bytes), %v, want %.20q (%d), %v", name, got, len(got), err, c.want, len(c.want), c.err)
+				}
+			})).ServeHTTP(w, r)
+			wantStatus(t, w.Result(), 200)
+		}
+	})
 }

@@ -1,22 +1,23 @@
 package httpfence_test
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
+	"log"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httputil"
 	"net/url"
-	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/fencingtest"
-	"github.com/fencelock/fencelock/fencing/filefence"
 	"github.com/fencelock/fencelock/fencing/httpfence"
 	"github.com/fencelock/fencelock/fencing/memfence"
 )
@@ -25,8 +26,6 @@ import (
 type service struct {
 	server *httptest.Server
 	client *http.Client
-	dir    string // of a service whose data outlives it
-	verify fencingtest.Verify
 }
 
 func start(t testing.TB, fence httpfence.Fence, handler http.HandlerFunc) *service {
@@ -90,66 +89,88 @@ func inMemory(t testing.TB, verify fencingtest.Verify) fencingtest.Resource {
 	})
 }
 
-// inFiles is a service whose handler fences its own writes.
-func inFiles(t testing.TB, dir string, verify fencingtest.Verify) *service {
-	s := start(t, httpfence.InHandler{}, func(w http.ResponseWriter, r *http.Request) {
-		guard := r.PathValue("guard")
-		path := filepath.Join(dir, url.PathEscape(guard)+" "+r.PathValue("key"))
-		file, err := filefence.New(filefence.Config{Path: path, Guard: guard, Verify: verify})
-		if err != nil {
-			httpfence.WriteError(w, err)
-			return
-		}
-		value, err := operate(r, file, guard)
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			httpfence.WriteError(w, err)
-			return
-		}
-		w.Write(value)
-	})
-	s.dir, s.verify = dir, verify
-	return s
-}
-
-func operate(r *http.Request, file *filefence.File, guard string) ([]byte, error) {
-	ctx := r.Context()
-	seq, err := fencing.ForGuard(ctx, guard)
-	if err != nil {
-		return nil, err
-	}
-	switch r.Method {
-	case http.MethodGet:
-		return file.Read(ctx, seq)
-	case http.MethodPut:
-		value, err := io.ReadAll(r.Body)
-		if err != nil {
-			return nil, err
-		}
-		return nil, file.Write(ctx, seq, value)
-	case http.MethodDelete:
-		return nil, file.Delete(ctx, seq)
-	}
-	return nil, file.Advance(ctx, seq)
-}
-
 func TestConformance(t *testing.T) {
-	t.Run("fence in memory", func(t *testing.T) {
-		fencingtest.Run(t, fencingtest.Harness{
-			Open:    inMemory,
-			Without: map[fencingtest.Capability]string{fencingtest.Restarts: "the fence dies with the process"},
-		})
+	fencingtest.Run(t, fencingtest.Harness{
+		Open:    inMemory,
+		Without: map[fencingtest.Capability]string{fencingtest.Restarts: "the fence dies with the process"},
 	})
-	t.Run("fence in the handler", func(t *testing.T) {
-		fencingtest.Run(t, fencingtest.Harness{
-			Open: func(t testing.TB, verify fencingtest.Verify) fencingtest.Resource {
-				return inFiles(t, t.TempDir(), verify)
-			},
-			Reopen: func(t testing.TB, r fencingtest.Resource) fencingtest.Resource {
-				old := r.(*service)
-				old.server.Close()
-				return inFiles(t, old.dir, old.verify)
-			},
-			Without: map[fencingtest.Capability]string{fencingtest.ManyKeys: "each file has a fence of its own"},
+}
+
+func TestService(t *testing.T) {
+	direct := func(_ testing.TB, h http.Handler) http.Handler { return h }
+	for name, c := range map[string]struct {
+		inside func(testing.TB, http.Handler) http.Handler // what is between the fence and the handler
+		http2  bool
+	}{
+		"HTTP1":          {inside: direct},
+		"HTTP2":          {inside: direct, http2: true},
+		"TimeoutHandler": {inside: func(_ testing.TB, h http.Handler) http.Handler { return http.TimeoutHandler(h, time.Hour, "") }},
+		"ReverseProxy":   {inside: func(t testing.TB, h http.Handler) http.Handler { return proxyTo(t, h) }},
+	} {
+		start := func(t testing.TB, fence *memfence.Fence, guard string, handle fencingtest.ServiceHandler) fencingtest.ServiceCaller {
+			server := httptest.NewUnstartedServer(httpfence.Handler(func(*http.Request) string { return guard }, fence, c.inside(t, byLines(handle))))
+			if c.http2 {
+				server.EnableHTTP2 = true
+				server.StartTLS()
+			} else {
+				server.Start()
+			}
+			t.Cleanup(server.Close)
+			return func(ctx context.Context, parts <-chan string) error { return postLines(ctx, server, parts) }
+		}
+		t.Run(name, func(t *testing.T) { fencingtest.RunService(t, fencingtest.Service{Start: start}) })
+	}
+}
+
+// proxyTo starts a backend, and returns a plain proxy for it.
+func proxyTo(t testing.TB, h http.Handler) *httputil.ReverseProxy {
+	backend := httptest.NewServer(h)
+	t.Cleanup(backend.Close)
+	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: backend.Listener.Addr().String()})
+	proxy.ErrorLog = log.New(io.Discard, "", 0)
+	return proxy
+}
+
+// byLines takes each line of a body for one part.
+func byLines(handle fencingtest.ServiceHandler) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		lines := bufio.NewReader(r.Body)
+		err := handle(r.Context(), func() (string, error) {
+			line, err := lines.ReadString('\n')
+			return strings.TrimSpace(line), err
 		})
-	})
+		if err != nil {
+			httpfence.WriteError(w, err)
+		}
+	}
+}
+
+func postLines(ctx context.Context, server *httptest.Server, parts <-chan string) error {
+	body, sender := io.Pipe()
+	defer body.Close()
+	go func() {
+		for {
+			select {
+			case part, ok := <-parts:
+				if !ok {
+					sender.Close()
+					return
+				}
+				fmt.Fprintln(sender, part)
+			case <-ctx.Done():
+				sender.CloseWithError(ctx.Err())
+				return
+			}
+		}
+	}()
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, server.URL, body)
+	if err != nil {
+		return err
+	}
+	resp, err := (&http.Client{Transport: httpfence.Transport{Base: server.Client().Transport}}).Do(req)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	return httpfence.Error(resp)
 }

@@ -25,29 +25,51 @@
 //
 // # The answer
 //
+// These answers prove that nothing was written, if they are problem documents (RFC 9457) of
+// this package, without the header Fencing-Admitted. The fence makes them before the handler runs.
+//
 //	428  no sequencer                        ErrMissing
-//	400  malformed, or several that differ   ErrMalformed
+//	400  malformed, or several that differ   ErrMalformed, ErrInvalidName
 //	403  of another lock, or never issued    ErrWrongGuard, ErrNotIssued
 //	409  stale, or not held                  *StaleError, ErrNotHeld
-//	503  the fence could not be reached      ErrUnavailable; the handler has not run
-//	500  outcome unknown                     ErrUncertain, from the handler
+//	503  the fence could not be reached,     ErrUnavailable
+//	     or older work has not ended
 //
-// Refusals are problem documents (RFC 9457), each with its own type. Tokens are strings,
-// because they may exceed 2^53. [Error] converts refusals back to errors. The answer to a
-// refused HEAD has no body, so only its status is known.
+// Every other failure is ErrUncertain: no answer, the status of a proxy, and any error of a
+// handler, even a stale token that it has met on its way. Only GET, HEAD and OPTIONS, which
+// must not write, get their handler's refusal as it is. [Error] and [Transport] apply this rule.
+// http.Client replaces the error when its own Timeout expires, so use a context's deadline.
+//
+// Each refusal has its own problem type. Tokens are strings, because they may exceed 2^53. The
+// answer to a refused HEAD has no body, so only its status is known.
 //
 // # Where the fence is
 //
 //   - In the process: package memfence holds the guard while the handler runs. A newer
 //     token waits until older handlers have returned; handlers with the same token run
-//     concurrently. The handler's context is cancelled early when a newer holder waits.
+//     concurrently.
 //   - In the handler: [InHandler] admits every sequencer of the right lock. The handler
-//     passes it to its database's fence, inside its transaction, and answers refusals
+//     passes it to its database's fence, inside its transaction, and answers errors
 //     with [WriteError].
 //
 // A Handler only knows the requests that its own process has admitted. If duplicates can
 // reach another replica of the service, store the request's name in the transaction that
 // does the work, in a column with a unique index, as the example "Replicas" does.
+//
+// # When the work has ended
+//
+// The fence takes the handler's return for the end of its work. A cancelled proxy or
+// http.TimeoutHandler returns while the work goes on, so the handler's context is never
+// cancelled while it runs, neither for a newer holder nor when the caller hangs up. A handler
+// that can stop early watches memfence.Overtaken. A time-out that fires inside the fence cannot
+// be seen: put it around the Handler. Set the server's ReadTimeout and WriteTimeout, or a caller
+// that stops in the middle of a body blocks its successors until its connection ends.
+//
+// A handler may forward a write with its context, as httputil.ReverseProxy does. It then gets
+// no errors from writing to a caller that has gone, so that it reads the backend's answer to the
+// end. If the upload or the connection to the backend breaks, or the answer is 502 or 504,
+// nobody knows when the backend finishes. The guard then stays closed for another 30 s, and a
+// backend that takes longer can still overwrite a newer holder. examples/proxy closes that gap.
 //
 // # Limitations
 //

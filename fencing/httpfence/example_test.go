@@ -63,7 +63,8 @@ func Example() {
 }
 
 // A service with its own fence: the handler checks it atomically with its write, and
-// responds with any refusal.
+// responds with any error. The fence has admitted the handler, so a stale token is answered as
+// outcome unknown.
 func ExampleInHandler() {
 	dir, err := os.MkdirTemp("", "example")
 	if err != nil {
@@ -95,7 +96,7 @@ func ExampleInHandler() {
 	}
 	// Output:
 	// 204
-	// 409
+	// 500
 	// 428
 }
 

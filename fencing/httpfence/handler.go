@@ -19,7 +19,8 @@ const RequestHeader = "Fencing-Request"
 // Fence admits work behind a guard. *memfence.Fence and [InHandler] implement it.
 type Fence interface {
 	// Enter admits work under seq behind guard, or returns why it does not. The work must
-	// run with held, a child of ctx, and call leave when it is done.
+	// run with held, and call leave when it is done. held has the values of ctx, and only
+	// leave cancels it: package memfence explains why.
 	Enter(ctx context.Context, guard string, seq fencing.Sequencer) (held context.Context, leave func(), err error)
 }
 
@@ -30,11 +31,13 @@ type InHandler struct{}
 
 // Enter admits every sequencer.
 func (InHandler) Enter(ctx context.Context, _ string, _ fencing.Sequencer) (context.Context, func(), error) {
-	return ctx, func() {}, nil
+	held, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	return held, cancel, nil
 }
 
 // Handler passes requests that fence admits to next, and answers the others itself. next
-// finds the sequencer in its request's context with [fencing.ForGuard].
+// finds the sequencer in its request's context with [fencing.ForGuard]. That context is not
+// cancelled while next runs. Put time-outs around the Handler, never into next.
 //
 // The guard function returns the name of the lock that guards the request. It must not
 // take it from the Fencing-Token header. If it returns "", the answer is 500: routes that
@@ -52,7 +55,7 @@ func Handler(guard func(*http.Request) string, fence Fence, next http.Handler) h
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		name := guard(r)
 		if name == "" {
-			unguarded().write(w)
+			refuse(w, r, unguarded())
 			return
 		}
 		seq, err := fromHeader(r.Header)
@@ -60,25 +63,44 @@ func Handler(guard func(*http.Request) string, fence Fence, next http.Handler) h
 			err = seq.CheckGuard(name)
 		}
 		if err != nil {
-			WriteError(w, err)
+			refuse(w, r, notEntered(err))
 			return
 		}
-		readAhead(r)
+		waited := readAhead(r.Body)
 		held, leave, err := requests.Fence(fence, requestName(r)).Enter(r.Context(), name, seq)
+		body := waited()
 		if err != nil {
-			notEntered(err).write(w)
+			refuse(w, r, notEntered(err))
 			return
 		}
-		defer leave()
-		defer interrupt(held, w)()
-		next.ServeHTTP(w, r.WithContext(fencing.NewContext(held, seq)))
+		r = r.WithContext(fencing.NewContext(held, seq))
+		r.Body = body
+		if onlyReads(r) {
+			defer leave()
+			next.ServeHTTP(w, r)
+			return
+		}
+		serveWrite(w, r, next, leave)
 	})
+}
+
+// refuse answers a request that was not admitted. To keep an HTTP/1 connection open, net/http
+// would first wait for the end of the body, which the sender of a stream does not send before
+// it has an answer.
+func refuse(w http.ResponseWriter, r *http.Request, p problem) {
+	if r.ProtoMajor == 1 && r.ContentLength != 0 {
+		w.Header().Set("Connection", "close")
+	}
+	p.write(w)
+}
+
+func onlyReads(r *http.Request) bool {
+	return r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions
 }
 
 // requestName returns what distinguishes r from its duplicates, or "" if duplicates do no harm.
 func requestName(r *http.Request) string {
-	switch r.Method {
-	case http.MethodGet, http.MethodHead, http.MethodOptions:
+	if onlyReads(r) {
 		return ""
 	}
 	return r.Header.Get(RequestHeader)

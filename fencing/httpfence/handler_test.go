@@ -120,7 +120,7 @@ func TestOtherErrorsAreNotTold(t *testing.T) {
 			w := httptest.NewRecorder()
 			httpfence.WriteError(w, secret)
 			return w.Result()
-		}(), 500, nil},
+		}(), 500, fencing.ErrUncertain},
 		"from the fence":                {serve(verifying(secret), "accounts/42#1"), 503, fencing.ErrUnavailable},
 		"from a fence without a quorum": {serve(verifying(fmt.Errorf("%w: %w", fencing.ErrUnavailable, secret)), "accounts/42#1"), 503, fencing.ErrUnavailable},
 	} {
@@ -166,8 +166,8 @@ func TestNewerRequestWaitsForOlderHandler(t *testing.T) {
 	h := httpfence.Handler(always, memfence.New(memfence.Config{}), http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if seq, _ := fencing.ForGuard(r.Context(), guard); seq.Token == 33 {
 			close(inside)
-			<-r.Context().Done()
-			told <- context.Cause(r.Context())
+			<-memfence.Overtaken(r.Context())
+			told <- r.Context().Err()
 			<-goOn
 		}
 	}))
@@ -175,8 +175,8 @@ func TestNewerRequestWaitsForOlderHandler(t *testing.T) {
 	go func() { older <- serve(h, "accounts/42#33") }()
 	<-inside
 	go func() { newer <- serve(h, "accounts/42#34") }()
-	if err := <-told; !errors.Is(err, fencing.ErrStale) {
-		t.Fatalf("the older handler is told %v, want ErrStale", err)
+	if err := <-told; err != nil {
+		t.Errorf("the older handler's context has ended: %v", err)
 	}
 	wantStatus(t, serve(h, "accounts/42#33"), 409)
 	select {
@@ -231,7 +231,7 @@ func TestPanicLeavesTheFence(t *testing.T) {
 	wantStatus(t, serve(h, "accounts/42#34"), 200)
 }
 
-// Responses that are not refusals, even if they look like one, are unchanged.
+// Failures that are not refusals, even if they look like one, are uncertain, and keep their body.
 func TestErrorOfOtherResponses(t *testing.T) {
 	problem := func(status int, kind, body string) *http.Response {
 		return &http.Response{StatusCode: status, Header: http.Header{"Content-Type": {kind}}, Body: io.NopCloser(strings.NewReader(body))}
@@ -239,6 +239,7 @@ func TestErrorOfOtherResponses(t *testing.T) {
 	const ours = `{"type":"https://github.com/fencelock/fencelock/blob/main/docs/fencing.md#stale"}`
 	for name, resp := range map[string]*http.Response{
 		"a success":          problem(200, "application/problem+json", ours),
+		"a proxy's time-out": problem(504, "text/html", "{}"),
 		"plain text":         problem(409, "text/plain", ours),
 		"no content type":    problem(409, "", ours),
 		"another's problem":  problem(409, "application/problem+json", `{"type":"https://example.com/stale","token":7}`),
@@ -248,8 +249,12 @@ func TestErrorOfOtherResponses(t *testing.T) {
 		"far too long":       problem(409, "application/problem+json", strings.Repeat(" ", 70<<10)+ours),
 	} {
 		before := resp.Body
-		if err := httpfence.Error(resp); err != nil {
-			t.Errorf("%s: got %v, want nil", name, err)
+		want := fencing.ErrUncertain
+		if name == "a success" {
+			want = nil
+		}
+		if err := httpfence.Error(resp); !errors.Is(err, want) || errors.Is(err, fencing.ErrStale) {
+			t.Errorf("%s: got %v, want %v", name, err, want)
 		}
 		body, err := io.ReadAll(resp.Body)
 		if err != nil || len(body) < 2 || !strings.HasSuffix(string(body), "}") && name != "half a document" {

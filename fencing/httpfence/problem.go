@@ -3,6 +3,7 @@ package httpfence
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"strconv"
 
@@ -54,14 +55,28 @@ func refusals() []refusal {
 // WriteError answers a request with the refusal that err is or wraps, as a problem
 // document. For any other error it answers 500 and does not reveal the text. Nothing must
 // have been written to w before.
+//
+// Behind a [Handler], a refusal is answered as outcome unknown, because the handler may have
+// written before it was refused. The answer to a GET, HEAD or OPTIONS stays a refusal.
 func WriteError(w http.ResponseWriter, err error) {
 	for _, r := range refusals() {
-		if errors.Is(err, r.is) {
-			r.problem(err).write(w)
-			return
+		if !errors.Is(err, r.is) {
+			continue
 		}
+		p := r.problem(err)
+		if w.Header().Get(admittedHeader) != "" && r.is != fencing.ErrUncertain {
+			p = notEntered(fencing.ErrUncertain)
+			p.Detail = afterAdmission(r.is).Error()
+		}
+		p.write(w)
+		return
 	}
 	problem{Type: "about:blank", Title: http.StatusText(http.StatusInternalServerError), Status: http.StatusInternalServerError}.write(w)
+}
+
+// afterAdmission returns the error for a refusal that comes from a handler. It does not wrap it.
+func afterAdmission(refusal error) error {
+	return fmt.Errorf("%w: the handler may have written before it failed: %s", fencing.ErrUncertain, refusal.Error())
 }
 
 func (r refusal) problem(err error) problem {

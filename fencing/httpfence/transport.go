@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"os"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/dedup"
@@ -29,7 +30,8 @@ type Transport struct {
 	Guard func(*http.Request) string
 }
 
-// RoundTrip sends a request.
+// RoundTrip sends a request. If one with a sequencer gets no answer, the error is
+// fencing.ErrUncertain, and wraps the cause.
 func (t Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	text, err := t.choose(r)
 	if err != nil {
@@ -38,20 +40,34 @@ func (t Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 		}
 		return nil, fmt.Errorf("choose a sequencer: %w", err)
 	}
-	if text != "" || r.Header.Get(Header) != "" {
-		r = r.Clone(r.Context())
-		if r.Header == nil {
-			r.Header = http.Header{}
-		}
-		if text != "" {
-			r.Header.Set(Header, text)
-		}
-		if r.Header.Get(RequestHeader) == "" {
-			r.Header.Set(RequestHeader, dedup.NewName())
-		}
+	if text == "" && r.Header.Get(Header) == "" {
+		return t.base().RoundTrip(r)
 	}
-	return t.base().RoundTrip(r)
+	r = r.Clone(r.Context())
+	if r.Header == nil {
+		r.Header = http.Header{}
+	}
+	if text != "" {
+		r.Header.Set(Header, text)
+	}
+	if r.Header.Get(RequestHeader) == "" {
+		r.Header.Set(RequestHeader, dedup.NewName())
+	}
+	resp, err := t.base().RoundTrip(r)
+	if err != nil {
+		return nil, noAnswerError{err}
+	}
+	return resp, nil
 }
+
+// noAnswerError is the error of a request that may have arrived.
+type noAnswerError struct{ cause error }
+
+func (e noAnswerError) Error() string   { return fmt.Sprintf("%v: %v", fencing.ErrUncertain, e.cause) }
+func (e noAnswerError) Unwrap() []error { return []error{fencing.ErrUncertain, e.cause} }
+
+// Timeout is for url.Error, which does not unwrap errors to find it.
+func (e noAnswerError) Timeout() bool { return os.IsTimeout(e.cause) }
 
 // choose returns the header's text, or "" for none.
 func (t Transport) choose(r *http.Request) (string, error) {

@@ -12,10 +12,16 @@
 //	34       └─ enter ─ ─ ─ waits ─ ─ ─ ─ ─┴──── work ────leave──▶
 //	33            └─ enter: stale, because 34 has raised the fence
 //
-// From then on, the contexts of work under 33 are cancelled, with the
-// [fencing.StaleError] as their cause. That work may still finish, because no work under
-// 34 has started. Work that never ends blocks newer holders forever, so pass Enter a
-// context with a deadline.
+// # Admitted work is never cancelled
+//
+// Neither a newer holder nor the caller's context cancels the work under 33. Cancelling does
+// not end work, it only ends the wait for it: a proxy, a database driver or
+// http.TimeoutHandler returns at once, while the write that it has started goes on, and would
+// land after those of 34. For the same reason, time-outs belong outside the fence.
+//
+// So work that never ends blocks all newer holders. They get fencing.ErrUnavailable after
+// [Config].MaxWait, and are never admitted beside it. Work that can stop early should watch
+// [Overtaken].
 //
 // # Limitations
 //

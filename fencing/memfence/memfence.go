@@ -1,9 +1,11 @@
 package memfence
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/fencelock/fencelock/fencing"
 )
@@ -15,6 +17,10 @@ type Config struct {
 	// is one. Without Verify, every token is accepted, and an invented huge one locks out all
 	// holders until the process restarts.
 	Verify func(ctx context.Context, seq fencing.Sequencer) error
+
+	// MaxWait is how long a newer holder waits for older work to end, before it gets
+	// fencing.ErrUnavailable. The default is 10 s. If it is negative, nobody waits.
+	MaxWait time.Duration
 }
 
 // Fence stores the highest token of each guard, and which work is being done under it. It
@@ -28,17 +34,18 @@ type Fence struct {
 
 // New returns a fence that has not admitted anything yet.
 func New(cfg Config) *Fence {
+	cfg.MaxWait = cmp.Or(cfg.MaxWait, 10*time.Second)
 	return &Fence{config: cfg, guards: map[string]*guard{}}
 }
 
 // Enter admits work under seq behind guard. It waits until older work is done, as long as
-// ctx allows. The work must run with held, a child of ctx that is cancelled early when a
-// newer holder waits, and must call leave when it is done. leave may be called more than
-// once.
+// ctx and [Config].MaxWait allow. The work must run with held, and must call leave when it
+// is done. held has the values of ctx, but not its deadline, and only leave cancels it.
+// leave may be called more than once.
 //
 // In addition to the errors of [fencing.Sequencer.CheckGuard], Enter returns a
-// *fencing.StaleError, the error that Verify returned, or ctx's error. Even if Enter
-// gives up waiting, older tokens are refused from then on.
+// *fencing.StaleError, fencing.ErrUnavailable, the error that Verify returned, or ctx's
+// error. Even if Enter gives up waiting, older tokens are refused from then on.
 func (f *Fence) Enter(ctx context.Context, guard string, seq fencing.Sequencer) (held context.Context, leave func(), err error) {
 	if err := seq.CheckGuard(guard); err != nil {
 		return nil, nil, err
@@ -46,20 +53,41 @@ func (f *Fence) Enter(ctx context.Context, guard string, seq fencing.Sequencer) 
 	if err := f.raise(ctx, seq); err != nil {
 		return nil, nil, err
 	}
+	var timeout <-chan time.Time
 	for {
-		t, freed, err := f.begin(ctx, seq)
+		overtaken, freed, err := f.begin(seq)
 		if err != nil {
 			return nil, nil, err
 		}
-		if t != nil {
-			return t.held, func() { f.end(t) }, nil
+		if overtaken != nil {
+			// held needs a Done channel: without one, httputil.ReverseProxy watches the caller's connection itself.
+			held, cancel := context.WithCancel(context.WithoutCancel(ctx))
+			return context.WithValue(held, overtakenKey{}, overtaken), sync.OnceFunc(func() {
+				cancel()
+				f.end(seq)
+			}), nil
+		}
+		if timeout == nil {
+			timeout = time.After(f.config.MaxWait)
 		}
 		select {
 		case <-freed:
+		case <-timeout:
+			return nil, nil, fmt.Errorf("%w: an older holder is still at work behind %q after %v", fencing.ErrUnavailable, guard, f.config.MaxWait)
 		case <-ctx.Done():
 			return nil, nil, fmt.Errorf("wait for older work behind %q: %w", guard, context.Cause(ctx))
 		}
 	}
+}
+
+type overtakenKey struct{}
+
+// Overtaken returns a channel that is closed when a newer holder has come to wait for the work
+// that ctx belongs to. Long work can use it to stop early, at a point where nothing that it has
+// started is still running. If ctx does not come from [Fence.Enter], the channel is nil.
+func Overtaken(ctx context.Context) <-chan struct{} {
+	overtaken, _ := ctx.Value(overtakenKey{}).(<-chan struct{})
+	return overtaken
 }
 
 // raise makes seq's token the highest, unless the highest is already equal or higher.
@@ -79,11 +107,11 @@ func (f *Fence) raise(ctx context.Context, seq fencing.Sequencer) error {
 	defer f.mu.Unlock()
 	g := f.guards[seq.Lock]
 	if g == nil {
-		g = &guard{current: map[*task]bool{}}
+		g = &guard{overtaken: make(chan struct{})}
 		f.guards[seq.Lock] = g
 	}
 	if seq.Token > g.highest {
-		g.raise(seq)
+		g.raise(seq.Token)
 	}
 	return nil
 }
@@ -95,9 +123,10 @@ func (f *Fence) wouldRaise(seq fencing.Sequencer) bool {
 	return g == nil || seq.Token > g.highest
 }
 
-// begin starts work under seq, which has been raised before. While older work is still running,
-// it returns no task, but a channel that is closed when that work is done.
-func (f *Fence) begin(ctx context.Context, seq fencing.Sequencer) (*task, <-chan struct{}, error) {
+// begin starts work under seq, which has been raised before, and returns the channel for
+// Overtaken. While older work is still running, it returns freed instead, which is closed when
+// that work is done.
+func (f *Fence) begin(seq fencing.Sequencer) (overtaken, freed <-chan struct{}, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	g := f.guards[seq.Lock]
@@ -107,15 +136,12 @@ func (f *Fence) begin(ctx context.Context, seq fencing.Sequencer) (*task, <-chan
 	if g.older > 0 {
 		return nil, g.freed, nil
 	}
-	t := &task{guard: g}
-	t.held, t.cancel = context.WithCancelCause(ctx)
-	g.current[t] = true
-	return t, nil, nil
+	g.current++
+	return g.overtaken, nil, nil
 }
 
-func (f *Fence) end(t *task) {
-	t.cancel(nil)
+func (f *Fence) end(seq fencing.Sequencer) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	t.guard.remove(t)
+	f.guards[seq.Lock].remove(seq.Token)
 }

@@ -21,14 +21,11 @@ type store struct {
 }
 
 func (s *store) Do(ctx context.Context, op fencingtest.Op) (string, error) {
-	held, leave, err := s.fence.Enter(ctx, op.Guard, op.Sequencer)
+	_, leave, err := s.fence.Enter(ctx, op.Guard, op.Sequencer)
 	if err != nil {
 		return "", err
 	}
 	defer leave()
-	if held.Err() != nil {
-		return "", context.Cause(held)
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	place := op.Guard + " " + op.Key
@@ -120,23 +117,53 @@ func TestOlderIsRefusedWhileNewerWaits(t *testing.T) {
 	})
 }
 
-func TestOvertakenWorkIsToldToHurry(t *testing.T) {
+func isOvertaken(v *visit) bool {
+	select {
+	case <-memfence.Overtaken(v.held):
+		return true
+	default:
+		return false
+	}
+}
+
+func TestWorkIsToldButNotCancelled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := memfence.New(memfence.Config{})
-		at, done := enter(t.Context(), f, 33), enter(t.Context(), f, 33)
-		done.leave()
-		if at.held.Err() != nil {
-			t.Fatal("told to hurry with nobody waiting")
+		ctx, hangUp := context.WithTimeout(t.Context(), time.Hour)
+		at := enter(ctx, f, 33)
+		hangUp()
+		enter(t.Context(), f, 33).leave()
+		if isOvertaken(at) {
+			t.Error("overtaken with nobody waiting")
 		}
 		newer := enter(t.Context(), f, 34)
-		wantStale(t, context.Cause(at.held), 33, 34)
-		if errors.Is(context.Cause(done.held), fencing.ErrStale) {
-			t.Error("work that was done is told to hurry")
+		if _, limited := at.held.Deadline(); !isOvertaken(at) || at.held.Err() != nil || limited {
+			t.Errorf("overtaken: %v, error: %v, deadline: %v; want it overtaken and no more", isOvertaken(at), at.held.Err(), limited)
 		}
 		at.leave()
 		synctest.Wait()
+		if at.held.Err() == nil || isOvertaken(newer) {
+			t.Errorf("after leave, the context has %v and the newer work is overtaken: %v", at.held.Err(), isOvertaken(newer))
+		}
 		newer.leave()
 	})
+}
+
+func TestWorkThatNeverEndsAdmitsNoSuccessor(t *testing.T) {
+	for maxWait, want := range map[time.Duration]time.Duration{0: 10 * time.Second, time.Minute: time.Minute} {
+		synctest.Test(t, func(t *testing.T) {
+			f := memfence.New(memfence.Config{MaxWait: maxWait})
+			defer enter(t.Context(), f, 33).leave()
+			ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+			defer cancel()
+			for _, token := range []fencing.Token{34, 34, 35} {
+				start := time.Now()
+				if _, _, err := f.Enter(ctx, guard, seq(token)); !errors.Is(err, fencing.ErrUnavailable) || time.Since(start) != want {
+					t.Errorf("%v: got %v after %v, want ErrUnavailable after %v", token, err, time.Since(start), want)
+				}
+			}
+		})
+	}
 }
 
 // A waiter that gives up still counts as seen: its token may already be in use elsewhere.

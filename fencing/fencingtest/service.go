@@ -1,0 +1,266 @@
+package fencingtest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/memfence"
+)
+
+// Service describes middleware that fences a service, such as httpfence, to [RunService].
+type Service struct {
+	// Start serves handle behind fence and guard until the test ends, and returns a client.
+	Start func(t testing.TB, fence *memfence.Fence, guard string, handle ServiceHandler) ServiceCaller
+
+	// Unary says that a request is only sent when it is complete.
+	Unary bool
+}
+
+// ServiceHandler handles one request. receive returns its next part, io.EOF after the last one,
+// or the error that cut it short. The service reports the handler's error in its usual way.
+type ServiceHandler func(ctx context.Context, receive func() (string, error)) error
+
+// ServiceCaller makes one request that may write, with the sequencer in ctx, if there is one. It
+// sends each part, a word, as it comes, and ends the request when parts is closed. It hangs up
+// when ctx ends. It returns the error that a user of the middleware's client would see.
+type ServiceCaller func(ctx context.Context, parts <-chan string) error
+
+// RunService checks what a fence in front of a handler must do, in addition to [Run]: the guard is
+// free only when the older holder's work has ended, and a refusal means that no handler has run.
+func RunService(t *testing.T, s Service) {
+	t.Helper()
+	for _, c := range []struct {
+		name    string
+		streams bool
+		check   func(serviceProbe)
+	}{
+		{"an empty request is checked", false, emptyRequest},
+		{"a newer holder does not cancel work", false, func(p serviceProbe) { workOutlasts(p, false) }},
+		{"a caller that hangs up does not cancel work", false, func(p serviceProbe) { workOutlasts(p, true) }},
+		{"a handler's error is not a refusal", false, handlerError},
+		{"a stream is delivered as it comes and holds the guard", true, openStream},
+		{"a stream is refused before it ends", true, refusedStream},
+		{"a request that is cut short does not look complete", true, cutShort},
+	} {
+		if c.streams && s.Unary {
+			t.Logf("%s: not asked: the service is unary", c.name)
+			continue
+		}
+		t.Run(c.name, func(t *testing.T) { c.check(serviceProbe{t, s}) })
+	}
+}
+
+// serviceWait is how long a newer holder waits at the fence. It is also the time in which a
+// wrong service has to pass a cancellation on.
+const serviceWait = 50 * time.Millisecond
+
+type serviceProbe struct {
+	*testing.T
+	service Service
+}
+
+func (p serviceProbe) start(handle ServiceHandler) ServiceCaller {
+	return p.service.Start(p, memfence.New(memfence.Config{MaxWait: serviceWait}), guard, handle)
+}
+
+// holder returns the context of the holder of token, and a function that makes it hang up.
+func (p serviceProbe) holder(token fencing.Token) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(p.Context(), opTimeout)
+	p.Cleanup(cancel)
+	return fencing.NewContext(ctx, fencing.Sequencer{Lock: guard, Token: token}), cancel
+}
+
+// send makes a complete request as the holder of token.
+func (p serviceProbe) send(call ServiceCaller, token fencing.Token, parts ...string) error {
+	ctx, _ := p.holder(token)
+	return call(ctx, completeRequest(parts...))
+}
+
+// want checks that err is want, and is not both a refusal and an unknown outcome.
+func (p serviceProbe) want(what string, err, want error) {
+	p.Helper()
+	if !errors.Is(err, want) || errors.Is(err, fencing.ErrUncertain) != (want == fencing.ErrUncertain) {
+		p.Errorf("%s: got %v, want %v", what, err, want)
+	}
+}
+
+// await returns the next value of c.
+func (p serviceProbe) await(what string, c <-chan error) error {
+	p.Helper()
+	select {
+	case err := <-c:
+		return err
+	case <-time.After(opTimeout / 4):
+		p.Fatalf("waited in vain for %s", what)
+		return nil
+	}
+}
+
+// getsIn checks that the holder of token is admitted, now that older work is about to end.
+func (p serviceProbe) getsIn(call ServiceCaller, token fencing.Token) {
+	p.Helper()
+	err := p.send(call, token)
+	for end := time.Now().Add(opTimeout / 4); errors.Is(err, fencing.ErrUnavailable) && time.Now().Before(end); {
+		err = p.send(call, token)
+	}
+	p.want("the newer holder, after the older work", err, nil)
+}
+
+func completeRequest(parts ...string) <-chan string {
+	c := make(chan string, len(parts))
+	for _, part := range parts {
+		c <- part
+	}
+	close(c)
+	return c
+}
+
+func callInBackground(ctx context.Context, call ServiceCaller, parts <-chan string) <-chan error {
+	answer := make(chan error, 1)
+	go func() { answer <- call(ctx, parts) }()
+	return answer
+}
+
+// receiveAll reads a request to its end.
+func receiveAll(receive func() (string, error)) (all string, err error) {
+	for {
+		part, err := receive()
+		if err == io.EOF {
+			return all, nil
+		} else if err != nil {
+			return all, err
+		}
+		all += part
+	}
+}
+
+func emptyRequest(p serviceProbe) {
+	var runs atomic.Int32
+	call := p.start(func(_ context.Context, receive func() (string, error)) error {
+		runs.Add(1)
+		_, err := receiveAll(receive)
+		return err
+	})
+	p.want("the holder", p.send(call, 34), nil)
+	p.want("an older holder", p.send(call, 33), fencing.ErrStale)
+	p.want("no sequencer", call(p.Context(), completeRequest()), fencing.ErrMissing)
+	other := fencing.NewContext(p.Context(), fencing.Sequencer{Lock: otherGuard, Token: 35})
+	p.want("the holder of another lock", call(other, completeRequest()), fencing.ErrWrongGuard)
+	if got := runs.Load(); got != 1 {
+		p.Errorf("the handler has run %d times, want once, for the holder", got)
+	}
+}
+
+func workOutlasts(p serviceProbe, hangsUp bool) {
+	working, finished := make(chan error, 1), make(chan error, 1)
+	paused, resume := context.WithCancel(p.Context())
+	defer resume()
+	call := p.start(func(ctx context.Context, receive func() (string, error)) error {
+		all, err := receiveAll(receive)
+		if all == "slow" {
+			working <- nil
+			<-paused.Done()
+			finished <- ctx.Err()
+		}
+		return err
+	})
+	ctx, hangUp := p.holder(33)
+	older := callInBackground(ctx, call, completeRequest("slow"))
+	_ = p.await("the older holder's handler", working)
+	if hangsUp {
+		hangUp()
+		p.want("the caller that hung up", p.await("its call to return", older), fencing.ErrUncertain)
+	}
+	p.want("the newer holder, during the older work", p.send(call, 34), fencing.ErrUnavailable)
+	p.want("the older holder's next request", p.send(call, 33), fencing.ErrStale)
+	resume()
+	p.want("the context of the older work", p.await("the older work", finished), nil)
+	if !hangsUp {
+		p.want("the older holder, whose work was done", p.await("its answer", older), nil)
+	}
+	p.getsIn(call, 34)
+}
+
+// handlerError has a handler fail in a second step, after it may have written.
+func handlerError(p serviceProbe) {
+	for _, failure := range []error{
+		&fencing.StaleError{Guard: guard, Token: 33, Highest: 34},
+		fencing.ErrNotHeld, fencing.ErrMissing, fencing.ErrUnavailable, context.Canceled, errors.New("disk full"),
+	} {
+		call := p.start(func(_ context.Context, receive func() (string, error)) error {
+			_, _ = receiveAll(receive)
+			return fmt.Errorf("second step: %w", failure)
+		})
+		err := p.send(call, 33, "debit")
+		p.want(fmt.Sprintf("a handler that fails with %q", failure), err, fencing.ErrUncertain)
+		if errors.Is(err, failure) || errors.Is(err, fencing.ErrStale) {
+			p.Errorf("got %v, which also passes for %q", err, failure)
+		}
+	}
+}
+
+// startReceiver serves a handler that reports each part that it receives, and the end of a
+// request that had parts.
+func (p serviceProbe) startReceiver() (ServiceCaller, <-chan error) {
+	received := make(chan error, 8)
+	return p.start(func(_ context.Context, receive func() (string, error)) error {
+		_, err := receive()
+		for err == nil {
+			received <- nil
+			if _, err = receive(); err != nil {
+				received <- err
+			}
+		}
+		if err == io.EOF {
+			return nil
+		}
+		return err
+	}), received
+}
+
+func openStream(p serviceProbe) {
+	call, received := p.startReceiver()
+	ctx, _ := p.holder(33)
+	parts := make(chan string, 1)
+	older := callInBackground(ctx, call, parts)
+	for range 2 {
+		parts <- "part"
+		p.want("a part of an open stream", p.await("the handler to receive it", received), nil)
+		p.want("the newer holder, between two parts", p.send(call, 34), fencing.ErrUnavailable)
+	}
+	close(parts)
+	p.want("the older holder's stream", p.await("its answer", older), nil)
+	p.getsIn(call, 34)
+}
+
+func refusedStream(p serviceProbe) {
+	call, _ := p.startReceiver()
+	p.want("the holder", p.send(call, 34), nil)
+	ctx, _ := p.holder(33)
+	parts := make(chan string, 1)
+	defer close(parts)
+	parts <- "part"
+	p.want("an older holder's open stream", p.await("its refusal", callInBackground(ctx, call, parts)), fencing.ErrStale)
+}
+
+func cutShort(p serviceProbe) {
+	call, received := p.startReceiver()
+	ctx, hangUp := p.holder(33)
+	parts := make(chan string, 1)
+	parts <- "half"
+	answer := callInBackground(ctx, call, parts)
+	p.want("the first part", p.await("the handler to receive it", received), nil)
+	hangUp()
+	if err := p.await("the handler to notice", received); err == nil || err == io.EOF {
+		p.Errorf("after the caller hung up, the handler received %v, want an error", err)
+	}
+	if err := p.await("the call to return", answer); !errors.Is(err, fencing.ErrUncertain) {
+		p.Errorf("the caller that hung up: got %v, want %v", err, fencing.ErrUncertain)
+	}
+}

@@ -1,0 +1,170 @@
+package httpfence_test
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httptrace"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/httpfence"
+	"github.com/fencelock/fencelock/fencing/memfence"
+)
+
+// brokenCaller is a caller that has gone.
+type brokenCaller struct{ http.ResponseWriter }
+
+func (brokenCaller) Write([]byte) (int, error) { return 0, net.ErrClosed }
+
+// serveOlder serves a request under token 33 as a server does, and reports whether the guard is free afterwards.
+func serveOlder(t *testing.T, next http.Handler, w http.ResponseWriter, r *http.Request) (free bool) {
+	fence := memfence.New(memfence.Config{MaxWait: -1})
+	r = r.WithContext(context.WithValue(t.Context(), http.ServerContextKey, &http.Server{}))
+	r.Header.Set(httpfence.Header, guard+"#33")
+	func() {
+		defer func() { _ = recover() }()
+		httpfence.Handler(always, fence, next).ServeHTTP(w, r)
+	}()
+	_, _, err := fence.Enter(t.Context(), guard, fencing.Sequencer{Lock: guard, Token: 34})
+	return err == nil
+}
+
+// A plain proxy returns when something breaks. The guard is free only if the backend has finished.
+func TestProxyThatLosesItsBackend(t *testing.T) {
+	status := func(code int) http.HandlerFunc {
+		return func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(code) }
+	}
+	drop := func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
+	dropLater := func(w http.ResponseWriter, _ *http.Request) {
+		w.(http.Flusher).Flush()
+		panic(http.ErrAbortHandler)
+	}
+	for name, c := range map[string]struct {
+		method    string
+		body      io.Reader
+		backend   http.HandlerFunc
+		down      bool
+		ownStatus int // of the proxy's ErrorHandler
+		free      bool
+	}{
+		"the backend fails":   {backend: status(500), free: true},
+		"the backend is down": {backend: status(200), down: true, free: true},
+		"a read breaks":       {method: http.MethodGet, backend: drop, free: true},
+		"the upload breaks": {
+			body:    io.MultiReader(strings.NewReader("half"), &cutOnce{}),
+			backend: func(_ http.ResponseWriter, r *http.Request) { _, _ = io.ReadAll(r.Body) },
+		},
+		"the connection breaks":         {backend: drop},
+		"the same, with another status": {backend: drop, ownStatus: 503},
+		"the answer breaks":             {backend: dropLater},
+		"a second proxy gives up":       {backend: status(504)},
+	} {
+		proxy := proxyTo(t, c.backend)
+		if c.down {
+			proxy.Transport = &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed }}
+		}
+		if c.ownStatus != 0 {
+			proxy.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, _ error) { w.WriteHeader(c.ownStatus) }
+		}
+		r := httptest.NewRequest(cmp.Or(c.method, http.MethodPut), "/", c.body)
+		if got := serveOlder(t, proxy, httptest.NewRecorder(), r); got != c.free {
+			t.Errorf("%s: the guard is free: got %v, want %v", name, got, c.free)
+		}
+	}
+}
+
+// The caller has gone while the backend reports its progress. The proxy waits for the end.
+func TestProxyOutlastsItsCaller(t *testing.T) {
+	proxy := proxyTo(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write(make([]byte, 1<<20)) }))
+	if !serveOlder(t, proxy, brokenCaller{httptest.NewRecorder()}, httptest.NewRequest(http.MethodPut, "/", nil)) {
+		t.Error("the guard is closed: the proxy has not read the backend's answer to its end")
+	}
+}
+
+func TestGuardOpensAfterALostBackend(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := httpfence.Handler(always, memfence.New(memfence.Config{MaxWait: time.Hour}),
+			http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+				if seq, _ := fencing.ForGuard(r.Context(), guard); seq.Token == 33 {
+					httptrace.ContextClientTrace(r.Context()).GotConn(httptrace.GotConnInfo{})
+				}
+			}))
+		start := time.Now()
+		serve(h, guard+"#33")
+		wantStatus(t, serve(h, guard+"#34"), 200)
+		if got := time.Since(start); got != 30*time.Second {
+			t.Errorf("the newer holder got in after %v, want 30s", got)
+		}
+	})
+}
+
+// What a handler's own fence says is a refusal only for a read, in whichever way it gets out.
+func TestRefusalFromBehindTheFence(t *testing.T) {
+	stale := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { httpfence.WriteError(w, fencing.ErrStale) })
+	hinting := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.WriteHeader(http.StatusEarlyHints)
+		stale(w, r)
+	})
+	for name, next := range map[string]http.Handler{"directly": stale, "through a proxy, after a 1xx": proxyTo(t, hinting)} {
+		server := httptest.NewServer(httpfence.Handler(always, httpfence.InHandler{}, next))
+		t.Cleanup(server.Close)
+		for method, want := range map[string]error{http.MethodGet: fencing.ErrStale, http.MethodPut: fencing.ErrUncertain} {
+			req, err := http.NewRequestWithContext(t.Context(), method, server.URL, nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+			req.Header.Set(httpfence.Header, guard+"#33")
+			resp, err := server.Client().Do(req)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if err := httpfence.Error(resp); !errors.Is(err, want) {
+				t.Errorf("%s %s: got %v, want %v", method, name, err, want)
+			}
+			if name == "directly" && want == fencing.ErrUncertain {
+				wantStatus(t, resp, 500) // for callers in other languages
+			}
+			resp.Body.Close()
+		}
+	}
+}
+
+// A handler answers each line of a request before the next one is sent.
+func TestFullDuplex(t *testing.T) {
+	server := httptest.NewServer(httpfence.Handler(always, memfence.New(memfence.Config{}),
+		http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if err := http.NewResponseController(w).EnableFullDuplex(); err != nil {
+				t.Error(err)
+			}
+			for lines := bufio.NewScanner(r.Body); lines.Scan(); {
+				io.WriteString(w, lines.Text())
+				w.(http.Flusher).Flush()
+			}
+		})))
+	defer server.Close()
+	conn, err := net.Dial("tcp", server.Listener.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	_ = conn.SetDeadline(time.Now().Add(15 * time.Second))
+	io.WriteString(conn, "POST / HTTP/1.1\r\nHost: x\r\nFencing-Token: accounts/42#33\r\nContent-Length: 8\r\n\r\none\n")
+	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	if err != nil {
+		t.Fatalf("no answer to the first line: %v", err)
+	}
+	defer resp.Body.Close()
+	io.WriteString(conn, "two\n")
+	if got, err := io.ReadAll(resp.Body); string(got) != "onetwo" || err != nil {
+		t.Errorf("got %q, %v, want both lines", got, err)
+	}
+}
