@@ -18,12 +18,16 @@
 //	tokens that text, float64 and 32 bits would confuse; tokens above 2^53
 //	Verify is called with tokens that would raise the fence, and with no others
 //	the fence survives deletes and restarts; guards do not affect each other
+//	a write that took effect is never reported as refused, whatever error its answer has
+//	a holder whose write or pass a restore has undone is told so
+//	a program that takes another lock for the guard is refused
 //	fifty racers: no acknowledged write is lost, and none lands after a higher token
 //
 // # Nothing is skipped silently
 //
 // If a resource cannot do something, list it in [Harness.Without] with the reason, which
-// the suite prints. Everything else is checked, and fails if it does not work.
+// the suite prints. Everything else is checked, and fails if it does not work. Only the
+// cases that need an accident, such as [Harness.BackUp], depend on the harness to offer one.
 //
 // [Crash] is separate: it kills an adapter's process before each of its steps. So is
 // [RunService], for middleware: empty and streamed requests, callers that hang up, handlers that fail.

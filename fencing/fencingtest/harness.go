@@ -92,6 +92,20 @@ type Harness struct {
 	// tokens can be chosen freely, and may be set only if Without contains AnyToken.
 	NextToken func(t testing.TB, r Resource, guard string) fencing.Token
 
+	// The next three functions cause accidents. If one is nil, the suite logs the cases that it leaves out.
+
+	// BackUp copies what r has stored, without the help of the fence. The function that it
+	// returns replaces everything with that copy, as a restore or a failover does.
+	BackUp func(t testing.TB, r Resource) (restore func())
+
+	// SpoilAnswer lets r's next write take effect, and makes the store, or a proxy in front of
+	// it, answer with an error all the same. It is called after a write with the same token.
+	SpoilAnswer func(t testing.TB, r Resource)
+
+	// Misconfigure returns the data of r as seen by a program that believes that lock guards it. It is
+	// for fences whose data has a name of its own, such as a path, which does not follow from the guard.
+	Misconfigure func(t testing.TB, r Resource, lock string) Resource
+
 	// Without lists what the resource cannot do, with reasons.
 	Without map[Capability]string
 }

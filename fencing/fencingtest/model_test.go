@@ -3,6 +3,7 @@ package fencingtest
 import (
 	"context"
 	"errors"
+	"maps"
 	"math/rand/v2"
 	"runtime"
 	"strconv"
@@ -52,6 +53,10 @@ type faults struct {
 	oneKey            bool // all keys of all guards map to one key
 	refusesBig        bool // tokens beyond 2^53
 	notIssuedRaises   bool // a model with a service: a made-up token is refused, and moves the fence
+	trustsErrors      bool // any error of the store counts as a refusal
+	missesLosses      bool // a holder is not told of a restore
+	missesLostWrites  bool // a holder is only told if the fence has gone back to another token
+	forgetsLock       bool // the fence does not store the name of its lock
 }
 
 // model is a fenced resource in memory, correct unless faults says otherwise.
@@ -65,6 +70,10 @@ type model struct {
 	data   map[string]string
 	disk   map[string]fencing.Token // the fences of the last writes, for restartForgetsGap
 	atWork map[fencing.Token]bool
+
+	spoiled bool                       // the next write is answered with an error
+	since   map[fencing.Sequencer]bool // not nil after a backup: who has been admitted since
+	lost    map[fencing.Sequencer]bool
 }
 
 func newModel(f faults, verify Verify) *model {
@@ -87,6 +96,9 @@ func (m *model) Do(ctx context.Context, op Op) (string, error) {
 	defer leave()
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if m.lost[seq] && !m.missesLosses && !(m.missesLostWrites && m.fence[m.place(op)] == seq.Token) {
+		return "", fencing.ErrFenceLost
+	}
 	if err := m.admit(ctx, op, seq); err != nil && (!m.writesAnyway || op.Kind != Write) {
 		return "", err
 	} else if err != nil {
@@ -98,7 +110,34 @@ func (m *model) Do(ctx context.Context, op Op) (string, error) {
 		dawdle()
 		m.mu.Lock()
 	}
-	return m.apply(op, seq), nil
+	if m.since != nil {
+		m.since[seq] = true
+	}
+	value := m.apply(op, seq)
+	if !m.spoiled {
+		return value, nil
+	}
+	m.spoiled = false
+	if m.trustsErrors {
+		return "", fencing.ErrUnavailable
+	}
+	return "", fencing.ErrUncertain
+}
+
+func (m *model) backUp() (restore func()) {
+	fence, data := maps.Clone(m.fence), maps.Clone(m.data)
+	m.since = map[fencing.Sequencer]bool{}
+	return func() { m.fence, m.data, m.lost, m.since = fence, data, m.since, nil }
+}
+
+// misconfigured is a model as seen by a program that takes another lock for the guard.
+type misconfigured struct{ *model }
+
+func (m misconfigured) Do(ctx context.Context, op Op) (string, error) {
+	if m.forgetsLock {
+		op.Sequencer.Lock = op.Guard
+	}
+	return m.model.Do(ctx, op)
 }
 
 func (m *model) work(seq fencing.Sequencer) (leave func(), _ error) {

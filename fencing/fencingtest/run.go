@@ -12,10 +12,13 @@ type testCase struct {
 	needs []Capability
 	check func(p *probe)
 	issue bool // only for resources whose tokens come from the lock service behind them
+
+	// accident returns the name of the harness's function that the case calls, and whether it is set.
+	accident func(h Harness) (name string, set bool)
 }
 
 func cases() []testCase {
-	return slices.Concat(orderCases(), refusalCases(), tokenCases(), verifyCases(), memoryCases(), raceCases())
+	return slices.Concat(orderCases(), refusalCases(), tokenCases(), verifyCases(), memoryCases(), accidentCases(), raceCases())
 }
 
 // Run runs every case, each against a resource of its own that h opens, and logs which
@@ -40,6 +43,11 @@ func (h Harness) leavesOut(c testCase) string {
 	for _, need := range c.needs {
 		if !h.has(need) {
 			return fmt.Sprintf("the resource cannot %s: %s", need, h.Without[need])
+		}
+	}
+	if c.accident != nil {
+		if name, set := c.accident(h); !set {
+			return "the harness has no " + name
 		}
 	}
 	if c.issue && h.has(AnyToken) {

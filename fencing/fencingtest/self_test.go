@@ -17,6 +17,10 @@ func harness(f faults) Harness {
 	return Harness{
 		Open:   func(_ testing.TB, verify Verify) Resource { return newModel(f, verify) },
 		Reopen: func(t testing.TB, r Resource) Resource { return r.(*model).reopen(t) },
+
+		BackUp:       func(_ testing.TB, r Resource) func() { return r.(*model).backUp() },
+		SpoilAnswer:  func(_ testing.TB, r Resource) { r.(*model).spoiled = true },
+		Misconfigure: func(_ testing.TB, r Resource, _ string) Resource { return misconfigured{r.(*model)} },
 	}
 }
 
@@ -91,6 +95,10 @@ func wrongFences() map[string]struct {
 		"verify is always asked":          of(faults{verifiesAlways: true}, "verify is asked about a token that would raise the fence, and about no other"),
 		"verify is asked too late":        of(faults{verifiesLate: true}, "a token that verify refuses moves nothing"),
 		"contexts are ignored":            of(faults{ignoresContext: true}, "a cancelled operation has no effect"),
+		"errors are refusals":             of(faults{trustsErrors: true}, "a write that took effect is not reported as refused"),
+		"losses are missed":               of(faults{missesLosses: true}, "a holder is told that its pass is gone"),
+		"lost writes are missed":          of(faults{missesLostWrites: true}, "a holder is told that its last write is gone"),
+		"the lock is not stored":          of(faults{forgetsLock: true}, "the fence remembers its lock"),
 		"a made-up token moves the fence": {issuing(faults{notIssuedRaises: true}), []string{"a token that was never issued moves nothing"}},
 		"issued, and no fence":            {issuing(faults{neverRefuses: true}), []string{"lower is refused", "the crossing"}},
 		"issued, check and write apart":   {issuing(faults{checksApart: true}), []string{"a relay of racers"}},
@@ -195,6 +203,7 @@ func TestUndeclaredCapabilityFails(t *testing.T) {
 		h := harness(faults{})
 		h.Open = func(_ testing.TB, verify Verify) Resource { return filter{newModel(faults{}, verify), before} }
 		h.Reopen = func(_ testing.TB, r Resource) Resource { return r }
+		h.BackUp, h.SpoilAnswer, h.Misconfigure = nil, nil, nil
 		return h
 	}
 	deaf := harness(faults{})

@@ -111,7 +111,7 @@ func (h *Handle) send(ctx context.Context, op operation, version string, verifie
 		may = "raise"
 	}
 	fence := h.fence.fenceKey(h.seq.Lock)
-	keys := []string{fence, fence + "#", fence + "#" + w.name}
+	keys := []string{fence, fence + "#", fence + "#" + w.name, fence + "@"}
 	args := []string{h.seq.Token.String(), version, freshVersion(), may, op.name, number, fmt.Sprint(retention.Milliseconds()), seen}
 	start := time.Now()
 	answer, err := h.fence.config.Eval(ctx, op.script(), append(keys, op.keys...), append(args, op.args...))

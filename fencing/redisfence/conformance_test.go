@@ -3,11 +3,15 @@ package redisfence_test
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"testing"
+
+	"github.com/redis/go-redis/v9"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/fencingtest"
 	"github.com/fencelock/fencelock/fencing/redisfence"
+	"github.com/fencelock/fencelock/test/require"
 	"github.com/fencelock/fencelock/test/servers"
 )
 
@@ -23,15 +27,38 @@ func TestConformance(t *testing.T) {
 
 func harness(client func(t testing.TB, url string) redisfence.Eval, keep bool) fencingtest.Harness {
 	open := func(t testing.TB, url string, verify fencingtest.Verify) *store {
-		cfg := redisfence.Config{Eval: client(t, url), Verify: verify}
-		return &store{url: url, keep: keep, fence: newFence(t, cfg), handles: map[fencing.Sequencer]*redisfence.Handle{}}
+		s := &store{url: url, keep: keep, handles: map[fencing.Sequencer]*redisfence.Handle{}}
+		eval := client(t, url)
+		s.fence = newFence(t, redisfence.Config{Verify: verify, Eval: func(ctx context.Context, script string, keys, args []string) (any, error) {
+			answer, err := eval(ctx, script, keys, args)
+			if words, _ := answer.([]any); len(words) == 4 && s.spoiled.Swap(false) { // only a write that was done has four
+				return nil, serverError("ERR Connection timed out")
+			}
+			return answer, err
+		}})
+		return s
 	}
 	return fencingtest.Harness{
 		Open: func(t testing.TB, verify fencingtest.Verify) fencingtest.Resource {
 			return open(t, servers.Redis(t), verify)
 		},
-		Reopen:  func(t testing.TB, r fencingtest.Resource) fencingtest.Resource { return open(t, r.(*store).url, nil) },
-		Without: map[fencingtest.Capability]string{fencingtest.Texts: "a handle is not handed text"},
+		Reopen:      func(t testing.TB, r fencingtest.Resource) fencingtest.Resource { return open(t, r.(*store).url, nil) },
+		BackUp:      func(t testing.TB, r fencingtest.Resource) func() { return backUp(t, dial(t, r.(*store).url)) },
+		SpoilAnswer: func(_ testing.TB, r fencingtest.Resource) { r.(*store).spoiled.Store(true) },
+		Without:     map[fencingtest.Capability]string{fencingtest.Texts: "a handle is not handed text"},
+	}
+}
+
+func backUp(t testing.TB, rdb *redis.Client) (restore func()) {
+	dumps := map[string]string{}
+	for _, key := range rdb.Keys(t.Context(), "*").Val() {
+		dumps[key] = rdb.Dump(t.Context(), key).Val()
+	}
+	return func() {
+		require.NoError(t, rdb.FlushDB(t.Context()).Err())
+		for key, dump := range dumps {
+			require.NoError(t, rdb.Restore(t.Context(), key, 0, dump).Err())
+		}
 	}
 }
 
@@ -40,6 +67,8 @@ type store struct {
 	url   string
 	keep  bool
 	fence *redisfence.Fence
+
+	spoiled atomic.Bool
 
 	mu      sync.Mutex
 	handles map[fencing.Sequencer]*redisfence.Handle

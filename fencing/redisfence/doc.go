@@ -12,6 +12,7 @@
 //	fencelock:{accounts/42}            the fence: the highest admitted token, a version, a count of writes
 //	fencelock:{accounts/42}/balance    data
 //	fencelock:{accounts/42}#…          the last writes, remembered for a minute
+//	fencelock:{accounts/42}@           the names of the keys that the latest holder has written
 //
 // One Lua script checks the token, raises the fence and performs the operation, and Redis
 // runs nothing else in the meantime. The braces keep all keys of a guard in the same hash
@@ -79,10 +80,14 @@
 // [fencing.ErrFenceLost] from then on. Until then, a holder that was overtaken may be admitted
 // again, if there is no Verify, or if the fence has gone back to its token.
 //
-// Two losses go unnoticed. One is that of a data key alone, which allkeys-… can evict without
-// the fence. The other is hidden by writes with the same token, through another Fence or already
-// under way, that make up the count before the holder looks again. If you cannot accept that,
-// keep the data in a store that does not forget: sqlfence or fencing/kv.
+// The holder gets the same error if it uses a key that it has written, without a time to live, and that
+// has since been evicted or deleted past the fence. For that, the Redis user needs PTTL, SADD, SREM,
+// SCARD, SISMEMBER and UNLINK; everything else works with GET, SET and DEL.
+//
+// Some losses go unnoticed: that of an earlier holder's data, and one that is hidden by writes with the
+// same token, through another Fence or already under way, which make up the count before the holder
+// looks again. If you cannot accept that, keep the data in a store that does not forget: sqlfence or
+// fencing/kv.
 //
 // # Tokens that were never issued
 //
@@ -93,5 +98,6 @@
 //	redis-cli SET 'fencelock:{accounts/42}' '1234 0'
 //
 // Fences are never removed: a guard without a fence admits any token, and nothing tells
-// whether an older holder is left. A fence takes about a hundred bytes.
+// whether an older holder is left. A fence takes about two hundred bytes, and the names
+// of the keys that its latest holder has written.
 package redisfence

@@ -338,3 +338,29 @@ func TestEviction(t *testing.T) {
 		})
 	}
 }
+
+// A key is evicted or deleted, and its fence stays. What the holder itself removes or lets expire is no loss.
+func TestDataThatIsLostWithoutItsFence(t *testing.T) {
+	for _, lost := range [][]string{{"/k"}, {"/k", "@"}} {
+		rdb, f := fresh(t)
+		h := holder(t, f, 33)
+		for _, key := range []string{"k", "deleted", "expiring"} {
+			set(t, h, key, "v")
+		}
+		_, err := holder(t, newFence(t, redisfence.Config{Eval: viaGoRedis(rdb)}), 33).Delete(t.Context(), "deleted")
+		require.NoError(t, errors.Join(err, h.Set(t.Context(), "expiring", nil, time.Hour)))
+		rdb.Del(t.Context(), f.Key(guard, "expiring"))
+		if got := value(t, h, "deleted") + " " + value(t, h, "expiring"); got != "nothing nothing" {
+			t.Errorf("got %q, want nothing", got)
+		}
+		for _, suffix := range lost {
+			rdb.Del(t.Context(), "fencelock:{accounts/42}"+suffix)
+		}
+		if _, _, err := h.Get(t.Context(), "k"); !errors.Is(err, fencing.ErrFenceLost) {
+			t.Errorf("without %q: got %v, want ErrFenceLost", lost, err)
+		}
+		if got := value(t, holder(t, f, 34), "k"); got != "nothing" {
+			t.Errorf("without %q: the next holder got %q, want nothing", lost, got)
+		}
+	}
+}

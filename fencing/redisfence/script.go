@@ -8,12 +8,15 @@ import (
 // retention is how long Redis remembers a version, and the last write of each writer.
 const retention = time.Minute
 
-// script is what every operation runs. The fence's value is "TOKEN VERSION ORIGIN COUNT LAST", or only
-// the first two after a repair. The version changes whenever requests with the old one must not be
+// script is what every operation runs. The fence's value is "TOKEN VERSION ORIGIN COUNT LAST SIZE", or
+// only the first two after a repair. The version changes whenever requests with the old one must not be
 // applied any more. ORIGIN and COUNT are those of a [memory.Position], and LAST is the fresh version
 // of the last write.
 //
-//	KEYS  the fence, the key that keeps its version open, the writer's, the operation's own
+// Redis can lose a data key without its fence. So the ledger, a set, names the keys that the holder has
+// written and that do not expire. It can be lost, too, and SIZE is the size that it must have.
+//
+//	KEYS  the fence, the key that keeps its version open, the writer's, the ledger, the operation's own
 //	ARGV  token, the version that the handle knows or "", a fresh version, "ask" or
 //	      "raise", the operation, the write's number or "", retention, the position that
 //	      the holder has seen or "", the operation's own
@@ -25,7 +28,7 @@ const retention = time.Minute
 //	moved VERSION                  not done: the fence's version differs from the handle's
 //	ask                            not done: the token would raise the fence, verify it first
 //	stale TOKEN                    refused: the fence is higher
-//	lost                           refused: the fence is behind what this holder has seen
+//	lost                           refused: the fence is behind what this holder has seen, or its data is gone
 //	broken VALUE                   refused: this value is not a fence
 //	error TEXT [noted]             Redis's error; nothing of the operation was done or, with a
 //	                               user's script, only what it did before the error. Unless
@@ -39,7 +42,7 @@ const retention = time.Minute
 // least as long. Anything forgotten was therefore sent with a version that has been
 // closed.
 const script = parseFence + `
-local fence, open, writer = KEYS[1], KEYS[2], KEYS[3]
+local fence, open, writer, ledger = unpack(KEYS, 1, 4)
 local token, known, fresh, may, op, number, retention, seen = unpack(ARGV, 1, 8)
 local writes = number ~= ''
 
@@ -64,19 +67,41 @@ end
 
 local value = redis.pcall('GET', fence)
 if failed(value) then return {'error', value.err} end
-local stands, version, origin, count, last = '0', '', '0', 0, '0'
-if value then stands, version, origin, count, last = parse(value) end
+local stands, version, origin, count, last, size = '0', '', '0', 0, '0', 0
+if value then stands, version, origin, count, last, size = parse(value) end
 
 local function position()
 	return string.format('%s %d', origin, count)
 end
 
 local function store(version)
-	return failed(redis.pcall('SET', fence, table.concat({token, version, position(), last}, ' ')))
+	return failed(redis.pcall('SET', fence, table.concat({token, version, position(), last, size}, ' ')))
 end
 
 local function stand(version)
 	return store(version) or failed(redis.pcall('SET', open, version, 'PX', retention))
+end
+
+-- For a user who may not run the ledger's commands, these two functions do nothing.
+local function dataLost()
+	local actual = redis.pcall('SCARD', ledger)
+	if not failed(actual) and actual < size then return true end
+	for i = 5, #KEYS do
+		if redis.pcall('PTTL', KEYS[i]) == -2 and redis.pcall('SISMEMBER', ledger, origin .. KEYS[i]) == 1 then return true end
+	end
+	return false
+end
+
+local function updateLedger()
+	for i = 5, #KEYS do
+		local ttl = redis.pcall('PTTL', KEYS[i])
+		if failed(ttl) then return end
+		if ttl == -1 then
+			if redis.pcall('SADD', ledger, origin .. KEYS[i]) == 1 then size = size + 1 end
+		elseif redis.pcall('SREM', ledger, origin .. KEYS[i]) == 1 then
+			size = size - 1
+		end
+	end
 end
 
 -- A duplicate is answered like the request, wherever the fence stands by now.
@@ -111,11 +136,13 @@ end
 if stands ~= token then
 	if known ~= '' or seen ~= '' then return {'lost'} end
 	if may == 'ask' then return {'ask'} end
-	origin, count = fresh, 0
+	origin, count, size = fresh, 0, 0
 	local err = stand(fresh)
 	if err then return {'error', err} end
 	version = fresh
+	redis.pcall('UNLINK', ledger)
 else
+	if size > 0 and dataLost() then return {'lost'} end
 	if known == version and (op == 'barrier' or redis.pcall('GET', open) ~= version) then
 		local err = stand(fresh)
 		if err then return {'error', err} end
@@ -143,22 +170,23 @@ end
 
 local result
 if op == 'get' then
-	result = redis.pcall('GET', KEYS[4])
+	result = redis.pcall('GET', KEYS[5])
 elseif op == 'set' then
-	result = expiring(KEYS[4], ARGV[9], ARGV[10])
+	result = expiring(KEYS[5], ARGV[9], ARGV[10])
 elseif op == 'delete' then
-	result = redis.pcall('DEL', KEYS[4])
+	result = redis.pcall('DEL', KEYS[5])
 elseif op == 'cas' then
-	result = cas(KEYS[4], unpack(ARGV, 9, 13))
+	result = cas(KEYS[5], unpack(ARGV, 9, 13))
 elseif op == 'run' then
 	local fine
-	fine, result = pcall(user, {unpack(KEYS, 4)}, {unpack(ARGV, 9)})
+	fine, result = pcall(user, {unpack(KEYS, 5)}, {unpack(ARGV, 9)})
 	if not fine then result = {err = failed(result) or tostring(result)} end
 end
 local noted
 if writes then
 	-- This comes last, so that a full Redis decides by the operation's own command. It can
 	-- only fail if that has written nothing.
+	updateLedger()
 	count, last = count + 1, fresh
 	if store(version) then count = count - 1 end
 	local kept = short(result)
@@ -172,9 +200,9 @@ return {'ok', version, position(), result}
 // parseFence begins every script. Its function returns the parts of a fence's value, or nil.
 const parseFence = `
 local function parse(value)
-	if string.match(value, '^%d+ %x+$') then value = value .. ' 0 0 0' end
-	local token, version, origin, count, last = string.match(value, '^([1-9]%d*) (%x+) (%x+) (%d+) (%x+)$')
-	return token, version, origin, count and tonumber(count), last
+	if string.match(value, '^%d+ %x+$') then value = value .. ' 0 0 0 0' end
+	local token, version, origin, count, last, size = string.match(value, '^([1-9]%d*) (%x+) (%x+) (%d+) (%x+) (%d+)$')
+	return token, version, origin, count and tonumber(count), last, size and tonumber(size)
 end
 `
 

@@ -53,6 +53,16 @@ func (p *proxy) Put(ctx context.Context, key string, data []byte, etag string) e
 	}
 }
 
+// Delete drops the duplicates. After a delete, the one that has created an object would create it again.
+func (p *proxy) Delete(ctx context.Context, key string) error {
+	if !strings.Contains(key, ".fence.") {
+		p.mu.Lock()
+		p.kept = nil
+		p.mu.Unlock()
+	}
+	return p.Bucket.Delete(ctx, key)
+}
+
 // mayLose lets each put go unanswered at most three times. After the fourth, the fence rightly gives up.
 func (p *proxy) mayLose(key string, data []byte) bool {
 	p.mu.Lock()

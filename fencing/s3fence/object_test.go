@@ -123,3 +123,13 @@ func TestRequests(t *testing.T) {
 		}
 	}
 }
+
+// A holder that opens the object for each operation is told of a delete, too. The same key in another bucket is another object.
+func TestLossIsNoticedAcrossObjects(t *testing.T) {
+	bucket := &s3test.Bucket{}
+	write(t, open(t, bucket), 1, "a")
+	write(t, open(t, &s3test.Bucket{}), 1, "elsewhere")
+	holds(t, open(t, bucket), 1, "a")
+	mustBe(t, "a delete past the fence", bucket.Delete(t.Context(), key), nil)
+	mustBe(t, "the next write", open(t, bucket).Write(t.Context(), holder(1), nil), fencing.ErrFenceLost)
+}

@@ -1,10 +1,12 @@
 package s3test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -26,7 +28,7 @@ func Run(t *testing.T, empty func(t testing.TB) s3fence.Bucket) {
 			t.Run(name+opened, func(t *testing.T) {
 				t.Parallel()
 				fencingtest.Run(t, harness(func(bucket s3fence.Bucket, verify fencingtest.Verify) *store {
-					return &store{open: open, apart: apart, bucket: bucket, verify: verify, opened: map[string]resource{}}
+					return &store{open: open, apart: apart, bucket: &spoiler{Bucket: bucket}, verify: verify, opened: map[string]resource{}}
 				}, empty))
 			})
 		}
@@ -39,10 +41,68 @@ func harness(open func(s3fence.Bucket, fencingtest.Verify) *store, empty func(te
 		Reopen: func(_ testing.TB, r fencingtest.Resource) fencingtest.Resource {
 			return open(r.(*store).bucket, nil)
 		},
+		BackUp:      func(t testing.TB, r fencingtest.Resource) func() { return backUp(t, r.(*store).bucket) },
+		SpoilAnswer: func(_ testing.TB, r fencingtest.Resource) { r.(*store).bucket.armed.Store(true) },
+		Misconfigure: func(_ testing.TB, r fencingtest.Resource, lock string) fencingtest.Resource {
+			stranger := open(r.(*store).bucket, nil)
+			stranger.guard = lock
+			return stranger
+		},
 		Without: map[fencingtest.Capability]string{
 			fencingtest.Texts:    "it takes a fencing.Sequencer",
 			fencingtest.ManyKeys: "each object has a fence of its own",
 		},
+	}
+}
+
+// spoiler is a bucket that can be made to deny a put that it has applied, as it would a second attempt.
+type spoiler struct {
+	s3fence.Bucket
+	armed atomic.Bool
+}
+
+// Put spoils the answer to the next put that replaces an object.
+func (s *spoiler) Put(ctx context.Context, key string, data []byte, etag string) error {
+	err := s.Bucket.Put(ctx, key, data, etag)
+	if err == nil && etag != "" && s.armed.Swap(false) {
+		return errors.New("403 Forbidden")
+	}
+	return err
+}
+
+// backUp copies all objects, and returns a function that replaces the bucket's contents with them.
+func backUp(t testing.TB, bucket s3fence.Bucket) (restore func()) {
+	check := func(err error) {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	list := func() []string {
+		keys, err := bucket.List(t.Context(), "")
+		check(err)
+		return keys
+	}
+	copies := map[string][]byte{}
+	for _, key := range list() {
+		data, _, err := bucket.Get(t.Context(), key)
+		check(err)
+		copies[key] = data
+	}
+	return func() {
+		for _, key := range list() {
+			check(bucket.Delete(t.Context(), key))
+		}
+		for key, data := range copies {
+			// A bucket may answer with an error although it has applied the put, so look.
+			for tries := 1; ; tries++ {
+				failed := bucket.Put(t.Context(), key, data, "")
+				if _, _, err := bucket.Get(t.Context(), key); err == nil {
+					break
+				} else if tries == 4 {
+					t.Fatal(errors.Join(failed, err))
+				}
+			}
+		}
 	}
 }
 
@@ -58,7 +118,8 @@ type resource interface {
 type store struct {
 	open   func(s3fence.Config) (resource, error)
 	apart  bool // each holder opens its own
-	bucket s3fence.Bucket
+	bucket *spoiler
+	guard  string // if set, the lock that it takes for the guard of all keys
 	verify fencingtest.Verify
 
 	mu     sync.Mutex
@@ -76,7 +137,7 @@ func (s *store) resource(op fencingtest.Op) (resource, error) {
 	if s.opened[who] != nil {
 		return s.opened[who], nil
 	}
-	r, err := s.open(s3fence.Config{Store: s.bucket, Key: key, Guard: op.Guard, Verify: s.verify})
+	r, err := s.open(s3fence.Config{Store: s.bucket, Key: key, Guard: cmp.Or(s.guard, op.Guard), Verify: s.verify})
 	if err == nil {
 		s.opened[who] = r
 	}

@@ -1,0 +1,90 @@
+package fencingtest
+
+import (
+	"errors"
+
+	"github.com/fencelock/fencelock/fencing"
+)
+
+// accidentCases check that a fence tells the truth when something around it goes wrong.
+func accidentCases() []testCase {
+	backUp := func(h Harness) (string, bool) { return "BackUp", h.BackUp != nil }
+	spoilAnswer := func(h Harness) (string, bool) { return "SpoilAnswer", h.SpoilAnswer != nil }
+	misconfigure := func(h Harness) (string, bool) { return "Misconfigure", h.Misconfigure != nil }
+	return []testCase{
+		{name: "a write that took effect is not reported as refused", accident: spoilAnswer, check: spoiledAnswer},
+		{name: "a holder is told that its last write is gone", accident: backUp, check: lostWrite},
+		{name: "a holder is told that its pass is gone", accident: backUp, check: lostPass},
+		{name: "a holder is told that everything is gone", accident: backUp, check: lostEverything},
+		{name: "the fence remembers its lock", accident: misconfigure, check: remembersLock},
+	}
+}
+
+func spoiledAnswer(p *probe) {
+	token := p.next()
+	p.write(token, "old")
+	p.harness.SpoilAnswer(p, p.resource)
+	op := as(token, Write, "new")
+	if _, err := p.do(op); err != nil && !errors.Is(err, fencing.ErrUncertain) {
+		p.Errorf("%s: got %v, want no error or ErrUncertain", show(op), err)
+	}
+	p.holds(token, "new")
+}
+
+// lostWrite leaves the fence at the holder's token.
+func lostWrite(p *probe) {
+	token := p.next()
+	p.write(token, "100")
+	restore := p.harness.BackUp(p, p.resource)
+	p.write(token, "110")
+	restore()
+	p.toldOfLoss(token, "100")
+}
+
+// lostPass is the crossing, made possible by a restore.
+func lostPass(p *probe) {
+	a := p.next()
+	p.write(a, "100")
+	restore := p.harness.BackUp(p, p.resource)
+	b := p.next()
+	p.holds(b, "100")
+	restore()
+	left := "100"
+	if _, err := p.do(as(a, Write, "110")); err == nil {
+		left = "110"
+	}
+	p.toldOfLoss(b, left)
+}
+
+func lostEverything(p *probe) {
+	restore := p.harness.BackUp(p, p.resource)
+	token := p.next()
+	p.write(token, "100")
+	restore()
+	p.toldOfLoss(token, "")
+}
+
+// toldOfLoss checks that the holder of token can do nothing any more, and that the next one starts from what is left.
+func (p *probe) toldOfLoss(token fencing.Token, left string) {
+	p.Helper()
+	for _, kind := range p.kinds() {
+		p.refuse(as(token, kind, "must not be written"), fencing.ErrFenceLost)
+	}
+	next := p.next()
+	p.holds(next, left)
+	p.write(next, "120")
+	p.holds(next, "120")
+}
+
+func remembersLock(p *probe) {
+	token := p.next()
+	p.write(token, "data")
+	stranger := *p
+	stranger.resource = p.harness.Misconfigure(p, p.resource, otherGuard)
+	for _, foreign := range []fencing.Token{token - 1, token, token + 1} {
+		for _, kind := range p.kinds() {
+			stranger.refuse(with(fencing.Sequencer{Lock: otherGuard, Token: foreign}, kind), fencing.ErrWrongGuard)
+			p.unmoved(token, "data")
+		}
+	}
+}
