@@ -18,7 +18,10 @@ export class LockedError extends FencelockError {
  * `cause` is the last failure.
  */
 export class LostError extends FencelockError {
-  /** The lock's function has returned, and its transactions have ended: do not repeat the work. */
+  /**
+   * The lock's function has returned, and its transactions have ended: do not repeat the work.
+   * After release, it is always false, because only the caller knows.
+   */
   readonly completed: boolean
 }
 

@@ -5,7 +5,7 @@ import { runHolding, watchReentry } from "./context.js"
 import { FencelockError } from "./errors.js"
 import { explainFailure } from "./guards.js"
 import { Hold, Lock, confirm, release } from "./lock.js"
-import { WAIT_OPTIONS, checkFunction, parseSettings, parseTarget } from "./options.js"
+import { WAIT_OPTIONS, checkFunction, checkLimit, parseSettings, parseTarget } from "./options.js"
 import { formatTick, runOnce } from "./runs.js"
 import { Sessions } from "./session.js"
 import { refuseInsideTransaction } from "./spans.js"
@@ -37,8 +37,8 @@ export class Client {
 
   async semaphore(name, limit, work, options) {
     if (limit === undefined) throw new TypeError("a semaphore needs a limit")
-    const allowed = [...WAIT_OPTIONS, "limit"]
-    return this.#run(parseTarget(name, { ...options, limit }, this.#defaults, allowed), work)
+    const target = parseTarget(name, options, this.#defaults, WAIT_OPTIONS)
+    return this.#run({ ...target, limit: checkLimit(limit) }, work)
   }
 
   async acquire(name, options) {
@@ -75,7 +75,7 @@ export class Client {
     const claim = await this.#acquire(target)
     try {
       const result = await keepAlive(this.#call(claim, target, work))
-      await confirm(claim)
+      await confirm(claim, true)
       return result
     } finally {
       await release(claim)

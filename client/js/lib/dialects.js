@@ -43,10 +43,11 @@ const postgresql = (prefix) => ({
   halt: [`DO 'BEGIN RAISE ''${DOOMED}''; END'`],
   mark: (query, guard) => () => {
     const passed = `${prefix}passed(${postgresqlName(guard)}) = ${guard.token}`
-    const block = `BEGIN IF ${passed} THEN RAISE '${DOOMED}'; END IF; END`
+    // Only the database spells it in capitals. An ORM may quote the statement in any error.
+    const block = `BEGIN IF ${passed} THEN RAISE '%', upper('${DOOMED}'); END IF; END`
     return query(`DO '${block.replaceAll("'", "''")}'`).then(
       () => false,
-      (error) => /must not commit|transaction is aborted/.test(error?.message) || closed(error),
+      (error) => /MUST NOT COMMIT|transaction is aborted/.test(textOf(error)) || closed(error),
     )
   },
   async inTransaction(query) {

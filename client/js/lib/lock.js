@@ -14,14 +14,14 @@ export async function release(claim) {
   await keepAlive(atMost(RELEASE_WAIT, claim.withdraw()))
 }
 
-/** Throws unless the claim has held until now. */
-export async function confirm(claim) {
+/** Throws unless the claim has held until now. completed says that its work is known to be done. */
+export async function confirm(claim, completed) {
   try {
     claim.check()
     await keepAlive(claim.verify())
   } catch (cause) {
-    if (cause instanceof LostError) throw claim.lostAfterWork()
-    const message = `the work is done, but lock ${claim.name} may have been broken meanwhile`
+    if (cause instanceof LostError) throw completed ? claim.lostAfterWork() : cause
+    const message = `the work has ended, but lock ${claim.name} may have been broken meanwhile`
     throw new UncertainError(`${message}: ${cause.message}`, { cause })
   }
 }
@@ -48,7 +48,7 @@ export class Hold {
   release() {
     this.#released ??= this.#claim.span
       .end()
-      .then(() => confirm(this.#claim))
+      .then(() => confirm(this.#claim, false))
       .finally(() => release(this.#claim))
     return this.#released
   }

@@ -140,7 +140,7 @@ function checkName(name) {
   }
 }
 
-function checkLimit(limit) {
+export function checkLimit(limit) {
   if (limit === undefined || (Number.isInteger(limit) && limit >= 1 && limit <= MAX_LIMIT)) {
     return limit
   }

@@ -187,7 +187,8 @@ export class FencedTransaction {
       if (failure && (this.committing || failure instanceof UncertainError)) throw failure
     }
     const { doom } = this
-    if (doom && !this.#state.over && (await doom())) this.refuse(reason())
+    const over = this.#state.over || this.ending === "rollback"
+    if (doom && !over && (await doom())) this.refuse(reason())
     await this.resume?.()
     return true
   }

@@ -3,7 +3,8 @@
 
 import { EndedEarlyError, enteredGuards, runBlock } from "./block.js"
 import { dialectOf, fenceCode, isConflict, refusesCommit } from "./dialects.js"
-import { checkOut, close, isPool, prove, proveOneSession, queryFunction, textOf } from "./drivers.js"
+import { checkOut, close, isPool, queryFunction, textOf } from "./drivers.js"
+import { prove, proveOneSession } from "./drivers.js"
 import { ConflictError, FenceError, UncertainError } from "./errors.js"
 import { explainFailure, explainRefusal, guardsOf, noTransaction } from "./guards.js"
 import { checkFunction, parseFenceOptions } from "./options.js"

@@ -100,7 +100,7 @@ describe("locks", { concurrency: 4 }, () => {
     }
     const lock = await client.acquire(unique())
     await breakLock(lock.name)
-    await assert.rejects(lock.release(), LostError)
+    await assert.rejects(lock.release(), { name: "LostError", completed: false })
   })
 
   it("abort their signal when they are broken, and leave the others alone", async (t) => {

@@ -355,6 +355,15 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         assert.equal(await db.balance(), 80)
       })
 
+      test("takes an ORM's refusal for the end of its transaction", async ({ query }) => {
+        await client.lock(unique(), async (lock) => {
+          let done = false
+          const raw = (sql) => (done ? Promise.reject(new Error(`${sql} - too late`)) : query(sql))
+          await ownTransaction(query, () => lock.fence(dialect, raw))
+          done = true
+        })
+      })
+
       test("rolls back a transaction that is not awaited", async ({ connection }) => {
         const forgetful = client.lock(unique(), async (lock) => {
           const written = deferred()
