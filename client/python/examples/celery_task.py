@@ -1,7 +1,7 @@
 """A Celery task under a lock, whose name is filled in from the task's arguments.
 
-The task's ID is the primary key of the table finished_tasks. That makes it safe to
-retry after LostError, and when the broker delivers the task twice.
+The task's ID is the primary key of the table finished_tasks, in PostgreSQL. That makes
+it safe to retry after LostError, and when the broker delivers the task twice.
 """
 
 import os

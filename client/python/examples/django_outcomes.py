@@ -1,19 +1,21 @@
 """A Django view that answers for every outcome of its lock."""
 
 import fencelock
-from django.db import connection, transaction
+from django.db import connections, router, transaction
 from django.http import JsonResponse
 
 from .models import Account
 
 
+@transaction.non_atomic_requests
 def withdraw(request, account_id):
+    db = router.db_for_write(Account)
     try:
         with fencelock.lock(
             f"accounts/{account_id}", timeout=30
-        ) as lock, transaction.atomic():
-            lock.fence(connection)
-            account = Account.objects.get(id=account_id)
+        ) as lock, transaction.atomic(db):
+            lock.fence(connections[db])
+            account = Account.objects.using(db).get(id=account_id)
             account.balance -= int(request.POST["amount"])
             account.save()
     except (fencelock.LockedError, fencelock.StaleError, fencelock.ConflictError):

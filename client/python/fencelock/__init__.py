@@ -20,10 +20,12 @@ How it works:
   anybody.
 * Claims. A request for a lock has a number in its session. It is released by that
   number, until a member answers or the session ends (_claim).
+* Transactions. A lock's block contains the whole transaction. One that is still open
+  at the block's end is kept from committing (_transactions).
 """
 
 from ._acquisition import Acquisition, current_async_lock, current_lock
-from ._client import Client, lock, once, once_async, semaphore
+from ._client import Client, acquire, acquire_async, lock, once, once_async, semaphore
 from ._errors import (
     ConflictError,
     DeniedError,
@@ -66,6 +68,8 @@ __all__ = [
     "TLSError",
     "UnavailableError",
     "UncertainError",
+    "acquire",
+    "acquire_async",
     "current_async_lock",
     "current_lock",
     "fence",

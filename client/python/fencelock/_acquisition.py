@@ -4,19 +4,23 @@ import asyncio
 import contextlib
 import contextvars
 import dataclasses
+import datetime
+import enum
 import functools
 import inspect
+import pathlib
 import string
+import sys
 import threading
-import weakref
+import uuid
 from collections.abc import Callable, Coroutine, Iterator
 from types import TracebackType
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from . import _claim
+from . import _fastapi
 from ._claim import Claim
-from ._engine import Work, current_caller
-from ._errors import FencelockError, LostError, UncertainError
+from ._engine import Work, current_caller, logger
+from ._errors import FencelockError, LostError
 from ._locks import AsyncLock, BaseLock, Lock
 from ._session import Sessions
 from ._settings import Options
@@ -56,46 +60,6 @@ _in_tasks: set[_Entry] = set()
 _current: contextvars.ContextVar[BaseLock] = contextvars.ContextVar("fencelock.current")
 
 
-class _Retention:
-    """Keeps a lock after its block, until the fenced transaction has ended.
-
-    Otherwise the next holder would find the fence busy, and evict a healthy request.
-    Django calls this object after a commit, and drops it after a rollback.
-    """
-
-    def __init__(self, entry: _Entry) -> None:
-        self.entry = entry
-        self._ended = asyncio.Event()
-        entry.claim.retained_until.append(self._ended)
-        _retentions.add(weakref.ref(self, _retentions.discard))
-
-    def __call__(self) -> None:
-        self._end()
-        claim = self.entry.claim
-        if claim.engine.is_running():
-            claim.engine.call(lambda: claim.finish(verify=False))
-
-    def _end(self) -> None:
-        if self.entry.claim.engine.is_running():
-            self.entry.claim.engine.soon(self._ended.set)
-
-    __del__ = _end
-
-
-# Only atomic operations touch it.
-_retentions: set[weakref.ref[_Retention]] = set()
-
-
-def _release_retained(entry: _Entry) -> None:
-    """Let a transaction take the same lock a second time."""
-    for reference in _retentions.copy():
-        retention = reference()
-        if retention and retention.entry.thread == entry.thread:
-            if entry.competes_with(retention.entry):
-                _retentions.discard(reference)
-                retention()
-
-
 def _deadlock(entry: _Entry, blocking: bool) -> tuple[float | None, Callable[[], bool]]:
     """Return how long a caller may wait if it might be waiting for itself.
 
@@ -125,6 +89,21 @@ def _deadlock(entry: _Entry, blocking: bool) -> tuple[float | None, Callable[[],
     return None, lambda: False
 
 
+class _NotedExit:
+    """An ``__exit__`` that notes whether a with statement has looked it up.
+
+    That statement does so on the object, before it enters. ExitStack looks at the class.
+    """
+
+    def __init__(self, method: Any) -> None:
+        self._method = method
+
+    def __get__(self, acquisition: "Acquisition | None", owner: type) -> Any:
+        if acquisition and not acquisition._entry:
+            acquisition._in_statement = True
+        return self._method.__get__(acquisition, owner)
+
+
 class Acquisition:
     """A lock to be taken: by one ``with`` or ``async with``, or as a decorator.
 
@@ -132,9 +111,13 @@ class Acquisition:
     and ReentrantError if the caller holds the lock itself. Leaving releases the lock.
     It raises LostError if the lock was lost meanwhile. An exception of the block is
     then its cause, unless that is one of this package's, which is passed on.
+
+    If a fenced transaction is still open at the end, it is kept from committing, and
+    a block without an exception raises FenceError.
     """
 
     def __init__(self, sessions: Callable[[], Sessions], options: Options) -> None:
+        self._in_statement = False
         self._entry: _Entry | None = None
         self._lock: BaseLock | None = None
         self._sessions = sessions
@@ -146,6 +129,7 @@ class Acquisition:
             raise FencelockError(
                 f"call lock({self._options.name!r}) again for each with statement"
             )
+        _fastapi.refuse_dependency(self._options.name, sys._getframe(1))
         sessions = self._sessions()
         claim = Claim(sessions, self._options)
         self._entry = _Entry(claim, sessions, *current_caller())
@@ -169,16 +153,20 @@ class Acquisition:
                 entry.claim.engine.soon(entry.claim.release)
             _in_tasks.discard(entry)
 
-    # A signal handler can raise where no try statement reaches, such as at the first
-    # instruction of __exit__. Only the with statement refers to this object, so it is
-    # finalized as soon as the exception is dropped.
-    __del__ = _abandon
+    def __del__(self) -> None:
+        # A signal handler can raise where no try statement reaches, such as at the
+        # first instruction of __exit__. Only the with statement refers to this object,
+        # so it is finalized as soon as the exception is dropped. A lock that was
+        # entered in any other way stays held: its program may still rely on it.
+        if self._in_statement:
+            self._abandon()
+        elif self._entry:
+            _in_tasks.discard(self._entry)
 
     def __enter__(self) -> Lock:
         entry = self._begin()
         claim = entry.claim
         try:
-            _release_retained(entry)
             claim.engine.call(self._register(entry, blocking=True))
             self._lock = lock = Lock(claim)
             return lock
@@ -204,10 +192,9 @@ class Acquisition:
         traceback: TracebackType | None,
     ) -> None:
         try:
-            if claim := self._claim_to_finish(kind):
-                self._retain()
-                with _finishing(claim, error) as finish:
-                    claim.engine.call(finish)
+            if lock := self._lock_to_end(error):
+                with _completing(error):
+                    cast(Lock, lock)._end(error)
         finally:
             self._abandon()
 
@@ -218,35 +205,40 @@ class Acquisition:
         traceback: TracebackType | None,
     ) -> None:
         try:
-            if claim := self._claim_to_finish(kind):
-                with _finishing(claim, error) as finish:
-                    await claim.engine.call_async(finish)
+            if lock := self._lock_to_end(error):
+                with _completing(error):
+                    await cast(AsyncLock, lock)._end(error)
         finally:
             self._abandon()
 
-    def _claim_to_finish(self, kind: type[BaseException] | None) -> Claim | None:
-        if self._entry is None:
-            raise FencelockError(f"the lock {self._options.name!r} was never taken")
-        claim = self._entry.claim
-        if kind is None:
-            claim.check_process()
-        # A forked child that exits leaves the lock to its parent. A coroutine that is
-        # being closed may not wait.
-        return (
-            claim if claim.engine.is_running() and kind is not GeneratorExit else None
-        )
+    if not TYPE_CHECKING:
+        __exit__ = _NotedExit(__exit__)
+        __aexit__ = _NotedExit(__aexit__)
 
-    def _retain(self) -> None:
-        if self._entry and self._lock:
-            for transaction in self._lock._transactions.get(current_caller(), []):
-                if transaction.on_end and transaction.is_open():
-                    transaction.on_end(_Retention(self._entry))
+    def _lock_to_end(self, error: BaseException | None) -> BaseLock | None:
+        lock = self._lock
+        if lock is None:
+            raise FencelockError(f"the lock {self._options.name!r} was never taken")
+        if error is None:
+            lock._claim.check_process()
+        if not lock._claim.engine.is_running():
+            return None  # a forked child that exits leaves the lock to its parent
+        if isinstance(error, GeneratorExit):  # what is being closed may not wait
+            logger.warning(
+                "the lock %r is released, because its generator or coroutine was closed"
+                " or collected. To hold a lock without a block, call acquire",
+                lock.name,
+            )
+            lock._end_transactions(error)
+            return None
+        return lock
 
     def __call__(self, function: F) -> F:
         """Decorate a function or a coroutine function: each call takes the lock.
 
         Fields in the name, as in ``"accounts/{account}"``, are filled in from the
-        call's arguments. ``current_lock()`` or ``current_async_lock()`` returns it.
+        call's arguments. They must be strings, integers, UUIDs, dates, paths or enums.
+        ``current_lock()`` or ``current_async_lock()`` returns the lock.
         """
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(
             function
@@ -266,7 +258,7 @@ class Acquisition:
         def acquisition(*args: Any, **kwargs: Any) -> Acquisition:
             bound = signature.bind(*args, **kwargs)
             bound.apply_defaults()
-            name = template.format_map(bound.arguments)
+            name = _NameFormatter().vformat(template, (), bound.arguments)
             return Acquisition(
                 self._sessions, dataclasses.replace(self._options, name=name)
             )
@@ -295,24 +287,29 @@ class Acquisition:
 
 
 @contextlib.contextmanager
-def _finishing(claim: Claim, error: BaseException | None) -> Iterator[Work[None]]:
-    """Yield the work that ends a block, and report a loss. error is the block's."""
-    if error is None:
-        try:
-            yield functools.partial(claim.finish, verify=True)
-        except LostError as lost:
-            lost.completed = True
-            raise
-    elif isinstance(error, Exception) and not isinstance(error, FencelockError):
-        # A holder that was evicted gets only a connection error from its driver.
-        try:
-            yield functools.partial(claim.finish, True, _claim.RELEASE_TIMEOUT)
-        except LostError as lost:
-            raise lost from error
-        except UncertainError:
-            pass
-    else:
-        yield functools.partial(claim.finish, verify=False)
+def _completing(error: BaseException | None) -> Iterator[None]:
+    """Note in a LostError whether the block has run to its end. error is the block's."""
+    try:
+        yield
+    except LostError as lost:
+        lost.completed = error is None
+        raise
+
+
+class _NameFormatter(string.Formatter):
+    """Fills a name in with values whose text is the same in every process."""
+
+    _STABLE = str, int, uuid.UUID, datetime.date, pathlib.PurePath, enum.Enum
+
+    def get_field(self, field_name: str, args: Any, kwargs: Any) -> Any:
+        value, key = super().get_field(field_name, args, kwargs)
+        if not isinstance(value, self._STABLE):
+            raise TypeError(
+                f"{{{field_name}}} is a {type(value).__name__}, whose text may differ"
+                " between callers, so they would take different locks. Name a string or"
+                f" an integer, as in {{{field_name}.id}}"
+            )
+        return value, key
 
 
 _UNENTERED = contextlib.ContextDecorator, contextlib.AsyncContextDecorator

@@ -45,7 +45,6 @@ class Claim:
         self.engine = engine()
         self.life = Lifetime()
         self.sequencer = ""  # set once the lock is held
-        self.retained_until: list[asyncio.Event] = []  # the release waits for these
         self._sessions = sessions
         self._session: Session | None = None
         self._number: int | None = None  # of the request that may have a claim
@@ -253,9 +252,7 @@ class Claim:
                     async with asyncio.timeout(timeout):
                         await self.verify()
         finally:
-            releasing = self.release()
-            if all(event.is_set() for event in self.retained_until):
-                await asyncio.wait([releasing], timeout=RELEASE_TIMEOUT)
+            await asyncio.wait([self.release()], timeout=RELEASE_TIMEOUT)
 
     async def _withdraw(self) -> None:
         session = self._session
@@ -270,8 +267,6 @@ class Claim:
             session.used = _clock.now()
 
     async def _cancel(self, session: Session) -> None:
-        for event in self.retained_until:
-            await event.wait()
         request = self._numbered(session, "release", "DELETE")
         while True:
             response = await self._sessions.cluster.send(request)

@@ -11,7 +11,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Self
 
-from . import _runs
+from . import _runs, _transactions
 from ._acquisition import Acquisition, require_finished
 from ._engine import Engine, engine
 from ._errors import FencelockError
@@ -27,7 +27,8 @@ class Client:
     endpoints are the URLs of all members, in a list or separated by commas. The default
     is the variable FENCELOCK_HTTP, or else http://127.0.0.1:2382. A login is given by
     user and password, or in the first URL. ssl_context has the certificates for https;
-    the default loads the files in FENCELOCK_CLIENT_CACERT, _CERT and _KEY.
+    the default loads the files in FENCELOCK_CLIENT_CACERT, _CERT and _KEY, and loads
+    them again when they have been renewed.
 
     The client connects on first use. Invalid settings raise ValueError or TypeError.
     """
@@ -79,6 +80,38 @@ class Client:
         options = Options(name, timeout, ttl, owner, labels, shared=shared)
         return Acquisition(self._sessions, options)
 
+    def acquire(
+        self,
+        name: str,
+        *,
+        timeout: float | None = None,
+        ttl: int = DEFAULT_TTL,
+        shared: bool = False,
+        owner: str | None = None,
+        labels: Mapping[str, str] | None = None,
+    ) -> Lock:
+        """Take a lock without a block. The arguments are those of lock.
+
+        It is held until its ``release()``, its loss, or the end of the client or the
+        process, even if nothing refers to it any more.
+        """
+        options = Options(name, timeout, ttl, owner, labels, shared=shared)
+        return Acquisition(self._sessions, options).__enter__()
+
+    async def acquire_async(
+        self,
+        name: str,
+        *,
+        timeout: float | None = None,
+        ttl: int = DEFAULT_TTL,
+        shared: bool = False,
+        owner: str | None = None,
+        labels: Mapping[str, str] | None = None,
+    ) -> AsyncLock:
+        """Like acquire, without blocking the event loop."""
+        options = Options(name, timeout, ttl, owner, labels, shared=shared)
+        return await Acquisition(self._sessions, options).__aenter__()
+
     def semaphore(
         self,
         name: str,
@@ -117,9 +150,11 @@ class Client:
         same tick, unless at_most_once is set.
 
         It returns only if this tick has succeeded, here or elsewhere. Otherwise it
-        raises job's error, SkippedError, or an error of lock.
+        raises job's error, SkippedError, or an error of lock. The job has to begin
+        and end its own transactions: otherwise it raises FenceError.
         """
         _runs.check_tick(tick)
+        _transactions.refuse_enclosing()
         taking = self.lock(name, timeout=timeout, ttl=ttl, owner=owner, labels=labels)
         with taking as lock:
             claim = lock._claim
@@ -128,6 +163,7 @@ class Client:
                 return earlier
             try:
                 require_finished(job(lock))
+                lock._end_transactions(None)
             except BaseException as error:
                 with contextlib.suppress(FencelockError):  # it counts as interrupted
                     claim.check()
@@ -150,6 +186,7 @@ class Client:
     ) -> Run:
         """Like once, for a coroutine function."""
         _runs.check_tick(tick)
+        _transactions.refuse_enclosing()
         taking = self.lock(name, timeout=timeout, ttl=ttl, owner=owner, labels=labels)
         async with taking as lock:
             claim = lock._claim
@@ -158,6 +195,7 @@ class Client:
                 return earlier
             try:
                 require_finished(await job(lock))
+                await lock._end_transactions_async(None)
             except (Exception, asyncio.CancelledError) as error:
                 with contextlib.suppress(FencelockError):  # it counts as interrupted
                     claim.check()
@@ -232,6 +270,8 @@ class _DefaultClient(Client):
 
 _default = _DefaultClient()
 lock = _default.lock
+acquire = _default.acquire
+acquire_async = _default.acquire_async
 semaphore = _default.semaphore
 once = _default.once
 once_async = _default.once_async

@@ -6,18 +6,19 @@ work, and so do tracing proxies, which report the class of what they wrap.
 
 import abc
 import contextlib
-import dataclasses
+import functools
 import importlib
 import itertools
 import re
 import weakref
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
-from . import _sql
+from . import _sql, _transactions
 from ._errors import FenceError, UncertainError
 from ._sequencer import Sequencer
 from ._sql import Call, Dialect, Statement
+from ._transactions import Transaction
 
 _DIALECTS: dict[str, Dialect] = {
     "postgresql": "postgresql",
@@ -41,26 +42,7 @@ def _substitute(sql: str, placeholder: str) -> str:
     return re.sub("%s", lambda _: placeholder.format(next(numbers)), sql)
 
 
-@dataclasses.dataclass
-class Transaction:
-    """What is known about a connection's current transaction."""
-
-    connection: Any  # the driver's own, below any framework
-    # A plain driver cannot tell this transaction from the next, and reports False.
-    is_open: Callable[[], bool] = lambda: False
-    # Registers a callback, which is called or dropped when the transaction ends.
-    on_end: Callable[[Callable[[], None]], None] | None = None
-
-    def __post_init__(self) -> None:
-        # Only PostgreSQL needs an address: the others give up on a busy fence.
-        self.address: object = None
-        if hasattr(self.connection, "pgconn") or hasattr(self.connection, "dsn"):
-            info = self.connection.info
-            self.address = info.host, info.port, info.dbname, info.options
-        elif hasattr(self.connection, "_addr"):  # asyncpg
-            parameters = self.connection._params
-            settings = parameters.server_settings
-            self.address = self.connection._addr, parameters.database, settings
+NOT_AWAITED = "the fence was not awaited: write 'await lock.fence(...)'"
 
 
 class Driver(abc.ABC):
@@ -69,30 +51,42 @@ class Driver(abc.ABC):
     def __init__(self, connection: Any) -> None:
         self.connection = connection
 
-    def transaction(self) -> Transaction:
-        return Transaction(self.connection)
+    def underlying(self) -> Any:
+        """Return the driver's own connection, below any framework."""
+        return self.connection
 
     @abc.abstractmethod
     def run(self, call: Call) -> None:
         ...
 
+    @abc.abstractmethod
+    def mark(self) -> Transaction:
+        """Mark and return the current transaction, which has passed a fence."""
+
 
 class AsyncDriver(abc.ABC):
-    """An asynchronous connection."""
+    """An asynchronous connection, with the methods of Driver."""
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
 
-    async def transaction(self) -> Transaction:
-        return Transaction(self.connection)
+    async def underlying(self) -> Any:
+        return self.connection
 
     @abc.abstractmethod
     async def run(self, call: Call) -> None:
         ...
 
     @abc.abstractmethod
+    async def mark(self) -> Transaction:
+        ...
+
+    def forbid_commit(self) -> Callable[[], None]:
+        """Refuse commits until the result is called, if the driver has such a hook."""
+        return lambda: None
+
     def disable(self) -> None:
-        """Keep the transaction from committing, without waiting for anything."""
+        """Close a connection that has no such hook, without waiting for anything."""
 
 
 class _DBAPI(Driver):
@@ -129,6 +123,12 @@ class _Psycopg(_DBAPI):
                 " synchronous one, or an AsyncConnection of psycopg 3"
             )
 
+    def mark(self) -> Transaction:
+        transaction = _transactions.Psycopg(self.connection)
+        self.execute(Statement(transaction.MARK, (transaction.mark,)))
+        transaction.confirm_mark()
+        return transaction
+
 
 class _Psycopg3(_Psycopg):
     def execute(self, statement: Statement) -> object:
@@ -145,6 +145,11 @@ def _tuple_row(cursor: object) -> object:
 class _MySQL(_DBAPI):
     dialect: Dialect = "mysql"
 
+    def mark(self) -> Transaction:
+        transaction = _transactions.MySQL(self.connection)
+        self.execute(Statement(transaction.savepoint))
+        return transaction
+
 
 class _SQLite(_DBAPI):
     dialect: Dialect = "sqlite"
@@ -158,6 +163,11 @@ class _SQLite(_DBAPI):
     def autocommits(self) -> bool:
         return not self.connection.in_transaction
 
+    def mark(self) -> Transaction:
+        transaction = _transactions.SQLite(self.connection)
+        self.execute(Statement(transaction.savepoint))
+        return transaction
+
 
 class _Django(_DBAPI):
     def __init__(self, connection: Any) -> None:
@@ -165,18 +175,22 @@ class _Django(_DBAPI):
             raise FenceError(
                 "pass django.db.connection, or one of django.db.connections"
             )
-        super().__init__(connection)
         self.dialect = _dialect(connection.vendor)
+        with connection.cursor() as cursor:
+            super().__init__(cursor.db)  # connected, and not a proxy
+        # With autocommit turned off, Django does not know where a transaction ends.
+        if not (connection.in_atomic_block and connection.commit_on_exit):
+            raise FenceError(
+                "no transaction is open, so the fence would protect nothing: begin one"
+                f" with transaction.atomic(using={connection.alias!r}), and leave"
+                " Django's AUTOCOMMIT on"
+            )
 
-    def transaction(self) -> Transaction:
-        with self.connection.cursor() as cursor:
-            wrapper = cursor.db  # connected, and not a proxy
+    def underlying(self) -> Any:
+        return self.connection.connection
 
-        def is_open() -> bool:
-            atomic = wrapper.in_atomic_block and wrapper.commit_on_exit
-            return bool(atomic and not wrapper.closed_in_transaction)
-
-        return Transaction(wrapper.connection, is_open, wrapper.on_commit)
+    def mark(self) -> Transaction:
+        return _transactions.Django(self.connection)
 
     def autocommits(self) -> bool:
         return (
@@ -189,12 +203,11 @@ class _AlchemyConnection(_DBAPI):
         super().__init__(connection)
         self.dialect = _dialect(connection.dialect.name)
 
-    def transaction(self) -> Transaction:
-        current = self.connection.get_transaction()
-        return Transaction(
-            self.connection.connection.driver_connection,
-            lambda: bool(current and current.is_active),
-        )
+    def underlying(self) -> Any:
+        return self.connection.connection.driver_connection
+
+    def mark(self) -> Transaction:
+        return _transactions.Alchemy(self.connection)
 
     def execute(self, statement: Statement) -> object:
         sql = _substitute(statement.sql, ":p{}")
@@ -213,8 +226,7 @@ class _AlchemyConnection(_DBAPI):
     def autocommits(self) -> bool:
         if not self.connection.in_transaction():  # SQLAlchemy 1 then commits each write
             return True
-        pooled = self.connection.connection
-        return self.dialect == "sqlite" and not pooled.driver_connection.in_transaction
+        return self.dialect == "sqlite" and not self.underlying().in_transaction
 
 
 # The fences that each transaction of a session has passed.
@@ -222,20 +234,22 @@ _passed: weakref.WeakKeyDictionary[Any, set[Sequencer]] = weakref.WeakKeyDiction
 
 
 class _AlchemySession(Driver):
-    def __init__(self, session: Any) -> None:
-        super().__init__(session)
-        binds = getattr(session, "_Session__binds", None)
-        binds = binds or getattr(session, "binds", {})
-        engines = {bind.engine for bind in [session.bind, *binds.values()] if bind}
-        if len(engines) > 1:
+    def _default(self) -> _AlchemyConnection:
+        """Return the connection of the default bind. Queries to others are refused."""
+        try:
+            return _AlchemyConnection(self.connection.connection())
+        except importlib.import_module("sqlalchemy.exc").UnboundExecutionError as error:
             raise FenceError(
-                "the session has several binds: pass the connection that you write to,"
-                " session.connection(bind_arguments={'mapper': Model}), before you load"
-                " any object"
-            )
+                "the session has no default among its binds: pass the connection that"
+                " you write to, session.connection(bind_arguments={'mapper': Model}),"
+                " before you load any object"
+            ) from error
 
-    def transaction(self) -> Transaction:
-        return _AlchemyConnection(self.connection.connection()).transaction()
+    def underlying(self) -> Any:
+        return self._default().underlying()
+
+    def mark(self) -> Transaction:
+        return self._default().mark()
 
     def run(self, call: Call) -> None:
         session = self.connection
@@ -243,7 +257,7 @@ class _AlchemySession(Driver):
             if session.get_transaction() is None:
                 raise UncertainError(_sql.ENDED)
             session.flush()
-        connection = _AlchemyConnection(session.connection())
+        connection = self._default()
         if call.step != "advance":
             connection.run(call)
             return
@@ -263,24 +277,30 @@ class _AlchemySession(Driver):
 
 
 class _AsyncAlchemy(AsyncDriver):
-    async def transaction(self) -> Transaction:
-        transaction: Transaction = await self.connection.run_sync(
-            lambda sync: synchronous(sync).transaction()
-        )
-        return transaction
+    async def underlying(self) -> Any:
+        return await self.connection.run_sync(lambda s: synchronous(s).underlying())
 
     async def run(self, call: Call) -> None:
-        await self.connection.run_sync(lambda sync: synchronous(sync).run(call))
+        await self.connection.run_sync(lambda s: synchronous(s).run(call))
 
-    def disable(self) -> None:
-        def refuse(*_: object) -> None:
-            raise FenceError("the fence was not awaited: write 'await lock.fence(...)'")
+    async def mark(self) -> Transaction:
+        marked = await self.connection.run_sync(lambda s: synchronous(s).mark())
+        return cast(Transaction, marked)
 
-        listen = importlib.import_module("sqlalchemy.event").listen
+    def forbid_commit(self) -> Callable[[], None]:
+        def refuse_session(target: object) -> None:
+            raise FenceError(NOT_AWAITED)
+
+        def refuse_connection(target: object) -> None:
+            _transactions.refuse_commit(target, NOT_AWAITED)
+
         if hasattr(self.connection, "sync_session"):
-            listen(self.connection.sync_session, "before_commit", refuse)
-        else:  # an error in the event "commit" would leave the transaction open
-            listen(self.connection.sync_connection, "before_cursor_execute", refuse)
+            hook = self.connection.sync_session, "before_commit", refuse_session
+        else:
+            hook = self.connection.sync_connection, "commit", refuse_connection
+        event = importlib.import_module("sqlalchemy.event")
+        event.listen(*hook)
+        return functools.partial(event.remove, *hook)
 
 
 class _AsyncPsycopg(AsyncDriver):
@@ -289,6 +309,14 @@ class _AsyncPsycopg(AsyncDriver):
             for statement in call.statements("postgresql"):
                 await cursor.execute(statement.sql, statement.parameters, prepare=False)
                 statement.note(await cursor.fetchall())
+
+    async def mark(self) -> Transaction:
+        transaction = _transactions.AsyncPsycopg(self.connection)
+        await self.connection.execute(
+            transaction.MARK, [transaction.mark], prepare=False
+        )
+        transaction.confirm_mark()
+        return transaction
 
     def disable(self) -> None:
         self.connection.pgconn.finish()
@@ -299,6 +327,13 @@ class _Asyncpg(AsyncDriver):
         for statement in call.statements("postgresql"):
             sql = _substitute(statement.sql, "${}")
             statement.note(await self.connection.fetchval(sql, *statement.parameters))
+
+    async def mark(self) -> Transaction:
+        transaction = _transactions.Asyncpg(self.connection)
+        sql = _substitute(transaction.MARK, "${}")
+        await self.connection.execute(sql, transaction.mark)
+        transaction.confirm_mark()
+        return transaction
 
     def disable(self) -> None:
         self.connection.terminate()

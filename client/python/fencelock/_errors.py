@@ -20,7 +20,7 @@ class LostError(FencelockError):
     """
 
     completed = False
-    """True if the lock's block ran to its end without an error."""
+    """True if the block ran to its end, and its fenced transactions ended inside it."""
 
 
 class StaleError(FencelockError):

@@ -7,11 +7,11 @@ from collections.abc import Coroutine, Generator, Iterator, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from . import _drivers, _sql
-from ._drivers import Transaction
+from . import _drivers, _sql, _transactions
 from ._engine import current_caller, engine, logger
 from ._errors import FenceError, FencelockError, LostError, StaleError, UncertainError
 from ._sequencer import Sequencer
+from ._transactions import Transaction
 
 if TYPE_CHECKING:
     from ._locks import BaseLock
@@ -52,31 +52,48 @@ class _Fences:
         self._connection: object = None
         self._caller = current_caller()
         self._pid = os.getpid()
+        self._slot = _transactions.Slot()
 
-    def bind(self, transaction: Transaction) -> None:
-        """Note the transaction, unless it would wait for another of the same caller."""
-        self._connection = transaction.connection
+    @contextlib.contextmanager
+    def passing(self) -> Iterator[None]:
+        try:
+            with _translated("advance"):
+                yield
+        finally:
+            self._slot.pending = False
+
+    def bind(self, connection: object) -> None:
+        """Note the connection, unless it would wait for another of the same caller."""
+        self._connection = connection
+        address = _transactions.address(connection)
         for lock in self.locks:
-            for thread, task in lock._transactions.copy():
-                if task and task.done():
-                    lock._transactions.pop((thread, task), None)
-            others = [
-                other
-                for other in lock._transactions.get(self._caller, [])
-                if other.connection is not transaction.connection
-                and (
-                    other.is_open()
-                    or (id(other.connection), lock.sequencer) in _entered
-                )
-            ]
-            address = transaction.address
-            if address and any(other.address == address for other in others):
-                raise FenceError(
-                    f"the fence of {lock.name!r} would wait forever for your own"
-                    " transaction on another connection: use that connection, or end"
-                    " its transaction first"
-                )
-            lock._transactions[self._caller] = [*others, transaction]
+            for other in lock._transactions.copy():
+                if (
+                    address
+                    and (other.caller, other.address) == (self._caller, address)
+                    and other.connection is not connection
+                    and other.is_open()
+                ):
+                    raise FenceError(
+                        f"the fence of {lock.name!r} would wait forever for your own"
+                        " transaction on another connection: use that connection, or"
+                        " end its transaction first"
+                    )
+
+    def known(self) -> Transaction | None:
+        return _transactions.known(self._connection)
+
+    def note(self, transaction: Transaction) -> None:
+        """Hand the fenced transaction to the locks, which it must not outlive."""
+        if transaction is not self.known():
+            transaction.caller = self._caller
+            self._slot.transaction = transaction
+        for lock in self.locks:
+            lock._add(transaction)
+        # Another thread or task may have ended a lock's block during the pass.
+        if ended := [lock.name for lock in self.locks if lock._ended]:
+            transaction.doom()
+            raise StaleError(f"the lock {ended[0]!r} was released: its block has ended")
 
     def call(self, step: _sql.Step, sequencers: list[Sequencer]) -> _sql.Call:
         return _sql.Call(step, sequencers, self._prefix)
@@ -174,8 +191,13 @@ def fence(
     """Pass the fences of these locks, first in the connection's current transaction.
 
     Until that transaction ends, no other holder passes them. An older holder that has
-    stalled inside its own transaction is evicted. connection is one of Django,
-    SQLAlchemy (or a session), psycopg, psycopg2, PyMySQL, mysqlclient or sqlite3.
+    stalled inside its own transaction is evicted. The transaction has to end before
+    the locks do.
+
+    connection is one of Django, SQLAlchemy (or a session), psycopg, psycopg2, PyMySQL,
+    mysqlclient or sqlite3. Until the transaction ends, the first two refuse the
+    caller's queries on connections that are not fenced.
+
     schema is where the fence is installed in PostgreSQL; the default is the variable
     FENCELOCK_SQL_SCHEMA, or else "fencelock".
 
@@ -188,22 +210,23 @@ def fence(
     """
     driver = _drivers.synchronous(connection)
     fences = _Fences(locks, schema)
-    fences.bind(driver.transaction())
     try:
-        with _translated("advance"):
+        with fences.passing():
+            fences.bind(driver.underlying())
             driver.run(fences.call("advance", fences.sequencers))
+            fences.note(fences.known() or driver.mark())
     except StaleError as stale:
         engine().call(functools.partial(fences.explain, stale))
         raise
-    fences.bind(driver.transaction())  # the call may have begun it
     return Fence(driver, fences)
 
 
 class AsyncFence(Coroutine[Any, Any, None]):
     """A fence that is passed by ``await`` or by ``async with``.
 
-    If it is dropped without either, the program would write without a fence. So it then
-    logs an error, and keeps the transaction from committing.
+    Without either, the program would write without a fence. SQLAlchemy refuses to
+    commit until then. The other drivers have no hook for that, so their connection is
+    closed when the fence is dropped. The lock's block then ends with FenceError.
     """
 
     def __init__(self, driver: _drivers.AsyncDriver, fences: _Fences) -> None:
@@ -211,14 +234,20 @@ class AsyncFence(Coroutine[Any, Any, None]):
         self._fences = fences
         self._ours: list[Sequencer] = []
         self._coroutine: Coroutine[Any, Any, None] | None = None
+        self._allow_commit = driver.forbid_commit()
+        for lock in fences.locks:
+            lock._unawaited.add(fences)
 
     def __del__(self) -> None:
         if self._coroutine is None:
-            logger.error("a fence was not awaited, so its connection is disabled")
+            logger.error("a fence was not awaited, so its connection cannot commit")
             self._driver.disable()
 
     def _started(self) -> Coroutine[Any, Any, None]:
         if self._coroutine is None:
+            self._allow_commit()
+            for lock in self._fences.locks:
+                lock._unawaited.discard(self._fences)
             self._coroutine = _advance_async(self._driver, self._fences)
         return self._coroutine
 
@@ -254,14 +283,14 @@ class AsyncFence(Coroutine[Any, Any, None]):
 
 
 async def _advance_async(driver: _drivers.AsyncDriver, fences: _Fences) -> None:
-    fences.bind(await driver.transaction())
     try:
-        with _translated("advance"):
+        with fences.passing():
+            fences.bind(await driver.underlying())
             await driver.run(fences.call("advance", fences.sequencers))
+            fences.note(fences.known() or await driver.mark())
     except StaleError as stale:
         await engine().call_async(functools.partial(fences.explain, stale))
         raise
-    fences.bind(await driver.transaction())  # the call may have begun it
 
 
 def fence_async(

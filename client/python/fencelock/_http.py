@@ -153,7 +153,7 @@ class Pool:
             if connection.is_usable():
                 return connection
             connection.close()
-        context = self._settings.ssl_context
+        context = self._settings.ssl_context()
         failure = OSError("the host has no address")
         for address in await self._resolve():
             try:

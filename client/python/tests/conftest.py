@@ -29,13 +29,13 @@ def unmasked_assertions(monkeypatch):
 
     Like any other error, it would become the LostError that many tests expect.
     """
-    real = fencelock._acquisition._finishing
+    real = fencelock._locks._finishing
 
     def finishing(claim, error):
         passed_on = fencelock.FencelockError()
         return real(claim, passed_on if isinstance(error, AssertionError) else error)
 
-    monkeypatch.setattr("fencelock._acquisition._finishing", finishing)
+    monkeypatch.setattr("fencelock._locks._finishing", finishing)
 
 
 @pytest.fixture
@@ -50,7 +50,7 @@ def connect(cluster):  # its clusters outlive the clients
 
     def connect(*arguments, **settings):
         client = fencelock.Client(*arguments, **settings)
-        for method in "lock", "semaphore", "once", "once_async":
+        for method in "lock acquire acquire_async semaphore once once_async".split():
             setattr(client, method, functools.partial(getattr(client, method), ttl=60))
         clients.append(client)
         return client
@@ -164,3 +164,22 @@ def open_account(databases, database):
 @pytest.fixture
 def account(open_account):
     return open_account()
+
+
+@pytest.fixture
+def open_stack(account):
+    opened = []
+
+    def open_stack(kind, autocommit=False):
+        opened.append(kind(account.url, autocommit))
+        return opened[-1]
+
+    yield open_stack
+    for stack in opened:
+        with contextlib.suppress(Exception):  # its session may have been ended
+            stack.close()
+
+
+@pytest.fixture
+def stack(open_stack, kind):
+    return open_stack(kind)

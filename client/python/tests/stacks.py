@@ -10,11 +10,13 @@ import uuid
 import asyncpg
 import django.conf
 import django.db
+import django.db.models
 import django.db.transaction
 import MySQLdb
 import psycopg
 import psycopg2
 import pymysql
+import pytest
 import rig
 import sqlalchemy
 import sqlalchemy.ext.asyncio
@@ -32,6 +34,25 @@ class Account(sqlalchemy.orm.declarative_base()):
     __tablename__ = "accounts"
     id = sqlalchemy.Column(sqlalchemy.Integer, primary_key=True)
     balance = sqlalchemy.Column(sqlalchemy.Integer)
+
+
+class DjangoAccount(django.db.models.Model):
+    id = django.db.models.IntegerField(primary_key=True)
+    balance = django.db.models.IntegerField()
+
+    class Meta:
+        app_label = "bank"
+        db_table = "accounts"
+
+
+class DjangoEntry(django.db.models.Model):
+    id = django.db.models.IntegerField(primary_key=True)
+    account = django.db.models.ForeignKey(
+        DjangoAccount, django.db.models.CASCADE, related_name="entries"
+    )
+
+    class Meta:
+        app_label = "bank"
 
 
 def dialect(url):
@@ -246,3 +267,15 @@ BY_DATABASE = {
     "mysql": [*PORTABLE, Mysqlclient],
     "sqlite": PORTABLE,
 }
+
+
+def with_stacks(*databases):
+    cases = [
+        pytest.param(database, kind, id=f"{database}-{kind.__name__}")
+        for database in databases
+        for kind in BY_DATABASE[database]
+    ]
+    return pytest.mark.parametrize("database, kind", cases)
+
+
+every_stack = with_stacks("postgresql", "mysql", "sqlite")

@@ -16,6 +16,7 @@ import sqlalchemy.ext.asyncio
 import sqlalchemy.orm
 import stacks
 import wrapt
+from stacks import every_stack, with_stacks
 
 import fencelock
 from fencelock import (
@@ -26,39 +27,6 @@ from fencelock import (
     StaleError,
     UncertainError,
 )
-
-PSYCOPG2 = psycopg2.extensions.connection
-
-
-def with_stacks(*databases):
-    cases = [
-        pytest.param(database, kind, id=f"{database}-{kind.__name__}")
-        for database in databases
-        for kind in stacks.BY_DATABASE[database]
-    ]
-    return pytest.mark.parametrize("database, kind", cases)
-
-
-every_stack = with_stacks("postgresql", "mysql", "sqlite")
-
-
-@pytest.fixture
-def open_stack(account):
-    opened = []
-
-    def open_stack(kind, autocommit=False):
-        opened.append(kind(account.url, autocommit))
-        return opened[-1]
-
-    yield open_stack
-    for stack in opened:
-        with contextlib.suppress(Exception):  # its session may have been ended
-            stack.close()
-
-
-@pytest.fixture
-def stack(open_stack, kind):
-    return open_stack(kind)
 
 
 @with_stacks(*stacks.BY_DATABASE)
@@ -274,9 +242,8 @@ def test_second_connection_of_the_holder(client, account, open_stack, kind):
                 second.fence(lock)
         with second.transaction():
             second.fence(lock)
-            if not isinstance(second.handle, (psycopg.Connection, PSYCOPG2)):
-                with pytest.raises(FenceError, match="your own"), first.transaction():
-                    first.fence(lock)
+            with pytest.raises(FenceError, match="your own"), first.transaction():
+                first.fence(lock)
 
 
 def test_second_connection_of_a_task(client, account):
@@ -298,6 +265,7 @@ def test_one_lock_in_two_databases(client, account, open_stack):
     with contextlib.closing(stacks.connect(url)) as second:
         with client.lock(account.name) as lock, first.transaction(), first.block(lock):
             lock.fence(second)
+            second.commit()
 
 
 @pytest.mark.parametrize("database", ["mysql"])
@@ -310,23 +278,6 @@ def test_nested_blocks_through_djangos_proxy(account):
                     pass
 
 
-@pytest.mark.parametrize("database", ["postgresql", "mysql"])
-@pytest.mark.parametrize("kind", [stacks.Django])
-@pytest.mark.parametrize("commit", [True, False])
-def test_lock_is_kept_until_the_outer_transaction_ends(client, account, stack, commit):
-    with contextlib.suppress(KeyError), stack.transaction():
-        for balance in 90, 80:  # as a TestCase calls a view twice
-            with client.lock(account.name, timeout=0) as lock, stack.transaction():
-                stack.fence(lock)
-                stack.execute(account.set(balance))
-            assert lock.lost.is_set()
-            assert rig.claims(account.name) == (1, 0)
-        if not commit:
-            raise KeyError
-    rig.await_claims(account.name, 0, 0)
-    assert account.balance == (80 if commit else 100)
-
-
 def test_new_grant_helps_after_a_restore(client, other, name):
     url = rig.control("/databases/postgresql")["url"]
     stacks.install(url)
@@ -337,17 +288,6 @@ def test_new_grant_helps_after_a_restore(client, other, name):
                 lock.fence(connection)
         with client.lock(name) as lock, connection:
             lock.fence(connection)
-
-
-def test_session_with_several_binds(databases):
-    default, routed = (
-        sqlalchemy.create_engine(databases[key]) for key in ("sqlite", "postgresql")
-    )
-    with sqlalchemy.orm.Session(default, binds={stacks.Account: routed}) as session:
-        with pytest.raises(FenceError, match="binds"):
-            fencelock.fence(session, Sequencer("binds", 1))
-    with sqlalchemy.orm.Session(routed, binds={stacks.Account: routed}) as session:
-        fencelock.fence(session, Sequencer("binds", 1))
 
 
 @pytest.mark.parametrize("delete", [False, True])
@@ -384,7 +324,7 @@ def test_database_without_the_schema(dialect):
 class TestForgottenAwait:
     @pytest.mark.parametrize("kind", stacks.ASYNCHRONOUS)
     def test_nothing_is_written(self, client, account, stack, caplog):
-        with pytest.raises(Exception, match="not awaited|closed"):
+        with pytest.raises(FenceError, match="not awaited"):
             with client.lock(account.name) as lock, stack.transaction():
                 stack.execute("SELECT 1")
                 fencelock.fence_async(stack.handle, lock)
@@ -405,6 +345,7 @@ class TestForgottenAwait:
                     await asyncio.create_task(lock.fence(connection))
                     with pytest.raises(FenceError, match="is synchronous"):
                         lock.fence(sqlite3.connect(":memory:"))
+                    await connection.commit()
 
         asyncio.run(main())
 

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import datetime
 import functools
+import itertools
 import os
 import pathlib
 import re
@@ -15,9 +16,11 @@ import apscheduler.events
 import asyncpg
 import django.db
 import django.db.migrations
-import django.db.models
 import django.test
 import django.urls
+import fastapi.testclient
+import flask
+import flask_sqlalchemy
 import psycopg
 import psycopg2
 import pytest
@@ -54,19 +57,15 @@ def load(recipe):
     return module
 
 
-class Account(django.db.models.Model):
-    id = django.db.models.IntegerField(primary_key=True)
-    balance = django.db.models.IntegerField()
-
-    class Meta:
-        app_label = "bank"
-        db_table = "accounts"
+def provide_models(**names):
+    package = types.SimpleNamespace(__path__=[], **names)
+    sys.modules["bank"] = sys.modules["bank.models"] = package
 
 
 @contextlib.contextmanager
 def django_view(account, outcomes=False, **settings):
-    sys.modules["bank"] = sys.modules["bank.models"] = sys.modules[__name__]
-    recipe = load("django_outcomes.py") if outcomes else load("Protect a row")
+    provide_models(Account=stacks.DjangoAccount)
+    recipe = load("django_outcomes.py") if outcomes else load("Django")
     urls = types.ModuleType("urls")
     urls.urlpatterns = [django.urls.path("<int:account_id>", recipe.withdraw)]
     connection = stacks.django_database(account.url, "default", **settings)
@@ -78,6 +77,43 @@ def django_view(account, outcomes=False, **settings):
 
 def django_view_with_atomic_requests(account):
     return django_view(account, ATOMIC_REQUESTS=True)
+
+
+@contextlib.contextmanager
+def django_view_with_a_replica(account):
+    class Router:
+        def db_for_read(self, model, **hints):
+            return replica.handle.alias
+
+    replica = stacks.Django("sqlite:///:memory:", False)  # it has nothing yet
+    with contextlib.closing(replica), django_view(account) as withdraw:
+        with django.test.override_settings(DATABASE_ROUTERS=[Router()]):
+            yield withdraw
+
+
+@contextlib.contextmanager
+def fastapi_endpoint(account):
+    provide_models(Account=stacks.Account, Session=sessions(account))
+    browser = fastapi.testclient.TestClient(load("FastAPI").app)
+    yield lambda: browser.post(f"/accounts/{account.id}/withdraw?amount=10")
+
+
+@contextlib.contextmanager
+def flask_view(account):
+    app = flask.Flask(__name__)
+    app.config.update(SQLALCHEMY_DATABASE_URI=account.url, TESTING=True)
+    db = flask_sqlalchemy.SQLAlchemy(app)
+
+    @app.before_request
+    def log_in():  # a read that begins a transaction
+        db.session.get(stacks.Account, account.id)
+
+    provide_models(Account=stacks.Account, db=db)
+    app.register_blueprint(load("Flask").accounts)
+    path = f"/accounts/{account.id}/withdraw"
+    yield lambda: app.test_client().post(path, data={"amount": 10})
+    with app.app_context():
+        db.engine.dispose()
 
 
 @contextlib.contextmanager
@@ -123,13 +159,13 @@ def plain_connection_of_psycopg_3(account):
     return plain_connection(account, psycopg.connect)
 
 
+VIEWS = [django_view_with_atomic_requests, fastapi_endpoint, flask_view]
+PORTABLE = [*VIEWS, django_view, django_view_with_a_replica, transfer]
 RECIPES = [
+    *PORTABLE,
     plain_connection,
     plain_connection_of_psycopg_3,
-    django_view,
-    django_view_with_atomic_requests,
     asyncio_worker,
-    transfer,
     celery_function,
 ]
 
@@ -139,7 +175,7 @@ def stalled_holder(client, account):
     """A holder that has written and lost its lock must not commit after the block."""
     with contextlib.closing(stacks.connect(account.url)) as connection:
         with pytest.raises(fencelock.LostError), client.lock(account.name) as lock:
-            lock.fence(connection)
+            fencelock.fence(connection, lock.sequencer)  # as if the block went on
             connection.cursor().execute(account.set(0))
             rig.break_lock(account.name)
         yield
@@ -149,43 +185,49 @@ def stalled_holder(client, account):
 
 @pytest.mark.parametrize("database", ["postgresql", "pgbouncer"])
 @pytest.mark.parametrize("recipe", RECIPES)
-class TestRecipes:
-    def test_stalled_holder(self, client, account, recipe):
-        with recipe(account) as withdraw, stalled_holder(client, account):
-            withdraw()
-        assert account.balance == 90
+def test_stalled_holder(client, account, recipe):
+    with recipe(account) as withdraw, stalled_holder(client, account):
+        withdraw()
+    assert account.balance == 90
 
-    def test_late_write(self, other, account, recipe, monkeypatch):
-        real = fencelock._fence._Fences.__init__
 
-        def pause_before_the_fence(*arguments):
-            monkeypatch.setattr("fencelock._fence._Fences.__init__", real)
-            real(*arguments)
-            account.overtake(other)
+@pytest.mark.parametrize(
+    "database, recipe",
+    [
+        *itertools.product(["postgresql", "pgbouncer"], RECIPES),
+        *itertools.product(["mysql", "sqlite"], PORTABLE),
+    ],
+)
+def test_late_write(other, account, recipe, monkeypatch):
+    real = fencelock._fence._Fences.__init__
 
-        monkeypatch.setattr("fencelock._fence._Fences.__init__", pause_before_the_fence)
-        with recipe(account) as withdraw, pytest.raises(fencelock.StaleError):
+    def pause_before_the_fence(*arguments):
+        monkeypatch.setattr("fencelock._fence._Fences.__init__", real)
+        real(*arguments)
+        account.overtake(other)
+
+    monkeypatch.setattr("fencelock._fence._Fences.__init__", pause_before_the_fence)
+    with recipe(account) as withdraw:
+        with pytest.raises(fencelock.StaleError):
             withdraw()
         assert account.balance == 500
+        withdraw()
+    assert account.balance == 490
 
 
-@pytest.mark.parametrize("database", ["postgresql", "mysql"])
-def test_atomic_requests_under_contention(account, threads, monkeypatch):
-    def respond(*arguments):  # after the block, and before the commit
-        held.append(rig.claims(account.name)[0])
-        return django.http.HttpResponse()
-
+@pytest.mark.parametrize("database", ["postgresql", "mysql", "sqlite"])
+@pytest.mark.parametrize("view", VIEWS)
+def test_views_under_contention(account, view, threads):
     def request():
-        with contextlib.closing(django.db.connection):
+        try:
             return withdraw().status_code
+        finally:
+            django.db.connections.close_all()
 
-    held = []
-    monkeypatch.setattr("django.http.JsonResponse", respond)
-    with django_view_with_atomic_requests(account) as withdraw:
-        futures = [threads.submit(request) for _ in range(6)]
-        assert [future.result(rig.TIMEOUT) for future in futures] == [200] * 6
-    assert held == [1] * 6
-    assert account.balance == 40
+    with view(account) as withdraw:
+        futures = [threads.submit(request) for _ in range(4)]
+        assert [future.result(rig.TIMEOUT) for future in futures] == [200] * 4
+    assert account.balance == 60
 
 
 @pytest.mark.parametrize("database", ["mysql"])
@@ -203,7 +245,7 @@ def test_view_after_an_eviction(client, account, atomic_requests):
 def test_view_that_loses_its_lock(
     other, account, monkeypatch, evicted, status, balance
 ):
-    real = Account.save
+    real = stacks.DjangoAccount.save
 
     def save(self):
         real(self)
@@ -212,7 +254,7 @@ def test_view_that_loses_its_lock(
         else:
             rig.break_lock(account.name)
 
-    monkeypatch.setattr(Account, "save", save)
+    monkeypatch.setattr(stacks.DjangoAccount, "save", save)
     with django_view(account, outcomes=True) as withdraw:
         assert withdraw().status_code == status
     assert account.balance == balance
@@ -327,6 +369,16 @@ def test_records(client, name, capsys):
     with client.lock(name) as lock:
         assert lock.get("balance") == b"20"
     assert capsys.readouterr().out == "10\n"
+
+
+def test_lock_without_a_block(name):
+    recipe = load("Hold a lock without")
+    recipe.fencelock = types.SimpleNamespace(
+        acquire=lambda _: fencelock.acquire(name, ttl=60)
+    )
+    held = []
+    recipe.lead(lambda lock: held.append(rig.claims(name)))
+    assert held + [rig.claims(name)] == [(1, 0), (0, 0)]
 
 
 def test_shared_locks():

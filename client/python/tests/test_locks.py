@@ -4,8 +4,10 @@ import asyncio
 import contextlib
 import contextvars
 import datetime
+import gc
 import os
 import time
+import uuid
 
 import pytest
 import rig
@@ -166,6 +168,50 @@ def test_closing_ends_locks_and_waits(client, other, name, threads):
                 waiting.result(rig.TIMEOUT)
 
 
+class TestWithoutABlock:
+    def test_acquire_and_release(self, client, other, name):
+        lock = client.acquire(name)
+        lock.put("k", "v")
+        with pytest.raises(fencelock.ReentrantError):
+            client.acquire(name)
+        for _ in range(2):
+            lock.release()
+        with client.lock(name, timeout=0) as lock:
+            lock.release()
+            take(other, name, timeout=0)
+
+    def test_lost_lock(self, client, name):
+        async def main():
+            lock = await client.acquire_async(name)
+            rig.break_lock(name)
+            await lock.release()
+
+        with pytest.raises(fencelock.LostError) as lost:
+            asyncio.run(main())
+        assert not lost.value.completed
+
+    def test_garbage_collector_releases_nothing(self, client, name):
+        async def enter():
+            await client.lock(name + "/0").__aenter__()
+
+        asyncio.run(enter())
+        client.lock(name + "/1").__enter__()
+        contextlib.ExitStack().enter_context(client.lock(name + "/2"))
+        client.acquire(name + "/3")
+        gc.collect()
+        take(client, name)  # a release would have been sent before this
+        assert [rig.claims(f"{name}/{i}") for i in range(4)] == [(1, 0)] * 4
+
+    def test_collected_generator_is_reported(self, client, name, caplog):
+        def hold():
+            with client.lock(name):
+                yield
+
+        next(hold())
+        assert "call acquire" in caplog.text
+        rig.await_claims(name, 0, 0)
+
+
 class TestOwnLock:
     def test_nested(self, client, name):
         with client.lock(name):
@@ -301,6 +347,15 @@ class TestDecorator:
 
         with pytest.raises(TypeError, match="without the lock"):
             asyncio.run(forgets_to_await())
+
+    def test_argument_whose_text_is_unstable(self, client, name):
+        pay = client.lock(name + "/{account}")(lambda account: None)
+        for unstable in object(), take, None, {"a", "b"}, [object()], 1.0:
+            with pytest.raises(TypeError, match="account.id"):
+                pay(unstable)
+        for stable in "a", 1, uuid.uuid4(), datetime.date.today():
+            pay(stable)
+        client.lock(name + "/{day.year}")(lambda day: None)(datetime.date.today())
 
     def test_unknown_field(self, client):
         with pytest.raises(ValueError, match="acount"):

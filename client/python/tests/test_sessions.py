@@ -1,6 +1,7 @@
 """Sessions, their renewals, and the members that serve them."""
 
 import contextlib
+import shutil
 import ssl
 import time
 
@@ -269,7 +270,7 @@ def test_users(connect, cluster, monkeypatch):
     assert "hunter2" not in str(refused.value)
 
 
-def test_tls(connect, cluster, monkeypatch):
+def test_tls(connect, cluster, monkeypatch, tmp_path):
     secure = cluster(users=True, tls=True, client_certs=True)
     context = ssl.create_default_context(cafile=secure["ca"])
     context.load_cert_chain(secure["cert"], secure["key"])
@@ -293,3 +294,24 @@ def test_tls(connect, cluster, monkeypatch):
     for variable, file in ("CACERT", "ca"), ("CERT", "cert"), ("KEY", "key"):
         monkeypatch.setenv(f"FENCELOCK_CLIENT_{variable}", secure[file])
     take(connect(), "orders/1")
+
+    # A client starts with the wrong files, which are then replaced on the disk.
+    rig.command(
+        "cert",
+        "create",
+        "--dir",
+        tmp_path,
+        "--peers",
+        "127.0.0.1:2380",
+        "--client",
+        "app",
+    )
+    files = {"ca": "ca.pem", "cert": "app.pem", "key": "app.key"}
+    for variable, file in zip(["CACERT", "CERT", "KEY"], files.values()):
+        monkeypatch.setenv(f"FENCELOCK_CLIENT_{variable}", str(tmp_path / file))
+    renewed = connect()
+    for kind, file in files.items():
+        with pytest.raises(fencelock.TLSError):
+            take(renewed, "orders/1")
+        shutil.copy(secure[kind], tmp_path / file)
+    take(renewed, "orders/1")
