@@ -49,7 +49,9 @@
 // The fence takes the handler's return for the end of its work. A cancelled call to a database
 // or another service returns while its work goes on, so the handler's context is never cancelled
 // while it runs: not for a newer holder, not when the caller hangs up, and not at the caller's
-// deadline. Do not set a time-out inside the handler, because the fence cannot see it.
+// deadline. Do not set a time-out inside the handler, because the fence cannot see it. Recv and
+// Send still fail when the caller has gone: the handler must then wait for whatever it has
+// started elsewhere, before it returns.
 //
 // An open stream blocks newer holders, even if it is idle. A handler that serves a long stream
 // should return when memfence.Overtaken says so, which also ends a Recv or Send that waits in

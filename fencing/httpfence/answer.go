@@ -32,10 +32,24 @@ func Error(resp *http.Response) error {
 	err := problemError(resp)
 	if err == nil {
 		err = fmt.Errorf("%w: status %d is not a refusal by the fence", fencing.ErrUncertain, resp.StatusCode)
-	} else if resp.Header.Get(admittedHeader) != "" && !errors.Is(err, fencing.ErrUncertain) {
+	} else if wasAdmitted(resp) && !errors.Is(err, fencing.ErrUncertain) {
 		err = afterAdmission(err)
 	}
 	return fmt.Errorf("%s: %w", describe(resp), err)
+}
+
+// wasAdmitted reports whether the handler of a write has made resp, or a redirect that led to it.
+func wasAdmitted(resp *http.Response) bool {
+	for resp != nil {
+		if resp.Header.Get(admittedHeader) != "" {
+			return true
+		}
+		if resp.Request == nil {
+			break
+		}
+		resp = resp.Request.Response
+	}
+	return false
 }
 
 // problemError returns the error in a problem document of this package, or nil if resp has none.

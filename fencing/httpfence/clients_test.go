@@ -2,6 +2,7 @@ package httpfence_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -158,4 +159,20 @@ func TestBodyOfARequestThatWaited(t *testing.T) {
 			wantStatus(t, w.Result(), 200)
 		}
 	})
+}
+
+// A write is answered with a redirect, and a newer holder arrives before the caller follows it.
+func TestRefusalAfterARedirect(t *testing.T) {
+	h := httpfence.Handler(func(*http.Request) string { return "a" }, memfence.New(memfence.Config{}),
+		http.RedirectHandler("/result", http.StatusSeeOther))
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/result" {
+			serve(h, "a#6")
+		}
+		h.ServeHTTP(w, r)
+	}))
+	defer s.Close()
+	if err := put(t.Context(), s.URL, 5, "debit"); !errors.Is(err, fencing.ErrUncertain) || errors.Is(err, fencing.ErrStale) {
+		t.Errorf("got %v, want ErrUncertain", err)
+	}
 }

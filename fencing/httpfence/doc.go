@@ -35,9 +35,10 @@
 //	503  the fence could not be reached,     ErrUnavailable
 //	     or older work has not ended
 //
-// Every other failure is ErrUncertain: no answer, the status of a proxy, and any error of a
-// handler, even a stale token that it has met on its way. Only GET, HEAD and OPTIONS, which
-// must not write, get their handler's refusal as it is. [Error] and [Transport] apply this rule.
+// Every other failure is ErrUncertain: no answer, the status of a proxy, a refusal after a
+// write's handler has redirected the caller, and any error of a handler, even a stale token
+// that it has met on its way. Only GET, HEAD and OPTIONS, which must not write, get their
+// handler's refusal as it is. [Error] and [Transport] apply this rule.
 // http.Client replaces the error when its own Timeout expires, so use a context's deadline.
 //
 // Each refusal has its own problem type. Tokens are strings, because they may exceed 2^53. The
