@@ -155,6 +155,9 @@ func terraform(t *testing.T, bucket s3fence.Store) func(context.Context) error {
 			return err
 		}
 		defer answer.Body.Close()
+		if answer.StatusCode == http.StatusNotFound { // there is no state yet
+			return nil
+		}
 		return httpfence.Error(answer)
 	}
 	return func(ctx context.Context) error {

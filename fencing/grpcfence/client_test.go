@@ -88,6 +88,7 @@ func TestFailuresKeepTheirStatus(t *testing.T) {
 		if got := errors.Is(err, fencing.ErrUncertain); got != want {
 			t.Errorf("%v is ErrUncertain: got %v, want %v", err, got, want)
 		}
-		wantCode(t, call(incoming(t.Context(), guard+"#33"), grpcfence.InHandler{}, func(context.Context) error { return err }), codes.NotFound)
+		passedOn := call(incoming(t.Context(), guard+"#33"), grpcfence.InHandler{}, func(context.Context) error { return err })
+		wantCode(t, passedOn, codes.NotFound)
 	}
 }

@@ -108,7 +108,8 @@ func TestService(t *testing.T) {
 		"ReverseProxy":   {inside: func(t testing.TB, h http.Handler) http.Handler { return proxyTo(t, h) }},
 	} {
 		start := func(t testing.TB, fence *memfence.Fence, guard string, handle fencingtest.ServiceHandler) fencingtest.ServiceCaller {
-			server := httptest.NewUnstartedServer(httpfence.Handler(func(*http.Request) string { return guard }, fence, c.inside(t, byLines(handle))))
+			fenced := httpfence.Handler(func(*http.Request) string { return guard }, fence, c.inside(t, byLines(handle)))
+			server := httptest.NewUnstartedServer(fenced)
 			if c.http2 {
 				server.EnableHTTP2 = true
 				server.StartTLS()

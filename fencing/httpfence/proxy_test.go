@@ -70,7 +70,9 @@ func TestProxyThatLosesItsBackend(t *testing.T) {
 	} {
 		proxy := proxyTo(t, c.backend)
 		if c.down {
-			proxy.Transport = &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed }}
+			proxy.Transport = &http.Transport{
+				DialContext: func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed },
+			}
 		}
 		if c.ownStatus != 0 {
 			proxy.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, _ error) { w.WriteHeader(c.ownStatus) }

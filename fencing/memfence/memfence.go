@@ -73,7 +73,8 @@ func (f *Fence) Enter(ctx context.Context, guard string, seq fencing.Sequencer) 
 		select {
 		case <-freed:
 		case <-timeout:
-			return nil, nil, fmt.Errorf("%w: an older holder is still at work behind %q after %v", fencing.ErrUnavailable, guard, f.config.MaxWait)
+			return nil, nil, fmt.Errorf("%w: an older holder is still at work behind %q after %v",
+				fencing.ErrUnavailable, guard, f.config.MaxWait)
 		case <-ctx.Done():
 			return nil, nil, fmt.Errorf("wait for older work behind %q: %w", guard, context.Cause(ctx))
 		}

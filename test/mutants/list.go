@@ -497,7 +497,7 @@ var list = []entry{
 		"	if words := ", "	if text == \"\" {\n		return fencing.Sequencer{}, nil\n	}\n	if words := "},
 	{"file: a late creator replaces the fence", "./fencing/filefence TestSideFileIsCreatedOnce", nil, "fencing/filefence/attempt.go",
 		"os.Link(a.at(newSide), a.sidePath())", "os.Rename(a.at(newSide), a.sidePath())"},
-	{"http: handler does not hold the guard", "./fencing/httpfence TestService/HTTP1/a_newer", nil, "fencing/httpfence/handler.go",
+	{"http: handler does not hold the guard", "./fencing/httpfence TestService", nil, "fencing/httpfence/handler.go",
 		"		serveWrite(w, r, next, leave)", "		leave()\n		serveWrite(w, r, next, leave)"},
 	{"http: body that was cut short looks complete", "./fencing/httpfence TestBodyOfARequestThatWaited", nil, "fencing/httpfence/body.go",
 		"part{buffer[:n], err}", "part{buffer[:n], nil}"},
