@@ -87,7 +87,10 @@ class _Fences:
         """Hand the fenced transaction to the locks, which it must not outlive."""
         if transaction is not self.known():
             transaction.caller = self._caller
-            self._slot.transaction = transaction
+            if (
+                transaction.is_open()
+            ):  # or the slot would only keep its connection alive
+                self._slot.transaction = transaction
         for lock in self.locks:
             lock._add(transaction)
         # Another thread or task may have ended a lock's block during the pass.

@@ -59,6 +59,15 @@ def test_lock_in_a_dependency_that_yields(client, name):
         assert rig.claims(name) == (0, 0)
 
 
+def test_lock_in_a_streamed_response(client, name):
+    def chunks():
+        with client.lock(name):
+            yield "a"
+
+    with pytest.raises(fencelock.FencelockError, match="in the endpoint"):
+        get(lambda: fastapi.responses.StreamingResponse(chunks()))
+
+
 def test_locks_that_end_before_the_response(client, name):
     @contextlib.contextmanager
     def locked():
