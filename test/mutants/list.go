@@ -577,7 +577,7 @@ var list = []entry{
 	{"python: tokens rounded above 2^53", "client/python/tests/test_fence.py test_large_tokens and DBAPI", nil,
 		"client/python/fencelock/_sql.py",
 		"(sequencer.name, sequencer.token)", "(sequencer.name, int(float(sequencer.token)))"},
-	{"python: fence outside a transaction", "client/python/tests/test_fence.py test_autocommit and postgresql", nil,
+	{"python: fence outside a transaction", "client/python/tests/test_fence.py test_autocommit_that", nil,
 		"client/python/fencelock/_sql.py",
 		"if sequencer == self.sequencers[-1]:", "if False:"},
 	{"python: receipts not shown", "client/python/tests/test_fence.py test_older_holder_that_passes and DBAPI", nil,

@@ -115,6 +115,17 @@ def test_autocommit(account, open_stack, kind):
         open_stack(kind, autocommit=True).fence(Sequencer(account.name, 1))
 
 
+def test_autocommit_that_the_database_does_not_recognize(account):
+    class Traced(psycopg2.extensions.cursor):
+        def execute(self, sql, parameters):
+            super().execute("/* traced */ " + sql, parameters)
+
+    with contextlib.closing(stacks.connect(account.url, autocommit=True)) as connection:
+        connection.cursor_factory = Traced
+        with pytest.raises(FenceError, match="no transaction"):
+            fencelock.fence(connection, Sequencer(account.name, 1))
+
+
 @every_stack
 def test_transaction_stays_the_callers(account, open_account, stack):
     earlier = open_account()
