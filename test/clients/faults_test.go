@@ -47,6 +47,9 @@ var scenarios = []struct {
 	{"an acquisition without an answer leaves no claim", unansweredAcquisition(loseAnswer)},
 	{"an acquisition that arrives late leaves no claim", unansweredAcquisition(hang)},
 	{"a waiter keeps its place", waiterKeepsPlace},
+	{"an older holder writes after a rollback", crossingAfterRollback},
+	{"a transaction outlives its block", transactionOutlivesBlock},
+	{"a renewed certificate", renewedCertificate},
 	{"two clusters are refused", twoClusters},
 	{"a full store", fullStore},
 }

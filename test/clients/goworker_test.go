@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing/sqlfence"
 )
 
 // workerVariable makes the test binary the worker of the Go client. Its value is the request timeout in seconds.
@@ -20,12 +22,20 @@ const workerVariable = "TEST_WORKER"
 type goWorker struct {
 	client *client.Client
 	lock   *client.Lock
-	leave  chan struct{} // ends the block
-	result chan error    // of the block
+	leave  chan struct{}   // ends the block
+	result chan error      // of the block
+	block  context.Context // ends with it
+	db     *sql.DB
+	tx     *sql.Tx
 }
 
 func runGoWorker(args []string) error {
+	env, err := client.ConfigFromEnv()
+	if err != nil {
+		return err
+	}
 	c, err := client.New(client.Config{
+		TLSFiles:       env.TLSFiles,
 		Endpoints:      strings.Split(args[0], ","),
 		TTL:            seconds(args[1]),
 		RequestTimeout: seconds(os.Getenv(workerVariable)),
@@ -65,8 +75,33 @@ func (w *goWorker) run(command string, args []string) (string, error) {
 	case "await-end":
 		<-w.lock.Done()
 		return "", nil
+	case "connect":
+		db, err := sql.Open("pgx", args[0])
+		w.db = db
+		return "", err
+	case "begin":
+		return "", w.begin()
+	case "execute":
+		_, err := w.tx.Exec(strings.Join(args, " "))
+		return "", err
+	case "commit":
+		return "", w.tx.Commit()
+	case "rollback":
+		return "", w.tx.Rollback()
 	}
 	return "", fmt.Errorf("unknown command %q", command)
+}
+
+func (w *goWorker) begin() error {
+	fence, err := sqlfence.New(sqlfence.Config{Dialect: sqlfence.PostgreSQL})
+	if err != nil {
+		return err
+	}
+	w.tx, err = w.db.BeginTx(w.block, nil)
+	if err != nil {
+		return err
+	}
+	return fence.Advance(w.block, w.tx, w.lock.Sequencer().Lock)
 }
 
 // enter starts a block, and returns when it runs or has failed.
@@ -77,7 +112,8 @@ func (w *goWorker) enter(name string, wait time.Duration) (sequencer string, err
 	go func() {
 		ctx, cancel := context.WithTimeout(context.Background(), wait)
 		defer cancel()
-		result <- w.client.Do(ctx, name, func(_ context.Context, l *client.Lock) error {
+		result <- w.client.Do(ctx, name, func(block context.Context, l *client.Lock) error {
+			w.block = block
 			entered <- l
 			<-leave
 			return nil

@@ -23,7 +23,7 @@ fencelock.fence(connection, fencelock.Sequencer.parse(sequencer, name=name))
 connection.commit()
 `
 	raiseInJavaScript = `
-import { transaction } from "fencelock"
+import { Sequencer, transaction } from "fencelock"
 import { modules } from "./test/support.js"
 const require = modules()
 const [dialect, url, name, sequencer] = process.argv.slice(1)
@@ -32,7 +32,9 @@ const open = {
   mysql: () => require("mysql").createPool(url),
   sqlite: () => new (require("sqlite3").Database)(url.replace("sqlite:///", "")),
 }
-await transaction(dialect, open[dialect](), { name, sequencer }, (tx) => tx.query("SELECT 1"))
+const holder = Sequencer.parse(sequencer, { name })
+if (String(holder) !== sequencer) throw new Error("the sequencer has become " + holder)
+await transaction(dialect, open[dialect](), holder, (tx) => tx.query("SELECT 1"))
 process.exit()
 `
 )

@@ -1,6 +1,8 @@
 // The worker of the JavaScript client. worker_test.go describes its commands.
 
+import { execFileSync } from "node:child_process"
 import { once } from "node:events"
+import { createRequire } from "node:module"
 import { createInterface } from "node:readline"
 import * as fencelock from "../../client/js/fencelock.js"
 
@@ -10,6 +12,8 @@ const client = new fencelock.Client({ endpoints, ttl: Number(ttl) })
 const outcomes = [
   [fencelock.UncertainError, "uncertain"],
   [fencelock.LostError, "lost"],
+  [fencelock.StaleError, "lost"],
+  [fencelock.FenceError, "misused"],
   [fencelock.LockedError, "locked"],
   [fencelock.UnavailableError, "unavailable"],
 ]
@@ -17,6 +21,7 @@ const outcomes = [
 let held // the last lock
 let leave // ends its block
 let result // of its block
+let db
 
 const commands = {
   lock: (name, timeout) =>
@@ -39,6 +44,21 @@ const commands = {
   "await-end": async () => {
     if (!held.signal.aborted) await once(held.signal, "abort")
   },
+  connect: async (connectionString) => {
+    execFileSync("../../client/js/test/modules.sh")
+    const pg = createRequire(new URL("../../client/js/", import.meta.url))("pg")
+    db = new pg.Client({ connectionString })
+    await db.connect()
+  },
+  begin: async () => {
+    await db.query("BEGIN")
+    await held.fence("postgresql", db)
+  },
+  execute: async (...words) => {
+    await db.query(words.join(" "))
+  },
+  commit: () => commands.execute("COMMIT"),
+  rollback: () => commands.execute("ROLLBACK"),
 }
 
 for await (const line of createInterface({ input: process.stdin })) {

@@ -11,6 +11,8 @@ endpoints, ttl = sys.argv[-2], int(sys.argv[-1])
 OUTCOMES = {
     fencelock.UncertainError: "uncertain",
     fencelock.LostError: "lost",
+    fencelock.StaleError: "lost",
+    fencelock.FenceError: "misused",
     fencelock.LockedError: "locked",
     fencelock.UnavailableError: "unavailable",
 }
@@ -46,6 +48,23 @@ class Worker:
     def await_end(self):
         self.held.lost.wait()
 
+    def connect(self, url):
+        import psycopg  # which takes a while, and most scenarios do not need
+
+        self.db = psycopg.connect(url)
+
+    def begin(self):
+        self.held.fence(self.db)
+
+    def execute(self, *words):
+        self.db.execute(" ".join(words))
+
+    def commit(self):
+        self.db.commit()
+
+    def rollback(self):
+        self.db.rollback()
+
 
 class AsyncWorker:
     def __init__(self, client):
@@ -71,6 +90,23 @@ class AsyncWorker:
 
     async def await_end(self):
         await self.held.lost.wait()
+
+    async def connect(self, url):
+        import psycopg
+
+        self.db = await psycopg.AsyncConnection.connect(url)
+
+    async def begin(self):
+        await self.held.fence(self.db)
+
+    async def execute(self, *words):
+        await self.db.execute(" ".join(words))
+
+    async def commit(self):
+        await self.db.commit()
+
+    async def rollback(self):
+        await self.db.rollback()
 
 
 def call(worker, line):

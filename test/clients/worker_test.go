@@ -17,7 +17,8 @@ import (
 
 // language says how to start the worker of one client.
 //
-// A worker's arguments are its endpoints, comma-separated, and its TTL in seconds.
+// A worker's arguments are its endpoints, comma-separated, and its TTL in seconds. It takes its certificates from the
+// variables FENCELOCK_CLIENT_CACERT, _CERT and _KEY.
 // It reads one command per line, and answers each with one line:
 //
 //	lock NAME SECONDS    waits that long for the lock, and enters a block under it; answers with the sequencer
@@ -26,6 +27,10 @@ import (
 //	put KEY VALUE        writes one
 //	check                asks the last lock whether it is held
 //	await-end            waits until the last lock signals its end
+//	connect URL          connects to PostgreSQL
+//	begin                begins a transaction there, and passes the fence of the last lock
+//	execute STATEMENT    runs a statement in it
+//	commit, rollback     end it
 //
 // An answer is an outcome, and then a value or the text of an error.
 type language struct {
@@ -50,7 +55,8 @@ type outcome string
 const (
 	ok          outcome = "ok"
 	locked      outcome = "locked"
-	lost        outcome = "lost" // or released
+	lost        outcome = "lost"    // or released, or stale
+	misused     outcome = "misused" // a FenceError
 	uncertain   outcome = "uncertain"
 	unavailable outcome = "unavailable"
 	failed      outcome = "failed" // any other error
@@ -75,12 +81,13 @@ type worker struct {
 	command string      // the last one
 }
 
-func startWorker(t *testing.T, l language, cfg settings, endpoints []string) *worker {
+func startWorker(t *testing.T, l language, cfg settings, endpoints []string, variables ...string) *worker {
 	t.Helper()
 	need(t, l.command[0])
 	args := slices.Concat(l.command[1:], []string{strings.Join(endpoints, ","), fmt.Sprint(cfg.ttl)})
 	cmd := exec.Command(l.command[0], args...)
 	cmd.Env = append(os.Environ(), fmt.Sprint(workerVariable, "=", cfg.requestTimeout), "PYTHONPATH=../../client/python")
+	cmd.Env = append(cmd.Env, variables...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // or a stopped one is woken when the test's group is orphaned
 	var log strings.Builder
 	cmd.Stderr = &log
