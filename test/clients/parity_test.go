@@ -34,7 +34,7 @@ sequencer = fencelock.Sequencer("a", 1)
 owners = {"Client": fencelock.Client, "Lock": fencelock.Lock, "Sequencer": sequencer, "LostError": fencelock.LostError}
 for name, owner in owners.items():
     for member in set(dir(owner)) - set(dir(Exception)):
-        if not member.startswith("_") and "async" not in member:
+        if not member.startswith("_") and "async" not in member and member != "aclose":
             print(f"{name}.{member}")
 options("Lock.fence", fencelock.Lock.fence)
 `

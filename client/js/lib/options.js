@@ -112,6 +112,9 @@ export function parseTarget(name, options = {}, defaults, allowed) {
   }
   if (typeof owner !== "string") throw new TypeError("owner must be a string")
   if (typeof shared !== "boolean") throw new TypeError("shared must be true or false")
+  if (shared && options.limit !== undefined) {
+    throw new TypeError("a permit cannot be shared: pass either shared or limit")
+  }
   if (signal !== undefined && typeof signal?.throwIfAborted !== "function") {
     throw new TypeError("signal must be an AbortSignal")
   }

@@ -46,6 +46,7 @@ describe("settings", { concurrency: 4 }, () => {
       ...[-1, NaN, "5", null].map((timeout) => client.lock("a", work, { timeout })),
       ...[0, 1.5, undefined].map((limit) => client.semaphore("a", limit, work)),
       ...[new Date(1), new Date(NaN), 1000].map((tick) => client.once("a", tick, work)),
+      client.acquire("a", { shared: true, limit: 2 }),
       client.lock("a", work, { timeOut: 1 }),
       client.lock("a", work, { labels: { a: "b,c=d" } }),
       client.lock("a", work, { signal: new AbortController() }),

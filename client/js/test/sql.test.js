@@ -56,7 +56,9 @@ function suite(title, setup, define) {
     for (const [name, run] of tests) {
       await t.test(name, async () => {
         await db.query(set(100))
-        await run(await db.open())
+        const opened = await db.open()
+        // After a failure, an open transaction would make all later tests wait.
+        await run(opened).finally(() => opened.query("ROLLBACK").catch(() => {}))
       })
     }
   })

@@ -28,7 +28,8 @@ class Client:
     is the variable FENCELOCK_HTTP, or else http://127.0.0.1:2382. A login is given by
     user and password, or in the first URL. ssl_context has the certificates for https;
     the default loads the files in FENCELOCK_CLIENT_CACERT, _CERT and _KEY, and loads
-    them again when they have been renewed.
+    them again when they have been renewed. ttl, owner and labels are the defaults of
+    its locks; a call's labels are added to these.
 
     The client connects on first use. Invalid settings raise ValueError or TypeError.
     """
@@ -40,7 +41,11 @@ class Client:
         user: str | None = None,
         password: str | None = None,
         ssl_context: ssl.SSLContext | None = None,
+        ttl: int = DEFAULT_TTL,
+        owner: str | None = None,
+        labels: Mapping[str, str] | None = None,
     ) -> None:
+        self._defaults = Options("defaults", None, ttl, owner, dict(labels or {}))
         self._settings = Settings(endpoints, user, password, ssl_context)
         self._by_process: dict[Engine, Sessions] = {}
         self._closed = False
@@ -60,12 +65,34 @@ class Client:
             self._by_process.setdefault(current, sessions)
         return self._by_process[current]
 
+    def _options(
+        self,
+        name: str,
+        timeout: float | None,
+        ttl: int | None,
+        owner: str | None,
+        labels: Mapping[str, str] | None,
+        shared: bool = False,
+        limit: int | None = None,
+    ) -> Options:
+        if shared and limit is not None:
+            raise ValueError("a permit cannot be shared: pass either shared or limit")
+        return Options(
+            name,
+            timeout,
+            self._defaults.ttl if ttl is None else ttl,
+            self._defaults.owner if owner is None else owner,
+            {**(self._defaults.labels or {}), **(labels or {})},
+            shared,
+            limit,
+        )
+
     def lock(
         self,
         name: str,
         *,
         timeout: float | None = None,
-        ttl: int = DEFAULT_TTL,
+        ttl: int | None = None,
         shared: bool = False,
         owner: str | None = None,
         labels: Mapping[str, str] | None = None,
@@ -74,10 +101,11 @@ class Client:
 
         timeout is how many seconds to wait for it: None waits without a limit, and 0
         tries once. If this process dies, others get the lock after ttl seconds, 1 to
-        60. Shared holders exclude only exclusive ones, and have no token. owner (by
-        default host:pid) and labels are shown to those who inspect the lock.
+        60, by default 15. Shared holders exclude only exclusive ones, and have no
+        token. owner (by default host:pid) and labels are shown to those who inspect
+        the lock.
         """
-        options = Options(name, timeout, ttl, owner, labels, shared=shared)
+        options = self._options(name, timeout, ttl, owner, labels, shared=shared)
         return Acquisition(self._sessions, options)
 
     def acquire(
@@ -85,17 +113,19 @@ class Client:
         name: str,
         *,
         timeout: float | None = None,
-        ttl: int = DEFAULT_TTL,
+        ttl: int | None = None,
         shared: bool = False,
+        limit: int | None = None,
         owner: str | None = None,
         labels: Mapping[str, str] | None = None,
     ) -> Lock:
         """Take a lock without a block. The arguments are those of lock.
 
         It is held until its ``release()``, its loss, or the end of the client or the
-        process, even if nothing refers to it any more.
+        process, even if nothing refers to it any more. With a limit, it takes a permit
+        of that semaphore instead.
         """
-        options = Options(name, timeout, ttl, owner, labels, shared=shared)
+        options = self._options(name, timeout, ttl, owner, labels, shared, limit)
         return Acquisition(self._sessions, options).__enter__()
 
     async def acquire_async(
@@ -103,13 +133,14 @@ class Client:
         name: str,
         *,
         timeout: float | None = None,
-        ttl: int = DEFAULT_TTL,
+        ttl: int | None = None,
         shared: bool = False,
+        limit: int | None = None,
         owner: str | None = None,
         labels: Mapping[str, str] | None = None,
     ) -> AsyncLock:
         """Like acquire, without blocking the event loop."""
-        options = Options(name, timeout, ttl, owner, labels, shared=shared)
+        options = self._options(name, timeout, ttl, owner, labels, shared, limit)
         return await Acquisition(self._sessions, options).__aenter__()
 
     def semaphore(
@@ -118,7 +149,7 @@ class Client:
         limit: int,
         *,
         timeout: float | None = None,
-        ttl: int = DEFAULT_TTL,
+        ttl: int | None = None,
         owner: str | None = None,
         labels: Mapping[str, str] | None = None,
     ) -> Acquisition:
@@ -128,7 +159,7 @@ class Client:
         """
         if limit is None:
             raise TypeError("limit must be an integer, not None")
-        options = Options(name, timeout, ttl, owner, labels, limit=limit)
+        options = self._options(name, timeout, ttl, owner, labels, limit=limit)
         return Acquisition(self._sessions, options)
 
     def once(
@@ -139,7 +170,7 @@ class Client:
         *,
         at_most_once: bool = False,
         timeout: float | None = None,
-        ttl: int = DEFAULT_TTL,
+        ttl: int | None = None,
         owner: str | None = None,
         labels: Mapping[str, str] | None = None,
     ) -> Run:
@@ -180,7 +211,7 @@ class Client:
         *,
         at_most_once: bool = False,
         timeout: float | None = None,
-        ttl: int = DEFAULT_TTL,
+        ttl: int | None = None,
         owner: str | None = None,
         labels: Mapping[str, str] | None = None,
     ) -> Run:
@@ -256,6 +287,7 @@ class _DefaultClient(Client):
     """
 
     def __init__(self) -> None:
+        self._defaults = Options("defaults", None, DEFAULT_TTL, None, None)
         self._clients: dict[tuple[str | None, ...], Client] = {}
 
     def __repr__(self) -> str:

@@ -138,6 +138,21 @@ def test_inspect_shows_a_process_and_its_labels(client, name):
     assert holder["owner"].endswith(f":{os.getpid()}")
 
 
+def test_a_client_has_defaults(name):
+    with fencelock.Client(ttl=60, owner="report", labels={"a": "1", "b": "2"}) as own:
+        with own.lock(name, labels={"b": "3"}):
+            holder = rig.inspect(name)["holders"][0]
+    assert (holder["owner"], holder["labels"]) == ("report", {"a": "1", "b": "3"})
+
+
+def test_a_permit_can_be_acquired(client, other, name):
+    permits = [client.acquire(name, limit=2), other.acquire(name, limit=2, timeout=30)]
+    for permit in permits:
+        permit.release()
+    with pytest.raises(ValueError, match="shared"):
+        client.acquire(name, limit=2, shared=True)
+
+
 def test_names_and_headers(client, name):
     name += "/ä 100%?x=1+\N{LOCK}"
     with client.lock(name) as lock:

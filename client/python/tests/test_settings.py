@@ -64,7 +64,7 @@ def test_invalid_logins(settings):
     "options",
     [
         *({"name": name} for name in ["", "a//b", "/a", "a/..", "x" * 256, b"a", None]),
-        *({"ttl": ttl} for ttl in [0, -1, 61, 0.001, "15", True, None]),
+        *({"ttl": ttl} for ttl in [0, -1, 61, 0.001, "15", True]),
         *({"timeout": timeout} for timeout in [-1, float("nan"), "1", False]),
         *({"labels": labels} for labels in [{"a": "b,c=d"}, {"": "b"}, {"a": 1}]),
         {"owner": ""},
