@@ -1,15 +1,18 @@
 package filefence
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/internal/memory"
 )
 
 // The pause between two attempts to lock the side file grows from the first value to the
@@ -32,9 +35,13 @@ var errRetry = errors.New("prepare again")
 type attempt struct {
 	*File
 	workspace
-	record fencing.Sequencer // what the side file says; zero if there is none yet
-	side   *os.File          // locked
-	source *os.File          // the file that an append has copied; nil if there was none
+	holder   memory.Holder
+	recalled memory.Position // where the holder has seen the file before this operation
+
+	record record   // what the side file says; zero if there is none yet
+	raised record   // what the prepared side file says
+	side   *os.File // locked
+	source *os.File // the file that an append has copied; nil if there was none
 }
 
 // release unlocks the side file and removes prepared files that were not used.
@@ -53,8 +60,17 @@ func (a *attempt) precheck(ctx context.Context, seq fencing.Sequencer) error {
 	if err := a.read(); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := a.compare(seq); err != nil || seq.Token == a.record.Token {
+	if err := a.compare(seq); err != nil {
 		return err
+	}
+	if _, err := a.info(); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return errors.Join(err, a.staleBehindLink(seq))
+	}
+	if seq.Token == a.record.Token {
+		return nil
+	}
+	if a.recalled.Token.Valid() {
+		return a.holder.Lose()
 	}
 	if a.config.Verify != nil {
 		if err := a.config.Verify(ctx, seq); err != nil {
@@ -67,9 +83,23 @@ func (a *attempt) precheck(ctx context.Context, seq fencing.Sequencer) error {
 	return a.prepareSide(seq)
 }
 
-// read reads the side file. It is always complete, because it is replaced, never changed.
+// staleBehindLink returns a StaleError if the file's name is a link to a neighbour whose fence refuses seq.
+// The real name would not help that holder.
+func (a *attempt) staleBehindLink(seq fencing.Sequencer) error {
+	target, err := a.dir.Readlink(a.name)
+	if err != nil || target != filepath.Base(target) {
+		return nil
+	}
+	real := &attempt{workspace: workspace{dir: a.dir, name: target}}
+	if real.read() != nil || real.record.Lock != seq.Lock {
+		return nil
+	}
+	return real.compare(seq)
+}
+
+// read reads the side file.
 func (a *attempt) read() error {
-	side, err := os.Open(a.sidePath())
+	side, err := a.dir.open(a.sideName(), os.O_RDONLY)
 	if err != nil {
 		return err
 	}
@@ -83,13 +113,13 @@ func (a *attempt) readFrom(side *os.File) error {
 		return err
 	}
 	if a.record, err = decode(string(text)); err != nil {
-		return fmt.Errorf("%s: %w", a.sidePath(), err)
+		return fmt.Errorf("%s: %w", a.dir.show(a.sideName()), err)
 	}
 	return nil
 }
 
 func (a *attempt) compare(seq fencing.Sequencer) error {
-	if a.record != (fencing.Sequencer{}) {
+	if a.record.Valid() {
 		if err := seq.CheckGuard(a.record.Lock); err != nil {
 			return err
 		}
@@ -105,7 +135,7 @@ func (a *attempt) compare(seq fencing.Sequencer) error {
 func (a *attempt) lock(ctx context.Context, seq fencing.Sequencer) error {
 	start := time.Now()
 	for wait := shortestWait; ; wait = min(2*wait, longestWait) {
-		done, err := a.tryLock(seq)
+		done, err := a.tryLock()
 		if err == nil && !done && time.Since(start) > a.takeoverDelay {
 			done, err = a.takeOver(seq)
 		}
@@ -117,17 +147,17 @@ func (a *attempt) lock(ctx context.Context, seq fencing.Sequencer) error {
 		case <-pause.C:
 		case <-ctx.Done():
 			pause.Stop()
-			return fmt.Errorf("wait for the lock of %s: %w", a.sidePath(), context.Cause(ctx))
+			return fmt.Errorf("wait for the lock of %s: %w", a.dir.show(a.sideName()), context.Cause(ctx))
 		}
 	}
 }
 
 // tryLock locks the side file if nobody else has, and reads it. If there is no side file,
 // it creates one from the prepared file.
-func (a *attempt) tryLock(seq fencing.Sequencer) (done bool, err error) {
-	side, err := os.OpenFile(a.sidePath(), os.O_RDWR, 0)
+func (a *attempt) tryLock() (done bool, err error) {
+	side, err := a.dir.open(a.sideName(), os.O_RDWR)
 	if errors.Is(err, fs.ErrNotExist) {
-		return a.create(seq)
+		return a.create()
 	} else if err != nil {
 		return false, err
 	}
@@ -146,7 +176,7 @@ func (a *attempt) tryLock(seq fencing.Sequencer) (done bool, err error) {
 	if err := a.stopOthers(); err != nil {
 		return false, err
 	}
-	if current, err := isAt(side, a.sidePath()); err != nil || !current {
+	if current, err := a.dir.isAt(side, a.sideName()); err != nil || !current {
 		return false, err
 	}
 	a.side = side
@@ -154,12 +184,12 @@ func (a *attempt) tryLock(seq fencing.Sequencer) (done bool, err error) {
 }
 
 // create puts the side file in place if there is none.
-func (a *attempt) create(seq fencing.Sequencer) (done bool, err error) {
+func (a *attempt) create() (done bool, err error) {
 	if a.prepared[newSide] == nil {
 		return false, errRetry // it existed before
 	}
 	a.step("link the side file")
-	switch err := os.Link(a.at(newSide), a.sidePath()); {
+	switch err := a.dir.Link(a.at(newSide), a.sideName()); {
 	case errors.Is(err, fs.ErrExist):
 		return false, nil // somebody else was faster: lock that one
 	case errors.Is(err, fs.ErrNotExist):
@@ -168,9 +198,9 @@ func (a *attempt) create(seq fencing.Sequencer) (done bool, err error) {
 		return false, fmt.Errorf("create the fence: %w", err)
 	}
 	a.side = a.prepared[newSide]
-	a.record = seq
+	a.record = a.raised
 	delete(a.prepared, newSide)
-	os.Remove(a.at(newSide)) // remove its other name
+	_ = a.dir.Remove(a.at(newSide)) // remove its other name
 	a.clearDead()
 	return true, nil
 }
@@ -193,15 +223,14 @@ func (a *attempt) takeOver(seq fencing.Sequencer) (done bool, err error) {
 			return false, err
 		}
 	}
-	defer os.Remove(a.path + takingSuffix)
-	defer os.Remove(a.taking())
+	defer a.withdraw()
 	if err := a.announce(); err != nil {
 		return false, err
 	}
 	if err := errors.Join(a.stopOthers(), a.clearOthers(true)); errors.Is(err, errRetry) {
 		return false, errRetry
 	} else if err != nil {
-		return false, fmt.Errorf("take over from a process that does not unlock %s: %w", a.sidePath(), err)
+		return false, fmt.Errorf("take over from a process that does not unlock %s: %w", a.dir.show(a.sideName()), err)
 	}
 	if err := a.read(); err != nil {
 		return false, err
@@ -209,7 +238,13 @@ func (a *attempt) takeOver(seq fencing.Sequencer) (done bool, err error) {
 	if err := a.compare(seq); err != nil {
 		return false, err
 	}
-	return true, a.raise(a.taking(), seq)
+	if seq.Token == a.record.Token { // the holder goes on from where it is
+		a.raised = a.record
+		if err := a.raised.writeCount(a.prepared[newSide]); err != nil {
+			return false, err
+		}
+	}
+	return true, a.raise(a.taking())
 }
 
 // admit compares seq with the fence, which is now locked, and raises the fence if seq's
@@ -219,19 +254,64 @@ func (a *attempt) admit(seq fencing.Sequencer) error {
 		return err
 	}
 	if seq.Token > a.record.Token {
-		if err := a.raise(a.at(newSide), seq); err != nil {
+		if a.prepared[newSide] == nil {
+			return errRetry // the fence has gone back since the precheck
+		}
+		if err := a.raise(a.at(newSide)); err != nil {
 			return err
 		}
 		a.clearDead()
 	}
+	found, err := a.position()
+	if err != nil {
+		return err
+	}
+	if err := a.holder.Check(a.recalled, found); err != nil {
+		return err
+	}
+	a.holder.Remember(found)
 	return a.syncFence()
+}
+
+// position returns how far the holder has come. It returns errRetry if somebody has taken over, because
+// the file may then be newer than the count.
+func (a *attempt) position() (memory.Position, error) {
+	info, err := a.info()
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return memory.Position{}, err
+	}
+	if held, err := a.dir.isAt(a.side, a.sideName()); err != nil || !held {
+		return memory.Position{}, cmp.Or(err, errRetry)
+	}
+	return a.positionOf(info), nil
+}
+
+// positionOf returns the position at which the file is as info says, or does not exist if info is nil.
+func (a *attempt) positionOf(info fs.FileInfo) memory.Position {
+	p := memory.Position{Token: a.record.Token, Origin: a.record.origin, Count: a.record.count}
+	if info != nil {
+		p.Stamp = fmt.Sprint(info.Size(), info.ModTime().UnixNano())
+	}
+	return p
+}
+
+// countChange precedes each change of the file. Other processes with the same token can then tell it from a loss.
+func (a *attempt) countChange() error {
+	if checkOneName(a.side) != nil {
+		a.clearSecondName(a.side)
+	}
+	if err := checkOneName(a.side); err != nil {
+		return err
+	}
+	a.record.count++
+	return a.record.writeCount(a.side)
 }
 
 // raise replaces the side file with the prepared one. That one was locked before it got
 // the name, so nobody gets in between.
-func (a *attempt) raise(prepared string, seq fencing.Sequencer) error {
+func (a *attempt) raise(prepared string) error {
 	a.step("rename .side")
-	side, err := a.put(newSide, prepared, a.sidePath())
+	side, err := a.put(newSide, prepared, a.sideName())
 	if err != nil {
 		return err
 	}
@@ -239,14 +319,14 @@ func (a *attempt) raise(prepared string, seq fencing.Sequencer) error {
 		a.side.Close()
 	}
 	a.side = side
-	a.record = seq
+	a.record = a.raised
 	return nil
 }
 
 // syncFence makes sure that the fence is on disk. The process that renamed it may have died
 // before it synced the directory, so each File syncs it once for each record.
 func (a *attempt) syncFence() error {
-	state := a.path + "\n" + encode(a.record)
+	state := fmt.Sprint(a.record.fenceLine(), a.record.origin)
 	if a.durable == state {
 		return nil
 	}
@@ -257,25 +337,4 @@ func (a *attempt) syncFence() error {
 	return nil
 }
 
-// isAt reports whether f, which was opened as path, is still the file with that name.
-func isAt(f *os.File, path string) (bool, error) {
-	mine, err := f.Stat()
-	if err != nil {
-		return false, err
-	}
-	there, err := os.Stat(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return false, nil
-	}
-	return err == nil && os.SameFile(mine, there), err
-}
-
-// sideMode allows everybody who may use the file to use its fence.
-func (a *attempt) sideMode() fs.FileMode {
-	if info, err := os.Stat(a.path); err == nil {
-		return info.Mode().Perm() | 0o600
-	}
-	return a.config.Mode | 0o600
-}
-
-func (a *attempt) sidePath() string { return a.path + sideSuffix }
+func (a *attempt) sideName() string { return a.name + sideSuffix }

@@ -1,82 +1,99 @@
 package filefence
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
+	"syscall"
 
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// prepareSide writes the side file that will raise the fence.
+// prepareSide writes the side file that will raise the fence. The first one is modelled on the file,
+// so that everybody who may use that can use its fence.
 func (a *attempt) prepareSide(seq fencing.Sequencer) error {
-	return a.prepare(newSide, a.sidePath(), a.sideMode(), func(next *os.File) error {
-		_, err := next.WriteString(encode(seq))
-		return err
-	})
-}
-
-// prepareData writes what the readers return to the file that will replace the old one.
-func (a *attempt) prepareData(readers ...io.Reader) error {
-	if _, err := a.info(); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	old, err := a.dir.stat(a.sideName(), 0)
+	if errors.Is(err, fs.ErrNotExist) {
+		old, err = a.info()
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return a.prepare(newData, a.path, a.config.Mode, func(next *os.File) error {
-		for _, r := range readers {
-			if _, err := io.Copy(next, r); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
+	a.raised = newRecord(seq)
+	return a.prepare(newSide, old, strings.NewReader(a.raised.encode()))
+}
+
+// prepareData writes the file that will replace the old one.
+func (a *attempt) prepareData(data io.Reader) error {
+	old, err := a.info()
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return a.prepare(newData, old, data)
 }
 
 // prepareAppend copies the file and adds data at the end.
-func (a *attempt) prepareAppend(data io.Reader) error {
-	if _, err := a.info(); errors.Is(err, fs.ErrNotExist) {
+func (a *attempt) prepareAppend(data io.Reader) (err error) {
+	if a.source, err = a.openContents(); errors.Is(err, fs.ErrNotExist) {
 		return a.prepareData(data)
 	} else if err != nil {
 		return err
 	}
-	source, err := os.Open(a.path)
+	old, err := a.source.Stat()
 	if err != nil {
-		return retryIfGone(err)
+		return err
 	}
-	a.source = source
-	return a.prepareData(source, data)
+	return a.prepare(newData, old, io.MultiReader(a.source, data))
+}
+
+// openContents opens the file for reading. A hard link could pass off another file's contents as its own.
+func (a *attempt) openContents() (*os.File, error) {
+	file, err := a.dir.open(a.name, os.O_RDONLY)
+	if err != nil {
+		return nil, err
+	}
+	if err := checkOneName(file); err != nil {
+		file.Close()
+		return nil, err
+	}
+	return file, nil
 }
 
 // openFile opens the file for reading, unless somebody has taken over and may have
 // changed it. Reading needs no lock, because files are replaced, never changed.
-func (a *attempt) openFile() (file *os.File, err error) {
-	if _, err = a.info(); err == nil {
-		file, err = os.Open(a.path)
-	}
-	held, lost := isAt(a.side, a.sidePath())
-	if held && lost == nil {
+func (a *attempt) openFile() (*os.File, error) {
+	file, err := a.openContents()
+	held, lost := a.dir.isAt(a.side, a.sideName())
+	if held {
 		return file, err
 	}
 	if file != nil {
 		file.Close()
 	}
-	if lost != nil {
-		return nil, lost
-	}
-	return nil, errRetry
+	return nil, cmp.Or(lost, errRetry)
 }
 
 // replace renames the prepared file over the old one.
 func (a *attempt) replace() error {
-	a.step("rename .data")
-	next, err := a.put(newData, a.at(newData), a.path)
+	written, err := a.prepared[newData].Stat()
 	if err != nil {
 		return err
 	}
+	if err := a.countChange(); err != nil {
+		return err
+	}
+	a.step("rename .data")
+	next, err := a.put(newData, a.at(newData), a.name)
+	if err != nil {
+		return renameError(err)
+	}
 	next.Close() // it was synced before
-	return a.finish()
+	return a.finish(written)
 }
 
 // replaceCopied is like replace, but only if the file is still the one that was copied.
@@ -84,10 +101,10 @@ func (a *attempt) replace() error {
 func (a *attempt) replaceCopied() error {
 	same := false
 	if a.source == nil {
-		_, err := os.Stat(a.path)
+		_, err := a.info()
 		same = errors.Is(err, fs.ErrNotExist)
 	} else {
-		same, _ = isAt(a.source, a.path)
+		same, _ = a.dir.isAt(a.source, a.name)
 	}
 	if !same {
 		return errRetry
@@ -99,12 +116,9 @@ func (a *attempt) replaceCopied() error {
 // there while the directory exists.
 func (a *attempt) prepareDelete() error {
 	a.step("create .gone")
-	if err := os.Mkdir(a.at(gone), 0o700); err != nil {
-		return err
-	}
-	dir, err := os.Open(a.at(gone))
+	dir, err := a.dir.mkdir(a.at(gone))
 	if err != nil {
-		return retryIfGone(err)
+		return err
 	}
 	return a.keep(gone, dir)
 }
@@ -112,79 +126,94 @@ func (a *attempt) prepareDelete() error {
 func (a *attempt) remove() error {
 	_, err := a.info()
 	if err == nil {
-		a.step("remove the file")
-		err = os.Rename(a.path, filepath.Join(a.at(gone), "file"))
+		err = a.countChange()
 	}
 	if err == nil {
-		return a.finish()
+		a.step("remove the file")
+		if _, err = a.dir.stat(a.at(gone), fs.ModeDir); err == nil {
+			err = renameError(a.dir.Rename(a.name, filepath.Join(a.at(gone), a.id)))
+		}
 	}
-	if _, there := os.Stat(a.at(gone)); errors.Is(there, fs.ErrNotExist) {
+	if err == nil {
+		return a.finish(nil)
+	}
+	if _, there := a.dir.Lstat(a.at(gone)); errors.Is(err, fs.ErrNotExist) && errors.Is(there, fs.ErrNotExist) {
 		return errRetry
 	}
 	return err
 }
 
-// finish makes a change that is already visible durable.
-func (a *attempt) finish() error {
+// renameError returns the error for a rename of the file. The package comment lists those that prove that nothing has changed.
+func renameError(err error) error {
+	for _, proof := range []error{
+		nil, errRetry, fs.ErrNotExist, fs.ErrPermission,
+		syscall.EROFS, syscall.ENOSPC, syscall.EDQUOT, syscall.EBUSY, syscall.EXDEV, syscall.EISDIR, syscall.ENOTDIR,
+	} {
+		if errors.Is(err, proof) {
+			return err
+		}
+	}
+	return fmt.Errorf("%w: %w", fencing.ErrUncertain, err)
+}
+
+// finish makes a change that is already visible durable. now describes the file, or is nil if it is gone.
+func (a *attempt) finish(now fs.FileInfo) error {
+	a.holder.Remember(a.positionOf(now))
 	if err := a.syncDir(); err != nil {
-		return fmt.Errorf("%w: the change can be seen, but may not outlast a power failure: %w", fencing.ErrUncertain, err)
+		// The cause is not wrapped, or it could look like a missing file.
+		return fmt.Errorf("%w: the change can be seen, but may not last: %v", fencing.ErrUncertain, err)
 	}
 	return nil
 }
 
-// info describes the file. It refuses anything that a rename would destroy or that a read
-// would block on.
-func (a *attempt) info() (fs.FileInfo, error) {
-	info, err := os.Stat(a.path)
-	if err == nil && !info.Mode().IsRegular() {
-		return nil, fmt.Errorf("%s is no regular file: %v", a.path, info.Mode())
-	}
-	return info, err
-}
+// info describes the file.
+func (a *attempt) info() (fs.FileInfo, error) { return a.dir.stat(a.name, 0) }
 
-// prepare fills and syncs a file that will replace the one at path. The new file gets
-// that one's mode and owner, or mode if there is none yet. It is locked.
-func (a *attempt) prepare(name, path string, mode fs.FileMode, fill func(*os.File) error) error {
-	old, err := os.Stat(path)
-	if err == nil {
-		mode = 0o600 // until its owner is known
-	} else if !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
+// prepare fills, syncs and locks a new file. It gets the mode and owner of old, or Config.Mode if old is nil.
+func (a *attempt) prepare(name string, old fs.FileInfo, contents io.Reader) error {
 	a.step("create " + name)
-	next, err := os.OpenFile(a.at(name), os.O_RDWR|os.O_CREATE|os.O_EXCL, mode)
+	next, err := a.dir.OpenFile(a.at(name), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
 	if err := a.keep(name, next); err != nil {
 		return err
 	}
-	return a.fill(next, name, old, fill)
-}
-
-func (a *attempt) fill(next *os.File, name string, old fs.FileInfo, fill func(*os.File) error) error {
-	if old != nil {
-		if err := keepOwner(next, old); err != nil {
-			return fmt.Errorf("keep the owner: %w", err)
-		}
-		if err := next.Chmod(old.Mode()); err != nil {
-			return fmt.Errorf("keep the mode: %w", err)
-		}
+	var always fs.FileMode
+	if name == newSide {
+		always = 0o600
 	}
-	a.step("fill " + name)
-	if err := fill(next); err != nil {
+	if old == nil {
+		err = a.dir.share(next, a.config.Mode|always)
+	} else {
+		err = imitate(next, old, old.Mode().Perm()|always)
+	}
+	if err != nil {
 		return err
 	}
+	a.step("fill " + name)
+	if _, err := io.Copy(next, contents); err != nil {
+		return err
+	}
+	_ = touch(next) // without it, a position is only less exact
 	a.step("sync " + name)
 	return next.Sync()
 }
 
+// syncDir syncs the directory, and fails if that has been moved away: the change is then not where it belongs.
 func (a *attempt) syncDir() error {
 	a.step("sync the directory")
-	dir, err := os.Open(filepath.Dir(a.path))
+	dir, err := a.dir.Open(".")
 	if err != nil {
 		return err
 	}
 	defer dir.Close()
+	mine, err := dir.Stat()
+	if err != nil {
+		return err
+	}
+	if there, err := os.Stat(a.dir.Name()); err != nil || !os.SameFile(mine, there) {
+		return fmt.Errorf("%s has been moved or removed", a.dir.Name())
+	}
 	return dir.Sync()
 }

@@ -2,16 +2,20 @@ package filefence_test
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
 	"net/url"
+	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/fencelock/fencelock/fencing/fencingtest"
 	"github.com/fencelock/fencelock/fencing/filefence"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // kind is how a directory uses filefence.
@@ -24,9 +28,11 @@ type kind struct {
 // folder is a resource with one file per key.
 type folder struct {
 	kind
-	dir    string
-	verify fencingtest.Verify
-	step   func(string)
+	dir     string
+	verify  fencingtest.Verify
+	step    func(string)
+	guard   string      // if set, the lock that it takes for the guard of all files
+	spoiled atomic.Bool // the directory cannot be synced after the next rename
 
 	mu    sync.Mutex
 	files map[string]*filefence.File
@@ -39,7 +45,7 @@ func (f *folder) open(op fencingtest.Op) (*filefence.File, error) {
 	if file := f.files[name]; file != nil && !f.apart {
 		return file, nil
 	}
-	file, err := filefence.New(filefence.Config{Path: filepath.Join(f.dir, name), Guard: op.Guard, Verify: f.verify})
+	file, err := filefence.New(filefence.Config{Path: filepath.Join(f.dir, name), Guard: cmp.Or(f.guard, op.Guard), Verify: f.verify})
 	if err == nil {
 		f.files[name] = file
 		file.OnStep(f.step)
@@ -54,6 +60,15 @@ func (f *folder) Do(ctx context.Context, op fencingtest.Op) (value string, err e
 	file, err := f.open(op)
 	if err != nil {
 		return "", err
+	}
+	if f.spoiled.Swap(false) {
+		file.OnStep(func(step string) {
+			if step == "rename .data" {
+				_ = os.Rename(f.dir, f.dir+".away")
+			}
+		})
+		defer file.OnStep(f.step)
+		defer os.Rename(f.dir+".away", f.dir)
 	}
 	switch op.Kind {
 	case fencingtest.Read:
@@ -97,6 +112,17 @@ func TestConformance(t *testing.T) {
 				Reopen: func(_ testing.TB, r fencingtest.Resource) fencingtest.Resource {
 					old := r.(*folder)
 					return newFolder(old.dir, old.kind, old.verify, old.step)
+				},
+				BackUp: func(t testing.TB, r fencingtest.Resource) func() {
+					dir, backup := r.(*folder).dir, t.TempDir()
+					require.NoError(t, os.CopyFS(backup, os.DirFS(dir)))
+					return func() { require.NoError(t, errors.Join(os.RemoveAll(dir), os.Rename(backup, dir))) }
+				},
+				SpoilAnswer: func(_ testing.TB, r fencingtest.Resource) { r.(*folder).spoiled.Store(true) },
+				Misconfigure: func(_ testing.TB, r fencingtest.Resource, lock string) fencingtest.Resource {
+					stranger := newFolder(r.(*folder).dir, kind, nil, func(string) {})
+					stranger.guard = lock
+					return stranger
 				},
 				Without: map[fencingtest.Capability]string{
 					fencingtest.Texts:    "it takes a fencing.Sequencer",

@@ -76,7 +76,7 @@ func TestProcessThatDied(t *testing.T) {
 		if err := os.MkdirAll(path+dead+".gone", 0o700); err != nil {
 			t.Fatal(err)
 		}
-		for _, suffix := range []string{dead + ".side", dead + ".data", dead + ".gone/file", other} {
+		for _, suffix := range []string{dead + ".side", dead + ".data", dead + ".gone/AAAAAAAAAA", other} {
 			if err := os.WriteFile(path+suffix, nil, 0o600); err != nil {
 				t.Fatal(err)
 			}
@@ -90,8 +90,8 @@ func TestProcessThatDied(t *testing.T) {
 	}
 }
 
-// If the side file cannot get its final name, it does not exist and nothing is written.
-func TestSideFileThatCannotBeCreated(t *testing.T) {
+// If the directory is moved away before the fence is on disk, nothing is written.
+func TestDirectoryMovedWhileTheFenceIsCreated(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "directory")
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
@@ -110,11 +110,7 @@ func TestSideFileThatCannotBeCreated(t *testing.T) {
 	if err := os.Rename(dir+".away", dir); err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{"report", "report.fence"} {
-		if _, err := os.Stat(filepath.Join(dir, name)); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("%s: %v, want it not to be there", name, err)
-		}
-	}
+	wantOnly(t, dir, "report.fence")
 	f.OnStep(func(string) {})
 	mustWrite(t, f, 1, "x")
 	wantOnly(t, dir, "report", "report.fence")

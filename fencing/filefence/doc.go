@@ -3,16 +3,17 @@
 //
 // # Where the fence is stored
 //
-// Next to the file is a side file, "report.json.fence", with one line:
+// Next to the file is a side file, "report.json.fence", with two lines:
 //
 //	fence 1 reports/daily#1234 d28d6d02
+//	5c1f09e2a7b3d846 0000000000000003
 //
-// It consists of the format's version, the sequencer that raised the fence last, and a
+// The second counts the holder's changes. The first consists of the format's version, the sequencer that raised the fence last, and a
 // CRC-32 of the text before it. The lock named there guards the file. It is set by the
 // first operation, or by [Config].Guard; from then on, a sequencer of another lock gets
 // fencing.ErrWrongGuard. The side file is never removed, not even with the file, because
 // without it there is no fence. If it is empty or its checksum is wrong, nobody is
-// admitted. That cannot happen in normal operation: a side file has its line before it
+// admitted. That cannot happen in normal operation: a side file has its lines before it
 // has its name.
 //
 // # One atomic step
@@ -26,17 +27,46 @@
 //	lock      flock the side file, and make sure that it still has its name
 //	check     lower: refuse    equal: continue    higher:
 //	raise     rename the new side file, which is already locked; fsync the directory
-//	change    rename the new file; fsync the directory
+//	change    count the change; rename the new file; fsync the directory
 //
 // The fence is on disk before the data becomes visible. A crash between two steps leaves
 // either the old file or the new one, either the old fence or the raised one, and perhaps
 // prepared files such as "report.json.fence.ID.data", which the next operation that
 // raises the fence removes.
 //
-// Files are replaced, never changed in place. Mode and owner are kept, and an operation
-// that cannot keep the owner fails. ACLs, extended attributes and additional hard links
-// are lost. Appending copies the file. Symbolic links are followed, and the fence belongs
-// to the file they lead to, whatever name is used.
+// The file is replaced, never changed in place, so appending copies it. Its permissions and
+// owner are kept. ACLs, extended attributes and the setuid, setgid and sticky bits are lost.
+//
+// # Changes that fail
+//
+// A change is one rename. Only these errors prove that it was not made: any error before the
+// rename, and a rename that fails because a name is missing or of the wrong kind, permission is
+// denied, or the file system is full, read-only or mounted at that name. Every other error of
+// the rename, such as EIO, and every error after it is [fencing.ErrUncertain].
+//
+// # Files that go back
+//
+// The process remembers, for each holder and path, the count and the file's size and time of
+// modification. If the fence or its count has gone back, or the file has changed and the count
+// has not, then somebody has restored, removed, rotated or edited one of the two, and the holder
+// gets [fencing.ErrFenceLost] from then on. The next holder starts from what is there. A change
+// by another process with the same token can hide the loss.
+//
+// # Links
+//
+// Whoever can write to the directory could plant a link, and have a more privileged process read,
+// replace or remove something else. So an operation opens the directory once, as an [os.Root], and
+// refuses a symbolic link in place of the file, the side file or a directory of the fence. Links
+// on the way to the directory are followed. Read and Append refuse a file that has a hard link,
+// and a change refuses a side file that has one. Write and Delete only affect the file's own name.
+//
+// # Several users
+//
+// The users of a group can share a file if the group may read and write it (Config.Mode 0660),
+// and write to its directory, which must not have the sticky bit. Their umasks do not matter. A
+// new file gets the directory's group. Only root can keep a file's owner, so such a file belongs
+// to whoever has written it last. If the group may not write the file, an operation that cannot
+// keep the owner fails. Reading raises the fence, and needs the same rights as writing.
 //
 // # Stopped processes
 //
@@ -56,7 +86,7 @@
 // NFS, SMB or other network file systems: there, a lock can be lost while its holder is
 // alive, and other machines may see changes late. Keep the file on a local disk, or use
 // another fence. Copying the file does not copy its fence, and restoring a backup
-// restores an old fence.
+// restores an old fence, which admits older holders again unless Verify refuses them.
 //
 // Without Verify, an invented huge token is accepted, and locks out every later holder.
 // To repair that, stop all processes that use the file and remove the side file; the next

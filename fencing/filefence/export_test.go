@@ -1,6 +1,10 @@
 package filefence
 
-import "time"
+import (
+	"time"
+
+	"github.com/fencelock/fencelock/fencing"
+)
 
 // OnStep arranges for step to be called before each externally visible step.
 func (f *File) OnStep(step func(name string)) { f.step = step }
@@ -8,8 +12,14 @@ func (f *File) OnStep(step func(name string)) { f.step = step }
 // SetTakeoverDelay sets how long to wait for a lock before taking it over.
 func (f *File) SetTakeoverDelay(d time.Duration) { f.takeoverDelay = d }
 
-// Encode and Decode convert to and from the side file's text.
-var (
-	Encode = encode
-	Decode = decode
-)
+// Encode returns a side file's text for seq, without its second line.
+func Encode(seq fencing.Sequencer) string { return record{Sequencer: seq}.fenceLine() }
+
+// Decode reads a side file's first line.
+func Decode(line string) (fencing.Sequencer, error) {
+	r, err := decode(line + record{}.countLine())
+	return r.Sequencer, err
+}
+
+// RenameError returns the error for a rename of the file that has failed.
+var RenameError = renameError

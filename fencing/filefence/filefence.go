@@ -8,14 +8,17 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/internal/memory"
 )
 
 // Config configures a fenced file. Path is required.
 type Config struct {
-	// Path is the file's path. The file need not exist, but its directory must. Names
+	// Path is the file's path. The file need not exist, but its directory must. It must
+	// not be a symbolic link, though the directories above it may be. Names
 	// that end in ".fence" and ".fence.taking" are reserved for the fence.
 	Path string
 
@@ -23,8 +26,9 @@ type Config struct {
 	// sequencer that is used.
 	Guard string
 
-	// Mode is the mode of a file that Write or Append creates, before umask; 0 means
-	// 0600. The side file has the same mode, and is always writable by its owner.
+	// Mode is the mode of a file that Write or Append creates, whatever the umask; 0 means
+	// 0600. Use 0660 for a file that the users of a group share. The side file has the
+	// same mode, and is always writable by its owner.
 	Mode fs.FileMode
 
 	// Verify is called with each token that would raise the fence; if it returns an
@@ -40,7 +44,7 @@ type Config struct {
 //
 // In addition to the errors that each method describes, methods return
 // *fencing.StaleError if a newer holder has used the file, fencing.ErrMissing,
-// ErrMalformed or ErrWrongGuard, the error that Verify returned, and wrapped errors of
+// ErrMalformed, ErrWrongGuard or ErrFenceLost, the error that Verify returned, and wrapped errors of
 // the file system. After any error except fencing.ErrUncertain, the file is unchanged.
 type File struct {
 	config Config
@@ -49,7 +53,7 @@ type File struct {
 
 	takeoverDelay time.Duration // the constant of this name, except in tests
 
-	// durable is the fence that this File knows to be on disk: a path and its record. It
+	// durable is the fence that this File knows to be on disk. It
 	// belongs to the operation that is running.
 	durable string
 }
@@ -157,12 +161,27 @@ func (f *File) run(ctx context.Context, seq fencing.Sequencer, prepare, change f
 }
 
 func (f *File) try(ctx context.Context, seq fencing.Sequencer, prepare, change func(*attempt) error) error {
-	path, err := resolve(f.config.Path)
-	a := &attempt{File: f, workspace: newWorkspace(path)}
-	defer a.release()
-	if err == nil {
-		err = a.precheck(ctx, seq)
+	place, err := filepath.Abs(f.config.Path)
+	if err != nil {
+		return notClaimed(err)
 	}
+	holder := memory.Holder{Place: place, Sequencer: seq}
+	recalled, err := holder.Recall()
+	if err != nil {
+		return err
+	}
+	dir, name := filepath.Split(f.config.Path)
+	root, err := os.OpenRoot(dir + ".")
+	if errors.Is(err, fs.ErrNotExist) && recalled.Token.Valid() {
+		return holder.Lose()
+	} else if err != nil {
+		return notClaimed(err)
+	}
+	defer root.Close()
+
+	a := &attempt{File: f, workspace: newWorkspace(directory{root}, name), holder: holder, recalled: recalled}
+	defer a.release()
+	err = a.precheck(ctx, seq)
 	if err == nil {
 		err = prepare(a)
 	}
@@ -172,10 +191,16 @@ func (f *File) try(ctx context.Context, seq fencing.Sequencer, prepare, change f
 	if err == nil {
 		err = a.admit(seq)
 	}
-	if errors.Is(err, fs.ErrNotExist) { // the directory is missing; this must not look like a missing file behind a claimed fence
-		return fmt.Errorf("the fence was not claimed: %v", err)
-	} else if err != nil {
-		return err
+	if err != nil {
+		return notClaimed(err)
 	}
 	return change(a)
+}
+
+// notClaimed keeps a missing directory from looking like a missing file behind a claimed fence.
+func notClaimed(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("the fence was not claimed: %v", err)
+	}
+	return err
 }

@@ -133,39 +133,6 @@ func TestModes(t *testing.T) {
 	}
 }
 
-// All names of a file share one fence, and links stay links.
-func TestLinks(t *testing.T) {
-	dir := t.TempDir()
-	path, link, chain := filepath.Join(dir, "report"), filepath.Join(dir, "latest"), filepath.Join(dir, "sub", "current")
-	if err := errors.Join(os.Symlink("report", link), os.Mkdir(filepath.Dir(chain), 0o700), os.Symlink("../latest", chain)); err != nil {
-		t.Fatal(err)
-	}
-	far := open(t, filefence.Config{Path: chain})
-	mustWrite(t, far, 2, "through a chain of links that leads nowhere yet")
-	mustWrite(t, open(t, filefence.Config{Path: link}), 3, "linked")
-	wantText(t, path, "linked")
-	if err := far.Write(t.Context(), seq(2), nil); !errors.Is(err, fencing.ErrStale) {
-		t.Errorf("got %v, want ErrStale", err)
-	}
-	if err := far.Delete(t.Context(), seq(3)); err != nil {
-		t.Error(err)
-	}
-	mustWrite(t, far, 3, "again")
-	wantText(t, path, "again")
-	if entries, _ := filepath.Glob(filepath.Join(dir, "sub", "*")); len(entries) != 1 {
-		t.Errorf("beside the link lie %q", entries)
-	}
-	if err := os.Remove(path); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Symlink("latest", path); err != nil {
-		t.Fatal(err)
-	}
-	if err := far.Write(t.Context(), seq(4), nil); err == nil {
-		t.Error("wrote through links that lead to each other")
-	}
-}
-
 // Only whole files are fenced: a rename would replace anything else with a file.
 func TestOtherThanFiles(t *testing.T) {
 	f := open(t, filefence.Config{Path: t.TempDir()})

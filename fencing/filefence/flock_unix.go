@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"syscall"
+	"time"
 )
 
 func supported() error { return nil }
@@ -27,15 +28,18 @@ func tryFlock(f *os.File) (bool, error) {
 	}
 }
 
-// keepOwner gives f the owner and group of old.
-func keepOwner(f *os.File, old fs.FileInfo) error {
-	info, err := f.Stat()
-	if err != nil {
-		return err
-	}
-	is, want := info.Sys().(*syscall.Stat_t), old.Sys().(*syscall.Stat_t)
-	if is.Uid == want.Uid && is.Gid == want.Gid {
-		return nil
-	}
-	return f.Chown(int(want.Uid), int(want.Gid))
+// nonblocking keeps an open from waiting for the other end of a pipe.
+const nonblocking = syscall.O_NONBLOCK
+
+func owner(info fs.FileInfo) (user, group int) {
+	stat := info.Sys().(*syscall.Stat_t)
+	return int(stat.Uid), int(stat.Gid)
+}
+
+func links(info fs.FileInfo) int { return int(info.Sys().(*syscall.Stat_t).Nlink) }
+
+// touch sets f's times to the microsecond. The kernel's own clock for files may tick only every few milliseconds.
+func touch(f *os.File) error {
+	now := syscall.NsecToTimeval(time.Now().UnixNano())
+	return os.NewSyscallError("futimes", syscall.Futimes(int(f.Fd()), []syscall.Timeval{now, now}))
 }

@@ -1,6 +1,7 @@
 package filefence_test
 
 import (
+	"cmp"
 	"errors"
 	"io/fs"
 	"os"
@@ -8,8 +9,11 @@ import (
 	"runtime"
 	"syscall"
 	"testing"
+	"unsafe"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/filefence"
+	"github.com/fencelock/fencelock/test/require"
 	"github.com/fencelock/fencelock/test/skip"
 )
 
@@ -40,8 +44,8 @@ func TestOwnerIsKept(t *testing.T) {
 	}
 }
 
-// A user who may write the file and its directory, but cannot preserve its owner,
-// changes nothing.
+// A user who may write to the directory, but could only replace the file by taking it from
+// its owner, changes nothing.
 func TestOwnerThatCannotBeKept(t *testing.T) {
 	if os.Getuid() != 0 {
 		skip.Test(t, "only root can have files of several owners")
@@ -54,7 +58,7 @@ func TestOwnerThatCannotBeKept(t *testing.T) {
 	path := filepath.Join(dir, "report")
 	f := open(t, filefence.Config{Path: path, Mode: 0o666})
 	mustWrite(t, f, 1, "root's")
-	for name, mode := range map[string]fs.FileMode{dir: 0o777, path: 0o666, path + ".fence": 0o666} {
+	for name, mode := range map[string]fs.FileMode{dir: 0o777, path: 0o644, path + ".fence": 0o666} {
 		if err := os.Chmod(name, mode); err != nil {
 			t.Fatal(err)
 		}
@@ -72,5 +76,64 @@ func TestOwnerThatCannotBeKept(t *testing.T) {
 		t.Errorf("got %v, want fs.ErrPermission", err)
 	}
 	wantText(t, path, "root's")
+	wantOnly(t, dir, "report", "report.fence")
+}
+
+const staff = 61000
+
+// as runs fn as a user whose own group is another than staff.
+func as(user int, fn func() error) error {
+	done := make(chan error)
+	go func() {
+		runtime.LockOSThread() // never unlocked: the thread ends with this goroutine
+		groups := []uint32{staff}
+		// syscall.Setgroups would change all threads.
+		if _, _, errno := syscall.RawSyscall(syscall.SYS_SETGROUPS, 1, uintptr(unsafe.Pointer(&groups[0])), 0); errno != 0 {
+			done <- errno
+			return
+		}
+		done <- cmp.Or(syscall.Setfsgid(user), syscall.Setfsuid(user), fn())
+	}()
+	return <-done
+}
+
+// Users of one group take turns, and take over from each other at every step, whatever their umask.
+func TestUsersOfAGroup(t *testing.T) {
+	if os.Getuid() != 0 {
+		skip.Test(t, "only root can have files of several owners")
+	}
+	defer syscall.Umask(syscall.Umask(0o077))
+	dir, err := os.MkdirTemp("/tmp", "filefence")
+	require.NoError(t, err)
+	defer os.RemoveAll(dir)
+	require.NoError(t, errors.Join(os.Chown(dir, 0, staff), os.Chmod(dir, 0o770)))
+	cfg := filefence.Config{Path: filepath.Join(dir, "report"), Mode: 0o660}
+	first, second := open(t, cfg), open(t, cfg)
+	second.SetTakeoverDelay(0)
+	token := fencing.Token(0)
+	for name, operate := range operations {
+		for at, stopped := 1, true; stopped; at++ {
+			token += 2
+			stopped = false
+			steps := 0
+			first.OnStep(func(step string) {
+				if steps++; steps != at {
+					return
+				}
+				stopped = true
+				if err := as(staff+2, func() error { return operations["append"](second, token+1) }); err != nil {
+					t.Errorf("while the first user's %s is stopped before %q: %v", name, step, err)
+				}
+			})
+			err := as(staff+1, func() error { return operate(first, token) })
+			if err != nil && !errors.Is(err, fencing.ErrStale) && !errors.Is(err, fs.ErrNotExist) {
+				t.Errorf("the first user's %s: %v", name, err)
+			}
+		}
+	}
+
+	// The first user was stopped when it had just created the directory for a takeover.
+	require.NoError(t, as(staff+1, func() error { return os.Mkdir(cfg.Path+".fence.taking", 0o700) }))
+	require.NoError(t, as(staff+2, func() error { return operations["write"](second, token+2) }))
 	wantOnly(t, dir, "report", "report.fence")
 }

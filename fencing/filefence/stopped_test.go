@@ -132,7 +132,7 @@ func stopAt(t *testing.T, operate func(*filefence.File, fencing.Token) error, be
 		t.Errorf("stopped before %q: got %v, want ErrStale", name, err)
 	}
 	wantText(t, path, "next")
-	wantText(t, path+".fence", filefence.Encode(seq(34)))
+	wantFence(t, path, 34)
 	mustWrite(t, next, 34, "again")
 	wantOnly(t, filepath.Dir(path), "report", "report.fence")
 	return true
@@ -170,7 +170,7 @@ func TestTakingOverTooLate(t *testing.T) {
 		t.Errorf("got %v, want ErrStale", err)
 	}
 	wantText(t, path, "newest")
-	wantText(t, path+".fence", filefence.Encode(seq(3)))
+	wantFence(t, path, 3)
 	wantOnly(t, filepath.Dir(path), "report", "report.fence")
 }
 
@@ -208,6 +208,14 @@ func TestEverybodyTakesOver(t *testing.T) {
 		if judge(t, path, acknowledged); t.Failed() {
 			t.Fatalf("in round %d", round)
 		}
+	}
+}
+
+func wantFence(t *testing.T, path string, token fencing.Token) {
+	t.Helper()
+	want := filefence.Encode(seq(token))
+	if got, err := os.ReadFile(path + ".fence"); err != nil || !strings.HasPrefix(string(got), want) {
+		t.Errorf("the side file holds %q, %v, want %q", got, err, want)
 	}
 }
 

@@ -24,17 +24,18 @@ const idLength = 10
 // workspace holds what one operation has prepared and will rename under the lock. Removing
 // these files leaves the operation with nothing to rename.
 type workspace struct {
-	path     string // the file's, with links resolved
+	dir      directory
+	name     string // the file's
 	id       string
 	prepared map[string]*os.File // by the end of its name; locked as long as the process lives
 }
 
-func newWorkspace(path string) workspace {
-	return workspace{path: path, id: rand.Text()[:idLength], prepared: map[string]*os.File{}}
+func newWorkspace(dir directory, name string) workspace {
+	return workspace{dir: dir, name: name, id: rand.Text()[:idLength], prepared: map[string]*os.File{}}
 }
 
-// at returns the path of a prepared file.
-func (w workspace) at(name string) string { return w.path + sideSuffix + "." + w.id + name }
+// at returns the full name of a prepared file.
+func (w workspace) at(name string) string { return w.name + sideSuffix + "." + w.id + name }
 
 // keep locks a file that was just created, and keeps it open.
 func (w workspace) keep(name string, f *os.File) error {
@@ -49,7 +50,7 @@ func (w workspace) keep(name string, f *os.File) error {
 // put renames a prepared file and returns it. If the file is gone, another process has
 // taken over.
 func (w workspace) put(name, from, to string) (*os.File, error) {
-	if err := os.Rename(from, to); err != nil {
+	if err := w.dir.Rename(from, to); err != nil {
 		return nil, retryIfGone(err)
 	}
 	f := w.prepared[name]
@@ -61,29 +62,70 @@ func (w workspace) put(name, from, to string) (*os.File, error) {
 func (w workspace) clear() {
 	for name, f := range w.prepared {
 		f.Close()
-		os.RemoveAll(w.at(name)) // if this fails, the next operation that raises the fence does it
+		_ = w.discard(w.id, name) // if this fails, the next operation that raises the fence does it
 	}
+}
+
+// discard removes what an operation has prepared, and nothing below it but the file that it has deleted.
+func (w workspace) discard(id, name string) error {
+	full := w.name + sideSuffix + "." + id + name
+	err := w.dir.Remove(full)
+	if name == gone && errors.Is(err, syscall.ENOTEMPTY) {
+		if err = w.removeIn(full, func(entry string) bool { return entry == id }); err == nil {
+			err = w.dir.Remove(full)
+		}
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// removeIn removes the matching entries of one of the fence's directories.
+func (w workspace) removeIn(name string, matches func(entry string) bool) error {
+	sub, err := w.dir.enter(name)
+	if err != nil {
+		return err
+	}
+	defer sub.Close()
+	entries, err := sub.names()
+	for _, entry := range entries {
+		if !matches(entry) {
+			continue
+		}
+		if err := sub.Remove(entry); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return err
 }
 
 // clearOthers removes files that others have prepared: all of them, or only those of dead
 // processes.
 func (w workspace) clearOthers(all bool) error {
-	dir, base := filepath.Split(w.path)
-	entries, err := os.ReadDir(filepath.Clean(dir + "."))
+	entries, err := w.dir.names()
 	for _, entry := range entries {
-		id, name, ours := parse(entry.Name(), base)
-		if !ours || id == w.id {
+		id, name, ours := parse(entry, w.name)
+		if !ours || id == w.id || !all && w.inUse(entry) {
 			continue
 		}
-		other := w.path + sideSuffix + "." + id + name
-		if !all && inUse(other) {
-			continue
-		}
-		if err := os.RemoveAll(other); err != nil && all {
+		if err := w.discard(id, name); err != nil && all {
 			return retryIfGone(err)
 		}
 	}
 	return err
+}
+
+// clearSecondName removes the name under which the side file was prepared, if its creator has died before it could.
+func (w workspace) clearSecondName(side *os.File) {
+	entries, _ := w.dir.names()
+	for _, entry := range entries {
+		if _, name, ours := parse(entry, w.name); ours && name == newSide {
+			if same, _ := w.dir.isAt(side, entry); same {
+				_ = w.dir.Remove(entry)
+			}
+		}
+	}
 }
 
 // parse splits the name of a prepared file. No other program's file may look like one.
@@ -97,9 +139,17 @@ func parse(entry, base string) (id, name string, ours bool) {
 	return id, name, name == newSide || name == newData || name == gone
 }
 
+// isID reports whether s can be the id of an operation.
+func isID(s string) bool {
+	return len(s) == idLength && strings.Trim(s, "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567") == ""
+}
+
 // inUse reports whether a process has locked the file or directory with that name.
-func inUse(name string) bool {
-	f, err := os.Open(name)
+func (w workspace) inUse(name string) bool {
+	if info, err := w.dir.Lstat(name); err != nil || !info.Mode().IsRegular() && !info.IsDir() {
+		return false
+	}
+	f, err := w.dir.OpenFile(name, os.O_RDONLY|nonblocking, 0)
 	if err != nil {
 		return !errors.Is(err, fs.ErrNotExist)
 	}
@@ -111,41 +161,51 @@ func inUse(name string) bool {
 // announce tells other processes that the operation is taking over, by moving its side
 // file into a directory that exists only during a takeover.
 func (w workspace) announce() error {
-	like, err := os.Stat(filepath.Dir(w.path))
-	if err != nil {
-		return err
-	}
-	taking := w.path + takingSuffix
-	if err := os.Mkdir(taking, 0o700); err == nil {
-		if dir, err := os.Open(taking); err == nil { // others must be able to read the directory
-			_ = keepOwner(dir, like) // only root is allowed to
-			_ = dir.Chmod(like.Mode())
-			dir.Close()
-		}
+	if dir, err := w.dir.mkdir(w.name + takingSuffix); err == nil {
+		dir.Close()
 	} else if !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	return retryIfGone(os.Rename(w.at(newSide), w.taking()))
+	return retryIfGone(w.inTaking(func() error {
+		if _, err := w.dir.stat(w.name+takingSuffix, fs.ModeDir); err != nil {
+			return err
+		}
+		return w.dir.Rename(w.at(newSide), w.taking())
+	}))
 }
 
-// taking returns the path of the side file of an operation that is taking over.
-func (w workspace) taking() string { return filepath.Join(w.path+takingSuffix, w.id) }
+// withdraw undoes announce.
+func (w workspace) withdraw() {
+	if w.removeIn(w.name+takingSuffix, func(entry string) bool { return entry == w.id }) == nil {
+		_ = w.dir.Remove(w.name + takingSuffix) // fails unless it is empty
+	}
+}
+
+// taking returns the name of the side file of an operation that is taking over.
+func (w workspace) taking() string { return filepath.Join(w.name+takingSuffix, w.id) }
 
 // stopOthers stops operations that are about to take over.
 func (w workspace) stopOthers() error {
-	entries, err := os.ReadDir(w.path + takingSuffix)
+	err := w.inTaking(func() error {
+		return w.removeIn(w.name+takingSuffix, func(entry string) bool { return isID(entry) && entry != w.id })
+	})
+	if err == nil {
+		_ = w.dir.Remove(w.name + takingSuffix) // fails unless it is empty
+	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	for _, entry := range entries {
-		if entry.Name() == w.id {
-			continue
-		}
-		if err := os.Remove(filepath.Join(w.path+takingSuffix, entry.Name())); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
+	return err
+}
+
+// inTaking runs a step that needs access to the directory of a takeover. Another user may have created that,
+// and been stopped before sharing it. Then it is still empty, and can be removed.
+func (w workspace) inTaking(step func() error) error {
+	err := step()
+	if errors.Is(err, fs.ErrPermission) {
+		_ = w.dir.Remove(w.name + takingSuffix)
+		err = step()
 	}
-	os.Remove(w.path + takingSuffix) // fails unless it is empty
 	return err
 }
 

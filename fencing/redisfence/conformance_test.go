@@ -29,13 +29,14 @@ func harness(client func(t testing.TB, url string) redisfence.Eval, keep bool) f
 	open := func(t testing.TB, url string, verify fencingtest.Verify) *store {
 		s := &store{url: url, keep: keep, handles: map[fencing.Sequencer]*redisfence.Handle{}}
 		eval := client(t, url)
-		s.fence = newFence(t, redisfence.Config{Verify: verify, Eval: func(ctx context.Context, script string, keys, args []string) (any, error) {
+		viaProxy := func(ctx context.Context, script string, keys, args []string) (any, error) {
 			answer, err := eval(ctx, script, keys, args)
 			if words, _ := answer.([]any); len(words) == 4 && s.spoiled.Swap(false) { // only a write that was done has four
 				return nil, serverError("ERR Connection timed out")
 			}
 			return answer, err
-		}})
+		}
+		s.fence = newFence(t, redisfence.Config{Eval: viaProxy, Verify: verify})
 		return s
 	}
 	return fencingtest.Harness{

@@ -164,7 +164,8 @@ func TestRunRefuses(t *testing.T) {
 		"return redis.pcall('LPUSH', KEYS[1], 'x')":    "WRONGTYPE",
 		"redis.call('SET', KEYS[1], 1) return nil + 1": "arithmetic",
 	} {
-		if _, err := h.Run(t.Context(), script, []string{"k"}, nil); !errors.Is(err, fencing.ErrUncertain) || !strings.Contains(err.Error(), want) {
+		_, err := h.Run(t.Context(), script, []string{"k"}, nil)
+		if !errors.Is(err, fencing.ErrUncertain) || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want ErrUncertain with %q", script, err, want)
 		}
 	}
@@ -323,7 +324,9 @@ func TestBadInputIsFoundWithoutRedis(t *testing.T) {
 
 // Answers that no script of this package gives.
 func TestStrangeAnswersAreErrors(t *testing.T) {
-	for _, answer := range []any{nil, "OK", int64(1), []any{}, []any{nil}, []any{"no verdict"}, []any{int64(1)}, []any{"stale", "x"}, []any{"ok"}} {
+	for _, answer := range []any{
+		nil, "OK", int64(1), []any{}, []any{nil}, []any{"no verdict"}, []any{int64(1)}, []any{"stale", "x"}, []any{"ok"},
+	} {
 		h := holder(t, newFence(t, redisfence.Config{Eval: func(context.Context, string, []string, []string) (any, error) { return answer, nil }}), 33)
 		if err := h.Set(t.Context(), "k", nil, 0); !errors.Is(err, fencing.ErrUncertain) {
 			t.Errorf("%#v: got %v, want ErrUncertain", answer, err)

@@ -1,0 +1,128 @@
+//go:build unix
+
+package filefence_test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/filefence"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// A symbolic link in place of anything that the fence opens is refused, whether or not it leaves the directory.
+func TestSymbolicLinks(t *testing.T) {
+	targets := map[string]string{"report": "other/report", "report.fence": "other/report.fence", "report.fence.taking": "other"}
+	for link, target := range targets {
+		for _, inside := range []bool{true, false} {
+			dir := t.TempDir()
+			other, to := filepath.Join(dir, "other"), target
+			if !inside {
+				elsewhere := t.TempDir()
+				other, to = filepath.Join(elsewhere, "other"), filepath.Join(elsewhere, target)
+			}
+			require.NoError(t, errors.Join(os.Mkdir(other, 0o700), os.WriteFile(filepath.Join(other, "AAAAAAAAAA"), nil, 0o600)))
+			mustWrite(t, open(t, filefence.Config{Path: filepath.Join(other, "report")}), 1, "other")
+			f := open(t, filefence.Config{Path: filepath.Join(dir, "report")})
+			mustWrite(t, f, 1, "x")
+			require.NoError(t, errors.Join(os.RemoveAll(filepath.Join(dir, link)), os.Symlink(to, filepath.Join(dir, link))))
+			for name, operate := range operations {
+				if err := operate(f, 2); err == nil || !strings.Contains(err.Error(), "symbolic link") {
+					t.Errorf("%s with %s leading to %s: got %v, want the link refused", name, link, to, err)
+				}
+			}
+			wantOnly(t, other, "AAAAAAAAAA", "report", "report.fence")
+			wantText(t, filepath.Join(other, "report"), "other")
+			wantFence(t, filepath.Join(other, "report"), 1)
+		}
+	}
+}
+
+// What only looks like a leftover does not lead the fence to remove anything else, or to wait for a pipe.
+func TestPlantedLeftovers(t *testing.T) {
+	dir := t.TempDir()
+	path := filepath.Join(dir, "report")
+	kept := path + ".fence.AAAAAAAAAA.gone"
+	require.NoError(t, errors.Join(
+		os.Mkdir(kept, 0o700),
+		os.WriteFile(filepath.Join(kept, "BBBBBBBBBB"), nil, 0o600),
+		os.Symlink(filepath.Base(kept), path+".fence.BBBBBBBBBB.gone"),
+		syscall.Mkfifo(path+".fence.CCCCCCCCCC.data", 0o600),
+	))
+	mustWrite(t, open(t, filefence.Config{Path: path}), 1, "x")
+	wantOnly(t, kept, "BBBBBBBBBB")
+}
+
+// An older holder is refused under every name, and a linked directory is the same directory.
+func TestOtherNames(t *testing.T) {
+	dir := t.TempDir()
+	require.NoError(t, errors.Join(os.Symlink("report", dir+"/latest"), os.Symlink(".", dir+"/current")))
+	mustWrite(t, open(t, filefence.Config{Path: dir + "/current/report"}), 2, "x")
+	for _, name := range []string{"report", "latest"} {
+		if err := operations["write"](open(t, filefence.Config{Path: filepath.Join(dir, name)}), 1); !errors.Is(err, fencing.ErrStale) {
+			t.Errorf("%s: got %v, want ErrStale", name, err)
+		}
+	}
+}
+
+func TestHardLinks(t *testing.T) {
+	for linked, refused := range map[string][]string{"report": {"read", "append"}, "report.fence": {"write", "append", "delete"}} {
+		dir := t.TempDir()
+		f := open(t, filefence.Config{Path: filepath.Join(dir, "report")})
+		mustWrite(t, f, 1, "x")
+		require.NoError(t, os.Link(filepath.Join(dir, linked), filepath.Join(dir, "other")))
+		for _, name := range refused {
+			if err := operations[name](f, 1); err == nil || !strings.Contains(err.Error(), "hard link") {
+				t.Errorf("%s with a link to %s: got %v, want it refused", name, linked, err)
+			}
+		}
+	}
+
+	// The side file's creator has died before it removed the first name.
+	path := filepath.Join(t.TempDir(), "report")
+	f := open(t, filefence.Config{Path: path})
+	mustWrite(t, f, 1, "x")
+	require.NoError(t, os.Link(path+".fence", path+".fence.AAAAAAAAAA.side"))
+	mustWrite(t, f, 1, "y")
+}
+
+// The file goes back without its fence, or the other way round. The holder opens it anew each time.
+func TestLossOfOneFile(t *testing.T) {
+	for name, lose := range map[string]func(path string) error{
+		"removed":           os.Remove,
+		"restored in place": func(path string) error { return os.WriteFile(path, []byte("100"), 0o600) },
+		"fence removed":     func(path string) error { return os.Remove(path + ".fence") },
+		"directory removed": func(path string) error { return os.RemoveAll(filepath.Dir(path)) },
+	} {
+		cfg := filefence.Config{Path: filepath.Join(t.TempDir(), "report")}
+		mustWrite(t, open(t, cfg), 1, "110")
+		require.NoError(t, lose(cfg.Path))
+		if err := operations["read"](open(t, cfg), 1); !errors.Is(err, fencing.ErrFenceLost) {
+			t.Errorf("%s: got %v, want ErrFenceLost", name, err)
+		}
+	}
+}
+
+// What another process does with the same token is no loss. Another path to the file has a memory of its own, as that has.
+func TestChangesWithTheSameToken(t *testing.T) {
+	dir := t.TempDir()
+	require.NoError(t, os.Symlink(".", dir+"/current"))
+	here, there := open(t, filefence.Config{Path: dir + "/report"}), open(t, filefence.Config{Path: dir + "/current/report"})
+	for _, name := range []string{"write", "append", "delete"} {
+		mustWrite(t, here, 1, "x")
+		require.NoError(t, errors.Join(operations[name](there, 1), operations["advance"](here, 1)))
+	}
+}
+
+func TestErrorsOfARename(t *testing.T) {
+	for errno, uncertain := range map[syscall.Errno]bool{syscall.EACCES: false, syscall.ENOSPC: false, syscall.EIO: true} {
+		if err := filefence.RenameError(&os.LinkError{Op: "rename", Err: errno}); errors.Is(err, fencing.ErrUncertain) != uncertain {
+			t.Errorf("got %v, want ErrUncertain: %v", err, uncertain)
+		}
+	}
+}

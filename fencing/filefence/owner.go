@@ -1,0 +1,81 @@
+package filefence
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+)
+
+// imitate gives f the owner and group of old, and the mode perm. Only root can give a file away. For
+// other users it is enough if the owner can go on using the file as a member of its group, or as anybody.
+func imitate(f *os.File, old fs.FileInfo, perm fs.FileMode) error {
+	info, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	hasUser, hasGroup := owner(info)
+	user, group := owner(old)
+	if hasUser != user || hasGroup != group {
+		err = f.Chown(user, group)
+	}
+	if errors.Is(err, fs.ErrPermission) {
+		keepsGroup := hasGroup == group || f.Chown(-1, group) == nil
+		if perm&0o666 == 0o666 || keepsGroup && perm&0o660 == 0o660 {
+			err = nil
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("keep the owner (to share the file, let a group of all its users read and write it and its side file): %w", err)
+	}
+	return f.Chmod(perm)
+}
+
+// share gives the mode perm to something new in d, whatever the umask. If a group may write to both,
+// it also gets the group of d, as if d had the setgid bit.
+func (d directory) share(f *os.File, perm fs.FileMode) error {
+	parent, err := d.Stat(".")
+	if err != nil {
+		return err
+	}
+	if perm&parent.Mode()&0o020 != 0 {
+		_, group := owner(parent)
+		_ = f.Chown(-1, group) // only its members are allowed to
+	}
+	return f.Chmod(perm)
+}
+
+// mkdir creates a subdirectory, and opens it. All who can write to d can write to it.
+func (d directory) mkdir(name string) (*os.File, error) {
+	parent, err := d.Stat(".")
+	if err != nil {
+		return nil, err
+	}
+	if err := d.Mkdir(name, 0o700); err != nil {
+		return nil, err
+	}
+	sub, err := d.enter(name)
+	if err != nil {
+		return nil, retryIfGone(err)
+	}
+	defer sub.Close()
+	// Somebody may have put a directory of their choice in its place, which must not be opened up.
+	names, err := sub.names()
+	if err != nil {
+		return nil, retryIfGone(err)
+	}
+	if slices.ContainsFunc(names, func(entry string) bool { return !isID(entry) }) {
+		return nil, errRetry
+	}
+	f, err := sub.Open(".")
+	if err != nil {
+		return nil, retryIfGone(err)
+	}
+	_ = f.Chown(owner(parent)) // only root is allowed to
+	if err := d.share(f, parent.Mode().Perm()|0o700); err != nil {
+		f.Close()
+		return nil, err
+	}
+	return f, nil
+}
