@@ -40,9 +40,9 @@ var (
 	// ErrUncertain means that no answer proves what has happened, so the operation may or may
 	// not have been applied. Each fence lists the answers that it takes as proof.
 	//
-	// The operation is applied at most once, and not after a later operation of the
-	// same handle has been acknowledged. Read through that handle before you decide
-	// whether to repeat it: a read elsewhere may come before the operation.
+	// The operation is applied at most once, and not after a later operation of the same
+	// handle has been acknowledged. Read through that handle before you decide whether to
+	// repeat it: a read elsewhere may come before the operation.
 	ErrUncertain = errors.New("outcome unknown")
 
 	// ErrUnavailable means that the resource could not be reached or has no quorum, and

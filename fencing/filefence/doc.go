@@ -8,12 +8,12 @@
 //	fence 1 reports/daily#1234 d28d6d02
 //	5c1f09e2a7b3d846 0000000000000003
 //
-// The second counts the holder's changes. The first consists of the format's version, the sequencer that raised the fence last, and a
-// CRC-32 of the text before it. The lock named there guards the file. It is set by the
-// first operation, or by [Config].Guard; from then on, a sequencer of another lock gets
-// fencing.ErrWrongGuard. The side file is never removed, not even with the file, because
-// without it there is no fence. If it is empty or its checksum is wrong, nobody is
-// admitted. That cannot happen in normal operation: a side file has its lines before it
+// The first consists of the format's version, the sequencer that raised the fence last, and
+// a CRC-32 of that. The second counts that holder's changes. The lock named there guards the
+// file. It is set by the first operation, or by [Config].Guard; from then on, a sequencer of
+// another lock gets fencing.ErrWrongGuard. The side file is never removed, not even with the
+// file, because without it there is no fence. If it is empty or its checksum is wrong, nobody
+// is admitted. That cannot happen in normal operation: a side file has its lines before it
 // has its name.
 //
 // # One atomic step

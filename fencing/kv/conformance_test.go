@@ -1,6 +1,7 @@
 package kv_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -8,6 +9,8 @@ import (
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
@@ -15,6 +18,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/fencingtest"
 	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/test/grpcfault"
 	"github.com/fencelock/fencelock/test/require"
 )
 
@@ -26,6 +30,8 @@ type resource struct {
 	name    string
 	client  *client.Client // for delegated handles
 	owned   bool           // operations use the handles of the clients that own the claims
+
+	faults *grpcfault.Injector // of all its clients
 
 	mu      sync.Mutex
 	claims  map[string]string // the key of the holder's claim, by lock
@@ -82,7 +88,7 @@ func (r *resource) nextToken(t testing.TB, lock string) fencing.Token {
 
 func (r *resource) connect(t testing.TB) *client.Client {
 	t.Helper()
-	return connect(t, nil, clientv3.Config{Endpoints: r.cluster.Endpoints()}, client.Config{Namespace: r.name})
+	return connect(t, r.faults, clientv3.Config{Endpoints: r.cluster.Endpoints()}, client.Config{Namespace: r.name})
 }
 
 func TestConformance(t *testing.T) {
@@ -99,7 +105,7 @@ func TestConformance(t *testing.T) {
 						t.Fatal(err)
 					}
 					r := &resource{cluster: cluster, etcd: cluster.Client(t), space: space, name: name, owned: owned,
-						claims: map[string]string{}, handles: map[fencing.Sequencer]*kv.KV{}}
+						faults: &grpcfault.Injector{}, claims: map[string]string{}, handles: map[fencing.Sequencer]*kv.KV{}}
 					r.client = r.connect(t)
 					return r
 				},
@@ -110,6 +116,11 @@ func TestConformance(t *testing.T) {
 				},
 				NextToken: func(t testing.TB, r fencingtest.Resource, lock string) fencing.Token {
 					return r.(*resource).nextToken(t, lock)
+				},
+				SpoilAnswer: func(_ testing.TB, r fencingtest.Resource) {
+					r.(*resource).faults.Set(1, grpcfault.Writes, func(req grpcfault.Request) error {
+						return cmp.Or(req.Send(), status.Error(codes.PermissionDenied, "a proxy's 403"))
+					})
 				},
 				Without: map[fencingtest.Capability]string{
 					fencingtest.AnyToken: "a token is the revision of a claim",

@@ -11,9 +11,9 @@
 //
 // The fence is stored in the object itself, as about eight hundred blank lines after the
 // data: a digest of the lock's name, the highest admitted token, a count of its puts, and
-// random numbers that identify the last eight puts.
-// Programs that read JSON, YAML and TOML do not notice. A file in which every byte
-// counts, such as an archive or a database, needs [Large].
+// random numbers that identify the last eight puts. Programs that read JSON, YAML and TOML
+// do not notice. A file in which every byte counts, such as an archive or a database, needs
+// [Large].
 //
 //	read     GET; refuse a token below the fence
 //	write    GET; PUT the new data and a new mark, if the object still has that ETag
