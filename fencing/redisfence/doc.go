@@ -31,8 +31,14 @@
 //
 // Everything else is [fencing.ErrUncertain]. No other error of Eval is proof: twemproxy says
 // "ERR Connection timed out" of a command that still runs, and Redis may have refused only the
-// second attempt. That goes for a replica and a full Redis, too. Your own script's error is no
-// proof either, since it may have written before.
+// second attempt. That goes for a replica, too. Your own script's error is no proof either, since
+// it may have written before.
+//
+// # A full Redis
+//
+// With maxmemory-policy noeviction, a full Redis refuses whatever would store data. This holder and
+// later ones can still read and delete, because a fence that exists is kept up to date beyond the limit.
+// A guard that has no fence yet cannot be used until there is room.
 //
 // # Writes without an answer
 //
@@ -84,10 +90,11 @@
 // has since been evicted or deleted past the fence. For that, the Redis user needs PTTL, SADD, SREM,
 // SCARD, SISMEMBER and UNLINK; everything else works with GET, SET and DEL.
 //
-// Some losses go unnoticed: that of an earlier holder's data, and one that is hidden by writes with the
-// same token, through another Fence or already under way, which make up the count before the holder
-// looks again. If you cannot accept that, keep the data in a store that does not forget: sqlfence or
-// fencing/kv.
+// Some losses go unnoticed: that of an earlier holder's data, that of a key with a time to live, and
+// one that is hidden by writes with the same token, through another Fence or already under way, which
+// make up the count before the holder looks again. The process may also forget how far a holder has come
+// once 50,000 others have used its fences since that holder's last operation. If you cannot accept that,
+// keep the data in a store that does not forget: sqlfence or fencing/kv.
 //
 // # Tokens that were never issued
 //

@@ -41,6 +41,10 @@ const retention = time.Minute
 // open for the duration of retention, and every write with that version is remembered for at
 // least as long. Anything forgotten was therefore sent with a version that has been
 // closed.
+//
+// A full Redis refuses commands that need memory, but only until a script has sent its first
+// write command, which may be a DEL. The script uses that to keep its own small records, so that
+// data can still be read and deleted. It never runs the command of a write after such a DEL.
 const script = parseFence + `
 local fence, open, writer, ledger = unpack(KEYS, 1, 4)
 local token, known, fresh, may, op, number, retention, seen = unpack(ARGV, 1, 8)
@@ -74,12 +78,22 @@ local function position()
 	return string.format('%s %d', origin, count)
 end
 
-local function store(version)
-	return failed(redis.pcall('SET', fence, table.concat({token, version, position(), last, size}, ' ')))
+-- A full Redis is made to replace a fence, though not to add one, by deleting a key
+-- that the caller writes next. From then on, it refuses nothing.
+local forced = false
+local function store(version, spare)
+	local text = table.concat({token, version, position(), last, size}, ' ')
+	local err = failed(redis.pcall('SET', fence, text))
+	if err and value and string.find(err, 'OOM') then
+		forced = true
+		redis.pcall('DEL', spare)
+		err = failed(redis.pcall('SET', fence, text))
+	end
+	return err
 end
 
 local function stand(version)
-	return store(version) or failed(redis.pcall('SET', open, version, 'PX', retention))
+	return store(version, open) or failed(redis.pcall('SET', open, version, 'PX', retention))
 end
 
 -- For a user who may not run the ledger's commands, these two functions do nothing.
@@ -141,6 +155,7 @@ if stands ~= token then
 	if err then return {'error', err} end
 	version = fresh
 	redis.pcall('UNLINK', ledger)
+	if writes and forced then return {'moved', version} end
 else
 	if size > 0 and dataLost() then return {'lost'} end
 	if known == version and (op == 'barrier' or redis.pcall('GET', open) ~= version) then
@@ -188,7 +203,7 @@ if writes then
 	-- only fail if that has written nothing.
 	updateLedger()
 	count, last = count + 1, fresh
-	if store(version) then count = count - 1 end
+	if store(version, writer) then count = count - 1 end
 	local kept = short(result)
 	local note = cmsgpack.pack(tonumber(number), position(), kept, kept and result)
 	noted = not failed(redis.pcall('SET', writer, note, 'PX', retention))

@@ -51,6 +51,10 @@
 // processes: there, an older holder is admitted again unless Verify refuses it, and writes
 // with the same token can hide the loss.
 //
+// That memory is bounded. A new Object may know nothing of earlier ones if 100 other Stores have
+// been passed to [New] in between, and the process may forget a holder once 50,000 others have
+// used its fences since that holder's last operation.
+//
 // # Which stores
 //
 // The store must refuse a PUT whose If-Match or If-None-Match does not hold, and do so

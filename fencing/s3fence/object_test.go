@@ -133,3 +133,23 @@ func TestLossIsNoticedAcrossObjects(t *testing.T) {
 	mustBe(t, "a delete past the fence", bucket.Delete(t.Context(), key), nil)
 	mustBe(t, "the next write", open(t, bucket).Write(t.Context(), holder(1), nil), fencing.ErrFenceLost)
 }
+
+// A new Object remembers for as long as the package comment says, and one that is kept does not depend on other Stores.
+func TestLossIsNoticedAmongManyStores(t *testing.T) {
+	for _, c := range []struct {
+		others int
+		reopen bool
+	}{{99, true}, {1000, false}} {
+		bucket := &s3test.Bucket{}
+		o := open(t, bucket)
+		write(t, o, 1, "a")
+		for range c.others {
+			open(t, &s3test.Bucket{})
+		}
+		if c.reopen {
+			o = open(t, bucket)
+		}
+		mustBe(t, "a delete past the fence", bucket.Delete(t.Context(), key), nil)
+		mustBe(t, "the next write", o.Write(t.Context(), holder(1), nil), fencing.ErrFenceLost)
+	}
+}

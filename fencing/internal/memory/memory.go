@@ -8,7 +8,8 @@
 //
 // The memory belongs to the process, so that it also protects a holder that opens its resource for each
 // operation. It has one blind spot: if writes with the same token, from another process or already under way,
-// make up for the lost ones before the holder looks again, the count is right again.
+// make up for the lost ones before the holder looks again, the count is right again. It is also bounded:
+// a holder may be forgotten once [Holders] others have been admitted since its last operation.
 package memory
 
 import (

@@ -47,6 +47,22 @@ func TestAnswersOutOfOrder(t *testing.T) {
 	}
 }
 
+// The guide promises this number. Each operation starts the count again, so a busy leader is never forgotten.
+func TestHolderIsRememberedAmongOthers(t *testing.T) {
+	h, seen := newHolder(), Position{7, 1, 5, ""}
+	other := newHolder()
+	for round := range 3 {
+		h.Remember(seen)
+		for range 50_000 - 1 {
+			other.Sequencer.Token++
+			other.Remember(seen)
+		}
+		if got, err := h.Recall(); got != seen || err != nil {
+			t.Errorf("round %d: got %v, %v, want %v", round, got, err, seen)
+		}
+	}
+}
+
 func TestRecentIsBounded(t *testing.T) {
 	r := Recent[int, bool]{Size: 3}
 	for i := range 7 {

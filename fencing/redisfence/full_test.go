@@ -1,0 +1,101 @@
+package redisfence_test
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/redisfence"
+	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/test/servers"
+)
+
+// A full Redis stores nothing more, but can be read and emptied, whichever of these a holder tries first.
+func TestFullRedis(t *testing.T) {
+	rdb := dial(t, servers.StartRedis(t, "--maxmemory-policy", "noeviction").DSN("0"))
+	ctx := t.Context()
+	f := newFence(t, redisfence.Config{Eval: viaGoRedis(rdb)})
+	wantFull := func(t *testing.T, err error) {
+		t.Helper()
+		if err == nil || !strings.Contains(err.Error(), "OOM") {
+			t.Errorf("got %v, want OOM", err)
+		}
+	}
+	steps := []func(*testing.T, *redisfence.Handle){
+		func(t *testing.T, h *redisfence.Handle) {
+			err := h.Set(ctx, "k", []byte("more"), 0)
+			wantFull(t, err)
+			if errors.Is(err, fencing.ErrUncertain) {
+				t.Errorf("got %v, want a refusal", err)
+			}
+		},
+		func(t *testing.T, h *redisfence.Handle) {
+			_, err := h.Run(ctx, "return redis.call('APPEND', KEYS[1], 'more')", []string{"k"}, nil)
+			wantFull(t, err)
+		},
+		func(t *testing.T, h *redisfence.Handle) {
+			if got := value(t, h, "k"); got != "v" {
+				t.Errorf("k is %q, want v", got)
+			}
+		},
+		func(t *testing.T, h *redisfence.Handle) {
+			if deleted, err := h.Delete(ctx, "old"); !deleted || err != nil {
+				t.Errorf("delete: got %v, %v, want true", deleted, err)
+			}
+		},
+	}
+	token := fencing.Token(0)
+	for _, who := range []string{"this holder", "this holder after a pause", "another handle", "the next holder"} {
+		t.Run(who, func(t *testing.T) {
+			for first := range steps {
+				token += 2
+				h := holder(t, f, token)
+				require.NoError(t, rdb.ConfigSet(ctx, "maxmemory", "0").Err())
+				set(t, h, "k", "v")
+				set(t, h, "old", "v")
+				require.NoError(t, rdb.ConfigSet(ctx, "maxmemory", "1").Err())
+				switch who {
+				case "this holder after a pause":
+					rdb.Del(ctx, "fencelock:{accounts/42}#") // as if the version had expired
+				case "another handle":
+					h = holder(t, f, token)
+				case "the next holder":
+					h = holder(t, f, token+1)
+				}
+				for i := range steps {
+					steps[(first+i)%len(steps)](t, h)
+				}
+				if _, err := holder(t, f, h.Sequencer().Token-1).Delete(ctx, "k"); !errors.Is(err, fencing.ErrStale) {
+					t.Errorf("the holder before: got %v, want ErrStale", err)
+				}
+			}
+		})
+	}
+
+	// Fences are never removed, so new ones would grow without a bound.
+	other, err := f.Open(fencing.NewContext(ctx, fencing.Sequencer{Lock: otherGuard, Token: 1}), otherGuard)
+	require.NoError(t, err)
+	wantFull(t, other.Advance(ctx))
+}
+
+// A write that has changed nothing in a full Redis is remembered like any other, so its duplicate is not applied later.
+func TestDuplicateFromAFullRedis(t *testing.T) {
+	rdb := dial(t, servers.StartRedis(t, "--maxmemory-policy", "noeviction").DSN("0"))
+	r := &repeater{eval: viaGoRedis(rdb)}
+	h := holder(t, newFence(t, redisfence.Config{Eval: r.Eval}), 33)
+	set(t, h, "k", "before")
+	require.NoError(t, rdb.ConfigSet(t.Context(), "maxmemory", "1").Err())
+	if swapped, err := h.CompareAndSet(t.Context(), "k", []byte("after"), []byte("declined"), 0); swapped || err != nil {
+		t.Fatalf("got %v, %v, want false", swapped, err)
+	}
+	late := r.sent[len(r.sent)-1]
+	require.NoError(t, rdb.ConfigSet(t.Context(), "maxmemory", "0").Err())
+	forgetWriters()
+	set(t, h, "k", "after")
+	_, err := late()
+	require.NoError(t, err)
+	if got := value(t, h, "k"); got != "after" {
+		t.Errorf("k is %q: a declined write landed after a later one", got)
+	}
+}
