@@ -97,9 +97,19 @@ func (a *attempt) staleBehindLink(seq fencing.Sequencer) error {
 	return real.compare(seq)
 }
 
+// openSide opens the side file, and says what to do if this user may not.
+func (a *attempt) openSide(flag int) (*os.File, error) {
+	side, err := a.dir.open(a.sideName(), flag)
+	if errors.Is(err, fs.ErrPermission) {
+		return nil, fmt.Errorf("%w (to share the file, let a group of all its users read and write %s, and write to its directory)",
+			err, a.dir.show(a.sideName()))
+	}
+	return side, err
+}
+
 // read reads the side file.
 func (a *attempt) read() error {
-	side, err := a.dir.open(a.sideName(), os.O_RDONLY)
+	side, err := a.openSide(os.O_RDONLY)
 	if err != nil {
 		return err
 	}
@@ -155,7 +165,7 @@ func (a *attempt) lock(ctx context.Context, seq fencing.Sequencer) error {
 // tryLock locks the side file if nobody else has, and reads it. If there is no side file,
 // it creates one from the prepared file.
 func (a *attempt) tryLock() (done bool, err error) {
-	side, err := a.dir.open(a.sideName(), os.O_RDWR)
+	side, err := a.openSide(os.O_RDWR)
 	if errors.Is(err, fs.ErrNotExist) {
 		return a.create()
 	} else if err != nil {

@@ -188,6 +188,9 @@ func (a *attempt) prepare(name string, old fs.FileInfo, contents io.Reader) erro
 	} else {
 		err = imitate(next, old, old.Mode().Perm()|always)
 	}
+	if err == nil && name == newSide {
+		err = a.dir.admitWriters(next)
+	}
 	if err != nil {
 		return err
 	}

@@ -50,7 +50,8 @@
 // modification. If the fence or its count has gone back, or the file has changed and the count
 // has not, then somebody has restored, removed, rotated or edited one of the two, and the holder
 // gets [fencing.ErrFenceLost] from then on. The next holder starts from what is there. A change
-// by another process with the same token can hide the loss.
+// by another process with the same token can hide the loss, and the process may forget a holder
+// once 50,000 others have used its fences since that holder's last operation.
 //
 // # Links
 //
@@ -67,6 +68,11 @@
 // new file gets the directory's group. Only root can keep a file's owner, so such a file belongs
 // to whoever has written it last. If the group may not write the file, an operation that cannot
 // keep the owner fails. Reading raises the fence, and needs the same rights as writing.
+//
+// Whoever may write to the directory could replace the side file, so that is open to all of them,
+// whatever the file's mode, unless the directory has the sticky bit. It therefore does not matter
+// who comes first, or when the file is shared. If the directory is shared later, the side file
+// follows when its owner next raises the fence.
 //
 // # Stopped processes
 //

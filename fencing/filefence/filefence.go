@@ -27,8 +27,8 @@ type Config struct {
 	Guard string
 
 	// Mode is the mode of a file that Write or Append creates, whatever the umask; 0 means
-	// 0600. Use 0660 for a file that the users of a group share. The side file has the
-	// same mode, and is always writable by its owner.
+	// 0600. Use 0660 for a file that the users of a group share. The side file has at
+	// least this mode; see "Several users" in the package comment.
 	Mode fs.FileMode
 
 	// Verify is called with each token that would raise the fence; if it returns an

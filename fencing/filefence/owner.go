@@ -46,6 +46,32 @@ func (d directory) share(f *os.File, perm fs.FileMode) error {
 	return f.Chmod(perm)
 }
 
+// admitWriters lets those read and write f who could replace it anyway, because they may write to d.
+func (d directory) admitWriters(f *os.File) error {
+	parent, err := d.Stat(".")
+	if err != nil || parent.Mode()&fs.ModeSticky != 0 {
+		return err
+	}
+	info, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	dirUser, dirGroup := owner(parent)
+	perm := info.Mode().Perm()
+	if user, _ := owner(info); user == 0 && perm == 0o600 {
+		_ = f.Chown(dirUser, dirGroup) // root can use the file without owning it
+	}
+	switch {
+	case parent.Mode()&0o002 != 0:
+		perm |= 0o666
+	case parent.Mode()&0o020 != 0 && perm&0o020 == 0: // a group that already shares f keeps it
+		if f.Chown(-1, dirGroup) == nil { // only its members are allowed to
+			perm |= 0o660
+		}
+	}
+	return f.Chmod(perm)
+}
+
 // mkdir creates a subdirectory, and opens it. All who can write to d can write to it.
 func (d directory) mkdir(name string) (*os.File, error) {
 	parent, err := d.Stat(".")

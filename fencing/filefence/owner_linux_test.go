@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"strings"
 	"syscall"
 	"testing"
 	"unsafe"
@@ -136,4 +137,75 @@ func TestUsersOfAGroup(t *testing.T) {
 	require.NoError(t, as(staff+1, func() error { return os.Mkdir(cfg.Path+".fence.taking", 0o700) }))
 	require.NoError(t, as(staff+2, func() error { return operations["write"](second, token+2) }))
 	wantOnly(t, dir, "report", "report.fence")
+}
+
+// The side file is open to those who could replace it, whoever has created it, and to nobody else.
+func TestWhoMayUseTheSideFile(t *testing.T) {
+	if os.Getuid() != 0 {
+		skip.Test(t, "only root can have files of several owners")
+	}
+	defer syscall.Umask(syscall.Umask(0o077))
+	const first, second = staff + 1, staff + 2
+	directory := func(t *testing.T, user int, mode fs.FileMode) (path string) {
+		dir, err := os.MkdirTemp("/tmp", "filefence")
+		require.NoError(t, err)
+		t.Cleanup(func() { os.RemoveAll(dir) })
+		require.NoError(t, errors.Join(os.Chown(dir, user, staff), os.Chmod(dir, mode)))
+		return filepath.Join(dir, "report")
+	}
+	do := func(t *testing.T, user int, operation, path string, mode fs.FileMode, token fencing.Token) error {
+		f := open(t, filefence.Config{Path: path, Mode: mode})
+		return as(user, func() error { return operations[operation](f, token) })
+	}
+
+	for name, c := range map[string]struct {
+		owner, reader int
+		mode          fs.FileMode
+	}{
+		"a reader comes first in a group's directory":   {0, first, 0o770},
+		"a reader comes first in everybody's directory": {0, first, 0o777},
+		"root comes first in a user's directory":        {second, 0, 0o700},
+	} {
+		t.Run(name, func(t *testing.T) {
+			path := directory(t, c.owner, c.mode)
+			if err := do(t, c.reader, "read", path, 0, 1); !errors.Is(err, fs.ErrNotExist) {
+				t.Fatalf("got %v, want fs.ErrNotExist", err)
+			}
+			require.NoError(t, do(t, second, "write", path, 0o660, 2))
+			require.NoError(t, do(t, c.reader, "read", path, 0, 3))
+		})
+	}
+
+	t.Run("the file is shared later", func(t *testing.T) {
+		path := directory(t, 0, 0o770)
+		require.NoError(t, do(t, first, "write", path, 0, 1))
+		if err := do(t, second, "read", path, 0, 2); !errors.Is(err, fs.ErrPermission) {
+			t.Errorf("while it is private: got %v, want fs.ErrPermission", err)
+		}
+		require.NoError(t, errors.Join(os.Chown(path, -1, staff), os.Chmod(path, 0o660)))
+		require.NoError(t, do(t, second, "append", path, 0, 3))
+	})
+
+	t.Run("the directory is shared later", func(t *testing.T) {
+		path := directory(t, first, 0o750)
+		require.NoError(t, do(t, first, "write", path, 0, 1))
+		require.NoError(t, errors.Join(os.Chown(path, -1, staff), os.Chmod(path, 0o660), os.Chmod(filepath.Dir(path), 0o770)))
+		if err := do(t, second, "append", path, 0, 2); !errors.Is(err, fs.ErrPermission) || !strings.Contains(err.Error(), "let a group") {
+			t.Errorf("before the owner's next operation: got %v, want fs.ErrPermission, and what to do", err)
+		}
+		require.NoError(t, do(t, first, "read", path, 0, 3))
+		require.NoError(t, do(t, second, "append", path, 0, 4))
+	})
+
+	t.Run("others cannot replace it", func(t *testing.T) {
+		for _, mode := range []fs.FileMode{0o755, 0o777 | fs.ModeSticky} {
+			path := directory(t, first, mode)
+			require.NoError(t, do(t, first, "write", path, 0, 1))
+			info, err := os.Stat(path + ".fence")
+			require.NoError(t, err)
+			if info.Mode() != 0o600 {
+				t.Errorf("in a directory with the mode %v: got %v, want 0600", mode, info.Mode())
+			}
+		}
+	})
 }

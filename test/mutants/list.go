@@ -422,6 +422,12 @@ var list = []entry{
 		"size > 0 and dataLost()", "false"},
 	{"redis: duplicate applied after an eviction", "./fencing/redisfence TestDuplicateAfterAnEviction", nil, "fencing/redisfence/script.go",
 		"if last == fresh then", "if false then"},
+	{"redis: a full Redis cannot be emptied", "./fencing/redisfence TestFullRedis", nil, "fencing/redisfence/script.go",
+		"		redis.pcall('DEL', spare)\n", ""},
+	{"redis: a new holder writes to a full Redis", "./fencing/redisfence TestFullRedis", nil, "fencing/redisfence/script.go",
+		"if writes and forced then", "if false then"},
+	{"redis: a full Redis forgets a declined write", "./fencing/redisfence TestDuplicateFromAFullRedis", nil, "fencing/redisfence/script.go",
+		"if err and value and", "if err and value and spare == open and"},
 
 	// fencing/s3fence.
 	{"s3: lower token admitted", "./fencing/s3fence TestConformance", nil, "fencing/s3fence/operation.go",
@@ -501,6 +507,8 @@ var list = []entry{
 		"info, err := d.Lstat(name)", "info, err := d.Stat(name)"},
 	{"file: hard link accepted", "./fencing/filefence TestHardLinks", nil, "fencing/filefence/path.go",
 		"links(info) > 1", "links(info) > 9"},
+	{"file: side file opened up in a sticky directory", "./fencing/filefence TestWhoMayUseTheSideFile", nil, "fencing/filefence/owner.go",
+		" || parent.Mode()&fs.ModeSticky != 0", ""},
 	{"file: lost write not noticed", "./fencing/filefence TestLossOfOneFile", nil, "fencing/filefence/attempt.go",
 		"a.holder.Check(a.recalled, found)", "a.holder.Check(found, found)"},
 	{"file: any error of a rename counts as a refusal", "./fencing/filefence TestErrorsOfARename", nil, "fencing/filefence/change.go",
