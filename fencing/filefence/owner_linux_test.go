@@ -139,7 +139,7 @@ func TestUsersOfAGroup(t *testing.T) {
 	wantOnly(t, dir, "report", "report.fence")
 }
 
-// The side file is open to those who could replace it, whoever has created it, and to nobody else.
+// The side file is open to those who could replace it, whoever has created it.
 func TestWhoMayUseTheSideFile(t *testing.T) {
 	if os.Getuid() != 0 {
 		skip.Test(t, "only root can have files of several owners")
@@ -196,16 +196,18 @@ func TestWhoMayUseTheSideFile(t *testing.T) {
 		require.NoError(t, do(t, first, "read", path, 0, 3))
 		require.NoError(t, do(t, second, "append", path, 0, 4))
 	})
+}
 
-	t.Run("others cannot replace it", func(t *testing.T) {
-		for _, mode := range []fs.FileMode{0o755, 0o777 | fs.ModeSticky} {
-			path := directory(t, first, mode)
-			require.NoError(t, do(t, first, "write", path, 0, 1))
-			info, err := os.Stat(path + ".fence")
-			require.NoError(t, err)
-			if info.Mode() != 0o600 {
-				t.Errorf("in a directory with the mode %v: got %v, want 0600", mode, info.Mode())
-			}
+// The side file stays private where others cannot replace it.
+func TestPrivateSideFile(t *testing.T) {
+	for _, mode := range []fs.FileMode{0o755, 0o777 | fs.ModeSticky} {
+		path := filepath.Join(t.TempDir(), "report")
+		require.NoError(t, os.Chmod(filepath.Dir(path), mode))
+		mustWrite(t, open(t, filefence.Config{Path: path}), 1, "x")
+		info, err := os.Stat(path + ".fence")
+		require.NoError(t, err)
+		if info.Mode() != 0o600 {
+			t.Errorf("in a directory with the mode %v: got %v, want 0600", mode, info.Mode())
 		}
-	})
+	}
 }

@@ -507,7 +507,7 @@ var list = []entry{
 		"info, err := d.Lstat(name)", "info, err := d.Stat(name)"},
 	{"file: hard link accepted", "./fencing/filefence TestHardLinks", nil, "fencing/filefence/path.go",
 		"links(info) > 1", "links(info) > 9"},
-	{"file: side file opened up in a sticky directory", "./fencing/filefence TestWhoMayUseTheSideFile", nil, "fencing/filefence/owner.go",
+	{"file: side file opened up in a sticky directory", "./fencing/filefence TestPrivateSideFile", nil, "fencing/filefence/owner.go",
 		" || parent.Mode()&fs.ModeSticky != 0", ""},
 	{"file: lost write not noticed", "./fencing/filefence TestLossOfOneFile", nil, "fencing/filefence/attempt.go",
 		"a.holder.Check(a.recalled, found)", "a.holder.Check(found, found)"},
