@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/block"
 )
 
 // Do runs fn while holding a lock. It waits for the lock like [Client.Lock], binds ctx to
@@ -14,6 +15,9 @@ import (
 // what a fence has accepted is valid, and only work without a fence may have overlapped with
 // another holder's. An unlock that gets no answer is not an error: the session repeats it.
 // If fn returns the refusal of a fence that no holder of this cluster can pass, Do returns [ErrFenceAhead].
+//
+// fn must contain its SQL transactions. If one that has passed the lock's fence is still open when fn
+// returns, Do rolls it back and returns an error.
 //
 // Every caller runs fn, one after the other. For a job that only one of them should run, use [Client.Once].
 //
@@ -39,7 +43,12 @@ func (l *Lock) do(ctx context.Context, fn func(context.Context, *Lock) error) (e
 			err = l.explainStale(ctx, err)
 		}
 	}()
-	return fn(bound, l)
+	return l.call(bound, fn)
+}
+
+// call runs fn, and rolls back the fenced transactions that it leaves open.
+func (l *Lock) call(ctx context.Context, fn func(context.Context, *Lock) error) error {
+	return block.Run(ctx, l.Sequencer(), func(ctx context.Context) error { return fn(ctx, l) })
 }
 
 // explainStale returns ErrFenceAhead instead of err if a fence has refused this holder for a

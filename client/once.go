@@ -110,7 +110,7 @@ func (l *Lock) runTick(ctx context.Context, job Job, fn func(context.Context, *L
 	if err != nil || run.Skipped {
 		return run, err
 	}
-	return l.finishRun(run, cmp.Or(fn(ctx, l), context.Cause(ctx)))
+	return l.finishRun(run, cmp.Or(l.call(ctx, fn), context.Cause(ctx)))
 }
 
 // finishRun records the result of a run, and keeps trying for as long as the lock lasts.

@@ -5,8 +5,10 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/block"
 )
 
 // Querier is a *sql.Tx, or what a library makes of one, such as GORM's tx.Statement.ConnPool.
@@ -23,6 +25,9 @@ var ErrNoTransaction = errors.New("not a transaction: begin one, and pass the fe
 // in ctx. It must come first: anything read before it may be older than the fence. Until
 // the transaction ends, no other one gets past these fences. Name all guards in one call,
 // in any order; then two transactions cannot deadlock at the fences.
+//
+// End the transaction inside the function that runs under the lock. If it is still open when
+// that returns, the client's Do, Once, Lead or Partition rolls it back, and returns an error.
 //
 // If Advance returns an error, it has rolled the transaction back. The errors are those of
 // [Fence.Do], [ErrNoTransaction] if tx has no method Rollback, and [ErrRestart]: in
@@ -44,11 +49,9 @@ func (f *Fence) Advance(ctx context.Context, tx Querier, guards ...string) error
 	if !ok {
 		return fmt.Errorf("%T is %w", tx, ErrNoTransaction)
 	}
-	err := f.advance(ctx, standard{tx}, guards)
-	if err != nil {
-		_ = own.Rollback() // its only error is that the transaction is over
-	}
-	return err
+	return f.advanceOwn(ctx, standard{tx}, guards, func() (wasOpen bool) {
+		return !errors.Is(own.Rollback(), sql.ErrTxDone)
+	})
 }
 
 // PgxTx is a pgx.Tx. The type parameters stand for pgx's types, and are inferred.
@@ -62,37 +65,63 @@ type PgxTx[Tag any, Row interface{ Scan(dest ...any) error }] interface {
 func AdvancePgx[Tag any, Row interface{ Scan(dest ...any) error }](
 	ctx context.Context, f *Fence, tx PgxTx[Tag, Row], guards ...string,
 ) error {
-	err := f.advance(ctx, native[Tag, Row]{tx}, guards)
-	if err != nil {
-		_ = tx.Rollback(ctx) // if this fails, pgx closes the connection
-	}
-	return err
+	return f.advanceOwn(ctx, native[Tag, Row]{tx}, guards, func() (wasOpen bool) {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), pgxRollbackTimeout)
+		defer cancel()
+		err := tx.Rollback(ctx) // if this fails, pgx closes the connection
+		return err == nil || err.Error() != pgxTxClosed
+	})
 }
 
-func (f *Fence) advance(ctx context.Context, tx querier, guards []string) error {
-	seqs, err := sequencers(ctx, guards)
+const (
+	pgxTxClosed        = "tx is closed" // the text of pgx.ErrTxClosed; this package imports no driver
+	pgxRollbackTimeout = 5 * time.Second
+)
+
+// advanceOwn passes the fences in a transaction of the caller's, and leaves it in the care of the locks' functions.
+func (f *Fence) advanceOwn(ctx context.Context, tx querier, guards []string, rollback func() (wasOpen bool)) error {
+	seqs, receipts, err := f.advance(ctx, tx, guards)
 	if err != nil {
+		rollback()
 		return err
+	}
+	remembered.add(seqs, receipts)
+	for i, seq := range seqs {
+		database := receipts[i] // a holder gets the same receipt in all its transactions there
+		block.Join(ctx, seq, database, func() error {
+			if !rollback() {
+				return nil
+			}
+			return fmt.Errorf("lock %q: a fenced transaction was still open when the lock's function returned, and was rolled back: "+
+				"begin and commit it inside that function, not around it", seq.Lock)
+		})
+	}
+	return nil
+}
+
+func (f *Fence) advance(ctx context.Context, tx querier, guards []string) (seqs []fencing.Sequencer, receipts []string, err error) {
+	seqs, err = sequencers(ctx, guards)
+	if err != nil {
+		return nil, nil, err
 	}
 	// In MySQL, reading a fence would either start the snapshot too early or wait for a
 	// stalled holder. There a token is verified after it has passed.
 	verifyFirst := f.config.Dialect != MySQL
 	if verifyFirst {
 		if err := f.verifyBefore(ctx, tx, seqs); err != nil {
-			return err
+			return nil, nil, err
 		}
 	}
-	receipts, err := f.pass(ctx, tx, seqs, false)
+	receipts, err = f.pass(ctx, tx, seqs, false)
 	if err != nil {
-		return err
+		return nil, nil, err
 	}
 	if !verifyFirst {
 		if err := f.verifyAfter(ctx, tx, seqs); err != nil {
-			return err
+			return nil, nil, err
 		}
 	}
-	remembered.add(seqs, receipts)
-	return nil
+	return seqs, receipts, nil
 }
 
 // verifyBefore asks Verify about the tokens that would raise a fence. A fence never falls,

@@ -141,6 +141,8 @@ func outcomeOf(err error) outcome {
 		return locked
 	case errors.Is(err, client.ErrUnavailable):
 		return unavailable
+	case strings.Contains(err.Error(), "transaction was still open"): // a mistake in the program, which has no sentinel
+		return misused
 	}
 	return failed
 }

@@ -88,11 +88,7 @@ func transactionOutlivesBlock(s *scenario) {
 	w.do(ok, "lock", s.lock, "60")
 	w.do(ok, "begin")
 	w.do(ok, "execute", a.set(80))
-	if s.language.grpc {
-		w.do(ok, "unlock") // Go's block knows no database, but its context ends the transaction
-	} else {
-		w.do(misused, "unlock")
-	}
+	w.do(misused, "unlock")
 	s.awaitClaims(0, 0)
 	w.send("commit")
 	w.expect(ok, misused, failed) // PostgreSQL answers the commit of an aborted transaction with a rollback

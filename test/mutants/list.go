@@ -378,6 +378,8 @@ var list = []entry{
 		`case state == "40001",`, `case state != "", state == "40001",`},
 	{"sql: Protect accepts an earlier transaction's fence check", "./fencing/sqlfence TestProtectRefusesTheNextTransactionOfAConnection", nil,
 		"fencing/sqlfence/schema/postgresql.sql", " AND xact = pg_current_xact_id() AND age(xmin) <= 0);", ");"},
+	{"sql: a transaction outlives its lock's function", "./internal/block TestRunAbortsAfterAPanic", nil, "internal/block/block.go",
+		"errs = append(errs, abort())", "_ = abort"},
 	{"sql: receipts are not shown", "./fencing/sqlfence TestConformance", nil, "fencing/sqlfence/calls.go",
 		"earlier := remembered.of(seq)", `earlier := ""`},
 	{"sql: a receipt survives the pruning of an older holder", "./fencing/sqlfence TestCrossingIsNoticedAfterAPrune", nil,

@@ -29,7 +29,7 @@ var importRules = []struct {
 	{"fencing is the standard library only", "./fencing", "may link", "std", "./fencing", "golang.org/x/sys/unix"},
 	{"fencing/keys adds only fencing", "./fencing/keys", "may link", "std ./fencing", "./fencing/keys", "./fencing/kv"},
 	{"fences need no driver", "./fencing/sqlfence/... ./fencing/redisfence/... ./fencing/filefence/... ./fencing/httpfence/... ./fencing/memfence/... ./fencing/s3fence",
-		"may link", "std ./fencing ./fencing/keys ./fencing/internal/...", "./fencing/sqlfence", "github.com/jackc/pgx/v5"},
+		"may link", "std ./fencing ./fencing/keys ./fencing/internal/... ./internal/block", "./fencing/sqlfence", "github.com/jackc/pgx/v5"},
 	{"the gRPC fence needs only gRPC", "./fencing/grpcfence/...",
 		"may import", "std ./fencing ./fencing/keys ./fencing/internal/... ./fencing/grpcfence/... google.golang.org/...", "./fencing/grpcfence", "go.etcd.io/etcd/client/v3"},
 	{"fencing knows neither client nor cluster nor config", "./fencing/...", "must not link", "./client/... ./cluster/... ./config/... ./cmd/...", "./fencing/kv", "./client"},
@@ -101,7 +101,7 @@ func TestPublicPackages(t *testing.T) {
 	var got []string
 	for _, pkg := range strings.Fields(string(out)) {
 		pkg = strings.TrimPrefix(pkg, module+"/")
-		if !strings.Contains(pkg, "/internal/") && !strings.HasPrefix(pkg, "test/") {
+		if !strings.Contains("/"+pkg, "/internal/") && !strings.HasPrefix(pkg, "test/") {
 			got = append(got, pkg)
 		}
 	}

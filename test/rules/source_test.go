@@ -191,7 +191,7 @@ func undocumentedPackages(sources []source) (objections []string) {
 
 // topLevel lists what is allowed at the top of the tree; entries may be absent.
 var topLevel = []string{
-	"client", "cluster", "cmd", "config", "deploy", "docs", "examples", "fencing", "test",
+	"client", "cluster", "cmd", "config", "deploy", "docs", "examples", "fencing", "internal", "test",
 	"CHANGELOG.md", "CONTRIBUTING.md", "Dockerfile", "LICENSE", "Makefile", "README.md", "SECURITY.md", "go.mod", "go.sum",
 	".ci", ".dockerignore", ".git", ".gitignore",
 }
