@@ -4,24 +4,22 @@
 //	fencelock server &
 //	go run ./proxy -lock ledger -service http://127.0.0.1:9000 -listen 127.0.0.1:8080
 //
-// The service knows nothing of tokens, so the proxy has to keep a newer holder out until
-// the service has finished the older one's work. It never hangs up on the service:
+// The service knows nothing of tokens, so the proxy has to keep a newer holder out until the
+// service has finished the older one's writes. Set -settle to the longest time for which the
+// service can work on a write. Whenever the proxy has not seen a write end, it waits that long:
 //
-//   - It reads a whole request before the fence, and a whole answer before it passes it on,
-//     so a caller that stops or dies cannot break the exchange.
-//   - After -timeout, the caller is told that the outcome is unknown. The proxy goes on
-//     waiting for the service, and the guard stays closed.
-//   - If the connection breaks during a write, nobody knows when the service finishes. The
-//     guard stays closed until you restart the proxy. If the service has a hard limit on the
-//     time for a request, pass that as -settle, and the guard opens after it.
+//   - if the connection breaks, or the answer is not complete after -timeout;
+//   - if the service answers 502, 503 or 504, as its own time-out or a proxy in front of it does;
+//   - after it starts, because an earlier proxy may have died in the middle of a write.
 //
-// The fence is in memory. Run one proxy, let nobody else reach the service, and restart the
-// proxy only when the service is idle. The service must have finished a write when its answer
-// ends, and must not write on GET, HEAD or OPTIONS.
+// A service that takes longer can still overwrite a newer holder. The proxy reads a whole
+// request before the fence, so a caller that stops in the middle of an upload blocks nobody.
+//
+// The fence is in memory. Run one proxy, and let nobody else reach the service. The service must
+// have finished a write when its answer ends, and must not write on GET, HEAD or OPTIONS.
 package main
 
 import (
-	"context"
 	"flag"
 	"log"
 	"net/http"
@@ -36,9 +34,12 @@ func main() {
 	listen := flag.String("listen", "127.0.0.1:8080", "where to serve")
 	service := flag.String("service", "http://127.0.0.1:9000", "the scheme and address of the service")
 	lock := flag.String("lock", "ledger", "the lock that guards the service")
-	timeout := flag.Duration("timeout", 30*time.Second, "how long a caller waits for its answer")
-	settle := flag.Duration("settle", 0, "the longest that the service can work on a request; 0 means that there is no limit")
+	timeout := flag.Duration("timeout", time.Minute, "how long to wait for the service's answer to a write")
+	settle := flag.Duration("settle", 30*time.Second, "the longest time for which the service can work on a write")
 	flag.Parse()
+	if *timeout <= 0 || *settle <= 0 {
+		log.Fatal("-timeout and -settle must be positive")
+	}
 	target, err := url.Parse(*service)
 	if err != nil {
 		log.Fatal(err)
@@ -51,8 +52,9 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	p := &proxy{service: target, lock: *lock, timeout: *timeout, settle: *settle, running: context.Background()}
-	handler := p.handler(memfence.New(memfence.Config{Verify: locks.Check}))
+	log.Printf("requests wait for the first %v, in case the service is still working for an earlier proxy", *settle)
+	fence := memfence.New(memfence.Config{Verify: verifyAfter(*settle, locks.Check), Settle: *settle})
+	handler := newProxy(target, *lock, *timeout, fence)
 	server := &http.Server{Addr: *listen, Handler: handler, ReadTimeout: time.Minute}
 	log.Fatal(server.ListenAndServe())
 }

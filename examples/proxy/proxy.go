@@ -13,38 +13,53 @@ import (
 	"net/url"
 	"time"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/httpfence"
 )
 
 // maxRequest limits a request's body, which is kept in memory.
 const maxRequest = 16 << 20
 
-type proxy struct {
-	service *url.URL
-	lock    string
-	timeout time.Duration   // of a caller
-	settle  time.Duration   // 0 means forever
-	running context.Context // ends with the proxy; it is not the context of any caller
-}
-
-// handler has the layers in the only safe order: whatever can give up is outside the fence.
-func (p *proxy) handler(fence httpfence.Fence) http.Handler {
+// newProxy returns a proxy that answers 502, or aborts its answer, whenever the service may still
+// be working on a write. The fence then keeps newer holders out for its settling time.
+func newProxy(service *url.URL, lock string, timeout time.Duration, fence httpfence.Fence) http.Handler {
 	forward := &httputil.ReverseProxy{
-		Rewrite: func(r *httputil.ProxyRequest) {
-			r.SetURL(p.service)
-			r.Out.Header.Del("Upgrade") // an upgraded connection has no answer that ends its work
-		},
+		Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(service) },
 		// With a connection for each request, nothing is sent twice, and a connection that the
 		// service has closed while it was idle does not look like a broken write.
-		Transport:      &http.Transport{DisableKeepAlives: true},
-		ModifyResponse: readAnswer,
-		ErrorHandler:   p.failed,
+		Transport:      &http.Transport{DisableKeepAlives: true, DialContext: dial},
+		ModifyResponse: checkAnswer,
+		ErrorHandler:   reportFailure,
 	}
-	// httpfence only sees the requests that are made with its context. This proxy decides for
-	// itself how long the guard stays closed, so it uses its own.
-	detached := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { forward.ServeHTTP(w, r.WithContext(p.running)) })
-	fenced := httpfence.Handler(func(*http.Request) string { return p.lock }, fence, detached)
-	return readRequest(http.TimeoutHandler(fenced, p.timeout, "outcome unknown: the service may still be working\n"))
+	limited := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if mayWrite(r) { // a read ends with its caller, or when a newer holder arrives
+			ctx, cancel := context.WithTimeout(r.Context(), timeout)
+			defer cancel()
+			r = r.WithContext(ctx)
+		}
+		forward.ServeHTTP(w, r)
+	})
+	return readRequest(httpfence.Handler(func(*http.Request) string { return lock }, fence, limited))
+}
+
+type verifyFunc = func(context.Context, fencing.Sequencer) error
+
+// verifyAfter makes verify wait until delay has passed from now. A new fence verifies every
+// token, so it admits nobody before then.
+func verifyAfter(delay time.Duration, verify verifyFunc) verifyFunc {
+	opens := time.Now().Add(delay)
+	return func(ctx context.Context, seq fencing.Sequencer) error {
+		select {
+		case <-time.After(time.Until(opens)):
+			return verify(ctx, seq)
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+func mayWrite(r *http.Request) bool {
+	return r.Method != http.MethodGet && r.Method != http.MethodHead && r.Method != http.MethodOptions
 }
 
 // readRequest passes on only complete requests.
@@ -59,40 +74,46 @@ func readRequest(next http.Handler) http.Handler {
 		r.Body = io.NopCloser(bytes.NewReader(body))
 		r.ContentLength = int64(len(body))
 		r.TransferEncoding = nil
+		r.Trailer = nil
 		r.Header.Del("Expect")
+		r.Header.Del("Upgrade") // an upgraded connection has no answer that ends its work
 		next.ServeHTTP(w, r)
 	})
 }
 
-// readAnswer waits for the end of the service's answer, which is the end of its work.
-func readAnswer(resp *http.Response) error {
-	defer resp.Body.Close()
-	if resp.StatusCode == http.StatusBadGateway || resp.StatusCode == http.StatusGatewayTimeout {
-		return fmt.Errorf("a proxy in front of the service has given up: %s", resp.Status)
+// checkAnswer takes a 503 for an unknown outcome, as the fence does with 502 and 504. It is what
+// http.TimeoutHandler answers while the write goes on.
+func checkAnswer(resp *http.Response) error {
+	if resp.StatusCode == http.StatusServiceUnavailable && mayWrite(resp.Request) {
+		return fmt.Errorf("the service has answered %s", resp.Status)
 	}
-	body, err := io.ReadAll(resp.Body)
-	resp.Body = io.NopCloser(bytes.NewReader(body))
-	return err
+	return nil
 }
 
-// failed answers a request for which there is no complete answer. It runs inside the fence,
-// so the guard stays closed until it returns.
-func (p *proxy) failed(w http.ResponseWriter, r *http.Request, err error) {
+// reportFailure answers a request that the service has not answered.
+func reportFailure(w http.ResponseWriter, r *http.Request, err error) {
+	log.Printf("%s %q: %v", r.Method, r.URL.Path, err)
 	var op *net.OpError
-	notSent := errors.As(err, &op) && op.Op == "dial"
-	onlyReads := r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions
-	if notSent || onlyReads {
-		log.Printf("%s %q: %v", r.Method, r.URL.Path, err)
-	} else {
-		log.Printf("%s %q: %v; the service may still be working, so newer holders are kept out", r.Method, r.URL.Path, err)
-		var settled <-chan time.Time
-		if p.settle > 0 {
-			settled = time.After(p.settle)
-		}
-		select {
-		case <-settled:
-		case <-p.running.Done():
-		}
+	if errors.As(err, &op) && op.Op == "dial" { // nothing was sent, so the guard can open
+		http.Error(w, "the service cannot be reached", http.StatusServiceUnavailable)
+		return
 	}
-	http.Error(w, "the service has not answered", http.StatusBadGateway)
+	http.Error(w, "outcome unknown: the service may still be working", http.StatusBadGateway)
+}
+
+func dial(ctx context.Context, network, address string) (net.Conn, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	return serviceConn{conn}, nil
+}
+
+// serviceConn ignores write errors. A service may refuse a large upload and hang up without reading
+// it, and net/http would then drop that answer. If there is none, reading fails, too.
+type serviceConn struct{ net.Conn }
+
+func (c serviceConn) Write(p []byte) (int, error) {
+	_, _ = c.Conn.Write(p)
+	return len(p), nil
 }

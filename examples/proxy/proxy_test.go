@@ -1,6 +1,8 @@
 package main
 
 import (
+	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +14,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -29,10 +32,19 @@ type ledger struct {
 }
 
 // start serves a ledger, which calls fault before it pauses.
-func start(t *testing.T, settle time.Duration, fault func(http.ResponseWriter)) *ledger {
+func start(t *testing.T, timeout, settle time.Duration, fault func(http.ResponseWriter)) *ledger {
 	pause, resume := context.WithCancel(t.Context())
 	l := &ledger{paused: make(chan struct{}), stored: make(chan struct{}), resume: resume}
 	l.service = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.ContentLength > 1<<20 {
+			http.Error(w, "too large", http.StatusRequestEntityTooLarge)
+			return
+		}
+		if r.URL.Path == "/events" {
+			w.(http.Flusher).Flush()
+			<-r.Context().Done()
+			return
+		}
 		body, _ := io.ReadAll(r.Body)
 		if string(body) == "old" {
 			defer close(l.stored)
@@ -45,8 +57,8 @@ func start(t *testing.T, settle time.Duration, fault func(http.ResponseWriter)) 
 	t.Cleanup(l.service.Close)
 	target, err := url.Parse(l.service.URL)
 	require.NoError(t, err)
-	p := &proxy{service: target, lock: "ledger", timeout: time.Second, settle: settle, running: t.Context()}
-	l.front = httptest.NewServer(p.handler(memfence.New(memfence.Config{MaxWait: 20 * time.Millisecond})))
+	fence := memfence.New(memfence.Config{MaxWait: 20 * time.Millisecond, Settle: settle})
+	l.front = httptest.NewServer(newProxy(target, "ledger", timeout, fence))
 	t.Cleanup(l.front.Close)
 	return l
 }
@@ -62,7 +74,13 @@ func (l *ledger) put(ctx context.Context, token fencing.Token, value string) err
 		return err
 	}
 	defer resp.Body.Close()
-	return httpfence.Error(resp)
+	if err := httpfence.Error(resp); err != nil {
+		return err
+	}
+	if _, err := io.Copy(io.Discard, resp.Body); err != nil {
+		return errors.Join(fencing.ErrUncertain, err)
+	}
+	return nil
 }
 
 func want(t *testing.T, what string, err, want error) {
@@ -78,24 +96,37 @@ func breakConnection(w http.ResponseWriter) {
 	}
 }
 
+func (l *ledger) getsIn(t *testing.T, token fencing.Token) {
+	t.Helper()
+	require.Eventually(t, 15*time.Second, time.Millisecond, "the newer holder gets in", func() bool {
+		return l.put(t.Context(), token, "new") == nil
+	})
+}
+
 func TestGuardStaysClosedWhileTheServiceMayWork(t *testing.T) {
-	answerEarly := func(w http.ResponseWriter) { w.(http.Flusher).Flush() }
+	silence := func(http.ResponseWriter) {}
+	answerEarly := func(status int) func(http.ResponseWriter) {
+		return func(w http.ResponseWriter) {
+			w.Header().Set("Content-Length", "0")
+			w.WriteHeader(status)
+			w.(http.Flusher).Flush()
+		}
+	}
 	for name, c := range map[string]struct {
 		fault   func(http.ResponseWriter)
+		timeout time.Duration
 		hangsUp bool
-		settle  time.Duration
-		opens   bool
 	}{
-		"the caller times out":           {fault: func(http.ResponseWriter) {}, opens: true},
-		"the caller hangs up":            {fault: answerEarly, hangsUp: true, opens: true},
-		"the connection breaks":          {fault: breakConnection},
-		"the answer breaks":              {fault: func(w http.ResponseWriter) { answerEarly(w); breakConnection(w) }},
-		"a second proxy gives up":        {fault: func(w http.ResponseWriter) { w.WriteHeader(504); answerEarly(w) }},
-		"it breaks, and there's a limit": {fault: breakConnection, hangsUp: true, settle: 2 * time.Second, opens: true},
+		"the proxy times out":     {fault: silence, timeout: time.Second},
+		"the caller hangs up":     {fault: silence, hangsUp: true},
+		"the connection breaks":   {fault: breakConnection},
+		"the answer breaks":       {fault: func(w http.ResponseWriter) { w.(http.Flusher).Flush(); breakConnection(w) }},
+		"the service times out":   {fault: answerEarly(503)},
+		"a second proxy gives up": {fault: answerEarly(504)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			l := start(t, c.settle, c.fault)
+			l := start(t, cmp.Or(c.timeout, time.Hour), time.Hour, c.fault)
 			ctx, hangUp := context.WithCancel(t.Context())
 			defer hangUp()
 			older := make(chan error, 1)
@@ -108,23 +139,60 @@ func TestGuardStaysClosedWhileTheServiceMayWork(t *testing.T) {
 			want(t, "the newer holder, while the service works", l.put(t.Context(), 34, "new"), fencing.ErrUnavailable)
 			l.resume()
 			<-l.stored
-			if !c.opens {
-				want(t, "the newer holder, later", l.put(t.Context(), 34, "new"), fencing.ErrUnavailable)
-				return
-			}
-			require.Eventually(t, 15*time.Second, time.Millisecond, "the newer holder gets in", func() bool {
-				return l.put(t.Context(), 34, "new") == nil
-			})
-			want(t, "the older holder again", l.put(t.Context(), 33, "late"), fencing.ErrStale)
-			if got := l.value.Load(); got != "new" {
-				t.Errorf("the service has %q, want the newer holder's value", got)
+			if c.hangsUp { // the proxy has seen the write end
+				l.getsIn(t, 34)
 			}
 		})
 	}
 }
 
+func TestGuardOpensAfterTheSettlingTime(t *testing.T) {
+	l := start(t, time.Hour, 50*time.Millisecond, breakConnection)
+	want(t, "the older holder", l.put(t.Context(), 33, "old"), fencing.ErrUncertain)
+	l.getsIn(t, 34)
+}
+
+func TestNobodyIsAdmittedRightAfterAStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		started := time.Now()
+		fence := memfence.New(memfence.Config{Verify: verifyAfter(time.Minute, func(context.Context, fencing.Sequencer) error { return nil })})
+		_, leave, err := fence.Enter(t.Context(), "ledger", fencing.Sequencer{Lock: "ledger", Token: 34})
+		require.NoError(t, err)
+		leave()
+		if got := time.Since(started); got != time.Minute {
+			t.Errorf("admitted after %v, want a minute", got)
+		}
+	})
+}
+
+func TestOrdinaryRequestsDoNotCloseTheGuard(t *testing.T) {
+	const headers = " HTTP/1.1\r\nHost: x\r\nFencing-Token: ledger#33\r\n"
+	for name, c := range map[string]struct {
+		request string
+		status  int
+	}{
+		"a refused upload":   {"PUT /" + headers + "Content-Length: 8388608\r\n\r\n" + strings.Repeat("x", 8<<20), 413},
+		"an endless read":    {"GET /events" + headers + "\r\n", 200},
+		"a malformed header": {"POST /" + headers + "Connection: upgrade\r\nUpgrade: \xe9\r\n\r\n", 200},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := start(t, time.Hour, time.Hour, nil)
+			conn, err := net.Dial("tcp", l.front.Listener.Addr().String())
+			require.NoError(t, err)
+			defer conn.Close()
+			fmt.Fprint(conn, c.request)
+			resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
+			require.NoError(t, err)
+			if resp.StatusCode != c.status {
+				t.Errorf("got %s, want %d", resp.Status, c.status)
+			}
+			l.getsIn(t, 34)
+		})
+	}
+}
+
 func TestHalfARequestNeverReachesTheService(t *testing.T) {
-	l := start(t, 0, nil)
+	l := start(t, time.Hour, time.Hour, nil)
 	conn, err := net.Dial("tcp", l.front.Listener.Addr().String())
 	require.NoError(t, err)
 	defer conn.Close()
@@ -138,11 +206,11 @@ func TestHalfARequestNeverReachesTheService(t *testing.T) {
 }
 
 func TestServiceThatIsDownDoesNotCloseTheGuard(t *testing.T) {
-	l := start(t, 0, nil)
+	l := start(t, time.Hour, time.Hour, nil)
 	l.service.Close()
 	for token := range fencing.Token(2) {
-		if err := l.put(t.Context(), 33+token, "new"); !strings.Contains(fmt.Sprint(err), "502") {
-			t.Errorf("got %v, want the proxy's 502", err)
+		if err := l.put(t.Context(), 33+token, "new"); !strings.Contains(fmt.Sprint(err), "status 503") {
+			t.Errorf("got %v, want the proxy's 503", err)
 		}
 	}
 }

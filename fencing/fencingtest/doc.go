@@ -30,8 +30,9 @@
 // cases that need an accident, such as [Harness.BackUp], depend on the harness to offer one.
 //
 // [Crash] is separate: it kills an adapter's process before each of its steps. So is
-// [RunService], for middleware: empty and streamed requests, callers that hang up, handlers that fail.
+// [RunService], for middleware: empty and streamed requests, callers that pause or hang up, and
+// handlers that fail.
 //
-// The package's own tests run all cases against fences that are deliberately wrong, and
-// make sure that each case rejects at least one of them.
+// The package's own tests run the cases of Run and RunService against fences and services that
+// are deliberately wrong, and make sure that each case rejects at least one of them.
 package fencingtest

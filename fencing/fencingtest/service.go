@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -35,24 +37,32 @@ type ServiceCaller func(ctx context.Context, parts <-chan string) error
 // free only when the older holder's work has ended, and a refusal means that no handler has run.
 func RunService(t *testing.T, s Service) {
 	t.Helper()
-	for _, c := range []struct {
-		name    string
-		streams bool
-		check   func(serviceProbe)
-	}{
-		{"an empty request is checked", false, emptyRequest},
-		{"a newer holder does not cancel work", false, func(p serviceProbe) { workOutlasts(p, false) }},
-		{"a caller that hangs up does not cancel work", false, func(p serviceProbe) { workOutlasts(p, true) }},
-		{"a handler's error is not a refusal", false, handlerError},
-		{"a stream is delivered as it comes and holds the guard", true, openStream},
-		{"a stream is refused before it ends", true, refusedStream},
-		{"a request that is cut short does not look complete", true, cutShort},
-	} {
+	for _, c := range serviceCases() {
 		if c.streams && s.Unary {
 			t.Logf("%s: not asked: the service is unary", c.name)
 			continue
 		}
-		t.Run(c.name, func(t *testing.T) { c.check(serviceProbe{t, s}) })
+		t.Run(c.name, func(t *testing.T) { c.check(serviceProbe{t, s, opTimeout / 4}) })
+	}
+}
+
+// serviceCase is one check of RunService.
+type serviceCase struct {
+	name    string
+	streams bool
+	check   func(serviceProbe)
+}
+
+func serviceCases() []serviceCase {
+	return []serviceCase{
+		{"an empty request is checked", false, emptyRequest},
+		{"a newer holder does not cancel work", false, func(p serviceProbe) { workOutlasts(p, false) }},
+		{"a caller that hangs up does not cancel work", false, func(p serviceProbe) { workOutlasts(p, true) }},
+		{"a handler's error is not a refusal", false, handlerError},
+		{"an unknown outcome keeps the guard closed", false, unknownOutcome},
+		{"a stream holds the guard until its paused caller is cut off", true, pausedStream},
+		{"a stream is refused before it ends", true, refusedStream},
+		{"a request that is cut short does not look complete", true, cutShort},
 	}
 }
 
@@ -61,12 +71,18 @@ func RunService(t *testing.T, s Service) {
 const serviceWait = 50 * time.Millisecond
 
 type serviceProbe struct {
-	*testing.T
+	testing.TB
 	service Service
+	timeout time.Duration // for something that must happen
 }
 
 func (p serviceProbe) start(handle ServiceHandler) ServiceCaller {
-	return p.service.Start(p, memfence.New(memfence.Config{MaxWait: serviceWait}), guard, handle)
+	return p.startSettling(serviceWait, handle)
+}
+
+// startSettling is start with a fence that stays closed for settle after an unknown outcome.
+func (p serviceProbe) startSettling(settle time.Duration, handle ServiceHandler) ServiceCaller {
+	return p.service.Start(p, memfence.New(memfence.Config{MaxWait: serviceWait, Settle: settle}), guard, handle)
 }
 
 // holder returns the context of the holder of token, and a function that makes it hang up.
@@ -96,7 +112,7 @@ func (p serviceProbe) await(what string, c <-chan error) error {
 	select {
 	case err := <-c:
 		return err
-	case <-time.After(opTimeout / 4):
+	case <-time.After(p.timeout):
 		p.Fatalf("waited in vain for %s", what)
 		return nil
 	}
@@ -106,7 +122,7 @@ func (p serviceProbe) await(what string, c <-chan error) error {
 func (p serviceProbe) getsIn(call ServiceCaller, token fencing.Token) {
 	p.Helper()
 	err := p.send(call, token)
-	for end := time.Now().Add(opTimeout / 4); errors.Is(err, fencing.ErrUnavailable) && time.Now().Before(end); {
+	for end := time.Now().Add(p.timeout); errors.Is(err, fencing.ErrUnavailable) && time.Now().Before(end); {
 		err = p.send(call, token)
 	}
 	p.want("the newer holder, after the older work", err, nil)
@@ -191,23 +207,47 @@ func workOutlasts(p serviceProbe, hangsUp bool) {
 func handlerError(p serviceProbe) {
 	for _, failure := range []error{
 		&fencing.StaleError{Guard: guard, Token: 33, Highest: 34},
-		fencing.ErrNotHeld, fencing.ErrMissing, fencing.ErrUnavailable, context.Canceled, errors.New("disk full"),
+		fencing.ErrNotHeld, fencing.ErrMissing, fencing.ErrUnavailable, errors.New("disk full"),
 	} {
-		call := p.start(func(_ context.Context, receive func() (string, error)) error {
-			_, _ = receiveAll(receive)
-			return fmt.Errorf("second step: %w", failure)
-		})
+		call := p.startFailing(failure)
 		err := p.send(call, 33, "debit")
 		p.want(fmt.Sprintf("a handler that fails with %q", failure), err, fencing.ErrUncertain)
 		if errors.Is(err, failure) || errors.Is(err, fencing.ErrStale) {
 			p.Errorf("got %v, which also passes for %q", err, failure)
 		}
+		p.getsIn(call, 34)
 	}
 }
 
+// unknownOutcome has a handler give up on a write that may still be running elsewhere.
+func unknownOutcome(p serviceProbe) {
+	for _, failure := range []error{
+		fencing.ErrUncertain, context.DeadlineExceeded, context.Canceled, &net.OpError{Op: "read", Err: net.ErrClosed},
+	} {
+		call := p.startFailing(failure)
+		p.want(fmt.Sprintf("a handler that fails with %q", failure), p.send(call, 33, "debit"), fencing.ErrUncertain)
+		p.want("the same holder's next request", p.send(call, 33), nil)
+		err := p.send(call, 34)
+		p.want(fmt.Sprintf("the newer holder, after %q", failure), err, fencing.ErrUnavailable)
+		if !strings.Contains(fmt.Sprint(err), "an older holder's write") {
+			p.Errorf("got %v, want an error that says what the newer holder waits for", err)
+		}
+	}
+}
+
+// startFailing serves a handler that fails if its request has parts. The settling time outlasts the test.
+func (p serviceProbe) startFailing(failure error) ServiceCaller {
+	return p.startSettling(time.Hour, func(_ context.Context, receive func() (string, error)) error {
+		if all, err := receiveAll(receive); all == "" {
+			return err
+		}
+		return fmt.Errorf("second step: %w", failure)
+	})
+}
+
 // startReceiver serves a handler that reports each part that it receives, and the end of a
-// request that had parts.
-func (p serviceProbe) startReceiver() (ServiceCaller, <-chan error) {
+// request that had parts. After such a request, it returns when finish is closed.
+func (p serviceProbe) startReceiver(finish <-chan struct{}) (ServiceCaller, <-chan error) {
 	received := make(chan error, 8)
 	return p.start(func(_ context.Context, receive func() (string, error)) error {
 		_, err := receive()
@@ -215,6 +255,7 @@ func (p serviceProbe) startReceiver() (ServiceCaller, <-chan error) {
 			received <- nil
 			if _, err = receive(); err != nil {
 				received <- err
+				<-finish
 			}
 		}
 		if err == io.EOF {
@@ -224,23 +265,29 @@ func (p serviceProbe) startReceiver() (ServiceCaller, <-chan error) {
 	}), received
 }
 
-func openStream(p serviceProbe) {
-	call, received := p.startReceiver()
+func pausedStream(p serviceProbe) {
+	working, finish := context.WithCancel(p.Context())
+	defer finish()
+	call, received := p.startReceiver(working.Done())
 	ctx, _ := p.holder(33)
 	parts := make(chan string, 1)
 	older := callInBackground(ctx, call, parts)
 	for range 2 {
 		parts <- "part"
 		p.want("a part of an open stream", p.await("the handler to receive it", received), nil)
-		p.want("the newer holder, between two parts", p.send(call, 34), fencing.ErrUnavailable)
 	}
-	close(parts)
-	p.want("the older holder's stream", p.await("its answer", older), nil)
+	p.want("the newer holder, while the stream is open", p.send(call, 34), fencing.ErrUnavailable)
+	if err := p.await("the paused caller to be cut off", received); err == nil || err == io.EOF {
+		p.Errorf("from an overtaken caller that is paused, the handler received %v, want an error", err)
+	}
+	finish()
 	p.getsIn(call, 34)
+	close(parts)
+	p.want("the older holder, when it resumes", p.await("its answer", older), fencing.ErrUncertain)
 }
 
 func refusedStream(p serviceProbe) {
-	call, _ := p.startReceiver()
+	call, _ := p.startReceiver(p.Context().Done())
 	p.want("the holder", p.send(call, 34), nil)
 	ctx, _ := p.holder(33)
 	parts := make(chan string, 1)
@@ -250,7 +297,7 @@ func refusedStream(p serviceProbe) {
 }
 
 func cutShort(p serviceProbe) {
-	call, received := p.startReceiver()
+	call, received := p.startReceiver(p.Context().Done())
 	ctx, hangUp := p.holder(33)
 	parts := make(chan string, 1)
 	parts <- "half"

@@ -33,6 +33,10 @@
 // interceptors convert a status back to the original error, for a stale token a
 // *fencing.StaleError. So does [FromStatus], and [ToStatus] does the reverse.
 //
+// They are proof about the copy of the call that they answer, and about earlier copies that the same
+// process has seen. If a proxy or a retry policy resends a write to another replica or across a restart,
+// the first copy may have been applied although the second is refused: do not let them resend writes.
+//
 // Every other failure is ErrUncertain to the client interceptors: a status without such a
 // reason, a deadline, a broken connection. If a handler returns a refusal that it has met on its
 // way, the answer is Unknown with the reason OUTCOME_UNKNOWN, because it may have written before.
@@ -46,17 +50,30 @@
 //
 // # When the work has ended
 //
-// The fence takes the handler's return for the end of its work. A cancelled call to a database
-// or another service returns while its work goes on, so the handler's context is never cancelled
-// while it runs: not for a newer holder, not when the caller hangs up, and not at the caller's
-// deadline. Do not set a time-out inside the handler, because the fence cannot see it. Recv and
-// Send still fail when the caller has gone: the handler must then wait for whatever it has
-// started elsewhere, before it returns.
+// This section is about memfence. InHandler and unguarded calls leave the context as it is.
 //
-// An open stream blocks newer holders, even if it is idle. A handler that serves a long stream
-// should return when memfence.Overtaken says so, which also ends a Recv or Send that waits in
-// another goroutine. Set the server's keepalive parameters, so that the streams of a stopped
-// caller end.
+// The fence takes the handler's return for the end of its work. A cancelled call to a database
+// or another service returns while its work goes on, so the context of a write has no deadline, and
+// is never cancelled while its handler runs. A write that can stop early watches
+// memfence.StopRequested, which fires for a newer holder and when the caller has left. The context
+// of a method without side effects is cancelled in both cases. A method that waits for its context
+// to end must be declared as one, or it blocks all newer holders.
+//
+// From then on, a stream waits for its caller for one more second in all. After that, Recv and Send
+// fail with Aborted, and their message must not be used again. So a holder that is paused in the
+// middle of a stream does not block its successors. When Recv or Send fails, the handler must wait
+// for whatever it has started elsewhere, before it returns.
+//
+// If the handler of a write does not know how its work has ended, it says so, and the guard stays
+// closed to newer holders for memfence.Config.Settle, 30 s by default. These say so:
+//
+//   - Unavailable, DeadlineExceeded or Canceled, unless that is a refusal or the error of its own stream;
+//   - fencing.ErrUncertain, or the error of a broken or abandoned call;
+//   - a panic;
+//   - a call of memfence.MarkUncertain.
+//
+// The fence does not watch the handler. If that gives up on a backend and returns another error,
+// or if the backend outlasts the settling time, the old write can still land last.
 //
 // # Limitations
 //

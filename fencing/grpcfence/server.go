@@ -16,6 +16,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/dedup"
+	"github.com/fencelock/fencelock/fencing/internal/work"
 )
 
 // MetadataKey is the metadata key of the sequencer.
@@ -32,7 +33,8 @@ const RequestKey = "fencing-request"
 // On the server, Guard must not rely on what the caller says about its sequencer. It is
 // called with a unary call's request, and with nil when a stream opens, on clients as well.
 // The server also calls it with each message of a stream, for which it must return the
-// stream's lock or Unguarded.
+// stream's lock or Unguarded. If an unguarded stream ends without a message, Guard is called
+// with an empty one.
 type Guard func(ctx context.Context, method string, msg any) string
 
 // Unguarded is what a Guard returns for calls that need no sequencer, such as health
@@ -42,8 +44,8 @@ const Unguarded = "@"
 // Fence admits work behind a guard. *memfence.Fence and [InHandler] implement it.
 type Fence interface {
 	// Enter admits work under seq behind guard, or returns why it does not. The work must
-	// run with held, and call leave when it is done. held has the values of ctx, and only
-	// leave cancels it: package memfence explains why.
+	// run with held, and call leave when it is done. held has the values of ctx. If the fence
+	// holds the guard meanwhile, only leave cancels it: package memfence explains why.
 	Enter(ctx context.Context, guard string, seq fencing.Sequencer) (held context.Context, leave func(), err error)
 }
 
@@ -52,16 +54,15 @@ type Fence interface {
 // a handler that forgets to use its fence is not fenced.
 type InHandler struct{}
 
-// Enter admits every sequencer.
+// Enter admits every sequencer, and leaves the context as it is.
 func (InHandler) Enter(ctx context.Context, _ string, _ fencing.Sequencer) (context.Context, func(), error) {
-	held, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	return held, cancel, nil
+	return ctx, func() {}, nil
 }
 
 // UnaryServer admits unary calls that fence admits. The handler finds the sequencer in
-// its context with [fencing.ForGuard]. That context is not cancelled while the handler runs,
-// and has no deadline. A duplicate of a call that was already admitted is answered as outcome
-// unknown, unless the method is declared to have no side effects.
+// its context with [fencing.ForGuard]. Behind a memfence.Fence, that context has no deadline and is
+// not cancelled while the handler runs. A duplicate of a call that was already admitted is answered
+// as outcome unknown. Neither applies to a method that is declared to have no side effects.
 // UnaryServer panics if an argument is nil.
 func UnaryServer(guard Guard, fence Fence) grpc.UnaryServerInterceptor {
 	mustHave(guard, fence)
@@ -73,9 +74,44 @@ func UnaryServer(guard Guard, fence Fence) grpc.UnaryServerInterceptor {
 			return nil, err
 		}
 		defer leave()
-		resp, err := handler(held, req)
-		return resp, outcome(info.FullMethod, err)
+		var resp any
+		err = run(ctx, held, info.FullMethod, func(ctx context.Context) (uncertain bool, err error) {
+			resp, err = handler(ctx, req)
+			return isUncertain(err), err
+		})
+		return resp, err
 	}
+}
+
+// run calls the handler of an admitted call, and returns the answer. The handler reports whether
+// something that it has started may still be going on, which is also assumed if it panics.
+func run(caller, held context.Context, method string, handler func(context.Context) (uncertain bool, err error)) (err error) {
+	if onlyReads(method) {
+		ctx, cancel := work.ForRead(caller, held)
+		defer cancel()
+		_, err = handler(ctx)
+		return outcome(method, err)
+	}
+	uncertain := true
+	defer func() {
+		if uncertain {
+			work.From(held).MarkUncertain()
+		}
+	}()
+	uncertain, err = handler(held)
+	return outcome(method, err)
+}
+
+// isUncertain reports whether a handler's error says that it does not know how its work has ended.
+func isUncertain(err error) bool {
+	err = FromStatus(err)
+	if _, known := err.(*refusal); !known {
+		switch status.Code(err) {
+		case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled:
+			return true
+		}
+	}
+	return work.IsUncertain(err)
 }
 
 func mustHave(guard Guard, fence Fence) {
@@ -122,6 +158,9 @@ func fromMetadata(ctx context.Context) (fencing.Sequencer, error) {
 
 // onlyReads reports whether method has "option idempotency_level = NO_SIDE_EFFECTS".
 func onlyReads(method string) bool {
+	if method == "/grpc.health.v1.Health/Watch" { // lacks the option, and ends only when it is cancelled
+		return true
+	}
 	full := protoreflect.FullName(strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", "."))
 	found, err := protoregistry.GlobalFiles.FindDescriptorByName(full)
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -116,7 +117,7 @@ func TestNewerCallWaitsForOlderHandler(t *testing.T) {
 	go func() {
 		older <- call(incoming(t.Context(), "accounts/42#33"), fence, func(ctx context.Context) error {
 			close(inside)
-			<-memfence.Overtaken(ctx)
+			<-memfence.StopRequested(ctx)
 			order <- "older is done"
 			return &fencing.StaleError{Guard: guard, Token: 33, Highest: 34}
 		})
@@ -133,6 +134,69 @@ func TestNewerCallWaitsForOlderHandler(t *testing.T) {
 	}
 	if first := <-order; first != "older is done" {
 		t.Errorf("first came %q", first)
+	}
+}
+
+func TestWhichFailuresCloseTheGuard(t *testing.T) {
+	fail := func(err error) func(context.Context) error { return func(context.Context) error { return err } }
+	for name, c := range map[string]struct {
+		handler func(context.Context) error
+		want    codes.Code
+	}{
+		"Unavailable":       {fail(status.Error(codes.Unavailable, "")), codes.Unavailable},
+		"DeadlineExceeded":  {fail(status.Error(codes.DeadlineExceeded, "")), codes.Unavailable},
+		"Canceled":          {fail(status.Error(codes.Canceled, "")), codes.Unavailable},
+		"another's unknown": {fail(sent(grpcfence.ToStatus(fencing.ErrUncertain))), codes.Unavailable},
+		"a panic":           {func(context.Context) error { panic("bug") }, codes.Unavailable},
+		"another's refusal": {fail(sent(grpcfence.ToStatus(fencing.ErrUnavailable))), codes.OK},
+		"NotFound":          {fail(status.Error(codes.NotFound, "")), codes.OK},
+	} {
+		t.Run(name, func(t *testing.T) {
+			fence := memfence.New(memfence.Config{MaxWait: -1})
+			func() {
+				defer func() { _ = recover() }()
+				_ = call(incoming(t.Context(), guard+"#33"), fence, c.handler)
+			}()
+			wantCode(t, call(incoming(t.Context(), guard+"#34"), fence, nothing), c.want)
+		})
+	}
+}
+
+// Only a write behind a guard that the process holds outlasts its caller, or a newer holder.
+func TestWhichCallsAreCancelled(t *testing.T) {
+	const read = "/grpc.health.v1.Health/Watch"
+	for _, c := range []struct {
+		method, lock                    string
+		inHandler, overtaken, cancelled bool
+	}{
+		{method: read, lock: guard, cancelled: true},
+		{method: read, lock: guard, overtaken: true, cancelled: true},
+		{method: unaryMethod, lock: guard, inHandler: true, cancelled: true},
+		{method: unaryMethod, lock: grpcfence.Unguarded, cancelled: true},
+		{method: unaryMethod, lock: guard},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var fence grpcfence.Fence = memfence.New(memfence.Config{MaxWait: -1})
+			if c.inHandler {
+				fence = grpcfence.InHandler{}
+			}
+			ctx, hangUp := context.WithCancel(incoming(t.Context(), guard+"#33"))
+			defer hangUp()
+			_, err := grpcfence.UnaryServer(named(c.lock), fence)(ctx, nil, &grpc.UnaryServerInfo{FullMethod: c.method},
+				func(ctx context.Context, _ any) (any, error) {
+					if c.overtaken {
+						_, _, _ = fence.Enter(t.Context(), guard, fencing.Sequencer{Lock: guard, Token: 34})
+					} else {
+						hangUp()
+					}
+					<-memfence.StopRequested(ctx)
+					synctest.Wait()
+					return nil, ctx.Err()
+				})
+			if (err != nil) != c.cancelled {
+				t.Errorf("%+v: got %v", c, err)
+			}
+		})
 	}
 }
 

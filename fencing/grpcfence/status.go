@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/internal/work"
 )
 
 // Domain is the domain of the ErrorInfo in a refusal's details.
@@ -67,9 +68,12 @@ func (k kind) refusal(err error) error {
 	message, is := k.is.Error(), k.is
 	info := &errdetails.ErrorInfo{Reason: k.reason, Domain: Domain}
 	var stale *fencing.StaleError
+	var busy *work.BusyError
 	if errors.As(err, &stale) && k.is == fencing.ErrStale {
 		message, is = stale.Error(), stale
 		info.Metadata = map[string]string{"guard": stale.Guard, "token": stale.Token.String(), "highest": stale.Highest.String()}
+	} else if errors.As(err, &busy) && k.is == fencing.ErrUnavailable {
+		message = busy.Error()
 	} else if k.public {
 		message = err.Error()
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -44,27 +45,46 @@ func TestGuardsOfStreamAndMessage(t *testing.T) {
 	}
 }
 
-// A caller stops reading. The handler returns when it is overtaken, which ends its blocked Send,
-// and the next holder gets in.
-func TestHandlerEndsAnOvertakenStream(t *testing.T) {
-	s := &store{unary: inMemory(), stream: func(ss grpc.ServerStream) error {
-		if _, err := fencing.ForGuard(ss.Context(), guard); err != nil {
-			return err
-		}
-		failed := make(chan error, 1)
-		go func() {
-			var err error
-			for err == nil {
-				err = ss.SendMsg(message(strings.Repeat("x", 10000)))
+// A guard that only looks at messages does not let an upload without any pass unchecked.
+func TestEmptyStreamThatOpenedUnguarded(t *testing.T) {
+	for lock, want := range map[string]codes.Code{guard: codes.FailedPrecondition, grpcfence.Unguarded: codes.OK} {
+		s := &store{}
+		s.stream = s.talk
+		conn := s.serve(t, func(_ context.Context, _ string, msg any) string {
+			if msg == nil {
+				return grpcfence.Unguarded
 			}
-			failed <- err
-		}()
-		select {
-		case err := <-failed:
-			return err
-		case <-memfence.Overtaken(ss.Context()):
-			return fencing.ErrStale
+			return lock
+		}, memfence.New(memfence.Config{}))
+		stream, err := talkTo(t.Context(), conn)
+		if err != nil {
+			t.Fatal(err)
 		}
+		_ = stream.CloseSend()
+		wantCode(t, ignoreEOF(stream.RecvMsg(message())), want)
+	}
+}
+
+// A caller hangs up, and the handler returns the stream's error. That is no unknown outcome of its work.
+func TestCallerThatHangsUpDoesNotCloseTheGuard(t *testing.T) {
+	s := &store{unary: inMemory()}
+	s.stream = s.talk
+	conn := s.serve(t, guardOf, memfence.New(memfence.Config{Settle: time.Hour}))
+	read := message("read", guard, "k", "")
+	if err := ask(holding(t, 33), conn, read, message()); err != nil {
+		t.Fatal(err)
+	}
+	wantCode(t, conn.Invoke(holding(t, 34), unaryMethod, read, message()), codes.OK)
+}
+
+// A caller stops reading. The handler's blocked Send fails when it is overtaken, and the next holder
+// gets in. The stream is no success, although the handler drops the error.
+func TestCallerThatStopsReading(t *testing.T) {
+	t.Parallel()
+	s := &store{unary: inMemory(), stream: func(ss grpc.ServerStream) error {
+		for ss.SendMsg(message(strings.Repeat("x", 10000))) == nil {
+		}
+		return nil
 	}}
 	conn := s.serve(t, guardOf, memfence.New(memfence.Config{}))
 	older, err := talkTo(holding(t, 33), conn)

@@ -19,13 +19,19 @@ const maxProblem = 64 << 10
 
 // Error returns what a response says about its request, as an error of package fencing:
 //
-//   - nil if the status is below 400;
+//   - nil if the status is below 400, unless a redirect has dropped a write or turned it into a GET;
 //   - the refusal, for a stale token a *fencing.StaleError, if it proves that nothing was written;
 //   - fencing.ErrUncertain for every other failure, such as a proxy's 504 or the handler's own 500.
 //
 // If you know what a status of your service means, such as 404, look for that first. The body
 // can still be read, and must be closed.
 func Error(resp *http.Response) error {
+	if first := firstRequest(resp.Request); first != nil && !onlyReads(first) {
+		if resp.StatusCode/100 == 3 || resp.Request.Method != first.Method {
+			return fmt.Errorf("%s %s: %w: the write was redirected, and not repeated at the new address; "+
+				"send it there, or have the service answer it with a 2xx status", first.Method, first.URL.Redacted(), fencing.ErrUncertain)
+		}
+	}
 	if resp.StatusCode < http.StatusBadRequest {
 		return nil
 	}

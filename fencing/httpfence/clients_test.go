@@ -76,38 +76,119 @@ func TestClientThatLeavesWhileItWaits(t *testing.T) {
 	}
 }
 
-// A client is stopped while it sends, or while it should read. The server's time-outs end its
-// request, and the next holder gets in.
+// A client is stopped while it sends, or while it should read. The server has no time-outs, but
+// the next holder gets in, and the client is not told of a success.
 func TestClientThatStandsStill(t *testing.T) {
-	for _, request := range []string{
-		"PUT / HTTP/1.1\r\nHost: x\r\nFencing-Token: a#5\r\nContent-Length: 100000\r\n\r\n" + strings.Repeat("x", 70000),
-		"GET / HTTP/1.1\r\nHost: x\r\nFencing-Token: a#5\r\n\r\n",
+	const upload = "PUT / HTTP/1.1\r\nHost: x\r\nFencing-Token: a#5\r\nContent-Length: 100000\r\n\r\nhalf"
+	const download = "GET / HTTP/1.1\r\nHost: x\r\nFencing-Token: a#5\r\n\r\n"
+	for name, c := range map[string]struct {
+		request string
+		wrapped bool // in middleware that hides the connection's deadlines
+	}{
+		"upload":           {upload, false},
+		"download":         {download, false},
+		"wrapped upload":   {upload, true},
+		"wrapped download": {download, true},
 	} {
-		t.Run(request[:3], func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			entered := make(chan struct{}, 2)
 			h := httpfence.Handler(func(*http.Request) string { return "a" }, memfence.New(memfence.Config{}),
 				http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					defer r.Body.Close()
 					entered <- struct{}{}
 					_, err := io.Copy(io.Discard, r.Body)
-					for n := 0; n < 400 && err == nil && r.Method == http.MethodGet; n++ {
+					for err == nil && r.Method == http.MethodGet {
 						_, err = w.Write(make([]byte, 1<<20))
 					}
 				}))
-			s := httptest.NewUnstartedServer(h)
-			s.Config.ReadHeaderTimeout = time.Minute
-			s.Config.ReadTimeout = 300 * time.Millisecond
-			s.Config.WriteTimeout = 300 * time.Millisecond
-			s.Start()
+			s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if c.wrapped {
+					w = struct{ http.ResponseWriter }{w}
+				}
+				h.ServeHTTP(w, r)
+			}))
 			defer s.Close()
 			conn, err := net.Dial("tcp", s.Listener.Addr().String())
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer conn.Close()
-			fmt.Fprint(conn, request)
+			fmt.Fprint(conn, c.request)
 			<-entered
 			wantStatus(t, serve(h, "a#6"), 200)
+			if c.request == upload {
+				_ = conn.(*net.TCPConn).CloseWrite()
+				if answer, _ := io.ReadAll(conn); len(answer) > 0 {
+					t.Errorf("the client that was cut off got %.20q, want no answer", answer)
+				}
+			}
 		})
+	}
+}
+
+// Only a write behind a guard that the process holds outlasts its caller, or a newer holder.
+func TestWhichRequestsAreCancelled(t *testing.T) {
+	for _, c := range []struct {
+		method                          string
+		inHandler, overtaken, cancelled bool
+	}{
+		{method: http.MethodGet, cancelled: true},
+		{method: http.MethodGet, overtaken: true, cancelled: true},
+		{method: http.MethodPut, inHandler: true, cancelled: true},
+		{method: http.MethodPut},
+		{method: http.MethodPut, overtaken: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var fence httpfence.Fence = memfence.New(memfence.Config{MaxWait: -1})
+			if c.inHandler {
+				fence = httpfence.InHandler{}
+			}
+			ctx, hangUp := context.WithCancel(t.Context())
+			defer hangUp()
+			r := httptest.NewRequestWithContext(ctx, c.method, "/", nil)
+			r.Header.Set(httpfence.Header, guard+"#33")
+			httpfence.Handler(always, fence, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+				if c.overtaken {
+					_, _, _ = fence.Enter(t.Context(), guard, fencing.Sequencer{Lock: guard, Token: 34})
+				} else {
+					hangUp()
+				}
+				<-memfence.StopRequested(r.Context())
+				synctest.Wait()
+				if err := r.Context().Err(); (err != nil) != c.cancelled {
+					t.Errorf("%+v: the context has %v", c, err)
+				}
+			})).ServeHTTP(httptest.NewRecorder(), r)
+		})
+	}
+}
+
+// A redirected write is a success only if it was repeated at the new address.
+func TestRedirectedWrite(t *testing.T) {
+	for _, c := range []struct {
+		status int
+		body   io.Reader
+		want   error
+	}{
+		{http.StatusTemporaryRedirect, strings.NewReader("90"), nil},
+		{http.StatusTemporaryRedirect, io.MultiReader(strings.NewReader("cannot be sent twice")), fencing.ErrUncertain},
+		{http.StatusMovedPermanently, strings.NewReader("90"), fencing.ErrUncertain},
+		{http.StatusSeeOther, strings.NewReader("90"), fencing.ErrUncertain},
+	} {
+		mux := http.NewServeMux()
+		mux.Handle("/old", http.RedirectHandler("/new", c.status))
+		mux.HandleFunc("/new", func(http.ResponseWriter, *http.Request) {})
+		s := httptest.NewServer(mux)
+		t.Cleanup(s.Close)
+		resp, err := s.Client().Post(s.URL+"/old", "text/plain", c.body)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := httpfence.Error(resp); !errors.Is(err, c.want) {
+			t.Errorf("%d: got %v, want %v", c.status, err, c.want)
+		}
+		resp.Body.Close()
 	}
 }
 
@@ -164,7 +245,7 @@ func TestBodyOfARequestThatWaited(t *testing.T) {
 // A write is answered with a redirect, and a newer holder arrives before the caller follows it.
 func TestRefusalAfterARedirect(t *testing.T) {
 	h := httpfence.Handler(func(*http.Request) string { return "a" }, memfence.New(memfence.Config{}),
-		http.RedirectHandler("/result", http.StatusSeeOther))
+		http.RedirectHandler("/result", http.StatusTemporaryRedirect))
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/result" {
 			serve(h, "a#6")

@@ -119,7 +119,10 @@ func TestService(t *testing.T) {
 			t.Cleanup(server.Close)
 			return func(ctx context.Context, parts <-chan string) error { return postLines(ctx, server, parts) }
 		}
-		t.Run(name, func(t *testing.T) { fencingtest.RunService(t, fencingtest.Service{Start: start}) })
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			fencingtest.RunService(t, fencingtest.Service{Start: start})
+		})
 	}
 }
 

@@ -20,8 +20,11 @@
 // ten minutes. It answers a duplicate as outcome unknown, once the work on the first request
 // has ended: read before you repeat it. A duplicate of a request that was refused is refused
 // as well. GET, HEAD and OPTIONS may be repeated, and so may requests without a name.
-// If your client repeats requests itself, around the
-// Transport, set the header to the same text in each attempt.
+// If your client repeats unanswered requests itself, around the Transport, set the header to the
+// same text in each attempt. After a refusal, such as a 503, use a new name.
+//
+// A cache would answer a read without raising the fence. So every answer of a Handler has
+// "Cache-Control: no-store", whatever its handler says, and Transport asks caches not to answer.
 //
 // # The answer
 //
@@ -35,9 +38,14 @@
 //	503  the fence could not be reached,     ErrUnavailable
 //	     or older work has not ended
 //
+// They are proof about the copy of the request that they answer, and about earlier copies that the
+// same process has seen. If a proxy resends a write to another replica or across a restart, the
+// first copy may have been applied although the second is refused: do not let proxies resend writes.
+//
 // Every other failure is ErrUncertain: no answer, the status of a proxy, a refusal after a
 // write's handler has redirected the caller, and any error of a handler, even a stale token
-// that it has met on its way. Only GET, HEAD and OPTIONS, which must not write, get their
+// that it has met on its way. So is a write that a redirect has dropped or turned into a GET, even
+// a 303. Only GET, HEAD and OPTIONS, which must not write, get their
 // handler's refusal as it is. [Error] and [Transport] apply this rule.
 // http.Client replaces the error when its own Timeout expires, so use a context's deadline.
 //
@@ -59,18 +67,29 @@
 //
 // # When the work has ended
 //
-// The fence takes the handler's return for the end of its work. A cancelled proxy or
-// http.TimeoutHandler returns while the work goes on, so the handler's context is never
-// cancelled while it runs, neither for a newer holder nor when the caller hangs up. A handler
-// that can stop early watches memfence.Overtaken. A time-out that fires inside the fence cannot
-// be seen: put it around the Handler. Set the server's ReadTimeout and WriteTimeout, or a caller
-// that stops in the middle of a body blocks its successors until its connection ends.
+// This section is about memfence. InHandler holds no guard, and leaves the context as it is.
 //
-// A handler may forward a write with its context, as httputil.ReverseProxy does. It then gets
-// no errors from writing to a caller that has gone, so that it reads the backend's answer to the
-// end. If the upload or the connection to the backend breaks, or the answer is 502 or 504,
-// nobody knows when the backend finishes. The guard then stays closed for another 30 s, and a
-// backend that takes longer can still overwrite a newer holder. examples/proxy closes that gap.
+// The fence takes the handler's return for the end of its work. A cancelled proxy or
+// http.TimeoutHandler returns while the work goes on, so the context of a write is never
+// cancelled while its handler runs. A write that can stop early watches memfence.StopRequested,
+// which fires for a newer holder and when the caller hangs up. One that waits for its context
+// instead blocks all newer holders. The context of a read is cancelled in both cases.
+//
+// From then on, the handler waits for its caller for one more second in all. After that, reading
+// the body and writing the answer fail, and the answer is aborted. So a holder that is paused in the
+// middle of a request does not block its successors, unless the handler has hijacked the connection.
+//
+// If the handler of a write does not know how its work has ended, it says so, and the guard stays
+// closed to newer holders for memfence.Config.Settle, 30 s by default. These say so:
+//
+//   - the status 502 or 504, as from httputil.ReverseProxy;
+//   - fencing.ErrUncertain, or the error of a broken or abandoned call, passed to [WriteError];
+//   - a panic, which is how ReverseProxy gives up in the middle of an answer;
+//   - a call of memfence.MarkUncertain.
+//
+// The fence does not watch the handler. If that gives up on a backend and answers 500 or 503, as
+// http.TimeoutHandler does, or if the backend outlasts the settling time, the old write can still
+// land last. So put time-outs around the Handler, and pass a backend's answer through [Error].
 //
 // # Limitations
 //

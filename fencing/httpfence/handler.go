@@ -7,6 +7,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/dedup"
+	"github.com/fencelock/fencelock/fencing/internal/work"
 )
 
 // Header is the request header that carries the sequencer.
@@ -19,8 +20,8 @@ const RequestHeader = "Fencing-Request"
 // Fence admits work behind a guard. *memfence.Fence and [InHandler] implement it.
 type Fence interface {
 	// Enter admits work under seq behind guard, or returns why it does not. The work must
-	// run with held, and call leave when it is done. held has the values of ctx, and only
-	// leave cancels it: package memfence explains why.
+	// run with held, and call leave when it is done. held has the values of ctx. If the fence
+	// holds the guard meanwhile, only leave cancels it: package memfence explains why.
 	Enter(ctx context.Context, guard string, seq fencing.Sequencer) (held context.Context, leave func(), err error)
 }
 
@@ -29,15 +30,14 @@ type Fence interface {
 // a handler that forgets to use its fence is not fenced.
 type InHandler struct{}
 
-// Enter admits every sequencer.
+// Enter admits every sequencer, and leaves the context as it is.
 func (InHandler) Enter(ctx context.Context, _ string, _ fencing.Sequencer) (context.Context, func(), error) {
-	held, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	return held, cancel, nil
+	return ctx, func() {}, nil
 }
 
 // Handler passes requests that fence admits to next, and answers the others itself. next
-// finds the sequencer in its request's context with [fencing.ForGuard]. That context is not
-// cancelled while next runs. Put time-outs around the Handler, never into next.
+// finds the sequencer in its request's context with [fencing.ForGuard]. Behind a memfence.Fence,
+// the context of a write is not cancelled while next runs. Put time-outs around the Handler, never into next.
 //
 // The guard function returns the name of the lock that guards the request. It must not
 // take it from the Fencing-Token header. If it returns "", the answer is 500: routes that
@@ -73,14 +73,14 @@ func Handler(guard func(*http.Request) string, fence Fence, next http.Handler) h
 			refuse(w, r, notEntered(err))
 			return
 		}
+		if onlyReads(r) {
+			var cancel context.CancelFunc
+			held, cancel = work.ForRead(r.Context(), held)
+			defer cancel()
+		}
 		r = r.WithContext(fencing.NewContext(held, seq))
 		r.Body = body
-		if onlyReads(r) {
-			defer leave()
-			next.ServeHTTP(w, r)
-			return
-		}
-		serveWrite(w, r, next, leave)
+		serve(w, r, next, leave)
 	})
 }
 
@@ -95,7 +95,7 @@ func refuse(w http.ResponseWriter, r *http.Request, p problem) {
 }
 
 func onlyReads(r *http.Request) bool {
-	return r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions
+	return r.Method == "" || r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions
 }
 
 // requestName returns what distinguishes r from its duplicates, or "" if duplicates do no harm.

@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/httpfence"
@@ -87,8 +88,8 @@ func TestWriteError(t *testing.T) {
 		fencing.ErrNotIssued:   403,
 		fencing.ErrInvalidName: 400,
 		fencing.ErrUnavailable: 503,
-		fencing.ErrUncertain:   500,
-		errors.Join(fencing.ErrUncertain, fencing.ErrStale): 500,
+		fencing.ErrUncertain:   502,
+		errors.Join(fencing.ErrUncertain, fencing.ErrStale): 502,
 	} {
 		w := httptest.NewRecorder()
 		httpfence.WriteError(w, fmt.Errorf("reason: %w", err))
@@ -166,7 +167,7 @@ func TestNewerRequestWaitsForOlderHandler(t *testing.T) {
 	h := httpfence.Handler(always, memfence.New(memfence.Config{}), http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if seq, _ := fencing.ForGuard(r.Context(), guard); seq.Token == 33 {
 			close(inside)
-			<-memfence.Overtaken(r.Context())
+			<-memfence.StopRequested(r.Context())
 			told <- r.Context().Err()
 			<-goOn
 		}
@@ -217,9 +218,10 @@ func (m interrupted) Enter(ctx context.Context, guard string, seq fencing.Sequen
 	return m.Fence.Enter(ctx, guard, seq)
 }
 
-// A handler that panics still releases the fence.
+// A handler that panics releases the fence after the settling time.
 func TestPanicLeavesTheFence(t *testing.T) {
-	h := httpfence.Handler(always, memfence.New(memfence.Config{}), http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+	fence := memfence.New(memfence.Config{Settle: time.Millisecond})
+	h := httpfence.Handler(always, fence, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if seq, _ := fencing.ForGuard(r.Context(), guard); seq.Token == 33 {
 			panic("handler")
 		}

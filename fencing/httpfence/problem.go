@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/internal/work"
 )
 
 // typePrefix is the first part of every problem's type; the problem's name follows. The
@@ -58,13 +59,22 @@ func refusals() []refusal {
 //
 // Behind a [Handler], a refusal is answered as outcome unknown, because the handler may have
 // written before it was refused. The answer to a GET, HEAD or OPTIONS stays a refusal.
+//
+// For fencing.ErrUncertain, and for the error of a call that has timed out, was cancelled or has
+// lost its connection, the status is 502. That keeps newer holders out for the settling time.
 func WriteError(w http.ResponseWriter, err error) {
+	if work.IsUncertain(err) {
+		p := notEntered(fencing.ErrUncertain)
+		p.Status = http.StatusBadGateway
+		p.write(w)
+		return
+	}
 	for _, r := range refusals() {
 		if !errors.Is(err, r.is) {
 			continue
 		}
 		p := r.problem(err)
-		if w.Header().Get(admittedHeader) != "" && r.is != fencing.ErrUncertain {
+		if w.Header().Get(admittedHeader) != "" {
 			p = notEntered(fencing.ErrUncertain)
 			p.Detail = afterAdmission(r.is).Error()
 		}
@@ -82,8 +92,11 @@ func afterAdmission(refusal error) error {
 func (r refusal) problem(err error) problem {
 	p := problem{Type: typePrefix + r.name, Title: r.is.Error(), Status: r.status}
 	var stale *fencing.StaleError
+	var busy *work.BusyError
 	if errors.As(err, &stale) && r.is == fencing.ErrStale {
 		p.Detail, p.Guard, p.Token, p.Highest = stale.Error(), stale.Guard, stale.Token, stale.Highest
+	} else if errors.As(err, &busy) && r.is == fencing.ErrUnavailable {
+		p.Title, p.Detail = "not admitted", busy.Error()
 	} else if r.public {
 		p.Detail = err.Error()
 	}

@@ -9,10 +9,8 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"net/http/httptrace"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -49,34 +47,22 @@ func TestProxyThatLosesItsBackend(t *testing.T) {
 		panic(http.ErrAbortHandler)
 	}
 	for name, c := range map[string]struct {
-		method    string
-		body      io.Reader
-		backend   http.HandlerFunc
-		down      bool
-		ownStatus int // of the proxy's ErrorHandler
-		free      bool
+		method  string
+		body    io.Reader
+		backend http.HandlerFunc
+		free    bool
 	}{
-		"the backend fails":   {backend: status(500), free: true},
-		"the backend is down": {backend: status(200), down: true, free: true},
-		"a read breaks":       {method: http.MethodGet, backend: drop, free: true},
+		"the backend fails": {backend: status(500), free: true},
+		"a read breaks":     {method: http.MethodGet, backend: drop, free: true},
 		"the upload breaks": {
 			body:    io.MultiReader(strings.NewReader("half"), &cutOnce{}),
 			backend: func(_ http.ResponseWriter, r *http.Request) { _, _ = io.ReadAll(r.Body) },
 		},
-		"the connection breaks":         {backend: drop},
-		"the same, with another status": {backend: drop, ownStatus: 503},
-		"the answer breaks":             {backend: dropLater},
-		"a second proxy gives up":       {backend: status(504)},
+		"the connection breaks":   {backend: drop},
+		"the answer breaks":       {backend: dropLater},
+		"a second proxy gives up": {backend: status(504)},
 	} {
 		proxy := proxyTo(t, c.backend)
-		if c.down {
-			proxy.Transport = &http.Transport{
-				DialContext: func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed },
-			}
-		}
-		if c.ownStatus != 0 {
-			proxy.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, _ error) { w.WriteHeader(c.ownStatus) }
-		}
 		r := httptest.NewRequest(cmp.Or(c.method, http.MethodPut), "/", c.body)
 		if got := serveOlder(t, proxy, httptest.NewRecorder(), r); got != c.free {
 			t.Errorf("%s: the guard is free: got %v, want %v", name, got, c.free)
@@ -84,29 +70,54 @@ func TestProxyThatLosesItsBackend(t *testing.T) {
 	}
 }
 
-// The caller has gone while the backend reports its progress. The proxy waits for the end.
-func TestProxyOutlastsItsCaller(t *testing.T) {
-	proxy := proxyTo(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write(make([]byte, 1<<20)) }))
-	if !serveOlder(t, proxy, brokenCaller{httptest.NewRecorder()}, httptest.NewRequest(http.MethodPut, "/", nil)) {
-		t.Error("the guard is closed: the proxy has not read the backend's answer to its end")
+// A handler that makes calls of its own is not taken for a proxy: it learns that its caller has
+// gone, and the guard is free when it returns.
+func TestHandlerThatCallsAnotherService(t *testing.T) {
+	broken := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
+	defer broken.Close()
+	next := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if err := put(r.Context(), broken.URL, 1, "notification"); err == nil {
+			t.Error("the call has not failed")
+		}
+		if _, err := io.WriteString(w, "progress"); !errors.Is(err, net.ErrClosed) {
+			t.Errorf("writing to a caller that has gone: got %v, want its error", err)
+		}
+	})
+	if !serveOlder(t, next, brokenCaller{httptest.NewRecorder()}, httptest.NewRequest(http.MethodPut, "/", nil)) {
+		t.Error("the guard is closed")
 	}
 }
 
-func TestGuardOpensAfterALostBackend(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		h := httpfence.Handler(always, memfence.New(memfence.Config{MaxWait: time.Hour}),
-			http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-				if seq, _ := fencing.ForGuard(r.Context(), guard); seq.Token == 33 {
-					httptrace.ContextClientTrace(r.Context()).GotConn(httptrace.GotConnInfo{})
-				}
-			}))
-		start := time.Now()
-		serve(h, guard+"#33")
-		wantStatus(t, serve(h, guard+"#34"), 200)
-		if got := time.Since(start); got != 30*time.Second {
-			t.Errorf("the newer holder got in after %v, want 30s", got)
+func TestNoAnswerMayBeCached(t *testing.T) {
+	cacheable := func(w http.ResponseWriter, r *http.Request) {
+		if got := r.Header.Get("Cache-Control"); !strings.Contains(got, "no-cache") {
+			t.Errorf("the request has Cache-Control %q, want no-cache", got)
 		}
-	})
+		w.Header().Set("Cache-Control", "max-age=60")
+		w.Header().Set("Surrogate-Control", "max-age=60")
+	}
+	for name, next := range map[string]http.Handler{
+		"no body": http.HandlerFunc(cacheable),
+		"a body":  http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { cacheable(w, r); io.WriteString(w, "100") }),
+		"a flush": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { cacheable(w, r); w.(http.Flusher).Flush() }),
+		"a proxy": proxyTo(t, http.HandlerFunc(cacheable)),
+	} {
+		server := httptest.NewServer(httpfence.Handler(always, httpfence.InHandler{}, next))
+		t.Cleanup(server.Close)
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, server.URL, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		req.Header.Set(httpfence.Header, guard+"#33")
+		resp, err := httpfence.Transport{}.RoundTrip(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		resp.Body.Close()
+		if got := strings.Join(resp.Header.Values("Cache-Control"), ","); got != "no-store" || resp.Header.Get("Surrogate-Control") != "" {
+			t.Errorf("%s: got %v, want only no-store", name, resp.Header)
+		}
+	}
 }
 
 // What a handler's own fence says is a refusal only for a read, in whichever way it gets out.

@@ -11,9 +11,10 @@ import (
 )
 
 // Transport adds the sequencer in a request's context to the request, and a name by which
-// the service recognizes duplicates. The zero Transport is ready to use.
+// the service recognizes duplicates. It asks caches not to answer such a request. The zero
+// Transport is ready to use.
 //
-// If a request already has a Fencing-Token header, Transport only adds the name.
+// If a request already has a Fencing-Token header, Transport keeps it.
 type Transport struct {
 	// Base sends the requests; nil means http.DefaultTransport.
 	Base http.RoundTripper
@@ -53,6 +54,7 @@ func (t Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if r.Header.Get(RequestHeader) == "" {
 		r.Header.Set(RequestHeader, dedup.NewName())
 	}
+	r.Header.Set("Cache-Control", "no-cache, no-store")
 	resp, err := t.base().RoundTrip(r)
 	if err != nil {
 		return nil, noAnswerError{err}
@@ -99,11 +101,16 @@ func (t Transport) choose(r *http.Request) (string, error) {
 
 // led reports whether redirects have led from the caller's host to another one.
 func led(r *http.Request) bool {
-	first := r
-	for first.Response != nil && first.Response.Request != nil {
-		first = first.Response.Request
-	}
+	first := firstRequest(r)
 	return first != r && first.URL.Host != r.URL.Host
+}
+
+// firstRequest returns the request from which redirects have led to r, which may be nil.
+func firstRequest(r *http.Request) *http.Request {
+	for r != nil && r.Response != nil && r.Response.Request != nil {
+		r = r.Response.Request
+	}
+	return r
 }
 
 func (t Transport) base() http.RoundTripper {

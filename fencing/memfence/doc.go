@@ -21,7 +21,14 @@
 //
 // So work that never ends blocks all newer holders. They get fencing.ErrUnavailable after
 // [Config].MaxWait, and are never admitted beside it. Work that can stop early should watch
-// [Overtaken].
+// [StopRequested]. Reads are safe to cancel, and httpfence and grpcfence do that.
+//
+// # Work that does not know how it ended
+//
+// If a connection to a backend breaks during a write, nobody can tell when that write ends. The
+// fence does not guess whether this has happened: the work says so with [MarkUncertain], and then
+// counts as running for another [Config].Settle. That time is an estimate. A backend that takes
+// longer can still overwrite a newer holder, and so can work that does not say that it gave up.
 //
 // # Limitations
 //

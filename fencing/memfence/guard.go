@@ -1,20 +1,34 @@
 package memfence
 
-import "github.com/fencelock/fencelock/fencing"
+import (
+	"context"
+	"time"
+
+	"github.com/fencelock/fencelock/fencing"
+)
 
 // guard is the state of one guard. Its methods must be called with Fence.mu held.
 type guard struct {
-	highest   fencing.Token // never falls
-	current   int           // the number of tasks at work under highest
-	older     int           // the number of tasks at work under lower tokens
-	overtaken chan struct{} // closed when highest rises
-	freed     chan struct{} // closed when older reaches zero
+	highest fencing.Token // never falls
+	current int           // the number of tasks at work under highest
+	older   int           // the number of tasks at work under lower tokens
+	freed   chan struct{} // closed when older reaches zero
+	settled time.Time     // when the last task with an unknown outcome stops counting as at work
+
+	overtaken context.Context // ends when highest rises
+	overtake  context.CancelFunc
+}
+
+func newGuard() *guard {
+	g := &guard{}
+	g.overtaken, g.overtake = context.WithCancel(context.Background())
+	return g
 }
 
 // raise makes token the highest, so that all running work becomes older work.
 func (g *guard) raise(token fencing.Token) {
-	close(g.overtaken)
-	g.overtaken = make(chan struct{})
+	g.overtake()
+	g.overtaken, g.overtake = context.WithCancel(context.Background())
 	if g.current > 0 && g.older == 0 {
 		g.freed = make(chan struct{})
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/internal/work"
 )
 
 // Config configures a fence. The zero Config is ready to use.
@@ -21,6 +22,11 @@ type Config struct {
 	// MaxWait is how long a newer holder waits for older work to end, before it gets
 	// fencing.ErrUnavailable. The default is 10 s. If it is negative, nobody waits.
 	MaxWait time.Duration
+
+	// Settle is how long a guard stays closed to newer holders after work whose outcome is
+	// unknown; see [MarkUncertain]. Set it to the longest time for which whatever is behind
+	// the work can go on with a write. The default is 30 s. If it is negative, the guard opens at once.
+	Settle time.Duration
 }
 
 // Fence stores the highest token of each guard, and which work is being done under it. It
@@ -35,6 +41,7 @@ type Fence struct {
 // New returns a fence that has not admitted anything yet.
 func New(cfg Config) *Fence {
 	cfg.MaxWait = cmp.Or(cfg.MaxWait, 10*time.Second)
+	cfg.Settle = cmp.Or(cfg.Settle, 30*time.Second)
 	return &Fence{config: cfg, guards: map[string]*guard{}}
 }
 
@@ -60,11 +67,14 @@ func (f *Fence) Enter(ctx context.Context, guard string, seq fencing.Sequencer) 
 			return nil, nil, err
 		}
 		if overtaken != nil {
-			// held needs a Done channel: without one, httputil.ReverseProxy watches the caller's connection itself.
-			held, cancel := context.WithCancel(context.WithoutCancel(ctx))
-			return context.WithValue(held, overtakenKey{}, overtaken), sync.OnceFunc(func() {
-				cancel()
-				f.end(seq)
+			task, held, end := work.Start(ctx, overtaken)
+			return held, sync.OnceFunc(func() {
+				end()
+				if task.Uncertain() {
+					f.settle(seq)
+				} else {
+					f.end(seq)
+				}
 			}), nil
 		}
 		if timeout == nil {
@@ -73,23 +83,28 @@ func (f *Fence) Enter(ctx context.Context, guard string, seq fencing.Sequencer) 
 		select {
 		case <-freed:
 		case <-timeout:
-			return nil, nil, fmt.Errorf("%w: an older holder is still at work behind %q after %v",
-				fencing.ErrUnavailable, guard, f.config.MaxWait)
+			return nil, nil, f.busy(guard)
 		case <-ctx.Done():
 			return nil, nil, fmt.Errorf("wait for older work behind %q: %w", guard, context.Cause(ctx))
 		}
 	}
 }
 
-type overtakenKey struct{}
-
-// Overtaken returns a channel that is closed when a newer holder has come to wait for the work
-// that ctx belongs to. Long work can use it to stop early, at a point where nothing that it has
-// started is still running. If ctx does not come from [Fence.Enter], the channel is nil.
-func Overtaken(ctx context.Context) <-chan struct{} {
-	overtaken, _ := ctx.Value(overtakenKey{}).(<-chan struct{})
-	return overtaken
+// StopRequested returns a channel that is closed when a newer holder waits for the work that ctx
+// belongs to, or when the work's caller has left. Long work can use it to stop early, at a point
+// where nothing that it has started is still running. If ctx does not come from [Fence.Enter], the
+// channel is ctx.Done().
+func StopRequested(ctx context.Context) <-chan struct{} {
+	if task := work.From(ctx); task != nil {
+		return task.Stop.Done()
+	}
+	return ctx.Done()
 }
+
+// MarkUncertain says that the work that ctx belongs to has started a write elsewhere, and does not
+// know whether that has ended. After leave, its guard stays closed to newer holders for
+// [Config].Settle. If ctx does not come from [Fence.Enter], MarkUncertain does nothing.
+func MarkUncertain(ctx context.Context) { work.From(ctx).MarkUncertain() }
 
 // raise makes seq's token the highest, unless the highest is already equal or higher.
 func (f *Fence) raise(ctx context.Context, seq fencing.Sequencer) error {
@@ -108,7 +123,7 @@ func (f *Fence) raise(ctx context.Context, seq fencing.Sequencer) error {
 	defer f.mu.Unlock()
 	g := f.guards[seq.Lock]
 	if g == nil {
-		g = &guard{overtaken: make(chan struct{})}
+		g = newGuard()
 		f.guards[seq.Lock] = g
 	}
 	if seq.Token > g.highest {
@@ -124,10 +139,10 @@ func (f *Fence) wouldRaise(seq fencing.Sequencer) bool {
 	return g == nil || seq.Token > g.highest
 }
 
-// begin starts work under seq, which has been raised before, and returns the channel for
-// Overtaken. While older work is still running, it returns freed instead, which is closed when
+// begin starts work under seq, which has been raised before, and returns a context that ends when
+// it is overtaken. While older work is still running, it returns freed instead, which is closed when
 // that work is done.
-func (f *Fence) begin(seq fencing.Sequencer) (overtaken, freed <-chan struct{}, err error) {
+func (f *Fence) begin(seq fencing.Sequencer) (overtaken context.Context, freed <-chan struct{}, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	g := f.guards[seq.Lock]
@@ -139,6 +154,25 @@ func (f *Fence) begin(seq fencing.Sequencer) (overtaken, freed <-chan struct{}, 
 	}
 	g.current++
 	return g.overtaken, nil, nil
+}
+
+// settle ends work under seq after the settling time. Until then it counts as running.
+func (f *Fence) settle(seq fencing.Sequencer) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.guards[seq.Lock].settled = time.Now().Add(f.config.Settle)
+	time.AfterFunc(f.config.Settle, func() { f.end(seq) })
+}
+
+// busy returns the error for a holder that has waited in vain.
+func (f *Fence) busy(guard string) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if left := time.Until(f.guards[guard].settled); left > 0 {
+		return work.Busy("an older holder's write behind %q has an unknown outcome, and may still be running: "+
+			"newer holders are kept out for another %v; nothing was changed, so try again", guard, left.Round(time.Millisecond))
+	}
+	return work.Busy("an older holder is still at work behind %q: nothing was changed, so try again", guard)
 }
 
 func (f *Fence) end(seq fencing.Sequencer) {

@@ -117,9 +117,9 @@ func TestOlderIsRefusedWhileNewerWaits(t *testing.T) {
 	})
 }
 
-func isOvertaken(v *visit) bool {
+func isAskedToStop(v *visit) bool {
 	select {
-	case <-memfence.Overtaken(v.held):
+	case <-memfence.StopRequested(v.held):
 		return true
 	default:
 		return false
@@ -131,22 +131,58 @@ func TestWorkIsToldButNotCancelled(t *testing.T) {
 		f := memfence.New(memfence.Config{})
 		ctx, hangUp := context.WithTimeout(t.Context(), time.Hour)
 		at := enter(ctx, f, 33)
-		hangUp()
+		defer hangUp()
 		enter(t.Context(), f, 33).leave()
-		if isOvertaken(at) {
+		synctest.Wait()
+		if isAskedToStop(at) {
 			t.Error("overtaken with nobody waiting")
 		}
 		newer := enter(t.Context(), f, 34)
-		if _, limited := at.held.Deadline(); !isOvertaken(at) || at.held.Err() != nil || limited {
-			t.Errorf("overtaken: %v, error: %v, deadline: %v; want it overtaken and no more", isOvertaken(at), at.held.Err(), limited)
+		if _, limited := at.held.Deadline(); !isAskedToStop(at) || at.held.Err() != nil || limited {
+			t.Errorf("overtaken: %v, error: %v, deadline: %v; want it overtaken and no more", isAskedToStop(at), at.held.Err(), limited)
 		}
 		at.leave()
 		synctest.Wait()
-		if at.held.Err() == nil || isOvertaken(newer) {
-			t.Errorf("after leave, the context has %v and the newer work is overtaken: %v", at.held.Err(), isOvertaken(newer))
+		if at.held.Err() == nil || isAskedToStop(newer) {
+			t.Errorf("after leave, the context has %v and the newer work is overtaken: %v", at.held.Err(), isAskedToStop(newer))
 		}
 		newer.leave()
 	})
+}
+
+func TestWorkIsToldThatItsCallerHasLeft(t *testing.T) {
+	ctx, hangUp := context.WithCancel(t.Context())
+	held, leave, err := memfence.New(memfence.Config{}).Enter(ctx, guard, seq(33))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer leave()
+	hangUp()
+	if !isAskedToStop(&visit{held: held}) || !isAskedToStop(&visit{held: ctx}) || held.Err() != nil {
+		t.Errorf("want a request to stop, with and without a fence, and no cancellation; got %v", held.Err())
+	}
+}
+
+// Work behind two guards keeps both closed, and is asked to stop by a newer holder of either.
+func TestGuardSettlesAfterAnUnknownOutcome(t *testing.T) {
+	for settle, want := range map[time.Duration]time.Duration{0: 30 * time.Second, time.Minute: time.Minute, -1: 0} {
+		synctest.Test(t, func(t *testing.T) {
+			outer := memfence.New(memfence.Config{MaxWait: time.Hour, Settle: settle})
+			first := enter(t.Context(), outer, 33)
+			second := enter(first.held, memfence.New(memfence.Config{Settle: -1}), 33)
+			enter(t.Context(), outer, 34)
+			if !isAskedToStop(second) {
+				t.Error("the inner work is not asked to stop")
+			}
+			memfence.MarkUncertain(second.held)
+			second.leave()
+			first.leave()
+			start := time.Now()
+			if _, _, err := outer.Enter(t.Context(), guard, seq(34)); err != nil || time.Since(start) != want {
+				t.Errorf("got %v after %v, want entry after %v", err, time.Since(start), want)
+			}
+		})
+	}
 }
 
 func TestWorkThatNeverEndsAdmitsNoSuccessor(t *testing.T) {

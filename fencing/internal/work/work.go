@@ -1,0 +1,119 @@
+// Package work has what memfence, httpfence and grpcfence share about admitted work: how it is
+// asked to stop, how it says that its outcome is unknown, and how long it waits for its caller.
+package work
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"sync/atomic"
+
+	"github.com/fencelock/fencelock/fencing"
+)
+
+// Task is a piece of work behind a guard that this process holds.
+type Task struct {
+	// Stop ends when a newer holder has arrived, or the caller has left.
+	Stop context.Context
+
+	outer     *Task // the work that this one is part of, behind another guard
+	uncertain atomic.Bool
+}
+
+type taskKey struct{}
+
+// Start begins a task for the caller with the context ctx. overtaken ends when a newer holder
+// arrives. held has the values of ctx, and only end cancels it.
+func Start(ctx, overtaken context.Context) (task *Task, held context.Context, end func()) {
+	stop, requestStop := context.WithCancel(ctx)
+	task = &Task{Stop: stop, outer: From(ctx)}
+	// held needs a Done channel: without one, httputil.ReverseProxy watches the caller's connection itself.
+	held, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	forget := context.AfterFunc(overtaken, requestStop)
+	forgetOuter := func() bool { return false }
+	if task.outer != nil {
+		forgetOuter = context.AfterFunc(task.outer.Stop, requestStop)
+	}
+	return task, context.WithValue(held, taskKey{}, task), func() {
+		forget()
+		forgetOuter()
+		requestStop()
+		cancel()
+	}
+}
+
+// From returns the task that ctx belongs to, or nil if this process holds no guard for it.
+func From(ctx context.Context) *Task {
+	task, _ := ctx.Value(taskKey{}).(*Task)
+	return task
+}
+
+// MarkUncertain records that t, and all work that it is part of, may go on after it has ended. t may be nil.
+func (t *Task) MarkUncertain() {
+	for ; t != nil; t = t.outer {
+		t.uncertain.Store(true)
+	}
+}
+
+// Uncertain reports whether MarkUncertain was called.
+func (t *Task) Uncertain() bool { return t.uncertain.Load() }
+
+// ForRead returns the context for work that only reads, and can thus be cancelled at any time.
+// It is held with the caller's deadline, and ends when the work is asked to stop.
+func ForRead(caller, held context.Context) (context.Context, context.CancelFunc) {
+	task := From(held)
+	if task == nil {
+		return held, func() {}
+	}
+	ctx, cancel := context.WithCancel(caller)
+	forget := context.AfterFunc(task.Stop, cancel)
+	return readContext{Context: ctx, held: held}, func() {
+		forget()
+		cancel()
+	}
+}
+
+// readContext adds the values of held to a context.
+type readContext struct {
+	context.Context
+	held context.Context
+}
+
+func (c readContext) Value(key any) any {
+	if value := c.Context.Value(key); value != nil && key != (taskKey{}) {
+		return value
+	}
+	return c.held.Value(key)
+}
+
+// IsUncertain reports whether a handler's error says that something it has started may still be
+// going on: it is fencing.ErrUncertain, or the error of a call that was given up or cut off.
+func IsUncertain(err error) bool {
+	if errors.Is(err, fencing.ErrUncertain) {
+		return true
+	}
+	if errors.Is(err, fencing.ErrUnavailable) { // a proof that nothing was changed, whatever its cause
+		return false
+	}
+	var op *net.OpError
+	if errors.As(err, &op) {
+		return op.Op != "dial"
+	}
+	var request *url.Error
+	if errors.As(err, &request) {
+		return request.Op != "parse"
+	}
+	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
+}
+
+// BusyError is a fencing.ErrUnavailable that has nothing to do with the cluster. Its text is
+// meant for the caller.
+type BusyError struct{ text string }
+
+// Busy returns a *BusyError with the formatted text.
+func Busy(format string, args ...any) error { return &BusyError{fmt.Sprintf(format, args...)} }
+
+func (e *BusyError) Error() string { return e.text }
+func (e *BusyError) Unwrap() error { return fencing.ErrUnavailable }
