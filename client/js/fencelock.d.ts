@@ -174,7 +174,8 @@ export function acquire(name: string, options: AcquireOptions): Promise<Hold & R
  * Runs work under a lock, unless it has succeeded for this tick, here or in another process. The
  * tick is the time for which the run is scheduled, in whole seconds. Rejects with SkippedError if
  * the tick is left out, and with UncertainError if its success may not have been recorded. Inside
- * a fenced transaction, it rejects with FenceError.
+ * a fenced transaction, it rejects with FenceError. So it does, and records a failure, if the last
+ * fenced transaction of work was rolled back.
  */
 export function once<T>(
   name: string,
@@ -321,7 +322,7 @@ export function fence<T>(
  * Begins a transaction, passes the fence, calls work, and commits. If work throws, it rolls back,
  * raises the fence in a transaction of its own, and throws the same error. It has the errors of
  * fence. UncertainError means that something may have been committed. If the rollback fails, it
- * closes the connection.
+ * closes the connection. On a single connection, other transactions and statements wait meanwhile.
  */
 export function transaction<T>(
   dialect: Dialect,

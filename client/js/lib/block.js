@@ -55,8 +55,8 @@ export async function runBlock({ dialect, connection, pool, query, fenced }, gua
   const block = { dialectName: dialect.name, connection, guards }
   const context = [...(storage.getStore() ?? []).filter((outer) => running.has(outer)), block]
   const handle = { query: (...args) => statements.query(args) }
-  const span = new Span({ pool })
-  fenced.confine(connection, [span])
+  const span = new Span({ connection, pool })
+  fenced.confine(span)
   fenced.passed()
   let result
   running.add(block)

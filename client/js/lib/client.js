@@ -8,7 +8,7 @@ import { Hold, Lock, confirm, release } from "./lock.js"
 import { WAIT_OPTIONS, checkFunction, checkLimit, parseSettings, parseTarget } from "./options.js"
 import { formatTick, runOnce } from "./runs.js"
 import { Sessions } from "./session.js"
-import { refuseInsideTransaction } from "./spans.js"
+import { notCommitted, refuseInsideTransaction } from "./spans.js"
 import { Scope, keepAlive } from "./time.js"
 import { Transport } from "./transport.js"
 
@@ -57,7 +57,11 @@ export class Client {
     await refuseInsideTransaction()
     const claim = await this.#acquire(target)
     try {
-      const job = () => this.#call(claim, target, work)
+      const job = async () => {
+        const result = await this.#call(claim, target, work)
+        if (claim.span.last?.undone) throw notCommitted()
+        return result
+      }
       return await keepAlive(runOnce(claim, formatted, Boolean(options?.atMostOnce), job))
     } finally {
       await release(claim)
@@ -75,7 +79,7 @@ export class Client {
     const claim = await this.#acquire(target)
     try {
       const result = await keepAlive(this.#call(claim, target, work))
-      await confirm(claim, true)
+      await confirm(claim, !claim.span.last?.undone)
       return result
     } finally {
       await release(claim)

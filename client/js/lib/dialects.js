@@ -158,9 +158,12 @@ export function fenceCode(error) {
 
 /** Reports whether the transaction was rolled back, and may succeed if it is run again. */
 export function isConflict(error) {
-  if (["40001", "40P01"].includes(error?.code) || error?.errno === 1213) return true
+  if (["40001", "40P01"].includes(error?.code) || isDeadlock(error)) return true
   return /fencelock 40001:/.test(error?.message)
 }
+
+/** Reports whether MySQL has ended the transaction. It commits each later statement on its own. */
+export const isDeadlock = (error) => error?.errno === 1213
 
 /** Reports whether an error from COMMIT guarantees that nothing was committed. */
 export function refusesCommit(error) {

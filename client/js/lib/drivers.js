@@ -3,8 +3,10 @@
 // Only what is known to be one connection is accepted as one. Queries do not always expose a pool:
 // while it is idle, it runs them on one connection, and later lends the open transaction to others.
 
+import { AsyncResource } from "node:async_hooks"
 import { inspect, promisify } from "node:util"
 import { FenceError } from "./errors.js"
+import { inTurn } from "./turns.js"
 
 // mysql2/promise keeps its promise class in each pool and connection. mysql and mysql2 call back.
 const call = (object, method) =>
@@ -94,17 +96,21 @@ export function kindOf(statement) {
 const METHODS = {
   postgresql: ["query"],
   mysql: ["query", "execute"],
-  sqlite: ["run", "get", "all", "each", "exec"],
+  sqlite: ["run", "get", "all", "each", "map", "exec"],
 }
 
+/** What admit returns for a statement that has to wait for its turn. It is then asked again. */
+export const WAIT = Symbol("wait")
+
 /**
- * Calls admit({ kind, onBehalf }) before each statement that is sent through the methods of a
- * connection or pool. If that throws, the statement fails instead. If it returns a function, that
- * is called when the statement has succeeded.
+ * Calls admit({ kind, onBehalf, hasTurn }) before each statement that is sent through the methods
+ * of a connection or pool. If that throws, the statement fails instead. If it returns a function,
+ * that is called with the statement's error and result, and may return an error to fail it with.
  *
- * Drivers lose track of the async context in two ways. The pool of pg sends the statement of its
- * next user in the context of its last one, always with a callback: that sets onBehalf. And
- * callbacks run in the context of whoever opened the socket, so they are called through detach.
+ * Drivers lose track of the async context in two ways. Callbacks run in the context of whoever
+ * opened the socket, so they are bound to that of their statement. And a pool calls its next user
+ * in the context of its last one, so that handover goes through detach. The pool of pg also sends
+ * statements itself, always with a callback: that sets onBehalf.
  */
 export function intercept(dialect, target, admit, detach = (callback) => callback()) {
   const promises = dialect === "postgresql" || "Promise" in target
@@ -114,37 +120,70 @@ export function intercept(dialect, target, admit, detach = (callback) => callbac
     const value = (...args) => wrapper((...sent) => original.apply(target, sent), args)
     Object.defineProperty(target, method, { value, writable: true, configurable: true })
   }
-  const withCallback = (args, succeeded) => {
-    const callback = args.at(-1)
-    if (typeof callback !== "function") return args
-    const detached = function (error, ...results) {
-      if (!error) succeeded?.()
-      return detach(() => callback.call(this, error, ...results))
-    }
-    return [...args.slice(0, -1), detached]
-  }
 
-  const send = (original, args) => {
+  const send = (original, args, hasTurn = false) => {
     const callback = typeof args.at(-1) === "function" ? args.at(-1) : undefined
     const awaited = promises && !callback && !args[0]?.submit && !args[0]?.callback
-    let succeeded
+    const onBehalf = dialect === "postgresql" && !awaited && isPooled(target)
+    const chained = dialect === "sqlite" ? target : undefined
+    let answered
     try {
-      succeeded = admit({ kind: kindOf(args[0]), onBehalf: dialect === "postgresql" && !awaited })
+      answered = admit({ kind: kindOf(args[0]), onBehalf, hasTurn })
+      if (answered === WAIT && !awaited && !callback && !chained) {
+        throw new FenceError("a fenced transaction is using this connection: stream on another one")
+      }
     } catch (error) {
       if (awaited) return Promise.reject(error)
       if (!callback) throw error
-      return process.nextTick(callback, error)
+      process.nextTick(callback, error)
+      return chained
     }
-    const result = original(...withCallback(args, succeeded))
-    if (!awaited || !succeeded) return result
-    return result.then((value) => {
-      succeeded()
-      return value
-    })
+
+    if (answered === WAIT) {
+      // The caller may have been inside serialize, whose effect has ended by now.
+      const inOrder = chained ? (work) => target.serialize(work) : (work) => work()
+      let result
+      const resend = () => void inOrder(() => (result = send(original, args, true)))
+      const sent = inTurn(target, resend)
+      if (awaited) return sent.then(() => result)
+      sent.catch((error) => process.nextTick(callback ?? (() => target.emit("error", error)), error))
+      return chained
+    }
+    if (callback) {
+      const scope = new AsyncResource("fencelock")
+      return original(...args.slice(0, -1), function (error, ...results) {
+        const failure = answered?.(error, results[0]) ?? error
+        return scope.runInAsyncScope(callback, this, failure, ...results)
+      })
+    }
+    const result = original(...args)
+    if (!awaited || !answered) return result
+    return result.then(
+      (value) => {
+        const failure = answered(undefined, value)
+        if (failure) throw failure
+        return value
+      },
+      (error) => Promise.reject(answered(error) ?? error),
+    )
   }
   for (const method of METHODS[dialect]) replace(method, send)
-  // The pool of mysql hands a connection to its next user in the callback of a ping.
-  replace("ping", (original, args) => original(...withCallback(args)))
+
+  // The pool of mysql hands a connection over in the callback of a ping.
+  const detached = (value) =>
+    typeof value === "function" ? (...args) => detach(() => value(...args)) : value
+  replace("ping", (original, args) => original(...args.map(detached)))
+  // That of pg does so in release, which it replaces for each user.
+  if (dialect === "postgresql" && isPooled(target)) {
+    let release = detached(target.release)
+    const set = (next) => (release = detached(next))
+    Object.defineProperty(target, "release", { get: () => release, set, configurable: true })
+  }
+}
+
+/** Waits for the statements that sqlite3 is running in parallel. Other drivers keep their order. */
+export async function drain(dialect, connection) {
+  if (dialect === "sqlite") await new Promise((resolve) => connection.wait(resolve))
 }
 
 /** Returns a result as text to search, since drivers and ORMs agree on no form for rows. */
@@ -158,6 +197,11 @@ export function close(connection) {
   else if ("threadId" in connection) connection.destroy()
   else return false
   return true
+}
+
+/** Reports whether a connection belongs to a pool, and so has one user at a time. */
+export function isPooled(connection) {
+  return typeof connection.release === "function"
 }
 
 export function isPool(database) {

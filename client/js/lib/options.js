@@ -11,7 +11,8 @@ const MAX_NAME = 255 // bytes
 const MAX_LIMIT = 10_000
 
 // What a template makes of an object, of a Date in the local time zone, and of a missing value.
-const ACCIDENTAL_NAME = /\[object \w+\]|:\d\d GMT[+-]\d{4} \(|(^|[/:])(undefined|NaN)($|[/:])/
+const ACCIDENTAL_NAME =
+  /\[object \w+\]|:\d\d GMT[+-]\d{4} \(|(^|[/:])(undefined|null|NaN|Invalid Date)($|[/:])/
 
 const ISOLATION_LEVELS = ["read committed", "repeatable read", "serializable"]
 

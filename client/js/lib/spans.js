@@ -9,29 +9,36 @@
 // answers with yes, and that harms no other (see doom in dialects.js).
 //
 // The statements that the caller sends on a connection of a known driver are watched as well, for
-// two mistakes that the database cannot see: a statement that overtakes the fence, and one that
-// comes after its transaction, as from the late branch of a Promise.all. The async context tells
-// that branch from the connection's next user. It is only ever a reason to refuse.
+// what the database cannot see: a statement that overtakes the fence, one that comes after its
+// transaction, as from the late branch of a Promise.all, and one of somebody else, which a rollback
+// would undo. The async context tells whose a statement is. It is only ever a reason to refuse the
+// statement, or to let it wait. The answers show whether the transaction has committed.
 
 import { AsyncLocalStorage } from "node:async_hooks"
-import { intercept, isPool } from "./drivers.js"
+import { isDeadlock } from "./dialects.js"
+import { WAIT, intercept, isPooled } from "./drivers.js"
 import { FenceError, UncertainError } from "./errors.js"
 import { atMost, keepAlive } from "./time.js"
+import { isTaken } from "./turns.js"
 
 const END_WAIT = 15_000 // for a database to say whether a transaction is open
 const MAX_TRANSACTIONS = 100 // that a lock remembers; a leader may have millions
 
-const UNWATCHED = [] // the context of this package's own statements
-const storage = new AsyncLocalStorage() // an array of the spans in which the caller was started
+// A span's state for a connection or pool on which it has had a fenced transaction, and has none.
+const UNFENCED = Object.freeze({})
+
+// An array of the spans in which the caller was started. For a statement of this package, it is the
+// FencedTransaction that sends it.
+const storage = new AsyncLocalStorage()
 const watches = new WeakMap() // for each connection, { passing, state }
 const watchedPools = new WeakSet()
 
-const context = () => storage.getStore() ?? []
+const context = () => (Array.isArray(storage.getStore()) ? storage.getStore() : [])
+const liveSpans = () => context().filter((span) => !span.ended)
 
-/** Returns a query function whose statements are not watched. */
-export function unwatched(query) {
-  return (...args) => storage.run(UNWATCHED, async () => query(...args))
-}
+/** Reports whether the caller is inside a function behind a fence on this connection. */
+export const isInBlock = (connection) =>
+  liveSpans().some((span) => span.block?.connection === connection)
 
 export class Span {
   ended = false
@@ -39,14 +46,16 @@ export class Span {
   states = new WeakMap()
   /** For a lock: its transactions that may be open, the oldest first. */
   transactions = new Set()
+  /** The call of fence or transaction that has returned last. An earlier one may be retried. */
+  last
 
-  /** block is set for a function behind the fence: { pool }, if its connection is from one. */
+  /** block is set for a function behind the fence: its connection, and perhaps that one's pool. */
   constructor(block) {
     this.block = block
   }
 
   run(work, ...args) {
-    return storage.run([...context().filter((span) => !span.ended), this], work, ...args)
+    return storage.run([...liveSpans(), this], work, ...args)
   }
 
   /** Ends a lock's span, and throws FenceError if one of its transactions was not over. */
@@ -65,7 +74,7 @@ export class Span {
 
 /** Throws FenceError if the caller is known to be inside a fenced transaction. */
 export async function refuseInsideTransaction() {
-  const spans = context().filter((span) => !span.ended)
+  const spans = liveSpans()
   if (spans.some((span) => span.block)) throw onceInTransaction()
   const transactions = spans.flatMap((span) => [...span.transactions])
   const callers = transactions.filter((transaction) => !transaction.running)
@@ -90,12 +99,16 @@ export class FencedTransaction {
   /** Undoes what was done to the connection to stop a fence that was not awaited. */
   resume
   #spans
+  #callers = liveSpans()
+  #failed = false
+  #connection // if it is watched
   #stop = new AbortController()
   #settled
   #result
   #watch = { passing: new Set(), state: {} }
   // What was seen on the connection: ending is "commit" or "rollback" once that was sent, over is
-  // set once it has succeeded, and with a refusal, the transaction may only be rolled back.
+  // set once it has succeeded, and undone if the work has not committed. With a refusal, the
+  // transaction may only be rolled back. user is the span that has a shared connection to itself.
   #state = this.#watch.state
 
   constructor(guards) {
@@ -108,6 +121,25 @@ export class FencedTransaction {
     return this.signal.reason
   }
 
+  /** Whether the call has failed, or its transaction was seen to end without a commit. */
+  get undone() {
+    return this.#failed || Boolean(this.#state.undone)
+  }
+
+  /** Returns a query function for this package's own statements, which are never refused. */
+  own(query) {
+    return (...args) => storage.run(this, async () => query(...args))
+  }
+
+  /** Notes the watched connection that those statements go to. A query function may hide it. */
+  reached(connection) {
+    if (this.#connection) return
+    this.#connection = connection
+    this.#watch = watches.get(connection)
+    if (this.#watch.state.ending || this.#watch.state.refusal) this.#watch.state = {}
+    this.#state = this.#watch.state
+  }
+
   /** Starts the call, and returns its result as a promise of the given class. */
   start(call, Result = Promise) {
     for (const { transactions } of this.#spans) {
@@ -118,11 +150,15 @@ export class FencedTransaction {
     const returned = call().finally(() => {
       this.running = false
       this.passed()
+      for (const span of [...this.#spans, ...this.#callers]) span.last = this
       if (!this.doom && !this.refusal) this.#forget()
     })
     this.#settled = returned.then(
       () => {},
-      (error) => error,
+      (error) => {
+        this.#failed = true
+        return error
+      },
     )
     this.#result = new Result((resolve, reject) => returned.then(resolve, reject))
     return this.#result
@@ -135,13 +171,8 @@ export class FencedTransaction {
       watches.set(connection, watch)
       intercept(dialect, connection, (statement) => admit(connection, watch, statement), detach)
     }
-    this.#watch = watches.get(connection)
-    if (this.#watch.state.ending || this.#watch.state.refusal) this.#watch.state = {}
-    this.#state = this.#watch.state
+    this.reached(connection)
     this.#watch.passing.add(this)
-    for (const { states } of context()) {
-      if (states.get(connection)?.ending) states.delete(connection)
-    }
   }
 
   passed() {
@@ -153,10 +184,30 @@ export class FencedTransaction {
     return this.#state.ending
   }
 
-  /** Ties a connection to spans: code that was started in them loses it when they end. */
-  confine(connection, spans = this.#spans) {
-    if (!watches.has(connection)) return
-    for (const { states } of spans) states.set(connection, this.#state)
+  /**
+   * Ties the connection to the spans of the locks, and to a block's: their code may write there
+   * until the transaction ends. So may that of other locks which have used the connection before.
+   */
+  confine(block) {
+    const connection = this.#connection
+    if (!connection) return
+    const outer = this.#callers.filter(({ states }) => states.has(connection))
+    for (const { states } of [...this.#spans, ...outer, ...(block ? [block] : [])]) {
+      states.set(connection, this.#state)
+    }
+    if (!isPooled(connection) && (!this.#state.user || this.#state.user.ended)) {
+      this.#state.user = this.#callers.find((span) => this.#spans.includes(span))
+    }
+  }
+
+  /** Notes that a call of transaction has ended its transaction, on a pool or a connection. */
+  finish(database) {
+    this.#state.ending ??= "commit"
+    for (const span of [...this.#spans, ...this.#callers]) {
+      const confined = span.states.get(this.#connection) === this.#state
+      if (confined) span.states.set(this.#connection, UNFENCED)
+      if (confined && database !== this.#connection) span.states.set(database, UNFENCED)
+    }
   }
 
   /** Stops the call, if it still runs, and refuses the rest of the caller's transaction. */
@@ -200,37 +251,87 @@ export class FencedTransaction {
 
 const detach = (callback) => storage.run([], callback)
 
-// Throws unless the caller may send a statement. It may return a function to call on success.
-function admit(connection, watch, { kind, onBehalf }) {
-  if (context() === UNWATCHED) return undefined
+// Throws unless the caller may send a statement. intercept says what it returns.
+function admit(connection, watch, { kind, onBehalf, hasTurn }) {
+  const sender = storage.getStore()
+  if (sender instanceof FencedTransaction) return void sender.reached(connection)
+  const spans = context().filter((span) => !onBehalf && span.states.has(connection))
+  if (kind !== "begin" && kind !== "rollback" && kind !== "set") {
+    for (const span of spans) refuseIfLate(span, span.states.get(connection), kind)
+  }
+  if (isTaken(connection) && !hasTurn && !isInBlock(connection)) return WAIT
+
   for (const transaction of watch.passing) transaction.refuse(notAwaited())
   const { state } = watch
   if (kind === "begin" && watch.passing.size === 0) state.refusal = undefined
   if (kind !== "rollback" && state.refusal && !state.ending) throw state.refusal
+  const foreign = state.user && !state.user.ended && !context().includes(state.user)
+  if (foreign && !state.ending && kind !== "select" && kind !== "rollback") throw inUse()
 
-  for (const span of onBehalf ? [] : context()) {
-    const fenced = span.states.get(connection)
-    if (!fenced || kind === "rollback" || kind === "set") continue
-    if (kind === "begin") span.states.delete(connection)
-    else if (span.ended || (fenced.ending === "rollback" && kind !== "select")) throw tooLate()
+  for (const span of kind === "begin" ? spans : []) {
+    if (span.ended) span.states.delete(connection)
+    else span.states.set(connection, UNFENCED)
   }
-
-  if (state.ending || (kind !== "commit" && kind !== "rollback")) return undefined
-  state.ending = kind
-  return () => (state.over = true)
+  return state.over ? undefined : observe(state, kind)
 }
 
-/** Makes a pool refuse the queries of a function that has a fenced transaction from it. */
+function refuseIfLate(span, state, kind) {
+  if (state !== UNFENCED && span.ended) throw tooLate()
+  if (kind === "select" || (state !== UNFENCED && !state.ending)) return
+  if (kind !== "commit" || state.ending === "rollback") throw tooLate()
+}
+
+// Notes what a statement does to the fenced transaction, and returns the function for its answer.
+function observe(state, kind) {
+  const ends = kind === "commit" || kind === "rollback"
+  if (ends) state.ending ??= kind
+  if (state.ending === "rollback") state.undone = true
+  return (error, result) => {
+    if (state.over) return undefined
+    if (isDeadlock(error)) Object.assign(state, { ending: "rollback", undone: true, over: true })
+    if (!ends) return undefined
+    // PostgreSQL answers the commit of a failed transaction with a rollback, and with no error.
+    const turned = kind === "commit" && result?.command === "ROLLBACK"
+    state.undone = Boolean(error) || turned || kind === "rollback"
+    state.over ||= !error
+    return turned ? turnedIntoRollback() : undefined
+  }
+}
+
+/** Makes a pool refuse what a function sends past, or writes after, a fenced transaction from it. */
 export function watchPool(dialect, pool) {
-  if (!isPool(pool) || watchedPools.has(pool)) return
+  if (watchedPools.has(pool)) return
   watchedPools.add(pool)
-  intercept(dialect, pool, () => {
-    if (!context().some((span) => !span.ended && span.block?.pool === pool)) return
+  intercept(dialect, pool, ({ kind }) => {
+    const bypasses = (span) =>
+      span.block?.pool === pool || (span.states.has(pool) && kind !== "select")
+    if (!liveSpans().some(bypasses)) return
     throw new FenceError(
       "a query on the pool runs outside the fenced transaction: use the handle, as in " +
-        "(tx) => tx.query(...). For one that needs no fence, take a connection from the pool",
+        "(tx) => tx.query(...). Send one that needs no fence after the lock's function",
     )
   })
+}
+
+function inUse() {
+  return new FenceError(
+    "this connection is in somebody else's fenced transaction, whose rollback would undo the " +
+      "statement: give that a connection of its own, or use transaction(), which takes turns",
+  )
+}
+
+function turnedIntoRollback() {
+  return new FenceError(
+    "the commit has rolled back, because an earlier statement had failed: do not swallow its " +
+      "error, or roll back to a savepoint from before that statement",
+  )
+}
+
+export function notCommitted() {
+  return new FenceError(
+    "the job's last fenced transaction has not committed, so its run counts as failed: " +
+      "commit it, also if it only reads",
+  )
 }
 
 function leftOpen() {
@@ -258,6 +359,6 @@ export function notAwaited() {
 export function tooLate() {
   return new FenceError(
     "the fenced transaction has ended, so this statement was not sent: await all queries before " +
-      "it ends, as with Promise.allSettled, or begin a new transaction",
+      "it ends, as with Promise.allSettled, or begin a new transaction and fence that, too",
   )
 }

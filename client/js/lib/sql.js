@@ -3,18 +3,17 @@
 
 import { EndedEarlyError, enteredGuards, runBlock } from "./block.js"
 import { dialectOf, fenceCode, isConflict, refusesCommit } from "./dialects.js"
-import { checkOut, close, isPool, queryFunction, textOf } from "./drivers.js"
+import { checkOut, close, drain, isPool, queryFunction, textOf } from "./drivers.js"
 import { prove, proveOneSession } from "./drivers.js"
 import { ConflictError, FenceError, UncertainError } from "./errors.js"
 import { explainFailure, explainRefusal, guardsOf, noTransaction } from "./guards.js"
 import { checkFunction, parseFenceOptions } from "./options.js"
 import { keepReceipts, receiptsOf } from "./receipts.js"
-import { FencedTransaction, notAwaited, unwatched, watchPool } from "./spans.js"
+import { FencedTransaction, isInBlock, notAwaited, watchPool } from "./spans.js"
 import { now } from "./time.js"
+import { inTurn } from "./turns.js"
 
 const RETRY_LIMIT = 60_000 // for conflicts at the fence, before the caller's function has run
-
-const busy = new WeakSet() // the connections that a call of transaction is using
 
 // A promise that knows whether anybody waits for it.
 class FenceResult extends Promise {
@@ -50,7 +49,7 @@ export function fence(dialectName, connection, locks, ...rest) {
 function connect(dialect, connection, fenced) {
   const { query, known } = queryFunction(dialect.name, connection)
   if (known) fenced.watch(dialect.name, connection)
-  return { dialect, connection, query: unwatched(query), known, fenced }
+  return { dialect, connection, query: fenced.own(query), known, fenced }
 }
 
 // The caller has gone on without the fence, and may have sent a statement already. These follow it
@@ -82,7 +81,7 @@ async function fenceOpenTransaction(link, guards, work) {
   fenced.signal.throwIfAborted()
   fenced.doom = await dialect.mark(link.query, guards[0])
   fenced.signal.throwIfAborted()
-  fenced.confine(connection)
+  fenced.confine()
   if (!work) return undefined
   try {
     return await runBlock(link, own, work)
@@ -121,44 +120,41 @@ async function borrow({ dialect, database, fenced, guards, isolation }, work) {
         "pass its handle on, or start this one after it has ended",
     )
   }
+  if (isInBlock(database)) {
+    throw new FenceError(
+      "this code runs inside a transaction that is using this connection, and would wait for it: " +
+        "do not nest them. One transaction can take an array of locks",
+    )
+  }
+  if (!pooled) queryFunction(dialect.name, database) // which throws unless it is a connection
   if (pooled) watchPool(dialect.name, database)
   const { connection, release } = pooled ? await checkOut(database) : { connection: database }
   const state = { broken: false }
-  // A newer holder may end this session. Without a listener, the driver would crash the process.
-  const onError = () => (state.broken = true)
-  connection?.on?.("error", onError)
-  try {
-    return await exclusively(connection, async () => {
-      const link = { ...connect(dialect, connection, fenced), pool: pooled ? database : undefined }
-      // Until the transaction begins, the connection may still serve others.
-      fenced.passed()
-      if (!link.known) await prove(link.query)
+  const run = async () => {
+    const link = { ...connect(dialect, connection, fenced), pool: pooled ? database : undefined }
+    fenced.passed() // other statements wait for their turn
+    // A newer holder may end this session. Without a listener, the driver would crash the process.
+    const onError = () => (state.broken = true)
+    connection.on?.("error", onError)
+    try {
+      await (link.known ? drain(dialect.name, connection) : prove(link.query))
       if (await dialect.inTransaction(link.query)) {
         state.broken = pooled // or the pool would lend it out again
         throw new FenceError(
           "the connection is already in a transaction: call fence() as its first statement instead",
         )
       }
-      return transact(link, { guards, isolation, state }, work)
-    })
-  } finally {
-    if (!state.broken) connection?.off?.("error", onError)
-    release?.(state.broken)
+      return await transact(link, { guards, isolation, state }, work).finally(() =>
+        fenced.finish(database),
+      )
+    } finally {
+      if (!state.broken) connection.off?.("error", onError)
+    }
   }
-}
-
-async function exclusively(connection, work) {
-  if (busy.has(connection)) {
-    throw new FenceError(
-      "another transaction is using this connection: pass a pool, and do not nest them. " +
-        "One transaction can take an array of locks",
-    )
-  }
-  busy.add(connection)
   try {
-    return await work()
+    return await inTurn(connection, run, fenced.signal)
   } finally {
-    busy.delete(connection)
+    release?.(state.broken)
   }
 }
 

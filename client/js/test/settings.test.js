@@ -41,7 +41,9 @@ describe("settings", { concurrency: 4 }, () => {
       ...["", "/", "a//b", "a/", "a/../b", "a#1", "a\n", "\ud800", "a".repeat(256), undefined].map(
         (name) => client.lock(name, work),
       ),
-      ...[{}, new Date(), undefined, NaN].map(client.locked((id) => `users/${id}`, work)),
+      ...[{}, new Date(), new Date(NaN), undefined, null, NaN].map(
+        client.locked((id) => `users/${id}`, work),
+      ),
       ...[0, -1, 0.001, "abc", 61, NaN].map((ttl) => client.lock("a", work, { ttl })),
       ...[-1, NaN, "5", null].map((timeout) => client.lock("a", work, { timeout })),
       ...[0, 1.5, undefined].map((limit) => client.semaphore("a", limit, work)),

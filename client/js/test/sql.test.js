@@ -430,6 +430,98 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         }
       })
 
+      test("refuses a write after the commit, until it is fenced again", async ({ connection }) => {
+        const send = (sql) => direct(connection, sql)
+        const withdraw = () => send(set("balance - 10"))
+        const ways = [
+          (lock) => ownTransaction(send, () => lock.fence(dialect, connection).then(withdraw)),
+          (lock) => ownTransaction(send, () => lock.fence(dialect, send).then(withdraw)),
+          (lock) => lock.transaction(dialect, connection, withdraw),
+        ]
+        const late = /FenceError: the fenced transaction has ended/
+        for (const order of [ways, [...ways].reverse()]) {
+          await client.lock(unique(), async (lock) => {
+            for (const fenced of order) {
+              await fenced(lock)
+              await assert.rejects(withdraw, late)
+              await assert.rejects(ownTransaction(send, withdraw), late)
+              await ownTransaction(send, () => send("SELECT 1"))
+            }
+          })
+        }
+        assert.equal(await db.balance(), 40)
+
+        if (!db.pool) return
+        const pool = db.pool()
+        await client.lock(unique(), async (lock) => {
+          await lock.transaction(dialect, pool, (tx) => tx.query(set(30)))
+          await assert.rejects(direct(pool, set(0)), /FenceError: a query on the pool/)
+          await direct(pool, "SELECT 1")
+        })
+        await direct(pool, set(20))
+      })
+
+      test("calls no work complete that was rolled back", async ({ connection }) => {
+        const send = (sql) => direct(connection, sql)
+        const own = async (lock, ...statements) => {
+          await send("BEGIN")
+          await lock.fence(dialect, connection)
+          for (const statement of [set(90), ...statements]) await send(statement).catch(() => {})
+        }
+        const jobs = [
+          (lock) => own(lock, "ROLLBACK"),
+          (lock) => lock.transaction(dialect, connection, assert.fail).catch(() => {}),
+          () => client.lock(unique(), (inner) => own(inner, "ROLLBACK")),
+        ]
+        if (dialect !== "mysql") {
+          const insert = dialect === "sqlite" ? "INSERT OR ROLLBACK" : "INSERT"
+          jobs.push((lock) => own(lock, `${insert} INTO accounts VALUES (42, 0)`, "COMMIT"))
+        }
+        const name = unique()
+        for (const job of jobs) {
+          await assert.rejects(client.once(name, TICK, job), /FenceError.*has not committed/)
+          const lost = client.lock(name, (lock) => job(lock).then(() => breakLock(name)))
+          await assert.rejects(lost, { name: "LostError", completed: false })
+        }
+        assert.equal(await db.balance(), 100)
+        const retrying = (lock) => own(lock, "ROLLBACK").then(() => own(lock, "COMMIT"))
+        assert.equal((await client.once(name, TICK, retrying)).ran, true)
+      })
+
+      test("takes turns with the other users of a connection", async ({ connection }) => {
+        const add = (amount) => direct(connection, set(`balance + ${amount}`))
+        const bystander = AsyncResource.bind(add)
+        const writes = Array.from({ length: 20 }, () => add(1)) // still under way at the BEGIN
+        const declined = async (tx) => {
+          writes.push(bystander(100))
+          await tx.query(set(0))
+          await add(5) // its own statement must not wait
+          throw new Error("declined")
+        }
+        const deposit = (tx) => tx.query(set("balance + 1000"))
+        const results = await Promise.allSettled(
+          [declined, deposit, declined, deposit].map((work) =>
+            transaction(dialect, connection, held(unique(), 1), work),
+          ),
+        )
+        await Promise.all(writes)
+        const failures = results.map(({ reason }) => reason?.message)
+        assert.deepEqual(failures, ["declined", undefined, "declined", undefined])
+        assert.equal(await db.balance(), 2320)
+      })
+
+      test("keeps others out of a transaction of the caller's", async ({ connection }) => {
+        const send = (sql) => direct(connection, sql)
+        const bystander = AsyncResource.bind(() => send(set(90)))
+        await client.lock(unique(), async (lock) => {
+          await ownTransaction(send, async () => {
+            await lock.fence(dialect, connection)
+            await assert.rejects(bystander, /FenceError.*somebody else's/)
+          })
+          await bystander()
+        })
+      })
+
       test("refuses a connection that cannot write", async ({ connection, query }) => {
         if (dialect === "sqlite") await query("PRAGMA query_only = 1")
         await query(dialect === "sqlite" ? "BEGIN" : "START TRANSACTION READ ONLY")
@@ -501,18 +593,23 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         const pool = db.pool(1)
         const take = promisify(pool.getConnection ?? pool.connect).bind(pool)
         const write = AsyncResource.bind(() => direct(pool, set("balance + 1")))
+        const withCallback = AsyncResource.bind((resolve) =>
+          (pool.getConnection ?? pool.connect).call(pool, (_, connection) =>
+            resolve(direct(connection, set("balance + 1")).finally(() => connection.release())),
+          ),
+        )
         let waiting
         await client.lock(unique(), async (lock) => {
           const connection = await take()
           await direct(connection, "BEGIN")
           await lock.fence(dialect, connection)
-          waiting = write()
+          waiting = Promise.all([new Promise(withCallback), write()])
           await direct(connection, "ROLLBACK")
           connection.release()
         })
         await waiting
         await write()
-        assert.equal(await db.balance(), 102)
+        assert.equal(await db.balance(), 103)
       })
 
       test("does not call an evicted holder's work complete", async ({ connection, query }) => {
@@ -553,7 +650,30 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         await assert.rejects(at("serializable; COMMIT"), TypeError)
       })
 
-      if (dialect !== "postgresql") return
+      if (dialect === "mysql") {
+        test("takes a deadlock that was swallowed for a rollback", async ({ connection }) => {
+          const send = (sql) => direct(connection, sql)
+          await client.lock(unique(), async (lock) => {
+            await send("BEGIN")
+            await lock.fence(dialect, connection)
+            await send("SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213").catch(() => {})
+            await assert.rejects(send(set(90)), FenceError)
+            await assert.rejects(send("COMMIT"), FenceError)
+          })
+        })
+        return
+      }
+
+      test("fails a commit that has rolled back", async ({ connection }) => {
+        const send = (sql) => connection.query(sql)
+        for (const commit of [send, (sql) => promisify(connection.query).call(connection, sql)]) {
+          await send("BEGIN")
+          await fence(dialect, connection, held(unique(), 1))
+          await send("SELECT 1 / 0").catch(() => {})
+          await assert.rejects(commit("COMMIT"), /FenceError: the commit has rolled back/)
+        }
+      })
+
       test("closes a connection whose rollback has timed out", async ({ connection, query }) => {
         const failing = transaction(dialect, connection, held(unique(), 1), async (tx) => {
           await tx.query("CREATE TABLE abandoned ()")
