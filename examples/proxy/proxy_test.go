@@ -155,7 +155,8 @@ func TestGuardOpensAfterTheSettlingTime(t *testing.T) {
 func TestNobodyIsAdmittedRightAfterAStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		started := time.Now()
-		fence := memfence.New(memfence.Config{Verify: verifyAfter(time.Minute, func(context.Context, fencing.Sequencer) error { return nil })})
+		accept := func(context.Context, fencing.Sequencer) error { return nil }
+		fence := memfence.New(memfence.Config{Verify: verifyAfter(time.Minute, accept)})
 		_, leave, err := fence.Enter(t.Context(), "ledger", fencing.Sequencer{Lock: "ledger", Token: 34})
 		require.NoError(t, err)
 		leave()

@@ -118,6 +118,9 @@ func TestNewerCallWaitsForOlderHandler(t *testing.T) {
 		older <- call(incoming(t.Context(), "accounts/42#33"), fence, func(ctx context.Context) error {
 			close(inside)
 			<-memfence.StopRequested(ctx)
+			if err := ctx.Err(); err != nil {
+				t.Errorf("the older handler's context has ended: %v", err)
+			}
 			order <- "older is done"
 			return &fencing.StaleError{Guard: guard, Token: 33, Highest: 34}
 		})

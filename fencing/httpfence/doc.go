@@ -90,6 +90,8 @@
 // The fence does not watch the handler. If that gives up on a backend and answers 500 or 503, as
 // http.TimeoutHandler does, or if the backend outlasts the settling time, the old write can still
 // land last. So put time-outs around the Handler, and pass a backend's answer through [Error].
+// net/http hides a broken connection when it resends a request with an Idempotency-Key, so forward
+// such requests with DisableKeepAlives, as examples/proxy does.
 //
 // # Limitations
 //

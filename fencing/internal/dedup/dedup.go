@@ -91,7 +91,7 @@ func (f requestFence) Enter(ctx context.Context, guard string, seq fencing.Seque
 		}
 		return nil, nil, fmt.Errorf("%w: this is a duplicate of a request that was admitted", fencing.ErrUncertain)
 	case admitted:
-		return nil, nil, work.Busy("this is a duplicate of a request that was refused: nothing was changed, so send it again under a new name")
+		return nil, nil, work.Busy("this is a duplicate of a request that was refused: nothing was changed; retry under a new name")
 	}
 	return nil, nil, err
 }
