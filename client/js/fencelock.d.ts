@@ -19,8 +19,8 @@ export class LockedError extends FencelockError {
  */
 export class LostError extends FencelockError {
   /**
-   * The lock's function has returned, and its transactions have ended: do not repeat the work.
-   * After release, it is always false, because only the caller knows.
+   * The lock's function has returned, and its last fenced transaction was not seen to roll back:
+   * do not repeat the work. After release, it is always false, because only the caller knows.
    */
   readonly completed: boolean
 }

@@ -146,7 +146,8 @@ export function intercept(dialect, target, admit, detach = (callback) => callbac
       const resend = () => void inOrder(() => (result = send(original, args, true)))
       const sent = inTurn(target, resend)
       if (awaited) return sent.then(() => result)
-      sent.catch((error) => process.nextTick(callback ?? (() => target.emit("error", error)), error))
+      const fail = callback ?? ((error) => target.emit("error", error))
+      sent.catch((error) => process.nextTick(fail, error))
       return chained
     }
     if (callback) {

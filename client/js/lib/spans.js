@@ -289,16 +289,16 @@ function observe(state, kind) {
   return (error, result) => {
     if (state.over) return undefined
     if (isDeadlock(error)) Object.assign(state, { ending: "rollback", undone: true, over: true })
-    if (!ends) return undefined
+    if (!ends || error?.code === "SQLITE_BUSY") return undefined // that commit can be tried again
     // PostgreSQL answers the commit of a failed transaction with a rollback, and with no error.
     const turned = kind === "commit" && result?.command === "ROLLBACK"
-    state.undone = Boolean(error) || turned || kind === "rollback"
+    state.undone ||= Boolean(error) || turned || kind === "rollback"
     state.over ||= !error
     return turned ? turnedIntoRollback() : undefined
   }
 }
 
-/** Makes a pool refuse what a function sends past, or writes after, a fenced transaction from it. */
+/** Makes a pool refuse what is sent past, or written after, a fenced transaction from it. */
 export function watchPool(dialect, pool) {
   if (watchedPools.has(pool)) return
   watchedPools.add(pool)

@@ -477,6 +477,11 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
           const insert = dialect === "sqlite" ? "INSERT OR ROLLBACK" : "INSERT"
           jobs.push((lock) => own(lock, `${insert} INTO accounts VALUES (42, 0)`, "COMMIT"))
         }
+        if (dialect === "postgresql") {
+          const table = "CREATE TABLE twice (id INT UNIQUE DEFERRABLE INITIALLY DEFERRED)"
+          const refused = [table, "INSERT INTO twice VALUES (1), (1)", "COMMIT"]
+          jobs.push((lock) => own(lock, ...refused, "BEGIN", "COMMIT"))
+        }
         const name = unique()
         for (const job of jobs) {
           await assert.rejects(client.once(name, TICK, job), /FenceError.*has not committed/)
