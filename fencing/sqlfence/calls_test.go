@@ -56,6 +56,22 @@ func TestAutocommitIsRefused(t *testing.T) {
 	})
 }
 
+// Query builders and tracers spell the call in their own ways.
+func TestBareCallInAnySpelling(t *testing.T) {
+	db := open(t, sqlfence.PostgreSQL)
+	db.fence(t, sqlfence.Config{})
+	const call = "fencelock.advance('a', 1)"
+	for _, query := range []string{
+		"-- name: Fence :exec\nSELECT " + call, "/* it's; traced **/ select " + call + " /* b */", "SELECT " + call + "; -- done;",
+		`SELECT "fencelock"."advance"('a', 1)`, "SELECT 1 FROM " + call, "SELECT fencelock.advance('a;--b', 1) AS receipt;",
+		"SELECT CAST(" + call + " AS text)", "WITH f AS (SELECT " + call + ") SELECT * FROM f", "VALUES (" + call + ")",
+	} {
+		_, err := db.Exec(query)
+		wantCode(t, query, err, "FL003")
+	}
+	db.exec(t, "WITH f AS (SELECT "+call+") INSERT INTO records SELECT 'a', 'b', '' FROM f")
+}
+
 // PostgreSQL runs these in one transaction, although the caller has not begun one in an earlier message.
 func TestTransactionInOneMessage(t *testing.T) {
 	db := open(t, sqlfence.PostgreSQL)

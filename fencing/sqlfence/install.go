@@ -7,51 +7,66 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
-	"slices"
 	"strings"
 )
 
 //go:embed schema/*.sql
 var schemas embed.FS
 
+// schemaVersion is the version that the files in schema install.
+const schemaVersion = 1
+
 // Install creates the fence's tables and functions, or upgrades those of an earlier version. It
 // is for programs without a migration tool. Any number of processes may call it at once, and
 // again. It fails if a newer version is installed.
 //
-// In PostgreSQL, only the fence's owner can call Install again, and it fails if the database has
-// a fence in another schema than Config.Schema. The owner can pass the fence, and so can roles,
-// their members, and the roles that an earlier installation has named. Everybody else's
-// privileges are revoked. In the other dialects, roles must be empty.
+// A user who may pass the fence but not install it can call Install, too. Then it changes nothing,
+// and fails unless this version is installed and roles have been named before.
+//
+// In PostgreSQL, the first installation fails if the database has a fence in another schema than
+// Config.Schema. The owner can pass the fence, and so can roles, their members, and the roles
+// that an earlier installation has named. Everybody else's privileges are revoked. In the other
+// dialects, roles must be empty.
 func (f *Fence) Install(ctx context.Context, db DB, roles ...string) error {
 	statements, err := f.InstallSQL(roles...)
 	if err != nil {
 		return err
 	}
-	err = f.withSchemaLock(ctx, db, func(tx *sql.Tx) error {
-		if f.config.Dialect == MySQL {
-			if statements, err = withoutExistingTriggers(ctx, tx, statements); err != nil {
-				return err
-			}
-		}
-		return execute(ctx, tx, statements...)
-	})
-	if err != nil {
+	err = f.withSchemaLock(ctx, db, func(tx *sql.Tx) error { return execute(ctx, tx, statements...) })
+	switch {
+	case err == nil:
+		return nil
+	case !mayNotInstall(err):
 		return fmt.Errorf("install the fence: %w", err)
+	case f.isInstalled(ctx, db, roles):
+		return nil
 	}
-	return nil
+	return fmt.Errorf("install the fence: %w; the owner of the fence or of the database has to install this version, "+
+		"and grant it to this user", err)
 }
 
-// withoutExistingTriggers drops the statements that would create a trigger again. They would change
-// nothing, but MariaDB would first wait for every open transaction at the fence.
-func withoutExistingTriggers(ctx context.Context, tx *sql.Tx, statements []string) ([]string, error) {
-	const query = `SELECT trigger_name FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND event_object_table = ?`
-	existing, err := site{ctx: ctx, tx: tx}.names(query, fenceTable)
-	for _, name := range existing {
-		statements = slices.DeleteFunc(statements, func(statement string) bool {
-			return strings.Contains(statement, "CREATE TRIGGER IF NOT EXISTS "+name+" ")
-		})
+// mayNotInstall reports whether an installation has failed for lack of privileges, and has changed nothing. MariaDB cannot roll
+// one back, so there only a refusal of the first statement counts.
+func mayNotInstall(err error) bool {
+	return hasState(err, "42501") || strings.Contains(err.Error(), "CREATE command denied")
+}
+
+// isInstalled reports whether this version is installed, for the current user and for roles. If it cannot tell, it reports false.
+func (f *Fence) isInstalled(ctx context.Context, db DB, roles []string) bool {
+	holds := func(query string, arg any) bool {
+		var result bool
+		return db.QueryRowContext(ctx, f.localize(query), arg).Scan(&result) == nil && result
 	}
-	return statements, err
+	if f.config.Dialect == MySQL { // fencelock_prune is created last
+		return holds(`SELECT version = ? FROM fencelock_installation, information_schema.routines
+WHERE routine_schema = DATABASE() AND routine_name = 'fencelock_prune'`, schemaVersion)
+	}
+	for _, role := range roles {
+		if !holds(`SELECT true FROM fencelock.holder WHERE role_name = $1`, role) {
+			return false
+		}
+	}
+	return holds(`SELECT version = $1 AND fencelock.is_holder() FROM fencelock.installation`, schemaVersion)
 }
 
 // InstallSQL returns the statements that [Fence.Install] runs, without final semicolons, for
@@ -71,6 +86,7 @@ func (f *Fence) InstallSQL(roles ...string) ([]string, error) {
 		return nil, errors.New("only PostgreSQL's installation grants to roles; docs/sql.md lists the privileges for MariaDB")
 	case f.config.Dialect == MySQL:
 		script = replacesProcedure.ReplaceAllString(script, dropsProcedure)
+		script = createsTrigger.ReplaceAllString(script, createsMissingTrigger)
 	}
 	return split(script), nil
 }
@@ -81,6 +97,9 @@ func grantTo(script string, roles []string) (string, error) {
 	for _, role := range roles {
 		if err := checkIdentifier(role); err != nil {
 			return "", fmt.Errorf("role %q: %w", role, err)
+		}
+		if strings.EqualFold(role, "public") {
+			return "", fmt.Errorf("role %q: then anybody could shut out every holder; name the roles that your programs use", role)
 		}
 		quoted = append(quoted, `'"`+role+`"'`)
 	}
@@ -94,6 +113,15 @@ func grantTo(script string, roles []string) (string, error) {
 var replacesProcedure = regexp.MustCompile(`((?:--.*\n)*)CREATE OR REPLACE PROCEDURE (\w+)`)
 
 const dropsProcedure = "/*!80000 DROP PROCEDURE IF EXISTS $2 */;\n\n${1}CREATE /*M! OR REPLACE */ PROCEDURE $2"
+
+// Even if the trigger exists, CREATE TRIGGER waits for every open transaction at the fence, and holds up new ones meanwhile.
+// So MariaDB looks first. MySQL has no IF outside procedures, and cannot create triggers inside them.
+var createsTrigger = regexp.MustCompile(`CREATE TRIGGER IF NOT EXISTS (\w+)[^;]*`)
+
+const createsMissingTrigger = `/*!80000 $0 */
+/*M! IF NOT EXISTS (SELECT 1 FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND trigger_name = '$1') THEN
+    EXECUTE IMMEDIATE 'SET STATEMENT lock_wait_timeout = 5 FOR $0';
+END IF */`
 
 // statementEnd separates the statements of a file: a blank line, and then a line that is not indented.
 var statementEnd = regexp.MustCompile(`;\n\n\S`)

@@ -45,6 +45,9 @@ func TestInstallDoesNotWaitForHolders(t *testing.T) {
 		f := db.fence(t, sqlfence.Config{})
 		working := db.stall(t, f, 33)
 		require.NoError(t, f.Install(within(t, 1), db))
+		statements, err := f.InstallSQL()
+		require.NoError(t, err)
+		require.NoError(t, inside(statements...)(db.begin(t, sql.LevelDefault))) // as a migration does
 		require.NoError(t, working.Commit())
 	})
 }
@@ -126,6 +129,97 @@ func TestOnlyNamedRolesGetRights(t *testing.T) {
 	}
 }
 
+// A later GRANT ON ALL TABLES has this effect, and so has a dump that is restored without its privileges.
+func TestLaterGrantsAdmitNobody(t *testing.T) {
+	db := open(t, sqlfence.PostgreSQL)
+	anonymous, app := db.createRole(t, "anybody", ""), db.createRole(t, "application", "")
+	f := db.fence(t, sqlfence.Config{})
+	require.NoError(t, f.Install(t.Context(), db, "application"))
+	require.NoError(t, f.Do(as(t, 33), app, guard, inside()))
+	for _, objects := range []string{"SCHEMA", "ALL TABLES IN SCHEMA", "ALL FUNCTIONS IN SCHEMA"} {
+		db.exec(t, "GRANT ALL ON "+objects+" fencelock TO anybody, application")
+	}
+
+	wantCode(t, "a role that was not named", f.Do(as(t, 99), anonymous, guard, inside()), "FL007")
+	for _, write := range []string{
+		"INSERT INTO fencelock.floor VALUES ('', 99)", "INSERT INTO fencelock.holder VALUES ('anybody')", "SELECT fencelock.prune('', 99)",
+		"DELETE FROM fencelock.fence", "TRUNCATE fencelock.fence", "UPDATE fencelock.installation SET version = 2",
+	} {
+		for name, role := range map[string]*database{"a stranger": anonymous, "a holder": app} {
+			if _, err := role.Exec(write); err == nil {
+				t.Errorf("%s has run %s", name, write)
+			}
+		}
+	}
+	require.NoError(t, f.Install(t.Context(), db))
+	if f.Do(as(t, 99), anonymous, guard, inside()) == nil {
+		t.Error("installing again has made a holder of the stranger")
+	}
+	require.NoError(t, newFence(t, sqlfence.Config{Dialect: db.dialect, Isolation: sql.LevelSerializable}).Do(
+		fencing.NewContext(t.Context(), fencing.Sequencer{Lock: otherGuard, Token: 34}), app, otherGuard, inside()))
+
+	db.exec(t, "REVOKE EXECUTE ON FUNCTION fencelock.advance FROM application")
+	require.NoError(t, f.Install(t.Context(), db))
+	if f.Do(as(t, 99), app, guard, inside()) == nil {
+		t.Error("a role that was removed has passed")
+	}
+}
+
+// A program calls Install whenever it starts, also where somebody else has installed the fence for it.
+func TestInstallAsAHolder(t *testing.T) {
+	eachServer(t, func(t *testing.T, db *database) {
+		f, app := db.fence(t, sqlfence.Config{}), db.asOrdinaryUser(t)
+		require.NoError(t, f.Install(t.Context(), app))
+		wantFailure := func(what string, err error) {
+			t.Helper()
+			if err == nil || !strings.Contains(err.Error(), "owner") {
+				t.Errorf("%s: got %v, want an error that refers to the owner", what, err)
+			}
+		}
+		if db.dialect == sqlfence.PostgreSQL {
+			require.NoError(t, f.Install(t.Context(), app, "ordinary"))
+			outsider := db.createRole(t, "outsider", "")
+			wantFailure("naming another role", f.Install(t.Context(), app, "outsider"))
+			wantFailure("a role that was not named", f.Install(t.Context(), outsider))
+		}
+		db.exec(t, "UPDATE "+db.table("installation")+" SET version = version + 1")
+		wantFailure("another version", f.Install(t.Context(), app))
+	})
+}
+
+// The first fences had no version, and one floor for all locks. A new fence beside one of them would admit its stale tokens.
+func TestUnversionedFenceIsRefused(t *testing.T) {
+	each(t, func(t *testing.T, db *database) {
+		db.exec(t, "CREATE TABLE fencelock_fence (guard VARCHAR(255) PRIMARY KEY, token BIGINT)",
+			"CREATE TABLE fencelock_floor (id INT PRIMARY KEY, token BIGINT)")
+		configs := []sqlfence.Config{{Dialect: db.dialect}, {Dialect: db.dialect}}
+		if db.dialect == sqlfence.PostgreSQL {
+			configs[1].Schema = "public"
+		}
+		for _, cfg := range configs {
+			if err := newFence(t, cfg).Install(t.Context(), db); err == nil || !strings.Contains(err.Error(), "unversioned") {
+				t.Errorf("schema %q: got %v, want a refusal of the unversioned fence", cfg.Schema, err)
+			}
+		}
+		db.exec(t, "DROP TABLE fencelock_fence", "DROP TABLE fencelock_floor")
+		require.NoError(t, db.fence(t, sqlfence.Config{}).Do(as(t, 33), db, guard, inside()))
+	})
+}
+
+func TestImitationDoesNotBlockAnUpgrade(t *testing.T) {
+	db := open(t, sqlfence.PostgreSQL)
+	f, imitator := db.fence(t, sqlfence.Config{}), db.createRole(t, "imitator", "")
+	db.exec(t, "CREATE SCHEMA AUTHORIZATION imitator")
+	mark := db.value(t, "SELECT obj_description('fencelock.installation'::regclass)")
+	imitator.exec(t, "CREATE TABLE installation ()", "COMMENT ON TABLE installation IS '"+mark+"'", "CREATE TABLE fencelock_floor (id int)")
+	require.NoError(t, f.Install(t.Context(), db))
+
+	err := newFence(t, sqlfence.Config{Dialect: db.dialect, Schema: "public"}).Install(t.Context(), db)
+	if err == nil || !strings.Contains(err.Error(), "--schema fencelock") {
+		t.Errorf("a second fence: got %v, want the advice to use the real one", err)
+	}
+}
+
 // Two services have a schema each, and may create no other.
 func TestOneFenceInEachDatabase(t *testing.T) {
 	db := open(t, sqlfence.PostgreSQL)
@@ -140,13 +234,17 @@ func TestOneFenceInEachDatabase(t *testing.T) {
 	f := in("billing")
 	require.NoError(t, f.Install(t.Context(), billing, "shop"))
 	wantCode(t, "a second fence", in("shop").Install(t.Context(), shop), "FL007")
-	wantCode(t, "a second fence in the default schema", in("").Install(t.Context(), db), "FL007")
+	err := in("").Install(t.Context(), db)
+	wantCode(t, "a second fence in the default schema", err, "FL007")
+	if err != nil && strings.Contains(err.Error(), "--schema") {
+		t.Errorf("got %v, want no advice to run the code of an ordinary role", err)
+	}
 
 	require.NoError(t, f.Protect(t.Context(), billing, sqlfence.Protection{Table: "records", Guard: guard}))
 	require.NoError(t, f.Do(as(t, 34), billing, guard, insert(db, "billing")))
 	if err := f.Do(as(t, 33), shop, guard, inside()); !errors.Is(err, fencing.ErrStale) {
 		t.Errorf("got %v, want ErrStale", err)
 	}
-	_, err := shop.Exec(`SELECT billing.fencelock_advance('a', 1)`)
+	_, err = shop.Exec(`SELECT billing.fencelock_advance('a', 1)`)
 	wantCode(t, "in autocommit mode", err, "FL003")
 }

@@ -1,13 +1,17 @@
 -- The fence of fencelock, version 1. Running this again is safe, and upgrades an earlier version.
 -- This table has one row. Without it, the fence refuses everybody.
 CREATE TABLE IF NOT EXISTS fencelock_installation (
-    id INT NOT NULL PRIMARY KEY CHECK (id = 1),
+    id INT NOT NULL PRIMARY KEY,
     version INT NOT NULL,
     nonce VARBINARY(36) NOT NULL, -- tells this database's receipts from those of others
+    CONSTRAINT `fencelock FL007: drop the unversioned fence, see docs/sql.md` CHECK (id = 1),
     CONSTRAINT `fencelock FL007: a newer version of the fence is installed` CHECK (version > 0)
 ) ENGINE = InnoDB;
 
-INSERT INTO fencelock_installation VALUES (1, 1, UUID()) ON DUPLICATE KEY UPDATE version = IF(version > 1, 0, 1);
+-- This violates a constraint if the fence that is there cannot be upgraded. Only an unversioned one has a floor with an id.
+INSERT INTO fencelock_installation VALUES (NOT EXISTS (SELECT 1 FROM information_schema.columns
+    WHERE table_schema = DATABASE() AND table_name = 'fencelock_floor' AND column_name = 'id'), 1, UUID())
+ON DUPLICATE KEY UPDATE version = IF(version > 1, 0, 1);
 
 -- One row for each lock. Names are bytes, because text would compare "a", "A" and "a " as equal.
 CREATE TABLE IF NOT EXISTS fencelock_fence (
@@ -21,12 +25,10 @@ CREATE TABLE IF NOT EXISTS fencelock_fence (
 ) ENGINE = InnoDB;
 
 -- fencelock_evict ends the connection that a row names. Because of these two triggers, a user who writes to the table by hand
--- can only name its own. Creating them waits for the open transactions at the fence, and holds up new ones meanwhile.
-/*M! SET STATEMENT lock_wait_timeout = 5 FOR */
+-- can only name its own.
 CREATE TRIGGER IF NOT EXISTS fencelock_sign_insert BEFORE INSERT ON fencelock_fence FOR EACH ROW
 SET NEW.writer = CONNECTION_ID();
 
-/*M! SET STATEMENT lock_wait_timeout = 5 FOR */
 CREATE TRIGGER IF NOT EXISTS fencelock_sign_update BEFORE UPDATE ON fencelock_fence FOR EACH ROW
 SET NEW.writer = IF(NEW.guard = OLD.guard AND NEW.passes = OLD.passes, OLD.writer, CONNECTION_ID());
 

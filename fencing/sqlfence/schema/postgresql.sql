@@ -1,33 +1,51 @@
 -- The fence of fencelock, version 1. Running this again is safe, and upgrades an earlier version.
 DO $$
 DECLARE
-    home CONSTANT name := 'fencelock';
-    other name;
-    stranger text;
+    schema_name CONSTANT name := 'fencelock';
+    other record;
+    role_name text;
 BEGIN
     -- Installations that each run in a transaction wait for each other. The key is an arbitrary constant.
     PERFORM pg_advisory_xact_lock(7310575183467340652);
 
     -- With two fences in one database, two holders of a lock could each pass their own, and write to the same table.
-    SELECT nspname INTO other FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
-    WHERE relname IN ('installation', 'fencelock_installation') AND relpersistence = 'p' AND nspname <> home
-        AND obj_description(pg_class.oid, 'pg_class') = 'Marks the one fence of fencelock in this database.';
-    IF FOUND THEN
-        RAISE SQLSTATE 'FL007' USING MESSAGE = concat('fencelock FL007: this database already has a fence, in the schema ',
-            other, '. Use that one: its owner can let you in with "fencelock sql postgresql --schema ', other, ' --grant ROLE".');
+    -- Any role that has a schema can imitate a fence, so only a first installation looks for one.
+    IF to_regclass('fencelock.installation') IS NULL THEN
+        SELECT nspname AS schema, rolname AS owner, relname = 'fencelock_floor' AS is_unversioned,
+            rolname = current_user OR rolsuper OR relowner IN (datdba, 'pg_database_owner'::regrole) AS is_trusted INTO other
+        FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace JOIN pg_roles ON pg_roles.oid = relowner
+            JOIN pg_database ON datname = current_database()
+        WHERE relpersistence <> 't' AND (
+            relname IN ('installation', 'fencelock_installation')
+                AND obj_description(pg_class.oid, 'pg_class') = 'Marks the one fence of fencelock in this database.'
+            OR relname = 'fencelock_floor' AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = pg_class.oid AND attname = 'id'))
+        ORDER BY is_trusted DESC;
+        IF other.is_unversioned THEN
+            RAISE SQLSTATE 'FL007' USING MESSAGE = concat('fencelock FL007: the schema ', other.schema, ' has an unversioned fence, ',
+                'which cannot be upgraded. Stop its holders, drop the tables and functions whose names begin with fencelock_, and ',
+                'install again. Then prune as after a restore (docs/sql.md), so that older tokens are still refused.');
+        ELSIF other.is_trusted THEN
+            RAISE SQLSTATE 'FL007' USING MESSAGE = concat('fencelock FL007: this database already has a fence, in the schema ',
+                other.schema, '. Drop it if no program uses it. Otherwise its owner, ', other.owner,
+                ', can let you in with "fencelock sql postgresql --schema ', other.schema, ' --grant ROLE".');
+        ELSIF FOUND THEN
+            RAISE SQLSTATE 'FL007' USING MESSAGE = concat('fencelock FL007: the role ', other.owner, ' has a fence, or an imitation, ',
+                'in the schema ', other.schema, '. A database has only one, and its code runs with the rights of every holder. ',
+                'Ask the administrator of the database whether this one is to be shared or dropped.');
+        END IF;
     END IF;
 
-    IF to_regnamespace(quote_ident(home)) IS NULL THEN
+    IF to_regnamespace(quote_ident(schema_name)) IS NULL THEN
         IF NOT has_database_privilege(current_database(), 'CREATE') THEN
-            RAISE SQLSTATE 'FL007' USING MESSAGE = concat('fencelock FL007: ', current_user, ' may not create the schema ', home,
+            RAISE SQLSTATE 'FL007' USING MESSAGE = concat('fencelock FL007: ', current_user, ' may not create the schema ', schema_name,
                 '. Install as the owner of the database, or name an existing schema with "fencelock sql postgresql --schema NAME".');
         END IF;
-        EXECUTE format('CREATE SCHEMA %I', home);
-        FOR stranger IN -- whom the database's default privileges have let in
+        EXECUTE format('CREATE SCHEMA %I', schema_name);
+        FOR role_name IN -- roles that got access through default privileges
             SELECT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
-            FROM pg_namespace, aclexplode(nspacl) WHERE nspname = home AND grantee <> nspowner
+            FROM pg_namespace, aclexplode(nspacl) WHERE nspname = schema_name AND grantee <> nspowner
         LOOP
-            EXECUTE format('REVOKE ALL ON SCHEMA %I FROM %s', home, stranger);
+            EXECUTE format('REVOKE ALL ON SCHEMA %I FROM %s', schema_name, role_name);
         END LOOP;
     END IF;
 
@@ -60,6 +78,34 @@ CREATE TABLE IF NOT EXISTS fencelock.floor (
     token bigint NOT NULL CHECK (token > 0)
 );
 
+-- The roles that may pass the fence. Privileges cannot record that: a later GRANT ON ALL TABLES would add roles,
+-- and so would restoring a dump without its privileges.
+CREATE TABLE IF NOT EXISTS fencelock.holder (
+    role_name name PRIMARY KEY
+);
+
+-- is_holder reports whether an installation has named the current role, or one whose rights it inherits.
+CREATE OR REPLACE FUNCTION fencelock.is_holder() RETURNS boolean LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM fencelock.holder WHERE pg_has_role(to_regrole(quote_ident(role_name)), 'USAGE'));
+END $$;
+
+-- refuse_strangers runs before every write to the fence's tables. Whatever has been granted, it admits only their owner, and
+-- the writes that advance makes for a holder. Row-level security would miss TRUNCATE, and break dumps by roles that only read.
+CREATE OR REPLACE FUNCTION fencelock.refuse_strangers() RETURNS trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF pg_has_role((SELECT relowner FROM pg_class WHERE oid = TG_RELID), 'USAGE') THEN
+        RETURN NULL;
+    ELSIF NOT fencelock.is_holder() THEN
+        RAISE SQLSTATE 'FL007' USING MESSAGE = concat('fencelock FL007: the installation has not named the role ', current_user,
+            '. The fence''s owner can let it in with "fencelock sql postgresql --grant ROLE".');
+    ELSIF TG_RELID = 'fencelock.fence'::regclass AND TG_OP IN ('INSERT', 'UPDATE')
+        OR TG_RELID = 'fencelock.installation'::regclass AND TG_OP = 'INSERT' THEN
+        RETURN NULL;
+    END IF;
+    RAISE insufficient_privilege USING MESSAGE = concat('fencelock: only the owner may ', TG_OP, ' ', TG_RELID::regclass);
+END $$;
+
 -- digest returns 64 bits, as hex digits, that depend on a text and cannot be computed without the secret.
 -- A copy of the database has the same secret, but another name.
 CREATE OR REPLACE FUNCTION fencelock.digest(secret uuid, input text) RETURNS text LANGUAGE sql STABLE
@@ -85,6 +131,7 @@ DECLARE
     earlier text;
     lowest bigint;
     issuer text;
+    query text;
 BEGIN
     IF (lock_token > 0 AND octet_length(lock_name) <= 255 AND receipts IS NOT NULL
         AND lock_name COLLATE "C" !~ '[#[:cntrl:]]|(^|/)(|@|[.]|[.][.])(/|$)') IS NOT TRUE THEN
@@ -144,13 +191,17 @@ BEGIN
         ON CONFLICT (guard) DO UPDATE SET predecessor = excluded.predecessor; -- under SERIALIZABLE, an UPDATE would also read
     END IF;
 
+    -- Once the copies of the current receipt are removed, any other receipt from this database shows that the predecessor has changed.
     issuer := 'receipt:' || fencelock.digest(secret, '') || ':';
     IF strpos(replace(receipts || ' ', issuer || earlier || ' ', ''), issuer) > 0 THEN
         RAISE SQLSTATE 'FL006' USING MESSAGE = concat('fencelock FL006: another holder of lock ', quote_literal(lock_name),
             ' may have written since an earlier transaction of this one was rolled back. Take the lock again, and read afresh.');
     END IF;
 
-    IF current_query() ~* '^\s*select\s+(\*?\s*from\s+)?[\w."]*fencelock[._]advance(_all)?\s*\([^;]*;?\s*$' THEN
+    -- A bare call is a single query that names this function. Strings, comments and the quotes around names are ignored.
+    query := replace(regexp_replace(current_query(), '''[^'']*''|--[^\n]*|/\*(?:[^*]|\*+[^*/])*\*+/', ' ', 'g'), '"', '');
+    IF query ~* '^[\s(]*(select|values|with)\M[^;]*fencelock[._]advance(_all)?\s*\([^;]*[;\s]*$'
+        AND query !~* '^\s*with\M.*\m(insert|update|delete|merge)\M' THEN
         PERFORM set_config('fencelock_call.bare', extract(epoch FROM statement_timestamp())::text, true);
     END IF;
     RETURN issuer || earlier;
@@ -168,7 +219,15 @@ END $$;
 
 -- Creating a trigger waits for every open transaction at the fence, so it is done only once.
 DO $$
+DECLARE
+    own regclass;
 BEGIN
+    FOREACH own IN ARRAY ARRAY['fencelock.installation', 'fencelock.fence', 'fencelock.floor', 'fencelock.holder'] LOOP
+        IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = own AND tgname = 'refuse_strangers') THEN
+            EXECUTE format('CREATE TRIGGER refuse_strangers BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON %s '
+                'EXECUTE FUNCTION fencelock.refuse_strangers()', own);
+        END IF;
+    END LOOP;
     IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'fencelock.fence'::regclass AND tgname = 'refuse_autocommit') THEN
         CREATE CONSTRAINT TRIGGER refuse_autocommit AFTER INSERT OR UPDATE ON fencelock.fence
         INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION fencelock.refuse_autocommit();
@@ -268,21 +327,22 @@ END $$;
 -- and those that an earlier installation has named get any rights, whatever the database's default privileges say.
 DO $$
 DECLARE
-    home CONSTANT name := 'fencelock';
-    holders regrole[] := '{}';
-    tables CONSTANT regclass[] := ARRAY['fencelock.installation', 'fencelock.fence', 'fencelock.floor'];
+    schema_name CONSTANT name := 'fencelock';
+    named CONSTANT regrole[] := '{}';
+    tables CONSTANT regclass[] := ARRAY['fencelock.installation', 'fencelock.fence', 'fencelock.floor', 'fencelock.holder'];
     for_holders CONSTANT regproc[] := ARRAY['fencelock.advance', 'fencelock.advance_all', 'fencelock.check', 'fencelock.passed',
-        'fencelock.digest', 'fencelock.evict', 'fencelock.terminate_as_login', 'fencelock.refuse'];
-    for_owner CONSTANT regproc[] := ARRAY['fencelock.prune', 'fencelock.refuse_autocommit'];
+        'fencelock.digest', 'fencelock.evict', 'fencelock.terminate_as_login', 'fencelock.refuse', 'fencelock.is_holder'];
+    for_owner CONSTANT regproc[] := ARRAY['fencelock.prune', 'fencelock.refuse_autocommit', 'fencelock.refuse_strangers'];
     privilege record;
     holder regrole;
 BEGIN
     INSERT INTO fencelock.installation VALUES (1, 1) ON CONFLICT DO NOTHING;
-    IF NOT FOUND THEN
-        UPDATE fencelock.installation SET version = 1 WHERE version < 1;
-        holders := holders || ARRAY(SELECT grantee::regrole FROM pg_proc, aclexplode(proacl)
-            WHERE oid = 'fencelock.advance'::regproc AND grantee NOT IN (0, proowner));
-    END IF;
+    UPDATE fencelock.installation SET version = 1 WHERE version < 1;
+
+    -- A role is forgotten once it has been dropped, or has lost the right to call advance.
+    DELETE FROM fencelock.holder
+    WHERE has_function_privilege(to_regrole(quote_ident(role_name)), 'fencelock.advance'::regproc, 'EXECUTE') IS NOT TRUE;
+    INSERT INTO fencelock.holder SELECT rolname FROM pg_roles WHERE oid = ANY (named) ON CONFLICT DO NOTHING;
 
     FOR privilege IN
         SELECT 'TABLE ' || oid::regclass AS object, grantee FROM pg_class, aclexplode(relacl)
@@ -295,13 +355,13 @@ BEGIN
             CASE privilege.grantee WHEN 0 THEN 'PUBLIC' ELSE privilege.grantee::regrole::text END);
     END LOOP;
 
-    FOREACH holder IN ARRAY holders LOOP
-        IF NOT has_schema_privilege(holder, home, 'USAGE') THEN
-            EXECUTE format('GRANT USAGE ON SCHEMA %I TO %s', home, holder);
+    FOR holder IN SELECT quote_ident(role_name) FROM fencelock.holder LOOP
+        IF NOT has_schema_privilege(holder, schema_name, 'USAGE') THEN
+            EXECUTE format('GRANT USAGE ON SCHEMA %I TO %s', schema_name, holder);
         END IF;
         EXECUTE format('GRANT SELECT, INSERT, UPDATE ON fencelock.fence TO %s', holder);
         EXECUTE format('GRANT SELECT, INSERT ON fencelock.installation TO %s', holder);
-        EXECUTE format('GRANT SELECT ON fencelock.floor TO %s', holder);
+        EXECUTE format('GRANT SELECT ON fencelock.floor, fencelock.holder TO %s', holder);
         EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO %s', array_to_string(for_holders, ', '), holder);
     END LOOP;
 END $$;
