@@ -61,6 +61,7 @@ if [[ $level == --all || $level == --release ]]; then
 		"/usr/lib/python3/dist-packages/asyncpg:python3-asyncpg:the Python client's fence in asyncio"
 		"/usr/lib/python3/dist-packages/django:python3-django:the Python client's fence in Django"
 		"/usr/lib/python3/dist-packages/sqlalchemy:python3-sqlalchemy:the Python client's fence in SQLAlchemy"
+		"/usr/lib/python3/dist-packages/alembic:python3-alembic:the Python recipe for Alembic"
 		"/usr/lib/python3/dist-packages/fastapi:python3-fastapi:the Python recipe for FastAPI"
 		"/usr/lib/python3/dist-packages/httpx:python3-httpx:the Python recipe for FastAPI"
 		"/usr/lib/python3/dist-packages/flask_sqlalchemy:python3-flask-sqlalchemy:the Python recipe for Flask"

@@ -18,13 +18,17 @@ import (
 
 // TestTutorial runs every block of docs/tutorial.md, and compares all that the second shell prints with
 // the page. It runs the steps twice, as a reader may. Only the ports and the directory differ from the reader's.
+// The database has a real fence, which is far ahead of the tutorial's server, and must be left as it is.
 func TestTutorial(t *testing.T) {
 	page := docpage.Read(t, "../../docs/tutorial.md")
 	setup := page.Blocks(t, "1.", 2)
 	last := page.Blocks(t, "4.", 2)
 	steps := setup[1] + page.Blocks(t, "2.", 1)[0] + page.Blocks(t, "3.", 1)[0] + last[0]
-	script := steps + steps + last[1]
-	want := strings.Repeat(page.Output(t, "2.")+page.Output(t, "4."), 2)
+	const install = `./fencelock sql postgresql | psql -Xq1 -v ON_ERROR_STOP=1 "$DATABASE_URL" &&
+psql -Xq -o /dev/null -c "BEGIN; SELECT fencelock.advance('account', 9000); COMMIT" "$DATABASE_URL"
+`
+	script := install + steps + steps + last[1] + `db -c "SELECT guard, token FROM fencelock.fence"`
+	want := strings.Repeat(page.Output(t, "2.")+page.Output(t, "4."), 2) + "account|9000\n"
 	for _, block := range page.Unused() {
 		t.Errorf("no test runs this block:\n%s", block)
 	}

@@ -12,10 +12,13 @@ import subprocess
 import sys
 import types
 
+import alembic.autogenerate
+import alembic.migration
+import alembic.operations
 import apscheduler.events
 import asyncpg
 import django.db
-import django.db.migrations
+import django.db.migrations.state
 import django.test
 import django.urls
 import fastapi.testclient
@@ -276,15 +279,57 @@ def test_celery_task_that_loses_its_lock(other, account, monkeypatch, evicted, b
     assert account.balance == balance
 
 
-def test_schema_as_a_django_migration():
-    url = rig.control("/databases/postgresql")["url"]
+def empty_database(dialect, folder, *options):
+    """Return a new database's URL, and save the fence in folder, as the guide says."""
+    statements = rig.command("sql", dialect, *options, "--output", "json")
+    (folder / f"fence-{dialect}.json").write_text(statements)
+    if dialect == "sqlite":
+        return f"sqlite:///{folder}/empty.db"
+    return rig.control(f"/databases/{dialect}")["url"]
 
-    operation = django.db.migrations.RunSQL([rig.command("sql", "postgresql")])
+
+def assert_fences(url, schema=None):
+    with contextlib.closing(stacks.connect(url)) as connection:
+        fencelock.fence(connection, fencelock.Sequencer("a", 2), schema=schema)
+        connection.commit()
+        with pytest.raises(fencelock.StaleError):
+            fencelock.fence(connection, fencelock.Sequencer("a", 1), schema=schema)
+
+
+@pytest.mark.parametrize("dialect", ["postgresql", "mysql", "sqlite"])
+def test_django_migration(dialect, tmp_path):
+    url = empty_database(dialect, tmp_path)
+    recipe = load("A migration for Django")
+    recipe.__file__ = tmp_path / "0002_fence.py"
     with contextlib.closing(stacks.django_database(url, "default")) as connection:
-        with connection.schema_editor() as editor:
-            operation.database_forwards("bank", editor, None, None)
-        with django.db.transaction.atomic():
-            fencelock.fence(django.db.connection, fencelock.Sequencer("a", 1))
+        for name in "0002_fence", "0003_upgrade":
+            with connection.schema_editor() as editor:
+                state = django.db.migrations.state.ProjectState()
+                recipe.Migration(name, "bank").apply(state, editor)
+    assert_fences(url)
+
+
+@pytest.mark.parametrize(
+    "dialect, schema",
+    [("postgresql", None), ("postgresql", "public"), ("mysql", None), ("sqlite", None)],
+)
+def test_alembic_migration(dialect, schema, tmp_path):
+    url = empty_database(dialect, tmp_path, *(["--schema", schema] if schema else []))
+    stacks.query(url, "CREATE TABLE obsolete (id int)")
+    recipe = load("A migration for Alembic")
+    recipe.__file__ = tmp_path / "1a2b_fence.py"
+    options = {
+        "include_name": load("Keep Alembic from dropping").include_name,
+        "include_schemas": dialect == "postgresql",
+    }
+    engine = sqlalchemy.create_engine(url, poolclass=sqlalchemy.pool.NullPool)
+    with engine.begin() as connection:
+        context = alembic.migration.MigrationContext.configure(connection, opts=options)
+        with alembic.operations.Operations.context(context):
+            recipe.upgrade()
+        changes = alembic.autogenerate.compare_metadata(context, sqlalchemy.MetaData())
+    assert [table.name for _, table in changes] == ["obsolete"]
+    assert_fences(url, schema)
 
 
 def test_fence_as_a_block(client, account):

@@ -36,6 +36,7 @@ func TestSQLPrintsSchemaAndTriggers(t *testing.T) {
 
 	c.Run("sql", "mysql", "--grant", "app").Want(t, app.ExitUsage, "PostgreSQL")
 	c.Run("sql", "postgresql", "--grant", "a'b").Want(t, app.ExitUsage, "quote")
+	c.Run("sql", "postgresql", "--grant", "PUBLIC").Want(t, app.ExitUsage, "anybody")
 	c.Run("sql", "postgresql", "--schema", "a.b").Want(t, app.ExitUsage, "lowercase")
 	c.Run("sql", "oracle").Want(t, app.ExitUsage, "postgresql")
 	c.Run("sql", "sqlite", "--guard", "a").Want(t, app.ExitUsage, "--protect TABLE")

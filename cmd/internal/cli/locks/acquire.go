@@ -54,7 +54,8 @@ of the cluster never shortens that time, and adds up to 10 s plus the time witho
 To hold a lock while a command runs, use "fencelock lock", which releases it as soon as
 the command ends. If somebody else holds the lock, the exit code is 3. If the sequencer
 cannot be written, as to a closed pipe or a full disk, the lock is released and the exit
-code is 1.
+code is 1. Output that is discarded, with >/dev/null or >&-, counts as written: the lock
+is held, and "fencelock locks" shows its name and token.
 
 If the cluster stops answering, the exit code is 5, and the lock may be taken all the same:
 for at most a minute or, if the error names its sequencer, until you release it or --ttl ends.`,
