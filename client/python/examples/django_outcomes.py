@@ -24,6 +24,10 @@ def withdraw(request, account_id):
         return JsonResponse(
             {"error": "nothing was withdrawn: try again later"}, status=503
         )
+    except fencelock.UncertainError:
+        return JsonResponse(
+            {"error": "check the balance before you try again"}, status=500
+        )
     except fencelock.LostError as lost:
         if not lost.completed:  # the commit may have got no answer
             return JsonResponse(

@@ -21,7 +21,8 @@ How it works:
 * Claims. A request for a lock has a number in its session. It is released by that
   number, until a member answers or the session ends (_claim).
 * Transactions. A lock's block contains the whole transaction. One that is still open
-  at the block's end is kept from committing (_transactions).
+  at the block's end is kept from committing (_transactions), and a write outside a
+  fenced one is refused (_scopes).
 """
 
 from ._acquisition import Acquisition, current_async_lock, current_lock
@@ -43,6 +44,7 @@ from ._errors import (
 from ._fence import AsyncFence, Fence, fence, fence_async
 from ._locks import AsyncLock, AsyncLostEvent, Lock, LostEvent
 from ._runs import Run
+from ._scopes import unfenced
 from ._sequencer import Sequencer
 
 __all__ = [
@@ -78,4 +80,5 @@ __all__ = [
     "once",
     "once_async",
     "semaphore",
+    "unfenced",
 ]

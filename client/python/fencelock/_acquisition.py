@@ -13,6 +13,7 @@ import string
 import sys
 import threading
 import uuid
+import weakref
 from collections.abc import Callable, Coroutine, Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -92,16 +93,18 @@ def _deadlock(entry: _Entry, blocking: bool) -> tuple[float | None, Callable[[],
 class _NotedExit:
     """An ``__exit__`` that notes whether a with statement has looked it up.
 
-    That statement does so on the object, before it enters. ExitStack looks at the class.
+    That statement does so on the object, before it enters, and keeps the result.
+    hasattr drops it, and ExitStack looks at the class.
     """
 
     def __init__(self, method: Any) -> None:
         self._method = method
 
     def __get__(self, acquisition: "Acquisition | None", owner: type) -> Any:
+        method = self._method.__get__(acquisition, owner)
         if acquisition and not acquisition._entry:
-            acquisition._in_statement = True
-        return self._method.__get__(acquisition, owner)
+            acquisition._exit = weakref.ref(method)
+        return method
 
 
 class Acquisition:
@@ -118,6 +121,7 @@ class Acquisition:
 
     def __init__(self, sessions: Callable[[], Sessions], options: Options) -> None:
         self._in_statement = False
+        self._exit: Callable[[], object] = lambda: None
         self._entry: _Entry | None = None
         self._lock: BaseLock | None = None
         self._sessions = sessions
@@ -129,6 +133,7 @@ class Acquisition:
             raise FencelockError(
                 f"call lock({self._options.name!r}) again for each with statement"
             )
+        self._in_statement = self._exit() is not None
         _fastapi.refuse_dependency(self._options.name, sys._getframe(1))
         sessions = self._sessions()
         claim = Claim(sessions, self._options)
@@ -193,7 +198,7 @@ class Acquisition:
     ) -> None:
         try:
             if lock := self._lock_to_end(error):
-                with _completing(error):
+                with completing(lock, error):
                     cast(Lock, lock)._end(error)
         finally:
             self._abandon()
@@ -206,7 +211,7 @@ class Acquisition:
     ) -> None:
         try:
             if lock := self._lock_to_end(error):
-                with _completing(error):
+                with completing(lock, error):
                     await cast(AsyncLock, lock)._end(error)
         finally:
             self._abandon()
@@ -229,7 +234,7 @@ class Acquisition:
                 " or collected. To hold a lock without a block, call acquire",
                 lock.name,
             )
-            lock._end_transactions(error)
+            lock._scope.end(error)
             return None
         return lock
 
@@ -287,12 +292,12 @@ class Acquisition:
 
 
 @contextlib.contextmanager
-def _completing(error: BaseException | None) -> Iterator[None]:
-    """Note in a LostError whether the block has run to its end. error is the block's."""
+def completing(lock: BaseLock, error: BaseException | None) -> Iterator[None]:
+    """Note in a LostError whether the block's work is done. error is the block's."""
     try:
         yield
     except LostError as lost:
-        lost.completed = error is None
+        lost.completed = error is None and not lock._scope.rolled_back
         raise
 
 
@@ -309,6 +314,8 @@ class _NameFormatter(string.Formatter):
                 " between callers, so they would take different locks. Name a string or"
                 f" an integer, as in {{{field_name}.id}}"
             )
+        if isinstance(value, datetime.datetime) and value.utcoffset() is not None:
+            value = value.astimezone(datetime.UTC)  # one name for one instant
         return value, key
 
 

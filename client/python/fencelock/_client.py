@@ -11,8 +11,8 @@ import weakref
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Self
 
-from . import _runs, _transactions
-from ._acquisition import Acquisition, require_finished
+from . import _runs, _scopes
+from ._acquisition import Acquisition, completing, require_finished
 from ._engine import Engine, engine
 from ._errors import FencelockError
 from ._locks import AsyncLock, Lock
@@ -182,10 +182,10 @@ class Client:
 
         It returns only if this tick has succeeded, here or elsewhere. Otherwise it
         raises job's error, SkippedError, or an error of lock. The job has to begin
-        and end its own transactions: otherwise it raises FenceError.
+        and commit its own transactions: otherwise it raises FenceError.
         """
         _runs.check_tick(tick)
-        _transactions.refuse_enclosing()
+        _scopes.refuse_enclosing()
         taking = self.lock(name, timeout=timeout, ttl=ttl, owner=owner, labels=labels)
         with taking as lock:
             claim = lock._claim
@@ -194,14 +194,16 @@ class Client:
                 return earlier
             try:
                 require_finished(job(lock))
-                lock._end_transactions(None)
+                lock._scope.end(None)
+                _runs.require_committed(lock._scope)
             except BaseException as error:
                 with contextlib.suppress(FencelockError):  # it counts as interrupted
                     claim.check()
                     call(functools.partial(_runs.finish, claim, error))
                 raise
-            claim.check()
-            return call(lambda: _runs.finish(claim, None))
+            with completing(lock, None):
+                claim.check()
+                return call(lambda: _runs.finish(claim, None))
 
     async def once_async(
         self,
@@ -217,7 +219,7 @@ class Client:
     ) -> Run:
         """Like once, for a coroutine function."""
         _runs.check_tick(tick)
-        _transactions.refuse_enclosing()
+        _scopes.refuse_enclosing()
         taking = self.lock(name, timeout=timeout, ttl=ttl, owner=owner, labels=labels)
         async with taking as lock:
             claim = lock._claim
@@ -226,14 +228,16 @@ class Client:
                 return earlier
             try:
                 require_finished(await job(lock))
-                await lock._end_transactions_async(None)
+                await lock._scope.end_async(None)
+                _runs.require_committed(lock._scope)
             except (Exception, asyncio.CancelledError) as error:
                 with contextlib.suppress(FencelockError):  # it counts as interrupted
                     claim.check()
                     await call(functools.partial(_runs.finish, claim, error))
                 raise
-            claim.check()
-            return await call(lambda: _runs.finish(claim, None))
+            with completing(lock, None):
+                claim.check()
+                return await call(lambda: _runs.finish(claim, None))
 
     def close(self) -> None:
         """Release all locks and end all waits, within three seconds.

@@ -10,13 +10,12 @@ import functools
 import importlib
 import itertools
 import re
-import weakref
 from collections.abc import Callable
 from typing import Any, cast
 
-from . import _sql, _transactions
+from . import _hooks, _sql, _transactions
 from ._errors import FenceError, UncertainError
-from ._sequencer import Sequencer
+from ._scopes import NOT_AWAITED
 from ._sql import Call, Dialect, Statement
 from ._transactions import Transaction
 
@@ -42,9 +41,6 @@ def _substitute(sql: str, placeholder: str) -> str:
     return re.sub("%s", lambda _: placeholder.format(next(numbers)), sql)
 
 
-NOT_AWAITED = "the fence was not awaited: write 'await lock.fence(...)'"
-
-
 class Driver(abc.ABC):
     """A synchronous connection."""
 
@@ -63,6 +59,9 @@ class Driver(abc.ABC):
     def mark(self) -> Transaction:
         """Mark and return the current transaction, which has passed a fence."""
 
+    def refresh(self) -> None:
+        """Forget what was loaded before the fence."""
+
 
 class AsyncDriver(abc.ABC):
     """An asynchronous connection, with the methods of Driver."""
@@ -80,6 +79,9 @@ class AsyncDriver(abc.ABC):
     @abc.abstractmethod
     async def mark(self) -> Transaction:
         ...
+
+    async def refresh(self) -> None:
+        pass
 
     def forbid_commit(self) -> Callable[[], None]:
         """Refuse commits until the result is called, if the driver has such a hook."""
@@ -124,13 +126,18 @@ class _Psycopg(_DBAPI):
             )
 
     def mark(self) -> Transaction:
-        transaction = _transactions.Psycopg(self.connection)
+        transaction = _transactions.PostgreSQL(self.connection)
         self.execute(Statement(transaction.MARK, (transaction.mark,)))
         transaction.confirm_mark()
         return transaction
 
 
 class _Psycopg3(_Psycopg):
+    def mark(self) -> Transaction:
+        transaction = super().mark()
+        _hooks.psycopg(transaction)
+        return transaction
+
     def execute(self, statement: Statement) -> object:
         with self.connection.cursor(row_factory=_tuple_row) as cursor:
             # Behind PgBouncer, the next transaction may not find a prepared statement.
@@ -146,7 +153,10 @@ class _MySQL(_DBAPI):
     dialect: Dialect = "mysql"
 
     def mark(self) -> Transaction:
-        transaction = _transactions.MySQL(self.connection)
+        transaction = _transactions.current(self.connection)
+        if not isinstance(transaction, _transactions.MySQL):
+            transaction = _transactions.MySQL(self.connection)
+        _hooks.mysql(transaction)
         self.execute(Statement(transaction.savepoint))
         return transaction
 
@@ -190,6 +200,7 @@ class _Django(_DBAPI):
         return self.connection.connection
 
     def mark(self) -> Transaction:
+        _hooks.django()
         return _transactions.Django(self.connection)
 
     def autocommits(self) -> bool:
@@ -207,6 +218,7 @@ class _AlchemyConnection(_DBAPI):
         return self.connection.connection.driver_connection
 
     def mark(self) -> Transaction:
+        _hooks.alchemy()
         return _transactions.Alchemy(self.connection)
 
     def execute(self, statement: Statement) -> object:
@@ -227,10 +239,6 @@ class _AlchemyConnection(_DBAPI):
         if not self.connection.in_transaction():  # SQLAlchemy 1 then commits each write
             return True
         return self.dialect == "sqlite" and not self.underlying().in_transaction
-
-
-# The fences that each transaction of a session has passed.
-_passed: weakref.WeakKeyDictionary[Any, set[Sequencer]] = weakref.WeakKeyDictionary()
 
 
 class _AlchemySession(Driver):
@@ -262,18 +270,19 @@ class _AlchemySession(Driver):
             connection.run(call)
             return
 
-        passed = _passed.setdefault(session.get_transaction() or session, set())
+        fenced = _transactions.current(connection.underlying())
         changed = session.deleted or any(map(session.is_modified, session.dirty))
-        if changed and not passed.issuperset(call.sequencers):
+        if changed and not (fenced and fenced.passed.issuperset(call.sequencers)):
             raise FenceError(
                 "the session has changes from before the fence, which could overwrite"
                 " the previous holder's: roll back, and call the fence first. If the"
                 " changes do not need this lock, flush them before the fence"
             )
         connection.run(call)
-        passed.update(call.sequencers)
-        session.flush()  # or expiring would discard the caller's changes
-        session.expire_all()  # what was loaded earlier may be out of date
+
+    def refresh(self) -> None:
+        self.connection.flush()  # or expiring would discard the caller's changes
+        self.connection.expire_all()
 
 
 class _AsyncAlchemy(AsyncDriver):
@@ -286,6 +295,9 @@ class _AsyncAlchemy(AsyncDriver):
     async def mark(self) -> Transaction:
         marked = await self.connection.run_sync(lambda s: synchronous(s).mark())
         return cast(Transaction, marked)
+
+    async def refresh(self) -> None:
+        await self.connection.run_sync(lambda s: synchronous(s).refresh())
 
     def forbid_commit(self) -> Callable[[], None]:
         def refuse_session(target: object) -> None:
@@ -311,7 +323,8 @@ class _AsyncPsycopg(AsyncDriver):
                 statement.note(await cursor.fetchall())
 
     async def mark(self) -> Transaction:
-        transaction = _transactions.AsyncPsycopg(self.connection)
+        transaction = _transactions.AsyncPostgreSQL(self.connection)
+        _hooks.psycopg(transaction)
         await self.connection.execute(
             transaction.MARK, [transaction.mark], prepare=False
         )
@@ -330,6 +343,7 @@ class _Asyncpg(AsyncDriver):
 
     async def mark(self) -> Transaction:
         transaction = _transactions.Asyncpg(self.connection)
+        _hooks.asyncpg(transaction)
         sql = _substitute(transaction.MARK, "${}")
         await self.connection.execute(sql, transaction.mark)
         transaction.confirm_mark()

@@ -20,7 +20,7 @@ class LostError(FencelockError):
     """
 
     completed = False
-    """True if the block ran to its end, and its fenced transactions ended inside it."""
+    """True if the block ran to its end, and no rollback of its last write was seen."""
 
 
 class StaleError(FencelockError):

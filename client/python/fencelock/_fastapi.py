@@ -10,7 +10,7 @@ comes from, so this looks at the stack.
 import inspect
 from types import FrameType
 
-from ._errors import FencelockError
+from ._errors import FenceError
 
 _GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 _TAKING = ("__enter__", "__aenter__", "acquire", "acquire_async")
@@ -43,7 +43,7 @@ def refuse_dependency(name: str, frame: FrameType | None) -> None:
         yields = yields or bool(frame.f_code.co_flags & _GENERATOR)
         frame = frame.f_back
     if frame and yields and _is_driver(frame):
-        raise FencelockError(
+        raise FenceError(
             f"{name!r} is taken in a dependency or a response that yields, which may"
             " end only after the status is sent, and can use up FastAPI's threads. Take"
             " the lock in the endpoint, and begin and commit the transaction inside its"

@@ -7,7 +7,7 @@ from collections.abc import Coroutine, Generator, Iterator, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from . import _drivers, _sql, _transactions
+from . import _drivers, _scopes, _sql, _transactions
 from ._engine import current_caller, engine, logger
 from ._errors import FenceError, FencelockError, LostError, StaleError, UncertainError
 from ._sequencer import Sequencer
@@ -15,10 +15,6 @@ from ._transactions import Transaction
 
 if TYPE_CHECKING:
     from ._locks import BaseLock
-
-# The IDs of connections that are inside a block. Blocks of one lock do not nest in
-# the database, so an inner one skips its calls.
-_entered: set[tuple[int, Sequencer]] = set()
 
 
 class _Fences:
@@ -32,9 +28,11 @@ class _Fences:
             raise TypeError("pass at least one lock")
         sequencers = set()
         self.locks: list["BaseLock"] = []
+        self.scopes: list[_scopes.Scope] = []
         for lock in locks:
             if isinstance(lock, Sequencer):
                 sequencers.add(lock)
+                self.scopes.append(_scopes.of(lock))
             elif hasattr(lock, "_held_sequencer"):
                 try:
                     sequencers.add(lock._held_sequencer())
@@ -42,6 +40,7 @@ class _Fences:
                     # Unlike LostError, this tells the caller that nothing was written.
                     raise StaleError(str(lost)) from lost.__cause__
                 self.locks.append(lock)
+                self.scopes.append(lock._scope)
             else:
                 raise TypeError(
                     "pass the lock that a with statement has taken, or"
@@ -49,25 +48,17 @@ class _Fences:
                 )
         # Code points sort as their UTF-8 does, which is the order of all other clients.
         self.sequencers = sorted(sequencers)
-        self._connection: object = None
         self._caller = current_caller()
         self._pid = os.getpid()
-        self._slot = _transactions.Slot()
+        self._entered: set[object] = set()  # the transaction's, once there is one
+        for scope in self.scopes:
+            scope.join()  # now, because another task may await the fence
 
-    @contextlib.contextmanager
-    def passing(self) -> Iterator[None]:
-        try:
-            with _translated("advance"):
-                yield
-        finally:
-            self._slot.pending = False
-
-    def bind(self, connection: object) -> None:
-        """Note the connection, unless it would wait for another of the same caller."""
-        self._connection = connection
+    def refuse_deadlock(self, connection: object) -> None:
+        """Refuse a connection that would wait for another of the same caller."""
         address = _transactions.address(connection)
-        for lock in self.locks:
-            for other in lock._transactions.copy():
+        for scope in self.scopes:
+            for other in scope.transactions.copy():
                 if (
                     address
                     and (other.caller, other.address) == (self._caller, address)
@@ -75,41 +66,38 @@ class _Fences:
                     and other.is_open()
                 ):
                     raise FenceError(
-                        f"the fence of {lock.name!r} would wait forever for your own"
+                        f"the fence of {scope.name!r} would wait forever for your own"
                         " transaction on another connection: use that connection, or"
                         " end its transaction first"
                     )
 
-    def known(self) -> Transaction | None:
-        return _transactions.known(self._connection)
-
-    def note(self, transaction: Transaction) -> None:
-        """Hand the fenced transaction to the locks, which it must not outlive."""
-        if transaction is not self.known():
+    def register(self, transaction: Transaction) -> None:
+        """Hand the fenced transaction to the blocks, which it must not outlive."""
+        if not transaction.passed:
             transaction.caller = self._caller
-            if (
-                transaction.is_open()
-            ):  # or the slot would only keep its connection alive
-                self._slot.transaction = transaction
-        for lock in self.locks:
-            lock._add(transaction)
-        # Another thread or task may have ended a lock's block during the pass.
-        if ended := [lock.name for lock in self.locks if lock._ended]:
-            transaction.doom()
+            transaction.register()
+        transaction.passed.update(self.sequencers)
+        self._entered = transaction.entered
+        for scope in self.scopes:
+            scope.add(transaction)
+        # Another thread or task may have ended a block during the pass.
+        if ended := [scope.name for scope in self.scopes if scope.ended]:
+            transaction.abort()
             raise StaleError(f"the lock {ended[0]!r} was released: its block has ended")
 
     def call(self, step: _sql.Step, sequencers: list[Sequencer]) -> _sql.Call:
         return _sql.Call(step, sequencers, self._prefix)
 
     def outermost(self) -> list[Sequencer]:
-        return [s for s in self.sequencers if (id(self._connection), s) not in _entered]
+        """Return the fences to enter: blocks of one lock do not nest in the database."""
+        return [each for each in self.sequencers if each not in self._entered]
 
-    def mark(self, sequencers: list[Sequencer]) -> None:
-        _entered.update((id(self._connection), s) for s in sequencers)
+    def enter(self, sequencers: list[Sequencer]) -> None:
+        self._entered.update(sequencers)
 
-    def unmark(self, sequencers: list[Sequencer], failed: bool) -> bool:
+    def leave(self, sequencers: list[Sequencer], failed: bool) -> bool:
         """Note the end of a block, and report whether to tell the database."""
-        _entered.difference_update((id(self._connection), s) for s in sequencers)
+        self._entered.difference_update(sequencers)
         if self._pid != os.getpid() and not failed:
             raise FenceError(
                 f"the transaction belongs to process {self._pid}: fork outside it"
@@ -175,7 +163,7 @@ class Fence:
         self._ours = self._fences.outermost()
         with _translated("enter"):
             self._driver.run(self._fences.call("enter", self._ours))
-        self._fences.mark(self._ours)
+        self._fences.enter(self._ours)
 
     def __exit__(
         self,
@@ -183,7 +171,7 @@ class Fence:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if self._fences.unmark(self._ours, failed=kind is not None):
+        if self._fences.leave(self._ours, failed=kind is not None):
             with _leaving(error):
                 self._driver.run(self._fences.call("leave", self._ours))
 
@@ -194,12 +182,12 @@ def fence(
     """Pass the fences of these locks, first in the connection's current transaction.
 
     Until that transaction ends, no other holder passes them. An older holder that has
-    stalled inside its own transaction is evicted. The transaction has to end before
-    the locks do.
+    stalled inside its own transaction is evicted. The transaction has to end inside
+    the locks' blocks. A Sequencer needs a block, too: ``with sequencer:``.
 
     connection is one of Django, SQLAlchemy (or a session), psycopg, psycopg2, PyMySQL,
-    mysqlclient or sqlite3. Until the transaction ends, the first two refuse the
-    caller's queries on connections that are not fenced.
+    mysqlclient or sqlite3. Except with psycopg2 and sqlite3, the caller's writes
+    outside a fenced transaction are refused until the block ends: see ``unfenced``.
 
     schema is where the fence is installed in PostgreSQL; the default is the variable
     FENCELOCK_SQL_SCHEMA, or else "fencelock".
@@ -214,10 +202,13 @@ def fence(
     driver = _drivers.synchronous(connection)
     fences = _Fences(locks, schema)
     try:
-        with fences.passing():
-            fences.bind(driver.underlying())
+        with _translated("advance"):
+            underlying = driver.underlying()
+            fences.refuse_deadlock(underlying)
             driver.run(fences.call("advance", fences.sequencers))
-            fences.note(fences.known() or driver.mark())
+            known = _transactions.current(underlying)
+            fences.register(known if known and known.is_exact else driver.mark())
+            driver.refresh()
     except StaleError as stale:
         engine().call(functools.partial(fences.explain, stale))
         raise
@@ -238,8 +229,8 @@ class AsyncFence(Coroutine[Any, Any, None]):
         self._ours: list[Sequencer] = []
         self._coroutine: Coroutine[Any, Any, None] | None = None
         self._allow_commit = driver.forbid_commit()
-        for lock in fences.locks:
-            lock._unawaited.add(fences)
+        for scope in fences.scopes:
+            scope.unawaited.add(fences)
 
     def __del__(self) -> None:
         if self._coroutine is None:
@@ -249,8 +240,8 @@ class AsyncFence(Coroutine[Any, Any, None]):
     def _started(self) -> Coroutine[Any, Any, None]:
         if self._coroutine is None:
             self._allow_commit()
-            for lock in self._fences.locks:
-                lock._unawaited.discard(self._fences)
+            for scope in self._fences.scopes:
+                scope.unawaited.discard(self._fences)
             self._coroutine = _advance_async(self._driver, self._fences)
         return self._coroutine
 
@@ -271,7 +262,7 @@ class AsyncFence(Coroutine[Any, Any, None]):
         self._ours = self._fences.outermost()
         with _translated("enter"):
             await self._driver.run(self._fences.call("enter", self._ours))
-        self._fences.mark(self._ours)
+        self._fences.enter(self._ours)
 
     async def __aexit__(
         self,
@@ -279,7 +270,7 @@ class AsyncFence(Coroutine[Any, Any, None]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        tell = self._fences.unmark(self._ours, failed=kind is not None)
+        tell = self._fences.leave(self._ours, failed=kind is not None)
         if tell and isinstance(error, Exception | None):  # a cancellation does not wait
             with _leaving(error):
                 await self._driver.run(self._fences.call("leave", self._ours))
@@ -287,10 +278,12 @@ class AsyncFence(Coroutine[Any, Any, None]):
 
 async def _advance_async(driver: _drivers.AsyncDriver, fences: _Fences) -> None:
     try:
-        with fences.passing():
-            fences.bind(await driver.underlying())
+        with _translated("advance"):
+            underlying = await driver.underlying()
+            fences.refuse_deadlock(underlying)
             await driver.run(fences.call("advance", fences.sequencers))
-            fences.note(fences.known() or await driver.mark())
+            fences.register(_transactions.current(underlying) or await driver.mark())
+            await driver.refresh()
     except StaleError as stale:
         await engine().call_async(functools.partial(fences.explain, stale))
         raise

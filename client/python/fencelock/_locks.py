@@ -8,12 +8,11 @@ from collections.abc import Iterator
 
 from . import _claim, _fence
 from ._claim import Claim
-from ._drivers import NOT_AWAITED
 from ._engine import Work
 from ._errors import FenceError, FencelockError, LostError, UncertainError
 from ._records import Records, encode
+from ._scopes import Scope
 from ._sequencer import Sequencer
-from ._transactions import OUTLIVED, Transaction
 
 
 class _LostEvent:
@@ -60,10 +59,7 @@ class BaseLock:
     def __init__(self, claim: Claim) -> None:
         self._claim = claim
         self._records = Records(claim)
-        # Only atomic operations touch these two.
-        self._transactions: list[Transaction] = []  # fenced, and perhaps still open
-        self._unawaited: set[object] = set()  # asynchronous fences
-        self._ended = False  # it takes no more transactions
+        self._scope = Scope(claim.options.name)
 
     def __repr__(self) -> str:
         return f"<fencelock.{type(self).__name__} {self._claim.sequencer}>"
@@ -110,51 +106,6 @@ class BaseLock:
         self.check()
         return self.sequencer
 
-    def _add(self, transaction: Transaction) -> None:
-        """Note a fenced transaction, and forget those that it shows to be over."""
-        if transaction in self._transactions:
-            return
-        for other in self._transactions.copy():
-            is_open = other.is_open()
-            if is_open is None:  # then the latest of a connection stands for all
-                is_open = other.connection != transaction.connection
-            if not is_open:
-                with contextlib.suppress(ValueError):
-                    self._transactions.remove(other)
-        self._transactions.append(transaction)
-
-    def _end_transactions(self, error: BaseException | None) -> None:
-        """Doom the fenced transactions that are still open. error is the block's."""
-        was_open = {each: each.doom() for each in self._take_transactions()}
-        self._report(was_open, error)
-
-    async def _end_transactions_async(self, error: BaseException | None) -> None:
-        if not isinstance(error, Exception | None):  # a cancellation does not wait
-            return self._end_transactions(error)
-        was_open = {each: await each.doom_async() for each in self._take_transactions()}
-        self._report(was_open, error)
-
-    def _take_transactions(self) -> list[Transaction]:
-        self._ended = True
-        taken, self._transactions = self._transactions, []
-        return taken
-
-    def _report(
-        self, was_open: dict[Transaction, bool | None], error: BaseException | None
-    ) -> None:
-        if self._unawaited and isinstance(error, Exception | None):
-            self._unawaited.clear()
-            raise FenceError(NOT_AWAITED) from error
-        if error is not None:
-            return
-        if doomed := next(filter(was_open.get, was_open), None):
-            raise FenceError(f"{self.name!r}: {OUTLIVED}. {doomed.cure}")
-        if None in was_open.values():
-            raise UncertainError(
-                f"a connection that has passed the fence of {self.name!r} has failed:"
-                " unless its commit has returned, read before you repeat the work"
-            )
-
 
 @contextlib.contextmanager
 def _finishing(claim: Claim, error: BaseException | None) -> Iterator[Work[None]]:
@@ -186,7 +137,7 @@ class Lock(BaseLock):
 
     def _end(self, error: BaseException | None) -> None:
         try:
-            self._end_transactions(error)
+            self._scope.end(error)
         except BaseException as refusal:
             error = refusal
             raise
@@ -235,7 +186,7 @@ class AsyncLock(BaseLock):
 
     async def _end(self, error: BaseException | None) -> None:
         try:
-            await self._end_transactions_async(error)
+            await self._scope.end_async(error)
         except BaseException as refusal:
             error = refusal
             raise

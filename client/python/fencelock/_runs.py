@@ -5,7 +5,8 @@ import datetime
 from typing import Any, Literal
 
 from ._claim import Claim
-from ._errors import FencelockError, SkippedError, UncertainError
+from ._errors import FenceError, FencelockError, SkippedError, UncertainError
+from ._scopes import Scope
 
 MAX_ERROR = 1024  # characters that are sent; the cluster keeps as many bytes
 
@@ -35,6 +36,15 @@ def check_tick(tick: datetime.datetime) -> None:
             "the tick must have a time zone, and be in whole seconds: it is the time"
             " for which the run is scheduled, the same on all hosts, and never a plain"
             " now()"
+        )
+
+
+def require_committed(scope: Scope) -> None:
+    if scope.rolled_back:
+        raise FenceError(
+            f"the job of {scope.name!r} has returned, but its fenced transaction was"
+            " rolled back, so the run has failed. Commit it. To go on after an error of"
+            " the database, catch that outside a savepoint, such as a nested atomic()"
         )
 
 

@@ -2,8 +2,11 @@
 
 import dataclasses
 import re
+import sys
 import urllib.parse
+from typing import Any, Self
 
+from . import _fastapi, _scopes
 from ._errors import FenceError
 
 MAX_TOKEN = 2**63 - 1
@@ -12,7 +15,11 @@ _UNESCAPED = bytes(byte for byte in range(0x21, 0x7F) if byte not in b"%#")
 
 @dataclasses.dataclass(frozen=True, order=True)
 class Sequencer:
-    """A lock's name and a token. ``str`` gives its text: ``accounts/42#1234``."""
+    """A lock's name and a token. ``str`` gives its text: ``accounts/42#1234``.
+
+    To pass a fence with it, use it in ``with`` or ``async with``. Like a lock's block,
+    that has to contain the whole transaction.
+    """
 
     name: str
     token: int
@@ -25,6 +32,22 @@ class Sequencer:
 
     def __str__(self) -> str:
         return f"{urllib.parse.quote(self.name, safe=_UNESCAPED)}#{self.token}"
+
+    def __enter__(self) -> Self:
+        _fastapi.refuse_dependency(self.name, sys._getframe())
+        _scopes.Scope(self.name, self)
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: Any) -> None:
+        _scopes.of(self).end(error)
+
+    async def __aenter__(self) -> Self:
+        return self.__enter__()
+
+    async def __aexit__(
+        self, kind: object, error: BaseException | None, trace: Any
+    ) -> None:
+        await _scopes.of(self).end_async(error)
 
     @classmethod
     def parse(cls, text: str | None, *, name: str) -> "Sequencer":

@@ -21,6 +21,7 @@ MAX_TTL = 60
 MAX_LIMIT = 10_000
 MAX_LABELS = 20
 MAX_NAME = 255  # bytes, also of an owner
+_ACCIDENTAL_NAME = re.compile(r" at 0x[0-9a-fA-F]+|(^|[/:])None($|[/:])")
 TLS_VARIABLES = [f"FENCELOCK_CLIENT_{file}" for file in ("CACERT", "CERT", "KEY")]
 
 
@@ -173,6 +174,11 @@ class Options:
         _check_text("the lock's name", self.name)
         if {"", ".", ".."} & set(self.name.split("/")):
             raise ValueError(f'{self.name!r} has a segment that is empty, "." or ".."')
+        if _ACCIDENTAL_NAME.search(self.name):
+            raise ValueError(
+                f"{self.name!r} contains None or a memory address, so it does not name"
+                " what you meant: build it from a string or an integer, such as an ID"
+            )
         _check_integer("ttl", self.ttl, MAX_TTL)
         if self.limit is not None:
             _check_integer("limit", self.limit, MAX_LIMIT)

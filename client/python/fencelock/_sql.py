@@ -15,11 +15,11 @@ from ._errors import (
     UncertainError,
 )
 from ._sequencer import Sequencer
+from ._transactions import MYSQL_DEADLOCK
 
 Dialect = Literal["postgresql", "mysql", "sqlite"]
 Step = Literal["advance", "enter", "leave"]  # pass the fences; begin a block; end it
 
-_MYSQL_DEADLOCK = 1213
 _POSTGRESQL_CONFLICTS = ("40001", "40P01")  # a serialization failure, a deadlock
 _MISSING = re.compile(
     r'no such table: \S*fencelock_|(fencelock[._]|schema ").* does(n.t| not) exist'
@@ -111,7 +111,7 @@ def _is_conflict(error: BaseException) -> bool:
         for candidate in (error, error.__cause__)  # Django wraps the driver's error
         for attribute in ("sqlstate", "pgcode")
     )
-    return error.args[:1] == (_MYSQL_DEADLOCK,) or any(
+    return error.args[:1] == (MYSQL_DEADLOCK,) or any(
         code in _POSTGRESQL_CONFLICTS for code in codes
     )
 

@@ -2,26 +2,20 @@
 
 A lock's block contains the whole transaction. One that outlived the block could be
 evicted by the next holder, after the program has reported a success. So the end of a
-block dooms what is still open. It has to tell the fenced transaction from a later one
+block aborts what is still open. It has to tell the fenced transaction from a later one
 on the same connection, which may by now serve somebody else. Each kind of connection
 has a mark for that, which ends with the transaction.
 
 Only a transaction of the calling thread or task is rolled back. Anybody else would not
 notice, and go on writing without the fence, so their connection is disabled instead.
-
-While a transaction of Django or SQLAlchemy is fenced, the framework's queries on other
-connections are refused. A router could otherwise read the data from a replica, or write
-it to a database whose fence was not passed.
 """
 
 import abc
 import contextlib
-import contextvars
+import enum
 import importlib
-import os
 import re
 import secrets
-import sys
 import threading
 import weakref
 from collections.abc import Callable
@@ -29,43 +23,114 @@ from typing import Any
 
 from ._engine import current_caller
 from ._errors import FenceError
+from ._statements import Kind, savepoint_of
 
 OUTLIVED = (
-    "the lock has ended while its fenced transaction was open, so that transaction will"
+    "the block has ended while its fenced transaction was open, so that transaction will"
     " not commit"
 )
-DJANGO_CURE = (
-    "Take the lock outside every transaction.atomic(). With ATOMIC_REQUESTS, decorate"
-    " the view with transaction.non_atomic_requests; in tests, use TransactionTestCase"
-)
+_IDLE, _FAILED = 0, 3  # libpq's transaction statuses
+MYSQL_DEADLOCK = 1213  # it rolls the transaction back
+
+
+class Ending(enum.Enum):
+    """What the end of a block has found."""
+
+    OVER = enum.auto()
+    ABORTED = enum.auto()  # it was open, and can no longer commit
+    UNKNOWN = enum.auto()  # its connection has failed before it could tell
 
 
 class Transaction(abc.ABC):
-    """A transaction that has passed a fence."""
+    """A transaction that has passed a fence. All that is known about it is kept here."""
 
-    cure = "Commit or roll back inside the lock's block"
+    cure = "Commit or roll back inside the block"
+    routing = "Use the fenced connection"
+    is_exact = True  # or is_open may be true of a later transaction: mark it anew
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection  # the driver's own, below any framework
         self.address = address(connection)
         self.caller = current_caller()
+        # Whose statements the fence is about: a connection's, or a whole framework's.
+        # It is None if they cannot be seen.
+        self.source: object = None
+        self.passed: set[object] = set()  # sequencers
+        self.entered: set[object] = set()  # those whose fence is used as a block
+
+        # What its statements have shown.
+        self.has_written = False
+        self._later_savepoints: set[str] = set()  # those from after the fence
+        self.committed = False
+        self._failed = False  # PostgreSQL would turn a commit into a rollback
+        self._last: Kind | None = None
+
+    def register(self) -> None:
+        """Make this the latest transaction of its connection."""
+        if earlier := current(self.connection):  # it may be the same one
+            self.entered = earlier.entered
+            self.has_written = earlier.has_written
+        _latest[id(unwrap(self.connection))] = self
+
+    def is_open(self) -> bool:
+        """Report whether it may still be open, without sending a statement."""
+        return self._last not in (Kind.COMMIT, Kind.ROLLBACK) and self._is_marked()
+
+    def is_enclosing(self) -> bool:
+        """Report whether a with statement around the lock's is going to end it."""
+        return False
+
+    def observe(self, kind: Kind, sql: object = "") -> None:
+        """Take note of a statement that is about to run in the open transaction."""
+        self.has_written |= kind is Kind.WRITE
+        if kind is Kind.SAVEPOINT:
+            self._later_savepoints.add(savepoint_of(sql))
+        if kind is Kind.ROLLBACK_TO and savepoint_of(sql) not in self._later_savepoints:
+            kind = Kind.ROLLBACK  # of the fence, and of all that has followed it
+        self.committed = kind is Kind.COMMIT and not self._has_failed()
+        self._failed = False  # it fails again, or rolls back to a savepoint
+        self._last = kind
+
+    def observe_error(self, error: BaseException) -> None:
+        """Take note that the statement has failed."""
+        self.committed = False
+        self._failed = any(  # only PostgreSQL's own errors have these
+            getattr(each, "sqlstate", None) or getattr(each, "pgcode", None)
+            for each in (error, error.__cause__)
+        )
+
+    def _has_failed(self) -> bool:
+        return self._failed
 
     @abc.abstractmethod
-    def is_open(self) -> bool | None:
-        """Report that without a statement, or return None if only one could tell."""
+    def _is_marked(self) -> bool:
+        """Report whether the connection may still have this transaction's mark."""
 
     @abc.abstractmethod
-    def doom(self) -> bool | None:
-        """Keep the transaction from committing, and report whether it was open.
+    def abort(self) -> Ending:
+        """Keep the transaction from committing."""
 
-        None means that its connection has failed before it could tell.
-        """
-
-    async def doom_async(self) -> bool | None:
-        return self.doom()
+    async def abort_async(self) -> Ending:
+        return self.abort()
 
     def _is_callers(self) -> bool:
         return self.caller == current_caller()
+
+
+# By the ID of the connection. A transaction is kept alive by its blocks.
+_latest = weakref.WeakValueDictionary[int, Transaction]()
+
+
+def unwrap(connection: Any) -> Any:
+    """Return what a tracer's proxy, or that of asyncpg's pool, stands for."""
+    connection = getattr(connection, "__wrapped__", connection)
+    return getattr(connection, "_con", None) or connection
+
+
+def current(connection: object) -> Transaction | None:
+    """Return a connection's transaction, if it is open and has passed a fence."""
+    transaction = _latest.get(id(unwrap(connection)))
+    return transaction if transaction and transaction.is_open() else None
 
 
 def address(connection: Any) -> object:
@@ -79,7 +144,7 @@ def address(connection: Any) -> object:
     return None
 
 
-class Psycopg(Transaction):
+class PostgreSQL(Transaction):
     """Its mark is a suffix of application_name, which is set for the transaction only.
 
     The server reports each change of that setting. So reading it takes no statement,
@@ -100,21 +165,28 @@ class Psycopg(Transaction):
         if self._application_name() != self.mark:  # as in pipeline mode
             self.mark = None  # any open transaction then counts as this one
 
+    # These two are those of psycopg 2 and 3.
     def _application_name(self) -> str:
         return str(self.connection.info.parameter_status("application_name") or "")
 
     def _in_transaction(self) -> bool:
-        idle = 0
         connection = self.connection
-        return not connection.closed and connection.info.transaction_status != idle
+        return not connection.closed and connection.info.transaction_status != _IDLE
 
-    def is_open(self) -> bool:
+    def _is_marked(self) -> bool:
         return self._in_transaction() and self.mark in (None, self._application_name())
 
-    def doom(self) -> bool:
+    def _has_failed(self) -> bool:
+        return bool(self.connection.info.transaction_status == _FAILED)
+
+    def is_enclosing(self) -> bool:
+        return bool(getattr(self.connection, "_num_transactions", 0))
+
+    def abort(self) -> Ending:
         if not self.is_open():
-            return False
-        if self._is_callers():
+            return Ending.OVER
+        # A rollback to a later savepoint would recover from ABORT.
+        if self._is_callers() and not self._later_savepoints:
             # psycopg refuses a rollback inside connection.transaction().
             with contextlib.suppress(Exception), self.connection.cursor() as cursor:
                 cursor.execute(self.ABORT)
@@ -123,30 +195,30 @@ class Psycopg(Transaction):
                 self.connection.rollback()
         else:
             self.connection.close()
-        return True
+        return Ending.ABORTED
 
 
-class AsyncPsycopg(Psycopg):
+class AsyncPostgreSQL(PostgreSQL):
     def _disable(self) -> None:
         self.connection.pgconn.finish()
 
-    def doom(self) -> bool:
+    def abort(self) -> Ending:
         if not self.is_open():
-            return False
+            return Ending.OVER
         self._disable()
-        return True
+        return Ending.ABORTED
 
-    async def doom_async(self) -> bool:
-        if self.is_open() and self._is_callers():
+    async def abort_async(self) -> Ending:
+        if self.is_open() and self._is_callers() and not self._later_savepoints:
             try:
                 await self.connection.execute(self.ABORT)
             except Exception as error:
                 if getattr(error, "sqlstate", None):
-                    return True
-        return self.doom()
+                    return Ending.ABORTED
+        return self.abort()
 
 
-class Asyncpg(AsyncPsycopg):
+class Asyncpg(AsyncPostgreSQL):
     def _application_name(self) -> str:
         return getattr(self.connection.get_settings(), "application_name", "")
 
@@ -158,6 +230,9 @@ class Asyncpg(AsyncPsycopg):
         except importlib.import_module("asyncpg").InterfaceError:  # back in its pool
             return False
 
+    def _has_failed(self) -> bool:
+        return self._failed
+
     def _disable(self) -> None:
         self.connection.terminate()
 
@@ -165,31 +240,34 @@ class Asyncpg(AsyncPsycopg):
 class _Savepoint(Transaction):
     """Its mark is a savepoint, which can be released only while it exists."""
 
+    is_exact = False
+
     def __init__(self, connection: Any) -> None:
         super().__init__(connection)
         self.savepoint = f"SAVEPOINT fencelock_{secrets.token_hex(8)}"
 
-    def doom(self) -> bool | None:
-        if self.is_open() is False:
-            return False
+    def abort(self) -> Ending:
+        if not self.is_open():
+            return Ending.OVER
         try:
             with contextlib.closing(self.connection.cursor()) as cursor:
                 cursor.execute(f"RELEASE {self.savepoint}")
         except self.connection.Error as error:
             # It is gone, or SQLite refuses this thread, or the connection has failed.
-            return False if re.search("(?i)savepoint|thread", str(error)) else None
+            is_gone = re.search("(?i)savepoint|thread", str(error))
+            return Ending.OVER if is_gone else Ending.UNKNOWN
         with contextlib.suppress(self.connection.Error):
             if self._is_callers():
                 self.connection.rollback()
             else:
                 self.connection.close()
-        return True
+        return Ending.ABORTED
 
 
 class SQLite(_Savepoint):
-    def is_open(self) -> bool | None:
+    def _is_marked(self) -> bool:
         try:
-            return None if self.connection.in_transaction else False
+            return bool(self.connection.in_transaction)
         except self.connection.Error:  # it is closed
             return False
 
@@ -197,50 +275,72 @@ class SQLite(_Savepoint):
 class MySQL(_Savepoint):
     def __init__(self, connection: Any) -> None:
         super().__init__(connection)
-        # A lock that is held for days must not keep every connection that it has seen.
-        self.connection = weakref.proxy(connection)
+        self._aborted = False
 
-    def is_open(self) -> bool | None:
+    def _is_marked(self) -> bool:
         in_transaction = 1  # a bit of the status, which mysqlclient does not show
-        try:
-            status = getattr(self.connection, "server_status", in_transaction)
-            return None if self.connection.open and status & in_transaction else False
-        except ReferenceError:
-            return False
+        status = getattr(self.connection, "server_status", in_transaction)
+        return bool(self.connection.open and status & in_transaction)
 
-    def doom(self) -> bool | None:
+    def observe(self, kind: Kind, sql: object = "") -> None:
+        if self._aborted and kind is not Kind.ROLLBACK:
+            raise FenceError(f"{OUTLIVED}. {self.cure}")
+        super().observe(kind, sql)
+
+    def observe_error(self, error: BaseException) -> None:
+        super().observe_error(error)
+        if error.args[:1] == (MYSQL_DEADLOCK,):
+            self._last = Kind.ROLLBACK
+
+    def abort(self) -> Ending:
+        if self.caller[0] == threading.get_ident() or not self.is_open():
+            return super().abort()
         # A statement from a second thread could corrupt the connection.
-        return self.caller[0] == threading.get_ident() and super().doom()
+        self._aborted = True
+        self.connection.fencelock_aborted = self  # no block keeps it alive any more
+        return Ending.ABORTED
 
 
 class Django(Transaction):
     """Its mark is a hook, which Django forgets at any commit or rollback."""
 
-    cure = DJANGO_CURE
+    cure = (
+        "Take the lock outside every transaction.atomic(). With ATOMIC_REQUESTS, decorate"
+        " the view with transaction.non_atomic_requests; in tests, use TransactionTestCase"
+    )
+    routing = (
+        "Fence connections[alias], where alias = router.db_for_write(Model), and read"
+        " with .using(alias)"
+    )
 
     def __init__(self, wrapper: Any) -> None:
         super().__init__(wrapper.connection)
+        self.source = Django
         self._wrapper = wrapper
-        self._hook = lambda: None
-        wrapper.on_commit(self._hook)
-        for other in importlib.import_module("django.db").connections.all():
-            if other is not wrapper and _guard_django not in other.execute_wrappers:
-                # Not at the end, which execute_wrapper() removes when its block ends.
-                other.execute_wrappers.insert(0, _guard_django)
+        self._savepoints = set(wrapper.savepoint_ids)  # those from before the fence
+        wrapper.on_commit(self._after_commit)
+        # It goes first, because a hook that fails cancels those after it.
+        wrapper.run_on_commit.insert(0, wrapper.run_on_commit.pop())
 
-    def is_open(self) -> bool:
+    def _after_commit(self) -> None:
+        self.observe(Kind.COMMIT)
+
+    def _is_marked(self) -> bool:
         wrapper = self._wrapper
         hooks = (entry[1] for entry in wrapper.run_on_commit)
-        return bool(wrapper.in_atomic_block) and self._hook in hooks
+        return bool(wrapper.in_atomic_block) and self._after_commit in hooks
 
-    def doom(self) -> bool:
-        if not self.is_open():
-            return False
-        self._wrapper.set_rollback(True)
-        # That reaches only to the innermost savepoint. Django reconnects by itself.
-        with contextlib.suppress(Exception):  # it refuses other threads
-            self._wrapper.close()
+    def is_enclosing(self) -> bool:
         return True
+
+    def abort(self) -> Ending:
+        if not self.is_open():
+            return Ending.OVER
+        self._wrapper.set_rollback(True)
+        # An atomic() without a savepoint leaves the rollback to the one around it.
+        ids = self._wrapper.savepoint_ids
+        ids[:] = [each if each in self._savepoints else None for each in ids]
+        return Ending.ABORTED
 
 
 class Alchemy(Transaction):
@@ -251,128 +351,36 @@ class Alchemy(Transaction):
         " lock, session.begin():', and not in a dependency of FastAPI or a hook of"
         " Flask. Even a transaction that only reads has to end"
     )
+    routing = "Pass the session that runs the query, bound to the model's engine"
 
     def __init__(self, connection: Any) -> None:
         super().__init__(connection.connection.driver_connection)
         # A session that was dropped returns its connection only when it is collected.
         self._transaction: Callable[[], Any] = weakref.ref(connection.get_transaction())
-        alchemy = importlib.import_module("sqlalchemy")
-        hook = alchemy.engine.Engine, "before_cursor_execute", _guard_alchemy
-        if not alchemy.event.contains(*hook):
-            alchemy.event.listen(*hook)
+        self.source = Alchemy
 
-    def is_open(self) -> bool:
+    def _is_marked(self) -> bool:
         transaction = self._transaction()
         return bool(transaction and transaction.is_active)
 
-    def doom(self) -> bool:
+    def abort(self) -> Ending:
         transaction = self._transaction()
         if not transaction or not transaction.is_active:
-            return False
+            return Ending.OVER
         connection = transaction.connection
-        if self._is_callers():
-            self._transaction = (
-                lambda: None
-            )  # the caller may use other connections again
-            if not connection.dialect.is_async:
-                connection.invalidate()  # it refuses everything until a rollback
-                return True
+        if self._is_callers() and not connection.dialect.is_async:
+            connection.invalidate()  # it refuses everything until a rollback
+            return Ending.ABORTED
 
         def refuse(_: object) -> None:
             if connection.get_transaction() is transaction:
                 refuse_commit(connection, f"{OUTLIVED}. {self.cure}")
 
         importlib.import_module("sqlalchemy.event").listen(connection, "commit", refuse)
-        return True
+        return Ending.ABORTED
 
 
 def refuse_commit(connection: Any, reason: str) -> None:
     """Fail the event "commit" of a connection of SQLAlchemy."""
     connection.invalidate()  # or its transaction would stay open, even in the pool
     raise FenceError(reason)
-
-
-class Slot:
-    """The place of a fence's transaction in the context of its caller.
-
-    It exists before the transaction does, because another task may await the fence.
-    """
-
-    def __init__(self) -> None:
-        self.transaction: Transaction | None = None
-        self.pid = os.getpid()
-        self.pending = True  # the fence has yet to be passed or refused
-        live = (slot for slot in _slots.get() if slot._is_live())
-        _slots.set((*live, self))
-
-    def _is_live(self) -> bool:
-        return self.pending or bool(self.transaction and self.transaction.is_open())
-
-
-_slots: contextvars.ContextVar[tuple[Slot, ...]] = contextvars.ContextVar(
-    "fencelock.slots", default=()
-)
-
-
-def _fenced(kind: Any = Transaction) -> list[Transaction]:
-    """Return the open transactions that the caller has fenced, or was started in."""
-    found = (slot.transaction for slot in _slots.get() if slot.pid == os.getpid())
-    return [
-        each for each in found if each and isinstance(each, kind) and each.is_open()
-    ]
-
-
-def known(connection: object) -> Transaction | None:
-    """Return a connection's transaction, if the caller has fenced it before."""
-    return next((each for each in _fenced() if each.connection is connection), None)
-
-
-# Statements that touch tables, unlike those that set a connection up or begin its
-# transaction. Those of the fence are exempt, so that a second database can be fenced.
-_TOUCHES_TABLES = re.compile(r"\b(FROM|INTO|UPDATE|CALL|TRUNCATE|COPY)\b", re.I)
-_OF_THE_FENCE = re.compile(r"[\w .]*\bfencelock_(pass|leave|fence)\b")
-
-
-def _is_astray(fenced: list[Transaction], connection: object, sql: object) -> bool:
-    if any(each.connection is connection for each in fenced):
-        return False
-    return bool(_TOUCHES_TABLES.search(str(sql))) and not _OF_THE_FENCE.match(str(sql))
-
-
-def _guard_django(
-    execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Any
-) -> Any:
-    wrapper = context["connection"]
-    if (fenced := _fenced(Django)) and _is_astray(fenced, wrapper.connection, sql):
-        raise FenceError(
-            f"a query goes to the database {wrapper.alias!r} while another one is"
-            " fenced, so it could read old data or write without the fence. Fence"
-            " connections[alias], where alias = router.db_for_write(Model), and read"
-            " with .using(alias). Move other queries out of the transaction"
-        )
-    return execute(sql, params, many, context)
-
-
-def _guard_alchemy(connection: Any, cursor: object, sql: str, *_: object) -> None:
-    fenced = _fenced(Alchemy)
-    if fenced and _is_astray(fenced, connection.connection.driver_connection, sql):
-        raise FenceError(
-            f"a query goes to {connection.engine!r} on another connection than the"
-            " fenced one, so it could read old data or write without the fence. Use one"
-            " session, bound to the engine that the model is written to. Move other"
-            " queries out of the transaction"
-        )
-
-
-def refuse_enclosing() -> None:
-    """Raise FenceError if the caller of once is seen to be inside a transaction."""
-    cures = [each.cure for each in _fenced()]
-    django = sys.modules.get("django.db")
-    if django and sys.modules["django.conf"].settings.configured:
-        if any(wrapper.in_atomic_block for wrapper in django.connections.all()):
-            cures.append(DJANGO_CURE)
-    if cures:
-        raise FenceError(
-            "once was called inside a transaction, whose rollback would undo a run that"
-            f" is recorded as a success. {cures[-1]}"
-        )

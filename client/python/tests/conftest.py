@@ -38,6 +38,13 @@ def unmasked_assertions(monkeypatch):
     monkeypatch.setattr("fencelock._locks._finishing", finishing)
 
 
+@pytest.fixture(autouse=True)
+def own_blocks():
+    """Forget the blocks that a test has left open."""
+    yield
+    fencelock._scopes._entries.set(())
+
+
 @pytest.fixture
 def name():
     return f"python/{uuid.uuid4().hex}"

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 import json
 import sqlite3
 import urllib.parse
@@ -53,6 +54,11 @@ class DjangoEntry(django.db.models.Model):
 
     class Meta:
         app_label = "bank"
+
+
+def holder(name, token):
+    """Return a sequencer whose block lasts for the rest of the test."""
+    return fencelock.Sequencer(name, token).__enter__()
 
 
 def dialect(url):
@@ -186,7 +192,13 @@ class AsyncStack(Stack):
         async def wait():
             return await awaitable
 
-        return self._runner.run(wait())
+        # The program's blocks and its statements share one context.
+        context = contextvars.copy_context()
+        try:
+            return self._runner.run(wait(), context=context)
+        finally:
+            for variable, value in context.items():
+                variable.set(value)
 
     @contextlib.contextmanager
     def entered(self, manager):

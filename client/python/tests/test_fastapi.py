@@ -53,8 +53,12 @@ def test_lock_in_a_dependency_that_yields(client, name):
         yield lock
         lock.release()
 
-    for dependency in plain, asynchronous, wrapped, by_hand:
-        with pytest.raises(fencelock.FencelockError, match="in the endpoint"):
+    def delegated():
+        with fencelock.Sequencer(name, 1) as sequencer:
+            yield sequencer
+
+    for dependency in plain, asynchronous, wrapped, by_hand, delegated:
+        with pytest.raises(fencelock.FenceError, match="in the endpoint"):
             get(lambda lock=fastapi.Depends(dependency): None)
         assert rig.claims(name) == (0, 0)
 
@@ -64,7 +68,7 @@ def test_lock_in_a_streamed_response(client, name):
         with client.lock(name):
             yield "a"
 
-    with pytest.raises(fencelock.FencelockError, match="in the endpoint"):
+    with pytest.raises(fencelock.FenceError, match="in the endpoint"):
         get(lambda: fastapi.responses.StreamingResponse(chunks()))
 
 

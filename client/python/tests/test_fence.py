@@ -16,14 +16,13 @@ import sqlalchemy.ext.asyncio
 import sqlalchemy.orm
 import stacks
 import wrapt
-from stacks import every_stack, with_stacks
+from stacks import every_stack, holder, with_stacks
 
 import fencelock
 from fencelock import (
     ConflictError,
     FenceError,
     LostError,
-    Sequencer,
     StaleError,
     UncertainError,
 )
@@ -38,7 +37,7 @@ def test_late_write(client, other, account, stack):
         assert account.balance == 90
         account.overtake(other)
         # The sequencer leaves the decision to the database.
-        for late in lock.sequencer, lock:
+        for late in holder(lock.name, lock.token), lock:
             with pytest.raises(StaleError), stack.transaction():
                 stack.fence(late)
                 stack.execute(account.set(80))
@@ -50,13 +49,13 @@ def test_stalled_holder(account, open_stack, kind, database):
     stalled, successor = open_stack(kind), open_stack(kind)
     overtaken = False
     with pytest.raises(Exception), stalled.transaction():
-        stalled.fence(Sequencer(account.name, 2**53))
+        stalled.fence(holder(account.name, 2**53))
         stalled.execute(account.set(90))
         if database == "mysql":  # the eviction ends the successor's transaction, too
             with pytest.raises(ConflictError), successor.transaction():
-                successor.fence(Sequencer(account.name, 2**53 + 1))
+                successor.fence(holder(account.name, 2**53 + 1))
         with successor.transaction():
-            successor.fence(Sequencer(account.name, 2**53 + 1))
+            successor.fence(holder(account.name, 2**53 + 1))
             successor.execute(account.set(500))
         overtaken = True
     assert overtaken
@@ -65,7 +64,7 @@ def test_stalled_holder(account, open_stack, kind, database):
 
 @with_stacks(*stacks.BY_DATABASE)
 def test_older_holder_that_passes_after_a_rollback(account, stack, open_stack):
-    older, newer = Sequencer(account.name, 1), Sequencer(account.name, 2)
+    older, newer = holder(account.name, 1), holder(account.name, 2)
     for _ in range(2):  # a rollback alone is no reason to refuse
         with pytest.raises(KeyError), stack.transaction():
             stack.fence(newer)
@@ -83,7 +82,7 @@ def test_older_holder_that_passes_after_a_rollback(account, stack, open_stack):
 def test_nothing_is_prepared_behind_pgbouncer(account, open_stack, kind):
     for stack in open_stack(kind), open_stack(kind):  # they share a server connection
         for _ in range(7):  # psycopg prepares what it has run five times
-            with stack.transaction(), stack.block(Sequencer(account.name, 1)):
+            with stack.transaction(), stack.block(holder(account.name, 1)):
                 pass
 
 
@@ -92,27 +91,27 @@ def test_fence_in_another_schema(monkeypatch):
     stacks.install(url, "--schema", "public")
     with psycopg.connect(url, row_factory=psycopg.rows.dict_row) as connection:
         with pytest.raises(FenceError, match="SQL_SCHEMA"), connection.transaction():
-            fencelock.fence(connection, Sequencer("a", 2))
-        with fencelock.fence(connection, Sequencer("a", 2), schema="public"):
+            fencelock.fence(connection, holder("a", 2))
+        with fencelock.fence(connection, holder("a", 2), schema="public"):
             monkeypatch.setenv("FENCELOCK_SQL_SCHEMA", "public")
         with pytest.raises(StaleError):
-            fencelock.fence(connection, Sequencer("a", 1))
+            fencelock.fence(connection, holder("a", 1))
         with pytest.raises(ValueError):
-            fencelock.fence(connection, Sequencer("a", 2), schema='a"b')
+            fencelock.fence(connection, holder("a", 2), schema='a"b')
 
 
 @every_stack
 def test_large_tokens(account, stack):
     with stack.transaction():
-        stack.fence(Sequencer(account.name, 2**53 + 1))
+        stack.fence(holder(account.name, 2**53 + 1))
     with pytest.raises(StaleError), stack.transaction():
-        stack.fence(Sequencer(account.name, 2**53))  # the same, as a float
+        stack.fence(holder(account.name, 2**53))  # the same, as a float
 
 
 @every_stack
 def test_autocommit(account, open_stack, kind):
     with pytest.raises(FenceError, match="no transaction"):
-        open_stack(kind, autocommit=True).fence(Sequencer(account.name, 1))
+        open_stack(kind, autocommit=True).fence(holder(account.name, 1))
 
 
 def test_autocommit_that_the_database_does_not_recognize(account):
@@ -123,7 +122,7 @@ def test_autocommit_that_the_database_does_not_recognize(account):
     with contextlib.closing(stacks.connect(account.url, autocommit=True)) as connection:
         connection.cursor_factory = Traced
         with pytest.raises(FenceError, match="no transaction"):
-            fencelock.fence(connection, Sequencer(account.name, 1))
+            fencelock.fence(connection, holder(account.name, 1))
 
 
 @every_stack
@@ -131,13 +130,13 @@ def test_transaction_stays_the_callers(account, open_account, stack):
     earlier = open_account()
     with pytest.raises(KeyError), stack.transaction():
         stack.execute(earlier.set(1))
-        stack.fence(Sequencer(account.name, 1))
+        stack.fence(holder(account.name, 1))
         raise KeyError
     assert earlier.balance == 100
-    with stack.transaction():
+    with stack.transaction(), fencelock.unfenced():
         stack.execute(earlier.set(2))
-        with stack.block(Sequencer(account.name, 1)):
-            with stack.block(Sequencer(account.name, 1)):
+        with stack.block(holder(account.name, 1)):
+            with stack.block(holder(account.name, 1)):
                 stack.execute(account.set(90))
     assert (earlier.balance, account.balance) == (2, 90)
 
@@ -147,7 +146,7 @@ def test_block_notices_a_rollback_to_a_savepoint(account, stack):
     with pytest.raises(UncertainError, match="ended"), stack.transaction():
         stack.execute(account.set(100))  # sqlite3 begins only now
         stack.execute("SAVEPOINT early")
-        with stack.block(Sequencer(account.name, 1)):
+        with stack.block(holder(account.name, 1)), fencelock.unfenced():
             stack.execute("ROLLBACK TO SAVEPOINT early")
             stack.execute(account.set(90))
     assert account.balance == 100
@@ -157,7 +156,7 @@ def test_block_notices_a_rollback_to_a_savepoint(account, stack):
 def test_block_notices_a_commit(client, other, account, stack):
     with pytest.raises(LostError), client.lock(account.name) as lock:
         with pytest.raises(UncertainError, match="ended"), stack.transaction():
-            with stack.block(lock):
+            with stack.block(lock), fencelock.unfenced():
                 stack.commit()
                 account.overtake(other)
                 stack.execute(account.set(90))
@@ -166,7 +165,7 @@ def test_block_notices_a_commit(client, other, account, stack):
 
 @pytest.mark.parametrize("database", ["postgresql", "mysql", "sqlite"])
 @pytest.mark.parametrize("kind", [stacks.AlchemySession])
-def test_only_a_protected_table_catches_a_commit_without_the_block(account, stack):
+def test_protected_table_catches_what_the_client_admits(account, stack):
     table = f"protected_{account.id}"
     stacks.query(account.url, f"CREATE TABLE {table} (id int PRIMARY KEY)")
     stacks.install(
@@ -176,13 +175,13 @@ def test_only_a_protected_table_catches_a_commit_without_the_block(account, stac
         pragma = "PRAGMA recursive_triggers = on"
         listen = sqlalchemy.event.listen
         listen(stack.handle.bind, "connect", lambda raw, _: raw.execute(pragma))
-    with stack.transaction(), stack.block(Sequencer(account.name, 1)):
+    with stack.transaction(), stack.block(holder(account.name, 1)):
         stack.execute(f"INSERT INTO {table} VALUES ({account.id})")
     with pytest.raises(Exception, match="fencelock: "), stack.transaction():
-        stack.fence(Sequencer(account.name, 1))
+        stack.fence(holder(account.name, 1))
         stack.commit()
-        stack.execute(account.set(90))  # not fenced, and not refused
-        stack.execute(f"DELETE FROM {table}")
+        with fencelock.unfenced():
+            stack.execute(f"DELETE FROM {table}")
 
 
 @pytest.mark.parametrize("database", ["postgresql", "mysql", "sqlite"])
@@ -190,10 +189,10 @@ def test_several_locks(account, open_stack):
     stack = open_stack(stacks.DBAPI)
     a, b = account.name + "/a", account.name + "/ä"
     with stack.transaction():
-        stack.fence(Sequencer(b, 5), Sequencer(a, 7))
+        stack.fence(holder(b, 5), holder(a, 7))
     for stale in (6, 5), (7, 4):
         with pytest.raises(StaleError), stack.transaction():
-            stack.fence(Sequencer(a, stale[0]), Sequencer(b, stale[1]))
+            stack.fence(holder(a, stale[0]), holder(b, stale[1]))
 
 
 def test_fences_are_passed_in_the_order_of_their_utf8(databases):
@@ -201,7 +200,7 @@ def test_fences_are_passed_in_the_order_of_their_utf8(databases):
     with contextlib.closing(stacks.connect(databases["sqlite"])) as connection:
         seen = []
         connection.set_trace_callback(seen.append)
-        fencelock.fence(connection, *(Sequencer(name, 1) for name in reversed(names)))
+        fencelock.fence(connection, *(holder(name, 1) for name in reversed(names)))
     assert sorted(names, key=lambda name: "".join(seen).index(f"'{name}'")) == names
 
 
@@ -209,38 +208,38 @@ def test_fences_are_passed_in_the_order_of_their_utf8(databases):
 def test_savepoints_do_not_mask_a_refusal(account, open_stack):
     session, django = open_stack(stacks.AlchemySession), open_stack(stacks.Django)
     with session.transaction():
-        session.fence(Sequencer(account.name, 2))
+        session.fence(holder(account.name, 2))
     with pytest.raises(StaleError), session.handle.begin():
         with session.handle.begin_nested():
-            session.fence(Sequencer(account.name, 1))
+            session.fence(holder(account.name, 1))
     with pytest.raises(StaleError), django.transaction(), django.transaction():
-        django.fence(Sequencer(account.name, 1))
+        django.fence(holder(account.name, 1))
     with session.transaction():
-        session.fence(Sequencer(account.name, 3))
+        session.fence(holder(account.name, 3))
 
 
 @pytest.mark.parametrize("database", ["postgresql", "mysql"])
 def test_snapshot_from_before_the_previous_holder(account, open_stack, database):
     late, previous = open_stack(stacks.DBAPI), open_stack(stacks.DBAPI)
     with previous.transaction():
-        previous.fence(Sequencer(account.name, 1))
+        previous.fence(holder(account.name, 1))
     with pytest.raises(ConflictError), late.transaction():
         late.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
         late.execute("SELECT * FROM accounts")
         with previous.transaction():
-            previous.fence(Sequencer(account.name, 2))
-        late.fence(Sequencer(account.name, 3))
+            previous.fence(holder(account.name, 2))
+        late.fence(holder(account.name, 3))
 
 
 @pytest.mark.parametrize("kind", stacks.BY_DATABASE["postgresql"])
 def test_commit_in_a_block_that_then_fails(account, stack):
     with pytest.raises(UncertainError) as uncertain, stack.transaction():
-        with stack.block(Sequencer(account.name, 1)):
+        with stack.block(holder(account.name, 1)):
             stack.commit()
             raise KeyError
     assert isinstance(uncertain.value.__cause__, KeyError)
     with pytest.raises(KeyError), stack.transaction():
-        with stack.block(Sequencer(account.name, 1)):
+        with stack.block(holder(account.name, 1)):
             raise KeyError
 
 
@@ -281,7 +280,7 @@ def test_one_lock_in_two_databases(client, account, open_stack):
 
 @pytest.mark.parametrize("database", ["mysql"])
 def test_nested_blocks_through_djangos_proxy(account):
-    sequencer = Sequencer(account.name, 1)
+    sequencer = holder(account.name, 1)
     with contextlib.closing(stacks.django_database(account.url, "default")) as wrapper:
         with django.db.transaction.atomic():
             with fencelock.fence(django.db.connection, sequencer):
@@ -310,13 +309,13 @@ def test_session_with_changes_from_before_the_fence(account, open_stack, delete)
     else:
         loaded.balance += 1
     with pytest.raises(FenceError, match="before the fence"):
-        fencelock.fence(session, Sequencer(account.name, 1))
+        fencelock.fence(session, holder(account.name, 1))
 
 
 @pytest.mark.parametrize("kind", [stacks.DBAPI, stacks.Asyncpg])
 def test_database_that_is_older_than_the_cluster(client, account, stack):
     with stack.transaction():
-        stack.fence(Sequencer(account.name, 2**62))
+        stack.fence(holder(account.name, 2**62))
     with client.lock(account.name) as lock:
         with pytest.raises(FenceError, match="--token-floor"), stack.transaction():
             stack.fence(lock)
@@ -329,7 +328,7 @@ def test_database_without_the_schema(dialect):
         url = rig.control(f"/databases/{dialect}")["url"]
     with contextlib.closing(stacks.connect(url)) as connection:
         with pytest.raises(FenceError, match="fencelock sql"):
-            fencelock.fence(connection, Sequencer("a", 1))
+            fencelock.fence(connection, holder("a", 1))
 
 
 class TestForgottenAwait:
@@ -346,7 +345,7 @@ class TestForgottenAwait:
     @pytest.mark.parametrize("kind", stacks.ASYNCHRONOUS)
     def test_synchronous_call(self, account, stack):
         with pytest.raises(FenceError, match="asynchronous"):
-            fencelock.fence(stack.handle, Sequencer(account.name, 1))
+            fencelock.fence(stack.handle, holder(account.name, 1))
 
     def test_awaited_in_another_task(self, client, account):
         async def main():
@@ -366,7 +365,7 @@ class TestRefusedObjects:
         for refused in objects:
             for fence in fencelock.fence, fencelock.fence_async:
                 with pytest.raises(FenceError):
-                    fence(refused, Sequencer("a", 1))
+                    fence(refused, holder("a", 1))
 
     def test_synchronous(self, account):
         engine = sqlalchemy.create_engine(account.url)
@@ -406,7 +405,7 @@ class TestRefusedObjects:
         with sqlalchemy.create_engine(account.url).connect() as connection:
             if sqlalchemy.__version__.startswith("1."):
                 with pytest.raises(FenceError, match="no transaction"):
-                    fencelock.fence(connection, Sequencer(account.name, 1))
+                    fencelock.fence(connection, holder(account.name, 1))
 
 
 @pytest.mark.parametrize("database", ["sqlite"])
@@ -424,20 +423,20 @@ def test_subclasses_and_tracing_proxies(account):
         ],
         start=2,
     ):
-        fencelock.fence(connection, Sequencer(account.name, token))
+        fencelock.fence(connection, holder(account.name, token))
         connection.commit()
         with pytest.raises(StaleError):
-            fencelock.fence(connection, Sequencer(account.name, token - 1))
+            fencelock.fence(connection, holder(account.name, token - 1))
         connection.rollback()
 
 
 def test_pipeline_mode(account):
     with psycopg.connect(account.url) as connection:
-        fencelock.fence(connection, Sequencer(account.name, 2))
+        fencelock.fence(connection, holder(account.name, 2))
         connection.commit()
         with connection.pipeline():
             with pytest.raises(StaleError):
-                fencelock.fence(connection, Sequencer(account.name, 1))
+                fencelock.fence(connection, holder(account.name, 1))
             connection.rollback()
 
 
@@ -463,7 +462,8 @@ def test_forked_child_leaves_the_block_alone(account):
         connection = pymysql.connect(
             host="127.0.0.1", port=int(sys.argv[1]), user="root", database=sys.argv[4]
         )
-        with fencelock.fence(connection, fencelock.Sequencer(sys.argv[2], 1)):
+        sequencer = fencelock.Sequencer(sys.argv[2], 1).__enter__()
+        with fencelock.fence(connection, sequencer):
             connection.cursor().execute(sys.argv[3])
             if os.fork() == 0:
                 sys.exit()

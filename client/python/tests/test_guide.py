@@ -178,7 +178,9 @@ def stalled_holder(client, account):
     """A holder that has written and lost its lock must not commit after the block."""
     with contextlib.closing(stacks.connect(account.url)) as connection:
         with pytest.raises(fencelock.LostError), client.lock(account.name) as lock:
-            fencelock.fence(connection, lock.sequencer)  # as if the block went on
+            fencelock.fence(
+                connection, stacks.holder(lock.name, lock.token)
+            )  # as if the block went on
             connection.cursor().execute(account.set(0))
             rig.break_lock(account.name)
         yield
@@ -290,10 +292,10 @@ def empty_database(dialect, folder, *options):
 
 def assert_fences(url, schema=None):
     with contextlib.closing(stacks.connect(url)) as connection:
-        fencelock.fence(connection, fencelock.Sequencer("a", 2), schema=schema)
+        fencelock.fence(connection, stacks.holder("a", 2), schema=schema)
         connection.commit()
         with pytest.raises(fencelock.StaleError):
-            fencelock.fence(connection, fencelock.Sequencer("a", 1), schema=schema)
+            fencelock.fence(connection, stacks.holder("a", 1), schema=schema)
 
 
 @pytest.mark.parametrize("dialect", ["postgresql", "mysql", "sqlite"])
@@ -344,8 +346,21 @@ def test_fence_as_a_block(client, account):
     with client.lock(account.name) as lock:
         function(sessions(account), lock, withdraw)
         with pytest.raises(fencelock.UncertainError):
+            function(sessions(account), lock, lambda session: session.commit())
+        with pytest.raises(fencelock.FenceError):
             function(sessions(account), lock, commit_and_withdraw)
     assert account.balance == 90
+
+
+def test_unrelated_database(client, databases, account):
+    binds = {stacks.Account: sqlalchemy.create_engine(databases["sqlite"])}
+    with client.lock(account.name) as lock:
+        with sessions(account)(binds=binds) as session, session.begin():
+            lock.fence(session)
+            entry = stacks.Account(id=account.id, balance=1)
+            load("What the fence refuses").audit(session, entry)
+    select = f"SELECT balance FROM accounts WHERE id = {account.id}"
+    assert stacks.query(databases["sqlite"], select) == 1
 
 
 def test_celery_worker(client, account, tmp_path, monkeypatch):
@@ -437,7 +452,7 @@ def test_setup():
     command = ["sh", "-ec", source("Install the fence")]
     subprocess.run(command, cwd=clone, env=variables, check=True)
     with psycopg.connect(url) as connection:
-        fencelock.fence(connection, fencelock.Sequencer("a", 1))
+        fencelock.fence(connection, stacks.holder("a", 1))
 
 
 def test_nothing_is_left_out():

@@ -213,9 +213,13 @@ class TestWithoutABlock:
         client.lock(name + "/1").__enter__()
         contextlib.ExitStack().enter_context(client.lock(name + "/2"))
         client.acquire(name + "/3")
+        inspected = client.lock(name + "/4")
+        assert hasattr(inspected, "__exit__")
+        inspected.__enter__()
+        del inspected
         gc.collect()
         take(client, name)  # a release would have been sent before this
-        assert [rig.claims(f"{name}/{i}") for i in range(4)] == [(1, 0)] * 4
+        assert [rig.claims(f"{name}/{i}") for i in range(5)] == [(1, 0)] * 5
 
     def test_collected_generator_is_reported(self, client, name, caplog):
         def hold():

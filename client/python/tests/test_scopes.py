@@ -1,0 +1,302 @@
+"""From the fence to the end of the block, a write is fenced or refused."""
+
+import asyncio
+import contextlib
+import datetime
+
+import asyncpg
+import psycopg_pool
+import pytest
+import rig
+import sqlalchemy.ext.asyncio
+import stacks
+
+import fencelock
+from fencelock import FenceError, LostError, Sequencer
+
+TICK = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
+FRAMEWORKS = [stacks.Django, stacks.AlchemySession]
+
+# The statements of psycopg2 and sqlite3 cannot be seen.
+seen_stacks = pytest.mark.parametrize(
+    "database, kind",
+    [
+        (database, kind)
+        for database in ("postgresql", "mysql", "sqlite")
+        for kind in stacks.BY_DATABASE[database]
+        if kind is not stacks.DBAPI or database == "mysql"
+    ],
+)
+
+
+@seen_stacks
+def test_write_after_the_commit(client, account, stack):
+    with client.lock(account.name) as lock:
+        with stack.transaction():
+            stack.fence(lock)
+        with pytest.raises(FenceError, match="is not fenced"), stack.transaction():
+            stack.execute("/* harmless */ SELECT count(*) FROM accounts")
+            stack.execute(account.set(1))
+        assert account.balance == 100
+        with stack.transaction():
+            stack.fence(lock)
+            stack.execute(account.set(90))
+    with stack.transaction():
+        stack.execute(account.set("balance - 10"))
+    assert account.balance == 80
+
+
+@seen_stacks
+def test_write_after_a_rollback_to_a_savepoint(client, account, stack):
+    with client.lock(account.name) as lock:
+        with pytest.raises(FenceError, match="is not fenced"), stack.transaction():
+            stack.execute(account.set(100))  # sqlite3 begins only now
+            stack.execute("SAVEPOINT early")
+            stack.fence(lock)
+            stack.execute("SAVEPOINT late")
+            stack.execute("ROLLBACK TO late")
+            stack.execute(account.set(2))
+            stack.execute("ROLLBACK TO SAVEPOINT early")
+            last = True
+            stack.execute(account.set(1))
+    assert last and account.balance == 100
+
+
+@contextlib.asynccontextmanager
+async def psycopg_connection(url):
+    options = {"min_size": 1, "kwargs": {"autocommit": True}}
+    async with psycopg_pool.AsyncConnectionPool(url, **options) as pool:
+        async with pool.connection() as db:
+            yield db, db.transaction, db.execute
+
+
+@contextlib.asynccontextmanager
+async def asyncpg_connection(url):
+    async with asyncpg.create_pool(url, min_size=0) as pool, pool.acquire() as db:
+        yield db, db.transaction, db.execute
+
+
+@contextlib.asynccontextmanager
+async def alchemy_session(url):
+    engine = sqlalchemy.ext.asyncio.create_async_engine(
+        url.replace(":", "+asyncpg:", 1)
+    )
+    async with sqlalchemy.ext.asyncio.AsyncSession(engine) as db:
+        yield db, db.begin, lambda sql: db.execute(sqlalchemy.text(sql))
+    await engine.dispose()
+
+
+@pytest.mark.parametrize(
+    "connect_to", [psycopg_connection, asyncpg_connection, alchemy_session]
+)
+def test_task_that_outlives_the_block(client, account, connect_to):
+    async def main():
+        resume = asyncio.Event()
+        async with connect_to(account.url) as (db, begin, execute):
+
+            async def straggler():
+                await resume.wait()
+                await execute(account.set(1))
+
+            async with client.lock(account.name) as lock, begin():
+                await lock.fence(db)
+                task = asyncio.create_task(straggler())
+            # It must not write in the next holder's transaction either.
+            async with client.lock(account.name) as lock, begin():
+                await lock.fence(db)
+                resume.set()
+                with pytest.raises(FenceError, match="outlived"):
+                    await task
+            async with begin():
+                await asyncio.create_task(execute(account.set("balance - 10")))
+
+    asyncio.run(main())
+    assert account.balance == 90
+
+
+def test_write_that_waits_behind_the_rollback(client, account):
+    async def main():
+        async with psycopg_connection(account.url) as (db, begin, execute):
+
+            async def branch():
+                await execute("SELECT pg_sleep(0.05)")
+                await execute(account.set(1))
+
+            async with client.lock(account.name) as lock:
+                with pytest.raises(KeyError):
+                    async with begin():
+                        await lock.fence(db)
+                        task = asyncio.create_task(branch())
+                        await asyncio.sleep(0)
+                        raise KeyError
+                with pytest.raises(FenceError, match="is not fenced"):
+                    await task
+
+    asyncio.run(main())
+    assert account.balance == 100
+
+
+@pytest.mark.parametrize("kind", FRAMEWORKS)
+def test_other_connection(client, account, stack, open_stack, kind):
+    def in_thread(sql):
+        def run():
+            with contextlib.closing(kind(account.url, False)) as second:
+                with second.transaction():
+                    second.execute(sql)
+
+        asyncio.run(asyncio.to_thread(run))
+
+    with client.lock(account.name) as lock, stack.transaction():
+        stack.fence(lock)
+        for sql in account.set(1), "SELECT pay()", "BEGIN; " + account.set(1):
+            with pytest.raises(FenceError, match=r"fencelock\.unfenced"):
+                in_thread(sql)
+        with fencelock.unfenced():
+            in_thread(account.set(90))
+    assert account.balance == 90
+
+
+@pytest.mark.parametrize("database", ["mysql"])
+@pytest.mark.parametrize("kind", [stacks.DBAPI, stacks.Mysqlclient])
+def test_mysql_transaction_of_another_thread(client, account, stack, threads):
+    with pytest.raises(FenceError), client.lock(account.name) as lock:
+        threads.submit(stack.fence, lock).result(rig.TIMEOUT)
+        stack.execute(account.set(1))
+    with pytest.raises(FenceError, match="will not commit"), stack.transaction():
+        pass
+    with stack.transaction():
+        stack.execute(account.set("balance - 10"))
+    assert account.balance == 90
+
+
+@pytest.mark.parametrize("kind", [stacks.Psycopg])
+def test_release_inside_a_later_savepoint(client, account, stack):
+    lock = client.acquire(account.name)
+    with stack.handle.transaction():
+        stack.fence(lock)
+        stack.execute(account.set(1))
+        with pytest.raises(FenceError), stack.handle.transaction():
+            lock.release()
+    assert account.balance == 100
+
+
+@pytest.mark.parametrize("kind", [stacks.Django])
+def test_own_error_does_not_hide_the_abort(client, account, stack):
+    with stack.transaction(), pytest.raises(FenceError) as refusal:
+        with client.lock(account.name) as lock:
+            stack.fence(lock)
+            raise KeyError
+    assert isinstance(refusal.value.__cause__, KeyError)
+
+
+@pytest.mark.parametrize("kind", [stacks.Django])
+def test_djangos_test_case_survives(client, account, stack):
+    with stack.transaction():  # that of the class
+        with stack.transaction():  # that of a test
+            with pytest.raises(FenceError, match="TransactionTestCase"):
+                with client.lock(account.name) as lock, stack.transaction():
+                    stack.fence(lock)
+                    stack.execute(account.set(1))
+        stack.execute(account.set("balance - 10"))
+    assert account.balance == 90
+
+
+class TestRolledBackWork:
+    @seen_stacks
+    def test_once(self, client, account, stack):
+        def job(lock, attempts):
+            for fails in attempts:
+                with contextlib.suppress(KeyError), stack.transaction():
+                    stack.fence(lock)
+                    stack.execute(account.set(90))
+                    if fails:
+                        raise KeyError
+            with contextlib.suppress(KeyError), stack.transaction():
+                stack.fence(lock)  # a read may end in a rollback
+                raise KeyError
+
+        with pytest.raises(FenceError, match="rolled back"):
+            client.once(account.name, TICK, lambda lock: job(lock, [True]))
+        run = client.once(account.name, TICK, lambda lock: job(lock, [True, False]))
+        assert not run.skipped and account.balance == 90
+
+    @pytest.mark.parametrize("kind", stacks.BY_DATABASE["postgresql"][1:])
+    @pytest.mark.parametrize("savepoint", [False, True])
+    def test_error_that_is_swallowed(self, client, account, stack, savepoint):
+        with pytest.raises(LostError) as lost, client.lock(account.name) as lock:
+            with stack.transaction():
+                stack.fence(lock)
+                stack.execute(account.set(90))
+                stack.execute("SAVEPOINT mine")
+                with contextlib.suppress(Exception):
+                    stack.execute(f"INSERT INTO accounts VALUES ({account.id}, 0)")
+                if savepoint:
+                    stack.execute("ROLLBACK TO SAVEPOINT mine")
+            rig.break_lock(account.name)
+        assert account.balance == (90 if savepoint else 100)
+        assert lost.value.completed == savepoint
+
+    @seen_stacks
+    def test_second_lock_in_the_job(self, client, account, stack):
+        def job(lock):
+            with client.lock(account.name + "/second") as second, stack.transaction():
+                stack.fence(lock)
+                stack.execute(account.set(90))
+                stack.fence(second)
+
+        assert client.once(account.name, TICK, job).outcome == "succeeded"
+
+    def test_finished_job_whose_lock_is_lost(self, client, name):
+        def job(lock):
+            rig.break_lock(name)
+            assert lock.lost.wait(rig.TIMEOUT)
+
+        with pytest.raises(LostError) as lost:
+            client.once(name, TICK, job, ttl=3)
+        assert lost.value.completed
+
+
+class TestSequencer:
+    @pytest.mark.parametrize("kind", [stacks.AlchemySession])
+    def test_needs_a_block(self, account, stack):
+        sequencer = Sequencer(account.name, 1)
+        with sequencer, stack.transaction():
+            stack.fence(sequencer)
+        with pytest.raises(FenceError, match="with sequencer"):
+            stack.fence(sequencer)
+
+    @pytest.mark.parametrize("kind", [stacks.Psycopg, *FRAMEWORKS])
+    def test_transaction_that_outlives_it(self, account, stack):
+        with contextlib.suppress(sqlalchemy.exc.SQLAlchemyError), stack.transaction():
+            with pytest.raises(FenceError, match="will not commit"):
+                with Sequencer(account.name, 1) as sequencer:
+                    stack.fence(sequencer)
+                    stack.execute(account.set(1))
+        assert account.balance == 100
+
+    def test_asynchronous(self, account):
+        async def main():
+            async with asyncpg_connection(account.url) as (db, begin, execute):
+                async with begin(), Sequencer(account.name, 1) as sequencer:
+                    await fencelock.fence_async(db, sequencer)
+                    await execute(account.set(1))
+
+        with pytest.raises(FenceError, match="will not commit"):
+            asyncio.run(main())
+        assert account.balance == 100
+
+
+def test_accidental_names(client):
+    for name in f"users/{None}", f"users/{object()}/cart", f"user:{None}:cart":
+        with pytest.raises(ValueError, match="None or a memory address"):
+            client.lock(name)
+    client.lock("users/Nonesuch/0x1f")
+
+
+def test_one_name_for_one_instant(client, name):
+    @client.lock(name + "/{moment}")
+    def locked(moment):
+        return fencelock.current_lock().name
+
+    elsewhere = datetime.timezone(datetime.timedelta(hours=2))
+    assert locked(TICK) == locked(TICK.astimezone(elsewhere))
