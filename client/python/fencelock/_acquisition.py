@@ -23,6 +23,7 @@ from ._claim import Claim
 from ._engine import Work, current_caller, logger
 from ._errors import FencelockError, LostError
 from ._locks import AsyncLock, BaseLock, Lock
+from ._scopes import Scope
 from ._session import Sessions
 from ._settings import Options
 
@@ -35,6 +36,7 @@ class _Entry:
 
     claim: Claim
     sessions: Sessions
+    scope: Scope
     thread: int
     task: asyncio.Task[Any] | None
     left: bool = False  # the engine may not know yet
@@ -137,7 +139,9 @@ class Acquisition:
         _fastapi.refuse_dependency(self._options.name, sys._getframe(1))
         sessions = self._sessions()
         claim = Claim(sessions, self._options)
-        self._entry = _Entry(claim, sessions, *current_caller())
+        self._entry = _Entry(
+            claim, sessions, Scope(self._options.name), *current_caller()
+        )
         return self._entry
 
     def _register(self, entry: _Entry, blocking: bool) -> Work[None]:
@@ -145,6 +149,7 @@ class Acquisition:
         acquire = functools.partial(entry.claim.acquire, *_deadlock(entry, blocking))
         live = (other for other in _enclosing.get() if other.is_live)
         _enclosing.set((*live, entry))
+        entry.scope.begin()
         if entry.task:
             _in_tasks.add(entry)
         return acquire
@@ -154,6 +159,7 @@ class Acquisition:
         entry = self._entry
         if entry and entry.claim.engine.is_running():
             entry.left = True
+            entry.scope.ended = True
             if not entry.claim.released:
                 entry.claim.engine.soon(entry.claim.release)
             _in_tasks.discard(entry)
@@ -173,7 +179,7 @@ class Acquisition:
         claim = entry.claim
         try:
             claim.engine.call(self._register(entry, blocking=True))
-            self._lock = lock = Lock(claim)
+            self._lock = lock = Lock(claim, entry.scope)
             return lock
         except BaseException:
             self._abandon()
@@ -184,7 +190,7 @@ class Acquisition:
         claim = entry.claim
         try:
             await claim.engine.call_async(self._register(entry, blocking=False))
-            self._lock = lock = AsyncLock(claim)
+            self._lock = lock = AsyncLock(claim, entry.scope)
             return lock
         except BaseException:
             self._abandon()

@@ -56,10 +56,10 @@ class AsyncLostEvent(_LostEvent):
 class BaseLock:
     """What Lock and AsyncLock have in common. Threads and tasks may share a lock."""
 
-    def __init__(self, claim: Claim) -> None:
+    def __init__(self, claim: Claim, scope: Scope) -> None:
         self._claim = claim
         self._records = Records(claim)
-        self._scope = Scope(claim.options.name)
+        self._scope = scope
 
     def __repr__(self) -> str:
         return f"<fencelock.{type(self).__name__} {self._claim.sequencer}>"

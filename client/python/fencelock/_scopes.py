@@ -34,7 +34,7 @@ _UNRELATED = (
 
 
 class Scope:
-    """One block, with its fenced transactions. It begins in the calling context.
+    """One block, with its fenced transactions.
 
     Threads share it, so only atomic operations touch its collections.
     """
@@ -50,6 +50,9 @@ class Scope:
         self._binds_stragglers = False
         self._owner = current_caller()
         self._pid = os.getpid()
+
+    def begin(self) -> None:
+        """Bind the caller, and the tasks that it starts from now on."""
         _entries.set((*_current_entries(), _Entry(self, from_start=True)))
 
     def join(self) -> None:
@@ -86,9 +89,9 @@ class Scope:
     def _close(self) -> list[Transaction]:
         self.ended = True
         if self._owner == current_caller():
+            _entries.set(tuple(e for e in _entries.get() if e.scope is not self))
             # Whoever still finds the block in their context was started inside it.
             self._binds_stragglers = True
-            _entries.set(tuple(e for e in _entries.get() if e.scope is not self))
         if self._pid != os.getpid():  # they belong to the parent
             return []
         transactions = self.transactions.copy()

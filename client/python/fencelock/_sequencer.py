@@ -35,7 +35,7 @@ class Sequencer:
 
     def __enter__(self) -> Self:
         _fastapi.refuse_dependency(self.name, sys._getframe())
-        _scopes.Scope(self.name, self)
+        _scopes.Scope(self.name, self).begin()
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: Any) -> None:
