@@ -352,6 +352,17 @@ def test_fence_as_a_block(client, account):
     assert account.balance == 90
 
 
+def test_lock_that_is_named_after_the_user(account):
+    with sessions(account)() as session:
+        user = session.get(stacks.Account, account.id)  # a commit expires it
+        provide_models(Account=stacks.Account, Session=None)
+        recipe = {"__package__": "bank", "user": user}
+        exec(
+            source("FastAPI").replace('f"accounts/{account_id}', 'f"{user.id}'), recipe
+        )
+        assert recipe["withdraw"](account.id, 10, session) == {"balance": 90}
+
+
 def test_unrelated_database(client, databases, account):
     binds = {stacks.Account: sqlalchemy.create_engine(databases["sqlite"])}
     with client.lock(account.name) as lock:
