@@ -247,6 +247,16 @@ func TestTransactionAroundTheLock(t *testing.T) {
 		}
 	}
 
+	outer, err := pool.Begin(t.Context())
+	require.NoError(t, err)
+	err = calls["Once"](func(ctx context.Context, _ *client.Lock) error {
+		return pgx.BeginFunc(ctx, outer, func(tx pgx.Tx) error { return sqlfence.AdvancePgx(ctx, fence, tx, job.Name) })
+	})
+	if !errors.Is(err, sqlfence.ErrNoTransaction) {
+		t.Errorf("in a savepoint of pgx: got %v, want %v", err, sqlfence.ErrNoTransaction)
+	}
+	require.NoError(t, outer.Rollback(t.Context()))
+
 	// The tick has not been used up, and transactions that end inside the function are left alone.
 	require.NoError(t, calls["Once"](func(ctx context.Context, _ *client.Lock) error {
 		var errs []error

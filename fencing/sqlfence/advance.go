@@ -62,9 +62,13 @@ type PgxTx[Tag any, Row interface{ Scan(dest ...any) error }] interface {
 }
 
 // AdvancePgx is [Fence.Advance] for a transaction of pgx or pgxpool, version 5.7 or newer.
+// It refuses a nested one with [ErrNoTransaction]: that is only a savepoint, whose Commit commits nothing.
 func AdvancePgx[Tag any, Row interface{ Scan(dest ...any) error }](
 	ctx context.Context, f *Fence, tx PgxTx[Tag, Row], guards ...string,
 ) error {
+	if fmt.Sprintf("%T", tx) == pgxSavepoint {
+		return fmt.Errorf("a nested pgx.Tx is a savepoint, %w", ErrNoTransaction)
+	}
 	return f.advanceOwn(ctx, native[Tag, Row]{tx}, guards, func() (wasOpen bool) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), pgxRollbackTimeout)
 		defer cancel()
@@ -73,10 +77,13 @@ func AdvancePgx[Tag any, Row interface{ Scan(dest ...any) error }](
 	})
 }
 
+// This package imports no driver, so it knows these of pgx by their text. Tests with pgx check them.
 const (
-	pgxTxClosed        = "tx is closed" // the text of pgx.ErrTxClosed; this package imports no driver
-	pgxRollbackTimeout = 5 * time.Second
+	pgxTxClosed  = "tx is closed" // pgx.ErrTxClosed
+	pgxSavepoint = "*pgx.dbSimulatedNestedTx"
 )
+
+const pgxRollbackTimeout = 5 * time.Second
 
 // advanceOwn passes the fences in a transaction of the caller's, and leaves it in the care of the locks' functions.
 func (f *Fence) advanceOwn(ctx context.Context, tx querier, guards []string, rollback func() (wasOpen bool)) error {
