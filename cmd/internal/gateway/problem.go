@@ -171,7 +171,11 @@ func refusalOf(err error) *problem {
 	w := recorder{header: http.Header{}}
 	httpfence.WriteError(&w, err) // the format that clients of package httpfence understand
 	p := &problem{header: http.Header{}}
-	if json.Unmarshal(w.Bytes(), p) != nil || p.Type == "about:blank" {
+	parsed := json.Unmarshal(w.Bytes(), p) == nil
+	switch {
+	case parsed && errors.Is(err, fencing.ErrUncertain):
+		p.Status = http.StatusInternalServerError // 502 is for a service's backend
+	case !parsed || p.Type == "about:blank" || p.Status == http.StatusBadGateway:
 		return newProblem(http.StatusInternalServerError, "unexpected", "unexpected error; the request may have been applied: "+err.Error())
 	}
 	return p
