@@ -20,7 +20,7 @@ class LostError(FencelockError):
     """
 
     completed = False
-    """True if the block ran to its end, and no rollback of its last write was seen."""
+    """True if the block ran to its end, unless all its fenced writes were undone."""
 
 
 class StaleError(FencelockError):

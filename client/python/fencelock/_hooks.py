@@ -106,7 +106,7 @@ def _mysql_methods(base: Any) -> dict[str, Method]:
 
         return method
 
-    statements = {"query": None, "commit": "COMMIT", "rollback": "ROLLBACK"}
+    statements = dict(query=None, begin="BEGIN", commit="COMMIT", rollback="ROLLBACK")
     return {name: hook(name, sql) for name, sql in statements.items()}
 
 

@@ -42,9 +42,9 @@ def check_tick(tick: datetime.datetime) -> None:
 def require_committed(scope: Scope) -> None:
     if scope.rolled_back:
         raise FenceError(
-            f"the job of {scope.name!r} has returned, but its fenced transaction was"
-            " rolled back, so the run has failed. Commit it. To go on after an error of"
-            " the database, catch that outside a savepoint, such as a nested atomic()"
+            f"the job of {scope.name!r} has returned, but all its fenced writes were"
+            " rolled back, so the run has failed. Commit them. To go on after an error"
+            " of the database, catch that outside a savepoint, such as a nested atomic()"
         )
 
 

@@ -7,18 +7,23 @@ fence fails if another holder has written since.
 
 The rule covers the statements that _hooks can see. It follows the context, so it also
 binds the tasks that were started in the block, even after its end: asyncio.gather leaves
-its other branches running when one fails.
+its other branches running when one fails. But a context also leaks out of a block through
+the callbacks of an event loop, as into uvicorn's later requests on the same connection.
+So a block that has ended in an event loop binds only while one of its tasks still runs,
+and after that only the threads that have run a statement in it.
 
 The end of the block aborts the transactions that are still open (_transactions).
 """
 
+import asyncio
 import contextlib
 import contextvars
+import gc
 import os
 import sys
 import weakref
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from . import _transactions
 from ._engine import current_caller
@@ -46,10 +51,16 @@ class Scope:
         self.guarded = weakref.WeakSet[object]()  # see Transaction.source
         self.unawaited: set[object] = set()  # asynchronous fences
         self.ended = False
-        self.rolled_back = False  # the last transaction that has written
+        self._outcomes: set[bool] = set()  # whether those that wrote have committed
         self._binds_stragglers = False
+        self._stragglers: list[weakref.ref[asyncio.Task[Any]]] | None = None
         self._owner = current_caller()
         self._pid = os.getpid()
+
+    @property
+    def rolled_back(self) -> bool:
+        """Whether fenced transactions have written, and none of them has committed."""
+        return self._outcomes == {False}
 
     def begin(self) -> None:
         """Bind the caller, and the tasks that it starts from now on."""
@@ -73,7 +84,7 @@ class Scope:
 
     def _retire(self, transaction: Transaction) -> None:
         if transaction.has_written:
-            self.rolled_back = not transaction.committed
+            self._outcomes.add(transaction.committed)
         with contextlib.suppress(ValueError):
             self.transactions.remove(transaction)
 
@@ -90,7 +101,9 @@ class Scope:
         self.ended = True
         if self._owner == current_caller():
             _entries.set(tuple(e for e in _entries.get() if e.scope is not self))
-            # Whoever still finds the block in their context was started inside it.
+            if self._owner[1] and self.guarded:
+                tasks = filter(self._has_started, asyncio.all_tasks())
+                self._stragglers = [weakref.ref(task) for task in tasks]
             self._binds_stragglers = True
         if self._pid != os.getpid():  # they belong to the parent
             return []
@@ -98,6 +111,23 @@ class Scope:
         for transaction in transactions:
             self._retire(transaction)
         return transactions
+
+    def _has_started(self, task: asyncio.Task[Any]) -> bool:
+        if hasattr(task, "get_context"):
+            parts = [task.get_context()]
+        else:  # Python 3.11 shows a task's context only to the collector
+            parts = [getattr(task, "_context", None), *gc.get_referents(task)]
+        return any(
+            entry.scope is self
+            for part in parts
+            if isinstance(part, contextvars.Context)
+            for entry in part.get(_entries, ())
+        )
+
+    def _may_have_stragglers(self) -> bool:
+        if self._stragglers is None:  # there was no event loop to ask
+            return True
+        return any((task := each()) and not task.done() for each in self._stragglers)
 
     def _report(
         self, endings: dict[Transaction, Ending], error: BaseException | None
@@ -121,10 +151,13 @@ class Scope:
 class _Entry(NamedTuple):
     scope: Scope
     from_start: bool  # or it has joined later, perhaps in a thread of a pool
+    worker: object = None  # the thread that has run a statement in this context
 
     def is_binding(self) -> bool:
         scope = self.scope
         outlasts = self.from_start and scope._binds_stragglers and bool(scope.guarded)
+        if outlasts and self.worker != current_caller():
+            outlasts = scope._may_have_stragglers()
         return scope._pid == os.getpid() and (outlasts or not scope.ended)
 
 
@@ -138,6 +171,13 @@ def _current_entries() -> list[_Entry]:
     return [entry for entry in _entries.get() if entry.is_binding()]
 
 
+def _note_worker() -> None:
+    """Keep a thread bound after its blocks, even if the task that awaits it is gone."""
+    caller = current_caller()
+    if caller[1] is None:
+        _entries.set(tuple(e._replace(worker=caller) for e in _current_entries()))
+
+
 def current() -> list[Scope]:
     """Return the blocks that the caller is in, or was started in, outermost first."""
     return [entry.scope for entry in _current_entries()]
@@ -145,7 +185,7 @@ def current() -> list[Scope]:
 
 def of(sequencer: object) -> Scope:
     """Return the innermost block of a sequencer."""
-    for scope, _ in reversed(_entries.get()):
+    for scope, *_ in reversed(_entries.get()):
         if scope.sequencer == sequencer and not scope.ended:
             return scope
     raise FenceError(
@@ -177,6 +217,7 @@ def admit(source: object, connection: object, sql: object) -> Transaction | None
     scopes = [scope for scope in current() if source in scope.guarded]
     if not transaction and not scopes:
         return None
+    _note_worker()
     kind = kind_of(sql)
     fenced = [
         each
@@ -193,9 +234,27 @@ def admit(source: object, connection: object, sql: object) -> Transaction | None
             )
         if kind is Kind.WRITE:
             raise FenceError(_unfenced_write(scopes[-1]))
+    if kind is Kind.WRITE and not _exempt.get():
+        _require_every_fence(scopes)
     if transaction:
         transaction.observe(kind, sql)
     return transaction
+
+
+def _require_every_fence(scopes: list[Scope]) -> None:
+    """Keep one lock's fence from standing in for another's, whose data this may be."""
+    names = {
+        scope.name
+        for scope in scopes
+        if any(each.is_open() for each in scope.transactions.copy())
+    }
+    for scope in scopes:
+        if not scope.ended and scope.name not in names:
+            raise FenceError(
+                f"this write is in the block of {scope.name!r}, but its transaction has"
+                " passed only the fence of another lock. Pass both, as in"
+                f" 'fencelock.fence(connection, outer, inner)'. {_UNRELATED}"
+            )
 
 
 def _unfenced_write(scope: Scope) -> str:
@@ -208,7 +267,7 @@ def _unfenced_write(scope: Scope) -> str:
     return (
         f"the transaction that passed the fence of {scope.name!r} has ended, so this"
         " write is not fenced. What was committed stays. Begin another transaction, and"
-        f" call the fence in it. {_UNRELATED}"
+        f" call the fence in it, also in a hook such as on_commit. {_UNRELATED}"
     )
 
 

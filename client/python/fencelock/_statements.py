@@ -24,6 +24,13 @@ class Kind(enum.Enum):
 
 _PREAMBLE = re.compile(r"([\s(]|/\*.*?\*/|--[^\n]*)*", re.DOTALL)
 _LATER_WRITE = re.compile(r";\s*(INSERT INTO|UPDATE \S+ SET|DELETE FROM)\b", re.I)
+_IMPLICIT_COMMIT = re.compile(
+    r"(?!(CREATE(\s+OR\s+REPLACE)?|DROP)\s+TEMPORARY\b|BEGIN\s+NOT\b)"
+    r"(ALTER|CREATE|DROP|RENAME|TRUNCATE|GRANT|REVOKE|LOCK|FLUSH|RESET|OPTIMIZE|REPAIR"
+    r"|CHECK|BEGIN|START|ANALYZE\s+(\w+\s+)?TABLES?"
+    r"|SET\s[\w\s@.]*\bautocommit\s*=\s*(1|ON|TRUE))\b",
+    re.IGNORECASE,
+)
 _PATTERNS = {kind: re.compile(kind.value, re.IGNORECASE | re.DOTALL) for kind in Kind}
 
 
@@ -36,6 +43,11 @@ def savepoint_of(sql: object) -> str:
     """Return the name in a statement that sets a savepoint, or rolls back to one."""
     found = re.search(r"\b(?:TO\s+SAVEPOINT|TO|SAVEPOINT)\W+(\w+)", _text(sql), re.I)
     return found[1].lower() if found else ""
+
+
+def commits_in_mysql(sql: object) -> bool:
+    """Report whether MySQL commits the open transaction before it runs a statement."""
+    return bool(_IMPLICIT_COMMIT.match(_text(sql)))
 
 
 def kind_of(sql: object) -> Kind:

@@ -23,7 +23,7 @@ from typing import Any
 
 from ._engine import current_caller
 from ._errors import FenceError
-from ._statements import Kind, savepoint_of
+from ._statements import Kind, commits_in_mysql, savepoint_of
 
 OUTLIVED = (
     "the block has ended while its fenced transaction was open, so that transaction will"
@@ -31,6 +31,7 @@ OUTLIVED = (
 )
 _IDLE, _FAILED = 0, 3  # libpq's transaction statuses
 MYSQL_DEADLOCK = 1213  # it rolls the transaction back
+_MYSQL_SYNTAX = 1064  # the statement has not begun
 
 
 class Ending(enum.Enum):
@@ -64,6 +65,8 @@ class Transaction(abc.ABC):
         self.committed = False
         self._failed = False  # PostgreSQL would turn a commit into a rollback
         self._last: Kind | None = None
+        self._is_mysql = hasattr(connection, "thread_id")
+        self._committed_implicitly = False
 
     def register(self) -> None:
         """Make this the latest transaction of its connection."""
@@ -83,6 +86,9 @@ class Transaction(abc.ABC):
     def observe(self, kind: Kind, sql: object = "") -> None:
         """Take note of a statement that is about to run in the open transaction."""
         self.has_written |= kind is Kind.WRITE
+        if self._is_mysql and commits_in_mysql(sql):
+            self._committed_implicitly = True
+            kind = Kind.COMMIT
         if kind is Kind.SAVEPOINT:
             self._later_savepoints.add(savepoint_of(sql))
         if kind is Kind.ROLLBACK_TO and savepoint_of(sql) not in self._later_savepoints:
@@ -93,7 +99,9 @@ class Transaction(abc.ABC):
 
     def observe_error(self, error: BaseException) -> None:
         """Take note that the statement has failed."""
-        self.committed = False
+        if self._committed_implicitly and error.args[:1] == (_MYSQL_SYNTAX,):
+            self._committed_implicitly, self._last = False, None
+        self.committed = self._committed_implicitly  # that came before the failure
         self._failed = any(  # only PostgreSQL's own errors have these
             getattr(each, "sqlstate", None) or getattr(each, "pgcode", None)
             for each in (error, error.__cause__)

@@ -1,7 +1,9 @@
 """From the fence to the end of the block, a write is fenced or refused."""
 
 import asyncio
+import concurrent.futures
 import contextlib
+import contextvars
 import datetime
 
 import asyncpg
@@ -114,6 +116,90 @@ def test_task_that_outlives_the_block(client, account, connect_to):
     assert account.balance == 90
 
 
+def test_context_that_leaks_through_a_callback(client, account):
+    async def main():
+        loop = asyncio.get_running_loop()
+        arrival, requests = loop.create_future(), asyncio.Queue()
+        async with alchemy_session(account.url) as (db, begin, execute):
+
+            async def request():
+                async with begin():
+                    await execute(account.set(90))
+
+            async with client.lock(account.name) as lock, begin():
+                await lock.fence(db)
+                arrival.add_done_callback(
+                    lambda _: requests.put_nowait(loop.create_task(request()))
+                )
+            arrival.set_result(None)
+            await (await requests.get())
+
+    asyncio.run(main())
+    assert account.balance == 90
+
+
+@pytest.mark.parametrize("kind", [stacks.Psycopg])
+def test_thread_whose_task_is_gone(client, account, stack):
+    async def main():
+        async with client.lock(account.name) as lock:
+            with stack.transaction():
+                fencelock.fence(stack.handle, lock)
+                context = contextvars.copy_context()
+                threads.submit(context.run, stack.execute, "SELECT 2").result()
+        with pytest.raises(FenceError, match="outlived"):
+            threads.submit(context.run, stack.execute, account.set(1)).result()
+
+    with concurrent.futures.ThreadPoolExecutor(1) as threads:
+        asyncio.run(main())
+
+
+@pytest.mark.parametrize("kind", [stacks.Psycopg, *FRAMEWORKS])
+def test_fence_of_another_lock(client, account, stack):
+    with client.lock(account.name) as outer:
+        with stack.transaction():
+            stack.fence(outer)
+        with client.lock(account.name + "/ledger") as inner:
+            with pytest.raises(FenceError, match="Pass both"), stack.transaction():
+                stack.fence(inner)
+                stack.execute(account.set(1))
+            with stack.transaction():
+                stack.fence(outer, inner)
+                stack.execute(account.set("balance - 10"))
+    assert account.balance == 90
+
+
+@pytest.mark.parametrize("database", ["mysql"])
+@pytest.mark.parametrize("kind", stacks.BY_DATABASE["mysql"])
+@pytest.mark.parametrize("sql", ["DROP TABLE IF EXISTS absent", "BEGIN"])
+def test_implicit_commit(client, account, stack, sql):
+    def job(lock):
+        with pytest.raises(FenceError, match="is not fenced"), stack.transaction():
+            stack.fence(lock)
+            stack.execute("CREATE TEMPORARY TABLE scratch (id int)")
+            stack.execute(account.set(90))
+            if sql == "BEGIN" and isinstance(stack.handle, stacks.pymysql.Connection):
+                stack.handle.begin()
+            else:
+                stack.execute(sql)
+            stack.execute(account.set(1))
+
+    assert client.once(account.name, TICK, job).outcome == "succeeded"
+    assert account.balance == 90
+
+
+@pytest.mark.parametrize("kind", [stacks.Django])
+def test_commit_hook_that_writes(client, account, stack):
+    def hook():
+        stack.execute(account.set("balance - 10"))
+
+    with pytest.raises(FenceError, match="committed stays.*on_commit"):
+        with client.lock(account.name) as lock, stack.transaction():
+            stack.fence(lock)
+            stack.handle.on_commit(fencelock.unfenced()(hook))
+            stack.handle.on_commit(hook)
+    assert account.balance == 90
+
+
 def test_write_that_waits_behind_the_rollback(client, account):
     async def main():
         async with psycopg_connection(account.url) as (db, begin, execute):
@@ -217,7 +303,7 @@ class TestRolledBackWork:
 
         with pytest.raises(FenceError, match="rolled back"):
             client.once(account.name, TICK, lambda lock: job(lock, [True]))
-        run = client.once(account.name, TICK, lambda lock: job(lock, [True, False]))
+        run = client.once(account.name, TICK, lambda lock: job(lock, [False, True]))
         assert not run.skipped and account.balance == 90
 
     @pytest.mark.parametrize("kind", stacks.BY_DATABASE["postgresql"][1:])
