@@ -19,8 +19,10 @@ import sys
 import fencelock, stacks
 dialect, url, name, sequencer = sys.argv[1:]
 connection = stacks.connect(url)
-fencelock.fence(connection, fencelock.Sequencer.parse(sequencer, name=name))
-connection.commit()
+holder = fencelock.Sequencer.parse(sequencer, name=name)
+with holder:
+    fencelock.fence(connection, holder)
+    connection.commit()
 `
 	raiseInJavaScript = `
 import { Sequencer, transaction } from "fencelock"
