@@ -19,8 +19,9 @@ export class LockedError extends FencelockError {
  */
 export class LostError extends FencelockError {
   /**
-   * The lock's function has returned, and its last fenced transaction was not seen to roll back:
-   * do not repeat the work. After release, it is always false, because only the caller knows.
+   * The lock's function has returned, and if it was seen to write behind the fence, some of that
+   * was committed: do not repeat the work. After release, it is always false, because only the
+   * caller knows.
    */
   readonly completed: boolean
 }
@@ -331,3 +332,9 @@ export function transaction<T>(
   work: TransactionWork<T>,
   options?: TransactionOptions,
 ): Promise<T>
+
+/**
+ * Calls work, whose statements need no fence, and returns its result. They are treated like those
+ * of code that was not started under a lock. Send them through a pool or another connection.
+ */
+export function unfenced<T>(work: () => T): T

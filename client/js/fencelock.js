@@ -31,4 +31,5 @@
 export { Client, acquire, lock, locked, once, semaphore } from "./lib/client.js"
 export * from "./lib/errors.js"
 export { Sequencer } from "./lib/sequencer.js"
+export { unfenced } from "./lib/spans.js"
 export { fence, transaction } from "./lib/sql.js"

@@ -95,7 +95,6 @@ var differences = []struct {
 	{"Python cancels the task.", nil, []string{"lock(signal)", "semaphore(signal)", "acquire(signal)", "once(signal)"}},
 	{"Python's drivers have blocks for transactions.", nil, []string{"transaction", "Lock.transaction"}},
 	{"Each has its own settings for TLS.", []string{"Client(ssl_context)"}, []string{"Client(tls)"}},
-	{"Only Python guards all connections of a framework, so only it needs an exemption.", []string{"unfenced"}, nil},
 	{"Python has the module logging.", nil, []string{"Client(logger)"}},
 	{"In Python, this one may also be given by position.", nil, []string{"Client(endpoints)"}},
 }

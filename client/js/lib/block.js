@@ -51,7 +51,11 @@ export async function runBlock({ dialect, connection, pool, query, fenced }, gua
 
   // After some errors, SQLite rolls back, and would commit each later statement on its own.
   const survives = dialect.name === "sqlite" ? () => dialect.inTransaction(query) : () => true
-  const statements = new Statements(query, survives)
+  const send = (...args) => {
+    fenced.sending(kindOf(args[0]))
+    return query(...args)
+  }
+  const statements = new Statements(send, survives)
   const block = { dialectName: dialect.name, connection, guards }
   const context = [...(storage.getStore() ?? []).filter((outer) => running.has(outer)), block]
   const handle = { query: (...args) => statements.query(args) }

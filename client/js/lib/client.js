@@ -59,7 +59,7 @@ export class Client {
     try {
       const job = async () => {
         const result = await this.#call(claim, target, work)
-        if (claim.span.last?.undone) throw notCommitted()
+        if (claim.span.undone) throw notCommitted()
         return result
       }
       return await keepAlive(runOnce(claim, formatted, Boolean(options?.atMostOnce), job))
@@ -79,7 +79,7 @@ export class Client {
     const claim = await this.#acquire(target)
     try {
       const result = await keepAlive(this.#call(claim, target, work))
-      await confirm(claim, !claim.span.last?.undone)
+      await confirm(claim, !claim.span.undone)
       return result
     } finally {
       await release(claim)

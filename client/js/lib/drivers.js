@@ -99,6 +99,30 @@ const METHODS = {
   sqlite: ["run", "get", "all", "each", "map", "exec"],
 }
 
+const PREPARED_METHODS = ["run", "get", "all", "each"] // of a statement of sqlite3
+
+// Makes target[method](...args) call wrapper(original, args).
+function replace(target, method, wrapper) {
+  const original = target[method]
+  if (typeof original !== "function") return
+  const value = (...args) => wrapper((...sent) => original.apply(target, sent), args)
+  Object.defineProperty(target, method, { value, writable: true, configurable: true })
+}
+
+const detached = (detach, value) =>
+  typeof value === "function" ? (...args) => detach(() => value(...args)) : value
+
+function detachCallbacks(target, method, detach) {
+  replace(target, method, (original, args) => original(...args.map((arg) => detached(detach, arg))))
+}
+
+function cannotWait() {
+  return new FenceError(
+    "a fenced transaction is using this connection, and a stream or a prepared statement cannot " +
+      "wait for its turn: give transaction() a connection of its own",
+  )
+}
+
 /** What admit returns for a statement that has to wait for its turn. It is then asked again. */
 export const WAIT = Symbol("wait")
 
@@ -112,26 +136,19 @@ export const WAIT = Symbol("wait")
  * in the context of its last one, so that handover goes through detach. The pool of pg also sends
  * statements itself, always with a callback: that sets onBehalf.
  */
-export function intercept(dialect, target, admit, detach = (callback) => callback()) {
+export function intercept(dialect, target, admit, detach) {
   const promises = dialect === "postgresql" || "Promise" in target
-  const replace = (method, wrapper) => {
-    const original = target[method]
-    if (typeof original !== "function") return
-    const value = (...args) => wrapper((...sent) => original.apply(target, sent), args)
-    Object.defineProperty(target, method, { value, writable: true, configurable: true })
-  }
 
-  const send = (original, args, hasTurn = false) => {
+  const send = (original, args, { hasTurn = false, prepared } = {}) => {
     const callback = typeof args.at(-1) === "function" ? args.at(-1) : undefined
     const awaited = promises && !callback && !args[0]?.submit && !args[0]?.callback
     const onBehalf = dialect === "postgresql" && !awaited && isPooled(target)
-    const chained = dialect === "sqlite" ? target : undefined
+    const chained = dialect === "sqlite" ? (prepared ?? target) : undefined
     let answered
     try {
-      answered = admit({ kind: kindOf(args[0]), onBehalf, hasTurn })
-      if (answered === WAIT && !awaited && !callback && !chained) {
-        throw new FenceError("a fenced transaction is using this connection: stream on another one")
-      }
+      answered = admit({ kind: kindOf(prepared ?? args[0]), onBehalf, hasTurn })
+      const canWait = !prepared && (awaited || callback || chained)
+      if (answered === WAIT && !canWait) throw cannotWait()
     } catch (error) {
       if (awaited) return Promise.reject(error)
       if (!callback) throw error
@@ -143,7 +160,7 @@ export function intercept(dialect, target, admit, detach = (callback) => callbac
       // The caller may have been inside serialize, whose effect has ended by now.
       const inOrder = chained ? (work) => target.serialize(work) : (work) => work()
       let result
-      const resend = () => void inOrder(() => (result = send(original, args, true)))
+      const resend = () => void inOrder(() => (result = send(original, args, { hasTurn: true })))
       const sent = inTurn(target, resend)
       if (awaited) return sent.then(() => result)
       const fail = callback ?? ((error) => target.emit("error", error))
@@ -168,18 +185,39 @@ export function intercept(dialect, target, admit, detach = (callback) => callbac
       (error) => Promise.reject(answered(error) ?? error),
     )
   }
-  for (const method of METHODS[dialect]) replace(method, send)
+  for (const method of METHODS[dialect]) replace(target, method, send)
+
+  // A prepared statement has a queue of its own, so it would overtake the statements that wait.
+  if (dialect === "sqlite") {
+    replace(target, "prepare", (prepare, args) => {
+      if (admit({ kind: "select" }) === WAIT) throw cannotWait()
+      const prepared = prepare(...args)
+      for (const method of PREPARED_METHODS) {
+        replace(prepared, method, (original, values) => send(original, values, { prepared }))
+      }
+      return prepared
+    })
+  }
 
   // The pool of mysql hands a connection over in the callback of a ping.
-  const detached = (value) =>
-    typeof value === "function" ? (...args) => detach(() => value(...args)) : value
-  replace("ping", (original, args) => original(...args.map(detached)))
+  detachCallbacks(target, "ping", detach)
   // That of pg does so in release, which it replaces for each user.
   if (dialect === "postgresql" && isPooled(target)) {
-    let release = detached(target.release)
-    const set = (next) => (release = detached(next))
+    let release = detached(detach, target.release)
+    const set = (next) => (release = detached(detach, next))
     Object.defineProperty(target, "release", { get: () => release, set, configurable: true })
   }
+}
+
+/** Like intercept, for a pool. It also corrects the context of callbacks on all its connections. */
+export function interceptPool(dialect, pool, admit, detach) {
+  intercept(dialect, pool, admit, detach)
+  detachCallbacks(pool, dialect === "postgresql" ? "connect" : "getConnection", detach)
+  const seen = new WeakSet()
+  pool.on?.("acquire", (connection) => {
+    if (!seen.has(connection)) intercept(dialect, connection, () => {}, detach)
+    seen.add(connection)
+  })
 }
 
 /** Waits for the statements that sqlite3 is running in parallel. Other drivers keep their order. */

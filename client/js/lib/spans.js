@@ -13,10 +13,13 @@
 // transaction, as from the late branch of a Promise.all, and one of somebody else, which a rollback
 // would undo. The async context tells whose a statement is. It is only ever a reason to refuse the
 // statement, or to let it wait. The answers show whether the transaction has committed.
+//
+// A late branch keeps the context of its span after that has ended. So would a stranger's callback
+// that a driver runs in the context of its socket, which is why intercept corrects those.
 
 import { AsyncLocalStorage } from "node:async_hooks"
 import { isDeadlock } from "./dialects.js"
-import { WAIT, intercept, isPooled } from "./drivers.js"
+import { WAIT, intercept, interceptPool, isPooled } from "./drivers.js"
 import { FenceError, UncertainError } from "./errors.js"
 import { atMost, keepAlive } from "./time.js"
 import { isTaken } from "./turns.js"
@@ -46,8 +49,8 @@ export class Span {
   states = new WeakMap()
   /** For a lock: its transactions that may be open, the oldest first. */
   transactions = new Set()
-  /** The call of fence or transaction that has returned last. An earlier one may be retried. */
-  last
+  #undecided = new Set() // transactions whose outcome is not in #outcomes yet
+  #outcomes = new Set()
 
   /** block is set for a function behind the fence: its connection, and perhaps that one's pool. */
   constructor(block) {
@@ -56,6 +59,23 @@ export class Span {
 
   run(work, ...args) {
     return storage.run([...liveSpans(), this], work, ...args)
+  }
+
+  /** Notes a call of fence or transaction that has returned. */
+  record(transaction) {
+    this.#undecided.add(transaction)
+    for (const other of this.#undecided) {
+      if (!other.decided) continue
+      this.#outcomes.add(other.outcome)
+      this.#undecided.delete(other)
+    }
+    if (this.#outcomes.has("committed")) this.#undecided.clear()
+  }
+
+  /** Whether fenced transactions have written in this span, and none of those has committed. */
+  get undone() {
+    const outcomes = [...this.#outcomes, ...[...this.#undecided].map(({ outcome }) => outcome)]
+    return outcomes.includes("undone") && !outcomes.includes("committed")
   }
 
   /** Ends a lock's span, and throws FenceError if one of its transactions was not over. */
@@ -101,14 +121,16 @@ export class FencedTransaction {
   #spans
   #callers = liveSpans()
   #failed = false
+  #confined = false // the fence has let it in
   #connection // if it is watched
   #stop = new AbortController()
   #settled
   #result
   #watch = { passing: new Set(), state: {} }
   // What was seen on the connection: ending is "commit" or "rollback" once that was sent, over is
-  // set once it has succeeded, and undone if the work has not committed. With a refusal, the
-  // transaction may only be rolled back. user is the span that has a shared connection to itself.
+  // set once it has succeeded, wrote once a write was sent, and undone if the work has not
+  // committed. With a refusal, the transaction may only be rolled back. user is the span that has a
+  // shared connection to itself.
   #state = this.#watch.state
 
   constructor(guards) {
@@ -121,9 +143,26 @@ export class FencedTransaction {
     return this.signal.reason
   }
 
-  /** Whether the call has failed, or its transaction was seen to end without a commit. */
-  get undone() {
-    return this.#failed || Boolean(this.#state.undone)
+  /**
+   * What has become of its writes: "committed", "undone", or undefined if there were none. If the
+   * caller's own transaction cannot be watched, it is taken to write, and to commit.
+   */
+  get outcome() {
+    const { wrote, undone, over } = this.#state
+    const hidden = this.doom && !this.#connection
+    if (!this.#confined || !(wrote || hidden)) return undefined
+    // The caller may commit its own transaction although the function behind the fence has thrown.
+    return undone || (this.#failed && !(this.doom && over)) ? "undone" : "committed"
+  }
+
+  /** For a call that has returned: whether its outcome is final. */
+  get decided() {
+    return !this.doom || !this.#connection || Boolean(this.#state.over)
+  }
+
+  /** Notes a statement that the caller sends through a handle. */
+  sending(kind) {
+    this.#state.wrote ||= kind === undefined
   }
 
   /** Returns a query function for this package's own statements, which are never refused. */
@@ -150,16 +189,16 @@ export class FencedTransaction {
     const returned = call().finally(() => {
       this.running = false
       this.passed()
-      for (const span of [...this.#spans, ...this.#callers]) span.last = this
       if (!this.doom && !this.refusal) this.#forget()
     })
-    this.#settled = returned.then(
-      () => {},
-      (error) => {
-        this.#failed = true
-        return error
-      },
-    )
+    const record = () => {
+      for (const span of [...this.#spans, ...this.#callers]) span.record(this)
+    }
+    this.#settled = returned.then(record, (error) => {
+      this.#failed = true
+      record()
+      return error
+    })
     this.#result = new Result((resolve, reject) => returned.then(resolve, reject))
     return this.#result
   }
@@ -169,7 +208,7 @@ export class FencedTransaction {
     if (!watches.has(connection)) {
       const watch = { passing: new Set(), state: {} }
       watches.set(connection, watch)
-      intercept(dialect, connection, (statement) => admit(connection, watch, statement), detach)
+      intercept(dialect, connection, (statement) => admit(connection, watch, statement), unfenced)
     }
     this.reached(connection)
     this.#watch.passing.add(this)
@@ -189,6 +228,7 @@ export class FencedTransaction {
    * until the transaction ends. So may that of other locks which have used the connection before.
    */
   confine(block) {
+    this.#confined = true
     const connection = this.#connection
     if (!connection) return
     const outer = this.#callers.filter(({ states }) => states.has(connection))
@@ -203,6 +243,7 @@ export class FencedTransaction {
   /** Notes that a call of transaction has ended its transaction, on a pool or a connection. */
   finish(database) {
     this.#state.ending ??= "commit"
+    this.#state.over = true
     for (const span of [...this.#spans, ...this.#callers]) {
       const confined = span.states.get(this.#connection) === this.#state
       if (confined) span.states.set(this.#connection, UNFENCED)
@@ -249,7 +290,8 @@ export class FencedTransaction {
   }
 }
 
-const detach = (callback) => storage.run([], callback)
+/** Calls work outside all spans, as if it had been started by other code. */
+export const unfenced = (work) => storage.run([], work)
 
 // Throws unless the caller may send a statement. intercept says what it returns.
 function admit(connection, watch, { kind, onBehalf, hasTurn }) {
@@ -285,6 +327,7 @@ function refuseIfLate(span, state, kind) {
 function observe(state, kind) {
   const ends = kind === "commit" || kind === "rollback"
   if (ends) state.ending ??= kind
+  if (!state.ending && kind === undefined) state.wrote = true
   if (state.ending === "rollback") state.undone = true
   return (error, result) => {
     if (state.over) return undefined
@@ -302,15 +345,16 @@ function observe(state, kind) {
 export function watchPool(dialect, pool) {
   if (watchedPools.has(pool)) return
   watchedPools.add(pool)
-  intercept(dialect, pool, ({ kind }) => {
-    const bypasses = (span) =>
-      span.block?.pool === pool || (span.states.has(pool) && kind !== "select")
-    if (!liveSpans().some(bypasses)) return
+  const admitToPool = ({ kind }) => {
+    const inside = (span) => span.block?.pool === pool && !span.ended
+    const after = (span) => span.block?.pool === pool || span.states.has(pool)
+    if (!context().some(kind === "select" ? inside : after)) return
     throw new FenceError(
       "a query on the pool runs outside the fenced transaction: use the handle, as in " +
-        "(tx) => tx.query(...). Send one that needs no fence after the lock's function",
+        "(tx) => tx.query(...). If it needs no fence, send it inside unfenced(() => ...)",
     )
-  })
+  }
+  interceptPool(dialect, pool, admitToPool, unfenced)
 }
 
 function inUse() {
@@ -329,8 +373,8 @@ function turnedIntoRollback() {
 
 export function notCommitted() {
   return new FenceError(
-    "the job's last fenced transaction has not committed, so its run counts as failed: " +
-      "commit it, also if it only reads",
+    "the job has written behind the fence, but has not committed any of that, so its run counts " +
+      "as failed: commit, or let the error that caused the rollback through",
   )
 }
 

@@ -3,7 +3,7 @@ import { AsyncResource } from "node:async_hooks"
 import { describe, it } from "node:test"
 import { promisify } from "node:util"
 import { FenceError, LostError, Sequencer, StaleError, UncertainError } from "fencelock"
-import { fence, transaction } from "fencelock"
+import { fence, transaction, unfenced } from "fencelock"
 import { database } from "./databases.js"
 import { breakLock, connect, deferred, unique } from "./support.js"
 
@@ -468,9 +468,11 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
           await lock.fence(dialect, connection)
           for (const statement of [set(90), ...statements]) await send(statement).catch(() => {})
         }
+        const declined = (tx) => tx.query(set(90)).then(assert.fail)
+        const read = (lock) => lock.transaction(dialect, connection, (tx) => tx.query("SELECT 1"))
         const jobs = [
           (lock) => own(lock, "ROLLBACK"),
-          (lock) => lock.transaction(dialect, connection, assert.fail).catch(() => {}),
+          (lock) => lock.transaction(dialect, connection, declined).catch(() => read(lock)),
           () => client.lock(unique(), (inner) => own(inner, "ROLLBACK")),
         ]
         if (dialect !== "mysql") {
@@ -491,6 +493,27 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         assert.equal(await db.balance(), 100)
         const retrying = (lock) => own(lock, "ROLLBACK").then(() => own(lock, "COMMIT"))
         assert.equal((await client.once(name, TICK, retrying)).ran, true)
+      })
+
+      test("does not repeat a job that has committed, or only read", async ({ connection }) => {
+        const send = (sql) => direct(connection, sql)
+        const deposit = (lock) =>
+          lock.transaction(dialect, connection, (tx) => tx.query(set("balance + 10")))
+        const rolledBack = async (lock, statement) => {
+          await send("BEGIN")
+          await lock.fence(dialect, connection)
+          await send(statement)
+          await send("ROLLBACK")
+        }
+        for (const job of [
+          (lock) => deposit(lock).then(() => rolledBack(lock, set(0))),
+          (lock) => rolledBack(lock, "SELECT 1"),
+        ]) {
+          const name = unique()
+          assert.equal((await client.once(name, TICK, job)).ran, true)
+          assert.equal((await client.once(name, TICK, job)).ran, false)
+        }
+        assert.equal(await db.balance(), 110)
       })
 
       test("takes turns with the other users of a connection", async ({ connection }) => {
@@ -535,6 +558,24 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
       })
 
       if (dialect === "sqlite") {
+        test("refuses a prepared statement that would jump the queue", async ({ connection }) => {
+          await transaction(dialect, connection, held(unique(), 1), () => {})
+          const prepared = connection.prepare(set(90))
+          const run = promisify(prepared.run).bind(prepared)
+          const bystander = AsyncResource.bind(async () => {
+            assert.throws(() => connection.prepare(set(90)).finalize(), /FenceError.*its turn/)
+            await assert.rejects(run, /FenceError.*its turn/)
+          })
+          try {
+            await transaction(dialect, connection, held(unique(), 1), bystander)
+            assert.equal(await db.balance(), 100)
+            await run()
+            assert.equal(await db.balance(), 90)
+          } finally {
+            prepared.finalize()
+          }
+        })
+
         test("sends nothing after an error that has rolled back", async ({ connection }) => {
           const swallowing = transaction(dialect, connection, held(unique(), 1), (tx) =>
             Promise.allSettled([
@@ -585,6 +626,33 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         })
         await assert.rejects(declined, /declined/)
         assert.equal(await db.balance(), 90)
+      })
+
+      test("refuses a late branch's write on the pool, and nobody else's", async () => {
+        const pool = db.pool(2)
+        const slow = deferred()
+        const add = (amount) => direct(pool, set(`balance + ${amount}`))
+        let branch, audit
+        await client.lock(unique(), async (lock) => {
+          // Both sockets are opened in the lock's context, and only one is fenced.
+          await Promise.all([direct(pool, "SELECT 1"), direct(pool, "SELECT 1")])
+          await lock.transaction(dialect, pool, (tx) => tx.query("SELECT 1"))
+          branch = slow.promise.then(() => add(1000))
+          audit = slow.promise.then(() => unfenced(() => add(1)))
+        })
+        slow.resolve()
+        await assert.rejects(branch, /FenceError: a query on the pool/)
+        await audit
+
+        const stranger = (resolve) =>
+          (pool.getConnection ?? pool.connect).call(pool, (_, connection) =>
+            connection.query("SELECT 1", () => {
+              resolve(add(10))
+              connection.release()
+            }),
+          )
+        await Promise.all([new Promise(stranger), new Promise(stranger)])
+        assert.equal(await db.balance(), 121)
       })
 
       test("refuses a function that leads to a pool", async () => {
