@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"log"
 	"net"
@@ -27,9 +26,8 @@ func newProxy(service *url.URL, lock string, timeout time.Duration, fence httpfe
 		Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(service) },
 		// With a connection for each request, nothing is sent twice, and a connection that the
 		// service has closed while it was idle does not look like a broken write.
-		Transport:      &http.Transport{DisableKeepAlives: true, DialContext: dial},
-		ModifyResponse: checkAnswer,
-		ErrorHandler:   reportFailure,
+		Transport:    &http.Transport{DisableKeepAlives: true, DialContext: dial},
+		ErrorHandler: reportFailure,
 	}
 	limited := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if mayWrite(r) { // a read ends with its caller, or when a newer holder arrives
@@ -81,21 +79,12 @@ func readRequest(next http.Handler) http.Handler {
 	})
 }
 
-// checkAnswer takes a 503 for an unknown outcome, as the fence does with 502 and 504. It is what
-// http.TimeoutHandler answers while the write goes on.
-func checkAnswer(resp *http.Response) error {
-	if resp.StatusCode == http.StatusServiceUnavailable && mayWrite(resp.Request) {
-		return fmt.Errorf("the service has answered %s", resp.Status)
-	}
-	return nil
-}
-
 // reportFailure answers a request that the service has not answered.
 func reportFailure(w http.ResponseWriter, r *http.Request, err error) {
 	log.Printf("%s %q: %v", r.Method, r.URL.Path, err)
 	var op *net.OpError
-	if errors.As(err, &op) && op.Op == "dial" { // nothing was sent, so the guard can open
-		http.Error(w, "the service cannot be reached", http.StatusServiceUnavailable)
+	if errors.As(err, &op) && op.Op == "dial" { // nothing was sent, so the guard can open, which a 503 would prevent
+		http.Error(w, "the service cannot be reached", http.StatusInternalServerError)
 		return
 	}
 	http.Error(w, "outcome unknown: the service may still be working", http.StatusBadGateway)

@@ -210,8 +210,8 @@ func TestServiceThatIsDownDoesNotCloseTheGuard(t *testing.T) {
 	l := start(t, time.Hour, time.Hour, nil)
 	l.service.Close()
 	for token := range fencing.Token(2) {
-		if err := l.put(t.Context(), 33+token, "new"); !strings.Contains(fmt.Sprint(err), "status 503") {
-			t.Errorf("got %v, want the proxy's 503", err)
+		if err := l.put(t.Context(), 33+token, "new"); !strings.Contains(fmt.Sprint(err), "status 500") {
+			t.Errorf("got %v, want the proxy's 500", err)
 		}
 	}
 }

@@ -207,7 +207,7 @@ func workOutlasts(p serviceProbe, hangsUp bool) {
 func handlerError(p serviceProbe) {
 	for _, failure := range []error{
 		&fencing.StaleError{Guard: guard, Token: 33, Highest: 34},
-		fencing.ErrNotHeld, fencing.ErrMissing, fencing.ErrUnavailable, errors.New("disk full"),
+		fencing.ErrNotHeld, fencing.ErrMissing, fencing.ErrUnavailable,
 	} {
 		call := p.startFailing(failure)
 		err := p.send(call, 33, "debit")
@@ -215,7 +215,9 @@ func handlerError(p serviceProbe) {
 		if errors.Is(err, failure) || errors.Is(err, fencing.ErrStale) {
 			p.Errorf("got %v, which also passes for %q", err, failure)
 		}
-		p.getsIn(call, 34)
+		if failure != fencing.ErrUnavailable { // a proxy cannot tell its 503 from that of a time-out
+			p.getsIn(call, 34)
+		}
 	}
 }
 
@@ -223,6 +225,7 @@ func handlerError(p serviceProbe) {
 func unknownOutcome(p serviceProbe) {
 	for _, failure := range []error{
 		fencing.ErrUncertain, context.DeadlineExceeded, context.Canceled, &net.OpError{Op: "read", Err: net.ErrClosed},
+		errors.New("disk full"),
 	} {
 		call := p.startFailing(failure)
 		p.want(fmt.Sprintf("a handler that fails with %q", failure), p.send(call, 33, "debit"), fencing.ErrUncertain)

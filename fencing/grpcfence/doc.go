@@ -42,6 +42,9 @@
 // way, the answer is Unknown with the reason OUTCOME_UNKNOWN, because it may have written before.
 // Only methods that are declared to have no side effects pass such a refusal on.
 //
+// A fenced SQL transaction that is still open when the handler returns is rolled back, and the call
+// fails. So commit in the handler, and not in an interceptor around this package's.
+//
 // # Streams
 //
 // A stream is one piece of work behind one lock. It is checked when it opens, whether or not
@@ -68,11 +71,13 @@
 // closed to newer holders for memfence.Config.Settle, 30 s by default. These say so:
 //
 //   - Unavailable, DeadlineExceeded or Canceled, unless that is a refusal or the error of its own stream;
-//   - fencing.ErrUncertain, or the error of a broken or abandoned call;
+//   - fencing.ErrUncertain, or any error without a status, except a fence's refusal;
 //   - a panic;
 //   - a call of memfence.MarkUncertain.
 //
-// The fence does not watch the handler. If that gives up on a backend and returns another error,
+// A handler that knows that its work has ended returns another status.
+//
+// The fence does not watch the handler. If that gives up on a backend and returns such a status,
 // or if the backend outlasts the settling time, the old write can still land last.
 //
 // # Limitations

@@ -3,6 +3,7 @@ package grpcfence_test
 import (
 	"context"
 	"errors"
+	"io"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -15,6 +16,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/grpcfence"
 	"github.com/fencelock/fencelock/fencing/memfence"
+	"github.com/fencelock/fencelock/internal/block"
 )
 
 const guard = "accounts/42"
@@ -152,6 +154,7 @@ func TestWhichFailuresCloseTheGuard(t *testing.T) {
 		"another's unknown": {fail(sent(grpcfence.ToStatus(fencing.ErrUncertain))), codes.Unavailable},
 		"a panic":           {func(context.Context) error { panic("bug") }, codes.Unavailable},
 		"another's refusal": {fail(sent(grpcfence.ToStatus(fencing.ErrUnavailable))), codes.OK},
+		"a plain error":     {fail(io.ErrUnexpectedEOF), codes.Unavailable},
 		"NotFound":          {fail(status.Error(codes.NotFound, "")), codes.OK},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -233,4 +236,12 @@ func TestFenceThatCannotBeAsked(t *testing.T) {
 	if !errors.Is(err, fencing.ErrUnavailable) || strings.Contains(err.Error(), "hunter2") {
 		t.Errorf("got %v, want ErrUnavailable and no more", err)
 	}
+}
+
+func TestTransactionThatIsLeftOpen(t *testing.T) {
+	err := call(incoming(t.Context(), guard+"#33"), grpcfence.InHandler{}, func(ctx context.Context) error {
+		block.Join(ctx, fencing.Sequencer{Lock: guard, Token: 33}, "db", func() error { return errors.New("rolled back") })
+		return nil
+	})
+	wantCode(t, err, codes.Internal)
 }

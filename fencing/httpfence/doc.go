@@ -59,7 +59,8 @@
 //     concurrently.
 //   - In the handler: [InHandler] admits every sequencer of the right lock. The handler
 //     passes it to its database's fence, inside its transaction, and answers errors
-//     with [WriteError].
+//     with [WriteError]. A fenced SQL transaction that is still open when the handler returns is rolled
+//     back, and the answer fails or is aborted. So commit in the handler, before answering, and not in middleware.
 //
 // A Handler only knows the requests that its own process has admitted. If duplicates can
 // reach another replica of the service, store the request's name in the transaction that
@@ -82,13 +83,15 @@
 // If the handler of a write does not know how its work has ended, it says so, and the guard stays
 // closed to newer holders for memfence.Config.Settle, 30 s by default. These say so:
 //
-//   - the status 502 or 504, as from httputil.ReverseProxy;
-//   - fencing.ErrUncertain, or the error of a broken or abandoned call, passed to [WriteError];
+//   - the status 502, 503 or 504, as from httputil.ReverseProxy or http.TimeoutHandler;
+//   - any error passed to [WriteError], except a fence's refusal and a backend's 4xx status;
 //   - a panic, which is how ReverseProxy gives up in the middle of an answer;
 //   - a call of memfence.MarkUncertain.
 //
-// The fence does not watch the handler. If that gives up on a backend and answers 500 or 503, as
-// http.TimeoutHandler does, or if the backend outlasts the settling time, the old write can still
+// A handler that knows that its work has ended answers with a status of its own.
+//
+// The fence does not watch the handler. If that gives up on a backend and answers 500 itself,
+// or if the backend outlasts the settling time, the old write can still
 // land last. So put time-outs around the Handler, and pass a backend's answer through [Error].
 // net/http hides a broken connection when it resends a request with an Idempotency-Key, so forward
 // such requests with DisableKeepAlives, as examples/proxy does.

@@ -121,7 +121,7 @@ func TestOtherErrorsAreNotTold(t *testing.T) {
 			w := httptest.NewRecorder()
 			httpfence.WriteError(w, secret)
 			return w.Result()
-		}(), 500, fencing.ErrUncertain},
+		}(), 502, fencing.ErrUncertain},
 		"from the fence":                {serve(verifying(secret), "accounts/42#1"), 503, fencing.ErrUnavailable},
 		"from a fence without a quorum": {serve(verifying(fmt.Errorf("%w: %w", fencing.ErrUnavailable, secret)), "accounts/42#1"), 503, fencing.ErrUnavailable},
 	} {

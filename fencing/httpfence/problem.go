@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -54,16 +55,22 @@ func refusals() []refusal {
 }
 
 // WriteError answers a request with the refusal that err is or wraps, as a problem
-// document. For any other error it answers 500 and does not reveal the text. Nothing must
-// have been written to w before.
+// document. For any other error it answers 502, outcome unknown, and does not reveal the text.
 //
 // Behind a [Handler], a refusal is answered as outcome unknown, because the handler may have
 // written before it was refused. The answer to a GET, HEAD or OPTIONS stays a refusal.
+// If the answer to a write has already begun as a success, it is aborted.
 //
-// For fencing.ErrUncertain, and for the error of a call that has timed out, was cancelled or has
-// lost its connection, the status is 502. That keeps newer holders out for the settling time.
+// Any other error of a write may come from a backend that is still working, so it keeps newer holders out
+// for the settling time. The exception is what [Error] returns for a backend's 4xx status. If you know
+// that the work has ended, as for a request that is invalid or cannot be read, answer with a status of your own.
 func WriteError(w http.ResponseWriter, err error) {
-	if work.IsUncertain(err) {
+	// In an admitted write, a refusal may be joined with the error of work that goes on.
+	admitted := w.Header().Get(admittedHeader) != ""
+	if work.IsUncertain(err) && (admitted || !isRefusal(err)) {
+		if admitted {
+			w.Header().Set(admittedHeader, stillWorking)
+		}
 		p := notEntered(fencing.ErrUncertain)
 		p.Status = http.StatusBadGateway
 		p.write(w)
@@ -74,7 +81,7 @@ func WriteError(w http.ResponseWriter, err error) {
 			continue
 		}
 		p := r.problem(err)
-		if w.Header().Get(admittedHeader) != "" {
+		if admitted {
 			p = notEntered(fencing.ErrUncertain)
 			p.Detail = afterAdmission(r.is).Error()
 		}
@@ -82,6 +89,10 @@ func WriteError(w http.ResponseWriter, err error) {
 		return
 	}
 	problem{Type: "about:blank", Title: http.StatusText(http.StatusInternalServerError), Status: http.StatusInternalServerError}.write(w)
+}
+
+func isRefusal(err error) bool {
+	return !errors.Is(err, fencing.ErrUncertain) && slices.ContainsFunc(refusals(), func(r refusal) bool { return errors.Is(err, r.is) })
 }
 
 // afterAdmission returns the error for a refusal that comes from a handler. It does not wrap it.

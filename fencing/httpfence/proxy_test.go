@@ -16,6 +16,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/httpfence"
 	"github.com/fencelock/fencelock/fencing/memfence"
+	"github.com/fencelock/fencelock/internal/block"
 )
 
 // brokenCaller is a caller that has gone.
@@ -60,6 +61,7 @@ func TestProxyThatLosesItsBackend(t *testing.T) {
 		},
 		"the connection breaks":   {backend: drop},
 		"the answer breaks":       {backend: dropLater},
+		"the backend times out":   {backend: status(503)},
 		"a second proxy gives up": {backend: status(504)},
 	} {
 		proxy := proxyTo(t, c.backend)
@@ -85,6 +87,57 @@ func TestHandlerThatCallsAnotherService(t *testing.T) {
 	})
 	if !serveOlder(t, next, brokenCaller{httptest.NewRecorder()}, httptest.NewRequest(http.MethodPut, "/", nil)) {
 		t.Error("the guard is closed")
+	}
+}
+
+// firstStatusOnly is middleware that drops a status after output has begun.
+type firstStatusOnly struct{ http.ResponseWriter }
+
+func (firstStatusOnly) WriteHeader(int) {}
+
+func TestWhichErrorsCloseTheGuard(t *testing.T) {
+	answered := func(status int) error { return httpfence.Error(&http.Response{StatusCode: status}) }
+	stale := &fencing.StaleError{Guard: guard, Token: 33, Highest: 34}
+	for err, free := range map[error]bool{
+		io.ErrUnexpectedEOF:                     false,
+		errors.Join(stale, io.ErrUnexpectedEOF): false,
+		answered(408):                           false,
+		answered(500):                           false,
+		answered(400):                           true,
+		stale:                                   true,
+	} {
+		for _, late := range []bool{false, true} {
+			next := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				if late {
+					io.WriteString(w, "progress")
+					w = firstStatusOnly{w}
+				}
+				httpfence.WriteError(w, err)
+			})
+			if got := serveOlder(t, next, httptest.NewRecorder(), httptest.NewRequest(http.MethodPut, "/", nil)); got != free {
+				t.Errorf("%v, after output %v: the guard is free: got %v, want %v", err, late, got, free)
+			}
+		}
+	}
+}
+
+func TestFailedWorkIsNoSuccess(t *testing.T) {
+	leaveOpen := func(_ http.ResponseWriter, r *http.Request) {
+		block.Join(r.Context(), fencing.Sequencer{Lock: "a", Token: 33}, "db", func() error { return errors.New("rolled back") })
+	}
+	for name, next := range map[string]http.HandlerFunc{
+		"an open transaction":             leaveOpen,
+		"an open transaction with output": func(w http.ResponseWriter, r *http.Request) { leaveOpen(w, r); io.WriteString(w, "done") },
+		"an error after output": func(w http.ResponseWriter, _ *http.Request) {
+			io.WriteString(w, "progress")
+			httpfence.WriteError(w, fencing.ErrStale)
+		},
+	} {
+		server := httptest.NewServer(httpfence.Handler(func(*http.Request) string { return "a" }, httpfence.InHandler{}, next))
+		t.Cleanup(server.Close)
+		if err := put(t.Context(), server.URL, 33, "new"); !errors.Is(err, fencing.ErrUncertain) {
+			t.Errorf("%s: got %v, want an unknown outcome", name, err)
+		}
 	}
 }
 

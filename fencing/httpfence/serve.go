@@ -3,45 +3,64 @@ package httpfence
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"io"
+	"log"
 	"net"
 	"net/http"
 	"time"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/work"
+	"github.com/fencelock/fencelock/internal/block"
 )
 
 // admittedHeader is set on the answer to a write whose handler has run, so that nothing in
 // that answer is taken for a refusal.
 const admittedHeader = "Fencing-Admitted"
 
+// stillWorking is the value of admittedHeader with which WriteError tells serve that the work may go on.
+// After output has begun, middleware in between may drop a second status, but it still shares the header.
+const stillWorking = "still-working"
+
 // maxTransfer limits one read from the caller, or one write to it. They use buffers of their
 // own, because they may outlast the handler's call.
 const maxTransfer = 64 << 10
 
 // serve passes an admitted request to next, and calls leave when next has returned.
-func serve(w http.ResponseWriter, r *http.Request, next http.Handler, leave func()) {
+func serve(w http.ResponseWriter, r *http.Request, seq fencing.Sequencer, next http.Handler, leave func()) {
 	caller := work.NewCaller(r.Context())
 	answer := &answerWriter{ResponseWriter: w, caller: caller, mayWrite: !onlyReads(r)}
 	if r.Body != nil && r.Body != http.NoBody {
 		r.Body = &requestBody{body: r.Body, caller: caller}
 	}
+	var leftOpen error
 	returned := false // it stays false after a panic, which is how a proxy gives up in the middle of an answer
 	defer func() {
-		gaveUp := answer.status == http.StatusBadGateway || answer.status == http.StatusGatewayTimeout
+		gaveUp := answer.gaveUp || w.Header().Get(admittedHeader) == stillWorking
 		if answer.mayWrite && (gaveUp || !returned) {
 			work.From(r.Context()).MarkUncertain()
 		}
 		leave()
 		if caller.CutOff() {
 			hangUp(w, caller)
-			if returned {
-				panic(http.ErrAbortHandler) // or net/http would complete the answer, perhaps as a success
-			}
+		}
+		falseSuccess := answer.status < http.StatusBadRequest && (leftOpen != nil || answer.mayWrite && (answer.failed || gaveUp))
+		if returned && (caller.CutOff() || falseSuccess) {
+			panic(http.ErrAbortHandler) // or net/http would complete the answer, perhaps as a success
 		}
 	}()
 	answer.setHeaders()
-	next.ServeHTTP(answer, r)
+	leftOpen = block.Run(r.Context(), seq, func(ctx context.Context) error {
+		next.ServeHTTP(answer, r.WithContext(ctx))
+		return nil
+	})
+	if leftOpen != nil {
+		log.Printf("httpfence: the handler of %s %q: %v", r.Method, r.URL.Path, leftOpen)
+		if answer.status == 0 {
+			http.Error(answer, leftOpen.Error(), http.StatusInternalServerError)
+		}
+	}
 	returned = true
 	if answer.status == 0 {
 		answer.setHeaders()
@@ -90,7 +109,9 @@ type answerWriter struct {
 	http.ResponseWriter
 	caller   *work.Caller
 	mayWrite bool
-	status   int // 0 until the handler has chosen a final one
+	status   int  // 0 until the handler has chosen a final one
+	failed   bool // whether it has named the status of a failure, even too late
+	gaveUp   bool // whether that was 502, 503 or 504
 }
 
 // setHeaders overrides the handler's headers. A cache that answers a read would keep it from
@@ -107,6 +128,8 @@ func (a *answerWriter) setHeaders() {
 }
 
 func (a *answerWriter) WriteHeader(status int) {
+	a.failed = a.failed || status >= http.StatusBadRequest
+	a.gaveUp = a.gaveUp || status >= http.StatusBadGateway && status <= http.StatusGatewayTimeout
 	a.begin(status)
 	if !a.caller.CutOff() {
 		a.ResponseWriter.WriteHeader(status)

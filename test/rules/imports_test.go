@@ -31,7 +31,7 @@ var importRules = []struct {
 	{"fences need no driver", "./fencing/sqlfence/... ./fencing/redisfence/... ./fencing/filefence/... ./fencing/httpfence/... ./fencing/memfence/... ./fencing/s3fence",
 		"may link", "std ./fencing ./fencing/keys ./fencing/internal/... ./internal/block", "./fencing/sqlfence", "github.com/jackc/pgx/v5"},
 	{"the gRPC fence needs only gRPC", "./fencing/grpcfence/...",
-		"may import", "std ./fencing ./fencing/keys ./fencing/internal/... ./fencing/grpcfence/... google.golang.org/...", "./fencing/grpcfence", "go.etcd.io/etcd/client/v3"},
+		"may import", "std ./fencing ./fencing/keys ./fencing/internal/... ./fencing/grpcfence/... ./internal/block google.golang.org/...", "./fencing/grpcfence", "go.etcd.io/etcd/client/v3"},
 	{"fencing knows neither client nor cluster nor config", "./fencing/...", "must not link", "./client/... ./cluster/... ./config/... ./cmd/...", "./fencing/kv", "./client"},
 	{"the client does not link the etcd server", "./client/... ./fencing/...", "must not link", "go.etcd.io/etcd/server/...",
 		"./client/metrics", "go.etcd.io/etcd/server/v3/embed"},

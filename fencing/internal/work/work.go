@@ -6,8 +6,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/url"
+	"slices"
 	"sync/atomic"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -88,25 +88,36 @@ func (c readContext) Value(key any) any {
 	return c.held.Value(key)
 }
 
-// IsUncertain reports whether a handler's error says that something it has started may still be
-// going on: it is fencing.ErrUncertain, or the error of a call that was given up or cut off.
+// IsUncertain reports whether something that a handler has started may go on after it has failed with err.
+// Every driver has its own errors for a lost backend, so that is assumed unless err is a fence's refusal or [Ended].
 func IsUncertain(err error) bool {
-	if errors.Is(err, fencing.ErrUncertain) {
-		return true
-	}
-	if errors.Is(err, fencing.ErrUnavailable) { // a proof that nothing was changed, whatever its cause
+	switch err := err.(type) {
+	case nil, endedError:
 		return false
+	case *url.Error: // a call without an answer, even if a refusal has broken its body
+		return true
+	case interface{ Unwrap() error }:
+		return err.Unwrap() == nil || IsUncertain(err.Unwrap())
+	case interface{ Unwrap() []error }:
+		parts := err.Unwrap()
+		if len(parts) == 2 && parts[0] == fencing.ErrUnavailable { // the second part is its cause
+			return errors.Is(parts[1], fencing.ErrUncertain)
+		}
+		return slices.ContainsFunc(parts, IsUncertain)
 	}
-	var op *net.OpError
-	if errors.As(err, &op) {
-		return op.Op != "dial"
+	refusals := []error{
+		fencing.ErrStale, fencing.ErrNotHeld, fencing.ErrNotIssued, fencing.ErrWrongGuard, fencing.ErrMissing,
+		fencing.ErrMalformed, fencing.ErrInvalidName, fencing.ErrUnavailable, ErrCutOff,
 	}
-	var request *url.Error
-	if errors.As(err, &request) {
-		return request.Op != "parse"
-	}
-	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
+	return !slices.ContainsFunc(refusals, func(refusal error) bool { return errors.Is(err, refusal) })
 }
+
+// Ended marks the error of a call whose work has ended, whatever it has changed.
+func Ended(err error) error { return endedError{err} }
+
+type endedError struct{ error }
+
+func (e endedError) Unwrap() error { return e.error }
 
 // BusyError is a fencing.ErrUnavailable that has nothing to do with the cluster. Its text is
 // meant for the caller.
