@@ -25,9 +25,14 @@ func TestCertificateWithoutUser(t *testing.T) {
 	must(t, "grant as clerk", err)
 	must(t, "delete clerk", second(root.UserDelete(ctx, "clerk")))
 
+	// KeepAliveOnce would return the io.EOF of its Send if the refusal came first. Recv has the reason.
+	renewals, err := pb.NewLeaseClient(clerk.ActiveConnection()).LeaseKeepAlive(ctx)
+	must(t, "open a stream of renewals", err)
+	_ = renewals.Send(&pb.LeaseKeepAliveRequest{ID: int64(lease.ID)})
+
 	for what, err := range map[string]error{
 		"grant":        second(clerk.Grant(ctx, 60)),
-		"renew":        second(clerk.KeepAliveOnce(ctx, lease.ID)),
+		"renew":        rpctypes.Error(second(renewals.Recv())),
 		"revoke":       second(clerk.Revoke(ctx, lease.ID)),
 		"list members": second(clerk.MemberList(ctx)),
 		"list alarms":  second(clerk.AlarmList(ctx)),

@@ -288,7 +288,9 @@ func TestWaitersWhoseRequestOrSessionHasEnded(t *testing.T) {
 	if r := receive(t, cancelled); r.status != 409 {
 		t.Errorf("the cancelled request: got %d %s, want 409", r.status, r.body)
 	}
-	if r := receive(t, orphaned); r.status != 410 {
-		t.Errorf("the request whose session has ended: got %d %s, want 410", r.status, r.body)
+	// A session releases its claims before it ends, and the waiter may look in between.
+	if r := receive(t, orphaned); r.status != 410 && r.status != 409 {
+		t.Errorf("the request whose session has ended: got %d %s, want 410 or 409", r.status, r.body)
 	}
+	a.want(410, "POST /v1/locks/a?wait=5&"+ended.request(1), "")
 }
