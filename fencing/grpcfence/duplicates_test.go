@@ -3,6 +3,7 @@ package grpcfence_test
 import (
 	"context"
 	"errors"
+	"io"
 	"testing"
 
 	"google.golang.org/grpc"
@@ -41,7 +42,7 @@ func TestRetryPolicyRepeatsACall(t *testing.T) {
 	if err == nil {
 		err = stream.SendMsg(message("write", guard, "k", "v"))
 	}
-	if err == nil {
+	if err == nil || err == io.EOF { // if the stream has already ended, only RecvMsg says why
 		err = stream.RecvMsg(message())
 	}
 	if !errors.Is(err, fencing.ErrUncertain) || runs != 2 {
