@@ -71,7 +71,8 @@
 // closed to newer holders for memfence.Config.Settle, 30 s by default. These say so:
 //
 //   - Unavailable, DeadlineExceeded or Canceled, unless that is a refusal or the error of its own stream;
-//   - fencing.ErrUncertain, or any error without a status, except a fence's refusal;
+//   - fencing.ErrUncertain, or any error without a status, except a fence's refusal and a database's
+//     verdict: sql.ErrNoRows, or an SQLSTATE for bad data, a constraint, a serialization failure or a deadlock;
 //   - a panic;
 //   - a call of memfence.MarkUncertain.
 //

@@ -84,11 +84,15 @@
 // closed to newer holders for memfence.Config.Settle, 30 s by default. These say so:
 //
 //   - the status 502, 503 or 504, as from httputil.ReverseProxy or http.TimeoutHandler;
-//   - any error passed to [WriteError], except a fence's refusal and a backend's 4xx status;
+//   - any error passed to [WriteError], except a fence's refusal, a backend's 4xx status, and a database's
+//     verdict: sql.ErrNoRows, or an SQLSTATE for bad data, a constraint, a serialization failure or a deadlock;
 //   - a panic, which is how ReverseProxy gives up in the middle of an answer;
 //   - a call of memfence.MarkUncertain.
 //
 // A handler that knows that its work has ended answers with a status of its own.
+//
+// The answer to a write is withheld until the handler returns, flushes, or has written 1 MiB, so that
+// a failure can still keep it from becoming a success.
 //
 // The fence does not watch the handler. If that gives up on a backend and answers 500 itself,
 // or if the backend outlasts the settling time, the old write can still

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"cmp"
 	"context"
+	"database/sql"
 	"errors"
 	"io"
 	"net"
@@ -81,7 +82,8 @@ func TestHandlerThatCallsAnotherService(t *testing.T) {
 		if err := put(r.Context(), broken.URL, 1, "notification"); err == nil {
 			t.Error("the call has not failed")
 		}
-		if _, err := io.WriteString(w, "progress"); !errors.Is(err, net.ErrClosed) {
+		io.WriteString(w, "progress")
+		if err := http.NewResponseController(w).Flush(); !errors.Is(err, net.ErrClosed) {
 			t.Errorf("writing to a caller that has gone: got %v, want its error", err)
 		}
 	})
@@ -95,6 +97,12 @@ type firstStatusOnly struct{ http.ResponseWriter }
 
 func (firstStatusOnly) WriteHeader(int) {}
 
+// sqlError is an error with an SQLSTATE, as those of pgx and lib/pq are.
+type sqlError string
+
+func (e sqlError) Error() string    { return "SQLSTATE " + string(e) }
+func (e sqlError) SQLState() string { return string(e) }
+
 func TestWhichErrorsCloseTheGuard(t *testing.T) {
 	answered := func(status int) error { return httpfence.Error(&http.Response{StatusCode: status}) }
 	stale := &fencing.StaleError{Guard: guard, Token: 33, Highest: 34}
@@ -104,6 +112,10 @@ func TestWhichErrorsCloseTheGuard(t *testing.T) {
 		answered(408):                           false,
 		answered(500):                           false,
 		answered(400):                           true,
+		sql.ErrNoRows:                           true,
+		sqlError("23505"):                       true,
+		sqlError("08006"):                       false,
+		sqlError("40003"):                       false,
 		stale:                                   true,
 	} {
 		for _, late := range []bool{false, true} {
@@ -128,6 +140,10 @@ func TestFailedWorkIsNoSuccess(t *testing.T) {
 	for name, next := range map[string]http.HandlerFunc{
 		"an open transaction":             leaveOpen,
 		"an open transaction with output": func(w http.ResponseWriter, r *http.Request) { leaveOpen(w, r); io.WriteString(w, "done") },
+		"an open transaction with more output than net/http buffers": func(w http.ResponseWriter, r *http.Request) {
+			leaveOpen(w, r)
+			w.Write(make([]byte, 100_000))
+		},
 		"an error after output": func(w http.ResponseWriter, _ *http.Request) {
 			io.WriteString(w, "progress")
 			httpfence.WriteError(w, fencing.ErrStale)

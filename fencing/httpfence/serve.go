@@ -27,10 +27,14 @@ const stillWorking = "still-working"
 // own, because they may outlast the handler's call.
 const maxTransfer = 64 << 10
 
+// maxWithheld limits how much of the answer to a write is withheld while its handler runs. Until
+// the handler has returned, its transaction may fail, and a status that has left cannot be recalled.
+const maxWithheld = 1 << 20
+
 // serve passes an admitted request to next, and calls leave when next has returned.
 func serve(w http.ResponseWriter, r *http.Request, seq fencing.Sequencer, next http.Handler, leave func()) {
 	caller := work.NewCaller(r.Context())
-	answer := &answerWriter{ResponseWriter: w, caller: caller, mayWrite: !onlyReads(r)}
+	answer := &answerWriter{ResponseWriter: w, caller: caller, mayWrite: !onlyReads(r), withholding: !onlyReads(r)}
 	if r.Body != nil && r.Body != http.NoBody {
 		r.Body = &requestBody{body: r.Body, caller: caller}
 	}
@@ -48,6 +52,9 @@ func serve(w http.ResponseWriter, r *http.Request, seq fencing.Sequencer, next h
 		falseSuccess := answer.status < http.StatusBadRequest && (leftOpen != nil || answer.mayWrite && (answer.failed || gaveUp))
 		if returned && (caller.CutOff() || falseSuccess) {
 			panic(http.ErrAbortHandler) // or net/http would complete the answer, perhaps as a success
+		}
+		if returned && len(answer.withheld) > 0 {
+			_, _ = w.Write(answer.withheld) // the guard is free, so the caller may take its time
 		}
 	}()
 	answer.setHeaders()
@@ -112,6 +119,9 @@ type answerWriter struct {
 	status   int  // 0 until the handler has chosen a final one
 	failed   bool // whether it has named the status of a failure, even too late
 	gaveUp   bool // whether that was 502, 503 or 504
+
+	withholding bool // whether output is still collected in withheld
+	withheld    []byte
 }
 
 // setHeaders overrides the handler's headers. A cache that answers a read would keep it from
@@ -144,8 +154,33 @@ func (a *answerWriter) begin(status int) {
 	}
 }
 
-func (a *answerWriter) Write(p []byte) (written int, err error) {
+func (a *answerWriter) Write(p []byte) (int, error) {
+	if a.withholding && len(a.withheld)+len(p) <= maxWithheld && !a.caller.CutOff() {
+		if a.status == 0 {
+			a.WriteHeader(http.StatusOK)
+		}
+		a.withheld = append(a.withheld, p...)
+		return len(p), nil
+	}
 	a.begin(http.StatusOK)
+	if err := a.stopWithholding(); err != nil {
+		return 0, err
+	}
+	return a.send(p)
+}
+
+// stopWithholding sends what was withheld so far.
+func (a *answerWriter) stopWithholding() error {
+	withheld := a.withheld
+	a.withholding, a.withheld = false, nil
+	if len(withheld) == 0 {
+		return nil
+	}
+	_, err := a.send(withheld)
+	return err
+}
+
+func (a *answerWriter) send(p []byte) (written int, err error) {
 	for {
 		part := bytes.Clone(p[written:min(len(p), written+maxTransfer)])
 		var n int
@@ -170,12 +205,18 @@ func (a *answerWriter) Flush() { _ = a.FlushError() }
 
 func (a *answerWriter) FlushError() error {
 	a.begin(http.StatusOK)
+	if err := a.stopWithholding(); err != nil {
+		return err
+	}
 	return a.caller.Do(http.NewResponseController(a.ResponseWriter).Flush)
 }
 
 func (a *answerWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	if a.caller.CutOff() {
 		return nil, nil, work.ErrCutOff
+	}
+	if err := a.stopWithholding(); err != nil {
+		return nil, nil, err
 	}
 	return http.NewResponseController(a.ResponseWriter).Hijack()
 }

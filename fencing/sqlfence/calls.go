@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/internal/work"
 )
 
 // calls is how one dialect calls what its schema defines. See [Fence.localize] for PostgreSQL's names.
@@ -135,7 +136,7 @@ func (f *Fence) translate(ctx context.Context, tx querier, seq fencing.Sequencer
 	case code == codeEnded:
 		err = ErrNoTransaction
 	case hasState(err, "40001") || hasState(err, "40P01"):
-		err = fmt.Errorf("%w: %w", ErrRestart, err)
+		err = work.Ended(fmt.Errorf("%w: %w", ErrRestart, err))
 	}
 	return fmt.Errorf("pass the fence of %q: %w", seq.Lock, suggestInstall(err))
 }

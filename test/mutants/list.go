@@ -554,6 +554,8 @@ var list = []entry{
 		" || w.Header().Get(admittedHeader) == stillWorking", ""},
 	{"http: failed work is a success", "./fencing/httpfence TestFailedWorkIsNoSuccess", nil, "fencing/httpfence/serve.go",
 		"|| falseSuccess)", "|| falseSuccess && false)"},
+	{"http: a long answer leaves before the commit", "./fencing/httpfence TestFailedWorkIsNoSuccess", nil, "fencing/httpfence/serve.go",
+		"withholding: !onlyReads(r)", "withholding: false"},
 	{"grpc: failed work is a success", "./fencing/grpcfence TestTransactionThatIsLeftOpen", nil, "fencing/grpcfence/server.go",
 		"	handler = contained(guard, handler)\n", ""},
 	{"http: answer may be cached", "./fencing/httpfence TestNoAnswerMayBeCached", nil,
