@@ -29,6 +29,12 @@ export class LostError extends FencelockError {
 /** A transaction or record operation was refused, and wrote nothing. Take the lock again. */
 export class StaleError extends FencelockError {}
 
+/**
+ * The fence was not passed, because the database has lost a transaction that this holder has
+ * committed. Roll back, take the lock again, and check the data.
+ */
+export class FenceLostError extends FencelockError {}
+
 /** The fence was busy, or the transaction has read too early. Roll back, and run it again. */
 export class ConflictError extends FencelockError {}
 

@@ -39,6 +39,9 @@ var ErrNoTransaction = errors.New("not a transaction: begin one, and pass the fe
 // process. A service with several replicas cannot rely on that: it must use Do, or commit
 // transactions that only read, too.
 //
+// Advance cannot see whether you commit. So if the database loses this transaction, the
+// holder does not get [fencing.ErrFenceLost], as it would after Do.
+//
 // Rolling back to a savepoint from before Advance undoes it. MySQL ends the transaction
 // after a deadlock (error 1213), and SQLite after ON CONFLICT ROLLBACK or on a full disk;
 // the statements that follow are committed one by one, without the fence. So after any
@@ -94,7 +97,7 @@ func (f *Fence) advanceOwn(ctx context.Context, tx querier, guards []string, rol
 	}
 	remembered.add(seqs, receipts)
 	for i, seq := range seqs {
-		database := receipts[i] // a holder gets the same receipt in all its transactions there
+		database, _ := splitReceipt(receipts[i]) // a holder gets the same stem in all its transactions there
 		block.Join(ctx, seq, database, func() error {
 			if !rollback() {
 				return nil

@@ -52,6 +52,7 @@ const (
 	codeEnded       = "FL003"
 	codeCannotEvict = "FL005"
 	codeCrossed     = "FL006"
+	codeLost        = "FL008"
 )
 
 // refusalText matches the schemas' errors by their text, because not every driver reports
@@ -101,7 +102,7 @@ func (f *Fence) callPass(ctx context.Context, tx querier, seq fencing.Sequencer,
 	case SQLite:
 		err = tx.exec(ctx, `INSERT INTO fencelock_pass VALUES (?, ?, ?, ?)`, seq.Lock, int64(seq.Token), earlier, entering)
 		if err == nil {
-			err = tx.queryRow(ctx, `SELECT receipt FROM main.fencelock_fence WHERE guard = ?`, seq.Lock).Scan(&receipt)
+			err = tx.queryRow(ctx, `SELECT stem || passes FROM main.fencelock_fence WHERE guard = ?`, seq.Lock).Scan(&receipt)
 		}
 	}
 	return receipt, err
@@ -133,6 +134,8 @@ func (f *Fence) translate(ctx context.Context, tx querier, seq fencing.Sequencer
 		return stale(seq, at, code)
 	case code == codeCrossed:
 		err = errCrossed
+	case code == codeLost:
+		err = errLost
 	case code == codeEnded:
 		err = ErrNoTransaction
 	case hasState(err, "40001") || hasState(err, "40P01"):
@@ -143,6 +146,9 @@ func (f *Fence) translate(ctx context.Context, tx querier, seq fencing.Sequencer
 
 var errCrossed = fmt.Errorf("%w: another holder may have written since an earlier transaction of this one was rolled back; "+
 	"take the lock again and redo the work from a fresh read", fencing.ErrStale)
+
+var errLost = fmt.Errorf("%w: a committed transaction of this holder is gone, as after a failover or a restore; "+
+	"take the lock again, and check the data", fencing.ErrFenceLost)
 
 // stale returns a [*fencing.StaleError] that also names the other reasons for a refusal.
 func stale(seq fencing.Sequencer, at fencing.Token, code string) error {

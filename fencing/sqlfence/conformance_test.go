@@ -13,9 +13,9 @@ import (
 
 func TestConformance(t *testing.T) {
 	for _, dialect := range []sqlfence.Dialect{sqlfence.PostgreSQL, sqlfence.MySQL, sqlfence.SQLite} {
-		for name, run := range map[string]runner{"Do": viaDo, "Advance": viaAdvance} {
-			t.Run(string(dialect)+" "+name, func(t *testing.T) { fencingtest.Run(t, harness(dialect, run)) })
-		}
+		t.Run(string(dialect)+" Do", func(t *testing.T) { fencingtest.Run(t, withAccidents(dialect)) })
+		// After Advance the commit is the caller's, so the fence neither knows of it nor reports its errors.
+		t.Run(string(dialect)+" Advance", func(t *testing.T) { fencingtest.Run(t, harness(dialect, viaAdvance)) })
 	}
 }
 
@@ -25,6 +25,45 @@ func TestConformanceUnderReadCommittedInMySQL(t *testing.T) {
 
 func harness(dialect sqlfence.Dialect, run runner) fencingtest.Harness {
 	return configured(dialect, run, sqlfence.Config{})
+}
+
+// withAccidents has no Misconfigure, because the fence does not know which rows a transaction is about.
+func withAccidents(dialect sqlfence.Dialect) fencingtest.Harness {
+	h := harness(dialect, viaDo)
+	h.BackUp = func(t testing.TB, r fencingtest.Resource) func() { return r.(*table).db.backUp(t) }
+	if dialect != sqlfence.SQLite { // which has no connection that could lose an answer
+		h.SpoilAnswer = spoilCommit
+	}
+	return h
+}
+
+// backUp copies the records and the fences. The function that it returns puts the copies back.
+func (db *database) backUp(t testing.TB) (restore func()) {
+	db.exec(t, "CREATE TABLE saved_records AS SELECT * FROM records", "CREATE TABLE saved_fence AS SELECT * FROM "+db.table("fence"))
+	return func() {
+		db.exec(t, "DELETE FROM records", "INSERT INTO records SELECT * FROM saved_records",
+			"DELETE FROM "+db.table("fence"), "INSERT INTO "+db.table("fence")+" SELECT * FROM saved_fence")
+	}
+}
+
+// spoilCommit sends the next operation through a proxy, which breaks the connection instead of answering the commit.
+func spoilCommit(t testing.TB, r fencingtest.Resource) {
+	direct := r.(*table)
+	far, proxy := direct.db.throughProxy(t)
+	direct.run = func(ctx context.Context, _ *table, op fencingtest.Op, fn func(tx *sql.Tx) error) error {
+		direct.run = viaDo
+		return direct.fence.Do(carrying(ctx, op), far, op.Guard, func(tx *sql.Tx) error {
+			set.Store(&tap{"COMMIT", func() {
+				before := proxy.BytesDown()
+				proxy.DropReplies()
+				go func() {
+					_ = proxy.AwaitDown(ctx, before+1)
+					proxy.Reset()
+				}()
+			}})
+			return fn(tx)
+		})
+	}
 }
 
 func configured(dialect sqlfence.Dialect, run runner, cfg sqlfence.Config) fencingtest.Harness {

@@ -14,7 +14,8 @@ import (
 // Do runs fn in a transaction that has passed the fence of guard, and commits it. It uses
 // the sequencer of that lock in ctx. If ctx has no sequencer, the error is
 // [fencing.ErrMissing]; if it only has those of other locks, [fencing.ErrWrongGuard]; if
-// the holder has been overtaken, a [*fencing.StaleError].
+// the holder has been overtaken, a [*fencing.StaleError]; if the database has lost what an
+// earlier Do of this holder has committed, [fencing.ErrFenceLost].
 //
 // fn must read and write through tx only, and must neither commit nor roll back. In MySQL
 // it must not run statements that commit implicitly, such as CREATE TABLE. fn runs at
@@ -73,9 +74,9 @@ func (f *Fence) DoAll(ctx context.Context, db DB, guards []string, fn func(tx *s
 	if err == nil || errors.Is(err, fencing.ErrUncertain) {
 		return err
 	}
-	if crossed := f.raise(ctx, db, seqs); errors.Is(crossed, errCrossed) {
+	if refusal := f.raise(ctx, db, seqs); errors.Is(refusal, errCrossed) || errors.Is(refusal, errLost) {
 		// The caller must not act on fn's error, which may rest on what fn has read.
-		return fmt.Errorf("%w (the transaction had failed with: %v)", crossed, err)
+		return fmt.Errorf("%w (the transaction had failed with: %v)", refusal, err)
 	}
 	return err
 }
@@ -157,7 +158,7 @@ func (f *Fence) begin(ctx context.Context, db DB, seqs []fencing.Sequencer, ente
 		}
 		code, _ := parseRefusal(err)
 		switch {
-		case errors.Is(err, fencing.ErrStale):
+		case errors.Is(err, fencing.ErrStale), errors.Is(err, errLost):
 			return nil, err
 		case ctx.Err() != nil:
 			return nil, errors.Join(fmt.Errorf("wait for the fence: %w", ended(ctx)), cannotEvict)
@@ -188,6 +189,7 @@ func (f *Fence) tryBegin(ctx context.Context, db DB, seqs []fencing.Sequencer, e
 		return nil, err
 	}
 	remembered.add(seqs, receipts)
+	tx.onCommit = func() { remembered.addCommitted(seqs, receipts) }
 	if entering {
 		tx.entered = seqs
 	}

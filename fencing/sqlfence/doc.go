@@ -29,13 +29,23 @@
 //
 // A rollback undoes the raising of the fence, but the holder still knows what it has read.
 // If an older holder now writes, the newer one's next transaction would overwrite that. So
-// each pass returns a receipt, which identifies the last pass with a lower token. As long as
-// no older holder gets in, all passes with one token get the same receipt. Each pass shows the
-// database the holder's earlier receipts, and the database refuses the holder if they differ.
+// each pass returns a receipt, whose stem identifies the last pass with a lower token. As long as
+// no older holder gets in, all passes with one token get the same stem. Each pass shows the
+// database the holder's earlier receipts, and the database refuses the holder if the stems differ.
 //
 // Receipts are kept in memory, for at least the last 50,000 holders. They do not help if a
 // holder's requests reach several processes. So [Fence.Do] also raises the fence again after
 // a rollback, before it returns.
+//
+// # Commits that are gone
+//
+// A receipt ends with the number of its pass. Once [Fence.Do] has committed, the holder shows
+// that receipt as committed. If a later pass gets another stem, or no higher number, the database
+// has gone back, as after a failover or a restore, and the holder gets [fencing.ErrFenceLost].
+//
+// This misses a transaction whose commit was uncertain, and one that you have committed yourself
+// after [Fence.Advance]. It also misses a loss if passes with the same token, from another process
+// or already under way, make up for the lost ones before the holder comes again.
 //
 // # The fence comes first
 //
@@ -105,6 +115,5 @@
 // refused, unless its own token is the one that the fence has gone back to. Without
 // Verify, it is admitted until the current holder comes back. So after a failover or a
 // restore, before you let clients in, call [Fence.Prune] with the lock cluster's revision,
-// which "fencelock status" shows, and then have the holders take their locks again. A holder
-// is not told if the database has lost only its own last commits.
+// which "fencelock status" shows, and then have the holders take their locks again.
 package sqlfence

@@ -25,25 +25,26 @@ import (
 // networked runs a test on every networked database: db connects directly, far through
 // a proxy.
 func networked(t *testing.T, test func(t *testing.T, db, far *database, proxy *netfault.Proxy)) {
+	eachServer(t, func(t *testing.T, db *database) {
+		far, proxy := db.throughProxy(t)
+		test(t, db, far, proxy)
+	})
+}
+
+// throughProxy connects to the same database through a proxy, with connections that a tap can watch.
+func (db *database) throughProxy(t testing.TB) (*database, *netfault.Proxy) {
 	mysql.RegisterDialContext("tapped", dialTapped)
-	for _, dialect := range []sqlfence.Dialect{sqlfence.PostgreSQL, sqlfence.MySQL} {
-		t.Run(string(dialect), func(t *testing.T) {
-			db := open(t, dialect)
-			addr := addressOf(db.dsn)
-			proxy := netfault.New(t, addr)
-			dsn := strings.Replace(db.dsn, addr, proxy.Addr(), 1)
-			dsn = strings.Replace(dsn, "tcp(", "tapped(", 1)
-			if dialect == sqlfence.PostgreSQL {
-				config, err := pgx.ParseConfig(dsn)
-				if err != nil {
-					t.Fatal(err)
-				}
-				config.DialFunc = func(ctx context.Context, _, addr string) (net.Conn, error) { return dialTapped(ctx, addr) }
-				dsn = stdlib.RegisterConnConfig(config)
-			}
-			test(t, db, connect(t, dialect, dsn), proxy)
-		})
+	addr := addressOf(db.dsn)
+	proxy := netfault.New(t, addr)
+	dsn := strings.Replace(db.dsn, addr, proxy.Addr(), 1)
+	dsn = strings.Replace(dsn, "tcp(", "tapped(", 1)
+	if db.dialect == sqlfence.PostgreSQL {
+		config, err := pgx.ParseConfig(dsn)
+		require.NoError(t, err)
+		config.DialFunc = func(ctx context.Context, _, addr string) (net.Conn, error) { return dialTapped(ctx, addr) }
+		dsn = stdlib.RegisterConnConfig(config)
 	}
+	return connect(t, db.dialect, dsn), proxy
 }
 
 // tap calls back once, when a client is about to send the given text, in either case.

@@ -2,6 +2,7 @@ package sqlfence
 
 import (
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 
@@ -10,31 +11,67 @@ import (
 )
 
 // remembered belongs to the process, so that it also protects a holder who creates a Fence for each transaction.
-var remembered = receipts{recent: memory.Recent[fencing.Sequencer, string]{Size: memory.Holders}}
+var remembered = receipts{recent: memory.Recent[fencing.Sequencer, []receipt]{Size: memory.Holders}}
 
 // receipts has what the database has answered to the passes of the most recent holders: one
 // receipt for each database in which a holder has passed. The package comment says what they are for.
 type receipts struct {
 	mu     sync.Mutex
-	recent memory.Recent[fencing.Sequencer, string]
+	recent memory.Recent[fencing.Sequencer, []receipt]
 }
 
-// of returns a holder's receipts, separated by spaces.
+// receipt stands for all of a holder's receipts that have the same stem.
+type receipt struct {
+	stem      string
+	committed uint64 // the highest number of a pass that is known to have been committed, or 0
+}
+
+// splitReceipt separates the number of the pass from what comes before it.
+func splitReceipt(issued string) (stem string, number uint64) {
+	end := strings.LastIndex(issued, ":") + 1
+	number, _ = strconv.ParseUint(issued[end:], 10, 64) // 0 claims nothing
+	return issued[:end], number
+}
+
+// of returns a holder's receipts as the database wants to see them.
 func (r *receipts) of(seq fencing.Sequencer) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.recent.Get(seq)
+	var shown []string
+	for _, kept := range r.recent.Get(seq) {
+		text := kept.stem
+		if kept.committed > 0 {
+			text = "committed-" + kept.stem + strconv.FormatUint(kept.committed, 10)
+		}
+		shown = append(shown, text)
+	}
+	return strings.Join(shown, " ")
 }
 
-// add keeps one receipt for each of seqs.
+// add keeps one receipt for each of seqs, from a transaction that may yet be rolled back.
 func (r *receipts) add(seqs []fencing.Sequencer, issued []string) {
+	for i, seq := range seqs {
+		stem, _ := splitReceipt(issued[i])
+		r.keep(seq, stem, 0)
+	}
+}
+
+// addCommitted is like add for a transaction that has been committed.
+func (r *receipts) addCommitted(seqs []fencing.Sequencer, issued []string) {
+	for i, seq := range seqs {
+		stem, number := splitReceipt(issued[i])
+		r.keep(seq, stem, number)
+	}
+}
+
+func (r *receipts) keep(seq fencing.Sequencer, stem string, committed uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for i, seq := range seqs {
-		all := strings.Fields(r.recent.Get(seq))
-		if !slices.Contains(all, issued[i]) {
-			all = append(all, issued[i])
-		}
-		r.recent.Set(seq, strings.Join(all, " "))
+	all := r.recent.Get(seq)
+	if i := slices.IndexFunc(all, func(kept receipt) bool { return kept.stem == stem }); i >= 0 {
+		all[i].committed = max(all[i].committed, committed) // the answers to commits may arrive in any order
+	} else {
+		all = append(all, receipt{stem, committed})
 	}
+	r.recent.Set(seq, all)
 }

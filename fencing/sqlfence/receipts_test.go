@@ -5,6 +5,8 @@ import (
 	"errors"
 	"testing"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
 	"github.com/fencelock/fencelock/test/require"
@@ -54,6 +56,29 @@ func TestReceiptsOfTwoDatabases(t *testing.T) {
 		require.NoError(t, f.Do(as(t, 33), other, guard, inside()))
 		if err := f.Do(as(t, 34), other, guard, inside()); !errors.Is(err, fencing.ErrStale) {
 			t.Errorf("got %v, want ErrStale", err)
+		}
+	})
+}
+
+// Neither rollbacks, nor concurrent transactions, nor the higher numbers of another database look like a loss.
+func TestLossIsNoticedOnlyWhereItHappens(t *testing.T) {
+	each(t, func(t *testing.T, db *database) {
+		f, other := db.patientFence(t, sqlfence.Config{}), open(t, db.dialect)
+		require.NoError(t, f.Install(t.Context(), other))
+		var group errgroup.Group
+		for range 8 {
+			group.Go(func() error { return f.Do(as(t, 34), db, guard, inside()) })
+		}
+		require.NoError(t, group.Wait())
+		db.look(t, f, 34)
+		require.NoError(t, f.Do(as(t, 34), other, guard, inside()))
+
+		restore := other.backUp(t)
+		require.NoError(t, f.Do(as(t, 34), other, guard, inside()))
+		restore()
+		require.NoError(t, f.Do(as(t, 34), db, guard, inside()))
+		if err := f.Advance(as(t, 34), other.begin(t, sql.LevelDefault), guard); !errors.Is(err, fencing.ErrFenceLost) {
+			t.Errorf("got %v, want ErrFenceLost", err)
 		}
 	})
 }

@@ -29,6 +29,7 @@ type transaction struct {
 	release   func()              // gives conn back
 	over      bool                // the server has said that it committed or rolled back
 	entered   []fencing.Sequencer // the fences that were entered, until Do has committed
+	onCommit  func()              // is called when the server has said that it committed
 	mayCommit atomic.Bool
 }
 
@@ -159,11 +160,12 @@ func (t *transaction) hook(allow func() bool) error {
 
 func (t *transaction) commit() error {
 	t.mayCommit.Store(true)
-	err := commit(t.Tx)
-	if err == nil {
-		t.over, t.entered = true, nil
+	if err := commit(t.Tx); err != nil {
+		return err
 	}
-	return err
+	t.over, t.entered = true, nil
+	t.onCommit()
+	return nil
 }
 
 // restoring limits how long close waits for a server that does not answer.

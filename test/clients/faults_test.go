@@ -48,6 +48,7 @@ var scenarios = []struct {
 	{"an acquisition that arrives late leaves no claim", unansweredAcquisition(hang)},
 	{"a waiter keeps its place", waiterKeepsPlace},
 	{"an older holder writes after a rollback", crossingAfterRollback},
+	{"a committed transaction is gone", lostCommit},
 	{"a transaction outlives its block", transactionOutlivesBlock},
 	{"a renewed certificate", renewedCertificate},
 	{"two clusters are refused", twoClusters},

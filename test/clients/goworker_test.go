@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
 )
 
@@ -25,6 +26,7 @@ type goWorker struct {
 	leave  chan struct{}   // ends the block
 	result chan error      // of the block
 	block  context.Context // ends with it
+	fence  *sqlfence.Fence
 	db     *sql.DB
 	tx     *sql.Tx
 }
@@ -44,7 +46,11 @@ func runGoWorker(args []string) error {
 	if err != nil {
 		return err
 	}
-	w := &goWorker{client: c}
+	fence, err := sqlfence.New(sqlfence.Config{Dialect: sqlfence.PostgreSQL})
+	if err != nil {
+		return err
+	}
+	w := &goWorker{client: c, fence: fence}
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		words := strings.Fields(lines.Text())
 		text, err := w.run(words[0], words[1:])
@@ -88,20 +94,21 @@ func (w *goWorker) run(command string, args []string) (string, error) {
 		return "", w.tx.Commit()
 	case "rollback":
 		return "", w.tx.Rollback()
+	case "transact":
+		return "", w.fence.Do(w.block, w.db, w.lock.Sequencer().Lock, func(tx *sql.Tx) error {
+			_, err := tx.Exec(strings.Join(args, " "))
+			return err
+		})
 	}
 	return "", fmt.Errorf("unknown command %q", command)
 }
 
-func (w *goWorker) begin() error {
-	fence, err := sqlfence.New(sqlfence.Config{Dialect: sqlfence.PostgreSQL})
-	if err != nil {
-		return err
-	}
+func (w *goWorker) begin() (err error) {
 	w.tx, err = w.db.BeginTx(w.block, nil)
 	if err != nil {
 		return err
 	}
-	return fence.Advance(w.block, w.tx, w.lock.Sequencer().Lock)
+	return w.fence.Advance(w.block, w.tx, w.lock.Sequencer().Lock)
 }
 
 // enter starts a block, and returns when it runs or has failed.
@@ -137,6 +144,8 @@ func outcomeOf(err error) outcome {
 		return uncertain
 	case errors.Is(err, client.ErrLost), errors.Is(err, client.ErrStale), errors.Is(err, client.ErrNotHeld):
 		return lost
+	case errors.Is(err, fencing.ErrFenceLost):
+		return gone
 	case errors.Is(err, client.ErrLocked):
 		return locked
 	case errors.Is(err, client.ErrUnavailable):

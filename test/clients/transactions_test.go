@@ -76,6 +76,31 @@ func crossingAfterRollback(s *scenario) {
 	a.want(110)
 }
 
+// The database goes back by one transaction, as when a standby takes over. The fence is still at the holder's token.
+func lostCommit(s *scenario) {
+	w := s.start(patient)
+	a := s.openAccount(w)
+	w.do(ok, "lock", s.lock, "60")
+	w.do(ok, "transact", a.set(90))
+	w.do(ok, "begin")
+	w.do(ok, "rollback") // which loses nothing
+
+	var xact, passes string
+	require.NoError(s, a.db.QueryRow("SELECT xact::text, passes FROM fencelock.fence WHERE guard = $1", s.lock).Scan(&xact, &passes))
+	w.do(ok, "transact", a.set(80))
+	restoreFence := fmt.Sprintf("UPDATE fencelock.fence SET xact = '%s', passes = %s WHERE guard = '%s'", xact, passes, s.lock)
+	_, err := a.db.Exec(a.set(90) + "; " + restoreFence)
+	require.NoError(s, err)
+	w.do(gone, "transact", a.set(70))
+	w.do(gone, "transact", a.set(70))
+	a.want(90)
+	w.do(ok, "unlock")
+
+	w.do(ok, "lock", s.lock, "60")
+	w.do(ok, "transact", a.set(60))
+	a.want(60)
+}
+
 func transactionOutlivesBlock(s *scenario) {
 	w := s.start(patient)
 	a := s.openAccount(w)

@@ -13,6 +13,7 @@ const outcomes = [
   [fencelock.UncertainError, "uncertain"],
   [fencelock.LostError, "lost"],
   [fencelock.StaleError, "lost"],
+  [fencelock.FenceLostError, "gone"],
   [fencelock.FenceError, "misused"],
   [fencelock.LockedError, "locked"],
   [fencelock.UnavailableError, "unavailable"],
@@ -59,6 +60,9 @@ const commands = {
   },
   commit: () => commands.execute("COMMIT"),
   rollback: () => commands.execute("ROLLBACK"),
+  transact: async (...words) => {
+    await fencelock.transaction("postgresql", db, held, (tx) => tx.query(words.join(" ")))
+  },
 }
 
 for await (const line of createInterface({ input: process.stdin })) {

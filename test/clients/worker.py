@@ -12,6 +12,7 @@ OUTCOMES = {
     fencelock.UncertainError: "uncertain",
     fencelock.LostError: "lost",
     fencelock.StaleError: "lost",
+    fencelock.FenceLostError: "gone",
     fencelock.FenceError: "misused",
     fencelock.LockedError: "locked",
     fencelock.UnavailableError: "unavailable",
@@ -65,6 +66,11 @@ class Worker:
     def rollback(self):
         self.db.rollback()
 
+    def transact(self, *words):
+        with self.db.transaction():
+            self.begin()
+            self.execute(*words)
+
 
 class AsyncWorker:
     def __init__(self, client):
@@ -107,6 +113,11 @@ class AsyncWorker:
 
     async def rollback(self):
         await self.db.rollback()
+
+    async def transact(self, *words):
+        async with self.db.transaction():
+            await self.begin()
+            await self.execute(*words)
 
 
 def call(worker, line):

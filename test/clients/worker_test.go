@@ -31,6 +31,7 @@ import (
 //	begin                begins a transaction there, and passes the fence of the last lock
 //	execute STATEMENT    runs a statement in it
 //	commit, rollback     end it
+//	transact STATEMENT   runs a statement in a fenced transaction of its own, whose commit the client sees
 //
 // An answer is an outcome, and then a value or the text of an error.
 type language struct {
@@ -56,6 +57,7 @@ const (
 	ok          outcome = "ok"
 	locked      outcome = "locked"
 	lost        outcome = "lost"    // or released, or stale
+	gone        outcome = "gone"    // the fence has lost the holder's work
 	misused     outcome = "misused" // a FenceError
 	uncertain   outcome = "uncertain"
 	unavailable outcome = "unavailable"

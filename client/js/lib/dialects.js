@@ -82,7 +82,8 @@ const dialects = {
     pass: (guard, receipts, entering) => [
       "INSERT INTO fencelock_pass " +
         `VALUES (${sqliteName(guard)}, ${guard.token}, '${receipts}', ${entering})`,
-      `SELECT receipt FROM main.fencelock_fence WHERE guard = ${sqliteName(guard)}`,
+      "SELECT stem || passes AS receipt FROM main.fencelock_fence " +
+        `WHERE guard = ${sqliteName(guard)}`,
     ],
     leave: (guard) => `INSERT INTO fencelock_leave VALUES (${sqliteName(guard)}, ${guard.token})`,
     halt: ["PRAGMA query_only = 1", "ROLLBACK"],

@@ -17,6 +17,10 @@ export class StaleError extends FencelockError {
   name = "StaleError"
 }
 
+export class FenceLostError extends FencelockError {
+  name = "FenceLostError"
+}
+
 export class ConflictError extends FencelockError {
   name = "ConflictError"
 }

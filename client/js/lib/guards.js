@@ -2,7 +2,8 @@
 
 import { fenceCode, isConflict } from "./dialects.js"
 import { textOf } from "./drivers.js"
-import { ConflictError, FenceError, FencelockError, LostError, StaleError } from "./errors.js"
+import { ConflictError, FenceError, FenceLostError, FencelockError } from "./errors.js"
+import { LostError, StaleError } from "./errors.js"
 import { Sequencer } from "./sequencer.js"
 import { Scope, atMost, keepAlive } from "./time.js"
 
@@ -93,6 +94,11 @@ export async function explainRefusal(dialect, query, guard, cause) {
   if (code === "FL006") {
     const message = `another holder of ${guard.name} may have written since a rollback of this one`
     return new StaleError(`${message}: roll back, take the lock again, and read afresh`, { cause })
+  }
+  if (code === "FL008") {
+    const message = `a committed transaction of this holder of ${guard.name} is gone`
+    const cure = "roll back, take the lock again, and check the data"
+    return new FenceLostError(`${message}, as after a failover or a restore: ${cure}`, { cause })
   }
   if (code) return new FenceError(cause.message, { cause })
   if (isConflict(cause)) {

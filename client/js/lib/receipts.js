@@ -1,23 +1,37 @@
 // What databases have answered to the passes of this process. A rollback undoes a pass, so an older
 // holder can get in between two transactions of a newer one. The receipts let the fence notice.
+// They also let it notice that a committed pass is gone.
 
 const HOLDERS = 50_000 // the least number whose receipts are kept; at most twice as many are
 
-let recent = new Map() // a Set of receipts for each name and token
+// For each name and token, a Map from each stem to the number of its last committed pass, or 0.
+let recent = new Map()
 let older = new Map()
 
 const keyOf = ({ name, token }) => `${name}#${token}`
+const stemsOf = (guard) => recent.get(keyOf(guard)) ?? older.get(keyOf(guard)) ?? new Map()
 
 /** Returns the receipts that a guard's next pass has to show. */
 export function receiptsOf(guard) {
-  return [...(recent.get(keyOf(guard)) ?? older.get(keyOf(guard)) ?? [])]
+  return [...stemsOf(guard)].map(([stem, number]) => (number ? `committed-${stem}${number}` : stem))
 }
 
-export function keepReceipts(guard, issued) {
-  const receipts = new Set([...receiptsOf(guard), ...issued])
-  if (recent.size >= HOLDERS) {
-    older = recent
-    recent = new Map()
+/** Returns the receipt in the result of a pass. An ORM may add those that the pass has shown. */
+export function findReceipt(text) {
+  const found = /(?<!committed-)(receipt:[0-9a-f]+:[0-9a-z.]+:)(\d+)/.exec(text)
+  return found && { stem: found[1], number: BigInt(found[2]) }
+}
+
+/** Keeps a Map from guards to their receipts. */
+export function keepReceipts(receipts, { committed }) {
+  for (const [guard, { stem, number }] of receipts) {
+    const stems = stemsOf(guard)
+    const known = stems.get(stem) ?? 0n
+    stems.set(stem, committed && number > known ? number : known)
+    if (recent.size >= HOLDERS) {
+      older = recent
+      recent = new Map()
+    }
+    recent.set(keyOf(guard), stems)
   }
-  recent.set(keyOf(guard), receipts)
 }

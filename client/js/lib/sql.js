@@ -8,7 +8,7 @@ import { prove, proveOneSession } from "./drivers.js"
 import { ConflictError, FenceError, UncertainError } from "./errors.js"
 import { explainFailure, explainRefusal, guardsOf, noTransaction } from "./guards.js"
 import { checkFunction, parseFenceOptions } from "./options.js"
-import { keepReceipts, receiptsOf } from "./receipts.js"
+import { findReceipt, keepReceipts, receiptsOf } from "./receipts.js"
 import { FencedTransaction, isInBlock, notAwaited, watchPool } from "./spans.js"
 import { now } from "./time.js"
 import { inTurn } from "./turns.js"
@@ -164,7 +164,7 @@ async function transact(link, { guards, isolation, state }, work) {
   let passed = false
   if (dialect.prepare) await query(dialect.prepare)
   try {
-    await begin(link, guards, guards, isolation)
+    const receipts = await begin(link, guards, guards, isolation)
     passed = true
     const result = await runBlock(link, guards, work)
     fenced.signal.throwIfAborted()
@@ -174,6 +174,7 @@ async function transact(link, { guards, isolation, state }, work) {
       const message = "the transaction may have been committed: read before you run it again"
       throw new UncertainError(`${message} (${cause.message})`, { cause })
     })
+    keepReceipts(receipts, { committed: true })
     return result
   } catch (error) {
     try {
@@ -207,15 +208,16 @@ async function transact(link, { guards, isolation, state }, work) {
 // not what the holder has read, and its next transaction may run in a process without the receipts.
 async function raise(link, guards, state, cause) {
   try {
-    await begin(link, guards, [])
+    const receipts = await begin(link, guards, [])
     await link.query("COMMIT")
+    keepReceipts(receipts, { committed: true })
   } catch (error) {
     await rollBack(link.query).catch(() => {
       state.broken = true
       close(link.connection)
     })
     // The caller must not act on the first error, which may rest on what its function has read.
-    if (fenceCode(error.cause) === "FL006") throw Object.assign(error, { cause })
+    if (["FL006", "FL008"].includes(fenceCode(error.cause))) throw Object.assign(error, { cause })
   }
 }
 
@@ -234,7 +236,7 @@ async function begin(link, guards, entering, isolation) {
   }
 }
 
-// Passes the fences of the guards, and enters a block for those in entering.
+// Passes the fences of the guards, and enters a block for those in entering. Returns the receipts.
 async function pass({ dialect, query }, guards, entering) {
   const receipts = new Map()
   for (const guard of guards) {
@@ -250,15 +252,15 @@ async function pass({ dialect, query }, guards, entering) {
     } catch (error) {
       throw await explainRefusal(dialect, query, guard, error)
     }
-    // An ORM may return the statement, too. Its receipts are known, so keeping them does no harm.
-    const found = textOf(result).match(/receipt:[0-9a-f]+:[0-9a-z.]+/g)
+    const found = findReceipt(textOf(result))
     if (!found) {
       throw new FenceError("the fence's receipt is missing: the query function must return rows")
     }
     receipts.set(guard, found)
   }
   // Only now does the holder get to read anything.
-  for (const [guard, found] of receipts) keepReceipts(guard, found)
+  keepReceipts(receipts, { committed: false })
+  return receipts
 }
 
 async function rollBack(query) {

@@ -3,7 +3,7 @@ import { AsyncResource } from "node:async_hooks"
 import { describe, it } from "node:test"
 import { promisify } from "node:util"
 import { FenceError, LostError, Sequencer, StaleError, UncertainError } from "fencelock"
-import { fence, transaction, unfenced } from "fencelock"
+import { FenceLostError, fence, transaction, unfenced } from "fencelock"
 import { database } from "./databases.js"
 import { breakLock, connect, deferred, unique } from "./support.js"
 
@@ -298,6 +298,18 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
           transaction(dialect, connection, held(name, 2), assert.fail),
           /StaleError: another holder/,
         )
+      })
+
+      test("tells a holder that its commit is gone", async ({ connection, query }) => {
+        const own = held(unique(), 1)
+        await transaction(dialect, connection, own, () => {})
+        await query("BEGIN")
+        await fence(dialect, connection, own)
+        await query("ROLLBACK") // which loses nothing
+        await transaction(dialect, connection, own, () => {})
+        const table = dialect === "postgresql" ? "fencelock.fence" : "fencelock_fence"
+        await query(`UPDATE ${table} SET passes = 1 WHERE guard = '${own.name}'`)
+        await assert.rejects(transaction(dialect, connection, own, assert.fail), FenceLostError)
       })
 
       test("stays raised after a function that throws", async ({ connection }) => {

@@ -96,7 +96,7 @@ class _DBAPI(Driver):
 
     def run(self, call: Call) -> None:
         for statement in call.statements(self.dialect):
-            statement.note(self.execute(statement))
+            call.note(statement, self.execute(statement))
         if self.autocommits():
             raise _sql.no_transaction(call.step)
 
@@ -320,7 +320,7 @@ class _AsyncPsycopg(AsyncDriver):
         async with self.connection.cursor(row_factory=_tuple_row) as cursor:
             for statement in call.statements("postgresql"):
                 await cursor.execute(statement.sql, statement.parameters, prepare=False)
-                statement.note(await cursor.fetchall())
+                call.note(statement, await cursor.fetchall())
 
     async def mark(self) -> Transaction:
         transaction = _transactions.AsyncPostgreSQL(self.connection)
@@ -339,7 +339,8 @@ class _Asyncpg(AsyncDriver):
     async def run(self, call: Call) -> None:
         for statement in call.statements("postgresql"):
             sql = _substitute(statement.sql, "${}")
-            statement.note(await self.connection.fetchval(sql, *statement.parameters))
+            value = await self.connection.fetchval(sql, *statement.parameters)
+            call.note(statement, value)
 
     async def mark(self) -> Transaction:
         transaction = _transactions.Asyncpg(self.connection)

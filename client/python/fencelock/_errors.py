@@ -27,6 +27,13 @@ class StaleError(FencelockError):
     """The fence was not passed. Roll back, and take the lock again."""
 
 
+class FenceLostError(FencelockError):
+    """The fence was not passed: the database has lost a commit of this holder.
+
+    Roll back, take the lock again, and check the data.
+    """
+
+
 class ConflictError(FencelockError):
     """The fence was not passed. Roll back, and run the transaction again."""
 

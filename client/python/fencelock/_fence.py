@@ -71,12 +71,13 @@ class _Fences:
                         " end its transaction first"
                     )
 
-    def register(self, transaction: Transaction) -> None:
+    def register(self, transaction: Transaction, call: _sql.Call) -> None:
         """Hand the fenced transaction to the blocks, which it must not outlive."""
         if not transaction.passed:
             transaction.caller = self._caller
             transaction.register()
         transaction.passed.update(self.sequencers)
+        transaction.observe_pass(call.receipts)
         self._entered = transaction.entered
         for scope in self.scopes:
             scope.add(transaction)
@@ -193,8 +194,9 @@ def fence(
     FENCELOCK_SQL_SCHEMA, or else "fencelock".
 
     It raises StaleError if the token is stale, ConflictError if the transaction has to
-    start over, and FenceError if the fence would protect nothing, as in autocommit
-    mode. Roll back after any error.
+    start over, FenceLostError if the database has lost a commit of this holder, and
+    FenceError if the fence would protect nothing, as in autocommit mode. Roll back
+    after any error.
 
     The result can be ignored, or used in a ``with`` statement, which raises
     UncertainError at its end if the fenced transaction has ended early.
@@ -205,9 +207,10 @@ def fence(
         with _translated("advance"):
             underlying = driver.underlying()
             fences.refuse_deadlock(underlying)
-            driver.run(fences.call("advance", fences.sequencers))
+            call = fences.call("advance", fences.sequencers)
+            driver.run(call)
             known = _transactions.current(underlying)
-            fences.register(known if known and known.is_exact else driver.mark())
+            fences.register(known if known and known.is_exact else driver.mark(), call)
             driver.refresh()
     except StaleError as stale:
         engine().call(functools.partial(fences.explain, stale))
@@ -281,8 +284,10 @@ async def _advance_async(driver: _drivers.AsyncDriver, fences: _Fences) -> None:
         with _translated("advance"):
             underlying = await driver.underlying()
             fences.refuse_deadlock(underlying)
-            await driver.run(fences.call("advance", fences.sequencers))
-            fences.register(_transactions.current(underlying) or await driver.mark())
+            call = fences.call("advance", fences.sequencers)
+            await driver.run(call)
+            known = _transactions.current(underlying)
+            fences.register(known or await driver.mark(), call)
             await driver.refresh()
     except StaleError as stale:
         await engine().call_async(functools.partial(fences.explain, stale))

@@ -27,6 +27,8 @@ def _running(source: object, connection: object, sql: object) -> Iterator[None]:
         if transaction:
             transaction.observe_error(error)
         raise
+    if transaction:
+        transaction.observe_success()
 
 
 @functools.cache
@@ -61,6 +63,15 @@ def alchemy() -> None:
             transaction.observe_error(context.original_exception)
 
     package = importlib.import_module("sqlalchemy")
+    real_commit = package.engine.Connection._commit_impl
+
+    def commit(connection: Any, *arguments: Any, **options: Any) -> None:
+        real_commit(connection, *arguments, **options)
+        if transaction := running.get(connection):
+            transaction.observe_success()
+
+    # A connection has an event before its commit, but none after it.
+    package.engine.Connection._commit_impl = commit
     listen = functools.partial(package.event.listen, package.engine.Engine)
     listen("before_cursor_execute", execute)
     listen("commit", lambda connection: show(connection, "COMMIT"))

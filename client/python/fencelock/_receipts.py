@@ -2,37 +2,58 @@
 
 A rollback undoes a pass, so an older holder can get in between two transactions of a
 newer one. The newer one shows its receipts with each later pass, and is then refused.
+So is a holder that shows a receipt as committed, if the database has lost that pass.
 """
 
 import collections
 import os
 import re
 import threading
+from typing import TYPE_CHECKING, NamedTuple
 
 from ._errors import FenceError
-from ._sequencer import Sequencer
+
+if TYPE_CHECKING:
+    from ._sequencer import Sequencer
 
 HOLDERS = 100_000  # the receipts of this many are kept; the least recent go first
 
-_receipts = collections.OrderedDict[Sequencer, frozenset[str]]()
+# For each holder, the number of the last committed pass of each stem, or 0.
+_receipts = collections.OrderedDict["Sequencer", dict[str, int]]()
 _mutex = threading.RLock()
 
 
-def of(sequencer: Sequencer) -> str:
-    """Return a holder's receipts, separated by spaces."""
+class Receipt(NamedTuple):
+    holder: "Sequencer"
+    stem: str
+    number: int
+
+
+def of(sequencer: "Sequencer") -> str:
+    """Return a holder's receipts as the database wants to see them."""
     with _mutex:
-        return " ".join(_receipts.get(sequencer, ()))
+        return " ".join(
+            f"committed-{stem}{number}" if number else stem
+            for stem, number in _receipts.get(sequencer, {}).items()
+        )
 
 
-def keep(sequencer: Sequencer, rows: object) -> None:
-    """Keep the receipt in the result of a pass, whose rows may be tuples or dicts."""
-    found = re.search(r"receipt:[0-9a-f]+:[0-9a-z.]+", repr(rows))
+def find(sequencer: "Sequencer", rows: object) -> Receipt:
+    """Return the receipt in the result of a pass, whose rows may be tuples or dicts."""
+    found = re.search(r"(receipt:[0-9a-f]+:[0-9a-z.]+:)(\d+)", repr(rows))
     if not found:
         raise FenceError(
             "the fence has returned no receipt: install its newest version"
         )
+    return Receipt(sequencer, found[1], int(found[2]))
+
+
+def keep(receipt: Receipt, *, committed: bool) -> None:
+    holder, stem, number = receipt
     with _mutex:
-        _receipts[sequencer] = _receipts.pop(sequencer, frozenset()) | {found[0]}
+        stems = _receipts.pop(holder, {})
+        stems[stem] = max(stems.get(stem, 0), number if committed else 0)
+        _receipts[holder] = stems
         if len(_receipts) > HOLDERS:
             _receipts.popitem(last=False)
 

@@ -11,6 +11,7 @@ from ._errors import (
     ConflictError,
     FenceError,
     FencelockError,
+    FenceLostError,
     StaleError,
     UncertainError,
 )
@@ -46,11 +47,6 @@ class Statement:
     parameters: tuple[object, ...] = ()
     receipt_for: Sequencer | None = None  # whose receipt it returns
 
-    def note(self, rows: object) -> None:
-        """Take note of the statement's result."""
-        if self.receipt_for:
-            _receipts.keep(self.receipt_for, rows)
-
 
 @dataclasses.dataclass(frozen=True)
 class Call:
@@ -59,6 +55,14 @@ class Call:
     step: Step
     sequencers: Sequence[Sequencer]  # sorted
     prefix: str  # of the functions' names in PostgreSQL
+    receipts: list[_receipts.Receipt] = dataclasses.field(default_factory=list)
+
+    def note(self, statement: Statement, rows: object) -> None:
+        """Take note of a statement's result."""
+        if statement.receipt_for:
+            receipt = _receipts.find(statement.receipt_for, rows)
+            _receipts.keep(receipt, committed=False)
+            self.receipts.append(receipt)
 
     def statements(self, dialect: Dialect) -> Iterator[Statement]:
         for sequencer in self.sequencers:
@@ -76,7 +80,9 @@ class Call:
                 yield Statement(
                     "INSERT INTO fencelock_pass VALUES (%s, %s, %s, %s)", entering
                 )
-                select = "SELECT receipt FROM main.fencelock_fence WHERE guard = %s"
+                select = (
+                    "SELECT stem || passes FROM main.fencelock_fence WHERE guard = %s"
+                )
                 yield Statement(select, (sequencer.name,), sequencer)
             elif self.step == "advance":  # which always opens protected tables
                 yield Statement(
@@ -133,6 +139,8 @@ def translate(error: Exception, step: Step) -> FencelockError | None:
         code, message = found.groups()
         if code in ("FL001", "FL002", "FL006"):
             return StaleError(message)
+        if code == "FL008":
+            return FenceLostError(message)
         if code == "FL003":
             return no_transaction(step)
         return FenceError(message)

@@ -16,7 +16,7 @@ class Kind(enum.Enum):
         r"(BEGIN|START|RELEASE|SET|SHOW|PRAGMA)\b|$"
         r"|SELECT\s+(1$|@@|VERSION\(\)|set_config\(|'fencelock:)"
         r'|[\w ."]*\bfencelock[._](advance|check|pass|leave)\b'
-        r"|SELECT receipt FROM main\.fencelock_fence\b"
+        r"|SELECT stem \|\| passes FROM main\.fencelock_fence\b"
     )
     READ = r"SELECT\b|WITH\b(?!.*\b(INSERT|UPDATE|DELETE|MERGE)\b)"
     WRITE = r""

@@ -21,6 +21,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
+from . import _receipts
 from ._engine import current_caller
 from ._errors import FenceError
 from ._statements import Kind, commits_in_mysql, savepoint_of
@@ -67,6 +68,8 @@ class Transaction(abc.ABC):
         self._last: Kind | None = None
         self._is_mysql = hasattr(connection, "thread_id")
         self._committed_implicitly = False
+        # Those of the passes that a commit is sure to include.
+        self._receipts: list[_receipts.Receipt] = []
 
     def register(self) -> None:
         """Make this the latest transaction of its connection."""
@@ -83,6 +86,11 @@ class Transaction(abc.ABC):
         """Report whether a with statement around the lock's is going to end it."""
         return False
 
+    def observe_pass(self, receipts: list[_receipts.Receipt]) -> None:
+        """Take note of the receipts that the transaction has just been given."""
+        if not self._later_savepoints:  # or a rollback to one could undo only this pass
+            self._receipts += receipts
+
     def observe(self, kind: Kind, sql: object = "") -> None:
         """Take note of a statement that is about to run in the open transaction."""
         self.has_written |= kind is Kind.WRITE
@@ -93,12 +101,21 @@ class Transaction(abc.ABC):
             self._later_savepoints.add(savepoint_of(sql))
         if kind is Kind.ROLLBACK_TO and savepoint_of(sql) not in self._later_savepoints:
             kind = Kind.ROLLBACK  # of the fence, and of all that has followed it
+        if kind is Kind.ROLLBACK:
+            self._receipts = []
         self.committed = kind is Kind.COMMIT and not self._has_failed()
         self._failed = False  # it fails again, or rolls back to a savepoint
         self._last = kind
 
+    def observe_success(self) -> None:
+        """Take note that the statement has returned. Only now is a commit certain."""
+        if self.committed and not self._committed_implicitly:  # that is only a guess
+            for receipt in self._receipts:
+                _receipts.keep(receipt, committed=True)
+
     def observe_error(self, error: BaseException) -> None:
         """Take note that the statement has failed."""
+        self._receipts = []  # the database may have rolled everything back
         if self._committed_implicitly and error.args[:1] == (_MYSQL_SYNTAX,):
             self._committed_implicitly, self._last = False, None
         self.committed = self._committed_implicitly  # that came before the failure
@@ -186,6 +203,10 @@ class PostgreSQL(Transaction):
 
     def _has_failed(self) -> bool:
         return bool(self.connection.info.transaction_status == _FAILED)
+
+    def observe_success(self) -> None:
+        if not self._in_transaction():  # in pipeline mode, the answer is still to come
+            super().observe_success()
 
     def is_enclosing(self) -> bool:
         return bool(getattr(self.connection, "_num_transactions", 0))
@@ -332,6 +353,7 @@ class Django(Transaction):
 
     def _after_commit(self) -> None:
         self.observe(Kind.COMMIT)
+        self.observe_success()
 
     def _is_marked(self) -> bool:
         wrapper = self._wrapper

@@ -22,6 +22,7 @@ import fencelock
 from fencelock import (
     ConflictError,
     FenceError,
+    FenceLostError,
     LostError,
     StaleError,
     UncertainError,
@@ -75,6 +76,54 @@ def test_older_holder_that_passes_after_a_rollback(account, stack, open_stack):
         late.execute(account.set(500))
     with pytest.raises(StaleError, match="may have written"), stack.transaction():
         stack.fence(newer)
+
+
+@every_stack
+def test_commit_that_is_gone(account, stack, database, kind):
+    own = holder(account.name, 1)
+    with stack.transaction():
+        stack.fence(own)
+    with pytest.raises(KeyError), stack.transaction():  # a rollback loses nothing
+        stack.fence(own)
+        raise KeyError
+    with stack.transaction():
+        stack.fence(own)
+    table = "fencelock.fence" if database == "postgresql" else "fencelock_fence"
+    go_back = f"UPDATE {table} SET passes = 1 WHERE guard = '{account.name}'"
+    stacks.query(account.url, go_back)
+    unseen = kind is stacks.DBAPI and database != "mysql"  # psycopg2 and sqlite3
+    with contextlib.nullcontext() if unseen else pytest.raises(FenceLostError):
+        with stack.transaction():
+            stack.fence(own)
+
+
+@every_stack
+def test_commit_without_the_pass_is_no_loss(open_account, stack):
+    first, second, third = (holder(open_account().name, 1) for _ in range(3))
+    with fencelock.unfenced():
+        with stack.transaction():
+            stack.execute("UPDATE accounts SET balance = 0 WHERE id = -1")
+            stack.execute("SAVEPOINT before_the_fence")
+            stack.fence(first)
+            stack.execute("ROLLBACK TO SAVEPOINT before_the_fence")
+        with stack.transaction():
+            stack.fence(second)
+            stack.execute("SAVEPOINT between_the_fences")
+            stack.fence(third)
+            stack.execute("ROLLBACK TO SAVEPOINT between_the_fences")
+    with stack.transaction():
+        stack.fence(first, second, third)
+
+
+@with_stacks("postgresql")
+def test_commit_that_rolls_back_is_no_loss(account, stack):
+    own = holder(account.name, 1)
+    with stack.transaction():
+        stack.fence(own)
+        with pytest.raises(Exception, match="division by zero"):
+            stack.execute("SELECT 1 / 0")
+    with stack.transaction():
+        stack.fence(own)
 
 
 @pytest.mark.parametrize("database", ["pgbouncer"])

@@ -77,7 +77,7 @@ END;
 
 -- fencelock_admit is the work of fencelock_pass and fencelock_advance.
 CREATE OR REPLACE PROCEDURE fencelock_admit(lock_text TEXT CHARACTER SET utf8mb4, lock_token BIGINT,
-    receipts BLOB, entering BOOLEAN, OUT receipt VARBINARY(80))
+    receipts BLOB, entering BOOLEAN, OUT receipt VARBINARY(128))
 SQL SECURITY INVOKER
 BEGIN
     DECLARE evict_after INT DEFAULT 1; -- how many seconds an older holder may keep a newer one waiting
@@ -85,6 +85,8 @@ BEGIN
     DECLARE lock_name BLOB DEFAULT CAST(lock_text AS BINARY);
     DECLARE highest, lowest, passed, passed_in_snapshot, lowest_in_snapshot BIGINT;
     DECLARE earlier, issuer VARBINARY(48);
+    DECLARE stem VARBINARY(128);
+    DECLARE committed BIGINT;
     DECLARE evicted BOOLEAN;
     DECLARE message VARCHAR(128);
 
@@ -159,8 +161,18 @@ BEGIN
         IF issuer IS NULL THEN
             SIGNAL SQLSTATE 'FL007' SET MESSAGE_TEXT = 'fencelock FL007: the fence cannot see its own rows. Install its newest version.';
         END IF;
-        SET receipt = CONCAT(issuer, earlier);
-        IF INSTR(REPLACE(CONCAT(receipts, ' '), CONCAT(receipt, ' '), ''), issuer) THEN
+        SET stem = CONCAT(issuer, earlier, ':');
+        SET receipt = CONCAT(stem, passed + 1);
+
+        -- After a committed pass, the predecessor stays as it is, and every later pass has a higher number.
+        IF INSTR(receipts, CONCAT('committed-', stem)) THEN
+            SET committed = SUBSTRING_INDEX(SUBSTRING_INDEX(receipts, CONCAT('committed-', stem), -1), ' ', 1);
+        END IF;
+        IF INSTR(receipts, CONCAT('committed-', issuer)) AND (passed >= committed) IS NOT TRUE THEN
+            SIGNAL SQLSTATE 'FL008' SET MESSAGE_TEXT =
+                'fencelock FL008: a committed transaction of this holder is gone. Take the lock again, and check the data.';
+        END IF;
+        IF INSTR(REPLACE(receipts, stem, ''), issuer) THEN
             SIGNAL SQLSTATE 'FL006' SET MESSAGE_TEXT =
                 'fencelock FL006: another holder may have written since a rollback. Take the lock again, and read afresh.';
         END IF;
@@ -175,11 +187,12 @@ END;
 
 -- fencelock_pass raises the fence or refuses the token, and keeps other holders out until the transaction ends. With entering,
 -- it opens protected tables to this connection until fencelock_leave. It selects a receipt. A rollback undoes the pass,
--- so a holder shows its earlier receipts when it comes again, and is refused if somebody else has passed in the meantime.
+-- so a holder shows its earlier receipts when it comes again, and is refused if somebody else has passed in the meantime,
+-- or if a pass that it has seen commit is gone.
 CREATE OR REPLACE PROCEDURE fencelock_pass(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT, receipts BLOB, entering BOOLEAN)
 SQL SECURITY INVOKER
 BEGIN
-    DECLARE issued VARBINARY(80);
+    DECLARE issued VARBINARY(128);
     CALL fencelock_admit(lock_name, lock_token, receipts, entering, issued);
     SELECT CONVERT(issued USING ascii) AS receipt;
 END;
@@ -187,7 +200,7 @@ END;
 -- fencelock_advance is fencelock_pass for a holder's only transaction. It selects nothing.
 CREATE OR REPLACE PROCEDURE fencelock_advance(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT) SQL SECURITY INVOKER
 BEGIN
-    DECLARE issued VARBINARY(80);
+    DECLARE issued VARBINARY(128);
     CALL fencelock_admit(lock_name, lock_token, '', FALSE, issued);
 END;
 

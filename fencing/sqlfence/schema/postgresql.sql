@@ -69,7 +69,8 @@ CREATE TABLE IF NOT EXISTS fencelock.fence (
     guard text COLLATE "C" PRIMARY KEY,
     token bigint NOT NULL CHECK (token > 0), -- the highest that was admitted
     xact xid8 NOT NULL,                      -- the transaction that passed last
-    predecessor text NOT NULL                -- identifies the last pass with a lower token
+    predecessor text NOT NULL,               -- identifies the last pass with a lower token
+    passes bigint NOT NULL DEFAULT 1         -- rises with each pass
 );
 
 -- A lock that has no row refuses tokens below the floor of any prefix of its name.
@@ -113,7 +114,7 @@ RETURN left(encode(sha256(convert_to(concat_ws('/', secret, current_database(), 
 
 -- advance raises the fence or refuses the token, and keeps other holders out until the transaction ends.
 -- It returns a receipt. A rollback undoes the pass, so a holder shows its earlier receipts when it comes again,
--- and is refused if somebody else has passed in the meantime.
+-- and is refused if somebody else has passed in the meantime, or if a pass that it has seen commit is gone.
 CREATE OR REPLACE FUNCTION fencelock.advance(lock_name text, lock_token bigint, receipts text DEFAULT '') RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off AS $$
 DECLARE
@@ -130,7 +131,10 @@ DECLARE
     tag bigint;
     earlier text;
     lowest bigint;
+    passes bigint;
     issuer text;
+    stem text;
+    committed bigint;
     query text;
 BEGIN
     IF (lock_token > 0 AND octet_length(lock_name) <= 255 AND receipts IS NOT NULL
@@ -154,10 +158,10 @@ BEGIN
             PERFORM set_config('lock_timeout', ceil(extract(epoch FROM wait) * 1000)::text, true);
             -- An equal token updates the row too: above READ COMMITTED, that fails whoever has an older snapshot.
             INSERT INTO fencelock.fence AS fence VALUES (lock_name, lock_token, pg_current_xact_id(), '')
-            ON CONFLICT (guard) DO UPDATE SET token = excluded.token, xact = excluded.xact,
+            ON CONFLICT (guard) DO UPDATE SET token = excluded.token, xact = excluded.xact, passes = fence.passes + 1,
                 predecessor = CASE WHEN fence.token < excluded.token THEN fence.token || '.' || fence.xact ELSE fence.predecessor END
             WHERE fence.token <= excluded.token
-            RETURNING fence.predecessor INTO earlier;
+            RETURNING fence.predecessor, fence.passes INTO earlier, passes;
             EXIT;
         EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
             IF fencelock.evict(secret, lock_name, lock_token) THEN
@@ -191,9 +195,17 @@ BEGIN
         ON CONFLICT (guard) DO UPDATE SET predecessor = excluded.predecessor; -- under SERIALIZABLE, an UPDATE would also read
     END IF;
 
-    -- Once the copies of the current receipt are removed, any other receipt from this database shows that the predecessor has changed.
+    -- After a committed pass, the predecessor stays as it is, and every later pass has a higher number.
     issuer := 'receipt:' || fencelock.digest(secret, '') || ':';
-    IF strpos(replace(receipts || ' ', issuer || earlier || ' ', ''), issuer) > 0 THEN
+    stem := issuer || earlier || ':';
+    committed := nullif(split_part(split_part(receipts, 'committed-' || stem, 2), ' ', 1), '');
+    IF strpos(receipts, 'committed-' || issuer) > 0 AND (passes > committed) IS NOT TRUE THEN
+        RAISE SQLSTATE 'FL008' USING MESSAGE = concat('fencelock FL008: a committed transaction of this holder of lock ',
+            quote_literal(lock_name), ' is gone, as after a failover or a restore. Take the lock again, and check the data.');
+    END IF;
+
+    -- Once the copies of the current stem are removed, any other receipt from this database shows that the predecessor has changed.
+    IF strpos(replace(receipts, stem, ''), issuer) > 0 THEN
         RAISE SQLSTATE 'FL006' USING MESSAGE = concat('fencelock FL006: another holder of lock ', quote_literal(lock_name),
             ' may have written since an earlier transaction of this one was rolled back. Take the lock again, and read afresh.');
     END IF;
@@ -204,7 +216,7 @@ BEGIN
         AND query !~* '^\s*with\M.*\m(insert|update|delete|merge)\M' THEN
         PERFORM set_config('fencelock_call.bare', extract(epoch FROM statement_timestamp())::text, true);
     END IF;
-    RETURN issuer || earlier;
+    RETURN stem || passes;
 END $$;
 
 -- refuse_autocommit runs during the commit. It fails if the statement that commits is also one that did nothing but

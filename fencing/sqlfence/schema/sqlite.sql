@@ -16,7 +16,7 @@ CREATE TABLE IF NOT EXISTS fencelock_fence (
     guard TEXT NOT NULL PRIMARY KEY CHECK (typeof(guard) = 'text'),
     token INTEGER NOT NULL CHECK (typeof(token) = 'integer' AND token > 0), -- the highest that was admitted
     passes INTEGER NOT NULL,
-    receipt TEXT NOT NULL,   -- identifies the last pass with a lower token
+    stem TEXT NOT NULL,      -- identifies the last pass with a lower token; followed by passes, it is the receipt
     entered INTEGER NOT NULL -- the writer has entered a block, and not yet called fencelock_leave
 ) WITHOUT ROWID;
 
@@ -33,7 +33,8 @@ CREATE VIEW fencelock_pass (lock_name, lock_token, receipts, entering) AS SELECT
 
 -- fencelock_pass raises the fence or refuses the token. It takes the write lock of the database. With entering, it opens
 -- protected tables until fencelock_leave. It leaves a receipt in the lock's row. A rollback undoes the pass, so a holder
--- shows its earlier receipts when it comes again, and is refused if somebody else has passed in the meantime.
+-- shows its earlier receipts when it comes again, and is refused if somebody else has passed in the meantime,
+-- or if a pass that it has seen commit is gone.
 CREATE TRIGGER fencelock_pass INSTEAD OF INSERT ON fencelock_pass
 BEGIN
     SELECT RAISE(ABORT, 'fencelock FL004: want the name of a lock and a token above 0')
@@ -60,16 +61,23 @@ BEGIN
     -- If the row is new, whoever has passed before has been pruned, which has changed the floor.
     INSERT INTO fencelock_fence
     SELECT NEW.lock_name, NEW.lock_token, 1, issuer || 'floor.' ||
-        (SELECT coalesce(max(token), 0) FROM fencelock_floor WHERE substr(NEW.lock_name, 1, length(prefix)) = prefix), NEW.entering
+        (SELECT coalesce(max(token), 0) FROM fencelock_floor WHERE substr(NEW.lock_name, 1, length(prefix)) = prefix) || ':',
+        NEW.entering
     FROM fencelock_installation WHERE TRUE
     ON CONFLICT (guard) DO UPDATE SET token = excluded.token, passes = passes + 1,
         entered = excluded.entered OR (entered AND token = excluded.token),
-        receipt = CASE WHEN token < excluded.token THEN (SELECT issuer FROM fencelock_installation) || token || '.' || passes
-            ELSE receipt END;
+        stem = CASE WHEN token < excluded.token THEN (SELECT issuer FROM fencelock_installation) || token || '.' || passes || ':'
+            ELSE stem END;
+
+    -- After a committed pass, the stem stays as it is, and every later pass has a higher number. CAST stops at a space.
+    SELECT RAISE(ABORT, 'fencelock FL008: a committed transaction of this holder is gone. Take the lock again, and check the data.')
+    FROM fencelock_fence, fencelock_installation
+    WHERE guard = NEW.lock_name AND instr(NEW.receipts, 'committed-' || issuer) AND (passes > CAST(
+        substr(NEW.receipts, nullif(instr(NEW.receipts, 'committed-' || stem), 0) + length('committed-' || stem)) AS INTEGER)) IS NOT TRUE;
 
     SELECT RAISE(ABORT, 'fencelock FL006: another holder may have written since a rollback. Take the lock again, and read afresh.')
     FROM fencelock_fence, fencelock_installation
-    WHERE guard = NEW.lock_name AND instr(replace(NEW.receipts || ' ', receipt || ' ', ''), issuer);
+    WHERE guard = NEW.lock_name AND instr(replace(NEW.receipts, stem, ''), issuer);
 END;
 
 DROP VIEW IF EXISTS fencelock_advance;
