@@ -21,7 +21,8 @@ export class LostError extends FencelockError {
   /**
    * The lock's function has returned, and if it was seen to write behind the fence, some of that
    * was committed: do not repeat the work. After release, it is always false, because only the
-   * caller knows.
+   * caller knows. It is also false inside a fenced transaction, and once the error has left the
+   * function of an enclosing lock.
    */
   readonly completed: boolean
 }

@@ -671,6 +671,15 @@ var list = []entry{
 	{"python: garbage collector releases a lock", "client/python/tests/test_locks.py test_garbage_collector", nil,
 		"client/python/fencelock/_acquisition.py",
 		"if self._in_statement:", "if True:"},
+	{"python: completed inside a transaction", "client/python/tests/test_scopes.py test_inner_lock_that_is_lost", nil,
+		"client/python/fencelock/_acquisition.py",
+		" or enclosing_cures()", ""},
+	{"python: once misses another lock's rollback", "client/python/tests/test_scopes.py test_job_that_fences_only", nil,
+		"client/python/fencelock/_fence.py",
+		"{*self.scopes, *_scopes.current()}", "self.scopes"},
+	{"python: implicit commit is sent", "client/python/tests/test_scopes.py test_implicit_commit", nil,
+		"client/python/fencelock/_transactions.py",
+		"if self._is_mysql and may_commit_in_mysql(sql):", "if False:"},
 
 	// client/js.
 	{"js: deadline not checked after a suspend", "client/js/test/process.test.js machine was suspended", nil, "client/js/lib/lock.js",
@@ -729,6 +738,10 @@ var list = []entry{
 		"states.set(connection, this.#state)", "states.delete(connection)"},
 	{"js: once inside a transaction", "client/js/test/sql.test.js SQLite", nil, "client/js/lib/client.js",
 		"    await refuseInsideTransaction()\n", ""},
+	{"js: completed inside a transaction", "client/js/test/sql.test.js SQLite", nil, "client/js/lib/client.js",
+		" && !mayBeInTransaction()", ""},
+	{"js: implicit commit is sent", "client/js/test/sql.test.js MariaDB", nil, "client/js/lib/spans.js",
+		"commits?.()) throw", "false) throw"},
 
 	// Verification, caches and the command line: somebody is told the wrong thing about a holder.
 	{"permit above a lowered limit is not held", "./client TestPermitsOutlastALowerLimit", nil, "client/hold_lease.go",

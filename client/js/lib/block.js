@@ -2,9 +2,9 @@
 
 import { AsyncLocalStorage } from "node:async_hooks"
 import { fenceCode, isConflict, isMissingSavepoint, newSavepoint } from "./dialects.js"
-import { kindOf } from "./drivers.js"
+import { kindOf, mayCommit } from "./drivers.js"
 import { FenceError, UncertainError } from "./errors.js"
-import { Span, tooLate } from "./spans.js"
+import { Span, mightCommit, tooLate } from "./spans.js"
 import { untilAborted } from "./time.js"
 
 const running = new Set() // { dialectName, connection, guards } for each block
@@ -52,6 +52,7 @@ export async function runBlock({ dialect, connection, pool, query, fenced }, gua
   // After some errors, SQLite rolls back, and would commit each later statement on its own.
   const survives = dialect.name === "sqlite" ? () => dialect.inTransaction(query) : () => true
   const send = (...args) => {
+    if (mayCommit(dialect.name, args[0])) throw mightCommit()
     fenced.sending(kindOf(args[0]))
     return query(...args)
   }

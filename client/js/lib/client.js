@@ -2,13 +2,13 @@
 
 import { acquireClaim } from "./acquire.js"
 import { runHolding, watchReentry } from "./context.js"
-import { FencelockError } from "./errors.js"
+import { FencelockError, LostError } from "./errors.js"
 import { explainFailure } from "./guards.js"
 import { Hold, Lock, confirm, release } from "./lock.js"
 import { WAIT_OPTIONS, checkFunction, checkLimit, parseSettings, parseTarget } from "./options.js"
 import { formatTick, runOnce } from "./runs.js"
 import { Sessions } from "./session.js"
-import { notCommitted, refuseInsideTransaction } from "./spans.js"
+import { mayBeInTransaction, notCommitted, refuseInsideTransaction } from "./spans.js"
 import { Scope, keepAlive } from "./time.js"
 import { Transport } from "./transport.js"
 
@@ -79,7 +79,7 @@ export class Client {
     const claim = await this.#acquire(target)
     try {
       const result = await keepAlive(this.#call(claim, target, work))
-      await confirm(claim, !claim.span.undone)
+      await confirm(claim, !claim.span.undone && !mayBeInTransaction())
       return result
     } finally {
       await release(claim)
@@ -93,6 +93,10 @@ export class Client {
       result = await claim.span.run(runHolding, hold, target, this.#endpoints, work)
     } catch (thrown) {
       const error = await claim.span.fail(thrown)
+      if (error instanceof LostError && error.completed) {
+        const message = `the loss of another lock has cut short the function of ${claim.name}`
+        throw new LostError(`${message}: read before you repeat it`, { cause: error })
+      }
       // Node's own functions wrap the reason of their signal in an AbortError.
       const lost = error?.name === "AbortError" && claim.signal.aborted
       if (lost && error.cause === claim.signal.reason) throw error.cause

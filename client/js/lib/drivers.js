@@ -78,18 +78,48 @@ export async function proveOneSession(query, session) {
   }
 }
 
-const COMMENTS = /^(\s|;|--.*\n|\/\*[^]*?\*\/)*/
+// MySQL runs what is in a comment that begins with "!".
+const PREAMBLE = /^([\s;(]|(--|#).*\n|\/\*(?!M?!)[^]*?\*\/|set\s+statement\b[^]*?\bfor\b)*/i
 const KINDS = {
   begin: /^(begin|start\s+transaction)\b/i,
   commit: /^(commit|end|prepare\s+transaction)\b/i,
   rollback: /^(abort|rollback(?!(\s+\w+)?\s+to\b))\b/i,
-  select: /^(select|show)\b/i,
+  select: /^(select|show|values|table|lock|describe|fetch|move|close)\b/i,
   set: /^set\b/i,
+}
+const CURSOR = /^declare\s[\w\s"]*\bcursor\s[\w\s]*\bfor\b/i
+const WRITES = /\b(insert|update|delete|merge|into)\b/i
+// Words in these do not write. Such a literal cannot span the parenthesis or the comment that
+// precedes a real write, even if its quotes are paired wrongly.
+const HARMLESS = /'[\w %.:-]*'|\bfor( no key)? update\b/gi
+
+const MYSQL_LITERAL = /'[^'\\]*(?:\\.[^'\\]*)*'|"[^"\\]*(?:\\.[^"\\]*)*"/.source
+const MYSQL_COMMENT = /\/\*(?!M?!).*?\*\/|(?:#|--\s)[^\n]*/.source
+// A name is kept; literals and comments are not.
+const MYSQL_TEXT = new RegExp(`(\`[^\`]*\`)|${MYSQL_LITERAL}|${MYSQL_COMMENT}`, "gs")
+const MYSQL_CONTINUES = [
+  /^(select|insert|update|delete|replace|with|values|call|do|show|explain|describe|desc)\b/i,
+  /^(use|signal|savepoint|release|load\s+(data|xml))\b/i,
+  /^(create(\s+or\s+replace)?|drop)\s+temporary\s+table\b/i,
+  /^set\b(?!\s+(password|default|statement)\b|.*\bautocommit\b)/is,
+]
+
+const sqlOf = (statement) =>
+  String(statement?.text ?? statement?.sql ?? statement).replace(PREAMBLE, "")
+
+/** Reports whether a database might end the open transaction without being told to. */
+export function mayCommit(dialect, statement) {
+  if (dialect !== "mysql") return false
+  const parts = sqlOf(statement).replace(MYSQL_TEXT, "$1 ").split(";").map(sqlOf).filter(Boolean)
+  if (parts.length === 1 && /^(commit|rollback)\b/i.test(parts[0])) return false
+  return !parts.every((part) => MYSQL_CONTINUES.some((pattern) => pattern.test(part)))
 }
 
 /** Returns a key of KINDS, or undefined, for a statement in any form that a driver takes. */
 export function kindOf(statement) {
-  const text = String(statement?.text ?? statement?.sql ?? statement).replace(COMMENTS, "")
+  const text = sqlOf(statement)
+  if (/^with\b/i.test(text)) return WRITES.test(text.replace(HARMLESS, " ")) ? undefined : "select"
+  if (CURSOR.test(text)) return "select"
   return Object.keys(KINDS).find((kind) => KINDS[kind].test(text))
 }
 
@@ -112,8 +142,11 @@ function replace(target, method, wrapper) {
 const detached = (detach, value) =>
   typeof value === "function" ? (...args) => detach(() => value(...args)) : value
 
-function detachCallbacks(target, method, detach) {
-  replace(target, method, (original, args) => original(...args.map((arg) => detached(detach, arg))))
+// Detaches a method's callbacks, and its call: a socket that it opens keeps that context for good.
+function detachMethod(target, method, detach) {
+  replace(target, method, (original, args) =>
+    detach(() => original(...args.map((arg) => detached(detach, arg)))),
+  )
 }
 
 function cannotWait() {
@@ -127,9 +160,10 @@ function cannotWait() {
 export const WAIT = Symbol("wait")
 
 /**
- * Calls admit({ kind, onBehalf, hasTurn }) before each statement that is sent through the methods
- * of a connection or pool. If that throws, the statement fails instead. If it returns a function,
- * that is called with the statement's error and result, and may return an error to fail it with.
+ * Calls admit({ kind, commits, onBehalf, hasTurn }) before each statement that is sent through the
+ * methods of a connection or pool; commits() is mayCommit for it. If admit throws, the statement
+ * fails instead. If it returns a function, that is called with the statement's error and result,
+ * and may return an error to fail it with.
  *
  * Drivers lose track of the async context in two ways. Callbacks run in the context of whoever
  * opened the socket, so they are bound to that of their statement. And a pool calls its next user
@@ -146,7 +180,8 @@ export function intercept(dialect, target, admit, detach) {
     const chained = dialect === "sqlite" ? (prepared ?? target) : undefined
     let answered
     try {
-      answered = admit({ kind: kindOf(prepared ?? args[0]), onBehalf, hasTurn })
+      const commits = () => mayCommit(dialect, args[0])
+      answered = admit({ kind: kindOf(prepared ?? args[0]), commits, onBehalf, hasTurn })
       const canWait = !prepared && (awaited || callback || chained)
       if (answered === WAIT && !canWait) throw cannotWait()
     } catch (error) {
@@ -200,7 +235,7 @@ export function intercept(dialect, target, admit, detach) {
   }
 
   // The pool of mysql hands a connection over in the callback of a ping.
-  detachCallbacks(target, "ping", detach)
+  detachMethod(target, "ping", detach)
   // That of pg does so in release, which it replaces for each user.
   if (dialect === "postgresql" && isPooled(target)) {
     let release = detached(detach, target.release)
@@ -212,7 +247,7 @@ export function intercept(dialect, target, admit, detach) {
 /** Like intercept, for a pool. It also corrects the context of callbacks on all its connections. */
 export function interceptPool(dialect, pool, admit, detach) {
   intercept(dialect, pool, admit, detach)
-  detachCallbacks(pool, dialect === "postgresql" ? "connect" : "getConnection", detach)
+  detachMethod(pool, dialect === "postgresql" ? "connect" : "getConnection", detach)
   const seen = new WeakSet()
   pool.on?.("acquire", (connection) => {
     if (!seen.has(connection)) intercept(dialect, connection, () => {}, detach)

@@ -92,6 +92,12 @@ export class Span {
   }
 }
 
+/** Reports whether the caller may be inside a fenced transaction, which an error would undo. */
+export function mayBeInTransaction() {
+  const isOpen = (transaction) => !transaction.running && !transaction.ending
+  return liveSpans().some((span) => span.block || [...span.transactions].some(isOpen))
+}
+
 /** Throws FenceError if the caller is known to be inside a fenced transaction. */
 export async function refuseInsideTransaction() {
   const spans = liveSpans()
@@ -294,7 +300,7 @@ export class FencedTransaction {
 export const unfenced = (work) => storage.run([], work)
 
 // Throws unless the caller may send a statement. intercept says what it returns.
-function admit(connection, watch, { kind, onBehalf, hasTurn }) {
+function admit(connection, watch, { kind, commits, onBehalf, hasTurn }) {
   const sender = storage.getStore()
   if (sender instanceof FencedTransaction) return void sender.reached(connection)
   const spans = context().filter((span) => !onBehalf && span.states.has(connection))
@@ -309,6 +315,8 @@ function admit(connection, watch, { kind, onBehalf, hasTurn }) {
   if (kind !== "rollback" && state.refusal && !state.ending) throw state.refusal
   const foreign = state.user && !state.user.ended && !context().includes(state.user)
   if (foreign && !state.ending && kind !== "select" && kind !== "rollback") throw inUse()
+  const fenced = !state.ending && spans.some((span) => span.states.get(connection) === state)
+  if (fenced && kind !== "begin" && commits?.()) throw mightCommit()
 
   for (const span of kind === "begin" ? spans : []) {
     if (span.ended) span.states.delete(connection)
@@ -373,8 +381,8 @@ function turnedIntoRollback() {
 
 export function notCommitted() {
   return new FenceError(
-    "the job has written behind the fence, but has not committed any of that, so its run counts " +
-      "as failed: commit, or let the error that caused the rollback through",
+    "the job may have written behind the fence, but has not committed, so its run counts as " +
+      "failed: commit, even if it only reads, or let the error that caused the rollback through",
   )
 }
 
@@ -390,6 +398,13 @@ function onceInTransaction() {
   return new FenceError(
     "once was called inside a transaction, so it would record a success that a rollback can " +
       "undo: roll back, call once first, and begin the transaction inside its function",
+  )
+}
+
+export function mightCommit() {
+  return new FenceError(
+    "this statement might commit the fenced transaction, as TRUNCATE and other DDL do in " +
+      "MariaDB, so it was not sent: run it before the fence, or after the commit inside unfenced",
   )
 }
 

@@ -160,6 +160,8 @@ describe("locks", { concurrency: 4 }, () => {
     await assert.rejects(broken((lock) => lock.put("a", "1")), { name: "StaleError" })
     const failing = broken(() => Promise.reject(cause))
     await assert.rejects(failing, { name: "LostError", completed: false, cause })
+    const outer = client.lock(unique(), () => broken(() => {}))
+    await assert.rejects(outer, { name: "LostError", completed: false })
   })
 
   it("can be shared, or limited to a number of holders", async (t) => {

@@ -219,8 +219,7 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         const cause = new Error("declined")
         const work = async (tx) => {
           await tx.query(set("balance - 10"))
-          if (dialect === "mysql") await tx.query("CREATE OR REPLACE TABLE staging (id INT)")
-          else if (dialect === "postgresql") await tx.query("SELECT 1; COMMIT")
+          if (dialect === "postgresql") await tx.query("SELECT 1; COMMIT")
           else await query("COMMIT")
           throw cause
         }
@@ -488,6 +487,11 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
           () => client.lock(unique(), (inner) => own(inner, "ROLLBACK")),
         ]
         if (dialect !== "mysql") {
+          jobs.push(async (lock) => {
+            const write = `WITH a AS (SELECT 'x!') ${set(1)} WHERE 'a' = 'a'`
+            const work = (tx) => tx.query(write).then(assert.fail)
+            await lock.transaction(dialect, connection, work).catch(() => {})
+          })
           const insert = dialect === "sqlite" ? "INSERT OR ROLLBACK" : "INSERT"
           jobs.push((lock) => own(lock, `${insert} INTO accounts VALUES (42, 0)`, "COMMIT"))
         }
@@ -507,6 +511,18 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         assert.equal((await client.once(name, TICK, retrying)).ran, true)
       })
 
+      test("calls no inner lock's work complete in a transaction", async ({ connection }) => {
+        const send = (sql) => direct(connection, sql)
+        const inner = () => client.lock(unique(), ({ name }) => breakLock(name))
+        await client.lock(unique(), async (lock) => {
+          const own = () => ownTransaction(send, () => lock.fence(dialect, connection).then(inner))
+          await assert.rejects(own, { name: "LostError", completed: false })
+          const ours = lock.transaction(dialect, connection, inner)
+          await assert.rejects(ours, { name: "LostError", completed: false })
+          await assert.rejects(inner, { name: "LostError", completed: true })
+        })
+      })
+
       test("does not repeat a job that has committed, or only read", async ({ connection }) => {
         const send = (sql) => direct(connection, sql)
         const deposit = (lock) =>
@@ -520,6 +536,7 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         for (const job of [
           (lock) => deposit(lock).then(() => rolledBack(lock, set(0))),
           (lock) => rolledBack(lock, "SELECT 1"),
+          (lock) => rolledBack(lock, "WITH a AS (SELECT 'delete' AS action) SELECT * FROM a"),
         ]) {
           const name = unique()
           assert.equal((await client.once(name, TICK, job)).ran, true)
@@ -667,6 +684,18 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         assert.equal(await db.balance(), 121)
       })
 
+      test("leaves the events of a socket that it has opened to others", async () => {
+        const pool = db.pool()
+        await client.lock(unique(), (lock) => lock.transaction(dialect, pool, (tx) => tx))
+        const connection = await promisify(pool.getConnection ?? pool.connect).call(pool)
+        await new Promise((resolve) => {
+          const write = () => resolve(direct(pool, set(90)))
+          if (dialect === "mysql") connection.query("SELECT 1").once("result", write)
+          else connection.once("notice", write).query("DO 'BEGIN RAISE NOTICE ''hello''; END'")
+        }).finally(() => connection.release())
+        assert.equal(await db.balance(), 90)
+      })
+
       test("refuses a function that leads to a pool", async () => {
         const pool = db.pool()
         const query = (sql) => direct(pool, sql)
@@ -736,6 +765,28 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
       })
 
       if (dialect === "mysql") {
+        test("refuses a statement that might commit", async ({ connection }) => {
+          const send = (sql) => direct(connection, sql)
+          const drop = "DROP TABLE IF EXISTS absent"
+          const limited = "SET STATEMENT max_statement_time = 60 FOR"
+          const refused = [drop, `# tidy up\n${drop}`, `/*!40000 ${drop} */`, `${limited} ${drop}`]
+          const work = async (query) => {
+            await query(`# it's a note\n${limited} ${set(1)} WHERE 'a\\'; DROP it' <> '';`)
+            for (const sql of [...refused, "EXECUTE IMMEDIATE 'COMMIT'", "SELECT 2; COMMIT"]) {
+              await assert.rejects(query(sql), /FenceError.*might commit/)
+            }
+            throw new Error("declined")
+          }
+          for (const job of [
+            (lock) => lock.transaction(dialect, connection, (tx) => work(tx.query)),
+            (lock) => ownTransaction(send, () => lock.fence(dialect, connection, () => work(send))),
+          ]) {
+            await assert.rejects(client.lock(unique(), job), /declined/)
+            assert.equal(await db.balance(), 100)
+          }
+          await send(drop)
+        })
+
         test("takes a deadlock that was swallowed for a rollback", async ({ connection }) => {
           const send = (sql) => direct(connection, sql)
           await client.lock(unique(), async (lock) => {

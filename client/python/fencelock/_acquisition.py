@@ -23,7 +23,7 @@ from ._claim import Claim
 from ._engine import Work, current_caller, logger
 from ._errors import FencelockError, LostError
 from ._locks import AsyncLock, BaseLock, Lock
-from ._scopes import Scope
+from ._scopes import Scope, enclosing_cures
 from ._session import Sessions
 from ._settings import Options
 
@@ -121,7 +121,10 @@ class Acquisition:
     a block without an exception raises FenceError.
     """
 
-    def __init__(self, sessions: Callable[[], Sessions], options: Options) -> None:
+    def __init__(
+        self, sessions: Callable[[], Sessions], options: Options, is_block: bool = True
+    ) -> None:
+        self._is_block = is_block
         self._in_statement = False
         self._exit: Callable[[], object] = lambda: None
         self._entry: _Entry | None = None
@@ -139,9 +142,8 @@ class Acquisition:
         _fastapi.refuse_dependency(self._options.name, sys._getframe(1))
         sessions = self._sessions()
         claim = Claim(sessions, self._options)
-        self._entry = _Entry(
-            claim, sessions, Scope(self._options.name), *current_caller()
-        )
+        scope = Scope(self._options.name, is_block=self._is_block)
+        self._entry = _Entry(claim, sessions, scope, *current_caller())
         return self._entry
 
     def _register(self, entry: _Entry, blocking: bool) -> Work[None]:
@@ -303,7 +305,9 @@ def completing(lock: BaseLock, error: BaseException | None) -> Iterator[None]:
     try:
         yield
     except LostError as lost:
-        lost.completed = error is None and not lock._scope.rolled_back
+        # On its way out, the error would roll back a transaction around the block.
+        undone = lock._scope.rolled_back or enclosing_cures()
+        lost.completed = error is None and not undone
         raise
 
 

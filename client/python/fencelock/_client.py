@@ -126,7 +126,7 @@ class Client:
         of that semaphore instead.
         """
         options = self._options(name, timeout, ttl, owner, labels, shared, limit)
-        return Acquisition(self._sessions, options).__enter__()
+        return Acquisition(self._sessions, options, is_block=False).__enter__()
 
     async def acquire_async(
         self,
@@ -141,7 +141,7 @@ class Client:
     ) -> AsyncLock:
         """Like acquire, without blocking the event loop."""
         options = self._options(name, timeout, ttl, owner, labels, shared, limit)
-        return await Acquisition(self._sessions, options).__aenter__()
+        return await Acquisition(self._sessions, options, is_block=False).__aenter__()
 
     def semaphore(
         self,
@@ -187,7 +187,7 @@ class Client:
         _runs.check_tick(tick)
         _scopes.refuse_enclosing()
         taking = self.lock(name, timeout=timeout, ttl=ttl, owner=owner, labels=labels)
-        with taking as lock:
+        with contextlib.ExitStack() as after_block, taking as lock:
             claim = lock._claim
             call = claim.engine.call
             if earlier := call(lambda: _runs.start(claim, tick, at_most_once)):
@@ -201,9 +201,10 @@ class Client:
                     claim.check()
                     call(functools.partial(_runs.finish, claim, error))
                 raise
-            with completing(lock, None):
-                claim.check()
-                return call(lambda: _runs.finish(claim, None))
+            after_block.enter_context(completing(lock, None))
+            claim.check()
+            run = call(lambda: _runs.finish(claim, None))
+        return run
 
     async def once_async(
         self,
@@ -221,7 +222,7 @@ class Client:
         _runs.check_tick(tick)
         _scopes.refuse_enclosing()
         taking = self.lock(name, timeout=timeout, ttl=ttl, owner=owner, labels=labels)
-        async with taking as lock:
+        async with contextlib.AsyncExitStack() as after_block, taking as lock:
             claim = lock._claim
             call = claim.engine.call_async
             if earlier := await call(lambda: _runs.start(claim, tick, at_most_once)):
@@ -235,9 +236,10 @@ class Client:
                     claim.check()
                     await call(functools.partial(_runs.finish, claim, error))
                 raise
-            with completing(lock, None):
-                claim.check()
-                return await call(lambda: _runs.finish(claim, None))
+            after_block.enter_context(completing(lock, None))
+            claim.check()
+            run = await call(lambda: _runs.finish(claim, None))
+        return run
 
     def close(self) -> None:
         """Release all locks and end all waits, within three seconds.

@@ -20,7 +20,10 @@ class LostError(FencelockError):
     """
 
     completed = False
-    """True if the block ran to its end, unless all its fenced writes were undone."""
+    """True if the block ran to its end, unless all its fenced writes were undone.
+
+    It is false inside a transaction, and once the error has left an enclosing block.
+    """
 
 
 class StaleError(FencelockError):

@@ -81,6 +81,8 @@ class _Fences:
         self._entered = transaction.entered
         for scope in self.scopes:
             scope.add(transaction)
+        for scope in {*self.scopes, *_scopes.current()}:
+            scope.record(transaction)
         # Another thread or task may have ended a block during the pass.
         if ended := [scope.name for scope in self.scopes if scope.ended]:
             transaction.abort()

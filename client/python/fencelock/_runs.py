@@ -42,9 +42,10 @@ def check_tick(tick: datetime.datetime) -> None:
 def require_committed(scope: Scope) -> None:
     if scope.rolled_back:
         raise FenceError(
-            f"the job of {scope.name!r} has returned, but all its fenced writes were"
-            " rolled back, so the run has failed. Commit them. To go on after an error"
-            " of the database, catch that outside a savepoint, such as a nested atomic()"
+            f"the job of {scope.name!r} has returned, but all its fenced statements that"
+            " may have written were rolled back, so the run has failed. Commit the"
+            " transaction, even if it only reads. To go on after an error of the"
+            " database, catch that outside a savepoint, such as a nested atomic()"
         )
 
 

@@ -9,8 +9,9 @@ The rule covers the statements that _hooks can see. It follows the context, so i
 binds the tasks that were started in the block, even after its end: asyncio.gather leaves
 its other branches running when one fails. But a context also leaks out of a block through
 the callbacks of an event loop, as into uvicorn's later requests on the same connection.
-So a block that has ended in an event loop binds only while one of its tasks still runs,
-and after that only the threads that have run a statement in it.
+So a block that ends in an event loop marks its tasks that still run. While they do, it
+binds them, the tasks that inherit the mark, and threads. After that, it binds only the
+threads that have run a statement in it.
 
 The end of the block aborts the transactions that are still open (_transactions).
 """
@@ -27,7 +28,7 @@ from typing import Any, NamedTuple
 
 from . import _transactions
 from ._engine import current_caller
-from ._errors import FenceError, UncertainError
+from ._errors import FenceError, LostError, UncertainError
 from ._statements import Kind, kind_of
 from ._transactions import OUTLIVED, Ending, Transaction
 
@@ -44,14 +45,18 @@ class Scope:
     Threads share it, so only atomic operations touch its collections.
     """
 
-    def __init__(self, name: str, sequencer: object = None) -> None:
+    def __init__(
+        self, name: str, sequencer: object = None, is_block: bool = True
+    ) -> None:
         self.name = name
+        self.is_block = is_block  # or it lasts from acquire to release
         self.sequencer = sequencer  # set if the block is a sequencer's
         self.transactions: list[Transaction] = []  # perhaps still open
         self.guarded = weakref.WeakSet[object]()  # see Transaction.source
         self.unawaited: set[object] = set()  # asynchronous fences
         self.ended = False
         self._outcomes: set[bool] = set()  # whether those that wrote have committed
+        self._undecided: set[Transaction] = set()  # those not in _outcomes yet
         self._binds_stragglers = False
         self._stragglers: list[weakref.ref[asyncio.Task[Any]]] | None = None
         self._owner = current_caller()
@@ -61,6 +66,19 @@ class Scope:
     def rolled_back(self) -> bool:
         """Whether fenced transactions have written, and none of them has committed."""
         return self._outcomes == {False}
+
+    def record(self, transaction: Transaction) -> None:
+        """Count a transaction that is fenced in this block, with whichever lock."""
+        for other in self._undecided - {transaction}:
+            if other.is_over_by(transaction):
+                self._decide(other)
+        if not self.ended:
+            self._undecided.add(transaction)
+
+    def _decide(self, transaction: Transaction) -> None:
+        if transaction.has_written:
+            self._outcomes.add(transaction.committed)
+        self._undecided.discard(transaction)
 
     def begin(self) -> None:
         """Bind the caller, and the tasks that it starts from now on."""
@@ -76,15 +94,13 @@ class Scope:
         if transaction in self.transactions:
             return
         for other in self.transactions.copy():
-            if other.connection is transaction.connection or not other.is_open():
+            if other.is_over_by(transaction):
                 self._retire(other)
         self.transactions.append(transaction)
         if transaction.source is not None:
             self.guarded.add(transaction.source)
 
     def _retire(self, transaction: Transaction) -> None:
-        if transaction.has_written:
-            self._outcomes.add(transaction.committed)
         with contextlib.suppress(ValueError):
             self.transactions.remove(transaction)
 
@@ -102,36 +118,43 @@ class Scope:
         if self._owner == current_caller():
             _entries.set(tuple(e for e in _entries.get() if e.scope is not self))
             if self._owner[1] and self.guarded:
-                tasks = filter(self._has_started, asyncio.all_tasks())
-                self._stragglers = [weakref.ref(task) for task in tasks]
+                self._stragglers = self._mark_stragglers()
             self._binds_stragglers = True
         if self._pid != os.getpid():  # they belong to the parent
             return []
+        for transaction in self._undecided.copy():
+            self._decide(transaction)
         transactions = self.transactions.copy()
         for transaction in transactions:
             self._retire(transaction)
         return transactions
 
-    def _has_started(self, task: asyncio.Task[Any]) -> bool:
-        if hasattr(task, "get_context"):
-            parts = [task.get_context()]
-        else:  # Python 3.11 shows a task's context only to the collector
-            parts = [getattr(task, "_context", None), *gc.get_referents(task)]
-        return any(
-            entry.scope is self
-            for part in parts
-            if isinstance(part, contextvars.Context)
-            for entry in part.get(_entries, ())
-        )
+    def _mark_stragglers(self) -> list[weakref.ref[asyncio.Task[Any]]]:
+        """Return the tasks that were started in the block, and mark their contexts."""
+        stragglers = []
+        for task in asyncio.all_tasks():
+            context = _context_of(task)
+            if any(entry.scope is self for entry in context.get(_entries, ())):
+                stragglers.append(weakref.ref(task))
+                with contextlib.suppress(RuntimeError):  # a thread is running in it
+                    context.run(_is_straggler.set, True)
+        return stragglers
 
-    def _may_have_stragglers(self) -> bool:
+    def _caller_may_straggle(self) -> bool:
         if self._stragglers is None:  # there was no event loop to ask
             return True
+        # Another thread may have copied a straggler's context before that was marked.
+        if current_caller()[0] == self._owner[0] and not _is_straggler.get():
+            return False
         return any((task := each()) and not task.done() for each in self._stragglers)
 
     def _report(
         self, endings: dict[Transaction, Ending], error: BaseException | None
     ) -> None:
+        if isinstance(
+            error, LostError
+        ):  # that of an inner block has cut this one short
+            error.completed = False
         if not isinstance(error, Exception | None):
             return
         if self.unawaited:
@@ -157,7 +180,7 @@ class _Entry(NamedTuple):
         scope = self.scope
         outlasts = self.from_start and scope._binds_stragglers and bool(scope.guarded)
         if outlasts and self.worker != current_caller():
-            outlasts = scope._may_have_stragglers()
+            outlasts = scope._caller_may_straggle()
         return scope._pid == os.getpid() and (outlasts or not scope.ended)
 
 
@@ -165,6 +188,16 @@ _entries: contextvars.ContextVar[tuple[_Entry, ...]] = contextvars.ContextVar(
     "fencelock.scopes", default=()
 )
 _exempt = contextvars.ContextVar("fencelock.unfenced", default=False)
+_is_straggler = contextvars.ContextVar("fencelock.straggler", default=False)
+
+
+def _context_of(task: asyncio.Task[Any]) -> contextvars.Context:
+    if hasattr(task, "get_context"):
+        parts = [task.get_context()]
+    else:  # Python 3.11 shows a task's context only to the collector
+        parts = [getattr(task, "_context", None), *gc.get_referents(task)]
+    contexts = (part for part in parts if isinstance(part, contextvars.Context))
+    return next(contexts, contextvars.Context())
 
 
 def _current_entries() -> list[_Entry]:
@@ -242,14 +275,17 @@ def admit(source: object, connection: object, sql: object) -> Transaction | None
 
 
 def _require_every_fence(scopes: list[Scope]) -> None:
-    """Keep one lock's fence from standing in for another's, whose data this may be."""
+    """Keep one lock's fence from standing in for another's, whose data this may be.
+
+    Only a block suggests whose data it is. Locks from acquire are held side by side.
+    """
     names = {
         scope.name
         for scope in scopes
         if any(each.is_open() for each in scope.transactions.copy())
     }
     for scope in scopes:
-        if not scope.ended and scope.name not in names:
+        if scope.is_block and not scope.ended and scope.name not in names:
             raise FenceError(
                 f"this write is in the block of {scope.name!r}, but its transaction has"
                 " passed only the fence of another lock. Pass both, as in"
@@ -271,15 +307,20 @@ def _unfenced_write(scope: Scope) -> str:
     )
 
 
-def refuse_enclosing() -> None:
-    """Raise FenceError if the caller of once is seen to be inside a transaction."""
+def enclosing_cures() -> list[str]:
+    """Return the cure for each transaction that the caller is seen to be inside."""
     transactions = (each for scope in current() for each in scope.transactions.copy())
     cures = [each.cure for each in transactions if each.is_open()]
     django = sys.modules.get("django.db")
     if django and sys.modules["django.conf"].settings.configured:
         if any(wrapper.in_atomic_block for wrapper in django.connections.all()):
             cures.append(_transactions.Django.cure)
-    if cures:
+    return cures
+
+
+def refuse_enclosing() -> None:
+    """Raise FenceError if the caller of once is seen to be inside a transaction."""
+    if cures := enclosing_cures():
         raise FenceError(
             "once was called inside a transaction, whose rollback would undo a run that"
             f" is recorded as a success. {cures[-1]}"

@@ -18,18 +18,34 @@ class Kind(enum.Enum):
         r'|[\w ."]*\bfencelock[._](advance|check|pass|leave)\b'
         r"|SELECT stem \|\| passes FROM main\.fencelock_fence\b"
     )
-    READ = r"SELECT\b|WITH\b(?!.*\b(INSERT|UPDATE|DELETE|MERGE)\b)"
+    READ = (
+        r"(SELECT|VALUES|TABLE|LOCK|DESCRIBE|FETCH|MOVE|CLOSE)\b"
+        r'|DECLARE\s[\w\s"]*\bCURSOR\s[\w\s]*\bFOR\b'
+        r"|WITH\b(?!.*\b(INSERT|UPDATE|DELETE|MERGE|INTO)\b)"
+    )
     WRITE = r""
 
 
-_PREAMBLE = re.compile(r"([\s(]|/\*.*?\*/|--[^\n]*)*", re.DOTALL)
+_PREAMBLE = re.compile(  # MySQL runs what is in a comment that begins with "!"
+    r"([\s(]|/\*(?!M?!).*?\*/|(--|#)[^\n]*|SET\s+STATEMENT\b.*?\bFOR\b)*",
+    re.IGNORECASE | re.DOTALL,
+)
+# Words in these do not write. Such a literal cannot span the parenthesis or the comment
+# that precedes a real write, even if its quotes are paired wrongly.
+_HARMLESS = re.compile(r"'[\w %.:-]*'|\bFOR( NO KEY)? UPDATE\b", re.IGNORECASE)
 _LATER_WRITE = re.compile(r";\s*(INSERT INTO|UPDATE \S+ SET|DELETE FROM)\b", re.I)
-_IMPLICIT_COMMIT = re.compile(
-    r"(?!(CREATE(\s+OR\s+REPLACE)?|DROP)\s+TEMPORARY\b|BEGIN\s+NOT\b)"
-    r"(ALTER|CREATE|DROP|RENAME|TRUNCATE|GRANT|REVOKE|LOCK|FLUSH|RESET|OPTIMIZE|REPAIR"
-    r"|CHECK|BEGIN|START|ANALYZE\s+(\w+\s+)?TABLES?"
-    r"|SET\s[\w\s@.]*\bautocommit\s*=\s*(1|ON|TRUE))\b",
-    re.IGNORECASE,
+_MYSQL_TEXT = re.compile(  # a name is kept; literals and comments are not
+    r"""(`[^`]*`)|'(?:[^'\\]|\\.)*+'|"(?:[^"\\]|\\.)*+"|"""
+    r"/\*(?!M?!).*?\*/|(?:#|--\s)[^\n]*",
+    re.DOTALL,
+)
+_MYSQL_END = re.compile(r"(COMMIT|ROLLBACK)\b", re.IGNORECASE)
+_MYSQL_CONTINUES = re.compile(
+    r"(SELECT|INSERT|UPDATE|DELETE|REPLACE|WITH|VALUES|CALL|DO|SHOW|EXPLAIN|DESCRIBE|DESC"
+    r"|USE|SIGNAL|SAVEPOINT|RELEASE|LOAD\s+(DATA|XML)"
+    r"|(CREATE(\s+OR\s+REPLACE)?|DROP)\s+TEMPORARY\s+TABLE"
+    r"|SET(?!\s+(PASSWORD|DEFAULT|STATEMENT)\b|.*\bautocommit\b))\b",
+    re.IGNORECASE | re.DOTALL,
 )
 _PATTERNS = {kind: re.compile(kind.value, re.IGNORECASE | re.DOTALL) for kind in Kind}
 
@@ -45,13 +61,19 @@ def savepoint_of(sql: object) -> str:
     return found[1].lower() if found else ""
 
 
-def commits_in_mysql(sql: object) -> bool:
-    """Report whether MySQL commits the open transaction before it runs a statement."""
-    return bool(_IMPLICIT_COMMIT.match(_text(sql)))
+def may_commit_in_mysql(sql: object) -> bool:
+    """Report whether MySQL might end the open transaction without being told to."""
+    parts = map(_text, _MYSQL_TEXT.sub(r"\1 ", _text(sql)).split(";"))
+    statements = [part for part in parts if part]
+    if len(statements) == 1 and _MYSQL_END.match(statements[0]):
+        return False
+    return not all(map(_MYSQL_CONTINUES.match, statements))
 
 
 def kind_of(sql: object) -> Kind:
     text = _text(sql)
     if _LATER_WRITE.search(text):
         return Kind.WRITE
+    if text[:4].upper() == "WITH":
+        text = _HARMLESS.sub(" ", text)
     return next(kind for kind, pattern in _PATTERNS.items() if pattern.match(text))

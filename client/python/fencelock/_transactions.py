@@ -24,7 +24,7 @@ from typing import Any
 from . import _receipts
 from ._engine import current_caller
 from ._errors import FenceError
-from ._statements import Kind, commits_in_mysql, savepoint_of
+from ._statements import Kind, may_commit_in_mysql, savepoint_of
 
 OUTLIVED = (
     "the block has ended while its fenced transaction was open, so that transaction will"
@@ -32,7 +32,6 @@ OUTLIVED = (
 )
 _IDLE, _FAILED = 0, 3  # libpq's transaction statuses
 MYSQL_DEADLOCK = 1213  # it rolls the transaction back
-_MYSQL_SYNTAX = 1064  # the statement has not begun
 
 
 class Ending(enum.Enum):
@@ -67,7 +66,6 @@ class Transaction(abc.ABC):
         self._failed = False  # PostgreSQL would turn a commit into a rollback
         self._last: Kind | None = None
         self._is_mysql = hasattr(connection, "thread_id")
-        self._committed_implicitly = False
         # Those of the passes that a commit is sure to include.
         self._receipts: list[_receipts.Receipt] = []
 
@@ -82,6 +80,10 @@ class Transaction(abc.ABC):
         """Report whether it may still be open, without sending a statement."""
         return self._last not in (Kind.COMMIT, Kind.ROLLBACK) and self._is_marked()
 
+    def is_over_by(self, later: "Transaction") -> bool:
+        """Report whether it is over, now that a later one has passed a fence."""
+        return self.connection is later.connection or not self.is_open()
+
     def is_enclosing(self) -> bool:
         """Report whether a with statement around the lock's is going to end it."""
         return False
@@ -93,10 +95,13 @@ class Transaction(abc.ABC):
 
     def observe(self, kind: Kind, sql: object = "") -> None:
         """Take note of a statement that is about to run in the open transaction."""
+        if self._is_mysql and may_commit_in_mysql(sql):
+            raise FenceError(
+                "this statement might commit the fenced transaction, as TRUNCATE, other"
+                " DDL and BEGIN do in MariaDB, so it was not sent. Run it before the"
+                " fence, or after the commit inside 'with fencelock.unfenced():'"
+            )
         self.has_written |= kind is Kind.WRITE
-        if self._is_mysql and commits_in_mysql(sql):
-            self._committed_implicitly = True
-            kind = Kind.COMMIT
         if kind is Kind.SAVEPOINT:
             self._later_savepoints.add(savepoint_of(sql))
         if kind is Kind.ROLLBACK_TO and savepoint_of(sql) not in self._later_savepoints:
@@ -109,16 +114,14 @@ class Transaction(abc.ABC):
 
     def observe_success(self) -> None:
         """Take note that the statement has returned. Only now is a commit certain."""
-        if self.committed and not self._committed_implicitly:  # that is only a guess
+        if self.committed:
             for receipt in self._receipts:
                 _receipts.keep(receipt, committed=True)
 
     def observe_error(self, error: BaseException) -> None:
         """Take note that the statement has failed."""
         self._receipts = []  # the database may have rolled everything back
-        if self._committed_implicitly and error.args[:1] == (_MYSQL_SYNTAX,):
-            self._committed_implicitly, self._last = False, None
-        self.committed = self._committed_implicitly  # that came before the failure
+        self.committed = False
         self._failed = any(  # only PostgreSQL's own errors have these
             getattr(each, "sqlstate", None) or getattr(each, "pgcode", None)
             for each in (error, error.__cause__)

@@ -116,23 +116,33 @@ def test_task_that_outlives_the_block(client, account, connect_to):
     assert account.balance == 90
 
 
-def test_context_that_leaks_through_a_callback(client, account):
+@pytest.mark.parametrize("straggles", [False, True])
+def test_context_that_leaks_through_a_callback(client, account, straggles):
     async def main():
         loop = asyncio.get_running_loop()
         arrival, requests = loop.create_future(), asyncio.Queue()
+        resume = asyncio.Event()
         async with alchemy_session(account.url) as (db, begin, execute):
 
             async def request():
                 async with begin():
                     await execute(account.set(90))
 
+            async def straggler():
+                await resume.wait()
+                with pytest.raises(FenceError, match="outlived"):
+                    await asyncio.create_task(request())
+
             async with client.lock(account.name) as lock, begin():
                 await lock.fence(db)
+                tasks = [asyncio.create_task(straggler())] if straggles else []
                 arrival.add_done_callback(
                     lambda _: requests.put_nowait(loop.create_task(request()))
                 )
             arrival.set_result(None)
             await (await requests.get())
+            resume.set()
+            await asyncio.gather(*tasks)
 
     asyncio.run(main())
     assert account.balance == 90
@@ -168,23 +178,51 @@ def test_fence_of_another_lock(client, account, stack):
     assert account.balance == 90
 
 
+@pytest.mark.parametrize("kind", [stacks.AlchemySession])
+def test_acquired_locks_are_fenced_separately(client, account, stack):
+    def withdraw(lock):
+        with stack.transaction():
+            stack.fence(lock)
+            stack.execute(account.set("balance - 10"))
+
+    first, second = (client.acquire(f"{account.name}/{shard}") for shard in "ab")
+    for lock in first, second, first:
+        withdraw(lock)
+    rig.break_lock(first.name)
+    with client.lock(account.name) as lock:
+        withdraw(lock)
+    with pytest.raises(FenceError, match="is not fenced"), stack.transaction():
+        stack.execute(account.set(1))
+    assert account.balance == 60
+
+
 @pytest.mark.parametrize("database", ["mysql"])
 @pytest.mark.parametrize("kind", stacks.BY_DATABASE["mysql"])
-@pytest.mark.parametrize("sql", ["DROP TABLE IF EXISTS absent", "BEGIN"])
-def test_implicit_commit(client, account, stack, sql):
-    def job(lock):
-        with pytest.raises(FenceError, match="is not fenced"), stack.transaction():
+def test_implicit_commit(client, account, stack):
+    with client.lock(account.name) as lock:
+        with pytest.raises(KeyError), stack.transaction():
             stack.fence(lock)
-            stack.execute("CREATE TEMPORARY TABLE scratch (id int)")
-            stack.execute(account.set(90))
-            if sql == "BEGIN" and isinstance(stack.handle, stacks.pymysql.Connection):
-                stack.handle.begin()
-            else:
-                stack.execute(sql)
-            stack.execute(account.set(1))
-
-    assert client.once(account.name, TICK, job).outcome == "succeeded"
-    assert account.balance == 90
+            stack.execute("CREATE TEMPORARY TABLE scratch (note text)")
+            stack.execute(
+                "# it's a note\nINSERT INTO scratch VALUES ('a\\'; DROP it');"
+            )
+            stack.execute("SET STATEMENT max_statement_time = 60 FOR " + account.set(1))
+            for sql in (
+                "BEGIN",
+                "DROP TABLE IF EXISTS absent",
+                "# tidy up\nDROP TABLE IF EXISTS absent",
+                "/*!40000 DROP TABLE IF EXISTS absent */",
+                "SET STATEMENT max_statement_time = 60 FOR DROP TABLE IF EXISTS absent",
+                "SET @a = 1, autocommit = 1",
+                "EXECUTE IMMEDIATE 'COMMIT'",
+                "SELECT 2; COMMIT",
+            ):
+                with pytest.raises(FenceError, match="might commit"):
+                    stack.execute(sql)
+            raise KeyError
+        with pytest.raises(FenceError, match="is not fenced"), stack.transaction():
+            stack.execute("SET STATEMENT max_statement_time = 60 FOR " + account.set(1))
+    assert account.balance == 100
 
 
 @pytest.mark.parametrize("kind", [stacks.Django])
@@ -331,6 +369,66 @@ class TestRolledBackWork:
                 stack.fence(second)
 
         assert client.once(account.name, TICK, job).outcome == "succeeded"
+
+    @pytest.mark.parametrize("kind", [stacks.Psycopg, *FRAMEWORKS])
+    def test_job_that_fences_only_another_lock(self, client, account, stack):
+        def job(fails):
+            with client.lock(account.name + "/row") as inner:
+                with contextlib.suppress(KeyError), stack.transaction():
+                    stack.fence(inner)
+                    stack.execute(account.set("balance - 10"))
+                    if fails:
+                        raise KeyError
+
+        with pytest.raises(FenceError, match="rolled back"):
+            client.once(account.name, TICK, lambda _: job(fails=True))
+        client.once(account.name, TICK, lambda _: job(fails=False))
+        assert account.balance == 90
+
+    @pytest.mark.parametrize("kind", [stacks.AlchemySession])
+    def test_job_that_only_reads(self, client, account, stack):
+        def run(name, *statements):
+            def job(lock):
+                stack.fence(lock)
+                for sql in statements:
+                    stack.execute(sql)
+                stack.handle.rollback()
+
+            client.once(f"{account.name}/{name}", TICK, job)
+
+        run(
+            "reads",
+            "WITH a AS (SELECT 'x' AS action) SELECT 1 FROM a WHERE action <> 'delete'",
+            "WITH a AS (SELECT * FROM accounts FOR UPDATE) SELECT * FROM a",
+            "LOCK TABLE accounts IN ACCESS SHARE MODE",
+            "DECLARE report CURSOR FOR SELECT * FROM accounts",
+            "FETCH ALL FROM report",
+        )
+        for sql in (
+            f"WITH a AS (SELECT 'x!') {account.set(1)} AND 'a' = 'a'",
+            f"WITH a AS ({account.set(1)} RETURNING id) SELECT * FROM a FOR UPDATE",
+            "DO 'BEGIN END'",
+        ):
+            with pytest.raises(FenceError, match="Commit .* even if it only reads"):
+                run("writes", sql)
+
+    @pytest.mark.parametrize("kind", FRAMEWORKS)
+    def test_inner_lock_that_is_lost_in_a_transaction(self, client, account, stack):
+        with client.lock(account.name) as lock:
+            with pytest.raises(LostError) as lost, stack.transaction():
+                stack.fence(lock)
+                stack.execute(account.set(90))
+                with client.lock(account.name + "/inner") as inner:
+                    rig.break_lock(inner.name)
+        assert not lost.value.completed and account.balance == 100
+
+    def test_inner_lock_whose_loss_ends_the_outer_block(self, client, name):
+        with pytest.raises(LostError) as lost, client.lock(name):
+            with pytest.raises(LostError) as inner, client.lock(name + "/inner"):
+                rig.break_lock(name + "/inner")
+            assert inner.value.completed
+            raise inner.value
+        assert not lost.value.completed
 
     def test_finished_job_whose_lock_is_lost(self, client, name):
         def job(lock):
