@@ -43,6 +43,7 @@ func (m *Member) startMonitor() error {
 	}
 	server, err := monitor.Listen(monitor.Config{
 		Address: m.cfg.ListenMetrics,
+		Pool:    m.node.Peers, // health checks must get through however many clients there are
 		Alive:   m.checkAlive,
 		Ready:   m.checkReady,
 		Metrics: slices.Concat(metrics, m.shedder.Metrics(), m.commits.Metrics()),

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/x509"
 	"fmt"
+	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -124,6 +125,10 @@ func (m *Member) AsMember(ctx context.Context) context.Context {
 	}
 	return ctx
 }
+
+// Limit returns a listener whose connections share the process's file descriptors with those of the
+// member's clients. If they run out, idle connections are closed, and the member's files have a reserve.
+func (m *Member) Limit(l net.Listener) net.Listener { return m.node.Clients.Limit(l) }
 
 // Close hands over leadership and stops the member. That takes about 1 s, and at most two
 // election timeouts plus 29 s. Later calls wait for the first one and return the same.

@@ -15,6 +15,9 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/apply"
 	"go.etcd.io/etcd/server/v3/lease"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+
+	"github.com/fencelock/fencelock/internal/connlimit"
 )
 
 // identity is who has made a request.
@@ -53,6 +56,7 @@ func (c *controller) authorize(ctx context.Context, method string, req any) (ide
 	}
 	who, err := c.checkRights(ctx, method, req)
 	if ignored := who.user == nil && loginToken(ctx) != ""; err == nil && !ignored {
+		trustConnection(ctx)
 		return who, nil
 	}
 	if c.Server().Lead() != 0 && c.catchUp(ctx) == nil {
@@ -62,6 +66,7 @@ func (c *controller) authorize(ctx context.Context, method string, req any) (ide
 	}
 	switch {
 	case err == nil:
+		trustConnection(ctx)
 		return who, nil
 	case errors.Is(err, auth.ErrUserEmpty):
 		return identity{}, rpctypes.ErrGRPCUserEmpty
@@ -71,6 +76,13 @@ func (c *controller) authorize(ctx context.Context, method string, req any) (ide
 		return identity{}, rpctypes.ErrGRPCAuthOldRevision
 	default:
 		return identity{}, rpctypes.ErrGRPCPermissionDenied
+	}
+}
+
+// trustConnection keeps strangers from displacing the connection of a request.
+func trustConnection(ctx context.Context) {
+	if p, ok := peer.FromContext(ctx); ok {
+		connlimit.Trust(p.LocalAddr)
 	}
 }
 

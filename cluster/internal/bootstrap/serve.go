@@ -13,6 +13,8 @@ import (
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/internal/connlimit"
 )
 
 // path must not be one of etcd's.
@@ -58,8 +60,9 @@ func serve(listen []url.URL, tls *transport.TLSInfo, answer Answer, log *zap.Log
 
 func listenAll(listen []url.URL, tls *transport.TLSInfo) ([]net.Listener, error) {
 	var listeners []net.Listener
+	pool := connlimit.New(connlimit.ForPeers())
 	for _, u := range listen {
-		l, err := transport.NewListener(u.Host, u.Scheme, tls)
+		l, err := listenAt(u, tls, pool)
 		if err != nil {
 			for _, open := range listeners {
 				err = errors.Join(err, open.Close())
@@ -69,6 +72,21 @@ func listenAll(listen []url.URL, tls *transport.TLSInfo) ([]net.Listener, error)
 		listeners = append(listeners, l)
 	}
 	return listeners, nil
+}
+
+func listenAt(u url.URL, tls *transport.TLSInfo, pool *connlimit.Pool) (net.Listener, error) {
+	l, err := net.Listen("tcp", u.Host)
+	if err != nil {
+		return nil, err
+	}
+	if u.Scheme != "https" {
+		return pool.Limit(l), nil
+	}
+	secure, err := transport.NewTLSListener(pool.Limit(l), tls)
+	if err != nil {
+		_ = l.Close()
+	}
+	return secure, err
 }
 
 // ServeHTTP responds with the member's answer.

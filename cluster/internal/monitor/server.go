@@ -12,6 +12,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/internal/connlimit"
 )
 
 const (
@@ -43,7 +45,8 @@ type Server struct {
 
 // Config is the configuration of a [Server].
 type Config struct {
-	Address string // host:port
+	Address string          // host:port
+	Pool    *connlimit.Pool // limits the connections
 	// Alive returns why the member should be restarted, or nil. It must not block.
 	Alive func() error
 	// Ready returns why the member does not serve, or nil. Its ctx ends after a second.
@@ -76,7 +79,7 @@ func Listen(cfg Config) (*Server, error) {
 	}}
 	go func() {
 		defer close(s.served)
-		_ = s.http.Serve(l) // until Close
+		_ = s.http.Serve(cfg.Pool.Limit(l)) // until Close
 	}()
 	return s, nil
 }

@@ -14,8 +14,10 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/cluster/internal/wait"
+	"github.com/fencelock/fencelock/internal/connlimit"
 )
 
 const (
@@ -23,8 +25,8 @@ const (
 	// the disk is slow. A leader whose peers are silent needs up to 14 s: it first tries to hand over.
 	stopTimeout = 20 * time.Second
 
-	// connTimeout is how long etcd may take to close its connections after that: up to 1 s for
-	// peers, and forever for a client that never sent a byte, since cmux waits for it.
+	// connTimeout is how long etcd may take to close its connections after that: forever for
+	// a client that never sent a byte, since cmux waits for it.
 	connTimeout = 3 * time.Second
 
 	// RetryDelay is the pause after a failed read, for instance during an election.
@@ -47,7 +49,11 @@ type Node struct {
 	Server *etcdserver.EtcdServer // nil until Start has succeeded
 	Log    *zap.Logger            // the member's
 
+	// These limit the connections of all the member's ports, also of those that etcd does not serve.
+	Clients, Peers *connlimit.Pool
+
 	etcd      *embed.Etcd
+	peers     *peerServer
 	etcdLog   *etcdLog
 	fatal     *failStop
 	onlyVoter atomic.Bool // as of the last CheckOnlyVoter
@@ -55,12 +61,44 @@ type Node struct {
 
 // New returns a Node that has not been started.
 func New(log *zap.Logger) *Node {
-	return &Node{Log: log, etcdLog: newEtcdLog(), fatal: newFailStop()}
+	return &Node{
+		Log:     log,
+		Clients: connlimit.New(connlimit.ForClients()),
+		Peers:   connlimit.New(connlimit.ForPeers()),
+		etcdLog: newEtcdLog(),
+		fatal:   newFailStop(),
+	}
 }
 
 // Start starts etcd. Where etcd would end the process, Start returns an error; what etcd had opened
 // by then stays open.
 func (n *Node) Start(cfg *embed.Config) error {
+	peers, err := listenForPeers(cfg.ListenPeerUrls, n.Peers)
+	if err != nil {
+		return err
+	}
+	cfg.ListenPeerUrls = nil
+
+	// etcd registers the services of a port before it accepts there, so this holds back the clients.
+	limited := make(chan struct{})
+	defer close(limited)
+	register := cfg.ServiceRegister
+	cfg.ServiceRegister = func(s *grpc.Server) {
+		<-limited
+		if register != nil {
+			register(s)
+		}
+	}
+	if err := n.startEtcd(cfg); err != nil {
+		peers.close()
+		return err
+	}
+	n.peers = peers
+	limitClients(n.etcd, n.Clients)
+	return peers.serve(n.etcd)
+}
+
+func (n *Node) startEtcd(cfg *embed.Config) error {
 	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(n.fatal.guard(n.etcdLog.wrap(n.Log.Named("etcd"))))
 	var (
 		etcd *embed.Etcd
@@ -170,13 +208,11 @@ func (n *Node) Stop(filesClosed func()) error {
 		return fmt.Errorf("etcd has not stopped in %v", stopTimeout)
 	}
 	filesClosed()
+	n.peers.close()
 	if !wait.For(closed, connTimeout) {
 		n.Log.Warn("closed, except for connections that were never used")
 		for _, l := range n.etcd.Clients {
 			_ = l.Close()
-		}
-		for _, l := range n.etcd.Peers {
-			_ = l.Listener.Close()
 		}
 	}
 	return nil

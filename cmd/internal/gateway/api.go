@@ -22,6 +22,7 @@ import (
 	"github.com/danielgtaylor/huma/v2/sse"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/connlimit"
 )
 
 // bodyTimeout is how long a caller may take to send a body.
@@ -110,7 +111,7 @@ func New(cfg Config) (*API, error) {
 		client:   c,
 		logins:   newLogins(c.Etcd()),
 		console:  cfg.Console,
-		waiting:  newWaiterQuota(maxWaiting),
+		waiting:  newWaiterQuota(min(maxWaiting, connlimit.ForClients()*3/4)),
 		onBehalf: cfg.OnBehalf,
 		asMember: cfg.AsMember,
 		health:   cfg.Health,
@@ -300,6 +301,7 @@ func route[In, Out any](a *API, api huma.API, id, pattern, summary string, serve
 		BodyReadTimeout: bodyTimeout,
 	}
 	huma.Register(api, op, func(ctx context.Context, in *In) (*Out, error) {
+		defer connlimit.Keep(ctx)() // the request has been read, and that of a stranger is refused at once
 		out, err := serve(ctx, in)
 		if err != nil {
 			return nil, a.problemFor(ctx, err)

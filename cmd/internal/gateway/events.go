@@ -13,6 +13,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/connlimit"
 )
 
 // Change is one event of a lock.
@@ -71,6 +72,7 @@ func (a *API) events(ctx context.Context, in *eventsInput, _ sse.Sender) {
 		return
 	}
 	defer a.unsubscribe(r)
+	defer connlimit.Keep(ctx)()
 	ctx, cancel := context.WithCancel(ctx)
 	var checking sync.WaitGroup
 	defer checking.Wait()

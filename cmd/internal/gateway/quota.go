@@ -5,7 +5,8 @@ import (
 	"sync"
 )
 
-// maxWaiting is how many requests can wait for locks at the same time. One caller gets half.
+// maxWaiting is how many requests can wait for locks at the same time, if the process has enough
+// descriptors for their connections. One caller gets half.
 const maxWaiting = 20_000
 
 // waiterQuota divides a number of places among callers. A caller gets another place while it has

@@ -1,7 +1,6 @@
 package gateway
 
 import (
-	"crypto/tls"
 	"fmt"
 	"net"
 	"net/http"
@@ -18,11 +17,14 @@ const writeTimeout = time.Minute
 const sendBuffer = 128 << 10
 
 func limitSendBuffer(conn net.Conn, state http.ConnState) {
-	if secure, ok := conn.(*tls.Conn); ok {
-		conn = secure.NetConn()
+	if state != http.StateNew {
+		return
 	}
-	if tcp, ok := conn.(*net.TCPConn); ok && state == http.StateNew {
-		_ = tcp.SetWriteBuffer(sendBuffer)
+	switch c := conn.(type) {
+	case interface{ NetConn() net.Conn }:
+		limitSendBuffer(c.NetConn(), state)
+	case *net.TCPConn:
+		_ = c.SetWriteBuffer(sendBuffer)
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/gateway/console"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/connlimit"
 )
 
 // NewConsoleCommand returns "fencelock console".
@@ -52,7 +53,8 @@ grant"), or import your certificate into the browser and open a member's own con
 				return app.Usagef(cmd, "omit --user: the page asks you to log in")
 			}
 			api := gateway.Config{Client: settings, ConsoleOnly: true}
-			server, err := serveHTTP(cmd.Context(), "127.0.0.1:0", api, console.Config{Break: cfg.Server.Break}, nil)
+			limit := connlimit.New(connlimit.ForClients()).Limit
+			server, err := serveHTTP(cmd.Context(), "127.0.0.1:0", limit, api, console.Config{Break: cfg.Server.Break}, nil)
 			if err != nil {
 				return err
 			}

@@ -12,6 +12,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/console"
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/internal/connlimit"
 )
 
 // NewGatewayCommand returns "fencelock gateway".
@@ -65,7 +66,7 @@ it is served over TLS.`,
 
 func runGateway(ctx context.Context, a *app.App, address string, cfg gateway.Config, consoleConfig console.Config,
 	tlsConfig *tls.Config) error {
-	server, err := serveHTTP(ctx, address, cfg, consoleConfig, tlsConfig)
+	server, err := serveHTTP(ctx, address, connlimit.New(connlimit.ForClients()).Limit, cfg, consoleConfig, tlsConfig)
 	if err != nil {
 		return fmt.Errorf("gateway: %w", err)
 	}

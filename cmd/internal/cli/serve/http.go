@@ -28,13 +28,14 @@ type httpServer struct {
 	served  chan error
 }
 
-// serveHTTP starts the server. If tlsConfig is nil, it uses plain HTTP.
-func serveHTTP(ctx context.Context, address string, cfg gateway.Config, consoleConfig console.Config, tlsConfig *tls.Config) (*httpServer,
-	error) {
+// serveHTTP starts the server. If tlsConfig is nil, it uses plain HTTP. limit bounds its connections.
+func serveHTTP(ctx context.Context, address string, limit func(net.Listener) net.Listener, cfg gateway.Config,
+	consoleConfig console.Config, tlsConfig *tls.Config) (*httpServer, error) {
 	listener, err := (&net.ListenConfig{}).Listen(ctx, "tcp", address)
 	if err != nil {
 		return nil, fmt.Errorf("HTTP API: %w", err)
 	}
+	listener = limit(listener)
 	consoleConfig.Client = cfg.Client
 	ui, err := console.New(consoleConfig)
 	if err != nil {

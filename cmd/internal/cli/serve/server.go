@@ -220,7 +220,7 @@ func serveMemberAPI(ctx context.Context, m *cluster.Member, member cluster.Confi
 		}
 	}
 	api := gateway.Config{Client: toMember, Hosts: hosts, OnBehalf: m.OnBehalf, AsMember: m.AsMember, Health: m.StallErr}
-	server, err := serveHTTP(ctx, address, api, console.Config{Break: all.Server.Break}, tlsConfig)
+	server, err := serveHTTP(ctx, address, m.Limit, api, console.Config{Break: all.Server.Break}, tlsConfig)
 	if err != nil && optional {
 		member.Logger.Debug("the HTTP API is disabled on this member: " + err.Error())
 		return nil, nil

@@ -1,0 +1,92 @@
+package node
+
+import (
+	"context"
+	"io"
+	"log"
+	"net"
+	"net/http"
+	"net/url"
+	"reflect"
+	"sync"
+	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/transport"
+	"go.etcd.io/etcd/server/v3/embed"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/etcdhttp"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
+
+	"github.com/fencelock/fencelock/internal/connlimit"
+)
+
+// etcd takes no listeners from its caller. It lets each client port use nearly all descriptors, sets no
+// limit for peers, and stops if it runs out. So a Node serves the peers itself, with etcd's handler
+// and settings, and puts its pool underneath etcd's listeners for clients.
+
+// peerShutdown is how long the requests of peers may take to end after etcd has stopped.
+const peerShutdown = time.Second
+
+// peerServer serves the ports for peers.
+type peerServer struct {
+	urls      []url.URL
+	listeners []net.Listener // one for each URL, without TLS
+	http      http.Server
+	serving   sync.WaitGroup
+}
+
+// listenForPeers opens the ports. Connections wait until serve is called.
+func listenForPeers(urls []url.URL, pool *connlimit.Pool) (*peerServer, error) {
+	s := &peerServer{urls: urls}
+	for _, u := range urls {
+		l, err := transport.NewTimeoutListener(u.Host, "http", nil, rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout)
+		if err != nil {
+			s.close()
+			return nil, err
+		}
+		s.listeners = append(s.listeners, pool.Limit(l))
+	}
+	return s, nil
+}
+
+func (s *peerServer) serve(etcd *embed.Etcd) error {
+	handler := etcdhttp.NewPeerHandler(etcd.GetLogger(), etcd.Server)
+	s.http.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		defer connlimit.Keep(r.Context())() // whoever gets this far is trusted as a member
+		handler.ServeHTTP(w, r)
+	})
+	s.http.ReadTimeout = 5 * time.Minute
+	s.http.ErrorLog = log.New(io.Discard, "", 0)
+	tls := etcd.Config().PeerTLSInfo
+	for i, l := range s.listeners {
+		if s.urls[i].Scheme == "https" {
+			var err error
+			if l, err = transport.NewTLSListener(l, &tls); err != nil {
+				return err
+			}
+		}
+		s.serving.Go(func() { _ = s.http.Serve(l) }) // until close
+	}
+	return nil
+}
+
+func (s *peerServer) close() {
+	ctx, cancel := context.WithTimeout(context.Background(), peerShutdown)
+	defer cancel()
+	_ = s.http.Shutdown(ctx)
+	_ = s.http.Close()
+	s.serving.Wait()
+	for _, l := range s.listeners {
+		_ = l.Close() // if it was never served
+	}
+}
+
+// limitClients makes etcd's ports for clients accept through pool. They must not be in use yet.
+func limitClients(etcd *embed.Etcd, pool *connlimit.Pool) {
+	for _, l := range etcd.Clients {
+		wrapper := reflect.ValueOf(l).Elem()
+		if l.Addr().Network() == "tcp" && wrapper.Type().Name() == "limitListener" { // Windows has none
+			inner := wrapper.FieldByName("Listener").Addr().Interface().(*net.Listener)
+			*inner = pool.Limit(*inner)
+		}
+	}
+}

@@ -1,0 +1,265 @@
+// Package connlimit divides a process's file descriptors among its listeners, so that connections
+// never take those that it needs for its files, and idle ones never keep a client out.
+//
+// The descriptors are divided into three parts. One is for all ports of clients together, one for the
+// ports of peers and health checks, and the rest for files and outgoing connections.
+//
+// A [Pool] that is full goes on accepting, because it cannot tell a client from a stranger before it has
+// heard from it. It makes room by closing a connection that no server has vouched for with [Trust] or [Keep].
+// Those are grouped by port, by remote host, and by whether they have sent anything, and the largest group
+// loses its oldest. So a flood displaces its own connections, and a new client has time to log in.
+package connlimit
+
+import (
+	"container/heap"
+	"container/list"
+	"context"
+	"errors"
+	"net"
+	"net/http"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+)
+
+// acceptDelay is the pause of a listener if the process is out of descriptors all the same.
+const acceptDelay = 50 * time.Millisecond
+
+// reserve returns how many of a process's descriptors are not for clients.
+func reserve(descriptors int) int { return min(192+descriptors/8, descriptors*3/4) }
+
+// ForClients returns how many connections of clients this process can have.
+func ForClients() int { return descriptors() - reserve(descriptors()) }
+
+// ForPeers returns how many connections of peers and health checks this process can accept.
+func ForPeers() int { return reserve(descriptors()) / 2 }
+
+// Pool limits the connections of several listeners together.
+type Pool struct {
+	size int
+
+	mu      sync.Mutex
+	open    int
+	groups  map[origin]*group
+	largest groupHeap
+	joined  uint64 // counts the connections that have joined a group
+}
+
+// New returns a pool for size connections.
+func New(size int) *Pool { return &Pool{size: size, groups: map[origin]*group{}} }
+
+// Limit returns a listener whose connections count against the pool.
+func (p *Pool) Limit(l net.Listener) net.Listener { return &listener{Listener: l, pool: p} }
+
+// Trust protects a connection for as long as it lasts. local is the result of its LocalAddr, which
+// servers pass on to their handlers. Connections without a pool are ignored.
+func Trust(local net.Addr) {
+	if a, ok := local.(address); ok && !a.conn.trusted.Load() && !a.conn.trusted.Swap(true) {
+		a.conn.update(func() { a.conn.kept++ })
+	}
+}
+
+// Keep protects the connection of an HTTP request until release is called.
+func Keep(request context.Context) (release func()) {
+	a, ok := request.Value(http.LocalAddrContextKey).(address)
+	if !ok {
+		return func() {}
+	}
+	a.conn.update(func() { a.conn.kept++ })
+	return func() { a.conn.update(func() { a.conn.kept-- }) }
+}
+
+type listener struct {
+	net.Listener
+	pool *Pool
+}
+
+// Accept does not report a lack of descriptors, since etcd's listeners take every error as final.
+func (l *listener) Accept() (net.Conn, error) {
+	for {
+		accepted, err := l.Listener.Accept()
+		if errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) {
+			time.Sleep(acceptDelay)
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		c := &conn{Conn: accepted, pool: l.pool, origin: origin{listener: l, host: hostOf(accepted.RemoteAddr())}}
+		victim := l.pool.add(c)
+		if victim != nil {
+			_ = victim.Conn.Close()
+		}
+		if victim != c {
+			return c, nil
+		}
+	}
+}
+
+// hostOf returns the address of a remote host. With IPv6, one host can use a whole network.
+func hostOf(remote net.Addr) netip.Addr {
+	tcp, _ := remote.(*net.TCPAddr)
+	host := tcp.AddrPort().Addr().Unmap()
+	if host.Is6() {
+		return netip.PrefixFrom(host, 64).Masked().Addr()
+	}
+	return host
+}
+
+// add counts a new connection. If the pool is full, it returns the one to close, which may be c.
+func (p *Pool) add(c *conn) (victim *conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.open++
+	p.join(c)
+	if p.open <= p.size {
+		return nil
+	}
+	victim = p.largest[0].oldest()
+	p.leave(victim)
+	p.remove(victim)
+	return victim
+}
+
+func (p *Pool) remove(c *conn) {
+	if !c.closed {
+		c.closed = true
+		p.open--
+	}
+}
+
+// join makes c the newest of its group, unless it is protected or closed.
+func (p *Pool) join(c *conn) {
+	if c.kept > 0 || c.closed {
+		return
+	}
+	p.joined++
+	c.joined = p.joined
+	g, exists := p.groups[c.origin]
+	if !exists {
+		g = &group{}
+		p.groups[c.origin] = g
+	}
+	c.place = g.conns.PushBack(c)
+	if exists {
+		heap.Fix(&p.largest, g.index)
+	} else {
+		heap.Push(&p.largest, g)
+	}
+}
+
+// leave takes c out of its group, if it is in one.
+func (p *Pool) leave(c *conn) {
+	if c.place == nil {
+		return
+	}
+	g := p.groups[c.origin]
+	g.conns.Remove(c.place)
+	c.place = nil
+	if g.conns.Len() > 0 {
+		heap.Fix(&p.largest, g.index)
+		return
+	}
+	heap.Remove(&p.largest, g.index)
+	delete(p.groups, c.origin)
+}
+
+type conn struct {
+	net.Conn
+	pool    *Pool
+	heard   atomic.Bool // it has sent something
+	trusted atomic.Bool
+
+	// These are protected by the pool's mutex.
+	origin origin
+	kept   int // how often it is protected
+	closed bool
+	place  *list.Element // in its group; nil while it is protected or closed
+	joined uint64
+}
+
+// update calls change, which may alter the group that c belongs to.
+func (c *conn) update(change func()) {
+	c.pool.mu.Lock()
+	defer c.pool.mu.Unlock()
+	c.pool.leave(c)
+	change()
+	c.pool.join(c)
+}
+
+func (c *conn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if n > 0 && !c.heard.Load() {
+		c.heard.Store(true)
+		c.update(func() { c.origin.heard = true })
+	}
+	return n, err
+}
+
+func (c *conn) Close() error {
+	defer c.update(func() { c.pool.remove(c) })
+	return c.Conn.Close()
+}
+
+// CloseWrite lets net/http deliver its answer to a request that it has not read to the end.
+func (c *conn) CloseWrite() error {
+	if tcp, ok := c.Conn.(interface{ CloseWrite() error }); ok {
+		return tcp.CloseWrite()
+	}
+	return errors.ErrUnsupported
+}
+
+// NetConn returns the underlying connection, as the method of [crypto/tls.Conn] does.
+func (c *conn) NetConn() net.Conn { return c.Conn }
+
+func (c *conn) LocalAddr() net.Addr { return address{c.Conn.LocalAddr(), c} }
+
+// address leads from a request back to its connection, through all that TLS, HTTP and gRPC wrap around it.
+type address struct {
+	net.Addr
+	conn *conn
+}
+
+// origin is what the connections of a group have in common.
+type origin struct {
+	listener *listener
+	host     netip.Addr
+	heard    bool
+}
+
+type group struct {
+	conns list.List // of *conn, the oldest first
+	index int       // in the heap
+}
+
+func (g *group) oldest() *conn { return g.conns.Front().Value.(*conn) }
+
+// groupHeap has the largest group first, and among equals the one with the oldest connection.
+type groupHeap []*group
+
+func (h groupHeap) Len() int { return len(h) }
+
+func (h groupHeap) Less(i, j int) bool {
+	if a, b := h[i].conns.Len(), h[j].conns.Len(); a != b {
+		return a > b
+	}
+	return h[i].oldest().joined < h[j].oldest().joined
+}
+
+func (h groupHeap) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].index, h[j].index = i, j
+}
+
+func (h *groupHeap) Push(g any) {
+	g.(*group).index = len(*h)
+	*h = append(*h, g.(*group))
+}
+
+func (h *groupHeap) Pop() any {
+	last := (*h)[len(*h)-1]
+	*h = (*h)[:len(*h)-1]
+	return last
+}

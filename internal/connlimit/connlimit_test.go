@@ -1,0 +1,100 @@
+package connlimit
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/http"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// port is a listener of a pool.
+type port struct {
+	t *testing.T
+	net.Listener
+}
+
+func listen(t *testing.T, p *Pool) port {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = l.Close() })
+	return port{t, p.Limit(l)}
+}
+
+func (p port) dial() net.Conn {
+	c, err := net.Dial("tcp", p.Addr().String())
+	require.NoError(p.t, err)
+	p.t.Cleanup(func() { _ = c.Close() })
+	return c
+}
+
+// connect returns the server's end of a new connection, which has read a byte if speak is set.
+func (p port) connect(speak bool) net.Conn {
+	client := p.dial()
+	server, err := p.Accept()
+	require.NoError(p.t, err)
+	p.t.Cleanup(func() { _ = server.Close() })
+	if speak {
+		_, err := client.Write([]byte{0})
+		require.NoError(p.t, err)
+		_, err = server.Read(make([]byte, 1))
+		require.NoError(p.t, err)
+	}
+	return server
+}
+
+func isClosed(c net.Conn) bool { return errors.Is(c.SetDeadline(time.Time{}), net.ErrClosed) }
+
+func TestAFloodDisplacesItself(t *testing.T) {
+	for _, speak := range []bool{false, true} {
+		pool := New(8)
+		flooded, other := listen(t, pool), listen(t, pool)
+		trusted, kept := flooded.connect(speak), flooded.connect(speak)
+		Trust(trusted.LocalAddr())
+		release := Keep(context.WithValue(t.Context(), http.LocalAddrContextKey, kept.LocalAddr()))
+		honest := map[string]net.Conn{"trusted": trusted, "kept": kept, "other port": other.connect(speak), "unlike": flooded.connect(!speak)}
+		var flood []net.Conn
+		for range 30 {
+			flood = append(flood, flooded.connect(speak))
+		}
+		for name, c := range honest {
+			if isClosed(c) {
+				t.Errorf("a flood that speaks (%v) has displaced the connection %q", speak, name)
+			}
+		}
+		if open := slices.DeleteFunc(slices.Clone(flood), isClosed); !slices.Equal(open, flood[26:]) {
+			t.Errorf("got %d connections of the flood open, want the last 4", len(open))
+		}
+		release()
+		for range 10 {
+			flooded.connect(speak)
+		}
+		if !isClosed(kept) {
+			t.Error("a connection is still protected after its request")
+		}
+	}
+}
+
+func TestAPoolOfTrustedConnectionsRefusesMore(t *testing.T) {
+	p := listen(t, New(1))
+	first := p.connect(true)
+	Trust(first.LocalAddr())
+	accepted := make(chan error)
+	go func() {
+		c, err := p.Accept()
+		if err == nil {
+			err = c.Close()
+		}
+		accepted <- err
+	}()
+	if _, err := p.dial().Read(make([]byte, 1)); err == nil || isClosed(first) {
+		t.Fatalf("the second connection: got %v, want it closed instead of the first", err)
+	}
+	require.NoError(t, first.Close())
+	p.dial()
+	require.NoError(t, <-accepted)
+}
