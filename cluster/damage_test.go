@@ -2,63 +2,317 @@ package cluster_test
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"io/fs"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
-	"go.etcd.io/bbolt"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/storage/wal"
+	"go.etcd.io/etcd/server/v3/storage/wal/walpb"
 
 	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 )
 
-// A member whose data differs from that of the others does not serve it.
-func TestCorruptMember(t *testing.T) {
-	t.Parallel()
+const soundValue, damagedValue = "the holder's work", "the holder's worm"
+
+// withValue starts three members that all have soundValue in their database files.
+func withValue(t *testing.T) *clustertest.Cluster {
+	t.Helper()
 	c := clustertest.Start(t, 3)
-	const value, other = "the holder's work", "another's rubbish"
-	put(t, c.Client(t), "k", value)
-	i := (c.Leader(t.Context()) + 1) % 3
-	if err := c.Members[i].Ready(t.Context()); err != nil { // it has applied the put
-		t.Fatal(err)
+	put(t, c.Client(t), "k", soundValue)
+	for i, m := range c.Members {
+		eventually(t, "the value is in the file of "+m.Name(), func() bool {
+			data, _ := os.ReadFile(database(c.Config(i)))
+			return bytes.Contains(data, []byte(soundValue))
+		})
 	}
-	c.Stop(i)
-	cfg := c.Config(i)
-	if err := replaceValue(database(cfg), value, other); err != nil {
-		t.Fatal(err)
-	}
-	err := refused(t, t.Context(), cfg)
-	if !strings.Contains(err.Error(), "inconsistency with peers") {
-		t.Errorf("got %v, want an inconsistency", err)
-	}
-	if err := replaceValue(database(cfg), other, value); err != nil {
-		t.Fatal(err)
-	}
-	c.Restart(i)
+	return c
 }
 
-// replaceValue changes a value behind etcd's back.
-func replaceValue(path, from, to string) error {
-	db, err := bbolt.Open(path, 0o600, nil)
+// damageValue changes soundValue in a member's database, behind etcd's back. A member that is running may
+// be copying the page just then, so it repeats that until no copy is left.
+func damageValue(t *testing.T, cfg cluster.Config) {
+	t.Helper()
+	file, err := os.OpenFile(database(cfg), os.O_WRONLY, 0)
 	if err != nil {
-		return err
+		t.Fatal(err)
 	}
-	err = db.Update(func(tx *bbolt.Tx) error {
-		keys := tx.Bucket([]byte("key"))
-		c := keys.Cursor()
-		for k, v := c.First(); k != nil; k, v = c.Next() {
-			if bytes.Contains(v, []byte(from)) {
-				return keys.Put(bytes.Clone(k), bytes.Replace(v, []byte(from), []byte(to), 1))
-			}
+	defer file.Close()
+	for {
+		data, err := os.ReadFile(file.Name())
+		if err != nil {
+			t.Fatal(err)
 		}
-		return fmt.Errorf("no value %q", from)
+		at := bytes.Index(data, []byte(soundValue))
+		if at < 0 {
+			return
+		}
+		if _, err := file.WriteAt([]byte(damagedValue), int64(at)); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func eventually(t *testing.T, what string, done func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(time.Minute); !done(); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("gave up waiting until %s", what)
+		}
+	}
+}
+
+func compactAll(t *testing.T, etcd *clientv3.Client) {
+	t.Helper()
+	resp, err := etcd.Put(t.Context(), "other", "")
+	if err == nil {
+		_, err = etcd.Compact(t.Context(), resp.Header.Revision, clientv3.WithCompactPhysical())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func wantDamaged(t *testing.T, err error) {
+	t.Helper()
+	if !errors.Is(err, cluster.ErrDamaged) || !strings.Contains(err.Error(), "member replace") {
+		t.Fatalf("got %v, want ErrDamaged and the cure", err)
+	}
+}
+
+func awaitDamaged(t *testing.T, m *cluster.Member) {
+	t.Helper()
+	select {
+	case err := <-m.Err():
+		wantDamaged(t, err)
+	case <-time.After(time.Minute):
+		t.Fatal("the damaged member is still running")
+	}
+}
+
+// A member that restarts with other data than its peers does not serve it, even if the last write was a compaction.
+func TestCorruptMember(t *testing.T) {
+	t.Parallel()
+	c := withValue(t)
+	compactAll(t, c.Client(t))
+	i := (c.Leader(t.Context()) + 1) % 3
+	c.Kill(i) // after a clean stop, the checksum would give it away
+	damageValue(t, c.Config(i))
+	wantDamaged(t, refused(t, t.Context(), c.Config(i)))
+}
+
+// A damaged leader stops, and stays stopped. A sound member can restart next to it, and no alarm is raised.
+func TestDamagedMemberStops(t *testing.T) {
+	t.Parallel()
+	c := withValue(t)
+	bad := c.Leader(t.Context())
+	good := (bad + 1) % 3
+	damageValue(t, c.Config(bad))
+	c.Stop(good)
+	c.Restart(good)
+	etcd := c.MemberClient(t, good)
+	compactAll(t, etcd)
+	awaitDamaged(t, c.Members[bad])
+	eventually(t, "the damaged member has stopped by itself", func() bool {
+		conn, err := net.Dial("tcp", c.Config(bad).ListenClient[0])
+		return err != nil || conn.Close() != nil
 	})
-	return errors.Join(err, db.Close())
+	c.Stop(bad)
+	c.Leader(t.Context())
+	put(t, etcd, "k", "more work")
+
+	c.Kill(good)
+	cfg := c.Config(bad)
+	cfg.StartTimeout = 5 * time.Second
+	c.Kill((bad + 2) % 3)
+	wantDamaged(t, refused(t, t.Context(), cfg))
+}
+
+// If two members differ and the third is down, nobody serves. The third one's return decides, and ends the alarm.
+func TestDisputedData(t *testing.T) {
+	t.Parallel()
+	c := withValue(t)
+	good := c.Leader(t.Context())
+	bad, absent := (good+1)%3, (good+2)%3
+	c.Stop(absent)
+	damageValue(t, c.Config(bad))
+	etcd := c.MemberClient(t, good)
+	compactAll(t, etcd)
+	eventually(t, "writes are refused", func() bool {
+		_, err := etcd.Delete(t.Context(), "nothing")
+		return errors.Is(err, rpctypes.ErrCorrupt)
+	})
+	c.Restart(absent)
+	awaitDamaged(t, c.Members[bad])
+	eventually(t, "writes are accepted", func() bool {
+		_, err := etcd.Put(t.Context(), "k", "more work")
+		return err == nil
+	})
+}
+
+// An alarm does not outlive the member that it names.
+func TestAlarmOfRemovedMember(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 3)
+	good := c.Leader(t.Context())
+	bad := (good + 1) % 3
+	etcd, id := c.MemberClient(t, good), c.Members[bad].ID()
+	raise := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: id, Alarm: pb.AlarmType_CORRUPT}
+	if _, err := pb.NewMaintenanceClient(etcd.ActiveConnection()).Alarm(t.Context(), raise); err != nil {
+		t.Fatal(err)
+	}
+	c.Stop(bad)
+	operator := admin.New(admin.Config{Etcd: etcd})
+	if _, err := operator.Remove(t.Context(), id); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the alarm is gone", func() bool {
+		_, err := operator.ClearAlarms(t.Context())
+		return err == nil
+	})
+	put(t, etcd, "k", "v")
+}
+
+// A follower that has lost the end of its log does not vote, although nobody is there who knows better.
+func TestLostLogDoesNotVote(t *testing.T) {
+	t.Parallel()
+	c := withValue(t)
+	i := (c.Leader(t.Context()) + 1) % 3
+	cfg := c.Config(i)
+	eventually(t, "the member has noted the write", func() bool {
+		note, _ := os.ReadFile(filepath.Join(cfg.DataDir, "member", "synced"))
+		return len(note) >= 16 && int64(binary.BigEndian.Uint64(note[8:])) == c.Members[i].Revision()
+	})
+	for i := range c.Members {
+		c.Kill(i)
+	}
+	logs, _ := filepath.Glob(filepath.Join(cfg.DataDir, "member", "wal", "*.wal"))
+	data, err := os.ReadFile(logs[0])
+	if err == nil {
+		err = os.Truncate(logs[0], int64(bytes.Index(data, []byte(soundValue))))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg.StartTimeout = 5 * time.Second
+	wantDamaged(t, refused(t, t.Context(), cfg))
+}
+
+// A write that a power cut has torn, on all members at once, needs no operator.
+func TestTornTails(t *testing.T) {
+	t.Parallel()
+	c := withValue(t)
+	for i := range c.Members {
+		c.Kill(i)
+	}
+	for i := range c.Members {
+		logs, _ := filepath.Glob(filepath.Join(c.Config(i).DataDir, "member", "wal", "*.wal"))
+		file, err := os.OpenFile(logs[0], os.O_RDWR, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		decoder, record := wal.NewDecoder(fileutil.NewFileReader(file)), &walpb.Record{}
+		for decoder.Decode(record) == nil {
+		}
+		torn := binary.LittleEndian.AppendUint64(nil, 4096)
+		_, err = file.WriteAt(append(torn, "\x08\x02\x10\x01\x1a\xf9\x1fthe beginning of an entry"...), decoder.LastOffset())
+		if err := errors.Join(err, file.Close()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.Restart()
+	wantSoundValue(t, c.Client(t), 0)
+}
+
+func wantSoundValue(t *testing.T, etcd *clientv3.Client, revision int64) {
+	t.Helper()
+	resp, err := etcd.Get(t.Context(), "k")
+	if err != nil || len(resp.Kvs) != 1 || string(resp.Kvs[0].Value) != soundValue || resp.Header.Revision < revision {
+		t.Fatalf("got %v and %v, want %q at revision %d or later", resp, err, soundValue, revision)
+	}
+}
+
+// Whichever file of a single member is changed, cut or removed, the member is right or refuses to start.
+func TestEveryFileDamaged(t *testing.T) {
+	t.Parallel()
+	original := single(t)
+	m := start(t, original)
+	put(t, dial(t, m), "k", soundValue)
+	revision := m.Revision()
+	shut(t, m)
+	files := map[string][]byte{}
+	err := fs.WalkDir(os.DirFS(original.DataDir), ".", func(name string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.Type().IsRegular() {
+			files[name], err = os.ReadFile(filepath.Join(original.DataDir, name))
+		}
+		if strings.HasSuffix(name, ".wal") { // most of it is unused
+			files[name] = files[name][:64<<10]
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	// target returns the place of the value in a file, or else the middle.
+	target := func(data []byte) int {
+		if at := bytes.Index(data, []byte(soundValue)); at >= 0 {
+			return at
+		}
+		return len(data) / 2
+	}
+	damages := map[string]func(path string, data []byte) error{
+		"removed": func(path string, _ []byte) error { return os.Remove(path) },
+		"cut":     func(path string, data []byte) error { return os.Truncate(path, int64(target(data))) },
+		"flipped": func(path string, data []byte) error {
+			data = bytes.Clone(data)
+			if len(data) > 0 {
+				data[target(data)] ^= 1
+			}
+			return os.WriteFile(path, data, 0o600)
+		},
+	}
+	for victim := range files {
+		for how, damage := range damages {
+			t.Run(victim+" "+how, func(t *testing.T) {
+				cfg := original
+				cfg.DataDir = t.TempDir()
+				for name, data := range files {
+					path := filepath.Join(cfg.DataDir, name)
+					if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, data, 0o600)); err != nil {
+						t.Fatal(err)
+					}
+				}
+				if err := damage(filepath.Join(cfg.DataDir, victim), files[victim]); err != nil {
+					t.Fatal(err)
+				}
+				m, err := cluster.Start(t.Context(), cfg)
+				if err != nil {
+					t.Log(err)
+					if !strings.HasSuffix(victim, ".json") && !strings.Contains(err.Error(), "restore a snapshot") {
+						t.Errorf("got %v, want an error that names the cure", err)
+					}
+					return
+				}
+				defer shut(t, m)
+				etcd := dial(t, m)
+				defer etcd.Close()
+				wantSoundValue(t, etcd, revision)
+			})
+		}
+	}
 }
 
 // If the log is locked, etcd calls log.Fatal, which would end the process. The test still

@@ -29,8 +29,10 @@
 //     [ErrInterrupted]. A single node that has lost its whole directory cannot know that;
 //     use [Config.TokenFloor].
 //   - The write-ahead log is synced before a write is acknowledged.
+//   - A member whose log has lost acknowledged entries does not start: [ErrDamaged].
 //   - When a member restarts, its data is compared with that of the other members before
-//     it serves clients, and again after each compaction.
+//     it serves clients, and again after each compaction. If a majority has other data, the
+//     member stops with [ErrDamaged], and the others go on serving.
 //   - Holds and leases with a TTL above five minutes keep the time that they
 //     have left through elections and restarts. Other leases start over.
 //   - A member never waits for its log, and steps aside while its disk hangs or it applies

@@ -144,11 +144,11 @@ func setClientTLS(c *embed.Config, cfg Config) error {
 	return nil
 }
 
-// featureGates enables the corruption check at compactions. compareWithPeers runs the check at the
-// start instead of etcd, which runs it before it serves peers: members that are restarted
-// together would wait 7 s for each other (14.1 s for three, measured, instead of 0.2 s).
+// featureGates disables etcd's corruption checks, which package integrity replaces. The one at compactions
+// stops all members if one is damaged. The one at the start runs before etcd serves peers: members that are
+// restarted together would wait 7 s for each other (14.1 s for three, measured, instead of 0.2 s).
 //
-// It also enables checkpoints of leases. Otherwise, until leases.NewCheckpointer has run, a renewal would
+// It enables checkpoints of leases. Otherwise, until leases.NewCheckpointer has run, a renewal would
 // extend a lease by its checkpoint instead of its TTL.
 func featureGates() (featuregate.FeatureGate, error) {
 	gates := featuregate.New("fencelock", nil)
@@ -156,7 +156,7 @@ func featureGates() (featuregate.FeatureGate, error) {
 		return nil, fmt.Errorf("feature gates: %w", err)
 	}
 	err := gates.SetFromMap(map[string]bool{
-		string(features.CompactHashCheck):       true,
+		string(features.CompactHashCheck):       false,
 		string(features.InitialCorruptCheck):    false,
 		string(features.LeaseCheckpoint):        true,
 		string(features.LeaseCheckpointPersist): true,

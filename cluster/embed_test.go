@@ -72,8 +72,7 @@ func TestSafeDefaults(t *testing.T) {
 		{"StrictReconfigCheck", c.StrictReconfigCheck, true},
 		{"MaxLearners", c.MaxLearners, 1},
 
-		{"CompactHashCheck", c.ServerFeatureGate.Enabled(features.CompactHashCheck), true},
-		{"CompactHashCheckTime", c.CompactHashCheckTime, time.Minute},
+		{"CompactHashCheck", c.ServerFeatureGate.Enabled(features.CompactHashCheck), false},       // TestDamagedMemberStops
 		{"InitialCorruptCheck", c.ServerFeatureGate.Enabled(features.InitialCorruptCheck), false}, // TestCorruptMember
 
 		{"FastLeaseKeepAlive", c.ServerFeatureGate.Enabled(features.FastLeaseKeepAlive), true}, // renewals are served by a leader that is being defragmented

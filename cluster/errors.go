@@ -5,6 +5,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/bootstrap"
 	"github.com/fencelock/fencelock/cluster/internal/datadir"
+	"github.com/fencelock/fencelock/cluster/internal/integrity"
 	"github.com/fencelock/fencelock/cluster/internal/node"
 )
 
@@ -31,6 +32,10 @@ var (
 	// stopped: entries confirmed only by this member and one that is lost, including tokens,
 	// would be issued again.
 	ErrForgotten = node.ErrForgotten
+
+	// ErrDamaged means that the member's log or database is damaged. The member has to be
+	// replaced, or restored from a snapshot if it is the only one.
+	ErrDamaged = integrity.ErrDamaged
 
 	// ErrClash means that a member cannot join, because another one has its name or address.
 	ErrClash = errors.New("clash with a member of the cluster")

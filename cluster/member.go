@@ -98,8 +98,8 @@ func (m *Member) Ready(ctx context.Context) error {
 	return nil
 }
 
-// Err delivers an error if the member stops by itself, such as ErrRemoved. The caller
-// still has to call Close, which closes the channel.
+// Err delivers an error if the member stops by itself, such as ErrRemoved or ErrDamaged. The
+// caller still has to call Close, which closes the channel.
 func (m *Member) Err() <-chan error { return m.errs }
 
 // StallErr returns an error while the member sends clients away, because its disk hangs or it does
@@ -185,7 +185,7 @@ func (m *Member) stop(graceful bool) error {
 	if m.recorder != nil {
 		m.recorder.Stop()
 	}
-	if err := m.node.Stop(m.dir.Close); err != nil {
+	if err := m.node.Stop(func() { m.releaseDataDir(graceful) }); err != nil {
 		return fmt.Errorf("close member %q: %w", m.Name(), err)
 	}
 	return nil

@@ -16,7 +16,6 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/cluster/internal/admission"
-	"github.com/fencelock/fencelock/cluster/internal/datadir"
 	"github.com/fencelock/fencelock/cluster/internal/defrag"
 	"github.com/fencelock/fencelock/cluster/internal/gate"
 	"github.com/fencelock/fencelock/cluster/internal/groupcommit"
@@ -52,14 +51,15 @@ func Start(ctx context.Context, cfg Config) (*Member, error) {
 //
 // The order keeps three promises. Nothing changes on disk or in a cluster before the configuration
 // is known to be valid. etcd does not start before it is known which cluster the directory belongs
-// to, since it would begin a second history. And although etcd listens from its start on, the gate
-// holds back all requests until the member's data is current, and agrees with that of its peers.
+// to, and that its files are sound, since it would begin a second history, or vote without what it
+// has acknowledged. And although etcd listens from its start on, the gate holds back all requests
+// until the member's data is current, and agrees with that of its peers.
 func start(ctx context.Context, cfg Config, via *Via) (_ *Member, err error) {
 	m, err := newMember(cfg)
 	if err != nil {
 		return nil, fmt.Errorf("configuration: %w", err)
 	}
-	m.dir, err = datadir.Open(cfg.dataDir(m.addrs))
+	m.dir, err = openDataDir(cfg.dataDir(m.addrs))
 	if err != nil {
 		return nil, err
 	}
@@ -69,6 +69,11 @@ func start(ctx context.Context, cfg Config, via *Via) (_ *Member, err error) {
 		}
 	}()
 	restart := m.dir.HasData()
+	if restart {
+		if err := m.files().Check(); err != nil {
+			return nil, fmt.Errorf("data directory %s: %w", m.dir.Path(), err)
+		}
+	}
 	if limits := cfg.History; limits.Age > 0 {
 		m.recorder = recorder.New(m.node, recorder.Config{
 			Dir:   m.dir.HistoryPath(),
@@ -97,7 +102,7 @@ func start(ctx context.Context, cfg Config, via *Via) (_ *Member, err error) {
 		return nil, err
 	}
 	if restart {
-		if err := m.compareWithPeers(); err != nil {
+		if err := m.comparer().AtStart(ctx); err != nil {
 			return nil, err
 		}
 	}
@@ -184,6 +189,9 @@ func (m *Member) startEtcd() error {
 	if m.recorder != nil {
 		cfg.ServiceRegister = m.recorder.Register
 	}
+	if err := m.files().Unseal(); err != nil {
+		return fmt.Errorf("data directory %s: %w", m.dir.Path(), err)
+	}
 	if err := m.node.Start(cfg); err != nil {
 		return explainListen(err)
 	}
@@ -225,18 +233,6 @@ func (m *Member) explainTimeout(ctx context.Context, err error) error {
 	return fmt.Errorf("not ready, %s; members %s: %w", state, strings.Join(members, ", "), err)
 }
 
-// compareWithPeers compares the data with the peers' at one revision. It skips peers that do
-// not answer within 7 s.
-func (m *Member) compareWithPeers() error {
-	if len(m.node.Server.Cluster().Members()) == 1 {
-		return nil
-	}
-	if err := m.node.Server.CorruptionChecker().InitialCheck(); err != nil {
-		return fmt.Errorf("compare data with peers: %w; restore this member from the others: remove it and add it again", err)
-	}
-	return nil
-}
-
 // serve lets clients in, and starts the background tasks. They end when Close begins.
 func (m *Member) serve() {
 	m.stalls = &stall.Detector{
@@ -258,6 +254,7 @@ func (m *Member) serve() {
 	m.serving.Store(true)
 
 	server.GoAttach(m.checkpoints.Run) // etcd waits for this one, which a stall can block
+	server.GoAttach(func() { m.files().TrackSynced(ctx, server, m.cfg.Heartbeat) })
 	m.tasks.Go(func() { m.gate.WatchLeader(ctx, m.cfg.Heartbeat, m.log, m.node.HasLeader) })
 	m.tasks.Go(func() { m.stalls.Run(ctx) })
 	m.tasks.Go(func() { maintenance.Sweep(ctx, m.node, m.cfg.Retention, m.cfg.MaxRequestBytes) })
@@ -265,12 +262,7 @@ func (m *Member) serve() {
 	m.tasks.Go(func() { monitor.LogAlarms(ctx, m.node) })
 	m.tasks.Go(func() { m.stats.Run(ctx) })
 	m.tasks.Go(func() { m.expiry.Run(ctx) })
-	m.tasks.Go(func() {
-		defer close(m.errs)
-		if err := m.node.Wait(ctx); ctx.Err() == nil {
-			m.errs <- err
-		}
-	})
+	m.tasks.Go(func() { m.reportFailure(ctx) })
 
 	m.warnIfTwoVoters()
 	m.warnIfPeersBypassUsers()

@@ -5,22 +5,27 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/cluster/internal/defrag"
+	"github.com/fencelock/fencelock/cluster/internal/wait"
 )
 
 // minFree is the share of the quota that must be free before an alarm is cleared. With less, it
 // would soon be raised again.
 const minFree = 0.1
 
+// agreementTimeout is how long the members get to disarm the alarm CORRUPT. They compare their data once per election timeout.
+const agreementTimeout = 3 * time.Second
+
 // Alarm is an alarm that a member has raised.
 type Alarm struct {
-	Type     pb.AlarmType // NOSPACE: the store is full; CORRUPT: the member's data differs from the others'
-	MemberID uint64
+	Type     pb.AlarmType // NOSPACE: the store is full; CORRUPT: the members' data differ
+	MemberID uint64       // 0 if it is unknown which member is damaged
 }
 
 // Alarms returns the active alarms.
@@ -37,15 +42,11 @@ func (c *Client) Alarms(ctx context.Context) ([]Alarm, error) {
 }
 
 // ClearAlarms makes room in a full store and ends its alarms: it compacts, defragments and disarms.
-// It fails, and the alarms stay, if less than a tenth of the quota is free then, or if a member is corrupt.
+// It fails, and the alarms stay, if less than a tenth of the quota is free then, or if the members' data differ.
 func (c *Client) ClearAlarms(ctx context.Context) ([]Defragmented, error) {
-	alarms, err := c.Alarms(ctx)
+	alarms, err := c.awaitAgreement(ctx)
 	if err != nil || len(alarms) == 0 {
 		return nil, err
-	}
-	if slices.ContainsFunc(alarms, func(a Alarm) bool { return a.Type != pb.AlarmType_NOSPACE }) {
-		return nil, errors.New("members have different data, and clearing the alarm would only hide it; " +
-			`replace the member that "fencelock alarm list" names`)
 	}
 	if err := c.compact(ctx); err != nil {
 		return nil, err
@@ -62,6 +63,21 @@ func (c *Client) ClearAlarms(ctx context.Context) ([]Defragmented, error) {
 		}
 	}
 	return results, c.disarm(ctx)
+}
+
+// awaitAgreement returns the alarms once none of them is CORRUPT. Only the members disarm that one, when their hashes agree.
+func (c *Client) awaitAgreement(ctx context.Context) ([]Alarm, error) {
+	for deadline := time.Now().Add(agreementTimeout); ; {
+		alarms, err := c.Alarms(ctx)
+		if err != nil || !slices.ContainsFunc(alarms, func(a Alarm) bool { return a.Type == pb.AlarmType_CORRUPT }) {
+			return alarms, err
+		}
+		if time.Now().After(deadline) || !wait.Sleep(ctx, retryDelay) {
+			return nil, errors.New("members have different data, and clearing the alarm would only hide it; it ends by itself " +
+				`when a majority agrees: start all members, and replace any that stops or that "fencelock alarm list" names; ` +
+				"if no majority agrees, restore a snapshot")
+		}
+	}
 }
 
 // compact drops all history, and waits until its space is free.

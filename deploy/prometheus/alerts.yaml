@@ -36,7 +36,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The data of two members differ"
-          description: "fencelock alarm list names the member to replace."
+          description: "Start all members, and replace the one that then stops. If no majority agrees, restore a snapshot."
       - alert: FencelockStoreFilling
         expr: etcd_mvcc_db_total_size_in_use_in_bytes{job="fencelock"} / etcd_server_quota_backend_bytes > 0.8
         for: 10m

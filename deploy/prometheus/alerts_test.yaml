@@ -73,7 +73,7 @@ tests:
           - exp_labels: {severity: "critical", job: "fencelock", instance: "a:2381", type: "CORRUPT"}
             exp_annotations:
               summary: "The data of two members differ"
-              description: "fencelock alarm list names the member to replace."
+              description: "Start all members, and replace the one that then stops. If no majority agrees, restore a snapshot."
   - name: FencelockStoreFilling
     interval: 1m
     input_series:

@@ -20,7 +20,7 @@ var alarms = []struct {
 	err  error
 }{
 	{pb.AlarmType_CORRUPT.String(),
-		errors.New(`the members' data differ (alarm CORRUPT): "fencelock alarm list" names the member that has to be replaced`)},
+		errors.New(`the members' data differ (alarm CORRUPT): start all members, so that a majority can outvote the damaged one`)},
 	{pb.AlarmType_NOSPACE.String(),
 		errors.New(`the cluster's store is full (alarm NOSPACE): make room with "fencelock store", then run "fencelock alarm clear"`)},
 }

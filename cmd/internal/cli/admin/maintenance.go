@@ -76,7 +76,8 @@ func NewAlarmCommand(a *app.App) *cobra.Command {
   NOSPACE   the store is full (server --quota). Locks can still be released, and
             renewed with the TTL they have, but nothing can be written.
             "fencelock store" shows what fills it, and deletes that.
-  CORRUPT   two members have different data. Replace the one that is named.`,
+  CORRUPT   members have different data, and no majority says which is right.
+            Start all members: the damaged one then stops, and the alarm ends.`,
 		Args: app.NoSuchCommand,
 		RunE: app.CommandMissing,
 	}

@@ -87,7 +87,7 @@ func problems(s *snapshot) []problem {
 		list = append(list, problem{
 			Summary: "The data of " + strings.Join(corrupt, ", ") + " differs from the other members’",
 			Impact:  "Until this is fixed, no lock can be taken.",
-			Steps:   []step{{"Replace the affected members.", "fencelock member replace --help"}},
+			Steps:   []step{{"Start all members, and replace any that stops or is named here.", "fencelock member replace --help"}},
 		})
 	}
 	full := len(alarmed(s.members(), etcdserverpb.AlarmType_NOSPACE)) > 0

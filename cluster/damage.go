@@ -1,0 +1,57 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"runtime/debug"
+	"sync"
+
+	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/cluster/internal/datadir"
+	"github.com/fencelock/fencelock/cluster/internal/integrity"
+)
+
+// openDataDir opens the data directory, which reads the list of members from the database. If that is cut off or
+// damaged, bbolt reads beyond its mapped memory. The fault must be a panic, which datadir turns into an error.
+func openDataDir(cfg datadir.Config) (*datadir.Dir, error) {
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	return datadir.Open(cfg)
+}
+
+func (m *Member) files() integrity.Files { return integrity.Files(m.dir.Path()) }
+
+func (m *Member) comparer() integrity.Comparer {
+	return integrity.Comparer{Node: m.node, Files: m.files(), Interval: m.cfg.Election}
+}
+
+// reportFailure delivers to Err why the member has stopped by itself, unless ctx ends first. If the member's
+// data turns out to be damaged, it also stops the member, which must not serve until its owner gets to that.
+func (m *Member) reportFailure(ctx context.Context) {
+	defer close(m.errs)
+	var comparing sync.WaitGroup
+	defer comparing.Wait()
+	healthy, fail := context.WithCancelCause(ctx)
+	comparing.Go(func() { fail(m.comparer().Run(healthy)) })
+	fail(m.node.Wait(healthy))
+	if ctx.Err() != nil {
+		return
+	}
+	err := context.Cause(healthy)
+	m.errs <- err
+	if errors.Is(err, ErrDamaged) {
+		go func() { _ = m.Close() }() // it waits for this task; the owner's Close waits for it, and returns the same
+	}
+}
+
+// releaseDataDir unlocks the directory after etcd has closed its files. After a clean stop, it first notes
+// what they contain, so that the next start detects any change.
+func (m *Member) releaseDataDir(graceful bool) {
+	defer m.dir.Close()
+	if !graceful || !m.serving.Load() {
+		return
+	}
+	if err := errors.Join(m.files().NoteStopped(m.node.Server), m.files().Seal()); err != nil {
+		m.log.Warn("the next start cannot verify that the data is unchanged", zap.Error(err))
+	}
+}

@@ -1,0 +1,176 @@
+// Package integrity keeps a member whose files are damaged from voting and from serving.
+//
+// Raft relies on every voter to remember what it has acknowledged. etcd does not make sure of that: it
+// takes many kinds of damage to its log for a write that a power cut has torn, drops the rest of the
+// log, and votes. Its database has no checksums at all.
+//
+// # Before etcd starts
+//
+// [Files.Check] reads the log and the database. The hard part is to tell a torn tail, which was never
+// acknowledged and may be on all members at once, from entries that were lost. The log alone cannot
+// tell, and neither can the database: a follower applies committed entries while it is still writing
+// them to its log, so after a power cut its database may rightly be ahead. The member therefore keeps
+// notes of its own, in etcd's directory, so that they go wherever the data goes:
+//
+//	member/synced   an index up to which the log is known to be on disk, and a revision reached by then
+//	member/db.sum   the checksum of the database's content, from a clean stop until the next start
+//	member/damaged  why the peers have outvoted this member
+//
+// The first two are evidence only: if one is missing, old or unreadable, fewer faults are detected, but
+// no sound member is refused. That is why they need not be synced.
+//
+// # While it runs
+//
+// A [Comparer] compares hashes of the data with the peers', at the start and after each compaction. Each
+// member judges only itself, and stops if a majority of the voters agree on another hash. etcd's own
+// check is not used, since its alarm also stops the sound members. The alarm is left for the case that
+// hashes differ and none has a majority.
+//
+// "Damaged files" in docs/operations.md lists what cannot be detected.
+package integrity
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/fencelock/fencelock/cluster/internal/disk"
+)
+
+// ErrDamaged means that the member must not use its data directory any more.
+var ErrDamaged = errors.New("the member's data is damaged")
+
+// damaged returns an ErrDamaged that names the cure.
+func damaged(cause error) error {
+	return fmt.Errorf("%w: %w; run `fencelock member replace` for this member, and start it with an empty directory; "+
+		"if it is the only member, restore a snapshot", ErrDamaged, cause)
+}
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// Files is the path of a data directory that the caller has locked, and that has a log.
+type Files string
+
+const (
+	syncedNote  = "synced"
+	sumNote     = "db.sum"
+	damagedNote = "damaged"
+)
+
+func (f Files) path(names ...string) string {
+	return filepath.Join(string(f), "member", filepath.Join(names...))
+}
+
+// Check returns ErrDamaged if the member may have lost something that it has acknowledged, or if its
+// database is not what it has written. It changes nothing.
+func (f Files) Check() error {
+	err := f.check()
+	if _, unreadable := errors.AsType[*fs.PathError](err); err == nil || unreadable { // for example, for lack of permission
+		return err
+	}
+	return damaged(err)
+}
+
+func (f Files) check() error {
+	if reason, err := os.ReadFile(f.path(damagedNote)); err == nil {
+		return errors.New(string(reason))
+	}
+	synced, _ := f.readNote(syncedNote)
+	log, err := readLog(f.path("wal"))
+	if err != nil {
+		return err
+	}
+	if log.last < synced.Index {
+		return fmt.Errorf("its log ends at entry %d, but it has acknowledged entry %d", log.last, synced.Index)
+	}
+
+	db, err := readDatabase(f.path("snap", "db"))
+	if err != nil {
+		return fmt.Errorf("its database: %w", err)
+	}
+	if sealed, ok := f.readNote(sumNote); ok && sealed.Sum != db.sum {
+		return errors.New("its database has changed since the member was stopped")
+	}
+	if missing := db.missingBucket(); missing != "" && synced.Index > 0 {
+		return fmt.Errorf("its database is gone, or has lost the bucket %q", missing)
+	}
+	if db.index >= synced.Index && db.revision < synced.Revision {
+		return fmt.Errorf("its database ends at revision %d, but it has reached revision %d", db.revision, synced.Revision)
+	}
+	if db.members == 1 && db.index > log.last { // a member that is alone applies only what it has synced
+		return fmt.Errorf("its log ends at entry %d, but its database has applied entry %d", log.last, db.index)
+	}
+	if db.index < log.snapshot {
+		// That is in order if the member was stopped just before it switched to a database that the leader had sent.
+		received, err := readDatabase(f.path("snap", fmt.Sprintf("%016x.snap.db", log.snapshot)))
+		if err != nil {
+			return fmt.Errorf("the database that it has received: %w", err)
+		}
+		if received.index < log.snapshot {
+			return fmt.Errorf("its database ends at entry %d, but its log continues from entry %d", db.index, log.snapshot)
+		}
+	}
+	return nil
+}
+
+// Seal notes the checksum of the database, which etcd must have closed.
+func (f Files) Seal() error {
+	db, err := readDatabase(f.path("snap", "db"))
+	if err != nil {
+		return fmt.Errorf("read the database: %w", err)
+	}
+	return f.writeNote(sumNote, note{Sum: db.sum})
+}
+
+// Unseal undoes Seal, durably. It must be called before etcd opens the database.
+func (f Files) Unseal() error {
+	err := os.Remove(f.path(sumNote))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return disk.SyncFolder(f.path())
+}
+
+// condemn makes every later Check fail, even if no peer is there to compare with. It returns ErrDamaged.
+func (f Files) condemn(cause error) error {
+	return errors.Join(damaged(cause), disk.Replace(f.path(damagedNote), []byte(cause.Error())))
+}
+
+// note is the content of the file synced or db.sum. Each uses only some of the fields. A checksum follows it.
+type note struct {
+	Index    uint64
+	Revision int64
+	Sum      uint32
+}
+
+// writeNote overwrites a note in place, which is cheap and also works on a full disk.
+func (f Files) writeNote(name string, n note) error {
+	data, err := binary.Append(nil, binary.BigEndian, n)
+	if err != nil {
+		return err
+	}
+	file, err := os.OpenFile(f.path(name), os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = file.Write(binary.BigEndian.AppendUint32(data, crc32.Checksum(data, castagnoli)))
+	return errors.Join(err, file.Close())
+}
+
+// readNote returns false if the note is missing or invalid.
+func (f Files) readNote(name string) (n note, ok bool) {
+	size := binary.Size(n)
+	data, err := os.ReadFile(f.path(name))
+	if err != nil || len(data) < size+crc32.Size || crc32.Checksum(data[:size], castagnoli) != binary.BigEndian.Uint32(data[size:]) {
+		return note{}, false
+	}
+	_, err = binary.Decode(data, binary.BigEndian, &n)
+	return n, err == nil
+}

@@ -1,0 +1,202 @@
+package integrity
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"go.etcd.io/bbolt"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/server/v3/storage/mvcc"
+	"go.etcd.io/etcd/server/v3/storage/wal"
+	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
+)
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// withLog returns files whose log has an entry of each size, in segments of 8 KiB.
+func withLog(t *testing.T, sizes ...int) (f Files, segments []string) {
+	t.Helper()
+	defer func(size int64) { wal.SegmentSizeBytes = size }(wal.SegmentSizeBytes)
+	wal.SegmentSizeBytes = 8 << 10
+	f = Files(t.TempDir())
+	w, err := wal.Create(zap.NewNop(), f.path("wal"), []byte("metadata"))
+	check(t, err)
+	w.SetUnsafeNoFsync()
+	for i, size := range sizes {
+		state := &raftpb.HardState{Term: new(uint64(2)), Vote: new(uint64(0x8e9e05c52164694d)), Commit: new(uint64(i))}
+		entry := &raftpb.Entry{Term: state.Term, Index: new(uint64(i + 1)), Data: bytes.Repeat([]byte("x"), size)}
+		check(t, w.Save(state, []*raftpb.Entry{entry}))
+	}
+	check(t, w.Close())
+	segments, err = filepath.Glob(f.path("wal", "*.wal"))
+	check(t, err)
+	return f, segments
+}
+
+// eachFlip flips the bits of a file's bytes at offsets, one at a time, and calls try.
+func eachFlip(t *testing.T, path string, offsets []int, try func(at, bit int)) {
+	t.Helper()
+	data, err := os.ReadFile(path)
+	check(t, err)
+	file, err := os.OpenFile(path, os.O_WRONLY, 0)
+	check(t, err)
+	defer file.Close()
+	for _, at := range offsets {
+		for bit := range 8 {
+			_, err := file.WriteAt([]byte{data[at] ^ 1<<bit}, int64(at))
+			check(t, err)
+			try(at, bit)
+		}
+		_, err := file.WriteAt(data[at:at+1], int64(at))
+		check(t, err)
+	}
+}
+
+func span(from, to int) (offsets []int) {
+	for at := from; at < to; at++ {
+		offsets = append(offsets, at)
+	}
+	return offsets
+}
+
+// Even without a note, no flipped bit makes the log shorter unnoticed.
+func TestFlippedLog(t *testing.T) {
+	f, segments := withLog(t, 1, 2, 3, 4, 5, 6, 7, 8)
+	data, err := os.ReadFile(segments[0])
+	check(t, err)
+	eachFlip(t, segments[0], span(0, len(bytes.TrimRight(data, "\x00"))), func(at, bit int) {
+		if log, err := readLog(f.path("wal")); err == nil && (log.last != 8 || log.commit != 7 || log.term != 2) {
+			t.Errorf("bit %d of byte %d: got %+v, want an error or the whole log", bit, at, log)
+		}
+	})
+}
+
+// A power cut may lose any sectors of the last write, or end the file anywhere in it. That is damage only if
+// the write is known to have been synced.
+func TestTornLog(t *testing.T) {
+	for first := 300; first < 400; first += frameSize { // so that the last write also begins at the end of a sector
+		f, segments := withLog(t, first)
+		before, err := os.ReadFile(segments[0])
+		check(t, err)
+		synced := len(bytes.TrimRight(before, "\x00"))/frameSize*frameSize + frameSize
+		f, segments = withLog(t, first, 1100)
+		whole, err := os.ReadFile(segments[0])
+		check(t, err)
+
+		var tails [][]byte
+		for lost := 1; lost < 1<<4; lost++ {
+			data := bytes.Clone(whole)
+			for sector := range 4 {
+				if from := max(synced, sector*sectorSize); lost>>sector&1 == 1 && from < (sector+1)*sectorSize {
+					clear(data[from : (sector+1)*sectorSize])
+				}
+			}
+			tails = append(tails, data)
+		}
+		for end := synced + 1100; end < synced+1180; end++ {
+			tails = append(tails, whole[:end])
+		}
+		for i, data := range tails {
+			check(t, os.WriteFile(segments[0], data, 0o600))
+			if log, err := readLog(f.path("wal")); err != nil || log.last < 1 {
+				t.Fatalf("tail %d after %d bytes: got %+v and %v, want the first entry", i, synced, log, err)
+			}
+		}
+	}
+}
+
+func TestSegmentRemoved(t *testing.T) {
+	for victim := range 3 {
+		f, segments := withLog(t, 9000, 9000, 9000, 9000, 10)
+		withDatabase(t, f, 0)
+		check(t, f.writeNote(syncedNote, note{Index: 5}))
+		check(t, f.Check())
+		check(t, os.Remove(segments[victim*(len(segments)-1)/2]))
+		if err := f.Check(); !errors.Is(err, ErrDamaged) {
+			t.Errorf("without one of %d segments: got %v, want ErrDamaged", len(segments), err)
+		}
+	}
+}
+
+const (
+	testPageSize = 1024
+	lastRevision = 30
+)
+
+// withDatabase adds the database of one of three members, which has applied the log up to index.
+func withDatabase(t *testing.T, f Files, index uint64) string {
+	t.Helper()
+	check(t, os.MkdirAll(f.path("snap"), 0o700))
+	db, err := bbolt.Open(f.path("snap", "db"), 0o600, &bbolt.Options{NoSync: true, PageSize: testPageSize})
+	check(t, err)
+	check(t, db.Update(func(tx *bbolt.Tx) error {
+		for _, name := range []string{"key", "meta", "lease", "members", "auth", "authUsers", "authRoles"} {
+			_, err := tx.CreateBucket([]byte(name))
+			check(t, err)
+		}
+		for _, id := range []string{"a", "b", "c"} {
+			check(t, tx.Bucket([]byte("members")).Put([]byte(id), []byte("{}")))
+		}
+		for revision := int64(2); revision <= lastRevision; revision++ {
+			value, err := proto.Marshal(&mvccpb.KeyValue{Key: []byte("k"), Value: fmt.Append(nil, "value ", revision), ModRevision: revision})
+			check(t, err)
+			check(t, tx.Bucket([]byte("key")).Put(mvcc.RevToBytes(mvcc.Revision{Main: revision}, mvcc.NewRevBytes()), value))
+		}
+		return tx.Bucket([]byte("meta")).Put([]byte("consistent_index"), binary.BigEndian.AppendUint64(nil, index))
+	}))
+	check(t, db.Close())
+	return f.path("snap", "db")
+}
+
+// A follower may have applied entries that it had not yet synced when the power failed.
+func TestDatabaseAheadOfLog(t *testing.T) {
+	f, _ := withLog(t, 1, 1)
+	withDatabase(t, f, 5)
+	check(t, f.writeNote(syncedNote, note{Index: 2}))
+	check(t, f.Check())
+}
+
+func TestDatabaseBelowRevision(t *testing.T) {
+	f, _ := withLog(t, 1, 1)
+	withDatabase(t, f, 2)
+	check(t, f.writeNote(syncedNote, note{Index: 2, Revision: lastRevision + 1}))
+	if err := f.Check(); !errors.Is(err, ErrDamaged) {
+		t.Errorf("got %v, want ErrDamaged", err)
+	}
+}
+
+// No flipped bit in the structure of a page makes the check crash or hang, or hides a revision.
+func TestFlippedDatabase(t *testing.T) {
+	f := Files(t.TempDir())
+	path := withDatabase(t, f, 2)
+	data, err := os.ReadFile(path)
+	check(t, err)
+	var offsets []int
+	for page := 4 * testPageSize; page < len(data) && native.Uint64(data[page:]) != 0; page += testPageSize {
+		offsets = append(offsets, span(page, page+headerSize+2*elementSize)...)
+	}
+	noticed := 0
+	eachFlip(t, path, offsets, func(at, bit int) {
+		db, err := readDatabase(path)
+		if err != nil {
+			noticed++
+		} else if db.revision != lastRevision {
+			t.Errorf("bit %d of byte %d: got revision %d, want an error or %d", bit, at, db.revision, lastRevision)
+		}
+	})
+	if noticed == 0 {
+		t.Error("no flip was noticed")
+	}
+}
