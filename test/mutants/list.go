@@ -765,6 +765,16 @@ var list = []entry{
 		"cmd/internal/cli/locks/acquire.go",
 		"signal.Notify(brokenPipe, syscall.SIGPIPE)", "signal.Notify(brokenPipe, syscall.SIGHUP)"},
 
+	// cluster: a damaged member votes or serves.
+	{"a log that has lost entries is accepted", "./cluster TestLostLogDoesNotVote", nil, "cluster/internal/integrity/integrity.go",
+		"if log.last < synced.Index {", "if false {"},
+	{"a wrong length is taken for a torn tail", "./cluster/internal/integrity TestFlippedLog", nil, "cluster/internal/integrity/log.go",
+		"case ended && l.isWhole(file, offset):", "case false:"},
+	{"a changed database is accepted", "./cluster TestEveryFileDamaged", nil, "cluster/internal/integrity/integrity.go",
+		"ok && sealed.Sum != db.sum {", "ok && sealed.Sum != db.sum && false {"},
+	{"an outvoted member serves", "./cluster TestCorruptMember", nil, "cluster/internal/integrity/compare.go",
+		"result.verdict, result.majority = outvoted, hash", "result.verdict, result.majority = sound, hash"},
+
 	// cluster: a holder is overtaken before its deadline.
 	{"a former leader revokes leases", "./test/sim TestFormerLeader", nil, "cluster/start.go",
 		"	leases.TakeOverRevocation(m.node.Server)\n", ""},
