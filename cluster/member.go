@@ -24,6 +24,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/node"
 	"github.com/fencelock/fencelock/cluster/internal/overload"
 	"github.com/fencelock/fencelock/cluster/internal/recorder"
+	"github.com/fencelock/fencelock/cluster/internal/replay"
 	"github.com/fencelock/fencelock/cluster/internal/stall"
 	"github.com/fencelock/fencelock/cluster/internal/wait"
 	"github.com/fencelock/fencelock/fencing/keys"
@@ -41,6 +42,7 @@ type Member struct {
 	gate        *gate.Gate
 	behalf      gate.Behalf
 	shedder     *overload.Shedder
+	replays     *replay.Pacer
 	commits     *groupcommit.Committer
 	checkpoints *leases.Checkpointer
 	stalls      *stall.Detector

@@ -25,6 +25,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/node"
 	"github.com/fencelock/fencelock/cluster/internal/overload"
 	"github.com/fencelock/fencelock/cluster/internal/recorder"
+	"github.com/fencelock/fencelock/cluster/internal/replay"
 	"github.com/fencelock/fencelock/cluster/internal/stall"
 	"github.com/fencelock/fencelock/fencing/keys"
 )
@@ -140,6 +141,7 @@ func newMember(cfg Config) (*Member, error) {
 		errs:    make(chan error, 1),
 	}
 	m.shedder = overload.New(m.node.Backlog)
+	m.replays = replay.New(m.node)
 	m.running, m.beginClose = context.WithCancel(context.Background())
 	m.warnIfNoTLS()
 	return m, nil
@@ -183,7 +185,7 @@ func (m *Member) startEtcd() error {
 		}),
 		[]grpc.ServerOption{
 			grpc.ChainUnaryInterceptor(recorder.DelayCompaction, m.commits.Unary),
-			grpc.ChainStreamInterceptor(leases.NewRenewals(m.node, m.cfg.Election).Stream),
+			grpc.ChainStreamInterceptor(m.replays.Stream, leases.NewRenewals(m.node, m.cfg.Election).Stream),
 		},
 	)
 	if m.recorder != nil {
@@ -255,6 +257,7 @@ func (m *Member) serve() {
 
 	server.GoAttach(m.checkpoints.Run) // etcd waits for this one, which a stall can block
 	server.GoAttach(func() { m.files().TrackSynced(ctx, server, m.cfg.Heartbeat) })
+	server.GoAttach(func() { m.replays.Run(ctx) })
 	m.tasks.Go(func() { m.gate.WatchLeader(ctx, m.cfg.Heartbeat, m.log, m.node.HasLeader) })
 	m.tasks.Go(func() { m.stalls.Run(ctx) })
 	m.tasks.Go(func() { maintenance.Sweep(ctx, m.node, m.cfg.Retention, m.cfg.MaxRequestBytes) })

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -34,12 +35,28 @@ import (
 //
 // The same transaction puts the record of a break for each claim that was read just before, unless
 // the store is full.
+//
+// A lock with more than purgeKeys records is too large for one transaction: all other writes would
+// wait for it. Its transaction has the same conditions, but only closes the lock, and the records
+// then go in batches, each on condition that the lock is still closed:
+//
+//   - The purge puts a claim of its own into the empty queue, so no token passes the fence, and nobody
+//     sees a part of the records. The claim has no lease. It goes with the fence, after the last batch:
+//     an interrupted purge leaves the lock closed, until the next one finishes the work.
+//   - In a full store it cannot put that claim, but nobody else can take the lock either. It deletes the
+//     fence instead, without which an Update reads nothing unless it has the lock.
+//
+// The closing transaction also requires that one of the records still exists, so that a late duplicate
+// does not close the lock again.
 
 const (
 	// A commit ends with purgeBatch locks, of at most 128 operations that etcd allows, or
 	// once it deletes purgeKeys keys, because other writes wait for it.
 	purgeBatch = 50
-	purgeKeys  = 10_000
+	purgeKeys  = 5_000
+
+	// purgeClaim ends the key of the claim that closes a large lock.
+	purgeClaim = "purge"
 
 	// forceAttempts bounds the commits for a lock whose users keep changing.
 	forceAttempts = 10
@@ -102,7 +119,7 @@ type purgeRun struct {
 	Purge
 	client *Client
 	began  int64 // the store's revision
-	full   bool  // the store has refused the records of breaks
+	full   bool  // the store has refused a put
 
 	batch []target
 	keys  int // seen since the last commit
@@ -160,8 +177,11 @@ func (r *purgeRun) commit(ctx context.Context) error {
 	}
 	r.batch, r.keys = nil, 0
 	for n := 0; len(pending) > 0 && (n == 0 || r.Force && n < forceAttempts); n++ {
-		var err error
-		pending, err = r.delete(ctx, pending)
+		measured, err := r.measure(ctx, pending)
+		if err != nil {
+			return err
+		}
+		pending, err = r.delete(ctx, measured)
 		if err != nil {
 			return err
 		}
@@ -177,10 +197,106 @@ type attempt struct {
 	target
 	revision int64            // nothing has been written since
 	holder   *mvccpb.KeyValue // if not nil, the only condition is that this claim exists
+	witness  *mvccpb.KeyValue // one of the records of a large lock; nil for all other targets
+}
+
+// measure finds the large locks among the attempts. It finishes those that an earlier purge has
+// closed, and returns the other attempts.
+func (r *purgeRun) measure(ctx context.Context, batch []attempt) (rest []attempt, _ error) {
+	var gets []clientv3.Op
+	for _, a := range batch {
+		if a.kind == wholeLock {
+			first := clientv3.OpGet(r.Space.Records(a.name), clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithLimit(1))
+			gets = append(gets, first, clientv3.OpGet(r.ownClaim(a.name), clientv3.WithKeysOnly()))
+		}
+	}
+	if len(gets) == 0 {
+		return batch, nil
+	}
+	resp, err := read(ctx, r.client, "count records", func(ctx context.Context) (clientv3.OpResponse, error) {
+		return r.client.etcd.Do(ctx, clientv3.OpTxn(nil, gets, nil))
+	})
+	if err != nil {
+		return nil, err
+	}
+	results := resp.Txn().Responses
+	for _, a := range batch {
+		if a.kind == wholeLock {
+			records, claims := results[0].GetResponseRange(), results[1].GetResponseRange().Kvs
+			results = results[2:]
+			if len(claims) > 0 {
+				if err := r.deleteClosed(ctx, a.target, claims[0].CreateRevision); err != nil {
+					return nil, err
+				}
+				continue
+			}
+			if records.Count > purgeKeys {
+				a.witness = records.Kvs[0]
+			}
+		}
+		rest = append(rest, a)
+	}
+	return rest, nil
+}
+
+func (r *purgeRun) ownClaim(lock string) string { return r.Space.Queue(lock) + purgeClaim }
+
+// errOpened means that somebody has broken the claim of a purge, or has taken a lock that had none.
+var errOpened = errors.New("the lock was opened during its purge")
+
+// deleteClosed deletes the records of a closed lock in batches, and then the rest of it. token is that of the purge's
+// claim, or 0 if the store was too full for one.
+func (r *purgeRun) deleteClosed(ctx context.Context, lock target, token int64) error {
+	fence, claim := r.Space.Fence(lock.name), r.ownClaim(lock.name)
+	closed := []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(claim), "=", token)}
+	if token == 0 {
+		noClaims := clientv3.Compare(clientv3.CreateRevision(r.Space.Queue(lock.name)), "=", 0).WithPrefix()
+		closed = []clientv3.Cmp{noClaims, clientv3.Compare(clientv3.CreateRevision(fence), "=", 0)}
+	}
+	left := keys.PrefixRange(r.Space.Records(lock.name))
+	deleteUpTo := func(end string, others ...clientv3.Op) error {
+		deleting, cancel := context.WithTimeout(ctx, r.client.timeout)
+		defer cancel()
+		ops := append([]clientv3.Op{clientv3.OpDelete(left.From, clientv3.WithRange(end))}, others...)
+		resp, err := r.client.etcd.Txn(deleting).If(closed...).Then(ops...).Commit()
+		if err != nil {
+			return r.client.explain("delete keys", err, mayWrite)
+		}
+		if !resp.Succeeded {
+			return errOpened
+		}
+		left.From = end
+		r.done.Records += resp.Responses[0].GetResponseDeleteRange().Deleted
+		for _, op := range resp.Responses {
+			r.done.Keys += op.GetResponseDeleteRange().GetDeleted()
+		}
+		return nil
+	}
+
+	seen := 0
+	err := r.client.eachKey(ctx, left, true, func(record *mvccpb.KeyValue) error {
+		seen++
+		if seen%purgeKeys != 0 {
+			return nil
+		}
+		return deleteUpTo(string(record.Key) + "\x00")
+	})
+	if err == nil {
+		open := clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpDelete(claim)}, nil) // nested, so that it is not counted
+		err = deleteUpTo(left.To, clientv3.OpDelete(fence), clientv3.OpDelete(r.Space.FenceNotes(lock.name), clientv3.WithPrefix()), open)
+	}
+	if errors.Is(err, errOpened) {
+		r.inUse[lock] = true
+		return nil
+	}
+	return err
 }
 
 // delete makes the attempts, and returns the next ones for the locks and semaphores in use.
 func (r *purgeRun) delete(ctx context.Context, batch []attempt) (retries []attempt, err error) {
+	if len(batch) == 0 {
+		return nil, nil
+	}
 	records, err := r.breakRecords(ctx, batch)
 	if err != nil {
 		return nil, err
@@ -192,7 +308,7 @@ func (r *purgeRun) delete(ctx context.Context, batch []attempt) (retries []attem
 	deleting, cancel := context.WithTimeout(ctx, r.client.timeout)
 	defer cancel()
 	resp, err := r.client.etcd.Txn(deleting).Then(deletions...).Commit()
-	if errors.Is(err, rpctypes.ErrNoSpace) && len(records) > 0 {
+	if errors.Is(err, rpctypes.ErrNoSpace) && !r.full {
 		r.full = true
 		return r.delete(ctx, batch)
 	}
@@ -209,13 +325,21 @@ func (r *purgeRun) delete(ctx context.Context, batch []attempt) (retries []attem
 	if err != nil {
 		return nil, r.client.explain("delete keys", err, mayWrite)
 	}
+	token := resp.Header.Revision
+	if r.full {
+		token = 0
+	}
 	for i, a := range batch {
 		switch result := resp.Responses[i].GetResponseTxn(); {
 		case result.Succeeded:
 			for _, op := range result.Responses {
 				r.done.Keys += op.GetResponseDeleteRange().GetDeleted()
 			}
-			if a.kind == wholeLock {
+			if a.witness != nil {
+				if err := r.deleteClosed(ctx, a.target, token); err != nil {
+					return nil, err
+				}
+			} else if a.kind == wholeLock {
 				r.done.Records += result.Responses[0].GetResponseDeleteRange().Deleted
 			}
 		case a.kind != singleKey:
@@ -281,8 +405,8 @@ func (r *purgeRun) grantBreakLease(ctx context.Context) (clientv3.LeaseID, error
 	return granted.ID, nil
 }
 
-// deletion returns the transaction for one attempt. For a lock, it deletes the records first. If
-// it fails for a lock or a semaphore, it reads the oldest claim.
+// deletion returns the transaction for one attempt. For a lock, it deletes the records first, or
+// closes the lock if it is large. If it fails for a lock or a semaphore, it reads the oldest claim.
 func (r *purgeRun) deletion(a attempt, breakRecords []clientv3.Op) clientv3.Op {
 	space, name := r.Space, a.name
 	unchanged := func(key string) clientv3.Cmp { return clientv3.Compare(clientv3.ModRevision(key), "<", a.revision+1) }
@@ -298,17 +422,28 @@ func (r *purgeRun) deletion(a attempt, breakRecords []clientv3.Op) clientv3.Op {
 		default:
 			conditions = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(string(a.holder.Key)), "=", a.holder.CreateRevision)}
 		}
+		if w := a.witness; w != nil {
+			conditions = append(conditions, clientv3.Compare(clientv3.CreateRevision(string(w.Key)), "=", w.CreateRevision))
+		}
 		if len(breakRecords) > 0 { // etcd evaluates their compares before it deletes anything
 			deletes = append(deletes, clientv3.OpTxn(nil, breakRecords, nil))
 		}
 		oldest := clientv3.OpGet(queue, append(clientv3.WithFirstCreate(), clientv3.WithKeysOnly())...)
 		return clientv3.OpTxn(conditions, deletes, []clientv3.Op{oldest})
 	}
-	switch a.kind {
-	case wholeLock:
+	switch {
+	case a.witness != nil && r.full:
+		return ifUnused(space.Queue(name), space.Fence(name), below(space.Queue(name)), clientv3.OpDelete(space.Fence(name)))
+	case a.witness != nil:
+		queue, own := keys.PrefixRange(space.Queue(name)), r.ownClaim(name)
+		value := keys.ClaimValue{Owner: r.Break.By, Mode: keys.Exclusive, Since: time.Now(),
+			Reason: `its records are being purged; if "fencelock store purge" was interrupted, run it again`}
+		return ifUnused(queue.From, space.Fence(name), clientv3.OpPut(own, value.Encode()), // no delete may include this key
+			clientv3.OpDelete(queue.From, clientv3.WithRange(own)), clientv3.OpDelete(own+"\x00", clientv3.WithRange(queue.To)))
+	case a.kind == wholeLock:
 		return ifUnused(space.Queue(name), space.Fence(name),
 			below(space.Records(name)), clientv3.OpDelete(space.Fence(name)), below(space.FenceNotes(name)), below(space.Queue(name)))
-	case wholeSemaphore:
+	case a.kind == wholeSemaphore:
 		return ifUnused(space.Permits(name), space.Limit(name),
 			clientv3.OpDelete(space.Limit(name)), clientv3.OpDelete(space.LimitSet(name)), clientv3.OpDelete(space.LimitAuto(name)),
 			below(space.Permits(name)))

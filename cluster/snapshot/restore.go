@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -81,7 +82,7 @@ func restore(ctx context.Context, cfg RestoreConfig) (result Restored, err error
 			return err
 		}
 		result.Origin.Floor = floor
-		result.Namespaces = slices.Compact(slices.Sorted(slices.Values(slices.Concat(c.spaces.named, c.spaces.found))))
+		result.Namespaces = slices.Compact(slices.Sorted(slices.Values(slices.Concat(c.spaces.named, slices.Sorted(maps.Keys(c.spaces.found))))))
 		return writeStore(path+disk.Part, func(s *store) error {
 			result.Dropped, err = edit(ctx, tx, c, floor, s)
 			return err

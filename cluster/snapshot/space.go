@@ -11,13 +11,13 @@ import (
 // spaces are the namespaces in which a snapshot is searched for locks and fences: those
 // that were named, and those that were detected by their fences.
 type spaces struct {
-	named []string // each ends in "/"
-	found []string
+	named []string        // each ends in "/"
+	found map[string]bool // users can make up any number of these
 }
 
 // namedSpaces returns the default namespace and the given ones.
 func namedSpaces(given []string) (*spaces, error) {
-	s := &spaces{named: []string{keys.DefaultNamespace}}
+	s := &spaces{named: []string{keys.DefaultNamespace}, found: map[string]bool{}}
 	for _, namespace := range given {
 		if _, err := keys.NewSpace(namespace); err != nil {
 			return nil, fmt.Errorf("namespace: %w", err)
@@ -47,7 +47,7 @@ func (s *spaces) isFence(key string, value []byte) bool {
 		namespace, rest := key[:at], key[at:]
 		name, ok := strings.CutPrefix(rest, fenceSegment)
 		if ok && keys.CheckName(name) == nil && keys.CheckName(strings.TrimSuffix(namespace, "/")) == nil {
-			s.find(namespace)
+			s.found[namespace] = true
 			return true
 		}
 	}
@@ -55,10 +55,10 @@ func (s *spaces) isFence(key string, value []byte) bool {
 }
 
 // segments yields the positions at which the segments of a key begin, except for the
-// first one, because a namespace cannot be empty.
+// first one, because a namespace cannot be empty, and those that would make it too long.
 func segments(key string) func(yield func(int) bool) {
 	return func(yield func(int) bool) {
-		for i := range len(key) {
+		for i := range min(len(key), keys.MaxName+1) {
 			if key[i] == '/' && !yield(i+1) {
 				return
 			}
@@ -66,17 +66,17 @@ func segments(key string) func(yield func(int) bool) {
 	}
 }
 
-func (s *spaces) find(namespace string) {
-	if !slices.Contains(s.found, namespace) {
-		s.found = append(s.found, namespace)
-	}
-}
-
 // lockOf returns the lock or semaphore whose queue contains a key. A namespace has no fences
 // while its locks have no records, so a claim is also recognized by its key alone, unless
 // that key may be a record.
 func (s *spaces) lockOf(key string) (name string, ok bool) {
-	for _, namespace := range slices.Concat(s.named, s.found) {
+	candidates := slices.Clone(s.named)
+	for at := range segments(key) {
+		if s.found[key[:at]] {
+			candidates = append(candidates, key[:at])
+		}
+	}
+	for _, namespace := range candidates {
 		rest, in := strings.CutPrefix(key, namespace)
 		kind, queue, _ := strings.Cut(rest, "/")
 		if !in || kind != "lock" && kind != "semaphore" {

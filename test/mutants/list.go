@@ -157,6 +157,8 @@ var list = []entry{
 		"	limitClients(n.etcd, n.Clients)\n", ""},
 	{"a flood displaces trusted connections", "./internal/connlimit TestAFloodDisplacesItself", nil, "internal/connlimit/connlimit.go",
 		"if c.kept > 0 || c.closed {", "if c.closed {"},
+	{"a large lock stays open during its purge", "./cmd/internal/cli/admin TestPurgeOfALargeLock", nil, "cluster/admin/purge.go",
+		"clientv3.OpPut(own, value.Encode()),", "clientv3.OpGet(own+value.Owner),"},
 	{"a purge leaves the fence", "./cmd/internal/cli/admin TestUpdateStartsOverAfterAPurge", nil, "cluster/admin/purge.go",
 		" clientv3.OpDelete(space.Fence(name)),", ""},
 	{"serializable reads", "./fencing/kv TestMemberThatIsCutOffAdmitsNothing", nil, "fencing/kv/fence.go",

@@ -41,8 +41,13 @@ const (
 	// a lease with 500, needs about half of this.
 	maxLeaseChecks = 300_000
 
-	// pageSize is how many values are read at a time to measure a range.
-	pageSize = 16
+	// maxDeleted is how many keys the ranges of one request may delete, whoever sends it. All writes and
+	// many renewals wait meanwhile, on every member: some 10 µs for each key.
+	maxDeleted = 30_000
+
+	// To measure a range, pageSize values are read at a time, or keyPageSize keys without their values.
+	pageSize    = 16
+	keyPageSize = 1024
 )
 
 // scan is a range of keys that a request visits.
@@ -50,6 +55,7 @@ type scan struct {
 	keys.Range       // see rangeOf
 	revision   int64 // 0: the current one
 	values     int64 // how many of its values are read, or allValues
+	keysOnly   bool  // etcd finds these in its index, and leaves the values alone
 }
 
 const allValues = -1
@@ -65,6 +71,10 @@ func (c *controller) checkCost(ctx context.Context, req any, root bool) error {
 	p := plan{scans: make([]scan, 0, fewRanges)}
 	p.add(request)
 	if !root && c.leaseChecks(p.leases) > maxLeaseChecks {
+		return rpctypes.ErrGRPCRequestTooLarge
+	}
+
+	if c.deletesTooMany(ctx, p.deletes) {
 		return rpctypes.ErrGRPCRequestTooLarge
 	}
 
@@ -87,6 +97,21 @@ func (c *controller) checkCost(ctx context.Context, req any, root bool) error {
 		}
 	}
 	return nil
+}
+
+// deletesTooMany reports whether the ranges have more than maxDeleted keys.
+func (c *controller) deletesTooMany(ctx context.Context, deletes []scan) bool {
+	if len(deletes) > maxRangeOverlap && overlap(deletes) > maxRangeOverlap { // even counting would take too long
+		return true
+	}
+	left := maxDeleted
+	for _, s := range deletes {
+		left -= len(c.read(ctx, s, int64(left+1)))
+		if left < 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // leaseChecks returns how many rights etcd checks for puts under the given leases, up to a
@@ -116,6 +141,9 @@ func isPage(req any) bool {
 func (c *controller) bytesStored(ctx context.Context, s scan, limit int) (size int) {
 	for count := int64(0); size <= limit; {
 		want := int64(pageSize)
+		if s.keysOnly {
+			want = keyPageSize
+		}
 		if s.values != allValues {
 			want = min(want, s.values-count)
 		}
@@ -127,7 +155,7 @@ func (c *controller) bytesStored(ctx context.Context, s scan, limit int) (size i
 				return size
 			}
 		}
-		if len(page) < pageSize {
+		if int64(len(page)) < want {
 			break
 		}
 		s.From = string(page[len(page)-1].Key) + "\x00"
@@ -148,7 +176,7 @@ func (c *controller) read(ctx context.Context, s scan, limit int64) []*mvccpb.Ke
 	view := c.Server().KV().Read(mvcc.SharedBufReadTxMode, traceutil.Get(ctx))
 	defer view.End()
 	revision := min(s.revision, view.Rev()) // a later one may exist when the request is applied
-	result, err := view.Range(ctx, []byte(s.From), end, mvcc.RangeOptions{Rev: revision, Limit: limit})
+	result, err := view.Range(ctx, []byte(s.From), end, mvcc.RangeOptions{Rev: revision, Limit: limit, FastKeysOnly: s.keysOnly})
 	if err != nil {
 		return nil
 	}
@@ -158,6 +186,7 @@ func (c *controller) read(ctx context.Context, s scan, limit int64) []*mvccpb.Ke
 // plan lists what a transaction may read and put.
 type plan struct {
 	scans    []scan
+	deletes  []scan // the ranges that it deletes
 	putBytes int
 	leases   []int64 // one for each put under a lease
 }
@@ -170,10 +199,14 @@ func (p *plan) add(request *pb.TxnRequest) {
 		switch op := op.Request.(type) {
 		case *pb.RequestOp_RequestRange:
 			r := op.RequestRange
-			p.scans = append(p.scans, scan{rangeOf(r.Key, r.RangeEnd), r.Revision, valuesRead(r)})
+			keysOnly := r.KeysOnly && r.SortTarget != pb.RangeRequest_VALUE
+			p.scans = append(p.scans, scan{rangeOf(r.Key, r.RangeEnd), r.Revision, valuesRead(r), keysOnly})
 		case *pb.RequestOp_RequestDeleteRange:
 			r := op.RequestDeleteRange
 			s := scan{Range: rangeOf(r.Key, r.RangeEnd)}
+			if !s.single() {
+				p.deletes = append(p.deletes, scan{Range: s.Range, keysOnly: true})
+			}
 			if r.PrevKv {
 				s.values = allValues
 			}

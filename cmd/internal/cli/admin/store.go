@@ -130,10 +130,13 @@ func newStorePurgeCommand(a *app.App) *cobra.Command {
 those of all names that begin with PREFIX. This cannot be undone. It needs no sequencer,
 and works when the store is full; run "fencelock alarm clear" afterwards.
 
-Each lock is purged at once or not at all. A lock that somebody holds, waits for or
-writes to meanwhile is skipped, and the exit code is 1. With --force it is purged, too,
-unless it keeps changing hands: its holders and waiters lose it, as with "fencelock
-break". Fences outside fencelock are not affected.
+A lock that somebody holds, waits for or writes to meanwhile is skipped, and the exit
+code is 1. With --force it is purged, too, unless it keeps changing hands: its holders
+and waiters lose it, as with "fencelock break". Fences outside fencelock are not affected.
+
+Up to 5,000 records of a lock are deleted at once. More go in batches, and nobody gets
+the lock until all are gone. If that is interrupted, run the command again: the lock
+stays closed until then, or in a full store until the alarm is cleared.
 
 It asks for confirmation on a terminal, and needs -y otherwise.`,
 		Example: `  fencelock store purge orders/17

@@ -184,6 +184,55 @@ func TestForcedPurgeOfABusyLock(t *testing.T) {
 	}
 }
 
+// A large lock is purged in batches, and is closed between them, also in a full store.
+func TestPurgeOfALargeLock(t *testing.T) {
+	t.Parallel()
+	const records, prefix = 31_000, "fencelock/kv/a/@/"
+	for _, full := range []bool{false, true} {
+		members := clustertest.Start(t, 1)
+		ctx, locks, etcd := clitest.Context(t), clitest.NewClient(t, members.Endpoints()), members.Client(t)
+		require.NoError(t, clitest.PutRecord(t, locks, "a", 1))
+		var puts []clientv3.Op
+		for i := range records {
+			puts = append(puts, clientv3.OpPut(fmt.Sprint(prefix, i), ""))
+			if len(puts) == 125 {
+				_, err := etcd.Txn(ctx).Then(puts...).Commit()
+				require.NoError(t, err)
+				puts = nil
+			}
+		}
+		if _, err := etcd.Delete(ctx, prefix, clientv3.WithPrefix()); !errors.Is(err, rpctypes.ErrRequestTooLarge) {
+			t.Fatalf("deleting all records at once: got %v, want it refused", err)
+		}
+		count := func(prefix string) int64 {
+			resp, err := etcd.Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
+			require.NoError(t, err)
+			return resp.Count
+		}
+		if full {
+			members.SetFull(t, true)
+		}
+		purger, partial := members.Client(t), 0
+		purger.KV = beforeTxn{purger.KV, func() {
+			if count(prefix) > records {
+				return
+			}
+			partial++
+			claims, fences := count("fencelock/lock/a/@/"), count("fencelock/fence/a")
+			if closed := full && fences == 0 || claims == 1; !closed {
+				t.Errorf("full %v: got %d claims and %d fences between batches, want the lock closed", full, claims, fences)
+			}
+		}}
+		space, _ := keys.NewSpace("")
+		done, err := admin.New(admin.Config{Etcd: purger}).Purge(ctx, admin.Purge{Space: space, Name: "a"})
+		require.NoError(t, err)
+		left := count(prefix) + count("fencelock/lock/a/@/") + count("fencelock/fence/a")
+		if done.Records != records+1 || partial == 0 || left != 0 {
+			t.Errorf("full %v: got %+v after %d batches, with %d keys left, want everything deleted in batches", full, done, partial, left)
+		}
+	}
+}
+
 // beforeTxn calls a function before each transaction.
 type beforeTxn struct {
 	clientv3.KV
