@@ -84,8 +84,8 @@ func TestStopDespiteStuckReader(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	server, err := serveHTTP(ctx, "127.0.0.1:0", gateway.Config{Client: client.Config{Endpoints: c.Etcd().Endpoints()}}, console.Config{},
-		nil)
+	server, err := serveHTTP(ctx, "127.0.0.1:0", unlimited, gateway.Config{Client: client.Config{Endpoints: c.Etcd().Endpoints()}},
+		console.Config{}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,8 +115,8 @@ func TestStopDespiteStuckReader(t *testing.T) {
 func TestConsoleWithoutAPI(t *testing.T) {
 	t.Parallel()
 	endpoints := clustertest.Start(t, 1).Endpoints()
-	server, err := serveHTTP(t.Context(), "127.0.0.1:0", gateway.Config{Client: client.Config{Endpoints: endpoints}, ConsoleOnly: true},
-		console.Config{}, nil)
+	server, err := serveHTTP(t.Context(), "127.0.0.1:0", unlimited,
+		gateway.Config{Client: client.Config{Endpoints: endpoints}, ConsoleOnly: true}, console.Config{}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -132,3 +132,5 @@ func TestConsoleWithoutAPI(t *testing.T) {
 		}
 	}
 }
+
+func unlimited(l net.Listener) net.Listener { return l }
