@@ -53,7 +53,7 @@ type Config struct {
 	Election time.Duration
 
 	Quota     int64         // maximum size of the database in bytes; default 2 GiB, as in etcd
-	Retention time.Duration // age at which the store is compacted, at least 1 s; default 5 min
+	Retention time.Duration // how long old revisions are kept if there is room, at least 1 s; default 5 min
 	// MaxRequestBytes limits the size of a request; default 1.5 MiB, as in etcd, and at
 	// most 10 MiB, above which etcd warns.
 	MaxRequestBytes int

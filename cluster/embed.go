@@ -58,6 +58,7 @@ func setIdentity(c *embed.Config, cfg Config, a address.Set) {
 }
 
 // These are etcd's defaults. A member that is further behind than the log reaches gets the leader's database.
+// maintenance.TrimLog adds limits in bytes.
 const (
 	snapshotEntries = 10_000 // the Raft log is cut after this many entries
 	catchUpEntries  = 5_000  // how many of them it keeps
@@ -70,6 +71,7 @@ func setRaft(c *embed.Config, cfg Config) {
 	c.StrictReconfigCheck = true // no change of members that would lose the quorum
 	c.SnapshotCount = snapshotEntries
 	c.SnapshotCatchUpEntries = catchUpEntries
+	c.MaxWalFiles = 0 // maintenance.PurgeLog removes them instead
 	c.UnsafeNoFsync = cfg.UnsafeNoFsync
 }
 

@@ -79,7 +79,7 @@ func TestSafeDefaults(t *testing.T) {
 		{"LeaseCheckpoint", c.ServerFeatureGate.Enabled(features.LeaseCheckpoint), true},       // see checkpointer
 		{"InitialElectionTickAdvance", c.InitialElectionTickAdvance, true},
 		{"MaxSnapFiles", c.MaxSnapFiles, uint(5)},
-		{"MaxWalFiles", c.MaxWalFiles, uint(5)},
+		{"MaxWalFiles", c.MaxWalFiles, uint(0)},                            // TestLogIsBoundedInBytes
 		{"BackendBatchInterval", c.BackendBatchInterval, time.Duration(0)}, // etcd's default: the log is synced, and the database need not be
 		{"GRPCKeepAliveMinTime", c.GRPCKeepAliveMinTime, 5 * time.Second},
 		{"AuthTokenTTL", c.AuthTokenTTL, uint(300)},

@@ -2,10 +2,14 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"math"
+	"reflect"
 	"sync"
 	"time"
 
+	"go.etcd.io/raft/v3"
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/cluster/internal/maintenance"
@@ -40,6 +44,24 @@ func (m *Member) BlockApply() (unblock func()) {
 
 // Backlog returns how many committed entries the member has yet to apply.
 func (m *Member) Backlog() uint64 { return m.node.Backlog() }
+
+// LogBytes returns the size of the Raft log's entries in memory.
+func (m *Member) LogBytes() (size int) {
+	field := reflect.ValueOf(m.node.Server).Elem().FieldByName("r").FieldByName("raftStorage")
+	storage := (*raft.MemoryStorage)(field.UnsafePointer())
+	for {
+		first, _ := storage.FirstIndex()
+		last, _ := storage.LastIndex()
+		entries, err := storage.Entries(first, last+1, math.MaxUint64)
+		if errors.Is(err, raft.ErrCompacted) {
+			continue
+		}
+		for _, entry := range entries {
+			size += len(entry.Data)
+		}
+		return size
+	}
+}
 
 // BackdateStall makes the current stall look an hour old, until the next probe.
 func (m *Member) BackdateStall() {

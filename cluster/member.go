@@ -20,6 +20,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/gate"
 	"github.com/fencelock/fencelock/cluster/internal/groupcommit"
 	"github.com/fencelock/fencelock/cluster/internal/leases"
+	"github.com/fencelock/fencelock/cluster/internal/maintenance"
 	"github.com/fencelock/fencelock/cluster/internal/monitor"
 	"github.com/fencelock/fencelock/cluster/internal/node"
 	"github.com/fencelock/fencelock/cluster/internal/overload"
@@ -43,6 +44,7 @@ type Member struct {
 	behalf      gate.Behalf
 	shedder     *overload.Shedder
 	replays     *replay.Pacer
+	compactor   *maintenance.Compactor
 	commits     *groupcommit.Committer
 	checkpoints *leases.Checkpointer
 	stalls      *stall.Detector

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 	"syscall"
@@ -140,7 +141,8 @@ func newMember(cfg Config) (*Member, error) {
 		commits: groupcommit.New(groupcommit.Config{User: admission.User, MaxRequestBytes: cfg.MaxRequestBytes}),
 		errs:    make(chan error, 1),
 	}
-	m.shedder = overload.New(m.node.Backlog)
+	m.compactor = maintenance.NewCompactor(m.node, cfg.Quota)
+	m.shedder = overload.New(m.node.Backlog, m.compactor.Behind)
 	m.replays = replay.New(m.node)
 	m.running, m.beginClose = context.WithCancel(context.Background())
 	m.warnIfNoTLS()
@@ -199,6 +201,8 @@ func (m *Member) startEtcd() error {
 	}
 	m.checkpoints = leases.NewCheckpointer(m.node.Server) // at once: peers may forward renewals before the member is ready
 	m.node.Server.GoAttach(func() { m.node.ReportCluster(m.cfg.Heartbeat, m.cfg.Election) })
+	m.node.Server.GoAttach(func() { maintenance.TrimLog(m.node) }) // the log also grows while the member catches up
+	m.node.Server.GoAttach(func() { maintenance.PurgeLog(m.node) })
 	return errors.Join(m.dir.MarkRan(), m.dir.DropStaged())
 }
 
@@ -249,8 +253,10 @@ func (m *Member) serve() {
 	server, ctx := m.node.Server, m.running
 	m.node.CheckOnlyVoter()
 	m.node.MarkServing()
+	recorded := func() int64 { return math.MaxInt64 } // without a history, compaction has nothing to wait for
 	if m.recorder != nil {
 		m.recorder.Start()
+		recorded = m.recorder.Revision
 	}
 	m.gate.Open(uint64(server.Cluster().ID()), server.StoppingNotify())
 	m.serving.Store(true)
@@ -261,6 +267,7 @@ func (m *Member) serve() {
 	m.tasks.Go(func() { m.gate.WatchLeader(ctx, m.cfg.Heartbeat, m.log, m.node.HasLeader) })
 	m.tasks.Go(func() { m.stalls.Run(ctx) })
 	m.tasks.Go(func() { maintenance.Sweep(ctx, m.node, m.cfg.Retention, m.cfg.MaxRequestBytes) })
+	m.tasks.Go(func() { m.compactor.Run(ctx, recorded) })
 	m.tasks.Go(func() { maintenance.Defragment(ctx, m.node, maintenance.Schedule(m.cfg.Defrag)) })
 	m.tasks.Go(func() { monitor.LogAlarms(ctx, m.node) })
 	m.tasks.Go(func() { m.stats.Run(ctx) })

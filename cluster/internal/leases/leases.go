@@ -8,7 +8,7 @@
 //   - [TakeOverRevocation] keeps a former leader from revoking leases, and paces revocations.
 //   - [Renewals] keeps a former leader from renewing them, and one renewal from holding up others.
 //
-// This is the only package that reaches into unexported fields of etcd.
+// For this, the package reaches into unexported fields of etcd.
 package leases
 
 import (

@@ -1,5 +1,9 @@
-// Package maintenance keeps a member's store small: [Sweep] removes unused fences, and [Defragment]
-// gives free space back to the disk. History is compacted by etcd itself.
+// Package maintenance keeps a member's store and its Raft log small:
+//
+//   - [Sweep] removes unused fences.
+//   - [Compactor] removes old revisions by size. etcd itself removes them by age.
+//   - [Defragment] gives free space back to the disk.
+//   - [TrimLog] and [PurgeLog] limit the log in bytes. etcd itself limits the number of its entries.
 package maintenance
 
 import (

@@ -1,10 +1,11 @@
 // Package overload makes a member that is behind refuse new work, so that it finishes what it has begun.
 //
 // Without it, the queue grows until all requests time out, or until etcd refuses writes of every kind,
-// releases included. A member is behind while either is true:
+// releases included. A member is behind while one of these is true:
 //
 //   - More than minPending writes are waiting, and the oldest has waited for longer than maxDelay.
 //   - It has more than maxBacklog committed entries yet to apply.
+//   - Compaction does not keep up with the writes, which would fill the store; see maintenance.Compactor.
 //
 // It then refuses new leases and new claims with etcd's own "too many requests", before it has done
 // anything for them. Everything else goes on: renewals, releases, breaks, the writes of holders, and reads.
@@ -26,6 +27,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	etcdtxn "go.etcd.io/etcd/server/v3/etcdserver/txn"
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/fencing/keys"
@@ -46,17 +48,18 @@ const (
 
 // Shedder refuses new work while its member is behind.
 type Shedder struct {
-	backlog func() uint64
-	refused prometheus.Counter
+	backlog          func() uint64
+	compactionBehind func() bool
+	refused          prometheus.Counter
 
 	mu      sync.Mutex
 	pending list.List // of time.Time: when each write that has no answer yet arrived, the oldest first
 }
 
 // New returns the Shedder of a member. backlog returns how many committed entries the member has yet
-// to apply; it is called only for requests.
-func New(backlog func() uint64) *Shedder {
-	return &Shedder{backlog: backlog, refused: prometheus.NewCounter(prometheus.CounterOpts{
+// to apply, and compactionBehind whether its compaction is behind. They are called only for requests.
+func New(backlog func() uint64, compactionBehind func() bool) *Shedder {
+	return &Shedder{backlog: backlog, compactionBehind: compactionBehind, refused: prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "fencelock_overload_refusals_total",
 		Help: "Requests for new leases and claims that this member has refused because it was behind.",
 	})}
@@ -66,7 +69,7 @@ func New(backlog func() uint64) *Shedder {
 func (s *Shedder) Metrics() []prometheus.Collector {
 	pending := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "fencelock_pending_writes",
-		Help: "Writes and transactions that this member has taken and not yet answered.",
+		Help: "Writes that this member has taken and not yet answered.",
 	}, func() float64 {
 		n, _ := s.queue()
 		return float64(n)
@@ -87,8 +90,7 @@ func (s *Shedder) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, n
 		s.refused.Inc()
 		return nil, rpctypes.ErrGRPCRequestTooManyRequests
 	}
-	switch req.(type) {
-	case *pb.TxnRequest, *pb.PutRequest, *pb.DeleteRangeRequest, *pb.LeaseGrantRequest, *pb.LeaseRevokeRequest:
+	if isWrite(req) {
 		write := s.add()
 		defer s.remove(write)
 	}
@@ -97,7 +99,7 @@ func (s *Shedder) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, n
 
 func (s *Shedder) isBehind() bool {
 	pending, delay := s.queue()
-	return pending > minPending && delay > maxDelay || s.backlog() > maxBacklog
+	return pending > minPending && delay > maxDelay || s.backlog() > maxBacklog || s.compactionBehind()
 }
 
 // queue returns the number of pending writes, and how long the oldest has waited.
@@ -120,6 +122,17 @@ func (s *Shedder) remove(write *list.Element) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.pending.Remove(write)
+}
+
+// isWrite reports whether a request for keys or leases goes through the Raft log. A transaction that only reads does not.
+func isWrite(req any) bool {
+	switch r := req.(type) {
+	case *pb.TxnRequest:
+		return !etcdtxn.IsTxnReadonly(r)
+	case *pb.PutRequest, *pb.DeleteRangeRequest, *pb.LeaseGrantRequest, *pb.LeaseRevokeRequest:
+		return true
+	}
+	return false
 }
 
 // isNewWork reports whether a request asks for a new lease or a new claim, and for nothing that a holder needs.

@@ -6,9 +6,9 @@
 //
 // etcd's database is a log of revisions until it is compacted, and one goroutine reads its end every 50 ms.
 // So nothing on the path of a write knows of the recorder, and nothing is buffered for it: if it is slow, or
-// its disk hangs, it falls behind, and if a compaction overtakes it, its record has a gap. A watch was
-// rejected: while one is behind, etcd reads all that it has missed for every 1,000 revisions that it
-// delivers, and applies nothing meanwhile.
+// its disk hangs, it falls behind, and if a compaction overtakes it, its record has a gap. (A compaction
+// by size waits a few seconds for it.) A watch was rejected: while one is behind, etcd reads all that it
+// has missed for every 1,000 revisions that it delivers, and applies nothing meanwhile.
 //
 // The store has no times, so an event gets the time at which it is read. That is close to the truth as long as
 // the member is current: it has a leader, and has applied what is committed. Events that it reads after more than
@@ -115,6 +115,14 @@ func (r *Recorder) Stop() {
 	}
 }
 
+// Revision returns a revision up to which the recorder no longer needs the store's changes.
+func (r *Recorder) Revision() int64 {
+	if live := r.progress.Load(); live != nil {
+		return live.revision
+	}
+	return 0
+}
+
 // run records until ctx ends. After a failure, it begins again as it does after a restart.
 func (r *Recorder) run(ctx context.Context) {
 	for {
@@ -125,6 +133,7 @@ func (r *Recorder) run(ctx context.Context) {
 			return
 		case errors.Is(err, mvcc.ErrCompacted):
 			delay = pollEvery
+			r.node.Log.Warn("the store was compacted before this member had recorded it, so its history has a gap; other members may fill it")
 		case !r.failed:
 			r.failed = true
 			r.node.Log.Warn("cannot record the history, still trying; locks are not affected", zap.Error(err))

@@ -40,7 +40,7 @@ func (r *Recorder) Register(server *grpc.Server) {
 }
 
 // DelayCompaction is an interceptor that lets the members record the newest revisions before a client has them
-// compacted, as "fencelock alarm clear" does. Periodic compactions are minutes behind anyway.
+// compacted, as "fencelock alarm clear" does. The members' own compactions leave those anyway.
 func DelayCompaction(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	if _, ok := req.(*pb.CompactionRequest); ok {
 		wait.Sleep(ctx, 4*pollEvery)

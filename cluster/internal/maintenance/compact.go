@@ -1,0 +1,161 @@
+package maintenance
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/pkg/v3/traceutil"
+	"go.etcd.io/etcd/server/v3/storage/mvcc"
+	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/cluster/internal/node"
+	"github.com/fencelock/fencelock/cluster/internal/wait"
+)
+
+// etcd compacts revisions by their age, so a high rate of writes would fill the store with old ones. Nothing
+// tells how much of a database is old revisions, short of compacting them. So each member watches how its
+// database grows into the room that the last compaction has left below the quota:
+//
+//	an eighth of the room is used    it marks the current revision
+//	a quarter                        it has the cluster compact up to the mark
+//	half                             it is behind, and refuses new locks until a compaction has finished
+//
+// The writes since the mark stay, for the watchers and recorders that are a little late. If it is records that
+// grow, each compaction leaves less room, and in the end etcd raises the alarm NOSPACE, as it should.
+//
+// Any member may ask for the compaction, because any member's database can raise that alarm. The others see
+// that one is running, and start over when it has finished, as they do after a compaction by age.
+
+const (
+	// sizePoll is the interval at which the database is measured. etcd commits it as often.
+	sizePoll = 100 * time.Millisecond
+
+	// compactRetry is the pause after a failure.
+	compactRetry = time.Second
+
+	// minMarkAge is how long a marked revision stays at least, so that the other members can record it.
+	minMarkAge = time.Second
+
+	// maxMarkAge is how long it stays for this member's recorder. One that is slower gets a gap, which it
+	// reports: a history whose disk is full must not stop the locks.
+	maxMarkAge = 5 * time.Second
+)
+
+// Compactor compacts the store by size.
+type Compactor struct {
+	node   *node.Node
+	quota  int64
+	behind atomic.Bool
+
+	round round // belongs to Run
+}
+
+// NewCompactor returns the Compactor of a node that need not have been started yet. The quota is in bytes.
+func NewCompactor(n *node.Node, quota int64) *Compactor {
+	return &Compactor{node: n, quota: quota}
+}
+
+// Behind reports whether compaction does not keep up with the writes. It does not block.
+func (c *Compactor) Behind() bool { return c.behind.Load() }
+
+// Run compacts until ctx ends. recorded returns the revision up to which the member's history is written.
+func (c *Compactor) Run(ctx context.Context, recorded func() int64) {
+	step := func() error { return c.step(ctx, recorded()) }
+	failed := false
+	for wait.Sleep(ctx, sizePoll) {
+		err := c.node.Attach(func() error { return c.node.Catch(step) })
+		if errors.Is(err, node.ErrStopping) || ctx.Err() != nil {
+			return
+		}
+		if err != nil && !failed {
+			c.node.Log.Warn("cannot compact the store, still trying", zap.Error(err))
+		}
+		failed = err != nil
+		if failed {
+			wait.Sleep(ctx, compactRetry)
+		}
+	}
+}
+
+func (c *Compactor) step(ctx context.Context, recorded int64) error {
+	server := c.node.Server
+	revision := c.round.advance(c.measure(), c.quota, recorded)
+
+	// A full store refuses new locks itself, with an error that names the cure.
+	c.behind.Store(c.round.behind && len(server.Alarms()) == 0)
+	if revision == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
+	defer cancel()
+	_, err := server.Compact(c.node.AsRoot(ctx), &pb.CompactionRequest{Revision: revision})
+	if errors.Is(err, mvcc.ErrCompacted) { // another member was faster
+		return nil
+	}
+	return err
+}
+
+// storeState is a member's store at one moment.
+type storeState struct {
+	at       time.Time
+	used     int64 // in bytes
+	revision int64
+	begun    int64 // the revision of the last compaction that has begun, or 0
+	finished int64 // that of the last one that has finished, or 0
+}
+
+func (c *Compactor) measure() storeState {
+	txn := c.node.Server.KV().Read(mvcc.SharedBufReadTxMode, traceutil.TODO())
+	s := storeState{at: time.Now(), revision: txn.Rev(), begun: max(txn.FirstRev(), 0)}
+	txn.End()
+
+	backend := c.node.Server.Backend()
+	tx := backend.ReadTx()
+	tx.RLock()
+	defer tx.RUnlock()
+	s.finished, _ = mvcc.UnsafeReadFinishedCompact(tx)
+	s.used = backend.SizeInUse()
+	return s
+}
+
+// round is the time from the end of one compaction to the end of the next. The zero value is a round that is over.
+type round struct {
+	finished int64 // the revision of the compaction after which it has begun
+	base     int64 // the fewest bytes that have been in use: etcd frees pages some commits later
+	mark     int64 // a revision, or 0
+	markedAt time.Time
+
+	// behind stays set for the rest of the round. If locks could use the space as soon as it is freed,
+	// each round would end with less room than the one before.
+	behind bool
+}
+
+// advance takes note of the store's state, and returns the revision up to which to compact now, or 0.
+func (r *round) advance(s storeState, quota, recorded int64) int64 {
+	if r.base == 0 || s.finished != r.finished {
+		*r = round{finished: s.finished, base: s.used}
+	}
+	r.base = min(r.base, s.used)
+	grown, room := s.used-r.base, quota-r.base
+
+	// Leases take space without a new revision, and then there may be nothing to compact.
+	if r.mark == 0 && grown > room/8 && s.revision > s.begun {
+		r.mark, r.markedAt = s.revision, s.at
+	}
+	if r.mark == 0 {
+		return 0
+	}
+	r.behind = r.behind || grown > room/2
+
+	age := s.at.Sub(r.markedAt)
+	due := r.behind || grown > room/4
+	running := s.finished < s.begun
+	needed := age < minMarkAge || recorded < r.mark && age < maxMarkAge
+	if !due || running || needed {
+		return 0
+	}
+	return r.mark
+}
