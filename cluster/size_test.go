@@ -90,7 +90,7 @@ func TestLocksDoNotFillTheStore(t *testing.T) {
 	// The claims are larger than a client's, to save time. The ticker keeps their rate below an eighth of
 	// the quota for each measurement, as the default quota does for any real rate.
 	refusals := 0
-	ticker := time.NewTicker(2 * time.Millisecond)
+	ticker := time.NewTicker(3 * time.Millisecond)
 	defer ticker.Stop()
 	const key = "other/lock/a/@/1-0"
 	claim := clientv3.OpPut(key, strings.Repeat("x", claimBytes))

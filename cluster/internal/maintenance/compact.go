@@ -21,7 +21,7 @@ import (
 //
 //	an eighth of the room is used    it marks the current revision
 //	a quarter                        it has the cluster compact up to the mark
-//	half                             it is behind, and refuses new locks until a compaction has finished
+//	half                             it is behind: it marks again, and refuses new locks until that mark is compacted
 //
 // The writes since the mark stay, for the watchers and recorders that are a little late. If it is records that
 // grow, each compaction leaves less room, and in the end etcd raises the alarm NOSPACE, as it should.
@@ -128,27 +128,34 @@ type round struct {
 	mark     int64 // a revision, or 0
 	markedAt time.Time
 
-	// behind stays set for the rest of the round. If locks could use the space as soon as it is freed,
-	// each round would end with less room than the one before.
+	// behind stays set, and the round goes on, until all that was written before is compacted. If locks could
+	// use the space as soon as some is freed, each round would end with less room than the one before.
 	behind bool
 }
 
 // advance takes note of the store's state, and returns the revision up to which to compact now, or 0.
 func (r *round) advance(s storeState, quota, recorded int64) int64 {
-	if r.base == 0 || s.finished != r.finished {
+	over := s.finished != r.finished
+	if r.behind {
+		over = s.finished >= r.mark
+	}
+	if over || r.base == 0 {
 		*r = round{finished: s.finished, base: s.used}
 	}
 	r.base = min(r.base, s.used)
 	grown, room := s.used-r.base, quota-r.base
 
 	// Leases take space without a new revision, and then there may be nothing to compact.
-	if r.mark == 0 && grown > room/8 && s.revision > s.begun {
-		r.mark, r.markedAt = s.revision, s.at
-	}
-	if r.mark == 0 {
+	if s.revision == s.finished {
 		return 0
 	}
-	r.behind = r.behind || grown > room/2
+	switch {
+	case !r.behind && grown > room/2:
+		r.behind = true
+		r.mark, r.markedAt = s.revision, s.at
+	case r.mark == 0 && grown > room/8:
+		r.mark, r.markedAt = s.revision, s.at
+	}
 
 	age := s.at.Sub(r.markedAt)
 	due := r.behind || grown > room/4

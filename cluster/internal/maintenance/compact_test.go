@@ -29,6 +29,13 @@ func TestRound(t *testing.T) {
 			{second: 3, used: 200, revision: 20, recorded: 20, begun: 20, behind: true},
 			{second: 4, used: 100, revision: 20, recorded: 20, begun: 20, finished: 20},
 		},
+		"a compaction that frees only a part does not end the refusals": {
+			{second: 1, used: 210, revision: 20, recorded: 20},
+			{second: 2, used: 310, revision: 30, recorded: 30, compact: 20},
+			{second: 3, used: 510, revision: 50, recorded: 50, begun: 20, behind: true},
+			{second: 4, used: 400, revision: 50, recorded: 50, begun: 20, finished: 20, behind: true, compact: 50},
+			{second: 5, used: 100, revision: 50, recorded: 50, begun: 50, finished: 50},
+		},
 		"a slow recorder is waited for, but not for ever": {
 			{second: 1, used: 310, revision: 20, recorded: 5},
 			{second: 5, used: 310, revision: 20, recorded: 19},
