@@ -56,7 +56,7 @@ var (
 	// has not issued. Unlike after ErrStale, taking the lock again cannot help; the message says what does.
 	ErrFenceAhead = errors.New("the fence is ahead of the cluster")
 
-	// ErrWrongLimit means that a semaphore has another limit than the caller has passed.
+	// ErrWrongLimit means that a semaphore has another limit than the caller has passed, or an invalid one.
 	ErrWrongLimit = queue.ErrWrongLimit
 )
 

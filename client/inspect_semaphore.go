@@ -24,7 +24,7 @@ type SemaphoreInfo struct {
 }
 
 // InspectSemaphore returns who holds a semaphore's permits and who waits for one. It is
-// not an error if the semaphore is not in use.
+// not an error if the semaphore is not in use. A limit that is not valid is reported as 0.
 func (c *Client) InspectSemaphore(ctx context.Context, name string) (SemaphoreInfo, error) {
 	if err := keys.CheckName(name); err != nil {
 		return SemaphoreInfo{}, err
@@ -39,13 +39,9 @@ func (c *Client) InspectSemaphore(ctx context.Context, name string) (SemaphoreIn
 	}
 	limit := 0
 	if stored := others[0]; stored != nil {
-		limit, err = keys.ParseLimit(stored.Value)
+		limit, _ = keys.ParseLimit(stored.Value) // an invalid one admits nobody
 	}
-	info := semaphoreInfoOf(name, limit, last, all, revision)
-	if err != nil {
-		return info, fmt.Errorf("inspect semaphore %q: %w", name, err)
-	}
-	return info, nil
+	return semaphoreInfoOf(name, limit, last, all, revision), nil
 }
 
 // ListSemaphores returns the semaphores that have claims and whose names begin with prefix,

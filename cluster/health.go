@@ -98,6 +98,9 @@ func (m *Member) checkReady(ctx context.Context) error {
 	if err := m.stalls.Err(); err != nil {
 		return err
 	}
+	if err := m.expiry.Err(); err != nil {
+		return err
+	}
 	if !m.node.IsVoter() {
 		return errors.New("the member is a learner: it has yet to catch up and be promoted")
 	}

@@ -162,3 +162,34 @@ func TestLogOfAReplacedPlaceholder(t *testing.T) {
 		}
 	}
 }
+
+func TestLogHasNoSecrets(t *testing.T) {
+	t.Parallel()
+	core, log := observer.New(zap.DebugLevel)
+	edit := func(_ int, cfg *cluster.Config) { cfg.Logger, cfg.PasswordCost = zap.New(core), 4 }
+	c := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: edit})
+	etcd, ctx := c.Client(t), t.Context()
+	do := func(_ any, err error) { require.NoError(t, err) }
+	const password, value = "open-sesame", "the-balance"
+	sampled := time.Now().Add(time.Second) // the log keeps only the first few of etcd's entries in each second
+	require.Eventually(t, time.Minute, 50*time.Millisecond, "a new second begins", func() bool { return time.Now().After(sampled) })
+	do(etcd.Put(ctx, "k", value))
+	do(etcd.UserAdd(ctx, "root", password))
+	do(etcd.UserGrantRole(ctx, "root", "root"))
+	do(etcd.AuthEnable(ctx))
+	login, err := etcd.Authenticate(ctx, "root", password)
+	require.NoError(t, err)
+	token, _, _ := strings.Cut(login.Token, ".")
+
+	require.Eventually(t, time.Minute, 20*time.Millisecond, "the login is logged", func() bool {
+		return log.FilterMessage("authenticated a user").Len() > 0
+	})
+	for _, e := range log.All() {
+		line := fmt.Sprint(e.Message, e.ContextMap())
+		for _, secret := range []string{password, value, token, "$2a$", "JDJhJ"} { // the last two begin a hash, also in base64
+			if strings.Contains(line, secret) {
+				t.Errorf("got the line %q, want it without %q", line, secret)
+			}
+		}
+	}
+}

@@ -43,7 +43,7 @@ func (q *Queue) AgreeOnLimit(ctx context.Context, c *conn.Conn) error {
 	}
 	stored, err := keys.ParseLimit(Found(resp.Responses[0])[0].Value)
 	if err != nil {
-		return err
+		return fmt.Errorf("%w is not a number from 1 to %d: set one with fencelock semaphore --limit", ErrWrongLimit, keys.MaxLimit)
 	}
 	if setForAll := len(Found(resp.Responses[1])) > 0; q.Limit > 0 && q.Limit != stored && !setForAll {
 		return fmt.Errorf("%w is %d, not %d: all users must pass the same limit; SetSemaphoreLimit changes it for everyone",

@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
+	"fmt"
 	"os"
 	"sync"
 	"time"
@@ -88,6 +89,17 @@ func (f CertFile) end() (first time.Time, err error) {
 		return first, errors.New("no certificate in it")
 	}
 	return first, nil
+}
+
+// Err returns an error if one of the member's own certificates has expired, so that nobody can connect anew.
+// CAs do not count: a file may hold an expired one beside its successor.
+func (e *Expiry) Err() error {
+	for i, end := range e.read() {
+		if f := e.files[i]; f.Key != "" && !end.IsZero() && time.Now().After(end) {
+			return fmt.Errorf("certificate %s: it expired at %v; replace it", f.Path, end)
+		}
+	}
+	return nil
 }
 
 // Run repeats the warnings daily until ctx ends.

@@ -46,7 +46,13 @@ func TestExpiryIsLoggedDaily(t *testing.T) {
 		wantNew(9*day+time.Hour, 0)
 		wantNew(3*day, 3)
 		wantNew(30*day, 30) // it has expired in the meantime
+		if e.Err() == nil {
+			t.Error("got no error for an expired certificate, want one")
+		}
 		create(true)
+		if err := e.Err(); err != nil {
+			t.Errorf("got %v for a renewed certificate, want no error", err)
+		}
 		wantNew(5*day, 0)
 		cancel()
 		synctest.Wait()

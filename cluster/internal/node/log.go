@@ -28,12 +28,13 @@ const (
 )
 
 // etcdLog turns etcd's log into one for people. etcd logs symptoms, for each connection and each retry, and
-// [Node.ReportCluster] logs their cause, once. So etcdLog does three things:
+// [Node.ReportCluster] logs their cause, once. So etcdLog does four things:
 //
 //   - It lowers known symptoms, and all but a few entries of the level info, to debug; see [levelOf]. It drops
 //     nothing, and a warning or error that it does not know keeps its level.
 //   - It counts the repeats of what remains, and lowers them to debug as well.
 //   - It replaces the IDs of members by their names.
+//   - It removes logins, hashes of passwords and stored values, at every level; see [withoutSecrets].
 //
 // It also notes which peers are connected, since etcd's log is the only place that tells.
 type etcdLog struct {
@@ -78,7 +79,7 @@ type etcdCore struct {
 }
 
 func (c etcdCore) With(fields []zapcore.Field) zapcore.Core {
-	return etcdCore{c.Core.With(fields), c.log}
+	return etcdCore{c.Core.With(withoutSecrets(fields)), c.log}
 }
 
 // Enabled lets entries of the level info in if warnings are logged, because one of them says that a peer is back.
@@ -97,6 +98,7 @@ func (c etcdCore) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore
 }
 
 func (c etcdCore) Write(e zapcore.Entry, fields []zapcore.Field) error {
+	fields = withoutSecrets(fields)
 	if zapcore.InfoLevel <= e.Level && e.Level <= zapcore.ErrorLevel {
 		reason := fieldText(fields, "error")
 		c.log.trackLink(e.Message, fields, reason)
@@ -111,6 +113,20 @@ func (c etcdCore) Write(e zapcore.Entry, fields []zapcore.Field) error {
 	}
 	c.Core.Check(e, nil).Write(fields...)
 	return nil
+}
+
+// withoutSecrets returns the fields without those in which etcd logs a token or a whole request. In the
+// summary of a request that was slow or has failed, etcd leaves out values and hashes, but not a login's token.
+func withoutSecrets(fields []zapcore.Field) []zapcore.Field {
+	return slices.DeleteFunc(slices.Clone(fields), func(f zapcore.Field) bool {
+		switch f.Key {
+		case "token", "token-fingerprint", "raftReq", "raft-request":
+			return true
+		case "request":
+			return f.Type != zapcore.StringType || strings.Contains(f.String, "simple_token")
+		}
+		return false
+	})
 }
 
 // fieldText returns the value of a field as text, or "" if there is no such field.

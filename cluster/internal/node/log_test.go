@@ -95,3 +95,14 @@ func TestRepeatsAreSummedUp(t *testing.T) {
 		}
 	})
 }
+
+// These entries are too rare for a test with a real member: a login that is slow, and one that expires.
+func TestTokensAreRemoved(t *testing.T) {
+	core, seen := observer.New(zap.DebugLevel)
+	log := newEtcdLog().wrap(zap.New(core))
+	log.Warn("apply request took too long", zap.String("request", "header:<ID:1> authenticate:<name:ann simple_token:abc>"))
+	log.Debug("deleted a simple token", zap.String("token", "abc.1"))
+	if got := fmt.Sprint(seen.All()); seen.Len() != 2 || strings.Contains(got, "abc") {
+		t.Errorf("got %s, want two entries without the token", got)
+	}
+}

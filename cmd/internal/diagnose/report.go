@@ -67,13 +67,16 @@ func Inspect(ctx context.Context, c *client.Client, name string) (Report, error)
 	return r, nil
 }
 
-// InspectSemaphore reads a semaphore. Its report has no fence and no findings.
+// InspectSemaphore reads a semaphore. Its report has no fence.
 func InspectSemaphore(ctx context.Context, c *client.Client, name string) (Report, error) {
 	info, err := c.InspectSemaphore(ctx, name)
 	if err != nil {
 		return Report{}, err
 	}
 	r := newReport(SemaphoreOf(info, Sessions(ctx, c, info.Holders, info.Waiters)))
+	if info.Limit == 0 && len(info.Holders)+len(info.Waiters) > 0 {
+		r.addf("Its limit is missing or invalid, so nobody gets a permit. Set one with fencelock semaphore --limit.")
+	}
 	r.WhyStuck = NewGraph().WhyStuck(ctx, r.Lock)
 	return r, nil
 }

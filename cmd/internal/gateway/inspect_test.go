@@ -132,12 +132,13 @@ func TestGarbageInTheStore(t *testing.T) {
 	if long.Omitted == 0 || len(long.Holders)+len(long.Waiters)+long.Omitted != 3000 {
 		t.Errorf("got %d waiters and %d more, want some of 2999", len(long.Waiters), long.Omitted)
 	}
+	a.want(200, "GET /v1/locks/a/s?semaphore=true", "")
+	a.want(409, "POST /v1/locks/a/s?limit=2", "")
 	for what, want := range map[string]string{
-		"GET /v1/locks/a/huge":             "xx…",
-		"GET /v1/locks/a/key":              "has no lease",
-		"GET /v1/locks/a/fence":            "no fence value",
-		"GET /v1/locks/a/s?semaphore=true": "is not a number from 1 to",
-		"POST /v1/locks/a/s?limit=2":       "is not a number from 1 to",
+		"GET /v1/locks/a/huge":       "xx…",
+		"GET /v1/locks/a/key":        "has no lease",
+		"GET /v1/locks/a/fence":      "no fence value",
+		"POST /v1/locks/a/s?limit=2": "is not a number from 1 to",
 	} {
 		if r := a.send(what, ""); !strings.Contains(r.body, want) || len(r.body) > 10_000 {
 			t.Errorf("%s: got %d bytes, want a short answer with %q: %.300s", what, len(r.body), want, r.body)

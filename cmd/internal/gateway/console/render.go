@@ -107,6 +107,7 @@ func (c *Console) stream(w http.ResponseWriter, v *viewer, page pageFunc) {
 
 func writeEvent(w http.ResponseWriter, html []byte) error {
 	w.Header().Set("Content-Type", "text/event-stream")
+	html = bytes.ReplaceAll(html, []byte("\r"), []byte("&#13;")) // it would end a line of the stream, too
 	if _, err := fmt.Fprintf(w, "data: %s\n\n", bytes.ReplaceAll(html, []byte("\n"), []byte("\ndata: "))); err != nil {
 		return err
 	}
