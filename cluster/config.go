@@ -121,7 +121,7 @@ func (t TLS) LoopbackConfig() *tls.Config { return t.files().Loopback() }
 
 func (t TLS) files() trust.Files { return trust.Files(t) }
 
-// Tokens configures the login tokens that etcd issues. The zero Tokens selects etcd's
+// Tokens configures the login tokens that members issue. The zero Tokens selects etcd's
 // simple tokens, which are random and stored in the memory of all members.
 //
 // With a key, the tokens are signed JWTs, which need not be stored. All members must have

@@ -125,6 +125,9 @@ const maxSocket = 103
 func setClientTLS(c *embed.Config, cfg Config) error {
 	files := cfg.ClientTLS.files()
 	c.ClientTLSInfo = files.Info()
+	// etcd must accept the users that admission.AsUser names. This does not make a client show a certificate:
+	// the handshake follows the settings below.
+	c.ClientTLSInfo.ClientCertAuth = true
 	if !files.Enabled() {
 		return nil
 	}

@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"crypto/x509"
+	"crypto/x509/pkix"
 	"fmt"
 	"net"
 	"sync"
@@ -10,10 +11,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.uber.org/zap"
-	"google.golang.org/grpc/metadata"
 
 	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/cluster/internal/datadir"
@@ -124,10 +123,7 @@ func (m *Member) OnBehalf(ctx context.Context, of *x509.Certificate) context.Con
 // AsMember returns a context whose gRPC requests to this member have all rights. It is
 // for requests that the process makes on its own behalf.
 func (m *Member) AsMember(ctx context.Context) context.Context {
-	for _, token := range metadata.ValueFromIncomingContext(m.node.AsRoot(ctx), rpctypes.TokenFieldNameGRPC) {
-		ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, token)
-	}
-	return ctx
+	return m.behalf.Of(ctx, &x509.Certificate{Subject: pkix.Name{CommonName: "root"}})
 }
 
 // Limit returns a listener whose connections share the process's file descriptors with those of the

@@ -28,6 +28,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/recorder"
 	"github.com/fencelock/fencelock/cluster/internal/replay"
 	"github.com/fencelock/fencelock/cluster/internal/stall"
+	"github.com/fencelock/fencelock/cluster/internal/trust"
 	"github.com/fencelock/fencelock/fencing/keys"
 )
 
@@ -167,6 +168,10 @@ func (m *Member) startEtcd() error {
 	if err != nil {
 		return err
 	}
+	signer, err := trust.Tokens(m.cfg.Tokens).Signer()
+	if err != nil {
+		return err
+	}
 	cfg.GRPCAdditionalServerOptions = slices.Concat(
 		cfg.GRPCAdditionalServerOptions,
 		[]grpc.ServerOption{
@@ -183,6 +188,7 @@ func (m *Member) startEtcd() error {
 			Log:          m.log,
 			Election:     m.cfg.Election,
 			PasswordCost: m.cfg.PasswordCost,
+			Signer:       signer,
 			RootLease:    defrag.LeaseID,
 		}),
 		[]grpc.ServerOption{

@@ -12,10 +12,13 @@
 //  3. Validity. A request that etcd cannot apply is refused (validate.go).
 //  4. Cost. So is one that would read more than [MaxRead] bytes, or take long to apply (cost.go).
 //
-// A login comes from a stranger by definition, and costs a bcrypt. Logins therefore wait for
-// their turn, and wrong ones get a fixed share of the processor (logins.go).
+// A login comes from a stranger by definition, and costs a bcrypt unless the member knows the password
+// already. Logins therefore wait for their turn, and wrong ones get a fixed share of the processor (logins.go).
 //
-// These checks grant nothing. What they pass on, etcd checks again. One value is changed on the way: the
+// This package issues the tokens of logins, and decides whom they stand for. A token ends with its
+// user's password, and no other change of users or roles affects it (tokens.go).
+//
+// The checks grant no rights: etcd checks those again. One value is changed on the way: the
 // record of a break gets the name of the authenticated user, so that nobody can blame another (breaks.go).
 package admission
 
@@ -27,11 +30,15 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"k8s.io/utils/lru"
+
+	"github.com/fencelock/fencelock/cluster/internal/trust"
 )
 
 // ErrNotAdmitted is the error of a request that had no effect, and may succeed elsewhere or
@@ -54,19 +61,21 @@ type Config struct {
 
 	Election     time.Duration // the election timeout
 	PasswordCost int           // of bcrypt
+	Signer       *trust.Signer // nil: logins get etcd's simple tokens
 	RootLease    int64         // the ID of a lease that only root may use
 }
 
 // controller applies the checks for one member.
 type controller struct {
 	Config
-	logins *logins
+	logins   *logins
+	accounts *lru.Cache // by name: an account
 }
 
 // Options returns the options that make a gRPC server apply the checks. They must come after
 // any interceptor that changes who the caller is.
 func Options(cfg Config) []grpc.ServerOption {
-	c := &controller{Config: cfg}
+	c := &controller{Config: cfg, accounts: lru.New(maxRemembered)}
 	c.logins = newLogins(cfg.PasswordCost, func() uint64 { return cfg.Server().AuthStore().Revision() })
 	return []grpc.ServerOption{
 		grpc.MaxHeaderListSize(maxHeaderBytes),
@@ -80,13 +89,16 @@ func Options(cfg Config) []grpc.ServerOption {
 func (c *controller) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	switch r := req.(type) {
 	case *pb.AuthenticateRequest:
-		return c.authenticate(ctx, r, next)
+		return c.authenticate(ctx, r)
 	case *pb.AuthStatusRequest:
 		return c.authStatus(ctx)
 	}
 	who, err := c.authorize(ctx, info.FullMethod, req)
 	if err != nil {
 		return nil, err
+	}
+	if _, forwarded := req.(*pb.MemberPromoteRequest); !forwarded { // a follower shows the token to the leader
+		ctx = who.forEtcd(ctx)
 	}
 	if resp, ok := c.ownRoles(who, req); ok {
 		return resp, nil
@@ -112,34 +124,48 @@ func (c *controller) unary(ctx context.Context, req any, info *grpc.UnaryServerI
 }
 
 func (c *controller) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	if _, err := c.authorize(ss.Context(), info.FullMethod, nil); err != nil {
+	who, err := c.authorize(ss.Context(), info.FullMethod, nil)
+	if err != nil {
 		return err
 	}
-	return next(srv, ss)
+	return c.whileLoggedIn(who, ss, func(ss grpc.ServerStream) error { return next(srv, ss) })
 }
 
-// authenticate passes a login on when its turn has come.
-func (c *controller) authenticate(ctx context.Context, r *pb.AuthenticateRequest, next grpc.UnaryHandler) (resp any, err error) {
+// authenticate checks a password when its turn has come, and returns a token.
+func (c *controller) authenticate(ctx context.Context, r *pb.AuthenticateRequest) (any, error) {
+	if err := c.Server().LinearizableReadNotify(ctx); err != nil { // the password may just have been changed
+		return nil, ErrNotAdmitted
+	}
 	if !c.Server().AuthStore().IsAuthEnabled() {
-		return next(ctx, r)
+		return nil, rpctypes.ErrGRPCAuthNotEnabled
 	}
-	attempt := login{from: originOf(ctx), user: r.Name, password: r.Password}
+	user := c.account(r.Name)
+	attempt := login{from: originOf(ctx), stamp: user.stamp}
+	if user.stamp != "" { // the logins of all unknown users count as one wrong password, and take no turns
+		attempt.user, attempt.password = r.Name, r.Password
+	}
 	if caller, err := c.identify(ctx); err == nil {
-		attempt.renewal = caller.Username == r.Name
+		attempt.renewal = caller.name() == r.Name
 	}
-	if !c.userExists(r.Name) {
-		if err := c.catchUp(ctx); err != nil {
-			return nil, err
-		}
-		if !c.userExists(r.Name) { // all such logins count as one wrong password, and take no turns
-			attempt.user, attempt.password = "", ""
-		}
+	if err := c.logins.try(ctx, attempt, func() error { return c.checkPassword(user, r.Password) }); err != nil {
+		return nil, err
 	}
-	err = c.logins.try(ctx, attempt, func() (err error) {
-		resp, err = next(ctx, r)
-		return err
-	})
-	return resp, err
+	token, err := c.issue(ctx, user)
+	if err != nil {
+		return nil, err
+	}
+	return &pb.AuthenticateResponse{Header: c.header(), Token: token}, nil
+}
+
+// header returns the header of a response that etcd has no part in.
+func (c *controller) header() *pb.ResponseHeader {
+	s := c.Server()
+	return &pb.ResponseHeader{
+		ClusterId: uint64(s.Cluster().ID()),
+		MemberId:  uint64(s.MemberID()),
+		Revision:  s.KV().Rev(),
+		RaftTerm:  s.Term(),
+	}
 }
 
 // authStatus tells anybody whether the cluster has users. etcd would append an entry to the
@@ -150,12 +176,7 @@ func (c *controller) authStatus(ctx context.Context) (*pb.AuthStatusResponse, er
 	}
 	s := c.Server()
 	return &pb.AuthStatusResponse{
-		Header: &pb.ResponseHeader{
-			ClusterId: uint64(s.Cluster().ID()),
-			MemberId:  uint64(s.MemberID()),
-			Revision:  s.KV().Rev(),
-			RaftTerm:  s.Term(),
-		},
+		Header:       c.header(),
 		Enabled:      s.AuthStore().IsAuthEnabled(),
 		AuthRevision: s.AuthStore().Revision(),
 	}, nil

@@ -50,6 +50,9 @@ const (
 // rate. Each queue takes turns among addresses, and then among the users of an address. Of the
 // logins of one user, those that have given up before and try the same password again get every other
 // turn, since guessers move on to the next password.
+//
+// A password that has been right needs no check while its user has the same stamp, so a fleet costs one
+// bcrypt for each user and member. A stranger still waits for its turn, or it could guess at any rate.
 type logins struct {
 	returning, unknown *fairQueue
 	guesses            *rate.Limiter // wrong passwords in the queue unknown
@@ -60,6 +63,7 @@ type logins struct {
 
 	revision func() uint64 // of users and roles
 	key      []byte        // for digests
+	checked  *lru.Cache    // by digest: the stamp with which it was right
 	right    *lru.Cache    // by rightLogin
 	gaveUp   *lru.Cache    // by digest
 	wrong    *lru.Cache    // by digest: a *refusal
@@ -69,7 +73,8 @@ type logins struct {
 type login struct {
 	from           origin
 	user, password string
-	renewal        bool // the caller is logged in as this user
+	stamp          string // of the user's account
+	renewal        bool   // the caller is logged in as this user
 }
 
 // digest stands for a user and a password, which is not kept.
@@ -96,6 +101,7 @@ func newLogins(passwordCost int, revision func() uint64) *logins {
 		slotTimeout: time.Second * time.Duration(max(1, work)),
 		revision:    revision,
 		key:         []byte(rand.Text()),
+		checked:     lru.New(maxRemembered),
 		right:       lru.New(maxRemembered),
 		gaveUp:      lru.New(maxRemembered),
 		wrong:       lru.New(maxRemembered),
@@ -103,7 +109,7 @@ func newLogins(passwordCost int, revision func() uint64) *logins {
 }
 
 // try calls check when it is the login's turn, and returns its error. A password that is known
-// to be wrong is refused without a check.
+// to be right or wrong needs no check.
 func (l *logins) try(ctx context.Context, attempt login, check func() error) error {
 	secret := l.digest(attempt)
 	if refused := l.knownWrong(secret); refused != nil {
@@ -121,6 +127,9 @@ func (l *logins) try(ctx context.Context, attempt login, check func() error) err
 	id := rightLogin{secret, from.network, from.forwarded}
 	queue := l.unknown
 	if _, wasRight := l.right.Get(id); wasRight || attempt.renewal {
+		if l.knownRight(secret, attempt.stamp) {
+			return nil
+		}
 		queue = l.returning
 	}
 	_, isRetry := l.gaveUp.Get(secret)
@@ -134,12 +143,18 @@ func (l *logins) try(ctx context.Context, attempt login, check func() error) err
 		release()
 		return rpctypes.ErrGRPCAuthFailed
 	}
+	if l.knownRight(secret, attempt.stamp) {
+		release()
+		l.right.Add(id, nil)
+		return nil
+	}
 
 	timeout := time.AfterFunc(l.slotTimeout, release)
 	revision := l.revision()
 	err := check()
 	switch {
 	case err == nil:
+		l.checked.Add(secret, attempt.stamp)
 		l.right.Add(id, nil)
 	case errors.Is(err, rpctypes.ErrGRPCAuthFailed):
 		l.right.Remove(id)
@@ -152,6 +167,12 @@ func (l *logins) try(ctx context.Context, attempt login, check func() error) err
 	timeout.Stop()
 	release()
 	return err
+}
+
+// knownRight reports whether a password has passed a check while its user had this stamp.
+func (l *logins) knownRight(secret digest, stamp string) bool {
+	checked, ok := l.checked.Get(secret)
+	return ok && checked == stamp
 }
 
 // knownWrong returns the refusal of a password, or nil if there is none since users last changed.

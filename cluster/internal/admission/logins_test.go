@@ -40,6 +40,7 @@ func (p *passwords) set(password string) {
 }
 
 func (p *passwords) logIn(ctx context.Context, attempt login) error {
+	attempt.stamp = p.right.Load().(string)
 	return p.try(ctx, attempt, func() error {
 		p.checks.Add(1)
 		time.Sleep(hashTime)
@@ -143,5 +144,27 @@ func TestStuckLoginFreesItsSlot(t *testing.T) {
 		})
 		synctest.Wait()
 		p.wantWithin(p.slotTimeout+hashTime, "the next login", login{user: "ann", password: "secret"})
+	})
+}
+
+func TestFleetCostsOneCheckForEachUser(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPasswords(t)
+		client := func(i int) login {
+			return login{from: from(fmt.Sprintf("10.0.%d.%d", i/250, i%250), 1), user: fmt.Sprint("user", i%10), password: "secret"}
+		}
+		for range 2 {
+			for i := range 5000 {
+				p.wantWithin(hashTime, "a client", client(i))
+			}
+			p.revision.Add(1) // somebody is granted a role
+		}
+		if got := p.checks.Load(); got != 10 {
+			t.Errorf("got %d checks, want 10", got)
+		}
+		p.set("new")
+		if err := p.logIn(t.Context(), client(0)); !errors.Is(err, rpctypes.ErrGRPCAuthFailed) {
+			t.Errorf("the old password: got %v, want it refused", err)
+		}
 	})
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strconv"
 	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -14,7 +13,6 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/apply"
 	"go.etcd.io/etcd/server/v3/lease"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 
 	"github.com/fencelock/fencelock/internal/connlimit"
@@ -24,6 +22,9 @@ import (
 type identity struct {
 	user *auth.AuthInfo // nil if the cluster has no users
 	root bool           // it has all rights, as everybody has without users
+
+	stamp   string // of the user's account when it was identified
+	byToken bool   // and not by a certificate
 }
 
 // name returns the user's name, or "" if the cluster has no users.
@@ -92,52 +93,16 @@ func (c *controller) checkRights(ctx context.Context, method string, req any) (i
 	if !store.IsAuthEnabled() {
 		return identity{root: true}, nil
 	}
-	user, err := c.identify(ctx)
+	who, err := c.identify(ctx)
 	if err != nil {
 		return identity{}, err
 	}
-	// This also fails if there is no such user. etcd itself lets any certificate, and the JWT
-	// of a deleted user, grant leases and list the members.
-	if err := store.IsAdminPermitted(user); !errors.Is(err, auth.ErrPermissionDenied) {
-		return identity{user: user, root: err == nil}, err
+	// This also fails if there is no such user. etcd itself lets any certificate grant leases and list the members.
+	if err := store.IsAdminPermitted(who.user); !errors.Is(err, auth.ErrPermissionDenied) {
+		who.root = err == nil
+		return who, err
 	}
-	return identity{user: user}, c.checkPermissions(user, method, req)
-}
-
-func (c *controller) userExists(name string) bool {
-	err := c.Server().AuthStore().IsAdminPermitted(&auth.AuthInfo{Username: name})
-	return err == nil || errors.Is(err, auth.ErrPermissionDenied)
-}
-
-// identify returns the caller that a token or a certificate names.
-func (c *controller) identify(ctx context.Context) (*auth.AuthInfo, error) {
-	if issuedAfter(ctx, c.Server().AppliedIndex()) {
-		return nil, auth.ErrInvalidAuthToken
-	}
-	caller, err := c.Server().AuthInfoFromCtx(ctx)
-	if err == nil && caller == nil {
-		return nil, auth.ErrUserEmpty
-	}
-	return caller, err
-}
-
-// issuedAfter reports whether a request has a simple token that names a Raft index above the
-// given one. etcd would wait for that index, and remember each made-up one in a table that it
-// searches whenever it applies an entry.
-func issuedAfter(ctx context.Context, applied uint64) bool {
-	_, suffix, _ := strings.Cut(loginToken(ctx), ".")
-	index, err := strconv.ParseUint(suffix, 10, 64)
-	return err == nil && index > applied
-}
-
-// loginToken returns the token of a request's login, or "".
-func loginToken(ctx context.Context) string {
-	for _, field := range []string{rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger} {
-		if tokens := metadata.ValueFromIncomingContext(ctx, field); len(tokens) > 0 {
-			return tokens[0]
-		}
-	}
-	return ""
+	return who, c.checkPermissions(who.user, method, req)
 }
 
 // checkPermissions checks the request of a user other than root. It covers the requests

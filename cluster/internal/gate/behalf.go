@@ -4,15 +4,12 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/subtle"
-	"crypto/tls"
 	"crypto/x509"
-	"crypto/x509/pkix"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/peer"
 
+	"github.com/fencelock/fencelock/cluster/internal/admission"
 	"github.com/fencelock/fencelock/fencing/keys"
 )
 
@@ -53,13 +50,5 @@ func (b Behalf) caller(ctx context.Context) context.Context {
 	if subtle.ConstantTimeCompare([]byte(secret), []byte(b.secret)) == 0 {
 		return ctx
 	}
-	md, _ := metadata.FromIncomingContext(ctx) // a copy
-	md.Delete("grpcgateway-accept")            // etcd ignores certificates if it is set
-	owner := &x509.Certificate{Subject: pkix.Name{CommonName: name}}
-	state := tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{owner}}}
-	from := peer.Peer{AuthInfo: credentials.TLSInfo{State: state}}
-	if p, ok := peer.FromContext(ctx); ok {
-		from.Addr, from.LocalAddr = p.Addr, p.LocalAddr
-	}
-	return peer.NewContext(metadata.NewIncomingContext(ctx, md), &from)
+	return admission.AsUser(ctx, name)
 }

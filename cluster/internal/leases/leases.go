@@ -19,9 +19,12 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	etcdwait "go.etcd.io/etcd/pkg/v3/wait"
 	"go.etcd.io/etcd/server/v3/etcdserver"
+	"go.etcd.io/etcd/server/v3/etcdserver/apply"
 	"go.etcd.io/etcd/server/v3/lease"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/fencelock/fencelock/cluster/internal/node"
 )
 
 // unexported returns the address of a field of the struct that owner points to. If another version
@@ -72,7 +75,7 @@ func leadingTerm(server *etcdserver.EtcdServer) uint64 {
 }
 
 // proposeInTerm hands requests to Raft, which appends them in this term, or drops them silently.
-// The term must come from leadingTerm: a follower panics at a proposal of its own term.
+// The term must be 0, or come from leadingTerm: a follower panics at a proposal of its own term.
 func proposeInTerm(ctx context.Context, server *etcdserver.EtcdServer, term uint64, requests ...*pb.InternalRaftRequest) error {
 	self := uint64(server.MemberID())
 	proposal := &raftpb.Message{Type: raftpb.MsgProp.Enum(), From: &self, To: &self, Term: &term}
@@ -84,4 +87,28 @@ func proposeInTerm(ctx context.Context, server *etcdserver.EtcdServer, term uint
 		proposal.Entries = append(proposal.Entries, &raftpb.Entry{Data: data})
 	}
 	return server.Process(ctx, proposal)
+}
+
+// Apply appends a request to the Raft log through any member, and returns what this member got when it applied it.
+// If the proposal is lost, Apply returns when ctx ends.
+func Apply(ctx context.Context, server *etcdserver.EtcdServer, request *pb.InternalRaftRequest) (proto.Message, error) {
+	id := server.NextRequestID()
+	request.Header = &pb.RequestHeader{ID: id}
+	results := resultsOf(server)
+	applied := results.Register(id)
+	defer results.Trigger(id, nil) // unregisters
+
+	// Raft passes a proposal without a term on to the leader.
+	if err := proposeInTerm(ctx, server, 0, request); err != nil {
+		return nil, err
+	}
+	select {
+	case outcome := <-applied:
+		result := outcome.(*apply.Result)
+		return result.Resp, result.Err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	case <-server.StoppingNotify():
+		return nil, node.ErrStopping
+	}
 }

@@ -42,14 +42,11 @@ func (t Tokens) Setting() (string, error) {
 	if t == (Tokens{}) {
 		return "simple", nil
 	}
-	key, err := readKey(t.KeyFile, parsePrivate)
+	signer, err := t.Signer()
 	if err != nil {
 		return "", err
 	}
-	method, err := signMethod(key)
-	if err != nil {
-		return "", fmt.Errorf("tokens: key %s: %w", t.KeyFile, err)
-	}
+	key, method := signer.key.Public(), signer.method.Alg()
 	setting := fmt.Sprintf("jwt,sign-method=%s,priv-key=%s,ttl=%v", method, t.KeyFile, t.TTL)
 	if t.PublicKeyFile == "" {
 		return setting, nil
@@ -64,19 +61,19 @@ func (t Tokens) Setting() (string, error) {
 	return setting + ",pub-key=" + t.PublicKeyFile, nil
 }
 
-// readKey reads a key file and returns the public key that parse finds in it.
-func readKey(path string, parse func(der []byte) (crypto.PublicKey, error)) (crypto.PublicKey, error) {
+// readKey reads a key file and returns the key that parse finds in it.
+func readKey[Key any](path string, parse func(der []byte) (Key, error)) (key Key, err error) {
 	text, err := certs.ReadPEM("key", path)
 	if err != nil {
-		return nil, fmt.Errorf("tokens: %w", err)
+		return key, fmt.Errorf("tokens: %w", err)
 	}
 	block, _ := pem.Decode(text)
 	if block == nil {
-		return nil, fmt.Errorf("tokens: key %s: no PEM data found", path)
+		return key, fmt.Errorf("tokens: key %s: no PEM data found", path)
 	}
-	key, err := parse(block.Bytes)
+	key, err = parse(block.Bytes)
 	if err != nil {
-		return nil, fmt.Errorf("tokens: key %s: unexpected %s: %w", path, block.Type, err)
+		return key, fmt.Errorf("tokens: key %s: unexpected %s: %w", path, block.Type, err)
 	}
 	return key, nil
 }
@@ -98,21 +95,20 @@ func signMethod(key crypto.PublicKey) (string, error) {
 
 func parsePublic(der []byte) (crypto.PublicKey, error) { return x509.ParsePKIXPublicKey(der) }
 
-// parsePrivate parses a private key in any of the common formats, and returns its public
-// key.
-func parsePrivate(der []byte) (crypto.PublicKey, error) {
+// parsePrivate parses a private key in any of the common formats.
+func parsePrivate(der []byte) (crypto.Signer, error) {
 	if key, err := x509.ParsePKCS8PrivateKey(der); err == nil {
 		signer, ok := key.(crypto.Signer)
 		if !ok {
 			return nil, errors.New("its key cannot be used for signing")
 		}
-		return signer.Public(), nil
+		return signer, nil
 	}
 	if key, err := x509.ParseECPrivateKey(der); err == nil {
-		return key.Public(), nil
+		return key, nil
 	}
 	if key, err := x509.ParsePKCS1PrivateKey(der); err == nil {
-		return key.Public(), nil
+		return key, nil
 	}
 	return nil, errors.New("no private key in it")
 }

@@ -1,0 +1,221 @@
+package admission
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/hex"
+	"errors"
+	"strconv"
+	"strings"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/server/v3/auth"
+	"go.etcd.io/etcd/server/v3/storage/schema"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+
+	"github.com/fencelock/fencelock/cluster/internal/leases"
+	"github.com/fencelock/fencelock/cluster/internal/trust"
+)
+
+// etcd ties a JWT to the revision of all users and roles. That ends too much, since a grant to anybody
+// logs everybody out. It also ends too little, since the requests that manage users ignore the revision.
+// A simple token survives a change of its password on a member that learns of the change from a snapshot.
+//
+// So every token carries the stamp of the password that it was issued for, and is valid while the user
+// has that stamp. A JWT has it as a claim, and a simple token begins with it. etcd then gets the user's
+// name in place of the token, and checks the rights that the user has at that moment.
+
+// errLoginEnded ends a stream. For this code, etcd's client opens another one with its current credentials.
+var errLoginEnded = status.Error(codes.Unavailable, "the user has been deleted, or its password has been changed")
+
+// account is a user as this member has stored it.
+type account struct {
+	name     string
+	revision uint64 // of users and roles, when it was read
+
+	// stamp is a digest of the password's hash, or "" if there is no such user. The hash has a random
+	// salt, so a stamp does not come back, and is of no use for guessing the password.
+	stamp string
+}
+
+// account returns the current state of a user.
+func (c *controller) account(name string) account {
+	server := c.Server()
+	if known, ok := c.accounts.Get(name); ok && known.(account).revision == server.AuthStore().Revision() {
+		return known.(account)
+	}
+	tx := schema.NewAuthBackend(c.Log, server.Backend()).ReadTx()
+	tx.RLock()
+	defer tx.RUnlock()
+	found := account{name: name, revision: tx.UnsafeReadAuthRevision()}
+	if user := tx.UnsafeGetUser(name); user != nil {
+		sum := sha256.Sum256(user.Password)
+		found.stamp = hex.EncodeToString(sum[:12])
+		c.accounts.Add(name, found)
+	}
+	return found
+}
+
+// checkPassword returns nil if the password is that of the account. It takes a bcrypt.
+func (c *controller) checkPassword(user account, password string) error {
+	revision, err := c.Server().AuthStore().CheckPassword(user.name, password)
+	switch {
+	case errors.Is(err, auth.ErrAuthNotEnabled):
+		return rpctypes.ErrGRPCAuthNotEnabled
+	case err != nil:
+		c.Server().Logger().Warn("invalid authentication was requested", zap.String("user", user.name), zap.Error(err))
+		if errors.Is(err, auth.ErrAuthFailed) {
+			return rpctypes.ErrGRPCAuthFailed
+		}
+		return status.Error(codes.Unknown, err.Error()) // as in etcd: the user has no password
+	case revision < user.revision || c.account(user.name).stamp != user.stamp: // it was compared with another hash
+		return ErrNotAdmitted
+	}
+	return nil
+}
+
+// issue returns a new token. A simple one takes an entry in the Raft log, from which all members learn it.
+func (c *controller) issue(ctx context.Context, user account) (string, error) {
+	if c.Signer != nil {
+		return c.Signer.Sign(trust.Login{User: user.name, Revision: user.revision, Stamp: user.stamp})
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.Server().Cfg.ReqTimeout())
+	defer cancel()
+	request := &pb.InternalAuthenticateRequest{Name: user.name, SimpleToken: user.stamp + rand.Text()}
+	resp, err := leases.Apply(ctx, c.Server(), &pb.InternalRaftRequest{Authenticate: request})
+	if err != nil {
+		return "", ErrNotAdmitted // if the user is gone by now, the next attempt says so
+	}
+	return resp.(*pb.AuthenticateResponse).Token, nil
+}
+
+// identify returns the caller that a token or a certificate names. It does not find out whether that is root.
+func (c *controller) identify(ctx context.Context) (identity, error) {
+	server := c.Server()
+	token := strings.TrimPrefix(loginToken(ctx), "Bearer ")
+	who := identity{byToken: token != ""}
+	proof := token // begins with the stamp
+	switch {
+	case who.byToken && c.Signer != nil:
+		login, ok := c.Signer.Verify(token)
+		if !ok {
+			return identity{}, auth.ErrInvalidAuthToken
+		}
+		who.user = &auth.AuthInfo{Username: login.User, Revision: server.AuthStore().Revision()}
+		proof = login.Stamp
+	case issuedAfter(token, server.AppliedIndex()):
+		return identity{}, auth.ErrInvalidAuthToken
+	default:
+		var err error
+		if who.user, err = server.AuthInfoFromCtx(ctx); err != nil {
+			return identity{}, err
+		}
+		if who.user == nil {
+			return identity{}, auth.ErrUserEmpty
+		}
+	}
+	who.stamp = c.account(who.name()).stamp
+	if who.byToken && (who.stamp == "" || !strings.HasPrefix(proof, who.stamp)) {
+		return identity{}, auth.ErrInvalidAuthToken
+	}
+	return who, nil
+}
+
+// forEtcd returns the context in which etcd serves a request of this caller.
+func (who identity) forEtcd(ctx context.Context) context.Context {
+	if !who.byToken {
+		return ctx
+	}
+	return AsUser(ctx, who.name())
+}
+
+// AsUser returns a context whose incoming request etcd takes for that of a user with a certificate,
+// whichever credentials it came with. Such a user always has the rights that it has been granted by now.
+func AsUser(ctx context.Context, name string) context.Context {
+	md, _ := metadata.FromIncomingContext(ctx) // a copy
+	// etcd ignores certificates if one of these is set.
+	md.Delete("grpcgateway-accept")
+	md.Delete(rpctypes.TokenFieldNameGRPC)
+	md.Delete(rpctypes.TokenFieldNameSwagger)
+	owner := &x509.Certificate{Subject: pkix.Name{CommonName: name}}
+	state := tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{owner}}}
+	from := peer.Peer{AuthInfo: credentials.TLSInfo{State: state}}
+	if p, ok := peer.FromContext(ctx); ok {
+		from.Addr, from.LocalAddr = p.Addr, p.LocalAddr
+	}
+	return peer.NewContext(metadata.NewIncomingContext(ctx, md), &from)
+}
+
+// issuedAfter reports whether a simple token names a Raft index above the given one. etcd would wait
+// for that index, and remember each made-up one in a table that it searches whenever it applies an entry.
+func issuedAfter(token string, applied uint64) bool {
+	_, suffix, _ := strings.Cut(token, ".")
+	index, err := strconv.ParseUint(suffix, 10, 64)
+	return err == nil && index > applied
+}
+
+// loginToken returns the token of a request's login, or "".
+func loginToken(ctx context.Context) string {
+	for _, field := range []string{rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger} {
+		if tokens := metadata.ValueFromIncomingContext(ctx, field); len(tokens) > 0 {
+			return tokens[0]
+		}
+	}
+	return ""
+}
+
+// whileLoggedIn serves a stream, which passes no message after its user's password has been changed, or the
+// user deleted. The expiry of a token does not end it.
+func (c *controller) whileLoggedIn(who identity, ss grpc.ServerStream, serve func(grpc.ServerStream) error) error {
+	if who.user == nil {
+		return serve(ss)
+	}
+	ctx, end := context.WithCancelCause(who.forEtcd(ss.Context()))
+	defer end(nil)
+	check := func() error {
+		if c.account(who.name()).stamp == who.stamp {
+			return nil
+		}
+		end(errLoginEnded)
+		return errLoginEnded
+	}
+	err := serve(loginStream{ServerStream: ss, ctx: ctx, check: check})
+	if errors.Is(context.Cause(ctx), errLoginEnded) {
+		return errLoginEnded
+	}
+	return err
+}
+
+// loginStream checks its login for each message.
+type loginStream struct {
+	grpc.ServerStream
+	ctx   context.Context
+	check func() error
+}
+
+func (s loginStream) Context() context.Context { return s.ctx }
+
+func (s loginStream) RecvMsg(msg any) error {
+	if err := s.ServerStream.RecvMsg(msg); err != nil {
+		return err
+	}
+	return s.check()
+}
+
+func (s loginStream) SendMsg(msg any) error {
+	if err := s.check(); err != nil {
+		return err
+	}
+	return s.ServerStream.SendMsg(msg)
+}

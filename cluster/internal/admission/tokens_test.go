@@ -1,0 +1,93 @@
+package admission_test
+
+import (
+	"path/filepath"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/certs"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+// forBothTokens runs a test on a member with users and simple tokens, and on one that signs them.
+func forBothTokens(t *testing.T, test func(*testing.T, *member)) {
+	dir := t.TempDir()
+	_, err := certs.Create(certs.Config{Dir: dir, JWT: true})
+	require.NoError(t, err)
+	for name, key := range map[string]string{"simple": "", "signed": filepath.Join(dir, "jwt.key")} {
+		t.Run(name, func(t *testing.T) {
+			c := clustertest.StartConfig(t, clustertest.Config{
+				Members: 1, Heartbeat: 20 * time.Millisecond, Election: time.Second,
+				Edit: func(_ int, cfg *cluster.Config) { cfg.PasswordCost, cfg.Tokens.KeyFile = 4, key },
+			})
+			test(t, connect(t, c.Endpoint(0)).withUsers())
+		})
+	}
+}
+
+func TestLoginEndsWithItsPassword(t *testing.T) {
+	forBothTokens(t, func(t *testing.T, m *member) {
+		auth, thief := pb.NewAuthClient(m.conn), m.logIn("root")
+		watch, err := pb.NewWatchClient(m.conn).Watch(thief)
+		require.NoError(t, err)
+		create := &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("ann/k")}}
+		require.NoError(t, watch.Send(&pb.WatchRequest{RequestUnion: create}))
+		_, err = watch.Recv()
+		require.NoError(t, err)
+
+		_, err = auth.UserChangePassword(m.root, &pb.AuthUserChangePasswordRequest{Name: "root", Password: "new"})
+		require.NoError(t, err)
+		_, err = auth.UserChangePassword(thief, &pb.AuthUserChangePasswordRequest{Name: "root", Password: "mine"})
+		m.want("set the password with the old login", err, rpctypes.ErrInvalidAuthToken)
+		_, err = pb.NewLeaseClient(m.conn).LeaseGrant(thief, &pb.LeaseGrantRequest{TTL: 60})
+		m.want("grant a lease with the old login", err, rpctypes.ErrInvalidAuthToken)
+		_, err = auth.Authenticate(thief, &pb.AuthenticateRequest{Name: "root", Password: "secret"})
+		m.want("log in with the old password", err, rpctypes.ErrAuthFailed)
+		_, err = auth.Authenticate(t.Context(), &pb.AuthenticateRequest{Name: "root", Password: "new"})
+		m.want("log in with the new password", err, nil)
+
+		_, err = m.kv().Put(m.ann, "ann/k", "v")
+		m.want("write as another user", err, nil)
+		if resp, err := watch.Recv(); status.Code(err) != codes.Unavailable {
+			t.Errorf("the watch of the old login: got %v and %v, want it ended", resp, err)
+		}
+	})
+}
+
+// A login, and its streams, outlast changes of the rights, and follow them.
+func TestLoginOutlastsAGrant(t *testing.T) {
+	forBothTokens(t, func(t *testing.T, m *member) {
+		auth, leases := pb.NewAuthClient(m.conn), pb.NewLeaseClient(m.conn)
+		lease, err := leases.LeaseGrant(m.ann, &pb.LeaseGrantRequest{TTL: 60})
+		require.NoError(t, err)
+		_, err = pb.NewKVClient(m.conn).Put(m.ann, &pb.PutRequest{Key: []byte("ann/k"), Lease: lease.ID})
+		require.NoError(t, err)
+		renewals, err := leases.LeaseKeepAlive(m.ann)
+		require.NoError(t, err)
+		renew := func() error {
+			_ = renewals.Send(&pb.LeaseKeepAliveRequest{ID: lease.ID}) // Recv has the error
+			_, err := renewals.Recv()
+			return err
+		}
+		require.NoError(t, renew())
+
+		_, err = auth.RoleAdd(m.root, &pb.AuthRoleAddRequest{Name: "another"})
+		require.NoError(t, err)
+		m.want("renew after a change of the roles", renew(), nil)
+		_, err = m.kv().Put(m.ann, "ann/other", "v")
+		m.want("write after a change of the roles", err, nil)
+
+		_, err = auth.UserRevokeRole(m.root, &pb.AuthUserRevokeRoleRequest{Name: "ann", Role: "ann"})
+		require.NoError(t, err)
+		m.want("renew without the role", renew(), rpctypes.ErrPermissionDenied)
+		_, err = m.kv().Put(m.ann, "ann/other", "v")
+		m.want("write without the role", err, rpctypes.ErrPermissionDenied)
+	})
+}
