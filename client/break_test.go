@@ -216,7 +216,7 @@ func TestBreakNeverLowersAFence(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	breaker := member(t, cluster, "breaker")
-	for _, high := range []keys.FenceValue{keys.Closed(1 << 40), keys.Claimed(1 << 40)} {
+	for _, high := range []keys.FenceValue{keys.Closed(1 << 60), keys.Claimed(1 << 60)} {
 		held := hold(t, member(t, cluster, "victim"), "orders")
 		if _, err := etcd.Put(t.Context(), "fencelock/fence/orders", string(high)); err != nil {
 			t.Fatal(err)
@@ -362,7 +362,7 @@ func TestBreakWhileTheFenceMoves(t *testing.T) {
 		f.Set(1, claimDelete("orders"), func(r grpcfault.Request) error {
 			var err error
 			if higher {
-				want = keys.Claimed(1 << 40)
+				want = keys.Claimed(1 << 60)
 				_, err = etcd.Put(context.Background(), "fencelock/fence/orders", string(want))
 			} else {
 				err = put(held)

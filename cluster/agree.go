@@ -73,7 +73,7 @@ func (m *Member) decideWithPeers(ctx context.Context, origin snapshot.Origin) (b
 		Cluster:  m.cfg.ClusterToken,
 		Snapshot: origin.Snapshot,
 		Floor:    origin.Floor,
-		FloorNow: m.cfg.TokenFloor == FloorNow && origin.Snapshot == "",
+		FloorNow: m.cfg.TokenFloor == 0 && origin.Snapshot == "",
 		Ran:      m.dir.Ran(),
 
 		Heartbeat: m.cfg.Heartbeat,

@@ -40,10 +40,11 @@ type Config struct {
 	ClusterToken   string // distinguishes clusters with the same addresses; default "fencelock"
 	Existing       bool   // the cluster is already running and has added this member
 
-	// TokenFloor makes a new cluster issue only higher tokens, for resources that
-	// remember an older cluster. It is at most MaxFloor, or FloorNow. Default 0: none. It
-	// must be the same on all members, and is ignored if there is data: the member then
-	// logs a warning if its tokens are below the floor.
+	// TokenFloor is lower than all tokens of a new cluster. The default is the time of the first
+	// start in microseconds since 1970, by the latest of the members' clocks. If clocks are right, that
+	// is above the tokens of every earlier cluster that made fewer than a million writes per second.
+	// A number, at most MaxFloor, must be the same on all members; 1 gives the small tokens of a plain
+	// etcd. It is ignored if there is data: the member then logs a warning if its tokens are below it.
 	TokenFloor int64
 
 	Heartbeat time.Duration // whole milliseconds; default 100 ms, as in etcd
@@ -190,11 +191,6 @@ func (c Config) withDefaults() Config {
 // MaxFloor is the largest TokenFloor.
 const MaxFloor int64 = snapshot.MaxFloor
 
-// FloorNow stands for the current time in microseconds since 1970. It is above all tokens
-// of any cluster that has made fewer than a million writes per second since then. Members
-// that start together use the highest of their proposals.
-const FloorNow int64 = datadir.FloorNow
-
 // validate checks a Config that has its defaults, and returns its addresses. It reads no files.
 func (c Config) validate() (address.Set, error) {
 	addrs, addrErr := c.parseAddresses()
@@ -297,8 +293,8 @@ func (c Config) checkLimits() error {
 	switch {
 	case c.Quota < 0:
 		return fmt.Errorf("quota %d: must not be negative", c.Quota)
-	case c.TokenFloor != FloorNow && (c.TokenFloor < 0 || c.TokenFloor > MaxFloor):
-		return fmt.Errorf("token floor %d: must be between 0 and %d, or FloorNow", c.TokenFloor, MaxFloor)
+	case c.TokenFloor < 0 || c.TokenFloor > MaxFloor:
+		return fmt.Errorf("token floor %d: must be between 1 and %d, or 0 for the clock", c.TokenFloor, MaxFloor)
 	case c.History.Size < 64<<10:
 		return fmt.Errorf("history size %d: must be at least 64 KiB", c.History.Size)
 	case c.PasswordCost < 4 || c.PasswordCost > 31:

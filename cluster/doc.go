@@ -24,10 +24,10 @@
 // # Guarantees
 //
 //   - A data directory is used by one member at a time, and only by the member it was
-//     created for: [ErrInUse], [ErrForeignDataDir].
+//     created for: [ErrInUse], [ErrForeignDataDir]. No new one is made inside or around another.
 //   - A member that has lost its data does not start a second history: [ErrReplace],
-//     [ErrInterrupted]. A single node that has lost its whole directory cannot know that;
-//     use [Config.TokenFloor].
+//     [ErrInterrupted]. A single node that has lost its whole directory cannot know that:
+//     it starts a new cluster, says so, and issues tokens above [Config.TokenFloor].
 //   - The write-ahead log is synced before a write is acknowledged.
 //   - A member whose log has lost acknowledged entries does not start: [ErrDamaged].
 //   - When a member restarts, its data is compared with that of the other members before

@@ -58,8 +58,8 @@ func TestTokenFloorWarnsIfIgnored(t *testing.T) {
 		first, restart int64
 		warnings       int
 	}{
-		{"now is added", 0, cluster.FloorNow, 1},
-		{"now is kept", cluster.FloorNow, cluster.FloorNow, 0},
+		{"a number is added", 0, cluster.MaxFloor, 1},
+		{"a number is left out", 5_000, 0, 0},
 		{"a number is raised", 5_000, 6_000, 1},
 		{"a number is kept", 5_000, 5_000, 0},
 	} {
@@ -92,10 +92,10 @@ func TestTokenFloorThreeMembers(t *testing.T) {
 	}
 }
 
-// Three hosts have different values for "now": the highest one is used.
+// By default, each of three hosts proposes its own time: the highest one is used.
 func TestTokenFloorNow(t *testing.T) {
 	t.Parallel()
-	configs := withFloor(clustertest.Configs(t, clustertest.Config{}), cluster.FloorNow)
+	configs := clustertest.Configs(t, clustertest.Config{})
 	early := edited(configs[0], func(c *cluster.Config) { c.StartTimeout = time.Second })
 	refused(t, t.Context(), early) // its birth is a second before the others
 	before := time.Now().UnixMicro()

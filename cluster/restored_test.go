@@ -56,7 +56,7 @@ func TestSingleNodesAreDifferentClusters(t *testing.T) {
 // If a floor was taken from a clock that has been set back since, it is taken again.
 func TestTokenFloorOfAClockThatWasAhead(t *testing.T) {
 	t.Parallel()
-	configs := withFloor(clustertest.Configs(t, clustertest.Config{}), cluster.FloorNow)
+	configs := clustertest.Configs(t, clustertest.Config{})
 	refused(t, t.Context(), edited(configs[0], func(c *cluster.Config) { c.StartTimeout = time.Second }))
 	origin, _, err := snapshot.ReadOrigin(configs[0].DataDir)
 	if err != nil {

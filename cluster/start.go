@@ -98,6 +98,7 @@ func start(ctx context.Context, cfg Config, via *Via) (_ *Member, err error) {
 	if err != nil {
 		return nil, err
 	}
+	m.dir.LogStart(m.log, m.cfg.Existing)
 	if err := m.startEtcd(); err != nil {
 		return nil, err
 	}
@@ -261,7 +262,7 @@ func (m *Member) serve() {
 	m.node.MarkServing()
 	recorded := func() int64 { return math.MaxInt64 } // without a history, compaction has nothing to wait for
 	if m.recorder != nil {
-		m.recorder.Start()
+		m.recorder.Start(m.dir.FirstRevision())
 		recorded = m.recorder.Revision
 	}
 	m.gate.Open(uint64(server.Cluster().ID()), server.StoppingNotify())
@@ -318,18 +319,10 @@ func (m *Member) warnIfPeersBypassUsers() {
 	}
 }
 
-// minClockFloor is 2001 in microseconds since 1970. A cluster that took its floor from a clock is above it,
-// and no cluster gets there by counting its writes.
-const minClockFloor = 1e15
-
 // warnIfBelowFloor warns if the token floor came too late to have an effect. A floor that the tokens
 // are above is no news: the command of the first start is also that of every restart.
 func (m *Member) warnIfBelowFloor() {
-	floor := m.cfg.TokenFloor
-	if floor == FloorNow {
-		floor = minClockFloor
-	}
-	if revision := m.Revision(); revision < floor {
+	if revision := m.Revision(); revision < m.cfg.TokenFloor {
 		m.log.Warn("--token-floor is ignored, and tokens are below it: it works on a cluster's first start only; "+
 			"to raise them, save a snapshot and restore it, or start with empty data directories if you need nothing in them",
 			zap.Int64("revision", revision))

@@ -67,7 +67,7 @@ func TestSweep(t *testing.T) {
 		"app/fence/fence/c": oldFence, "app/fence/lock/c/@/1-0": "{}",
 
 		// fencelock has not written these.
-		"garden/fence/north": "oak", "garden/fence/south": string(keys.Claimed(1 << 40)), "garden/fence/west/@/gate": "",
+		"garden/fence/north": "oak", "garden/fence/south": string(keys.Claimed(1 << 60)), "garden/fence/west/@/gate": "",
 		"railway/semaphore/7/limit": "80",
 	}
 	putAll(t, etcd, kept)

@@ -42,7 +42,7 @@ type Server struct {
 	Peers                          []string // of all members, including this one; empty: a single node
 	Join                           []string // client addresses of a running cluster that this member joins
 
-	TokenFloor int64 // 0: none; cluster.FloorNow: now
+	TokenFloor int64 // 0: the clock
 
 	ListenMetrics string // host:port or "off"; empty: the default address, if it is free
 

@@ -36,7 +36,7 @@ const off = "off"
 // These types have a syntax of their own.
 type (
 	byteSize   int64         // 4096 or 2GiB
-	tokenFloor int64         // a number, or "now" for cluster.FloorNow
+	tokenFloor int64         // from 1 to cluster.MaxFloor
 	interval   time.Duration // at least a minute, or "off" for a negative one
 )
 
@@ -133,12 +133,9 @@ func parseSize(text string) (int64, error) {
 }
 
 func parseFloor(text string) (int64, error) {
-	if text == "now" {
-		return cluster.FloorNow, nil
-	}
 	n, err := strconv.ParseInt(text, 10, 64)
 	if err != nil || n < 1 || n > cluster.MaxFloor {
-		return 0, fmt.Errorf("want a number from 1 to %d, or now", cluster.MaxFloor)
+		return 0, fmt.Errorf("want a number from 1 to %d", cluster.MaxFloor)
 	}
 	return n, nil
 }

@@ -315,7 +315,7 @@ func TestRefusedOperations(t *testing.T) {
 		t.Fatal(err)
 	}
 	put()
-	seq.Token = 1 << 40
+	seq.Token = 1 << 60
 	put()
 	_ = next.Unlock(t.Context())
 	_, _ = next.KV().Get(t.Context(), "k") // refused without a request

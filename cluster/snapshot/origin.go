@@ -27,6 +27,7 @@ type Origin struct {
 	Birth    string // 32 random hex digits, different for each staging
 	Snapshot string // SHA-256 of origin.db in hex; empty if there is no snapshot
 	Floor    int64  // all tokens are above it; 0 if there is none
+	Source   string // the file and the revision that were restored, for the log
 }
 
 // origin is the JSON form of an Origin.
@@ -34,6 +35,7 @@ type origin struct {
 	Birth    string `json:"birth"`
 	Snapshot string `json:"snapshot"`
 	Floor    string `json:"floor"`
+	Source   string `json:"source,omitempty"`
 }
 
 // ReadOrigin returns the origin of a data directory, and false if it has none.
@@ -49,7 +51,7 @@ func ReadOrigin(dir string) (Origin, bool, error) {
 	var in origin
 	err = json.Unmarshal(text, &in)
 	floor, atoi := strconv.ParseInt(in.Floor, 10, 64)
-	o := Origin{Birth: in.Birth, Snapshot: in.Snapshot, Floor: floor}
+	o := Origin{Birth: in.Birth, Snapshot: in.Snapshot, Floor: floor, Source: in.Source}
 	if err = errors.Join(err, atoi); err == nil {
 		err = o.check()
 	}
@@ -64,7 +66,7 @@ func WriteOrigin(dir string, o Origin) error {
 	if err := o.check(); err != nil {
 		return fmt.Errorf("write origin: %w", err)
 	}
-	return disk.ReplaceJSON(filepath.Join(dir, originFile), origin{o.Birth, o.Snapshot, strconv.FormatInt(o.Floor, 10)})
+	return disk.ReplaceJSON(filepath.Join(dir, originFile), origin{o.Birth, o.Snapshot, strconv.FormatInt(o.Floor, 10), o.Source})
 }
 
 func (o Origin) check() error {

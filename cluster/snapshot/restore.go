@@ -29,7 +29,7 @@ var ErrNotEmpty = errors.New("not empty")
 // RestoreConfig says which snapshot to restore, and where.
 type RestoreConfig struct {
 	Snapshot string // the file
-	DataDir  string // created with mode 0700 if missing; otherwise it must be empty
+	DataDir  string // created with mode 0700 if missing; otherwise it must be empty; not inside another one
 
 	// Floor is lower than all later tokens. It must be the same on all members, and at
 	// least as high as every token that was ever issued; Restore refuses it only if the
@@ -52,7 +52,7 @@ type Restored struct {
 	// ClockBehind means that the clock is behind the snapshot's revision or shows a time
 	// before 2026. The default floor is then as far above the snapshot as the current
 	// time is above 2026, plus 10^9. From then on, tokens are ahead of the clock, and
-	// "now" is too low as a floor for a later cluster.
+	// a later cluster needs a floor that is given by hand.
 	ClockBehind bool
 }
 
@@ -60,6 +60,9 @@ type Restored struct {
 // nothing is left behind. After a crash, [Apply] refuses the incomplete data, and the
 // same call of Restore completes it.
 func Restore(ctx context.Context, cfg RestoreConfig) (Restored, error) {
+	if err := disk.CheckNotInside(cfg.DataDir); err != nil {
+		return Restored{}, fmt.Errorf("restore: data directory %s: %w", cfg.DataDir, err)
+	}
 	made, err := openFolder(cfg.DataDir)
 	if err != nil {
 		return Restored{}, fmt.Errorf("restore: %w", err)
@@ -95,6 +98,7 @@ func restore(ctx context.Context, cfg RestoreConfig) (result Restored, err error
 		return Restored{}, err
 	}
 	result.Origin.Birth = newBirth()
+	result.Origin.Source = fmt.Sprintf("%s at revision %d", cfg.Snapshot, result.Snapshot.Revision)
 	// The order matters: a database without an origin could be mistaken for another one,
 	// but an origin without its database is refused.
 	if err := WriteOrigin(cfg.DataDir, result.Origin); err != nil {

@@ -261,9 +261,10 @@ func TestRestoreAheadOfTheClock(t *testing.T) {
 func TestEmptyCluster(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "empty.db")
-	info := saved(t, clustertest.Start(t, 1).Client(t), file)
-	if info.Revision != 1 || info.Keys != 0 {
-		t.Errorf("got revision %d and %d keys, want 1 and none", info.Revision, info.Keys)
+	c := clustertest.Start(t, 1)
+	info := saved(t, c.Client(t), file)
+	if want := c.Members[0].Revision(); info.Revision != want || info.Keys != 0 {
+		t.Errorf("got revision %d and %d keys, want %d and none", info.Revision, info.Keys, want)
 	}
-	restored(t, file, t.TempDir(), 2)
+	restored(t, file, t.TempDir(), info.Revision+1)
 }

@@ -18,7 +18,7 @@ func TestRestoreDropsClaimsOfANamespaceWithoutFences(t *testing.T) {
 	put(t, etcd, "app/lock/kv/a/@/1-0", "a record in the namespace app/lock/")
 	file := filepath.Join(t.TempDir(), "snapshot.db")
 	saved(t, etcd, file)
-	if r := restored(t, file, filepath.Join(t.TempDir(), "data"), 1<<40); r.Dropped != 2 {
+	if r := restored(t, file, filepath.Join(t.TempDir(), "data"), 0); r.Dropped != 2 {
 		t.Errorf("got %d keys dropped, want the 2 claims", r.Dropped)
 	}
 }

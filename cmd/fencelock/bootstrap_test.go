@@ -61,10 +61,10 @@ func TestKilledDuringFirstStart(t *testing.T) {
 	above := []string{"decision.json", "origin.db", "member", "ran"}
 	for _, all := range []bool{false, true} {
 		for _, point := range plain {
-			t.Run(fmt.Sprintf("%s/all=%t", point, all), func(t *testing.T) { killAt(t, 0, point, all) })
+			t.Run(fmt.Sprintf("%s/all=%t", point, all), func(t *testing.T) { killAt(t, 1, point, all) })
 		}
 		for _, point := range above {
-			t.Run(fmt.Sprintf("floor/%s/all=%t", point, all), func(t *testing.T) { killAt(t, 1_000_000, point, all) })
+			t.Run(fmt.Sprintf("floor/%s/all=%t", point, all), func(t *testing.T) { killAt(t, 0, point, all) })
 		}
 	}
 }
@@ -75,6 +75,7 @@ func killAt(t *testing.T, floor int, point string, all bool) {
 		args = []string{"--token-floor", strconv.Itoa(floor)}
 	}
 	c := newTrio(t, args...)
+	began := time.Now()
 	var running [3]*process
 	for i := range running {
 		running[i] = c.start(t, i)
@@ -90,8 +91,12 @@ func killAt(t *testing.T, floor int, point string, all bool) {
 		p.await(t, "ready ")
 	}
 	out := run(t, "lock", "orders", "--endpoints", c.endpoints(), "--", "sh", "-c", "echo $FENCELOCK_TOKEN").want(t, 0).stdout
-	if token, err := strconv.Atoi(strings.TrimSpace(out)); err != nil || token <= floor || token > floor+100 {
-		t.Errorf("token %q, want one just above %d", out, floor)
+	low, high := int64(floor), int64(floor)+100
+	if floor == 0 {
+		low, high = began.UnixMicro(), time.Now().UnixMicro()
+	}
+	if token, err := strconv.ParseInt(strings.TrimSpace(out), 10, 64); err != nil || token <= low || token > high {
+		t.Errorf("token %q, want one above %d, and at most %d", out, low, high)
 	}
 	for _, p := range running {
 		p.end(t, syscall.SIGKILL)
@@ -123,7 +128,7 @@ func TestServerWiped(t *testing.T) {
 func TestServerPeersDisagree(t *testing.T) {
 	c := newTrio(t)
 	first := c.start(t, 0)
-	run(t, append(c.commands[1], "--token-floor", "now")...).want(t, 1, "do not agree", `"now"`, "not given", "--token-floor")
+	run(t, append(c.commands[1], "--token-floor", "7000")...).want(t, 1, "do not agree", "7000", "not given", "--token-floor")
 	first.await(t, "fencelock: server: ")
 	first.end(t, syscall.SIGKILL)
 }

@@ -104,7 +104,7 @@ func TestConsoleWithACertificate(t *testing.T) {
 	for _, peer := range peers {
 		client, at = clustertest.FreeAddress(t), clustertest.FreeAddress(t)
 		servers = append(servers, start(t, "server", "--peers", strings.Join(peers, ","), "--name", peer, "--data-dir", t.TempDir(),
-			"--listen-client", client, "--listen-http", at, "--tls-dir", ca(""), "--token-floor", "now"))
+			"--listen-client", client, "--listen-http", at, "--tls-dir", ca("")))
 	}
 	for _, server := range servers {
 		server.await(t, "ready ")

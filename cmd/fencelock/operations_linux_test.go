@@ -69,9 +69,9 @@ func runPlainCluster(t *testing.T, page *docpage.Page) {
 	restored := s.token()
 
 	s.lose("a", "b", "c")
-	s.serve(page.Blocks(t, "Token floor", 1)[0], "a", "b", "c")
+	s.serve(starting[0], "a", "b", "c")
 	if last := s.token(); restored <= before || last <= restored {
-		t.Errorf("got the token %d, then %d after a restore, then %d with a floor; want them to rise", before, restored, last)
+		t.Errorf("got the token %d, then %d after a restore, then %d in a new cluster; want them to rise", before, restored, last)
 	}
 	s.lose("a", "b", "c")
 }

@@ -51,6 +51,10 @@ type Page struct {
 
 	Begins time.Time `json:"begins,omitzero"` // when the member's whole record begins; zero if it has none
 
+	// First is the revision at which the cluster was created empty, so that nothing precedes it. It is zero
+	// if the cluster was restored, or if the member has joined it later.
+	First int64 `json:"first,omitempty,string"`
+
 	Cut      bool `json:"cut,omitempty"`      // the page is full, or took long: another request can go further back
 	Complete bool `json:"complete,omitempty"` // nothing has happened between the last span and the end of the period
 }

@@ -22,8 +22,10 @@ type Merged struct {
 func Merge(req history.Request, pages []history.Page, now time.Time) Merged {
 	end := cmp.Or(req.Until, now)
 	var begins time.Time
+	first := int64(1)
 	for _, p := range pages {
 		begins = earlier(begins, p.Begins)
+		first = max(first, p.First)
 	}
 	pages = slices.DeleteFunc(slices.Clone(pages), func(p history.Page) bool { return len(p.Spans) == 0 })
 	if len(pages) == 0 {
@@ -39,7 +41,7 @@ func Merge(req history.Request, pages []history.Page, now time.Time) Merged {
 	m := Merged{Start: start, Holders: slices.Clone(base.Holders), MoreHolders: base.MoreHolders, Cut: base.Cut}
 	switch {
 	case base.Cut:
-	case !start.Time.After(req.Since), start.Revision <= 1: // nothing precedes a store's first revision
+	case !start.Time.After(req.Since), start.Revision <= first: // nothing precedes a store's first revision
 		m.Start.Time = req.Since
 	default:
 		m.Gaps = []history.Gap{{To: start.Time}}

@@ -41,7 +41,7 @@ func TestReadsAreBounded(t *testing.T) {
 		{"a compare of everything", clientv3.OpTxn([]clientv3.Cmp{compareAll}, nil, nil), rpctypes.ErrRequestTooLarge},
 		{"a delete that returns everything", clientv3.OpDelete("ann/big/", all, clientv3.WithPrevKV()), rpctypes.ErrRequestTooLarge},
 		{"one value many times", then(times(10, then(times(10, one)...))...), rpctypes.ErrRequestTooLarge},
-		{"at a revision yet to come", then(times(100, clientv3.OpGet("ann/big/00", clientv3.WithRev(1000)))...), rpctypes.ErrRequestTooLarge},
+		{"at a revision yet to come", then(times(100, clientv3.OpGet("ann/big/00", clientv3.WithRev(1<<60)))...), rpctypes.ErrRequestTooLarge},
 		{"a key yet to be written, very often", then(times(20, then(times(20, clientv3.OpGet("ann/new"))...))...), rpctypes.ErrRequestTooLarge},
 		{"its own put many times", then(clientv3.OpPut("ann/new", mib), then(times(100, clientv3.OpGet("ann/new"))...)), rpctypes.ErrRequestTooLarge},
 	} {

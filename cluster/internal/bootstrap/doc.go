@@ -43,5 +43,6 @@
 // that peer has decided.
 //
 // There is no protection if all directories are wiped. Nothing is left to remember the
-// old cluster, and the commands create a new one; use a token floor in this case.
+// old cluster, and the commands create a new one. Only its token floor, which comes from the
+// clocks by default, keeps its tokens above the old ones.
 package bootstrap

@@ -61,7 +61,7 @@ func hasRun(self Answer, heard map[string]Heard) error {
 func interrupted(self Answer, stranger string) error {
 	return fmt.Errorf("%w: the data directories of %s and %s come from different first starts; "+
 		"if this cluster never served clients, no data is lost: stop all members, empty all of their data directories (%s), "+
-		"and start again; otherwise restore a snapshot, or start with empty directories and --token-floor now",
+		"and start again; otherwise restore a snapshot, or start with empty directories",
 		ErrInterrupted, self.Member, stranger, strings.Join(self.Peers, ", "))
 }
 
@@ -140,10 +140,7 @@ func snapshotName(a Answer) string {
 }
 
 func floorName(a Answer) string {
-	switch {
-	case a.FloorNow:
-		return `"now"`
-	case a.Floor == 0:
+	if a.FloorNow {
 		return "not given"
 	}
 	return fmt.Sprint(a.Floor)

@@ -24,6 +24,8 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 	"go.etcd.io/etcd/server/v3/storage/wal"
 	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/cluster/internal/disk"
 )
 
 var (
@@ -34,15 +36,12 @@ var (
 	ErrForeign = errors.New("not this member's directory")
 )
 
-// FloorNow is the token floor that stands for the current time.
-const FloorNow int64 = -1
-
 // Config describes the member that wants to use a directory.
 type Config struct {
 	Path       string
 	Name       string
 	Peers      map[string][]string // sorted peer URLs of all members, by name
-	TokenFloor int64
+	TokenFloor int64               // 0: the clock
 
 	Heartbeat, Election time.Duration
 
@@ -61,6 +60,9 @@ func Open(cfg Config) (*Dir, error) {
 	path, err := filepath.Abs(cfg.Path)
 	if err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
+	}
+	if err := disk.CheckNotNested(path); err != nil {
+		return nil, fmt.Errorf("data directory %s: %w: %w", path, ErrForeign, err)
 	}
 	if err := create(path, cfg.Logger); err != nil {
 		return nil, err

@@ -21,7 +21,7 @@ type identity struct {
 	Name  string              `json:"name"`
 	Peers map[string][]string `json:"peers"` // peer URLs of all members by name, as first given
 
-	TokenFloor string `json:"tokenFloor,omitempty"` // as last given before there was data
+	TokenFloor int64 `json:"tokenFloor,string,omitempty"` // as last given before there was data
 
 	timing // of the last start
 }
@@ -39,7 +39,7 @@ func (t timing) String() string {
 }
 
 func identityOf(cfg Config) identity {
-	return identity{Name: cfg.Name, Peers: cfg.Peers, TokenFloor: floorText(cfg), timing: timing{cfg.Heartbeat, cfg.Election}}
+	return identity{Name: cfg.Name, Peers: cfg.Peers, TokenFloor: cfg.TokenFloor, timing: timing{cfg.Heartbeat, cfg.Election}}
 }
 
 // admits reports whether the member want may use the directory of id. The list of peers may have

@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strconv"
 	"time"
 
 	"github.com/fencelock/fencelock/cluster/internal/bootstrap"
@@ -44,7 +43,7 @@ func (dir *Dir) prepareOrigin(cfg Config) error {
 	if err != nil {
 		return err
 	}
-	if born && dir.floorGiven() == floorText(cfg) && (cfg.TokenFloor != FloorNow || origin.Floor <= floor) {
+	if born && dir.wasGiven(cfg.TokenFloor) && (cfg.TokenFloor != 0 || origin.Floor <= floor) {
 		return nil
 	}
 	// Remove the old floor first: after a crash here, it must not be taken for the floor
@@ -58,7 +57,7 @@ func (dir *Dir) prepareOrigin(cfg Config) error {
 // decidedFloor returns an error if the configured floor differs from the one that was
 // decided on.
 func decidedFloor(origin snapshot.Origin, d bootstrap.Decision, cfg Config) error {
-	if origin.Snapshot != "" || cfg.TokenFloor == FloorNow || cfg.TokenFloor == d.Floor {
+	if origin.Snapshot != "" || cfg.TokenFloor == 0 || cfg.TokenFloor == d.Floor {
 		return nil
 	}
 	return fmt.Errorf("%w: it was created with token floor %d, but is being started with %d; "+
@@ -72,33 +71,20 @@ func newBirth() string {
 	return hex.EncodeToString(id)
 }
 
-// proposedFloor returns the floor that this member proposes. FloorNow stands for the
+// proposedFloor returns the floor that this member proposes. The default is the
 // current time, which is above every revision of a cluster that has made fewer than a million
 // writes per second since 1970.
 func proposedFloor(cfg Config) (int64, error) {
-	if cfg.TokenFloor == FloorNow {
+	if cfg.TokenFloor == 0 {
 		return snapshot.ClockFloor(time.Now())
 	}
 	return cfg.TokenFloor, nil
 }
 
-func floorText(cfg Config) string {
-	switch cfg.TokenFloor {
-	case 0:
-		return ""
-	case FloorNow:
-		return "now"
-	}
-	return strconv.FormatInt(cfg.TokenFloor, 10)
-}
-
-// floorGiven returns the floor that the last start without data was configured with.
-func (dir *Dir) floorGiven() string {
+// wasGiven reports whether the last start without data was configured with this floor.
+func (dir *Dir) wasGiven(floor int64) bool {
 	id, err := readIdentity(dir.identityPath())
-	if err != nil {
-		return "unknown"
-	}
-	return id.TokenFloor
+	return err == nil && id.TokenFloor == floor
 }
 
 // Decision returns the recorded decision, or nil if there is none.

@@ -11,9 +11,9 @@ import (
 )
 
 // Stage prepares etcd's first data: a restored snapshot, or an empty database with a
-// token floor. Without either, etcd creates its own.
+// token floor. The floor 1 needs neither: etcd's own empty database is at that revision.
 func (dir *Dir) Stage(origin snapshot.Origin, floor int64, members snapshot.Membership) error {
-	if origin.Snapshot == "" && floor == 0 {
+	if origin.Snapshot == "" && floor == 1 {
 		return nil
 	}
 	// An earlier start may have left a database but no log. Nothing depends on it.

@@ -288,14 +288,14 @@ func TestLocksWorkWhileNothingCanBeWritten(t *testing.T) {
 	await(t, c, client.HistoryQuery{}, "granted a ann")
 }
 
-func TestTokenFloorBeginsTheHistory(t *testing.T) {
-	members := start(t, 1, func(cfg *cluster.Config) { cfg.TokenFloor = cluster.FloorNow })
+func TestNothingPrecedesTheTokenFloor(t *testing.T) {
+	members := start(t, 1, func(*cluster.Config) {})
 	c := connect(t, client.Config{}, members.Endpoints()...)
 	hold(t, c, "a", "ann")
-	begins := await(t, c, client.HistoryQuery{}, "granted a ann", "no record before").Gaps[0].To
-	if got := await(t, c, at(begins.Add(-time.Hour)), "no record before").Gaps[0].To; !got.Equal(begins) {
-		t.Errorf("an hour earlier: got no record before %v, want %v", got, begins)
-	}
+	await(t, c, client.HistoryQuery{}, "granted a ann")
+	members.Stop(0)
+	members.Restart(0)
+	await(t, c, client.HistoryQuery{}, "granted a ann")
 }
 
 func TestSizeLimitAndPages(t *testing.T) {

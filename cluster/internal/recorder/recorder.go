@@ -67,6 +67,8 @@ type Recorder struct {
 	caughtUp atomic.Pointer[time.Time] // when the last complete poll began; nil before Start
 	stalled  atomic.Bool               // a stall was logged, and no poll has been completed since
 
+	first atomic.Int64 // as given to Start
+
 	stop    context.CancelFunc // nil before Start
 	stopped chan struct{}
 
@@ -89,8 +91,9 @@ func New(n *node.Node, cfg Config) *Recorder {
 	return &Recorder{cfg: cfg, node: n, turns: newTurns(), stopped: make(chan struct{})}
 }
 
-// Start begins to record. The member must have just caught up with the cluster.
-func (r *Recorder) Start() {
+// Start begins to record. The member must have just caught up with the cluster. first is as in [history.Page].
+func (r *Recorder) Start(first int64) {
+	r.first.Store(first)
 	_, r.backlogEnd = r.revisions()
 	now := time.Now()
 	r.current = now

@@ -69,6 +69,7 @@ func (r *Recorder) serve(ctx context.Context, text []byte) (*wrapperspb.BytesVal
 	if err != nil {
 		return nil, status.Errorf(codes.Aborted, "the member cannot read its history: %v", err)
 	}
+	page.First = r.first.Load()
 	page.Cluster, page.Member = uint64(r.node.Server.Cluster().ID()), uint64(r.node.Server.MemberID())
 	var answer bytes.Buffer
 	encoder := json.NewEncoder(&answer)

@@ -66,7 +66,7 @@ func screen(t *testing.T, endpoint, args string, parts ...string) string {
 	return seen
 }
 
-// After a restore, tokens have 16 digits.
+// Tokens have 16 digits.
 func TestNothingIsCutAt80Columns(t *testing.T) {
 	t.Parallel()
 	members := clustertest.StartConfig(t, clustertest.Config{

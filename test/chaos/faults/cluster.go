@@ -154,7 +154,7 @@ func startEmpty(ctx context.Context, r *Run, _ []*world.Member) error {
 	if err = errors.Join(err, r.loseAll()); err != nil {
 		return err
 	}
-	return errors.Join(r.startAnew(ctx, "--token-floor", "now"), r.outdated(ctx, old))
+	return errors.Join(r.startAnew(ctx), r.outdated(ctx, old))
 }
 
 // withSnapshot saves a snapshot, records when it may date from, and removes it afterwards.
@@ -210,10 +210,10 @@ func (r *Run) loseAll() error {
 
 // startAnew starts a new cluster with the command that created the first one, because a
 // member may have been replaced in the meantime.
-func (r *Run) startAnew(ctx context.Context, extra ...string) error {
+func (r *Run) startAnew(ctx context.Context) error {
 	err := each(r.World.Members, func(m *world.Member) error {
 		m.Reset()
-		return m.Launch(extra...)
+		return m.Launch()
 	})
 	if err != nil {
 		return err

@@ -46,6 +46,7 @@ func newObserver(w *world) *observer {
 	}
 	space, _ := keys.NewSpace("") // the default is valid
 	o := &observer{Client: c, world: w, store: &w.store, space: space, live: map[string]liveClaim{}, seals: map[string]bool{}}
+	o.revision = tokenFloor
 	w.histories = append(w.histories, "operator.history")
 	if o.log, err = history.Create("operator.history", "operator"); err != nil {
 		w.abort("observer: %v", err)

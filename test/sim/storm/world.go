@@ -34,6 +34,9 @@ const (
 	// a slow client beside a fast leader.
 	maxDrift = 0.04
 
+	// tokenFloor is as long as one from a real clock. The hosts' clocks show the year 2000, and are days apart.
+	tokenFloor = 1_800_000_000_000_000
+
 	gatewayHost bubble.Host = "gateway"
 	gatewayAddr             = "127.0.0.1:300"
 )
@@ -212,6 +215,7 @@ func (w *world) startMember(m *memberHost) <-chan struct{} {
 		ListenClient:   []string{m.client},
 		ListenPeer:     []string{m.peer},
 		InitialCluster: map[string][]string{},
+		TokenFloor:     tokenFloor,
 		StartTimeout:   overtime,
 		Logger:         w.newLogger(m.name),
 		UnsafeNoFsync:  true, // a killed process loses nothing that it has written

@@ -199,8 +199,8 @@ with the same file and the same --floor; the command prints what to run on the o
 			if restored.ClockBehind {
 				fmt.Fprintf(a.Stderr, "fencelock: %s: warning: this host's clock, %s, is behind the tokens of the snapshot, or wrong; "+
 					"if it is wrong, set it and restore again. "+
-					"Tokens will be ahead of clocks from here on: if you use --token-floor later, "+
-					"give a number instead of now\n", app.CommandName(cmd), time.Now().UTC().Format(time.RFC3339))
+					"Tokens will be ahead of clocks from here on: "+
+					"give a later cluster a higher number with --token-floor\n", app.CommandName(cmd), time.Now().UTC().Format(time.RFC3339))
 			}
 			return a.Print(cfg.Output, restoredState(restored, cfg))
 		}),

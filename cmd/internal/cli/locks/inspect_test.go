@@ -121,12 +121,14 @@ func TestInspectFindsACircleBehindTheHolder(t *testing.T) {
 func TestInspectOfForeignClaims(t *testing.T) {
 	t.Parallel()
 	cluster := clustertest.Start(t, 1)
-	if _, err := cluster.Client(t).Put(clitest.Context(t), "fencelock/lock/a/@/1", ""); err != nil {
+	put, err := cluster.Client(t).Put(clitest.Context(t), "fencelock/lock/a/@/1", "")
+	if err != nil {
 		t.Fatal(err)
 	}
+	token := fmt.Sprint(put.Header.Revision)
 	r := clitest.At(cluster.Endpoint(0)).Run("inspect", "a").Want(t, app.ExitOK)
 	for _, want := range []string{"unnamed, key fencelock/lock/a/@/1", "for ever", "has no lease, so it never expires",
-		"fencelock break a --token 2"} {
+		"fencelock break a --token " + token} {
 		if !strings.Contains(r.Stdout, want) {
 			t.Errorf("%q does not contain %q", r.Stdout, want)
 		}
@@ -138,7 +140,7 @@ func TestInspectOfForeignClaims(t *testing.T) {
 	if !strings.Contains(r.Stdout, `! inspect "a": fence holds "nonsense"`) {
 		t.Errorf("%q does not show the fence", r.Stdout)
 	}
-	clitest.At(cluster.Endpoint(0)).Run("break", "a", "--token", "2").Want(t, app.ExitOK)
+	clitest.At(cluster.Endpoint(0)).Run("break", "a", "--token", token).Want(t, app.ExitOK)
 }
 
 // A stopped holder does not renew its session. inspect reports that before the lock is

@@ -10,6 +10,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
+	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 )
@@ -30,14 +31,17 @@ func TestScripts(t *testing.T) {
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
 			t.Parallel()
-			cluster := clustertest.Start(t, 1)
+			members := clustertest.StartConfig(t, clustertest.Config{
+				Members: 1,
+				Edit:    func(_ int, cfg *cluster.Config) { cfg.TokenFloor = 1 }, // the scripts name their tokens
+			})
 			testscript.Run(t, testscript.Params{
 				Files: []string{file},
 				Cmds:  scriptCommands(),
 				Setup: func(env *testscript.Env) error {
 					bin := filepath.Join(env.WorkDir, ".bin")
 					env.Setenv("FENCELOCK_TEST_MAIN", "1")
-					env.Setenv("FENCELOCK_CLIENT_ENDPOINTS", cluster.Endpoint(0))
+					env.Setenv("FENCELOCK_CLIENT_ENDPOINTS", members.Endpoint(0))
 					env.Setenv("FENCELOCK_CLIENT_OWNER", "me")
 					env.Setenv("NOBODY", clitest.DeadEndpoint)
 					env.Setenv("PATH", bin+string(os.PathListSeparator)+env.Getenv("PATH"))

@@ -37,8 +37,8 @@ in the list, or is told with --name:
 
 The first start waits for all members, for a minute (--start-timeout). Later the same
 command restarts a member. A member whose data is lost has to be replaced ("fencelock
-member replace"). If resources remember tokens of an older cluster, start the new one
-with --token-floor on every host.
+member replace"). The log says whether a start is that of a new and empty cluster, of a
+restored one, or a restart.
 
 For TLS on all ports, pass the directory of "fencelock cert create" as --tls-dir. Clients
 then need a certificate, unless you add --client-cert-auth=false.

@@ -33,7 +33,7 @@ type fixture struct {
 
 func newFixture(t *testing.T, members int) *fixture {
 	t.Helper()
-	floor := func(_ int, cfg *cluster.Config) { cfg.TokenFloor = 1798261093000000 } // 16 digits, as after any restore
+	floor := func(_ int, cfg *cluster.Config) { cfg.TokenFloor = 1798261093000000 } // 16 digits, as from a clock
 	c := clustertest.StartConfig(t, clustertest.Config{Members: members, Edit: floor})
 	space, err := keys.NewSpace("")
 	require.NoError(t, err)

@@ -1,0 +1,48 @@
+package datadir
+
+import (
+	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/cluster/snapshot"
+)
+
+// creation returns the directory's origin, with the floor that all members have agreed on. It returns
+// false if the member has joined its cluster later, or if the files do not tell.
+func (dir *Dir) creation() (snapshot.Origin, bool) {
+	origin, born, err := snapshot.ReadOrigin(dir.path)
+	if !born || err != nil || dir.Joined() {
+		return origin, false
+	}
+	if decision, _ := dir.Decision(); decision != nil {
+		origin.Floor = decision.Floor
+		return origin, true
+	}
+	id, err := readIdentity(dir.identityPath())
+	return origin, err == nil && len(id.Peers) == 1 // a single node records no decision
+}
+
+// FirstRevision returns the revision at which the cluster was created empty. It returns 0 if the cluster
+// was restored, or if this member was not there.
+func (dir *Dir) FirstRevision() int64 {
+	if origin, ok := dir.creation(); ok && origin.Snapshot == "" {
+		return origin.Floor
+	}
+	return 0
+}
+
+// LogStart says which kind of start this is, since all of them end with a member that is ready. It is
+// called just before etcd starts.
+func (dir *Dir) LogStart(log *zap.Logger, joins bool) {
+	origin, _ := dir.creation()
+	path, floor := zap.String("dir", dir.path), zap.Int64("floor", origin.Floor)
+	switch {
+	case dir.Ran():
+		log.Info("restarting with this member's data", path)
+	case joins || dir.Joined():
+		log.Info("joining a running cluster as a new member", path)
+	case origin.Snapshot != "":
+		log.Info("starting a cluster restored from a snapshot", path, zap.String("snapshot", origin.Source), floor)
+	default:
+		log.Info("starting a NEW, EMPTY cluster, without records or users", path, floor)
+	}
+}
