@@ -87,11 +87,11 @@ func TestFlippedLog(t *testing.T) {
 // the write is known to have been synced.
 func TestTornLog(t *testing.T) {
 	for first := 300; first < 400; first += frameSize { // so that the last write also begins at the end of a sector
-		f, segments := withLog(t, first)
+		_, segments := withLog(t, first)
 		before, err := os.ReadFile(segments[0])
 		check(t, err)
 		synced := len(bytes.TrimRight(before, "\x00"))/frameSize*frameSize + frameSize
-		f, segments = withLog(t, first, 1100)
+		f, segments := withLog(t, first, 1100)
 		whole, err := os.ReadFile(segments[0])
 		check(t, err)
 

@@ -52,11 +52,13 @@ func New(n *node.Node) *Pacer {
 	return &Pacer{node: n, wanted: make(chan struct{}, 1), next: make(chan struct{})}
 }
 
-// Run starts rounds until ctx ends.
+// Run starts rounds until ctx ends or etcd stops.
 func (p *Pacer) Run(ctx context.Context) {
 	for {
 		select {
 		case <-p.wanted:
+		case <-p.node.Server.StoppingNotify(): // it waits for Run, also when it stops by itself
+			return
 		case <-ctx.Done():
 			return
 		}
