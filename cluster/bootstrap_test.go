@@ -273,9 +273,13 @@ func shadow(t *testing.T, cfg cluster.Config, peers []string, birth string) *htt
 	t.Helper()
 	answer := bootstrap.Answer{
 		Protocol: 2, Member: "http://" + cfg.ListenPeer[0], Name: cfg.Name, Birth: birth, Peers: peers, Cluster: "fencelock",
-		Heartbeat: 100 * time.Millisecond, Election: time.Second,
+		Floor: time.Now().UnixMicro(), FloorNow: true, Heartbeat: 100 * time.Millisecond, Election: time.Second,
 	}
-	handler := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _ = json.NewEncoder(w).Encode(answer) })
+	handler := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		answer := answer
+		answer.Clock = time.Now().UnixMicro()
+		_ = json.NewEncoder(w).Encode(answer)
+	})
 	s := &http.Server{Addr: cfg.ListenPeer[0], Handler: handler}
 	done := make(chan struct{})
 	go func() { defer close(done); _ = s.ListenAndServe() }()

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"net"
 	"slices"
 	"strings"
 	"syscall"
@@ -100,6 +101,10 @@ func start(ctx context.Context, cfg Config, via *Via) (_ *Member, err error) {
 	}
 	m.dir.LogStart(m.log, m.cfg.Existing)
 	if err := m.startEtcd(); err != nil {
+		if !restart && isListenError(err) {
+			// etcd listens before it opens its data. The next start may have another name, address or floor.
+			err = errors.Join(err, m.dir.Unstage())
+		}
 		return nil, err
 	}
 	if err := m.waitReady(ctx); err != nil {
@@ -211,6 +216,11 @@ func (m *Member) startEtcd() error {
 	m.node.Server.GoAttach(func() { maintenance.TrimLog(m.node) }) // the log also grows while the member catches up
 	m.node.Server.GoAttach(func() { maintenance.PurgeLog(m.node) })
 	return errors.Join(m.dir.MarkRan(), m.dir.DropStaged())
+}
+
+func isListenError(err error) bool {
+	op, ok := errors.AsType[*net.OpError](err)
+	return ok && op.Op == "listen"
 }
 
 func explainListen(err error) error {

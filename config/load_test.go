@@ -29,6 +29,8 @@ func sample(t *testing.T, s setting) string {
 		return "7s"
 	case "size":
 		return "3GiB"
+	case "N":
+		return "5000"
 	default: // one of several choices; the default is the first
 		return kind[strings.LastIndex(kind, "|")+1:]
 	}

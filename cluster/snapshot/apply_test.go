@@ -7,7 +7,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/snapshot"
 )
 
-const floor = 5_000_000_000
+const floor = 4_000_000_000_000_000 // above the clock until 2096
 
 func TestEmptyStartsAboveTheFloor(t *testing.T) {
 	t.Parallel()

@@ -18,16 +18,19 @@ func node(dir, client, peer string) []string {
 	return []string{"server", "--data-dir", dir, "--listen-client", client, "--listen-peer", peer}
 }
 
-// A single node prints exactly one line when ready, has exclusive use of its directory,
-// and exits cleanly.
+// A single node says which start it is and when it is ready, and nothing else. It has exclusive use
+// of its directory, and exits cleanly.
 func TestServer(t *testing.T) {
 	t.Parallel()
 	dir, client, peer := t.TempDir()+"/data", clustertest.FreeAddress(t), clustertest.FreeAddress(t)
-	for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT} {
+	for i, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT} {
 		server := start(t, node(dir, client, peer)...)
 		line, before := server.await(t, "ready ")
-		if want := "ready name=default client=http://" + client; !strings.HasPrefix(line, want) || len(before) != 0 {
-			t.Errorf("ready line %q after %q, want %q after nothing", line, before, want)
+		if want := "ready name=default client=http://" + client; !strings.HasPrefix(line, want) {
+			t.Errorf("ready line %q, want %q", line, want)
+		}
+		if want := []string{"NEW, EMPTY cluster", "restarting"}[i]; len(before) != 1 || !strings.Contains(before[0], want) {
+			t.Errorf("before the ready line: %q, want one line with %q", before, want)
 		}
 		run(t, "status", "--endpoints", client).want(t, 0)
 
@@ -99,7 +102,7 @@ func TestServerStoppedBeforeReady(t *testing.T) {
 func TestServerWarnsWithoutTLS(t *testing.T) {
 	t.Parallel()
 	_, port, _ := net.SplitHostPort(clustertest.FreeAddress(t))
-	server := start(t, "server", "--data-dir", filepath.Join(t.TempDir(), "data"),
+	server := start(t, "server", "--data-dir", filepath.Join(t.TempDir(), "data"), "--log-level", "warn",
 		"--listen-client", "0.0.0.0:"+port, "--advertise-client", "127.0.0.1:"+port, "--listen-peer", clustertest.FreeAddress(t))
 	_, before := server.await(t, "ready ")
 	if len(before) != 1 || !strings.Contains(before[0], "NO TLS") {

@@ -53,7 +53,7 @@ func TestRestoreAfterTheLossOfAMajority(t *testing.T) {
 	servers = startAll(dirs)
 	run(t, "check", old, "--endpoints", endpoints).want(t, 3)
 	now := strings.TrimSpace(run(t, "lock", "a", "--endpoints", endpoints, "--", "sh", "-c", "echo $FENCELOCK_SEQUENCER").want(t, 0).stdout)
-	if len(now) <= len(old) { // of one lock: the longer number is the higher
+	if len(now) != len(old) || now <= old { // of one lock, and both have 16 digits
 		t.Errorf("got %q after %q, want a higher token", now, old)
 	}
 	for i, server := range servers {
@@ -78,7 +78,7 @@ func TestRestoreWithTwoFloorsIsRefused(t *testing.T) {
 
 	peers, dir := []string{clustertest.FreeAddress(t), clustertest.FreeAddress(t)}, t.TempDir()
 	var servers []*process
-	for i, floor := range []string{"5000000000", "6000000000"} {
+	for i, floor := range []string{"4000000000000000", "4100000000000000"} {
 		folder := filepath.Join(dir, floor)
 		run(t, "snapshot", "restore", file, "--data-dir", folder, "--floor", floor).want(t, 0)
 		servers = append(servers, start(t, "server", "--peers", strings.Join(peers, ","), "--name", peers[i], "--listen-peer", peers[i],

@@ -52,12 +52,12 @@ func TestBareSequencersThatAreRefused(t *testing.T) {
 		token fencing.Token
 		want  error
 	}{
-		"a waiter that is alive":          {waiter.token, fencing.ErrNotHeld},
-		"a waiter that was cancelled":     {cancelled.token, fencing.ErrNotHeld},
-		"a revision that was no claim":    {cancelled.token + 1, fencing.ErrNotIssued},
-		"a revision that is yet to come":  {last.token + 1000, fencing.ErrNotIssued},
-		"the highest number there is":     {1<<63 - 1, fencing.ErrNotIssued},
-		"a revision before the first one": {1, fencing.ErrNotIssued},
+		"a waiter that is alive":         {waiter.token, fencing.ErrNotHeld},
+		"a waiter that was cancelled":    {cancelled.token, fencing.ErrNotHeld},
+		"a revision that was no claim":   {cancelled.token + 1, fencing.ErrNotIssued},
+		"a revision that is yet to come": {last.token + 1000, fencing.ErrNotIssued},
+		"the highest number there is":    {1<<63 - 1, fencing.ErrNotIssued},
+		"a token of an earlier cluster":  {1, fencing.ErrStale},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for operation, operate := range operations() {

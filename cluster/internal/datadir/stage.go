@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/fencelock/fencelock/cluster/internal/disk"
 	"github.com/fencelock/fencelock/cluster/snapshot"
 )
 
@@ -26,6 +27,19 @@ func (dir *Dir) Stage(origin snapshot.Origin, floor int64, members snapshot.Memb
 		}
 	}
 	return snapshot.Apply(dir.path, members)
+}
+
+// Unstage takes back the data that Stage has prepared, which etcd must not have opened.
+func (dir *Dir) Unstage() error {
+	member := filepath.Join(dir.path, "member")
+	err := os.Rename(member, member+disk.Part) // a crash must not leave half of it
+	if err == nil {
+		err = os.RemoveAll(member + disk.Part)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("remove first data: %w", err)
+	}
+	return nil
 }
 
 // DropStaged removes the file that Stage has copied, to free its space.

@@ -46,5 +46,6 @@ func TestFilesAreCopiedIntoARestoredMember(t *testing.T) {
 
 	c = connect(t, client.Config{}, members.Endpoints()...)
 	hold(t, c, "b", "bob")
-	await(t, c, client.HistoryQuery{}, "granted a ann", "released a ann", "granted b bob", "gap")
+	// The restored member does not know at which revision the old cluster began.
+	await(t, c, client.HistoryQuery{}, "granted a ann", "released a ann", "granted b bob", "no record before", "gap")
 }

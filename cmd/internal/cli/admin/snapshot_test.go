@@ -100,8 +100,9 @@ func TestSnapshotRestorePrintsTheOtherCommands(t *testing.T) {
 	if first["sha256"] != second["sha256"] || first["floor"] != second["floor"] {
 		t.Errorf("got %v and %v, want the same", first, second)
 	}
-	text := c.Run("snapshot", "restore", "s.db", "--data-dir", "m3", "--floor", "5000000000").Want(t, app.ExitOK).Stdout
-	for _, want := range []string{"above 5000000000", "snapshot restore s.db --data-dir m3 --floor 5000000000", "fencelock server --data-dir m3"} {
+	const floor = "4000000000000000"
+	text := c.Run("snapshot", "restore", "s.db", "--data-dir", "m3", "--floor", floor).Want(t, app.ExitOK).Stdout
+	for _, want := range []string{"above " + floor, "snapshot restore s.db --data-dir m3 --floor " + floor, "fencelock server --data-dir m3"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("got %q, want it to contain %q", text, want)
 		}

@@ -108,7 +108,8 @@ func TestCheck(t *testing.T) {
 	if got["sequencer"] != seq || got["lock"] != "a b" || got["token"] != held.Token().String() || got["held"] != true {
 		t.Errorf("as JSON: %v", got)
 	}
-	c.Run("check", "a%20b#1").Want(t, app.ExitRefused, "never issued").Prints(t, "")
+	c.Run("check", "a%20b#"+(held.Token()+1000).String()).Want(t, app.ExitRefused, "never issued").Prints(t, "")
+	c.Run("check", "a%20b#1").Want(t, app.ExitRefused, "stale").Prints(t, "") // an earlier cluster may have issued it
 	c.Run("check", "other#"+held.Token().String()).Want(t, app.ExitRefused)
 	if err := held.Unlock(clitest.Context(t)); err != nil {
 		t.Fatal(err)
