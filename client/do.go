@@ -63,7 +63,7 @@ func (l *Lock) explainStale(ctx context.Context, err error) error {
 		return err
 	}
 	return fmt.Errorf("lock %q: %w: it is at %v, and the cluster's tokens at %d. "+
-		"If fencelock's data was recreated, its tokens restarted: use --token-floor now, which works on its first start only. "+
+		"A new cluster can start below old tokens if it is a plain etcd, or if clocks are wrong (see --token-floor). "+
 		"If that number was never issued, repair the fence",
 		l.Name(), ErrFenceAhead, stale.Highest, info.Revision)
 }

@@ -21,7 +21,8 @@ func ClockFloor(now time.Time) (int64, error) {
 	if clock := now.UnixMicro(); now.After(written) && clock <= MaxFloor {
 		return clock, nil
 	}
-	return 0, fmt.Errorf("%w: it shows %s; set the clock, or give a number above every token that was ever issued", ErrClock, clockText(now))
+	return 0, fmt.Errorf("%w: it shows %s; set the clock, or give --token-floor a number above every token that was ever issued",
+		ErrClock, clockText(now))
 }
 
 func clockText(now time.Time) string { return now.UTC().Format(time.RFC3339) }

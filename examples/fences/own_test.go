@@ -275,16 +275,27 @@ func TestNewClusterBesideAnOldDatabase(t *testing.T) {
 	work := func(ctx context.Context, _ *client.Lock) error {
 		return withSQL(ctx, fence, db, func(*sql.Tx) error { return nil })
 	}
-	require.NoError(t, work(holding(t, 5000), nil))
-	locks, err := client.New(client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
-	require.NoError(t, err)
-	defer locks.Close()
+	var locks *client.Client
+	for _, cluster := range []string{"first", "second"} {
+		var err error
+		locks, err = client.New(client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+		require.NoError(t, err)
+		defer locks.Close()
+		for range 3 {
+			if err := locks.Do(t.Context(), "accounts/42", work); err != nil {
+				t.Fatalf("the %s cluster: %v", cluster, err)
+			}
+		}
+	}
+
+	const ahead = 4_000_000_000_000_000 // from a cluster whose clocks showed the year 2096
+	require.NoError(t, work(holding(t, ahead), nil))
 	for _, state := range []string{"with its row", "pruned"} {
 		err := locks.Do(t.Context(), "accounts/42", work)
 		if !errors.Is(err, client.ErrFenceAhead) || errors.Is(err, fencing.ErrStale) || !strings.Contains(err.Error(), "--token-floor") {
 			t.Errorf("%s: got %v, want only ErrFenceAhead, with the cure", state, err)
 		}
-		require.NoError(t, fence.Prune(t.Context(), db, "", 5001))
+		require.NoError(t, fence.Prune(t.Context(), db, "", ahead+1))
 	}
 }
 

@@ -156,7 +156,8 @@ func stale(seq fencing.Sequencer, at fencing.Token, code string) error {
 	if code == codeBelowFloor {
 		err = fmt.Errorf("below the floor of a pruned database: %w", err)
 	}
-	return fmt.Errorf("%w (if new holders are refused too, give the cluster --token-floor now on its first start, or repair the fence)", err)
+	return fmt.Errorf("%w (if new holders are refused too, "+
+		"the cluster is a new plain etcd, its clocks were wrong, or the fence needs repair)", err)
 }
 
 // hasState reports whether err has this SQLSTATE. go-sql-driver has it only in the text.

@@ -345,6 +345,8 @@ var list = []entry{
 		"	if err := s.putCompacted(floor); err != nil {", "	if err := s.putCompacted(1); err != nil {"},
 	{"token floor ignored", "./cluster/snapshot TestEmptyStartsAboveTheFloor", emptyStarts, "cluster/snapshot/empty.go",
 		"		return s.putCompacted(floor)", "		return s.putCompacted(1)"},
+	{"a new cluster's tokens start at 1", "./cluster TestTokenFloorNow", emptyStarts, "cluster/internal/datadir/origin.go",
+		"		return snapshot.ClockFloor(time.Now())", "		return min(1, time.Now().Unix()), nil"},
 	{"snapshot of a member that is cut off", "./cluster/snapshot TestSaveRefusesACutOffMember", nil, "cluster/snapshot/save.go",
 		"	case info.Revision < cfg.AtLeast:", "	case info.Revision < 0:"},
 

@@ -75,8 +75,8 @@ async function explainStale(dialect, query, guard, cause) {
     if (highest && revision && BigInt(highest) > revision + 1n) {
       return new FenceError(
         `the fence of ${name} is at ${highest}, and the cluster's tokens at ${revision}, so ` +
-          "taking the lock again cannot help. If fencelock's data was recreated, its tokens " +
-          "restarted: use --token-floor now, which works on its first start only. " +
+          "taking the lock again cannot help. A new cluster can start below old tokens if it " +
+          "is a plain etcd, or if clocks are wrong (see --token-floor). " +
           "If that number was never issued, repair the fence",
         { cause },
       )

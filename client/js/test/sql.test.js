@@ -125,7 +125,7 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         await transaction(dialect, connection, held(lock.name, 2n ** 62n), () => {})
         await assert.rejects(
           lock.transaction(dialect, connection, assert.fail),
-          (error) => error instanceof FenceError && /--token-floor now/.test(error.message),
+          (error) => error instanceof FenceError && /--token-floor/.test(error.message),
         )
       })
 

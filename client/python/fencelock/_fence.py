@@ -118,10 +118,10 @@ class _Fences:
         if _sql.fence_level(stale) - 1 > revision:  # a floor can be the next token
             raise FenceError(
                 f"the fence is ahead of the cluster, whose tokens are at {revision}, so"
-                " taking the lock again cannot help. Either fencelock's data was"
-                " recreated, so its tokens restarted (use --token-floor now, which"
-                " works on its first start only), or the fence was"
-                " raised by mistake (see fencelock sql --help)."
+                " taking the lock again cannot help. A new cluster can start below old"
+                " tokens if it is a plain etcd, or if clocks are wrong (see"
+                " --token-floor). If that number was never issued, repair the fence"
+                " (see fencelock sql --help)."
                 f" The database says: {stale}"
             ) from stale.__cause__
 

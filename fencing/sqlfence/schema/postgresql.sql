@@ -119,8 +119,8 @@ CREATE OR REPLACE FUNCTION fencelock.advance(lock_name text, lock_token bigint, 
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off AS $$
 DECLARE
     evict_after CONSTANT interval := '1 second'; -- how long an older holder may keep a newer one waiting
-    cure CONSTANT text := 'Take the lock again. If new holders are refused too, either fencelock''s data was recreated, '
-        'so its tokens restarted (use --token-floor now, which works on its first start only), '
+    cure CONSTANT text := 'Take the lock again. If new holders are refused too, either a new cluster has started '
+        'below old tokens, because it is a plain etcd or clocks are wrong (see --token-floor), '
         'or that number was never issued (see "fencelock sql --help").';
     own_timeout CONSTANT text := current_setting('lock_timeout');
     lock_limit CONSTANT interval := nullif(own_timeout, '0');
