@@ -9,6 +9,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -101,9 +102,15 @@ func TestConsoleWithACertificate(t *testing.T) {
 	peers := []string{clustertest.FreeAddress(t), clustertest.FreeAddress(t), clustertest.FreeAddress(t)}
 	var servers []*process
 	var client, at string // of the last member
+
+	// The history of a restored cluster begins with a gap, about which other members might know more.
+	file := filepath.Join(t.TempDir(), "empty.db")
+	run(t, "snapshot", "save", file, "--endpoints", clustertest.Start(t, 1).Endpoint(0)).want(t, 0)
 	for _, peer := range peers {
+		dir := t.TempDir()
+		run(t, "snapshot", "restore", file, "--data-dir", dir, "--floor", "4000000000000000").want(t, 0)
 		client, at = clustertest.FreeAddress(t), clustertest.FreeAddress(t)
-		servers = append(servers, start(t, "server", "--peers", strings.Join(peers, ","), "--name", peer, "--data-dir", t.TempDir(),
+		servers = append(servers, start(t, "server", "--peers", strings.Join(peers, ","), "--name", peer, "--data-dir", dir,
 			"--listen-client", client, "--listen-http", at, "--tls-dir", ca("")))
 	}
 	for _, server := range servers {
