@@ -89,6 +89,7 @@ test-release: ## before a release: chaos, etcd 3.5, etcd's own checker, S3 serve
 	@status=0; set -x; \
 	$(TEST) $(TESTFLAGS) -p 1 ./test/chaos/... ./test/interop || status=1; \
 	$(TEST) $(TESTFLAGS) ./test/protocol -full || status=1; \
+	$(TEST) $(TESTFLAGS) ./cluster -run TestEveryFileDamaged -full || status=1; \
 	for module in $(RELEASE_MODULES); do \
 		go vet -C $$module ./... && $(TEST) -C $$module $(TESTFLAGS) -p 1 -timeout 1h ./... || status=1; \
 	done; \

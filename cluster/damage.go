@@ -3,21 +3,12 @@ package cluster
 import (
 	"context"
 	"errors"
-	"runtime/debug"
 	"sync"
 
 	"go.uber.org/zap"
 
-	"github.com/fencelock/fencelock/cluster/internal/datadir"
 	"github.com/fencelock/fencelock/cluster/internal/integrity"
 )
-
-// openDataDir opens the data directory, which reads the list of members from the database. If that is cut off or
-// damaged, bbolt reads beyond its mapped memory. The fault must be a panic, which datadir turns into an error.
-func openDataDir(cfg datadir.Config) (*datadir.Dir, error) {
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
-	return datadir.Open(cfg)
-}
 
 func (m *Member) files() integrity.Files { return integrity.Files(m.dir.Path()) }
 

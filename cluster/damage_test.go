@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io/fs"
 	"net"
 	"os"
 	"os/exec"
@@ -26,7 +25,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 )
 
-const soundValue, damagedValue = "the holder's work", "the holder's worm"
+const soundValue, damagedValue = "the holder's work", "the holder's Work" // they differ in one bit
 
 // withValue starts three members that all have soundValue in their database files.
 func withValue(t *testing.T) *clustertest.Cluster {
@@ -73,6 +72,15 @@ func eventually(t *testing.T, what string, done func() bool) {
 			t.Fatalf("gave up waiting until %s", what)
 		}
 	}
+}
+
+// awaitNoted waits until a member has noted that its log is on disk up to a revision.
+func awaitNoted(t *testing.T, m *cluster.Member, revision int64) {
+	t.Helper()
+	eventually(t, "the member has noted the write", func() bool {
+		note, _ := os.ReadFile(filepath.Join(m.DataDir(), "member", "synced"))
+		return len(note) >= 16 && int64(binary.BigEndian.Uint64(note[8:])) >= revision
+	})
 }
 
 func compactAll(t *testing.T, etcd *clientv3.Client) {
@@ -192,10 +200,7 @@ func TestLostLogDoesNotVote(t *testing.T) {
 	c := withValue(t)
 	i := (c.Leader(t.Context()) + 1) % 3
 	cfg := c.Config(i)
-	eventually(t, "the member has noted the write", func() bool {
-		note, _ := os.ReadFile(filepath.Join(cfg.DataDir, "member", "synced"))
-		return len(note) >= 16 && int64(binary.BigEndian.Uint64(note[8:])) == c.Members[i].Revision()
-	})
+	awaitNoted(t, c.Members[i], c.Members[i].Revision())
 	for i := range c.Members {
 		c.Kill(i)
 	}
@@ -242,76 +247,6 @@ func wantSoundValue(t *testing.T, etcd *clientv3.Client, revision int64) {
 	resp, err := etcd.Get(t.Context(), "k")
 	if err != nil || len(resp.Kvs) != 1 || string(resp.Kvs[0].Value) != soundValue || resp.Header.Revision < revision {
 		t.Fatalf("got %v and %v, want %q at revision %d or later", resp, err, soundValue, revision)
-	}
-}
-
-// Whichever file of a single member is changed, cut or removed, the member is right or refuses to start.
-func TestEveryFileDamaged(t *testing.T) {
-	t.Parallel()
-	original := single(t)
-	m := start(t, original)
-	put(t, dial(t, m), "k", soundValue)
-	revision := m.Revision()
-	shut(t, m)
-	files := map[string][]byte{}
-	err := fs.WalkDir(os.DirFS(original.DataDir), ".", func(name string, entry fs.DirEntry, err error) error {
-		if err == nil && entry.Type().IsRegular() {
-			files[name], err = os.ReadFile(filepath.Join(original.DataDir, name))
-		}
-		if strings.HasSuffix(name, ".wal") { // most of it is unused
-			files[name] = files[name][:64<<10]
-		}
-		return err
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	// target returns the place of the value in a file, or else the middle.
-	target := func(data []byte) int {
-		if at := bytes.Index(data, []byte(soundValue)); at >= 0 {
-			return at
-		}
-		return len(data) / 2
-	}
-	damages := map[string]func(path string, data []byte) error{
-		"removed": func(path string, _ []byte) error { return os.Remove(path) },
-		"cut":     func(path string, data []byte) error { return os.Truncate(path, int64(target(data))) },
-		"flipped": func(path string, data []byte) error {
-			data = bytes.Clone(data)
-			if len(data) > 0 {
-				data[target(data)] ^= 1
-			}
-			return os.WriteFile(path, data, 0o600)
-		},
-	}
-	for victim := range files {
-		for how, damage := range damages {
-			t.Run(victim+" "+how, func(t *testing.T) {
-				cfg := original
-				cfg.DataDir = t.TempDir()
-				for name, data := range files {
-					path := filepath.Join(cfg.DataDir, name)
-					if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, data, 0o600)); err != nil {
-						t.Fatal(err)
-					}
-				}
-				if err := damage(filepath.Join(cfg.DataDir, victim), files[victim]); err != nil {
-					t.Fatal(err)
-				}
-				m, err := cluster.Start(t.Context(), cfg)
-				if err != nil {
-					t.Log(err)
-					if !strings.HasSuffix(victim, ".json") && !strings.Contains(err.Error(), "restore a snapshot") {
-						t.Errorf("got %v, want an error that names the cure", err)
-					}
-					return
-				}
-				defer shut(t, m)
-				etcd := dial(t, m)
-				defer etcd.Close()
-				wantSoundValue(t, etcd, revision)
-			})
-		}
 	}
 }
 

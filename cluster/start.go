@@ -18,6 +18,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/cluster/internal/admission"
+	"github.com/fencelock/fencelock/cluster/internal/datadir"
 	"github.com/fencelock/fencelock/cluster/internal/defrag"
 	"github.com/fencelock/fencelock/cluster/internal/gate"
 	"github.com/fencelock/fencelock/cluster/internal/groupcommit"
@@ -63,7 +64,7 @@ func start(ctx context.Context, cfg Config, via *Via) (_ *Member, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("configuration: %w", err)
 	}
-	m.dir, err = openDataDir(cfg.dataDir(m.addrs))
+	m.dir, err = datadir.Open(cfg.dataDir(m.addrs))
 	if err != nil {
 		return nil, err
 	}
@@ -73,11 +74,6 @@ func start(ctx context.Context, cfg Config, via *Via) (_ *Member, err error) {
 		}
 	}()
 	restart := m.dir.HasData()
-	if restart {
-		if err := m.files().Check(); err != nil {
-			return nil, fmt.Errorf("data directory %s: %w", m.dir.Path(), err)
-		}
-	}
 	if limits := cfg.History; limits.Age > 0 {
 		m.recorder = recorder.New(m.node, recorder.Config{
 			Dir:   m.dir.HistoryPath(),

@@ -26,6 +26,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/cluster/internal/disk"
+	"github.com/fencelock/fencelock/cluster/internal/integrity"
 )
 
 var (
@@ -54,8 +55,8 @@ type Dir struct {
 	lock *os.File
 }
 
-// Open creates and locks the data directory, and checks that its data, if any,
-// belongs to this member. In a directory that it refuses it only adds the lock file.
+// Open creates and locks the data directory, and checks that its data, if any, is sound
+// and belongs to this member. In a directory that it refuses it only adds the lock file.
 func Open(cfg Config) (*Dir, error) {
 	path, err := filepath.Abs(cfg.Path)
 	if err != nil {
@@ -116,10 +117,16 @@ func (dir *Dir) Claim(cfg Config) error {
 		return writeIdentity(dir.identityPath(), identityOf(cfg))
 	}
 	have, err := readIdentity(dir.identityPath())
+	if errors.Is(err, ErrForeign) && dir.Ran() {
+		return fmt.Errorf("%w; %s", err, mendIdentity(cfg.Name))
+	}
+	if errors.Is(err, ErrForeign) {
+		return fmt.Errorf("%w; use another directory", err)
+	}
 	if err != nil {
 		return err
 	}
-	stored, err := storedMembers(dir.StorePath())
+	stored, err := dir.checkData()
 	if err != nil {
 		return err
 	}
@@ -128,6 +135,19 @@ func (dir *Dir) Claim(cfg Config) error {
 	}
 	warnMoved(cfg, stored)
 	return dir.noteTiming(cfg, have)
+}
+
+// checkData makes sure that etcd's files are sound, and returns the peer URLs of the members in the
+// database by name. There may be none yet, after a crash during the first start.
+func (dir *Dir) checkData() (map[string][]string, error) {
+	if !dir.HasData() {
+		return nil, nil
+	}
+	members, err := integrity.Files(dir.path).Check()
+	if errors.Is(err, integrity.ErrLocked) { // etcd would wait forever
+		return nil, fmt.Errorf("database: %w", ErrInUse)
+	}
+	return members, err
 }
 
 // warnMoved warns if the member is restarted with a new address, which the others will not
@@ -146,9 +166,11 @@ func (dir *Dir) noteTiming(cfg Config, last identity) error {
 	if last.timing == now {
 		return nil
 	}
-	cfg.Logger.Warn("--heartbeat or --election has changed since the last start; "+
-		"they have to be the same on all members: restart the others with the new values, one at a time",
-		zap.Stringer("last", last.timing), zap.Stringer("now", now))
+	if last.timing != (timing{}) { // a file that was written by hand has none
+		cfg.Logger.Warn("--heartbeat or --election has changed since the last start; "+
+			"they have to be the same on all members: restart the others with the new values, one at a time",
+			zap.Stringer("last", last.timing), zap.Stringer("now", now))
+	}
 	last.timing = now
 	return writeIdentity(dir.identityPath(), last)
 }

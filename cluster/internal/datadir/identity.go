@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -46,6 +47,9 @@ func identityOf(cfg Config) identity {
 // changed since, but at least one of want's peers must be known, from member.json or from
 // stored, the members in the database.
 func (id identity) admits(want identity, stored map[string][]string) error {
+	if want.Name != id.Name && stored[id.Name] == nil && stored[want.Name] != nil {
+		return fmt.Errorf("%w: its member.json names %q, which its cluster does not know; %s", ErrForeign, id.Name, mendIdentity(want.Name))
+	}
 	if want.Name != id.Name {
 		return fmt.Errorf("%w: it belongs to member %q, and this is %q; use that name, or another directory",
 			ErrForeign, id.Name, want.Name)
@@ -116,15 +120,21 @@ func names(members ...map[string][]string) []string {
 func readIdentity(path string) (id identity, err error) {
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return id, fmt.Errorf("%w: it holds etcd data, but no member.json; use another directory", ErrForeign)
+		return id, fmt.Errorf("%w: it holds etcd data, but no member.json", ErrForeign)
 	}
 	if err != nil {
 		return id, fmt.Errorf("read identity: %w", err)
 	}
 	if err := json.Unmarshal(data, &id); err != nil || id.Name == "" {
-		return id, fmt.Errorf("%w: its member.json is damaged (%v)", ErrForeign, err)
+		return id, fmt.Errorf("%w: its member.json is damaged (%v)", ErrForeign, cmp.Or(err, errors.New("it has no name")))
 	}
 	return id, nil
+}
+
+// mendIdentity returns the cure for a member.json that is damaged or gone. The name is enough, since the database has the peers.
+func mendIdentity(name string) string {
+	return fmt.Sprintf(`if you are sure that this is the directory of member %q, write {"name":%q} into its member.json; `+
+		"otherwise use another directory", name, name)
 }
 
 // writeIdentity replaces the file atomically and syncs it.

@@ -78,7 +78,7 @@ func (dir *Dir) readJoin() (joinRecord, error) {
 		return record, fmt.Errorf("read join.json: %w", err)
 	}
 	if err := json.Unmarshal(data, &record); err != nil {
-		return record, fmt.Errorf("%w: its join.json is damaged (%w)", ErrForeign, err)
+		return record, fmt.Errorf("%w: its join.json is damaged (%w); start it without --join", ErrForeign, err)
 	}
 	return record, nil
 }

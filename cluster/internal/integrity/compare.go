@@ -55,14 +55,23 @@ type comparison struct {
 }
 
 // AtStart compares the current data. It returns ErrDamaged if the member is outvoted, and waits while its data
-// is disputed. It skips peers that do not answer within 7 s.
+// is disputed. It waits 7 s for peers that are behind or do not answer, and then goes on without them: on a
+// busy cluster, compactions may keep the hashes from ever being comparable.
 func (c Comparer) AtStart(ctx context.Context) error {
+	deadline := time.Now().Add(c.Node.Server.Cfg.ReqTimeout())
 	for {
 		result, err := c.judge(ctx, 0)
-		if err != nil || result.verdict != disputed {
+		switch {
+		case err != nil || result.verdict == sound:
 			return err
-		}
-		if !wait.Sleep(ctx, c.Interval) {
+		case result.verdict == unknown:
+			if time.Now().After(deadline) {
+				return nil
+			}
+			if !wait.Sleep(ctx, node.RetryDelay) {
+				return fmt.Errorf("compare its data with the other members': %w", ctx.Err())
+			}
+		case !wait.Sleep(ctx, c.Interval):
 			return fmt.Errorf("its data differs from another member's, and no majority says which is right; "+
 				"start the other members, or restore a snapshot: %w", ctx.Err())
 		}

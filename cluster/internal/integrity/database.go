@@ -3,6 +3,7 @@ package integrity
 import (
 	"bytes"
 	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -12,17 +13,22 @@ import (
 
 	"go.etcd.io/bbolt"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 	"go.etcd.io/etcd/server/v3/storage/backend"
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
 	"go.etcd.io/etcd/server/v3/storage/schema"
 	"google.golang.org/protobuf/proto"
 )
 
+// lockWait is how long to wait for another process to close the database. bbolt tries every 50 ms.
+const lockWait = 200 * time.Millisecond
+
 // database is a summary of etcd's database.
 type database struct {
 	index    uint64 // of the last entry that was applied
 	revision int64
 	members  int
+	peers    map[string][]string // the members' peer URLs by name, which is empty until a member has run
 	buckets  map[string]bool
 	sum      uint32 // of all keys and values, wherever they are in the file
 }
@@ -33,7 +39,7 @@ func readDatabase(path string) (db database, err error) {
 	if errors.Is(err, fs.ErrNotExist) || err == nil && info.Size() == 0 {
 		return db, nil
 	}
-	bolt, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: time.Second})
+	bolt, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: lockWait})
 	if err != nil {
 		return db, err
 	}
@@ -49,7 +55,7 @@ func readDatabase(path string) (db database, err error) {
 		}
 	}()
 
-	db.buckets = map[string]bool{}
+	db.buckets, db.peers = map[string]bool{}, map[string][]string{}
 	err = bolt.View(func(tx *bbolt.Tx) error {
 		if info, err := file.Stat(); err != nil || info.Size() < tx.Size() {
 			return errors.Join(err, errors.New("the file was cut off"))
@@ -91,7 +97,12 @@ func (db *database) add(bucket, key, value []byte) error {
 		}
 		db.revision = max(db.revision, revision)
 	case schema.Members.String():
+		var member membership.Member
+		if err := json.Unmarshal(value, &member); err != nil {
+			return fmt.Errorf("a member is invalid: %w", err)
+		}
 		db.members++
+		db.peers[member.Name] = append(db.peers[member.Name], member.PeerURLs...)
 	case schema.Meta.String():
 		switch string(key) {
 		case string(schema.MetaConsistentIndexKeyName):

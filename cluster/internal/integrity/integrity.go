@@ -38,11 +38,16 @@ import (
 	"os"
 	"path/filepath"
 
+	boltErrors "go.etcd.io/bbolt/errors"
+
 	"github.com/fencelock/fencelock/cluster/internal/disk"
 )
 
 // ErrDamaged means that the member must not use its data directory any more.
 var ErrDamaged = errors.New("the member's data is damaged")
+
+// ErrLocked means that another process has the database open.
+var ErrLocked = boltErrors.ErrTimeout
 
 // damaged returns an ErrDamaged that names the cure.
 func damaged(cause error) error {
@@ -66,16 +71,25 @@ func (f Files) path(names ...string) string {
 }
 
 // Check returns ErrDamaged if the member may have lost something that it has acknowledged, or if its
-// database is not what it has written. It changes nothing.
-func (f Files) Check() error {
-	err := f.check()
-	if _, unreadable := errors.AsType[*fs.PathError](err); err == nil || unreadable { // for example, for lack of permission
-		return err
+// database is not what it has written. Otherwise it returns the peer URLs of the members in the database,
+// by name. It changes nothing.
+func (f Files) Check() (peers map[string][]string, err error) {
+	db, err := readDatabase(f.path("snap", "db"))
+	if err != nil {
+		err = fmt.Errorf("its database: %w", err)
+	} else {
+		err = f.check(db)
 	}
-	return damaged(err)
+	if err == nil {
+		return db.peers, nil
+	}
+	if _, unreadable := errors.AsType[*fs.PathError](err); unreadable || errors.Is(err, ErrLocked) { // that says nothing about the data
+		return nil, err
+	}
+	return nil, damaged(err)
 }
 
-func (f Files) check() error {
+func (f Files) check(db database) error {
 	if reason, err := os.ReadFile(f.path(damagedNote)); err == nil {
 		return errors.New(string(reason))
 	}
@@ -88,10 +102,6 @@ func (f Files) check() error {
 		return fmt.Errorf("its log ends at entry %d, but it has acknowledged entry %d", log.last, synced.Index)
 	}
 
-	db, err := readDatabase(f.path("snap", "db"))
-	if err != nil {
-		return fmt.Errorf("its database: %w", err)
-	}
 	if sealed, ok := f.readNote(sumNote); ok && sealed.Sum != db.sum {
 		return errors.New("its database has changed since the member was stopped")
 	}

@@ -25,6 +25,11 @@ func check(t *testing.T, err error) {
 	}
 }
 
+func checkFiles(f Files) error {
+	_, err := f.Check()
+	return err
+}
+
 // withLog returns files whose log has an entry of each size, in segments of 8 KiB.
 func withLog(t *testing.T, sizes ...int) (f Files, segments []string) {
 	t.Helper()
@@ -122,9 +127,9 @@ func TestSegmentRemoved(t *testing.T) {
 		f, segments := withLog(t, 9000, 9000, 9000, 9000, 10)
 		withDatabase(t, f, 0)
 		check(t, f.writeNote(syncedNote, note{Index: 5}))
-		check(t, f.Check())
+		check(t, checkFiles(f))
 		check(t, os.Remove(segments[victim*(len(segments)-1)/2]))
-		if err := f.Check(); !errors.Is(err, ErrDamaged) {
+		if err := checkFiles(f); !errors.Is(err, ErrDamaged) {
 			t.Errorf("without one of %d segments: got %v, want ErrDamaged", len(segments), err)
 		}
 	}
@@ -165,14 +170,14 @@ func TestDatabaseAheadOfLog(t *testing.T) {
 	f, _ := withLog(t, 1, 1)
 	withDatabase(t, f, 5)
 	check(t, f.writeNote(syncedNote, note{Index: 2}))
-	check(t, f.Check())
+	check(t, checkFiles(f))
 }
 
 func TestDatabaseBelowRevision(t *testing.T) {
 	f, _ := withLog(t, 1, 1)
 	withDatabase(t, f, 2)
 	check(t, f.writeNote(syncedNote, note{Index: 2, Revision: lastRevision + 1}))
-	if err := f.Check(); !errors.Is(err, ErrDamaged) {
+	if err := checkFiles(f); !errors.Is(err, ErrDamaged) {
 		t.Errorf("got %v, want ErrDamaged", err)
 	}
 }

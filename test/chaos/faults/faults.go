@@ -9,6 +9,7 @@
 //	link       the proxies in front of the members reset, hold and lose
 //	cluster    what operators do: leader moves, defragmentation, replacements, restores
 //	disk       power cuts, full disks, and syncs that fail, lie or take long
+//	file       a member's files are changed, cut or removed, and logs are torn
 //	cpu        CPU starvation, and overload by a crowd of sessions
 //	clock      wall clocks jump
 //	lock       leases are revoked, claims are deleted
@@ -90,7 +91,7 @@ type Run struct {
 // All returns every kind, in the order of the groups.
 func All() []Kind {
 	return slices.Concat(processKinds(), clientKinds(), networkKinds(), linkKinds(), clusterKinds(),
-		diskKinds(), cpuKinds(), clockKinds(), lockKinds(), resourceKinds())
+		diskKinds(), fileKinds(), cpuKinds(), clockKinds(), lockKinds(), resourceKinds())
 }
 
 // grouped creates a group of kinds with the same Takes and Needs.

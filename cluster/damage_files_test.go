@@ -1,0 +1,251 @@
+package cluster_test
+
+import (
+	"bytes"
+	"context"
+	"flag"
+	"fmt"
+	"io/fs"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/require"
+)
+
+var full = flag.Bool("full", false, "damage every file in more ways, with one member and with three, after a stop and after a crash")
+
+const databaseName = "member/snap/db"
+
+// directory has the content of a data directory's files, by their relative paths.
+type directory map[string][]byte
+
+func readDirectory(t *testing.T, path string) directory {
+	t.Helper()
+	files := directory{}
+	err := fs.WalkDir(os.DirFS(path), ".", func(name string, entry fs.DirEntry, err error) error {
+		if err != nil || !entry.Type().IsRegular() {
+			return err
+		}
+		data, err := os.ReadFile(filepath.Join(path, name))
+		if strings.HasPrefix(name, "member/wal/") { // most of it is unused
+			data = bytes.Clone(data[:min(len(data), 64<<10)])
+		}
+		files[name] = data
+		return err
+	})
+	require.NoError(t, err)
+	return files
+}
+
+// write creates a data directory with the files, and returns its path.
+func (d directory) write(t *testing.T) string {
+	t.Helper()
+	dir := t.TempDir()
+	for name, data := range d {
+		path := filepath.Join(dir, name)
+		require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o700))
+		require.NoError(t, os.WriteFile(path, data, 0o600))
+	}
+	return dir
+}
+
+// damages returns copies of d in which one file is damaged, by a description of the damage. It aims at
+// soundValue or else at the middle, and also at a number of random bytes that are in use.
+func (d directory) damages(name string, random int) map[string]directory {
+	all := map[string]directory{"removed": maps.Clone(d)}
+	delete(all["removed"], name)
+	add := func(how string, data []byte) {
+		all[how] = maps.Clone(d)
+		all[how][name] = data
+	}
+	data := d[name]
+	var used []int
+	for at, b := range data {
+		if b != 0 {
+			used = append(used, at)
+		}
+	}
+	if len(used) == 0 {
+		return all
+	}
+	flip := func(at, bit int) {
+		flipped := bytes.Clone(data)
+		flipped[at] ^= 1 << bit
+		add(fmt.Sprintf("bit %d of byte %d flipped", bit, at), flipped)
+	}
+	target := bytes.Index(data, []byte(soundValue))
+	if name == "member.json" {
+		target = bytes.Index(data, []byte(`"m`)) + 1 // the member's name
+	}
+	if target < 0 {
+		target = used[len(used)/2]
+	}
+	if name == databaseName { // its unused pages have old copies of the value
+		add("value flipped", bytes.ReplaceAll(data, []byte(soundValue), []byte(damagedValue)))
+	} else {
+		flip(target, 0)
+	}
+	add(fmt.Sprint("cut at byte ", target), data[:target])
+	for i := range random {
+		at := used[rand.N(len(used))]
+		switch {
+		case i == 0:
+			add("emptied", nil)
+		case i%3 == 0:
+			add(fmt.Sprint("cut at byte ", at), data[:at])
+		default:
+			flip(at, rand.N(8))
+		}
+	}
+	return all
+}
+
+// stoppedCluster is what a cluster has left behind. The first member is the one to be damaged. If there are three,
+// the second has missed the write of soundValue, so that it is lost if these two go on and the first has forgotten it.
+type stoppedCluster struct {
+	configs  []cluster.Config
+	dirs     []directory
+	revision int64 // of the write
+}
+
+func stopAfterWrite(t *testing.T, members int, crash bool) stoppedCluster {
+	t.Helper()
+	c := clustertest.StartConfig(t, clustertest.Config{Members: members, Heartbeat: 50 * time.Millisecond, Election: 500 * time.Millisecond})
+	if members > 1 {
+		c.Stop(1)
+	}
+	etcd := c.MemberClient(t, 0)
+	eventually(t, "the value is written", func() bool {
+		_, err := etcd.Put(t.Context(), "k", soundValue)
+		return err == nil
+	})
+	s := stoppedCluster{revision: c.Members[0].Revision()}
+	awaitNoted(t, c.Members[0], s.revision)
+	if crash {
+		c.Kill(0)
+	} else {
+		c.Stop(0)
+	}
+	if members > 1 {
+		c.Kill(2)
+	}
+	for i := range members {
+		s.configs = append(s.configs, c.Config(i))
+		s.dirs = append(s.dirs, readDirectory(t, c.Config(i).DataDir))
+	}
+	return s
+}
+
+var identityCure = regexp.MustCompile(`write (\{.*\}) into its member\.json`)
+
+// wantRightOrRefused starts the first member with damaged files, and as many others as given.
+func (s stoppedCluster) wantRightOrRefused(t *testing.T, damaged directory, others int) {
+	var starting sync.WaitGroup
+	defer starting.Wait()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	for i := 1; i <= others; i++ {
+		cfg := s.configs[i]
+		cfg.DataDir = s.dirs[i].write(t)
+		starting.Go(func() {
+			if m, err := cluster.Start(ctx, cfg); err == nil { // it is canceled if the first member is refused
+				<-ctx.Done()
+				_ = m.Kill()
+			}
+		})
+	}
+
+	cfg := s.configs[0]
+	cfg.DataDir = damaged.write(t)
+	m, err := cluster.Start(ctx, cfg)
+	if cure := identityCure.FindStringSubmatch(fmt.Sprint(err)); cure != nil {
+		t.Log(err)
+		require.NoError(t, os.WriteFile(filepath.Join(cfg.DataDir, "member.json"), []byte(cure[1]), 0o600))
+		m, err = cluster.Start(ctx, cfg)
+		require.NoError(t, err)
+	}
+	if err != nil {
+		t.Log(err)
+		cure := "member replace"
+		if len(s.configs) == 1 {
+			cure = "restore a snapshot"
+		}
+		if !strings.Contains(err.Error(), cure) {
+			t.Errorf("got %v, want an error that says %q", err, cure)
+		}
+		return
+	}
+	defer func() { require.NoError(t, m.Kill()) }()
+	etcd := dial(t, m)
+	defer etcd.Close()
+	wantSoundValue(t, etcd, s.revision)
+}
+
+// Whichever file is changed, cut or removed, the member is right, or refuses to start and names the cure.
+func TestEveryFileDamaged(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		name    string
+		members int
+		crash   bool
+		files   string // those that are damaged without -full
+	}{
+		{"one stopped", 1, false, `^member(\.json|/snap/db|/wal/.*\.wal)$`},
+		{"one crashed", 1, true, ""},
+		{"three stopped", 3, false, ""},
+		{"three crashed", 3, true, `\.wal$`},
+	} {
+		files, random := regexp.MustCompile(c.files), 0
+		if *full {
+			files, random = regexp.MustCompile(""), 7
+		} else if c.files == "" {
+			continue
+		}
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			s := stopAfterWrite(t, c.members, c.crash)
+			for _, name := range slices.Sorted(maps.Keys(s.dirs[0])) {
+				if !files.MatchString(name) {
+					continue
+				}
+				for how, damaged := range s.dirs[0].damages(name, random) {
+					others := c.members / 2
+					if c.crash && name == databaseName && strings.HasSuffix(how, "flipped") { // only a majority can tell
+						if c.members == 1 {
+							continue
+						}
+						others = 2
+					}
+					t.Run(name+" "+how, func(t *testing.T) { s.wantRightOrRefused(t, damaged, others) })
+				}
+			}
+		})
+	}
+}
+
+// A member that has joined, and whose join.json is damaged or gone, starts without --join, as its error says.
+func TestJoinRecordDamaged(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 1)
+	put(t, c.Client(t), "k", soundValue)
+	cfg := guest(t, "new")
+	shut(t, join(t, c, cfg))
+	path := filepath.Join(cfg.DataDir, "join.json")
+	for _, damage := range []func() error{func() error { return os.Truncate(path, 5) }, func() error { return os.Remove(path) }} {
+		require.NoError(t, damage())
+		if _, err := cluster.Join(t.Context(), cfg, via(c)); !strings.Contains(fmt.Sprint(err), "start it without --join") {
+			t.Fatalf("got %v, want an error that names the cure", err)
+		}
+	}
+	wantSoundValue(t, dial(t, start(t, cfg)), 0)
+}
