@@ -85,7 +85,7 @@ func (d directory) damages(name string, random int) map[string]directory {
 	}
 	target := bytes.Index(data, []byte(soundValue))
 	if name == "member.json" {
-		target = bytes.Index(data, []byte(`"m`)) + 1 // the member's name
+		target = bytes.Index(data, []byte(`"m0"`)) + 2 // so that the name becomes that of another member
 	}
 	if target < 0 {
 		target = used[len(used)/2]
@@ -220,8 +220,8 @@ func TestEveryFileDamaged(t *testing.T) {
 				}
 				for how, damaged := range s.dirs[0].damages(name, random) {
 					others := c.members / 2
-					if c.crash && name == databaseName && strings.HasSuffix(how, "flipped") { // only a majority can tell
-						if c.members == 1 {
+					if c.crash && name == databaseName && strings.HasSuffix(how, "flipped") {
+						if c.members == 1 || how != "value flipped" { // only a majority can tell, and it compares only keys and values
 							continue
 						}
 						others = 2

@@ -782,6 +782,13 @@ var list = []entry{
 		"case ended && l.isWhole(file, offset):", "case false:"},
 	{"a changed database is accepted", "./cluster TestEveryFileDamaged", nil, "cluster/internal/integrity/integrity.go",
 		"ok && sealed.Sum != db.sum {", "ok && sealed.Sum != db.sum && false {"},
+	{"a log without its beginning is accepted", "./cluster/internal/integrity TestSegmentRemoved", nil, "cluster/internal/integrity/log.go",
+		"if start > log.snapshot {", "if start > log.snapshot && false {"},
+	{"a database that has lost revisions is accepted", "./cluster/internal/integrity TestDatabaseBelowRevision", nil,
+		"cluster/internal/integrity/integrity.go",
+		"&& db.revision < synced.Revision {", "&& false {"},
+	{"an outvoted member starts again", "./cluster TestDamagedMemberStops", nil, "cluster/internal/integrity/integrity.go",
+		"f.path(damagedNote)); err == nil {", "f.path(damagedNote)); err == nil && false {"},
 	{"an outvoted member serves", "./cluster TestCorruptMember", nil, "cluster/internal/integrity/compare.go",
 		"result.verdict, result.majority = outvoted, hash", "result.verdict, result.majority = sound, hash"},
 

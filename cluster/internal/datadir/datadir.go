@@ -130,22 +130,25 @@ func (dir *Dir) Claim(cfg Config) error {
 	if err != nil {
 		return err
 	}
-	if err := have.admits(identityOf(cfg), stored); err != nil {
+	if stored.Self == cfg.Name && have.Name != cfg.Name {
+		return fmt.Errorf("%w: its member.json names %q, but its data does not; %s", ErrForeign, have.Name, mendIdentity(cfg.Name))
+	}
+	if err := have.admits(identityOf(cfg), stored.Peers); err != nil {
 		return err
 	}
-	warnMoved(cfg, stored)
+	warnMoved(cfg, stored.Peers)
 	return dir.noteTiming(cfg, have)
 }
 
-// checkData makes sure that etcd's files are sound, and returns the peer URLs of the members in the
-// database by name. There may be none yet, after a crash during the first start.
-func (dir *Dir) checkData() (map[string][]string, error) {
+// checkData makes sure that etcd's files are sound, and returns the members in the database. There may be
+// none yet, after a crash during the first start.
+func (dir *Dir) checkData() (integrity.Members, error) {
 	if !dir.HasData() {
-		return nil, nil
+		return integrity.Members{}, nil
 	}
 	members, err := integrity.Files(dir.path).Check()
 	if errors.Is(err, integrity.ErrLocked) { // etcd would wait forever
-		return nil, fmt.Errorf("database: %w", ErrInUse)
+		err = fmt.Errorf("database: %w", ErrInUse)
 	}
 	return members, err
 }

@@ -47,9 +47,6 @@ func identityOf(cfg Config) identity {
 // changed since, but at least one of want's peers must be known, from member.json or from
 // stored, the members in the database.
 func (id identity) admits(want identity, stored map[string][]string) error {
-	if want.Name != id.Name && stored[id.Name] == nil && stored[want.Name] != nil {
-		return fmt.Errorf("%w: its member.json names %q, which its cluster does not know; %s", ErrForeign, id.Name, mendIdentity(want.Name))
-	}
 	if want.Name != id.Name {
 		return fmt.Errorf("%w: it belongs to member %q, and this is %q; use that name, or another directory",
 			ErrForeign, id.Name, want.Name)

@@ -27,8 +27,7 @@ const lockWait = 200 * time.Millisecond
 type database struct {
 	index    uint64 // of the last entry that was applied
 	revision int64
-	members  int
-	peers    map[string][]string // the members' peer URLs by name, which is empty until a member has run
+	members  []membership.Member
 	buckets  map[string]bool
 	sum      uint32 // of all keys and values, wherever they are in the file
 }
@@ -55,7 +54,7 @@ func readDatabase(path string) (db database, err error) {
 		}
 	}()
 
-	db.buckets, db.peers = map[string]bool{}, map[string][]string{}
+	db.buckets = map[string]bool{}
 	err = bolt.View(func(tx *bbolt.Tx) error {
 		if info, err := file.Stat(); err != nil || info.Size() < tx.Size() {
 			return errors.Join(err, errors.New("the file was cut off"))
@@ -101,8 +100,7 @@ func (db *database) add(bucket, key, value []byte) error {
 		if err := json.Unmarshal(value, &member); err != nil {
 			return fmt.Errorf("a member is invalid: %w", err)
 		}
-		db.members++
-		db.peers[member.Name] = append(db.peers[member.Name], member.PeerURLs...)
+		db.members = append(db.members, member)
 	case schema.Meta.String():
 		switch string(key) {
 		case string(schema.MetaConsistentIndexKeyName):

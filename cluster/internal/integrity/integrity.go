@@ -70,38 +70,51 @@ func (f Files) path(names ...string) string {
 	return filepath.Join(string(f), "member", filepath.Join(names...))
 }
 
-// Check returns ErrDamaged if the member may have lost something that it has acknowledged, or if its
-// database is not what it has written. Otherwise it returns the peer URLs of the members in the database,
-// by name. It changes nothing.
-func (f Files) Check() (peers map[string][]string, err error) {
-	db, err := readDatabase(f.path("snap", "db"))
-	if err != nil {
-		err = fmt.Errorf("its database: %w", err)
-	} else {
-		err = f.check(db)
-	}
-	if err == nil {
-		return db.peers, nil
-	}
-	if _, unreadable := errors.AsType[*fs.PathError](err); unreadable || errors.Is(err, ErrLocked) { // that says nothing about the data
-		return nil, err
-	}
-	return nil, damaged(err)
+// Members is what the files say about the cluster. A member has no name there until it has run.
+type Members struct {
+	Self  string              // the name of the member that has written the files
+	Peers map[string][]string // the peer URLs of all members, by name
 }
 
-func (f Files) check(db database) error {
-	if reason, err := os.ReadFile(f.path(damagedNote)); err == nil {
-		return errors.New(string(reason))
+// Check returns ErrDamaged if the member may have lost something that it has acknowledged, or if its
+// database is not what it has written. It changes nothing.
+func (f Files) Check() (Members, error) {
+	members, err := f.check()
+	_, unreadable := errors.AsType[*fs.PathError](err) // for example, for lack of permission
+	if err == nil || unreadable || errors.Is(err, ErrLocked) {
+		return members, err
 	}
-	synced, _ := f.readNote(syncedNote)
+	return Members{}, damaged(err)
+}
+
+func (f Files) check() (Members, error) {
+	if reason, err := os.ReadFile(f.path(damagedNote)); err == nil {
+		return Members{}, errors.New(string(reason))
+	}
+	db, err := readDatabase(f.path("snap", "db"))
+	if err != nil {
+		return Members{}, fmt.Errorf("its database: %w", err)
+	}
 	log, err := readLog(f.path("wal"))
 	if err != nil {
-		return err
+		return Members{}, err
 	}
+	members := Members{Peers: map[string][]string{}}
+	for _, member := range db.members {
+		members.Peers[member.Name] = append(members.Peers[member.Name], member.PeerURLs...)
+		if uint64(member.ID) == log.owner() {
+			members.Self = member.Name
+		}
+	}
+	return members, f.crossCheck(log, db)
+}
+
+// crossCheck compares the log, the database and the notes with each other.
+func (f Files) crossCheck(log *raftLog, db database) error {
+	synced, _ := f.readNote(syncedNote)
 	if log.last < synced.Index {
 		return fmt.Errorf("its log ends at entry %d, but it has acknowledged entry %d", log.last, synced.Index)
 	}
-
 	if sealed, ok := f.readNote(sumNote); ok && sealed.Sum != db.sum {
 		return errors.New("its database has changed since the member was stopped")
 	}
@@ -111,7 +124,7 @@ func (f Files) check(db database) error {
 	if db.index >= synced.Index && db.revision < synced.Revision {
 		return fmt.Errorf("its database ends at revision %d, but it has reached revision %d", db.revision, synced.Revision)
 	}
-	if db.members == 1 && db.index > log.last { // a member that is alone applies only what it has synced
+	if len(db.members) == 1 && db.index > log.last { // a member that is alone applies only what it has synced
 		return fmt.Errorf("its log ends at entry %d, but its database has applied entry %d", log.last, db.index)
 	}
 	if db.index < log.snapshot {

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 	"go.etcd.io/etcd/server/v3/storage/wal"
 	"go.etcd.io/etcd/server/v3/storage/wal/walpb"
@@ -37,6 +38,13 @@ type raftLog struct {
 	term      uint64
 	commit    uint64
 	snapshots []uint64
+}
+
+// owner returns the ID of the member that has written the log, or 0.
+func (l *raftLog) owner() uint64 {
+	metadata := &pb.Metadata{}
+	_ = proto.Unmarshal(l.metadata, metadata)
+	return metadata.GetNodeID()
 }
 
 // readLog reads all files of the log in dir. It accepts a torn tail in the last one, which etcd will cut off.

@@ -17,16 +17,16 @@ const readTimeout = time.Second
 // etcd does not say what it has synced. But its Raft loop publishes a commit index, syncs the entries up to
 // there, and only then takes the next batch. The answer to a read that begins afterwards is in a later batch.
 func (f Files) TrackSynced(ctx context.Context, server *etcdserver.EtcdServer, interval time.Duration) {
-	var noted uint64
+	var noted note
 	for !wait.Closed(server.StoppingNotify()) {
 		revision := server.KV().Rev() // first, so that the index covers it
-		index := server.CommittedIndex()
-		if index > noted && server.Lead() != 0 {
+		now := note{Index: server.CommittedIndex(), Revision: revision}
+		if now != noted && server.Lead() != 0 {
 			within, cancel := context.WithTimeout(ctx, readTimeout)
 			err := server.LinearizableReadNotify(within)
 			cancel()
-			if err == nil && f.writeNote(syncedNote, note{Index: index, Revision: revision}) == nil {
-				noted = index
+			if err == nil && f.writeNote(syncedNote, now) == nil {
+				noted = now
 			}
 		}
 		if !wait.Sleep(ctx, interval) {
