@@ -63,8 +63,8 @@ func (c *Client) Watch(ctx context.Context, prefix string) iter.Seq2[Event, erro
 
 // StartWatch is like [Client.Watch], but returns only once the watch has its starting revision:
 // the events include every change made after that, even if the loop over them begins later. After
-// ErrFellBehind, another loop continues where the last one ended, from the store's history. Otherwise
-// they can be iterated once. Nothing runs before the loop, so there is nothing to close.
+// ErrFellBehind or a denied permission, another loop continues where the last one ended, from the store's history.
+// Otherwise they can be iterated once. Nothing runs before the loop, so there is nothing to close.
 func (c *Client) StartWatch(ctx context.Context, prefix string) (iter.Seq2[Event, error], error) {
 	if err := keys.CheckPrefix(prefix); err != nil {
 		return nil, err

@@ -1,8 +1,16 @@
 package cluster_test
 
 import (
+	"context"
+	"net"
 	"net/http"
+	"sync"
 	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // On the client port, plain HTTP serves health and metrics to programs that know the
@@ -31,6 +39,38 @@ func TestHTTPExposure(t *testing.T) {
 			t.Errorf("%s, origin %q: got a reply for pages of origin %q, want none", test.path, test.origin, got)
 		}
 	}
+}
+
+// A web page must not reach the peer port under a name of its own, while the cluster forms or when it runs.
+func TestPeerPortRefusesUnknownHosts(t *testing.T) {
+	check := func(url string) {
+		t.Helper()
+		for host, want := range map[string]int{"": http.StatusOK, "localhost:2380": http.StatusOK, "evil.example": http.StatusMisdirectedRequest} {
+			if got := request(t, url, host, "").StatusCode; got != want {
+				t.Errorf("%s, host %q: got %d, want %d", url, host, got, want)
+			}
+		}
+	}
+	running := clustertest.Start(t, 1)
+	members := "http://" + running.Config(0).ListenPeer[0] + "/members"
+	check(members)
+	_, err := running.Client(t).MemberUpdate(t.Context(), running.Members[0].ID(), []string{"http://moved.example:2380"})
+	require.NoError(t, err)
+	if got := request(t, members, "moved.example:2380", "").StatusCode; got != http.StatusOK {
+		t.Errorf("got %d for the host that the cluster has on record, want 200", got)
+	}
+
+	waiting := clustertest.Configs(t, clustertest.Config{})[0] // for two members that never start
+	ctx, cancel := context.WithCancel(t.Context())
+	var starting sync.WaitGroup
+	defer starting.Wait()
+	defer cancel()
+	starting.Go(func() { _, _ = cluster.Start(ctx, waiting) })
+	require.Eventually(t, time.Minute, 10*time.Millisecond, "the member listens", func() bool {
+		conn, err := net.Dial("tcp", waiting.ListenPeer[0])
+		return err == nil && conn.Close() == nil
+	})
+	check("http://" + waiting.ListenPeer[0] + "/fencelock/bootstrap")
 }
 
 func request(t *testing.T, url, host, origin string) *http.Response {

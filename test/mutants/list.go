@@ -320,6 +320,28 @@ var list = []entry{
 		"cluster/internal/groupcommit/groupcommit.go",
 		"case isRefusal(e.err):", "case e.err != nil:"},
 
+	// cluster/internal/admission, and the peer port: somebody gets in, or stays in, without the right to.
+	{"a token outlives its password", "./cluster/internal/admission TestLoginEndsWithItsPassword", nil,
+		"cluster/internal/admission/tokens.go",
+		"!strings.HasPrefix(proof, who.stamp)", `!strings.HasPrefix(proof, "")`},
+	{"a stream outlives its password", "./cluster/internal/admission TestLoginEndsWithItsPassword", nil,
+		"cluster/internal/admission/tokens.go",
+		"c.account(who.name()).stamp == who.stamp)", "true)"},
+	{"a remembered password outlives its change", "./cluster/internal/admission TestLoginEndsWithItsPassword", nil,
+		"cluster/internal/admission/logins.go",
+		"return ok && checked == stamp", "return ok && checked != nil"},
+	{"a watch outlives its right", "./cluster/internal/admission TestLoginOutlastsAGrant", nil, "cluster/internal/admission/tokens.go",
+		"who.user.Revision == store.Revision()", "true"},
+	{"a stranger's watch outlives the first users", "./cluster/internal/admission TestWatchEndsWhenUsersAreEnabled", nil,
+		"cluster/internal/admission/tokens.go",
+		"who.user != nil && store.IsRangePermitted", "who.user == nil || store.IsRangePermitted"},
+	{"a remembered token never expires", "./cluster/internal/trust TestSignerRefusesForgedAndExpiredTokens", nil, "cluster/internal/trust/signer.go",
+		"time.Now().Before(login.ExpiresAt.Time)", "true"},
+	{"the log has secrets", "./cluster TestLogHasNoSecrets", nil, "cluster/internal/node/log.go",
+		"	fields = withoutSecrets(fields)\n", ""},
+	{"the peer port answers for any host", "./cluster TestPeerPortRefusesUnknownHosts", nil, "cluster/internal/address/address.go",
+		"!httphost.Allowed(r, names)", "!httphost.Allowed(r, names) && false"},
+
 	// cluster/snapshot: after a restore, old holders are still admitted.
 	{"restore without a floor", "./cluster/snapshot TestRestoreTwiceRises", restores, "cluster/snapshot/clock.go",
 		"return clock, false", "return revision + 1, false"},

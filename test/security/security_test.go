@@ -267,8 +267,8 @@ func logins(t *testing.T) (n float64) {
 	return n
 }
 
-// The client logs in again after a permission change or a member restart invalidates
-// its login. After a password change, it cannot.
+// The client goes on after a permission change, and logs in again if a member restart
+// invalidates its login. After a password change, it cannot.
 func TestVoidLogins(t *testing.T) {
 	for name, ttl := range map[string]time.Duration{"simple": 0, "signed": time.Minute} {
 		t.Run(name, func(t *testing.T) {
@@ -282,12 +282,19 @@ func TestVoidLogins(t *testing.T) {
 			c.Kill(0) // which loses the simple tokens that only it knew
 			c.Restart(0)
 			must(t, "lock after a restart", use(t, own, "orders/1"))
+			events, err := own.StartWatch(soon(t), "orders/")
+			must(t, "watch", err)
 			must(t, "change the password", second(root.UserChangePassword(soon(t), "clerk", "new")))
 			if _, err := client.New(client.Config{Endpoints: c.Endpoints(), Username: "clerk", Password: "clerk"}); !errors.Is(err, rpctypes.ErrAuthFailed) {
 				t.Errorf("log in with the old password: %v, want %v", err, rpctypes.ErrAuthFailed)
 			}
 			if err := use(t, own, "orders/1"); !errors.Is(err, rpctypes.ErrAuthFailed) {
 				t.Errorf("lock with a password that was changed: %v, want %v", err, rpctypes.ErrAuthFailed)
+			}
+			for _, err = range events {
+			}
+			if !errors.Is(err, rpctypes.ErrAuthFailed) {
+				t.Errorf("watch with a password that was changed: %v, want %v", err, rpctypes.ErrAuthFailed)
 			}
 		})
 	}

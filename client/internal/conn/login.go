@@ -21,8 +21,8 @@ import (
 const loginTime = 30 * time.Second
 
 // logins caches the logins of an etcd client. By itself, that client logs in again for
-// every stream it opens, which means for each renewal and each watch. A login costs a
-// member 60 ms of CPU time (bcrypt) and a Raft entry.
+// every stream it opens, which means for each renewal and each watch. A login needs a
+// quorum, and costs a plain etcd 60 ms of CPU time (bcrypt) and a Raft entry.
 //
 // The last answer is reused until it is too old, or until a member refuses a request
 // because of it. All sessions then need a new one at once, which could keep the members
@@ -101,8 +101,8 @@ func (l *logins) remember(login *pb.AuthenticateRequest, answer *pb.Authenticate
 	l.until = sent.Add(min(loginTime, tokenLifetime(answer.Token)/2))
 }
 
-// tokenLifetime reslots how long a JWT remains valid. Other tokens are valid for minutes, which
-// is longer than loginTime, so for them it reslots an hour.
+// tokenLifetime returns how long a JWT remains valid. Other tokens are valid for minutes, which
+// is longer than loginTime, so for them it returns an hour.
 func tokenLifetime(token string) time.Duration {
 	parts := strings.Split(token, ".")
 	if len(parts) != 3 {

@@ -196,8 +196,8 @@ func (c *Conn) standbyWatch(ctx context.Context, w Watched, key string, late cha
 // a stream with its last watch, and a new one costs as much as a write. So another watch
 // stays, which never reports anything.
 //
-// A stream keeps the login that it was opened with. Signed logins end with any change of
-// users, and members then refuse new watches on the stream, so it is not kept.
+// A stream keeps the login that it was opened with. At a plain etcd, signed logins end with any change
+// of users, and it then refuses new watches on the stream, so it is not kept.
 func (c *Conn) keepStream(key string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -92,7 +92,7 @@ func (m *Mirror) Follow(ctx context.Context, yield func(Event) bool) error {
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case errors.Is(err, ErrLeft), errors.Is(err, rpctypes.ErrPermissionDenied):
+		case errors.Is(err, ErrLeft), errors.Is(err, rpctypes.ErrPermissionDenied), errors.Is(err, rpctypes.ErrAuthFailed):
 			return err
 		}
 		backoff.Sleep(ctx)

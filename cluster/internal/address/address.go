@@ -5,10 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"net/netip"
 	"net/url"
 	"slices"
 	"strings"
+
+	"github.com/fencelock/fencelock/internal/httphost"
 )
 
 // parse parses a host:port or URL. The scheme must match secure, which says
@@ -170,4 +173,22 @@ func BeyondLoopback(urls []url.URL) []string {
 		}
 	}
 	return list
+}
+
+// OnlyPeerHosts refuses requests that may come from a web page, because their host is not in one of the
+// URLs at which peers reach this member. Those can change, so own is called for each request.
+func OnlyPeerHosts(own func() []string, next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var names []string
+		for _, text := range own() {
+			if u, err := url.Parse(text); err == nil {
+				names = append(names, u.Hostname())
+			}
+		}
+		if !httphost.Allowed(r, names) {
+			http.Error(w, "unknown host: use the address that this member advertises to its peers", http.StatusMisdirectedRequest)
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
 }

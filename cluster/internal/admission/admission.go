@@ -26,6 +26,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/binary"
+	"errors"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -93,6 +94,17 @@ func (c *controller) unary(ctx context.Context, req any, info *grpc.UnaryServerI
 	case *pb.AuthStatusRequest:
 		return c.authStatus(ctx)
 	}
+	// etcd refuses a request, without any effect, if anybody's rights change while it is under way.
+	for {
+		resp, err := c.admit(ctx, req, info, next)
+		if !errors.Is(err, rpctypes.ErrGRPCAuthOldRevision) || ctx.Err() != nil {
+			return resp, err
+		}
+	}
+}
+
+// admit checks a request, and passes it on to etcd.
+func (c *controller) admit(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	who, err := c.authorize(ctx, info.FullMethod, req)
 	if err != nil {
 		return nil, err

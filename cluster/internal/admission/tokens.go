@@ -9,12 +9,16 @@ import (
 	"crypto/x509/pkix"
 	"encoding/hex"
 	"errors"
+	"math"
+	"slices"
 	"strconv"
 	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/server/v3/auth"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	"go.etcd.io/etcd/server/v3/storage/schema"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
@@ -37,7 +41,7 @@ import (
 // name in place of the token, and checks the rights that the user has at that moment.
 
 // errLoginEnded ends a stream. For this code, etcd's client opens another one with its current credentials.
-var errLoginEnded = status.Error(codes.Unavailable, "the user has been deleted, or its password has been changed")
+var errLoginEnded = status.Error(codes.Unavailable, "the user, its password or its rights have changed: open another stream")
 
 // account is a user as this member has stored it.
 type account struct {
@@ -176,15 +180,12 @@ func loginToken(ctx context.Context) string {
 }
 
 // whileLoggedIn serves a stream, which passes no message after its user's password has been changed, or the
-// user deleted. The expiry of a token does not end it.
+// user deleted, and no key that the user may no longer read. The expiry of a token does not end it.
 func (c *controller) whileLoggedIn(who identity, ss grpc.ServerStream, serve func(grpc.ServerStream) error) error {
-	if who.user == nil {
-		return serve(ss)
-	}
 	ctx, end := context.WithCancelCause(who.forEtcd(ss.Context()))
 	defer end(nil)
-	check := func() error {
-		if c.account(who.name()).stamp == who.stamp {
+	check := func(msg any) error {
+		if (who.user == nil || c.account(who.name()).stamp == who.stamp) && c.mayStillRead(who, msg) {
 			return nil
 		}
 		end(errLoginEnded)
@@ -197,11 +198,31 @@ func (c *controller) whileLoggedIn(who identity, ss grpc.ServerStream, serve fun
 	return err
 }
 
+// mayStillRead reports whether the caller may read the keys in a message of its stream. etcd checks a watch
+// only when it is created, which may have been before a right was revoked, or before there were users.
+func (c *controller) mayStillRead(who identity, msg any) bool {
+	store := c.Server().AuthStore()
+	if !store.IsAuthEnabled() || who.user != nil && who.user.Revision == store.Revision() {
+		return true
+	}
+	now := &auth.AuthInfo{Username: who.name(), Revision: math.MaxUint64} // no revision is newer
+	mayRead := func(kv *mvccpb.KeyValue) bool {
+		return who.user != nil && store.IsRangePermitted(now, kv.GetKey(), nil) == nil
+	}
+	switch m := msg.(type) {
+	case *pb.WatchResponse:
+		return !slices.ContainsFunc(m.Events, func(e *mvccpb.Event) bool { return !mayRead(e.Kv) })
+	case *v3electionpb.LeaderResponse:
+		return mayRead(m.Kv)
+	}
+	return true
+}
+
 // loginStream checks its login for each message.
 type loginStream struct {
 	grpc.ServerStream
 	ctx   context.Context
-	check func() error
+	check func(msg any) error
 }
 
 func (s loginStream) Context() context.Context { return s.ctx }
@@ -210,11 +231,11 @@ func (s loginStream) RecvMsg(msg any) error {
 	if err := s.ServerStream.RecvMsg(msg); err != nil {
 		return err
 	}
-	return s.check()
+	return s.check(msg)
 }
 
 func (s loginStream) SendMsg(msg any) error {
-	if err := s.check(); err != nil {
+	if err := s.check(msg); err != nil {
 		return err
 	}
 	return s.ServerStream.SendMsg(msg)

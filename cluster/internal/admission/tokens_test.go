@@ -1,7 +1,10 @@
 package admission_test
 
 import (
+	"context"
+	"fmt"
 	"path/filepath"
+	"sync"
 	"testing"
 	"time"
 
@@ -32,17 +35,32 @@ func forBothTokens(t *testing.T, test func(*testing.T, *member)) {
 	}
 }
 
+// watch returns a stream with a watch of one key, which the member has confirmed.
+func (m *member) watch(t *testing.T, login context.Context, key string) pb.Watch_WatchClient {
+	t.Helper()
+	watch, err := pb.NewWatchClient(m.conn).Watch(login)
+	require.NoError(t, err)
+	create := &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte(key)}}
+	_ = watch.Send(&pb.WatchRequest{RequestUnion: create}) // Recv has the error
+	if resp, err := watch.Recv(); err != nil || resp.Canceled {
+		t.Fatalf("watch %s: got %v and %v, want it created", key, resp, err)
+	}
+	return watch
+}
+
+func wantEnded(t *testing.T, what string, watch pb.Watch_WatchClient) {
+	t.Helper()
+	if resp, err := watch.Recv(); status.Code(err) != codes.Unavailable {
+		t.Errorf("%s: got %v and %v, want it ended", what, resp, err)
+	}
+}
+
 func TestLoginEndsWithItsPassword(t *testing.T) {
 	forBothTokens(t, func(t *testing.T, m *member) {
 		auth, thief := pb.NewAuthClient(m.conn), m.logIn("root")
-		watch, err := pb.NewWatchClient(m.conn).Watch(thief)
-		require.NoError(t, err)
-		create := &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("ann/k")}}
-		require.NoError(t, watch.Send(&pb.WatchRequest{RequestUnion: create}))
-		_, err = watch.Recv()
-		require.NoError(t, err)
+		watch := m.watch(t, thief, "ann/k")
 
-		_, err = auth.UserChangePassword(m.root, &pb.AuthUserChangePasswordRequest{Name: "root", Password: "new"})
+		_, err := auth.UserChangePassword(m.root, &pb.AuthUserChangePasswordRequest{Name: "root", Password: "new"})
 		require.NoError(t, err)
 		_, err = auth.UserChangePassword(thief, &pb.AuthUserChangePasswordRequest{Name: "root", Password: "mine"})
 		m.want("set the password with the old login", err, rpctypes.ErrInvalidAuthToken)
@@ -55,9 +73,7 @@ func TestLoginEndsWithItsPassword(t *testing.T) {
 
 		_, err = m.kv().Put(m.ann, "ann/k", "v")
 		m.want("write as another user", err, nil)
-		if resp, err := watch.Recv(); status.Code(err) != codes.Unavailable {
-			t.Errorf("the watch of the old login: got %v and %v, want it ended", resp, err)
-		}
+		wantEnded(t, "the watch of the old login", watch)
 	})
 }
 
@@ -77,17 +93,56 @@ func TestLoginOutlastsAGrant(t *testing.T) {
 			return err
 		}
 		require.NoError(t, renew())
+		watch := m.watch(t, m.ann, "ann/other")
 
 		_, err = auth.RoleAdd(m.root, &pb.AuthRoleAddRequest{Name: "another"})
 		require.NoError(t, err)
 		m.want("renew after a change of the roles", renew(), nil)
 		_, err = m.kv().Put(m.ann, "ann/other", "v")
 		m.want("write after a change of the roles", err, nil)
+		_, err = watch.Recv()
+		m.want("watch after a change of the roles", err, nil)
 
 		_, err = auth.UserRevokeRole(m.root, &pb.AuthUserRevokeRoleRequest{Name: "ann", Role: "ann"})
 		require.NoError(t, err)
 		m.want("renew without the role", renew(), rpctypes.ErrPermissionDenied)
 		_, err = m.kv().Put(m.ann, "ann/other", "v")
 		m.want("write without the role", err, rpctypes.ErrPermissionDenied)
+		_, err = m.kv().Put(m.root, "ann/other", "secret")
+		require.NoError(t, err)
+		wantEnded(t, "the watch without the role", watch)
+	})
+}
+
+func TestWatchEndsWhenUsersAreEnabled(t *testing.T) {
+	m := start(t)
+	watch := m.watch(t, t.Context(), "k")
+	m.withUsers()
+	_, err := m.kv().Put(m.root, "k", "secret")
+	require.NoError(t, err)
+	wantEnded(t, "a stranger's watch", watch)
+}
+
+// etcd would refuse the requests that a change of the roles overtakes.
+func TestGrantsDoNotFailRequests(t *testing.T) {
+	forBothTokens(t, func(t *testing.T, m *member) {
+		granting, stop := context.WithCancel(t.Context())
+		var writers sync.WaitGroup
+		defer writers.Wait()
+		defer stop()
+		for range 8 {
+			writers.Go(func() {
+				for granting.Err() == nil {
+					if _, err := m.kv().Put(m.ann, "ann/k", "v"); err != nil {
+						t.Errorf("write during a change of the roles: got %v, want no error", err)
+						return
+					}
+				}
+			})
+		}
+		for i := range 20 {
+			_, err := pb.NewAuthClient(m.conn).RoleAdd(m.root, &pb.AuthRoleAddRequest{Name: fmt.Sprint("another", i)})
+			require.NoError(t, err)
+		}
 	})
 }

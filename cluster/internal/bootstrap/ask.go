@@ -66,6 +66,9 @@ func (a asker) askAt(ctx context.Context, url string) Heard {
 	if err != nil {
 		return Heard{Err: oneSided(err)}
 	}
+	if resp.StatusCode == http.StatusMisdirectedRequest {
+		return Heard{Err: errors.New("the member there has another host name; give all members the same --peers")}
+	}
 	var answer Answer
 	if resp.StatusCode == http.StatusOK && json.Unmarshal(body, &answer) == nil && answer.Birth != "" {
 		if answer.Protocol != protocol {

@@ -8,12 +8,14 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"strings"
 	"sync"
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.uber.org/zap"
 
+	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/internal/connlimit"
 )
 
@@ -43,7 +45,7 @@ func serve(listen []url.URL, tls *transport.TLSInfo, answer Answer, log *zap.Log
 		http.Error(w, "this member is starting", http.StatusServiceUnavailable)
 	})
 	s.http = http.Server{
-		Handler:      mux,
+		Handler:      address.OnlyPeerHosts(func() []string { return strings.Split(answer.Member, ",") }, mux),
 		ReadTimeout:  requestTime,
 		WriteTimeout: requestTime,
 		ErrorLog:     zap.NewStdLog(log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel))),

@@ -16,6 +16,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/etcdhttp"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 
+	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/internal/connlimit"
 )
 
@@ -49,7 +50,7 @@ func listenForPeers(urls []url.URL, pool *connlimit.Pool) (*peerServer, error) {
 }
 
 func (s *peerServer) serve(etcd *embed.Etcd) error {
-	handler := etcdhttp.NewPeerHandler(etcd.GetLogger(), etcd.Server)
+	handler := address.OnlyPeerHosts(func() []string { return ownPeerURLs(etcd) }, etcdhttp.NewPeerHandler(etcd.GetLogger(), etcd.Server))
 	s.http.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		defer connlimit.Keep(r.Context())() // whoever gets this far is trusted as a member
 		handler.ServeHTTP(w, r)
@@ -78,6 +79,15 @@ func (s *peerServer) close() {
 	for _, l := range s.listeners {
 		_ = l.Close() // if it was never served
 	}
+}
+
+// ownPeerURLs returns the URLs that the member advertises, and those that its cluster has on record.
+func ownPeerURLs(etcd *embed.Etcd) []string {
+	urls := etcd.Server.Cfg.PeerURLs.StringSlice()
+	if self := etcd.Server.Cluster().Member(etcd.Server.MemberID()); self != nil {
+		urls = append(urls, self.PeerURLs...)
+	}
+	return urls
 }
 
 // limitClients makes etcd's ports for clients accept through pool. They must not be in use yet.

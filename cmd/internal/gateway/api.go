@@ -8,11 +8,8 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"net/http"
-	"net/netip"
 	"path"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -23,6 +20,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/connlimit"
+	"github.com/fencelock/fencelock/internal/httphost"
 )
 
 // bodyTimeout is how long a caller may take to send a body.
@@ -322,19 +320,11 @@ func Server(handler http.Handler) *http.Server {
 	}
 }
 
-// onlyHosts refuses requests for unknown host names, which may be a sign of DNS
-// rebinding. IP addresses and localhost cannot be rebound, and with TLS the caller has
-// checked the name against the certificate.
+// onlyHosts refuses requests for unknown host names, which may be a sign of DNS rebinding.
 func onlyHosts(names []string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		host := r.Host
-		if h, _, err := net.SplitHostPort(host); err == nil {
-			host = h
-		}
-		_, err := netip.ParseAddr(strings.Trim(host, "[]"))
-		isHost := func(name string) bool { return strings.EqualFold(name, host) }
-		if r.TLS == nil && err != nil && !isHost("localhost") && !slices.ContainsFunc(names, isHost) {
-			detail := fmt.Sprintf("unknown host %.100q: add it to --http-hosts", host)
+		if !httphost.Allowed(r, names) {
+			detail := fmt.Sprintf("unknown host %.100q: add it to --http-hosts", httphost.Of(r))
 			newProblem(http.StatusMisdirectedRequest, "unknown-host", detail).respond(w, r)
 			return
 		}

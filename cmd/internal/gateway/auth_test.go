@@ -3,6 +3,7 @@ package gateway_test
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -10,6 +11,9 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/certs"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/test/require"
@@ -149,5 +153,27 @@ func TestBreakNamesItsCaller(t *testing.T) {
 		if got := r.text("detail"); !strings.Contains(got, "broken by user ann (127.0.0.1:") || !strings.Contains(got, `"hangs"`) {
 			t.Errorf("%s: got %q, want the user, its address and the reason", request, got)
 		}
+	}
+}
+
+// A waiting request keeps its place through grants to others, also with signed logins, which etcd would end.
+func TestWaiterKeepsItsPlaceThroughAGrant(t *testing.T) {
+	dir := t.TempDir()
+	_, err := certs.Create(certs.Config{Dir: dir, JWT: true})
+	require.NoError(t, err)
+	members := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) {
+		cfg.PasswordCost, cfg.Tokens.KeyFile = 4, filepath.Join(dir, "jwt.key")
+	}})
+	enableUsers(t, members)
+	ann := serve(t, members.Endpoints()...).as("ann")
+	root := newClient(t, client.Config{Endpoints: members.Endpoints(), Username: "root", Password: "secret"})
+	held := ann.take("ann/a", "ttl=60")
+	answer := ann.polling(t.Context(), "POST /v1/locks/ann/a?wait=60&ttl=60")
+	place := awaitClaims(t, root, "ann/a", 2).Waiters[0].Token
+
+	addColleagues(t, members, 2)
+	ann.want(204, "DELETE /v1/locks/ann/a", "", held)
+	if r := receive(t, answer); r.status != 200 || !strings.Contains(r.body, fmt.Sprint(place)) {
+		t.Errorf("got %d %s, want the lock with the token %d", r.status, r.body, place)
 	}
 }

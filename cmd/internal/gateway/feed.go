@@ -76,9 +76,14 @@ func (a *API) subscribe(ctx context.Context, prefix string) (*reader, error) {
 		}
 		f = &feed{
 			prefix:      shared,
-			credentials: auth.NewRenewable(), // runFeed sets them
+			credentials: auth.NewRenewable(),
 			started:     make(chan struct{}),
 			readers:     map[string]map[*reader]struct{}{},
+		}
+		if a.asMember != nil {
+			f.credentials.Renew(a.asMember(context.Background()))
+		} else {
+			f.credentials.Renew(ctx)
 		}
 		var running context.Context
 		running, f.stop = context.WithCancelCause(f.credentials)
@@ -151,16 +156,17 @@ func (a *API) runFeed(ctx context.Context, f *feed) {
 	started := sync.OnceFunc(func() { close(f.started) })
 	defer started()
 	f.stop(a.catch(func() error {
-		a.renewCredentials(f)
-		f.work.Go(func() { f.stop(a.catch(func() error { return a.maintainCredentials(ctx, f) })) })
+		if a.asMember == nil { // a member's credentials never end
+			f.work.Go(func() { f.stop(a.catch(func() error { return a.maintainCredentials(ctx, f) })) })
+		}
 		events, err := a.client.StartWatch(ctx, f.prefix)
 		if err != nil {
 			return err
 		}
 		started()
 		// A burst below one prefix must not end the streams of others, so a watch that has fallen
-		// behind continues from the store's history.
-		for err == nil || errors.Is(err, client.ErrFellBehind) {
+		// behind continues from the store's history. So does one whose user has lost the right to it.
+		for err == nil || errors.Is(err, client.ErrFellBehind) || a.asMember == nil && auth.Refused(err) && a.renewCredentials(ctx, f) {
 			for e, failed := range events {
 				err = failed
 				if err == nil {
@@ -186,33 +192,35 @@ func (a *API) runFeed(ctx context.Context, f *feed) {
 	}
 }
 
-// maintainCredentials replaces a feed's credentials whenever they stop working, until ctx ends. An
-// open watch does not need them, but a reconnect does, and so do the reads of how claims ended.
+// maintainCredentials replaces a feed's credentials whenever they stop working, until ctx ends.
 func (a *API) maintainCredentials(ctx context.Context, f *feed) error {
 	for sleep(ctx, authCheckInterval) {
-		if a.client.CheckRead(ctx, f.prefix) != nil {
-			a.renewCredentials(f)
+		if auth.Refused(a.client.CheckRead(ctx, f.prefix)) {
+			a.renewCredentials(ctx, f)
 		}
 	}
 	return nil
 }
 
-// renewCredentials gives a feed a new token of the member, or the credentials of any of its readers.
-func (a *API) renewCredentials(f *feed) {
-	if a.asMember != nil {
-		f.credentials.Renew(a.asMember(context.Background()))
-		return
-	}
+// renewCredentials gives a feed the credentials of a reader that may read all of it, and reports whether there is one.
+func (a *API) renewCredentials(ctx context.Context, f *feed) bool {
+	var candidates []context.Context
 	a.feeds.mu.Lock()
-	defer a.feeds.mu.Unlock()
 	for _, readers := range f.readers {
 		for r := range readers {
 			if r.failure == nil {
-				f.credentials.Renew(r.credentials)
-				return
+				candidates = append(candidates, r.credentials)
 			}
 		}
 	}
+	a.feeds.mu.Unlock()
+	for _, credentials := range candidates {
+		f.credentials.Renew(credentials)
+		if !auth.Refused(a.client.CheckRead(ctx, f.prefix)) {
+			return ctx.Err() == nil
+		}
+	}
+	return false
 }
 
 // checkReader drops a reader once its user may no longer read its prefix. It returns then, or when

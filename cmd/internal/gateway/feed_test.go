@@ -96,40 +96,32 @@ func TestUsersAndPrefixesShareAWatch(t *testing.T) {
 			for _, s := range streams[1:] {
 				s.until(name + "0")
 			}
+
+			for _, user := range users[1:5] { // one of them may have taken over the watch
+				_, err := admin.UserChangePassword(t.Context(), user, "new")
+				require.NoError(t, err)
+			}
+			for _, s := range streams[1:5] {
+				s.until("event: failed")
+			}
+			root.take(name+"1", "")
+			streams[5].until(name + "1")
 		})
 	}
 }
 
-// A feed that began without a login finds one, which it needs to tell how a claim has ended.
-func TestFeedRenewsItsRights(t *testing.T) {
+// A member's feed that began before there were users keeps its rights, which it needs to tell how a claim has ended.
+func TestFeedKeepsItsRights(t *testing.T) {
 	cluster := oneMember(t)
-	renewed := make(chan struct{}, 100)
-	asMember := func(ctx context.Context) context.Context {
-		renewed <- struct{}{}
-		return cluster.Members[0].AsMember(ctx)
-	}
-	a := serve(t, cluster.Endpoints()...)
-	a = a.withHandler(gateway.Config{Client: client.Config{Endpoints: cluster.Endpoints()}, AsMember: asMember})
+	a := inMember(t, cluster)
 	a.events("") // it is not read any further, so it keeps the feed running
-	<-renewed
 	enableUsers(t, cluster)
 	events := a.as("ann").events("ann/")
-	select {
-	case <-renewed:
-	case <-timeout(t):
-		t.Fatal("the feed has not asked for new rights")
-	}
 	root := newClient(t, client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "secret"})
 	held, err := root.Lock(t.Context(), "ann/a")
 	require.NoError(t, err)
 	require.NoError(t, root.Break(t.Context(), "ann/a", held.Token(), ""))
 	events.until(`"kind":"broken"`)
-}
-
-func timeout(t *testing.T) <-chan struct{} {
-	ctx, cancel := context.WithTimeout(t.Context(), limit)
-	t.Cleanup(cancel)
-	return ctx.Done()
 }
 
 func TestGatewayLimitsItsFeeds(t *testing.T) {

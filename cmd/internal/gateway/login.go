@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	loginTTL     = 30 * time.Second // how long a token is reused; an old password stays valid as long
+	loginTTL     = 30 * time.Second // how long a token is reused; members refuse it once its password has changed
 	loginTimeout = 5 * time.Second
 	maxLogins    = 10_000 // in the cache
 
@@ -29,7 +29,7 @@ const (
 )
 
 // logins exchanges the names and passwords of callers for etcd's auth tokens, so that etcd itself
-// checks their permissions. A login costs a member 60 ms of bcrypt, so tokens are cached under a
+// checks their permissions. A login needs a quorum, and may cost a bcrypt, so tokens are cached under a
 // keyed hash of name and password, and concurrent requests share one login.
 //
 // Wrong passwords are not counted here. The members limit what they cost, by the address that

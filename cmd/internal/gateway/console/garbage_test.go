@@ -1,9 +1,13 @@
 package console
 
 import (
+	"bufio"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -61,4 +65,30 @@ func TestGarbageInTheStore(t *testing.T) {
 	_, err := etcd.Delete(t.Context(), "fencelock/lock/long/", clientv3.WithPrefix())
 	require.NoError(t, err)
 	await(t, s, "/lock?name=long", "Nobody holds it, or waits for it")
+}
+
+// A browser ends a line of a stream at a carriage return, too, and would drop the rest of the page.
+func TestCarriageReturnDoesNotCutTheStream(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	space, err := keys.NewSpace("")
+	require.NoError(t, err)
+	putClaim(t, cluster.Client(t), space.Queue("a"), "before\r\rafter", 0)
+	server := httptest.NewServer(newConsole(t, client.Config{Endpoints: cluster.Endpoints()}))
+	defer server.Close()
+	for _, path := range []string{"", "/lock?name=a"} {
+		req, err := http.NewRequestWithContext(t.Context(), "GET", server.URL+Path+path, nil)
+		require.NoError(t, err)
+		req.Header.Set("Accept", "text/event-stream")
+		resp, err := (&http.Client{Timeout: time.Minute}).Do(req)
+		require.NoError(t, err)
+		lines := bufio.NewReader(resp.Body)
+		for line := ""; !strings.Contains(line, "before"); {
+			line, err = lines.ReadString('\n')
+			require.NoError(t, err)
+			if strings.Contains(line, "\r") {
+				t.Errorf("%s: got the line %q, want it without a carriage return", Path+path, line)
+			}
+		}
+		require.NoError(t, resp.Body.Close())
+	}
 }
