@@ -50,7 +50,7 @@ func stoppedMember(ctx context.Context, s *deployment, _ *options) {
 
 // leaderLast returns the two followers and the leader.
 func (s *deployment) leaderLast(ctx context.Context) []server {
-	c, members := dialEtcd(s.endpoints, ""), slices.Clone(s.servers)
+	c, members := s.dialRoot(), slices.Clone(s.servers)
 	defer c.Close()
 	for i, endpoint := range s.endpoints {
 		if status := must(c.Status(ctx, endpoint)); status.Leader == status.Header.MemberId {

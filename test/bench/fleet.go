@@ -47,6 +47,10 @@ func benchFleet(ctx context.Context, args []string) {
 		{"queue for a semaphore", queueRow("a semaphore with a limit of 4", 4)},
 		{"HTTP with sessions", overHTTP},
 		{"cost of the history", historyCost},
+		{"cost of TLS and users", securityCost},
+		{"many clients without users", manyClients(fencelockFleet(0))},
+		{"many clients with passwords", manyClients(securedFleet(false))},
+		{"many clients with certificates", manyClients(securedFleet(true))},
 	}
 	opts.parse(args, slices.Concat(names(sizes, rateName), names(rows, func(r fleetRow) string { return r.name })))
 	if opts.divide < 1 || opts.clients < 1 || opts.ttl < 2*time.Second {

@@ -50,19 +50,23 @@ func (s session) use(ctx context.Context, name string) error {
 // fencelockFleet takes locks, or the permits of semaphores if limit is above zero.
 func fencelockFleet(limit int) fleetService {
 	return fleetService{"fencelock", startFencelock, func(endpoints []string, ttl time.Duration) fleetClient {
-		c := must(client.New(client.Config{Endpoints: endpoints}))
-		open := func(ctx context.Context) (session, error) {
-			s, err := c.NewSession(ctx, ttl)
-			lock := func(ctx context.Context, name string) (heldLock, error) {
-				if limit > 0 {
-					return s.Semaphore(name, limit).Acquire(ctx)
-				}
-				return s.Lock(ctx, name)
-			}
-			return session{lock, func() bool { return s.Err() != nil }}, err
-		}
-		return fleetClient{open, func() { c.Close() }}
+		return dialFencelock(client.Config{Endpoints: endpoints}, ttl, limit)
 	}}
+}
+
+func dialFencelock(cfg client.Config, ttl time.Duration, limit int) fleetClient {
+	c := must(client.New(cfg))
+	open := func(ctx context.Context) (session, error) {
+		s, err := c.NewSession(ctx, ttl)
+		lock := func(ctx context.Context, name string) (heldLock, error) {
+			if limit > 0 {
+				return s.Semaphore(name, limit).Acquire(ctx)
+			}
+			return s.Lock(ctx, name)
+		}
+		return session{lock, func() bool { return s.Err() != nil }}, err
+	}
+	return fleetClient{open, func() { c.Close() }}
 }
 
 // mutexFleet uses the lock recipe of etcd's client, on a plain etcd.
@@ -110,10 +114,18 @@ type fleet struct {
 }
 
 func openFleet(ctx context.Context, service fleetService, endpoints []string, clients, sessions int, ttl time.Duration) *fleet {
-	f := &fleet{sessions: make([]session, sessions)}
-	for range min(clients, sessions) {
-		f.clients = append(f.clients, service.dial(endpoints, ttl))
-	}
+	f := &fleet{clients: make([]fleetClient, min(clients, sessions)), sessions: make([]session, sessions)}
+	check(f.prepare(ctx, func(_ context.Context, i int) (err error) {
+		defer func() { // a failure in this goroutine would end the program, and leave its servers running
+			if cause := recover(); cause != nil {
+				err = fmt.Errorf("%v", cause)
+			}
+		}()
+		if i < len(f.clients) {
+			f.clients[i] = service.dial(endpoints, ttl)
+		}
+		return nil
+	}), service.name, "connect")
 	check(f.prepare(ctx, func(ctx context.Context, i int) (err error) {
 		f.sessions[i], err = f.clients[i%clients].open(ctx)
 		return err

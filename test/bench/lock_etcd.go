@@ -68,7 +68,7 @@ func runPlainEtcd(ctx context.Context, dir, address string, all []string) {
 func (s *deployment) await(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	c := dialEtcd(s.endpoints, "")
+	c := s.dialRoot()
 	defer c.Close()
 	check(world.Until(ctx, func() error { _, err := c.Get(ctx, "ready"); return err }), "no leader")
 }

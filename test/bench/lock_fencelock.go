@@ -18,16 +18,21 @@ func startFencelock(ctx context.Context, s *deployment) { startFencelockWith(ctx
 
 // startFencelockWith is like startFencelock, and gives the members additional flags.
 func startFencelockWith(ctx context.Context, s *deployment, flags ...string) {
+	launchFencelock(s, func([]string) []string { return flags })
+	s.await(ctx)
+}
+
+// launchFencelock starts members with the additional flags that fit their addresses, and does not wait for them.
+func launchFencelock(s *deployment, flags func(addresses []string) []string) {
 	path := fencelockPath()
 	s.cluster(":2379", func(i int, dir string, addresses []string) *exec.Cmd {
 		own := addresses[i]
 		cmd := exec.Command(path, "server", "--name", own+":2380", "--peers", strings.Join(addresses, ":2380,")+":2380",
 			"--data-dir", dir, "--listen-client", own+":2379", "--listen-peer", own+":2380",
 			"--listen-metrics", own+metricsPort, "--listen-http", own+httpPort)
-		cmd.Args = append(cmd.Args, flags...)
+		cmd.Args = append(cmd.Args, flags(addresses)...)
 		return cmd
 	})
-	s.await(ctx)
 }
 
 // fencelockPath builds the command fencelock where "make build" does, and returns its path.

@@ -142,8 +142,11 @@ func TestFleet(t *testing.T) {
 		`50 \| 3s \| [\d.]+ s \| [\d.]+ s \| \d of 5 `,
 		`limit of 4 \| [\d,]+/s \| [\d,]+/s`,
 		`5 sessions \| [\d,]+/s \| [\d,]+/s`,
+		`5 sessions \| TLS and passwords \| [1-9][\d,]*/s`,
+		`5 sessions \| TLS and certificates \| [1-9][\d,]*/s`,
+		`25 \| TLS and passwords \| [\d.]+ % `,
 	}
-	table := expect(t, 0, strings.Join(rows, "(?s:.*)"), "fleet", "-run", "256|16,000|idle|death|semaphore|history",
+	table := expect(t, 0, strings.Join(rows, "(?s:.*)"), "fleet", "-run", "256|16,000|idle|death|semaphore|history|TLS|passwords",
 		"-divide", "200", "-ttl", "3s", "-rounds", "1", "-turn", "200ms")
 	expectChart(t, table, `<line class="curve fencelock"`)
 }

@@ -5,6 +5,8 @@ import (
 	"os/exec"
 	"slices"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"github.com/fencelock/fencelock/test/chaos/world"
 	"github.com/fencelock/fencelock/test/servers"
 )
@@ -14,6 +16,8 @@ type deployment struct {
 	endpoints []string // where clients connect
 	servers   []server // servers that faults may hit; none if they are the user's own
 	undo      []func() // in the order in which things were created
+
+	root clientv3.Config // the TLS and the login of an etcd client that has all rights
 
 	namespaces bool         // each member of a cluster gets a network namespace, if possible
 	net        *world.Hosts // those namespaces, or nil
