@@ -67,7 +67,7 @@ func startCluster(t *testing.T, binary string) *cluster {
 	for i, m := range c.members {
 		starting.Go(func() (err error) {
 			m.process, err = servers.RunMember(binary, "--peers", strings.Join(peers, ","), "--name", peers[i],
-				"--listen-client", m.endpoint, "--data-dir", m.dataDir, "--retention", "1h")
+				"--listen-client", m.endpoint, "--data-dir", m.dataDir, "--retention", "1h", "--token-floor", "1")
 			if err == nil {
 				t.Cleanup(m.process.Remove)
 			}

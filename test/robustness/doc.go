@@ -37,6 +37,7 @@
 //
 //   - etcd's reader of the Raft log panics at the checkpoints that a leader writes for long leases. It gets copies of
 //     the logs in which those entries are empty. Checkpoints change no key and no revision.
+//   - The cluster starts at revision 1, as the model does, and not at the clock.
 //   - Members keep old revisions for longer than a run lasts, because the model only allows for compactions by clients.
 //   - Requests time out after 3 s instead of 200 ms. On a busy machine, too many would otherwise have an unknown outcome,
 //     which proves little, and makes the search for a linearization grow exponentially.
