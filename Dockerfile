@@ -1,5 +1,5 @@
 # The image of fencelock: one static program, no shell, no root. It writes to
-# /data only, so that the rest can be read-only.
+# /var/lib/fencelock only, so that the rest can be read-only.
 #
 #   docker build -t fencelock .
 #   docker run -p 127.0.0.1:2379:2379 -p 127.0.0.1:2382:2382 fencelock
@@ -14,17 +14,16 @@ WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download
 COPY . .
-RUN CGO_ENABLED=0 go build -ldflags=-s -o /out/fencelock ./cmd/fencelock && mkdir /out/data
+RUN CGO_ENABLED=0 go build -ldflags=-s -o /out/fencelock ./cmd/fencelock && mkdir -p -m 700 /out/lib/fencelock
 
 FROM ${BASE_IMAGE}
 COPY --from=build /out/fencelock /fencelock
 # Numbers, since there is no /etc/passwd, and since Kubernetes' runAsNonRoot asks for one.
-COPY --from=build --chown=65532:65532 /out/data /data
+# The parent is copied, because COPY keeps the modes of a directory's contents only.
+COPY --from=build --chown=65532:65532 /out/lib /var/lib
 USER 65532:65532
-VOLUME /data
-# A folder below the volume's root, which may hold a lost+found, and may be open to
-# the volume's group.
-ENV FENCELOCK_SERVER_DATA_DIR=/data/member
+VOLUME /var/lib/fencelock
+ENV FENCELOCK_SERVER_DATA_DIR=/var/lib/fencelock
 # A published port does not lead to the container's loopback, where a member listens by
 # default. What you publish decides who gets in.
 ENV FENCELOCK_SERVER_LISTEN_CLIENT=0.0.0.0:2379 FENCELOCK_SERVER_LISTEN_HTTP=0.0.0.0:2382

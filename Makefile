@@ -84,10 +84,10 @@ test-all: ## the simulator, Python, JavaScript, containers, a browser, the examp
 	wait $$! || status=1; \
 	exit $$status
 
-test-release: ## before a release: chaos, etcd 3.5, etcd's own checker, S3 servers, Kubernetes, the benchmarks' tests
+test-release: ## before a release: chaos, restores, etcd 3.5, etcd's own checker, S3 servers, Kubernetes, the benchmarks' tests
 	@test/setup.sh --release "make test-release takes about an hour the first time"
 	@status=0; set -x; \
-	$(TEST) $(TESTFLAGS) -p 1 ./test/chaos/... ./test/interop || status=1; \
+	$(TEST) $(TESTFLAGS) -p 1 ./test/chaos/... ./test/interop ./test/deploy || status=1; \
 	$(TEST) $(TESTFLAGS) ./test/protocol -full || status=1; \
 	$(TEST) $(TESTFLAGS) ./cluster -run TestEveryFileDamaged -full || status=1; \
 	for module in $(RELEASE_MODULES); do \

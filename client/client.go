@@ -152,6 +152,10 @@ func New(cfg Config) (*Client, error) {
 		Timeout:       cfg.RequestTimeout,
 		Etcd:          cfg.Etcd,
 		OnTwoClusters: c.endAllSessions,
+		OnNewCluster: func(old, id uint64) {
+			c.log.Error("the cluster has been replaced by a new or restored one: check that its records and users are there",
+				"was", fmt.Sprintf("%x", old), "now", fmt.Sprintf("%x", id))
+		},
 		OnUnreachable: func(reason error) {
 			c.log.Warn("cannot connect to any member, still trying", "endpoints", cfg.Endpoints, "error", reason)
 		},
@@ -212,7 +216,8 @@ func (cfg Config) withDefaults() Config {
 // refuses ends all watches whose contexts have the same gRPC metadata, with that error.
 func (c *Client) Etcd() *clientv3.Client { return c.conn.Etcd }
 
-// ClusterID returns the ID of the cluster. It changes when a snapshot is restored.
+// ClusterID returns the ID of the cluster. It changes when the cluster is created anew or restored. If a
+// session or lock finds that it has changed, the client logs an error, and carries on.
 func (c *Client) ClusterID(ctx context.Context) (uint64, error) {
 	return call(ctx, c, "read the cluster's ID", func(ctx context.Context) (uint64, error) { return conn.ClusterID(ctx, c.conn.Etcd) })
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/test/netfault"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // unreachable checks that err comes in time and says what could not be reached.
@@ -216,6 +218,32 @@ func TestEndpointsOfTwoClusters(t *testing.T) {
 	if !errors.Is(err, client.ErrTwoClusters) || !strings.Contains(err.Error(), "endpoints of only one cluster") {
 		t.Errorf("got %v, want ErrTwoClusters and what to do", err)
 	}
+}
+
+// The new cluster has the old one's addresses and a higher revision, so only its ID tells.
+func TestNewClusterIsReportedOnce(t *testing.T) {
+	t.Parallel()
+	members := oneMember(t)
+	log, err := os.Create(t.TempDir() + "/log")
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = log.Close() })
+	c := connect(t, client.Config{Endpoints: members.Endpoints(), Logger: slog.New(slog.NewTextHandler(log, nil))})
+	wantReports := func(when string, want int) {
+		t.Helper()
+		eventually(t, limit, "a session is opened", func() bool { return second(c.NewSession(bounded(t), time.Minute)) == nil })
+		if text := require.File(t, log.Name()); strings.Count(text, "the cluster has been replaced") != want {
+			t.Errorf("%s: got the log %q, want %d reports of a new cluster", when, text, want)
+		}
+	}
+	wantReports("at first", 0)
+	members.Kill(0)
+	members.Restart(0)
+	wantReports("after a restart", 0)
+	members.Kill(0)
+	require.NoError(t, os.RemoveAll(members.Config(0).DataDir))
+	members.Restart(0)
+	wantReports("in a new cluster", 1)
+	wantReports("later", 1)
 }
 
 // If the second cluster answers only later, the client loses what it holds.

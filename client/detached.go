@@ -58,6 +58,8 @@ const deletesPerTxn = 100
 type Detached struct {
 	ID   string // as returned by [Client.OpenDetached]; needs no escaping in a URL
 	User string // the caller, as the service has authenticated it; empty if there are no users
+
+	Cluster uint64 // the [Client.ClusterID] at the time of OpenDetached; other calls ignore it
 }
 
 // OpenDetached opens a session for a user, and returns it with the TTL that was granted. Its state is stored with
@@ -87,7 +89,7 @@ func (c *Client) OpenDetached(ctx context.Context, user, prefix string, ttl time
 	if prefix != "" {
 		id += "." + base64.RawURLEncoding.EncodeToString([]byte(prefix))
 	}
-	return Detached{ID: id, User: user}, granted.TTL, nil
+	return Detached{ID: id, User: user, Cluster: granted.Cluster}, granted.TTL, nil
 }
 
 // RenewDetached extends a session and all its holds, and returns its TTL. It returns ErrLost if the session has

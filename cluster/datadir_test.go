@@ -2,6 +2,8 @@ package cluster_test
 
 import (
 	"errors"
+	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -9,9 +11,13 @@ import (
 	"time"
 
 	"go.etcd.io/bbolt"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cluster/snapshot"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 func TestDataDirInUse(t *testing.T) {
@@ -73,6 +79,73 @@ func TestForeignDataDir(t *testing.T) {
 	if err := refused(t, t.Context(), cfg); !errors.Is(err, cluster.ErrForeignDataDir) {
 		t.Errorf("etcd's data without member.json: got %v, want ErrForeignDataDir", err)
 	}
+}
+
+// A path that is off by a level would start an empty cluster beside the data.
+func TestNestedDataDir(t *testing.T) {
+	t.Parallel()
+	used, top := single(t), t.TempDir()
+	used.DataDir = filepath.Join(top, "used", "deep", "data")
+	m := start(t, used)
+	file := filepath.Join(top, "backup.db")
+	_, err := snapshot.Save(t.Context(), dial(t, m), snapshot.SaveConfig{Path: file})
+	require.NoError(t, err)
+	shut(t, m)
+	staged := filepath.Join(top, "staged", "data")
+	_, err = snapshot.Restore(t.Context(), snapshot.RestoreConfig{Snapshot: file, DataDir: staged})
+	require.NoError(t, err)
+	require.NoError(t, os.Symlink(used.DataDir, filepath.Join(top, "link")))
+
+	for path, want := range map[string]string{
+		"used/deep/data/member": "lies inside",
+		"used/deep/data/a/b":    "lies inside",
+		"link/new":              "lies inside",
+		"staged/data/member":    "lies inside",
+		"used/deep":             "contains the data directory " + used.DataDir,
+		"used":                  "contains the data directory " + used.DataDir,
+		"staged":                "contains the data directory " + staged,
+	} {
+		cfg := edited(used, func(c *cluster.Config) { c.DataDir = filepath.Join(top, path) })
+		wants(t, path, refused(t, t.Context(), cfg), cluster.ErrForeignDataDir, want, "--data-dir")
+		if _, err := snapshot.Restore(t.Context(), snapshot.RestoreConfig{Snapshot: file, DataDir: cfg.DataDir}); err == nil {
+			t.Errorf("restore into %s: got no error, want one", path)
+		}
+	}
+
+	beside := edited(used, func(c *cluster.Config) { c.DataDir = filepath.Join(top, "used", "volume") })
+	require.NoError(t, os.MkdirAll(filepath.Join(beside.DataDir, "lost+found"), 0))
+	shut(t, start(t, beside))
+	start(t, used)
+}
+
+func TestLogSaysWhichStartItIs(t *testing.T) {
+	t.Parallel()
+	cfg, file := single(t), filepath.Join(t.TempDir(), "backup.db")
+	startSaying := func(message string, fields map[string]any) *cluster.Member {
+		t.Helper()
+		core, logs := observer.New(zap.InfoLevel)
+		cfg.Logger = zap.New(core)
+		m := start(t, cfg)
+		fields["dir"] = cfg.DataDir
+		got := logs.FilterMessageSnippet("starting ").FilterFieldKey("dir").All()
+		if len(got) != 1 || !strings.Contains(got[0].Message, message) || !maps.Equal(got[0].ContextMap(), fields) {
+			t.Errorf("got %v, want one line with %q and %v", got, message, fields)
+		}
+		return m
+	}
+	cfg.TokenFloor = 5_000
+	shut(t, startSaying("NEW, EMPTY cluster", map[string]any{"floor": cfg.TokenFloor}))
+	m := startSaying("restarting", map[string]any{})
+	saved, err := snapshot.Save(t.Context(), dial(t, m), snapshot.SaveConfig{Path: file})
+	require.NoError(t, err)
+	shut(t, m)
+
+	cfg.DataDir, cfg.TokenFloor = filepath.Join(t.TempDir(), "restored"), 0
+	restored, err := snapshot.Restore(t.Context(), snapshot.RestoreConfig{Snapshot: file, DataDir: cfg.DataDir})
+	require.NoError(t, err)
+	source := fmt.Sprintf("%s at revision %d", file, saved.Revision)
+	shut(t, startSaying("restored from a snapshot", map[string]any{"snapshot": source, "floor": restored.Origin.Floor}))
+	startSaying("restarting", map[string]any{})
 }
 
 // A directory in which no member has run may be used with another name.

@@ -47,21 +47,21 @@ services:
   # the network could pose as a member, even with users enabled.
   certs:
     <<: *container
-    command: [cert, create, --dir=/data, "--peers=m1:2380", --also=m2, --also=m3, --days=3650]
+    command: [cert, create, --dir=/var/lib/fencelock, "--peers=m1:2380", --also=m2, --also=m3, --days=3650]
     network_mode: none
     healthcheck: {disable: true}
-    volumes: ["certs:/data"]
+    volumes: ["certs:/var/lib/fencelock"]
   m1:
     <<: *member
-    volumes: ["m1:/data", "certs:/tls:ro"]
+    volumes: ["m1:/var/lib/fencelock", "certs:/tls:ro"]
     ports: ["127.0.0.1:${M1_PORT:-2379}:2379", "127.0.0.1:${M1_HTTP_PORT:-2382}:2382"]
   m2:
     <<: *member
-    volumes: ["m2:/data", "certs:/tls:ro"]
+    volumes: ["m2:/var/lib/fencelock", "certs:/tls:ro"]
     ports: ["127.0.0.1:${M2_PORT:-22379}:2379", "127.0.0.1:${M2_HTTP_PORT:-22382}:2382"]
   m3:
     <<: *member
-    volumes: ["m3:/data", "certs:/tls:ro"]
+    volumes: ["m3:/var/lib/fencelock", "certs:/tls:ro"]
     ports: ["127.0.0.1:${M3_PORT:-32379}:2379", "127.0.0.1:${M3_HTTP_PORT:-32382}:2382"]
 
 volumes:

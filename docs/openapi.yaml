@@ -531,6 +531,9 @@ components:
     Session:
       additionalProperties: false
       properties:
+        cluster:
+          description: The cluster's ID, when a session is opened. A new or restored cluster has another one.
+          type: string
         session:
           description: The ID of the session. It needs no escaping in a URL.
           type: string

@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -23,6 +24,9 @@ import (
 // second.
 const margin = 1_000_000_000
 
+// inputFile is the temporary copy of RestoreConfig.Input.
+const inputFile = "input" + disk.Part
+
 // ErrNotEmpty means that the data directory is not empty. Nothing was changed.
 var ErrNotEmpty = errors.New("not empty")
 
@@ -30,6 +34,10 @@ var ErrNotEmpty = errors.New("not empty")
 type RestoreConfig struct {
 	Snapshot string // the file
 	DataDir  string // created with mode 0700 if missing; otherwise it must be empty; not inside another one
+
+	// Input, if it is not nil, has the snapshot, and Snapshot is only its name in messages. The data
+	// directory then needs room for a second copy while Restore runs.
+	Input io.Reader
 
 	// Floor is lower than all later tokens. It must be the same on all members, and at
 	// least as high as every token that was ever issued; Restore refuses it only if the
@@ -76,7 +84,15 @@ func Restore(ctx context.Context, cfg RestoreConfig) (Restored, error) {
 
 func restore(ctx context.Context, cfg RestoreConfig) (result Restored, err error) {
 	path := filepath.Join(cfg.DataDir, originDB)
-	result.Snapshot, err = verify(ctx, cfg.Snapshot, cfg.Namespaces, func(tx *bbolt.Tx, c *content) error {
+	file := cfg.Snapshot
+	if cfg.Input != nil {
+		file = filepath.Join(cfg.DataDir, inputFile)
+		defer os.Remove(file)
+		if err := saveInput(file, cfg.Input); err != nil {
+			return Restored{}, fmt.Errorf("read %s: %w", cfg.Snapshot, err)
+		}
+	}
+	result.Snapshot, err = verify(ctx, file, cfg.Namespaces, func(tx *bbolt.Tx, c *content) error {
 		floor := cfg.Floor
 		if floor == 0 {
 			floor, result.ClockBehind = defaultFloor(c.revision, time.Now())
@@ -97,6 +113,7 @@ func restore(ctx context.Context, cfg RestoreConfig) (result Restored, err error
 	if result.Origin.Snapshot, err = digestOf(path + disk.Part); err != nil {
 		return Restored{}, err
 	}
+	result.Snapshot.Path = cfg.Snapshot
 	result.Origin.Birth = newBirth()
 	result.Origin.Source = fmt.Sprintf("%s at revision %d", cfg.Snapshot, result.Snapshot.Revision)
 	// The order matters: a database without an origin could be mistaken for another one,
@@ -105,6 +122,16 @@ func restore(ctx context.Context, cfg RestoreConfig) (result Restored, err error
 		return Restored{}, err
 	}
 	return result, disk.Complete(path)
+}
+
+// saveInput copies input to a file, because a database cannot be read from a stream.
+func saveInput(path string, input io.Reader) error {
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(file, input)
+	return errors.Join(err, file.Close())
 }
 
 func newBirth() string {
@@ -144,7 +171,7 @@ func discard(dir string, made bool) error {
 		return os.RemoveAll(dir)
 	}
 	var errs []error
-	for _, name := range []string{originDB + disk.Part, originFile + disk.Part, originFile} {
+	for _, name := range []string{inputFile, originDB + disk.Part, originFile + disk.Part, originFile} {
 		errs = append(errs, os.RemoveAll(filepath.Join(dir, name)))
 	}
 	return errors.Join(errs...)

@@ -19,13 +19,13 @@ import (
 	"github.com/fencelock/fencelock/test/require"
 )
 
-// TestOperationsPage runs every block of docs/operations.md. Those for containers run in test/deploy.
+// TestOperationsPage runs every block of docs/operations.md. Those for containers and systemd run in test/deploy.
 func TestOperationsPage(t *testing.T) {
 	t.Parallel()
 	page := docpage.Read(t, "../../docs/operations.md")
 	runPlainCluster(t, page)
 	runSecureCluster(t, page)
-	for _, block := range page.Unused("Run in containers") {
+	for _, block := range page.Unused("Run in containers", "Restore with systemd", "Restore with Compose") {
 		t.Errorf("no test runs this block:\n%s", block)
 	}
 }

@@ -105,7 +105,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           volumeMounts:
-            - {name: data, mountPath: /data}
+            - {name: data, mountPath: /var/lib/fencelock}
             - {name: tls, mountPath: /tls, readOnly: true}
       volumes:
         # The Secrets, under the names that "fencelock cert create" gives its files.

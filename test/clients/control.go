@@ -43,6 +43,13 @@ func (r *rig) controlAPI() http.Handler {
 		p.heal()
 		return nil, nil
 	})
+	onProxy("PUT /proxies/{id}/target", func(p *proxy, req *http.Request) (any, error) {
+		var body struct{ Target string }
+		if err := decode(req, &body); err != nil {
+			return nil, err
+		}
+		return nil, p.setTarget(body.Target)
+	})
 	onProxy("POST /proxies/{id}/deliver", func(p *proxy, _ *http.Request) (any, error) { return p.deliver() })
 	onProxy("GET /proxies/{id}/requests", func(p *proxy, req *http.Request) (any, error) {
 		return p.seen(req.FormValue("method"), req.FormValue("path")), nil

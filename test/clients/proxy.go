@@ -16,6 +16,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -69,7 +70,7 @@ type connKey struct{}
 
 // proxy stands in front of one member's HTTP API or gRPC port. It is safe for concurrent use.
 type proxy struct {
-	target    *url.URL
+	target    atomic.Pointer[url.URL]
 	server    *httptest.Server
 	transport *http.Transport
 	ctx       context.Context // of requests that outlive their senders; ends with the proxy
@@ -82,11 +83,10 @@ type proxy struct {
 }
 
 func startProxy(target string, grpc bool) (*proxy, error) {
-	parsed, err := url.Parse(target)
-	if err != nil || parsed.Scheme != "http" {
-		return nil, fmt.Errorf("the target %q is not an http:// URL", target)
+	p := &proxy{transport: &http.Transport{MaxIdleConnsPerHost: 16}}
+	if err := p.setTarget(target); err != nil {
+		return nil, err
 	}
-	p := &proxy{target: parsed, transport: &http.Transport{MaxIdleConnsPerHost: 16}}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	p.server = httptest.NewUnstartedServer(p)
 	p.server.Config.ErrorLog = log.New(io.Discard, "", 0)
@@ -100,6 +100,16 @@ func startProxy(target string, grpc bool) (*proxy, error) {
 	}
 	p.server.Start()
 	return p, nil
+}
+
+// setTarget says which member gets the requests from now on.
+func (p *proxy) setTarget(target string) error {
+	parsed, err := url.Parse(target)
+	if err != nil || parsed.Scheme != "http" {
+		return fmt.Errorf("the target %q is not an http:// URL", target)
+	}
+	p.target.Store(parsed)
+	return nil
 }
 
 // close breaks all connections, and refuses new ones. It may be called twice.
@@ -247,7 +257,7 @@ func (r *rule) wait(ctx context.Context) {
 // pass forwards a request as an ordinary proxy does: the answer is streamed, and the member notices if the sender leaves.
 func (p *proxy) pass(w http.ResponseWriter, in *http.Request, req *request) {
 	forward := httputil.ReverseProxy{
-		Rewrite:   func(r *httputil.ProxyRequest) { r.SetURL(p.target) },
+		Rewrite:   func(r *httputil.ProxyRequest) { r.SetURL(p.target.Load()) },
 		Transport: p.transport,
 		ModifyResponse: func(resp *http.Response) error {
 			p.recordStatus(req, resp.StatusCode)
@@ -269,7 +279,7 @@ type answer struct {
 
 // send delivers a request whether or not its sender still waits.
 func (p *proxy) send(req *request) (answer, error) {
-	out, err := http.NewRequestWithContext(p.ctx, req.Method, "http://"+p.target.Host+req.url.RequestURI(), bytes.NewReader(req.body))
+	out, err := http.NewRequestWithContext(p.ctx, req.Method, "http://"+p.target.Load().Host+req.url.RequestURI(), bytes.NewReader(req.body))
 	if err != nil {
 		return answer{}, err
 	}

@@ -30,6 +30,7 @@ type statefulSet struct {
 			Spec struct {
 				EnableServiceLinks        *bool
 				TopologySpreadConstraints []spread
+				InitContainers            []container
 				Containers                []container
 				Volumes                   []volume
 			}
@@ -55,9 +56,15 @@ type spread struct {
 }
 
 type container struct {
-	Args  []string
-	Env   []struct{ Name, Value string }
-	Ports []struct {
+	Name             string
+	Args             []string
+	Stdin, StdinOnce bool
+	Env              []struct {
+		Name, Value string
+		ValueFrom   struct{ ConfigMapKeyRef struct{ Name, Key string } }
+	}
+	VolumeMounts []struct{ Name, MountPath string }
+	Ports        []struct {
 		Name          string
 		ContainerPort int
 	}
@@ -141,6 +148,16 @@ func TestKubernetesNodes(t *testing.T) {
 	if got := set.Spec.Template.Spec.TopologySpreadConstraints; !slices.Contains(got, want) {
 		t.Errorf("got %+v, want %+v among them", got, want)
 	}
+}
+
+// dataMount returns where the container has the member's volume.
+func (c container) dataMount() string {
+	for _, mount := range c.VolumeMounts {
+		if mount.Name == "data" {
+			return mount.MountPath
+		}
+	}
+	return ""
 }
 
 func (c container) environment(pod string) []string {

@@ -158,7 +158,7 @@ func (p *pods) end(t *testing.T, i int) {
 func (p *pods) start(t *testing.T, i int) {
 	t.Helper()
 	args := []string{"docker", "run", "--detach", "--network=" + p.network, "--network-alias=" + p.set.host(i), "--read-only", "--cap-drop=ALL",
-		p.mount(t, p.set.Spec.Template.Spec.Volumes), "--volume=" + p.volume(i) + ":/data"}
+		p.mount(t, p.set.Spec.Template.Spec.Volumes), "--volume=" + p.volume(i) + ":" + p.set.Spec.Template.Spec.Containers[0].dataMount()}
 	c := p.set.Spec.Template.Spec.Containers[0]
 	for _, entry := range c.environment(fmt.Sprintf("%s-%d", p.set.Metadata.Name, i)) {
 		args = append(args, "--env="+entry)

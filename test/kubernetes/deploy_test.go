@@ -69,7 +69,7 @@ func render(t *testing.T, kustomization string) string {
 	return string(text)
 }
 
-// The API server accepts the manifests, with all components and with one member.
+// The API server accepts the manifests, with the usual components, with one member, and during a restore.
 func TestManifests(t *testing.T) {
 	s := startServer(t)
 	for module, files := range foreign {
@@ -79,6 +79,7 @@ func TestManifests(t *testing.T) {
 	for namespace, kustomization := range map[string]string{
 		"fencelock": all,
 		"single":    strings.Replace(all, "components:", "components:\n  - fencelock/deploy/kubernetes/single", 1),
+		"restore":   strings.Replace(all, "components:", "components:\n  - fencelock/deploy/kubernetes/restore", 1),
 	} {
 		_, err := s.admin().CoreV1().Namespaces().Create(t.Context(), &core.Namespace{ObjectMeta: meta.ObjectMeta{Name: namespace}}, meta.CreateOptions{})
 		require.NoError(t, err)

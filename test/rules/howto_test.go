@@ -22,7 +22,7 @@ func TestHowTosShowTestedCode(t *testing.T) {
 			for language, patterns := range sources {
 				page.Excerpts(t, language, patterns...)
 			}
-			for _, block := range page.Unused() {
+			for _, block := range page.Unused("Restore a snapshot") { // test/deploy runs that
 				t.Errorf("no test runs this block:\n%s", block)
 			}
 		})

@@ -82,6 +82,15 @@ func (c *clusterCheck) wait(ctx context.Context) error {
 	return c.err
 }
 
+// NoteCluster records which cluster has granted a lease, and reports it if another one granted the last.
+// A cluster's ID is made of random numbers that are drawn when it is created or restored, so it changes
+// then, even if the addresses stay. The revision does not tell, because it goes on rising.
+func (c *Conn) NoteCluster(id uint64) {
+	if old := c.cluster.Swap(id); old != 0 && old != id && c.config.OnNewCluster != nil {
+		c.config.OnNewCluster(old, id)
+	}
+}
+
 // ClusterID asks one member for the ID of its cluster; see [keys.ClusterIDOnly].
 func ClusterID(ctx context.Context, etcd *clientv3.Client) (uint64, error) {
 	ctx = metadata.AppendToOutgoingContext(ctx, keys.ClusterIDOnly, "true")

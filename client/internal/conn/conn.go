@@ -40,6 +40,8 @@ type Config struct {
 
 	OnUnreachable func(reason error) // is called once for each outage; may be nil
 	OnTwoClusters func(error)        // is called once, see [Conn.CheckCluster]; may be nil
+
+	OnNewCluster func(old, id uint64) // see [Conn.NoteCluster]; may be nil
 }
 
 // Conn is a connection to a cluster. It is safe for concurrent use.
@@ -49,6 +51,7 @@ type Conn struct {
 	config      Config
 	gosched     func()                       // runtime.Gosched, except in tests
 	clusters    atomic.Pointer[clusterCheck] // nil while Dial logs in
+	cluster     atomic.Uint64                // see NoteCluster; 0 at first
 	unreachable atomic.Pointer[noConnection] // nil once a request has found a connection
 	generation  atomic.Int64                 // selects the member, among those that are connected
 	latency     atomic.Int64                 // of recent requests, smoothed

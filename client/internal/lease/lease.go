@@ -17,6 +17,8 @@ type Lease struct {
 	ID  clientv3.LeaseID
 	TTL time.Duration // as granted; 0 if that is not known
 
+	Cluster uint64 // the ID of the cluster that has granted it; only Grant and TryGrant set it
+
 	conn  *conn.Conn
 	clock Clock
 	sent  time.Duration // when the TTL began, at the earliest
@@ -42,7 +44,10 @@ func granter(c *conn.Conn, clock Clock, ttl time.Duration) func(context.Context)
 		if err != nil {
 			return nil, err
 		}
-		return &Lease{ID: granted.ID, TTL: time.Duration(granted.TTL) * time.Second, conn: c, clock: clock, sent: sent}, nil
+		cluster := granted.GetClusterId()
+		c.NoteCluster(cluster)
+		lifetime := time.Duration(granted.TTL) * time.Second
+		return &Lease{ID: granted.ID, TTL: lifetime, Cluster: cluster, conn: c, clock: clock, sent: sent}, nil
 	}
 }
 

@@ -27,7 +27,7 @@ export class Client {
     this.#endpoints = transport.endpoints
     this.#defaults = defaults
     this.#warn = warn
-    this.#transport = new Transport(transport)
+    this.#transport = new Transport(transport, {}, warn)
     this.#sessions = new Sessions(this.#transport, warn)
   }
 

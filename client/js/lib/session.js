@@ -60,6 +60,7 @@ export class Sessions {
     })
     this.#failure = undefined
     if (!response.ok) throw refusal(`lock ${name}`, response)
+    await this.#transport.noteSession(response.json.cluster)
     const session = new Session(this.#transport, keeper, this.#warn, ttl, response)
     this.#open.add(session)
     session.closed.then(() => this.#open.delete(session))

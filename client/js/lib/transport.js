@@ -36,6 +36,7 @@ function classOf(response) {
 
 export class Transport {
   #settings
+  #warn
   #connections
   #endpoints // the preferred one first
   #clusterIds // by endpoint, as far as they are known
@@ -46,8 +47,9 @@ export class Transport {
   #active = 0
   #queued = new Set() // for each request that waits for MAX_ACTIVE, the function that starts it
 
-  constructor(settings, learned = {}) {
+  constructor(settings, learned = {}, warn = () => {}) {
     this.#settings = settings
+    this.#warn = warn
     this.#connections = new Connections(settings, learned.addresses)
     this.#endpoints = learned.endpoints ?? settings.endpoints
     this.#clusterIds = learned.clusterIds ?? new Map()
@@ -170,12 +172,31 @@ export class Transport {
     }
   }
 
+  /** Checks the cluster that has opened a session, which may be a new one. */
+  async noteSession(clusterId) {
+    if (!clusterId || clusterId === this.#clusterId) return
+    this.#adopt(clusterId)
+    this.#clusterIds.clear()
+    this.#survey = undefined
+    await this.requireOneCluster()
+  }
+
+  #adopt(id) {
+    if (this.#clusterId && this.#clusterId !== id) {
+      this.#warn(
+        `the cluster has been replaced by a new or restored one (${this.#clusterId}, now ${id}): ` +
+          "check that its records and users are there",
+      )
+    }
+    this.#clusterId = id
+  }
+
   async #identify(endpoint, timeout, signal) {
     const response = await this.#exchange(endpoint, IDENTIFY, timeout, signal)
     if (!response.ok) throw failure(endpoint, response.detail, { permanent: classOf(response) })
     const { id } = response.json
     this.#clusterIds.set(endpoint, id)
-    if (new Set(this.#clusterIds.values()).size === 1) this.#clusterId = id
+    if (new Set(this.#clusterIds.values()).size === 1) this.#adopt(id)
     if (id === this.#clusterId && !this.#clusterIds.has(this.#endpoints[0])) this.#prefer(endpoint)
   }
 

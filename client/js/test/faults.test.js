@@ -133,6 +133,22 @@ describe("requests", { concurrency: 4 }, () => {
     await lock.get("key")
     assert.deepEqual(await foreign.requests("GET", "/v1/kv/"), [])
   })
+
+  for (const length of [1, 2]) {
+    it(`report a new cluster once, with ${length} endpoints`, async (t) => {
+      const proxies = await Promise.all(Array.from({ length }, () => proxy(t)))
+      const next = await cluster(t)
+      const client = connect(t, { endpoints: proxies.map(({ url }) => url) })
+      // Each TTL has a session of its own.
+      const reports = async (ttl) => {
+        await client.lock(unique(), () => {}, { ttl })
+        return client.warnings.filter((text) => /cluster has been replaced/.test(text)).length
+      }
+      assert.deepEqual([await reports(57), await reports(58)], [0, 0])
+      for (const faults of proxies) await faults.retarget(next.http[0])
+      assert.deepEqual([await reports(59), await reports(60)], [1, 1])
+    })
+  }
 })
 
 describe("sessions", { concurrency: 4 }, () => {

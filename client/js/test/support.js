@@ -57,6 +57,7 @@ export async function proxy(t, target = members[0]) {
     inject: (fault, method, path, more) =>
       control("POST", `${at}/rules`, { fault, method, path, ...more }),
     heal: () => control("DELETE", `${at}/rules`),
+    retarget: (target) => control("PUT", `${at}/target`, { target }),
     deliver: () => control("POST", `${at}/deliver`),
     requests: async (method, path) =>
       (await control("GET", `${at}/requests?method=${method}&path=${path}`)) ?? [],

@@ -82,7 +82,7 @@ class Cluster:
         if len(self._members) == 1:
             return
         async with self._surveying:
-            if len(self._ids()) != 1:  # ask again: a restored cluster has a new ID
+            if self._ids() != {self._id}:  # ask again: a restored cluster has a new ID
                 await self._survey()
             if len(self._ids()) > 1:
                 found = ", ".join(
@@ -91,6 +91,22 @@ class Cluster:
                 raise FencelockError(
                     f"the endpoints lead to two clusters ({found}): list only one"
                 )
+
+    async def note_session(self, cluster_id: str | None) -> None:
+        """Check the cluster that has opened a session, which may be a new one."""
+        if cluster_id and cluster_id != self._id:
+            self._adopt(cluster_id)
+            await self.require_one()
+
+    def _adopt(self, cluster_id: str | None) -> None:
+        if self._id and self._id != cluster_id:
+            logger.error(
+                "the cluster has been replaced by a new or restored one (%s, now %s):"
+                " check that its records and users are there",
+                self._id,
+                cluster_id,
+            )
+        self._id = cluster_id
 
     def _ids(self) -> set[str]:
         return {member.cluster_id for member in self._members if member.cluster_id}
@@ -111,7 +127,7 @@ class Cluster:
                 task.cancel()
         self._members.sort(key=lambda member: member.cluster_id is None)
         if len(self._ids()) == 1:
-            self._id = self._members[0].cluster_id
+            self._adopt(self._members[0].cluster_id)
 
     async def send(self, request: Request) -> Response:
         """Return the first response that is not a server's failure.

@@ -111,6 +111,9 @@ class Proxy:
     def heal(self):
         call("DELETE", self._control + "/rules")
 
+    def retarget(self, target):
+        call("PUT", self._control + "/target", {"target": target})
+
     def deliver(self):
         return call("POST", self._control + "/deliver")
 

@@ -252,6 +252,22 @@ def test_slow_endpoint_of_another_cluster_is_never_used(connect, cluster, proxy,
     assert {request["path"] for request in foreign.requests()} == {"/v1/cluster"}
 
 
+@pytest.mark.parametrize("endpoints", [1, 2])
+def test_new_cluster_is_reported_once(connect, cluster, name, caplog, endpoints):
+    proxies = [rig.Proxy() for _ in range(endpoints)]
+    client = connect([proxy.url for proxy in proxies])
+
+    def reports(ttl):  # each TTL has a session of its own
+        client.acquire(name, ttl=ttl).release()
+        return caplog.text.count("the cluster has been replaced")
+
+    assert [reports(57), reports(58)] == [0, 0]
+    new = cluster()["http"][0]
+    for proxy in proxies:
+        proxy.retarget(new)
+    assert [reports(59), reports(60)] == [1, 1]
+
+
 def test_users(connect, cluster, monkeypatch):
     monkeypatch.setattr("fencelock._session.MAX_CLAIMS_WITH_USERS", 3)
     proxy = rig.Proxy(cluster(users=True)["http"][0])

@@ -188,7 +188,9 @@ func create(path string, log *zap.Logger) error {
 	if err != nil {
 		return fmt.Errorf("data directory: %w", err)
 	}
-	if open := info.Mode().Perm() & 0o077; open != 0 && runtime.GOOS != "windows" {
+	// Kubernetes shares a volume with its pod through a group, and the member cannot change that mode.
+	shared := info.Mode()&fs.ModeSetgid != 0
+	if open := info.Mode().Perm() & 0o077; open != 0 && !shared && runtime.GOOS != "windows" {
 		log.Warn("the data directory is open to other users; chmod 700 it",
 			zap.String("path", path), zap.Stringer("mode", fs.FileMode(info.Mode().Perm())))
 	}

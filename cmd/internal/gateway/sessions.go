@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"strconv"
 	"time"
 
 	"github.com/fencelock/fencelock/client"
@@ -20,6 +21,8 @@ type sessionInput struct {
 type session struct {
 	ID  string `json:"session" doc:"The ID of the session. It needs no escaping in a URL."`
 	TTL int64  `json:"ttl" doc:"Seconds until the session and its locks expire, from when the request was sent."`
+
+	Cluster string `json:"cluster,omitempty" doc:"The cluster's ID, when a session is opened. A new or restored cluster has another one."`
 }
 
 type sessionOutput struct {
@@ -28,7 +31,7 @@ type sessionOutput struct {
 }
 
 func newSessionOutput(id string, ttl time.Duration) *sessionOutput {
-	return &sessionOutput{id, session{id, int64(ttl / time.Second)}}
+	return &sessionOutput{id, session{ID: id, TTL: int64(ttl / time.Second)}}
 }
 
 // sessionOf returns a session as the caller names it. The client refuses it if it is another user's.
@@ -38,7 +41,9 @@ func sessionOf(ctx context.Context, id string) client.Detached {
 
 func (a *API) openSession(ctx context.Context, in *openSessionInput) (*sessionOutput, error) {
 	opened, ttl, err := a.client.OpenDetached(ctx, callerOf(ctx).user, in.Prefix, time.Duration(in.TTL)*time.Second)
-	return newSessionOutput(opened.ID, ttl), err
+	out := newSessionOutput(opened.ID, ttl)
+	out.Body.Cluster = strconv.FormatUint(opened.Cluster, 16)
+	return out, err
 }
 
 func (a *API) renewSession(ctx context.Context, in *sessionInput) (*sessionOutput, error) {

@@ -179,7 +179,9 @@ All locks are free in the new cluster, and its tokens are higher than all earlie
 so that fences refuse every old holder.
 
 First stop all members of the old cluster. Then run this on every host of the new one,
-with the same file and the same --floor; the command prints what to run on the others.`,
+with the same file and the same --floor; the command prints what to run on the others.
+
+If FILE is -, the snapshot is read from standard input, as in a container.`,
 		Args: app.Args(1, 1, "FILE"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			if floor < 0 || (floor == 0 && cmd.Flags().Changed("floor")) {
@@ -189,10 +191,14 @@ with the same file and the same --floor; the command prints what to run on the o
 			if err != nil {
 				return err
 			}
-			restored, err := snapshot.Restore(cmd.Context(), snapshot.RestoreConfig{
+			restore := snapshot.RestoreConfig{
 				Snapshot: args[0], DataDir: cfg.Server.DataDir, Floor: floor,
 				Namespaces: []string{cfg.Client.Namespace},
-			})
+			}
+			if args[0] == "-" {
+				restore.Snapshot, restore.Input = standardInput, cancelableReader{cmd.Context(), a.Stdin}
+			}
+			restored, err := snapshot.Restore(cmd.Context(), restore)
 			if err != nil {
 				return fmt.Errorf("%s: %w", app.CommandName(cmd), err)
 			}
@@ -209,6 +215,19 @@ with the same file and the same --floor; the command prints what to run on the o
 		"issue only tokens above this number (default: the microseconds since 1970)")
 	config.AddFlags(cmd.Flags(), "server.data-dir", "server.name", "server.peers")
 	return cmd
+}
+
+// standardInput is the name of a snapshot that is not read from a file.
+const standardInput = "standard input"
+
+// cancelableReader is a reader whose Read returns when ctx ends. It must not be used after that.
+type cancelableReader struct {
+	ctx  context.Context
+	from io.Reader
+}
+
+func (r cancelableReader) Read(p []byte) (int, error) {
+	return app.RunCancelable(r.ctx, func() (int, error) { return r.from.Read(p) })
 }
 
 // restored is the result of "snapshot restore", with the commands to run next.
@@ -235,7 +254,11 @@ func restoredState(r snapshot.Restored, cfg config.Config) restored {
 // restoreCommand returns the command for the other hosts. It has no --name, because that
 // is this member's.
 func restoreCommand(r snapshot.Restored, cfg config.Config) string {
-	words := []string{"fencelock", "snapshot", "restore", filepath.Base(r.Snapshot.Path),
+	file := filepath.Base(r.Snapshot.Path)
+	if r.Snapshot.Path == standardInput {
+		file = "-"
+	}
+	words := []string{"fencelock", "snapshot", "restore", file,
 		"--data-dir", cfg.Server.DataDir, "--floor", strconv.FormatInt(r.Origin.Floor, 10)}
 	if cfg.Client.Namespace != keys.DefaultNamespace {
 		words = append(words, "--namespace", cfg.Client.Namespace)
@@ -274,5 +297,6 @@ func (r restored) Table(w io.Writer) {
 		r.DataDir, r.Snapshot.Revision, r.Snapshot.Path, output.Count(r.Dropped, "key"), output.Count(r.Fences, "fence"))
 	fmt.Fprintf(w, "Every token will be above %d.\n\n", r.Floor)
 	fmt.Fprintf(w, "On every other host of the new cluster, with a copy of the file:\n\n  %s\n\n", r.Others)
-	fmt.Fprintf(w, "Then on every host, with its usual flags:\n\n  %s\n", r.Start)
+	fmt.Fprintf(w, "If the member runs as another user, give it the directory with chown -R. Then start it on every\n"+
+		"host as usual: with systemctl, Compose or Kubernetes, or with its usual flags added to\n\n  %s\n", r.Start)
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/test/require"
 	"github.com/fencelock/fencelock/test/skip"
 )
 
@@ -113,6 +114,30 @@ func TestSnapshotRestorePrintsTheOtherCommands(t *testing.T) {
 	c.Run("snapshot", "restore", "none", "--data-dir", "m4").Want(t, app.ExitFailure, "no such file")
 	c.Run("snapshot", "restore", "s.db", "--data-dir", "/proc/fencelock").Want(t, app.ExitFailure, "/proc/fencelock")
 	if got, want := left(t, dir), "m 1 m2 m3 s.db"; got != want {
+		t.Errorf("got %q in the directory, want %q", got, want)
+	}
+}
+
+// A volume's root has a lost+found, and a stream may end early.
+func TestSnapshotRestoreFromStandardInput(t *testing.T) {
+	c, dir := clitest.At(clustertest.Start(t, 1).Endpoints()...), t.TempDir()
+	file, volume := filepath.Join(dir, "s.db"), filepath.Join(dir, "volume")
+	require.NoError(t, os.MkdirAll(filepath.Join(volume, "lost+found"), 0o700))
+	c.Run("snapshot", "save", file).Want(t, app.ExitOK)
+	whole := require.File(t, file)
+	for _, cut := range []int{0, len(whole) / 2, len(whole) - 32} {
+		c.Stdin = whole[:cut]
+		c.Run("snapshot", "restore", "-", "--data-dir", volume).Want(t, app.ExitFailure)
+		if got := left(t, volume); got != "lost+found" {
+			t.Errorf("after %d bytes: got %q in the directory, want only lost+found", cut, got)
+		}
+	}
+	c.Stdin = whole
+	out := c.Run("snapshot", "restore", "-", "--data-dir", volume).Want(t, app.ExitOK).Stdout
+	if want := "fencelock snapshot restore - --data-dir "; !strings.Contains(out, want) {
+		t.Errorf("got %q, want %q in it", out, want)
+	}
+	if got, want := left(t, volume), "lost+found origin.db origin.json"; got != want {
 		t.Errorf("got %q in the directory, want %q", got, want)
 	}
 }
