@@ -45,7 +45,8 @@ func TestHTTPExposure(t *testing.T) {
 func TestPeerPortRefusesUnknownHosts(t *testing.T) {
 	check := func(url string) {
 		t.Helper()
-		for host, want := range map[string]int{"": http.StatusOK, "localhost:2380": http.StatusOK, "evil.example": http.StatusMisdirectedRequest} {
+		wanted := map[string]int{"": http.StatusOK, "localhost:2380": http.StatusOK, "evil.example": http.StatusMisdirectedRequest}
+		for host, want := range wanted {
 			if got := request(t, url, host, "").StatusCode; got != want {
 				t.Errorf("%s, host %q: got %d, want %d", url, host, got, want)
 			}

@@ -40,7 +40,8 @@ func TestSignerRefusesForgedAndExpiredTokens(t *testing.T) {
 			t.Fatalf("got %+v and %v for a new token, want ann's login", login, ok)
 		}
 		wantRefused("of another key", sign(other.Sign(login)))
-		wantRefused("without a signature", sign(jwt.NewWithClaims(jwt.SigningMethodNone, login).SignedString(jwt.UnsafeAllowNoneSignatureType)))
+		unsigned := jwt.NewWithClaims(jwt.SigningMethodNone, login)
+		wantRefused("without a signature", sign(unsigned.SignedString(jwt.UnsafeAllowNoneSignatureType)))
 		wantRefused("without an end", sign(jwt.NewWithClaims(signer.method, Login{User: "ann"}).SignedString(signer.key)))
 		time.Sleep(time.Minute)
 		wantRefused("that has expired", unused)
