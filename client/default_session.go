@@ -47,7 +47,7 @@ func (c *Client) defaultSession(ctx context.Context) (*Session, error) {
 // usableSession returns the default session if it takes new locks, and otherwise nil.
 func (c *Client) usableSession() *Session {
 	s := c.current.Load()
-	if s == nil || s.Err() != nil || c.config.asUser() && s.retire() {
+	if s == nil || s.Err() != nil || s.retire() {
 		return nil
 	}
 	return s

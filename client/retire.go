@@ -12,6 +12,10 @@ const (
 	maxChurn        = 5
 )
 
+// maxSessionLocks takes the place of these limits for a client without a user. Members refuse to attach
+// more than 30,000 keys to one lease, because all writes wait while it ends.
+const maxSessionLocks = 20_000
+
 // asUser reports whether the client identifies itself to the members, so that etcd may
 // check its rights.
 func (cfg Config) asUser() bool {
@@ -24,6 +28,10 @@ func (cfg Config) asUser() bool {
 func (s *Session) retire() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if !s.client.config.asUser() {
+		s.retired = s.retired || s.claims >= maxSessionLocks
+		return s.retired
+	}
 	others := int(s.client.held.Load()) - s.claims
 	growing := s.claims < min(others, maxHeld) && s.churn < maxChurn
 	s.retired = s.retired || s.claims >= retireThreshold && !growing

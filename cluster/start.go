@@ -18,6 +18,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/cluster/internal/admission"
+	"github.com/fencelock/fencelock/cluster/internal/backup"
 	"github.com/fencelock/fencelock/cluster/internal/datadir"
 	"github.com/fencelock/fencelock/cluster/internal/defrag"
 	"github.com/fencelock/fencelock/cluster/internal/gate"
@@ -186,6 +187,7 @@ func (m *Member) startEtcd() error {
 		admission.Options(admission.Config{
 			Server:       func() *etcdserver.EtcdServer { return m.node.Server },
 			LeaseKeys:    func(id int64) int { return leases.KeyCount(m.node.Server, id) },
+			LeaseOf:      func(key []byte) int64 { return leases.OfKey(m.node.Server, key) },
 			Breaks:       m.breaks,
 			Log:          m.log,
 			Election:     m.cfg.Election,
@@ -195,6 +197,7 @@ func (m *Member) startEtcd() error {
 		}),
 		[]grpc.ServerOption{
 			grpc.ChainUnaryInterceptor(recorder.DelayCompaction, m.commits.Unary),
+			grpc.ChainStreamInterceptor(backup.Stream(m.dir.StorePath())),
 			grpc.ChainStreamInterceptor(m.replays.Stream, leases.NewRenewals(m.node, m.cfg.Election).Stream),
 		},
 	)

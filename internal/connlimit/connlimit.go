@@ -8,6 +8,9 @@
 // heard from it. It makes room by closing a connection that no server has vouched for with [Trust] or [Keep].
 // Those are grouped by port, by remote host, and by whether they have sent anything, and the largest group
 // loses its oldest. So a flood displaces its own connections, and a new client has time to log in.
+//
+// A user's connections are protected only while they are fewer than the places that are not protected. So one user
+// gets at most half of what the others leave. It can have more connections, but they count as a stranger's.
 package connlimit
 
 import (
@@ -40,34 +43,38 @@ func ForPeers() int { return reserve(descriptors()) / 2 }
 type Pool struct {
 	size int
 
-	mu      sync.Mutex
-	open    int
-	groups  map[origin]*group
-	largest groupHeap
-	joined  uint64 // counts the connections that have joined a group
+	mu        sync.Mutex
+	open      int
+	protected int
+	byUser    map[string]int // the protected connections
+	groups    map[origin]*group
+	largest   groupHeap
+	joined    uint64 // counts the connections that have joined a group
 }
 
 // New returns a pool for size connections.
-func New(size int) *Pool { return &Pool{size: size, groups: map[origin]*group{}} }
+func New(size int) *Pool {
+	return &Pool{size: size, byUser: map[string]int{}, groups: map[origin]*group{}}
+}
 
 // Limit returns a listener whose connections count against the pool.
 func (p *Pool) Limit(l net.Listener) net.Listener { return &listener{Listener: l, pool: p} }
 
-// Trust protects a connection for as long as it lasts. local is the result of its LocalAddr, which
+// Trust protects a connection for as long as it lasts, unless its user has its share already. The user "" has no limit:
+// it is a peer, or anybody in a cluster without users. local is the result of the connection's LocalAddr, which
 // servers pass on to their handlers. Connections without a pool are ignored.
-func Trust(local net.Addr) {
-	if a, ok := local.(address); ok && !a.conn.trusted.Load() && !a.conn.trusted.Swap(true) {
-		a.conn.update(func() { a.conn.kept++ })
+func Trust(local net.Addr, user string) {
+	if a, ok := local.(address); ok && !a.conn.trusted.Load() && a.conn.keep(user) {
+		a.conn.trusted.Store(true)
 	}
 }
 
-// Keep protects the connection of an HTTP request until release is called.
-func Keep(request context.Context) (release func()) {
+// Keep is like Trust, but protects the connection of an HTTP request only until release is called.
+func Keep(request context.Context, user string) (release func()) {
 	a, ok := request.Value(http.LocalAddrContextKey).(address)
-	if !ok {
+	if !ok || !a.conn.keep(user) {
 		return func() {}
 	}
-	a.conn.update(func() { a.conn.kept++ })
 	return func() { a.conn.update(func() { a.conn.kept-- }) }
 }
 
@@ -130,9 +137,14 @@ func (p *Pool) remove(c *conn) {
 	}
 }
 
-// join makes c the newest of its group, unless it is protected or closed.
+// join makes c the newest of its group, or counts it for its user if it is protected.
 func (p *Pool) join(c *conn) {
-	if c.kept > 0 || c.closed {
+	if c.closed {
+		return
+	}
+	if c.kept > 0 {
+		p.protected++
+		p.byUser[c.user]++
 		return
 	}
 	p.joined++
@@ -150,9 +162,17 @@ func (p *Pool) join(c *conn) {
 	}
 }
 
-// leave takes c out of its group, if it is in one.
+// leave undoes join.
 func (p *Pool) leave(c *conn) {
+	if c.closed {
+		return
+	}
 	if c.place == nil {
+		p.protected--
+		p.byUser[c.user]--
+		if p.byUser[c.user] == 0 {
+			delete(p.byUser, c.user)
+		}
 		return
 	}
 	g := p.groups[c.origin]
@@ -174,7 +194,8 @@ type conn struct {
 
 	// These are protected by the pool's mutex.
 	origin origin
-	kept   int // how often it is protected
+	kept   int    // how often it is protected
+	user   string // for whom
 	closed bool
 	place  *list.Element // in its group; nil while it is protected or closed
 	joined uint64
@@ -187,6 +208,19 @@ func (c *conn) update(change func()) {
 	c.pool.leave(c)
 	change()
 	c.pool.join(c)
+}
+
+// keep protects c once more, and reports whether it has done so.
+func (c *conn) keep(user string) (kept bool) {
+	p := c.pool
+	c.update(func() {
+		kept = c.kept > 0 || user == "" || p.byUser[user] < p.size-p.protected
+		if kept {
+			c.kept++
+			c.user = user
+		}
+	})
+	return kept
 }
 
 func (c *conn) Read(b []byte) (int, error) {

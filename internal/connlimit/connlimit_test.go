@@ -54,8 +54,8 @@ func TestAFloodDisplacesItself(t *testing.T) {
 		pool := New(8)
 		flooded, other := listen(t, pool), listen(t, pool)
 		trusted, kept := flooded.connect(speak), flooded.connect(speak)
-		Trust(trusted.LocalAddr())
-		release := Keep(context.WithValue(t.Context(), http.LocalAddrContextKey, kept.LocalAddr()))
+		Trust(trusted.LocalAddr(), "ann")
+		release := Keep(context.WithValue(t.Context(), http.LocalAddrContextKey, kept.LocalAddr()), "ann")
 		honest := map[string]net.Conn{"trusted": trusted, "kept": kept, "other port": other.connect(speak), "unlike": flooded.connect(!speak)}
 		var flood []net.Conn
 		for range 30 {
@@ -79,10 +79,40 @@ func TestAFloodDisplacesItself(t *testing.T) {
 	}
 }
 
+func TestOneUserCannotFillThePool(t *testing.T) {
+	p := listen(t, New(8))
+	logIn := func(user string, n int) (conns []net.Conn) {
+		for range n {
+			c := p.connect(true)
+			Trust(c.LocalAddr(), user)
+			conns = append(conns, c)
+		}
+		return conns
+	}
+	for range 2 { // connections that are closed give their share back
+		ann := logIn("ann", 7)
+		if slices.ContainsFunc(ann, isClosed) {
+			t.Fatal("a connection was closed although the pool had room")
+		}
+		Trust(ann[6].LocalAddr(), "ann")
+		if got := p.Listener.(*listener).pool.protected; got != 4 {
+			t.Fatalf("got %d protected connections of one user, want half of the pool", got)
+		}
+		bob := logIn("bob", 2)
+		flood := logIn("ann", 30)
+		if slices.ContainsFunc(slices.Concat(ann[:4], bob), isClosed) {
+			t.Error("one user's flood has displaced a protected connection")
+		}
+		for _, c := range slices.Concat(ann, bob, flood) {
+			_ = c.Close() // some are closed already
+		}
+	}
+}
+
 func TestAPoolOfTrustedConnectionsRefusesMore(t *testing.T) {
 	p := listen(t, New(1))
 	first := p.connect(true)
-	Trust(first.LocalAddr())
+	Trust(first.LocalAddr(), "")
 	accepted := make(chan error)
 	go func() {
 		c, err := p.Accept()

@@ -14,8 +14,10 @@
  *   NOEMPTY     a fence is removed although its lock has records
  *   NOEVIDENCE  a service believes the writer's key although it may have been removed
  *   NOPURGE     a purge deletes the records, but not the fence
+ *   NOCLOSE     a purge in batches does not close the lock first
+ *   NOLASTING   the claim that closes it has a lease
  */
-mtype = { NONE, NOCLAIM, NOFENCE, NOPUT, NOQUEUE, NOCONFLICT, NOABSENT, NOFREE, NOEMPTY, NOEVIDENCE, NOPURGE }
+mtype = { NONE, NOCLAIM, NOFENCE, NOPUT, NOQUEUE, NOCONFLICT, NOABSENT, NOFREE, NOEMPTY, NOEVIDENCE, NOPURGE, NOCLOSE, NOLASTING }
 #ifndef OFF
 #define OFF NONE
 #endif
@@ -32,6 +34,8 @@ byte revision;                  /* how often the fence was put */
 byte fence;                     /* its mod revision; 0: there is none */
 byte created;                   /* its create revision */
 bool record;                    /* the record exists */
+bool partial;                   /* a purge has deleted some of the records, and nobody may see the rest */
+bool noSpace;                   /* the store is full, so nobody can put a claim */
 bool named;                     /* the writer's key names the write that the service is waiting for */
 byte version;                   /* of the record: how many writes it has seen */
 byte acked;                     /* the latest version whose writer was told so */
@@ -42,6 +46,7 @@ chan told = [0] of { bit };     /* and waits until that has answered, or was giv
 typedef Late { bool pending; byte token, readVersion, readFence }
 Late late;                      /* a write that the service abandoned, still in flight */
 
+#define PURGE 255               /* the claim of a purge */
 #define HELD(t) (OFF == NOCLAIM || claim == t)
 
 inline apply(base, answered) {
@@ -63,12 +68,12 @@ inline apply(base, answered) {
 
 active [HOLDERS] proctype Holder() {
 	byte t, readVersion, n;
-	atomic { claim == 0 -> tokens++; t = tokens; claim = t }
+	atomic { claim == 0 && !noSpace -> tokens++; t = tokens; claim = t }
 	do
 	:: n < ROUNDS -> n++;
 		if
 		:: ask ! t; told ? _
-		:: atomic { claim == t -> readVersion = version }
+		:: atomic { claim == t -> assert(!partial); readVersion = version }
 		   atomic {
 			if
 			:: HELD(t) -> apply(readVersion, true)
@@ -92,7 +97,7 @@ active proctype Service() {
 end:	do
 	:: ask ? t ->
 		if
-		:: atomic { claim == t -> readVersion = version; readFence = fence }
+		:: atomic { claim == t -> assert(!partial); readVersion = version; readFence = fence }
 		   if
 		   :: atomic {
 			if
@@ -120,7 +125,7 @@ end:	do
 /* An update without a claim, while nobody waits for the lock. */
 active proctype Updater() {
 	byte readVersion, readFence;
-end:	atomic { claim == 0 && (OFF == NOABSENT || fence != 0) -> readVersion = version; readFence = fence }
+end:	atomic { claim == 0 && (OFF == NOABSENT || fence != 0) -> assert(!partial); readVersion = version; readFence = fence }
 	atomic {
 		if
 		:: (OFF == NOQUEUE || claim == 0) && (OFF == NOCONFLICT || fence == readFence) -> apply(readVersion, true)
@@ -130,7 +135,10 @@ end:	atomic { claim == 0 && (OFF == NOABSENT || fence != 0) -> readVersion = ver
 }
 
 /* The leader removes a fence, or an operator purges the lock, with or without its claim. The
- * leader also compares that the fence has not changed since its scan, which only narrows this. */
+ * leader also compares that the fence has not changed since its scan, which only narrows this.
+ *
+ * A purge in batches may pause for any time, which is the same as being interrupted and run again.
+ * Nobody breaks its claim, or clears the alarm of a full store, before it has finished. */
 active proctype Remover() {
 end:	if
 	:: atomic { fence != 0 && (OFF == NOFREE || claim == 0) && (OFF == NOEMPTY || !record) ->
@@ -144,13 +152,21 @@ end:	if
 		:: else -> fence = 0; created = 0; named = false
 		fi
 	   }
+	:: atomic { record ->
+		if
+		:: claim = (OFF == NOCLOSE -> 0 : PURGE)
+		:: noSpace = true; claim = 0; fence = 0; created = 0
+		fi
+	   }
+	   atomic { partial = true; version++; acked = version }
+	   atomic { partial = false; record = false; fence = 0; created = 0; named = false; claim = 0; noSpace = false }
 	fi
 }
 
 /* Leases end at any time, and a delayed write may be applied at any time, or never. */
 active proctype World() {
 end:	do
-	:: atomic { claim != 0 -> claim = 0 }
+	:: atomic { claim != 0 && (OFF == NOLASTING || claim != PURGE) -> claim = 0 }
 	:: atomic { late.pending ->
 		if
 		:: HELD(late.token) && (OFF == NOFENCE || fence == late.readFence) -> apply(late.readVersion, false)

@@ -9,7 +9,7 @@
 // Each rule of the protocol can be disabled, and spin must then find an error.
 //
 //	apt-get install spin gcc
-//	spin -run -safety fence.pml                1,113,769 states, errors: 0
+//	spin -run -safety fence.pml                1,640,487 states, errors: 0
 //	spin -DOFF=NOCLAIM -run -safety fence.pml  an update is lost
 //	spin -DOFF=NOCLAIM -t -p fence.pml         shows how, step by step
 //	go test ./test/protocol                    both models, and each with every rule disabled in turn
@@ -36,7 +36,10 @@ func TestModels(t *testing.T) {
 	larger := map[string][]string{"journal.pml": {"-DREQUESTS=8"}, "fence.pml": {"-DHOLDERS=3 -DROUNDS=1", "-DROUNDS=3"}}
 	for file, rules := range map[string][]string{
 		"journal.pml": {"NOCOMPARE", "NONAME", "NOHISTORY", "NOMOVE", "NOUNSURE", "NOFULL"},
-		"fence.pml":   {"NOCLAIM", "NOFENCE", "NOPUT", "NOQUEUE", "NOCONFLICT", "NOABSENT", "NOFREE", "NOEMPTY", "NOEVIDENCE", "NOPURGE"},
+		"fence.pml": {
+			"NOCLAIM", "NOFENCE", "NOPUT", "NOQUEUE", "NOCONFLICT", "NOABSENT",
+			"NOFREE", "NOEMPTY", "NOEVIDENCE", "NOPURGE", "NOCLOSE", "NOLASTING",
+		},
 	} {
 		if *full {
 			for _, size := range larger[file] {

@@ -57,7 +57,7 @@ type Conn struct {
 	latency     atomic.Int64                 // of recent requests, smoothed
 
 	writes     [2]*semaphore.Weighted // by Priority
-	callers    callerLines
+	turns      turns
 	budget     hedgeBudget
 	answered   atomic.Pointer[timing]    // the last first attempt that was answered
 	last       atomic.Pointer[timing]    // the same for any attempt

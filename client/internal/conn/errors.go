@@ -149,7 +149,7 @@ func Refused(op string, err error) error {
 			`to make room, run "fencelock store usage", "fencelock store purge", and then "fencelock alarm clear"`, op, err)
 	case errors.Is(err, rpctypes.ErrRequestTooLarge), tooLarge(err):
 		return fmt.Errorf("%s: too large for one request (%w); by default, a member accepts 1.5 MiB, reads 64 MiB, "+
-			"and refuses writes of a user's session that holds many thousands of locks; a proxy may accept less", op, err)
+			"and refuses writes of a session that holds many thousands of locks; a proxy may accept less", op, err)
 	case byLearner(err):
 		return fmt.Errorf("%s: %w: only a learner answered (%w), which serves nobody before it is promoted; add other members to the endpoints",
 			op, fencing.ErrUnavailable, err)

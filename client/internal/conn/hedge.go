@@ -54,6 +54,12 @@ func (a answer[T]) final() bool { return a.err == nil || !Transient(a.err) && !b
 // returns when there is an answer, or when ctx ends. If an attempt in another goroutine panics
 // before that, Hedge panics in the caller's, which can recover.
 func Hedge[T any](ctx context.Context, c *Conn, send func(context.Context) (T, error)) (T, error) {
+	leave, err := c.awaitTurn(ctx)
+	if err != nil {
+		var none T
+		return none, err
+	}
+	defer leave()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // ends the attempts that are still under way
 	generation := c.Generation()

@@ -9,8 +9,6 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"golang.org/x/sync/semaphore"
-	"google.golang.org/grpc/metadata"
 )
 
 // A cluster that is slow must not get more requests for that reason, or it never recovers. So a client
@@ -45,7 +43,7 @@ const (
 // A gateway's callers share the slots. Each has at most maxWrites places in the line for them, so
 // a burst of one caller delays another by one round of writes.
 func (c *Conn) AcquireWrite(ctx context.Context, p Priority) (release func(), err error) {
-	leave, err := c.callers.enter(ctx, p)
+	leave, err := c.turns.enter(ctx, fmt.Sprint("writes", p), maxWrites)
 	if err != nil {
 		return func() {}, err
 	}
@@ -56,51 +54,6 @@ func (c *Conn) AcquireWrite(ctx context.Context, p Priority) (release func(), er
 	return func() {
 		c.writes[p].Release(1)
 		leave()
-	}, nil
-}
-
-// callerLines has a line for each caller that has writes under way. The zero value is empty.
-type callerLines struct {
-	mu    sync.Mutex
-	lines map[string]*callerLine
-}
-
-type callerLine struct {
-	places *semaphore.Weighted
-	writes int // that have a place, or wait for one
-}
-
-// enter waits for one of the caller's places. Callers differ in the metadata of their requests, which has their login.
-func (l *callerLines) enter(ctx context.Context, p Priority) (leave func(), err error) {
-	md, _ := metadata.FromOutgoingContext(ctx)
-	caller := fmt.Sprint(p, md)
-	l.mu.Lock()
-	if l.lines == nil {
-		l.lines = map[string]*callerLine{}
-	}
-	line := l.lines[caller]
-	if line == nil {
-		line = &callerLine{places: semaphore.NewWeighted(maxWrites)}
-		l.lines[caller] = line
-	}
-	line.writes++
-	l.mu.Unlock()
-
-	forget := func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		line.writes--
-		if line.writes == 0 {
-			delete(l.lines, caller)
-		}
-	}
-	if err := line.places.Acquire(ctx, 1); err != nil {
-		forget()
-		return nil, err
-	}
-	return func() {
-		line.places.Release(1)
-		forget()
 	}, nil
 }
 

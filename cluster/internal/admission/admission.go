@@ -53,8 +53,9 @@ type Config struct {
 	// need not exist yet when [Options] is called.
 	Server func() *etcdserver.EtcdServer
 
-	// LeaseKeys returns how many keys are attached to a lease.
+	// LeaseKeys returns how many keys are attached to a lease, and LeaseOf the lease of a key, or 0.
 	LeaseKeys func(id int64) int
+	LeaseOf   func(key []byte) int64
 
 	// Breaks counts the claims that were broken through this member, and Log gets a line for each.
 	Breaks prometheus.Counter

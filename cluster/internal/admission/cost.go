@@ -41,8 +41,8 @@ const (
 	// a lease with 500, needs about half of this.
 	maxLeaseChecks = 300_000
 
-	// maxDeleted is how many keys the ranges of one request may delete, whoever sends it. All writes and
-	// many renewals wait meanwhile, on every member: some 10 µs for each key.
+	// maxDeleted is how many keys the ranges of one request may delete, and so may the end of one lease,
+	// whoever the user is. All writes and many renewals wait meanwhile, on every member: some 10 µs for each key.
 	maxDeleted = 30_000
 
 	// To measure a range, pageSize values are read at a time, or keyPageSize keys without their values.
@@ -70,11 +70,7 @@ func (c *controller) checkCost(ctx context.Context, req any, root bool) error {
 	}
 	p := plan{scans: make([]scan, 0, fewRanges)}
 	p.add(request)
-	if !root && c.leaseChecks(p.leases) > maxLeaseChecks {
-		return rpctypes.ErrGRPCRequestTooLarge
-	}
-
-	if c.deletesTooMany(ctx, p.deletes) {
+	if c.overloadsLeases(p.leased, root) || c.deletesTooMany(ctx, p.deletes) {
 		return rpctypes.ErrGRPCRequestTooLarge
 	}
 
@@ -114,20 +110,25 @@ func (c *controller) deletesTooMany(ctx context.Context, deletes []scan) bool {
 	return false
 }
 
-// leaseChecks returns how many rights etcd checks for puts under the given leases, up to a
-// little more than maxLeaseChecks.
-func (c *controller) leaseChecks(leases []int64) (checks int) {
-	counts := map[int64]int{}
-	for _, id := range leases {
-		if _, known := counts[id]; !known {
-			counts[id] = c.LeaseKeys(id)
+// overloadsLeases reports whether the puts would leave a lease with more than maxDeleted keys, or cost more than
+// maxLeaseChecks. A full lease still lets its keys be rewritten, which a session needs to release its locks.
+func (c *controller) overloadsLeases(puts []*pb.PutRequest, root bool) bool {
+	checks := 0
+	stored, added := map[int64]int{}, map[int64]int{}
+	for _, put := range puts {
+		id := put.Lease
+		if _, known := stored[id]; !known {
+			stored[id] = c.LeaseKeys(id)
 		}
-		checks += counts[id]
-		if checks > maxLeaseChecks {
-			break
+		checks += stored[id]
+		if stored[id]+len(puts) > maxDeleted && c.LeaseOf(put.Key) != id {
+			added[id]++
+			if stored[id]+added[id] > maxDeleted {
+				return true
+			}
 		}
 	}
-	return checks
+	return !root && checks > maxLeaseChecks
 }
 
 // isPage reports whether a request reads one page of values. Not even root may exceed MaxRead
@@ -188,7 +189,7 @@ type plan struct {
 	scans    []scan
 	deletes  []scan // the ranges that it deletes
 	putBytes int
-	leases   []int64 // one for each put under a lease
+	leased   []*pb.PutRequest // the puts under a lease
 }
 
 func (p *plan) add(request *pb.TxnRequest) {
@@ -217,7 +218,7 @@ func (p *plan) add(request *pb.TxnRequest) {
 			r := op.RequestPut
 			p.putBytes += keyOverhead + len(r.Key) + len(r.Value)
 			if r.Lease != 0 {
-				p.leases = append(p.leases, r.Lease)
+				p.leased = append(p.leased, r)
 			}
 			if r.PrevKv || r.IgnoreValue || r.IgnoreLease {
 				p.scans = append(p.scans, scan{Range: rangeOf(r.Key, nil), values: allValues})

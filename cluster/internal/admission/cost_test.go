@@ -76,6 +76,32 @@ func TestPutsUnderALeaseAreBounded(t *testing.T) {
 	m.want("1,000 more as root", put(m.root, 25), nil)
 }
 
+// The end of a lease deletes all its keys at once, so not even root may attach any number of them.
+func TestKeysOfALeaseAreBounded(t *testing.T) {
+	m := start(t)
+	granted, err := pb.NewLeaseClient(m.conn).LeaseGrant(m.root, &pb.LeaseGrantRequest{TTL: 600})
+	require.NoError(t, err)
+	put := func(from, to int) error {
+		var puts []clientv3.Op
+		for i := from; i < to; i++ {
+			puts = append(puts, clientv3.OpPut(fmt.Sprint(i), "", clientv3.WithLease(clientv3.LeaseID(granted.ID))))
+		}
+		_, err := m.kv().Txn(m.root).Then(puts...).Commit()
+		return err
+	}
+	const most, batch = 30_000, 125
+	for from := 0; from < most-batch; from += batch {
+		require.NoError(t, put(from, from+batch))
+	}
+	m.want("one key too many", put(most-batch, most+1), rpctypes.ErrRequestTooLarge)
+	m.want("the last keys", put(most-batch, most), nil)
+	m.want("another key", put(most, most+1), rpctypes.ErrRequestTooLarge)
+	m.want("keys that it has", put(0, batch), nil)
+	_, err = m.kv().Delete(m.root, "0")
+	require.NoError(t, err)
+	m.want("another key, after one was deleted", put(most, most+1), nil)
+}
+
 func TestRequestsAreBounded(t *testing.T) {
 	m := start(t)
 	refused := func(what string, err error, want string) {

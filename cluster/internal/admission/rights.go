@@ -57,7 +57,7 @@ func (c *controller) authorize(ctx context.Context, method string, req any) (ide
 	}
 	who, err := c.checkRights(ctx, method, req)
 	if ignored := who.user == nil && loginToken(ctx) != ""; err == nil && !ignored {
-		trustConnection(ctx)
+		trustConnection(ctx, who)
 		return who, nil
 	}
 	if c.Server().Lead() != 0 && c.catchUp(ctx) == nil {
@@ -67,7 +67,7 @@ func (c *controller) authorize(ctx context.Context, method string, req any) (ide
 	}
 	switch {
 	case err == nil:
-		trustConnection(ctx)
+		trustConnection(ctx, who)
 		return who, nil
 	case errors.Is(err, auth.ErrUserEmpty):
 		return identity{}, rpctypes.ErrGRPCUserEmpty
@@ -81,9 +81,9 @@ func (c *controller) authorize(ctx context.Context, method string, req any) (ide
 }
 
 // trustConnection keeps strangers from displacing the connection of a request.
-func trustConnection(ctx context.Context) {
+func trustConnection(ctx context.Context, who identity) {
 	if p, ok := peer.FromContext(ctx); ok {
-		connlimit.Trust(p.LocalAddr)
+		connlimit.Trust(p.LocalAddr, who.name())
 	}
 }
 

@@ -14,6 +14,7 @@ package leases
 import (
 	"context"
 	"reflect"
+	"sync"
 	"unsafe"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -46,9 +47,22 @@ func resultsOf(server *etcdserver.EtcdServer) etcdwait.Wait {
 // KeyCount returns how many keys are attached to a lease, as far as this member knows.
 func KeyCount(server *etcdserver.EtcdServer, id int64) int {
 	if l := lessorOf(server).Lookup(lease.LeaseID(id)); l != nil {
-		return len(l.Keys())
+		return keyCount(l)
 	}
 	return 0
+}
+
+// keyCount returns len(l.Keys()) without copying the keys.
+func keyCount(l *lease.Lease) int {
+	mu := unexported[sync.RWMutex](l, "mu")
+	mu.RLock()
+	defer mu.RUnlock()
+	return len(*unexported[map[lease.LeaseItem]struct{}](l, "itemSet"))
+}
+
+// OfKey returns the ID of the lease that a key is attached to, or 0.
+func OfKey(server *etcdserver.EtcdServer, key []byte) int64 {
+	return int64(lessorOf(server).GetLease(lease.LeaseItem{Key: string(key)}))
 }
 
 // TimeToLive returns the seconds that a lease has left, and those that it was granted; 0 and 0 if there is no

@@ -56,6 +56,9 @@ const (
 
 	// minBatch is the size of the first batch, and the least. A slow disk takes 20 ms for each lease.
 	minBatch = 8
+
+	// batchKeys ends a batch early, since each key of a lease takes some 10 µs to delete.
+	batchKeys = 5_000
 )
 
 // revoker revokes expired leases.
@@ -69,7 +72,7 @@ type revoker struct {
 // revokeAll revokes leases in batches. The size of each follows from how fast the one before was applied.
 func (r *revoker) revokeAll(leases []*lease.Lease) {
 	for size := minBatch; len(leases) > 0 && !wait.Closed(r.server.StoppingNotify()); {
-		batch := leases[:min(size, len(leases))]
+		batch := upToBatchKeys(leases[:min(size, len(leases))])
 		leases = leases[len(batch):]
 		if took := r.revoke(batch); took < batchTime/2 {
 			size = min(2*size, len(leases))
@@ -77,6 +80,18 @@ func (r *revoker) revokeAll(leases []*lease.Lease) {
 			size = max(size/2, minBatch)
 		}
 	}
+}
+
+// upToBatchKeys returns the first leases, up to the one with which they have batchKeys keys.
+func upToBatchKeys(leases []*lease.Lease) []*lease.Lease {
+	keys := 0
+	for i, l := range leases {
+		keys += keyCount(l)
+		if keys >= batchKeys {
+			return leases[:i+1]
+		}
+	}
+	return leases
 }
 
 // revoke revokes those of the leases that have expired in the member's current term. It returns how long

@@ -52,7 +52,7 @@ func listenForPeers(urls []url.URL, pool *connlimit.Pool) (*peerServer, error) {
 func (s *peerServer) serve(etcd *embed.Etcd) error {
 	handler := address.OnlyPeerHosts(func() []string { return ownPeerURLs(etcd) }, etcdhttp.NewPeerHandler(etcd.GetLogger(), etcd.Server))
 	s.http.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		defer connlimit.Keep(r.Context())() // whoever gets this far is trusted as a member
+		defer connlimit.Keep(r.Context(), "")() // whoever gets this far is trusted as a member
 		handler.ServeHTTP(w, r)
 	})
 	s.http.ReadTimeout = 5 * time.Minute

@@ -10,14 +10,9 @@ import (
 
 // A member exits if etcd finds its disk full, and all members write the same history. So the history gives way. It
 // does that as etcd grows, and keeps free only what etcd takes at once.
-const (
-	// logReserve is room for four of the files that etcd allocates for its log. The size of the database is added
-	// to it: a defragmentation, or a snapshot from the leader, makes a second one.
-	logReserve = 256 << 20
 
-	// spare is room for what the file system needs beyond the bytes of a write.
-	spare = 1 << 20
-)
+// spare is room for what the file system needs beyond the bytes of a write.
+const spare = 1 << 20
 
 var errNoRoom = errors.New("the disk is nearly full")
 
@@ -28,7 +23,7 @@ func (c Config) reserve() int64 {
 	if err != nil {
 		return 0
 	}
-	reserve := logReserve + info.Size()
+	reserve := disk.LogReserve + info.Size()
 	if free, known := disk.Free(c.Store); !known || free >= reserve {
 		return 0
 	}

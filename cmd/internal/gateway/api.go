@@ -299,7 +299,7 @@ func route[In, Out any](a *API, api huma.API, id, pattern, summary string, serve
 		BodyReadTimeout: bodyTimeout,
 	}
 	huma.Register(api, op, func(ctx context.Context, in *In) (*Out, error) {
-		defer connlimit.Keep(ctx)() // the request has been read, and that of a stranger is refused at once
+		defer connlimit.Keep(ctx, callerOf(ctx).user)() // the request has been read, and that of a stranger is refused at once
 		out, err := serve(ctx, in)
 		if err != nil {
 			return nil, a.problemFor(ctx, err)

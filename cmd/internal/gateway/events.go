@@ -72,7 +72,7 @@ func (a *API) events(ctx context.Context, in *eventsInput, _ sse.Sender) {
 		return
 	}
 	defer a.unsubscribe(r)
-	defer connlimit.Keep(ctx)()
+	defer connlimit.Keep(ctx, callerOf(ctx).user)()
 	ctx, cancel := context.WithCancel(ctx)
 	var checking sync.WaitGroup
 	defer checking.Wait()

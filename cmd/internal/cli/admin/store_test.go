@@ -192,15 +192,7 @@ func TestPurgeOfALargeLock(t *testing.T) {
 		members := clustertest.Start(t, 1)
 		ctx, locks, etcd := clitest.Context(t), clitest.NewClient(t, members.Endpoints()), members.Client(t)
 		require.NoError(t, clitest.PutRecord(t, locks, "a", 1))
-		var puts []clientv3.Op
-		for i := range records {
-			puts = append(puts, clientv3.OpPut(fmt.Sprint(prefix, i), ""))
-			if len(puts) == 125 {
-				_, err := etcd.Txn(ctx).Then(puts...).Commit()
-				require.NoError(t, err)
-				puts = nil
-			}
-		}
+		putKeys(t, etcd, prefix, records)
 		if _, err := etcd.Delete(ctx, prefix, clientv3.WithPrefix()); !errors.Is(err, rpctypes.ErrRequestTooLarge) {
 			t.Fatalf("deleting all records at once: got %v, want it refused", err)
 		}
@@ -229,6 +221,91 @@ func TestPurgeOfALargeLock(t *testing.T) {
 		left := count(prefix) + count("fencelock/lock/a/@/") + count("fencelock/fence/a")
 		if done.Records != records+1 || partial == 0 || left != 0 {
 			t.Errorf("full %v: got %+v after %d batches, with %d keys left, want everything deleted in batches", full, done, partial, left)
+		}
+	}
+}
+
+// putKeys puts n keys with a prefix, where n is a multiple of 125.
+func putKeys(t *testing.T, etcd *clientv3.Client, prefix string, n int) {
+	t.Helper()
+	var puts []clientv3.Op
+	for i := range n {
+		puts = append(puts, clientv3.OpPut(fmt.Sprint(prefix, i), ""))
+		if len(puts) == 125 {
+			_, err := etcd.Txn(clitest.Context(t)).Then(puts...).Commit()
+			require.NoError(t, err)
+			puts = nil
+		}
+	}
+}
+
+// After an interrupted purge nobody gets at the rest of the records, not even their last holder, until another purge has deleted them.
+func TestInterruptedPurgeIsResumed(t *testing.T) {
+	t.Parallel()
+	const records, prefix = 11_000, "fencelock/kv/a/@/"
+	for _, full := range []bool{false, true} {
+		members := clustertest.Start(t, 1)
+		locks, etcd := clitest.NewClient(t, members.Endpoints()), members.Client(t)
+		held := clitest.Lock(t, locks, "a")
+		_, err := held.KV().Put(clitest.Context(t), "k", nil) // its key comes last
+		require.NoError(t, err)
+		putKeys(t, etcd, prefix, records)
+		if full {
+			members.SetFull(t, true)
+		}
+		left := func() int64 {
+			resp, err := etcd.Get(clitest.Context(t), prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
+			require.NoError(t, err)
+			return resp.Count
+		}
+		wantClosed := func() {
+			ctx := clitest.Context(t)
+			if _, err := held.KV().Get(ctx, "k"); err == nil {
+				t.Errorf("full %v: the former holder has read one of %d records that are left", full, left())
+			}
+			if _, err := locks.TryLock(ctx, "a"); !errors.Is(err, client.ErrLocked) && !errors.Is(err, rpctypes.ErrNoSpace) {
+				t.Errorf("full %v: got %v with %d records left, want the lock refused", full, err, left())
+			}
+			err := locks.Update(ctx, "a", func(_ context.Context, tx *client.Tx) error {
+				_, err := tx.Get("k")
+				return err
+			})
+			if !errors.Is(err, client.ErrLocked) && !errors.Is(err, rpctypes.ErrNoSpace) {
+				t.Errorf("full %v: got %v with %d records left, want the update refused", full, err, left())
+			}
+		}
+		space, _ := keys.NewSpace("")
+		purge := func(ctx context.Context, force bool, beforeEach func()) (admin.Purged, error) {
+			purger := members.Client(t)
+			purger.KV = beforeTxn{purger.KV, beforeEach}
+			return admin.New(admin.Config{Etcd: purger}).Purge(ctx, admin.Purge{Space: space, Name: "a", Force: force})
+		}
+
+		ctx, interrupt := context.WithCancel(clitest.Context(t))
+		first, err := purge(ctx, true, func() {
+			if left() <= records {
+				interrupt()
+			}
+		})
+		interrupt()
+		if err == nil || first.Records == 0 || left() == 0 {
+			t.Fatalf("full %v: got %+v, %v, want the purge interrupted after a batch", full, first, err)
+		}
+		wantClosed()
+
+		second, err := purge(clitest.Context(t), false, func() {
+			if left() > 0 {
+				wantClosed()
+			}
+		})
+		if err != nil || first.Records+second.Records != records+1 || len(second.InUse) > 0 {
+			t.Fatalf("full %v: got %+v, and then %+v, %v, want %d records deleted", full, first, second, err, records+1)
+		}
+		if full {
+			members.SetFull(t, false)
+		}
+		if record, err := clitest.Lock(t, locks, "a").KV().Get(clitest.Context(t), "k"); err != nil || record.Found {
+			t.Errorf("full %v: the next holder got %v, %v, want no record", full, record, err)
 		}
 	}
 }

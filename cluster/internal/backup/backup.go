@@ -1,0 +1,117 @@
+// Package backup keeps the reader of a snapshot from holding up a member.
+//
+// etcd sends a snapshot from a transaction on its database, which stays open until the client has read the last byte.
+// Until then no page of the database is reused, and a defragmentation waits for that transaction while it blocks
+// all others. So a member writes the snapshot to a file first, and sends it from there.
+package backup
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/encoding/protodelim"
+
+	"github.com/fencelock/fencelock/cluster/internal/disk"
+)
+
+// checkEvery is the number of etcd's chunks, of 32 KiB each, after which the free space is checked
+// again, and the client is told that the member is still at work.
+const checkEvery = 512
+
+var errNoRoom = errors.New("no room for a copy of the database")
+
+// Stream returns the interceptor for the streams of a member whose database is at the path store.
+func Stream(store string) grpc.StreamServerInterceptor {
+	return func(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+		if info.FullMethod != pb.Maintenance_Snapshot_FullMethodName {
+			return next(srv, ss)
+		}
+		if err := ss.RecvMsg(&pb.SnapshotRequest{}); err != nil {
+			return err
+		}
+		client := receivedStream{ss}
+		err := sendThroughFile(store, client, func(to grpc.ServerStream) error { return next(srv, to) })
+		if errors.Is(err, errNoRoom) { // a backup is most needed when the disk is in trouble
+			return next(srv, client)
+		}
+		return err
+	}
+}
+
+// sendThroughFile has etcd write a snapshot to a file, and then sends that. If the error is errNoRoom, it has sent no data.
+func sendThroughFile(store string, client grpc.ServerStream, snapshot func(to grpc.ServerStream) error) error {
+	file, err := os.CreateTemp(filepath.Dir(store), "db.tmp.backup*") // after a crash, etcd removes files with this prefix
+	if err != nil {
+		return errNoRoom
+	}
+	defer func() {
+		_ = file.Close()
+		_ = os.Remove(file.Name())
+	}()
+	spool := &fileStream{ServerStream: client, file: file}
+	err = snapshot(spool)
+	if spool.noRoom {
+		return errNoRoom
+	}
+	if err != nil {
+		return err
+	}
+
+	for r := bufio.NewReader(io.NewSectionReader(file, 0, spool.written)); ; {
+		chunk := &pb.SnapshotResponse{}
+		err := protodelim.UnmarshalFrom(r, chunk)
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return fmt.Errorf("read the copy of the database: %w", err)
+		}
+		if err := client.SendMsg(chunk); err != nil {
+			return err
+		}
+	}
+}
+
+// receivedStream is a client's stream whose request, which has no fields, has been received already.
+type receivedStream struct{ grpc.ServerStream }
+
+func (receivedStream) RecvMsg(any) error { return nil }
+
+// fileStream is a client's stream whose responses go to a file.
+type fileStream struct {
+	grpc.ServerStream
+	file *os.File
+
+	size    int64 // of the snapshot
+	chunks  int
+	written int64
+	noRoom  bool
+}
+
+func (s *fileStream) SendMsg(msg any) error {
+	chunk := msg.(*pb.SnapshotResponse)
+	if s.chunks == 0 {
+		s.size = int64(len(chunk.Blob)) + int64(chunk.RemainingBytes)
+	}
+	if s.chunks%checkEvery == 0 {
+		if free, known := disk.Free(s.file.Name()); known && free < int64(chunk.RemainingBytes)+disk.LogReserve+s.size {
+			s.noRoom = true
+			return errNoRoom
+		}
+		// This has no data, and is so small that it does not wait for the client. It fails if that has left.
+		if err := s.ServerStream.SendMsg(&pb.SnapshotResponse{RemainingBytes: uint64(s.size), Version: chunk.Version}); err != nil {
+			return err
+		}
+	}
+	s.chunks++
+	n, err := protodelim.MarshalTo(s.file, chunk)
+	s.written += int64(n)
+	s.noRoom = err != nil
+	return err
+}
