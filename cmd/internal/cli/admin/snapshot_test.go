@@ -103,7 +103,11 @@ func TestSnapshotRestorePrintsTheOtherCommands(t *testing.T) {
 	}
 	const floor = "4000000000000000"
 	text := c.Run("snapshot", "restore", "s.db", "--data-dir", "m3", "--floor", floor).Want(t, app.ExitOK).Stdout
-	for _, want := range []string{"above " + floor, "snapshot restore s.db --data-dir m3 --floor " + floor, "fencelock server --data-dir m3"} {
+	for _, want := range []string{
+		"above " + floor,
+		"snapshot restore s.db --data-dir m3 --floor " + floor,
+		"fencelock server --data-dir m3",
+	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("got %q, want it to contain %q", text, want)
 		}
