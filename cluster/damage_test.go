@@ -23,6 +23,7 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 const soundValue, damagedValue = "the holder's work", "the holder's Work" // they differ in one bit
@@ -67,11 +68,7 @@ func damageValue(t *testing.T, cfg cluster.Config) {
 
 func eventually(t *testing.T, what string, done func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(time.Minute); !done(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("gave up waiting until %s", what)
-		}
-	}
+	require.Eventually(t, time.Minute, 10*time.Millisecond, what, done)
 }
 
 // awaitNoted waits until a member has noted that its log is on disk up to a revision.

@@ -13,10 +13,6 @@ import (
 	"path/filepath"
 	"strings"
 
-	"go.etcd.io/etcd/client/pkg/v3/fileutil"
-	"go.etcd.io/etcd/server/v3/storage/wal"
-	"go.etcd.io/etcd/server/v3/storage/wal/walpb"
-
 	"github.com/fencelock/fencelock/test/chaos/world"
 )
 
@@ -66,17 +62,31 @@ func editLog(dir string, edit func(file *os.File, end int64) error) error {
 	if len(logs) == 0 {
 		return fmt.Errorf("no log in %s", dir)
 	}
-	file, err := os.OpenFile(logs[len(logs)-1], os.O_RDWR, 0)
+	newest := logs[len(logs)-1]
+	data, err := os.ReadFile(newest)
 	if err != nil {
 		return err
 	}
-	decoder, record := wal.NewDecoder(fileutil.NewFileReader(file)), &walpb.Record{}
-	for decoder.Decode(record) == nil {
-		if record.GetType() == wal.CrcType {
-			decoder.UpdateCRC(record.GetCrc())
-		}
+	file, err := os.OpenFile(newest, os.O_RDWR, 0)
+	if err != nil {
+		return err
 	}
-	return errors.Join(edit(file, decoder.LastOffset()), file.Close())
+	return errors.Join(edit(file, endOfRecords(data)), file.Close())
+}
+
+// endOfRecords follows the records of a log. Each begins with 8 bytes, of which the lower seven are its length, and is
+// padded to a multiple of 8. It stops before a record that ends in more zeros than padding explains, which a kill has torn.
+func endOfRecords(log []byte) int64 {
+	written, end := len(bytes.TrimRight(log, "\x00")), 0
+	for end+8 <= written {
+		length := int(binary.LittleEndian.Uint64(log[end:]) & (1<<56 - 1))
+		next := end + 8 + (length+7)/8*8
+		if length == 0 || next > written+16 {
+			break
+		}
+		end = next
+	}
+	return int64(end)
 }
 
 func flipLog(r *Run, dir string) error {
