@@ -107,7 +107,7 @@ func start(ctx context.Context, cfg Config, via *Via) (_ *Member, err error) {
 	if err := m.waitReady(ctx); err != nil {
 		return nil, err
 	}
-	if restart {
+	if restart || m.cfg.Existing { // a new member may have copied a damaged leader, and would then outvote a sound member
 		if err := m.comparer().AtStart(ctx); err != nil {
 			return nil, err
 		}
@@ -231,7 +231,7 @@ func explainListen(err error) error {
 
 // waitReady waits until the member has caught up with a majority.
 func (m *Member) waitReady(ctx context.Context) error {
-	if err := m.node.WaitPublished(ctx); err != nil {
+	if err := m.waitPublished(ctx); err != nil {
 		return m.explainTimeout(ctx, err)
 	}
 	leases.TakeOverRevocation(m.node.Server)

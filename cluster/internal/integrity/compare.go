@@ -4,16 +4,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
+	"go.etcd.io/etcd/server/v3/storage/schema"
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/cluster/internal/node"
@@ -40,27 +43,37 @@ type Comparer struct {
 type verdict int
 
 const (
-	unknown  verdict = iota // too few hashes could be compared, and none differs
-	sound                   // a majority of the voters has the member's hash
-	outvoted                // a majority of the voters has another hash
-	disputed                // the voters' hashes differ, and none has a majority
+	unknown  verdict = iota // too few peers could be compared, and none differs
+	sound                   // a majority of the voters has the member's state
+	outvoted                // a majority of the voters has another state
+	disputed                // the voters' states differ, and none has a majority
 )
+
+// state describes a member's data, as seen by the member that compares. At most one field is set.
+type state struct {
+	hash          uint32
+	lower, higher bool // the same entries have led to another revision there
+}
 
 // comparison is the result of asking all peers once.
 type comparison struct {
 	verdict  verdict
 	own      mvcc.KeyValueHash
-	majority uint32 // the hash of the majority, if there is one
-	dissent  bool   // a peer has another hash than the member
+	majority state // if there is one
+	dissent  bool  // a peer that was heard has another state than the member
 }
 
 // AtStart compares the current data. It returns ErrDamaged if the member is outvoted, and waits while its data
-// is disputed. It waits 7 s for peers that are behind or do not answer, and then goes on without them: on a
+// is disputed. It tries for 7 s to get a majority of answers that can be compared, and then goes on: on a
 // busy cluster, compactions may keep the hashes from ever being comparable.
 func (c Comparer) AtStart(ctx context.Context) error {
 	deadline := time.Now().Add(c.Node.Server.Cfg.ReqTimeout())
+	warn := sync.OnceFunc(func() { c.Node.Log.Warn("waiting, because " + errDisputed.Error()) })
 	for {
-		result, err := c.judge(ctx, 0)
+		result, err := c.judge(ctx, 0, false)
+		if result.verdict == disputed {
+			warn()
+		}
 		switch {
 		case err != nil || result.verdict == sound:
 			return err
@@ -72,10 +85,33 @@ func (c Comparer) AtStart(ctx context.Context) error {
 				return fmt.Errorf("compare its data with the other members': %w", ctx.Err())
 			}
 		case !wait.Sleep(ctx, c.Interval):
-			return fmt.Errorf("its data differs from another member's, and no majority says which is right; "+
-				"start the other members, or restore a snapshot: %w", ctx.Err())
+			return fmt.Errorf("%w: %w", errDisputed, ctx.Err())
 		}
 	}
+}
+
+var errDisputed = errors.New("the members' data differ, and no majority says which is right; " +
+	"start the other members, or restore a snapshot")
+
+// CheckIndex returns ErrDamaged if the database claims to have applied an entry that is not even committed.
+// etcd skips all entries up to there, including the one for which a start waits. Other errors mean nothing.
+func (c Comparer) CheckIndex(ctx context.Context) error {
+	server := c.Node.Server
+	var claimed uint64
+	err := c.Node.Attach(func() error {
+		claimed, _ = schema.ReadConsistentIndex(server.Backend().ReadTx())
+		return nil
+	})
+	if err != nil || claimed <= server.AppliedIndex() {
+		return err
+	}
+	if err := c.Node.Until(ctx, func() bool { return c.Node.HasLeader() && server.LinearizableReadNotify(ctx) == nil }); err != nil {
+		return err
+	}
+	if applied := server.AppliedIndex(); claimed > applied {
+		return c.Files.condemn(fmt.Errorf("its database has applied entry %d, but the cluster is only at entry %d", claimed, applied))
+	}
+	return nil
 }
 
 // Run compares the hash of each compaction, and raises and disarms the alarm CORRUPT. It returns ErrDamaged if
@@ -104,7 +140,7 @@ func (c Comparer) Run(ctx context.Context) error {
 			continue
 		}
 
-		result, err := c.judge(ctx, revision)
+		result, err := c.judge(ctx, revision, false)
 		if err != nil {
 			return err
 		}
@@ -134,7 +170,7 @@ func (c Comparer) openAlarms() (ids []uint64) {
 
 // resolve disarms alarms if a majority agrees on the current data, and whoever disagreed has stopped.
 func (c Comparer) resolve(ctx context.Context, alarms []uint64) error {
-	result, err := c.judge(ctx, 0)
+	result, err := c.judge(ctx, 0, true)
 	if err != nil || result.verdict != sound || result.dissent {
 		return err
 	}
@@ -153,21 +189,21 @@ func (c Comparer) setAlarm(ctx context.Context, action pb.AlarmRequest_AlarmActi
 }
 
 // judge compares the data at a revision, or the current data if that is 0. If the member is outvoted twice by
-// the same hashes, judge condemns its files and returns ErrDamaged. Once is not enough: in a store without
+// the same majority, judge condemns its files and returns ErrDamaged. Once is not enough: in a store without
 // live keys, etcd's hash includes what a running compaction has yet to delete.
-func (c Comparer) judge(ctx context.Context, revision int64) (comparison, error) {
-	result := c.compare(ctx, revision)
+func (c Comparer) judge(ctx context.Context, revision int64, everybody bool) (comparison, error) {
+	result := c.compare(ctx, revision, everybody)
 	for result.verdict == outvoted {
 		if !wait.Sleep(ctx, c.Interval) {
 			return comparison{verdict: disputed}, nil
 		}
 		first := result
-		result = c.compare(ctx, revisionToAsk(first.own))
+		result = c.compare(ctx, revisionToAsk(first.own), everybody)
 		if result == first {
 			return result, c.Files.condemn(fmt.Errorf("at revision %d, its database differs from that of a majority", first.own.Revision))
 		}
 		if result.verdict == unknown { // the revision has been compacted meanwhile, or the peers are gone
-			result = c.compare(ctx, revision)
+			result = c.compare(ctx, revision, everybody)
 		}
 	}
 	return result, nil
@@ -182,7 +218,9 @@ func revisionToAsk(h mvcc.KeyValueHash) int64 {
 	return h.Revision
 }
 
-func (c Comparer) compare(ctx context.Context, revision int64) comparison {
+// compare asks all peers. Unless it has to hear everybody, it returns as soon as a majority agrees, so that
+// a peer that hangs delays nothing.
+func (c Comparer) compare(ctx context.Context, revision int64, everybody bool) comparison {
 	server := c.Node.Server
 	members := server.Cluster().Members()
 	if len(members) == 1 {
@@ -196,51 +234,66 @@ func (c Comparer) compare(ctx context.Context, revision int64) comparison {
 	if err != nil {
 		return comparison{}
 	}
-	hashes := make([]uint32, len(members))
-	errs := make([]error, len(members))
-	var asking sync.WaitGroup
-	for i, member := range members {
-		if member.ID == server.MemberID() {
-			hashes[i] = result.own.Hash
-			continue
-		}
-		asking.Go(func() { hashes[i], errs[i] = c.ask(ctx, member, result.own) })
-	}
-	asking.Wait()
 
-	voters, votes := 0, map[uint32]int{}
-	for i, member := range members {
+	type answer struct {
+		state state
+		voter bool
+		err   error
+	}
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	own, mine := result.own, state{hash: result.own.Hash}
+	answers := make(chan answer, len(members))
+	voters := 0
+	for _, member := range members {
 		if !member.IsLearner {
 			voters++
 		}
-		if errs[i] != nil {
+		if member.ID == server.MemberID() {
+			answers <- answer{mine, !member.IsLearner, nil}
 			continue
 		}
-		result.dissent = result.dissent || hashes[i] != result.own.Hash
-		if !member.IsLearner {
-			votes[hashes[i]]++
+		asking.Go(func() {
+			theirs, err := c.ask(ctx, member, own)
+			answers <- answer{theirs, !member.IsLearner, err}
+		})
+	}
+
+	votes := map[state]int{}
+	for range members {
+		a := <-answers
+		if a.err != nil {
+			continue
+		}
+		result.dissent = result.dissent || a.state != mine
+		if !a.voter {
+			continue
+		}
+		votes[a.state]++
+		if votes[a.state] > voters/2 {
+			result.verdict, result.majority = outvoted, a.state
+			if a.state == mine {
+				result.verdict = sound
+			}
+			if !everybody {
+				break
+			}
 		}
 	}
-	if len(votes) > 1 {
+	if result.verdict == unknown && len(votes) > 1 {
 		result.verdict = disputed
-	}
-	for hash, n := range votes {
-		switch {
-		case n > voters/2 && hash == result.own.Hash:
-			result.verdict, result.majority = sound, hash
-		case n > voters/2:
-			result.verdict, result.majority = outvoted, hash
-		}
 	}
 	return result
 }
 
-// ask returns a peer's hash of the revisions that own covers.
-func (c Comparer) ask(ctx context.Context, peer *membership.Member, own mvcc.KeyValueHash) (uint32, error) {
+// ask returns the state of a peer's data, for the revisions that own covers.
+func (c Comparer) ask(ctx context.Context, peer *membership.Member, own mvcc.KeyValueHash) (state, error) {
 	server := c.Node.Server
 	transport, err := rafthttp.NewRoundTripper(server.Cfg.PeerTLSInfo, server.Cfg.PeerDialTimeout())
 	if err != nil {
-		return 0, err
+		return state{}, err
 	}
 	client := &http.Client{
 		Transport:     transport,
@@ -248,12 +301,63 @@ func (c Comparer) ask(ctx context.Context, peer *membership.Member, own mvcc.Key
 	}
 	defer client.CloseIdleConnections()
 	for _, url := range peer.PeerURLs {
-		within, cancel := context.WithTimeout(ctx, server.Cfg.ReqTimeout())
-		answer, err := etcdserver.HashByRev(within, server.Cluster().ID(), client, url, revisionToAsk(own))
-		cancel()
-		if err == nil && answer.HashRevision == own.Revision && answer.CompactRevision == own.CompactRevision {
-			return answer.Hash, nil
+		if theirs, err := c.askAt(ctx, client, url, own); err == nil {
+			return theirs, nil
 		}
 	}
-	return 0, errors.New("no hash of the same revisions")
+	return state{}, errors.New("no answer that can be compared")
+}
+
+// askAt asks a peer at one of its URLs. Members that have applied the same entries are at the same revision.
+// So after a linearizable read, each must have reached every revision that the other had before that read.
+func (c Comparer) askAt(ctx context.Context, client *http.Client, url string, own mvcc.KeyValueHash) (state, error) {
+	server := c.Node.Server
+	ctx, cancel := context.WithTimeout(ctx, server.Cfg.ReqTimeout())
+	defer cancel()
+	if err := catchUp(ctx, client, url); err != nil {
+		return state{}, err
+	}
+	answer, err := etcdserver.HashByRev(ctx, server.Cluster().ID(), client, url, revisionToAsk(own))
+	if errors.Is(err, rpctypes.ErrCompacted) { // its revision can still be compared
+		answer, err = etcdserver.HashByRev(ctx, server.Cluster().ID(), client, url, 0)
+	}
+	if errors.Is(err, rpctypes.ErrFutureRev) || err == nil && answer.GetHeader().GetRevision() < own.Revision {
+		return state{lower: true}, nil
+	}
+	if err != nil {
+		return state{}, err
+	}
+	if err := server.LinearizableReadNotify(ctx); err != nil {
+		return state{}, err
+	}
+	var reached int64
+	if err := c.Node.Attach(func() error { reached = server.KV().Rev(); return nil }); err != nil {
+		return state{}, err
+	}
+	if answer.GetHeader().GetRevision() > reached {
+		return state{higher: true}, nil
+	}
+	if answer.HashRevision != own.Revision || answer.CompactRevision != own.CompactRevision {
+		return state{}, errors.New("no hash of the same revisions")
+	}
+	return state{hash: answer.Hash}, nil
+}
+
+// catchUp returns when a peer has applied all that was committed before the call. It asks whether a downgrade
+// is in progress, because that is the one request on the peer port that etcd answers after a linearizable read.
+func catchUp(ctx context.Context, client *http.Client, url string) error {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url+etcdserver.DowngradeEnabledPath, nil)
+	if err != nil {
+		return err
+	}
+	response, err := client.Do(request)
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return errors.New(response.Status)
+	}
+	_, err = io.Copy(io.Discard, response.Body) // so that the connection is used again
+	return err
 }

@@ -9,6 +9,7 @@ import (
 	"hash/crc32"
 	"io/fs"
 	"os"
+	"regexp"
 	"time"
 
 	"go.etcd.io/bbolt"
@@ -25,11 +26,12 @@ const lockWait = 200 * time.Millisecond
 
 // database is a summary of etcd's database.
 type database struct {
-	index    uint64 // of the last entry that was applied
-	revision int64
-	members  []membership.Member
-	buckets  map[string]bool
-	sum      uint32 // of all keys and values, wherever they are in the file
+	index     uint64 // of the last entry that was applied
+	revision  int64  // of the newest record
+	compacted int64  // the revision of the latest compaction, finished or not
+	members   []membership.Member
+	buckets   map[string]bool
+	sum       uint32 // of all keys and values, wherever they are in the file
 }
 
 // readDatabase checks the structure of the database at path, and summarizes it. A missing file is an empty database.
@@ -100,16 +102,33 @@ func (db *database) add(bucket, key, value []byte) error {
 		if err := json.Unmarshal(value, &member); err != nil {
 			return fmt.Errorf("a member is invalid: %w", err)
 		}
+		if !bytes.Equal(key, schema.BackendMemberKey(member.ID)) {
+			return fmt.Errorf("the member %.20q has a wrong ID", key)
+		}
 		db.members = append(db.members, member)
 	case schema.Meta.String():
 		switch string(key) {
 		case string(schema.MetaConsistentIndexKeyName):
 			db.index = binary.BigEndian.Uint64(value)
 		case string(schema.ScheduledCompactKeyName), string(schema.FinishedCompactKeyName):
-			db.revision = max(db.revision, mvcc.BytesToRev(value).Main)
+			db.compacted = max(db.compacted, mvcc.BytesToRev(value).Main)
+		case string(schema.MetaStorageVersionName):
+			return checkVersion(value)
+		}
+	case schema.Cluster.String():
+		if bytes.Equal(key, schema.ClusterClusterVersionKeyName) {
+			return checkVersion(value)
 		}
 	}
-	db.revision = max(db.revision, 1) // that of an empty store
+	return nil
+}
+
+var etcdVersion = regexp.MustCompile(`^3\.\d+\.\d+$`)
+
+func checkVersion(value []byte) error {
+	if !etcdVersion.Match(value) {
+		return fmt.Errorf("%.20q is not a version of etcd", value)
+	}
 	return nil
 }
 

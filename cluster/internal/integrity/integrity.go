@@ -21,8 +21,9 @@
 //
 // # While it runs
 //
-// A [Comparer] compares hashes of the data with the peers', at the start and after each compaction. Each
-// member judges only itself, and stops if a majority of the voters agree on another hash. etcd's own
+// A [Comparer] compares the revision and a hash of the data with the peers': at a restart, before a new member
+// asks for its promotion, and after each compaction. Each member judges only itself, and stops if a majority
+// of the voters agree on another hash, or are at a higher or a lower revision after the same entries. etcd's own
 // check is not used, since its alarm also stops the sound members. The alarm is left for the case that
 // hashes differ and none has a majority.
 //
@@ -51,8 +52,8 @@ var ErrLocked = boltErrors.ErrTimeout
 
 // damaged returns an ErrDamaged that names the cure.
 func damaged(cause error) error {
-	return fmt.Errorf("%w: %w; run `fencelock member replace` for this member, and start it with an empty directory; "+
-		"if it is the only member, restore a snapshot", ErrDamaged, cause)
+	return fmt.Errorf("%w: %w; move its directory away and keep it; then run `fencelock member replace` for this member, "+
+		"or, if it is the only member, restore a snapshot", ErrDamaged, cause)
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -121,8 +122,13 @@ func (f Files) crossCheck(log *raftLog, db database) error {
 	if missing := db.missingBucket(); missing != "" && synced.Index > 0 {
 		return fmt.Errorf("its database is gone, or has lost the bucket %q", missing)
 	}
-	if db.index >= synced.Index && db.revision < synced.Revision {
-		return fmt.Errorf("its database ends at revision %d, but it has reached revision %d", db.revision, synced.Revision)
+	revision := max(db.revision, db.compacted, 1) // where etcd will continue; an empty store is at 1
+	if db.index >= synced.Index && revision < synced.Revision {
+		return fmt.Errorf("its database ends at revision %d, but it has reached revision %d", revision, synced.Revision)
+	}
+	// A compaction keeps the records of its own revision, even deletions. Only a token floor has none, and the note covers that.
+	if reached := max(db.revision, synced.Revision); synced.Index > 0 && db.compacted > reached {
+		return fmt.Errorf("its database is compacted up to revision %d, but it has only reached revision %d", db.compacted, reached)
 	}
 	if len(db.members) == 1 && db.index > log.last { // a member that is alone applies only what it has synced
 		return fmt.Errorf("its log ends at entry %d, but its database has applied entry %d", log.last, db.index)

@@ -151,8 +151,8 @@ func withDatabase(t *testing.T, f Files, index uint64) string {
 			_, err := tx.CreateBucket([]byte(name))
 			check(t, err)
 		}
-		for _, id := range []string{"a", "b", "c"} {
-			check(t, tx.Bucket([]byte("members")).Put([]byte(id), []byte("{}")))
+		for _, id := range []string{"1", "2", "3"} {
+			check(t, tx.Bucket([]byte("members")).Put([]byte(id), []byte(`{"id":`+id+`}`)))
 		}
 		for revision := int64(2); revision <= lastRevision; revision++ {
 			value, err := proto.Marshal(&mvccpb.KeyValue{Key: []byte("k"), Value: fmt.Append(nil, "value ", revision), ModRevision: revision})
