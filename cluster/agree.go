@@ -26,7 +26,7 @@ func (m *Member) agreeOnCluster(ctx context.Context) error {
 		return nil
 	case m.dir.Ran() && (single || m.cfg.Existing):
 		return fmt.Errorf("%w: data directory %s has been used by a member, and the data is gone; "+
-			"use an empty directory, and restore a snapshot or replace the member", ErrReplace, m.dir.Path())
+			"move the directory away, and restore a snapshot or replace the member", ErrReplace, m.dir.Path())
 	case m.cfg.Existing:
 		return nil
 	}

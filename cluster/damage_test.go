@@ -23,6 +23,7 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cluster/snapshot"
 	"github.com/fencelock/fencelock/test/require"
 )
 
@@ -160,6 +161,12 @@ func TestDisputedData(t *testing.T) {
 		_, err := etcd.Delete(t.Context(), "nothing")
 		return errors.Is(err, rpctypes.ErrCorrupt)
 	})
+	eventually(t, "the damaged member knows of the alarm", func() bool {
+		_, err := c.MemberClient(t, bad).Get(t.Context(), "k") // a linearizable read, which may be refused
+		return err == nil || errors.Is(err, rpctypes.ErrCorrupt)
+	})
+	_, err := snapshot.Save(t.Context(), c.MemberClient(t, bad), snapshot.SaveConfig{Path: filepath.Join(t.TempDir(), "backup.db")})
+	wants(t, "a snapshot", err, snapshot.ErrSource, "alarm CORRUPT")
 	c.Restart(absent)
 	awaitDamaged(t, c.Members[bad])
 	eventually(t, "writes are accepted", func() bool {

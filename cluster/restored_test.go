@@ -1,6 +1,7 @@
 package cluster_test
 
 import (
+	"bytes"
 	"path/filepath"
 	"testing"
 	"time"
@@ -8,6 +9,7 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cluster/snapshot"
+	"github.com/fencelock/fencelock/test/require"
 )
 
 // A restored member meets a member of the old cluster that was not stopped. The two do
@@ -30,6 +32,27 @@ func TestRestoredMeetsTheOldCluster(t *testing.T) {
 	wants(t, "the others run", err, cluster.ErrReplace, "holds a restored snapshot", "stop all its members")
 	c.Restart(1) // unchanged, with its own directory
 	put(t, c.Client(t), "k", "w")
+}
+
+// A restored member whose origin.json is gone or damaged does not start an empty cluster, and keeps the restored data.
+func TestRestoredOriginDamaged(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "old.db")
+	_, err := snapshot.Save(t.Context(), clustertest.Start(t, 1).Client(t), snapshot.SaveConfig{Path: file})
+	require.NoError(t, err)
+	cfg := single(t)
+	_, err = snapshot.Restore(t.Context(), snapshot.RestoreConfig{Snapshot: file, DataDir: cfg.DataDir})
+	require.NoError(t, err)
+	flipped, removed := readDirectory(t, cfg.DataDir), readDirectory(t, cfg.DataDir)
+	flipped["origin.json"] = bytes.Replace(flipped["origin.json"], []byte(`"snapshot"`), []byte(`"soapshot"`), 1)
+	delete(removed, "origin.json")
+	for name, files := range map[string]directory{"flipped": flipped, "removed": removed} {
+		cfg.DataDir = files.write(t)
+		wants(t, name, refused(t, t.Context(), cfg), nil, "origin.json", "move the directory away", "restore")
+		if !bytes.Equal(readDirectory(t, cfg.DataDir)["origin.db"], files["origin.db"]) {
+			t.Errorf("%s: origin.db has changed", name)
+		}
+	}
 }
 
 // Most single nodes have the same address. Nevertheless, their clusters have different

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
@@ -197,7 +198,7 @@ func (m *Member) startEtcd() error {
 		}),
 		[]grpc.ServerOption{
 			grpc.ChainUnaryInterceptor(recorder.DelayCompaction, m.commits.Unary),
-			grpc.ChainStreamInterceptor(backup.Stream(m.dir.StorePath())),
+			grpc.ChainStreamInterceptor(backup.Stream(m.dir.StorePath(), func() []*pb.AlarmMember { return m.node.Server.Alarms() })),
 			grpc.ChainStreamInterceptor(m.replays.Stream, leases.NewRenewals(m.node, m.cfg.Election).Stream),
 		},
 	)

@@ -111,8 +111,8 @@ func copyStaged(dir, to string) error {
 		return err
 	}
 	if ok && o.Snapshot != "" && o.Snapshot != got {
-		return fmt.Errorf("its SHA-256 is %s, and %s says %s: it was changed or damaged since it was staged; empty the directory and start over",
-			got, originFile, o.Snapshot)
+		return fmt.Errorf("its SHA-256 is %s, and %s says %s: it was changed or damaged since it was staged; %s",
+			got, originFile, o.Snapshot, startOver)
 	}
 	return nil
 }

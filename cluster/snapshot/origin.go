@@ -22,6 +22,9 @@ const (
 	memberFolder = "member" // etcd's own
 )
 
+// startOver is the cure for staged files that are damaged.
+const startOver = "move the directory away and start over; if a snapshot was restored into it, restore that again"
+
 // Origin describes the initial state of a data directory.
 type Origin struct {
 	Birth    string // 32 random hex digits, different for each staging
@@ -56,7 +59,7 @@ func ReadOrigin(dir string) (Origin, bool, error) {
 		err = o.check()
 	}
 	if err != nil {
-		return Origin{}, false, fmt.Errorf("%s is damaged: %w; empty the directory and start over", path, err)
+		return Origin{}, false, fmt.Errorf("%s is damaged: %w; %s", path, err, startOver)
 	}
 	return o, true, nil
 }
@@ -75,6 +78,8 @@ func (o Origin) check() error {
 		return fmt.Errorf("birth %q: want 32 hex digits", o.Birth)
 	case o.Snapshot != "" && !isHex(o.Snapshot, sha256.Size):
 		return fmt.Errorf("snapshot %q: want 64 hex digits", o.Snapshot)
+	case o.Snapshot == "" && o.Source != "":
+		return fmt.Errorf("source %q: want a snapshot with it", o.Source)
 	case o.Floor < 0:
 		return fmt.Errorf("floor %d: want none, or one above 0", o.Floor)
 	}

@@ -849,6 +849,10 @@ var list = []entry{
 		"GetRevision() > reached {", "GetRevision() > reached && false {"},
 	{"a member that will skip entries serves", "./cluster TestIndexOfTheFuture", nil, "cluster/internal/integrity/compare.go",
 		"claimed > applied {", "claimed > applied && false {"},
+	{"disputed data is given out as a snapshot", "./cluster TestDisputedData", nil, "cluster/internal/backup/backup.go",
+		"return a.Alarm == pb.AlarmType_CORRUPT", "return false"},
+	{"a restore without its origin starts empty", "./cluster TestRestoredOriginDamaged", nil, "cluster/internal/datadir/origin.go",
+		"case !born && dir.hasStaged():", "case false:"},
 	{"a copy of a damaged leader votes", "./cluster TestCopyOfDamagedLeader", nil, "cluster/start.go",
 		"if restart || m.cfg.Existing {", "if restart {"},
 

@@ -12,9 +12,12 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protodelim"
 
 	"github.com/fencelock/fencelock/cluster/internal/disk"
@@ -26,14 +29,21 @@ const checkEvery = 512
 
 var errNoRoom = errors.New("no room for a copy of the database")
 
-// Stream returns the interceptor for the streams of a member whose database is at the path store.
-func Stream(store string) grpc.StreamServerInterceptor {
+var errDisputed = status.Error(codes.FailedPrecondition,
+	"the members' data differ (alarm CORRUPT), and this member may be the damaged one; start all members, and wait for the alarm to end")
+
+// Stream returns the interceptor for the streams of a member whose database is at the path store. It refuses
+// snapshots while there is an alarm CORRUPT: a copy of damaged data would pass every check, and replace a sound backup.
+func Stream(store string, alarms func() []*pb.AlarmMember) grpc.StreamServerInterceptor {
 	return func(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 		if info.FullMethod != pb.Maintenance_Snapshot_FullMethodName {
 			return next(srv, ss)
 		}
 		if err := ss.RecvMsg(&pb.SnapshotRequest{}); err != nil {
 			return err
+		}
+		if slices.ContainsFunc(alarms(), func(a *pb.AlarmMember) bool { return a.Alarm == pb.AlarmType_CORRUPT }) {
+			return errDisputed
 		}
 		client := receivedStream{ss}
 		err := sendThroughFile(store, client, func(to grpc.ServerStream) error { return next(srv, to) })

@@ -96,7 +96,8 @@ func differs(self Answer, member string, a Answer) string {
 		return fmt.Sprintf("here --peers is %s, and at %s it is %s; give all members the same list",
 			strings.Join(self.Peers, ", "), member, strings.Join(a.Peers, ", "))
 	case a.Snapshot != self.Snapshot:
-		return fmt.Sprintf("here the directory holds %s, and at %s %s; restore the same snapshot on every host, or on none",
+		return fmt.Sprintf("here the directory holds %s, and at %s %s; move the directories away on the hosts that differ, "+
+			"and restore the same snapshot there with the same --floor",
 			snapshotName(self), member, snapshotName(a))
 	case a.FloorNow != self.FloorNow || !a.FloorNow && a.Floor != self.Floor:
 		return fmt.Sprintf("here the token floor is %s, and at %s it is %s; give all members the same --token-floor",

@@ -53,7 +53,7 @@ func (dir *Dir) CheckJoin() error {
 	}
 	if dir.Ran() {
 		return fmt.Errorf("%w: a member ran in it, and its data is gone; "+
-			`empty the directory, run "fencelock member replace" for that member, and then repeat this command`, bootstrap.ErrReplace)
+			`move the directory away, run "fencelock member replace" for that member, and then repeat this command`, bootstrap.ErrReplace)
 	}
 	decision, decisionErr := dir.Decision()
 	if decision != nil {

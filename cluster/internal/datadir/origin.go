@@ -34,6 +34,8 @@ func (dir *Dir) prepareOrigin(cfg Config) error {
 		return err
 	case decision != nil && !born:
 		return errors.New("it has a decision.json, but no origin.json; empty the directory")
+	case !born && dir.hasStaged(): // origin.json is always written first
+		return errors.New("it has an origin.db, but no origin.json; move the directory away, and restore the snapshot again")
 	case decision != nil:
 		return decidedFloor(origin, *decision, cfg)
 	case born && origin.Snapshot != "":

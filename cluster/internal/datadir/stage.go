@@ -42,9 +42,16 @@ func (dir *Dir) Unstage() error {
 	return nil
 }
 
+func (dir *Dir) stagedPath() string { return filepath.Join(dir.path, "origin.db") }
+
+func (dir *Dir) hasStaged() bool {
+	_, err := os.Lstat(dir.stagedPath())
+	return err == nil
+}
+
 // DropStaged removes the file that Stage has copied, to free its space.
 func (dir *Dir) DropStaged() error {
-	if err := os.Remove(filepath.Join(dir.path, "origin.db")); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(dir.stagedPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove staged data: %w", err)
 	}
 	return nil
