@@ -10,7 +10,7 @@
 //  2. Rights. If the cluster has users, the caller must be one of them, and have the
 //     permissions that the request needs (rights.go).
 //  3. Validity. A request that etcd cannot apply is refused (validate.go).
-//  4. Cost. So is one that would read more than [MaxRead] bytes, or take long to apply (cost.go).
+//  4. Cost. So is one that would read more than [MaxRead] bytes, or take long to apply (cost.go, leased.go).
 //
 // A login comes from a stranger by definition, and costs a bcrypt unless the member knows the password
 // already. Logins therefore wait for their turn, and wrong ones get a fixed share of the processor (logins.go).
@@ -72,12 +72,14 @@ type controller struct {
 	Config
 	logins   *logins
 	accounts *lru.Cache // by name: an account
+	leased   leasedPuts
 }
 
 // Options returns the options that make a gRPC server apply the checks. They must come after
 // any interceptor that changes who the caller is.
 func Options(cfg Config) []grpc.ServerOption {
 	c := &controller{Config: cfg, accounts: lru.New(maxRemembered)}
+	c.leased.byLease = map[int64]leaseLoad{}
 	c.logins = newLogins(cfg.PasswordCost, func() uint64 { return cfg.Server().AuthStore().Revision() })
 	return []grpc.ServerOption{
 		grpc.MaxHeaderListSize(maxHeaderBytes),
@@ -119,7 +121,17 @@ func (c *controller) admit(ctx context.Context, req any, info *grpc.UnaryServerI
 	if err := validate(req); err != nil {
 		return nil, err
 	}
-	if err := c.checkCost(ctx, req, who.root); err != nil {
+	if change, ok := req.(*pb.AuthUserChangePasswordRequest); ok {
+		if err := c.checkNewPassword(ctx, change.Name); err != nil {
+			return nil, err
+		}
+	}
+	p := planOf(req)
+	if err := c.checkCost(ctx, req, p, who.root); err != nil {
+		return nil, err
+	}
+	done, err := c.reserveLeases(ctx, p.leased, who.root)
+	if err != nil {
 		return nil, err
 	}
 	if grant, ok := req.(*pb.LeaseGrantRequest); ok && grant.ID == 0 {
@@ -130,6 +142,7 @@ func (c *controller) admit(ctx context.Context, req any, info *grpc.UnaryServerI
 	}
 	breaks := stampBreaks(req, who.name())
 	resp, err := next(ctx, req)
+	done(err)
 	if txn, ok := resp.(*pb.TxnResponse); ok && breaks && err == nil {
 		c.reportBreaks(req.(*pb.TxnRequest), txn)
 	}
@@ -141,7 +154,7 @@ func (c *controller) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServ
 	if err != nil {
 		return err
 	}
-	return c.whileLoggedIn(who, ss, func(ss grpc.ServerStream) error { return next(srv, ss) })
+	return c.whileLoggedIn(who, info, ss, func(ss grpc.ServerStream) error { return next(srv, ss) })
 }
 
 // authenticate checks a password when its turn has come, and returns a token.

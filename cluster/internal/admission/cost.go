@@ -36,11 +36,6 @@ const (
 	// which also has the keys that were deleted, and which cannot be measured.
 	maxRangeOverlap = 16
 
-	// maxLeaseChecks limits the work of puts under leases: for each of them, etcd checks a user's
-	// right to every key of the lease, in about 2 µs a key. A session's batch of 100 claims, under
-	// a lease with 500, needs about half of this.
-	maxLeaseChecks = 300_000
-
 	// maxDeleted is how many keys the ranges of one request may delete, and so may the end of one lease,
 	// whoever the user is. All writes and many renewals wait meanwhile, on every member: some 10 µs for each key.
 	maxDeleted = 30_000
@@ -60,17 +55,19 @@ type scan struct {
 
 const allValues = -1
 
-// checkCost refuses a request that would read more than MaxRead, or keep the members busy for
-// long. It measures the data as it is now, with the request's own puts, and counts both branches
-// of a transaction.
-func (c *controller) checkCost(ctx context.Context, req any, root bool) error {
-	request := asTxn(req)
-	if request == nil {
-		return nil
+// planOf returns what a request may read and put. It counts both branches of a transaction.
+func planOf(req any) (p plan) {
+	if request := asTxn(req); request != nil {
+		p.scans = make([]scan, 0, fewRanges)
+		p.add(request)
 	}
-	p := plan{scans: make([]scan, 0, fewRanges)}
-	p.add(request)
-	if c.overloadsLeases(p.leased, root) || c.deletesTooMany(ctx, p.deletes) {
+	return p
+}
+
+// checkCost refuses a request that would read more than MaxRead, or delete too many keys. It measures
+// the data as it is now, with the request's own puts.
+func (c *controller) checkCost(ctx context.Context, req any, p plan, root bool) error {
+	if c.deletesTooMany(ctx, p.deletes) {
 		return rpctypes.ErrGRPCRequestTooLarge
 	}
 
@@ -108,27 +105,6 @@ func (c *controller) deletesTooMany(ctx context.Context, deletes []scan) bool {
 		}
 	}
 	return false
-}
-
-// overloadsLeases reports whether the puts would leave a lease with more than maxDeleted keys, or cost more than
-// maxLeaseChecks. A full lease still lets its keys be rewritten, which a session needs to release its locks.
-func (c *controller) overloadsLeases(puts []*pb.PutRequest, root bool) bool {
-	checks := 0
-	stored, added := map[int64]int{}, map[int64]int{}
-	for _, put := range puts {
-		id := put.Lease
-		if _, known := stored[id]; !known {
-			stored[id] = c.LeaseKeys(id)
-		}
-		checks += stored[id]
-		if stored[id]+len(puts) > maxDeleted && c.LeaseOf(put.Key) != id {
-			added[id]++
-			if stored[id]+added[id] > maxDeleted {
-				return true
-			}
-		}
-	}
-	return !root && checks > maxLeaseChecks
 }
 
 // isPage reports whether a request reads one page of values. Not even root may exceed MaxRead

@@ -11,6 +11,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"google.golang.org/grpc/metadata"
 
 	"github.com/fencelock/fencelock/test/require"
@@ -48,7 +50,19 @@ func TestReadsAreBounded(t *testing.T) {
 		_, err := m.kv().Do(m.ann, c.op)
 		m.want(c.name, err, c.want)
 	}
-	_, err := m.kv().Get(m.root, "ann/big/", all)
+	elections, name := v3electionpb.NewElectionClient(m.conn), []byte("ann/big")
+	_, err := elections.Leader(m.ann, &v3electionpb.LeaderRequest{Name: name})
+	m.want("the leader of everything", err, rpctypes.ErrRequestTooLarge)
+	_, err = elections.Campaign(m.ann, &v3electionpb.CampaignRequest{Name: name, Lease: 1})
+	m.want("a campaign behind everything", err, rpctypes.ErrRequestTooLarge)
+	_, err = v3lockpb.NewLockClient(m.conn).Lock(m.ann, &v3lockpb.LockRequest{Name: name, Lease: 1})
+	m.want("a lock behind everything", err, rpctypes.ErrRequestTooLarge)
+	leaders, err := elections.Observe(m.ann, &v3electionpb.LeaderRequest{Name: name})
+	require.NoError(t, err)
+	_, err = leaders.Recv()
+	m.want("the leaders of everything", err, rpctypes.ErrRequestTooLarge)
+
+	_, err = m.kv().Get(m.root, "ann/big/", all)
 	m.want("root reads everything once", err, nil)
 	_, err = m.kv().Do(m.root, then(times(100, one)...))
 	m.want("root reads one value many times", err, rpctypes.ErrRequestTooLarge)
@@ -70,8 +84,9 @@ func TestPutsUnderALeaseAreBounded(t *testing.T) {
 		_, err := m.kv().Txn(ctx).Then(outer...).Commit()
 		return err
 	}
-	m.want("1,000 puts under a new lease", put(m.ann, 25), nil)
-	m.want("1,000 more", put(m.ann, 25), rpctypes.ErrRequestTooLarge)
+	m.want("1,000 puts under a new lease", put(m.ann, 25), rpctypes.ErrRequestTooLarge)
+	m.want("520 puts", put(m.ann, 13), nil)
+	m.want("520 more", put(m.ann, 13), rpctypes.ErrRequestTooLarge)
 	m.want("40 more", put(m.ann, 1), nil)
 	m.want("1,000 more as root", put(m.root, 25), nil)
 }

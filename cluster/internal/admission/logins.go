@@ -46,8 +46,11 @@ const (
 //
 // Logins wait in one of two queues. The first is for returning callers: those that are still
 // logged in as the user, or whose password was right when it last came from their address. A stranger's
-// guess never enters it. All other logins wait in the second, where wrong passwords are limited to a
-// rate. Each queue takes turns among addresses, and then among the users of an address. Of the
+// guess never enters it, and once a caller that is logged in has guessed, being logged in as that user
+// no longer counts until its password is changed. All other logins wait in the second, where wrong passwords are
+// limited to a rate.
+//
+// Each queue takes turns among addresses, and then among the users of an address. Of the
 // logins of one user, those that have given up before and try the same password again get every other
 // turn, since guessers move on to the next password.
 //
@@ -67,6 +70,7 @@ type logins struct {
 	right    *lru.Cache    // by rightLogin
 	gaveUp   *lru.Cache    // by digest
 	wrong    *lru.Cache    // by digest: a *refusal
+	guessed  *lru.Cache    // by stamp: a caller that was logged in has sent a wrong password
 }
 
 // login is an attempt to log in.
@@ -105,6 +109,7 @@ func newLogins(passwordCost int, revision func() uint64) *logins {
 		right:       lru.New(maxRemembered),
 		gaveUp:      lru.New(maxRemembered),
 		wrong:       lru.New(maxRemembered),
+		guessed:     lru.New(maxRemembered),
 	}
 }
 
@@ -126,10 +131,15 @@ func (l *logins) try(ctx context.Context, attempt login, check func() error) err
 	from := attempt.from
 	id := rightLogin{secret, from.network, from.forwarded}
 	queue := l.unknown
-	if _, wasRight := l.right.Get(id); wasRight || attempt.renewal {
-		if l.knownRight(secret, attempt.stamp) {
-			return nil
-		}
+	_, wasRight := l.right.Get(id)
+	if (wasRight || attempt.renewal) && l.knownRight(secret, attempt.stamp) {
+		return nil
+	}
+	returning := func() bool {
+		_, hasGuessed := l.guessed.Get(attempt.stamp)
+		return wasRight || attempt.renewal && !hasGuessed
+	}
+	if returning() {
 		queue = l.returning
 	}
 	_, isRetry := l.gaveUp.Get(secret)
@@ -139,6 +149,10 @@ func (l *logins) try(ctx context.Context, attempt login, check func() error) err
 		return err
 	}
 	release := sync.OnceFunc(queue.release)
+	if queue == l.returning && !returning() { // it has waited behind a guess for its user
+		release()
+		return l.try(ctx, attempt, check)
+	}
 	if l.knownWrong(secret) != nil { // another caller had it checked while this one waited
 		release()
 		return rpctypes.ErrGRPCAuthFailed
@@ -159,6 +173,9 @@ func (l *logins) try(ctx context.Context, attempt login, check func() error) err
 	case errors.Is(err, rpctypes.ErrGRPCAuthFailed):
 		l.right.Remove(id)
 		l.wrong.Add(secret, &refusal{revision: revision})
+		if attempt.renewal {
+			l.guessed.Add(attempt.stamp, nil)
+		}
 		if queue == l.unknown {
 			timeout.Reset(l.guesses.Reserve().Delay()) // keep the slot until another guess is allowed
 			return err

@@ -168,3 +168,19 @@ func TestFleetCostsOneCheckForEachUser(t *testing.T) {
 		}
 	})
 }
+
+func TestGuessesOfALoggedInCallerAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPasswords(t)
+		holder := login{from: from("192.0.2.1", 1), user: "ann", password: "secret"}
+		p.wantWithin(hashTime, "the first login", holder)
+		defer p.flood(100, func(caller, try int) login {
+			return login{from: from("192.0.2.1", 2+caller), user: "ann", password: fmt.Sprint(caller, "/", try), renewal: true}
+		})()
+		if got := p.checks.Load(); got > 26 {
+			t.Errorf("got %d checks in 5 s, want at most 26", got)
+		}
+		holder.from, holder.renewal = from("192.0.2.2", 1), true
+		p.wantWithin(hashTime, "the holder, from another address", holder)
+	})
+}

@@ -3,7 +3,7 @@ package admission
 import (
 	"context"
 	"errors"
-	"slices"
+	"fmt"
 	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -120,20 +120,17 @@ func (c *controller) checkPermissions(caller *auth.AuthInfo, method string, req 
 	case *pb.LeaseLeasesRequest: // only its secret ID protects a lease that has no keys yet
 		return auth.ErrPermissionDenied
 
-	// The services for locks and elections call etcd directly, past every interceptor.
-	case *v3lockpb.LockRequest:
-		return store.IsPutPermitted(caller, slices.Concat(r.Name, []byte("/")))
+	// The services for locks and elections call etcd directly, past every interceptor. See also asTxn.
 	case *v3lockpb.UnlockRequest:
 		return store.IsPutPermitted(caller, r.Key)
-	case *v3electionpb.CampaignRequest:
-		return store.IsPutPermitted(caller, slices.Concat(r.Name, []byte("/")))
-	case *v3electionpb.ProclaimRequest:
-		return store.IsPutPermitted(caller, r.GetLeader().GetKey())
 	case *v3electionpb.ResignRequest:
 		return store.IsPutPermitted(caller, r.GetLeader().GetKey())
 
 	case *pb.AuthUserGetRequest, *pb.AuthRoleGetRequest: // users may ask about themselves
 		return nil
+	}
+	if method == pb.Maintenance_Snapshot_FullMethodName {
+		return auth.ErrPermissionDenied
 	}
 	if strings.HasPrefix(method, "/etcdserverpb.Auth/") { // etcd would hash a new password first
 		return auth.ErrPermissionDenied
@@ -149,6 +146,7 @@ func (c *controller) checkLease(id int64) error {
 }
 
 // asTxn returns a request to the key-value store as a transaction, and nil for other requests.
+// For the services for locks and elections, it returns what they read and put.
 func asTxn(req any) *pb.TxnRequest {
 	var op pb.RequestOp
 	switch r := req.(type) {
@@ -160,8 +158,28 @@ func asTxn(req any) *pb.TxnRequest {
 		op.Request = &pb.RequestOp_RequestPut{RequestPut: r}
 	case *pb.DeleteRangeRequest:
 		op.Request = &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: r}
+	case *v3lockpb.LockRequest:
+		return joinQueue(r.Name, nil, r.Lease)
+	case *v3electionpb.CampaignRequest:
+		return joinQueue(r.Name, r.Value, r.Lease)
+	case *v3electionpb.ProclaimRequest:
+		return asTxn(&pb.PutRequest{Key: r.GetLeader().GetKey(), Value: r.Value, Lease: r.GetLeader().GetLease()})
+	case *v3electionpb.LeaderRequest:
+		return readQueue(r.Name)
 	default:
 		return nil
 	}
 	return &pb.TxnRequest{Success: []*pb.RequestOp{&op}}
+}
+
+// readQueue returns how etcd finds the oldest key of a lock or an election: it reads and sorts them all.
+func readQueue(name []byte) *pb.TxnRequest {
+	return asTxn(&pb.RangeRequest{Key: fmt.Appendf(nil, "%s/", name), RangeEnd: fmt.Appendf(nil, "%s0", name)})
+}
+
+// joinQueue returns how etcd adds a key to a lock or an election.
+func joinQueue(name, value []byte, leaseID int64) *pb.TxnRequest {
+	txn := asTxn(&pb.PutRequest{Key: fmt.Appendf(nil, "%s/%x", name, leaseID), Value: value, Lease: leaseID})
+	txn.Success = append(txn.Success, readQueue(name).Success...)
+	return txn
 }

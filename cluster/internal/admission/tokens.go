@@ -51,6 +51,8 @@ type account struct {
 	// stamp is a digest of the password's hash, or "" if there is no such user. The hash has a random
 	// salt, so a stamp does not come back, and is of no use for guessing the password.
 	stamp string
+
+	noPassword bool // it was added without one
 }
 
 // account returns the current state of a user.
@@ -66,6 +68,7 @@ func (c *controller) account(name string) account {
 	if user := tx.UnsafeGetUser(name); user != nil {
 		sum := sha256.Sum256(user.Password)
 		found.stamp = hex.EncodeToString(sum[:12])
+		found.noPassword = user.Options.GetNoPassword()
 		c.accounts.Add(name, found)
 	}
 	return found
@@ -85,6 +88,18 @@ func (c *controller) checkPassword(user account, password string) error {
 		return status.Error(codes.Unknown, err.Error()) // as in etcd: the user has no password
 	case revision < user.revision || c.account(user.name).stamp != user.stamp: // it was compared with another hash
 		return ErrNotAdmitted
+	}
+	return nil
+}
+
+// checkNewPassword refuses a password for a user that was added without one. etcd would report success, and store none.
+func (c *controller) checkNewPassword(ctx context.Context, name string) error {
+	if err := c.Server().LinearizableReadNotify(ctx); err != nil { // the user may just have been added
+		return ErrNotAdmitted
+	}
+	if c.account(name).noPassword {
+		return status.Error(codes.FailedPrecondition, "the user was added with --no-password, and cannot get one: "+
+			"delete it, add it again with a password, and repeat its grants (for root, turn authentication off first)")
 	}
 	return nil
 }
@@ -180,63 +195,79 @@ func loginToken(ctx context.Context) string {
 }
 
 // whileLoggedIn serves a stream, which passes no message after its user's password has been changed, or the
-// user deleted, and no key that the user may no longer read. The expiry of a token does not end it.
-func (c *controller) whileLoggedIn(who identity, ss grpc.ServerStream, serve func(grpc.ServerStream) error) error {
+// user deleted, or has lost the right to it. The expiry of a token does not end it.
+func (c *controller) whileLoggedIn(who identity, info *grpc.StreamServerInfo, ss grpc.ServerStream,
+	serve func(grpc.ServerStream) error) error {
 	ctx, end := context.WithCancelCause(who.forEtcd(ss.Context()))
 	defer end(nil)
-	check := func(msg any) error {
-		if (who.user == nil || c.account(who.name()).stamp == who.stamp) && c.mayStillRead(who, msg) {
-			return nil
-		}
-		end(errLoginEnded)
-		return errLoginEnded
-	}
-	err := serve(loginStream{ServerStream: ss, ctx: ctx, check: check})
+	err := serve(&loginStream{ServerStream: ss, ctx: ctx, end: end, controller: c, who: who, info: info})
 	if errors.Is(context.Cause(ctx), errLoginEnded) {
 		return errLoginEnded
 	}
 	return err
 }
 
-// mayStillRead reports whether the caller may read the keys in a message of its stream. etcd checks a watch
-// only when it is created, which may have been before a right was revoked, or before there were users.
-func (c *controller) mayStillRead(who identity, msg any) bool {
-	store := c.Server().AuthStore()
-	if !store.IsAuthEnabled() || who.user != nil && who.user.Revision == store.Revision() {
-		return true
-	}
-	now := &auth.AuthInfo{Username: who.name(), Revision: math.MaxUint64} // no revision is newer
-	mayRead := func(kv *mvccpb.KeyValue) bool {
-		return who.user != nil && store.IsRangePermitted(now, kv.GetKey(), nil) == nil
-	}
-	switch m := msg.(type) {
-	case *pb.WatchResponse:
-		return !slices.ContainsFunc(m.Events, func(e *mvccpb.Event) bool { return !mayRead(e.Kv) })
-	case *v3electionpb.LeaderResponse:
-		return mayRead(m.Kv)
-	}
-	return true
-}
-
 // loginStream checks its login for each message.
 type loginStream struct {
 	grpc.ServerStream
-	ctx   context.Context
-	check func(msg any) error
+	ctx        context.Context
+	end        context.CancelCauseFunc
+	controller *controller
+	who        identity
+	info       *grpc.StreamServerInfo
+	request    any // of a stream that has only one, once it has been received
 }
 
-func (s loginStream) Context() context.Context { return s.ctx }
+func (s *loginStream) Context() context.Context { return s.ctx }
 
-func (s loginStream) RecvMsg(msg any) error {
+func (s *loginStream) RecvMsg(msg any) error {
 	if err := s.ServerStream.RecvMsg(msg); err != nil {
 		return err
 	}
-	return s.check(msg)
+	if err := s.check(msg); err != nil || s.info.IsClientStream {
+		return err
+	}
+	s.request = msg
+	if _, observes := msg.(*v3electionpb.LeaderRequest); !observes { // RangeStream reads a part at a time
+		return nil
+	}
+	if !s.permitted(nil) {
+		return rpctypes.ErrGRPCPermissionDenied
+	}
+	return s.controller.checkCost(s.ctx, msg, planOf(msg), s.who.root)
 }
 
-func (s loginStream) SendMsg(msg any) error {
+func (s *loginStream) SendMsg(msg any) error {
 	if err := s.check(msg); err != nil {
 		return err
 	}
 	return s.ServerStream.SendMsg(msg)
+}
+
+// check ends the stream if it may not pass this message. etcd checks a request only when it
+// arrives, which may have been before a right was revoked, or before there were users.
+func (s *loginStream) check(msg any) error {
+	c, who := s.controller, s.who
+	unchanged := who.user != nil && who.user.Revision == c.Server().AuthStore().Revision()
+	if (who.user == nil || c.account(who.name()).stamp == who.stamp) && (unchanged || s.permitted(msg)) {
+		return nil
+	}
+	s.end(errLoginEnded)
+	return errLoginEnded
+}
+
+// permitted reports whether the caller may make the stream's request with the rights that it has now. The watches
+// of a stream come and go, so for them it checks the keys in msg.
+func (s *loginStream) permitted(msg any) bool {
+	store := s.controller.Server().AuthStore()
+	now := &auth.AuthInfo{Username: s.who.name(), Revision: math.MaxUint64} // no revision is newer
+	if store.IsAdminPermitted(now) == nil {                                 // also if there are no users
+		return true
+	}
+	if watched, ok := msg.(*pb.WatchResponse); ok {
+		return !slices.ContainsFunc(watched.Events, func(e *mvccpb.Event) bool {
+			return s.who.user == nil || store.IsRangePermitted(now, e.Kv.GetKey(), nil) != nil
+		})
+	}
+	return s.controller.checkPermissions(now, s.info.FullMethod, s.request) == nil
 }

@@ -4,13 +4,17 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/cluster"
@@ -112,6 +116,52 @@ func TestLoginOutlastsAGrant(t *testing.T) {
 		require.NoError(t, err)
 		wantEnded(t, "the watch without the role", watch)
 	})
+}
+
+func TestStreamsEndWithTheirRight(t *testing.T) {
+	m := start(t).withUsers()
+	for i := range 100 {
+		_, err := m.kv().Put(m.ann, fmt.Sprint("ann/", i), strings.Repeat("x", 100<<10))
+		require.NoError(t, err)
+	}
+	auth := pb.NewAuthClient(m.conn)
+	_, err := auth.UserGrantRole(m.root, &pb.AuthUserGrantRoleRequest{User: "ann", Role: "root"})
+	require.NoError(t, err)
+	// With a fixed window, the member cannot send far ahead of the reader.
+	slow, err := grpc.NewClient(m.conn.Target(), grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithStaticStreamWindowSize(64<<10), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(1<<30)))
+	require.NoError(t, err)
+	defer slow.Close()
+	endsWithout := func(role string, recv func() error) {
+		t.Helper()
+		require.NoError(t, recv())
+		_, err := auth.UserRevokeRole(m.root, &pb.AuthUserRevokeRoleRequest{Name: "ann", Role: role})
+		require.NoError(t, err)
+		for err == nil {
+			err = recv()
+		}
+		if status.Code(err) != codes.Unavailable {
+			t.Errorf("a stream without the role %s: got %v, want it ended early", role, err)
+		}
+	}
+
+	backup, err := pb.NewMaintenanceClient(slow).Snapshot(m.ann, &pb.SnapshotRequest{})
+	require.NoError(t, err)
+	endsWithout("root", func() error { return backup.RecvMsg(&pb.SnapshotResponse{}) })
+	values, err := pb.NewKVClient(slow).RangeStream(m.ann, &pb.RangeRequest{Key: []byte("ann/"), RangeEnd: []byte("ann0")})
+	require.NoError(t, err)
+	endsWithout("ann", func() error { return values.RecvMsg(&pb.RangeStreamResponse{}) })
+}
+
+func TestUserWithoutAPasswordGetsNone(t *testing.T) {
+	m := start(t).withUsers()
+	auth := pb.NewAuthClient(m.conn)
+	_, err := auth.UserAdd(m.root, &pb.AuthUserAddRequest{Name: "bob", Options: &authpb.UserAddOptions{NoPassword: true}})
+	require.NoError(t, err)
+	_, err = auth.UserChangePassword(m.root, &pb.AuthUserChangePasswordRequest{Name: "bob", Password: "new"})
+	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "add it again") {
+		t.Errorf("got %v, want a refusal that names the cure", err)
+	}
 }
 
 func TestWatchEndsWhenUsersAreEnabled(t *testing.T) {
