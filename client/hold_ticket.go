@@ -273,4 +273,7 @@ func (e *leftBehindError) Error() string {
 		e.cause, e.hold.TTL, e.hold.HoldID)
 }
 
+// LeftBehind lets a gateway release the hold with other credentials than those that have failed.
+func (e *leftBehindError) LeftBehind() HoldID { return e.hold.HoldID }
+
 func (e *leftBehindError) Unwrap() []error { return []error{ErrUncertain, e.cause} }

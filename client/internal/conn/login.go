@@ -2,10 +2,7 @@ package conn
 
 import (
 	"context"
-	"encoding/base64"
-	"encoding/json"
 	"errors"
-	"strings"
 	"sync"
 	"time"
 
@@ -14,6 +11,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/fencelock/fencelock/internal/logintoken"
 )
 
 // loginTime is how long the answer to a login is reused. It is also the longest time for
@@ -98,24 +97,7 @@ func (l *logins) remember(login *pb.AuthenticateRequest, answer *pb.Authenticate
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.last, l.user, l.secret = proto.CloneOf(answer), login.Name, login.Password
-	l.until = sent.Add(min(loginTime, tokenLifetime(answer.Token)/2))
-}
-
-// tokenLifetime returns how long a JWT remains valid. Other tokens are valid for minutes, which
-// is longer than loginTime, so for them it returns an hour.
-func tokenLifetime(token string) time.Duration {
-	parts := strings.Split(token, ".")
-	if len(parts) != 3 {
-		return time.Hour
-	}
-	var claims struct {
-		Exp int64 `json:"exp"`
-	}
-	text, err := base64.RawURLEncoding.DecodeString(parts[1])
-	if err != nil || json.Unmarshal(text, &claims) != nil || claims.Exp == 0 {
-		return time.Hour
-	}
-	return max(time.Until(time.Unix(claims.Exp, 0)), 0)
+	l.until = sent.Add(min(loginTime, logintoken.Lifetime(answer.Token)/2))
 }
 
 // refused forgets the login if a member no longer accepts it.

@@ -15,6 +15,7 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/certs"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/test/require"
 )
@@ -176,4 +177,24 @@ func TestWaiterKeepsItsPlaceThroughAGrant(t *testing.T) {
 	if r := receive(t, answer); r.status != 200 || !strings.Contains(r.body, fmt.Sprint(place)) {
 		t.Errorf("got %d %s, want the lock with the token %d", r.status, r.body, place)
 	}
+}
+
+func TestWaiterWhosePasswordIsChanged(t *testing.T) {
+	members := oneMember(t)
+	enableUsers(t, members)
+	cfg := gateway.Config{Client: client.Config{Endpoints: members.Endpoints()}, AsMember: members.Members[0].AsMember}
+	ann := serveGateway(t, cfg).as("ann")
+	root := newClient(t, client.Config{Endpoints: members.Endpoints(), Username: "root", Password: "secret"})
+	held, err := root.Lock(t.Context(), "ann/a")
+	require.NoError(t, err)
+	answer := ann.polling(t.Context(), "POST /v1/locks/ann/a?wait=60&ttl=60")
+	awaitClaims(t, root, "ann/a", 2)
+
+	_, err = root.Etcd().UserChangePassword(t.Context(), "ann", "new")
+	require.NoError(t, err)
+	require.NoError(t, held.Unlock(t.Context()))
+	if r := receive(t, answer); r.status != 401 {
+		t.Errorf("got %d %s, want 401", r.status, r.body)
+	}
+	ann.as("root").want(200, "POST /v1/locks/ann/a", "") // no claim is left
 }

@@ -10,6 +10,7 @@ import (
 	"maps"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -18,12 +19,16 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+
+	"github.com/fencelock/fencelock/internal/logintoken"
 )
 
 const (
-	loginTTL     = 30 * time.Second // how long a token is reused; members refuse it once its password has changed
+	loginTTL     = 30 * time.Second // the longest that a token is reused; members refuse it once its password has changed
 	loginTimeout = 5 * time.Second
 	maxLogins    = 10_000 // in the cache
+
+	minRenewalPause = 100 * time.Millisecond // between the logins of a request that lasts
 
 	renewalTimeout = time.Second // after which a page of the console tries its previous token
 )
@@ -137,7 +142,7 @@ func (l *logins) lookup(ctx context.Context, id, address, user, password string)
 		}
 		delete(l.cache, victim)
 	}
-	l.cache[id] = login{token: token, expires: time.Now().Add(loginTTL)}
+	l.cache[id] = login{token: token, expires: time.Now().Add(min(loginTTL, logintoken.Lifetime(token)/2))}
 	return token, nil
 }
 
@@ -180,6 +185,12 @@ func (a *API) authenticate(next http.Handler) http.Handler {
 				return
 			}
 			who = caller{user: user, token: token, password: true, address: r.RemoteAddr}
+			if token != "" {
+				ctx, stop := a.logins.keepLoggedIn(r.Context(), who, password)
+				defer stop()
+				next.ServeHTTP(w, r.WithContext(ctx))
+				return
+			}
 		}
 		ctx := r.Context()
 		if who.user == "" && a.onBehalf != nil && r.TLS != nil && len(r.TLS.VerifiedChains) > 0 {
@@ -189,6 +200,67 @@ func (a *API) authenticate(next http.Handler) http.Handler {
 		}
 		next.ServeHTTP(w, r.WithContext(withCaller(ctx, who)))
 	})
+}
+
+// loggedIn is the context of a request with a password. A waiter or a stream may outlast a JWT, so
+// the token in it is replaced before it expires.
+type loggedIn struct {
+	context.Context // the request's
+	logins          *logins
+	password        string
+	current         atomic.Pointer[context.Context] // from withCaller
+}
+
+type loggedInKey struct{}
+
+// keepLoggedIn is like withCaller, but logs the caller in again whenever half of its token's time has passed, until stop is called.
+func (l *logins) keepLoggedIn(ctx context.Context, who caller, password string) (_ context.Context, stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	c := &loggedIn{Context: ctx, logins: l, password: password}
+	first := withCaller(ctx, who)
+	c.current.Store(&first)
+	go c.renewInTime() // not waited for: it may be sharing the login of another request
+	return c, cancel
+}
+
+// Value implements [context.Context].
+func (c *loggedIn) Value(key any) any {
+	if key == (loggedInKey{}) {
+		return c
+	}
+	return (*c.current.Load()).Value(key)
+}
+
+// renewInTime returns when the request ends, or its password is wrong.
+func (c *loggedIn) renewInTime() {
+	for sleep(c.Context, max(logintoken.Lifetime(callerOf(c).token)/2, minRenewalPause)) {
+		if errors.Is(c.renew(), rpctypes.ErrAuthFailed) {
+			return
+		}
+	}
+}
+
+// renew logs the caller in again. If that fails, it keeps its token.
+func (c *loggedIn) renew() (err error) {
+	ctx, cancel := context.WithTimeout(c.Context, loginTimeout)
+	defer cancel()
+	who := callerOf(c)
+	if who.token, err = c.logins.token(ctx, who.address, who.user, c.password); err != nil {
+		return err
+	}
+	renewed := withCaller(c.Context, who)
+	c.current.Store(&renewed)
+	return nil
+}
+
+// passwordEnded reports whether the password with which a request came is wrong by now. A member must have refused its token.
+func passwordEnded(ctx context.Context) bool {
+	c, ok := ctx.Value(loggedInKey{}).(*loggedIn)
+	if !ok {
+		return false
+	}
+	c.logins.forget(callerOf(c).token)
+	return errors.Is(c.renew(), rpctypes.ErrAuthFailed)
 }
 
 // refuseLogin responds to a request whose login has failed: with a page, if it asks for one.

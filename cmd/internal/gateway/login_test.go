@@ -2,7 +2,9 @@ package gateway
 
 import (
 	"context"
+	"encoding/base64"
 	"errors"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -11,6 +13,9 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/fencelock/fencelock/internal/logintoken"
 )
 
 // oneUser accepts one password, after a second.
@@ -118,5 +123,32 @@ func TestLoginsWithoutAQuorum(t *testing.T) {
 		cluster.quorum = true
 		try(l.viewerToken, "ann", "old", rpctypes.ErrAuthFailed)
 		try(l.viewerToken, "ann", "new", nil)
+	})
+}
+
+// shortLogins issues JWTs that last for eight seconds.
+type shortLogins struct{ clientv3.Auth }
+
+func (shortLogins) Authenticate(context.Context, string, string) (*clientv3.AuthenticateResponse, error) {
+	claims := fmt.Appendf(nil, `{"exp":%d}`, time.Now().Unix()+8)
+	return &clientv3.AuthenticateResponse{Token: "header." + base64.RawURLEncoding.EncodeToString(claims) + ".signature"}, nil
+}
+
+func TestRequestOutlastsItsToken(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLogins(&clientv3.Client{Auth: shortLogins{}})
+		token, err := l.token(t.Context(), "127.0.0.1:80", "ann", "secret")
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, stop := l.keepLoggedIn(t.Context(), caller{user: "ann", token: token}, "secret")
+		defer stop()
+		for second := range 60 {
+			sent, _ := metadata.FromOutgoingContext(ctx)
+			if tokens := sent.Get(rpctypes.TokenFieldNameGRPC); len(tokens) != 1 || logintoken.Lifetime(tokens[0]) < time.Second {
+				t.Fatalf("after %d s: got the tokens %q, want one that is valid", second, tokens)
+			}
+			time.Sleep(time.Second)
+		}
 	})
 }

@@ -42,7 +42,12 @@ func serve(t testing.TB, endpoints ...string) api {
 
 func serveConfig(t testing.TB, cfg client.Config) api {
 	t.Helper()
-	handler, err := gateway.New(gateway.Config{Client: cfg, Hosts: []string{"locks.example"}})
+	return serveGateway(t, gateway.Config{Client: cfg, Hosts: []string{"locks.example"}})
+}
+
+func serveGateway(t testing.TB, cfg gateway.Config) api {
+	t.Helper()
+	handler, err := gateway.New(cfg)
 	if err != nil {
 		t.Fatalf("new API: %v", err)
 	}
