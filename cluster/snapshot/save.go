@@ -139,7 +139,7 @@ func receive(ctx context.Context, member *clientv3.Client, w io.Writer, progress
 			return err
 		}
 		done += int64(len(piece.GetBlob()))
-		if progress != nil {
+		if progress != nil && done > 0 { // a member sends empty chunks while it copies its database
 			progress(done, done+int64(piece.GetRemainingBytes()))
 		}
 	}
