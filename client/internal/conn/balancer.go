@@ -21,7 +21,7 @@ import (
 // reconnect sets how often to try a member that cannot be reached. gRPC's default pauses
 // grow to two minutes, so after a long outage, locks would be out of reach for that long.
 var reconnect = grpc.ConnectParams{
-	Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 2 * time.Second},
+	Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 3, Jitter: 0.2, MaxDelay: 2 * time.Second},
 	MinConnectTimeout: 5 * time.Second,
 }
 

@@ -8,11 +8,12 @@ import (
 )
 
 // A client asks the members who leads soon after its first session, but not at once, so that
-// short-lived programs do not pay for it. From then on, it asks only after something has changed.
+// short-lived programs do not pay for it. From then on, it asks only after something has changed,
+// and waits for as long as an election takes: until then, a fleet's questions would only delay its renewals.
 const (
 	askMembersFirst = 100 * time.Millisecond
-	askMembersAgain = 400 * time.Millisecond
-	askMembersTries = 5 // with pauses that double
+	askMembersAgain = 2 * time.Second
+	askMembersTries = 3 // with pauses that double
 	statusTimeout   = time.Second
 )
 

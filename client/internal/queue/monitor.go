@@ -27,8 +27,9 @@ const (
 	// whole fleet watches its claims anew, and must leave the members time for its renewals.
 	restFactor = 4
 
-	// maxMonitorBackoff is the longest pause before a stream that has failed is opened again.
-	maxMonitorBackoff = time.Second
+	// monitorPause is the average pause before a stream that has failed is opened again. It outlasts most of
+	// an election, in which a client moves several times, and a fleet's renewals must come first.
+	monitorPause = 2 * time.Second
 )
 
 // Monitor tells the holders of a client when somebody else deletes their claims. It sends nothing while
@@ -96,19 +97,17 @@ func (m *Monitor) signal() {
 
 // Run monitors the claims until ctx ends.
 func (m *Monitor) Run(ctx context.Context) {
-	backoff := conn.Backoff{Max: maxMonitorBackoff}
+	pause := conn.Backoff{Min: monitorPause, Max: monitorPause}
 	for {
 		fresh, _, ok := m.awaitChanges(ctx)
 		if !ok {
 			return
 		}
-		began := time.Now()
 		err := m.stream(ctx, fresh)
 		m.unwatchAll()
-		if err == nil || time.Since(began) > 10*maxMonitorBackoff {
-			backoff.Reset()
+		if err != nil {
+			pause.Sleep(ctx)
 		}
-		backoff.Sleep(ctx)
 	}
 }
 
