@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
@@ -88,6 +89,24 @@ func (s *deployment) grant(ctx context.Context, user, prefix string) {
 	check(admin.New(admin.Config{Etcd: etcd}).Grant(ctx, user, must(keys.NewSpace("")), prefix, admin.ReadWrite, password))
 }
 
+// moveLeader hands the leadership to another member, as a leader does before it stops.
+func (s *deployment) moveLeader(ctx context.Context) {
+	etcd := s.dialRoot()
+	defer etcd.Close()
+	var leader string
+	var follower uint64
+	for _, endpoint := range s.endpoints {
+		if status := must(etcd.Status(ctx, endpoint)); status.Leader == status.Header.MemberId {
+			leader = endpoint
+		} else {
+			follower = status.Header.MemberId
+		}
+	}
+	conn := must(etcd.Dial(leader))
+	defer conn.Close()
+	must(pb.NewMaintenanceClient(conn).MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: follower}))
+}
+
 // securityCost measures lock and unlock with TLS and users, and without.
 func securityCost(ctx context.Context, opts fleetOptions) {
 	plain := load{service: fencelockFleet(0), sessions: opts.scale(1024), clients: opts.clients}
@@ -105,7 +124,7 @@ func securityCost(ctx context.Context, opts fleetOptions) {
 }
 
 // manyClients measures holders that are each a client of their own and do nothing. Then it grants
-// another user a prefix, and kills the leader.
+// another user a prefix, hands the leadership to another member, and kills that one.
 func manyClients(service fleetService) func(context.Context, fleetOptions) {
 	return func(ctx context.Context, opts fleetOptions) {
 		var servers deployment
@@ -126,13 +145,17 @@ func manyClients(service fleetService) func(context.Context, fleetOptions) {
 		servers.grant(ctx, "another", "other/")
 		sleep(ctx, opts.ttl)
 		lostGranted := holders.locksLost()
-		check(servers.leaderLast(ctx)[2].Crash())
+		servers.moveLeader(ctx)
 		sleep(ctx, 2*opts.ttl) // a new leader restarts every lease
+		lostMoved := holders.locksLost()
+		check(servers.leaderLast(ctx)[2].Crash())
+		sleep(ctx, 2*opts.ttl)
 		check(ctx.Err())
 
 		share := func(cpu time.Duration) string { return fmt.Sprintf("%.1f %%", 100*cpu.Seconds()/seconds) }
 		printHeader("idle clients", "service", "members, of a core", "clients, of a core", "locks lost while idle", "after a grant",
-			"after kill -9 of the leader")
-		printRow(thousands(n), service.name, share(members), share(clients), lostIdle, lostGranted-lostIdle, holders.locksLost()-lostGranted)
+			"after a change of the leader", "after kill -9 of the leader")
+		printRow(thousands(n), service.name, share(members), share(clients), lostIdle, lostGranted-lostIdle,
+			lostMoved-lostGranted, holders.locksLost()-lostMoved)
 	}
 }
