@@ -38,12 +38,12 @@ func (m *Member) waitPublished(ctx context.Context) error {
 
 // reportFailure delivers to Err why the member has stopped by itself, unless ctx ends first. If the member's
 // data turns out to be damaged, it also stops the member, which must not serve until its owner gets to that.
-func (m *Member) reportFailure(ctx context.Context) {
+func (m *Member) reportFailure(ctx context.Context, confirmed bool) {
 	defer close(m.errs)
 	var comparing sync.WaitGroup
 	defer comparing.Wait()
 	healthy, fail := context.WithCancelCause(ctx)
-	comparing.Go(func() { fail(m.comparer().Run(healthy)) })
+	comparing.Go(func() { fail(m.comparer().Run(healthy, confirmed)) })
 	fail(m.node.Wait(healthy))
 	if ctx.Err() != nil {
 		return

@@ -108,12 +108,14 @@ func start(ctx context.Context, cfg Config, via *Via) (_ *Member, err error) {
 	if err := m.waitReady(ctx); err != nil {
 		return nil, err
 	}
+	confirmed := true              // the members of a new cluster have agreed on their first data
 	if restart || m.cfg.Existing { // a new member may have copied a damaged leader, and would then outvote a sound member
-		if err := m.comparer().AtStart(ctx); err != nil {
+		confirmed, err = m.comparer().AtStart(ctx)
+		if err != nil {
 			return nil, err
 		}
 	}
-	m.serve()
+	m.serve(confirmed)
 	if m.dir.Joined() && !m.node.IsVoter() {
 		if err := m.becomeVoter(ctx, via); err != nil {
 			return nil, fmt.Errorf("it has caught up and is a learner: %w; run the same command to continue", err)
@@ -257,7 +259,8 @@ func (m *Member) explainTimeout(ctx context.Context, err error) error {
 }
 
 // serve lets clients in, and starts the background tasks. They end when Close begins.
-func (m *Member) serve() {
+// confirmed says whether the member's data is known to agree with that of its peers.
+func (m *Member) serve(confirmed bool) {
 	m.stalls = &stall.Detector{
 		Node:      m.node,
 		Gate:      m.gate,
@@ -289,7 +292,7 @@ func (m *Member) serve() {
 	m.tasks.Go(func() { monitor.LogAlarms(ctx, m.node) })
 	m.tasks.Go(func() { m.stats.Run(ctx) })
 	m.tasks.Go(func() { m.expiry.Run(ctx) })
-	m.tasks.Go(func() { m.reportFailure(ctx) })
+	m.tasks.Go(func() { m.reportFailure(ctx, confirmed) })
 
 	m.warnIfTwoVoters()
 	m.warnIfPeersBypassUsers()

@@ -13,6 +13,8 @@ import (
 
 	"sigs.k8s.io/yaml"
 
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/test/docpage"
 	"github.com/fencelock/fencelock/test/require"
 )
@@ -108,6 +110,33 @@ func TestRestoreWithCompose(t *testing.T) {
 			}
 			return logs
 		})
+}
+
+// The runbooks delete volumes only for a snapshot that can be restored, and their floor fits tokens that are ahead of the clock.
+func TestRunbooksTryTheRestoreFirst(t *testing.T) {
+	if testing.Short() {
+		t.Skip(`builds the program, so it is a part of "make test-release"`)
+	}
+	program, _ := compile(t)
+	cfg := clustertest.Configs(t, clustertest.Config{Members: 1})[0]
+	cfg.TokenFloor = cluster.MaxFloor
+	member, err := cluster.Start(t.Context(), cfg)
+	require.NoError(t, err)
+	defer member.Close()
+	dir := t.TempDir()
+	mustRun(t, program, "--endpoints", cfg.ListenClient[0], "snapshot", "save", filepath.Join(dir, "backup.db"))
+
+	for _, block := range []string{
+		docpage.Read(t, filepath.Join(top, "docs/operations.md")).Blocks(t, "Restore with Compose", 2)[0],
+		docpage.Read(t, filepath.Join(top, "docs/kubernetes.md")).Blocks(t, "Restore a snapshot", 3)[0],
+	} {
+		script := "PATH=" + filepath.Dir(program) + `:$PATH; cd "$0"; docker() { echo "$*"; }; kubectl() { echo "$*"; }` + "\n" + block
+		mustRun(t, "sh", "-ec", script+`fencelock snapshot restore backup.db --data-dir "$1" --floor "$floor"`, dir, t.TempDir())
+		out, _ := run(t.Context(), limit, nil, "sh", "-c", script, t.TempDir())
+		if strings.Contains(out, "--volumes") || strings.Contains(out, "delete") {
+			t.Errorf("got these commands without a snapshot, want nothing deleted:\n%s", out)
+		}
+	}
 }
 
 const restorePatch = "deploy/kubernetes/restore/restore.yaml"

@@ -63,10 +63,10 @@ type comparison struct {
 	dissent  bool  // a peer that was heard has another state than the member
 }
 
-// AtStart compares the current data. It returns ErrDamaged if the member is outvoted, and waits while its data
-// is disputed. It tries for 7 s to get a majority of answers that can be compared, and then goes on: on a
-// busy cluster, compactions may keep the hashes from ever being comparable.
-func (c Comparer) AtStart(ctx context.Context) error {
+// AtStart compares the current data, and reports whether a majority has confirmed it. It returns ErrDamaged if
+// the member is outvoted, and waits while its data is disputed. If too few answers can be compared, it gives up
+// after 7 s: on a busy cluster, compactions may keep the hashes from ever being comparable.
+func (c Comparer) AtStart(ctx context.Context) (confirmed bool, err error) {
 	deadline := time.Now().Add(c.Node.Server.Cfg.ReqTimeout())
 	warn := sync.OnceFunc(func() { c.Node.Log.Warn("waiting, because " + errDisputed.Error()) })
 	for {
@@ -76,16 +76,16 @@ func (c Comparer) AtStart(ctx context.Context) error {
 		}
 		switch {
 		case err != nil || result.verdict == sound:
-			return err
+			return err == nil, err
 		case result.verdict == unknown:
 			if time.Now().After(deadline) {
-				return nil
+				return false, nil
 			}
 			if !wait.Sleep(ctx, node.RetryDelay) {
-				return fmt.Errorf("compare its data with the other members': %w", ctx.Err())
+				return false, fmt.Errorf("compare its data with the other members': %w", ctx.Err())
 			}
 		case !wait.Sleep(ctx, c.Interval):
-			return fmt.Errorf("%w: %w", errDisputed, ctx.Err())
+			return false, fmt.Errorf("%w: %w", errDisputed, ctx.Err())
 		}
 	}
 }
@@ -115,13 +115,13 @@ func (c Comparer) CheckIndex(ctx context.Context) error {
 }
 
 // Run compares the hash of each compaction, and raises and disarms the alarm CORRUPT. It returns ErrDamaged if
-// the member is outvoted, which must then stop, and nil when ctx ends.
-func (c Comparer) Run(ctx context.Context) error {
+// the member is outvoted, which must then stop, and nil when ctx ends. Unless the data is settled, Run does not
+// wait for a compaction first, since those may all fail on a damaged member.
+func (c Comparer) Run(ctx context.Context, settled bool) error {
 	var (
 		revision int64 // of the latest compaction
-		settled  = true
 		due      time.Time
-		pause    time.Duration
+		pause    = c.Interval
 		disputes int
 	)
 	for wait.Sleep(ctx, c.Interval) {
