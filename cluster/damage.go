@@ -16,26 +16,6 @@ func (m *Member) comparer() integrity.Comparer {
 	return integrity.Comparer{Node: m.node, Files: m.files(), Interval: m.cfg.Election}
 }
 
-// waitPublished waits until the member has applied its own announcement, or its database turns out to skip that entry.
-func (m *Member) waitPublished(ctx context.Context) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	checked := make(chan error, 1)
-	go func() {
-		err := m.comparer().CheckIndex(ctx)
-		if errors.Is(err, ErrDamaged) {
-			cancel()
-		}
-		checked <- err
-	}()
-	err := m.node.WaitPublished(ctx)
-	cancel()
-	if damage := <-checked; errors.Is(damage, ErrDamaged) {
-		return damage
-	}
-	return err
-}
-
 // reportFailure delivers to Err why the member has stopped by itself, unless ctx ends first. If the member's
 // data turns out to be damaged, it also stops the member, which must not serve until its owner gets to that.
 func (m *Member) reportFailure(ctx context.Context, confirmed bool) {

@@ -106,16 +106,6 @@ func TestOtherRevision(t *testing.T) {
 	}
 }
 
-// A member whose database claims entries of the future would skip the next writes. It says so, and does not time out.
-func TestIndexOfTheFuture(t *testing.T) {
-	t.Parallel()
-	c := withValue(t)
-	bad := (c.Leader(t.Context()) + 1) % 3
-	c.Kill(bad)
-	setMeta(t, c.Config(bad), "consistent_index", binary.BigEndian.AppendUint64(nil, 1<<20))
-	wantDamaged(t, refused(t, t.Context(), c.Config(bad)))
-}
-
 // A member starts as soon as a majority agrees with it, although another peer never answers.
 func TestHungPeerDelaysNoStart(t *testing.T) {
 	t.Parallel()

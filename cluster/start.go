@@ -108,8 +108,10 @@ func start(ctx context.Context, cfg Config, via *Via) (_ *Member, err error) {
 	if err := m.waitReady(ctx); err != nil {
 		return nil, err
 	}
-	confirmed := true              // the members of a new cluster have agreed on their first data
-	if restart || m.cfg.Existing { // a new member may have copied a damaged leader, and would then outvote a sound member
+	// The members of a new cluster have agreed on their first data. One that is added may have copied a damaged
+	// leader, and would then outvote a sound member.
+	confirmed := true
+	if restart || m.cfg.Existing {
 		confirmed, err = m.comparer().AtStart(ctx)
 		if err != nil {
 			return nil, err
@@ -234,7 +236,7 @@ func explainListen(err error) error {
 
 // waitReady waits until the member has caught up with a majority.
 func (m *Member) waitReady(ctx context.Context) error {
-	if err := m.waitPublished(ctx); err != nil {
+	if err := m.node.WaitPublished(ctx); err != nil {
 		return m.explainTimeout(ctx, err)
 	}
 	leases.TakeOverRevocation(m.node.Server)
@@ -247,7 +249,7 @@ func (m *Member) explainTimeout(ctx context.Context, err error) error {
 	if err == nil || !errors.Is(err, ctx.Err()) {
 		return err
 	}
-	state := "it has a leader, but has not caught up"
+	state := "it has a leader, but has not caught up (if that persists, move its directory away and run `fencelock member replace`)"
 	if !m.node.HasLeader() {
 		state = "no leader: a majority of its members must be running and able to reach each other"
 	}

@@ -853,8 +853,6 @@ var list = []entry{
 		"return state{lower: true}, nil", "return state{}, rpctypes.ErrFutureRev"},
 	{"a member below its peers' revision serves", "./cluster TestOtherRevision", nil, "cluster/internal/integrity/compare.go",
 		"GetRevision() > reached {", "GetRevision() > reached && false {"},
-	{"a member that will skip entries serves", "./cluster TestIndexOfTheFuture", nil, "cluster/internal/integrity/compare.go",
-		"claimed > applied {", "claimed > applied && false {"},
 	{"disputed data is given out as a snapshot", "./cluster TestDisputedData", nil, "cluster/internal/backup/backup.go",
 		"return a.Alarm == pb.AlarmType_CORRUPT", "return false"},
 	{"a restore without its origin starts empty", "./cluster TestRestoredOriginDamaged", nil, "cluster/internal/datadir/origin.go",

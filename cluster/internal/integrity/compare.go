@@ -16,7 +16,6 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
-	"go.etcd.io/etcd/server/v3/storage/schema"
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/cluster/internal/node"
@@ -92,27 +91,6 @@ func (c Comparer) AtStart(ctx context.Context) (confirmed bool, err error) {
 
 var errDisputed = errors.New("the members' data differ, and no majority says which is right; " +
 	"start the other members, or restore a snapshot")
-
-// CheckIndex returns ErrDamaged if the database claims to have applied an entry that is not even committed.
-// etcd skips all entries up to there, including the one for which a start waits. Other errors mean nothing.
-func (c Comparer) CheckIndex(ctx context.Context) error {
-	server := c.Node.Server
-	var claimed uint64
-	err := c.Node.Attach(func() error {
-		claimed, _ = schema.ReadConsistentIndex(server.Backend().ReadTx())
-		return nil
-	})
-	if err != nil || claimed <= server.AppliedIndex() {
-		return err
-	}
-	if err := c.Node.Until(ctx, func() bool { return c.Node.HasLeader() && server.LinearizableReadNotify(ctx) == nil }); err != nil {
-		return err
-	}
-	if applied := server.AppliedIndex(); claimed > applied {
-		return c.Files.condemn(fmt.Errorf("its database has applied entry %d, but the cluster is only at entry %d", claimed, applied))
-	}
-	return nil
-}
 
 // Run compares the hash of each compaction, and raises and disarms the alarm CORRUPT. It returns ErrDamaged if
 // the member is outvoted, which must then stop, and nil when ctx ends. Unless the data is settled, Run does not

@@ -228,7 +228,7 @@ func newMemberRemoveCommand(a *app.App) *cobra.Command {
 		Short: "Remove a member for good",
 		Long: `Remove a member for good, whether or not it is running. This is refused if the other members
 would have no quorum. A leader hands over leadership first. The process of the removed
-member exits by itself, and its data directory can be deleted.`,
+member exits by itself, and its data directory can be moved away.`,
 		Args: app.Args(1, 1, "NAME or ID"),
 		RunE: o.action(a, func(ctx context.Context, op operator, args []string) error { return op.remove(ctx, args[0], o) }),
 	}
@@ -252,6 +252,6 @@ func (op operator) remove(ctx context.Context, who string, o changeOptions) erro
 		return err
 	}
 	op.warnIfTwoVoters(list)
-	const hint = "; its process exits by itself, and its data directory can be deleted"
+	const hint = "; its process exits by itself, and its data directory can be moved away"
 	return op.print(changed{ID: m.Hex(), Name: m.Name, Change: "removed", hint: hint})
 }
