@@ -12,7 +12,6 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/keys"
 )
@@ -157,29 +156,28 @@ func (a *API) acquire(ctx context.Context, in *acquireInput) (*holdOutput, error
 	if err != nil && ctx.Err() != nil && (in.ID != "" || in.inSession()) { // whether or not it has a claim, a retry continues
 		return nil, stopping()
 	}
-	if auth.NeedsLogin(err) {
-		err = a.abandonClaim(ctx, err)
+	var left leftBehind
+	if errors.As(err, &left) && passwordEnded(ctx) {
+		return nil, a.abandonClaim(left.LeftBehind())
 	}
 	return granted(held, err)
 }
 
-// abandonClaim returns the error for an acquisition whose login has ended, so that it could not withdraw its own claim.
-// In the process of a member, the claim is withdrawn with the member's rights.
-func (a *API) abandonClaim(ctx context.Context, err error) error {
-	var left interface{ LeftBehind() client.HoldID }
-	stays := errors.As(err, &left)
-	if stays && a.asMember != nil {
-		failed := a.client.ReleaseHold(a.asMember(context.Background()), left.LeftBehind())
-		stays = failed != nil && !errors.Is(failed, client.ErrNotHeld)
-	}
-	if !passwordEnded(ctx) {
-		return err
-	}
+// leftBehind is the error of an acquisition that could not withdraw its claim.
+type leftBehind interface{ LeftBehind() client.HoldID }
+
+// abandonClaim returns the response to a waiter whose password has ended. In the process of a member, it
+// withdraws the claim with the member's rights.
+func (a *API) abandonClaim(claim client.HoldID) *problem {
 	p := problemOf(rpctypes.ErrAuthFailed)
 	p.Detail = "the password was changed, or the user deleted, while the request waited: send the new password"
-	if stays {
-		p.Detail += ". Its claim stays until its TTL ends; to end it sooner, run: fencelock release " + left.LeftBehind().String()
+	if a.asMember != nil {
+		err := a.client.ReleaseHold(a.asMember(context.Background()), claim)
+		if err == nil || errors.Is(err, client.ErrNotHeld) {
+			return p
+		}
 	}
+	p.Detail += ". Its claim stays until its TTL ends; to end it sooner, run: fencelock release " + claim.String()
 	return p
 }
 

@@ -146,6 +146,16 @@ func (l *logins) lookup(ctx context.Context, id, address, user, password string)
 	return token, nil
 }
 
+// expire makes the next request with this password log in again. The console may still fall back on the token.
+func (l *logins) expire(user, password string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	id := l.id(user, password)
+	if cached, ok := l.cache[id]; ok {
+		l.cache[id] = login{token: cached.token}
+	}
+}
+
 // forget drops a token that a member no longer accepts.
 func (l *logins) forget(token string) {
 	l.mu.Lock()
@@ -253,13 +263,13 @@ func (c *loggedIn) renew() (err error) {
 	return nil
 }
 
-// passwordEnded reports whether the password with which a request came is wrong by now. A member must have refused its token.
+// passwordEnded reports whether the password with which a request came is wrong by now.
 func passwordEnded(ctx context.Context) bool {
 	c, ok := ctx.Value(loggedInKey{}).(*loggedIn)
 	if !ok {
 		return false
 	}
-	c.logins.forget(callerOf(c).token)
+	c.logins.expire(callerOf(c).user, c.password)
 	return errors.Is(c.renew(), rpctypes.ErrAuthFailed)
 }
 

@@ -83,6 +83,9 @@ func (a *API) problemFor(ctx context.Context, err error) *problem {
 	if who := callerOf(ctx); auth.NeedsLogin(err) && who.password {
 		a.logins.forget(who.token)
 		if !errors.Is(err, fencing.ErrUncertain) {
+			if passwordEnded(ctx) {
+				return problemOf(rpctypes.ErrAuthFailed)
+			}
 			return unavailable("the cached login is no longer valid. Retry the request")
 		}
 	}
