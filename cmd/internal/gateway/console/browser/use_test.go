@@ -215,9 +215,12 @@ func TestHostileName(t *testing.T) {
 // A hundred thousand locks collapse into a short page, in which a search finds any one of them.
 func TestManyLocks(t *testing.T) {
 	s := newFixture(t, 1)
-	lease := s.lease(t.Context(), 600)
-	const all, batch = 100_000, 100
+	const all, batch, perLease = 100_000, 100, 10_000
+	var lease clientv3.LeaseID
 	for first := 0; first < all; first += batch {
+		if first%perLease == 0 {
+			lease = s.lease(t.Context(), 600)
+		}
 		var puts []clientv3.Op
 		for i := first; i < first+batch; i++ {
 			key := fmt.Sprintf("%s%x-0", s.space.Queue(fmt.Sprintf("orders/%02d/%d", i%50, i)), int64(lease))
