@@ -101,7 +101,9 @@ func restore(ctx context.Context, cfg RestoreConfig) (result Restored, err error
 			return err
 		}
 		result.Origin.Floor = floor
-		result.Namespaces = slices.Compact(slices.Sorted(slices.Values(slices.Concat(c.spaces.named, slices.Sorted(maps.Keys(c.spaces.found))))))
+		namespaces := slices.AppendSeq(slices.Clone(c.spaces.named), maps.Keys(c.spaces.found))
+		slices.Sort(namespaces)
+		result.Namespaces = slices.Compact(namespaces)
 		return writeStore(path+disk.Part, func(s *store) error {
 			result.Dropped, err = edit(ctx, tx, c, floor, s)
 			return err

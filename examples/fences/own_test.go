@@ -249,11 +249,16 @@ func TestTransactionAroundTheLock(t *testing.T) {
 
 	outer, err := pool.Begin(t.Context())
 	require.NoError(t, err)
-	err = calls["Once"](func(ctx context.Context, _ *client.Lock) error {
-		return pgx.BeginFunc(ctx, outer, func(tx pgx.Tx) error { return sqlfence.AdvancePgx(ctx, fence, tx, job.Name) })
-	})
-	if !errors.Is(err, sqlfence.ErrNoTransaction) {
-		t.Errorf("in a savepoint of pgx: got %v, want %v", err, sqlfence.ErrNoTransaction)
+	for name, wrap := range map[string]func(pgx.Tx) pgx.Tx{
+		"a savepoint of pgx":  func(tx pgx.Tx) pgx.Tx { return tx },
+		"a wrapped savepoint": func(tx pgx.Tx) pgx.Tx { return &struct{ pgx.Tx }{tx} },
+	} {
+		err = calls["Once"](func(ctx context.Context, _ *client.Lock) error {
+			return pgx.BeginFunc(ctx, outer, func(tx pgx.Tx) error { return sqlfence.AdvancePgx(ctx, fence, wrap(tx), job.Name) })
+		})
+		if !errors.Is(err, sqlfence.ErrNoTransaction) {
+			t.Errorf("in %s: got %v, want %v", name, err, sqlfence.ErrNoTransaction)
+		}
 	}
 	require.NoError(t, outer.Rollback(t.Context()))
 

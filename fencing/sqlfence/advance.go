@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"reflect"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -69,7 +70,7 @@ type PgxTx[Tag any, Row interface{ Scan(dest ...any) error }] interface {
 func AdvancePgx[Tag any, Row interface{ Scan(dest ...any) error }](
 	ctx context.Context, f *Fence, tx PgxTx[Tag, Row], guards ...string,
 ) error {
-	if fmt.Sprintf("%T", tx) == pgxSavepoint {
+	if isSavepoint(reflect.ValueOf(tx)) {
 		return fmt.Errorf("a nested pgx.Tx is a savepoint, %w", ErrNoTransaction)
 	}
 	return f.advanceOwn(ctx, native[Tag, Row]{tx}, guards, func() (wasOpen bool) {
@@ -85,6 +86,21 @@ const (
 	pgxTxClosed  = "tx is closed" // pgx.ErrTxClosed
 	pgxSavepoint = "*pgx.dbSimulatedNestedTx"
 )
+
+// isSavepoint reports whether tx is a nested pgx.Tx, or embeds one, as a wrapper for tracing does.
+func isSavepoint(tx reflect.Value) bool {
+	switch tx.Kind() {
+	case reflect.Pointer, reflect.Interface:
+		return tx.Type().String() == pgxSavepoint || isSavepoint(tx.Elem())
+	case reflect.Struct:
+		for field, value := range tx.Fields() {
+			if field.Anonymous && isSavepoint(value) {
+				return true
+			}
+		}
+	}
+	return false
+}
 
 const pgxRollbackTimeout = 5 * time.Second
 

@@ -134,6 +134,10 @@ func (c *controller) admit(ctx context.Context, req any, info *grpc.UnaryServerI
 	if err != nil {
 		return nil, err
 	}
+	if waitsInQueue(req) { // its one key is soon among those of the lease, and would count twice for the whole wait
+		done(nil)
+		done = func(error) {}
+	}
 	if grant, ok := req.(*pb.LeaseGrantRequest); ok && grant.ID == 0 {
 		grant.ID = randomLeaseID()
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -89,6 +90,39 @@ func TestPutsUnderALeaseAreBounded(t *testing.T) {
 	m.want("520 more", put(m.ann, 13), rpctypes.ErrRequestTooLarge)
 	m.want("40 more", put(m.ann, 1), nil)
 	m.want("1,000 more as root", put(m.root, 25), nil)
+}
+
+// A call of etcd's lock service counts as a key of its lease while it waits, and not as a put in flight, too.
+func TestWaitersAreNotInFlight(t *testing.T) {
+	m := start(t).withUsers()
+	grant := func() int64 {
+		lease, err := pb.NewLeaseClient(m.conn).LeaseGrant(m.ann, &pb.LeaseGrantRequest{TTL: 600})
+		require.NoError(t, err)
+		return lease.ID
+	}
+	holder, waiter := grant(), grant()
+	locks := v3lockpb.NewLockClient(m.conn)
+	_, err := locks.Lock(m.ann, &v3lockpb.LockRequest{Name: []byte("ann/lock"), Lease: holder})
+	require.NoError(t, err)
+	ctx, cancel := context.WithCancel(m.ann)
+	defer cancel()
+	go locks.Lock(ctx, &v3lockpb.LockRequest{Name: []byte("ann/lock"), Lease: waiter})
+	require.Eventually(t, time.Minute, 10*time.Millisecond, "the waiter has its key", func() bool {
+		resp, err := m.kv().Get(m.ann, fmt.Sprintf("ann/lock/%x", waiter))
+		return err == nil && resp.Count == 1
+	})
+
+	// 547 puts fit under a lease with one key, but not beside another put.
+	var groups []clientv3.Op
+	for keys := range slices.Chunk(make([]struct{}, 547), 40) {
+		var puts []clientv3.Op
+		for i := range keys {
+			puts = append(puts, clientv3.OpPut(fmt.Sprint("ann/", len(groups), "/", i), "", clientv3.WithLease(clientv3.LeaseID(waiter))))
+		}
+		groups = append(groups, clientv3.OpTxn(nil, puts, nil))
+	}
+	_, err = m.kv().Txn(m.ann).Then(groups...).Commit()
+	m.want("547 puts beside a waiter", err, nil)
 }
 
 // The end of a lease deletes all its keys at once, so not even root may attach any number of them.

@@ -8,6 +8,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -136,6 +138,15 @@ func (l *leasedPuts) release(id int64, puts int) {
 		return
 	}
 	l.byLease[id] = load
+}
+
+// waitsInQueue reports whether a request goes on after its put, until it has a lock or wins an election.
+func waitsInQueue(req any) bool {
+	switch req.(type) {
+	case *v3lockpb.LockRequest, *v3electionpb.CampaignRequest:
+		return true
+	}
+	return false
 }
 
 // mayBePending reports whether a request that has ended with err may still be applied.

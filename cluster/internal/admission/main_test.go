@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/goleak"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
@@ -18,7 +19,18 @@ import (
 	"github.com/fencelock/fencelock/test/require"
 )
 
-func TestMain(m *testing.M) { clustertest.Main(m) }
+// etcd's lock service renews leases through a client inside the server, and never closes that.
+func TestMain(m *testing.M) {
+	const lessor = "go.etcd.io/etcd/client/v3.(*lessor)."
+	const server = "go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc.(*LeaseServer)."
+	clustertest.Main(m,
+		goleak.IgnoreAnyFunction(lessor+"recvKeepAliveLoop"),
+		goleak.IgnoreAnyFunction(lessor+"sendKeepAliveLoop"),
+		goleak.IgnoreAnyFunction(lessor+"deadlineLoop"),
+		goleak.IgnoreAnyFunction(server+"LeaseKeepAlive"),
+		goleak.IgnoreAnyFunction(server+"leaseKeepAlive"),
+	)
+}
 
 // member is a single node, and a connection to it that neither logs in nor retries by itself.
 type member struct {

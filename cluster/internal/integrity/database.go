@@ -134,7 +134,11 @@ func checkVersion(value []byte) error {
 
 // missingBucket returns the name of a bucket that etcd would silently create anew, or "".
 func (db *database) missingBucket() string {
-	for _, b := range []backend.Bucket{schema.Key, schema.Meta, schema.Lease, schema.Members, schema.Auth, schema.AuthUsers, schema.AuthRoles} {
+	required := []backend.Bucket{
+		schema.Key, schema.Meta, schema.Lease, schema.Members,
+		schema.Auth, schema.AuthUsers, schema.AuthRoles,
+	}
+	for _, b := range required {
 		if !db.buckets[b.String()] {
 			return b.String()
 		}

@@ -136,7 +136,8 @@ func (r *Recorder) run(ctx context.Context) {
 			return
 		case errors.Is(err, mvcc.ErrCompacted):
 			delay = pollEvery
-			r.node.Log.Warn("the store was compacted before this member had recorded it, so its history has a gap; other members may fill it")
+			r.node.Log.Warn("the store was compacted before this member had recorded it, " +
+				"so its history has a gap; other members may fill it")
 		case !r.failed:
 			r.failed = true
 			r.node.Log.Warn("cannot record the history, still trying; locks are not affected", zap.Error(err))
