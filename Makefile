@@ -2,7 +2,7 @@ SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 
 # The linter's version is pinned in a module of its own.
-STATICCHECK := go tool -modfile=test/tools/lint/go.mod staticcheck
+STATICCHECK := go tool -modfile=test/internal/tools/lint/go.mod staticcheck
 
 # There are three sets of tests: "make test" needs Go and databases, "make test-all" is the rest of what
 # every change must pass, and "make test-release" has what takes a large foreign build or depends on real time.
@@ -25,7 +25,7 @@ SLOW := ./client ./cmd/fencelock ./cmd/internal/cli/locks ./cmd/internal/cli/adm
 PACKAGES = $(SLOW) $$(go list -e ./... | grep -vxFf <(go list -e $(CHECKS) $(SUITES) ./test/sim))
 
 # Packages in which goroutines share data. The race detector needs a C compiler.
-CONCURRENT := ./client/... ./cluster/... ./fencing/...
+CONCURRENT := ./client/... ./cluster/... ./fencing/... ./internal/...
 RACE := $(if $(shell command -v gcc),-race)
 
 # COMPILE compiles packages and their tests, and runs nothing. Each target does that first, because the compiler
@@ -33,7 +33,7 @@ RACE := $(if $(shell command -v gcc),-race)
 COMPILE := GOGC=400 go list -export -test -f '{{if false}}{{end}}'
 
 # TEST leaves no process and no file behind, even if it times out or is interrupted.
-TEST := go run ./test/reap go test
+TEST := go run ./test/internal/reap go test
 TESTFLAGS := -vet=off -count=1 -timeout 20m
 
 .PHONY: help build dist demo check test test-all test-release sim chaos soak mutants fmt clean
@@ -109,7 +109,7 @@ soak: ## two hours of faults that restart no process; checks for growth. Longer:
 
 mutants: ## reopen each hole in the protocol, and check that the tests notice; about half an hour
 	@test/setup.sh --release "make mutants takes half an hour"
-	go run ./test/reap go run ./test/mutants
+	go run ./test/internal/reap go run ./test/mutants
 
 fmt: ## gofmt everything
 	gofmt -w .

@@ -8,10 +8,10 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
-	"github.com/fencelock/fencelock/client/internal/queue"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/queue"
 )
 
 // acquire takes the locks of a request. Every kind of lock takes these steps, in a session or as a hold.
@@ -96,7 +96,7 @@ func (cs *claimSet) claims() *claimSet { return cs }
 
 // queue returns the queue of one of the request's locks.
 func (cs *claimSet) queue(name string) queue.Queue {
-	return queue.Queue{Space: cs.client.space, Lock: name, Mode: cs.request.mode, Limit: cs.request.limit}
+	return queue.Queue{Space: cs.client.core.Space, Lock: name, Mode: cs.request.mode, Limit: cs.request.limit}
 }
 
 // token returns the token of the claims, or 0 if they are not known to have been put.
@@ -122,9 +122,9 @@ func (cs *claimSet) wait(ctx context.Context, at queue.Position) error {
 	// last read begins early enough to have the whole request timeout.
 	var lookAt time.Time
 	if deadline, ok := ctx.Deadline(); ok {
-		lookAt = deadline.Add(-cs.client.conn.Timeout() * 3 / 2)
+		lookAt = deadline.Add(-cs.client.core.Conn.Timeout() * 3 / 2)
 	}
-	at, err := queue.Wait(waiting, cs.client.conn, cs.entries, at, lookAt)
+	at, err := queue.Wait(waiting, cs.client.core.Conn, cs.entries, at, lookAt)
 	switch {
 	case err == nil && at.Ahead != nil: // that claim will never end
 		return lockedBy(cs.queue(at.Ahead.Lock), at.Ahead, 0)
@@ -153,13 +153,13 @@ func (cs *claimSet) giveUp(ctx context.Context, behindClaim bool) error {
 	}
 	first := 0 // in how many queues its own claim is the first
 	for _, name := range cs.request.names {
-		holder, ahead, err := cs.queue(name).Holder(ctx, c.conn, cs.token())
+		holder, ahead, err := cs.queue(name).Holder(ctx, c.core.Conn, cs.token())
 		switch {
 		case behindClaim && errors.Is(err, conn.ErrSilent):
 			locked.unconfirmed = true
 			return fmt.Errorf("%w; gave up waiting: %w", locked, context.DeadlineExceeded)
 		case ended != nil && err != nil:
-			return fmt.Errorf("%w: %w", c.conn.Unavailable(), ended)
+			return fmt.Errorf("%w: %w", c.core.Conn.Unavailable(), ended)
 		case err != nil:
 			return err
 		case holder == nil:
@@ -186,13 +186,13 @@ func (cs *claimSet) giveUp(ctx context.Context, behindClaim bool) error {
 func (cs *claimSet) refuseIfLocked(ctx context.Context) (freeAt int64, err error) {
 	c := cs.client
 	var reads []clientv3.Op
-	if err := c.pending.wait(ctx, cs.request.names...); err != nil { // a lock that this client has released must not look taken
-		return 0, c.conn.ReadError(ctx, "wait for an earlier write", err)
+	if err := c.core.Pending.Wait(ctx, cs.request.names...); err != nil { // a lock that this client has released must not look taken
+		return 0, c.core.Conn.ReadError(ctx, "wait for an earlier write", err)
 	}
 	for _, name := range cs.request.names {
 		reads = append(reads, cs.queue(name).Head())
 	}
-	resp, err := c.conn.Read(ctx, "read its queue", conn.Txn{Then: reads})
+	resp, err := c.core.Conn.Read(ctx, "read its queue", conn.Txn{Then: reads})
 	if err != nil {
 		return 0, err
 	}
@@ -208,7 +208,7 @@ func (cs *claimSet) refuseIfLocked(ctx context.Context) (freeAt int64, err error
 // agreeOnLimit makes the request's limit that of its semaphore. It does nothing for a lock.
 func (cs *claimSet) agreeOnLimit(ctx context.Context) error {
 	q := cs.queue(cs.request.names[0])
-	err := q.AgreeOnLimit(ctx, cs.client.conn)
+	err := q.AgreeOnLimit(ctx, cs.client.core.Conn)
 	cs.request.limit = q.Limit
 	return err
 }

@@ -11,9 +11,10 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/grpcfault"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 const whyBroken = "it hangs"
@@ -61,8 +62,8 @@ func TestVictimsLearnWhoAndWhy(t *testing.T) {
 
 	for mode, limit := range map[keys.Mode]int{keys.Exclusive: 0, keys.Permit: 2} {
 		h := must(victim.AcquireHold(ctx, client.HoldRequest{Name: "hold", Mode: mode, Limit: limit, TTL: time.Minute}))(t)
-		req := client.BreakRequest{Name: "hold", Semaphore: limit > 0, Token: h.Token, By: "breaker", Reason: whyBroken}
-		require.NoError(t, victim.BreakClaim(ctx, req))
+		req := core.BreakRequest{Name: "hold", Semaphore: limit > 0, Token: h.Token, By: "breaker", Reason: whyBroken}
+		require.NoError(t, core.Of(victim).Break(ctx, req))
 		wantBroken(t, "RenewHold", second(victim.RenewHold(ctx, h.HoldID, 0)), client.ErrNotHeld)
 		wantBroken(t, "CheckHold", victim.CheckHold(ctx, h.HoldID), client.ErrNotHeld)
 		wantBroken(t, "ReleaseHold", victim.ReleaseHold(ctx, h.HoldID), client.ErrNotHeld)

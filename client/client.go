@@ -2,27 +2,24 @@ package client
 
 import (
 	"cmp"
-	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/singleflight"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
-	"github.com/fencelock/fencelock/client/internal/lease"
-	"github.com/fencelock/fencelock/client/internal/queue"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/lease"
+	"github.com/fencelock/fencelock/internal/queue"
 )
 
 const (
@@ -98,30 +95,24 @@ func ConfigFromEnv() (Config, error) {
 // Client takes locks. Create one per process and share it. It is safe for concurrent use.
 type Client struct {
 	locker
+	coreRef
+	core    *core.Core
 	config  Config
-	conn    *conn.Conn
-	space   keys.Space
-	store   kv.Config
-	log     *slog.Logger
-	clock   lease.Clock
 	renewer *lease.Renewer
 	monitor *queue.Monitor
-	pending pending
-
-	ctx  context.Context // ends with Close; for work that outlives a call
-	stop context.CancelFunc
-	work sync.WaitGroup // calls and goroutines that must end before the connection is closed
 
 	current atomic.Pointer[Session] // the default session, if there is one
 	opening singleflight.Group      // of the next one
 	held    atomic.Int64            // claims of the handles that have not ended, in all sessions
 
 	mu       sync.Mutex
-	closed   bool
 	refused  error                 // why no session may be opened, or nil
 	started  bool                  // the goroutines that sessions need are running
 	sessions map[*Session]struct{} // all sessions that have not ended
 }
+
+// coreRef lets the other packages of this module find a client's core, with [core.Of].
+type coreRef = core.Ref
 
 // New returns a client. It does not connect, unless it has to log in with a Username.
 func New(cfg Config) (*Client, error) {
@@ -133,17 +124,9 @@ func New(cfg Config) (*Client, error) {
 		return nil, err
 	}
 	cfg = cfg.withDefaults()
-	c := &Client{
-		config:   cfg,
-		space:    space,
-		log:      cfg.Logger,
-		clock:    lease.NewClock(),
-		pending:  pending{byLock: map[string][]chan struct{}{}},
-		sessions: map[*Session]struct{}{},
-	}
+	c := &Client{config: cfg, sessions: map[*Session]struct{}{}}
 	c.locker = locker{client: c}
-	c.store = kv.Config{Backend: backend{c}, Space: space, Timeout: cfg.RequestTimeout, Refused: cfg.Observer.Refused}
-	c.conn, err = conn.Dial(conn.Config{
+	connection, err := conn.Dial(conn.Config{
 		Endpoints:     cfg.Endpoints,
 		TLS:           cfg.TLS,
 		TLSFiles:      conn.TLSFiles(cfg.TLSFiles),
@@ -153,19 +136,27 @@ func New(cfg Config) (*Client, error) {
 		Etcd:          cfg.Etcd,
 		OnTwoClusters: c.endAllSessions,
 		OnNewCluster: func(old, id uint64) {
-			c.log.Error("the cluster has been replaced by a new or restored one: check that its records and users are there",
+			cfg.Logger.Error("the cluster has been replaced by a new or restored one: check that its records and users are there",
 				"was", fmt.Sprintf("%x", old), "now", fmt.Sprintf("%x", id))
 		},
 		OnUnreachable: func(reason error) {
-			c.log.Warn("cannot connect to any member, still trying", "endpoints", cfg.Endpoints, "error", reason)
+			cfg.Logger.Warn("cannot connect to any member, still trying", "endpoints", cfg.Endpoints, "error", reason)
 		},
 	})
 	if err != nil {
 		return nil, err
 	}
-	c.renewer = lease.NewRenewer(c.conn, c.clock, cfg.Observer.Renewed)
-	c.monitor = queue.NewMonitor(c.conn)
-	c.ctx, c.stop = context.WithCancel(context.Background())
+	c.core = core.New(core.Config{
+		Conn:    connection,
+		Space:   space,
+		Owner:   cfg.Owner,
+		Labels:  cfg.Labels,
+		Log:     cfg.Logger,
+		Refused: cfg.Observer.Refused,
+	})
+	c.coreRef = core.RefTo(c.core)
+	c.renewer = lease.NewRenewer(connection, c.core.Clock, cfg.Observer.Renewed)
+	c.monitor = queue.NewMonitor(connection)
 	return c, nil
 }
 
@@ -212,117 +203,14 @@ func (cfg Config) withDefaults() Config {
 	return cfg
 }
 
-// Etcd returns the underlying etcd client. Unless it is Config.Etcd, a watch that a member
-// refuses ends all watches whose contexts have the same gRPC metadata, with that error.
-func (c *Client) Etcd() *clientv3.Client { return c.conn.Etcd }
-
-// ClusterID returns the ID of the cluster. It changes when the cluster is created anew or restored. If a
-// session or lock finds that it has changed, the client logs an error, and carries on.
-func (c *Client) ClusterID(ctx context.Context) (uint64, error) {
-	return call(ctx, c, "read the cluster's ID", func(ctx context.Context) (uint64, error) { return conn.ClusterID(ctx, c.conn.Etcd) })
-}
-
-// queue returns the queue of a lock or semaphore, without the limit.
-func (c *Client) queue(name string, mode keys.Mode) queue.Queue {
-	return queue.Queue{Space: c.space, Lock: name, Mode: mode}
-}
-
-// claimValue returns the value of a claim that is put now, with the client's labels and these.
-func (c *Client) claimValue(labels map[string]string) keys.ClaimValue {
-	all := map[string]string{}
-	maps.Copy(all, c.config.Labels)
-	maps.Copy(all, labels)
-	return keys.ClaimValue{Owner: c.config.Owner, Since: now(), Labels: all}
-}
-
-// first returns the first key that the i-th operation of a transaction has read, or nil.
-func first(resp *clientv3.TxnResponse, i int) *mvccpb.KeyValue {
-	if found := queue.Found(resp.Responses[i]); len(found) > 0 {
-		return found[0]
-	}
-	return nil
-}
-
-// whyClosed returns nil until Close is called.
-func (c *Client) whyClosed() error {
-	if c.ctx.Err() != nil {
-		return fmt.Errorf("client: %w", ErrClosed)
-	}
-	return nil
-}
-
-// enter makes Close wait until leave is called.
-func (c *Client) enter() (leave func(), err error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.closed {
-		return nil, fmt.Errorf("client: %w", ErrClosed)
-	}
-	c.work.Add(1)
-	return c.work.Done, nil
-}
-
-// background runs f in a goroutine that Close waits for. If the client is closed, it does
-// nothing.
-func (c *Client) background(f func()) {
-	if leave, err := c.enter(); err == nil {
-		go func() {
-			defer leave()
-			f()
-		}()
-	}
-}
-
-// whileOpen runs a caller's request. Close cancels it and waits for it.
-func (c *Client) whileOpen(ctx context.Context, request func(context.Context) error) error {
-	leave, err := c.enter()
-	if err != nil {
-		return err
-	}
-	defer leave()
-	ctx, cancel := until(ctx, c.ctx)
-	defer cancel()
-	return c.orClosed(request(ctx))
-}
-
-// whileOpen is [Client.whileOpen] for a request with a result.
-func whileOpen[T any](ctx context.Context, c *Client, request func(context.Context) (T, error)) (result T, err error) {
-	err = c.whileOpen(ctx, func(ctx context.Context) (err error) {
-		result, err = request(ctx)
-		return err
-	})
-	return result, err
-}
-
-// call is [conn.Call] for a caller's request.
-func call[T any](ctx context.Context, c *Client, op string, send func(context.Context) (T, error)) (T, error) {
-	return whileOpen(ctx, c, func(ctx context.Context) (T, error) { return conn.Call(ctx, c.conn, op, send) })
-}
-
-// orClosed returns ErrClosed in place of err if the client has been closed, since that is
-// probably why the request failed.
-func (c *Client) orClosed(err error) error {
-	switch {
-	case err == nil || c.ctx.Err() == nil:
-		return err
-	case errors.Is(err, ErrUncertain):
-		return fmt.Errorf("client: %w: %w", ErrClosed, err)
-	}
-	return fmt.Errorf("client: %w (%v)", ErrClosed, err)
-}
-
 // Close releases everything that the client holds and ends its goroutines. It returns
 // within a few seconds even if no member answers. Locks that could not be released by
 // then become free after their TTL. Close may be called twice.
 func (c *Client) Close() error {
-	c.mu.Lock()
-	c.closed = true
-	c.mu.Unlock()
-	c.stop()
-	c.work.Wait() // no session can be opened from here on
+	c.core.Stop() // no session can be opened from here on
 	err := closeAll(c.openSessions())
 	c.renewer.Wait()
-	c.conn.Close()
+	c.core.Conn.Close()
 	return err
 }
 
@@ -336,6 +224,3 @@ func closeAll(sessions []*Session) error {
 	closing.Wait()
 	return errors.Join(errs...)
 }
-
-// Owner returns the name that this client gives in its claims: Config.Owner, or its default.
-func (c *Client) Owner() string { return c.config.Owner }

@@ -13,7 +13,8 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/test/netfault"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/test/netfault"
 )
 
 func TestCloseReleasesEverythingAtOnce(t *testing.T) {
@@ -273,7 +274,7 @@ func TestCloseLeavesTheCallersEtcdClientOpen(t *testing.T) {
 	etcd := cluster.Client(t)
 	c := connect(t, client.Config{Etcd: etcd})
 	unlock(t, hold(t, c, "orders"))
-	if c.Etcd() != etcd {
+	if core.Of(c).Etcd() != etcd {
 		t.Error("Etcd returned another client than the one in Config")
 	}
 	if err := c.Close(); err != nil {
@@ -288,7 +289,7 @@ func TestCloseLeavesTheCallersEtcdClientOpen(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	defer cancel()
-	if resp, err := own.Etcd().Get(ctx, "k"); err == nil {
+	if resp, err := core.Of(own).Etcd().Get(ctx, "k"); err == nil {
 		t.Errorf("its own etcd client after Close: got %v, want it closed", resp)
 	}
 }

@@ -14,9 +14,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
-	"github.com/fencelock/fencelock/client/internal/lease"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/lease"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
 )
 
 // oneMember starts a single member with a short election timeout.
@@ -60,9 +60,9 @@ func TestFirstQuestionAfterASuspendIsAnsweredLost(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer c.Close()
-			clock := &suspendedClock{Clock: c.clock}
-			c.clock = clock
-			c.renewer = lease.NewRenewer(c.conn, c.clock, c.config.Observer.Renewed)
+			clock := &suspendedClock{Clock: c.core.Clock}
+			c.core.Clock = clock
+			c.renewer = lease.NewRenewer(c.core.Conn, c.core.Clock, c.config.Observer.Renewed)
 			s, err := c.NewSession(ctx, time.Minute)
 			if err != nil {
 				t.Fatal(err)
@@ -95,8 +95,8 @@ func TestGrantAfterTheDeadlineIsLost(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	c.clock = clock
-	c.renewer = lease.NewRenewer(c.conn, c.clock, c.config.Observer.Renewed)
+	c.core.Clock = clock
+	c.renewer = lease.NewRenewer(c.core.Conn, c.core.Clock, c.config.Observer.Renewed)
 	s, err := c.NewSession(t.Context(), time.Minute)
 	if err == nil {
 		_, err = s.Lock(t.Context(), "first")
@@ -131,8 +131,8 @@ func slowGrants(t *testing.T, answer func(clock *suspendedClock, send func() err
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = c.Close() })
-	c.clock = clock
-	c.renewer = lease.NewRenewer(c.conn, c.clock, c.config.Observer.Renewed)
+	c.core.Clock = clock
+	c.renewer = lease.NewRenewer(c.core.Conn, c.core.Clock, c.config.Observer.Renewed)
 	return c
 }
 
@@ -175,9 +175,9 @@ func TestLockAfterASuspendTakesAFreshSession(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	clock := &suspendedClock{Clock: c.clock}
-	c.clock = clock
-	c.renewer = lease.NewRenewer(c.conn, c.clock, c.config.Observer.Renewed)
+	clock := &suspendedClock{Clock: c.core.Clock}
+	c.core.Clock = clock
+	c.renewer = lease.NewRenewer(c.core.Conn, c.core.Clock, c.config.Observer.Renewed)
 	old, err := c.Lock(t.Context(), "orders")
 	if err != nil {
 		t.Fatal(err)

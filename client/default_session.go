@@ -10,9 +10,10 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
 	"github.com/fencelock/fencelock/client/internal/journal"
-	"github.com/fencelock/fencelock/client/internal/lease"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/lease"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // defaultSession returns the default session. It opens a new one if there is none, or if the
@@ -37,7 +38,7 @@ func (c *Client) defaultSession(ctx context.Context) (*Session, error) {
 	case result = <-opened:
 	case <-ctx.Done():
 		if ended := conn.CallerErr(ctx); ended != nil {
-			return nil, fmt.Errorf("open a session: %w: %w", c.conn.Unavailable(), ended)
+			return nil, fmt.Errorf("open a session: %w: %w", c.core.Conn.Unavailable(), ended)
 		}
 		result = <-opened // it has the same request timeout, and knows more about the reason
 	}
@@ -61,8 +62,8 @@ func (c *Client) addSession(s *Session) (refused error) {
 	c.sessions[s] = struct{}{}
 	if !c.started {
 		c.started = true
-		c.work.Go(func() { c.monitor.Run(c.ctx) })
-		c.work.Go(func() { c.conn.FollowLeader(c.ctx) })
+		c.core.Background(func() { c.monitor.Run(c.core.Context()) })
+		c.core.Background(func() { c.core.Conn.FollowLeader(c.core.Context()) })
 	}
 	return c.refused
 }
@@ -76,8 +77,8 @@ func (c *Client) removeSession(s *Session, cause error) {
 	delete(c.sessions, s)
 	c.current.CompareAndSwap(s, nil)
 	leaseRemains := errors.Is(cause, lease.ErrDeadline) || errors.Is(cause, journal.ErrSealLost)
-	if leaseRemains && !c.closed {
-		c.work.Go(s.endLease)
+	if leaseRemains {
+		c.core.Background(s.endLease)
 	}
 }
 
@@ -87,12 +88,12 @@ func (c *Client) removeSession(s *Session, cause error) {
 func (s *Session) endLease() {
 	c := s.client
 	s.ending.Do(func() {
-		backoff := conn.Backoff{Max: time.Second}
-		for c.ctx.Err() == nil {
-			if err := s.revokeLease(c.ctx); err == nil || conn.Answered(err) && s.leaseExpired(c.ctx) {
+		backoff := wait.Backoff{Max: time.Second}
+		for c.core.Context().Err() == nil {
+			if err := s.revokeLease(c.core.Context()); err == nil || conn.Answered(err) && s.leaseExpired(c.core.Context()) {
 				return
 			}
-			backoff.Sleep(c.ctx)
+			backoff.Sleep(c.core.Context())
 		}
 	})
 }

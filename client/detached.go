@@ -44,9 +44,10 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
-	"github.com/fencelock/fencelock/client/internal/lease"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/lease"
 )
 
 // deletesPerTxn is how many claims CloseDetached deletes at once. etcd allows 128 operations in a transaction.
@@ -69,15 +70,15 @@ func (c *Client) OpenDetached(ctx context.Context, user, prefix string, ttl time
 	if err := cmp.Or(checkSessionPrefix(prefix), checkTTL(ttl)); err != nil {
 		return Detached{}, 0, err
 	}
-	granted, err := whileOpen(ctx, c, func(ctx context.Context) (*lease.Lease, error) {
-		granted, err := c.grantLease(ctx, op, ttl)
+	granted, err := core.WhileOpen(ctx, c.core, func(ctx context.Context) (*lease.Lease, error) {
+		granted, err := c.core.GrantLease(ctx, op, ttl)
 		if err != nil {
 			return nil, err
 		}
 		s := c.newDetachedSession(user, prefix, granted)
 		putUser := clientv3.OpPut(s.userKey(), user, clientv3.WithLease(granted.ID))
-		if _, err := c.conn.Write(ctx, op, conn.Txn{Then: []clientv3.Op{once(s.seal, granted, putUser)}}); err != nil {
-			c.revoke(ctx, granted)
+		if _, err := c.core.Conn.Write(ctx, op, conn.Txn{Then: []clientv3.Op{once(s.seal, granted, putUser)}}); err != nil {
+			c.core.Revoke(ctx, granted)
 			return nil, err
 		}
 		return granted, nil
@@ -95,8 +96,8 @@ func (c *Client) OpenDetached(ctx context.Context, user, prefix string, ttl time
 // RenewDetached extends a session and all its holds, and returns its TTL. It returns ErrLost if the session has
 // ended, or is another user's.
 func (c *Client) RenewDetached(ctx context.Context, d Detached) (time.Duration, error) {
-	return whileOpen(ctx, c, func(ctx context.Context) (time.Duration, error) {
-		ctx, cancel := c.conn.WithTimeout(ctx)
+	return core.WhileOpen(ctx, c.core, func(ctx context.Context) (time.Duration, error) {
+		ctx, cancel := c.core.Conn.WithTimeout(ctx)
 		defer cancel()
 		s, err := c.findDetached(ctx, d)
 		if err != nil {
@@ -107,7 +108,7 @@ func (c *Client) RenewDetached(ctx context.Context, d Detached) (time.Duration, 
 		case errors.Is(err, lease.ErrGone):
 			return 0, errNoSession
 		case err != nil:
-			return 0, c.conn.ReadError(ctx, "renew the session", err)
+			return 0, c.core.Conn.ReadError(ctx, "renew the session", err)
 		}
 		return renewed.TTL, nil
 	})
@@ -117,8 +118,8 @@ func (c *Client) RenewDetached(ctx context.Context, d Detached) (time.Duration, 
 // It returns ErrLost if the session has ended, or is another user's. After any other error, the session may
 // end at any moment, and must not be used.
 func (c *Client) CloseDetached(ctx context.Context, d Detached) error {
-	return c.whileOpen(ctx, func(ctx context.Context) error {
-		ctx, cancel := c.conn.WithTimeout(context.WithoutCancel(ctx))
+	return c.core.WhileOpen(ctx, func(ctx context.Context) error {
+		ctx, cancel := c.core.Conn.WithTimeout(context.WithoutCancel(ctx))
 		defer cancel()
 		s, err := c.findDetached(ctx, d)
 		if err != nil {
@@ -126,7 +127,7 @@ func (c *Client) CloseDetached(ctx context.Context, d Detached) error {
 		}
 		c.releaseAll(ctx, s)
 		if err := s.lease.Revoke(ctx); err != nil {
-			return c.conn.WriteError(ctx, "end the session", err)
+			return c.core.Conn.WriteError(ctx, "end the session", err)
 		}
 		return nil
 	})
@@ -141,12 +142,12 @@ func (c *Client) releaseAll(ctx context.Context, s detachedSession) {
 	}
 	var deletes []clientv3.Op
 	for _, key := range state.Keys {
-		if typ := c.space.Parse(string(key)).Type; typ == keys.ClaimKey || typ == keys.PermitKey {
+		if typ := c.core.Space.Parse(string(key)).Type; typ == keys.ClaimKey || typ == keys.PermitKey {
 			deletes = append(deletes, clientv3.OpDelete(string(key)))
 		}
 	}
 	for some := range slices.Chunk(deletes, deletesPerTxn) {
-		if _, err := c.conn.Write(ctx, "release its locks", conn.Txn{Then: append(some, touchSeal(s.seal))}); err != nil {
+		if _, err := c.core.Conn.Write(ctx, "release its locks", conn.Txn{Then: append(some, touchSeal(s.seal))}); err != nil {
 			return
 		}
 	}
@@ -172,7 +173,7 @@ func checkSessionPrefix(prefix string) error {
 
 func (c *Client) newDetachedSession(user, prefix string, l *lease.Lease) detachedSession {
 	at := keys.SealAt(sessionName(prefix), false)
-	return detachedSession{lease: l, user: user, sealAt: at, seal: c.space.Seal(at, int64(l.ID))}
+	return detachedSession{lease: l, user: user, sealAt: at, seal: c.core.Space.Seal(at, int64(l.ID))}
 }
 
 // parseDetached parses a session's ID: its lease in hex and, after a dot, its prefix in base64.
@@ -183,7 +184,7 @@ func (c *Client) parseDetached(d Detached) (detachedSession, error) {
 	if cmp.Or(idErr, prefixErr, checkSessionPrefix(string(prefix))) != nil {
 		return detachedSession{}, fmt.Errorf("%w: %.60q is not the ID of a session", ErrInvalidName, d.ID)
 	}
-	return c.newDetachedSession(d.User, string(prefix), lease.Of(c.conn, c.clock, id)), nil
+	return c.newDetachedSession(d.User, string(prefix), lease.Of(c.core.Conn, c.core.Clock, id)), nil
 }
 
 // findDetached returns a session if it exists, and belongs to the caller.
@@ -192,7 +193,7 @@ func (c *Client) findDetached(ctx context.Context, d Detached) (detachedSession,
 	if err != nil {
 		return detachedSession{}, err
 	}
-	resp, err := c.conn.Read(ctx, "read the session", s.txn(clientv3.OpGet(s.userKey())))
+	resp, err := c.core.Conn.Read(ctx, "read the session", s.txn(clientv3.OpGet(s.userKey())))
 	if err == nil && !resp.Succeeded {
 		err = errNoSession
 	}

@@ -10,9 +10,10 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/grpcfault"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // detached starts a member, and returns a session with two clients: one whose requests pass through faults.
@@ -33,10 +34,10 @@ func TestDetachedClaimArrivesAfterItsCancellation(t *testing.T) {
 	held := faults.Set(grpcfault.All, grpcfault.Any, grpcfault.Hang)
 	mustBe(t, "acquire without an answer", second(faulty.AcquireHold(within(t, time.Second), req)), client.ErrUncertain)
 	require.NoError(t, direct.CancelHold(bounded(t), req))
-	if !grpcfault.Land(t, direct.Etcd(), held.Taken()...) {
+	if !grpcfault.Land(t, core.Of(direct).Etcd(), held.Taken()...) {
 		t.Fatal("no late transaction has reached the session")
 	}
-	if claims := queueOf(t, direct.Etcd(), "a"); len(claims) != 0 {
+	if claims := queueOf(t, core.Of(direct).Etcd(), "a"); len(claims) != 0 {
 		t.Errorf("got claims %q, want none", keysOf(claims))
 	}
 }
@@ -92,7 +93,7 @@ func TestEndsOfDetachedHolds(t *testing.T) {
 	}
 	require.NoError(t, c.ReleaseHold(ctx, holds[0].HoldID))
 	require.NoError(t, c.Break(ctx, holds[1].Lock, holds[1].Token, ""))
-	must(c.Etcd().Revoke(ctx, clientv3.LeaseID(queueOf(t, c.Etcd(), holds[2].Lock)[0].Lease)))(t)
+	must(core.Of(c).Etcd().Revoke(ctx, clientv3.LeaseID(queueOf(t, core.Of(c).Etcd(), holds[2].Lock)[0].Lease)))(t)
 
 	got, seen := map[client.EventKind]int{}, 0
 	for e, err := range events {
@@ -116,5 +117,5 @@ func TestDetachedPermitIsNotCancelledAsALock(t *testing.T) {
 	must(c.AcquireHold(bounded(t), req))(t)
 	mustBe(t, "cancel without the mode", c.CancelHold(bounded(t), client.HoldRequest{Name: "a", Session: s, Number: 1}), client.ErrInvalidName)
 	require.NoError(t, c.CancelHold(bounded(t), req))
-	awaitClaims(t, c.Etcd(), permitPrefix("a"), 0)
+	awaitClaims(t, core.Of(c).Etcd(), permitPrefix("a"), 0)
 }

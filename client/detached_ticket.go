@@ -12,9 +12,9 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
-	"github.com/fencelock/fencelock/client/internal/queue"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/queue"
 )
 
 // lanes is how many request numbers a detached session remembers. More would let requests arrive further out of
@@ -72,13 +72,13 @@ func (c *Client) cancelDetached(ctx context.Context, req HoldRequest) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := c.conn.WithTimeout(context.WithoutCancel(ctx))
+	ctx, cancel := c.core.Conn.WithTimeout(context.WithoutCancel(ctx))
 	defer cancel()
 
 	// While the lane names this request and a key, no other request can have put a claim there.
 	release := t.session.txn(clientv3.OpDelete(t.key), touchSeal(t.session.seal))
 	release.If = append(release.If, clientv3.Compare(clientv3.Value(t.laneKey), "=", t.laneValue(t.key)))
-	resp, err := c.conn.Write(ctx, op, release)
+	resp, err := c.core.Conn.Write(ctx, op, release)
 	switch {
 	case err == nil && resp.Succeeded:
 		return nil
@@ -87,9 +87,9 @@ func (c *Client) cancelDetached(ctx context.Context, req HoldRequest) error {
 	}
 
 	// Read before raising the lane: a full store refuses that, and it is not needed once the request has arrived.
-	state, err := t.send(ctx, c.conn.Read, op)
+	state, err := t.send(ctx, c.core.Conn.Read, op)
 	if err == nil && !state.used {
-		state, err = t.send(ctx, c.conn.Write, op, t.useNumber("", nil))
+		state, err = t.send(ctx, c.core.Conn.Write, op, t.useNumber("", nil))
 	}
 	if err != nil {
 		return err
@@ -129,8 +129,8 @@ func (t *detachedTicket) send(ctx context.Context, send sender, op string, write
 		return requestState{}, errNoSession
 	}
 	resp.Responses = resp.Responses[len(writes):]
-	state := requestState{keyTaken: first(resp, 0) != nil, used: string(first(resp, 2).GetValue()) > t.number}
-	key, sameNumber := strings.CutPrefix(string(first(resp, 2).GetValue()), t.laneValue(""))
+	state := requestState{keyTaken: queue.First(resp, 0) != nil, used: string(queue.First(resp, 2).GetValue()) > t.number}
+	key, sameNumber := strings.CutPrefix(string(queue.First(resp, 2).GetValue()), t.laneValue(""))
 	state.elsewhere = sameNumber && key != "" && !strings.HasPrefix(key, q.Prefix())
 	for _, kv := range append(queue.Found(resp.Responses[0]), queue.Found(resp.Responses[1])...) {
 		if claim := queue.Decode(q.Lock, kv); claim.Request == t.asked.Number {
@@ -156,21 +156,21 @@ func (t *detachedTicket) useNumber(key string, ifs []clientv3.Cmp, ops ...client
 // enqueue puts the claim, or finds that of an earlier call with the same number.
 func (t *detachedTicket) enqueue(ctx context.Context) (queue.Position, error) {
 	c := t.client
-	release, err := c.conn.AcquireWrite(ctx, conn.NewWork)
+	release, err := c.core.Conn.AcquireWrite(ctx, conn.NewWork)
 	if err != nil {
-		return queue.Position{}, c.conn.ReadError(ctx, "put its claim", err)
+		return queue.Position{}, c.core.Conn.ReadError(ctx, "put its claim", err)
 	}
 	defer release()
 	if err := t.put(ctx); err != nil || t.alone {
 		return queue.Position{}, err
 	}
-	return queue.Locate(ctx, c.conn, t.entries, nil, 0)
+	return queue.Locate(ctx, c.core.Conn, t.entries, nil, 0)
 }
 
 // put sends one transaction, unless the lane's key is taken or the semaphore's limit changes meanwhile.
 func (t *detachedTicket) put(ctx context.Context) error {
 	c, req := t.client, t.asked
-	value := c.claimValue(req.Labels)
+	value := c.core.ClaimValue(req.Labels)
 	value.Owner = cmp.Or(req.Owner, value.Owner)
 	value.Seal = t.session.sealAt
 	value.Request = req.Number
@@ -183,7 +183,7 @@ func (t *detachedTicket) put(ctx context.Context) error {
 		}
 		q := t.queue(req.Name)
 		ifs, put := q.Enqueue(key, value, t.session.lease.ID)
-		state, err := t.send(ctx, c.conn.Write, "put its claim", t.useNumber(key, ifs, put))
+		state, err := t.send(ctx, c.core.Conn.Write, "put its claim", t.useNumber(key, ifs, put))
 		switch found := state.claim; {
 		case err != nil:
 			return err
@@ -221,7 +221,7 @@ func (t *detachedTicket) withdraw(ctx context.Context, failure error) error {
 	c := t.client
 	switch {
 	case errors.Is(failure, queue.ErrClaimGone):
-		if broken := c.findBreak(ctx, t.entries...); broken != nil {
+		if broken := c.core.FindBreak(ctx, t.entries...); broken != nil {
 			return fmt.Errorf("%w: %w: %w", ErrNotHeld, failure, broken)
 		}
 		return cmp.Or(t.whyGone(ctx), t.ended())
@@ -236,14 +236,14 @@ func (t *detachedTicket) withdraw(ctx context.Context, failure error) error {
 	case errors.Is(failure, ErrLocked): // a waiter does not watch its own claim, which may have been cancelled meanwhile
 		return cmp.Or(t.whyGone(ctx), failure)
 	case t.token() != 0 && conn.Transient(failure) && !errors.Is(failure, ErrUnavailable):
-		return c.conn.ReadError(ctx, "wait in the queue", failure)
+		return c.core.Conn.ReadError(ctx, "wait in the queue", failure)
 	}
 	return failure
 }
 
 // whyGone returns the error for a request whose claim, or whole session, is known to have ended, and otherwise nil.
 func (t *detachedTicket) whyGone(ctx context.Context) error {
-	state, err := t.send(ctx, t.client.conn.Read, "read its claim")
+	state, err := t.send(ctx, t.client.core.Conn.Read, "read its claim")
 	switch {
 	case errors.Is(err, errNoSession):
 		return err
@@ -255,7 +255,7 @@ func (t *detachedTicket) whyGone(ctx context.Context) error {
 
 // checkGranted returns nil if a claim that somebody has made final holds. Any user of the queue may have rewritten it.
 func (t *detachedTicket) checkGranted(ctx context.Context) error {
-	at, err := queue.Locate(ctx, t.client.conn, t.entries, nil, 0)
+	at, err := queue.Locate(ctx, t.client.core.Conn, t.entries, nil, 0)
 	if err != nil || at.Ahead != nil {
 		return fmt.Errorf("%w: the claim was changed while it was withdrawn: repeat or cancel the request", ErrUnavailable)
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
 )
 
 var errOfFn = errors.New("fn's own error")

@@ -10,9 +10,11 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
-	"github.com/fencelock/fencelock/client/internal/queue"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/queue"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // ErrNoLeader means that the election has no leader at the moment.
@@ -55,8 +57,8 @@ func (c *Client) runWhileHeld(ctx context.Context, acquire func() (*Lock, error)
 		case lock != nil && !errors.Is(lock.Err(), ErrLost) && !isOutage(err):
 			return err
 		}
-		c.log.Warn("interrupted, taking the lock again", "error", err)
-		conn.Sleep(ctx, restartDelay)
+		c.core.Log.Warn("interrupted, taking the lock again", "error", err)
+		wait.Sleep(ctx, restartDelay)
 	}
 }
 
@@ -69,7 +71,7 @@ func (c *Client) Leader(ctx context.Context, name string) (Claim, error) {
 	if err := keys.CheckName(name); err != nil {
 		return Claim{}, err
 	}
-	leader, err := whileOpen(ctx, c, func(ctx context.Context) (*Claim, error) { return c.leader(ctx, name) })
+	leader, err := core.WhileOpen(ctx, c.core, func(ctx context.Context) (*Claim, error) { return c.leader(ctx, name) })
 	switch {
 	case err != nil:
 		return Claim{}, fmt.Errorf("leader of %q: %w", name, err)
@@ -89,13 +91,13 @@ func (c *Client) WatchLeader(ctx context.Context, name string) iter.Seq2[Claim, 
 			yield(Claim{}, err)
 			return
 		}
-		ctx, cancel := until(ctx, c.ctx)
+		ctx, cancel := core.Until(ctx, c.core.Context())
 		defer cancel()
 		var last Claim
 		for {
 			next, err := c.nextLeader(ctx, name, last)
 			if err != nil {
-				yield(Claim{}, fmt.Errorf("watch the leader of %q: %w", name, c.orClosed(err)))
+				yield(Claim{}, fmt.Errorf("watch the leader of %q: %w", name, c.core.OrClosed(err)))
 				return
 			}
 			if last = next; !yield(next, nil) {
@@ -107,7 +109,7 @@ func (c *Client) WatchLeader(ctx context.Context, name string) iter.Seq2[Claim, 
 
 // leader returns the oldest claim on a lock, or nil.
 func (c *Client) leader(ctx context.Context, name string) (*Claim, error) {
-	leader, _, err := c.queue(name, keys.Exclusive).Holder(ctx, c.conn, 0)
+	leader, _, err := c.core.Queue(name, keys.Exclusive).Holder(ctx, c.core.Conn, 0)
 	return leader, err
 }
 
@@ -123,7 +125,7 @@ func (c *Client) nextLeader(ctx context.Context, name string, last Claim) (Claim
 		err = c.watchUntil(ctx, last.Key, clientv3.WithFilterPut(), read, func() bool { return leader == nil || leader.Token != last.Token })
 	}
 	if err == nil && leader == nil { // any new claim will lead
-		err = c.watchUntil(ctx, c.space.Queue(name), clientv3.WithPrefix(), read, func() bool { return leader != nil })
+		err = c.watchUntil(ctx, c.core.Space.Queue(name), clientv3.WithPrefix(), read, func() bool { return leader != nil })
 	}
 	if err != nil {
 		return Claim{}, err
@@ -135,11 +137,11 @@ func (c *Client) nextLeader(ctx context.Context, name string, last Claim) (Claim
 // trying until ctx ends or the cluster refuses.
 func (c *Client) watchUntil(ctx context.Context, key string, option clientv3.OpOption, read func() error, done func() bool) error {
 	watched := conn.Watched{Keys: []string{key}, Options: []clientv3.OpOption{option}, Poll: queue.PollInterval}
-	var backoff conn.Backoff
+	var backoff wait.Backoff
 	for {
 		err := read()
 		if err == nil && !done() {
-			err = c.conn.WaitForChange(ctx, watched, func(int64) (bool, error) {
+			err = c.core.Conn.WaitForChange(ctx, watched, func(int64) (bool, error) {
 				err := read()
 				return done(), err
 			})
@@ -147,7 +149,7 @@ func (c *Client) watchUntil(ctx context.Context, key string, option clientv3.OpO
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case errors.Is(err, ErrUnavailable) && !c.conn.HandshakeFailed():
+		case errors.Is(err, ErrUnavailable) && !c.core.Conn.HandshakeFailed():
 			backoff.Sleep(ctx)
 		case err != nil || done():
 			return err

@@ -8,12 +8,13 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
-	"github.com/fencelock/fencelock/client/internal/lease"
 	"github.com/fencelock/fencelock/client/internal/mirror"
-	"github.com/fencelock/fencelock/client/internal/queue"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/lease"
+	"github.com/fencelock/fencelock/internal/queue"
 )
 
 // There is one error for each decision that a caller makes. They are returned wrapped,
@@ -37,7 +38,7 @@ var (
 	ErrNestedUpdate = kv.ErrNestedUpdate
 
 	// ErrClosed means that the client or session was closed.
-	ErrClosed = errors.New("closed")
+	ErrClosed = core.ErrClosed
 
 	// ErrUnavailable means that no majority of the cluster answered in time, and that the
 	// lock is not held. It is safe to retry.

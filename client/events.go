@@ -7,7 +7,8 @@ import (
 	"iter"
 
 	"github.com/fencelock/fencelock/client/internal/mirror"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // EventKind says what happened to a claim.
@@ -70,16 +71,16 @@ func (c *Client) StartWatch(ctx context.Context, prefix string) (iter.Seq2[Event
 		return nil, err
 	}
 	wrap := func(err error) error {
-		return fmt.Errorf("watch locks that begin with %q: %w", prefix, c.orClosed(err))
+		return fmt.Errorf("watch locks that begin with %q: %w", prefix, c.core.OrClosed(err))
 	}
-	starting, cancel := until(ctx, c.ctx)
+	starting, cancel := core.Until(ctx, c.core.Context())
 	defer cancel()
-	m, err := mirror.New(starting, c.conn, c.space, prefix)
+	m, err := mirror.New(starting, c.core.Conn, c.core.Space, prefix)
 	if err != nil {
 		return nil, wrap(err)
 	}
 	return func(yield func(Event, error) bool) {
-		ctx, cancel := until(ctx, c.ctx)
+		ctx, cancel := core.Until(ctx, c.core.Context())
 		defer cancel()
 		err := m.Follow(ctx, func(e mirror.Event) bool {
 			return yield(Event{Kind: EventKind(e.Kind), Claim: e.Claim, Revision: e.Revision, Held: e.Held, Break: e.Break}, nil)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/core"
 )
 
 // New does not connect. The first request shows whether the cluster can be reached.
@@ -245,7 +246,7 @@ func ExampleClient_Etcd() {
 	c := newClient(endpoints, "a")
 	defer c.Close()
 
-	members := check(c.Etcd().MemberList(context.Background()))
+	members := check(core.Of(c).Etcd().MemberList(context.Background()))
 	fmt.Println(len(members.Members))
 	// Output: 1
 }

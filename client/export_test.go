@@ -3,7 +3,7 @@ package client
 import (
 	"errors"
 
-	"github.com/fencelock/fencelock/client/internal/lease"
+	"github.com/fencelock/fencelock/internal/lease"
 )
 
 // WaitersAtGate returns how many goroutines of a session wait at the turnstile of a lock.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
 )
 
 // faulty is a session whose transactions pass through faults, next to a client without

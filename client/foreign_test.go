@@ -11,7 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/test/netfault"
+	"github.com/fencelock/fencelock/internal/test/netfault"
 )
 
 // foreignMutex returns a mutex of etcd's own lock recipe, on the queue of a fencelock

@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client/internal/journal"
-	"github.com/fencelock/fencelock/client/internal/lease"
-	"github.com/fencelock/fencelock/client/internal/queue"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/lease"
+	"github.com/fencelock/fencelock/internal/queue"
 )
 
 // handle is what all kinds of locks have in common: a ticket whose claims hold, and end together.
@@ -87,7 +87,7 @@ func (h *handle) grant(e queue.Entry) kv.Grant {
 // records returns the records behind one of the exclusive claims.
 func (h *handle) records(e queue.Entry) *kv.KV {
 	s := h.session
-	return kv.NewOwned(s.client.store, h.grant(e), committer(func(ctx context.Context, req kv.Request) (kv.Response, error) {
+	return kv.NewOwned(s.client.core.Store, h.grant(e), committer(func(ctx context.Context, req kv.Request) (kv.Response, error) {
 		ctx, cancel := s.conn.WithTimeout(ctx)
 		defer cancel()
 		return s.commit(ctx, req, nil)
@@ -226,7 +226,7 @@ var errClaimGone = errors.New("is gone: it was broken, or the session's lease en
 // out whether the whole lease has ended.
 func (h *handle) claimDeleted() {
 	s := h.session
-	s.client.background(func() {
+	s.client.core.Background(func() {
 		ctx, cancel := context.WithTimeout(h.ctx, stopTimeout)
 		defer cancel()
 		if _, err := s.lease.Renew(ctx); errors.Is(err, lease.ErrGone) {
@@ -239,7 +239,7 @@ func (h *handle) claimDeleted() {
 
 // claimGone returns the error for a claim that somebody else has deleted.
 func (h *handle) claimGone(ctx context.Context) error {
-	if broken := h.session.client.findBreak(ctx, h.ticket.entries...); broken != nil {
+	if broken := h.session.client.core.FindBreak(ctx, h.ticket.entries...); broken != nil {
 		return fmt.Errorf("%w: %w", ErrLost, broken)
 	}
 	h.session.keeper.RenewNow() // to find out whether the whole lease is gone

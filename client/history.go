@@ -10,7 +10,8 @@ import (
 
 	"github.com/fencelock/fencelock/client/internal/archive"
 	"github.com/fencelock/fencelock/fencing/history"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // DefaultHistoryLimit is the default of HistoryQuery.Limit.
@@ -70,12 +71,12 @@ type History struct {
 // The user must be allowed to read all the locks that the query selects. The error is ErrInvalidName,
 // ErrInvalidQuery, ErrNoHistory, ErrUnavailable, or the cluster's refusal.
 func (c *Client) History(ctx context.Context, q HistoryQuery) (History, error) {
-	req, err := q.request(c.space)
+	req, err := q.request(c.core.Space)
 	if err != nil {
 		return History{}, fmt.Errorf("read the history: %w", err)
 	}
-	return whileOpen(ctx, c, func(ctx context.Context) (History, error) {
-		members, err := archive.Dial(ctx, c.conn)
+	return core.WhileOpen(ctx, c.core, func(ctx context.Context) (History, error) {
+		members, err := archive.Dial(ctx, c.core.Conn)
 		if err != nil {
 			return History{}, err
 		}
@@ -89,7 +90,7 @@ func (c *Client) History(ctx context.Context, q HistoryQuery) (History, error) {
 			if err != nil {
 				return History{}, err
 			}
-			part := archive.Merge(req, pages, now())
+			part := archive.Merge(req, pages, core.Now())
 			h = History{
 				Since:       part.Start.Time,
 				Holders:     part.Holders,

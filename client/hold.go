@@ -10,9 +10,10 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // Hold is a lock that belongs to no process. It lasts until its TTL ends, and anyone who has its
@@ -96,7 +97,7 @@ func (c *Client) AcquireHold(ctx context.Context, req HoldRequest) (Hold, error)
 	}
 	ctx, cancel := context.WithTimeout(ctx, min(req.Wait, MaxTTL)+c.config.RequestTimeout)
 	defer cancel()
-	return whileOpen(ctx, c, func(ctx context.Context) (Hold, error) {
+	return core.WhileOpen(ctx, c.core, func(ctx context.Context) (Hold, error) {
 		if req.detached() {
 			return c.acquireDetached(ctx, req)
 		}
@@ -161,7 +162,7 @@ func (c *Client) RenewHold(ctx context.Context, id HoldID, ttl time.Duration) (H
 	if err := cmp.Or(id.check(), checkTTL(cmp.Or(ttl, MinTTL))); err != nil {
 		return Hold{}, err
 	}
-	return whileOpen(ctx, c, func(ctx context.Context) (Hold, error) {
+	return core.WhileOpen(ctx, c.core, func(ctx context.Context) (Hold, error) {
 		granted, err := c.renewHold(ctx, id, ttl)
 		refused := errors.Is(err, conn.ErrOverloaded)
 		if refused { // this also cancels an earlier change of the TTL that is still on its way
@@ -185,11 +186,11 @@ func (c *Client) CheckHold(ctx context.Context, id HoldID) error {
 	if err := id.check(); err != nil {
 		return err
 	}
-	return c.whileOpen(ctx, func(ctx context.Context) error {
-		ctx, cancel := c.conn.WithTimeout(ctx)
+	return c.core.WhileOpen(ctx, func(ctx context.Context) error {
+		ctx, cancel := c.core.Conn.WithTimeout(ctx)
 		defer cancel()
-		q := c.queue(id.Lock, id.mode())
-		if err := q.AgreeOnLimit(ctx, c.conn); err != nil {
+		q := c.core.Queue(id.Lock, id.mode())
+		if err := q.AgreeOnLimit(ctx, c.core.Conn); err != nil {
 			return err
 		}
 		_, err := c.findHolder(ctx, q, id.Token)
@@ -203,8 +204,8 @@ func (c *Client) ReleaseHold(ctx context.Context, id HoldID) error {
 	if err := id.check(); err != nil {
 		return err
 	}
-	q := c.queue(id.Lock, id.mode())
-	return c.whileOpen(ctx, func(ctx context.Context) error { return c.deleteHold(ctx, q, q.Tail(id.Token), id.Token) })
+	q := c.core.Queue(id.Lock, id.mode())
+	return c.core.WhileOpen(ctx, func(ctx context.Context) error { return c.deleteHold(ctx, q, q.Tail(id.Token), id.Token) })
 }
 
 // CancelHold is like [Client.ReleaseHold], for the claim of a request with an IdempotencyKey. If the
@@ -217,11 +218,11 @@ func (c *Client) CancelHold(ctx context.Context, req HoldRequest) error {
 		return err
 	}
 	if req.detached() {
-		return c.whileOpen(ctx, func(ctx context.Context) error { return c.cancelDetached(ctx, req) })
+		return c.core.WhileOpen(ctx, func(ctx context.Context) error { return c.cancelDetached(ctx, req) })
 	}
-	q := c.queue(req.Name, cmp.Or(req.Mode, keys.Exclusive))
+	q := c.core.Queue(req.Name, cmp.Or(req.Mode, keys.Exclusive))
 	read := clientv3.OpGet(holdKey(q, req.IdempotencyKey))
-	return c.whileOpen(ctx, func(ctx context.Context) error { return c.deleteHold(ctx, q, read, 0) })
+	return c.core.WhileOpen(ctx, func(ctx context.Context) error { return c.deleteHold(ctx, q, read, 0) })
 }
 
 func (id HoldID) check() error {

@@ -13,11 +13,11 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
-	"github.com/fencelock/fencelock/client/internal/lease"
-	"github.com/fencelock/fencelock/client/internal/queue"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/lease"
+	"github.com/fencelock/fencelock/internal/queue"
 )
 
 // holdClaim is the claim of a hold, as it was last read. The zero holdClaim is gone.
@@ -46,14 +46,14 @@ func (h holdClaim) checkIsHold() error {
 // findClaim reads a claim of any kind, and reports whether the queue's rule admits it if read also returns the
 // claims ahead. If token is not 0, the claim must have it.
 func (c *Client) findClaim(ctx context.Context, q queue.Queue, read clientv3.Op, token fencing.Token) (_ holdClaim, holds bool, _ error) {
-	resp, err := c.conn.Read(ctx, "read its claim", conn.Txn{Then: []clientv3.Op{read}})
+	resp, err := c.core.Conn.Read(ctx, "read its claim", conn.Txn{Then: []clientv3.Op{read}})
 	if err != nil {
 		return holdClaim{}, false, err
 	}
 	found := queue.Found(resp.Responses[0])
 	if len(found) == 0 || token != 0 && found[0].CreateRevision != int64(token) {
 		if token != 0 {
-			if broken := c.findBreak(ctx, queue.Entry{Queue: q, Token: token}); broken != nil {
+			if broken := c.core.FindBreak(ctx, queue.Entry{Queue: q, Token: token}); broken != nil {
 				return holdClaim{}, false, fmt.Errorf("%w: %v: %w", ErrNotHeld, q, broken)
 			}
 		}
@@ -69,7 +69,7 @@ func (c *Client) findHolder(ctx context.Context, q queue.Queue, token fencing.To
 	h, holds, err := c.findClaim(ctx, q, q.Tail(token), token)
 	if err == nil && !holds && q.Mode == keys.Permit { // it may have been granted under a higher limit
 		var last fencing.Token
-		last, err = q.ReadLastGranted(ctx, c.conn)
+		last, err = q.ReadLastGranted(ctx, c.core.Conn)
 		holds = token <= last
 	}
 	switch {
@@ -87,11 +87,11 @@ func (c *Client) findHolder(ctx context.Context, q queue.Queue, token fencing.To
 // was read. It returns the claim as it is afterwards, whoever has changed it.
 func (c *Client) rewriteHold(ctx context.Context, op string, h holdClaim, ops ...clientv3.Op) (holdClaim, error) {
 	unchanged := clientv3.Compare(clientv3.ModRevision(h.Key), "=", h.revision)
-	resp, err := c.conn.Write(ctx, op, conn.Txn{Then: []clientv3.Op{onlyIf(unchanged, ops...), clientv3.OpGet(h.Key)}})
+	resp, err := c.core.Conn.Write(ctx, op, conn.Txn{Then: []clientv3.Op{onlyIf(unchanged, ops...), clientv3.OpGet(h.Key)}})
 	if err != nil {
 		return holdClaim{}, err
 	}
-	if now := first(resp, 1); now.GetCreateRevision() == int64(h.Token) {
+	if now := queue.First(resp, 1); now.GetCreateRevision() == int64(h.Token) {
 		return holdClaim{queue.Decode(h.Lock, now), now.ModRevision}, nil
 	}
 	return holdClaim{}, nil
@@ -101,10 +101,10 @@ func (c *Client) rewriteHold(ctx context.Context, op string, h holdClaim, ops ..
 // another one, the claim moves to a new lease. If the members refuse that because they are behind, the
 // error is [conn.ErrOverloaded], and the old lease has just been renewed.
 func (c *Client) renewHold(ctx context.Context, id HoldID, ttl time.Duration) (time.Duration, error) {
-	ctx, cancel := c.conn.WithTimeout(ctx)
+	ctx, cancel := c.core.Conn.WithTimeout(ctx)
 	defer cancel()
-	q, token := c.queue(id.Lock, id.mode()), id.Token
-	if err := q.AgreeOnLimit(ctx, c.conn); err != nil {
+	q, token := c.core.Queue(id.Lock, id.mode()), id.Token
+	if err := q.AgreeOnLimit(ctx, c.core.Conn); err != nil {
 		return 0, err
 	}
 	for {
@@ -118,12 +118,12 @@ func (c *Client) renewHold(ctx context.Context, id HoldID, ttl time.Duration) (t
 		if h.detached() {
 			return 0, fmt.Errorf("%w: token %v of %q belongs to a session: renew that instead", ErrNotHeld, token, q.Lock)
 		}
-		current, err := lease.Of(c.conn, c.clock, h.Lease).Renew(ctx)
+		current, err := lease.Of(c.core.Conn, c.core.Clock, h.Lease).Renew(ctx)
 		if errors.Is(err, lease.ErrGone) {
 			continue // the claim has moved, or ended
 		}
 		if err != nil {
-			return 0, c.conn.ReadError(ctx, "renew its lease", err)
+			return 0, c.core.Conn.ReadError(ctx, "renew its lease", err)
 		}
 
 		if ttl != 0 && ttl != current.TTL {
@@ -151,15 +151,15 @@ func (c *Client) renewHold(ctx context.Context, id HoldID, ttl time.Duration) (t
 // not to carry the claim.
 func (c *Client) moveHold(ctx context.Context, q queue.Queue, h holdClaim, from, to time.Duration) (_ time.Duration, moved bool, _ error) {
 	op := fmt.Sprintf("change its TTL from %v to %v", from, to)
-	next, err := lease.TryGrant(ctx, c.conn, c.clock, to) // the claim's lease could end while Grant retries
+	next, err := lease.TryGrant(ctx, c.core.Conn, c.core.Clock, to) // the claim's lease could end while Grant retries
 	if err != nil {
-		return 0, false, c.conn.ReadError(ctx, op, err)
+		return 0, false, c.core.Conn.ReadError(ctx, op, err)
 	}
 	if next.TTL != from && !h.Moving {
 		h, err = c.rewriteHold(ctx, op, h, h.put(true, clientv3.WithIgnoreLease()))
 	}
 	if next.TTL == from || !h.Moving {
-		c.revoke(ctx, next)
+		c.core.Revoke(ctx, next)
 		return next.TTL, false, err
 	}
 
@@ -174,7 +174,7 @@ func (c *Client) moveHold(ctx context.Context, q queue.Queue, h holdClaim, from,
 		c.revokeFormer(ctx, q, h)
 	}
 	if now.Lease != int64(next.ID) {
-		c.revoke(ctx, next)
+		c.core.Revoke(ctx, next)
 		return next.TTL, false, nil
 	}
 	return next.TTL, true, nil
@@ -182,7 +182,7 @@ func (c *Client) moveHold(ctx context.Context, q queue.Queue, h holdClaim, from,
 
 // deleteHold deletes the claim that read finds, even if ctx ends first.
 func (c *Client) deleteHold(ctx context.Context, q queue.Queue, read clientv3.Op, token fencing.Token) error {
-	ctx, cancel := c.conn.WithTimeout(context.WithoutCancel(ctx))
+	ctx, cancel := c.core.Conn.WithTimeout(context.WithoutCancel(ctx))
 	defer cancel()
 	h, _, err := c.findClaim(ctx, q, read, token)
 	if err != nil {
@@ -210,7 +210,7 @@ func (c *Client) deleteIfUnchanged(ctx context.Context, q queue.Queue, h holdCla
 	if h.detached() {
 		sealAt = h.Seal
 	}
-	seal := touchSeal(c.space.Seal(sealAt, h.Lease)) // revokeFormer relies on a seal that was there before
+	seal := touchSeal(c.core.Space.Seal(sealAt, h.Lease)) // revokeFormer relies on a seal that was there before
 	now, err := c.rewriteHold(ctx, op, h, clientv3.OpDelete(h.Key), seal)
 	if errors.Is(err, rpctypes.ErrNoSpace) { // a full store refuses puts, but not deletes
 		now, err = c.rewriteHold(ctx, op, h, clientv3.OpDelete(h.Key))
@@ -221,28 +221,12 @@ func (c *Client) deleteIfUnchanged(ctx context.Context, q queue.Queue, h holdCla
 	return now, err
 }
 
-// grantLease grants a lease for claims that belong to no session.
-func (c *Client) grantLease(ctx context.Context, op string, ttl time.Duration) (*lease.Lease, error) {
-	ctx, cancel := c.conn.WithTimeout(ctx)
-	defer cancel()
-	granted, err := lease.Grant(ctx, c.conn, c.clock, ttl)
-	if err != nil {
-		return nil, c.conn.ReadError(ctx, op, err)
-	}
-	return granted, nil
-}
-
-// revoke revokes a lease that this client has granted and no longer needs. If that fails, it expires.
-func (c *Client) revoke(ctx context.Context, l *lease.Lease) {
-	c.cleanUp(ctx, func(ctx context.Context) { _ = l.Revoke(ctx) })
-}
-
 // revokeFormer revokes the lease that a claim had before it was moved or deleted. Anybody may have
 // put that claim, under any lease, so it revokes only a lease that carries a hold's seal and no other
 // keys. Any other lease is left to its owner.
 func (c *Client) revokeFormer(ctx context.Context, q queue.Queue, h holdClaim) {
-	former := lease.Of(c.conn, c.clock, h.Lease)
-	c.cleanUp(ctx, func(ctx context.Context) {
+	former := lease.Of(c.core.Conn, c.core.Clock, h.Lease)
+	c.core.CleanUp(ctx, func(ctx context.Context) {
 		state, err := former.State(ctx)
 		if err != nil {
 			return
@@ -255,19 +239,10 @@ func (c *Client) revokeFormer(ctx context.Context, q queue.Queue, h holdClaim) {
 	})
 }
 
-// cleanUp calls f in the background, with the caller's login and a timeout of its own. Close waits for it.
-func (c *Client) cleanUp(ctx context.Context, f func(context.Context)) {
-	c.background(func() {
-		ctx, cancel := c.conn.WithTimeout(context.WithoutCancel(ctx))
-		defer cancel()
-		f(ctx)
-	})
-}
-
 // sealKey returns the key that shows watchers how a claim ended, like a session's seal: a
 // release changes it, and it disappears with the lease.
 func (c *Client) sealKey(q queue.Queue, l *lease.Lease) string {
-	return c.space.Seal(q.SealAt(), int64(l.ID))
+	return c.core.Space.Seal(q.SealAt(), int64(l.ID))
 }
 
 func putSeal(key string, l *lease.Lease) clientv3.Op {

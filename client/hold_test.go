@@ -16,9 +16,10 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/grpcfault"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // wantTTL checks that a hold exists, and the TTL of its lease.
@@ -94,7 +95,7 @@ func TestConcurrentRenewals(t *testing.T) {
 	}
 	renewals.Wait()
 	require.NoError(t, h.Close())
-	require.NoError(t, clientOf(t, h.Etcd()).ReleaseHold(t.Context(), held.HoldID))
+	require.NoError(t, clientOf(t, core.Of(h).Etcd()).ReleaseHold(t.Context(), held.HoldID))
 }
 
 // A move and a release revoke the lease that the claim has left, and with it the seal.
@@ -120,7 +121,7 @@ func TestForgedHoldKeepsSession(t *testing.T) {
 	defer c.Close()
 	session, err := c.NewSession(t.Context(), time.Minute)
 	require.NoError(t, err)
-	etcd, lease := c.Etcd(), clientv3.LeaseID(session.Lease())
+	etcd, lease := core.Of(c).Etcd(), clientv3.LeaseID(session.Lease())
 	space, err := keys.NewSpace("")
 	require.NoError(t, err)
 
@@ -328,7 +329,7 @@ func TestHoldRequestsThatAreRefused(t *testing.T) {
 	defer cancel()
 	_, err = c.AcquireHold(ctx, client.HoldRequest{Name: "b", TTL: time.Minute, Wait: time.Hour, IdempotencyKey: "x"})
 	mustBe(t, "a wait that its context ends", err, context.DeadlineExceeded)
-	waiter := fencing.Sequencer{Lock: "b", Token: fencing.Token(queueOf(t, c.Etcd(), "b")[1].CreateRevision)}
+	waiter := fencing.Sequencer{Lock: "b", Token: fencing.Token(queueOf(t, core.Of(c).Etcd(), "b")[1].CreateRevision)}
 	_, err = c.RenewHold(t.Context(), client.HoldID{Sequencer: waiter, Mode: keys.Shared}, time.Hour)
 	mustBe(t, "renew it as a shared hold", err, client.ErrNotHeld)
 }

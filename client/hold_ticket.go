@@ -33,11 +33,12 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
-	"github.com/fencelock/fencelock/client/internal/lease"
-	"github.com/fencelock/fencelock/client/internal/queue"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/lease"
+	"github.com/fencelock/fencelock/internal/queue"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // maxWaitingTTL limits a hold's TTL until it is granted. If its caller is gone by then, nobody
@@ -89,15 +90,15 @@ func (t *holdTicket) checkQueue(ctx context.Context) error {
 // wait, its lease is renewed until grant or withdraw is called.
 func (t *holdTicket) enqueue(ctx context.Context) (queue.Position, error) {
 	c := t.client
-	release, err := c.conn.AcquireWrite(ctx, conn.NewWork)
+	release, err := c.core.Conn.AcquireWrite(ctx, conn.NewWork)
 	if err != nil {
-		return queue.Position{}, c.conn.ReadError(ctx, "put its claim", err)
+		return queue.Position{}, c.core.Conn.ReadError(ctx, "put its claim", err)
 	}
 	defer release()
 	if err := t.put(ctx); err != nil || t.alone {
 		return queue.Position{}, err
 	}
-	at, err := queue.Locate(ctx, c.conn, t.entries, nil, 0)
+	at, err := queue.Locate(ctx, c.core.Conn, t.entries, nil, 0)
 	if at.Ahead != nil && !t.request.try {
 		ctx, t.stopRenewal = context.WithCancel(ctx)
 		t.keepAlive(ctx)
@@ -109,26 +110,26 @@ func (t *holdTicket) enqueue(ctx context.Context) (queue.Position, error) {
 func (t *holdTicket) put(ctx context.Context) error {
 	const op = "put its claim"
 	c, req, q := t.client, t.asked, t.queue(t.asked.Name)
-	value := c.claimValue(req.Labels)
+	value := c.core.ClaimValue(req.Labels)
 	value.Owner = cmp.Or(req.Owner, value.Owner)
 	value.Kind, value.Reason, value.Seal = keys.KindHold, req.Reason, q.SealAt()
 	if t.repeatable() { // a repeated request costs no commit
-		resp, err := c.conn.Read(ctx, "look for its claim", conn.Txn{Then: []clientv3.Op{clientv3.OpGet(t.key)}})
+		resp, err := c.core.Conn.Read(ctx, "look for its claim", conn.Txn{Then: []clientv3.Op{clientv3.OpGet(t.key)}})
 		if err != nil {
 			return err
 		}
-		if earlier := first(resp, 0); earlier != nil {
+		if earlier := queue.First(resp, 0); earlier != nil {
 			t.record(earlier)
 			return nil
 		}
 	}
 	for {
-		granted, err := c.grantLease(ctx, op, min(req.TTL, maxWaitingTTL))
+		granted, err := c.core.GrantLease(ctx, op, min(req.TTL, maxWaitingTTL))
 		if err != nil {
 			return err
 		}
 		ifs, put := q.Enqueue(t.key, value, granted.ID)
-		resp, err := c.conn.Write(ctx, op, conn.Txn{Then: []clientv3.Op{
+		resp, err := c.core.Conn.Write(ctx, op, conn.Txn{Then: []clientv3.Op{
 			once(c.sealKey(q, granted), granted, clientv3.OpTxn(ifs, []clientv3.Op{put}, nil)),
 			clientv3.OpGet(t.key),
 			clientv3.OpGet(q.Prefix(), clientv3.WithPrefix(), clientv3.WithCountOnly()), // reading a long queue would be slow
@@ -139,14 +140,14 @@ func (t *holdTicket) put(ctx context.Context) error {
 		case err != nil && t.repeatable(): // its claim may be there when the caller comes back
 			return err
 		case err != nil:
-			c.revoke(ctx, granted)
+			c.core.Revoke(ctx, granted)
 			return err
 		}
 
-		stored := first(resp, 1)
+		stored := queue.First(resp, 1)
 		ours := stored.GetLease() == int64(granted.ID)
 		if !ours { // another request with this key came first, or the semaphore's limit has changed
-			c.revoke(ctx, granted)
+			c.core.Revoke(ctx, granted)
 		}
 		if stored != nil {
 			t.record(stored)
@@ -172,10 +173,10 @@ func (t *holdTicket) record(stored *mvccpb.KeyValue) {
 // at once. Unlike a session, it has no deadline: a waiter trusts nothing, and its lease may outlast an outage.
 func (t *holdTicket) keepAlive(ctx context.Context) {
 	c := t.client
-	waiting := lease.Of(c.conn, c.clock, t.lease)
+	waiting := lease.Of(c.core.Conn, c.core.Clock, t.lease)
 	pause := t.ttl / 3
-	c.background(func() {
-		for conn.Sleep(ctx, pause) {
+	c.core.Background(func() {
+		for wait.Sleep(ctx, pause) {
 			renewed, err := waiting.Renew(ctx)
 			switch {
 			case errors.Is(err, lease.ErrGone):
@@ -205,7 +206,7 @@ func (t *holdTicket) grant(ctx context.Context) (err error) {
 // extend gives the claim the TTL that was asked for. While the members refuse that because they are behind,
 // each attempt renews the TTL that the claim has, so it keeps the lock.
 func (t *holdTicket) extend(ctx context.Context) (time.Duration, error) {
-	backoff := conn.Backoff{Max: time.Second} // an earlier request with the same key may have chosen a short TTL
+	backoff := wait.Backoff{Max: time.Second} // an earlier request with the same key may have chosen a short TTL
 	for {
 		ttl, err := t.client.renewHold(ctx, t.holdID(), t.asked.TTL)
 		if !errors.Is(err, conn.ErrOverloaded) {
@@ -227,11 +228,11 @@ func (t *holdTicket) withdraw(ctx context.Context, failure error) error {
 	leftBehind := false // a claim that the caller does not expect
 	switch {
 	case t.repeatable() && errors.Is(failure, ErrLocked) && ctx.Err() == nil: // it keeps its place for a whole TTL from now
-		_, _ = lease.Of(c.conn, c.clock, t.lease).Renew(ctx) // if this fails, the next request may have to queue again
+		_, _ = lease.Of(c.core.Conn, c.core.Clock, t.lease).Renew(ctx) // if this fails, the next request may have to queue again
 	case t.repeatable():
 		leftBehind = t.extended()
 	case t.token() == 0 && ctx.Err() != nil: // there may be no claim, and the error says so already
-		c.cleanUp(ctx, func(ctx context.Context) { _ = remove(ctx) })
+		c.core.CleanUp(ctx, func(ctx context.Context) { _ = remove(ctx) })
 	default:
 		err := remove(ctx)
 		leftBehind = err != nil && !errors.Is(err, ErrNotHeld)
@@ -243,12 +244,12 @@ func (t *holdTicket) withdraw(ctx context.Context, failure error) error {
 func (t *holdTicket) explain(ctx context.Context, err error, leftBehind bool) error {
 	switch {
 	case errors.Is(err, ErrNotHeld), errors.Is(err, queue.ErrClaimGone):
-		why := cmp.Or(t.client.findBreak(ctx, t.entries...), errors.New("its time ran out, or somebody broke it"))
+		why := cmp.Or(t.client.core.FindBreak(ctx, t.entries...), errors.New("its time ran out, or somebody broke it"))
 		return fmt.Errorf("%w: the claim left the queue while it waited: %w", ErrUnavailable, why)
 	case t.token() == 0, errors.Is(err, ErrLocked): // no claim is known, or it does not hold
 		return err
 	case !t.granted && !errors.Is(err, ErrUnavailable):
-		err = t.client.conn.ReadError(ctx, "wait in the queue", err)
+		err = t.client.core.Conn.ReadError(ctx, "wait in the queue", err)
 	}
 	switch {
 	case leftBehind && t.extended():

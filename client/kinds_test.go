@@ -13,7 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/test/netfault"
+	"github.com/fencelock/fencelock/internal/test/netfault"
 )
 
 // kind is a kind of lock. Each kind acquires what is called "orders", and puts

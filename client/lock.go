@@ -4,8 +4,8 @@ import (
 	"context"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // Claim is an entry in the queue of a lock or semaphore.

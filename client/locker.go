@@ -6,10 +6,11 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
-	"github.com/fencelock/fencelock/client/internal/lease"
-	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/lease"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // locker has the methods with which a [Client] and a [Session] take locks.
@@ -28,15 +29,15 @@ func (l locker) lock(ctx context.Context, req request) (h *handle, err error) {
 	defer func() { l.client.config.Observer.Acquired(observed, req.names, time.Since(began), err) }()
 	if req.try {
 		var cancel context.CancelFunc
-		ctx, cancel = l.client.conn.WithTimeout(ctx)
+		ctx, cancel = l.client.core.Conn.WithTimeout(ctx)
 		defer cancel()
 	}
-	var backoff conn.Backoff
+	var backoff wait.Backoff
 	for {
 		h, err = l.lockOnce(ctx, req)
 		switch {
 		case l.needsNewSession(err):
-		case !errors.Is(err, ErrUnavailable), l.client.conn.HandshakeFailed():
+		case !errors.Is(err, ErrUnavailable), l.client.core.Conn.HandshakeFailed():
 			return h, err
 		case !backoff.Sleep(ctx):
 			return nil, withCause(err, conn.CallerErr(ctx))
@@ -67,7 +68,7 @@ var errNoClaim = errors.New("no claim could be put")
 // lost: before it had a claim, or in an outage or a pause. If somebody has ended its claim or its
 // lease by hand, the caller is told.
 func (l locker) needsNewSession(err error) bool {
-	return l.session == nil && l.client.whyClosed() == nil && (errors.Is(err, errNoClaim) || errors.Is(err, lease.ErrDeadline))
+	return l.session == nil && l.client.core.ErrIfClosed() == nil && (errors.Is(err, errNoClaim) || errors.Is(err, lease.ErrDeadline))
 }
 
 // withCause returns an error that also matches cause, which may be nil.

@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // MaxLocks is the highest number of locks that LockAll can take.

@@ -7,10 +7,11 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // MaxTickAhead is how far a tick may be ahead of the caller's clock. A recorded tick blocks all
@@ -131,7 +132,7 @@ func (l *Lock) finishRun(started Run, result error) (Run, error) {
 
 // retryOutages repeats an idempotent step until the cluster has answered it, or ctx ends.
 func retryOutages(ctx context.Context, step func() (Run, error)) (Run, error) {
-	var backoff conn.Backoff
+	var backoff wait.Backoff
 	for {
 		run, err := step()
 		if !isOutage(err) || !backoff.Sleep(ctx) {
@@ -204,7 +205,7 @@ func startRun(ctx context.Context, records *kv.KV, job Job, owner string) (run R
 				return fmt.Errorf("job %q: %w: token %v has run %s: release the lock, and acquire it again for each tick",
 					job.Name, ErrInvalidTick, token, last.Tick.Format(time.RFC3339))
 			case skip || repeated:
-				run = Run{Run: markInterrupted(last, token), Skipped: !repeated || last.Outcome != keys.Running}
+				run = Run{Run: last.SeenWith(token), Skipped: !repeated || last.Outcome != keys.Running}
 				return nil
 			}
 		}
@@ -213,7 +214,7 @@ func startRun(ctx context.Context, records *kv.KV, job Job, owner string) (run R
 			Owner:      keys.Abridge(owner),
 			Token:      token,
 			AtMostOnce: job.AtMostOnce,
-			Started:    now(),
+			Started:    core.Now(),
 			Outcome:    keys.Running,
 		}}
 		return tx.Put(keys.RunKey, run.Encode())
@@ -242,7 +243,7 @@ func finishRun(ctx context.Context, records *kv.KV, result error) (run Run, _ er
 		default:
 			run.Outcome = keys.Succeeded
 		}
-		run.Ended = now()
+		run.Ended = core.Now()
 		return tx.Put(keys.RunKey, run.Encode())
 	})
 	if err != nil {
@@ -265,14 +266,6 @@ func (j Job) decide(record []byte) (last keys.Run, skip bool, err error) {
 	return last, j.Tick.Before(last.Tick) || j.Tick.Equal(last.Tick) && final, nil
 }
 
-// markInterrupted returns a run as it appears while a token holds the job's lock, or nobody if it is 0.
-func markInterrupted(run keys.Run, holder fencing.Token) keys.Run {
-	if run.Outcome == keys.Running && run.Token != holder {
-		run.Outcome = keys.Interrupted
-	}
-	return run
-}
-
 func (j Job) check() error {
 	if err := keys.CheckName(j.Name); err != nil {
 		return err
@@ -290,6 +283,3 @@ func (j Job) check() error {
 	}
 	return nil
 }
-
-// now returns the time as claims and runs record it.
-func now() time.Time { return time.Now().UTC().Truncate(time.Millisecond) }

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // reportAt returns the n-th tick of an hourly job.

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/test/grpcfault"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // shed refuses the transactions that only put claims, as a member does while it is behind.

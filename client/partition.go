@@ -13,9 +13,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client/internal/assign"
-	"github.com/fencelock/fencelock/client/internal/conn"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // MaxPartitions is the highest number of partitions in a group.
@@ -179,7 +179,7 @@ func (w *worker) awaitWorkers(ctx context.Context, done func([]Claim) bool) (wor
 		workers = slices.DeleteFunc(info.Holders, Claim.Exclusive)
 		return err
 	}
-	err := c.watchUntil(ctx, c.space.Queue(w.roster()), clientv3.WithPrefix(), read, func() bool { return done(workers) })
+	err := c.watchUntil(ctx, c.core.Space.Queue(w.roster()), clientv3.WithPrefix(), read, func() bool { return done(workers) })
 	return workers, err
 }
 
@@ -189,7 +189,7 @@ func (w *worker) run(ctx context.Context, partition int) error {
 	work := func(ctx context.Context, l *Lock) error {
 		err := w.fn(ctx, partition, l)
 		if err != nil && ctx.Err() != nil && !errors.Is(err, ctx.Err()) {
-			w.client.log.Error("the work on a partition has failed as it ended", "lock", l.Name(), "error", err)
+			w.client.core.Log.Error("the work on a partition has failed as it ended", "lock", l.Name(), "error", err)
 		}
 		return err
 	}
@@ -198,7 +198,7 @@ func (w *worker) run(ctx context.Context, partition int) error {
 		if err != nil && ctx.Err() == nil {
 			return err
 		}
-		if !conn.Sleep(ctx, partitionPause) {
+		if !wait.Sleep(ctx, partitionPause) {
 			return nil
 		}
 	}

@@ -12,8 +12,10 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // MaxPool is the highest number of locks that LockAny can choose from.
@@ -106,7 +108,7 @@ func (p *pool) tryUnlessOthersWait(ctx context.Context) (*Lock, error) {
 }
 
 func (p *pool) mayWaitAfter(err error) bool {
-	return errors.Is(err, ErrLocked) || errors.Is(err, ErrUnavailable) && !p.client.conn.HandshakeFailed()
+	return errors.Is(err, ErrLocked) || errors.Is(err, ErrUnavailable) && !p.client.core.Conn.HandshakeFailed()
 }
 
 // wait joins the line, and tries the pool until it gets a lock. failure is the error of the last try.
@@ -123,7 +125,7 @@ func (p *pool) wait(ctx context.Context, failure error) (*Lock, error) {
 		before = free
 		return idle
 	}
-	backoff := conn.Backoff{Max: firstWaiterPoll}
+	backoff := wait.Backoff{Max: firstWaiterPoll}
 	for {
 		if first {
 			backoff.Sleep(ctx)
@@ -169,7 +171,7 @@ func (p *pool) joinLine(ctx context.Context) (reached <-chan error, leave func()
 
 // try finds out which of the locks and the line are free, and tries those that choose returns.
 func (p *pool) try(ctx context.Context, choose func(free []string) []string) (*Lock, error) {
-	free, err := whileOpen(ctx, p.client, func(ctx context.Context) ([]string, error) {
+	free, err := core.WhileOpen(ctx, p.client.core, func(ctx context.Context) ([]string, error) {
 		return p.client.freeLocks(ctx, append(slices.Clip(p.names), p.line))
 	})
 	if err != nil {
@@ -193,17 +195,17 @@ func (p *pool) String() string {
 
 // freeLocks returns the locks whose queues are empty.
 func (c *Client) freeLocks(ctx context.Context, names []string) (free []string, _ error) {
-	ctx, cancel := c.conn.WithTimeout(ctx)
+	ctx, cancel := c.core.Conn.WithTimeout(ctx)
 	defer cancel()
-	if err := c.pending.wait(ctx, names...); err != nil { // a lock that this client has released must not look taken
-		return nil, c.conn.ReadError(ctx, "wait for an earlier write", err)
+	if err := c.core.Pending.Wait(ctx, names...); err != nil { // a lock that this client has released must not look taken
+		return nil, c.core.Conn.ReadError(ctx, "wait for an earlier write", err)
 	}
 	for some := range slices.Chunk(names, MaxLocks) {
 		var reads []clientv3.Op
 		for _, name := range some {
-			reads = append(reads, clientv3.OpGet(c.space.Queue(name), clientv3.WithPrefix(), clientv3.WithCountOnly()))
+			reads = append(reads, clientv3.OpGet(c.core.Space.Queue(name), clientv3.WithPrefix(), clientv3.WithCountOnly()))
 		}
-		resp, err := c.conn.Read(ctx, "read their queues", conn.Txn{Then: reads})
+		resp, err := c.core.Conn.Read(ctx, "read their queues", conn.Txn{Then: reads})
 		if err != nil {
 			return nil, err
 		}

@@ -41,6 +41,6 @@ func (s *Session) retire() bool {
 // closeIfDone closes a retired session that is no longer needed. The caller holds s.mu.
 func (s *Session) closeIfDone() {
 	if s.retired && s.held != nil && len(s.held) == 0 && s.using == 0 {
-		s.client.background(func() { _ = s.Close() }) // what it cannot release ends with its TTL
+		s.client.core.Background(func() { _ = s.Close() }) // what it cannot release ends with its TTL
 	}
 }

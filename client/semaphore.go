@@ -8,8 +8,9 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/queue"
 )
 
 // MaxLimit is the highest limit of a semaphore. Waiters read as many claims as the limit
@@ -62,11 +63,11 @@ func (c *Client) SetSemaphoreLimit(ctx context.Context, name string, limit int) 
 	if err := cmp.Or(keys.CheckName(name), checkLimit(name, limit)); err != nil {
 		return err
 	}
-	return c.whileOpen(ctx, func(ctx context.Context) error {
+	return c.core.WhileOpen(ctx, func(ctx context.Context) error {
 		if err := c.setLimit(ctx, name, strconv.Itoa(limit)); err != nil {
 			return err
 		}
-		if err := c.queue(name, keys.Permit).RecordLastGranted(ctx, c.conn); err != nil {
+		if err := c.core.Queue(name, keys.Permit).RecordLastGranted(ctx, c.core.Conn); err != nil {
 			return fmt.Errorf("%w: the limit of semaphore %q was set, but its holders were not recorded: set it again: %v",
 				ErrUncertain, name, err)
 		}
@@ -78,24 +79,24 @@ func (c *Client) SetSemaphoreLimit(ctx context.Context, name string, limit int) 
 // late duplicate cannot undo a later change.
 func (c *Client) setLimit(ctx context.Context, name, limit string) error {
 	op := fmt.Sprintf("set the limit of semaphore %q", name)
-	key, set := c.space.Limit(name), c.space.LimitSet(name)
-	wake := c.queue(name, keys.Permit).WakeKey()
+	key, set := c.core.Space.Limit(name), c.core.Space.LimitSet(name)
+	wake := c.core.Queue(name, keys.Permit).WakeKey()
 	change := []clientv3.Op{
 		clientv3.OpPut(key, limit),
 		clientv3.OpPut(set, ""),
-		clientv3.OpDelete(c.space.LimitAuto(name)),
+		clientv3.OpDelete(c.core.Space.LimitAuto(name)),
 		clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpPut(wake, "")}, nil),
 		clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpDelete(wake)}, nil),
 	}
 	reads := []clientv3.Op{clientv3.OpGet(key), clientv3.OpGet(set)}
-	resp, err := c.conn.Read(ctx, op, conn.Txn{Then: reads})
+	resp, err := c.core.Conn.Read(ctx, op, conn.Txn{Then: reads})
 	for err == nil {
-		unchanged := clientv3.Compare(clientv3.ModRevision(key), "=", first(resp, 0).GetModRevision())
-		resp, err = c.conn.Write(ctx, op, conn.Txn{If: []clientv3.Cmp{unchanged}, Then: change, Else: reads})
+		unchanged := clientv3.Compare(clientv3.ModRevision(key), "=", queue.First(resp, 0).GetModRevision())
+		resp, err = c.core.Conn.Write(ctx, op, conn.Txn{If: []clientv3.Cmp{unchanged}, Then: change, Else: reads})
 		if err != nil || resp.Succeeded {
 			return err
 		}
-		if string(first(resp, 0).GetValue()) == limit && first(resp, 1) != nil { // a duplicate came first
+		if string(queue.First(resp, 0).GetValue()) == limit && queue.First(resp, 1) != nil { // a duplicate came first
 			return nil
 		}
 	}

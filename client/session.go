@@ -8,11 +8,12 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
 	"github.com/fencelock/fencelock/client/internal/journal"
-	"github.com/fencelock/fencelock/client/internal/lease"
-	"github.com/fencelock/fencelock/client/internal/queue"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/lease"
+	"github.com/fencelock/fencelock/internal/queue"
 )
 
 const (
@@ -68,7 +69,7 @@ func (c *Client) NewSession(ctx context.Context, ttl time.Duration) (*Session, e
 	if err := checkTTL(ttl); err != nil {
 		return nil, err
 	}
-	return whileOpen(ctx, c, func(ctx context.Context) (*Session, error) { return c.openSession(ctx, ttl) })
+	return core.WhileOpen(ctx, c.core, func(ctx context.Context) (*Session, error) { return c.openSession(ctx, ttl) })
 }
 
 func checkTTL(ttl time.Duration) error {
@@ -81,24 +82,24 @@ func checkTTL(ttl time.Duration) error {
 // openSession requests a lease and starts to renew it.
 func (c *Client) openSession(ctx context.Context, ttl time.Duration) (*Session, error) {
 	const op = "open a session"
-	ctx, cancel := c.conn.WithTimeout(ctx)
+	ctx, cancel := c.core.Conn.WithTimeout(ctx)
 	defer cancel()
-	if err := c.conn.CheckCluster(ctx); err != nil { // it may wait, which must not count against the TTL
-		return nil, c.conn.ReadError(ctx, op, err)
+	if err := c.core.Conn.CheckCluster(ctx); err != nil { // it may wait, which must not count against the TTL
+		return nil, c.core.Conn.ReadError(ctx, op, err)
 	}
-	release, err := c.conn.AcquireWrite(ctx, conn.NewWork)
+	release, err := c.core.Conn.AcquireWrite(ctx, conn.NewWork)
 	if err != nil {
-		return nil, c.conn.ReadError(ctx, op, err)
+		return nil, c.core.Conn.ReadError(ctx, op, err)
 	}
-	granted, err := lease.Grant(ctx, c.conn, c.clock, ttl)
+	granted, err := lease.Grant(ctx, c.core.Conn, c.core.Clock, ttl)
 	release()
 	if err != nil {
-		return nil, c.conn.ReadError(ctx, op, err)
+		return nil, c.core.Conn.ReadError(ctx, op, err)
 	}
 
 	s := &Session{
-		conn:       c.conn,
-		log:        c.log.With("session", fmt.Sprintf("%x", int64(granted.ID))),
+		conn:       c.core.Conn,
+		log:        c.core.Log.With("session", fmt.Sprintf("%x", int64(granted.ID))),
 		lease:      granted,
 		turnstiles: turnstiles{byLock: map[string]*turnstile{}},
 		held:       map[*handle]struct{}{},
@@ -108,7 +109,7 @@ func (c *Client) openSession(ctx context.Context, ttl time.Duration) (*Session, 
 	s.keeper = c.renewer.Keep(granted, s.ended)
 	writing, stop := context.WithCancel(context.Background())
 	s.stop = stop
-	s.journal = journal.New(writing, c.conn, c.space, granted.ID, s.lose)
+	s.journal = journal.New(writing, c.core.Conn, c.core.Space, granted.ID, s.lose)
 	if refused := c.addSession(s); refused != nil { // before it can end
 		s.lose(refused)
 	}
@@ -164,7 +165,7 @@ func (s *Session) use(ctx context.Context) (_ context.Context, done func(), err 
 	}
 	s.work.Add(1)
 	s.using++
-	ctx, cancel := until(ctx, s.ctx)
+	ctx, cancel := core.Until(ctx, s.ctx)
 	return ctx, func() {
 		cancel()
 		s.mu.Lock()
@@ -209,16 +210,6 @@ func (s *Session) removeHandle(h *handle) {
 	s.claims -= len(h.ticket.entries)
 	s.client.held.Add(-int64(len(h.ticket.entries)))
 	s.closeIfDone()
-}
-
-// until returns a child of ctx that also ends with another context.
-func until(ctx, end context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(ctx)
-	stop := context.AfterFunc(end, cancel)
-	return ctx, func() {
-		stop()
-		cancel()
-	}
 }
 
 // TTL returns the time to live that the cluster granted.
@@ -272,7 +263,7 @@ func (s *Session) claimValue(ctx context.Context, q queue.Queue, req request) (k
 	if err != nil {
 		return keys.ClaimValue{}, err
 	}
-	value := s.client.claimValue(req.labels)
+	value := s.client.core.ClaimValue(req.labels)
 	value.Value, value.Seal = req.value, seal
 	return value, nil
 }

@@ -8,11 +8,11 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
 	"github.com/fencelock/fencelock/client/internal/journal"
-	"github.com/fencelock/fencelock/client/internal/queue"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/queue"
 )
 
 // sessionTicket is the [ticket] of a request in a session. It puts the claims, and it alone deletes them.
@@ -146,7 +146,7 @@ func (t *sessionTicket) release(now bool) (deletions []*journal.Write) {
 	s := t.session
 	now = now && !s.turnstiles.hasWaiters(t.turnstile)
 	for i, e := range t.entries {
-		decided := s.client.pending.add(e.Lock)
+		decided := s.client.core.Pending.Add(e.Lock)
 		deletion := journal.NewDelete(e.Lock, e.Present(), e.Key, func() {
 			s.slots.free(e.Prefix(), t.slots[i])
 			decided()
@@ -172,7 +172,7 @@ func (t *sessionTicket) releaseAndWait() {
 		t.release(true)
 		return
 	}
-	withdrawn, decided := make(chan struct{}), s.client.pending.add(t.request.names...)
+	withdrawn, decided := make(chan struct{}), s.client.core.Pending.Add(t.request.names...)
 	s.work.Go(func() {
 		defer close(withdrawn)
 		if t.put != nil {
@@ -198,12 +198,12 @@ func (t *sessionTicket) explain(ctx context.Context, err error) error {
 	switch lost, ended := s.Err(), conn.CallerErr(ctx); {
 	case errors.Is(err, ErrLocked):
 		return err
-	case lost != nil && t.token() == 0 && s.client.whyClosed() == nil:
+	case lost != nil && t.token() == 0 && s.client.core.ErrIfClosed() == nil:
 		return fmt.Errorf("%v: %w: %w", req, errNoClaim, lost)
 	case lost != nil:
 		return fmt.Errorf("%v: %w", req, lost)
 	case errors.Is(err, queue.ErrClaimGone):
-		if broken := s.client.findBreak(ctx, t.entries...); broken != nil {
+		if broken := s.client.core.FindBreak(ctx, t.entries...); broken != nil {
 			return fmt.Errorf("%w: %w: %w", ErrLost, err, broken)
 		}
 		s.keeper.RenewNow() // to find out whether the whole lease is gone

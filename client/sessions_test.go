@@ -9,7 +9,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/test/netfault"
+	"github.com/fencelock/fencelock/internal/test/netfault"
 )
 
 // retireThreshold is how many locks a default session holds if its client identifies itself.

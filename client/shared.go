@@ -4,8 +4,8 @@ import (
 	"context"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // SharedLock is the handle of a lock that several shared holders can have at the same
@@ -34,7 +34,7 @@ func (l locker) lockShared(ctx context.Context, name string, try bool) (*SharedL
 	if err != nil {
 		return nil, err
 	}
-	return &SharedLock{handle: h, kv: kv.NewReader(l.client.store, h.grant(h.ticket.entries[0]))}, nil
+	return &SharedLock{handle: h, kv: kv.NewReader(l.client.core.Store, h.grant(h.ticket.entries[0]))}, nil
 }
 
 // Name returns the lock's name.

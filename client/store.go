@@ -6,10 +6,6 @@ import (
 	"errors"
 	"fmt"
 
-	"go.etcd.io/etcd/api/v3/mvccpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
-
-	"github.com/fencelock/fencelock/client/internal/conn"
 	"github.com/fencelock/fencelock/client/internal/journal"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
@@ -18,66 +14,28 @@ import (
 // KV returns the records behind a lock, for a service that was handed the holder's
 // sequencer. It sends no request.
 func (c *Client) KV(seq fencing.Sequencer) (*kv.KV, error) {
-	if err := c.whyClosed(); err != nil {
+	if err := c.core.ErrIfClosed(); err != nil {
 		return nil, err
 	}
-	return kv.NewDelegated(c.store, seq)
+	return kv.NewDelegated(c.core.Store, seq)
 }
 
 // Check returns nil if seq belongs to the current holder; otherwise a
 // *fencing.StaleError, ErrNotHeld or ErrNotIssued. The answer may be out of date when it
 // arrives, so use Check only to refuse work early. To protect data, use a fence.
 func (c *Client) Check(ctx context.Context, seq fencing.Sequencer) error {
-	return kv.Check(ctx, c.store, seq)
+	return kv.Check(ctx, c.core.Store, seq)
 }
 
 // Peek reads a record without taking its lock. Use it for display only: the record may
 // change at any time, so a write must not depend on it. See [Client.Update].
 func (c *Client) Peek(ctx context.Context, lock, key string) (kv.Record, error) {
-	return kv.Peek(ctx, c.store, lock, key)
+	return kv.Peek(ctx, c.core.Store, lock, key)
 }
 
 // PeekList is like [Client.Peek], for the records whose keys begin with prefix.
 func (c *Client) PeekList(ctx context.Context, lock, prefix string) ([]kv.Record, error) {
-	return kv.PeekList(ctx, c.store, lock, prefix)
-}
-
-// backend sends the requests of the fenced store. It implements [kv.Backend].
-type backend struct{ client *Client }
-
-func (b backend) Read(ctx context.Context, req kv.Request) (kv.Response, error) {
-	c := b.client
-	return b.send(ctx, req, func(ctx context.Context, op string, txn conn.Txn) (*clientv3.TxnResponse, error) {
-		ctx, cancel := c.conn.WithTimeout(ctx)
-		defer cancel()
-		if err := c.pending.wait(ctx, req.Locks...); err != nil {
-			return nil, fmt.Errorf("%w; an earlier write is still under way", c.conn.ReadError(ctx, op, err))
-		}
-		return c.conn.Read(ctx, op, txn)
-	})
-}
-
-func (b backend) Write(ctx context.Context, req kv.Request) (kv.Response, error) {
-	return b.send(ctx, req, b.client.conn.Write)
-}
-
-func (b backend) send(ctx context.Context, req kv.Request,
-	send func(context.Context, string, conn.Txn) (*clientv3.TxnResponse, error)) (kv.Response, error) {
-	resp, err := whileOpen(ctx, b.client, func(ctx context.Context) (*clientv3.TxnResponse, error) {
-		return send(ctx, req.Op, conn.Txn{If: req.If, Then: req.Then, Else: req.Else})
-	})
-	if err != nil {
-		return kv.Response{}, err
-	}
-	return kv.Response{Succeeded: resp.Succeeded, Revision: resp.Header.Revision, Results: resp.Responses}, nil
-}
-
-func (b backend) FirstChange(ctx context.Context, prefix string, after int64) ([]*mvccpb.KeyValue, error) {
-	return b.client.conn.FirstChange(ctx, prefix, after)
-}
-
-func (b backend) DeletedAt(ctx context.Context, key string, after int64) (int64, error) {
-	return b.client.conn.DeletedAt(ctx, key, after)
+	return kv.PeekList(ctx, c.core.Store, lock, prefix)
 }
 
 // committer implements [kv.Session] with a function.
@@ -125,16 +83,16 @@ func (s *Session) commit(ctx context.Context, req kv.Request, release *handle) (
 // trackUncertain keeps a write pending for as long as it can still be applied.
 func (s *Session) trackUncertain(w *journal.Write) {
 	c := s.client
-	decided := c.pending.add(w.Locks...)
-	c.background(func() {
+	decided := c.core.Pending.Add(w.Locks...)
+	c.core.Background(func() {
 		select {
 		case <-w.Done():
 			if errors.Is(w.Err, journal.ErrUnknown) { // the session has ended, but its lease may not have
 				s.endLease()
 			}
-		case <-c.ctx.Done():
+		case <-c.core.Context().Done():
 		}
-		if c.ctx.Err() == nil { // Close decides nothing, and ends the reads that wait
+		if c.core.Context().Err() == nil { // Close decides nothing, and ends the reads that wait
 			decided()
 		}
 	})

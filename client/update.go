@@ -11,8 +11,9 @@ import (
 
 	"github.com/fencelock/fencelock/client/internal/journal"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // Tx reads and changes the records of one lock, within [Client.Update].
@@ -130,7 +131,7 @@ func (l locker) lockForUpdate(ctx context.Context, req request) (*handle, error)
 	var seenAt time.Time
 	// The deadline may pass between two waits, while a claim is on its way. That is no outage.
 	explain := func(err error) error {
-		recent := seen != nil && time.Since(seenAt) < l.client.conn.Timeout()
+		recent := seen != nil && time.Since(seenAt) < l.client.core.Conn.Timeout()
 		if recent && errors.Is(err, ErrUnavailable) && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			return withCause(seen, ctx.Err())
 		}
@@ -163,16 +164,16 @@ func (l locker) updateUnlocked(caller context.Context, u *update) (retry bool, e
 	if err != nil {
 		return caller.Err() == nil, fmt.Errorf("update %v: %w", u.request, err) // taking the lock waits out an outage
 	}
-	ctx, cancel := until(caller, s.ctx)
+	ctx, cancel := core.Until(caller, s.ctx)
 	defer cancel()
-	if _, err := s.journal.Begin(ctx, l.client.queue(u.request.names[0], keys.Exclusive).SealAt()); err != nil {
+	if _, err := s.journal.Begin(ctx, l.client.core.Queue(u.request.names[0], keys.Exclusive).SealAt()); err != nil {
 		return true, nil
 	}
 
 	commit := committer(func(_ context.Context, req kv.Request) (kv.Response, error) {
 		return s.commit(caller, req, nil) // after the session's end, the journal still finds out what was applied
 	})
-	conflict, err := kv.UpdateUnlocked(ctx, l.client.store, commit, u.request.names, u.run(ctx))
+	conflict, err := kv.UpdateUnlocked(ctx, l.client.core.Store, commit, u.request.names, u.run(ctx))
 	if caller.Err() != nil || errors.Is(err, ErrUncertain) {
 		return conflict, err
 	}
@@ -187,7 +188,7 @@ func (h *handle) updateAndRelease(caller context.Context, u *update) (conflict b
 	defer cancel()
 
 	var refused atomic.Bool
-	store := h.session.client.store
+	store := h.session.client.core.Store
 	store.Refused = func(context.Context, fencing.Sequencer, error) { refused.Store(true) }
 	commit := committer(func(_ context.Context, req kv.Request) (kv.Response, error) { return h.session.commit(caller, req, h) })
 	var set kv.Set

@@ -11,7 +11,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // txnCounter counts a client's transactions.
@@ -36,8 +37,8 @@ func TestWatchDoesNotReadForEachRelease(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	watcher := member(t, cluster, "watcher")
-	reads := &txnCounter{KV: watcher.Etcd().KV}
-	watcher.Etcd().KV = reads
+	reads := &txnCounter{KV: core.Of(watcher).Etcd().KV}
+	core.Of(watcher).Etcd().KV = reads
 	near, far := member(t, cluster, "near"), member(t, cluster, "far")
 	unlock(t, hold(t, far, "elsewhere"))
 	w := watchLocks(t, watcher, near, "jobs/")
@@ -63,7 +64,7 @@ func TestWatchDropsASlowLoop(t *testing.T) {
 	watcher := member(t, cluster, "watcher")
 	lease := newLease(t, etcd)
 	var watching context.Context
-	watcher.Etcd().Watcher = &beforeWatch{Watcher: watcher.Etcd().Watcher, call: func(ctx context.Context) {
+	core.Of(watcher).Etcd().Watcher = &beforeWatch{Watcher: core.Of(watcher).Etcd().Watcher, call: func(ctx context.Context) {
 		watching = ctx
 		putClaim(t, etcd, lease, "large", 0, keys.ClaimValue{})
 	}}

@@ -10,6 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/core"
 )
 
 // rootAndClerk starts a member that requires a login, and returns two clients. The clerk's
@@ -41,8 +42,8 @@ func TestWatchWithoutPermission(t *testing.T) {
 	t.Parallel()
 	root, c := rootAndClerk(t)
 	ctx := t.Context()
-	c.Etcd().Watcher = &beforeWatch{Watcher: c.Etcd().Watcher, call: func(context.Context) {
-		if _, err := root.Etcd().UserRevokeRole(ctx, "clerk", "clerk"); err != nil {
+	core.Of(c).Etcd().Watcher = &beforeWatch{Watcher: core.Of(c).Etcd().Watcher, call: func(context.Context) {
+		if _, err := core.Of(root).Etcd().UserRevokeRole(ctx, "clerk", "clerk"); err != nil {
 			t.Error(err)
 		}
 	}}
@@ -61,7 +62,7 @@ func TestWatchOutlastsTheRefusalOfAnother(t *testing.T) {
 	t.Parallel()
 	root, c := rootAndClerk(t)
 	var sameStream context.Context
-	c.Etcd().Watcher = &beforeWatch{Watcher: c.Etcd().Watcher, call: func(ctx context.Context) {
+	core.Of(c).Etcd().Watcher = &beforeWatch{Watcher: core.Of(c).Etcd().Watcher, call: func(ctx context.Context) {
 		sameStream = ctx
 		unlock(t, hold(t, root, "before"))
 	}}
@@ -75,7 +76,7 @@ func TestWatchOutlastsTheRefusalOfAnother(t *testing.T) {
 		}
 		told = append(told, fmt.Sprint(e.Kind, " ", e.Claim.Lock))
 		if len(told) == 2 {
-			r := receive(t, c.Etcd().Watch(sameStream, "forbidden"), "the refusal")
+			r := receive(t, core.Of(c).Etcd().Watch(sameStream, "forbidden"), "the refusal")
 			if err := r.Err(); err == nil || err.Error() != rpctypes.ErrGRPCPermissionDenied.Error() {
 				t.Fatalf("the other watch: got %v, want the member's refusal", err)
 			}

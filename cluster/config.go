@@ -13,10 +13,10 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/cluster/internal/datadir"
-	"github.com/fencelock/fencelock/cluster/internal/defrag"
 	"github.com/fencelock/fencelock/cluster/internal/logqueue"
 	"github.com/fencelock/fencelock/cluster/internal/trust"
 	"github.com/fencelock/fencelock/cluster/snapshot"
+	"github.com/fencelock/fencelock/internal/defrag"
 )
 
 // Config configures one member. The zero value is a single node on 127.0.0.1:2379 with

@@ -19,7 +19,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 var full = flag.Bool("full", false, "damage every file in more ways, with one member and with three, after a stop and after a crash")

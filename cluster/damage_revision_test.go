@@ -18,9 +18,9 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // editBucket changes a bucket in the database of a member that is not running.

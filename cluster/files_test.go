@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/cluster/certs"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/certs"
 )
 
 // Unusable files make the start fail at once, with the file and the reason.

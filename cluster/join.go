@@ -14,8 +14,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
-	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/cluster/internal/address"
+	"github.com/fencelock/fencelock/internal/admin"
 )
 
 // Via is the configuration with which Join connects to the running cluster.

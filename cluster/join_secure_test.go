@@ -10,8 +10,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/admin"
 )
 
 // In a cluster with users, only those with the role root can add a member. The error for

@@ -26,8 +26,8 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/recorder"
 	"github.com/fencelock/fencelock/cluster/internal/replay"
 	"github.com/fencelock/fencelock/cluster/internal/stall"
-	"github.com/fencelock/fencelock/cluster/internal/wait"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // Member is a running member. Its methods may be called from several goroutines.

@@ -9,7 +9,7 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cluster/snapshot"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // A restored member meets a member of the old cluster that was not stopped. The two do

@@ -21,7 +21,6 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/admission"
 	"github.com/fencelock/fencelock/cluster/internal/backup"
 	"github.com/fencelock/fencelock/cluster/internal/datadir"
-	"github.com/fencelock/fencelock/cluster/internal/defrag"
 	"github.com/fencelock/fencelock/cluster/internal/gate"
 	"github.com/fencelock/fencelock/cluster/internal/groupcommit"
 	"github.com/fencelock/fencelock/cluster/internal/leases"
@@ -33,7 +32,8 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/replay"
 	"github.com/fencelock/fencelock/cluster/internal/stall"
 	"github.com/fencelock/fencelock/cluster/internal/trust"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/defrag"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // Start starts one member and returns when it is ready, after a linearizable read. On the

@@ -14,8 +14,9 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // storedKeys returns all keys of the store, sorted.
@@ -109,7 +110,7 @@ func TestSweep(t *testing.T) {
 		}
 	}()
 	require.Eventually(t, sweepLimit, 100*time.Millisecond, "the garbage is gone", func() bool {
-		got = storedKeys(t, root.Etcd())
+		got = storedKeys(t, core.Of(root).Etcd())
 		return !slices.ContainsFunc(got, func(key string) bool { return !slices.Contains(want, key) })
 	})
 }

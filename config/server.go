@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/cluster/certs"
+	"github.com/fencelock/fencelock/internal/certs"
 )
 
 // Member returns the configuration for cluster.Start, without a Logger. If there are

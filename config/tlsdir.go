@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/cluster/certs"
+	"github.com/fencelock/fencelock/internal/certs"
 )
 
 // withTLSDir returns c with the files of TLSDir in place of those that are not set. A User without a

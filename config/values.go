@@ -15,7 +15,7 @@ import (
 	"github.com/spf13/viper"
 
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // value is the field of Config that receives a setting.

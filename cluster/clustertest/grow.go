@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/cluster/admin"
+	"github.com/fencelock/fencelock/internal/admin"
 )
 
 // AddLearner adds and starts a member that remains a learner, and returns its number. If

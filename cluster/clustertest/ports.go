@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/fencelock/fencelock/test/port"
+	"github.com/fencelock/fencelock/internal/test/port"
 )
 
 // FreeAddress returns a loopback address, host:port, that is not in use and that no other

@@ -11,7 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // A stranger opens more connections to each port than the member has descriptors. The member keeps

@@ -12,7 +12,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/test/skip"
+	"github.com/fencelock/fencelock/internal/test/skip"
 )
 
 // freezable mounts a file system that freeze makes hang until thaw is called. A separate

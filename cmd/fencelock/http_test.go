@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // request sends one request, and returns the status and the text of the answer.

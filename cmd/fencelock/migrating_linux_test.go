@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/test/docpage"
+	"github.com/fencelock/fencelock/internal/test/docpage"
 )
 
 // TestMigratingPage runs the shell block of docs/migrating.md. The others run in test/bench/migrating.

@@ -14,9 +14,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fencelock/fencelock/test/docpage"
-	"github.com/fencelock/fencelock/test/port"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/docpage"
+	"github.com/fencelock/fencelock/internal/test/port"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // TestOperationsPage runs every block of docs/operations.md. Those for containers and systemd run in test/deploy.

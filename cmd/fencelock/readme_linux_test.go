@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/test/docpage"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/docpage"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // TestReadme runs the README's blocks of commands, except its first: the demo has tests of its own, and

@@ -28,9 +28,10 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/filefence"
-	"github.com/fencelock/fencelock/test/docpage"
-	"github.com/fencelock/fencelock/test/netfault"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/test/docpage"
+	"github.com/fencelock/fencelock/internal/test/netfault"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 const (
@@ -373,9 +374,9 @@ func BenchmarkStore(b *testing.B) {
 			require.NoError(b, err)
 			defer c.Close()
 			size := func() int64 {
-				_, err := pb.NewMaintenanceClient(c.Etcd().ActiveConnection()).Hash(b.Context(), &pb.HashRequest{}) // forces a commit
+				_, err := pb.NewMaintenanceClient(core.Of(c).Etcd().ActiveConnection()).Hash(b.Context(), &pb.HashRequest{}) // forces a commit
 				require.NoError(b, err)
-				status, err := c.Etcd().Status(b.Context(), member.Endpoint(0))
+				status, err := core.Of(c).Etcd().Status(b.Context(), member.Endpoint(0))
 				require.NoError(b, err)
 				return status.DbSizeInUse
 			}
@@ -440,7 +441,10 @@ func BenchmarkDistance(b *testing.B) {
 				{"get", func() (err error) { _, err = l.KV().Get(ctx, "n"); return err }},
 				{"unlock", func() error { return l.Unlock(ctx) }},
 				{"update", func() error { return s.Update(ctx, "a", increment) }},
-				{"renewal", func() (err error) { _, err = c.Etcd().KeepAliveOnce(ctx, clientv3.LeaseID(s.Lease())); return err }},
+				{"renewal", func() (err error) {
+					_, err = core.Of(c).Etcd().KeepAliveOnce(ctx, clientv3.LeaseID(s.Lease()))
+					return err
+				}},
 			}
 			times := map[string][]time.Duration{}
 			for b.Loop() {

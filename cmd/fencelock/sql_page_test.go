@@ -10,9 +10,9 @@ import (
 	"testing"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/test/docpage"
-	"github.com/fencelock/fencelock/test/servers"
-	"github.com/fencelock/fencelock/test/skip"
+	"github.com/fencelock/fencelock/internal/test/docpage"
+	"github.com/fencelock/fencelock/internal/test/servers"
+	"github.com/fencelock/fencelock/internal/test/skip"
 )
 
 // TestSQLPage runs the commands of docs/sql.md. Its code is that of examples/fences.

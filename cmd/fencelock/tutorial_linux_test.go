@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/test/docpage"
-	"github.com/fencelock/fencelock/test/servers"
+	"github.com/fencelock/fencelock/internal/test/docpage"
+	"github.com/fencelock/fencelock/internal/test/servers"
 )
 
 // TestTutorial runs every block of docs/tutorial.md, and compares all that the second shell prints with

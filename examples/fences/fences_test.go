@@ -24,7 +24,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/s3fence"
 	"github.com/fencelock/fencelock/fencing/s3fence/s3test"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
-	"github.com/fencelock/fencelock/test/servers"
+	"github.com/fencelock/fencelock/internal/test/servers"
 )
 
 func TestMain(m *testing.M) { servers.Main(m) }

@@ -16,8 +16,8 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/test/require"
-	"github.com/fencelock/fencelock/test/servers"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/test/servers"
 )
 
 func TestMain(m *testing.M) { servers.Main(m) }

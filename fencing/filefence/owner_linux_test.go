@@ -14,8 +14,8 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/filefence"
-	"github.com/fencelock/fencelock/test/require"
-	"github.com/fencelock/fencelock/test/skip"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/test/skip"
 )
 
 const nobody = 65534

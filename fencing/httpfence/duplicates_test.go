@@ -18,7 +18,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/httpfence"
 	"github.com/fencelock/fencelock/fencing/memfence"
-	"github.com/fencelock/fencelock/test/skip"
+	"github.com/fencelock/fencelock/internal/test/skip"
 )
 
 // slowListener blocks reads on the first connection until release is closed.

@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // readings returns all operations of a reader.

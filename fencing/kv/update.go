@@ -11,7 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // etcd's default limit is 128 operations in a transaction. An update needs one for each change, one

@@ -17,9 +17,9 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/redisfence"
-	"github.com/fencelock/fencelock/test/netfault"
-	"github.com/fencelock/fencelock/test/require"
-	"github.com/fencelock/fencelock/test/servers"
+	"github.com/fencelock/fencelock/internal/test/netfault"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/test/servers"
 )
 
 // startCluster starts a Redis Cluster of one node.

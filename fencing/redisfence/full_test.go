@@ -7,8 +7,8 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/redisfence"
-	"github.com/fencelock/fencelock/test/require"
-	"github.com/fencelock/fencelock/test/servers"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/test/servers"
 )
 
 // A full Redis stores nothing more, but can be read and emptied, whichever of these a holder tries first.

@@ -16,7 +16,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
-	"github.com/fencelock/fencelock/test/servers"
+	"github.com/fencelock/fencelock/internal/test/servers"
 )
 
 // Every PostgreSQL statement that writes rows, without the fence.

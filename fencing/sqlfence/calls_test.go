@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/fencelock/fencelock/fencing/sqlfence"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 const token33 = "'" + guard + "', 33"

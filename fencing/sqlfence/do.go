@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // Do runs fn in a transaction that has passed the fence of guard, and commits it. It uses

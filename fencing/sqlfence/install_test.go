@@ -8,7 +8,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // createRole creates a role in PostgreSQL, and connects as that role. Roles belong to the server, so each test needs its own names.

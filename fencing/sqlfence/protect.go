@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // Protection names the lock that guards each row of a table.

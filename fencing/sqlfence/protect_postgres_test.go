@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/fencelock/fencelock/fencing/sqlfence"
-	"github.com/fencelock/fencelock/test/servers"
+	"github.com/fencelock/fencelock/internal/test/servers"
 )
 
 // published is the statement that a psql user finds, for token 33.

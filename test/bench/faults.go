@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/test/chaos/history"
-	"github.com/fencelock/fencelock/test/netfault"
 )
 
 // scenario is a column of the table: rounds of faults, which repeat in random order.

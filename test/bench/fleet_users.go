@@ -15,9 +15,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/cluster/admin"
-	"github.com/fencelock/fencelock/cluster/certs"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/certs"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // fleetUsers is how many users the clients of a fleet share.

@@ -11,9 +11,9 @@ import (
 	"github.com/go-redsync/redsync/v4/redis/goredis/v9"
 	"github.com/redis/go-redis/v9"
 
+	"github.com/fencelock/fencelock/internal/test/netfault"
+	"github.com/fencelock/fencelock/internal/test/servers"
 	"github.com/fencelock/fencelock/test/chaos/traffic"
-	"github.com/fencelock/fencelock/test/netfault"
-	"github.com/fencelock/fencelock/test/servers"
 )
 
 func startRedis(_ context.Context, s *deployment) {

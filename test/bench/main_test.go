@@ -14,8 +14,8 @@ import (
 	"github.com/go-zookeeper/zk"
 	"github.com/redis/go-redis/v9"
 
-	"github.com/fencelock/fencelock/test/servers"
-	"github.com/fencelock/fencelock/test/skip"
+	"github.com/fencelock/fencelock/internal/test/servers"
+	"github.com/fencelock/fencelock/internal/test/skip"
 )
 
 // program is the command that TestMain builds.

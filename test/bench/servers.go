@@ -7,8 +7,8 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/internal/test/servers"
 	"github.com/fencelock/fencelock/test/chaos/world"
-	"github.com/fencelock/fencelock/test/servers"
 )
 
 // deployment holds the running servers of one service.

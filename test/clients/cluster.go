@@ -15,9 +15,9 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/fencelock/fencelock/cluster/certs"
-	"github.com/fencelock/fencelock/test/port"
-	"github.com/fencelock/fencelock/test/servers"
+	"github.com/fencelock/fencelock/internal/certs"
+	"github.com/fencelock/fencelock/internal/test/port"
+	"github.com/fencelock/fencelock/internal/test/servers"
 )
 
 // clusterConfig is the body of POST /clusters.

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fencelock/fencelock/test/docpage"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/docpage"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // TestHTTPGuide runs the blocks of docs/http.md. It replaces only the member's address and the time.

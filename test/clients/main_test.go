@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fencelock/fencelock/test/require"
-	"github.com/fencelock/fencelock/test/servers"
-	"github.com/fencelock/fencelock/test/skip"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/test/servers"
+	"github.com/fencelock/fencelock/internal/test/skip"
 )
 
 // limit is how long a test waits for something that must happen.

@@ -14,10 +14,11 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/grpcfault"
-	"github.com/fencelock/fencelock/test/netfault"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/netfault"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // scenario is one run of a test with one client. It has a lock of its own, and a proxy in front of each member.
@@ -216,7 +217,7 @@ func (s *scenario) balance() (value string, writes int64) {
 	require.NoError(s, err)
 	var found *pb.RangeResponse
 	s.await("the record can be read", func() bool {
-		resp, err := s.observer.Etcd().Get(s.Context(), space.Record(s.lock, "balance"))
+		resp, err := core.Of(s.observer).Etcd().Get(s.Context(), space.Record(s.lock, "balance"))
 		found = (*pb.RangeResponse)(resp)
 		return err == nil
 	})

@@ -4,8 +4,8 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/fencelock/fencelock/cluster/certs"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/certs"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // The worker starts with files that the cluster does not accept, as it would not accept those that have expired.

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // language says how to start the worker of one client.

@@ -11,9 +11,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fencelock/fencelock/test/docpage"
-	"github.com/fencelock/fencelock/test/port"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/docpage"
+	"github.com/fencelock/fencelock/internal/test/port"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // host runs the blocks of docs/operations.md, "Run in containers", outside the containers.

@@ -15,8 +15,8 @@ import (
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/test/docpage"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/docpage"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // dataDir is the data directory in the manual, and in all files of deploy/.

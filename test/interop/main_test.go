@@ -23,11 +23,11 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/test/port"
+	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/test/chaos/world"
-	"github.com/fencelock/fencelock/test/port"
-	"github.com/fencelock/fencelock/test/require"
-	"github.com/fencelock/fencelock/test/testbinary"
-	"github.com/fencelock/fencelock/test/tools"
+	"github.com/fencelock/fencelock/test/internal/testbinary"
+	"github.com/fencelock/fencelock/test/internal/tools"
 )
 
 // The current etcdctl, and the oldest server that the client supports.

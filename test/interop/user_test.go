@@ -18,8 +18,9 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 const (
@@ -165,7 +166,7 @@ func TestReadyClientInANamespace(t *testing.T) {
 		inside.Lease = namespace.NewLease(inside.Lease, "tenant/")
 		cfg := client.Config{Etcd: inside, Endpoints: []string{"127.0.0.1:1"}}
 		a, b := connect(t, cfg), connect(t, cfg)
-		if a.Etcd() != inside {
+		if core.Of(a).Etcd() != inside {
 			t.Error("Etcd is another client than the one given")
 		}
 		t.Run("flows", func(t *testing.T) { everyFlow(t, inside, a, b) })

@@ -23,10 +23,10 @@ import (
 
 	"github.com/fencelock/fencelock/client/metrics"
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/cluster/certs"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/test/require"
-	"github.com/fencelock/fencelock/test/skip"
+	"github.com/fencelock/fencelock/internal/certs"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/test/skip"
 )
 
 const deploy = "../../deploy"

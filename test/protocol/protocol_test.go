@@ -24,7 +24,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fencelock/fencelock/test/skip"
+	"github.com/fencelock/fencelock/internal/test/skip"
 )
 
 var full = flag.Bool("full", false, "check the models with more holders and requests")

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fencelock/fencelock/test/servers"
+	"github.com/fencelock/fencelock/internal/test/servers"
 )
 
 // stepRevisions is how many revisions the traffic writes before the first fault, during each fault, and after each.

@@ -13,7 +13,7 @@ import (
 	"go.etcd.io/etcd/tests/v3/robustness/traffic"
 	"go.etcd.io/etcd/tests/v3/robustness/validate"
 
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 var seed = flag.Uint64("seed", 1, "chooses the order of the faults, and the followers that they hit")

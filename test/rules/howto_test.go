@@ -3,7 +3,7 @@ package rules
 import (
 	"testing"
 
-	"github.com/fencelock/fencelock/test/docpage"
+	"github.com/fencelock/fencelock/internal/test/docpage"
 )
 
 // Every block in these pages is taken from a file that tests run.

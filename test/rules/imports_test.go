@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 const (
@@ -27,20 +27,20 @@ var importRules = []struct {
 	from, to string // a sample that breaks the rule
 }{
 	{"fencing is the standard library only", "./fencing", "may link", "std", "./fencing", "golang.org/x/sys/unix"},
-	{"fencing/keys adds only fencing", "./fencing/keys", "may link", "std ./fencing", "./fencing/keys", "./fencing/kv"},
+	{"internal/keys adds only fencing", "./internal/keys", "may link", "std ./fencing", "./internal/keys", "./fencing/kv"},
 	{"fences need no driver", "./fencing/sqlfence/... ./fencing/redisfence/... ./fencing/filefence/... ./fencing/httpfence/... ./fencing/memfence/... ./fencing/s3fence",
-		"may link", "std ./fencing ./fencing/keys ./fencing/internal/... ./internal/block", "./fencing/sqlfence", "github.com/jackc/pgx/v5"},
+		"may link", "std ./fencing ./internal/keys ./fencing/internal/... ./internal/block", "./fencing/sqlfence", "github.com/jackc/pgx/v5"},
 	{"the gRPC fence needs only gRPC", "./fencing/grpcfence/...",
-		"may import", "std ./fencing ./fencing/keys ./fencing/internal/... ./fencing/grpcfence/... ./internal/block google.golang.org/...", "./fencing/grpcfence", "go.etcd.io/etcd/client/v3"},
+		"may import", "std ./fencing ./internal/keys ./fencing/internal/... ./fencing/grpcfence/... ./internal/block google.golang.org/...", "./fencing/grpcfence", "go.etcd.io/etcd/client/v3"},
 	{"fencing knows neither client nor cluster nor config", "./fencing/...", "must not link", "./client/... ./cluster/... ./config/... ./cmd/...", "./fencing/kv", "./client"},
 	{"the client does not link the etcd server", "./client/... ./fencing/...", "must not link", "go.etcd.io/etcd/server/...",
 		"./client/metrics", "go.etcd.io/etcd/server/v3/embed"},
-	{"cluster/certs is the standard library only", "./cluster/certs", "may link", "std", "./cluster/certs", "./cluster/internal/disk"},
-	{"client knows of cluster only certs, and not config", "./client/...", "must not link", "./cluster/... -./cluster/certs ./config/... ./cmd/...", "./client", "./cluster"},
+	{"internal/certs is the standard library only", "./internal/certs", "may link", "std", "./internal/certs", "./cluster/internal/disk"},
+	{"client knows neither cluster nor config", "./client/...", "must not link", "./cluster/... ./config/... ./cmd/...", "./client", "./cluster"},
 	{"cluster knows neither client nor config", "./cluster/...", "must not link", "./client/... ./config/... ./cmd/...",
 		"./cluster", "./client"},
-	{"cluster/admin does not link the etcd server", "./cluster/admin", "must not link", "go.etcd.io/etcd/server/...",
-		"./cluster/admin", "go.etcd.io/etcd/server/v3/embed"},
+	{"internal/admin does not link the etcd server", "./internal/admin", "must not link", "go.etcd.io/etcd/server/...",
+		"./internal/admin", "go.etcd.io/etcd/server/v3/embed"},
 	{"only cluster imports the etcd server", "./... -./cluster/...", "must not import", "go.etcd.io/etcd/server/...",
 		"./cmd/internal/cli", "go.etcd.io/etcd/server/v3/embed"},
 	{"only cli imports cobra", "./... -./cmd/internal/cli/...", "must not import", "github.com/spf13/cobra/...",
@@ -51,9 +51,9 @@ var importRules = []struct {
 		"./test/bench", "./config"},
 	{"the store knows nothing of members and connections", "./fencing/kv", "must not import", "google.golang.org/grpc/...",
 		"./fencing/kv", "google.golang.org/grpc"},
-	{"the rule of who holds has no clock and no network", "./fencing/keys", "must not import", "context net/... os/... syscall",
-		"./fencing/keys", "net"},
-	{"the product does not import what tests are made of", "./... -./test/... -./*/*test -./*/*/*test -./cmd/internal/cli/clitest", "must not import", "testing/... ./test/... ./*/*test ./cmd/internal/cli/clitest", "./cmd/internal/cli", "./cluster/clustertest"},
+	{"the rule of who holds has no clock and no network", "./internal/keys", "must not import", "context net/... os/... syscall",
+		"./internal/keys", "net"},
+	{"the product does not import what tests are made of", "./... -./test/... -./internal/test/... -./*/*test -./*/*/*test -./cmd/internal/cli/clitest", "must not import", "testing/... ./test/... ./internal/test/... ./*/*test ./cmd/internal/cli/clitest", "./cmd/internal/cli", "./cluster/clustertest"},
 }
 
 func TestImports(t *testing.T) {
@@ -90,9 +90,8 @@ func TestImports(t *testing.T) {
 // Each package that is not internal is a promise to users, so adding one is a decision.
 func TestPublicPackages(t *testing.T) {
 	want := strings.Fields(`client client/metrics
-		cluster cluster/admin cluster/certs cluster/clustertest cluster/snapshot config
-		fencing fencing/fencingtest fencing/filefence fencing/grpcfence fencing/history fencing/httpfence fencing/keys
-		fencing/keys/waitgraph fencing/kv
+		cluster cluster/clustertest cluster/snapshot config
+		fencing fencing/fencingtest fencing/filefence fencing/grpcfence fencing/history fencing/httpfence fencing/kv
 		fencing/memfence fencing/redisfence fencing/s3fence fencing/s3fence/s3test fencing/sqlfence`)
 	list := exec.CommandContext(t.Context(), "go", "list", "-f", `{{if ne .Name "main"}}{{.ImportPath}}{{end}}`, "./...")
 	list.Dir, list.Stderr = root, os.Stderr

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"unicode"
 
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // tree maps the path of each file and directory to its text, which is empty unless it is a page or a source.

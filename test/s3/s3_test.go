@@ -25,8 +25,8 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/s3fence"
 	"github.com/fencelock/fencelock/fencing/s3fence/s3test"
-	"github.com/fencelock/fencelock/test/require"
-	"github.com/fencelock/fencelock/test/tools"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/test/internal/tools"
 )
 
 func TestConformance(t *testing.T) {

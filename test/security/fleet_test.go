@@ -8,10 +8,11 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // lastRenewal notes when the last successful renewal of a client began.
@@ -41,14 +42,14 @@ func TestIdleClientsKeepTheirLocks(t *testing.T) {
 	must(t, "namespace", err)
 	grant := func(as *client.Client, user, prefix string) {
 		password := func() (string, error) { return user, nil }
-		operator := admin.New(admin.Config{Etcd: as.Etcd(), Timeout: testTime})
+		operator := admin.New(admin.Config{Etcd: core.Of(as).Etcd(), Timeout: testTime})
 		must(t, "grant", operator.Grant(soon(t), user, space, prefix, admin.ReadWrite, password))
 	}
 	stranger := connect(t, c, client.Config{})
 	for i := range users {
 		grant(stranger, fmt.Sprint("user", i), "orders/")
 	}
-	enableAuth(t, stranger.Etcd(), "clerk", true)
+	enableAuth(t, core.Of(stranger).Etcd(), "clerk", true)
 
 	locks := make([]*client.Lock, clients)
 	renewals := make([]lastRenewal, clients)

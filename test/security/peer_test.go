@@ -20,9 +20,10 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/cluster/certs"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/certs"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // sign writes file.pem and file.key as a careless CA would: valid for a member's host, as
@@ -166,7 +167,7 @@ func TestMemberIsNoUser(t *testing.T) {
 	if _, err := connect(t, c, client.Config{TLSFiles: f.client("127.0.0.1-peer"), RequestTimeout: time.Second}).Lock(soon(t), "a"); err == nil {
 		t.Error("a peer's certificate takes a lock")
 	}
-	enableAuth(t, connect(t, c, client.Config{TLSFiles: f.client("root")}).Etcd(), "127.0.0.1", false)
+	enableAuth(t, core.Of(connect(t, c, client.Config{TLSFiles: f.client("root")})).Etcd(), "127.0.0.1", false)
 	if err := use(t, connect(t, c, client.Config{TLSFiles: f.client("127.0.0.1")}), "orders/1"); err == nil {
 		t.Error("a member's certificate has the rights of a user named like its host")
 	}

@@ -10,9 +10,9 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/test/skip"
 	"github.com/fencelock/fencelock/test/sim/patch"
-	"github.com/fencelock/fencelock/test/skip"
 )
 
 // shared has what is too expensive for each test to make for itself.

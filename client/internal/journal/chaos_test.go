@@ -15,10 +15,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
 	"github.com/fencelock/fencelock/client/internal/journal"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 const (
@@ -44,9 +44,9 @@ func TestHunt(t *testing.T) {
 	for random := rand.New(rand.NewPCG(seed, 0)); ctx.Err() == nil; {
 		i := random.IntN(3)
 		h.cluster.Kill(i)
-		conn.Sleep(ctx, time.Duration(random.IntN(1000))*time.Millisecond)
+		wait.Sleep(ctx, time.Duration(random.IntN(1000))*time.Millisecond)
 		h.cluster.Restart(i)
-		conn.Sleep(ctx, time.Duration(random.IntN(1000))*time.Millisecond)
+		wait.Sleep(ctx, time.Duration(random.IntN(1000))*time.Millisecond)
 	}
 	writers.Wait()
 	h.check()
@@ -121,7 +121,7 @@ func (h *hunt) fault(random *rand.Rand) grpcfault.Fault {
 		case 2:
 			return status.Error(codes.Unavailable, "connection refused")
 		case 3:
-			conn.Sleep(r.Ctx, 150*time.Millisecond)
+			wait.Sleep(r.Ctx, 150*time.Millisecond)
 		case 4:
 			h.repeat()
 		case 5:

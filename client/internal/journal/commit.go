@@ -14,7 +14,9 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/lease"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 const (
@@ -192,7 +194,7 @@ func (j *Journal) resolve(applied []group, marks []*mvccpb.KeyValue) {
 // lease any more, and then endIfLeaseGone ends it.
 func (j *Journal) endIfLeaseGone(err error) bool {
 	if errors.Is(err, rpctypes.ErrLeaseNotFound) {
-		j.over(ErrLeaseGone)
+		j.over(lease.ErrGone)
 	}
 	return j.ctx.Err() != nil || errors.Is(err, rpctypes.ErrLeaseNotFound)
 }
@@ -307,7 +309,7 @@ func (j *Journal) advanceSeal() error {
 			j.over(fmt.Errorf("the cluster refuses all writes of this session: %w", err))
 			return ErrUnknown
 		}
-		conn.Sleep(j.ctx, retryDelay)
+		wait.Sleep(j.ctx, retryDelay)
 	}
 }
 

@@ -16,7 +16,7 @@ import (
 
 	"github.com/fencelock/fencelock/client/internal/journal"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
 )
 
 // Whatever happens to requests and answers in transit, each write is applied once, and

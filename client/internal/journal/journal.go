@@ -72,9 +72,10 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 var (
@@ -92,9 +93,6 @@ var (
 
 	// ErrOver means that the session ended before the write was applied.
 	ErrOver = errors.New("the session is over")
-
-	// ErrLeaseGone means that the session is over because its lease has ended.
-	ErrLeaseGone = errors.New("the cluster does not know the lease any more: it expired or was revoked")
 
 	// ErrSealLost means that the session is over because its seal is gone, and the history
 	// that would show which of its writes were applied cannot be read.
@@ -124,7 +122,7 @@ type Journal struct {
 	m       int64              // the seal's mod revision; 0: there is no seal
 	sent    map[string][]group // what was sent with m, by name
 	batch   []group            // what is being written, perhaps in parts
-	backoff conn.Backoff       // after refusals for overload
+	backoff wait.Backoff       // after refusals for overload
 
 	mu        sync.Mutex
 	waiting   []*Write // not sent yet, in order

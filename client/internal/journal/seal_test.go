@@ -13,8 +13,9 @@ import (
 
 	"github.com/fencelock/fencelock/client/internal/journal"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/test/grpcfault"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/lease"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // The lease ends while a write is in flight. The seal's history shows whether the write
@@ -50,7 +51,7 @@ func TestLeaseEndsUnderWay(t *testing.T) {
 			if got := s.version(t.Name()) == 1; got != c.landed {
 				t.Errorf("landed = %t, want %t", got, c.landed)
 			}
-			s.mustBeOver(journal.ErrLeaseGone)
+			s.mustBeOver(lease.ErrGone)
 		})
 	}
 }

@@ -6,7 +6,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
+	"github.com/fencelock/fencelock/internal/conn"
 )
 
 const (

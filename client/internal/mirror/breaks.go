@@ -3,7 +3,7 @@ package mirror
 import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // explainBreaks changes the ends of claims to Broken, with the breaker and the reason, if changes have

@@ -20,10 +20,11 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client/internal/conn"
-	"github.com/fencelock/fencelock/client/internal/queue"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/queue"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // These are the kinds of events; see package client.
@@ -77,7 +78,7 @@ func New(ctx context.Context, c *conn.Conn, space keys.Space, prefix string) (*M
 
 // Follow follows the queues until ctx ends, the cluster refuses, or yield returns false or falls behind.
 func (m *Mirror) Follow(ctx context.Context, yield func(Event) bool) error {
-	var backoff conn.Backoff
+	var backoff wait.Backoff
 	for {
 		err := m.watchOnce(ctx, yield)
 		switch {

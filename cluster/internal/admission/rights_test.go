@@ -17,9 +17,9 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // methods returns all methods of the client port, so that one which a later etcd adds is tested, too.

@@ -47,7 +47,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/fencelock/fencelock/cluster/internal/wait"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 
 	"go.etcd.io/etcd/server/v3/etcdserver"
 
-	"github.com/fencelock/fencelock/cluster/internal/wait"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // readTimeout limits the read that confirms an index. etcd waits for it when it stops by itself.

@@ -19,8 +19,8 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/schema"
 
 	"github.com/fencelock/fencelock/cluster/internal/node"
-	"github.com/fencelock/fencelock/cluster/internal/wait"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // Only the leader knows when a lease expires. A new leader gives each lease the seconds of its

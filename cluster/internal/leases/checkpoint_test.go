@@ -10,8 +10,8 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cluster/internal/leases"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 func TestMain(m *testing.M) { clustertest.Main(m) }

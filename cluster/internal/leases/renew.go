@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/cluster/internal/node"
-	"github.com/fencelock/fencelock/cluster/internal/wait"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // A renewal does not go through Raft: whoever believes that it leads answers by itself. A leader that

@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/etcd/server/v3/lease"
 
 	"github.com/fencelock/fencelock/cluster/internal/etcdmetrics"
-	"github.com/fencelock/fencelock/cluster/internal/wait"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // TakeOverRevocation makes the member revoke expired leases instead of etcd, which lets a former

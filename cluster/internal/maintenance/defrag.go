@@ -10,9 +10,9 @@ import (
 	"go.etcd.io/etcd/server/v3/proxy/grpcproxy/adapter"
 	"go.uber.org/zap"
 
-	"github.com/fencelock/fencelock/cluster/internal/defrag"
 	"github.com/fencelock/fencelock/cluster/internal/node"
-	"github.com/fencelock/fencelock/cluster/internal/wait"
+	"github.com/fencelock/fencelock/internal/defrag"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 const (

@@ -15,7 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/cluster/internal/node"
-	"github.com/fencelock/fencelock/cluster/internal/wait"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // etcd limits its Raft log by the number of entries, and an entry may have a hundred bytes or a megabyte.

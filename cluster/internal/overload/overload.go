@@ -30,7 +30,7 @@ import (
 	etcdtxn "go.etcd.io/etcd/server/v3/etcdserver/txn"
 	"google.golang.org/grpc"
 
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/fencelock/fencelock/cluster/internal/node"
-	"github.com/fencelock/fencelock/cluster/internal/wait"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 func TestStallIsLoggedOnce(t *testing.T) {

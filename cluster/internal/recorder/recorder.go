@@ -26,8 +26,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/cluster/internal/node"
-	"github.com/fencelock/fencelock/cluster/internal/wait"
 	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 const (

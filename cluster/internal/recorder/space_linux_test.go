@@ -13,8 +13,8 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/internal/disk"
-	"github.com/fencelock/fencelock/test/require"
-	"github.com/fencelock/fencelock/test/skip"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/test/skip"
 )
 
 // mount mounts a volume of a size. A separate shell unmounts it even if the test dies.

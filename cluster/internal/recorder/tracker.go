@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing/history"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // rememberedOwners is how many lost claims the tracker remembers at least, so that it can name the

@@ -12,8 +12,8 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cluster/internal/replay"
-	"github.com/fencelock/fencelock/cluster/internal/wait"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 func TestMain(m *testing.M) { clustertest.Main(m) }

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"net/url"
 
-	"github.com/fencelock/fencelock/cluster/certs"
+	"github.com/fencelock/fencelock/internal/certs"
 )
 
 // VerifyAsPeer verifies the member's own certificate the way its peers will: as a server and as a

@@ -8,8 +8,8 @@ import (
 
 	"github.com/golang-jwt/jwt/v5"
 
-	"github.com/fencelock/fencelock/cluster/certs"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/certs"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 func newSigner(t *testing.T) *Signer {

@@ -13,7 +13,7 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.uber.org/zap"
 
-	"github.com/fencelock/fencelock/cluster/certs"
+	"github.com/fencelock/fencelock/internal/certs"
 )
 
 // Files has the PEM files of one port; see cluster.TLS.

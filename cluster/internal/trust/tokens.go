@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fencelock/fencelock/cluster/certs"
+	"github.com/fencelock/fencelock/internal/certs"
 )
 
 // Tokens has the keys that sign login tokens; see cluster.Tokens.

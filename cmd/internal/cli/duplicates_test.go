@@ -27,8 +27,9 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // duplicator is a gRPC proxy that sends every unary request twice. The caller gets the answer
@@ -317,7 +318,7 @@ func duplicateBreak(d duplicated) {
 
 func duplicateOnce(d duplicated) {
 	once := []string{"once", "a", "--namespace", d.namespace, "--tick", "2026-01-01T00:00:00Z", "--", "sh", "-c"}
-	endpoint := d.client.Etcd().Endpoints()[0]
+	endpoint := core.Of(d.client).Etcd().Endpoints()[0]
 	clitest.Start(d.T, endpoint, append(once, "exit 7")...).Wait(7)
 	d.Want("kv/a/@/@run=failed")
 	job := clitest.Start(d.T, endpoint, append(once, "trap 'exit 0' USR1; echo runs; while :; do sleep 1; done")...)
@@ -414,7 +415,7 @@ func TestDuplicatesOfAPurge(t *testing.T) {
 
 	proxy.replay(ctx)
 	for _, key := range []string{"fencelock/kv/a/@/k", "fencelock/kv/b/@/k", "fencelock/semaphore/s/limit"} {
-		if found, err := locks.Etcd().Get(ctx, key); err != nil || found.Count != 1 {
+		if found, err := core.Of(locks).Etcd().Get(ctx, key); err != nil || found.Count != 1 {
 			t.Errorf("%s: got %v, %v after the duplicates, want it kept", key, found, err)
 		}
 	}

@@ -6,7 +6,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys/waitgraph"
+	"github.com/fencelock/fencelock/internal/waitgraph"
 )
 
 // Report is a lock, and what is unusual about it.

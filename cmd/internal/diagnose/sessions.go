@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/core"
 )
 
 // Session is the state of a claim's session in the cluster.
@@ -52,7 +53,7 @@ func Sessions(ctx context.Context, c *client.Client, holders, waiters []client.C
 	queries.SetLimit(parallelQueries)
 	for i, lease := range leases {
 		queries.Go(func() error {
-			results[i] = querySession(ctx, c.Etcd(), lease)
+			results[i] = querySession(ctx, core.Of(c).Etcd(), lease)
 			return nil
 		})
 	}

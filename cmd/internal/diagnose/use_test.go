@@ -3,7 +3,7 @@ package diagnose
 import (
 	"testing"
 
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // Two processes each hold one lock, and have long waited for the other's. That is a deadlock only

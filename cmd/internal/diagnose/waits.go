@@ -3,8 +3,8 @@ package diagnose
 import (
 	"context"
 
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/fencing/keys/waitgraph"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/waitgraph"
 )
 
 const maxReportedWaits = 20

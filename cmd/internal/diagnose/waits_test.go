@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // lockOf returns a lock that some sessions hold and others wait for.

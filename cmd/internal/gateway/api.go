@@ -20,6 +20,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/connlimit"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/httphost"
 )
 
@@ -107,7 +108,7 @@ func New(cfg Config) (*API, error) {
 	}
 	a := &API{
 		client:   c,
-		logins:   newLogins(c.Etcd()),
+		logins:   newLogins(core.Of(c).Etcd()),
 		console:  cfg.Console,
 		waiting:  newWaiterQuota(min(maxWaiting, connlimit.ForClients()*3/4)),
 		onBehalf: cfg.OnBehalf,

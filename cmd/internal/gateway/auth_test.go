@@ -13,11 +13,12 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/cluster/certs"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/certs"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // enableUsers creates the users root and ann in a cluster. ann may use locks whose names
@@ -190,7 +191,7 @@ func TestWaiterWhosePasswordIsChanged(t *testing.T) {
 	answer := ann.polling(t.Context(), "POST /v1/locks/ann/a?wait=60&ttl=60")
 	awaitClaims(t, root, "ann/a", 2)
 
-	_, err = root.Etcd().UserChangePassword(t.Context(), "ann", "new")
+	_, err = core.Of(root).Etcd().UserChangePassword(t.Context(), "ann", "new")
 	require.NoError(t, err)
 	require.NoError(t, held.Unlock(t.Context()))
 	if r := receive(t, answer); r.status != 401 {

@@ -3,6 +3,8 @@ package gateway
 import (
 	"context"
 	"strconv"
+
+	"github.com/fencelock/fencelock/internal/core"
 )
 
 // identity is the response that names a cluster.
@@ -14,6 +16,6 @@ type clusterOutput struct{ Body identity }
 
 // cluster asks a member each time, because a restored cluster has another ID.
 func (a *API) cluster(ctx context.Context, _ *struct{}) (*clusterOutput, error) {
-	id, err := a.client.ClusterID(ctx)
+	id, err := core.Of(a.client).ClusterID(ctx)
 	return &clusterOutput{identity{strconv.FormatUint(id, 16)}}, err
 }

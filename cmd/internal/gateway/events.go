@@ -12,8 +12,9 @@ import (
 	"github.com/danielgtaylor/huma/v2/sse"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/internal/connlimit"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // Change is one event of a lock.
@@ -109,7 +110,7 @@ func (a *API) events(ctx context.Context, in *eventsInput, _ sse.Sender) {
 		}
 		idle.Reset(keepAliveInterval)
 		if !more {
-			sleep(ctx, batchDelay)
+			wait.Sleep(ctx, batchDelay)
 		}
 	}
 }
@@ -121,14 +122,4 @@ func appendEvent(text []byte, id int64, name string, data any) []byte {
 	}
 	encoded, _ := json.Marshal(data) // cannot fail for the types above
 	return fmt.Appendf(text, "event: %s\ndata: %s\n\n", name, encoded)
-}
-
-// sleep waits for d, and returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

@@ -16,8 +16,9 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // pipeResponse is a response without any buffer: the handler blocks until the test reads.
@@ -134,7 +135,7 @@ func TestReadersSeeOnlyWhatTheyMay(t *testing.T) {
 	ann.take("ann/first", "")
 	own.until("ann/first")
 	admin := newClient(t, client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "secret"})
-	_, err := admin.Etcd().UserRevokeRole(t.Context(), "ann", "ann")
+	_, err := core.Of(admin).Etcd().UserRevokeRole(t.Context(), "ann", "ann")
 	require.NoError(t, err)
 	ann.events("ann/").until("event: failed")
 	own.until("event: failed")

@@ -11,7 +11,9 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 const (
@@ -59,7 +61,7 @@ func newFeeds() *feeds {
 // subscribe returns a reader that misses no change made from now on, or after its feed has started
 // if that is later. The caller must unsubscribe it.
 func (a *API) subscribe(ctx context.Context, prefix string) (*reader, error) {
-	if err := a.client.CheckRead(ctx, prefix); err != nil {
+	if err := core.Of(a.client).CheckRead(ctx, prefix); err != nil {
 		return nil, err
 	}
 	shared, err := a.feedPrefix(ctx, prefix)
@@ -115,7 +117,7 @@ func (a *API) feedPrefix(ctx context.Context, prefix string) (string, error) {
 		if failed != nil {
 			return false
 		}
-		err := a.client.CheckRead(ctx, wider[i])
+		err := core.Of(a.client).CheckRead(ctx, wider[i])
 		if !errors.Is(err, rpctypes.ErrPermissionDenied) {
 			failed = err
 		}
@@ -194,8 +196,8 @@ func (a *API) runFeed(ctx context.Context, f *feed) {
 
 // maintainCredentials replaces a feed's credentials whenever they stop working, until ctx ends.
 func (a *API) maintainCredentials(ctx context.Context, f *feed) error {
-	for sleep(ctx, authCheckInterval) {
-		if auth.Refused(a.client.CheckRead(ctx, f.prefix)) {
+	for wait.Sleep(ctx, authCheckInterval) {
+		if auth.Refused(core.Of(a.client).CheckRead(ctx, f.prefix)) {
 			a.renewCredentials(ctx, f)
 		}
 	}
@@ -216,7 +218,7 @@ func (a *API) renewCredentials(ctx context.Context, f *feed) bool {
 	a.feeds.mu.Unlock()
 	for _, credentials := range candidates {
 		f.credentials.Renew(credentials)
-		if !auth.Refused(a.client.CheckRead(ctx, f.prefix)) {
+		if !auth.Refused(core.Of(a.client).CheckRead(ctx, f.prefix)) {
 			return ctx.Err() == nil
 		}
 	}
@@ -227,8 +229,8 @@ func (a *API) renewCredentials(ctx context.Context, f *feed) bool {
 // ctx ends. The checks also keep etcd's auth token from expiring.
 func (a *API) checkReader(ctx context.Context, r *reader) {
 	err := a.catch(func() error {
-		for sleep(ctx, authCheckInterval) {
-			if err := a.client.CheckRead(ctx, r.prefix); auth.Refused(err) {
+		for wait.Sleep(ctx, authCheckInterval) {
+			if err := core.Of(a.client).CheckRead(ctx, r.prefix); auth.Refused(err) {
 				return err
 			}
 		}

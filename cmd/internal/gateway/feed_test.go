@@ -12,8 +12,9 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // withHandler returns a copy of a whose streams come from a handler with the given Config.
@@ -38,7 +39,7 @@ func inMember(t *testing.T, cluster *clustertest.Cluster) api {
 
 // addColleagues adds users with the rights of ann, and returns their names and root's client.
 func addColleagues(t *testing.T, cluster *clustertest.Cluster, n int) (users []string, root *clientv3.Client) {
-	root = newClient(t, client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "secret"}).Etcd()
+	root = core.Of(newClient(t, client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "secret"})).Etcd()
 	for i := range n {
 		user := fmt.Sprint("colleague", i)
 		_, err := root.UserAdd(t.Context(), user, "secret")

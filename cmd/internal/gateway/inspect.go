@@ -8,6 +8,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/core"
 )
 
 // maxClaimBytes limits the claims that are shown of one lock. A page of locks ends with the lock
@@ -67,7 +68,7 @@ type locksOutput struct{ Body lockPage }
 func (a *API) listLocks(ctx context.Context, in *locksInput) (*locksOutput, error) {
 	page := lockPage{Locks: []diagnose.Lock{}}
 	size := 0
-	for info, err := range a.client.ListAfter(ctx, in.Prefix, in.After) {
+	for info, err := range core.Of(a.client).ListAfter(ctx, in.Prefix, in.After) {
 		if err != nil {
 			return nil, err
 		}
@@ -115,8 +116,8 @@ func (a *API) breakLock(ctx context.Context, in *breakInput) (*breakOutput, erro
 	if err != nil {
 		return nil, err
 	}
-	req := client.BreakRequest{Name: in.Lock, Semaphore: in.Semaphore, Token: token, Reason: in.Reason, By: callerOf(ctx).address}
-	if err := a.client.BreakClaim(ctx, req); err != nil {
+	req := core.BreakRequest{Name: in.Lock, Semaphore: in.Semaphore, Token: token, Reason: in.Reason, By: callerOf(ctx).address}
+	if err := core.Of(a.client).Break(ctx, req); err != nil {
 		return nil, err
 	}
 	broken := brokenClaim{Lock: in.Lock, Token: token, Fenced: []string{}, NotFenced: []string{}}

@@ -13,7 +13,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // LockPath is the part of a path that names a lock. It is exported, like the types below,

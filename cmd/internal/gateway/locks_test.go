@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/stats"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/test/netfault"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/netfault"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 func TestLockOverHTTP(t *testing.T) {

@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/internal/logintoken"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 const (
@@ -243,7 +244,7 @@ func (c *loggedIn) Value(key any) any {
 
 // renewInTime returns when the request ends, or its password is wrong.
 func (c *loggedIn) renewInTime() {
-	for sleep(c.Context, max(logintoken.Lifetime(callerOf(c).token)/2, minRenewalPause)) {
+	for wait.Sleep(c.Context, max(logintoken.Lifetime(callerOf(c).token)/2, minRenewalPause)) {
 		if errors.Is(c.renew(), rpctypes.ErrAuthFailed) {
 			return
 		}

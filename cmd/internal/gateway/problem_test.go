@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // One copy of a write may be refused while another is applied. The caller must not be told

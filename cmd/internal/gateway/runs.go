@@ -9,7 +9,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 const startRunDescription = "Acquire the job's lock first, anew for each tick. Only a 200 means that you run the job. " +

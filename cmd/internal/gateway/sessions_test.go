@@ -13,8 +13,9 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // session is the ID of a session.
@@ -159,7 +160,7 @@ func TestSessionBelongsToItsUser(t *testing.T) {
 	ann := serve(t, members.Endpoints()...)
 	enableUsers(t, members)
 	ann.user, ann.password = "ann", "secret"
-	root := newClient(t, client.Config{Endpoints: members.Endpoints(), Username: "root", Password: "secret"}).Etcd()
+	root := core.Of(newClient(t, client.Config{Endpoints: members.Endpoints(), Username: "root", Password: "secret"})).Etcd()
 	do := func(_ any, err error) { require.NoError(t, err) }
 	do(root.UserAdd(t.Context(), "bob", "secret"))
 	do(root.UserGrantRole(t.Context(), "bob", "ann"))

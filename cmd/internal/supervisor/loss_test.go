@@ -9,7 +9,8 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/test/netfault"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/test/netfault"
 )
 
 // family prints the process IDs of a shell, its child, and its grandchild, which ignore
@@ -151,7 +152,7 @@ func TestSessionOutlivesTheCommand(t *testing.T) {
 	lease := other.isHeld("x").Lease
 	other.breakLock("x")
 	for leaseEnded := false; !leaseEnded; {
-		leases, err := other.Etcd().Leases(other.context())
+		leases, err := core.Of(other).Etcd().Leases(other.context())
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/fencelock/fencelock/test/netfault"
+	"github.com/fencelock/fencelock/internal/test/netfault"
 )
 
 // While fencelock waits, a terminal shows who holds the lock, in one line that is erased

@@ -17,9 +17,9 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/memfence"
-	"github.com/fencelock/fencelock/test/docpage"
-	"github.com/fencelock/fencelock/test/require"
-	"github.com/fencelock/fencelock/test/servers"
+	"github.com/fencelock/fencelock/internal/test/docpage"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/test/servers"
 )
 
 func withRedsync(ctx context.Context, rs *redsync.Redsync, work func(context.Context) error) error {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/test/chaos/history"
-	"github.com/fencelock/fencelock/test/model"
+	"github.com/fencelock/fencelock/test/internal/model"
 )
 
 func fences(r *run, result *Result) {

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // The test runs itself again, built with the overlay.

@@ -6,8 +6,8 @@ import (
 	"context"
 	"time"
 
+	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/test/chaos/world"
-	"github.com/fencelock/fencelock/test/netfault"
 )
 
 func networkKinds() []Kind {

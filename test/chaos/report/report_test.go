@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/test/chaos/checks"
 	"github.com/fencelock/fencelock/test/chaos/history"
-	"github.com/fencelock/fencelock/test/require"
 )
 
 const ms = history.Time(time.Millisecond)

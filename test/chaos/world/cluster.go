@@ -19,8 +19,8 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/test/chaos/history"
-	"github.com/fencelock/fencelock/test/netfault"
 )
 
 // Member is one of the cluster's processes.

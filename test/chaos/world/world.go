@@ -41,11 +41,11 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	"github.com/fencelock/fencelock/internal/test/netfault"
+	"github.com/fencelock/fencelock/internal/test/servers"
 	"github.com/fencelock/fencelock/test/chaos/clock"
 	"github.com/fencelock/fencelock/test/chaos/traffic"
-	"github.com/fencelock/fencelock/test/netfault"
-	"github.com/fencelock/fencelock/test/servers"
-	"github.com/fencelock/fencelock/test/tools"
+	"github.com/fencelock/fencelock/test/internal/tools"
 )
 
 // Options configures a world.

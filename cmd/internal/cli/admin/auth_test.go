@@ -16,8 +16,9 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // secured returns a caller with the rights of root on a cluster with authentication,
@@ -91,8 +92,8 @@ func TestAuthGrantLeavesOutTheParentLock(t *testing.T) {
 		space.Permits("orders") + "1-0", space.Seal(keys.SealAt("orders", true), 1),
 		space.Limit("orders"), space.LimitSet("orders"), space.LimitAuto("orders"),
 	} {
-		_, read := clerk.Etcd().Get(ctx, key)
-		_, write := clerk.Etcd().Put(ctx, key, "")
+		_, read := core.Of(clerk).Etcd().Get(ctx, key)
+		_, write := core.Of(clerk).Etcd().Put(ctx, key, "")
 		if !errors.Is(read, rpctypes.ErrPermissionDenied) || !errors.Is(write, rpctypes.ErrPermissionDenied) {
 			t.Errorf("%s: got %v for a read and %v for a write, want both denied", key, read, write)
 		}
@@ -125,7 +126,7 @@ func TestAuthGrantLeavesOutTheParentLock(t *testing.T) {
 	watchUntil(len(names))
 	for i, after := range names {
 		var listed []string
-		for info, err := range clerk.ListAfter(ctx, "orders/", after) {
+		for info, err := range core.Of(clerk).ListAfter(ctx, "orders/", after) {
 			require.NoError(t, err)
 			listed = append(listed, info.Name)
 		}

@@ -9,11 +9,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fencelock/fencelock/cluster/admin"
-	"github.com/fencelock/fencelock/cluster/certs"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/certs"
 )
 
 func NewCertCommand(a *app.App) *cobra.Command {

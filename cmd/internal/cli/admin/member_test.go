@@ -5,10 +5,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/internal/admin"
 )
 
 // memberList runs member list and returns its members by name.

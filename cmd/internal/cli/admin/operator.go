@@ -9,11 +9,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/config"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // operator has what a command needs to work on a running cluster.
@@ -37,9 +38,9 @@ func operate(a *app.App, run operation) app.Action {
 			if err != nil {
 				return err
 			}
-			op := operator{App: a, name: app.CommandName(cmd), owner: c.Owner(), cfg: cfg, space: space}
+			op := operator{App: a, name: app.CommandName(cmd), owner: core.Of(c).Owner, cfg: cfg, space: space}
 			onWait := func(reason string) { op.report("waiting for " + reason) }
-			op.cluster = admin.New(admin.Config{Etcd: c.Etcd(), Timeout: cfg.Client.RequestTimeout, OnWait: onWait})
+			op.cluster = admin.New(admin.Config{Etcd: core.Of(c).Etcd(), Timeout: cfg.Client.RequestTimeout, OnWait: onWait})
 			if err := run(cmd.Context(), op, args); err != nil {
 				return app.WithCommand(cmd, err)
 			}

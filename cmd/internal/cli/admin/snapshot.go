@@ -17,7 +17,8 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/config"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 func NewSnapshotCommand(a *app.App) *cobra.Command {
@@ -115,7 +116,7 @@ func saveFrom(ctx context.Context, a *app.App, cfg config.Config, endpoint strin
 		return snapshot.Info{}, err
 	}
 	asking, cancel := context.WithTimeout(ctx, cfg.Client.RequestTimeout)
-	save.AtLeast, err = snapshot.Revision(asking, c.Etcd())
+	save.AtLeast, err = snapshot.Revision(asking, core.Of(c).Etcd())
 	cancel()
 	switch {
 	case err == nil:
@@ -130,7 +131,7 @@ func saveFrom(ctx context.Context, a *app.App, cfg config.Config, endpoint strin
 	show, end := progress(a, endpoint)
 	defer end()
 	save.Progress = show
-	info, err := snapshot.Save(ctx, c.Etcd(), save)
+	info, err := snapshot.Save(ctx, core.Of(c).Etcd(), save)
 	return info, errors.Join(err, c.Close())
 }
 

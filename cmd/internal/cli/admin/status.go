@@ -14,10 +14,11 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/core"
 )
 
 func NewStatusCommand(a *app.App) *cobra.Command {
@@ -29,7 +30,7 @@ the endpoints belong to different clusters, or they refuse the user, the exit co
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
-				states, err := admin.New(admin.Config{Etcd: c.Etcd(), Timeout: cfg.Client.RequestTimeout}).Status(cmd.Context())
+				states, err := admin.New(admin.Config{Etcd: core.Of(c).Etcd(), Timeout: cfg.Client.RequestTimeout}).Status(cmd.Context())
 				if app.IsAny(err, rpctypes.ErrUserEmpty, rpctypes.ErrPermissionDenied) { // that says nothing about the members
 					return app.WithCommand(cmd, err)
 				}

@@ -13,10 +13,10 @@ import (
 	"github.com/spf13/cobra"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 func NewStoreCommand(a *app.App) *cobra.Command {

@@ -14,13 +14,14 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // An operator gets from a full store to a working one with the commands that the error names.
@@ -76,9 +77,9 @@ func TestForcedPurgeKeepsOtherLocks(t *testing.T) {
 	require.NoError(t, clitest.Lock(t, locks, "orders/1").Unlock(clitest.Context(t)))
 	leader := clitest.Lock(t, locks, "payments/leader")
 	c.Run("store", "purge", "--prefix", "orders/", "--force", "-y").Want(t, app.ExitOK)
-	put, err := locks.Etcd().Put(clitest.Context(t), "any", "")
+	put, err := core.Of(locks).Etcd().Put(clitest.Context(t), "any", "")
 	require.NoError(t, err)
-	_, err = locks.Etcd().Compact(clitest.Context(t), put.Header.Revision)
+	_, err = core.Of(locks).Etcd().Compact(clitest.Context(t), put.Header.Revision)
 	require.NoError(t, err)
 	if _, err := leader.KV().Put(clitest.Context(t), "k", nil); err != nil {
 		t.Errorf("a write behind a lock outside the prefix: got %v, want no error", err)

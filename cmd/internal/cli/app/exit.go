@@ -9,8 +9,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/admin"
 )
 
 // These are the exit codes of all commands. The command lock has more, in package locks.

@@ -12,9 +12,11 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 const (
@@ -42,7 +44,7 @@ func (a *App) ReportRefused(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var probing sync.WaitGroup
 	probing.Go(func() {
-		if a.probed || !Sleep(ctx, probeDelay) {
+		if a.probed || !wait.Sleep(ctx, probeDelay) {
 			return
 		}
 		states := probe(ctx, *a.Cluster)
@@ -68,7 +70,7 @@ func probe(ctx context.Context, cfg config.Client) []admin.State {
 		return nil
 	}
 	defer c.Close()
-	return admin.New(admin.Config{Etcd: c.Etcd(), Timeout: probeTimeout}).Probe(clientv3.WithRequireLeader(ctx))
+	return admin.New(admin.Config{Etcd: core.Of(c).Etcd(), Timeout: probeTimeout}).Probe(clientv3.WithRequireLeader(ctx))
 }
 
 // faultsOf returns a line for each endpoint that does not serve. Asking for a login is no fault.

@@ -11,8 +11,9 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // A hold outlives the command that took it. Anyone who has its sequencer can inspect,
@@ -65,7 +66,7 @@ func TestSessionIsNoHold(t *testing.T) {
 	require.NoError(t, err)
 	claim := info.Holders[0]
 	claim.Kind, claim.Reason = keys.KindHold, "forged"
-	_, err = owner.Etcd().Put(clitest.Context(t), claim.Key, claim.Encode(), clientv3.WithIgnoreLease())
+	_, err = core.Of(owner).Etcd().Put(clitest.Context(t), claim.Key, claim.Encode(), clientv3.WithIgnoreLease())
 	require.NoError(t, err)
 
 	for _, l := range []*client.Lock{labelled, rewritten} {

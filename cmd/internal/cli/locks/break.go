@@ -13,7 +13,8 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // broken is the result of "break".
@@ -102,7 +103,7 @@ func (o *breakOptions) run(ctx context.Context, c *client.Client, format string)
 			return fmt.Errorf("break %q: %w", o.name, err)
 		}
 	}
-	if err := c.BreakClaim(ctx, client.BreakRequest{Name: o.name, Semaphore: isPermit, Token: o.token, Reason: o.reason}); err != nil {
+	if err := core.Of(c).Break(ctx, core.BreakRequest{Name: o.name, Semaphore: isPermit, Token: o.token, Reason: o.reason}); err != nil {
 		return err
 	}
 	return o.Print(format, claim)

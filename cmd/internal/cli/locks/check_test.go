@@ -21,8 +21,9 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // doors are the ways to one cluster: Go, the command line and HTTP.
@@ -70,7 +71,7 @@ func (d doors) awaitClaims(t *testing.T, name string, mode keys.Mode, n int) []c
 			}
 			return ids
 		}
-		app.Sleep(ctx, 5*time.Millisecond)
+		wait.Sleep(ctx, 5*time.Millisecond)
 	}
 }
 

@@ -9,14 +9,15 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/cluster/admin"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/fencing/history"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // awaitHistory runs "history" until its output matches, and returns that. A slow member's answer may lack the newest events.
@@ -59,7 +60,7 @@ func TestHistoryOfAnIncident(t *testing.T) {
 	root, err := client.New(client.Config{Endpoints: members.Endpoints(), Username: "root", Password: "secret", RequestTimeout: clitest.Timeout})
 	require.NoError(t, err)
 	defer root.Close()
-	require.NoError(t, admin.New(admin.Config{Etcd: root.Etcd(), Timeout: clitest.Timeout}).DisableAuth(ctx)) // for Join, which has no login
+	require.NoError(t, admin.New(admin.Config{Etcd: core.Of(root).Etcd(), Timeout: clitest.Timeout}).DisableAuth(ctx)) // for Join, which has no login
 
 	_, err = c.AcquireHold(ctx, client.HoldRequest{Name: "shop/billing", Owner: "worker-2", TTL: time.Hour})
 	require.NoError(t, err)

@@ -15,6 +15,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 const (
@@ -74,7 +75,7 @@ func (r *waitReporter) redraw(ctx context.Context) {
 	var status string
 	var printed *string // the status in the last line that was too long
 	var refreshed time.Time
-	for app.Sleep(ctx, reportInterval) {
+	for wait.Sleep(ctx, reportInterval) {
 		if time.Since(refreshed) >= terminalRefresh {
 			refreshed = time.Now()
 			status = r.status(ctx)
@@ -100,7 +101,7 @@ func (r *waitReporter) redraw(ctx context.Context) {
 // log writes a line at the beginning of the wait, and whenever the cluster has gone away or come back.
 func (r *waitReporter) log(ctx context.Context) {
 	var logged, wasAway bool
-	for delay := reportInterval; app.Sleep(ctx, delay); delay = min(2*delay, logRefresh) {
+	for delay := reportInterval; wait.Sleep(ctx, delay); delay = min(2*delay, logRefresh) {
 		status := r.status(ctx)
 		away := status == noAnswer
 		if ctx.Err() == nil && (!logged || away != wasAway) {

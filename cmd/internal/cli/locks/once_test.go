@@ -17,8 +17,9 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // Ticks for the tests.
@@ -65,7 +66,7 @@ func (c cron) awaitWaiters(n int) {
 func (c cron) expireHolder() {
 	c.t.Helper()
 	holder := clitest.Inspect(c.t, c.client, "job").Holders[0]
-	_, err := c.client.Etcd().Revoke(clitest.Context(c.t), clientv3.LeaseID(holder.Lease))
+	_, err := core.Of(c.client).Etcd().Revoke(clitest.Context(c.t), clientv3.LeaseID(holder.Lease))
 	require.NoError(c.t, err)
 }
 

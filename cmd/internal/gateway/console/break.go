@@ -12,6 +12,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/core"
 )
 
 var errMayNotBreak = errors.New("the viewer may not break this lock")
@@ -21,7 +22,7 @@ func (c *Console) mayBreak(r *http.Request) bool { return c.config.Break || auth
 // breakClaim deletes a claim and redirects to the lock's page.
 func (c *Console) breakClaim(w http.ResponseWriter, r *http.Request) {
 	if !c.mayBreak(r) {
-		if err := c.client.CheckRead(r.Context(), ""); auth.NeedsLogin(err) { // a browser may send its login only when asked
+		if err := core.Of(c.client).CheckRead(r.Context(), ""); auth.NeedsLogin(err) { // a browser may send its login only when asked
 			writeError(w, err)
 			return
 		}
@@ -34,8 +35,8 @@ func (c *Console) breakClaim(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	l := lock{Lock: diagnose.Lock{Name: r.PostFormValue("name"), Semaphore: r.PostFormValue("kind") == kindSemaphore}}
-	req := client.BreakRequest{Name: l.Name, Semaphore: l.Semaphore, Token: token, Reason: r.PostFormValue("reason"), By: r.RemoteAddr}
-	switch err := c.client.BreakClaim(r.Context(), req); {
+	req := core.BreakRequest{Name: l.Name, Semaphore: l.Semaphore, Token: token, Reason: r.PostFormValue("reason"), By: r.RemoteAddr}
+	switch err := core.Of(c.client).Break(r.Context(), req); {
 	case err == nil, errors.Is(err, client.ErrNotHeld): // the claim has already ended, and the page shows how
 		http.Redirect(w, r, l.Link(), http.StatusSeeOther)
 	case errors.Is(err, fencing.ErrMalformed), errors.Is(err, fencing.ErrInvalidName):
@@ -58,6 +59,6 @@ func (c *Console) readOnly(ctx context.Context, name string, semaphore bool) boo
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	put := clientv3.OpPut(c.space.Break(name, semaphore, 1), "")
-	_, err := c.client.Etcd().Txn(ctx).Else(put, put).Commit()
+	_, err := core.Of(c.client).Etcd().Txn(ctx).Else(put, put).Commit()
 	return errors.Is(err, rpctypes.ErrPermissionDenied)
 }

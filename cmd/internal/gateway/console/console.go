@@ -8,8 +8,9 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/cluster/admin"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // Path is the path of the list of locks. All other pages are below it.
@@ -64,7 +65,7 @@ func New(cfg Config) (*Console, error) {
 	c := &Console{
 		config:         cfg,
 		client:         locks,
-		admin:          admin.New(admin.Config{Etcd: locks.Etcd(), Timeout: requestTimeout}),
+		admin:          admin.New(admin.Config{Etcd: core.Of(locks).Etcd(), Timeout: requestTimeout}),
 		space:          space,
 		compressing:    make(chan struct{}, maxCompressors),
 		listing:        make(chan struct{}, 1),

@@ -18,7 +18,8 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/history"
-	"github.com/fencelock/fencelock/fencing/keys"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // The numbers of claims and events on a lock's page, unless the viewer asks for more.
@@ -104,7 +105,7 @@ func (c *Console) readStore(ctx context.Context, p *lockPage) error {
 	defer cancel()
 	var found [3][]*mvccpb.KeyValue
 	for i, key := range []string{c.space.Fence(p.Name), c.space.Refused(p.Name), c.space.Record(p.Name, keys.RunKey)} {
-		resp, err := c.client.Etcd().Get(ctx, key, clientv3.WithSerializable()) // a transaction would need a leader
+		resp, err := core.Of(c.client).Etcd().Get(ctx, key, clientv3.WithSerializable()) // a transaction would need a leader
 		if err != nil {
 			return err
 		}

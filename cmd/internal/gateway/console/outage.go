@@ -10,8 +10,9 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/keys"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // beginOutage marks the locks of s as the last known ones. It forgets their sessions: without a
@@ -40,7 +41,7 @@ func (c *Console) readLocal(ctx context.Context, prefixes []string, s *snapshot)
 	defer cancel()
 	get := func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
 		clientv3.WithSerializable()(&page)
-		resp, err := c.client.Etcd().Do(ctx, page)
+		resp, err := core.Of(c.client).Etcd().Do(ctx, page)
 		return resp.Get(), err
 	}
 	queues := map[keys.Key][]keys.Claim{}

@@ -15,8 +15,9 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/fencing/keys"
-	"github.com/fencelock/fencelock/test/require"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // Users who may read the same prefixes share one copy of the claims, but not their rights.
@@ -73,9 +74,9 @@ func TestUsersShareSnapshots(t *testing.T) {
 	root, err := client.New(client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "secret"})
 	require.NoError(t, err)
 	defer root.Close()
-	do(root.Etcd().UserRevokeRole(ctx, "ann", "team")) // with whose login the snapshots were taken
+	do(core.Of(root).Etcd().UserRevokeRole(ctx, "ann", "team")) // with whose login the snapshots were taken
 	awaitPage("ann", http.StatusForbidden, "")
-	putClaim(t, root.Etcd(), space.Queue("team/second"), "somebody", 0)
+	putClaim(t, core.Of(root).Etcd(), space.Queue("team/second"), "somebody", 0)
 	awaitPage("bob", http.StatusOK, "second")
 }
 

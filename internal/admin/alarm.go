@@ -1,0 +1,121 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/internal/defrag"
+	"github.com/fencelock/fencelock/internal/wait"
+)
+
+// minFree is the share of the quota that must be free before an alarm is cleared. With less, it
+// would soon be raised again.
+const minFree = 0.1
+
+// agreementTimeout is how long the members get to disarm the alarm CORRUPT. They compare their data once per election timeout.
+const agreementTimeout = 3 * time.Second
+
+// Alarm is an alarm that a member has raised.
+type Alarm struct {
+	Type     pb.AlarmType // NOSPACE: the store is full; CORRUPT: the members' data differ
+	MemberID uint64       // 0 if it is unknown which member is damaged
+}
+
+// Alarms returns the active alarms.
+func (c *Client) Alarms(ctx context.Context) ([]Alarm, error) {
+	resp, err := read(ctx, c, "list the alarms", c.etcd.AlarmList)
+	if err != nil {
+		return nil, err
+	}
+	var alarms []Alarm
+	for _, a := range resp.Alarms {
+		alarms = append(alarms, Alarm{Type: a.Alarm, MemberID: a.MemberID})
+	}
+	return alarms, nil
+}
+
+// ClearAlarms makes room in a full store and ends its alarms: it compacts, defragments and disarms.
+// It fails, and the alarms stay, if less than a tenth of the quota is free then, or if the members' data differ.
+func (c *Client) ClearAlarms(ctx context.Context) ([]Defragmented, error) {
+	alarms, err := c.awaitAgreement(ctx)
+	if err != nil || len(alarms) == 0 {
+		return nil, err
+	}
+	if err := c.compact(ctx); err != nil {
+		return nil, err
+	}
+	results, err := c.Defragment(ctx, true)
+	if err != nil {
+		return results, err
+	}
+	for _, m := range results {
+		if m.Quota > 0 && float64(m.After) > (1-minFree)*float64(m.Quota) {
+			return results, fmt.Errorf("the alarm stays: after compaction and defragmentation member %s still needs %d of %d bytes; "+
+				`find what fills it with "fencelock store usage" and delete that with "fencelock store purge", `+
+				"or restart the members with a larger --quota, then try again", m, m.After, m.Quota)
+		}
+	}
+	return results, c.disarm(ctx)
+}
+
+// awaitAgreement returns the alarms once none of them is CORRUPT. Only the members disarm that one, when their hashes agree.
+func (c *Client) awaitAgreement(ctx context.Context) ([]Alarm, error) {
+	for deadline := time.Now().Add(agreementTimeout); ; {
+		alarms, err := c.Alarms(ctx)
+		if err != nil || !slices.ContainsFunc(alarms, func(a Alarm) bool { return a.Type == pb.AlarmType_CORRUPT }) {
+			return alarms, err
+		}
+		if time.Now().After(deadline) || !wait.Sleep(ctx, retryDelay) {
+			return nil, errors.New("members have different data, and clearing the alarm would only hide it; it ends by itself " +
+				`when a majority agrees: start all members, and replace any that stops or that "fencelock alarm list" names; ` +
+				"if no majority agrees, restore a snapshot")
+		}
+	}
+}
+
+// compact drops all history, and waits until its space is free.
+func (c *Client) compact(ctx context.Context) error {
+	states, err := c.surveyAll(ctx)
+	if err != nil {
+		return err
+	}
+	var revision int64
+	for _, s := range states {
+		revision = max(revision, s.Revision)
+	}
+	ctx, cancel := context.WithTimeout(ctx, defrag.MaxDuration)
+	defer cancel()
+	_, err = c.etcd.Compact(ctx, revision, clientv3.WithCompactPhysical())
+	if errors.Is(err, rpctypes.ErrCompacted) {
+		return nil
+	}
+	return c.explain("compact", err, mayWrite)
+}
+
+// disarm clears the alarms of a full store. It lists them again, because each member raises its
+// own, some a little later.
+func (c *Client) disarm(ctx context.Context) error {
+	alarms, err := c.Alarms(ctx)
+	if err != nil {
+		return err
+	}
+	for _, a := range alarms {
+		if a.Type != pb.AlarmType_NOSPACE {
+			continue
+		}
+		err := c.write(ctx, fmt.Sprintf("clear the alarm of member %x", a.MemberID), func(ctx context.Context) (any, error) {
+			return c.etcd.AlarmDisarm(ctx, &clientv3.AlarmMember{MemberID: a.MemberID, Alarm: a.Type})
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

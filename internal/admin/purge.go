@@ -1,0 +1,458 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/keys"
+)
+
+// A full store refuses every transaction that contains a put, so a purge can neither take a
+// lock nor close a fence. Instead, one transaction deletes everything of a lock at once:
+//
+//	If    the lock has no claim, and its fence has not changed since the purge began
+//	Then  Delete the records, the fence and its notes
+//
+// Nobody sees a part of the records. An Update without a claim that has read them finds the
+// fence gone, and starts over. Every write of a record also puts the fence, so a late duplicate
+// of the transaction deletes nothing that was written after the purge began.
+//
+// A forced purge deletes the claims as well: every operation with a token compares its claim,
+// so the holder is refused from then on. It accepts claims that are older than the purge. If the
+// lock has been used since, it retries with another condition, which a duplicate cannot meet
+// either once the purge is over:
+//
+//   - If the lock has a holder, that this claim still exists. The transaction deletes it, and
+//     tokens are not reused. Comparing the fence would never succeed against a busy holder.
+//   - Otherwise the first condition, with the revision at which the last attempt failed.
+//
+// The same transaction puts the record of a break for each claim that was read just before, unless
+// the store is full.
+//
+// A lock with more than purgeKeys records is too large for one transaction: all other writes would
+// wait for it. Its transaction has the same conditions, but only closes the lock, and the records
+// then go in batches, each on condition that the lock is still closed:
+//
+//   - The purge puts a claim of its own into the empty queue, so no token passes the fence, and nobody
+//     sees a part of the records. The claim has no lease. It goes with the fence, after the last batch:
+//     an interrupted purge leaves the lock closed, until the next one finishes the work.
+//   - In a full store it cannot put that claim, but nobody else can take the lock either. It deletes the
+//     fence instead, without which an Update reads nothing unless it has the lock.
+//
+// The closing transaction also requires that one of the records still exists, so that a late duplicate
+// does not close the lock again.
+
+const (
+	// A commit ends with purgeBatch locks, of at most 128 operations that etcd allows, or
+	// once it deletes purgeKeys keys, because other writes wait for it.
+	purgeBatch = 50
+	purgeKeys  = 5_000
+
+	// purgeClaim ends the key of the claim that closes a large lock.
+	purgeClaim = "purge"
+
+	// forceAttempts bounds the commits for a lock whose users keep changing.
+	forceAttempts = 10
+
+	// recordedClaims is how many claims of a queue get the record of a break, the oldest first. They
+	// share the limit of 128 operations with the batch that they are nested in.
+	recordedClaims = 64
+)
+
+// Purge selects the locks to delete.
+type Purge struct {
+	Space  keys.Space
+	Name   string // of one lock and semaphore
+	Prefix bool   // Name is the beginning of names
+	Force  bool   // also delete claims
+
+	Break keys.BreakValue // what their owners are told; members set the User
+}
+
+// Purged is the result of a purge.
+type Purged struct {
+	Keys, Records int64    // that were deleted
+	InUse         []string // the locks and semaphores that were skipped, sorted
+}
+
+// Purge deletes the records, fences and limits of locks and semaphores, even if the store is
+// full. If it fails, it also returns what it is known to have deleted; it can be run again.
+func (c *Client) Purge(ctx context.Context, p Purge) (Purged, error) {
+	now, err := read(ctx, c, "read the revision", func(ctx context.Context) (*clientv3.GetResponse, error) {
+		return c.etcd.Get(ctx, p.Space.Fence(p.Name), clientv3.WithCountOnly())
+	})
+	if err != nil {
+		return Purged{}, err
+	}
+	run := purgeRun{Purge: p, client: c, began: now.Header.Revision, inUse: map[target]bool{}}
+	err = run.all(ctx)
+	for t := range run.inUse {
+		run.done.InUse = append(run.done.InUse, t.name)
+	}
+	slices.Sort(run.done.InUse)
+	run.done.InUse = slices.Compact(run.done.InUse)
+	return run.done, err
+}
+
+// target is what is deleted as a whole.
+type target struct {
+	kind targetKind
+	name string // or key
+}
+
+type targetKind int
+
+const (
+	wholeLock targetKind = iota
+	wholeSemaphore
+	singleKey
+)
+
+type purgeRun struct {
+	Purge
+	client *Client
+	began  int64 // the store's revision
+	full   bool  // the store has refused a put
+
+	batch []target
+	keys  int // seen since the last commit
+	inUse map[target]bool
+	done  Purged
+}
+
+func (r *purgeRun) all(ctx context.Context) error {
+	if !r.Prefix {
+		r.batch = []target{{wholeLock, r.Name}, {wholeSemaphore, r.Name}}
+		return r.commit(ctx)
+	}
+	for _, keyRange := range r.Space.Ranges(r.Name) {
+		err := r.client.eachKey(ctx, keyRange, true, func(kv *mvccpb.KeyValue) error { return r.add(ctx, string(kv.Key)) })
+		if err != nil {
+			return err
+		}
+		if err := r.commit(ctx); err != nil { // the next scan need not see the fences of these records
+			return err
+		}
+	}
+	return nil
+}
+
+// add adds the target to which a key belongs to the batch.
+func (r *purgeRun) add(ctx context.Context, key string) error {
+	parsed := r.Space.Parse(key)
+	t := target{singleKey, key}
+	switch parsed.Type {
+	case keys.RecordKey, keys.FenceKey, keys.NoteKey, keys.ClaimKey:
+		t = target{wholeLock, parsed.Name}
+	case keys.PermitKey, keys.LimitKey, keys.LimitSetKey, keys.LimitAutoKey:
+		t = target{wholeSemaphore, parsed.Name}
+	}
+	if r.inUse[t] {
+		return nil
+	}
+	if !slices.Contains(r.batch, t) {
+		if len(r.batch) >= purgeBatch || r.keys >= purgeKeys {
+			if err := r.commit(ctx); err != nil {
+				return err
+			}
+		}
+		r.batch = append(r.batch, t)
+	}
+	r.keys++
+	return nil
+}
+
+// commit deletes the targets in the batch, each on its own conditions.
+func (r *purgeRun) commit(ctx context.Context) error {
+	var pending []attempt
+	for _, t := range r.batch {
+		pending = append(pending, attempt{target: t, revision: r.began})
+	}
+	r.batch, r.keys = nil, 0
+	for n := 0; len(pending) > 0 && (n == 0 || r.Force && n < forceAttempts); n++ {
+		measured, err := r.measure(ctx, pending)
+		if err != nil {
+			return err
+		}
+		pending, err = r.delete(ctx, measured)
+		if err != nil {
+			return err
+		}
+	}
+	for _, a := range pending {
+		r.inUse[a.target] = true
+	}
+	return nil
+}
+
+// attempt is a target, and what must still be true of it when it is deleted.
+type attempt struct {
+	target
+	revision int64            // nothing has been written since
+	holder   *mvccpb.KeyValue // if not nil, the only condition is that this claim exists
+	witness  *mvccpb.KeyValue // one of the records of a large lock; nil for all other targets
+}
+
+// measure finds the large locks among the attempts. It finishes those that an earlier purge has
+// closed, and returns the other attempts.
+func (r *purgeRun) measure(ctx context.Context, batch []attempt) (rest []attempt, _ error) {
+	var gets []clientv3.Op
+	for _, a := range batch {
+		if a.kind == wholeLock {
+			first := clientv3.OpGet(r.Space.Records(a.name), clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithLimit(1))
+			gets = append(gets, first, clientv3.OpGet(r.ownClaim(a.name), clientv3.WithKeysOnly()))
+		}
+	}
+	if len(gets) == 0 {
+		return batch, nil
+	}
+	resp, err := read(ctx, r.client, "count records", func(ctx context.Context) (clientv3.OpResponse, error) {
+		return r.client.etcd.Do(ctx, clientv3.OpTxn(nil, gets, nil))
+	})
+	if err != nil {
+		return nil, err
+	}
+	results := resp.Txn().Responses
+	for _, a := range batch {
+		if a.kind == wholeLock {
+			records, claims := results[0].GetResponseRange(), results[1].GetResponseRange().Kvs
+			results = results[2:]
+			if len(claims) > 0 {
+				if err := r.deleteClosed(ctx, a.target, claims[0].CreateRevision); err != nil {
+					return nil, err
+				}
+				continue
+			}
+			if records.Count > purgeKeys {
+				a.witness = records.Kvs[0]
+			}
+		}
+		rest = append(rest, a)
+	}
+	return rest, nil
+}
+
+func (r *purgeRun) ownClaim(lock string) string { return r.Space.Queue(lock) + purgeClaim }
+
+// errOpened means that somebody has broken the claim of a purge, or has taken a lock that had none.
+var errOpened = errors.New("the lock was opened during its purge")
+
+// deleteClosed deletes the records of a closed lock in batches, and then the rest of it. token is that of the purge's
+// claim, or 0 if the store was too full for one.
+func (r *purgeRun) deleteClosed(ctx context.Context, lock target, token int64) error {
+	fence, claim := r.Space.Fence(lock.name), r.ownClaim(lock.name)
+	closed := []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(claim), "=", token)}
+	if token == 0 {
+		noClaims := clientv3.Compare(clientv3.CreateRevision(r.Space.Queue(lock.name)), "=", 0).WithPrefix()
+		closed = []clientv3.Cmp{noClaims, clientv3.Compare(clientv3.CreateRevision(fence), "=", 0)}
+	}
+	left := keys.PrefixRange(r.Space.Records(lock.name))
+	deleteUpTo := func(end string, others ...clientv3.Op) error {
+		deleting, cancel := context.WithTimeout(ctx, r.client.timeout)
+		defer cancel()
+		ops := append([]clientv3.Op{clientv3.OpDelete(left.From, clientv3.WithRange(end))}, others...)
+		resp, err := r.client.etcd.Txn(deleting).If(closed...).Then(ops...).Commit()
+		if err != nil {
+			return r.client.explain("delete keys", err, mayWrite)
+		}
+		if !resp.Succeeded {
+			return errOpened
+		}
+		left.From = end
+		r.done.Records += resp.Responses[0].GetResponseDeleteRange().Deleted
+		for _, op := range resp.Responses {
+			r.done.Keys += op.GetResponseDeleteRange().GetDeleted()
+		}
+		return nil
+	}
+
+	seen := 0
+	err := r.client.eachKey(ctx, left, true, func(record *mvccpb.KeyValue) error {
+		seen++
+		if seen%purgeKeys != 0 {
+			return nil
+		}
+		return deleteUpTo(string(record.Key) + "\x00")
+	})
+	if err == nil {
+		open := clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpDelete(claim)}, nil) // nested, so that it is not counted
+		err = deleteUpTo(left.To, clientv3.OpDelete(fence), clientv3.OpDelete(r.Space.FenceNotes(lock.name), clientv3.WithPrefix()), open)
+	}
+	if errors.Is(err, errOpened) {
+		r.inUse[lock] = true
+		return nil
+	}
+	return err
+}
+
+// delete makes the attempts, and returns the next ones for the locks and semaphores in use.
+func (r *purgeRun) delete(ctx context.Context, batch []attempt) (retries []attempt, err error) {
+	if len(batch) == 0 {
+		return nil, nil
+	}
+	records, err := r.breakRecords(ctx, batch)
+	if err != nil {
+		return nil, err
+	}
+	var deletions []clientv3.Op
+	for _, a := range batch {
+		deletions = append(deletions, r.deletion(a, records[a.target]))
+	}
+	deleting, cancel := context.WithTimeout(ctx, r.client.timeout)
+	defer cancel()
+	resp, err := r.client.etcd.Txn(deleting).Then(deletions...).Commit()
+	if errors.Is(err, rpctypes.ErrNoSpace) && !r.full {
+		r.full = true
+		return r.delete(ctx, batch)
+	}
+	if errors.Is(err, rpctypes.ErrRequestTooLarge) && len(batch) > 1 {
+		for _, a := range batch { // members limit what a request reads, unless it has few ranges
+			retry, err := r.delete(ctx, []attempt{a})
+			if err != nil {
+				return nil, err
+			}
+			retries = append(retries, retry...)
+		}
+		return retries, nil
+	}
+	if err != nil {
+		return nil, r.client.explain("delete keys", err, mayWrite)
+	}
+	token := resp.Header.Revision
+	if r.full {
+		token = 0
+	}
+	for i, a := range batch {
+		switch result := resp.Responses[i].GetResponseTxn(); {
+		case result.Succeeded:
+			for _, op := range result.Responses {
+				r.done.Keys += op.GetResponseDeleteRange().GetDeleted()
+			}
+			if a.witness != nil {
+				if err := r.deleteClosed(ctx, a.target, token); err != nil {
+					return nil, err
+				}
+			} else if a.kind == wholeLock {
+				r.done.Records += result.Responses[0].GetResponseDeleteRange().Deleted
+			}
+		case a.kind != singleKey:
+			retry := attempt{target: a.target, revision: resp.Header.Revision}
+			if oldest := result.Responses[0].GetResponseRange().Kvs; len(oldest) > 0 {
+				retry.holder = oldest[0]
+			}
+			retries = append(retries, retry)
+		}
+	}
+	return retries, nil
+}
+
+// breakRecords reads the claims that a forced purge is about to delete, and returns the operations that
+// record their breaks. Each applies only if its claim still exists.
+func (r *purgeRun) breakRecords(ctx context.Context, batch []attempt) (map[target][]clientv3.Op, error) {
+	if !r.Force || r.full {
+		return nil, nil
+	}
+	records := map[target][]clientv3.Op{}
+	lease := clientv3.NoLease
+	for _, a := range batch {
+		queue := r.Space.Queue(a.name)
+		if a.kind == wholeSemaphore {
+			queue = r.Space.Permits(a.name)
+		} else if a.kind == singleKey {
+			continue
+		}
+		claims, err := read(ctx, r.client, "read claims", func(ctx context.Context) (*clientv3.GetResponse, error) {
+			return r.client.etcd.Get(ctx, queue, clientv3.WithPrefix(), clientv3.WithKeysOnly(),
+				clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortAscend), clientv3.WithLimit(recordedClaims))
+		})
+		if err != nil {
+			return nil, err
+		}
+		if len(claims.Kvs) > 0 && lease == clientv3.NoLease {
+			if lease, err = r.grantBreakLease(ctx); err != nil || r.full {
+				return nil, err
+			}
+		}
+		for _, claim := range claims.Kvs {
+			key := r.Space.Break(a.name, a.kind == wholeSemaphore, fencing.Token(claim.CreateRevision))
+			exists := clientv3.Compare(clientv3.CreateRevision(string(claim.Key)), "=", claim.CreateRevision)
+			put := clientv3.OpPut(key, r.Break.Encode(), clientv3.WithLease(lease))
+			records[a.target] = append(records[a.target], clientv3.OpTxn([]clientv3.Cmp{exists}, []clientv3.Op{put}, nil))
+		}
+	}
+	return records, nil
+}
+
+// grantBreakLease returns a lease for the records of breaks, or notes that the store is full.
+func (r *purgeRun) grantBreakLease(ctx context.Context) (clientv3.LeaseID, error) {
+	granted, err := read(ctx, r.client, "grant a lease", func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
+		return r.client.etcd.Grant(ctx, int64(keys.BreakTTL.Seconds()))
+	})
+	if errors.Is(err, rpctypes.ErrNoSpace) {
+		r.full = true
+		return clientv3.NoLease, nil
+	}
+	if err != nil {
+		return clientv3.NoLease, err
+	}
+	return granted.ID, nil
+}
+
+// deletion returns the transaction for one attempt. For a lock, it deletes the records first, or
+// closes the lock if it is large. If it fails for a lock or a semaphore, it reads the oldest claim.
+func (r *purgeRun) deletion(a attempt, breakRecords []clientv3.Op) clientv3.Op {
+	space, name := r.Space, a.name
+	unchanged := func(key string) clientv3.Cmp { return clientv3.Compare(clientv3.ModRevision(key), "<", a.revision+1) }
+	below := func(prefix string) clientv3.Op { return clientv3.OpDelete(prefix, clientv3.WithPrefix()) }
+	ifUnused := func(queue, written string, deletes ...clientv3.Op) clientv3.Op {
+		var conditions []clientv3.Cmp
+		switch {
+		case !r.Force:
+			conditions = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(queue), "=", 0).WithPrefix(), unchanged(written)}
+		case a.holder == nil:
+			noNewClaim := clientv3.Compare(clientv3.CreateRevision(queue), "<", a.revision+1).WithPrefix()
+			conditions = []clientv3.Cmp{noNewClaim, unchanged(written)}
+		default:
+			conditions = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(string(a.holder.Key)), "=", a.holder.CreateRevision)}
+		}
+		if w := a.witness; w != nil {
+			conditions = append(conditions, clientv3.Compare(clientv3.CreateRevision(string(w.Key)), "=", w.CreateRevision))
+		}
+		if len(breakRecords) > 0 { // etcd evaluates their compares before it deletes anything
+			deletes = append(deletes, clientv3.OpTxn(nil, breakRecords, nil))
+		}
+		oldest := clientv3.OpGet(queue, append(clientv3.WithFirstCreate(), clientv3.WithKeysOnly())...)
+		return clientv3.OpTxn(conditions, deletes, []clientv3.Op{oldest})
+	}
+	switch {
+	case a.witness != nil && r.full:
+		return ifUnused(space.Queue(name), space.Fence(name), below(space.Queue(name)), clientv3.OpDelete(space.Fence(name)))
+	case a.witness != nil:
+		queue, own := keys.PrefixRange(space.Queue(name)), r.ownClaim(name)
+		value := keys.ClaimValue{Owner: r.Break.By, Mode: keys.Exclusive, Since: time.Now(),
+			Reason: `its records are being purged; if "fencelock store purge" was interrupted, run it again`}
+		return ifUnused(queue.From, space.Fence(name), clientv3.OpPut(own, value.Encode()), // no delete may include this key
+			clientv3.OpDelete(queue.From, clientv3.WithRange(own)), clientv3.OpDelete(own+"\x00", clientv3.WithRange(queue.To)))
+	case a.kind == wholeLock:
+		return ifUnused(space.Queue(name), space.Fence(name),
+			below(space.Records(name)), clientv3.OpDelete(space.Fence(name)), below(space.FenceNotes(name)), below(space.Queue(name)))
+	case a.kind == wholeSemaphore:
+		return ifUnused(space.Permits(name), space.Limit(name),
+			clientv3.OpDelete(space.Limit(name)), clientv3.OpDelete(space.LimitSet(name)), clientv3.OpDelete(space.LimitAuto(name)),
+			below(space.Permits(name)))
+	}
+	conditions := []clientv3.Cmp{unchanged(name)}
+	if typ := space.Parse(name).Type; typ == keys.SealKey || typ == keys.BreakKey {
+		// A session needs its seal for all its locks, whatever their names, and a victim the record of
+		// its break. Both end with their leases.
+		conditions = append(conditions, clientv3.Compare(clientv3.LeaseValue(name), "=", clientv3.NoLease))
+	}
+	return clientv3.OpTxn(conditions, []clientv3.Op{clientv3.OpDelete(name)}, nil)
+}

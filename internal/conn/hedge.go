@@ -1,0 +1,244 @@
+package conn
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/sourcegraph/conc/panics"
+	"google.golang.org/grpc/codes"
+
+	"github.com/fencelock/fencelock/internal/wait"
+)
+
+const (
+	// minHedgeDelay and maxHedgeDelay limit how long a member can take before a duplicate is sent.
+	minHedgeDelay = 100 * time.Millisecond
+	maxHedgeDelay = time.Second
+
+	// While answers are slow, the delay is slowFactor times as long as the last one took, up to maxSlowDelay.
+	// A fleet of small clients would otherwise multiply an overload, each within its own budget.
+	slowFactor   = 3
+	maxSlowDelay = 4 * time.Second
+	slowMemory   = 10 * time.Second // how long an answer counts
+
+	// maxDuplicates is how many duplicates can be under way at the same time. If a leader dies, a member may
+	// keep a request for good, so the oldest makes room for the next. None has a timeout of its own: canceling
+	// a request wastes the work that a slow member has already done on it.
+	maxDuplicates = 4
+
+	// A process is starved if a goroutine waits this long for a processor. A request and its answer
+	// take fewer than handOvers such waits, as they pass between the goroutines of gRPC.
+	starved   = 10 * time.Millisecond
+	handOvers = 16
+)
+
+// errReplaced ends the oldest duplicate; see maxDuplicates.
+var errReplaced = errors.New("replaced by a later duplicate")
+
+// answer is the answer of one member.
+type answer[T any] struct {
+	value    T
+	err      error
+	n        int64             // this is the n-th member after the first one
+	took     time.Duration     // this attempt alone
+	panicked *panics.Recovered // if the attempt has panicked
+}
+
+// final reports whether no other member needs to be asked.
+func (a answer[T]) final() bool { return a.err == nil || !Transient(a.err) && !byLearner(a.err) }
+
+// Hedge sends a request that can safely be sent several times: a read, or a write that is
+// applied at most once. If no answer comes in time, Hedge sends duplicates to other members, and
+// returns the first answer; see overload.go for their budget. From then on, the member that gave it is asked first. Hedge
+// returns when there is an answer, or when ctx ends. If an attempt in another goroutine panics
+// before that, Hedge panics in the caller's, which can recover.
+func Hedge[T any](ctx context.Context, c *Conn, send func(context.Context) (T, error)) (T, error) {
+	leave, err := c.awaitTurn(ctx)
+	if err != nil {
+		var none T
+		return none, err
+	}
+	defer leave()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel() // ends the attempts that are still under way
+	generation := c.Generation()
+	first, cancelFirst := context.WithCancel(ctx)
+	defer cancelFirst()
+	elsewhere := make(chan answer[T], 1)
+	hedging := time.AfterFunc(c.hedgeDelay(ctx), func() {
+		c.yieldToAnswers(first)
+		for !c.mayHedge(ctx, generation) && wait.Sleep(first, wait.Jitter(minHedgeDelay)) {
+		}
+		elsewhere <- sendDuplicates(ctx, c, generation, send)
+		cancelFirst()
+	})
+
+	// Usually the first member answers, and no other goroutine has to wake up.
+	sent := time.Now()
+	value, err := send(c.attempt(first, generation, 0))
+	a := answer[T]{value: value, err: err}
+	if a.final() && first.Err() == nil {
+		hedging.Stop()
+		c.recordLatency(time.Since(sent))
+		return a.value, a.err
+	}
+
+	silent := first.Err() != nil // it has not failed by itself
+	cancelFirst()
+	overloaded := c.noteOverload(a.err)
+	if hedging.Stop() {
+		if !wait.Sleep(ctx, wait.Jitter(wait.MinBackoff)) {
+			return a.value, a.err
+		}
+		a = orElse(a, sendDuplicates(ctx, c, generation, send))
+	} else {
+		a = orElse(a, <-elsewhere)
+	}
+	if a.panicked != nil {
+		panic(a.panicked.AsError())
+	}
+	if !a.final() {
+		return a.value, a.err
+	}
+	// Overload would follow the clients from one member to the next.
+	slow := c.busy() || silent && time.Since(sent) < slowFactor*a.took
+	c.last.Store(&timing{time.Now(), a.took})
+	if !overloaded && !errors.Is(a.err, ErrOverloaded) && !slow {
+		c.move(generation, a.n)
+	}
+	return a.value, a.err
+}
+
+// orElse returns b, unless the error in a says more: for example, that a member refused
+// the connection, and not only that time ran out.
+func orElse[T any](a, b answer[T]) answer[T] {
+	if b.err != nil && !b.final() && a.err != nil && ranOut(b.err) && !ranOut(a.err) {
+		return a
+	}
+	return b
+}
+
+// sendDuplicates sends a request to one member after the other, until one of them answers. If the second
+// member is silent, too, the cause is rarely one that a third could help with. So it waits longer, and
+// then for as long as all have been silent. The caller cancels ctx afterwards.
+func sendDuplicates[T any](ctx context.Context, c *Conn, generation int64, send func(context.Context) (T, error)) answer[T] {
+	answers := make(chan answer[T], maxDuplicates)
+	open := map[int64]context.CancelCauseFunc{} // by answer.n
+	shortest := max(c.hedgeDelay(ctx), share(ctx, 3, maxHedgeDelay))
+	longest := max(shortest, share(ctx, 2, maxSlowDelay))
+	silentSince := time.Now()
+	var backoff wait.Backoff
+	var sent int64
+	last := answer[T]{err: ctx.Err()}
+	for due := ctx.Err() == nil; due || len(open) > 0; {
+		if due {
+			sent++
+			if sent > 2 && sent == int64(len(c.config.Endpoints)) {
+				sent++ // not the first member yet: if all are silent, it is most likely a leader that hangs
+			}
+			a := answer[T]{n: sent}
+			ctx, cancel := context.WithCancelCause(ctx)
+			open[a.n] = cancel
+			go func() {
+				defer cancel(nil)
+				began := time.Now()
+				a.panicked = panics.Try(func() { a.value, a.err = send(c.attempt(ctx, generation, a.n)) })
+				a.took = time.Since(began)
+				if ranOut(a.err) && errors.Is(context.Cause(ctx), errReplaced) {
+					a.err = context.DeadlineExceeded // the caller has not canceled it
+				}
+				answers <- a
+			}()
+		}
+		select {
+		case a := <-answers:
+			delete(open, a.n)
+			last = orElse(last, a)
+			if c.noteOverload(a.err) {
+				backoff.Max = OverloadBackoff
+			} else if !ranOut(a.err) {
+				silentSince = time.Now()
+			}
+			if a.final() || !backoff.Sleep(ctx) {
+				return last
+			}
+			due = true
+		case <-time.After(min(max(shortest, time.Since(silentSince)), longest)):
+			c.yieldToAnswers(ctx)
+			due = ctx.Err() == nil && len(answers) == 0 && c.mayHedge(ctx, generation)
+			if due && len(open) == maxDuplicates {
+				open[slices.Min(slices.Collect(maps.Keys(open)))](errReplaced) // the next is sent when this one returns
+				due = false
+			}
+		}
+	}
+	return last
+}
+
+// yieldToAnswers waits for as long as this process may need to read an answer that has arrived. Usually
+// that is no time at all. But if goroutines wait for a processor, the silence may be the client's own, and
+// a duplicate would take more of its time.
+func (c *Conn) yieldToAnswers(ctx context.Context) {
+	began := time.Now()
+	c.gosched()
+	if queued := time.Since(began); queued > starved {
+		wait.Sleep(ctx, share(ctx, 2, min(handOvers*queued, maxSlowDelay)))
+	}
+}
+
+// ranOut reports whether an error only says that time ran out.
+func ranOut(err error) bool {
+	code := codeOf(err)
+	return code == codes.DeadlineExceeded || code == codes.Canceled ||
+		errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
+}
+
+// timing says when an attempt was answered, and how long that took.
+type timing struct {
+	at   time.Time
+	took time.Duration
+}
+
+// recordLatency records the answer to a first attempt.
+func (c *Conn) recordLatency(took time.Duration) {
+	answered := &timing{time.Now(), took}
+	c.answered.Store(answered)
+	c.last.Store(answered)
+	old := c.latency.Load()
+	c.latency.Store(old + (int64(took)-old)/8)
+}
+
+// hedgeDelay returns how long to wait for an answer before a duplicate is sent. It allows for a
+// slow disk or link, where a duplicate would only add to the load, but takes at most half of the time
+// that ctx has left, unless that is less than minHedgeDelay.
+func (c *Conn) hedgeDelay(ctx context.Context) time.Duration {
+	size, _ := ctx.Value(sizeKey{}).(int)
+	delay := min(max(8*time.Duration(c.latency.Load()), minHedgeDelay), maxHedgeDelay)
+	if last := c.last.Load(); last != nil && time.Since(last.at) < slowMemory {
+		delay = max(delay, min(slowFactor*last.took, maxSlowDelay))
+	}
+	if c.refusedRecently() { // a refusal is quick, so the last answer says little
+		delay = maxSlowDelay
+	}
+	return max(share(ctx, 2, delay+time.Duration(size)*time.Microsecond), minHedgeDelay)
+}
+
+// share returns d, or the n-th part of the time that ctx has left if that is less. However slow the cluster
+// is, a member may hang, so there must be time left for a duplicate.
+func share(ctx context.Context, n, d time.Duration) time.Duration {
+	if deadline, ok := ctx.Deadline(); ok {
+		return min(d, time.Until(deadline)/n)
+	}
+	return d
+}
+
+type sizeKey struct{}
+
+// WithSize makes [Hedge] wait longer before it duplicates a request with this many bytes: 1 s for
+// each megabyte, as far as its deadline allows.
+func WithSize(ctx context.Context, bytes int) context.Context {
+	return context.WithValue(ctx, sizeKey{}, bytes)
+}

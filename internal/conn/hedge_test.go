@@ -1,0 +1,193 @@
+package conn
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/sourcegraph/conc/panics"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fencelock/fencelock/internal/wait"
+)
+
+// member answers a request.
+type member = func(context.Context) (int, error)
+
+// members answers like a cluster in which each member behaves in its own way.
+func members(ways ...member) (c *Conn, send member, asked *atomic.Int64) {
+	asked = &atomic.Int64{}
+	return &Conn{config: Config{Endpoints: make([]string, len(ways))}, gosched: func() {}}, func(ctx context.Context) (int, error) {
+		asked.Add(1)
+		to := ctx.Value(attemptKey{}).(*attempt)
+		return ways[(to.generation+to.n.Load())%int64(len(ways))](ctx)
+	}, asked
+}
+
+func answers(n int) member {
+	return func(context.Context) (int, error) { return n, nil }
+}
+
+func hangs(ctx context.Context) (int, error) {
+	<-ctx.Done()
+	return 0, status.FromContextError(ctx.Err()).Err()
+}
+
+func refuses(err error) member {
+	return func(context.Context) (int, error) { return 0, err }
+}
+
+// One member hangs. Another one is asked after 100 ms, and is asked first from then on.
+func TestHedgeLeavesAMemberThatHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		conn, send, _ := members(hangs, answers(1), answers(2))
+		for _, want := range []time.Duration{minHedgeDelay, 0} {
+			began := time.Now()
+			if got, err := Hedge(t.Context(), conn, send); got != 1 || err != nil {
+				t.Fatalf("got %d, %v, want the answer of the second member", got, err)
+			}
+			if took := time.Since(began); took != want {
+				t.Errorf("it took %v, want %v", took, want)
+			}
+		}
+	})
+}
+
+// If a member understands a request and refuses it, the refusal is final. An error from a
+// learner, or from a member that is down, is not.
+func TestHedgeTakesARefusalForAnAnswer(t *testing.T) {
+	learner := status.Convert(rpctypes.ErrGRPCNotSupportedForLearner).Err()
+	for _, c := range []struct {
+		err   error
+		final bool
+	}{
+		{status.Convert(rpctypes.ErrGRPCPermissionDenied).Err(), true},
+		{status.Convert(rpctypes.ErrGRPCNoSpace).Err(), true},
+		{status.Convert(rpctypes.ErrGRPCLeaseNotFound).Err(), true},
+		{status.Error(codes.Unavailable, "connection refused"), false},
+		{status.Convert(rpctypes.ErrGRPCNoLeader).Err(), false},
+		{learner, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			conn, send, asked := members(refuses(c.err), answers(1))
+			_, err := Hedge(t.Context(), conn, send)
+			if (err != nil) != c.final || (asked.Load() == 1) != c.final {
+				t.Errorf("%v: got %v after asking %d, want it to be final: %t", c.err, err, asked.Load(), c.final)
+			}
+		})
+	}
+}
+
+// No member answers. Hedge returns when its context ends, with the most informative error,
+// and few requests are open at the same time.
+func TestHedgeWithoutAnyAnswer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		refused := status.Error(codes.Unavailable, "connection refused")
+		conn, send, asked := members(hangs, refuses(refused), hangs)
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		began := time.Now()
+		_, err := Hedge(ctx, conn, send)
+		if !errors.Is(err, refused) {
+			t.Errorf("got %v, want %v", err, refused)
+		}
+		if took := time.Since(began); took != 10*time.Second {
+			t.Errorf("it returned after %v, want 10s", took)
+		}
+		if n := asked.Load(); n > 100 {
+			t.Errorf("%d requests in 10 s", n)
+		}
+	})
+}
+
+// If all members are slow, only the first request is duplicated, and the client stays where it is. If its
+// member then hangs, a duplicate is still sent in time.
+func TestSlowClusterGetsNoDuplicates(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		slow := func(ctx context.Context) (int, error) {
+			if !wait.Sleep(ctx, 1500*time.Millisecond) {
+				return hangs(ctx)
+			}
+			return 1, nil
+		}
+		ways := []member{slow, slow, slow}
+		c, send, asked := members(ways...)
+		_, _ = Hedge(t.Context(), c, send)
+		asked.Store(0)
+		for range 10 {
+			_, _ = Hedge(t.Context(), c, send)
+		}
+		if asked.Load() != 10 || c.Generation() != 0 {
+			t.Errorf("10 requests were sent %d times, and moved the client by %d", asked.Load(), c.Generation())
+		}
+
+		ways[0], ways[1] = hangs, answers(2)
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		defer cancel()
+		if got, err := Hedge(ctx, c, send); got != 2 || c.Generation() != 1 {
+			t.Errorf("got %d, %v, and moved by %d, want the next member", got, err, c.Generation())
+		}
+	})
+}
+
+// The slower the members have answered, the longer Hedge waits for one of them.
+func TestHedgeDelay(t *testing.T) {
+	for latency, want := range map[time.Duration]time.Duration{
+		time.Millisecond:       minHedgeDelay,
+		50 * time.Millisecond:  400 * time.Millisecond,
+		200 * time.Millisecond: maxHedgeDelay,
+		time.Second:            3 * time.Second,
+		time.Minute:            maxSlowDelay,
+	} {
+		conn := &Conn{}
+		for range 100 {
+			conn.recordLatency(latency)
+		}
+		if got := conn.hedgeDelay(t.Context()); got < want*9/10 || got > want {
+			t.Errorf("after answers in %v: got %v, want %v", latency, got, want)
+		}
+	}
+}
+
+// Whatever delays a duplicate, it is sent in time. The deadline is that of a renewal with a TTL of 2 s.
+func TestHedgeSendsADuplicateBeforeTheDeadline(t *testing.T) {
+	for name, c := range map[string]struct {
+		size    int
+		latency time.Duration
+		refusal error
+	}{
+		"large request": {size: 1 << 20},
+		"slow answers":  {latency: 200 * time.Millisecond},
+		"all at once":   {1 << 20, time.Second, rpctypes.ErrTooManyRequests},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			conn, send, _ := members(hangs, slow(300*time.Millisecond))
+			for range 100 {
+				conn.recordLatency(c.latency)
+			}
+			conn.noteOverload(c.refusal)
+			ctx, cancel := context.WithTimeout(WithSize(t.Context(), c.size), 833*time.Millisecond)
+			defer cancel()
+			if _, err := Hedge(ctx, conn, send); err != nil {
+				t.Errorf("%s: got %v, want the second member's answer", name, err)
+			}
+		})
+	}
+}
+
+// A hedged attempt runs in a goroutine of its own, where nothing could recover a panic.
+func TestPanicOfHedgedAttemptReachesTheCaller(t *testing.T) {
+	conn, send, _ := members(hangs, func(context.Context) (int, error) { panic("boom") })
+	defer func() {
+		err, _ := recover().(error)
+		if p, ok := errors.AsType[*panics.ErrRecovered](err); !ok || p.Value != "boom" {
+			t.Errorf("got %v, want the attempt's panic", err)
+		}
+	}()
+	_, _ = Hedge(t.Context(), conn, send)
+}

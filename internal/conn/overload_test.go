@@ -1,0 +1,201 @@
+package conn
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/wait"
+)
+
+// atOnce calls f in n goroutines, and waits for them.
+func atOnce(n int, f func()) {
+	var callers sync.WaitGroup
+	for range n {
+		callers.Go(f)
+	}
+	callers.Wait()
+}
+
+func slow(d time.Duration) member {
+	return func(ctx context.Context) (int, error) {
+		if !wait.Sleep(ctx, d) {
+			return hangs(ctx)
+		}
+		return 0, nil
+	}
+}
+
+// If all members are slow, few requests are duplicated, unless they are renewals.
+func TestHedgingHasABudget(t *testing.T) {
+	const requests, latency = 1000, time.Second
+	duplicates := func(wrap func(context.Context) context.Context) (n int64) {
+		synctest.Test(t, func(t *testing.T) {
+			conn, send, asked := members(slow(latency), slow(latency), slow(latency))
+			atOnce(requests, func() { _, _ = Hedge(wrap(t.Context()), conn, send) })
+			n = asked.Load() - requests
+		})
+		return n
+	}
+	if got, want := duplicates(context.WithoutCancel), int64(hedgeBurst+latency/hedgeInterval); got > want {
+		t.Errorf("%d duplicates of %d requests, want at most %d", got, requests, want)
+	}
+	if got := duplicates(WithoutBudget); got < requests {
+		t.Errorf("%d duplicates of %d renewals, want at least one of each", got, requests)
+	}
+}
+
+// If one member hangs, the requests that the budget does not cover follow those that it does.
+func TestBudgetDoesNotKeepRequestsAtAHungMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		conn, send, _ := members(hangs, slow(time.Millisecond))
+		began := time.Now()
+		atOnce(1000, func() { _, _ = Hedge(t.Context(), conn, send) })
+		if took, want := time.Since(began), 3*minHedgeDelay; took > want {
+			t.Errorf("it took %v, want at most %v", took, want)
+		}
+	})
+}
+
+// Requests that are refused for overload come back ever more slowly, and not together. The error says why.
+func TestOverloadIsMetWithBackoff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const requests, outage = 100, time.Minute
+		var mu sync.Mutex
+		moments := map[time.Time]bool{}
+		conn, send, asked := members(func(context.Context) (int, error) {
+			mu.Lock()
+			defer mu.Unlock()
+			moments[time.Now()] = true
+			return 0, rpctypes.ErrTooManyRequests
+		})
+		conn.config.Timeout = outage
+		atOnce(requests, func() {
+			_, err := Call(t.Context(), conn, "ask", send)
+			if !errors.Is(err, fencing.ErrUnavailable) || !strings.Contains(err.Error(), "overloaded") {
+				t.Errorf("got %v, want ErrUnavailable, and that the members are overloaded", err)
+			}
+		})
+		if got, want := asked.Load(), int64(requests*(outage/OverloadBackoff+12)); got > want {
+			t.Errorf("%d requests, want at most %d", got, want)
+		}
+		if got, want := len(moments), int(asked.Load()/2); got < want {
+			t.Errorf("the requests came at %d moments, want at least %d", got, want)
+		}
+	})
+}
+
+// A fleet of small clients must not multiply the load on members that are all slow.
+func TestDuplicatesBackOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const latency = 7 * time.Second
+		conn, send, asked := members(slow(latency), slow(latency), slow(latency))
+		if _, err := Hedge(t.Context(), conn, send); err != nil {
+			t.Fatal(err)
+		}
+		if got, want := asked.Load(), int64(5); got != want {
+			t.Errorf("%d requests in %v, want %d: the first, and duplicates after 0.1, 1.1, 2.1 and 4.1 s", got, latency, want)
+		}
+	})
+}
+
+// The leader hangs, and its followers swallow what they get until they have elected another one.
+func TestDuplicateAfterAnElectionAvoidsTheOldLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		follower := func(ctx context.Context) (int, error) {
+			if time.Since(began) < 2*time.Second {
+				return hangs(ctx)
+			}
+			return 0, nil
+		}
+		conn, send, _ := members(hangs, follower, follower)
+		if _, err := Hedge(t.Context(), conn, send); err != nil {
+			t.Fatal(err)
+		}
+		if got, want := time.Since(began), 2100*time.Millisecond; got != want {
+			t.Errorf("got an answer after %v, want %v", got, want)
+		}
+	})
+}
+
+// The answer to a duplicate counts, even if it takes seconds.
+func TestSlowDuplicateIsAwaited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		conn, send, _ := members(hangs, slow(5*time.Second))
+		ctx, cancel := context.WithTimeout(t.Context(), 6*time.Second)
+		defer cancel()
+		if _, err := Hedge(ctx, conn, send); err != nil {
+			t.Errorf("got %v, want the second member's answer", err)
+		}
+	})
+}
+
+func TestRefusalDelaysDuplicates(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		conn, send, asked := members(slow(3*time.Second), slow(3*time.Second))
+		conn.noteOverload(rpctypes.ErrTooManyRequests)
+		if _, err := Hedge(t.Context(), conn, send); err != nil || asked.Load() != 1 {
+			t.Errorf("got %v after %d requests, want an answer to the only one", err, asked.Load())
+		}
+	})
+}
+
+// While one member hangs and the others have no leader, they are asked about once a second, however long that takes.
+func TestLongElectionDoesNotSlowDownRetries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		elected := time.Now().Add(20 * time.Second)
+		follower := func(context.Context) (int, error) {
+			if time.Now().Before(elected) {
+				return 0, rpctypes.ErrNoLeader
+			}
+			return 0, nil
+		}
+		conn, send, _ := members(hangs, follower, follower)
+		_, err := Hedge(t.Context(), conn, send)
+		if late, want := time.Since(elected), 2*time.Second; err != nil || late > want {
+			t.Errorf("got %v, %v after the election, want an answer within %v", err, late, want)
+		}
+	})
+}
+
+// A process that waits for a processor may not have read an answer yet, so it sends fewer duplicates.
+func TestStarvedClientWaitsForAnswers(t *testing.T) {
+	for latency, want := range map[time.Duration]int64{
+		minHedgeDelay + 100*time.Millisecond: 1, // the first duplicate would be due
+		1700 * time.Millisecond:              2, // the second would be due, also after the wait for the first
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			conn, send, asked := members(slow(latency), slow(latency), slow(latency))
+			conn.gosched = func() { time.Sleep(2 * starved) }
+			if _, err := Hedge(t.Context(), conn, send); err != nil || asked.Load() != want {
+				t.Errorf("answers in %v: got %v after %d requests, want an answer after %d", latency, err, asked.Load(), want)
+			}
+		})
+	}
+}
+
+// A duplicate wins against a slow member. The client moves only if that member has stopped answering other requests.
+func TestClientStaysWithABusyMember(t *testing.T) {
+	for answering, want := range map[bool]int64{true: 0, false: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			conn, send, _ := members(hangs, answers(1))
+			for range 100 {
+				conn.recordLatency(minHedgeDelay)
+			}
+			if answering {
+				time.AfterFunc(conn.hedgeDelay(t.Context())-time.Millisecond, func() { conn.recordLatency(minHedgeDelay) })
+			}
+			if _, err := Hedge(t.Context(), conn, send); err != nil || conn.Generation() != want {
+				t.Errorf("other requests are answered: %t; got %v, and moved by %d, want %d", answering, err, conn.Generation(), want)
+			}
+		})
+	}
+}

@@ -1,0 +1,286 @@
+package conn
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/fencelock/fencelock/internal/wait"
+)
+
+// ErrWatchClosed means that a watch has ended. The caller must read what has happened
+// since.
+var ErrWatchClosed = errors.New("the watch was closed")
+
+// errWatchLate means that a watch was given up because no member confirmed it in time.
+var errWatchLate = errors.New("watch not confirmed in time")
+
+// keepTime is how long a stream stays open without other watches.
+const keepTime = 10 * time.Second
+
+// firstPoll is how long WaitForChange waits for an event before it looks for the first time.
+const firstPoll = 100 * time.Millisecond
+
+// watchBackoff is the pause after a watch has failed.
+const watchBackoff = 100 * time.Millisecond
+
+// Watched describes what [Conn.WaitForChange] watches.
+type Watched struct {
+	Keys    []string // each costs a watch
+	Options []clientv3.OpOption
+	Matters func(key []byte) bool // whether a change of this key requires a read; nil: any does
+	Known   int64                 // the revision at which the caller has read it
+	Poll    time.Duration         // how often to look without an event, at least; the intervals are random, up to twice as long
+	LookAt  time.Time             // when to look once more, if that is still to come
+}
+
+// wakes reports whether a response requires a read.
+func (w Watched) wakes(r clientv3.WatchResponse) bool {
+	matters := func(e *clientv3.Event) bool { return w.Matters(e.Kv.Key) }
+	return w.Matters == nil || len(r.Events) == 0 || slices.ContainsFunc(r.Events, matters)
+}
+
+// nextPoll returns how long to wait for an event.
+func (w Watched) nextPoll() time.Duration {
+	interval := w.Poll + rand.N(w.Poll)
+	if left := time.Until(w.LookAt); left > 0 {
+		return min(interval, left)
+	}
+	return interval
+}
+
+// WaitForChange calls changed soon after its watch has begun, and then whenever the watched keys may have
+// changed, until that returns true or an error.
+// changed gets a revision that the current member has reached and that includes the
+// change, so it can read there without a quorum; or 0, and then it needs one.
+//
+// WaitForChange also returns, without an error, if the watch fails or another member takes over.
+// So the caller reads what it waits for again, whatever has ended the wait.
+func (c *Conn) WaitForChange(ctx context.Context, w Watched, changed func(since int64) (bool, error)) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	generation := c.Generation()
+	events, since, err := c.watchAll(ctx, w)
+	if err != nil {
+		wait.Sleep(ctx, watchBackoff)
+		return ctx.Err()
+	}
+	late := make(chan struct{}, 1)
+	if len(c.Etcd.Endpoints()) > 1 {
+		for _, key := range w.Keys {
+			c.standbyWatch(ctx, w, key, late)
+		}
+	}
+	poll := time.NewTimer(firstPoll)
+	defer poll.Stop()
+	look := since > w.Known // something has changed before the watch began
+	for {
+		if look {
+			poll.Reset(w.nextPoll())
+			done, err := changed(since)
+			if done || err != nil || generation != c.Generation() {
+				return err
+			}
+		}
+		look = true
+		select {
+		case event, open := <-events:
+			if !open || event.Err() != nil {
+				wait.Sleep(ctx, watchBackoff)
+				return ctx.Err()
+			}
+			since, look = event.Header.Revision, w.wakes(event)
+		case <-late:
+			since = 0
+		case <-poll.C:
+			since = 0
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// watchAll is [Conn.watch] for several keys. If one of their watches ends, the result has a canceled response.
+func (c *Conn) watchAll(ctx context.Context, w Watched) (_ clientv3.WatchChan, from int64, _ error) {
+	if len(w.Keys) == 1 {
+		return c.watch(ctx, w.Keys[0], w.Options...)
+	}
+	merged := make(chan clientv3.WatchResponse)
+	forward := func(r clientv3.WatchResponse) {
+		select {
+		case merged <- r:
+		case <-ctx.Done():
+		}
+	}
+	for _, key := range w.Keys {
+		events, began, err := c.watch(ctx, key, w.Options...)
+		if err != nil {
+			return nil, 0, err
+		}
+		from = max(from, began)
+		go func() {
+			for r := range events {
+				forward(r)
+			}
+			forward(clientv3.WatchResponse{Canceled: true})
+		}()
+	}
+	return merged, from, nil
+}
+
+// watch watches a key from now on. It returns when a member has confirmed the watch. from
+// is the revision of that member's data at the time: the caller must read what happened
+// up to it.
+//
+// The watch does not start at a known revision, because etcd serves watches that start in
+// the past only every 100 ms. It requires a leader, so that a member that is cut off ends
+// it. etcd's client does not resume such a watch, and its channel closes. The watch ends
+// with ctx.
+func (c *Conn) watch(ctx context.Context, key string, opts ...clientv3.OpOption) (events clientv3.WatchChan, from int64, err error) {
+	generation := c.Generation()
+	watching, giveUp := context.WithCancelCause(ctx)
+	timer := time.AfterFunc(4*c.hedgeDelay(ctx), func() { giveUp(errWatchLate) })
+	defer timer.Stop()
+	// This waits for the member as long as its context allows.
+	events = c.Etcd.Watch(c.Stream(watching), key, append(opts, clientv3.WithCreatedNotify())...)
+	if from, err = confirmed(watching, events); err != nil {
+		giveUp(err)
+		if ctx.Err() == nil { // a cancelled wait says nothing about the member
+			c.Failover(generation)
+		}
+		return nil, 0, err
+	}
+	if _, asOther := metadata.FromOutgoingContext(ctx); !asOther { // a gateway's callers have streams of their own
+		c.keepStream(key)
+	}
+	return events, from, nil
+}
+
+// standbyAfter is how long a watch lasts before another member watches, too.
+const standbyAfter = 100 * time.Millisecond
+
+// standbyWatch watches the same key as a call to watch, on another member. late
+// gets a value when that watch begins or fails, and after each change, a moment later than it
+// should have been reported: if the caller has not heard of it, its member may hang.
+func (c *Conn) standbyWatch(ctx context.Context, w Watched, key string, late chan<- struct{}) {
+	opts := append(slices.Clip(w.Options), clientv3.WithCreatedNotify())
+	time.AfterFunc(standbyAfter, func() {
+		for ctx.Err() == nil {
+			pause := keepTime // if that member is cut off
+			for r := range c.Etcd.Watch(c.stream(ctx, c.Generation()+1), key, opts...) {
+				if r.Created {
+					pause = standbyAfter
+				}
+				if w.wakes(r) && wait.Sleep(ctx, c.hedgeDelay(ctx)) {
+					select {
+					case late <- struct{}{}:
+					default: // the caller will look anyway
+					}
+				}
+			}
+			wait.Sleep(ctx, pause)
+		}
+	})
+}
+
+// keepStream keeps the stream of the current watches open for a while. etcd's client closes
+// a stream with its last watch, and a new one costs as much as a write. So another watch
+// stays, which never reports anything.
+//
+// A stream keeps the login that it was opened with. At a plain etcd, signed logins end with any change
+// of users, and it then refuses new watches on the stream, so it is not kept.
+func (c *Conn) keepStream(key string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	generation := c.Generation()
+	kept := c.streamGeneration == generation && time.Now().Before(c.streamUntil)
+	if kept || c.Etcd.Username != "" || c.Etcd.Token != "" {
+		return
+	}
+	c.endStream()
+	ctx, cancel := context.WithTimeout(c.Etcd.Ctx(), keepTime)
+	c.releaseStream = cancel
+	c.streamGeneration = generation
+	c.streamUntil = time.Now().Add(keepTime)
+	go c.Etcd.Watch(c.Stream(ctx), key, clientv3.WithFilterPut(), clientv3.WithFilterDelete())
+}
+
+func (c *Conn) endStream() {
+	if c.releaseStream != nil {
+		c.releaseStream()
+	}
+}
+
+// confirmed waits until a member has confirmed a watch, and returns the revision of its
+// data at the time.
+func confirmed(ctx context.Context, watch clientv3.WatchChan) (revision int64, err error) {
+	select {
+	case first, ok := <-watch:
+		if ok && first.Created && !first.Canceled {
+			return first.Header.Revision, nil
+		}
+		return 0, fmt.Errorf("watch refused: %w", cmp.Or(first.Err(), context.Cause(ctx), ErrWatchClosed))
+	case <-ctx.Done():
+		return 0, context.Cause(ctx)
+	}
+}
+
+// strictStream ends a stream of watches when the member refuses one of them, as a member
+// does while it stops. etcd's client (3.7.5, addSubstream) loses track of a refused watch,
+// and deadlocks if the stream ends at the same moment. It handles a failed stream well, and
+// the other watchers read and watch again.
+type strictStream struct{ grpc.ClientStream }
+
+func (s strictStream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	if r, ok := m.(*pb.WatchResponse); ok && err == nil && r.Created && r.Canceled {
+		return errors.New(r.CancelReason)
+	}
+	return err
+}
+
+// Stream selects the gRPC stream for a watch. etcd's client sends all watches whose
+// contexts have the same metadata over one stream, which stays with one member. When
+// another member has taken over, new watches use a new stream to that member.
+func (c *Conn) Stream(ctx context.Context) context.Context { return c.stream(ctx, c.Generation()) }
+
+func (c *Conn) stream(ctx context.Context, generation int64) context.Context {
+	ctx = metadata.AppendToOutgoingContext(ctx, "fencelock-stream", strconv.FormatInt(generation, 10))
+	return clientv3.WithRequireLeader(c.attempt(ctx, generation, 0))
+}
+
+// OpenWatchStream opens a stream of watches at the current member, without etcd's client: that one
+// runs a goroutine for each watch, creates them one at a time, and resumes them in the past, which
+// makes the member read its history. The stream ends if the member loses its leader.
+func (c *Conn) OpenWatchStream(ctx context.Context) (pb.Watch_WatchClient, error) {
+	return pb.NewWatchClient(c.Etcd.ActiveConnection()).Watch(c.Stream(ctx), grpc.WaitForReady(true))
+}
+
+// KeyPrefix returns what Config.Etcd puts before every key, as it does if etcd's package namespace wraps
+// it. A stream of OpenWatchStream has to add that itself. key must be attached to the lease; if it
+// is not, found is false.
+func (c *Conn) KeyPrefix(ctx context.Context, lease clientv3.LeaseID, key string) (prefix string, found bool, err error) {
+	if c.config.Etcd == nil {
+		return "", true, nil
+	}
+	resp, err := Hedge(ctx, c, func(ctx context.Context) (*pb.LeaseTimeToLiveResponse, error) {
+		return clientv3.RetryLeaseClient(c.Etcd).LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: int64(lease), Keys: true})
+	})
+	for _, attached := range resp.GetKeys() {
+		if prefix, found = strings.CutSuffix(string(attached), key); found {
+			return prefix, true, nil
+		}
+	}
+	return "", false, err
+}

@@ -1,0 +1,77 @@
+package conn
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+// stoppingMember fails a stream right after its first answer.
+type stoppingMember struct {
+	grpc.ClientStream
+	answered bool
+}
+
+func (s *stoppingMember) RecvMsg(m any) error {
+	if s.answered {
+		return rpctypes.ErrGRPCWatchCanceled
+	}
+	s.answered = true
+	return s.ClientStream.RecvMsg(m)
+}
+
+// dialStopping starts a member, and returns a connection whose streams fail after one answer.
+func dialStopping(t *testing.T) *Conn {
+	t.Helper()
+	stopping := func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string,
+		open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+		stream, err := open(ctx, desc, cc, method, opts...)
+		return &stoppingMember{ClientStream: stream}, err
+	}
+	c := &Conn{config: Config{Endpoints: clustertest.Start(t, 1).Endpoints()}}
+	settings, err := c.etcdConfig()
+	require.NoError(t, err)
+	settings.DialOptions = append(settings.DialOptions, grpc.WithChainStreamInterceptor(stopping))
+	c.Etcd, err = clientv3.New(settings)
+	require.NoError(t, err)
+	return c
+}
+
+// A member that stops refuses a watch, as it refuses an empty range, and then ends the
+// stream. Without strictStream, that deadlocks etcd's client now and then.
+func TestWatchRefusedByAStoppingMember(t *testing.T) {
+	c := dialStopping(t)
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	for i := range 100 {
+		r := <-c.Etcd.Watch(ctx, "b", clientv3.WithRange("a"))
+		if err := r.Err(); err == nil || !strings.Contains(err.Error(), "range is empty") {
+			t.Fatalf("watch %d: got %v, want the member's refusal", i, err)
+		}
+	}
+	c.Etcd.Close() // not deferred: after a deadlock, it never returns
+}
+
+// A standby watch that was confirmed starts again soon after its stream fails. The pause of
+// 10 s is only for a member that does not confirm it.
+func TestStandbyWatchStartsAgainSoon(t *testing.T) {
+	c := dialStopping(t)
+	defer c.Etcd.Close()
+	late := make(chan struct{}, 1)
+	c.standbyWatch(t.Context(), Watched{}, "a", late)
+	for _, what := range []string{"the first watch", "its failure", "the second watch"} {
+		select {
+		case <-late:
+		case <-time.After(8 * time.Second):
+			t.Fatalf("no report of %s within 8 s", what)
+		}
+	}
+}

@@ -1,0 +1,81 @@
+// Package docpage ties the blocks in a page of docs/ to tests: it hands out commands, so that a test can
+// run them, and checks that code is an excerpt of tested source files.
+package docpage
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+// Page is a Markdown file. It remembers which of its blocks a test has asked for.
+type Page struct{ blocks []*block }
+
+type block struct {
+	heading, text string
+	language      string // as the fence marks it; empty if the block is indented
+	used          bool
+}
+
+// Read reads a page.
+func Read(t testing.TB, path string) *Page {
+	t.Helper()
+	return Parse(require.File(t, path))
+}
+
+// Parse finds the blocks in a page's text, fenced or indented.
+func Parse(text string) *Page {
+	var (
+		p                 Page
+		heading, previous string
+		open              *block
+		margin            string // of the open block's fence, in a list
+	)
+	for line := range strings.Lines(text) {
+		language, isFence := strings.CutPrefix(strings.TrimSpace(line), "```")
+		switch {
+		case open != nil && isFence:
+			open = nil
+		case open != nil:
+			open.text += strings.TrimPrefix(line, margin)
+		case isFence:
+			margin, _, _ = strings.Cut(line, "```")
+			open = &block{heading: heading, language: language}
+			p.blocks = append(p.blocks, open)
+		case strings.HasPrefix(line, "#"):
+			heading = strings.Trim(line, "# \n")
+		case previous == "\n" && strings.HasPrefix(line, "    "):
+			p.blocks = append(p.blocks, &block{heading: heading, text: line})
+		}
+		previous = line
+	}
+	return &p
+}
+
+// Blocks returns the shell blocks between the heading that begins with title and the next one. It
+// stops the test unless there are want of them.
+func (p *Page) Blocks(t testing.TB, title string, want int) (texts []string) {
+	t.Helper()
+	for _, b := range p.blocks {
+		if b.language == "sh" && strings.HasPrefix(b.heading, title) {
+			b.used = true
+			texts = append(texts, b.text)
+		}
+	}
+	if len(texts) != want {
+		t.Fatalf("got %d blocks of commands under %q, want %d", len(texts), title, want)
+	}
+	return texts
+}
+
+// Unused returns the blocks of any kind that neither Blocks nor Excerpts has seen, except under the given headings.
+func (p *Page) Unused(except ...string) (texts []string) {
+	for _, b := range p.blocks {
+		if !b.used && !(b.language == "sh" && slices.Contains(except, b.heading)) {
+			texts = append(texts, b.text)
+		}
+	}
+	return texts
+}

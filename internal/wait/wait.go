@@ -1,0 +1,32 @@
+// Package wait has the pauses that end with a context or a channel, and the back-off between retries.
+package wait
+
+import (
+	"context"
+	"time"
+)
+
+// Sleep waits for d. It returns false if ctx ends first.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	return !For(ctx.Done(), d)
+}
+
+// For reports whether done is closed within limit.
+func For(done <-chan struct{}, limit time.Duration) bool {
+	select {
+	case <-done:
+		return true
+	case <-time.After(limit):
+		return false
+	}
+}
+
+// Closed reports whether done is closed already.
+func Closed(done <-chan struct{}) bool {
+	select {
+	case <-done:
+		return true
+	default:
+		return false
+	}
+}
