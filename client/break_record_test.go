@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/remote"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -61,12 +62,12 @@ func TestVictimsLearnWhoAndWhy(t *testing.T) {
 	wantBroken(t, "Lock of a waiter", receive(t, waiting, "the waiter").err, client.ErrLost)
 
 	for mode, limit := range map[keys.Mode]int{keys.Exclusive: 0, keys.Permit: 2} {
-		h := must(victim.AcquireHold(ctx, client.HoldRequest{Name: "hold", Mode: mode, Limit: limit, TTL: time.Minute}))(t)
+		h := must(remote.Acquire(ctx, core.Of(victim), remote.Request{Name: "hold", Mode: mode, Limit: limit, TTL: time.Minute}))(t)
 		req := core.BreakRequest{Name: "hold", Semaphore: limit > 0, Token: h.Token, By: "breaker", Reason: whyBroken}
 		require.NoError(t, core.Of(victim).Break(ctx, req))
-		wantBroken(t, "RenewHold", second(victim.RenewHold(ctx, h.HoldID, 0)), client.ErrNotHeld)
-		wantBroken(t, "CheckHold", victim.CheckHold(ctx, h.HoldID), client.ErrNotHeld)
-		wantBroken(t, "ReleaseHold", victim.ReleaseHold(ctx, h.HoldID), client.ErrNotHeld)
+		wantBroken(t, "RenewHold", second(remote.Renew(ctx, core.Of(victim), h.ID, 0)), client.ErrNotHeld)
+		wantBroken(t, "CheckHold", remote.Check(ctx, core.Of(victim), h.ID), client.ErrNotHeld)
+		wantBroken(t, "ReleaseHold", remote.Release(ctx, core.Of(victim), h.ID), client.ErrNotHeld)
 	}
 
 	// A slow machine may stop the holder before the record is read, but not every time.

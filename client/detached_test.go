@@ -12,17 +12,18 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/remote"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // detached starts a member, and returns a session with two clients: one whose requests pass through faults.
-func detached(t *testing.T, faults *grpcfault.Injector) (s client.Detached, direct, faulty *client.Client) {
+func detached(t *testing.T, faults *grpcfault.Injector) (s remote.Session, direct, faulty *client.Client) {
 	t.Helper()
 	cluster := oneMember(t)
 	direct = member(t, cluster, "direct")
 	faulty = clientOf(t, faults.Client(t, clientv3.Config{Endpoints: cluster.Endpoints()}))
-	s, _, err := direct.OpenDetached(bounded(t), "", "", time.Minute)
+	s, _, err := remote.OpenSession(bounded(t), core.Of(direct), "", "", time.Minute)
 	require.NoError(t, err)
 	return s, direct, faulty
 }
@@ -30,10 +31,10 @@ func detached(t *testing.T, faults *grpcfault.Injector) (s client.Detached, dire
 func TestDetachedClaimArrivesAfterItsCancellation(t *testing.T) {
 	var faults grpcfault.Injector
 	s, direct, faulty := detached(t, &faults)
-	req := client.HoldRequest{Name: "a", Session: s, Number: 1}
+	req := remote.Request{Name: "a", Session: s, Number: 1}
 	held := faults.Set(grpcfault.All, grpcfault.Any, grpcfault.Hang)
-	mustBe(t, "acquire without an answer", second(faulty.AcquireHold(within(t, time.Second), req)), client.ErrUncertain)
-	require.NoError(t, direct.CancelHold(bounded(t), req))
+	mustBe(t, "acquire without an answer", second(remote.Acquire(within(t, time.Second), core.Of(faulty), req)), client.ErrUncertain)
+	require.NoError(t, remote.Cancel(bounded(t), core.Of(direct), req))
 	if !grpcfault.Land(t, core.Of(direct).Etcd(), held.Taken()...) {
 		t.Fatal("no late transaction has reached the session")
 	}
@@ -47,22 +48,22 @@ func TestDuplicatesOfADetachedTryAgree(t *testing.T) {
 	var faults grpcfault.Injector
 	s, direct, faulty := detached(t, &faults)
 	holder := hold(t, direct, "a")
-	req := client.HoldRequest{Name: "a", Session: s, Number: 1}
+	req := remote.Request{Name: "a", Session: s, Number: 1}
 	deletes := func(txn *pb.TxnRequest) bool {
 		return len(txn.Compare) == 0 && len(txn.Success) > 0 && txn.Success[0].GetRequestTxn() != nil
 	}
-	duplicate := make(chan result[client.Hold], 1)
+	duplicate := make(chan result[remote.Hold], 1)
 	faults.Set(grpcfault.All, deletes, grpcfault.Before(func(grpcfault.Request) {
 		if err := holder.Unlock(t.Context()); err != nil {
 			t.Error(err)
 		}
-		duplicate <- <-start(func() (client.Hold, error) { return direct.AcquireHold(t.Context(), req) })
+		duplicate <- <-start(func() (remote.Hold, error) { return remote.Acquire(t.Context(), core.Of(direct), req) })
 	}))
-	got := must(faulty.AcquireHold(bounded(t), req))(t)
+	got := must(remote.Acquire(bounded(t), core.Of(faulty), req))(t)
 	if want := granted(t, duplicate); got != want {
 		t.Errorf("got %v, want %v like its duplicate", got, want)
 	}
-	require.NoError(t, direct.ReleaseHold(bounded(t), got.HoldID))
+	require.NoError(t, remote.Release(bounded(t), core.Of(direct), got.ID))
 }
 
 func TestCostOfADetachedHold(t *testing.T) {
@@ -70,9 +71,9 @@ func TestCostOfADetachedHold(t *testing.T) {
 	s, _, faulty := detached(t, &faults)
 	faults.Deny("LeaseGrant")
 	sent := faults.Set(grpcfault.All, grpcfault.Any, grpcfault.Pass)
-	req := client.HoldRequest{Name: "a", Session: s, Number: 1}
-	must(faulty.AcquireHold(bounded(t), req))(t)
-	require.NoError(t, faulty.CancelHold(bounded(t), req))
+	req := remote.Request{Name: "a", Session: s, Number: 1}
+	must(remote.Acquire(bounded(t), core.Of(faulty), req))(t)
+	require.NoError(t, remote.Cancel(bounded(t), core.Of(faulty), req))
 	distinct := map[string]bool{} // a slow answer is hedged
 	for _, txn := range sent.Taken() {
 		distinct[txn.String()] = true
@@ -87,11 +88,11 @@ func TestEndsOfDetachedHolds(t *testing.T) {
 	s, c, _ := detached(t, &grpcfault.Injector{})
 	ctx := bounded(t)
 	events := must(c.StartWatch(ctx, "a/"))(t)
-	var holds []client.Hold
+	var holds []remote.Hold
 	for n := range int64(22) { // more than the ranges over one key that a member admits in a request
-		holds = append(holds, must(c.AcquireHold(ctx, client.HoldRequest{Name: fmt.Sprint("a/", n), Session: s, Number: n + 1}))(t))
+		holds = append(holds, must(remote.Acquire(ctx, core.Of(c), remote.Request{Name: fmt.Sprint("a/", n), Session: s, Number: n + 1}))(t))
 	}
-	require.NoError(t, c.ReleaseHold(ctx, holds[0].HoldID))
+	require.NoError(t, remote.Release(ctx, core.Of(c), holds[0].ID))
 	require.NoError(t, c.Break(ctx, holds[1].Lock, holds[1].Token, ""))
 	must(core.Of(c).Etcd().Revoke(ctx, clientv3.LeaseID(queueOf(t, core.Of(c).Etcd(), holds[2].Lock)[0].Lease)))(t)
 
@@ -113,9 +114,9 @@ func TestEndsOfDetachedHolds(t *testing.T) {
 // A cancellation that looks in the wrong queue must not pass for a release.
 func TestDetachedPermitIsNotCancelledAsALock(t *testing.T) {
 	s, c, _ := detached(t, new(grpcfault.Injector))
-	req := client.HoldRequest{Name: "a", Session: s, Number: 1, Mode: keys.Permit, Limit: 1}
-	must(c.AcquireHold(bounded(t), req))(t)
-	mustBe(t, "cancel without the mode", c.CancelHold(bounded(t), client.HoldRequest{Name: "a", Session: s, Number: 1}), client.ErrInvalidName)
-	require.NoError(t, c.CancelHold(bounded(t), req))
+	req := remote.Request{Name: "a", Session: s, Number: 1, Mode: keys.Permit, Limit: 1}
+	must(remote.Acquire(bounded(t), core.Of(c), req))(t)
+	mustBe(t, "cancel without the mode", remote.Cancel(bounded(t), core.Of(c), remote.Request{Name: "a", Session: s, Number: 1}), client.ErrInvalidName)
+	require.NoError(t, remote.Cancel(bounded(t), core.Of(c), req))
 	awaitClaims(t, core.Of(c).Etcd(), permitPrefix("a"), 0)
 }

@@ -26,7 +26,6 @@
 //	Semaphore           as many holders as its limit; no tokens, since they do not
 //	                    exclude each other
 //	Campaign            one term of an election: a Lock whose claim carries a value
-//	AcquireHold         a lock that outlives the process
 //	Inspect, List,      see who holds and who waits; Break takes a lock away
 //	Watch, Break
 //

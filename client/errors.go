@@ -112,13 +112,14 @@ func lockedBy(q queue.Queue, holder *Claim, ahead int) *LockedError {
 
 // Error returns a text with the lock's name, its holder, and the time of the claim.
 func (e *LockedError) Error() string {
+	what := cmp.Or(e.what, fmt.Sprintf("lock %q", e.Holder.Lock))
 	if e.unconfirmed {
-		return e.what + " was held when the cluster last answered"
+		return what + " was held when the cluster last answered"
 	}
 	if e.Holder.Token == 0 {
-		return e.what + " is held by another client"
+		return what + " is held by another client"
 	}
-	text := fmt.Sprintf("%s is held by %s, token %v", e.what, ownerOf(e.Holder), e.Holder.Token)
+	text := fmt.Sprintf("%s is held by %s, token %v", what, ownerOf(e.Holder), e.Holder.Token)
 	if !e.Holder.Since.IsZero() {
 		text += ", claimed " + e.Holder.Since.Format(time.RFC3339)
 	}

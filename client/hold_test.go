@@ -18,14 +18,15 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/remote"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // wantTTL checks that a hold exists, and the TTL of its lease.
-func wantTTL(t *testing.T, h *client.Client, ref client.HoldID, want time.Duration) {
+func wantTTL(t *testing.T, h *client.Client, ref remote.ID, want time.Duration) {
 	t.Helper()
-	if got, err := h.RenewHold(t.Context(), ref, 0); err != nil || got.TTL != want {
+	if got, err := remote.Renew(t.Context(), core.Of(h), ref, 0); err != nil || got.TTL != want {
 		t.Errorf("the hold has TTL %v, error %v, want %v", got.TTL, err, want)
 	}
 }
@@ -53,7 +54,7 @@ func TestMoveLandsLate(t *testing.T) {
 		"other-ttl":  {2 * time.Hour, 2 * time.Hour},
 	} {
 		t.Run(name, func(t *testing.T) {
-			held, err := h.AcquireHold(t.Context(), client.HoldRequest{Name: name, TTL: time.Hour})
+			held, err := remote.Acquire(t.Context(), core.Of(h), remote.Request{Name: name, TTL: time.Hour})
 			require.NoError(t, err)
 			ctx, giveUp := context.WithCancel(t.Context())
 			var f grpcfault.Injector
@@ -62,17 +63,17 @@ func TestMoveLandsLate(t *testing.T) {
 				return context.Canceled
 			})
 			first := clientOf(t, through(t, &f, cluster))
-			if _, err := first.RenewHold(ctx, held.HoldID, time.Minute); !errors.Is(err, fencing.ErrUncertain) {
+			if _, err := remote.Renew(ctx, core.Of(first), held.ID, time.Minute); !errors.Is(err, fencing.ErrUncertain) {
 				t.Errorf("the renewal that gave up: got %v, want ErrUncertain", err)
 			}
 			first.Close()
 
 			if c.later >= 0 {
-				_, err := h.RenewHold(t.Context(), held.HoldID, c.later)
+				_, err := remote.Renew(t.Context(), core.Of(h), held.ID, c.later)
 				require.NoError(t, err)
 			}
 			grpcfault.Land(t, etcd, move.Taken()...)
-			wantTTL(t, h, held.HoldID, c.want)
+			wantTTL(t, h, held.ID, c.want)
 		})
 	}
 }
@@ -81,13 +82,13 @@ func TestMoveLandsLate(t *testing.T) {
 // another has moved the claim to.
 func TestConcurrentRenewals(t *testing.T) {
 	h := clientOf(t, clustertest.Start(t, 1).Client(t))
-	held, err := h.AcquireHold(t.Context(), client.HoldRequest{Name: "a", TTL: time.Minute})
+	held, err := remote.Acquire(t.Context(), core.Of(h), remote.Request{Name: "a", TTL: time.Minute})
 	require.NoError(t, err)
 	var renewals sync.WaitGroup
 	for _, ttl := range []time.Duration{0, time.Hour, time.Hour, 2 * time.Hour} {
 		renewals.Go(func() {
 			for range 5 {
-				if got, err := h.RenewHold(t.Context(), held.HoldID, ttl); err != nil || ttl != 0 && got.TTL != ttl {
+				if got, err := remote.Renew(t.Context(), core.Of(h), held.ID, ttl); err != nil || ttl != 0 && got.TTL != ttl {
 					t.Errorf("renew for %v: got %v, error %v", ttl, got.TTL, err)
 				}
 			}
@@ -95,16 +96,16 @@ func TestConcurrentRenewals(t *testing.T) {
 	}
 	renewals.Wait()
 	require.NoError(t, h.Close())
-	require.NoError(t, clientOf(t, core.Of(h).Etcd()).ReleaseHold(t.Context(), held.HoldID))
+	require.NoError(t, remote.Release(t.Context(), core.Of(clientOf(t, core.Of(h).Etcd())), held.ID))
 }
 
 // A move and a release revoke the lease that the claim has left, and with it the seal.
 func TestHoldLeavesNoKeys(t *testing.T) {
 	etcd := clustertest.Start(t, 1).Client(t)
 	h := clientOf(t, etcd)
-	held, err := h.AcquireHold(t.Context(), client.HoldRequest{Name: "a", TTL: time.Hour})
+	held, err := remote.Acquire(t.Context(), core.Of(h), remote.Request{Name: "a", TTL: time.Hour})
 	require.NoError(t, err)
-	require.NoError(t, h.ReleaseHold(t.Context(), held.HoldID))
+	require.NoError(t, remote.Release(t.Context(), core.Of(h), held.ID))
 	h.Close()
 	left, err := etcd.Get(t.Context(), keys.DefaultNamespace, clientv3.WithPrefix())
 	if err != nil || len(left.Kvs) != 0 {
@@ -131,12 +132,12 @@ func TestForgedHoldKeepsSession(t *testing.T) {
 			value := keys.ClaimValue{Kind: keys.KindHold, Seal: keys.SealAt("forged", false)}
 			put, err := etcd.Put(t.Context(), space.Claim("forged", 1, 0), value.Encode(), clientv3.WithLease(lease))
 			require.NoError(t, err)
-			ref := client.HoldID{Sequencer: fencing.Sequencer{Lock: "forged", Token: fencing.Token(put.Header.Revision)}}
+			ref := remote.ID{Sequencer: fencing.Sequencer{Lock: "forged", Token: fencing.Token(put.Header.Revision)}}
 			if renew {
-				_, err := h.RenewHold(t.Context(), ref, time.Hour)
+				_, err := remote.Renew(t.Context(), core.Of(h), ref, time.Hour)
 				require.NoError(t, err)
 			}
-			require.NoError(t, h.ReleaseHold(t.Context(), ref))
+			require.NoError(t, remote.Release(t.Context(), core.Of(h), ref))
 			h.Close()
 			if state, err := etcd.TimeToLive(t.Context(), lease); err != nil || state.TTL < 0 {
 				t.Fatalf("%s, renewed %t: the session's lease is gone (error %v)", when, renew, err)
@@ -165,7 +166,7 @@ func TestLimitIsRemovedBeforeTheClaim(t *testing.T) {
 		}
 	}))
 	late := through(t, &f, cluster)
-	_, err = clientOf(t, late).AcquireHold(t.Context(), client.HoldRequest{Name: "a", Mode: keys.Permit, Limit: 2, TTL: time.Minute})
+	_, err = remote.Acquire(t.Context(), core.Of(clientOf(t, late)), remote.Request{Name: "a", Mode: keys.Permit, Limit: 2, TTL: time.Minute})
 	require.NoError(t, err)
 	if limit, err := etcd.Get(t.Context(), space.Limit("a")); err != nil || len(limit.Kvs) != 1 {
 		t.Errorf("got %v, error %v, want the limit of the semaphore that is held", limit, err)
@@ -216,12 +217,12 @@ func TestAcquireHoldLosesAnAnswer(t *testing.T) {
 				return context.Canceled
 			})
 			flaky := through(t, &f, cluster)
-			_, failure := clientOf(t, flaky).AcquireHold(ctx, client.HoldRequest{Name: name, IdempotencyKey: c.id, TTL: week})
+			_, failure := remote.Acquire(ctx, core.Of(clientOf(t, flaky)), remote.Request{Name: name, IdempotencyKey: c.id, TTL: week})
 			if !errors.Is(failure, c.want) {
 				t.Fatalf("got %v, want %v", failure, c.want)
 			}
 
-			_, err := h.AcquireHold(t.Context(), client.HoldRequest{Name: name, TTL: time.Minute})
+			_, err := remote.Acquire(t.Context(), core.Of(h), remote.Request{Name: name, TTL: time.Minute})
 			if c.left == 0 {
 				require.NoError(t, err)
 				return
@@ -230,7 +231,7 @@ func TestAcquireHoldLosesAnAnswer(t *testing.T) {
 			if !errors.As(err, &locked) {
 				t.Fatalf("another caller: got %v, want the lock to be taken", err)
 			}
-			ref := client.HoldID{Sequencer: fencing.Sequencer{Lock: name, Token: locked.Holder.Token}}
+			ref := remote.ID{Sequencer: fencing.Sequencer{Lock: name, Token: locked.Holder.Token}}
 			wantTTL(t, h, ref, c.left)
 			if want := "fencelock release " + ref.String(); c.left == week && !strings.Contains(failure.Error(), want) {
 				t.Errorf("got %q, want the advice %q", failure, want)
@@ -246,15 +247,15 @@ func TestHoldKeepsItsPlaceBehindASession(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	held := hold(t, member(t, cluster, "holder"), "orders")
-	request := client.HoldRequest{Name: "orders", TTL: time.Minute, Wait: 50 * time.Millisecond}
-	_, err := member(t, cluster, "a").AcquireHold(t.Context(), request)
+	request := remote.Request{Name: "orders", TTL: time.Minute, Wait: 50 * time.Millisecond}
+	_, err := remote.Acquire(t.Context(), core.Of(member(t, cluster, "a")), request)
 	lockedError(t, "a request without a key", err, "holder", held.Token())
 	if got := queueOf(t, etcd, "orders"); len(got) != 1 {
 		t.Fatalf("queue %v, want the holder's claim alone", keysOf(got))
 	}
 
 	request.IdempotencyKey = "job-7"
-	_, err = member(t, cluster, "a").AcquireHold(t.Context(), request)
+	_, err = remote.Acquire(t.Context(), core.Of(member(t, cluster, "a")), request)
 	lockedError(t, "a request with a key", err, "holder", held.Token())
 	later := waitFor(t, etcd, member(t, cluster, "later"), "orders", 3)
 	place := fencing.Token(queueOf(t, etcd, "orders")[1].CreateRevision)
@@ -263,7 +264,7 @@ func TestHoldKeepsItsPlaceBehindASession(t *testing.T) {
 	other := connect(t, client.Config{Etcd: through(t, &f, cluster)})
 	reads := f.Set(1, queueRead, grpcfault.Pass)
 	request.Wait = limit
-	repeated := start(func() (client.Hold, error) { return other.AcquireHold(t.Context(), request) })
+	repeated := start(func() (remote.Hold, error) { return remote.Acquire(t.Context(), core.Of(other), request) })
 	intercepted(t, reads)
 	notYet(t, repeated, "the repeated request")
 	unlock(t, held)
@@ -274,7 +275,7 @@ func TestHoldKeepsItsPlaceBehindASession(t *testing.T) {
 	if len(later) > 0 {
 		t.Fatalf("the later waiter: got %+v, want it to wait for the hold", <-later)
 	}
-	require.NoError(t, other.ReleaseHold(t.Context(), got.HoldID))
+	require.NoError(t, remote.Release(t.Context(), core.Of(other), got.ID))
 	unlock(t, granted(t, later))
 }
 
@@ -283,12 +284,12 @@ func TestWaitingHoldOutlastsAnOutage(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd, c := cluster.Client(t), member(t, cluster, "a")
-	holder, err := c.AcquireHold(t.Context(), client.HoldRequest{Name: "orders", TTL: time.Hour})
+	holder, err := remote.Acquire(t.Context(), core.Of(c), remote.Request{Name: "orders", TTL: time.Hour})
 	require.NoError(t, err)
 	const ttl = 5 * time.Second
 	acquired := make(chan error, 1)
 	go func() {
-		_, err := c.AcquireHold(t.Context(), client.HoldRequest{Name: "orders", TTL: ttl, Wait: math.MaxInt64})
+		_, err := remote.Acquire(t.Context(), core.Of(c), remote.Request{Name: "orders", TTL: ttl, Wait: math.MaxInt64})
 		acquired <- err
 	}()
 	awaitQueue(t, etcd, "orders", 2)
@@ -303,7 +304,7 @@ func TestWaitingHoldOutlastsAnOutage(t *testing.T) {
 	outlast(ttl)
 	cluster.Restart(0)
 	outlast(2 * ttl)
-	require.NoError(t, c.ReleaseHold(t.Context(), holder.HoldID))
+	require.NoError(t, remote.Release(t.Context(), core.Of(c), holder.ID))
 	require.NoError(t, receive(t, acquired, "the waiter"))
 }
 
@@ -311,25 +312,25 @@ func TestHoldRequestsThatAreRefused(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	c := member(t, cluster, "a")
-	for what, req := range map[string]client.HoldRequest{
+	for what, req := range map[string]remote.Request{
 		"no TTL":            {Name: "a"},
 		"an unknown mode":   {Name: "a", TTL: time.Minute, Mode: "Shared"},
 		"a limit on a lock": {Name: "a", TTL: time.Minute, Limit: 2},
 		"a negative wait":   {Name: "a", TTL: time.Minute, Wait: -1},
 	} {
-		if got, err := c.AcquireHold(t.Context(), req); err == nil {
+		if got, err := remote.Acquire(t.Context(), core.Of(c), req); err == nil {
 			t.Errorf("%s: got %v, want an error", what, got)
 		}
 	}
 
 	// An exclusive waiter behind a shared holder cannot pass for a shared one.
-	_, err := c.AcquireHold(t.Context(), client.HoldRequest{Name: "b", Mode: keys.Shared, TTL: time.Minute})
+	_, err := remote.Acquire(t.Context(), core.Of(c), remote.Request{Name: "b", Mode: keys.Shared, TTL: time.Minute})
 	require.NoError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 	defer cancel()
-	_, err = c.AcquireHold(ctx, client.HoldRequest{Name: "b", TTL: time.Minute, Wait: time.Hour, IdempotencyKey: "x"})
+	_, err = remote.Acquire(ctx, core.Of(c), remote.Request{Name: "b", TTL: time.Minute, Wait: time.Hour, IdempotencyKey: "x"})
 	mustBe(t, "a wait that its context ends", err, context.DeadlineExceeded)
 	waiter := fencing.Sequencer{Lock: "b", Token: fencing.Token(queueOf(t, core.Of(c).Etcd(), "b")[1].CreateRevision)}
-	_, err = c.RenewHold(t.Context(), client.HoldID{Sequencer: waiter, Mode: keys.Shared}, time.Hour)
+	_, err = remote.Renew(t.Context(), core.Of(c), remote.ID{Sequencer: waiter, Mode: keys.Shared}, time.Hour)
 	mustBe(t, "renew it as a shared hold", err, client.ErrNotHeld)
 }

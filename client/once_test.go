@@ -11,7 +11,9 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/remote"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -209,7 +211,7 @@ func TestOnceInAFullStore(t *testing.T) {
 func TestStepsOfARunCanBeRepeated(t *testing.T) {
 	t.Parallel()
 	c, ctx := member(t, oneMember(t), "a"), bounded(t)
-	id := must(c.AcquireHold(ctx, client.HoldRequest{Name: "report", TTL: time.Minute, Owner: "script"}))(t).HoldID
+	id := must(remote.Acquire(ctx, core.Of(c), remote.Request{Name: "report", TTL: time.Minute, Owner: "script"}))(t).ID
 	mustBe(t, "finish before the start", second(c.FinishRun(ctx, id.Sequencer, nil)), client.ErrNotStarted)
 	job := reportAt(1)
 	job.AtMostOnce = true
@@ -225,7 +227,7 @@ func TestStepsOfARunCanBeRepeated(t *testing.T) {
 		t.Errorf("a late start: got %+v, want it skipped", late)
 	}
 	mustBe(t, "another tick", second(c.StartRun(ctx, id.Sequencer, reportAt(2))), client.ErrInvalidTick)
-	require.NoError(t, c.ReleaseHold(ctx, id))
+	require.NoError(t, remote.Release(ctx, core.Of(c), id))
 	mustBe(t, "a start without the lock", second(c.StartRun(ctx, id.Sequencer, reportAt(2))), client.ErrNotHeld)
 }
 

@@ -13,6 +13,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/remote"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -93,7 +95,7 @@ func TestRenewHoldKeepsItsTTLUnderOverload(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	c := connect(t, client.Config{Etcd: dial(t, cluster.Endpoints(), shedLeases(func() bool { return true }))})
-	held := must(c.AcquireHold(t.Context(), client.HoldRequest{Name: "orders", TTL: time.Minute}))(t)
+	held := must(remote.Acquire(t.Context(), core.Of(c), remote.Request{Name: "orders", TTL: time.Minute}))(t)
 
 	ctx, giveUp := context.WithCancel(t.Context())
 	defer giveUp()
@@ -102,23 +104,23 @@ func TestRenewHoldKeepsItsTTLUnderOverload(t *testing.T) {
 		giveUp()
 		return context.Canceled
 	})
-	_, err := clientOf(t, through(t, &f, cluster)).RenewHold(ctx, held.HoldID, 30*time.Second)
+	_, err := remote.Renew(ctx, core.Of(clientOf(t, through(t, &f, cluster))), held.ID, 30*time.Second)
 	mustBe(t, "the renewal that gave up", err, client.ErrUncertain)
 
-	got, err := c.RenewHold(t.Context(), held.HoldID, 2*time.Hour)
+	got, err := remote.Renew(t.Context(), core.Of(c), held.ID, 2*time.Hour)
 	mustBe(t, "RenewHold", err, client.ErrUnavailable)
 	if got != held || !strings.Contains(fmt.Sprint(err), "renewed for 1m0s") {
 		t.Errorf("got %v for %v, and %v, want both to name the TTL of 1m0s", got, got.TTL, err)
 	}
 	grpcfault.Land(t, cluster.Client(t), late.Taken()...)
-	wantTTL(t, c, held.HoldID, time.Minute)
+	wantTTL(t, c, held.ID, time.Minute)
 }
 
 // A hold that has got the lock keeps it until it gets its whole TTL. If its caller gives up first, nothing is left.
 func TestAcquireHoldWaitsForItsTTLUnderOverload(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
-	req := client.HoldRequest{Name: "orders", TTL: 2 * time.Hour, Wait: time.Hour}
+	req := remote.Request{Name: "orders", TTL: 2 * time.Hour, Wait: time.Hour}
 
 	ctx, giveUp := context.WithCancel(t.Context())
 	defer giveUp()
@@ -126,7 +128,7 @@ func TestAcquireHoldWaitsForItsTTLUnderOverload(t *testing.T) {
 		giveUp()
 		return true
 	}))})
-	mustBe(t, "AcquireHold that gave up", second(c.AcquireHold(ctx, req)), context.Canceled)
+	mustBe(t, "AcquireHold that gave up", second(remote.Acquire(ctx, core.Of(c), req)), context.Canceled)
 	awaitQueue(t, cluster.Client(t), "orders", 0)
 
 	// The overload lasts until the claim has been renewed three more times.
@@ -142,10 +144,10 @@ func TestAcquireHoldWaitsForItsTTLUnderOverload(t *testing.T) {
 		}
 		return reads.Load() < readsAtFirstGrant.Load()+3 // each renewal reads the claim
 	}))})
-	held, err := c.AcquireHold(bounded(t), req)
+	held, err := remote.Acquire(bounded(t), core.Of(c), req)
 	require.NoError(t, err)
 	if held.TTL != req.TTL {
 		t.Errorf("got the TTL %v, want %v", held.TTL, req.TTL)
 	}
-	wantTTL(t, c, held.HoldID, req.TTL)
+	wantTTL(t, c, held.ID, req.TTL)
 }

@@ -9,7 +9,9 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/remote"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -19,10 +21,10 @@ func TestPermitsOutlastALowerLimit(t *testing.T) {
 	cluster := oneMember(t)
 	c, etcd, ctx := member(t, cluster, "owner"), cluster.Client(t), bounded(t)
 	acquire := func(key string) error {
-		_, err := c.AcquireHold(ctx, client.HoldRequest{Name: "s", Mode: keys.Permit, Limit: 3, TTL: time.Minute, IdempotencyKey: key})
+		_, err := remote.Acquire(ctx, core.Of(c), remote.Request{Name: "s", Mode: keys.Permit, Limit: 3, TTL: time.Minute, IdempotencyKey: key})
 		return err
 	}
-	var ids []client.HoldID
+	var ids []remote.ID
 	for _, key := range []string{"a", "b", "c", "d", "e"} {
 		if err := acquire(key); !errors.Is(err, client.ErrLocked) { // a waiter keeps its place
 			require.NoError(t, err)
@@ -31,7 +33,7 @@ func TestPermitsOutlastALowerLimit(t *testing.T) {
 	info, err := c.InspectSemaphore(ctx, "s")
 	require.NoError(t, err)
 	for _, claim := range append(info.Holders, info.Waiters...) {
-		ids = append(ids, client.HoldID{Sequencer: fencing.Sequencer{Lock: "s", Token: claim.Token}, Mode: keys.Permit})
+		ids = append(ids, remote.ID{Sequencer: fencing.Sequencer{Lock: "s", Token: claim.Token}, Mode: keys.Permit})
 	}
 
 	wantHolders := func(when string, n int) {
@@ -41,10 +43,10 @@ func TestPermitsOutlastALowerLimit(t *testing.T) {
 			if i >= n {
 				want = client.ErrNotHeld
 			}
-			if err := c.CheckHold(ctx, id); !errors.Is(err, want) {
+			if err := remote.Check(ctx, core.Of(c), id); !errors.Is(err, want) {
 				t.Errorf("%s: check claim %d: got %v, want %v", when, i, err, want)
 			}
-			if _, err := c.RenewHold(ctx, id, 0); !errors.Is(err, want) {
+			if _, err := remote.Renew(ctx, core.Of(c), id, 0); !errors.Is(err, want) {
 				t.Errorf("%s: renew claim %d: got %v, want %v", when, i, err, want)
 			}
 		}
@@ -74,7 +76,7 @@ func TestPermitsOutlastALowerLimit(t *testing.T) {
 	compact()
 	wantHolders("after two changes and a compaction", 3)
 
-	require.NoError(t, c.ReleaseHold(ctx, ids[0]))
+	require.NoError(t, remote.Release(ctx, core.Of(c), ids[0]))
 	ids = ids[1:]
 	wantHolders("after a release", 2)
 

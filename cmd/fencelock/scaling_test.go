@@ -29,6 +29,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/filefence"
 	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/remote"
 	"github.com/fencelock/fencelock/internal/test/docpage"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -191,7 +192,7 @@ func TestMovePrefix(t *testing.T) {
 		require.NoError(t, err)
 		return s
 	}
-	hold, err := forgotten.AcquireHold(ctx, client.HoldRequest{Name: "orders/migration", TTL: 24 * time.Hour})
+	hold, err := remote.Acquire(ctx, core.Of(forgotten), remote.Request{Name: "orders/migration", TTL: 24 * time.Hour})
 	require.NoError(t, err)
 	r.shell("fencelock semaphore orders/uploads --limit 2 --endpoints $OLD")
 	file, err := filefence.New(filefence.Config{Path: filepath.Join(t.TempDir(), "ledger"), Guard: "orders/ledger"})
@@ -217,7 +218,7 @@ func TestMovePrefix(t *testing.T) {
 	if roles := r.step("1."); strings.Contains(roles, "orders/") || !strings.Contains(roles, "reports/") {
 		t.Errorf("after step 1, got the roles\n%s\nwant one for reports/ and none for orders/", roles)
 	}
-	_, err = forgotten.RenewHold(ctx, hold.HoldID, 0)
+	_, err = remote.Renew(ctx, core.Of(forgotten), hold.ID, 0)
 	wantError(t, "renew a hold after step 1", err, rpctypes.ErrPermissionDenied)
 	undisturbed()
 
@@ -264,9 +265,9 @@ func TestMovePrefix(t *testing.T) {
 	if usage := r.shell("fencelock store usage --endpoints $NEW"); strings.Contains(usage, "reports/") {
 		t.Errorf("the new cluster still has reports/:\n%s", usage)
 	}
-	_, err = billing.RenewHold(ctx, hold.HoldID, 0)
+	_, err = remote.Renew(ctx, core.Of(billing), hold.ID, 0)
 	wantError(t, "renew the old hold at the new cluster", err, client.ErrNotHeld)
-	_, err = billing.AcquireHold(ctx, client.HoldRequest{Name: "orders/migration", TTL: time.Hour})
+	_, err = remote.Acquire(ctx, core.Of(billing), remote.Request{Name: "orders/migration", TTL: time.Hour})
 	require.NoError(t, err)
 
 	// Clients at the wrong cluster are refused.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/hold"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/httpfence"
 )
@@ -119,14 +120,14 @@ func (b *backend) lock(ctx context.Context, lock string, body []byte) error {
 	if err != nil {
 		return err
 	}
-	_, err = b.client.RenewHold(ctx, client.HoldID{Sequencer: seq}, applyTTL) // fails if the hold has ended
+	_, err = hold.Renew(ctx, b.client, seq, applyTTL) // fails if the hold has ended
 	return err
 }
 
 // acquire takes the lock for a new ID, and records its token. It asks for only a minute, in case it
 // dies in between: nobody could unlock a hold that is not recorded.
 func (b *backend) acquire(ctx context.Context, lock string, info lockInfo, label string) (fencing.Sequencer, error) {
-	hold, err := b.client.AcquireHold(ctx, client.HoldRequest{
+	held, err := hold.Acquire(ctx, b.client, hold.Request{
 		Name:   lock,
 		TTL:    time.Minute,
 		Owner:  info.Who,
@@ -134,15 +135,15 @@ func (b *backend) acquire(ctx context.Context, lock string, info lockInfo, label
 		Labels: map[string]string{infoKey: label},
 	})
 	if locked, ok := errors.AsType[*client.LockedError](err); ok && locked.Holder.Labels[infoKey] == label {
-		hold.Sequencer = fencing.Sequencer{Lock: lock, Token: locked.Holder.Token} // a duplicate came first
+		held.Sequencer = fencing.Sequencer{Lock: lock, Token: locked.Holder.Token} // a duplicate came first
 	} else if err != nil {
 		return fencing.Sequencer{}, err
 	}
-	err = b.updateGrant(ctx, hold.Sequencer, info.ID, func(*client.Tx, *grant) error { return nil })
+	err = b.updateGrant(ctx, held.Sequencer, info.ID, func(*client.Tx, *grant) error { return nil })
 	if errors.Is(err, fencing.ErrNotHeld) { // a duplicate has locked and unlocked since this request began
-		_ = b.client.ReleaseHold(ctx, hold.HoldID)
+		_ = hold.Release(ctx, b.client, held.Sequencer)
 	}
-	return hold.Sequencer, err
+	return held.Sequencer, err
 }
 
 // unlock ends the ID's own hold, and no other. It is no error if that has ended.
@@ -155,7 +156,7 @@ func (b *backend) unlock(ctx context.Context, lock string, body []byte) error {
 	if err != nil {
 		return err
 	}
-	if err := b.client.ReleaseHold(ctx, client.HoldID{Sequencer: seq}); !errors.Is(err, fencing.ErrNotHeld) {
+	if err := hold.Release(ctx, b.client, seq); !errors.Is(err, fencing.ErrNotHeld) {
 		return err
 	}
 	return nil

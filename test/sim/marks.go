@@ -97,22 +97,22 @@ func marks() []patch.Mark {
 	at("break: of a waiter", "case ahead != nil:")
 
 	// Holds, and sessions over HTTP.
-	in("client/hold_ticket.go")
+	in("internal/remote/hold_ticket.go")
 	at("hold: a repeated request finds its claim", "t.record(earlier)")
-	in("client/hold_lease.go")
+	in("internal/remote/hold_lease.go")
 	at("hold: it moves to another lease", "return next.TTL, true, nil")
-	in("client/detached_ticket.go")
+	in("internal/remote/request.go")
 	atIf("detached: a lane is reused", "t.claim, t.alone = found, state.alone", "req.Number > lanes")
 	atIf("detached: a request is for a permit", "t.claim, t.alone = found, state.alone", "q.Mode == keys.Permit")
 	at("detached: a lane's key is taken", "case state.keyTaken:")
 	at("detached: a request is late or overtaken", "case state.used:")
 	at("detached: a cancellation overtakes its request", "if err == nil && !state.used {")
-	atIf("detached: a release finds its lane moved on", "return c.deleteClaim(", "state.claim.Token != 0")
+	atIf("detached: a release finds its lane moved on", "return deleteClaim(ctx, c, t.queue", "state.claim.Token != 0")
 	at("detached: a try is made final", "final := t.claim")
-	at("detached: a try is withdrawn", "case errors.Is(failure, ErrLocked) && t.claim.Tentative:")
+	at("detached: a try is withdrawn", "case errors.Is(failure, client.ErrLocked) && t.claim.Tentative:")
 	at("detached: a waiter's claim is gone", "case errors.Is(failure, queue.ErrClaimGone):")
 	at("detached: a request finds its session ended", "return requestState{}, errNoSession")
-	in("client/detached.go")
+	in("internal/remote/session.go")
 	at("detached: a session is closed with claims", "for some := range slices.Chunk(deletes, deletesPerTxn) {")
 
 	// The store.

@@ -7,6 +7,8 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/snapshot"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/remote"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -31,7 +33,7 @@ func TestNewestFileIsTakenAway(t *testing.T) {
 func TestFilesAreCopiedIntoARestoredMember(t *testing.T) {
 	members, ctx := start(t, 1, nil), t.Context()
 	c := connect(t, client.Config{}, members.Endpoints()...)
-	require.NoError(t, c.ReleaseHold(ctx, hold(t, c, "a", "ann").HoldID))
+	require.NoError(t, remote.Release(ctx, core.Of(c), hold(t, c, "a", "ann").ID))
 	await(t, c, client.HistoryQuery{}, "granted a ann", "released a ann")
 	file, dir := filepath.Join(t.TempDir(), "snapshot.db"), members.Config(0).DataDir
 	must(snapshot.Save(ctx, members.Client(t), snapshot.SaveConfig{Path: file}))(t)

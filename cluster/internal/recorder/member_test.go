@@ -20,7 +20,9 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing/history"
 	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/remote"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -55,9 +57,9 @@ func must[T any](value T, err error) func(*testing.T) T {
 	}
 }
 
-func hold(t *testing.T, c *client.Client, name, owner string) client.Hold {
+func hold(t *testing.T, c *client.Client, name, owner string) remote.Hold {
 	t.Helper()
-	return must(c.AcquireHold(t.Context(), client.HoldRequest{Name: name, Owner: owner, TTL: time.Hour}))(t)
+	return must(remote.Acquire(t.Context(), core.Of(c), remote.Request{Name: name, Owner: owner, TTL: time.Hour}))(t)
 }
 
 // describe returns holders and events, as in "held a ann; released a ann", and then the kinds of the gaps.
@@ -134,17 +136,17 @@ func TestKindsOfEvents(t *testing.T) {
 	must(session.Lock(ctx, "closed"))(t)
 	require.NoError(t, session.Close())
 	want("closed", "granted closed ann", "released closed ann")
-	moved := must(c.RenewHold(ctx, hold(t, c, "hold", "bob").HoldID, 2*time.Hour))(t)
-	require.NoError(t, c.ReleaseHold(ctx, moved.HoldID))
+	moved := must(remote.Renew(ctx, core.Of(c), hold(t, c, "hold", "bob").ID, 2*time.Hour))(t)
+	require.NoError(t, remote.Release(ctx, core.Of(c), moved.ID))
 	want("hold", "granted hold bob", "released hold bob")
-	detached, _, err := c.OpenDetached(ctx, "", "", time.Hour)
+	detached, _, err := remote.OpenSession(ctx, core.Of(c), "", "", time.Hour)
 	require.NoError(t, err)
-	must(c.AcquireHold(ctx, client.HoldRequest{Name: "http", Session: detached, Number: 1}))(t)
-	require.NoError(t, c.CloseDetached(ctx, detached))
+	must(remote.Acquire(ctx, core.Of(c), remote.Request{Name: "http", Session: detached, Number: 1}))(t)
+	require.NoError(t, remote.CloseSession(ctx, core.Of(c), detached))
 	want("http", "granted http ann", "released http ann")
 
-	explained := must(c.AcquireHold(ctx, client.HoldRequest{Name: "why", TTL: time.Hour, Reason: "migration"}))(t)
-	require.NoError(t, c.ReleaseHold(ctx, explained.HoldID))
+	explained := must(remote.Acquire(ctx, core.Of(c), remote.Request{Name: "why", TTL: time.Hour, Reason: "migration"}))(t)
+	require.NoError(t, remote.Release(ctx, core.Of(c), explained.ID))
 	want("why", "granted why ann migration", "released why ann")
 
 	expiring := hold(t, c, "expired", "bob")
@@ -160,7 +162,7 @@ func TestKindsOfEvents(t *testing.T) {
 	defer giveUp()
 	gaveUp := make(chan error, 1)
 	go func() {
-		_, err := c.AcquireHold(waiting, client.HoldRequest{Name: "broken", Owner: "cy", TTL: time.Hour, Wait: time.Hour})
+		_, err := remote.Acquire(waiting, core.Of(c), remote.Request{Name: "broken", Owner: "cy", TTL: time.Hour, Wait: time.Hour})
 		gaveUp <- err
 	}()
 	require.NoError(t, c.Break(ctx, "broken", awaitWaiter(t, c, "broken").Token, "next"))
@@ -181,8 +183,8 @@ func TestKindsOfEvents(t *testing.T) {
 	want("recipe", "granted recipe", "ended recipe")
 
 	for _, owner := range []string{"bob", "cy"} {
-		must(c.AcquireHold(ctx, client.HoldRequest{Name: "both", Owner: owner, TTL: time.Hour, Mode: keys.Shared}))(t)
-		must(c.AcquireHold(ctx, client.HoldRequest{Name: "both", Owner: owner, TTL: time.Hour, Mode: keys.Permit, Limit: 2}))(t)
+		must(remote.Acquire(ctx, core.Of(c), remote.Request{Name: "both", Owner: owner, TTL: time.Hour, Mode: keys.Shared}))(t)
+		must(remote.Acquire(ctx, core.Of(c), remote.Request{Name: "both", Owner: owner, TTL: time.Hour, Mode: keys.Permit, Limit: 2}))(t)
 	}
 	want("both", "granted both bob shared", "granted both bob permit", "granted both cy shared", "granted both cy permit")
 
@@ -193,7 +195,7 @@ func TestKindsOfEvents(t *testing.T) {
 
 	full := hold(t, c, "full", "bob")
 	members.SetFull(t, true)
-	require.NoError(t, c.ReleaseHold(ctx, full.HoldID))
+	require.NoError(t, remote.Release(ctx, core.Of(c), full.ID))
 	want("full", "granted full bob", "ended full bob")
 }
 
@@ -213,7 +215,7 @@ func TestRestartAndTornLine(t *testing.T) {
 	require.NoError(t, os.Truncate(files[len(files)-1], int64(strings.Index(text, `"bob"`))))
 	members.Restart(0)
 
-	require.NoError(t, c.ReleaseHold(t.Context(), first.HoldID))
+	require.NoError(t, remote.Release(t.Context(), core.Of(c), first.ID))
 	h := await(t, c, client.HistoryQuery{}, "granted a ann", "granted b bob", "released a ann")
 	if !h.Events[1].Late {
 		t.Errorf("got %+v, want it to be late: it was recorded again after the restart", h.Events[1])
@@ -225,7 +227,7 @@ func TestRestartAndTornLine(t *testing.T) {
 	members.Restart(0)
 	holder := await(t, c, at(moment()), "held b bob").Holders[0]
 	since := moment()
-	require.NoError(t, c.ReleaseHold(t.Context(), second.HoldID))
+	require.NoError(t, remote.Release(t.Context(), core.Of(c), second.ID))
 	end := await(t, c, client.HistoryQuery{Since: since}, "held b bob", "released b bob").Events[0]
 	if !holder.GrantedLate || !end.GrantedLate {
 		t.Errorf("got %+v and %+v, want both to say that the grant was late", holder, end)
@@ -240,7 +242,7 @@ func TestMembersFillEachOthersGaps(t *testing.T) {
 	awaitFile(t, members, 0, `"ann"`)
 
 	members.Stop(0)
-	require.NoError(t, c.ReleaseHold(t.Context(), first.HoldID))
+	require.NoError(t, remote.Release(t.Context(), core.Of(c), first.ID))
 	second := hold(t, c, "a", "bob")
 	awaitFile(t, members, 1, `"bob"`)
 	awaitFile(t, members, 2, `"bob"`)
@@ -248,7 +250,7 @@ func TestMembersFillEachOthersGaps(t *testing.T) {
 	must(members.MemberClient(t, 1).Compact(t.Context(), int64(second.Token)))(t)
 	members.Restart(0)
 	awaitFile(t, members, 0, `"bob"`)
-	require.NoError(t, c.ReleaseHold(t.Context(), second.HoldID))
+	require.NoError(t, remote.Release(t.Context(), core.Of(c), second.ID))
 	awaitFile(t, members, 0, `"released"`)
 
 	// The client finds the members that are not among its endpoints.
@@ -306,7 +308,7 @@ func TestSizeLimitAndPages(t *testing.T) {
 	granted := await(t, c, client.HistoryQuery{}, "granted old ann").Events[0].Time
 	for i := range 50 {
 		name := fmt.Sprint("busy/", i)
-		require.NoError(t, c.ReleaseHold(t.Context(), hold(t, c, name, strings.Repeat("x", 1000)).HoldID))
+		require.NoError(t, remote.Release(t.Context(), core.Of(c), hold(t, c, name, strings.Repeat("x", 1000)).ID))
 		awaitFile(t, members, 0, `"released","lock":"`+name+`"`) // a segment ends only between two polls
 	}
 

@@ -29,6 +29,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/remote"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -286,7 +287,7 @@ func duplicateHTTP(d duplicated) {
 }
 
 func duplicateDetached(d duplicated) {
-	session, _, err := d.client.OpenDetached(d.ctx, "", "", time.Minute)
+	session, _, err := remote.OpenSession(d.ctx, core.Of(d.client), "", "", time.Minute)
 	require.NoError(d, err)
 	request := "/v1/locks/a?session=" + session.ID + "&request="
 	seq := d.http(200, "POST "+request+"1", "", "")

@@ -13,7 +13,9 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/remote"
 )
 
 // LockPath is the part of a path that names a lock. It is exported, like the types below,
@@ -28,8 +30,8 @@ type Holder struct {
 }
 
 // ref parses the header and checks that it belongs to the lock in the path.
-func (in Holder) ref(lock string) (client.HoldID, error) {
-	ref, err := client.ParseHoldID(in.Token)
+func (in Holder) ref(lock string) (remote.ID, error) {
+	ref, err := remote.ParseID(in.Token)
 	if err == nil {
 		err = ref.CheckGuard(lock)
 	}
@@ -58,8 +60,8 @@ type Claimed struct {
 // inSession reports whether the caller means a request in a session.
 func (in Claimed) inSession() bool { return in.Session != "" || in.Request != 0 }
 
-func (in Claimed) request(ctx context.Context, lock string) (client.HoldRequest, error) {
-	r := client.HoldRequest{Name: lock, Limit: in.Limit}
+func (in Claimed) request(ctx context.Context, lock string) (remote.Request, error) {
+	r := remote.Request{Name: lock, Limit: in.Limit}
 	if in.inSession() {
 		if in.Session == "" || in.Request == 0 || in.ID != "" {
 			return r, newProblem(http.StatusBadRequest, "sessions", "pass session and request together, and without id")
@@ -121,7 +123,7 @@ type holdOutput struct {
 	Body  hold
 }
 
-func granted(h client.Hold, err error) (*holdOutput, error) {
+func granted(h remote.Hold, err error) (*holdOutput, error) {
 	out := &holdOutput{h.String(), hold{h.Lock, h.Token, h.String(), int64(h.TTL / time.Second)}}
 	if h.Mode != keys.Exclusive {
 		out.Body.Token = 0
@@ -164,15 +166,15 @@ func (a *API) acquire(ctx context.Context, in *acquireInput) (*holdOutput, error
 }
 
 // leftBehind is the error of an acquisition that could not withdraw its claim.
-type leftBehind interface{ LeftBehind() client.HoldID }
+type leftBehind interface{ LeftBehind() remote.ID }
 
 // abandonClaim returns the response to a waiter whose password has ended. In the process of a member, it
 // withdraws the claim with the member's rights.
-func (a *API) abandonClaim(claim client.HoldID) *problem {
+func (a *API) abandonClaim(claim remote.ID) *problem {
 	p := problemOf(rpctypes.ErrAuthFailed)
 	p.Detail = "the password was changed, or the user deleted, while the request waited: send the new password"
 	if a.asMember != nil {
-		err := a.client.ReleaseHold(a.asMember(context.Background()), claim)
+		err := remote.Release(a.asMember(context.Background()), core.Of(a.client), claim)
 		if err == nil || errors.Is(err, client.ErrNotHeld) {
 			return p
 		}
@@ -182,23 +184,23 @@ func (a *API) abandonClaim(claim client.HoldID) *problem {
 }
 
 // acquireWithinQuota lets a request wait only if its user has not too many that do.
-func (a *API) acquireWithinQuota(ctx context.Context, r client.HoldRequest) (client.Hold, error) {
+func (a *API) acquireWithinQuota(ctx context.Context, r remote.Request) (remote.Hold, error) {
 	if r.Wait == 0 {
-		return a.client.AcquireHold(ctx, r)
+		return remote.Acquire(ctx, core.Of(a.client), r)
 	}
 	if leave, ok := a.waiting.enter(callerOf(ctx)); ok {
 		defer leave()
-		return a.client.AcquireHold(ctx, r)
+		return remote.Acquire(ctx, core.Of(a.client), r)
 	}
 	r.Wait = 0 // over quota: try once without waiting
 	if r.Session.ID != "" {
 		r.Wait = time.Nanosecond // a refused try would use up the number, and the request could not be retried
 	}
-	held, err := a.client.AcquireHold(ctx, r)
+	held, err := remote.Acquire(ctx, core.Of(a.client), r)
 	if errors.Is(err, client.ErrLocked) {
 		p := newProblem(http.StatusTooManyRequests, "waiting", err.Error()+", and too many of your requests are waiting. "+retryAdvice)
 		p.header.Set("Retry-After", "1")
-		return client.Hold{}, p
+		return remote.Hold{}, p
 	}
 	return held, err
 }
@@ -208,7 +210,7 @@ func (a *API) renew(ctx context.Context, in *renewInput) (*holdOutput, error) {
 	if err != nil {
 		return nil, err
 	}
-	return granted(a.client.RenewHold(ctx, ref, time.Duration(in.TTL)*time.Second))
+	return granted(remote.Renew(ctx, core.Of(a.client), ref, time.Duration(in.TTL)*time.Second))
 }
 
 func (a *API) verify(ctx context.Context, in *verifyInput) (*struct{}, error) {
@@ -216,7 +218,7 @@ func (a *API) verify(ctx context.Context, in *verifyInput) (*struct{}, error) {
 	if err != nil {
 		return nil, err
 	}
-	return nil, a.client.CheckHold(ctx, ref)
+	return nil, remote.Check(ctx, core.Of(a.client), ref)
 }
 
 func (a *API) release(ctx context.Context, in *releaseInput) (*struct{}, error) {
@@ -225,11 +227,11 @@ func (a *API) release(ctx context.Context, in *releaseInput) (*struct{}, error) 
 		if err != nil {
 			return nil, err
 		}
-		return nil, a.client.CancelHold(ctx, r)
+		return nil, remote.Cancel(ctx, core.Of(a.client), r)
 	}
 	ref, err := in.ref(in.Lock)
 	if err != nil {
 		return nil, err
 	}
-	return nil, a.client.ReleaseHold(ctx, ref)
+	return nil, remote.Release(ctx, core.Of(a.client), ref)
 }

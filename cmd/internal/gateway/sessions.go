@@ -5,7 +5,8 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/remote"
 )
 
 type openSessionInput struct {
@@ -35,22 +36,22 @@ func newSessionOutput(id string, ttl time.Duration) *sessionOutput {
 }
 
 // sessionOf returns a session as the caller names it. The client refuses it if it is another user's.
-func sessionOf(ctx context.Context, id string) client.Detached {
-	return client.Detached{ID: id, User: callerOf(ctx).user}
+func sessionOf(ctx context.Context, id string) remote.Session {
+	return remote.Session{ID: id, User: callerOf(ctx).user}
 }
 
 func (a *API) openSession(ctx context.Context, in *openSessionInput) (*sessionOutput, error) {
-	opened, ttl, err := a.client.OpenDetached(ctx, callerOf(ctx).user, in.Prefix, time.Duration(in.TTL)*time.Second)
+	opened, ttl, err := remote.OpenSession(ctx, core.Of(a.client), callerOf(ctx).user, in.Prefix, time.Duration(in.TTL)*time.Second)
 	out := newSessionOutput(opened.ID, ttl)
 	out.Body.Cluster = strconv.FormatUint(opened.Cluster, 16)
 	return out, err
 }
 
 func (a *API) renewSession(ctx context.Context, in *sessionInput) (*sessionOutput, error) {
-	ttl, err := a.client.RenewDetached(ctx, sessionOf(ctx, in.ID))
+	ttl, err := remote.RenewSession(ctx, core.Of(a.client), sessionOf(ctx, in.ID))
 	return newSessionOutput(in.ID, ttl), err
 }
 
 func (a *API) closeSession(ctx context.Context, in *sessionInput) (*struct{}, error) {
-	return nil, a.client.CloseDetached(ctx, sessionOf(ctx, in.ID))
+	return nil, remote.CloseSession(ctx, core.Of(a.client), sessionOf(ctx, in.ID))
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/remote"
 )
 
 // Only the simulator uses the HTTP API. Its processes run one goroutine at a time, so there are no mutexes here.
@@ -30,7 +31,7 @@ const (
 
 type request struct {
 	method, path string
-	holder       client.HoldID
+	holder       remote.ID
 	revision     string
 	body         string
 	wait         time.Duration // how long the server may keep it
@@ -171,7 +172,7 @@ func (t *httpTrust) keep(renew func(context.Context) error) {
 // It is both a handle and a store.
 type httpHold struct {
 	*task
-	id      client.HoldID
+	id      remote.ID
 	trust   *httpTrust
 	session *httpTrust // nil if the hold has a lease of its own
 
@@ -200,7 +201,7 @@ func (t *task) takeOverHTTP(ctx context.Context) (handle, error) {
 		resp, err = h.send(ctx, acquire)
 	}
 	if err = cmp.Or(err, resp.want(http.StatusOK)); err == nil {
-		h.id, err = client.ParseHoldID(resp.header.Get("Fencing-Token"))
+		h.id, err = remote.ParseID(resp.header.Get("Fencing-Token"))
 	}
 
 	// The request may have waited, so only a renewal says how long the hold lasts.

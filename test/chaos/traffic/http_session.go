@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/remote"
 	"github.com/fencelock/fencelock/test/chaos/history"
 )
 
@@ -181,7 +182,7 @@ func (t *task) takeInSession(ctx context.Context, mode string, try bool) (handle
 // holdInSession returns the hold of a request that was granted. The renewals of a session do not show a break,
 // so the hold is verified as often as those are sent, and once more before it is released.
 func (t *task) holdInSession(n *numbered, granted response) (handle, error) {
-	id, err := client.ParseHoldID(granted.header.Get("Fencing-Token"))
+	id, err := remote.ParseID(granted.header.Get("Fencing-Token"))
 	if err != nil {
 		n.cancel()
 		return nil, err

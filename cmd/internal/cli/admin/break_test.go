@@ -9,6 +9,8 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/remote"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -24,7 +26,7 @@ func TestWhoMayBreak(t *testing.T) {
 		t.Errorf("roles: got %q, want %q", roles, want)
 	}
 	alice, billing := loggedInAs(root, "alice"), loggedIn(t, cluster.Endpoints(), "billing")
-	held, err := billing.AcquireHold(ctx, client.HoldRequest{Name: "orders/1", TTL: time.Hour})
+	held, err := remote.Acquire(ctx, core.Of(billing), remote.Request{Name: "orders/1", TTL: time.Hour})
 	require.NoError(t, err)
 	token, sequencer := held.Token.String(), held.String()
 
@@ -64,15 +66,15 @@ func TestWhoMayBreak(t *testing.T) {
 			t.Errorf("got %v, want it broken by alice for the reason %q", err, reason)
 		}
 	}
-	permit, err := billing.AcquireHold(ctx, client.HoldRequest{Name: "orders/s", Mode: "permit", Limit: 2, TTL: time.Hour})
+	permit, err := remote.Acquire(ctx, core.Of(billing), remote.Request{Name: "orders/s", Mode: "permit", Limit: 2, TTL: time.Hour})
 	require.NoError(t, err)
 	alice.Run("break", "orders/s", "--token", permit.Token.String(), "--reason", "leaked").Want(t, app.ExitOK)
-	wantBroken(billing.CheckHold(ctx, permit.HoldID), "leaked")
+	wantBroken(remote.Check(ctx, core.Of(billing), permit.ID), "leaked")
 
 	purged := clitest.Lock(t, billing, "orders/3")
 	alice.Run("store", "purge", "--prefix", "orders/", "--force", "-y").Want(t, app.ExitOK)
 	wantBroken(purged.Unlock(ctx), "the lock was purged")
-	wantBroken(billing.CheckHold(ctx, held.HoldID), "hangs") // a purge leaves earlier records
+	wantBroken(remote.Check(ctx, core.Of(billing), held.ID), "hangs") // a purge leaves earlier records
 
 	root.Run("auth", "grant", "alice", "--prefix", "orders/", "--read-only").Want(t, app.ExitOK)
 	alice.Run("break", "orders/3", "--token", clitest.Lock(t, billing, "orders/3").Token().String()).Want(t, app.ExitFailure, "is read-only")

@@ -19,7 +19,9 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/remote"
 )
 
 const longestHold = 7 * 24 * time.Hour
@@ -33,7 +35,7 @@ type keptLock struct {
 	Ends      time.Time     `json:"ends"`
 }
 
-func keptOf(h client.Hold) keptLock {
+func keptOf(h remote.Hold) keptLock {
 	return keptLock{h.Lock, h.Token, h.String(), int64(h.TTL / time.Second), time.Now().Add(h.TTL).UTC().Truncate(time.Second)}
 }
 
@@ -80,8 +82,8 @@ for at most a minute or, if the error names its sequencer, until you release it 
 			defer signal.Stop(brokenPipe)
 
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
-				req := client.HoldRequest{Name: args[0], TTL: ttl, Wait: wait, Owner: cmp.Or(cfg.Client.Owner, person()), Reason: reason}
-				got, err := c.AcquireHold(cmd.Context(), req)
+				req := remote.Request{Name: args[0], TTL: ttl, Wait: wait, Owner: cmp.Or(cfg.Client.Owner, person()), Reason: reason}
+				got, err := remote.Acquire(cmd.Context(), core.Of(c), req)
 				switch {
 				case errors.Is(err, client.ErrLocked):
 					return &app.ExitError{Code: app.ExitRefused, Err: fmt.Errorf("acquire: %w", err)}
@@ -99,14 +101,14 @@ for at most a minute or, if the error names its sequencer, until you release it 
 }
 
 // handOver prints a new hold. If that fails or is interrupted, nobody has the sequencer, so it releases the hold.
-func handOver(ctx context.Context, a *app.App, c *client.Client, format string, h client.Hold) error {
+func handOver(ctx context.Context, a *app.App, c *client.Client, format string, h remote.Hold) error {
 	_, err := app.RunCancelable(ctx, func() (struct{}, error) { return struct{}{}, a.Print(format, keptOf(h)) })
 	if err == nil {
 		return nil
 	}
-	if failure := c.ReleaseHold(ctx, h.HoldID); failure != nil && !errors.Is(failure, client.ErrNotHeld) {
+	if failure := remote.Release(ctx, core.Of(c), h.ID); failure != nil && !errors.Is(failure, client.ErrNotHeld) {
 		return fmt.Errorf("acquire %q: %w; the lock may stay taken for up to %v (%w); to release it, run: fencelock release %s",
-			h.Lock, err, h.TTL, failure, h.HoldID)
+			h.Lock, err, h.TTL, failure, h.ID)
 	}
 	return fmt.Errorf("acquire %q: %w; the lock was released", h.Lock, err)
 }
@@ -150,8 +152,8 @@ as long as before, and the exit code is 1.`,
 			if err := checkHold(cmd, ttl, true); err != nil {
 				return err
 			}
-			return withHold(a, cmd, args[0], func(c *client.Client, id client.HoldID, cfg config.Config) error {
-				got, err := c.RenewHold(cmd.Context(), id, ttl)
+			return withHold(a, cmd, args[0], func(c *client.Client, id remote.ID, cfg config.Config) error {
+				got, err := remote.Renew(cmd.Context(), core.Of(c), id, ttl)
 				if err != nil {
 					return err
 				}
@@ -173,16 +175,16 @@ longer held, the exit code is 3. To take a lock away from somebody else, use
 		Example: `  fencelock release deploy/prod#1234`,
 		Args:    app.Args(1, 1, "SEQUENCER"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
-			return withHold(a, cmd, args[0], func(c *client.Client, id client.HoldID, _ config.Config) error {
-				return c.ReleaseHold(cmd.Context(), id)
+			return withHold(a, cmd, args[0], func(c *client.Client, id remote.ID, _ config.Config) error {
+				return remote.Release(cmd.Context(), core.Of(c), id)
 			})
 		}),
 	}
 }
 
 // withHold calls f with the sequencer in text.
-func withHold(a *app.App, cmd *cobra.Command, text string, f func(*client.Client, client.HoldID, config.Config) error) error {
-	id, err := client.ParseHoldID(text)
+func withHold(a *app.App, cmd *cobra.Command, text string, f func(*client.Client, remote.ID, config.Config) error) error {
+	id, err := remote.ParseID(text)
 	if err != nil {
 		return app.WithCommand(cmd, err)
 	}

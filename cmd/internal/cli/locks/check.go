@@ -12,7 +12,9 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/remote"
 )
 
 // checked is the result of "check": a sequencer that belongs to the current holder.
@@ -34,7 +36,7 @@ if not. The answer may be out of date when it arrives: only a fence protects dat
 For a shared lock, add "/shared" to NAME#TOKEN, and for a semaphore's permit, "/permit".`,
 		Args: app.Args(1, 1, "SEQUENCER"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
-			id, err := client.ParseHoldID(args[0])
+			id, err := remote.ParseID(args[0])
 			if err != nil {
 				return app.WithCommand(cmd, err)
 			}
@@ -49,11 +51,11 @@ For a shared lock, add "/shared" to NAME#TOKEN, and for a semaphore's permit, "/
 }
 
 // check asks the fence about an exclusive holder, because its refusals say more: who came next, or that the token was never issued.
-func check(ctx context.Context, c *client.Client, id client.HoldID) error {
+func check(ctx context.Context, c *client.Client, id remote.ID) error {
 	if id.Mode == keys.Exclusive {
 		return c.Check(ctx, id.Sequencer)
 	}
-	if err := c.CheckHold(ctx, id); err != nil {
+	if err := remote.Check(ctx, core.Of(c), id); err != nil {
 		return fmt.Errorf("check %s: %w", id, err)
 	}
 	return nil

@@ -21,7 +21,9 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/remote"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wait"
 )
@@ -50,7 +52,7 @@ func (d doors) send(ctx context.Context, method, path, sequencer string) *httpte
 }
 
 // awaitClaims waits until a queue has n claims, and returns their IDs, the oldest first.
-func (d doors) awaitClaims(t *testing.T, name string, mode keys.Mode, n int) []client.HoldID {
+func (d doors) awaitClaims(t *testing.T, name string, mode keys.Mode, n int) []remote.ID {
 	t.Helper()
 	ctx := clitest.Context(t)
 	for {
@@ -65,9 +67,9 @@ func (d doors) awaitClaims(t *testing.T, name string, mode keys.Mode, n int) []c
 			claims = slices.Concat(info.Holders, info.Waiters)
 		}
 		if len(claims) == n {
-			var ids []client.HoldID
+			var ids []remote.ID
 			for _, claim := range claims {
-				ids = append(ids, client.HoldID{Sequencer: fencing.Sequencer{Lock: name, Token: claim.Token}, Mode: mode})
+				ids = append(ids, remote.ID{Sequencer: fencing.Sequencer{Lock: name, Token: claim.Token}, Mode: mode})
 			}
 			return ids
 		}
@@ -76,7 +78,7 @@ func (d doors) awaitClaims(t *testing.T, name string, mode keys.Mode, n int) []c
 }
 
 // wantHeld asks each door whether a claim holds.
-func (d doors) wantHeld(t *testing.T, who string, id client.HoldID, held bool) {
+func (d doors) wantHeld(t *testing.T, who string, id remote.ID, held bool) {
 	t.Helper()
 	status, code, refusal := http.StatusNoContent, app.ExitOK, error(nil)
 	if !held {
@@ -88,19 +90,19 @@ func (d doors) wantHeld(t *testing.T, who string, id client.HoldID, held bool) {
 	if got := clitest.At(d.endpoint).Run("check", id.String()); got.Code != code {
 		t.Errorf("%s, on the command line: got %+v, want the exit code %d", who, got, code)
 	}
-	if err := d.client.CheckHold(t.Context(), id); !errors.Is(err, refusal) {
+	if err := remote.Check(t.Context(), core.Of(d.client), id); !errors.Is(err, refusal) {
 		t.Errorf("%s, in Go: got %v, want %v", who, err, refusal)
 	}
 }
 
 // taker begins to acquire name, and returns a function that releases it after it was granted.
-type taker func(t *testing.T, name string) (release func(client.HoldID))
+type taker func(t *testing.T, name string) (release func(remote.ID))
 
 // inBackground calls acquire in a goroutine. The result waits for it, and then calls release.
-func inBackground[H any](acquire func() H, release func(H, client.HoldID)) func(client.HoldID) {
+func inBackground[H any](acquire func() H, release func(H, remote.ID)) func(remote.ID) {
 	done := make(chan H, 1)
 	go func() { done <- acquire() }()
-	return func(id client.HoldID) { release(<-done, id) }
+	return func(id remote.ID) { release(<-done, id) }
 }
 
 func inGo[H interface{ Unlock(context.Context) error }](acquire func(context.Context, string) (H, error)) taker {
@@ -108,11 +110,11 @@ func inGo[H interface{ Unlock(context.Context) error }](acquire func(context.Con
 		handle H
 		err    error
 	}
-	return func(t *testing.T, name string) func(client.HoldID) {
+	return func(t *testing.T, name string) func(remote.ID) {
 		return inBackground(func() result {
 			handle, err := acquire(t.Context(), name)
 			return result{handle, err}
-		}, func(r result, _ client.HoldID) {
+		}, func(r result, _ remote.ID) {
 			require.NoError(t, r.err)
 			require.NoError(t, r.handle.Unlock(t.Context()))
 		})
@@ -120,10 +122,10 @@ func inGo[H interface{ Unlock(context.Context) error }](acquire func(context.Con
 }
 
 func (d doors) withLockCommand(flags ...string) taker {
-	return func(t *testing.T, name string) func(client.HoldID) {
+	return func(t *testing.T, name string) func(remote.ID) {
 		command := []string{name, "--", "sh", "-c", "echo running; exec sleep 60"}
 		p := clitest.Start(t, d.endpoint, slices.Concat([]string{"lock"}, flags, command)...)
-		return func(client.HoldID) {
+		return func(remote.ID) {
 			p.Line()
 			require.NoError(t, p.Cmd.Process.Signal(syscall.SIGTERM))
 			_ = p.Cmd.Wait()
@@ -131,18 +133,18 @@ func (d doors) withLockCommand(flags ...string) taker {
 	}
 }
 
-func (d doors) withAcquireCommand(t *testing.T, name string) func(client.HoldID) {
+func (d doors) withAcquireCommand(t *testing.T, name string) func(remote.ID) {
 	c := clitest.At(d.endpoint)
 	return inBackground(func() clitest.Result {
 		return c.RunContext(t.Context(), "acquire", name, "--ttl", "1m", "--wait", "1m", "--reason", "x")
-	}, func(r clitest.Result, id client.HoldID) {
+	}, func(r clitest.Result, id remote.ID) {
 		r.Want(t, app.ExitOK)
 		c.Run("release", id.String()).Want(t, app.ExitOK)
 	})
 }
 
 func (d doors) overHTTP(query string, inSession bool) taker {
-	return func(t *testing.T, name string) func(client.HoldID) {
+	return func(t *testing.T, name string) func(remote.ID) {
 		path := "locks/" + name + "?wait=60" + query
 		if inSession {
 			var opened struct{ Session string }
@@ -151,7 +153,7 @@ func (d doors) overHTTP(query string, inSession bool) taker {
 		}
 		return inBackground(func() *httptest.ResponseRecorder {
 			return d.send(t.Context(), "POST", path, "")
-		}, func(granted *httptest.ResponseRecorder, _ client.HoldID) {
+		}, func(granted *httptest.ResponseRecorder, _ remote.ID) {
 			if got := d.send(t.Context(), "DELETE", "locks/"+name, granted.Header().Get("Fencing-Token")); got.Code != http.StatusNoContent {
 				t.Fatalf("release after %s: got %d %s, want 204", granted.Body, got.Code, got.Body)
 			}
@@ -188,20 +190,20 @@ func TestEveryDoorVerifiesEveryHolder(t *testing.T) {
 		for door, take := range takers {
 			name := fmt.Sprintf("%s-%s", mode, door)
 			t.Run(name, func(t *testing.T) {
-				request := client.HoldRequest{Name: name, TTL: time.Minute}
+				request := remote.Request{Name: name, TTL: time.Minute}
 				if mode == keys.Permit {
 					request.Mode, request.Limit = mode, 1
 				}
-				ahead, err := c.AcquireHold(t.Context(), request)
+				ahead, err := remote.Acquire(t.Context(), core.Of(c), request)
 				require.NoError(t, err)
 				release := take(t, name)
 				id := d.awaitClaims(t, name, mode, 2)[1]
 				d.wantHeld(t, "a waiter", id, false)
 
-				require.NoError(t, c.ReleaseHold(t.Context(), ahead.HoldID))
+				require.NoError(t, remote.Release(t.Context(), core.Of(c), ahead.ID))
 				d.wantHeld(t, "a holder", id, true)
 				for _, other := range []keys.Mode{keys.Exclusive, keys.Shared, keys.Permit} {
-					d.wantHeld(t, "a holder in the mode "+string(other), client.HoldID{Sequencer: id.Sequencer, Mode: other}, other == mode)
+					d.wantHeld(t, "a holder in the mode "+string(other), remote.ID{Sequencer: id.Sequencer, Mode: other}, other == mode)
 				}
 
 				release(id)

@@ -17,6 +17,7 @@ import (
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/remote"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -38,7 +39,7 @@ func TestHistoryOfAnIncident(t *testing.T) {
 	members := clustertest.StartConfig(t, clustertest.Config{Edit: func(_ int, cfg *cluster.Config) { cfg.PasswordCost = 4 }})
 	anyone := clitest.At(members.Endpoints()...).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=30s")
 	ctx, c := t.Context(), clitest.NewClient(t, members.Endpoints())
-	hung, err := c.AcquireHold(ctx, client.HoldRequest{Name: "shop/billing", Owner: "worker-1", TTL: time.Hour})
+	hung, err := remote.Acquire(ctx, core.Of(c), remote.Request{Name: "shop/billing", Owner: "worker-1", TTL: time.Hour})
 	require.NoError(t, err)
 	token := hung.Token.String()
 	awaitHistory(t, anyone, `granted +`+token, "shop/billing")
@@ -62,7 +63,7 @@ func TestHistoryOfAnIncident(t *testing.T) {
 	defer root.Close()
 	require.NoError(t, admin.New(admin.Config{Etcd: core.Of(root).Etcd(), Timeout: clitest.Timeout}).DisableAuth(ctx)) // for Join, which has no login
 
-	_, err = c.AcquireHold(ctx, client.HoldRequest{Name: "shop/billing", Owner: "worker-2", TTL: time.Hour})
+	_, err = remote.Acquire(ctx, core.Of(c), remote.Request{Name: "shop/billing", Owner: "worker-2", TTL: time.Hour})
 	require.NoError(t, err)
 	store, err := c.KV(hung.Sequencer)
 	require.NoError(t, err)

@@ -1,4 +1,4 @@
-package client
+package remote
 
 // A hold goes through the same queues as a session's claim, and waits in the same way. What differs
 // is who owns it: it has a lease of its own, and no state is kept between calls. Its key is derived
@@ -33,8 +33,10 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/lease"
 	"github.com/fencelock/fencelock/internal/queue"
@@ -48,7 +50,7 @@ const maxWaitingTTL = time.Minute
 // holdTicket is the [ticket] of a hold, during one call.
 type holdTicket struct {
 	claimSet
-	asked HoldRequest
+	asked Request
 	key   string
 
 	lease       int64         // of the claim, once that is known
@@ -58,8 +60,8 @@ type holdTicket struct {
 	stopRenewal func()        // of a claim that waits
 }
 
-func (c *Client) newHoldTicket(asked HoldRequest) *holdTicket {
-	t := &holdTicket{claimSet: claimSet{client: c, request: asked.request()}, asked: asked, stopRenewal: func() {}}
+func newHoldTicket(c *core.Core, asked Request) *holdTicket {
+	t := &holdTicket{claimSet: claimSet{core: c, request: asked.request()}, asked: asked, stopRenewal: func() {}}
 	t.key = holdKey(t.queue(asked.Name), cmp.Or(asked.IdempotencyKey, rand.Text()))
 	return t
 }
@@ -89,16 +91,16 @@ func (t *holdTicket) checkQueue(ctx context.Context) error {
 // enqueue puts the claim under a new lease, or finds that of an earlier request. If the claim has to
 // wait, its lease is renewed until grant or withdraw is called.
 func (t *holdTicket) enqueue(ctx context.Context) (queue.Position, error) {
-	c := t.client
-	release, err := c.core.Conn.AcquireWrite(ctx, conn.NewWork)
+	c := t.core
+	release, err := c.Conn.AcquireWrite(ctx, conn.NewWork)
 	if err != nil {
-		return queue.Position{}, c.core.Conn.ReadError(ctx, "put its claim", err)
+		return queue.Position{}, c.Conn.ReadError(ctx, "put its claim", err)
 	}
 	defer release()
 	if err := t.put(ctx); err != nil || t.alone {
 		return queue.Position{}, err
 	}
-	at, err := queue.Locate(ctx, c.core.Conn, t.entries, nil, 0)
+	at, err := queue.Locate(ctx, c.Conn, t.entries, nil, 0)
 	if at.Ahead != nil && !t.request.try {
 		ctx, t.stopRenewal = context.WithCancel(ctx)
 		t.keepAlive(ctx)
@@ -109,12 +111,12 @@ func (t *holdTicket) enqueue(ctx context.Context) (queue.Position, error) {
 // put puts the claim, or finds that of an earlier request with the same key.
 func (t *holdTicket) put(ctx context.Context) error {
 	const op = "put its claim"
-	c, req, q := t.client, t.asked, t.queue(t.asked.Name)
-	value := c.core.ClaimValue(req.Labels)
+	c, req, q := t.core, t.asked, t.queue(t.asked.Name)
+	value := c.ClaimValue(req.Labels)
 	value.Owner = cmp.Or(req.Owner, value.Owner)
 	value.Kind, value.Reason, value.Seal = keys.KindHold, req.Reason, q.SealAt()
 	if t.repeatable() { // a repeated request costs no commit
-		resp, err := c.core.Conn.Read(ctx, "look for its claim", conn.Txn{Then: []clientv3.Op{clientv3.OpGet(t.key)}})
+		resp, err := c.Conn.Read(ctx, "look for its claim", conn.Txn{Then: []clientv3.Op{clientv3.OpGet(t.key)}})
 		if err != nil {
 			return err
 		}
@@ -124,13 +126,13 @@ func (t *holdTicket) put(ctx context.Context) error {
 		}
 	}
 	for {
-		granted, err := c.core.GrantLease(ctx, op, min(req.TTL, maxWaitingTTL))
+		granted, err := c.GrantLease(ctx, op, min(req.TTL, maxWaitingTTL))
 		if err != nil {
 			return err
 		}
 		ifs, put := q.Enqueue(t.key, value, granted.ID)
-		resp, err := c.core.Conn.Write(ctx, op, conn.Txn{Then: []clientv3.Op{
-			once(c.sealKey(q, granted), granted, clientv3.OpTxn(ifs, []clientv3.Op{put}, nil)),
+		resp, err := c.Conn.Write(ctx, op, conn.Txn{Then: []clientv3.Op{
+			once(sealKey(c, q, granted), granted, clientv3.OpTxn(ifs, []clientv3.Op{put}, nil)),
 			clientv3.OpGet(t.key),
 			clientv3.OpGet(q.Prefix(), clientv3.WithPrefix(), clientv3.WithCountOnly()), // reading a long queue would be slow
 		}})
@@ -140,14 +142,14 @@ func (t *holdTicket) put(ctx context.Context) error {
 		case err != nil && t.repeatable(): // its claim may be there when the caller comes back
 			return err
 		case err != nil:
-			c.core.Revoke(ctx, granted)
+			c.Revoke(ctx, granted)
 			return err
 		}
 
 		stored := queue.First(resp, 1)
 		ours := stored.GetLease() == int64(granted.ID)
 		if !ours { // another request with this key came first, or the semaphore's limit has changed
-			c.core.Revoke(ctx, granted)
+			c.Revoke(ctx, granted)
 		}
 		if stored != nil {
 			t.record(stored)
@@ -172,10 +174,10 @@ func (t *holdTicket) record(stored *mvccpb.KeyValue) {
 // keepAlive renews the claim's lease three times in each TTL, until ctx ends; that of an earlier request
 // at once. Unlike a session, it has no deadline: a waiter trusts nothing, and its lease may outlast an outage.
 func (t *holdTicket) keepAlive(ctx context.Context) {
-	c := t.client
-	waiting := lease.Of(c.core.Conn, c.core.Clock, t.lease)
+	c := t.core
+	waiting := lease.Of(c.Conn, c.Clock, t.lease)
 	pause := t.ttl / 3
-	c.core.Background(func() {
+	c.Background(func() {
 		for wait.Sleep(ctx, pause) {
 			renewed, err := waiting.Renew(ctx)
 			switch {
@@ -198,7 +200,7 @@ func (t *holdTicket) grant(ctx context.Context) (err error) {
 	case t.extended():
 		t.ttl, err = t.extend(ctx)
 	case !t.alone:
-		t.ttl, err = t.client.renewHold(ctx, t.holdID(), 0)
+		t.ttl, err = renewHold(ctx, t.core, t.holdID(), 0)
 	}
 	return err
 }
@@ -208,12 +210,12 @@ func (t *holdTicket) grant(ctx context.Context) (err error) {
 func (t *holdTicket) extend(ctx context.Context) (time.Duration, error) {
 	backoff := wait.Backoff{Max: time.Second} // an earlier request with the same key may have chosen a short TTL
 	for {
-		ttl, err := t.client.renewHold(ctx, t.holdID(), t.asked.TTL)
+		ttl, err := renewHold(ctx, t.core, t.holdID(), t.asked.TTL)
 		if !errors.Is(err, conn.ErrOverloaded) {
 			return ttl, err
 		}
 		if !backoff.Sleep(ctx) {
-			return 0, fmt.Errorf("%w: %w: %w", ErrUnavailable, err, ctx.Err())
+			return 0, fmt.Errorf("%w: %w: %w", fencing.ErrUnavailable, err, ctx.Err())
 		}
 	}
 }
@@ -221,21 +223,21 @@ func (t *holdTicket) extend(ctx context.Context) (time.Duration, error) {
 // withdraw deletes the claim, unless the caller comes back for it.
 func (t *holdTicket) withdraw(ctx context.Context, failure error) error {
 	t.stopRenewal()
-	c := t.client
+	c := t.core
 	remove := func(ctx context.Context) error {
-		return c.deleteHold(ctx, t.queue(t.asked.Name), clientv3.OpGet(t.key), 0)
+		return deleteHold(ctx, c, t.queue(t.asked.Name), clientv3.OpGet(t.key), 0)
 	}
 	leftBehind := false // a claim that the caller does not expect
 	switch {
-	case t.repeatable() && errors.Is(failure, ErrLocked) && ctx.Err() == nil: // it keeps its place for a whole TTL from now
-		_, _ = lease.Of(c.core.Conn, c.core.Clock, t.lease).Renew(ctx) // if this fails, the next request may have to queue again
+	case t.repeatable() && errors.Is(failure, client.ErrLocked) && ctx.Err() == nil: // it keeps its place for a whole TTL from now
+		_, _ = lease.Of(c.Conn, c.Clock, t.lease).Renew(ctx) // if this fails, the next request may have to queue again
 	case t.repeatable():
 		leftBehind = t.extended()
 	case t.token() == 0 && ctx.Err() != nil: // there may be no claim, and the error says so already
-		c.core.CleanUp(ctx, func(ctx context.Context) { _ = remove(ctx) })
+		c.CleanUp(ctx, func(ctx context.Context) { _ = remove(ctx) })
 	default:
 		err := remove(ctx)
-		leftBehind = err != nil && !errors.Is(err, ErrNotHeld)
+		leftBehind = err != nil && !errors.Is(err, fencing.ErrNotHeld)
 	}
 	return t.explain(ctx, failure, leftBehind)
 }
@@ -243,21 +245,21 @@ func (t *holdTicket) withdraw(ctx context.Context, failure error) error {
 // explain returns the error for a caller that gets no hold.
 func (t *holdTicket) explain(ctx context.Context, err error, leftBehind bool) error {
 	switch {
-	case errors.Is(err, ErrNotHeld), errors.Is(err, queue.ErrClaimGone):
-		why := cmp.Or(t.client.core.FindBreak(ctx, t.entries...), errors.New("its time ran out, or somebody broke it"))
-		return fmt.Errorf("%w: the claim left the queue while it waited: %w", ErrUnavailable, why)
-	case t.token() == 0, errors.Is(err, ErrLocked): // no claim is known, or it does not hold
+	case errors.Is(err, fencing.ErrNotHeld), errors.Is(err, queue.ErrClaimGone):
+		why := cmp.Or(t.core.FindBreak(ctx, t.entries...), errors.New("its time ran out, or somebody broke it"))
+		return fmt.Errorf("%w: the claim left the queue while it waited: %w", fencing.ErrUnavailable, why)
+	case t.token() == 0, errors.Is(err, client.ErrLocked): // no claim is known, or it does not hold
 		return err
-	case !t.granted && !errors.Is(err, ErrUnavailable):
-		err = t.client.core.Conn.ReadError(ctx, "wait in the queue", err)
+	case !t.granted && !errors.Is(err, fencing.ErrUnavailable):
+		err = t.core.Conn.ReadError(ctx, "wait in the queue", err)
 	}
 	switch {
 	case leftBehind && t.extended():
 		return &leftBehindError{Hold{t.holdID(), t.asked.TTL}, err}
 	case leftBehind:
 		return &leftBehindError{Hold{t.holdID(), min(t.asked.TTL, maxWaitingTTL)}, err}
-	case errors.Is(err, ErrUncertain) && !conn.Answered(err): // the claim is gone, so its move no longer matters
-		return fmt.Errorf("%w: no answer came while the TTL was set, so the lock was released again; try again", ErrUnavailable)
+	case errors.Is(err, fencing.ErrUncertain) && !conn.Answered(err): // the claim is gone, so its move no longer matters
+		return fmt.Errorf("%w: no answer came while the TTL was set, so the lock was released again; try again", fencing.ErrUnavailable)
 	}
 	return err
 }
@@ -271,10 +273,10 @@ type leftBehindError struct {
 
 func (e *leftBehindError) Error() string {
 	return fmt.Sprintf("%v; the lock may stay taken for up to %v; to release it, run: fencelock release %s",
-		e.cause, e.hold.TTL, e.hold.HoldID)
+		e.cause, e.hold.TTL, e.hold.ID)
 }
 
 // LeftBehind lets a gateway release the hold with other credentials than those that have failed.
-func (e *leftBehindError) LeftBehind() HoldID { return e.hold.HoldID }
+func (e *leftBehindError) LeftBehind() ID { return e.hold.ID }
 
-func (e *leftBehindError) Unwrap() []error { return []error{ErrUncertain, e.cause} }
+func (e *leftBehindError) Unwrap() []error { return []error{fencing.ErrUncertain, e.cause} }

@@ -1,4 +1,4 @@
-package client
+package remote
 
 // The requests of a detached session. See detached.go for the rules.
 
@@ -12,7 +12,10 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/queue"
 )
@@ -24,7 +27,7 @@ const lanes = 128
 // detachedTicket is the [ticket] of a request in a detached session, during one call.
 type detachedTicket struct {
 	claimSet
-	asked   HoldRequest
+	asked   Request
 	session detachedSession
 
 	laneKey  string
@@ -36,16 +39,16 @@ type detachedTicket struct {
 	alone bool      // the claim is known to have been put into an empty queue
 }
 
-func (c *Client) newDetachedTicket(asked HoldRequest) (*detachedTicket, error) {
+func newDetachedTicket(c *core.Core, asked Request) (*detachedTicket, error) {
 	if asked.Number <= 0 {
 		return nil, fmt.Errorf("request number %d: want more than zero", asked.Number)
 	}
-	s, err := c.parseDetached(asked.Session)
+	s, err := parseDetached(c, asked.Session)
 	if err != nil {
 		return nil, err
 	}
 	lane := int(asked.Number % lanes)
-	t := &detachedTicket{claimSet: claimSet{client: c, request: asked.request()}, asked: asked, session: s}
+	t := &detachedTicket{claimSet: claimSet{core: c, request: asked.request()}, asked: asked, session: s}
 	t.laneKey = fmt.Sprintf("%s/%d", s.seal, lane)
 	t.number = fmt.Sprintf("%016x", asked.Number)
 	t.key = keys.ClaimIn(t.queue(asked.Name).Prefix(), int64(s.lease.ID), lane)
@@ -53,32 +56,32 @@ func (c *Client) newDetachedTicket(asked HoldRequest) (*detachedTicket, error) {
 	return t, nil
 }
 
-// acquireDetached is AcquireHold in a detached session.
-func (c *Client) acquireDetached(ctx context.Context, req HoldRequest) (Hold, error) {
-	t, err := c.newDetachedTicket(req)
+// acquireDetached is Acquire in a detached session.
+func acquireDetached(ctx context.Context, c *core.Core, req Request) (Hold, error) {
+	t, err := newDetachedTicket(c, req)
 	if err != nil {
 		return Hold{}, err
 	}
 	if err := acquire(ctx, t); err != nil {
 		return Hold{}, err
 	}
-	return Hold{HoldID: t.holdID()}, nil
+	return Hold{ID: t.holdID()}, nil
 }
 
-// cancelDetached is CancelHold in a detached session.
-func (c *Client) cancelDetached(ctx context.Context, req HoldRequest) error {
+// cancelDetached is Cancel in a detached session.
+func cancelDetached(ctx context.Context, c *core.Core, req Request) error {
 	const op = "cancel the request"
-	t, err := c.newDetachedTicket(req)
+	t, err := newDetachedTicket(c, req)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := c.core.Conn.WithTimeout(context.WithoutCancel(ctx))
+	ctx, cancel := c.Conn.WithTimeout(context.WithoutCancel(ctx))
 	defer cancel()
 
 	// While the lane names this request and a key, no other request can have put a claim there.
 	release := t.session.txn(clientv3.OpDelete(t.key), touchSeal(t.session.seal))
 	release.If = append(release.If, clientv3.Compare(clientv3.Value(t.laneKey), "=", t.laneValue(t.key)))
-	resp, err := c.core.Conn.Write(ctx, op, release)
+	resp, err := c.Conn.Write(ctx, op, release)
 	switch {
 	case err == nil && resp.Succeeded:
 		return nil
@@ -87,18 +90,18 @@ func (c *Client) cancelDetached(ctx context.Context, req HoldRequest) error {
 	}
 
 	// Read before raising the lane: a full store refuses that, and it is not needed once the request has arrived.
-	state, err := t.send(ctx, c.core.Conn.Read, op)
+	state, err := t.send(ctx, c.Conn.Read, op)
 	if err == nil && !state.used {
-		state, err = t.send(ctx, c.core.Conn.Write, op, t.useNumber("", nil))
+		state, err = t.send(ctx, c.Conn.Write, op, t.useNumber("", nil))
 	}
 	if err != nil {
 		return err
 	}
 	if state.elsewhere {
 		return fmt.Errorf("%w: request %d was not for %v: cancel it with the name, and the mode or limit, that it had",
-			ErrInvalidName, req.Number, t.request)
+			fencing.ErrInvalidName, req.Number, t.request)
 	}
-	return c.deleteClaim(ctx, t.queue(req.Name), state.claim)
+	return deleteClaim(ctx, c, t.queue(req.Name), state.claim)
 }
 
 // requestState is what is stored about a request, at one revision.
@@ -155,22 +158,22 @@ func (t *detachedTicket) useNumber(key string, ifs []clientv3.Cmp, ops ...client
 
 // enqueue puts the claim, or finds that of an earlier call with the same number.
 func (t *detachedTicket) enqueue(ctx context.Context) (queue.Position, error) {
-	c := t.client
-	release, err := c.core.Conn.AcquireWrite(ctx, conn.NewWork)
+	c := t.core
+	release, err := c.Conn.AcquireWrite(ctx, conn.NewWork)
 	if err != nil {
-		return queue.Position{}, c.core.Conn.ReadError(ctx, "put its claim", err)
+		return queue.Position{}, c.Conn.ReadError(ctx, "put its claim", err)
 	}
 	defer release()
 	if err := t.put(ctx); err != nil || t.alone {
 		return queue.Position{}, err
 	}
-	return queue.Locate(ctx, c.core.Conn, t.entries, nil, 0)
+	return queue.Locate(ctx, c.Conn, t.entries, nil, 0)
 }
 
 // put sends one transaction, unless the lane's key is taken or the semaphore's limit changes meanwhile.
 func (t *detachedTicket) put(ctx context.Context) error {
-	c, req := t.client, t.asked
-	value := c.core.ClaimValue(req.Labels)
+	c, req := t.core, t.asked
+	value := c.ClaimValue(req.Labels)
 	value.Owner = cmp.Or(req.Owner, value.Owner)
 	value.Seal = t.session.sealAt
 	value.Request = req.Number
@@ -183,7 +186,7 @@ func (t *detachedTicket) put(ctx context.Context) error {
 		}
 		q := t.queue(req.Name)
 		ifs, put := q.Enqueue(key, value, t.session.lease.ID)
-		state, err := t.send(ctx, c.core.Conn.Write, "put its claim", t.useNumber(key, ifs, put))
+		state, err := t.send(ctx, c.Conn.Write, "put its claim", t.useNumber(key, ifs, put))
 		switch found := state.claim; {
 		case err != nil:
 			return err
@@ -204,7 +207,7 @@ func (t *detachedTicket) grant(ctx context.Context) (err error) {
 	for t.claim.Tentative && !t.alone {
 		final := t.claim
 		final.Tentative = false
-		t.claim, err = t.client.rewriteHold(ctx, "confirm its claim", t.claim, final.put(false, clientv3.WithIgnoreLease()))
+		t.claim, err = rewriteHold(ctx, t.core, "confirm its claim", t.claim, final.put(false, clientv3.WithIgnoreLease()))
 		if err != nil {
 			return err
 		}
@@ -218,32 +221,32 @@ func (t *detachedTicket) grant(ctx context.Context) (err error) {
 // withdraw deletes the claim of a try that was refused. It returns nil if a duplicate of the request has been
 // granted the lock meanwhile. Any other claim stays, since the caller repeats or cancels its request.
 func (t *detachedTicket) withdraw(ctx context.Context, failure error) error {
-	c := t.client
+	c := t.core
 	switch {
 	case errors.Is(failure, queue.ErrClaimGone):
-		if broken := c.core.FindBreak(ctx, t.entries...); broken != nil {
-			return fmt.Errorf("%w: %w: %w", ErrNotHeld, failure, broken)
+		if broken := c.FindBreak(ctx, t.entries...); broken != nil {
+			return fmt.Errorf("%w: %w: %w", fencing.ErrNotHeld, failure, broken)
 		}
 		return cmp.Or(t.whyGone(ctx), t.ended())
-	case errors.Is(failure, ErrLocked) && t.claim.Tentative:
-		now, err := c.deleteIfUnchanged(context.WithoutCancel(ctx), t.queue(t.asked.Name), t.claim)
+	case errors.Is(failure, client.ErrLocked) && t.claim.Tentative:
+		now, err := deleteIfUnchanged(context.WithoutCancel(ctx), c, t.queue(t.asked.Name), t.claim)
 		switch {
 		case err != nil:
 			return err
 		case now.Token != 0:
 			return t.checkGranted(ctx)
 		}
-	case errors.Is(failure, ErrLocked): // a waiter does not watch its own claim, which may have been cancelled meanwhile
+	case errors.Is(failure, client.ErrLocked): // a waiter does not watch its own claim, which may have been cancelled meanwhile
 		return cmp.Or(t.whyGone(ctx), failure)
-	case t.token() != 0 && conn.Transient(failure) && !errors.Is(failure, ErrUnavailable):
-		return c.core.Conn.ReadError(ctx, "wait in the queue", failure)
+	case t.token() != 0 && conn.Transient(failure) && !errors.Is(failure, fencing.ErrUnavailable):
+		return c.Conn.ReadError(ctx, "wait in the queue", failure)
 	}
 	return failure
 }
 
 // whyGone returns the error for a request whose claim, or whole session, is known to have ended, and otherwise nil.
 func (t *detachedTicket) whyGone(ctx context.Context) error {
-	state, err := t.send(ctx, t.client.core.Conn.Read, "read its claim")
+	state, err := t.send(ctx, t.core.Conn.Read, "read its claim")
 	switch {
 	case errors.Is(err, errNoSession):
 		return err
@@ -255,9 +258,9 @@ func (t *detachedTicket) whyGone(ctx context.Context) error {
 
 // checkGranted returns nil if a claim that somebody has made final holds. Any user of the queue may have rewritten it.
 func (t *detachedTicket) checkGranted(ctx context.Context) error {
-	at, err := queue.Locate(ctx, t.client.core.Conn, t.entries, nil, 0)
+	at, err := queue.Locate(ctx, t.core.Conn, t.entries, nil, 0)
 	if err != nil || at.Ahead != nil {
-		return fmt.Errorf("%w: the claim was changed while it was withdrawn: repeat or cancel the request", ErrUnavailable)
+		return fmt.Errorf("%w: the claim was changed while it was withdrawn: repeat or cancel the request", fencing.ErrUnavailable)
 	}
 	return nil
 }
@@ -265,5 +268,5 @@ func (t *detachedTicket) checkGranted(ctx context.Context) error {
 // ended returns the error for a request that has no claim, and can never get one.
 func (t *detachedTicket) ended() error {
 	return fmt.Errorf("%w: request %d has ended, or was overtaken by a later one: acquire %v with a new number",
-		ErrNotHeld, t.asked.Number, t.request)
+		fencing.ErrNotHeld, t.asked.Number, t.request)
 }

@@ -1,4 +1,4 @@
-package client
+package remote
 
 // A detached session is one lease for many holds. It belongs to no process: all its state is in etcd, so
 // any client can serve its next call. It has these keys, all attached to its lease:
@@ -23,7 +23,7 @@ package client
 //     final, and both compare its mod revision. A claim put into an empty queue needs neither.
 //  4. Every call that names the session compares its user. etcd's rights alone would admit all users of a
 //     prefix. The same read fails once the user's rights are withdrawn.
-//  5. Only CloseDetached revokes the lease, and only RenewDetached renews it.
+//  5. Only CloseSession revokes the lease, and only RenewSession renews it.
 //
 // An uncontended acquisition is one transaction. So is a release by number, while the lane still names its claim.
 //
@@ -44,62 +44,64 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/conn"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/lease"
 )
 
-// deletesPerTxn is how many claims CloseDetached deletes at once. etcd allows 128 operations in a transaction.
+// deletesPerTxn is how many claims CloseSession deletes at once. etcd allows 128 operations in a transaction.
 const deletesPerTxn = 100
 
-// Detached identifies a session that belongs to no process, and says who is calling. Holds that are acquired in
-// it (see [HoldRequest.Session]) share its lease, so one renewal extends them all. It is meant for services that
+// Session identifies a session that belongs to no process, and says who is calling. Holds that are acquired in
+// it (see [Request.Session]) share its lease, so one renewal extends them all. It is meant for services that
 // take locks for others, as the HTTP API does. A program that takes its own locks uses a [Session].
-type Detached struct {
-	ID   string // as returned by [Client.OpenDetached]; needs no escaping in a URL
+type Session struct {
+	ID   string // as returned by [OpenSession]; needs no escaping in a URL
 	User string // the caller, as the service has authenticated it; empty if there are no users
 
-	Cluster uint64 // the [Client.ClusterID] at the time of OpenDetached; other calls ignore it
+	Cluster uint64 // the [ClusterID] at the time of OpenSession; other calls ignore it
 }
 
-// OpenDetached opens a session for a user, and returns it with the TTL that was granted. Its state is stored with
+// OpenSession opens a session for a user, and returns it with the TTL that was granted. Its state is stored with
 // the locks whose names begin with prefix, so the user needs the right to take those. Nobody renews it but the caller.
-func (c *Client) OpenDetached(ctx context.Context, user, prefix string, ttl time.Duration) (Detached, time.Duration, error) {
+func OpenSession(ctx context.Context, c *core.Core, user, prefix string, ttl time.Duration) (Session, time.Duration, error) {
 	const op = "open a session"
 	if err := cmp.Or(checkSessionPrefix(prefix), checkTTL(ttl)); err != nil {
-		return Detached{}, 0, err
+		return Session{}, 0, err
 	}
-	granted, err := core.WhileOpen(ctx, c.core, func(ctx context.Context) (*lease.Lease, error) {
-		granted, err := c.core.GrantLease(ctx, op, ttl)
+	granted, err := core.WhileOpen(ctx, c, func(ctx context.Context) (*lease.Lease, error) {
+		granted, err := c.GrantLease(ctx, op, ttl)
 		if err != nil {
 			return nil, err
 		}
-		s := c.newDetachedSession(user, prefix, granted)
+		s := newDetachedSession(c, user, prefix, granted)
 		putUser := clientv3.OpPut(s.userKey(), user, clientv3.WithLease(granted.ID))
-		if _, err := c.core.Conn.Write(ctx, op, conn.Txn{Then: []clientv3.Op{once(s.seal, granted, putUser)}}); err != nil {
-			c.core.Revoke(ctx, granted)
+		if _, err := c.Conn.Write(ctx, op, conn.Txn{Then: []clientv3.Op{once(s.seal, granted, putUser)}}); err != nil {
+			c.Revoke(ctx, granted)
 			return nil, err
 		}
 		return granted, nil
 	})
 	if err != nil {
-		return Detached{}, 0, err
+		return Session{}, 0, err
 	}
 	id := strconv.FormatInt(int64(granted.ID), 16)
 	if prefix != "" {
 		id += "." + base64.RawURLEncoding.EncodeToString([]byte(prefix))
 	}
-	return Detached{ID: id, User: user, Cluster: granted.Cluster}, granted.TTL, nil
+	return Session{ID: id, User: user, Cluster: granted.Cluster}, granted.TTL, nil
 }
 
-// RenewDetached extends a session and all its holds, and returns its TTL. It returns ErrLost if the session has
+// RenewSession extends a session and all its holds, and returns its TTL. It returns ErrLost if the session has
 // ended, or is another user's.
-func (c *Client) RenewDetached(ctx context.Context, d Detached) (time.Duration, error) {
-	return core.WhileOpen(ctx, c.core, func(ctx context.Context) (time.Duration, error) {
-		ctx, cancel := c.core.Conn.WithTimeout(ctx)
+func RenewSession(ctx context.Context, c *core.Core, d Session) (time.Duration, error) {
+	return core.WhileOpen(ctx, c, func(ctx context.Context) (time.Duration, error) {
+		ctx, cancel := c.Conn.WithTimeout(ctx)
 		defer cancel()
-		s, err := c.findDetached(ctx, d)
+		s, err := findDetached(ctx, c, d)
 		if err != nil {
 			return 0, err
 		}
@@ -108,26 +110,26 @@ func (c *Client) RenewDetached(ctx context.Context, d Detached) (time.Duration, 
 		case errors.Is(err, lease.ErrGone):
 			return 0, errNoSession
 		case err != nil:
-			return 0, c.core.Conn.ReadError(ctx, "renew the session", err)
+			return 0, c.Conn.ReadError(ctx, "renew the session", err)
 		}
 		return renewed.TTL, nil
 	})
 }
 
-// CloseDetached releases all holds of a session, and ends it. It goes on for the request timeout even if ctx ends.
+// CloseSession releases all holds of a session, and ends it. It goes on for the request timeout even if ctx ends.
 // It returns ErrLost if the session has ended, or is another user's. After any other error, the session may
 // end at any moment, and must not be used.
-func (c *Client) CloseDetached(ctx context.Context, d Detached) error {
-	return c.core.WhileOpen(ctx, func(ctx context.Context) error {
-		ctx, cancel := c.core.Conn.WithTimeout(context.WithoutCancel(ctx))
+func CloseSession(ctx context.Context, c *core.Core, d Session) error {
+	return c.WhileOpen(ctx, func(ctx context.Context) error {
+		ctx, cancel := c.Conn.WithTimeout(context.WithoutCancel(ctx))
 		defer cancel()
-		s, err := c.findDetached(ctx, d)
+		s, err := findDetached(ctx, c, d)
 		if err != nil {
 			return err
 		}
-		c.releaseAll(ctx, s)
+		releaseAll(ctx, c, s)
 		if err := s.lease.Revoke(ctx); err != nil {
-			return c.core.Conn.WriteError(ctx, "end the session", err)
+			return c.Conn.WriteError(ctx, "end the session", err)
 		}
 		return nil
 	})
@@ -135,25 +137,25 @@ func (c *Client) CloseDetached(ctx context.Context, d Detached) error {
 
 // releaseAll deletes the claims of a session that is about to end, so that watchers see them released. If that
 // fails, they end with the lease, and count as lost.
-func (c *Client) releaseAll(ctx context.Context, s detachedSession) {
+func releaseAll(ctx context.Context, c *core.Core, s detachedSession) {
 	state, err := s.lease.State(ctx)
 	if err != nil {
 		return
 	}
 	var deletes []clientv3.Op
 	for _, key := range state.Keys {
-		if typ := c.core.Space.Parse(string(key)).Type; typ == keys.ClaimKey || typ == keys.PermitKey {
+		if typ := c.Space.Parse(string(key)).Type; typ == keys.ClaimKey || typ == keys.PermitKey {
 			deletes = append(deletes, clientv3.OpDelete(string(key)))
 		}
 	}
 	for some := range slices.Chunk(deletes, deletesPerTxn) {
-		if _, err := c.core.Conn.Write(ctx, "release its locks", conn.Txn{Then: append(some, touchSeal(s.seal))}); err != nil {
+		if _, err := c.Conn.Write(ctx, "release its locks", conn.Txn{Then: append(some, touchSeal(s.seal))}); err != nil {
 			return
 		}
 	}
 }
 
-var errNoSession = fmt.Errorf("%w: the session has ended, or belongs to another user", ErrLost)
+var errNoSession = fmt.Errorf("%w: the session has ended, or belongs to another user", client.ErrLost)
 
 // detachedSession says where the state of a detached session is, and whose it has to be.
 type detachedSession struct {
@@ -171,29 +173,29 @@ func checkSessionPrefix(prefix string) error {
 	return cmp.Or(keys.CheckPrefix(prefix), keys.CheckName(sessionName(prefix)))
 }
 
-func (c *Client) newDetachedSession(user, prefix string, l *lease.Lease) detachedSession {
+func newDetachedSession(c *core.Core, user, prefix string, l *lease.Lease) detachedSession {
 	at := keys.SealAt(sessionName(prefix), false)
-	return detachedSession{lease: l, user: user, sealAt: at, seal: c.core.Space.Seal(at, int64(l.ID))}
+	return detachedSession{lease: l, user: user, sealAt: at, seal: c.Space.Seal(at, int64(l.ID))}
 }
 
 // parseDetached parses a session's ID: its lease in hex and, after a dot, its prefix in base64.
-func (c *Client) parseDetached(d Detached) (detachedSession, error) {
+func parseDetached(c *core.Core, d Session) (detachedSession, error) {
 	hex, encoded, _ := strings.Cut(d.ID, ".")
 	id, idErr := strconv.ParseInt(hex, 16, 64)
 	prefix, prefixErr := base64.RawURLEncoding.DecodeString(encoded)
 	if cmp.Or(idErr, prefixErr, checkSessionPrefix(string(prefix))) != nil {
-		return detachedSession{}, fmt.Errorf("%w: %.60q is not the ID of a session", ErrInvalidName, d.ID)
+		return detachedSession{}, fmt.Errorf("%w: %.60q is not the ID of a session", fencing.ErrInvalidName, d.ID)
 	}
-	return c.newDetachedSession(d.User, string(prefix), lease.Of(c.core.Conn, c.core.Clock, id)), nil
+	return newDetachedSession(c, d.User, string(prefix), lease.Of(c.Conn, c.Clock, id)), nil
 }
 
 // findDetached returns a session if it exists, and belongs to the caller.
-func (c *Client) findDetached(ctx context.Context, d Detached) (detachedSession, error) {
-	s, err := c.parseDetached(d)
+func findDetached(ctx context.Context, c *core.Core, d Session) (detachedSession, error) {
+	s, err := parseDetached(c, d)
 	if err != nil {
 		return detachedSession{}, err
 	}
-	resp, err := c.core.Conn.Read(ctx, "read the session", s.txn(clientv3.OpGet(s.userKey())))
+	resp, err := c.Conn.Read(ctx, "read the session", s.txn(clientv3.OpGet(s.userKey())))
 	if err == nil && !resp.Succeeded {
 		err = errNoSession
 	}

@@ -1,4 +1,4 @@
-package client
+package remote
 
 // The lease of a hold: how it is renewed, replaced and revoked. See hold_ticket.go for the rules.
 
@@ -15,6 +15,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/lease"
 	"github.com/fencelock/fencelock/internal/queue"
@@ -22,7 +23,7 @@ import (
 
 // holdClaim is the claim of a hold, as it was last read. The zero holdClaim is gone.
 type holdClaim struct {
-	Claim
+	keys.Claim
 	revision int64 // the key's mod revision, which changes with its lease and its value
 }
 
@@ -38,56 +39,56 @@ func (h holdClaim) put(moving bool, lease clientv3.OpOption) clientv3.Op {
 // checkIsHold refuses the claim of a session that is not detached: only its process may renew or release it.
 func (h holdClaim) checkIsHold() error {
 	if h.Kind != keys.KindHold && !h.detached() {
-		return fmt.Errorf("%w: token %v of %q belongs to a session, which renews and releases it itself", ErrNotHeld, h.Token, h.Lock)
+		return fmt.Errorf("%w: token %v of %q belongs to a session, which renews and releases it itself", fencing.ErrNotHeld, h.Token, h.Lock)
 	}
 	return nil
 }
 
 // findClaim reads a claim of any kind, and reports whether the queue's rule admits it if read also returns the
 // claims ahead. If token is not 0, the claim must have it.
-func (c *Client) findClaim(ctx context.Context, q queue.Queue, read clientv3.Op, token fencing.Token) (_ holdClaim, holds bool, _ error) {
-	resp, err := c.core.Conn.Read(ctx, "read its claim", conn.Txn{Then: []clientv3.Op{read}})
+func findClaim(ctx context.Context, c *core.Core, q queue.Queue, read clientv3.Op, token fencing.Token) (_ holdClaim, holds bool, _ error) {
+	resp, err := c.Conn.Read(ctx, "read its claim", conn.Txn{Then: []clientv3.Op{read}})
 	if err != nil {
 		return holdClaim{}, false, err
 	}
 	found := queue.Found(resp.Responses[0])
 	if len(found) == 0 || token != 0 && found[0].CreateRevision != int64(token) {
 		if token != 0 {
-			if broken := c.core.FindBreak(ctx, queue.Entry{Queue: q, Token: token}); broken != nil {
-				return holdClaim{}, false, fmt.Errorf("%w: %v: %w", ErrNotHeld, q, broken)
+			if broken := c.FindBreak(ctx, queue.Entry{Queue: q, Token: token}); broken != nil {
+				return holdClaim{}, false, fmt.Errorf("%w: %v: %w", fencing.ErrNotHeld, q, broken)
 			}
 		}
 		return holdClaim{}, false, fmt.Errorf("%w: there is no such claim on %v: it was released or broken, or its time has run out",
-			ErrNotHeld, q)
+			fencing.ErrNotHeld, q)
 	}
 	h := holdClaim{queue.Decode(q.Lock, found[0]), found[0].ModRevision}
 	return h, q.Predecessor(found[1:]) == nil, nil
 }
 
 // findHolder is like findClaim, but refuses a claim that does not hold in the mode of q.
-func (c *Client) findHolder(ctx context.Context, q queue.Queue, token fencing.Token) (holdClaim, error) {
-	h, holds, err := c.findClaim(ctx, q, q.Tail(token), token)
+func findHolder(ctx context.Context, c *core.Core, q queue.Queue, token fencing.Token) (holdClaim, error) {
+	h, holds, err := findClaim(ctx, c, q, q.Tail(token), token)
 	if err == nil && !holds && q.Mode == keys.Permit { // it may have been granted under a higher limit
 		var last fencing.Token
-		last, err = q.ReadLastGranted(ctx, c.core.Conn)
+		last, err = q.ReadLastGranted(ctx, c.Conn)
 		holds = token <= last
 	}
 	switch {
 	case err != nil:
 		return holdClaim{}, err
 	case q.Mode != keys.Permit && q.Mode != h.Mode:
-		return holdClaim{}, fmt.Errorf("%w: token %v of %q belongs to a claim in the mode %q", ErrNotHeld, token, q.Lock, h.Mode)
+		return holdClaim{}, fmt.Errorf("%w: token %v of %q belongs to a claim in the mode %q", fencing.ErrNotHeld, token, q.Lock, h.Mode)
 	case !holds:
-		return holdClaim{}, fmt.Errorf("%w: it still waits", ErrNotHeld)
+		return holdClaim{}, fmt.Errorf("%w: it still waits", fencing.ErrNotHeld)
 	}
 	return h, nil
 }
 
 // rewriteHold carries out operations that change or delete a claim, unless it has changed since it
 // was read. It returns the claim as it is afterwards, whoever has changed it.
-func (c *Client) rewriteHold(ctx context.Context, op string, h holdClaim, ops ...clientv3.Op) (holdClaim, error) {
+func rewriteHold(ctx context.Context, c *core.Core, op string, h holdClaim, ops ...clientv3.Op) (holdClaim, error) {
 	unchanged := clientv3.Compare(clientv3.ModRevision(h.Key), "=", h.revision)
-	resp, err := c.core.Conn.Write(ctx, op, conn.Txn{Then: []clientv3.Op{onlyIf(unchanged, ops...), clientv3.OpGet(h.Key)}})
+	resp, err := c.Conn.Write(ctx, op, conn.Txn{Then: []clientv3.Op{onlyIf(unchanged, ops...), clientv3.OpGet(h.Key)}})
 	if err != nil {
 		return holdClaim{}, err
 	}
@@ -100,15 +101,15 @@ func (c *Client) rewriteHold(ctx context.Context, op string, h holdClaim, ops ..
 // renewHold renews a claim that holds, and returns its TTL. A lease's TTL cannot change, so for
 // another one, the claim moves to a new lease. If the members refuse that because they are behind, the
 // error is [conn.ErrOverloaded], and the old lease has just been renewed.
-func (c *Client) renewHold(ctx context.Context, id HoldID, ttl time.Duration) (time.Duration, error) {
-	ctx, cancel := c.core.Conn.WithTimeout(ctx)
+func renewHold(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (time.Duration, error) {
+	ctx, cancel := c.Conn.WithTimeout(ctx)
 	defer cancel()
-	q, token := c.core.Queue(id.Lock, id.mode()), id.Token
-	if err := q.AgreeOnLimit(ctx, c.core.Conn); err != nil {
+	q, token := c.Queue(id.Lock, id.mode()), id.Token
+	if err := q.AgreeOnLimit(ctx, c.Conn); err != nil {
 		return 0, err
 	}
 	for {
-		h, err := c.findHolder(ctx, q, token)
+		h, err := findHolder(ctx, c, q, token)
 		if err != nil {
 			return 0, err
 		}
@@ -116,19 +117,19 @@ func (c *Client) renewHold(ctx context.Context, id HoldID, ttl time.Duration) (t
 			return 0, err
 		}
 		if h.detached() {
-			return 0, fmt.Errorf("%w: token %v of %q belongs to a session: renew that instead", ErrNotHeld, token, q.Lock)
+			return 0, fmt.Errorf("%w: token %v of %q belongs to a session: renew that instead", fencing.ErrNotHeld, token, q.Lock)
 		}
-		current, err := lease.Of(c.core.Conn, c.core.Clock, h.Lease).Renew(ctx)
+		current, err := lease.Of(c.Conn, c.Clock, h.Lease).Renew(ctx)
 		if errors.Is(err, lease.ErrGone) {
 			continue // the claim has moved, or ended
 		}
 		if err != nil {
-			return 0, c.core.Conn.ReadError(ctx, "renew its lease", err)
+			return 0, c.Conn.ReadError(ctx, "renew its lease", err)
 		}
 
 		if ttl != 0 && ttl != current.TTL {
 			var moved bool
-			if ttl, moved, err = c.moveHold(ctx, q, h, current.TTL, ttl); moved || err != nil {
+			if ttl, moved, err = moveHold(ctx, c, q, h, current.TTL, ttl); moved || err != nil {
 				return ttl, err
 			}
 			continue
@@ -136,7 +137,7 @@ func (c *Client) renewHold(ctx context.Context, id HoldID, ttl time.Duration) (t
 		if !h.Moving {
 			return current.TTL, nil
 		}
-		_, err = c.rewriteHold(ctx, "cancel a change of its TTL", h, h.put(false, clientv3.WithIgnoreLease()))
+		_, err = rewriteHold(ctx, c, "cancel a change of its TTL", h, h.put(false, clientv3.WithIgnoreLease()))
 		if errors.Is(err, rpctypes.ErrNoSpace) { // a full store refuses the move, too
 			return current.TTL, nil
 		}
@@ -149,21 +150,21 @@ func (c *Client) renewHold(ctx context.Context, id HoldID, ttl time.Duration) (t
 // moveHold moves a claim to a new lease, and reports whether the claim is there now. It returns the
 // TTL as etcd grants it, which raises one that is too short. It revokes the leases that are certain
 // not to carry the claim.
-func (c *Client) moveHold(ctx context.Context, q queue.Queue, h holdClaim, from, to time.Duration) (_ time.Duration, moved bool, _ error) {
+func moveHold(ctx context.Context, c *core.Core, q queue.Queue, h holdClaim, from, to time.Duration) (_ time.Duration, moved bool, _ error) {
 	op := fmt.Sprintf("change its TTL from %v to %v", from, to)
-	next, err := lease.TryGrant(ctx, c.core.Conn, c.core.Clock, to) // the claim's lease could end while Grant retries
+	next, err := lease.TryGrant(ctx, c.Conn, c.Clock, to) // the claim's lease could end while Grant retries
 	if err != nil {
-		return 0, false, c.core.Conn.ReadError(ctx, op, err)
+		return 0, false, c.Conn.ReadError(ctx, op, err)
 	}
 	if next.TTL != from && !h.Moving {
-		h, err = c.rewriteHold(ctx, op, h, h.put(true, clientv3.WithIgnoreLease()))
+		h, err = rewriteHold(ctx, c, op, h, h.put(true, clientv3.WithIgnoreLease()))
 	}
 	if next.TTL == from || !h.Moving {
-		c.core.Revoke(ctx, next)
+		c.Revoke(ctx, next)
 		return next.TTL, false, err
 	}
 
-	now, err := c.rewriteHold(ctx, op, h, h.put(false, clientv3.WithLease(next.ID)), putSeal(c.sealKey(q, next), next))
+	now, err := rewriteHold(ctx, c, op, h, h.put(false, clientv3.WithLease(next.ID)), putSeal(sealKey(c, q, next), next))
 	if errors.Is(err, rpctypes.ErrLeaseNotFound) { // the new lease has already ended
 		return next.TTL, false, nil
 	}
@@ -171,52 +172,52 @@ func (c *Client) moveHold(ctx context.Context, q queue.Queue, h holdClaim, from,
 		return 0, false, err
 	}
 	if now.Lease != h.Lease {
-		c.revokeFormer(ctx, q, h)
+		revokeFormer(ctx, c, q, h)
 	}
 	if now.Lease != int64(next.ID) {
-		c.core.Revoke(ctx, next)
+		c.Revoke(ctx, next)
 		return next.TTL, false, nil
 	}
 	return next.TTL, true, nil
 }
 
 // deleteHold deletes the claim that read finds, even if ctx ends first.
-func (c *Client) deleteHold(ctx context.Context, q queue.Queue, read clientv3.Op, token fencing.Token) error {
-	ctx, cancel := c.core.Conn.WithTimeout(context.WithoutCancel(ctx))
+func deleteHold(ctx context.Context, c *core.Core, q queue.Queue, read clientv3.Op, token fencing.Token) error {
+	ctx, cancel := c.Conn.WithTimeout(context.WithoutCancel(ctx))
 	defer cancel()
-	h, _, err := c.findClaim(ctx, q, read, token)
+	h, _, err := findClaim(ctx, c, q, read, token)
 	if err != nil {
 		return err
 	}
 	if err := h.checkIsHold(); err != nil {
 		return err
 	}
-	return c.deleteClaim(ctx, q, h)
+	return deleteClaim(ctx, c, q, h)
 }
 
 // deleteClaim deletes a hold's claim, however it has changed since it was read.
-func (c *Client) deleteClaim(ctx context.Context, q queue.Queue, h holdClaim) (err error) {
+func deleteClaim(ctx context.Context, c *core.Core, q queue.Queue, h holdClaim) (err error) {
 	for h.Token != 0 && err == nil {
-		h, err = c.deleteIfUnchanged(ctx, q, h)
+		h, err = deleteIfUnchanged(ctx, c, q, h)
 	}
 	return err
 }
 
 // deleteIfUnchanged deletes a claim unless it has changed since it was read, and returns it as it is afterwards.
 // It revokes the lease of a hold that has one of its own.
-func (c *Client) deleteIfUnchanged(ctx context.Context, q queue.Queue, h holdClaim) (holdClaim, error) {
+func deleteIfUnchanged(ctx context.Context, c *core.Core, q queue.Queue, h holdClaim) (holdClaim, error) {
 	const op = "delete its claim"
 	sealAt := q.SealAt()
 	if h.detached() {
 		sealAt = h.Seal
 	}
-	seal := touchSeal(c.core.Space.Seal(sealAt, h.Lease)) // revokeFormer relies on a seal that was there before
-	now, err := c.rewriteHold(ctx, op, h, clientv3.OpDelete(h.Key), seal)
+	seal := touchSeal(c.Space.Seal(sealAt, h.Lease)) // revokeFormer relies on a seal that was there before
+	now, err := rewriteHold(ctx, c, op, h, clientv3.OpDelete(h.Key), seal)
 	if errors.Is(err, rpctypes.ErrNoSpace) { // a full store refuses puts, but not deletes
-		now, err = c.rewriteHold(ctx, op, h, clientv3.OpDelete(h.Key))
+		now, err = rewriteHold(ctx, c, op, h, clientv3.OpDelete(h.Key))
 	}
 	if err == nil && now.Lease != h.Lease && !h.detached() {
-		c.revokeFormer(ctx, q, h)
+		revokeFormer(ctx, c, q, h)
 	}
 	return now, err
 }
@@ -224,16 +225,16 @@ func (c *Client) deleteIfUnchanged(ctx context.Context, q queue.Queue, h holdCla
 // revokeFormer revokes the lease that a claim had before it was moved or deleted. Anybody may have
 // put that claim, under any lease, so it revokes only a lease that carries a hold's seal and no other
 // keys. Any other lease is left to its owner.
-func (c *Client) revokeFormer(ctx context.Context, q queue.Queue, h holdClaim) {
-	former := lease.Of(c.core.Conn, c.core.Clock, h.Lease)
-	c.core.CleanUp(ctx, func(ctx context.Context) {
+func revokeFormer(ctx context.Context, c *core.Core, q queue.Queue, h holdClaim) {
+	former := lease.Of(c.Conn, c.Clock, h.Lease)
+	c.CleanUp(ctx, func(ctx context.Context) {
 		state, err := former.State(ctx)
 		if err != nil {
 			return
 		}
 		// The leader answers, and may not have applied the claim's change yet.
 		others := slices.DeleteFunc(state.Keys, func(key []byte) bool { return string(key) == h.Key })
-		if len(others) == 1 && string(others[0]) == c.sealKey(q, former) {
+		if len(others) == 1 && string(others[0]) == sealKey(c, q, former) {
 			_ = former.Revoke(ctx)
 		}
 	})
@@ -241,8 +242,8 @@ func (c *Client) revokeFormer(ctx context.Context, q queue.Queue, h holdClaim) {
 
 // sealKey returns the key that shows watchers how a claim ended, like a session's seal: a
 // release changes it, and it disappears with the lease.
-func (c *Client) sealKey(q queue.Queue, l *lease.Lease) string {
-	return c.core.Space.Seal(q.SealAt(), int64(l.ID))
+func sealKey(c *core.Core, q queue.Queue, l *lease.Lease) string {
+	return c.Space.Seal(q.SealAt(), int64(l.ID))
 }
 
 func putSeal(key string, l *lease.Lease) clientv3.Op {
