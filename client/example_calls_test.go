@@ -240,7 +240,7 @@ func ExampleClient_List() {
 }
 
 // Etcd returns the underlying client, for everything else that the cluster can do.
-func ExampleClient_Etcd() {
+func Example_etcd() {
 	endpoints, stop := startMember()
 	defer stop()
 	c := newClient(endpoints, "a")
