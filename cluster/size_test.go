@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/wal"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -109,7 +110,7 @@ func TestLocksDoNotFillTheStore(t *testing.T) {
 
 	require.NoError(t, held.Unlock(ctx))
 	require.NoError(t, <-waited)
-	h, err := locks.History(ctx, client.HistoryQuery{})
+	h, err := history.Read(ctx, locks, history.Query{})
 	require.NoError(t, err)
 	if len(h.Events) < 3 {
 		t.Fatalf("got the events %v, want two grants and a release between them", h.Events)

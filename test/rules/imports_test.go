@@ -89,9 +89,9 @@ func TestImports(t *testing.T) {
 
 // Each package that is not internal is a promise to users, so adding one is a decision.
 func TestPublicPackages(t *testing.T) {
-	want := strings.Fields(`client client/hold client/metrics
+	want := strings.Fields(`client client/history client/hold client/metrics
 		cluster cluster/clustertest cluster/snapshot config
-		fencing fencing/fencingtest fencing/filefence fencing/grpcfence fencing/history fencing/httpfence fencing/kv
+		fencing fencing/fencingtest fencing/filefence fencing/grpcfence fencing/httpfence fencing/kv
 		fencing/memfence fencing/redisfence fencing/s3fence fencing/s3fence/s3test fencing/sqlfence`)
 	list := exec.CommandContext(t.Context(), "go", "list", "-f", `{{if ne .Name "main"}}{{.ImportPath}}{{end}}`, "./...")
 	list.Dir, list.Stderr = root, os.Stderr

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster/snapshot"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/remote"
@@ -21,11 +22,11 @@ func TestNewestFileIsTakenAway(t *testing.T) {
 			members := start(t, 1, nil)
 			c := connect(t, client.Config{}, members.Endpoints()...)
 			hold(t, c, "a", "ann")
-			await(t, c, client.HistoryQuery{}, "granted a ann")
+			await(t, c, history.Query{}, "acquired a ann")
 			files := must(filepath.Glob(filepath.Join(members.Config(0).DataDir, "history", "*")))(t)
 			require.NoError(t, takeAway(files[0]))
 			hold(t, c, "b", "bob")
-			await(t, c, client.HistoryQuery{}, "held a ann", "granted b bob", "no record before")
+			await(t, c, history.Query{}, "held a ann", "acquired b bob", "no record before")
 		})
 	}
 }
@@ -34,7 +35,7 @@ func TestFilesAreCopiedIntoARestoredMember(t *testing.T) {
 	members, ctx := start(t, 1, nil), t.Context()
 	c := connect(t, client.Config{}, members.Endpoints()...)
 	require.NoError(t, remote.Release(ctx, core.Of(c), hold(t, c, "a", "ann").ID))
-	await(t, c, client.HistoryQuery{}, "granted a ann", "released a ann")
+	await(t, c, history.Query{}, "acquired a ann", "released a ann")
 	file, dir := filepath.Join(t.TempDir(), "snapshot.db"), members.Config(0).DataDir
 	must(snapshot.Save(ctx, members.Client(t), snapshot.SaveConfig{Path: file}))(t)
 	members.Stop(0)
@@ -49,5 +50,5 @@ func TestFilesAreCopiedIntoARestoredMember(t *testing.T) {
 	c = connect(t, client.Config{}, members.Endpoints()...)
 	hold(t, c, "b", "bob")
 	// The restored member does not know at which revision the old cluster began.
-	await(t, c, client.HistoryQuery{}, "granted a ann", "released a ann", "granted b bob", "no record before", "gap")
+	await(t, c, history.Query{}, "acquired a ann", "released a ann", "acquired b bob", "no record before", "gap")
 }

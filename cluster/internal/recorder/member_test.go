@@ -18,7 +18,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
@@ -63,12 +63,12 @@ func hold(t *testing.T, c *client.Client, name, owner string) remote.Hold {
 }
 
 // describe returns holders and events, as in "held a ann; released a ann", and then the kinds of the gaps.
-func describe(h client.History) string {
+func describe(h history.Result) string {
 	var parts []string
 	for _, e := range slices.Concat(h.Holders, h.Events) {
 		words := []string{string(e.Kind), e.Lock, e.Owner, e.User, e.By, e.Reason}
-		if e.Mode != keys.Exclusive {
-			words = append(words, string(e.Mode))
+		if e.Mode != "exclusive" {
+			words = append(words, e.Mode)
 		}
 		if e.Waiting {
 			words = append(words, "waiting")
@@ -86,12 +86,12 @@ func describe(h client.History) string {
 }
 
 // await returns the first answer that [describe] turns into want. A slow member's may lack the newest events.
-func await(t *testing.T, c *client.Client, q client.HistoryQuery, want ...string) client.History {
+func await(t *testing.T, c *client.Client, q history.Query, want ...string) history.Result {
 	t.Helper()
 	ticker := time.NewTicker(100 * time.Millisecond)
 	defer ticker.Stop()
 	for deadline := time.Now().Add(time.Minute); ; <-ticker.C {
-		h, err := c.History(t.Context(), q)
+		h, err := history.Read(t.Context(), c, q)
 		if err == nil && describe(h) == strings.Join(want, "; ") {
 			return h
 		}
@@ -108,7 +108,7 @@ func moment() time.Time {
 	return time.Now()
 }
 
-func at(t time.Time) client.HistoryQuery { return client.HistoryQuery{Since: t, Until: t} }
+func at(t time.Time) history.Query { return history.Query{Since: t, Until: t} }
 
 func awaitWaiter(t *testing.T, c *client.Client, name string) keys.Claim {
 	t.Helper()
@@ -125,29 +125,29 @@ func TestKindsOfEvents(t *testing.T) {
 	c, etcd := connect(t, client.Config{Owner: "ann"}, members.Endpoints()...), members.Client(t)
 	want := func(name string, events ...string) {
 		t.Helper()
-		await(t, c, client.HistoryQuery{Name: name}, events...)
+		await(t, c, history.Query{Name: name}, events...)
 	}
 
 	require.NoError(t, must(c.Lock(ctx, "unlocked"))(t).Unlock(ctx))
-	want("unlocked", "granted unlocked ann", "released unlocked ann")
+	want("unlocked", "acquired unlocked ann", "released unlocked ann")
 
 	// These revoke their leases, which is no expiry.
 	session := must(c.NewSession(ctx, time.Minute))(t)
 	must(session.Lock(ctx, "closed"))(t)
 	require.NoError(t, session.Close())
-	want("closed", "granted closed ann", "released closed ann")
+	want("closed", "acquired closed ann", "released closed ann")
 	moved := must(remote.Renew(ctx, core.Of(c), hold(t, c, "hold", "bob").ID, 2*time.Hour))(t)
 	require.NoError(t, remote.Release(ctx, core.Of(c), moved.ID))
-	want("hold", "granted hold bob", "released hold bob")
+	want("hold", "acquired hold bob", "released hold bob")
 	detached, _, err := remote.OpenSession(ctx, core.Of(c), "", "", time.Hour)
 	require.NoError(t, err)
 	must(remote.Acquire(ctx, core.Of(c), remote.Request{Name: "http", Session: detached, Number: 1}))(t)
 	require.NoError(t, remote.CloseSession(ctx, core.Of(c), detached))
-	want("http", "granted http ann", "released http ann")
+	want("http", "acquired http ann", "released http ann")
 
 	explained := must(remote.Acquire(ctx, core.Of(c), remote.Request{Name: "why", TTL: time.Hour, Reason: "migration"}))(t)
 	require.NoError(t, remote.Release(ctx, core.Of(c), explained.ID))
-	want("why", "granted why ann migration", "released why ann")
+	want("why", "acquired why ann migration", "released why ann")
 
 	expiring := hold(t, c, "expired", "bob")
 	must(etcd.Revoke(ctx, clientv3.LeaseID(must(c.Inspect(ctx, "expired"))(t).Holders[0].Lease)))(t)
@@ -155,7 +155,7 @@ func TestKindsOfEvents(t *testing.T) {
 	if _, err := must(c.KV(expiring.Sequencer))(t).Put(ctx, "key", nil); !errors.Is(err, client.ErrStale) {
 		t.Fatalf("got %v, want a refusal", err)
 	}
-	want("expired", "granted expired bob", "expired expired bob", "granted expired cy", "refused expired bob")
+	want("expired", "acquired expired bob", "expired expired bob", "acquired expired cy", "refused expired bob")
 
 	holder := hold(t, c, "broken", "bob")
 	waiting, giveUp := context.WithCancel(ctx)
@@ -169,45 +169,45 @@ func TestKindsOfEvents(t *testing.T) {
 	giveUp()
 	<-gaveUp
 	require.NoError(t, c.Break(ctx, "broken", holder.Token, "hangs"))
-	want("broken", "granted broken bob", "broken broken cy ann next waiting", "broken broken bob ann hangs")
+	want("broken", "acquired broken bob", "broken broken cy ann next waiting", "broken broken bob ann hangs")
 
 	hold(t, c, "deleted", "bob")
 	must(etcd.Delete(ctx, "fencelock/lock/deleted/@/", clientv3.WithPrefix()))(t)
-	want("deleted", "granted deleted bob", "ended deleted bob")
+	want("deleted", "acquired deleted bob", "ended deleted bob")
 
 	recipe := must(concurrency.NewSession(etcd, concurrency.WithTTL(600)))(t)
 	defer recipe.Close()
 	mutex := concurrency.NewMutex(recipe, "fencelock/lock/recipe/@")
 	require.NoError(t, mutex.Lock(ctx))
 	require.NoError(t, mutex.Unlock(ctx))
-	want("recipe", "granted recipe", "ended recipe")
+	want("recipe", "acquired recipe", "ended recipe")
 
 	for _, owner := range []string{"bob", "cy"} {
 		must(remote.Acquire(ctx, core.Of(c), remote.Request{Name: "both", Owner: owner, TTL: time.Hour, Mode: keys.Shared}))(t)
 		must(remote.Acquire(ctx, core.Of(c), remote.Request{Name: "both", Owner: owner, TTL: time.Hour, Mode: keys.Permit, Limit: 2}))(t)
 	}
-	want("both", "granted both bob shared", "granted both bob permit", "granted both cy shared", "granted both cy permit")
+	want("both", "acquired both bob shared", "acquired both bob permit", "acquired both cy shared", "acquired both cy permit")
 
 	other := connect(t, client.Config{Namespace: "team/other"}, members.Endpoints()...)
 	hold(t, other, "unlocked", "dee")
-	await(t, other, client.HistoryQuery{}, "granted unlocked dee")
-	want("unlocked", "granted unlocked ann", "released unlocked ann")
+	await(t, other, history.Query{}, "acquired unlocked dee")
+	want("unlocked", "acquired unlocked ann", "released unlocked ann")
 
 	full := hold(t, c, "full", "bob")
 	members.SetFull(t, true)
 	require.NoError(t, remote.Release(ctx, core.Of(c), full.ID))
-	want("full", "granted full bob", "ended full bob")
+	want("full", "acquired full bob", "ended full bob")
 }
 
 func TestRestartAndTornLine(t *testing.T) {
 	members := start(t, 1, nil)
 	c := connect(t, client.Config{}, members.Endpoints()...)
-	await(t, c, client.HistoryQuery{})
+	await(t, c, history.Query{})
 	before := moment()
 	first := hold(t, c, "a", "ann")
-	await(t, c, client.HistoryQuery{}, "granted a ann")
+	await(t, c, history.Query{}, "acquired a ann")
 	second := hold(t, c, "b", "bob")
-	await(t, c, client.HistoryQuery{}, "granted a ann", "granted b bob")
+	await(t, c, history.Query{}, "acquired a ann", "acquired b bob")
 
 	members.Stop(0)
 	files := must(filepath.Glob(filepath.Join(members.Config(0).DataDir, "history", "*")))(t)
@@ -216,7 +216,7 @@ func TestRestartAndTornLine(t *testing.T) {
 	members.Restart(0)
 
 	require.NoError(t, remote.Release(t.Context(), core.Of(c), first.ID))
-	h := await(t, c, client.HistoryQuery{}, "granted a ann", "granted b bob", "released a ann")
+	h := await(t, c, history.Query{}, "acquired a ann", "acquired b bob", "released a ann")
 	if !h.Events[1].Late {
 		t.Errorf("got %+v, want it to be late: it was recorded again after the restart", h.Events[1])
 	}
@@ -228,8 +228,8 @@ func TestRestartAndTornLine(t *testing.T) {
 	holder := await(t, c, at(moment()), "held b bob").Holders[0]
 	since := moment()
 	require.NoError(t, remote.Release(t.Context(), core.Of(c), second.ID))
-	end := await(t, c, client.HistoryQuery{Since: since}, "held b bob", "released b bob").Events[0]
-	if !holder.GrantedLate || !end.GrantedLate {
+	end := await(t, c, history.Query{Since: since}, "held b bob", "released b bob").Events[0]
+	if !holder.AcquiredLate || !end.AcquiredLate {
 		t.Errorf("got %+v and %+v, want both to say that the grant was late", holder, end)
 	}
 }
@@ -254,13 +254,13 @@ func TestMembersFillEachOthersGaps(t *testing.T) {
 	awaitFile(t, members, 0, `"released"`)
 
 	// The client finds the members that are not among its endpoints.
-	await(t, one, client.HistoryQuery{}, "granted a ann", "released a ann", "granted a bob", "released a bob")
+	await(t, one, history.Query{}, "acquired a ann", "released a ann", "acquired a bob", "released a bob")
 	await(t, one, at(during), "held a bob")
 
 	// Alone, and without a quorum, the member says what it does not know: the time when it was stopped, and now.
 	members.Kill(1)
 	members.Kill(2)
-	h := await(t, one, client.HistoryQuery{}, "granted a ann", "held a bob", "released a bob", "gap", "gap")
+	h := await(t, one, history.Query{}, "acquired a ann", "held a bob", "released a bob", "gap", "gap")
 	if gap := h.Gaps[0]; !slices.Equal(h.Unanswered, []string{"m1", "m2"}) || gap.From.After(during) || gap.To.Before(during) {
 		t.Errorf("got no answer from %q and the gap %v, want m1 and m2, and %v in the gap", h.Unanswered, gap, during)
 	}
@@ -287,17 +287,17 @@ func TestLocksWorkWhileNothingCanBeWritten(t *testing.T) {
 	c := connect(t, client.Config{}, members.Endpoints()...)
 	hold(t, c, "a", "ann")
 	require.NoError(t, os.Remove(filepath.Join(members.Config(0).DataDir, "history")))
-	await(t, c, client.HistoryQuery{}, "granted a ann")
+	await(t, c, history.Query{}, "acquired a ann")
 }
 
 func TestNothingPrecedesTheTokenFloor(t *testing.T) {
 	members := start(t, 1, func(*cluster.Config) {})
 	c := connect(t, client.Config{}, members.Endpoints()...)
 	hold(t, c, "a", "ann")
-	await(t, c, client.HistoryQuery{}, "granted a ann")
+	await(t, c, history.Query{}, "acquired a ann")
 	members.Stop(0)
 	members.Restart(0)
-	await(t, c, client.HistoryQuery{}, "granted a ann")
+	await(t, c, history.Query{}, "acquired a ann")
 }
 
 func TestSizeLimitAndPages(t *testing.T) {
@@ -305,7 +305,7 @@ func TestSizeLimitAndPages(t *testing.T) {
 	members := start(t, 1, func(cfg *cluster.Config) { cfg.History.Size = size })
 	c := connect(t, client.Config{}, members.Endpoints()...)
 	hold(t, c, "old", "ann")
-	granted := await(t, c, client.HistoryQuery{}, "granted old ann").Events[0].Time
+	granted := await(t, c, history.Query{}, "acquired old ann").Events[0].Time
 	for i := range 50 {
 		name := fmt.Sprint("busy/", i)
 		require.NoError(t, remote.Release(t.Context(), core.Of(c), hold(t, c, name, strings.Repeat("x", 1000)).ID))
@@ -313,7 +313,7 @@ func TestSizeLimitAndPages(t *testing.T) {
 	}
 
 	// The grant has been evicted, but every segment knows who holds.
-	await(t, c, client.HistoryQuery{Name: "old"}, "held old ann", "no record before")
+	await(t, c, history.Query{Name: "old"}, "held old ann", "no record before")
 	var used int64
 	for _, entry := range must(os.ReadDir(filepath.Join(members.Config(0).DataDir, "history")))(t) {
 		if info, err := entry.Info(); err == nil {
@@ -326,14 +326,14 @@ func TestSizeLimitAndPages(t *testing.T) {
 
 	members.Stop(0) // the same files answer all requests from here on
 	members.Restart(0)
-	if h := await(t, c, at(moment()), "held old ann"); !h.Holders[0].Granted.Equal(granted) {
-		t.Errorf("got the grant at %v, want %v", h.Holders[0].Granted, granted)
+	if h := await(t, c, at(moment()), "held old ann"); !h.Holders[0].Acquired.Equal(granted) {
+		t.Errorf("got the grant at %v, want %v", h.Holders[0].Acquired, granted)
 	}
-	q := client.HistoryQuery{Prefix: "busy/"}
-	whole := must(c.History(t.Context(), q))(t).Events
+	q := history.Query{Prefix: "busy/"}
+	whole := must(history.Read(t.Context(), c, q))(t).Events
 	var paged []history.Event
 	for q.Limit = 7; ; {
-		page := must(c.History(t.Context(), q))(t)
+		page := must(history.Read(t.Context(), c, q))(t)
 		paged = slices.Concat(page.Events, paged)
 		if q.Cursor = page.Next; q.Cursor == "" {
 			break
@@ -359,18 +359,18 @@ func TestRights(t *testing.T) {
 	require.NoError(t, operator.EnableAuth(ctx))
 
 	ann := connect(t, client.Config{Username: "ann", Password: "secret"}, members.Endpoints()...)
-	await(t, ann, client.HistoryQuery{Prefix: "ann/"}, "granted ann/a x")
-	await(t, ann, client.HistoryQuery{Name: "ann/a"}, "granted ann/a x")
-	for _, q := range []client.HistoryQuery{{}, {Prefix: "ann"}, {Name: "ann"}, {Prefix: "bob/"}, {Name: "bob/b"}} {
-		if _, err := ann.History(ctx, q); !errors.Is(err, rpctypes.ErrPermissionDenied) {
+	await(t, ann, history.Query{Prefix: "ann/"}, "acquired ann/a x")
+	await(t, ann, history.Query{Name: "ann/a"}, "acquired ann/a x")
+	for _, q := range []history.Query{{}, {Prefix: "ann"}, {Name: "ann"}, {Prefix: "bob/"}, {Name: "bob/b"}} {
+		if _, err := history.Read(ctx, ann, q); !errors.Is(err, rpctypes.ErrPermissionDenied) {
 			t.Errorf("%+v: got %v, want a refusal", q, err)
 		}
 	}
-	if _, err := nobody.History(ctx, client.HistoryQuery{}); !errors.Is(err, rpctypes.ErrUserEmpty) {
+	if _, err := history.Read(ctx, nobody, history.Query{}); !errors.Is(err, rpctypes.ErrUserEmpty) {
 		t.Errorf("without a login: got %v, want a refusal", err)
 	}
 	root := connect(t, client.Config{Username: "root", Password: "secret"}, members.Endpoints()...)
-	await(t, root, client.HistoryQuery{}, "granted ann x", "granted ann/a x", "granted bob/b x")
+	await(t, root, history.Query{}, "acquired ann x", "acquired ann/a x", "acquired bob/b x")
 }
 
 func TestHungMemberIsLeftOut(t *testing.T) {
@@ -386,7 +386,7 @@ func TestHungMemberIsLeftOut(t *testing.T) {
 	hold(t, c, "a", "ann")
 	proxy.Stall()
 	began := time.Now()
-	h := await(t, c, client.HistoryQuery{}, "granted a ann")
+	h := await(t, c, history.Query{}, "acquired a ann")
 	if took := time.Since(began); !slices.Contains(h.Unanswered, "m2") || took >= time.Minute {
 		t.Errorf("got no answer from %q after %v, want m2 among them before the request timeout", h.Unanswered, took)
 	}

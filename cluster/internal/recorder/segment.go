@@ -26,7 +26,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/internal/history"
 )
 
 const (
@@ -82,11 +82,11 @@ func appendLine(b []byte, e history.Event) []byte {
 		b = append(strconv.AppendInt(append(b, `,"token":"`...), int64(e.Token), 10), '"')
 	}
 	b = appendText(b, "owner", e.Owner)
-	if !e.Granted.IsZero() {
-		b = append(appendTime(append(b, `,"granted":"`...), e.Granted), '"')
+	if !e.Acquired.IsZero() {
+		b = append(appendTime(append(b, `,"acquired":"`...), e.Acquired), '"')
 	}
-	if e.GrantedLate {
-		b = append(b, `,"granted_late":true`...)
+	if e.AcquiredLate {
+		b = append(b, `,"acquired_late":true`...)
 	}
 	if e.Waiting {
 		b = append(b, `,"waiting":true`...)

@@ -9,7 +9,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
-	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/internal/history"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -19,7 +19,7 @@ func TestLinesAreJSON(t *testing.T) {
 	for _, text := range []string{"a<b", `a<"b\`, "a<ü\u2028", "a<\n\x00" + `,"lock":"b"`} {
 		want := history.Event{
 			Time: at, Revision: 1 << 52, Kind: history.Broken, Late: true, Namespace: text, Lock: text, Mode: keys.Shared, Token: 7,
-			Owner: text, Granted: at.Add(-time.Hour), GrantedLate: true, Waiting: true, User: text, By: text, Reason: text,
+			Owner: text, Acquired: at.Add(-time.Hour), AcquiredLate: true, Waiting: true, User: text, By: text, Reason: text,
 		}
 		written := appendLine(nil, want)
 		var got history.Event

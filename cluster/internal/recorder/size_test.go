@@ -12,7 +12,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/internal/history"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -51,7 +51,7 @@ func TestFloodStaysWithinBounds(t *testing.T) {
 	c := connect(t, client.Config{}, members.Endpoints()...)
 	hold(t, c, "last", "ann")
 	require.NoError(t, os.Remove(blocker))
-	await(t, c, client.HistoryQuery{Name: "last"}, "granted last ann")
+	await(t, c, history.Query{Name: "last"}, "acquired last ann")
 
 	refused := 0
 	for _, path := range must(filepath.Glob(filepath.Join(blocker, "*")))(t) {

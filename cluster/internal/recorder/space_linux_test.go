@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/internal/disk"
+	"github.com/fencelock/fencelock/internal/history"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/skip"
 )
@@ -60,21 +61,21 @@ func TestHistoryGivesWayToEtcd(t *testing.T) {
 	})
 	c := connect(t, client.Config{}, members.Endpoints()...)
 	hold(t, c, "a", "ann")
-	await(t, c, client.HistoryQuery{}, "granted a ann")
+	await(t, c, history.Query{}, "acquired a ann")
 
 	awaitRemoval(t, occupy(t, oldSegment(dir), 200<<20))
 
 	members.Stop(0)
 	occupy(t, oldSegment(dir), 0)
 	members.Restart(0)
-	await(t, c, client.HistoryQuery{}, "granted a ann")
+	await(t, c, history.Query{}, "acquired a ann")
 
 	// With nothing left to remove, the member stops recording until there is room.
 	other := occupy(t, filepath.Join(dir, "other"), 200<<20)
 	hold(t, c, "b", "bob")
-	await(t, c, client.HistoryQuery{Name: "b"}, "no record before", "gap")
+	await(t, c, history.Query{Name: "b"}, "no record before", "gap")
 	require.NoError(t, os.Remove(other))
-	await(t, c, client.HistoryQuery{Name: "b"}, "granted b bob", "no record before")
+	await(t, c, history.Query{Name: "b"}, "acquired b bob", "no record before")
 }
 
 func TestHistoryFreesItsOwnFullVolume(t *testing.T) {
@@ -84,7 +85,7 @@ func TestHistoryFreesItsOwnFullVolume(t *testing.T) {
 		mount(t, filepath.Join(dir, "history"), "6m")
 	})
 	c := connect(t, client.Config{}, members.Endpoints()...)
-	await(t, c, client.HistoryQuery{})
+	await(t, c, history.Query{})
 	members.Stop(0)
 	occupy(t, oldSegment(dir), 0)
 	members.Restart(0)

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/internal/history"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
@@ -55,8 +55,8 @@ func (h holders) apply(e history.Event) {
 	switch {
 	case e.Kind == history.Held:
 		h[idOf(e)] = e
-	case e.Kind == history.Granted:
-		e.Granted, e.GrantedLate = e.Time, e.Late
+	case e.Kind == history.Acquired:
+		e.Acquired, e.AcquiredLate = e.Time, e.Late
 		e.Kind, e.Late = history.Held, false
 		h[idOf(e)] = e
 	case e.Kind.Ends():
@@ -143,7 +143,7 @@ func (t *tracker) applyRevision(events []history.Event, changes []change, now ti
 		case c.Type == keys.ClaimKey, c.Type == keys.PermitKey, c.Type == keys.LimitKey:
 			queue := c.queue()
 			for _, claim := range t.queues.Grant(queue, keys.Rule{Semaphore: c.Type != keys.ClaimKey, Limit: t.limits[queue]}) {
-				e := c.event(history.Granted, claim)
+				e := c.event(history.Acquired, claim)
 				e.Reason = claim.Reason
 				if _, already := t.held[idOf(e)]; !already {
 					emit(e)
@@ -173,7 +173,7 @@ func (t *tracker) remove(c change, from *evidence) (_ history.Event, ok bool) {
 	}
 	e := c.event(history.Broken, claim)
 	holder, held := t.held[idOf(e)]
-	e.Granted, e.GrantedLate = holder.Granted, holder.GrantedLate
+	e.Acquired, e.AcquiredLate = holder.Acquired, holder.AcquiredLate
 	e.Waiting = !held
 
 	record, recorded := from.breaks[idOf(e)]

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/internal/history"
 )
 
 const (

@@ -6,9 +6,8 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
-	"github.com/fencelock/fencelock/fencing/history"
 )
 
 const historyDescription = "The newest events of the period, the oldest of them first. To find out who held at some time, " +
@@ -27,8 +26,8 @@ type historyPage struct {
 	Since       time.Time       `json:"since,omitzero" doc:"The beginning of the period that this page describes."`
 	Holders     []history.Event `json:"holders" doc:"Who held at since or, if that is in a gap, when the gap began."`
 	MoreHolders bool            `json:"more_holders,omitempty" doc:"There were more than 10,000 holders."`
-	Events      []history.Event `json:"events" doc:"Kinds: granted, released, expired, broken, ended and refused; held for who held after a gap."`
-	Gaps        []history.Gap   `json:"gaps" doc:"Periods of which events may be missing."`
+	Events      []history.Event `json:"events" doc:"Kinds: acquired, released, expired, broken, ended and refused; held for who held after a gap."`
+	Gaps        []history.Event `json:"gaps" doc:"Periods of which events may be missing."`
 	Unanswered  []string        `json:"unanswered" doc:"The members that gave no answer. They may know more about the gaps."`
 	Note        string          `json:"note,omitempty" doc:"Present if the unanswered members were not asked: why, and what to do."`
 	Next        string          `json:"next,omitempty" doc:"The cursor for the page with the earlier events. Absent on the last page."`
@@ -37,13 +36,13 @@ type historyPage struct {
 type historyOutput struct{ Body historyPage }
 
 func (a *API) history(ctx context.Context, in *historyInput) (*historyOutput, error) {
-	h, err := a.client.History(ctx, client.HistoryQuery{
+	h, err := history.Read(ctx, a.client, history.Query{
 		Name: in.Name, Prefix: in.Prefix, Since: in.Since, Until: in.Until, Limit: in.Limit, Cursor: in.Before,
 	})
 	switch {
-	case errors.Is(err, client.ErrInvalidQuery):
+	case errors.Is(err, history.ErrInvalidQuery):
 		return nil, newProblem(http.StatusBadRequest, "invalid-query", err.Error())
-	case errors.Is(err, client.ErrNoHistory):
+	case errors.Is(err, history.ErrNotKept):
 		return nil, newProblem(http.StatusNotImplemented, "no-history", err.Error())
 	case err != nil:
 		return nil, err
@@ -57,7 +56,7 @@ func (a *API) history(ctx context.Context, in *historyInput) (*historyOutput, er
 		Holders:     append([]history.Event{}, h.Holders...),
 		MoreHolders: h.MoreHolders,
 		Events:      append([]history.Event{}, h.Events...),
-		Gaps:        append([]history.Gap{}, h.Gaps...),
+		Gaps:        append([]history.Event{}, h.Gaps...),
 		Unanswered:  append([]string{}, h.Unanswered...),
 		Note:        note,
 		Next:        h.Next,

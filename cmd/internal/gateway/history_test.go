@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/fencing/history"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -20,7 +20,7 @@ func TestHistory(t *testing.T) {
 
 	var page struct {
 		Holders, Events []history.Event
-		Gaps            []history.Gap
+		Gaps            []history.Event
 		Next            string
 	}
 	read := func(query string) {
@@ -37,7 +37,7 @@ func TestHistory(t *testing.T) {
 		t.Fatalf("got %+v, want the break, and the worker as the holder before it", page)
 	}
 	read("name=billing&limit=1&before=" + page.Next)
-	if len(page.Events) != 1 || page.Events[0].Kind != history.Granted || page.Events[0].Token.String() != token || page.Next != "" {
+	if len(page.Events) != 1 || page.Events[0].Kind != history.Acquired || page.Events[0].Token.String() != token || page.Next != "" {
 		t.Errorf("got %+v, want the grant of %s on the last page", page, token)
 	}
 

@@ -4,9 +4,9 @@ import (
 	"reflect"
 	"testing"
 
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
-	"github.com/fencelock/fencelock/fencing/history"
 )
 
 func TestFieldsAreDocumented(t *testing.T) {
@@ -22,7 +22,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 		"A run":     {diagnose.Run{}},
 		"locks":     {listedLock{}},
 		"watch":     {event{}},
-		"history":   {history.Event{}, gapLine{}},
+		"history":   {history.Event{}},
 		"semaphore": {struct{ Limit any }{}},
 		"break":     {broken{}},
 		"check":     {checked{}},

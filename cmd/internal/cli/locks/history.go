@@ -14,11 +14,11 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
-	"github.com/fencelock/fencelock/fencing/history"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
@@ -37,7 +37,7 @@ func NewHistoryCommand(a *app.App) *cobra.Command {
 		Long: `Show the history of a lock or semaphore, of all whose names begin with PREFIX/, or
 of all. Members keep it for 30 days by default, and it needs no quorum.
 
-  granted    the owner holds the lock from then on
+  acquired   the owner holds the lock from then on
   released   by the owner, or by anybody with its sequencer
   expired    its TTL ran out, or somebody revoked its lease
   broken     somebody took it away; the line says who and why
@@ -59,7 +59,7 @@ a line of its own.`,
 				return app.Usagef(cmd, "%v", err)
 			}
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
-				h, err := c.History(cmd.Context(), q)
+				h, err := history.Read(cmd.Context(), c, q)
 				if errors.Is(err, rpctypes.ErrPermissionDenied) && q.Name == "" {
 					return fmt.Errorf("%w: this user may not read the history of %s; give its prefix, as in: fencelock history orders/",
 						rpctypes.ErrPermissionDenied, historyResult{query: q}.subject())
@@ -68,7 +68,7 @@ a line of its own.`,
 					return err
 				}
 				slices.SortStableFunc(h.Holders, func(a, b history.Event) int { return diagnose.CompareNames(a.Lock, b.Lock) })
-				result := historyResult{History: h, query: q, zone: time.Local}
+				result := historyResult{Result: h, query: q, zone: time.Local}
 				if cfg.Output == "table" {
 					return a.Print(cfg.Output, result)
 				}
@@ -84,7 +84,7 @@ a line of its own.`,
 }
 
 // query returns what the flags and the argument ask for. Times without a zone are in that of now.
-func (f historyFlags) query(subject string, now time.Time) (q client.HistoryQuery, err error) {
+func (f historyFlags) query(subject string, now time.Time) (q history.Query, err error) {
 	q.Limit, q.Name = f.limit, subject
 	if strings.HasSuffix(subject, "/") {
 		q.Name, q.Prefix = "", subject
@@ -139,25 +139,14 @@ func parseTime(flag, text string, now time.Time) (time.Time, error) {
 
 // historyResult is the result of "history".
 type historyResult struct {
-	client.History
-	query client.HistoryQuery
+	history.Result
+	query history.Query
 	zone  *time.Location
-}
-
-// gapLine is a gap among the lines of events.
-type gapLine struct {
-	Kind string `json:"kind"` // "gap"
-	history.Gap
 }
 
 // stream prints gaps, holders and events one by one, and the other warnings to standard error.
 func (r historyResult) stream(a *app.App, format string) error {
-	for _, gap := range r.Gaps {
-		if err := a.PrintStream(format, gapLine{"gap", gap}, ""); err != nil {
-			return err
-		}
-	}
-	for _, e := range slices.Concat(r.Holders, r.Events) {
+	for _, e := range slices.Concat(r.Gaps, r.Holders, r.Events) {
 		if err := a.PrintStream(format, e, ""); err != nil {
 			return err
 		}
@@ -190,7 +179,7 @@ func (r historyResult) Table(w io.Writer) {
 		output.Row(w, "! "+warning)
 	}
 	if slices.ContainsFunc(r.Events, func(e history.Event) bool { return e.Late }) ||
-		instant && slices.ContainsFunc(r.Holders, func(e history.Event) bool { return e.GrantedLate }) {
+		instant && slices.ContainsFunc(r.Holders, func(e history.Event) bool { return e.AcquiredLate }) {
 		output.Row(w, `"<" marks what happened at some time before: the members saw it only later.`)
 	}
 	if !instant {
@@ -246,16 +235,16 @@ func (r historyResult) writeHolders(w io.Writer) {
 	}
 	output.Row(w, "")
 	row := r.rowWriter(w, r.Holders)
-	row(nil, "LOCK", "TOKEN", "OWNER", "MODE", "GRANTED")
+	row(nil, "LOCK", "TOKEN", "OWNER", "MODE", "ACQUIRED")
 	for _, h := range r.Holders {
-		granted := "?"
-		if !h.Granted.IsZero() {
-			granted = r.format(h.Granted, time.DateTime)
+		acquired := "?"
+		if !h.Acquired.IsZero() {
+			acquired = r.format(h.Acquired, time.DateTime)
 		}
-		if h.GrantedLate {
-			granted = "<" + granted
+		if h.AcquiredLate {
+			acquired = "<" + acquired
 		}
-		row(nil, output.Visible(h.Lock), h.Token.String(), output.VisibleOr(h.Owner, "?"), string(h.Mode), granted)
+		row(nil, output.Visible(h.Lock), h.Token.String(), output.VisibleOr(h.Owner, "?"), h.Mode, acquired)
 	}
 }
 
@@ -292,7 +281,7 @@ func (r historyResult) writeEvents(w io.Writer) {
 		switch {
 		case e.Late:
 			at = "<" + at
-		case !e.Granted.IsZero():
+		case !e.Acquired.IsZero():
 			held = heldFor(e)
 		}
 		rest := []string{held}
@@ -301,7 +290,7 @@ func (r historyResult) writeEvents(w io.Writer) {
 		} else if e.Reason != "" {
 			rest = append(rest, fmt.Sprintf("reason: %q", e.Reason))
 		}
-		row([]string{at, string(e.Kind)}, output.Visible(e.Lock), e.Token.String(), output.VisibleOr(e.Owner, "?"), string(e.Mode), rest...)
+		row([]string{at, string(e.Kind)}, output.Visible(e.Lock), e.Token.String(), output.VisibleOr(e.Owner, "?"), e.Mode, rest...)
 	}
 }
 
@@ -319,7 +308,7 @@ func (r historyResult) period() (text string) {
 // rowWriter returns a function that writes a row about a claim. It leaves out the lock if only one was asked
 // for, and the mode if all events are about exclusive claims.
 func (r historyResult) rowWriter(w io.Writer, events []history.Event) func(before []string, lock, token, owner, mode string, after ...string) {
-	modes := slices.ContainsFunc(events, func(e history.Event) bool { return e.Mode == keys.Shared || e.Mode == keys.Permit })
+	modes := slices.ContainsFunc(events, func(e history.Event) bool { return e.Mode != "" && e.Mode != string(keys.Exclusive) })
 	return func(cells []string, lock, token, owner, mode string, after ...string) {
 		if r.query.Name == "" {
 			cells = append(cells, lock)
@@ -334,9 +323,9 @@ func (r historyResult) rowWriter(w io.Writer, events []history.Event) func(befor
 
 // heldFor formats how long a claim has held, no more precisely than the history knows it.
 func heldFor(e history.Event) string {
-	d := e.Time.Sub(e.Granted)
+	d := e.Time.Sub(e.Acquired)
 	switch {
-	case e.GrantedLate:
+	case e.AcquiredLate:
 		return ">" + max(d, 0).Truncate(time.Second).String()
 	case d < time.Second:
 		return "<1s"

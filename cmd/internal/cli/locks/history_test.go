@@ -8,12 +8,12 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
-	"github.com/fencelock/fencelock/fencing/history"
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
@@ -42,7 +42,7 @@ func TestHistoryOfAnIncident(t *testing.T) {
 	hung, err := remote.Acquire(ctx, core.Of(c), remote.Request{Name: "shop/billing", Owner: "worker-1", TTL: time.Hour})
 	require.NoError(t, err)
 	token := hung.Token.String()
-	awaitHistory(t, anyone, `granted +`+token, "shop/billing")
+	awaitHistory(t, anyone, `acquired +`+token, "shop/billing")
 	var hanging string
 	require.Eventually(t, clitest.Timeout, 100*time.Millisecond, "a time by which most members have seen the grant", func() bool {
 		hanging = time.Now().Format(time.RFC3339Nano)
@@ -78,9 +78,9 @@ func TestHistoryOfAnIncident(t *testing.T) {
 	require.NoError(t, err)
 	newcomer := clitest.At(members.Endpoint(members.Join()))
 
-	awaitHistory(t, newcomer, `(?m)granted +`+token+` +worker-1\n`+
+	awaitHistory(t, newcomer, `(?m)acquired +`+token+` +worker-1\n`+
 		`.* broken +`+token+` +worker-1 .*user alice \(laptop\): "hangs since 02:00"\n`+
-		`.* granted +\d+ +worker-2\n`+
+		`.* acquired +\d+ +worker-2\n`+
 		`.* refused +`+token+` +worker-1\n\n[^!]*$`, "shop/billing")
 	awaitHistory(t, newcomer, `^Holders of shop/billing at .*\n\n.*\n`+token+` +worker-1 +20.*\n$`, "shop/billing", "--at", hanging)
 
@@ -90,7 +90,7 @@ func TestHistoryOfAnIncident(t *testing.T) {
 		require.NoError(t, json.Unmarshal([]byte(line), &e))
 		kinds = append(kinds, strings.TrimSpace(string(e.Kind)+" "+e.User))
 	}
-	if got, want := strings.Join(kinds, ", "), "granted, broken alice, granted, refused"; got != want {
+	if got, want := strings.Join(kinds, ", "), "acquired, broken alice, granted, refused"; got != want {
 		t.Errorf("got the JSON lines %q, want %q", got, want)
 	}
 }
@@ -98,23 +98,23 @@ func TestHistoryOfAnIncident(t *testing.T) {
 func TestHistoryAt80Columns(t *testing.T) {
 	at := func(minute int) time.Time { return time.Date(2026, 12, 25, 13, minute, 0, 0, time.UTC) }
 	const token = 1798261091234567
-	holder := history.Event{Kind: history.Held, Lock: "billing", Mode: keys.Exclusive, Token: token, Owner: "ci-runner-7:4242", Granted: at(-120)}
+	holder := history.Event{Kind: history.Held, Lock: "billing", Mode: "exclusive", Token: token, Owner: "ci-runner-7:4242", Acquired: at(-120)}
 	broken := holder
 	broken.Kind, broken.Time, broken.User, broken.By, broken.Reason = history.Broken, at(5), "alice", "laptop:77", "hangs since noon"
-	period := historyResult{zone: time.FixedZone("CET", 3600), query: client.HistoryQuery{Name: "billing", Since: at(0)}, History: client.History{
+	period := historyResult{zone: time.FixedZone("CET", 3600), query: history.Query{Name: "billing", Since: at(0)}, Result: history.Result{
 		Since:   at(0),
 		Holders: []history.Event{holder},
 		Events: []history.Event{
 			broken,
-			{Time: at(9), Late: true, Kind: history.Granted, Lock: "billing", Mode: keys.Exclusive, Token: token + 4, Owner: "ci-runner-9:17"},
-			{Time: at(11), Kind: history.Released, Token: token + 4, Owner: "ci-runner-9:17", Granted: at(9), GrantedLate: true},
+			{Time: at(9), Late: true, Kind: history.Acquired, Lock: "billing", Mode: "exclusive", Token: token + 4, Owner: "ci-runner-9:17"},
+			{Time: at(11), Kind: history.Released, Token: token + 4, Owner: "ci-runner-9:17", Acquired: at(9), AcquiredLate: true},
 		},
-		Gaps:       []history.Gap{{From: at(6), To: at(8)}},
+		Gaps:       []history.Event{{From: at(6), To: at(8)}},
 		Unanswered: []string{"m2"},
 	}}
 	instant := period
-	instant.query, instant.Events = client.HistoryQuery{Since: at(7), Until: at(7)}, nil
-	holder.GrantedLate = true
+	instant.query, instant.Events = history.Query{Since: at(7), Until: at(7)}, nil
+	holder.AcquiredLate = true
 	instant.Holders = []history.Event{holder}
 
 	for want, result := range map[string]historyResult{
@@ -124,7 +124,7 @@ TIME       EVENT     TOKEN             OWNER             HELD FOR
 14:00:00   held      1798261091234567  ci-runner-7:4242  2h0m0s
 14:05:00   broken    1798261091234567  ci-runner-7:4242  2h5m0s
   broken by user alice (laptop:77): "hangs since noon"
-<14:09:00  granted   1798261091234571  ci-runner-9:17
+<14:09:00  acquired  1798261091234571  ci-runner-9:17
 14:11:00   released  1798261091234571  ci-runner-9:17    >2m0s
 
 ! No record from 2026-12-25 14:06:00 to 2026-12-25 14:08:00.
@@ -135,7 +135,7 @@ Writes refused by other fences (SQL, Redis, files, services) are not recorded.
 		`The holders of all locks at 2026-12-25 14:07:00 CET are not known.
 These held before the gap:
 
-LOCK      TOKEN              OWNER              GRANTED
+LOCK      TOKEN              OWNER              ACQUIRED
 billing   1798261091234567   ci-runner-7:4242   <2026-12-25 12:00:00
 
 ! No record from 2026-12-25 14:06:00 to 2026-12-25 14:08:00.

@@ -11,10 +11,10 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
-	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
@@ -28,15 +28,15 @@ const (
 
 // past is what an open page has last read of the history.
 type past struct {
-	client.History
-	err     error // of the last attempt; History is then that of an earlier one, or zero
+	history.Result
+	err     error // of the last attempt; Result is then that of an earlier one, or zero
 	at      time.Time
 	expires time.Time
 	ownOnly bool // the viewer's credentials are valid only at the member in this process
 }
 
 // readHistory reads the history into p with the viewer's rights, unless p is recent enough.
-func (c *Console) readHistory(ctx context.Context, p *past, q client.HistoryQuery, timeout time.Duration) {
+func (c *Console) readHistory(ctx context.Context, p *past, q history.Query, timeout time.Duration) {
 	start := time.Now()
 	if start.Before(p.expires) {
 		return
@@ -45,11 +45,11 @@ func (c *Console) readHistory(ctx context.Context, p *past, q client.HistoryQuer
 	defer cancel()
 	select {
 	case c.readingHistory <- struct{}{}:
-		var h client.History
-		h, p.err = c.client.History(ctx, q)
+		var h history.Result
+		h, p.err = history.Read(ctx, c.client, q)
 		<-c.readingHistory
 		if p.err == nil {
-			p.History = h
+			p.Result = h
 			p.at = start
 			p.ownOnly = auth.ByCertificate(ctx)
 		}
@@ -65,11 +65,11 @@ func (p *past) known() bool { return !p.at.IsZero() }
 // fault says why the history is missing, old or incomplete, or returns "".
 func (p *past) fault(now time.Time) string {
 	switch {
-	case errors.Is(p.err, client.ErrNoHistory):
+	case errors.Is(p.err, history.ErrNotKept):
 		return "The members keep no history: they are plain etcd, or have it turned off."
 	case errors.Is(p.err, rpctypes.ErrPermissionDenied):
 		return "Your roles do not allow you to read this history."
-	case errors.Is(p.err, client.ErrInvalidQuery):
+	case errors.Is(p.err, history.ErrInvalidQuery):
 		return "This address is not valid: fill in the form again."
 	case !p.known():
 		return "The history could not be read in time. If the members are up, try a shorter period."
@@ -86,16 +86,16 @@ func (p *past) fault(now time.Time) string {
 // tenure is the time for which a claim held its lock.
 type tenure struct {
 	history.Event           // its end; if none is recorded, its grant
-	granted       time.Time // zero if unknown
-	grantedLate   bool      // granted is only an upper bound
+	acquired      time.Time // zero if unknown
+	acquiredLate  bool      // acquired is only an upper bound
 	refused       []time.Time
 }
 
 // length says how long a claim has held that holds now, or returns "" if that is not known.
 func (t *tenure) length(now time.Time) string {
 	switch {
-	case !t.granted.IsZero():
-		return heldFor(now.Sub(t.granted), t.grantedLate)
+	case !t.acquired.IsZero():
+		return heldFor(now.Sub(t.acquired), t.acquiredLate)
 	case t.Time.IsZero() || t.Kind.Ends():
 		return ""
 	}
@@ -113,27 +113,30 @@ func heldFor(d time.Duration, atLeast bool) string {
 // tenures returns those of a lock or semaphore, in the order in which they began.
 func (p *past) tenures(semaphore bool) []*tenure {
 	var list []*tenure
-	byClaim := map[history.ClaimID]*tenure{}
+	byToken := map[fencing.Token]*tenure{}
 	for _, e := range slices.Concat(p.Holders, p.Events) {
-		t := byClaim[e.Claim()]
+		t := byToken[e.Token]
 		switch {
-		case e.Claim().Semaphore != semaphore, e.Waiting, e.Kind == history.Refused && t == nil:
+		case isPermit(e) != semaphore, e.Waiting, e.Kind == history.Refused && t == nil:
 			continue
 		case e.Kind == history.Refused:
 			t.refused = append(t.refused, e.Time)
 			continue
 		case t == nil:
-			t = &tenure{granted: e.Granted, grantedLate: e.GrantedLate}
-			byClaim[e.Claim()] = t
+			t = &tenure{acquired: e.Acquired, acquiredLate: e.AcquiredLate}
+			byToken[e.Token] = t
 			list = append(list, t)
 		}
 		t.Event = e
-		if e.Kind == history.Granted {
-			t.granted, t.grantedLate = e.Time, e.Late
+		if e.Kind == history.Acquired {
+			t.acquired, t.acquiredLate = e.Time, e.Late
 		}
 	}
 	return list
 }
+
+// isPermit reports whether an event is about a semaphore.
+func isPermit(e history.Event) bool { return e.Mode == string(keys.Permit) }
 
 // recordedUntil returns the time up to which the history would show the end of a claim that held at from.
 func (p *past) recordedUntil(from time.Time) time.Time {
@@ -190,7 +193,7 @@ func (p *past) list(keep func(history.Event) bool, limit int, now time.Time) eve
 	return list
 }
 
-func gapRow(gap history.Gap, now time.Time) eventRow {
+func gapRow(gap history.Event, now time.Time) eventRow {
 	if gap.From.IsZero() {
 		return eventRow{Detail: "Nothing is recorded before " + clock(gap.To, now) + "."}
 	}
@@ -203,16 +206,16 @@ func rowOf(e history.Event, now time.Time) eventRow {
 		Owner:  cmp.Or(e.Owner, unnamed),
 		Token:  e.Token.String(),
 		Kind:   e.Kind,
-		Lock:   lock{Lock: diagnose.Lock{Name: e.Lock, Semaphore: e.Mode == keys.Permit}},
+		Lock:   lock{Lock: diagnose.Lock{Name: e.Lock, Semaphore: isPermit(e)}},
 		Reason: e.Reason,
 	}
 	var details []string
-	if e.Kind.Ends() && !e.Granted.IsZero() && !e.Late {
-		details = append(details, "held for "+heldFor(e.Time.Sub(e.Granted), e.GrantedLate))
+	if e.Kind.Ends() && !e.Acquired.IsZero() && !e.Late {
+		details = append(details, "held for "+heldFor(e.Time.Sub(e.Acquired), e.AcquiredLate))
 	}
 	switch e.Kind {
-	case history.Held, history.Granted:
-		details = append(details, map[keys.Mode]string{keys.Shared: "shared", keys.Permit: "a permit"}[e.Mode])
+	case history.Held, history.Acquired:
+		details = append(details, map[keys.Mode]string{keys.Shared: "shared", keys.Permit: "a permit"}[keys.Mode(e.Mode)])
 	case history.Broken:
 		if e.Waiting {
 			details = append(details, "still waiting")

@@ -13,8 +13,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/fencing/history"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -97,13 +97,13 @@ func TestIdleConsole(t *testing.T) {
 func TestGaps(t *testing.T) {
 	now := time.Date(2026, 12, 25, 14, 30, 0, 0, time.UTC)
 	minute := func(m time.Duration) time.Time { return now.Add((m - 30) * time.Minute) }
-	read := &past{at: now, History: client.History{
+	read := &past{at: now, Result: history.Result{
 		Since: minute(1),
 		Events: []history.Event{
-			{Time: minute(5), Kind: history.Granted, Lock: "a", Token: 5, Owner: "ann"},
+			{Time: minute(5), Kind: history.Acquired, Lock: "a", Token: 5, Owner: "ann"},
 			{Time: minute(20), Kind: history.Released, Lock: "a", Token: 7, Owner: "ben", Late: true},
 		},
-		Gaps:       []history.Gap{{To: minute(1)}, {From: minute(10), To: minute(15)}},
+		Gaps:       []history.Event{{To: minute(1)}, {From: minute(10), To: minute(15)}},
 		Unanswered: []string{"m2"},
 	}}
 	s := &snapshot{at: now, read: now}
@@ -128,22 +128,22 @@ func TestGaps(t *testing.T) {
 
 func TestLateGrantGivesALowerBound(t *testing.T) {
 	now := time.Now()
-	granted := now.Add(-2 * time.Minute)
+	acquired := now.Add(-2 * time.Minute)
 	want := "at least " + longDuration(2*time.Minute)
-	read := &past{History: client.History{Holders: []history.Event{{Kind: history.Held, Granted: granted, GrantedLate: true}}}}
+	read := &past{Result: history.Result{Holders: []history.Event{{Kind: history.Held, Acquired: acquired, AcquiredLate: true}}}}
 	if got := read.tenures(false)[0].length(now); got != want {
 		t.Errorf("a holder: got %q, want %q", got, want)
 	}
-	end := history.Event{Time: now, Kind: history.Released, Granted: granted, GrantedLate: true}
+	end := history.Event{Time: now, Kind: history.Released, Acquired: acquired, AcquiredLate: true}
 	if got := rowOf(end, now).Detail; got != "held for "+want {
 		t.Errorf("a release: got %q, want %q", got, "held for "+want)
 	}
 }
 
 func TestHoldersOfAMomentSortByNumber(t *testing.T) {
-	moment := &past{History: client.History{Holders: []history.Event{{Lock: "shard/1"}, {Lock: "shard/10"}, {Lock: "shard/2"}}}}
+	moment := &past{Result: history.Result{Holders: []history.Event{{Lock: "shard/1"}, {Lock: "shard/10"}, {Lock: "shard/2"}}}}
 	var page historyPage
-	page.describeMoment(moment, client.HistoryQuery{Until: time.Now()}, time.Now())
+	page.describeMoment(moment, history.Query{Until: time.Now()}, time.Now())
 	var got []string
 	for _, row := range page.Held.Rows {
 		got = append(got, row.Lock.Name)

@@ -8,15 +8,17 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
-	"github.com/fencelock/fencelock/fencing/history"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // historyTimeout limits each of the page's two reads. Together with maxAge it stays below the 40 s of script.js.
 const historyTimeout = 8 * time.Second
+
+// maxFiltered is how many events are read to find those of some kinds.
+const maxFiltered = 10_000
 
 // historyPage is the data for the page about the past of a lock or a prefix.
 type historyPage struct {
@@ -82,7 +84,7 @@ func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 	q.Limit = maxRows
 	keep := func(history.Event) bool { return true }
 	if show.Value != "" {
-		q.Limit = history.MaxPage // members do not filter by kind
+		q.Limit = maxFiltered // members do not filter by kind
 		keep = func(e history.Event) bool {
 			return e.Kind == history.Broken || show.Value != "breaks" && unusual(e.Kind)
 		}
@@ -113,10 +115,10 @@ func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 }
 
 // query returns what the form asks for.
-func (p *historyPage) query(period option) (client.HistoryQuery, error) {
-	q := client.HistoryQuery{Name: p.Of}
+func (p *historyPage) query(period option) (history.Query, error) {
+	q := history.Query{Name: p.Of}
 	if p.Of == "" || strings.HasSuffix(p.Of, "/") {
-		q = client.HistoryQuery{Prefix: p.Of}
+		q = history.Query{Prefix: p.Of}
 	}
 	if err := keys.CheckPrefix(p.Of); err != nil {
 		return q, err
@@ -137,7 +139,7 @@ func (p *historyPage) query(period option) (client.HistoryQuery, error) {
 }
 
 // describeMoment says who held at the end of the period.
-func (p *historyPage) describeMoment(moment *past, q client.HistoryQuery, now time.Time) {
+func (p *historyPage) describeMoment(moment *past, q history.Query, now time.Time) {
 	p.Held = &eventList{ShowLocks: q.Name == "", More: max(len(moment.Holders)-maxRows, 0)}
 	holders := slices.SortedStableFunc(slices.Values(moment.Holders), func(a, b history.Event) int {
 		return diagnose.CompareNames(a.Lock, b.Lock)
@@ -145,8 +147,8 @@ func (p *historyPage) describeMoment(moment *past, q client.HistoryQuery, now ti
 	for _, h := range holders[:len(holders)-p.Held.More] {
 		row := rowOf(h, now)
 		row.Time = "unknown"
-		if !h.Granted.IsZero() {
-			row.Time = eventTime(history.Event{Time: h.Granted, Late: h.GrantedLate}, now)
+		if !h.Acquired.IsZero() {
+			row.Time = eventTime(history.Event{Time: h.Acquired, Late: h.AcquiredLate}, now)
 		}
 		p.Held.Rows = append(p.Held.Rows, row)
 	}
@@ -180,7 +182,7 @@ func below(prefix string) string {
 }
 
 // describePeriod counts the events that should not happen, and says for which time that count holds.
-func (p *historyPage) describePeriod(read *past, q client.HistoryQuery, period option, now time.Time) {
+func (p *historyPage) describePeriod(read *past, q history.Query, period option, now time.Time) {
 	counts := map[history.Kind]int{}
 	for _, e := range read.Events {
 		counts[e.Kind]++

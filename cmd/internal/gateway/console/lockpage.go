@@ -13,11 +13,10 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/history"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 )
@@ -79,7 +78,7 @@ func (c *Console) lockPage(v *viewer, s *snapshot, f *frame) error {
 			p.Fence = "Unknown: " + err.Error()
 		}
 		p.ReadOnly = len(p.Holders) > 0 && !s.outage && c.readOnly(v.Context(), name, p.Semaphore)
-		c.readHistory(v.Context(), &v.past, client.HistoryQuery{Name: name, Since: s.at.Add(-lockHistory)}, requestTimeout)
+		c.readHistory(v.Context(), &v.past, history.Query{Name: name, Since: s.at.Add(-lockHistory)}, requestTimeout)
 	}
 	p.listEvents(&v.past)
 	p.drawTimeline(&v.past)
@@ -154,7 +153,7 @@ func (c *Console) lastRun(ctx context.Context, p *lockPage, record []byte) *diag
 
 // listEvents lists the latest events, and finds the latest break even if it is not among them.
 func (p *lockPage) listEvents(read *past) {
-	own := func(e history.Event) bool { return e.Claim().Semaphore == p.Semaphore }
+	own := func(e history.Event) bool { return isPermit(e) == p.Semaphore }
 	p.Recorded = read.known()
 	p.Events = read.list(own, shownEvents, p.snapshot.at)
 	for _, e := range slices.Backward(read.Events) {
@@ -178,17 +177,17 @@ func (p *lockPage) drawTimeline(read *past) {
 		p.known = read.Gaps[n-1].From
 	}
 
-	granted := map[fencing.Token]time.Time{} // of the current claims; zero if unknown
+	acquired := map[fencing.Token]time.Time{} // of the current claims; zero if unknown
 	for _, c := range slices.Concat(p.Holders, p.Waiters) {
-		granted[c.Token] = time.Time{}
+		acquired[c.Token] = time.Time{}
 	}
 	var ended []*tenure
 	for _, t := range read.tenures(p.Semaphore) {
-		_, current := granted[t.Token]
+		_, current := acquired[t.Token]
 		switch {
 		case current:
-			if !t.grantedLate {
-				granted[t.Token] = t.granted
+			if !t.acquiredLate {
+				acquired[t.Token] = t.acquired
 			}
 			if t.Token == p.Holder().Token {
 				p.HeldFor = t.length(now)
@@ -207,7 +206,7 @@ func (p *lockPage) drawTimeline(read *past) {
 
 	first := p.Holder().Since
 	if len(ended) > 0 {
-		first = cmp.Or(ended[0].granted, ended[0].Time)
+		first = cmp.Or(ended[0].acquired, ended[0].Time)
 	}
 	if len(p.Holders) > 0 && now.Sub(first) > recent {
 		first = now.Add(-recent)
@@ -228,7 +227,7 @@ func (p *lockPage) drawTimeline(read *past) {
 		p.addTenure(t, read)
 	}
 	for _, h := range holders {
-		p.addHolder(h, granted[h.Token])
+		p.addHolder(h, acquired[h.Token])
 	}
 	for i, w := range waiters {
 		p.addWaiter(w, i == 0)
@@ -237,7 +236,7 @@ func (p *lockPage) drawTimeline(read *past) {
 
 func (p *lockPage) addTenure(t *tenure, read *past) {
 	row := lane{Owner: cmp.Or(t.Owner, unnamed), Token: t.Token.String(), Past: true}
-	from := cmp.Or(t.granted, read.Since)
+	from := cmp.Or(t.acquired, read.Since)
 	if t.Kind.Ends() {
 		row.State = capitalize(string(t.Kind)) + " " + eventTime(t.Event, p.snapshot.at)
 		row.Marks = []mark{p.bar(markHold, from, t.Time), {Kind: string(t.Kind), X: p.x(t.Time)}}
@@ -251,33 +250,33 @@ func (p *lockPage) addTenure(t *tenure, read *past) {
 	p.Lanes = append(p.Lanes, row)
 }
 
-// addHolder adds the lane of a holder. granted is zero if it is not known.
-func (p *lockPage) addHolder(h diagnose.Claim, granted time.Time) {
-	if granted.IsZero() {
+// addHolder adds the lane of a holder. acquired is zero if it is not known.
+func (p *lockPage) addHolder(h diagnose.Claim, acquired time.Time) {
+	if acquired.IsZero() {
 		p.Guessed = true
-		granted = h.Since
+		acquired = h.Since
 	}
 	now := p.known
 	expires := now.Add(timeLeft(h))
 	row := lane{Owner: owner(h), Token: h.Token.String(), State: "Holding", Breakable: !p.Outage() && !p.ReadOnly}
-	row.Marks = []mark{p.bar(markWait, cmp.Or(h.Since, granted), granted)}
+	row.Marks = []mark{p.bar(markWait, cmp.Or(h.Since, acquired), acquired)}
 	switch {
 	case p.Outage():
 		row.State = "Was holding"
-		row.Marks = append(row.Marks, p.bar(markHold, granted, now))
+		row.Marks = append(row.Marks, p.bar(markHold, acquired, now))
 	case h.Overdue() > 0:
 		row.State = "Not renewing"
 		row.Warn = true
-		renewed := now.Add(-min(h.Overdue(), now.Sub(granted)))
-		row.Marks = append(row.Marks, p.bar(markHold, granted, renewed), p.bar(markOverdue, renewed, expires))
+		renewed := now.Add(-min(h.Overdue(), now.Sub(acquired)))
+		row.Marks = append(row.Marks, p.bar(markHold, acquired, renewed), p.bar(markOverdue, renewed, expires))
 	case h.Manual() && h.State == diagnose.Alive:
 		row.State = "Until " + p.until(h)
-		row.Marks = append(row.Marks, p.bar(markHold, granted, now), p.bar(markExpected, now, expires))
+		row.Marks = append(row.Marks, p.bar(markHold, acquired, now), p.bar(markExpected, now, expires))
 	default:
 		if p.Use == diagnose.Election {
 			row.State = "Leading"
 		}
-		row.Marks = append(row.Marks, p.bar(markHold, granted, now))
+		row.Marks = append(row.Marks, p.bar(markHold, acquired, now))
 	}
 	if p.Later > 0 && expires.After(p.to) && (h.Manual() || h.Overdue() > 0) {
 		row.Marks = append(row.Marks, mark{Kind: markBeyond, X: 100})

@@ -198,7 +198,7 @@ func TestHistory(t *testing.T) {
 	require.NoError(t, err)
 	b := newBrowser(t)
 	b.open(s.serve(false) + "/console/history")
-	b.says(".events .granted", "ann:1")
+	b.says(".events .acquired", "ann:1")
 	moment := time.Now().Add(time.Second).Truncate(time.Second) // the form has whole seconds
 	b.until(fmt.Sprint("Date.now() > ", moment.UnixMilli()))
 	require.NoError(t, s.client("eve:3").Break(ctx, "billing/payouts", held.Token(), "it hangs"))
@@ -220,7 +220,7 @@ func TestHistory(t *testing.T) {
 	const fill = `(form => { form.show.value = "breaks"; form.of.value = "billing/"; form.at.value = %q; return true })(document.forms.pick)`
 	do(b, chromedp.Evaluate[bool](fmt.Sprintf(fill, "")))
 	b.click("#pick button")
-	b.until(`document.querySelector(".events .broken .name") && !document.querySelector(".events .granted")`)
+	b.until(`document.querySelector(".events .broken .name") && !document.querySelector(".events .acquired")`)
 	do(b, chromedp.Evaluate[bool](fmt.Sprintf(fill, moment.Format("2006-01-02T15:04:05"))))
 	b.click("#pick button")
 	b.says("h1", moment.Format(time.TimeOnly)+", ann:1 held billing/payouts.")

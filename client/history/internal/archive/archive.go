@@ -24,13 +24,13 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/fencelock/fencelock/fencing/history"
 	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/history"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
-// ErrNone is client.ErrNoHistory.
-var ErrNone = errors.New("the members keep no history")
+// ErrNotKept is history.ErrNotKept.
+var ErrNotKept = errors.New("the members keep no history")
 
 const (
 	op = "read the history"
@@ -156,7 +156,7 @@ func (m *Members) Read(ctx context.Context, req history.Request) ([]history.Page
 	case len(pages) > 0:
 		return slices.Collect(maps.Values(pages)), nil
 	case status.Code(failure) == codes.Unimplemented:
-		return nil, fmt.Errorf("%s: %w: they are plain etcd, or run with --history-age off", op, ErrNone)
+		return nil, fmt.Errorf("%s: %w: they are plain etcd, or run with --history-age off", op, ErrNotKept)
 	}
 	return nil, m.conn.ReadError(ctx, op, clientv3.ContextError(ctx, cmp.Or(failure, errNoMember)))
 }

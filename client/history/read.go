@@ -1,102 +1,92 @@
-package client
+package history
 
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
 
-	"github.com/fencelock/fencelock/client/internal/archive"
-	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history/internal/archive"
 	"github.com/fencelock/fencelock/internal/core"
+	wire "github.com/fencelock/fencelock/internal/history"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
-// DefaultHistoryLimit is the default of HistoryQuery.Limit.
-const DefaultHistoryLimit = 1000
+const defaultLimit = 1000
 
-var (
-	// ErrNoHistory means that the members keep no history: they are plain etcd, or have it turned off.
-	ErrNoHistory = archive.ErrNone
-
-	// ErrInvalidQuery means that a [HistoryQuery] contradicts itself.
-	ErrInvalidQuery = errors.New("invalid query")
-)
-
-// HistoryQuery selects a part of the history. The zero HistoryQuery selects the newest events of all
+// Query selects a part of the history. The zero Query selects the newest events of all
 // locks and semaphores. To find out who held at some time, set both Since and Until to it.
-type HistoryQuery struct {
+type Query struct {
 	Name   string // only the lock, and the semaphore, with this name
 	Prefix string // or those whose names begin with this
 
 	Since time.Time // events after this time; zero: as far back as the history goes
 	Until time.Time // events up to this time; zero: now
 
-	// Limit is how many events to return, the newest ones; default DefaultHistoryLimit. The events
+	// Limit is how many events to return, the newest ones; default 1,000. The events
 	// of one revision stay together, so there may be more.
 	Limit int
 
 	Cursor string // the Next of an answer to the same query, to get the events before that answer's
 }
 
-// History is the answer to a [HistoryQuery].
-type History struct {
+// Result is the answer to a [Query].
+type Result struct {
 	// Since is the beginning of the period that the answer describes. It is later than the query's if
 	// the limit has cut the answer, or the history does not go back that far.
 	Since time.Time
 
-	// Holders held at Since, in the order of names and tokens; their Kind is history.Held. If Since is in
+	// Holders held at Since, in the order of names and tokens; their Kind is Held. If Since is in
 	// a gap, they held when the gap began. MoreHolders says that there were too many to name all.
-	Holders     []history.Event
+	Holders     []Event
 	MoreHolders bool
 
-	Events []history.Event // the oldest first; after a gap, those of the Kind history.Held say who held then
+	Events []Event // the oldest first; after a gap, those of the Kind Held say who held then
 
 	// Gaps are the periods, the oldest first, that no member which has answered has recorded. Claims may
-	// have been granted, or have ended, in them. The last one reaches to the end of the period if no such
+	// have been acquired, or have ended, in them. The last one reaches to the end of the period if no such
 	// member is in touch with a majority.
-	Gaps []history.Gap
+	Gaps []Event
 
 	Unanswered []string // the names of the members that gave no answer; they may know more about the gaps
 	Next       string   // set if the limit has cut the answer: the Cursor for the earlier events
 }
 
-// History returns who was granted locks and permits, how their claims ended, and which writes fencelock's own
-// store has refused. Each member keeps a record of its own, for 30 days by default. History asks all of
-// them, at the endpoints and at the addresses that they advertise, and merges their answers. It needs no
+// Read returns the newest events of a period, and who held when it began. It asks all members, at the
+// client's endpoints and at the addresses that they advertise, and merges their answers. It needs no
 // quorum, except to log in. A member that hangs delays it by about a second.
 //
-// The user must be allowed to read all the locks that the query selects. The error is ErrInvalidName,
-// ErrInvalidQuery, ErrNoHistory, ErrUnavailable, or the cluster's refusal.
-func (c *Client) History(ctx context.Context, q HistoryQuery) (History, error) {
-	req, err := q.request(c.core.Space)
+// The user must be allowed to read all the locks that the query selects. The error is ErrInvalidQuery,
+// ErrNotKept, the client's ErrInvalidName, ErrUnavailable or ErrClosed, or the cluster's refusal.
+func Read(ctx context.Context, c *client.Client, q Query) (Result, error) {
+	req, err := q.request(core.Of(c).Space)
 	if err != nil {
-		return History{}, fmt.Errorf("read the history: %w", err)
+		return Result{}, fmt.Errorf("read the history: %w", err)
 	}
-	return core.WhileOpen(ctx, c.core, func(ctx context.Context) (History, error) {
-		members, err := archive.Dial(ctx, c.core.Conn)
+	return core.WhileOpen(ctx, core.Of(c), func(ctx context.Context) (Result, error) {
+		members, err := archive.Dial(ctx, core.Of(c).Conn)
 		if err != nil {
-			return History{}, err
+			return Result{}, err
 		}
 		defer members.Close()
 
-		var h History
-		limit := cmp.Or(q.Limit, DefaultHistoryLimit)
+		var h Result
+		limit := cmp.Or(q.Limit, defaultLimit)
 		for {
-			req.Limit = min(limit-len(h.Events), history.MaxPage)
+			req.Limit = min(limit-len(h.Events), wire.MaxPage)
 			pages, err := members.Read(ctx, req)
 			if err != nil {
-				return History{}, err
+				return Result{}, err
 			}
 			part := archive.Merge(req, pages, core.Now())
-			h = History{
+			h = Result{
 				Since:       part.Start.Time,
-				Holders:     part.Holders,
+				Holders:     convert(part.Holders, eventOf),
 				MoreHolders: part.MoreHolders,
-				Events:      slices.Concat(part.Events, h.Events),
-				Gaps:        slices.Concat(part.Gaps, h.Gaps),
+				Events:      slices.Concat(convert(part.Events, eventOf), h.Events),
+				Gaps:        slices.Concat(convert(part.Gaps, gapOf), h.Gaps),
 				Unanswered:  members.Unanswered(),
 			}
 			if !part.Cut {
@@ -115,8 +105,8 @@ func (c *Client) History(ctx context.Context, q HistoryQuery) (History, error) {
 const cursorFormat = "%d-%d"
 
 // request checks the query, and returns the first request for it, without a limit.
-func (q HistoryQuery) request(space keys.Space) (history.Request, error) {
-	req := history.Request{Namespace: space.String(), Name: q.Name, Prefix: q.Prefix, Since: q.Since.UTC(), Until: q.Until.UTC()}
+func (q Query) request(space keys.Space) (wire.Request, error) {
+	req := wire.Request{Namespace: space.String(), Name: q.Name, Prefix: q.Prefix, Since: q.Since.UTC(), Until: q.Until.UTC()}
 	if q.Cursor != "" {
 		var milliseconds int64
 		if _, err := fmt.Sscanf(q.Cursor, cursorFormat, &req.Through, &milliseconds); err != nil || req.Through <= 0 {

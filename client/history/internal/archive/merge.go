@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/internal/history"
 )
 
-// Merged is what several members know about one request. Its fields are those of client.History.
+// Merged is what several members know about one request. Its fields are those of history.Result.
 type Merged struct {
 	Start       history.Point // at which Holders held
 	Holders     []history.Event
@@ -61,8 +61,8 @@ func (m *Merged) dateGrants(pages []history.Page) {
 	for _, p := range pages {
 		own := map[history.ClaimID]sighting{}
 		for _, e := range slices.Concat(p.Holders, p.Events) {
-			if !e.Granted.IsZero() {
-				own[e.Claim()] = sighting{e.Granted, e.GrantedLate}
+			if !e.Acquired.IsZero() {
+				own[e.Claim()] = sighting{e.Acquired, e.AcquiredLate}
 			}
 		}
 		for claim, s := range own {
@@ -72,10 +72,10 @@ func (m *Merged) dateGrants(pages []history.Page) {
 	for _, list := range [][]history.Event{m.Holders, m.Events} {
 		for i, e := range list {
 			switch {
-			case e.Kind == history.Granted:
+			case e.Kind == history.Acquired:
 				seen[e.Claim()] = []sighting{{e.Time, e.Late}}
 			case e.Kind != history.Refused && len(seen[e.Claim()]) > 0:
-				list[i].Granted, list[i].GrantedLate = bestTime(seen[e.Claim()])
+				list[i].Acquired, list[i].AcquiredLate = bestTime(seen[e.Claim()])
 			}
 		}
 	}
@@ -176,7 +176,7 @@ func events(pages []history.Page, after int64) []history.Event {
 func order(a, b history.Event) int {
 	phase := func(e history.Event) int {
 		switch e.Kind {
-		case history.Granted:
+		case history.Acquired:
 			return 1
 		case history.Refused:
 			return 2

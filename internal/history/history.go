@@ -1,6 +1,6 @@
 // Package history defines the lasting record of who held which lock: the events that members write
 // to their files, one JSON object a line, and the messages in which they hand them out. Programs
-// read it with client.Client.History.
+// read it with package client/history.
 //
 // Every member derives the same events from the same revisions of the store, and adds the time at
 // which it saw them. Revisions therefore order and identify events; times only select them. Of
@@ -19,7 +19,7 @@ type Kind string
 
 // The kinds of events.
 const (
-	Granted  Kind = "granted"  // the claim holds from now on
+	Acquired Kind = "acquired" // the claim holds from now on
 	Released Kind = "released" // by its owner, or by anybody with its sequencer; the history does not say who
 	Expired  Kind = "expired"  // its lease has run out, or somebody has revoked it
 	Broken   Kind = "broken"   // somebody has taken it away, and left a record of that
@@ -45,11 +45,11 @@ type Event struct {
 	Token     fencing.Token `json:"token"`
 	Owner     string        `json:"owner,omitempty"` // empty if it is not known
 
-	// Granted is when the claim was granted, for Held and for an end. It is zero if that is not known.
-	Granted     time.Time `json:"granted,omitzero"`
-	GrantedLate bool      `json:"granted_late,omitempty"` // the grant was Late: it happened at Granted or any time before
+	// Acquired is when the claim was acquired, for Held and for an end. It is zero if that is not known.
+	Acquired     time.Time `json:"acquired,omitzero"`
+	AcquiredLate bool      `json:"acquired_late,omitempty"` // that event was Late: it happened at Acquired or any time before
 
-	// Reason is why a hold was taken, for Granted and Held, or why the claim was Broken.
+	// Reason is why a hold was taken, for Acquired and Held, or why the claim was Broken.
 	Reason string `json:"reason,omitempty"`
 
 	// The rest is set only for Broken.

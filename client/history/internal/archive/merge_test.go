@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/history"
+	"github.com/fencelock/fencelock/internal/history"
 )
 
 func second(n int64) time.Time { return time.Unix(n, 0) }
@@ -18,7 +18,7 @@ func span(from, to int64) history.Span {
 }
 
 func grant(revision, seen int64) history.Event {
-	return history.Event{Kind: history.Granted, Revision: revision, Token: fencing.Token(revision), Time: second(seen), Late: seen > revision+1}
+	return history.Event{Kind: history.Acquired, Revision: revision, Token: fencing.Token(revision), Time: second(seen), Late: seen > revision+1}
 }
 
 func TestMerge(t *testing.T) {
@@ -81,7 +81,7 @@ func TestMerge(t *testing.T) {
 
 func TestTimeOfAGrant(t *testing.T) {
 	page := func(granted int64, late bool) history.Page {
-		holder := history.Event{Kind: history.Held, Granted: second(granted), GrantedLate: late}
+		holder := history.Event{Kind: history.Held, Acquired: second(granted), AcquiredLate: late}
 		return history.Page{Spans: []history.Span{span(10, 90)}, Holders: []history.Event{holder}, Complete: true}
 	}
 	for want, pages := range map[string][]history.Page{
@@ -89,7 +89,7 @@ func TestTimeOfAGrant(t *testing.T) {
 		"7, late: true":  {page(8, true), page(7, true)},
 	} {
 		h := Merge(history.Request{Since: second(10)}, pages, second(90)).Holders[0]
-		if got := fmt.Sprintf("%d, late: %t", h.Granted.Unix(), h.GrantedLate); got != want {
+		if got := fmt.Sprintf("%d, late: %t", h.Acquired.Unix(), h.AcquiredLate); got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}
 	}

@@ -1,0 +1,110 @@
+// Package history reads and follows the record that the members keep of every lock and semaphore: who
+// acquired it, how each claim ended, and which writes fencelock's own store has refused.
+//
+// [Read] returns a period of the past, and [Follow] yields the same events as they happen. Each member
+// keeps a record of its own, for 30 days by default, and both calls say where it has gaps. A plain etcd
+// keeps none: see [ErrNotKept].
+//
+// The history is for people and for monitoring. An event is old when it arrives, so it never proves that
+// somebody holds a lock now.
+package history
+
+import (
+	"errors"
+	"time"
+
+	"github.com/fencelock/fencelock/client/history/internal/archive"
+	"github.com/fencelock/fencelock/fencing"
+	wire "github.com/fencelock/fencelock/internal/history"
+)
+
+var (
+	// ErrNotKept means that the members keep no history: they are plain etcd, or have it turned off.
+	ErrNotKept = archive.ErrNotKept
+
+	// ErrInvalidQuery means that a [Query] contradicts itself, or has a cursor that does not belong to it.
+	ErrInvalidQuery = errors.New("invalid query")
+)
+
+// Kind says what an event means.
+type Kind string
+
+// The kinds of events that are about a claim.
+const (
+	Acquired Kind = "acquired" // the claim holds from now on
+	Released Kind = "released" // by its owner, or by anybody with its sequencer; the history does not say who
+	Expired  Kind = "expired"  // its lease has run out, or somebody has revoked it
+	Broken   Kind = "broken"   // somebody has taken it away, and left a record of that
+	Ended    Kind = "ended"    // the store does not show how: another tool has deleted it, or the store was full
+	Refused  Kind = "refused"  // fencelock's store has refused a write with the token
+	Held     Kind = "held"     // no change: it names a holder at the beginning of a period, or after a gap
+)
+
+// The kinds of events that are about the history itself.
+const (
+	Gap      Kind = "gap"      // events between From and To may be missing
+	Progress Kind = "progress" // no change: [Follow] has come as far as the Cursor
+)
+
+// Ends reports whether a claim is gone after an event of this kind.
+func (k Kind) Ends() bool { return wire.Kind(k).Ends() }
+
+// Event is one entry of the history. Its texts were chosen by users, and are cut to about 1 KiB each.
+type Event struct {
+	Time     time.Time     `json:"time,omitzero"`            // by a member's clock, in UTC; about 50 ms after the fact at most
+	Revision int64         `json:"revision,omitzero,string"` // of the store; several events may share one
+	Kind     Kind          `json:"kind"`
+	Late     bool          `json:"late,omitempty"` // seen only while catching up: it happened at Time or any time before
+	Lock     string        `json:"lock,omitempty"` // the name of the lock or semaphore
+	Mode     string        `json:"mode,omitempty"` // "exclusive", "shared", or "permit" for a semaphore; empty for Refused
+	Token    fencing.Token `json:"token,omitzero"`
+	Owner    string        `json:"owner,omitempty"` // empty if it is not known
+
+	// Acquired is when the claim began to hold, for Held and for an end. It is zero if that is not known.
+	Acquired     time.Time `json:"acquired,omitzero"`
+	AcquiredLate bool      `json:"acquired_late,omitempty"` // it happened at Acquired or any time before
+
+	// Reason is why a hold was taken, for Acquired and Held, or why the claim was Broken.
+	Reason string `json:"reason,omitempty"`
+
+	// These are set only for Broken.
+	Waiting bool   `json:"waiting,omitempty"` // the claim did not hold yet
+	User    string `json:"user,omitempty"`    // who broke it, as authenticated; empty if the cluster has no users
+	By      string `json:"by,omitempty"`      // who broke it, in the breaker's own words
+
+	// These are set only for Gap. From is zero if there is no record of any time before To.
+	From time.Time `json:"from,omitzero"`
+	To   time.Time `json:"to,omitzero"`
+
+	// Cursor is set by [Follow]. Pass it in a Query to continue after this event.
+	Cursor string `json:"cursor,omitempty"`
+}
+
+func eventOf(e wire.Event) Event {
+	return Event{
+		Time:         e.Time,
+		Revision:     e.Revision,
+		Kind:         Kind(e.Kind),
+		Late:         e.Late,
+		Lock:         e.Lock,
+		Mode:         string(e.Mode),
+		Token:        e.Token,
+		Owner:        e.Owner,
+		Acquired:     e.Acquired,
+		AcquiredLate: e.AcquiredLate,
+		Reason:       e.Reason,
+		Waiting:      e.Waiting,
+		User:         e.User,
+		By:           e.By,
+	}
+}
+
+func gapOf(gap wire.Gap) Event { return Event{Kind: Gap, From: gap.From, To: gap.To} }
+
+// convert returns the events that the elements of a member's answer stand for.
+func convert[T any](list []T, eventOf func(T) Event) (events []Event) {
+	for _, element := range list {
+		events = append(events, eventOf(element))
+	}
+	return events
+}
