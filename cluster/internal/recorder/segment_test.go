@@ -81,7 +81,7 @@ func TestTracker(t *testing.T) {
 	for _, e := range events {
 		got = append(got, fmt.Sprintf("%d %s %v", e.Revision, e.Kind, e.Token))
 	}
-	want := "2 granted 2, 5 ended 2, 5 granted 4, 7 granted 7, 10 granted 8, 12 ended 7, 13 ended 8, 13 granted 9"
+	want := "2 acquired 2, 5 ended 2, 5 acquired 4, 7 acquired 7, 10 acquired 8, 12 ended 7, 13 ended 8, 13 acquired 9"
 	if strings.Join(got, ", ") != want {
 		t.Errorf("got  %s\nwant %s", strings.Join(got, ", "), want)
 	}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/internal/history"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/test/require"
 )

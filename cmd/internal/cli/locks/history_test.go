@@ -90,7 +90,7 @@ func TestHistoryOfAnIncident(t *testing.T) {
 		require.NoError(t, json.Unmarshal([]byte(line), &e))
 		kinds = append(kinds, strings.TrimSpace(string(e.Kind)+" "+e.User))
 	}
-	if got, want := strings.Join(kinds, ", "), "acquired, broken alice, granted, refused"; got != want {
+	if got, want := strings.Join(kinds, ", "), "acquired, broken alice, acquired, refused"; got != want {
 		t.Errorf("got the JSON lines %q, want %q", got, want)
 	}
 }
