@@ -187,13 +187,18 @@ components:
     Event:
       additionalProperties: false
       properties:
-        by:
-          type: string
-        granted:
+        acquired:
           format: date-time
           type: string
-        granted_late:
+        acquired_late:
           type: boolean
+        by:
+          type: string
+        cursor:
+          type: string
+        from:
+          format: date-time
+          type: string
         kind:
           type: string
         late:
@@ -201,8 +206,6 @@ components:
         lock:
           type: string
         mode:
-          type: string
-        namespace:
           type: string
         owner:
           type: string
@@ -214,6 +217,9 @@ components:
         time:
           format: date-time
           type: string
+        to:
+          format: date-time
+          type: string
         token:
           type: string
         user:
@@ -221,11 +227,7 @@ components:
         waiting:
           type: boolean
       required:
-        - time
-        - revision
         - kind
-        - lock
-        - token
       type: object
     Failed:
       additionalProperties: false
@@ -254,23 +256,11 @@ components:
       type:
         - object
         - "null"
-    Gap:
-      additionalProperties: false
-      properties:
-        from:
-          format: date-time
-          type: string
-        to:
-          format: date-time
-          type: string
-      required:
-        - to
-      type: object
     HistoryPage:
       additionalProperties: false
       properties:
         events:
-          description: "Kinds: granted, released, expired, broken, ended and refused; held for who held after a gap."
+          description: "Kinds: acquired, released, expired, broken, ended and refused; held for who held after a gap."
           items:
             $ref: "#/components/schemas/Event"
           type:
@@ -279,7 +269,7 @@ components:
         gaps:
           description: Periods of which events may be missing.
           items:
-            $ref: "#/components/schemas/Gap"
+            $ref: "#/components/schemas/Event"
           type:
             - array
             - "null"

@@ -92,7 +92,7 @@ func TestErrorsPageHasEveryGoError(t *testing.T) {
 	want := append([]string{"rpctypes.ErrPermissionDenied", "rpctypes.ErrNoSpace"}, ofClient...)
 	fences, err := filepath.Glob(repository + "/fencing/*fence")
 	require.NoError(t, err)
-	for _, dir := range append(fences, repository+"/fencing", repository+"/fencing/kv") {
+	for _, dir := range append(fences, repository+"/fencing", repository+"/fencing/kv", repository+"/client/history") {
 		pkg := path.Base(filepath.ToSlash(dir))
 		for _, name := range exportedErrors(t, dir) {
 			aliased := (pkg == "fencing" || pkg == "kv") && slices.Contains(ofClient, name)
