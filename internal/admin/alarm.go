@@ -8,10 +8,12 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/internal/defrag"
+	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
@@ -42,10 +44,14 @@ func (c *Client) Alarms(ctx context.Context) ([]Alarm, error) {
 }
 
 // ClearAlarms makes room in a full store and ends its alarms: it compacts, defragments and disarms.
-// It fails, and the alarms stay, if less than a tenth of the quota is free then, or if the members' data differ.
+// It fails, and the alarms stay, if less than a tenth of the quota is free then, if the members' data differ,
+// or if a purge is unfinished.
 func (c *Client) ClearAlarms(ctx context.Context) ([]Defragmented, error) {
 	alarms, err := c.awaitAgreement(ctx)
 	if err != nil || len(alarms) == 0 {
+		return nil, err
+	}
+	if err := c.checkPurges(ctx); err != nil {
 		return nil, err
 	}
 	if err := c.compact(ctx); err != nil {
@@ -78,6 +84,26 @@ func (c *Client) awaitAgreement(ctx context.Context) ([]Alarm, error) {
 				"if no majority agrees, restore a snapshot")
 		}
 	}
+}
+
+// checkPurges returns an error if a lock in any namespace has records but no fence. Every write of a record puts the
+// fence, so a purge has closed that lock in a full store, and only the alarm keeps the next holder from the rest of them.
+func (c *Client) checkPurges(ctx context.Context) error {
+	fences := map[string]bool{} // each sorts before its records
+	return c.eachKey(ctx, wholeStore, true, func(kv *mvccpb.KeyValue) error {
+		key := string(kv.Key)
+		meanings := slices.Collect(keys.ParseAny(key))
+		if slices.ContainsFunc(meanings, func(k keys.Key) bool { return k.Type == keys.FenceKey }) {
+			fences[key] = true
+		}
+		// In another namespace, the same key may be a claim or a note, which needs no fence.
+		harmless := func(k keys.Key) bool { return k.Type != keys.RecordKey || fences[k.Space.Fence(k.Name)] }
+		if len(meanings) == 0 || slices.ContainsFunc(meanings, harmless) {
+			return nil
+		}
+		return fmt.Errorf("the alarm stays: the purge of the lock %q in the namespace %q is unfinished, and its next holder "+
+			`would find a part of its records; finish it with "fencelock store purge", then try again`, meanings[0].Name, meanings[0].Space)
+	})
 }
 
 // compact drops all history, and waits until its space is free.

@@ -44,7 +44,8 @@ import (
 //     sees a part of the records. The claim has no lease. It goes with the fence, after the last batch:
 //     an interrupted purge leaves the lock closed, until the next one finishes the work.
 //   - In a full store it cannot put that claim, but nobody else can take the lock either. It deletes the
-//     fence instead, without which an Update reads nothing unless it has the lock.
+//     fence instead, without which an Update reads nothing unless it has the lock. The alarm is not
+//     cleared while there are records without a fence; see checkPurges.
 //
 // The closing transaction also requires that one of the records still exists, so that a late duplicate
 // does not close the lock again.

@@ -27,6 +27,9 @@ type Usage struct {
 	Bytes         int64 // of keys and values
 }
 
+// wholeStore contains the keys of all namespaces: no text begins with the byte 0xff.
+var wholeStore = keys.Range{From: "\x00", To: "\xff"}
+
 // Usage returns the usage of the locks and semaphores whose names begin with prefix, grouped
 // by the names up to the next slash, the largest group first. With an empty prefix, it covers
 // the whole store. It reads each key and value once.
@@ -36,7 +39,7 @@ func (c *Client) Usage(ctx context.Context, space keys.Space, prefix string) ([]
 	}
 	ranges := space.Ranges(prefix)
 	if prefix == "" {
-		ranges = []keys.Range{{From: "\x00", To: "\xff"}} // no text begins with the byte 0xff
+		ranges = []keys.Range{wholeStore}
 	}
 	groups := map[Usage]Usage{} // by Name and Outside
 	for _, r := range ranges {

@@ -82,11 +82,11 @@ func (c *clusterCheck) wait(ctx context.Context) error {
 	return c.err
 }
 
-// NoteCluster records which cluster has granted a lease, and reports it if another one granted the last.
+// NoteCluster records which cluster has granted a lease, or has not known one, and reports it if that was another one before.
 // A cluster's ID is made of random numbers that are drawn when it is created or restored, so it changes
 // then, even if the addresses stay. The revision does not tell, because it goes on rising.
 func (c *Conn) NoteCluster(id uint64) {
-	if old := c.cluster.Swap(id); old != 0 && old != id && c.config.OnNewCluster != nil {
+	if old := c.cluster.Swap(id); old != 0 && id != 0 && old != id && c.config.OnNewCluster != nil {
 		c.config.OnNewCluster(old, id)
 	}
 }

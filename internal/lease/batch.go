@@ -82,6 +82,7 @@ func (b *batch) send(ctx context.Context, ids []clientv3.LeaseID) error {
 		}
 		outcome := renewal{ttl: time.Duration(resp.TTL) * time.Second}
 		if resp.TTL <= 0 {
+			b.conn.NoteCluster(resp.Header.GetClusterId()) // a new cluster knows none of the old one's leases
 			outcome.err = ErrGone
 		}
 		b.record(clientv3.LeaseID(resp.ID), outcome)

@@ -112,7 +112,8 @@ func newAlarmClearCommand(a *app.App) *cobra.Command {
 		Short: "Free space in a full store and clear its alarm",
 		Long: `Free space in a full store and clear its alarm: compact the history, and defragment the
 members one by one, the leader last. The alarm stays if less than a tenth of the quota
-is free after that, since it would soon be raised again.`,
+is free after that, since it would soon be raised again. It also stays until an
+interrupted "fencelock store purge" has been finished.`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: operate(a, func(ctx context.Context, op operator, _ []string) error {
 			results, err := op.cluster.ClearAlarms(ctx)

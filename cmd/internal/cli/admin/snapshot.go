@@ -104,14 +104,14 @@ func saveFromAny(ctx context.Context, a *app.App, cfg config.Config, save snapsh
 		}
 		refused = append(refused, fmt.Errorf("%s: %w", endpoint, err))
 	}
-	return snapshot.Info{}, fmt.Errorf("%w; are a majority of the members running and reachable?", errors.Join(refused...))
+	return snapshot.Info{}, errors.Join(refused...)
 }
 
 // saveFrom saves a snapshot of one member. It fails if the member is cut off from the
 // majority and therefore cannot return the cluster's revision.
 func saveFrom(ctx context.Context, a *app.App, cfg config.Config, endpoint string, save snapshot.SaveConfig) (snapshot.Info, error) {
 	cfg.Client.Endpoints = []string{endpoint}
-	c, err := app.Connect(ctx, cfg)
+	c, err := a.Connect(ctx, cfg)
 	if err != nil {
 		return snapshot.Info{}, err
 	}
@@ -125,8 +125,12 @@ func saveFrom(ctx context.Context, a *app.App, cfg config.Config, endpoint strin
 	case app.IsAny(err, rpctypes.ErrPermissionDenied, rpctypes.ErrUserEmpty):
 		return snapshot.Info{}, errors.Join(fmt.Errorf("%w; "+
 			"only root may take a snapshot: log in with --user root, or with root's certificate", err), c.Close())
+	case errors.Is(err, rpctypes.ErrCorrupt):
+		return snapshot.Info{}, errors.Join(fmt.Errorf("%w; the members' data differ (alarm CORRUPT), so a snapshot could be damaged: "+
+			`keep your earlier snapshots, and see "fencelock alarm --help"`, err), c.Close())
 	default:
-		return snapshot.Info{}, errors.Join(fmt.Errorf("%w: %w", snapshot.ErrSource, err), c.Close())
+		return snapshot.Info{}, errors.Join(fmt.Errorf("%w: %w; "+
+			"are a majority of the members running and reachable?", snapshot.ErrSource, err), c.Close())
 	}
 	show, end := progress(a, endpoint)
 	defer end()

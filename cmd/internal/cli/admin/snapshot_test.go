@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
@@ -311,4 +313,28 @@ func TestSnapshotOfAClusterWithUsers(t *testing.T) {
 	again.Run("locks").Want(t, app.ExitFailure, "user name is empty")
 	again.With("FENCELOCK_CLIENT_PASSWORD=wrong").Run("locks", "--user", "root").Want(t, app.ExitFailure, "authentication failed")
 	again.With("FENCELOCK_CLIENT_PASSWORD=secret").Run("locks", "--user", "root").Want(t, app.ExitOK)
+}
+
+// A full store can be saved. If the members' data differ, the error says so.
+func TestSnapshotSaveUnderAnAlarm(t *testing.T) {
+	t.Parallel()
+	members := clustertest.Start(t, 1)
+	c, file := clitest.At(members.Endpoints()...), filepath.Join(t.TempDir(), "s.db")
+	members.SetFull(t, true)
+	c.Run("snapshot", "save", file).Want(t, app.ExitOK)
+	members.SetFull(t, false)
+
+	maintenance := pb.NewMaintenanceClient(members.Client(t).ActiveConnection())
+	raise := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_CORRUPT}
+	var r clitest.Result
+	await(t, "a snapshot is refused", func() bool { // the member ends this alarm as soon as it has compared its data
+		_, err := maintenance.Alarm(clitest.Context(t), raise)
+		require.NoError(t, err)
+		r = c.Run("snapshot", "save", file, "--force")
+		return r.Code != app.ExitOK
+	})
+	r.Want(t, app.ExitFailure, "alarm CORRUPT")
+	if strings.Contains(r.Stderr, "majority") {
+		t.Errorf("got %q, want no question about a majority", r.Stderr)
+	}
 }

@@ -136,7 +136,7 @@ and waiters lose it, as with "fencelock break". Fences outside fencelock are not
 
 Up to 5,000 records of a lock are deleted at once. More go in batches, and nobody gets
 the lock until all are gone. If that is interrupted, run the command again: the lock
-stays closed until then, or in a full store until the alarm is cleared.
+stays closed until then, and a full store keeps its alarm.
 
 It asks for confirmation on a terminal, and needs -y otherwise.`,
 		Example: `  fencelock store purge orders/17

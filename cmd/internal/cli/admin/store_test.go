@@ -251,6 +251,7 @@ func TestInterruptedPurgeIsResumed(t *testing.T) {
 		_, err := held.KV().Put(clitest.Context(t), "k", nil) // its key comes last
 		require.NoError(t, err)
 		putKeys(t, etcd, prefix, records)
+		clitest.Lock(t, locks, "kv/b") // its claim looks like a record without a fence, in the namespace "fencelock/lock/"
 		if full {
 			members.SetFull(t, true)
 		}
@@ -292,6 +293,10 @@ func TestInterruptedPurgeIsResumed(t *testing.T) {
 		if err == nil || first.Records == 0 || left() == 0 {
 			t.Fatalf("full %v: got %+v, %v, want the purge interrupted after a batch", full, first, err)
 		}
+		if full {
+			clitest.At(members.Endpoints()...).Run("alarm", "clear", "--namespace", "other/").
+				Want(t, app.ExitFailure, `the purge of the lock "a" in the namespace "fencelock/" is unfinished`, "fencelock store purge")
+		}
 		wantClosed()
 
 		second, err := purge(clitest.Context(t), false, func() {
@@ -303,7 +308,7 @@ func TestInterruptedPurgeIsResumed(t *testing.T) {
 			t.Fatalf("full %v: got %+v, and then %+v, %v, want %d records deleted", full, first, second, err, records+1)
 		}
 		if full {
-			members.SetFull(t, false)
+			clitest.At(members.Endpoints()...).Run("alarm", "clear").Want(t, app.ExitOK)
 		}
 		if record, err := clitest.Lock(t, locks, "a").KV().Get(clitest.Context(t), "k"); err != nil || record.Found {
 			t.Errorf("full %v: the next holder got %v, %v, want no record", full, record, err)

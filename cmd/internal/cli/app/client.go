@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 
 	"github.com/spf13/cobra"
 
@@ -19,7 +20,7 @@ func (a *App) WithClient(cmd *cobra.Command, f func(*client.Client, config.Confi
 	}
 	stopProbing := a.ReportRefused(cmd.Context())
 	defer stopProbing()
-	c, err := Connect(cmd.Context(), cfg)
+	c, err := a.Connect(cmd.Context(), cfg)
 	if err != nil {
 		return fmt.Errorf("%s: %w", CommandName(cmd), err)
 	}
@@ -28,11 +29,11 @@ func (a *App) WithClient(cmd *cobra.Command, f func(*client.Client, config.Confi
 
 // Connect is like NewClient, but returns when ctx ends: a login may take up to
 // RequestTimeout.
-func Connect(ctx context.Context, cfg config.Config) (*client.Client, error) {
+func (a *App) Connect(ctx context.Context, cfg config.Config) (*client.Client, error) {
 	if cfg.Client.User == "" {
-		return NewClient(cfg)
+		return a.NewClient(cfg)
 	}
-	c, err := RunCancelable(ctx, func() (*client.Client, error) { return NewClient(cfg) })
+	c, err := RunCancelable(ctx, func() (*client.Client, error) { return a.NewClient(cfg) })
 	if err != nil && ctx.Err() != nil {
 		return nil, fmt.Errorf("log in: %w", err)
 	}
@@ -41,10 +42,27 @@ func Connect(ctx context.Context, cfg config.Config) (*client.Client, error) {
 
 // NewClient returns a client for the cluster in cfg, which the caller closes. It only
 // connects if there is a user to log in.
-func NewClient(cfg config.Config) (*client.Client, error) {
+func (a *App) NewClient(cfg config.Config) (*client.Client, error) {
 	settings, err := cfg.Client.Config()
 	if err != nil {
 		return nil, &UsageError{Err: err}
 	}
+	settings.Logger = a.ClientLogger()
 	return client.New(settings)
+}
+
+// ClientLogger returns a logger that prints a client's errors to standard error, such as that the cluster has been
+// replaced. It drops warnings, because commands report those in their own words.
+func (a *App) ClientLogger() *slog.Logger { return slog.New(noteHandler{a}) }
+
+// noteHandler prints the messages of errors with [App.Note], without their attributes.
+type noteHandler struct{ app *App }
+
+func (noteHandler) Enabled(_ context.Context, level slog.Level) bool { return level >= slog.LevelError }
+func (h noteHandler) WithAttrs([]slog.Attr) slog.Handler             { return h }
+func (h noteHandler) WithGroup(string) slog.Handler                  { return h }
+
+func (h noteHandler) Handle(_ context.Context, record slog.Record) error {
+	h.app.Note(record.Message)
+	return nil
 }

@@ -34,7 +34,7 @@ func (a *App) explainSilence(ctx context.Context, err error) []string {
 	if a.probed || a.Cluster == nil || !silent || IsAny(err, client.ErrLocked, context.Canceled) || ctx.Err() != nil {
 		return nil
 	}
-	return faultsOf(probe(ctx, *a.Cluster))
+	return faultsOf(a.probe(ctx, *a.Cluster))
 }
 
 // ReportRefused reports early if all endpoints refuse connections. The command continues
@@ -47,7 +47,7 @@ func (a *App) ReportRefused(ctx context.Context) (stop func()) {
 		if a.probed || !wait.Sleep(ctx, probeDelay) {
 			return
 		}
-		states := probe(ctx, *a.Cluster)
+		states := a.probe(ctx, *a.Cluster)
 		accepts := func(s admin.State) bool { return !errors.Is(s.Err, syscall.ECONNREFUSED) }
 		if len(states) == 0 || slices.ContainsFunc(states, accepts) {
 			return
@@ -63,9 +63,9 @@ func (a *App) ReportRefused(ctx context.Context) (stop func()) {
 }
 
 // probe returns the states of the endpoints, or nil if the settings are invalid.
-func probe(ctx context.Context, cfg config.Client) []admin.State {
+func (a *App) probe(ctx context.Context, cfg config.Client) []admin.State {
 	cfg.User, cfg.Password = "", "" // a login needs a majority
-	c, err := NewClient(config.Config{Client: cfg})
+	c, err := a.NewClient(config.Config{Client: cfg})
 	if err != nil {
 		return nil
 	}

@@ -132,7 +132,7 @@ func (c completer) query(ctx context.Context, cmd *cobra.Command, prefix string,
 		return nil, err
 	}
 	cfg.Client.RequestTimeout = min(cfg.Client.RequestTimeout, completionTimeout)
-	cl, err := app.NewClient(cfg)
+	cl, err := c.app.NewClient(cfg)
 	if err != nil {
 		return nil, err
 	}

@@ -74,7 +74,7 @@ func (o *lockOptions) addFlags(flags *pflag.FlagSet) {
 func runLock(ctx context.Context, a *app.App, p *lockPlan) error {
 	stopProbing := a.ReportRefused(ctx)
 	defer stopProbing()
-	c, err := p.newClient()
+	c, err := p.newClient(a)
 	if err != nil {
 		return err
 	}
