@@ -47,7 +47,7 @@ services:
   # the network could pose as a member, even with users enabled.
   certs:
     <<: *container
-    command: [cert, create, --dir=/var/lib/fencelock, "--peers=m1:2380", --also=m2, --also=m3, --days=3650]
+    command: [cert, create, --tls-dir=/var/lib/fencelock, "--peers=m1:2380", --also=m2, --also=m3, --days=3650]
     network_mode: none
     healthcheck: {disable: true}
     volumes: ["certs:/var/lib/fencelock"]

@@ -14,7 +14,7 @@ import (
 // that root and a service need: no password anywhere.
 func TestCertificatesAlone(t *testing.T) {
 	dir, peer, client := t.TempDir(), clustertest.FreeAddress(t), clustertest.FreeAddress(t)
-	made := run(t, "cert", "create", "--dir", dir, "--peers", peer, "--client", "root,billing", "--jwt", "-o", "json").want(t, 0)
+	made := run(t, "cert", "create", "--tls-dir", dir, "--peers", peer, "--client", "root,billing", "--jwt", "-o", "json").want(t, 0)
 	var files struct {
 		Server string
 		Auth   []string
@@ -36,10 +36,10 @@ func TestCertificatesAlone(t *testing.T) {
 	as("billing", "locks", "orders/").want(t, 1, "permission denied")
 
 	// A certificate without a user is told so, and not that members are down.
-	run(t, "cert", "create", "--dir", dir, "--client", "stranger").want(t, 0)
+	run(t, "cert", "create", "--tls-dir", dir, "--client", "stranger").want(t, 0)
 	for _, command := range []string{
-		"status", "member list", "member remove x -y", "alarm list", "alarm clear", "defrag", "store usage", "store purge x -y",
-		"auth user list", "locks", "snapshot save " + dir + "/backup",
+		"status", "member remove x -y", "alarm list", "alarm clear", "defrag", "store usage", "store purge x -y",
+		"auth list", "locks", "snapshot save " + dir + "/backup",
 	} {
 		r := as("stranger", strings.Fields(command)...).want(t, 1, "permission denied")
 		if r.stdout != "" || strings.Contains(r.stderr, "quorum") || strings.Contains(r.stderr, "answer") {

@@ -108,7 +108,7 @@ func TestConsoleWithACertificate(t *testing.T) {
 	run(t, "snapshot", "save", file, "--endpoints", clustertest.Start(t, 1).Endpoint(0)).want(t, 0)
 	for _, peer := range peers {
 		dir := t.TempDir()
-		run(t, "snapshot", "restore", file, "--data-dir", dir, "--floor", "4000000000000000").want(t, 0)
+		run(t, "snapshot", "restore", file, "--data-dir", dir, "--token-floor", "4000000000000000").want(t, 0)
 		client, at = clustertest.FreeAddress(t), clustertest.FreeAddress(t)
 		servers = append(servers, start(t, "server", "--peers", strings.Join(peers, ","), "--name", peer, "--data-dir", dir,
 			"--listen-client", client, "--listen-http", at, "--tls-dir", ca("")))

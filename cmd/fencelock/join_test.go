@@ -66,20 +66,22 @@ func killedUntilReady(t *testing.T, args []string) (p *process, kills int) {
 
 func voters(t *testing.T, endpoints string) (voters, all int) {
 	t.Helper()
-	var list []struct {
-		Role      string
-		Reachable bool
+	var status struct {
+		Members []struct {
+			Role      string
+			Reachable bool
+		}
 	}
-	out := run(t, "member", "list", "-o", "json", "--endpoints", endpoints).want(t, 0).stdout
-	if err := json.Unmarshal([]byte(out), &list); err != nil {
+	out := run(t, "status", "-o", "json", "--endpoints", endpoints).want(t, 0).stdout
+	if err := json.Unmarshal([]byte(out), &status); err != nil {
 		t.Fatal(err)
 	}
-	for _, m := range list {
+	for _, m := range status.Members {
 		if m.Role != "learner" && m.Reachable {
 			voters++
 		}
 	}
-	return voters, len(list)
+	return voters, len(status.Members)
 }
 
 // traffic locks and unlocks repeatedly until stop is called. stop returns the number of

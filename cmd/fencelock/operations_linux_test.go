@@ -53,7 +53,7 @@ func runPlainCluster(t *testing.T, page *docpage.Page) {
 	moving := page.Blocks(t, "Add, move or remove", 2)
 	s.serve(moving[0], "d")
 	s.shell("a", moving[1], "removed")
-	s.shell("a", "fencelock member list", s.address("d"))
+	s.shell("a", "fencelock status", s.address("d"))
 
 	backup := page.Blocks(t, "Backup and restore", 2)
 	s.shell("a", backup[0])

@@ -215,8 +215,8 @@ func TestMovePrefix(t *testing.T) {
 		}
 	}()
 
-	if roles := r.step("1."); strings.Contains(roles, "orders/") || !strings.Contains(roles, "reports/") {
-		t.Errorf("after step 1, got the roles\n%s\nwant one for reports/ and none for orders/", roles)
+	if rights := r.step("1."); strings.Contains(rights, "orders/") || !strings.Contains(rights, "reports/") {
+		t.Errorf("after step 1, got the rights\n%s\nwant one for reports/ and none for orders/", rights)
 	}
 	_, err = remote.Renew(ctx, core.Of(forgotten), hold.ID, 0)
 	wantError(t, "renew a hold after step 1", err, rpctypes.ErrPermissionDenied)

@@ -80,7 +80,7 @@ func TestRestoreWithTwoFloorsIsRefused(t *testing.T) {
 	var servers []*process
 	for i, floor := range []string{"4000000000000000", "4100000000000000"} {
 		folder := filepath.Join(dir, floor)
-		run(t, "snapshot", "restore", file, "--data-dir", folder, "--floor", floor).want(t, 0)
+		run(t, "snapshot", "restore", file, "--data-dir", folder, "--token-floor", floor).want(t, 0)
 		servers = append(servers, start(t, "server", "--peers", strings.Join(peers, ","), "--name", peers[i], "--listen-peer", peers[i],
 			"--data-dir", folder, "--listen-client", clustertest.FreeAddress(t)))
 	}

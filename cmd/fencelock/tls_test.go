@@ -14,7 +14,7 @@ import (
 func certificates(t *testing.T, clients ...string) (path func(name string) string) {
 	t.Helper()
 	dir := t.TempDir()
-	run(t, "cert", "create", "--dir", dir, "--peers", "127.0.0.1:2380", "--client", strings.Join(clients, ",")).want(t, 0)
+	run(t, "cert", "create", "--tls-dir", dir, "--peers", "127.0.0.1:2380", "--client", strings.Join(clients, ",")).want(t, 0)
 	return func(name string) string { return filepath.Join(dir, name) }
 }
 
@@ -62,7 +62,7 @@ func TestClientCertificatesAreOptional(t *testing.T) {
 		server := start(t, append(node(t.TempDir(), client, clustertest.FreeAddress(t)), test.flags...)...)
 		server.await(t, "ready ")
 		run(t, "status", "--endpoints", client, "--tls-dir", ca("")).want(t, 0)
-		run(t, "member", "list", "--endpoints", client, "--cacert", ca("ca.pem")).want(t, test.code)
+		run(t, "status", "--endpoints", client, "--cacert", ca("ca.pem")).want(t, test.code)
 		server.end(t, syscall.SIGTERM)
 	}
 }

@@ -2,9 +2,9 @@
 // It does not link etcd's server.
 //
 //   - Members: [Client.Members], [Client.AddLearner], [Client.Promote], [Client.Remove].
-//   - Their state: [Client.Survey] by member, [Client.Status] by endpoint.
+//   - Their state: [Client.Status], which combines [Client.Survey] by member and [Client.Probe] by endpoint.
 //   - Space: [Client.Usage], [Client.Purge], [Client.Defragment], [Client.ClearAlarms].
-//   - Users and roles: [Client.Grant], [Client.EnableAuth], and others.
+//   - Users and their rights: [Client.Grant], [Client.Revoke], [Client.EnableAuth], and others.
 //
 // # Errors
 //

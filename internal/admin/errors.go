@@ -44,7 +44,7 @@ func (c *Client) explain(op string, err error, effect effect) error {
 		return fmt.Errorf("%s: this cluster has users (%w), and this needs one with the role root: %s", op, err, login)
 	case isAny(err, rpctypes.ErrPermissionDenied, rpctypes.ErrAuthFailed, rpctypes.ErrInvalidAuthToken):
 		return fmt.Errorf("%s: only a user with the role root may do this: %s (%w)", op, login, err)
-	case isAny(err, rpctypes.ErrUserNotFound, rpctypes.ErrRoleNotFound, rpctypes.ErrPermissionNotGranted, rpctypes.ErrRoleNotGranted):
+	case isAny(err, rpctypes.ErrUserNotFound, rpctypes.ErrRoleNotFound, rpctypes.ErrPermissionNotGranted):
 		return fmt.Errorf("%s: %w: %w", op, ErrNotFound, err)
 	case errors.Is(err, rpctypes.ErrInvalidAuthMgmt):
 		return fmt.Errorf("%s: %w; root keeps its user and role while authentication is on: turn it off first", op, err)

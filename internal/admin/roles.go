@@ -14,12 +14,6 @@ import (
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
-// Role is a named set of permissions.
-type Role struct {
-	Name        string
-	Permissions []Permission
-}
-
 // Permission is the right to a range of keys. If To is empty, it is for the key From only.
 type Permission struct {
 	keys.Range
@@ -36,18 +30,17 @@ const (
 	WriteOnly Access = "write"     // only other tools grant it
 )
 
-// Prefixes returns the prefixes for which the role has all that [Client.GrantPrefix] gives, by their
-// access, and its other permissions.
-func (r Role) Prefixes(space keys.Space) (prefixes map[Access][]string, others []Permission) {
-	prefixes = map[Access][]string{}
+// rightsOf sorts permissions into the prefixes for which they include all that [Client.Grant] gives, and the rest.
+func rightsOf(permissions []Permission, space keys.Space) Rights {
+	prefixes := map[Access][]string{}
 	covered := map[Permission]bool{}
-	for _, p := range r.Permissions {
+	for _, p := range permissions {
 		prefix, ok := space.PrefixOf(p.Range)
 		if !ok || !strings.HasSuffix(prefix, "/") || covered[p] || p.Type == WriteOnly {
 			continue
 		}
 		ranges := space.Ranges(prefix)
-		lacks := func(part keys.Range) bool { return !slices.Contains(r.Permissions, Permission{part, p.Type}) }
+		lacks := func(part keys.Range) bool { return !slices.Contains(permissions, Permission{part, p.Type}) }
 		if slices.ContainsFunc(ranges, lacks) {
 			continue
 		}
@@ -56,64 +49,44 @@ func (r Role) Prefixes(space keys.Space) (prefixes map[Access][]string, others [
 			covered[Permission{part, p.Type}] = true
 		}
 	}
-	return prefixes, slices.DeleteFunc(slices.Clone(r.Permissions), func(p Permission) bool { return covered[p] })
+	slices.Sort(prefixes[ReadWrite])
+	slices.Sort(prefixes[ReadOnly])
+	others := slices.DeleteFunc(slices.Clone(permissions), func(p Permission) bool { return covered[p] })
+	return Rights{ReadWrite: prefixes[ReadWrite], ReadOnly: prefixes[ReadOnly], Others: others}
 }
 
-// Role returns one role, or an error that matches [ErrNotFound].
-func (c *Client) Role(ctx context.Context, name string) (Role, error) {
-	resp, err := read(ctx, c, "read role "+name, func(ctx context.Context) (*clientv3.AuthRoleGetResponse, error) {
-		return c.etcd.RoleGet(ctx, name)
+// permissions returns those of a role, or an error that matches [ErrNotFound].
+func (c *Client) permissions(ctx context.Context, role string) ([]Permission, error) {
+	resp, err := read(ctx, c, "read role "+role, func(ctx context.Context) (*clientv3.AuthRoleGetResponse, error) {
+		return c.etcd.RoleGet(ctx, role)
 	})
-	if err != nil {
-		return Role{}, err
-	}
-	role := Role{Name: name}
-	for _, p := range resp.Perm {
-		r := keys.Range{From: string(p.Key), To: string(p.RangeEnd)}
-		role.Permissions = append(role.Permissions, Permission{r, Access(strings.ToLower(p.PermType.String()))})
-	}
-	return role, nil
-}
-
-// Roles returns all roles.
-func (c *Client) Roles(ctx context.Context) ([]Role, error) {
-	resp, err := read(ctx, c, "list roles", c.etcd.RoleList)
 	if err != nil {
 		return nil, err
 	}
-	return readEach(ctx, resp.Roles, c.Role)
-}
-
-// AddRole adds a role without permissions.
-func (c *Client) AddRole(ctx context.Context, name string) error {
-	if err := CheckName(name); err != nil {
-		return err
+	var permissions []Permission
+	for _, p := range resp.Perm {
+		r := keys.Range{From: string(p.Key), To: string(p.RangeEnd)}
+		permissions = append(permissions, Permission{r, Access(strings.ToLower(p.PermType.String()))})
 	}
-	return c.addRole(ctx, name)
-}
-
-func (c *Client) addRole(ctx context.Context, name string) error {
-	return c.write(ctx, "add role "+name, func(ctx context.Context) (any, error) { return c.etcd.RoleAdd(ctx, name) })
+	return permissions, nil
 }
 
 func (c *Client) ensureRole(ctx context.Context, name string) error {
-	if err := c.addRole(ctx, name); !errors.Is(err, rpctypes.ErrRoleAlreadyExist) {
+	err := c.write(ctx, "add role "+name, func(ctx context.Context) (any, error) { return c.etcd.RoleAdd(ctx, name) })
+	if !errors.Is(err, rpctypes.ErrRoleAlreadyExist) {
 		return err
 	}
 	return nil
 }
 
-// DeleteRole deletes a role, and takes it from all users.
-func (c *Client) DeleteRole(ctx context.Context, name string) error {
+// deleteRole deletes a role, and takes it from all users.
+func (c *Client) deleteRole(ctx context.Context, name string) error {
 	return c.write(ctx, "delete role "+name, func(ctx context.Context) (any, error) { return c.etcd.RoleDelete(ctx, name) })
 }
 
-// GrantPrefix gives a role access to the queues, fences, records and semaphores under a prefix, in place of the
+// grantPrefix gives a role access to the queues, fences, records and semaphores under a prefix, in place of the
 // access that it had. The prefix must end with a slash: "orders/" does not include the lock "orders".
-func (c *Client) GrantPrefix(ctx context.Context, role string, space keys.Space, prefix string, access Access) error {
-	if err := checkPrefix(prefix); err != nil {
-		return err
-	}
+func (c *Client) grantPrefix(ctx context.Context, role string, space keys.Space, prefix string, access Access) error {
 	permission, err := clientv3.StrToPermissionType(string(access))
 	if err != nil {
 		return err
@@ -129,19 +102,16 @@ func (c *Client) GrantPrefix(ctx context.Context, role string, space keys.Space,
 	return nil
 }
 
-// RevokePrefix undoes GrantPrefix. If the role has none of its permissions, the error matches [ErrNotFound].
-func (c *Client) RevokePrefix(ctx context.Context, role string, space keys.Space, prefix string) error {
-	if err := checkPrefix(prefix); err != nil {
-		return err
-	}
-	current, err := c.Role(ctx, role)
+// revokePrefix undoes grantPrefix. If the role has none of its permissions, the error matches [ErrNotFound].
+func (c *Client) revokePrefix(ctx context.Context, role string, space keys.Space, prefix string) error {
+	current, err := c.permissions(ctx, role)
 	if err != nil {
 		return err
 	}
 	ranges := space.Ranges(prefix)
-	granted := slices.DeleteFunc(current.Permissions, func(p Permission) bool { return !slices.Contains(ranges, p.Range) })
+	granted := slices.DeleteFunc(current, func(p Permission) bool { return !slices.Contains(ranges, p.Range) })
 	if len(granted) == 0 {
-		return fmt.Errorf("%w: role %s has no rights for this prefix", ErrNotFound, role)
+		return fmt.Errorf(`%w: this prefix was not granted; "fencelock auth list" shows those that were`, ErrNotFound)
 	}
 	for _, p := range granted {
 		err := c.write(ctx, fmt.Sprintf("take keys from %s from role %s", p.From, role), func(ctx context.Context) (any, error) {

@@ -101,44 +101,64 @@ func (c *Client) Probe(ctx context.Context) []State {
 func (c *Client) usesTLS(ctx context.Context, endpoint string) bool {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	if _, address, ok := strings.Cut(endpoint, "://"); ok {
-		endpoint = address
-	}
 	dialer := tls.Dialer{Config: &tls.Config{MinVersion: tls.VersionTLS12, InsecureSkipVerify: true}}
-	conn, err := dialer.DialContext(ctx, "tcp", endpoint)
+	conn, err := dialer.DialContext(ctx, "tcp", hostOf(endpoint))
 	if err == nil {
 		_ = conn.Close()
 	}
 	return err == nil
 }
 
-// Status is like Probe, with the members' names. Its error is nil if the endpoints belong to one
-// cluster, which has a quorum and knows the user. The states are returned in any case.
-func (c *Client) Status(ctx context.Context) ([]State, error) {
+// Status is the state of a cluster, as seen through the client's endpoints.
+type Status struct {
+	Cluster uint64  // its ID; 0 if no member has answered
+	Members []State // without a quorum, those that one member knows of
+	Silent  []State // the endpoints that have not answered, unless a member's error says so already
+}
+
+// Status asks all members and endpoints for their state. Its error is nil if the endpoints belong to one
+// cluster, which has a quorum and knows the user. The status is returned in any case.
+func (c *Client) Status(ctx context.Context) (Status, error) {
 	bounded, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	list, quorumErr := c.Members(bounded) // first, because it waits for members that are starting
 
-	var naming sync.WaitGroup
+	var endpoints []State
+	var probing sync.WaitGroup
+	probing.Go(func() { endpoints = c.Probe(ctx) })
 	if quorumErr != nil {
-		naming.Go(func() { list, _ = c.LocalMembers(ctx) }) // otherwise the members have no names
+		list, _ = c.LocalMembers(ctx) // if that fails too, the endpoints say why
 	}
-	states := c.Probe(ctx)
-	naming.Wait()
-	for i, s := range states {
-		if m, ok := list.ByID(s.ID); ok {
-			states[i].Member = m
+	status := Status{Cluster: list.Cluster}
+	if len(list.Members) > 0 {
+		status.Members = c.Survey(ctx, list)
+	}
+	probing.Wait()
+	for _, s := range endpoints {
+		explained := func(m State) bool {
+			return !m.Reachable && slices.ContainsFunc(m.Clients, func(url string) bool { return hostOf(url) == hostOf(s.Endpoint) })
+		}
+		if !s.Reachable && !slices.ContainsFunc(status.Members, explained) {
+			status.Silent = append(status.Silent, s)
 		}
 	}
 
-	if err := checkEndpoints(states); err != nil {
-		return states, err
+	if err := checkEndpoints(endpoints); err != nil {
+		return status, err
 	}
 	if quorumErr != nil && ctx.Err() == nil && !refused(quorumErr) {
-		return states, fmt.Errorf("no quorum: %w for %v; are a majority of the members running, and can they reach each other?",
+		return status, fmt.Errorf("no quorum: %w for %v; are a majority of the members running, and can they reach each other?",
 			fencing.ErrUnavailable, c.timeout)
 	}
-	return states, quorumErr
+	return status, quorumErr
+}
+
+// hostOf returns an endpoint without its scheme.
+func hostOf(endpoint string) string {
+	if _, host, ok := strings.Cut(endpoint, "://"); ok {
+		return host
+	}
+	return endpoint
 }
 
 // checkEndpoints returns an error if an endpoint refuses the user, or they belong to several clusters.

@@ -25,7 +25,7 @@ type User struct {
 	Roles []string
 }
 
-// CheckName returns an error that matches [fencing.ErrInvalidName] if the name of a user or a role
+// CheckName returns an error that matches [fencing.ErrInvalidName] if the name of a user
 // would be hard to type or to read.
 func CheckName(name string) error {
 	invalid := func(r rune) bool { return !unicode.IsPrint(r) || r == ':' || r == ' ' }
@@ -89,17 +89,9 @@ func (c *Client) SetPassword(ctx context.Context, user, password string) error {
 	})
 }
 
-// GrantRole gives a user a role.
-func (c *Client) GrantRole(ctx context.Context, user, role string) error {
+func (c *Client) grantRole(ctx context.Context, user, role string) error {
 	return c.write(ctx, fmt.Sprintf("give role %s to user %s", role, user), func(ctx context.Context) (any, error) {
 		return c.etcd.UserGrantRole(ctx, user, role)
-	})
-}
-
-// RevokeRole takes a role from a user.
-func (c *Client) RevokeRole(ctx context.Context, user, role string) error {
-	return c.write(ctx, fmt.Sprintf("take role %s from user %s", role, user), func(ctx context.Context) (any, error) {
-		return c.etcd.UserRevokeRole(ctx, user, role)
 	})
 }
 
@@ -123,10 +115,43 @@ func (c *Client) Grant(ctx context.Context, user string, space keys.Space, prefi
 	if err := c.ensureRole(ctx, role); err != nil {
 		return err
 	}
-	if err := c.GrantPrefix(ctx, role, space, prefix, access); err != nil {
+	if err := c.grantPrefix(ctx, role, space, prefix, access); err != nil {
 		return err
 	}
-	return c.GrantRole(ctx, user, role)
+	return c.grantRole(ctx, user, role)
+}
+
+// Revoke undoes [Client.Grant]. If the user was not granted this prefix, the error matches [ErrNotFound].
+func (c *Client) Revoke(ctx context.Context, user string, space keys.Space, prefix string) error {
+	if err := checkPrefix(prefix); err != nil {
+		return err
+	}
+	if _, err := c.User(ctx, user); err != nil {
+		return err
+	}
+	return c.revokePrefix(ctx, OwnRole(user), space, prefix)
+}
+
+// Rights is what a user may do, through all its roles.
+type Rights struct {
+	Root                bool
+	ReadWrite, ReadOnly []string     // prefixes of names, sorted
+	Others              []Permission // in other namespaces, or granted by other tools
+}
+
+// Rights returns a user's rights, or an error that matches [ErrNotFound].
+func (c *Client) Rights(ctx context.Context, name string, space keys.Space) (Rights, error) {
+	user, err := c.User(ctx, name)
+	if err != nil {
+		return Rights{}, err
+	}
+	roles, err := readEach(ctx, user.Roles, c.permissions)
+	if err != nil {
+		return Rights{}, err
+	}
+	rights := rightsOf(slices.Concat(roles...), space)
+	rights.Root = name == Root || slices.Contains(user.Roles, Root)
+	return rights, nil
 }
 
 func (c *Client) ensureUser(ctx context.Context, user string, password func() (string, error)) error {
@@ -159,7 +184,7 @@ func (c *Client) DeleteUser(ctx context.Context, user string) (sharedWith []stri
 		}
 	}
 	if exists && len(sharedWith) == 0 { // the role goes first, so that an interrupted call can be repeated
-		if err := c.DeleteRole(ctx, OwnRole(user)); err != nil && !errors.Is(err, ErrNotFound) {
+		if err := c.deleteRole(ctx, OwnRole(user)); err != nil && !errors.Is(err, ErrNotFound) {
 			return nil, err
 		}
 	}
@@ -178,7 +203,7 @@ func (c *Client) EnableAuth(ctx context.Context) error {
 	if err := c.ensureRole(ctx, Root); err != nil {
 		return err
 	}
-	if err := c.GrantRole(ctx, Root, Root); err != nil {
+	if err := c.grantRole(ctx, Root, Root); err != nil {
 		return err
 	}
 	return c.write(ctx, "turn authentication on", func(ctx context.Context) (any, error) { return c.etcd.AuthEnable(ctx) })
@@ -189,11 +214,11 @@ func (c *Client) DisableAuth(ctx context.Context) error {
 	return c.write(ctx, "turn authentication off", func(ctx context.Context) (any, error) { return c.etcd.AuthDisable(ctx) })
 }
 
-// AuthStatus reports whether authentication is on. The revision rises with each change of users and roles.
-func (c *Client) AuthStatus(ctx context.Context) (enabled bool, revision uint64, err error) {
+// AuthEnabled reports whether authentication is on.
+func (c *Client) AuthEnabled(ctx context.Context) (bool, error) {
 	resp, err := read(ctx, c, "ask whether authentication is on", c.etcd.AuthStatus)
 	if err != nil {
-		return false, 0, err
+		return false, err
 	}
-	return resp.Enabled, resp.AuthRevision, nil
+	return resp.Enabled, nil
 }

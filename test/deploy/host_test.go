@@ -78,7 +78,7 @@ func (h host) wantSingleMember(t *testing.T) {
 // wantVisible checks what the host sees of the Compose cluster, whose names it cannot resolve.
 func (h host) wantVisible(t *testing.T, c *containers) {
 	all := strings.Join(c.endpoints(), ",")
-	if out := h.shell(t, c.env, "fencelock status --endpoints "+all+"; fencelock member list --endpoints "+all); strings.Contains(out, "unreachable") {
+	if out := h.shell(t, c.env, "fencelock status --endpoints "+all); strings.Contains(out, "unreachable") {
 		t.Errorf("got\n%s\nwant all members reachable", out)
 	}
 	wantConsole(t, h.console(t, all), "3 of 3 up")

@@ -178,7 +178,7 @@ func (p *pods) start(t *testing.T, i int) {
 func secretFiles(t *testing.T, image string, set statefulSet) map[string]map[string]string {
 	t.Helper()
 	made := t.TempDir()
-	command := []string{"docker", "run", "--rm", "--user=0", "--volume=" + made + ":/made", image, "cert", "create", "--dir=/made",
+	command := []string{"docker", "run", "--rm", "--user=0", "--volume=" + made + ":/made", image, "cert", "create", "--tls-dir=/made",
 		"--peers=" + set.host(0) + ":2380", "--also=fencelock", "--client=root"}
 	for i := 1; i < set.Spec.Replicas; i++ {
 		command = append(command, "--also="+set.host(i))

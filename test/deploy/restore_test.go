@@ -131,7 +131,7 @@ func TestRunbooksTryTheRestoreFirst(t *testing.T) {
 		docpage.Read(t, filepath.Join(top, "docs/kubernetes.md")).Blocks(t, "Restore a snapshot", 3)[0],
 	} {
 		script := "PATH=" + filepath.Dir(program) + `:$PATH; cd "$0"; docker() { echo "$*"; }; kubectl() { echo "$*"; }` + "\n" + block
-		mustRun(t, "sh", "-ec", script+`fencelock snapshot restore backup.db --data-dir "$1" --floor "$floor"`, dir, t.TempDir())
+		mustRun(t, "sh", "-ec", script+`fencelock snapshot restore backup.db --data-dir "$1" --token-floor "$floor"`, dir, t.TempDir())
 		out, _ := run(t.Context(), limit, nil, "sh", "-c", script, t.TempDir())
 		if strings.Contains(out, "--volumes") || strings.Contains(out, "delete") {
 			t.Errorf("got these commands without a snapshot, want nothing deleted:\n%s", out)
@@ -260,7 +260,7 @@ func startSystemdHosts(t *testing.T) systemdHosts {
 	program, _ := compile(t)
 	require.NoError(t, os.Chmod(filepath.Dir(program), 0o755))
 	certs, name := t.TempDir(), fmt.Sprintf("fencelock-systemd-%d", os.Getpid())
-	mustRun(t, program, "cert", "create", "--dir="+certs, "--peers=a.example:2380,b.example:2380,c.example:2380", "--client=root")
+	mustRun(t, program, "cert", "create", "--tls-dir="+certs, "--peers=a.example:2380,b.example:2380,c.example:2380", "--client=root")
 	files, err := filepath.Abs(filepath.Join(top, "deploy/systemd"))
 	require.NoError(t, err)
 	const links = `cd "$0" && for dir in bin sbin lib lib64; do ln -s usr/$dir; done && tar -c * | docker import - "$1"`

@@ -315,7 +315,7 @@ def test_tls(connect, cluster, monkeypatch, tmp_path):
     rig.command(
         "cert",
         "create",
-        "--dir",
+        "--tls-dir",
         tmp_path,
         "--peers",
         "127.0.0.1:2380",

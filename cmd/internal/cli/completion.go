@@ -15,8 +15,7 @@ func newCompletionCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "completion bash|zsh|fish",
 		Short: "Print a completion script for a shell",
-		Long: `Print a script that completes commands, flags and the names of locks. For those it asks
-the cluster, for at most a second.
+		Long: `Print a script that completes commands and flags.
 
   bash   source <(fencelock completion bash)          in ~/.bashrc; needs the package bash-completion
   zsh    source <(fencelock completion zsh)           in ~/.zshrc, after compinit

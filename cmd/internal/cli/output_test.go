@@ -93,7 +93,6 @@ func TestNothingIsCutAt80Columns(t *testing.T) {
 	screen(t, endpoint, "semaphore uploads", owner)
 	screen(t, endpoint, "lock --try "+name+" -- true", name, token, owner)
 	screen(t, endpoint, "status", endpoint, "17982610900000")
-	screen(t, endpoint, "member list", endpoint, members.Members[0].PeerAddrs()[0], output.Hex(members.Members[0].ID()))
 	screen(t, endpoint, "config show", endpoint)
 }
 
@@ -108,9 +107,4 @@ func TestHelpFits80Columns(t *testing.T) {
 			}
 		}
 	})
-}
-
-func TestVersionFlag(t *testing.T) {
-	want := clitest.Caller{}.Run("version", "-o", "json").Want(t, app.ExitOK).Stdout
-	clitest.Caller{}.Run("--version", "-o", "json").Want(t, app.ExitOK).Prints(t, want)
 }

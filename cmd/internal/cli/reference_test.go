@@ -86,7 +86,7 @@ func section(cmd *cobra.Command) string {
 	return text.String()
 }
 
-// flagText describes the command's own flags, without --help and --version.
+// flagText describes the command's own flags, without --help.
 func flagText(cmd *cobra.Command) string {
 	own := pflag.NewFlagSet("", pflag.ContinueOnError)
 	cmd.NonInheritedFlags().VisitAll(func(flag *pflag.Flag) {
@@ -109,7 +109,7 @@ func TestCommandsAreDocumented(t *testing.T) {
 	}
 	visit(newRootCommand(&app.App{}), func(cmd *cobra.Command) {
 		name := app.CommandName(cmd)
-		changesUsers := strings.HasPrefix(name, "auth ") && !strings.HasSuffix(name, " list") && name != "auth status"
+		changesUsers := strings.HasPrefix(name, "auth ") && name != "auth list"
 		group := cmd.HasSubCommands() || strings.HasPrefix(name, "kv ") // there is one section for the whole group
 		if !changesUsers && !group && !slices.Contains(documented, name) {
 			t.Errorf("docs/output.md has no section on %q", name)

@@ -26,7 +26,6 @@ func Main(ctx context.Context, p app.Process) int {
 }
 
 func newRootCommand(a *app.App) *cobra.Command {
-	var showVersion bool
 	root := &cobra.Command{
 		Use:   "fencelock",
 		Short: "A distributed lock service with fencing tokens",
@@ -39,18 +38,12 @@ holder a higher token than the last, and its store refuses lower ones.
   fencelock demo                    see it happen, on a real cluster
   fencelock server                  start a single node
   fencelock lock NAME -- COMMAND    run a command while holding a lock`,
-		Args: app.NoSuchCommand,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			if showVersion {
-				return printVersion(a, cmd)
-			}
-			return cmd.Help()
-		},
+		Args:              app.NoSuchCommand,
+		RunE:              func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 		SilenceErrors:     true,
 		SilenceUsage:      true,
 		CompletionOptions: cobra.CompletionOptions{DisableDefaultCmd: true},
 	}
-	root.Flags().BoolVar(&showVersion, "version", false, `the same as "fencelock version"`)
 	root.SetHelpFunc(printHelp)
 	root.SetFlagErrorFunc(app.ExplainFlag)
 	root.PersistentFlags().StringVar(&a.ConfigFile, "config", "", "configuration file in YAML (also "+config.FileVariable+")")
@@ -90,7 +83,6 @@ holder a higher token than the last, and its store refuses lower ones.
 	root.AddCommand(newDemoCommand(a), newConfigCommand(a), newCompletionCommand(a), newVersionCommand(a))
 	root.AddCommand(admin.NewHealthCommand(a), locks.NewGateCommand(), locks.NewKeeperCommand(a)) // hidden
 
-	locks.AddCompletions(a, root)
 	completeChoices(root)
 	return root
 }

@@ -38,18 +38,18 @@ func TestWrongUsage(t *testing.T) {
 		{"--nonsense", `unknown flag: --nonsense; see "fencelock --help"`},
 		{"locks --prefix", `locks: unknown flag: --prefix; see "fencelock locks --help"`},
 		{"--status", `unknown flag: --status; did you mean "fencelock status"?`},
-		{"member lsit", `did you mean "list"?`},
+		{"member remvoe", `did you mean "remove"?`},
 		{"defrag --now=maybe", `defrag: --now "maybe": want true or false; see "fencelock defrag --help"`},
 		{"cert create --client a --days soon", `--days "soon": want a number, 1 to 3650; see`},
 		{"cert create --client a/b", `client "a/b": want letters`},
-		{"cert create --client a --dir ", "its name is empty"},
+		{"cert create --client a --tls-dir ", "its name is empty"},
 		{"member add a:1 --wait soon", `--wait "soon": want a number with a unit`},
 		{"member add a:1 --wait -1s", `--wait "-1s": want 0 or more`},
 		{"demo --html /", "--html /: it is a directory"},
 		{"demo --html .", "--html .: it is a directory"},
 		{"locks /", `invalid name: prefix "/": a segment between "/" is empty`},
 		{"locks a//", "invalid name"},
-		{"snapshot restore f --floor now", `--floor "now": want a whole number; see`},
+		{"snapshot restore f --token-floor now", `--token-floor "now": want a whole number; see`},
 		{"version x", `version: want no arguments, got 1 argument; see "fencelock version --help"`},
 		{"server x", "want no arguments"},
 		{"locks a b", `locks: want at most PREFIX, got 2 arguments; see "fencelock locks --help"`},
@@ -176,4 +176,22 @@ func TestCompletionScripts(t *testing.T) {
 		}
 	}
 	clitest.Caller{}.Run("completion", "tcsh").Want(t, app.ExitUsage, "want one of bash, zsh, fish")
+}
+
+func TestCompletion(t *testing.T) {
+	for typed, want := range map[string]string{
+		"locks -o ":           "table json yaml",
+		"server --log-level ": "debug info warn error",
+		"server --defrag ":    "off",
+		"completion ":         "bash zsh fish",
+		"config ":             "show validate",
+	} {
+		var words []string
+		for line := range strings.Lines(clitest.Caller{}.Run(strings.Split("__complete "+typed, " ")...).Stdout) {
+			words = append(words, strings.Fields(line)[0]) // a description may follow
+		}
+		if got := strings.Join(words, " "); got != want+" :4" { // ":4" means that files are not offered
+			t.Errorf("%q: got %q, want %q and no files", typed, got, want)
+		}
+	}
 }

@@ -30,16 +30,14 @@ func newVersionCommand(a *app.App) *cobra.Command {
 		Use:   "version",
 		Short: "Show the version of fencelock, etcd and Go",
 		Args:  app.Args(0, 0, "no arguments"),
-		RunE:  func(cmd *cobra.Command, _ []string) error { return printVersion(a, cmd) },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			cfg, err := a.LoadConfig(cmd)
+			if err != nil {
+				return err
+			}
+			return a.Print(cfg.Output, thisVersion())
+		},
 	}
-}
-
-func printVersion(a *app.App, cmd *cobra.Command) error {
-	cfg, err := a.LoadConfig(cmd)
-	if err != nil {
-		return err
-	}
-	return a.Print(cfg.Output, thisVersion())
 }
 
 func thisVersion() version {

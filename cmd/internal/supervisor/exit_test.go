@@ -87,8 +87,7 @@ func TestWrongUsage(t *testing.T) {
 		"lock --wait -1s x -- true":          "--wait",
 		"lock -w abc x -- true":              "--wait",
 		"lock -n -w 1s x -- true":            "mutually exclusive",
-		"lock -w 1s --timeout 1s x -- true":  "the same setting",
-		"lock --timeout abc x -- true":       "such as 30s",
+		"lock --wait abc x -- true":          "such as 30s",
 		"lock --ttl 999999h x -- true":       "at most 250000h0m0s",
 		"lock --grace abc x -- true":         "such as 30s",
 		"lock -E 256 x -- true":              "0 to 255",
@@ -119,7 +118,7 @@ func TestNotAcquired(t *testing.T) {
 	_, other := newMember(t)
 	held := other.lock("x")
 	for flags, code := range map[string]int{
-		"--try": 124, "-n": 124, "--wait 3s": 124, "-w 0": 124, "--timeout 3s": 124,
+		"--try": 124, "-n": 124, "--wait 3s": 124, "-w 0": 124,
 		"-n -E 0": 0, "-w 3s -E 7": 7, "--try -E 255": 255,
 	} {
 		t.Run(flags, func(t *testing.T) {

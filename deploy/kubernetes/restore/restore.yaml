@@ -10,7 +10,7 @@ spec:
       initContainers:
         - name: restore
           image: fencelock:1
-          args: [snapshot, restore, "-", "--floor=$(FLOOR)"]
+          args: [snapshot, restore, "-", "--token-floor=$(FLOOR)"]
           env:
             - name: FLOOR
               valueFrom: {configMapKeyRef: {name: fencelock-restore, key: floor}}

@@ -188,7 +188,7 @@ func (r *Run) restore(ctx context.Context, file string) error {
 	for _, m := range r.World.Members {
 		args := []string{"snapshot", "restore", file, "--data-dir", m.Disk.Dir(), "--output", "json"}
 		if staged.Floor > 0 {
-			args = append(args, "--floor", strconv.FormatInt(staged.Floor, 10))
+			args = append(args, "--token-floor", strconv.FormatInt(staged.Floor, 10))
 		}
 		out, err := r.World.CLI(ctx, args...)
 		if err == nil {

@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"io"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -23,19 +21,21 @@ func NewAuthCommand(a *app.App) *cobra.Command {
 		Short: "Manage users and their rights",
 		Long: `Manage users and their rights. Users log in with a password (--user, and the variable
 FENCELOCK_CLIENT_PASSWORD), or with a certificate whose common name is the user's name.
-Rights belong to roles, and users have roles.
 
 "auth grant" gives a user everything a client needs for the locks under a prefix, and
 nothing else. Rights are enforced from "auth enable" on; then only root may use these
-commands.`,
+commands.
+
+A user's rights are kept in the etcd role USER.locks. To share a role among users, or to give
+another user the role root, use etcdctl.`,
 		Example: `  fencelock auth user add root
   fencelock auth grant billing --prefix orders/
   fencelock auth enable`,
 		Args: app.NoSuchCommand,
 		RunE: app.CommandMissing,
 	}
-	cmd.AddCommand(newAuthEnableCommand(a), newAuthDisableCommand(a), newAuthStatusCommand(a), newAuthGrantCommand(a),
-		newAuthUserCommand(a), newAuthRoleCommand(a))
+	cmd.AddCommand(newAuthEnableCommand(a), newAuthDisableCommand(a), newAuthGrantCommand(a), newAuthRevokeCommand(a),
+		newAuthListCommand(a), newAuthUserCommand(a))
 	return cmd
 }
 
@@ -60,12 +60,11 @@ func newAuthGrantCommand(a *app.App) *cobra.Command {
 		Short: "Let a user work with the locks under a prefix",
 		Long: `Let a user work with the locks under a prefix: read and write their queues, fences,
 records and semaphores in the namespace, and nothing else. The user is created if it
-does not exist, and so is its role, USER.locks. The prefix orders/ does not include the
+does not exist. The prefix orders/ does not include the
 lock orders. The command prints all prefixes that the user has afterwards.
 
 With --read-only the user may look at these locks, their history and their records, but
-not take, break or write them. A grant replaces an earlier one for the same prefix; to
-take it back, run "fencelock auth role revoke USER.locks --prefix PREFIX/".
+not take, break or write them. A grant replaces an earlier one for the same prefix.
 
 ` + passwordHelp,
 		Example: `  fencelock auth grant billing --prefix orders/                  # asks for its password
@@ -75,71 +74,78 @@ take it back, run "fencelock auth role revoke USER.locks --prefix PREFIX/".
 		RunE: operate(a, func(ctx context.Context, op operator, args []string) error {
 			user := args[0]
 			ask := func() (string, error) { return secret.read(ctx, a, user) }
-			if err := op.cluster.Grant(ctx, user, op.space, prefix, accessOf(readOnly), ask); err != nil {
+			access := admin.ReadWrite
+			if readOnly {
+				access = admin.ReadOnly
+			}
+			if err := op.cluster.Grant(ctx, user, op.space, prefix, access, ask); err != nil {
 				return err
 			}
-			return op.printPrefixes(ctx, a, user)
+			return op.printPrefixes(ctx, user, "")
 		}),
 	}
 	addPrefixFlag(cmd, &prefix)
-	addReadOnlyFlag(cmd, &readOnly)
+	cmd.Flags().BoolVar(&readOnly, "read-only", false, "allow looking at the locks, but not taking, breaking or writing them")
 	secret.addFlag(cmd)
 	return cmd
 }
 
-func addReadOnlyFlag(cmd *cobra.Command, readOnly *bool) {
-	cmd.Flags().BoolVar(readOnly, "read-only", false, "allow looking at the locks, but not taking, breaking or writing them")
-}
-
-func accessOf(readOnly bool) admin.Access {
-	if readOnly {
-		return admin.ReadOnly
-	}
-	return admin.ReadWrite
+func newAuthRevokeCommand(a *app.App) *cobra.Command {
+	var prefix string
+	cmd := authCommand(a, "revoke USER --prefix PREFIX/", "Take a prefix away from a user",
+		func(ctx context.Context, op operator, args []string) error {
+			if err := op.cluster.Revoke(ctx, args[0], op.space, prefix); err != nil {
+				return err
+			}
+			return op.printPrefixes(ctx, args[0], prefix)
+		})
+	cmd.Long = `Take a prefix that "auth grant" has given away from a user, and print the prefixes that are
+left. Wider and narrower prefixes stay. If the user was not granted this one, the exit code is 4.`
+	addPrefixFlag(cmd, &prefix)
+	return cmd
 }
 
 func addPrefixFlag(cmd *cobra.Command, prefix *string) {
 	cmd.Flags().StringVar(prefix, "prefix", "", "prefix of the locks' names, ending with a slash: orders/")
 }
 
-// printPrefixes prints all prefixes that a user has through its roles, and warns of those that only
-// seem to be read-only.
-func (op operator) printPrefixes(ctx context.Context, a *app.App, name string) error {
-	user, err := op.cluster.User(ctx, name)
+// printPrefixes prints all prefixes that a user has. It warns of those that only seem to be read-only, and if the user
+// still has the prefix that was revoked, which may be empty.
+func (op operator) printPrefixes(ctx context.Context, name, revoked string) error {
+	has, err := op.cluster.Rights(ctx, name, op.space)
 	if err != nil {
 		return err
 	}
-	var writable, readable []string
-	more := ""
-	for _, name := range user.Roles {
-		role, err := op.cluster.Role(ctx, name)
-		if err != nil {
-			return err
-		}
-		prefixes, others := role.Prefixes(op.space)
-		writable = append(writable, prefixes[admin.ReadWrite]...)
-		readable = append(readable, prefixes[admin.ReadOnly]...)
-		if len(others) > 0 || name == admin.Root {
-			more = `; it has other rights, too: see "fencelock auth role list"`
+	covering := func(prefixes []string, prefix string) int {
+		return slices.IndexFunc(prefixes, func(wider string) bool { return strings.HasPrefix(prefix, wider) })
+	}
+	for _, prefix := range has.ReadOnly {
+		if i := covering(has.ReadWrite, prefix); i >= 0 {
+			op.Note(fmt.Sprintf("warning: rights add up: %s may still take, break and write under %s, through the right to %s",
+				name, output.Visible(prefix), output.Visible(has.ReadWrite[i])))
 		}
 	}
-	for _, prefix := range readable {
-		if i := slices.IndexFunc(writable, func(wider string) bool { return strings.HasPrefix(prefix, wider) }); i >= 0 {
-			a.Note(fmt.Sprintf("warning: rights add up: %s may still take, break and write under %s, through the right to %s",
-				name, output.Visible(prefix), output.Visible(writable[i])))
-		}
+	all := slices.Concat(has.ReadWrite, has.ReadOnly)
+	if i := covering(all, revoked); i >= 0 {
+		op.Note(fmt.Sprintf("warning: rights add up: %s still has access under %s, through the right to %s",
+			name, output.Visible(revoked), output.Visible(all[i])))
 	}
 	var rights []string
 	describe := func(verb string, prefixes []string) {
 		if len(prefixes) > 0 {
-			slices.Sort(prefixes)
-			list := output.Visible(strings.Join(slices.Compact(prefixes), ", "))
-			rights = append(rights, verb+" the locks, records and semaphores under "+list)
+			rights = append(rights, verb+" the locks, records and semaphores under "+output.Visible(strings.Join(prefixes, ", ")))
 		}
 	}
-	describe("use", writable)
-	describe("look at", readable)
-	return op.printText(fmt.Sprintf("user %s may %s%s", name, strings.Join(rights, ", and "), more))
+	describe("use", has.ReadWrite)
+	describe("look at", has.ReadOnly)
+	text := "user " + name + " may " + strings.Join(rights, ", and ")
+	if len(rights) == 0 {
+		text = "user " + name + " has no prefixes"
+	}
+	if has.Root || len(has.Others) > 0 {
+		text += `; it has other rights, too: see "fencelock auth list"`
+	}
+	return op.printText(text)
 }
 
 func newAuthEnableCommand(a *app.App) *cobra.Command {
@@ -170,25 +176,4 @@ func newAuthDisableCommand(a *app.App) *cobra.Command {
 		}
 		return op.printText("authentication is off: anyone who can reach a member has full access")
 	})
-}
-
-func newAuthStatusCommand(a *app.App) *cobra.Command {
-	return authCommand(a, "status", "Show whether authentication is on", func(ctx context.Context, op operator, _ []string) error {
-		enabled, revision, err := op.cluster.AuthStatus(ctx)
-		if err != nil {
-			return err
-		}
-		return op.print(authState{Enabled: enabled, Revision: revision})
-	})
-}
-
-// authState is the result of "auth status".
-type authState struct {
-	Enabled  bool   `json:"enabled"`
-	Revision uint64 `json:"revision,string"` // rises with each change of users and roles
-}
-
-func (s authState) Table(w io.Writer) {
-	output.Row(w, "ENABLED", "REVISION")
-	output.Row(w, strconv.FormatBool(s.Enabled), strconv.FormatUint(s.Revision, 10))
 }

@@ -30,7 +30,7 @@ func secured(t *testing.T) (cluster *clustertest.Cluster, root clitest.Caller) {
 	c.Run("auth", "enable").Want(t, app.ExitFailure, "there is no user root", "fencelock auth user add root")
 	c.With("FENCELOCK_NEW_PASSWORD=secret").Run("auth", "user", "add", "root").Want(t, app.ExitOK)
 	c.Run("auth", "enable").Want(t, app.ExitOK)
-	c.Run("auth", "user", "list").Want(t, app.ExitFailure, "log in with --user root")
+	c.Run("auth", "list").Want(t, app.ExitFailure, "log in with --user root")
 	return cluster, c.With("FENCELOCK_CLIENT_USER=root", "FENCELOCK_CLIENT_PASSWORD=secret")
 }
 
@@ -56,10 +56,12 @@ func TestAuthGrant(t *testing.T) {
 		mustBeDenied(t, cluster.Endpoints(), "clerk", name)
 		clerk.Run("kv", "get", name, "k", "--peek").Want(t, app.ExitFailure, "permission denied", name)
 	}
-	for _, args := range []string{"auth user list", "auth role list", "auth disable", "auth grant me --prefix a/ --no-password"} {
+	for _, args := range []string{"auth list", "auth revoke clerk --prefix orders/", "auth disable", "auth grant me --prefix a/ --no-password"} {
 		clerk.Run(strings.Fields(args)...).Want(t, app.ExitFailure, "only a user with the role root may")
 	}
-	root.Run("auth", "role", "revoke", "clerk.locks", "--prefix", "orders/").Want(t, app.ExitOK)
+	root.Run("auth", "revoke", "clerk", "--prefix", "orders/").Want(t, app.ExitOK).Prints(t, "user clerk has no prefixes\n")
+	root.Run("auth", "revoke", "clerk", "--prefix", "orders/").Want(t, app.ExitNotFound, "was not granted")
+	root.Run("auth", "revoke", "nobody", "--prefix", "orders/").Want(t, app.ExitNotFound, "user nobody")
 	clerk.Run("locks", "orders/").Want(t, app.ExitFailure, "permission denied")
 }
 
@@ -143,19 +145,20 @@ func TestAuthGrantLeavesOutTheParentLock(t *testing.T) {
 	watchUntil(0)
 }
 
-func TestAuthUsersAndRoles(t *testing.T) {
+func TestAuthUsers(t *testing.T) {
 	_, root := secured(t)
 	root.Stdin = "first\r\n"
 	root.Run("auth", "user", "add", "u").Want(t, app.ExitOK)
 	root.Run("auth", "user", "add", "u").Want(t, app.ExitFailure, "already exists")
-	root.Run("auth", "role", "add", "r").Want(t, app.ExitOK)
-	root.Run("auth", "role", "grant", "r", "--prefix", "a/b/").Want(t, app.ExitOK)
-	root.Run("auth", "user", "grant", "u", "r").Want(t, app.ExitOK)
-	root.Run("auth", "user", "list", "-o", "json").Want(t, app.ExitOK).Prints(t,
-		"[\n  {\n    \"name\": \"root\",\n    \"roles\": [\n      \"root\"\n    ]\n  },\n  {\n    \"name\": \"u\",\n    \"roles\": [\n      \"r\"\n    ]\n  }\n]\n")
-	got := root.Run("auth", "role", "list").Want(t, app.ExitOK).Stdout
-	if !strings.Contains(got, "locks under a/b/") || strings.Contains(got, "fencelock/") {
-		t.Errorf("roles: %s", got)
+	root.Run("auth", "grant", "u", "--prefix", "a/b/").Want(t, app.ExitOK)
+	root.Run("auth", "list").Want(t, app.ExitOK).Prints(t, `USER   RIGHT        KEYS
+root   everything   all
+u      readwrite    locks under a/b/
+
+Authentication is on.
+`)
+	if got := root.Run("auth", "list", "--namespace", "other/").Want(t, app.ExitOK).Stdout; !strings.Contains(got, "fencelock/lock/a/b/") {
+		t.Errorf("got %q, want the keys of the rights in another namespace", got)
 	}
 	u := root.With("FENCELOCK_CLIENT_USER=u", "FENCELOCK_CLIENT_PASSWORD=first")
 	u.Run("locks", "a/b/").Want(t, app.ExitOK)
@@ -164,20 +167,22 @@ func TestAuthUsersAndRoles(t *testing.T) {
 	u.Run("locks", "a/b/").Want(t, app.ExitFailure, "authentication failed")
 	u = root.With("FENCELOCK_CLIENT_USER=u", "FENCELOCK_CLIENT_PASSWORD=second")
 	u.Run("locks", "a/b/").Want(t, app.ExitOK)
-	root.Run("auth", "user", "revoke", "u", "r").Want(t, app.ExitOK)
+	root.Run("auth", "revoke", "u", "--prefix", "a/b/").Want(t, app.ExitOK)
 	u.Run("locks", "a/b/").Want(t, app.ExitFailure, "permission denied")
-	root.Run("auth", "role", "delete", "r").Want(t, app.ExitOK)
 	root.Run("auth", "user", "delete", "u").Want(t, app.ExitOK)
 	root.Run("auth", "user", "delete", "u").Want(t, app.ExitNotFound, "not found", "delete user u")
 	root.Run("auth", "user", "delete", "root").Want(t, app.ExitFailure, "turn it off first")
 	root.Run("auth", "disable").Want(t, app.ExitOK)
-	clitest.At(strings.TrimPrefix(root.Env[0], "FENCELOCK_CLIENT_ENDPOINTS=")).Run("auth", "status", "-o", "json").Want(t, app.ExitOK)
+	got := clitest.Caller{Env: root.Env[:1]}.Run("auth", "list", "-o", "json").Want(t, app.ExitOK).Stdout
+	if clitest.Decode(t, got).(map[string]any)["enabled"] != false {
+		t.Errorf("got %s, want authentication off", got)
+	}
 }
 
 func TestAuthWrongUsage(t *testing.T) {
 	c := clitest.At(clitest.DeadEndpoint).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=1h")
 	for args, want := range map[string]string{
-		"auth":                                     "want one of disable, enable, grant, role, status, user",
+		"auth":                                     "want one of disable, enable, grant, list, revoke, user",
 		"auth enabel":                              `did you mean "enable"?`,
 		"auth grant":                               "want USER",
 		"auth grant u":                             "want one that ends with a slash",
@@ -185,10 +190,10 @@ func TestAuthWrongUsage(t *testing.T) {
 		"auth grant u --prefix a//":                "invalid name",
 		"auth grant root --prefix a/":              "root already has full access",
 		"auth grant a:b --prefix a/":               "without ':'",
-		"auth user":                                "want one of add, delete, grant, list, passwd, revoke",
+		"auth user":                                "want one of add, delete, passwd",
 		"auth user add u":                          "the new password is empty",
-		"auth user grant u":                        "want USER and ROLE",
-		"auth role grant r --prefix x":             "ends with a slash",
+		"auth revoke":                              "want USER",
+		"auth revoke u --prefix x":                 "ends with a slash",
 		"auth user add " + strings.Repeat("u", 65): "want 1 to 64 printable characters",
 	} {
 		c.Run(strings.Fields(args)...).Want(t, app.ExitUsage, want)
@@ -199,8 +204,8 @@ func TestAuthWrongUsage(t *testing.T) {
 func TestAuthNoCluster(t *testing.T) {
 	c := clitest.At(clitest.DeadEndpoint).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=300ms", "FENCELOCK_NEW_PASSWORD=x")
 	for args, code := range map[string]int{
-		"auth enable": app.ExitFailure, "auth status": app.ExitFailure, "auth user list": app.ExitFailure, "auth role list": app.ExitFailure,
-		"auth grant u --prefix a/": app.ExitFailure, "auth user add u": app.ExitUncertain, "auth role add r": app.ExitUncertain, "auth disable": app.ExitUncertain,
+		"auth enable": app.ExitFailure, "auth list": app.ExitFailure, "auth revoke u --prefix a/": app.ExitFailure,
+		"auth grant u --prefix a/": app.ExitFailure, "auth user add u": app.ExitUncertain, "auth disable": app.ExitUncertain,
 	} {
 		c.Run(strings.Fields(args)...).Want(t, code, deadEndpointText(c))
 	}
@@ -337,7 +342,12 @@ func TestWithoutALogin(t *testing.T) {
 
 // A new user does not inherit the rights of a deleted one with the same name unnoticed.
 func TestRightsEndWithTheirUser(t *testing.T) {
-	c := clitest.At(clustertest.Start(t, 1).Endpoints()...)
+	members := clustertest.Start(t, 1)
+	c, etcd := clitest.At(members.Endpoints()...), members.Client(t)
+	share := func(user, role string) { // as etcdctl does
+		_, err := etcd.UserGrantRole(clitest.Context(t), user, role)
+		require.NoError(t, err)
+	}
 	grant := func(prefix, want string) {
 		t.Helper()
 		got := c.Run("auth", "grant", "billing", "--prefix", prefix, "--no-password").Want(t, app.ExitOK).Stdout
@@ -350,22 +360,26 @@ func TestRightsEndWithTheirUser(t *testing.T) {
 	grant("invoices/", "invoices/")
 
 	c.Run("auth", "grant", "audit", "--prefix", "logs/", "--no-password").Want(t, app.ExitOK)
-	c.Run("auth", "user", "grant", "audit", "billing.locks").Want(t, app.ExitOK)
+	share("audit", "billing.locks")
 	r := c.Run("auth", "user", "delete", "billing")
 	if r.Code != app.ExitOK || !strings.Contains(r.Stderr, "billing.locks") || !strings.Contains(r.Stderr, "audit") {
 		t.Errorf("got code %d, %q; want success, and a warning that audit has the role billing.locks", r.Code, r.Stderr)
 	}
 	grant("orders/", "invoices/, orders/")
-	c.Run("auth", "user", "grant", "billing", "audit.locks").Want(t, app.ExitOK)
+	share("billing", "audit.locks")
 	grant("orders/", "invoices/, logs/, orders/")
 }
 
-func TestReadOnlyBelowAWiderRightWarns(t *testing.T) {
+func TestChangeBelowAWiderRightWarns(t *testing.T) {
 	c := clitest.At(clustertest.Start(t, 1).Endpoints()...)
 	c.Run("auth", "grant", "alice", "--prefix", "orders/", "--no-password").Want(t, app.ExitOK)
 	c.Run("auth", "grant", "alice", "--prefix", "logs/", "--read-only").Want(t, app.ExitOK) // without a warning
 	r := c.Run("auth", "grant", "alice", "--prefix", "orders/prod/", "--read-only")
 	if want := "may still take, break and write under orders/prod/"; r.Code != app.ExitOK || !strings.Contains(r.Stderr, want) {
+		t.Errorf("got code %d, %q; want success, and a warning that alice %s", r.Code, r.Stderr, want)
+	}
+	r = c.Run("auth", "revoke", "alice", "--prefix", "orders/prod/")
+	if want := "still has access under orders/prod/"; r.Code != app.ExitOK || !strings.Contains(r.Stderr, want) {
 		t.Errorf("got code %d, %q; want success, and a warning that alice %s", r.Code, r.Stderr, want)
 	}
 }

@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"fmt"
-	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -14,19 +13,8 @@ import (
 )
 
 func newAuthUserCommand(a *app.App) *cobra.Command {
-	cmd := &cobra.Command{Use: "user", Short: "Add, change and list users", Args: app.NoSuchCommand, RunE: app.CommandMissing}
-	cmd.AddCommand(
-		newUserAddCommand(a),
-		newUserPasswordCommand(a),
-		authCommand(a, "list", "List users and their roles", listUsers),
-		newUserDeleteCommand(a),
-		authCommand(a, "grant USER ROLE", "Give a user a role", func(ctx context.Context, op operator, args []string) error {
-			return op.cluster.GrantRole(ctx, args[0], args[1])
-		}),
-		authCommand(a, "revoke USER ROLE", "Take a role from a user", func(ctx context.Context, op operator, args []string) error {
-			return op.cluster.RevokeRole(ctx, args[0], args[1])
-		}),
-	)
+	cmd := &cobra.Command{Use: "user", Short: "Add and delete users, and change passwords", Args: app.NoSuchCommand, RunE: app.CommandMissing}
+	cmd.AddCommand(newUserAddCommand(a), newUserPasswordCommand(a), newUserDeleteCommand(a))
 	return cmd
 }
 
@@ -42,7 +30,7 @@ func newUserAddCommand(a *app.App) *cobra.Command {
 		}
 		return op.cluster.AddUser(ctx, args[0], text)
 	})
-	cmd.Long = "Add a user, who has no rights until given a role.\n\n" + passwordHelp
+	cmd.Long = `Add a user without rights. This is how root is created; "auth grant" adds other users by itself.` + "\n\n" + passwordHelp
 	secret.addFlag(cmd)
 	return cmd
 }
@@ -60,7 +48,7 @@ func newUserPasswordCommand(a *app.App) *cobra.Command {
 }
 
 func newUserDeleteCommand(a *app.App) *cobra.Command {
-	cmd := authCommand(a, "delete USER", "Delete a user and its own role", func(ctx context.Context, op operator, args []string) error {
+	cmd := authCommand(a, "delete USER", "Delete a user and its rights", func(ctx context.Context, op operator, args []string) error {
 		user := args[0]
 		others, err := op.cluster.DeleteUser(ctx, user)
 		if err == nil && len(others) > 0 {
@@ -72,31 +60,4 @@ func newUserDeleteCommand(a *app.App) *cobra.Command {
 	cmd.Long = `Delete a user, and the role USER.locks that "auth grant" has created for it. If other
 users have that role, it is kept, and there is a warning.`
 	return cmd
-}
-
-func listUsers(ctx context.Context, op operator, _ []string) error {
-	users, err := op.cluster.Users(ctx)
-	if err != nil {
-		return err
-	}
-	list := authUsers{}
-	for _, u := range users {
-		list = append(list, authUser{Name: u.Name, Roles: append([]string{}, u.Roles...)})
-	}
-	return op.print(list)
-}
-
-// authUser is a user with its roles.
-type authUser struct {
-	Name  string   `json:"name"`
-	Roles []string `json:"roles"`
-}
-
-type authUsers []authUser
-
-func (list authUsers) Table(w io.Writer) {
-	output.Row(w, "USER", "ROLES")
-	for _, u := range list {
-		output.Row(w, output.Visible(u.Name), strings.Join(u.Roles, ", "))
-	}
 }

@@ -21,9 +21,9 @@ func TestWhoMayBreak(t *testing.T) {
 	root.With("FENCELOCK_NEW_PASSWORD=billing").Run("auth", "grant", "billing", "--prefix", "orders/").Want(t, app.ExitOK)
 	root.With("FENCELOCK_NEW_PASSWORD=alice").Run("auth", "grant", "alice", "--prefix", "orders/", "--read-only").Want(t, app.ExitOK).
 		Prints(t, "user alice may look at the locks, records and semaphores under orders/\n")
-	roles := strings.Join(strings.Fields(root.Run("auth", "role", "list").Want(t, app.ExitOK).Stdout), " ")
-	if want := "alice.locks read locks under orders/ billing.locks readwrite locks under orders/"; !strings.Contains(roles, want) {
-		t.Errorf("roles: got %q, want %q", roles, want)
+	rights := strings.Join(strings.Fields(root.Run("auth", "list").Want(t, app.ExitOK).Stdout), " ")
+	if want := "alice read locks under orders/ billing readwrite locks under orders/"; !strings.Contains(rights, want) {
+		t.Errorf("rights: got %q, want %q", rights, want)
 	}
 	alice, billing := loggedInAs(root, "alice"), loggedIn(t, cluster.Endpoints(), "billing")
 	held, err := remote.Acquire(ctx, core.Of(billing), remote.Request{Name: "orders/1", TTL: time.Hour})
@@ -78,6 +78,6 @@ func TestWhoMayBreak(t *testing.T) {
 
 	root.Run("auth", "grant", "alice", "--prefix", "orders/", "--read-only").Want(t, app.ExitOK)
 	alice.Run("break", "orders/3", "--token", clitest.Lock(t, billing, "orders/3").Token().String()).Want(t, app.ExitFailure, "is read-only")
-	root.Run("auth", "role", "revoke", "alice.locks", "--prefix", "orders/").Want(t, app.ExitOK)
+	root.Run("auth", "revoke", "alice", "--prefix", "orders/").Want(t, app.ExitOK)
 	alice.Run("locks", "orders/").Want(t, app.ExitFailure, "permission denied")
 }

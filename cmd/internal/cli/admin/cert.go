@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"slices"
@@ -53,7 +54,8 @@ func newCertCreateCommand(a *app.App) *cobra.Command {
 		Long: `Create a CA for the client port, and certificates signed by it: one for each member in
 --peers, valid for its address there and for localhost, and one for each --client, whose
 common name is the user's name. For the peer port, each member gets a second certificate
-from a CA that signs no clients. Members and commands take the directory as --tls-dir.
+from a CA that signs no clients. The files go into --tls-dir, or ./fencelock-certs; give
+members and commands that directory as --tls-dir.
 Every client has full access until you create users and run "fencelock auth enable".
 
 Existing files are kept. Run it with --renew before the certificates expire: members
@@ -67,9 +69,7 @@ needs ca.key and peer-ca.key; keep them off the members.`,
 			if err != nil {
 				return err
 			}
-			if cfg.Client.TLSDir != "" && !cmd.Flags().Changed("dir") {
-				made.Dir = cfg.Client.TLSDir
-			}
+			made.Dir = cmp.Or(cfg.Client.TLSDir, "fencelock-certs")
 			if made.Hosts, err = cfg.Server.PeerHosts(); err != nil {
 				return app.Usagef(cmd, "%w", err)
 			}
@@ -87,7 +87,6 @@ needs ca.key and peer-ca.key; keep them off the members.`,
 		}),
 	}
 	config.AddFlags(cmd.Flags(), "server.peers")
-	cmd.Flags().StringVar(&made.Dir, "dir", "fencelock-certs", "directory for the files; --tls-dir sets it, too")
 	made.Days = certs.DefaultDays
 	cmd.Flags().Var(&app.IntValue{To: &made.Days, Min: 1, Max: certs.MaxDays}, "days", "how long certificates are valid")
 	cmd.Flags().StringSliceVar(&made.Clients, "client", nil, "name of a client's user; may be given more than once")
@@ -123,7 +122,7 @@ func describeCerts(files []certs.Made, dir string, peers []string) certFiles {
 func authCommands(clients []string, dir string) (commands []string) {
 	asRoot := " --tls-dir " + shellWord(dir) + " --user root"
 	if !slices.Contains(clients, admin.Root) {
-		commands = append(commands, "fencelock cert create --dir "+shellWord(dir)+" --client root")
+		commands = append(commands, "fencelock cert create --tls-dir "+shellWord(dir)+" --client root")
 	}
 	commands = append(commands, "fencelock auth user add root --no-password"+asRoot)
 	for _, name := range clients {

@@ -24,7 +24,7 @@ func createCerts(t *testing.T, args ...string) certFiles {
 func TestCertCreate(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "new")
 	peers := "a.example:2380,b.example:2380,[::1]:2380"
-	files := createCerts(t, "--dir", dir, "--peers", peers, "--client", "root,billing", "--jwt")
+	files := createCerts(t, "--tls-dir", dir, "--peers", peers, "--client", "root,billing", "--jwt")
 	if len(files.Files) != 11 {
 		t.Fatalf("made %+v, want two CAs, two certificates for each of three members, two clients, a key pair", files)
 	}
@@ -36,7 +36,7 @@ func TestCertCreate(t *testing.T) {
 	if want := "fencelock server --peers '" + peers + "' --tls-dir " + dir; files.Server != want {
 		t.Errorf("got the command %q, want %q", files.Server, want)
 	}
-	again := createCerts(t, "--dir", dir, "--peers", peers, "--client", "later")
+	again := createCerts(t, "--tls-dir", dir, "--peers", peers, "--client", "later")
 	if again.Files[1].Kept != true || again.Files[4].Kept {
 		t.Errorf("made again: %+v, want the members kept, and the client made", again.Files)
 	}
@@ -44,7 +44,7 @@ func TestCertCreate(t *testing.T) {
 		"--jwt":       "Copy ca.pem, peer-ca.pem, jwt.key and",
 		"--jwt=false": "Copy ca.pem, peer-ca.pem and",
 	} {
-		if out := (clitest.Caller{}).Run("cert", "create", "--dir", dir, "--peers", peers, flag).Want(t, app.ExitOK).Stdout; !strings.Contains(out, want) {
+		if out := (clitest.Caller{}).Run("cert", "create", "--tls-dir", dir, "--peers", peers, flag).Want(t, app.ExitOK).Stdout; !strings.Contains(out, want) {
 			t.Errorf("%s: printed %q, want %q in it", flag, out, want)
 		}
 	}
@@ -53,19 +53,19 @@ func TestCertCreate(t *testing.T) {
 func TestCertCreateRefusals(t *testing.T) {
 	dir := t.TempDir()
 	for args, want := range map[string]string{
-		"":                               "nothing to create",
-		"--client a/b":                   "want letters, digits",
-		"--client .a":                    "does not begin with",
-		"--client ca":                    "share the file ca.pem",
-		"--client a,A":                   "share the file",
-		"--client a --days 0":            "want a number, 1 to 3650",
-		"--client a --days -1":           "want a number, 1 to 3650",
-		"--client a --renew --force":     "give only one",
-		"--client a --also b:1":          "without a port",
-		"--peers a --client b":           "want a host and a port",
-		"--client x --dir /proc/nowhere": "create directory",
+		"":                                   "nothing to create",
+		"--client a/b":                       "want letters, digits",
+		"--client .a":                        "does not begin with",
+		"--client ca":                        "share the file ca.pem",
+		"--client a,A":                       "share the file",
+		"--client a --days 0":                "want a number, 1 to 3650",
+		"--client a --days -1":               "want a number, 1 to 3650",
+		"--client a --renew --force":         "give only one",
+		"--client a --also b:1":              "without a port",
+		"--peers a --client b":               "want a host and a port",
+		"--client x --tls-dir /proc/nowhere": "create directory",
 	} {
-		full := append([]string{"cert", "create", "--dir", dir}, strings.Fields(args)...)
+		full := append([]string{"cert", "create", "--tls-dir", dir}, strings.Fields(args)...)
 		r := clitest.Caller{}.Run(full...)
 		if want != "" && (r.Code == app.ExitOK || !strings.Contains(r.Stderr, want)) {
 			t.Errorf("%s: code %d, %q; want %q", args, r.Code, r.Stderr, want)
@@ -77,7 +77,7 @@ func TestCertCreateRefusals(t *testing.T) {
 // that is missing.
 func TestCertCreateNamesTheNextStep(t *testing.T) {
 	dir := t.TempDir()
-	out := clitest.Caller{}.Run("cert", "create", "--dir", dir, "--client", "billing").Want(t, app.ExitOK).Stdout
+	out := clitest.Caller{}.Run("cert", "create", "--tls-dir", dir, "--client", "billing").Want(t, app.ExitOK).Stdout
 	for _, want := range []string{"full access", "--client root\n", "auth grant billing --prefix billing/ --no-password", "auth enable"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("printed %q, want %q in it", out, want)

@@ -8,8 +8,7 @@ import (
 
 func TestFieldsAreDocumented(t *testing.T) {
 	clitest.WantDocumented(t, map[string][]any{
-		"status":                         {clusterState{}, endpointState{}},
-		"member list":                    {memberState{}},
+		"status":                         {clusterState{}, memberState{}, silentEndpoint{}},
 		"member add, member replace":     {added{}},
 		"member promote, member remove":  {changed{}},
 		"store usage":                    {storeUsage{}, storeGroup{}, storeSize{}},
@@ -20,8 +19,6 @@ func TestFieldsAreDocumented(t *testing.T) {
 		"snapshot restore":               {restored{}},
 		"cert create":                    {certFiles{}, certFile{}},
 		"sql":                            {script{}},
-		"auth status":                    {authState{}},
-		"auth user list":                 {authUser{}},
-		"auth role list":                 {authRole{}, authRight{}},
+		"auth list":                      {authState{}, authUser{}, keyRight{}},
 	})
 }

@@ -235,7 +235,7 @@ func TestScheduledDefrag(t *testing.T) {
 	c := clitest.At(members.Endpoints()...)
 	await(t, "every member has shrunk", func() bool {
 		state := clitest.Decode(t, c.Run("status", "-o", "json").Stdout).(map[string]any)
-		for _, e := range state["endpoints"].([]any) {
+		for _, e := range state["members"].([]any) {
 			if e.(map[string]any)["db_size"].(float64) > 8<<20 {
 				return false
 			}

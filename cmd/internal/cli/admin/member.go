@@ -2,11 +2,8 @@ package admin
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -23,16 +20,15 @@ const changeWait = 30 * time.Second
 func NewMemberCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "member",
-		Short: "List, add, remove and replace members",
-		Long: `List, add, remove and replace members. A member is given by its name, its ID or its peer
-address. If authentication is on, only root may change members.
+		Short: "Add, remove and replace members",
+		Long: `Add, remove and replace members. A member is given by its name, its ID or its peer
+address, which "fencelock status" shows. If authentication is on, only root may change members.
 
 To add a member, run "fencelock server --join" on its host.`,
 		Args: app.NoSuchCommand,
 		RunE: app.CommandMissing,
 	}
-	cmd.AddCommand(newMemberListCommand(a), newMemberAddCommand(a), newMemberPromoteCommand(a),
-		newMemberRemoveCommand(a), newMemberReplaceCommand(a))
+	cmd.AddCommand(newMemberAddCommand(a), newMemberPromoteCommand(a), newMemberRemoveCommand(a), newMemberReplaceCommand(a))
 	return cmd
 }
 
@@ -78,108 +74,9 @@ func (op operator) find(ctx context.Context, who string) (admin.Member, admin.Li
 	}
 	m, ok := list.Find(who)
 	if !ok {
-		return m, list, fmt.Errorf("member %q: %w; \"fencelock member list\" shows all members", who, app.ErrNotFound)
+		return m, list, fmt.Errorf("member %q: %w; \"fencelock status\" shows all members", who, app.ErrNotFound)
 	}
 	return m, list, nil
-}
-
-// memberState is the state of one member in the output.
-type memberState struct {
-	ID        string   `json:"id"`   // in hex, as in etcdctl
-	Name      string   `json:"name"` // empty: the member was added but has never run
-	Peers     []string `json:"peer_urls"`
-	Clients   []string `json:"client_urls"`
-	Role      string   `json:"role"` // "leader", "voter" or "learner"
-	Reachable bool     `json:"reachable"`
-	Revision  int64    `json:"revision,string"`    // of its own data
-	Behind    uint64   `json:"raft_behind,string"` // log entries that the leader has applied and this member has not
-	DBSize    int64    `json:"db_size"`            // bytes on disk
-	Version   string   `json:"version"`
-	Errors    []string `json:"errors"`
-}
-
-type memberStates []memberState
-
-func newMemberListCommand(a *app.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "list",
-		Short: "List the members and their state",
-		Long: `List the members: their roles, whether they answer, and how many log entries they are
-behind the leader. Without a quorum the list may be out of date, and the exit code is 1.`,
-		Args: app.Args(0, 0, "no arguments"),
-		RunE: operate(a, listMembers),
-	}
-}
-
-func listMembers(ctx context.Context, op operator, _ []string) error {
-	bounded, cancel := context.WithTimeout(ctx, op.cfg.Client.RequestTimeout)
-	defer cancel()
-	list, err := op.cluster.Members(bounded)
-	if err != nil {
-		local, localErr := op.cluster.LocalMembers(ctx)
-		if localErr != nil {
-			return err
-		}
-		list = local
-		err = fmt.Errorf("no quorum; showing one member's view: %w", err)
-	}
-	return errors.Join(op.print(statesOf(op.cluster.Survey(ctx, list))), err)
-}
-
-func statesOf(survey []admin.State) memberStates {
-	var led uint64
-	for _, s := range survey {
-		if s.Leader {
-			led = max(led, s.Index)
-		}
-	}
-	list := memberStates{}
-	for _, s := range survey {
-		list = append(list, memberState{
-			ID: s.Hex(), Name: s.Name, Peers: s.Peers, Clients: append([]string{}, s.Clients...), Role: roleOf(s),
-			Reachable: s.Reachable, Revision: s.Revision, Behind: led - min(s.Index, led),
-			DBSize: s.DBSize, Version: s.Version, Errors: append([]string{}, s.Errors...),
-		})
-	}
-	return list
-}
-
-func roleOf(s admin.State) string {
-	switch {
-	case s.Learner:
-		return "learner"
-	case s.Leader:
-		return "leader"
-	}
-	return "voter"
-}
-
-func (list memberStates) Table(w io.Writer) {
-	output.Row(w, "NAME", "ROLE", "STATE", "BEHIND", "ID", "PEER", "CLIENT",
-		output.Optional("REVISION"), output.Optional("DB SIZE"))
-	for _, m := range list {
-		peers := output.Visible(strings.Join(m.Peers, ","))
-		clients := output.VisibleOr(strings.Join(m.Clients, ","), "-")
-		behind, revision, size := "-", "-", "-"
-		if m.Reachable {
-			behind = strconv.FormatUint(m.Behind, 10)
-			revision = strconv.FormatInt(m.Revision, 10)
-			size = output.Bytes(m.DBSize)
-		}
-		output.Row(w, output.VisibleOr(m.Name, "-"), m.Role, m.state(), behind, m.ID, peers, clients, revision, size)
-	}
-}
-
-func (m memberState) state() string {
-	switch {
-	case m.Name == "":
-		return "not started"
-	case !m.Reachable:
-		return "unreachable"
-	case len(m.Errors) > 0:
-		return output.Visible(strings.Join(m.Errors, "; "))
-	}
-	return "ok"
 }
 
 // changed is a member after a change.

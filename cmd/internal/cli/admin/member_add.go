@@ -264,7 +264,7 @@ func (op operator) removeReplaced(ctx context.Context, list admin.List, old admi
 func (op operator) resumeReplace(ctx context.Context, list admin.List, who string, o replaceOptions) error {
 	peers, err := peerURLs(list, cmp.Or(o.peer, who))
 	if err != nil {
-		return fmt.Errorf("member %q: %w; \"fencelock member list\" shows all members; "+
+		return fmt.Errorf("member %q: %w; \"fencelock status\" shows all members; "+
 			"if it was already removed, pass the new member's address with --peer", who, app.ErrNotFound)
 	}
 	op.report(fmt.Sprintf("no member %q: assuming that it was already removed", who))

@@ -11,22 +11,22 @@ import (
 	"github.com/fencelock/fencelock/internal/admin"
 )
 
-// memberList runs member list and returns its members by name.
+// memberList runs status and returns its members by name.
 func memberList(t *testing.T, c clitest.Caller, code int) map[string]map[string]any {
 	t.Helper()
 	byName := map[string]map[string]any{}
-	r := c.Run("member", "list", "-o", "json")
+	r := c.Run("status", "-o", "json")
 	if r.Code != code {
-		t.Fatalf("member list: exit code %d, want %d; standard error: %s", r.Code, code, r.Stderr)
+		t.Fatalf("status: exit code %d, want %d; standard error: %s", r.Code, code, r.Stderr)
 	}
-	for _, m := range clitest.Decode(t, r.Stdout).([]any) {
+	for _, m := range clitest.Decode(t, r.Stdout).(map[string]any)["members"].([]any) {
 		m := m.(map[string]any)
 		byName[m["name"].(string)] = m
 	}
 	return byName
 }
 
-func TestMemberList(t *testing.T) {
+func TestStatusOfALearner(t *testing.T) {
 	t.Parallel()
 	cluster := clustertest.Start(t, 1)
 	learner := cluster.AddLearner()
@@ -39,9 +39,9 @@ func TestMemberList(t *testing.T) {
 		t.Errorf("the learner: %v", m)
 	}
 	cluster.Kill(learner)
-	out := c.With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=3s").Run("member", "list").Want(t, app.ExitOK).Stdout
+	out := c.With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=3s").Run("status").Want(t, app.ExitOK).Stdout
 	lines := strings.Split(out, "\n")
-	if got, want := strings.Join(strings.Fields(lines[0]), " "), "NAME ROLE STATE BEHIND ID PEER CLIENT REVISION DB SIZE"; got != want {
+	if got, want := strings.Join(strings.Fields(lines[0]), " "), "NAME ROLE STATE BEHIND REVISION DB SIZE CLIENT PEER ID ETCD VERSION"; got != want {
 		t.Errorf("header %q, want %q", got, want)
 	}
 	if got := strings.Fields(lines[2]); got[0] != "m1" || got[1] != "learner" || got[2] != "unreachable" {
@@ -59,23 +59,21 @@ func TestMemberPromote(t *testing.T) {
 	if r.Code != app.ExitOK || !strings.HasPrefix(r.Stdout, "promoted m1, id ") || !strings.Contains(r.Stderr, "a cluster of two members (m0, m1) stops when either") {
 		t.Errorf("promote: %+v, want a warning of two members", r)
 	}
-	if got := memberList(t, c, app.ExitOK)["m1"]["role"]; got != "voter" {
-		t.Errorf("role %v, want voter", got)
+	if got := memberList(t, c, app.ExitOK)["m1"]["role"]; got != "follower" {
+		t.Errorf("role %v, want follower", got)
 	}
 	if r := c.Run("member", "promote", "m1"); r.Code != app.ExitOK { // again: it is a voter already
 		t.Errorf("promote again: %+v", r)
 	}
-	c.Run("member", "promote", "m7").Want(t, app.ExitNotFound, `member "m7": not found`, "member list")
+	c.Run("member", "promote", "m7").Want(t, app.ExitNotFound, `member "m7": not found`, "fencelock status")
 }
 
 func TestMemberUsage(t *testing.T) {
 	t.Parallel()
 	c := clitest.At(clitest.DeadEndpoint).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=300ms")
-	c.Run("member").Want(t, app.ExitUsage, "want one of add, list, promote, remove, replace")
-	c.Run("member", "list", "x").Want(t, app.ExitUsage, "no arguments")
+	c.Run("member").Want(t, app.ExitUsage, "want one of add, promote, remove, replace")
 	c.Run("member", "remove").Want(t, app.ExitUsage, "NAME or ID")
 	c.Run("member", "remove", "x", "--wait", "0s").Want(t, app.ExitUsage, "--wait")
-	c.Run("member", "list").Want(t, app.ExitFailure, "member list: ", "cluster unavailable: no answer from", c.Env[0][len("FENCELOCK_CLIENT_ENDPOINTS="):])
 	c.Run("member", "remove", "x", "--wait", "1s").Want(t, app.ExitFailure, "cluster unavailable: no answer from")
 }
 
@@ -129,7 +127,7 @@ func TestMemberRemoveKeepsQuorum(t *testing.T) {
 	}
 }
 
-func TestMemberListWithoutQuorum(t *testing.T) {
+func TestStatusWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	cluster := clustertest.Start(t, 3)
 	cluster.Kill(0)
@@ -139,7 +137,6 @@ func TestMemberListWithoutQuorum(t *testing.T) {
 	if len(list) != 3 || list["m2"]["reachable"] != true || list["m0"]["reachable"] != false {
 		t.Errorf("members %v, want three of which m2 answers", list)
 	}
-	c.Run("member", "list").Want(t, app.ExitFailure, "no quorum; showing one member's view")
 }
 
 // A dead member is replaced, and the command for its successor is printed. If the command

@@ -184,13 +184,13 @@ All locks are free in the new cluster, and its tokens are higher than all earlie
 so that fences refuse every old holder.
 
 First stop all members of the old cluster. Then run this on every host of the new one,
-with the same file and the same --floor; the command prints what to run on the others.
+with the same file and the same --token-floor; the command prints what to run on the others.
 
 If FILE is -, the snapshot is read from standard input, as in a container.`,
 		Args: app.Args(1, 1, "FILE"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
-			if floor < 0 || (floor == 0 && cmd.Flags().Changed("floor")) {
-				return app.Usagef(cmd, "--floor %d: want a token above 0", floor)
+			if floor < 0 || (floor == 0 && cmd.Flags().Changed("token-floor")) {
+				return app.Usagef(cmd, "--token-floor %d: want a token above 0", floor)
 			}
 			cfg, err := a.LoadConfig(cmd)
 			if err != nil {
@@ -216,7 +216,7 @@ If FILE is -, the snapshot is read from standard input, as in a container.`,
 			return a.Print(cfg.Output, restoredState(restored, cfg))
 		}),
 	}
-	cmd.Flags().Int64Var(&floor, "floor", 0,
+	cmd.Flags().Int64Var(&floor, "token-floor", 0,
 		"issue only tokens above this number (default: the microseconds since 1970)")
 	config.AddFlags(cmd.Flags(), "server.data-dir", "server.name", "server.peers")
 	return cmd
@@ -264,7 +264,7 @@ func restoreCommand(r snapshot.Restored, cfg config.Config) string {
 		file = "-"
 	}
 	words := []string{"fencelock", "snapshot", "restore", file,
-		"--data-dir", cfg.Server.DataDir, "--floor", strconv.FormatInt(r.Origin.Floor, 10)}
+		"--data-dir", cfg.Server.DataDir, "--token-floor", strconv.FormatInt(r.Origin.Floor, 10)}
 	if cfg.Client.Namespace != keys.DefaultNamespace {
 		words = append(words, "--namespace", cfg.Client.Namespace)
 	}

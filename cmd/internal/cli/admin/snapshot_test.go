@@ -104,10 +104,10 @@ func TestSnapshotRestorePrintsTheOtherCommands(t *testing.T) {
 		t.Errorf("got %v and %v, want the same", first, second)
 	}
 	const floor = "4000000000000000"
-	text := c.Run("snapshot", "restore", "s.db", "--data-dir", "m3", "--floor", floor).Want(t, app.ExitOK).Stdout
+	text := c.Run("snapshot", "restore", "s.db", "--data-dir", "m3", "--token-floor", floor).Want(t, app.ExitOK).Stdout
 	for _, want := range []string{
 		"above " + floor,
-		"snapshot restore s.db --data-dir m3 --floor " + floor,
+		"snapshot restore s.db --data-dir m3 --token-floor " + floor,
 		"fencelock server --data-dir m3",
 	} {
 		if !strings.Contains(text, want) {
@@ -115,8 +115,8 @@ func TestSnapshotRestorePrintsTheOtherCommands(t *testing.T) {
 		}
 	}
 	c.Run("snapshot", "restore", "s.db", "--data-dir", "m3").Want(t, app.ExitFailure, "not empty", "origin.db", "--data-dir")
-	c.Run("snapshot", "restore", "s.db", "--data-dir", "m4", "--floor", "1").Want(t, app.ExitFailure, "must be above")
-	c.Run("snapshot", "restore", "s.db", "--data-dir", "m4", "--floor", "0").Want(t, app.ExitUsage, "--floor 0")
+	c.Run("snapshot", "restore", "s.db", "--data-dir", "m4", "--token-floor", "1").Want(t, app.ExitFailure, "must be above")
+	c.Run("snapshot", "restore", "s.db", "--data-dir", "m4", "--token-floor", "0").Want(t, app.ExitUsage, "--token-floor 0")
 	c.Run("snapshot", "restore", "none", "--data-dir", "m4").Want(t, app.ExitFailure, "no such file")
 	c.Run("snapshot", "restore", "s.db", "--data-dir", "/proc/fencelock").Want(t, app.ExitFailure, "/proc/fencelock")
 	if got, want := left(t, dir), "m 1 m2 m3 s.db"; got != want {

@@ -24,104 +24,148 @@ import (
 func NewStatusCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "status",
-		Short: "Show the state of every endpoint",
-		Long: `Show the state of every endpoint, and whether the cluster has a quorum. If it has none,
-the endpoints belong to different clusters, or they refuse the user, the exit code is 1.`,
+		Short: "Show the members and their state",
+		Long: `Show the members: their roles, whether they answer, and how many log entries they are behind
+the leader. A member is asked at its own address, and at the endpoints.
+
+Without a quorum, the list is one member's and may be out of date, and the exit code is 1. It is
+also 1 if the endpoints belong to different clusters, or refuse the user.`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
-				states, err := admin.New(admin.Config{Etcd: core.Of(c).Etcd(), Timeout: cfg.Client.RequestTimeout}).Status(cmd.Context())
+				status, err := admin.New(admin.Config{Etcd: core.Of(c).Etcd(), Timeout: cfg.Client.RequestTimeout}).Status(cmd.Context())
 				if app.IsAny(err, rpctypes.ErrUserEmpty, rpctypes.ErrPermissionDenied) { // that says nothing about the members
 					return app.WithCommand(cmd, err)
-				}
-				state := clusterState{Quorum: err == nil}
-				for _, s := range states {
-					state.Endpoints = append(state.Endpoints, endpointStateOf(s))
 				}
 				if err != nil {
 					err = fmt.Errorf("status of %s: %w", strings.Join(cfg.Client.Endpoints, ", "), err)
 				}
-				return errors.Join(a.Print(cfg.Output, state), err)
+				return errors.Join(a.Print(cfg.Output, clusterStateOf(status, err == nil)), err)
 			})
 		}),
 	}
 }
 
-func endpointStateOf(s admin.State) endpointState {
-	if !s.Reachable {
-		return endpointState{Endpoint: s.Endpoint, Errors: []string{s.Err.Error()}}
-	}
-	return endpointState{
-		Endpoint:  s.Endpoint,
-		Reachable: true,
-		Name:      s.Name,
-		ID:        s.Hex(),
-		Cluster:   output.Hex(s.Cluster),
-		Version:   s.Version,
-		Leader:    s.Leader,
-		LeaderID:  output.Hex(s.LeaderID),
-		Learner:   s.Learner,
-		Revision:  s.Revision,
-		DBSize:    s.DBSize,
-		DBInUse:   s.DBInUse,
-		Term:      s.Term,
-		Errors:    append([]string{}, s.Errors...),
-	}
+// clusterState is the result of "status".
+type clusterState struct {
+	Quorum  bool             `json:"quorum"`     // a majority answered a read
+	Cluster string           `json:"cluster_id"` // in hex, as in etcdctl
+	Members []memberState    `json:"members"`
+	Silent  []silentEndpoint `json:"silent_endpoints"`
 }
 
-// endpointState is the state of one endpoint.
-type endpointState struct {
-	Endpoint  string   `json:"endpoint"`
+// memberState is the state of one member.
+type memberState struct {
+	ID        string   `json:"id"`   // in hex, as in etcdctl
+	Name      string   `json:"name"` // empty: the member was added but has never run
+	Peers     []string `json:"peer_urls"`
+	Clients   []string `json:"client_urls"`
+	Role      string   `json:"role"` // "leader", "follower" or "learner"
 	Reachable bool     `json:"reachable"`
-	Name      string   `json:"name"`       // of the member; empty if unknown
-	ID        string   `json:"id"`         // in hex, as in etcdctl
-	Cluster   string   `json:"cluster_id"` // in hex, as in etcdctl
 	Version   string   `json:"version"`
-	Leader    bool     `json:"leader"`
-	LeaderID  string   `json:"leader_id"` // the leader as far as this member knows; "0": none
-	Learner   bool     `json:"learner"`
 	Revision  int64    `json:"revision,string"` // of its own data
-	DBSize    int64    `json:"db_size"`         // bytes on disk
-	DBInUse   int64    `json:"db_size_in_use"`  // bytes in use
 	Term      uint64   `json:"raft_term"`
+	Behind    uint64   `json:"raft_behind,string"` // log entries that the leader has applied and this member has not
+	DBSize    int64    `json:"db_size"`            // bytes on disk
+	DBInUse   int64    `json:"db_size_in_use"`     // bytes in use
 	Errors    []string `json:"errors"`
 }
 
-// clusterState is the state of all endpoints.
-type clusterState struct {
-	Quorum    bool            `json:"quorum"` // a majority answered a read
-	Endpoints []endpointState `json:"endpoints"`
+// silentEndpoint is an endpoint that has not answered.
+type silentEndpoint struct {
+	Endpoint string `json:"endpoint"`
+	Error    string `json:"error"`
 }
 
-func (s clusterState) Table(w io.Writer) {
-	output.Row(w, "ENDPOINT", "NAME", "ROLE", "REVISION", "DB SIZE",
-		output.Optional("TERM"), output.Optional("ETCD VERSION"), "ERRORS")
-	down := 0
-	for _, e := range s.Endpoints {
-		errors := output.VisibleOr(strings.Join(e.Errors, "; "), "-")
-		if !e.Reachable {
-			down++
-			output.Row(w, e.Endpoint, "-", "unreachable", "-", "-", "-", "-", errors)
-			continue
+func clusterStateOf(status admin.Status, quorum bool) clusterState {
+	var led uint64
+	for _, s := range status.Members {
+		if s.Leader {
+			led = max(led, s.Index)
 		}
-		output.Row(w, e.Endpoint, output.VisibleOr(e.Name, "-"), e.role(), strconv.FormatInt(e.Revision, 10),
-			output.Bytes(e.DBSize), strconv.FormatUint(e.Term, 10), e.Version, errors)
 	}
-	if down > 0 && s.Quorum { // without a quorum, the error is the summary
-		fmt.Fprintf(w, "\nThe cluster has a quorum, but %d of %d endpoints did not answer.\n", down, len(s.Endpoints))
+	state := clusterState{Quorum: quorum, Cluster: output.Hex(status.Cluster), Members: []memberState{}, Silent: []silentEndpoint{}}
+	for _, s := range status.Members {
+		m := memberState{
+			ID:        s.Hex(),
+			Name:      s.Name,
+			Peers:     s.Peers,
+			Clients:   append([]string{}, s.Clients...),
+			Role:      roleOf(s),
+			Reachable: s.Reachable,
+			Version:   s.Version,
+			Revision:  s.Revision,
+			Term:      s.Term,
+			Behind:    led - min(s.Index, led),
+			DBSize:    s.DBSize,
+			DBInUse:   s.DBInUse,
+			Errors:    append([]string{}, s.Errors...),
+		}
+		if s.Err != nil {
+			m.Errors = append(m.Errors, s.Err.Error())
+		}
+		state.Members = append(state.Members, m)
 	}
+	for _, s := range status.Silent {
+		state.Silent = append(state.Silent, silentEndpoint{Endpoint: s.Endpoint, Error: s.Err.Error()})
+	}
+	return state
 }
 
-func (e endpointState) role() string {
+func roleOf(s admin.State) string {
 	switch {
-	case e.Learner:
+	case s.Learner:
 		return "learner"
-	case e.Leader:
+	case s.Leader:
 		return "leader"
-	case e.LeaderID == "0":
-		return "no leader"
 	}
 	return "follower"
+}
+
+// Table lists the members, and then what is wrong with them and with the endpoints.
+func (s clusterState) Table(w io.Writer) {
+	output.Row(w, "NAME", "ROLE", "STATE", "BEHIND", "REVISION", "DB SIZE", "CLIENT",
+		output.Optional("PEER"), output.Optional("ID"), output.Optional("ETCD VERSION"))
+	var problems []string
+	for _, m := range s.Members {
+		behind, revision, size := "-", "-", "-"
+		if m.Reachable {
+			behind = strconv.FormatUint(m.Behind, 10)
+			revision = strconv.FormatInt(m.Revision, 10)
+			size = output.Bytes(m.DBSize)
+		}
+		output.Row(w, output.VisibleOr(m.Name, "-"), m.Role, m.state(), behind, revision, size,
+			output.VisibleOr(strings.Join(m.Clients, ","), "-"), output.Visible(strings.Join(m.Peers, ",")), m.ID, output.VisibleOr(m.Version, "-"))
+		if m.Name == "" {
+			problems = append(problems, "member "+m.ID+": it was added at "+strings.Join(m.Peers, ",")+", and has never run")
+		} else if len(m.Errors) > 0 {
+			problems = append(problems, "member "+m.Name+": "+strings.Join(m.Errors, "; "))
+		}
+	}
+	for _, e := range s.Silent {
+		problems = append(problems, "endpoint "+e.Endpoint+": "+e.Error)
+	}
+	if len(problems) > 0 {
+		fmt.Fprintln(w)
+	}
+	for _, problem := range problems {
+		fmt.Fprintln(w, output.Visible(problem))
+	}
+	if len(problems) > 0 && s.Quorum { // without a quorum, the error is the summary
+		fmt.Fprintln(w, "The cluster has a quorum.")
+	}
+}
+
+func (m memberState) state() string {
+	switch {
+	case m.Name == "":
+		return "not started"
+	case !m.Reachable:
+		return "unreachable"
+	case len(m.Errors) > 0:
+		return "unhealthy"
+	}
+	return "ok"
 }
 
 const (

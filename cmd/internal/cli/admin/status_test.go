@@ -34,21 +34,18 @@ func TestStatus(t *testing.T) {
 	if got["quorum"] != true {
 		t.Errorf("quorum %v, want true", got["quorum"])
 	}
+	if silent := got["silent_endpoints"].([]any); len(silent) != 1 || silent[0].(map[string]any)["endpoint"] != dead {
+		t.Errorf("silent endpoints: got %v, want %s", silent, dead)
+	}
 	leaders := 0
-	for i, e := range got["endpoints"].([]any) {
+	for i, e := range got["members"].([]any) {
 		e := e.(map[string]any)
-		if i == 3 {
-			if e["reachable"] != false || e["endpoint"] != dead || len(e["errors"].([]any)) != 1 {
-				t.Errorf("dead endpoint: %v", e)
-			}
-			continue
-		}
-		if e["leader"] == true {
+		if e["role"] == "leader" {
 			leaders++
 		}
-		if e["reachable"] != true || e["name"] != fmt.Sprintf("m%d", i) || e["version"] != "3.7.5" || e["learner"] != false ||
+		if e["reachable"] != true || e["name"] != fmt.Sprintf("m%d", i) || e["version"] != "3.7.5" || e["role"] == "learner" ||
 			e["revision"].(string) == "" || e["db_size"].(float64) == 0 || e["raft_term"].(float64) == 0 {
-			t.Errorf("endpoint %d: %v", i, e)
+			t.Errorf("member %d: %v", i, e)
 		}
 	}
 	if leaders != 1 {
@@ -57,21 +54,23 @@ func TestStatus(t *testing.T) {
 
 	patient, began := c.With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=20s"), time.Now()
 	out := patient.Run("status").Want(t, app.ExitOK).Stdout
-	for _, want := range []string{"ETCD VERSION", "connection refused", "has a quorum, but 1 of 4 endpoints did not answer"} {
+	for _, want := range []string{"ETCD VERSION", "endpoint " + dead + ": connection refused", "has a quorum"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("table %q, want %q in it", out, want)
 		}
 	}
 	cluster.Kill(0)
 	cluster.Leader(clitest.Context(t))
-	patient.Run("member", "list").Want(t, app.ExitOK)
+	if out := patient.Run("status").Want(t, app.ExitOK).Stdout; strings.Count(out, "connection refused") != 2 {
+		t.Errorf("table %q, want the dead member and the dead endpoint explained once each", out)
+	}
 	if took := time.Since(began); took >= 20*time.Second {
-		t.Errorf("status and member list took %v, want no wait for a closed port", took)
+		t.Errorf("status took %v, want no wait for a closed port", took)
 	}
 	cluster.Kill(1)
 	r := c.Run("status").Want(t, app.ExitFailure, "fencelock: status of ", "no quorum", cluster.Endpoint(2))
-	if !strings.Contains(r.Stdout, "m2") || strings.Count(r.Stdout, "unreachable") != 3 {
-		t.Errorf("table %q, want m2 and three that are unreachable", r.Stdout)
+	if !strings.Contains(r.Stdout, "m2") || strings.Count(r.Stdout, "unreachable") != 2 {
+		t.Errorf("table %q, want m2 and two that are unreachable", r.Stdout)
 	}
 }
 

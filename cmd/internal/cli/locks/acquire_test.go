@@ -94,7 +94,7 @@ func TestCommandsRefuseTwoClusters(t *testing.T) {
 		{"kv", "put", "a", "key", "value", "--sequencer", seq},
 		{"break", "a", "--token", strings.TrimPrefix(seq, "a#")},
 		{"semaphore", "s", "--limit", "2"},
-		{"auth", "role", "add", "r"},
+		{"auth", "user", "add", "u", "--no-password"},
 	} {
 		t.Run(args[0], func(t *testing.T) { c.Run(args...).Want(t, app.ExitFailure, "two clusters") })
 	}

@@ -62,7 +62,6 @@ func (o *lockOptions) addFlags(flags *pflag.FlagSet) {
 	config.AddFlags(flags, "client.ttl", "client.owner")
 	flags.VarP(&app.DurationValue{To: &o.wait}, "wait", "w",
 		"how long to wait for the lock, such as 30s or 5m (default: as long as it takes)")
-	flags.Var(&app.DurationValue{To: &o.wait}, "timeout", "the same as --wait")
 	flags.BoolVarP(&o.try, "try", "n", false, "do not wait")
 	flags.StringArrayVar(&o.labels, "label", nil, "KEY=VALUE to show with the lock; may be repeated")
 	flags.Var(&app.DurationValue{To: &o.grace}, "grace",

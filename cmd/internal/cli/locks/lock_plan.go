@@ -62,7 +62,7 @@ func (o *lockOptions) plan(a *app.App, cmd *cobra.Command, names, command []stri
 	if err != nil {
 		return nil, err
 	}
-	zeroWait := o.wait == 0 && (cmd.Flags().Changed("wait") || cmd.Flags().Changed("timeout"))
+	zeroWait := o.wait == 0 && cmd.Flags().Changed("wait")
 	p := &lockPlan{
 		config:       cfg,
 		names:        names,
@@ -165,8 +165,6 @@ func distinctNames(cmd *cobra.Command, names []string) ([]string, error) {
 // check returns an error if flags contradict each other.
 func (o *lockOptions) check(cmd *cobra.Command, names, command []string) error {
 	switch {
-	case cmd.Flags().Changed("wait") && cmd.Flags().Changed("timeout"):
-		return app.Usagef(cmd, "--wait and --timeout are the same setting; give only one")
 	case o.try && o.wait > 0:
 		return app.Usagef(cmd, "--try and --wait are mutually exclusive")
 	case o.shared && o.limit > 0:

@@ -34,7 +34,7 @@ func TestHTTPCertificatesAreRotated(t *testing.T) {
 	install := func() {
 		t.Helper()
 		var created struct{ Files []struct{ Cert, Key string } }
-		r := clitest.Caller{}.Run("cert", "create", "-o", "json", "--dir", t.TempDir(), "--peers", "127.0.0.1:1").Want(t, app.ExitOK)
+		r := clitest.Caller{}.Run("cert", "create", "-o", "json", "--tls-dir", t.TempDir(), "--peers", "127.0.0.1:1").Want(t, app.ExitOK)
 		require.NoError(t, json.Unmarshal([]byte(r.Stdout), &created))
 		made := created.Files[1]
 		for from, to := range map[string]string{made.Cert: cert, made.Key: key} {

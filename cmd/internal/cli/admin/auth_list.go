@@ -1,0 +1,115 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/internal/admin"
+)
+
+func newAuthListCommand(a *app.App) *cobra.Command {
+	cmd := authCommand(a, "list", "List users and their rights", listUsers)
+	cmd.Long = `List users and their rights, and show whether authentication is on. Rights in other
+namespaces, and those that other tools have granted, are shown as ranges of keys.`
+	return cmd
+}
+
+func listUsers(ctx context.Context, op operator, _ []string) error {
+	enabled, err := op.cluster.AuthEnabled(ctx)
+	if err != nil {
+		return err
+	}
+	users, err := op.cluster.Users(ctx)
+	if err != nil {
+		return err
+	}
+	state := authState{Enabled: enabled, Users: []authUser{}}
+	for _, u := range users {
+		rights, err := op.cluster.Rights(ctx, u.Name, op.space)
+		if err != nil {
+			return err
+		}
+		state.Users = append(state.Users, authUserOf(u.Name, rights))
+	}
+	return op.print(state)
+}
+
+// authState is the result of "auth list".
+type authState struct {
+	Enabled bool       `json:"enabled"`
+	Users   []authUser `json:"users"`
+}
+
+// authUser is a user with the rights of all its roles.
+type authUser struct {
+	Name     string     `json:"name"`
+	Root     bool       `json:"root"`
+	Prefixes []string   `json:"prefixes"`
+	ReadOnly []string   `json:"read_only_prefixes"`
+	Others   []keyRight `json:"other_rights"`
+}
+
+// keyRight is the right to a range of keys.
+type keyRight struct {
+	Type     string `json:"type"` // "read", "write" or "readwrite"
+	Key      string `json:"key"`
+	RangeEnd string `json:"range_end"` // empty: only Key
+}
+
+func authUserOf(name string, rights admin.Rights) authUser {
+	user := authUser{
+		Name:     name,
+		Root:     rights.Root,
+		Prefixes: append([]string{}, rights.ReadWrite...),
+		ReadOnly: append([]string{}, rights.ReadOnly...),
+		Others:   []keyRight{},
+	}
+	for _, p := range rights.Others {
+		user.Others = append(user.Others, keyRight{Type: string(p.Type), Key: p.From, RangeEnd: p.To})
+	}
+	return user
+}
+
+func (r keyRight) keys() string {
+	switch r.RangeEnd {
+	case clientv3.GetPrefixRangeEnd(r.Key):
+		return output.Visible(r.Key) + "*"
+	case "":
+		return output.Visible(r.Key)
+	}
+	return output.Visible(r.Key) + " to " + output.Visible(r.RangeEnd)
+}
+
+func (s authState) Table(w io.Writer) {
+	output.Row(w, "USER", "RIGHT", "KEYS")
+	for _, u := range s.Users {
+		name := output.Visible(u.Name)
+		if u.Root {
+			output.Row(w, name, "everything", "all")
+			continue
+		}
+		for _, prefix := range u.Prefixes {
+			output.Row(w, name, string(admin.ReadWrite), "locks under "+output.Visible(prefix))
+		}
+		for _, prefix := range u.ReadOnly {
+			output.Row(w, name, string(admin.ReadOnly), "locks under "+output.Visible(prefix))
+		}
+		for _, right := range u.Others {
+			output.Row(w, name, right.Type, right.keys())
+		}
+		if len(u.Prefixes)+len(u.ReadOnly)+len(u.Others) == 0 {
+			output.Row(w, name, "nothing", "-")
+		}
+	}
+	if s.Enabled {
+		fmt.Fprint(w, "\nAuthentication is on.\n")
+	} else {
+		fmt.Fprint(w, "\nAuthentication is off: anyone who can reach a member has full access.\n")
+	}
+}
