@@ -93,20 +93,29 @@ func TestPublicPackages(t *testing.T) {
 		cluster cluster/clustertest cluster/snapshot config
 		fencing fencing/fencingtest fencing/filefence fencing/grpcfence fencing/httpfence fencing/kv
 		fencing/memfence fencing/redisfence fencing/s3fence fencing/s3fence/s3test fencing/sqlfence`)
+	if got := publicPackages(t); !slices.Equal(got, want) {
+		t.Errorf("got the public packages %q, want %q", got, want)
+	}
+}
+
+// publicPackages returns the folders of the main module that a user may import.
+func publicPackages(t *testing.T) (folders []string) {
+	t.Helper()
 	list := exec.CommandContext(t.Context(), "go", "list", "-f", `{{if ne .Name "main"}}{{.ImportPath}}{{end}}`, "./...")
 	list.Dir, list.Stderr = root, os.Stderr
 	out, err := list.Output()
 	require.NoError(t, err)
-	var got []string
 	for _, pkg := range strings.Fields(string(out)) {
 		pkg = strings.TrimPrefix(pkg, module+"/")
-		if !strings.Contains("/"+pkg, "/internal/") && !strings.HasPrefix(pkg, "test/") {
-			got = append(got, pkg)
+		if !isInternal(pkg) && !strings.HasPrefix(pkg, "test/") {
+			folders = append(folders, pkg)
 		}
 	}
-	if !slices.Equal(got, want) {
-		t.Errorf("got the public packages %q, want %q", got, want)
-	}
+	return folders
+}
+
+func isInternal(pkg string) bool {
+	return slices.Contains(strings.Split(pkg, "/"), "internal")
 }
 
 func breaches(imports map[string][]string, of, verb, what string) (chains []string) {
