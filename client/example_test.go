@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/hooks"
 )
 
 // startMember starts a member for an example. In production, this is "fencelock server".
@@ -33,7 +34,7 @@ func startMember() (endpoints []string, stop func()) {
 		log.Fatal(err)
 	}
 	return member.ClientAddrs(), func() {
-		_ = member.Kill()
+		_ = hooks.Of(member).Kill()
 		_ = os.RemoveAll(dir)
 	}
 }

@@ -14,7 +14,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/cluster/internal/bootstrap"
-	"github.com/fencelock/fencelock/cluster/snapshot"
+	"github.com/fencelock/fencelock/cluster/internal/staging"
 )
 
 // agreeOnCluster makes sure that etcd's first start in this directory is also the first start of
@@ -30,7 +30,7 @@ func (m *Member) agreeOnCluster(ctx context.Context) error {
 	case m.cfg.Existing:
 		return nil
 	}
-	origin, _, err := snapshot.ReadOrigin(m.dir.Path())
+	origin, _, err := staging.ReadOrigin(m.dir.Path())
 	if err != nil {
 		return fmt.Errorf("data directory %s: %w", m.dir.Path(), err)
 	}
@@ -56,16 +56,16 @@ func (m *Member) agreeOnCluster(ctx context.Context) error {
 	}
 
 	m.cfg.ClusterToken = decision.Token()
-	return m.dir.Stage(origin, decision.Floor, snapshot.Membership{
+	return m.dir.Stage(origin, decision.Floor, staging.Membership{
 		Name:           m.cfg.Name,
 		ClusterToken:   m.cfg.ClusterToken,
 		InitialCluster: m.addrs.InitialCluster(),
-		PeerURLs:       m.PeerAddrs(),
+		PeerURLs:       address.Strings(m.addrs.AdvertisePeer),
 	})
 }
 
 // decideWithPeers runs the protocol of package bootstrap.
-func (m *Member) decideWithPeers(ctx context.Context, origin snapshot.Origin) (bootstrap.Decision, error) {
+func (m *Member) decideWithPeers(ctx context.Context, origin staging.Origin) (bootstrap.Decision, error) {
 	self := bootstrap.Answer{
 		Member:   memberKey(m.addrs.AdvertisePeer),
 		Name:     m.cfg.Name,
@@ -85,7 +85,7 @@ func (m *Member) decideWithPeers(ctx context.Context, origin snapshot.Origin) (b
 	slices.Sort(self.Peers)
 	recorded, err := m.dir.Decision()
 	if err == nil && recorded != nil && recorded.Births[self.Member] != self.Birth {
-		err = fmt.Errorf("%w: its decision.json belongs to another directory; empty it", ErrInterrupted)
+		err = fmt.Errorf("%w: its decision.json belongs to another directory; empty it", bootstrap.ErrInterrupted)
 	}
 	if err != nil {
 		return bootstrap.Decision{}, fmt.Errorf("data directory %s: %w", m.dir.Path(), err)

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"cmp"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"net/url"
@@ -13,10 +12,11 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/cluster/internal/datadir"
-	"github.com/fencelock/fencelock/cluster/internal/logqueue"
-	"github.com/fencelock/fencelock/cluster/internal/trust"
-	"github.com/fencelock/fencelock/cluster/snapshot"
+	"github.com/fencelock/fencelock/cluster/internal/staging"
+	"github.com/fencelock/fencelock/internal/defaults"
 	"github.com/fencelock/fencelock/internal/defrag"
+	"github.com/fencelock/fencelock/internal/logqueue"
+	"github.com/fencelock/fencelock/internal/trust"
 )
 
 // Config configures one member. The zero value is a single node on 127.0.0.1:2379 with
@@ -105,21 +105,6 @@ type TLS struct {
 	ClientCertAuth    bool   // refuse connections without a certificate signed by CAFile
 }
 
-// HTTPConfig returns the settings for an HTTP listener that uses the same files as the member's
-// client port, and reads them again for each connection. It returns nil if that port has no TLS.
-func (t TLS) HTTPConfig(log *zap.Logger) (*tls.Config, error) {
-	if !t.files().Enabled() {
-		return nil, nil
-	}
-	return t.files().Rotating(log, "h2", "http/1.1")
-}
-
-// LoopbackConfig returns the settings with which a process connects to the client port
-// of its own member, or nil without TLS. It recognizes the member by its certificate,
-// no matter which CA has signed it, and uses the same certificate for itself. Other
-// members must have a certificate signed by the clients' CA.
-func (t TLS) LoopbackConfig() *tls.Config { return t.files().Loopback() }
-
 func (t TLS) files() trust.Files { return trust.Files(t) }
 
 // Tokens configures the login tokens that members issue. The zero Tokens selects etcd's
@@ -148,34 +133,29 @@ type History struct {
 	Size int64         // in bytes, at least 64 KiB; default 1 GiB
 }
 
-// LogQueue is the queue that keeps a member from waiting for its log. A program needs one of its own
-// only to send other output the same way, in order: it sets [Config.Logger] to q.Logger(log), writes
-// to q.Writer(w), and calls q.Flush before it exits. The zero value is ready to use.
-type LogQueue = logqueue.Queue
-
 func (c Config) withDefaults() Config {
 	c.Name = cmp.Or(c.Name, "default")
-	c.DataDir = cmp.Or(c.DataDir, "fencelock-data")
+	c.DataDir = cmp.Or(c.DataDir, defaults.DataDir)
 	c.ClusterToken = cmp.Or(c.ClusterToken, "fencelock")
-	c.Heartbeat = cmp.Or(c.Heartbeat, 100*time.Millisecond)
-	c.Election = cmp.Or(c.Election, time.Second)
-	c.Quota = cmp.Or(c.Quota, 2<<30)
-	c.Retention = cmp.Or(c.Retention, 5*time.Minute)
+	c.Heartbeat = cmp.Or(c.Heartbeat, defaults.Heartbeat)
+	c.Election = cmp.Or(c.Election, defaults.Election)
+	c.Quota = cmp.Or(c.Quota, defaults.Quota)
+	c.Retention = cmp.Or(c.Retention, defaults.Retention)
 	c.MaxRequestBytes = cmp.Or(c.MaxRequestBytes, 3<<19)
 	c.MaxConcurrentStreams = cmp.Or(c.MaxConcurrentStreams, 4096)
 	c.StartTimeout = cmp.Or(c.StartTimeout, time.Minute)
 	c.PasswordCost = cmp.Or(c.PasswordCost, 10)
-	c.Defrag.Every = cmp.Or(c.Defrag.Every, time.Hour)
+	c.Defrag.Every = cmp.Or(c.Defrag.Every, defaults.Defrag)
 	c.Defrag.Share = cmp.Or(c.Defrag.Share, defrag.Share)
 	c.Defrag.Least = cmp.Or(c.Defrag.Least, 64<<20)
-	c.History.Age = cmp.Or(c.History.Age, 30*24*time.Hour)
-	c.History.Size = cmp.Or(c.History.Size, 1<<30)
+	c.History.Age = cmp.Or(c.History.Age, defaults.HistoryAge)
+	c.History.Size = cmp.Or(c.History.Size, defaults.HistorySize)
 	c.Logger = cmp.Or(c.Logger, zap.NewNop())
 	if logqueue.Of(c.Logger) == nil {
-		c.Logger = new(LogQueue).Logger(c.Logger)
+		c.Logger = new(logqueue.Queue).Logger(c.Logger)
 	}
 	if c.Tokens.KeyFile != "" {
-		c.Tokens.TTL = cmp.Or(c.Tokens.TTL, 5*time.Minute)
+		c.Tokens.TTL = cmp.Or(c.Tokens.TTL, defaults.LoginTTL)
 	}
 
 	c.ListenClient = orList(c.ListenClient, []string{"127.0.0.1:2379"})
@@ -188,8 +168,15 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// MaxFloor is the largest TokenFloor.
-const MaxFloor int64 = snapshot.MaxFloor
+// MaxFloor is the largest TokenFloor, 2^52. It keeps tokens exact in languages without 64-bit integers.
+const MaxFloor int64 = staging.MaxFloor
+
+// Check returns an error if a setting is invalid, or contradicts another. It reads no files and
+// makes no requests. [Start] and [Join] make the same checks.
+func (c Config) Check() error {
+	_, err := c.withDefaults().validate()
+	return err
+}
 
 // validate checks a Config that has its defaults, and returns its addresses. It reads no files.
 func (c Config) validate() (address.Set, error) {

@@ -144,7 +144,7 @@ func TestLogSaysWhichStartItIs(t *testing.T) {
 	restored, err := snapshot.Restore(t.Context(), snapshot.RestoreConfig{Snapshot: file, DataDir: cfg.DataDir})
 	require.NoError(t, err)
 	source := fmt.Sprintf("%s at revision %d", file, saved.Revision)
-	shut(t, startSaying("restored from a snapshot", map[string]any{"snapshot": source, "floor": restored.Origin.Floor}))
+	shut(t, startSaying("restored from a snapshot", map[string]any{"snapshot": source, "floor": restored.Floor}))
 	startSaying("restarting", map[string]any{})
 }
 

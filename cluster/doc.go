@@ -1,6 +1,6 @@
 // Package cluster runs one member of a fencelock cluster: an embedded etcd server with
-// settings that are safe for locks. It is the only package that links etcd's server;
-// clients do not import it.
+// settings that are safe for locks. Only this package and those below it import etcd's
+// server, so a program that is only a client does not link it.
 //
 // # Life of a member
 //
@@ -25,8 +25,8 @@
 //
 //   - A data directory is used by one member at a time, and only by the member it was
 //     created for: [ErrInUse], [ErrForeignDataDir]. No new one is made inside or around another.
-//   - A member that has lost its data does not start a second history: [ErrReplace],
-//     [ErrInterrupted]. A single node that has lost its whole directory cannot know that:
+//   - A member that has lost its data does not start a second history: [ErrReplace].
+//     A single member that has lost its whole directory cannot know that:
 //     it starts a new cluster, says so, and issues tokens above [Config.TokenFloor].
 //   - The write-ahead log is synced before a write is acknowledged.
 //   - A member whose log has lost acknowledged entries does not start: [ErrDamaged].
@@ -41,10 +41,4 @@
 // If etcd cannot continue in a running member, because of a failed fsync or a broken
 // database, the process exits, as with etcd itself: to continue could mean acknowledging
 // writes that are not stored. While a member is starting, Start returns an error instead.
-//
-// # Layout
-//
-// start.go tells how a member starts, step by step, and member.go how it stops. The parts that it
-// puts together are in internal/; "A member" in docs/design.md lists them. What operators do to a
-// running cluster is in package admin.
 package cluster

@@ -18,10 +18,9 @@ var (
 	// or program. Nothing in it was changed.
 	ErrForeignDataDir = datadir.ErrForeign
 
-	// ErrReplace, ErrInterrupted and ErrDisagree are the reasons to refuse a first start.
-	ErrReplace     = bootstrap.ErrReplace
-	ErrInterrupted = bootstrap.ErrInterrupted
-	ErrDisagree    = bootstrap.ErrDisagree
+	// ErrReplace means that the member has lost its data, while its cluster still exists.
+	// It has to be replaced, and must not start a second history.
+	ErrReplace = bootstrap.ErrReplace
 
 	// ErrRemoved means that the member is no longer part of its cluster. Its data
 	// directory cannot be used again; a replacement starts with an empty one.
@@ -36,7 +35,7 @@ var (
 	// ErrDamaged means that the member's log or database is damaged. The member has to be
 	// replaced, or restored from a snapshot if it is the only one.
 	ErrDamaged = integrity.ErrDamaged
-
-	// ErrClash means that a member cannot join, because another one has its name or address.
-	ErrClash = errors.New("clash with a member of the cluster")
 )
+
+// errClash means that a member cannot join, because another one has its name or address.
+var errClash = errors.New("clash with a member of the cluster")

@@ -12,9 +12,27 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.uber.org/zap"
 
+	"github.com/fencelock/fencelock/cluster/internal/address"
+	"github.com/fencelock/fencelock/cluster/internal/bootstrap"
 	"github.com/fencelock/fencelock/cluster/internal/maintenance"
 	"github.com/fencelock/fencelock/cluster/internal/stall"
 )
+
+// The errors for which callers have no decision of their own to make.
+var (
+	ErrClash       = errClash
+	ErrDisagree    = bootstrap.ErrDisagree
+	ErrInterrupted = bootstrap.ErrInterrupted
+)
+
+// Kill stops the member without handing over leadership.
+func (m *Member) Kill() error { return m.kill() }
+
+// DataDir returns the absolute path of the data directory.
+func (m *Member) DataDir() string { return m.dir.Path() }
+
+// PeerAddrs returns the URLs that other members connect to.
+func (m *Member) PeerAddrs() []string { return address.Strings(m.addrs.AdvertisePeer) }
 
 // Occupy simulates a client's request that lasts until leave is called.
 func (m *Member) Occupy(ctx context.Context) (leave func(), err error) {

@@ -9,9 +9,9 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/fencelock/fencelock/cluster/internal/logqueue"
 	"github.com/fencelock/fencelock/cluster/internal/monitor"
 	"github.com/fencelock/fencelock/cluster/internal/node"
+	"github.com/fencelock/fencelock/internal/logqueue"
 )
 
 // MetricsAddr returns the host:port for health and metrics, or "".

@@ -142,16 +142,16 @@ func checkClash(list admin.List, name string, peers []string) error {
 	case addressTaken && atAddress.Name == name:
 		return fmt.Errorf("%w: %q at %s has run before, and this directory is empty: if its data is lost, "+
 			`run "fencelock member replace %s" and then repeat this command; otherwise start it with its own directory (--data-dir)`,
-			ErrClash, name, own, name)
+			errClash, name, own, name)
 	case addressTaken && atAddress.Name != "":
-		return fmt.Errorf("%w: %s is the address of its member %q; pass another --listen-peer or --advertise-peer", ErrClash, own, atAddress.Name)
+		return fmt.Errorf("%w: %s is the address of its member %q; pass another --listen-peer or --advertise-peer", errClash, own, atAddress.Name)
 	case nameTaken:
 		return fmt.Errorf("%w: %q is the name of its member at %s; "+
 			`pass another --name, or, if that member is dead, run "fencelock member replace %s --peer %s"`,
-			ErrClash, name, strings.Join(named.Peers, ","), name, own)
+			errClash, name, strings.Join(named.Peers, ","), name, own)
 	case addressTaken && !atAddress.Learner:
 		return fmt.Errorf(`%w: %s was added as a voter that has never run; run "fencelock member remove %s" and then repeat this command`,
-			ErrClash, own, atAddress.Hex())
+			errClash, own, atAddress.Hex())
 	}
 	return nil
 }

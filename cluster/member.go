@@ -26,12 +26,15 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/recorder"
 	"github.com/fencelock/fencelock/cluster/internal/replay"
 	"github.com/fencelock/fencelock/cluster/internal/stall"
+	"github.com/fencelock/fencelock/internal/hooks"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // Member is a running member. Its methods may be called from several goroutines.
 type Member struct {
+	hooksRef
+
 	cfg   Config // with defaults
 	addrs address.Set
 	space keys.Space
@@ -54,7 +57,7 @@ type Member struct {
 	monitor     *monitor.Server // nil: none
 
 	serving    atomic.Bool     // all parts above are there, and etcd is ready
-	running    context.Context // ends when Close or Kill begins
+	running    context.Context // ends when Close or kill begins
 	beginClose context.CancelFunc
 	tasks      sync.WaitGroup
 	errs       chan error // has room for the one error
@@ -69,14 +72,8 @@ func (m *Member) Name() string { return m.cfg.Name }
 // ID returns the member's ID in the cluster, as etcd's tools show it in hex.
 func (m *Member) ID() uint64 { return uint64(m.node.Server.MemberID()) }
 
-// DataDir returns the absolute path of the data directory.
-func (m *Member) DataDir() string { return m.dir.Path() }
-
 // ClientAddrs returns the URLs that clients are told to connect to.
 func (m *Member) ClientAddrs() []string { return address.Strings(m.addrs.AdvertiseClient) }
-
-// PeerAddrs returns the URLs that other members connect to.
-func (m *Member) PeerAddrs() []string { return address.Strings(m.addrs.AdvertisePeer) }
 
 // IsLeader reports whether the member believes that it is the leader. If it is cut off,
 // that may be wrong for up to an election timeout.
@@ -114,22 +111,6 @@ func (m *Member) StallErr() error {
 	return m.stalls.Err()
 }
 
-// OnBehalf returns a context whose gRPC requests are treated by this member as if the
-// owner of a verified certificate had sent them. Other members ignore it.
-func (m *Member) OnBehalf(ctx context.Context, of *x509.Certificate) context.Context {
-	return m.behalf.Of(ctx, of)
-}
-
-// AsMember returns a context whose gRPC requests to this member have all rights. It is
-// for requests that the process makes on its own behalf.
-func (m *Member) AsMember(ctx context.Context) context.Context {
-	return m.behalf.Of(ctx, &x509.Certificate{Subject: pkix.Name{CommonName: "root"}})
-}
-
-// Limit returns a listener whose connections share the process's file descriptors with those of the
-// member's clients. If they run out, idle connections are closed, and the member's files have a reserve.
-func (m *Member) Limit(l net.Listener) net.Listener { return m.node.Clients.Limit(l) }
-
 // Close hands over leadership and stops the member. That takes about 1 s, and at most two
 // election timeouts plus 29 s. Later calls wait for the first one and return the same.
 //
@@ -137,13 +118,6 @@ func (m *Member) Limit(l net.Listener) net.Listener { return m.node.Clients.Limi
 // it does not close every connection: up to 5 min for connections between peers.
 func (m *Member) Close() error {
 	m.stopOnce.Do(func() { m.stopErr = m.stop(true) })
-	return m.stopErr
-}
-
-// Kill stops the member without handing over leadership, and cancels its requests. It is
-// for tests. Unlike kill -9, it lets etcd write its buffers and close its files.
-func (m *Member) Kill() error {
-	m.stopOnce.Do(func() { m.stopErr = m.stop(false) })
 	return m.stopErr
 }
 
@@ -191,9 +165,24 @@ func (m *Member) stop(graceful bool) error {
 	return nil
 }
 
-// CutPeer drops all Raft messages to and from a member, until MendPeer. It is for tests.
-// Other requests between the two, such as forwarded lease renewals, still get through.
-func (m *Member) CutPeer(id uint64) { m.node.Server.CutPeer(types.ID(id)) }
+// hooksRef is an alias, so that the embedded field is not exported.
+type hooksRef = hooks.Ref
 
-// MendPeer ends CutPeer.
-func (m *Member) MendPeer(id uint64) { m.node.Server.MendPeer(types.ID(id)) }
+// controls returns what the command and the tests may do to the member, besides calling its methods.
+func (m *Member) controls() *hooks.Member {
+	return &hooks.Member{
+		OnBehalf: func(ctx context.Context, of *x509.Certificate) context.Context { return m.behalf.Of(ctx, of) },
+		AsMember: func(ctx context.Context) context.Context {
+			return m.behalf.Of(ctx, &x509.Certificate{Subject: pkix.Name{CommonName: "root"}})
+		},
+		Limit:    func(l net.Listener) net.Listener { return m.node.Clients.Limit(l) },
+		Kill:     m.kill,
+		CutPeer:  func(id uint64) { m.node.Server.CutPeer(types.ID(id)) },
+		MendPeer: func(id uint64) { m.node.Server.MendPeer(types.ID(id)) },
+	}
+}
+
+func (m *Member) kill() error {
+	m.stopOnce.Do(func() { m.stopErr = m.stop(false) })
+	return m.stopErr
+}

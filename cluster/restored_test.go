@@ -8,6 +8,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cluster/internal/staging"
 	"github.com/fencelock/fencelock/cluster/snapshot"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -81,12 +82,12 @@ func TestTokenFloorOfAClockThatWasAhead(t *testing.T) {
 	t.Parallel()
 	configs := clustertest.Configs(t, clustertest.Config{})
 	refused(t, t.Context(), edited(configs[0], func(c *cluster.Config) { c.StartTimeout = time.Second }))
-	origin, _, err := snapshot.ReadOrigin(configs[0].DataDir)
+	origin, _, err := staging.ReadOrigin(configs[0].DataDir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	origin.Floor = time.Now().Add(24 * time.Hour).UnixMicro()
-	if err := snapshot.WriteOrigin(configs[0].DataDir, origin); err != nil {
+	if err := staging.WriteOrigin(configs[0].DataDir, origin); err != nil {
 		t.Fatal(err)
 	}
 	if got := tokenOf(t, allStarted(t, configs...)[0]); got > time.Now().UnixMicro() {

@@ -31,9 +31,10 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/recorder"
 	"github.com/fencelock/fencelock/cluster/internal/replay"
 	"github.com/fencelock/fencelock/cluster/internal/stall"
-	"github.com/fencelock/fencelock/cluster/internal/trust"
 	"github.com/fencelock/fencelock/internal/defrag"
+	"github.com/fencelock/fencelock/internal/hooks"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/trust"
 )
 
 // Start starts one member and returns when it is ready, after a linearizable read. On the
@@ -150,6 +151,7 @@ func newMember(cfg Config) (*Member, error) {
 		commits: groupcommit.New(groupcommit.Config{User: admission.User, MaxRequestBytes: cfg.MaxRequestBytes}),
 		errs:    make(chan error, 1),
 	}
+	m.hooksRef = hooks.RefTo(m.controls())
 	m.compactor = maintenance.NewCompactor(m.node, cfg.Quota)
 	m.shedder = overload.New(m.node.Backlog, m.compactor.Behind)
 	m.replays = replay.New(m.node)

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	"github.com/fencelock/fencelock/cluster"
 )
 
 // Config has all settings, with the defaults filled in.
@@ -61,42 +63,26 @@ type Server struct {
 	LogLevel  string // "debug", "info", "warn" or "error"
 	LogFormat string // "console" or "json"
 
-	ClientTLS, PeerTLS ServerTLS
-	Tokens             ServerTokens
+	ClientTLS, PeerTLS cluster.TLS
+	Tokens             cluster.Tokens
 	TLSDir             string // has the files that are not set; see certs.FindMember
+
+	certAuthOff bool // ClientTLS.ClientCertAuth was set to false, which overrides the default of TLSDir
 }
 
-// ServerTokens has the PEM files of the key that signs login tokens. Without a key,
-// etcd's simple tokens are used.
-type ServerTokens struct {
-	Key, PubKey string
-	TTL         time.Duration
-}
-
-// ServerTLS has the PEM files of one side of a member.
-type ServerTLS struct {
-	Cert, Key, CACert string
-	CertAuth          bool // refuse connections without a certificate signed by CACert
-
-	certAuthOff bool // CertAuth was set to false, which overrides the default of TLSDir
-}
-
-// Source is where the value of a setting came from.
-type Source string
-
-// These are the sources, in rising order of precedence.
+// These are the sources of a setting's value, in rising order of precedence.
 const (
-	Default     Source = "default"
-	File        Source = "file"
-	Environment Source = "environment"
-	Flag        Source = "flag"
+	fromDefault     = "default"
+	fromFile        = "file"
+	fromEnvironment = "environment"
+	fromFlag        = "flag"
 )
 
 // Setting is one setting as "fencelock config show" prints it.
 type Setting struct {
 	Key      string `json:"key"`
-	Value    string `json:"value"` // empty: not set, or derived from other settings; "(hidden)" for a password
-	Source   Source `json:"origin"`
+	Value    string `json:"value"`    // empty: not set, or derived from other settings; "(hidden)" for a password
+	Source   string `json:"origin"`   // "default", "file", "environment" or "flag"
 	From     string `json:"from"`     // the name of the flag, the variable or the file; empty for a default
 	Variable string `json:"variable"` // the setting's environment variable
 	Flag     string `json:"flag"`     // the setting's flag; empty: there is none
@@ -104,7 +90,7 @@ type Setting struct {
 
 // invalid returns err with the setting's source and the beginning of its value.
 func (s Setting) invalid(err error) error {
-	if s.Source == File {
+	if s.Source == fromFile {
 		return fmt.Errorf("%s: %s %.100q: %w", s.From, s.Key, s.Value, err)
 	}
 	return fmt.Errorf("%s %.100q: %w", s.From, s.Value, err)
@@ -120,18 +106,18 @@ func (c Config) setting(key string) Setting {
 func (c Config) ConnectionEnv() []string {
 	files := []string{"client.cacert", "client.cert", "client.key"}
 	keys := append([]string{"client.endpoints", "client.namespace"}, files...)
-	if c.setting("client.password").Source == Environment {
+	if c.setting("client.password").Source == fromEnvironment {
 		keys = append(keys, "client.user")
 	}
 	var env []string
 	for _, key := range keys {
 		s := c.setting(key)
 		switch {
-		case s.Source == Flag && slices.Contains(files, key):
+		case s.Source == fromFlag && slices.Contains(files, key):
 			env = append(env, s.Variable+"="+absolute(s.Value))
-		case s.Source == Flag:
+		case s.Source == fromFlag:
 			env = append(env, s.Variable+"="+s.Value)
-		case s.Source == File && isRegular(s.From): // a pipe can be read only once
+		case s.Source == fromFile && isRegular(s.From): // a pipe can be read only once
 			// As variables, the file's settings would override the child's own --config.
 			env = append(env, FileVariable+"="+absolute(s.From))
 		}

@@ -60,32 +60,32 @@ func Load(from Sources) (Config, error) {
 		return Config{}, errors.Join(errs...)
 	}
 	c.Server.TLSDir = c.Client.TLSDir
-	c.Server.ClientTLS.certAuthOff = !c.Server.ClientTLS.CertAuth && c.setting("server.client-cert-auth").Source != Default
+	c.Server.certAuthOff = !c.Server.ClientTLS.ClientCertAuth && c.setting("server.client-cert-auth").Source != fromDefault
 	return c, nil
 }
 
 // bind gives viper the default, the variable and the flag of a setting. It returns the source
 // that viper prefers and its name, which viper does not report.
-func bind(v *viper.Viper, s setting, from Sources, path string) (source Source, name string, err error) {
-	source = Default
+func bind(v *viper.Viper, s setting, from Sources, path string) (source, name string, err error) {
+	source = fromDefault
 	if s.def != "" {
 		v.SetDefault(s.key, s.def)
 	}
 	if v.InConfig(s.key) {
-		source, name = File, path
+		source, name = fromFile, path
 	}
 	if text := getenv(from.Env, s.variable()); text != "" {
 		// BindEnv can only read the environment of this process, so the variable is laid over the file instead.
 		if err := v.MergeConfigMap(map[string]any{s.key: text}); err != nil {
 			return "", "", err
 		}
-		source, name = Environment, s.variable()
+		source, name = fromEnvironment, s.variable()
 	}
 	if flag := s.lookupFlag(from.Flags); flag != nil && flag.Changed {
 		if err := v.BindPFlag(s.key, flag); err != nil {
 			return "", "", err
 		}
-		source, name = Flag, s.flag()
+		source, name = fromFlag, s.flag()
 	}
 	return source, name, nil
 }

@@ -173,17 +173,15 @@ func TestBadValues(t *testing.T) {
 		{"server.quota", "lots", "want a number of bytes"},
 		{"server.quota", "0", "want a number of bytes"},
 		{"server.quota", "99999999999GiB", "want a number of bytes"},
-		{"server.retention", "10ms", "want at least 1s"},
-		{"server.token-floor", "0", "want a number from 1 to 4503599627370496"},
+		{"server.retention", "0s", "want a duration greater than zero"},
+		{"server.token-floor", "0", "want a number greater than zero"},
 		{"server.token-floor", "-1", "want a number"},
-		{"server.token-floor", "4503599627370497", "want a number"},
 		{"server.token-floor", "tomorrow", "want a number"},
 		{"server.defrag", "1s", "want at least 1m0s, or off"},
 		{"server.listen-http", "http://a:1", "want only host:port"},
 		{"server.http-hosts", "a:1", "want only a host name"},
 		{"client.ttl", "999999h", "want at most"},
-		{"server.heartbeat", "1us", "want at least 1ms"},
-		{"server.name", "a,b", "want a name without"},
+		{"server.heartbeat", "-1s", "want a duration greater than zero"},
 		{"server.log-level", "loud", "want one of"},
 		{"server.client-cert-auth", "perhaps", "want"},
 		{"server.peers", "a", "want a host and a port"},
@@ -225,7 +223,7 @@ func TestFiles(t *testing.T) {
 
 	for _, content := range []string{"", "client:\nserver:\n", "# nothing\n", "client:\n  ttl:\n"} {
 		c := mustLoad(t, Sources{File: file(t, content)})
-		if got := c.setting("client.ttl").Source; got != Default {
+		if got := c.setting("client.ttl").Source; got != fromDefault {
 			t.Errorf("file %q: source of client.ttl = %v, want the default", content, got)
 		}
 	}
@@ -247,7 +245,7 @@ func TestCheck(t *testing.T) {
 	}
 	c := mustLoad(t, Sources{File: file(t, "client: {user: u}\nserver: {heartbeat: 1s, client-key: k, peers: [a:1, a:1]}\n")})
 	err := c.Check()
-	for _, want := range []string{"no password", "want at least 5 heartbeats", "peers: "} {
+	for _, want := range []string{"no password", "between 5 heartbeats", "peers: "} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want it to contain %q", err, want)
 		}
@@ -261,18 +259,18 @@ func TestEachSettingFromEachSource(t *testing.T) {
 		t.Run(s.key, func(t *testing.T) {
 			text := sample(t, s)
 			path := inFile(t, s.key, text)
-			sources := map[Source]Sources{
-				File:        {File: path},
-				Environment: {Env: []string{s.variable() + "=" + text}},
+			sources := map[string]Sources{
+				fromFile:        {File: path},
+				fromEnvironment: {Env: []string{s.variable() + "=" + text}},
 			}
 			if !s.secret {
 				flags := allFlags()
 				if err := flags.Parse([]string{s.flag() + "=" + text}); err != nil {
 					t.Fatal(err)
 				}
-				sources[Flag] = Sources{Flags: flags}
+				sources[fromFlag] = Sources{Flags: flags}
 			}
-			names := map[Source]string{File: path, Environment: s.variable(), Flag: s.flag()}
+			names := map[string]string{fromFile: path, fromEnvironment: s.variable(), fromFlag: s.flag()}
 			for source, from := range sources {
 				c := mustLoad(t, from)
 				want := Setting{Key: s.key, Value: text, Source: source, From: names[source], Variable: s.variable(), Flag: s.flag()}
@@ -293,7 +291,7 @@ func TestEachSettingFromEachSource(t *testing.T) {
 func TestDefaults(t *testing.T) {
 	c := mustLoad(t, Sources{Flags: allFlags(), Env: []string{"FENCELOCK_CLIENT_TTL="}})
 	for _, s := range allSettings() {
-		if got := c.setting(s.key); got.Value != s.def || got.Source != Default || got.From != "" {
+		if got := c.setting(s.key); got.Value != s.def || got.Source != fromDefault || got.From != "" {
 			t.Errorf("got %+v, want the default %q", got, s.def)
 		}
 	}

@@ -2,11 +2,8 @@ package config
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"net"
 	"net/netip"
-	"time"
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/internal/certs"
@@ -23,25 +20,9 @@ func (s Server) member(ctx context.Context, here host) (cluster.Config, error) {
 	if err := s.check(); err != nil {
 		return cluster.Config{}, err
 	}
-	cfg := cluster.Config{
-		Name:            s.Name,
-		DataDir:         s.DataDir,
-		ListenClient:    s.ListenClient,
-		ListenPeer:      s.ListenPeer,
-		AdvertiseClient: s.AdvertiseClient,
-		AdvertisePeer:   s.AdvertisePeer,
-		TokenFloor:      s.TokenFloor,
-		Heartbeat:       s.Heartbeat,
-		Election:        s.Election,
-		Quota:           s.Quota,
-		Retention:       s.Retention,
-		Defrag:          cluster.Defrag{Every: s.Defrag},
-		History:         cluster.History{Age: s.HistoryAge, Size: s.HistorySize},
-		StartTimeout:    s.StartTimeout,
-		ClientTLS:       s.ClientTLS.member(),
-		PeerTLS:         s.PeerTLS.member(),
-		Tokens:          s.Tokens.member(),
-	}
+	cfg := s.withoutAddresses()
+	cfg.ListenClient, cfg.ListenPeer = s.ListenClient, s.ListenPeer
+	cfg.AdvertiseClient, cfg.AdvertisePeer = s.AdvertiseClient, s.AdvertisePeer
 	cfg.ListenMetrics, cfg.MetricsOptional = optionalAddress(s.ListenMetrics, defaultMetrics)
 	var err error
 	switch {
@@ -61,58 +42,41 @@ func (s Server) member(ctx context.Context, here host) (cluster.Config, error) {
 // loopback is the host of a single node that is given no other.
 const loopback = "127.0.0.1"
 
-// GatewayTLS returns the settings with which a gateway serves HTTP. They do not come from TLSDir.
-func (s Server) GatewayTLS() (cluster.TLS, error) {
-	return s.ClientTLS.member(), s.ClientTLS.check("client")
+// withoutAddresses returns those of the member's settings that do not depend on the host.
+func (s Server) withoutAddresses() cluster.Config {
+	return cluster.Config{
+		Name:         s.Name,
+		DataDir:      s.DataDir,
+		TokenFloor:   s.TokenFloor,
+		Heartbeat:    s.Heartbeat,
+		Election:     s.Election,
+		Quota:        s.Quota,
+		Retention:    s.Retention,
+		Defrag:       cluster.Defrag{Every: s.Defrag},
+		History:      cluster.History{Age: s.HistoryAge, Size: s.HistorySize},
+		StartTimeout: s.StartTimeout,
+		ClientTLS:    s.ClientTLS,
+		PeerTLS:      s.PeerTLS,
+		Tokens:       s.tokens(),
+	}
 }
 
-// check returns an error with the names of the flags if settings contradict each other.
-// cluster.Start checks them again.
-func (s Server) check() error {
-	if s.Election < 5*s.Heartbeat {
-		return fmt.Errorf("--election %v: want at least 5 heartbeats, which are %v", s.Election, 5*s.Heartbeat)
+// tokens returns the settings for logins. The TTL has a default, but applies only if there is a key.
+func (s Server) tokens() cluster.Tokens {
+	tokens := s.Tokens
+	if tokens.KeyFile == "" {
+		tokens.TTL = 0
 	}
+	return tokens
+}
+
+// check returns an error if package cluster would refuse the settings. It reads no files.
+func (s Server) check() error {
 	if s.TLSDir != "" { // it fills in what is missing; Member reads it
 		files := certs.Files{CA: s.TLSDir, Cert: s.TLSDir, Key: s.TLSDir}
-		s.ClientTLS, s.PeerTLS = s.ClientTLS.or(files), s.PeerTLS.or(files)
+		s.ClientTLS, s.PeerTLS = orFiles(s.ClientTLS, files, true), orFiles(s.PeerTLS, files, true)
 	}
-	return errors.Join(s.ClientTLS.check("client"), s.PeerTLS.check("peer"), s.Tokens.check())
-}
-
-func (t ServerTLS) check(side string) error {
-	switch {
-	case (t.Cert == "") != (t.Key == ""):
-		return fmt.Errorf("--%s-cert and --%s-key must be given together", side, side)
-	case t.CACert != "" && t.Cert == "":
-		return fmt.Errorf("--%s-cacert without --%s-cert has no effect", side, side)
-	case t.CertAuth && t.CACert == "":
-		return fmt.Errorf("--%s-cert-auth needs --%s-cacert, to verify certificates with", side, side)
-	case side == "peer" && t.Cert != "" && t.CACert == "":
-		return errors.New("--peer-cert needs --peer-cacert: without it, anyone would be accepted as a member")
-	}
-	return nil
-}
-
-func (t ServerTLS) member() cluster.TLS {
-	return cluster.TLS{CertFile: t.Cert, KeyFile: t.Key, CAFile: t.CACert, ClientCertAuth: t.CertAuth}
-}
-
-func (t ServerTokens) check() error {
-	switch {
-	case t.Key == "" && t.PubKey != "":
-		return errors.New("--auth-jwt-pub-key without --auth-jwt-key: a member needs the private key to sign logins")
-	case t.Key != "" && t.TTL%time.Second != 0:
-		return fmt.Errorf("--auth-jwt-ttl %v: want whole seconds", t.TTL)
-	}
-	return nil
-}
-
-// member returns the settings for package cluster. Without a key, there must be no TTL.
-func (t ServerTokens) member() cluster.Tokens {
-	if t.Key == "" {
-		return cluster.Tokens{}
-	}
-	return cluster.Tokens{KeyFile: t.Key, PublicKeyFile: t.PubKey, TTL: t.TTL}
+	return s.withoutAddresses().Check()
 }
 
 // HealthAddress returns the host:port at which commands on the same host can query the

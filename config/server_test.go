@@ -77,12 +77,16 @@ func TestSettingsTogether(t *testing.T) {
 		"CLIENT_ENDPOINTS=http://a:1,https://b:1":                      "one with TLS, one without",
 		"CLIENT_ENDPOINTS=a:1,https://b:1":                             "one with TLS, one without",
 		"SERVER_CLIENT_CERT=x":                                         "--client-cert and --client-key must be given together",
-		"SERVER_PEER_CERT=x SERVER_PEER_KEY=y":                         "--peer-cert needs --peer-cacert",
-		"SERVER_PEER_CACERT=x":                                         "--peer-cacert without --peer-cert has no effect",
-		"SERVER_PEER_CERT=x SERVER_PEER_KEY=y SERVER_PEER_CERT_AUTH=1": "--peer-cert-auth needs --peer-cacert",
-		"SERVER_AUTH_JWT_PUB_KEY=x":                                    "--auth-jwt-pub-key without --auth-jwt-key",
+		"SERVER_PEER_CERT=x SERVER_PEER_KEY=y":                         "(--peer-cacert)",
+		"SERVER_PEER_CACERT=x":                                         "(--peer-cert) has no effect",
+		"SERVER_PEER_CERT=x SERVER_PEER_KEY=y SERVER_PEER_CERT_AUTH=1": "a key and a CA (--peer-cacert)",
+		"SERVER_AUTH_JWT_PUB_KEY=x":                                    "the private key (--auth-jwt-key)",
+		"SERVER_RETENTION=10ms":                                        "must be at least 1s",
+		"SERVER_HEARTBEAT=1us":                                         "must be whole milliseconds",
+		"SERVER_NAME=a,b":                                              "must not be empty or contain",
+		"SERVER_TOKEN_FLOOR=4503599627370497":                          "between 1 and 4503599627370496",
 		"SERVER_AUTH_JWT_KEY=x SERVER_AUTH_JWT_TTL=1500ms":             "want whole seconds",
-		"SERVER_HEARTBEAT=1s SERVER_ELECTION=2s":                       "want at least 5 heartbeats",
+		"SERVER_HEARTBEAT=1s SERVER_ELECTION=2s":                       "between 5 heartbeats",
 	} {
 		var list []string
 		for assignment := range strings.FieldsSeq(env) {

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/internal/defaults"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
@@ -74,9 +76,9 @@ func clientSettings(c *Client) []setting {
 
 func serverSettings(s *Server) []setting {
 	return []setting{
-		{key: "server.name", value: checked(&s.Name, checkMemberName),
+		{key: "server.name", value: checked(&s.Name, checkNotEmpty),
 			usage: `the member's name (default "default"; with --peers or --join its peer address)`},
-		{key: "server.data-dir", value: checked(&s.DataDir, checkNotEmpty), def: "fencelock-data", usage: "data directory"},
+		{key: "server.data-dir", value: checked(&s.DataDir, checkNotEmpty), def: defaults.DataDir, usage: "data directory"},
 		{key: "server.listen-client", value: list(&s.ListenClient, checkAddress),
 			usage: "addresses for clients (default 127.0.0.1:2379; with --peers also this host's address, port 2379)"},
 		{key: "server.listen-peer", value: list(&s.ListenPeer, checkAddress),
@@ -99,20 +101,20 @@ func serverSettings(s *Server) []setting {
 			usage: "host names that the HTTP API accepts without TLS, besides localhost, IP addresses and its own"},
 		{key: "server.console-break", value: boolean(&s.Break), def: "false",
 			usage: "let people break locks in the console without logging in"},
-		{key: "server.heartbeat", value: atLeast(&s.Heartbeat, time.Millisecond), def: "100ms",
+		{key: "server.heartbeat", value: positive(&s.Heartbeat), def: durationText(defaults.Heartbeat),
 			usage: "interval between the leader's heartbeats"},
-		{key: "server.election", value: atLeast(&s.Election, time.Millisecond), def: "1s",
+		{key: "server.election", value: positive(&s.Election), def: durationText(defaults.Election),
 			usage: "time without a heartbeat until a new leader is elected; TTLs are at least 1.5 times as long"},
-		{key: "server.quota", value: value{field: (*byteSize)(&s.Quota), kind: "size"}, def: "2GiB",
+		{key: "server.quota", value: value{field: (*byteSize)(&s.Quota), kind: "size"}, def: sizeText(defaults.Quota),
 			usage: "maximum size of the database"},
-		{key: "server.retention", value: atLeast(&s.Retention, time.Second), def: "5m",
+		{key: "server.retention", value: positive(&s.Retention), def: durationText(defaults.Retention),
 			usage: "how long the store keeps old revisions of keys, if it has room"},
-		{key: "server.history-age", value: value{field: (*interval)(&s.HistoryAge), kind: "duration|off"}, def: "720h",
-			usage: "how long to keep the history of who held which lock"},
-		{key: "server.history-size", value: value{field: (*byteSize)(&s.HistorySize), kind: "size"}, def: "1GiB",
+		{key: "server.history-age", value: value{field: (*interval)(&s.HistoryAge), kind: "duration|off"},
+			def: durationText(defaults.HistoryAge), usage: "how long to keep the history of who held which lock"},
+		{key: "server.history-size", value: value{field: (*byteSize)(&s.HistorySize), kind: "size"}, def: sizeText(defaults.HistorySize),
 			usage: "maximum size of that history on disk"},
-		{key: "server.defrag", value: value{field: (*interval)(&s.Defrag), kind: "duration|off"}, def: "1h",
-			usage: "how often to check whether to defragment the database"},
+		{key: "server.defrag", value: value{field: (*interval)(&s.Defrag), kind: "duration|off"},
+			def: durationText(defaults.Defrag), usage: "how often to check whether to defragment the database"},
 		{key: "server.start-timeout", value: atLeast(&s.StartTimeout, time.Second),
 			usage: "how long to wait for the other members at the start (default 1m, with --join 10m)"},
 		{key: "server.log-level", value: oneOf(&s.LogLevel, "debug", "info", "warn", "error"), def: "info",
@@ -121,27 +123,28 @@ func serverSettings(s *Server) []setting {
 	}
 }
 
-func tokenSettings(t *ServerTokens) []setting {
+func tokenSettings(t *cluster.Tokens) []setting {
 	return []setting{
-		{key: "server.auth-jwt-key", value: text(&t.Key),
+		{key: "server.auth-jwt-key", value: text(&t.KeyFile),
 			usage: "PEM file of the private key that signs logins, the same on all members (default: etcd's simple tokens)"},
-		{key: "server.auth-jwt-pub-key", value: text(&t.PubKey), usage: "PEM file of its public key, to check that they match"},
-		{key: "server.auth-jwt-ttl", value: atLeast(&t.TTL, time.Second), def: "5m", usage: "how long a signed login is valid"},
+		{key: "server.auth-jwt-pub-key", value: text(&t.PublicKeyFile), usage: "PEM file of its public key, to check that they match"},
+		{key: "server.auth-jwt-ttl", value: positive(&t.TTL), def: durationText(defaults.LoginTTL),
+			usage: "how long a signed login is valid"},
 	}
 }
 
 // tlsSettings returns the TLS settings of one side of a member. Their flags begin with
 // the name of the side, to distinguish them from those of a client.
-func tlsSettings(side string, t *ServerTLS) []setting {
+func tlsSettings(side string, t *cluster.TLS) []setting {
 	certAuth := "refuse clients without a certificate, and take its common name for the user (default with --tls-dir)"
 	if side == "peer" {
 		certAuth = "refuse peers without a certificate; always on with --peer-cert"
 	}
 	return []setting{
-		{key: "server." + side + "-cert", value: text(&t.Cert), usage: "PEM file of the certificate shown to " + side + "s"},
-		{key: "server." + side + "-key", value: text(&t.Key), usage: "PEM file of its key"},
-		{key: "server." + side + "-cacert", value: text(&t.CACert),
+		{key: "server." + side + "-cert", value: text(&t.CertFile), usage: "PEM file of the certificate shown to " + side + "s"},
+		{key: "server." + side + "-key", value: text(&t.KeyFile), usage: "PEM file of its key"},
+		{key: "server." + side + "-cacert", value: text(&t.CAFile),
 			usage: "PEM file of the CA that signed the certificates of " + side + "s"},
-		{key: "server." + side + "-cert-auth", value: boolean(&t.CertAuth), def: "false", usage: certAuth},
+		{key: "server." + side + "-cert-auth", value: boolean(&t.ClientCertAuth), def: "false", usage: certAuth},
 	}
 }

@@ -40,19 +40,19 @@ func (s Server) withTLSDir(cfg cluster.Config) (cluster.Config, error) {
 	if err != nil {
 		return cfg, fmt.Errorf("--tls-dir: %w", err)
 	}
-	cfg.ClientTLS = s.ClientTLS.or(files.Client).member()
-	cfg.PeerTLS = s.PeerTLS.or(files.Peer).member()
-	s.Tokens.Key = cmp.Or(s.Tokens.Key, files.JWTKey)
-	cfg.Tokens = s.Tokens.member()
+	cfg.ClientTLS = orFiles(s.ClientTLS, files.Client, !s.certAuthOff)
+	cfg.PeerTLS = orFiles(s.PeerTLS, files.Peer, true)
+	s.Tokens.KeyFile = cmp.Or(s.Tokens.KeyFile, files.JWTKey)
+	cfg.Tokens = s.tokens()
 	return cfg, nil
 }
 
-// or returns t if it has a certificate, and otherwise the settings for files.
-func (t ServerTLS) or(files certs.Files) ServerTLS {
-	if t.Cert != "" || t.Key != "" {
+// orFiles returns t if it has a certificate, and otherwise the settings for files.
+func orFiles(t cluster.TLS, files certs.Files, certAuth bool) cluster.TLS {
+	if t.CertFile != "" || t.KeyFile != "" {
 		return t
 	}
-	return ServerTLS{Cert: files.Cert, Key: files.Key, CACert: cmp.Or(t.CACert, files.CA), CertAuth: !t.certAuthOff}
+	return cluster.TLS{CertFile: files.Cert, KeyFile: files.Key, CAFile: cmp.Or(t.CAFile, files.CA), ClientCertAuth: certAuth}
 }
 
 // peerHost returns the host at which the other members reach a member.

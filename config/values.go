@@ -14,7 +14,6 @@ import (
 	"github.com/go-viper/mapstructure/v2"
 	"github.com/spf13/viper"
 
-	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
@@ -36,7 +35,7 @@ const off = "off"
 // These types have a syntax of their own.
 type (
 	byteSize   int64         // 4096 or 2GiB
-	tokenFloor int64         // from 1 to cluster.MaxFloor
+	tokenFloor int64         // greater than zero
 	interval   time.Duration // at least a minute, or "off" for a negative one
 )
 
@@ -107,6 +106,24 @@ func parseDuration(text string) (time.Duration, error) {
 	return d, nil
 }
 
+// durationText returns "5m" in place of "5m0s", and "1h" in place of "1h0m0s".
+func durationText(d time.Duration) string {
+	switch {
+	case d%time.Hour == 0:
+		return fmt.Sprintf("%dh", d/time.Hour)
+	case d%time.Minute == 0:
+		return fmt.Sprintf("%dm", d/time.Minute)
+	}
+	return d.String()
+}
+
+func sizeText(bytes int64) string {
+	if bytes%(1<<30) == 0 {
+		return fmt.Sprintf("%dGiB", bytes>>30)
+	}
+	return strconv.FormatInt(bytes, 10)
+}
+
 func parseInterval(text string) (time.Duration, error) {
 	if text == off {
 		return -1, nil
@@ -134,8 +151,8 @@ func parseSize(text string) (int64, error) {
 
 func parseFloor(text string) (int64, error) {
 	n, err := strconv.ParseInt(text, 10, 64)
-	if err != nil || n < 1 || n > cluster.MaxFloor {
-		return 0, fmt.Errorf("want a number from 1 to %d", cluster.MaxFloor)
+	if err != nil || n < 1 {
+		return 0, errors.New("want a number greater than zero")
 	}
 	return n, nil
 }
@@ -163,6 +180,16 @@ func oneOf(field *string, choices ...string) value {
 	return value{field, strings.Join(choices, "|"), func() error {
 		if !slices.Contains(choices, *field) {
 			return fmt.Errorf("want one of %s", strings.Join(choices, ", "))
+		}
+		return nil
+	}}
+}
+
+// positive is for a duration whose range package cluster checks, and where zero would select the default.
+func positive(field *time.Duration) value {
+	return value{field, "duration", func() error {
+		if *field <= 0 {
+			return errors.New("want a duration greater than zero")
 		}
 		return nil
 	}}
@@ -224,14 +251,6 @@ func checkNotEmpty(text string) error {
 func checkUser(name string) error {
 	if strings.Contains(name, ":") {
 		return errors.New("want only a name; the password does not belong on a command line, set " + prefix + "CLIENT_PASSWORD")
-	}
-	return nil
-}
-
-// checkMemberName accepts the names that etcd accepts.
-func checkMemberName(name string) error {
-	if name == "" || strings.ContainsAny(name, "=, ") {
-		return errors.New("want a name without '=', ',' or spaces")
 	}
 	return nil
 }

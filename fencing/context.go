@@ -29,8 +29,8 @@ func FromContext(ctx context.Context, lock string) (Sequencer, bool) {
 	return Sequencer{}, false
 }
 
-// AllFromContext returns all sequencers in ctx, one for each lock, the latest first.
-func AllFromContext(ctx context.Context) []Sequencer {
+// allFromContext returns all sequencers in ctx, one for each lock, the latest first.
+func allFromContext(ctx context.Context) []Sequencer {
 	var all []Sequencer
 	seen := map[string]bool{}
 	list, _ := ctx.Value(contextKey{}).(*carried)

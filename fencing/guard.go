@@ -29,7 +29,7 @@ func ForGuard(ctx context.Context, guard string) (Sequencer, error) {
 	if seq, ok := FromContext(ctx, guard); ok {
 		return seq, seq.CheckGuard(guard)
 	}
-	if all := AllFromContext(ctx); len(all) > 0 {
+	if all := allFromContext(ctx); len(all) > 0 {
 		return Sequencer{}, all[0].CheckGuard(guard)
 	}
 	return Sequencer{}, fmt.Errorf("%w in this context: use the one that Client.Do passes on, or Lock.Context", Sequencer{}.CheckGuard(guard))
@@ -39,7 +39,7 @@ func ForGuard(ctx context.Context, guard string) (Sequencer, error) {
 // there is none, the error is [ErrMissing]. If there are several, it is [ErrWrongGuard]:
 // guessing would be wrong for all guards but one.
 func Sole(ctx context.Context) (Sequencer, error) {
-	switch all := AllFromContext(ctx); len(all) {
+	switch all := allFromContext(ctx); len(all) {
 	case 0:
 		return Sequencer{}, fmt.Errorf("context: sequencer: %w", ErrMissing)
 	case 1:

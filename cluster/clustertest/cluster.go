@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/internal/hooks"
 )
 
 // Config describes a cluster for a test.
@@ -142,7 +143,7 @@ func (c *Cluster) killAll() {
 			continue
 		}
 		wg.Go(func() {
-			if err := m.Kill(); err != nil {
+			if err := hooks.Of(m).Kill(); err != nil {
 				c.t.Errorf("kill member %d: %v", i, err)
 			}
 		})

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/internal/hooks"
 )
 
 // Stop closes member i, which transfers leadership and finishes its requests first.
@@ -13,11 +14,12 @@ func (c *Cluster) Stop(i int) {
 	c.end(i, (*cluster.Member).Close)
 }
 
-// Kill stops member i as abruptly as possible within a process, see
-// [cluster.Member.Kill]. The others notice it after an election timeout.
+// Kill stops member i as abruptly as possible within a process: it does not hand over
+// leadership, and its requests are canceled.
+// The others notice it after an election timeout.
 func (c *Cluster) Kill(i int) {
 	c.t.Helper()
-	c.end(i, (*cluster.Member).Kill)
+	c.end(i, func(m *cluster.Member) error { return hooks.Of(m).Kill() })
 }
 
 func (c *Cluster) end(i int, stop func(*cluster.Member) error) {
@@ -57,7 +59,7 @@ func (c *Cluster) Cut(i int) {
 		c.t.Fatalf("cut member %d: it is stopped", i)
 	}
 	c.cuts[i] = true
-	c.eachLink(i, (*cluster.Member).CutPeer)
+	c.eachLink(i, func(m *cluster.Member, peer uint64) { hooks.Of(m).CutPeer(peer) })
 }
 
 // Isolate disconnects member i and waits until it knows that it has no leader, and until
@@ -75,7 +77,7 @@ func (c *Cluster) Isolate(i int) {
 // a majority.
 func (c *Cluster) Heal(i int) {
 	c.t.Helper()
-	c.eachLink(i, (*cluster.Member).MendPeer)
+	c.eachLink(i, func(m *cluster.Member, peer uint64) { hooks.Of(m).MendPeer(peer) })
 	delete(c.cuts, i)
 	c.settle()
 }

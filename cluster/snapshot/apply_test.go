@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/cluster/snapshot"
+	"github.com/fencelock/fencelock/cluster/internal/staging"
 )
 
 const floor = 4_000_000_000_000_000 // above the clock until 2096
@@ -16,10 +16,10 @@ func TestEmptyStartsAboveTheFloor(t *testing.T) {
 		digests := map[string]bool{}
 		for _, cfg := range configs {
 			makeFolder(t, cfg.DataDir)
-			if err := snapshot.Empty(cfg.DataDir, floor); err != nil {
+			if err := staging.Empty(cfg.DataDir, floor); err != nil {
 				t.Fatal(err)
 			}
-			digest, err := snapshot.Digest(cfg.DataDir)
+			digest, err := staging.Digest(cfg.DataDir)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -39,9 +39,9 @@ func TestEmptyStartsAboveTheFloor(t *testing.T) {
 }
 
 func TestEmptyRefusesAFloor(t *testing.T) {
-	for _, bad := range []int64{-1, 0, snapshot.MaxFloor + 1} {
+	for _, bad := range []int64{-1, 0, staging.MaxFloor + 1} {
 		dir := t.TempDir()
-		if err := snapshot.Empty(dir, bad); err == nil {
+		if err := staging.Empty(dir, bad); err == nil {
 			t.Errorf("floor %d: got no error, want one", bad)
 		}
 		if got := folderOf(t, dir); got != "[]" {
@@ -52,14 +52,14 @@ func TestEmptyRefusesAFloor(t *testing.T) {
 
 func TestOriginIsKept(t *testing.T) {
 	dir := t.TempDir()
-	if _, ok, err := snapshot.ReadOrigin(dir); ok || err != nil {
+	if _, ok, err := staging.ReadOrigin(dir); ok || err != nil {
 		t.Errorf("no origin: got %t, %v, want false", ok, err)
 	}
-	want := snapshot.Origin{Birth: "00112233445566778899aabbccddeeff", Floor: 1 << 52}
-	if err := snapshot.WriteOrigin(dir, want); err != nil {
+	want := staging.Origin{Birth: "00112233445566778899aabbccddeeff", Floor: 1 << 52}
+	if err := staging.WriteOrigin(dir, want); err != nil {
 		t.Fatal(err)
 	}
-	if got, ok, err := snapshot.ReadOrigin(dir); got != want || !ok || err != nil {
+	if got, ok, err := staging.ReadOrigin(dir); got != want || !ok || err != nil {
 		t.Errorf("got %v, %t, %v, want %v", got, ok, err, want)
 	}
 	if got := folderOf(t, dir); got != "[origin.json]" {

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fencelock/fencelock/cluster/snapshot"
+	"github.com/fencelock/fencelock/cluster/internal/staging"
 )
 
 // A clock that is certainly wrong is not used for a floor. If its battery is dead, the
@@ -28,11 +28,11 @@ func TestClockFloor(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		floor, err := snapshot.ClockFloor(now)
+		floor, err := staging.ClockFloor(now)
 		switch {
 		case test.ok && (err != nil || floor != now.UnixMicro()):
 			t.Errorf("%s: got %d, %v, want %d", test.shows, floor, err, now.UnixMicro())
-		case !test.ok && (!errors.Is(err, snapshot.ErrClock) || !strings.Contains(err.Error(), test.shows)):
+		case !test.ok && (!errors.Is(err, staging.ErrClock) || !strings.Contains(err.Error(), test.shows)):
 			t.Errorf("%s: got %d, %v, want ErrClock, and what the clock shows", test.shows, floor, err)
 		}
 	}

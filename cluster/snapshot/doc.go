@@ -1,13 +1,13 @@
 // Package snapshot saves the data of a running cluster, verifies snapshots, and turns
 // them into the first data of a new cluster that does not issue any token twice.
 //
-//	cluster ──Save──▶ FILE ──Restore──▶ origin.db ──Apply──▶ member/
+//	cluster ──Save──▶ FILE ──Restore──▶ origin.db ──cluster.Start──▶ member/
 //	                                    origin.json
 //
 // Save and Verify use etcd's own format: the database, followed by its SHA-256. Restore
 // does not start anything. It stages the edited database in an empty data directory, with
-// a note of its origin. Apply is called when the members have agreed on a first start,
-// and creates etcd's data from it.
+// a note of its origin. When the members have agreed on a first start, each of them
+// creates etcd's data from it.
 //
 // # What Restore edits
 //

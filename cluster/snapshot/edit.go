@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/schema"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fencelock/fencelock/cluster/internal/staging"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/keys"
 )
@@ -19,8 +20,8 @@ import (
 // edit writes an edited copy of tx to s. The result is what etcd would have after
 // revoking all leases, deleting all claims and putting all fences at revision floor, and
 // after a compaction up to there. edit returns the number of deleted keys.
-func edit(ctx context.Context, tx *bbolt.Tx, c *content, floor int64, s *store) (dropped int, err error) {
-	if err := s.into(schema.Key.Name()); err != nil {
+func edit(ctx context.Context, tx *bbolt.Tx, c *content, floor int64, s *staging.Store) (dropped int, err error) {
+	if err := s.Into(schema.Key.Name()); err != nil {
 		return 0, err
 	}
 	if dropped, err = c.copyKept(ctx, tx, s); err != nil {
@@ -29,15 +30,15 @@ func edit(ctx context.Context, tx *bbolt.Tx, c *content, floor int64, s *store) 
 	if err := c.closeFences(tx, floor, s); err != nil {
 		return 0, err
 	}
-	if err := s.into(schema.Meta.Name()); err != nil {
+	if err := s.Into(schema.Meta.Name()); err != nil {
 		return 0, err
 	}
 	if version := tx.Bucket(schema.Meta.Name()).Get(schema.MetaStorageVersionName); version != nil {
-		if err := s.put(schema.MetaStorageVersionName, version); err != nil {
+		if err := s.Put(schema.MetaStorageVersionName, version); err != nil {
 			return 0, err
 		}
 	}
-	if err := s.putCompacted(floor); err != nil {
+	if err := s.PutCompacted(floor); err != nil {
 		return 0, err
 	}
 	return dropped, copyUsers(tx, s)
@@ -45,7 +46,7 @@ func edit(ctx context.Context, tx *bbolt.Tx, c *content, floor int64, s *store) 
 
 // copyKept copies the latest version of each key, except fences, claims, and keys
 // attached to a lease.
-func (c *content) copyKept(ctx context.Context, tx *bbolt.Tx, s *store) (dropped int, err error) {
+func (c *content) copyKept(ctx context.Context, tx *bbolt.Tx, s *staging.Store) (dropped int, err error) {
 	err = eachVersion(ctx, tx, func(v version) error {
 		key := string(v.kv.Key)
 		e, live := c.live[key]
@@ -56,7 +57,7 @@ func (c *content) copyKept(ctx context.Context, tx *bbolt.Tx, s *store) (dropped
 			dropped++
 			return nil
 		}
-		return s.put(v.key, v.raw)
+		return s.Put(v.key, v.raw)
 	})
 	return dropped, err
 }
@@ -70,7 +71,7 @@ func (c *content) drops(key string, e entry) bool {
 }
 
 // closeFences puts all fences at revision floor, sorted by key.
-func (c *content) closeFences(tx *bbolt.Tx, floor int64, s *store) error {
+func (c *content) closeFences(tx *bbolt.Tx, floor int64, s *staging.Store) error {
 	var sub int64
 	for _, key := range slices.Sorted(maps.Keys(c.live)) {
 		e := c.live[key]
@@ -89,7 +90,7 @@ func (c *content) closeFences(tx *bbolt.Tx, floor int64, s *store) error {
 		if err != nil {
 			return fmt.Errorf("encode fence %s: %w", key, err)
 		}
-		if err := s.put(at, value); err != nil {
+		if err := s.Put(at, value); err != nil {
 			return err
 		}
 		sub++
@@ -98,16 +99,16 @@ func (c *content) closeFences(tx *bbolt.Tx, floor int64, s *store) error {
 }
 
 // copyUsers copies users, roles, and whether authentication is enabled.
-func copyUsers(tx *bbolt.Tx, s *store) error {
+func copyUsers(tx *bbolt.Tx, s *staging.Store) error {
 	for _, name := range [][]byte{schema.Auth.Name(), schema.AuthRoles.Name(), schema.AuthUsers.Name()} {
 		bucket := tx.Bucket(name)
 		if bucket == nil {
 			continue
 		}
-		if err := s.into(name); err != nil {
+		if err := s.Into(name); err != nil {
 			return err
 		}
-		if err := bucket.ForEach(s.put); err != nil {
+		if err := bucket.ForEach(s.Put); err != nil {
 			return err
 		}
 	}

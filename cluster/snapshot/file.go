@@ -14,6 +14,8 @@ import (
 
 	"go.etcd.io/bbolt"
 	"go.etcd.io/etcd/server/v3/storage/schema"
+
+	"github.com/fencelock/fencelock/cluster/internal/staging"
 )
 
 // ErrDamaged means that the file is not a snapshot, or is incomplete or damaged. Use
@@ -97,7 +99,7 @@ func (r interruptible) Read(p []byte) (int, error) {
 // view calls read with a transaction of the database at path. bbolt panics if pages are
 // invalid; view returns that as an error.
 func view(path string, read func(*bbolt.Tx) error) (err error) {
-	db, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: lockWait})
+	db, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: staging.LockWait})
 	if errors.Is(err, fs.ErrPermission) {
 		return err
 	}

@@ -16,7 +16,8 @@ import (
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/cluster/snapshot"
+	"github.com/fencelock/fencelock/cluster/internal/staging"
+	"github.com/fencelock/fencelock/internal/hooks"
 )
 
 func TestMain(m *testing.M) { clustertest.Main(m) }
@@ -44,7 +45,7 @@ func apply(t *testing.T, cfg cluster.Config) {
 	if err := os.WriteFile(filepath.Join(cfg.DataDir, "member.json"), identity, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	err = snapshot.Apply(cfg.DataDir, snapshot.Membership{
+	err = staging.Apply(cfg.DataDir, staging.Membership{
 		Name:           cfg.Name,
 		ClusterToken:   cfg.ClusterToken,
 		InitialCluster: strings.Join(all, ","),
@@ -70,7 +71,7 @@ func startAll(t *testing.T, configs ...cluster.Config) []string {
 		for _, m := range members {
 			wg.Go(func() {
 				if m != nil {
-					_ = m.Kill()
+					_ = hooks.Of(m).Kill()
 				}
 			})
 		}

@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cluster/internal/staging"
 	"github.com/fencelock/fencelock/cluster/snapshot"
 )
 
@@ -83,7 +84,7 @@ func TestBadFilesAreRefused(t *testing.T) {
 func TestRestoreRefusesAFloor(t *testing.T) {
 	t.Parallel()
 	d := newDay(t)
-	for _, bad := range []int64{d.revision, -1, snapshot.MaxFloor + 1} {
+	for _, bad := range []int64{d.revision, -1, staging.MaxFloor + 1} {
 		dir := t.TempDir()
 		if _, err := snapshot.Restore(t.Context(), snapshot.RestoreConfig{Snapshot: d.file, DataDir: dir, Floor: bad}); err == nil {
 			t.Errorf("floor %d: got no error, want one", bad)
@@ -126,7 +127,7 @@ func TestRestoreGoesOnAfterACrash(t *testing.T) {
 	if err := os.Rename(filepath.Join(cfg.DataDir, "origin.db"), filepath.Join(cfg.DataDir, "origin.db.part")); err != nil {
 		t.Fatal(err)
 	}
-	err := snapshot.Apply(cfg.DataDir, snapshot.Membership{Name: "a", InitialCluster: "a=http://127.0.0.1:1", PeerURLs: []string{"http://127.0.0.1:1"}})
+	err := staging.Apply(cfg.DataDir, staging.Membership{Name: "a", InitialCluster: "a=http://127.0.0.1:1", PeerURLs: []string{"http://127.0.0.1:1"}})
 	if !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("apply: got %v, want %v", err, fs.ErrNotExist)
 	}
@@ -154,7 +155,7 @@ func TestApplyRefusesAChangedDatabase(t *testing.T) {
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
-	err = snapshot.Apply(cfg.DataDir, snapshot.Membership{Name: "a", InitialCluster: "a=http://127.0.0.1:1", PeerURLs: []string{"http://127.0.0.1:1"}})
+	err = staging.Apply(cfg.DataDir, staging.Membership{Name: "a", InitialCluster: "a=http://127.0.0.1:1", PeerURLs: []string{"http://127.0.0.1:1"}})
 	if err == nil || folderOf(t, cfg.DataDir) != "[origin.db origin.json]" {
 		t.Errorf("got %v, and %s, want an error and no member", err, folderOf(t, cfg.DataDir))
 	}

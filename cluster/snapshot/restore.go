@@ -18,11 +18,8 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/fencelock/fencelock/cluster/internal/disk"
+	"github.com/fencelock/fencelock/cluster/internal/staging"
 )
-
-// margin is more revisions than a cluster makes in the day after a snapshot, at 10,000 a
-// second.
-const margin = 1_000_000_000
 
 // inputFile is the temporary copy of RestoreConfig.Input.
 const inputFile = "input" + disk.Part
@@ -53,7 +50,8 @@ type RestoreConfig struct {
 // Restored describes the staged data.
 type Restored struct {
 	Snapshot   Info
-	Origin     Origin
+	Floor      int64    // all later tokens are above it
+	SHA256     string   // of the staged database, in hex; the same on all members
 	Namespaces []string // edited
 	Dropped    int      // number of claims and keys with a lease that were deleted
 
@@ -65,7 +63,7 @@ type Restored struct {
 }
 
 // Restore stages an edited copy of a snapshot as the first data of a member. On error,
-// nothing is left behind. After a crash, [Apply] refuses the incomplete data, and the
+// nothing is left behind. After a crash, a member refuses the incomplete data, and the
 // same call of Restore completes it.
 func Restore(ctx context.Context, cfg RestoreConfig) (Restored, error) {
 	if err := disk.CheckNotInside(cfg.DataDir); err != nil {
@@ -83,7 +81,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (Restored, error) {
 }
 
 func restore(ctx context.Context, cfg RestoreConfig) (result Restored, err error) {
-	path := filepath.Join(cfg.DataDir, originDB)
+	path := filepath.Join(cfg.DataDir, staging.OriginDB)
 	file := cfg.Snapshot
 	if cfg.Input != nil {
 		file = filepath.Join(cfg.DataDir, inputFile)
@@ -95,16 +93,16 @@ func restore(ctx context.Context, cfg RestoreConfig) (result Restored, err error
 	result.Snapshot, err = verify(ctx, file, cfg.Namespaces, func(tx *bbolt.Tx, c *content) error {
 		floor := cfg.Floor
 		if floor == 0 {
-			floor, result.ClockBehind = defaultFloor(c.revision, time.Now())
+			floor, result.ClockBehind = staging.DefaultFloor(c.revision, time.Now())
 		}
-		if err := checkFloor(floor, c.revision); err != nil {
+		if err := staging.CheckFloor(floor, c.revision); err != nil {
 			return err
 		}
-		result.Origin.Floor = floor
+		result.Floor = floor
 		namespaces := slices.AppendSeq(slices.Clone(c.spaces.named), maps.Keys(c.spaces.found))
 		slices.Sort(namespaces)
 		result.Namespaces = slices.Compact(namespaces)
-		return writeStore(path+disk.Part, func(s *store) error {
+		return staging.WriteStore(path+disk.Part, func(s *staging.Store) error {
 			result.Dropped, err = edit(ctx, tx, c, floor, s)
 			return err
 		})
@@ -112,15 +110,19 @@ func restore(ctx context.Context, cfg RestoreConfig) (result Restored, err error
 	if err != nil {
 		return Restored{}, err
 	}
-	if result.Origin.Snapshot, err = digestOf(path + disk.Part); err != nil {
+	if result.SHA256, err = staging.DigestOf(path + disk.Part); err != nil {
 		return Restored{}, err
 	}
 	result.Snapshot.Path = cfg.Snapshot
-	result.Origin.Birth = newBirth()
-	result.Origin.Source = fmt.Sprintf("%s at revision %d", cfg.Snapshot, result.Snapshot.Revision)
+	origin := staging.Origin{
+		Birth:    newBirth(),
+		Snapshot: result.SHA256,
+		Floor:    result.Floor,
+		Source:   fmt.Sprintf("%s at revision %d", cfg.Snapshot, result.Snapshot.Revision),
+	}
 	// The order matters: a database without an origin could be mistaken for another one,
 	// but an origin without its database is refused.
-	if err := WriteOrigin(cfg.DataDir, result.Origin); err != nil {
+	if err := staging.WriteOrigin(cfg.DataDir, origin); err != nil {
 		return Restored{}, err
 	}
 	return result, disk.Complete(path)
@@ -152,11 +154,11 @@ func openFolder(dir string) (made bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	staged := slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() == originDB })
+	staged := slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() == staging.OriginDB })
 	for _, e := range entries {
 		switch name := e.Name(); {
 		case name == "lost+found", name == "lock" && !e.IsDir(): // from the file system; from a member that could not start
-		case strings.HasSuffix(name, disk.Part), name == originFile && !staged:
+		case strings.HasSuffix(name, disk.Part), name == staging.OriginFile && !staged:
 		default:
 			return false, fmt.Errorf("data directory %s: %w: it has %s; nothing was touched; "+
 				"stop the member and move its directory away, or use another one with --data-dir",
@@ -173,7 +175,7 @@ func discard(dir string, made bool) error {
 		return os.RemoveAll(dir)
 	}
 	var errs []error
-	for _, name := range []string{inputFile, originDB + disk.Part, originFile + disk.Part, originFile} {
+	for _, name := range []string{inputFile, staging.OriginDB + disk.Part, staging.OriginFile + disk.Part, staging.OriginFile} {
 		errs = append(errs, os.RemoveAll(filepath.Join(dir, name)))
 	}
 	return errors.Join(errs...)

@@ -15,6 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cluster/internal/staging"
 	"github.com/fencelock/fencelock/cluster/snapshot"
 	"github.com/fencelock/fencelock/internal/keys"
 )
@@ -110,15 +111,16 @@ func TestRestoreEdits(t *testing.T) {
 	digests, births := map[string]bool{}, map[string]bool{}
 	for _, cfg := range configs {
 		r := restored(t, d.file, cfg.DataDir, floor)
-		digests[r.Origin.Snapshot], births[r.Origin.Birth] = true, true
-		if got, want := fmt.Sprint(r.Namespaces), "[fencelock/ other/space/]"; got != want || r.Dropped != 5 || r.Origin.Floor != floor {
-			t.Errorf("got namespaces %s, %d keys dropped, floor %d, want %s, 5, %d", got, r.Dropped, r.Origin.Floor, want, int64(floor))
+		kept := originOf(t, cfg.DataDir)
+		digests[r.SHA256], births[kept.Birth] = true, true
+		if got, want := fmt.Sprint(r.Namespaces), "[fencelock/ other/space/]"; got != want || r.Dropped != 5 || r.Floor != floor {
+			t.Errorf("got namespaces %s, %d keys dropped, floor %d, want %s, 5, %d", got, r.Dropped, r.Floor, want, int64(floor))
 		}
-		if kept, ok, err := snapshot.ReadOrigin(cfg.DataDir); kept != r.Origin || !ok || err != nil {
-			t.Errorf("origin.json: got %v, %t, %v, want %v", kept, ok, err, r.Origin)
+		if kept.Snapshot != r.SHA256 || kept.Floor != r.Floor || kept.Source == "" {
+			t.Errorf("origin.json: got %v, want a source, the sum %s and the floor %d", kept, r.SHA256, r.Floor)
 		}
-		if digest, err := snapshot.Digest(cfg.DataDir); digest != r.Origin.Snapshot || err != nil {
-			t.Errorf("origin.db has the sum %s, %v, want %s", digest, err, r.Origin.Snapshot)
+		if digest, err := staging.Digest(cfg.DataDir); digest != r.SHA256 || err != nil {
+			t.Errorf("origin.db has the sum %s, %v, want %s", digest, err, r.SHA256)
 		}
 		apply(t, cfg)
 	}
@@ -207,15 +209,25 @@ func TestRestoreTwiceRises(t *testing.T) {
 // past, because a new cluster can start at the current time.
 func wantRising(t *testing.T, file string, revision int64) {
 	t.Helper()
-	first := restored(t, file, filepath.Join(t.TempDir(), "m"), 0)
-	second := restored(t, file, filepath.Join(t.TempDir(), "m"), 0)
-	floors := []int64{revision, first.Origin.Floor, second.Origin.Floor, time.Now().UnixMicro()}
+	firstDir, secondDir := filepath.Join(t.TempDir(), "m"), filepath.Join(t.TempDir(), "m")
+	first := restored(t, file, firstDir, 0)
+	second := restored(t, file, secondDir, 0)
+	floors := []int64{revision, first.Floor, second.Floor, time.Now().UnixMicro()}
 	if !slices.IsSorted(floors) || len(slices.Compact(floors)) < 4 {
 		t.Errorf("got %d: want that the revision, the floors of the two restores and the present rise", floors)
 	}
-	if first.Origin.Birth == second.Origin.Birth {
-		t.Errorf("both have the birth %s", first.Origin.Birth)
+	if birth := originOf(t, firstDir).Birth; birth == originOf(t, secondDir).Birth {
+		t.Errorf("both have the birth %s", birth)
 	}
+}
+
+func originOf(t *testing.T, dir string) staging.Origin {
+	t.Helper()
+	origin, ok, err := staging.ReadOrigin(dir)
+	if !ok || err != nil {
+		t.Fatalf("read the origin: got %t, %v, want one", ok, err)
+	}
+	return origin
 }
 
 // A restored cluster can be saved and restored again, immediately and repeatedly.
@@ -239,19 +251,19 @@ func TestRestoreAheadOfTheClock(t *testing.T) {
 	t.Parallel()
 	d := newDay(t)
 	cfg := clustertest.Configs(t, clustertest.Config{Members: 1})[0]
-	restored(t, d.file, cfg.DataDir, snapshot.MaxFloor)
+	restored(t, d.file, cfg.DataDir, staging.MaxFloor)
 	apply(t, cfg)
 	again := filepath.Join(t.TempDir(), "again.db")
 	info := saved(t, dial(t, startAll(t, cfg)...), again)
 	first := restored(t, again, filepath.Join(t.TempDir(), "m"), 0)
 	second := restored(t, again, filepath.Join(t.TempDir(), "m"), 0)
-	if floors := []int64{info.Revision + 1_000_000_000, first.Origin.Floor, second.Origin.Floor}; !slices.IsSorted(floors) || first.Origin.Floor == second.Origin.Floor {
+	if floors := []int64{info.Revision + 1_000_000_000, first.Floor, second.Floor}; !slices.IsSorted(floors) || first.Floor == second.Floor {
 		t.Errorf("got %d: want that the snapshot, and a billion, and the floors of two restores rise", floors)
 	}
 	if !first.ClockBehind {
 		t.Error("the clock is not said to be behind")
 	}
-	restored(t, again, filepath.Join(t.TempDir(), "m"), second.Origin.Floor) // like on other hosts
+	restored(t, again, filepath.Join(t.TempDir(), "m"), second.Floor) // like on other hosts
 	if _, err := snapshot.Restore(t.Context(), snapshot.RestoreConfig{Snapshot: again, DataDir: filepath.Join(t.TempDir(), "m"), Floor: info.Revision + 1<<51}); err == nil {
 		t.Error("a floor that was mistyped: got no error")
 	}

@@ -57,17 +57,17 @@ func (c *Conn) AcquireWrite(ctx context.Context, p Priority) (release func(), er
 	}, nil
 }
 
-// ErrOverloaded is how [Offer] reports that a member is behind.
+// ErrOverloaded is how [TrySend] reports that a member is behind.
 var ErrOverloaded = errors.New(overloadText)
 
-// Offer is like [Conn.Send], but does not retry a transaction that a member refuses because it is behind.
+// TrySend is like [Conn.Send], but does not retry a transaction that a member refuses because it is behind.
 // A hedged duplicate may still be applied.
-func (c *Conn) Offer(ctx context.Context, txn Txn) (*clientv3.TxnResponse, error) {
-	return Offer(ctx, c, txn.sender(c.Etcd))
+func (c *Conn) TrySend(ctx context.Context, txn Txn) (*clientv3.TxnResponse, error) {
+	return TrySend(ctx, c, txn.sender(c.Etcd))
 }
 
-// Offer is like [Hedge], but returns ErrOverloaded as soon as a member refuses the request because it is behind.
-func Offer[T any](ctx context.Context, c *Conn, send func(context.Context) (T, error)) (T, error) {
+// TrySend is like [Hedge], but returns ErrOverloaded as soon as a member refuses the request because it is behind.
+func TrySend[T any](ctx context.Context, c *Conn, send func(context.Context) (T, error)) (T, error) {
 	return Hedge(ctx, c, func(ctx context.Context) (T, error) {
 		resp, err := send(ctx)
 		if c.noteOverload(err) {

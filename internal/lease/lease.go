@@ -32,7 +32,7 @@ func Grant(ctx context.Context, c *conn.Conn, clock Clock, ttl time.Duration) (*
 
 // TryGrant is like [Grant], but returns [conn.ErrOverloaded] instead of waiting for members that are behind.
 func TryGrant(ctx context.Context, c *conn.Conn, clock Clock, ttl time.Duration) (*Lease, error) {
-	return conn.Offer(ctx, c, granter(c, clock, ttl))
+	return conn.TrySend(ctx, c, granter(c, clock, ttl))
 }
 
 // granter returns a function that requests a lease once. Each attempt gets a lease of its own, whose TTL

@@ -48,7 +48,7 @@ func present(key string, token fencing.Token) clientv3.Cmp {
 // Position is the place of claims that were put together, at one revision.
 type Position struct {
 	Ahead    *keys.Claim // a claim that one of them waits for, of which only the key and token may be known; nil if they all hold
-	Endless  bool        // Ahead is known to have no lease, so it never ends by itself
+	NoLease  bool        // Ahead is known to have no lease, so it never ends by itself
 	Revision int64
 
 	nearest []*mvccpb.KeyValue // for a permit: the claims right ahead, one of which has to end first
@@ -65,7 +65,7 @@ func (q Queue) Position(place *pb.ResponseOp, revision int64) Position {
 		at.all = ahead
 	}
 	if at.Ahead != nil && (q.placeHasValues() || len(ahead) == 0) { // keys alone lack the lease
-		at.Endless = at.Ahead.Lease == 0
+		at.NoLease = at.Ahead.Lease == 0
 	}
 	return at
 }
@@ -90,13 +90,13 @@ func (q Queue) behindRest(known []*mvccpb.KeyValue, resp *clientv3.TxnResponse) 
 	}
 	at := q.behind(rest, resp.Header.Revision)
 	at.all = rest
-	at.Endless = at.Ahead != nil && at.Ahead.Lease == 0
+	at.NoLease = at.Ahead != nil && at.Ahead.Lease == 0
 	return at
 }
 
 // sameAs reports whether a waiter has to watch the same claims at both positions.
 func (at Position) sameAs(other Position) bool {
-	if at.Ahead == nil || at.Endless || at.Ahead.Key != other.Ahead.Key || at.Ahead.Token != other.Ahead.Token {
+	if at.Ahead == nil || at.NoLease || at.Ahead.Key != other.Ahead.Key || at.Ahead.Token != other.Ahead.Token {
 		return false
 	}
 	return slices.EqualFunc(at.nearest, other.nearest, func(a, b *mvccpb.KeyValue) bool { return a.CreateRevision == b.CreateRevision })
@@ -120,7 +120,7 @@ func Wait(ctx context.Context, c *conn.Conn, entries []Entry, at Position, lookA
 		}
 		return at, err
 	}
-	for arrived := true; at.Ahead != nil && !at.Endless; arrived = false {
+	for arrived := true; at.Ahead != nil && !at.NoLease; arrived = false {
 		before := at
 		w := watched(entries, before, arrived)
 		w.LookAt = lookAt
@@ -221,7 +221,7 @@ func Locate(ctx context.Context, c *conn.Conn, entries []Entry, last *Position, 
 		return first.behindRest(last.all, resp), nil
 	case len(txn.If) > 0 && resp.Succeeded:
 		ahead := Decode(last.Ahead.Lock, Found(resp.Responses[0])[0])
-		return Position{Ahead: &ahead, Endless: ahead.Lease == 0, Revision: resp.Header.Revision, nearest: last.nearest}, nil
+		return Position{Ahead: &ahead, NoLease: ahead.Lease == 0, Revision: resp.Header.Revision, nearest: last.nearest}, nil
 	}
 
 	var at Position

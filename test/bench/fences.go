@@ -14,7 +14,6 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/fencingtest"
 	"github.com/fencelock/fencelock/fencing/filefence"
 	"github.com/fencelock/fencelock/fencing/redisfence"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
@@ -63,7 +62,7 @@ func measureFence(ctx context.Context, name string, start fencedWrite, opts *opt
 	var plain, fenced []float64
 	for round := -1; round < opts.rounds; round++ { // the first one warms up
 		begin := time.Now()
-		p, f, err := fencingtest.InTurn(func() bool { return time.Since(begin) < opts.turn }, write, fencedWrite)
+		p, f, err := inTurn(func() bool { return time.Since(begin) < opts.turn }, write, fencedWrite)
 		check(err, name)
 		if round >= 0 {
 			plain, fenced = append(plain, p.Seconds()), append(fenced, f.Seconds())

@@ -221,7 +221,7 @@ func TestSystemdSettings(t *testing.T) {
 	wantOwnPeerCA(t, member)
 	cfg, err := config.Load(config.Sources{Env: env})
 	require.NoError(t, err)
-	known := slices.DeleteFunc(cfg.Settings, func(s config.Setting) bool { return s.Source != config.Environment })
+	known := slices.DeleteFunc(cfg.Settings, func(s config.Setting) bool { return s.Source != "environment" })
 	if len(known) != len(env) {
 		t.Errorf("%d variables of %d are settings", len(known), len(env))
 	}

@@ -27,6 +27,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/hooks"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -129,7 +130,7 @@ func (s *server) stop() {
 		_ = s.process.Wait()
 	}
 	if s.member != nil {
-		_ = s.member.Kill()
+		_ = hooks.Of(s.member).Kill()
 	}
 }
 

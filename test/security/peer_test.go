@@ -23,6 +23,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/certs"
 	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/hooks"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -151,7 +152,7 @@ func TestPeersMustDifferFromClients(t *testing.T) {
 		cfg.ClientTLS, cfg.PeerTLS = test.client, test.peer
 		m, err := cluster.Start(t.Context(), cfg)
 		if err == nil {
-			must(t, "stop", m.Kill())
+			must(t, "stop", hooks.Of(m).Kill())
 		}
 		if (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), test.want) {
 			t.Errorf("%s: got %v, want %q", name, err, test.want)

@@ -39,7 +39,7 @@ import (
 	"google.golang.org/grpc/status"
 	"k8s.io/utils/lru"
 
-	"github.com/fencelock/fencelock/cluster/internal/trust"
+	"github.com/fencelock/fencelock/internal/trust"
 )
 
 // ErrNotAdmitted is the error of a request that had no effect, and may succeed elsewhere or

@@ -3,13 +3,13 @@ package datadir
 import (
 	"go.uber.org/zap"
 
-	"github.com/fencelock/fencelock/cluster/snapshot"
+	"github.com/fencelock/fencelock/cluster/internal/staging"
 )
 
 // creation returns the directory's origin, with the floor that all members have agreed on. It returns
 // false if the member has joined its cluster later, or if the files do not tell.
-func (dir *Dir) creation() (snapshot.Origin, bool) {
-	origin, born, err := snapshot.ReadOrigin(dir.path)
+func (dir *Dir) creation() (staging.Origin, bool) {
+	origin, born, err := staging.ReadOrigin(dir.path)
 	if !born || err != nil || dir.Joined() {
 		return origin, false
 	}

@@ -11,7 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/bootstrap"
 	"github.com/fencelock/fencelock/cluster/internal/disk"
-	"github.com/fencelock/fencelock/cluster/snapshot"
+	"github.com/fencelock/fencelock/cluster/internal/staging"
 )
 
 // joinRecord is the content of join.json: the cluster and the member ID with which the directory
@@ -60,7 +60,7 @@ func (dir *Dir) CheckJoin() error {
 		return fmt.Errorf("%w: it belongs to a new cluster; finish starting that cluster with --peers, or empty the directory",
 			bootstrap.ErrInterrupted)
 	}
-	origin, _, originErr := snapshot.ReadOrigin(dir.path)
+	origin, _, originErr := staging.ReadOrigin(dir.path)
 	if origin.Snapshot != "" {
 		return fmt.Errorf("%w: it holds a snapshot that was restored for a new cluster; start that one, or use another directory", ErrForeign)
 	}

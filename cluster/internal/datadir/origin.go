@@ -13,7 +13,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/bootstrap"
 	"github.com/fencelock/fencelock/cluster/internal/disk"
-	"github.com/fencelock/fencelock/cluster/snapshot"
+	"github.com/fencelock/fencelock/cluster/internal/staging"
 )
 
 func (dir *Dir) decisionPath() string { return filepath.Join(dir.path, "decision.json") }
@@ -24,7 +24,7 @@ func (dir *Dir) ranPath() string      { return filepath.Join(dir.path, "ran") }
 // floor, or if the floor was taken from a clock that has since been set back: the next
 // cluster created with the current time as its floor would start below it.
 func (dir *Dir) prepareOrigin(cfg Config) error {
-	origin, born, err := snapshot.ReadOrigin(dir.path)
+	origin, born, err := staging.ReadOrigin(dir.path)
 	if err != nil {
 		return err
 	}
@@ -53,12 +53,12 @@ func (dir *Dir) prepareOrigin(cfg Config) error {
 	if err := os.Remove(dir.identityPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("replace identity: %w", err)
 	}
-	return snapshot.WriteOrigin(dir.path, snapshot.Origin{Birth: newBirth(), Floor: floor})
+	return staging.WriteOrigin(dir.path, staging.Origin{Birth: newBirth(), Floor: floor})
 }
 
 // decidedFloor returns an error if the configured floor differs from the one that was
 // decided on.
-func decidedFloor(origin snapshot.Origin, d bootstrap.Decision, cfg Config) error {
+func decidedFloor(origin staging.Origin, d bootstrap.Decision, cfg Config) error {
 	if origin.Snapshot != "" || cfg.TokenFloor == 0 || cfg.TokenFloor == d.Floor {
 		return nil
 	}
@@ -78,7 +78,7 @@ func newBirth() string {
 // writes per second since 1970.
 func proposedFloor(cfg Config) (int64, error) {
 	if cfg.TokenFloor == 0 {
-		return snapshot.ClockFloor(time.Now())
+		return staging.ClockFloor(time.Now())
 	}
 	return cfg.TokenFloor, nil
 }

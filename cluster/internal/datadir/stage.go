@@ -8,12 +8,12 @@ import (
 	"path/filepath"
 
 	"github.com/fencelock/fencelock/cluster/internal/disk"
-	"github.com/fencelock/fencelock/cluster/snapshot"
+	"github.com/fencelock/fencelock/cluster/internal/staging"
 )
 
 // Stage prepares etcd's first data: a restored snapshot, or an empty database with a
 // token floor. The floor 1 needs neither: etcd's own empty database is at that revision.
-func (dir *Dir) Stage(origin snapshot.Origin, floor int64, members snapshot.Membership) error {
+func (dir *Dir) Stage(origin staging.Origin, floor int64, members staging.Membership) error {
 	if origin.Snapshot == "" && floor == 1 {
 		return nil
 	}
@@ -22,11 +22,11 @@ func (dir *Dir) Stage(origin snapshot.Origin, floor int64, members snapshot.Memb
 		return fmt.Errorf("stage first data: %w", err)
 	}
 	if origin.Snapshot == "" {
-		if err := snapshot.Empty(dir.path, floor); err != nil {
+		if err := staging.Empty(dir.path, floor); err != nil {
 			return err
 		}
 	}
-	return snapshot.Apply(dir.path, members)
+	return staging.Apply(dir.path, members)
 }
 
 // Unstage takes back the data that Stage has prepared, which etcd must not have opened.

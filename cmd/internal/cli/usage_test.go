@@ -102,7 +102,7 @@ func TestWrongSettings(t *testing.T) {
 		{"server --client-cert x", "--client-cert and --client-key must be given together"},
 		{"server --peers 127.0.0.1:1,127.0.0.1:2", "pass --name"},
 		{"server --heartbeat 0", "--heartbeat"},
-		{"server --election 200ms", "want at least 5 heartbeats"},
+		{"server --election 200ms", "between 5 heartbeats"},
 		{"server --quota none", "want a number of bytes"},
 	})
 }

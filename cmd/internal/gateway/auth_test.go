@@ -17,6 +17,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/internal/certs"
 	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/hooks"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -183,7 +184,7 @@ func TestWaiterKeepsItsPlaceThroughAGrant(t *testing.T) {
 func TestWaiterWhosePasswordIsChanged(t *testing.T) {
 	members := oneMember(t)
 	enableUsers(t, members)
-	cfg := gateway.Config{Client: client.Config{Endpoints: members.Endpoints()}, AsMember: members.Members[0].AsMember}
+	cfg := gateway.Config{Client: client.Config{Endpoints: members.Endpoints()}, AsMember: hooks.Of(members.Members[0]).AsMember}
 	ann := serveGateway(t, cfg).as("ann")
 	root := newClient(t, client.Config{Endpoints: members.Endpoints(), Username: "root", Password: "secret"})
 	held, err := root.Lock(t.Context(), "ann/a")

@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/hooks"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -33,7 +34,7 @@ func (a api) as(user string) api {
 
 // inMember returns an API whose streams are served as in a member's process.
 func inMember(t *testing.T, cluster *clustertest.Cluster) api {
-	cfg := gateway.Config{Client: client.Config{Endpoints: cluster.Endpoints()}, AsMember: cluster.Members[0].AsMember}
+	cfg := gateway.Config{Client: client.Config{Endpoints: cluster.Endpoints()}, AsMember: hooks.Of(cluster.Members[0]).AsMember}
 	return serve(t, cluster.Endpoints()...).withHandler(cfg)
 }
 

@@ -250,8 +250,8 @@ type restored struct {
 
 func restoredState(r snapshot.Restored, cfg config.Config) restored {
 	return restored{
-		Snapshot: snapshotStateOf(r.Snapshot), DataDir: cfg.Server.DataDir, SHA256: r.Origin.Snapshot,
-		Floor: r.Origin.Floor, Fences: r.Snapshot.Fences, Dropped: r.Dropped, Namespaces: r.Namespaces,
+		Snapshot: snapshotStateOf(r.Snapshot), DataDir: cfg.Server.DataDir, SHA256: r.SHA256,
+		Floor: r.Floor, Fences: r.Snapshot.Fences, Dropped: r.Dropped, Namespaces: r.Namespaces,
 		Others: restoreCommand(r, cfg), Start: startCommand(cfg.Server),
 	}
 }
@@ -264,7 +264,7 @@ func restoreCommand(r snapshot.Restored, cfg config.Config) string {
 		file = "-"
 	}
 	words := []string{"fencelock", "snapshot", "restore", file,
-		"--data-dir", cfg.Server.DataDir, "--token-floor", strconv.FormatInt(r.Origin.Floor, 10)}
+		"--data-dir", cfg.Server.DataDir, "--token-floor", strconv.FormatInt(r.Floor, 10)}
 	if cfg.Client.Namespace != keys.DefaultNamespace {
 		words = append(words, "--namespace", cfg.Client.Namespace)
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/internal/hooks"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/skip"
 )
@@ -308,7 +309,7 @@ func TestSnapshotOfAClusterWithUsers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = m.Kill() }()
+	defer func() { _ = hooks.Of(m).Kill() }()
 	again := clitest.At(cfg.ListenClient...)
 	again.Run("locks").Want(t, app.ExitFailure, "user name is empty")
 	again.With("FENCELOCK_CLIENT_PASSWORD=wrong").Run("locks", "--user", "root").Want(t, app.ExitFailure, "authentication failed")

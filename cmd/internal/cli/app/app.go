@@ -11,8 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/internal/logqueue"
 )
 
 // Process has what the operating system provides to a command.
@@ -30,9 +30,9 @@ type Process struct {
 // App is the state of one invocation of the command line.
 type App struct {
 	Process
-	ConfigFile string            // the value of --config
-	Cluster    *config.Client    // whose endpoints are probed if a command gets no answer; set by LoadConfig
-	Logs       *cluster.LogQueue // in front of Stderr; nil unless QueueStderr was called
+	ConfigFile string          // the value of --config
+	Cluster    *config.Client  // whose endpoints are probed if a command gets no answer; set by LoadConfig
+	Logs       *logqueue.Queue // in front of Stderr; nil unless QueueStderr was called
 
 	probed bool // the user has been told why no endpoint answers
 }
@@ -42,7 +42,7 @@ type App struct {
 func (a *App) QueueStderr() io.Writer {
 	signal.Ignore(syscall.SIGPIPE)
 	direct := a.Stderr
-	a.Logs = new(cluster.LogQueue)
+	a.Logs = new(logqueue.Queue)
 	a.Stderr = a.Logs.Writer(direct)
 	if a.RedirectLogs != nil {
 		a.RedirectLogs(a.Stderr)

@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/gateway/console"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/internal/connlimit"
+	"github.com/fencelock/fencelock/internal/trust"
 )
 
 // NewGatewayCommand returns "fencelock gateway".
@@ -46,8 +47,8 @@ it is served over TLS.`,
 			if settings.Username != "" {
 				return app.Usagef(cmd, "the gateway has no user of its own: omit --user; callers log in as themselves")
 			}
-			files, err := cfg.Server.GatewayTLS()
-			if err != nil {
+			files := trust.Files(cfg.Server.ClientTLS) // not those of --tls-dir
+			if err := files.Check("client"); err != nil {
 				return &app.UsageError{Err: err}
 			}
 			tlsConfig, err := files.HTTPConfig(logger)

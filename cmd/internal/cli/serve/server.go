@@ -20,6 +20,8 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/console"
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/internal/hooks"
+	"github.com/fencelock/fencelock/internal/trust"
 )
 
 // NewServerCommand returns "fencelock server".
@@ -203,7 +205,8 @@ func serveMemberAPI(ctx context.Context, m *cluster.Member, member cluster.Confi
 	if address == "" {
 		return nil, nil
 	}
-	tlsConfig, err := member.ClientTLS.HTTPConfig(member.Logger)
+	files := trust.Files(member.ClientTLS)
+	tlsConfig, err := files.HTTPConfig(member.Logger)
 	if err != nil {
 		return nil, err
 	}
@@ -211,7 +214,7 @@ func serveMemberAPI(ctx context.Context, m *cluster.Member, member cluster.Confi
 	if len(member.ListenClient) > 0 { // the advertised address may not work from this host
 		endpoint = member.ListenClient[0]
 	}
-	toMember := client.Config{Endpoints: []string{endpoint}, TLS: member.ClientTLS.LoopbackConfig(), Namespace: all.Client.Namespace}
+	toMember := client.Config{Endpoints: []string{endpoint}, TLS: files.Loopback(), Namespace: all.Client.Namespace}
 	toMember.Logger = errorLogger(member.Logger)
 	hosts := slices.Clone(all.Server.HTTPHosts)
 	for _, advertised := range member.AdvertiseClient {
@@ -219,8 +222,8 @@ func serveMemberAPI(ctx context.Context, m *cluster.Member, member cluster.Confi
 			hosts = append(hosts, u.Hostname())
 		}
 	}
-	api := gateway.Config{Client: toMember, Hosts: hosts, OnBehalf: m.OnBehalf, AsMember: m.AsMember, Health: m.StallErr}
-	server, err := serveHTTP(ctx, address, m.Limit, api, console.Config{Break: all.Server.Break}, tlsConfig)
+	api := gateway.Config{Client: toMember, Hosts: hosts, OnBehalf: hooks.Of(m).OnBehalf, AsMember: hooks.Of(m).AsMember, Health: m.StallErr}
+	server, err := serveHTTP(ctx, address, hooks.Of(m).Limit, api, console.Config{Break: all.Server.Break}, tlsConfig)
 	if err != nil && optional {
 		member.Logger.Debug("the HTTP API is disabled on this member: " + err.Error())
 		return nil, nil

@@ -12,6 +12,7 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/hooks"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -21,7 +22,7 @@ func TestSurveyWithACertificate(t *testing.T) {
 	c := clustertest.Start(t, 3)
 	follower := (c.Leader(t.Context()) + 1) % 3
 	s := newConsole(t, client.Config{Endpoints: []string{c.Endpoint(follower)}})
-	ctx := c.Members[follower].OnBehalf(t.Context(), &x509.Certificate{})
+	ctx := hooks.Of(c.Members[follower]).OnBehalf(t.Context(), &x509.Certificate{})
 	roles := map[string]int{}
 	for i, m := range survey(ctx, s.admin) {
 		roles[m.Role()]++

@@ -19,7 +19,7 @@ func LoggedIn(ctx context.Context) bool {
 	return len(md.Get(rpctypes.TokenFieldNameGRPC)) > 0 || ByCertificate(ctx)
 }
 
-// ByCertificate reports whether the credentials in ctx come from cluster.Member.OnBehalf. They
+// ByCertificate reports whether the credentials in ctx come from hooks.Member.OnBehalf. They
 // contain a secret of the member in this process, and must not be sent to other members.
 func ByCertificate(ctx context.Context) bool {
 	md, _ := metadata.FromOutgoingContext(ctx)

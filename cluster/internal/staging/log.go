@@ -1,4 +1,4 @@
-package snapshot
+package staging
 
 import (
 	"encoding/json"

@@ -1,4 +1,4 @@
-package snapshot
+package staging
 
 import (
 	"errors"
@@ -23,10 +23,10 @@ const (
 	fill = 0.9
 )
 
-// store writes a new etcd database. Its bytes depend only on what is put, and in which
+// Store writes a new etcd database. Its bytes depend only on what is put, and in which
 // order. To ensure this, each transaction writes to one bucket: bbolt writes several
 // buckets in random order.
-type store struct {
+type Store struct {
 	db      *bbolt.DB
 	tx      *bbolt.Tx // nil between transactions
 	name    []byte    // of the current bucket
@@ -35,7 +35,7 @@ type store struct {
 
 // createStore creates a database at path, which must not exist. The caller must call
 // finish or abandon.
-func createStore(path string) (*store, error) {
+func createStore(path string) (*Store, error) {
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{
 		PageSize:     pageSize,
 		FreelistType: bbolt.FreelistArrayType, // the other type allocates pages in random order
@@ -45,15 +45,15 @@ func createStore(path string) (*store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create database: %w", err)
 	}
-	return &store{db: db}, nil
+	return &Store{db: db}, nil
 }
 
 func createFile(path string, flag int, mode os.FileMode) (*os.File, error) {
 	return os.OpenFile(path, flag|os.O_CREATE|os.O_EXCL, mode)
 }
 
-// into creates a bucket and makes it the target of the next puts.
-func (s *store) into(name []byte) error {
+// Into creates a bucket and makes it the target of the next puts.
+func (s *Store) Into(name []byte) error {
 	if err := s.commit(); err != nil {
 		return err
 	}
@@ -68,10 +68,10 @@ func (s *store) into(name []byte) error {
 	return nil
 }
 
-// put stores a key and its value. They must not be changed until the store is finished.
-func (s *store) put(key, value []byte) error {
+// Put stores a key and its value. They must not be changed until the store is finished.
+func (s *Store) Put(key, value []byte) error {
 	if s.pending > batch {
-		if err := s.into(s.name); err != nil {
+		if err := s.Into(s.name); err != nil {
 			return err
 		}
 	}
@@ -84,7 +84,7 @@ func (s *store) put(key, value []byte) error {
 	return nil
 }
 
-func (s *store) commit() error {
+func (s *Store) commit() error {
 	if s.tx == nil {
 		return nil
 	}
@@ -96,18 +96,18 @@ func (s *store) commit() error {
 	return nil
 }
 
-// putCompacted sets the store's revision and marks its whole history as compacted. etcd
+// PutCompacted sets the store's revision and marks its whole history as compacted. etcd
 // then continues with revision + 1, whatever the store contains.
-func (s *store) putCompacted(revision int64) error {
+func (s *Store) PutCompacted(revision int64) error {
 	at := mvcc.RevToBytes(mvcc.Revision{Main: revision}, mvcc.NewRevBytes())
 	return errors.Join(
-		s.put(schema.FinishedCompactKeyName, at),
-		s.put(schema.ScheduledCompactKeyName, at),
+		s.Put(schema.FinishedCompactKeyName, at),
+		s.Put(schema.ScheduledCompactKeyName, at),
 	)
 }
 
 // finish syncs and closes the database.
-func (s *store) finish() error {
+func (s *Store) finish() error {
 	if err := s.commit(); err != nil {
 		return errors.Join(err, s.db.Close())
 	}
@@ -115,7 +115,7 @@ func (s *store) finish() error {
 }
 
 // abandon closes the database without completing it.
-func (s *store) abandon() {
+func (s *Store) abandon() {
 	if s.tx != nil {
 		_ = s.tx.Rollback()
 	}

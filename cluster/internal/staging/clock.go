@@ -1,4 +1,4 @@
-package snapshot
+package staging
 
 import (
 	"errors"
@@ -27,7 +27,11 @@ func ClockFloor(now time.Time) (int64, error) {
 
 func clockText(now time.Time) string { return now.UTC().Format(time.RFC3339) }
 
-// defaultFloor returns the current time if possible. A higher floor would also be higher
+// margin is more revisions than a cluster makes in the day after a snapshot, at 10,000 a
+// second.
+const margin = 1_000_000_000
+
+// DefaultFloor returns the current time if possible. A higher floor would also be higher
 // than that of the next restore of the same snapshot, and of a new cluster with the
 // current time as its floor.
 //
@@ -35,7 +39,7 @@ func clockText(now time.Time) string { return now.UTC().Format(time.RFC3339) }
 // by more revisions than a cluster makes in a day, plus the time since 2026. So a second
 // restore of the same snapshot still starts above the first one, as long as the clock
 // advances.
-func defaultFloor(revision int64, now time.Time) (floor int64, behind bool) {
+func DefaultFloor(revision int64, now time.Time) (floor int64, behind bool) {
 	if clock, err := ClockFloor(now); err == nil && clock > revision {
 		return clock, false
 	}

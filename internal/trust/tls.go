@@ -103,14 +103,14 @@ func (t Files) Info() transport.TLSInfo {
 func (t Files) Check(side string) error {
 	switch {
 	case (t.CertFile == "") != (t.KeyFile == ""):
-		return fmt.Errorf("%s TLS: certificate and key must be given together", side)
+		return fmt.Errorf("%s TLS: --%[1]s-cert and --%[1]s-key must be given together", side)
 	case t.ClientCertAuth && (t.CAFile == "" || !t.Enabled()):
-		return fmt.Errorf("%s TLS: client certificates need a certificate, a key and a CA", side)
+		return fmt.Errorf("%s TLS: client certificates need a certificate, a key and a CA (--%[1]s-cacert)", side)
 	case t.CAFile != "" && !t.Enabled():
-		return fmt.Errorf("%s TLS: a CA without a certificate has no effect", side)
+		return fmt.Errorf("%s TLS: a CA without a certificate (--%[1]s-cert) has no effect", side)
 	case side == "peer" && t.Enabled() && t.CAFile == "":
 		return errors.New("peer TLS: without a CA, anyone would be accepted as a member; " +
-			"give the CA that signed the members' certificates")
+			"give the CA that signed the members' certificates (--peer-cacert)")
 	}
 	return nil
 }
@@ -118,7 +118,18 @@ func (t Files) Check(side string) error {
 // Enabled reports whether the port has TLS.
 func (t Files) Enabled() bool { return t.CertFile != "" }
 
+// HTTPConfig returns the settings for an HTTP listener that reads the files again for each
+// connection, or nil without TLS.
+func (t Files) HTTPConfig(log *zap.Logger) (*tls.Config, error) {
+	if !t.Enabled() {
+		return nil, nil
+	}
+	return t.Rotating(log, "h2", "http/1.1")
+}
+
 // Loopback returns the settings with which a process connects to its own member, or nil without TLS.
+// It recognizes the member by its certificate, no matter which CA has signed it, and uses the same
+// certificate for itself. Other members must have a certificate signed by the clients' CA.
 func (t Files) Loopback() *tls.Config {
 	if !t.Enabled() {
 		return nil

@@ -1,14 +1,14 @@
-package fencingtest
+package main
 
 import (
 	"slices"
 	"time"
 )
 
-// InTurn runs both operations while more returns true, at least once. Each of them comes
+// inTurn runs both operations while more returns true, at least once. Each of them comes
 // first in every other pair, so that a machine that slows down slows both. It returns the
 // median duration of each.
-func InTurn(more func() bool, plain, fenced func() error) (plainTook, fencedTook time.Duration, err error) {
+func inTurn(more func() bool, plain, fenced func() error) (plainTook, fencedTook time.Duration, err error) {
 	var took [2][]time.Duration
 	for i := 0; i == 0 || more(); i++ {
 		for j := range 2 {

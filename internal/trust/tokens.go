@@ -28,7 +28,7 @@ func (t Tokens) Check() error {
 	case t == Tokens{}:
 		return nil
 	case t.KeyFile == "":
-		return errors.New("tokens: a public key without a private one cannot sign logins; give this member the private key")
+		return errors.New("tokens: a public key without a private one cannot sign logins; give this member the private key (--auth-jwt-key)")
 	case t.TTL < time.Second || t.TTL%time.Second != 0:
 		return fmt.Errorf("tokens: TTL %v: want whole seconds, at least 1s", t.TTL)
 	case strings.ContainsAny(t.KeyFile+t.PublicKeyFile, ",="):

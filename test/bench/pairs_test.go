@@ -1,11 +1,9 @@
-package fencingtest_test
+package main
 
 import (
 	"errors"
 	"strings"
 	"testing"
-
-	"github.com/fencelock/fencelock/fencing/fencingtest"
 )
 
 func TestInTurnAlternatesWhoIsFirst(t *testing.T) {
@@ -15,7 +13,7 @@ func TestInTurnAlternatesWhoIsFirst(t *testing.T) {
 	}
 	pairs := 3
 	more := func() bool { pairs--; return pairs > 0 }
-	if _, _, err := fencingtest.InTurn(more, note("p"), note("f")); err != nil {
+	if _, _, err := inTurn(more, note("p"), note("f")); err != nil {
 		t.Fatal(err)
 	}
 	if got, want := order.String(), "pffppf"; got != want {
@@ -26,7 +24,7 @@ func TestInTurnAlternatesWhoIsFirst(t *testing.T) {
 func TestInTurnStopsAtAnError(t *testing.T) {
 	broken, fine := errors.New("broken"), func() error { return nil }
 	more := func() bool { t.Error("asked for more"); return false }
-	if _, _, err := fencingtest.InTurn(more, fine, func() error { return broken }); !errors.Is(err, broken) {
+	if _, _, err := inTurn(more, fine, func() error { return broken }); !errors.Is(err, broken) {
 		t.Errorf("got %v, want %v", err, broken)
 	}
 }

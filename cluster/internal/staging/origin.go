@@ -1,4 +1,4 @@
-package snapshot
+package staging
 
 import (
 	"crypto/sha256"
@@ -17,8 +17,8 @@ import (
 
 // These are the files in a staged data directory.
 const (
-	originFile   = "origin.json"
-	originDB     = "origin.db"
+	OriginFile   = "origin.json"
+	OriginDB     = "origin.db"
 	memberFolder = "member" // etcd's own
 )
 
@@ -43,7 +43,7 @@ type origin struct {
 
 // ReadOrigin returns the origin of a data directory, and false if it has none.
 func ReadOrigin(dir string) (Origin, bool, error) {
-	path := filepath.Join(dir, originFile)
+	path := filepath.Join(dir, OriginFile)
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return Origin{}, false, nil
@@ -69,7 +69,7 @@ func WriteOrigin(dir string, o Origin) error {
 	if err := o.check(); err != nil {
 		return fmt.Errorf("write origin: %w", err)
 	}
-	return disk.ReplaceJSON(filepath.Join(dir, originFile), origin{o.Birth, o.Snapshot, strconv.FormatInt(o.Floor, 10), o.Source})
+	return disk.ReplaceJSON(filepath.Join(dir, OriginFile), origin{o.Birth, o.Snapshot, strconv.FormatInt(o.Floor, 10), o.Source})
 }
 
 func (o Origin) check() error {
@@ -93,17 +93,17 @@ func isHex(text string, size int) bool {
 
 // Digest returns the SHA-256 of a directory's origin.db in hex, or "" if there is none.
 func Digest(dir string) (string, error) {
-	sum, err := digestOf(filepath.Join(dir, originDB))
+	sum, err := DigestOf(filepath.Join(dir, OriginDB))
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil
 	}
 	if err != nil {
-		return "", fmt.Errorf("read %s: %w", originDB, err)
+		return "", fmt.Errorf("read %s: %w", OriginDB, err)
 	}
 	return sum, nil
 }
 
-func digestOf(path string) (string, error) {
+func DigestOf(path string) (string, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return "", err

@@ -1,4 +1,4 @@
-package snapshot
+package staging
 
 import (
 	"crypto/sha256"
@@ -23,8 +23,8 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/disk"
 )
 
-// lockWait is how long to wait for another process to close a database.
-const lockWait = 200 * time.Millisecond
+// LockWait is how long to wait for another process to close a database.
+const LockWait = 200 * time.Millisecond
 
 // Membership describes the cluster that a member with staged data belongs to, in etcd's
 // terms. All fields except Name and PeerURLs are the same on all members.
@@ -45,14 +45,14 @@ func Apply(dir string, m Membership) error {
 	}
 	cluster, err := m.cluster()
 	if err != nil {
-		return fmt.Errorf("apply %s: %w", originDB, err)
+		return fmt.Errorf("apply %s: %w", OriginDB, err)
 	}
 	err = os.RemoveAll(member + disk.Part) // left behind by a process that was killed
 	if err == nil {
 		err = build(dir, member+disk.Part, cluster, m.Name)
 	}
 	if err != nil {
-		return fmt.Errorf("apply %s: %w", originDB, errors.Join(err, os.RemoveAll(member+disk.Part)))
+		return fmt.Errorf("apply %s: %w", OriginDB, errors.Join(err, os.RemoveAll(member+disk.Part)))
 	}
 	return disk.Complete(member)
 }
@@ -102,7 +102,7 @@ func copyStaged(dir, to string) error {
 	if err != nil {
 		return err
 	}
-	got, err := copyFile(filepath.Join(dir, originDB), to)
+	got, err := copyFile(filepath.Join(dir, OriginDB), to)
 	if errors.Is(err, fs.ErrNotExist) && ok && o.Snapshot != "" {
 		return fmt.Errorf(`%w: a restore into this directory was interrupted; `+
 			`empty the directory and run "fencelock snapshot restore" again`, err)
@@ -112,7 +112,7 @@ func copyStaged(dir, to string) error {
 	}
 	if ok && o.Snapshot != "" && o.Snapshot != got {
 		return fmt.Errorf("its SHA-256 is %s, and %s says %s: it was changed or damaged since it was staged; %s",
-			got, originFile, o.Snapshot, startOver)
+			got, OriginFile, o.Snapshot, startOver)
 	}
 	return nil
 }
@@ -136,7 +136,7 @@ func copyFile(from, to string) (string, error) {
 // putMembers stores the cluster's members in the database, and records that the log has
 // been applied up to the entry last.
 func putMembers(path string, cluster *membership.RaftCluster, last uint64) error {
-	db, err := bbolt.Open(path, 0o600, &bbolt.Options{Timeout: lockWait, NoFreelistSync: true})
+	db, err := bbolt.Open(path, 0o600, &bbolt.Options{Timeout: LockWait, NoFreelistSync: true})
 	if err != nil {
 		return fmt.Errorf("open database: %w", err)
 	}

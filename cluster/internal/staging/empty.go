@@ -1,4 +1,4 @@
-package snapshot
+package staging
 
 import (
 	"errors"
@@ -19,17 +19,17 @@ const MaxFloor = 1 << 52
 // Empty stages an empty database whose next token is above floor. Its bytes depend only
 // on floor.
 func Empty(dir string, floor int64) error {
-	if err := checkFloor(floor, 0); err != nil {
+	if err := CheckFloor(floor, 0); err != nil {
 		return fmt.Errorf("stage a floor: %w", err)
 	}
-	err := stage(dir, func(s *store) error {
-		if err := s.into(schema.Key.Name()); err != nil {
+	err := stage(dir, func(s *Store) error {
+		if err := s.Into(schema.Key.Name()); err != nil {
 			return err
 		}
-		if err := s.into(schema.Meta.Name()); err != nil {
+		if err := s.Into(schema.Meta.Name()); err != nil {
 			return err
 		}
-		return s.putCompacted(floor)
+		return s.PutCompacted(floor)
 	})
 	if err != nil {
 		return fmt.Errorf("stage a floor: %w", err)
@@ -38,12 +38,12 @@ func Empty(dir string, floor int64) error {
 }
 
 // room is how far above a snapshot the floor may be. It is enough for all floors that
-// defaultFloor returns until 2061.
+// DefaultFloor returns until 2061.
 const room = 1 << 50
 
-// checkFloor returns an error unless floor is above revision and not too high. It may
+// CheckFloor returns an error unless floor is above revision and not too high. It may
 // exceed MaxFloor only if the snapshot's revision is that high already.
-func checkFloor(floor, revision int64) error {
+func CheckFloor(floor, revision int64) error {
 	switch {
 	case floor <= revision:
 		return fmt.Errorf("floor %d: must be above %d", floor, revision)
@@ -55,20 +55,20 @@ func checkFloor(floor, revision int64) error {
 
 // stage creates dir's origin.db with the data from write. If that fails, nothing is left
 // behind.
-func stage(dir string, write func(*store) error) error {
-	path := filepath.Join(dir, originDB)
+func stage(dir string, write func(*Store) error) error {
+	path := filepath.Join(dir, OriginDB)
 	if err := os.RemoveAll(path + disk.Part); err != nil { // left behind by a process that was killed
 		return err
 	}
-	if err := writeStore(path+disk.Part, write); err != nil {
+	if err := WriteStore(path+disk.Part, write); err != nil {
 		return err
 	}
 	return disk.Complete(path)
 }
 
-// writeStore creates a database at path with the data from write. If that fails, nothing
+// WriteStore creates a database at path with the data from write. If that fails, nothing
 // is left behind.
-func writeStore(path string, write func(*store) error) error {
+func WriteStore(path string, write func(*Store) error) error {
 	s, err := createStore(path)
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(path))

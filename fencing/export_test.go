@@ -1,0 +1,4 @@
+package fencing
+
+// AllFromContext is for the tests in package fencing_test.
+var AllFromContext = allFromContext

@@ -1,0 +1,42 @@
+// Package hooks gives the command and the tests those controls of a running member that are not for users.
+package hooks
+
+import (
+	"context"
+	"crypto/x509"
+	"net"
+)
+
+// Member has the controls of one member.
+type Member struct {
+	// OnBehalf returns a context whose gRPC requests are treated by this member as if the
+	// owner of a verified certificate had sent them. Other members ignore it.
+	OnBehalf func(ctx context.Context, of *x509.Certificate) context.Context
+
+	// AsMember returns a context whose gRPC requests to this member have all rights. It is
+	// for requests that the process makes on its own behalf.
+	AsMember func(ctx context.Context) context.Context
+
+	// Limit returns a listener whose connections share the process's file descriptors with those of the
+	// member's clients. If they run out, idle connections are closed, and the member's files have a reserve.
+	Limit func(net.Listener) net.Listener
+
+	// Kill stops the member without handing over leadership, and cancels its requests.
+	// Unlike kill -9, it lets etcd write its buffers and close its files.
+	Kill func() error
+
+	// CutPeer drops all Raft messages to and from another member, until MendPeer. Other
+	// requests between the two, such as forwarded lease renewals, still get through.
+	CutPeer, MendPeer func(id uint64)
+}
+
+// Ref is embedded in cluster.Member, so that [Of] finds the controls without an exported method.
+type Ref struct{ to *Member }
+
+// RefTo returns the Ref that leads to m.
+func RefTo(m *Member) Ref { return Ref{m} }
+
+func (r Ref) target() *Member { return r.to }
+
+// Of returns the controls of a *cluster.Member.
+func Of(member interface{ target() *Member }) *Member { return member.target() }
