@@ -102,3 +102,13 @@ func (m *Member) PrepareRemoval(ctx context.Context, key string) (commit func() 
 		return err
 	}, nil
 }
+
+// FarChanges and FarBytes are the limits from which a watch waits for a round.
+const FarChanges, FarBytes = farChanges, farBytes
+
+// NextReplayRound returns a channel that is closed when the next round of watches from the past begins.
+func (m *Member) NextReplayRound() <-chan struct{} {
+	m.replays.mu.Lock()
+	defer m.replays.mu.Unlock()
+	return m.replays.next
+}

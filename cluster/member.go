@@ -22,9 +22,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/maintenance"
 	"github.com/fencelock/fencelock/cluster/internal/monitor"
 	"github.com/fencelock/fencelock/cluster/internal/node"
-	"github.com/fencelock/fencelock/cluster/internal/overload"
 	"github.com/fencelock/fencelock/cluster/internal/recorder"
-	"github.com/fencelock/fencelock/cluster/internal/replay"
 	"github.com/fencelock/fencelock/cluster/internal/stall"
 	"github.com/fencelock/fencelock/internal/hooks"
 	"github.com/fencelock/fencelock/internal/keys"
@@ -44,8 +42,8 @@ type Member struct {
 	node        *node.Node
 	gate        *gate.Gate
 	behalf      gate.Behalf
-	shedder     *overload.Shedder
-	replays     *replay.Pacer
+	shedder     *shedder
+	replays     *replayPacer
 	compactor   *maintenance.Compactor
 	commits     *groupcommit.Committer
 	checkpoints *leases.Checkpointer

@@ -19,7 +19,6 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/cluster/internal/admission"
-	"github.com/fencelock/fencelock/cluster/internal/backup"
 	"github.com/fencelock/fencelock/cluster/internal/datadir"
 	"github.com/fencelock/fencelock/cluster/internal/gate"
 	"github.com/fencelock/fencelock/cluster/internal/groupcommit"
@@ -27,9 +26,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/maintenance"
 	"github.com/fencelock/fencelock/cluster/internal/monitor"
 	"github.com/fencelock/fencelock/cluster/internal/node"
-	"github.com/fencelock/fencelock/cluster/internal/overload"
 	"github.com/fencelock/fencelock/cluster/internal/recorder"
-	"github.com/fencelock/fencelock/cluster/internal/replay"
 	"github.com/fencelock/fencelock/cluster/internal/stall"
 	"github.com/fencelock/fencelock/internal/defrag"
 	"github.com/fencelock/fencelock/internal/hooks"
@@ -153,8 +150,8 @@ func newMember(cfg Config) (*Member, error) {
 	}
 	m.hooksRef = hooks.RefTo(m.controls())
 	m.compactor = maintenance.NewCompactor(m.node, cfg.Quota)
-	m.shedder = overload.New(m.node.Backlog, m.compactor.Behind)
-	m.replays = replay.New(m.node)
+	m.shedder = newShedder(m.node.Backlog, m.compactor.Behind)
+	m.replays = newReplayPacer(m.node)
 	m.running, m.beginClose = context.WithCancel(context.Background())
 	m.warnIfNoTLS()
 	return m, nil
@@ -204,7 +201,7 @@ func (m *Member) startEtcd() error {
 		}),
 		[]grpc.ServerOption{
 			grpc.ChainUnaryInterceptor(recorder.DelayCompaction, m.commits.Unary),
-			grpc.ChainStreamInterceptor(backup.Stream(m.dir.StorePath(), func() []*pb.AlarmMember { return m.node.Server.Alarms() })),
+			grpc.ChainStreamInterceptor(spoolSnapshots(m.dir.StorePath(), func() []*pb.AlarmMember { return m.node.Server.Alarms() })),
 			grpc.ChainStreamInterceptor(m.replays.Stream, leases.NewRenewals(m.node, m.cfg.Election).Stream),
 		},
 	)

@@ -234,8 +234,8 @@ func TestFiles(t *testing.T) {
 	if got := c.Client.Endpoints; len(got) != 2 || got[0] != "a:1" || got[1] != "b:2" {
 		t.Errorf("endpoints %q, want a:1 and b:2", got)
 	}
-	if c.Server.Quota != 4096 || !c.Server.ClientTLS.CertAuth {
-		t.Errorf("quota %d, cert-auth %v; want 4096, true", c.Server.Quota, c.Server.ClientTLS.CertAuth)
+	if c.Server.Quota != 4096 || !c.Server.ClientTLS.ClientCertAuth {
+		t.Errorf("quota %d, cert-auth %v; want 4096, true", c.Server.Quota, c.Server.ClientTLS.ClientCertAuth)
 	}
 }
 

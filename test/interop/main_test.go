@@ -12,6 +12,8 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"log"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
@@ -22,11 +24,12 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	"go.uber.org/goleak"
+
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/test/port"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/test/chaos/world"
-	"github.com/fencelock/fencelock/test/internal/testbinary"
 	"github.com/fencelock/fencelock/test/internal/tools"
 )
 
@@ -36,16 +39,34 @@ var (
 	etcd35  = tools.Program{Package: "go.etcd.io/etcd/server/v3", Module: "go.etcd.io/etcd/server/v3@v3.5.35"}
 )
 
+// binary is the path of the fencelock that TestMain has built.
+var binary string
+
 func TestMain(m *testing.M) {
 	_ = flag.Set("test.parallel", "4") // they wait most of the time
-	testbinary.Main(m, func(dir string) (string, error) {
-		if !testing.Short() { // the first build takes a minute or two, so it happens before the tests
-			if err := errors.Join(second(etcdctl.Build()), second(etcd35.Build())); err != nil {
-				return "", err
-			}
+	flag.Parse()
+	dir, err := os.MkdirTemp("", "fencelock-test-binary-")
+	if err != nil {
+		log.Fatal(err)
+	}
+	exit := func(code int) {
+		_ = os.RemoveAll(dir)
+		os.Exit(code)
+	}
+	if binary, err = build(dir); err != nil {
+		log.Print(err)
+		exit(1)
+	}
+	goleak.VerifyTestMain(m, goleak.Cleanup(exit))
+}
+
+func build(dir string) (path string, err error) {
+	if !testing.Short() { // the first build takes a minute or two, so it happens before the tests
+		if err := errors.Join(second(etcdctl.Build()), second(etcd35.Build())); err != nil {
+			return "", err
 		}
-		return world.Build(context.Background(), dir, "", world.Program)
-	})
+	}
+	return world.Build(context.Background(), dir, "", world.Program)
 }
 
 const (
@@ -76,7 +97,7 @@ func start(t *testing.T, kind string) server {
 		t.Skip("builds " + kind)
 	}
 	client, peer, dir := freeAddress(t), freeAddress(t), filepath.Join(t.TempDir(), "data")
-	cmd := exec.Command(testbinary.Path(), "server", "--data-dir="+dir, "--listen-client="+client, "--listen-peer="+peer,
+	cmd := exec.Command(binary, "server", "--data-dir="+dir, "--listen-client="+client, "--listen-peer="+peer,
 		"--listen-metrics=off", "--listen-http=off", "--heartbeat=20ms", "--election=200ms")
 	if kind != "fencelock" {
 		path, err := etcd35.Build()

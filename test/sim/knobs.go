@@ -21,8 +21,8 @@ func knobs() []patch.Knob {
 	return []patch.Knob{
 		knob("entries in flight before grouping", "cluster/internal/groupcommit/groupcommit.go", "maxInFlight", 0, 0, 1),
 		knob("transactions in an entry", "cluster/internal/groupcommit/groupcommit.go", "maxTxns", 2, 3),
-		knob("pending writes before overload", "cluster/internal/overload/overload.go", "minPending", 0, 0, 2),
-		knob("delay before overload", "cluster/internal/overload/overload.go", "maxDelay", 50*ms),
+		knob("pending writes before overload", "cluster/overload.go", "minPending", 0, 0, 2),
+		knob("delay before overload", "cluster/overload.go", "maxDelay", 50*ms),
 		knob("age of garbage", "cluster/internal/maintenance/sweep.go", "garbageAge", 100*ms, 2*time.Second),
 		knob("young garbage that is kept", "cluster/internal/maintenance/sweep.go", "youngGarbage", 0),
 		knob("pause between sweeps", "cluster/internal/maintenance/sweep.go", "sweepPause", 200*ms),

@@ -22,7 +22,7 @@ func marks() []patch.Mark {
 	at("group commit: a lock is in the entry already", "if _, taken := e.scopes[scope]; taken {")
 	at("group commit: an entry is refused, and split", "case isRefusal(e.err):")
 	at("group commit: a caller leaves its entry", "e.left++")
-	in("cluster/internal/overload/overload.go")
+	in("cluster/overload.go")
 	at("overload: a member refuses new work", "s.refused.Inc()")
 	in("cluster/internal/leases/revoke.go")
 	at("leases: expired ones are revoked", "r.revoked.Add(")

@@ -1,12 +1,4 @@
-// Package replay keeps watches that start in the past from holding up a member's writes.
-//
-// To serve such a watch, etcd decodes every change since its first revision, whoever has made it, and
-// applies no write meanwhile. It does so ten times a second, in one pass for all watches that have arrived.
-//
-// So a watch that starts far back waits here for the next round. A round lets all those that wait pass
-// together, measures for how long etcd then keeps its watches locked, and pauses for a multiple of that time.
-// A single watch does not wait at all, and no watch is refused or misses an event.
-package replay
+package cluster
 
 import (
 	"context"
@@ -38,8 +30,15 @@ const (
 	maxRound      = 4 * time.Second
 )
 
-// Pacer lets watches from the far past through in rounds.
-type Pacer struct {
+// A replayPacer keeps watches that start in the past from holding up a member's writes.
+//
+// To serve such a watch, etcd decodes every change since its first revision, whoever has made it, and
+// applies no write meanwhile. It does so ten times a second, in one pass for all watches that have arrived.
+//
+// So a watch that starts far back waits here for the next round. A round lets all those that wait pass
+// together, measures for how long etcd then keeps its watches locked, and pauses for a multiple of that time.
+// A single watch does not wait at all, and no watch is refused or misses an event.
+type replayPacer struct {
 	node   *node.Node
 	wanted chan struct{} // has an element if a watch waits
 
@@ -47,13 +46,13 @@ type Pacer struct {
 	next chan struct{} // closed when the next round begins
 }
 
-// New returns the Pacer of a member. Watches from the far past wait until Run is called.
-func New(n *node.Node) *Pacer {
-	return &Pacer{node: n, wanted: make(chan struct{}, 1), next: make(chan struct{})}
+// newReplayPacer returns the replayPacer of a member. Watches from the far past wait until Run is called.
+func newReplayPacer(n *node.Node) *replayPacer {
+	return &replayPacer{node: n, wanted: make(chan struct{}, 1), next: make(chan struct{})}
 }
 
 // Run starts rounds until ctx ends or etcd stops.
-func (p *Pacer) Run(ctx context.Context) {
+func (p *replayPacer) Run(ctx context.Context) {
 	for {
 		select {
 		case <-p.wanted:
@@ -71,7 +70,7 @@ func (p *Pacer) Run(ctx context.Context) {
 }
 
 // timeLocked returns for how long etcd keeps its watches locked, from now until it has caught up.
-func (p *Pacer) timeLocked(ctx context.Context) (locked time.Duration) {
+func (p *replayPacer) timeLocked(ctx context.Context) (locked time.Duration) {
 	probe := p.node.Server.Watchable().NewWatchStream()
 	defer probe.Close()
 	began := time.Now()
@@ -89,7 +88,7 @@ func (p *Pacer) timeLocked(ctx context.Context) (locked time.Duration) {
 }
 
 // awaitRound waits until the next round begins.
-func (p *Pacer) awaitRound(ctx context.Context) error {
+func (p *replayPacer) awaitRound(ctx context.Context) error {
 	p.mu.Lock()
 	next := p.next
 	p.mu.Unlock()
@@ -106,7 +105,7 @@ func (p *Pacer) awaitRound(ctx context.Context) error {
 }
 
 // isFarBack reports whether a watch from this revision has much to read.
-func (p *Pacer) isFarBack(revision int64) (far bool) {
+func (p *replayPacer) isFarBack(revision int64) (far bool) {
 	if revision <= 0 {
 		return false
 	}
@@ -131,7 +130,7 @@ func (p *Pacer) isFarBack(revision int64) (far bool) {
 }
 
 // Stream is the interceptor for streams.
-func (p *Pacer) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+func (p *replayPacer) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	if info.FullMethod != pb.Watch_Watch_FullMethodName {
 		return next(srv, ss)
 	}
@@ -141,7 +140,7 @@ func (p *Pacer) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInf
 // pacedStream is a stream of watches. Its requests stay in order, so a watch that waits holds up the later ones.
 type pacedStream struct {
 	grpc.ServerStream
-	pacer *Pacer
+	pacer *replayPacer
 }
 
 func (s pacedStream) RecvMsg(msg any) error {

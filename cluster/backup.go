@@ -1,9 +1,4 @@
-// Package backup keeps the reader of a snapshot from holding up a member.
-//
-// etcd sends a snapshot from a transaction on its database, which stays open until the client has read the last byte.
-// Until then no page of the database is reused, and a defragmentation waits for that transaction while it blocks
-// all others. So a member writes the snapshot to a file first, and sends it from there.
-package backup
+package cluster
 
 import (
 	"bufio"
@@ -23,18 +18,24 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/disk"
 )
 
-// checkEvery is the number of etcd's chunks, of 32 KiB each, after which the free space is checked
+// spaceCheckChunks is the number of etcd's chunks, of 32 KiB each, after which the free space is checked
 // again, and the client is told that the member is still at work.
-const checkEvery = 512
+const spaceCheckChunks = 512
 
 var errNoRoom = errors.New("no room for a copy of the database")
 
 var errDisputed = status.Error(codes.FailedPrecondition,
 	"the members' data differ (alarm CORRUPT), and this member may be the damaged one; start all members, and wait for the alarm to end")
 
-// Stream returns the interceptor for the streams of a member whose database is at the path store. It refuses
-// snapshots while there is an alarm CORRUPT: a copy of damaged data would pass every check, and replace a sound backup.
-func Stream(store string, alarms func() []*pb.AlarmMember) grpc.StreamServerInterceptor {
+// spoolSnapshots returns an interceptor that keeps the reader of a snapshot from holding up a member.
+//
+// etcd sends a snapshot from a transaction on its database, which stays open until the client has read the last byte.
+// Until then no page of the database is reused, and a defragmentation waits for that transaction while it blocks
+// all others. So a member writes the snapshot to a file first, and sends it from there.
+//
+// The database is at the path store. The interceptor refuses snapshots while there is an alarm CORRUPT:
+// a copy of damaged data would pass every check, and replace a sound backup.
+func spoolSnapshots(store string, alarms func() []*pb.AlarmMember) grpc.StreamServerInterceptor {
 	return func(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 		if info.FullMethod != pb.Maintenance_Snapshot_FullMethodName {
 			return next(srv, ss)
@@ -109,7 +110,7 @@ func (s *fileStream) SendMsg(msg any) error {
 	if s.chunks == 0 {
 		s.size = int64(len(chunk.Blob)) + int64(chunk.RemainingBytes)
 	}
-	if s.chunks%checkEvery == 0 {
+	if s.chunks%spaceCheckChunks == 0 {
 		if free, known := disk.Free(s.file.Name()); known && free < int64(chunk.RemainingBytes)+disk.LogReserve+s.size {
 			s.noRoom = true
 			return errNoRoom

@@ -1,4 +1,4 @@
-package replay_test
+package cluster_test
 
 import (
 	"context"
@@ -10,19 +10,17 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/cluster/internal/replay"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
-func TestMain(m *testing.M) { clustertest.Main(m) }
-
 // A watch takes a round only if much has changed since its first revision, whoever has changed it. It misses nothing.
 func TestWatchesFromFarBackWaitForARound(t *testing.T) {
 	for name, others := range map[string]struct{ txns, puts, bytes int }{
-		"many changes":  {replay.FarChanges / 100, 100, 1},
-		"large changes": {replay.FarBytes >> 20, 1, 1 << 20},
+		"many changes":  {cluster.FarChanges / 100, 100, 1},
+		"large changes": {cluster.FarBytes >> 20, 1, 1 << 20},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := clustertest.Start(t, 1)
@@ -47,7 +45,7 @@ func TestWatchesFromFarBackWaitForARound(t *testing.T) {
 
 			watch := func(wantRound bool, want ...int64) {
 				t.Helper()
-				round := replay.NextRound(c.Members[0])
+				round := c.Members[0].NextReplayRound()
 				var got []int64
 				for resp := range etcd.Watch(ctx, "watched", clientv3.WithRev(want[0])) {
 					for _, event := range resp.Events {
@@ -67,7 +65,7 @@ func TestWatchesFromFarBackWaitForARound(t *testing.T) {
 
 			_, err := etcd.Compact(ctx, last)
 			require.NoError(t, err)
-			round := replay.NextRound(c.Members[0])
+			round := c.Members[0].NextReplayRound()
 			if resp := <-etcd.Watch(ctx, "watched", clientv3.WithRev(first)); resp.CompactRevision != last || wait.Closed(round) {
 				t.Errorf("from a compacted revision: got %v, want it refused without a round", resp.Err())
 			}

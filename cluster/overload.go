@@ -1,18 +1,4 @@
-// Package overload makes a member that is behind refuse new work, so that it finishes what it has begun.
-//
-// Without it, the queue grows until all requests time out, or until etcd refuses writes of every kind,
-// releases included. A member is behind while one of these is true:
-//
-//   - More than minPending writes are waiting, and the oldest has waited for longer than maxDelay.
-//   - It has more than maxBacklog committed entries yet to apply.
-//   - Compaction does not keep up with the writes, which would fill the store; see maintenance.Compactor.
-//
-// It then refuses new leases and new claims with etcd's own "too many requests", before it has done
-// anything for them. Everything else goes on: renewals, releases, breaks, the writes of holders, and reads.
-//
-// The processor's load is not looked at. It says nothing about a slow disk or a slow leader, and a member
-// that is fully used but answers in time is not behind.
-package overload
+package cluster
 
 import (
 	"bytes"
@@ -46,8 +32,21 @@ const (
 	maxBacklog = 2500
 )
 
-// Shedder refuses new work while its member is behind.
-type Shedder struct {
+// A shedder makes a member that is behind refuse new work, so that it finishes what it has begun.
+//
+// Without it, the queue grows until all requests time out, or until etcd refuses writes of every kind,
+// releases included. A member is behind while one of these is true:
+//
+//   - More than minPending writes are waiting, and the oldest has waited for longer than maxDelay.
+//   - It has more than maxBacklog committed entries yet to apply.
+//   - Compaction does not keep up with the writes, which would fill the store; see maintenance.Compactor.
+//
+// It then refuses new leases and new claims with etcd's own "too many requests", before it has done
+// anything for them. Everything else goes on: renewals, releases, breaks, the writes of holders, and reads.
+//
+// The processor's load is not looked at. It says nothing about a slow disk or a slow leader, and a member
+// that is fully used but answers in time is not behind.
+type shedder struct {
 	backlog          func() uint64
 	compactionBehind func() bool
 	refused          prometheus.Counter
@@ -56,17 +55,17 @@ type Shedder struct {
 	pending list.List // of time.Time: when each write that has no answer yet arrived, the oldest first
 }
 
-// New returns the Shedder of a member. backlog returns how many committed entries the member has yet
+// newShedder returns the shedder of a member. backlog returns how many committed entries the member has yet
 // to apply, and compactionBehind whether its compaction is behind. They are called only for requests.
-func New(backlog func() uint64, compactionBehind func() bool) *Shedder {
-	return &Shedder{backlog: backlog, compactionBehind: compactionBehind, refused: prometheus.NewCounter(prometheus.CounterOpts{
+func newShedder(backlog func() uint64, compactionBehind func() bool) *shedder {
+	return &shedder{backlog: backlog, compactionBehind: compactionBehind, refused: prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "fencelock_overload_refusals_total",
 		Help: "Requests for new leases and claims that this member has refused because it was behind.",
 	})}
 }
 
-// Metrics returns the Shedder's metrics.
-func (s *Shedder) Metrics() []prometheus.Collector {
+// Metrics returns the shedder's metrics.
+func (s *shedder) Metrics() []prometheus.Collector {
 	pending := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "fencelock_pending_writes",
 		Help: "Writes that this member has taken and not yet answered.",
@@ -85,7 +84,7 @@ func (s *Shedder) Metrics() []prometheus.Collector {
 }
 
 // Unary is the interceptor for calls.
-func (s *Shedder) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+func (s *shedder) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	if s.isBehind() && isNewWork(req) {
 		s.refused.Inc()
 		return nil, rpctypes.ErrGRPCRequestTooManyRequests
@@ -97,13 +96,13 @@ func (s *Shedder) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, n
 	return next(ctx, req)
 }
 
-func (s *Shedder) isBehind() bool {
+func (s *shedder) isBehind() bool {
 	pending, delay := s.queue()
 	return pending > minPending && delay > maxDelay || s.backlog() > maxBacklog || s.compactionBehind()
 }
 
 // queue returns the number of pending writes, and how long the oldest has waited.
-func (s *Shedder) queue() (pending int, delay time.Duration) {
+func (s *shedder) queue() (pending int, delay time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if oldest := s.pending.Front(); oldest != nil {
@@ -112,13 +111,13 @@ func (s *Shedder) queue() (pending int, delay time.Duration) {
 	return s.pending.Len(), delay
 }
 
-func (s *Shedder) add() *list.Element {
+func (s *shedder) add() *list.Element {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.pending.PushBack(time.Now())
 }
 
-func (s *Shedder) remove(write *list.Element) {
+func (s *shedder) remove(write *list.Element) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.pending.Remove(write)

@@ -1,4 +1,4 @@
-package overload
+package cluster
 
 import (
 	"context"
@@ -30,7 +30,7 @@ func TestNewWorkWhateverTheName(t *testing.T) {
 func TestOnlyWritesArePending(t *testing.T) {
 	read := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{}}}
 	put := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{}}}
-	s := New(func() uint64 { return 0 }, func() bool { return false })
+	s := newShedder(func() uint64 { return 0 }, func() bool { return false })
 	for _, c := range []struct {
 		name string
 		req  any
