@@ -39,7 +39,7 @@ func TestValidate(t *testing.T) {
 		{"given for", Config{Name: "a", InitialCluster: map[string][]string{"a": {"127.0.0.1:1"}, "b": {"127.0.0.1:1"}}}},
 		{"has no address", Config{Name: "a", InitialCluster: map[string][]string{"a": {"127.0.0.1:1"}, "b": nil}}},
 	} {
-		_, err := test.cfg.withDefaults().validate()
+		err := test.cfg.Check()
 		if err == nil || !strings.Contains(err.Error(), test.want) {
 			t.Errorf("%+v: got %v, want an error about %q", test.cfg, err, test.want)
 		}

@@ -76,7 +76,7 @@ func TestSettingsTogether(t *testing.T) {
 		"CLIENT_CACERT=x CLIENT_ENDPOINTS=http://a:1":                  "http, but TLS files are given",
 		"CLIENT_ENDPOINTS=http://a:1,https://b:1":                      "one with TLS, one without",
 		"CLIENT_ENDPOINTS=a:1,https://b:1":                             "one with TLS, one without",
-		"SERVER_CLIENT_CERT=x":                                         "--client-cert and --client-key must be given together",
+		"SERVER_CLIENT_CERT=x":                                         "must be given together (--client-cert, --client-key)",
 		"SERVER_PEER_CERT=x SERVER_PEER_KEY=y":                         "(--peer-cacert)",
 		"SERVER_PEER_CACERT=x":                                         "(--peer-cert) has no effect",
 		"SERVER_PEER_CERT=x SERVER_PEER_KEY=y SERVER_PEER_CERT_AUTH=1": "a key and a CA (--peer-cacert)",

@@ -103,7 +103,7 @@ func (t Files) Info() transport.TLSInfo {
 func (t Files) Check(side string) error {
 	switch {
 	case (t.CertFile == "") != (t.KeyFile == ""):
-		return fmt.Errorf("%s TLS: --%[1]s-cert and --%[1]s-key must be given together", side)
+		return fmt.Errorf("%s TLS: certificate and key must be given together (--%[1]s-cert, --%[1]s-key)", side)
 	case t.ClientCertAuth && (t.CAFile == "" || !t.Enabled()):
 		return fmt.Errorf("%s TLS: client certificates need a certificate, a key and a CA (--%[1]s-cacert)", side)
 	case t.CAFile != "" && !t.Enabled():

@@ -99,7 +99,7 @@ func TestWrongSettings(t *testing.T) {
 		{"locks --config ", "the file name is empty"},
 		{"server --cert x", "--cert is for commands that connect to members; a member has --client-cert, and --peer-cert"},
 		{"server --endpoints a:1", "--endpoints is for commands that connect to members"},
-		{"server --client-cert x", "--client-cert and --client-key must be given together"},
+		{"server --client-cert x", "must be given together (--client-cert, --client-key)"},
 		{"server --peers 127.0.0.1:1,127.0.0.1:2", "pass --name"},
 		{"server --heartbeat 0", "--heartbeat"},
 		{"server --election 200ms", "between 5 heartbeats"},
