@@ -10,10 +10,12 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/remote"
+	"github.com/fencelock/fencelock/internal/test/follow"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -35,7 +37,7 @@ func TestVictimsLearnWhoAndWhy(t *testing.T) {
 	cluster := oneMember(t)
 	etcd, ctx := cluster.Client(t), bounded(t)
 	breaker, victim := member(t, cluster, "breaker"), member(t, cluster, "victim")
-	events := must(breaker.StartWatch(ctx, "do"))(t)
+	events := follow.FromNow(ctx, t, breaker, "do")
 
 	err := victim.Do(ctx, "do", func(ctx context.Context, l *client.Lock) error {
 		require.NoError(t, breaker.Break(context.WithoutCancel(ctx), "do", l.Token(), whyBroken))
@@ -46,11 +48,11 @@ func TestVictimsLearnWhoAndWhy(t *testing.T) {
 	wantBroken(t, "Do", err, client.ErrLost)
 	for e, err := range events {
 		require.NoError(t, err)
-		if e.Kind == client.Acquired {
+		if e.Kind == history.Acquired {
 			continue
 		}
-		if want := (keys.BreakValue{By: "breaker", Reason: whyBroken}); e.Kind != client.Broken || e.Break == nil || *e.Break != want {
-			t.Errorf("got the event %+v, want it %v", e, want)
+		if e.Kind != history.Broken || e.By != "breaker" || e.Reason != whyBroken {
+			t.Errorf("got the event %+v, want the break, with who and why", e)
 		}
 		break
 	}

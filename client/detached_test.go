@@ -10,9 +10,11 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/remote"
+	"github.com/fencelock/fencelock/internal/test/follow"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -83,11 +85,10 @@ func TestCostOfADetachedHold(t *testing.T) {
 	}
 }
 
-// The watcher's prefix does not include the session's seal, so it reads how the claims have ended.
 func TestEndsOfDetachedHolds(t *testing.T) {
 	s, c, _ := detached(t, &grpcfault.Injector{})
 	ctx := bounded(t)
-	events := must(c.StartWatch(ctx, "a/"))(t)
+	events := follow.FromNow(ctx, t, c, "a/")
 	var holds []remote.Hold
 	for n := range int64(22) { // more than the ranges over one key that a member admits in a request
 		holds = append(holds, must(remote.Acquire(ctx, core.Of(c), remote.Request{Name: fmt.Sprint("a/", n), Session: s, Number: n + 1}))(t))
@@ -96,7 +97,7 @@ func TestEndsOfDetachedHolds(t *testing.T) {
 	require.NoError(t, c.Break(ctx, holds[1].Lock, holds[1].Token, ""))
 	must(core.Of(c).Etcd().Revoke(ctx, clientv3.LeaseID(queueOf(t, core.Of(c).Etcd(), holds[2].Lock)[0].Lease)))(t)
 
-	got, seen := map[client.EventKind]int{}, 0
+	got, seen := map[history.Kind]int{}, 0
 	for e, err := range events {
 		require.NoError(t, err)
 		got[e.Kind]++
@@ -105,7 +106,7 @@ func TestEndsOfDetachedHolds(t *testing.T) {
 			break
 		}
 	}
-	want := map[client.EventKind]int{client.Acquired: 22, client.Released: 1, client.Broken: 1, client.Lost: 20}
+	want := map[history.Kind]int{history.Acquired: 22, history.Released: 1, history.Broken: 1, history.Expired: 20}
 	if !maps.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}

@@ -27,7 +27,7 @@
 //	                    exclude each other
 //	Campaign            one term of an election: a Lock whose claim carries a value
 //	Inspect, List,      see who holds and who waits; Break takes a lock away
-//	Watch, Break
+//	Break
 //
 // # Sessions, claims, locks
 //
@@ -108,8 +108,8 @@
 // session), slots.go (claims reuse their keys) and retire.go (smaller sessions, where etcd checks rights).
 //
 // The machinery is internal: conn (which member answers, and what an error means), journal (each
-// write once), lease (how long a lease can be trusted), queue (reading a queue, and waiting in it),
-// mirror (the events of Watch) and assign (which worker gets a partition).
+// write once), lease (how long a lease can be trusted), queue (reading a queue, and waiting in it)
+// and assign (which worker gets a partition).
 //
 // # Goroutines
 //

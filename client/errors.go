@@ -8,7 +8,6 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/fencelock/fencelock/client/internal/mirror"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/conn"
@@ -43,10 +42,6 @@ var (
 	// ErrUnavailable means that no majority of the cluster answered in time, and that the
 	// lock is not held. It is safe to retry.
 	ErrUnavailable = fencing.ErrUnavailable
-
-	// ErrFellBehind means that the loop over [Client.Watch] took events more slowly than they
-	// came, and has missed some. Watch again, and read the locks if their state matters.
-	ErrFellBehind = mirror.ErrFellBehind
 
 	// ErrTwoClusters means that the endpoints lead to two clusters. The client checks before
 	// its first request, and every minute while it is in use, or every 10 s while an

@@ -199,42 +199,6 @@ func ExampleClient_Break() {
 	// lost: true
 }
 
-// Watch reports what happens to locks.
-func ExampleClient_Watch() {
-	endpoints, stop := startMember()
-	defer stop()
-	ctx := context.Background()
-	c := newClient(endpoints, "cook")
-	defer c.Close()
-
-	enough, done := make(chan struct{}), make(chan struct{})
-	go func() { // repeated until the loop has started the watch
-		defer close(done)
-		for {
-			select {
-			case <-enough:
-				return
-			default:
-				check(0, c.Do(ctx, "kitchen/stove", func(context.Context, *client.Lock) error { return nil }))
-			}
-		}
-	}()
-	var before client.EventKind
-	for event, err := range c.Watch(ctx, "kitchen/") {
-		if err != nil {
-			log.Fatal(err)
-		}
-		if before == client.Acquired {
-			fmt.Println(before, "and then", event.Kind, event.Claim.Lock, "by", event.Claim.Owner)
-			break
-		}
-		before = event.Kind
-	}
-	close(enough)
-	<-done
-	// Output: acquired and then released kitchen/stove by cook
-}
-
 // Inspect shows who holds a lock and who waits, in order.
 func ExampleClient_Inspect() {
 	endpoints, stop := startMember()

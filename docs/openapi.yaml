@@ -1,18 +1,5 @@
 components:
   schemas:
-    Alive:
-      additionalProperties: false
-      type: object
-    BreakValue:
-      additionalProperties: false
-      properties:
-        by:
-          type: string
-        reason:
-          type: string
-        user:
-          type: string
-      type: object
     BrokenClaim:
       additionalProperties: false
       properties:
@@ -42,34 +29,6 @@ components:
         - owner
         - fenced
         - not_fenced
-      type: object
-    Change:
-      additionalProperties: false
-      properties:
-        break:
-          $ref: "#/components/schemas/BreakValue"
-          description: Who has broken the claim, and why. Absent if that is not known.
-        kind:
-          description: What happened to the claim.
-          enum:
-            - waiting
-            - acquired
-            - released
-            - withdrawn
-            - lost
-            - broken
-          type: string
-        lock:
-          type: string
-        owner:
-          type: string
-        token:
-          type: string
-      required:
-        - kind
-        - lock
-        - token
-        - owner
       type: object
     Claim:
       additionalProperties: false
@@ -228,15 +187,6 @@ components:
           type: boolean
       required:
         - kind
-      type: object
-    Failed:
-      additionalProperties: false
-      properties:
-        detail:
-          description: Why the stream has ended. Events may have been missed.
-          type: string
-      required:
-        - detail
       type: object
     Fence:
       additionalProperties: false
@@ -686,88 +636,86 @@ paths:
       summary: Get the ID of the cluster; needs no login
   /v1/events:
     get:
-      description: The first event is alive, which is repeated after 15 seconds of silence. Every change after the first alive is sent. The stream ends with failed if the reader falls 4 MiB behind, if it is furthest behind when all readers together have 16 MiB unread, or if its user may no longer read the prefix. A gateway serves up to 256 granted prefixes. A reader that accepts no bytes for a minute is disconnected without an event.
+      description: Server-sent events. The data of each is an event of the history, and its id is the event's cursor. The first has the kind progress, and nothing after it is missed, unless an event of the kind gap says so. Progress is repeated after 15 seconds of silence. If the stream cannot go on, it ends with an event named failed, whose data is a problem. To continue, on any member, pass the last id as Last-Event-ID. A reader that accepts no bytes for a minute is disconnected.
       operationId: events
       parameters:
-        - description: Send only the events of locks whose names begin with this prefix.
+        - description: Only the lock, and the semaphore, with this name.
+          explode: false
+          in: query
+          name: name
+          schema:
+            description: Only the lock, and the semaphore, with this name.
+            type: string
+        - description: Only those whose names begin with this prefix.
           explode: false
           in: query
           name: prefix
           schema:
-            description: Send only the events of locks whose names begin with this prefix.
+            description: Only those whose names begin with this prefix.
+            type: string
+        - description: "Continue after the event with this id. Default: begin now."
+          in: header
+          name: Last-Event-ID
+          schema:
+            description: "Continue after the event with this id. Default: begin now."
+            maxLength: 64
             type: string
       responses:
         "200":
           content:
             text/event-stream:
               schema:
-                description: Each oneOf object in the array represents one possible Server Sent Events (SSE) message, serialized as UTF-8 text according to the SSE specification.
-                items:
-                  oneOf:
-                    - properties:
-                        data:
-                          $ref: "#/components/schemas/Alive"
-                        event:
-                          const: alive
-                          description: The event name.
-                          type: string
-                        id:
-                          description: The event ID.
-                          type: integer
-                        retry:
-                          description: The retry time in milliseconds.
-                          type: integer
-                      required:
-                        - data
-                        - event
-                      title: Event alive
-                      type: object
-                    - properties:
-                        data:
-                          $ref: "#/components/schemas/Change"
-                        event:
-                          const: change
-                          description: The event name.
-                          type: string
-                        id:
-                          description: The event ID.
-                          type: integer
-                        retry:
-                          description: The retry time in milliseconds.
-                          type: integer
-                      required:
-                        - data
-                        - event
-                      title: Event change
-                      type: object
-                    - properties:
-                        data:
-                          $ref: "#/components/schemas/Failed"
-                        event:
-                          const: failed
-                          description: The event name.
-                          type: string
-                        id:
-                          description: The event ID.
-                          type: integer
-                        retry:
-                          description: The retry time in milliseconds.
-                          type: integer
-                      required:
-                        - data
-                        - event
-                      title: Event failed
-                      type: object
-                title: Server Sent Events
-                type: array
+                $ref: "#/components/schemas/Event"
           description: OK
-        default:
+        "400":
           content:
             application/problem+json:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
-          description: Error
-      summary: Watch changes of locks
+          description: Bad Request
+        "401":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Unauthorized
+        "403":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Forbidden
+        "422":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Unprocessable Entity
+        "429":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Too Many Requests
+        "500":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Internal Server Error
+        "501":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Not Implemented
+        "503":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Service Unavailable
+      summary: Follow the history as server-sent events
   /v1/history:
     get:
       description: The newest events of the period, the oldest of them first. To find out who held at some time, pass it as both since and until. Writes that other fences have refused are not recorded.

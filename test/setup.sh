@@ -38,6 +38,7 @@ if [[ $level == --all || $level == --release ]]; then
 	needs+=(
 		"$spin"
 		"haproxy:haproxy:a proxy that repeats requests"
+		"/usr/sbin/nginx:nginx-light:events through a proxy that buffers"
 		"promtool:prometheus:the alert rules"
 		"gcc:gcc libc6-dev:the race detector"
 		"curl:curl:the commands of docs/operations.md and docs/http.md"

@@ -29,7 +29,9 @@ type Query struct {
 	// of one revision stay together, so there may be more.
 	Limit int
 
-	Cursor string // the Next of an answer to the same query, to get the events before that answer's
+	// Cursor continues an earlier call. For Read it is the Next of a result for the same query, and selects
+	// the events before that result's. For Follow it is the Cursor of an event.
+	Cursor string
 }
 
 // Result is the answer to a [Query].
@@ -106,7 +108,11 @@ const cursorFormat = "%d-%d"
 
 // request checks the query, and returns the first request for it, without a limit.
 func (q Query) request(space keys.Space) (wire.Request, error) {
-	req := wire.Request{Namespace: space.String(), Name: q.Name, Prefix: q.Prefix, Since: q.Since.UTC(), Until: q.Until.UTC()}
+	subject, err := q.subject(space)
+	if err != nil {
+		return wire.Request{}, err
+	}
+	req := wire.Request{Subject: subject, Since: q.Since.UTC(), Until: q.Until.UTC()}
 	if q.Cursor != "" {
 		var milliseconds int64
 		if _, err := fmt.Sscanf(q.Cursor, cursorFormat, &req.Through, &milliseconds); err != nil || req.Through <= 0 {
@@ -121,10 +127,18 @@ func (q Query) request(space keys.Space) (wire.Request, error) {
 		return req, fmt.Errorf("%w: want times in the years 1 to 9999", ErrInvalidQuery)
 	case !q.Until.IsZero() && q.Until.Before(q.Since):
 		return req, fmt.Errorf("%w: the period ends before it begins", ErrInvalidQuery)
-	case q.Name != "" && q.Prefix != "":
-		return req, fmt.Errorf("%w: give a name or a prefix, not both", ErrInvalidQuery)
-	case q.Name != "":
-		return req, keys.CheckName(q.Name)
 	}
-	return req, keys.CheckPrefix(q.Prefix)
+	return req, nil
+}
+
+// subject checks and returns the query's name or prefix.
+func (q Query) subject(space keys.Space) (wire.Subject, error) {
+	subject := wire.Subject{Namespace: space.String(), Name: q.Name, Prefix: q.Prefix}
+	switch {
+	case q.Name != "" && q.Prefix != "":
+		return subject, fmt.Errorf("%w: give a name or a prefix, not both", ErrInvalidQuery)
+	case q.Name != "":
+		return subject, keys.CheckName(q.Name)
+	}
+	return subject, keys.CheckPrefix(q.Prefix)
 }

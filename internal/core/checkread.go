@@ -10,9 +10,6 @@ import (
 // CheckRead returns nil if the user may read all locks and semaphores whose names begin with
 // prefix. Otherwise it returns the cluster's refusal, or ErrUnavailable. It reads nothing, takes
 // constant time, and needs no quorum.
-//
-// etcd checks permissions only when a watch begins. A program that passes on the events of
-// [Client.Watch] can call CheckRead regularly to notice that a permission has been revoked.
 func (c *Core) CheckRead(ctx context.Context, prefix string) error {
 	if err := keys.CheckPrefix(prefix); err != nil {
 		return err

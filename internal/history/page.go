@@ -12,14 +12,19 @@ const (
 // MaxPage is the highest number of events that a member is asked for at once, and of the holders that it names.
 const MaxPage = 10_000
 
+// Subject selects locks and semaphores.
+type Subject struct {
+	Namespace string `json:"namespace"`
+	Name      string `json:"name,omitempty"`   // of one lock or semaphore
+	Prefix    string `json:"prefix,omitempty"` // of the names, if there is no Name
+}
+
 // Request asks one member for the newest events after Since, up to and including Until.
 type Request struct {
-	Namespace string    `json:"namespace"`
-	Name      string    `json:"name,omitempty"`   // of one lock or semaphore
-	Prefix    string    `json:"prefix,omitempty"` // of the names, if there is no Name
-	Since     time.Time `json:"since,omitzero"`
-	Until     time.Time `json:"until,omitzero"` // zero: now
-	Limit     int       `json:"limit"`          // 1 to MaxPage; the events of a revision stay together
+	Subject
+	Since time.Time `json:"since,omitzero"`
+	Until time.Time `json:"until,omitzero"` // zero: now
+	Limit int       `json:"limit"`          // 1 to MaxPage; the events of a revision stay together
 
 	// Through, if set, is the revision at which the period ends. Until then only says when that was.
 	Through int64 `json:"through,omitempty,string"`

@@ -12,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 )
@@ -21,7 +22,7 @@ import (
 func everyFlow(t *testing.T, etcd *clientv3.Client, a, b *client.Client) {
 	for name, flow := range map[string]func(t *testing.T, etcd *clientv3.Client, a, b *client.Client, name string){
 		"lock": flowLock, "shared": flowShared, "several": flowSeveral, "records": flowRecords, "sequencer": flowSequencer,
-		"overtaken": flowOvertaken, "loss": flowLoss, "break": flowBreak, "election": flowElection, "watch": flowWatch,
+		"overtaken": flowOvertaken, "loss": flowLoss, "break": flowBreak, "election": flowElection, "follow": flowFollow,
 	} {
 		t.Run(name, func(t *testing.T) { t.Parallel(); flow(t, etcd, a, b, "orders/"+name) })
 	}
@@ -226,37 +227,11 @@ func flowElection(t *testing.T, _ *clientv3.Client, a, b *client.Client, name st
 	}
 }
 
-func flowWatch(t *testing.T, etcd *clientv3.Client, a, b *client.Client, name string) {
-	ctx := soon(t)
-	events := make(chan client.EventKind, 100)
-	begun := hold(t, a, name) // the watch reports it only after it has ended
-	go func() {
-		for e, err := range b.Watch(ctx, name) {
-			if err != nil {
-				return
-			}
-			events <- e.Kind
-		}
-	}()
-	// Only the first event shows that the watch has started.
-	for seen := false; !seen; begun = hold(t, a, name) {
-		unlock(t, begun)
-		select {
-		case <-events:
-			seen = true
-		case <-time.After(patience / 10):
-		}
-	}
-	session, err := a.NewSession(soon(t), time.Minute)
-	must(t, "new session", err)
-	waiting := make(chan error, 1)
-	go func() { waiting <- second(session.Lock(ctx, name)) }()
-	awaitQueue(t, etcd, name, 2)
-	unlock(t, begun)
-	must(t, "lock", receive(t, waiting))
-	must(t, "revoke", second(etcd.Revoke(soon(t), clientv3.LeaseID(session.Lease()))))
-	for _, want := range []client.EventKind{client.Waiting, client.Released, client.Acquired, client.Lost} {
-		for receive(t, events) != want {
-		}
+// A plain etcd has no history, and Follow says so at once.
+func flowFollow(t *testing.T, _ *clientv3.Client, _, b *client.Client, name string) {
+	_, read := history.Read(soon(t), b, history.Query{Name: name})
+	followed := firstError(history.Follow(soon(t), b, history.Query{Name: name}))
+	if !errors.Is(read, history.ErrNotKept) || !errors.Is(followed, history.ErrNotKept) {
+		t.Errorf("got %v from Read and %v from Follow, want ErrNotKept", read, followed)
 	}
 }

@@ -84,7 +84,6 @@ func mustEndWithTheLocks(t *testing.T, s server, etcd *clientv3.Client) {
 			"LockAll":       second(c.LockAll(soon(t), name, name+"/more")),
 			"Campaign":      second(c.Campaign(soon(t), name, nil)),
 			"Locks":         firstError(c.List(soon(t), name)),
-			"Watch":         firstError(c.Watch(soon(t), name)),
 			"Break":         c.Break(soon(t), name, theirs.Token(), ""),
 			"Check":         c.Check(soon(t), store.Sequencer()),
 			"Get":           second(store.Get(soon(t), "k")),
@@ -100,7 +99,6 @@ func mustEndWithTheLocks(t *testing.T, s server, etcd *clientv3.Client) {
 	mustBeDenied(t, "LockAll of one lock with and one without rights", second(c.LockAll(soon(t), "orders/1", "bills/free")), "bills/free")
 	mustBeDenied(t, "Acquire of a semaphore", second(c.Semaphore("orders/1", 2).Acquire(soon(t))), "orders/1")
 	mustBeDenied(t, "Locks of all names", firstError(c.List(soon(t), "")), "")
-	mustBeDenied(t, "Watch of all names", firstError(c.Watch(soon(t), "")), "")
 	must(t, "the holder meanwhile", theirs.Err())
 	must(t, "close", c.Close()) // its session has had a seal under "orders/"
 	if after := everything(t, etcd); after != before {

@@ -18,11 +18,13 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/certs"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/follow"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -164,10 +166,11 @@ func TestLoginExpiresWhileWaiting(t *testing.T) {
 		got <- l
 	}()
 	ctx, stop := context.WithCancel(t.Context())
-	events, watched := make(chan client.Event, 100), make(chan error, 1)
+	events, watched := make(chan history.Event, 100), make(chan error, 1)
+	following := follow.FromNow(ctx, t, watcher, "orders/")
 	go func() {
 		defer close(watched)
-		for e, err := range watcher.Watch(ctx, "orders/") {
+		for e, err := range following {
 			if err != nil {
 				watched <- err
 				return
@@ -283,8 +286,7 @@ func TestVoidLogins(t *testing.T) {
 			c.Kill(0) // which loses the simple tokens that only it knew
 			c.Restart(0)
 			must(t, "lock after a restart", use(t, own, "orders/1"))
-			events, err := own.StartWatch(soon(t), "orders/")
-			must(t, "watch", err)
+			events := follow.FromNow(soon(t), t, own, "orders/")
 			must(t, "change the password", second(root.UserChangePassword(soon(t), "clerk", "new")))
 			if _, err := client.New(client.Config{Endpoints: c.Endpoints(), Username: "clerk", Password: "clerk"}); !errors.Is(err, rpctypes.ErrAuthFailed) {
 				t.Errorf("log in with the old password: %v, want %v", err, rpctypes.ErrAuthFailed)
@@ -292,6 +294,7 @@ func TestVoidLogins(t *testing.T) {
 			if err := use(t, own, "orders/1"); !errors.Is(err, rpctypes.ErrAuthFailed) {
 				t.Errorf("lock with a password that was changed: %v, want %v", err, rpctypes.ErrAuthFailed)
 			}
+			var err error
 			for _, err = range events {
 			}
 			if !errors.Is(err, rpctypes.ErrAuthFailed) {

@@ -1,8 +1,9 @@
 // Package recorder keeps a member's history: who was granted which lock, how each claim ended, and
 // which writes were refused. It writes them to files outside of etcd's store, and hands them to clients.
 //
-//	store ──changes by revision──▶ tracker ──events──▶ writer ──▶ segments ──▶ reader ──▶ gRPC
-//	       (store.go)            (tracker.go)        (writer.go)  (segment.go)  (read.go)  (service.go)
+//		store ──changes by revision──▶ tracker ──events──▶ writer ──▶ segments ──▶ reader ──▶ gRPC
+//		       (store.go)            (tracker.go)        (writer.go)  (segment.go)  (read.go,  (service.go)
+//	                                                                           tail.go)
 //
 // etcd's database is a log of revisions until it is compacted, and one goroutine reads its end every 50 ms.
 // So nothing on the path of a write knows of the recorder, and nothing is buffered for it: if it is slow, or
@@ -59,9 +60,10 @@ type Config struct {
 
 // Recorder records the history of one member, and serves it.
 type Recorder struct {
-	cfg   Config
-	node  *node.Node
-	turns *turns
+	cfg  Config
+	node *node.Node
+
+	readTurns, tailTurns *turns
 
 	progress atomic.Pointer[progress]  // nil until a segment has been begun
 	caughtUp atomic.Pointer[time.Time] // when the last complete poll began; nil before Start
@@ -84,11 +86,28 @@ type progress struct {
 	segment  segment // that is being written
 	revision int64
 	current  time.Time
+	passed   chan struct{} // closed once there is progress with a higher revision
+}
+
+// publish tells readers how far the files are complete, and wakes the followers if that is further than before.
+func (r *Recorder) publish(w *writer) {
+	next := &progress{segment: w.segment, revision: w.at.Revision, current: r.current}
+	previous := r.progress.Load()
+	if previous != nil && previous.revision == next.revision {
+		next.passed = previous.passed
+		r.progress.Store(next)
+		return
+	}
+	next.passed = make(chan struct{})
+	r.progress.Store(next)
+	if previous != nil {
+		close(previous.passed)
+	}
 }
 
 // New returns a recorder for a node that need not have been started yet.
 func New(n *node.Node, cfg Config) *Recorder {
-	return &Recorder{cfg: cfg, node: n, turns: newTurns(), stopped: make(chan struct{})}
+	return &Recorder{cfg: cfg, node: n, readTurns: newTurns(), tailTurns: newTurns(), stopped: make(chan struct{})}
 }
 
 // Start begins to record. The member must have just caught up with the cluster. first is as in [history.Page].
@@ -246,7 +265,7 @@ func (r *Recorder) poll(ctx context.Context, t *tracker, w *writer) error {
 	if err := w.maintain(t.holders); err != nil {
 		return err
 	}
-	r.progress.Store(&progress{segment: w.segment, revision: w.at.Revision, current: r.current})
+	r.publish(w)
 	r.caughtUp.Store(&began)
 	if r.stalled.Swap(false) || r.failed {
 		r.failed = false

@@ -112,14 +112,19 @@ func appendText(b []byte, field, text string) []byte {
 	b = append(append(append(b, `,"`...), field...), `":`...)
 	for i := range len(text) {
 		if c := text[i]; c < ' ' || c > '~' || c == '"' || c == '\\' {
-			buffer := bytes.NewBuffer(b)
-			encoder := json.NewEncoder(buffer)
-			encoder.SetEscapeHTML(false) // a prefix must be written the same, whatever follows it
-			_ = encoder.Encode(text)     // cannot fail for a string
-			return bytes.TrimSuffix(buffer.Bytes(), []byte("\n"))
+			return appendJSON(b, text)
 		}
 	}
 	return append(append(append(b, '"'), text...), '"')
+}
+
+// appendJSON appends a value of package history, or a string. It does not escape HTML, which takes six bytes for one.
+func appendJSON(b []byte, value any) []byte {
+	buffer := bytes.NewBuffer(b)
+	encoder := json.NewEncoder(buffer)
+	encoder.SetEscapeHTML(false)
+	_ = encoder.Encode(value) // cannot fail for these types
+	return bytes.TrimSuffix(buffer.Bytes(), []byte("\n"))
 }
 
 // maxText is how many bytes of a line an owner or a reason may take, apart from "…".

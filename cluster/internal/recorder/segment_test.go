@@ -29,7 +29,7 @@ func TestLinesAreJSON(t *testing.T) {
 			t.Errorf("%s: got %+v and %+v, want %+v", written, got, l, want)
 		}
 		for prefix, want := range map[string]bool{"a<": true, text: true, "b": false} {
-			if got := strings.Contains(string(written), string(selectFor(history.Request{Prefix: prefix}, nil).mark)); got != want {
+			if got := strings.Contains(string(written), string(selectFor(history.Request{Subject: history.Subject{Prefix: prefix}}, nil).mark)); got != want {
 				t.Errorf("%s: selected by the prefix %q: got %v, want %v", written, prefix, got, want)
 			}
 		}

@@ -1,7 +1,6 @@
 package recorder
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -23,20 +22,36 @@ import (
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
-// Register adds the method that package history names to a server, behind the server's interceptors.
+// Register adds the methods that package history names to a server, behind the server's interceptors.
 func (r *Recorder) Register(server *grpc.Server) {
-	info := &grpc.UnaryServerInfo{Server: r, FullMethod: "/" + history.Service + "/" + history.Method}
-	handle := func(_ any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
-		var req wrapperspb.BytesValue
-		if err := decode(&req); err != nil {
-			return nil, err
-		}
-		return intercept(ctx, &req, info, func(ctx context.Context, _ any) (any, error) { return r.serve(ctx, req.Value) })
-	}
 	server.RegisterService(&grpc.ServiceDesc{
 		ServiceName: history.Service,
-		Methods:     []grpc.MethodDesc{{MethodName: history.Method, Handler: handle}},
+		Methods:     []grpc.MethodDesc{method(history.Method, r.serveRead), method(history.TailMethod, r.serveTail)},
 	}, nil)
+}
+
+// method returns a gRPC method whose request and answer are JSON.
+func method[Request, Answer any](name string, serve func(context.Context, Request) (Answer, error)) grpc.MethodDesc {
+	serveJSON := func(ctx context.Context, text any) (any, error) {
+		var req Request
+		if err := json.Unmarshal(text.(*wrapperspb.BytesValue).Value, &req); err != nil {
+			return nil, status.Error(codes.InvalidArgument, err.Error())
+		}
+		answer, err := serve(ctx, req)
+		if err != nil {
+			return nil, err
+		}
+		return wrapperspb.Bytes(appendJSON(nil, answer)), nil
+	}
+	info := &grpc.UnaryServerInfo{FullMethod: "/" + history.Service + "/" + name}
+	handle := func(_ any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
+		var text wrapperspb.BytesValue
+		if err := decode(&text); err != nil {
+			return nil, err
+		}
+		return intercept(ctx, &text, info, serveJSON)
+	}
+	return grpc.MethodDesc{MethodName: name, Handler: handle}
 }
 
 // DelayCompaction is an interceptor that lets the members record the newest revisions before a client has them
@@ -48,58 +63,53 @@ func DelayCompaction(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next
 	return next(ctx, req)
 }
 
-func (r *Recorder) serve(ctx context.Context, text []byte) (*wrapperspb.BytesValue, error) {
-	req, space, err := parseRequest(text)
-	if err != nil {
-		return nil, status.Error(codes.InvalidArgument, err.Error())
-	}
+func (r *Recorder) serveRead(ctx context.Context, req history.Request) (history.Page, error) {
+	req.Limit = min(max(req.Limit, 1), history.MaxPage)
 	user := admission.User(ctx)
-	visible, err := r.authorize(&user, space, req)
+	visible, err := r.authorize(&user, req.Subject)
 	if err != nil {
-		return nil, err
+		return history.Page{}, err
 	}
 	upToDate := r.catchUp(ctx, req.Until)
 
-	done, err := r.turns.take(ctx, user.Username)
+	done, err := r.readTurns.take(ctx, user.Username)
 	if err != nil {
-		return nil, status.FromContextError(err).Err()
+		return history.Page{}, status.FromContextError(err).Err()
 	}
 	defer done()
 	page, err := read(ctx, r.cfg.Dir, req, selectFor(req, visible), r.progress.Load(), upToDate)
 	if err != nil {
-		return nil, status.Errorf(codes.Aborted, "the member cannot read its history: %v", err)
+		return history.Page{}, status.Errorf(codes.Aborted, "the member cannot read its history: %v", err)
 	}
 	page.First = r.first.Load()
 	page.Cluster, page.Member = uint64(r.node.Server.Cluster().ID()), uint64(r.node.Server.MemberID())
-	var answer bytes.Buffer
-	encoder := json.NewEncoder(&answer)
-	encoder.SetEscapeHTML(false) // so that events are no larger than in the files
-	err = encoder.Encode(page)
-	return wrapperspb.Bytes(answer.Bytes()), err
+	return page, nil
 }
 
-func parseRequest(text []byte) (req history.Request, space keys.Space, err error) {
-	if err := json.Unmarshal(text, &req); err != nil {
-		return req, space, err
-	}
-	req.Limit = min(max(req.Limit, 1), history.MaxPage)
-	if space, err = keys.NewSpace(req.Namespace); err != nil {
-		return req, space, err
+// checkSubject returns the namespace of a valid subject.
+func checkSubject(req history.Subject) (keys.Space, error) {
+	space, err := keys.NewSpace(req.Namespace)
+	if err != nil {
+		return space, err
 	}
 	for _, key := range []string{space.Claim("a", 1, 1), space.Seal(keys.SealAt("a", false), 1)} {
 		if parseKey(key).Space != space {
-			return req, space, errors.New(`no history is kept of a namespace with "lock", "semaphore", "fence" or "kv" after a "/"`)
+			return space, errors.New(`no history is kept of a namespace with "lock", "semaphore", "fence" or "kv" after a "/"`)
 		}
 	}
 	if req.Name != "" {
-		return req, space, keys.CheckName(req.Name)
+		return space, keys.CheckName(req.Name)
 	}
-	return req, space, keys.CheckPrefix(req.Prefix)
+	return space, keys.CheckPrefix(req.Prefix)
 }
 
 // authorize returns a function that reports whether an event belongs to a request, and the user may see it. It
 // takes the right to read the claims of all the locks that the request names, or of all its semaphores.
-func (r *Recorder) authorize(user *auth.AuthInfo, space keys.Space, req history.Request) (func(history.Event) bool, error) {
+func (r *Recorder) authorize(user *auth.AuthInfo, req history.Subject) (func(history.Event) bool, error) {
+	space, err := checkSubject(req)
+	if err != nil {
+		return nil, status.Error(codes.InvalidArgument, err.Error())
+	}
 	mayRead := func(ranges ...keys.Range) error {
 		for _, some := range ranges {
 			if err := r.node.Server.AuthStore().IsRangePermitted(user, []byte(some.From), []byte(some.To)); err != nil {

@@ -16,7 +16,6 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
-	"github.com/danielgtaylor/huma/v2/sse"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/connlimit"
@@ -44,8 +43,7 @@ type Config struct {
 	OnBehalf func(ctx context.Context, of *x509.Certificate) context.Context
 
 	// AsMember returns a context whose requests have the permissions of the member in this
-	// process. With it, all readers of events share one watch. Without it, only readers
-	// whose users may read the same prefix do.
+	// process. It may be nil.
 	AsMember func(context.Context) context.Context
 
 	// Health, if set, returns an error while callers should use another member. The API
@@ -79,18 +77,18 @@ func isAsset(r *http.Request) bool { return isPage(r) && path.Ext(r.URL.Path) !=
 // API is an HTTP handler. It keeps a connection to the cluster but no state between
 // requests, so any member can answer the next one.
 type API struct {
-	client   *client.Client
-	logins   *logins
-	console  Console
-	onBehalf func(context.Context, *x509.Certificate) context.Context
-	asMember func(context.Context) context.Context
-	health   func() error
-	waiting  *waiterQuota // of requests that may wait for a lock
-	handler  http.Handler
-	doc      *huma.OpenAPI
+	client    *client.Client
+	logins    *logins
+	console   Console
+	onBehalf  func(context.Context, *x509.Certificate) context.Context
+	asMember  func(context.Context) context.Context
+	health    func() error
+	waiting   *waiterQuota // of requests that may wait for a lock
+	following *waiterQuota // of streams of events
+	handler   http.Handler
+	doc       *huma.OpenAPI
 
-	feeds *feeds
-	log   *slog.Logger // for panics
+	log *slog.Logger // for panics
 
 	open    context.Context // canceled by Close, and with it every request
 	stop    context.CancelFunc
@@ -107,15 +105,15 @@ func New(cfg Config) (*API, error) {
 		return nil, err
 	}
 	a := &API{
-		client:   c,
-		logins:   newLogins(core.Of(c).Etcd()),
-		console:  cfg.Console,
-		waiting:  newWaiterQuota(min(maxWaiting, connlimit.ForClients()*3/4)),
-		onBehalf: cfg.OnBehalf,
-		asMember: cfg.AsMember,
-		health:   cfg.Health,
-		feeds:    newFeeds(),
-		log:      cmp.Or(cfg.Client.Logger, slog.New(slog.DiscardHandler)),
+		client:    c,
+		logins:    newLogins(core.Of(c).Etcd()),
+		console:   cfg.Console,
+		waiting:   newWaiterQuota(min(maxWaiting, connlimit.ForClients()*3/4)),
+		following: newWaiterQuota(min(maxFollowers, connlimit.ForClients()/8)),
+		onBehalf:  cfg.OnBehalf,
+		asMember:  cfg.AsMember,
+		health:    cfg.Health,
+		log:       cmp.Or(cfg.Client.Logger, slog.New(slog.DiscardHandler)),
 	}
 	a.open, a.stop = context.WithCancel(context.Background())
 	protect := http.NewCrossOriginProtection()
@@ -187,11 +185,6 @@ const sessionDescription = "Only a renewal of the session extends it. Threads ma
 	"If the cluster has users, pass a prefix that the user was granted, or the name of one of its locks, and keep a session below " +
 	"about 100 locks: etcd checks the user's right to all of them with each new one, which slows down the whole cluster."
 
-const eventsDescription = "The first event is alive, which is repeated after 15 seconds of silence. Every change after the first " +
-	"alive is sent. The stream ends with failed if the reader falls 4 MiB behind, if it is furthest behind when all readers " +
-	"together have 16 MiB unread, or if its user may no longer read the prefix. A gateway serves up to 256 granted prefixes. " +
-	"A reader that accepts no bytes for a minute is disconnected without an event."
-
 const writeDescription = "With a Fence-Revision header, the request is applied only if nothing has been written since, " +
 	"so a delayed duplicate changes nothing. Without it, a proxy that retries the request can undo a later write."
 
@@ -233,8 +226,7 @@ func (a *API) routes(cfg Config) http.Handler {
 	route(a, api, "start-run", "POST /v1/runs/{lock...}", "Start the run of a scheduled job, once per tick", a.startRun, 409, 428, 500, 507)
 	route(a, api, "finish-run", "PUT /v1/runs/{lock...}", "Record the outcome of a run", a.finishRun, 409, 428, 500, 507)
 	route(a, api, "cluster", "GET /v1/cluster", "Get the ID of the cluster; needs no login", a.cluster)
-	sse.Register(api, huma.Operation{OperationID: "events", Method: http.MethodGet, Path: "/v1/events", Summary: "Watch changes of locks"},
-		map[string]any{"change": Change{}, "alive": Alive{}, "failed": Failed{}}, a.events)
+	route(a, api, "events", "GET /v1/events", "Follow the history as server-sent events", a.events, 501)
 
 	locks := a.doc.Paths["/v1/locks/{lock...}"]
 	locks.Post.Description = acquireDescription
@@ -242,7 +234,7 @@ func (a *API) routes(cfg Config) http.Handler {
 	locks.Delete.Description = releaseDescription
 	a.doc.Paths["/v1/verify/{lock...}"].Get.Description = verifyDescription
 	a.doc.Paths["/v1/sessions"].Post.Description = sessionDescription
-	a.doc.Paths["/v1/events"].Get.Description = eventsDescription
+	describeEvents(a.doc)
 	a.doc.Paths["/v1/history"].Get.Description = historyDescription
 	runs := a.doc.Paths["/v1/runs/{lock...}"]
 	runs.Post.Description = startRunDescription

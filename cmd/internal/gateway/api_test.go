@@ -2,7 +2,6 @@ package gateway_test
 
 import (
 	"bufio"
-	"context"
 	"fmt"
 	"io"
 	"net"
@@ -109,13 +108,6 @@ func TestEvents(t *testing.T) {
 	}
 	defer resp.Body.Close()
 	lines := bufio.NewScanner(resp.Body)
-	beginning, begun := context.WithCancel(t.Context())
-	defer begun()
-	go func() { // the watch starts some time after the stream
-		for i := 0; beginning.Err() == nil; i++ {
-			_, _ = a.try(beginning, fmt.Sprintf("POST /v1/locks/begin/%d", i), "")
-		}
-	}()
 	want := func(event string) {
 		t.Helper()
 		for lines.Scan() {
@@ -128,12 +120,11 @@ func TestEvents(t *testing.T) {
 		}
 		t.Fatalf("the stream ended without %s: %v", event, lines.Err())
 	}
-	want(`"kind":"acquired","lock":"begin/`)
-	begun()
+	want(`"kind":"progress"`)
 	held := a.take("a", "ttl=60")
 	want(`"kind":"acquired","lock":"a"`)
 	a.want(200, "PUT /v1/locks/a?ttl=1", "", held)
-	want(`"kind":"lost","lock":"a"`)
+	want(`"kind":"expired","lock":"a"`)
 	held = a.take("a", "ttl=60")
 	want(`"kind":"acquired","lock":"a"`)
 	a.want(204, "DELETE /v1/locks/a", "", held)

@@ -4,122 +4,86 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"iter"
 	"net/http"
-	"sync"
-	"time"
+	"reflect"
 
 	"github.com/danielgtaylor/huma/v2"
-	"github.com/danielgtaylor/huma/v2/sse"
 
-	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/internal/connlimit"
-	"github.com/fencelock/fencelock/internal/keys"
-	"github.com/fencelock/fencelock/internal/wait"
 )
 
-// Change is one event of a lock.
-type Change struct {
-	Kind  string        `json:"kind" enum:"waiting,acquired,released,withdrawn,lost,broken" doc:"What happened to the claim."`
-	Lock  string        `json:"lock"`
-	Token fencing.Token `json:"token"`
-	Owner string        `json:"owner"`
+// maxFollowers is how many streams of events can be open at the same time, if the process has enough
+// descriptors. Each has a connection to a member, and one batch of events in memory. One caller gets half.
+const maxFollowers = 1000
 
-	Break *keys.BreakValue `json:"break,omitempty" doc:"Who has broken the claim, and why. Absent if that is not known."`
-}
-
-// Alive shows that the stream is still open. It is the first event, after which no change is
-// missed, and is sent again whenever there was no other for 15 seconds.
-type Alive struct{}
-
-// Failed is the last event of a stream that the cluster has ended, or whose reader has fallen
-// behind.
-type Failed struct {
-	Detail string `json:"detail" doc:"Why the stream has ended. Events may have been missed."`
-}
-
-const (
-	keepAliveInterval = 15 * time.Second // proxies close connections that are silent for longer
-
-	// batchDelay is the pause after a reader has caught up. It bounds the system calls for a
-	// reader, however many events there are.
-	batchDelay = 20 * time.Millisecond
-)
+const eventsDescription = "Server-sent events. The data of each is an event of the history, and its id is the event's cursor. " +
+	"The first has the kind progress, and nothing after it is missed, unless an event of the kind gap says so. " +
+	"Progress is repeated after 15 seconds of silence. If the stream cannot go on, it ends with an event named failed, " +
+	"whose data is a problem. To continue, on any member, pass the last id as Last-Event-ID. " +
+	"A reader that accepts no bytes for a minute is disconnected."
 
 type eventsInput struct {
-	Prefix string `query:"prefix" doc:"Send only the events of locks whose names begin with this prefix."`
-
-	response http.ResponseWriter
+	Name   string `query:"name" doc:"Only the lock, and the semaphore, with this name."`
+	Prefix string `query:"prefix" doc:"Only those whose names begin with this prefix."`
+	Cursor string `header:"Last-Event-ID" maxLength:"64" doc:"Continue after the event with this id. Default: begin now."`
 }
 
-// Resolve implements [huma.Resolver]. It keeps the response, because huma's sender encodes
-// and flushes each event for each reader.
-func (in *eventsInput) Resolve(ctx huma.Context) []error {
-	in.response = ctx.BodyWriter().(http.ResponseWriter)
-	return nil
+// describeEvents documents the stream, of which huma knows nothing.
+func describeEvents(doc *huma.OpenAPI) {
+	op := doc.Paths["/v1/events"].Get
+	op.Description = eventsDescription
+	event := doc.Components.Schemas.Schema(reflect.TypeFor[history.Event](), true, "")
+	op.Responses["200"].Content = map[string]*huma.MediaType{"text/event-stream": {Schema: event}}
 }
 
-// events serves a stream until its caller leaves or it fails.
-func (a *API) events(ctx context.Context, in *eventsInput, _ sse.Sender) {
-	send := func(text []byte) error {
-		if _, err := in.response.Write(text); err != nil {
-			return err
-		}
-		return http.NewResponseController(in.response).Flush()
+// events waits for the first event, so that a request which cannot be served gets a status that says why.
+func (a *API) events(ctx context.Context, in *eventsInput) (*huma.StreamResponse, error) {
+	leave, ok := a.following.enter(callerOf(ctx))
+	if !ok {
+		return nil, unavailable("too many streams of events are open: close some, or use another member")
 	}
-	alive := appendEvent(nil, 0, "alive", Alive{})
-	r, err := a.subscribe(ctx, in.Prefix)
+	next, stop := iter.Pull2(history.Follow(ctx, a.client, history.Query{Name: in.Name, Prefix: in.Prefix, Cursor: in.Cursor}))
+	first, err, _ := next()
 	if err != nil {
-		_ = send(appendEvent(alive, 0, "failed", Failed{a.problemFor(ctx, err).Detail}))
-		return
+		stop()
+		leave()
+		return nil, historyProblem(err)
 	}
-	defer a.unsubscribe(r)
-	defer connlimit.Keep(ctx, callerOf(ctx).user)()
-	ctx, cancel := context.WithCancel(ctx)
-	var checking sync.WaitGroup
-	defer checking.Wait()
-	defer cancel()
-	checking.Go(func() { a.checkReader(ctx, r) })
-	select {
-	case <-r.feed.started:
-	case <-ctx.Done():
-		return
-	}
-	if send(alive) != nil {
-		return
-	}
-	idle := time.NewTimer(keepAliveInterval)
-	defer idle.Stop()
-	for ctx.Err() == nil {
-		text, more, failure := a.feeds.next(r)
-		switch {
-		case failure != nil:
-			_ = send(appendEvent(nil, 0, "failed", failure))
-			return
-		case len(text) == 0:
-			select {
-			case <-r.ready:
-				continue
-			case <-ctx.Done():
+	return &huma.StreamResponse{Body: func(response huma.Context) {
+		defer leave()
+		defer stop()
+		defer connlimit.Keep(ctx, callerOf(ctx).user)()
+		response.SetHeader("Content-Type", "text/event-stream")
+		response.SetHeader("X-Accel-Buffering", "no") // or nginx passes nothing on until its buffer is full
+		a.stream(ctx, response.BodyWriter().(http.ResponseWriter), first, next)
+	}}, nil
+}
+
+// stream sends e and the events after it, until the caller leaves or the history fails.
+func (a *API) stream(ctx context.Context, w http.ResponseWriter, e history.Event, next func() (history.Event, error, bool)) {
+	var batch []byte
+	var err error
+	for ; err == nil; e, err, _ = next() {
+		endsBatch := e.Kind == history.Progress
+		if !endsBatch || len(batch) == 0 {
+			batch = appendEvent(batch, "id: "+e.Cursor, e)
+		}
+		if endsBatch {
+			if _, err := w.Write(batch); err != nil || http.NewResponseController(w).Flush() != nil {
 				return
-			case <-idle.C:
-				text = alive
 			}
+			batch = nil
 		}
-		if send(text) != nil {
-			return
-		}
-		idle.Reset(keepAliveInterval)
-		if !more {
-			wait.Sleep(ctx, batchDelay)
-		}
+	}
+	if ctx.Err() == nil {
+		_, _ = w.Write(appendEvent(nil, "event: failed", a.problemFor(ctx, historyProblem(err)))) // the stream ends anyway
 	}
 }
 
-// appendEvent appends a server-sent event. It has no ID if id is 0.
-func appendEvent(text []byte, id int64, name string, data any) []byte {
-	if id != 0 {
-		text = fmt.Appendf(text, "id: %d\n", id)
-	}
-	encoded, _ := json.Marshal(data) // cannot fail for the types above
-	return fmt.Appendf(text, "event: %s\ndata: %s\n\n", name, encoded)
+// appendEvent appends a server-sent event that has one field besides its data.
+func appendEvent(text []byte, field string, data any) []byte {
+	encoded, _ := json.Marshal(data) // cannot fail for an event or a problem
+	return fmt.Appendf(text, "%s\ndata: %s\n\n", field, encoded)
 }

@@ -2,12 +2,10 @@ package gateway_test
 
 import (
 	"bufio"
-	"context"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -15,7 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/cmd/internal/gateway"
+	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -38,8 +36,14 @@ type stream struct {
 // events opens a stream, and reads its first event.
 func (a api) events(prefix string) stream {
 	a.t.Helper()
+	return a.eventsAfter(prefix, "")
+}
+
+func (a api) eventsAfter(prefix, id string) stream {
+	a.t.Helper()
 	in, out := io.Pipe()
 	r := httptest.NewRequestWithContext(a.t.Context(), http.MethodGet, "http://localhost/v1/events?prefix="+prefix, nil)
+	r.Header.Set("Last-Event-ID", id)
 	if a.user != "" {
 		r.SetBasicAuth(a.user, a.password)
 	}
@@ -53,7 +57,7 @@ func (a api) events(prefix string) stream {
 		in.Close()
 	})
 	s := stream{a.t, bufio.NewScanner(in)}
-	s.until("event: alive")
+	s.until(`"kind":"progress"`)
 	return s
 }
 
@@ -71,110 +75,106 @@ func (s stream) until(want string) string {
 	return ""
 }
 
-func watchesInProcess() int {
-	stacks := make([]byte, 1<<24)
-	return strings.Count(string(stacks[:runtime.Stack(stacks, true)]), ").serveSubstream(")
+func (a api) as(user string) api {
+	a.user, a.password = user, "secret"
+	return a
 }
 
-// Readers share a watch. One that does not read holds up nobody, and is told
-// that it has missed events.
+// addColleagues adds users with the rights of ann, and returns their names and root's client.
+func addColleagues(t *testing.T, cluster *clustertest.Cluster, n int) (users []string, root *clientv3.Client) {
+	root = core.Of(newClient(t, client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "secret"})).Etcd()
+	for i := range n {
+		user := fmt.Sprint("colleague", i)
+		_, err := root.UserAdd(t.Context(), user, "secret")
+		require.NoError(t, err)
+		_, err = root.UserGrantRole(t.Context(), user, "ann")
+		require.NoError(t, err)
+		users = append(users, user)
+	}
+	return users, root
+}
+
+// A reader that does not read holds up nobody, and misses nothing.
 func TestReaderThatFallsBehind(t *testing.T) {
 	cluster := oneMember(t)
 	a := serve(t, cluster.Endpoints()...)
-	before := watchesInProcess()
-	fast := a.events("")
+	fast, quiet := a.events("load/"), a.events("quiet")
 	var stuck []stream
 	for range 20 {
 		stuck = append(stuck, a.events(""))
 	}
-	a.take("first", "")
-	fast.until(`"lock":"first"`)
-	if n := watchesInProcess() - before; n > 5 { // requests for locks may watch, too
-		t.Errorf("21 readers have %d watches, want one", n)
-	}
-	const rounds, locks = 50, 100 // of 1 kB each, which is more than a reader may fall behind
+	const rounds, locks = 50, 100 // of 1 kB each
 	claim := keys.ClaimValue{Owner: strings.Repeat("x", 1000)}.Encode()
 	etcd := cluster.Client(t)
 	for round := range rounds {
 		putAll(t, etcd, locks, func(i int) (string, string) { return fmt.Sprintf("fencelock/lock/load/%d/%d/@/1", round, i), claim })
-		if got := strings.Count(fast.until(fmt.Sprintf(`"load/%d/%d"`, round, locks-1)), `"lock":"load/`); got != locks-1 {
-			t.Fatalf("round %d: the fast reader got %d events before the last, want %d", round, got, locks-1)
+	}
+	a.take("quiet", "")
+	quiet.until(`"lock":"quiet"`)
+	for _, s := range []stream{fast, stuck[0]} {
+		if got := strings.Count(s.until(fmt.Sprintf(`"load/%d/%d"`, rounds-1, locks-1)), `"lock":"load/`); got != rounds*locks-1 {
+			t.Errorf("got %d events before the last, want %d", got, rounds*locks-1)
 		}
 	}
-	for _, s := range stuck {
-		s.until("event: failed")
-		s.until("fell behind")
-		for s.lines.Scan() {
-			if s.lines.Text() != "" {
-				t.Errorf("after the failure: got %s, want the end of the stream", s.lines.Text())
-			}
-		}
+}
+
+func TestEventsResumeAfterTheLastID(t *testing.T) {
+	cluster := oneMember(t)
+	a := serve(t, cluster.Endpoints()...)
+	first := a.events("")
+	a.take("a", "ttl=60")
+	a.take("b", "ttl=60")
+	before := strings.Fields(first.until(`"lock":"a"`))
+	resumed := serve(t, cluster.Endpoints()...).eventsAfter("", before[len(before)-1])
+	if got := resumed.until(`"lock":"b"`); strings.Contains(got, `"lock"`) {
+		t.Errorf("got %s before the event of b, want no other", got)
 	}
+	a.want(400, "GET /v1/events", "", "Last-Event-ID: 17")
 }
 
 func TestReadersSeeOnlyWhatTheyMay(t *testing.T) {
 	cluster := oneMember(t)
 	nobody := serve(t, cluster.Endpoints()...)
-	root, ann, impostor := nobody, nobody, nobody
-	root.user, root.password = "root", "secret"
-	ann.user, ann.password = "ann", "secret"
-	impostor.user, impostor.password = "root", "anything goes while there are no users"
+	root, ann, impostor := nobody.as("root"), nobody.as("ann"), nobody.as("root")
+	impostor.password = "anything goes while there are no users"
 	early := impostor.events("")
 	enableUsers(t, cluster)
-	all := root.events("")
-	early.until("event: failed")
-	root.take("bob/later", "")
-	all.until("bob/later") // it has not shared the impostor's watch
-	for _, refused := range []api{nobody, ann} {
-		if got := refused.events("").until("event: failed"); strings.Contains(got, "bob") {
-			t.Errorf("user %q sees %s", refused.user, got)
+	users, admin := addColleagues(t, cluster, 2)
+	nobody.want(401, "GET /v1/events", "")
+	ann.want(403, "GET /v1/events", "")
+
+	revoked, renamed, kept := ann.events("ann/"), ann.as(users[0]).events("ann/"), ann.as(users[1]).events("ann/")
+	root.take("bob/a", "ttl=60")
+	root.take("ann/first", "ttl=60")
+	for _, s := range []stream{revoked, renamed, kept} {
+		if got := s.until("ann/first"); strings.Contains(got, "bob") {
+			t.Errorf("a reader of ann/ sees %s", got)
 		}
 	}
 
-	own := ann.events("ann/")
-	ann.take("ann/first", "")
-	own.until("ann/first")
-	admin := newClient(t, client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "secret"})
-	_, err := core.Of(admin).Etcd().UserRevokeRole(t.Context(), "ann", "ann")
+	_, err := admin.UserRevokeRole(t.Context(), "ann", "ann")
 	require.NoError(t, err)
-	ann.events("ann/").until("event: failed")
-	own.until("event: failed")
-}
-
-// slowScans delays each page of a scan for a second, or until hurry ends.
-type slowScans struct {
-	clientv3.KV
-	hurry context.Context
-}
-
-func (kv slowScans) Do(ctx context.Context, op clientv3.Op) (clientv3.OpResponse, error) {
-	select {
-	case <-time.After(time.Second):
-	case <-kv.hurry.Done():
+	_, err = admin.UserChangePassword(t.Context(), users[0], "new")
+	require.NoError(t, err)
+	root.take("ann/second", "ttl=60")
+	kept.until("ann/second")
+	for i, s := range []stream{early, revoked, renamed} {
+		if got := s.until("event: failed"); strings.Contains(got, `"lock"`) {
+			t.Errorf("reader %d sees %s without the right to it", i, got)
+		}
 	}
-	return kv.KV.Do(ctx, op)
 }
 
-// No change after the first event is lost, however long the watch takes to begin.
-func TestChangeRightAfterAlive(t *testing.T) {
+func TestOneUserGetsHalfOfTheStreams(t *testing.T) {
 	cluster := oneMember(t)
-	etcd := cluster.Client(t)
-	hurry, changed := context.WithCancel(t.Context())
-	defer changed()
-	etcd.KV = slowScans{etcd.KV, hurry}
-	handler, err := gateway.New(gateway.Config{Client: client.Config{Etcd: etcd}})
-	require.NoError(t, err)
-	t.Cleanup(func() { handler.Close() })
-	direct := serve(t, cluster.Endpoints()...)
-	direct.take("connected", "")
-	slow := direct
-	slow.handler = handler
-
-	events := slow.events("")
-	direct.take("a", "")
-	changed()
-	events.until(`"lock":"a"`)
-	if !strings.Contains(events.lines.Text(), "acquired") {
-		t.Errorf("got %s as the lock's first event, want that it was acquired", events.lines.Text())
+	enableUsers(t, cluster)
+	a := serve(t, cluster.Endpoints()...)
+	a.handler.SetMaxFollowers(4)
+	for range 3 {
+		a.as("ann").want(403, "GET /v1/events", "") // takes no place
 	}
+	a.as("ann").events("ann/")
+	a.as("ann").events("ann/")
+	a.as("ann").want(503, "GET /v1/events?prefix=ann/", "")
+	a.as("root").events("")
 }

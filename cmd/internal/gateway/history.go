@@ -39,13 +39,8 @@ func (a *API) history(ctx context.Context, in *historyInput) (*historyOutput, er
 	h, err := history.Read(ctx, a.client, history.Query{
 		Name: in.Name, Prefix: in.Prefix, Since: in.Since, Until: in.Until, Limit: in.Limit, Cursor: in.Before,
 	})
-	switch {
-	case errors.Is(err, history.ErrInvalidQuery):
-		return nil, newProblem(http.StatusBadRequest, "invalid-query", err.Error())
-	case errors.Is(err, history.ErrNotKept):
-		return nil, newProblem(http.StatusNotImplemented, "no-history", err.Error())
-	case err != nil:
-		return nil, err
+	if err != nil {
+		return nil, historyProblem(err)
 	}
 	var note string
 	if len(h.Unanswered) > 0 && auth.ByCertificate(ctx) {
@@ -61,4 +56,15 @@ func (a *API) history(ctx context.Context, in *historyInput) (*historyOutput, er
 		Note:        note,
 		Next:        h.Next,
 	}}, nil
+}
+
+// historyProblem returns the problem for an error of package history, and any other error as it is.
+func historyProblem(err error) error {
+	switch {
+	case errors.Is(err, history.ErrInvalidQuery):
+		return newProblem(http.StatusBadRequest, "invalid-query", err.Error())
+	case errors.Is(err, history.ErrNotKept):
+		return newProblem(http.StatusNotImplemented, "no-history", err.Error())
+	}
+	return err
 }

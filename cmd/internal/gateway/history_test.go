@@ -49,5 +49,7 @@ func TestHistory(t *testing.T) {
 func TestHistoryTurnedOff(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) { cfg.History.Age = -1 }})
-	serve(t, c.Endpoints()...).want(501, "GET /v1/history", "")
+	a := serve(t, c.Endpoints()...)
+	a.want(501, "GET /v1/history", "")
+	a.want(501, "GET /v1/events", "")
 }

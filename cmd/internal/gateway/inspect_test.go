@@ -163,7 +163,7 @@ func TestPagesOfRecords(t *testing.T) {
 	a.want(409, "GET /v1/records/a?limit=1", "", held)
 }
 
-// A panic fails its request or its stream, is logged, and leaves the process alive.
+// A panic fails its request, is logged, and leaves the process alive.
 func TestPanics(t *testing.T) {
 	etcd := oneMember(t).Client(t)
 	etcd.KV = onRead{etcd.KV, func(*clientv3.GetResponse) { panic("boom") }}
@@ -174,9 +174,8 @@ func TestPanics(t *testing.T) {
 	if w.Code != http.StatusInternalServerError || !strings.Contains(w.Body.String(), "boom") {
 		t.Errorf("got %d %s, want 500 and the panic", w.Code, w.Body)
 	}
-	a.events("").until("boom")
-	if n := strings.Count(log.String(), "panic in the HTTP API"); n != 2 || !strings.Contains(log.String(), "inspect_test.go") {
-		t.Errorf("got %d panics in the log, want 2 with their stacks: %s", n, log.String())
+	if n := strings.Count(log.String(), "panic in the HTTP API"); n != 1 || !strings.Contains(log.String(), "inspect_test.go") {
+		t.Errorf("got %d panics in the log, want one with its stack: %s", n, log.String())
 	}
 	a.take("a", "")
 }

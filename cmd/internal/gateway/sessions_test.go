@@ -203,7 +203,6 @@ func TestEventsOfASession(t *testing.T) {
 		s := a.open("ttl=60&prefix=" + prefix)
 		held := a.take("in/a", s.request(1))
 		a.want(423, "POST /v1/locks/in/a?"+s.request(2), "")
-		want("withdrawn", "in/a")
 		a.want(204, "DELETE /v1/locks/in/a", "", held)
 		want("released", "in/a")
 
@@ -218,7 +217,7 @@ func TestEventsOfASession(t *testing.T) {
 
 		s = a.open("ttl=2&prefix=" + prefix)
 		a.take("in/d", s.request(1))
-		want("lost", "in/d")
+		want("expired", "in/d")
 		a.want(410, "PUT "+s.path(), "")
 	}
 }

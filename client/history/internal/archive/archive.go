@@ -2,6 +2,7 @@
 //
 // Unlike all other requests, these go to every member, because each has its own gaps: it was
 // stopped, cut off, or not there yet. [Members.Read] collects their pages, and [Merge] unites them.
+// [Members.Tail] serves a follower from one member at a time, and asks the others only about its gaps.
 package archive
 
 import (
@@ -152,13 +153,18 @@ func (m *Members) Read(ctx context.Context, req history.Request) ([]history.Page
 		}
 	}
 
-	switch {
-	case len(pages) > 0:
-		return slices.Collect(maps.Values(pages)), nil
-	case status.Code(failure) == codes.Unimplemented:
-		return nil, fmt.Errorf("%s: %w: they are plain etcd, or run with --history-age off", op, ErrNotKept)
+	if len(pages) == 0 {
+		return nil, m.explain(ctx, cmp.Or(failure, errNoMember))
 	}
-	return nil, m.conn.ReadError(ctx, op, clientv3.ContextError(ctx, cmp.Or(failure, errNoMember)))
+	return slices.Collect(maps.Values(pages)), nil
+}
+
+// explain returns the error for a request that no member has answered.
+func (m *Members) explain(ctx context.Context, failure error) error {
+	if status.Code(failure) == codes.Unimplemented {
+		return fmt.Errorf("%s: %w: they are plain etcd, or run with --history-age off", op, ErrNotKept)
+	}
+	return m.conn.ReadError(ctx, op, clientv3.ContextError(ctx, failure))
 }
 
 var errNoMember = status.Error(codes.Unavailable, "no member of this cluster is at its address")
@@ -175,17 +181,25 @@ func rank(err error) int {
 }
 
 func (m *Members) ask(ctx context.Context, to *grpc.ClientConn, req history.Request) (page history.Page, _ error) {
-	text, _ := json.Marshal(req) // cannot fail: its times have been checked
-	var reply wrapperspb.BytesValue
-	err := to.Invoke(ctx, "/"+history.Service+"/"+history.Method, wrapperspb.Bytes(text), &reply, grpc.MaxCallRecvMsgSize(maxPageBytes))
-	if err != nil {
+	if err := invoke(ctx, to, history.Method, req, &page); err != nil {
 		return page, err
-	}
-	if err := json.Unmarshal(reply.Value, &page); err != nil {
-		return page, fmt.Errorf("decode a member's answer: %w", err)
 	}
 	if page.Cluster != m.cluster { // an advertised address may mean something else on this host
 		return page, errNoMember
 	}
 	return page, nil
+}
+
+// invoke calls a method of the history's service.
+func invoke(ctx context.Context, to *grpc.ClientConn, method string, req, answer any) error {
+	text, _ := json.Marshal(req) // cannot fail: its times have been checked
+	var reply wrapperspb.BytesValue
+	err := to.Invoke(ctx, "/"+history.Service+"/"+method, wrapperspb.Bytes(text), &reply, grpc.MaxCallRecvMsgSize(maxPageBytes))
+	if err != nil {
+		return err
+	}
+	if err := json.Unmarshal(reply.Value, answer); err != nil {
+		return fmt.Errorf("decode a member's answer: %w", err)
+	}
+	return nil
 }

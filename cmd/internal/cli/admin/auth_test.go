@@ -12,12 +12,14 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/follow"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -104,8 +106,7 @@ func TestAuthGrantLeavesOutTheParentLock(t *testing.T) {
 	// Names on all sides of the gaps can be used, listed and watched.
 	names := []string{"orders/1", "orders/@a", "orders/@x", "orders/limit", "orders/z"}
 	clitest.Lock(t, owner, "orders")
-	events, err := clerk.StartWatch(ctx, "orders/")
-	require.NoError(t, err)
+	events := follow.FromNow(ctx, t, clerk, "orders/")
 	for _, name := range names {
 		require.NoError(t, clitest.PutRecord(t, clerk, name, 1))
 		clitest.Lock(t, clerk, name)
@@ -119,9 +120,12 @@ func TestAuthGrantLeavesOutTheParentLock(t *testing.T) {
 		for len(watched) != n {
 			e, err, _ := next()
 			require.NoError(t, err)
-			delete(watched, e.Claim.Lock)
-			if e.Kind == client.Acquired {
-				watched[e.Claim.Lock] = true
+			if e.Mode == "permit" {
+				continue
+			}
+			delete(watched, e.Lock)
+			if e.Kind == history.Acquired {
+				watched[e.Lock] = true
 			}
 		}
 	}
@@ -222,7 +226,7 @@ func useLocks(t *testing.T, endpoints []string, user, prefix string) {
 	c := loggedIn(t, endpoints, user)
 	seen := make(chan error, 1)
 	go func() {
-		for _, err := range c.Watch(ctx, prefix) {
+		for _, err := range history.Follow(ctx, c, history.Query{Prefix: prefix}) {
 			seen <- err
 			return
 		}

@@ -7,10 +7,12 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/remote"
+	"github.com/fencelock/fencelock/internal/test/follow"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -33,8 +35,7 @@ func TestWhoMayBreak(t *testing.T) {
 	for _, args := range []string{"locks orders/", "inspect orders/1", "status", "kv list orders/1 --peek", "check " + sequencer} {
 		alice.Run(strings.Fields(args)...).Want(t, app.ExitOK)
 	}
-	events, err := loggedIn(t, cluster.Endpoints(), "alice").StartWatch(ctx, "orders/")
-	require.NoError(t, err)
+	events := follow.FromNow(ctx, t, loggedIn(t, cluster.Endpoints(), "alice"), "orders/")
 	alice.Run("break", "orders/1", "--token", token).Want(t, app.ExitFailure, "is read-only")
 	for _, args := range []string{"acquire orders/2 --ttl 1h --reason r", "kv put orders/1 k v --sequencer " + sequencer, "release " + sequencer} {
 		// The code varies: on a slow machine a write is sent twice, and its refusal is then uncertain.
@@ -54,7 +55,7 @@ func TestWhoMayBreak(t *testing.T) {
 	}
 	for e, err := range events {
 		require.NoError(t, err)
-		if e.Break == nil || e.Break.User != "alice" || e.Break.Reason != "hangs" {
+		if e.Kind != history.Broken || e.User != "alice" || e.Reason != "hangs" {
 			t.Errorf("got the event %+v, want alice's break", e)
 		}
 		break

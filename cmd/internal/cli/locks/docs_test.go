@@ -21,7 +21,6 @@ func TestFieldsAreDocumented(t *testing.T) {
 		"A claim":   {diagnose.Claim{}},
 		"A run":     {diagnose.Run{}},
 		"locks":     {listedLock{}},
-		"watch":     {event{}},
 		"history":   {history.Event{}},
 		"semaphore": {struct{ Limit any }{}},
 		"break":     {broken{}},

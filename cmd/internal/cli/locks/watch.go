@@ -2,6 +2,7 @@ package locks
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -9,37 +10,24 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
-	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wait"
 )
-
-// event is a change in a lock's queue.
-type event struct {
-	Time     time.Time        `json:"time"` // when it was received
-	Event    client.EventKind `json:"event"`
-	Lock     string           `json:"lock"`
-	Revision int64            `json:"revision,string"`
-	Claim    diagnose.Claim   `json:"claim"` // without the state of its session
-
-	Break *keys.BreakValue `json:"break,omitempty"`
-}
 
 // NewWatchCommand returns "fencelock watch".
 func NewWatchCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "watch [PREFIX]",
-		Short: "Show events of locks as they happen",
-		Long: `Show events of all locks, or of those whose names begin with PREFIX, until interrupted:
+		Short: "Follow the history: show events as they happen",
+		Long: `Show the events of all locks and semaphores, or of those whose names begin with PREFIX,
+until interrupted. They are the events of "fencelock history", which explains them.
 
-  waiting     somebody waits for the lock
-  acquired    somebody holds the lock
-  released    the holder released it
-  withdrawn   a waiter gave up
-  lost        the session of the holder or waiter ended
-  broken      somebody broke the claim; the line says who, and why
+If a member fails, the command continues on another, and it waits through an outage. A line
+"gap" says that events may be missing. A plain etcd has no history, and so no events.
 
 With "-o json" each event is an object on a line of its own.`,
 		Args: app.Args(0, 1, "at most PREFIX"),
@@ -49,59 +37,71 @@ With "-o json" each event is an object on a line of its own.`,
 				return app.WithCommand(cmd, err)
 			}
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
-				return watch(cmd.Context(), a, c, prefix, cfg.Output)
+				return watch(cmd.Context(), a, c, history.Query{Prefix: prefix}, cfg.Output)
 			})
 		}),
 	}
 }
 
-func watch(ctx context.Context, a *app.App, c *client.Client, prefix, format string) error {
-	for e, err := range c.Watch(ctx, prefix) {
-		switch {
-		case err != nil && ctx.Err() != nil:
-			return nil
-		case err != nil:
-			return err
-		}
-		shown := event{
-			Time:     time.Now().UTC().Truncate(time.Millisecond),
-			Event:    e.Kind,
-			Lock:     e.Claim.Lock,
-			Revision: e.Revision,
-			Claim:    diagnose.ClaimOf(e.Claim),
-			Break:    e.Break,
-		}
-		if err := a.PrintStream(format, shown, shown.line(a.Screen(a.Stdout))); err != nil {
-			return err
+// watch prints events until ctx ends. Once it has begun, an outage only interrupts it.
+func watch(ctx context.Context, a *app.App, c *client.Client, q history.Query, format string) error {
+	outage := false
+	for {
+		for e, err := range history.Follow(ctx, c, q) {
+			switch {
+			case ctx.Err() != nil:
+				return nil
+			case errors.Is(err, client.ErrUnavailable) && q.Cursor != "":
+				if !outage {
+					a.Note("The cluster is unavailable; still trying.")
+				}
+				outage = true
+				wait.Sleep(ctx, time.Second)
+				continue
+			case err != nil:
+				return err
+			}
+			outage = false
+			q.Cursor = e.Cursor
+			if e.Kind == history.Progress {
+				continue
+			}
+			if err := a.PrintStream(format, e, eventLine(e, a.Screen(a.Stdout))); err != nil {
+				return err
+			}
 		}
 	}
-	return nil
 }
 
-// line returns the event as a line of text.
-func (e event) line(on output.Screen) string {
-	kind := on.Paint(colorOf(e.Event), fmt.Sprintf("%-9s", e.Event))
-	at := e.Time.Local().Format("15:04:05.000")
-	line := fmt.Sprintf("%s  %s  %s  token %v  %s", at, kind, output.Visible(e.Lock), e.Claim.Token, e.Claim.Who())
-	if e.Claim.Mode != string(keys.Exclusive) {
-		line += "  " + e.Claim.Mode
+// eventLine returns an event as a line of text.
+func eventLine(e history.Event, on output.Screen) string {
+	const layout = "15:04:05.000"
+	kind := on.Paint(colorOf(e.Kind), fmt.Sprintf("%-8s", e.Kind))
+	if e.Kind == history.Gap {
+		return fmt.Sprintf("%s  %s  events before this time may be missing", e.To.Local().Format(layout), kind)
 	}
-	if labels := notes(e.Claim); labels != "" {
-		line += "  " + labels
+	parts := []string{e.Time.Local().Format(layout), kind, output.Visible(e.Lock), "token " + e.Token.String(), output.VisibleOr(e.Owner, "?")}
+	if e.Mode != "" && e.Mode != string(keys.Exclusive) {
+		parts = append(parts, e.Mode)
 	}
-	if e.Break != nil {
-		line += "  " + e.Break.String()
+	if e.Kind == history.Broken {
+		parts = append(parts, breakNote(e))
+	} else if e.Reason != "" {
+		parts = append(parts, fmt.Sprintf("reason: %q", e.Reason))
 	}
-	return output.Wrap(line, on.Width, len(at)+2)
+	if e.Late {
+		parts = append(parts, "(seen late)")
+	}
+	return output.Wrap(strings.Join(parts, "  "), on.Width, len(layout)+2)
 }
 
-func colorOf(kind client.EventKind) string {
+func colorOf(kind history.Kind) string {
 	switch kind {
-	case client.Acquired:
+	case history.Acquired:
 		return output.Green
-	case client.Lost, client.Broken:
+	case history.Expired, history.Broken, history.Refused:
 		return output.Red
-	case client.Waiting:
+	case history.Gap:
 		return output.Yellow
 	}
 	return output.Dim

@@ -69,10 +69,10 @@ func TestWatch(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, want := range []string{
-		`^\d\d:\d\d:\d\d\.\d{3}  acquired   acct  token ` + token + `  tester$`,
-		`^\d\d:\d\d:\d\d\.\d{3}  broken     acct  token ` + token + `  tester  broken by client .+: "hangs"$`,
-		`^\d\d:\d\d:\d\d\.\d{3}  acquired   read  token \d+  tester  shared$`,
-		`^\d\d:\d\d:\d\d\.\d{3}  released   read  token \d+  tester  shared$`,
+		`^\d\d:\d\d:\d\d\.\d{3}  acquired  acct  token ` + token + `  tester$`,
+		`^\d\d:\d\d:\d\d\.\d{3}  broken    acct  token ` + token + `  tester  broken by client .+: "hangs"$`,
+		`^\d\d:\d\d:\d\d\.\d{3}  acquired  read  token \d+  tester  shared$`,
+		`^\d\d:\d\d:\d\d\.\d{3}  released  read  token \d+  tester  shared$`,
 	} {
 		if got := nextEvent(t, p); !regexp.MustCompile(want).MatchString(got) {
 			t.Errorf("line %q, want %s", got, want)
@@ -91,9 +91,8 @@ func TestWatchAsJSON(t *testing.T) {
 	p := watching(t, cluster.Endpoint(0), c, "-o", "json")
 	held := clitest.Lock(t, c, "acct")
 	got := clitest.Decode(t, nextEvent(t, p)).(map[string]any)
-	claim := got["claim"].(map[string]any)
-	if got["event"] != "acquired" || got["lock"] != "acct" || got["revision"] != held.Token().String() ||
-		claim["token"] != held.Token().String() || claim["owner"] != "tester" {
+	if got["kind"] != "acquired" || got["lock"] != "acct" || got["revision"] != held.Token().String() ||
+		got["token"] != held.Token().String() || got["owner"] != "tester" {
 		t.Errorf("event %v, want that tester has acquired acct with the token %v", got, held.Token())
 	}
 	if _, err := time.Parse(time.RFC3339, got["time"].(string)); err != nil {
@@ -124,4 +123,18 @@ func TestWatchWithoutACluster(t *testing.T) {
 	clitest.At(endpoint).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=300ms").Run("watch").
 		Want(t, app.ExitFailure, "cluster unavailable", endpoint+": connection refused")
 	clitest.At(endpoint).Run("watch", "a//b").Want(t, app.ExitUsage, "watch: ", "invalid name")
+}
+
+func TestWatchOutlastsARestart(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	c := clitest.NewClient(t, cluster.Endpoints())
+	p := watching(t, cluster.Endpoint(0), c)
+	cluster.Stop(0)
+	cluster.Restart(0)
+	clitest.Lock(t, c, "acct")
+	if got := nextEvent(t, p); !strings.Contains(got, "acquired  acct") {
+		t.Errorf("got %q, want that acct was acquired", got)
+	}
+	p.Stop(os.Interrupt, app.ExitOK)
 }

@@ -5,7 +5,6 @@ package auth
 import (
 	"context"
 	"errors"
-	"sync/atomic"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/metadata"
@@ -40,28 +39,3 @@ func NeedsLogin(err error) bool {
 
 // Refused reports whether err means that a login is invalid, or lacks a permission.
 func Refused(err error) bool { return NeedsLogin(err) || errors.Is(err, rpctypes.ErrPermissionDenied) }
-
-// Renewable is a context whose credentials can be replaced while it is in use. A watch that
-// several callers share needs one, because tokens expire and users lose their permissions. It is
-// never canceled.
-type Renewable struct {
-	context.Context
-	current atomic.Pointer[context.Context]
-}
-
-// NewRenewable returns a context without credentials.
-func NewRenewable() *Renewable {
-	r := &Renewable{Context: context.Background()}
-	r.Renew(context.Background())
-	return r
-}
-
-// Value implements [context.Context].
-func (r *Renewable) Value(key any) any { return (*r.current.Load()).Value(key) }
-
-// Renew replaces the credentials with those in from, and keeps nothing else of it.
-func (r *Renewable) Renew(from context.Context) {
-	md, _ := metadata.FromOutgoingContext(from)
-	ctx := metadata.NewOutgoingContext(context.Background(), md)
-	r.current.Store(&ctx)
-}

@@ -1,0 +1,104 @@
+package history
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history/internal/archive"
+	"github.com/fencelock/fencelock/internal/core"
+	wire "github.com/fencelock/fencelock/internal/history"
+)
+
+// progressInterval is well below the minute after which proxies close a silent connection.
+const progressInterval = 15 * time.Second
+
+// positionFormat is that of an event's cursor: the ID of the cluster, and the two parts of a position.
+const positionFormat = "%x.%d.%d"
+
+// Follow yields the events of the query's Name or Prefix as they happen, each once and in the order of revisions.
+// It begins now or, if the query has the Cursor of an event, after that event. The other fields must be zero.
+//
+// The first event is of the kind Progress, and whatever happens after it is reported. So to keep track of who
+// holds, wait for it and then list the locks. Progress also follows each batch of events, and 15 s of silence.
+// Where no member that answers has a record, Follow yields a Gap and goes on; list the locks again then.
+//
+// Follow stays with one member, and turns to another when that fails, loses its quorum, or hangs for 3 s. Nothing
+// is buffered for a slow loop: it falls behind in the members' records. The user's rights are checked for each batch.
+//
+// Follow runs until the loop exits or it yields an error. That is the error of ctx, or one of those of [Read]. It
+// is ErrUnavailable if no member with a quorum has answered for the client's request timeout; call Follow
+// again with the last Cursor to lose nothing.
+func Follow(ctx context.Context, c *client.Client, q Query) iter.Seq2[Event, error] {
+	return func(yield func(Event, error) bool) {
+		if err := follow(ctx, core.Of(c), q, yield); err != nil {
+			yield(Event{}, err)
+		}
+	}
+}
+
+// follow returns nil when the loop has exited. Closing the client does not wait for the loop's body, which may close it.
+func follow(ctx context.Context, c *core.Core, q Query, yield func(Event, error) bool) error {
+	req, cluster, err := q.tailRequest(c)
+	if err != nil {
+		return fmt.Errorf("follow the history: %w", err)
+	}
+	members, err := core.WhileOpen(ctx, c, func(ctx context.Context) (*archive.Members, error) { return archive.Dial(ctx, c.Conn) })
+	if err != nil {
+		return err
+	}
+	defer members.Close()
+	if q.Cursor != "" && cluster != members.Cluster() {
+		return fmt.Errorf("follow the history: %w: the cursor is from another cluster, or from before a restore", ErrInvalidQuery)
+	}
+	yieldAt := func(e Event, after wire.Position) bool {
+		e.Cursor = fmt.Sprintf(positionFormat, members.Cluster(), after.Revision, after.Index)
+		return yield(e, nil)
+	}
+
+	var reported time.Time // when Progress was last yielded
+	for {
+		tail, err := core.WhileOpen(ctx, c, func(ctx context.Context) (wire.Tail, error) { return members.Tail(ctx, req) })
+		if err != nil {
+			return err
+		}
+		if reported.IsZero() && q.Cursor != "" {
+			reported = time.Now()
+			if !yieldAt(Event{Kind: Progress}, req.From) {
+				return nil
+			}
+		}
+		for _, entry := range tail.Entries {
+			if !yieldAt(eventOf(entry.Event), wire.Position{Revision: entry.Revision, Index: entry.Index}) {
+				return nil
+			}
+		}
+		if tail.Gap != nil && !yieldAt(gapOf(*tail.Gap), tail.Next) {
+			return nil
+		}
+		if len(tail.Entries) > 0 || tail.Gap != nil || time.Since(reported) >= progressInterval {
+			reported = time.Now()
+			if !yieldAt(Event{Kind: Progress}, tail.Next) {
+				return nil
+			}
+		}
+		req.From = tail.Next
+	}
+}
+
+// tailRequest checks the query, and returns the first request for it, and the cluster that its cursor is from.
+func (q Query) tailRequest(c *core.Core) (req wire.TailRequest, cluster uint64, err error) {
+	if !q.Since.IsZero() || !q.Until.IsZero() || q.Limit != 0 {
+		return req, 0, fmt.Errorf("%w: a period and a limit are only for reading", ErrInvalidQuery)
+	}
+	if q.Cursor != "" {
+		_, err := fmt.Sscanf(q.Cursor, positionFormat, &cluster, &req.From.Revision, &req.From.Index)
+		if err != nil || req.From.Revision <= 0 || req.From.Index < 0 {
+			return req, 0, fmt.Errorf("%w: %.60q is not the cursor of an event", ErrInvalidQuery, q.Cursor)
+		}
+	}
+	req.Subject, err = q.subject(c.Space)
+	return req, cluster, err
+}

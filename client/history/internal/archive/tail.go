@@ -1,0 +1,70 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/history"
+	"github.com/fencelock/fencelock/internal/wait"
+)
+
+const (
+	// tailTimeout is how long a member may take before a follower turns to the next one.
+	tailTimeout = history.TailWait + 2*time.Second
+
+	// roundPause is the pause after no member has answered.
+	roundPause = 200 * time.Millisecond
+)
+
+// Cluster returns the ID of the members' cluster.
+func (m *Members) Cluster() uint64 { return m.cluster }
+
+// Tail returns the next events from the member that has answered last time or, if that fails, from another. It
+// returns a gap only if no member that answers has the events, and then the shortest one. It gives up when no
+// member has answered for the request timeout.
+func (m *Members) Tail(ctx context.Context, req history.TailRequest) (history.Tail, error) {
+	for began := time.Now(); ; {
+		var gap *history.Tail
+		var failure error
+		for range len(m.addresses) {
+			tail, err := m.askForTail(ctx, req)
+			switch {
+			case err == nil && tail.Gap == nil:
+				return tail, nil
+			case ctx.Err() != nil, conn.Answered(err), status.Code(err) == codes.InvalidArgument:
+				return history.Tail{}, m.explain(ctx, err)
+			case err == nil && (gap == nil || tail.Next.Before(gap.Next)):
+				gap = &tail
+			case err != nil && (failure == nil || rank(err) > rank(failure)):
+				failure = err
+			}
+			m.addresses = slices.Concat(m.addresses[1:], m.addresses[:1])
+		}
+		if gap != nil {
+			return *gap, nil
+		}
+		notKept := status.Code(failure) == codes.Unimplemented && req.From.Revision == 0 // with a position, some member has kept one
+		if notKept || time.Since(began) > m.conn.Timeout() || !wait.Sleep(ctx, roundPause) {
+			return history.Tail{}, m.explain(ctx, cmp.Or(failure, errNoMember))
+		}
+	}
+}
+
+// askForTail asks at the first address.
+func (m *Members) askForTail(ctx context.Context, req history.TailRequest) (tail history.Tail, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, tailTimeout)
+	defer cancel()
+	if err := invoke(ctx, m.addresses[0], history.TailMethod, req, &tail); err != nil {
+		return tail, err
+	}
+	if tail.Cluster != m.cluster {
+		return tail, errNoMember
+	}
+	return tail, nil
+}

@@ -1,0 +1,61 @@
+//go:build unix
+
+package gateway_test
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/internal/test/port"
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+// nginxConfig sets nothing but the places of files, and the two addresses.
+const nginxConfig = `daemon off; master_process off; pid nginx.pid; error_log stderr;
+events {}
+http {
+	access_log off;
+	client_body_temp_path body; proxy_temp_path proxy; fastcgi_temp_path fastcgi; uwsgi_temp_path uwsgi; scgi_temp_path scgi;
+	server {
+		listen 127.0.0.1:%d;
+		location / { proxy_pass %s; }
+	}
+}`
+
+// By default, nginx collects a response until it has several kilobytes.
+func TestEventsPassThroughNginx(t *testing.T) {
+	nginx, err := exec.LookPath("/usr/sbin/nginx")
+	if err != nil {
+		t.Skip("no nginx: see test/setup.sh")
+	}
+	a, dir := serve(t, oneMember(t).Endpoints()...), t.TempDir()
+	listen, err := port.Free()
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "nginx.conf"), fmt.Appendf(nil, nginxConfig, listen, a.url), 0o600))
+	ctx, cancel := context.WithTimeout(t.Context(), limit)
+	defer cancel()
+	proxy := exec.CommandContext(ctx, nginx, "-p", dir, "-c", "nginx.conf")
+	proxy.Stderr = t.Output()
+	require.NoError(t, proxy.Start())
+	t.Cleanup(func() { _ = proxy.Wait() }) // it has been killed
+
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("http://127.0.0.1:%d/v1/events", listen), nil)
+	require.NoError(t, err)
+	var resp *http.Response
+	require.Eventually(t, limit, 20*time.Millisecond, "a response from nginx", func() bool {
+		resp, err = http.DefaultClient.Do(req)
+		return err == nil
+	})
+	defer resp.Body.Close()
+	events := stream{t, bufio.NewScanner(resp.Body)}
+	events.until(`"kind":"progress"`)
+	a.take("a", "ttl=60")
+	events.until(`"kind":"acquired","lock":"a"`)
+}

@@ -1,0 +1,45 @@
+package history
+
+import (
+	"cmp"
+	"time"
+)
+
+// TailMethod is the method of [Service] that followers call again and again. It takes a [TailRequest] and
+// returns a [Tail].
+const TailMethod = "Tail"
+
+// TailWait is how long a member lets a TailRequest wait for events.
+const TailWait = time.Second
+
+// Position is a place between two events. It means the same at every member, because all of them
+// derive the same events from a revision, in the same order.
+type Position struct {
+	Revision int64 `json:"revision,string"` // the events of all earlier revisions are before the position
+	Index    int   `json:"index,omitempty"` // and so many of this one, whoever may see them
+}
+
+// Before reports whether p comes before other.
+func (p Position) Before(other Position) bool {
+	return cmp.Or(cmp.Compare(p.Revision, other.Revision), cmp.Compare(p.Index, other.Index)) < 0
+}
+
+// TailRequest asks one member for the oldest events after a position.
+type TailRequest struct {
+	Subject
+	From Position `json:"from"` // zero: the answer only says which position is now
+}
+
+// Tail is a member's answer to a [TailRequest]. It has events, or a gap, or neither.
+type Tail struct {
+	Cluster uint64   `json:"cluster,string"`
+	Entries []Entry  `json:"entries,omitempty"`
+	Gap     *Gap     `json:"gap,omitempty"` // the member has no record from the request's position to Next
+	Next    Position `json:"next"`          // at which the next request begins
+}
+
+// Entry is an event, and the Index of the position after it.
+type Entry struct {
+	Event
+	Index int `json:"index"`
+}
