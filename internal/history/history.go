@@ -1,5 +1,5 @@
-// Package history defines the lasting record of who held which lock: the events that members write
-// to their files, one JSON object a line, and the messages in which they hand them out. Programs
+// Package history is the wire format of the record of who held which lock: the events that members
+// write to their files, one JSON object a line, and the messages in which they hand them out. Programs
 // read it with package client/history.
 //
 // Every member derives the same events from the same revisions of the store, and adds the time at
@@ -34,15 +34,16 @@ const (
 func (k Kind) Ends() bool { return k == Released || k == Expired || k == Broken || k == Ended }
 
 // Event is one entry of the history. Its texts were chosen by users, and are cut to about 1 KiB of JSON each.
+// Members rely on the order of the first four fields to skip lines without decoding them.
 type Event struct {
 	Time      time.Time     `json:"time"`            // by a member's clock, in UTC; about 50 ms after the fact at most
 	Revision  int64         `json:"revision,string"` // of the store; several events may share one
 	Kind      Kind          `json:"kind"`
 	Late      bool          `json:"late,omitempty"`      // seen only while catching up: it happened at Time or any time before
 	Namespace string        `json:"namespace,omitempty"` // empty: keys.DefaultNamespace
-	Lock      string        `json:"lock"`                // the name of the lock or semaphore
+	Lock      string        `json:"lock,omitempty"`      // the name of the lock or semaphore
 	Mode      keys.Mode     `json:"mode,omitempty"`      // keys.Permit for a semaphore; empty for Refused
-	Token     fencing.Token `json:"token"`
+	Token     fencing.Token `json:"token,omitzero"`
 	Owner     string        `json:"owner,omitempty"` // empty if it is not known
 
 	// Acquired is when the claim was acquired, for Held and for an end. It is zero if that is not known.

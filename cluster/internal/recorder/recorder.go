@@ -1,4 +1,4 @@
-// Package recorder keeps a member's history: who was granted which lock, how each claim ended, and
+// Package recorder keeps a member's history: who acquired which lock, how each claim ended, and
 // which writes were refused. It writes them to files outside of etcd's store, and hands them to clients.
 //
 //		store ──changes by revision──▶ tracker ──events──▶ writer ──▶ segments ──▶ reader ──▶ gRPC

@@ -67,56 +67,18 @@ func listSegments(dir string) (all []segment, _ error) {
 	return all, nil
 }
 
-// appendLine appends what encoding/json would decode to e, in a fraction of the time that it would take to encode it.
+// appendLine appends an event as a line. Its times are cut to milliseconds.
 func appendLine(b []byte, e history.Event) []byte {
-	b = appendTime(append(b, `{"time":"`...), e.Time)
-	b = strconv.AppendInt(append(b, `","revision":"`...), e.Revision, 10)
-	b = append(append(append(b, `","kind":"`...), e.Kind...), '"')
-	if e.Late {
-		b = append(b, `,"late":true`...)
-	}
-	b = appendText(b, "namespace", e.Namespace)
-	b = appendText(b, "lock", e.Lock)
-	b = appendText(b, "mode", string(e.Mode))
-	if e.Token != 0 {
-		b = append(strconv.AppendInt(append(b, `,"token":"`...), int64(e.Token), 10), '"')
-	}
-	b = appendText(b, "owner", e.Owner)
-	if !e.Acquired.IsZero() {
-		b = append(appendTime(append(b, `,"acquired":"`...), e.Acquired), '"')
-	}
-	if e.AcquiredLate {
-		b = append(b, `,"acquired_late":true`...)
-	}
-	if e.Waiting {
-		b = append(b, `,"waiting":true`...)
-	}
-	b = appendText(b, "user", e.User)
-	b = appendText(b, "by", e.By)
-	b = appendText(b, "reason", e.Reason)
-	return append(b, "}\n"...)
+	e.Acquired = e.Acquired.UTC().Truncate(time.Millisecond)
+	b = appendJSON(b, struct {
+		Time string `json:"time"` // in place of the event's, whose width varies
+		history.Event
+	}{string(formatTime(e.Time)), e})
+	return append(b, '\n')
 }
 
-// appendTime appends t in timeLayout. Package time formats RFC 3339 much faster than any other layout.
-func appendTime(b []byte, t time.Time) []byte {
-	b = t.UTC().AppendFormat(b, time.RFC3339)
-	ms := t.Nanosecond() / 1e6
-	return append(b[:len(b)-1], '.', byte('0'+ms/100), byte('0'+ms/10%10), byte('0'+ms%10), 'Z')
-}
-
-// appendText appends a field, unless its text is empty.
-func appendText(b []byte, field, text string) []byte {
-	if text == "" {
-		return b
-	}
-	b = append(append(append(b, `,"`...), field...), `":`...)
-	for i := range len(text) {
-		if c := text[i]; c < ' ' || c > '~' || c == '"' || c == '\\' {
-			return appendJSON(b, text)
-		}
-	}
-	return append(append(append(b, '"'), text...), '"')
-}
+// formatTime returns t as the lines have it.
+func formatTime(t time.Time) []byte { return t.UTC().AppendFormat(nil, timeLayout) }
 
 // appendJSON appends a value of package history, or a string. It does not escape HTML, which takes six bytes for one.
 func appendJSON(b []byte, value any) []byte {
@@ -130,7 +92,7 @@ func appendJSON(b []byte, value any) []byte {
 // maxText is how many bytes of a line an owner or a reason may take, apart from "…".
 const maxText = 1024
 
-// abridge is like keys.Abridge, but counts the bytes that appendText writes: up to six for one.
+// abridge is like keys.Abridge, but counts the bytes that appendJSON writes: up to six for one.
 func abridge(text string) string {
 	size := 0
 	for i, r := range text {

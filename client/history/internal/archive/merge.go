@@ -50,13 +50,13 @@ func Merge(req history.Request, pages []history.Page, now time.Time) Merged {
 	m.Gaps = append(m.Gaps, later...)
 	m.Events = append(events(pages, start.Revision), heldAfter...)
 	slices.SortStableFunc(m.Events, order)
-	m.dateGrants(pages)
+	m.dateAcquisitions(pages)
 	return m
 }
 
-// dateGrants sets when the holders, and the claims that end, were granted. Members differ in when they
-// saw a grant, and a new one has not seen it at all.
-func (m *Merged) dateGrants(pages []history.Page) {
+// dateAcquisitions sets when the holders, and the claims that end, were acquired. Members differ in when they
+// saw that, and a new one has not seen it at all.
+func (m *Merged) dateAcquisitions(pages []history.Page) {
 	seen := map[history.ClaimID][]sighting{}
 	for _, p := range pages {
 		own := map[history.ClaimID]sighting{}
@@ -171,7 +171,7 @@ func events(pages []history.Page, after int64) []history.Event {
 	return merged
 }
 
-// order sorts events by revision. Within one, claims end before others are granted. It returns 0 for two
+// order sorts events by revision. Within one, claims end before others are acquired. It returns 0 for two
 // members' records of one event.
 func order(a, b history.Event) int {
 	phase := func(e history.Event) int {
