@@ -35,8 +35,8 @@ func (m *Member) agreeOnCluster(ctx context.Context) error {
 		return fmt.Errorf("data directory %s: %w", m.dir.Path(), err)
 	}
 
-	// A single node decides alone, and does not record that. Its birth ID distinguishes its cluster
-	// from those of other single nodes, which all have the same default addresses.
+	// A single member decides alone, and does not record that. Its birth ID distinguishes its cluster
+	// from those of other single members, which all have the same default addresses.
 	decision := bootstrap.Decision{
 		Births:   map[string]string{memberKey(m.addrs.AdvertisePeer): origin.Birth},
 		Cluster:  m.cfg.ClusterToken,

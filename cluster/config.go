@@ -19,7 +19,7 @@ import (
 	"github.com/fencelock/fencelock/internal/trust"
 )
 
-// Config configures one member. The zero value is a single node on 127.0.0.1:2379 with
+// Config configures one member. The zero value is a cluster of one member on 127.0.0.1:2379 with
 // its data in ./fencelock-data.
 //
 // Addresses are host:port or URLs. Without a scheme, they are https if this side, client
@@ -34,7 +34,7 @@ type Config struct {
 	AdvertisePeer   []string // where peers connect; default InitialCluster[Name], else ListenPeer
 
 	// InitialCluster has the peer addresses of all members by name, including this one.
-	// It must be the same on all members. Empty: a single node. It is used only on the
+	// It must be the same on all members. Empty: the only member. It is used only on the
 	// first start; after that, the members are stored in the data directory.
 	InitialCluster map[string][]string
 	ClusterToken   string // distinguishes clusters with the same addresses; default "fencelock"
@@ -219,7 +219,7 @@ func (c Config) checkFiles(addrs address.Set) error {
 	}
 	dialed := addrs.AdvertisePeer
 	if len(c.InitialCluster) == 1 && !c.Existing {
-		dialed = nil // a single node has no peers
+		dialed = nil // the only member has no peers
 	}
 	if err := peer.VerifyAsPeer(dialed); err != nil {
 		return fmt.Errorf("peer TLS: %w", err)

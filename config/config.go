@@ -41,7 +41,7 @@ type Server struct {
 
 	ListenClient, ListenPeer       []string
 	AdvertiseClient, AdvertisePeer []string
-	Peers                          []string // of all members, including this one; empty: a single node
+	Peers                          []string // of all members, including this one; empty: the only member
 	Join                           []string // client addresses of a running cluster that this member joins
 
 	TokenFloor int64 // 0: the clock

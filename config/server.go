@@ -39,7 +39,7 @@ func (s Server) member(ctx context.Context, here host) (cluster.Config, error) {
 	return s.withTLSDir(cfg)
 }
 
-// loopback is the host of a single node that is given no other.
+// loopback is the host of a single member that is given no other.
 const loopback = "127.0.0.1"
 
 // withoutAddresses returns those of the member's settings that do not depend on the host.

@@ -265,7 +265,7 @@ components:
           description: For the Fencing-Token header. Fences refuse those of shared locks and permits.
           type: string
         token:
-          description: The fencing token, higher with every grant. Absent for shared locks and permits.
+          description: The fencing token, higher with every acquisition. Absent for shared locks and permits.
           type: string
         ttl:
           description: Seconds, from when the request was sent. Renew after a wait. Absent in a session.
@@ -279,7 +279,7 @@ components:
       additionalProperties: false
       properties:
         id:
-          description: The cluster's ID, in hex. Endpoints with different IDs would each grant the same lock.
+          description: The cluster's ID, in hex. With endpoints of different IDs, a lock could have two holders.
           type: string
       required:
         - id

@@ -5,7 +5,7 @@
 //
 // A process that pauses past its lease wakes up still believing that it holds the lock.
 // No lock service can prevent that on its own: the resource has to refuse. So every grant
-// of a lock comes with a [Token] that rises with every grant, and a resource remembers,
+// of a lock comes with a [Token] that rises with every acquisition, and a resource remembers,
 // for each guard, the highest token it has admitted. That memory, and the check against
 // it, is the fence:
 //

@@ -5,7 +5,7 @@ import (
 	"strconv"
 )
 
-// Token is a fencing token. It rises with every grant of a lock, across all clients, and
+// Token is a fencing token. It rises with every acquisition of a lock, across all clients, and
 // is never issued twice. Valid tokens are greater than zero; the zero Token means that
 // there is none.
 //

@@ -10,7 +10,7 @@ import (
 )
 
 func main() {
-	cfg, err := client.ConfigFromEnv() // by default, the server at 127.0.0.1:2379
+	cfg, err := client.ConfigFromEnv() // by default, the member at 127.0.0.1:2379
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -17,8 +17,8 @@ func TestMain(m *testing.M) { clustertest.Main(m) }
 
 func startService(t *testing.T) *service {
 	t.Helper()
-	server := clustertest.Start(t, 1) // one member
-	locks, err := client.New(client.Config{Endpoints: server.Endpoints()})
+	cluster := clustertest.Start(t, 1) // one member
+	locks, err := client.New(client.Config{Endpoints: cluster.Endpoints()})
 	if err != nil {
 		t.Fatal(err)
 	}

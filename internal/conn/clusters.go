@@ -202,7 +202,7 @@ func (c *clusterCheck) close() {
 type twoClustersError struct{ one, other uint64 }
 
 func (e twoClustersError) Error() string {
-	return fmt.Sprintf("%v, %x and %x: each would grant the same lock; list the endpoints of only one cluster",
+	return fmt.Sprintf("%v, %x and %x: a lock could have a holder in each; list the endpoints of only one cluster",
 		ErrTwoClusters, e.one, e.other)
 }
 

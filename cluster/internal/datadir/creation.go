@@ -18,7 +18,7 @@ func (dir *Dir) creation() (staging.Origin, bool) {
 		return origin, true
 	}
 	id, err := readIdentity(dir.identityPath())
-	return origin, err == nil && len(id.Peers) == 1 // a single node records no decision
+	return origin, err == nil && len(id.Peers) == 1 // a single member records no decision
 }
 
 // FirstRevision returns the revision at which the cluster was created empty. It returns 0 if the cluster

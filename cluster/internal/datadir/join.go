@@ -16,7 +16,7 @@ import (
 
 // joinRecord is the content of join.json: the cluster and the member ID with which the directory
 // was added. It is written before etcd starts. Data without it belongs to a member that has not
-// joined: started with Join, a single node would continue as a cluster of its own.
+// joined: started with Join, a single member would continue as a cluster of its own.
 type joinRecord struct {
 	Cluster string `json:"cluster"` // IDs in hex
 	Member  string `json:"member"`

@@ -77,7 +77,7 @@ func (g *Gate) WatchLeader(ctx context.Context, every time.Duration, log *zap.Lo
 		}
 		switch was := g.leader.set(state); {
 		case state == absent && was != absent:
-			log.Warn("no majority: this member has no leader, and cannot grant or renew locks; " +
+			log.Warn("no majority: this member has no leader, so no lock can be acquired or renewed; " +
 				`start the other members, or check the network; "fencelock status" shows which ones answer`)
 		case state != absent && was == absent:
 			log.Warn("the majority is back: this member has a leader again")

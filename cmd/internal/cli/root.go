@@ -36,7 +36,7 @@ lock when it wakes up, and overwrites the next holder's work. fencelock gives ev
 holder a higher token than the last, and its store refuses lower ones.
 
   fencelock demo                    see it happen, on a real cluster
-  fencelock server                  start a single node
+  fencelock server                  start a cluster of one member
   fencelock lock NAME -- COMMAND    run a command while holding a lock`,
 		Args:              app.NoSuchCommand,
 		RunE:              func(cmd *cobra.Command, _ []string) error { return cmd.Help() },

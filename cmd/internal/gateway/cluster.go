@@ -9,7 +9,7 @@ import (
 
 // identity is the response that names a cluster.
 type identity struct {
-	ID string `json:"id" doc:"The cluster's ID, in hex. Endpoints with different IDs would each grant the same lock."`
+	ID string `json:"id" doc:"The cluster's ID, in hex. With endpoints of different IDs, a lock could have two holders."`
 }
 
 type clusterOutput struct{ Body identity }

@@ -113,7 +113,7 @@ type releaseInput struct {
 // hold is the response to a caller that has been granted a lock.
 type hold struct {
 	Lock      string        `json:"lock"`
-	Token     fencing.Token `json:"token,omitempty" doc:"The fencing token, higher with every grant. Absent for shared locks and permits."`
+	Token     fencing.Token `json:"token,omitempty" doc:"The fencing token, higher with every acquisition. Absent for shared locks and permits."`
 	Sequencer string        `json:"sequencer" doc:"For the Fencing-Token header. Fences refuse those of shared locks and permits."`
 	TTL       int64         `json:"ttl,omitempty" doc:"Seconds, from when the request was sent. Renew after a wait. Absent in a session."`
 }

@@ -124,8 +124,10 @@ func roleOf(s admin.State) string {
 
 // Table lists the members, and then what is wrong with them and with the endpoints.
 func (s clusterState) Table(w io.Writer) {
-	output.Row(w, "NAME", "ROLE", "STATE", "BEHIND", "REVISION", "DB SIZE", "CLIENT",
-		output.Optional("PEER"), output.Optional("ID"), output.Optional("ETCD VERSION"))
+	if len(s.Members) > 0 {
+		output.Row(w, "NAME", "ROLE", "STATE", "BEHIND", "REVISION", "DB SIZE", "CLIENT",
+			output.Optional("PEER"), output.Optional("ID"), output.Optional("ETCD VERSION"))
+	}
 	var problems []string
 	for _, m := range s.Members {
 		behind, revision, size := "-", "-", "-"
@@ -145,7 +147,7 @@ func (s clusterState) Table(w io.Writer) {
 	for _, e := range s.Silent {
 		problems = append(problems, "endpoint "+e.Endpoint+": "+e.Error)
 	}
-	if len(problems) > 0 {
+	if len(problems) > 0 && len(s.Members) > 0 {
 		fmt.Fprintln(w)
 	}
 	for _, problem := range problems {

@@ -29,7 +29,7 @@ func NewServerCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "server",
 		Short: "Run one member of a cluster",
-		Long: `Run one member of a cluster, until SIGINT or SIGTERM. Without flags it is a single node
+		Long: `Run one member of a cluster, until SIGINT or SIGTERM. Without flags it is the only member,
 on 127.0.0.1:2379, with its data in ./fencelock-data.
 
 Run the same command on three hosts to start a cluster. Each host finds its own address

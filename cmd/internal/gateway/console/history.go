@@ -85,7 +85,7 @@ func (p *past) fault(now time.Time) string {
 
 // tenure is the time for which a claim held its lock.
 type tenure struct {
-	history.Event           // its end; if none is recorded, its grant
+	history.Event           // its end; if none is recorded, its acquisition
 	acquired      time.Time // zero if unknown
 	acquiredLate  bool      // acquired is only an upper bound
 	refused       []time.Time

@@ -40,7 +40,7 @@ type lockPage struct {
 	lock
 	*timeline
 	HeldFor   string // "" unless the history knows the holder
-	Guessed   bool   // a holder's bar begins with its claim, because its grant is not known
+	Guessed   bool   // a holder's bar begins with its claim, because its acquisition is not known
 	Events    eventList
 	Recorded  bool      // the history has been read
 	LastBreak *eventRow // in that history
