@@ -1,4 +1,4 @@
-package client_test
+package remote_test
 
 import (
 	"context"
@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
@@ -23,30 +22,12 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// wantTTL checks that a hold exists, and the TTL of its lease.
-func wantTTL(t *testing.T, h *client.Client, ref remote.ID, want time.Duration) {
-	t.Helper()
-	if got, err := remote.Renew(t.Context(), core.Of(h), ref, 0); err != nil || got.TTL != want {
-		t.Errorf("the hold has TTL %v, error %v, want %v", got.TTL, err, want)
-	}
-}
-
-// attaches reports whether a transaction puts a key under a lease.
-func attaches(txn *pb.TxnRequest) bool {
-	for _, op := range txn.GetSuccess() {
-		if op.GetRequestPut().GetLease() != 0 || attaches(op.GetRequestTxn()) {
-			return true
-		}
-	}
-	return false
-}
-
 // A renewal gives up while its move is on the way. The move may land, and must leave the
 // hold intact, but not after a later renewal has promised another TTL.
 func TestMoveLandsLate(t *testing.T) {
 	cluster := clustertest.Start(t, 1)
 	etcd := cluster.Client(t)
-	h := clientOf(t, etcd)
+	h := connect(t, client.Config{Etcd: etcd})
 	for name, c := range map[string]struct{ later, want time.Duration }{
 		"no-renewal": {-1, time.Minute},
 		"as-before":  {0, time.Hour},
@@ -62,7 +43,7 @@ func TestMoveLandsLate(t *testing.T) {
 				giveUp()
 				return context.Canceled
 			})
-			first := clientOf(t, through(t, &f, cluster))
+			first := through(t, &f, cluster)
 			if _, err := remote.Renew(ctx, core.Of(first), held.ID, time.Minute); !errors.Is(err, fencing.ErrUncertain) {
 				t.Errorf("the renewal that gave up: got %v, want ErrUncertain", err)
 			}
@@ -81,7 +62,7 @@ func TestMoveLandsLate(t *testing.T) {
 // Renewals with different TTLs at the same time all succeed, and none revokes the lease that
 // another has moved the claim to.
 func TestConcurrentRenewals(t *testing.T) {
-	h := clientOf(t, clustertest.Start(t, 1).Client(t))
+	h := connect(t, client.Config{Etcd: clustertest.Start(t, 1).Client(t)})
 	held, err := remote.Acquire(t.Context(), core.Of(h), remote.Request{Name: "a", TTL: time.Minute})
 	require.NoError(t, err)
 	var renewals sync.WaitGroup
@@ -96,13 +77,13 @@ func TestConcurrentRenewals(t *testing.T) {
 	}
 	renewals.Wait()
 	require.NoError(t, h.Close())
-	require.NoError(t, remote.Release(t.Context(), core.Of(clientOf(t, core.Of(h).Etcd())), held.ID))
+	require.NoError(t, remote.Release(t.Context(), core.Of(connect(t, client.Config{Etcd: core.Of(h).Etcd()})), held.ID))
 }
 
 // A move and a release revoke the lease that the claim has left, and with it the seal.
 func TestHoldLeavesNoKeys(t *testing.T) {
 	etcd := clustertest.Start(t, 1).Client(t)
-	h := clientOf(t, etcd)
+	h := connect(t, client.Config{Etcd: etcd})
 	held, err := remote.Acquire(t.Context(), core.Of(h), remote.Request{Name: "a", TTL: time.Hour})
 	require.NoError(t, err)
 	require.NoError(t, remote.Release(t.Context(), core.Of(h), held.ID))
@@ -128,7 +109,7 @@ func TestForgedHoldKeepsSession(t *testing.T) {
 
 	endForged := func(when string) {
 		for _, renew := range []bool{false, true} {
-			h := clientOf(t, etcd)
+			h := connect(t, client.Config{Etcd: etcd})
 			value := keys.ClaimValue{Kind: keys.KindHold, Seal: keys.SealAt("forged", false)}
 			put, err := etcd.Put(t.Context(), space.Claim("forged", 1, 0), value.Encode(), clientv3.WithLease(lease))
 			require.NoError(t, err)
@@ -166,7 +147,7 @@ func TestLimitIsRemovedBeforeTheClaim(t *testing.T) {
 		}
 	}))
 	late := through(t, &f, cluster)
-	_, err = remote.Acquire(t.Context(), core.Of(clientOf(t, late)), remote.Request{Name: "a", Mode: keys.Permit, Limit: 2, TTL: time.Minute})
+	_, err = remote.Acquire(t.Context(), core.Of(late), remote.Request{Name: "a", Mode: keys.Permit, Limit: 2, TTL: time.Minute})
 	require.NoError(t, err)
 	if limit, err := etcd.Get(t.Context(), space.Limit("a")); err != nil || len(limit.Kvs) != 1 {
 		t.Errorf("got %v, error %v, want the limit of the semaphore that is held", limit, err)
@@ -175,9 +156,9 @@ func TestLimitIsRemovedBeforeTheClaim(t *testing.T) {
 
 // The answer to one of the writes of Acquire is lost, and the link may stay down. The error
 // says what is left.
-func TestAcquireHoldLosesAnAnswer(t *testing.T) {
+func TestAcquireLosesAnAnswer(t *testing.T) {
 	cluster := clustertest.Start(t, 1)
-	h := clientOf(t, cluster.Client(t))
+	h := connect(t, client.Config{Etcd: cluster.Client(t)})
 	const week = 7 * 24 * time.Hour
 	for name, c := range map[string]struct {
 		write     int32 // 1 puts the claim, and 2 moves it to its TTL
@@ -217,7 +198,7 @@ func TestAcquireHoldLosesAnAnswer(t *testing.T) {
 				return context.Canceled
 			})
 			flaky := through(t, &f, cluster)
-			_, failure := remote.Acquire(ctx, core.Of(clientOf(t, flaky)), remote.Request{Name: name, IdempotencyKey: c.id, TTL: week})
+			_, failure := remote.Acquire(ctx, core.Of(flaky), remote.Request{Name: name, IdempotencyKey: c.id, TTL: week})
 			if !errors.Is(failure, c.want) {
 				t.Fatalf("got %v, want %v", failure, c.want)
 			}
@@ -246,29 +227,33 @@ func TestHoldKeepsItsPlaceBehindASession(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
-	held := hold(t, member(t, cluster, "holder"), "orders")
+	held := must(member(t, cluster, "holder").Lock(bounded(t), "orders"))(t)
 	request := remote.Request{Name: "orders", TTL: time.Minute, Wait: 50 * time.Millisecond}
 	_, err := remote.Acquire(t.Context(), core.Of(member(t, cluster, "a")), request)
 	lockedError(t, "a request without a key", err, "holder", held.Token())
 	if got := queueOf(t, etcd, "orders"); len(got) != 1 {
-		t.Fatalf("queue %v, want the holder's claim alone", keysOf(got))
+		t.Fatalf("queue %v, want the holder's claim alone", got)
 	}
 
 	request.IdempotencyKey = "job-7"
 	_, err = remote.Acquire(t.Context(), core.Of(member(t, cluster, "a")), request)
 	lockedError(t, "a request with a key", err, "holder", held.Token())
-	later := waitFor(t, etcd, member(t, cluster, "later"), "orders", 3)
+	third := member(t, cluster, "later")
+	later := start(func() (*client.Lock, error) { return third.Lock(t.Context(), "orders") })
+	awaitQueue(t, etcd, "orders", 3)
 	place := fencing.Token(queueOf(t, etcd, "orders")[1].CreateRevision)
 
 	var f grpcfault.Injector // the request is repeated through another client
-	other := connect(t, client.Config{Etcd: through(t, &f, cluster)})
-	reads := f.Set(1, queueRead, grpcfault.Pass)
+	other := through(t, &f, cluster)
+	reads := f.Set(grpcfault.All, grpcfault.Any, grpcfault.Pass)
 	request.Wait = limit
 	repeated := start(func() (remote.Hold, error) { return remote.Acquire(t.Context(), core.Of(other), request) })
-	intercepted(t, reads)
-	notYet(t, repeated, "the repeated request")
-	unlock(t, held)
-	got := granted(t, repeated)
+	require.Eventually(t, limit, time.Millisecond, "the request is repeated", func() bool { return len(reads.Taken()) >= 2 })
+	if len(repeated) > 0 {
+		t.Fatalf("the repeated request: got %+v, want it to wait", <-repeated)
+	}
+	require.NoError(t, held.Unlock(t.Context()))
+	got := acquired(t, repeated)
 	if got.Token != place || got.TTL != time.Minute {
 		t.Errorf("got token %v and TTL %v, want %v, from the first request, and 1m", got.Token, got.TTL, place)
 	}
@@ -276,7 +261,7 @@ func TestHoldKeepsItsPlaceBehindASession(t *testing.T) {
 		t.Fatalf("the later waiter: got %+v, want it to wait for the hold", <-later)
 	}
 	require.NoError(t, remote.Release(t.Context(), core.Of(other), got.ID))
-	unlock(t, granted(t, later))
+	require.NoError(t, acquired(t, later).Unlock(t.Context()))
 }
 
 // A session would be lost in this outage. A waiting hold has no deadline, and keeps its place.
@@ -287,16 +272,14 @@ func TestWaitingHoldOutlastsAnOutage(t *testing.T) {
 	holder, err := remote.Acquire(t.Context(), core.Of(c), remote.Request{Name: "orders", TTL: time.Hour})
 	require.NoError(t, err)
 	const ttl = 5 * time.Second
-	acquired := make(chan error, 1)
-	go func() {
-		_, err := remote.Acquire(t.Context(), core.Of(c), remote.Request{Name: "orders", TTL: ttl, Wait: math.MaxInt64})
-		acquired <- err
-	}()
+	waiter := start(func() (remote.Hold, error) {
+		return remote.Acquire(t.Context(), core.Of(c), remote.Request{Name: "orders", TTL: ttl, Wait: math.MaxInt64})
+	})
 	awaitQueue(t, etcd, "orders", 2)
 	outlast := func(d time.Duration) {
 		select {
-		case err := <-acquired:
-			t.Fatalf("the waiter has returned %v, want it to wait", err)
+		case got := <-waiter:
+			t.Fatalf("the waiter has returned %v, want it to wait", got.err)
 		case <-time.After(d):
 		}
 	}
@@ -305,7 +288,7 @@ func TestWaitingHoldOutlastsAnOutage(t *testing.T) {
 	cluster.Restart(0)
 	outlast(2 * ttl)
 	require.NoError(t, remote.Release(t.Context(), core.Of(c), holder.ID))
-	require.NoError(t, receive(t, acquired, "the waiter"))
+	acquired(t, waiter)
 }
 
 func TestHoldRequestsThatAreRefused(t *testing.T) {

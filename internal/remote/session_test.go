@@ -1,4 +1,4 @@
-package client_test
+package remote_test
 
 import (
 	"fmt"
@@ -19,20 +19,20 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// detached starts a member, and returns a session with two clients: one whose requests pass through faults.
-func detached(t *testing.T, faults *grpcfault.Injector) (s remote.Session, direct, faulty *client.Client) {
+// openSession starts a member, and returns a session with two clients: one whose requests pass through faults.
+func openSession(t *testing.T, faults *grpcfault.Injector) (s remote.Session, direct, faulty *client.Client) {
 	t.Helper()
 	cluster := oneMember(t)
 	direct = member(t, cluster, "direct")
-	faulty = clientOf(t, faults.Client(t, clientv3.Config{Endpoints: cluster.Endpoints()}))
+	faulty = through(t, faults, cluster)
 	s, _, err := remote.OpenSession(bounded(t), core.Of(direct), "", "", time.Minute)
 	require.NoError(t, err)
 	return s, direct, faulty
 }
 
-func TestDetachedClaimArrivesAfterItsCancellation(t *testing.T) {
+func TestClaimArrivesAfterItsCancellation(t *testing.T) {
 	var faults grpcfault.Injector
-	s, direct, faulty := detached(t, &faults)
+	s, direct, faulty := openSession(t, &faults)
 	req := remote.Request{Name: "a", Session: s, Number: 1}
 	held := faults.Set(grpcfault.All, grpcfault.Any, grpcfault.Hang)
 	mustBe(t, "acquire without an answer", second(remote.Acquire(within(t, time.Second), core.Of(faulty), req)), client.ErrUncertain)
@@ -41,15 +41,15 @@ func TestDetachedClaimArrivesAfterItsCancellation(t *testing.T) {
 		t.Fatal("no late transaction has reached the session")
 	}
 	if claims := queueOf(t, core.Of(direct).Etcd(), "a"); len(claims) != 0 {
-		t.Errorf("got claims %q, want none", keysOf(claims))
+		t.Errorf("got claims %v, want none", claims)
 	}
 }
 
 // One duplicate finds the lock taken. Before it deletes the claim, the other one finds the lock free.
-func TestDuplicatesOfADetachedTryAgree(t *testing.T) {
+func TestDuplicatesOfATryAgree(t *testing.T) {
 	var faults grpcfault.Injector
-	s, direct, faulty := detached(t, &faults)
-	holder := hold(t, direct, "a")
+	s, direct, faulty := openSession(t, &faults)
+	holder := must(direct.Lock(bounded(t), "a"))(t)
 	req := remote.Request{Name: "a", Session: s, Number: 1}
 	deletes := func(txn *pb.TxnRequest) bool {
 		return len(txn.Compare) == 0 && len(txn.Success) > 0 && txn.Success[0].GetRequestTxn() != nil
@@ -62,15 +62,15 @@ func TestDuplicatesOfADetachedTryAgree(t *testing.T) {
 		duplicate <- <-start(func() (remote.Hold, error) { return remote.Acquire(t.Context(), core.Of(direct), req) })
 	}))
 	got := must(remote.Acquire(bounded(t), core.Of(faulty), req))(t)
-	if want := granted(t, duplicate); got != want {
+	if want := acquired(t, duplicate); got != want {
 		t.Errorf("got %v, want %v like its duplicate", got, want)
 	}
 	require.NoError(t, remote.Release(bounded(t), core.Of(direct), got.ID))
 }
 
-func TestCostOfADetachedHold(t *testing.T) {
+func TestCostOfALockInASession(t *testing.T) {
 	var faults grpcfault.Injector
-	s, _, faulty := detached(t, &faults)
+	s, _, faulty := openSession(t, &faults)
 	faults.Deny("LeaseGrant")
 	sent := faults.Set(grpcfault.All, grpcfault.Any, grpcfault.Pass)
 	req := remote.Request{Name: "a", Session: s, Number: 1}
@@ -85,8 +85,8 @@ func TestCostOfADetachedHold(t *testing.T) {
 	}
 }
 
-func TestEndsOfDetachedHolds(t *testing.T) {
-	s, c, _ := detached(t, &grpcfault.Injector{})
+func TestEndsOfLocksInASession(t *testing.T) {
+	s, c, _ := openSession(t, &grpcfault.Injector{})
 	ctx := bounded(t)
 	events := follow.FromNow(ctx, t, c, "a/")
 	var holds []remote.Hold
@@ -94,7 +94,7 @@ func TestEndsOfDetachedHolds(t *testing.T) {
 		holds = append(holds, must(remote.Acquire(ctx, core.Of(c), remote.Request{Name: fmt.Sprint("a/", n), Session: s, Number: n + 1}))(t))
 	}
 	require.NoError(t, remote.Release(ctx, core.Of(c), holds[0].ID))
-	require.NoError(t, c.Break(ctx, holds[1].Lock, holds[1].Token, ""))
+	require.NoError(t, core.Of(c).Break(ctx, core.BreakRequest{Name: holds[1].Lock, Token: holds[1].Token}))
 	must(core.Of(c).Etcd().Revoke(ctx, clientv3.LeaseID(queueOf(t, core.Of(c).Etcd(), holds[2].Lock)[0].Lease)))(t)
 
 	got, seen := map[history.Kind]int{}, 0
@@ -113,11 +113,13 @@ func TestEndsOfDetachedHolds(t *testing.T) {
 }
 
 // A cancellation that looks in the wrong queue must not pass for a release.
-func TestDetachedPermitIsNotCancelledAsALock(t *testing.T) {
-	s, c, _ := detached(t, new(grpcfault.Injector))
+func TestPermitIsNotCancelledAsALock(t *testing.T) {
+	s, c, _ := openSession(t, new(grpcfault.Injector))
 	req := remote.Request{Name: "a", Session: s, Number: 1, Mode: keys.Permit, Limit: 1}
 	must(remote.Acquire(bounded(t), core.Of(c), req))(t)
-	mustBe(t, "cancel without the mode", remote.Cancel(bounded(t), core.Of(c), remote.Request{Name: "a", Session: s, Number: 1}), client.ErrInvalidName)
+	asLock := remote.Request{Name: "a", Session: s, Number: 1}
+	mustBe(t, "cancel without the mode", remote.Cancel(bounded(t), core.Of(c), asLock), client.ErrInvalidName)
 	require.NoError(t, remote.Cancel(bounded(t), core.Of(c), req))
-	awaitClaims(t, core.Of(c).Etcd(), permitPrefix("a"), 0)
+	req.Number = 2
+	must(remote.Acquire(bounded(t), core.Of(c), req))(t) // the only permit is free again
 }
