@@ -16,9 +16,9 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/internal/disk"
-	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/skip"
 )
