@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"bytes"
 	"container/list"
 	"context"
 	"slices"
@@ -15,6 +14,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	etcdtxn "go.etcd.io/etcd/server/v3/etcdserver/txn"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/fencelock/fencelock/internal/keys"
 )
@@ -42,7 +42,7 @@ const (
 //   - Compaction does not keep up with the writes, which would fill the store; see maintenance.Compactor.
 //
 // It then refuses new leases and new claims with etcd's own "too many requests", before it has done
-// anything for them. Everything else goes on: renewals, releases, breaks, the writes of holders, and reads.
+// anything for them; see isNewWork. Everything else goes on: renewals, releases, breaks, the writes of holders, and reads.
 //
 // The processor's load is not looked at. It says nothing about a slow disk or a slow leader, and a member
 // that is fully used but answers in time is not behind.
@@ -85,7 +85,7 @@ func (s *shedder) Metrics() []prometheus.Collector {
 
 // Unary is the interceptor for calls.
 func (s *shedder) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-	if s.isBehind() && isNewWork(req) {
+	if s.isBehind() && isNewWork(ctx, req) {
 		s.refused.Inc()
 		return nil, rpctypes.ErrGRPCRequestTooManyRequests
 	}
@@ -134,52 +134,35 @@ func isWrite(req any) bool {
 	return false
 }
 
-// isNewWork reports whether a request asks for a new lease or a new claim, and for nothing that a holder needs.
-func isNewWork(req any) bool {
-	switch r := req.(type) {
-	case *pb.LeaseGrantRequest:
-		return !keys.IsBreakLease(r.TTL)
-	case *v3lockpb.LockRequest, *v3electionpb.CampaignRequest:
+// isNewWork reports whether a request is refused while the member is behind. Our clients say so themselves. A request
+// without a known class, such as one of etcdctl or etcd's Mutex, is new work if it needs a lease.
+//
+// The class is not verified, because a lie gains nothing. It gives no right and no earlier turn, and a user who wants to
+// keep the member behind can do that with plain puts, which are never refused.
+func isNewWork(ctx context.Context, req any) bool {
+	switch class := metadata.ValueFromIncomingContext(ctx, keys.RequestClass); {
+	case slices.Contains(class, keys.ClassNew):
 		return true
+	case slices.Contains(class, keys.ClassUrgent):
+		return false
+	}
+	return needsLease(req)
+}
+
+// needsLease reports whether a request asks for a lease, or may put a key under one.
+func needsLease(req any) bool {
+	switch r := req.(type) {
+	case *pb.LeaseGrantRequest, *v3lockpb.LockRequest, *v3electionpb.CampaignRequest:
+		return true
+	case *pb.PutRequest:
+		return r.GetLease() != 0
 	case *pb.TxnRequest:
-		var w work
-		w.add(r)
-		return w.claims && !w.holds
+		return slices.ContainsFunc(slices.Concat(r.GetSuccess(), r.GetFailure()), func(op *pb.RequestOp) bool {
+			if nested := op.GetRequestTxn(); nested != nil {
+				return needsLease(nested)
+			}
+			return needsLease(op.GetRequestPut())
+		})
 	}
 	return false
-}
-
-// work is what the branches of a transaction do. A session may send the writes of several locks in one.
-type work struct {
-	claims bool // it puts a new claim
-	holds  bool // it deletes something, writes a record, or rewrites a claim
-}
-
-func (w *work) add(txn *pb.TxnRequest) {
-	for _, op := range slices.Concat(txn.Success, txn.Failure) {
-		switch op := op.Request.(type) {
-		case *pb.RequestOp_RequestTxn:
-			w.add(op.RequestTxn)
-		case *pb.RequestOp_RequestDeleteRange:
-			w.holds = true
-		case *pb.RequestOp_RequestPut:
-			w.addPut(op.RequestPut, txn.Compare)
-		}
-	}
-}
-
-// addPut considers all that a key may mean. The claims of a lock named "kv/a" look like records in another
-// namespace, but records have no lease.
-func (w *work) addPut(put *pb.PutRequest, compares []*pb.Compare) {
-	exists := slices.ContainsFunc(compares, func(c *pb.Compare) bool {
-		return bytes.Equal(c.Key, put.Key) && c.Result == pb.Compare_EQUAL && max(c.GetModRevision(), c.GetCreateRevision()) > 0
-	})
-	for parsed := range keys.ParseAny(string(put.Key)) {
-		isClaim := parsed.Type == keys.ClaimKey || parsed.Type == keys.PermitKey
-		if isClaim && !exists {
-			w.claims = true
-		} else if isClaim || parsed.Type == keys.RecordKey && put.Lease == 0 {
-			w.holds = true
-		}
-	}
 }

@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/conn"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -43,38 +43,28 @@ func TestOverloadRefusesOnlyNewWork(t *testing.T) {
 			}
 		})
 	}
-	isRefused := func(ops ...clientv3.Op) bool {
+	isRefused := func(ctx context.Context, op clientv3.Op) bool {
 		ctx, cancel := context.WithTimeout(ctx, 200*time.Millisecond) // what is admitted gets no answer
 		defer cancel()
-		_, err := etcd.Txn(ctx).Then(ops...).Commit()
+		_, err := etcd.Txn(ctx).Then(op).Commit()
 		return errors.Is(err, rpctypes.ErrTooManyRequests)
 	}
-	const key = "app/lock/a/@/1-0"
-	claim, seal := clientv3.OpPut(key, ""), clientv3.OpPut("app/lock/a/@seal/1/0", "")
-	require.Eventually(t, time.Minute, 10*time.Millisecond, "a claim is refused", func() bool { return isRefused(seal, claim) })
+	claim := clientv3.OpPut("app/lock/a/@/1-0", "", clientv3.WithLease(clientv3.LeaseID(lease)))
+	require.Eventually(t, time.Minute, 10*time.Millisecond, "a claim is refused", func() bool {
+		return isRefused(conn.NewWork.Label(ctx), claim)
+	})
+	require.Eventually(t, time.Minute, 10*time.Millisecond, "a claim without a class is refused", func() bool { return isRefused(ctx, claim) })
 	require.Eventually(t, time.Minute, 10*time.Millisecond, "a lease is refused", func() bool {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
 		_, err := etcd.Grant(ctx, 60)
 		return errors.Is(err, rpctypes.ErrTooManyRequests)
 	})
-
-	forBreak, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
-	defer cancel()
-	if _, err := etcd.Grant(forBreak, int64(keys.BreakTTL.Seconds())); errors.Is(err, rpctypes.ErrTooManyRequests) {
-		t.Error("the lease for the record of a break was refused")
+	if isRefused(conn.Urgent.Label(ctx), claim) {
+		t.Error("a holder's write under its lease was refused")
 	}
-
-	unchanged := []clientv3.Cmp{clientv3.Compare(clientv3.ModRevision(key), "=", 5)}
-	for name, ops := range map[string][]clientv3.Op{
-		"a release":              {seal, clientv3.OpDelete(key)},
-		"a release with a claim": {seal, claim, clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpDelete("app/lock/b/@/1-0")}, nil)},
-		"a record with a claim":  {seal, claim, clientv3.OpPut("app/kv/b/@/k", "")},
-		"a rewritten claim":      {clientv3.OpTxn(unchanged, []clientv3.Op{claim}, nil)},
-	} {
-		if isRefused(ops...) {
-			t.Errorf("%s was refused", name)
-		}
+	if isRefused(ctx, clientv3.OpDelete("app/lock/a/@/1-0")) {
+		t.Error("a release without a class was refused")
 	}
 	_, err := etcd.KeepAliveOnce(ctx, clientv3.LeaseID(lease))
 	require.NoError(t, err)

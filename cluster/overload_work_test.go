@@ -5,28 +5,51 @@ import (
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
-// The name of a lock can make its keys look like those of another namespace.
-func TestNewWorkWhateverTheName(t *testing.T) {
+// The class decides what is refused. Without one, the lease does, and never the name of a key or a TTL.
+func TestWhatIsNewWork(t *testing.T) {
+	put := func(lease int64) *pb.RequestOp {
+		return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("fencelock/lock/a/@/7-0"), Lease: lease}}}
+	}
+	txn := func(ops ...*pb.RequestOp) *pb.TxnRequest { return &pb.TxnRequest{Failure: ops} }
+	remove := &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{}}}
+	nested := &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: txn(put(7))}}
 	for _, c := range []struct {
-		key   string
-		lease int64
-		want  bool
+		name         string
+		req          any
+		withoutClass bool
 	}{
-		{"fencelock/lock/orders/@/7-0", 7, true},
-		{"fencelock/lock/kv/orders/@/7-0", 7, true},
-		{"fencelock/kv/orders/@/total", 0, false},
-		{"fencelock/kv/lock/orders/@/total", 0, false},
+		{"a lease", &pb.LeaseGrantRequest{TTL: 60}, true},
+		{"a lease with the TTL of a break's record", &pb.LeaseGrantRequest{TTL: int64(keys.BreakTTL.Seconds())}, true},
+		{"a request to etcd's lock service", &v3lockpb.LockRequest{}, true},
+		{"a put under a lease", &pb.PutRequest{Lease: 7}, true},
+		{"a nested put under a lease, beside a delete", txn(remove, nested), true},
+		{"a put without a lease", txn(put(0)), false},
+		{"a delete", txn(remove), false},
+		{"a revocation", &pb.LeaseRevokeRequest{}, false},
+		{"a read", &pb.RangeRequest{}, false},
 	} {
-		put := &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(c.key), Lease: c.lease}}
-		if got := isNewWork(&pb.TxnRequest{Success: []*pb.RequestOp{{Request: put}}}); got != c.want {
-			t.Errorf("a put of %s is new work: got %t, want %t", c.key, got, c.want)
+		for class, want := range map[string]bool{keys.ClassNew: true, keys.ClassUrgent: false, "made up": c.withoutClass} {
+			if got := isNewWork(withClass(t, class), c.req); got != want {
+				t.Errorf("%s of the class %q is new work: got %t, want %t", c.name, class, got, want)
+			}
+		}
+		if got := isNewWork(t.Context(), c.req); got != c.withoutClass {
+			t.Errorf("%s without a class is new work: got %t, want %t", c.name, got, c.withoutClass)
 		}
 	}
 }
 
-// Slow reads say nothing about the queue of writes.
+func withClass(t *testing.T, class string) context.Context {
+	return metadata.NewIncomingContext(t.Context(), metadata.Pairs(keys.RequestClass, class))
+}
+
+// Slow reads say nothing about the queue of writes. An urgent write counts like any other.
 func TestOnlyWritesArePending(t *testing.T) {
 	read := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{}}}
 	put := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{}}}
@@ -41,7 +64,7 @@ func TestOnlyWritesArePending(t *testing.T) {
 		{"a transaction that may write", &pb.TxnRequest{Success: []*pb.RequestOp{read}, Failure: []*pb.RequestOp{put}}, 1},
 		{"a put", &pb.PutRequest{}, 1},
 	} {
-		got, _ := s.Unary(t.Context(), c.req, nil, func(context.Context, any) (any, error) {
+		got, _ := s.Unary(withClass(t, keys.ClassUrgent), c.req, nil, func(context.Context, any) (any, error) {
 			pending, _ := s.queue()
 			return pending, nil
 		})

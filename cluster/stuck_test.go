@@ -11,12 +11,13 @@ import (
 )
 
 // Waiting is not being stuck. A break counts once it is applied, and its lease is no session.
+// A session counts whatever its TTL.
 func TestMetricsOfStuckLocksAndBreaks(t *testing.T) {
 	t.Parallel()
 	c := monitored(t, 1, nil)
 	m, etcd := c.Members[0], c.Client(t)
 	space, _ := keys.NewSpace("")
-	a, b, other := grant(t, etcd, 3000), grant(t, etcd, 3000), grant(t, etcd, 3000)
+	a, b, other := grant(t, etcd, 3000), grant(t, etcd, 3607), grant(t, etcd, int64(keys.BreakTTL.Seconds()))
 	queue := func(prefix string, value []byte, leases ...int64) {
 		t.Helper()
 		claim := keys.ClaimValue{Since: time.Now().Add(-time.Hour), Value: value}

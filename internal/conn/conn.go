@@ -56,7 +56,7 @@ type Conn struct {
 	generation  atomic.Int64                 // selects the member, among those that are connected
 	latency     atomic.Int64                 // of recent requests, smoothed
 
-	writes     [2]*semaphore.Weighted // by Priority
+	writes     [2]*semaphore.Weighted // by Class
 	turns      turns
 	budget     hedgeBudget
 	answered   atomic.Pointer[timing]    // the last first attempt that was answered
@@ -140,6 +140,7 @@ func (c *Conn) Close() {
 type Txn struct {
 	If         []clientv3.Cmp
 	Then, Else []clientv3.Op
+	Class      Class // default Urgent
 }
 
 // Send hedges a transaction until it is answered or ctx ends. Its errors are etcd's own.
@@ -191,7 +192,7 @@ func (c *Conn) Write(ctx context.Context, op string, txn Txn) (*clientv3.TxnResp
 
 func (t Txn) sender(etcd *clientv3.Client) func(context.Context) (*clientv3.TxnResponse, error) {
 	return func(ctx context.Context) (*clientv3.TxnResponse, error) {
-		return etcd.Txn(ctx).If(t.If...).Then(t.Then...).Else(t.Else...).Commit()
+		return etcd.Txn(t.Class.Label(ctx)).If(t.If...).Then(t.Then...).Else(t.Else...).Commit()
 	}
 }
 

@@ -9,6 +9,9 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // A cluster that is slow must not get more requests for that reason, or it never recovers. So a client
@@ -17,7 +20,7 @@ import (
 // Renewals are exempt from the bound and the budget, so that whoever holds a lock keeps it.
 
 const (
-	// maxWrites is how many sessions and holds of one client write at the same time, for each Priority.
+	// maxWrites is how many sessions and holds of one client write at the same time, for each Class.
 	// Members allow 4,096 streams on a connection, and renewals must not have to wait for one.
 	maxWrites = 64
 
@@ -29,20 +32,29 @@ const (
 	OverloadBackoff = 2 * time.Second
 )
 
-// Priority is the class of a write. Each has slots of its own, so that holders never wait for new work.
-type Priority int
+// Class is the class of work that a request is. The client says it, so that members need not guess.
+type Class int
 
-// These are the priorities.
+// These are the classes.
 const (
-	NewWork Priority = iota // a lease or a claim, which members refuse while they are behind
-	Urgent                  // a release, or any other write
+	Urgent  Class = iota // finishes what has begun: a release, a break, or any write of a holder
+	NewWork              // a new lease or a new claim, which members refuse while they are behind
 )
+
+// Label returns a context whose request tells the member its class.
+func (class Class) Label(ctx context.Context) context.Context {
+	value := keys.ClassUrgent
+	if class == NewWork {
+		value = keys.ClassNew
+	}
+	return metadata.AppendToOutgoingContext(ctx, keys.RequestClass, value)
+}
 
 // AcquireWrite waits for a slot for a write, first come, first served. It fails only if ctx ends.
 //
 // A gateway's callers share the slots. Each has at most maxWrites places in the line for them, so
 // a burst of one caller delays another by one round of writes.
-func (c *Conn) AcquireWrite(ctx context.Context, p Priority) (release func(), err error) {
+func (c *Conn) AcquireWrite(ctx context.Context, p Class) (release func(), err error) {
 	leave, err := c.turns.enter(ctx, fmt.Sprint("writes", p), maxWrites)
 	if err != nil {
 		return func() {}, err

@@ -17,7 +17,7 @@ import (
 // writes that may always be pending at a member, so one caller's burst does not make that refuse others.
 const maxRequests = 128
 
-// These name the lines of a caller, besides one for each Priority.
+// These name the lines of a caller, besides one for each Class.
 const (
 	requestLine = "requests"
 	renewalLine = "renewals"

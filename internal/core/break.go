@@ -114,11 +114,11 @@ func (b *breaker) attempt(ctx context.Context) (done bool, err error) {
 	}
 
 	if b.lease == nil {
-		b.lease, err = c.GrantLease(ctx, b.op, keys.BreakTTL)
+		b.lease, err = b.grantLease(ctx)
 	}
 	if err == nil {
 		then = append(then, clientv3.OpPut(recordKey, b.record.Encode(), clientv3.WithLease(b.lease.ID)))
-		resp, err = c.Conn.Etcd.Txn(ctx).If(ifs...).Then(then...).Commit()
+		resp, err = c.Conn.Etcd.Txn(conn.Urgent.Label(ctx)).If(ifs...).Then(then...).Commit()
 	}
 	switch {
 	case err == nil:
@@ -137,6 +137,18 @@ func (b *breaker) attempt(ctx context.Context) (done bool, err error) {
 		return false, nil
 	}
 	return false, c.Conn.WriteError(ctx, b.op, err)
+}
+
+// grantLease grants the lease of the record. Unlike other leases, it is urgent: a break frees a lock.
+func (b *breaker) grantLease(ctx context.Context) (*lease.Lease, error) {
+	c := b.core
+	granted, err := conn.Call(ctx, c.Conn, b.op, func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
+		return c.Conn.Etcd.Grant(conn.Urgent.Label(ctx), int64(keys.BreakTTL.Seconds()))
+	})
+	if err != nil {
+		return nil, err
+	}
+	return lease.Of(c.Conn, c.Clock, int64(granted.ID)), nil
 }
 
 // closeFence makes a fence refuse a token, unless it does already. The member decides that as it applies the

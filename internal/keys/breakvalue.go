@@ -17,13 +17,9 @@ const (
 	// MaxBreakReason is the maximum length of a break's reason in bytes.
 	MaxBreakReason = 512
 
-	// BreakTTL is the TTL of a break record's lease, which nobody renews. It is an odd number of
-	// seconds, so that members can tell such a lease from a session's.
-	BreakTTL = time.Hour + 7*time.Second
+	// BreakTTL is the TTL of a break record's lease, which nobody renews.
+	BreakTTL = time.Hour
 )
-
-// IsBreakLease reports whether a lease that was granted for ttl seconds is that of a break's record.
-func IsBreakLease(ttl int64) bool { return ttl == int64(BreakTTL/time.Second) }
 
 // BreakValue is the record of a break, in JSON. It is put under [Space.Break] by the transaction
 // that deletes the claim.

@@ -8,3 +8,13 @@ const ClusterIDOnly = "fencelock-cluster-id-only"
 // OnBehalf is the key of the gRPC metadata with which a member's process makes requests to that member on
 // behalf of a caller. Its value contains a secret of the member, and must not be sent to any other.
 const OnBehalf = "fencelock-behalf-bin"
+
+// RequestClass is the key of the gRPC metadata with which a client says what class of work a request is. A member that
+// is behind refuses ClassNew, and admits ClassUrgent. The class has no other effect, and plain etcd ignores it.
+const RequestClass = "fencelock-class"
+
+// These are the values of RequestClass.
+const (
+	ClassNew    = "new"
+	ClassUrgent = "urgent"
+)

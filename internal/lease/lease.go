@@ -40,7 +40,7 @@ func TryGrant(ctx context.Context, c *conn.Conn, clock Clock, ttl time.Duration)
 func granter(c *conn.Conn, clock Clock, ttl time.Duration) func(context.Context) (*Lease, error) {
 	return func(ctx context.Context) (*Lease, error) {
 		sent := clock.Now()
-		granted, err := c.Etcd.Grant(ctx, int64((ttl+time.Second-1)/time.Second))
+		granted, err := c.Etcd.Grant(conn.NewWork.Label(ctx), int64((ttl+time.Second-1)/time.Second))
 		if err != nil {
 			return nil, err
 		}

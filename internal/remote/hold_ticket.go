@@ -131,7 +131,7 @@ func (t *holdTicket) put(ctx context.Context) error {
 			return err
 		}
 		ifs, put := q.Enqueue(t.key, value, granted.ID)
-		resp, err := c.Conn.Write(ctx, op, conn.Txn{Then: []clientv3.Op{
+		resp, err := c.Conn.Write(ctx, op, conn.Txn{Class: conn.NewWork, Then: []clientv3.Op{
 			once(sealKey(c, q, granted), granted, clientv3.OpTxn(ifs, []clientv3.Op{put}, nil)),
 			clientv3.OpGet(t.key),
 			clientv3.OpGet(q.Prefix(), clientv3.WithPrefix(), clientv3.WithCountOnly()), // reading a long queue would be slow

@@ -186,7 +186,11 @@ func (t *detachedTicket) put(ctx context.Context) error {
 		}
 		q := t.queue(req.Name)
 		ifs, put := q.Enqueue(key, value, t.session.lease.ID)
-		state, err := t.send(ctx, c.Conn.Write, "put its claim", t.useNumber(key, ifs, put))
+		write := func(ctx context.Context, op string, txn conn.Txn) (*clientv3.TxnResponse, error) {
+			txn.Class = conn.NewWork
+			return c.Conn.Write(ctx, op, txn)
+		}
+		state, err := t.send(ctx, write, "put its claim", t.useNumber(key, ifs, put))
 		switch found := state.claim; {
 		case err != nil:
 			return err

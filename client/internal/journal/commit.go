@@ -113,6 +113,7 @@ func (j *Journal) send(batch []group) (*clientv3.TxnResponse, error) {
 	defer cancel()
 	txn := j.ifSealUnchanged(ifs, then...)
 	if len(batch) > 0 && !slices.ContainsFunc(batch, func(g group) bool { return g[0].urgent() }) {
+		txn.Class = conn.NewWork
 		return j.conn.TrySend(ctx, txn)
 	}
 	return j.conn.Send(ctx, txn)

@@ -44,6 +44,14 @@ func resultsOf(server *etcdserver.EtcdServer) etcdwait.Wait {
 	return *unexported[etcdwait.Wait](server, "w")
 }
 
+// Keys returns the keys that are attached to a lease, as far as this member knows.
+func Keys(server *etcdserver.EtcdServer, id int64) []string {
+	if l := lessorOf(server).Lookup(lease.LeaseID(id)); l != nil {
+		return l.Keys()
+	}
+	return nil
+}
+
 // KeyCount returns how many keys are attached to a lease, as far as this member knows.
 func KeyCount(server *etcdserver.EtcdServer, id int64) int {
 	if l := lessorOf(server).Lookup(lease.LeaseID(id)); l != nil {

@@ -3,6 +3,7 @@ package monitor
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -103,17 +104,28 @@ func (t *tally) countFences(ctx context.Context) error {
 	})
 }
 
+// countLeases counts the sessions: all leases but that of a defragmentation, and those that keep the records of breaks.
 func (t *tally) countLeases(ctx context.Context) error {
 	list, err := t.node.Server.LeaseLeases(t.node.AsRoot(ctx), &pb.LeaseLeasesRequest{})
 	if err != nil {
 		return fmt.Errorf("count leases: %w", err)
 	}
 	for _, l := range list.Leases {
-		if _, ttl := leases.TimeToLive(t.node.Server, l.ID); l.ID != defrag.LeaseID && !keys.IsBreakLease(ttl) {
+		if l.ID != defrag.LeaseID && !slices.ContainsFunc(leases.Keys(t.node.Server, l.ID), isBreakRecord) {
 			t.stats.Leases++
 		}
 	}
 	return nil
+}
+
+// isBreakRecord reports whether a key is the record of a break, in any namespace.
+func isBreakRecord(key string) bool {
+	for parsed := range keys.ParseAny(key) {
+		if parsed.Type == keys.BreakKey {
+			return true
+		}
+	}
+	return false
 }
 
 func (t *tally) claim(kv *mvccpb.KeyValue) {

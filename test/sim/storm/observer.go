@@ -165,8 +165,8 @@ func (o *observer) finalFacts() (facts history.Facts) {
 		}
 		check(err)
 		facts.Leases = 0
-		for _, l := range leases.Leases { // that of a break's record is meant to last for an hour
-			if state, err := core.Of(o).Etcd().TimeToLive(ctx, l.ID); err != nil || !keys.IsBreakLease(state.GrantedTTL) {
+		for _, l := range leases.Leases { // that of a break's record is meant to last for an hour; no workload uses that TTL
+			if state, err := core.Of(o).Etcd().TimeToLive(ctx, l.ID); err != nil || state.GrantedTTL != int64(keys.BreakTTL.Seconds()) {
 				facts.Leases++
 			}
 		}

@@ -1,0 +1,72 @@
+package cluster_test
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/remote"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+// The client says of each lease and each write whether a member that is behind may refuse it.
+func TestClientSaysTheClass(t *testing.T) {
+	t.Parallel()
+	var mu sync.Mutex
+	sent := map[string]bool{}
+	record := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn,
+		invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		md, _ := metadata.FromOutgoingContext(ctx)
+		class := strings.Join(md.Get(keys.RequestClass), "+")
+		mu.Lock()
+		if txn, ok := req.(*pb.TxnRequest); ok && grpcfault.Writes(txn) {
+			sent[class+" write"] = true
+		} else if _, ok := req.(*pb.LeaseGrantRequest); ok {
+			sent[class+" lease"] = true
+		}
+		mu.Unlock()
+		return invoke(ctx, method, req, reply, cc, opts...)
+	}
+	want := func(step string, err error, want ...string) {
+		t.Helper()
+		require.NoError(t, err)
+		mu.Lock()
+		defer mu.Unlock()
+		if got := slices.Sorted(maps.Keys(sent)); !slices.Equal(got, want) {
+			t.Errorf("%s: got %q, want %q", step, got, want)
+		}
+		clear(sent)
+	}
+	etcd := new(grpcfault.Injector).Client(t, clientv3.Config{
+		Endpoints:   clustertest.Start(t, 1).Endpoints(),
+		DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(record)},
+	})
+	c, err := client.New(client.Config{Etcd: etcd, RequestTimeout: time.Minute})
+	require.NoError(t, err)
+	defer c.Close()
+	ctx := t.Context()
+
+	held, err := c.Lock(ctx, "a")
+	want("a session's first lock, and its seal", err, "new lease", "new write", "urgent write")
+	_, err = held.KV().Put(ctx, "key", nil)
+	want("a record", err, "urgent write")
+	want("a release", held.Unlock(ctx), "urgent write")
+
+	hold, err := remote.Acquire(ctx, core.Of(c), remote.Request{Name: "b", TTL: time.Minute})
+	want("a hold", err, "new lease", "new write")
+	want("a break", core.Of(c).Break(ctx, core.BreakRequest{Name: "b", Token: hold.Token}), "urgent lease", "urgent write")
+}
