@@ -17,6 +17,7 @@ import (
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/conn"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -96,7 +97,7 @@ func TestLocksDoNotFillTheStore(t *testing.T) {
 	const key = "other/lock/a/@/1-0"
 	claim := clientv3.OpPut(key, strings.Repeat("x", claimBytes))
 	for written := 0; written < 2*quota; <-ticker.C {
-		_, err := etcd.Txn(ctx).Then(claim).Commit()
+		_, err := etcd.Txn(conn.NewWork.Label(ctx)).Then(claim).Commit()
 		if errors.Is(err, rpctypes.ErrTooManyRequests) {
 			refusals++
 			continue
