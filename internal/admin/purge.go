@@ -9,9 +9,9 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/conn"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
@@ -309,7 +309,7 @@ func (r *purgeRun) delete(ctx context.Context, batch []attempt) (retries []attem
 	}
 	deleting, cancel := context.WithTimeout(ctx, r.client.timeout)
 	defer cancel()
-	resp, err := r.client.etcd.Txn(conn.Urgent.Label(deleting)).Then(deletions...).Commit()
+	resp, err := r.client.etcd.Txn(urgent(deleting)).Then(deletions...).Commit()
 	if errors.Is(err, rpctypes.ErrNoSpace) && !r.full {
 		r.full = true
 		return r.delete(ctx, batch)
@@ -392,10 +392,15 @@ func (r *purgeRun) breakRecords(ctx context.Context, batch []attempt) (map[targe
 	return records, nil
 }
 
+// urgent tells members that a request frees locks, so that they admit it even while they are behind.
+func urgent(ctx context.Context) context.Context {
+	return metadata.AppendToOutgoingContext(ctx, keys.RequestClass, keys.ClassUrgent)
+}
+
 // grantBreakLease returns a lease for the records of breaks, or notes that the store is full.
 func (r *purgeRun) grantBreakLease(ctx context.Context) (clientv3.LeaseID, error) {
 	granted, err := read(ctx, r.client, "grant a lease", func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
-		return r.client.etcd.Grant(conn.Urgent.Label(ctx), int64(keys.BreakTTL.Seconds()))
+		return r.client.etcd.Grant(urgent(ctx), int64(keys.BreakTTL.Seconds()))
 	})
 	if errors.Is(err, rpctypes.ErrNoSpace) {
 		r.full = true
