@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -32,10 +31,6 @@ func TestLogOfAnOutage(t *testing.T) {
 			logs[i] = seen
 		},
 	})
-	var ids []string
-	for _, m := range c.Members {
-		ids = append(ids, strconv.FormatUint(m.ID(), 16))
-	}
 	first := c.Leader(t.Context())
 	second, witness := (first+1)%3, (first+2)%3
 	log := logs[witness]
@@ -75,16 +70,10 @@ func TestLogOfAnOutage(t *testing.T) {
 	await("a member was added", func() bool { return count("has been added") > 0 })
 
 	chatter := regexp.MustCompile(`ReadIndex|became follower|single port|(TCP streaming|peer became|prober).*(EOF|refused)`)
-	named := log.FilterMessageSnippet("is the leader").All()[0].Time // from then on, the member knows the names
 	for _, e := range log.All() {
 		line := fmt.Sprint(e.Message, e.ContextMap())
 		if chatter.MatchString(line) {
 			t.Errorf("got the line %q, want it only at the level debug", line)
-		}
-		for _, id := range ids {
-			if strings.Contains(line, id) && e.Time.After(named) {
-				t.Errorf("got the line %q, want a name in place of %s", line, id)
-			}
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -14,36 +13,24 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-const (
-	// sameEntries is how many times etcd may log the same message within a second, at any level. Only
-	// loops without a pause exceed this: a member that catches up with thousands of entries
-	// receives "too many requests" that often, and logs each refusal.
-	sameEntries = 10
-
-	// repeatWindow is for how long the repeats of an entry are counted, before one line sums them up.
-	repeatWindow = time.Minute
-
-	// maxRepeats is for how many different entries repeats are counted. Further ones are logged each time.
-	maxRepeats = 256
-)
+// sameEntries is how many times etcd may log the same message within a second, at any level. Only
+// loops without a pause exceed this: a member that catches up with thousands of entries
+// receives "too many requests" that often, and logs each refusal.
+const sameEntries = 10
 
 // etcdLog turns etcd's log into one for people. etcd logs symptoms, for each connection and each retry, and
-// [Node.ReportCluster] logs their cause, once. So etcdLog does four things:
+// [Node.ReportCluster] logs their cause, once. So etcdLog does two things:
 //
-//   - It lowers known symptoms, and all but a few entries of the level info, to debug; see [levelOf]. It drops
-//     nothing, and a warning or error that it does not know keeps its level.
-//   - It counts the repeats of what remains, and lowers them to debug as well.
-//   - It replaces the IDs of members by their names.
+//   - It lowers known symptoms, and all but a few entries of the level info, to debug; see [levelOf]. A warning or
+//     error that it does not know keeps its level.
 //   - It removes logins, hashes of passwords and stored values, at every level; see [withoutSecrets].
 //
 // It also notes which peers are connected, since etcd's log is the only place that tells.
 type etcdLog struct {
-	names      atomic.Pointer[strings.Replacer] // from IDs in hex to names; nil until they are known
 	leaderless atomic.Bool
 
-	mu      sync.Mutex
-	links   map[string]link // by the peer's ID in hex
-	repeats map[string]*repeat
+	mu    sync.Mutex
+	links map[string]link // by the peer's ID in hex
 }
 
 // link is the state of the connection to a peer. The zero value is for a peer that has never been connected.
@@ -52,16 +39,8 @@ type link struct {
 	reason string // the last error
 }
 
-// repeat is an entry whose repeats are being counted.
-type repeat struct {
-	core   zapcore.Core
-	entry  zapcore.Entry
-	reason string // the error of the first entry
-	count  int
-}
-
 func newEtcdLog() *etcdLog {
-	l := &etcdLog{links: map[string]link{}, repeats: map[string]*repeat{}}
+	l := &etcdLog{links: map[string]link{}}
 	l.leaderless.Store(true)
 	return l
 }
@@ -100,16 +79,8 @@ func (c etcdCore) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore
 func (c etcdCore) Write(e zapcore.Entry, fields []zapcore.Field) error {
 	fields = withoutSecrets(fields)
 	if zapcore.InfoLevel <= e.Level && e.Level <= zapcore.ErrorLevel {
-		reason := fieldText(fields, "error")
-		c.log.trackLink(e.Message, fields, reason)
+		c.log.trackLink(e.Message, fields)
 		e.Level = levelOf(e, fields, c.log.leaderless.Load())
-		if e.Level > zapcore.DebugLevel && c.log.countRepeat(c.Core, e, fields) {
-			e.Level = zapcore.DebugLevel
-		}
-	}
-	if e.Level > zapcore.DebugLevel {
-		e.Message = c.log.withNames(e.Message)
-		fields = c.log.fieldsWithNames(fields)
 	}
 	c.Core.Check(e, nil).Write(fields...)
 	return nil
@@ -140,29 +111,8 @@ func fieldText(fields []zapcore.Field, key string) string {
 	return fmt.Sprint(values.Fields[key])
 }
 
-func (l *etcdLog) withNames(text string) string {
-	if names := l.names.Load(); names != nil {
-		return names.Replace(text)
-	}
-	return text
-}
-
-func (l *etcdLog) fieldsWithNames(fields []zapcore.Field) []zapcore.Field {
-	fields = slices.Clone(fields)
-	for i, f := range fields {
-		switch value := f.Interface.(type) {
-		case nil:
-			fields[i].String = l.withNames(f.String)
-		case types.ID:
-			fields[i] = zap.String(f.Key, l.withNames(value.String()))
-		case error:
-			fields[i] = zap.NamedError(f.Key, errors.New(l.withNames(fieldText(fields, f.Key))))
-		}
-	}
-	return fields
-}
-
-func (l *etcdLog) trackLink(message string, fields []zapcore.Field, reason string) {
+func (l *etcdLog) trackLink(message string, fields []zapcore.Field) {
+	reason := fieldText(fields, "error")
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch message {
@@ -181,59 +131,4 @@ func (l *etcdLog) link(id types.ID) link {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.links[id.String()]
-}
-
-// countRepeat reports whether the entry repeats one that has not been summed up yet: it has the same message, user
-// and error, apart from numbers such as ports.
-func (l *etcdLog) countRepeat(core zapcore.Core, e zapcore.Entry, fields []zapcore.Field) bool {
-	reason := fieldText(fields, "error")
-	noDigits := func(r rune) rune {
-		if '0' <= r && r <= '9' {
-			return -1
-		}
-		return r
-	}
-	key := strings.Map(noDigits, e.Message+"\n"+reason) + "\n" + fieldText(fields, "user")
-
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if r := l.repeats[key]; r != nil {
-		r.count++
-		return true
-	}
-	if e.Level >= zapcore.WarnLevel && len(l.repeats) < maxRepeats && len(key) < 1<<10 {
-		l.repeats[key] = &repeat{core: core, entry: e, reason: reason}
-	}
-	return false
-}
-
-// sumUp logs how often the entries that were logged up to the time before have been repeated since. An entry that
-// goes on repeating gets one such line in each window.
-func (l *etcdLog) sumUp(before time.Time) {
-	var due []repeat
-	l.mu.Lock()
-	for key, r := range l.repeats {
-		switch {
-		case r.entry.Time.After(before):
-		case r.count == 0:
-			delete(l.repeats, key)
-		default:
-			due = append(due, *r)
-			r.count = 0
-			r.entry.Time = time.Now()
-		}
-	}
-	l.mu.Unlock()
-
-	for _, r := range due {
-		e := r.entry
-		e.Time = time.Now()
-		e.Message = fmt.Sprintf("%s (%d more in the last %v)",
-			l.withNames(e.Message), r.count, e.Time.Sub(r.entry.Time).Round(time.Second))
-		var fields []zapcore.Field
-		if r.reason != "" {
-			fields = append(fields, zap.String("error", l.withNames(r.reason)))
-		}
-		r.core.Check(e, nil).Write(fields...)
-	}
 }

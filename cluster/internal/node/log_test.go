@@ -3,13 +3,9 @@ package node
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
-	"time"
 
-	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
@@ -47,53 +43,6 @@ func TestOnlyKnownSymptomsAreLowered(t *testing.T) {
 			t.Errorf("%s %v: got %v, want one entry of the level %v", c.message, c.field.Interface, got, c.want)
 		}
 	}
-}
-
-func TestIDsBecomeNames(t *testing.T) {
-	core, seen := observer.New(zap.WarnLevel)
-	l := newEtcdLog()
-	const id = types.ID(0x3d3831493ef98bc3)
-	l.names.Store(strings.NewReplacer(id.String(), "blue"))
-	l.wrap(zap.New(core)).Warn(id.String()+" is slow",
-		zap.String("to", id.String()), zap.Stringer("from", id), zap.Error(fmt.Errorf("dial %v", id)), zap.Int("n", 1))
-	e := seen.All()[0]
-	if got, want := fmt.Sprint(e.Message, " ", e.ContextMap()), "blue is slow map[error:dial blue from:blue n:1 to:blue]"; got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
-}
-
-func TestRepeatsAreSummedUp(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		core, seen := observer.New(zap.WarnLevel)
-		l := newEtcdLog()
-		log := l.wrap(zap.New(core))
-		pass := func(d time.Duration) {
-			<-time.After(d)
-			l.sumUp(time.Now().Add(-repeatWindow))
-		}
-		for port := range 100 {
-			log.Warn("rejected", zap.Error(fmt.Errorf("port %d: bad certificate", port)))
-		}
-		log.Warn("rejected", zap.Error(errors.New("for another reason")))
-		pass(repeatWindow / 2)
-		pass(repeatWindow / 2)
-		pass(repeatWindow) // without a repeat, so the next one is news
-		log.Warn("rejected", zap.Error(errors.New("port 1: bad certificate")))
-
-		var got []string
-		for _, e := range seen.All() {
-			got = append(got, fmt.Sprint(e.Message, ": ", e.ContextMap()["error"]))
-		}
-		want := []string{
-			"rejected: port 0: bad certificate",
-			"rejected: for another reason",
-			"rejected (99 more in the last 1m0s): port 0: bad certificate",
-			"rejected: port 1: bad certificate",
-		}
-		if !slices.Equal(got, want) {
-			t.Errorf("got %q, want %q", got, want)
-		}
-	})
 }
 
 // These entries are too rare for a test with a real member: a login that is slow, and one that expires.

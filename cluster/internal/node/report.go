@@ -24,7 +24,6 @@ func (n *Node) ReportCluster(heartbeat, election time.Duration) {
 	if !n.Log.Core().Enabled(zap.ErrorLevel) {
 		return
 	}
-	defer func() { n.etcdLog.sumUp(time.Now()) }()
 	r := reporter{Node: n, election: election, members: map[types.ID]*member{}}
 	tick := time.NewTicker(heartbeat)
 	defer tick.Stop()
@@ -32,7 +31,6 @@ func (n *Node) ReportCluster(heartbeat, election time.Duration) {
 		r.reportMembers()
 		r.reportLinks()
 		r.reportLeader()
-		n.etcdLog.sumUp(time.Now().Add(-repeatWindow))
 		select {
 		case <-tick.C:
 		case <-n.Server.StoppingNotify():
@@ -60,7 +58,6 @@ type member struct {
 
 func (r *reporter) reportMembers() {
 	caughtUp := wait.Closed(r.Server.ReadyNotify())
-	renamed := false
 	listed := r.Server.Cluster().Members()
 
 	// Removals come first: an address is free before it is added again. A member that joins replaces the
@@ -87,20 +84,11 @@ func (r *reporter) reportMembers() {
 		case m.learner && !now.IsLearner:
 			r.announce("member %s has caught up, and votes from now on", name)
 		}
-		renamed = renamed || m.name != name
 		m.name = name
 		m.started = now.IsStarted()
 		m.learner = now.IsLearner
 	}
 	r.current = caughtUp
-
-	if renamed {
-		var pairs []string
-		for id, m := range r.members {
-			pairs = append(pairs, id.String(), m.name)
-		}
-		r.etcdLog.names.Store(strings.NewReplacer(pairs...))
-	}
 }
 
 // nameOf returns a member's name or address, with control characters escaped.
@@ -154,7 +142,7 @@ func (r *reporter) warnUnreachable(name string, away time.Duration, reason strin
 		r.Log.Warn(text)
 		return
 	}
-	r.Log.Warn(text, zap.String("error", r.etcdLog.withNames(reason)))
+	r.Log.Warn(text, zap.String("error", reason))
 }
 
 // reportLeader announces a new leader, unless there is nobody else who could lead.
