@@ -78,22 +78,18 @@ func (c *cache) get(ctx context.Context, stream bool) (*snapshot, error) {
 	switch locks, semaphores, err := c.console.list(ctx, c.prefixes); {
 	case err == nil:
 		s.outage = false
-		s.local = false
 		s.read = s.at
 		s.setLocks(ctx, describe(ctx, c.console.client, locks, semaphores))
 		age = min(max(ageFactor*time.Since(s.at), minAge), maxAge)
 	case auth.Refused(err):
 		return nil, err
-	case latest == nil:
-		s.at = time.Now()
-		if err := c.console.readLocal(ctx, c.prefixes, &s); err != nil {
-			return nil, err
-		}
 	default:
 		s.at = time.Now() // the attempt has taken seconds
 		s.beginOutage(ctx)
 	}
-	s.sampleCluster(ctx, c.console.admin, s.outage != wasOutage)
+	if s.outage != wasOutage || s.at.Sub(s.surveyed) >= surveyInterval {
+		s.updateMembers(ctx, c.console.admin)
+	}
 	if ctx.Err() != nil { // the viewer has left, so failures say nothing about the cluster
 		return nil, ctx.Err()
 	}

@@ -10,12 +10,9 @@ import (
 
 // clusterPage is the data for the page about the cluster. Problems come first.
 type clusterPage struct {
-	*timeline
 	Headline, Subline string
 	Problems          []problem
-	Since             string // the time of the first sample
 	Members           []member
-	Load              []chart
 }
 
 // problem is something that is wrong, and how to fix it.
@@ -27,14 +24,8 @@ type problem struct {
 // step is something to do about a problem.
 type step struct{ Advice, Command string }
 
-// chart is the course of a value over all samples.
-type chart struct {
-	Name, Now, Highest string
-	Path               string // SVG, in a box of 360 by 26
-}
-
 func newClusterPage(_ *viewer, s *snapshot, f *frame) error {
-	p := &clusterPage{Members: s.members(), Problems: problems(s)}
+	p := &clusterPage{Members: s.members, Problems: problems(s)}
 	f.Template = "cluster"
 	f.Title = "Cluster"
 	f.Page = p
@@ -55,25 +46,6 @@ func newClusterPage(_ *viewer, s *snapshot, f *frame) error {
 	default:
 		p.Subline = fmt.Sprintf("It can lose %d of its %d voting members and keep working.", spare, voting)
 	}
-	if len(p.Members) == 0 {
-		return nil
-	}
-
-	first := s.samples[0].at
-	p.Since = clock(first, s.at)
-	p.timeline = newTimeline(first, s.at, 0)
-	p.addUnknown(p.from, first)
-	for _, m := range p.Members {
-		p.addMember(m, s.samples)
-	}
-	if s.outage { // the numbers would be those from before
-		return nil
-	}
-	p.Load = []chart{
-		newChart("Holders", "%.0f", s.samples, func(s, _ sample) float64 { return float64(s.holders) }),
-		newChart("Waiters", "%.0f", s.samples, func(s, _ sample) float64 { return float64(s.waiters) }),
-		newChart("Writes", "%.0f /s", s.samples, writeRate),
-	}
 	return nil
 }
 
@@ -81,16 +53,16 @@ func newClusterPage(_ *viewer, s *snapshot, f *frame) error {
 func problems(s *snapshot) []problem {
 	var list []problem
 	if s.outage {
-		list = append(list, outageProblem(s.members()))
+		list = append(list, outageProblem(s.members))
 	}
-	if corrupt := alarmed(s.members(), etcdserverpb.AlarmType_CORRUPT); len(corrupt) > 0 && !s.outage {
+	if corrupt := alarmed(s.members, etcdserverpb.AlarmType_CORRUPT); len(corrupt) > 0 && !s.outage {
 		list = append(list, problem{
 			Summary: "The data of " + strings.Join(corrupt, ", ") + " differs from the other members’",
 			Impact:  "Until this is fixed, no lock can be taken.",
 			Steps:   []step{{"Start all members, and replace any that stops or is named here.", "fencelock member replace --help"}},
 		})
 	}
-	full := len(alarmed(s.members(), etcdserverpb.AlarmType_NOSPACE)) > 0
+	full := len(alarmed(s.members, etcdserverpb.AlarmType_NOSPACE)) > 0
 	if full {
 		list = append(list, problem{
 			Summary: "The store is full: no lock can be taken",
@@ -102,9 +74,9 @@ func problems(s *snapshot) []problem {
 		})
 	}
 	var nearlyFull []string
-	for _, m := range s.members() {
-		if (!m.Up || m.leaderless()) && !s.outage {
-			list = append(list, memberProblem(m, s.members()))
+	for _, m := range s.members {
+		if m.Troubled() && !s.outage {
+			list = append(list, memberProblem(m, s.members))
 		}
 		if m.ExpiresSoon() {
 			list = append(list, problem{
@@ -225,59 +197,4 @@ func memberProblem(m member, members []member) problem {
 		p.Steps = append(p.Steps, step{"Only if its disk is lost, replace it.", "fencelock member replace " + m.Name})
 	}
 	return p
-}
-
-// addMember adds a lane that shows when a member led, followed or was down.
-func (p *clusterPage) addMember(m member, samples []sample) {
-	row := lane{Owner: m.String(), State: m.Role(), Warn: !m.Up || m.leaderless()}
-	for i, s := range samples {
-		until := p.to
-		if i+1 < len(samples) {
-			until = samples[i+1].at
-		}
-		j := slices.IndexFunc(s.members, func(then member) bool { return then.ID == m.ID })
-		kind := markWait
-		switch {
-		case j < 0: // it has joined later
-			continue
-		case !s.members[j].Up:
-			kind = markOverdue
-		case s.members[j].Leader:
-			kind = markHold
-		}
-		if last := len(row.Marks) - 1; last >= 0 && row.Marks[last].Kind == kind {
-			row.Marks[last].Width = round(p.x(until) - row.Marks[last].X)
-		} else {
-			row.Marks = append(row.Marks, p.bar(kind, s.at, until))
-		}
-	}
-	p.Lanes = append(p.Lanes, row)
-}
-
-// writeRate returns the writes per second between two samples.
-func writeRate(s, previous sample) float64 {
-	if previous.revision == 0 { // no member answered
-		return 0
-	}
-	return float64(max(s.revision-previous.revision, 0)) / max(s.at.Sub(previous.at).Seconds(), 1)
-}
-
-func newChart(name, format string, samples []sample, value func(s, previous sample) float64) chart {
-	values := make([]float64, len(samples))
-	for i, s := range samples {
-		values[i] = value(s, samples[max(i-1, 0)])
-	}
-	highest := slices.Max(values)
-	var points []string
-	for i, v := range values {
-		x := i * 360 / max(len(values)-1, 1)
-		y := 25 - 23*v/max(highest, 1)
-		points = append(points, fmt.Sprintf("%d %.0f", x, y))
-	}
-	return chart{
-		Name:    name,
-		Now:     fmt.Sprintf(format, values[len(values)-1]),
-		Highest: fmt.Sprintf(format, highest),
-		Path:    "M" + strings.Join(points, "L") + "H360",
-	}
 }

@@ -71,7 +71,7 @@ func TestAlarm(t *testing.T) {
 		}
 	}
 	s := newConsole(t, client.Config{Endpoints: cluster.Endpoints()[:1]})
-	page := await(t, s, "/cluster", "Leadership")
+	page := await(t, s, "/cluster", "Follower")
 	if n := strings.Count(page, `class="ask todo"`); n != 1 || !strings.Contains(page, "differs from the other members’") {
 		t.Errorf("the page has %d problems, want one: %s", n, page)
 	}

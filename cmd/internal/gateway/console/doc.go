@@ -1,5 +1,5 @@
 // Package console serves web pages that show what is locked, by whom, and whether everything
-// works: a list of locks, one lock with its timeline, the history, and the cluster.
+// works: a list of locks, one lock with its queue, the history, and the cluster.
 //
 // # Where the data comes from
 //
@@ -7,8 +7,7 @@
 // sessions, and the operator's survey of the members. A request that finds the last snapshot
 // expired takes a new one, so a console that nobody looks at sends no requests. Viewers who may
 // read the same prefixes share snapshots through a cache, but each viewer's own permissions are
-// checked before every rendering. The cache also has the samples for the cluster's charts, and is
-// dropped a minute after the last viewer has left.
+// checked before every rendering. The cache is dropped a minute after the last viewer has left.
 //
 // The past of locks comes from client.Client.History, with the viewer's own credentials. That makes
 // the members read files, so only pages that show it ask for it, and spend at most about a
@@ -17,8 +16,8 @@
 // # Outages
 //
 // A page states only what has been read. If the locks cannot be read, it shows the last snapshot,
-// or else one member's own data, as the last known state. The sessions are left out, so that no
-// lock is called stuck and no expiry is predicted.
+// if there is one, as the last known state. The sessions are left out, so that no lock is called
+// stuck and no expiry is predicted.
 //
 // # Pages
 //

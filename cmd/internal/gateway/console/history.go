@@ -83,23 +83,20 @@ func (p *past) fault(now time.Time) string {
 	return ""
 }
 
-// tenure is the time for which a claim held its lock.
-type tenure struct {
-	history.Event           // its end; if none is recorded, its acquisition
-	acquired      time.Time // zero if unknown
-	acquiredLate  bool      // acquired is only an upper bound
-	refused       []time.Time
-}
-
-// length says how long a claim has held that holds now, or returns "" if that is not known.
-func (t *tenure) length(now time.Time) string {
-	switch {
-	case !t.acquired.IsZero():
-		return heldFor(now.Sub(t.acquired), t.acquiredLate)
-	case t.Time.IsZero() || t.Kind.Ends():
-		return ""
+// heldSoFar says how long the holder with a token has held, or returns "" if the history does not know.
+func (p *past) heldSoFar(token fencing.Token, now time.Time) string {
+	for _, e := range slices.Concat(p.Holders, p.Events) {
+		switch {
+		case e.Token != token:
+		case e.Kind == history.Acquired:
+			return heldFor(now.Sub(e.Time), e.Late)
+		case !e.Acquired.IsZero():
+			return heldFor(now.Sub(e.Acquired), e.AcquiredLate)
+		case e.Kind == history.Held && !e.Time.IsZero():
+			return heldFor(now.Sub(e.Time), true)
+		}
 	}
-	return heldFor(now.Sub(t.Time), true)
+	return ""
 }
 
 // heldFor formats how long a claim has held, which may be only a lower bound.
@@ -110,43 +107,8 @@ func heldFor(d time.Duration, atLeast bool) string {
 	return longDuration(d)
 }
 
-// tenures returns those of a lock or semaphore, in the order in which they began.
-func (p *past) tenures(semaphore bool) []*tenure {
-	var list []*tenure
-	byToken := map[fencing.Token]*tenure{}
-	for _, e := range slices.Concat(p.Holders, p.Events) {
-		t := byToken[e.Token]
-		switch {
-		case isPermit(e) != semaphore, e.Waiting, e.Kind == history.Refused && t == nil:
-			continue
-		case e.Kind == history.Refused:
-			t.refused = append(t.refused, e.Time)
-			continue
-		case t == nil:
-			t = &tenure{acquired: e.Acquired, acquiredLate: e.AcquiredLate}
-			byToken[e.Token] = t
-			list = append(list, t)
-		}
-		t.Event = e
-		if e.Kind == history.Acquired {
-			t.acquired, t.acquiredLate = e.Time, e.Late
-		}
-	}
-	return list
-}
-
 // isPermit reports whether an event is about a semaphore.
 func isPermit(e history.Event) bool { return e.Mode == string(keys.Permit) }
-
-// recordedUntil returns the time up to which the history would show the end of a claim that held at from.
-func (p *past) recordedUntil(from time.Time) time.Time {
-	for _, gap := range p.Gaps {
-		if !gap.From.Before(from) {
-			return gap.From
-		}
-	}
-	return p.at
-}
 
 // eventList is the data for a table of events.
 type eventList struct {

@@ -10,48 +10,26 @@ import (
 	"testing"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// A lock's page shows the last holders although no page was open in their time, and more on request.
-func TestPastHolders(t *testing.T) {
-	s := newConsole(t, client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
-	for range 9 {
-		l, err := s.client.Lock(t.Context(), "a")
-		require.NoError(t, err)
-		require.NoError(t, l.Unlock(t.Context()))
-	}
-	page := await(t, s, "/lock?name=a", "Show 3 more")
-	if n := strings.Count(page, `class="past"`); n != 6 {
-		t.Errorf("got %d past holders, want 6: %s", n, page)
-	}
-	if n := strings.Count(await(t, s, "/lock?name=a&all=1", "Show fewer"), `class="past"`); n != 9 {
-		t.Errorf("the full page has %d past holders, want 9", n)
-	}
-}
-
-// A waiter whose session ends has never held the lock.
-func TestLostWaiterIsNoPastHolder(t *testing.T) {
+// A lock's page shows the head of its queue, and more on request.
+func TestLongQueue(t *testing.T) {
 	cluster := clustertest.Start(t, 1)
 	etcd := cluster.Client(t)
 	s := newConsole(t, client.Config{Endpoints: cluster.Endpoints()})
-	for _, owner := range []string{"ann", "ben", "eve"} {
-		putClaim(t, etcd, s.space.Queue("a"), owner, 0)
+	for range shownClaims + 3 {
+		putClaim(t, etcd, s.space.Queue("a"), "ann", 0)
 	}
-	await(t, s, "/lock?name=a", "2 waiting")
-	info, err := s.client.Inspect(t.Context(), "a")
-	require.NoError(t, err)
-	for _, claim := range []client.Claim{info.Waiters[0], info.Holders[0]} {
-		_, err = etcd.Revoke(t.Context(), clientv3.LeaseID(claim.Lease))
-		require.NoError(t, err)
+	const row = `<tr id="claim-`
+	if n := strings.Count(await(t, s, "/lock?name=a", "Show 3 more"), row); n != shownClaims {
+		t.Errorf("got %d claims, want %d", n, shownClaims)
 	}
-	if page := await(t, s, "/lock?name=a", `class="past"`); strings.Contains(page, ">ben<") || !strings.Contains(page, ">ann<") {
-		t.Errorf("want ann as the only past holder: %s", page)
+	if n := strings.Count(await(t, s, "/lock?name=a&all=1", "Show fewer"), row); n != shownClaims+3 {
+		t.Errorf("the full page has %d claims, want %d", n, shownClaims+3)
 	}
 }
 
@@ -109,7 +87,6 @@ func TestGaps(t *testing.T) {
 	s := &snapshot{at: now, read: now}
 	p := &lockPage{lock: s.find("a", false)}
 	p.listEvents(read)
-	p.drawTimeline(read)
 
 	var got []string
 	for _, row := range p.Events.Rows {
@@ -121,17 +98,14 @@ func TestGaps(t *testing.T) {
 	if !slices.Equal(got, want) || !strings.HasPrefix(p.Events.Fault, "m2 did not answer") {
 		t.Errorf("got %q and %q, want %q and that m2 did not answer", got, p.Events.Fault, want)
 	}
-	if ann, bar := p.Lanes[0], p.bar(markHold, minute(5), minute(10)); ann.State != "End not recorded" || ann.Marks[0] != bar {
-		t.Errorf("got %+v, want a hold without an end that reaches to the gap", ann)
-	}
 }
 
 func TestLateGrantGivesALowerBound(t *testing.T) {
 	now := time.Now()
 	acquired := now.Add(-2 * time.Minute)
 	want := "at least " + longDuration(2*time.Minute)
-	read := &past{Result: history.Result{Holders: []history.Event{{Kind: history.Held, Acquired: acquired, AcquiredLate: true}}}}
-	if got := read.tenures(false)[0].length(now); got != want {
+	read := &past{Result: history.Result{Holders: []history.Event{{Kind: history.Held, Token: 5, Acquired: acquired, AcquiredLate: true}}}}
+	if got := read.heldSoFar(5, now); got != want {
 		t.Errorf("a holder: got %q, want %q", got, want)
 	}
 	end := history.Event{Time: now, Kind: history.Released, Acquired: acquired, AcquiredLate: true}

@@ -143,11 +143,13 @@ func (l lock) Age() quantity {
 }
 
 // Since returns when the holder asked for the lock, or "" if it does not say.
-func (l lock) Since() string {
-	if l.Holder().Since.IsZero() {
+func (l lock) Since() string { return l.since(l.Holder()) }
+
+func (l lock) since(c diagnose.Claim) string {
+	if c.Since.IsZero() {
 		return ""
 	}
-	return clock(l.Holder().Since, l.snapshot.at)
+	return clock(c.Since, l.snapshot.at)
 }
 
 // Left returns how long the lock stays held if it is not renewed.

@@ -1,7 +1,6 @@
 package console
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,21 +15,15 @@ import (
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
-	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
-// The numbers of claims and events on a lock's page, unless the viewer asks for more.
 const (
-	shownPast    = 6
-	shownCurrent = 12
-	shownEvents  = 10
-)
+	shownClaims = 12 // on a lock's page, unless the viewer asks for more
+	shownEvents = 10
 
-const (
-	lockHistory = 24 * time.Hour   // how far back a lock's page reads
-	recent      = 75 * time.Minute // how far back the timeline goes while the lock is held
+	lockHistory = 24 * time.Hour // how far back a lock's page reads
 )
 
 var errNoLock = errors.New("no lock has this name")
@@ -38,9 +31,8 @@ var errNoLock = errors.New("no lock has this name")
 // lockPage is the data for the page about one lock.
 type lockPage struct {
 	lock
-	*timeline
+	Claims    []claimRow
 	HeldFor   string // "" unless the history knows the holder
-	Guessed   bool   // a holder's bar begins with its claim, because its acquisition is not known
 	Events    eventList
 	Recorded  bool      // the history has been read
 	LastBreak *eventRow // in that history
@@ -52,8 +44,13 @@ type lockPage struct {
 	MayBreak  bool
 	ReadOnly  bool            // the viewer's user may only look
 	Victim    *diagnose.Claim // the holder to break, while the page asks for confirmation
+}
 
-	known time.Time // up to which the claims are known to have lasted
+// claimRow is a holder or a waiter.
+type claimRow struct {
+	State, Owner, Token string
+	Since               string // when it asked for the lock
+	Warn, Breakable     bool
 }
 
 func (c *Console) lockPage(v *viewer, s *snapshot, f *frame) error {
@@ -81,7 +78,8 @@ func (c *Console) lockPage(v *viewer, s *snapshot, f *frame) error {
 		c.readHistory(v.Context(), &v.past, history.Query{Name: name, Since: s.at.Add(-lockHistory)}, requestTimeout)
 	}
 	p.listEvents(&v.past)
-	p.drawTimeline(&v.past)
+	p.listClaims()
+	p.HeldFor = v.past.heldSoFar(p.Holder().Token, s.at)
 	chosen := func(h diagnose.Claim) bool { return h.Token.String() == v.FormValue("break") }
 	if i := slices.IndexFunc(p.Holders, chosen); i >= 0 && !s.outage && !p.ReadOnly {
 		p.Victim = &p.Holders[i]
@@ -164,140 +162,51 @@ func (p *lockPage) listEvents(read *past) {
 	}
 }
 
-// drawTimeline adds a lane for each of the last past holders, and of the first current claims. The
-// history may be older or newer than the snapshot. Where they differ, the snapshot counts.
-func (p *lockPage) drawTimeline(read *past) {
-	maxPast, maxCurrent := shownPast, shownCurrent
+// listClaims lists the first holders and waiters, in the order of the queue.
+func (p *lockPage) listClaims() {
+	limit := shownClaims
 	if p.ShowAll {
-		maxPast, maxCurrent = maxRows, maxRows
+		limit = maxRows
 	}
-	now := p.snapshot.at
-	p.known = p.snapshot.read
-	if n := len(read.Gaps); p.snapshot.local && n > 0 && read.Gaps[n-1].From.After(p.known) {
-		p.known = read.Gaps[n-1].From
-	}
-
-	acquired := map[fencing.Token]time.Time{} // of the current claims; zero if unknown
-	for _, c := range slices.Concat(p.Holders, p.Waiters) {
-		acquired[c.Token] = time.Time{}
-	}
-	var ended []*tenure
-	for _, t := range read.tenures(p.Semaphore) {
-		_, current := acquired[t.Token]
-		switch {
-		case current:
-			if !t.acquiredLate {
-				acquired[t.Token] = t.acquired
-			}
-			if t.Token == p.Holder().Token {
-				p.HeldFor = t.length(now)
-			}
-		case !t.Kind.Ends() && t.Time.After(p.known): // the next snapshot will have it
-		case len(p.Holders) == 0 || now.Sub(t.Time) < recent:
-			ended = append(ended, t)
+	queue := slices.Concat(p.Holders, p.Waiters)
+	p.Hidden = max(len(queue)-limit, 0)
+	for i, c := range queue[:len(queue)-p.Hidden] {
+		row := claimRow{Owner: owner(c), Token: c.Token.String(), Since: p.since(c)}
+		if i < len(p.Holders) {
+			row.State = p.holderState(c)
+			row.Warn = c.Overdue() > 0
+			row.Breakable = !p.Outage() && !p.ReadOnly
+		} else {
+			row.State = p.waiterState(i == len(p.Holders))
 		}
-	}
-
-	p.Hidden = len(ended) + len(p.Holders) + len(p.Waiters)
-	ended = ended[max(len(ended)-maxPast, 0):]
-	holders := p.Holders[:min(len(p.Holders), maxCurrent)]
-	waiters := p.Waiters[:min(len(p.Waiters), maxCurrent-len(holders))]
-	p.Hidden -= len(ended) + len(holders) + len(waiters)
-
-	first := p.Holder().Since
-	if len(ended) > 0 {
-		first = cmp.Or(ended[0].acquired, ended[0].Time)
-	}
-	if len(p.Holders) > 0 && now.Sub(first) > recent {
-		first = now.Add(-recent)
-	}
-	var ahead time.Duration
-	if p.Holder().Overdue() > 0 || p.Holder().Manual() {
-		ahead = p.Left()
-	}
-	p.timeline = newTimeline(first, now, ahead)
-	p.addUnknown(p.from, read.Since)
-	for _, gap := range read.Gaps {
-		p.addUnknown(gap.From, gap.To)
-	}
-	if p.Outage() {
-		p.addUnknown(p.known, now)
-	}
-	for _, t := range ended {
-		p.addTenure(t, read)
-	}
-	for _, h := range holders {
-		p.addHolder(h, acquired[h.Token])
-	}
-	for i, w := range waiters {
-		p.addWaiter(w, i == 0)
+		p.Claims = append(p.Claims, row)
 	}
 }
 
-func (p *lockPage) addTenure(t *tenure, read *past) {
-	row := lane{Owner: cmp.Or(t.Owner, unnamed), Token: t.Token.String(), Past: true}
-	from := cmp.Or(t.acquired, read.Since)
-	if t.Kind.Ends() {
-		row.State = capitalize(string(t.Kind)) + " " + eventTime(t.Event, p.snapshot.at)
-		row.Marks = []mark{p.bar(markHold, from, t.Time), {Kind: string(t.Kind), X: p.x(t.Time)}}
-	} else {
-		row.State = "End not recorded"
-		row.Marks = []mark{p.bar(markHold, from, read.recordedUntil(t.Time))}
-	}
-	for _, at := range t.refused[max(len(t.refused)-shownEvents, 0):] {
-		row.Marks = append(row.Marks, mark{Kind: string(history.Refused), X: p.x(at)})
-	}
-	p.Lanes = append(p.Lanes, row)
-}
-
-// addHolder adds the lane of a holder. acquired is zero if it is not known.
-func (p *lockPage) addHolder(h diagnose.Claim, acquired time.Time) {
-	if acquired.IsZero() {
-		p.Guessed = true
-		acquired = h.Since
-	}
-	now := p.known
-	expires := now.Add(timeLeft(h))
-	row := lane{Owner: owner(h), Token: h.Token.String(), State: "Holding", Breakable: !p.Outage() && !p.ReadOnly}
-	row.Marks = []mark{p.bar(markWait, cmp.Or(h.Since, acquired), acquired)}
+func (p *lockPage) holderState(h diagnose.Claim) string {
 	switch {
 	case p.Outage():
-		row.State = "Was holding"
-		row.Marks = append(row.Marks, p.bar(markHold, acquired, now))
+		return "Was holding"
 	case h.Overdue() > 0:
-		row.State = "Not renewing"
-		row.Warn = true
-		renewed := now.Add(-min(h.Overdue(), now.Sub(acquired)))
-		row.Marks = append(row.Marks, p.bar(markHold, acquired, renewed), p.bar(markOverdue, renewed, expires))
+		return "Not renewing"
 	case h.Manual() && h.State == diagnose.Alive:
-		row.State = "Until " + p.until(h)
-		row.Marks = append(row.Marks, p.bar(markHold, acquired, now), p.bar(markExpected, now, expires))
-	default:
-		if p.Use == diagnose.Election {
-			row.State = "Leading"
-		}
-		row.Marks = append(row.Marks, p.bar(markHold, acquired, now))
+		return "Until " + p.until(h)
+	case p.Use == diagnose.Election:
+		return "Leading"
 	}
-	if p.Later > 0 && expires.After(p.to) && (h.Manual() || h.Overdue() > 0) {
-		row.Marks = append(row.Marks, mark{Kind: markBeyond, X: 100})
-	}
-	p.Lanes = append(p.Lanes, row)
+	return "Holding"
 }
 
-func (p *lockPage) addWaiter(w diagnose.Claim, next bool) {
-	now := p.known
-	row := lane{Owner: owner(w), Token: w.Token.String(), State: "Waiting", Marks: []mark{p.bar(markWait, cmp.Or(w.Since, now), now)}}
+func (p *lockPage) waiterState(next bool) string {
 	switch {
 	case p.Outage():
-		row.State = "Was waiting"
+		return "Was waiting"
 	case next && len(p.Holders) == 1 && p.Holder().Overdue() > 0:
-		free := now.Add(p.Left())
-		row.State = "Next, in " + longDuration(p.Left())
-		row.Marks = append(row.Marks, p.bar(markWait, now, free), p.bar(markExpected, free, p.to))
+		return "Next, in " + longDuration(p.Left())
 	case p.Use == diagnose.Election:
-		row.State = "Standing by"
+		return "Standing by"
 	case next:
-		row.State = "Next"
+		return "Next"
 	}
-	p.Lanes = append(p.Lanes, row)
+	return "Waiting"
 }

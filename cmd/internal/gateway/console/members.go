@@ -21,20 +21,11 @@ import (
 )
 
 const (
-	sampleInterval = 5 * time.Second
-	maxSamples     = 720 // an hour
+	surveyInterval = 5 * time.Second
 	surveyTimeout  = 2 * time.Second
 
 	certificateWarning = 30 * 24 * time.Hour // before it expires, as in the alert on the metric
 )
-
-// sample is the state of the cluster at one moment.
-type sample struct {
-	at               time.Time
-	members          []member // sorted by name
-	revision         int64
-	holders, waiters int
-}
 
 // member is the state of a member.
 type member struct {
@@ -43,36 +34,18 @@ type member struct {
 	Expires time.Time // of its certificate for clients; zero if it has none
 }
 
-// sampleCluster adds a sample to s if one is due, or if an outage has begun or ended.
-func (s *snapshot) sampleCluster(ctx context.Context, cluster *admin.Client, changed bool) {
-	if n := len(s.samples); n > 0 && !changed && s.at.Sub(s.samples[n-1].at) < sampleInterval {
-		return
-	}
-	next := sample{at: s.at, members: survey(ctx, cluster)}
-	if len(next.members) == 0 && s.outage { // none answers
-		for _, m := range s.members() {
-			next.members = append(next.members, member{State: admin.State{Member: m.Member}})
+// updateMembers surveys the members. If none answers during an outage, those that were known are shown as unreachable.
+func (s *snapshot) updateMembers(ctx context.Context, cluster *admin.Client) {
+	found := survey(ctx, cluster)
+	if len(found) == 0 && s.outage {
+		for _, m := range s.members {
+			found = append(found, member{State: admin.State{Member: m.Member}})
 		}
 	}
-	if len(next.members) == 0 {
-		return
+	if len(found) > 0 {
+		s.members = found
+		s.surveyed = s.at
 	}
-	for _, m := range next.members {
-		next.revision = max(next.revision, m.Revision)
-	}
-	for _, l := range s.locks {
-		next.holders += len(l.Holders)
-		next.waiters += len(l.Waiters)
-	}
-	s.samples = append(s.samples[max(len(s.samples)+1-maxSamples, 0):], next)
-}
-
-// members returns the members as they were last seen.
-func (s *snapshot) members() []member {
-	if len(s.samples) == 0 {
-		return nil
-	}
-	return s.samples[len(s.samples)-1].members
 }
 
 // survey returns the state of all members, or nil if no endpoint answers. It needs no quorum.
@@ -185,6 +158,9 @@ func voters(members []member) (all, up int) {
 
 // leaderless reports whether the member has said that it knows no leader.
 func (m member) leaderless() bool { return m.Reachable && m.LeaderID == 0 }
+
+// Troubled reports whether the member does not answer, or has no leader.
+func (m member) Troubled() bool { return !m.Up || m.leaderless() }
 
 // Role returns the member's role, or why it is not known.
 func (m member) Role() string {

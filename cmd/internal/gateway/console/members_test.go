@@ -46,7 +46,7 @@ func TestMembersWithHiddenAddresses(t *testing.T) {
 	s := newConsole(t, client.Config{Endpoints: endpoints[:2]})
 	var found []problem
 	require.Eventually(t, time.Minute, 10*time.Millisecond, "two members have answered", func() bool {
-		found = problems(&snapshot{samples: []sample{{members: survey(t.Context(), s.admin)}}})
+		found = problems(&snapshot{members: survey(t.Context(), s.admin)})
 		return len(found) == 1
 	})
 	if text := fmt.Sprint(found); !strings.Contains(text, "m2 cannot be reached from here") || strings.Contains(text, "replace") {
@@ -76,7 +76,7 @@ func TestAdviceAboutMembers(t *testing.T) {
 		{true, []member{follower, {}, {}}, "This console cannot read the locks", false},
 		{true, []member{down, down, down}, "No member answers", false},
 	} {
-		list := problems(&snapshot{outage: c.outage, samples: []sample{{members: c.members}}})
+		list := problems(&snapshot{outage: c.outage, members: c.members})
 		if !strings.Contains(list[0].Summary, c.summary) || strings.Contains(fmt.Sprint(list), "member replace") != c.replace {
 			t.Errorf("got %v, want %q, and advice to replace: %v", list, c.summary, c.replace)
 		}

@@ -43,6 +43,7 @@ type frame struct {
 	At       time.Time
 	Fault    string // why the locks cannot be read, if they cannot
 	Age      string // how old they are in that case
+	Unread   bool   // they have never been read
 	Full     bool   // the NOSPACE alarm is active
 	Stuck    int    // the number of stuck locks
 	Up, All  int    // the numbers of members; 0 if unknown
@@ -141,20 +142,20 @@ func (c *Console) render(v *viewer, page pageFunc, name string) (html []byte, ne
 
 func newFrame(r *http.Request, s *snapshot) frame {
 	user, _, _ := r.BasicAuth()
-	members := s.members()
 	f := frame{
 		User:  user,
 		Host:  r.Host,
 		At:    s.at,
-		Full:  len(alarmed(members, etcdserverpb.AlarmType_NOSPACE)) > 0,
+		Full:  len(alarmed(s.members, etcdserverpb.AlarmType_NOSPACE)) > 0,
 		Stuck: s.stuck,
-		All:   len(members),
+		All:   len(s.members),
 	}
 	if s.outage {
-		f.Fault = outageProblem(members).Summary + "."
+		f.Fault = outageProblem(s.members).Summary + "."
 		f.Age = s.describeAge()
+		f.Unread = s.read.IsZero()
 	}
-	for _, m := range members {
+	for _, m := range s.members {
 		if m.Up {
 			f.Up++
 		}

@@ -20,14 +20,14 @@ type snapshot struct {
 	at      time.Time
 	expires time.Time
 	outage  bool      // the locks could not be read
-	read    time.Time // when they last were; if local, the time of the latest claim
-	local   bool      // they have never been, and come from one member's own data
+	read    time.Time // when they last were; zero if never
 
 	locks     []lock // and semaphores, sorted by name
 	stuck     int    // the number of stuck locks
 	unchecked int    // the number of locks that may be stuck, but were not examined in full
 
-	samples []sample // of the cluster, the latest last
+	members  []member  // sorted by name
+	surveyed time.Time // when they were asked
 }
 
 // list reads all locks and semaphores below the prefixes.

@@ -106,7 +106,7 @@ func (b *browser) awaitUpdate() {
 }
 
 // clipped lists the texts that are cut off, or reach beyond their cells.
-const clipped = `[...document.querySelectorAll("td, td > a, td > div, dd, .lanes li > span, h1, .reason, .quote")]
+const clipped = `[...document.querySelectorAll("td, td > a, td > div, dd, h1, .reason, .quote")]
 	.filter(e => e.clientWidth > 0 && e.scrollWidth > e.clientWidth + 1).map(e => e.innerText)`
 
 // checkLayout checks that the page fits on a screen with that width, and shows all its texts whole.

@@ -64,7 +64,7 @@ func (s *fixture) playIncident(b *browser, url string) {
 	heldFor(5)
 	second := make(chan *client.Lock)
 	go func() { second <- lock("ci-runner-11:3310") }()
-	b.until(`document.querySelectorAll(".lanes li").length == 3`)
+	b.until(`document.querySelectorAll(".claims .token").length == 2`)
 	require.NoError(s, first.Unlock(s.Context()))
 	broken := (<-second).Sequencer()
 	b.until(`document.querySelector(".reason b").textContent.startsWith("ci-runner-11")`)
@@ -118,7 +118,7 @@ func TestPages(t *testing.T) {
 	}
 }
 
-// Long names, owners and reasons wrap. Nothing is cut off, and tokens keep out of the timeline.
+// Long names, owners and reasons wrap. Nothing is cut off.
 func TestLongTexts(t *testing.T) {
 	s := newFixture(t, 1)
 	name := "tenants/" + strings.Repeat("0f8fad5b", 8) + "/invoices/2026/december/close-the-books"
@@ -143,8 +143,8 @@ func TestLongTexts(t *testing.T) {
 	}
 }
 
-// Without a quorum, the pages show the last known state as such: both a console that was open
-// before, and one that is first opened then.
+// Without a quorum, the pages show the last known state as such. A console that is first opened
+// then does not call any lock free.
 func TestNoQuorum(t *testing.T) {
 	s := newFixture(t, 3)
 	s.services()
@@ -159,23 +159,28 @@ func TestNoQuorum(t *testing.T) {
 	s.cluster.Kill(1)
 	s.cluster.Kill(2)
 
-	for _, console := range []struct{ name, address, age string }{
-		{"warm", warm, "This is the last known state, from "},
-		{"cold", s.serve(true), "This is the last state that one member knows. Its latest claim is from "},
+	const fault = "No quorum: 1 of 3 members answers, and 2 are needed."
+	cold := s.serve(true)
+	for _, page := range []struct{ name, path, selector, text string }{
+		{"locks", "", ".locks", "3 of 5 permits"},
+		{"hold", "/lock?name=deploy/search", "h1", "was held by hand"},
+		{"semaphore", "/lock?name=search/import&kind=semaphore", ".reason", "3 of 5 permits were taken"},
 	} {
-		for _, page := range []struct{ name, path, selector, text string }{
-			{"locks", "", ".locks", "3 of 5 permits"},
-			{"hold", "/lock?name=deploy/search", "h1", "was held by hand"},
-			{"semaphore", "/lock?name=search/import&kind=semaphore", ".reason", "3 of 5 permits were taken"},
-		} {
-			b.open(console.address + "/console" + page.path)
-			b.says("#outage", "No quorum: 1 of 3 members answers, and 2 are needed. "+console.age)
-			b.says(page.selector, page.text)
-			b.lacks("expires at", "until ", "Until ", "Break…", "is stuck")
-			b.checkLayout(page.name, 1280)
-			b.screenshot("no-quorum-" + console.name + "-" + page.name)
-		}
+		b.open(warm + "/console" + page.path)
+		b.says("#outage", fault+" This is the last known state, from ")
+		b.says(page.selector, page.text)
+		b.lacks("expires at", "until ", "Until ", "Break…", "is stuck")
+		b.checkLayout(page.name, 1280)
+		b.screenshot("no-quorum-warm-" + page.name)
+
+		b.open(cold + "/console" + page.path)
+		b.says("#outage", fault)
+		b.says("h1", "The locks cannot be read.")
+		b.lacks("free", "last known state")
+		b.screenshot("no-quorum-cold-" + page.name)
 	}
+	b.click(".reason a")
+	b.says("#events", "import-2")
 	b.open(warm + "/console/history?of=deploy/search")
 	b.says("#events", "mara.k")
 	b.screenshot("no-quorum-history")
@@ -212,7 +217,7 @@ func TestHistory(t *testing.T) {
 	b.says("h1", "is free")
 	b.says(".events .broken", "by client eve:3: it hangs")
 	b.says(".events .refused", held.Token().String())
-	b.says(".lanes .past", "ann:1")
+	b.says(".events .acquired", "ann:1")
 	b.says("#events", "other fences")
 
 	b.click("#events .head a")
@@ -241,7 +246,7 @@ func TestTimesThatAreUpperBounds(t *testing.T) {
 	b := newBrowser(t)
 	b.open(address + "/console/lock?name=billing")
 	b.until(`/^At .+ or earlier, client eve:3 took it/m.test(document.querySelector(".facts").innerText)`)
-	b.until(`/^Broken .+ or earlier$/.test(document.querySelector(".past .state").innerText)`)
+	b.until(`/ or earlier$/.test(document.querySelector(".broken .time").innerText)`)
 	for _, width := range []int64{1280, 761, 390} {
 		b.emulate(width, "light")
 		b.checkLayout("lock", width)

@@ -104,7 +104,7 @@ func TestBreak(t *testing.T) {
 	b.click(".choices a")
 	b.until(`document.querySelector(".ask").innerText.includes("fencelock break deploy/checkout --token ")`)
 	b.until(`!document.querySelector("button")`)
-	token := do(b, chromedp.Evaluate[string](`document.querySelector(".lanes .token:not(.axis *)").textContent`))
+	token := do(b, chromedp.Evaluate[string](`document.querySelector(".claims .token").textContent`))
 	defer http.DefaultClient.CloseIdleConnections()
 	form := url.Values{"name": {"deploy/checkout"}, "token": {token}}
 	resp, err := http.PostForm(readOnly+"/console/break", form)
@@ -132,7 +132,6 @@ func TestBreak(t *testing.T) {
 	b.screenshot("break")
 	b.click(".ask button")
 	b.until(`document.querySelector(".reason b").textContent == "second:2"`)
-	b.until(`document.querySelector(".lanes").innerText.includes("Broken ")`)
 	b.says(".events .broken", reason)
 }
 
@@ -147,19 +146,19 @@ func TestBreakAnyHolder(t *testing.T) {
 	s.hold("deploy/search", "ben:2", "Reindex is running")
 	b := newBrowser(t)
 	address := s.serve(true)
-	const past = `document.querySelector("li[id^=ben].past")`
 	for _, c := range []struct{ page, fenced string }{
 		{"name=uploads&kind=semaphore", "Nothing: permits have no tokens"},
 		{"name=prices", "Other fences do not track shared holders"},
 		{"name=deploy/search", "tell ben:2 first"},
 	} {
 		b.open(address + "/console/lock?" + c.page)
-		b.until(`document.querySelector("li[id^=ben] .state a")`)
-		b.click("li[id^=ben] .state a")
+		b.says(".claims tbody tr:last-child", "ben:2")
+		b.click(".claims tbody tr:last-child a")
 		b.until(fmt.Sprintf(`document.querySelector(".ask").innerText.includes(%q)`, c.fenced))
 		do(b, chromedp.SendKeys("input[name=reason]", "a test"))
 		b.click(".ask button")
-		b.until(past + ` && !document.querySelector(".ask, li[id^=ann].past")`)
+		b.says(".events .broken", "ben:2")
+		b.until(`!document.querySelector(".ask") && document.querySelectorAll(".events .broken").length == 1`)
 	}
 }
 
