@@ -71,17 +71,7 @@ func (q Queue) Place(token fencing.Token, opts ...clientv3.OpOption) clientv3.Op
 	if !q.placeHasValues() {
 		opts = append(opts, clientv3.WithKeysOnly())
 	}
-	return q.read(1+q.lookAhead(), clientv3.SortDescend, opts...)
-}
-
-// lookAhead returns how many more claims Place reads than it has to. When the first of a permit's nearest claims
-// ends, there are usually fewer than twice the limit ahead. Its waiter then knows them all, and need not read
-// the queue again.
-func (q Queue) lookAhead() int {
-	if q.Mode == keys.Permit && q.Limit <= maxNearest {
-		return q.Limit
-	}
-	return 0
+	return q.read(1, clientv3.SortDescend, opts...)
 }
 
 // placeHasValues reports whether a waiter needs more than keys: the modes of the claims ahead, or their leases if

@@ -52,7 +52,6 @@ type Position struct {
 	Revision int64
 
 	nearest []*mvccpb.KeyValue // for a permit: the claims right ahead, one of which has to end first
-	all     []*mvccpb.KeyValue // for a permit: all claims ahead, if they are few; see [Queue.lookAhead]
 	length  int64              // of the queue, with the claims behind
 }
 
@@ -61,9 +60,6 @@ func (q Queue) Position(place *pb.ResponseOp, revision int64) Position {
 	ahead := Found(place)[1:] // the first one is the claim itself
 	at := q.behind(ahead, revision)
 	at.length = place.GetResponseRange().Count
-	if len(ahead) < 2*q.lookAhead() {
-		at.all = ahead
-	}
 	if at.Ahead != nil && (q.placeHasValues() || len(ahead) == 0) { // keys alone lack the lease
 		at.NoLease = at.Ahead.Lease == 0
 	}
@@ -77,21 +73,6 @@ func (q Queue) behind(ahead []*mvccpb.KeyValue, revision int64) Position {
 	}
 	nearest := ahead[:min(len(ahead), q.Limit)]
 	return Position{Ahead: q.Predecessor(nearest), Revision: revision, nearest: nearest}
-}
-
-// behindRest returns the position of a permit whose claims ahead were all known, and have been read again one by one.
-// No claim can have got ahead of it since.
-func (q Queue) behindRest(known []*mvccpb.KeyValue, resp *clientv3.TxnResponse) Position {
-	var rest []*mvccpb.KeyValue
-	for i, claim := range known {
-		if now := Found(resp.Responses[i]); len(now) > 0 && now[0].CreateRevision == claim.CreateRevision {
-			rest = append(rest, now[0])
-		}
-	}
-	at := q.behind(rest, resp.Header.Revision)
-	at.all = rest
-	at.NoLease = at.Ahead != nil && at.Ahead.Lease == 0
-	return at
 }
 
 // sameAs reports whether a waiter has to watch the same claims at both positions.
@@ -141,7 +122,8 @@ func Wait(ctx context.Context, c *conn.Conn, entries []Entry, at Position, lookA
 // watched returns what a waiter watches.
 //
 // A permit cannot hold before one of the nearest claims has ended. A waiter that has arrived at the end of a long queue
-// watches each of these. When one ends, it is near the front, and one watch on the whole queue is cheaper.
+// watches each of these: if all waiters watched the whole queue, every release would send an event to each of them.
+// When one of those claims ends, the waiter is near the front, and one watch on the whole queue is cheaper.
 func watched(entries []Entry, at Position, arrived bool) conn.Watched {
 	w := conn.Watched{
 		Keys:    []string{at.Ahead.Key},
@@ -172,8 +154,7 @@ func watched(entries []Entry, at Position, arrived bool) conn.Watched {
 // Locate reads the position of entries, and fails with [ErrClaimGone] unless they all exist. For a
 // semaphore, it updates the limit.
 //
-// last, if not nil, is their position so far. While the claims that it waits for exist, or all claims
-// ahead are known, the queues are not read.
+// last, if not nil, is their position so far. While the claims that it waits for exist, the queues are not read.
 //
 // since, if not 0, is a revision that the current member has reached, and that includes every change that
 // matters; the read then needs no quorum.
@@ -195,14 +176,7 @@ func Locate(ctx context.Context, c *conn.Conn, entries []Entry, last *Position, 
 		unchanged = append(unchanged, first.hasLimit())
 	}
 	txn := conn.Txn{Then: reads}
-	switch {
-	case last == nil:
-	case len(last.all) > 0:
-		txn = conn.Txn{If: unchanged, Else: reads}
-		for _, claim := range last.all {
-			txn.Then = append(txn.Then, clientv3.OpGet(string(claim.Key), opts...))
-		}
-	case len(last.nearest) <= maxNearest:
+	if last != nil && len(last.nearest) <= maxNearest {
 		txn.If = append(unchanged, present(last.Ahead.Key, last.Ahead.Token))
 		for _, claim := range last.nearest {
 			txn.If = append(txn.If, present(string(claim.Key), fencing.Token(claim.CreateRevision)))
@@ -217,8 +191,6 @@ func Locate(ctx context.Context, c *conn.Conn, entries []Entry, last *Position, 
 		return Position{}, err
 	case resp.Header.Revision < since: // another member has answered, and it is behind
 		return Locate(ctx, c, entries, last, 0)
-	case len(txn.If) > 0 && resp.Succeeded && len(last.all) > 0:
-		return first.behindRest(last.all, resp), nil
 	case len(txn.If) > 0 && resp.Succeeded:
 		ahead := Decode(last.Ahead.Lock, Found(resp.Responses[0])[0])
 		return Position{Ahead: &ahead, NoLease: ahead.Lease == 0, Revision: resp.Header.Revision, nearest: last.nearest}, nil
