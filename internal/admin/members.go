@@ -51,10 +51,10 @@ func (c *Client) readMembers(ctx context.Context, req *pb.MemberListRequest) (Li
 	}
 	var err error
 	for a := range broadcast(ctx, c, c.etcd.Endpoints(), send) {
-		if a.err == nil {
-			return listOf(a.resp), nil
+		if a.Err == nil {
+			return listOf(a.Value), nil
 		}
-		err = a.err
+		err = a.Err
 		if refused(err) {
 			break
 		}

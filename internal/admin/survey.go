@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // State is what a member says about itself.
@@ -207,14 +208,14 @@ func (c *Client) states(ctx context.Context, endpoints []string) iter.Seq[State]
 	}
 }
 
-func stateOf(a answer[*pb.StatusResponse]) State {
-	if a.err != nil {
-		return State{Endpoint: a.endpoint, Err: explainEndpoint(a.err)}
+func stateOf(a wait.Answer[string, *pb.StatusResponse]) State {
+	if a.Err != nil {
+		return State{Endpoint: a.From, Err: explainEndpoint(a.Err)}
 	}
-	s := a.resp
+	s := a.Value
 	return State{
 		Member:    Member{ID: s.Header.MemberId, Learner: s.IsLearner},
-		Endpoint:  a.endpoint,
+		Endpoint:  a.From,
 		Reachable: true,
 		Cluster:   s.Header.ClusterId,
 		Leader:    s.Leader != 0 && s.Leader == s.Header.MemberId,
@@ -230,34 +231,13 @@ func stateOf(a answer[*pb.StatusResponse]) State {
 	}
 }
 
-// answer is one endpoint's response to a broadcast.
-type answer[T any] struct {
-	endpoint string
-	resp     T
-	err      error
-}
-
-// broadcast sends a read to all endpoints at once, so that a member that hangs delays no other,
-// and yields their answers as they arrive. Ending the loop cancels the remaining requests.
-func broadcast[T any](ctx context.Context, c *Client, endpoints []string, send request[T]) iter.Seq[answer[T]] {
-	return func(yield func(answer[T]) bool) {
-		var requests sync.WaitGroup
-		defer requests.Wait()
+// broadcast sends a read to all endpoints at once, and yields their answers as they arrive.
+func broadcast[T any](ctx context.Context, c *Client, endpoints []string, send request[T]) iter.Seq[wait.Answer[string, T]] {
+	return wait.Each(ctx, endpoints, func(ctx context.Context, endpoint string) (T, error) {
 		ctx, cancel := context.WithTimeout(ctx, c.timeout)
 		defer cancel()
-		answers := make(chan answer[T], len(endpoints))
-		for _, endpoint := range endpoints {
-			requests.Go(func() {
-				resp, err := sendTo(ctx, c, endpoint, send)
-				answers <- answer[T]{endpoint, resp, err}
-			})
-		}
-		for range endpoints {
-			if !yield(<-answers) {
-				return
-			}
-		}
-	}
+		return sendTo(ctx, c, endpoint, send)
+	})
 }
 
 // request sends a gRPC request over a connection to one member.

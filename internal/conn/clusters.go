@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // ErrTwoClusters means that a request was not sent because the endpoints lead to two
@@ -140,29 +141,28 @@ func (c *clusterCheck) survey(login metadata.MD, endpoints int, ready chan struc
 	defer cancel()
 	ctx = metadata.NewOutgoingContext(ctx, login)
 	began := time.Now()
-	answers := make(chan answer[uint64], endpoints)
-	for i := range endpoints {
-		go func() {
-			id, err := ClusterID(context.WithValue(ctx, endpointKey{}, i), c.etcd)
-			answers <- answer[uint64]{value: id, err: err}
-		}()
+	indexes := make([]int, endpoints)
+	for i := range indexes {
+		indexes[i] = i
+	}
+	ask := func(ctx context.Context, i int) (uint64, error) {
+		return ClusterID(context.WithValue(ctx, endpointKey{}, i), c.etcd)
 	}
 	var grace *time.Timer
 	var cluster uint64
 	complete := true
-	for range endpoints {
-		a := <-answers
-		complete = complete && a.value != 0
-		if grace == nil && a.final() {
+	for a := range wait.Each(ctx, indexes, ask) {
+		complete = complete && a.Value != 0
+		if grace == nil && final(a.Err) {
 			c.firstAnswer.CompareAndSwap(nil, &timing{time.Now(), time.Since(began)})
 			grace = time.AfterFunc(surveyGrace, release)
 		}
 		switch {
-		case a.value == 0:
+		case a.Value == 0:
 		case cluster == 0:
-			cluster = a.value
-		case cluster != a.value:
-			c.refuse(twoClustersError{cluster, a.value})
+			cluster = a.Value
+		case cluster != a.Value:
+			c.refuse(twoClustersError{cluster, a.Value})
 			cancel()
 		}
 	}

@@ -47,8 +47,8 @@ type answer[T any] struct {
 	panicked *panics.Recovered // if the attempt has panicked
 }
 
-// final reports whether no other member needs to be asked.
-func (a answer[T]) final() bool { return a.err == nil || !Transient(a.err) && !byLearner(a.err) }
+// final reports whether no other member needs to be asked after an attempt that has ended with err.
+func final(err error) bool { return err == nil || !Transient(err) && !byLearner(err) }
 
 // Hedge sends a request that can safely be sent several times: a read, or a write that is
 // applied at most once. If no answer comes in time, Hedge sends duplicates to other members, and
@@ -80,7 +80,7 @@ func Hedge[T any](ctx context.Context, c *Conn, send func(context.Context) (T, e
 	sent := time.Now()
 	value, err := send(c.attempt(first, generation, 0))
 	a := answer[T]{value: value, err: err}
-	if a.final() && first.Err() == nil {
+	if final(a.err) && first.Err() == nil {
 		hedging.Stop()
 		c.recordLatency(time.Since(sent))
 		return a.value, a.err
@@ -100,7 +100,7 @@ func Hedge[T any](ctx context.Context, c *Conn, send func(context.Context) (T, e
 	if a.panicked != nil {
 		panic(a.panicked.AsError())
 	}
-	if !a.final() {
+	if !final(a.err) {
 		return a.value, a.err
 	}
 	// Overload would follow the clients from one member to the next.
@@ -115,7 +115,7 @@ func Hedge[T any](ctx context.Context, c *Conn, send func(context.Context) (T, e
 // orElse returns b, unless the error in a says more: for example, that a member refused
 // the connection, and not only that time ran out.
 func orElse[T any](a, b answer[T]) answer[T] {
-	if b.err != nil && !b.final() && a.err != nil && ranOut(b.err) && !ranOut(a.err) {
+	if b.err != nil && !final(b.err) && a.err != nil && ranOut(b.err) && !ranOut(a.err) {
 		return a
 	}
 	return b
@@ -162,7 +162,7 @@ func sendDuplicates[T any](ctx context.Context, c *Conn, generation int64, send 
 			} else if !ranOut(a.err) {
 				silentSince = time.Now()
 			}
-			if a.final() || !backoff.Sleep(ctx) {
+			if final(a.err) || !backoff.Sleep(ctx) {
 				return last
 			}
 			due = true

@@ -1,4 +1,5 @@
-// Package wait has the pauses that end with a context or a channel, and the back-off between retries.
+// Package wait has the pauses that end with a context or a channel, the back-off between retries, and
+// the wait for the answers of several members.
 package wait
 
 import (

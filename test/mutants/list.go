@@ -849,7 +849,7 @@ var list = []entry{
 	{"an outvoted member starts again", "./cluster TestDamagedMemberStops", nil, "cluster/internal/integrity/integrity.go",
 		"f.path(damagedNote)); err == nil {", "f.path(damagedNote)); err == nil && false {"},
 	{"an outvoted member serves", "./cluster TestCorruptMember", nil, "cluster/internal/integrity/compare.go",
-		"result.verdict, result.majority = outvoted, a.state", "result.verdict, result.majority = sound, a.state"},
+		"result.verdict, result.majority = outvoted, a.Value", "result.verdict, result.majority = sound, a.Value"},
 	{"a compaction beyond the last revision is accepted", "./cluster TestDamagedBookkeeping", nil, "cluster/internal/integrity/integrity.go",
 		"&& db.compacted > reached {", "&& db.compacted > reached && false {"},
 	{"a member above its peers' revision serves", "./cluster TestOtherRevision", nil, "cluster/internal/integrity/compare.go",

@@ -9,9 +9,10 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"sync"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
+
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // maxAnswer is larger than any list of members.
@@ -38,15 +39,10 @@ func newAsker(tls transport.TLSInfo, self Answer) (asker, error) {
 func (a asker) round(ctx context.Context) map[string]Heard {
 	ctx, cancel := context.WithTimeout(ctx, requestTime)
 	defer cancel()
-	answers := make([]Heard, len(a.peers))
-	var wg sync.WaitGroup
-	for i, member := range a.peers {
-		wg.Go(func() { answers[i] = a.ask(ctx, member) })
-	}
-	wg.Wait()
+	ask := func(ctx context.Context, member string) (Heard, error) { return a.ask(ctx, member), nil }
 	heard := map[string]Heard{}
-	for i, member := range a.peers {
-		heard[member] = answers[i]
+	for answer := range wait.Each(ctx, a.peers, ask) {
+		heard[answer.From] = answer.Value
 	}
 	return heard
 }

@@ -213,46 +213,33 @@ func (c Comparer) compare(ctx context.Context, revision int64, everybody bool) c
 		return comparison{}
 	}
 
-	type answer struct {
-		state state
-		voter bool
-		err   error
-	}
-	var asking sync.WaitGroup
-	defer asking.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	own, mine := result.own, state{hash: result.own.Hash}
-	answers := make(chan answer, len(members))
+	ask := func(ctx context.Context, member *membership.Member) (state, error) {
+		if member.ID == server.MemberID() {
+			return mine, nil
+		}
+		return c.ask(ctx, member, own)
+	}
 	voters := 0
 	for _, member := range members {
 		if !member.IsLearner {
 			voters++
 		}
-		if member.ID == server.MemberID() {
-			answers <- answer{mine, !member.IsLearner, nil}
-			continue
-		}
-		asking.Go(func() {
-			theirs, err := c.ask(ctx, member, own)
-			answers <- answer{theirs, !member.IsLearner, err}
-		})
 	}
 
 	votes := map[state]int{}
-	for range members {
-		a := <-answers
-		if a.err != nil {
+	for a := range wait.Each(ctx, members, ask) {
+		if a.Err != nil {
 			continue
 		}
-		result.dissent = result.dissent || a.state != mine
-		if !a.voter {
+		result.dissent = result.dissent || a.Value != mine
+		if a.From.IsLearner {
 			continue
 		}
-		votes[a.state]++
-		if votes[a.state] > voters/2 {
-			result.verdict, result.majority = outvoted, a.state
-			if a.state == mine {
+		votes[a.Value]++
+		if votes[a.Value] > voters/2 {
+			result.verdict, result.majority = outvoted, a.Value
+			if a.Value == mine {
 				result.verdict = sound
 			}
 			if !everybody {

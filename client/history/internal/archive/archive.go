@@ -14,7 +14,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -28,6 +27,7 @@ import (
 	"github.com/fencelock/fencelock/internal/conn"
 	"github.com/fencelock/fencelock/internal/history"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // ErrNotKept is history.ErrNotKept.
@@ -103,48 +103,37 @@ func (m *Members) Unanswered() (names []string) {
 	return names
 }
 
-// answer is what came from one address.
-type answer struct {
-	from *grpc.ClientConn
-	page history.Page
-	err  error
-}
-
 // Read returns a page of each member that answers in time, and an error if none does. Later calls
 // ask only those.
 func (m *Members) Read(ctx context.Context, req history.Request) ([]history.Page, error) {
-	var asking sync.WaitGroup
-	defer asking.Wait()
 	ctx, cancel := m.conn.WithTimeout(ctx)
 	defer cancel()
-	began, asked := time.Now(), len(m.addresses)
-	answers := make(chan answer, asked)
-	for _, to := range m.addresses {
-		asking.Go(func() {
-			page, err := m.ask(ctx, to, req)
-			answers <- answer{to, page, err}
-		})
-	}
+	began := time.Now()
+	answers := wait.Each(ctx, m.addresses, func(ctx context.Context, to *grpc.ClientConn) (history.Page, error) {
+		return m.ask(ctx, to, req)
+	})
 
 	m.addresses = nil
 	pages := map[uint64]history.Page{}
 	var failure error
 	var stragglers *time.Timer
-	for ; asked > 0 && len(pages) < max(len(m.voters), 1); asked-- {
-		a := <-answers
-		if stragglers == nil && (a.err == nil || conn.Answered(a.err)) {
+	for a := range answers {
+		if stragglers == nil && (a.Err == nil || conn.Answered(a.Err)) {
 			stragglers = time.AfterFunc(grace+time.Since(began), cancel)
 			defer stragglers.Stop()
 		}
-		if a.err != nil {
-			if failure == nil || rank(a.err) > rank(failure) {
-				failure = a.err
+		if a.Err != nil {
+			if failure == nil || rank(a.Err) > rank(failure) {
+				failure = a.Err
 			}
 			continue
 		}
-		if _, twice := pages[a.page.Member]; !twice {
-			pages[a.page.Member] = a.page
-			m.addresses = append(m.addresses, a.from)
+		if _, twice := pages[a.Value.Member]; !twice {
+			pages[a.Value.Member] = a.Value
+			m.addresses = append(m.addresses, a.From)
+		}
+		if len(pages) >= len(m.voters) {
+			break
 		}
 	}
 	for _, member := range m.voters {
