@@ -57,25 +57,21 @@ func Merge(req history.Request, pages []history.Page, now time.Time) Merged {
 // dateAcquisitions sets when the holders, and the claims that end, were acquired. Members differ in when they
 // saw that, and a new one has not seen it at all.
 func (m *Merged) dateAcquisitions(pages []history.Page) {
-	seen := map[history.ClaimID][]sighting{}
+	seen := map[history.ClaimID]sighting{}
 	for _, p := range pages {
-		own := map[history.ClaimID]sighting{}
 		for _, e := range slices.Concat(p.Holders, p.Events) {
 			if !e.Acquired.IsZero() {
-				own[e.Claim()] = sighting{e.Acquired, e.AcquiredLate}
+				seen[e.Claim()] = better(seen[e.Claim()], sighting{e.Acquired, e.AcquiredLate})
 			}
-		}
-		for claim, s := range own {
-			seen[claim] = append(seen[claim], s)
 		}
 	}
 	for _, list := range [][]history.Event{m.Holders, m.Events} {
 		for i, e := range list {
-			switch {
+			switch s, ok := seen[e.Claim()]; {
 			case e.Kind == history.Acquired:
-				seen[e.Claim()] = []sighting{{e.Time, e.Late}}
-			case e.Kind != history.Refused && len(seen[e.Claim()]) > 0:
-				list[i].Acquired, list[i].AcquiredLate = bestTime(seen[e.Claim()])
+				seen[e.Claim()] = sighting{e.Time, e.Late}
+			case e.Kind != history.Refused && ok:
+				list[i].Acquired, list[i].AcquiredLate = s.time, s.late
 			}
 		}
 	}
@@ -87,30 +83,22 @@ type sighting struct {
 	late bool
 }
 
-// bestTime returns the time of an event that at least one member has seen: the median of the exact
-// times, so that one wrong clock of three does not count, or else the earliest upper bound.
-func bestTime(seen []sighting) (_ time.Time, late bool) {
-	slices.SortFunc(seen, func(a, b sighting) int { return a.time.Compare(b.time) })
-	exact := slices.DeleteFunc(slices.Clone(seen), func(s sighting) bool { return s.late })
-	if len(exact) == 0 {
-		return seen[0].time, true
+// better returns the better of two sightings of one event: an exact time before an upper bound, and then the
+// earlier one, since no member sees an event before it happens. a may be zero.
+func better(a, b sighting) sighting {
+	if a.time.IsZero() || a.late && !b.late || a.late == b.late && b.time.Before(a.time) {
+		return b
 	}
-	return exact[(len(exact)-1)/2].time, false
+	return a
 }
 
 // firstPage returns the page with whose first span the result begins. Of those that go back as far as
 // they should, that is the one that begins last: a member that was catching up takes older events for part of
 // the period, and before a page that is cut, its member may know more. Otherwise it is the one that begins first.
-// If at least three members know who held at an instant, the median decides, as in [bestTime].
 func firstPage(req history.Request, pages []history.Page) history.Page {
 	reaching := slices.DeleteFunc(slices.Clone(pages), func(p history.Page) bool {
 		return !p.Cut && p.Spans[0].From.Time.After(req.Since)
 	})
-	sure := slices.DeleteFunc(slices.Clone(reaching), func(p history.Page) bool { return !p.Complete })
-	if len(sure) >= 3 && !req.Until.IsZero() && req.Until.Equal(req.Since) && req.Through == 0 {
-		slices.SortStableFunc(sure, func(a, b history.Page) int { return cmp.Compare(a.Spans[0].From.Revision, b.Spans[0].From.Revision) })
-		return sure[len(sure)/2]
-	}
 	direction := 1
 	if len(reaching) > 0 {
 		pages, direction = reaching, -1
@@ -148,7 +136,7 @@ func gaps(pages []history.Page, start history.Point, end time.Time) (found []his
 	return found, heldAfter
 }
 
-// events returns each event after a revision once, with its [bestTime].
+// events returns each event after a revision once, with the best time that a member has for it.
 func events(pages []history.Page, after int64) []history.Event {
 	var all []history.Event
 	for _, p := range pages {
@@ -158,13 +146,13 @@ func events(pages []history.Page, after int64) []history.Event {
 	var merged []history.Event
 	for len(all) > 0 {
 		e := all[0]
-		var seen []sighting
+		var seen sighting
 		for ; len(all) > 0 && order(all[0], e) == 0; all = all[1:] {
-			seen = append(seen, sighting{all[0].Time, all[0].Late})
+			seen = better(seen, sighting{all[0].Time, all[0].Late})
 			e.Owner = cmp.Or(e.Owner, all[0].Owner) // a member may have forgotten whose write was refused
 		}
 		if e.Revision > after {
-			e.Time, e.Late = bestTime(seen)
+			e.Time, e.Late = seen.time, seen.late
 			merged = append(merged, e)
 		}
 	}

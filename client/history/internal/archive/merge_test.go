@@ -94,23 +94,3 @@ func TestTimeOfAGrant(t *testing.T) {
 		}
 	}
 }
-
-// Ann is granted at 1000, and bob at 1300. The third member's clock is 600 s slow.
-func TestOneSlowClockIsOutvoted(t *testing.T) {
-	page := func(revision, seen int64, owner string) history.Page {
-		from := history.Point{Revision: revision, Time: second(seen)}
-		return history.Page{
-			Spans:    []history.Span{{From: from, To: history.Point{Revision: revision, Time: second(1100)}}},
-			Holders:  []history.Event{{Kind: history.Held, Token: fencing.Token(revision), Owner: owner}},
-			Complete: true,
-		}
-	}
-	pages := []history.Page{page(12, 700, "bob"), page(10, 1000, "ann"), page(10, 1000, "ann")}
-	m := Merge(history.Request{Since: second(1100), Until: second(1100)}, pages, second(2000))
-	if m.Holders[0].Owner != "ann" || len(m.Gaps) > 0 {
-		t.Errorf("at 1100: got %s and the gaps %v, want ann and none", m.Holders[0].Owner, m.Gaps)
-	}
-	if got, _ := bestTime([]sighting{{time: second(1000)}, {time: second(400)}, {time: second(1001)}}); got.Unix() != 1000 {
-		t.Errorf("got ann's grant at %d, want 1000", got.Unix())
-	}
-}
