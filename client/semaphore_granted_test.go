@@ -21,7 +21,9 @@ func TestPermitsOutlastALowerLimit(t *testing.T) {
 	cluster := oneMember(t)
 	c, etcd, ctx := member(t, cluster, "owner"), cluster.Client(t), bounded(t)
 	acquire := func(key string) error {
-		_, err := remote.Acquire(ctx, core.Of(c), remote.Request{Name: "s", Mode: keys.Permit, Limit: 3, TTL: time.Minute, IdempotencyKey: key})
+		req := remote.Request{Name: "s", Mode: keys.Permit, Limit: 3, TTL: time.Minute, Wait: 100 * time.Millisecond}
+		req.Session.ID = remote.HoldPrefix + key
+		_, err := remote.Acquire(ctx, core.Of(c), req)
 		return err
 	}
 	var ids []remote.ID

@@ -1252,7 +1252,7 @@ paths:
       summary: List the locks that are held
   /v1/locks/{lock}:
     delete:
-      description: Name the lock by its Fencing-Token, by the id of its request, or by its session and request. Without a Fencing-Token, repeat the request's shared or limit. In a session, the response is 204 whether or not the request had arrived, and a duplicate that arrives later takes nothing; a wrong name or mode is not always noticed.
+      description: Name the lock by its Fencing-Token, or repeat the session, request, shared and limit with which it was requested. Without a Fencing-Token, the response is 204 whether or not the request had arrived, and a wrong name or mode is not always noticed. A duplicate that arrives later takes nothing in an open session. With a hold- session, it can take the lock for its ttl.
       operationId: release
       parameters:
         - description: The name of the lock. It may contain slashes.
@@ -1268,14 +1268,6 @@ paths:
           name: Fencing-Token
           schema:
             description: The sequencer returned when the lock was acquired.
-            type: string
-        - description: A random idempotency key. A retry with the same id continues the same claim.
-          explode: false
-          in: query
-          name: id
-          schema:
-            description: A random idempotency key. A retry with the same id continues the same claim.
-            maxLength: 255
             type: string
         - description: "Acquire in shared mode: with other shared holders, but not with an exclusive one."
           explode: false
@@ -1294,20 +1286,20 @@ paths:
             maximum: 10000
             minimum: 0
             type: integer
-        - description: The session with which the lock is renewed and ends. Requires request.
+        - description: The ID of an open session, or hold- and a random name for one of the lock's own.
           explode: false
           in: query
           name: session
           schema:
-            description: The session with which the lock is renewed and ends. Requires request.
+            description: The ID of an open session, or hold- and a random name for one of the lock's own.
             maxLength: 400
             type: string
-        - description: A number that rises with each new request of the session. A retry repeats it.
+        - description: In an open session, a number that rises with each new request. A retry repeats it.
           explode: false
           in: query
           name: request
           schema:
-            description: A number that rises with each new request of the session. A retry repeats it.
+            description: In an open session, a number that rises with each new request. A retry repeats it.
             format: int64
             minimum: 1
             type: integer
@@ -1450,7 +1442,7 @@ paths:
           description: Service Unavailable
       summary: "Inspect a lock: its holders, its waiters, and why it is stuck"
     post:
-      description: Only a 200 means that you hold the lock. A 423 names the current holder. If you pass an id, you keep your place in the queue for ttl seconds after a 423, and can retry on any member. In a session, a request that waits keeps its place until you cancel it; one that does not wait leaves nothing after a 423. All users of a semaphore must pass the same limit. A retry keeps the ttl of the first attempt.
+      description: "Only a 200 means that you hold the lock. A 423 names the current holder. A request that names its session is safe to retry on any member. To name one without opening it first, pass hold- and a random name: the request then opens a session of its own, which ends with the lock, and is renewed with the lock's Fencing-Token. After a 423, such a request keeps its place in the queue for ttl seconds if it waited, and one in an open session until you cancel it. A request that does not wait, or names no session, leaves nothing. All users of a semaphore must pass the same limit. A retry keeps the ttl of the first attempt."
       operationId: acquire
       parameters:
         - description: The name of the lock. It may contain slashes.
@@ -1459,14 +1451,6 @@ paths:
           required: true
           schema:
             description: The name of the lock. It may contain slashes.
-            maxLength: 255
-            type: string
-        - description: A random idempotency key. A retry with the same id continues the same claim.
-          explode: false
-          in: query
-          name: id
-          schema:
-            description: A random idempotency key. A retry with the same id continues the same claim.
             maxLength: 255
             type: string
         - description: "Acquire in shared mode: with other shared holders, but not with an exclusive one."
@@ -1486,20 +1470,20 @@ paths:
             maximum: 10000
             minimum: 0
             type: integer
-        - description: The session with which the lock is renewed and ends. Requires request.
+        - description: The ID of an open session, or hold- and a random name for one of the lock's own.
           explode: false
           in: query
           name: session
           schema:
-            description: The session with which the lock is renewed and ends. Requires request.
+            description: The ID of an open session, or hold- and a random name for one of the lock's own.
             maxLength: 400
             type: string
-        - description: A number that rises with each new request of the session. A retry repeats it.
+        - description: In an open session, a number that rises with each new request. A retry repeats it.
           explode: false
           in: query
           name: request
           schema:
-            description: A number that rises with each new request of the session. A retry repeats it.
+            description: In an open session, a number that rises with each new request. A retry repeats it.
             format: int64
             minimum: 1
             type: integer
@@ -1631,7 +1615,7 @@ paths:
           description: Insufficient Storage
       summary: Acquire a lock, or a permit of a semaphore
     put:
-      description: "It never acquires a lock that was lost. If a renewal with a different ttl gets no response, or a 500, the lock may have either ttl: renew it again. An overloaded cluster refuses a different ttl with 503, and renews the one that the lock has. A lock in a session is renewed only with its session."
+      description: "It never acquires a lock that was lost. If a renewal with a different ttl gets no response, or a 500, the lock may have either ttl: renew it again. An overloaded cluster refuses a different ttl with 503, and renews the one that the lock has. A lock in an open session is renewed only with that session."
       operationId: renew
       parameters:
         - description: The name of the lock. It may contain slashes.

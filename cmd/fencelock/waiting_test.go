@@ -38,7 +38,7 @@ func TestMemoryOfWaitingRequests(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		fmt.Fprintf(conn, "POST /v1/locks/lock/%d?wait=60&ttl=60&id=x HTTP/1.1\r\nHost: localhost\r\n\r\n", i)
+		fmt.Fprintf(conn, "POST /v1/locks/lock/%d?wait=60&ttl=60&session=hold-x HTTP/1.1\r\nHost: localhost\r\n\r\n", i)
 	}
 	watches := regexp.MustCompile(`(?m)^etcd_debugging_mvcc_watcher_total (.+)$`)
 	deadline := time.Now().Add(testTime)

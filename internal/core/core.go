@@ -47,6 +47,7 @@ type Core struct {
 	Clock   lease.Clock
 	Store   kv.Config
 	Pending Pending
+	Waiters *lease.Renewer // renews the leases of holds while they wait, so that they cannot delay those of sessions
 
 	ctx  context.Context // ends with Stop
 	stop context.CancelFunc
@@ -60,6 +61,7 @@ type Core struct {
 func New(cfg Config) *Core {
 	c := &Core{Config: cfg, Clock: lease.NewClock(), Pending: Pending{byLock: map[string][]chan struct{}{}}}
 	c.Store = kv.Config{Backend: backend{c}, Space: cfg.Space, Timeout: cfg.Conn.Timeout(), Refused: cfg.Refused}
+	c.Waiters = lease.NewRenewer(cfg.Conn, c.Clock, func(time.Duration, error) {})
 	c.ctx, c.stop = context.WithCancel(context.Background())
 	return c
 }

@@ -16,6 +16,7 @@ func (c *Core) Stop() {
 	c.mu.Unlock()
 	c.stop()
 	c.work.Wait()
+	c.Waiters.Wait()
 }
 
 // Context returns a context that ends with Stop, for work that outlives a call.

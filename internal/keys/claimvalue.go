@@ -15,8 +15,8 @@ const (
 	Permit    Mode = "permit"    // with other claims on a semaphore, up to its limit
 )
 
-// KindHold is the kind of a claim with a lease of its own: anyone who has the sequencer
-// can renew or release it. A claim without a kind belongs to a session.
+// KindHold is the kind of a claim with a remote session of its own: anyone who has the sequencer
+// can renew or release it. A claim without a kind shares its session with others.
 const KindHold = "hold"
 
 // ClaimValue is what a claim says about itself, in JSON. Except for Moving and Tentative, it is
@@ -34,7 +34,7 @@ type ClaimValue struct {
 	// Moving announces that a renewal is about to move a hold to another lease.
 	Moving bool `json:"moving,omitempty"`
 
-	// Request is the number of the request that has put the claim, in a detached session. Otherwise it is 0.
+	// Request is the number of the request that has put the claim, in a remote session. For a hold, it is 0.
 	Request int64 `json:"request,omitempty"`
 
 	// Tentative says that this request does not wait, and deletes the claim if it finds the lock taken.

@@ -6,7 +6,7 @@
 //
 //	lock/<name>/@/<lease ID in lowercase hex>-<n>   a claim in the lock's queue
 //	lock/<name>/@seal/<lease>/…                     what a session's journal puts with every write
-//	lock/<prefix>sessions/@seal/<lease>/…           the user and the request numbers of a detached session
+//	lock/<prefix>sessions/@seal/<lease>/…           the user and the request numbers of a remote session
 //	lock/<name>/@broken/<token>                     who has broken that claim, and why; for an hour
 //	semaphore/<name>/@broken/<token>                the same for a permit
 //	semaphore/<name>/@/<lease>-<n>                  a claim on a semaphore

@@ -11,11 +11,12 @@
 //
 // # Goroutines
 //
-// A Keeper has none, and no timer. The [Renewer] of a client has one for all its leases, which ends
+// A Keeper has none, and no timer. A [Renewer] has one for all its leases, which ends
 // those whose deadline has passed, and starts one more for each batch of renewals.
 package lease
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -50,6 +51,7 @@ type Keeper struct {
 	id      clientv3.LeaseID
 	onEnd   func(cause error) // called once, before done is closed
 	done    chan struct{}     // closed when the Keeper has ended
+	waiter  context.Context   // if set, the call that waits with this lease; see [Renewer.KeepForWaiter]
 
 	// The following fields are under renewer.mu.
 	ttl      time.Duration // as granted
@@ -84,7 +86,10 @@ func (k *Keeper) record(sent time.Duration, outcome renewal) {
 	defer r.mu.Unlock()
 	var pause time.Duration
 	if outcome.err == nil {
-		k.ttl, k.deadline, k.refusal = outcome.ttl, trustedUntil(sent, outcome.ttl), nil
+		k.ttl, k.refusal = outcome.ttl, nil
+		if k.waiter == nil {
+			k.deadline = trustedUntil(sent, outcome.ttl)
+		}
 		k.backoff.Reset()
 		if !k.again {
 			pause = k.ttl / 3

@@ -31,6 +31,9 @@ const (
 	// maxBatches is how many full batches are under way at the same time. A backlog has to wait in the
 	// client: at the members, all of it would time out together.
 	maxBatches = 2
+
+	// never is a deadline that no clock reaches.
+	never = 100 * 365 * 24 * time.Hour
 )
 
 // Renewer renews the leases of a client. Those that are due at about the same time are renewed in one
@@ -74,6 +77,16 @@ func (r *Renewer) Keep(l *Lease, onEnd func(cause error)) *Keeper {
 		index:    -1,
 		backoff:  wait.Backoff{Min: minRenewPause, Max: maxRenewPause},
 	}
+}
+
+// KeepForWaiter renews a lease until stop is called or the lease is gone, with the login that ctx carries. It begins
+// at once if the lease's TTL is not known. There is no deadline: a waiter relies on nothing, and its lease may outlast an outage.
+func (r *Renewer) KeepForWaiter(ctx context.Context, l *Lease) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	k := r.Keep(l, func(error) { cancel() })
+	k.waiter, k.deadline = ctx, never
+	k.Start()
+	return func() { k.End(context.Canceled) }
 }
 
 // Start begins to renew the lease, and to watch its deadline.
@@ -161,6 +174,10 @@ func (r *Renewer) startWhatIsDue(ctx context.Context) (pause time.Duration, more
 		}
 		k.renewing, k.next = true, k.deadline
 		heap.Fix(&r.keepers, 0)
+		if k.waiter != nil { // it cannot share a stream with other logins
+			r.work.Go(func() { r.attempt(k.waiter, []*Keeper{k}) })
+			continue
+		}
 		due = append(due, k)
 	}
 	for batch := range slices.Chunk(due, maxBatch) {

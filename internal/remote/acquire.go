@@ -14,201 +14,160 @@ import (
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/queue"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
-// acquire takes the locks of a request. Every kind of lock takes these steps, in a session or as a hold.
-//
-// The invariants:
-//
-//   - The token is the revision at which the claim was put, so tokens rise in the order of the queue.
-//   - A claim holds once it has been seen, at one revision, to exist with none ahead of it. No claim
-//     can get ahead of it after that.
-//   - From the moment that a claim may exist, its ticket owns its deletion: it is withdrawn here if
-//     there is no grant, and otherwise released by the holder.
-func acquire(ctx context.Context, t ticket) error {
-	// Enqueue: one transaction puts the claims, and reads what is ahead of them.
-	at, err := t.enqueue(ctx)
+const (
+	// maxWaitingTTL limits a hold's TTL until it is acquired. If its caller is gone by then, nobody
+	// else would release it.
+	maxWaitingTTL = time.Minute
 
-	// Wait: watch the claim ahead, until there is none.
-	if err == nil && at.Ahead != nil {
-		err = t.claims().wait(ctx, at)
+	// lastLookTimeout is how long a request whose context has ended takes to name the holder.
+	lastLookTimeout = 250 * time.Millisecond
+)
+
+// Acquire takes a lock that outlives the client. It returns a [*client.LockedError] if the lock is still taken after
+// req.Wait, and ErrUnavailable if its claim cannot be put within the request timeout.
+//
+// A request that names no session leaves nothing if it fails: if ctx ends while it has a claim, it takes up to the
+// request timeout to delete that. Only after ErrUncertain may a claim be left: for at most a minute, or, if the error
+// names its sequencer, for the time that the error says. For other requests, see [Request.Session].
+//
+// An overloaded cluster refuses to raise a TTL above a minute. Acquire then keeps the lock, and retries for as long as it may wait.
+func Acquire(ctx context.Context, c *core.Core, req Request) (Hold, error) {
+	if err := req.check(); err != nil {
+		return Hold{}, err
+	}
+	r, err := newRequest(c, req)
+	if err != nil {
+		return Hold{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, min(req.Wait, client.MaxTTL)+c.Conn.Timeout())
+	defer cancel()
+	return core.WhileOpen(ctx, c, r.acquire)
+}
+
+// acquire takes the steps of every request.
+//
+// The token is the revision at which the claim was put, so tokens rise in the order of the queue. A claim holds once it
+// has been seen, at one revision, to exist with none ahead of it. No claim can get ahead of it after that.
+func (r *request) acquire(ctx context.Context) (Hold, error) {
+	// Put the claim, or find that of an earlier attempt, and read what is ahead of it.
+	at, err := r.enqueue(ctx)
+	if err != nil {
+		return Hold{}, r.fail(ctx, err)
 	}
 
-	// Hold: from now on, the claims last until they are released, or their lease ends.
-	if err == nil {
-		err = t.grant(ctx)
+	// Watch the claim ahead, until there is none or the time is up.
+	if at.Ahead != nil {
+		err = r.wait(ctx, at)
+	}
+
+	// The duplicates of a try have to agree on its outcome.
+	if r.claim.Tentative && !r.alone {
+		err = r.settleTry(ctx, err)
 	}
 	if err != nil {
-		return t.withdraw(ctx, err)
+		return Hold{}, r.fail(ctx, err)
 	}
-	return nil
-}
 
-// ticket is the place of one request in its queues. Its implementations differ in whose lease the
-// claims have: a [sessionTicket] writes through its session's journal, a [holdTicket] has a lease of
-// its own, and a [detachedTicket] has that of a session which belongs to no process.
-type ticket interface {
-	claims() *claimSet
-
-	// enqueue puts a claim into each queue, all at one revision, and returns their position.
-	enqueue(context.Context) (queue.Position, error)
-
-	// grant hands the claims to the caller, once they hold.
-	grant(context.Context) error
-
-	// withdraw gives up the claims after a failure, and returns the error for the caller.
-	withdraw(ctx context.Context, failure error) error
-}
-
-// withdrawTimeout is how long a call that gets no lock takes to name the holder, and then to delete
-// its claims. A healthy cluster answers within this time, so nothing is left when the call returns.
-const withdrawTimeout = 250 * time.Millisecond
-
-// request says which locks to take, and how.
-type request struct {
-	names   []string // one, or several to be held together
-	mode    keys.Mode
-	limit   int           // of a semaphore
-	try     bool          // do not wait
-	maxWait time.Duration // 0: until the context ends
-	labels  map[string]string
-	value   []byte
-}
-
-// String names the locks, for messages.
-func (r request) String() string {
-	const shown = 5
-	switch {
-	case len(r.names) > shown:
-		return fmt.Sprintf("locks %q and %d more", r.names[:shown], len(r.names)-shown)
-	case len(r.names) > 1:
-		return fmt.Sprintf("locks %q", r.names)
+	// The claim holds. In an open session it lasts as long as that does, whereas the TTL of a hold begins now.
+	held := Hold{ID: r.id()}
+	if r.IsHold() {
+		if held.TTL, err = r.startTTL(ctx); err != nil {
+			return Hold{}, r.fail(ctx, err)
+		}
 	}
-	return queue.Queue{Lock: r.names[0], Mode: r.mode}.String()
+	return held, nil
 }
 
-// claimSet is a request and its claims. Its methods only read the queues.
-type claimSet struct {
-	core    *core.Core
-	request request
-	entries []queue.Entry // one for each lock; their tokens are 0 until they have been put
-}
-
-func (cs *claimSet) claims() *claimSet { return cs }
-
-// queue returns the queue of one of the request's locks.
-func (cs *claimSet) queue(name string) queue.Queue {
-	return queue.Queue{Space: cs.core.Space, Lock: name, Mode: cs.request.mode, Limit: cs.request.limit}
-}
-
-// token returns the token of the claims, or 0 if they are not known to have been put.
-func (cs *claimSet) token() fencing.Token {
-	if len(cs.entries) == 0 {
-		return 0
+// enqueue puts the claim, or finds that of an earlier attempt, and returns its position.
+func (r *request) enqueue(ctx context.Context) (queue.Position, error) {
+	c := r.core
+	if r.Wait == 0 { // a lock that this client has released must not look taken
+		if err := c.Pending.Wait(ctx, r.Name); err != nil {
+			return queue.Position{}, c.Conn.ReadError(ctx, "wait for an earlier write", err)
+		}
 	}
-	return cs.entries[0].Token
+	release, err := c.Conn.AcquireWrite(ctx, conn.NewWork)
+	if err != nil {
+		return queue.Position{}, c.Conn.ReadError(ctx, "put its claim", err)
+	}
+	defer release()
+	if err := r.put(ctx); err != nil || r.alone {
+		return queue.Position{}, err
+	}
+	at, err := queue.Locate(ctx, c.Conn, r.entries, nil, 0)
+	return at, r.queueError(ctx, err)
 }
 
-// wait returns nil when the claims hold, and a *LockedError if the request's time is up before that.
-func (cs *claimSet) wait(ctx context.Context, at queue.Position) error {
-	if cs.request.try {
-		return cs.giveUp(ctx, true)
+// wait returns nil when the claim holds, and a *LockedError if the request's time is up before that.
+func (r *request) wait(ctx context.Context, at queue.Position) error {
+	c := r.core
+	if r.Wait == 0 {
+		return r.giveUp(ctx, true)
 	}
-	waiting := ctx
-	if cs.request.maxWait > 0 {
-		var cancel context.CancelFunc
-		waiting, cancel = context.WithTimeout(ctx, cs.request.maxWait)
-		defer cancel()
+	if r.IsHold() {
+		stop := c.Waiters.KeepForWaiter(ctx, r.session.lease)
+		defer stop()
 	}
+	waiting, cancel := context.WithTimeout(ctx, r.Wait)
+	defer cancel()
+
 	// After the caller's deadline, there is no time to tell a slow cluster from one that hangs. So a
 	// last read begins early enough to have the whole request timeout.
-	var lookAt time.Time
-	if deadline, ok := ctx.Deadline(); ok {
-		lookAt = deadline.Add(-cs.core.Conn.Timeout() * 3 / 2)
-	}
-	at, err := queue.Wait(waiting, cs.core.Conn, cs.entries, at, lookAt)
+	deadline, _ := ctx.Deadline()
+	lookAt := deadline.Add(-c.Conn.Timeout() * 3 / 2)
+
+	at, err := queue.Wait(waiting, c.Conn, r.entries, at, lookAt)
 	switch {
 	case err == nil && at.Ahead != nil: // that claim will never end
 		return lockedBy(at.Ahead, 0)
 	case err != nil && !errors.Is(err, queue.ErrClaimGone) && errors.Is(waiting.Err(), context.DeadlineExceeded):
-		return cs.giveUp(ctx, !errors.Is(err, fencing.ErrUnavailable))
+		return r.giveUp(ctx, !errors.Is(err, fencing.ErrUnavailable))
 	}
-	return err
+	return r.queueError(ctx, err)
+}
+
+// queueError returns the error for the caller after the queue could not be read or watched.
+func (r *request) queueError(ctx context.Context, err error) error {
+	if err == nil || errors.Is(err, queue.ErrClaimGone) || errors.Is(err, fencing.ErrUnavailable) {
+		return err
+	}
+	return r.core.Conn.ReadError(ctx, "wait in the queue", err)
 }
 
 // giveUp reads who holds the lock, and returns a *LockedError for a request that waits no longer. It returns
-// nil if the claims have come to hold at the last moment, while ctx lasts.
+// nil if the claim has come to hold at the last moment, while ctx lasts.
 //
 // Once ctx has ended, there is little time for that read, and so short a silence proves no outage. behindClaim says
-// that the request was waiting behind a claim, with no sign of an outage. The error then stays a *LockedError, without
+// that the request was waiting behind a claim, with no sign of an outage. The error then stays ErrLocked, without
 // a name, unless no member can be reached, or the members say that they have no leader.
-func (cs *claimSet) giveUp(ctx context.Context, behindClaim bool) error {
-	c, ended := cs.core, conn.CallerErr(ctx)
+func (r *request) giveUp(ctx context.Context, behindClaim bool) error {
+	c, ended := r.core, conn.CallerErr(ctx)
 	if ended != nil {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(clientv3.WithRequireLeader(context.WithoutCancel(ctx)), withdrawTimeout)
+		ctx, cancel = context.WithTimeout(clientv3.WithRequireLeader(context.WithoutCancel(ctx)), lastLookTimeout)
 		defer cancel()
 	}
-	locked := fmt.Errorf("%v: %w", cs.request, client.ErrLocked)
-	first := 0 // in how many queues its own claim is the first
-	for _, name := range cs.request.names {
-		holder, ahead, err := cs.queue(name).Holder(ctx, c.Conn, cs.token())
-		switch {
-		case behindClaim && errors.Is(err, conn.ErrSilent):
-			return fmt.Errorf("%w; gave up waiting: %w", locked, context.DeadlineExceeded)
-		case ended != nil && err != nil:
-			return fmt.Errorf("%w: %w", c.Conn.Unavailable(), ended)
-		case err != nil:
-			return err
-		case holder == nil:
-			continue
-		}
-		if holder.Token != cs.token() {
-			locked = lockedBy(holder, ahead)
-			break
-		}
-		first++
-	}
+	locked := fmt.Errorf("%v: %w", r.queue, client.ErrLocked)
+	holder, ahead, err := r.queue.Holder(ctx, c.Conn, r.id().Token)
 	switch {
-	case ended != nil:
-		return fmt.Errorf("%w; gave up waiting: %w", locked, ended)
-	case first == len(cs.request.names):
+	case behindClaim && errors.Is(err, conn.ErrSilent):
+		return fmt.Errorf("%w; gave up waiting: %w", locked, context.DeadlineExceeded)
+	case ended != nil && err != nil:
+		return fmt.Errorf("%w: %w", c.Conn.Unavailable(), ended)
+	case err != nil:
+		return err
+	case holder != nil && holder.Token != r.id().Token:
+		locked = lockedBy(holder, ahead)
+	case holder != nil && ended == nil: // its own claim is the first
 		return nil
 	}
+	if ended != nil {
+		return fmt.Errorf("%w; gave up waiting: %w", locked, ended)
+	}
 	return locked
-}
-
-// refuseIfLocked reads the queues before a try writes anything, so that a failed one does not cost
-// every member a transaction. It returns a *LockedError if a new claim would have to wait in one of
-// them, and otherwise the revision at which it has read them.
-func (cs *claimSet) refuseIfLocked(ctx context.Context) (freeAt int64, err error) {
-	c := cs.core
-	var reads []clientv3.Op
-	if err := c.Pending.Wait(ctx, cs.request.names...); err != nil { // a lock that this client has released must not look taken
-		return 0, c.Conn.ReadError(ctx, "wait for an earlier write", err)
-	}
-	for _, name := range cs.request.names {
-		reads = append(reads, cs.queue(name).Head())
-	}
-	resp, err := c.Conn.Read(ctx, "read its queue", conn.Txn{Then: reads})
-	if err != nil {
-		return 0, err
-	}
-	for i, name := range cs.request.names {
-		q, head := cs.queue(name), resp.Responses[i].GetResponseRange()
-		if holder := q.Predecessor(head.Kvs); holder != nil {
-			return 0, lockedBy(holder, int(head.Count))
-		}
-	}
-	return resp.Header.Revision, nil
-}
-
-// agreeOnLimit makes the request's limit that of its semaphore. It does nothing for a lock.
-func (cs *claimSet) agreeOnLimit(ctx context.Context) error {
-	q := cs.queue(cs.request.names[0])
-	err := q.AgreeOnLimit(ctx, cs.core.Conn)
-	cs.request.limit = q.Limit
-	return err
 }
 
 func lockedBy(holder *keys.Claim, ahead int) error {
@@ -217,16 +176,65 @@ func lockedBy(holder *keys.Claim, ahead int) error {
 	return e
 }
 
-func checkTTL(ttl time.Duration) error {
-	if ttl < client.MinTTL || ttl > client.MaxTTL {
-		return fmt.Errorf("TTL %v: want %v to %v", ttl, client.MinTTL, client.MaxTTL)
+// settleTry makes a tentative claim final if it holds, and deletes it if the lock is taken. It returns the outcome
+// on which all duplicates agree: one of them may have done the opposite first.
+func (r *request) settleTry(ctx context.Context, outcome error) (err error) {
+	c := r.core
+	switch {
+	case outcome == nil:
+		for r.claim.Tentative {
+			final := r.claim
+			final.Tentative = false
+			r.claim, err = rewriteClaim(ctx, c, "confirm its claim", r.claim, final.put(false, clientv3.WithIgnoreLease()))
+			if err != nil {
+				return err
+			}
+		}
+		if r.claim.Token == 0 {
+			return queue.ErrClaimGone
+		}
+	case errors.Is(outcome, client.ErrLocked):
+		r.claim, err = deleteIfUnchanged(context.WithoutCancel(ctx), c, r.queue, r.claim)
+		if err != nil {
+			return err
+		}
+		if r.claim.Token != 0 {
+			return r.checkHolds(ctx)
+		}
+	}
+	return outcome
+}
+
+// checkHolds returns nil if a claim that somebody has made final holds. Any user of the queue may have rewritten it.
+func (r *request) checkHolds(ctx context.Context) error {
+	at, err := queue.Locate(ctx, r.core.Conn, r.entries, nil, 0)
+	if err != nil || at.Ahead != nil {
+		return fmt.Errorf("%w: the claim was changed while it was withdrawn: repeat or cancel the request", fencing.ErrUnavailable)
 	}
 	return nil
 }
 
-func checkLimit(name string, limit int) error {
-	if limit < 1 || limit > client.MaxLimit {
-		return fmt.Errorf("semaphore %q: limit %d: want 1 to %d", name, limit, client.MaxLimit)
+// startTTL makes the TTL of a hold count from now, and returns it.
+func (r *request) startTTL(ctx context.Context) (time.Duration, error) {
+	c := r.core
+	if r.TTL <= maxWaitingTTL {
+		if granted := r.session.lease.TTL; granted != 0 && r.alone { // by this call, a moment ago
+			return granted, nil
+		}
+		return renewHold(ctx, c, r.id(), 0)
 	}
-	return nil
+
+	// While the members refuse the longer TTL because they are behind, each attempt renews the one
+	// that the claim has, so it keeps the lock.
+	r.extended = true
+	backoff := wait.Backoff{Max: time.Second}
+	for {
+		ttl, err := renewHold(ctx, c, r.id(), r.TTL)
+		if !errors.Is(err, conn.ErrOverloaded) {
+			return ttl, err
+		}
+		if !backoff.Sleep(ctx) {
+			return 0, fmt.Errorf("%w: %w: %w", fencing.ErrUnavailable, err, ctx.Err())
+		}
+	}
 }

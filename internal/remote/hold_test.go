@@ -162,14 +162,13 @@ func TestAcquireLosesAnAnswer(t *testing.T) {
 	const week = 7 * 24 * time.Hour
 	for name, c := range map[string]struct {
 		write     int32 // 1 puts the claim, and 2 moves it to its TTL
-		id        string
+		session   string
 		staysDown bool
 		want      error
 		left      time.Duration // the TTL of the hold that is left
 	}{
-		"put":           {write: 1, id: "x", staysDown: true, want: fencing.ErrUncertain, left: time.Minute},
+		"put":           {write: 1, session: "hold-x", staysDown: true, want: fencing.ErrUncertain, left: time.Minute},
 		"move":          {write: 2, staysDown: true, want: fencing.ErrUncertain, left: week},
-		"move-with-id":  {write: 2, id: "x", want: fencing.ErrUncertain, left: week},
 		"move-released": {write: 2, want: fencing.ErrUnavailable},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -198,7 +197,11 @@ func TestAcquireLosesAnAnswer(t *testing.T) {
 				return context.Canceled
 			})
 			flaky := through(t, &f, cluster)
-			_, failure := remote.Acquire(ctx, core.Of(flaky), remote.Request{Name: name, IdempotencyKey: c.id, TTL: week})
+			req := remote.Request{Name: name, TTL: week}
+			if c.session != "" {
+				req.Session.ID, req.TTL = c.session, time.Minute
+			}
+			_, failure := remote.Acquire(ctx, core.Of(flaky), req)
 			if !errors.Is(failure, c.want) {
 				t.Fatalf("got %v, want %v", failure, c.want)
 			}
@@ -221,7 +224,7 @@ func TestAcquireLosesAnAnswer(t *testing.T) {
 	}
 }
 
-// A hold waits in the same queue as sessions. If its request has an idempotency key, it keeps its
+// A hold waits in the same queue as sessions. If its request names its session, it keeps its
 // place after a refusal, ahead of those that come later.
 func TestHoldKeepsItsPlaceBehindASession(t *testing.T) {
 	t.Parallel()
@@ -230,14 +233,14 @@ func TestHoldKeepsItsPlaceBehindASession(t *testing.T) {
 	held := must(member(t, cluster, "holder").Lock(bounded(t), "orders"))(t)
 	request := remote.Request{Name: "orders", TTL: time.Minute, Wait: 50 * time.Millisecond}
 	_, err := remote.Acquire(t.Context(), core.Of(member(t, cluster, "a")), request)
-	lockedError(t, "a request without a key", err, "holder", held.Token())
+	lockedError(t, "a request without a name", err, "holder", held.Token())
 	if got := queueOf(t, etcd, "orders"); len(got) != 1 {
 		t.Fatalf("queue %v, want the holder's claim alone", got)
 	}
 
-	request.IdempotencyKey = "job-7"
+	request.Session.ID = "hold-job-7"
 	_, err = remote.Acquire(t.Context(), core.Of(member(t, cluster, "a")), request)
-	lockedError(t, "a request with a key", err, "holder", held.Token())
+	lockedError(t, "a request with a name", err, "holder", held.Token())
 	third := member(t, cluster, "later")
 	later := start(func() (*client.Lock, error) { return third.Lock(t.Context(), "orders") })
 	awaitQueue(t, etcd, "orders", 3)
@@ -262,6 +265,53 @@ func TestHoldKeepsItsPlaceBehindASession(t *testing.T) {
 	}
 	require.NoError(t, remote.Release(t.Context(), core.Of(other), got.ID))
 	require.NoError(t, acquired(t, later).Unlock(t.Context()))
+}
+
+// Two attempts find no claim, and each opens a session. Both get the claim of the first, and the second one's
+// transaction cannot put another, however late it is repeated.
+func TestAttemptsOfAHoldRace(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd, direct := cluster.Client(t), member(t, cluster, "direct")
+	req := remote.Request{Name: "a", TTL: time.Minute, Session: remote.Session{ID: "hold-x"}}
+	var faults grpcfault.Injector
+	faults.Deny("LeaseRevoke") // the spare lease stays
+	first := make(chan result[remote.Hold], 1)
+	puts := faults.Set(grpcfault.All, attaches, grpcfault.Before(func(grpcfault.Request) {
+		first <- <-start(func() (remote.Hold, error) { return remote.Acquire(t.Context(), core.Of(direct), req) })
+	}))
+	got := must(remote.Acquire(bounded(t), core.Of(through(t, &faults, cluster)), req))(t)
+	if want := acquired(t, first); got != want {
+		t.Errorf("got %v, want %v like the first attempt", got, want)
+	}
+	require.NoError(t, remote.Cancel(bounded(t), core.Of(direct), req))
+	grpcfault.Land(t, etcd, puts.Taken()...)
+	if claims := queueOf(t, etcd, "a"); len(claims) != 0 {
+		t.Errorf("got claims %v, want none", claims)
+	}
+}
+
+// A hold takes a lease and one write. Neither a repeated request nor a try that is refused takes any.
+func TestCostOfAHold(t *testing.T) {
+	t.Parallel()
+	var faults grpcfault.Injector
+	c := core.Of(through(t, &faults, oneMember(t)))
+	writes := faults.Set(grpcfault.All, grpcfault.Writes, grpcfault.Pass)
+	req := remote.Request{Name: "a", TTL: time.Minute, Wait: limit, Session: remote.Session{ID: "hold-x"}}
+	held := must(remote.Acquire(bounded(t), c, req))(t)
+
+	faults.Deny("LeaseGrant")
+	if again := must(remote.Acquire(bounded(t), c, req))(t); again != held {
+		t.Errorf("the repeated request got %v, want %v", again, held)
+	}
+	for _, other := range []string{"", "hold-y"} {
+		req.Session.ID, req.Wait = other, 0
+		mustBe(t, "another caller's try", second(remote.Acquire(bounded(t), c, req)), client.ErrLocked)
+	}
+	require.NoError(t, remote.Release(bounded(t), c, held.ID))
+	if got := distinct(writes); got != 2 {
+		t.Errorf("all that took %d writes, want 2", got)
+	}
 }
 
 // A session would be lost in this outage. A waiting hold has no deadline, and keeps its place.
@@ -295,11 +345,15 @@ func TestHoldRequestsThatAreRefused(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	c := member(t, cluster, "a")
+	named := remote.Session{ID: "hold-x"}
 	for what, req := range map[string]remote.Request{
-		"no TTL":            {Name: "a"},
-		"an unknown mode":   {Name: "a", TTL: time.Minute, Mode: "Shared"},
-		"a limit on a lock": {Name: "a", TTL: time.Minute, Limit: 2},
-		"a negative wait":   {Name: "a", TTL: time.Minute, Wait: -1},
+		"a number":           {Name: "a", TTL: time.Minute, Session: named, Number: 1},
+		"an empty name":      {Name: "a", TTL: time.Minute, Session: remote.Session{ID: remote.HoldPrefix}},
+		"a name and an hour": {Name: "a", TTL: time.Hour, Session: named},
+		"no TTL":             {Name: "a"},
+		"an unknown mode":    {Name: "a", TTL: time.Minute, Mode: "Shared"},
+		"a limit on a lock":  {Name: "a", TTL: time.Minute, Limit: 2},
+		"a negative wait":    {Name: "a", TTL: time.Minute, Wait: -1},
 	} {
 		if got, err := remote.Acquire(t.Context(), core.Of(c), req); err == nil {
 			t.Errorf("%s: got %v, want an error", what, got)
@@ -311,7 +365,7 @@ func TestHoldRequestsThatAreRefused(t *testing.T) {
 	require.NoError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 	defer cancel()
-	_, err = remote.Acquire(ctx, core.Of(c), remote.Request{Name: "b", TTL: time.Minute, Wait: time.Hour, IdempotencyKey: "x"})
+	_, err = remote.Acquire(ctx, core.Of(c), remote.Request{Name: "b", TTL: time.Minute, Wait: time.Hour, Session: named})
 	mustBe(t, "a wait that its context ends", err, context.DeadlineExceeded)
 	waiter := fencing.Sequencer{Lock: "b", Token: fencing.Token(queueOf(t, core.Of(c).Etcd(), "b")[1].CreateRevision)}
 	_, err = remote.Renew(t.Context(), core.Of(c), remote.ID{Sequencer: waiter, Mode: keys.Shared}, time.Hour)

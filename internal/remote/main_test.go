@@ -129,7 +129,9 @@ func queueOf(t *testing.T, etcd *clientv3.Client, name string) []*mvccpb.KeyValu
 // awaitQueue waits until a lock has n claims.
 func awaitQueue(t *testing.T, etcd *clientv3.Client, name string, n int) {
 	t.Helper()
-	require.Eventually(t, limit, 5*time.Millisecond, "the queue has the claims expected", func() bool { return len(queueOf(t, etcd, name)) == n })
+	require.Eventually(t, limit, 5*time.Millisecond, "the queue has the claims expected", func() bool {
+		return len(queueOf(t, etcd, name)) == n
+	})
 }
 
 // wantTTL checks that a hold exists, and the TTL of its lease.
@@ -148,4 +150,13 @@ func attaches(txn *pb.TxnRequest) bool {
 		}
 	}
 	return false
+}
+
+// distinct counts the transactions that a rule has taken. Hedged duplicates count once.
+func distinct(rule *grpcfault.Rule) int {
+	seen := map[string]bool{}
+	for _, txn := range rule.Taken() {
+		seen[txn.String()] = true
+	}
+	return len(seen)
 }

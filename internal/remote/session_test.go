@@ -49,23 +49,33 @@ func TestClaimArrivesAfterItsCancellation(t *testing.T) {
 func TestDuplicatesOfATryAgree(t *testing.T) {
 	var faults grpcfault.Injector
 	s, direct, faulty := openSession(t, &faults)
-	holder := must(direct.Lock(bounded(t), "a"))(t)
-	req := remote.Request{Name: "a", Session: s, Number: 1}
 	deletes := func(txn *pb.TxnRequest) bool {
-		return len(txn.Compare) == 0 && len(txn.Success) > 0 && txn.Success[0].GetRequestTxn() != nil
+		return grpcfault.Writes(txn) && !attaches(txn)
 	}
-	duplicate := make(chan result[remote.Hold], 1)
-	faults.Set(grpcfault.All, deletes, grpcfault.Before(func(grpcfault.Request) {
-		if err := holder.Unlock(t.Context()); err != nil {
-			t.Error(err)
-		}
-		duplicate <- <-start(func() (remote.Hold, error) { return remote.Acquire(t.Context(), core.Of(direct), req) })
-	}))
-	got := must(remote.Acquire(bounded(t), core.Of(faulty), req))(t)
-	if want := acquired(t, duplicate); got != want {
-		t.Errorf("got %v, want %v like its duplicate", got, want)
+	for _, req := range []remote.Request{
+		{Name: "open", Session: s, Number: 1},
+		{Name: "hold", Session: remote.Session{ID: "hold-x"}, TTL: time.Minute},
+	} {
+		t.Run(req.Name, func(t *testing.T) {
+			defer faults.Clear()
+			holder := make(chan result[*client.Lock], 1)
+			faults.Set(grpcfault.All, attaches, grpcfault.Before(func(grpcfault.Request) { // a hold has found the lock free by now
+				holder <- <-start(func() (*client.Lock, error) { return direct.Lock(t.Context(), req.Name) })
+			}))
+			duplicate := make(chan result[remote.Hold], 1)
+			faults.Set(grpcfault.All, deletes, grpcfault.Before(func(grpcfault.Request) {
+				if err := (<-holder).value.Unlock(t.Context()); err != nil {
+					t.Error(err)
+				}
+				duplicate <- <-start(func() (remote.Hold, error) { return remote.Acquire(t.Context(), core.Of(direct), req) })
+			}))
+			got := must(remote.Acquire(bounded(t), core.Of(faulty), req))(t)
+			if want := acquired(t, duplicate); got != want {
+				t.Errorf("got %v, want %v like its duplicate", got, want)
+			}
+			require.NoError(t, remote.Release(bounded(t), core.Of(direct), got.ID))
+		})
 	}
-	require.NoError(t, remote.Release(bounded(t), core.Of(direct), got.ID))
 }
 
 func TestCostOfALockInASession(t *testing.T) {
@@ -76,11 +86,7 @@ func TestCostOfALockInASession(t *testing.T) {
 	req := remote.Request{Name: "a", Session: s, Number: 1}
 	must(remote.Acquire(bounded(t), core.Of(faulty), req))(t)
 	require.NoError(t, remote.Cancel(bounded(t), core.Of(faulty), req))
-	distinct := map[string]bool{} // a slow answer is hedged
-	for _, txn := range sent.Taken() {
-		distinct[txn.String()] = true
-	}
-	if got := len(distinct); got != 2 {
+	if got := distinct(sent); got != 2 {
 		t.Errorf("lock and unlock took %d transactions, want 2", got)
 	}
 }

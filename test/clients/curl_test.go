@@ -58,6 +58,7 @@ func TestHTTPGuide(t *testing.T) {
 		curl -fsS -H "$T" -X DELETE "$F/locks/accounts/42"`
 
 	run(block("Take a lock")+readBalance, `"sequencer":"accounts/42#`, `"status":409`, "balance 100.")
+	run(block("Retry safely")+readBalance, `"sequencer":"accounts/42#`, "balance 100.")
 	run(block("Writing behind the fence")+`echo "$R" | grep -E ': [0-9]+$'`+readBalance, "balance 110.")
 
 	write("report.sh", "#!/bin/sh\necho run >>runs\nexit 1\n")

@@ -34,7 +34,7 @@ func knobs() []patch.Knob {
 		knob("entries between snapshots", "cluster/embed.go", "snapshotEntries", uint64(50), 300),
 		knob("entries kept for slow members", "cluster/embed.go", "catchUpEntries", uint64(10)),
 
-		knob("lanes of a detached session", "internal/remote/request.go", "lanes", int64(1), 2, 4),
+		knob("lanes of a remote session", "internal/remote/request.go", "lanes", int64(1), 2, 4),
 		knob("locks in a session", "client/retire.go", "retireThreshold", 1, 1, 2),
 		knob("renewals in a batch", "internal/lease/renewer.go", "maxBatch", 2),
 		knob("writes in a batch", "client/internal/journal/write.go", "maxBatch", 2, 3),

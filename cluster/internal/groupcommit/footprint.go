@@ -34,9 +34,9 @@ func isSealed(txn *pb.TxnRequest) bool {
 	return slices.ContainsFunc(txn.Success, func(op *pb.RequestOp) bool { return bytes.Equal(op.GetRequestPut().GetKey(), first.Key) })
 }
 
-// isDetached reports whether a transaction is a write of a detached session: it first compares the session's user,
+// isRemote reports whether a transaction is a write of a remote session: it first compares the session's user,
 // …/@seal/<lease>/user, and may put a key. Its request number makes it safe to repeat.
-func isDetached(txn *pb.TxnRequest) bool {
+func isRemote(txn *pb.TxnRequest) bool {
 	if len(txn.Compare) == 0 || txn.Compare[0].Target != pb.Compare_VALUE {
 		return false
 	}

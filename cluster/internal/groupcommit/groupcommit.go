@@ -7,7 +7,7 @@
 //
 // # Conditions
 //
-//  1. Only sealed transactions are grouped, and those of detached sessions; see isSealed and isDetached.
+//  1. Only sealed transactions are grouped, and those of remote sessions; see isSealed and isRemote.
 //     Their senders can find out what has become of them, so it does no harm that they share an unknown outcome.
 //  2. No two transactions of an entry touch the same scope, see scopeOf. etcd evaluates all compares
 //     before the first write, so one would not see what the other does; and two claims on one lock
@@ -136,7 +136,7 @@ func (c *Committer) Metrics() []prometheus.Collector {
 // whole entries.
 func (c *Committer) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	txn, ok := req.(*pb.TxnRequest)
-	if !ok || !isSealed(txn) && !isDetached(txn) {
+	if !ok || !isSealed(txn) && !isRemote(txn) {
 		return next(ctx, req)
 	}
 	if epoch, ok := c.tryAlone(); ok {

@@ -139,10 +139,10 @@ func TestKindsOfEvents(t *testing.T) {
 	moved := must(remote.Renew(ctx, core.Of(c), hold(t, c, "hold", "bob").ID, 2*time.Hour))(t)
 	require.NoError(t, remote.Release(ctx, core.Of(c), moved.ID))
 	want("hold", "acquired hold bob", "released hold bob")
-	detached, _, err := remote.OpenSession(ctx, core.Of(c), "", "", time.Hour)
+	opened, _, err := remote.OpenSession(ctx, core.Of(c), "", "", time.Hour)
 	require.NoError(t, err)
-	must(remote.Acquire(ctx, core.Of(c), remote.Request{Name: "http", Session: detached, Number: 1}))(t)
-	require.NoError(t, remote.CloseSession(ctx, core.Of(c), detached))
+	must(remote.Acquire(ctx, core.Of(c), remote.Request{Name: "http", Session: opened, Number: 1}))(t)
+	require.NoError(t, remote.CloseSession(ctx, core.Of(c), opened))
 	want("http", "acquired http ann", "released http ann")
 
 	explained := must(remote.Acquire(ctx, core.Of(c), remote.Request{Name: "why", TTL: time.Hour, Reason: "migration"}))(t)

@@ -232,7 +232,7 @@ func TestDuplicatesAreHarmless(t *testing.T) {
 	for name, operations := range map[string]func(duplicated){
 		"hold":      duplicateHold,
 		"http":      duplicateHTTP,
-		"detached":  duplicateDetached,
+		"remote":    duplicateRemoteSession,
 		"break":     duplicateBreak,
 		"once":      duplicateOnce,
 		"semaphore": duplicateSemaphore,
@@ -271,13 +271,13 @@ func duplicateHold(d duplicated) {
 }
 
 func duplicateHTTP(d duplicated) {
-	seq := d.http(200, "POST /v1/locks/a?id=one&ttl=60", "", "")
-	d.http(423, "POST /v1/locks/a?id=two&ttl=50", "", "")
-	d.http(423, "POST /v1/locks/a?id=three&ttl=40", "", "")
+	seq := d.http(200, "POST /v1/locks/a?session=hold-one&ttl=60", "", "")
+	d.http(423, "POST /v1/locks/a?session=hold-two&wait=1&ttl=50", "", "")
+	d.http(423, "POST /v1/locks/a?session=hold-three&wait=1&ttl=40", "", "")
 	d.Want("lock/a:40s lock/a:50s lock/a:60s")
-	d.http(204, "DELETE /v1/locks/a?id=three", "", "")
+	d.http(204, "DELETE /v1/locks/a?session=hold-three", "", "")
 	d.http(204, "DELETE /v1/locks/a", seq, "")
-	seq = d.http(200, "POST /v1/locks/a?id=two&ttl=50&wait=30", "", "")
+	seq = d.http(200, "POST /v1/locks/a?session=hold-two&ttl=50&wait=30", "", "")
 	d.http(200, "PUT /v1/locks/a?ttl=90", seq, "")
 	d.http(204, "PUT /v1/kv/a?key=k", seq, "1")
 	d.Want("kv/a/@/k=1 lock/a:90s")
@@ -286,7 +286,7 @@ func duplicateHTTP(d duplicated) {
 	d.Want("")
 }
 
-func duplicateDetached(d duplicated) {
+func duplicateRemoteSession(d duplicated) {
 	session, _, err := remote.OpenSession(d.ctx, core.Of(d.client), "", "", time.Minute)
 	require.NoError(d, err)
 	request := "/v1/locks/a?session=" + session.ID + "&request="
@@ -308,12 +308,12 @@ func duplicateDetached(d duplicated) {
 
 func duplicateBreak(d duplicated) {
 	d.http(200, "POST /v1/locks/a?ttl=60", "", "")
-	d.http(423, "POST /v1/locks/a?id=waiter&ttl=50", "", "")
+	d.http(423, "POST /v1/locks/a?session=hold-waiter&wait=1&ttl=50", "", "")
 	d.breakClaim(d.inspect("a").Waiters[0])
 	d.Want("lock/a:60s")
 	d.breakClaim(d.inspect("a").Holders[0])
 	d.Want("")
-	d.http(200, "POST /v1/locks/a?id=waiter&ttl=40", "", "")
+	d.http(200, "POST /v1/locks/a?session=hold-waiter&ttl=40", "", "")
 	d.Want("lock/a:40s")
 }
 

@@ -164,21 +164,24 @@ func (a *API) Close() error {
 func (a *API) OpenAPI() ([]byte, error) { return a.doc.YAML() }
 
 const acquireDescription = "Only a 200 means that you hold the lock. A 423 names the current holder. " +
-	"If you pass an id, you keep your place in the queue for ttl seconds after a 423, and can retry on any member. " +
-	"In a session, a request that waits keeps its place until you cancel it; one that does not wait leaves nothing after a 423. " +
+	"A request that names its session is safe to retry on any member. To name one without opening it first, pass hold- and a random " +
+	"name: the request then opens a session of its own, which ends with the lock, and is renewed with the lock's Fencing-Token. " +
+	"After a 423, such a request keeps its place in the queue for ttl seconds if it waited, and one in an open session until you " +
+	"cancel it. A request that does not wait, or names no session, leaves nothing. " +
 	"All users of a semaphore must pass the same limit. A retry keeps the ttl of the first attempt."
 
 const renewDescription = "It never acquires a lock that was lost. If a renewal with a different ttl gets no response, or a 500, " +
 	"the lock may have either ttl: renew it again. An overloaded cluster refuses a different ttl with 503, and renews the one " +
-	"that the lock has. A lock in a session is renewed only with its session."
+	"that the lock has. A lock in an open session is renewed only with that session."
 
 const verifyDescription = "It answers 204 for every holder, whether that took its lock over HTTP, in Go or on the command line, " +
 	"and 409 for a waiter or a former holder. The sequencer of a shared lock ends in /shared, and that of a permit in /permit. " +
 	"The answer may be out of date when it arrives: only a fence protects data."
 
-const releaseDescription = "Name the lock by its Fencing-Token, by the id of its request, or by its session and request. " +
-	"Without a Fencing-Token, repeat the request's shared or limit. In a session, the response is 204 whether or not the request " +
-	"had arrived, and a duplicate that arrives later takes nothing; a wrong name or mode is not always noticed."
+const releaseDescription = "Name the lock by its Fencing-Token, or repeat the session, request, shared and limit with which it was " +
+	"requested. Without a Fencing-Token, the response is 204 whether or not the request had arrived, and a wrong name or mode is not " +
+	"always noticed. A duplicate that arrives later takes nothing in an open session. With a hold- session, it can take the lock " +
+	"for its ttl."
 
 const sessionDescription = "Only a renewal of the session extends it. Threads may share it, and their requests may arrive out of order: " +
 	"one gets a 409 only if a number that is higher by a multiple of 128 came first. " +

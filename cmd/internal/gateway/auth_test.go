@@ -61,8 +61,8 @@ func TestCallersActAsThemselves(t *testing.T) {
 	}
 	wrong.want(401, "POST /v1/locks/ann/a", "")
 	held := ann.take("ann/a", "ttl=60")
-	ann.want(423, "POST /v1/locks/ann/a?id=x", "")
-	ann.want(423, "POST /v1/locks/ann/a?id=y&ttl=3&wait=5", "") // its claim is renewed while it waits
+	ann.want(423, "POST /v1/locks/ann/a?session=hold-x", "")
+	ann.want(423, "POST /v1/locks/ann/a?session=hold-y&ttl=3&wait=5", "") // its claim is renewed while it waits
 	ann.want(204, "PUT /v1/kv/ann/a?key=k", "v", held)
 	ann.want(200, "POST /v1/runs/ann/a?tick="+monday, "", held)
 	nobody.want(401, "PUT /v1/runs/ann/a?outcome=failed", "", held)

@@ -49,27 +49,18 @@ func (in Holder) sequencer(lock string) (fencing.Sequencer, error) {
 
 // Claimed identifies one of the claims that a caller may have on a lock.
 type Claimed struct {
-	ID     string `query:"id" maxLength:"255" doc:"A random idempotency key. A retry with the same id continues the same claim."`
-	Shared bool   `query:"shared" doc:"Acquire in shared mode: with other shared holders, but not with an exclusive one."`
-	Limit  int    `query:"limit" minimum:"0" maximum:"10000" doc:"Acquire a permit of a semaphore with this limit instead of a lock."`
+	Shared bool `query:"shared" doc:"Acquire in shared mode: with other shared holders, but not with an exclusive one."`
+	Limit  int  `query:"limit" minimum:"0" maximum:"10000" doc:"Acquire a permit of a semaphore with this limit instead of a lock."`
 
-	Session string `query:"session" maxLength:"400" doc:"The session with which the lock is renewed and ends. Requires request."`
-	Request int64  `query:"request" minimum:"1" doc:"A number that rises with each new request of the session. A retry repeats it."`
+	Session string `query:"session" maxLength:"400" doc:"The ID of an open session, or hold- and a random name for one of the lock's own."`
+	Request int64  `query:"request" minimum:"1" doc:"In an open session, a number that rises with each new request. A retry repeats it."`
 }
 
-// inSession reports whether the caller means a request in a session.
-func (in Claimed) inSession() bool { return in.Session != "" || in.Request != 0 }
-
 func (in Claimed) request(ctx context.Context, lock string) (remote.Request, error) {
-	r := remote.Request{Name: lock, Limit: in.Limit}
-	if in.inSession() {
-		if in.Session == "" || in.Request == 0 || in.ID != "" {
-			return r, newProblem(http.StatusBadRequest, "sessions", "pass session and request together, and without id")
-		}
-		r.Session, r.Number = sessionOf(ctx, in.Session), in.Request
-	}
-	if in.ID != "" {
-		r.IdempotencyKey = callerOf(ctx).user + "\x00" + in.ID // no user can find another's claim
+	r := remote.Request{Name: lock, Limit: in.Limit, Session: sessionOf(ctx, in.Session), Number: in.Request}
+	if r.IsHold() != (in.Request == 0) {
+		return r, newProblem(http.StatusBadRequest, "sessions",
+			"pass the ID of an open session together with request, or a session that begins with "+remote.HoldPrefix+" without it")
 	}
 	switch {
 	case in.Limit > 0:
@@ -80,7 +71,7 @@ func (in Claimed) request(ctx context.Context, lock string) (remote.Request, err
 	return r, nil
 }
 
-// defaultTTL is the TTL of a lock without a session, in seconds.
+// defaultTTL is the TTL of a hold, in seconds.
 const defaultTTL = 15
 
 type acquireInput struct {
@@ -110,7 +101,7 @@ type releaseInput struct {
 	Claimed
 }
 
-// hold is the response to a caller that has been granted a lock.
+// hold is the response to a caller that has acquired a lock.
 type hold struct {
 	Lock      string        `json:"lock"`
 	Token     fencing.Token `json:"token,omitempty" doc:"The fencing token, higher with every acquisition. Absent for shared locks and permits."`
@@ -137,10 +128,10 @@ func (a *API) acquire(ctx context.Context, in *acquireInput) (*holdOutput, error
 	switch {
 	case err != nil:
 		return nil, err
-	case !in.inSession():
+	case r.IsHold():
 		r.TTL = time.Duration(cmp.Or(in.TTL, defaultTTL)) * time.Second
 	case in.TTL != 0 || in.Reason != "":
-		return nil, newProblem(http.StatusBadRequest, "sessions", "a lock in a session has no ttl of its own, and no reason")
+		return nil, newProblem(http.StatusBadRequest, "sessions", "a lock in an open session has no ttl of its own, and no reason")
 	}
 	r.Wait = time.Duration(in.Wait) * time.Second
 	r.Owner, r.Reason, r.Labels = cmp.Or(in.Owner, who.user, who.address), in.Reason, map[string]string{}
@@ -155,18 +146,14 @@ func (a *API) acquire(ctx context.Context, in *acquireInput) (*holdOutput, error
 		return nil, newProblem(http.StatusBadRequest, "limit", "shared is for locks and limit is for semaphores: pass only one")
 	}
 	held, err := a.acquireWithinQuota(ctx, r)
-	if err != nil && ctx.Err() != nil && (in.ID != "" || in.inSession()) { // whether or not it has a claim, a retry continues
+	if err != nil && ctx.Err() != nil && in.Session != "" { // whether or not it has a claim, a retry continues
 		return nil, stopping()
 	}
-	var left leftBehind
-	if errors.As(err, &left) && passwordEnded(ctx) {
-		return nil, a.abandonClaim(left.LeftBehind())
+	if left, ok := errors.AsType[*remote.LeftBehindError](err); ok && passwordEnded(ctx) {
+		return nil, a.abandonClaim(left.Hold.ID)
 	}
 	return granted(held, err)
 }
-
-// leftBehind is the error of an acquisition that could not withdraw its claim.
-type leftBehind interface{ LeftBehind() remote.ID }
 
 // abandonClaim returns the response to a waiter whose password has ended. In the process of a member, it
 // withdraws the claim with the member's rights.
@@ -194,7 +181,7 @@ func (a *API) acquireWithinQuota(ctx context.Context, r remote.Request) (remote.
 	}
 	r.Wait = 0 // over quota: try once without waiting
 	if r.Session.ID != "" {
-		r.Wait = time.Nanosecond // a refused try would use up the number, and the request could not be retried
+		r.Wait = time.Nanosecond // a refused try would lose its place, and use up its number
 	}
 	held, err := remote.Acquire(ctx, core.Of(a.client), r)
 	if errors.Is(err, client.ErrLocked) {
@@ -222,7 +209,7 @@ func (a *API) verify(ctx context.Context, in *verifyInput) (*struct{}, error) {
 }
 
 func (a *API) release(ctx context.Context, in *releaseInput) (*struct{}, error) {
-	if in.ID != "" || in.inSession() {
+	if in.Session != "" || in.Request != 0 {
 		r, err := in.request(ctx, in.Lock)
 		if err != nil {
 			return nil, err

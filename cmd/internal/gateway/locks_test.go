@@ -48,7 +48,7 @@ func TestLockOverHTTP(t *testing.T) {
 	}
 }
 
-// A claim with an ID keeps its place in the queue from request to request.
+// A hold whose session has a name keeps its place in the queue from request to request, if it waits.
 func TestWaitFromPollToPoll(t *testing.T) {
 	cluster := oneMember(t)
 	a, b := serve(t, cluster.Endpoints()...), serve(t, cluster.Endpoints()...)
@@ -57,17 +57,18 @@ func TestWaitFromPollToPoll(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r := a.want(423, "POST /v1/locks/a?id=first", ""); r.text("ahead") != "1" || r.text("owner") != "go" {
+	if r := a.want(423, "POST /v1/locks/a?session=hold-first&wait=1", ""); r.text("ahead") != "1" || r.text("owner") != "go" {
 		t.Errorf("refusal: %s", r.body)
 	}
 	first := awaitClaims(t, c, "a", 2).Waiters[0]
-	a.want(423, "POST /v1/locks/a?id=second", "")
-	if r := b.want(423, "POST /v1/locks/a?id=second", ""); r.text("ahead") != "2" {
+	a.want(423, "POST /v1/locks/a?session=hold-tries", "") // leaves nothing
+	a.want(423, "POST /v1/locks/a?session=hold-second&wait=1", "")
+	if r := b.want(423, "POST /v1/locks/a?session=hold-second", ""); r.text("ahead") != "2" {
 		t.Errorf("at another member: %s", r.body)
 	}
-	second := a.polling(t.Context(), "POST /v1/locks/a?id=second&wait=60")
-	got := b.polling(t.Context(), "POST /v1/locks/a?id=first&wait=60")
-	twin := b.polling(t.Context(), "POST /v1/locks/a?id=first&wait=60")
+	second := a.polling(t.Context(), "POST /v1/locks/a?session=hold-second&wait=60")
+	got := b.polling(t.Context(), "POST /v1/locks/a?session=hold-first&wait=60")
+	twin := b.polling(t.Context(), "POST /v1/locks/a?session=hold-first&wait=60")
 	if err := l.Unlock(context.Background()); err != nil {
 		t.Fatal(err)
 	}
@@ -78,16 +79,16 @@ func TestWaitFromPollToPoll(t *testing.T) {
 	if r := receive(t, twin); r.status != 200 || r.text("token") != first.Token.String() {
 		t.Errorf("a copy of the request: got %d %s", r.status, r.body)
 	}
-	a.want(204, "DELETE /v1/locks/a?id=first", "")
+	a.want(204, "DELETE /v1/locks/a?session=hold-first", "")
 	if r := receive(t, second); r.status != 200 {
 		t.Errorf("got %d %s", r.status, r.body)
 	}
-	a.want(204, "DELETE /v1/locks/a?id=second", "")
-	a.want(409, "DELETE /v1/locks/a?id=second", "")
+	a.want(204, "DELETE /v1/locks/a?session=hold-second", "")
+	a.want(204, "DELETE /v1/locks/a?session=hold-second", "") // it is safe to repeat
 	awaitClaims(t, c, "a", 0)
 }
 
-// A caller that disconnects while it waits leaves no claim, unless it has an ID.
+// A caller that disconnects while it waits leaves no claim, unless it has named its session.
 func TestCallerGoesAway(t *testing.T) {
 	cluster := oneMember(t)
 	a := serve(t, cluster.Endpoints()...)
@@ -124,17 +125,17 @@ func TestSharedLocksAndSemaphores(t *testing.T) {
 		t.Errorf("the writer got %d %s", r.status, r.body)
 	}
 
-	permit := a.take("s", "limit=2&id=one")
-	a.take("s", "limit=2&id=two")
+	permit := a.take("s", "limit=2&session=hold-one")
+	a.take("s", "limit=2&session=hold-two")
 	a.want(409, "POST /v1/locks/s?limit=3", "")
 	if r := a.want(423, "POST /v1/locks/s?limit=2", ""); r.text("ahead") != "2" {
 		t.Errorf("refusal of a permit: %s", r.body)
 	}
-	third := a.polling(t.Context(), "POST /v1/locks/s?limit=2&wait=60&id=three")
+	third := a.polling(t.Context(), "POST /v1/locks/s?limit=2&wait=60&session=hold-three")
 	for !strings.Contains(a.want(200, "GET /v1/locks/s?semaphore=true", "").body, `"waiters":[{`) {
 	}
 	a.want(200, "PUT /v1/locks/s", "", permit)
-	a.want(204, "DELETE /v1/locks/s?limit=2&id=two", "")
+	a.want(204, "DELETE /v1/locks/s?limit=2&session=hold-two", "")
 	if r := receive(t, third); r.status != 200 || !strings.HasSuffix(r.text("sequencer"), "/permit") {
 		t.Errorf("the next one got %d %s", r.status, r.body)
 	}
@@ -157,7 +158,7 @@ func TestMemberStopsWhileOthersWait(t *testing.T) {
 	a, b := serve(t, cluster.Endpoints()...), serve(t, cluster.Endpoints()...)
 	c := newClient(t, client.Config{Endpoints: cluster.Endpoints()})
 	held := b.take("a", "ttl=60")
-	waiting := a.polling(t.Context(), "POST /v1/locks/a?wait=60&ttl=60&id=x")
+	waiting := a.polling(t.Context(), "POST /v1/locks/a?wait=60&ttl=60&session=hold-x")
 	place := awaitClaims(t, c, "a", 2).Waiters[0].Token.String()
 	if err := a.handler.Close(); err != nil {
 		t.Fatal(err)
@@ -166,25 +167,25 @@ func TestMemberStopsWhileOthersWait(t *testing.T) {
 		t.Errorf("the waiter got %d %s", r.status, r.body)
 	}
 	a.want(503, "GET /v1/locks/a", "")
-	waiting = b.polling(t.Context(), "POST /v1/locks/a?wait=60&ttl=60&id=x")
+	waiting = b.polling(t.Context(), "POST /v1/locks/a?wait=60&ttl=60&session=hold-x")
 	b.want(204, "DELETE /v1/locks/a", "", held)
 	if r := receive(t, waiting); r.status != 200 || r.text("token") != place {
 		t.Errorf("at the other member: got %d %s, want token %s", r.status, r.body, place)
 	}
 }
 
-// Renewals race a release, and requests with the same ID race each other. No caller may
+// Renewals race a release, and requests with the same session race each other. No caller may
 // get a 200 for a lock that another one holds, and no claim may be left.
 func TestRequestsThatRace(t *testing.T) {
 	cluster := oneMember(t)
 	a, b := serve(t, cluster.Endpoints()...), serve(t, cluster.Endpoints()...)
 	c := newClient(t, client.Config{Endpoints: cluster.Endpoints()})
 	for i := range 10 {
-		one := a.polling(t.Context(), "POST /v1/locks/a?wait=60&id=x")
-		two := b.polling(t.Context(), "POST /v1/locks/a?wait=60&id=x")
+		one := a.polling(t.Context(), "POST /v1/locks/a?wait=60&session=hold-x")
+		two := b.polling(t.Context(), "POST /v1/locks/a?wait=60&session=hold-x")
 		first, second := receive(t, one), receive(t, two)
 		if first.status != 200 || second.status != 200 || first.text("token") != second.text("token") {
-			t.Fatalf("two requests with one id: %s and %s", first.body, second.body)
+			t.Fatalf("two requests with one session: %s and %s", first.body, second.body)
 		}
 		held := "Fencing-Token: " + first.header.Get("Fencing-Token")
 		var renewals []<-chan reply
@@ -221,7 +222,7 @@ func TestRequestsOfWaiters(t *testing.T) {
 	before := sent.n.Load()
 	got := make([]<-chan reply, waiters)
 	for i := range got {
-		got[i] = a.polling(t.Context(), fmt.Sprintf("POST /v1/locks/a?ttl=60&wait=60&id=%d", i))
+		got[i] = a.polling(t.Context(), fmt.Sprintf("POST /v1/locks/a?ttl=60&wait=60&session=hold-%d", i))
 	}
 	first := awaitClaims(t, c, "a", 1+waiters).Waiters[0]
 
@@ -272,7 +273,7 @@ func TestMemberHangsWhileOthersWait(t *testing.T) {
 	}
 	for _, door := range doors {
 		held := direct.take("a", "ttl=60")
-		waiting := a.polling(t.Context(), "POST /v1/locks/a?wait=60&ttl=60&id=x")
+		waiting := a.polling(t.Context(), "POST /v1/locks/a?wait=60&ttl=60&session=hold-x")
 		awaitClaims(t, c, "a", 2)
 		door.Stall()
 		direct.want(204, "DELETE /v1/locks/a", "", held)
@@ -280,7 +281,7 @@ func TestMemberHangsWhileOthersWait(t *testing.T) {
 			t.Errorf("the waiter got %d %s", r.status, r.body)
 		}
 		door.Pass()
-		direct.want(204, "DELETE /v1/locks/a?id=x", "")
+		direct.want(204, "DELETE /v1/locks/a?session=hold-x", "")
 	}
 }
 

@@ -42,7 +42,7 @@ func TestFullStore(t *testing.T) {
 	a := serve(t, member.Endpoints()...)
 	held := a.take("a", "ttl=60")
 	shared := a.take("b", "ttl=60&shared=true")
-	a.take("c", "ttl=60&id=x")
+	a.take("c", "ttl=60&session=hold-x")
 	first := a.want(204, "PUT /v1/kv/a?key=0", "v", held)
 	for i, status := 1, 204; status != 507; i++ {
 		r := a.send(fmt.Sprintf("PUT /v1/kv/a?key=%d", i), strings.Repeat("x", 512<<10), held)
@@ -65,6 +65,6 @@ func TestFullStore(t *testing.T) {
 	a.want(404, "DELETE /v1/kv/a?key=2", "", held)
 	a.want(204, "DELETE /v1/locks/a", "", held)
 	a.want(204, "DELETE /v1/locks/b", "", shared)
-	a.want(204, "DELETE /v1/locks/c?id=x", "")
+	a.want(204, "DELETE /v1/locks/c?session=hold-x", "")
 	a.want(409, "DELETE /v1/locks/a", "", held)
 }

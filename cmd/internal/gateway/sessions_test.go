@@ -69,7 +69,7 @@ func TestSessionParameters(t *testing.T) {
 	s := a.open("")
 	for _, query := range []string{
 		"request=1", "session=" + string(s), "session=x&request=1",
-		s.request(1) + "&id=x", s.request(1) + "&ttl=5", s.request(1) + "&reason=x",
+		"session=hold-x&request=1", "session=hold-", s.request(1) + "&ttl=5", s.request(1) + "&reason=x",
 	} {
 		a.want(400, "POST /v1/locks/a?"+query, "")
 	}
@@ -189,6 +189,24 @@ func TestSessionBelongsToItsUser(t *testing.T) {
 		do(root.RoleGrantPermission(t.Context(), "ann", r.From, r.To, clientv3.PermissionType(clientv3.PermRead)))
 	}
 	ann.want(403, "PUT "+s.path(), "")
+}
+
+// Users who choose the same name for the session of a hold get different claims.
+func TestHoldBelongsToItsUser(t *testing.T) {
+	members := oneMember(t)
+	enableUsers(t, members)
+	ann := serve(t, members.Endpoints()...).as("ann")
+	root := ann.as("root")
+	held := ann.take("ann/a", "ttl=60&session=hold-x")
+	root.want(423, "POST /v1/locks/ann/a?session=hold-x", "")
+	root.want(204, "DELETE /v1/locks/ann/a?session=hold-x", "")
+
+	ann.want(200, "PUT /v1/locks/ann/a?ttl=7200", "", held) // the name outlasts the first lease
+	if again := ann.take("ann/a", "ttl=60&session=hold-x"); again != held {
+		t.Errorf("a retry got %s, want %s", again, held)
+	}
+	ann.want(204, "DELETE /v1/locks/ann/a?session=hold-x", "")
+	ann.want(409, "GET /v1/verify/ann/a", "", held)
 }
 
 // The first session's seal is within the reader's prefix, and the second one's is not.

@@ -192,7 +192,7 @@ func (h *httpHold) send(ctx context.Context, r request) (response, error) {
 // takeOverHTTP waits for a hold with a lease of its own, and renews it until it is released.
 func (t *task) takeOverHTTP(ctx context.Context) (handle, error) {
 	h := &httpHold{task: t}
-	claim := fmt.Sprintf("locks/%s?id=%s", t.lock, rand.Text())
+	claim := fmt.Sprintf("locks/%s?session=hold-%s", t.lock, rand.Text())
 	acquire := request{method: http.MethodPost, wait: time.Second}
 	acquire.path = fmt.Sprintf("%s&wait=1&owner=%s&ttl=%d", claim, t.cfg.Client, t.cfg.TTL/time.Second)
 	resp, err := h.send(ctx, acquire)

@@ -135,7 +135,7 @@ func (o *observer) liveClaims() []liveClaim {
 func (o *observer) isLive(c liveClaim) bool { return o.store.Claims[c.index].Ended == 0 }
 
 // sessionSeals returns, for each session, the prefix of its seals. That of a hold has no number, and
-// detached sessions are left out.
+// remote sessions are left out.
 func (o *observer) sessionSeals() (prefixes []string) {
 	for key := range o.seals {
 		at, rest, _ := strings.Cut(key, "/@seal/")

@@ -257,8 +257,8 @@ func (s stream) RecvMsg(m any) error {
 	return nil
 }
 
-// httpProxy is the same proxy for HTTP, where it repeats requests and loses answers. It disturbs only those that name
-// a session: a late duplicate of a request for any other hold takes the lock for a TTL, so it is a fault.
+// httpProxy is the same proxy for HTTP, where it repeats requests and loses answers. It disturbs only the numbered requests
+// of an open session: a late duplicate of a request for a hold takes the lock for a TTL, so it is a fault.
 type httpProxy struct {
 	http.RoundTripper
 	client *clientHost
@@ -267,7 +267,7 @@ type httpProxy struct {
 func (p httpProxy) RoundTrip(req *http.Request) (resp *http.Response, err error) {
 	theWorld.aimAt(p.client)
 	pass := p.client.relay
-	if req.URL.Query().Has("session") && theWorld.noisy() {
+	if req.URL.Query().Has("request") && theWorld.noisy() {
 		pass = disturb
 	}
 	err = pass(req.Context(), request{send: func(ctx context.Context, wanted bool) error {

@@ -222,7 +222,7 @@ func TestEveryDoorVerifiesPermitsAboveTheLimit(t *testing.T) {
 		require.NoError(t, err)
 	}
 	d.send(t.Context(), "POST", "locks/s?limit=3&ttl=60", "")
-	d.send(t.Context(), "POST", "locks/s?limit=3&ttl=60&id=waits", "")
+	d.send(t.Context(), "POST", "locks/s?limit=3&ttl=60&session=hold-waits&wait=1", "")
 	ids := d.awaitClaims(t, "s", keys.Permit, 4)
 
 	shown := clitest.At(d.endpoint).Run("semaphore", "s", "--limit", "1").Want(t, app.ExitOK).Stdout

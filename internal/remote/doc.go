@@ -1,0 +1,64 @@
+// Package remote takes locks for callers without a process: those of the HTTP API, of the commands acquire,
+// renew and release, and of package hold. It keeps no state between calls, so any client can serve the next one.
+// Its claims wait in the same queues as those of package client.
+//
+// A remote session is a lease, a seal, and the claims of its requests. There are two ways to get one:
+//
+//   - [OpenSession] opens one for many requests, which the caller numbers. It is renewed and closed by its ID.
+//   - A hold is a session with a single request. [Acquire] opens it in the transaction that puts the claim,
+//     and it ends with that claim. It is renewed and released by the claim's sequencer. A caller that wants
+//     to repeat the request chooses a name for the session; see [HoldPrefix].
+//
+// All keys of a session are attached to its lease. A hold has only the first two:
+//
+//	<queue>/<id>-<lane>  a claim; <id> is the lease, or for a hold a hash of the session's name and user
+//	<seal>               put with each release, which tells watchers that the claim was not broken
+//	<seal>/user          who has opened the session
+//	<seal>/<lane>        the highest request number that was used in this lane, and the key of its claim
+//
+// Claims reuse their keys, because etcd's index keeps deleted keys until a compaction, and each read of the
+// queue walks them. If an earlier request of the lane is still in the queue, the key gets the suffix -<n>.
+//
+// # Protocol
+//
+// There is no journal to put writes in order. A caller may repeat its request on another member, and every
+// transaction is hedged, so a duplicate may be answered first, or be applied long after the call has returned.
+// These rules make that harmless:
+//
+//  1. A session is opened once. etcd chooses the ID of its lease, so a late grant cannot revive it, and the
+//     opening transaction requires that the lease has no seal yet, and puts one. From then on, a hold's lease
+//     that does not carry the claim never will, and may be revoked.
+//  2. A number is used once. Request n uses lane n mod 128. The transaction that puts its claim requires that
+//     the lane is below n, and raises it to n; so does a cancellation. Lanes never fall, so a duplicate that
+//     arrives after a release creates nothing, and the state does not grow with the number of requests. The
+//     price is that a request which has been overtaken in its lane is refused, and needs a new number. Nothing
+//     remembers a hold that has ended, so a caller that repeats it after that acquires a new one.
+//  3. A failed compare proves nothing, since a duplicate may have succeeded. Every transaction also reads the
+//     claim, and only that decides what happens next. A claim that exists is continued. To change or delete
+//     it, a transaction compares its mod revision.
+//  4. If a request names its session, only the caller gives up a claim that waits, since any call may be a
+//     duplicate of one that is still running. The exception is a try, whose claim is tentative. Of two
+//     duplicates, one may find the lock taken and the other, a moment later, free. So the first deletes the
+//     claim, the second rewrites it as final, and only one of them succeeds. A claim that was put into an
+//     empty queue needs neither.
+//  5. A session belongs to its user, because etcd's rights alone would admit all users of a prefix. Every call
+//     compares <seal>/user, which also fails once the user's rights are withdrawn. Among holds, the same name
+//     leads to a different key for each user.
+//
+// # Time
+//
+// A session that OpenSession has opened is renewed only by RenewSession, also while its requests wait.
+//
+// The caller of a hold has nothing to renew before it is acquired, so Acquire keeps its lease alive while it
+// waits. That lease lasts at most a minute, because nobody would release the claim if the caller were gone.
+// The TTL that was asked for begins when the claim holds.
+//
+// A lease's TTL cannot change, so a hold gets another one by moving to a new lease. The move is announced in
+// the claim before it is sent. A renewal that finds the announcement rewrites the claim, so a move whose caller
+// gave up cannot undo a later renewal. This costs moves a second commit, and lets other renewals do without any.
+//
+// # Goroutines
+//
+// The package starts none of its own. Every call runs within [core.Core.WhileOpen]. The leases of waiting holds are
+// renewed by [core.Core.Waiters], and those that are no longer needed are revoked by [core.Core.CleanUp].
+package remote
