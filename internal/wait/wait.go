@@ -1,5 +1,5 @@
-// Package wait has the pauses that end with a context or a channel, the back-off between retries, and
-// the wait for the answers of several members.
+// Package wait has the pauses that end with a context or a channel, the back-off between retries,
+// the wait for the answers of several members, and lines in which callers take turns.
 package wait
 
 import (

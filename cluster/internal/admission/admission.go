@@ -80,7 +80,7 @@ type controller struct {
 func Options(cfg Config) []grpc.ServerOption {
 	c := &controller{Config: cfg, accounts: lru.New(maxRemembered)}
 	c.leased.byLease = map[int64]leaseLoad{}
-	c.logins = newLogins(cfg.PasswordCost, func() uint64 { return cfg.Server().AuthStore().Revision() })
+	c.logins = newLogins(cfg.PasswordCost)
 	return []grpc.ServerOption{
 		grpc.MaxHeaderListSize(maxHeaderBytes),
 		grpc.InTapHandle(boundVersionLabel),

@@ -10,9 +10,7 @@ import (
 	"math"
 	"net/netip"
 	"runtime"
-	"strconv"
-	"sync"
-	"sync/atomic"
+	"slices"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -21,6 +19,8 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"k8s.io/utils/lru"
+
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 const (
@@ -29,12 +29,7 @@ const (
 	guessInterval = 400 * time.Millisecond
 	guessBurst    = 10
 
-	// A password that is known to be wrong is refused repeatStep later each time, up to
-	// maxRepeatDelay. So a program that retries in a loop costs next to nothing.
-	repeatStep     = 10 * time.Millisecond
-	maxRepeatDelay = time.Second
-
-	// maxRemembered is how many passwords each of the caches in logins has.
+	// maxRemembered is how many entries each of the caches in logins has.
 	maxRemembered = 10_000
 
 	// forwardedFor is the header in which the HTTP API passes on its caller's address.
@@ -44,33 +39,18 @@ const (
 // logins decides when a password is checked. It never refuses a login for what others have sent:
 // a program must not lose its lock because another one on its host has the wrong password.
 //
-// Logins wait in one of two queues. The first is for returning callers: those that are still
-// logged in as the user, or whose password was right when it last came from their address. A stranger's
-// guess never enters it, and once a caller that is logged in has guessed, being logged in as that user
-// no longer counts until its password is changed. All other logins wait in the second, where wrong passwords are
-// limited to a rate.
-//
-// Each queue takes turns among addresses, and then among the users of an address. Of the
-// logins of one user, those that have given up before and try the same password again get every other
-// turn, since guessers move on to the next password.
-//
-// A password that has been right needs no check while its user has the same stamp, so a fleet costs one
-// bcrypt for each user and member. A stranger still waits for its turn, or it could guess at any rate.
+// A password is checked once, so a fleet costs one bcrypt for each user and member. A password that is known to be
+// right is accepted at once from a caller that is still logged in, or from an address that has sent it before.
+// Anybody else waits for a turn, or a stranger could guess at any rate. A wrong password makes its turn last
+// until the next guess is allowed.
 type logins struct {
-	returning, unknown *fairQueue
-	guesses            *rate.Limiter // wrong passwords in the queue unknown
+	slots   int // how many strangers have a turn at the same time, and how many callers that are logged in
+	lines   wait.Lines
+	guesses *rate.Limiter
 
-	// slotTimeout is how long a check may keep its slot. One that takes longer is not hashing, but
-	// waiting for the cluster.
-	slotTimeout time.Duration
-
-	revision func() uint64 // of users and roles
-	key      []byte        // for digests
-	checked  *lru.Cache    // by digest: the stamp with which it was right
-	right    *lru.Cache    // by rightLogin
-	gaveUp   *lru.Cache    // by digest
-	wrong    *lru.Cache    // by digest: a *refusal
-	guessed  *lru.Cache    // by stamp: a caller that was logged in has sent a wrong password
+	key       []byte     // for digests
+	verdicts  *lru.Cache // by digest: whether the password is right
+	returning *lru.Cache // the rightLogins that have been seen
 }
 
 // login is an attempt to log in.
@@ -81,35 +61,25 @@ type login struct {
 	renewal        bool   // the caller is logged in as this user
 }
 
-// digest stands for a user and a password, which is not kept.
+// digest stands for a user, its stamp, and a password, which is not kept. A new password has a new
+// stamp, so what is known about a digest stays true.
 type digest [sha256.Size]byte
 
+// rightLogin is a right password, and where it came from.
 type rightLogin struct {
 	digest
 	network, forwarded netip.Prefix
 }
 
-// refusal records a wrong password.
-type refusal struct {
-	revision uint64 // at which it was wrong
-	repeats  atomic.Int64
-}
-
-func newLogins(passwordCost int, revision func() uint64) *logins {
+func newLogins(passwordCost int) *logins {
 	slots := max(1, runtime.GOMAXPROCS(0)/2)
 	work := math.Pow(2, float64(passwordCost-10)) // of one check, relative to the default cost
 	return &logins{
-		guesses:     rate.NewLimiter(rate.Every(guessInterval)*rate.Limit(float64(slots)/work), guessBurst),
-		returning:   newFairQueue(slots),
-		unknown:     newFairQueue(slots),
-		slotTimeout: time.Second * time.Duration(max(1, work)),
-		revision:    revision,
-		key:         []byte(rand.Text()),
-		checked:     lru.New(maxRemembered),
-		right:       lru.New(maxRemembered),
-		gaveUp:      lru.New(maxRemembered),
-		wrong:       lru.New(maxRemembered),
-		guessed:     lru.New(maxRemembered),
+		slots:     slots,
+		guesses:   rate.NewLimiter(rate.Every(guessInterval)*rate.Limit(float64(slots)/work), guessBurst),
+		key:       []byte(rand.Text()),
+		verdicts:  lru.New(maxRemembered),
+		returning: lru.New(maxRemembered),
 	}
 }
 
@@ -117,112 +87,96 @@ func newLogins(passwordCost int, revision func() uint64) *logins {
 // to be right or wrong needs no check.
 func (l *logins) try(ctx context.Context, attempt login, check func() error) error {
 	secret := l.digest(attempt)
-	if refused := l.knownWrong(secret); refused != nil {
-		select {
-		case <-time.After(min(time.Duration(refused.repeats.Add(1))*repeatStep, maxRepeatDelay)):
-		case <-ctx.Done():
-			return status.FromContextError(ctx.Err()).Err()
-		}
-		if l.knownWrong(secret) != nil { // unless it has been set in the meantime
-			return rpctypes.ErrGRPCAuthFailed
-		}
-	}
-
-	from := attempt.from
-	id := rightLogin{secret, from.network, from.forwarded}
-	queue := l.unknown
-	_, wasRight := l.right.Get(id)
-	if (wasRight || attempt.renewal) && l.knownRight(secret, attempt.stamp) {
+	id := rightLogin{secret, attempt.from.network, attempt.from.forwarded}
+	_, returning := l.returning.Get(id)
+	right, known := l.verdict(secret)
+	switch {
+	case returning, right && attempt.renewal:
 		return nil
-	}
-	returning := func() bool {
-		_, hasGuessed := l.guessed.Get(attempt.stamp)
-		return wasRight || attempt.renewal && !hasGuessed
-	}
-	if returning() {
-		queue = l.returning
-	}
-	_, isRetry := l.gaveUp.Get(secret)
-	path := []string{from.network.String(), attempt.user, strconv.FormatBool(isRetry), from.forwarded.String(), from.connection}
-	if err := queue.acquire(ctx, path...); err != nil {
-		l.gaveUp.Add(secret, nil)
-		return err
-	}
-	release := sync.OnceFunc(queue.release)
-	if queue == l.returning && !returning() { // it has waited behind a guess for its user
-		release()
-		return l.try(ctx, attempt, check)
-	}
-	if l.knownWrong(secret) != nil { // another caller had it checked while this one waited
-		release()
+	case known && !right:
 		return rpctypes.ErrGRPCAuthFailed
 	}
-	if l.knownRight(secret, attempt.stamp) {
-		release()
-		l.right.Add(id, nil)
-		return nil
-	}
 
-	timeout := time.AfterFunc(l.slotTimeout, release)
-	revision := l.revision()
-	err := check()
+	endTurn, err := l.awaitTurn(ctx, attempt)
+	if err != nil {
+		return status.FromContextError(err).Err()
+	}
+	if right, known = l.verdict(secret); !known { // another caller may have had it checked meanwhile
+		err = check()
+	} else if !right {
+		err = rpctypes.ErrGRPCAuthFailed
+	}
 	switch {
 	case err == nil:
-		l.checked.Add(secret, attempt.stamp)
-		l.right.Add(id, nil)
-	case errors.Is(err, rpctypes.ErrGRPCAuthFailed):
-		l.right.Remove(id)
-		l.wrong.Add(secret, &refusal{revision: revision})
-		if attempt.renewal {
-			l.guessed.Add(attempt.stamp, nil)
-		}
-		if queue == l.unknown {
-			timeout.Reset(l.guesses.Reserve().Delay()) // keep the slot until another guess is allowed
-			return err
-		}
+		l.verdicts.Add(secret, true)
+		l.returning.Add(id, nil)
+	case !known && errors.Is(err, rpctypes.ErrGRPCAuthFailed):
+		l.verdicts.Add(secret, false)
+		time.AfterFunc(l.guesses.Reserve().Delay(), endTurn)
+		return err
 	}
-	timeout.Stop()
-	release()
+	endTurn()
 	return err
 }
 
-// knownRight reports whether a password has passed a check while its user had this stamp.
-func (l *logins) knownRight(secret digest, stamp string) bool {
-	checked, ok := l.checked.Get(secret)
-	return ok && checked == stamp
+// awaitTurn waits for a slot. Callers that are logged in have slots of their own, which no stranger can take.
+//
+// On the way, a stranger passes three lines with one place each: those of its caller, of its user at its address,
+// and of its address. So however many guesses one of these sends, it delays the others by one turn.
+func (l *logins) awaitTurn(ctx context.Context, attempt login) (endTurn func(), err error) {
+	path := []string{"strangers", attempt.from.network.String(), attempt.user, attempt.from.caller}
+	if attempt.renewal {
+		path = []string{"logged in", attempt.user, attempt.from.caller}
+	}
+	var leaves []func()
+	endTurn = func() {
+		for _, leave := range slices.Backward(leaves) {
+			leave()
+		}
+	}
+	for n := len(path); n > 0; n-- {
+		places := 1
+		if n == 1 {
+			places = l.slots
+		}
+		leave, err := l.lines.Enter(ctx, fmt.Sprintf("%q", path[:n]), places)
+		if err != nil {
+			endTurn()
+			return nil, err
+		}
+		leaves = append(leaves, leave)
+	}
+	return endTurn, nil
 }
 
-// knownWrong returns the refusal of a password, or nil if there is none since users last changed.
-func (l *logins) knownWrong(secret digest) *refusal {
-	found, _ := l.wrong.Get(secret)
-	if refused, ok := found.(*refusal); ok && refused.revision == l.revision() {
-		return refused
-	}
-	return nil
+// verdict returns whether a password has been found right, and whether it has been checked at all.
+func (l *logins) verdict(secret digest) (right, known bool) {
+	found, known := l.verdicts.Get(secret)
+	return known && found.(bool), known
 }
 
 func (l *logins) digest(attempt login) digest {
 	mac := hmac.New(sha256.New, l.key)
-	fmt.Fprintf(mac, "%q%q", attempt.user, attempt.password)
+	fmt.Fprintf(mac, "%q%q%q", attempt.user, attempt.stamp, attempt.password)
 	return digest(mac.Sum(nil))
 }
 
 // origin is where a request comes from. Anybody can claim to forward for somebody else, so that
 // only subdivides the turns of the address and the user.
 type origin struct {
-	network    netip.Prefix // of the connection
-	forwarded  netip.Prefix // of the HTTP API's caller, if any
-	connection string
+	network   netip.Prefix // of the connection
+	forwarded netip.Prefix // of the HTTP API's caller, if any
+	caller    string       // that caller's network, or else the connection
 }
 
 func originOf(ctx context.Context) (from origin) {
 	if p, ok := peer.FromContext(ctx); ok && p.Addr != nil {
-		from.connection = p.Addr.String()
-		from.network = networkOf(from.connection)
+		from.caller = p.Addr.String()
+		from.network = networkOf(from.caller)
 	}
 	if callers := metadata.ValueFromIncomingContext(ctx, forwardedFor); len(callers) > 0 {
-		from.connection = callers[0]
-		from.forwarded = networkOf(from.connection)
+		from.forwarded = networkOf(callers[0])
+		from.caller = from.forwarded.String()
 	}
 	return from
 }

@@ -16,19 +16,19 @@ import (
 
 const hashTime = 60 * time.Millisecond
 
-// passwords stands for a member with one slot in each queue. Every user has the same password.
+// passwords stands for a member with one slot for strangers, and one for callers that are logged in. Every user has the same password.
 type passwords struct {
 	*logins
-	t        *testing.T
-	right    atomic.Value // string
-	revision atomic.Uint64
-	checks   atomic.Int64
+	t       *testing.T
+	right   atomic.Value  // string
+	changes atomic.Uint64 // of the password
+	checks  atomic.Int64
 }
 
 func newPasswords(t *testing.T) *passwords {
 	p := &passwords{t: t}
-	p.logins = newLogins(10, p.revision.Load)
-	p.returning, p.unknown = newFairQueue(1), newFairQueue(1)
+	p.logins = newLogins(10)
+	p.slots = 1
 	p.guesses.SetLimit(rate.Every(guessInterval))
 	p.set("secret")
 	return p
@@ -36,11 +36,11 @@ func newPasswords(t *testing.T) *passwords {
 
 func (p *passwords) set(password string) {
 	p.right.Store(password)
-	p.revision.Add(1)
+	p.changes.Add(1)
 }
 
 func (p *passwords) logIn(ctx context.Context, attempt login) error {
-	attempt.stamp = p.right.Load().(string)
+	attempt.stamp = fmt.Sprint(p.changes.Load())
 	return p.try(ctx, attempt, func() error {
 		p.checks.Add(1)
 		time.Sleep(hashTime)
@@ -58,9 +58,8 @@ func (p *passwords) flood(n int, attempt func(caller, try int) login) (stop func
 	for caller := range n {
 		callers.Go(func() {
 			for try := 0; ctx.Err() == nil; try++ {
-				if errors.Is(p.logIn(ctx, attempt(caller, try)), errQueueFull) {
-					time.Sleep(time.Second)
-				}
+				_ = p.logIn(ctx, attempt(caller, try))
+				time.Sleep(time.Millisecond) // the round trip
 			}
 		})
 	}
@@ -81,36 +80,47 @@ func (p *passwords) wantWithin(limit time.Duration, what string, attempt login) 
 
 func from(host string, port int) origin {
 	address := fmt.Sprintf("%s:%d", host, port)
-	return origin{network: networkOf(address), connection: address}
+	return origin{network: networkOf(address), caller: address}
 }
 
-// The guesser has the victim's address and user name, and more connections than the queue has room.
+// The guesser has the victim's address and user name, and many connections.
 func TestGuessesKeepNobodyOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPasswords(t)
 		holder := login{from: from("[2001:db8::1]", 1), user: "ann", password: "secret"}
 		p.wantWithin(hashTime, "the first login", holder)
-		defer p.flood(2*maxWaiting, func(caller, try int) login {
+		defer p.flood(2000, func(caller, try int) login {
 			return login{from: from("[2001:db8::2]", 2+caller), user: "ann", password: fmt.Sprint(caller, "/", try)}
 		})()
 		if got := p.checks.Load(); got > 25 {
 			t.Errorf("got %d checks in 5 s, want at most 25", got)
 		}
 
-		p.revision.Add(1) // somebody is granted a role
-		p.wantWithin(hashTime, "the holder", holder)
-		const twoTurns = 2*guessInterval + 2*hashTime
-		p.wantWithin(twoTurns, "another user", login{from: holder.from, user: "bob", password: "secret"})
-		p.wantWithin(twoTurns, "another host", login{from: from("192.0.2.1", 1), user: "ann", password: "secret"})
-		p.logins.right.Clear()
-		impatient, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		if p.logIn(impatient, holder) != nil {
-			p.wantWithin(twoTurns, "the holder's second attempt at another member", holder)
-		}
-		p.logins.right.Clear()
+		p.wantWithin(0, "the holder", holder)
+		const oneTurn = guessInterval + hashTime
+		p.wantWithin(oneTurn, "another user", login{from: holder.from, user: "bob", password: "secret"})
+		p.wantWithin(oneTurn, "another host", login{from: from("192.0.2.1", 1), user: "ann", password: "secret"})
+		p.verdicts.Clear()
+		p.returning.Clear()
 		holder.renewal = true
 		p.wantWithin(hashTime, "the holder, logged in at another member", holder)
+	})
+}
+
+// If the right password came back sooner than a wrong one, a stranger would not have to wait for the answers to its guesses.
+func TestStrangerWaitsEvenWithTheRightPassword(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPasswords(t)
+		p.wantWithin(hashTime, "the holder", login{from: from("192.0.2.1", 1), user: "ann", password: "secret"})
+		stranger := from("192.0.2.2", 1)
+		defer p.flood(100, func(caller, try int) login {
+			return login{from: stranger, user: "ann", password: fmt.Sprint(caller, "/", try)}
+		})()
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		if p.logIn(ctx, login{from: stranger, user: "ann", password: "secret"}) == nil {
+			t.Error("the right guess got ahead of 100 others")
+		}
 	})
 }
 
@@ -133,20 +143,6 @@ func TestOldPasswordDoesNotKeepTheNewOneOut(t *testing.T) {
 	})
 }
 
-func TestStuckLoginFreesItsSlot(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p := newPasswords(t)
-		leaderIsBack := make(chan struct{})
-		defer close(leaderIsBack)
-		go p.try(t.Context(), login{user: "bob"}, func() error {
-			<-leaderIsBack
-			return nil
-		})
-		synctest.Wait()
-		p.wantWithin(p.slotTimeout+hashTime, "the next login", login{user: "ann", password: "secret"})
-	})
-}
-
 func TestFleetCostsOneCheckForEachUser(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPasswords(t)
@@ -157,7 +153,6 @@ func TestFleetCostsOneCheckForEachUser(t *testing.T) {
 			for i := range 5000 {
 				p.wantWithin(hashTime, "a client", client(i))
 			}
-			p.revision.Add(1) // somebody is granted a role
 		}
 		if got := p.checks.Load(); got != 10 {
 			t.Errorf("got %d checks, want 10", got)
@@ -182,5 +177,7 @@ func TestGuessesOfALoggedInCallerAreLimited(t *testing.T) {
 		}
 		holder.from, holder.renewal = from("192.0.2.2", 1), true
 		p.wantWithin(hashTime, "the holder, from another address", holder)
+		holder.user = "bob"
+		p.wantWithin(guessInterval+hashTime, "another user who is logged in", holder)
 	})
 }

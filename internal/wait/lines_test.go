@@ -1,0 +1,35 @@
+package wait
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// A full line holds up only those who enter it, and nothing is left of it once they have gone.
+func TestLines(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var lines Lines
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		var leaves []func()
+		for _, name := range []string{"ann", "ann", "bob"} {
+			leave, err := lines.Enter(ctx, name, 2)
+			if err != nil {
+				t.Fatalf("%s: got %v, want a place", name, err)
+			}
+			leaves = append(leaves, leave)
+		}
+		if _, err := lines.Enter(ctx, "ann", 2); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("a full line: got %v, want that time ran out", err)
+		}
+		for _, leave := range leaves {
+			leave()
+		}
+		if got := len(lines.lines); got != 0 {
+			t.Errorf("got %d lines after all have left, want none", got)
+		}
+	})
+}
