@@ -16,6 +16,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // Via is the configuration with which Join connects to the running cluster.
@@ -71,10 +72,7 @@ func Join(ctx context.Context, cfg Config, via Via) (*Member, error) {
 			return nil, fmt.Errorf("join as member %q: %w", cfg.Name, err)
 		}
 		cfg.Logger.Info("the list of members has changed: start again with the new one")
-		select {
-		case <-time.After(joinPause << (attempt - 1)):
-		case <-ctx.Done():
-		}
+		wait.Sleep(ctx, joinPause<<(attempt-1))
 	}
 }
 

@@ -1,10 +1,6 @@
 package keys
 
-import (
-	"container/list"
-	"iter"
-	"maps"
-)
+import "container/list"
 
 // Table holds the queues of many locks, or of many semaphores, and follows their changes. A change
 // takes constant time, however long the queue is. The zero Table is empty and ready to use.
@@ -26,13 +22,13 @@ type entry struct {
 }
 
 // Put adds a claim to the end of its queue, where it waits until [Table.Grant] is called. If
-// the table has a claim with that key, Put updates it, except for its mode, and returns false.
-func (t *Table) Put(c Claim) (added bool) {
+// the table has a claim with that key, Put updates it, except for its mode.
+func (t *Table) Put(c Claim) {
 	if known := t.byKey[c.Key]; known != nil {
 		e := known.Value.(*entry)
 		c.Mode = e.Mode
 		e.Claim = c
-		return false
+		return
 	}
 	if t.queues == nil {
 		t.queues, t.byKey = map[string]*lockQueue{}, map[string]*list.Element{}
@@ -47,14 +43,13 @@ func (t *Table) Put(c Claim) (added bool) {
 	if q.waiter == nil {
 		q.waiter = last
 	}
-	return true
 }
 
-// Remove removes the claim with a key, if there is one, and reports whether it held its lock.
-func (t *Table) Remove(key string) (c Claim, held, ok bool) {
+// Remove removes the claim with a key, if there is one, and returns it.
+func (t *Table) Remove(key string) (c Claim, ok bool) {
 	element := t.byKey[key]
 	if element == nil {
-		return Claim{}, false, false
+		return Claim{}, false
 	}
 	e := element.Value.(*entry)
 	q := t.queues[e.Lock]
@@ -69,7 +64,7 @@ func (t *Table) Remove(key string) (c Claim, held, ok bool) {
 	if q.entries.Len() == 0 {
 		delete(t.queues, e.Lock)
 	}
-	return e.Claim, e.holds, true
+	return e.Claim, true
 }
 
 // Grant returns the claims in a queue that hold by its rule now, and did not at the last call.
@@ -86,26 +81,4 @@ func (t *Table) Grant(lock string, rule Rule) (granted []Claim) {
 		q.waiter = q.waiter.Next()
 	}
 	return granted
-}
-
-// Holds reports whether the claim with a key has been granted its lock.
-func (t *Table) Holds(key string) bool {
-	element := t.byKey[key]
-	return element != nil && element.Value.(*entry).holds
-}
-
-// Locks yields the names of the locks that have claims, in no particular order.
-func (t *Table) Locks() iter.Seq[string] { return maps.Keys(t.queues) }
-
-// Claims returns a copy of a lock's queue, the oldest claim first.
-func (t *Table) Claims(lock string) []Claim {
-	q := t.queues[lock]
-	if q == nil {
-		return nil
-	}
-	all := make([]Claim, 0, q.entries.Len())
-	for element := q.entries.Front(); element != nil; element = element.Next() {
-		all = append(all, element.Value.(*entry).Claim)
-	}
-	return all
 }

@@ -10,6 +10,8 @@ import (
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 const (
@@ -90,7 +92,7 @@ func (r *run) until(ctx context.Context) error {
 			return ErrExpected
 		case Refuse:
 			for range linger {
-				pause(ctx, interval)
+				wait.Sleep(ctx, interval)
 			}
 			return action.Err
 		case Decide:
@@ -101,7 +103,7 @@ func (r *run) until(ctx context.Context) error {
 		case Wait:
 			r.warn()
 		}
-		if !pause(ctx, interval) {
+		if !wait.Sleep(ctx, interval) {
 			return fmt.Errorf("first start: %s: %w", missing(r.last), ctx.Err())
 		}
 	}
@@ -148,14 +150,4 @@ func cause(err error) error {
 		return u.Err
 	}
 	return err
-}
-
-// pause waits for d. It returns false if ctx ends first.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

@@ -167,7 +167,7 @@ func (t *tracker) applyRevision(events []history.Event, changes []change, now ti
 // remove removes a claim that was deleted, and returns the event for that. The end of a waiter is one
 // only if it was broken.
 func (t *tracker) remove(c change, from *evidence) (_ history.Event, ok bool) {
-	claim, _, ok := t.queues.Remove(c.key)
+	claim, ok := t.queues.Remove(c.key)
 	if !ok {
 		return history.Event{}, false
 	}

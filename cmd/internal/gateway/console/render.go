@@ -17,6 +17,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 const (
@@ -98,9 +99,7 @@ func (c *Console) stream(w http.ResponseWriter, v *viewer, page pageFunc) {
 			return
 		}
 		last = html
-		select {
-		case <-time.After(time.Until(next)):
-		case <-v.Context().Done():
+		if !wait.Sleep(v.Context(), time.Until(next)) {
 			return
 		}
 	}
