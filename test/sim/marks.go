@@ -70,7 +70,7 @@ func marks() []patch.Mark {
 	// Sessions and queues.
 	in("client/session.go")
 	atIf("session: it is lost at its deadline", "func (s *Session) ended(cause error) {", "errors.Is(cause, lease.ErrDeadline)")
-	atIf("session: its lease is found gone", "func (s *Session) ended(cause error) {", "errors.Is(cause, journal.ErrLeaseGone)")
+	atIf("session: its lease is found gone", "func (s *Session) ended(cause error) {", "errors.Is(cause, lease.ErrGone)")
 	in("client/retire.go")
 	at("session: a retired one is closed", "s.client.core.Background(")
 	in("internal/lease/renewer.go")
