@@ -6,15 +6,77 @@ import (
 	"fmt"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-
-	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/conn"
 	"github.com/fencelock/fencelock/internal/keys"
-	"github.com/fencelock/fencelock/internal/queue"
+	"github.com/fencelock/fencelock/internal/lease"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
-// acquire takes the locks of a request. Every kind of lock takes these steps, in a session or as a hold.
+// locker has the methods with which a [Client] and a [Session] take locks.
+type locker struct {
+	client  *Client
+	session *Session // nil: the client's default session
+}
+
+// Lock waits for an exclusive lock until ctx ends, also while the cluster is unavailable. If an outage outlasts
+// the default session, Lock queues again in a new one. A call that fails leaves no claim behind; to
+// name the holder and delete the claim, it may return up to 500 ms after ctx has ended.
+//
+// If ctx times out, the error matches context.DeadlineExceeded, and either ErrLocked or ErrUnavailable.
+// It is ErrLocked (a *LockedError, which names the holder if the cluster answers within 250 ms) if the call
+// has waited behind another claim, unless the cluster is known to be down. Other errors are ErrLost if the
+// claim was broken or its lease was revoked during the wait, ErrReentrant, ErrInvalidName and ErrClosed.
+//
+// In two cases, waiting would not help. Behind a key that another tool has put without a lease, Lock
+// returns ErrLocked at once. If the TLS handshake fails, it returns ErrUnavailable after the request timeout.
+func (l locker) Lock(ctx context.Context, name string) (*Lock, error) {
+	return l.acquire(ctx, request{names: []string{name}, mode: keys.Exclusive})
+}
+
+// TryLock takes an exclusive lock if it is free. Otherwise it returns ErrLocked (a *LockedError that names
+// the holder), or ErrUnavailable after the request timeout. Its other errors are those of Lock.
+func (l locker) TryLock(ctx context.Context, name string) (*Lock, error) {
+	return l.acquire(ctx, request{names: []string{name}, mode: keys.Exclusive, try: true})
+}
+
+// Acquire is the general form of Lock and TryLock, and has their errors. It can also take a shared lock,
+// a permit, or several locks together, and attach labels or a value to the claim.
+func (l locker) Acquire(ctx context.Context, r Request) (*Lock, error) {
+	req, err := r.parse()
+	if err != nil {
+		return nil, err
+	}
+	return l.acquire(ctx, req)
+}
+
+// acquire takes the locks of a request. It starts over while the cluster is unavailable, until ctx ends;
+// a try gets only the request timeout.
+func (l locker) acquire(ctx context.Context, req request) (lock *Lock, err error) {
+	if err := req.check(ctx); err != nil {
+		return nil, err
+	}
+	began, observed := time.Now(), context.WithoutCancel(ctx)
+	defer func() { l.client.config.Observer.Acquired(observed, req.names, time.Since(began), err) }()
+	if req.try {
+		var cancel context.CancelFunc
+		ctx, cancel = l.client.core.Conn.WithTimeout(ctx)
+		defer cancel()
+	}
+	var backoff wait.Backoff
+	for {
+		lock, err = l.attempt(ctx, req)
+		switch {
+		case l.needsNewSession(err):
+		case !errors.Is(err, ErrUnavailable), l.client.core.Conn.HandshakeFailed():
+			return lock, err
+		case !backoff.Sleep(ctx):
+			return nil, withCause(err, conn.CallerErr(ctx))
+		}
+	}
+}
+
+// attempt takes the locks of a request in the current session, and gives up if that ends. Every kind of
+// lock takes these three steps.
 //
 // The invariants:
 //
@@ -22,193 +84,61 @@ import (
 //   - A claim holds once it has been seen, at one revision, to exist with none ahead of it. No claim
 //     can get ahead of it after that.
 //   - From the moment that a claim may exist, its ticket owns its deletion: it is withdrawn here if
-//     there is no grant, and otherwise released by the holder.
-func acquire(ctx context.Context, t ticket) error {
+//     the caller gets no lock, and otherwise released by the holder.
+func (l locker) attempt(caller context.Context, req request) (*Lock, error) {
+	s, err := l.currentSession(caller)
+	if err != nil {
+		return nil, fmt.Errorf("%v: %w", req, err)
+	}
+	ctx, done, err := s.use(caller)
+	if err != nil {
+		return nil, fmt.Errorf("%v: %w: %w", req, errNoClaim, err)
+	}
+	defer done()
+	t := &ticket{session: s, request: req}
+
 	// Enqueue: one transaction puts the claims, and reads what is ahead of them.
 	at, err := t.enqueue(ctx)
+	if err != nil {
+		return nil, t.withdraw(ctx, err)
+	}
 
 	// Wait: watch the claim ahead, until there is none.
-	if err == nil && at.Ahead != nil {
-		err = t.claims().wait(ctx, at)
+	if at.Ahead != nil {
+		if err := t.wait(ctx, at); err != nil {
+			return nil, t.withdraw(ctx, err)
+		}
 	}
 
 	// Hold: from now on, the claims last until they are released, or their lease ends.
-	if err == nil {
-		err = t.grant(ctx)
+	lock := newLock(ctx, t)
+	if err := s.addLock(lock); err != nil {
+		return nil, t.withdraw(ctx, err)
 	}
-	if err != nil {
-		return t.withdraw(ctx, err)
-	}
-	return nil
+	return lock, nil
 }
 
-// ticket is the place of one request in its queues. Its implementations differ in whose lease the
-// claims have: a [sessionTicket] writes through its session's journal, a [holdTicket] has a lease of
-// its own, and a [detachedTicket] has that of a session which belongs to no process.
-type ticket interface {
-	claims() *claimSet
+// errNoClaim means that the session ended before it had a claim, so the caller has lost nothing.
+var errNoClaim = errors.New("no claim could be put")
 
-	// enqueue puts a claim into each queue, all at one revision, and returns their position.
-	enqueue(context.Context) (queue.Position, error)
-
-	// grant hands the claims to the caller, once they hold.
-	grant(context.Context) error
-
-	// withdraw gives up the claims after a failure, and returns the error for the caller.
-	withdraw(ctx context.Context, failure error) error
+// needsNewSession reports whether an acquisition has failed only because the default session was
+// lost: before it had a claim, or in an outage or a pause. If somebody has ended its claim or its
+// lease by hand, the caller is told.
+func (l locker) needsNewSession(err error) bool {
+	return l.session == nil && l.client.core.ErrIfClosed() == nil && (errors.Is(err, errNoClaim) || errors.Is(err, lease.ErrDeadline))
 }
 
-// withdrawTimeout is how long a call that gets no lock takes to name the holder, and then to delete
-// its claims. A healthy cluster answers within this time, so nothing is left when the call returns.
-const withdrawTimeout = 250 * time.Millisecond
-
-// request says which locks to take, and how.
-type request struct {
-	names   []string // one, or several to be held together
-	mode    keys.Mode
-	limit   int           // of a semaphore
-	try     bool          // do not wait
-	maxWait time.Duration // 0: until the context ends
-	labels  map[string]string
-	value   []byte
+// withCause returns an error that also matches cause, which may be nil.
+func withCause(err, cause error) error {
+	if cause == nil || errors.Is(err, cause) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", err, cause)
 }
 
-// String names the locks, for messages.
-func (r request) String() string {
-	const shown = 5
-	switch {
-	case len(r.names) > shown:
-		return fmt.Sprintf("locks %q and %d more", r.names[:shown], len(r.names)-shown)
-	case len(r.names) > 1:
-		return fmt.Sprintf("locks %q", r.names)
+func (l locker) currentSession(ctx context.Context) (*Session, error) {
+	if l.session != nil {
+		return l.session, nil
 	}
-	return queue.Queue{Lock: r.names[0], Mode: r.mode}.String()
-}
-
-// claimSet is a request and its claims. Its methods only read the queues.
-type claimSet struct {
-	client  *Client
-	request request
-	entries []queue.Entry // one for each lock; their tokens are 0 until they have been put
-}
-
-func (cs *claimSet) claims() *claimSet { return cs }
-
-// queue returns the queue of one of the request's locks.
-func (cs *claimSet) queue(name string) queue.Queue {
-	return queue.Queue{Space: cs.client.core.Space, Lock: name, Mode: cs.request.mode, Limit: cs.request.limit}
-}
-
-// token returns the token of the claims, or 0 if they are not known to have been put.
-func (cs *claimSet) token() fencing.Token {
-	if len(cs.entries) == 0 {
-		return 0
-	}
-	return cs.entries[0].Token
-}
-
-// wait returns nil when the claims hold, and a *LockedError if the request's time is up before that.
-func (cs *claimSet) wait(ctx context.Context, at queue.Position) error {
-	if cs.request.try {
-		return cs.giveUp(ctx, true)
-	}
-	waiting := ctx
-	if cs.request.maxWait > 0 {
-		var cancel context.CancelFunc
-		waiting, cancel = context.WithTimeout(ctx, cs.request.maxWait)
-		defer cancel()
-	}
-	// After the caller's deadline, there is no time to tell a slow cluster from one that hangs. So a
-	// last read begins early enough to have the whole request timeout.
-	var lookAt time.Time
-	if deadline, ok := ctx.Deadline(); ok {
-		lookAt = deadline.Add(-cs.client.core.Conn.Timeout() * 3 / 2)
-	}
-	at, err := queue.Wait(waiting, cs.client.core.Conn, cs.entries, at, lookAt)
-	switch {
-	case err == nil && at.Ahead != nil: // that claim will never end
-		return lockedBy(cs.queue(at.Ahead.Lock), at.Ahead, 0)
-	case err != nil && !errors.Is(err, queue.ErrClaimGone) && errors.Is(waiting.Err(), context.DeadlineExceeded):
-		return cs.giveUp(ctx, !errors.Is(err, ErrUnavailable))
-	}
-	return err
-}
-
-// giveUp reads who holds the lock, and returns a *LockedError for a request that waits no longer. It returns
-// nil if the claims have come to hold at the last moment, while ctx lasts.
-//
-// Once ctx has ended, there is little time for that read, and so short a silence proves no outage. behindClaim says
-// that the request was waiting behind a claim, with no sign of an outage. The error then stays a *LockedError, without
-// a name, unless no member can be reached, or the members say that they have no leader.
-func (cs *claimSet) giveUp(ctx context.Context, behindClaim bool) error {
-	c, ended := cs.client, conn.CallerErr(ctx)
-	if ended != nil {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(clientv3.WithRequireLeader(context.WithoutCancel(ctx)), withdrawTimeout)
-		defer cancel()
-	}
-	locked := &LockedError{what: cs.request.String()}
-	if len(cs.request.names) > 1 {
-		locked.what = "one of the " + locked.what
-	}
-	first := 0 // in how many queues its own claim is the first
-	for _, name := range cs.request.names {
-		holder, ahead, err := cs.queue(name).Holder(ctx, c.core.Conn, cs.token())
-		switch {
-		case behindClaim && errors.Is(err, conn.ErrSilent):
-			locked.unconfirmed = true
-			return fmt.Errorf("%w; gave up waiting: %w", locked, context.DeadlineExceeded)
-		case ended != nil && err != nil:
-			return fmt.Errorf("%w: %w", c.core.Conn.Unavailable(), ended)
-		case err != nil:
-			return err
-		case holder == nil:
-			continue
-		}
-		if holder.Token != cs.token() {
-			locked = lockedBy(cs.queue(name), holder, ahead)
-			break
-		}
-		first++
-	}
-	switch {
-	case ended != nil:
-		return fmt.Errorf("%w; gave up waiting: %w", locked, ended)
-	case first == len(cs.request.names):
-		return nil
-	}
-	return locked
-}
-
-// refuseIfLocked reads the queues before a try writes anything, so that a failed one does not cost
-// every member a transaction. It returns a *LockedError if a new claim would have to wait in one of
-// them, and otherwise the revision at which it has read them.
-func (cs *claimSet) refuseIfLocked(ctx context.Context) (freeAt int64, err error) {
-	c := cs.client
-	var reads []clientv3.Op
-	if err := c.core.Pending.Wait(ctx, cs.request.names...); err != nil { // a lock that this client has released must not look taken
-		return 0, c.core.Conn.ReadError(ctx, "wait for an earlier write", err)
-	}
-	for _, name := range cs.request.names {
-		reads = append(reads, cs.queue(name).Head())
-	}
-	resp, err := c.core.Conn.Read(ctx, "read its queue", conn.Txn{Then: reads})
-	if err != nil {
-		return 0, err
-	}
-	for i, name := range cs.request.names {
-		q, head := cs.queue(name), resp.Responses[i].GetResponseRange()
-		if holder := q.Predecessor(head.Kvs); holder != nil {
-			return 0, lockedBy(q, holder, int(head.Count))
-		}
-	}
-	return resp.Header.Revision, nil
-}
-
-// agreeOnLimit makes the request's limit that of its semaphore. It does nothing for a lock.
-func (cs *claimSet) agreeOnLimit(ctx context.Context) error {
-	q := cs.queue(cs.request.names[0])
-	err := q.AgreeOnLimit(ctx, cs.client.core.Conn)
-	cs.request.limit = q.Limit
-	return err
+	return l.client.defaultSession(ctx)
 }

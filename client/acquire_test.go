@@ -62,7 +62,7 @@ func TestTokenIsTheCreateRevisionOfTheClaim(t *testing.T) {
 	etcd := cluster.Client(t)
 	c := connect(t, client.Config{Endpoints: cluster.Endpoints(), Owner: "web-1", Labels: map[string]string{"zone": "x", "job": "none"}})
 	s := session(t, c, 5*time.Second)
-	l, err := s.Acquire(t.Context(), client.Request{Name: "a/b", Labels: map[string]string{"job": "7"}, Value: []byte("v")})
+	l, err := s.Acquire(t.Context(), client.Request{Names: []string{"a/b"}, Labels: map[string]string{"job": "7"}, Value: []byte("v")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -194,9 +194,11 @@ func TestWaitThroughAnOutage(t *testing.T) {
 	c := connect(t, client.Config{Endpoints: []string{proxy.Addr()}, TTL: 4 * time.Second, RequestTimeout: time.Second})
 	holder := session(t, member(t, cluster, "holder"), time.Minute)
 	calls := map[string]func(name string) error{
-		"Lock":     func(name string) error { return second(c.Lock(t.Context(), name)) },
-		"Campaign": func(name string) error { return second(c.Campaign(t.Context(), name, []byte("me"))) },
-		"Update":   func(name string) error { return c.Update(t.Context(), name, increment) },
+		"Lock": func(name string) error { return second(c.Lock(t.Context(), name)) },
+		"Campaign": func(name string) error {
+			return second(c.Acquire(t.Context(), client.Request{Names: []string{name}, Purpose: client.PurposeElection, Value: []byte("me")}))
+		},
+		"Update": func(name string) error { return c.Update(t.Context(), name, increment) },
 	}
 	waiting := map[string]<-chan error{}
 	for how, call := range calls {

@@ -26,7 +26,7 @@ const whyBroken = "it hangs"
 func wantBroken(t *testing.T, what string, err, want error) {
 	t.Helper()
 	mustBe(t, what, err, want)
-	broken, ok := errors.AsType[*client.BrokenError](err)
+	broken, ok := errors.AsType[*fencing.BrokenError](err)
 	if !ok || broken.By != "breaker" || broken.Reason != whyBroken || !strings.Contains(err.Error(), `breaker: "it hangs"`) {
 		t.Errorf("%s: got %v, want a BrokenError that names the breaker and the reason", what, err)
 	}
@@ -77,7 +77,7 @@ func TestVictimsLearnWhoAndWhy(t *testing.T) {
 		l := hold(t, victim, "cause")
 		require.NoError(t, breaker.Break(t.Context(), "cause", l.Token(), whyBroken))
 		receive(t, l.Done(), "Done of the victim")
-		return errors.As(context.Cause(l.Context()), new(*client.BrokenError))
+		return errors.As(context.Cause(l.Context()), new(*fencing.BrokenError))
 	})
 	mustBe(t, "Break with an escape sequence", breaker.Break(t.Context(), "do", 1, "\x1b[2J"), client.ErrMalformed)
 }

@@ -142,13 +142,13 @@ func TestBreakFencesNobodyElse(t *testing.T) {
 		etcd := cluster.Client(t)
 		breaker := member(t, cluster, "breaker")
 		first, second := share(t, member(t, cluster, "victim"), "orders"), share(t, breaker, "orders")
-		for _, l := range []*client.SharedLock{first, second} {
+		for _, l := range []*client.Lock{first, second} {
 			if _, err := l.KV().Get(t.Context(), "k"); err != nil {
 				t.Fatal(err)
 			}
 		}
 		fence := fenceOf(t, etcd, "orders")
-		breakLock(t, breaker, "orders", first.Token())
+		breakLock(t, breaker, "orders", first.Claims()[0].Token)
 		if got := fenceOf(t, etcd, "orders"); got != fence {
 			t.Errorf("fence %s, want %s as before", got, fence)
 		}

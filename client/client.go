@@ -35,7 +35,7 @@ const (
 type Config struct {
 	Endpoints []string          // the members, as host:port or URLs; default DefaultEndpoint
 	TTL       time.Duration     // of the default session, in whole seconds, at least MinTTL; default DefaultTTL
-	Namespace string            // prefix of all keys; default keys.DefaultNamespace
+	Namespace string            // prefix of all keys; default "fencelock/"
 	Owner     string            // name of this client, for people who look at a lock; default "host:pid"
 	Labels    map[string]string // added to every claim, besides those of a Request
 
@@ -99,11 +99,11 @@ type Client struct {
 	core    *core.Core
 	config  Config
 	renewer *lease.Renewer
-	monitor *queue.Monitor
+	watcher *queue.ClaimWatcher
 
 	current atomic.Pointer[Session] // the default session, if there is one
 	opening singleflight.Group      // of the next one
-	held    atomic.Int64            // claims of the handles that have not ended, in all sessions
+	held    atomic.Int64            // claims of the locks that have not ended, in all sessions
 
 	mu       sync.Mutex
 	refused  error                 // why no session may be opened, or nil
@@ -156,7 +156,7 @@ func New(cfg Config) (*Client, error) {
 	})
 	c.coreRef = core.RefTo(c.core)
 	c.renewer = lease.NewRenewer(connection, c.core.Clock, cfg.Observer.Renewed)
-	c.monitor = queue.NewMonitor(connection)
+	c.watcher = queue.NewClaimWatcher(connection)
 	return c, nil
 }
 
@@ -202,6 +202,10 @@ func (cfg Config) withDefaults() Config {
 	}
 	return cfg
 }
+
+// Logger returns Config.Logger, or a logger that discards everything. Code that works on the client's
+// behalf, as package recipe does, reports there what it cannot return.
+func (c *Client) Logger() *slog.Logger { return c.config.Logger }
 
 // Close releases everything that the client holds and ends its goroutines. It returns
 // within a few seconds even if no member answers. Locks that could not be released by

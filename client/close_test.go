@@ -347,15 +347,22 @@ func TestCloseReleasesEveryKind(t *testing.T) {
 	handles := []handle{
 		hold(t, s, "lock"), share(t, s, "shared"), share(t, s, "shared"),
 		holdAll(t, s, manyNames(client.MaxLocks)...), holdAll(t, s, "x", "y"),
-		permit(t, s.Semaphore("jobs", 2)), permit(t, s.Semaphore("jobs", 2)), granted(t, goCampaign(s, []byte("me"))),
+		permit(t, s.Semaphore("jobs", 2)), permit(t, s.Semaphore("jobs", 2)),
+		must(s.Acquire(bounded(t), client.Request{Names: []string{"leader"}, Value: []byte("me")}))(t),
 	}
 	waits := map[string]<-chan error{
 		"at the turnstile": goCall(func() error { return second(s.Lock(context.Background(), "lock")) }),
 		"Lock":             goCall(func() error { return second(s.Lock(context.Background(), "held by b")) }),
-		"shared":           goCall(func() error { return second(s.LockShared(context.Background(), "held by b")) }),
-		"LockAll":          goCall(func() error { return second(s.LockAll(context.Background(), "free", "held by b")) }),
-		"permit":           goCall(func() error { return second(s.Semaphore("jobs", 2).Acquire(context.Background())) }),
-		"Campaign":         goCall(func() error { return second(s.Campaign(context.Background(), "held by b", nil)) }),
+		"shared": goCall(func() error {
+			return second(s.Acquire(context.Background(), client.Request{Names: []string{"held by b"}, Mode: client.Shared}))
+		}),
+		"LockAll": goCall(func() error {
+			return second(s.Acquire(context.Background(), client.Request{Names: []string{"free", "held by b"}}))
+		}),
+		"permit": goCall(func() error { return second(s.Semaphore("jobs", 2).Acquire(context.Background())) }),
+		"Campaign": goCall(func() error {
+			return second(s.Acquire(context.Background(), client.Request{Names: []string{"held by b"}, Purpose: client.PurposeElection}))
+		}),
 	}
 	awaitQueue(t, etcd, "held by b", 5)
 	awaitClaims(t, etcd, permitPrefix("jobs"), 3)

@@ -62,7 +62,7 @@ func (c *Client) addSession(s *Session) (refused error) {
 	c.sessions[s] = struct{}{}
 	if !c.started {
 		c.started = true
-		c.core.Background(func() { c.monitor.Run(c.core.Context()) })
+		c.core.Background(func() { c.watcher.Run(c.core.Context()) })
 		c.core.Background(func() { c.core.Conn.FollowLeader(c.core.Context()) })
 	}
 	return c.refused

@@ -19,40 +19,36 @@ import (
 // fn must contain its SQL transactions. If one that has passed the lock's fence is still open when fn
 // returns, Do rolls it back and returns an error.
 //
-// Every caller runs fn, one after the other. For a job that only one of them should run, use [Client.Once].
+// Every caller runs fn, one after the other. For a job that only one of them should run, use Once of package recipe.
 //
 // Do does not interpret fn's error. If that may be about another lock, ask l.Err, which
 // matches ErrLost only if this lock was lost.
-func (l locker) Do(ctx context.Context, name string, fn func(ctx context.Context, l *Lock) error) error {
+func (l locker) Do(ctx context.Context, name string, fn func(ctx context.Context, l *Lock) error) (err error) {
 	lock, err := l.Lock(ctx, name)
 	if err != nil {
 		return err
 	}
-	return lock.do(ctx, fn)
-}
-
-// do runs fn with a context that is bound to the lock, and unlocks.
-func (l *Lock) do(ctx context.Context, fn func(context.Context, *Lock) error) (err error) {
-	bound, cancel := l.Bind(ctx)
-	defer cancel()
 	defer func() {
-		ended := l.Unlock(context.WithoutCancel(ctx)) // only the answer shows whether the lock was lost
+		ended := lock.Unlock(context.WithoutCancel(ctx)) // only the answer shows whether the lock was lost
 		if errors.Is(ended, ErrLost) || errors.Is(ended, ErrClosed) {
 			err = errors.Join(err, ended)
-		} else if ended == nil {
-			err = l.explainStale(ctx, err)
 		}
 	}()
-	return l.call(bound, fn)
+	return lock.Run(ctx, fn)
 }
 
-// call runs fn, and rolls back the fenced transactions that it leaves open.
-func (l *Lock) call(ctx context.Context, fn func(context.Context, *Lock) error) error {
-	return block.Run(ctx, l.Sequencer(), func(ctx context.Context) error { return fn(ctx, l) })
+// Run is the middle step of [Client.Do], for a lock that was taken in another way. It calls fn with a context
+// that is bound to the lock, and returns fn's error, or [ErrFenceAhead] in its place. If fn leaves a fenced SQL
+// transaction open, Run rolls it back and returns an error. The lock stays held.
+func (l *Lock) Run(ctx context.Context, fn func(ctx context.Context, l *Lock) error) error {
+	bound, cancel := l.Bind(ctx)
+	defer cancel()
+	err := block.Run(bound, l.Sequencer(), func(ctx context.Context) error { return fn(ctx, l) })
+	return l.explainStale(bound, err)
 }
 
 // explainStale returns ErrFenceAhead instead of err if a fence has refused this holder for a
-// token that the cluster has not reached. The lock was held throughout, so that is likely.
+// token that the cluster has not reached.
 func (l *Lock) explainStale(ctx context.Context, err error) error {
 	stale, ok := errors.AsType[*fencing.StaleError](err)
 	if !ok || stale.Guard != l.Name() || stale.Token != l.Token() || stale.Highest <= stale.Token {

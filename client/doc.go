@@ -14,20 +14,18 @@
 //
 // # What to use
 //
-//	Update              read and change records behind a lock: safe, and the fastest way
-//	UpdateAll           the same for several locks, in one commit: a transfer
-//	Once                run a tick of a scheduled job in one of all processes
-//	Lead                run a function whenever this process leads; see Leader
-//	LockAny             take whichever of some locks is free
-//	Partition           share a number of locks evenly with other workers
-//	Do, Lock, TryLock   hold a lock while working on other things, with a fencing token
-//	LockShared          several readers at a time; no token, but fenced reads
-//	LockAll             several locks together, with one token; if one is lost, all are
-//	Semaphore           as many holders as its limit; no tokens, since they do not
-//	                    exclude each other
-//	Campaign            one term of an election: a Lock whose claim carries a value
-//	Inspect, List,      see who holds and who waits; Break takes a lock away
-//	Break
+//	Do              run a function under a lock, with a fencing token; the usual call
+//	Lock, TryLock   take a lock that you release yourself, with Unlock or Release
+//	Acquire         the same with options: shared, several together, labels, a value
+//	Update          read and change records behind a lock: safe, and the fastest way
+//	UpdateAll       the same for several locks in one commit, as in a transfer
+//	Semaphore       allow as many holders as its limit; they get no tokens
+//	Inspect, List   see who holds a lock and who waits for it
+//	Break           take a lock away from its holder
+//
+// All these locks end with the process that holds them. Package hold has locks that outlast it.
+// Package recipe has scheduled jobs, elections, partitions and pools, and package history says who
+// held a lock in the past.
 //
 // # Sessions, claims, locks
 //
@@ -35,7 +33,7 @@
 // opens a session when it first needs one, and replaces it when it is lost. A claim is an
 // entry in a lock's queue: a key that is attached to the session's lease. Its create
 // revision never changes, and is the fencing token. The oldest claim in a queue holds the
-// lock, and a [Lock] is the handle of a claim that holds.
+// lock, and a [Lock] stands for a claim that holds.
 //
 //	              enqueue                    the claim ahead ends
 //	Lock(ctx) ───────────────▶ waiting ──────────────────────────▶ held ──▶ Unlock ──▶ ended
@@ -45,7 +43,7 @@
 //	ctx's error,        ctx's error, ErrLocked          lease or claim gone, or the deadline
 //	ErrUnavailable      claim broken: ErrLost           has passed: ended (ErrLost)
 //
-// A handle that has ended stays ended. Locking again returns a new one, with a higher
+// A Lock that has ended stays ended. Locking again returns a new one, with a higher
 // token.
 //
 // # How long a lock can be trusted
@@ -59,7 +57,7 @@
 //
 // # Guarantees
 //
-//   - A lock's tokens rise in the order in which it is granted.
+//   - A lock's tokens rise in the order in which it is acquired.
 //   - As long as clocks run at about the same rate, a holder learns that it has lost the
 //     lock before anyone else can get it. It notices within a second that its claim was
 //     broken or deleted, or within a third of its TTL if its member hangs at that time.
@@ -67,7 +65,7 @@
 //     lost to an older holder, no matter what pauses, dies or is cut off.
 //   - Each write is applied once or not at all, no matter what is lost, late or repeated
 //     on the way. [ErrUncertain] means that the client does not know which.
-//   - Claims are granted first come, first served. Goroutines of one session that want the
+//   - Claims are served first come, first served. Goroutines of one session that want the
 //     same lock put their claims one after the other, so processes alternate. Users of etcd's own
 //     concurrency.Mutex and "etcdctl lock" wait in the same queue if they use the same prefix.
 //   - A call that is cancelled, times out or fails leaves no claim behind. If the claim
@@ -87,29 +85,6 @@
 //     fencelock's members keep the time that is left instead.)
 //   - New locks while the members are overloaded. Lock then waits, and TryLock returns
 //     [ErrUnavailable]. Renewals and releases go on.
-//
-// # Reading the code
-//
-// docs/design.md explains the design. Begin with acquire in acquire.go: enqueue, wait, hold.
-//
-//	acquire.go          the steps of every acquisition, and the wait
-//	locker.go           runs them in a session, and starts over in an outage
-//	session_ticket.go   puts the claims of a session, and deletes them
-//	hold_ticket.go      the same for a hold, which has a lease of its own; hold_lease.go renews that
-//	detached_ticket.go  the same in a session that belongs to no process; detached.go has its rules
-//	handle.go           what a session holds, and how that ends
-//	session.go          the lease, and what ends with it; default_session.go opens and replaces it
-//	update.go           changes records, with a claim only if somebody else wants the lock
-//	store.go            sends the requests of package kv; pending.go orders reads behind writes
-//
-// once.go, election.go, pool.go and partition.go build their calls from these.
-//
-// Three optimizations have files of their own: turnstile.go (one claim for all goroutines of a
-// session), slots.go (claims reuse their keys) and retire.go (smaller sessions, where etcd checks rights).
-//
-// The machinery is internal: conn (which member answers, and what an error means), journal (each
-// write once), lease (how long a lease can be trusted), queue (reading a queue, and waiting in it)
-// and assign (which worker gets a partition).
 //
 // # Goroutines
 //

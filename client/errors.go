@@ -6,12 +6,11 @@ import (
 	"fmt"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/conn"
 	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/kvstore"
 	"github.com/fencelock/fencelock/internal/lease"
 	"github.com/fencelock/fencelock/internal/queue"
 )
@@ -24,8 +23,8 @@ var (
 	ErrLocked = errors.New("locked")
 
 	// ErrLost means that the lock, or a place in its queue, was lost: the session ended,
-	// or the claim was broken (see [BrokenError]). Stop the work. Locking again returns a
-	// new handle with a new token.
+	// or the claim was broken (see [fencing.BrokenError]). Stop the work. Locking again returns a
+	// new Lock with a new token.
 	ErrLost = lease.ErrLost
 
 	// ErrReentrant means that the context already carries this lock. Locks are not
@@ -34,7 +33,7 @@ var (
 
 	// ErrNestedUpdate means that an update was called within the function of another one.
 	// The inner one has done nothing. Use [Client.UpdateAll] instead.
-	ErrNestedUpdate = kv.ErrNestedUpdate
+	ErrNestedUpdate = kvstore.ErrNestedUpdate
 
 	// ErrClosed means that the client or session was closed.
 	ErrClosed = core.ErrClosed
@@ -68,12 +67,6 @@ var (
 	ErrInvalidName = fencing.ErrInvalidName
 )
 
-// isOutage reports whether an error says only that the cluster has not answered. The refusal of a full
-// store is uncertain, too, but does not pass by itself.
-func isOutage(err error) bool {
-	return (errors.Is(err, ErrUnavailable) || errors.Is(err, ErrUncertain)) && !errors.Is(err, rpctypes.ErrNoSpace)
-}
-
 // CauseOf classifies losses for metrics. It returns "deadline" if no renewal was answered
 // in time, "lease" if the cluster had ended the lease, and "claim" if only the claim was
 // gone.
@@ -99,10 +92,10 @@ type LockedError struct {
 	unconfirmed bool   // the cluster did not answer in time when the caller gave up
 }
 
-func lockedBy(q queue.Queue, holder *Claim, ahead int) *LockedError {
-	e := &LockedError{Holder: *holder, Ahead: ahead, what: q.String()}
-	e.Holder.ClaimValue = holder.Abridged()
-	return e
+func lockedBy(q queue.Queue, holder *keys.Claim, ahead int) *LockedError {
+	shown := *holder
+	shown.ClaimValue = holder.Abridged()
+	return &LockedError{Holder: claimOf(shown), Ahead: ahead, what: q.String()}
 }
 
 // Error returns a text with the lock's name, its holder, and the time of the claim.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/internal/core"
 )
 
@@ -67,31 +68,31 @@ func ExampleClient_Acquire() {
 	c := newClient(endpoints, "a")
 	defer c.Close()
 
-	l := check(c.Acquire(ctx, client.Request{Name: "deploy", Try: true, Labels: map[string]string{"version": "7"}, Value: []byte("10.0.0.1")}))
+	l := check(c.Acquire(ctx, client.Request{Names: []string{"deploy"}, Try: true, Labels: map[string]string{"version": "7"}, Value: []byte("10.0.0.1")}))
 	defer l.Unlock(ctx)
 	holder := check(c.Inspect(ctx, "deploy")).Holders[0]
-	fmt.Printf("%s %v %s %t\n", holder.Owner, holder.Labels, holder.Value, holder.Exclusive())
+	fmt.Printf("%s %v %s %t\n", holder.Owner, holder.Labels, holder.Value, holder.Mode == client.Exclusive)
 	// Output: a map[version:7] 10.0.0.1 true
 }
 
 // TryLockShared takes a shared lock only if it does not have to wait.
-func ExampleClient_TryLockShared() {
+func ExampleClient_Acquire_tryShared() {
 	endpoints, stop := startMember()
 	defer stop()
 	ctx := context.Background()
 	c := newClient(endpoints, "a")
 	defer c.Close()
 
-	reader := check(c.TryLockShared(ctx, "catalog"))
+	reader := check(c.Acquire(ctx, client.Request{Names: []string{"catalog"}, Mode: client.Shared, Try: true}))
 	check(0, reader.Unlock(ctx))
 	check(c.TryLock(ctx, "catalog"))
-	_, err := c.TryLockShared(ctx, "catalog")
+	_, err := c.Acquire(ctx, client.Request{Names: []string{"catalog"}, Mode: client.Shared, Try: true})
 	fmt.Println("a writer holds it:", errors.Is(err, client.ErrLocked))
 	// Output: a writer holds it: true
 }
 
 // TryLockAll takes all of the locks or none.
-func ExampleClient_TryLockAll() {
+func ExampleClient_Acquire_trySeveral() {
 	endpoints, stop := startMember()
 	defer stop()
 	ctx := context.Background()
@@ -99,7 +100,7 @@ func ExampleClient_TryLockAll() {
 	defer c.Close()
 
 	check(c.TryLock(ctx, "b"))
-	_, err := c.TryLockAll(ctx, "a", "b", "c")
+	_, err := c.Acquire(ctx, client.Request{Names: []string{"a", "b", "c"}, Try: true})
 	var locked *client.LockedError
 	if errors.As(err, &locked) {
 		fmt.Println("in the way:", locked.Holder.Lock)
@@ -142,17 +143,17 @@ func ExampleClient_InspectSemaphore() {
 }
 
 // Leader finds the leader without taking part in the election.
-func ExampleClient_Leader() {
+func Example_whoLeads() {
 	endpoints, stop := startMember()
 	defer stop()
 	ctx := context.Background()
 	c := newClient(endpoints, "scheduler@host-1")
 	defer c.Close()
 
-	_, err := c.Leader(ctx, "scheduler")
+	_, err := recipe.Leader(ctx, c, "scheduler")
 	fmt.Println(err)
-	check(c.Campaign(ctx, "scheduler", []byte("10.0.0.1:8080")))
-	fmt.Printf("%s\n", check(c.Leader(ctx, "scheduler")).Value)
+	check(c.Acquire(ctx, client.Request{Names: []string{"scheduler"}, Purpose: client.PurposeElection, Value: []byte("10.0.0.1:8080")}))
+	fmt.Printf("%s\n", check(recipe.Leader(ctx, c, "scheduler")).Value)
 	// Output:
 	// leader of "scheduler": no leader
 	// 10.0.0.1:8080
@@ -223,8 +224,8 @@ func ExampleClient_List() {
 	c := newClient(endpoints, "a")
 	defer c.Close()
 
-	l := check(c.LockAll(ctx, "jobs/1", "jobs/2", "other"))
-	fmt.Println("one token:", l.Token() == l.Sequencer("other").Token)
+	l := check(c.Acquire(ctx, client.Request{Names: []string{"jobs/1", "jobs/2", "other"}}))
+	fmt.Println("one token:", l.Token() == l.SequencerOf("other").Token)
 	var names []string
 	for info, err := range c.List(ctx, "jobs/") {
 		if err != nil {

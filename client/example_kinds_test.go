@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
 )
 
 // newClient returns a client for an example.
@@ -30,7 +31,7 @@ func check[V any](v V, err error) V {
 
 // Readers share a lock, and a writer holds it alone. A reader that a writer has overtaken
 // is refused.
-func ExampleClient_LockShared() {
+func ExampleClient_Acquire_shared() {
 	endpoints, stop := startMember()
 	defer stop()
 	ctx := context.Background()
@@ -44,12 +45,12 @@ func ExampleClient_LockShared() {
 		log.Fatal(err)
 	}
 
-	one, other := check(c.LockShared(ctx, "catalog")), check(c.LockShared(ctx, "catalog"))
+	one, other := check(c.Acquire(ctx, client.Request{Names: []string{"catalog"}, Mode: client.Shared})), check(c.Acquire(ctx, client.Request{Names: []string{"catalog"}, Mode: client.Shared}))
 	price := check(one.KV().Get(ctx, "price/apple"))
 	fmt.Printf("%s %s\n", price.Key, price.Value)
 	_, err := c.TryLock(ctx, "catalog")
 	fmt.Println("a writer has to wait:", errors.Is(err, client.ErrLocked))
-	for _, l := range []*client.SharedLock{one, other} {
+	for _, l := range []*client.Lock{one, other} {
 		if err := l.Unlock(ctx); err != nil {
 			log.Fatal(err)
 		}
@@ -61,7 +62,7 @@ func ExampleClient_LockShared() {
 
 // LockAll takes the locks of several accounts, or none of them. The order of the names
 // does not matter, and there can be no deadlock.
-func ExampleClient_LockAll() {
+func ExampleClient_Acquire_several() {
 	endpoints, stop := startMember()
 	defer stop()
 	ctx := context.Background()
@@ -69,13 +70,13 @@ func ExampleClient_LockAll() {
 	defer c.Close()
 
 	transfer := func(from, to string) error {
-		l, err := c.LockAll(ctx, from, to)
+		l, err := c.Acquire(ctx, client.Request{Names: []string{from, to}})
 		if err != nil {
 			return err
 		}
 		defer l.Unlock(ctx)
 		for _, account := range l.Names() {
-			if _, err := l.KV(account).Put(ctx, "moved", []byte(l.Sequencer(account).Lock)); err != nil {
+			if _, err := l.KVOf(account).Put(ctx, "moved", []byte(l.SequencerOf(account).Lock)); err != nil {
 				return err // *fencing.StaleError if a newer holder has overtaken this batch
 			}
 		}
@@ -86,8 +87,8 @@ func ExampleClient_LockAll() {
 	both.Go(func() { check(0, transfer("accounts/2", "accounts/1")) })
 	both.Wait()
 
-	l := check(c.LockAll(ctx, "accounts/2", "accounts/1", "accounts/2"))
-	fmt.Println(l.Names(), l.Sequencer("accounts/1").Token == l.Sequencer("accounts/2").Token)
+	l := check(c.Acquire(ctx, client.Request{Names: []string{"accounts/2", "accounts/1", "accounts/2"}}))
+	fmt.Println(l.Names(), l.SequencerOf("accounts/1").Token == l.SequencerOf("accounts/2").Token)
 	// Output: [accounts/1 accounts/2] true
 }
 
@@ -117,19 +118,19 @@ func ExampleClient_Semaphore() {
 	fmt.Println(err)
 	// Output:
 	// never more than two: true
-	// semaphore "reports": its limit is 2, not 3: all users must pass the same limit; SetSemaphoreLimit changes it for everyone
+	// semaphore "reports": wrong limit: it is 2, not 3: all users must pass the same limit; SetSemaphoreLimit changes it for everyone
 }
 
 // A leader works in a loop. Others find it by the value in its claim.
-func ExampleClient_Campaign() {
+func ExampleClient_Acquire_election() {
 	endpoints, stop := startMember()
 	defer stop()
 	ctx := context.Background()
 	c := newClient(endpoints, "scheduler@host-1")
 	defer c.Close()
 
-	leader := check(c.Campaign(ctx, "scheduler", []byte("10.0.0.1:8080")))
-	claim := check(c.Leader(ctx, "scheduler"))
+	leader := check(c.Acquire(ctx, client.Request{Names: []string{"scheduler"}, Purpose: client.PurposeElection, Value: []byte("10.0.0.1:8080")}))
+	claim := check(recipe.Leader(ctx, c, "scheduler"))
 	fmt.Printf("%s leads at %s\n", claim.Owner, claim.Value)
 	for leader.Err() == nil {
 		// This is one round of work. Its writes are fenced: if the leader was overtaken
@@ -139,7 +140,7 @@ func ExampleClient_Campaign() {
 			log.Fatal(err)
 		}
 	}
-	_, err := c.Leader(ctx, "scheduler")
+	_, err := recipe.Leader(ctx, c, "scheduler")
 	fmt.Println(err)
 	// Output:
 	// scheduler@host-1 leads at 10.0.0.1:8080
@@ -147,7 +148,7 @@ func ExampleClient_Campaign() {
 }
 
 // Observe follows the leaders of an election.
-func ExampleClient_WatchLeader() {
+func Example_watchLeader() {
 	endpoints, stop := startMember()
 	defer stop()
 	ctx := context.Background()
@@ -155,8 +156,8 @@ func ExampleClient_WatchLeader() {
 	defer a.Close()
 	defer b.Close()
 
-	first := check(a.Campaign(ctx, "scheduler", []byte("host-a")))
-	for leader, err := range b.WatchLeader(ctx, "scheduler") {
+	first := check(a.Acquire(ctx, client.Request{Names: []string{"scheduler"}, Purpose: client.PurposeElection, Value: []byte("host-a")}))
+	for leader, err := range recipe.WatchLeader(ctx, b, "scheduler") {
 		if err != nil {
 			log.Fatal(err)
 		}
@@ -167,7 +168,7 @@ func ExampleClient_WatchLeader() {
 		if err := first.Unlock(ctx); err != nil {
 			log.Fatal(err)
 		}
-		check(b.Campaign(ctx, "scheduler", []byte("host-b")))
+		check(b.Acquire(ctx, client.Request{Names: []string{"scheduler"}, Purpose: client.PurposeElection, Value: []byte("host-b")}))
 	}
 	// Output:
 	// host-a
@@ -208,7 +209,7 @@ func ExampleClient_Inspect() {
 	defer a.Close()
 	defer b.Close()
 
-	check(a.Acquire(ctx, client.Request{Name: "deploy", Labels: map[string]string{"version": "7"}}))
+	check(a.Acquire(ctx, client.Request{Names: []string{"deploy"}, Labels: map[string]string{"version": "7"}}))
 	waiting := make(chan error)
 	go func() {
 		_, err := b.Lock(ctx, "deploy")

@@ -126,9 +126,9 @@ func TestBreakPermit(t *testing.T) {
 	c := member(t, oneMember(t), "holder")
 	permit := must(c.Semaphore("uploads", 1).Acquire(bounded(t)))(t)
 	token := must(c.InspectSemaphore(bounded(t), "uploads"))(t).Holders[0].Token
-	if err := c.BreakPermit(bounded(t), "uploads", token, ""); err != nil {
+	if err := c.Break(bounded(t), "uploads", token, ""); err != nil {
 		t.Fatal(err)
 	}
 	receiveWithin(t, soon, permit.Done(), "the end of the permit")
-	mustBe(t, "a second break", c.BreakPermit(bounded(t), "uploads", token, ""), client.ErrNotHeld)
+	mustBe(t, "a second break", c.Break(bounded(t), "uploads", token, ""), client.ErrNotHeld)
 }

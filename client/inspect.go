@@ -3,26 +3,150 @@ package client
 import (
 	"context"
 	"iter"
+	"time"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
-type LockInfo = core.LockInfo
-type SemaphoreInfo = core.SemaphoreInfo
+// Claim is an entry in the queue of a lock or semaphore.
+type Claim struct {
+	Lock string // the name of the lock or semaphore
+	Mode Mode
 
+	// Token is the revision at which the claim was put, so it shows the order of the queue, and names the claim
+	// for [Client.Break]. It is a fencing token only if the mode is Exclusive.
+	Token fencing.Token
+
+	// These fields are the owner's word. The claims of other etcd clients have none of them.
+	Owner   string    // Config.Owner
+	Since   time.Time // when the claim was put, by the owner's clock
+	Purpose Purpose
+	Labels  map[string]string
+	Value   []byte
+	Reason  string // why a hold was taken; see package hold
+
+	Key   string // the claim's key in etcd
+	Lease int64  // the lease that it ends with; 0 if it never ends by itself
+}
+
+func claimOf(c keys.Claim) Claim {
+	return Claim{
+		Lock:    c.Lock,
+		Mode:    Mode(c.Mode),
+		Token:   c.Token,
+		Owner:   c.Owner,
+		Since:   c.Since,
+		Purpose: Purpose(c.Purpose),
+		Labels:  c.Labels,
+		Value:   c.Value,
+		Reason:  c.Reason,
+		Key:     c.Key,
+		Lease:   c.Lease,
+	}
+}
+
+func claimsOf(stored []keys.Claim) (claims []Claim) {
+	for _, c := range stored {
+		claims = append(claims, claimOf(c))
+	}
+	return claims
+}
+
+// LockInfo describes a lock at one revision. Its claims are for display: owners and labels of more than
+// 1 KiB are shortened, and labels or a value beyond 4 KiB are left out.
+type LockInfo struct {
+	Name     string
+	Holders  []Claim // one, or several if they share the lock; none if it is free
+	Waiters  []Claim // in the order in which they will get the lock
+	Revision int64   // of the store when this was read
+
+	// Fence is the highest token that the store's fence for this lock has admitted, or 0
+	// if there is none yet. Inspect sets it, List does not.
+	Fence fencing.Token
+
+	// FenceClosed means that the fence refuses the token in Fence, too: after a break, a
+	// restore, or an Update that did not need the lock.
+	FenceClosed bool
+}
+
+func lockInfoOf(info core.LockInfo) LockInfo {
+	return LockInfo{
+		Name:        info.Name,
+		Holders:     claimsOf(info.Holders),
+		Waiters:     claimsOf(info.Waiters),
+		Revision:    info.Revision,
+		Fence:       info.Fence,
+		FenceClosed: info.FenceClosed,
+	}
+}
+
+// Inspect returns who holds a lock, who waits for it, and its fence. A lock without
+// claims is free, which is not an error. If the fence is not valid, Inspect returns an
+// error and everything else.
 func (c *Client) Inspect(ctx context.Context, name string) (LockInfo, error) {
-	return c.core.Inspect(ctx, name)
+	info, err := c.core.Inspect(ctx, name)
+	return lockInfoOf(info), err
 }
-func (c *Client) InspectSemaphore(ctx context.Context, name string) (SemaphoreInfo, error) {
-	return c.core.InspectSemaphore(ctx, name)
-}
+
+// List yields the locks that have claims and whose names begin with prefix, in the order
+// of their keys, all at one revision. If it fails, it yields an error and stops.
 func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[LockInfo, error] {
-	return c.core.List(ctx, prefix)
+	return func(yield func(LockInfo, error) bool) {
+		for info, err := range c.core.List(ctx, prefix) {
+			if !yield(lockInfoOf(info), err) {
+				return
+			}
+		}
+	}
 }
-func (c *Client) ListSemaphores(ctx context.Context, prefix string) ([]SemaphoreInfo, error) {
-	return c.core.ListSemaphores(ctx, prefix)
+
+// SemaphoreInfo describes a semaphore at one revision. Its claims are shortened, as in [LockInfo].
+type SemaphoreInfo struct {
+	Name     string
+	Limit    int     // how many claims can hold at once; 0 if none is stored, or if it is not valid
+	Holders  []Claim // in order of arrival; more than Limit only after that was lowered
+	Waiters  []Claim // in the order in which they will get a permit
+	Revision int64   // of the store when this was read
 }
+
+func semaphoreInfoOf(info core.SemaphoreInfo) SemaphoreInfo {
+	holders, waiters := claimsOf(info.Holders), claimsOf(info.Waiters)
+	for _, claims := range [][]Claim{holders, waiters} {
+		for i := range claims {
+			claims[i].Mode = Permit // the stored value does not say so, only its key
+		}
+	}
+	return SemaphoreInfo{Name: info.Name, Limit: info.Limit, Holders: holders, Waiters: waiters, Revision: info.Revision}
+}
+
+// InspectSemaphore returns who holds a semaphore's permits and who waits for one. It is
+// not an error if the semaphore is not in use.
+func (c *Client) InspectSemaphore(ctx context.Context, name string) (SemaphoreInfo, error) {
+	info, err := c.core.InspectSemaphore(ctx, name)
+	return semaphoreInfoOf(info), err
+}
+
+// ListSemaphores is [Client.List] for semaphores, which it sorts by name.
+func (c *Client) ListSemaphores(ctx context.Context, prefix string) iter.Seq2[SemaphoreInfo, error] {
+	return func(yield func(SemaphoreInfo, error) bool) {
+		all, err := c.core.ListSemaphores(ctx, prefix)
+		if err != nil {
+			yield(SemaphoreInfo{}, err)
+			return
+		}
+		for _, info := range all {
+			if !yield(semaphoreInfoOf(info), nil) {
+				return
+			}
+		}
+	}
+}
+
+// OldestToken returns the lowest token that a lock in this namespace has or can still get: that of
+// the oldest holder or waiter, or the next one if there is none. No fence will be shown a lower
+// one again, except by holders that have lost their locks. It reads all locks.
 func (c *Client) OldestToken(ctx context.Context) (fencing.Token, error) {
 	return c.core.OldestToken(ctx)
 }

@@ -105,10 +105,10 @@ func TestInspectShowsForeignClaims(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(info.Holders) != 1 || info.Holders[0].Key != mutex.Key() || !info.Holders[0].Exclusive() || info.Holders[0].Lease == 0 {
+	if len(info.Holders) != 1 || info.Holders[0].Key != mutex.Key() || info.Holders[0].Mode != client.Exclusive || info.Holders[0].Lease == 0 {
 		t.Errorf("holders %+v, want the foreign mutex alone, exclusive, with its lease", info.Holders)
 	}
-	if len(info.Waiters) != 4 || slices.ContainsFunc(info.Waiters, func(c client.Claim) bool { return !c.Exclusive() || c.Lease != 0 || c.Owner != "" }) {
+	if len(info.Waiters) != 4 || slices.ContainsFunc(info.Waiters, func(c client.Claim) bool { return c.Mode != client.Exclusive || c.Lease != 0 || c.Owner != "" }) {
 		t.Errorf("waiters %+v, want the four foreign keys, exclusive, without lease and owner", info.Waiters)
 	}
 }
@@ -146,7 +146,7 @@ func TestLocksListsEveryClaim(t *testing.T) {
 			if len(info.Holders) != 1 || info.Revision != infos[0].Revision {
 				t.Errorf("Locks(%q): %s with %d holders at revision %d, want one, at %d", prefix, info.Name, len(info.Holders), info.Revision, infos[0].Revision)
 			}
-			if claims := append(info.Holders, info.Waiters...); !slices.IsSortedFunc(claims, func(a, b keys.Claim) int { return int(a.Token - b.Token) }) {
+			if claims := append(info.Holders, info.Waiters...); !slices.IsSortedFunc(claims, func(a, b client.Claim) int { return int(a.Token - b.Token) }) {
 				t.Errorf("Locks(%q): the claims of %s are not in the order of their tokens", prefix, info.Name)
 			}
 		}

@@ -41,16 +41,16 @@ func kinds() map[string]kind {
 			return s.Lock(ctx, "orders")
 		}, byLock},
 		"shared": {locks, 1, func(ctx context.Context, s *client.Session) (handle, error) {
-			return s.LockShared(ctx, "orders")
+			return s.Acquire(ctx, client.Request{Names: []string{"orders"}, Mode: client.Shared})
 		}, byLock},
 		"several": {locks, 3, func(ctx context.Context, s *client.Session) (handle, error) {
-			return s.LockAll(ctx, "more", "orders", "others")
+			return s.Acquire(ctx, client.Request{Names: []string{"more", "orders", "others"}})
 		}, byLock},
 		"permit": {permits, 1, func(ctx context.Context, s *client.Session) (handle, error) {
 			return s.Semaphore("orders", 1).Acquire(ctx)
 		}, byPermit},
 		"leadership": {locks, 1, func(ctx context.Context, s *client.Session) (handle, error) {
-			return s.Campaign(ctx, "orders", []byte("me"))
+			return s.Acquire(ctx, client.Request{Names: []string{"orders"}, Purpose: client.PurposeElection, Value: []byte("me")})
 		}, byLock},
 	}
 }
@@ -142,25 +142,25 @@ func (c *chaos) once(t *testing.T, rng *rand.Rand, by *client.Client) {
 	switch rng.IntN(7) {
 	case 0, 1, 2:
 		var l *client.Lock
-		if l, err = by.Acquire(ctx, client.Request{Name: name, Try: rng.IntN(4) == 0}); err == nil {
+		if l, err = by.Acquire(ctx, client.Request{Names: []string{name}, Try: rng.IntN(4) == 0}); err == nil {
 			c.inside[name].write(t)
 			release = l.Unlock
 		}
 	case 3, 4:
-		var l *client.SharedLock
-		if l, err = by.LockShared(ctx, name); err == nil {
+		var l *client.Lock
+		if l, err = by.Acquire(ctx, client.Request{Names: []string{name}, Mode: client.Shared}); err == nil {
 			c.inside[name].read(t)
 			release = l.Unlock
 		}
 	case 5:
-		var l *client.LockSet
-		if l, err = by.LockAll(ctx, "y", "x"); err == nil {
+		var l *client.Lock
+		if l, err = by.Acquire(ctx, client.Request{Names: []string{"y", "x"}}); err == nil {
 			c.inside["x"].write(t)
 			c.inside["y"].write(t)
 			release = l.Unlock
 		}
 	case 6:
-		var p *client.Permit
+		var p *client.Lock
 		if p, err = by.Semaphore("jobs", 2).Acquire(ctx); err == nil {
 			c.inside["jobs"].use(t, 2)
 			release = p.Unlock

@@ -38,12 +38,11 @@ func threeMembers(t testing.TB) *clustertest.Cluster {
 
 // fenced carries out one fenced operation of a handle: a write, if its kind can write.
 func fenced(h handle) (err error) {
-	switch l := h.(type) {
-	case *client.Lock:
-		_, err = l.KV().Put(context.Background(), "k", []byte("mine"))
-	case *client.LockSet:
-		_, err = l.KV("orders").Put(context.Background(), "k", []byte("mine"))
-	case *client.SharedLock:
+	l := h.(*client.Lock)
+	switch l.Claims()[0].Mode {
+	case client.Exclusive:
+		_, err = l.KVOf("orders").Put(context.Background(), "k", []byte("mine"))
+	case client.Shared:
 		_, err = l.KV().Get(context.Background(), "k")
 	}
 	return err
@@ -53,11 +52,8 @@ func fenced(h handle) (err error) {
 // like that of a service that was handed the sequencer. It returns nil for kinds without
 // a sequencer.
 func service(c *client.Client, h handle) (*kv.KV, error) {
-	switch l := h.(type) {
-	case *client.Lock:
-		return c.KV(l.Sequencer())
-	case *client.LockSet:
-		return c.KV(l.Sequencer("orders"))
+	if l := h.(*client.Lock); l.Token() != 0 {
+		return c.KV(l.SequencerOf("orders"))
 	}
 	return nil, nil
 }

@@ -1,72 +1,161 @@
 package client
 
 import (
+	"cmp"
 	"context"
+	"slices"
+	"sync"
+	"time"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/kvstore"
+	"github.com/fencelock/fencelock/internal/queue"
 )
 
-// Claim is an entry in the queue of a lock or semaphore.
-type Claim = keys.Claim
-
-// Request says which lock to take, and how.
-type Request struct {
-	Name   string
-	Try    bool              // do not wait: return ErrLocked if the lock is taken
-	Labels map[string]string // shown to people who look at the lock
-	Value  []byte            // carried by the claim for others to read; cannot be changed later
-}
-
-// Lock is the handle of an exclusive lock. Once it has ended, it stays ended: locking
-// again returns a new Lock with a new token. It is safe for concurrent use.
+// Lock is a lock that is held: an exclusive or a shared one, several exclusive ones together, or a
+// permit of a semaphore. Once it has ended, it stays ended: locking again returns a new Lock with
+// a new token. It is safe for concurrent use.
 type Lock struct {
-	*handle
-	kv *kv.KV
+	session *Session
+	ticket  *ticket
+	stores  []*kvstore.KV   // the records behind each of the ticket's entries
+	caller  context.Context // has the values of the caller's context, for the observer
+	since   time.Time       // when it was acquired
+	ctx     context.Context // ends with the lock
+	cancel  context.CancelCauseFunc
+
+	watched []int64 // its claims in the client's ClaimWatcher; under session.mu
+
+	mu  sync.Mutex
+	err error // why it ended: ErrLost or ErrNotHeld with the reason; nil while it is held
 }
 
-// Lock waits for the lock until ctx ends, also while the cluster is unavailable. If an outage outlasts
-// the default session, Lock queues again in a new one. A call that fails leaves no claim behind; to
-// name the holder and delete the claim, it may return up to 500 ms after ctx has ended.
-//
-// If ctx times out, the error matches context.DeadlineExceeded, and either ErrLocked or ErrUnavailable.
-// It is ErrLocked (a *LockedError, which names the holder if the cluster answers within 250 ms) if the call
-// has waited behind another claim, unless the cluster is known to be down. Other errors are ErrLost if the
-// claim was broken or its lease was revoked during the wait, ErrReentrant, ErrInvalidName and ErrClosed.
-//
-// In two cases, waiting would not help. Behind a key that another tool has put without a lease, Lock
-// returns ErrLocked at once. If the TLS handshake fails, it returns ErrUnavailable after the request timeout.
-func (l locker) Lock(ctx context.Context, name string) (*Lock, error) {
-	return l.Acquire(ctx, Request{Name: name})
-}
-
-// TryLock takes the lock if it is free. Otherwise it returns ErrLocked (a *LockedError that names
-// the holder), or ErrUnavailable after the request timeout. Its other errors are those of Lock.
-func (l locker) TryLock(ctx context.Context, name string) (*Lock, error) {
-	return l.Acquire(ctx, Request{Name: name, Try: true})
-}
-
-// Acquire is Lock or TryLock with labels or a value.
-func (l locker) Acquire(ctx context.Context, req Request) (*Lock, error) {
-	h, err := l.lock(ctx, request{names: []string{req.Name}, mode: keys.Exclusive, try: req.Try, labels: req.Labels, value: req.Value})
-	if err != nil {
-		return nil, err
+// newLock returns the Lock of a ticket whose claims hold.
+func newLock(caller context.Context, t *ticket) *Lock {
+	l := &Lock{session: t.session, ticket: t, caller: context.WithoutCancel(caller), since: time.Now()}
+	l.ctx, l.cancel = context.WithCancelCause(l.withTokens(context.Background()))
+	for _, e := range t.entries {
+		l.stores = append(l.stores, l.newStore(e))
 	}
-	return &Lock{handle: h, kv: h.records(h.ticket.entries[0])}, nil
+	return l
 }
 
-// Name returns the lock's name.
+// Name returns the name of the lock or semaphore. Of several locks, it returns the first in sorted order.
 func (l *Lock) Name() string { return l.ticket.entries[0].Lock }
 
-// Token returns the lock's fencing token.
-func (l *Lock) Token() fencing.Token { return l.ticket.token() }
+// Names returns the names of all the locks that are held together, sorted.
+func (l *Lock) Names() []string { return slices.Clone(l.ticket.request.names) }
 
-// Sequencer returns the lock's name and token. Pass it to every service that works on the
-// lock's behalf, so that the service can refuse this holder once it has been overtaken.
-func (l *Lock) Sequencer() fencing.Sequencer { return l.kv.Sequencer() }
+// Token returns the fencing token. Locks that were taken together have the same one. A shared lock and a permit
+// have none: Token returns 0, which every fence refuses.
+func (l *Lock) Token() fencing.Token {
+	if l.ticket.request.mode != keys.Exclusive {
+		return 0
+	}
+	return l.ticket.token()
+}
 
-// KV returns the records behind this lock's fence. Every call returns the same handle.
-// Once the lock has ended, the handle's methods return the same error as Err. If the lock
-// ends right after that check, the store refuses the operation.
-func (l *Lock) KV() *kv.KV { return l.kv }
+// Sequencer returns the lock's name and token. Pass it to every service that works on the lock's behalf, so that
+// the service can refuse this holder once it has been overtaken. If there is no token, or if several
+// locks are held, it returns the zero Sequencer, which every fence refuses; see [Lock.SequencerOf].
+func (l *Lock) Sequencer() fencing.Sequencer {
+	if len(l.ticket.entries) > 1 {
+		return fencing.Sequencer{}
+	}
+	return l.SequencerOf(l.Name())
+}
+
+// SequencerOf is [Lock.Sequencer] for one of several locks that are held together. For any other name,
+// it returns the zero Sequencer.
+func (l *Lock) SequencerOf(name string) fencing.Sequencer {
+	if l.Token() == 0 || !slices.Contains(l.ticket.request.names, name) {
+		return fencing.Sequencer{}
+	}
+	return fencing.Sequencer{Lock: name, Token: l.Token()}
+}
+
+// Claims returns the holder's own entries in the queues, as others see them: one for each lock, sorted by name.
+func (l *Lock) Claims() []Claim {
+	t := l.ticket
+	claims := make([]Claim, len(t.entries))
+	for i, e := range t.entries {
+		claims[i] = claimOf(keys.Claim{ClaimValue: t.value, Lock: e.Lock, Key: e.Key, Token: e.Token, Lease: l.session.Lease()})
+		claims[i].Mode = Mode(e.Mode)
+	}
+	return claims
+}
+
+// Context returns a context that ends with the lock and has the lock's Err as its cause.
+// It carries the lock's sequencer, if there is one; see fencing.FromContext.
+func (l *Lock) Context() context.Context { return l.ctx }
+
+// Done returns a channel that is closed when the lock has ended, whether it was lost or
+// released.
+func (l *Lock) Done() <-chan struct{} { return l.ctx.Done() }
+
+// Err returns nil while the lock is held. After that, it returns ErrLost, or ErrNotHeld
+// if the lock was released, with the reason. It reads the clock, so it is right as soon
+// as a paused process continues. But the process can also pause right after calling Err,
+// so only a fence protects a write.
+func (l *Lock) Err() error {
+	l.mu.Lock()
+	err := l.err
+	l.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	return lockError(l.session.Err())
+}
+
+// Deadline returns the time until which the lock can be trusted if no further renewal
+// succeeds. Each renewal extends it.
+func (l *Lock) Deadline() time.Time { return time.Now().Add(l.session.keeper.Left()) }
+
+// TTL returns how long the lock stays taken after its holder has died, as granted by the cluster.
+func (l *Lock) TTL() time.Duration { return l.session.TTL() }
+
+// Bind returns a child of ctx that carries the lock's sequencer, if there is one. When
+// the lock ends, the child is cancelled with the lock's Err as its cause. Call cancel
+// when the work is done.
+func (l *Lock) Bind(ctx context.Context) (bound context.Context, cancel context.CancelFunc) {
+	return l.bind(l.withTokens(ctx))
+}
+
+func (l *Lock) bind(ctx context.Context) (bound context.Context, cancel context.CancelFunc) {
+	bound, end := context.WithCancelCause(ctx)
+	stop := context.AfterFunc(l.ctx, func() { end(context.Cause(l.ctx)) })
+	return bound, func() {
+		stop()
+		end(nil)
+	}
+}
+
+// sharedKey is the context key for the token of a shared lock. The token is not passed as
+// a sequencer, because services would mistake it for that of an exclusive holder.
+type sharedKey struct{ lock string }
+
+// withTokens returns a child of ctx that carries the tokens of the claims.
+func (l *Lock) withTokens(ctx context.Context) context.Context {
+	for _, e := range l.ticket.entries {
+		switch e.Mode {
+		case keys.Exclusive:
+			ctx = fencing.NewContext(ctx, sequencerOf(e))
+		case keys.Shared:
+			ctx = context.WithValue(ctx, sharedKey{e.Lock}, e.Token)
+		}
+	}
+	return ctx
+}
+
+// tokenFrom returns the token of the lock in ctx, exclusive or shared, or 0 if ctx does not
+// carry the lock.
+func tokenFrom(ctx context.Context, lock string) fencing.Token {
+	exclusive, _ := fencing.FromContext(ctx, lock)
+	shared, _ := ctx.Value(sharedKey{lock}).(fencing.Token)
+	return cmp.Or(exclusive.Token, shared)
+}
+
+func sequencerOf(e queue.Entry) fencing.Sequencer {
+	return fencing.Sequencer{Lock: e.Lock, Token: e.Token}
+}

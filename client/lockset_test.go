@@ -14,11 +14,11 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-func goAll(ctx context.Context, c locker, names ...string) <-chan result[*client.LockSet] {
-	return start(func() (*client.LockSet, error) { return c.LockAll(ctx, names...) })
+func goAll(ctx context.Context, c locker, names ...string) <-chan result[*client.Lock] {
+	return start(func() (*client.Lock, error) { return c.Acquire(ctx, client.Request{Names: names}) })
 }
 
-func holdAll(t testing.TB, c locker, names ...string) *client.LockSet {
+func holdAll(t testing.TB, c locker, names ...string) *client.Lock {
 	t.Helper()
 	return granted(t, goAll(context.Background(), c, names...))
 }
@@ -45,27 +45,29 @@ func TestLockAllTakesEachNameOnce(t *testing.T) {
 		if len(queue) != 1 || queue[0].CreateRevision != int64(l.Token()) {
 			t.Errorf("queue of %s: %v, want one claim with token %v", name, keysOf(queue), l.Token())
 		}
-		if got, want := l.Sequencer(name), (fencing.Sequencer{Lock: name, Token: l.Token()}); got != want {
+		if got, want := l.SequencerOf(name), (fencing.Sequencer{Lock: name, Token: l.Token()}); got != want {
 			t.Errorf("sequencer %v, want %v", got, want)
 		}
-		if got, ok := fencing.FromContext(l.Context(), name); !ok || got != l.Sequencer(name) {
+		if got, ok := fencing.FromContext(l.Context(), name); !ok || got != l.SequencerOf(name) {
 			t.Errorf("its context carries %v, %t for %s", got, ok, name)
 		}
-		if _, err := l.KV(name).Put(t.Context(), "k", []byte(name)); err != nil {
+		if _, err := l.KVOf(name).Put(t.Context(), "k", []byte(name)); err != nil {
 			t.Errorf("put behind %s: %v", name, err)
 		}
-		if first, second := l.KV(name), l.KV(name); first != second {
+		if first, second := l.KVOf(name), l.KVOf(name); first != second {
 			t.Errorf("KV(%q) is not always the same handle", name)
 		}
 	}
-	if l.KV("d") != nil || l.Sequencer("d") != (fencing.Sequencer{}) {
-		t.Errorf("of a name that is not held: %v, %v, want neither a handle nor a sequencer", l.KV("d"), l.Sequencer("d"))
+	mustBe(t, "the records of a name that is not held", second(l.KVOf("d").Get(t.Context(), "k")), client.ErrInvalidName)
+	mustBe(t, "the records without a name", second(l.KV().Put(t.Context(), "k", nil)), client.ErrInvalidName)
+	if other, unnamed := l.SequencerOf("d"), l.Sequencer(); other != (fencing.Sequencer{}) || unnamed != other {
+		t.Errorf("got the sequencer %v for a name that is not held, and %v without a name; want none", other, unnamed)
 	}
 	bound, cancel := l.Bind(t.Context())
 	defer cancel()
 	_, err := c.Lock(bound, "b")
 	mustBe(t, "Lock in its context", err, client.ErrReentrant)
-	_, err = c.LockAll(bound, "x", "c")
+	_, err = c.Acquire(bound, client.Request{Names: []string{"x", "c"}})
 	mustBe(t, "LockAll in its context", err, client.ErrReentrant)
 	unlock(t, l)
 	mustBe(t, "second Unlock", l.Unlock(t.Context()), client.ErrNotHeld)
@@ -81,7 +83,12 @@ func TestLockAllCountsNames(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	c := member(t, cluster, "a")
-	calls := map[string]func(context.Context, ...string) (*client.LockSet, error){"LockAll": c.LockAll, "TryLockAll": c.TryLockAll}
+	calls := map[string]func(context.Context, ...string) (*client.Lock, error){}
+	for how, try := range map[string]bool{"a wait": false, "a try": true} {
+		calls[how] = func(ctx context.Context, names ...string) (*client.Lock, error) {
+			return c.Acquire(ctx, client.Request{Names: names, Try: try})
+		}
+	}
 	for what, names := range map[string][]string{"none": nil, "one too many": manyNames(client.MaxLocks + 1)} {
 		for how, call := range calls {
 			if _, err := call(t.Context(), names...); err == nil || !strings.Contains(err.Error(), fmt.Sprint(len(names))) {
@@ -89,7 +96,7 @@ func TestLockAllCountsNames(t *testing.T) {
 			}
 		}
 	}
-	_, err := c.LockAll(t.Context(), "a", "b//c")
+	_, err := c.Acquire(t.Context(), client.Request{Names: []string{"a", "b//c"}})
 	mustBe(t, "an invalid name", err, client.ErrInvalidName)
 	for how, call := range calls {
 		l, err := call(t.Context(), append(manyNames(client.MaxLocks), "many/1")...)
@@ -183,7 +190,7 @@ func TestLosingOneLockLosesAll(t *testing.T) {
 	}
 	mustBe(t, "Err", l.Err(), client.ErrLost)
 	mustBe(t, "its context", context.Cause(l.Context()), client.ErrLost)
-	mustBe(t, "Put", second(l.KV("x").Put(t.Context(), "k", nil)), client.ErrLost)
+	mustBe(t, "Put", second(l.KVOf("x").Put(t.Context(), "k", nil)), client.ErrLost)
 	unlock(t, granted(t, other))
 	mustBe(t, "Unlock", l.Unlock(t.Context()), client.ErrLost)
 	for _, name := range l.Names() {
@@ -217,7 +224,7 @@ func TestTryLockAllIsAllOrNothing(t *testing.T) {
 	held := hold(t, a, "y")
 	unlock(t, hold(t, b, "warm"))
 	before := revision(t, etcd)
-	_, err := b.TryLockAll(t.Context(), "x", "y", "z")
+	_, err := b.Acquire(t.Context(), client.Request{Names: []string{"x", "y", "z"}, Try: true})
 	lockedError(t, "TryLockAll", err, "a", held.Token())
 	if got := revision(t, etcd); got != before {
 		t.Errorf("a refused try made %d commits, want none", got-before)
@@ -228,7 +235,7 @@ func TestTryLockAllIsAllOrNothing(t *testing.T) {
 		}
 	}
 	unlock(t, held)
-	l, err := b.TryLockAll(t.Context(), "x", "y", "z")
+	l, err := b.Acquire(t.Context(), client.Request{Names: []string{"x", "y", "z"}, Try: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -245,11 +252,11 @@ func TestTryLockAllRaces(t *testing.T) {
 	clients := []*client.Client{member(t, cluster, "a"), member(t, cluster, "b")}
 	for range 5 {
 		var mu sync.Mutex
-		var won []*client.LockSet
+		var won []*client.Lock
 		var racing sync.WaitGroup
 		for i := range 16 {
 			racing.Go(func() {
-				l, err := clients[i%2].TryLockAll(context.Background(), "x", fmt.Sprint("own/", i), "y")
+				l, err := clients[i%2].Acquire(context.Background(), client.Request{Names: []string{"x", fmt.Sprint("own/", i), "y"}, Try: true})
 				if err != nil {
 					mustBe(t, "TryLockAll", err, client.ErrLocked)
 					return
@@ -292,7 +299,9 @@ func TestCancelledLockAllLeavesNothing(t *testing.T) {
 	leavesNothing(began)
 
 	began = time.Now()
-	err := timeOut(t, 200*time.Millisecond, func(ctx context.Context) error { return second(c.LockAll(ctx, "x", "y", "z")) })
+	err := timeOut(t, 200*time.Millisecond, func(ctx context.Context) error {
+		return second(c.Acquire(ctx, client.Request{Names: []string{"x", "y", "z"}}))
+	})
 	mustBe(t, "out of time", err, context.DeadlineExceeded)
 	lockedError(t, "out of time", err, "holder", held.Token())
 	leavesNothing(began)
@@ -359,7 +368,7 @@ func TestLockAllAmongOtherKinds(t *testing.T) {
 	notYet(t, all, "LockAll behind a reader")
 	unlock(t, reader)
 	l := granted(t, all)
-	if _, err := a.TryLockShared(t.Context(), "x"); err == nil {
+	if _, err := a.Acquire(t.Context(), client.Request{Names: []string{"x"}, Mode: client.Shared, Try: true}); err == nil {
 		t.Error("TryLockShared of a lock of the set: got it, want ErrLocked")
 	}
 	unlock(t, l)
@@ -392,7 +401,7 @@ func TestTryBesideAWaitingSet(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	set := make(chan error, 1)
 	go func() {
-		_, err := c.LockAll(ctx, "orders", "stock")
+		_, err := c.Acquire(ctx, client.Request{Names: []string{"orders", "stock"}})
 		set <- err
 	}()
 	awaitQueue(t, cluster.Client(t), "stock", 2)

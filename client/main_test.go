@@ -75,9 +75,7 @@ func within(t testing.TB, d time.Duration) context.Context {
 // locker has the methods that clients and sessions have in common.
 type locker interface {
 	Lock(ctx context.Context, name string) (*client.Lock, error)
-	LockShared(ctx context.Context, name string) (*client.SharedLock, error)
-	LockAll(ctx context.Context, names ...string) (*client.LockSet, error)
-	TryLockAll(ctx context.Context, names ...string) (*client.LockSet, error)
+	Acquire(ctx context.Context, req client.Request) (*client.Lock, error)
 	TryLock(ctx context.Context, name string) (*client.Lock, error)
 }
 
@@ -88,7 +86,7 @@ type labelled struct {
 }
 
 func (l labelled) Lock(ctx context.Context, name string) (*client.Lock, error) {
-	return l.Acquire(ctx, client.Request{Name: name, Labels: map[string]string{"job": l.job}})
+	return l.Acquire(ctx, client.Request{Names: []string{name}, Labels: map[string]string{"job": l.job}})
 }
 
 // hold takes a lock that is free, or will be soon.

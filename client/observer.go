@@ -12,9 +12,9 @@ import (
 // an Observer for Prometheus, and the module client/oteltrace has one for OpenTelemetry.
 //
 // A ctx carries the values of the caller's context, such as a trace, but does not end.
-// locks has one name, or several for [Client.LockAll] and [Client.UpdateAll].
+// locks has one name, or several for locks that are taken or updated together.
 type Observer interface {
-	// Acquired reports that locks were granted after waiting this long, or, if err
+	// Acquired reports that locks were acquired after waiting this long, or, if err
 	// is not nil, why they were not.
 	Acquired(ctx context.Context, locks []string, waited time.Duration, err error)
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
 )
 
 // README.md and docs/go.md show these functions, and withdraw of examples/fences/sql.go.
@@ -45,15 +46,15 @@ func book(account *client.Tx, amount int) error {
 }
 
 func report(ctx context.Context, c *client.Client, build func(context.Context) error) error {
-	job := client.Job{Name: "reports/hourly", Tick: time.Now().Truncate(time.Hour)}
-	_, err := c.Once(ctx, job, func(ctx context.Context, _ *client.Lock) error {
+	job := recipe.Job{Name: "reports/hourly", Tick: time.Now().Truncate(time.Hour)}
+	_, err := recipe.Once(ctx, c, job, func(ctx context.Context, _ *client.Lock) error {
 		return build(ctx) // on one replica, while the others wait
 	})
 	return err // nil if this hour's run has succeeded, here or elsewhere
 }
 
 func lead(ctx context.Context, c *client.Client, schedule func(context.Context) error) error {
-	return c.Lead(ctx, "jobs/scheduler", nil, func(ctx context.Context, _ *client.Lock) error {
+	return recipe.Lead(ctx, c, "jobs/scheduler", nil, func(ctx context.Context, _ *client.Lock) error {
 		return schedule(ctx) // runs until ctx ends, which it does with the leadership
 	})
 }

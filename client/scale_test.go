@@ -210,7 +210,9 @@ func eventsPerHandOver(t *testing.T, waiters int, together bool) float64 {
 	locked := make(chan result[*client.Lock], waiters)
 	one := session(t, c, time.Minute)
 	for range waiters { // each has its own claim
-		lock := func() (*client.Lock, error) { return one.Campaign(context.Background(), "orders", nil) }
+		lock := func() (*client.Lock, error) {
+			return one.Acquire(context.Background(), client.Request{Names: []string{"orders"}, Purpose: client.PurposeElection})
+		}
 		if !together {
 			s := session(t, c, time.Minute)
 			lock = func() (*client.Lock, error) { return s.Lock(context.Background(), "orders") }

@@ -25,9 +25,6 @@ type Semaphore struct {
 	limit  int
 }
 
-// Permit is the handle of one of a semaphore's permits. Unlock or Release gives it back.
-type Permit struct{ *handle }
-
 // Semaphore returns the semaphore with this name. It sends no request. The first caller
 // of Acquire sets the limit. Later callers must pass the same one, unless it was changed
 // with [Client.SetSemaphoreLimit]. Unless it was, the members forget the limit when they
@@ -37,22 +34,15 @@ func (l locker) Semaphore(name string, limit int) *Semaphore {
 }
 
 // Acquire waits for a permit until ctx ends. Permits are granted first come, first
-// served. The errors are those of [Client.Lock]. Acquire also fails if the semaphore has
-// a different limit.
-func (s *Semaphore) Acquire(ctx context.Context) (*Permit, error) { return s.acquire(ctx, false) }
+// served. The errors are those of [Client.Lock], and [ErrWrongLimit] if the
+// semaphore has a different limit. Unlock or Release gives the permit back.
+func (s *Semaphore) Acquire(ctx context.Context) (*Lock, error) {
+	return s.locker.Acquire(ctx, Request{Names: []string{s.name}, Mode: Permit, Limit: s.limit})
+}
 
 // TryAcquire takes a permit if one is free. The errors are those of [Client.TryLock].
-func (s *Semaphore) TryAcquire(ctx context.Context) (*Permit, error) { return s.acquire(ctx, true) }
-
-func (s *Semaphore) acquire(ctx context.Context, try bool) (*Permit, error) {
-	if err := checkLimit(s.name, s.limit); err != nil {
-		return nil, err
-	}
-	h, err := s.locker.lock(ctx, request{names: []string{s.name}, mode: keys.Permit, limit: s.limit, try: try})
-	if err != nil {
-		return nil, err
-	}
-	return &Permit{handle: h}, nil
+func (s *Semaphore) TryAcquire(ctx context.Context) (*Lock, error) {
+	return s.locker.Acquire(ctx, Request{Names: []string{s.name}, Mode: Permit, Limit: s.limit, Try: true})
 }
 
 // SetSemaphoreLimit changes how many permits a semaphore has, for all its users. From

@@ -54,8 +54,11 @@ func TestPermitsOutlastALowerLimit(t *testing.T) {
 		}
 		inspected, err := c.InspectSemaphore(ctx, "s")
 		require.NoError(t, err)
-		listed, err := c.ListSemaphores(ctx, "")
-		require.NoError(t, err)
+		var listed []client.SemaphoreInfo
+		for info, err := range c.ListSemaphores(ctx, "") {
+			require.NoError(t, err)
+			listed = append(listed, info)
+		}
 		if len(inspected.Holders) != n || len(listed[0].Holders) != n {
 			t.Errorf("%s: got %d holders, and %d in the list; want %d", when, len(inspected.Holders), len(listed[0].Holders), n)
 		}

@@ -15,11 +15,11 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-func goPermit(ctx context.Context, s *client.Semaphore) <-chan result[*client.Permit] {
-	return start(func() (*client.Permit, error) { return s.Acquire(ctx) })
+func goPermit(ctx context.Context, s *client.Semaphore) <-chan result[*client.Lock] {
+	return start(func() (*client.Lock, error) { return s.Acquire(ctx) })
 }
 
-func permit(t testing.TB, s *client.Semaphore) *client.Permit {
+func permit(t testing.TB, s *client.Semaphore) *client.Lock {
 	t.Helper()
 	return granted(t, goPermit(context.Background(), s))
 }
@@ -72,12 +72,12 @@ func TestSemaphoreServesFirstComeFirst(t *testing.T) {
 	etcd := cluster.Client(t)
 	a := member(t, cluster, "a").Semaphore("jobs", 2)
 	first, second := permit(t, a), permit(t, a)
-	var waiting []<-chan result[*client.Permit]
+	var waiting []<-chan result[*client.Lock]
 	for i := range 4 {
 		waiting = append(waiting, goPermit(t.Context(), member(t, cluster, "waiter").Semaphore("jobs", 2)))
 		awaitClaims(t, etcd, permitPrefix("jobs"), 3+i)
 	}
-	free := []*client.Permit{second, first} // permits can be released in any order
+	free := []*client.Lock{second, first} // permits can be released in any order
 	for i, w := range waiting {
 		unlock(t, free[0])
 		p := granted(t, w)
@@ -224,7 +224,7 @@ func TestTryAcquireRaces(t *testing.T) {
 	clients := []*client.Client{member(t, cluster, "a"), member(t, cluster, "b")}
 	for range 5 {
 		var mu sync.Mutex
-		var won []*client.Permit
+		var won []*client.Lock
 		var racing sync.WaitGroup
 		for i := range 20 {
 			racing.Go(func() {
@@ -382,9 +382,9 @@ func TestSemaphoreLimitIsChanged(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	old, next := member(t, cluster, "old"), member(t, cluster, "next")
-	held := []*client.Permit{permit(t, old.Semaphore("jobs", 1))}
-	waiting := []<-chan result[*client.Permit]{
-		start(func() (*client.Permit, error) { return old.Semaphore("jobs", 1).Acquire(t.Context()) }),
+	held := []*client.Lock{permit(t, old.Semaphore("jobs", 1))}
+	waiting := []<-chan result[*client.Lock]{
+		start(func() (*client.Lock, error) { return old.Semaphore("jobs", 1).Acquire(t.Context()) }),
 	}
 	awaitClaims(t, etcd, permitPrefix("jobs"), 2)
 	if _, err := next.Semaphore("jobs", 3).TryAcquire(t.Context()); err == nil || !strings.Contains(err.Error(), "SetSemaphoreLimit") {
@@ -399,7 +399,7 @@ func TestSemaphoreLimitIsChanged(t *testing.T) {
 	if err := old.SetSemaphoreLimit(t.Context(), "jobs", 1); err != nil {
 		t.Fatal(err)
 	}
-	last := start(func() (*client.Permit, error) { return next.Semaphore("jobs", 3).Acquire(t.Context()) })
+	last := start(func() (*client.Lock, error) { return next.Semaphore("jobs", 3).Acquire(t.Context()) })
 	awaitClaims(t, etcd, permitPrefix("jobs"), 4)
 	for _, p := range held {
 		notYet(t, last, "one that waits for a single permit")

@@ -53,12 +53,12 @@ type Session struct {
 	ending sync.Once          // see endLease
 
 	mu      sync.Mutex
-	held    map[*handle]struct{} // everything that was granted and has not ended; nil once the session has ended
-	claims  int                  // the number of claims of those handles
-	peak    int                  // the most that it has held
-	churn   int                  // grants since then
-	using   int                  // calls that may still get a lock
-	retired bool                 // close it as soon as nothing is held or in use
+	held    map[*Lock]struct{} // everything that was granted and has not ended; nil once the session has ended
+	claims  int                // the number of claims of those locks
+	peak    int                // the most that it has held
+	churn   int                // grants since then
+	using   int                // calls that may still get a lock
+	retired bool               // close it as soon as nothing is held or in use
 }
 
 // NewSession opens a session with its own time to live, for locks that must become free
@@ -102,7 +102,7 @@ func (c *Client) openSession(ctx context.Context, ttl time.Duration) (*Session, 
 		log:        c.core.Log.With("session", fmt.Sprintf("%x", int64(granted.ID))),
 		lease:      granted,
 		turnstiles: turnstiles{byLock: map[string]*turnstile{}},
-		held:       map[*handle]struct{}{},
+		held:       map[*Lock]struct{}{},
 	}
 	s.locker = locker{client: c, session: s}
 	s.ctx, s.cancel = context.WithCancelCause(context.Background())
@@ -134,8 +134,8 @@ func (s *Session) ended(cause error) {
 	held := s.held
 	s.held = nil
 	s.mu.Unlock()
-	for h := range held {
-		h.lose(lockError(cause))
+	for l := range held {
+		l.lose(lockError(cause))
 	}
 	s.cancel(cause)
 	if errors.Is(cause, ErrLost) {
@@ -176,8 +176,8 @@ func (s *Session) use(ctx context.Context) (_ context.Context, done func(), err 
 	}, nil
 }
 
-// addHandle registers a handle that was granted. It fails if the session has ended.
-func (s *Session) addHandle(h *handle) error {
+// addLock registers a lock that was acquired. It fails if the session has ended.
+func (s *Session) addLock(l *Lock) error {
 	if err := s.keeper.Err(); err != nil {
 		return err
 	}
@@ -186,12 +186,12 @@ func (s *Session) addHandle(h *handle) error {
 	if s.held == nil { // it ended in the meantime
 		return s.keeper.Err()
 	}
-	s.held[h] = struct{}{}
-	for _, e := range h.ticket.entries {
-		h.monitored = append(h.monitored, s.client.monitor.Add(e, s.lease.ID, h.claimDeleted))
+	s.held[l] = struct{}{}
+	for _, e := range l.ticket.entries {
+		l.watched = append(l.watched, s.client.watcher.Add(e, s.lease.ID, l.claimDeleted))
 	}
-	s.claims += len(h.ticket.entries)
-	s.client.held.Add(int64(len(h.ticket.entries)))
+	s.claims += len(l.ticket.entries)
+	s.client.held.Add(int64(len(l.ticket.entries)))
 	s.churn++
 	if s.claims > s.peak {
 		s.peak, s.churn = s.claims, 0
@@ -199,16 +199,16 @@ func (s *Session) addHandle(h *handle) error {
 	return nil
 }
 
-// removeHandle forgets a handle that has ended.
-func (s *Session) removeHandle(h *handle) {
+// removeLock forgets a lock that has ended.
+func (s *Session) removeLock(l *Lock) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.held, h)
-	for _, id := range h.monitored {
-		s.client.monitor.Remove(id)
+	delete(s.held, l)
+	for _, id := range l.watched {
+		s.client.watcher.Remove(id)
 	}
-	s.claims -= len(h.ticket.entries)
-	s.client.held.Add(-int64(len(h.ticket.entries)))
+	s.claims -= len(l.ticket.entries)
+	s.client.held.Add(-int64(len(l.ticket.entries)))
 	s.closeIfDone()
 }
 
@@ -264,6 +264,8 @@ func (s *Session) claimValue(ctx context.Context, q queue.Queue, req request) (k
 		return keys.ClaimValue{}, err
 	}
 	value := s.client.core.ClaimValue(req.labels)
-	value.Value, value.Seal = req.value, seal
+	value.Purpose = req.purpose
+	value.Value = req.value
+	value.Seal = seal
 	return value, nil
 }

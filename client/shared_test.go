@@ -16,11 +16,13 @@ import (
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
-func goShared(c locker, name string) <-chan result[*client.SharedLock] {
-	return start(func() (*client.SharedLock, error) { return c.LockShared(context.Background(), name) })
+func goShared(c locker, name string) <-chan result[*client.Lock] {
+	return start(func() (*client.Lock, error) {
+		return c.Acquire(context.Background(), client.Request{Names: []string{name}, Mode: client.Shared})
+	})
 }
 
-func share(t testing.TB, c locker, name string) *client.SharedLock {
+func share(t testing.TB, c locker, name string) *client.Lock {
 	t.Helper()
 	return granted(t, goShared(c, name))
 }
@@ -32,7 +34,7 @@ func TestSharedHoldersAndWriters(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	a, b := member(t, cluster, "a"), member(t, cluster, "b")
-	readers := []*client.SharedLock{share(t, a, "orders"), share(t, b, "orders"), share(t, a, "orders")}
+	readers := []*client.Lock{share(t, a, "orders"), share(t, b, "orders"), share(t, a, "orders")}
 	writer := waitFor(t, etcd, b, "orders", 4)
 	late := goShared(a, "orders")
 	awaitQueue(t, etcd, "orders", 5)
@@ -58,8 +60,8 @@ func TestSharedHoldersAndWriters(t *testing.T) {
 	notYet(t, later, "a reader behind a reader behind a writer")
 	unlock(t, held)
 	one, other := granted(t, late), granted(t, later)
-	if one.Token() <= held.Token() || other.Token() <= one.Token() {
-		t.Errorf("tokens %v, %v, %v, want them to rise", held.Token(), one.Token(), other.Token())
+	if one.Claims()[0].Token <= held.Token() || other.Claims()[0].Token <= one.Claims()[0].Token {
+		t.Errorf("tokens %v, %v, %v, want them to rise", held.Token(), one.Claims()[0].Token, other.Claims()[0].Token)
 	}
 	unlock(t, other)
 	unlock(t, one)
@@ -90,9 +92,9 @@ func TestSharedLockDoesNotReenter(t *testing.T) {
 	bound, cancel := l.Bind(t.Context())
 	defer cancel()
 	for what, ctx := range map[string]context.Context{"its context": l.Context(), "a bound one": bound} {
-		mustBe(t, "LockShared with "+what, second(c.LockShared(ctx, "orders")), client.ErrReentrant)
+		mustBe(t, "LockShared with "+what, second(c.Acquire(ctx, client.Request{Names: []string{"orders"}, Mode: client.Shared})), client.ErrReentrant)
 		mustBe(t, "Lock with "+what, second(c.Lock(ctx, "orders")), client.ErrReentrant)
-		mustBe(t, "TryLockAll with "+what, second(c.TryLockAll(ctx, "other", "orders")), client.ErrReentrant)
+		mustBe(t, "TryLockAll with "+what, second(c.Acquire(ctx, client.Request{Names: []string{"other", "orders"}, Try: true})), client.ErrReentrant)
 		unlock(t, must(c.Lock(ctx, "other"))(t))
 	}
 	unlock(t, l)
@@ -103,12 +105,13 @@ func TestTryLockShared(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	a, b := member(t, cluster, "a"), member(t, cluster, "b")
-	first, second := must(a.TryLockShared(t.Context(), "orders"))(t), must(b.TryLockShared(t.Context(), "orders"))(t)
+	try := client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true}
+	first, second := must(a.Acquire(t.Context(), try))(t), must(b.Acquire(t.Context(), try))(t)
 	_, err := b.TryLock(t.Context(), "orders")
-	lockedError(t, "TryLock beside readers", err, "a", first.Token())
+	lockedError(t, "TryLock beside readers", err, "a", first.Claims()[0].Token)
 	writer := waitFor(t, etcd, a, "orders", 3)
 	before := revision(t, etcd)
-	_, err = b.TryLockShared(t.Context(), "orders")
+	_, err = b.Acquire(t.Context(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true})
 	lockedError(t, "TryLockShared behind a waiting writer", err, "a", fencing.Token(queueOf(t, etcd, "orders")[2].CreateRevision))
 	if got := revision(t, etcd); got != before {
 		t.Errorf("a refused try made %d commits, want none", got-before)
@@ -116,10 +119,10 @@ func TestTryLockShared(t *testing.T) {
 	unlock(t, first)
 	unlock(t, second)
 	held := granted(t, writer)
-	_, err = b.TryLockShared(t.Context(), "orders")
+	_, err = b.Acquire(t.Context(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true})
 	lockedError(t, "TryLockShared beside a writer", err, "a", held.Token())
 	unlock(t, held)
-	unlock(t, must(b.TryLockShared(t.Context(), "orders"))(t))
+	unlock(t, must(b.Acquire(t.Context(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true}))(t))
 	awaitQueue(t, etcd, "orders", 0)
 }
 
@@ -133,7 +136,7 @@ func TestTryLockSharedRaces(t *testing.T) {
 	var racing sync.WaitGroup
 	for i := range 24 {
 		racing.Go(func() {
-			l, err := clients[i%3].TryLockShared(context.Background(), "orders")
+			l, err := clients[i%3].Acquire(context.Background(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true})
 			if err != nil {
 				t.Errorf("racer %d: %v", i, err)
 				return
@@ -156,7 +159,7 @@ func TestTryLockSharedRaces(t *testing.T) {
 		return l.Unlock(context.Background())
 	}
 	read := func(c *client.Client) error {
-		l, err := c.TryLockShared(context.Background(), "orders")
+		l, err := c.Acquire(context.Background(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true})
 		if err != nil {
 			return err
 		}
@@ -205,7 +208,7 @@ func TestSharedWaiterFindsAWriterFarAhead(t *testing.T) {
 			awaitQueue(t, etcd, name, between+2)
 			ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 			defer cancel()
-			_, err := c.LockShared(ctx, name)
+			_, err := c.Acquire(ctx, client.Request{Names: []string{name}, Mode: client.Shared})
 			mustBe(t, "a second reader", err, context.DeadlineExceeded)
 			notYet(t, waiting, "a reader far behind a writer")
 			if _, err := etcd.Delete(t.Context(), writer); err != nil {
@@ -228,7 +231,7 @@ func TestSharedClaimBehindManySharedOnesHolds(t *testing.T) {
 	}
 	c := member(t, cluster, "a")
 	unlock(t, share(t, c, "orders"))
-	unlock(t, must(c.TryLockShared(t.Context(), "orders"))(t))
+	unlock(t, must(c.Acquire(t.Context(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true}))(t))
 }
 
 // The writer that a reader waits for leaves. The reader now waits for another writer
@@ -254,7 +257,7 @@ func TestSharedWaiterBehindTwoWriters(t *testing.T) {
 }
 
 // waitForShared calls LockShared in a goroutine and returns when its claim is the n-th.
-func waitForShared(t testing.TB, etcd *clientv3.Client, c locker, n int) <-chan result[*client.SharedLock] {
+func waitForShared(t testing.TB, etcd *clientv3.Client, c locker, n int) <-chan result[*client.Lock] {
 	t.Helper()
 	waiting := goShared(c, "orders")
 	awaitQueue(t, etcd, "orders", n)
@@ -271,7 +274,7 @@ func TestForeignMutexExcludesSharedLocks(t *testing.T) {
 	if err := mutex.Lock(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	_, err := c.TryLockShared(t.Context(), "orders")
+	_, err := c.Acquire(t.Context(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true})
 	mustBe(t, "TryLockShared", err, client.ErrLocked)
 	reader := waitForShared(t, etcd, c, 2)
 	notYet(t, reader, "a reader behind a foreign mutex")
@@ -329,4 +332,24 @@ func TestReadersAndWritersAtRandom(t *testing.T) {
 	working.Wait()
 	t.Logf("%d readers held at once", most.Load())
 	awaitQueue(t, etcd, "orders", 0)
+}
+
+// Only an exclusive holder has a token. The API refuses what the others cannot do safely.
+func TestOnlyAnExclusiveHolderWrites(t *testing.T) {
+	t.Parallel()
+	c, ctx := member(t, oneMember(t), "a"), bounded(t)
+	shared, ofSemaphore := share(t, c, "orders"), permit(t, c.Semaphore("orders", 2))
+	for what, l := range map[string]*client.Lock{"a shared lock": shared, "a permit": ofSemaphore} {
+		if l.Token() != 0 || l.Sequencer() != (fencing.Sequencer{}) {
+			t.Errorf("%s: got the token %v and the sequencer %v, want none", what, l.Token(), l.Sequencer())
+		}
+		put := func(tx *client.Tx) error { return tx.Put("k", nil) }
+		mustBe(t, "Put with "+what, second(l.KV().Put(ctx, "k", nil)), client.ErrMissing)
+		mustBe(t, "Delete with "+what, second(l.KV().Delete(ctx, "k")), client.ErrMissing)
+		mustBe(t, "Update with "+what, l.KV().Update(ctx, put), client.ErrMissing)
+	}
+	mustBe(t, "Get with a permit", second(ofSemaphore.KV().Get(ctx, "k")), client.ErrMissing)
+	if record := must(shared.KV().Get(ctx, "k"))(t); record.Found {
+		t.Errorf("got the record %+v, want none", record)
+	}
 }

@@ -74,9 +74,13 @@ func raftIndex(t *testing.T, etcd *clientv3.Client) uint64 {
 func TestTryThatIsOvertakenWaitsForNobody(t *testing.T) {
 	t.Parallel()
 	for name, try := range map[string]func(*client.Client) error{
-		"TryLock":       func(c *client.Client) error { return second(c.TryLock(context.Background(), "orders")) },
-		"TryLockShared": func(c *client.Client) error { return second(c.TryLockShared(context.Background(), "orders")) },
-		"TryLockAll":    func(c *client.Client) error { return second(c.TryLockAll(context.Background(), "orders", "stock")) },
+		"TryLock": func(c *client.Client) error { return second(c.TryLock(context.Background(), "orders")) },
+		"TryLockShared": func(c *client.Client) error {
+			return second(c.Acquire(context.Background(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true}))
+		},
+		"TryLockAll": func(c *client.Client) error {
+			return second(c.Acquire(context.Background(), client.Request{Names: []string{"orders", "stock"}, Try: true}))
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cluster := oneMember(t)
@@ -210,7 +214,7 @@ func TestRefusedTryNamesTheHolder(t *testing.T) {
 	a, b := member(t, cluster, "a"), member(t, cluster, "b")
 	held := hold(t, a, "orders")
 	waitFor(t, cluster.Client(t), b, "orders", 2)
-	_, err := b.TryLockShared(t.Context(), "orders")
+	_, err := b.Acquire(t.Context(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true})
 	lockedError(t, "TryLockShared", err, "a", held.Token())
 	p := permit(t, a.Semaphore("jobs", 1))
 	waiting := goPermit(t.Context(), b.Semaphore("jobs", 1))
@@ -232,7 +236,9 @@ func TestTriesThatDoNotExcludeEachOther(t *testing.T) {
 	var f grpcfault.Injector
 	c, other := connect(t, client.Config{Etcd: through(t, &f, cluster)}), member(t, cluster, "other")
 	for name, try := range map[string]func(c *client.Client) error{
-		"lock":      func(c *client.Client) error { return second(c.TryLockShared(t.Context(), "orders")) },
+		"lock": func(c *client.Client) error {
+			return second(c.Acquire(t.Context(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true}))
+		},
 		"semaphore": func(c *client.Client) error { return second(c.Semaphore("jobs", 1000).TryAcquire(t.Context())) },
 	} {
 		if err := errors.Join(try(c), try(other)); err != nil {

@@ -45,9 +45,9 @@ func (all *turnstiles) hasClaim(lock string) bool {
 
 // enter waits until no other goroutine has a claim on the request's lock, and returns the turnstile to
 // leave. Only requests that wait for one exclusive lock have a turnstile; for others, it returns nil.
-// Candidates in an election have none either, since each wants its value to be seen.
+// Candidates in an election and claims with a value have none either, since each wants to be seen.
 func (all *turnstiles) enter(ctx context.Context, req request) (*turnstile, error) {
-	if req.mode != keys.Exclusive || req.try || len(req.names) > 1 || req.value != nil {
+	if req.mode != keys.Exclusive || req.try || len(req.names) > 1 || req.purpose == keys.Election || req.value != nil {
 		return nil, nil
 	}
 	all.mu.Lock()

@@ -14,6 +14,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/kvstore"
 )
 
 // Tx reads and changes the records of one lock, within [Client.Update].
@@ -62,16 +63,16 @@ func (l locker) Update(ctx context.Context, name string, fn func(ctx context.Con
 //		return errors.Join(add(txs.Of(from), -10), add(txs.Of(to), +10))
 //	})
 //
-// If somebody else wants one of the locks, UpdateAll takes all of them as [Client.LockAll] does, so the order
+// If somebody else wants one of the locks, UpdateAll takes all of them in one [Request], so the order
 // of the names cannot cause a deadlock. While one of them stays taken, it does not keep the others.
 // There can be 1 to 25 names ([kv.MaxUpdateLocks]), and 100 changed records in all.
 // A name that is given twice is refused with ErrInvalidName.
 func (l locker) UpdateAll(ctx context.Context, names []string, fn func(ctx context.Context, txs *Txs) error) error {
-	if err := kv.CheckLocks(names); err != nil {
+	if err := kvstore.CheckLocks(names); err != nil {
 		return err
 	}
 	u := &update{request: request{names: slices.Sorted(slices.Values(names)), mode: keys.Exclusive}, fn: fn}
-	if err := cmp.Or(u.request.check(ctx), kv.CheckNotNested(ctx)); err != nil {
+	if err := cmp.Or(u.request.check(ctx), kvstore.CheckNotNested(ctx)); err != nil {
 		return err
 	}
 	began := time.Now()
@@ -87,34 +88,50 @@ func (l locker) UpdateAll(ctx context.Context, names []string, fn func(ctx conte
 	return err
 }
 
+// UpdateAll is [Client.UpdateAll] for the holder of several locks, and has the same limits: it changes the records of
+// some of them in one commit, or not at all. The locks stay held. If they have ended, its errors are those of [kv.KV].
+func (l *Lock) UpdateAll(ctx context.Context, names []string, fn func(ctx context.Context, txs *Txs) error) error {
+	var set kvstore.Set
+	for _, name := range names {
+		if !slices.Contains(l.ticket.request.names, name) {
+			return fmt.Errorf("update %q: %w: it is not among the %v that are held", name, ErrInvalidName, l.ticket.request)
+		}
+		set = append(set, (*kvstore.KV)(l.KVOf(name)))
+	}
+	return set.Update(ctx, func(txs *kvstore.Txs) error { return fn(kvstore.NewContext(ctx, txs), (*Txs)(txs)) })
+}
+
 // update is one call of UpdateAll.
 type update struct {
 	request request
 	fn      func(ctx context.Context, txs *Txs) error
-	fnErr   error // what fn has returned last
+
+	fnErr          error // what fn has returned last
+	failedByItself bool  // that is an error of its own, such as another fence's: all its reads were answered
 }
 
 // run returns the function for one run with a context.
-func (u *update) run(ctx context.Context) func(*Txs) error {
-	return func(txs *Txs) error {
-		u.fnErr = u.fn(kv.NewContext(ctx, txs), txs)
+func (u *update) run(ctx context.Context) func(*kvstore.Txs) error {
+	return func(txs *kvstore.Txs) error {
+		u.fnErr = u.fn(kvstore.NewContext(ctx, txs), (*Txs)(txs))
+		u.failedByItself = u.fnErr != nil && !txs.ReadFailed()
 		return u.fnErr
 	}
 }
 
 // updateLocked takes the locks, and runs an update.
 func (l locker) updateLocked(ctx context.Context, u *update) error {
-	for range kv.MaxRuns {
-		h, err := l.lockForUpdate(ctx, u.request)
+	for range kvstore.MaxRuns {
+		lock, err := l.lockForUpdate(ctx, u.request)
 		if err != nil {
 			return err
 		}
-		if conflict, err := h.updateAndRelease(ctx, u); !conflict {
+		if conflict, err := lock.updateAndRelease(ctx, u); !conflict {
 			return err
 		}
 	}
 	return fmt.Errorf("update %v: %w: in each of %d runs, a service that was given the lock's token wrote in between",
-		u.request, kv.ErrConflict, kv.MaxRuns)
+		u.request, kv.ErrConflict, kvstore.MaxRuns)
 }
 
 // firstUpdateWait is how long an update of several locks waits in all their queues at first.
@@ -123,9 +140,9 @@ const firstUpdateWait = 250 * time.Millisecond
 // lockForUpdate takes the locks of an update. While it waits for one of them, it is in the way at the others, so
 // one dead holder would stall ever more updates of other locks. It therefore leaves the queues after a while,
 // and waits for that lock alone. Each time it stays twice as long, so that it is not overtaken forever.
-func (l locker) lockForUpdate(ctx context.Context, req request) (*handle, error) {
+func (l locker) lockForUpdate(ctx context.Context, req request) (*Lock, error) {
 	if len(req.names) == 1 {
-		return l.lock(ctx, req)
+		return l.acquire(ctx, req)
 	}
 	var seen *LockedError
 	var seenAt time.Time
@@ -138,17 +155,17 @@ func (l locker) lockForUpdate(ctx context.Context, req request) (*handle, error)
 		return err
 	}
 	for req.maxWait = firstUpdateWait; ; req.maxWait *= 2 {
-		h, err := l.lock(ctx, req)
+		lock, err := l.acquire(ctx, req)
 		locked, ok := errors.AsType[*LockedError](err)
 		switch {
 		case !ok:
-			return h, explain(err)
+			return lock, explain(err)
 		case ctx.Err() != nil:
 			return nil, withCause(err, ctx.Err())
 		}
 		seen, seenAt = locked, time.Now()
 		if locked.Holder.Lock != "" {
-			alone, err := l.lock(ctx, request{names: []string{locked.Holder.Lock}, mode: req.mode})
+			alone, err := l.acquire(ctx, request{names: []string{locked.Holder.Lock}, mode: req.mode})
 			if err != nil {
 				return nil, explain(err)
 			}
@@ -170,38 +187,40 @@ func (l locker) updateUnlocked(caller context.Context, u *update) (retry bool, e
 		return true, nil
 	}
 
-	commit := committer(func(_ context.Context, req kv.Request) (kv.Response, error) {
+	commit := committer(func(_ context.Context, req kvstore.Request) (kvstore.Response, error) {
 		return s.commit(caller, req, nil) // after the session's end, the journal still finds out what was applied
 	})
-	conflict, err := kv.UpdateUnlocked(ctx, l.client.core.Store, commit, u.request.names, u.run(ctx))
+	conflict, err := kvstore.UpdateUnlocked(ctx, l.client.core.Store, commit, u.request.names, u.run(ctx))
 	if caller.Err() != nil || errors.Is(err, ErrUncertain) {
 		return conflict, err
 	}
 	interrupted := s.Err() != nil && (errors.Is(err, context.Canceled) || errors.Is(err, journal.ErrOver) || errors.Is(err, ErrClosed))
-	return conflict || interrupted || errors.Is(err, ErrUnavailable), err
+	return conflict || interrupted || errors.Is(err, ErrUnavailable) && !u.failedByItself, err
 }
 
 // updateAndRelease runs an update while its locks are held. The commit also releases them.
-func (h *handle) updateAndRelease(caller context.Context, u *update) (conflict bool, err error) {
-	defer h.Release()             // if nothing was committed
-	ctx, cancel := h.bind(caller) // without a sequencer: a service that was handed it could write during the update
+func (l *Lock) updateAndRelease(caller context.Context, u *update) (conflict bool, err error) {
+	defer l.Release()             // if nothing was committed
+	ctx, cancel := l.bind(caller) // without a sequencer: a service that was handed it could write during the update
 	defer cancel()
 
 	var refused atomic.Bool
-	store := h.session.client.core.Store
+	store := l.session.client.core.Store
 	store.Refused = func(context.Context, fencing.Sequencer, error) { refused.Store(true) }
-	commit := committer(func(_ context.Context, req kv.Request) (kv.Response, error) { return h.session.commit(caller, req, h) })
-	var set kv.Set
-	for _, e := range h.ticket.entries {
-		set = append(set, kv.NewOwned(store, h.grant(e), commit))
+	commit := committer(func(_ context.Context, req kvstore.Request) (kvstore.Response, error) {
+		return l.session.commit(caller, req, l)
+	})
+	var set kvstore.Set
+	for _, e := range l.ticket.entries {
+		set = append(set, kvstore.NewOwned(store, l.grant(e), commit))
 	}
 	conflict, err = set.TryUpdate(caller, u.run(ctx))
-	if err != nil && refused.Load() && h.session.Err() == nil {
-		lost := h.claimGone(caller)
-		h.lose(lost)
+	if err != nil && refused.Load() && l.session.Err() == nil {
+		lost := l.claimGone(caller)
+		l.lose(lost)
 		return false, fmt.Errorf("update %v: %w", u.request, lost)
 	}
-	if ended := h.Err(); err != nil && (errors.Is(ended, ErrLost) || errors.Is(ended, ErrClosed)) { // that has usually caused the error
+	if ended := l.Err(); err != nil && (errors.Is(ended, ErrLost) || errors.Is(ended, ErrClosed)) { // that has usually caused the error
 		return false, errors.Join(ended, err)
 	}
 	return conflict, err

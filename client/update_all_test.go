@@ -60,7 +60,7 @@ func TestCostOfUpdateAll(t *testing.T) {
 // What a Get has fetched behind the other locks does not count until it is used.
 func TestUpdateAllDependsOnlyOnWhatItHasSeen(t *testing.T) {
 	t.Parallel()
-	c, names := member(t, oneMember(t), "a"), devices(10)
+	c, names := member(t, oneMember(t), "a"), manyNames(10)
 	runs := 0
 	for _, keysOf := range []func(lock string) []string{func(string) []string { return names }, func(lock string) []string { return []string{lock} }} {
 		runs = 0
@@ -125,7 +125,7 @@ func TestTransfersAmidEverything(t *testing.T) {
 				return c.Update(ctx, names[0], func(_ context.Context, tx *client.Tx) error { return touch(tx) })
 			},
 			func(ctx context.Context, names []string) error {
-				set, err := c.LockAll(ctx, names...)
+				set, err := c.Acquire(ctx, client.Request{Names: names})
 				if err != nil {
 					return err
 				}
@@ -233,7 +233,7 @@ func TestUpdateAllOfAHolder(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd, c := cluster.Client(t), member(t, cluster, "a")
-	set := must(c.LockAll(bounded(t), "a", "b", "c"))(t)
+	set := must(c.Acquire(bounded(t), client.Request{Names: []string{"a", "b", "c"}}))(t)
 	names := []string{"a", "b"}
 	require.NoError(t, set.UpdateAll(bounded(t), names, move("a", "b")))
 	require.NoError(t, set.Err())
@@ -269,7 +269,7 @@ func TestLargestUpdateAll(t *testing.T) {
 	}
 	require.NoError(t, c.UpdateAll(bounded(t), names, fill))
 	require.NoError(t, c.UpdateAll(bounded(t), names, fill))
-	require.NoError(t, must(c.LockAll(bounded(t), names...))(t).UpdateAll(bounded(t), names, fill))
+	require.NoError(t, must(c.Acquire(bounded(t), client.Request{Names: names}))(t).UpdateAll(bounded(t), names, fill))
 }
 
 func TestUpdateAllRefusesBadInput(t *testing.T) {
@@ -312,7 +312,7 @@ func TestNestedUpdateWithAnotherContext(t *testing.T) {
 	t.Parallel()
 	c, ctx := member(t, oneMember(t), "a"), bounded(t)
 	kinds := func(prefix string) map[string]func(body func() error) error {
-		set, l := must(c.LockAll(ctx, prefix+"/a", prefix+"/b"))(t), hold(t, c, prefix+"/c")
+		set, l := must(c.Acquire(ctx, client.Request{Names: []string{prefix + "/a", prefix + "/b"}}))(t), hold(t, c, prefix+"/c")
 		return map[string]func(func() error) error{
 			"Update": func(body func() error) error {
 				return c.Update(ctx, prefix+"/d", func(context.Context, *client.Tx) error { return body() })

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"strconv"
 	"strings"
 	"sync"
@@ -15,6 +16,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -541,4 +543,21 @@ func TestOwnErrorOutlivesTheSession(t *testing.T) {
 		return errOfFn
 	})
 	mustBe(t, "Update", err, errOfFn)
+}
+
+// An outage of another fence is the function's own failure, and no reason to run it again.
+func TestUpdateReturnsAnotherFencesOutage(t *testing.T) {
+	t.Parallel()
+	c, ctx := member(t, oneMember(t), "a"), bounded(t)
+	put := func(_ context.Context, tx *client.Tx) error { return tx.Put("k", nil) }
+	require.NoError(t, c.Update(ctx, "orders", put)) // from now on, an update needs no lock
+	outage, runs := fmt.Errorf("redis: %w", fencing.ErrUnavailable), 0
+	err := c.Update(ctx, "orders", func(_ context.Context, tx *client.Tx) error {
+		runs++
+		_, err := tx.Get("k")
+		return cmp.Or(err, outage)
+	})
+	if err != outage || runs != 1 {
+		t.Errorf("got %v after %d runs, want %v after one", err, runs, outage)
+	}
 }

@@ -125,7 +125,7 @@ func TestAcquisitions(t *testing.T) {
 	b := newBench(t, client.Config{})
 	b.want(t, nil)
 	l := b.hold(t, "secret-name")
-	s, err := b.LockShared(t.Context(), "shared")
+	s, err := b.Acquire(t.Context(), client.Request{Names: []string{"shared"}, Mode: client.Shared})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -133,7 +133,7 @@ func TestAcquisitions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	all, err := b.LockAll(t.Context(), "x", "y")
+	all, err := b.Acquire(t.Context(), client.Request{Names: []string{"x", "y"}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -145,7 +145,7 @@ func TestAcquisitions(t *testing.T) {
 	cancelled, cancel := context.WithCancel(t.Context())
 	waiting := make(chan error)
 	go func() {
-		_, err := b.Campaign(cancelled, "secret-name", nil)
+		_, err := b.Acquire(cancelled, client.Request{Names: []string{"secret-name"}, Purpose: client.PurposeElection})
 		waiting <- err
 	}()
 	for info, err := b.Inspect(t.Context(), "secret-name"); len(info.Waiters) == 0; info, err = b.Inspect(t.Context(), "secret-name") {
@@ -156,10 +156,10 @@ func TestAcquisitions(t *testing.T) {
 	cancel()
 	receive(t, waiting, "a cancelled Campaign")
 	_, _ = b.Semaphore("jobs", 2).Acquire(t.Context())
-	_, _ = b.Lock(t.Context(), "a//b")     // not counted: refused before any request
-	_, _ = b.Lock(cancelled, "other")      // nor is this
-	_, _ = b.Lock(l.Context(), l.Name())   // nor is this
-	_, _ = b.LockAll(t.Context() /*none*/) // nor is this
+	_, _ = b.Lock(t.Context(), "a//b")                                        // not counted: refused before any request
+	_, _ = b.Lock(cancelled, "other")                                         // nor is this
+	_, _ = b.Lock(l.Context(), l.Name())                                      // nor is this
+	_, _ = b.Acquire(t.Context() /*none*/, client.Request{Names: []string{}}) // nor is this
 	outcomes := map[string]int{
 		"acquisitions_total acquired": 4, "wait_seconds": 4,
 		"acquisitions_total locked": 2, "acquisitions_total cancelled": 1, "acquisitions_total failed": 1,

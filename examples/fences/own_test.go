@@ -19,6 +19,7 @@ import (
 	"gorm.io/gorm/logger"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
@@ -28,11 +29,11 @@ import (
 
 const debit = "UPDATE accounts SET balance = balance - 10 WHERE id = 42"
 
-// recipe withdraws as the holder in ctx, and calls beforeCommit if it gets that far.
-type recipe func(ctx context.Context, beforeCommit func()) error
+// withdrawal withdraws as the holder in ctx, and calls beforeCommit if it gets that far.
+type withdrawal func(ctx context.Context, beforeCommit func()) error
 
-var recipes = map[string]func(t *testing.T, fence *sqlfence.Fence, dsn string) recipe{
-	"database-sql": func(t *testing.T, fence *sqlfence.Fence, dsn string) recipe {
+var recipes = map[string]func(t *testing.T, fence *sqlfence.Fence, dsn string) withdrawal{
+	"database-sql": func(t *testing.T, fence *sqlfence.Fence, dsn string) withdrawal {
 		db, err := sql.Open("pgx", dsn)
 		require.NoError(t, err)
 		t.Cleanup(func() { db.Close() })
@@ -44,7 +45,7 @@ var recipes = map[string]func(t *testing.T, fence *sqlfence.Fence, dsn string) r
 			})
 		}
 	},
-	"pgxpool": func(t *testing.T, fence *sqlfence.Fence, dsn string) recipe {
+	"pgxpool": func(t *testing.T, fence *sqlfence.Fence, dsn string) withdrawal {
 		pool, err := pgxpool.New(context.Background(), dsn)
 		require.NoError(t, err)
 		t.Cleanup(pool.Close)
@@ -56,7 +57,7 @@ var recipes = map[string]func(t *testing.T, fence *sqlfence.Fence, dsn string) r
 			})
 		}
 	},
-	"GORM": func(t *testing.T, fence *sqlfence.Fence, dsn string) recipe {
+	"GORM": func(t *testing.T, fence *sqlfence.Fence, dsn string) withdrawal {
 		db := openGORM(t, dsn)
 		return func(ctx context.Context, beforeCommit func()) error {
 			return withGORM(ctx, fence, db, func(tx *gorm.DB) error {
@@ -65,7 +66,7 @@ var recipes = map[string]func(t *testing.T, fence *sqlfence.Fence, dsn string) r
 			})
 		}
 	},
-	"psql": func(t *testing.T, _ *sqlfence.Fence, dsn string) recipe {
+	"psql": func(t *testing.T, _ *sqlfence.Fence, dsn string) withdrawal {
 		dsn, _, _ = strings.Cut(dsn, "&") // the rest is for pgx
 		psql, script := servers.Psql(t), require.File(t, "withdraw.sql")
 		return func(ctx context.Context, beforeCommit func()) error {
@@ -230,10 +231,10 @@ func TestTransactionAroundTheLock(t *testing.T) {
 		return balance
 	}
 	before := balance()
-	job := client.Job{Name: "accounts/42", Tick: time.Now().Truncate(time.Hour)}
+	job := recipe.Job{Name: "accounts/42", Tick: time.Now().Truncate(time.Hour)}
 	calls := map[string]func(work) error{
 		"Do":   func(fn work) error { return locks.Do(t.Context(), job.Name, fn) },
-		"Once": func(fn work) error { _, err := locks.Once(t.Context(), job, fn); return err },
+		"Once": func(fn work) error { _, err := recipe.Once(t.Context(), locks, job, fn); return err },
 	}
 	for library, begin := range transactions {
 		for name, call := range calls {

@@ -10,6 +10,7 @@ import (
 	"github.com/go-co-op/gocron/v2"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
 )
 
 // addJob schedules fn to run once for each tick of a crontab, in one of all the schedulers that
@@ -30,7 +31,7 @@ func addJob(s gocron.Scheduler, c *client.Client, name, crontab string, fn func(
 	tick := schedule.Next(time.Now())
 	task := func(ctx context.Context) {
 		tick = due(schedule, tick, time.Now())
-		_, err := c.Once(ctx, client.Job{Name: name, Tick: tick}, func(ctx context.Context, l *client.Lock) error {
+		_, err := recipe.Once(ctx, c, recipe.Job{Name: name, Tick: tick}, func(ctx context.Context, l *client.Lock) error {
 			return fn(ctx, tick, l)
 		})
 		if err != nil && ctx.Err() == nil {

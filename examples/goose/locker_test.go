@@ -14,6 +14,7 @@ import (
 	"github.com/pressly/goose/v3/lock/locktesting"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -106,7 +107,7 @@ func TestOvertakenMigrationIsRolledBack(t *testing.T) {
 	})
 
 	c := s.client(t)
-	holder, err := c.Leader(ctx, lockName)
+	holder, err := recipe.Leader(ctx, c, lockName)
 	require.NoError(t, err)
 	require.NoError(t, c.Break(ctx, lockName, holder.Token, "the holder hangs"))
 	require.NoError(t, run(ctx, s.config, s.url))

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
 )
 
 const (
@@ -45,7 +46,7 @@ func run(ctx context.Context, cfg client.Config) error {
 		return err
 	}
 	defer c.Close()
-	if err := c.Partition(ctx, group, partitions, consume); ctx.Err() == nil {
+	if err := recipe.Partition(ctx, c, group, partitions, consume); ctx.Err() == nil {
 		return err
 	}
 	return nil

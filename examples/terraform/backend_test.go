@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -55,7 +56,7 @@ func start(t *testing.T) (c *client.Client, want func(status int, method, query,
 // breakLock does what "fencelock break" does.
 func breakLock(t *testing.T, c *client.Client) {
 	t.Helper()
-	holder, err := c.Leader(t.Context(), "terraform/network")
+	holder, err := recipe.Leader(t.Context(), c, "terraform/network")
 	require.NoError(t, err)
 	require.NoError(t, c.Break(t.Context(), "terraform/network", holder.Token, "the holder hangs"))
 }
@@ -159,7 +160,7 @@ func TestRequestsWithoutAnID(t *testing.T) {
 
 func mustBeFree(t *testing.T, c *client.Client) {
 	t.Helper()
-	if holder, err := c.Leader(t.Context(), "terraform/network"); !errors.Is(err, client.ErrNoLeader) {
+	if holder, err := recipe.Leader(t.Context(), c, "terraform/network"); !errors.Is(err, recipe.ErrNoLeader) {
 		t.Errorf("got the holder %+v, %v, want none", holder, err)
 	}
 }

@@ -1,238 +1,117 @@
+// Package kv is fencelock's own fenced store: small records in the cluster that only the holder of a
+// lock can read and write. A program gets a [KV] from a lock that it holds, with Lock.KV of package
+// client, or for a sequencer that it was handed, with Client.KV.
+//
+// Every operation checks, in the transaction that reads or writes, that the holder's claim still exists.
+// So once a newer holder has acquired the lock, an older one can neither write nor read, however long
+// it was paused. Each write is applied at most once, whatever is lost, late or repeated on the way.
+//
+// # Errors
+//
+// The fence refuses an operation with a [*fencing.StaleError], which names the newer token, or with
+// [fencing.ErrNotHeld] or [fencing.ErrNotIssued]. After those, and after [fencing.ErrUnavailable], nothing
+// was written. After [fencing.ErrUncertain], a write may have been applied; the handle's next read shows
+// whether it was.
+//
+// # Limitations
+//
+// A service that was handed a sequencer gets [ErrConflict] after the request timeout if others keep writing
+// with the same token, and always come first.
+//
+// Client.Peek and etcd's own client read without the fence. Permissions can keep users away from other
+// locks, but do not protect a lock's records from its own users: a holder is not told if one of them
+// changes its records with etcd's client.
 package kv
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"sync"
-
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	clientv3 "go.etcd.io/etcd/client/v3"
+	"iter"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/kvstore"
 )
 
-// ErrConflict means that somebody else with the same token has written behind the fence since the
-// revision on which a write depended. Nothing was written.
-var ErrConflict = errors.New("another write came first")
+// ErrConflict means that somebody else with the same token kept writing behind the fence while a write
+// was being prepared. Nothing was written.
+var ErrConflict = kvstore.ErrConflict
+
+// Record is one key behind a fence.
+type Record struct {
+	Key      string
+	Value    []byte
+	Revision int64 // of its last change; 0 if there is no such key
+	Found    bool
+}
 
 // KV reads and writes the records behind one lock, with one token. It is safe for concurrent use.
-//
-// The fence refuses an operation with a [*fencing.StaleError], [fencing.ErrNotHeld] or
-// [fencing.ErrNotIssued]. After those, and after [fencing.ErrUnavailable], nothing was written. After
-// [fencing.ErrUncertain], a write may have been applied; the handle's next read shows whether it was.
-type KV struct {
-	config   Config
-	seq      fencing.Sequencer
-	records  records
-	shared   bool
-	held     func() error // returns nil while the lock is held, as far as the client knows
-	session  Session      // of an owned handle
-	delegate *delegate    // of a delegated one
+type KV kvstore.KV
 
-	mu    sync.Mutex
-	claim string // the claim's key; empty until a delegated handle has found it
-	first bool   // no claim is ahead, nor ever will be; or the claim is shared, and that does not matter
-	alive int64  // the latest revision at which the claim is known to have held
-	fence int64  // the fence's mod revision at that time
-}
+func (kv *KV) store() *kvstore.KV { return (*kvstore.KV)(kv) }
 
-// Grant describes a lock that a client holds.
-type Grant struct {
-	Sequencer fencing.Sequencer
-	Claim     string       // the claim's key
-	Held      func() error // returns nil while the lock is held, by the local clock
-}
-
-// NewOwned returns the handle of an exclusive lock's holder.
-func NewOwned(cfg Config, grant Grant, session Session) *KV {
-	return &KV{
-		config:  cfg,
-		seq:     grant.Sequencer,
-		records: records{prefix: cfg.Space.Records(grant.Sequencer.Lock)},
-		held:    grant.Held,
-		session: session,
-		claim:   grant.Claim,
-	}
-}
-
-// NewDelegated returns the handle of a service that was handed a sequencer. It sends no request.
-func NewDelegated(cfg Config, seq fencing.Sequencer) (*KV, error) {
-	if seq == (fencing.Sequencer{}) {
-		return nil, fmt.Errorf("sequencer: %w", fencing.ErrMissing)
-	}
-	if err := keys.CheckName(seq.Lock); err != nil {
-		return nil, err
-	}
-	if !seq.Token.Valid() {
-		return nil, fmt.Errorf("token %v of %q: %w: tokens are greater than zero", seq.Token, seq.Lock, fencing.ErrMalformed)
-	}
-	kv := NewOwned(cfg, Grant{Sequencer: seq, Held: func() error { return nil }}, nil)
-	kv.delegate = &delegate{kv: kv, writing: make(chan struct{}, 1)}
-	return kv, nil
-}
-
-// Sequencer returns the lock's name and the handle's token.
-func (kv *KV) Sequencer() fencing.Sequencer { return kv.seq }
-
-// FenceRevision returns the fence's mod revision after the handle's last operation, or 0 if there
-// was no fence. It changes with every write behind the lock; see [KV.PutIf].
-func (kv *KV) FenceRevision() int64 {
-	kv.mu.Lock()
-	defer kv.mu.Unlock()
-	return kv.fence
-}
+// Sequencer returns the name of the lock, and the token with which the records are read and written.
+func (kv *KV) Sequencer() fencing.Sequencer { return kv.store().Sequencer() }
 
 // Advance passes the fence without reading anything. It returns nil if the token is the holder's.
-func (kv *KV) Advance(ctx context.Context) error {
-	_, err := kv.read(ctx, "advance")
-	return err
-}
+func (kv *KV) Advance(ctx context.Context) error { return kv.store().Advance(ctx) }
 
 // Get reads one record. It is not an error if there is none: see [Record.Found].
 func (kv *KV) Get(ctx context.Context, key string) (Record, error) {
-	if err := keys.CheckKey(key); err != nil {
-		return Record{}, err
-	}
-	resp, err := kv.read(ctx, describe("get", key), kv.records.get(key))
-	if err != nil {
-		return Record{}, err
-	}
-	return kv.records.one(key, resp.found(0)), nil
+	record, err := kv.store().Get(ctx, key)
+	return Record(record), err
 }
 
 // List reads the records whose keys begin with prefix, sorted by key, in one request. For many or
 // large records, use [KV.Scan].
 func (kv *KV) List(ctx context.Context, prefix string) ([]Record, error) {
-	if err := keys.CheckKeyPrefix(prefix); err != nil {
-		return nil, err
+	return records(kv.store().List(ctx, prefix))
+}
+
+// Scan yields the records that [KV.List] would return, but reads them page by page. If after
+// is not empty, it yields only those with a greater key. If it fails, it yields an error and
+// stops. The request timeout applies to each page.
+func (kv *KV) Scan(ctx context.Context, prefix, after string) iter.Seq2[Record, error] {
+	return func(yield func(Record, error) bool) {
+		for record, err := range kv.store().Scan(ctx, prefix, after) {
+			if !yield(Record(record), err) {
+				return
+			}
+		}
 	}
-	resp, err := kv.read(ctx, describe("list", prefix), kv.records.list(prefix))
-	if err != nil {
-		return nil, err
-	}
-	return kv.records.all(resp.found(0)), nil
 }
 
 // Put writes one record, and returns the revision of the write. To write several at once, use
 // [KV.Update].
 func (kv *KV) Put(ctx context.Context, key string, value []byte) (revision int64, err error) {
-	return kv.PutIf(ctx, AnyRevision, key, value)
-}
-
-// AnyRevision makes [KV.PutIf] and [KV.DeleteIf] unconditional.
-const AnyRevision = -1
-
-// PutIf is like Put, but returns [ErrConflict] unless the fence has a revision that
-// [KV.FenceRevision] has returned, for any handle. At most one of all requests with the same
-// revision is applied, whichever handles, processes or proxies they pass through.
-func (kv *KV) PutIf(ctx context.Context, fenceRevision int64, key string, value []byte) (revision int64, err error) {
-	if err := keys.CheckKey(key); err != nil {
-		return 0, err
-	}
-	resp, err := kv.write(ctx, write{op: describe("put", key), ifFence: fenceRevision, ops: []clientv3.Op{kv.records.put(key, value)}})
-	return resp.Revision, err
+	return kv.store().Put(ctx, key, value)
 }
 
 // Delete removes one record, and reports whether there was one.
 //
 // It works in a full store, too, with three limits. If the lock is lost during the call, the error may be
 // [fencing.ErrUncertain] instead of a refusal. After that error, the record may still be deleted after a
-// read has shown it, unless it is written again. And a delegated handle whose Put was refused can do
-// nothing until there is room, because that Put may still be applied.
+// read has shown it, unless it is written again. And a service that was handed the sequencer can do
+// nothing after a refused Put until there is room, because that Put may still be applied.
 func (kv *KV) Delete(ctx context.Context, key string) (deleted bool, err error) {
-	return kv.DeleteIf(ctx, AnyRevision, key)
+	return kv.store().Delete(ctx, key)
 }
 
-// DeleteIf is like Delete, with the condition of [KV.PutIf].
-func (kv *KV) DeleteIf(ctx context.Context, fenceRevision int64, key string) (deleted bool, err error) {
-	if err := keys.CheckKey(key); err != nil {
-		return false, err
-	}
-	w := write{op: describe("delete", key), ifFence: fenceRevision, ops: []clientv3.Op{kv.records.delete(key)}}
-	resp, err := kv.write(ctx, w)
-	switch {
-	case errors.Is(err, rpctypes.ErrNoSpace):
-		return kv.deleteFromFullStore(ctx, w, key, errors.Is(err, fencing.ErrUncertain))
-	case err != nil:
-		return false, err
-	case resp.Results != nil:
-		return resp.Results[0].GetResponseDeleteRange().Deleted > 0, nil
-	}
-	before := clientv3.OpGet(kv.records.prefix+key, clientv3.WithRev(resp.Revision-1), clientv3.WithKeysOnly())
-	resp, err = kv.config.Backend.Read(ctx, kv.request(w.op, before))
-	if err != nil {
-		return false, fmt.Errorf("%w: it was applied, but what it found was lost: %w", fencing.ErrUncertain, err)
-	}
-	return resp.first(0) != nil, nil
-}
-
-// deleteFromFullStore deletes a record without the put of the fence, which a full store refuses.
-// Instead, it compares the record's revision, so that no duplicate can delete a later value.
+// Update calls fn, and applies all changes that it has made through tx together, or none. If fn
+// returns an error, Update writes nothing and returns that error. Within another update, it
+// returns client.ErrNestedUpdate.
 //
-// uncertain says that an earlier attempt may have been applied. From then on, no error is a refusal.
-func (kv *KV) deleteFromFullStore(ctx context.Context, w write, key string, uncertain bool) (deleted bool, err error) {
-	if kv.delegate != nil {
-		kv.delegate.disregard(w)
-		defer func() {
-			if err != nil && !errors.Is(err, ErrConflict) { // the record may still be there, and be deleted later
-				kv.delegate.requireBarrier(w)
-			}
-		}()
-	}
-	fail := func(err error) (bool, error) {
-		if uncertain || errors.Is(err, fencing.ErrUnavailable) || ctx.Err() != nil {
-			err = fmt.Errorf("%s: %w: the store is full (%w), and an earlier attempt may have been applied: %v",
-				w.op, fencing.ErrUncertain, rpctypes.ErrNoSpace, err)
-		}
-		return false, err
-	}
-	for {
-		record, err := kv.Get(ctx, key)
-		fence := kv.FenceRevision()
-		switch {
-		case err != nil:
-			return fail(err)
-		case !record.Found:
-			return deleted, nil
-		case w.ifFence != AnyRevision && w.ifFence != fence:
-			return fail(fmt.Errorf("%s: %w", w.op, ErrConflict))
-		}
-		req := kv.fenced(w.op, fence, w.ops...) // so that a barrier stops it
-		req.If = append(req.If, modRevisionIs(kv.records.prefix+key, record.Revision))
-		resp, err := kv.config.Backend.Write(ctx, req)
-		switch {
-		case errors.Is(err, fencing.ErrUncertain):
-			return false, err
-		case err != nil:
-			return fail(err)
-		case resp.Succeeded:
-			return true, nil
-		}
-		deleted, uncertain = true, true // a duplicate came first, or another write, or the claim's end
-	}
+// If somebody else writes with the same token after fn has read, Update runs fn again, and returns
+// [ErrConflict] after three runs. So it must be safe to run fn more than once.
+func (kv *KV) Update(ctx context.Context, fn func(tx *Tx) error) error {
+	return kv.store().Update(ctx, func(tx *kvstore.Tx) error { return fn((*Tx)(tx)) })
 }
 
-func describe(verb, key string) string { return fmt.Sprintf("%s %q", verb, key) }
-
-// Reader reads the records behind a lock for a shared holder. Its methods are those of [KV].
-type Reader struct{ kv *KV }
-
-// NewReader returns the handle of a shared lock's holder.
-func NewReader(cfg Config, grant Grant) *Reader {
-	kv := NewOwned(cfg, grant, nil)
-	kv.shared, kv.first = true, true
-	return &Reader{kv}
-}
-
-// Advance is [KV.Advance].
-func (r *Reader) Advance(ctx context.Context) error { return r.kv.Advance(ctx) }
-
-// Get is [KV.Get].
-func (r *Reader) Get(ctx context.Context, key string) (Record, error) { return r.kv.Get(ctx, key) }
-
-// List is [KV.List].
-func (r *Reader) List(ctx context.Context, prefix string) ([]Record, error) {
-	return r.kv.List(ctx, prefix)
+func records(stored []kvstore.Record, err error) ([]Record, error) {
+	if err != nil {
+		return nil, err
+	}
+	list := make([]Record, len(stored))
+	for i, record := range stored {
+		list[i] = Record(record)
+	}
+	return list, nil
 }

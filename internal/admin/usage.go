@@ -12,8 +12,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/kvstore"
 )
 
 // Usage is what a group of keys takes in the store, without history.
@@ -92,7 +92,7 @@ func (c *Client) eachKey(ctx context.Context, r keys.Range, keysOnly bool, f fun
 		resp, err := read(ctx, c, "read keys", func(ctx context.Context) (clientv3.OpResponse, error) { return c.etcd.Do(ctx, page) })
 		return resp.Get(), err
 	}
-	rest := kv.Scanner{Within: []keys.Range{r}, KeysOnly: keysOnly}
+	rest := kvstore.Scanner{Within: []keys.Range{r}, KeysOnly: keysOnly}
 scan:
 	for {
 		rest.Revision = 0

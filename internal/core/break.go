@@ -25,6 +25,9 @@ import (
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
+// ErrNoSuchClaim is part of the error of a break that finds neither the claim nor the record of an earlier break.
+var ErrNoSuchClaim = errors.New("no claim has this token")
+
 // BreakRequest says which claim to break, and why.
 type BreakRequest struct {
 	Name      string
@@ -163,7 +166,7 @@ func (b *breaker) claimGone(record *mvccpb.KeyValue) (done bool, err error) {
 	if b.lease != nil && record.GetLease() == int64(b.lease.ID) {
 		return true, nil
 	}
-	why := cmp.Or(keys.Broken(b.victim.Lock, b.victim.Token, record.GetValue()), errors.New("no claim has this token"))
+	why := cmp.Or(keys.Broken(b.victim.Lock, b.victim.Token, record.GetValue()), ErrNoSuchClaim)
 	return false, fmt.Errorf("%s: %w: %w; inspect the lock to see who holds it now", b.op, fencing.ErrNotHeld, why)
 }
 
@@ -172,7 +175,7 @@ func breakKey(e queue.Entry) string { return e.Space.Break(e.Lock, e.Mode == key
 // findBreakTimeout is how long an error waits to be explained by the record of a break.
 const findBreakTimeout = 2 * time.Second
 
-// FindBreak returns a *BrokenError if one of the claims, which are gone, was broken. It returns nil
+// FindBreak returns a *fencing.BrokenError if one of the claims, which are gone, was broken. It returns nil
 // if there is no record of that, or if it cannot be read.
 func (c *Core) FindBreak(ctx context.Context, claims ...queue.Entry) error {
 	ctx, cancel := context.WithTimeout(ctx, findBreakTimeout)

@@ -20,9 +20,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/conn"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/kvstore"
 	"github.com/fencelock/fencelock/internal/lease"
 	"github.com/fencelock/fencelock/internal/queue"
 )
@@ -45,7 +45,7 @@ type Config struct {
 type Core struct {
 	Config
 	Clock   lease.Clock
-	Store   kv.Config
+	Store   kvstore.Config
 	Pending Pending
 	Waiters *lease.Renewer // renews the leases of holds while they wait, so that they cannot delay those of sessions
 
@@ -60,7 +60,7 @@ type Core struct {
 // New returns a core. The caller closes the connection after it has called Stop.
 func New(cfg Config) *Core {
 	c := &Core{Config: cfg, Clock: lease.NewClock(), Pending: Pending{byLock: map[string][]chan struct{}{}}}
-	c.Store = kv.Config{Backend: backend{c}, Space: cfg.Space, Timeout: cfg.Conn.Timeout(), Refused: cfg.Refused}
+	c.Store = kvstore.Config{Backend: backend{c}, Space: cfg.Space, Timeout: cfg.Conn.Timeout(), Refused: cfg.Refused}
 	c.Waiters = lease.NewRenewer(cfg.Conn, c.Clock, func(time.Duration, error) {})
 	c.ctx, c.stop = context.WithCancel(context.Background())
 	return c

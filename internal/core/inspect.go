@@ -10,8 +10,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/kvstore"
 	"github.com/fencelock/fencelock/internal/queue"
 )
 
@@ -57,7 +57,7 @@ func (c *Core) Inspect(ctx context.Context, name string) (LockInfo, error) {
 // queue that is one request.
 func (c *Core) readQueue(ctx context.Context, name, prefix string, also ...string,
 ) (all []keys.Claim, others []*mvccpb.KeyValue, revision int64, _ error) {
-	r := kv.Scanner{Prefix: prefix}
+	r := kvstore.Scanner{Prefix: prefix}
 	get := func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
 		if r.Revision != 0 {
 			return c.get(ctx, page)

@@ -9,8 +9,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/kvstore"
 	"github.com/fencelock/fencelock/internal/queue"
 )
 
@@ -53,7 +53,7 @@ func (c *Core) ListSemaphores(ctx context.Context, prefix string) ([]SemaphoreIn
 	limits := map[string]int{}
 	sets := map[string]*mvccpb.KeyValue{}
 	taken := map[string][]keys.Claim{}
-	r := kv.Scanner{Prefix: c.Space.Semaphores() + prefix, Within: c.Space.SemaphoreRanges(prefix)}
+	r := kvstore.Scanner{Prefix: c.Space.Semaphores() + prefix, Within: c.Space.SemaphoreRanges(prefix)}
 	for found, err := range r.Keys(ctx, c.get) {
 		if err != nil {
 			return nil, fmt.Errorf("list semaphores: %w", err)

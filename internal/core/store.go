@@ -7,14 +7,14 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/kvstore"
 )
 
-// backend sends the requests of the fenced store. It implements [kv.Backend].
+// backend sends the requests of the fenced store. It implements [kvstore.Backend].
 type backend struct{ core *Core }
 
-func (b backend) Read(ctx context.Context, req kv.Request) (kv.Response, error) {
+func (b backend) Read(ctx context.Context, req kvstore.Request) (kvstore.Response, error) {
 	c := b.core
 	return b.send(ctx, req, func(ctx context.Context, op string, txn conn.Txn) (*clientv3.TxnResponse, error) {
 		ctx, cancel := c.Conn.WithTimeout(ctx)
@@ -26,19 +26,19 @@ func (b backend) Read(ctx context.Context, req kv.Request) (kv.Response, error) 
 	})
 }
 
-func (b backend) Write(ctx context.Context, req kv.Request) (kv.Response, error) {
+func (b backend) Write(ctx context.Context, req kvstore.Request) (kvstore.Response, error) {
 	return b.send(ctx, req, b.core.Conn.Write)
 }
 
-func (b backend) send(ctx context.Context, req kv.Request,
-	send func(context.Context, string, conn.Txn) (*clientv3.TxnResponse, error)) (kv.Response, error) {
+func (b backend) send(ctx context.Context, req kvstore.Request,
+	send func(context.Context, string, conn.Txn) (*clientv3.TxnResponse, error)) (kvstore.Response, error) {
 	resp, err := WhileOpen(ctx, b.core, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		return send(ctx, req.Op, conn.Txn{If: req.If, Then: req.Then, Else: req.Else})
 	})
 	if err != nil {
-		return kv.Response{}, err
+		return kvstore.Response{}, err
 	}
-	return kv.Response{Succeeded: resp.Succeeded, Revision: resp.Header.Revision, Results: resp.Responses}, nil
+	return kvstore.Response{Succeeded: resp.Succeeded, Revision: resp.Header.Revision, Results: resp.Responses}, nil
 }
 
 func (b backend) FirstChange(ctx context.Context, prefix string, after int64) ([]*mvccpb.KeyValue, error) {

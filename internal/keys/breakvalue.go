@@ -1,10 +1,8 @@
 package keys
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
-	"strconv"
 	"strings"
 	"time"
 	"unicode"
@@ -38,30 +36,17 @@ func (v BreakValue) Encode() string {
 	return string(text)
 }
 
-// Who names the breaker: "alice (host:pid)", "host:pid", or "an unnamed client". It quotes a By
-// that could pass for more than a name.
-func (v BreakValue) Who() string {
-	if strings.ContainsFunc(v.By, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`"(),`, r) }) {
-		v.By = strconv.Quote(v.By)
-	}
-	if v.User != "" && v.By != "" {
-		return fmt.Sprintf("%s (%s)", v.User, v.By)
-	}
-	return cmp.Or(v.User, v.By, "an unnamed client")
-}
+// Who names the breaker, as [fencing.BrokenError.Who] does.
+func (v BreakValue) Who() string { return v.broken("", 0).Who() }
 
 // String describes the break: `broken by user alice (host:pid): "the job hangs"`.
 func (v BreakValue) String() string {
-	text := "broken by " + v.Who()
-	if v.User != "" {
-		text = "broken by user " + v.Who()
-	} else if v.By != "" {
-		text = "broken by client " + v.Who() // so that By cannot pass for a user
-	}
-	if v.Reason == "" {
-		return text + ", who gave no reason"
-	}
-	return fmt.Sprintf("%s: %q", text, v.Reason)
+	_, description, _ := strings.Cut(v.broken("", 0).Error(), " was ")
+	return description
+}
+
+func (v BreakValue) broken(lock string, token fencing.Token) *fencing.BrokenError {
+	return &fencing.BrokenError{Lock: lock, Token: token, User: v.User, By: v.By, Reason: v.Reason}
 }
 
 // DecodeBreak parses the record of a break. Its texts are safe to print: each is cut to
@@ -75,24 +60,13 @@ func DecodeBreak(value []byte) (BreakValue, error) {
 	return BreakValue{User: printable(v.User), By: printable(v.By), Reason: printable(v.Reason)}, nil
 }
 
-// BrokenError says who has broken a claim, and why. It is returned together with an error that says
-// what to do, such as [fencing.ErrNotHeld].
-type BrokenError struct {
-	BreakValue
-	Lock  string // or semaphore
-	Token fencing.Token
-}
-
-// Error names the token, the breaker and the reason.
-func (e *BrokenError) Error() string { return fmt.Sprintf("token %v was %v", e.Token, e.BreakValue) }
-
-// Broken returns the [*BrokenError] for a stored record, or nil if record is empty or invalid.
+// Broken returns the [*fencing.BrokenError] for a stored record, or nil if record is empty or invalid.
 func Broken(lock string, token fencing.Token, record []byte) error {
 	v, err := DecodeBreak(record)
 	if err != nil {
 		return nil
 	}
-	return &BrokenError{BreakValue: v, Lock: lock, Token: token}
+	return v.broken(lock, token)
 }
 
 // CheckBreakReason reports whether a reason is one line of UTF-8, of at most [MaxBreakReason]

@@ -25,6 +25,14 @@ func Sort(queue []Claim) {
 	slices.SortFunc(queue, func(a, b Claim) int { return cmp.Compare(a.Token, b.Token) })
 }
 
+// PurposeOf returns what a lock is used for, given its holders.
+func PurposeOf(holders []Claim) Purpose {
+	if len(holders) == 0 {
+		return ""
+	}
+	return holders[0].Purpose
+}
+
 // Rule decides which claims of a queue hold. They are always the oldest ones. The zero Rule is
 // that of a lock: the oldest claim holds, and if it is shared, so does every shared claim with no
 // exclusive one before it.

@@ -15,6 +15,24 @@ const (
 	Permit    Mode = "permit"    // with other claims on a semaphore, up to its limit
 )
 
+// Purpose says what a claim is for, if that changes what the waiters of its lock mean. It is "" for an
+// ordinary lock. With any other purpose, waiting is normal operation: the lock is not contended, and its waits
+// are no part of a deadlock. A lock has the purpose of its first holder. It is the client's word, and gives no rights.
+type Purpose string
+
+// These are the purposes.
+const (
+	Election  Purpose = "election"  // the holder leads, and the waiters stand by
+	Workers   Purpose = "workers"   // the shared holders are the workers that divide a group's partitions
+	Partition Purpose = "partition" // a waiter is the worker to which the partition is moving
+	PoolLine  Purpose = "pool"      // holder and waiters all wait for any lock of a pool
+)
+
+// Valid reports whether p is one of the purposes, or "".
+func (p Purpose) Valid() bool {
+	return p == "" || p == Election || p == Workers || p == Partition || p == PoolLine
+}
+
 // KindHold is the kind of a claim with a remote session of its own: anyone who has the sequencer
 // can renew or release it. A claim without a kind shares its session with others.
 const KindHold = "hold"
@@ -28,8 +46,11 @@ type ClaimValue struct {
 	Reason string            `json:"reason,omitempty"` // why a hold was taken, for people
 	Since  time.Time         `json:"since,omitzero"`   // when it was put, by the owner's clock
 	Labels map[string]string `json:"labels,omitempty"` // chosen by the owner; they mean nothing to fencelock
-	Value  []byte            `json:"value,omitzero"`   // what a candidate announces in an election; nil if it is none
+	Value  []byte            `json:"value,omitzero"`   // for others to read, such as a leader's address
 	Seal   string            `json:"seal,omitempty"`   // where the session writes its seal, see SealAt
+
+	// Purpose says what the claim is for, unless it is that of an ordinary lock.
+	Purpose Purpose `json:"purpose,omitempty"`
 
 	// Moving announces that a renewal is about to move a hold to another lease.
 	Moving bool `json:"moving,omitempty"`
@@ -60,6 +81,9 @@ func DecodeClaim(value []byte) ClaimValue {
 	}
 	if v.Kind != KindHold {
 		v.Kind, v.Reason = "", ""
+	}
+	if !v.Purpose.Valid() {
+		v.Purpose = ""
 	}
 	v.Since = v.Since.UTC() // encoding/json accepts offsets and years that it refuses to encode
 	if year := v.Since.Year(); year < 1970 || year > 9999 {

@@ -13,7 +13,7 @@ import (
 )
 
 // ErrWrongLimit means that a semaphore's limit is not the one that the caller expects.
-var ErrWrongLimit = errors.New("its limit")
+var ErrWrongLimit = errors.New("wrong limit")
 
 // WakeKey returns the key whose deletion makes every waiter of a semaphore read its queue and its limit.
 func (q Queue) WakeKey() string { return q.Prefix() + "limit" }
@@ -43,10 +43,10 @@ func (q *Queue) AgreeOnLimit(ctx context.Context, c *conn.Conn) error {
 	}
 	stored, err := keys.ParseLimit(Found(resp.Responses[0])[0].Value)
 	if err != nil {
-		return fmt.Errorf("%w is not a number from 1 to %d: set one with fencelock semaphore --limit", ErrWrongLimit, keys.MaxLimit)
+		return fmt.Errorf("%w: the stored one is not a number from 1 to %d: set one with fencelock semaphore --limit", ErrWrongLimit, keys.MaxLimit)
 	}
 	if setForAll := len(Found(resp.Responses[1])) > 0; q.Limit > 0 && q.Limit != stored && !setForAll {
-		return fmt.Errorf("%w is %d, not %d: all users must pass the same limit; SetSemaphoreLimit changes it for everyone",
+		return fmt.Errorf("%w: it is %d, not %d: all users must pass the same limit; SetSemaphoreLimit changes it for everyone",
 			ErrWrongLimit, stored, q.Limit)
 	}
 	q.Limit = stored

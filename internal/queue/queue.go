@@ -1,6 +1,6 @@
 // Package queue reads and watches the queues of locks and semaphores in etcd. Sessions and holds
 // both go through it: they put claims with [Queue.Enqueue], and wait with [Wait]. [Scan] reads many
-// queues at once, for those who only look. A [Monitor] tells holders when their claims are deleted.
+// queues at once, for those who only look. A [ClaimWatcher] tells holders when their claims are deleted.
 //
 // Who holds is decided by [keys.Rule]. Queues can be long, so only as many claims are read as that
 // rule needs.

@@ -7,16 +7,16 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/conn"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/kvstore"
 )
 
 // Scan yields the sorted queue of each lock that has claims and whose name begins with prefix, behind
 // the lock after unless that is empty. It reads them all at one revision, and returns that.
 func Scan(ctx context.Context, c *conn.Conn, space keys.Space, prefix, after string,
 	yield func(claims []keys.Claim, revision int64) bool) (revision int64, _ error) {
-	r := kv.Scanner{Prefix: space.Locks(prefix), Within: space.LockRanges(prefix)}
+	r := kvstore.Scanner{Prefix: space.Locks(prefix), Within: space.LockRanges(prefix)}
 	if after != "" {
 		from := clientv3.GetPrefixRangeEnd(space.Queue(after))
 		switch {

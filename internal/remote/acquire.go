@@ -171,9 +171,20 @@ func (r *request) giveUp(ctx context.Context, behindClaim bool) error {
 }
 
 func lockedBy(holder *keys.Claim, ahead int) error {
-	e := &client.LockedError{Holder: *holder, Ahead: ahead}
-	e.Holder.ClaimValue = holder.Abridged()
-	return e
+	v := holder.Abridged()
+	return &client.LockedError{Ahead: ahead, Holder: client.Claim{
+		Lock:    holder.Lock,
+		Mode:    client.Mode(v.Mode),
+		Token:   holder.Token,
+		Owner:   v.Owner,
+		Since:   v.Since,
+		Purpose: client.Purpose(v.Purpose),
+		Labels:  v.Labels,
+		Value:   v.Value,
+		Reason:  v.Reason,
+		Key:     holder.Key,
+		Lease:   holder.Lease,
+	}}
 }
 
 // settleTry makes a tentative claim final if it holds, and deletes it if the lock is taken. It returns the outcome

@@ -8,7 +8,6 @@ package waitgraph
 import (
 	"context"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/fencelock/fencelock/internal/keys"
@@ -33,19 +32,15 @@ type Wait struct {
 type Graph struct {
 	waiters map[int64][]keys.Claim
 	holders map[string][]keys.Claim // by lock
-	groups  map[string]bool         // that have workers, see [Partition]
 }
 
 // New returns an empty graph.
 func New() *Graph {
-	return &Graph{waiters: map[int64][]keys.Claim{}, holders: map[string][]keys.Claim{}, groups: map[string]bool{}}
+	return &Graph{waiters: map[int64][]keys.Claim{}, holders: map[string][]keys.Claim{}}
 }
 
 // Add adds the waits for a lock, which must not be a semaphore.
 func (g *Graph) Add(lock string, holders, waiters []keys.Claim) {
-	if listsWorkers(lock, holders) {
-		g.groups[strings.TrimSuffix(lock, workersSuffix)] = true
-	}
 	for _, w := range waiters {
 		if w.Lease != 0 { // claims without a lease have nothing in common
 			g.waiters[w.Lease] = append(g.waiters[w.Lease], w)
@@ -62,8 +57,8 @@ func (g *Graph) Chain(ctx context.Context, holders []keys.Claim) []Wait {
 
 // Deadlock returns the cycle of waits into which the holders of a lock lead, if it has lasted for 30 s.
 // It returns nil if there is none, if waiting is what the lock is for, or if ctx ends.
-func (g *Graph) Deadlock(ctx context.Context, lock string, holders []keys.Claim) []Wait {
-	if g.UseOf(lock, holders) != "" {
+func (g *Graph) Deadlock(ctx context.Context, holders []keys.Claim) []Wait {
+	if keys.PurposeOf(holders) != "" {
 		return nil
 	}
 	cycle := CycleIn(g.Chain(ctx, holders))
@@ -141,7 +136,7 @@ func (s *search) visitSession(ctx context.Context, lease int64, depth int) int {
 		if depth == maxDepth {
 			break
 		}
-		if s.UseOf(w.Lock, s.holders[w.Lock]) != "" {
+		if keys.PurposeOf(s.holders[w.Lock]) != "" {
 			continue
 		}
 		s.steps++

@@ -205,8 +205,8 @@ func (s *scenario) awaitClaims(wantHolders, wantWaiters int) {
 func (s *scenario) awaitQueue(n int) {
 	s.Helper()
 	s.await(fmt.Sprint(n, " claims wait"), func() bool {
-		info, err := s.observer.Inspect(s.Context(), s.lock)
-		return err == nil && len(slices.DeleteFunc(info.Waiters, func(c client.Claim) bool { return c.Tentative })) == n
+		info, err := core.Of(s.observer).Inspect(s.Context(), s.lock)
+		return err == nil && len(slices.DeleteFunc(info.Waiters, func(c keys.Claim) bool { return c.Tentative })) == n
 	})
 }
 

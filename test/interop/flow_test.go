@@ -13,8 +13,10 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history"
+	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/kvstore"
 )
 
 // everyFlow runs every client flow in parallel under "orders/". It needs permissions only
@@ -71,28 +73,28 @@ func flowShared(t *testing.T, etcd *clientv3.Client, a, b *client.Client, name s
 	writer := hold(t, a, name)
 	must(t, "put", second(writer.KV().Put(soon(t), "k", []byte("v"))))
 	unlock(t, writer)
-	first, err := a.LockShared(soon(t), name)
+	first, err := a.Acquire(soon(t), client.Request{Names: []string{name}, Mode: client.Shared})
 	must(t, "lock shared", err)
-	also, err := b.TryLockShared(soon(t), name)
+	also, err := b.Acquire(soon(t), client.Request{Names: []string{name}, Mode: client.Shared, Try: true})
 	must(t, "lock shared, together with another", err)
-	for _, l := range []*client.SharedLock{first, also} {
+	for _, l := range []*client.Lock{first, also} {
 		if got, err := l.KV().Get(soon(t), "k"); err != nil || string(got.Value) != "v" {
 			t.Errorf("a shared holder reads %q, %v, want v", got.Value, err)
 		}
 	}
 	waiting := goLock(b, name)
 	awaitQueue(t, etcd, name, 3)
-	mustBe(t, "TryLockShared behind an exclusive waiter", second(a.TryLockShared(soon(t), name)), client.ErrLocked)
+	mustBe(t, "TryLockShared behind an exclusive waiter", second(a.Acquire(soon(t), client.Request{Names: []string{name}, Mode: client.Shared, Try: true})), client.ErrLocked)
 	unlock(t, first)
 	unlock(t, also)
 	unlock(t, receive(t, waiting))
 }
 
 func flowSeveral(t *testing.T, etcd *clientv3.Client, a, b *client.Client, name string) {
-	all, err := a.LockAll(soon(t), name+"/a", name+"/b")
+	all, err := a.Acquire(soon(t), client.Request{Names: []string{name + "/a", name + "/b"}})
 	must(t, "lock all", err)
-	must(t, "put", second(all.KV(name+"/b").Put(soon(t), "k", []byte("v"))))
-	mustBe(t, "TryLockAll", second(b.TryLockAll(soon(t), name+"/b", name+"/c")), client.ErrLocked)
+	must(t, "put", second(all.KVOf(name+"/b").Put(soon(t), "k", []byte("v"))))
+	mustBe(t, "TryLockAll", second(b.Acquire(soon(t), client.Request{Names: []string{name + "/b", name + "/c"}, Try: true})), client.ErrLocked)
 	waiting := goLock(b, name+"/b")
 	awaitQueue(t, etcd, name+"/b", 2)
 	unlock(t, all)
@@ -115,9 +117,9 @@ func flowRecords(t *testing.T, _ *clientv3.Client, a, _ *client.Client, name str
 	if got, err := store.List(soon(t), ""); err != nil || len(got) != 2 {
 		t.Errorf("list: got %+v, %v, want two records", got, err)
 	}
-	revision = store.FenceRevision()
+	revision = (*kvstore.KV)(store).FenceRevision()
 	for _, want := range []error{nil, kv.ErrConflict} { // the fence has that revision only the first time
-		if _, err := store.PutIf(soon(t), revision, "a", []byte("3")); !errors.Is(err, want) {
+		if _, err := (*kvstore.KV)(store).PutIf(soon(t), revision, "a", []byte("3")); !errors.Is(err, want) {
 			t.Errorf("conditional put: got %v, want %v", err, want)
 		}
 	}
@@ -206,21 +208,21 @@ func flowBreak(t *testing.T, etcd *clientv3.Client, a, b *client.Client, name st
 }
 
 func flowElection(t *testing.T, _ *clientv3.Client, a, b *client.Client, name string) {
-	mustBe(t, "leader before the election", second(b.Leader(soon(t), name)), client.ErrNoLeader)
-	led, err := a.Campaign(soon(t), name, []byte("a"))
+	mustBe(t, "leader before the election", second(recipe.Leader(soon(t), b, name)), recipe.ErrNoLeader)
+	led, err := a.Acquire(soon(t), client.Request{Names: []string{name}, Purpose: client.PurposeElection, Value: []byte("a")})
 	must(t, "campaign", err)
-	if leader, err := b.Leader(soon(t), name); err != nil || string(leader.Value) != "a" {
+	if leader, err := recipe.Leader(soon(t), b, name); err != nil || string(leader.Value) != "a" {
 		t.Errorf("leader: got %q, %v, want a", leader.Value, err)
 	}
 	var seen []string
-	for leader, err := range b.WatchLeader(soon(t), name) {
+	for leader, err := range recipe.WatchLeader(soon(t), b, name) {
 		must(t, "observe", err)
 		seen = append(seen, string(leader.Value))
 		if len(seen) == 2 {
 			break
 		}
 		unlock(t, led)
-		must(t, "campaign", second(b.Campaign(soon(t), name, []byte("b"))))
+		must(t, "campaign", second(b.Acquire(soon(t), client.Request{Names: []string{name}, Purpose: client.PurposeElection, Value: []byte("b")})))
 	}
 	if want := []string{"a", "b"}; !slices.Equal(seen, want) {
 		t.Errorf("leaders seen: %q, want %q", seen, want)

@@ -35,8 +35,12 @@ type (
 
 var (
 	ours      = way{"ours", own((*client.Client).Lock)}
-	ourShared = way{"ours, shared", own((*client.Client).LockShared)}
+	ourShared = way{"ours, shared", own(lockShared)}
 )
+
+func lockShared(c *client.Client, ctx context.Context, name string) (*client.Lock, error) {
+	return c.Acquire(ctx, client.Request{Names: []string{name}, Mode: client.Shared})
+}
 
 func own[L interface{ Unlock(context.Context) error }](lock func(*client.Client, context.Context, string) (L, error)) func(*testing.T, server, string) acquire {
 	return func(t *testing.T, s server, name string) acquire {

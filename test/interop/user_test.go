@@ -17,6 +17,7 @@ import (
 	"go.etcd.io/etcd/client/v3/namespace"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
@@ -79,24 +80,24 @@ func mustEndWithTheLocks(t *testing.T, s server, etcd *clientv3.Client) {
 		attempts := map[string]error{
 			"Lock":          second(c.Lock(soon(t), name)),
 			"TryLock":       second(c.TryLock(soon(t), name)),
-			"LockShared":    second(c.LockShared(soon(t), name)),
-			"TryLockShared": second(c.TryLockShared(soon(t), name)),
-			"LockAll":       second(c.LockAll(soon(t), name, name+"/more")),
-			"Campaign":      second(c.Campaign(soon(t), name, nil)),
+			"LockShared":    second(c.Acquire(soon(t), client.Request{Names: []string{name}, Mode: client.Shared})),
+			"TryLockShared": second(c.Acquire(soon(t), client.Request{Names: []string{name}, Mode: client.Shared, Try: true})),
+			"LockAll":       second(c.Acquire(soon(t), client.Request{Names: []string{name, name + "/more"}})),
+			"Campaign":      second(c.Acquire(soon(t), client.Request{Names: []string{name}, Purpose: client.PurposeElection})),
 			"Locks":         firstError(c.List(soon(t), name)),
 			"Break":         c.Break(soon(t), name, theirs.Token(), ""),
 			"Check":         c.Check(soon(t), store.Sequencer()),
 			"Get":           second(store.Get(soon(t), "k")),
 			"Put":           second(store.Put(soon(t), "k", nil)),
 			"Inspect":       second(c.Inspect(soon(t), name)),
-			"Leader":        second(c.Leader(soon(t), name)),
-			"Observe":       firstError(c.WatchLeader(soon(t), name)),
+			"Leader":        second(recipe.Leader(soon(t), c, name)),
+			"Observe":       firstError(recipe.WatchLeader(soon(t), c, name)),
 		}
 		for what, err := range attempts {
 			mustBeDenied(t, what+" of "+name, err, name)
 		}
 	}
-	mustBeDenied(t, "LockAll of one lock with and one without rights", second(c.LockAll(soon(t), "orders/1", "bills/free")), "bills/free")
+	mustBeDenied(t, "LockAll of one lock with and one without rights", second(c.Acquire(soon(t), client.Request{Names: []string{"orders/1", "bills/free"}})), "bills/free")
 	mustBeDenied(t, "Acquire of a semaphore", second(c.Semaphore("orders/1", 2).Acquire(soon(t))), "orders/1")
 	mustBeDenied(t, "Locks of all names", firstError(c.List(soon(t), "")), "")
 	must(t, "the holder meanwhile", theirs.Err())
@@ -180,14 +181,14 @@ func TestReadyClientInANamespace(t *testing.T) {
 }
 
 func semaphore(t *testing.T, etcd *clientv3.Client, a, b *client.Client) {
-	var permits []*client.Permit
+	var permits []*client.Lock
 	for _, c := range []*client.Client{a, b} {
 		p, err := c.Semaphore("orders/semaphore", 2).Acquire(soon(t))
 		must(t, "acquire", err)
 		permits = append(permits, p)
 	}
 	mustBe(t, "TryAcquire of a third permit", second(a.Semaphore("orders/semaphore", 2).TryAcquire(soon(t))), client.ErrLocked)
-	third := make(chan *client.Permit, 1)
+	third := make(chan *client.Lock, 1)
 	go func() {
 		p, _ := b.Semaphore("orders/semaphore", 2).Acquire(context.Background())
 		third <- p

@@ -55,8 +55,11 @@ var importRules = []struct {
 		"./cmd/internal/cli", "github.com/spf13/viper"},
 	{"only cli imports config", "./... -./cmd/internal/cli/... -./config/...", "must not import", "./config/...",
 		"./test/bench", "./config"},
-	{"the store knows nothing of members and connections", "./fencing/kv", "must not import", "google.golang.org/grpc/...",
-		"./fencing/kv", "google.golang.org/grpc"},
+	{"the store knows nothing of members and connections", "./internal/kvstore", "must not import", "google.golang.org/grpc/...",
+		"./internal/kvstore", "google.golang.org/grpc"},
+	{"the recipes are written on the public API", "./client/recipe ./internal/job", "may import",
+		"std ./client ./fencing ./fencing/kv ./client/recipe/internal/... ./internal/job ./internal/keys ./internal/wait go.etcd.io/etcd/api/v3/v3rpc/rpctypes",
+		"./client/recipe", "./internal/core"},
 	{"the rule of who holds has no clock and no network", "./internal/keys", "must not import", "context net/... os/... syscall",
 		"./internal/keys", "net"},
 	{"the product does not import what tests are made of", "./... -./test/... -./internal/test/... -./*/*test -./*/*/*test -./cmd/internal/cli/clitest", "must not import", "testing/... ./test/... ./internal/test/... ./*/*test ./cmd/internal/cli/clitest", "./cmd/internal/cli", "./cluster/clustertest"},
@@ -95,7 +98,7 @@ func TestImports(t *testing.T) {
 
 // Each package that is not internal is a promise to users, so adding one is a decision.
 func TestPublicPackages(t *testing.T) {
-	want := strings.Fields(`client client/history client/hold client/metrics
+	want := strings.Fields(`client client/history client/hold client/metrics client/recipe
 		cluster cluster/clustertest cluster/snapshot config
 		fencing fencing/fencingtest fencing/filefence fencing/grpcfence fencing/httpfence fencing/kv
 		fencing/memfence fencing/redisfence fencing/s3fence fencing/s3fence/s3test fencing/sqlfence`)

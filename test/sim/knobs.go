@@ -44,9 +44,9 @@ func knobs() []patch.Knob {
 		knob("wait before a duplicate", "internal/conn/hedge.go", "minHedgeDelay", 20*ms),
 		knob("duplicates under way", "internal/conn/hedge.go", "maxDuplicates", 2),
 		knob("length of a long queue", "internal/queue/wait.go", "longQueue", 1),
-		knob("claims in a read of the monitor", "internal/queue/monitor.go", "claimsPerRead", 1),
+		knob("claims in a read of the monitor", "internal/queue/claimwatcher.go", "claimsPerRead", 1),
 		knob("first wait of UpdateAll", "client/update.go", "firstUpdateWait", 10*ms),
-		knob("records in the first page", "fencing/kv/scanner.go", "firstPage", 1, 2),
+		knob("records in the first page", "internal/kvstore/scanner.go", "firstPage", 1, 2),
 
 		// These belong to the traffic. A fence is removed only while its lock has no records.
 		knob("elements of the set", "test/chaos/traffic/workloads.go", "maxElements", 1, 1, 3),

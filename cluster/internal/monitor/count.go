@@ -182,10 +182,10 @@ func (t *tally) countContended(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, searchTime)
 	defer cancel()
 	for _, q := range t.contended {
-		if t.blocked(keys.Rule{}, q.holders) || t.waits.Deadlock(ctx, q.name, q.holders) != nil {
+		if t.blocked(keys.Rule{}, q.holders) || t.waits.Deadlock(ctx, q.holders) != nil {
 			t.stats.Stuck++
 		}
-		if t.waits.UseOf(q.name, q.holders) == "" {
+		if keys.PurposeOf(q.holders) == "" {
 			t.recordWaiters(q.waiters)
 		}
 	}

@@ -28,7 +28,7 @@ type Stats struct {
 	Leases   int       // one for each session
 	Fences   int       // guards that have a fence
 	Oldest   time.Time // when the oldest claim was put, by its owner's clock; zero: there is none
-	Waiting  time.Time // the same for waiters, except where waiting is what a lock is for; see waitgraph.Use
+	Waiting  time.Time // the same for waiters, except where waiting is what a lock is for; see keys.Purpose
 	Revision int64
 	Alarms   map[string]bool // by kind: whether a member has raised it
 	Ready    bool

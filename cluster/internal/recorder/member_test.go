@@ -110,7 +110,7 @@ func moment() time.Time {
 
 func at(t time.Time) history.Query { return history.Query{Since: t, Until: t} }
 
-func awaitWaiter(t *testing.T, c *client.Client, name string) keys.Claim {
+func awaitWaiter(t *testing.T, c *client.Client, name string) client.Claim {
 	t.Helper()
 	var info client.LockInfo
 	require.Eventually(t, time.Minute, 10*time.Millisecond, "a waiter", func() bool {

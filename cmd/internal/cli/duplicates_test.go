@@ -212,12 +212,12 @@ func (d duplicated) http(status int, request, sequencer, body string) string {
 }
 
 // breakClaim breaks a claim. If a proxy's duplicate overtakes the request, Break finds its own record.
-func (d duplicated) breakClaim(claim client.Claim) {
+func (d duplicated) breakClaim(claim keys.Claim) {
 	d.Helper()
 	d.cli.Run("break", claim.Lock, "--token", claim.Token.String()).Want(d.T, app.ExitOK)
 }
 
-func (d duplicated) inspect(name string) client.LockInfo {
+func (d duplicated) inspect(name string) core.LockInfo {
 	d.Helper()
 	return clitest.Inspect(d.T, d.client, name)
 }
@@ -351,16 +351,16 @@ func duplicateSemaphore(d duplicated) {
 func duplicateSession(d duplicated) {
 	lock, err := d.client.TryLock(d.ctx, "a")
 	require.NoError(d, err)
-	shared, err := d.client.LockShared(d.ctx, "b")
+	shared, err := d.client.Acquire(d.ctx, client.Request{Names: []string{"b"}, Mode: client.Shared})
 	require.NoError(d, err)
-	all, err := d.client.LockAll(d.ctx, "c", "d")
+	all, err := d.client.Acquire(d.ctx, client.Request{Names: []string{"c", "d"}})
 	require.NoError(d, err)
 	d.Want("lock/a:15s lock/b:15s lock/c:15s lock/d:15s")
 	require.NoError(d, lock.Unlock(d.ctx))
 	require.NoError(d, shared.Unlock(d.ctx))
 	require.NoError(d, all.Unlock(d.ctx))
 	d.Want("")
-	_, err = d.client.Campaign(d.ctx, "a", []byte("me"))
+	_, err = d.client.Acquire(d.ctx, client.Request{Names: []string{"a"}, Purpose: client.PurposeElection, Value: []byte("me")})
 	require.NoError(d, err)
 	d.Want("lock/a:15s")
 	require.NoError(d, d.client.Close())

@@ -17,8 +17,8 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
@@ -47,15 +47,15 @@ type Claim struct {
 	Lease  LeaseID           `json:"lease" doc:"The ID of the claim's lease, in hex. A claim with lease 0 never expires."`
 	Session
 
-	Lock      string `json:"-"`
-	Candidate bool   `json:"-"` // the claim takes part in an election
+	Lock    string       `json:"-"`
+	Purpose keys.Purpose `json:"-"`
 }
 
 // ModePermit is the mode of a semaphore's claims.
 const ModePermit = "permit"
 
 // LockOf describes a lock. Claims whose leases are not in sessions get the zero [Session].
-func LockOf(info client.LockInfo, sessions map[int64]Session) Lock {
+func LockOf(info core.LockInfo, sessions map[int64]Session) Lock {
 	return Lock{
 		Name:     info.Name,
 		Holders:  claimsOf(info.Holders, sessions),
@@ -65,8 +65,8 @@ func LockOf(info client.LockInfo, sessions map[int64]Session) Lock {
 }
 
 // SemaphoreOf is like [LockOf], for a semaphore.
-func SemaphoreOf(info client.SemaphoreInfo, sessions map[int64]Session) Lock {
-	l := LockOf(client.LockInfo{Name: info.Name, Holders: info.Holders, Waiters: info.Waiters, Revision: info.Revision}, sessions)
+func SemaphoreOf(info core.SemaphoreInfo, sessions map[int64]Session) Lock {
+	l := LockOf(core.LockInfo{Name: info.Name, Holders: info.Holders, Waiters: info.Waiters, Revision: info.Revision}, sessions)
 	l.Semaphore = true
 	l.Limit = info.Limit
 	for _, claims := range [][]Claim{l.Holders, l.Waiters} {
@@ -77,8 +77,20 @@ func SemaphoreOf(info client.SemaphoreInfo, sessions map[int64]Session) Lock {
 	return l
 }
 
+// Purpose returns what the lock is used for, if that changes what its waiters mean. It is "" for ordinary
+// locks and for semaphores.
+func (l Lock) Purpose() keys.Purpose {
+	if l.Semaphore || len(l.Holders) == 0 {
+		return ""
+	}
+	return l.Holders[0].Purpose
+}
+
+// Contended reports whether somebody waits for an ordinary lock or a semaphore.
+func (l Lock) Contended() bool { return len(l.Waiters) > 0 && l.Purpose() == "" }
+
 // claimsOf never returns nil, which would be null in JSON.
-func claimsOf(claims []client.Claim, sessions map[int64]Session) []Claim {
+func claimsOf(claims []keys.Claim, sessions map[int64]Session) []Claim {
 	list := make([]Claim, len(claims))
 	for i, c := range claims {
 		list[i] = ClaimOf(c)
@@ -88,19 +100,19 @@ func claimsOf(claims []client.Claim, sessions map[int64]Session) []Claim {
 }
 
 // ClaimOf describes a claim, without the state of its session.
-func ClaimOf(c client.Claim) Claim {
+func ClaimOf(c keys.Claim) Claim {
 	return Claim{
-		Token:     c.Token,
-		Owner:     c.Owner,
-		Key:       keys.Abridge(c.Key),
-		Mode:      string(c.Mode),
-		Kind:      c.Kind,
-		Reason:    c.Reason,
-		Since:     c.Since,
-		Labels:    c.Labels,
-		Lease:     LeaseID(c.Lease),
-		Lock:      c.Lock,
-		Candidate: c.Value != nil,
+		Token:   c.Token,
+		Owner:   c.Owner,
+		Key:     keys.Abridge(c.Key),
+		Mode:    string(c.Mode),
+		Kind:    c.Kind,
+		Reason:  c.Reason,
+		Since:   c.Since,
+		Labels:  c.Labels,
+		Lease:   LeaseID(c.Lease),
+		Lock:    c.Lock,
+		Purpose: c.Purpose,
 	}
 }
 

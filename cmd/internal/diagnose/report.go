@@ -6,6 +6,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/waitgraph"
 )
 
@@ -36,7 +37,7 @@ const (
 // Inspect reads a lock and finds out why it does not change hands. If only its fence is invalid,
 // that is one of the findings. If the lock has waiters, Inspect reads all other locks, too.
 func Inspect(ctx context.Context, c *client.Client, name string) (Report, error) {
-	info, err := c.Inspect(ctx, name)
+	info, err := core.Of(c).Inspect(ctx, name)
 	if err != nil && info.Name == "" {
 		return Report{}, err
 	}
@@ -57,7 +58,7 @@ func Inspect(ctx context.Context, c *client.Client, name string) (Report, error)
 	if len(r.Waiters) > 0 {
 		graph = readGraph(ctx, c)
 	}
-	contended := graph.Contended(r.Lock)
+	contended := r.Lock.Contended()
 	r.checkClaims(contended)
 	r.checkFence()
 	if contended {
@@ -69,7 +70,7 @@ func Inspect(ctx context.Context, c *client.Client, name string) (Report, error)
 
 // InspectSemaphore reads a semaphore. Its report has no fence.
 func InspectSemaphore(ctx context.Context, c *client.Client, name string) (Report, error) {
-	info, err := c.InspectSemaphore(ctx, name)
+	info, err := core.Of(c).InspectSemaphore(ctx, name)
 	if err != nil {
 		return Report{}, err
 	}
@@ -88,7 +89,7 @@ func newReport(l Lock) Report {
 // readGraph returns the graph of all locks, or an empty one if the user may not read them.
 func readGraph(ctx context.Context, c *client.Client) *Graph {
 	graph := NewGraph()
-	for info, err := range c.List(ctx, "") {
+	for info, err := range core.Of(c).List(ctx, "") {
 		if err != nil {
 			return NewGraph()
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // Session is the state of a claim's session in the cluster.
@@ -37,7 +38,7 @@ const (
 )
 
 // Sessions returns the sessions of the holders and of the first 50 waiters, by lease.
-func Sessions(ctx context.Context, c *client.Client, holders, waiters []client.Claim) map[int64]Session {
+func Sessions(ctx context.Context, c *client.Client, holders, waiters []keys.Claim) map[int64]Session {
 	ctx, cancel := context.WithTimeout(ctx, sessionsTimeout)
 	defer cancel()
 	sessions := map[int64]Session{}

@@ -20,7 +20,7 @@ func (g *Graph) WhyStuck(ctx context.Context, l Lock) string {
 	if l.Semaphore {
 		return ""
 	}
-	cycle := g.waits.Deadlock(ctx, l.Name, stored(l.Holders))
+	cycle := g.waits.Deadlock(ctx, stored(l.Holders))
 	if cycle == nil {
 		return ""
 	}

@@ -5,19 +5,19 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // lockOf returns a lock that some sessions hold and others wait for.
 func lockOf(name string, holders, waiters []int64) Lock {
-	claims := func(leases []int64) (list []client.Claim) {
+	claims := func(leases []int64) (list []keys.Claim) {
 		for _, lease := range leases {
-			list = append(list, client.Claim{Lock: name, Lease: lease, ClaimValue: keys.ClaimValue{Owner: fmt.Sprint("p", lease)}})
+			list = append(list, keys.Claim{Lock: name, Lease: lease, ClaimValue: keys.ClaimValue{Owner: fmt.Sprint("p", lease)}})
 		}
 		return list
 	}
-	return LockOf(client.LockInfo{Name: name, Holders: claims(holders), Waiters: claims(waiters)}, nil)
+	return LockOf(core.LockInfo{Name: name, Holders: claims(holders), Waiters: claims(waiters)}, nil)
 }
 
 func graphOf(locks ...Lock) *Graph {

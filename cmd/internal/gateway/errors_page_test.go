@@ -16,8 +16,10 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/job"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -130,8 +132,8 @@ func TestErrorsPageHasTheRightCodes(t *testing.T) {
 		"ErrMalformed":                 client.ErrMalformed,
 		"ErrInvalidName":               client.ErrInvalidName,
 		"ErrWrongLimit":                client.ErrWrongLimit,
-		"ErrInvalidTick":               client.ErrInvalidTick,
-		"ErrNotStarted":                client.ErrNotStarted,
+		"ErrInvalidTick":               recipe.ErrInvalidTick,
+		"ErrNotStarted":                job.ErrNotStarted,
 		"ErrTwoClusters":               client.ErrTwoClusters,
 		"kv.ErrConflict":               kv.ErrConflict,
 		"rpctypes.ErrPermissionDenied": rpctypes.ErrPermissionDenied,

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"slices"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/core"
@@ -105,13 +104,13 @@ func (a *API) breakLock(ctx context.Context, in *breakInput) (*breakOutput, erro
 	if err != nil {
 		return nil, err
 	}
-	var info client.LockInfo
+	var info core.LockInfo
 	if in.Semaphore {
-		var semaphore client.SemaphoreInfo
-		semaphore, err = a.client.InspectSemaphore(ctx, in.Lock)
+		var semaphore core.SemaphoreInfo
+		semaphore, err = core.Of(a.client).InspectSemaphore(ctx, in.Lock)
 		info.Holders, info.Waiters = semaphore.Holders, semaphore.Waiters
 	} else {
-		info, err = a.client.Inspect(ctx, in.Lock)
+		info, err = core.Of(a.client).Inspect(ctx, in.Lock)
 	}
 	if err != nil {
 		return nil, err

@@ -19,6 +19,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/httpfence"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/job"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
@@ -90,8 +91,8 @@ func (a *API) problemFor(ctx context.Context, err error) *problem {
 		}
 	}
 	p := problemOf(err)
-	if broken, ok := errors.AsType[*client.BrokenError](err); ok && !errors.Is(err, fencing.ErrUncertain) {
-		p.Break = &broken.BreakValue
+	if broken, ok := errors.AsType[*fencing.BrokenError](err); ok && !errors.Is(err, fencing.ErrUncertain) {
+		p.Break = &keys.BreakValue{User: broken.User, By: broken.By, Reason: broken.Reason}
 		if !strings.Contains(p.Detail, broken.Error()) {
 			p.Detail = broken.Error() + ": " + p.Detail
 		}
@@ -134,9 +135,9 @@ func problemOf(err error) *problem {
 		return unavailable(err.Error())
 	case errors.Is(err, client.ErrWrongLimit):
 		return newProblem(http.StatusConflict, "limit", err.Error())
-	case errors.Is(err, client.ErrInvalidTick):
+	case errors.Is(err, job.ErrInvalidTick):
 		return newProblem(http.StatusBadRequest, "invalid-tick", err.Error())
-	case errors.Is(err, client.ErrNotStarted):
+	case errors.Is(err, job.ErrNotStarted):
 		return newProblem(http.StatusConflict, "not-started", err.Error()+": start one with POST, and finish it with the same Fencing-Token")
 	case errors.Is(err, fencing.ErrMissing):
 		return newProblem(http.StatusPreconditionRequired, "missing",

@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"strconv"
 
-	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/kvstore"
 )
 
 const maxValue = 1 << 20 // bytes; etcd accepts up to 1.5 MiB in one request
@@ -62,12 +62,13 @@ type listOutput struct {
 }
 
 // records returns a handle for the records behind a lock.
-func (a *API) records(in Holder, lock string) (*kv.KV, error) {
+func (a *API) records(in Holder, lock string) (*kvstore.KV, error) {
 	seq, err := in.sequencer(lock)
 	if err != nil {
 		return nil, err
 	}
-	return a.client.KV(seq)
+	records, err := a.client.KV(seq)
+	return (*kvstore.KV)(records), err // with the conditional writes, which only this API offers
 }
 
 // revision returns the fence revision that a write depends on. huma has checked its form.
@@ -75,7 +76,7 @@ func (in Bound) revision() int64 {
 	if revision, err := strconv.ParseInt(in.Revision, 10, 64); err == nil {
 		return revision
 	}
-	return kv.AnyRevision
+	return kvstore.AnyRevision
 }
 
 func (a *API) get(ctx context.Context, in *RecordPath) (*recordOutput, error) {

@@ -7,8 +7,8 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/internal/job"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
@@ -42,9 +42,9 @@ func (a *API) startRun(ctx context.Context, in *startRunInput) (*runOutput, erro
 	tick, err := time.Parse(time.RFC3339, in.Tick)
 	if err != nil {
 		return nil, fmt.Errorf("%w %.60q: want a time such as 2026-01-31T02:00:00Z; in a URL, write + as %%2B",
-			client.ErrInvalidTick, in.Tick)
+			job.ErrInvalidTick, in.Tick)
 	}
-	started, err := a.client.StartRun(ctx, seq, client.Job{Name: in.Lock, Tick: tick, AtMostOnce: in.AtMostOnce})
+	started, err := job.StartFor(ctx, a.client, seq, job.Job{Name: in.Lock, Tick: tick, AtMostOnce: in.AtMostOnce})
 	if err != nil {
 		return nil, err
 	}
@@ -70,7 +70,7 @@ func (a *API) finishRun(ctx context.Context, in *finishRunInput) (*runOutput, er
 		return nil, newProblem(http.StatusBadRequest, "outcome",
 			"a run that has succeeded has no error: leave it out, or pass outcome=failed")
 	}
-	run, err := a.client.FinishRun(ctx, seq, result)
+	run, err := job.FinishFor(ctx, a.client, seq, result)
 	if err != nil {
 		return nil, err
 	}

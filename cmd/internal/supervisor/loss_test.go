@@ -174,7 +174,7 @@ func TestPausedPastTheTTL(t *testing.T) {
 	p := startCommand(t, other.endpoint, cmd)
 	pids := p.family()
 	p.signal(syscall.SIGSTOP)
-	next, err := other.Acquire(other.context(), client.Request{Name: "x"})
+	next, err := other.Acquire(other.context(), client.Request{Names: []string{"x"}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -58,11 +58,9 @@ func (t *task) newHold(h handle, mode string, calls []history.Event) *hold {
 		p := &part{hold: now, lock: call.Lock, id: call.ID}
 		switch l := h.(type) {
 		case *client.Lock:
-			p.seq = l.Sequencer()
+			p.seq = l.SequencerOf(p.lock)
 		case *managedLock:
 			p.seq = l.lock.Sequencer()
-		case *client.LockSet:
-			p.seq = l.Sequencer(p.lock)
 		case lockHandle:
 			p.seq.Lock = p.lock
 		case *httpHold:
@@ -71,8 +69,8 @@ func (t *task) newHold(h handle, mode string, calls []history.Event) *hold {
 			}
 		}
 		now.token, now.claim = int64(p.seq.Token), int64(p.seq.Token)
-		if l, ok := h.(*client.SharedLock); ok {
-			now.claim = int64(l.Token())
+		if l, ok := h.(*client.Lock); ok && mode == history.Shared {
+			now.claim = int64(l.Claims()[0].Token)
 		}
 		if l, ok := h.(*httpHold); ok && mode == history.Shared {
 			now.claim = int64(l.id.Token)
@@ -86,14 +84,8 @@ func (t *task) newHold(h handle, mode string, calls []history.Event) *hold {
 func (p *part) open() (store, error) {
 	target := history.Target(p.lock)
 	switch l := p.handle.(type) {
-	case *client.SharedLock:
-		return kvStore{reader: l.KV()}, nil
-	case *client.Permit:
-		return nil, nil
 	case *httpHold:
 		return l, nil
-	case *client.LockSet:
-		return newKVStore(l.KV(p.lock), nil)
 	case *managedLock:
 		return newKVStore(l.lock.KV(), nil)
 	case lockHandle:
@@ -101,11 +93,13 @@ func (p *part) open() (store, error) {
 			return &documentStore{Record: l.Record, reread: true}, nil
 		}
 	case *client.Lock:
-		if p.mode == history.Bare { // a service that was handed the sequencer
+		switch {
+		case p.mode == history.Permit:
+			return nil, nil
+		case p.mode == history.Bare: // a service that was handed the sequencer
 			return newKVStore(p.client.KV(p.seq))
-		}
-		if target == kvTarget {
-			return newKVStore(l.KV(), nil)
+		case target == kvTarget, p.mode == history.Shared, p.mode == history.All:
+			return newKVStore(l.KVOf(p.lock), nil)
 		}
 	}
 	return p.targets[target].open(p.seq)

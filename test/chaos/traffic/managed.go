@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/test/chaos/history"
 )
 
@@ -32,7 +32,7 @@ func (t *task) joinGroup(ctx context.Context) {
 	member, cancel := context.WithTimeout(ctx, t.upTo(membership))
 	defer cancel()
 	group := kvTarget + "/" + history.Partitions
-	err := t.client.Partition(member, group, len(requests), func(ctx context.Context, partition int, l *client.Lock) error {
+	err := recipe.Partition(member, t.client, group, len(requests), func(ctx context.Context, partition int, l *client.Lock) error {
 		requests[partition].serve(l, func(h *hold) {
 			for more := true; more && !h.over; { // the last round begins after ctx has ended, and the successor waits for it
 				more = rest(ctx, h.upTo(time.Second))
@@ -52,7 +52,7 @@ func (t *task) lead(ctx context.Context) {
 	r := t.newStandingRequest()
 	candidate, cancel := context.WithTimeout(ctx, longWait+4*t.cfg.TTL)
 	defer cancel()
-	r.end(t.client.Lead(candidate, t.lock, []byte(t.cfg.Client), func(ctx context.Context, l *client.Lock) error {
+	r.end(recipe.Lead(candidate, t.client, t.lock, []byte(t.cfg.Client), func(ctx context.Context, l *client.Lock) error {
 		r.serve(l, func(h *hold) { h.stay(ctx) })
 		return nil
 	}))
@@ -143,12 +143,12 @@ func (t *task) runJob(ctx context.Context) {
 	if t.percent(lateTicks) {
 		tick -= 1 + t.rand.Int64N(2)
 	}
-	this := client.Job{Name: t.lock, Tick: time.Unix(tick, 0), AtMostOnce: tick%3 == 0}
+	this := recipe.Job{Name: t.lock, Tick: time.Unix(tick, 0), AtMostOnce: tick%3 == 0}
 	waiting, cancel := context.WithTimeout(ctx, t.updateWait())
 	defer cancel()
 
 	call := t.log.Call(history.Event{Kind: history.Once, Lock: t.lock, Tick: tick, AtMostOnce: this.AtMostOnce})
-	run, err := t.client.Once(waiting, this, func(_ context.Context, l *client.Lock) (err error) {
+	run, err := recipe.Once(waiting, t.client, this, func(_ context.Context, l *client.Lock) (err error) {
 		e := t.log.Call(history.Event{Kind: history.Run, Lock: t.lock, Token: int64(l.Token()), Tick: tick, AtMostOnce: this.AtMostOnce})
 		if t.percent(longRuns) {
 			rest(ctx, t.upTo(longThought))
@@ -162,10 +162,10 @@ func (t *task) runJob(ctx context.Context) {
 		t.log.Return(e)
 		return err
 	})
-	if errors.Is(err, client.ErrSkipped) {
+	if errors.Is(err, recipe.ErrSkipped) {
 		err = nil // the checks decide whether it had a reason
 	}
-	if run.Outcome == keys.Succeeded {
+	if run.Outcome == recipe.Succeeded {
 		call.Claim = int64(run.Token)
 	}
 	settleUpdate(&call, err)

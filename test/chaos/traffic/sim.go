@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/test/chaos/history"
 )
@@ -67,10 +68,14 @@ func (t *task) chooseOther() (w way, ok bool) {
 		w.try = true
 	case workload == permits:
 	case workload == office:
-		w.take = func(ctx context.Context) (handle, error) { return t.client.Campaign(ctx, t.lock, []byte(t.cfg.Client)) }
+		w.take = func(ctx context.Context) (handle, error) {
+			return t.client.Acquire(ctx, client.Request{Names: []string{t.lock}, Purpose: client.PurposeElection, Value: []byte(t.cfg.Client)})
+		}
 	case n < 7:
 		w.mode, w.try = history.Shared, true
-		w.take = func(ctx context.Context) (handle, error) { return t.client.TryLockShared(ctx, t.lock) }
+		w.take = func(ctx context.Context) (handle, error) {
+			return t.client.Acquire(ctx, client.Request{Names: []string{t.lock}, Mode: client.Shared, Try: true})
+		}
 	case n < 14:
 		w.try = true
 		w.take = func(ctx context.Context) (handle, error) { return t.client.TryLock(ctx, t.lock) }
@@ -78,13 +83,13 @@ func (t *task) chooseOther() (w way, ok bool) {
 		w.wait = t.upTo(2 * time.Millisecond) // it ends in the middle of a request
 	case n < 30: // no other goroutine can take over a claim with these labels
 		w.wait = t.upTo(2*t.cfg.Think + 5*time.Millisecond)
-		request := client.Request{Name: t.lock, Labels: map[string]string{"task": strconv.Itoa(t.number)}}
+		request := client.Request{Names: []string{t.lock}, Labels: map[string]string{"task": strconv.Itoa(t.number)}}
 		w.take = func(ctx context.Context) (handle, error) { return t.client.Acquire(ctx, request) }
 	case n < 41 && t.inPair():
 		w = t.lockAll(pair())
 	case n < 55 && t.inPair():
 		w.names = pair()
-		w.take = func(ctx context.Context) (handle, error) { return t.client.LockAny(ctx, pair()...) }
+		w.take = func(ctx context.Context) (handle, error) { return recipe.LockAny(ctx, t.client, pair()...) }
 	default:
 		return w, false
 	}
@@ -140,7 +145,7 @@ func (h *hold) stay(ctx context.Context) {
 	}
 }
 
-func (t *task) permit(wait time.Duration, acquire func(*client.Semaphore, context.Context) (*client.Permit, error)) way {
+func (t *task) permit(wait time.Duration, acquire func(*client.Semaphore, context.Context) (*client.Lock, error)) way {
 	return way{names: []string{t.lock}, mode: history.Permit, wait: wait, take: func(ctx context.Context) (handle, error) {
 		return acquire(t.client.Semaphore(t.lock, t.limit()), ctx)
 	}}

@@ -58,23 +58,17 @@ func openTarget(name string, cfg Config) (target, error) {
 }
 
 // kvStore uses the fence of the key-value layer.
-type kvStore struct {
-	reader interface { // a *kv.KV, or the *kv.Reader of a shared holder
-		Get(ctx context.Context, key string) (kv.Record, error)
-		List(ctx context.Context, prefix string) ([]kv.Record, error)
-	}
-	writer *kv.KV // nil for a shared holder, which never writes
-}
+type kvStore struct{ records *kv.KV }
 
-func newKVStore(handle *kv.KV, err error) (store, error) { return kvStore{handle, handle}, err }
+func newKVStore(records *kv.KV, err error) (store, error) { return kvStore{records}, err }
 
 func (s kvStore) Get(ctx context.Context, key string) (string, error) {
-	r, err := s.reader.Get(ctx, key)
+	r, err := s.records.Get(ctx, key)
 	return string(r.Value), err
 }
 
 func (s kvStore) List(ctx context.Context, prefix string) (map[string]string, error) {
-	records, err := s.reader.List(ctx, prefix)
+	records, err := s.records.List(ctx, prefix)
 	found := map[string]string{}
 	for _, r := range records {
 		found[r.Key] = string(r.Value)
@@ -83,17 +77,17 @@ func (s kvStore) List(ctx context.Context, prefix string) (map[string]string, er
 }
 
 func (s kvStore) Put(ctx context.Context, key, value string) error {
-	_, err := s.writer.Put(ctx, key, []byte(value))
+	_, err := s.records.Put(ctx, key, []byte(value))
 	return err
 }
 
 func (s kvStore) Delete(ctx context.Context, key string) error {
-	_, err := s.writer.Delete(ctx, key)
+	_, err := s.records.Delete(ctx, key)
 	return err
 }
 
 func (s kvStore) Apply(ctx context.Context, values map[string]string) error {
-	return s.writer.Update(ctx, func(tx *kv.Tx) error { return (&txStore{tx: tx}).Apply(ctx, values) })
+	return s.records.Update(ctx, func(tx *kv.Tx) error { return (&txStore{tx: tx}).Apply(ctx, values) })
 }
 
 // controlTarget has no fence: it shows what a lock service alone protects.

@@ -282,7 +282,9 @@ func (t *task) choose() way {
 		w.wait = t.upTo(shortWait)
 	case onKV && n < 24:
 		w.mode = history.Shared
-		w.take = func(ctx context.Context) (handle, error) { return t.client.LockShared(ctx, t.lock) }
+		w.take = func(ctx context.Context) (handle, error) {
+			return t.client.Acquire(ctx, client.Request{Names: []string{t.lock}, Mode: client.Shared})
+		}
 	case onKV && n < 30 && t.inPair():
 		w = t.lockAll(pair())
 	case onKV && n < 54:
@@ -308,7 +310,7 @@ func pair() []string { return []string{lockName(kvTarget, "counter"), lockName(k
 
 func (t *task) lockAll(names []string) way {
 	return way{names: names, mode: history.All, wait: longWait, take: func(ctx context.Context) (handle, error) {
-		return t.client.LockAll(ctx, names...)
+		return t.client.Acquire(ctx, client.Request{Names: names})
 	}}
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history"
+	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
@@ -140,7 +141,7 @@ func TestAuthGrantLeavesOutTheParentLock(t *testing.T) {
 			t.Errorf("locks after %s: got %q, want %q", after, listed, want)
 		}
 	}
-	if semaphores, err := clerk.ListSemaphores(ctx, "orders/"); err != nil || len(semaphores) != len(names) {
+	if semaphores, err := core.Of(clerk).ListSemaphores(ctx, "orders/"); err != nil || len(semaphores) != len(names) {
 		t.Errorf("got %d semaphores, %v, want %d", len(semaphores), err, len(names))
 	}
 	loggedInAs(root, "clerk").Run("store", "usage", "orders/").Want(t, app.ExitOK)
@@ -245,18 +246,18 @@ func useLocks(t *testing.T, endpoints []string, user, prefix string) {
 	must("inspect", err)
 	must("check", c.Check(ctx, l.Sequencer()))
 	must("break", c.Break(ctx, prefix+"1", l.Token(), ""))
-	shared, err := c.LockShared(ctx, prefix+"2")
+	shared, err := c.Acquire(ctx, client.Request{Names: []string{prefix + "2"}, Mode: client.Shared})
 	must("lock shared", err)
 	must("unlock shared", shared.Unlock(ctx))
-	all, err := c.LockAll(ctx, prefix+"1", prefix+"2")
+	all, err := c.Acquire(ctx, client.Request{Names: []string{prefix + "1", prefix + "2"}})
 	must("lock all", err)
 	must("unlock all", all.Unlock(ctx))
 	permit, err := c.Semaphore(prefix+"s", 2).Acquire(ctx)
 	must("acquire a permit", err)
 	must("release it", permit.Unlock(ctx))
-	leader, err := c.Campaign(ctx, prefix+"e", []byte("me"))
+	leader, err := c.Acquire(ctx, client.Request{Names: []string{prefix + "e"}, Purpose: client.PurposeElection, Value: []byte("me")})
 	must("campaign", err)
-	_, err = c.Leader(ctx, prefix+"e")
+	_, err = recipe.Leader(ctx, c, prefix+"e")
 	must("leader", err)
 	must("resign", leader.Unlock(ctx))
 	for watched := false; !watched; { // changes are visible only after the watch has started
@@ -275,7 +276,7 @@ func mustBeDenied(t *testing.T, endpoints []string, user, name string) {
 	t.Helper()
 	c := loggedIn(t, endpoints, user)
 	_, lock := c.Lock(clitest.Context(t), name)
-	_, all := c.LockAll(clitest.Context(t), "orders/1", name)
+	_, all := c.Acquire(clitest.Context(t), client.Request{Names: []string{"orders/1", name}})
 	_, permit := c.Semaphore(name, 1).Acquire(clitest.Context(t))
 	for what, err := range map[string]error{"lock": lock, "lock all": all, "semaphore": permit} {
 		if !errors.Is(err, rpctypes.ErrPermissionDenied) || !strings.Contains(err.Error(), name) || !strings.Contains(err.Error(), "fencelock auth grant") {

@@ -6,10 +6,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/remote"
 	"github.com/fencelock/fencelock/internal/test/follow"
@@ -63,7 +63,7 @@ func TestWhoMayBreak(t *testing.T) {
 
 	wantBroken := func(err error, reason string) {
 		t.Helper()
-		if broken, ok := errors.AsType[*client.BrokenError](err); !ok || broken.User != "alice" || broken.Reason != reason {
+		if broken, ok := errors.AsType[*fencing.BrokenError](err); !ok || broken.User != "alice" || broken.Reason != reason {
 			t.Errorf("got %v, want it broken by alice for the reason %q", err, reason)
 		}
 	}

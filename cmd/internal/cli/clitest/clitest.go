@@ -14,6 +14,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/internal/core"
 )
 
 // Run is cli.Main. [Main] sets it, because the packages of the commands could not use this one in their tests if it imported cli.
@@ -141,9 +142,9 @@ func PutRecord(t *testing.T, c *client.Client, name string, size int) error {
 }
 
 // Inspect returns the state of a lock.
-func Inspect(t *testing.T, c *client.Client, name string) client.LockInfo {
+func Inspect(t *testing.T, c *client.Client, name string) core.LockInfo {
 	t.Helper()
-	info, err := c.Inspect(Context(t), name)
+	info, err := core.Of(c).Inspect(Context(t), name)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -59,10 +59,10 @@ func TestSessionIsNoHold(t *testing.T) {
 	cluster := clustertest.Start(t, 1)
 	c, owner := clitest.At(cluster.Endpoints()...), clitest.NewClient(t, cluster.Endpoints())
 	labels := map[string]string{"hold": "on", "kind": "hold"}
-	labelled, err := owner.Acquire(clitest.Context(t), client.Request{Name: "labelled", Labels: labels})
+	labelled, err := owner.Acquire(clitest.Context(t), client.Request{Names: []string{"labelled"}, Labels: labels})
 	require.NoError(t, err)
 	rewritten := clitest.Lock(t, owner, "rewritten")
-	info, err := owner.Inspect(clitest.Context(t), "rewritten")
+	info, err := core.Of(owner).Inspect(clitest.Context(t), "rewritten")
 	require.NoError(t, err)
 	claim := info.Holders[0]
 	claim.Kind, claim.Reason = keys.KindHold, "forged"

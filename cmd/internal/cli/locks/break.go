@@ -80,14 +80,14 @@ the exit code is 3.`,
 }
 
 func (o *breakOptions) run(ctx context.Context, c *client.Client, format string) error {
-	info, err := c.Inspect(ctx, o.name)
+	info, err := core.Of(c).Inspect(ctx, o.name)
 	if err != nil && info.Name == "" { // otherwise, only the fence could not be read
 		return err
 	}
 	claim, found := o.find(info.Holders, info.Waiters)
 	isPermit := false
 	if !found { // a token belongs to one claim only, so there is no doubt which is meant
-		semaphore, err := c.InspectSemaphore(ctx, o.name)
+		semaphore, err := core.Of(c).InspectSemaphore(ctx, o.name)
 		if errors.Is(err, client.ErrUnavailable) {
 			return err
 		}
@@ -110,7 +110,7 @@ func (o *breakOptions) run(ctx context.Context, c *client.Client, format string)
 }
 
 // find describes the claim with the token, if it exists.
-func (o *breakOptions) find(holders, waiters []client.Claim) (broken, bool) {
+func (o *breakOptions) find(holders, waiters []keys.Claim) (broken, bool) {
 	for _, h := range holders {
 		if h.Token == o.token {
 			return broken{Name: o.name, Token: o.token, Owner: h.Owner, Was: "holder", Mode: string(h.Mode), Fenced: h.Exclusive()}, true

@@ -167,9 +167,12 @@ func TestEveryDoorVerifiesEveryHolder(t *testing.T) {
 	d := openDoors(t)
 	c := d.client
 	campaign := func(ctx context.Context, name string) (*client.Lock, error) {
-		return c.Campaign(ctx, name, []byte("me"))
+		return c.Acquire(ctx, client.Request{Names: []string{name}, Purpose: client.PurposeElection, Value: []byte("me")})
 	}
-	permit := func(ctx context.Context, name string) (*client.Permit, error) {
+	share := func(ctx context.Context, name string) (*client.Lock, error) {
+		return c.Acquire(ctx, client.Request{Names: []string{name}, Mode: client.Shared})
+	}
+	permit := func(ctx context.Context, name string) (*client.Lock, error) {
 		return c.Semaphore(name, 1).Acquire(ctx)
 	}
 	for mode, takers := range map[keys.Mode]map[string]taker{
@@ -179,7 +182,7 @@ func TestEveryDoorVerifiesEveryHolder(t *testing.T) {
 			"http": d.overHTTP("", false), "session": d.overHTTP("", true),
 		},
 		keys.Shared: {
-			"go": inGo(c.LockShared), "lock": d.withLockCommand("--shared"),
+			"go": inGo(share), "lock": d.withLockCommand("--shared"),
 			"http": d.overHTTP("&shared=true", false), "session": d.overHTTP("&shared=true", true),
 		},
 		keys.Permit: {

@@ -18,6 +18,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
@@ -79,7 +80,7 @@ func inspect(ctx context.Context, c *client.Client, name string) (inspection, er
 	if len(i.Holders) > 0 {
 		return i, nil
 	}
-	for below, err := range c.List(ctx, name+"/") {
+	for below, err := range core.Of(c).List(ctx, name+"/") {
 		if app.IsAny(err, rpctypes.ErrPermissionDenied, fencing.ErrInvalidName) || i.HeldBelow == maxBelow {
 			break
 		}
@@ -87,7 +88,7 @@ func inspect(ctx context.Context, c *client.Client, name string) (inspection, er
 			return inspection{}, err
 		}
 		l := diagnose.LockOf(below, nil)
-		if path.Dir(l.Name) == name && diagnose.NewGraph().UseOf(l) == diagnose.Workers {
+		if path.Dir(l.Name) == name && l.Purpose() == keys.Workers {
 			i.workers = len(l.Holders)
 		} else {
 			i.HeldBelow++
@@ -150,7 +151,7 @@ func (i inspection) state() string {
 		return "free"
 	case i.WhyStuck != "":
 		return fmt.Sprintf("STUCK, %d waiting", len(i.Waiters))
-	case diagnose.NewGraph().UseOf(i.Lock) == diagnose.Election:
+	case i.Lock.Purpose() == keys.Election:
 		return fmt.Sprintf("an election; %s leads, %d standing by", i.Holders[0].Who(), len(i.Waiters))
 	case len(i.Waiters) > 0:
 		return fmt.Sprintf("held, %d waiting", len(i.Waiters))

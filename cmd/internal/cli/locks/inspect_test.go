@@ -17,6 +17,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
@@ -236,14 +237,14 @@ func TestInspectOfWhatIsNoLock(t *testing.T) {
 	ctx, cancel := context.WithCancel(clitest.Context(t))
 	defer cancel()
 	working.Go(func() {
-		_ = ann.Partition(ctx, "orders", 2, func(ctx context.Context, _ int, _ *client.Lock) error {
+		_ = recipe.Partition(ctx, ann, "orders", 2, func(ctx context.Context, _ int, _ *client.Lock) error {
 			<-ctx.Done()
 			return nil
 		})
 	})
 	leading := make(chan struct{}, 1)
 	working.Go(func() {
-		_ = ann.Lead(ctx, "scheduler", []byte("10.0.0.1"), func(ctx context.Context, _ *client.Lock) error {
+		_ = recipe.Lead(ctx, ann, "scheduler", []byte("10.0.0.1"), func(ctx context.Context, _ *client.Lock) error {
 			leading <- struct{}{}
 			<-ctx.Done()
 			return nil

@@ -11,21 +11,12 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
-	"github.com/fencelock/fencelock/cmd/internal/supervisor"
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// handle is what the client's handles of locks and permits have in common.
-type handle interface {
-	supervisor.Holding
-	Context() context.Context
-	TTL() time.Duration
-	Unlock(context.Context) error
-}
-
 // holding is what a lockPlan has acquired.
 type holding struct {
-	handle
+	*client.Lock
 	client     *client.Client
 	plan       *lockPlan
 	sequencers []fencing.Sequencer // in the order of the arguments; none for a shared lock or a permit
@@ -72,16 +63,9 @@ func acquire(ctx context.Context, a *app.App, c *client.Client, p *lockPlan) (*h
 		defer stopReporting()
 	}
 
-	lock := p.lockExclusive
-	switch {
-	case p.job != nil:
+	lock := p.lock
+	if p.job != nil {
 		lock = p.lockJob
-	case len(p.names) > 1:
-		lock = p.lockAll
-	case p.limit > 0:
-		lock = p.acquirePermit
-	case p.shared:
-		lock = p.lockShared
 	}
 	h, err := lock(ctx, c)
 	if err != nil {
@@ -91,53 +75,26 @@ func acquire(ctx context.Context, a *app.App, c *client.Client, p *lockPlan) (*h
 	return h, nil
 }
 
-func (p *lockPlan) lockExclusive(ctx context.Context, c *client.Client) (*holding, error) {
-	l, err := c.Acquire(ctx, client.Request{Name: p.names[0], Try: p.try})
+// lock takes the locks, or the permit.
+func (p *lockPlan) lock(ctx context.Context, c *client.Client) (*holding, error) {
+	req := client.Request{Names: p.names, Limit: p.limit, Try: p.try}
+	switch {
+	case p.limit > 0:
+		req.Mode = client.Permit
+	case p.shared:
+		req.Mode = client.Shared
+	}
+	l, err := c.Acquire(ctx, req)
 	if err != nil {
 		return nil, err
 	}
-	return &holding{handle: l, plan: p, sequencers: []fencing.Sequencer{l.Sequencer()}}, nil
-}
-
-func (p *lockPlan) lockAll(ctx context.Context, c *client.Client) (*holding, error) {
-	lock := c.LockAll
-	if p.try {
-		lock = c.TryLockAll
-	}
-	l, err := lock(ctx, p.names...)
-	if err != nil {
-		return nil, err
-	}
-	h := &holding{handle: l, plan: p}
-	for _, name := range p.names {
-		h.sequencers = append(h.sequencers, l.Sequencer(name))
+	h := &holding{Lock: l, plan: p}
+	if l.Token() != 0 {
+		for _, name := range p.names {
+			h.sequencers = append(h.sequencers, l.SequencerOf(name))
+		}
 	}
 	return h, nil
-}
-
-func (p *lockPlan) lockShared(ctx context.Context, c *client.Client) (*holding, error) {
-	lock := c.LockShared
-	if p.try {
-		lock = c.TryLockShared
-	}
-	l, err := lock(ctx, p.names[0])
-	if err != nil {
-		return nil, err
-	}
-	return &holding{handle: l, plan: p}, nil
-}
-
-func (p *lockPlan) acquirePermit(ctx context.Context, c *client.Client) (*holding, error) {
-	semaphore := c.Semaphore(p.names[0], p.limit)
-	acquire := semaphore.Acquire
-	if p.try {
-		acquire = semaphore.TryAcquire
-	}
-	permit, err := acquire(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return &holding{handle: permit, plan: p}, nil
 }
 
 // release releases the lock. If the lock had been lost, it returns the reason. A release with

@@ -15,6 +15,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/supervisor"
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/internal/job"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
@@ -45,8 +46,8 @@ type lockPlan struct {
 	conflictCode int           // the exit code if somebody else holds the lock
 	command      *supervisor.Command
 
-	job   *client.Job // the tick that once runs; nil for lock
-	quiet bool        // say nothing about the wait, or about a tick that has succeeded elsewhere
+	job   *job.Job // the tick that once runs; nil for lock
+	quiet bool     // say nothing about the wait, or about a tick that has succeeded elsewhere
 }
 
 // plan checks the arguments, the flags and the configuration.

@@ -41,7 +41,7 @@ func (h *holding) supervise(a *app.App, signals <-chan os.Signal) (supervisor.Re
 	return supervisor.Run(supervisor.Config{
 		Command: *h.plan.command,
 		Env:     h.environment(a.Env),
-		Lock:    h.handle,
+		Lock:    h.Lock,
 		Grace:   supervisor.Grace(h.plan.grace, h.TTL()),
 		Signals: signals,
 		Stdin:   files[0],
@@ -87,7 +87,7 @@ func (h *holding) keep(a *app.App, signals <-chan os.Signal) error {
 }
 
 func (h *holding) lostError(lost error, consequence string) error {
-	if !errors.As(lost, new(*client.BrokenError)) {
+	if !errors.As(lost, new(*fencing.BrokenError)) {
 		if broken := h.findBreak(); broken != nil {
 			lost = fmt.Errorf("%w: %w", client.ErrLost, broken)
 		}
@@ -95,16 +95,16 @@ func (h *holding) lostError(lost error, consequence string) error {
 	return &app.ExitError{Code: exitLost, Err: fmt.Errorf("%v: %w; %s", h.plan, lost, consequence)}
 }
 
-// findBreak returns the *client.BrokenError of a lock that was lost, or nil. A holder that hung
+// findBreak returns the *fencing.BrokenError of a lock that was lost, or nil. A holder that hung
 // while it was broken notices first that its session has expired.
 func (h *holding) findBreak() error {
-	if broken, ok := errors.AsType[*client.BrokenError](h.Err()); ok {
+	if broken, ok := errors.AsType[*fencing.BrokenError](h.Err()); ok {
 		return broken
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second) // the cluster may be why it was lost
 	defer cancel()
 	for _, seq := range h.sequencers {
-		if broken, ok := errors.AsType[*client.BrokenError](h.client.Check(ctx, seq)); ok {
+		if broken, ok := errors.AsType[*fencing.BrokenError](h.client.Check(ctx, seq)); ok {
 			return broken
 		}
 	}

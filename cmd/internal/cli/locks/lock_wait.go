@@ -15,6 +15,8 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
@@ -143,7 +145,7 @@ func (r *waitReporter) status(ctx context.Context) string {
 }
 
 // position returns the index of this command's claim, or -1. If several commands have the same --owner, it assumes the newest.
-func (r *waitReporter) position(claims []client.Claim) int {
+func (r *waitReporter) position(claims []keys.Claim) int {
 	for i, c := range slices.Backward(claims) {
 		if c.Owner == r.plan.owner {
 			return i
@@ -152,12 +154,12 @@ func (r *waitReporter) position(claims []client.Claim) int {
 	return -1
 }
 
-func (r *waitReporter) queue(ctx context.Context, name string) (holders, waiters []client.Claim, err error) {
+func (r *waitReporter) queue(ctx context.Context, name string) (holders, waiters []keys.Claim, err error) {
 	if r.plan.limit > 0 {
-		info, err := r.client.InspectSemaphore(ctx, name)
+		info, err := core.Of(r.client).InspectSemaphore(ctx, name)
 		return info.Holders, info.Waiters, err
 	}
-	info, err := r.client.Inspect(ctx, name)
+	info, err := core.Of(r.client).Inspect(ctx, name)
 	if info.Name != "" { // at most the fence could not be read
 		err = nil
 	}
@@ -165,7 +167,7 @@ func (r *waitReporter) queue(ctx context.Context, name string) (holders, waiters
 }
 
 // owners lists the owners of the first few claims.
-func owners(claims []client.Claim) string {
+func owners(claims []keys.Claim) string {
 	var names []string
 	for _, c := range claims[:min(len(claims), maxShownOwners)] {
 		names = append(names, diagnose.ClaimOf(c).Who())

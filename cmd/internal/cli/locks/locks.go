@@ -18,6 +18,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
@@ -26,8 +27,6 @@ type listedLock struct {
 	diagnose.Lock
 	IsSemaphore bool   `json:"semaphore,omitempty"`
 	WhyStuck    string `json:"why_stuck,omitempty"`
-
-	use diagnose.Use
 }
 
 // lockList is the result of "locks".
@@ -78,16 +77,16 @@ lock.`,
 }
 
 func readLocks(ctx context.Context, c *client.Client, prefix string) (lockList, error) {
-	var locks []client.LockInfo
-	var holders []client.Claim
-	for info, err := range c.List(ctx, prefix) {
+	var locks []core.LockInfo
+	var holders []keys.Claim
+	for info, err := range core.Of(c).List(ctx, prefix) {
 		if err != nil {
 			return nil, err
 		}
 		locks = append(locks, info)
 		holders = append(holders, info.Holders...)
 	}
-	semaphores, err := c.ListSemaphores(ctx, prefix)
+	semaphores, err := core.Of(c).ListSemaphores(ctx, prefix)
 	if err != nil {
 		return nil, err
 	}
@@ -110,7 +109,6 @@ func readLocks(ctx context.Context, c *client.Client, prefix string) (lockList, 
 	defer cancel()
 	for i, l := range list {
 		list[i].WhyStuck = graph.WhyStuck(search, l.Lock)
-		list[i].use = graph.UseOf(l.Lock)
 	}
 	slices.SortStableFunc(list, func(a, b listedLock) int { return diagnose.CompareNames(a.Name, b.Name) })
 	return list, nil
@@ -152,9 +150,9 @@ func (l listedLock) state(holder diagnose.Claim) string {
 	switch {
 	case l.WhyStuck != "":
 		return "STUCK"
-	case l.use == diagnose.Election:
+	case l.Purpose() == keys.Election:
 		return "leader"
-	case l.use == diagnose.Workers:
+	case l.Purpose() == keys.Workers:
 		return "worker"
 	case holder.Mode == string(keys.Exclusive):
 		return "held"

@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/internal/job"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
@@ -50,7 +51,7 @@ func NewOnceCommand(a *app.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			p.job = &client.Job{Name: names[0], Tick: tick, AtMostOnce: o.atMostOnce}
+			p.job = &job.Job{Name: names[0], Tick: tick, AtMostOnce: o.atMostOnce}
 			p.quiet = o.quiet
 			return runLock(cmd.Context(), a, p)
 		},
@@ -85,19 +86,19 @@ func (o *onceOptions) chooseTick(cmd *cobra.Command, now time.Time) (time.Time, 
 // lockJob acquires the job's lock, unless the tick is known to be skipped. If the cluster is
 // away, it waits for the lock: runJob decides.
 func (p *lockPlan) lockJob(ctx context.Context, c *client.Client) (*holding, error) {
-	run, err := c.PeekRun(ctx, *p.job)
+	run, err := job.Peek(ctx, c, *p.job)
 	switch {
 	case run.Skipped:
 		return nil, p.skipped(run)
 	case err != nil && (p.try || !errors.Is(err, client.ErrUnavailable)):
 		return nil, err
 	}
-	return p.lockExclusive(ctx, c)
+	return p.lock(ctx, c)
 }
 
 // skipped returns the exit code and the message for a tick that is skipped because of run. The
 // code is 0 only if this very tick has succeeded.
-func (p *lockPlan) skipped(run client.Run) error {
+func (p *lockPlan) skipped(run job.Run) error {
 	why := fmt.Errorf("%v: %s", p, diagnose.RunOf(run.Run).WhySkipped(p.job.Tick))
 	switch {
 	case run.Tick.After(p.job.Tick):
@@ -120,7 +121,7 @@ func (h *holding) runJob(a *app.App, c *client.Client, signals <-chan os.Signal)
 	}()
 	seq := h.sequencers[0]
 
-	run, err := h.record(a, signals, func(ctx context.Context) (client.Run, error) { return c.StartRun(ctx, seq, *h.plan.job) })
+	run, err := h.record(a, signals, func(ctx context.Context) (job.Run, error) { return job.StartFor(ctx, c, seq, *h.plan.job) })
 	switch {
 	case err != nil:
 		return h.recordError(err, "the command was not started")
@@ -141,7 +142,7 @@ func (h *holding) runJob(a *app.App, c *client.Client, signals <-chan os.Signal)
 	if failure == nil && result.Code != 0 {
 		failure = fmt.Errorf("exit code %d", result.Code)
 	}
-	_, err = h.record(a, signals, func(ctx context.Context) (client.Run, error) { return c.FinishRun(ctx, seq, failure) })
+	_, err = h.record(a, signals, func(ctx context.Context) (job.Run, error) { return job.FinishFor(ctx, c, seq, failure) })
 	switch {
 	case err == nil:
 		return exit
@@ -154,7 +155,7 @@ func (h *holding) runJob(a *app.App, c *client.Client, signals <-chan os.Signal)
 // record repeats an idempotent step until the cluster has answered it, or the lock has ended. A
 // signal only ends the pause between two attempts, so it cannot cost a run its outcome while
 // the cluster is healthy.
-func (h *holding) record(a *app.App, signals <-chan os.Signal, step func(context.Context) (client.Run, error)) (client.Run, error) {
+func (h *holding) record(a *app.App, signals <-chan os.Signal, step func(context.Context) (job.Run, error)) (job.Run, error) {
 	for first := true; ; first = false {
 		run, err := step(h.Context())
 		switch {

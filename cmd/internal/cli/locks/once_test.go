@@ -18,6 +18,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/job"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -263,10 +264,10 @@ func TestInspectShowsTheLastRun(t *testing.T) {
 	hostile := "\x1b[2J\n\t" + strings.Repeat("x", 5000)
 	runner := owned(t, c.Endpoint(0), "ann"+hostile, 0)
 	l := clitest.Lock(t, runner, "job")
-	job := client.Job{Name: "job", Tick: time.Date(2026, 1, 5, 0, 0, 0, 0, time.UTC), AtMostOnce: true}
-	_, err := runner.StartRun(clitest.Context(t), l.Sequencer(), job)
+	tick := job.Job{Name: "job", Tick: time.Date(2026, 1, 5, 0, 0, 0, 0, time.UTC), AtMostOnce: true}
+	_, err := job.StartFor(clitest.Context(t), runner, l.Sequencer(), tick)
 	require.NoError(t, err)
-	_, err = runner.FinishRun(clitest.Context(t), l.Sequencer(), errors.New("no disk"+hostile))
+	_, err = job.FinishFor(clitest.Context(t), runner, l.Sequencer(), errors.New("no disk"+hostile))
 	require.NoError(t, err)
 	require.NoError(t, l.Unlock(clitest.Context(t)))
 

@@ -8,12 +8,12 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 // lock is a lock or a semaphore, with the methods that the templates need.
 type lock struct {
 	diagnose.Lock
-	Use diagnose.Use
 	Why string // why it is stuck, if it is
 
 	snapshot *snapshot // in which it was read
@@ -40,18 +40,15 @@ func (l lock) Kind() string {
 	switch {
 	case l.Semaphore:
 		return kindSemaphore
-	case l.Use == diagnose.Election:
+	case l.Purpose() == keys.Election:
 		return kindElection
-	case l.Use == diagnose.Partition:
+	case l.Purpose() == keys.Partition:
 		return kindPartition
 	case l.Holder().Manual():
 		return kindManual
 	}
 	return ""
 }
-
-// Contended reports whether somebody waits for the lock, and that is not what it is for.
-func (l lock) Contended() bool { return len(l.Waiters) > 0 && l.Use == "" }
 
 // Outage reports whether this is only the lock's last known state.
 func (l lock) Outage() bool { return l.snapshot.outage }
@@ -84,7 +81,7 @@ func (l lock) HeldBy() string {
 	switch {
 	case l.Semaphore:
 		return fmt.Sprintf("%d of %d permits", len(l.Holders), l.Limit)
-	case l.Use == diagnose.Workers:
+	case l.Purpose() == keys.Workers:
 		return count(len(l.Holders), "worker", "workers")
 	case len(l.Holders) > 1:
 		return fmt.Sprintf("%d readers", len(l.Holders))
@@ -114,15 +111,15 @@ func (l lock) Reason() string {
 // Note returns more about the holder: what it does, or its labels.
 func (l lock) Note() string {
 	switch {
-	case l.Use == diagnose.Election && len(l.Waiters) > 0:
+	case l.Purpose() == keys.Election && len(l.Waiters) > 0:
 		return "Elected, " + thousands(len(l.Waiters)) + " standing by"
-	case l.Use == diagnose.Election:
+	case l.Purpose() == keys.Election:
 		return "Elected"
-	case l.Use == diagnose.Partition && len(l.Waiters) > 0:
+	case l.Purpose() == keys.Partition && len(l.Waiters) > 0:
 		return "Partition, moving to " + owner(l.Waiters[0])
-	case l.Use == diagnose.Partition:
+	case l.Purpose() == keys.Partition:
 		return "Partition"
-	case l.Use == diagnose.PoolLine:
+	case l.Purpose() == keys.PoolLine:
 		return "Line for a pool, " + thousands(1+len(l.Waiters)) + " in it"
 	}
 	var labels []string

@@ -142,7 +142,7 @@ func (c *Console) lastRun(ctx context.Context, p *lockPage, record []byte) *diag
 	}
 	// Such a run was interrupted, or is newer than the snapshot. Inspect reads record and holder at one revision.
 	if run.Outcome == keys.Running && run.Token != p.Holder().Token && !p.snapshot.outage {
-		if info, _ := c.client.Inspect(ctx, p.Name); info.LastRun != nil {
+		if info, _ := core.Of(c.client).Inspect(ctx, p.Name); info.LastRun != nil {
 			run = *info.LastRun
 		}
 	}
@@ -191,7 +191,7 @@ func (p *lockPage) holderState(h diagnose.Claim) string {
 		return "Not renewing"
 	case h.Manual() && h.State == diagnose.Alive:
 		return "Until " + p.until(h)
-	case p.Use == diagnose.Election:
+	case p.Purpose() == keys.Election:
 		return "Leading"
 	}
 	return "Holding"
@@ -203,7 +203,7 @@ func (p *lockPage) waiterState(next bool) string {
 		return "Was waiting"
 	case next && len(p.Holders) == 1 && p.Holder().Overdue() > 0:
 		return "Next, in " + longDuration(p.Left())
-	case p.Use == diagnose.Election:
+	case p.Purpose() == keys.Election:
 		return "Standing by"
 	case next:
 		return "Next"

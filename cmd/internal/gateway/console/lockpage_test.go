@@ -7,6 +7,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/job"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -19,7 +20,7 @@ func TestLastRun(t *testing.T) {
 	start := func() *client.Lock {
 		l, err := c.Lock(t.Context(), "cron/job")
 		require.NoError(t, err)
-		_, err = c.StartRun(t.Context(), l.Sequencer(), client.Job{Name: "cron/job", Tick: time.Date(2026, 1, 5, 2, 0, 0, 0, time.UTC)})
+		_, err = job.StartFor(t.Context(), c, l.Sequencer(), job.Job{Name: "cron/job", Tick: time.Date(2026, 1, 5, 2, 0, 0, 0, time.UTC)})
 		require.NoError(t, err)
 		return l
 	}
@@ -31,7 +32,7 @@ func TestLastRun(t *testing.T) {
 	await(t, s, page, ">interrupted<")
 
 	l = start()
-	_, err = c.FinishRun(t.Context(), l.Sequencer(), errors.New("no disk"))
+	_, err = job.FinishFor(t.Context(), c, l.Sequencer(), errors.New("no disk"))
 	require.NoError(t, err)
 	require.NoError(t, l.Unlock(t.Context()))
 	for _, want := range []string{"is free", ">failed<", "2026-01-05 02:00:00 UTC", "ann, with token " + l.Token().String(), "and took", "no disk"} {

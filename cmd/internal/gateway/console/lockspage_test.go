@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 func TestMoreLocksThanRows(t *testing.T) {
@@ -38,13 +39,13 @@ func TestUncheckedHolders(t *testing.T) {
 
 // Leaders with candidates and the workers of partitions are not contended. Names sort by number.
 func TestSections(t *testing.T) {
-	candidates := []diagnose.Claim{{Lease: 1, Candidate: true}}
+	candidates := []diagnose.Claim{{Lease: 1, Purpose: keys.Election}}
 	plain := []diagnose.Claim{{Lease: 2}}
 	var s snapshot
 	s.setLocks(t.Context(), []diagnose.Lock{
 		{Name: "mail/10", Holders: plain},
 		{Name: "mail/2", Holders: plain, Waiters: plain},
-		{Name: "mail/workers", Holders: []diagnose.Claim{{Lease: 1, Candidate: true, Mode: "shared"}}},
+		{Name: "mail/workers", Holders: []diagnose.Claim{{Lease: 1, Purpose: keys.Workers, Mode: "shared"}}},
 		{Name: "leader", Holders: candidates, Waiters: candidates},
 		{Name: "orders/2", Holders: plain, Waiters: plain},
 	})

@@ -8,6 +8,8 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
 )
 
 const (
@@ -31,15 +33,15 @@ type snapshot struct {
 }
 
 // list reads all locks and semaphores below the prefixes.
-func (c *Console) list(ctx context.Context, prefixes []string) (locks []client.LockInfo, semaphores []client.SemaphoreInfo, _ error) {
+func (c *Console) list(ctx context.Context, prefixes []string) (locks []core.LockInfo, semaphores []core.SemaphoreInfo, _ error) {
 	for _, prefix := range prefixes {
-		for info, err := range c.client.List(ctx, prefix) {
+		for info, err := range core.Of(c.client).List(ctx, prefix) {
 			if err != nil {
 				return nil, nil, err
 			}
 			locks = append(locks, info)
 		}
-		found, err := c.client.ListSemaphores(ctx, prefix)
+		found, err := core.Of(c.client).ListSemaphores(ctx, prefix)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -49,10 +51,10 @@ func (c *Console) list(ctx context.Context, prefixes []string) (locks []client.L
 }
 
 // describe adds the sessions of up to maxSessions holders. Those for whom others wait come first.
-func describe(ctx context.Context, c *client.Client, locks []client.LockInfo, semaphores []client.SemaphoreInfo) []diagnose.Lock {
-	var holders []client.Claim
+func describe(ctx context.Context, c *client.Client, locks []core.LockInfo, semaphores []core.SemaphoreInfo) []diagnose.Lock {
+	var holders []keys.Claim
 	leases := map[int64]bool{}
-	choose := func(claims []client.Claim) {
+	choose := func(claims []keys.Claim) {
 		for _, claim := range claims {
 			if len(holders) < maxSessions && !leases[claim.Lease] {
 				leases[claim.Lease] = true
@@ -101,7 +103,7 @@ func (s *snapshot) setLocks(ctx context.Context, all []diagnose.Lock) {
 	s.stuck = 0
 	s.unchecked = 0
 	for i, l := range all {
-		s.locks[i] = lock{Lock: l, Use: graph.UseOf(l), snapshot: s}
+		s.locks[i] = lock{Lock: l, snapshot: s}
 		if s.outage {
 			continue
 		}

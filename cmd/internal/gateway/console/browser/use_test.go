@@ -13,6 +13,7 @@ import (
 	"github.com/chromedp/chromedp"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -141,7 +142,7 @@ func TestBreakAnyHolder(t *testing.T) {
 	for _, owner := range []string{"ann:1", "ben:2"} {
 		c := s.client(owner)
 		require.NoError(t, second(c.Semaphore("uploads", 5).Acquire(t.Context())))
-		require.NoError(t, second(c.LockShared(t.Context(), "prices")))
+		require.NoError(t, second(c.Acquire(t.Context(), client.Request{Names: []string{"prices"}, Mode: client.Shared})))
 	}
 	s.hold("deploy/search", "ben:2", "Reindex is running")
 	b := newBrowser(t)

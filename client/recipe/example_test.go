@@ -1,0 +1,47 @@
+package recipe_test
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
+)
+
+// Every replica calls Once when its scheduler fires, and one of them builds the report.
+func ExampleOnce() {
+	c, err := client.New(client.Config{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+
+	job := recipe.Job{Name: "reports/hourly", Tick: time.Now().Truncate(time.Hour)}
+	run, err := recipe.Once(context.Background(), c, job, func(ctx context.Context, l *client.Lock) error {
+		_, err := l.KV().Put(ctx, "latest", []byte("the report"))
+		return err
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println("the report was built by", run.Owner)
+}
+
+// Every replica takes part in the election, and announces its address while it leads.
+func ExampleLead() {
+	c, err := client.New(client.Config{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+
+	address := []byte("10.0.0.7:8080")
+	err = recipe.Lead(context.Background(), c, "jobs/scheduler", address, func(ctx context.Context, l *client.Lock) error {
+		fmt.Println("leading with token", l.Token())
+		<-ctx.Done() // work here until the leadership ends
+		return nil
+	})
+	log.Print(err)
+}

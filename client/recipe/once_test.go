@@ -1,0 +1,255 @@
+package recipe_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	holds "github.com/fencelock/fencelock/client/hold"
+	"github.com/fencelock/fencelock/client/recipe"
+	"github.com/fencelock/fencelock/internal/job"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+// reportAt returns the n-th tick of an hourly job.
+func reportAt(n int) recipe.Job {
+	return recipe.Job{Name: "report", Tick: time.Date(2020, 1, 1, n, 0, 0, 0, time.UTC)}
+}
+
+func succeed(context.Context, *client.Lock) error { return nil }
+
+// skips checks that a tick does not run, and returns the reason.
+func skips(t *testing.T, c *client.Client, job recipe.Job, want recipe.Outcome) recipe.Run {
+	t.Helper()
+	run, err := recipe.Once(bounded(t), c, job, func(context.Context, *client.Lock) error { return errors.New("it has run") })
+	var wantErr error
+	if want != recipe.Succeeded || !run.Tick.Equal(job.Tick) {
+		wantErr = recipe.ErrSkipped
+	}
+	if !errors.Is(err, wantErr) || !run.Skipped || run.Outcome != want {
+		t.Errorf("tick %v: got %+v, %v, want it skipped for a run that has %s", job.Tick, run, err, want)
+	}
+	return run
+}
+
+func lastRun(t *testing.T, c *client.Client) recipe.Run {
+	t.Helper()
+	return must(recipe.LastRun(bounded(t), c, "report"))(t)
+}
+
+func TestOnceRunsEachTickInOneProcess(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	const ticks = 10
+	var runs [ticks]atomic.Int64
+	var runners [ticks]sync.Map
+	var clients []*client.Client
+	for i := range 3 {
+		clients = append(clients, member(t, cluster, fmt.Sprint("replica ", i)))
+	}
+	for tick := range ticks {
+		var calling sync.WaitGroup
+		for i, c := range clients {
+			calling.Go(func() {
+				job := reportAt(tick)
+				job.Tick = job.Tick.In(time.FixedZone("", i*3600))
+				run, err := recipe.Once(bounded(t), c, job, func(ctx context.Context, l *client.Lock) error {
+					runs[tick].Add(1)
+					runners[tick].Store(fmt.Sprint("replica ", i), l.Token())
+					return l.KV().Update(ctx, func(tx *client.Tx) error { return addTo(tx, 1) })
+				})
+				if token, _ := runners[tick].Load(run.Owner); err != nil || run.Outcome != recipe.Succeeded || token != run.Token {
+					t.Errorf("tick %d: got %+v, %v, want to learn who has succeeded", tick, run, err)
+				}
+			})
+		}
+		calling.Wait()
+		if n := runs[tick].Load(); n != 1 {
+			t.Errorf("tick %d ran %d times", tick, n)
+		}
+	}
+
+	cluster.Stop(0)
+	cluster.Restart(0)
+	for _, tick := range []int{0, ticks - 1} {
+		if run := skips(t, clients[0], reportAt(tick), recipe.Succeeded); !run.Tick.Equal(reportAt(ticks - 1).Tick) {
+			t.Errorf("tick %d was skipped for %v, want the last one", tick, run.Tick)
+		}
+	}
+}
+
+func TestOnceAfterAFailure(t *testing.T) {
+	t.Parallel()
+	c := member(t, oneMember(t), "a")
+	failure := errors.New("no paper")
+	fail := func(job recipe.Job) {
+		t.Helper()
+		run, err := recipe.Once(bounded(t), c, job, func(context.Context, *client.Lock) error { return failure })
+		if last := lastRun(t, c); err != failure || run.Skipped || last != run || last.Outcome != recipe.Failed || last.Error != "no paper" {
+			t.Errorf("got %+v, %v and the last run %+v, want a failure", run, err, last)
+		}
+	}
+	fail(reportAt(1))
+	fail(reportAt(1))
+	skips(t, c, reportAt(0), recipe.Failed)
+	atMostOnce := reportAt(1)
+	atMostOnce.AtMostOnce = true
+	skips(t, c, atMostOnce, recipe.Failed)
+
+	atMostOnce.Tick = reportAt(2).Tick
+	fail(atMostOnce)
+	skips(t, c, reportAt(2), recipe.Failed)
+	must(recipe.Once(bounded(t), c, reportAt(3), succeed))(t)
+	skips(t, c, reportAt(3), recipe.Succeeded)
+}
+
+// A runner loses its lock. Its successor tries the tick, unless that is forbidden, and the first one cannot record anything.
+func TestOnceAfterALoss(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	first, next := member(t, cluster, "first"), member(t, cluster, "next")
+	for tick, atMostOnce := range []bool{false, true} {
+		job := reportAt(tick)
+		job.AtMostOnce = atMostOnce
+		var want recipe.Run // the record before the first runner returns
+		run, err := recipe.Once(bounded(t), first, job, func(_ context.Context, l *client.Lock) error {
+			if got := lastRun(t, next); got.Outcome != recipe.Running || got.Token != l.Token() {
+				t.Errorf("during the run: got %+v", got)
+			}
+			require.NoError(t, next.Break(bounded(t), "report", l.Token(), ""))
+			if got := lastRun(t, next); got.Outcome != recipe.Interrupted {
+				t.Errorf("after the loss: got %+v", got)
+			}
+			if atMostOnce {
+				skips(t, next, job, recipe.Interrupted)
+			} else if run, err := recipe.Once(bounded(t), next, job, succeed); err != nil || run.Skipped {
+				t.Errorf("the successor: got %+v, %v", run, err)
+			}
+			want = lastRun(t, next)
+			return nil
+		})
+		if !errors.Is(err, client.ErrLost) || run.Outcome != recipe.Interrupted {
+			t.Errorf("the first runner: got %+v, %v, want ErrLost", run, err)
+		}
+		if got := lastRun(t, next); got != want {
+			t.Errorf("after the first runner has returned: got the record %+v, want it unchanged: %+v", got, want)
+		}
+	}
+}
+
+// The cluster is away when the job ends, for longer than a request may take.
+func TestOnceRecordsItsSuccessAfterAnOutage(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c := connect(t, client.Config{Endpoints: cluster.Endpoints(), TTL: time.Minute, RequestTimeout: 200 * time.Millisecond})
+	stopped := make(chan struct{})
+	running := start(func() (recipe.Run, error) {
+		return recipe.Once(bounded(t), c, reportAt(1), func(context.Context, *client.Lock) error {
+			cluster.Stop(0)
+			close(stopped)
+			return nil
+		})
+	})
+	receive(t, stopped, "the run")
+	mustBe(t, "during the outage", second(c.Peek(bounded(t), "a", "b")), client.ErrUnavailable)
+	cluster.Restart(0)
+	if run := granted(t, running); run.Outcome != recipe.Succeeded {
+		t.Errorf("got %+v, want a success", run)
+	}
+}
+
+func TestCancelledRunHasNotSucceeded(t *testing.T) {
+	t.Parallel()
+	c := member(t, oneMember(t), "a")
+	ctx, cancel := context.WithCancel(bounded(t))
+	run, err := recipe.Once(ctx, c, reportAt(1), func(context.Context, *client.Lock) error {
+		cancel()
+		return nil
+	})
+	if !errors.Is(err, context.Canceled) || run.Outcome != recipe.Failed {
+		t.Errorf("got %+v, %v, want a failure", run, err)
+	}
+}
+
+func TestJobThatClearsItsRecordsRunsOnce(t *testing.T) {
+	t.Parallel()
+	c := member(t, oneMember(t), "a")
+	must(recipe.Once(bounded(t), c, reportAt(1), func(ctx context.Context, l *client.Lock) error {
+		for record, err := range l.KV().Scan(ctx, "", "") {
+			t.Errorf("a scan has found %+v, %v", record, err)
+		}
+		return l.KV().Update(ctx, func(tx *client.Tx) error {
+			records, err := tx.List("")
+			for _, record := range records {
+				_ = tx.Delete(record.Key)
+			}
+			return err
+		})
+	}))(t)
+	skips(t, c, reportAt(1), recipe.Succeeded)
+}
+
+func TestOnceInAFullStore(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c := connect(t, client.Config{Endpoints: cluster.Endpoints(), TTL: time.Minute})
+	_, err := recipe.Once(bounded(t), c, reportAt(1), func(context.Context, *client.Lock) error {
+		cluster.SetFull(t, true)
+		return nil
+	})
+	if err == nil || !strings.Contains(err.Error(), "has run, but its result may not be recorded") || !strings.Contains(err.Error(), "store is full") {
+		t.Errorf("got %v, want to hear why its success is not recorded", err)
+	}
+}
+
+func TestStepsOfARunCanBeRepeated(t *testing.T) {
+	t.Parallel()
+	c, ctx := member(t, oneMember(t), "a"), bounded(t)
+	id := must(holds.Acquire(ctx, c, holds.Request{Name: "report", TTL: time.Minute, Owner: "script"}))(t)
+	mustBe(t, "finish before the start", second(job.FinishFor(ctx, c, id.Sequencer, nil)), job.ErrNotStarted)
+	tick := job.Job(reportAt(1))
+	tick.AtMostOnce = true
+	started := must(job.StartFor(ctx, c, id.Sequencer, tick))(t)
+	if again := must(job.StartFor(ctx, c, id.Sequencer, tick))(t); again != started || started.Skipped || started.Owner != "script" {
+		t.Errorf("got %+v and %+v, want the script's run twice", started, again)
+	}
+	finished := must(job.FinishFor(ctx, c, id.Sequencer, nil))(t)
+	if again := must(job.FinishFor(ctx, c, id.Sequencer, errors.New("late")))(t); again != finished || finished.Outcome != keys.Succeeded {
+		t.Errorf("got %+v and %+v, want the success twice", finished, again)
+	}
+	if late := must(job.StartFor(ctx, c, id.Sequencer, tick))(t); !late.Skipped || late.Run != finished.Run {
+		t.Errorf("a late start: got %+v, want it skipped", late)
+	}
+	mustBe(t, "another tick", second(job.StartFor(ctx, c, id.Sequencer, job.Job(reportAt(2)))), recipe.ErrInvalidTick)
+	require.NoError(t, holds.Release(ctx, c, id.Sequencer))
+	mustBe(t, "a start without the lock", second(job.StartFor(ctx, c, id.Sequencer, job.Job(reportAt(2)))), client.ErrNotHeld)
+}
+
+func TestOnceRefusesBadTicks(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd, c := cluster.Client(t), member(t, cluster, "a")
+	before := revision(t, etcd)
+	for _, tick := range []time.Time{{}, reportAt(1).Tick.Add(time.Millisecond), time.Now().AddDate(0, 0, 1).Truncate(time.Hour)} {
+		mustBe(t, fmt.Sprint("tick ", tick), second(recipe.Once(bounded(t), c, recipe.Job{Name: "report", Tick: tick}, succeed)), recipe.ErrInvalidTick)
+	}
+	if got := revision(t, etcd); got != before {
+		t.Errorf("it wrote %d times", got-before)
+	}
+
+	// Neither a host with a wrong date nor garbage makes the others skip in silence.
+	future := keys.Run{Tick: time.Now().AddDate(10, 0, 0), Token: 1, Outcome: keys.Succeeded}
+	for _, record := range []string{string(future.Encode()), "garbage"} {
+		must(etcd.Put(bounded(t), "fencelock/kv/report/@/@run", record))(t)
+		if _, err := recipe.Once(bounded(t), c, reportAt(1), succeed); err == nil || !strings.Contains(err.Error(), "kv del report @run") {
+			t.Errorf("after %s: got %v, want an error with the cure", record, err)
+		}
+	}
+}

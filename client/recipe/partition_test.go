@@ -1,0 +1,241 @@
+package recipe_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/test/netfault"
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+// group runs workers, and knows who works on which partition.
+type group struct {
+	t       testing.TB
+	cluster *clustertest.Cluster
+	n       int
+
+	mu     sync.Mutex
+	locks  map[int]*client.Lock // by partition
+	owners map[int]string
+	starts int
+}
+
+func newGroup(t testing.TB, cluster *clustertest.Cluster, n int) *group {
+	return &group{t: t, cluster: cluster, n: n, locks: map[int]*client.Lock{}, owners: map[int]string{}}
+}
+
+// join starts a worker. leave returns when it has left.
+func (g *group) join(cfg client.Config) (leave func()) {
+	if cfg.Endpoints == nil {
+		cfg.Endpoints = g.cluster.Endpoints()
+	}
+	c := connect(g.t, cfg)
+	ctx, cancel := context.WithCancel(context.Background())
+	ended := goCall(func() error {
+		return recipe.Partition(ctx, c, "orders", g.n, func(ctx context.Context, partition int, l *client.Lock) error {
+			g.begin(cfg.Owner, partition, l)
+			defer g.end(partition, l)
+			<-ctx.Done()
+			if _, err := l.KV().Put(l.Context(), "offset", nil); err != nil && !errors.Is(l.Err(), client.ErrLost) {
+				g.t.Errorf("the last write of %v: %v", l.Sequencer(), err)
+			}
+			return ctx.Err()
+		})
+	})
+	leave = sync.OnceFunc(func() {
+		cancel()
+		mustBe(g.t, "the end of a worker", receive(g.t, ended, "the end of a worker"), context.Canceled)
+	})
+	g.t.Cleanup(leave)
+	return leave
+}
+
+func (g *group) begin(owner string, partition int, l *client.Lock) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	// The function of the last holder is still running. Only a loss excuses that, and a release does not.
+	if before := g.locks[partition]; before != nil && !errors.Is(before.Err(), client.ErrLost) {
+		g.t.Errorf("%v starts before %v has finished", l.Sequencer(), before.Sequencer())
+	}
+	g.locks[partition], g.owners[partition] = l, owner
+	g.starts++
+}
+
+func (g *group) end(partition int, l *client.Lock) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.locks[partition] == l {
+		delete(g.locks, partition)
+		delete(g.owners, partition)
+	}
+}
+
+// balanced waits until all partitions are spread evenly over so many workers. It returns how many have
+// been started since the last call.
+func (g *group) balanced(workers int) (starts int) {
+	g.t.Helper()
+	eventually(g.t, limit, fmt.Sprint("the partitions are spread over ", workers), func() bool {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		load := map[string]int{}
+		for _, owner := range g.owners {
+			load[owner]++
+		}
+		shares := slices.Collect(maps.Values(load))
+		if len(g.owners) < g.n || len(load) != workers || slices.Max(shares)-slices.Min(shares) > 1 {
+			return false
+		}
+		starts, g.starts = g.starts, 0
+		return true
+	})
+	return starts
+}
+
+// rebalance lets a worker join 15 others and leave, and another join and be cut off. It returns how long it
+// took each time until 256 partitions were balanced, and the most that moved.
+func rebalance(t testing.TB, cluster *clustertest.Cluster, ttl time.Duration) (join, exit, death time.Duration, moved int) {
+	g := newGroup(t, cluster, 256)
+	for i := range 15 {
+		defer g.join(client.Config{Owner: fmt.Sprint(i)})()
+	}
+	g.balanced(15)
+	timed := func(workers int, change func()) time.Duration {
+		began := time.Now()
+		change()
+		moved = max(moved, g.balanced(workers))
+		return time.Since(began)
+	}
+	var leave func()
+	join = timed(16, func() { leave = g.join(client.Config{Owner: "guest"}) })
+	exit = timed(15, leave)
+
+	proxy := netfault.New(t, cluster.Endpoint(0))
+	timed(16, func() {
+		leave = g.join(client.Config{Owner: "victim", Endpoints: []string{proxy.Addr()}, TTL: ttl, RequestTimeout: ttl})
+	})
+	defer leave()
+	death = timed(15, proxy.Stall)
+	return join, exit, death, moved
+}
+
+func TestPartitionsFollowTheWorkers(t *testing.T) {
+	join, exit, death, moved := rebalance(t, oneMember(t), 5*time.Second)
+	t.Logf("balanced %v after a join, %v after an exit, %v after a death; at most %d moved", join, exit, death, moved)
+	if moved > 128 { // 16 have to, and about 26 do; the victim may lose its session on a busy machine
+		t.Errorf("%d of 256 partitions moved", moved)
+	}
+}
+
+// BenchmarkRebalance reports the longest times until 256 partitions are balanced among 16 workers. Run it with -benchtime 5x.
+func BenchmarkRebalance(b *testing.B) {
+	const ttl = 3 * time.Second
+	cluster := threeMembers(b)
+	longest := map[string]float64{}
+	for b.Loop() {
+		join, exit, death, moved := rebalance(b, cluster, ttl)
+		for unit, value := range map[string]float64{
+			"s/join": join.Seconds(), "s/exit": exit.Seconds(), "s/death-TTL": (death - ttl).Seconds(), "moved": float64(moved),
+		} {
+			longest[unit] = max(longest[unit], value)
+		}
+	}
+	for unit, value := range longest {
+		b.ReportMetric(value, unit)
+	}
+}
+
+// A function that is told to stop keeps its lock for as long as it needs to finish.
+func TestPartitionIsKeptUntilItsFunctionReturns(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c, other := connect(t, client.Config{Endpoints: cluster.Endpoints(), TTL: time.Minute}), member(t, cluster, "other")
+	started, stopping := make(chan struct{}, 2), make(chan *client.Lock, 2)
+	finishing, finish := context.WithCancel(t.Context())
+	ctx, leave := context.WithCancel(t.Context())
+	defer leave()
+	ended := goCall(func() error {
+		return recipe.Partition(ctx, c, "orders", 2, func(ctx context.Context, _ int, l *client.Lock) error {
+			started <- struct{}{}
+			<-ctx.Done()
+			stopping <- l
+			<-finishing.Done()
+			return nil
+		})
+	})
+	receive(t, started, "the first partition")
+	receive(t, started, "the second partition")
+	isKept := func(when string) {
+		t.Helper()
+		l := receive(t, stopping, when)
+		_, err := other.TryLock(bounded(t), l.Name())
+		mustBe(t, when+": another client tries the lock", err, client.ErrLocked)
+		if _, err := l.KV().Put(l.Context(), "offset", nil); err != nil || l.Err() != nil {
+			t.Errorf("%s: got %v from the last write and %v from the lock, want no errors", when, err, l.Err())
+		}
+	}
+
+	g := newGroup(t, cluster, 2)
+	g.join(client.Config{Owner: "next"})
+	isKept("a partition moves")
+	leave()
+	isKept("the worker leaves")
+	finish()
+	mustBe(t, "the end of the worker", receive(t, ended, "the end of the worker"), context.Canceled)
+	g.balanced(1)
+}
+
+func TestWorkerComesBack(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	g, operator := newGroup(t, cluster, 4), member(t, cluster, "operator")
+	g.join(client.Config{Owner: "a"})
+	g.balanced(1)
+	for _, name := range []string{"orders/2", "orders/workers"} {
+		broken := must(recipe.Leader(bounded(t), operator, name))(t).Token
+		require.NoError(t, operator.Break(bounded(t), name, broken, ""))
+		eventually(t, limit, "it has "+name+" again", func() bool {
+			g.mu.Lock()
+			defer g.mu.Unlock()
+			return g.starts > 0
+		})
+		g.balanced(1)
+	}
+}
+
+func TestWorkersMustAgreeOnTheNumber(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd, g, c := cluster.Client(t), newGroup(t, cluster, 4), member(t, cluster, "b")
+	leave := g.join(client.Config{Owner: "a"})
+	g.balanced(1)
+	failure := errors.New("no database")
+	fail := func(context.Context, int, *client.Lock) error { return failure }
+
+	before := revision(t, etcd)
+	err := recipe.Partition(bounded(t), c, "orders", 8, fail)
+	if !errors.Is(err, recipe.ErrWrongPartitions) || !strings.Contains(err.Error(), "a has 4, and this one 8") {
+		t.Errorf("got %v, want ErrWrongPartitions with both numbers", err)
+	}
+	for _, n := range []int{0, recipe.MaxPartitions + 1} {
+		if err := recipe.Partition(bounded(t), c, "other", n, fail); err == nil || errors.Is(err, failure) {
+			t.Errorf("%d partitions: got %v, want them refused", n, err)
+		}
+	}
+	if got := revision(t, etcd); got != before {
+		t.Errorf("it wrote %d times", got-before)
+	}
+
+	leave()
+	mustBe(t, "after all others have left", recipe.Partition(bounded(t), c, "orders", 8, fail), failure)
+	awaitQueue(t, etcd, "orders/workers", 0)
+}

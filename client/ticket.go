@@ -1,0 +1,234 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client/internal/journal"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/queue"
+)
+
+// withdrawTimeout is how long a call that gets no lock takes to name the holder, and then to delete
+// its claims. A healthy cluster answers within this time, so nothing is left when the call returns.
+const withdrawTimeout = 250 * time.Millisecond
+
+// ticket is the place of one request in its queues. It puts the claims, and it alone deletes them.
+type ticket struct {
+	session   *Session
+	request   request
+	turnstile *turnstile // the one that this ticket has passed, or nil
+
+	entries []queue.Entry   // one for each lock; their tokens are 0 until they have been put
+	value   keys.ClaimValue // of all its claims
+	slots   []int           // the numbers in the keys of the claims
+	put     *journal.Write  // puts them; nil once its outcome is recorded
+}
+
+// queue returns the queue of one of the request's locks.
+func (t *ticket) queue(name string) queue.Queue {
+	return queue.Queue{Space: t.session.client.core.Space, Lock: name, Mode: t.request.mode, Limit: t.request.limit}
+}
+
+// token returns the token of the claims, or 0 if they are not known to have been put.
+func (t *ticket) token() fencing.Token {
+	if len(t.entries) == 0 {
+		return 0
+	}
+	return t.entries[0].Token
+}
+
+// enqueue puts a claim into each queue, all at one revision, and returns their position.
+func (t *ticket) enqueue(ctx context.Context) (at queue.Position, err error) {
+	s, req := t.session, t.request
+	t.turnstile, err = s.turnstiles.enter(ctx, req)
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = t.giveUp(ctx, s.turnstiles.hasClaim(req.names[0]))
+	}
+	if err != nil {
+		return at, err
+	}
+	t.value, err = s.claimValue(ctx, t.queue(req.names[0]), req)
+	if err != nil {
+		return at, err
+	}
+	for {
+		var freeAt int64
+		if req.try {
+			if err := t.agreeOnLimit(ctx); err != nil {
+				return at, err
+			}
+			if freeAt, err = t.refuseIfLocked(ctx); err != nil {
+				return at, err
+			}
+		}
+		put := t.newPut(freeAt)
+		if err := s.journal.Do(ctx, put); errors.Is(err, journal.ErrUnanswered) {
+			return at, err // withdraw waits for the outcome
+		}
+		t.recordPut()
+		switch {
+		case put.Err != nil:
+			return at, put.Err
+		case put.Applied:
+			t.turnstile.noteClaim()
+			return t.position(ctx, put)
+		}
+		// Nothing was written: another claim came before a try, a key was taken, or the limit has changed.
+		if err := t.agreeOnLimit(ctx); err != nil {
+			return at, err
+		}
+	}
+}
+
+// newPut chooses the keys of the claims, and returns the write that puts them and reads the claims
+// ahead. If freeAt > 0, the queues were free at that revision, and exclusive claims are put only if
+// no other has arrived since.
+func (t *ticket) newPut(freeAt int64) *journal.Write {
+	s := t.session
+	t.put = &journal.Write{Locks: t.request.names, Enqueues: true, Independent: freeAt == 0, Optimistic: freeAt > 0}
+	for _, name := range t.request.names {
+		q := t.queue(name)
+		slot := s.slots.take(q.Prefix())
+		key := keys.ClaimIn(q.Prefix(), s.Lease(), slot)
+		t.slots = append(t.slots, slot)
+		t.entries = append(t.entries, queue.Entry{Queue: q, Key: key})
+
+		ifs, put := q.Enqueue(key, t.value, s.lease.ID)
+		if freeAt > 0 && q.Mode == keys.Exclusive { // the queue is still empty, so the key is absent, too
+			ifs = []clientv3.Cmp{clientv3.Compare(clientv3.ModRevision(q.Prefix()), "<", freeAt+1).WithPrefix()}
+		}
+		ops := []clientv3.Op{put, q.Place(0)}
+		if len(t.request.names) > 1 { // a flat transaction could exceed etcd's limit of 128 operations
+			ops = []clientv3.Op{clientv3.OpTxn(nil, ops, nil)}
+		}
+		t.put.If = append(t.put.If, ifs...)
+		t.put.Then = append(t.put.Then, ops...)
+	}
+	return t.put
+}
+
+// recordPut records the outcome of the write that puts the claims.
+func (t *ticket) recordPut() {
+	put := t.put
+	t.put = nil
+	if put.Applied {
+		for i := range t.entries {
+			t.entries[i].Token = fencing.Token(put.Revision)
+		}
+		return
+	}
+	// If the write compared nothing but the absence of its keys, another tool has put one of them.
+	// Their slots stay taken, so that the next attempt chooses other keys.
+	if keyExists := put.Err == nil && !t.request.try && t.request.mode != keys.Permit; !keyExists {
+		for i, e := range t.entries {
+			t.session.slots.free(e.Prefix(), t.slots[i])
+		}
+	}
+	t.entries, t.slots = nil, nil
+}
+
+// position returns the position of claims that were just put. If the answer was lost, it reads it.
+func (t *ticket) position(ctx context.Context, put *journal.Write) (queue.Position, error) {
+	if put.Responses == nil {
+		return queue.Locate(ctx, t.session.conn, t.entries, nil, 0)
+	}
+	var at queue.Position
+	for i, e := range t.entries {
+		results := put.Responses
+		if len(t.entries) > 1 {
+			results = results[i].GetResponseTxn().Responses
+		}
+		at = e.Position(results[1], put.Revision)
+		if at.Ahead != nil {
+			break
+		}
+	}
+	return at, nil
+}
+
+// release submits the deletions of the claims, and then lets the next goroutine through the turnstile.
+// Unless now is set, they wait a moment for other writes. They are also delayed while a goroutine
+// waits at the turnstile, so that one commit deletes this claim and puts the next.
+func (t *ticket) release(now bool) (deletions []*journal.Write) {
+	s := t.session
+	now = now && !s.turnstiles.hasWaiters(t.turnstile)
+	for i, e := range t.entries {
+		decided := s.client.core.Pending.Add(e.Lock)
+		deletion := journal.NewDelete(e.Lock, e.Present(), e.Key, func() {
+			s.slots.free(e.Prefix(), t.slots[i])
+			decided()
+		})
+		s.journal.Submit(deletion, now && i == len(t.entries)-1)
+		deletions = append(deletions, deletion)
+	}
+	s.turnstiles.leave(t.turnstile)
+	return deletions
+}
+
+// withdraw gives up the claims after a failure, and returns the error for the caller.
+func (t *ticket) withdraw(ctx context.Context, failure error) error {
+	err := t.explain(ctx, failure)
+	t.releaseAndWait()
+	return err
+}
+
+// releaseAndWait releases a ticket whose claims may still be on their way. It waits for their deletion
+// for at most withdrawTimeout, and leaves the rest to the background.
+func (t *ticket) releaseAndWait() {
+	s := t.session
+	if len(t.entries) == 0 {
+		t.release(true)
+		return
+	}
+	withdrawn, decided := make(chan struct{}), s.client.core.Pending.Add(t.request.names...)
+	s.work.Go(func() {
+		defer close(withdrawn)
+		if t.put != nil {
+			<-t.put.Done()
+			t.recordPut()
+		}
+		deletions := t.release(true)
+		for _, deletion := range deletions {
+			<-deletion.Done()
+		}
+		decided()
+	})
+	select {
+	case <-withdrawn:
+	case <-time.After(withdrawTimeout):
+	}
+}
+
+// explain returns the error for a caller that gets no lock.
+func (t *ticket) explain(ctx context.Context, err error) error {
+	s, req := t.session, t.request
+	unanswered := errors.Is(err, journal.ErrNotSent) || errors.Is(err, journal.ErrUnanswered) || errors.Is(err, ErrUnavailable)
+	switch lost, ended := s.Err(), conn.CallerErr(ctx); {
+	case errors.Is(err, ErrLocked):
+		return err
+	case lost != nil && t.token() == 0 && s.client.core.ErrIfClosed() == nil:
+		return fmt.Errorf("%v: %w: %w", req, errNoClaim, lost)
+	case lost != nil:
+		return fmt.Errorf("%v: %w", req, lost)
+	case errors.Is(err, queue.ErrClaimGone):
+		if broken := s.client.core.FindBreak(ctx, t.entries...); broken != nil {
+			return fmt.Errorf("%w: %w: %w", ErrLost, err, broken)
+		}
+		s.keeper.RenewNow() // to find out whether the whole lease is gone
+		return fmt.Errorf("%w: %w: it was broken, or the session's lease ended", ErrLost, err)
+	case errors.Is(ended, context.DeadlineExceeded):
+		return fmt.Errorf("%v: %w: %w", req, s.conn.Unavailable(), ended)
+	case ended != nil:
+		return fmt.Errorf("%v: %w", req, ended)
+	case unanswered, conn.Transient(err), errors.Is(err, conn.ErrOverloaded):
+		return fmt.Errorf("%v: %w", req, s.conn.Unavailable())
+	}
+	return conn.Refused(req.String(), err)
+}

@@ -1,0 +1,164 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/fencelock/fencelock/client/internal/journal"
+	"github.com/fencelock/fencelock/internal/lease"
+)
+
+// A Lock ends in two steps, whatever ends it:
+//
+//  1. end sets its error and cancels its context. So the holder stops trusting the lock before the
+//     cluster can grant it to another. Only the first caller of end goes on.
+//  2. That caller releases the ticket, which submits the deletions of the claims.
+//
+// Unlock and Release take these steps for the holder, and lose takes them for the session. Unlock then
+// waits for the deletions. If it finds that a claim was already gone, wasLost corrects the error.
+
+// Unlock releases the lock, and waits until the cluster has answered. If you need not know when
+// the lock is free, Release is faster.
+//
+// It returns ErrLost if the lock had already been lost, and ErrNotHeld if it had already been
+// released. If ctx ends or the request timeout passes first, it returns ErrUncertain. The lock is
+// released all the same: the session keeps trying until the claim is gone. A ctx from Bind ends with
+// the lock, so with that one, only the request timeout applies.
+func (l *Lock) Unlock(ctx context.Context) error {
+	held := time.Since(l.since)
+	deletions, err := l.deleteClaims(true)
+	if err == nil {
+		err = l.awaitDeletions(ctx, deletions)
+		l.observeEnd(held)
+	} else if errors.Is(err, errClaimGone) { // the holder was stopped before the break's record could be read
+		err = l.wasLost(l.claimGone(context.WithoutCancel(ctx)))
+	}
+	if err != nil {
+		return fmt.Errorf("release %v: %w", l.ticket.request, err)
+	}
+	return nil
+}
+
+// Release releases the lock without waiting for the cluster. The lock is free some
+// milliseconds later, whether or not the client writes anything else. Close waits for
+// this. If the program ends without Close, the lock may stay taken for its TTL. Other
+// clients may still see the lock as taken when Release returns, so use Unlock before you
+// tell anyone that it is free.
+func (l *Lock) Release() { l.release(false) }
+
+func (l *Lock) release(now bool) {
+	if _, err := l.deleteClaims(now); err == nil {
+		l.observeEnd(time.Since(l.since))
+	}
+}
+
+// deleteClaims ends the lock and releases its ticket. If it has already ended, it returns why.
+func (l *Lock) deleteClaims(now bool) ([]*journal.Write, error) {
+	_, done, err := l.session.use(context.Background())
+	if err != nil {
+		l.lose(lockError(err))
+		return nil, l.Err()
+	}
+	defer done() // not earlier: a retired session could close before the journal has the deletions
+	if !l.end(fmt.Errorf("%w: %v was released", ErrNotHeld, l.ticket.request)) {
+		return nil, l.Err()
+	}
+	return l.ticket.release(now), nil
+}
+
+// awaitDeletions waits until the cluster has deleted the claims. It returns an error if one of
+// them was already gone.
+func (l *Lock) awaitDeletions(ctx context.Context, deletions []*journal.Write) error {
+	s := l.session
+	ctx, cancel := s.conn.WithTimeout(ctx)
+	defer cancel()
+	for _, deletion := range deletions {
+		select {
+		case <-deletion.Done():
+		case <-ctx.Done():
+			if errors.Is(context.Cause(ctx), context.Cause(l.ctx)) { // ctx is bound to the lock, so Unlock itself has ended it
+				return l.awaitDeletions(context.WithoutCancel(ctx), deletions)
+			}
+			return fmt.Errorf("%w; the session will keep trying", s.conn.WriteError(ctx, "delete its claim", ctx.Err()))
+		}
+		switch lost := s.Err(); {
+		case lost != nil && !errors.Is(lost, ErrClosed):
+			return l.wasLost(lost)
+		case deletion.Err != nil: // also if the session was closed: its lease may not have ended yet
+			return fmt.Errorf("%w: %w", ErrUncertain, deletion.Err)
+		case !deletion.Applied:
+			return l.wasLost(l.claimGone(context.WithoutCancel(ctx)))
+		}
+	}
+	return nil
+}
+
+// stopTimeout is how long a holder whose claim is gone goes on while the reason is looked for. Together with the
+// ClaimWatcher's delay, it is less than a second.
+const stopTimeout = 400 * time.Millisecond
+
+// errClaimGone is part of the error for a deleted claim of which no break is known.
+var errClaimGone = errors.New("is gone: it was broken, or the session's lease ended")
+
+// claimDeleted ends a lock of which somebody else has deleted a claim. A quick renewal first finds
+// out whether the whole lease has ended.
+func (l *Lock) claimDeleted() {
+	s := l.session
+	s.client.core.Background(func() {
+		ctx, cancel := context.WithTimeout(l.ctx, stopTimeout)
+		defer cancel()
+		if _, err := s.lease.Renew(ctx); errors.Is(err, lease.ErrGone) {
+			s.lose(err)
+		} else if l.ctx.Err() == nil {
+			l.lose(l.claimGone(ctx))
+		}
+	})
+}
+
+// claimGone returns the error for a claim that somebody else has deleted.
+func (l *Lock) claimGone(ctx context.Context) error {
+	if broken := l.session.client.core.FindBreak(ctx, l.ticket.entries...); broken != nil {
+		return fmt.Errorf("%w: %w", ErrLost, broken)
+	}
+	l.session.keeper.RenewNow() // to find out whether the whole lease is gone
+	return fmt.Errorf("%w: the claim of token %v %w", ErrLost, l.ticket.token(), errClaimGone)
+}
+
+// wasLost corrects the reason why the lock ended: it was lost, not released.
+func (l *Lock) wasLost(cause error) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.err = cause
+	return cause
+}
+
+// lose ends a lock that was not released. If only some of its claims are gone, that deletes the others.
+func (l *Lock) lose(cause error) {
+	if l.end(cause) {
+		l.observeEnd(time.Since(l.since))
+		l.ticket.release(false)
+	}
+}
+
+// end ends the lock with a cause. It returns false if the lock has already ended. Otherwise, the
+// caller must release the ticket.
+func (l *Lock) end(cause error) bool {
+	l.mu.Lock()
+	first := l.err == nil
+	if first {
+		l.err = cause
+	}
+	l.mu.Unlock()
+	if first {
+		l.cancel(cause)
+		l.session.removeLock(l)
+	}
+	return first
+}
+
+// observeEnd reports to the observer how long the lock lasted and why it ended.
+func (l *Lock) observeEnd(held time.Duration) {
+	l.session.client.config.Observer.Ended(l.caller, l.ticket.request.names, held, l.Err())
+}

@@ -1,0 +1,286 @@
+package kvstore_test
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
+)
+
+// rights changes the permissions of user "u", once enable has been called.
+type rights struct {
+	t    *testing.T
+	root *clientv3.Client
+}
+
+// enable turns authentication on. "u" can read and write all of fencelock's keys.
+func enable(t *testing.T, s *store) rights {
+	t.Helper()
+	must := func(_ any, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, user := range []string{"root", "u"} {
+		must(s.etcd.UserAdd(s.ctx(), user, user))
+		must(s.etcd.RoleAdd(s.ctx(), user))
+		must(s.etcd.UserGrantRole(s.ctx(), user, user))
+	}
+	readWrite := clientv3.PermissionType(clientv3.PermReadWrite)
+	must(s.etcd.RoleGrantPermission(s.ctx(), "u", "fencelock/", clientv3.GetPrefixRangeEnd("fencelock/"), readWrite))
+	must(s.etcd.AuthEnable(s.ctx()))
+	return rights{t, new(grpcfault.Injector).Client(t, s.login("root"))}
+}
+
+// login returns the settings of a user whose password is its name.
+func (s *store) login(user string) clientv3.Config {
+	return clientv3.Config{Endpoints: s.cluster.Endpoints(), Username: user, Password: user}
+}
+
+// set changes the permissions of "u".
+func (r rights) set(s *store, may clientv3.PermissionType) {
+	r.t.Helper()
+	if _, err := r.root.RoleGrantPermission(s.ctx(), "u", "fencelock/", clientv3.GetPrefixRangeEnd("fencelock/"), may); err != nil {
+		r.t.Error(err)
+	}
+}
+
+// dropAfter loses the next write, after a call to f. Its duplicates wait for that call, and are delivered.
+func dropAfter(faults *grpcfault.Injector, f func()) *grpcfault.Rule {
+	f = sync.OnceFunc(f)
+	return faults.Set(grpcfault.All, grpcfault.Writes, func(r grpcfault.Request) error {
+		f()
+		if r.N == 1 {
+			return grpcfault.Drop(r)
+		}
+		return r.Send()
+	})
+}
+
+// The user loses the permission to write while the outcome of a write is unknown. The
+// handle cannot rule out that the write is applied later. It reports this at once, to
+// readers and writers, sends nothing, and continues when the permission is back.
+func TestRefusedBarrierSaysSo(t *testing.T) {
+	t.Parallel()
+	s, faults := newStore(t, 1), &grpcfault.Injector{}
+	a := s.hold()
+	rights := enable(t, s)
+	handle := a.delegatedTo(connect(t, faults, s.login("u"), client.Config{}))
+	mustPut(t, handle, "k", "0")
+	held := dropAfter(faults, func() { rights.set(s, clientv3.PermissionType(clientv3.PermRead)) })
+	start := time.Now()
+	if _, err := handle.Put(t.Context(), "k", []byte("lost")); !errors.Is(err, fencing.ErrUncertain) {
+		t.Fatalf("the lost write: got %v, want ErrUncertain", err)
+	}
+	_, read := handle.Get(t.Context(), "k")
+	_, write := handle.Put(t.Context(), "k", []byte("1"))
+	for what, err := range map[string]error{"read": read, "write": write} {
+		if !errors.Is(err, rpctypes.ErrPermissionDenied) || errors.Is(err, fencing.ErrUncertain) ||
+			!strings.Contains(err.Error(), "earlier write") {
+			t.Errorf("a %s behind the barrier: got %v, want the refusal, and that nothing was done", what, err)
+		}
+	}
+	if took := time.Since(start); took > 30*time.Second {
+		t.Errorf("the refusals took %v, want them at once", took)
+	}
+	rights.set(s, clientv3.PermissionType(clientv3.PermReadWrite))
+	mustPut(t, handle, "k", "acknowledged")
+	if grpcfault.Land(t, rights.root, held.Taken()[0]) {
+		t.Error("the lost write was applied after a later one")
+	}
+}
+
+// The barrier is refused, but the claim has ended. Now the write cannot be applied later,
+// either.
+func TestRefusedBarrierEndsWithTheClaim(t *testing.T) {
+	t.Parallel()
+	s, faults := newStore(t, 1), &grpcfault.Injector{}
+	a := s.hold()
+	rights := enable(t, s)
+	handle := a.delegatedTo(connect(t, faults, s.login("u"), client.Config{}))
+	mustPut(t, handle, "k", "0")
+	dropAfter(faults, func() {
+		rights.set(s, clientv3.PermissionType(clientv3.PermRead))
+		if _, err := rights.root.Delete(s.ctx(), a.key); err != nil {
+			t.Error(err)
+		}
+	})
+	if _, err := handle.Put(t.Context(), "k", []byte("lost")); !errors.Is(err, fencing.ErrUncertain) {
+		t.Fatalf("the lost write: got %v, want ErrUncertain", err)
+	}
+	if _, err := handle.Get(t.Context(), "k"); !errors.Is(err, fencing.ErrNotHeld) {
+		t.Errorf("after the claim has ended: got %v, want ErrNotHeld", err)
+	}
+}
+
+// Two reads make sure that an unanswered write cannot be applied. One of them gets its
+// answer late, after another write without an answer, which the handle must not forget.
+func TestLateAnswerHidesNoLaterWrite(t *testing.T) {
+	t.Parallel()
+	s, faults := newStore(t, 1), &grpcfault.Injector{}
+	handle := s.hold().delegatedTo(s.connect(faults))
+	mustPut(t, handle, "k", "old")
+
+	// The first barrier waits until the second has been sent, and that one until slow is closed.
+	both, slow := make(chan struct{}), make(chan struct{})
+	faults.Set(grpcfault.All, grpcfault.Writes, func(r grpcfault.Request) error {
+		if r.N == 2 {
+			close(both)
+		}
+		<-both
+		if r.N >= 2 {
+			<-slow
+		}
+		return r.Send()
+	})
+	putInVain := func() *grpcfault.Rule {
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		lost := faults.Set(grpcfault.All, grpcfault.Puts(s.space.Record(guard, "k")), func(r grpcfault.Request) error {
+			cancel()
+			return grpcfault.Hang(r)
+		})
+		if _, err := handle.Put(ctx, "k", []byte("late")); !errors.Is(err, fencing.ErrUncertain) {
+			t.Errorf("got %v, want ErrUncertain", err)
+		}
+		return lost
+	}
+	putInVain()
+	read := make(chan struct{}, 2)
+	for range 2 {
+		go func() {
+			defer func() { read <- struct{}{} }()
+			mustGet(t, handle, "k")
+		}()
+	}
+	<-read
+	lost := putInVain()
+	close(slow)
+	<-read
+	seen := string(mustGet(t, handle, "k").Value)
+	grpcfault.Land(t, s.etcd, lost.Taken()...)
+	if now := s.value("k"); now != seen {
+		t.Errorf("a read returned %q, and then the earlier write was applied: %q", seen, now)
+	}
+}
+
+// A full store refuses a service's write, but would apply a duplicate once there is room again.
+// No read succeeds until that has been ruled out.
+func TestNoReadPassesAWriteThatAFullStoreRefused(t *testing.T) {
+	t.Parallel()
+	for operation, write := range writes() {
+		t.Run(operation, func(t *testing.T) {
+			s, faults := newStore(t, 1), &grpcfault.Injector{}
+			handle := s.hold().delegatedTo(s.connect(faults))
+			mustPut(t, handle, "k", "old")
+			s.cluster.SetFull(t, true)
+
+			// A delete is tried again without the put of the fence. That request is lost.
+			ctx, giveUp := context.WithCancel(t.Context())
+			defer giveUp()
+			putsFence := grpcfault.Puts(s.space.Fence(guard))
+			sent := faults.Set(grpcfault.All, grpcfault.Writes, func(r grpcfault.Request) error {
+				if putsFence(r.Txn) {
+					return r.Send()
+				}
+				giveUp()
+				return grpcfault.Hang(r)
+			})
+			if err := write(ctx, handle); !errors.Is(err, fencing.ErrUncertain) {
+				t.Fatalf("got %v, want ErrUncertain", err)
+			}
+			faults.Clear()
+			for range 2 { // a barrier that is refused is not forgotten
+				if record, err := handle.Get(t.Context(), "k"); !errors.Is(err, fencing.ErrUnavailable) || errors.Is(err, fencing.ErrUncertain) {
+					t.Errorf("a read of the full store: got %q, %v; want ErrUnavailable", record.Value, err)
+				}
+			}
+
+			s.cluster.SetFull(t, false)
+			seen := mustGet(t, handle, "k").Value
+			if grpcfault.Land(t, s.etcd, sent.Taken()...) {
+				t.Errorf("the write was applied after a read that showed %q", seen)
+			}
+		})
+	}
+}
+
+// A service can make room in a full store, and go on reading.
+func TestServiceDeletesFromAFullStore(t *testing.T) {
+	t.Parallel()
+	s := newStore(t, 1)
+	handle := s.hold().delegated()
+	mustPut(t, handle, "k", "1")
+	s.cluster.SetFull(t, true)
+	if deleted, err := handle.Delete(t.Context(), "k"); err != nil || !deleted {
+		t.Errorf("delete: got %t, %v; want true", deleted, err)
+	}
+	if record := mustGet(t, handle, "k"); record.Found {
+		t.Errorf("k is %q, want nothing", record.Value)
+	}
+}
+
+// The claim ends just after a delete from a full store was applied. Its writer must not be told that it was refused.
+func TestAppliedDeleteFromAFullStoreIsNotRefused(t *testing.T) {
+	t.Parallel()
+	for kind, open := range handles() {
+		for answer, want := range map[string]error{"its own": nil, "that of a duplicate": fencing.ErrUncertain} {
+			t.Run(kind+"/"+answer, func(t *testing.T) {
+				s, faults := newStore(t, 1), &grpcfault.Injector{}
+				handle := open(s, s.connect(faults))
+				mustPut(t, handle, "k", "1")
+				held := claim{store: s, key: claimKey(t, s.etcd, s.space, handle.Sequencer())}
+				s.cluster.SetFull(t, true)
+
+				onlyDeletes := func(txn *pb.TxnRequest) bool {
+					return len(txn.Success) == 1 && string(txn.Success[0].GetRequestDeleteRange().GetKey()) == s.space.Record(guard, "k")
+				}
+				faults.Set(grpcfault.All, onlyDeletes, func(r grpcfault.Request) error {
+					if r.N > 1 { // a hedged request must not answer first
+						return grpcfault.Hang(r)
+					}
+					defer held.end()
+					if want != nil {
+						return grpcfault.Duplicate(r)
+					}
+					return r.Send()
+				})
+				_, err := handle.Delete(t.Context(), "k")
+				if !errors.Is(err, want) || errors.Is(err, fencing.ErrNotHeld) || s.value("k") != "" {
+					t.Errorf("got %v, and k is %q; want %v, and no record", err, s.value("k"), want)
+				}
+			})
+		}
+	}
+}
+
+// etcd applies the write that takes the store over its quota, and answers that the store is full.
+func TestDeleteThatFillsTheStoreIsNotRefused(t *testing.T) {
+	t.Parallel()
+	s, faults := newStore(t, 1), &grpcfault.Injector{}
+	held := s.hold()
+	handle := held.delegatedTo(s.connect(faults))
+	mustPut(t, handle, "k", "1")
+	faults.Set(grpcfault.All, grpcfault.Puts(s.space.Fence(guard)), func(r grpcfault.Request) error {
+		if r.N > 1 {
+			return grpcfault.Hang(r)
+		}
+		defer held.end()
+		return cmp.Or(r.Send(), rpctypes.ErrGRPCNoSpace)
+	})
+	if _, err := handle.Delete(t.Context(), "k"); !errors.Is(err, fencing.ErrUncertain) || errors.Is(err, fencing.ErrNotHeld) {
+		t.Errorf("got %v, want ErrUncertain, and no refusal", err)
+	}
+}

@@ -1,0 +1,77 @@
+// Package kvstore is the fenced store: records in etcd that only the holder of a lock can read and
+// write. It has the store's rules, as etcd transactions, and is given a [Backend] that sends them.
+// Package fencing/kv is its public face.
+//
+// # A live claim is the fence
+//
+// The first claim in a lock's queue stays first until it is deleted, and only then can
+// the next client hold the lock. So every operation compares that its claim exists, in
+// the same transaction that reads or writes:
+//
+//	If    CreateRevision(claim) = token
+//	Then  the operations; for a write, Put fence = token
+//	Else  Get fence, Get claim, Get the head of the queue
+//
+// Therefore the operations of different holders never overlap: once a newer holder has
+// been granted the lock, an older one can neither write nor read. A handle's first operation
+// also compares that no claim is ahead of its own. Reads need no entry in the Raft log.
+//
+// If the compare fails, the Else branch shows why. [fencing.StaleError] names the newer
+// token, found in the queue or in the fence. [fencing.ErrNotHeld] means that there is
+// none: the claim was released, broken, or ended with its session.
+//
+// # The fence's revision
+//
+// Every write puts the fence, a key with the highest token that has written. So the fence's mod
+// revision is a version of all records behind the lock, and a write can be made to depend on it.
+// That one compare has four uses:
+//
+//   - [KV.PutIf] and [KV.DeleteIf] offer it to callers whose requests may be duplicated.
+//   - A [Tx] commits only if nothing was written since it first read.
+//   - [UpdateUnlocked] does the same without a claim, and compares that the queue is empty instead.
+//   - A delegated handle makes each of its writes depend on it.
+//
+// An update of several locks, a [Set], is the same transaction with the compares of all of them. Each of
+// its reads reads all their fences, so that it sees one state even if it never commits.
+//
+// Once a lock has neither claims nor records, the members remove its fence. No token that
+// was issued before can pass again, because its claim is gone.
+//
+// # Owned and delegated handles
+//
+// An owned handle ([NewOwned]) belongs to a lock that its client holds. It writes through the
+// client's [Session], which applies each write at most once.
+//
+// A delegated handle ([NewDelegated]) is for a service that was handed a sequencer. It has no
+// session. Its first operation looks up the claim, so tokens that were never issued or never
+// granted are refused. With m as the fence's revision, each write is:
+//
+//	If    CreateRevision(claim) = token, ModRevision(fence) = m
+//	Then  the operations, Put fence, Put fence/…/writer = m and a random name
+//
+// At most one of the writes sent with the same m is applied, and only once, and never after a later
+// write of the holder. The name shows which one, even if a duplicate arrives before the original.
+// If somebody else has written first, the handle retries with the new m. If no answer comes, the
+// outcome is unknown ([fencing.ErrUncertain]), and the handle's next operation changes m first.
+//
+// # Writes that fail
+//
+// Only these answers prove that a write was not applied, and never will be:
+//
+//   - The write was not sent, because the lock is lost, the context has ended, or a read before it has failed.
+//   - Its compares did not hold, and the session or the writer's key shows that no duplicate came first.
+//   - etcd has refused the only request that was sent with an error of its own that precedes any change,
+//     such as a missing permission or a request that is too large.
+//
+// Everything else is [fencing.ErrUncertain]: a time-out, an error of a proxy, the refusal of one duplicate
+// among several, and a full store, which applies the write that fills it.
+//
+// # Limitations
+//
+// A service that is far from the cluster may find m changed each time, if others write without a
+// break. It then gets [ErrConflict] after the request timeout.
+//
+// [Peek] and etcd's own client read without the fence. Permissions in etcd can keep users
+// away from other locks, but do not protect a lock's records from its own users. A holder is not told
+// if one of them changes or deletes its records with etcd's client.
+package kvstore

@@ -1,0 +1,297 @@
+package queue
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/wait"
+)
+
+const (
+	// monitorDelay is how long a claim is held before it is watched, at least; at most twice as long.
+	// Most locks are released before that, and cost no watch.
+	monitorDelay = 250 * time.Millisecond
+
+	// claimsPerRead is how many claims are checked in one transaction; etcd allows 128 operations.
+	claimsPerRead = 100
+
+	// restFactor is how much longer the ClaimWatcher rests between these than it has worked. After an election, a
+	// whole fleet watches its claims anew, and must leave the members time for its renewals.
+	restFactor = 4
+
+	// monitorPause is the average pause before a stream that has failed is opened again. It outlasts most of
+	// an election, in which a client moves several times, and a fleet's renewals must come first.
+	monitorPause = 2 * time.Second
+)
+
+// ClaimWatcher tells the holders of a client when somebody else deletes their claims. It sends nothing while
+// nothing changes.
+//
+// All claims are watched over one stream. A watch begins at the member's current revision, and the
+// claim is read after that, so no deletion is missed. If the stream fails, or the client moves on to
+// another member, all claims are watched and read anew.
+//
+// Run has one goroutine, and two more while there is a stream. A ClaimWatcher is safe for concurrent use.
+type ClaimWatcher struct {
+	conn    *conn.Conn
+	changed chan struct{} // there is something for Run to do
+	prefix  *string       // see conn.KeyPrefix; nil until it is known; belongs to Run
+
+	mu        sync.Mutex
+	lastID    int64
+	unwatched map[int64]*heldClaim // by the ID of its watch
+	watched   map[int64]*heldClaim
+	obsolete  []int64 // watches to cancel
+}
+
+type heldClaim struct {
+	Entry
+	id    int64
+	lease clientv3.LeaseID
+	since time.Time
+	gone  func()
+}
+
+// NewClaimWatcher returns a ClaimWatcher. The caller must call Run.
+func NewClaimWatcher(c *conn.Conn) *ClaimWatcher {
+	return &ClaimWatcher{conn: c, changed: make(chan struct{}, 1), unwatched: map[int64]*heldClaim{}, watched: map[int64]*heldClaim{}}
+}
+
+// Add monitors a claim until Remove is called with the result. If the claim is deleted, it calls gone,
+// perhaps more than once. gone must not block.
+func (cw *ClaimWatcher) Add(e Entry, lease clientv3.LeaseID, gone func()) (id int64) {
+	cw.mu.Lock()
+	defer cw.mu.Unlock()
+	cw.lastID++
+	cw.unwatched[cw.lastID] = &heldClaim{Entry: e, id: cw.lastID, lease: lease, since: time.Now(), gone: gone}
+	cw.signal()
+	return cw.lastID
+}
+
+// Remove stops monitoring a claim.
+func (cw *ClaimWatcher) Remove(id int64) {
+	cw.mu.Lock()
+	defer cw.mu.Unlock()
+	delete(cw.unwatched, id)
+	if cw.watched[id] != nil {
+		delete(cw.watched, id)
+		cw.obsolete = append(cw.obsolete, id)
+		cw.signal()
+	}
+}
+
+func (cw *ClaimWatcher) signal() {
+	select {
+	case cw.changed <- struct{}{}:
+	default:
+	}
+}
+
+// Run monitors the claims until ctx ends.
+func (cw *ClaimWatcher) Run(ctx context.Context) {
+	pause := wait.Backoff{Min: monitorPause, Max: monitorPause}
+	for {
+		fresh, _, ok := cw.awaitChanges(ctx)
+		if !ok {
+			return
+		}
+		err := cw.stream(ctx, fresh)
+		cw.unwatchAll()
+		if err != nil {
+			pause.Sleep(ctx)
+		}
+	}
+}
+
+// awaitChanges waits until there are claims to watch, or watches to cancel. It returns false if ctx ends first.
+func (cw *ClaimWatcher) awaitChanges(ctx context.Context) (fresh []*heldClaim, obsolete []int64, ok bool) {
+	for ctx.Err() == nil {
+		fresh, obsolete, young := cw.takeChanges()
+		if len(fresh)+len(obsolete) > 0 {
+			return fresh, obsolete, true
+		}
+		if young == 0 {
+			select {
+			case <-cw.changed:
+			case <-ctx.Done():
+			}
+		}
+		wait.Sleep(ctx, monitorDelay)
+	}
+	return nil, nil, false
+}
+
+// takeChanges counts the claims that are old enough as watched, and returns how many are not.
+func (cw *ClaimWatcher) takeChanges() (fresh []*heldClaim, obsolete []int64, young int) {
+	cw.mu.Lock()
+	defer cw.mu.Unlock()
+	now := time.Now()
+	for id, claim := range cw.unwatched {
+		if now.Sub(claim.since) >= monitorDelay {
+			delete(cw.unwatched, id)
+			cw.watched[id] = claim
+			fresh = append(fresh, claim)
+		}
+	}
+	obsolete, cw.obsolete = cw.obsolete, nil
+	return fresh, obsolete, len(cw.unwatched)
+}
+
+// unwatchAll records that the stream has ended.
+func (cw *ClaimWatcher) unwatchAll() {
+	cw.mu.Lock()
+	defer cw.mu.Unlock()
+	maps.Copy(cw.unwatched, cw.watched)
+	clear(cw.watched)
+	cw.obsolete = nil
+}
+
+// stream watches the fresh claims and later ones over one stream. It returns nil when none is left, and
+// otherwise why the stream has ended.
+func (cw *ClaimWatcher) stream(ctx context.Context, fresh []*heldClaim) error {
+	var work sync.WaitGroup
+	defer work.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	moved := cw.conn.Moved()
+	work.Go(func() {
+		select {
+		case <-moved:
+			cancel()
+		case <-ctx.Done():
+		}
+	})
+	stream, err := cw.conn.OpenWatchStream(ctx)
+	if err != nil {
+		return err
+	}
+	created := make(chan struct{}, claimsPerRead)
+	work.Go(func() {
+		defer cancel()
+		cw.receive(stream, created)
+	})
+
+	for {
+		for claims := range slices.Chunk(fresh, claimsPerRead) {
+			began := time.Now()
+			if err := cw.watch(ctx, stream, claims, created); err != nil {
+				return err
+			}
+			if err := cw.check(ctx, claims); err != nil {
+				return err
+			}
+			if len(claims) == claimsPerRead {
+				wait.Sleep(ctx, restFactor*time.Since(began))
+			}
+		}
+		var obsolete []int64
+		var ok bool
+		if fresh, obsolete, ok = cw.awaitChanges(ctx); !ok {
+			return ctx.Err()
+		}
+		if cw.idle() {
+			return nil
+		}
+		for _, id := range obsolete {
+			request := &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: id}}
+			if err := stream.Send(&pb.WatchRequest{RequestUnion: request}); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+func (cw *ClaimWatcher) idle() bool {
+	cw.mu.Lock()
+	defer cw.mu.Unlock()
+	return len(cw.watched) == 0
+}
+
+// watch returns when the member has confirmed a watch for each of the claims.
+func (cw *ClaimWatcher) watch(ctx context.Context, stream pb.Watch_WatchClient, claims []*heldClaim, created <-chan struct{}) error {
+	for _, claim := range claims {
+		key, err := cw.storedKey(ctx, claim)
+		if err != nil {
+			return err
+		}
+		create := &pb.WatchCreateRequest{WatchId: claim.id, Key: key}
+		create.Filters = append(create.Filters, pb.WatchCreateRequest_NOPUT)
+		if err := stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}); err != nil {
+			return err
+		}
+	}
+	for range claims {
+		select {
+		case <-created:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// storedKey returns a claim's key as the members know it. That may be wrong if the claim is gone.
+func (cw *ClaimWatcher) storedKey(ctx context.Context, claim *heldClaim) ([]byte, error) {
+	if cw.prefix == nil {
+		prefix, found, err := cw.conn.KeyPrefix(ctx, claim.lease, claim.Key)
+		if !found {
+			return []byte(claim.Key), err
+		}
+		cw.prefix = &prefix
+	}
+	return []byte(*cw.prefix + claim.Key), nil
+}
+
+// check reads claims, and reports those that are gone.
+func (cw *ClaimWatcher) check(ctx context.Context, claims []*heldClaim) error {
+	var reads []clientv3.Op
+	for _, claim := range claims {
+		reads = append(reads, clientv3.OpGet(claim.Key, clientv3.WithKeysOnly()))
+	}
+	resp, err := cw.conn.Send(ctx, conn.Txn{Then: reads})
+	if err != nil {
+		return err
+	}
+	for i, claim := range claims {
+		if found := Found(resp.Responses[i]); len(found) == 0 || found[0].CreateRevision != int64(claim.Token) {
+			claim.gone()
+		}
+	}
+	return nil
+}
+
+// receive passes on what the member sends, until the stream fails or the member refuses or cancels a watch.
+func (cw *ClaimWatcher) receive(stream pb.Watch_WatchClient, created chan<- struct{}) {
+	for {
+		resp, err := stream.Recv()
+		if status.Code(err) == codes.Unavailable {
+			cw.conn.NoteFailure()
+		}
+		if err != nil {
+			return
+		}
+		cw.mu.Lock()
+		claim := cw.watched[resp.WatchId]
+		cw.mu.Unlock()
+		switch {
+		case resp.Canceled && (resp.Created || claim != nil):
+			return
+		case resp.Created:
+			created <- struct{}{}
+		case claim != nil && len(resp.Events) > 0:
+			// A member that is behind also shows the end of an earlier claim with the same key.
+			if last := resp.Events[len(resp.Events)-1]; last.Kv.ModRevision > int64(claim.Token) {
+				claim.gone()
+			}
+		}
+	}
+}
