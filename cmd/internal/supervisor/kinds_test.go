@@ -78,7 +78,7 @@ func TestSemaphore(t *testing.T) {
 		held = append(held, p)
 	}
 	permit("echo ran", "-n").ends(124, `semaphore "s"`)
-	start(t, other.endpoint, "fencelock", "lock", "--limit", "3", "s", "--", "true").ends(125, "its limit is 2, not 3")
+	start(t, other.endpoint, "fencelock", "lock", "--limit", "3", "s", "--", "true").ends(125, "wrong limit: it is 2, not 3")
 	next := permit(outputs)
 	held[0].stdin.Close()
 	held[0].ends(0)

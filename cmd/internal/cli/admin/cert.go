@@ -69,6 +69,9 @@ needs ca.key and peer-ca.key; keep them off the members.`,
 			if err != nil {
 				return err
 			}
+			if cfg.Client.TLSDir == "" && cmd.Flags().Changed("tls-dir") { // as from a variable that is not set
+				return app.Usagef(cmd, "--tls-dir: its name is empty")
+			}
 			made.Dir = cmp.Or(cfg.Client.TLSDir, "fencelock-certs")
 			if made.Hosts, err = cfg.Server.PeerHosts(); err != nil {
 				return app.Usagef(cmd, "%w", err)
