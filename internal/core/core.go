@@ -5,8 +5,8 @@
 //
 // # Goroutines
 //
-// Every call runs within [Core.WhileOpen], and every goroutine is started by [Core.Background].
-// [Core.Stop] cancels both and waits for them, so the connection can be closed afterwards.
+// Every call runs within [Core.WhileOpen], and every goroutine is started by [Core.Background], or by
+// [Core.Waiters] for a call. [Core.Stop] cancels them and waits, so the connection can be closed afterwards.
 package core
 
 import (
