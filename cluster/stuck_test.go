@@ -18,25 +18,25 @@ func TestMetricsOfStuckLocksAndBreaks(t *testing.T) {
 	m, etcd := c.Members[0], c.Client(t)
 	space, _ := keys.NewSpace("")
 	a, b, other := grant(t, etcd, 3000), grant(t, etcd, 3607), grant(t, etcd, int64(keys.BreakTTL.Seconds()))
-	queue := func(prefix string, value []byte, leases ...int64) {
+	queue := func(prefix string, purpose keys.Purpose, leases ...int64) {
 		t.Helper()
-		claim := keys.ClaimValue{Since: time.Now().Add(-time.Hour), Value: value}
+		claim := keys.ClaimValue{Since: time.Now().Add(-time.Hour), Purpose: purpose}
 		for n, lease := range leases {
 			_, err := etcd.Put(t.Context(), keys.ClaimIn(prefix, lease, n), claim.Encode(), clientv3.WithLease(clientv3.LeaseID(lease)))
 			require.NoError(t, err)
 		}
 	}
-	queue(space.Queue("busy"), nil, other, a)
-	queue(space.Queue("election"), []byte("me"), a, b)
-	queue(space.Queue("unwanted"), nil, 0)
+	queue(space.Queue("busy"), "", other, a)
+	queue(space.Queue("election"), keys.Election, a, b)
+	queue(space.Queue("unwanted"), "", 0)
 	put(t, etcd, space.Limit("one moves"), "2")
-	queue(space.Permits("one moves"), nil, 0, a, b)
+	queue(space.Permits("one moves"), "", 0, a, b)
 
-	queue(space.Queue("no lease"), nil, 0, other)
-	queue(space.Queue("cycle/1"), nil, a, b)
-	queue(space.Queue("cycle/2"), nil, b, a)
+	queue(space.Queue("no lease"), "", 0, other)
+	queue(space.Queue("cycle/1"), "", a, b)
+	queue(space.Queue("cycle/2"), "", b, a)
 	put(t, etcd, space.Limit("none moves"), "1")
-	queue(space.Permits("none moves"), nil, 0, a)
+	queue(space.Permits("none moves"), "", 0, a)
 
 	lease := clientv3.LeaseID(grant(t, etcd, int64(keys.BreakTTL.Seconds())))
 	record := func(name string) []clientv3.Op {
@@ -67,9 +67,9 @@ func TestMetricOfTheOldestWaiter(t *testing.T) {
 			}
 		}
 		const day = 24 * time.Hour
-		queue(space.Queue("election"), keys.ClaimValue{Value: []byte("me")}, day, day)
-		queue(space.Queue("group/0"), keys.ClaimValue{}, day, day)
-		queue(space.Queue("group/workers"), keys.ClaimValue{Value: []byte("me"), Mode: keys.Shared}, day, day)
+		queue(space.Queue("election"), keys.ClaimValue{Purpose: keys.Election}, day, day)
+		queue(space.Queue("group/0"), keys.ClaimValue{Purpose: keys.Partition}, day, day)
+		queue(space.Queue("group/workers"), keys.ClaimValue{Purpose: keys.Workers, Mode: keys.Shared}, day, day)
 		put(t, etcd, space.Limit("hung"), "1")
 		queue(prefix, keys.ClaimValue{}, day, time.Hour, time.Minute)
 

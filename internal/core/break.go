@@ -104,7 +104,7 @@ func (b *breaker) attempt(ctx context.Context) (done bool, err error) {
 	if queue.First(resp, 0).GetCreateRevision() != int64(token) {
 		return b.claimGone(queue.First(resp, 1))
 	}
-	claim := queue.Decode(q.Lock, queue.First(resp, 0))
+	claim := keys.ClaimOf(q.Lock, queue.First(resp, 0))
 
 	ifs := []clientv3.Cmp{queue.Entry{Key: claim.Key, Token: token}.Present()}
 	then := []clientv3.Op{clientv3.OpDelete(claim.Key)}

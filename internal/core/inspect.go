@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"iter"
 	"math"
+	"strings"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -41,11 +42,11 @@ func (c *Core) Inspect(ctx context.Context, name string) (LockInfo, error) {
 	if err := keys.CheckName(name); err != nil {
 		return LockInfo{}, err
 	}
-	all, others, revision, err := c.readQueue(ctx, name, c.Space.Queue(name), c.Space.Fence(name), c.Space.Record(name, keys.RunKey))
+	q, others, revision, err := c.readQueue(ctx, c.Space.Queue(name), c.Space.Fence(name), c.Space.Record(name, keys.RunKey))
 	if err != nil {
 		return LockInfo{}, fmt.Errorf("inspect %q: %w", name, err)
 	}
-	info := infoOf(name, all, revision)
+	info := LockInfo{Name: name, Holders: q.Holders, Waiters: q.Waiters, Revision: revision}
 	info.setLastRun(others[1])
 	if err := info.setFence(others[0]); err != nil {
 		return info, fmt.Errorf("inspect %q: %w", name, err)
@@ -53,10 +54,10 @@ func (c *Core) Inspect(ctx context.Context, name string) (LockInfo, error) {
 	return info, nil
 }
 
-// readQueue reads the claims below prefix, and some other keys, at one revision. For a short
-// queue that is one request.
-func (c *Core) readQueue(ctx context.Context, name, prefix string, also ...string,
-) (all []keys.Claim, others []*mvccpb.KeyValue, revision int64, _ error) {
+// readQueue reads the queue below prefix, and some other keys, at one revision. For a short
+// queue that is one request. It returns the zero Queue if there are no claims.
+func (c *Core) readQueue(ctx context.Context, prefix string, also ...string,
+) (q keys.Queue, others []*mvccpb.KeyValue, revision int64, _ error) {
 	r := kvstore.Scanner{Prefix: prefix}
 	get := func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
 		if r.Revision != 0 {
@@ -80,13 +81,32 @@ func (c *Core) readQueue(ctx context.Context, name, prefix string, also ...strin
 		claims.Header = resp.Header
 		return (*clientv3.GetResponse)(claims), nil
 	}
-	for found, err := range r.Keys(ctx, get) {
-		if err != nil {
-			return nil, nil, 0, err
+	stored := func(yield func(*mvccpb.KeyValue, error) bool) {
+		for found, err := range r.Keys(ctx, get) {
+			if !yield(found, err) || err != nil {
+				return
+			}
 		}
-		all = append(all, queue.DecodeAbridged(name, found))
+		for _, found := range others { // a semaphore's limit is among them
+			if found != nil && !yield(found, nil) {
+				return
+			}
+		}
 	}
-	return all, others, r.Revision, nil
+	for only, err := range c.queues(ctx, stored) {
+		if err != nil {
+			return keys.Queue{}, nil, 0, err
+		}
+		q = only
+	}
+	return q, others, r.Revision, nil
+}
+
+// queues turns the keys of a scan into queues.
+func (c *Core) queues(ctx context.Context, stored iter.Seq2[*mvccpb.KeyValue, error]) iter.Seq2[keys.Queue, error] {
+	return keys.Queues(c.Space, stored, func(name string, set *mvccpb.KeyValue) (fencing.Token, error) {
+		return c.Queue(name, keys.Permit).LastGranted(ctx, c.Conn, set)
+	})
 }
 
 // setLastRun ignores a record that is no run: [Client.Once] reports that.
@@ -128,17 +148,25 @@ func (c *Core) ListAfter(ctx context.Context, prefix, after string) iter.Seq2[Lo
 			yield(LockInfo{}, err)
 			return
 		}
-		ctx, cancel := Until(ctx, c.ctx)
-		defer cancel()
-		_, err := queue.Scan(ctx, c.Conn, c.Space, prefix, after, func(claims []keys.Claim, revision int64) bool {
-			return yield(infoOf(claims[0].Lock, claims, revision), nil)
-		})
-		if err != nil {
-			op := "list locks"
-			if prefix != "" {
-				op += fmt.Sprintf(" that begin with %q", prefix)
+		r := kvstore.Scanner{Prefix: c.Space.Locks(prefix), Within: c.Space.LockRanges(prefix)}
+		if after != "" {
+			r.From = clientv3.GetPrefixRangeEnd(c.Space.Queue(after))
+		}
+		if r.From > r.Prefix && !strings.HasPrefix(r.From, r.Prefix) { // after lies behind all these locks
+			return
+		}
+		for q, err := range c.queues(ctx, r.Keys(ctx, c.get)) {
+			if err != nil {
+				op := "list locks"
+				if prefix != "" {
+					op += fmt.Sprintf(" that begin with %q", prefix)
+				}
+				yield(LockInfo{}, fmt.Errorf("%s: %w", op, err))
+				return
 			}
-			yield(LockInfo{}, fmt.Errorf("%s: %w", op, c.OrClosed(err)))
+			if !yield(LockInfo{Name: q.Name, Holders: q.Holders, Waiters: q.Waiters, Revision: r.Revision}, nil) {
+				return
+			}
 		}
 	}
 }
@@ -147,26 +175,18 @@ func (c *Core) ListAfter(ctx context.Context, prefix, after string) iter.Seq2[Lo
 // the oldest holder or waiter, or the next one if there is none. No fence will be shown a lower
 // one again, except by holders that have lost their locks. It reads all locks.
 func (c *Core) OldestToken(ctx context.Context) (fencing.Token, error) {
-	ctx, cancel := Until(ctx, c.ctx)
-	defer cancel()
 	oldest := fencing.Token(math.MaxInt64)
-	revision, err := queue.Scan(ctx, c.Conn, c.Space, "", "", func(claims []keys.Claim, _ int64) bool {
-		oldest = min(oldest, claims[0].Token)
-		return true
-	})
-	if err != nil {
-		return 0, fmt.Errorf("find the oldest token: %w", c.OrClosed(err))
+	r := kvstore.Scanner{Prefix: c.Space.Locks("")}
+	for q, err := range c.queues(ctx, r.Keys(ctx, c.get)) {
+		if err != nil {
+			return 0, fmt.Errorf("find the oldest token: %w", err)
+		}
+		oldest = min(oldest, q.Holders[0].Token)
 	}
-	return min(oldest, fencing.Token(revision+1)), nil
+	return min(oldest, fencing.Token(r.Revision+1)), nil
 }
 
 // get reads one page of a scan.
 func (c *Core) get(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
 	return WhileOpen(ctx, c, func(ctx context.Context) (*clientv3.GetResponse, error) { return c.Conn.Get(ctx, page) })
-}
-
-func infoOf(lock string, claims []keys.Claim, revision int64) LockInfo {
-	keys.Sort(claims)
-	holders, waiters := keys.Rule{}.Split(claims)
-	return LockInfo{Name: lock, Holders: holders, Waiters: waiters, Revision: revision}
 }

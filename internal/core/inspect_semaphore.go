@@ -3,15 +3,9 @@ package core
 import (
 	"context"
 	"fmt"
-	"maps"
-	"slices"
 
-	"go.etcd.io/etcd/api/v3/mvccpb"
-
-	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/kvstore"
-	"github.com/fencelock/fencelock/internal/queue"
 )
 
 // SemaphoreInfo describes a semaphore at one revision. Its claims are abridged, as in [LockInfo].
@@ -29,19 +23,12 @@ func (c *Core) InspectSemaphore(ctx context.Context, name string) (SemaphoreInfo
 	if err := keys.CheckName(name); err != nil {
 		return SemaphoreInfo{}, err
 	}
-	all, others, revision, err := c.readQueue(ctx, name, c.Space.Permits(name), c.Space.Limit(name), c.Space.LimitSet(name))
+	q, others, revision, err := c.readQueue(ctx, c.Space.Permits(name), c.Space.Limit(name), c.Space.LimitSet(name))
 	if err != nil {
 		return SemaphoreInfo{}, fmt.Errorf("inspect semaphore %q: %w", name, err)
 	}
-	last, err := c.Queue(name, keys.Permit).LastGranted(ctx, c.Conn, others[1])
-	if err != nil {
-		return SemaphoreInfo{}, fmt.Errorf("inspect semaphore %q: %w", name, err)
-	}
-	limit := 0
-	if stored := others[0]; stored != nil {
-		limit, _ = keys.ParseLimit(stored.Value) // an invalid one admits nobody
-	}
-	return semaphoreInfoOf(name, limit, last, all, revision), nil
+	limit, _ := keys.ParseLimit(others[0].GetValue()) // it may have a limit, but no queue
+	return SemaphoreInfo{Name: name, Limit: limit, Holders: q.Holders, Waiters: q.Waiters, Revision: revision}, nil
 }
 
 // ListSemaphores returns the semaphores that have claims and whose names begin with prefix,
@@ -50,40 +37,13 @@ func (c *Core) ListSemaphores(ctx context.Context, prefix string) ([]SemaphoreIn
 	if err := keys.CheckPrefix(prefix); err != nil {
 		return nil, err
 	}
-	limits := map[string]int{}
-	sets := map[string]*mvccpb.KeyValue{}
-	taken := map[string][]keys.Claim{}
-	r := kvstore.Scanner{Prefix: c.Space.Semaphores() + prefix, Within: c.Space.SemaphoreRanges(prefix)}
-	for found, err := range r.Keys(ctx, c.get) {
-		if err != nil {
-			return nil, fmt.Errorf("list semaphores: %w", err)
-		}
-		switch key := c.Space.Parse(string(found.Key)); key.Type {
-		case keys.LimitKey:
-			limits[key.Name], _ = keys.ParseLimit(found.Value)
-		case keys.LimitSetKey:
-			sets[key.Name] = found
-		case keys.PermitKey:
-			taken[key.Name] = append(taken[key.Name], queue.DecodeAbridged(key.Name, found))
-		}
-	}
 	var list []SemaphoreInfo
-	for _, name := range slices.Sorted(maps.Keys(taken)) {
-		last, err := c.Queue(name, keys.Permit).LastGranted(ctx, c.Conn, sets[name])
+	r := kvstore.Scanner{Prefix: c.Space.Semaphores() + prefix, Within: c.Space.SemaphoreRanges(prefix)}
+	for q, err := range c.queues(ctx, r.Keys(ctx, c.get)) {
 		if err != nil {
 			return nil, fmt.Errorf("list semaphores: %w", err)
 		}
-		list = append(list, semaphoreInfoOf(name, limits[name], last, taken[name], r.Revision))
+		list = append(list, SemaphoreInfo{Name: q.Name, Limit: q.Limit, Holders: q.Holders, Waiters: q.Waiters, Revision: r.Revision})
 	}
 	return list, nil
-}
-
-func semaphoreInfoOf(name string, limit int, lastGranted fencing.Token, all []keys.Claim, revision int64) SemaphoreInfo {
-	keys.Sort(all)
-	granted := 0
-	for granted < len(all) && all[granted].Token <= lastGranted {
-		granted++
-	}
-	holders, waiters := keys.Rule{Semaphore: true, Limit: max(limit, granted)}.Split(all)
-	return SemaphoreInfo{Name: name, Limit: limit, Holders: holders, Waiters: waiters, Revision: revision}
 }

@@ -17,6 +17,30 @@ type Claim struct {
 	Lease int64         // the lease that it ends with; 0: it never ends by itself
 }
 
+// Stored is a key as etcd returns it. *mvccpb.KeyValue implements it; this package does not link etcd.
+type Stored interface {
+	GetKey() []byte
+	GetValue() []byte
+	GetCreateRevision() int64
+	GetLease() int64
+}
+
+// ClaimOf decodes a claim on a lock. Whoever may write to a queue can rewrite a claim's value,
+// but not its key, so a session's claim is never taken for a hold, whatever its value says.
+func ClaimOf(lock string, kv Stored) Claim {
+	c := Claim{
+		ClaimValue: DecodeClaim(kv.GetValue()),
+		Lock:       lock,
+		Key:        string(kv.GetKey()),
+		Token:      fencing.Token(kv.GetCreateRevision()),
+		Lease:      kv.GetLease(),
+	}
+	if c.Kind == KindHold && (c.Lease == 0 || NamesLease(c.Key, c.Lease)) {
+		c.Kind, c.Reason = "", ""
+	}
+	return c
+}
+
 // Exclusive reports whether the claim excludes all others while it holds a lock.
 func (c Claim) Exclusive() bool { return c.Mode != Shared }
 

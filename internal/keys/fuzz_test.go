@@ -132,13 +132,14 @@ func FuzzKeyNames(f *testing.F) {
 	space, _ := keys.NewSpace("")
 	f.Fuzz(func(t *testing.T, key string) {
 		key = keys.DefaultNamespace + key
-		if name, ok := space.LockOf(key); ok && (keys.CheckName(name) != nil || !strings.HasPrefix(key, space.Queue(name))) {
-			t.Errorf("LockOf(%q) = %q, want no lock", key, name)
+		k := space.Parse(key)
+		belongs := map[keys.KeyType]bool{
+			keys.ClaimKey:  strings.HasPrefix(key, space.Queue(k.Name)),
+			keys.PermitKey: strings.HasPrefix(key, space.Permits(k.Name)),
+			keys.LimitKey:  key == space.Limit(k.Name),
 		}
-		name, limit, ok := space.SemaphoreOf(key)
-		belongs := limit && key == space.Limit(name) || !limit && strings.HasPrefix(key, space.Permits(name))
-		if ok && (keys.CheckName(name) != nil || !belongs) {
-			t.Errorf("SemaphoreOf(%q) = %q, %v; want no semaphore", key, name, limit)
+		if ok, inQueue := belongs[k.Type]; inQueue && (!ok || keys.CheckName(k.Name) != nil) {
+			t.Errorf("Parse(%q) = %+v, want no lock or semaphore", key, k)
 		}
 		if seal, ok := space.SealOf(key); ok && !strings.HasPrefix(key, seal) {
 			t.Errorf("SealOf(%q) = %q, want a prefix of the key", key, seal)

@@ -134,16 +134,6 @@ func (s Space) LimitAuto(name string) string { return s.Limit(name) + "/@auto" }
 // Semaphores returns the prefix of all keys of all semaphores.
 func (s Space) Semaphores() string { return s.prefix + "semaphore/" }
 
-// SemaphoreOf returns the name of the semaphore to which a key belongs, and whether the
-// key is its limit or a claim. For other keys, and for names that are not valid, ok is false.
-func (s Space) SemaphoreOf(key string) (name string, limit, ok bool) {
-	k := s.Parse(key)
-	if k.Type != PermitKey && k.Type != LimitKey {
-		return "", false, false
-	}
-	return k.Name, k.Type == LimitKey, true
-}
-
 // Fence returns the key of a guard's fence, whose value is a [FenceValue].
 func (s Space) Fence(name string) string { return s.prefix + "fence/" + name }
 

@@ -32,8 +32,7 @@ func (q Queue) LastGranted(ctx context.Context, c *conn.Conn, set *mvccpb.KeyVal
 		return 0, nil
 	}
 	if len(set.Value) > 0 {
-		recorded, _ := strconv.ParseInt(string(set.Value), 10, 64) // a value that is no number grants nothing
-		return fencing.Token(min(recorded, set.ModRevision)), nil
+		return keys.ParseLastGranted(set.Value, set.ModRevision), nil
 	}
 	last, err := q.lastHolderAt(ctx, c, set.ModRevision-1)
 	if errors.Is(err, rpctypes.ErrCompacted) {

@@ -1,6 +1,6 @@
 // Package queue reads and watches the queues of locks and semaphores in etcd. Sessions and holds
-// both go through it: they put claims with [Queue.Enqueue], and wait with [Wait]. [Scan] reads many
-// queues at once, for those who only look. A [ClaimWatcher] tells holders when their claims are deleted.
+// both go through it: they put claims with [Queue.Enqueue], and wait with [Wait]. A [ClaimWatcher] tells
+// holders when their claims are deleted. Those who only look at queues use [keys.Queues].
 //
 // Who holds is decided by [keys.Rule]. Queues can be long, so only as many claims are read as that
 // rule needs.
@@ -100,7 +100,7 @@ func (q Queue) read(extra int, order clientv3.SortOrder, opts ...clientv3.OpOpti
 func (q Queue) Predecessor(ahead []*mvccpb.KeyValue) *keys.Claim {
 	var claims []keys.Claim
 	for _, kv := range ahead {
-		claims = append(claims, Decode(q.Lock, kv))
+		claims = append(claims, keys.ClaimOf(q.Lock, kv))
 	}
 	self := keys.Claim{ClaimValue: keys.ClaimValue{Mode: q.Mode}}
 	rule := keys.Rule{Semaphore: q.Mode == keys.Permit, Limit: q.Limit}
@@ -132,7 +132,7 @@ func (q Queue) Holder(ctx context.Context, c *conn.Conn, token fencing.Token) (_
 	if len(oldest.Kvs) == 0 {
 		return nil, 0, nil
 	}
-	holder := Decode(q.Lock, oldest.Kvs[0])
+	holder := keys.ClaimOf(q.Lock, oldest.Kvs[0])
 	if token != 0 {
 		return &holder, len(Found(resp.Responses[1])), nil
 	}
@@ -148,20 +148,4 @@ func First(resp *clientv3.TxnResponse, i int) *mvccpb.KeyValue {
 		return found[0]
 	}
 	return nil
-}
-
-// Decode decodes a claim on a lock. Whoever may write to a queue can rewrite a claim's value,
-// but not its key, so a session's claim is never taken for a hold, whatever its value says.
-func Decode(lock string, kv *mvccpb.KeyValue) keys.Claim {
-	value := keys.DecodeClaim(kv.Value)
-	if value.Kind == keys.KindHold && (kv.Lease == 0 || keys.NamesLease(string(kv.Key), kv.Lease)) {
-		value.Kind, value.Reason = "", ""
-	}
-	return keys.Claim{
-		ClaimValue: value,
-		Lock:       lock,
-		Key:        string(kv.Key),
-		Token:      fencing.Token(kv.CreateRevision),
-		Lease:      kv.Lease,
-	}
 }

@@ -192,7 +192,7 @@ func Locate(ctx context.Context, c *conn.Conn, entries []Entry, last *Position, 
 	case resp.Header.Revision < since: // another member has answered, and it is behind
 		return Locate(ctx, c, entries, last, 0)
 	case len(txn.If) > 0 && resp.Succeeded:
-		ahead := Decode(last.Ahead.Lock, Found(resp.Responses[0])[0])
+		ahead := keys.ClaimOf(last.Ahead.Lock, Found(resp.Responses[0])[0])
 		return Position{Ahead: &ahead, NoLease: ahead.Lease == 0, Revision: resp.Header.Revision, nearest: last.nearest}, nil
 	}
 

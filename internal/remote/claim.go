@@ -25,7 +25,7 @@ type storedClaim struct {
 }
 
 func decodeClaim(lock string, kv *mvccpb.KeyValue) storedClaim {
-	return storedClaim{queue.Decode(lock, kv), kv.ModRevision}
+	return storedClaim{keys.ClaimOf(lock, kv), kv.ModRevision}
 }
 
 // put rewrites the claim, with or without the announcement of a move.

@@ -3,6 +3,7 @@ package monitor
 import (
 	"context"
 	"fmt"
+	"iter"
 	"slices"
 	"time"
 
@@ -29,69 +30,81 @@ const searchTime = 2 * time.Second
 // Count counts the member's own data, and leaves Ready and At unset. It bypasses etcd's access
 // control, because the result contains no names.
 func Count(ctx context.Context, n *node.Node, space keys.Space) (Stats, error) {
-	t := tally{node: n, space: space, waits: waitgraph.New(), permits: map[string][]keys.Claim{}, limits: map[string]int{}}
+	t := tally{node: n, space: space, waits: waitgraph.New()}
 	err := n.Attach(func() error {
 		return n.Catch(func() error { return t.run(ctx) })
 	})
 	return t.stats, err
 }
 
-// tally computes the stats from a sequence of keys. The claims of one lock follow each other.
-// Those of a semaphore may be separated from its limit by keys of other semaphores.
+// tally computes the stats at one revision.
 type tally struct {
 	node  *node.Node
 	space keys.Space
 	stats Stats
 
-	lock   string // the lock whose queue is being read
-	claims []keys.Claim
-
 	waits     *waitgraph.Graph
-	contended []queue // the locks that have waiters
-
-	permits map[string][]keys.Claim // by semaphore
-	limits  map[string]int
-}
-
-// queue is a lock that has waiters.
-type queue struct {
-	name             string
-	holders, waiters []keys.Claim
+	contended []keys.Queue // the locks and semaphores that have waiters
 }
 
 func (t *tally) run(ctx context.Context) error {
 	t.stats.Revision = t.node.Server.KV().Rev()
 	t.stats.Alarms = raisedAlarms(t.node)
-	if err := t.eachValue(ctx, t.space.Locks(""), t.claim); err != nil {
-		return err
+	// While a limit is being changed, it is not recorded who keeps a permit. Until then, only the limit counts.
+	recorded := func(_ string, set *mvccpb.KeyValue) (fencing.Token, error) {
+		return keys.ParseLastGranted(set.Value, set.ModRevision), nil
 	}
-	t.endQueue()
+	for _, prefix := range []string{t.space.Locks(""), t.space.Semaphores()} {
+		for q, err := range keys.Queues(t.space, t.read(ctx, prefix), recorded) {
+			if err != nil {
+				return fmt.Errorf("count %s: %w", prefix, err)
+			}
+			t.countQueue(q)
+		}
+	}
 	t.countContended(ctx)
-	if err := t.eachValue(ctx, t.space.Semaphores(), t.permit); err != nil {
-		return err
-	}
-	t.endSemaphores()
 	if err := t.countFences(ctx); err != nil {
 		return err
 	}
 	return t.countLeases(ctx)
 }
 
-// eachValue calls add for every key below prefix, in order.
-func (t *tally) eachValue(ctx context.Context, prefix string, add func(*mvccpb.KeyValue)) error {
-	from, to := []byte(prefix), []byte(clientv3.GetPrefixRangeEnd(prefix))
-	for {
-		page, err := t.node.Server.KV().Range(ctx, from, to, mvcc.RangeOptions{Rev: t.stats.Revision, Limit: valuePage})
-		if err != nil {
-			return fmt.Errorf("count %s: %w", prefix, err)
+// read yields the keys below prefix, in order.
+func (t *tally) read(ctx context.Context, prefix string) iter.Seq2[*mvccpb.KeyValue, error] {
+	return func(yield func(*mvccpb.KeyValue, error) bool) {
+		from, to := []byte(prefix), []byte(clientv3.GetPrefixRangeEnd(prefix))
+		for {
+			page, err := t.node.Server.KV().Range(ctx, from, to, mvcc.RangeOptions{Rev: t.stats.Revision, Limit: valuePage})
+			if err != nil {
+				yield(nil, err)
+				return
+			}
+			for _, kv := range page.KVs {
+				if !yield(kv, nil) {
+					return
+				}
+			}
+			if len(page.KVs) < valuePage {
+				return
+			}
+			from = append(page.KVs[len(page.KVs)-1].Key, 0)
 		}
-		for _, kv := range page.KVs {
-			add(kv)
-		}
-		if len(page.KVs) < valuePage {
-			return nil
-		}
-		from = append(page.KVs[len(page.KVs)-1].Key, 0)
+	}
+}
+
+func (t *tally) countQueue(q keys.Queue) {
+	for _, c := range slices.Concat(q.Holders, q.Waiters) {
+		t.stats.Oldest = earlier(t.stats.Oldest, c.Since)
+	}
+	if q.Semaphore {
+		t.stats.Permits += len(q.Holders)
+	} else {
+		t.stats.Held++
+		t.waits.Add(q.Name, q.Holders, q.Waiters)
+	}
+	t.stats.Waiters += len(q.Waiters)
+	if len(q.Waiters) > 0 {
+		t.contended = append(t.contended, q)
 	}
 }
 
@@ -128,45 +141,6 @@ func isBreakRecord(key string) bool {
 	return false
 }
 
-func (t *tally) claim(kv *mvccpb.KeyValue) {
-	name, ok := t.space.LockOf(string(kv.Key))
-	if !ok {
-		return
-	}
-	if name != t.lock {
-		t.endQueue()
-		t.lock = name
-	}
-	t.claims = append(t.claims, t.decode(t.lock, kv))
-}
-
-// decode returns what the stats need of a claim, which is little however large its value is.
-func (t *tally) decode(lock string, kv *mvccpb.KeyValue) keys.Claim {
-	whole := keys.DecodeClaim(kv.Value)
-	t.stats.Oldest = earlier(t.stats.Oldest, whole.Since)
-	value := keys.ClaimValue{Mode: whole.Mode, Since: whole.Since, Kind: whole.Kind, Reason: keys.Abridge(whole.Reason)}
-	if whole.Value != nil {
-		value.Value = []byte{} // a candidate
-	}
-	return keys.Claim{ClaimValue: value, Lock: lock, Token: fencing.Token(kv.CreateRevision), Lease: kv.Lease}
-}
-
-func (t *tally) endQueue() {
-	keys.Sort(t.claims)
-	holders, waiters := keys.Rule{}.Split(t.claims)
-	if len(holders) > 0 {
-		t.stats.Held++
-	}
-	t.stats.Waiters += len(waiters)
-	t.waits.Add(t.lock, holders, waiters)
-	if len(waiters) == 0 {
-		t.claims = t.claims[:0]
-		return
-	}
-	t.contended = append(t.contended, queue{t.lock, holders, waiters})
-	t.claims = nil // the graph keeps the holders
-}
-
 // blocked reports whether a stale holder keeps the waiters of a queue from getting on.
 func (t *tally) blocked(rule keys.Rule, holders []keys.Claim) bool {
 	stale := func(i int) bool {
@@ -176,48 +150,19 @@ func (t *tally) blocked(rule keys.Rule, holders []keys.Claim) bool {
 	return len(holders) > 0 && stale(rule.Blocker(len(holders), stale))
 }
 
-// countContended counts the locks that are stuck, and finds the oldest waiter. It needs the whole graph, and
+// countContended counts the queues that are stuck, and finds the oldest waiter. It needs the whole graph, and
 // finds deadlocks as far as it gets in searchTime.
 func (t *tally) countContended(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, searchTime)
 	defer cancel()
 	for _, q := range t.contended {
-		if t.blocked(keys.Rule{}, q.holders) || t.waits.Deadlock(ctx, q.holders) != nil {
+		if t.blocked(q.Rule, q.Holders) || !q.Semaphore && t.waits.Deadlock(ctx, q.Holders) != nil {
 			t.stats.Stuck++
 		}
-		if keys.PurposeOf(q.holders) == "" {
-			t.recordWaiters(q.waiters)
-		}
-	}
-}
-
-func (t *tally) recordWaiters(waiters []keys.Claim) {
-	for _, w := range waiters {
-		t.stats.Waiting = earlier(t.stats.Waiting, w.Since)
-	}
-}
-
-func (t *tally) permit(kv *mvccpb.KeyValue) {
-	name, limit, ok := t.space.SemaphoreOf(string(kv.Key))
-	switch {
-	case !ok:
-	case limit:
-		t.limits[name], _ = keys.ParseLimit(kv.Value) // an invalid limit admits nobody
-	default:
-		t.permits[name] = append(t.permits[name], t.decode(name, kv))
-	}
-}
-
-func (t *tally) endSemaphores() {
-	for name, claims := range t.permits {
-		keys.Sort(claims)
-		rule := keys.Rule{Semaphore: true, Limit: t.limits[name]}
-		holders, waiters := rule.Split(claims)
-		t.stats.Permits += len(holders)
-		t.stats.Waiters += len(waiters)
-		t.recordWaiters(waiters)
-		if len(waiters) > 0 && t.blocked(rule, holders) {
-			t.stats.Stuck++
+		if q.Semaphore || keys.PurposeOf(q.Holders) == "" {
+			for _, w := range q.Waiters {
+				t.stats.Waiting = earlier(t.stats.Waiting, w.Since)
+			}
 		}
 	}
 }

@@ -1,0 +1,94 @@
+package keys
+
+import (
+	"iter"
+	"maps"
+	"slices"
+
+	"github.com/fencelock/fencelock/fencing"
+)
+
+// Queue is the state of a lock or semaphore, for those who only look at it. Its claims are
+// abridged: see [ClaimValue.Abridged].
+type Queue struct {
+	Name string
+	Rule // its Limit is 0 if none is stored, or an invalid one
+
+	Holders []Claim // of a semaphore: more than Limit only after that was lowered
+	Waiters []Claim // in the order in which they will hold
+}
+
+// Queues turns the keys of one revision into queues, and skips the keys that are part of none. If
+// stored yields an error, so does Queues, and stops.
+//
+// The claims on a lock must follow each other, as they do in the order of keys. The lock is yielded
+// after the last one, so a scan of many locks takes little memory. Semaphores come at the end, sorted
+// by name, because the keys of other semaphores may lie between a limit and its claims.
+//
+// lastGranted is called with the [Space.LimitSet] of each semaphore that has that key and claims. It
+// returns the token up to which they hold whatever the limit is: see [ParseLastGranted].
+func Queues[K Stored](s Space, stored iter.Seq2[K, error], lastGranted func(name string, set K) (fencing.Token, error),
+) iter.Seq2[Queue, error] {
+	return func(yield func(Queue, error) bool) {
+		var claims []Claim // on the lock that is being read
+		permits := map[string][]Claim{}
+		limits := map[string]int{}
+		sets := map[string]K{}
+		for kv, err := range stored {
+			if err != nil {
+				yield(Queue{}, err)
+				return
+			}
+			switch key := s.Parse(string(kv.GetKey())); key.Type {
+			case ClaimKey:
+				if len(claims) > 0 && claims[0].Lock != key.Name {
+					if !yield(queueOf(Rule{}, claims, 0), nil) {
+						return
+					}
+					claims = nil
+				}
+				claims = append(claims, abridgedClaimOf(key.Name, kv))
+			case PermitKey:
+				permits[key.Name] = append(permits[key.Name], abridgedClaimOf(key.Name, kv))
+			case LimitKey:
+				limits[key.Name], _ = ParseLimit(kv.GetValue()) // an invalid one admits nobody
+			case LimitSetKey:
+				sets[key.Name] = kv
+			}
+		}
+		if len(claims) > 0 && !yield(queueOf(Rule{}, claims, 0), nil) {
+			return
+		}
+
+		for _, name := range slices.Sorted(maps.Keys(permits)) {
+			var granted fencing.Token
+			if set, ok := sets[name]; ok {
+				var err error
+				if granted, err = lastGranted(name, set); err != nil {
+					yield(Queue{}, err)
+					return
+				}
+			}
+			if !yield(queueOf(Rule{Semaphore: true, Limit: limits[name]}, permits[name], granted), nil) {
+				return
+			}
+		}
+	}
+}
+
+// queueOf sorts claims, of which there is at least one, into a queue. Those up to the token granted hold in any case.
+func queueOf(rule Rule, claims []Claim, granted fencing.Token) Queue {
+	Sort(claims)
+	holders, _ := rule.Split(claims)
+	n := len(holders)
+	for n < len(claims) && claims[n].Token <= granted {
+		n++
+	}
+	return Queue{Name: claims[0].Lock, Rule: rule, Holders: claims[:n:n], Waiters: claims[n:]}
+}
+
+func abridgedClaimOf(lock string, kv Stored) Claim {
+	c := ClaimOf(lock, kv)
+	c.ClaimValue = c.Abridged()
+	return c
+}
