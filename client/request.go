@@ -124,7 +124,7 @@ func (r request) check(ctx context.Context) error {
 		case kvstore.IsUpdating(ctx, name):
 			return fmt.Errorf("lock %q: %w: Update is running on this lock: use its Tx instead", name, ErrReentrant)
 		case token != 0:
-			return fmt.Errorf("lock %q: %w, token %v: it would wait for itself; use the handle, as in l.KV().Update",
+			return fmt.Errorf("lock %q: %w, token %v: it would wait for itself; use that lock, as in l.KV().Update",
 				name, ErrReentrant, token)
 		}
 	}
