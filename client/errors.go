@@ -92,9 +92,12 @@ type LockedError struct {
 	unconfirmed bool   // the cluster did not answer in time when the caller gave up
 }
 
-func lockedBy(q queue.Queue, holder *keys.Claim, ahead int) *LockedError {
+func lockedBy(q queue.Queue, holder *keys.Claim, ahead int) error {
 	shown := *holder
 	shown.ClaimValue = holder.Abridged()
+	if q.Mode == keys.Permit {
+		shown.Mode = keys.Permit
+	}
 	return &LockedError{Holder: claimOf(shown), Ahead: ahead, what: q.String()}
 }
 

@@ -54,16 +54,17 @@ func (t *ticket) giveUp(ctx context.Context, behindClaim bool) error {
 		ctx, cancel = context.WithTimeout(clientv3.WithRequireLeader(context.WithoutCancel(ctx)), withdrawTimeout)
 		defer cancel()
 	}
-	locked := &LockedError{what: t.request.String()}
+	unnamed := &LockedError{what: t.request.String()}
 	if len(t.request.names) > 1 {
-		locked.what = "one of the " + locked.what
+		unnamed.what = "one of the " + unnamed.what
 	}
+	var locked error = unnamed
 	first := 0 // in how many queues its own claim is the first
 	for _, name := range t.request.names {
 		holder, ahead, err := t.queue(name).Holder(ctx, c.core.Conn, t.token())
 		switch {
 		case behindClaim && errors.Is(err, conn.ErrSilent):
-			locked.unconfirmed = true
+			unnamed.unconfirmed = true
 			return fmt.Errorf("%w; gave up waiting: %w", locked, context.DeadlineExceeded)
 		case ended != nil && err != nil:
 			return fmt.Errorf("%w: %w", c.core.Conn.Unavailable(), ended)

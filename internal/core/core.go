@@ -39,6 +39,9 @@ type Config struct {
 	Log    *slog.Logger
 
 	Refused func(context.Context, fencing.Sequencer, error) // is called when the store refuses a token
+
+	// LockedBy returns the public error for a request that finds a queue taken, with so many claims ahead of it.
+	LockedBy func(q queue.Queue, holder *keys.Claim, ahead int) error
 }
 
 // Core is the part of a client that needs no session. It is safe for concurrent use.

@@ -12,7 +12,6 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/conn"
 	"github.com/fencelock/fencelock/internal/core"
-	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/queue"
 	"github.com/fencelock/fencelock/internal/wait"
 )
@@ -122,7 +121,7 @@ func (r *request) wait(ctx context.Context, at queue.Position) error {
 	at, err := queue.Wait(waiting, c.Conn, r.entries, at, lookAt)
 	switch {
 	case err == nil && at.Ahead != nil: // that claim will never end
-		return lockedBy(at.Ahead, 0)
+		return r.core.LockedBy(r.queue, at.Ahead, 0)
 	case err != nil && !errors.Is(err, queue.ErrClaimGone) && errors.Is(waiting.Err(), context.DeadlineExceeded):
 		return r.giveUp(ctx, !errors.Is(err, fencing.ErrUnavailable))
 	}
@@ -160,7 +159,7 @@ func (r *request) giveUp(ctx context.Context, behindClaim bool) error {
 	case err != nil:
 		return err
 	case holder != nil && holder.Token != r.id().Token:
-		locked = lockedBy(holder, ahead)
+		locked = r.core.LockedBy(r.queue, holder, ahead)
 	case holder != nil && ended == nil: // its own claim is the first
 		return nil
 	}
@@ -168,23 +167,6 @@ func (r *request) giveUp(ctx context.Context, behindClaim bool) error {
 		return fmt.Errorf("%w; gave up waiting: %w", locked, ended)
 	}
 	return locked
-}
-
-func lockedBy(holder *keys.Claim, ahead int) error {
-	v := holder.Abridged()
-	return &client.LockedError{Ahead: ahead, Holder: client.Claim{
-		Lock:    holder.Lock,
-		Mode:    client.Mode(v.Mode),
-		Token:   holder.Token,
-		Owner:   v.Owner,
-		Since:   v.Since,
-		Purpose: client.Purpose(v.Purpose),
-		Labels:  v.Labels,
-		Value:   v.Value,
-		Reason:  v.Reason,
-		Key:     holder.Key,
-		Lease:   holder.Lease,
-	}}
 }
 
 // settleTry makes a tentative claim final if it holds, and deletes it if the lock is taken. It returns the outcome

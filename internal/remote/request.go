@@ -212,7 +212,7 @@ func (r *request) look(ctx context.Context) error {
 	if try {
 		head := resp.Responses[1].GetResponseRange()
 		if holder := r.queue.Predecessor(head.Kvs); holder != nil {
-			return lockedBy(holder, int(head.Count))
+			return r.core.LockedBy(r.queue, holder, int(head.Count))
 		}
 	}
 	return nil
