@@ -85,7 +85,7 @@ func (l locker) acquire(ctx context.Context, req request) (lock *Lock, err error
 //     can get ahead of it after that.
 //   - From the moment that a claim may exist, its ticket owns its deletion: it is withdrawn here if
 //     the caller gets no lock, and otherwise released by the holder.
-func (l locker) attempt(caller context.Context, req request) (*Lock, error) {
+func (l locker) attempt(caller context.Context, req request) (_ *Lock, err error) {
 	s, err := l.currentSession(caller)
 	if err != nil {
 		return nil, fmt.Errorf("%v: %w", req, err)
@@ -96,24 +96,41 @@ func (l locker) attempt(caller context.Context, req request) (*Lock, error) {
 	}
 	defer done()
 	t := &ticket{session: s, request: req}
+	defer func() {
+		if err != nil {
+			err = t.withdraw(ctx, err)
+		}
+	}()
+	if err := t.prepare(ctx); err != nil {
+		return nil, err
+	}
 
 	// Enqueue: one transaction puts the claims, and reads what is ahead of them.
-	at, err := t.enqueue(ctx)
+	enqueue := t.enqueue
+	if req.try {
+		enqueue = t.enqueueIfFree
+	}
+	at, err := enqueue(ctx)
 	if err != nil {
-		return nil, t.withdraw(ctx, err)
+		return nil, err
 	}
 
 	// Wait: watch the claim ahead, until there is none.
-	if at.Ahead != nil {
-		if err := t.wait(ctx, at); err != nil {
-			return nil, t.withdraw(ctx, err)
-		}
+	switch {
+	case at.Ahead == nil:
+	case req.try: // it was overtaken after it had looked
+		err = t.waiter().GiveUp(ctx, true)
+	default:
+		err = t.waiter().Wait(ctx, at, req.maxWait)
+	}
+	if err != nil {
+		return nil, err
 	}
 
 	// Hold: from now on, the claims last until they are released, or their lease ends.
 	lock := newLock(ctx, t)
 	if err := s.addLock(lock); err != nil {
-		return nil, t.withdraw(ctx, err)
+		return nil, err
 	}
 	return lock, nil
 }

@@ -40,9 +40,9 @@ func TestVictimsLearnWhoAndWhy(t *testing.T) {
 	events := follow.FromNow(ctx, t, breaker, "do")
 
 	err := victim.Do(ctx, "do", func(ctx context.Context, l *client.Lock) error {
-		require.NoError(t, breaker.Break(context.WithoutCancel(ctx), "do", l.Token(), whyBroken))
+		require.NoError(t, breaker.Break(context.WithoutCancel(ctx), client.Claim{Lock: "do", Token: l.Token()}, whyBroken))
 		wantBroken(t, "Check", breaker.Check(t.Context(), l.Sequencer()), client.ErrStale)
-		wantBroken(t, "a second Break", breaker.Break(t.Context(), "do", l.Token(), "again"), client.ErrNotHeld)
+		wantBroken(t, "a second Break", breaker.Break(t.Context(), client.Claim{Lock: "do", Token: l.Token()}, "again"), client.ErrNotHeld)
 		return nil
 	})
 	wantBroken(t, "Do", err, client.ErrLost)
@@ -59,7 +59,7 @@ func TestVictimsLearnWhoAndWhy(t *testing.T) {
 
 	held := hold(t, breaker, "wait")
 	waiting := waitFor(t, etcd, victim, "wait", 2)
-	require.NoError(t, breaker.Break(ctx, "wait", fencing.Token(queueOf(t, etcd, "wait")[1].CreateRevision), whyBroken))
+	require.NoError(t, breaker.Break(ctx, client.Claim{Lock: "wait", Token: fencing.Token(queueOf(t, etcd, "wait")[1].CreateRevision)}, whyBroken))
 	unlock(t, held)
 	wantBroken(t, "Lock of a waiter", receive(t, waiting, "the waiter").err, client.ErrLost)
 
@@ -75,11 +75,11 @@ func TestVictimsLearnWhoAndWhy(t *testing.T) {
 	// A slow machine may stop the holder before the record is read, but not every time.
 	eventually(t, limit, "the cause of a context names the break", func() bool {
 		l := hold(t, victim, "cause")
-		require.NoError(t, breaker.Break(t.Context(), "cause", l.Token(), whyBroken))
+		require.NoError(t, breaker.Break(t.Context(), client.Claim{Lock: "cause", Token: l.Token()}, whyBroken))
 		receive(t, l.Done(), "Done of the victim")
 		return errors.As(context.Cause(l.Context()), new(*fencing.BrokenError))
 	})
-	mustBe(t, "Break with an escape sequence", breaker.Break(t.Context(), "do", 1, "\x1b[2J"), client.ErrMalformed)
+	mustBe(t, "Break with an escape sequence", breaker.Break(t.Context(), client.Claim{Lock: "do", Token: 1}, "\x1b[2J"), client.ErrMalformed)
 }
 
 // The holder stops although the record cannot be read. Unlock reads it later.
@@ -89,7 +89,7 @@ func TestVictimStopsWithoutTheRecord(t *testing.T) {
 	var f grpcfault.Injector
 	held := hold(t, connect(t, client.Config{Etcd: through(t, &f, cluster)}), "orders")
 	f.Set(1000, func(txn *pb.TxnRequest) bool { return strings.Contains(txn.String(), keys.BreakSegment) }, grpcfault.Hang)
-	require.NoError(t, member(t, cluster, "breaker").Break(t.Context(), "orders", held.Token(), whyBroken))
+	require.NoError(t, member(t, cluster, "breaker").Break(t.Context(), client.Claim{Lock: "orders", Token: held.Token()}, whyBroken))
 	receiveWithin(t, soon, held.Done(), "Done of the victim")
 	mustBe(t, "Err", held.Err(), client.ErrLost)
 	f.Clear()

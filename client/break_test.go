@@ -20,7 +20,7 @@ import (
 
 func breakLock(t testing.TB, c *client.Client, name string, token fencing.Token) {
 	t.Helper()
-	if err := c.Break(context.Background(), name, token, ""); err != nil {
+	if err := c.Break(context.Background(), client.Claim{Lock: name, Token: token}, ""); err != nil {
 		t.Fatalf("break %q, token %v: %v", name, token, err)
 	}
 }
@@ -177,10 +177,10 @@ func TestBreakOfAWrongToken(t *testing.T) {
 	other := hold(t, member(t, cluster, "other"), "other")
 	before := revision(t, etcd)
 	for _, token := range []fencing.Token{0, -1, 1, past.Token(), held.Token() - 1, held.Token() + 1, other.Token(), 1<<63 - 1} {
-		mustBe(t, "Break of "+token.String(), breaker.Break(t.Context(), "orders", token, ""), client.ErrNotHeld)
+		mustBe(t, "Break of "+token.String(), breaker.Break(t.Context(), client.Claim{Lock: "orders", Token: token}, ""), client.ErrNotHeld)
 	}
-	mustBe(t, "Break of a bad name", breaker.Break(t.Context(), "a//b", 1, ""), client.ErrInvalidName)
-	mustBe(t, "Break of a free lock", breaker.Break(t.Context(), "free", held.Token(), ""), client.ErrNotHeld)
+	mustBe(t, "Break of a bad name", breaker.Break(t.Context(), client.Claim{Lock: "a//b", Token: 1}, ""), client.ErrInvalidName)
+	mustBe(t, "Break of a free lock", breaker.Break(t.Context(), client.Claim{Lock: "free", Token: held.Token()}, ""), client.ErrNotHeld)
 	if got := revision(t, etcd); got != before {
 		t.Errorf("they made %d commits, want none", got-before)
 	}
@@ -203,7 +203,7 @@ func TestBreakOfAForeignClaim(t *testing.T) {
 		}
 	}
 	claim := queueOf(t, etcd, "orders")[0]
-	mustBe(t, "Break of when it was rewritten", breaker.Break(t.Context(), "orders", fencing.Token(claim.ModRevision), ""), client.ErrNotHeld)
+	mustBe(t, "Break of when it was rewritten", breaker.Break(t.Context(), client.Claim{Lock: "orders", Token: fencing.Token(claim.ModRevision)}, ""), client.ErrNotHeld)
 	awaitQueue(t, etcd, "orders", 1)
 	breakLock(t, breaker, "orders", fencing.Token(claim.CreateRevision))
 	awaitQueue(t, etcd, "orders", 0)
@@ -268,7 +268,7 @@ func TestBreakRaces(t *testing.T) {
 		var breaking sync.WaitGroup
 		errs := make([]error, 2)
 		for i, c := range breakers {
-			breaking.Go(func() { errs[i] = c.Break(context.Background(), "orders", held.Token(), "") })
+			breaking.Go(func() { errs[i] = c.Break(context.Background(), client.Claim{Lock: "orders", Token: held.Token()}, "") })
 		}
 		breaking.Wait()
 		if (errs[0] == nil) == (errs[1] == nil) || !errors.Is(errors.Join(errs...), client.ErrNotHeld) {
@@ -278,7 +278,9 @@ func TestBreakRaces(t *testing.T) {
 
 		held = hold(t, holder, "orders")
 		var broken, unlocked error
-		breaking.Go(func() { broken = breakers[0].Break(context.Background(), "orders", held.Token(), "") })
+		breaking.Go(func() {
+			broken = breakers[0].Break(context.Background(), client.Claim{Lock: "orders", Token: held.Token()}, "")
+		})
 		unlocked = held.Unlock(t.Context())
 		breaking.Wait()
 		if (broken == nil) == (unlocked == nil) {
@@ -343,7 +345,7 @@ func TestBreakOfAClaimWhoseKeyCameBack(t *testing.T) {
 		}
 		return r.Send()
 	})
-	mustBe(t, "Break", breaker.Break(t.Context(), "orders", fencing.Token(old.CreateRevision), ""), client.ErrNotHeld)
+	mustBe(t, "Break", breaker.Break(t.Context(), client.Claim{Lock: "orders", Token: fencing.Token(old.CreateRevision)}, ""), client.ErrNotHeld)
 	unlock(t, held)
 	unlock(t, granted(t, waiting))
 }
@@ -417,7 +419,7 @@ func TestBreakWithoutAnAnswer(t *testing.T) {
 		giveUp()
 		return grpcfault.Drop(r)
 	})
-	mustBe(t, "Break", breaker.Break(ctx, "orders", held.Token(), ""), client.ErrUncertain)
+	mustBe(t, "Break", breaker.Break(ctx, client.Claim{Lock: "orders", Token: held.Token()}, ""), client.ErrUncertain)
 	request := intercepted(t, late)
 	unlock(t, held)
 	next := hold(t, breaker, "orders")
@@ -433,7 +435,7 @@ func TestBreakWithoutAnAnswer(t *testing.T) {
 	if err := breaker.Close(); err != nil {
 		t.Error(err)
 	}
-	mustBe(t, "Break after Close", breaker.Break(t.Context(), "orders", next.Token(), ""), client.ErrClosed)
+	mustBe(t, "Break after Close", breaker.Break(t.Context(), client.Claim{Lock: "orders", Token: next.Token()}, ""), client.ErrClosed)
 }
 
 // A full store refuses the put of the fence. The holder is refused all the same, also once there

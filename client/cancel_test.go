@@ -283,7 +283,7 @@ func TestTimeOutAtTheTurnstileWhileTheClusterIsSlow(t *testing.T) {
 	// After a release, the next goroutine gets no answer, and nobody is known to hold the lock.
 	next := goLock(t.Context(), s, "orders")
 	eventually(t, limit, "one waits at the turnstile", func() bool { return s.WaitersAtGate("orders") == 1 })
-	held.Release()
+	held.UnlockAsync()
 	eventually(t, limit, "it has passed the turnstile", func() bool { return s.WaitersAtGate("orders") == 0 })
 	ctx, cancel = context.WithTimeout(t.Context(), time.Second)
 	defer cancel()

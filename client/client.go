@@ -147,13 +147,13 @@ func New(cfg Config) (*Client, error) {
 		return nil, err
 	}
 	c.core = core.New(core.Config{
-		Conn:     connection,
-		Space:    space,
-		Owner:    cfg.Owner,
-		Labels:   cfg.Labels,
-		Log:      cfg.Logger,
-		Refused:  cfg.Observer.Refused,
-		LockedBy: lockedBy,
+		Conn:    connection,
+		Space:   space,
+		Owner:   cfg.Owner,
+		Labels:  cfg.Labels,
+		Log:     cfg.Logger,
+		Refused: cfg.Observer.Refused,
+		Locked:  newLockedError,
 	})
 	c.coreRef = core.RefTo(c.core)
 	c.renewer = lease.NewRenewer(connection, c.core.Clock, cfg.Observer.Renewed)

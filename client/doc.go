@@ -15,7 +15,7 @@
 // # What to use
 //
 //	Do              run a function under a lock, with a fencing token; the usual call
-//	Lock, TryLock   take a lock that you release yourself, with Unlock or Release
+//	Lock, TryLock   take a lock that you release yourself, with Unlock
 //	Acquire         the same with options: shared, several together, labels, a value
 //	Update          read and change records behind a lock: safe, and the fastest way
 //	UpdateAll       the same for several locks in one commit, as in a transfer

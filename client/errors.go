@@ -20,7 +20,7 @@ import (
 var (
 	// ErrLocked means that the lock is taken. It is returned as a [*LockedError]. If Lock
 	// ran out of time, the error also matches context.DeadlineExceeded.
-	ErrLocked = errors.New("locked")
+	ErrLocked = queue.ErrLocked
 
 	// ErrLost means that the lock, or a place in its queue, was lost: the session ended,
 	// or the claim was broken (see [fencing.BrokenError]). Stop the work. Locking again returns a
@@ -92,13 +92,24 @@ type LockedError struct {
 	unconfirmed bool   // the cluster did not answer in time when the caller gave up
 }
 
-func lockedBy(q queue.Queue, holder *keys.Claim, ahead int) error {
-	shown := *holder
-	shown.ClaimValue = holder.Abridged()
-	if q.Mode == keys.Permit {
-		shown.Mode = keys.Permit
+func newLockedError(r queue.Refusal) error {
+	e := &LockedError{Ahead: r.Ahead, what: r.Queues[0].String(), unconfirmed: r.Unconfirmed}
+	if len(r.Queues) > 1 {
+		var all request
+		for _, q := range r.Queues {
+			all.names = append(all.names, q.Lock)
+		}
+		e.what = "one of the " + all.String()
 	}
-	return &LockedError{Holder: claimOf(shown), Ahead: ahead, what: q.String()}
+	if r.Holder != nil {
+		shown := *r.Holder
+		shown.ClaimValue = shown.Abridged()
+		e.Holder = claimOf(shown)
+		if r.Queues[0].Mode == keys.Permit {
+			e.Holder.Mode = Permit
+		}
+	}
+	return e
 }
 
 // Error returns a text with the lock's name, its holder, and the time of the claim.

@@ -278,7 +278,7 @@ func ExampleCauseOf() {
 	defer c.Close()
 
 	l := check(c.Lock(ctx, "orders"))
-	check(0, c.Break(ctx, "orders", l.Token(), "the holder hangs"))
+	check(0, c.Break(ctx, client.Claim{Lock: "orders", Token: l.Token()}, "the holder hangs"))
 	fmt.Println(client.CauseOf(l.Unlock(ctx)))
 	// Output: claim
 }

@@ -187,7 +187,7 @@ func ExampleClient_Break() {
 
 	held := check(stuck.Lock(ctx, "deploy"))
 	info := check(operator.Inspect(ctx, "deploy"))
-	if err := operator.Break(ctx, "deploy", info.Holders[0].Token, "the holder hangs"); err != nil {
+	if err := operator.Break(ctx, client.Claim{Lock: "deploy", Token: info.Holders[0].Token}, "the holder hangs"); err != nil {
 		log.Fatal(err)
 	}
 	service := check(operator.KV(held.Sequencer())) // a service that works for the holder

@@ -121,7 +121,7 @@ func Example_leader() {
 		fmt.Println("leads, term", term)
 		if term == 2 {
 			retire()
-		} else if err := operator.Break(ctx, "scheduler", l.Token(), "the holder hangs"); err != nil { // ends this leader's term
+		} else if err := operator.Break(ctx, client.Claim{Lock: "scheduler", Token: l.Token()}, "the holder hangs"); err != nil { // ends this leader's term
 			log.Fatal(err)
 		}
 		<-work.Done()
@@ -238,7 +238,7 @@ func Example_sql() {
 	// This context carries the sequencer, but does not end with the lock: a paused
 	// process does not notice that either.
 	late := context.WithoutCancel(paused.Context())
-	check(0, c.Break(ctx, "accounts/42", paused.Token(), "the holder hangs"))
+	check(0, c.Break(ctx, client.Claim{Lock: "accounts/42", Token: paused.Token()}, "the holder hangs"))
 	check(0, c.Do(ctx, "accounts/42", func(ctx context.Context, _ *client.Lock) error { return withdraw(ctx, 10) }))
 
 	fmt.Println("stale:", errors.Is(withdraw(late, 50), client.ErrStale))

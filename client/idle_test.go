@@ -98,7 +98,7 @@ func TestBreakOfAWatchedClaim(t *testing.T) {
 		s := session(t, c, 10*time.Minute)
 		broken, other := hold(t, s, "broken"), hold(t, s, "other")
 		tr.awaitWatches(t, 2)
-		if err := c.Break(bounded(t), broken.Name(), broken.Token(), ""); err != nil {
+		if err := c.Break(bounded(t), client.Claim{Lock: broken.Name(), Token: broken.Token()}, ""); err != nil {
 			t.Fatal(err)
 		}
 		receiveWithin(t, soon, broken.Done(), "the end of the broken lock")
@@ -115,7 +115,7 @@ func TestBreakAfterTheWatchingMemberHasStopped(t *testing.T) {
 	tr.awaitWatches(t, 1)
 	cluster.Stop(0)
 	cluster.Restart(0)
-	if err := member(t, cluster, "operator").Break(bounded(t), l.Name(), l.Token(), ""); err != nil {
+	if err := member(t, cluster, "operator").Break(bounded(t), client.Claim{Lock: l.Name(), Token: l.Token()}, ""); err != nil {
 		t.Fatal(err)
 	}
 	receive(t, l.Done(), "the end of the broken lock")
@@ -125,10 +125,14 @@ func TestBreakPermit(t *testing.T) {
 	t.Parallel()
 	c := member(t, oneMember(t), "holder")
 	permit := must(c.Semaphore("uploads", 1).Acquire(bounded(t)))(t)
-	token := must(c.InspectSemaphore(bounded(t), "uploads"))(t).Holders[0].Token
-	if err := c.Break(bounded(t), "uploads", token, ""); err != nil {
+	claim := must(c.InspectSemaphore(bounded(t), "uploads"))(t).Holders[0]
+
+	// A lock of the same name can have the same token, if one commit has put both claims. Only the mode tells them apart.
+	ofLock := client.Claim{Lock: claim.Lock, Token: claim.Token}
+	mustBe(t, "a break of the lock", c.Break(bounded(t), ofLock, ""), client.ErrNotHeld)
+	if err := c.Break(bounded(t), claim, ""); err != nil {
 		t.Fatal(err)
 	}
 	receiveWithin(t, soon, permit.Done(), "the end of the permit")
-	mustBe(t, "a second break", c.Break(bounded(t), "uploads", token, ""), client.ErrNotHeld)
+	mustBe(t, "a second break", c.Break(bounded(t), permit.Claims()[0], ""), client.ErrNotHeld)
 }

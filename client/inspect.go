@@ -15,11 +15,11 @@ type Claim struct {
 	Lock string // the name of the lock or semaphore
 	Mode Mode
 
-	// Token is the revision at which the claim was put, so it shows the order of the queue, and names the claim
-	// for [Client.Break]. It is a fencing token only if the mode is Exclusive.
+	// Token is the revision at which the claim was put, so it shows the order of the queue.
+	// It is a fencing token only if the mode is Exclusive.
 	Token fencing.Token
 
-	// These fields are the owner's word. The claims of other etcd clients have none of them.
+	// These fields are supplied by the owner, and are not verified. The claims of other etcd clients have none of them.
 	Owner   string    // Config.Owner
 	Since   time.Time // when the claim was put, by the owner's clock
 	Purpose Purpose

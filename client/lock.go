@@ -109,7 +109,8 @@ func (l *Lock) Err() error {
 }
 
 // Deadline returns the time until which the lock can be trusted if no further renewal
-// succeeds. Each renewal extends it.
+// succeeds. Each renewal extends it. It is the session's deadline, so it says nothing about a lock
+// that has ended: ask Err for that.
 func (l *Lock) Deadline() time.Time { return time.Now().Add(l.session.keeper.Left()) }
 
 // TTL returns how long the lock stays taken after its holder has died, as granted by the cluster.

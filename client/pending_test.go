@@ -132,16 +132,16 @@ func TestReleasedLockIsFreeForTheNextSession(t *testing.T) {
 			held = append(held, hold(t, c, fmt.Sprint("lock", i)))
 		}
 		for _, l := range held[1:] {
-			l.Release()
+			l.UnlockAsync()
 		}
 		next := hold(t, c, "next")
-		released.Release()
+		released.UnlockAsync()
 		l, err := c.TryLock(t.Context(), "orders")
 		if err != nil {
 			t.Fatalf("round %d: %v", round, err)
 		}
-		l.Release()
-		held[0].Release()
-		next.Release()
+		l.UnlockAsync()
+		held[0].UnlockAsync()
+		next.UnlockAsync()
 	}
 }

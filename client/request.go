@@ -3,6 +3,7 @@ package client
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -73,7 +74,9 @@ func (r Request) parse() (request, error) {
 		value:   r.Value,
 	}
 	switch n := len(req.names); {
-	case n == 0 || n > MaxLocks:
+	case n == 0:
+		return req, errors.New("the request has 0 names: set Request.Names")
+	case n > MaxLocks:
 		return req, fmt.Errorf("lock %d names together: want 1 to %d", n, MaxLocks)
 	case req.mode != keys.Exclusive && req.mode != keys.Shared && req.mode != keys.Permit:
 		return req, fmt.Errorf("%v: unknown mode %q: want Exclusive, Shared or Permit", req, r.Mode)

@@ -12,7 +12,7 @@ func TestRequestsThatMakeNoSense(t *testing.T) {
 	c := connect(t, client.Config{Endpoints: []string{"127.0.0.1:1"}}) // no request may be needed
 	one, two := []string{"a"}, []string{"a", "b"}
 	for want, req := range map[string]client.Request{
-		"want 1 to 100":        {},
+		"set Request.Names":    {},
 		"unknown mode":         {Names: one, Mode: "read"},
 		"unknown purpose":      {Names: one, Purpose: "backup"},
 		"only exclusive locks": {Names: two, Mode: client.Shared},

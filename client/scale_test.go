@@ -289,7 +289,7 @@ func countHandOvers(t *testing.T, clients, rounds int) *handOverCost {
 		going.Go(func() {
 			for range rounds {
 				began := time.Now()
-				hold(t, c, "orders").Release()
+				hold(t, c, "orders").UnlockAsync()
 				if time.Since(began) >= 100*time.Millisecond {
 					cost.slow.Add(1)
 				}

@@ -35,7 +35,7 @@ func (l locker) Semaphore(name string, limit int) *Semaphore {
 
 // Acquire waits for a permit until ctx ends. Permits are granted first come, first
 // served. The errors are those of [Client.Lock], and [ErrWrongLimit] if the
-// semaphore has a different limit. Unlock or Release gives the permit back.
+// semaphore has a different limit. Unlock gives the permit back.
 func (s *Semaphore) Acquire(ctx context.Context) (*Lock, error) {
 	return s.locker.Acquire(ctx, Request{Names: []string{s.name}, Mode: Permit, Limit: s.limit})
 }

@@ -23,11 +23,11 @@ const (
 
 	// MinTTL is the shortest time to live that can be requested. etcd grants whole
 	// seconds, and at least 1.5 election timeouts: 2 s with its defaults.
-	MinTTL = time.Second
+	MinTTL = lease.MinTTL
 
 	// MaxTTL is the longest time to live that can be requested: 250,000 hours, which is
 	// within etcd's limit of 9,000,000,000 s.
-	MaxTTL = 250_000 * time.Hour
+	MaxTTL = lease.MaxTTL
 
 	// closeTime is how long Close waits for the cluster to release locks. Locks that
 	// could not be released become free after their TTL.

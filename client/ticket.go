@@ -15,7 +15,7 @@ import (
 	"github.com/fencelock/fencelock/internal/queue"
 )
 
-// withdrawTimeout is how long a call that gets no lock takes to name the holder, and then to delete
+// withdrawTimeout is how long a call that gets no lock waits for the deletion of
 // its claims. A healthy cluster answers within this time, so nothing is left when the call returns.
 const withdrawTimeout = 250 * time.Millisecond
 
@@ -44,47 +44,65 @@ func (t *ticket) token() fencing.Token {
 	return t.entries[0].Token
 }
 
-// enqueue puts a claim into each queue, all at one revision, and returns their position.
-func (t *ticket) enqueue(ctx context.Context) (at queue.Position, err error) {
-	s, req := t.session, t.request
-	t.turnstile, err = s.turnstiles.enter(ctx, req)
+// waiter returns the ticket as it waits in its queues.
+func (t *ticket) waiter() queue.Waiter {
+	w := queue.Waiter{Conn: t.session.conn, Entries: t.entries, Refuse: newLockedError}
+	for _, name := range t.request.names {
+		w.Queues = append(w.Queues, t.queue(name))
+	}
+	return w
+}
+
+// prepare waits until no other goroutine of the session has a claim on the same lock, and decides what the claims say.
+func (t *ticket) prepare(ctx context.Context) (err error) {
+	s, first := t.session, t.request.names[0]
+	t.turnstile, err = s.turnstiles.enter(ctx, t.request)
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = t.giveUp(ctx, s.turnstiles.hasClaim(req.names[0]))
+		err = t.waiter().GiveUp(ctx, s.turnstiles.hasClaim(first))
 	}
 	if err != nil {
-		return at, err
+		return err
 	}
-	t.value, err = s.claimValue(ctx, t.queue(req.names[0]), req)
-	if err != nil {
-		return at, err
-	}
+	t.value, err = s.claimValue(ctx, t.queue(first), t.request)
+	return err
+}
+
+// enqueue puts a claim into each queue, all at one revision, and returns their position.
+func (t *ticket) enqueue(ctx context.Context) (queue.Position, error) {
 	for {
-		var freeAt int64
-		if req.try {
-			if err := t.agreeOnLimit(ctx); err != nil {
-				return at, err
-			}
-			if freeAt, err = t.refuseIfLocked(ctx); err != nil {
-				return at, err
-			}
+		at, applied, err := t.putClaims(ctx, 0)
+		if applied || err != nil {
+			return at, err
 		}
-		put := t.newPut(freeAt)
-		if err := s.journal.Do(ctx, put); errors.Is(err, journal.ErrUnanswered) {
-			return at, err // withdraw waits for the outcome
-		}
-		t.recordPut()
-		switch {
-		case put.Err != nil:
-			return at, put.Err
-		case put.Applied:
-			t.turnstile.noteClaim()
-			return t.position(ctx, put)
-		}
-		// Nothing was written: another claim came before a try, a key was taken, or the limit has changed.
+		// Another tool has taken one of the keys, or a semaphore does not have the request's limit.
 		if err := t.agreeOnLimit(ctx); err != nil {
 			return at, err
 		}
 	}
+}
+
+// putClaims sends one write that puts the claims; see newPut for freeAt. If it is not applied, and there is
+// no error, one of its conditions did not hold.
+func (t *ticket) putClaims(ctx context.Context, freeAt int64) (at queue.Position, applied bool, err error) {
+	put := t.newPut(freeAt)
+	if err := t.session.journal.Do(ctx, put); errors.Is(err, journal.ErrUnanswered) {
+		return at, false, err // withdraw waits for the outcome
+	}
+	t.recordPut()
+	if put.Err != nil || !put.Applied {
+		return at, false, put.Err
+	}
+	t.turnstile.noteClaim()
+	at, err = t.position(ctx, put)
+	return at, true, err
+}
+
+// agreeOnLimit makes the request's limit that of its semaphore. It does nothing for a lock.
+func (t *ticket) agreeOnLimit(ctx context.Context) error {
+	q := t.queue(t.request.names[0])
+	err := q.AgreeOnLimit(ctx, t.session.conn)
+	t.request.limit = q.Limit
+	return err
 }
 
 // newPut chooses the keys of the claims, and returns the write that puts them and reads the claims
@@ -154,18 +172,22 @@ func (t *ticket) position(ctx context.Context, put *journal.Write) (queue.Positi
 }
 
 // release submits the deletions of the claims, and then lets the next goroutine through the turnstile.
-// Unless now is set, they wait a moment for other writes. They are also delayed while a goroutine
-// waits at the turnstile, so that one commit deletes this claim and puts the next.
-func (t *ticket) release(now bool) (deletions []*journal.Write) {
+func (t *ticket) release(when journal.Timing) (deletions []*journal.Write) {
 	s := t.session
-	now = now && !s.turnstiles.hasWaiters(t.turnstile)
+	if s.turnstiles.hasWaiters(t.turnstile) {
+		when = journal.WithNext // one commit deletes this claim and puts the next
+	}
 	for i, e := range t.entries {
 		decided := s.client.core.Pending.Add(e.Lock)
 		deletion := journal.NewDelete(e.Lock, e.Present(), e.Key, func() {
 			s.slots.free(e.Prefix(), t.slots[i])
 			decided()
 		})
-		s.journal.Submit(deletion, now && i == len(t.entries)-1)
+		if i < len(t.entries)-1 {
+			s.journal.Submit(deletion, journal.WithNext)
+		} else {
+			s.journal.Submit(deletion, when)
+		}
 		deletions = append(deletions, deletion)
 	}
 	s.turnstiles.leave(t.turnstile)
@@ -184,7 +206,7 @@ func (t *ticket) withdraw(ctx context.Context, failure error) error {
 func (t *ticket) releaseAndWait() {
 	s := t.session
 	if len(t.entries) == 0 {
-		t.release(true)
+		t.release(journal.Now)
 		return
 	}
 	withdrawn, decided := make(chan struct{}), s.client.core.Pending.Add(t.request.names...)
@@ -194,7 +216,7 @@ func (t *ticket) releaseAndWait() {
 			<-t.put.Done()
 			t.recordPut()
 		}
-		deletions := t.release(true)
+		deletions := t.release(journal.Now)
 		for _, deletion := range deletions {
 			<-deletion.Done()
 		}

@@ -318,7 +318,7 @@ func TestCancelDuringAHandOver(t *testing.T) {
 				<-left
 				return r.Send()
 			})
-			held.Release()
+			held.UnlockAsync()
 			mustBe(t, "Lock of the one that leaves", receive(t, leaver, "it").err, context.Canceled)
 			close(left)
 			if waiters == 2 {

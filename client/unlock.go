@@ -16,11 +16,11 @@ import (
 //     cluster can grant it to another. Only the first caller of end goes on.
 //  2. That caller releases the ticket, which submits the deletions of the claims.
 //
-// Unlock and Release take these steps for the holder, and lose takes them for the session. Unlock then
+// Unlock and UnlockAsync take these steps for the holder, and lose takes them for the session. Unlock then
 // waits for the deletions. If it finds that a claim was already gone, wasLost corrects the error.
 
 // Unlock releases the lock, and waits until the cluster has answered. If you need not know when
-// the lock is free, Release is faster.
+// the lock is free, UnlockAsync is faster.
 //
 // It returns ErrLost if the lock had already been lost, and ErrNotHeld if it had already been
 // released. If ctx ends or the request timeout passes first, it returns ErrUncertain. The lock is
@@ -28,7 +28,7 @@ import (
 // the lock, so with that one, only the request timeout applies.
 func (l *Lock) Unlock(ctx context.Context) error {
 	held := time.Since(l.since)
-	deletions, err := l.deleteClaims(true)
+	deletions, err := l.deleteClaims(journal.Now)
 	if err == nil {
 		err = l.awaitDeletions(ctx, deletions)
 		l.observeEnd(held)
@@ -41,21 +41,21 @@ func (l *Lock) Unlock(ctx context.Context) error {
 	return nil
 }
 
-// Release releases the lock without waiting for the cluster. The lock is free some
+// UnlockAsync releases the lock without waiting for the cluster. The lock is free some
 // milliseconds later, whether or not the client writes anything else. Close waits for
 // this. If the program ends without Close, the lock may stay taken for its TTL. Other
-// clients may still see the lock as taken when Release returns, so use Unlock before you
+// clients may still see the lock as taken when it returns, so use Unlock before you
 // tell anyone that it is free.
-func (l *Lock) Release() { l.release(false) }
+func (l *Lock) UnlockAsync() { l.release(journal.WithNext) }
 
-func (l *Lock) release(now bool) {
-	if _, err := l.deleteClaims(now); err == nil {
+func (l *Lock) release(when journal.Timing) {
+	if _, err := l.deleteClaims(when); err == nil {
 		l.observeEnd(time.Since(l.since))
 	}
 }
 
 // deleteClaims ends the lock and releases its ticket. If it has already ended, it returns why.
-func (l *Lock) deleteClaims(now bool) ([]*journal.Write, error) {
+func (l *Lock) deleteClaims(when journal.Timing) ([]*journal.Write, error) {
 	_, done, err := l.session.use(context.Background())
 	if err != nil {
 		l.lose(lockError(err))
@@ -65,7 +65,7 @@ func (l *Lock) deleteClaims(now bool) ([]*journal.Write, error) {
 	if !l.end(fmt.Errorf("%w: %v was released", ErrNotHeld, l.ticket.request)) {
 		return nil, l.Err()
 	}
-	return l.ticket.release(now), nil
+	return l.ticket.release(when), nil
 }
 
 // awaitDeletions waits until the cluster has deleted the claims. It returns an error if one of
@@ -78,7 +78,7 @@ func (l *Lock) awaitDeletions(ctx context.Context, deletions []*journal.Write) e
 		select {
 		case <-deletion.Done():
 		case <-ctx.Done():
-			if errors.Is(context.Cause(ctx), context.Cause(l.ctx)) { // ctx is bound to the lock, so Unlock itself has ended it
+			if errors.Is(context.Cause(ctx), context.Cause(l.ctx)) { // ctx is bound to the lock, so Unlock itself has cancelled it
 				return l.awaitDeletions(context.WithoutCancel(ctx), deletions)
 			}
 			return fmt.Errorf("%w; the session will keep trying", s.conn.WriteError(ctx, "delete its claim", ctx.Err()))
@@ -95,7 +95,7 @@ func (l *Lock) awaitDeletions(ctx context.Context, deletions []*journal.Write) e
 	return nil
 }
 
-// stopTimeout is how long a holder whose claim is gone goes on while the reason is looked for. Together with the
+// stopTimeout is how long a holder whose claim is gone keeps running while we look up why. Together with the
 // ClaimWatcher's delay, it is less than a second.
 const stopTimeout = 400 * time.Millisecond
 
@@ -138,7 +138,7 @@ func (l *Lock) wasLost(cause error) error {
 func (l *Lock) lose(cause error) {
 	if l.end(cause) {
 		l.observeEnd(time.Since(l.since))
-		l.ticket.release(false)
+		l.ticket.release(journal.WithNext)
 	}
 }
 

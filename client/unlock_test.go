@@ -22,27 +22,27 @@ func TestRelease(t *testing.T) {
 	c := member(t, cluster, "a")
 	for range 20 {
 		l := hold(t, c, "orders")
-		l.Release()
+		l.UnlockAsync()
 		mustBe(t, "Err", l.Err(), client.ErrNotHeld)
 		next, err := c.TryLock(t.Context(), "orders")
 		if err != nil {
-			t.Fatalf("TryLock after Release: %v", err)
+			t.Fatalf("TryLock after UnlockAsync: %v", err)
 		}
-		next.Release()
-		next.Release() // does nothing
-		mustBe(t, "Unlock after Release", next.Unlock(t.Context()), client.ErrNotHeld)
+		next.UnlockAsync()
+		next.UnlockAsync() // does nothing
+		mustBe(t, "Unlock after UnlockAsync", next.Unlock(t.Context()), client.ErrNotHeld)
 	}
 	awaitQueue(t, etcd, "orders", 0)
 	before := revision(t, etcd)
 	const rounds = 50
 	for range rounds {
-		hold(t, c, "orders").Release()
+		hold(t, c, "orders").UnlockAsync()
 	}
 	awaitQueue(t, etcd, "orders", 0)
 	if got := revision(t, etcd) - before; got > rounds*5/4 {
 		t.Errorf("%d commits for %d locks, each released, want about one each", got, rounds)
 	}
-	hold(t, c, "orders").Release()
+	hold(t, c, "orders").UnlockAsync()
 	if err := c.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -254,7 +254,7 @@ func TestUnlockOfABrokenLockIsLost(t *testing.T) {
 	f.faults.Set(grpcfault.All, claimDelete("orders"), grpcfault.Hang) // hedged duplicates
 	f.faults.Set(1, claimDelete("orders"), func(r grpcfault.Request) error {
 		other := connect(t, client.Config{Etcd: f.etcd})
-		if err := other.Break(context.Background(), "orders", l.Token(), ""); err != nil {
+		if err := other.Break(context.Background(), client.Claim{Lock: "orders", Token: l.Token()}, ""); err != nil {
 			t.Errorf("break: %v", err)
 		}
 		f.faults.Clear()
@@ -279,7 +279,7 @@ func taken(lock string) meanwhile {
 
 func broken(lock string) meanwhile {
 	return func(t *testing.T, f *faulty, l *client.Lock) {
-		if err := connect(t, client.Config{Etcd: f.etcd}).Break(context.Background(), lock, l.Token(), ""); err != nil {
+		if err := connect(t, client.Config{Etcd: f.etcd}).Break(context.Background(), client.Claim{Lock: lock, Token: l.Token()}, ""); err != nil {
 			t.Errorf("break: %v", err)
 		}
 	}

@@ -169,7 +169,7 @@ func (l locker) lockForUpdate(ctx context.Context, req request) (*Lock, error) {
 			if err != nil {
 				return nil, explain(err)
 			}
-			alone.Release()
+			alone.UnlockAsync()
 		}
 	}
 }
@@ -200,7 +200,7 @@ func (l locker) updateUnlocked(caller context.Context, u *update) (retry bool, e
 
 // updateAndRelease runs an update while its locks are held. The commit also releases them.
 func (l *Lock) updateAndRelease(caller context.Context, u *update) (conflict bool, err error) {
-	defer l.Release()             // if nothing was committed
+	defer l.UnlockAsync()         // if nothing was committed
 	ctx, cancel := l.bind(caller) // without a sequencer: a service that was handed it could write during the update
 	defer cancel()
 

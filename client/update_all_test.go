@@ -129,7 +129,7 @@ func TestTransfersAmidEverything(t *testing.T) {
 				if err != nil {
 					return err
 				}
-				defer set.Release()
+				defer set.UnlockAsync()
 				return set.UpdateAll(ctx, names, move(names[0], names[1]))
 			},
 			func(ctx context.Context, names []string) error {
@@ -240,7 +240,7 @@ func TestUpdateAllOfAHolder(t *testing.T) {
 	mustBe(t, "a lock that it does not hold", set.UpdateAll(bounded(t), []string{"a", "x"}, move("a", "x")), client.ErrInvalidName)
 
 	err := set.UpdateAll(bounded(t), names, func(ctx context.Context, txs *client.Txs) error {
-		return errors.Join(move("a", "b")(ctx, txs), c.Break(bounded(t), "b", set.Token(), ""))
+		return errors.Join(move("a", "b")(ctx, txs), c.Break(bounded(t), client.Claim{Lock: "b", Token: set.Token()}, ""))
 	})
 	if !errors.Is(err, client.ErrStale) && !errors.Is(err, client.ErrLost) {
 		t.Errorf("after one of its locks was broken: got %v, want a refusal", err)

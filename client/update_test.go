@@ -104,7 +104,7 @@ func addOne(c *client.Client, as string) error {
 	if err != nil {
 		return err
 	}
-	defer l.Release()
+	defer l.UnlockAsync()
 	records := l.KV()
 	if as == "a service" { // that works for the holder
 		if records, err = c.KV(l.Sequencer()); err != nil {

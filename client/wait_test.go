@@ -149,7 +149,7 @@ func TestDeletedWaiterIsNotGrantedAtAHandOver(t *testing.T) {
 	if _, err := etcd.Delete(t.Context(), string(claim.Key)); err != nil {
 		t.Fatal(err)
 	}
-	held.Release()
+	held.UnlockAsync()
 	unlock(t, hold(t, holder, "orders"))
 	mustBe(t, "Lock of the deleted waiter", receiveWithin(t, soon, waiting, "the deleted waiter").err, client.ErrLost)
 }
@@ -209,7 +209,7 @@ func TestWaiterAtAMemberThatIsBehind(t *testing.T) {
 	held := hold(t, holder, "orders")
 	key, before := string(claimOf(t, etcd, held).Key), revision(t, etcd)
 	for again := true; again; again = string(claimOf(t, etcd, held).Key) != key {
-		held.Release()
+		held.UnlockAsync()
 		held = hold(t, holder, "orders")
 	}
 	watches.lagAt.Store(before)

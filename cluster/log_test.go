@@ -100,10 +100,10 @@ func TestLogOfABreak(t *testing.T) {
 	defer root.Close()
 	held, err := root.Lock(ctx, "billing")
 	require.NoError(t, err)
-	if err := root.Break(ctx, "billing", held.Token()+1, "a wrong token"); !errors.Is(err, client.ErrNotHeld) {
+	if err := root.Break(ctx, client.Claim{Lock: "billing", Token: held.Token() + 1}, "a wrong token"); !errors.Is(err, client.ErrNotHeld) {
 		t.Fatalf("got %v, want ErrNotHeld", err)
 	}
-	require.NoError(t, root.Break(ctx, "billing", held.Token(), "it hangs"))
+	require.NoError(t, root.Break(ctx, client.Claim{Lock: "billing", Token: held.Token()}, "it hangs"))
 
 	lines := func() []observer.LoggedEntry { return log.FilterMessage("a lock has been broken").All() }
 	require.Eventually(t, time.Minute, 20*time.Millisecond, "the break is logged", func() bool { return len(lines()) > 0 })

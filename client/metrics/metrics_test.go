@@ -203,7 +203,7 @@ func TestLosses(t *testing.T) {
 	b := newBench(t, client.Config{})
 	other := connect(t, client.Config{Endpoints: b.cluster.Endpoints()})
 	broken, unnoticed := b.hold(t, "broken"), b.hold(t, "unnoticed")
-	if err := other.Break(t.Context(), "broken", broken.Token(), ""); err != nil {
+	if err := other.Break(t.Context(), client.Claim{Lock: "broken", Token: broken.Token()}, ""); err != nil {
 		t.Fatal(err)
 	}
 	receive(t, broken.Done(), "the end of a broken lock")
@@ -212,7 +212,7 @@ func TestLosses(t *testing.T) {
 		t.Fatal(err)
 	}
 	unnoticed = b.hold(t, "unnoticed")
-	if err := other.Break(t.Context(), "unnoticed", unnoticed.Token(), ""); err != nil {
+	if err := other.Break(t.Context(), client.Claim{Lock: "unnoticed", Token: unnoticed.Token()}, ""); err != nil {
 		t.Fatal(err)
 	}
 	_ = unnoticed.Unlock(t.Context()) // finds out about the loss

@@ -30,7 +30,7 @@ func TestSpans(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := c.Break(ctx, l.Name(), l.Token(), ""); err != nil {
+	if err := c.Break(ctx, client.Claim{Lock: l.Name(), Token: l.Token()}, ""); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := l.KV().Put(ctx, "balance", nil); !errors.Is(err, fencing.ErrNotHeld) && !errors.Is(err, fencing.ErrStale) {

@@ -269,7 +269,7 @@ func TestLeadCampaignsAgain(t *testing.T) {
 		})
 	})
 	first := receive(t, terms, "the first term")
-	require.NoError(t, c.Break(ctx, "scheduler", first.Token(), ""))
+	require.NoError(t, c.Break(ctx, client.Claim{Lock: "scheduler", Token: first.Token()}, ""))
 	receive(t, first.Done(), "the end of the first term")
 	mustBe(t, "while its function runs", second(recipe.Leader(ctx, c, "scheduler")), recipe.ErrNoLeader)
 	close(finish)

@@ -97,7 +97,7 @@ func runOf(r job.Run) Run {
 // The last run is kept behind the job's lock, as the record "@run"; [LastRun] returns it.
 func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Context, l *client.Lock) error) (Run, error) {
 	run, err := job.Peek(ctx, c, job.Job(j))
-	if !run.Skipped && (err == nil || errors.Is(err, client.ErrUnavailable)) {
+	if !run.Skipped && (err == nil || errors.Is(err, client.ErrUnavailable) && ctx.Err() == nil) { // Lock waits out an outage
 		run, err = lockAndRun(ctx, c, job.Job(j), fn)
 	}
 	if run.Skipped && (run.Outcome != keys.Succeeded || !run.Tick.Equal(j.Tick)) {

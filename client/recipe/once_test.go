@@ -123,7 +123,7 @@ func TestOnceAfterALoss(t *testing.T) {
 			if got := lastRun(t, next); got.Outcome != recipe.Running || got.Token != l.Token() {
 				t.Errorf("during the run: got %+v", got)
 			}
-			require.NoError(t, next.Break(bounded(t), "report", l.Token(), ""))
+			require.NoError(t, next.Break(bounded(t), client.Claim{Lock: "report", Token: l.Token()}, ""))
 			if got := lastRun(t, next); got.Outcome != recipe.Interrupted {
 				t.Errorf("after the loss: got %+v", got)
 			}
@@ -213,23 +213,24 @@ func TestStepsOfARunCanBeRepeated(t *testing.T) {
 	t.Parallel()
 	c, ctx := member(t, oneMember(t), "a"), bounded(t)
 	id := must(holds.Acquire(ctx, c, holds.Request{Name: "report", TTL: time.Minute, Owner: "script"}))(t)
-	mustBe(t, "finish before the start", second(job.FinishFor(ctx, c, id.Sequencer, nil)), job.ErrNotStarted)
+	records := must(c.KV(id.Sequencer))(t)
+	mustBe(t, "finish before the start", second(job.Finish(ctx, records, nil)), job.ErrNotStarted)
 	tick := job.Job(reportAt(1))
 	tick.AtMostOnce = true
-	started := must(job.StartFor(ctx, c, id.Sequencer, tick))(t)
-	if again := must(job.StartFor(ctx, c, id.Sequencer, tick))(t); again != started || started.Skipped || started.Owner != "script" {
+	started := must(job.Start(ctx, records, tick, "script"))(t)
+	if again := must(job.Start(ctx, records, tick, "script"))(t); again != started || started.Skipped || started.Owner != "script" {
 		t.Errorf("got %+v and %+v, want the script's run twice", started, again)
 	}
-	finished := must(job.FinishFor(ctx, c, id.Sequencer, nil))(t)
-	if again := must(job.FinishFor(ctx, c, id.Sequencer, errors.New("late")))(t); again != finished || finished.Outcome != keys.Succeeded {
+	finished := must(job.Finish(ctx, records, nil))(t)
+	if again := must(job.Finish(ctx, records, errors.New("late")))(t); again != finished || finished.Outcome != keys.Succeeded {
 		t.Errorf("got %+v and %+v, want the success twice", finished, again)
 	}
-	if late := must(job.StartFor(ctx, c, id.Sequencer, tick))(t); !late.Skipped || late.Run != finished.Run {
+	if late := must(job.Start(ctx, records, tick, "script"))(t); !late.Skipped || late.Run != finished.Run {
 		t.Errorf("a late start: got %+v, want it skipped", late)
 	}
-	mustBe(t, "another tick", second(job.StartFor(ctx, c, id.Sequencer, job.Job(reportAt(2)))), recipe.ErrInvalidTick)
+	mustBe(t, "another tick", second(job.Start(ctx, records, job.Job(reportAt(2)), "script")), recipe.ErrInvalidTick)
 	require.NoError(t, holds.Release(ctx, c, id.Sequencer))
-	mustBe(t, "a start without the lock", second(job.StartFor(ctx, c, id.Sequencer, job.Job(reportAt(2)))), client.ErrNotHeld)
+	mustBe(t, "a start without the lock", second(job.Start(ctx, records, job.Job(reportAt(2)), "script")), client.ErrNotHeld)
 }
 
 func TestOnceRefusesBadTicks(t *testing.T) {
@@ -252,4 +253,11 @@ func TestOnceRefusesBadTicks(t *testing.T) {
 			t.Errorf("after %s: got %v, want an error with the cure", record, err)
 		}
 	}
+}
+
+func TestOnceWithoutACluster(t *testing.T) {
+	t.Parallel()
+	c := connect(t, client.Config{Endpoints: []string{"127.0.0.1:1"}})
+	_, err := recipe.Once(within(t, 300*time.Millisecond), c, reportAt(1), succeed)
+	mustBe(t, "a deadline that is shorter than the request timeout", err, client.ErrUnavailable, context.DeadlineExceeded)
 }

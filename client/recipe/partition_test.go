@@ -202,7 +202,7 @@ func TestWorkerComesBack(t *testing.T) {
 	g.balanced(1)
 	for _, name := range []string{"orders/2", "orders/workers"} {
 		broken := must(recipe.Leader(bounded(t), operator, name))(t).Token
-		require.NoError(t, operator.Break(bounded(t), name, broken, ""))
+		require.NoError(t, operator.Break(bounded(t), client.Claim{Lock: name, Token: broken}, ""))
 		eventually(t, limit, "it has "+name+" again", func() bool {
 			g.mu.Lock()
 			defer g.mu.Unlock()

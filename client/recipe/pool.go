@@ -159,7 +159,7 @@ func (p *pool) joinLine(ctx context.Context) (reached <-chan error, leave func()
 		result <- err
 		if err == nil {
 			<-ctx.Done()
-			line.Release()
+			line.UnlockAsync()
 		}
 	}()
 	return result, func() {

@@ -120,7 +120,7 @@ func TestLockAnyExcludesEverybody(t *testing.T) {
 						t.Errorf("%v: alone: %v, write: %v", l.Sequencer(), alone, err)
 					}
 					users[l.Name()].Add(-1)
-					l.Release()
+					l.UnlockAsync()
 				}
 			})
 		}

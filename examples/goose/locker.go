@@ -53,7 +53,7 @@ func (l *locker) Lock(ctx context.Context, db *sql.DB) error {
 		err = l.fence.Do(ctx, db, l.name, func(*sql.Tx) error { return nil })
 	}
 	if err != nil {
-		held.Release()
+		held.UnlockAsync()
 		return err
 	}
 	l.held = held

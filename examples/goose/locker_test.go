@@ -109,7 +109,7 @@ func TestOvertakenMigrationIsRolledBack(t *testing.T) {
 	c := s.client(t)
 	holder, err := recipe.Leader(ctx, c, lockName)
 	require.NoError(t, err)
-	require.NoError(t, c.Break(ctx, lockName, holder.Token, "the holder hangs"))
+	require.NoError(t, c.Break(ctx, client.Claim{Lock: lockName, Token: holder.Token}, "the holder hangs"))
 	require.NoError(t, run(ctx, s.config, s.url))
 	require.NoError(t, gate.Rollback())
 	if err := <-result; !errors.Is(err, fencing.ErrStale) {

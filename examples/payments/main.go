@@ -96,7 +96,7 @@ func (s *service) pay(ctx context.Context, account string, amount int) error {
 	if err != nil {
 		return err
 	}
-	defer l.Release()
+	defer l.UnlockAsync()
 	ctx, cancel := l.Bind(ctx) // carries the token, and ends if the lock is lost
 	defer cancel()
 	return s.book(ctx, account, amount)

@@ -58,7 +58,7 @@ func breakLock(t *testing.T, c *client.Client) {
 	t.Helper()
 	holder, err := recipe.Leader(t.Context(), c, "terraform/network")
 	require.NoError(t, err)
-	require.NoError(t, c.Break(t.Context(), "terraform/network", holder.Token, "the holder hangs"))
+	require.NoError(t, c.Break(t.Context(), client.Claim{Lock: "terraform/network", Token: holder.Token}, "the holder hangs"))
 }
 
 func TestStaleApplyIsRefused(t *testing.T) {

@@ -25,9 +25,6 @@ import (
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
-// ErrNoSuchClaim is part of the error of a break that finds neither the claim nor the record of an earlier break.
-var ErrNoSuchClaim = errors.New("no claim has this token")
-
 // BreakRequest says which claim to break, and why.
 type BreakRequest struct {
 	Name      string
@@ -166,7 +163,7 @@ func (b *breaker) claimGone(record *mvccpb.KeyValue) (done bool, err error) {
 	if b.lease != nil && record.GetLease() == int64(b.lease.ID) {
 		return true, nil
 	}
-	why := cmp.Or(keys.Broken(b.victim.Lock, b.victim.Token, record.GetValue()), ErrNoSuchClaim)
+	why := cmp.Or(keys.Broken(b.victim.Lock, b.victim.Token, record.GetValue()), errors.New("no claim has this token"))
 	return false, fmt.Errorf("%s: %w: %w; inspect the lock to see who holds it now", b.op, fencing.ErrNotHeld, why)
 }
 

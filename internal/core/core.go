@@ -30,7 +30,7 @@ import (
 // ErrClosed means that the client or session was closed.
 var ErrClosed = errors.New("closed")
 
-// Config is what a client's own Config says about its core. Only Labels may be empty.
+// Config configures a Core. Only Labels may be empty.
 type Config struct {
 	Conn   *conn.Conn
 	Space  keys.Space
@@ -40,8 +40,8 @@ type Config struct {
 
 	Refused func(context.Context, fencing.Sequencer, error) // is called when the store refuses a token
 
-	// LockedBy returns the public error for a request that finds a queue taken, with so many claims ahead of it.
-	LockedBy func(q queue.Queue, holder *keys.Claim, ahead int) error
+	// Locked returns the public error for a request that has not got its turn.
+	Locked func(queue.Refusal) error
 }
 
 // Core is the part of a client that needs no session. It is safe for concurrent use.

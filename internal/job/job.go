@@ -1,16 +1,14 @@
 // Package job records the runs of scheduled jobs behind their locks, and decides which ticks may run. It has the
 // three steps of recipe.Once, so that the command line and the HTTP API can take them with a lock that is held
-// elsewhere: [Peek], [Start] and [Finish]. Like the recipes, it uses only the public API of package client.
+// elsewhere: [Peek], [Start] and [Finish].
 package job
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"time"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/keys"
@@ -43,8 +41,13 @@ type Run struct {
 	Skipped bool
 }
 
+// Peeker reads a record without its lock, as a *client.Client does.
+type Peeker interface {
+	Peek(ctx context.Context, lock, key string) (kv.Record, error)
+}
+
 // Peek reads whether a tick has to be skipped, without the job's lock. If it does not, take the lock and call [Start].
-func Peek(ctx context.Context, c *client.Client, job Job) (Run, error) {
+func Peek(ctx context.Context, c Peeker, job Job) (Run, error) {
 	if err := job.check(); err != nil {
 		return Run{}, err
 	}
@@ -59,42 +62,20 @@ func Peek(ctx context.Context, c *client.Client, job Job) (Run, error) {
 	return Run{Run: last, Skipped: true}, nil
 }
 
-// StartFor is [Start] for a caller that has only the holder's sequencer.
-func StartFor(ctx context.Context, c *client.Client, seq fencing.Sequencer, job Job) (Run, error) {
-	records, err := c.KV(seq)
-	if err := cmp.Or(err, job.check()); err != nil {
-		return Run{}, err
-	}
-	if seq.Lock != job.Name {
-		return Run{}, fmt.Errorf("job %q: %w: %v belongs to another lock", job.Name, fencing.ErrWrongGuard, seq)
-	}
-	holders, err := c.Holders(ctx, job.Name)
-	if err != nil {
-		return Run{}, err
-	}
-	owner := ""
-	if len(holders) > 0 { // the fence refuses a caller that is not this holder
-		owner = holders[0].Owner
-	}
-	return Start(ctx, records, job, owner)
-}
-
-// FinishFor is [Finish] for a caller that has only the holder's sequencer.
-func FinishFor(ctx context.Context, c *client.Client, seq fencing.Sequencer, result error) (Run, error) {
-	records, err := c.KV(seq)
-	if err != nil {
-		return Run{}, err
-	}
-	return Finish(ctx, records, result)
-}
-
 // Start records that the holder of the job's lock starts a run. If the result is Skipped, it must not run
 // the job. Otherwise, it runs the job and calls [Finish]. Its errors are [ErrInvalidTick] and those of [kv.KV].
 //
 // It is safe to repeat: it starts at most one run with each token, so a late duplicate can neither undo its
 // result nor finish another one.
 func Start(ctx context.Context, records *kv.KV, job Job, owner string) (run Run, _ error) {
-	token := records.Sequencer().Token
+	if err := job.check(); err != nil {
+		return Run{}, err
+	}
+	seq := records.Sequencer()
+	if seq.Lock != job.Name {
+		return Run{}, fmt.Errorf("job %q: %w: %v belongs to another lock", job.Name, fencing.ErrWrongGuard, seq)
+	}
+	token := seq.Token
 	err := records.Update(ctx, func(tx *kv.Tx) error {
 		value, err := tx.Get(keys.RunKey)
 		if err != nil {

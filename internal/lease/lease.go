@@ -85,3 +85,9 @@ func (l *Lease) State(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, e
 		return l.conn.Etcd.TimeToLive(ctx, l.ID, clientv3.WithAttachedKeys())
 	})
 }
+
+// These are the limits of a TTL that can be requested. Package client explains them.
+const (
+	MinTTL = time.Second
+	MaxTTL = 250_000 * time.Hour
+)

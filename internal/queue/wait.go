@@ -24,7 +24,7 @@ const (
 	// maxNearest is the highest limit of a semaphore whose waiters watch and compare single claims.
 	maxNearest = 16
 
-	// longQueue is how many times its limit a semaphore's queue is long when it pays to watch single claims.
+	// longQueue is the length of a semaphore's queue, in multiples of its limit, above which waiters watch single claims.
 	longQueue = 8
 )
 

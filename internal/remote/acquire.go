@@ -8,24 +8,19 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/conn"
 	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/lease"
 	"github.com/fencelock/fencelock/internal/queue"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
-const (
-	// maxWaitingTTL limits a hold's TTL until it is acquired. If its caller is gone by then, nobody
-	// else would release it.
-	maxWaitingTTL = time.Minute
+// maxWaitingTTL limits a hold's TTL until it is acquired. If its caller is gone by then, nobody
+// else would release it.
+const maxWaitingTTL = time.Minute
 
-	// lastLookTimeout is how long a request whose context has ended takes to name the holder.
-	lastLookTimeout = 250 * time.Millisecond
-)
-
-// Acquire takes a lock that outlives the client. It returns a [*client.LockedError] if the lock is still taken after
+// Acquire takes a lock that outlives the client. It returns a *client.LockedError if the lock is still taken after
 // req.Wait, and ErrUnavailable if its claim cannot be put within the request timeout.
 //
 // A request that names no session leaves nothing if it fails: if ctx ends while it has a claim, it takes up to the
@@ -41,7 +36,7 @@ func Acquire(ctx context.Context, c *core.Core, req Request) (Hold, error) {
 	if err != nil {
 		return Hold{}, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, min(req.Wait, client.MaxTTL)+c.Conn.Timeout())
+	ctx, cancel := context.WithTimeout(ctx, min(req.Wait, lease.MaxTTL)+c.Conn.Timeout())
 	defer cancel()
 	return core.WhileOpen(ctx, c, r.acquire)
 }
@@ -102,71 +97,26 @@ func (r *request) enqueue(ctx context.Context) (queue.Position, error) {
 
 // wait returns nil when the claim holds, and a *LockedError if the request's time is up before that.
 func (r *request) wait(ctx context.Context, at queue.Position) error {
-	c := r.core
 	if r.Wait == 0 {
-		return r.giveUp(ctx, true)
+		return r.waiter().GiveUp(ctx, true)
 	}
 	if r.IsHold() {
-		stop := c.Waiters.KeepForWaiter(ctx, r.session.lease)
+		stop := r.core.Waiters.KeepForWaiter(ctx, r.session.lease)
 		defer stop()
 	}
-	waiting, cancel := context.WithTimeout(ctx, r.Wait)
-	defer cancel()
+	return r.queueError(ctx, r.waiter().Wait(ctx, at, r.Wait))
+}
 
-	// After the caller's deadline, there is no time to tell a slow cluster from one that hangs. So a
-	// last read begins early enough to have the whole request timeout.
-	deadline, _ := ctx.Deadline()
-	lookAt := deadline.Add(-c.Conn.Timeout() * 3 / 2)
-
-	at, err := queue.Wait(waiting, c.Conn, r.entries, at, lookAt)
-	switch {
-	case err == nil && at.Ahead != nil: // that claim will never end
-		return r.core.LockedBy(r.queue, at.Ahead, 0)
-	case err != nil && !errors.Is(err, queue.ErrClaimGone) && errors.Is(waiting.Err(), context.DeadlineExceeded):
-		return r.giveUp(ctx, !errors.Is(err, fencing.ErrUnavailable))
-	}
-	return r.queueError(ctx, err)
+func (r *request) waiter() queue.Waiter {
+	return queue.Waiter{Conn: r.core.Conn, Queues: []queue.Queue{r.queue}, Entries: r.entries, Refuse: r.core.Locked}
 }
 
 // queueError returns the error for the caller after the queue could not be read or watched.
 func (r *request) queueError(ctx context.Context, err error) error {
-	if err == nil || errors.Is(err, queue.ErrClaimGone) || errors.Is(err, fencing.ErrUnavailable) {
+	if err == nil || errors.Is(err, queue.ErrLocked) || errors.Is(err, queue.ErrClaimGone) || errors.Is(err, fencing.ErrUnavailable) {
 		return err
 	}
 	return r.core.Conn.ReadError(ctx, "wait in the queue", err)
-}
-
-// giveUp reads who holds the lock, and returns a *LockedError for a request that waits no longer. It returns
-// nil if the claim has come to hold at the last moment, while ctx lasts.
-//
-// Once ctx has ended, there is little time for that read, and so short a silence proves no outage. behindClaim says
-// that the request was waiting behind a claim, with no sign of an outage. The error then stays ErrLocked, without
-// a name, unless no member can be reached, or the members say that they have no leader.
-func (r *request) giveUp(ctx context.Context, behindClaim bool) error {
-	c, ended := r.core, conn.CallerErr(ctx)
-	if ended != nil {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(clientv3.WithRequireLeader(context.WithoutCancel(ctx)), lastLookTimeout)
-		defer cancel()
-	}
-	locked := fmt.Errorf("%v: %w", r.queue, client.ErrLocked)
-	holder, ahead, err := r.queue.Holder(ctx, c.Conn, r.id().Token)
-	switch {
-	case behindClaim && errors.Is(err, conn.ErrSilent):
-		return fmt.Errorf("%w; gave up waiting: %w", locked, context.DeadlineExceeded)
-	case ended != nil && err != nil:
-		return fmt.Errorf("%w: %w", c.Conn.Unavailable(), ended)
-	case err != nil:
-		return err
-	case holder != nil && holder.Token != r.id().Token:
-		locked = r.core.LockedBy(r.queue, holder, ahead)
-	case holder != nil && ended == nil: // its own claim is the first
-		return nil
-	}
-	if ended != nil {
-		return fmt.Errorf("%w; gave up waiting: %w", locked, ended)
-	}
-	return locked
 }
 
 // settleTry makes a tentative claim final if it holds, and deletes it if the lock is taken. It returns the outcome
@@ -186,7 +136,7 @@ func (r *request) settleTry(ctx context.Context, outcome error) (err error) {
 		if r.claim.Token == 0 {
 			return queue.ErrClaimGone
 		}
-	case errors.Is(outcome, client.ErrLocked):
+	case errors.Is(outcome, queue.ErrLocked):
 		r.claim, err = deleteIfUnchanged(context.WithoutCancel(ctx), c, r.queue, r.claim)
 		if err != nil {
 			return err

@@ -8,11 +8,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/conn"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/lease"
 )
 
 // Hold is a claim that has been acquired. Anyone who has its ID can release it, through any client, and
@@ -60,7 +60,7 @@ func ParseID(text string) (id ID, err error) {
 // A full store and an overloaded cluster refuse another TTL. Renew then renews the hold with the one
 // it has, and returns an error. Under overload, that is ErrUnavailable, and comes with the Hold and its TTL.
 func Renew(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (Hold, error) {
-	if err := cmp.Or(id.check(), checkTTL(cmp.Or(ttl, client.MinTTL))); err != nil {
+	if err := cmp.Or(id.check(), checkTTL(cmp.Or(ttl, lease.MinTTL))); err != nil {
 		return Hold{}, err
 	}
 	return core.WhileOpen(ctx, c, func(ctx context.Context) (Hold, error) {
@@ -129,8 +129,8 @@ func checkMode(mode keys.Mode) error {
 }
 
 func checkTTL(ttl time.Duration) error {
-	if ttl < client.MinTTL || ttl > client.MaxTTL {
-		return fmt.Errorf("TTL %v: want %v to %v", ttl, client.MinTTL, client.MaxTTL)
+	if ttl < lease.MinTTL || ttl > lease.MaxTTL {
+		return fmt.Errorf("TTL %v: want %v to %v", ttl, lease.MinTTL, lease.MaxTTL)
 	}
 	return nil
 }

@@ -17,7 +17,6 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/conn"
 	"github.com/fencelock/fencelock/internal/core"
@@ -53,7 +52,7 @@ type Request struct {
 	// fails with ErrNotHeld if its claim has ended, or if a number that is higher by a multiple of 128 came first.
 	Number int64
 
-	// TTL is that of a hold, in whole seconds and at least client.MinTTL. If the session has a name, it is at most
+	// TTL is that of a hold, in whole seconds and at least lease.MinTTL. If the session has a name, it is at most
 	// a minute, and a repeated request keeps that of the first.
 	TTL time.Duration
 
@@ -75,14 +74,14 @@ func (r Request) check() error {
 	switch {
 	case !r.IsHold() && (r.TTL != 0 || r.Reason != ""):
 		return fmt.Errorf("lock %q: a request in an open session has no TTL or reason", r.Name)
-	case r.IsHold() && (r.TTL < client.MinTTL || r.TTL > client.MaxTTL):
-		return fmt.Errorf("hold %q: TTL %v: say how long it lasts, at least %v", r.Name, r.TTL, client.MinTTL)
+	case r.IsHold() && (r.TTL < lease.MinTTL || r.TTL > lease.MaxTTL):
+		return fmt.Errorf("hold %q: TTL %v: say how long it lasts, at least %v", r.Name, r.TTL, lease.MinTTL)
 	case r.repeatable() && r.TTL > maxWaitingTTL:
 		return fmt.Errorf("hold %q: TTL %v: a request that can be repeated asks for at most %v", r.Name, r.TTL, maxWaitingTTL)
 	case r.Wait < 0:
 		return fmt.Errorf("wait %v: want zero or more", r.Wait)
-	case r.Mode == keys.Permit && (r.Limit < 1 || r.Limit > client.MaxLimit):
-		return fmt.Errorf("semaphore %q: limit %d: want 1 to %d", r.Name, r.Limit, client.MaxLimit)
+	case r.Mode == keys.Permit && (r.Limit < 1 || r.Limit > keys.MaxLimit):
+		return fmt.Errorf("semaphore %q: limit %d: want 1 to %d", r.Name, r.Limit, keys.MaxLimit)
 	case r.Mode != keys.Permit && r.Limit != 0:
 		return fmt.Errorf("lock %q: only a semaphore has a limit: set the mode to %q", r.Name, keys.Permit)
 	}
@@ -210,10 +209,7 @@ func (r *request) look(ctx context.Context) error {
 		return nil
 	}
 	if try {
-		head := resp.Responses[1].GetResponseRange()
-		if holder := r.queue.Predecessor(head.Kvs); holder != nil {
-			return r.core.LockedBy(r.queue, holder, int(head.Count))
-		}
+		return r.waiter().RefuseIfTaken(resp.Responses[1:])
 	}
 	return nil
 }

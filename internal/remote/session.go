@@ -14,7 +14,6 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/conn"
 	"github.com/fencelock/fencelock/internal/core"
@@ -123,7 +122,7 @@ func releaseAll(ctx context.Context, c *core.Core, s session) {
 	}
 }
 
-var errNoSession = fmt.Errorf("%w: the session has ended, or belongs to another user", client.ErrLost)
+var errNoSession = fmt.Errorf("%w: the session has ended, or belongs to another user", lease.ErrLost)
 
 // session says where the state of a session is.
 type session struct {

@@ -53,7 +53,7 @@ func connectFencelock(w workload, user string) dialer {
 				return traffic.Lock{}, err
 			}
 			if w.releasing {
-				return traffic.Lock{Unlock: func(context.Context) error { l.Release(); return nil }}, nil
+				return traffic.Lock{Unlock: func(context.Context) error { l.UnlockAsync(); return nil }}, nil
 			}
 			return traffic.Lock{Unlock: l.Unlock, Record: traffic.Record{
 				Load: func(ctx context.Context) ([]byte, error) { e, err := l.KV().Get(ctx, "k"); return e.Value, err },

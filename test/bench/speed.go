@@ -20,7 +20,7 @@ type workload struct {
 	locks      int  // how many locks they share
 	update     bool // a record is read and written
 	optimistic bool // fencelock does that with Update, which only locks if it has to
-	releasing  bool // fencelock releases its locks with Release
+	releasing  bool // fencelock releases its locks with UnlockAsync
 	charted    bool // it is one of the few in the chart
 }
 
@@ -28,13 +28,13 @@ type workload struct {
 func workloads() []workload {
 	return []workload{
 		{name: "lock and unlock, one caller", workers: 1, clients: 1, locks: 1, charted: true},
-		{name: "lock and Release, one caller", workers: 1, clients: 1, locks: 1, releasing: true},
+		{name: "lock and UnlockAsync, one caller", workers: 1, clients: 1, locks: 1, releasing: true},
 		{name: "64 locks, one client", workers: 64, clients: 1, locks: 64, charted: true},
 		{name: "1,024 locks, one client", workers: 1024, clients: 1, locks: 1024},
 		{name: "64 locks, 64 clients", workers: 64, clients: 64, locks: 64, charted: true},
-		{name: "one lock among 2, with Release", workers: 2, clients: 2, locks: 1, releasing: true},
-		{name: "one lock among 8, with Release", workers: 8, clients: 8, locks: 1, releasing: true},
-		{name: "one lock among 32, with Release", workers: 32, clients: 32, locks: 1, releasing: true},
+		{name: "one lock among 2, with UnlockAsync", workers: 2, clients: 2, locks: 1, releasing: true},
+		{name: "one lock among 8, with UnlockAsync", workers: 8, clients: 8, locks: 1, releasing: true},
+		{name: "one lock among 32, with UnlockAsync", workers: 32, clients: 32, locks: 1, releasing: true},
 		{name: "one lock among 8, with Unlock", workers: 8, clients: 8, locks: 1, charted: true},
 		{name: "lock, read, write, unlock", workers: 1, clients: 1, locks: 1, update: true, charted: true},
 		{name: "the same with Update", workers: 1, clients: 1, locks: 1, update: true, optimistic: true, charted: true},

@@ -256,7 +256,7 @@ func (s *scenario) breakLock(sequencer string) {
 	s.Helper()
 	seq, err := fencing.ParseSequencer(sequencer)
 	require.NoError(s, err)
-	require.NoError(s, s.observer.Break(s.Context(), s.lock, seq.Token, "a drill"))
+	require.NoError(s, s.observer.Break(s.Context(), client.Claim{Lock: s.lock, Token: seq.Token}, "a drill"))
 }
 
 // ownCluster starts a cluster of one member for this scenario.

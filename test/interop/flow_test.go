@@ -198,13 +198,13 @@ func flowBreak(t *testing.T, etcd *clientv3.Client, a, b *client.Client, name st
 	must(t, "handle of a sequencer", err)
 	waiting := goLock(b, name)
 	awaitQueue(t, etcd, name, 2)
-	must(t, "break", b.Break(soon(t), name, victim.Token(), ""))
+	must(t, "break", b.Break(soon(t), client.Claim{Lock: name, Token: victim.Token()}, ""))
 	mustBe(t, "put of the victim", second(store.Put(soon(t), "k", nil)), client.ErrStale)
 	mustEndSoon(t, victim)
 	next := receive(t, waiting)
 	must(t, "put of the next holder", second(next.KV().Put(soon(t), "k", nil)))
 	unlock(t, next)
-	mustBe(t, "break again", b.Break(soon(t), name, victim.Token(), ""), client.ErrNotHeld)
+	mustBe(t, "break again", b.Break(soon(t), client.Claim{Lock: name, Token: victim.Token()}, ""), client.ErrNotHeld)
 }
 
 func flowElection(t *testing.T, _ *clientv3.Client, a, b *client.Client, name string) {

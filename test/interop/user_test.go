@@ -85,7 +85,7 @@ func mustEndWithTheLocks(t *testing.T, s server, etcd *clientv3.Client) {
 			"LockAll":       second(c.Acquire(soon(t), client.Request{Names: []string{name, name + "/more"}})),
 			"Campaign":      second(c.Acquire(soon(t), client.Request{Names: []string{name}, Purpose: client.PurposeElection})),
 			"Locks":         firstError(c.List(soon(t), name)),
-			"Break":         c.Break(soon(t), name, theirs.Token(), ""),
+			"Break":         c.Break(soon(t), client.Claim{Lock: name, Token: theirs.Token()}, ""),
 			"Check":         c.Check(soon(t), store.Sequencer()),
 			"Get":           second(store.Get(soon(t), "k")),
 			"Put":           second(store.Put(soon(t), "k", nil)),

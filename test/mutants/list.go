@@ -105,9 +105,9 @@ var list = []entry{
 	{"claim of a caller that has left is not deleted", "./client TestEnqueueOfACancelledLockThatLandsLateIsRemoved", nil, "client/ticket.go",
 		"			<-t.put.Done()\n			t.recordPut()\n", "			t.entries = nil\n"},
 	{"lost handle keeps its ticket", "./client TestLocalQueueGoesOnAfterABrokenClaim", nil, "client/unlock.go",
-		"		l.observeEnd(time.Since(l.since))\n		l.ticket.release(false)\n", "		l.observeEnd(time.Since(l.since))\n"},
-	{"released lock still looks taken", "./client TestRelease", nil, "client/wait.go",
-		"c.core.Pending.Wait(ctx, t.request.names...); err", "ctx.Err(); err"},
+		"		l.observeEnd(time.Since(l.since))\n		l.ticket.release(journal.WithNext)\n", "		l.observeEnd(time.Since(l.since))\n"},
+	{"released lock still looks taken", "./client TestRelease", nil, "client/try.go",
+		"c.Pending.Wait(ctx, t.request.names...); err", "ctx.Err(); err"},
 
 	// kvstore: a request that must be refused is admitted.
 	{"read bypasses the fence", "./internal/kvstore TestEveryOperationIsFenced", pauses, "internal/kvstore/fence.go",
@@ -285,7 +285,7 @@ var list = []entry{
 			"		}\n"},
 	{"a partition is released before its function has returned", "./client/recipe TestPartitionIsKeptUntilItsFunctionReturns", nil,
 		"client/recipe/partition.go",
-		"		err := w.fn(ctx, partition, l)\n", "		defer context.AfterFunc(ctx, l.Release)()\n		err := w.fn(ctx, partition, l)\n"},
+		"		err := w.fn(ctx, partition, l)\n", "		defer context.AfterFunc(ctx, l.UnlockAsync)()\n		err := w.fn(ctx, partition, l)\n"},
 	{"a waiting update keeps its other locks", "./client TestWaitingUpdateAllIsNotInTheWay", nil, "client/update.go",
 		"if len(req.names) == 1 {", "if len(req.names) > 0 {"},
 
@@ -294,8 +294,8 @@ var list = []entry{
 		`CreateRevision(key), "=", 0)`, `CreateRevision(key), ">", -1)`},
 	{"token of a waiter is not the revision of its claim", "./client TestTokenIsOfTheEnqueue|TestTokenIsTheCreateRevisionOfTheClaim", nil, "internal/queue/wait.go",
 		"	}\n	return at, nil\n}\n\n// watched", "	}\n	entries[0].Token++\n	return at, nil\n}\n\n// watched"},
-	{"TryLock that waits", "./client TestTryThatIsOvertakenWaitsForNobody", nil, "client/wait.go",
-		"	if t.request.try {\n", "	if t.request.try && at.Ahead == nil {\n"},
+	{"TryLock that waits", "./client TestTryThatIsOvertakenWaitsForNobody", nil, "client/acquire.go",
+		"	case req.try: //", "	case req.try && at.Ahead == nil: //"},
 	{"semaphore's limit not compared", "./client TestSemaphoreWithAnotherLimit", nil, "internal/queue/queue.go",
 		"		ifs = append(ifs, q.hasLimit())\n", ""},
 

@@ -80,7 +80,7 @@ func marks() []patch.Mark {
 	in("client/ticket.go")
 	at("queue: a caller leaves before its claim is answered", "if t.put != nil {")
 	atIf("queue: a request for several locks waits", "if at.Ahead != nil {", "len(t.entries) > 1")
-	in("client/wait.go")
+	in("internal/queue/waiter.go")
 	at("queue: a claim without a lease is ahead", "case err == nil && at.Ahead != nil:")
 	in("internal/queue/wait.go")
 	at("queue: a waiter finds its claim gone", `return Position{}, fmt.Errorf("%v: %w", e.Queue, ErrClaimGone)`)

@@ -64,7 +64,7 @@ func TestLandedWithOneThatWasGivenUp(t *testing.T) {
 		defer s.end()
 		return grpcfault.LoseAnswer(r)
 	}, func() {
-		s.Submit(givenUp, true)
+		s.Submit(givenUp, journal.Now)
 		s.Hand(awaited)
 	})
 	s.want(awaited, true, nil)
@@ -160,7 +160,7 @@ func TestFlushWhileTheLastWriteIsWithdrawn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		j := journal.New(t.Context(), nil, space, 0, nil)
 		w := put("a")
-		j.Submit(w, false)
+		j.Submit(w, journal.WithNext)
 		flushed := make(chan struct{})
 		go func() {
 			j.Flush()

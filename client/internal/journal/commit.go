@@ -406,7 +406,7 @@ func (j *Journal) retryLater(w *Write) {
 	}
 	retry := NewDelete(w.Locks[0], w.If[0], string(w.Then[0].KeyBytes()), w.onDone)
 	w.onDone = nil
-	time.AfterFunc(retryDelay, func() { j.Submit(retry, true) })
+	time.AfterFunc(retryDelay, func() { j.Submit(retry, Now) })
 }
 
 // rangeOf returns the seal and its marks, as read in the Else branch of a transaction.

@@ -5,7 +5,7 @@ import "runtime"
 // Hand hands over a write like Do, for a caller that waits elsewhere.
 func (j *Journal) Hand(w *Write) {
 	w.awaited.Store(true)
-	j.Submit(w, true)
+	j.Submit(w, Now)
 }
 
 // AwaitWaiting returns when n writes are waiting for the one in flight.

@@ -156,13 +156,20 @@ func (j *Journal) Begin(ctx context.Context, at string) (string, error) {
 
 // Do submits a write and waits for it.
 func (j *Journal) Do(ctx context.Context, w *Write) error {
-	j.Submit(w, true)
+	j.Submit(w, Now)
 	return j.Wait(ctx, w)
 }
 
-// Submit hands over a write. If now is set, it is sent at once, and otherwise after a moment or
-// together with the next write.
-func (j *Journal) Submit(w *Write, now bool) {
+// Timing says when a write is sent.
+type Timing int
+
+const (
+	Now      Timing = iota // at once, since somebody waits for it
+	WithNext               // together with the next write, or after a moment if there is none
+)
+
+// Submit hands over a write.
+func (j *Journal) Submit(w *Write, when Timing) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if w.done == nil {
@@ -174,7 +181,7 @@ func (j *Journal) Submit(w *Write, now bool) {
 	}
 	switch {
 	case j.writing:
-	case now:
+	case when == Now:
 		j.writing = true
 		go j.run()
 	default:

@@ -165,10 +165,10 @@ func TestKindsOfEvents(t *testing.T) {
 		_, err := remote.Acquire(waiting, core.Of(c), remote.Request{Name: "broken", Owner: "cy", TTL: time.Hour, Wait: time.Hour})
 		gaveUp <- err
 	}()
-	require.NoError(t, c.Break(ctx, "broken", awaitWaiter(t, c, "broken").Token, "next"))
+	require.NoError(t, c.Break(ctx, client.Claim{Lock: "broken", Token: awaitWaiter(t, c, "broken").Token}, "next"))
 	giveUp()
 	<-gaveUp
-	require.NoError(t, c.Break(ctx, "broken", holder.Token, "hangs"))
+	require.NoError(t, c.Break(ctx, client.Claim{Lock: "broken", Token: holder.Token}, "hangs"))
 	want("broken", "acquired broken bob", "broken broken cy ann next waiting", "broken broken bob ann hangs")
 
 	hold(t, c, "deleted", "bob")

@@ -65,7 +65,7 @@ func (w *worker) add(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer lock.Release()
+	defer lock.UnlockAsync()
 	if w.First && w.Stop {
 		err := w.await(ctx, func(info client.LockInfo) bool { return len(info.Waiters) > 0 || lock.Err() != nil })
 		if err != nil {

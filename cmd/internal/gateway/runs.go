@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/job"
 	"github.com/fencelock/fencelock/internal/keys"
 )
@@ -35,7 +36,7 @@ type finishRunInput struct {
 type runOutput struct{ Body diagnose.Run }
 
 func (a *API) startRun(ctx context.Context, in *startRunInput) (*runOutput, error) {
-	seq, err := in.sequencer(in.Lock)
+	records, err := a.records(in.Holder, in.Lock)
 	if err != nil {
 		return nil, err
 	}
@@ -44,7 +45,15 @@ func (a *API) startRun(ctx context.Context, in *startRunInput) (*runOutput, erro
 		return nil, fmt.Errorf("%w %.60q: want a time such as 2026-01-31T02:00:00Z; in a URL, write + as %%2B",
 			job.ErrInvalidTick, in.Tick)
 	}
-	started, err := job.StartFor(ctx, a.client, seq, job.Job{Name: in.Lock, Tick: tick, AtMostOnce: in.AtMostOnce})
+	holders, err := a.client.Holders(ctx, in.Lock)
+	if err != nil {
+		return nil, err
+	}
+	var owner string
+	if len(holders) > 0 { // the fence refuses a caller that is not this holder
+		owner = holders[0].Owner
+	}
+	started, err := job.Start(ctx, (*kv.KV)(records), job.Job{Name: in.Lock, Tick: tick, AtMostOnce: in.AtMostOnce}, owner)
 	if err != nil {
 		return nil, err
 	}
@@ -58,7 +67,7 @@ func (a *API) startRun(ctx context.Context, in *startRunInput) (*runOutput, erro
 }
 
 func (a *API) finishRun(ctx context.Context, in *finishRunInput) (*runOutput, error) {
-	seq, err := in.sequencer(in.Lock)
+	records, err := a.records(in.Holder, in.Lock)
 	if err != nil {
 		return nil, err
 	}
@@ -70,7 +79,7 @@ func (a *API) finishRun(ctx context.Context, in *finishRunInput) (*runOutput, er
 		return nil, newProblem(http.StatusBadRequest, "outcome",
 			"a run that has succeeded has no error: leave it out, or pass outcome=failed")
 	}
-	run, err := job.FinishFor(ctx, a.client, seq, result)
+	run, err := job.Finish(ctx, (*kv.KV)(records), result)
 	if err != nil {
 		return nil, err
 	}

@@ -50,7 +50,7 @@ type Kind string
 // The kinds of operations.
 const (
 	Acquire Kind = "acquire" // Lock, TryLock, LockAll, LockShared: OK returns Token and Deadline
-	Release Kind = "release" // Unlock, or Release, whose outcome is Unknown; Deadline is the one relied on
+	Release Kind = "release" // Unlock, or UnlockAsync, whose outcome is Unknown; Deadline is the one relied on
 	Lost    Kind = "lost"    // no request: the client learned that it no longer holds the lock; Deadline is the one it relied on
 
 	Get    Kind = "get"    // one register: OK returns Seen; for a list, Items

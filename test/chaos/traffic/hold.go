@@ -177,8 +177,8 @@ func (h *hold) release() {
 		calls = append(calls, h.log.Call(p.own(history.Event{Kind: history.Release, Deadline: deadlineOf(h.handle)})))
 	}
 	var err error
-	if l, ok := h.handle.(interface{ Release() }); ok && h.cfg.Sim != nil && h.percent(unawaitedRelease) {
-		l.Release()
+	if l, ok := h.handle.(*client.Lock); ok && h.cfg.Sim != nil && h.percent(unawaitedRelease) {
+		l.UnlockAsync()
 		err = fencing.ErrUncertain
 	} else {
 		err = h.handle.Unlock(context.Background())

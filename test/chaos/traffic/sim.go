@@ -49,7 +49,7 @@ func SimWorkloads() []string { return append(history.AllWorkloads(), office, per
 
 // Percentages of what only the simulator does.
 const (
-	unawaitedRelease = 40 // of the holds end with Release instead of Unlock
+	unawaitedRelease = 40 // of the holds end with UnlockAsync instead of Unlock
 	longPermit       = 15 // of the permits are kept while several others come and go
 	probing          = 10 // of the acquisitions follow a probe
 	leading          = 30 // of the campaigns for the office are left to Lead

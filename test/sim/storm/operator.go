@@ -66,7 +66,7 @@ func (w *world) breakClaim(v victim, _ time.Duration, f *history.Fault) bool {
 		ctx = context.WithValue(ctx, slowOperator{}, true)
 	}
 	e := w.observer.log.Call(history.Event{Kind: history.Break, Lock: claim.Lock, Claim: claim.Token})
-	traffic.Settle(&e, w.observer.Break(ctx, claim.Lock, fencing.Token(claim.Token), ""))
+	traffic.Settle(&e, w.observer.Break(ctx, client.Claim{Lock: claim.Lock, Token: fencing.Token(claim.Token)}, ""))
 	w.observer.log.Return(e)
 	if e.Outcome == history.Unknown {
 		w.awaitEnd(claim)

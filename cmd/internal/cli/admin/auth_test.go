@@ -245,7 +245,7 @@ func useLocks(t *testing.T, endpoints []string, user, prefix string) {
 	_, err = c.Inspect(ctx, prefix+"1")
 	must("inspect", err)
 	must("check", c.Check(ctx, l.Sequencer()))
-	must("break", c.Break(ctx, prefix+"1", l.Token(), ""))
+	must("break", c.Break(ctx, client.Claim{Lock: prefix + "1", Token: l.Token()}, ""))
 	shared, err := c.Acquire(ctx, client.Request{Names: []string{prefix + "2"}, Mode: client.Shared})
 	must("lock shared", err)
 	must("unlock shared", shared.Unlock(ctx))

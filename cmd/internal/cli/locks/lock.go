@@ -91,7 +91,7 @@ func runLock(ctx context.Context, a *app.App, p *lockPlan) error {
 	case err != nil:
 		return err
 	case p.job != nil:
-		return h.runJob(a, c, signals)
+		return h.runJob(a, signals)
 	case p.command == nil:
 		return h.keep(a, signals)
 	}

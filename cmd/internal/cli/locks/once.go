@@ -113,15 +113,15 @@ func (p *lockPlan) skipped(run job.Run) error {
 
 // runJob is like runCommand, but records the start and the outcome of the run. Once the outcome
 // is recorded, a loss of the lock no longer matters.
-func (h *holding) runJob(a *app.App, c *client.Client, signals <-chan os.Signal) error {
+func (h *holding) runJob(a *app.App, signals <-chan os.Signal) error {
 	var notes []string
 	defer func() {
 		note, _ := h.release()
 		a.Note(append(notes, note)...)
 	}()
-	seq := h.sequencers[0]
+	owner := h.Claims()[0].Owner
 
-	run, err := h.record(a, signals, func(ctx context.Context) (job.Run, error) { return job.StartFor(ctx, c, seq, *h.plan.job) })
+	run, err := h.record(a, signals, func(ctx context.Context) (job.Run, error) { return job.Start(ctx, h.KV(), *h.plan.job, owner) })
 	switch {
 	case err != nil:
 		return h.recordError(err, "the command was not started")
@@ -142,7 +142,7 @@ func (h *holding) runJob(a *app.App, c *client.Client, signals <-chan os.Signal)
 	if failure == nil && result.Code != 0 {
 		failure = fmt.Errorf("exit code %d", result.Code)
 	}
-	_, err = h.record(a, signals, func(ctx context.Context) (job.Run, error) { return job.FinishFor(ctx, c, seq, failure) })
+	_, err = h.record(a, signals, func(ctx context.Context) (job.Run, error) { return job.Finish(ctx, h.KV(), failure) })
 	switch {
 	case err == nil:
 		return exit

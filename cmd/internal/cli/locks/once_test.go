@@ -265,9 +265,9 @@ func TestInspectShowsTheLastRun(t *testing.T) {
 	runner := owned(t, c.Endpoint(0), "ann"+hostile, 0)
 	l := clitest.Lock(t, runner, "job")
 	tick := job.Job{Name: "job", Tick: time.Date(2026, 1, 5, 0, 0, 0, 0, time.UTC), AtMostOnce: true}
-	_, err := job.StartFor(clitest.Context(t), runner, l.Sequencer(), tick)
+	_, err := job.Start(clitest.Context(t), l.KV(), tick, "ann"+hostile)
 	require.NoError(t, err)
-	_, err = job.FinishFor(clitest.Context(t), runner, l.Sequencer(), errors.New("no disk"+hostile))
+	_, err = job.Finish(clitest.Context(t), l.KV(), errors.New("no disk"+hostile))
 	require.NoError(t, err)
 	require.NoError(t, l.Unlock(clitest.Context(t)))
 

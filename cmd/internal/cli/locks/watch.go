@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history"
@@ -58,6 +59,9 @@ func watch(ctx context.Context, a *app.App, c *client.Client, q history.Query, f
 				outage = true
 				wait.Sleep(ctx, time.Second)
 				continue
+			case errors.Is(err, rpctypes.ErrPermissionDenied):
+				return fmt.Errorf("%w: this user may not read all locks that begin with %q; give its prefix, as in: fencelock watch orders/",
+					rpctypes.ErrPermissionDenied, q.Prefix)
 			case err != nil:
 				return err
 			}

@@ -20,7 +20,7 @@ func TestLastRun(t *testing.T) {
 	start := func() *client.Lock {
 		l, err := c.Lock(t.Context(), "cron/job")
 		require.NoError(t, err)
-		_, err = job.StartFor(t.Context(), c, l.Sequencer(), job.Job{Name: "cron/job", Tick: time.Date(2026, 1, 5, 2, 0, 0, 0, time.UTC)})
+		_, err = job.Start(t.Context(), l.KV(), job.Job{Name: "cron/job", Tick: time.Date(2026, 1, 5, 2, 0, 0, 0, time.UTC)}, l.Claims()[0].Owner)
 		require.NoError(t, err)
 		return l
 	}
@@ -32,7 +32,7 @@ func TestLastRun(t *testing.T) {
 	await(t, s, page, ">interrupted<")
 
 	l = start()
-	_, err = job.FinishFor(t.Context(), c, l.Sequencer(), errors.New("no disk"))
+	_, err = job.Finish(t.Context(), l.KV(), errors.New("no disk"))
 	require.NoError(t, err)
 	require.NoError(t, l.Unlock(t.Context()))
 	for _, want := range []string{"is free", ">failed<", "2026-01-05 02:00:00 UTC", "ann, with token " + l.Token().String(), "and took", "no disk"} {

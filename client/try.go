@@ -1,0 +1,47 @@
+package client
+
+import (
+	"context"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/queue"
+)
+
+// enqueueIfFree is enqueue for a try: it puts the claims only if they would hold at once.
+func (t *ticket) enqueueIfFree(ctx context.Context) (queue.Position, error) {
+	for {
+		if err := t.agreeOnLimit(ctx); err != nil {
+			return queue.Position{}, err
+		}
+		freeAt, err := t.refuseIfTaken(ctx)
+		if err != nil {
+			return queue.Position{}, err
+		}
+		at, applied, err := t.putClaims(ctx, freeAt)
+		if applied || err != nil {
+			return at, err
+		}
+		// Another claim came first, or the limit has changed.
+	}
+}
+
+// refuseIfTaken returns a *LockedError if a new claim would have to wait in one of the queues, and otherwise
+// the revision at which it has read them.
+func (t *ticket) refuseIfTaken(ctx context.Context) (freeAt int64, err error) {
+	c := t.session.client.core
+	if err := c.Pending.Wait(ctx, t.request.names...); err != nil { // a lock that this client has released must not look taken
+		return 0, c.Conn.ReadError(ctx, "wait for an earlier write", err)
+	}
+	w := t.waiter()
+	var heads []clientv3.Op
+	for _, q := range w.Queues {
+		heads = append(heads, q.Head())
+	}
+	resp, err := c.Conn.Read(ctx, "read its queue", conn.Txn{Then: heads})
+	if err != nil {
+		return 0, err
+	}
+	return resp.Header.Revision, w.RefuseIfTaken(resp.Responses)
+}
