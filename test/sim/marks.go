@@ -110,7 +110,7 @@ func marks() []patch.Mark {
 	at("remote: a request finds its session ended", "return requestState{}, errNoSession")
 	in("internal/remote/acquire.go")
 	at("remote: a try is made final", "final := r.claim")
-	at("remote: a try is withdrawn", "case errors.Is(outcome, client.ErrLocked):")
+	at("remote: a try is withdrawn", "case errors.Is(outcome, queue.ErrLocked):")
 	in("internal/remote/failure.go")
 	at("remote: a waiter's claim is gone", "failure = r.whyGone(ctx)")
 	in("internal/remote/session.go")

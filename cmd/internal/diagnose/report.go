@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/waitgraph"
@@ -36,8 +35,8 @@ const (
 
 // Inspect reads a lock and finds out why it does not change hands. If only its fence is invalid,
 // that is one of the findings. If the lock has waiters, Inspect reads all other locks, too.
-func Inspect(ctx context.Context, c *client.Client, name string) (Report, error) {
-	info, err := core.Of(c).Inspect(ctx, name)
+func Inspect(ctx context.Context, c *core.Core, name string) (Report, error) {
+	info, err := c.Inspect(ctx, name)
 	if err != nil && info.Name == "" {
 		return Report{}, err
 	}
@@ -69,8 +68,8 @@ func Inspect(ctx context.Context, c *client.Client, name string) (Report, error)
 }
 
 // InspectSemaphore reads a semaphore. Its report has no fence.
-func InspectSemaphore(ctx context.Context, c *client.Client, name string) (Report, error) {
-	info, err := core.Of(c).InspectSemaphore(ctx, name)
+func InspectSemaphore(ctx context.Context, c *core.Core, name string) (Report, error) {
+	info, err := c.InspectSemaphore(ctx, name)
 	if err != nil {
 		return Report{}, err
 	}
@@ -87,9 +86,9 @@ func newReport(l Lock) Report {
 }
 
 // readGraph returns the graph of all locks, or an empty one if the user may not read them.
-func readGraph(ctx context.Context, c *client.Client) *Graph {
+func readGraph(ctx context.Context, c *core.Core) *Graph {
 	graph := NewGraph()
-	for info, err := range core.Of(c).List(ctx, "") {
+	for info, err := range c.List(ctx, "") {
 		if err != nil {
 			return NewGraph()
 		}

@@ -8,7 +8,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 )
@@ -38,7 +37,7 @@ const (
 )
 
 // Sessions returns the sessions of the holders and of the first 50 waiters, by lease.
-func Sessions(ctx context.Context, c *client.Client, holders, waiters []keys.Claim) map[int64]Session {
+func Sessions(ctx context.Context, c *core.Core, holders, waiters []keys.Claim) map[int64]Session {
 	ctx, cancel := context.WithTimeout(ctx, sessionsTimeout)
 	defer cancel()
 	sessions := map[int64]Session{}
@@ -54,7 +53,7 @@ func Sessions(ctx context.Context, c *client.Client, holders, waiters []keys.Cla
 	queries.SetLimit(parallelQueries)
 	for i, lease := range leases {
 		queries.Go(func() error {
-			results[i] = querySession(ctx, core.Of(c).Etcd(), lease)
+			results[i] = querySession(ctx, c.Etcd(), lease)
 			return nil
 		})
 	}

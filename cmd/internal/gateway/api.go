@@ -78,6 +78,7 @@ func isAsset(r *http.Request) bool { return isPage(r) && path.Ext(r.URL.Path) !=
 // requests, so any member can answer the next one.
 type API struct {
 	client    *client.Client
+	core      *core.Core // of that client
 	logins    *logins
 	console   Console
 	onBehalf  func(context.Context, *x509.Certificate) context.Context
@@ -106,6 +107,7 @@ func New(cfg Config) (*API, error) {
 	}
 	a := &API{
 		client:    c,
+		core:      core.Of(c),
 		logins:    newLogins(core.Of(c).Etcd()),
 		console:   cfg.Console,
 		waiting:   newWaiterQuota(min(maxWaiting, connlimit.ForClients()*3/4)),

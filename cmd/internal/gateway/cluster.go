@@ -3,8 +3,6 @@ package gateway
 import (
 	"context"
 	"strconv"
-
-	"github.com/fencelock/fencelock/internal/core"
 )
 
 // identity is the response that names a cluster.
@@ -16,6 +14,6 @@ type clusterOutput struct{ Body identity }
 
 // cluster asks a member each time, because a restored cluster has another ID.
 func (a *API) cluster(ctx context.Context, _ *struct{}) (*clusterOutput, error) {
-	id, err := core.Of(a.client).ClusterID(ctx)
+	id, err := a.core.ClusterID(ctx)
 	return &clusterOutput{identity{strconv.FormatUint(id, 16)}}, err
 }

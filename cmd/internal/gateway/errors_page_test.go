@@ -19,7 +19,6 @@ import (
 	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/fencing/kv"
-	"github.com/fencelock/fencelock/internal/job"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -94,7 +93,7 @@ func TestErrorsPageHasEveryGoError(t *testing.T) {
 	want := append([]string{"rpctypes.ErrPermissionDenied", "rpctypes.ErrNoSpace"}, ofClient...)
 	fences, err := filepath.Glob(repository + "/fencing/*fence")
 	require.NoError(t, err)
-	for _, dir := range append(fences, repository+"/fencing", repository+"/fencing/kv", repository+"/client/history") {
+	for _, dir := range append(fences, repository+"/fencing", repository+"/fencing/kv", repository+"/client/history", repository+"/client/recipe") {
 		pkg := path.Base(filepath.ToSlash(dir))
 		for _, name := range exportedErrors(t, dir) {
 			aliased := (pkg == "fencing" || pkg == "kv") && slices.Contains(ofClient, name)
@@ -132,8 +131,7 @@ func TestErrorsPageHasTheRightCodes(t *testing.T) {
 		"ErrMalformed":                 client.ErrMalformed,
 		"ErrInvalidName":               client.ErrInvalidName,
 		"ErrWrongLimit":                client.ErrWrongLimit,
-		"ErrInvalidTick":               recipe.ErrInvalidTick,
-		"ErrNotStarted":                job.ErrNotStarted,
+		"recipe.ErrInvalidTick":        recipe.ErrInvalidTick,
 		"ErrTwoClusters":               client.ErrTwoClusters,
 		"kv.ErrConflict":               kv.ErrConflict,
 		"rpctypes.ErrPermissionDenied": rpctypes.ErrPermissionDenied,

@@ -43,7 +43,7 @@ func (a *API) inspect(ctx context.Context, in *inspectInput) (*inspectOutput, er
 	if in.Semaphore {
 		inspect = diagnose.InspectSemaphore
 	}
-	report, err := inspect(ctx, a.client, in.Lock)
+	report, err := inspect(ctx, a.core, in.Lock)
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +67,7 @@ type locksOutput struct{ Body lockPage }
 func (a *API) listLocks(ctx context.Context, in *locksInput) (*locksOutput, error) {
 	page := lockPage{Locks: []diagnose.Lock{}}
 	size := 0
-	for info, err := range core.Of(a.client).ListAfter(ctx, in.Prefix, in.After) {
+	for info, err := range a.core.ListAfter(ctx, in.Prefix, in.After) {
 		if err != nil {
 			return nil, err
 		}
@@ -107,16 +107,16 @@ func (a *API) breakLock(ctx context.Context, in *breakInput) (*breakOutput, erro
 	var info core.LockInfo
 	if in.Semaphore {
 		var semaphore core.SemaphoreInfo
-		semaphore, err = core.Of(a.client).InspectSemaphore(ctx, in.Lock)
+		semaphore, err = a.core.InspectSemaphore(ctx, in.Lock)
 		info.Holders, info.Waiters = semaphore.Holders, semaphore.Waiters
 	} else {
-		info, err = core.Of(a.client).Inspect(ctx, in.Lock)
+		info, err = a.core.Inspect(ctx, in.Lock)
 	}
 	if err != nil {
 		return nil, err
 	}
 	req := core.BreakRequest{Name: in.Lock, Semaphore: in.Semaphore, Token: token, Reason: in.Reason, By: callerOf(ctx).address}
-	if err := core.Of(a.client).Break(ctx, req); err != nil {
+	if err := a.core.Break(ctx, req); err != nil {
 		return nil, err
 	}
 	broken := brokenClaim{Lock: in.Lock, Token: token, Fenced: []string{}, NotFenced: []string{}}

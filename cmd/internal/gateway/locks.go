@@ -13,7 +13,6 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/remote"
 )
@@ -161,7 +160,7 @@ func (a *API) abandonClaim(claim remote.ID) *problem {
 	p := problemOf(rpctypes.ErrAuthFailed)
 	p.Detail = "the password was changed, or the user deleted, while the request waited: send the new password"
 	if a.asMember != nil {
-		err := remote.Release(a.asMember(context.Background()), core.Of(a.client), claim)
+		err := remote.Release(a.asMember(context.Background()), a.core, claim)
 		if err == nil || errors.Is(err, client.ErrNotHeld) {
 			return p
 		}
@@ -173,17 +172,17 @@ func (a *API) abandonClaim(claim remote.ID) *problem {
 // acquireWithinQuota lets a request wait only if its user has not too many that do.
 func (a *API) acquireWithinQuota(ctx context.Context, r remote.Request) (remote.Hold, error) {
 	if r.Wait == 0 {
-		return remote.Acquire(ctx, core.Of(a.client), r)
+		return remote.Acquire(ctx, a.core, r)
 	}
 	if leave, ok := a.waiting.enter(callerOf(ctx)); ok {
 		defer leave()
-		return remote.Acquire(ctx, core.Of(a.client), r)
+		return remote.Acquire(ctx, a.core, r)
 	}
 	r.Wait = 0 // over quota: try once without waiting
 	if r.Session.ID != "" {
 		r.Wait = time.Nanosecond // a refused try would lose its place, and use up its number
 	}
-	held, err := remote.Acquire(ctx, core.Of(a.client), r)
+	held, err := remote.Acquire(ctx, a.core, r)
 	if errors.Is(err, client.ErrLocked) {
 		p := newProblem(http.StatusTooManyRequests, "waiting", err.Error()+", and too many of your requests are waiting. "+retryAdvice)
 		p.header.Set("Retry-After", "1")
@@ -197,7 +196,7 @@ func (a *API) renew(ctx context.Context, in *renewInput) (*holdOutput, error) {
 	if err != nil {
 		return nil, err
 	}
-	return granted(remote.Renew(ctx, core.Of(a.client), ref, time.Duration(in.TTL)*time.Second))
+	return granted(remote.Renew(ctx, a.core, ref, time.Duration(in.TTL)*time.Second))
 }
 
 func (a *API) verify(ctx context.Context, in *verifyInput) (*struct{}, error) {
@@ -205,7 +204,7 @@ func (a *API) verify(ctx context.Context, in *verifyInput) (*struct{}, error) {
 	if err != nil {
 		return nil, err
 	}
-	return nil, remote.Check(ctx, core.Of(a.client), ref)
+	return nil, remote.Check(ctx, a.core, ref)
 }
 
 func (a *API) release(ctx context.Context, in *releaseInput) (*struct{}, error) {
@@ -214,11 +213,11 @@ func (a *API) release(ctx context.Context, in *releaseInput) (*struct{}, error) 
 		if err != nil {
 			return nil, err
 		}
-		return nil, remote.Cancel(ctx, core.Of(a.client), r)
+		return nil, remote.Cancel(ctx, a.core, r)
 	}
 	ref, err := in.ref(in.Lock)
 	if err != nil {
 		return nil, err
 	}
-	return nil, remote.Release(ctx, core.Of(a.client), ref)
+	return nil, remote.Release(ctx, a.core, ref)
 }

@@ -5,7 +5,6 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/remote"
 )
 
@@ -41,17 +40,17 @@ func sessionOf(ctx context.Context, id string) remote.Session {
 }
 
 func (a *API) openSession(ctx context.Context, in *openSessionInput) (*sessionOutput, error) {
-	opened, ttl, err := remote.OpenSession(ctx, core.Of(a.client), callerOf(ctx).user, in.Prefix, time.Duration(in.TTL)*time.Second)
+	opened, ttl, err := remote.OpenSession(ctx, a.core, callerOf(ctx).user, in.Prefix, time.Duration(in.TTL)*time.Second)
 	out := newSessionOutput(opened.ID, ttl)
 	out.Body.Cluster = strconv.FormatUint(opened.Cluster, 16)
 	return out, err
 }
 
 func (a *API) renewSession(ctx context.Context, in *sessionInput) (*sessionOutput, error) {
-	ttl, err := remote.RenewSession(ctx, core.Of(a.client), sessionOf(ctx, in.ID))
+	ttl, err := remote.RenewSession(ctx, a.core, sessionOf(ctx, in.ID))
 	return newSessionOutput(in.ID, ttl), err
 }
 
 func (a *API) closeSession(ctx context.Context, in *sessionInput) (*struct{}, error) {
-	return nil, remote.CloseSession(ctx, core.Of(a.client), sessionOf(ctx, in.ID))
+	return nil, remote.CloseSession(ctx, a.core, sessionOf(ctx, in.ID))
 }

@@ -63,7 +63,7 @@ If NAME is a semaphore or a group of partitions, it shows that instead.`,
 
 // inspect reads the lock, and whatever else the user may mean by its name, as far as the user may read that.
 func inspect(ctx context.Context, c *client.Client, name string) (inspection, error) {
-	report, err := diagnose.Inspect(ctx, c, name)
+	report, err := diagnose.Inspect(ctx, core.Of(c), name)
 	if err != nil {
 		return inspection{}, err
 	}

@@ -93,7 +93,7 @@ func readLocks(ctx context.Context, c *client.Client, prefix string) (lockList, 
 	for _, info := range semaphores {
 		holders = append(holders, info.Holders...)
 	}
-	sessions := diagnose.Sessions(ctx, c, holders, nil)
+	sessions := diagnose.Sessions(ctx, core.Of(c), holders, nil)
 
 	list := lockList{}
 	graph := diagnose.NewGraph()

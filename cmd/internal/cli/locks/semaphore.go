@@ -12,6 +12,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
@@ -58,7 +59,7 @@ there are more holders than it allows until enough permits are released.`,
 }
 
 func readSemaphore(ctx context.Context, c *client.Client, name string) (semaphoreState, error) {
-	report, err := diagnose.InspectSemaphore(ctx, c, name)
+	report, err := diagnose.InspectSemaphore(ctx, core.Of(c), name)
 	return semaphoreState{Lock: report.Lock, WhyStuck: report.WhyStuck}, err
 }
 

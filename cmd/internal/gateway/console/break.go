@@ -22,7 +22,7 @@ func (c *Console) mayBreak(r *http.Request) bool { return c.config.Break || auth
 // breakClaim deletes a claim and redirects to the lock's page.
 func (c *Console) breakClaim(w http.ResponseWriter, r *http.Request) {
 	if !c.mayBreak(r) {
-		if err := core.Of(c.client).CheckRead(r.Context(), ""); auth.NeedsLogin(err) { // a browser may send its login only when asked
+		if err := c.core.CheckRead(r.Context(), ""); auth.NeedsLogin(err) { // a browser may send its login only when asked
 			writeError(w, err)
 			return
 		}
@@ -36,7 +36,7 @@ func (c *Console) breakClaim(w http.ResponseWriter, r *http.Request) {
 	}
 	l := lock{Lock: diagnose.Lock{Name: r.PostFormValue("name"), Semaphore: r.PostFormValue("kind") == kindSemaphore}}
 	req := core.BreakRequest{Name: l.Name, Semaphore: l.Semaphore, Token: token, Reason: r.PostFormValue("reason"), By: r.RemoteAddr}
-	switch err := core.Of(c.client).Break(r.Context(), req); {
+	switch err := c.core.Break(r.Context(), req); {
 	case err == nil, errors.Is(err, client.ErrNotHeld): // the claim has already ended, and the page shows how
 		http.Redirect(w, r, l.Link(), http.StatusSeeOther)
 	case errors.Is(err, fencing.ErrMalformed), errors.Is(err, fencing.ErrInvalidName):
@@ -59,6 +59,6 @@ func (c *Console) readOnly(ctx context.Context, name string, semaphore bool) boo
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	put := clientv3.OpPut(c.space.Break(name, semaphore, 1), "")
-	_, err := core.Of(c.client).Etcd().Txn(ctx).Else(put, put).Commit()
+	_, err := c.core.Etcd().Txn(ctx).Else(put, put).Commit()
 	return errors.Is(err, rpctypes.ErrPermissionDenied)
 }

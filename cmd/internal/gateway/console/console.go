@@ -36,6 +36,7 @@ type Config struct {
 type Console struct {
 	config Config
 	client *client.Client
+	core   *core.Core // of that client
 	admin  *admin.Client
 	space  keys.Space
 	mux    http.ServeMux
@@ -65,6 +66,7 @@ func New(cfg Config) (*Console, error) {
 	c := &Console{
 		config:         cfg,
 		client:         locks,
+		core:           core.Of(locks),
 		admin:          admin.New(admin.Config{Etcd: core.Of(locks).Etcd(), Timeout: requestTimeout}),
 		space:          space,
 		compressing:    make(chan struct{}, maxCompressors),

@@ -15,7 +15,6 @@ import (
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
-	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
@@ -102,7 +101,7 @@ func (c *Console) readStore(ctx context.Context, p *lockPage) error {
 	defer cancel()
 	var found [3][]*mvccpb.KeyValue
 	for i, key := range []string{c.space.Fence(p.Name), c.space.Refused(p.Name), c.space.Record(p.Name, keys.RunKey)} {
-		resp, err := core.Of(c.client).Etcd().Get(ctx, key, clientv3.WithSerializable()) // a transaction would need a leader
+		resp, err := c.core.Etcd().Get(ctx, key, clientv3.WithSerializable()) // a transaction would need a leader
 		if err != nil {
 			return err
 		}
@@ -142,7 +141,7 @@ func (c *Console) lastRun(ctx context.Context, p *lockPage, record []byte) *diag
 	}
 	// Such a run was interrupted, or is newer than the snapshot. Inspect reads record and holder at one revision.
 	if run.Outcome == keys.Running && run.Token != p.Holder().Token && !p.snapshot.outage {
-		if info, _ := core.Of(c.client).Inspect(ctx, p.Name); info.LastRun != nil {
+		if info, _ := c.core.Inspect(ctx, p.Name); info.LastRun != nil {
 			run = *info.LastRun
 		}
 	}

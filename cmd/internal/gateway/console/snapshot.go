@@ -35,13 +35,13 @@ type snapshot struct {
 // list reads all locks and semaphores below the prefixes.
 func (c *Console) list(ctx context.Context, prefixes []string) (locks []core.LockInfo, semaphores []core.SemaphoreInfo, _ error) {
 	for _, prefix := range prefixes {
-		for info, err := range core.Of(c.client).List(ctx, prefix) {
+		for info, err := range c.core.List(ctx, prefix) {
 			if err != nil {
 				return nil, nil, err
 			}
 			locks = append(locks, info)
 		}
-		found, err := core.Of(c.client).ListSemaphores(ctx, prefix)
+		found, err := c.core.ListSemaphores(ctx, prefix)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -74,7 +74,7 @@ func describe(ctx context.Context, c *client.Client, locks []core.LockInfo, sema
 			}
 		}
 	}
-	sessions := diagnose.Sessions(ctx, c, holders, nil)
+	sessions := diagnose.Sessions(ctx, core.Of(c), holders, nil)
 
 	list := make([]diagnose.Lock, 0, len(locks)+len(semaphores))
 	for _, info := range locks {
