@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
@@ -161,7 +162,7 @@ func (h *holding) record(a *app.App, signals <-chan os.Signal, step func(context
 		switch {
 		case err != nil && h.Err() != nil:
 			return run, h.Err()
-		case !app.IsAny(err, client.ErrUnavailable, client.ErrUncertain):
+		case !app.IsAny(err, client.ErrUnavailable, client.ErrUncertain, rpctypes.ErrNoSpace):
 			return run, err
 		case first: // in a full store, this lasts until an operator makes room
 			a.Note(fmt.Sprintf("%v: record the run: %v; still trying", h.plan, err))
