@@ -27,6 +27,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // Config says how to reach a cluster. Its fields are those of client.Config, without defaults.
@@ -57,7 +58,7 @@ type Conn struct {
 	latency     atomic.Int64                 // of recent requests, smoothed
 
 	writes     [2]*semaphore.Weighted // by Class
-	turns      turns
+	turns      wait.Lines             // of a gateway's callers
 	budget     hedgeBudget
 	answered   atomic.Pointer[timing]    // the last first attempt that was answered
 	last       atomic.Pointer[timing]    // the same for any attempt

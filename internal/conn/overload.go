@@ -55,7 +55,7 @@ func (class Class) Label(ctx context.Context) context.Context {
 // A gateway's callers share the slots. Each has at most maxWrites places in the line for them, so
 // a burst of one caller delays another by one round of writes.
 func (c *Conn) AcquireWrite(ctx context.Context, p Class) (release func(), err error) {
-	leave, err := c.turns.enter(ctx, fmt.Sprint("writes", p), maxWrites)
+	leave, err := c.enterLine(ctx, fmt.Sprint("writes", p), maxWrites)
 	if err != nil {
 		return func() {}, err
 	}

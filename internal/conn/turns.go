@@ -3,9 +3,7 @@ package conn
 import (
 	"context"
 	"fmt"
-	"sync"
 
-	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/metadata"
 )
 
@@ -23,58 +21,19 @@ const (
 	renewalLine = "renewals"
 )
 
-// turns has the lines that are in use. The zero value is empty.
-type turns struct {
-	mu    sync.Mutex
-	lines map[string]*line
-}
-
-type line struct {
-	places *semaphore.Weighted
-	length int // those that have a place, or wait for one
-}
-
 // awaitTurn waits until the caller may send another request. It fails only if ctx ends.
 func (c *Conn) awaitTurn(ctx context.Context) (leave func(), err error) {
 	if ctx.Value(withoutBudgetKey{}) != nil {
-		return c.turns.enter(ctx, renewalLine, maxRequests)
+		return c.enterLine(ctx, renewalLine, maxRequests)
 	}
-	return c.turns.enter(ctx, requestLine, maxRequests)
+	return c.enterLine(ctx, requestLine, maxRequests)
 }
 
-// enter waits for one of the places in the caller's line of this name.
-func (t *turns) enter(ctx context.Context, name string, places int64) (leave func(), err error) {
+// enterLine waits for one of the places in the caller's line of this name.
+func (c *Conn) enterLine(ctx context.Context, name string, places int) (leave func(), err error) {
 	caller, ok := metadata.FromOutgoingContext(ctx)
 	if !ok {
 		return func() {}, nil
 	}
-	key := fmt.Sprint(name, caller)
-	t.mu.Lock()
-	if t.lines == nil {
-		t.lines = map[string]*line{}
-	}
-	l := t.lines[key]
-	if l == nil {
-		l = &line{places: semaphore.NewWeighted(places)}
-		t.lines[key] = l
-	}
-	l.length++
-	t.mu.Unlock()
-
-	forget := func() {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		l.length--
-		if l.length == 0 {
-			delete(t.lines, key)
-		}
-	}
-	if err := l.places.Acquire(ctx, 1); err != nil {
-		forget()
-		return nil, err
-	}
-	return func() {
-		l.places.Release(1)
-		forget()
-	}, nil
+	return c.turns.Enter(ctx, fmt.Sprint(name, caller), places)
 }

@@ -50,9 +50,6 @@ func TestCallersTakeTurns(t *testing.T) {
 				}
 			}
 			bursting.Wait()
-			if len(conn.turns.lines) > 0 {
-				t.Errorf("got %d lines after the last request, want none", len(conn.turns.lines))
-			}
 		})
 	}
 }
