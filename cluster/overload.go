@@ -27,9 +27,6 @@ const (
 	// minPending is how many writes may always wait. Refusing does not help if so few are slow: they were
 	// lost with a leader, or the disk is slow. It also keeps the member busy while it refuses.
 	minPending = 256
-
-	// maxBacklog is half of the backlog at which etcd refuses all writes.
-	maxBacklog = 2500
 )
 
 // A shedder makes a member that is behind refuse new work, so that it finishes what it has begun.
@@ -38,7 +35,6 @@ const (
 // releases included. A member is behind while one of these is true:
 //
 //   - More than minPending writes are waiting, and the oldest has waited for longer than maxDelay.
-//   - It has more than maxBacklog committed entries yet to apply.
 //   - Compaction does not keep up with the writes, which would fill the store; see maintenance.Compactor.
 //
 // It then refuses new leases and new claims with etcd's own "too many requests", before it has done
@@ -47,7 +43,6 @@ const (
 // The processor's load is not looked at. It says nothing about a slow disk or a slow leader, and a member
 // that is fully used but answers in time is not behind.
 type shedder struct {
-	backlog          func() uint64
 	compactionBehind func() bool
 	refused          prometheus.Counter
 
@@ -55,10 +50,10 @@ type shedder struct {
 	pending list.List // of time.Time: when each write that has no answer yet arrived, the oldest first
 }
 
-// newShedder returns the shedder of a member. backlog returns how many committed entries the member has yet
-// to apply, and compactionBehind whether its compaction is behind. They are called only for requests.
-func newShedder(backlog func() uint64, compactionBehind func() bool) *shedder {
-	return &shedder{backlog: backlog, compactionBehind: compactionBehind, refused: prometheus.NewCounter(prometheus.CounterOpts{
+// newShedder returns the shedder of a member. compactionBehind reports whether its compaction is behind, and is
+// called only for requests.
+func newShedder(compactionBehind func() bool) *shedder {
+	return &shedder{compactionBehind: compactionBehind, refused: prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "fencelock_overload_refusals_total",
 		Help: "Requests for new leases and claims that this member has refused because it was behind.",
 	})}
@@ -98,7 +93,7 @@ func (s *shedder) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, n
 
 func (s *shedder) isBehind() bool {
 	pending, delay := s.queue()
-	return pending > minPending && delay > maxDelay || s.backlog() > maxBacklog || s.compactionBehind()
+	return pending > minPending && delay > maxDelay || s.compactionBehind()
 }
 
 // queue returns the number of pending writes, and how long the oldest has waited.

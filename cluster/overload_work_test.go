@@ -53,7 +53,7 @@ func withClass(t *testing.T, class string) context.Context {
 func TestOnlyWritesArePending(t *testing.T) {
 	read := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{}}}
 	put := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{}}}
-	s := newShedder(func() uint64 { return 0 }, func() bool { return false })
+	s := newShedder(func() bool { return false })
 	for _, c := range []struct {
 		name string
 		req  any

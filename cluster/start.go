@@ -150,7 +150,7 @@ func newMember(cfg Config) (*Member, error) {
 	}
 	m.hooksRef = hooks.RefTo(m.controls())
 	m.compactor = maintenance.NewCompactor(m.node, cfg.Quota)
-	m.shedder = newShedder(m.node.Backlog, m.compactor.Behind)
+	m.shedder = newShedder(m.compactor.Behind)
 	m.replays = newReplayPacer(m.node)
 	m.running, m.beginClose = context.WithCancel(context.Background())
 	m.warnIfNoTLS()
