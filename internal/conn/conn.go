@@ -55,13 +55,11 @@ type Conn struct {
 	cluster     atomic.Uint64                // see NoteCluster; 0 at first
 	unreachable atomic.Pointer[noConnection] // nil once a request has found a connection
 	generation  atomic.Int64                 // selects the member, among those that are connected
-	latency     atomic.Int64                 // of recent requests, smoothed
 
 	writes     [2]*semaphore.Weighted // by Class
 	turns      wait.Lines             // of a gateway's callers
 	budget     hedgeBudget
-	answered   atomic.Pointer[timing]    // the last first attempt that was answered
-	last       atomic.Pointer[timing]    // the same for any attempt
+	last       atomic.Pointer[timing]    // the last attempt that was answered
 	overloaded atomic.Pointer[time.Time] // when a member last said so
 
 	mu               sync.Mutex

@@ -14,9 +14,10 @@ import (
 )
 
 const (
-	// minHedgeDelay and maxHedgeDelay limit how long a member can take before a duplicate is sent.
-	minHedgeDelay = 100 * time.Millisecond
-	maxHedgeDelay = time.Second
+	// minHedgeDelay is how long a member can take before a duplicate is sent, and duplicateInterval
+	// the least time between further ones.
+	minHedgeDelay     = 100 * time.Millisecond
+	duplicateInterval = time.Second
 
 	// While answers are slow, the delay is slowFactor times as long as the last one took, up to maxSlowDelay.
 	// A fleet of small clients would otherwise multiply an overload, each within its own budget.
@@ -103,9 +104,9 @@ func Hedge[T any](ctx context.Context, c *Conn, send func(context.Context) (T, e
 	if !final(a.err) {
 		return a.value, a.err
 	}
-	// Overload would follow the clients from one member to the next.
-	slow := c.busy() || silent && time.Since(sent) < slowFactor*a.took
-	c.last.Store(&timing{time.Now(), a.took})
+	c.recordLatency(a.took)
+	// Don't switch members because of overload: the load would just move with us.
+	slow := silent && time.Since(sent) < slowFactor*a.took
 	if !overloaded && !errors.Is(a.err, ErrOverloaded) && !slow {
 		c.move(generation, a.n)
 	}
@@ -127,7 +128,7 @@ func orElse[T any](a, b answer[T]) answer[T] {
 func sendDuplicates[T any](ctx context.Context, c *Conn, generation int64, send func(context.Context) (T, error)) answer[T] {
 	answers := make(chan answer[T], maxDuplicates)
 	open := map[int64]context.CancelCauseFunc{} // by answer.n
-	shortest := max(c.hedgeDelay(ctx), share(ctx, 3, maxHedgeDelay))
+	shortest := max(c.hedgeDelay(ctx), share(ctx, 3, duplicateInterval))
 	longest := max(shortest, share(ctx, 2, maxSlowDelay))
 	silentSince := time.Now()
 	var backoff wait.Backoff
@@ -202,21 +203,15 @@ type timing struct {
 	took time.Duration
 }
 
-// recordLatency records the answer to a first attempt.
-func (c *Conn) recordLatency(took time.Duration) {
-	answered := &timing{time.Now(), took}
-	c.answered.Store(answered)
-	c.last.Store(answered)
-	old := c.latency.Load()
-	c.latency.Store(old + (int64(took)-old)/8)
-}
+// recordLatency records how long an answer has taken.
+func (c *Conn) recordLatency(took time.Duration) { c.last.Store(&timing{time.Now(), took}) }
 
 // hedgeDelay returns how long to wait for an answer before a duplicate is sent. It allows for a
 // slow disk or link, where a duplicate would only add to the load, but takes at most half of the time
 // that ctx has left, unless that is less than minHedgeDelay.
 func (c *Conn) hedgeDelay(ctx context.Context) time.Duration {
 	size, _ := ctx.Value(sizeKey{}).(int)
-	delay := min(max(8*time.Duration(c.latency.Load()), minHedgeDelay), maxHedgeDelay)
+	delay := minHedgeDelay
 	if last := c.last.Load(); last != nil && time.Since(last.at) < slowMemory {
 		delay = max(delay, min(slowFactor*last.took, maxSlowDelay))
 	}

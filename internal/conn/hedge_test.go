@@ -139,16 +139,14 @@ func TestSlowClusterGetsNoDuplicates(t *testing.T) {
 func TestHedgeDelay(t *testing.T) {
 	for latency, want := range map[time.Duration]time.Duration{
 		time.Millisecond:       minHedgeDelay,
-		50 * time.Millisecond:  400 * time.Millisecond,
-		200 * time.Millisecond: maxHedgeDelay,
+		50 * time.Millisecond:  150 * time.Millisecond,
+		200 * time.Millisecond: 600 * time.Millisecond,
 		time.Second:            3 * time.Second,
 		time.Minute:            maxSlowDelay,
 	} {
 		conn := &Conn{}
-		for range 100 {
-			conn.recordLatency(latency)
-		}
-		if got := conn.hedgeDelay(t.Context()); got < want*9/10 || got > want {
+		conn.recordLatency(latency)
+		if got := conn.hedgeDelay(t.Context()); got != want {
 			t.Errorf("after answers in %v: got %v, want %v", latency, got, want)
 		}
 	}
@@ -167,9 +165,7 @@ func TestHedgeSendsADuplicateBeforeTheDeadline(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			conn, send, _ := members(hangs, slow(300*time.Millisecond))
-			for range 100 {
-				conn.recordLatency(c.latency)
-			}
+			conn.recordLatency(c.latency)
 			conn.noteOverload(c.refusal)
 			ctx, cancel := context.WithTimeout(WithSize(t.Context(), c.size), 833*time.Millisecond)
 			defer cancel()

@@ -107,13 +107,6 @@ func (c *Conn) refusedRecently() bool {
 	return refused != nil && time.Since(*refused) < slowMemory
 }
 
-// busy reports whether the current member is slow, but keeps answering. If a duplicate is faster then,
-// that is luck, and no reason to move.
-func (c *Conn) busy() bool {
-	answered := c.answered.Load()
-	return time.Duration(c.latency.Load()) > minHedgeDelay/2 && answered != nil && time.Since(answered.at) < maxHedgeDelay/4
-}
-
 // hedgeBudget is a token bucket. The zero hedgeBudget is full.
 type hedgeBudget struct {
 	mu    sync.Mutex

@@ -181,21 +181,3 @@ func TestStarvedClientWaitsForAnswers(t *testing.T) {
 		})
 	}
 }
-
-// A duplicate wins against a slow member. The client moves only if that member has stopped answering other requests.
-func TestClientStaysWithABusyMember(t *testing.T) {
-	for answering, want := range map[bool]int64{true: 0, false: 1} {
-		synctest.Test(t, func(t *testing.T) {
-			conn, send, _ := members(hangs, answers(1))
-			for range 100 {
-				conn.recordLatency(minHedgeDelay)
-			}
-			if answering {
-				time.AfterFunc(conn.hedgeDelay(t.Context())-time.Millisecond, func() { conn.recordLatency(minHedgeDelay) })
-			}
-			if _, err := Hedge(t.Context(), conn, send); err != nil || conn.Generation() != want {
-				t.Errorf("other requests are answered: %t; got %v, and moved by %d, want %d", answering, err, conn.Generation(), want)
-			}
-		})
-	}
-}

@@ -45,7 +45,7 @@ func marks() []patch.Mark {
 
 	// Requests, and the journal.
 	in("internal/conn/hedge.go")
-	atIf("hedge: a duplicate is answered first", "slow := c.busy()", "silent && a.n > 0")
+	atIf("hedge: a duplicate is answered first", "slow := silent &&", "silent && a.n > 0")
 	at("hedge: the client moves to another member", "c.move(generation, a.n)")
 	at("hedge: the oldest duplicate is replaced", "if due && len(open) == maxDuplicates {")
 	in("internal/conn/history.go")
