@@ -30,10 +30,10 @@ func (c *Conn) awaitTurn(ctx context.Context) (leave func(), err error) {
 }
 
 // enterLine waits for one of the places in the caller's line of this name.
-func (c *Conn) enterLine(ctx context.Context, name string, places int) (leave func(), err error) {
+func (c *Conn) enterLine(ctx context.Context, name string, places int64) (leave func(), err error) {
 	caller, ok := metadata.FromOutgoingContext(ctx)
 	if !ok {
 		return func() {}, nil
 	}
-	return c.turns.Enter(ctx, fmt.Sprint(name, caller), places)
+	return c.turns.Enter(ctx, fmt.Sprint(name, caller), int(places))
 }
