@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"runtime"
 	"slices"
+	"strconv"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -42,7 +43,8 @@ const (
 // A password is checked once, so a fleet costs one bcrypt for each user and member. A password that is known to be
 // right is accepted at once from a caller that is still logged in, or from an address that has sent it before.
 // Anybody else waits for a turn, or a stranger could guess at any rate. A wrong password makes its turn last
-// until the next guess is allowed.
+// until the next guess is allowed. A login that has given up, and comes back with the same password, gets ahead,
+// because a guesser moves on to the next one.
 type logins struct {
 	slots   int // how many strangers have a turn at the same time, and how many callers that are logged in
 	lines   wait.Lines
@@ -51,6 +53,7 @@ type logins struct {
 	key       []byte     // for digests
 	verdicts  *lru.Cache // by digest: whether the password is right
 	returning *lru.Cache // the rightLogins that have been seen
+	gaveUp    *lru.Cache // the digests that have waited for a turn in vain
 }
 
 // login is an attempt to log in.
@@ -80,6 +83,7 @@ func newLogins(passwordCost int) *logins {
 		key:       []byte(rand.Text()),
 		verdicts:  lru.New(maxRemembered),
 		returning: lru.New(maxRemembered),
+		gaveUp:    lru.New(maxRemembered),
 	}
 }
 
@@ -97,8 +101,10 @@ func (l *logins) try(ctx context.Context, attempt login, check func() error) err
 		return rpctypes.ErrGRPCAuthFailed
 	}
 
-	endTurn, err := l.awaitTurn(ctx, attempt)
+	_, isRetry := l.gaveUp.Get(secret)
+	endTurn, err := l.awaitTurn(ctx, attempt, isRetry)
 	if err != nil {
+		l.gaveUp.Add(secret, nil)
 		return status.FromContextError(err).Err()
 	}
 	if right, known = l.verdict(secret); !known { // another caller may have had it checked meanwhile
@@ -122,11 +128,12 @@ func (l *logins) try(ctx context.Context, attempt login, check func() error) err
 // awaitTurn waits for a slot. Callers that are logged in have slots of their own, which no stranger can take.
 //
 // On the way, a stranger passes three lines with one place each: those of its caller, of its user at its address,
-// and of its address. So however many guesses one of these sends, it delays the others by one turn.
-func (l *logins) awaitTurn(ctx context.Context, attempt login) (endTurn func(), err error) {
-	path := []string{"strangers", attempt.from.network.String(), attempt.user, attempt.from.caller}
+// and of its address. So however many guesses one of these sends, it delays the others by one turn. Retries have
+// lines of their own all the way up to the slots, so they get every other turn, however many first attempts wait.
+func (l *logins) awaitTurn(ctx context.Context, attempt login, isRetry bool) (endTurn func(), err error) {
+	path := []string{"strangers", strconv.FormatBool(isRetry), attempt.from.network.String(), attempt.user, attempt.from.caller}
 	if attempt.renewal {
-		path = []string{"logged in", attempt.user, attempt.from.caller}
+		path = []string{"logged in", strconv.FormatBool(isRetry), attempt.user, attempt.from.caller}
 	}
 	var leaves []func()
 	endTurn = func() {
@@ -136,7 +143,7 @@ func (l *logins) awaitTurn(ctx context.Context, attempt login) (endTurn func(), 
 	}
 	for n := len(path); n > 0; n-- {
 		places := 1
-		if n == 1 {
+		if n <= 2 { // these lines are for all addresses and users
 			places = l.slots
 		}
 		leave, err := l.lines.Enter(ctx, fmt.Sprintf("%q", path[:n]), places)

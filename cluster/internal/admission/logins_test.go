@@ -107,6 +107,33 @@ func TestGuessesKeepNobodyOut(t *testing.T) {
 	})
 }
 
+// The guessers have so many addresses that a round of turns takes longer than a login waits.
+func TestRetryGetsAheadOfNewGuesses(t *testing.T) {
+	throughGateway := func(host string) origin {
+		forwarded := networkOf(host + ":1")
+		return origin{network: networkOf("127.0.0.1:1"), forwarded: forwarded, caller: forwarded.String()}
+	}
+	for name, at := range map[string]func(host string) origin{
+		"gRPC": func(host string) origin { return from(host, 1) },
+		"HTTP": throughGateway,
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p := newPasswords(t)
+				defer p.flood(150, func(caller, try int) login {
+					return login{from: at(fmt.Sprint("198.51.100.", caller)), user: "ann", password: fmt.Sprint(caller, "/", try)}
+				})()
+				ann := login{from: at("192.0.2.1"), user: "ann", password: "secret"}
+				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+				defer cancel()
+				if p.logIn(ctx, ann) != nil {
+					p.wantWithin(guessInterval+hashTime, "the second attempt", ann)
+				}
+			})
+		})
+	}
+}
+
 // If the right password came back sooner than a wrong one, a stranger would not have to wait for the answers to its guesses.
 func TestStrangerWaitsEvenWithTheRightPassword(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
