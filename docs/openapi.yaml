@@ -1252,7 +1252,7 @@ paths:
       summary: List the locks that are held
   /v1/locks/{lock}:
     delete:
-      description: Name the lock by its Fencing-Token, or repeat the session, request, shared and limit with which it was requested. Without a Fencing-Token, the response is 204 whether or not the request had arrived, and a wrong name or mode is not always noticed. A duplicate that arrives later takes nothing in an open session. With a hold- session, it can take the lock for its ttl.
+      description: Name the lock by its Fencing-Token, or by its hold- session, or repeat the open session, request, shared and limit with which it was requested. A request that still waits ends with a 409. Without a Fencing-Token, the response is 204 whether or not the request had arrived, and a wrong name or mode is not always noticed. A duplicate that arrives later takes nothing in an open session. With a hold- session, it can take the lock for its ttl.
       operationId: release
       parameters:
         - description: The name of the lock. It may contain slashes.

@@ -40,8 +40,8 @@ type Hold struct {
 }
 
 // Acquire takes a lock for at least req.TTL. It returns a [*client.LockedError] if the lock is still taken
-// after req.Wait. After [client.ErrUncertain], the request may have left a claim: for at most a minute,
-// or, if the error names its sequencer, for the time that the error says.
+// after req.Wait, and [client.ErrNotHeld] if its claim was broken or has expired meanwhile. After [client.ErrUncertain],
+// the request may have left a claim: for at most a minute, or, if the error names its sequencer, for the time that the error says.
 //
 // Unlike Lock, it fails with [client.ErrUnavailable] if its claim cannot be put within the request timeout.
 // If ctx ends while it has a claim, it takes up to the request timeout to delete that.

@@ -35,10 +35,11 @@ func (claim storedClaim) put(moving bool, lease clientv3.OpOption) clientv3.Op {
 }
 
 // checkIsRemote refuses the claim of a process's session: only that process may renew or release it.
+// The error is not ErrNotHeld, since the claim may well hold.
 func (claim storedClaim) checkIsRemote() error {
 	if claim.Kind != keys.KindHold && claim.Request <= 0 {
 		return fmt.Errorf("%w: token %v of %q belongs to a session, which renews and releases it itself",
-			fencing.ErrNotHeld, claim.Token, claim.Lock)
+			fencing.ErrMalformed, claim.Token, claim.Lock)
 	}
 	return nil
 }

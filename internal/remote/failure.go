@@ -44,12 +44,13 @@ func (r *request) keepPlace(ctx context.Context) error {
 }
 
 // whyGone returns the error for a request whose claim has left the queue before the caller knew that it held.
+// It is never ErrUnavailable, which callers retry: that would undo a cancellation or a break.
 func (r *request) whyGone(ctx context.Context) error {
 	broken := r.core.FindBreak(ctx, r.entries...)
 	switch {
 	case r.IsHold():
 		why := cmp.Or(broken, errors.New("its time ran out, or somebody broke or cancelled it"))
-		return fmt.Errorf("%w: the claim left the queue while it waited: %w", fencing.ErrUnavailable, why)
+		return fmt.Errorf("%w: the claim left the queue while it waited: %w", fencing.ErrNotHeld, why)
 	case broken != nil:
 		return fmt.Errorf("%w: %v: %w: %w", fencing.ErrNotHeld, r.queue, queue.ErrClaimGone, broken)
 	}

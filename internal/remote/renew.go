@@ -38,7 +38,7 @@ func renewHold(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (tim
 			return 0, err
 		}
 		if claim.Kind != keys.KindHold {
-			return 0, fmt.Errorf("%w: token %v of %q belongs to a session: renew that instead", fencing.ErrMalformed, token, q.Lock)
+			return 0, fmt.Errorf("%w: token %v of %q belongs to a session: renew the session instead", fencing.ErrMalformed, token, q.Lock)
 		}
 		current, err := lease.Of(c.Conn, c.Clock, claim.Lease).Renew(ctx)
 		if errors.Is(err, lease.ErrGone) {

@@ -324,12 +324,29 @@ func (r *request) read(ctx context.Context) (requestState, error) {
 
 // Cancel is like [Release], for a request that names its session. It is no error if the request has no claim. In an
 // open session, it can put none from then on. A request for a hold that is still on its way can, for its TTL.
+//
+// A hold is cancelled in every mode: nothing remembers which one it had, so a wrong one could not be refused.
 func Cancel(ctx context.Context, c *core.Core, req Request) error {
-	r, err := newRequest(c, req)
-	if err != nil {
-		return err
+	asked := cmp.Or(req.Mode, keys.Exclusive)
+	modes := []keys.Mode{asked}
+	if req.IsHold() {
+		modes = []keys.Mode{keys.Exclusive, keys.Shared, keys.Permit}
 	}
-	return c.WhileOpen(ctx, r.cancel)
+	for _, mode := range modes {
+		req.Mode = mode
+		r, err := newRequest(c, req)
+		if err != nil {
+			return err
+		}
+		err = c.WhileOpen(ctx, r.cancel)
+		if mode != asked && errors.Is(err, rpctypes.ErrPermissionDenied) {
+			continue // a role may cover only locks, or only semaphores
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // cancel deletes the request's claim, if it has one, and uses up its number. It goes on even if ctx ends.

@@ -180,8 +180,9 @@ const verifyDescription = "It answers 204 for every holder, whether that took it
 	"and 409 for a waiter or a former holder. The sequencer of a shared lock ends in /shared, and that of a permit in /permit. " +
 	"The answer may be out of date when it arrives: only a fence protects data."
 
-const releaseDescription = "Name the lock by its Fencing-Token, or repeat the session, request, shared and limit with which it was " +
-	"requested. Without a Fencing-Token, the response is 204 whether or not the request had arrived, and a wrong name or mode is not " +
+const releaseDescription = "Name the lock by its Fencing-Token, or by its hold- session, or repeat the open session, request, " +
+	"shared and limit with which it was requested. A request that still waits ends with a 409. " +
+	"Without a Fencing-Token, the response is 204 whether or not the request had arrived, and a wrong name or mode is not " +
 	"always noticed. A duplicate that arrives later takes nothing in an open session. With a hold- session, it can take the lock " +
 	"for its ttl."
 

@@ -43,7 +43,9 @@ func TestLockOverHTTP(t *testing.T) {
 	if l, err := c.TryLock(t.Context(), "accounts/42"); err != nil {
 		t.Errorf("after the release: %v", err)
 	} else {
-		a.want(409, "DELETE /v1/locks/accounts/42", "", "Fencing-Token: "+l.Sequencer().String())
+		ofProcess := "Fencing-Token: " + l.Sequencer().String()
+		a.want(400, "PUT /v1/locks/accounts/42", "", ofProcess) // a 409 would say that it has lost the lock
+		a.want(400, "DELETE /v1/locks/accounts/42", "", ofProcess)
 		a.want(409, "GET /v1/kv/accounts/42?key=k", "", held)
 	}
 }
@@ -86,6 +88,30 @@ func TestWaitFromPollToPoll(t *testing.T) {
 	a.want(204, "DELETE /v1/locks/a?session=hold-second", "")
 	a.want(204, "DELETE /v1/locks/a?session=hold-second", "") // it is safe to repeat
 	awaitClaims(t, c, "a", 0)
+}
+
+// The name of a hold's session is enough to release it, in whatever mode it was taken.
+func TestReleaseByNameNeedsNoMode(t *testing.T) {
+	a := serve(t, oneMember(t).Endpoints()...)
+	for _, mode := range []string{"shared=false", "shared=true", "limit=2"} {
+		held := a.take("a", "ttl=60&session=hold-x&"+mode)
+		a.want(204, "DELETE /v1/locks/a?session=hold-x", "")
+		a.want(409, "GET /v1/verify/a", "", held)
+	}
+}
+
+// If a wait that was cancelled ended with a 503, curl would retry it, and take a lock that nobody releases.
+func TestCancelledWaitIsNotRetried(t *testing.T) {
+	cluster := oneMember(t)
+	a, c := serve(t, cluster.Endpoints()...), newClient(t, client.Config{Endpoints: cluster.Endpoints()})
+	held := a.take("a", "ttl=60")
+	waiting := a.polling(t.Context(), "POST /v1/locks/a?wait=60&ttl=60&session=hold-x")
+	awaitClaims(t, c, "a", 2)
+	a.want(204, "DELETE /v1/locks/a?session=hold-x", "")
+	a.want(204, "DELETE /v1/locks/a", "", held)
+	if r := receive(t, waiting); r.status != 409 {
+		t.Errorf("got %d %s, want 409", r.status, r.body)
+	}
 }
 
 // A caller that disconnects while it waits leaves no claim, unless it has named its session.

@@ -40,7 +40,9 @@ func TestSessionOnAnyMember(t *testing.T) {
 		t.Errorf("a retry got %s, want %s", again, held)
 	}
 	a.want(204, "PUT /v1/kv/a?key=k", "v", held)
-	a.want(409, "PUT /v1/locks/a?ttl=5", "", held)
+	if r := a.want(400, "PUT /v1/locks/a?ttl=5", "", held); !strings.Contains(r.text("detail"), "renew the session") {
+		t.Errorf("a renewal of the lock: got %s, want the advice to renew the session", r.body)
+	}
 	a.want(204, "DELETE /v1/locks/a", "", held)
 	b.want(409, "DELETE /v1/locks/a", "", held)
 	if r := b.want(200, "PUT "+s.path(), ""); r.text("ttl") != "60" {
@@ -176,7 +178,7 @@ func TestSessionBelongsToItsUser(t *testing.T) {
 	} {
 		bob.want(410, what, "")
 	}
-	bob.want(409, "PUT /v1/locks/ann/a", "", held)
+	bob.want(400, "PUT /v1/locks/ann/a", "", held)
 	ann.want(204, "DELETE /v1/locks/ann/a", "", held)
 	ann.want(200, "PUT "+s.path(), "")
 
@@ -207,6 +209,24 @@ func TestHoldBelongsToItsUser(t *testing.T) {
 	}
 	ann.want(204, "DELETE /v1/locks/ann/a?session=hold-x", "")
 	ann.want(409, "GET /v1/verify/ann/a", "", held)
+}
+
+// A release by name looks among the permits too, which a role need not cover.
+func TestReleaseByNameNeedsNoRightToSemaphores(t *testing.T) {
+	members := oneMember(t)
+	enableUsers(t, members)
+	root := core.Of(newClient(t, client.Config{Endpoints: members.Endpoints(), Username: "root", Password: "secret"})).Etcd()
+	space, _ := keys.NewSpace("")
+	for _, r := range space.LockRanges("locks/") {
+		_, err := root.RoleGrantPermission(t.Context(), "ann", r.From, r.To, clientv3.PermissionType(clientv3.PermReadWrite))
+		require.NoError(t, err)
+	}
+	ann := serve(t, members.Endpoints()...).as("ann")
+	held := ann.take("locks/a", "ttl=60&session=hold-x")
+	ann.want(204, "DELETE /v1/locks/locks/a?session=hold-x", "")
+	ann.want(409, "GET /v1/verify/locks/a", "", held)
+	ann.want(403, "DELETE /v1/locks/locks/a?session=hold-x&limit=2", "")
+	ann.want(403, "DELETE /v1/locks/other?session=hold-x", "")
 }
 
 // The first session's seal is within the reader's prefix, and the second one's is not.

@@ -74,8 +74,8 @@ func TestSessionIsNoHold(t *testing.T) {
 			t.Errorf("inspect advises to end a session's claim:\n%s", out)
 		}
 		seq := l.Sequencer().String()
-		c.Run("renew", seq, "--ttl", "1h").Want(t, app.ExitRefused, "belongs to a session")
-		c.Run("release", seq).Want(t, app.ExitRefused, "belongs to a session")
+		c.Run("renew", seq, "--ttl", "1h").Want(t, app.ExitUsage, "belongs to a session")
+		c.Run("release", seq).Want(t, app.ExitUsage, "belongs to a session")
 		c.Run("check", seq).Want(t, app.ExitOK)
 	}
 }
