@@ -59,7 +59,7 @@ func (t *task) updateAccounts(ctx context.Context, names []string) {
 // useAccount does one round of a holder or of an Update. With a single account, it writes the
 // balance that it has read: if a transfer could come in between, that would change the sum.
 func (p *part) useAccount(ctx context.Context) {
-	if set, ok := p.handle.(*client.Lock); ok && p.mode == history.All && p.percent(heldTransfers) {
+	if set, ok := p.handle.(*client.Lock); ok && p.mode == history.All && len(p.parts) > 1 && p.percent(heldTransfers) {
 		within, cancel := context.WithTimeout(context.Background(), p.cfg.Think+p.patienceFor())
 		defer cancel()
 		if err := p.transferBetween(within, set); err != nil {
