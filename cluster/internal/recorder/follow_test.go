@@ -1,6 +1,7 @@
 package recorder_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -184,6 +185,49 @@ func TestFollowWhenFilesAreTakenAway(t *testing.T) {
 			f.want("acquired b")
 		})
 	}
+}
+
+// Each case flips one bit in the line of b, in the file that the first member is writing.
+func TestFollowMeetsADamagedLine(t *testing.T) {
+	members := start(t, 3, nil)
+	one := connect(t, client.Config{}, members.Endpoint(0))
+	q := history.Query{Cursor: follow.Cursor(t.Context(), t, one, "")}
+	for _, name := range []string{"a", "b", "c"} {
+		hold(t, one, name, "ann")
+	}
+	startFollower(t, one, q).want("acquired a", "acquired b", "acquired c")
+	path := must(filepath.Glob(filepath.Join(members.Config(0).DataDir, "history", "*")))(t)[0]
+	intact, file := must(os.ReadFile(path))(t), must(os.OpenFile(path, os.O_WRONLY, 0))(t)
+	defer file.Close()
+	lock := bytes.Index(intact, []byte(`"lock":"b"`))
+	revision := bytes.LastIndex(intact[:lock], []byte(`"revision":"`))
+	flipEach := func(check func(*testing.T, follower)) {
+		for name, at := range map[string]int{
+			"key":          revision + 1,
+			"first digit":  revision + len(`"revision":"`),
+			"second digit": revision + len(`"revision":"`) + 1,
+			"fourth digit": revision + len(`"revision":"`) + 3,
+			"quote":        lock + len(`"lock":"b`),
+			"newline":      lock + bytes.IndexByte(intact[lock:], '\n'),
+		} {
+			must(file.WriteAt([]byte{intact[at] ^ 1}, int64(at)))(t)
+			t.Run(name, func(t *testing.T) { check(t, startFollower(t, one, q)) })
+			must(file.WriteAt(intact[at:at+1], int64(at)))(t)
+		}
+	}
+	flipEach(func(_ *testing.T, f follower) { f.want("acquired a", "acquired b", "acquired c") })
+
+	members.Kill(1)
+	members.Kill(2)
+	flipEach(func(t *testing.T, f follower) {
+		e, err := f.next()
+		if e.Lock == "a" {
+			e, err = f.next()
+		}
+		if e.Kind != "gap" || e.To.Before(e.From) {
+			t.Errorf("without other members: got %+v (%v), want a gap in place of b", e, err)
+		}
+	})
 }
 
 func TestFollowEndsWithItsRights(t *testing.T) {

@@ -68,6 +68,7 @@ type Recorder struct {
 	progress atomic.Pointer[progress]  // nil until a segment has been begun
 	caughtUp atomic.Pointer[time.Time] // when the last complete poll began; nil before Start
 	stalled  atomic.Bool               // a stall was logged, and no poll has been completed since
+	damaged  sync.Map                  // has the segments whose damage was logged
 
 	first atomic.Int64 // as given to Start
 
@@ -84,6 +85,7 @@ type Recorder struct {
 // progress says how far the files are complete.
 type progress struct {
 	segment  segment // that is being written
+	size     int64   // of its lines up to the revision
 	revision int64
 	current  time.Time
 	passed   chan struct{} // closed once there is progress with a higher revision
@@ -91,7 +93,7 @@ type progress struct {
 
 // publish tells readers how far the files are complete, and wakes the followers if that is further than before.
 func (r *Recorder) publish(w *writer) {
-	next := &progress{segment: w.segment, revision: w.at.Revision, current: r.current}
+	next := &progress{segment: w.segment, size: w.header + w.events, revision: w.at.Revision, current: r.current}
 	previous := r.progress.Load()
 	if previous != nil && previous.revision == next.revision {
 		next.passed = previous.passed

@@ -12,10 +12,12 @@ import (
 	"errors"
 	"io"
 	"io/fs"
+	"math"
 	"os"
 	"slices"
 	"time"
 
+	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -36,6 +38,9 @@ const (
 
 // errNotCurrent sends a follower to another member.
 var errNotCurrent = status.Error(codes.Unavailable, "the member has no quorum, or cannot record its history")
+
+// errDamaged ends the scan of a segment: the rest of it counts as a gap.
+var errDamaged = errors.New("damaged line")
 
 // serveTail answers as soon as it has events or a gap, and otherwise after [history.TailWait].
 func (r *Recorder) serveTail(ctx context.Context, req history.TailRequest) (history.Tail, error) {
@@ -69,7 +74,7 @@ func (r *Recorder) serveTail(ctx context.Context, req history.TailRequest) (hist
 			return tail, status.FromContextError(err).Err()
 		}
 		began := time.Now()
-		err = readTail(r.cfg.Dir, selectFor(history.Request{Subject: req.Subject}, visible), live, &tail)
+		err = r.readTail(selectFor(history.Request{Subject: req.Subject}, visible), live, &tail)
 		time.AfterFunc(tailRest*time.Since(began), done)
 		if err != nil {
 			return tail, status.Errorf(codes.Aborted, "the member cannot read its history: %v", err)
@@ -100,9 +105,10 @@ func (r *Recorder) awaitRevision(ctx context.Context, revision int64) *progress 
 }
 
 // readTail adds the events after tail.Next, or the gap there, and moves tail.Next on. live must have reached it.
-func readTail(dir string, s selection, live *progress, tail *history.Tail) error {
-	from := tail.Next
-	seg, end := live.segment, history.Point{Revision: live.revision} // seg has the revisions up to end, unless it is damaged
+func (r *Recorder) readTail(s selection, live *progress, tail *history.Tail) error {
+	dir, from, size := r.cfg.Dir, tail.Next, live.size
+	// seg has the revisions up to end, unless it is damaged.
+	seg, end := live.segment, history.Point{Revision: live.revision, Time: time.Now().UTC()}
 	if from.Revision <= seg.Revision {
 		all, err := listSegments(dir)
 		if err != nil {
@@ -116,18 +122,25 @@ func readTail(dir string, s selection, live *progress, tail *history.Tail) error
 			tail.Next = history.Position{Revision: end.Revision + 1}
 			return nil
 		}
-		seg = all[next-1]
+		seg, size = all[next-1], math.MaxInt64
 	}
 
-	last, full, err := scanTail(seg.path(dir), s, end.Revision, tail)
+	last, full, err := scanTail(seg.path(dir), size, s, end.Revision, tail)
 	switch {
+	case errors.Is(err, errDamaged):
+		if _, logged := r.damaged.LoadOrStore(seg.path(dir), true); !logged {
+			r.node.Log.Warn("a file of the history has a damaged line, so the rest of it is a gap; other members may fill it",
+				zap.String("file", seg.path(dir)), zap.Int64("near-revision", last.Revision))
+		}
 	case err != nil, full:
 		return err
 	case seg == live.segment && last.Revision == 0:
 		return errors.New("its newest file was removed or truncated")
 	case seg == live.segment, last.Revision >= end.Revision: // the newest revisions have no line if they have no event
 		tail.Next = history.Position{Revision: end.Revision + 1}
-	case len(tail.Entries) == 0:
+		return nil
+	}
+	if len(tail.Entries) == 0 { // otherwise the next request gets the gap
 		tail.Gap = &history.Gap{From: last.Time, To: end.Time}
 		if last.Revision == 0 {
 			tail.Gap.From = seg.Time
@@ -138,8 +151,9 @@ func readTail(dir string, s selection, live *progress, tail *history.Tail) error
 }
 
 // scanTail reads a segment from tail.Next up to a revision, adds the selected events, and moves tail.Next past each
-// line. It returns the point of the last line that it has seen, and whether it has stopped because the tail is full.
-func scanTail(path string, s selection, through int64, tail *history.Tail) (last history.Point, full bool, _ error) {
+// line. It ignores what follows size bytes, which may be half written. It returns the point of the last line that it
+// has seen, and whether it has stopped because the tail is full.
+func scanTail(path string, size int64, s selection, through int64, tail *history.Tail) (last history.Point, full bool, _ error) {
 	file, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) { // it was pruned just now
 		return last, false, nil
@@ -148,13 +162,14 @@ func scanTail(path string, s selection, through int64, tail *history.Tail) (last
 		return last, false, err
 	}
 	defer file.Close()
-	lines, err := seekBefore(file, tail.Next.Revision)
+	lines, err := seekBefore(file, size, tail.Next.Revision)
 	if err != nil {
 		return last, false, err
 	}
 
 	var after history.Position // the line that was read last
 	var previous line
+	trusted := *tail // without that line
 	searched, decoded := 0, 0
 	for searched < maxTailSearched && decoded < maxTailDecoded {
 		text, err := lines.ReadBytes('\n')
@@ -162,13 +177,18 @@ func scanTail(path string, s selection, through int64, tail *history.Tail) (last
 			return last, false, err
 		}
 		l, ok := parseLine(text)
-		if !ok {
+		switch {
+		case len(text) == 0:
 			return previous.point(), false, nil
-		}
-		if l.revision > through {
+		case !ok, l.revision > through+1:
+			return previous.point(), false, errDamaged
+		case l.revision < previous.revision: // either of the two may be wrong
+			*tail = trusted
+			return previous.point(), false, errDamaged
+		case l.revision > through: // the next segment repeats this revision: see recoverEnd
 			return l.point(), false, nil
 		}
-		previous = l
+		previous, trusted = l, *tail
 		if l.revision != after.Revision {
 			after = history.Position{Revision: l.revision}
 		}
@@ -182,7 +202,7 @@ func scanTail(path string, s selection, through int64, tail *history.Tail) (last
 			decoded += len(text)
 			var e history.Event
 			if json.Unmarshal(text, &e) != nil {
-				return history.Point{}, false, nil
+				return previous.point(), false, errDamaged
 			}
 			if s.wants(e) {
 				tail.Entries = append(tail.Entries, history.Entry{Event: e, Index: after.Index})
@@ -194,15 +214,16 @@ func scanTail(path string, s selection, through int64, tail *history.Tail) (last
 }
 
 // seekBefore returns a reader that begins with a line shortly before the first one of a revision, or with the
-// first line of the file. Lines are sorted by revision, so it is a binary search.
-func seekBefore(file *os.File, revision int64) (*bufio.Reader, error) {
+// first line of the file. Lines are sorted by revision, so it is a binary search. The reader ends after size bytes.
+func seekBefore(file *os.File, size, revision int64) (*bufio.Reader, error) {
 	info, err := file.Stat()
 	if err != nil {
 		return nil, err
 	}
+	size = min(size, info.Size())
 	lines := bufio.NewReader(nil)
-	seek := func(offset int64) { lines.Reset(io.NewSectionReader(file, offset, info.Size()-offset)) }
-	low, high := int64(0), info.Size()
+	seek := func(offset int64) { lines.Reset(io.NewSectionReader(file, offset, size-offset)) }
+	low, high := int64(0), size
 	for high-low > int64(lines.Size()) {
 		middle := (low + high) / 2
 		seek(middle)
