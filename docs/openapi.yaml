@@ -636,7 +636,7 @@ paths:
       summary: Get the ID of the cluster; needs no login
   /v1/events:
     get:
-      description: Server-sent events. The data of each is an event of the history, and its id is the event's cursor. The first has the kind progress, and nothing after it is missed, unless an event of the kind gap says so. Progress is repeated after 15 seconds of silence. If the stream cannot go on, it ends with an event named failed, whose data is a problem. To continue, on any member, pass the last id as Last-Event-ID. A reader that accepts no bytes for a minute is disconnected.
+      description: Server-sent events. The data of each is an event of the history, and its id is the event's cursor. The first has the kind progress, and nothing after it is missed, unless an event of the kind gap says so. Progress is repeated after 15 seconds of silence. If the stream cannot go on, it ends with an event named failed, whose data is a problem. To continue, on any member, pass the last id as Last-Event-ID. Such a request gets no 503, but a stream with only the event failed, so that a browser tries again. A reader that accepts no bytes for a minute is disconnected.
       operationId: events
       parameters:
         - description: Only the lock, and the semaphore, with this name.

@@ -128,7 +128,7 @@ func New(cfg Config) (*API, error) {
 
 // ServeHTTP implements [http.Handler].
 func (a *API) ServeHTTP(direct http.ResponseWriter, r *http.Request) {
-	w := newResponse(direct)
+	w := newResponse(keepReconnecting(direct, r))
 	if !a.running.TryRLock() { // Close waits for a request
 		stopping().respond(w, r)
 		return

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -22,6 +23,7 @@ const eventsDescription = "Server-sent events. The data of each is an event of t
 	"The first has the kind progress, and nothing after it is missed, unless an event of the kind gap says so. " +
 	"Progress is repeated after 15 seconds of silence. If the stream cannot go on, it ends with an event named failed, " +
 	"whose data is a problem. To continue, on any member, pass the last id as Last-Event-ID. " +
+	"Such a request gets no 503, but a stream with only the event failed, so that a browser tries again. " +
 	"A reader that accepts no bytes for a minute is disconnected."
 
 type eventsInput struct {
@@ -81,6 +83,42 @@ func (a *API) stream(ctx context.Context, w http.ResponseWriter, e history.Event
 		_, _ = w.Write(appendEvent(nil, "event: failed", a.problemFor(ctx, historyProblem(err)))) // the stream ends anyway
 	}
 }
+
+// keepReconnecting returns w, unless the request continues a stream of events. An EventSource gives up for good at any
+// status but 200. So whatever refuses such a request with a 503, the caller gets a stream that fails with that problem.
+func keepReconnecting(w http.ResponseWriter, r *http.Request) http.ResponseWriter {
+	if cursor := r.Header.Get("Last-Event-ID"); cursor != "" && r.URL.Path == "/v1/events" {
+		return &reconnection{ResponseWriter: w, cursor: cursor}
+	}
+	return w
+}
+
+// reconnection is the response to a request that continues a stream.
+type reconnection struct {
+	http.ResponseWriter
+	cursor  string
+	refused bool // the next write is a problem, in one line
+}
+
+func (w *reconnection) WriteHeader(status int) {
+	if w.refused = status == http.StatusServiceUnavailable; w.refused {
+		w.Header().Set("Content-Type", "text/event-stream")
+		status = http.StatusOK
+	}
+	w.ResponseWriter.WriteHeader(status)
+}
+
+func (w *reconnection) Write(text []byte) (int, error) {
+	if !w.refused {
+		return w.ResponseWriter.Write(text)
+	}
+	// An EventSource may forget its cursor if the first event of a stream has no id.
+	_, err := fmt.Fprintf(w.ResponseWriter, "id: %s\nevent: failed\ndata: %s\n\n", w.cursor, bytes.TrimSpace(text))
+	return len(text), err
+}
+
+// Unwrap lets http.ResponseController flush.
+func (w *reconnection) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // appendEvent appends a server-sent event that has one field besides its data.
 func appendEvent(text []byte, field string, data any) []byte {

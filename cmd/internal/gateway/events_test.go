@@ -2,6 +2,7 @@ package gateway_test
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -130,6 +132,27 @@ func TestEventsResumeAfterTheLastID(t *testing.T) {
 		t.Errorf("got %s before the event of b, want no other", got)
 	}
 	a.want(400, "GET /v1/events", "", "Last-Event-ID: 17")
+}
+
+// An EventSource reconnects after a stream has ended, but never after another status than 200.
+func TestReconnectionInAnOutage(t *testing.T) {
+	cluster := oneMember(t)
+	cfg := client.Config{Endpoints: cluster.Endpoints(), RequestTimeout: time.Second}
+	unanswered, stopped := serveConfig(t, cfg), serveConfig(t, cfg)
+	unhealthy := serveGateway(t, gateway.Config{Client: cfg, Health: func() error { return errors.New("no leader") }})
+	require.NoError(t, stopped.handler.Close())
+	cluster.Kill(0)
+	for name, a := range map[string]api{"unanswered": unanswered, "stopped": stopped, "unhealthy": unhealthy} {
+		a.want(503, "GET /v1/events", "")
+		got := a.want(200, "GET /v1/events", "", "Last-Event-ID: 1.2.0")
+		data, failed := strings.CutPrefix(got.body, "id: 1.2.0\nevent: failed\ndata: ")
+		if !failed || !strings.HasSuffix(data, "}\n\n") || (reply{body: data}).text("status") != "503" {
+			t.Errorf("%s: got %q, want an event that has the cursor and the problem", name, got.body)
+		}
+		if kind := got.header.Get("Content-Type"); kind != "text/event-stream" {
+			t.Errorf("%s: got %s, want a stream", name, kind)
+		}
+	}
 }
 
 func TestReadersSeeOnlyWhatTheyMay(t *testing.T) {

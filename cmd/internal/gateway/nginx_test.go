@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -17,15 +18,16 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// nginxConfig sets nothing but the places of files, and the two addresses.
+// nginxConfig sets nothing but the places of files, the two addresses, and the header that docs/http.md asks for.
 const nginxConfig = `daemon off; master_process off; pid nginx.pid; error_log stderr;
 events {}
 http {
 	access_log off;
 	client_body_temp_path body; proxy_temp_path proxy; fastcgi_temp_path fastcgi; uwsgi_temp_path uwsgi; scgi_temp_path scgi;
+	upstream members { server %s; }
 	server {
 		listen 127.0.0.1:%d;
-		location / { proxy_pass %s; }
+		location / { proxy_pass http://members; proxy_set_header Host $host; }
 	}
 }`
 
@@ -38,7 +40,8 @@ func TestEventsPassThroughNginx(t *testing.T) {
 	a, dir := serve(t, oneMember(t).Endpoints()...), t.TempDir()
 	listen, err := port.Free()
 	require.NoError(t, err)
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "nginx.conf"), fmt.Appendf(nil, nginxConfig, listen, a.url), 0o600))
+	config := fmt.Appendf(nil, nginxConfig, strings.TrimPrefix(a.url, "http://"), listen)
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "nginx.conf"), config, 0o600))
 	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	defer cancel()
 	proxy := exec.CommandContext(ctx, nginx, "-p", dir, "-c", "nginx.conf")
