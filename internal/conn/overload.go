@@ -32,7 +32,7 @@ const (
 	OverloadBackoff = 2 * time.Second
 )
 
-// Class is the class of work that a request is. The client says it, so that members need not guess.
+// Class is a request's priority under overload. The client states it, so that members need not guess.
 type Class int
 
 // These are the classes.
