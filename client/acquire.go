@@ -118,7 +118,7 @@ func (l locker) attempt(caller context.Context, req request) (_ *Lock, err error
 	// Wait: watch the claim ahead, until there is none.
 	switch {
 	case at.Ahead == nil:
-	case req.try: // it was overtaken after it had looked
+	case req.try: // another claim arrived after it had checked the queue
 		err = t.waiter().GiveUp(ctx, true)
 	default:
 		err = t.waiter().Wait(ctx, at, req.maxWait)

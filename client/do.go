@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/block"
@@ -39,27 +40,35 @@ func (l locker) Do(ctx context.Context, name string, fn func(ctx context.Context
 
 // Run is the middle step of [Client.Do], for a lock that was taken in another way. It calls fn with a context
 // that is bound to the lock, and returns fn's error, or [ErrFenceAhead] in its place. If fn leaves a fenced SQL
-// transaction open, Run rolls it back and returns an error. The lock stays held.
+// transaction open, Run rolls it back and returns an error. The lock stays held. If it has already ended,
+// Run returns its Err, and does not call fn.
 func (l *Lock) Run(ctx context.Context, fn func(ctx context.Context, l *Lock) error) error {
+	if err := l.Err(); err != nil {
+		return err
+	}
 	bound, cancel := l.Bind(ctx)
 	defer cancel()
-	err := block.Run(bound, l.Sequencer(), func(ctx context.Context) error { return fn(ctx, l) })
-	return l.explainStale(bound, err)
+	run := func(ctx context.Context) error { return fn(ctx, l) }
+	for _, name := range l.ticket.request.names { // a transaction joins the block of the lock whose fence it passes
+		inner := run
+		run = func(ctx context.Context) error { return block.Run(ctx, l.SequencerOf(name), inner) }
+	}
+	return l.explainStale(bound, run(bound))
 }
 
 // explainStale returns ErrFenceAhead instead of err if a fence has refused this holder for a
 // token that the cluster has not reached.
 func (l *Lock) explainStale(ctx context.Context, err error) error {
 	stale, ok := errors.AsType[*fencing.StaleError](err)
-	if !ok || stale.Guard != l.Name() || stale.Token != l.Token() || stale.Highest <= stale.Token {
+	if !ok || !slices.Contains(l.ticket.request.names, stale.Guard) || stale.Token != l.Token() || stale.Highest <= stale.Token {
 		return err
 	}
-	info, unknown := l.session.client.Inspect(ctx, l.Name())
+	info, unknown := l.session.client.Inspect(ctx, stale.Guard)
 	if unknown != nil || int64(stale.Highest)-1 <= info.Revision { // a floor can be the next token
 		return err
 	}
 	return fmt.Errorf("lock %q: %w: it is at %v, and the cluster's tokens at %d. "+
 		"A new cluster can start below old tokens if it is a plain etcd, or if clocks are wrong (see --token-floor). "+
 		"If that number was never issued, repair the fence",
-		l.Name(), ErrFenceAhead, stale.Highest, info.Revision)
+		stale.Guard, ErrFenceAhead, stale.Highest, info.Revision)
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/block"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 )
 
@@ -234,4 +235,29 @@ func TestDoSucceedsWithoutAnAnswerToItsUnlock(t *testing.T) {
 	if err := f.Do(t.Context(), "orders", func(context.Context, *client.Lock) error { return nil }); err != nil {
 		t.Errorf("Do: %v", err)
 	}
+}
+
+// Run keeps Do's promises for each of several locks, and does nothing with a lock that has ended.
+func TestRunWithSeveralLocks(t *testing.T) {
+	t.Parallel()
+	c, ctx := member(t, oneMember(t), "a"), bounded(t)
+	l := holdAll(t, c, "a", "b")
+	for _, name := range l.Names() {
+		leftOpen := errors.New("a transaction was left open")
+		err := l.Run(ctx, func(ctx context.Context, l *client.Lock) error {
+			block.Join(ctx, l.SequencerOf(name), "db", func() error { return leftOpen }) // as sqlfence does
+			return nil
+		})
+		mustBe(t, "an open transaction behind "+name, err, leftOpen)
+		err = l.Run(ctx, func(context.Context, *client.Lock) error {
+			return &fencing.StaleError{Guard: name, Token: l.Token(), Highest: l.Token() + 1e9}
+		})
+		mustBe(t, "a fence that is ahead for "+name, err, client.ErrFenceAhead)
+	}
+
+	unlock(t, l)
+	mustBe(t, "Run after Unlock", l.Run(ctx, func(context.Context, *client.Lock) error { return nil }), client.ErrNotHeld)
+	bound, cancel := l.Bind(ctx)
+	defer cancel()
+	mustBe(t, "a context that is bound after Unlock", context.Cause(bound), client.ErrNotHeld)
 }

@@ -67,10 +67,10 @@ var (
 	ErrInvalidName = fencing.ErrInvalidName
 )
 
-// CauseOf classifies losses for metrics. It returns "deadline" if no renewal was answered
+// LossReason classifies losses for metrics. It returns "deadline" if no renewal was answered
 // in time, "lease" if the cluster had ended the lease, and "claim" if only the claim was
 // gone.
-func CauseOf(lost error) string {
+func LossReason(lost error) string {
 	switch {
 	case errors.Is(lost, lease.ErrDeadline):
 		return "deadline"

@@ -269,8 +269,8 @@ func ExampleClient_Close() {
 	// closed: true
 }
 
-// CauseOf classifies losses for metrics.
-func ExampleCauseOf() {
+// LossReason classifies losses for metrics.
+func ExampleLossReason() {
 	endpoints, stop := startMember()
 	defer stop()
 	ctx := context.Background()
@@ -279,7 +279,7 @@ func ExampleCauseOf() {
 
 	l := check(c.Lock(ctx, "orders"))
 	check(0, c.Break(ctx, client.Claim{Lock: "orders", Token: l.Token()}, "the holder hangs"))
-	fmt.Println(client.CauseOf(l.Unlock(ctx)))
+	fmt.Println(client.LossReason(l.Unlock(ctx)))
 	// Output: claim
 }
 

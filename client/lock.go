@@ -48,7 +48,7 @@ func (l *Lock) Name() string { return l.ticket.entries[0].Lock }
 func (l *Lock) Names() []string { return slices.Clone(l.ticket.request.names) }
 
 // Token returns the fencing token. Locks that were taken together have the same one. A shared lock and a permit
-// have none: Token returns 0, which every fence refuses.
+// have none: Token returns 0, which every fence refuses. Their [Lock.Claims] still have a place in the queue.
 func (l *Lock) Token() fencing.Token {
 	if l.ticket.request.mode != keys.Exclusive {
 		return 0
@@ -87,7 +87,8 @@ func (l *Lock) Claims() []Claim {
 }
 
 // Context returns a context that ends with the lock and has the lock's Err as its cause.
-// It carries the lock's sequencer, if there is one; see fencing.FromContext.
+// It carries the lock's sequencer, if there is one; see fencing.FromContext. If only Unlock finds out that
+// the lock had been lost, Err says so afterwards, but the cause still says that it was released.
 func (l *Lock) Context() context.Context { return l.ctx }
 
 // Done returns a channel that is closed when the lock has ended, whether it was lost or
@@ -125,6 +126,9 @@ func (l *Lock) Bind(ctx context.Context) (bound context.Context, cancel context.
 
 func (l *Lock) bind(ctx context.Context) (bound context.Context, cancel context.CancelFunc) {
 	bound, end := context.WithCancelCause(ctx)
+	if err := l.Err(); err != nil { // AfterFunc would cancel it only later, in another goroutine
+		end(err)
+	}
 	stop := context.AfterFunc(l.ctx, func() { end(context.Cause(l.ctx)) })
 	return bound, func() {
 		stop()

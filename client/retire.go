@@ -16,6 +16,22 @@ const (
 // more than 30,000 keys to one lease, because all writes wait while it ends.
 const maxSessionLocks = 20_000
 
+// size counts the claims that a session holds.
+type size struct {
+	claims int
+	peak   int // the highest number of claims so far
+	churn  int // how many locks were acquired since that peak
+}
+
+// add counts a lock that was acquired.
+func (s *size) add(claims int) {
+	s.claims += claims
+	s.churn++
+	if s.claims > s.peak {
+		s.peak, s.churn = s.claims, 0
+	}
+}
+
 // asUser reports whether the client identifies itself to the members, so that etcd may
 // check its rights.
 func (cfg Config) asUser() bool {
@@ -23,18 +39,18 @@ func (cfg Config) asUser() bool {
 	return cfg.Username != "" || cfg.TLSFiles.Cert != "" || hasCertificate
 }
 
-// retire stops new locks from using a session that holds enough, and reports whether the session is
+// retire stops new locks from using a session that has reached its limit, and reports whether the session is
 // retired.
 func (s *Session) retire() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.client.config.asUser() {
-		s.retired = s.retired || s.claims >= maxSessionLocks
+		s.retired = s.retired || s.size.claims >= maxSessionLocks
 		return s.retired
 	}
-	others := int(s.client.held.Load()) - s.claims
-	growing := s.claims < min(others, maxHeld) && s.churn < maxChurn
-	s.retired = s.retired || s.claims >= retireThreshold && !growing
+	others := int(s.client.held.Load()) - s.size.claims
+	growing := s.size.claims < min(others, maxHeld) && s.size.churn < maxChurn
+	s.retired = s.retired || s.size.claims >= retireThreshold && !growing
 	return s.retired
 }
 

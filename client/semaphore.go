@@ -27,7 +27,7 @@ type Semaphore struct {
 
 // Semaphore returns the semaphore with this name. It sends no request. The first caller
 // of Acquire sets the limit. Later callers must pass the same one, unless it was changed
-// with [Client.SetSemaphoreLimit]. Unless it was, the members forget the limit when they
+// with [Client.SetSemaphoreLimit]. A limit that was not set in that way is discarded when the members
 // find the semaphore without holders, and the next caller sets it again.
 func (l locker) Semaphore(name string, limit int) *Semaphore {
 	return &Semaphore{locker: l, name: name, limit: limit}
@@ -95,7 +95,7 @@ func (c *Client) setLimit(ctx context.Context, name, limit string) error {
 
 func checkLimit(name string, limit int) error {
 	if limit < 1 || limit > MaxLimit {
-		return fmt.Errorf("semaphore %q: limit %d: want 1 to %d", name, limit, MaxLimit)
+		return fmt.Errorf("semaphore %q: %w %d: want 1 to %d", name, ErrWrongLimit, limit, MaxLimit)
 	}
 	return nil
 }

@@ -54,9 +54,7 @@ type Session struct {
 
 	mu      sync.Mutex
 	held    map[*Lock]struct{} // everything that was granted and has not ended; nil once the session has ended
-	claims  int                // the number of claims of those locks
-	peak    int                // the most that it has held
-	churn   int                // grants since then
+	size    size               // of those locks, for retire
 	using   int                // calls that may still get a lock
 	retired bool               // close it as soon as nothing is held or in use
 }
@@ -190,12 +188,8 @@ func (s *Session) addLock(l *Lock) error {
 	for _, e := range l.ticket.entries {
 		l.watched = append(l.watched, s.client.watcher.Add(e, s.lease.ID, l.claimDeleted))
 	}
-	s.claims += len(l.ticket.entries)
+	s.size.add(len(l.ticket.entries))
 	s.client.held.Add(int64(len(l.ticket.entries)))
-	s.churn++
-	if s.claims > s.peak {
-		s.peak, s.churn = s.claims, 0
-	}
 	return nil
 }
 
@@ -207,7 +201,7 @@ func (s *Session) removeLock(l *Lock) {
 	for _, id := range l.watched {
 		s.client.watcher.Remove(id)
 	}
-	s.claims -= len(l.ticket.entries)
+	s.size.claims -= len(l.ticket.entries)
 	s.client.held.Add(-int64(len(l.ticket.entries)))
 	s.closeIfDone()
 }

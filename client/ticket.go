@@ -44,7 +44,7 @@ func (t *ticket) token() fencing.Token {
 	return t.entries[0].Token
 }
 
-// waiter returns the ticket as it waits in its queues.
+// waiter returns a Waiter for the ticket's claims.
 func (t *ticket) waiter() queue.Waiter {
 	w := queue.Waiter{Conn: t.session.conn, Entries: t.entries, Refuse: newLockedError}
 	for _, name := range t.request.names {

@@ -28,7 +28,7 @@ import (
 // the lock, so with that one, only the request timeout applies.
 func (l *Lock) Unlock(ctx context.Context) error {
 	held := time.Since(l.since)
-	deletions, err := l.deleteClaims(journal.Now)
+	deletions, err := l.endAndRelease(journal.Now)
 	if err == nil {
 		err = l.awaitDeletions(ctx, deletions)
 		l.observeEnd(held)
@@ -49,13 +49,13 @@ func (l *Lock) Unlock(ctx context.Context) error {
 func (l *Lock) UnlockAsync() { l.release(journal.WithNext) }
 
 func (l *Lock) release(when journal.Timing) {
-	if _, err := l.deleteClaims(when); err == nil {
+	if _, err := l.endAndRelease(when); err == nil {
 		l.observeEnd(time.Since(l.since))
 	}
 }
 
-// deleteClaims ends the lock and releases its ticket. If it has already ended, it returns why.
-func (l *Lock) deleteClaims(when journal.Timing) ([]*journal.Write, error) {
+// endAndRelease ends the lock and releases its ticket. If it has already ended, it returns why.
+func (l *Lock) endAndRelease(when journal.Timing) ([]*journal.Write, error) {
 	_, done, err := l.session.use(context.Background())
 	if err != nil {
 		l.lose(lockError(err))
@@ -102,7 +102,7 @@ const stopTimeout = 400 * time.Millisecond
 // errClaimGone is part of the error for a deleted claim of which no break is known.
 var errClaimGone = errors.New("is gone: it was broken, or the session's lease ended")
 
-// claimDeleted ends a lock of which somebody else has deleted a claim. A quick renewal first finds
+// claimDeleted ends a lock whose claim somebody else has deleted. A quick renewal first finds
 // out whether the whole lease has ended.
 func (l *Lock) claimDeleted() {
 	s := l.session

@@ -69,7 +69,7 @@ func Renew(ctx context.Context, c *client.Client, seq fencing.Sequencer, ttl tim
 	return Hold{held.Sequencer, held.TTL}, err
 }
 
-// Release ends a hold. It goes on for the request timeout even if ctx ends, since nobody else would
+// Release ends a hold. It keeps trying until the request timeout, even if ctx ends, since nobody else would
 // release it. If the hold has ended, it returns [client.ErrNotHeld].
 func Release(ctx context.Context, c *client.Client, seq fencing.Sequencer) error {
 	return remote.Release(ctx, core.Of(c), remote.ID{Sequencer: seq})

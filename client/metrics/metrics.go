@@ -118,7 +118,7 @@ func outcomeOf(err error, success string) string {
 func (c *Collector) Ended(_ context.Context, _ []string, held time.Duration, cause error) {
 	c.hold.Observe(held.Seconds())
 	if errors.Is(cause, client.ErrLost) {
-		c.losses.WithLabelValues(client.CauseOf(cause)).Inc()
+		c.losses.WithLabelValues(client.LossReason(cause)).Inc()
 	}
 }
 

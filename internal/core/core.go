@@ -6,7 +6,7 @@
 // # Goroutines
 //
 // Every call runs within [Core.WhileOpen], and every goroutine is started by [Core.Background], or by
-// [Core.Waiters] for a call. [Core.Stop] cancels them and waits, so the connection can be closed afterwards.
+// [Core.HoldRenewer] for a call. [Core.Stop] cancels them and waits, so the connection can be closed afterwards.
 package core
 
 import (
@@ -40,17 +40,17 @@ type Config struct {
 
 	Refused func(context.Context, fencing.Sequencer, error) // is called when the store refuses a token
 
-	// Locked returns the public error for a request that has not got its turn.
+	// Locked returns the public error for a request that did not acquire its lock.
 	Locked func(queue.Refusal) error
 }
 
 // Core is the part of a client that needs no session. It is safe for concurrent use.
 type Core struct {
 	Config
-	Clock   lease.Clock
-	Store   kvstore.Config
-	Pending Pending
-	Waiters *lease.Renewer // renews the leases of holds while they wait, so that they cannot delay those of sessions
+	Clock       lease.Clock
+	Store       kvstore.Config
+	Pending     Pending
+	HoldRenewer *lease.Renewer // renews the leases of holds while they wait, so that they cannot delay those of sessions
 
 	ctx  context.Context // ends with Stop
 	stop context.CancelFunc
@@ -64,7 +64,7 @@ type Core struct {
 func New(cfg Config) *Core {
 	c := &Core{Config: cfg, Clock: lease.NewClock(), Pending: Pending{byLock: map[string][]chan struct{}{}}}
 	c.Store = kvstore.Config{Backend: backend{c}, Space: cfg.Space, Timeout: cfg.Conn.Timeout(), Refused: cfg.Refused}
-	c.Waiters = lease.NewRenewer(cfg.Conn, c.Clock, func(time.Duration, error) {})
+	c.HoldRenewer = lease.NewRenewer(cfg.Conn, c.Clock, func(time.Duration, error) {})
 	c.ctx, c.stop = context.WithCancel(context.Background())
 	return c
 }

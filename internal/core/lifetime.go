@@ -16,7 +16,7 @@ func (c *Core) Stop() {
 	c.mu.Unlock()
 	c.stop()
 	c.work.Wait()
-	c.Waiters.Wait()
+	c.HoldRenewer.Wait()
 }
 
 // Context returns a context that ends with Stop, for work that outlives a call.

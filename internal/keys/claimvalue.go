@@ -17,7 +17,7 @@ const (
 
 // Purpose says what a claim is for, if that changes what the waiters of its lock mean. It is "" for an
 // ordinary lock. With any other purpose, waiting is normal operation: the lock is not contended, and its waits
-// are no part of a deadlock. A lock has the purpose of its first holder. It is the client's word, and gives no rights.
+// are no part of a deadlock. A lock has the purpose of its first holder. It is not verified, and gives no rights.
 type Purpose string
 
 // These are the purposes.

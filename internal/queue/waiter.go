@@ -15,13 +15,13 @@ import (
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
-// ErrLocked means that a request has not got its turn.
+// ErrLocked means that a request did not acquire its lock.
 var ErrLocked = errors.New("locked")
 
 // lastLookTimeout is how long a request whose context has ended takes to name the holder.
 const lastLookTimeout = 250 * time.Millisecond
 
-// Refusal says what is known about why a request has not got its turn.
+// Refusal says what is known about why a request did not acquire its lock.
 type Refusal struct {
 	Queues      []Queue     // the one that is taken or, without a Holder, all those of the request
 	Holder      *keys.Claim // nil if it could not be read in time, or has left since

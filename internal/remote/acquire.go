@@ -101,7 +101,7 @@ func (r *request) wait(ctx context.Context, at queue.Position) error {
 		return r.waiter().GiveUp(ctx, true)
 	}
 	if r.IsHold() {
-		stop := r.core.Waiters.KeepForWaiter(ctx, r.session.lease)
+		stop := r.core.HoldRenewer.KeepForWaiter(ctx, r.session.lease)
 		defer stop()
 	}
 	return r.queueError(ctx, r.waiter().Wait(ctx, at, r.Wait))

@@ -60,5 +60,5 @@
 // # Goroutines
 //
 // The package starts none of its own. Every call runs within [core.Core.WhileOpen]. The leases of waiting holds are
-// renewed by [core.Core.Waiters], and those that are no longer needed are revoked by [core.Core.CleanUp].
+// renewed by [core.Core.HoldRenewer], and those that are no longer needed are revoked by [core.Core.CleanUp].
 package remote
