@@ -54,7 +54,8 @@ type Config struct {
 	// Etcd is an existing client to use instead of Endpoints, TLS, TLSFiles and Username.
 	// Close leaves it open. It sends each request to the next member in turn, while a
 	// client made by this package stays with one that answers. Only its sessions are checked
-	// for [ErrTwoClusters].
+	// for [ErrTwoClusters]. If it adds a prefix to all keys, as etcd's package namespace does, locks
+	// work, but package history does not find them: use Namespace instead.
 	Etcd *clientv3.Client
 }
 

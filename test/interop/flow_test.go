@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -24,7 +25,7 @@ import (
 func everyFlow(t *testing.T, etcd *clientv3.Client, a, b *client.Client) {
 	for name, flow := range map[string]func(t *testing.T, etcd *clientv3.Client, a, b *client.Client, name string){
 		"lock": flowLock, "shared": flowShared, "several": flowSeveral, "records": flowRecords, "sequencer": flowSequencer,
-		"overtaken": flowOvertaken, "loss": flowLoss, "break": flowBreak, "election": flowElection, "follow": flowFollow,
+		"overtaken": flowOvertaken, "loss": flowLoss, "break": flowBreak, "election": flowElection,
 	} {
 		t.Run(name, func(t *testing.T) { t.Parallel(); flow(t, etcd, a, b, "orders/"+name) })
 	}
@@ -229,11 +230,26 @@ func flowElection(t *testing.T, _ *clientv3.Client, a, b *client.Client, name st
 	}
 }
 
-// A plain etcd has no history, and Follow says so at once.
-func flowFollow(t *testing.T, _ *clientv3.Client, _, b *client.Client, name string) {
-	_, read := history.Read(soon(t), b, history.Query{Name: name})
-	followed := firstError(history.Follow(soon(t), b, history.Query{Name: name}))
-	if !errors.Is(read, history.ErrNotKept) || !errors.Is(followed, history.ErrNotKept) {
-		t.Errorf("got %v from Read and %v from Follow, want ErrNotKept", read, followed)
+// A follower of a member sees a lock being acquired. A plain etcd has no history, and Follow says so at once.
+func flowFollow(t *testing.T, a, b *client.Client, name string) {
+	query := history.Query{Name: name}
+	if !strings.Contains(t.Name(), "/fencelock/") {
+		_, err := history.Read(soon(t), b, query)
+		mustBe(t, "Read", err, history.ErrNotKept)
+		mustBe(t, "Follow", firstError(history.Follow(soon(t), b, query)), history.ErrNotKept)
+		return
+	}
+	var held *client.Lock
+	for e, err := range history.Follow(soon(t), b, query) {
+		must(t, "follow", err)
+		switch {
+		case held == nil: // the first event says that following has begun
+			held = hold(t, a, name)
+		case e.Kind == history.Acquired && e.Token == held.Token():
+			unlock(t, held)
+			return
+		case e.Kind != history.Progress:
+			t.Fatalf("got the event %+v, want the acquisition of token %v", e, held.Token())
+		}
 	}
 }

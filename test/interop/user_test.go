@@ -60,6 +60,7 @@ func TestUsers(t *testing.T) {
 		ready := s.etcd(t, clerk)
 		a, b := s.client(t, clerk), connect(t, client.Config{Etcd: ready, Endpoints: []string{"127.0.0.1:1"}})
 		t.Run("flows", func(t *testing.T) { everyFlow(t, etcd, a, b) })
+		t.Run("follow", func(t *testing.T) { flowFollow(t, a, b, "orders/follow") })
 		must(t, "close", a.Close()) // revokes a lease that has had keys
 		must(t, "close", b.Close())
 		must(t, "get, after our client's Close", second(ready.Get(soon(t), "fencelock/lock/orders/")))

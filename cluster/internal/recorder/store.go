@@ -1,12 +1,14 @@
 package recorder
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"iter"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/pkg/v3/traceutil"
+	"go.etcd.io/etcd/server/v3/storage/backend"
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
 	"go.etcd.io/etcd/server/v3/storage/schema"
 	"google.golang.org/protobuf/proto"
@@ -118,9 +120,7 @@ func (r *Recorder) changesAfter(after, newest int64) (changes []change, through 
 		tx := r.node.Server.Backend().ConcurrentReadTx()
 		tx.RLock()
 		defer tx.RUnlock()
-		from := mvcc.RevToBytes(mvcc.Revision{Main: after + 1}, mvcc.NewRevBytes())
-		to := mvcc.RevToBytes(mvcc.Revision{Main: min(after+pageRevisions, newest) + 1}, mvcc.NewRevBytes())
-		revisions, values := tx.UnsafeRange(schema.Key, from, to, 0) // with a limit, it would return the newest first
+		revisions, values := storedBetween(tx, after, min(after+pageRevisions, newest))
 
 		size := 0
 		var kv mvccpb.KeyValue
@@ -145,4 +145,20 @@ func (r *Recorder) changesAfter(after, newest int64) (changes []change, through 
 		err = mvcc.ErrCompacted
 	}
 	return changes, through, err
+}
+
+// storedBetween returns the keys and values of the database for the revisions after one, up to another, in order.
+func storedBetween(tx backend.UnsafeReader, after, through int64) (revisions, values [][]byte) {
+	from := mvcc.RevToBytes(mvcc.Revision{Main: after + 1}, mvcc.NewRevBytes())
+	to := mvcc.RevToBytes(mvcc.Revision{Main: through + 1}, mvcc.NewRevBytes())
+	revisions, values = tx.UnsafeRange(schema.Key, from, to, 0) // with a limit, it would return the newest first
+
+	// etcd appends its buffer of recent writes to what the file has. After a commit, it keeps a cached copy of
+	// that buffer until the next write, so the end of the range can come twice.
+	for i := 1; i < len(revisions); i++ {
+		if bytes.Compare(revisions[i], revisions[i-1]) <= 0 {
+			return revisions[:i], values[:i]
+		}
+	}
+	return revisions, values
 }
