@@ -2,164 +2,157 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
+	"flag"
 	"fmt"
 	"html"
 	"io"
 	"math"
 	"os"
+	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 )
 
-// benchChart draws the table that speed or fleet has printed, so that a chart needs no new run.
+// benchChart draws the tables that speed has printed, so that a chart needs no new run.
 func benchChart(args []string) {
-	if len(args) > 0 {
-		check(errors.New("chart has no flags: it reads standard input, and writes an SVG to standard output"))
+	flags := flag.NewFlagSet("chart", flag.ExitOnError)
+	dir := flags.String("dir", "../../docs", "write performance.svg and fleet.svg to this `directory`")
+	check(flags.Parse(args))
+	if flags.NArg() > 0 {
+		check(fmt.Errorf("unexpected argument %q, see -help", flags.Arg(0)))
 	}
-	text := string(must(io.ReadAll(os.Stdin)))
-	if rows := parseRatios(text); len(rows) > 0 {
-		must(os.Stdout.Write(drawRatios(rows)))
-	} else if curves := parseCurves(text); len(curves[0].points) > 0 {
-		must(os.Stdout.Write(drawCurves(curves)))
-	} else {
-		check(errors.New("found no table to draw; pass the output of speed or fleet on standard input"))
-	}
-}
-
-// ratioRow holds fencelock's rate divided by those of the others, for one workload.
-type ratioRow struct {
-	name                   string
-	etcd, zooKeeper, redis float64
-}
-
-// parseRatios finds the charted workloads in the output of speed.
-func parseRatios(text string) (rows []ratioRow) {
-	for _, w := range workloads() {
-		row := regexp.MustCompile(`\| ` + regexp.QuoteMeta(w.name) + ` \| [\d,]+/s` + strings.Repeat(` \| ([\d.]+) \(.*?\)`, 3))
-		if m := row.FindStringSubmatch(text); m != nil && w.charted {
-			rows = append(rows, ratioRow{w.name, parseNumber(m[1]), parseNumber(m[2]), parseNumber(m[3])})
+	results := parseResults(string(must(io.ReadAll(os.Stdin))))
+	drawn := false
+	write := func(file string, draw func([]string, rateResults) []byte, rows ...string) {
+		rows = slices.DeleteFunc(rows, func(row string) bool { return results[row]["fencelock"].rate == 0 })
+		if len(rows) > 0 {
+			path := must(filepath.Abs(filepath.Join(*dir, file)))
+			check(os.WriteFile(path, draw(rows, results), 0o644))
+			progress("Drew %s.", path)
+			drawn = true
 		}
 	}
-	return rows
+	write("performance.svg", drawRatios, "lock and unlock, one caller", "64 locks, one client", "64 clients",
+		"one lock among 8, held for 1 ms", "lock, read, write, unlock", "the same with Update")
+	write("fleet.svg", drawRates, "64 clients", "1,024 clients", "4,096 clients", "1,024 sessions on 16 clients",
+		"4,096 sessions on 16 clients", "TLS and passwords, 64 clients")
+	if !drawn {
+		check(errors.New("found no table to draw; pass the output of speed on standard input"))
+	}
+}
+
+// rateResults holds the lines of the tables of rates, by workload and service.
+type rateResults map[string]map[string]rateResult
+
+type rateResult struct {
+	rate    float64
+	against float64 // fencelock's rate divided by this one; zero for fencelock itself
+	cpu     string  // per pair
+}
+
+func parseResults(text string) rateResults {
+	line := regexp.MustCompile(`(?m)^\| ([^|]+) \| ([^|]+) \| ([\d,]+)/s \| ([\d.]*)[^|]* \| ([\d,]+ µs) \|`)
+	results := rateResults{}
+	for _, m := range line.FindAllStringSubmatch(text, -1) {
+		if results[m[1]] == nil {
+			results[m[1]] = map[string]rateResult{}
+		}
+		results[m[1]][m[2]] = rateResult{rate: parseNumber(m[3]), against: parseNumber(cmp.Or(m[4], "0")), cpu: m[5]}
+	}
+	return results
 }
 
 func parseNumber(text string) float64 {
 	return must(strconv.ParseFloat(strings.ReplaceAll(text, ",", ""), 64))
 }
 
+// charted is a service that has bars in a chart.
+type charted struct{ name, class string }
+
+const barHeight = 15.0
+
 // drawRatios draws a bar for each replicated service, on a logarithmic axis around 1. Redis
 // does other work, and gets a column of figures.
-func drawRatios(rows []ratioRow) []byte {
-	const top, rowHeight, barHeight, one, perDoubling, redisAt = 84.0, 44.0, 15.0, 345.0, 70.0, 668.0
-	x := func(ratio float64) float64 { return one + perDoubling*math.Log2(min(max(ratio, 0.4), 8)) }
+func drawRatios(rows []string, results rateResults) []byte {
+	const top, rowHeight, one, perDoubling, redisAt = 84.0, 59.0, 365.0, 66.0, 678.0
+	services := []charted{{"etcd Mutex", "etcd"}, {"tuned Mutex", "tuned"}, {"ZooKeeper", "zookeeper"}}
+	x := func(ratio float64) float64 { return one + perDoubling*math.Log2(min(max(ratio, 0.3), 9)) }
 	bottom := top + rowHeight*float64(len(rows))
 	var c canvas
 	c.text("title start", 16, 28, "fencelock's rate, divided by that of")
-	c.text("title start etcd", 310, 28, "etcd's Mutex")
-	c.text("title start zookeeper", 435, 28, "ZooKeeper")
+	c.legend(305, 28, services)
 	c.text("faint end", one-10, top-14, "← fencelock is slower")
 	c.text("faint start", one+10, top-14, "fencelock is faster →")
 	c.text("title", redisAt, 28, "Redis")
 	c.text("faint", redisAt, 48, "a single node,")
 	c.text("faint", redisAt, 64, "not replicated")
-	c.line("grid", redisAt-60, 12, redisAt-60, bottom+20)
+	c.line("grid", redisAt-54, 12, redisAt-54, bottom+20)
 	for _, tick := range []float64{0.5, 1, 2, 4, 8} {
 		c.line("axis", x(tick), bottom-4, x(tick), bottom+2)
 		c.text("faint", x(tick), bottom+18, fmt.Sprintf("%g×", tick))
 	}
-	bar := func(class string, y, ratio float64) {
-		fmt.Fprintf(&c, `<rect class="%s" x="%.1f" y="%.1f" width="%.1f" height="%.0f"/>`,
-			class, min(one, x(ratio)), y, math.Abs(x(ratio)-one), barHeight-1)
-		if ratio < 1 {
-			c.text(class+" end", x(ratio)-5, y+12, short(ratio))
-		} else {
-			c.text(class+" start", x(ratio)+5, y+12, short(ratio))
-		}
-	}
-	for i, r := range rows {
+	for i, row := range rows {
 		y := top + rowHeight*float64(i)
-		c.text("start", 16, y+barHeight+4, r.name)
-		bar("etcd", y, r.etcd)
-		bar("zookeeper", y+barHeight, r.zooKeeper)
-		c.text("faint", redisAt, y+barHeight+4, short(r.redis))
+		c.text("start", 16, y+barHeight+12, row)
+		if ratio := results[row]["Redis"].against; ratio > 0 {
+			c.text("faint", redisAt, y+barHeight+12, short(ratio))
+		}
+		for j, s := range services {
+			y, ratio := y+barHeight*float64(j), results[row][s.name].against
+			switch {
+			case ratio == 0:
+				c.text(s.class+" start", one+5, y+12, "not measured")
+			case ratio < 1:
+				c.bar(s.class, x(ratio), one, y)
+				c.text(s.class+" end", x(ratio)-5, y+12, short(ratio))
+			default:
+				c.bar(s.class, one, x(ratio), y)
+				c.text(s.class+" start", x(ratio)+5, y+12, short(ratio))
+			}
+		}
 	}
 	c.line("axis", x(0.5), bottom-4, x(8), bottom-4)
 	c.line("axis", one, top-24, one, bottom)
 	return c.svg(bottom + 32)
 }
 
-// curve holds one service's rates, in the order of the number of sessions.
-type curve struct {
-	name, class string
-	points      []point
-}
-
-type point struct{ sessions, rate float64 }
-
-// parseCurves finds the rates of fencelock and etcd's Mutex in the output of fleet.
-func parseCurves(text string) []curve {
-	curves := []curve{{name: "fencelock", class: "fencelock"}, {name: "etcd Mutex", class: "etcd"}}
-	for i, c := range curves {
-		row := regexp.MustCompile(`\| ([\d,]+) sessions \| ` + c.name + ` \| ([\d,]+)/s`)
-		for _, m := range row.FindAllStringSubmatch(text, -1) {
-			curves[i].points = append(curves[i].points, point{parseNumber(m[1]), parseNumber(m[2])})
+// drawRates draws the rates of fencelock and both Mutexes, with their processor time in a column beside them.
+func drawRates(rows []string, results rateResults) []byte {
+	const top, rowHeight, left, right, cpuAt = 84.0, 59.0, 230.0, 570.0, 714.0
+	services := []charted{{"fencelock", "fencelock"}, {"etcd Mutex", "etcd"}, {"tuned Mutex", "tuned"}}
+	fastest := 1.0
+	for _, row := range rows {
+		for _, s := range services {
+			fastest = max(fastest, results[row][s.name].rate)
 		}
 	}
-	return curves
-}
-
-// drawCurves draws the rates against the number of sessions, on a logarithmic axis. The
-// first curve must have a point for each number.
-func drawCurves(curves []curve) []byte {
-	const left, right, top, bottom = 80.0, 670.0, 66.0, 250.0
-	sizes := curves[0].points
-	fewest, most := sizes[0].sessions, sizes[len(sizes)-1].sessions
-	fastest, highest := 1.0, map[float64]float64{}
-	for _, c := range curves {
-		for _, p := range c.points {
-			fastest = max(fastest, p.rate)
-			highest[p.sessions] = max(highest[p.sessions], p.rate)
-		}
-	}
-	x := func(p point) float64 {
-		return left + (right-left)*math.Log2(p.sessions/fewest)/max(1, math.Log2(most/fewest))
-	}
-	y := func(p point) float64 { return bottom - (bottom-top)*p.rate/fastest }
-
+	bottom := top + rowHeight*float64(len(rows))
 	var c canvas
 	c.text("title start", 16, 28, "Pairs of lock and unlock per second")
-	c.line("axis", left-40, bottom, right+40, bottom)
-	c.text("faint end", left-48, bottom+4, "0")
-	for _, p := range sizes {
-		c.line("grid", x(p), bottom, x(p), bottom+6)
-		c.text("faint", x(p), bottom+22, thousands(int(p.sessions)))
-	}
-	c.text("faint", (left+right)/2, bottom+42, "busy sessions, each with its own lock")
-	for _, service := range curves {
-		for j, p := range service.points {
-			if j > 0 {
-				c.line("curve "+service.class, x(service.points[j-1]), y(service.points[j-1]), x(p), y(p))
-			}
-			fmt.Fprintf(&c, `<circle class="%s" cx="%.1f" cy="%.1f" r="4"/>`, service.class, x(p), y(p))
-			offset := 22.0 // the highest point is labeled above, and the others below
-			if p.rate == highest[p.sessions] {
-				offset = -12
-			}
-			c.text(service.class, x(p), y(p)+offset, thousands(int(p.rate)))
-			if j < len(service.points)-1 {
+	c.legend(left, top-18, services)
+	c.text("faint end", cpuAt, top-34, "processor time")
+	c.text("faint end", cpuAt, top-18, "per pair")
+	for i, row := range rows {
+		y := top + rowHeight*float64(i)
+		c.text("start", 16, y+barHeight+12, row)
+		for j, s := range services {
+			y, r := y+barHeight*float64(j), results[row][s.name]
+			if r.rate == 0 {
+				c.text(s.class+" start", left+5, y+12, "not measured")
 				continue
 			}
-			if p.sessions == most {
-				c.text("title "+service.class, x(p), y(p)+offset+math.Copysign(18, offset), service.name)
-			} else {
-				c.text("title start "+service.class, x(p)+28, y(p)+4, service.name)
-				c.text("faint start", x(p)+28, y(p)+21, "not measured further")
-			}
+			end := left + (right-left)*r.rate/fastest
+			c.bar(s.class, left, end, y)
+			c.text(s.class+" start", end+5, y+12, thousands(int(r.rate)))
+			c.text(s.class+" end", cpuAt, y+12, r.cpu)
 		}
 	}
-	return c.svg(bottom + 56)
+	c.line("axis", left, top-6, left, bottom-8)
+	return c.svg(bottom + 6)
 }
 
 // canvas collects the elements of a chart. Their classes are those of chartStyle.
@@ -167,12 +160,12 @@ type canvas struct{ bytes.Buffer }
 
 const chartStyle = `svg { color: #1f2328; fill: currentColor; font: 13px system-ui, sans-serif; text-anchor: middle; }
 .card { fill: #fff; } .faint, .axis { color: #59636e; } .grid { color: #d8dee5; }
-.fencelock { color: #17753a; } .etcd { color: #0b5cad; } .zookeeper { color: #9a5700; }
+.fencelock { color: #17753a; } .etcd { color: #0b5cad; } .tuned { color: #8250df; } .zookeeper { color: #9a5700; }
 @media (prefers-color-scheme: dark) {
 svg { color: #f0f6fc; } .card { fill: #0d1117; } .faint, .axis { color: #a2abb5; } .grid { color: #3d444d; }
-.fencelock { color: #56d364; } .etcd { color: #6cb6ff; } .zookeeper { color: #f0b354; }
+.fencelock { color: #56d364; } .etcd { color: #6cb6ff; } .tuned { color: #d2a8ff; } .zookeeper { color: #f0b354; }
 }
-line { stroke: currentColor; } .curve { stroke-width: 2.5; }
+line { stroke: currentColor; }
 .title { font-size: 14px; font-weight: 700; } .start { text-anchor: start; } .end { text-anchor: end; }`
 
 func (c *canvas) text(class string, x, y float64, text string) {
@@ -181,6 +174,21 @@ func (c *canvas) text(class string, x, y float64, text string) {
 
 func (c *canvas) line(class string, x1, y1, x2, y2 float64) {
 	fmt.Fprintf(c, `<line class="%s" x1="%.1f" y1="%.1f" x2="%.1f" y2="%.1f"/>`+"\n", class, x1, y1, x2, y2)
+}
+
+func (c *canvas) bar(class string, left, right, y float64) {
+	fmt.Fprintf(c, `<rect class="%s" x="%.1f" y="%.1f" width="%.1f" height="%.0f"/>`+"\n", class, left, y, right-left, barHeight-1)
+}
+
+// legend writes the names of services side by side, in their colors.
+func (c *canvas) legend(x, y float64, services []charted) {
+	fmt.Fprintf(c, `<text class="title start" x="%.1f" y="%.1f">`, x, y)
+	gap := 0
+	for _, s := range services {
+		fmt.Fprintf(c, `<tspan class="%s" dx="%d">%s</tspan>`, s.class, gap, html.EscapeString(s.name))
+		gap = 14
+	}
+	fmt.Fprintln(c, "</text>")
 }
 
 func (c *canvas) svg(height float64) []byte {

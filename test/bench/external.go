@@ -28,7 +28,9 @@ func (t *trial) useExternal(ctx context.Context, address string) {
 	defer late.Stop()
 	c, err := t.dial(ctx, t.deployment.endpoints, defaultTTL)
 	check(err, "-"+t.flag+" (see -help)")
-	check(c.use(ctx, t.id+"/reachable", false), t.name)
+	l, err := c.lock(ctx, t.id+"/reachable")
+	check(err, t.name)
+	check(l.Unlock(ctx), t.name)
 	c.close()
 	if t.clean != nil {
 		t.deployment.cleanup(func() { t.clean(t.deployment.endpoints, t.id) })

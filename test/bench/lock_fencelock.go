@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -9,28 +10,51 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/test/chaos/traffic"
 )
 
-const metricsPort = ":2381"
-
-func startFencelock(ctx context.Context, s *deployment) { startFencelockWith(ctx, s) }
-
-// startFencelockWith is like startFencelock, and gives the members additional flags.
-func startFencelockWith(ctx context.Context, s *deployment, flags ...string) {
-	launchFencelock(s, func([]string) []string { return flags })
-	s.await(ctx)
+// fencelock is the service as it comes.
+func (b *bench) fencelock() service {
+	start := func(ctx context.Context, s *deployment) { startMembers(ctx, s, b.program) }
+	return service{name: "fencelock", start: start, dial: dialFencelock(0)}
 }
 
-// launchFencelock starts members with the additional flags that fit their addresses, and does not wait for them.
-func launchFencelock(s *deployment, flags func(addresses []string) []string) {
-	path := fencelockPath()
-	s.cluster(":2379", func(i int, dir string, addresses []string) *exec.Cmd {
-		own := addresses[i]
-		cmd := exec.Command(path, "server", "--name", own+":2380", "--peers", strings.Join(addresses, ":2380,")+":2380",
+func (b *bench) withoutHistory() service {
+	start := func(ctx context.Context, s *deployment) { startMembers(ctx, s, b.program, "--history-age", "off") }
+	return service{name: "without a history", start: start, dial: dialFencelock(0)}
+}
+
+func (b *bench) withSemaphores() service {
+	return service{name: "semaphore with a limit of 4", start: b.fencelock().start, dial: dialFencelock(4)}
+}
+
+func (b *bench) overHTTP() service {
+	return service{name: "over HTTP", start: b.fencelock().start, dial: dialHTTP}
+}
+
+// besideService is like ours, but its members run another program.
+func besideService(ours service, program string) service {
+	ours.name = "fencelock of " + filepath.Base(program)
+	ours.start = func(ctx context.Context, s *deployment) { startMembers(ctx, s, program) }
+	return ours
+}
+
+func startFencelock(ctx context.Context, s *deployment) { startMembers(ctx, s, "") }
+
+// startMembers starts fencelock's members with additional flags. If program is empty, it is built.
+func startMembers(ctx context.Context, s *deployment, program string, flags ...string) {
+	if program == "" {
+		program = fencelockPath()
+	}
+	s.etcdCluster(ctx, func(own, dir string, addresses []string) *exec.Cmd {
+		cmd := exec.Command(program, "server", "--name", own+":2380", "--peers", strings.Join(addresses, ":2380,")+":2380",
 			"--data-dir", dir, "--listen-client", own+":2379", "--listen-peer", own+":2380",
 			"--listen-metrics", own+metricsPort, "--listen-http", own+httpPort)
-		cmd.Args = append(cmd.Args, flags(addresses)...)
+		if s.security != noSecurity {
+			cmd.Args = append(cmd.Args, "--tls-dir", s.tlsDir, fmt.Sprint("--client-cert-auth=", s.security == certificates))
+		}
+		cmd.Args = append(cmd.Args, flags...)
 		return cmd
 	})
 }
@@ -42,35 +66,59 @@ var fencelockPath = sync.OnceValue(func() string {
 	return must(filepath.Abs("../../bin/fencelock"))
 })
 
-// connectFencelock returns a dialer for fencelock's own client, whose records are fenced.
-// It uses the calls that w names, and its own TTL.
-func connectFencelock(w workload, user string) dialer {
-	return func(_ context.Context, endpoints []string, _ time.Duration) (conn, error) {
-		c := must(client.New(client.Config{Endpoints: endpoints, Username: user, Password: user}))
-		lock := func(ctx context.Context, name string) (traffic.Lock, error) {
-			l, err := c.Lock(ctx, name)
-			if err != nil {
-				return traffic.Lock{}, err
+// dialFencelock connects fencelock's own client, whose records are fenced. It takes locks, or the permits of
+// semaphores if limit is above zero.
+func dialFencelock(limit int) func(context.Context, target) serviceClient {
+	return func(_ context.Context, to target) serviceClient {
+		c := must(client.New(client.Config{
+			Endpoints: to.endpoints,
+			TTL:       to.ttl,
+			TLSFiles:  to.login.files,
+			Username:  to.login.user,
+			Password:  to.login.user,
+		}))
+		update := func(ctx context.Context, name string) error { return c.Update(ctx, name, rewrite) }
+		open := func(ctx context.Context) (session, error) {
+			s, err := c.NewSession(ctx, to.ttl)
+			lock := func(ctx context.Context, name string) (heldLock, error) {
+				if limit > 0 {
+					return s.Semaphore(name, limit).Acquire(ctx)
+				}
+				return s.Lock(ctx, name)
 			}
-			if w.releasing {
-				return traffic.Lock{Unlock: func(context.Context) error { l.UnlockAsync(); return nil }}, nil
-			}
-			return traffic.Lock{Unlock: l.Unlock, Record: traffic.Record{
-				Load: func(ctx context.Context) ([]byte, error) { e, err := l.KV().Get(ctx, "k"); return e.Value, err },
-				Save: func(ctx context.Context, text []byte) error { _, err := l.KV().Put(ctx, "k", text); return err },
-			}}, nil
+			return session{lock: lock, lost: func() bool { return s.Err() != nil }, record: fencedRecord, update: update}, err
 		}
-		result := conn{lock: lock, close: func() { c.Close() }}
-		if w.optimistic {
-			result.update = func(ctx context.Context, name string) error {
-				return c.Update(ctx, name, func(_ context.Context, tx *client.Tx) error {
-					if _, err := tx.Get("k"); err != nil {
-						return err
-					}
-					return tx.Put("k", value())
-				})
-			}
+		once := func(ctx context.Context, name string, job func()) error {
+			_, err := recipe.Once(ctx, c, recipe.Job{Name: name, Tick: jobTick}, func(context.Context, *client.Lock) error {
+				job()
+				return nil
+			})
+			return err
 		}
-		return result, nil
+		return serviceClient{open: open, close: func() { c.Close() }, once: once}
 	}
+}
+
+// jobTick is the tick of all jobs. Each has a name of its own.
+var jobTick = time.Date(2020, time.January, 1, 0, 0, 0, 0, time.UTC)
+
+func fencedRecord(l heldLock, _ string) traffic.Record {
+	store := l.(*client.Lock).KV()
+	return traffic.Record{
+		Load: func(ctx context.Context) ([]byte, error) {
+			entry, err := store.Get(ctx, "k")
+			return entry.Value, err
+		},
+		Save: func(ctx context.Context, text []byte) error {
+			_, err := store.Put(ctx, "k", text)
+			return err
+		},
+	}
+}
+
+func rewrite(_ context.Context, tx *client.Tx) error {
+	if _, err := tx.Get("k"); err != nil {
+		return err
+	}
+	return tx.Put("k", value())
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"strconv"
 	"strings"
 	"time"
 
@@ -21,9 +22,29 @@ func startRedis(_ context.Context, s *deployment) {
 	s.serve(server, server.Addr())
 }
 
-// pair is a Redis and its replica, treated as one server. When it crashes, the replica is
+// redisService is a single Redis that syncs each write.
+func redisService() service {
+	start := func(ctx context.Context, s *deployment) {
+		startRedis(ctx, s)
+		c := redis.NewClient(redisSettings(s.endpoints[0]))
+		defer c.Close()
+		pid := must(strconv.Atoi(must(c.InfoMap(ctx, "server").Result())["Server"]["process_id"]))
+		s.servers[0] = redisProcess{s.servers[0], pid}
+	}
+	return service{name: "Redis", start: start, dial: dialer(connectRedis).dial}
+}
+
+// redisProcess is a Redis whose processor time can be read.
+type redisProcess struct {
+	server
+	pid int
+}
+
+func (p redisProcess) Pid() int { return p.pid }
+
+// redisPair is a Redis and its replica, treated as one server. When it crashes, the replica is
 // promoted, without the last second of writes.
-type pair struct {
+type redisPair struct {
 	*servers.Server // the primary
 	replica         *servers.Server
 	proxy           *netfault.Proxy // leads to the primary
@@ -34,7 +55,7 @@ func startPair(ctx context.Context, s *deployment) {
 	startRedis(ctx, s)
 	startRedis(ctx, &replica)
 	s.cleanup(replica.stop)
-	p := &pair{s.servers[0].(*servers.Server), replica.servers[0].(*servers.Server), must(netfault.Listen("127.0.0.1:0", s.endpoints[0]))}
+	p := &redisPair{s.servers[0].(*servers.Server), replica.servers[0].(*servers.Server), must(netfault.Listen("127.0.0.1:0", s.endpoints[0]))}
 	s.cleanup(func() { p.proxy.Close() })
 	check(replicate(p.replica, p.Addr()))
 	s.endpoints, s.servers = []string{p.proxy.Addr()}, []server{p}
@@ -48,7 +69,7 @@ func replicate(server *servers.Server, of string) error {
 	return c.Do(context.Background(), "REPLICAOF", host, port).Err()
 }
 
-func (p *pair) Crash() error {
+func (p *redisPair) Crash() error {
 	check(replicate(p.replica, "NO:ONE"))
 	time.Sleep(time.Second) // the replica does not receive this second
 	check(errors.Join(p.Server.Crash(), p.proxy.Close()))
@@ -57,7 +78,7 @@ func (p *pair) Crash() error {
 	return nil
 }
 
-func (p *pair) Launch(...string) error {
+func (p *redisPair) Launch(...string) error {
 	return errors.Join(p.replica.Launch(), replicate(p.replica, p.Addr()))
 }
 

@@ -20,8 +20,12 @@ import (
 
 const zooKeeperJar = "/usr/share/java/zookeeper.jar"
 
-// startZooKeeper starts ZooKeeper, which syncs its logs by default, and uses it for some
-// seconds, so that Java compiles the code that is used most.
+// zooKeeperService is used for a while before it is measured, so that Java compiles the code that is used most.
+func zooKeeperService() service {
+	return service{name: "ZooKeeper", start: startZooKeeper, dial: dialer(connectZooKeeper).dial, warmUpSteps: 15_000}
+}
+
+// startZooKeeper starts ZooKeeper, which syncs its logs by default. Java touches its heap at once; see touchHeap.
 func startZooKeeper(ctx context.Context, s *deployment) {
 	_, err := os.Stat(zooKeeperJar)
 	check(err, "apt-get install zookeeper")
@@ -34,18 +38,19 @@ func startZooKeeper(ctx context.Context, s *deployment) {
 		path := filepath.Join(dir, "zoo.cfg")
 		check(os.WriteFile(path, []byte(config), 0o600))
 		check(os.WriteFile(filepath.Join(dir, "myid"), []byte(fmt.Sprint(i+1)), 0o600))
-		return exec.Command("java", "-cp", zooKeeperJar, "org.apache.zookeeper.server.quorum.QuorumPeerMain", path)
+		return exec.Command("java", "-Xms256m", "-XX:+AlwaysPreTouch", "-cp", zooKeeperJar,
+			"org.apache.zookeeper.server.quorum.QuorumPeerMain", path)
 	})
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	check(world.Until(ctx, func() error {
-		pool, err := workload{name: "warm up", workers: 64, clients: 1, locks: 64}.connect(ctx, service{"ZooKeeper", connectZooKeeper, s.endpoints})
-		defer pool.close()
-		if err == nil {
-			_, _, err = pool.turn(ctx, 4*time.Second)
-		}
-		return err
-	}), "ZooKeeper")
+	for _, endpoint := range s.endpoints {
+		check(world.Until(ctx, func() error {
+			c := dialZooKeeper([]string{endpoint}, defaultTTL)
+			defer c.Close()
+			_, _, err := c.Exists("/")
+			return err
+		}), "ZooKeeper")
+	}
 }
 
 func dialZooKeeper(endpoints []string, ttl time.Duration) *zk.Conn {

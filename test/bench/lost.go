@@ -240,9 +240,8 @@ func (t *trial) client(name string, final bool) *world.Client {
 func (t *trial) finish(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	all := workerPool{workers: len(t.clients)}
 	const hint = "\nThe clients could not finish, so there is no result. Does the server still answer?"
-	if err := all.each(func(i int) error { return t.clients[i].Finish(ctx) }); err != nil {
+	if err := each(len(t.clients), func(i int) { check(t.clients[i].Finish(ctx)) }); err != nil {
 		if strings.Contains(err.Error(), "goroutine ") { // a dump of stacks, which would bury the hint
 			err = errors.New("a client is still waiting for the server")
 		}

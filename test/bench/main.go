@@ -21,14 +21,14 @@ import (
 	"time"
 )
 
-const usage = `Usage: go run -C test/bench . COMMAND [flags]
+const help = `Usage: go run -C test/bench . COMMAND [flags]
 
   lost     count the updates that each lock loses while holders pause, and servers or
            networks fail; with -redis, -etcd, -zookeeper or -postgres, on your own server
-  speed    measure the locks of fencelock, etcd, ZooKeeper and Redis in turn
-  fleet    measure thousands of sessions with one lock each: busy, idle, dying and waiting
+  speed    measure fencelock beside etcd, ZooKeeper and Redis: one caller, fleets of
+           thousands, and members that hang or die; all rows take about 15 minutes
   fences   measure each fenced write beside the same write without a fence
-  chart    draw the output of speed or fleet, from standard input, as an SVG
+  chart    draw the charts in docs from the output of speed, on standard input
 
 COMMAND -help lists a command's flags.`
 
@@ -48,20 +48,18 @@ func main() {
 		benchLost(ctx, parseLost(args))
 	case "speed":
 		benchSpeed(ctx, args)
-	case "fleet":
-		benchFleet(ctx, args)
 	case "fences":
 		benchFences(ctx, args)
 	case "chart":
 		benchChart(args)
 	case "etcd": // a process that this program started, as are the following
-		runPlainEtcd(ctx, args[0], args[1], args[2:])
+		runPlainEtcd(ctx, args[0])
 	case "holders":
 		runHolders(ctx, args[0], args[1], args[2:])
 	case "client":
 		runClient(ctx, args[0], args[1], args[2:])
 	default:
-		fmt.Fprintln(os.Stderr, usage)
+		fmt.Fprintln(os.Stderr, help)
 		os.Exit(2)
 	}
 }
@@ -78,11 +76,16 @@ type options struct {
 // newOptions returns options with the flag that all commands have.
 func newOptions(command string) *options {
 	o := &options{FlagSet: flag.NewFlagSet(command, flag.ExitOnError), run: regexp.MustCompile("")}
-	o.Func("run", "only rows whose name matches this regular `expression`", func(text string) (err error) {
-		o.run, err = regexp.Compile("(?i)" + text)
-		return err
-	})
+	o.Func("run", "only rows whose name matches this regular `expression`", setPattern(&o.run))
 	return o
+}
+
+// setPattern returns the parser of a flag that is a regular expression. It ignores case.
+func setPattern(to **regexp.Regexp) func(string) error {
+	return func(text string) (err error) {
+		*to, err = regexp.Compile("(?i)" + text)
+		return err
+	}
 }
 
 // timed adds the flags of commands that measure time. The subjects take turns in each round,
@@ -138,6 +141,21 @@ func check(err error, about ...string) {
 func must[T any](value T, err error) T {
 	check(err)
 	return value
+}
+
+// try returns the failure of f, instead of letting it end the program.
+func try(f func()) (err error) {
+	defer func() {
+		switch cause := recover().(type) {
+		case nil:
+		case failure:
+			err = cause.error
+		default:
+			panic(cause)
+		}
+	}()
+	f()
+	return nil
 }
 
 // exit reports a failure. It must be deferred by main.

@@ -14,6 +14,7 @@ import (
 	"github.com/go-zookeeper/zk"
 	"github.com/redis/go-redis/v9"
 
+	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/servers"
 	"github.com/fencelock/fencelock/internal/test/skip"
 )
@@ -52,13 +53,17 @@ func needPeers(t *testing.T) {
 	}
 }
 
-// expectChart checks that the chart of a table contains want.
-func expectChart(t *testing.T, table, want string) {
+// expectChart checks that the chart with a file name, drawn from a report, contains want.
+func expectChart(t *testing.T, report, file, want string) {
 	t.Helper()
-	cmd := exec.Command(program, "chart")
-	cmd.Stdin = strings.NewReader(table)
-	if text, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(text), want) {
-		t.Errorf("got the chart %q, %v, want one with %q", text, err, want)
+	dir := t.TempDir()
+	cmd := exec.Command(program, "chart", "-dir", dir)
+	cmd.Stdin = strings.NewReader(report)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("chart: %v: %s", err, out)
+	}
+	if text := require.File(t, dir, file); !strings.Contains(text, want) || strings.Contains(text, "not measured") {
+		t.Errorf("got the chart %q, want one with %q and all services", text, want)
 	}
 }
 
@@ -66,7 +71,7 @@ func TestMistakes(t *testing.T) {
 	expect(t, 2, "COMMAND")
 	expect(t, 1, "no table", "chart")
 	expect(t, 2, "not defined: -faults", "fences", "-faults", "network")
-	expect(t, 1, "none of these:(?s:.*)idle locks", "speed", "-run", "Chubby")
+	expect(t, 1, "none of these:(?s:.*)idle holders", "speed", "-run", "Chubby")
 	expect(t, 1, "none of these:(?s:.*)redsync", "lost", "-run", "Chubby")
 	expect(t, 1, "only pause", "lost", "-redis", "127.0.0.1:1", "-faults", "servers")
 	expect(t, 1, `^bench: -redis needs \S+ or \S+\n$`, "lost", "-redis", "redis://:secret@127.0.0.1:1/x")
@@ -122,11 +127,26 @@ func TestOwnZooKeeper(t *testing.T) {
 	removeNodes(d.endpoints[:1], "fencelock-bench-another") // must return although the server hangs
 }
 
+// small returns the arguments for the smallest form of some rows of speed.
+func small(rows string, more ...string) []string {
+	return append([]string{"speed", "-run", rows, "-divide", "200", "-ttl", "3s", "-rounds", "1", "-turn", "400ms"}, more...)
+}
+
+// rateLine matches a service's line in a table of rates, with processor time in both servers and clients, and no failures.
+func rateLine(row, service string) string {
+	return row + ` \| ` + service + ` \| [1-9][\d,]*/s \| [^|]* (\| [1-9][\d,]* µs ){3}\| [1-9][\d,]* \| 0 \| 0 \| \d+ % \|\n`
+}
+
 func TestSpeed(t *testing.T) {
 	needPeers(t)
-	table := expect(t, 0, `write, unlock \| [1-9]\d*/s( \| [\d.]+ \(.*?\)){3} \|\n\| the same with Update`,
-		"speed", "-run", "write, unlock|with Update", "-rounds", "1", "-turn", "1s")
-	expectChart(t, table, "the same with Update")
+	var lines []string
+	for _, row := range []string{"write, unlock", "the same with Update"} {
+		for _, service := range []string{"fencelock", "etcd Mutex", "tuned Mutex", "ZooKeeper", "Redis"} {
+			lines = append(lines, rateLine(row, service))
+		}
+	}
+	report := expect(t, 0, strings.Join(lines, ".*"), small("write, unlock|with Update")...)
+	expectChart(t, report, "performance.svg", "the same with Update")
 	expect(t, 0, `file \| \d+ µs \| \d+ µs`, "fences", "-run", "file", "-rounds", "1")
 	if got, want := ratios([]float64{2, 9, 40}, []float64{4, 3, 2}), "3.00 (0.50 to 20)"; got != want {
 		t.Errorf("got the ratios %q, want %q", got, want)
@@ -135,18 +155,33 @@ func TestSpeed(t *testing.T) {
 
 // TestFleet checks that each kind of row is printed, and nothing about its figures.
 func TestFleet(t *testing.T) {
-	rows := []string{
-		`2 sessions \| etcd Mutex \| [\d,]+/s`,
-		`80 sessions \| fencelock \| [\d,]+/s .* \d of 2 `,
-		`250 \| [\d.]+ % \| [\d.]+ % \| \d+ MiB`,
-		`50 \| 3s \| [\d.]+ s \| [\d.]+ s \| \d of 5 `,
-		`limit of 4 \| [\d,]+/s \| [\d,]+/s`,
-		`5 sessions \| [\d,]+/s \| [\d,]+/s`,
-		`5 sessions \| TLS and passwords \| [1-9][\d,]*/s`,
-		`5 sessions \| TLS and certificates \| [1-9][\d,]*/s`,
-		`25 \| TLS and passwords \| [\d.]+ % `,
+	lines := []string{
+		rateLine("1,024 clients", "tuned Mutex"),
+		rateLine("TLS and passwords, 64 clients", "fencelock"),
+		rateLine("TLS and passwords, 64 clients", "etcd Mutex"),
+		rateLine("TLS and certificates, 64 clients", "tuned Mutex"),
+		rateLine("HTTP, 64 clients", "over HTTP"),
+		rateLine("queue of 1,024", "semaphore with a limit of 4"),
+		`1,000 hosts \| fencelock \| [\d.]+ .* \| 5 \| 1 in 1 rounds \| 0 \|`,
+		`1,000 hosts \| etcd Mutex \| [\d.]+ .* \| 5 \| 1 in 1 rounds \| 0 \|`,
+		`kills of the leader \| [\d.]+ s \| [\d.]+ s \| \d of 2 \| \d+ \| [\d.]+, [\d.]+ \|`,
+		`idle holders \| [\d.]+ % \| [\d.]+ % \| \d+ MiB`,
+		`holders \| 3s \| [\d.]+ s \| [\d.]+ s \| \d of 5 `,
+		`idle clients with passwords \| [\d.]+ % `,
 	}
-	table := expect(t, 0, strings.Join(rows, "(?s:.*)"), "fleet", "-run", "256|16,000|idle|death|semaphore|history|TLS|passwords",
-		"-divide", "200", "-ttl", "3s", "-rounds", "1", "-turn", "200ms")
-	expectChart(t, table, `<line class="curve fencelock"`)
+	report := expect(t, 0, strings.Join(lines, "(?s:.*)"), small("^1,024 clients|TLS|HTTP|of 1,024|once|kills|holders|with passwords")...)
+	expectChart(t, report, "fleet.svg", "TLS and passwords")
+}
+
+func TestFailingServiceDoesNotEndTheRun(t *testing.T) {
+	dir := t.TempDir() // with only the go command, so there is no Redis
+	check(os.Symlink(must(exec.LookPath("go")), filepath.Join(dir, "go")))
+	t.Setenv("PATH", dir)
+	lines := []string{
+		`unlock, one caller \| Redis \| failed: `,
+		rateLine("unlock, one caller", "etcd Mutex"),
+		rateLine("UnlockAsync, one caller", "etcd Mutex"),
+		`2 of the measurements failed`,
+	}
+	expect(t, 1, strings.Join(lines, "(?s:.*)"), small("one caller", "-services", "Redis|etcd")...)
 }

@@ -36,7 +36,7 @@ func TestQuotedCommands(t *testing.T) {
 // dryRun returns a variant of a command that measures nothing, and what it prints if the command is valid.
 func dryRun(command string) (variant, want string) {
 	if args, ok := strings.CutPrefix(command, "go run -C test/bench . "); ok {
-		return program + " " + args + " stop", `unexpected argument "stop"|chart has no flags`
+		return program + " " + args + " stop", `unexpected argument "stop"`
 	}
 	if target, ok := strings.CutPrefix(command, "make "); ok {
 		return "make --dry-run " + target, `\bgo (run|test) `

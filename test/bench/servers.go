@@ -5,8 +5,6 @@ import (
 	"os/exec"
 	"slices"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-
 	"github.com/fencelock/fencelock/internal/test/servers"
 	"github.com/fencelock/fencelock/test/chaos/world"
 )
@@ -17,7 +15,11 @@ type deployment struct {
 	servers   []server // servers that faults may hit; none if they are the user's own
 	undo      []func() // in the order in which things were created
 
-	root clientv3.Config // the TLS and the login of an etcd client that has all rights
+	// These are for members of fencelock and etcd.
+	metrics  []string // the URL of each
+	security security // set before they start
+	tlsDir   string   // has the certificates, if there is security
+	root     login    // has all rights
 
 	namespaces bool         // each member of a cluster gets a network namespace, if possible
 	net        *world.Hosts // those namespaces, or nil

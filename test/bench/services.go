@@ -7,41 +7,72 @@ import (
 	"github.com/fencelock/fencelock/test/chaos/traffic"
 )
 
-// service is a running lock service and its usual client.
+// service is a lock service whose speed is measured: its servers and its client.
 type service struct {
-	name      string
-	dial      dialer
-	endpoints []string
+	name  string
+	start func(ctx context.Context, s *deployment)
+	dial  func(ctx context.Context, to target) serviceClient
+
+	security    security
+	leaderOnly  bool // its clients are given only the leader's address
+	warmUpSteps int  // how much use new servers need before they are fast
 }
 
-// dialer connects a client. The locks have the given TTL.
+// target tells a client where and how to connect.
+type target struct {
+	endpoints []string
+	ttl       time.Duration // of its sessions
+	login     login
+}
+
+// serviceClient is one client of a service. Closing it ends its sessions, at the latest after their TTL.
+type serviceClient struct {
+	open  func(ctx context.Context) (session, error)
+	close func()
+
+	// once runs a job, unless another client has. It opens the session that it needs. Not all services have it.
+	once func(ctx context.Context, name string, job func()) error
+}
+
+// session is one session of any service.
+type session struct {
+	lock   func(ctx context.Context, name string) (heldLock, error)
+	lost   func() bool
+	record func(l heldLock, name string) traffic.Record // the data behind a held lock
+	update func(ctx context.Context, name string) error // reads and writes that data; nil: it takes lock and unlock
+}
+
+// heldLock is a lock or a permit.
+type heldLock interface {
+	Unlock(ctx context.Context) error
+}
+
+// dialer connects a client that is a single session. The locks have the given TTL.
 type dialer func(ctx context.Context, endpoints []string, ttl time.Duration) (conn, error)
 
-// conn is one client of a service.
+// conn is such a client.
 type conn struct {
-	lock   func(ctx context.Context, name string) (traffic.Lock, error)
-	close  func()
-	update func(ctx context.Context, name string) error // reads and writes a lock's record; nil: with lock and unlock
+	lock  func(ctx context.Context, name string) (traffic.Lock, error)
+	close func()
 }
 
-// use takes and releases a lock, and reads and writes its record if update is set.
-func (c conn) use(ctx context.Context, name string, update bool) error {
-	if update && c.update != nil {
-		return c.update(ctx, name)
+// dial makes a dialer serve as a service's client. The loss of its session shows only in failed calls.
+func (d dialer) dial(ctx context.Context, to target) serviceClient {
+	c := must(d(ctx, to.endpoints, to.ttl))
+	s := session{
+		lock: func(ctx context.Context, name string) (heldLock, error) {
+			l, err := c.lock(ctx, name)
+			return connLock{l}, err
+		},
+		lost:   func() bool { return false },
+		record: func(l heldLock, _ string) traffic.Record { return l.(connLock).lock.Record },
 	}
-	l, err := c.lock(ctx, name)
-	if err == nil && update {
-		if _, err = l.Record.Load(ctx); err == nil {
-			err = l.Record.Save(ctx, value())
-		}
-	}
-	if err != nil {
-		return err
-	}
-	return l.Unlock(ctx)
+	return serviceClient{open: func(context.Context) (session, error) { return s, nil }, close: c.close}
 }
+
+type connLock struct{ lock traffic.Lock }
+
+func (l connLock) Unlock(ctx context.Context) error { return l.lock.Unlock(ctx) }
 
 // defaultTTL is the TTL of the other services' locks when no holder pauses.
 const defaultTTL = 15 * time.Second
-
-func value() []byte { return make([]byte, 100) }

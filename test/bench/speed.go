@@ -4,184 +4,171 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
+	"os"
+	"path/filepath"
+	"regexp"
+	"runtime"
 	"slices"
+	"strconv"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
+
+	"github.com/fencelock/fencelock/client"
 )
 
-// workload is something that callers of a lock service do repeatedly.
-type workload struct {
-	name       string
-	workers    int  // number of concurrent goroutines
-	clients    int  // how many clients they share
-	locks      int  // how many locks they share
-	update     bool // a record is read and written
-	optimistic bool // fencelock does that with Update, which only locks if it has to
-	releasing  bool // fencelock releases its locks with UnlockAsync
-	charted    bool // it is one of the few in the chart
+// bench is one run of the command speed.
+type bench struct {
+	*options
+	only     *regexp.Regexp // selects services by name
+	divide   int
+	ttl      time.Duration
+	program  string // runs fencelock's members; empty: build it from this tree
+	beside   string // another such program, to compare with; empty: none
+	profiles string // a directory; empty: none are written
+
+	running  map[string]*deployment // the servers that the rows of the current table share, by service
+	turns    int                    // how many were begun; it gives each its own lock names
+	failures int
 }
 
-// workloads are in the order of the report.
-func workloads() []workload {
-	return []workload{
-		{name: "lock and unlock, one caller", workers: 1, clients: 1, locks: 1, charted: true},
-		{name: "lock and UnlockAsync, one caller", workers: 1, clients: 1, locks: 1, releasing: true},
-		{name: "64 locks, one client", workers: 64, clients: 1, locks: 64, charted: true},
-		{name: "1,024 locks, one client", workers: 1024, clients: 1, locks: 1024},
-		{name: "64 locks, 64 clients", workers: 64, clients: 64, locks: 64, charted: true},
-		{name: "one lock among 2, with UnlockAsync", workers: 2, clients: 2, locks: 1, releasing: true},
-		{name: "one lock among 8, with UnlockAsync", workers: 8, clients: 8, locks: 1, releasing: true},
-		{name: "one lock among 32, with UnlockAsync", workers: 32, clients: 32, locks: 1, releasing: true},
-		{name: "one lock among 8, with Unlock", workers: 8, clients: 8, locks: 1, charted: true},
-		{name: "lock, read, write, unlock", workers: 1, clients: 1, locks: 1, update: true, charted: true},
-		{name: "the same with Update", workers: 1, clients: 1, locks: 1, update: true, optimistic: true, charted: true},
-		{name: "Update of 64 records", workers: 64, clients: 1, locks: 64, update: true, optimistic: true},
-		{name: "Update of one record by 8 clients", workers: 8, clients: 8, locks: 1, update: true, optimistic: true},
-	}
+// table is a part of the report.
+type table struct {
+	title   string
+	columns []any
+	rows    []row
 }
 
-// benchSpeed starts the servers, measures all services and prints the report. etcd's Mutex
-// uses fencelock's members. All servers sync their logs to disk.
+// row is a measurement. It prints a line of its table for each service.
+type row struct {
+	name    string
+	measure func(ctx context.Context, name string)
+	extra   bool // it is measured only if -run selects it
+}
+
+// tables are in the order of the report.
+func (b *bench) tables() []table {
+	return append(b.rateTables(), b.onceTable(), b.hangTable(), b.killTable(), b.idleTable(), b.deathTable(), b.clientsTable())
+}
+
+// benchSpeed prints the report, row by row. If a measurement fails, its line says so, and the others go on.
 func benchSpeed(ctx context.Context, args []string) {
-	opts := newOptions("speed").timed(8, 300*time.Millisecond)
-	rows := names(workloads(), func(w workload) string { return w.name })
-	opts.parse(args, slices.Concat(rows, names(conditions(), func(c condition) string { return c.name })))
-	var members, zookeeper, redis deployment
-	defer func() { members.stop(); zookeeper.stop(); redis.stop() }()
-	startFencelock(ctx, &members)
-	if slices.ContainsFunc(rows, opts.run.MatchString) {
-		startRedis(ctx, &redis)
-		startZooKeeper(ctx, &zookeeper)
+	b := parseSpeed(args)
+	defer b.stopServers()
+	fmt.Printf("Servers and clients share %d cores. Rates are medians of %d rounds.\n", runtime.NumCPU(), b.rounds)
+	if b.divide > 1 {
+		fmt.Printf("All numbers of callers, sessions, clients and kills are divided by %d.\n", b.divide)
 	}
-	all := []service{
-		{name: "fencelock", endpoints: members.endpoints},
-		{"etcd Mutex", connectEtcd(false), members.endpoints},
-		{"ZooKeeper", connectZooKeeper, zookeeper.endpoints},
-		{"Redis", connectRedis, redis.endpoints},
-	}
-	first := true
-	for _, w := range workloads() {
-		if !opts.run.MatchString(w.name) {
+	began := time.Now()
+	for _, t := range b.tables() {
+		rows := slices.DeleteFunc(t.rows, func(r row) bool { return !b.run.MatchString(r.name) || r.extra && b.run.String() == "" })
+		if len(rows) == 0 {
 			continue
 		}
-		if first {
-			first = false
-			fmt.Printf("| workload | fencelock | against %s | against %s | against %s |\n|%s\n", all[1].name, all[2].name, all[3].name, strings.Repeat("---|", 5))
-		}
-		all[0].dial = connectFencelock(w, "")
-		rates := w.measure(ctx, all, opts)
-		fmt.Printf("| %s | %.0f/s | %s | %s | %s |\n", w.name, median(rates[0]), ratios(rates[0], rates[1]), ratios(rates[0], rates[2]), ratios(rates[0], rates[3]))
-	}
-	for _, condition := range conditions() {
-		if opts.run.MatchString(condition.name) {
-			condition.measure(ctx, &members, opts)
-		}
-	}
-}
-
-// measure lets the services do the same work in turns. It returns a list of rates for
-// each service, with one rate per round.
-func (w workload) measure(ctx context.Context, all []service, opts *options) [][]float64 {
-	pools, rates := make([]workerPool, len(all)), make([][]float64, len(all))
-	for i, s := range all {
-		var err error
-		pools[i], err = w.connect(ctx, s)
-		defer pools[i].close()
-		check(err, w.name, s.name)
-	}
-	length := opts.turn * time.Duration(1+w.workers/256) // long enough for several steps of each worker
-	for round, i := range interleave(1+opts.rounds, len(all)) {
-		rate, _, err := pools[i].turn(ctx, length)
-		check(err, w.name, all[i].name)
-		if round > 0 { // the first one warms up
-			rates[i] = append(rates[i], rate)
-		}
-	}
-	return rates
-}
-
-// interleave yields the round and the subject of each turn. The subjects take turns to begin.
-func interleave(rounds, subjects int) iter.Seq2[int, int] {
-	return func(yield func(round, subject int) bool) {
-		for round := range rounds {
-			for i := range subjects {
-				if !yield(round, (round+i)%subjects) {
-					return
-				}
+		fmt.Printf("\n## %s\n\n", t.title)
+		printRow(t.columns...)
+		fmt.Println("|" + strings.Repeat("---|", len(t.columns)))
+		for _, r := range rows {
+			rowBegan := time.Now()
+			if err := try(func() { r.measure(ctx, r.name) }); err != nil {
+				b.printFailure(ctx, err, r.name)
 			}
+			progress("%q took %.0f s.", r.name, time.Since(rowBegan).Seconds())
 		}
+		b.stopServers()
+	}
+	fmt.Printf("\nThis took %v.\n", time.Since(began).Round(time.Second))
+	if b.profiles != "" {
+		b.writeAllocations()
+	}
+	if b.failures > 0 {
+		check(fmt.Errorf("%d of the measurements failed", b.failures))
 	}
 }
 
-// workerPool runs one workload on one service.
-type workerPool struct {
-	conns   []conn
-	step    func(ctx context.Context, worker int) error
-	workers int
+func parseSpeed(args []string) *bench {
+	b := &bench{options: newOptions("speed").timed(3, time.Second), only: regexp.MustCompile(""), running: map[string]*deployment{}}
+	b.Func("services", "where services are compared, only those whose name matches this regular `expression`", setPattern(&b.only))
+	b.IntVar(&b.divide, "divide", 1, "divide the numbers of callers, sessions, clients and kills by this `number`")
+	b.DurationVar(&b.ttl, "ttl", client.DefaultTTL, "the TTL of all sessions, in whole seconds")
+	b.Func("fencelock", "run the members with this `program`, instead of building it", setPath(&b.program))
+	b.Func("beside", "also measure the rates with members that run this other fencelock `program`", setPath(&b.beside))
+	b.Func("profiles", "write the clients' CPU profile for each turn, and their allocations, to this `directory`", setPath(&b.profiles))
+	var all []string
+	for _, t := range b.tables() {
+		all = append(all, names(t.rows, func(r row) string { return r.name })...)
+	}
+	b.parse(args, all)
+	if b.divide < 1 || b.ttl < 2*time.Second {
+		check(errors.New("-divide must be at least 1, and -ttl at least 2s"))
+	}
+	return b
 }
 
-// connect connects the clients for a workload. Each worker does its step once.
-func (w workload) connect(ctx context.Context, s service) (workerPool, error) {
-	pool := workerPool{workers: w.workers}
-	for range w.clients {
-		c, err := s.dial(ctx, s.endpoints, defaultTTL)
-		if err != nil {
-			return pool, err
-		}
-		pool.conns = append(pool.conns, c)
-	}
-	pool.step = func(ctx context.Context, worker int) error {
-		return pool.conns[worker%w.clients].use(ctx, fmt.Sprintf("bench/%s/%d", w.name, worker%w.locks), w.update)
-	}
-	return pool, pool.each(func(worker int) error { return pool.step(ctx, worker) })
-}
-
-func (c workerPool) each(do func(worker int) error) error {
-	errs := make([]error, c.workers)
-	var working sync.WaitGroup
-	for i := range c.workers {
-		working.Go(func() { errs[i] = do(i) })
-	}
-	working.Wait()
-	return errors.Join(errs...)
-}
-
-func (c workerPool) close() {
-	for _, client := range c.conns {
-		client.close()
+// setPath returns the parser of a flag that names an existing file or directory.
+func setPath(to *string) func(string) error {
+	return func(path string) error {
+		*to = must(filepath.Abs(path)) // go run -C changes the directory, so the whole path is printed
+		_, err := os.Stat(*to)
+		return err
 	}
 }
 
-// turn warms up the workers for length/5, then measures for length. It returns the rate of
-// the steps that end in this time, and the duration of the longest one.
-func (c workerPool) turn(ctx context.Context, length time.Duration) (perSecond float64, longest time.Duration, err error) {
-	var steps atomic.Int64
-	var over atomic.Bool
-	took := make([]time.Duration, c.workers)
-	finished := make(chan error, 1)
-	go func() {
-		finished <- c.each(func(worker int) error {
-			for !over.Load() {
-				begin := time.Now()
-				if err := c.step(ctx, worker); err != nil {
-					return err
-				}
-				took[worker] = max(took[worker], time.Since(begin))
-				steps.Add(1)
-			}
-			return nil
-		})
-	}()
-	time.Sleep(length / 5)
-	before, begin := steps.Load(), time.Now()
-	time.Sleep(length)
-	perSecond = float64(steps.Load()-before) / time.Since(begin).Seconds()
-	over.Store(true)
-	err = <-finished
-	return perSecond, slices.Max(took), err
+// scale returns the number that stands in for n, given -divide.
+func (b *bench) scale(n int) int { return min(n, max(2, n/b.divide)) }
+
+// selected returns the services that -services selects.
+func (b *bench) selected(all ...service) []service {
+	return slices.DeleteFunc(slices.Clone(all), func(s service) bool { return !b.only.MatchString(s.name) })
+}
+
+// servers returns the servers of a service. The first row of a table that needs them starts them and warms them up.
+func (b *bench) servers(ctx context.Context, s service) *deployment {
+	if b.running[s.name] == nil {
+		d := &deployment{security: s.security}
+		b.running[s.name] = d
+		s.start(ctx, d)
+		b.warmUp(ctx, s, d)
+	}
+	return b.running[s.name]
+}
+
+// discardServers stops the servers of a service, so that its next measurement gets new ones.
+func (b *bench) discardServers(name string) {
+	if d := b.running[name]; d != nil {
+		d.stop()
+		delete(b.running, name)
+	}
+}
+
+func (b *bench) stopServers() {
+	for name := range b.running {
+		b.discardServers(name)
+	}
+}
+
+// attempt runs a measurement of one service for a row, and reports whether it succeeded. If not, it prints the reason.
+func (b *bench) attempt(ctx context.Context, row string, s service, measure func()) bool {
+	err := try(measure)
+	if err != nil {
+		b.discardServers(s.name)
+		b.printFailure(ctx, err, row, s.name)
+	}
+	return err == nil
+}
+
+// printFailure prints a line that ends with the error. If the run was interrupted, it ends the program instead.
+func (b *bench) printFailure(ctx context.Context, err error, cells ...any) {
+	check(ctx.Err())
+	b.failures++
+	reason, _, _ := strings.Cut(err.Error(), "\n")
+	printRow(append(cells, "failed: "+strings.ReplaceAll(reason, "|", `\|`))...)
+}
+
+func printRow(cells ...any) {
+	for _, cell := range cells {
+		fmt.Printf("| %v ", cell)
+	}
+	fmt.Println("|")
 }
 
 func median(list []float64) float64 {
@@ -196,13 +183,28 @@ func ratios(ours, others []float64) string {
 	for i := range ours {
 		list[i] = ours[i] / others[i]
 	}
+	return spread(list)
+}
+
+// spread formats the median, minimum and maximum.
+func spread(list []float64) string {
 	return fmt.Sprintf("%s (%s to %s)", short(median(list)), short(slices.Min(list)), short(slices.Max(list)))
 }
 
-// short formats a ratio with two or three digits.
+// short formats a number with two or three digits.
 func short(x float64) string {
 	if x < 10 {
 		return fmt.Sprintf("%.2f", x)
 	}
 	return fmt.Sprintf("%.0f", x)
+}
+
+func seconds(d time.Duration) string { return fmt.Sprintf("%.2f s", d.Seconds()) }
+
+// thousands formats n with commas.
+func thousands(n int) string {
+	if n < 1000 {
+		return strconv.Itoa(n)
+	}
+	return fmt.Sprintf("%s,%03d", thousands(n/1000), n%1000)
 }

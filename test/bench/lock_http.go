@@ -14,21 +14,6 @@ import (
 
 const httpPort = ":2382"
 
-// overHTTP compares sessions over HTTP with those of the Go client.
-func overHTTP(ctx context.Context, opts fleetOptions) {
-	native := load{service: fencelockFleet(0), sessions: opts.scale(smallFleet), clients: smallFleet}
-	loads := []load{native, native.on(fleetService{"HTTP", startFencelock, dialHTTP})}
-
-	samples := measureLoads(ctx, opts, loads)
-	printHeader("lock and unlock", "client", "rate", "against Go", "sessions lost", "failed calls", "clients, per pair", "members, per pair")
-	against := []string{"", ratios(samples[1].rates(), samples[0].rates())}
-	for i, name := range []string{"Go", "HTTP"} {
-		sum := samples[i].total()
-		printRow(thousands(native.sessions)+" sessions", name, samples[i].rate(), against[i], sum.sessionsLost, sum.failures,
-			sum.perPair(sum.clientCPU), sum.perPair(sum.memberCPU))
-	}
-}
-
 // httpClient uses the HTTP API of one member, as docs/http.md describes it.
 type httpClient struct {
 	http     *http.Client
@@ -39,12 +24,12 @@ type httpClient struct {
 }
 
 // dialHTTP returns a client for a random member.
-func dialHTTP(endpoints []string, ttl time.Duration) fleetClient {
-	host, _, err := net.SplitHostPort(endpoints[rand.N(len(endpoints))])
+func dialHTTP(_ context.Context, to target) serviceClient {
+	host, _, err := net.SplitHostPort(to.endpoints[rand.N(len(to.endpoints))])
 	check(err)
 	ctx, stop := context.WithCancel(context.Background())
-	c := &httpClient{http: &http.Client{Transport: &http.Transport{}}, base: "http://" + host + httpPort + "/v1/", ttl: ttl, ctx: ctx}
-	return fleetClient{c.open, func() {
+	c := &httpClient{http: &http.Client{Transport: &http.Transport{}}, base: "http://" + host + httpPort + "/v1/", ttl: to.ttl, ctx: ctx}
+	return serviceClient{open: c.open, close: func() {
 		stop()
 		c.renewing.Wait()
 		c.http.CloseIdleConnections()
@@ -76,7 +61,7 @@ func (c *httpClient) open(ctx context.Context) (session, error) {
 		}
 		return l, err
 	}
-	return session{lock, lost.Load}, nil
+	return session{lock: lock, lost: lost.Load}, nil
 }
 
 // call sends a request, and returns the headers of a successful response.

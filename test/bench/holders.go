@@ -1,0 +1,202 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/test/chaos/world"
+)
+
+// startHolders opens n of fencelock's sessions on some clients. Each holds one lock.
+func startHolders(ctx context.Context, servers *deployment, prefix string, clients, n int, ttl time.Duration) *fleet {
+	f := openFleet(ctx, service{dial: dialFencelock(0)}, servers, clients, n, ttl)
+	servers.cleanup(f.close)
+	f.hold(ctx, prefix)
+	return f
+}
+
+func (b *bench) idleTable() table {
+	return table{
+		title: "Idle holders on 16 clients",
+		columns: []any{"workload", "members, of a core", "clients, of a core", "largest member", "requests per holder",
+			"locks lost while idle", "after kill -9 of the leader"},
+		rows: []row{{name: "50,000 idle holders", measure: b.idleHolders}},
+	}
+}
+
+// idleHolders measures what holders cost while they do nothing, and then kills the leader.
+func (b *bench) idleHolders(ctx context.Context, name string) {
+	const received = "grpc_server_msg_received_total"
+	servers := b.servers(ctx, b.fencelock())
+	n := b.scale(50_000)
+	holders := startHolders(ctx, servers, "held/", sharedClients, n, b.ttl)
+	sleep(ctx, b.ttl/3) // each session has been renewed
+
+	requestsBefore, before := servers.metric(ctx, received), servers.usage()
+	sleep(ctx, b.ttl)
+	used := servers.usage().minus(before)
+	requests := (servers.metric(ctx, received) - requestsBefore) / used.elapsed.Seconds() / float64(n)
+	largest := 0
+	for _, m := range servers.servers {
+		largest = max(largest, memory(m.(*member).Pid()))
+	}
+	lostIdle := holders.locksLost()
+
+	check(servers.leaderLast(ctx)[2].Crash())
+	sleep(ctx, 2*b.ttl) // a new leader restarts every lease, so a lease that is not renewed outlasts one TTL
+	check(ctx.Err())
+	printRow(name, used.shareOfCore(used.servers), used.shareOfCore(used.clients), fmt.Sprintf("%d MiB", largest>>20),
+		fmt.Sprintf("%.2f/s", requests), lostIdle, holders.locksLost()-lostIdle)
+}
+
+func (b *bench) clientsTable() table {
+	return table{
+		title: "Idle holders that are each a client",
+		columns: []any{"workload", "members, of a core", "clients, of a core", "locks lost while idle", "after a grant",
+			"after a change of the leader", "after kill -9 of the leader"},
+		rows: []row{
+			{name: "5,000 idle clients without users", measure: b.idleClients(noSecurity), extra: true},
+			{name: "5,000 idle clients with passwords", measure: b.idleClients(passwords)},
+			{name: "5,000 idle clients with certificates", measure: b.idleClients(certificates), extra: true},
+		},
+	}
+}
+
+// idleClients measures holders that are each a client of their own and do nothing. Then it grants
+// another user a prefix, hands the leadership to another member, and kills that one.
+func (b *bench) idleClients(kind security) func(context.Context, string) {
+	return func(ctx context.Context, name string) {
+		defer b.stopServers()
+		s := b.fencelock()
+		s.security = kind
+		servers := b.servers(ctx, s)
+		n := b.scale(5000)
+		holders := startHolders(ctx, servers, "held/", n, n, b.ttl)
+
+		before := servers.usage()
+		sleep(ctx, 2*b.ttl) // by default, that is as long as a client reuses a login
+		used := servers.usage().minus(before)
+		lostIdle := holders.locksLost()
+
+		servers.grant(ctx, "another", "other/")
+		sleep(ctx, b.ttl)
+		lostGranted := holders.locksLost()
+		servers.moveLeader(ctx)
+		sleep(ctx, 2*b.ttl) // a new leader restarts every lease
+		lostMoved := holders.locksLost()
+		check(servers.leaderLast(ctx)[2].Crash())
+		sleep(ctx, 2*b.ttl)
+		check(ctx.Err())
+		printRow(name, used.shareOfCore(used.servers), used.shareOfCore(used.clients), lostIdle, lostGranted-lostIdle,
+			lostMoved-lostGranted, holders.locksLost()-lostMoved)
+	}
+}
+
+// moveLeader hands the leadership to another member, as a leader does before it stops.
+func (s *deployment) moveLeader(ctx context.Context) {
+	leader := s.leader(ctx)
+	etcd := s.dialRoot()
+	defer etcd.Close()
+	follower := must(etcd.Status(ctx, s.endpoints[(leader+1)%len(s.endpoints)])).Header.MemberId
+	conn := must(etcd.Dial(s.endpoints[leader]))
+	defer conn.Close()
+	must(pb.NewMaintenanceClient(conn).MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: follower}))
+}
+
+const (
+	doomedPrefix = "doomed/"
+	doomedReady  = "all locks are held"
+)
+
+// runHolders is the process that massDeath kills.
+func runHolders(ctx context.Context, n, ttl string, endpoints []string) {
+	startHolders(ctx, &deployment{endpoints: endpoints}, doomedPrefix, sharedClients, must(strconv.Atoi(n)), must(time.ParseDuration(ttl)))
+	fmt.Println(doomedReady)
+	<-ctx.Done()
+}
+
+func (b *bench) deathTable() table {
+	return table{
+		title: "Holders that die together",
+		columns: []any{"workload", "TTL", "first lock free after", "last lock free after", "other locks lost",
+			"a bystander's longest lock and unlock"},
+		rows: []row{{name: "death of 10,000 holders", measure: b.massDeath}},
+	}
+}
+
+// massDeath kills a process with many holders, and measures when their locks are free and
+// what other sessions notice.
+func (b *bench) massDeath(ctx context.Context, name string) {
+	servers := b.servers(ctx, b.fencelock())
+	others := startHolders(ctx, servers, "held/", sharedClients, b.scale(1000), b.ttl)
+	bystander := openFleet(ctx, b.fencelock(), servers, 1, 1, b.ttl)
+	defer bystander.close()
+
+	n := b.scale(10_000)
+	args := append([]string{"holders", strconv.Itoa(n), b.ttl.String()}, servers.endpoints...)
+	doomed := must(world.Launch(&world.Host{}, exec.Command(must(os.Executable()), args...)))
+	servers.cleanup(func() { _ = doomed.Kill() })
+	for !strings.Contains(doomed.Text(), doomedReady) {
+		if !doomed.Running() {
+			check(fmt.Errorf("the holders' process has exited: %s", doomed.Text()))
+		}
+		sleep(ctx, 100*time.Millisecond)
+		check(ctx.Err())
+	}
+	sleep(ctx, b.ttl/3) // each session has been renewed
+
+	etcd := servers.dialRoot()
+	defer etcd.Close()
+	prefix := must(keys.NewSpace(keys.DefaultNamespace)).Locks(doomedPrefix)
+	countKeys := func() int { // claims and seals: both go with their lease
+		return int(must(etcd.Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())).Count)
+	}
+	held := countKeys()
+
+	var longest time.Duration
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	watching, stop := context.WithCancel(ctx)
+	defer stop()
+	watcher.Go(func() { longest = longestPair(watching, bystander.sessions[0]) })
+
+	check(doomed.Kill())
+	killed := time.Now()
+	var first, last time.Duration
+	for left := held; left > 0; {
+		sleep(ctx, 100*time.Millisecond)
+		left = countKeys()
+		last = time.Since(killed)
+		if left < held && first == 0 {
+			first = last
+		}
+	}
+	sleep(ctx, b.ttl/3) // a holder whose renewals were delayed may not have reached its deadline yet
+	stop()
+	watcher.Wait()
+
+	printRow(name, b.ttl, seconds(first), seconds(last), fmt.Sprintf("%d of %d", others.locksLost(), len(others.locks)),
+		seconds(longest))
+}
+
+// longestPair locks and unlocks every 10 ms until ctx ends. It returns the longest time that
+// a pair took, including retries after errors.
+func longestPair(ctx context.Context, s session) (longest time.Duration) {
+	for ctx.Err() == nil {
+		begin := time.Now()
+		_ = world.Until(ctx, func() error { return pair(ctx, s, "bystander") }) // fails only when ctx ends
+		longest = max(longest, time.Since(begin))
+		sleep(ctx, 10*time.Millisecond)
+	}
+	return longest
+}

@@ -1,0 +1,175 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"slices"
+	"time"
+)
+
+// rateTables returns the tables that compare how often services can do the same work.
+func (b *bench) rateTables() []table {
+	ours := b.fencelock()
+	mutexes := []service{ours, mutexService(false), mutexService(true)}
+	all := append(slices.Clone(mutexes), zooKeeperService(), redisService())
+	one := workload{callers: 1, sessions: 1, clients: 1, brief: true}
+	oneClient := func(callers int) workload { return workload{callers: callers, sessions: 1, clients: 1, brief: true} }
+	eight := workload{callers: 8, sessions: 8, clients: 8, oneLock: true, brief: true}
+	clients := func(n int) workload { return workload{callers: n, sessions: n, clients: n} }
+	shared := func(n int) workload { return workload{callers: n, sessions: n, clients: sharedClients} }
+	queue := func(n int) workload { return workload{callers: n, sessions: n, clients: sharedClients, oneLock: true} }
+	slowed := clients(1024)
+	slowed.slowed = true
+
+	columns := []any{"workload", "service", "rate", "fencelock against it", "processor time per pair", "in the servers", "in the clients",
+		"allocations in the clients", "failed calls", "sessions lost", "other programs, of the machine"}
+	return []table{
+		{"Beside other locks", columns, []row{
+			b.rateRow("lock and unlock, one caller", one, pair, all...),
+			b.rateRow("lock and UnlockAsync, one caller", one, pairAsync, all...),
+			b.rateRow("64 locks, one client", oneClient(64), pair, all...),
+			b.rateRow("1,024 locks, one client", oneClient(1024), pair, all...),
+			b.rateRow("64 clients", clients(64), pair, all...),
+			b.rateRow("one lock among 8, with UnlockAsync", eight, pairAsync, all...),
+			b.rateRow("one lock among 8, with Unlock", eight, pair, all...),
+			b.rateRow("one lock among 8, held for 1 ms", eight, pairWithWork, all...),
+			b.rateRow("lock, read, write, unlock", one, readAndWrite, all...),
+			b.rateRow("the same with Update", one, update, all...),
+			b.rateRow("Update of 64 records", oneClient(64), update, all...),
+			b.rateRow("Update of one record by 8 clients", eight, update, all...),
+		}},
+		{"A fleet", columns, []row{
+			b.rateRow("1,024 sessions on 16 clients", shared(1024), pair, mutexes...),
+			b.rateRow("4,096 sessions on 16 clients", shared(4096), pair, mutexes...),
+			b.rateRow("16,000 sessions on 16 clients", shared(16_000), pair, ours),
+			b.rateRow("1,024 clients", clients(1024), pair, mutexes...),
+			b.rateRow("4,096 clients", clients(4096), pair, mutexes...),
+		}},
+		{"Members that are stopped 7/8 of the time", columns, []row{
+			b.rateRow("slow members under 1,024 clients", slowed, pair, ours, mutexService(false)),
+		}},
+		{"TLS on all ports, and ten users with passwords", columns, []row{
+			b.rateRow("TLS and passwords, 64 clients", clients(64), pair, secured(passwords, mutexes)...),
+		}},
+		{"TLS on all ports, and ten users with certificates", columns, []row{
+			b.rateRow("TLS and certificates, 64 clients", clients(64), pair, secured(certificates, mutexes)...),
+		}},
+		{"Other ways to use fencelock", columns, []row{
+			b.rateRow("HTTP, 64 clients", clients(64), pair, ours, b.overHTTP()),
+			b.rateRow("history, 1,024 sessions on 16 clients", shared(1024), pair, ours, b.withoutHistory()),
+			b.rateRow("queue of 8", queue(8), pair, ours, b.withSemaphores()),
+			b.rateRow("queue of 1,024", queue(1024), pair, ours, b.withSemaphores()),
+		}},
+	}
+}
+
+// sharedClients is the number of clients in the rows whose sessions do not each have their own.
+const sharedClients = 16
+
+// rateRow lets the services do the same work in turns. The first of them is fencelock.
+func (b *bench) rateRow(name string, w workload, do step, services ...service) row {
+	return row{name: name, measure: func(ctx context.Context, name string) {
+		w := w
+		w.callers, w.sessions, w.clients, w.step = b.scale(w.callers), b.scale(w.sessions), b.scale(w.clients), do
+		subjects := b.selected(services...)
+		if b.beside != "" {
+			subjects = append(subjects, besideService(services[0], b.beside))
+		}
+
+		results, failed := make([]series, len(subjects)), make([]bool, len(subjects))
+		for round, i := range interleave(b.rounds, len(subjects)) {
+			if !failed[i] {
+				failed[i] = !b.attempt(ctx, name, subjects[i], func() { results[i] = append(results[i], b.takeTurn(ctx, w, subjects[i], round)) })
+			}
+		}
+
+		for i, s := range subjects {
+			if failed[i] {
+				continue
+			}
+			against, sum := "", results[i].total()
+			if i > 0 && !failed[0] && subjects[0].name == services[0].name {
+				against = ratios(results[0].rates(), results[i].rates())
+			}
+			printRow(name, s.name, thousands(int(median(results[i].rates())))+"/s", against,
+				microseconds(sum.servers+sum.clients, sum.pairs), microseconds(sum.servers, sum.pairs), microseconds(sum.clients, sum.pairs),
+				thousands(int(sum.allocations/sum.pairs)), sum.failures, sum.sessionsLost, sum.shareOfOthers())
+		}
+	}}
+}
+
+// microseconds formats the nth part of d.
+func microseconds(d time.Duration, n int64) string {
+	return thousands(int(d.Microseconds()/n)) + " µs"
+}
+
+// interleave yields the round and the subject of each turn. The subjects take turns to begin.
+func interleave(rounds, subjects int) iter.Seq2[int, int] {
+	return func(yield func(round, subject int) bool) {
+		for round := range rounds {
+			for i := range subjects {
+				if !yield(round, (round+i)%subjects) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// step is what a caller does repeatedly. Each counts as a pair of lock and unlock.
+type step func(ctx context.Context, s session, name string) error
+
+func pair(ctx context.Context, s session, name string) error {
+	l, err := s.lock(ctx, name)
+	if err != nil {
+		return err
+	}
+	return l.Unlock(ctx)
+}
+
+// pairAsync does not wait for the release, if the service allows that.
+func pairAsync(ctx context.Context, s session, name string) error {
+	l, err := s.lock(ctx, name)
+	if err != nil {
+		return err
+	}
+	if async, ok := l.(interface{ UnlockAsync() }); ok {
+		async.UnlockAsync()
+		return nil
+	}
+	return l.Unlock(ctx)
+}
+
+// pairWithWork holds the lock for a millisecond. It sleeps, as a holder does that waits for a database.
+func pairWithWork(ctx context.Context, s session, name string) error {
+	l, err := s.lock(ctx, name)
+	if err != nil {
+		return err
+	}
+	time.Sleep(time.Millisecond)
+	return l.Unlock(ctx)
+}
+
+// readAndWrite reads and writes a record under its lock.
+func readAndWrite(ctx context.Context, s session, name string) error {
+	l, err := s.lock(ctx, name)
+	if err != nil {
+		return err
+	}
+	record := s.record(l, name)
+	if _, err = record.Load(ctx); err == nil {
+		err = record.Save(ctx, value())
+	}
+	return errors.Join(err, l.Unlock(ctx))
+}
+
+// update is like readAndWrite, but uses fencelock's Update, which only locks if it has to.
+func update(ctx context.Context, s session, name string) error {
+	if s.update == nil {
+		return readAndWrite(ctx, s, name)
+	}
+	return s.update(ctx, name)
+}
+
+func value() []byte { return make([]byte, 100) }
