@@ -32,7 +32,7 @@ type Kind string
 // The kinds of events that are about a claim.
 const (
 	Acquired Kind = "acquired" // the claim holds from now on
-	Released Kind = "released" // by its owner, or by anybody with its sequencer; the history does not say who
+	Released Kind = "released" // by its owner, or by anybody with its sequencer
 	Expired  Kind = "expired"  // its lease has run out, or somebody has revoked it
 	Broken   Kind = "broken"   // somebody has taken it away, and left a record of that
 	Ended    Kind = "ended"    // the store does not show how: another tool has deleted it, or the store was full
@@ -67,9 +67,12 @@ type Event struct {
 	// Reason is why a hold was taken, for Acquired and Held, or why the claim was Broken.
 	Reason string `json:"reason,omitempty"`
 
+	// User is the authenticated user who has taken the claim, for Acquired and Held, or who has Released or Broken it.
+	// It is empty if the cluster had no users, or another tool has written the claim.
+	User string `json:"user,omitempty"`
+
 	// These are set only for Broken.
 	Waiting bool   `json:"waiting,omitempty"` // the claim did not hold yet
-	User    string `json:"user,omitempty"`    // who broke it, as authenticated; empty if the cluster has no users
 	By      string `json:"by,omitempty"`      // who broke it, in the breaker's own words
 
 	// These are set only for Gap. From is zero if there is no record of any time before To.

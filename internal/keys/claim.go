@@ -35,6 +35,9 @@ func ClaimOf(lock string, kv Stored) Claim {
 		Token:      fencing.Token(kv.GetCreateRevision()),
 		Lease:      kv.GetLease(),
 	}
+	if c.Lease == 0 { // see Stamp
+		c.User = ""
+	}
 	if c.Kind == KindHold && (c.Lease == 0 || NamesLease(c.Key, c.Lease)) {
 		c.Kind, c.Reason = "", ""
 	}

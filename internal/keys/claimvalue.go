@@ -15,6 +15,9 @@ const (
 	Permit    Mode = "permit"    // with other claims on a semaphore, up to its limit
 )
 
+// known reports whether fencelock stores this mode. A value without such a mode is another tool's.
+func (m Mode) known() bool { return m == Exclusive || m == Shared }
+
 // Purpose says what a claim is for, if that changes what the waiters of its lock mean. It is "" for an
 // ordinary lock. With any other purpose, waiting is normal operation: the lock is not contended, and its waits
 // are no part of a deadlock. A lock has the purpose of its first holder. It is not verified, and gives no rights.
@@ -37,7 +40,7 @@ func (p Purpose) Valid() bool {
 // can renew or release it. A claim without a kind shares its session with others.
 const KindHold = "hold"
 
-// ClaimValue is what a claim says about itself, in JSON. Except for Moving and Tentative, it is
+// ClaimValue is what a claim says about itself, in JSON. Except for Moving, Tentative and User, it is
 // written once, with the claim, and never changed.
 type ClaimValue struct {
 	Owner  string            `json:"owner,omitempty"`  // who has put the claim; "host:pid" by default
@@ -60,6 +63,10 @@ type ClaimValue struct {
 
 	// Tentative says that this request does not wait, and deletes the claim if it finds the lock taken.
 	Tentative bool `json:"tentative,omitempty"`
+
+	// User is the authenticated user who has put the claim last, or "" if the cluster had no users. It is safe to print.
+	// Members set it, see [Stamp]; clients leave it empty. Plain etcd stores whatever a client has sent.
+	User string `json:"user,omitempty"`
 }
 
 // Encode returns the JSON that is stored under the claim's key.
@@ -76,6 +83,10 @@ func DecodeClaim(value []byte) ClaimValue {
 	if len(value) == 0 || json.Unmarshal(value, &v) != nil {
 		return ClaimValue{Mode: Exclusive}
 	}
+	if !v.Mode.known() { // members leave such a value alone
+		v.User = ""
+	}
+	v.User = printable(v.User)
 	if v.Mode != Shared {
 		v.Mode = Exclusive
 	}

@@ -24,7 +24,8 @@
 // range of one queue never includes another.
 //
 // Stored keys and values are input: any user may have written them, with any tool. Each has
-// one parser, in this package, which validates it.
+// one parser, in this package, which validates it. Members write the authenticated user into
+// claims and seals: see [Stamp].
 //
 // The queue is the one that etcd's concurrency.Mutex uses with the prefix
 // "fencelock/lock/<name>/@": clients of both wait in the same queue.

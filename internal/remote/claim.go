@@ -31,6 +31,7 @@ func decodeClaim(lock string, kv *mvccpb.KeyValue) storedClaim {
 // put rewrites the claim, with or without the announcement of a move.
 func (claim storedClaim) put(moving bool, lease clientv3.OpOption) clientv3.Op {
 	claim.Moving = moving
+	claim.User = "" // a member names the caller, who may be another user than the one that has put the claim
 	return clientv3.OpPut(claim.Key, claim.Encode(), lease)
 }
 

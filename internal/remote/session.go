@@ -172,7 +172,7 @@ func findSession(ctx context.Context, c *core.Core, named Session) (session, err
 	return s, err
 }
 
-func (s session) userKey() string { return s.seal + "/user" }
+func (s session) userKey() string { return s.seal + keys.SealUserSuffix }
 
 // ifOpen returns a transaction that succeeds if the session exists, and belongs to the caller.
 func (s session) ifOpen(ops ...clientv3.Op) conn.Txn {

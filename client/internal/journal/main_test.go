@@ -38,9 +38,14 @@ type session struct {
 // newSession grants a lease and puts the seal.
 func newSession(t testing.TB, cluster *clustertest.Cluster) *session {
 	t.Helper()
-	s := &session{t: t, etcd: cluster.Client(t), over: make(chan error, 100)}
+	return newSessionWith(t, clientv3.Config{Endpoints: cluster.Endpoints()})
+}
+
+func newSessionWith(t testing.TB, cfg clientv3.Config) *session {
+	t.Helper()
+	s := &session{t: t, etcd: new(grpcfault.Injector).Client(t, cfg), over: make(chan error, 100)}
 	var err error
-	s.conn, err = conn.Dial(conn.Config{Etcd: s.faults.Client(t, clientv3.Config{Endpoints: cluster.Endpoints()}), Timeout: time.Minute})
+	s.conn, err = conn.Dial(conn.Config{Etcd: s.faults.Client(t, cfg), Timeout: time.Minute})
 	require.NoError(t, err)
 	t.Cleanup(s.conn.Close)
 	lease, err := conn.Hedge(bounded(t), s.conn, func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {

@@ -144,7 +144,7 @@ func (t *tracker) applyRevision(events []history.Event, changes []change, now ti
 			queue := c.queue()
 			for _, claim := range t.queues.Grant(queue, keys.Rule{Semaphore: c.Type != keys.ClaimKey, Limit: t.limits[queue]}) {
 				e := c.event(history.Acquired, claim)
-				e.Reason = claim.Reason
+				e.User, e.Reason = claim.User, claim.Reason
 				if _, already := t.held[idOf(e)]; !already {
 					emit(e)
 				}
@@ -183,7 +183,7 @@ func (t *tracker) remove(c change, from *evidence) (_ history.Event, ok bool) {
 	case !held:
 		return history.Event{}, false
 	case sealPut:
-		e.Kind = history.Released
+		e.Kind, e.User = history.Released, from.user
 		return e, true
 	case sealDeleted:
 		e.Kind = history.Expired
@@ -199,6 +199,7 @@ func (t *tracker) remove(c change, from *evidence) (_ history.Event, ok bool) {
 type evidence struct {
 	seals  keys.SealChanges
 	breaks map[id]keys.BreakValue
+	user   string // as stamped on its seals; a revision has one user, even if it has several sessions
 }
 
 func evidenceIn(changes []change) *evidence {
@@ -207,6 +208,9 @@ func evidenceIn(changes []change) *evidence {
 		switch {
 		case c.Type == keys.SealKey:
 			found.seals.Note(c.Space, c.key, c.revision, !c.deleted)
+			if found.user == "" {
+				found.user = abridge(keys.ParseSeal(c.key, c.value, c.lease).User)
+			}
 		case c.Type == keys.BreakKey && !c.deleted:
 			name, semaphore, token, _ := c.Space.BreakOf(c.key)
 			broken := id{namespaceOf(c.Space), history.ClaimID{Lock: name, Semaphore: semaphore, Token: token}}
@@ -228,6 +232,9 @@ func (c change) queue() string {
 func (c change) claim() keys.Claim {
 	whole := keys.DecodeClaim(c.value)
 	value := keys.ClaimValue{Owner: abridge(whole.Owner), Reason: abridge(whole.Reason), Mode: whole.Mode, Seal: whole.Seal}
+	if c.lease != 0 { // see keys.Stamp
+		value.User = abridge(whole.User)
+	}
 	if c.Type == keys.PermitKey {
 		value.Mode = keys.Permit
 	}

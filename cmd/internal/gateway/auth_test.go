@@ -2,6 +2,7 @@ package gateway_test
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"path/filepath"
 	"strings"
@@ -199,4 +200,30 @@ func TestWaiterWhosePasswordIsChanged(t *testing.T) {
 		t.Errorf("got %d %s, want 401", r.status, r.body)
 	}
 	ann.as("root").want(200, "POST /v1/locks/ann/a", "") // no claim is left
+}
+
+// Claims and releases are recorded under the caller's user, in a session as for a hold.
+func TestHistoryNamesTheCaller(t *testing.T) {
+	members := oneMember(t)
+	enableUsers(t, members)
+	ann := serve(t, members.Endpoints()...).as("ann")
+	root := ann.as("root")
+	s := ann.open("ttl=60&prefix=ann/")
+	ann.take("ann/a", s.request(1))
+	ann.want(204, "DELETE /v1/locks/ann/a?"+s.request(1), "")
+	root.want(204, "DELETE /v1/locks/ann/a", "", ann.take("ann/a", s.request(2)))
+	ann.want(204, "DELETE /v1/locks/ann/a", "", root.take("ann/a", "ttl=60"))
+	ann.take("ann/a", s.request(3))
+	ann.want(204, "DELETE "+s.path(), "")
+
+	const want = "[{acquired ann} {released ann} {acquired ann} {released root} " +
+		"{acquired root} {released ann} {acquired ann} {released ann}]"
+	var got struct{ Events []struct{ Kind, User string } }
+	require.Eventually(t, limit, 20*time.Millisecond, "eight events", func() bool {
+		require.NoError(t, json.Unmarshal([]byte(ann.want(200, "GET /v1/history?prefix=ann/", "").body), &got))
+		return len(got.Events) >= 8
+	})
+	if fmt.Sprint(got.Events) != want {
+		t.Errorf("got %v, want %s", got.Events, want)
+	}
 }
