@@ -105,6 +105,23 @@ func TestHedgeWithoutAnyAnswer(t *testing.T) {
 	})
 }
 
+// After an election, the members end all attempts that were lost with the leader. One duplicate replaces them.
+func TestAttemptsThatFailTogetherAreRepeatedOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		elected := time.Now().Add(1500 * time.Millisecond) // by then, there are three attempts
+		follower := func(ctx context.Context) (int, error) {
+			if wait.Sleep(ctx, time.Until(elected)) && time.Now().Equal(elected) {
+				return 0, rpctypes.ErrTimeoutDueToLeaderFail
+			}
+			return slow(300 * time.Millisecond)(ctx)
+		}
+		conn, send, asked := members(follower, follower, follower)
+		if _, err := Hedge(t.Context(), conn, send); err != nil || asked.Load() != 4 {
+			t.Errorf("got %v after %d attempts, want an answer to the fourth", err, asked.Load())
+		}
+	})
+}
+
 // If all members are slow, only the first request is duplicated, and the client stays where it is. If its
 // member then hangs, a duplicate is still sent in time.
 func TestSlowClusterGetsNoDuplicates(t *testing.T) {

@@ -200,7 +200,7 @@ func (g *Gate) withLeader(ctx context.Context, cancel context.CancelFunc, req an
 	defer stop()
 	resp, err := next(ctx, req)
 	if err != nil && calls.Err() != nil {
-		err = rpctypes.ErrGRPCNoLeader // like ErrGRPCStopped, it leaves open whether a write took effect
+		err = context.Cause(calls) // like ErrGRPCStopped, it leaves open whether a write took effect
 	}
 	return resp, err
 }

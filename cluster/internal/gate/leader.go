@@ -7,6 +7,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/cluster/internal/admission"
@@ -28,8 +29,8 @@ type leaderWatch struct {
 	mu      sync.Mutex
 	state   leaderState
 	changed chan struct{}   // closed and replaced when state changes
-	calls   context.Context // ends when the leader is absent
-	end     context.CancelFunc
+	calls   context.Context // ends when the leader is absent or was replaced; its cause is the error for clients
+	end     context.CancelCauseFunc
 }
 
 type leaderState int
@@ -59,7 +60,7 @@ func refusal(ctx context.Context, pause time.Duration) error {
 // message, and the first of them is over when its loss is noticed.
 func newLeaderWatch(election time.Duration) *leaderWatch {
 	w := &leaderWatch{grace: election * 3 / 2, changed: make(chan struct{})}
-	w.calls, w.end = context.WithCancel(context.Background())
+	w.calls, w.end = context.WithCancelCause(context.Background())
 	return w
 }
 
@@ -90,6 +91,48 @@ func (g *Gate) WatchLeader(ctx context.Context, every time.Duration, log *zap.Lo
 	}
 }
 
+// Server is the part of etcd's server that [Gate.EndLostRequests] uses.
+type Server interface {
+	LeaderChangedNotify() <-chan struct{}
+	LinearizableReadNotify(context.Context) error
+}
+
+// EndLostRequests ends the requests that were lost with a leader, after each election, until ctx ends.
+//
+// A follower forwards proposals to its leader, and never sends them again. If the leader is dead, etcd lets
+// them wait for 7 s, long after there is a new one. Here they get the same error sooner, so that their
+// clients try again. It leaves open whether a write took effect.
+//
+// Not every request from before an election is lost, least of all after a planned change of the leader.
+// So they get a heartbeat to be committed, and then as long as the member takes to apply them.
+func (g *Gate) EndLostRequests(ctx context.Context, heartbeat time.Duration, server Server) {
+	elected := server.LeaderChangedNotify()
+	for {
+		select {
+		case <-elected:
+		case <-ctx.Done():
+			return
+		}
+		elected = server.LeaderChangedNotify()
+		endEarlier := g.leader.beginTerm()
+		wait.Sleep(ctx, heartbeat)
+		_ = server.LinearizableReadNotify(ctx) // if it fails, the new leader has not served them either
+		if ctx.Err() != nil {
+			return // Drain decides how long they may still take
+		}
+		endEarlier(rpctypes.ErrGRPCTimeoutDueToLeaderFail)
+	}
+}
+
+// beginTerm gives later requests a context of their own, and returns the function that ends the earlier ones.
+func (w *leaderWatch) beginTerm() (endEarlier context.CancelCauseFunc) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	endEarlier = w.end
+	w.calls, w.end = context.WithCancelCause(context.Background())
+	return endEarlier
+}
+
 // set changes the state, and returns the previous one.
 func (w *leaderWatch) set(state leaderState) (was leaderState) {
 	w.mu.Lock()
@@ -100,9 +143,9 @@ func (w *leaderWatch) set(state leaderState) (was leaderState) {
 	}
 	switch {
 	case state == absent:
-		w.end()
+		w.end(rpctypes.ErrGRPCNoLeader)
 	case was == absent:
-		w.calls, w.end = context.WithCancel(context.Background())
+		w.calls, w.end = context.WithCancelCause(context.Background())
 	}
 	w.state = state
 	close(w.changed)
@@ -117,7 +160,7 @@ func (w *leaderWatch) current() (leaderState, context.Context, <-chan struct{}) 
 }
 
 // await waits for a leader, up to an election's time. The returned context ends when the
-// member has none.
+// member has none, or soon after it has a new one.
 func (w *leaderWatch) await(ctx context.Context) (context.Context, error) {
 	for {
 		state, calls, changed := w.current()

@@ -10,10 +10,12 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/pkg/v3/notify"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/fencelock/fencelock/cluster/internal/admission"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // put sends a write through g that takes d, and returns a channel with the result.
@@ -81,6 +83,49 @@ func TestGateWithoutLeader(t *testing.T) {
 		}
 		if seen.Len() != 2 || seen.FilterMessageSnippet("no majority").Len() != 1 {
 			t.Errorf("logged %v, want one loss of the majority and its return", seen.All())
+		}
+	})
+}
+
+// electingServer is a Server whose elections a test announces, and which takes applyTime to catch up after each.
+type electingServer struct {
+	*notify.Notifier
+	applyTime time.Duration
+}
+
+func (s electingServer) LeaderChangedNotify() <-chan struct{} { return s.Receive() }
+
+func (s electingServer) LinearizableReadNotify(ctx context.Context) error {
+	wait.Sleep(ctx, s.applyTime)
+	return ctx.Err()
+}
+
+// After each election, the gate ends the requests that began before it, once they have had time to be
+// committed and applied. It leaves later ones alone.
+func TestGateEndsLostRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const heartbeat, applyTime = 100 * time.Millisecond, 3 * time.Second
+		g := New(time.Second)
+		g.Open(1, nil)
+		server := electingServer{notify.NewNotifier(), applyTime}
+		go g.EndLostRequests(t.Context(), heartbeat, server)
+
+		for range 2 {
+			lost, slow := put(g, time.Hour), put(g, applyTime+heartbeat/2)
+			synctest.Wait()
+			server.Notify()
+			synctest.Wait()
+			later := put(g, time.Minute)
+
+			if err := <-lost; !errors.Is(err, rpctypes.ErrGRPCTimeoutDueToLeaderFail) {
+				t.Errorf("a lost write: got %v, want ErrGRPCTimeoutDueToLeaderFail", err)
+			}
+			if err := <-slow; err != nil {
+				t.Errorf("a write that the new leader has committed: %v", err)
+			}
+			if err := <-later; err != nil {
+				t.Errorf("a write after the election: %v", err)
+			}
 		}
 	})
 }
