@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/internal/conn"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/queue"
+	"github.com/fencelock/fencelock/internal/txnstream"
 )
 
 // withdrawTimeout is how long a call that gets no lock waits for the deletion of
@@ -118,6 +119,10 @@ func (t *ticket) newPut(freeAt int64) *journal.Write {
 		t.slots = append(t.slots, slot)
 		t.entries = append(t.entries, queue.Entry{Queue: q, Key: key})
 
+		if len(t.request.names) == 1 && q.Mode == keys.Exclusive && freeAt == 0 {
+			t.put.Step = &txnstream.Step{Lease: s.Lease(), Claim: key, Value: q.Encode(t.value)}
+			break
+		}
 		ifs, put := q.Enqueue(key, t.value, s.lease.ID)
 		if freeAt > 0 && q.Mode == keys.Exclusive { // the queue is still empty, so the key is absent, too
 			ifs = []clientv3.Cmp{clientv3.Compare(clientv3.ModRevision(q.Prefix()), "<", freeAt+1).WithPrefix()}
@@ -154,6 +159,9 @@ func (t *ticket) recordPut() {
 
 // position returns the position of claims that were just put. If the answer was lost, it reads it.
 func (t *ticket) position(ctx context.Context, put *journal.Write) (queue.Position, error) {
+	if put.Unopposed {
+		return queue.Position{Revision: put.Revision}, nil
+	}
 	if put.Responses == nil {
 		return queue.Locate(ctx, t.session.conn, t.entries, nil, 0)
 	}
@@ -179,7 +187,7 @@ func (t *ticket) release(when journal.Timing) (deletions []*journal.Write) {
 	}
 	for i, e := range t.entries {
 		decided := s.client.core.Pending.Add(e.Lock)
-		deletion := journal.NewDelete(e.Lock, e.Present(), e.Key, func() {
+		deletion := journal.NewDelete(e.Lock, e.Key, e.Token, func() {
 			s.slots.free(e.Prefix(), t.slots[i])
 			decided()
 		})

@@ -56,17 +56,25 @@ func (l *Lock) release(when journal.Timing) {
 
 // endAndRelease ends the lock and releases its ticket. If it has already ended, it returns why.
 func (l *Lock) endAndRelease(when journal.Timing) ([]*journal.Write, error) {
-	_, done, err := l.session.use(context.Background())
-	if err != nil {
+	if err := l.session.enter(); err != nil {
 		l.lose(lockError(err))
 		return nil, l.Err()
 	}
-	defer done() // not earlier: a retired session could close before the journal has the deletions
-	if !l.end(fmt.Errorf("%w: %v was released", ErrNotHeld, l.ticket.request)) {
+	defer l.session.leave() // not earlier: a retired session could close before the journal has the deletions
+	if !l.end(releasedError{l.ticket}) {
 		return nil, l.Err()
 	}
 	return l.ticket.release(when), nil
 }
+
+// releasedError is the error of a lock that was released. Its text is rarely needed, so it is not formatted in advance.
+type releasedError struct{ ticket *ticket }
+
+func (e releasedError) Error() string {
+	return fmt.Sprintf("%v: %v was released", ErrNotHeld, e.ticket.request)
+}
+
+func (releasedError) Unwrap() error { return ErrNotHeld }
 
 // awaitDeletions waits until the cluster has deleted the claims. It returns an error if one of
 // them was already gone.

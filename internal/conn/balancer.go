@@ -103,6 +103,8 @@ func (e noConnection) GRPCStatus() *status.Status { return status.New(codes.Abor
 // learner refuses a request, etcd's client repeats it, and each repetition goes to the
 // next member.
 type attempt struct {
+	context.Context // the request's own
+
 	conn       *Conn // nil if the request may use a connection to a single member
 	generation int64
 	n          atomic.Int64
@@ -111,9 +113,17 @@ type attempt struct {
 type attemptKey struct{}
 
 func (c *Conn) attempt(ctx context.Context, generation, n int64) context.Context {
-	a := &attempt{conn: c, generation: generation}
+	a := &attempt{Context: ctx, conn: c, generation: generation}
 	a.n.Store(n)
-	return context.WithValue(ctx, attemptKey{}, a)
+	return a
+}
+
+// Value makes an attempt the context that carries it.
+func (a *attempt) Value(key any) any {
+	if key == (attemptKey{}) {
+		return a
+	}
+	return a.Context.Value(key)
 }
 
 // destination returns which of n connected members a request with this context goes to.
@@ -129,7 +139,7 @@ func (c *Conn) route(ctx context.Context) context.Context {
 	if ctx.Value(attemptKey{}) != nil {
 		return ctx
 	}
-	return context.WithValue(ctx, attemptKey{}, &attempt{generation: c.Generation()})
+	return &attempt{Context: ctx, generation: c.Generation()}
 }
 
 // policy is the name of the load balancing policy that a Conn uses.
@@ -196,6 +206,7 @@ func (p picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 		i = a.generation + a.n.Add(1) - 1
 		if a.conn != nil {
 			a.conn.unreachable.Store(nil)
+			a.conn.connected.Store(int64(len(p)))
 		}
 	}
 	return p[i%int64(len(p))].State.Picker.Pick(info)

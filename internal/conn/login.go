@@ -102,14 +102,15 @@ func (l *logins) remember(login *pb.AuthenticateRequest, answer *pb.Authenticate
 
 // refused forgets the login if a member no longer accepts it.
 func (l *logins) refused(err error) {
-	if err == nil {
-		return
+	if err != nil && loginRefused(err) {
+		l.forget()
 	}
-	for _, void := range []error{rpctypes.ErrInvalidAuthToken, rpctypes.ErrAuthOldRevision, rpctypes.ErrUserEmpty} {
-		if errors.Is(rpctypes.Error(err), void) {
-			l.forget()
-		}
-	}
+}
+
+// loginRefused reports whether a member has refused a request because it needs a new login.
+func loginRefused(err error) bool {
+	err = rpctypes.Error(err)
+	return errors.Is(err, rpctypes.ErrInvalidAuthToken) || errors.Is(err, rpctypes.ErrAuthOldRevision) || errors.Is(err, rpctypes.ErrUserEmpty)
 }
 
 func (l *logins) forget() {

@@ -96,10 +96,13 @@ func (c *Core) Queue(name string, mode keys.Mode) queue.Queue {
 
 // ClaimValue returns the value of a claim that is put now, with the client's labels and these.
 func (c *Core) ClaimValue(labels map[string]string) keys.ClaimValue {
-	all := map[string]string{}
-	maps.Copy(all, c.Labels)
-	maps.Copy(all, labels)
-	return keys.ClaimValue{Owner: c.Owner, Since: Now(), Labels: all}
+	value := keys.ClaimValue{Owner: c.Owner, Since: Now()}
+	if len(c.Labels)+len(labels) > 0 {
+		value.Labels = map[string]string{}
+		maps.Copy(value.Labels, c.Labels)
+		maps.Copy(value.Labels, labels)
+	}
+	return value
 }
 
 // GrantLease grants a lease for keys that belong to no session of this process.

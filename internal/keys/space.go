@@ -2,6 +2,7 @@ package keys
 
 import (
 	"fmt"
+	"strconv"
 	"strings"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -49,7 +50,7 @@ func (s Space) Claim(name string, lease int64, n int) string {
 
 // ClaimIn returns the key of a session's n-th claim in a queue, given the queue's prefix.
 func ClaimIn(queue string, lease int64, n int) string {
-	return fmt.Sprintf("%s%x-%d", queue, lease, n)
+	return queue + strconv.FormatInt(lease, 16) + "-" + strconv.Itoa(n)
 }
 
 // NamesLease reports whether a claim's key is named after a lease, as the keys of sessions

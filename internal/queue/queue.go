@@ -50,12 +50,19 @@ func (q Queue) SealAt() string { return keys.SealAt(q.Lock, q.Mode == keys.Permi
 // Enqueue returns the conditions for a new claim, and the operation that puts it.
 func (q Queue) Enqueue(key string, value keys.ClaimValue, lease clientv3.LeaseID) (ifs []clientv3.Cmp, put clientv3.Op) {
 	ifs = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(key), "=", 0)}
-	value.Mode = q.Mode
 	if q.Mode == keys.Permit { // the limit may be changed, and is removed while there are no claims
-		value.Mode = keys.Exclusive
 		ifs = append(ifs, q.hasLimit())
 	}
-	return ifs, clientv3.OpPut(key, value.Encode(), clientv3.WithLease(lease))
+	return ifs, clientv3.OpPut(key, q.Encode(value), clientv3.WithLease(lease))
+}
+
+// Encode returns what is stored for a new claim.
+func (q Queue) Encode(value keys.ClaimValue) string {
+	value.Mode = q.Mode
+	if q.Mode == keys.Permit {
+		value.Mode = keys.Exclusive
+	}
+	return value.Encode()
 }
 
 // Tail reads the claim with a token and as many claims ahead as [Queue.Predecessor] needs, the

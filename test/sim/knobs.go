@@ -19,7 +19,7 @@ import (
 func knobs() []patch.Knob {
 	const ms = time.Millisecond
 	return []patch.Knob{
-		knob("entries in flight before grouping", "cluster/internal/groupcommit/groupcommit.go", "maxInFlight", 0, 0, 1),
+		knob("transactions in flight before grouping", "cluster/internal/groupcommit/groupcommit.go", "maxInFlight", 0, 0, 1),
 		knob("transactions in an entry", "cluster/internal/groupcommit/groupcommit.go", "maxTxns", 2, 3),
 		knob("pending writes before overload", "cluster/overload.go", "minPending", 0, 0, 2),
 		knob("delay before overload", "cluster/overload.go", "maxDelay", 50*ms),

@@ -20,7 +20,7 @@ func marks() []patch.Mark {
 	in("cluster/internal/groupcommit/groupcommit.go")
 	at("group commit: an entry has several transactions", "c.entries.Inc()")
 	at("group commit: a lock is in the entry already", "if _, taken := e.scopes[scope]; taken {")
-	at("group commit: an entry is refused, and split", "case isRefusal(e.err):")
+	at("group commit: an entry is refused, and split", "case len(e.txns) > 1 && isRefusal(e.err):")
 	at("group commit: a caller leaves its entry", "e.left++")
 	in("cluster/overload.go")
 	at("overload: a member refuses new work", "s.refused.Inc()")

@@ -40,13 +40,25 @@ type proposal struct {
 	end chan error
 }
 
-// size returns the number of transactions in the entry.
-func (p proposal) size() int {
-	if len(p.txn.Compare) > 0 {
-		return 1
+// seals returns the seals that the entry compares, in either form: one for each of its transactions.
+func (p proposal) seals() (found []string) {
+	compares := slices.Clone(p.txn.Compare)
+	for _, op := range p.txn.Success {
+		compares = append(compares, op.GetRequestTxn().GetCompare()...)
 	}
-	return len(p.txn.Success)
+	for _, compare := range compares {
+		if key := string(compare.Key); strings.Contains(key, "/@seal/") {
+			found = append(found, key)
+		}
+	}
+	return found
 }
+
+// size returns the number of transactions in the entry.
+func (p proposal) size() int { return max(1, len(p.seals())) }
+
+// errCompareFails makes an entry end without an error, as one whose compares do not hold.
+var errCompareFails = errors.New("a compare fails")
 
 // pipeline is a Committer, and what it has passed on.
 type pipeline struct {
@@ -88,7 +100,10 @@ func (p *pipeline) propose(ctx context.Context, req any) (any, error) {
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	case err := <-entry.end:
-		resp := &pb.TxnResponse{Header: &pb.ResponseHeader{}}
+		if errors.Is(err, errCompareFails) {
+			return &pb.TxnResponse{Header: &pb.ResponseHeader{}}, nil
+		}
+		resp := &pb.TxnResponse{Header: &pb.ResponseHeader{}, Succeeded: true}
 		for range entry.txn.Success {
 			resp.Responses = append(resp.Responses, &pb.ResponseOp{Response: &pb.ResponseOp_ResponseTxn{ResponseTxn: &pb.TxnResponse{}}})
 		}
@@ -187,7 +202,7 @@ func TestEntryHasOneUser(t *testing.T) {
 		}
 		p.first[0].end <- nil
 		for _, entry := range p.want(2, 2) {
-			got := string(entry.txn.Success[1].GetRequestTxn().Compare[0].Key)
+			got := entry.seals()[1]
 			user := userOf(entry.ctx).Username
 			if want := map[string]string{"ann": sealKey(2), "bob": sealKey(3)}[user]; got != want {
 				t.Errorf("the entry of %q: got %q, want %q", user, got, want)
@@ -265,6 +280,59 @@ func TestHungEntries(t *testing.T) {
 		p.want(1)[0].end <- nil
 		synctest.Wait()
 		p.start(t.Context(), sealed(2))
+		p.want(1)
+	})
+}
+
+// One full entry in flight is enough to make the next one fill up.
+func TestTransactionsInFlightAreCounted(t *testing.T) {
+	busy(t, func(t *testing.T, p *pipeline) {
+		for session := range groupcommit.MaxInFlight {
+			p.start(t.Context(), sealed(session))
+		}
+		for _, entry := range p.first {
+			entry.end <- nil
+		}
+		full := p.want(groupcommit.MaxInFlight)[0]
+		p.start(t.Context(), sealed(10))
+		p.start(t.Context(), sealed(11))
+		p.want()
+		full.end <- nil
+		p.want(2)
+	})
+}
+
+func TestFlatEntryThatFailsIsSentNested(t *testing.T) {
+	busy(t, func(t *testing.T, p *pipeline) {
+		results := []<-chan error{p.start(t.Context(), sealed(1)), p.start(t.Context(), sealed(2))}
+		p.first[0].end <- nil
+		flat := p.want(2)[0]
+		if got := len(flat.txn.Compare); got != 2 || len(flat.txn.Failure) > 0 {
+			t.Fatalf("got %v, want the two compares at the top, and no Else", flat.txn)
+		}
+		flat.end <- errCompareFails
+		nested := p.want(2)[0]
+		if len(nested.txn.Compare) > 0 || len(results[0])+len(results[1]) > 0 {
+			t.Fatalf("got %v, want two nested transactions whose callers still wait", nested.txn)
+		}
+		nested.end <- nil
+		for _, result := range results {
+			if err := <-result; err != nil {
+				t.Error(err)
+			}
+		}
+	})
+}
+
+func TestFlatEntryIsWithinEtcdsLimit(t *testing.T) {
+	busy(t, func(t *testing.T, p *pipeline) {
+		for session := range 43 {
+			p.start(t.Context(), sealed(session, put(fmt.Sprint("a", session)), put(fmt.Sprint("b", session))))
+		}
+		if got := len(p.want(42)[0].txn.Success); got != 126 {
+			t.Errorf("got %d operations, want 126", got)
+		}
+		time.Sleep(time.Second)
 		p.want(1)
 	})
 }

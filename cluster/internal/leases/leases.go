@@ -31,8 +31,23 @@ import (
 // unexported returns the address of a field of the struct that owner points to. If another version
 // of etcd has no such field of type T, it panics, and so does every test that starts a member.
 func unexported[T any](owner any, name string) *T {
-	field := reflect.ValueOf(owner).Elem().FieldByName(name)
+	whole := reflect.ValueOf(owner).Elem()
+	key := fieldName{whole.Type(), name}
+	index, known := fieldIndexes.Load(key)
+	if !known {
+		described, _ := whole.Type().FieldByName(name)
+		index, _ = fieldIndexes.LoadOrStore(key, described.Index)
+	}
+	field := whole.FieldByIndex(index.([]int))
 	return reflect.NewAt(field.Type(), unsafe.Pointer(field.UnsafeAddr())).Interface().(*T)
+}
+
+// fieldIndexes has the index of each fieldName. Every write looks at some fields, and searching for them by name is slow.
+var fieldIndexes sync.Map
+
+type fieldName struct {
+	owner reflect.Type
+	name  string
 }
 
 func lessorOf(server *etcdserver.EtcdServer) lease.Lessor {

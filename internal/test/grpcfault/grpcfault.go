@@ -1,6 +1,7 @@
 // Package grpcfault injects faults into the transactions of an etcd client. It does at a moment that
 // the test chooses what a bad network does by chance: it loses requests and answers, duplicates
-// requests, and delivers them after their sender has given up.
+// requests, and delivers them after their sender has given up. It does the same to
+// calls and to the requests on a stream.
 package grpcfault
 
 import (
@@ -19,6 +20,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/fencelock/fencelock/internal/txnstream"
 )
 
 // All is the count of a rule that takes every matching transaction until [Injector.Clear].
@@ -60,10 +63,17 @@ type Request struct {
 }
 
 // Client returns an etcd client whose requests pass through the injector. It is closed with the test.
+//
+// A fencelock client on top of it sends its first attempts on a stream, as it does on a connection of its own. It makes
+// only calls if cfg has dial options, because their interceptors would not see the stream's transactions.
 func (in *Injector) Client(t testing.TB, cfg clientv3.Config) *clientv3.Client {
 	t.Helper()
 	cfg.Logger = zap.NewNop()
-	cfg.DialOptions = append(slices.Clip(cfg.DialOptions), grpc.WithChainUnaryInterceptor(in.intercept))
+	if len(cfg.DialOptions) == 0 {
+		cfg.Context = txnstream.Allow(context.Background())
+	}
+	cfg.DialOptions = append(slices.Clip(cfg.DialOptions),
+		grpc.WithChainUnaryInterceptor(in.intercept), grpc.WithChainStreamInterceptor(OnStream(in.intercept)))
 	etcd, err := clientv3.New(cfg)
 	if err != nil {
 		t.Fatalf("new etcd client: %v", err)

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/test/chaos/history"
 	"github.com/fencelock/fencelock/test/sim/bubble"
 )
@@ -141,7 +142,10 @@ var theWorld *world
 var addGlobalDialOptions any
 
 func installProxies() {
-	addGlobalDialOptions.(func(...grpc.DialOption))(grpc.WithChainUnaryInterceptor(intercept), grpc.WithChainStreamInterceptor(interceptStream))
+	addGlobalDialOptions.(func(...grpc.DialOption))(
+		grpc.WithChainUnaryInterceptor(intercept),
+		grpc.WithChainStreamInterceptor(grpcfault.OnStream(intercept), interceptStream),
+	)
 }
 
 // callingClient returns the client in whose process the caller runs, or nil.

@@ -1,0 +1,71 @@
+package groupcommit
+
+import pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+// Transactions that do not touch each other's keys can be merged in two ways:
+//
+//	nested   Then  If₁ Then₁ Else₁, If₂ Then₂ Else₂, …
+//	flat     If    If₁, If₂, …      Then  Then₁, Then₂, …
+//
+// The nested form is always right. The flat form is smaller and cheaper to apply, and does the same if all compares hold.
+// Otherwise it does nothing, and the nested form follows. It is tried for sealed transactions, whose compares
+// rarely fail unless they are duplicates.
+
+// commitTogether commits transactions as one, and returns the response to each of them.
+func commitTogether(txns []*pb.TxnRequest, tryFlat bool, commit func(*pb.TxnRequest) (*pb.TxnResponse, error)) ([]*pb.TxnResponse, error) {
+	if len(txns) == 1 {
+		resp, err := commit(txns[0])
+		return []*pb.TxnResponse{resp}, err
+	}
+	if tryFlat {
+		resp, err := commit(flatten(txns))
+		if err != nil {
+			return nil, err
+		}
+		if resp.Succeeded {
+			return splitFlat(txns, resp), nil
+		}
+	}
+	resp, err := commit(nest(txns))
+	if err != nil {
+		return nil, err
+	}
+	return splitNested(resp), nil
+}
+
+func flatten(txns []*pb.TxnRequest) *pb.TxnRequest {
+	all := new(pb.TxnRequest)
+	for _, txn := range txns {
+		all.Compare = append(all.Compare, txn.Compare...)
+		all.Success = append(all.Success, txn.Success...)
+	}
+	return all
+}
+
+func splitFlat(txns []*pb.TxnRequest, all *pb.TxnResponse) []*pb.TxnResponse {
+	resps := make([]*pb.TxnResponse, len(txns))
+	results := all.Responses
+	for i, txn := range txns {
+		n := len(txn.Success)
+		resps[i] = &pb.TxnResponse{Header: all.Header, Succeeded: true, Responses: results[:n:n]}
+		results = results[n:]
+	}
+	return resps
+}
+
+func nest(txns []*pb.TxnRequest) *pb.TxnRequest {
+	all := new(pb.TxnRequest)
+	for _, txn := range txns {
+		all.Success = append(all.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: txn}})
+	}
+	return all
+}
+
+func splitNested(all *pb.TxnResponse) []*pb.TxnResponse {
+	resps := make([]*pb.TxnResponse, len(all.Responses))
+	for i, result := range all.Responses {
+		resps[i] = result.GetResponseTxn()
+		resps[i].Header = all.Header // etcd leaves the header of a nested transaction empty
+	}
+	return resps
+}

@@ -1,0 +1,146 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"sync"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/fencelock/fencelock/cluster/internal/admission"
+	"github.com/fencelock/fencelock/cluster/internal/node"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/txnstream"
+	"github.com/fencelock/fencelock/internal/wait"
+)
+
+// txnStreams serves the streams of package txnstream.
+//
+// It has no rules of its own. Each transaction runs in a goroutine, and passes the same interceptors as a call, with the
+// stream's metadata. So the gate, the shedder, admission and group commit cannot tell the two apart.
+type txnStreams struct {
+	call grpc.UnaryHandler // of etcd's Txn, behind the interceptors
+
+	// A connection may have as many transactions under way on streams as it may have calls. Further streams wait
+	// to be accepted, and their clients make calls meanwhile.
+	byConnection  wait.Lines
+	perConnection int
+}
+
+// newTxnStreams returns the streams of a member with these interceptors, and this limit on the calls of a connection.
+func newTxnStreams(n *node.Node, interceptors []grpc.UnaryServerInterceptor, maxCalls uint32) *txnStreams {
+	etcd := sync.OnceValue(func() pb.KVServer { return v3rpc.NewQuotaKVServer(n.Server) }) // it does not exist yet
+	call := func(ctx context.Context, req any) (any, error) { return etcd().Txn(ctx, req.(*pb.TxnRequest)) }
+	info := &grpc.UnaryServerInfo{FullMethod: pb.KV_Txn_FullMethodName}
+	for _, intercept := range slices.Backward(interceptors) {
+		next := call
+		call = func(ctx context.Context, req any) (any, error) { return intercept(ctx, req, info, next) }
+	}
+	return &txnStreams{call: call, perConnection: max(1, int(maxCalls/txnstream.MaxUnanswered))}
+}
+
+// Register adds the stream to a server.
+func (all *txnStreams) Register(server *grpc.Server) {
+	server.RegisterService(&grpc.ServiceDesc{
+		ServiceName: txnstream.Service,
+		Streams:     []grpc.StreamDesc{{StreamName: txnstream.Method, Handler: all.serve, ClientStreams: true, ServerStreams: true}},
+	}, nil)
+}
+
+// serve serves one stream, until its client leaves or the gate ends it.
+func (all *txnStreams) serve(_ any, stream grpc.ServerStream) error {
+	from, _ := peer.FromContext(stream.Context())
+	leave, err := all.byConnection.Enter(stream.Context(), from.Addr.String(), all.perConnection)
+	if err != nil {
+		return status.FromContextError(err).Err()
+	}
+	defer leave()
+	if err := stream.SendHeader(metadata.Pairs(txnstream.Accepted, "true")); err != nil {
+		return err
+	}
+
+	// A member that stops ends its streams at once, but lets calls finish. So only the client cancels transactions here.
+	ctx, cancel := context.WithCancel(context.WithoutCancel(stream.Context()))
+	defer cancel()
+	s := &txnStream{ServerStream: stream, call: all.call, unanswered: make(chan struct{}, txnstream.MaxUnanswered)}
+	ended := make(chan error, 1)
+	go func() { // it ends when serve has returned, at the latest
+		ended <- s.receive(ctx)
+		cancel()
+	}()
+	select {
+	case err = <-ended:
+	case <-stream.Context().Done():
+		err = status.FromContextError(stream.Context().Err()).Err()
+	}
+	for range txnstream.MaxUnanswered { // waits for the answers, and leaves no room for another request
+		s.unanswered <- struct{}{}
+	}
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
+	return err
+}
+
+// txnStream is one stream.
+type txnStream struct {
+	grpc.ServerStream
+	call       grpc.UnaryHandler
+	unanswered chan struct{} // has an element for each request that is under way
+
+	sending sync.Mutex
+}
+
+// receive starts the transactions of the stream, with ctx. It returns when it cannot read another one.
+func (s *txnStream) receive(ctx context.Context) error {
+	urgent, newWork := classified(ctx, keys.ClassUrgent), classified(ctx, keys.ClassNew)
+	var message wrapperspb.BytesValue
+	for {
+		if err := s.RecvMsg(&message); err != nil {
+			return err
+		}
+		req, err := txnstream.ParseRequest(message.Value, admission.Unmarshal)
+		if err != nil {
+			return status.Error(codes.InvalidArgument, err.Error())
+		}
+		select {
+		case s.unanswered <- struct{}{}:
+		case <-s.Context().Done():
+			return status.FromContextError(s.Context().Err()).Err()
+		}
+		if req.NewWork {
+			go s.answer(newWork, req)
+		} else {
+			go s.answer(urgent, req)
+		}
+	}
+}
+
+// answer runs the transaction of a request, and sends the answer.
+func (s *txnStream) answer(ctx context.Context, req txnstream.Request) {
+	wait.GrowStack()
+	defer func() { <-s.unanswered }()
+	result, err := s.call(ctx, req.Transaction())
+	resp, _ := result.(*pb.TxnResponse)
+	message := wrapperspb.Bytes(req.Answer(resp, err).Append(nil))
+
+	s.sending.Lock()
+	defer s.sending.Unlock()
+	_ = s.SendMsg(message) // an error ends the stream
+}
+
+// classified returns a context whose incoming request has a class.
+func classified(ctx context.Context, class string) context.Context {
+	md, _ := metadata.FromIncomingContext(ctx) // a copy
+	md.Set(keys.RequestClass, class)
+	return metadata.NewIncomingContext(ctx, md)
+}

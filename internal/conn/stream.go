@@ -1,0 +1,264 @@
+package conn
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/fencelock/fencelock/internal/txnstream"
+	"github.com/fencelock/fencelock/internal/wait"
+)
+
+// The first attempt of a transaction goes on a stream to the current member; see package txnstream. Nothing but speed
+// depends on that: no request waits for a stream, and whatever cannot go on one is a call.
+//
+//	opening ──the member accepts it──▶ open ──▶ retired ──nobody waits for an answer──▶ closed
+//
+// A stream is retired when the client moves to another member, when it is idle, and when its login is refused. It is also
+// retired when a caller gives up, because closing it is the only way to cancel a request. The next transaction opens
+// another one. Each stream has one goroutine, which reads the answers.
+
+const (
+	// maxStreamBytes limits the requests on a stream that have no answer yet. Beyond 64 KiB, gRPC may block the
+	// sender whatever its context says, and a member that hangs would hold up the duplicates.
+	maxStreamBytes = 56 << 10
+
+	// messageOverhead is more than gRPC adds to a message.
+	messageOverhead = 16
+
+	// streamIdleTime is how long a stream stays open without a request, at least. It is also the pause
+	// after a member has not accepted one, as a plain etcd never does.
+	streamIdleTime = 10 * time.Second
+)
+
+// errUseCall means that a request has had no effect, and has to be sent as a call.
+var errUseCall = errors.New("the request cannot go on the stream")
+
+// errStreamEnded is the error of a request whose stream has ended. It may have been applied.
+var errStreamEnded = status.Error(codes.Unavailable, "the stream to the member has ended")
+
+// txnStreams has the streams of a connection: the current one, and retired ones that still owe answers.
+type txnStreams struct {
+	ctx     context.Context // ends with the connection
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+
+	mu      sync.Mutex
+	current *txnStream
+}
+
+// txnStream is a stream to one member.
+type txnStream struct {
+	generation int64 // that selected the member
+	close      context.CancelFunc
+
+	mu        sync.Mutex
+	stream    grpc.ClientStream // nil while it is opening
+	connected int64             // the number of members among which generation selected
+	retired   bool
+	lastID    uint64
+	waiting   map[uint64]streamWaiter // by the ID of its request
+	bytes     int                     // of those requests
+	message   wrapperspb.BytesValue   // is reused for each request
+}
+
+type streamWaiter struct {
+	answer chan txnstream.Answer
+	bytes  int
+}
+
+// streamFor returns the stream for an attempt of [Hedge], or nil if the attempt has to be a call.
+func (c *Conn) streamFor(ctx context.Context) *txnStream {
+	a, hedged := ctx.Value(attemptKey{}).(*attempt)
+	if c.streams == nil || !hedged || a.n.Load() > 0 {
+		return nil
+	}
+	if _, hasLogin := metadata.FromOutgoingContext(ctx); hasLogin { // it is made for a caller of the gateway
+		return nil
+	}
+	all := c.streams
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	switch s := all.current; {
+	case all.ctx.Err() != nil, a.generation != c.Generation():
+		return nil
+	case s != nil && s.serves(a.generation, c.connected.Load()):
+		return s
+	case s != nil:
+		s.retire()
+	}
+	streamCtx, cancel := context.WithCancel(all.ctx)
+	s := &txnStream{generation: a.generation, close: cancel, waiting: map[uint64]streamWaiter{}}
+	all.current = s
+	all.running.Go(func() { s.run(streamCtx, c) })
+	return nil
+}
+
+// close closes all streams, and waits for their goroutines.
+func (all *txnStreams) close() {
+	all.mu.Lock()
+	all.cancel()
+	all.mu.Unlock()
+	all.running.Wait()
+}
+
+// serves reports whether the stream is, or will be, one to the member that a call would go to.
+func (s *txnStream) serves(generation, connected int64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return !s.retired && s.generation == generation && (s.stream == nil || s.connected == connected)
+}
+
+// run opens the stream, and passes on its answers until it ends.
+func (s *txnStream) run(ctx context.Context, c *Conn) {
+	defer s.end()
+	stopWatching := s.retireWhenIdle()
+	defer stopWatching()
+	desc := &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
+	stream, err := c.Etcd.ActiveConnection().NewStream(c.attempt(ctx, s.generation, 0), desc, txnstream.FullMethod)
+	connected := c.connected.Load()
+	if err != nil || !accepted(stream) {
+		wait.Sleep(ctx, streamIdleTime)
+		return
+	}
+	s.mu.Lock()
+	s.stream, s.connected = stream, connected
+	s.mu.Unlock()
+
+	var message wrapperspb.BytesValue
+	for stream.RecvMsg(&message) == nil {
+		answer, err := txnstream.ParseAnswer(message.Value)
+		if err != nil {
+			return
+		}
+		if w, ok := s.forget(answer.ID); ok {
+			w.answer <- answer
+		}
+	}
+}
+
+// accepted waits until a member has accepted or refused a stream.
+func accepted(stream grpc.ClientStream) bool {
+	header, err := stream.Header()
+	return err == nil && len(header.Get(txnstream.Accepted)) > 0
+}
+
+// retireWhenIdle retires the stream once it has had no request for a while, unless stop is called.
+func (s *txnStream) retireWhenIdle() (stop func() bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var timer *time.Timer
+	var seen uint64
+	timer = time.AfterFunc(streamIdleTime, func() {
+		s.mu.Lock()
+		idle := s.retired || s.lastID == seen
+		if !idle {
+			seen = s.lastID
+			timer.Reset(streamIdleTime)
+		}
+		s.mu.Unlock()
+		if idle {
+			s.retire()
+		}
+	})
+	return timer.Stop
+}
+
+// roundTrip sends a request, and waits for its answer. Its errors are those of a call, and errUseCall.
+func (s *txnStream) roundTrip(ctx context.Context, req txnstream.Request) (*pb.TxnResponse, error) {
+	id, answers, err := s.send(req)
+	if err != nil {
+		return nil, err
+	}
+	select {
+	case answer := <-answers:
+		if retriedByEtcd(answer.Err) {
+			s.retire()
+			return nil, errUseCall
+		}
+		return answer.Response()
+	case <-ctx.Done():
+		s.retire()
+		s.forget(id)
+		return nil, status.FromContextError(ctx.Err()).Err()
+	}
+}
+
+// retriedByEtcd reports whether err is a refusal after which etcd's client repeats a call by itself:
+// with a new login, or with another member.
+func retriedByEtcd(err error) bool {
+	return err != nil && (loginRefused(err) || rpctypes.ErrorDesc(err) == notAdmitted)
+}
+
+// notAdmitted is the text with which a member refuses a request that another member may take.
+const notAdmitted = "there is no connection available"
+
+// send sends a request without blocking, and returns where its answer will arrive.
+func (s *txnStream) send(req txnstream.Request) (id uint64, answer <-chan txnstream.Answer, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.stream == nil || s.retired || len(s.waiting) == txnstream.MaxUnanswered {
+		return 0, nil, errUseCall
+	}
+	s.lastID++
+	req.ID = s.lastID
+	data := req.Append(s.message.Value[:0])
+	w := streamWaiter{answer: make(chan txnstream.Answer, 1), bytes: len(data) + messageOverhead}
+	if s.bytes+w.bytes > maxStreamBytes {
+		return 0, nil, errUseCall
+	}
+	s.message.Value = data
+	if err := s.stream.SendMsg(&s.message); err != nil {
+		return 0, nil, errStreamEnded
+	}
+	s.waiting[req.ID] = w
+	s.bytes += w.bytes
+	return req.ID, w.answer, nil
+}
+
+// forget removes a request from those that wait for an answer, if it is one of them.
+func (s *txnStream) forget(id uint64) (w streamWaiter, ok bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	w, ok = s.waiting[id]
+	delete(s.waiting, id)
+	s.bytes -= w.bytes
+	s.closeIfDone()
+	return w, ok
+}
+
+// retire makes the stream take no more requests.
+func (s *txnStream) retire() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.retired = true
+	s.closeIfDone()
+}
+
+// closeIfDone closes a retired stream on which nobody waits. The caller holds s.mu.
+func (s *txnStream) closeIfDone() {
+	if s.retired && len(s.waiting) == 0 {
+		s.close()
+	}
+}
+
+// end fails the requests that still wait.
+func (s *txnStream) end() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.retired = true
+	for id, w := range s.waiting {
+		w.answer <- txnstream.Answer{ID: id, Err: errStreamEnded}
+	}
+	clear(s.waiting)
+	s.close()
+}

@@ -1,0 +1,162 @@
+package grpcfault
+
+import (
+	"context"
+	"sync"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/fencelock/fencelock/internal/txnstream"
+)
+
+// OnStream applies an interceptor for calls to the transactions on a client's stream; see package txnstream.
+//
+// The interceptor sees each request as a call of Txn, whose context is that of the stream. Whenever it invokes that call,
+// the request is sent in its original form: on the client's stream while that lasts, and later on a stream of its own.
+func OnStream(intercept grpc.UnaryClientInterceptor) grpc.StreamClientInterceptor {
+	return func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string,
+		streamer grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+		open := func(ctx context.Context) (grpc.ClientStream, error) {
+			return streamer(ctx, desc, conn, method, opts...)
+		}
+		stream, err := open(ctx)
+		if err != nil || method != txnstream.FullMethod {
+			return stream, err
+		}
+		return &relay{
+			ClientStream: stream,
+			ctx:          ctx,
+			conn:         conn,
+			intercept:    intercept,
+			open:         open,
+			upstream:     newUpstream(stream),
+			answers:      make(chan txnstream.Answer),
+		}, nil
+	}
+}
+
+type onStreamKey struct{}
+
+// Streamed reports whether the call with this context stands for a request on a stream.
+func Streamed(ctx context.Context) bool { return ctx.Value(onStreamKey{}) != nil }
+
+// relay is the stream that the client sees.
+type relay struct {
+	grpc.ClientStream
+	ctx       context.Context
+	conn      *grpc.ClientConn
+	intercept grpc.UnaryClientInterceptor
+	open      func(context.Context) (grpc.ClientStream, error)
+	upstream  *upstream
+	answers   chan txnstream.Answer
+}
+
+func (r *relay) SendMsg(m any) error {
+	req, err := txnstream.ParseRequest(m.(*wrapperspb.BytesValue).Value, proto.Unmarshal)
+	if err == nil {
+		go r.pass(req)
+	}
+	return err
+}
+
+func (r *relay) RecvMsg(m any) error {
+	select {
+	case answer := <-r.answers:
+		m.(*wrapperspb.BytesValue).Value = answer.Append(nil)
+		return nil
+	case <-r.upstream.ended:
+		return errBroken
+	}
+}
+
+// pass passes a request through the interceptor, and hands its answer to the client.
+func (r *relay) pass(req txnstream.Request) {
+	invoke := func(ctx context.Context, _ string, _, reply any, _ *grpc.ClientConn, _ ...grpc.CallOption) error {
+		resp, err := r.deliver(ctx, req)
+		if err == nil {
+			proto.Reset(reply.(proto.Message))
+			proto.Merge(reply.(proto.Message), resp)
+		}
+		return err
+	}
+	resp := new(pb.TxnResponse)
+	ctx := context.WithValue(r.ctx, onStreamKey{}, true)
+	err := r.intercept(ctx, pb.KV_Txn_FullMethodName, req.Transaction(), resp, r.conn, invoke)
+
+	answer := txnstream.Answer{ID: req.ID, Txn: resp, Err: err}
+	if err == nil && req.Step != nil && len(resp.Responses) == 0 { // the member has given the short answer
+		answer = txnstream.Answer{ID: req.ID, Revision: resp.Header.Revision}
+	}
+	select {
+	case r.answers <- answer:
+	case <-r.upstream.ended:
+	}
+}
+
+// deliver sends a request to a member, and waits for the answer.
+func (r *relay) deliver(ctx context.Context, req txnstream.Request) (*pb.TxnResponse, error) {
+	if r.ctx.Err() == nil {
+		return r.upstream.roundTrip(ctx, req)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stream, err := r.open(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return newUpstream(stream).roundTrip(ctx, req)
+}
+
+// upstream is a stream to a member. It numbers the requests anew, since one may be delivered several times.
+type upstream struct {
+	stream grpc.ClientStream
+	ended  chan struct{}
+
+	sending sync.Mutex
+	mu      sync.Mutex
+	waiting []chan txnstream.Answer // by ID
+}
+
+func newUpstream(stream grpc.ClientStream) *upstream {
+	u := &upstream{stream: stream, ended: make(chan struct{})}
+	go u.receive()
+	return u
+}
+
+func (u *upstream) receive() {
+	defer close(u.ended)
+	var message wrapperspb.BytesValue
+	for u.stream.RecvMsg(&message) == nil {
+		answer, err := txnstream.ParseAnswer(message.Value)
+		if err != nil {
+			return
+		}
+		u.mu.Lock()
+		u.waiting[answer.ID] <- answer
+		u.mu.Unlock()
+	}
+}
+
+func (u *upstream) roundTrip(ctx context.Context, req txnstream.Request) (*pb.TxnResponse, error) {
+	answers := make(chan txnstream.Answer, 1)
+	u.mu.Lock()
+	req.ID = uint64(len(u.waiting))
+	u.waiting = append(u.waiting, answers)
+	u.mu.Unlock()
+
+	u.sending.Lock()
+	_ = u.stream.SendMsg(wrapperspb.Bytes(req.Append(nil))) // an error ends the stream
+	u.sending.Unlock()
+	select {
+	case answer := <-answers:
+		return answer.Response()
+	case <-u.ended:
+		return nil, errBroken
+	case <-ctx.Done():
+		return nil, status.FromContextError(ctx.Err()).Err()
+	}
+}

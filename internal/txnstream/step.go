@@ -1,0 +1,102 @@
+package txnstream
+
+import (
+	"strings"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/encoding/protowire"
+)
+
+// Step is the short form of a session's two most common transactions: one puts an exclusive claim, and the other
+// deletes a claim. A step and its [Step.Txn] are the same write, so either can be the duplicate of the other.
+type Step struct {
+	Lease        int64  // of the session
+	Seal         string // the key of the session's seal
+	SealRevision int64  // the mod revision that the seal must have
+	Name         string // the seal's new value
+
+	Claim string // the key of the claim
+	Token int64  // of the claim to delete; 0: put the claim
+	Value string // of the claim to put
+}
+
+// Txn returns the transaction that a step means. Nothing else turns a step into operations, in a client or in a member.
+//
+//	If    ModRevision(seal) = SealRevision, and the step's Write.If
+//	Then  Put seal = Name, and the step's Write.Then
+//	Else  Get seal and seal/*
+func (s *Step) Txn() *pb.TxnRequest {
+	seal := []byte(s.Seal)
+	unchanged := &pb.Compare{Key: seal, Target: pb.Compare_MOD, TargetUnion: &pb.Compare_ModRevision{ModRevision: s.SealRevision}}
+	condition, then := s.Write()
+	return &pb.TxnRequest{
+		Compare: []*pb.Compare{unchanged, condition},
+		Success: append([]*pb.RequestOp{put(seal, s.Name, s.Lease)}, then...),
+		Failure: []*pb.RequestOp{get(withPrefix(s.Seal))},
+	}
+}
+
+// Write returns the step without its seal, for a transaction that has other writes, too.
+//
+//	to put a claim      If CreateRevision(claim) = 0      Then Put claim; Get the keys of the queue's last two claims
+//	to delete a claim   If CreateRevision(claim) = Token  Then Delete claim
+func (s *Step) Write() (condition *pb.Compare, then []*pb.RequestOp) {
+	claim := []byte(s.Claim)
+	condition = &pb.Compare{Key: claim, Target: pb.Compare_CREATE, TargetUnion: &pb.Compare_CreateRevision{CreateRevision: s.Token}}
+	if s.Token != 0 {
+		deletion := &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: claim}}
+		return condition, []*pb.RequestOp{{Request: deletion}}
+	}
+	lastTwo := withPrefix(s.Claim[:strings.LastIndexByte(s.Claim, '/')+1])
+	lastTwo.SortTarget = pb.RangeRequest_CREATE
+	lastTwo.SortOrder = pb.RangeRequest_DESCEND
+	lastTwo.Limit = 2
+	lastTwo.KeysOnly = true
+	return condition, []*pb.RequestOp{put(claim, s.Value, s.Lease), get(lastTwo)}
+}
+
+// unopposed reports whether a step was applied, and has not put a claim behind another.
+func (s *Step) unopposed(resp *pb.TxnResponse) bool {
+	return resp.Succeeded && (s.Token != 0 || resp.Responses[2].GetResponseRange().Count == 1)
+}
+
+func put(key []byte, value string, lease int64) *pb.RequestOp {
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: []byte(value), Lease: lease}}}
+}
+
+func get(r *pb.RangeRequest) *pb.RequestOp {
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: r}}
+}
+
+// withPrefix returns a request for the keys that begin with a prefix. Ours end with a slash or a digit. Any other
+// prefix gives some range, which is checked like every range that a caller asks for.
+func withPrefix(prefix string) *pb.RangeRequest {
+	r := &pb.RangeRequest{Key: []byte(prefix), RangeEnd: []byte(prefix)}
+	if last := len(prefix) - 1; last >= 0 {
+		r.RangeEnd[last]++
+	}
+	return r
+}
+
+// appendTo appends the fields of a step, in their order.
+func (s *Step) appendTo(data []byte) []byte {
+	data = protowire.AppendVarint(data, uint64(s.Lease))
+	data = protowire.AppendString(data, s.Seal)
+	data = protowire.AppendVarint(data, uint64(s.SealRevision))
+	data = protowire.AppendString(data, s.Name)
+	data = protowire.AppendString(data, s.Claim)
+	data = protowire.AppendVarint(data, uint64(s.Token))
+	return protowire.AppendString(data, s.Value)
+}
+
+func readStep(r *reader) *Step {
+	return &Step{
+		Lease:        int64(r.number()),
+		Seal:         r.text(),
+		SealRevision: int64(r.number()),
+		Name:         r.text(),
+		Claim:        r.text(),
+		Token:        int64(r.number()),
+		Value:        r.text(),
+	}
+}

@@ -1,0 +1,210 @@
+// Package txnstream is the wire format of the gRPC stream on which a client sends transactions to a member.
+//
+// A gRPC call costs both sides more processor time than the small transaction that it carries. A message on a stream
+// that is already open costs little, and a [Step] even less. The stream is only a transport:
+//
+//   - Each request means one transaction. The member treats it as it treats a call of etcd's Txn with the metadata
+//     of the stream. That includes the login, which is checked for every request.
+//   - A request is never canceled by itself. Closing the stream cancels all that have no answer yet.
+//   - If the stream ends, the outcome of those requests is unknown, as it is for a call whose connection breaks.
+//
+// Clients use it for first attempts only. They send duplicates as calls, and everything else, too, while no stream is open.
+// A member accepts a stream by sending the header [Accepted]; a plain etcd refuses it.
+//
+// # Messages
+//
+// Every message is a BytesValue. Numbers are varints, and strings are preceded by their length, as in Protocol Buffers.
+// Answers may come in any order, and have the ID of their request.
+//
+//	request   ID, 1 for new work or else 0, and one of   0, a TxnRequest
+//	                                                     1, a step: see [Step.appendTo]
+//	answer    ID, and one of                             0, a TxnResponse
+//	                                                     1, a revision: see [Answer.Revision]
+//	                                                     2, a gRPC code, the text of the error
+package txnstream
+
+import (
+	"context"
+	"errors"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+)
+
+// These name the stream in gRPC.
+const (
+	Service    = "fencelock.Transactions"
+	Method     = "Stream"
+	FullMethod = "/" + Service + "/" + Method
+)
+
+// Accepted is the key of the header with which a member says that it serves the stream.
+const Accepted = "fencelock-stream"
+
+// MaxUnanswered is how many requests of a stream may be without an answer. A member reads no more until it has answered one.
+const MaxUnanswered = 128
+
+// These say what follows in a message.
+const (
+	full   = 0
+	short  = 1
+	failed = 2
+)
+
+var errMalformed = errors.New("malformed message on the stream of transactions")
+
+// Request is a transaction, in one of its two forms.
+type Request struct {
+	ID      uint64
+	NewWork bool // its class; see keys.RequestClass
+
+	Txn  *pb.TxnRequest // nil if it is a step
+	Step *Step
+}
+
+// Append appends the request's message.
+func (r Request) Append(data []byte) []byte {
+	data = protowire.AppendVarint(data, r.ID)
+	data = protowire.AppendVarint(data, protowire.EncodeBool(r.NewWork))
+	if r.Step != nil {
+		return r.Step.appendTo(append(data, short))
+	}
+	return appendProto(append(data, full), r.Txn)
+}
+
+// ParseRequest parses a request. It calls unmarshal for a transaction in the full form.
+func ParseRequest(data []byte, unmarshal func([]byte, proto.Message) error) (Request, error) {
+	message := reader{rest: data}
+	r := Request{ID: message.number(), NewWork: message.number() != 0}
+	switch form := message.number(); {
+	case message.malformed:
+	case form == full:
+		r.Txn = new(pb.TxnRequest)
+		return r, unmarshal(message.rest, r.Txn)
+	case form == short:
+		r.Step = readStep(&message)
+		if !message.malformed && len(message.rest) == 0 {
+			return r, nil
+		}
+	}
+	return r, errMalformed
+}
+
+// Transaction returns the transaction that the request means.
+func (r Request) Transaction() *pb.TxnRequest {
+	if r.Step != nil {
+		return r.Step.Txn()
+	}
+	return r.Txn
+}
+
+// Answer returns the answer to the request, given the outcome of its transaction.
+func (r Request) Answer(resp *pb.TxnResponse, err error) Answer {
+	switch {
+	case err != nil:
+		return Answer{ID: r.ID, Err: err}
+	case r.Step != nil && r.Step.unopposed(resp):
+		return Answer{ID: r.ID, Revision: resp.Header.Revision}
+	}
+	return Answer{ID: r.ID, Txn: resp}
+}
+
+// Answer is the outcome of a request. One of its last three fields is set.
+type Answer struct {
+	ID uint64
+
+	// Revision is the whole answer to a step that was applied, unless it has put a claim behind another.
+	Revision int64
+
+	Txn *pb.TxnResponse
+	Err error // as a call would return it
+}
+
+// Append appends the answer's message.
+func (a Answer) Append(data []byte) []byte {
+	data = protowire.AppendVarint(data, a.ID)
+	switch {
+	case a.Err != nil:
+		failure, ok := status.FromError(a.Err)
+		if !ok {
+			failure = status.FromContextError(a.Err) // as gRPC does with the error of a call
+		}
+		data = protowire.AppendVarint(append(data, failed), uint64(failure.Code()))
+		return protowire.AppendString(data, failure.Message())
+	case a.Txn != nil:
+		return appendProto(append(data, full), a.Txn)
+	}
+	return protowire.AppendVarint(append(data, short), uint64(a.Revision))
+}
+
+// ParseAnswer parses an answer.
+func ParseAnswer(data []byte) (Answer, error) {
+	message := reader{rest: data}
+	a := Answer{ID: message.number()}
+	switch form := message.number(); {
+	case message.malformed:
+	case form == full:
+		a.Txn = new(pb.TxnResponse)
+		return a, proto.Unmarshal(message.rest, a.Txn)
+	case form == short:
+		a.Revision = int64(message.number())
+	case form == failed:
+		a.Err = status.Error(codes.Code(message.number()), message.text())
+	}
+	if message.malformed || a.Revision <= 0 && a.Err == nil {
+		return a, errMalformed
+	}
+	return a, nil
+}
+
+// Response returns the answer as a call would. If that is only a revision, the response has no results of operations.
+func (a Answer) Response() (*pb.TxnResponse, error) {
+	if a.Revision > 0 {
+		return &pb.TxnResponse{Header: &pb.ResponseHeader{Revision: a.Revision}, Succeeded: true}, nil
+	}
+	return a.Txn, a.Err
+}
+
+func appendProto(data []byte, m proto.Message) []byte {
+	data, _ = proto.MarshalOptions{}.MarshalAppend(data, m) // only strings can be invalid, and transactions have none
+	return data
+}
+
+// reader reads the fields of a message. From the first one that is malformed on, it returns zero values.
+type reader struct {
+	rest      []byte
+	malformed bool
+}
+
+func (r *reader) number() uint64 {
+	value, n := protowire.ConsumeVarint(r.rest)
+	r.skip(n)
+	return value
+}
+
+func (r *reader) text() string {
+	value, n := protowire.ConsumeString(r.rest)
+	r.skip(n)
+	return value
+}
+
+// skip moves on by n bytes. A negative n is how package protowire reports an error.
+func (r *reader) skip(n int) {
+	if n < 0 {
+		r.rest, r.malformed = nil, true
+		return
+	}
+	r.rest = r.rest[n:]
+}
+
+type allowKey struct{}
+
+// Allow returns a context for clientv3.Config. It says that the stream may be used with that client, although it is not
+// our own. That is for tests: a user's client may change keys or add credentials, and the stream would bypass that.
+func Allow(ctx context.Context) context.Context { return context.WithValue(ctx, allowKey{}, true) }
+
+// Allowed reports whether ctx comes from [Allow].
+func Allowed(ctx context.Context) bool { return ctx.Value(allowKey{}) != nil }
