@@ -181,3 +181,19 @@ func TestStarvedClientWaitsForAnswers(t *testing.T) {
 		})
 	}
 }
+
+// The wait for answers ends with the first one.
+func TestStarvedClientTakesAnAnswerAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var answered time.Time
+		late := func(ctx context.Context) (int, error) {
+			defer func() { answered = time.Now() }()
+			return slow(duplicateInterval + 5*starved)(ctx) // just after the next duplicate was due
+		}
+		conn, send, _ := members(hangs, late, hangs)
+		conn.gosched = func() { time.Sleep(2 * starved) }
+		if _, err := Hedge(t.Context(), conn, send); err != nil || time.Since(answered) > 0 {
+			t.Errorf("got %v, %v after the answer, want the answer at once", err, time.Since(answered))
+		}
+	})
+}
