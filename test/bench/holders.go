@@ -53,7 +53,7 @@ func (b *bench) idleHolders(ctx context.Context, name string) {
 	lostIdle := holders.locksLost()
 
 	check(servers.leaderLast(ctx)[2].Crash())
-	sleep(ctx, 2*b.ttl) // a new leader restarts every lease, so a lease that is not renewed outlasts one TTL
+	sleep(ctx, b.outlast())
 	check(ctx.Err())
 	printRow(name, used.shareOfCore(used.servers), used.shareOfCore(used.clients), fmt.Sprintf("%d MiB", largest>>20),
 		fmt.Sprintf("%.2f/s", requests), lostIdle, holders.locksLost()-lostIdle)
@@ -84,7 +84,7 @@ func (b *bench) idleClients(kind security) func(context.Context, string) {
 		holders := startHolders(ctx, servers, "held/", n, n, b.ttl)
 
 		before := servers.usage()
-		sleep(ctx, 2*b.ttl) // by default, that is as long as a client reuses a login
+		sleep(ctx, b.ttl)
 		used := servers.usage().minus(before)
 		lostIdle := holders.locksLost()
 
@@ -92,10 +92,10 @@ func (b *bench) idleClients(kind security) func(context.Context, string) {
 		sleep(ctx, b.ttl)
 		lostGranted := holders.locksLost()
 		servers.moveLeader(ctx)
-		sleep(ctx, 2*b.ttl) // a new leader restarts every lease
+		sleep(ctx, b.outlast())
 		lostMoved := holders.locksLost()
 		check(servers.leaderLast(ctx)[2].Crash())
-		sleep(ctx, 2*b.ttl)
+		sleep(ctx, b.outlast())
 		check(ctx.Err())
 		printRow(name, used.shareOfCore(used.servers), used.shareOfCore(used.clients), lostIdle, lostGranted-lostIdle,
 			lostMoved-lostGranted, holders.locksLost()-lostMoved)

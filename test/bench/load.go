@@ -20,7 +20,7 @@ type workload struct {
 	clients  int // how many clients the sessions share
 	step     step
 	oneLock  bool // all callers want the same lock, instead of one each
-	brief    bool // its turns are half as long
+	brief    bool // its turns are a third as long
 	slowed   bool // after the warm-up, the servers run for an eighth of the time
 }
 
@@ -33,6 +33,11 @@ type sample struct {
 	// These include the warm-up.
 	failures     int64
 	sessionsLost int
+}
+
+// perPair formats the share of one pair in some processor time.
+func (s sample) perPair(cpu time.Duration) string {
+	return thousands(int(cpu.Microseconds()/s.pairs)) + " µs"
 }
 
 // series holds one sample for each round.
@@ -62,27 +67,28 @@ func (b *bench) takeTurn(ctx context.Context, w workload, s service, round int) 
 	defer servers.settle(ctx)
 	f := openFleet(ctx, s, servers, w.clients, w.sessions, b.ttl)
 	defer f.close()
-	if round == 0 { // the heaps have grown with the connections and sessions
+	if round == 0 && w.sessions > firstCallers { // the heaps have grown with the connections and sessions
 		servers.touchHeaps(ctx)
 		touchHeap()
 	}
 	l := b.startLoad(ctx, w, f)
 	defer l.stop()
 
-	// With many callers a step takes long, and the window has to hold several of each caller's.
-	length := b.turn + b.turn*time.Duration(min(w.callers, 6000))/1500
+	length := b.turn + b.turn*time.Duration(min(w.callers, 8000))/2500 // with many callers, each step takes long
 	if w.brief {
-		length /= 2
+		length /= 3
 	}
-	sleep(ctx, length/3)
-	if !w.oneLock {
-		l.await(ctx, w.callers, 3*length)
+	sleep(ctx, b.turn/5)
+	if w.oneLock {
+		sleep(ctx, time.Duration(w.callers)*time.Millisecond) // the queue forms
+	} else {
+		l.await(ctx, w.callers+min(w.callers, 1024), 30*time.Second) // all callers have begun, and most have used their lock
 	}
 
 	if w.slowed {
-		length = b.ttl / 5
+		length = b.ttl / 8
 		if round == 0 { // long enough to lose sessions
-			length = 2 * b.ttl
+			length = b.outlast()
 		}
 		defer servers.slowDown(ctx)()
 	}
@@ -91,6 +97,7 @@ func (b *bench) takeTurn(ctx context.Context, w workload, s service, round int) 
 	}
 	before, pairsBefore := servers.usage(), l.pairs.Load()
 	sleep(ctx, length)
+	l.await(ctx, int(pairsBefore)+1, 10*time.Second) // a hiccup of the machine can outlast a short window
 	check(ctx.Err())
 	result := sample{
 		pairs:        l.pairs.Load() - pairsBefore,
@@ -99,7 +106,7 @@ func (b *bench) takeTurn(ctx context.Context, w workload, s service, round int) 
 		sessionsLost: f.sessionsLost(),
 	}
 	if result.pairs == 0 {
-		check(fmt.Errorf("no step succeeded in %v, and %d failed", length, result.failures))
+		check(fmt.Errorf("no step succeeded in %s, and %d failed", seconds(result.elapsed), result.failures))
 	}
 	return result
 }
@@ -107,6 +114,7 @@ func (b *bench) takeTurn(ctx context.Context, w workload, s service, round int) 
 // warmUp uses new servers until they are as fast as they will get.
 func (b *bench) warmUp(ctx context.Context, s service, servers *deployment) {
 	servers.touchHeaps(ctx)
+	touchHeap()
 	if s.warmUpSteps == 0 {
 		return
 	}
@@ -129,11 +137,16 @@ type load struct {
 	callers sync.WaitGroup
 }
 
+// firstCallers is how many callers with a lock each begin at once. Each step that ends lets another one begin. Thousands
+// that began together would stay in step, all locking and then all unlocking, and a window would see more of one.
+const firstCallers = 64
+
 // startLoad starts the callers of a workload. They repeat failed steps, until their session is lost.
 func (b *bench) startLoad(ctx context.Context, w workload, f *fleet) *load {
 	b.turns++
 	l := &load{fleet: f}
 	ctx, l.cancel = context.WithCancel(ctx)
+	begin := make(chan struct{}, w.callers)
 	for i := range w.callers {
 		s, name := f.sessions[i%len(f.sessions)], fmt.Sprintf("busy/%d/%d", b.turns, i)
 		if w.oneLock {
@@ -142,6 +155,12 @@ func (b *bench) startLoad(ctx context.Context, w workload, f *fleet) *load {
 		l.callers.Go(func() {
 			ctx, cancel := context.WithCancel(ctx) // so that the callers do not contend for one context
 			defer cancel()
+			if i >= firstCallers && !w.oneLock {
+				select {
+				case <-begin:
+				case <-ctx.Done():
+				}
+			}
 			began := time.Now()
 			for !l.over.Load() && ctx.Err() == nil && !s.lost() {
 				err := w.step(ctx, s, name)
@@ -151,7 +170,9 @@ func (b *bench) startLoad(ctx context.Context, w workload, f *fleet) *load {
 					sleep(ctx, retryDelay)
 					continue
 				}
-				l.pairs.Add(1)
+				if l.pairs.Add(1) <= int64(w.callers) {
+					begin <- struct{}{}
+				}
 				began = time.Now()
 			}
 		})
@@ -180,8 +201,8 @@ func (l *load) await(ctx context.Context, steps int, limit time.Duration) {
 	}
 }
 
-// stop gives the callers two seconds to finish their steps.
-func (l *load) stop() { l.stopWithin(2 * time.Second) }
+// stop gives the callers half a second to finish their steps.
+func (l *load) stop() { l.stopWithin(500 * time.Millisecond) }
 
 // stopWithin lets the callers finish their steps. Those that have not done so after the limit are interrupted.
 func (l *load) stopWithin(limit time.Duration) {

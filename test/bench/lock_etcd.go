@@ -221,7 +221,9 @@ func (c *mutexClient) once(ctx context.Context, name string, job func()) error {
 func (c *mutexClient) close() {
 	defer c.etcd.Close()
 	defer time.AfterFunc(c.ttl, func() { c.etcd.Close() }).Stop()
-	_ = each(len(c.sessions), func(i int) { c.sessions[i].Close() })
+	for _, s := range c.sessions {
+		s.Close()
+	}
 }
 
 // connectEtcd uses the lock recipe of etcd's client. If compareOwner is set, reads and writes of

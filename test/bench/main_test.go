@@ -145,7 +145,7 @@ func TestSpeed(t *testing.T) {
 			lines = append(lines, rateLine(row, service))
 		}
 	}
-	report := expect(t, 0, strings.Join(lines, ".*"), small("write, unlock|with Update")...)
+	report := expect(t, 0, strings.Join(lines, "(?s:.*)"), small("write, unlock|with Update")...)
 	expectChart(t, report, "performance.svg", "the same with Update")
 	expect(t, 0, `file \| \d+ µs \| \d+ µs`, "fences", "-run", "file", "-rounds", "1")
 	if got, want := ratios([]float64{2, 9, 40}, []float64{4, 3, 2}), "3.00 (0.50 to 20)"; got != want {
@@ -162,14 +162,16 @@ func TestFleet(t *testing.T) {
 		rateLine("TLS and certificates, 64 clients", "tuned Mutex"),
 		rateLine("HTTP, 64 clients", "over HTTP"),
 		rateLine("queue of 1,024", "semaphore with a limit of 4"),
-		`1,000 hosts \| fencelock \| [\d.]+ .* \| 5 \| 1 in 1 rounds \| 0 \|`,
-		`1,000 hosts \| etcd Mutex \| [\d.]+ .* \| 5 \| 1 in 1 rounds \| 0 \|`,
+		`1,000 hosts \| fencelock \| [\d.]+ .* \| 5 \| 1 \| 0 \|`,
+		`1,000 hosts \| etcd Mutex \| [\d.]+ .* \| 5 \| 1 \| 0 \|`,
+		`other follower hangs \| fencelock \| \d+ % \| [\d.]+ s `,
 		`kills of the leader \| [\d.]+ s \| [\d.]+ s \| \d of 2 \| \d+ \| [\d.]+, [\d.]+ \|`,
 		`idle holders \| [\d.]+ % \| [\d.]+ % \| \d+ MiB`,
 		`holders \| 3s \| [\d.]+ s \| [\d.]+ s \| \d of 5 `,
 		`idle clients with passwords \| [\d.]+ % `,
 	}
-	report := expect(t, 0, strings.Join(lines, "(?s:.*)"), small("^1,024 clients|TLS|HTTP|of 1,024|once|kills|holders|with passwords")...)
+	const rows = "^1,024 clients|TLS|HTTP|of 1,024|once|other follower|kills|holders|with passwords"
+	report := expect(t, 0, strings.Join(lines, "(?s:.*)"), small(rows)...)
 	expectChart(t, report, "fleet.svg", "TLS and passwords")
 }
 

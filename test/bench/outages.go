@@ -17,21 +17,26 @@ import (
 // hang is how long a member is stopped.
 const hang = 5 * time.Second
 
-// hangTable stops one member at a time while one client uses 64 locks. Both followers take a turn, because the client
-// may depend on one of them.
+// hangTable stops one member at a time while one client uses 64 locks. fencelock's client may depend on one of the
+// followers, so both take a turn. To etcd's client they are alike.
 func (b *bench) hangTable() table {
-	t := table{
+	hangs := func(index int, services ...service) func(context.Context, string) {
+		return func(ctx context.Context, name string) {
+			for _, s := range b.selected(services...) {
+				b.attempt(ctx, name, s, func() { b.hangMember(ctx, name, s, index) })
+			}
+		}
+	}
+	all := []service{b.fencelock(), mutexService(false), mutexService(true)}
+	return table{
 		title:   fmt.Sprintf("A member hangs for %v while one client uses 64 locks", hang),
 		columns: []any{"fault", "service", "of its usual rate", "longest wait", "failed calls"},
+		rows: []row{
+			{name: "a follower hangs", measure: hangs(0, all...)},
+			{name: "the other follower hangs", measure: hangs(1, b.fencelock())},
+			{name: "the leader hangs", measure: hangs(2, all...)},
+		},
 	}
-	for i, role := range []string{"a follower", "the other follower", "the leader"} {
-		t.rows = append(t.rows, row{name: role + " hangs", measure: func(ctx context.Context, name string) {
-			for _, s := range b.selected(b.fencelock(), mutexService(false), mutexService(true)) {
-				b.attempt(ctx, name, s, func() { b.hangMember(ctx, name, s, i) })
-			}
-		}})
-	}
-	return t
 }
 
 // hangMember stops the member with an index in the order of leaderLast.

@@ -42,7 +42,7 @@ func (b *bench) rateTables() []table {
 		{"A fleet", columns, []row{
 			b.rateRow("1,024 sessions on 16 clients", shared(1024), pair, mutexes...),
 			b.rateRow("4,096 sessions on 16 clients", shared(4096), pair, mutexes...),
-			b.rateRow("16,000 sessions on 16 clients", shared(16_000), pair, ours),
+			extra(b.rateRow("16,000 sessions on 16 clients", shared(16_000), pair, ours)),
 			b.rateRow("1,024 clients", clients(1024), pair, mutexes...),
 			b.rateRow("4,096 clients", clients(4096), pair, mutexes...),
 		}},
@@ -53,7 +53,7 @@ func (b *bench) rateTables() []table {
 			b.rateRow("TLS and passwords, 64 clients", clients(64), pair, secured(passwords, mutexes)...),
 		}},
 		{"TLS on all ports, and ten users with certificates", columns, []row{
-			b.rateRow("TLS and certificates, 64 clients", clients(64), pair, secured(certificates, mutexes)...),
+			extra(b.rateRow("TLS and certificates, 64 clients", clients(64), pair, secured(certificates, mutexes)...)),
 		}},
 		{"Other ways to use fencelock", columns, []row{
 			b.rateRow("HTTP, 64 clients", clients(64), pair, ours, b.overHTTP()),
@@ -80,7 +80,8 @@ func (b *bench) rateRow(name string, w workload, do step, services ...service) r
 		results, failed := make([]series, len(subjects)), make([]bool, len(subjects))
 		for round, i := range interleave(b.rounds, len(subjects)) {
 			if !failed[i] {
-				failed[i] = !b.attempt(ctx, name, subjects[i], func() { results[i] = append(results[i], b.takeTurn(ctx, w, subjects[i], round)) })
+				turn := func() { results[i] = append(results[i], b.takeTurn(ctx, w, subjects[i], round)) }
+				failed[i] = !b.attempt(ctx, name, subjects[i], turn)
 			}
 		}
 
@@ -93,15 +94,10 @@ func (b *bench) rateRow(name string, w workload, do step, services ...service) r
 				against = ratios(results[0].rates(), results[i].rates())
 			}
 			printRow(name, s.name, thousands(int(median(results[i].rates())))+"/s", against,
-				microseconds(sum.servers+sum.clients, sum.pairs), microseconds(sum.servers, sum.pairs), microseconds(sum.clients, sum.pairs),
+				sum.perPair(sum.servers+sum.clients), sum.perPair(sum.servers), sum.perPair(sum.clients),
 				thousands(int(sum.allocations/sum.pairs)), sum.failures, sum.sessionsLost, sum.shareOfOthers())
 		}
 	}}
-}
-
-// microseconds formats the nth part of d.
-func microseconds(d time.Duration, n int64) string {
-	return thousands(int(d.Microseconds()/n)) + " µs"
 }
 
 // interleave yields the round and the subject of each turn. The subjects take turns to begin.

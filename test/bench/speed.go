@@ -45,6 +45,11 @@ type row struct {
 	extra   bool // it is measured only if -run selects it
 }
 
+func extra(r row) row {
+	r.extra = true
+	return r
+}
+
 // tables are in the order of the report.
 func (b *bench) tables() []table {
 	return append(b.rateTables(), b.onceTable(), b.hangTable(), b.killTable(), b.idleTable(), b.deathTable(), b.clientsTable())
@@ -59,8 +64,16 @@ func benchSpeed(ctx context.Context, args []string) {
 		fmt.Printf("All numbers of callers, sessions, clients and kills are divided by %d.\n", b.divide)
 	}
 	began := time.Now()
+	var skipped []string
 	for _, t := range b.tables() {
-		rows := slices.DeleteFunc(t.rows, func(r row) bool { return !b.run.MatchString(r.name) || r.extra && b.run.String() == "" })
+		var rows []row
+		for _, r := range t.rows {
+			if r.extra && b.run.String() == "" {
+				skipped = append(skipped, r.name)
+			} else if b.run.MatchString(r.name) {
+				rows = append(rows, r)
+			}
+		}
 		if len(rows) == 0 {
 			continue
 		}
@@ -75,6 +88,9 @@ func benchSpeed(ctx context.Context, args []string) {
 			progress("%q took %.0f s.", r.name, time.Since(rowBegan).Seconds())
 		}
 		b.stopServers()
+	}
+	if b.run.String() == "" {
+		fmt.Printf("\nThese rows are measured only if -run selects them: %s.\n", strings.Join(skipped, "; "))
 	}
 	fmt.Printf("\nThis took %v.\n", time.Since(began).Round(time.Second))
 	if b.profiles != "" {
@@ -115,6 +131,9 @@ func setPath(to *string) func(string) error {
 
 // scale returns the number that stands in for n, given -divide.
 func (b *bench) scale(n int) int { return min(n, max(2, n/b.divide)) }
+
+// outlast returns a time within which a client gives up a session that it cannot renew, with a margin.
+func (b *bench) outlast() time.Duration { return b.ttl + b.ttl/3 }
 
 // selected returns the services that -services selects.
 func (b *bench) selected(all ...service) []service {
