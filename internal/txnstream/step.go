@@ -1,7 +1,7 @@
 package txnstream
 
 import (
-	"strings"
+	"bytes"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -32,7 +32,7 @@ func (s *Step) Txn() *pb.TxnRequest {
 	return &pb.TxnRequest{
 		Compare: []*pb.Compare{unchanged, condition},
 		Success: append([]*pb.RequestOp{put(seal, s.Name, s.Lease)}, then...),
-		Failure: []*pb.RequestOp{get(withPrefix(s.Seal))},
+		Failure: []*pb.RequestOp{get(withPrefix(seal))},
 	}
 }
 
@@ -47,7 +47,7 @@ func (s *Step) Write() (condition *pb.Compare, then []*pb.RequestOp) {
 		deletion := &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: claim}}
 		return condition, []*pb.RequestOp{{Request: deletion}}
 	}
-	lastTwo := withPrefix(s.Claim[:strings.LastIndexByte(s.Claim, '/')+1])
+	lastTwo := withPrefix(claim[:bytes.LastIndexByte(claim, '/')+1])
 	lastTwo.SortTarget = pb.RangeRequest_CREATE
 	lastTwo.SortOrder = pb.RangeRequest_DESCEND
 	lastTwo.Limit = 2
@@ -70,8 +70,8 @@ func get(r *pb.RangeRequest) *pb.RequestOp {
 
 // withPrefix returns a request for the keys that begin with a prefix. Ours end with a slash or a digit. Any other
 // prefix gives some range, which is checked like every range that a caller asks for.
-func withPrefix(prefix string) *pb.RangeRequest {
-	r := &pb.RangeRequest{Key: []byte(prefix), RangeEnd: []byte(prefix)}
+func withPrefix(prefix []byte) *pb.RangeRequest {
+	r := &pb.RangeRequest{Key: prefix, RangeEnd: bytes.Clone(prefix)}
 	if last := len(prefix) - 1; last >= 0 {
 		r.RangeEnd[last]++
 	}
