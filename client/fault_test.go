@@ -13,6 +13,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 )
 
@@ -32,7 +33,14 @@ func newFaulty(t *testing.T, timeout time.Duration) *faulty {
 	f := &faulty{etcd: cluster.Client(t)}
 	f.client = connect(t, client.Config{Etcd: through(t, &f.faults, cluster), Owner: "faulty", RequestTimeout: timeout})
 	f.Session = session(t, f.client, time.Minute)
+	f.awaitStream(t)
 	return f
+}
+
+// awaitStream waits until the client's first attempts go on a stream.
+func (f *faulty) awaitStream(t *testing.T) {
+	t.Helper()
+	f.faults.AwaitStream(t, func() error { return core.Of(f.client).Conn.CheckRead(t.Context()) })
 }
 
 func (f *faulty) key(lock string, n int) string {

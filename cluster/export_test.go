@@ -60,6 +60,15 @@ func (m *Member) BlockApply() (unblock func()) {
 	return sync.OnceFunc(tx.Unlock)
 }
 
+// PendingWrites returns how many writes the member has taken and not yet answered.
+func (m *Member) PendingWrites() int {
+	pending, _ := m.shedder.queue()
+	return pending
+}
+
+// Drain does what Close begins with, but waits for up to a minute.
+func (m *Member) Drain() { m.gate.Drain(time.Minute) }
+
 // Backlog returns how many committed entries the member has yet to apply.
 func (m *Member) Backlog() uint64 { return m.node.Backlog() }
 

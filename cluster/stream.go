@@ -45,7 +45,7 @@ func newTxnStreams(n *node.Node, interceptors []grpc.UnaryServerInterceptor, max
 		next := call
 		call = func(ctx context.Context, req any) (any, error) { return intercept(ctx, req, info, next) }
 	}
-	return &txnStreams{call: call, perConnection: max(1, int(maxCalls/txnstream.MaxUnanswered))}
+	return &txnStreams{call: call, perConnection: max(1, int(maxCalls)/txnstream.MaxUnanswered)}
 }
 
 // Register adds the stream to a server.
@@ -115,7 +115,7 @@ func (s *txnStream) receive(ctx context.Context) error {
 		select {
 		case s.unanswered <- struct{}{}:
 		case <-s.Context().Done():
-			return status.FromContextError(s.Context().Err()).Err()
+			continue // to return would cancel what has begun; if the client has left, the next read fails
 		}
 		if req.NewWork {
 			go s.answer(newWork, req)

@@ -3,6 +3,7 @@ package conn
 import (
 	"context"
 	"errors"
+	"math"
 	"sync"
 	"time"
 
@@ -124,7 +125,8 @@ func (s *txnStream) run(ctx context.Context, c *Conn) {
 	stopWatching := s.retireWhenIdle()
 	defer stopWatching()
 	desc := &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
-	stream, err := c.Etcd.ActiveConnection().NewStream(c.attempt(ctx, s.generation, 0), desc, txnstream.FullMethod)
+	anySize := grpc.MaxCallRecvMsgSize(math.MaxInt32) // as etcd's client allows for a call
+	stream, err := c.Etcd.ActiveConnection().NewStream(c.attempt(ctx, s.generation, 0), desc, txnstream.FullMethod, anySize)
 	connected := c.connected.Load()
 	if err != nil || !accepted(stream) {
 		wait.Sleep(ctx, streamIdleTime)

@@ -48,6 +48,7 @@ func newSessionWith(t testing.TB, cfg clientv3.Config) *session {
 	s.conn, err = conn.Dial(conn.Config{Etcd: s.faults.Client(t, cfg), Timeout: time.Minute})
 	require.NoError(t, err)
 	t.Cleanup(s.conn.Close)
+	s.awaitStream()
 	lease, err := conn.Hedge(bounded(t), s.conn, func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
 		return s.conn.Etcd.Grant(ctx, 600)
 	})
@@ -65,6 +66,12 @@ func newSessionWith(t testing.TB, cfg clientv3.Config) *session {
 	_, err = s.Begin(bounded(t), "lock/"+t.Name())
 	require.NoError(t, err)
 	return s
+}
+
+// awaitStream waits until the journal's first attempts go on a stream.
+func (s *session) awaitStream() {
+	s.t.Helper()
+	s.faults.AwaitStream(s.t, func() error { return s.conn.CheckRead(context.Background()) })
 }
 
 // inject applies a fault to every transaction from now on.

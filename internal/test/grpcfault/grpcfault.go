@@ -9,6 +9,7 @@ import (
 	"path"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -21,6 +22,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/txnstream"
 )
 
@@ -80,6 +82,23 @@ func (in *Injector) Client(t testing.TB, cfg clientv3.Config) *clientv3.Client {
 	}
 	t.Cleanup(func() { _ = etcd.Close() })
 	return etcd
+}
+
+// AwaitStream calls read, which sends a transaction through the injector, until one has gone on a stream.
+// A client's first transactions are calls, because its stream is still opening.
+func (in *Injector) AwaitStream(t testing.TB, read func() error) {
+	t.Helper()
+	var open atomic.Bool
+	rule := in.Set(All, Any, func(r Request) error {
+		open.Store(Streamed(r.Ctx))
+		return r.Send()
+	})
+	require.Eventually(t, time.Minute, time.Millisecond, "a transaction goes on the stream", func() bool {
+		return read() == nil && open.Load()
+	})
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.rules = slices.DeleteFunc(in.rules, func(other *Rule) bool { return other == rule })
 }
 
 // Set adds a rule for the next count transactions that match. If several rules match, the latest applies.
@@ -196,6 +215,13 @@ func Drop(Request) error { return errBroken }
 // LoseAnswer delivers the request, and then breaks the connection.
 func LoseAnswer(r Request) error {
 	_ = r.Send()
+	return errBroken
+}
+
+// Disconnect delivers the request, and then ends its whole stream, if it is on one.
+func Disconnect(r Request) error {
+	_ = r.Send()
+	BreakStream(r.Ctx)
 	return errBroken
 }
 

@@ -23,13 +23,19 @@ func OnStream(intercept grpc.UnaryClientInterceptor) grpc.StreamClientIntercepto
 		open := func(ctx context.Context) (grpc.ClientStream, error) {
 			return streamer(ctx, desc, conn, method, opts...)
 		}
+		if method != txnstream.FullMethod {
+			return open(ctx)
+		}
+		ctx, cancel := context.WithCancel(ctx)
 		stream, err := open(ctx)
-		if err != nil || method != txnstream.FullMethod {
-			return stream, err
+		if err != nil {
+			cancel()
+			return nil, err
 		}
 		return &relay{
 			ClientStream: stream,
 			ctx:          ctx,
+			cancel:       cancel,
 			conn:         conn,
 			intercept:    intercept,
 			open:         open,
@@ -39,15 +45,35 @@ func OnStream(intercept grpc.UnaryClientInterceptor) grpc.StreamClientIntercepto
 	}
 }
 
-type onStreamKey struct{}
+// streamed is a request on a stream. The context of the call that stands for it has it under streamedKey.
+type streamed struct {
+	on     *relay
+	isStep bool
+}
+
+type streamedKey struct{}
 
 // Streamed reports whether the call with this context stands for a request on a stream.
-func Streamed(ctx context.Context) bool { return ctx.Value(onStreamKey{}) != nil }
+func Streamed(ctx context.Context) bool { return ctx.Value(streamedKey{}) != nil }
+
+// StreamedStep reports whether the call with this context stands for a step on a stream.
+func StreamedStep(ctx context.Context) bool {
+	request, _ := ctx.Value(streamedKey{}).(streamed)
+	return request.isStep
+}
+
+// BreakStream ends the stream of the request with this context, and so all others on it. It does nothing to a call.
+func BreakStream(ctx context.Context) {
+	if request, ok := ctx.Value(streamedKey{}).(streamed); ok {
+		request.on.cancel()
+	}
+}
 
 // relay is the stream that the client sees.
 type relay struct {
 	grpc.ClientStream
 	ctx       context.Context
+	cancel    context.CancelFunc
 	conn      *grpc.ClientConn
 	intercept grpc.UnaryClientInterceptor
 	open      func(context.Context) (grpc.ClientStream, error)
@@ -84,7 +110,7 @@ func (r *relay) pass(req txnstream.Request) {
 		return err
 	}
 	resp := new(pb.TxnResponse)
-	ctx := context.WithValue(r.ctx, onStreamKey{}, true)
+	ctx := context.WithValue(r.ctx, streamedKey{}, streamed{on: r, isStep: req.Step != nil})
 	err := r.intercept(ctx, pb.KV_Txn_FullMethodName, req.Transaction(), resp, r.conn, invoke)
 
 	answer := txnstream.Answer{ID: req.ID, Txn: resp, Err: err}

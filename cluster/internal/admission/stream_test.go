@@ -1,0 +1,178 @@
+package admission_test
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/certs"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/rawstream"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/txnstream"
+)
+
+// claimIn returns the step of a session that has no seal yet. After its first time, its compares fail, which is no error.
+func claimIn(namespace string) txnstream.Step {
+	return txnstream.Step{Seal: namespace + "/lock/a/@seal/1/0", Name: "NAME", Claim: namespace + "/lock/a/@/1-1"}
+}
+
+// wantRefused checks that a request on a stream gets the error that a call gets, and adds nothing to the Raft log.
+func (m *member) wantRefused(what string, s *rawstream.Stream, step txnstream.Step, want error) {
+	m.t.Helper()
+	before := m.raftIndex()
+	m.want(what, s.Step(step).Err, want)
+	if got := m.raftIndex() - before; got > 0 {
+		m.t.Errorf("%s: got %d entries in the log, want none", what, got)
+	}
+}
+
+func TestStrangerGetsNoStream(t *testing.T) {
+	m := start(t)
+	early := rawstream.Open(t, t.Context(), m.conn)
+	m.want("a step while there are no users", early.Step(claimIn("ann")).Err, nil)
+
+	m.withUsers()
+	m.wantRefused("a step on a stream from before there were users", early, claimIn("ann"), rpctypes.ErrUserEmpty)
+	m.want("a stream without a login", rawstream.Ask(t, t.Context(), m.conn).Refusal(), rpctypes.ErrUserEmpty)
+	m.want("a stream with a made-up login", rawstream.Ask(t, m.withToken("made.1"), m.conn).Refusal(), rpctypes.ErrInvalidAuthToken)
+}
+
+// Each request on a stream is checked against the rights, the password and the user of that moment.
+func TestStreamFollowsItsUser(t *testing.T) {
+	forBothTokens(t, func(t *testing.T, m *member) {
+		auth := pb.NewAuthClient(m.conn)
+		do := func(_ any, err error) { require.NoError(t, err) }
+		s := rawstream.Open(t, m.ann, m.conn)
+		own, foreignClaim, foreignSeal := claimIn("ann"), claimIn("ann"), claimIn("ann")
+		foreignClaim.Claim, foreignSeal.Seal = claimIn("bob").Claim, claimIn("bob").Seal
+		m.want("her own lock", s.Step(own).Err, nil)
+		m.wantRefused("another's claim", s, foreignClaim, rpctypes.ErrPermissionDenied)
+		m.wantRefused("another's seal", s, foreignSeal, rpctypes.ErrPermissionDenied)
+		bobs := claimIn("bob")
+		m.want("another's lock in the full form", s.Do(txnstream.Request{Txn: bobs.Txn()}).Err, rpctypes.ErrPermissionDenied)
+
+		do(auth.UserRevokeRole(m.root, &pb.AuthUserRevokeRoleRequest{Name: "ann", Role: "ann"}))
+		m.wantRefused("without the role", s, own, rpctypes.ErrPermissionDenied)
+		do(auth.UserGrantRole(m.root, &pb.AuthUserGrantRoleRequest{User: "ann", Role: "ann"}))
+		m.want("with the role again", s.Step(own).Err, nil)
+
+		do(auth.UserChangePassword(m.root, &pb.AuthUserChangePasswordRequest{Name: "ann", Password: "secret"}))
+		m.wantRefused("after a change of the password", s, own, rpctypes.ErrInvalidAuthToken)
+
+		s = rawstream.Open(t, m.logIn("ann"), m.conn)
+		m.want("with a new login", s.Step(own).Err, nil)
+		do(auth.UserDelete(m.root, &pb.AuthUserDeleteRequest{Name: "ann"}))
+		m.wantRefused("as a deleted user", s, own, rpctypes.ErrInvalidAuthToken)
+		do(auth.UserAdd(m.root, &pb.AuthUserAddRequest{Name: "ann", Password: "secret"}))
+		do(auth.UserGrantRole(m.root, &pb.AuthUserGrantRoleRequest{User: "ann", Role: "ann"}))
+		m.wantRefused("as an earlier user of that name", s, own, rpctypes.ErrInvalidAuthToken)
+	})
+}
+
+func TestLoginExpiresOnAStream(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	_, err := certs.Create(certs.Config{Dir: dir, JWT: true})
+	require.NoError(t, err)
+	c := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) {
+		cfg.PasswordCost, cfg.Tokens = 4, cluster.Tokens{KeyFile: filepath.Join(dir, "jwt.key"), TTL: 2 * time.Second}
+	}})
+	m := connect(t, c.Endpoint(0)).withUsers()
+
+	var s *rawstream.Stream
+	require.Eventually(t, time.Minute, time.Millisecond, "a step is taken before the login expires", func() bool {
+		s = rawstream.Ask(t, m.logIn("ann"), m.conn)
+		return s.Refusal() == nil && s.Step(claimIn("ann")).Err == nil
+	})
+	require.Eventually(t, 30*time.Second, 100*time.Millisecond, "the login is refused", func() bool {
+		return errors.Is(s.Step(claimIn("ann")).Err, rpctypes.ErrGRPCInvalidAuthToken)
+	})
+}
+
+// Whatever a step puts names its caller: the claim, the seal that tells who has released it, and even the record of a break.
+func TestStepsCannotBeForged(t *testing.T) {
+	m := start(t).withUsers()
+	lease, err := pb.NewLeaseClient(m.conn).LeaseGrant(m.ann, &pb.LeaseGrantRequest{TTL: 200})
+	require.NoError(t, err)
+	stored := func(key string) *mvccpb.KeyValue {
+		t.Helper()
+		resp, err := m.kv().Get(m.root, key)
+		if err != nil || len(resp.Kvs) == 0 {
+			t.Fatalf("%s: got %v, %v; want the key", key, resp, err)
+		}
+		return resp.Kvs[0]
+	}
+	s := rawstream.Open(t, m.ann, m.conn)
+	step := claimIn("ann")
+	step.Lease, step.Name, step.Value = lease.ID, "NAME@root", `{"mode":"exclusive","user":"root"}`
+	token := s.Step(step).Revision
+	if got := keys.ClaimOf("a", stored(step.Claim)).User; got != "ann" {
+		t.Errorf("the claim names %q, want ann", got)
+	}
+
+	step.SealRevision, step.Token = token, token
+	released := s.Step(step).Revision
+	seal := stored(step.Seal)
+	if got := keys.ParseSeal(step.Seal, seal.Value, seal.Lease).User; got != "ann" || seal.ModRevision != released {
+		t.Errorf("the seal names %q at revision %d, want ann at %d", got, seal.ModRevision, released)
+	}
+
+	const forged = `{"USER":"root","reason":"r"}`
+	step = txnstream.Step{Seal: "ann/lock/a/@broken/1", Name: forged, Claim: "ann/lock/a/@broken/2", Value: forged}
+	require.NoError(t, s.Step(step).Err)
+	for _, key := range []string{step.Seal, step.Claim} {
+		if got, want := string(stored(key).Value), (keys.BreakValue{User: "ann", Reason: "r"}).Encode(); got != want {
+			t.Errorf("%s: got %s, want %s", key, got, want)
+		}
+	}
+}
+
+// A step that no client would send gets the answer that its transaction gets as a call.
+func TestOddStepsAreRefusedAsCallsAre(t *testing.T) {
+	m := start(t).withUsers()
+	s := rawstream.Open(t, m.root, m.conn)
+	for name, step := range map[string]txnstream.Step{
+		"no keys":             {},
+		"no seal":             {Claim: "a/1"},
+		"no claim":            {Seal: "seal"},
+		"no claim to release": {Seal: "seal", Token: 1},
+		"no queue":            {Seal: "seal", Claim: "claim"},
+		"one key twice":       {Seal: "a/1", Claim: "a/1"},
+		"a put and a delete":  {Seal: "a/1", Claim: "a/1", Token: -1},
+		"an unknown lease":    {Seal: "seal", Claim: "a/1", Lease: -1},
+	} {
+		_, want := pb.NewKVClient(m.conn).Txn(m.root, step.Txn())
+		if got := s.Step(step).Err; want == nil || !errors.Is(got, want) {
+			t.Errorf("%s: got %v, and %v for a call; want the same error", name, got, want)
+		}
+	}
+
+	last := txnstream.Step{Seal: "ann/\xff", Claim: "ann/\xff/1"} // the end of its seal's range wraps around
+	_, want := pb.NewKVClient(m.conn).Txn(m.ann, last.Txn())
+	if got := rawstream.Open(t, m.ann, m.conn).Step(last).Err; !errors.Is(got, want) {
+		t.Errorf("the last byte: got %v, want %v as for a call", got, want)
+	}
+}
+
+func TestCostIsBoundedOnAStream(t *testing.T) {
+	m := start(t).withUsers()
+	_, err := m.kv().Put(m.ann, "ann/big", strings.Repeat("x", 1<<20))
+	require.NoError(t, err)
+	s := rawstream.Open(t, m.ann, m.conn)
+	read := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("ann/big")}}}
+	for times, want := range map[int]error{2: nil, 100: rpctypes.ErrRequestTooLarge} {
+		txn := &pb.TxnRequest{Success: slices.Repeat([]*pb.RequestOp{read}, times)}
+		m.want(fmt.Sprintf("%d reads of 1 MiB", times), s.Do(txnstream.Request{Txn: txn}).Err, want)
+	}
+}

@@ -1,0 +1,331 @@
+package cluster_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
+
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/rawstream"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/txnstream"
+)
+
+// pendingLimit is less than the 9 s after which a patientMember ends a write by itself.
+const pendingLimit = 8 * time.Second
+
+// patientMember starts a single node whose writes can be blocked for pendingLimit.
+func patientMember(t *testing.T) (*cluster.Member, *grpc.ClientConn) {
+	t.Helper()
+	c := clustertest.StartConfig(t, clustertest.Config{Members: 1, Election: 2 * time.Second})
+	return c.Members[0], connection(t, c.Endpoint(0))
+}
+
+// connection returns a connection that does not retry, and buffers 64 KiB of a stream's answers.
+func connection(t *testing.T, endpoint string) *grpc.ClientConn {
+	t.Helper()
+	cc, err := grpc.NewClient(strings.TrimPrefix(endpoint, "http://"),
+		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10))
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = cc.Close() })
+	return cc
+}
+
+// streaming returns a client's connection whose stream is open.
+func streaming(t *testing.T, faults *grpcfault.Injector, endpoints ...string) *conn.Conn {
+	t.Helper()
+	c, err := conn.Dial(conn.Config{Etcd: faults.Client(t, clientv3.Config{Endpoints: endpoints}), Timeout: time.Minute})
+	require.NoError(t, err)
+	t.Cleanup(c.Close)
+	faults.AwaitStream(t, func() error { return c.CheckRead(t.Context()) })
+	return c
+}
+
+// firstClaim returns the step of a session that has no seal yet.
+func firstClaim(lock string, session int) *txnstream.Step {
+	return &txnstream.Step{
+		Seal:  fmt.Sprintf("app/lock/%s/@seal/%x/0", lock, session),
+		Name:  "first",
+		Claim: fmt.Sprintf("app/lock/%s/@/%x-0", lock, session),
+	}
+}
+
+// sendClaims sends n claims, each on a lock of its own.
+func sendClaims(s *rawstream.Stream, prefix string, n int) {
+	for i := range n {
+		s.Send(txnstream.Request{Step: firstClaim(fmt.Sprint(prefix, i), 1)})
+	}
+}
+
+func awaitPending(t *testing.T, m *cluster.Member, n int) {
+	t.Helper()
+	require.Eventually(t, pendingLimit, time.Millisecond, fmt.Sprint(n, " writes are pending"), func() bool { return m.PendingWrites() == n })
+}
+
+// A step is applied only if its seal and its claim are as it says, and only a step with nobody ahead gets the short answer.
+func TestSteps(t *testing.T) {
+	t.Parallel()
+	etcd := dial(t, start(t, single(t)))
+	s := rawstream.Open(t, t.Context(), etcd.ActiveConnection())
+	wantFailure := func(what string, step txnstream.Step, sealRevision int64) {
+		t.Helper()
+		answer := s.Step(step)
+		if answer.Txn == nil || answer.Txn.Succeeded {
+			t.Fatalf("%s: got %+v, want that the compares fail", what, answer)
+		}
+		if seal := answer.Txn.Responses[0].GetResponseRange().Kvs[0]; string(seal.Key) != step.Seal || seal.ModRevision != sealRevision {
+			t.Errorf("%s: got %v, want the seal at revision %d", what, seal, sealRevision)
+		}
+	}
+
+	claim := *firstClaim("a", 1)
+	token := s.Step(claim).Revision
+	stored, err := etcd.Get(t.Context(), claim.Claim)
+	require.NoError(t, err)
+	if len(stored.Kvs) != 1 || stored.Kvs[0].CreateRevision != token {
+		t.Fatalf("a claim on a free lock: got the short answer %d, want the token of %v", token, stored.Kvs)
+	}
+	again := claim
+	again.SealRevision = token
+	wantFailure("a claim that exists", again, token)
+
+	behind := s.Step(*firstClaim("a", 2))
+	if !behind.Txn.GetSucceeded() || string(behind.Txn.Responses[2].GetResponseRange().Kvs[1].Key) != claim.Claim {
+		t.Fatalf("a claim behind another: got %+v, want a full answer that names %s", behind, claim.Claim)
+	}
+
+	release := again
+	release.Token = token + 1
+	wantFailure("a release with another token", release, token)
+	release.Token = token
+	released := s.Step(release).Revision
+	if released <= token {
+		t.Fatalf("a release: got the short answer %d, want a revision above %d", released, token)
+	}
+	wantFailure("a late duplicate of the claim", claim, released)
+}
+
+func TestMalformedMessageEndsItsStream(t *testing.T) {
+	t.Parallel()
+	cc := connection(t, start(t, single(t)).ClientAddrs()[0])
+	other := rawstream.Open(t, t.Context(), cc)
+	step := txnstream.Request{Step: firstClaim("a", 1)}.Append(nil)
+	emptyTxn := txnstream.Request{Txn: new(pb.TxnRequest)}.Append(nil)
+	emptyCompare := []byte{0x0a, 0}
+	for _, c := range []struct {
+		name    string
+		message []byte
+		want    codes.Code
+	}{
+		{"no bytes", nil, codes.InvalidArgument},
+		{"an unknown form", []byte{1, 0, 7}, codes.InvalidArgument},
+		{"half a step", step[:len(step)/2], codes.InvalidArgument},
+		{"a step and one more byte", slices.Concat(step, []byte{0}), codes.InvalidArgument},
+		{"no transaction", slices.Concat(emptyTxn, []byte{0xff}), codes.InvalidArgument},
+		{"too many operations", slices.Concat(emptyTxn, bytes.Repeat(emptyCompare, 20_000)), codes.InvalidArgument},
+		{"too many bytes", txnstream.Request{Step: &txnstream.Step{Value: strings.Repeat("x", 64<<10)}}.Append(nil), codes.Internal},
+	} {
+		s := rawstream.Open(t, t.Context(), cc)
+		s.SendBytes(c.message)
+		if answer, err := s.Receive(); status.Code(err) != c.want {
+			t.Errorf("%s: got %+v, %v; want the stream to end with %v", c.name, answer, err, c.want)
+		}
+	}
+	if answer := other.Step(*firstClaim("a", 1)); answer.Revision == 0 {
+		t.Errorf("another stream: got %+v, want the first claim on its lock", answer)
+	}
+}
+
+// A member that is behind refuses a request on a stream by the class that its client has given it.
+func TestOverloadRefusesOnlyNewWorkOnAStream(t *testing.T) {
+	t.Parallel()
+	m, cc := patientMember(t)
+	lease := grant(t, dial(t, m), 200)
+	var faults grpcfault.Injector
+	c := streaming(t, &faults, m.ClientAddrs()...)
+	holder := rawstream.Open(t, t.Context(), cc)
+	unblock := m.BlockApply()
+	defer unblock()
+	for _, name := range []string{"a", "b", "c"} {
+		sendClaims(rawstream.Open(t, t.Context(), cc), name, 100)
+	}
+	awaitPending(t, m, 300)
+
+	var refused atomic.Bool
+	faults.Set(grpcfault.All, grpcfault.Any, func(r grpcfault.Request) error {
+		err := r.Send()
+		if grpcfault.Streamed(r.Ctx) && errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
+			refused.Store(true)
+		}
+		return err
+	})
+	require.Eventually(t, pendingLimit, 10*time.Millisecond, "new work is refused on the stream", func() bool {
+		_, _ = c.TrySend(t.Context(), conn.Txn{Class: conn.NewWork}) // it is answered at once if it is admitted
+		return refused.Load()
+	})
+
+	urgent := firstClaim("urgent", 1)
+	urgent.Lease = lease // without a class, this would make it new work
+	holder.Send(txnstream.Request{Step: urgent})
+	awaitPending(t, m, 301)
+	unblock()
+	if answer, err := holder.Receive(); err != nil || answer.Revision == 0 {
+		t.Errorf("an urgent step: got %+v, %v; want it applied", answer, err)
+	}
+}
+
+func TestAbandonedRequestsAreCanceled(t *testing.T) {
+	t.Parallel()
+	m, cc := patientMember(t)
+	var faults grpcfault.Injector
+	c := streaming(t, &faults, m.ClientAddrs()...)
+	full := rawstream.Open(t, t.Context(), cc)
+	defer m.BlockApply()()
+
+	sendClaims(full, "a", txnstream.MaxUnanswered+10) // the member stops reading, and must still notice the end
+	awaitPending(t, m, txnstream.MaxUnanswered)
+	full.Close()
+	awaitPending(t, m, 0)
+
+	faults.AwaitStream(t, func() error { return c.CheckRead(t.Context()) })
+	faults.Set(grpcfault.All, grpcfault.Any, func(r grpcfault.Request) error {
+		if !grpcfault.StreamedStep(r.Ctx) {
+			return grpcfault.Hang(r)
+		}
+		return r.Send()
+	})
+	ctx, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
+	go func() { _, _ = c.Send(ctx, conn.Txn{Step: firstClaim("b", 1)}) }()
+	awaitPending(t, m, 1)
+	giveUp()
+	awaitPending(t, m, 0)
+}
+
+// A member that stops answers the requests that it has begun, even if the client goes on sending.
+func TestDrainAnswersWhatItHasBegun(t *testing.T) {
+	t.Parallel()
+	m, cc := patientMember(t)
+	s := rawstream.Open(t, t.Context(), cc)
+	unblock := m.BlockApply()
+	defer unblock()
+	sendClaims(s, "begun", 1)
+	awaitPending(t, m, 1)
+
+	drained := make(chan struct{})
+	go func() {
+		m.Drain()
+		close(drained)
+	}()
+	require.Eventually(t, time.Minute, time.Millisecond, "the member refuses streams", func() bool {
+		another := rawstream.Ask(t, t.Context(), cc)
+		defer another.Close()
+		return another.Refusal() != nil
+	})
+	for range 20 { // the round trips give the member time to read the requests
+		sendClaims(s, "late", 1)
+		_ = rawstream.Ask(t, t.Context(), cc).Refusal()
+	}
+	unblock()
+
+	var applied []uint64
+	answer, err := s.Receive()
+	for ; err == nil; answer, err = s.Receive() {
+		if answer.Err == nil {
+			applied = append(applied, answer.ID)
+		}
+	}
+	if !slices.Equal(applied, []uint64{1}) || status.Code(err) != codes.Unavailable {
+		t.Errorf("got the requests %v applied, and then %v; want only the first, and then Unavailable", applied, err)
+	}
+	<-drained
+}
+
+// A client that does not read its answers holds up only its own stream, and costs the member a bounded number of them.
+func TestClientThatDoesNotRead(t *testing.T) {
+	t.Parallel()
+	const requests, buffered = 2 * txnstream.MaxUnanswered, 8 // gRPC takes about 128 KiB of answers
+	m := start(t, single(t))
+	etcd, cc := dial(t, m), connection(t, m.ClientAddrs()[0])
+	put(t, etcd, "large", strings.Repeat("x", 32<<10))
+	before := m.Revision()
+	txn := &pb.TxnRequest{Success: []*pb.RequestOp{
+		{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("counted")}}},
+		{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("large")}}},
+	}}
+	deaf := rawstream.Open(t, t.Context(), cc)
+	for range requests {
+		deaf.Send(txnstream.Request{Txn: txn})
+	}
+	require.Eventually(t, time.Minute, time.Millisecond, "the stream is full", func() bool {
+		return m.Revision()-before >= txnstream.MaxUnanswered && m.PendingWrites() == 0
+	})
+
+	last := rawstream.Open(t, t.Context(), cc).Step(*firstClaim("a", 1))
+	require.NoError(t, last.Err)
+	if got := last.Revision - before - 1; got > txnstream.MaxUnanswered+buffered {
+		t.Errorf("got %d requests applied, want at most %d", got, txnstream.MaxUnanswered+buffered)
+	}
+	for range requests {
+		answer, err := deaf.Receive()
+		require.NoError(t, errors.Join(err, answer.Err))
+	}
+}
+
+// The streams of a connection carry no more transactions at a time than its calls could.
+func TestStreamsOfAConnectionAreBounded(t *testing.T) {
+	t.Parallel()
+	cfg := single(t)
+	cfg.MaxConcurrentStreams = 2 * txnstream.MaxUnanswered
+	endpoint := start(t, cfg).ClientAddrs()[0]
+	cc := connection(t, endpoint)
+	first, second := rawstream.Open(t, t.Context(), cc), rawstream.Open(t, t.Context(), cc)
+	third := rawstream.Ask(t, t.Context(), cc)
+	third.Send(txnstream.Request{Step: firstClaim("a", 3)})
+
+	require.NoError(t, rawstream.Open(t, t.Context(), connection(t, endpoint)).Step(*firstClaim("b", 4)).Err)
+	if answer := second.Step(*firstClaim("a", 2)); answer.Revision == 0 {
+		t.Fatalf("the second stream: got %+v, want a claim ahead of the third stream's", answer)
+	}
+	first.Close()
+	if answer, err := third.Receive(); !answer.Txn.GetSucceeded() {
+		t.Errorf("the third stream, once the first is closed: got %+v, %v; want a claim behind the second's", answer, err)
+	}
+}
+
+// A learner refuses a stream as it refuses a call, and the client turns to a member that votes.
+func TestLearnerRefusesStreams(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 1)
+	learner := c.AddLearner()
+	err := rawstream.Ask(t, t.Context(), connection(t, c.Endpoint(learner))).Refusal()
+	if !errors.Is(err, rpctypes.ErrGRPCNotSupportedForLearner) {
+		t.Errorf("got %v, want %v", err, rpctypes.ErrGRPCNotSupportedForLearner)
+	}
+
+	client, err := conn.Dial(conn.Config{Endpoints: c.Endpoints(), Timeout: time.Minute})
+	require.NoError(t, err)
+	defer client.Close()
+	for i := range 6 { // some of them begin at the learner
+		client.Failover(client.Generation())
+		_, err := client.Write(t.Context(), "claim", conn.Txn{Step: firstClaim("a", i)})
+		require.NoError(t, err)
+	}
+}

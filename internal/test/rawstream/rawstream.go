@@ -1,0 +1,88 @@
+// Package rawstream lets a test speak the protocol of package txnstream itself, without a client's limits and fallbacks.
+package rawstream
+
+import (
+	"context"
+	"math"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/txnstream"
+)
+
+// Stream is a stream to a member. It ends with the test, or after a minute.
+type Stream struct {
+	Close context.CancelFunc
+
+	t      testing.TB
+	stream grpc.ClientStream
+	lastID uint64
+}
+
+// Ask asks a member for a stream with the metadata of ctx. It does not wait until the member accepts it.
+func Ask(t testing.TB, ctx context.Context, conn *grpc.ClientConn) *Stream {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	t.Cleanup(cancel)
+	desc := &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
+	stream, err := conn.NewStream(ctx, desc, txnstream.FullMethod, grpc.WaitForReady(true), grpc.MaxCallRecvMsgSize(math.MaxInt32))
+	require.NoError(t, err)
+	return &Stream{Close: cancel, t: t, stream: stream}
+}
+
+// Open returns a stream that the member has accepted.
+func Open(t testing.TB, ctx context.Context, conn *grpc.ClientConn) *Stream {
+	t.Helper()
+	s := Ask(t, ctx, conn)
+	require.NoError(t, s.Refusal())
+	return s
+}
+
+// Refusal waits until the member has accepted the stream, and returns nil, or else the reason why it has not.
+func (s *Stream) Refusal() error {
+	header, err := s.stream.Header()
+	if err == nil && len(header.Get(txnstream.Accepted)) == 0 {
+		_, err = s.Receive()
+	}
+	return err
+}
+
+// Send sends a request with the next ID, from 1 on.
+func (s *Stream) Send(req txnstream.Request) {
+	s.lastID++
+	req.ID = s.lastID
+	s.SendBytes(req.Append(nil))
+}
+
+// SendBytes sends any message. If that fails, Receive returns the reason.
+func (s *Stream) SendBytes(message []byte) { _ = s.stream.SendMsg(wrapperspb.Bytes(message)) }
+
+// Receive returns the next answer, or why the stream has ended.
+func (s *Stream) Receive() (txnstream.Answer, error) {
+	var message wrapperspb.BytesValue
+	if err := s.stream.RecvMsg(&message); err != nil {
+		return txnstream.Answer{}, err
+	}
+	return txnstream.ParseAnswer(message.Value)
+}
+
+// Do sends a request, and returns its answer. No other request may be waiting for one.
+func (s *Stream) Do(req txnstream.Request) txnstream.Answer {
+	s.t.Helper()
+	s.Send(req)
+	answer, err := s.Receive()
+	if err != nil || answer.ID != s.lastID {
+		s.t.Fatalf("got %+v, %v; want the answer to request %d", answer, err, s.lastID)
+	}
+	return answer
+}
+
+// Step is Do for a step.
+func (s *Stream) Step(step txnstream.Step) txnstream.Answer {
+	s.t.Helper()
+	return s.Do(txnstream.Request{Step: &step})
+}
