@@ -11,6 +11,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
@@ -64,7 +65,7 @@ func (w *world) breakClaim(v victim, _ time.Duration, f *history.Fault) bool {
 	f.Victims, f.Detail, f.Cost.Sessions = []string{claim.Owner}, fmt.Sprintf("%s#%d", claim.Lock, claim.Token), true
 	ctx := context.Background()
 	if oneIn(2) {
-		ctx = context.WithValue(ctx, slowOperator{}, true)
+		ctx = metadata.AppendToOutgoingContext(ctx, slowOperator, "true")
 	}
 	e := w.observer.log.Call(history.Event{Kind: history.Break, Lock: claim.Lock, Claim: claim.Token})
 	traffic.Settle(&e, w.observer.Break(ctx, client.Claim{Lock: claim.Lock, Token: fencing.Token(claim.Token)}, ""))

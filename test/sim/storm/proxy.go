@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
@@ -30,7 +31,10 @@ import (
 // maxLateness is how long after a request its duplicate may be sent.
 const maxLateness = 10 * time.Second
 
-var errReset = status.Error(codes.Unavailable, "upstream connection reset")
+var (
+	errReset       = status.Error(codes.Unavailable, "upstream connection reset")
+	errNotAdmitted = status.Error(codes.Unavailable, "there is no connection available") // as from a member that is about to stop
+)
 
 // proxy is the state of one client's proxy. Its counts are those of the faults that are active.
 type proxy struct {
@@ -100,7 +104,11 @@ func (p *proxy) relay(ctx context.Context, r request) error {
 // disturb does something to a single request that must cost nothing but a moment. It is no fault,
 // and excuses nothing.
 func disturb(ctx context.Context, r request) error {
-	switch pick("slow request", "slow answer", "duplicate", "late duplicate", "reset", "no answer") {
+	ways := []string{"slow request", "slow answer", "duplicate", "late duplicate", "reset", "no answer"}
+	if grpcfault.Streamed(ctx) {
+		ways = append(ways, "broken stream", "not admitted")
+	}
+	switch pick(ways...) {
 	case "slow request":
 		if !stall(ctx) {
 			r.duplicateLater(ctx)
@@ -119,6 +127,12 @@ func disturb(ctx context.Context, r request) error {
 		r.duplicate(ctx)
 		<-ctx.Done()
 		return status.FromContextError(ctx.Err()).Err()
+	case "broken stream":
+		pick(r.duplicate, r.duplicateLater)(ctx)
+		grpcfault.BreakStream(ctx)
+		return errReset
+	case "not admitted":
+		return errNotAdmitted
 	}
 	return r.send(ctx, true)
 }
@@ -160,15 +174,16 @@ func (w *world) callingClient() *clientHost {
 // noisy reports whether the next request or message is to be disturbed.
 func (w *world) noisy() bool { return w.storming && w.noise > 0 && oneIn(w.noise) }
 
-// slowOperator is the key of a context whose requests are stalled.
-type slowOperator struct{}
+// slowOperator is the metadata key of a context whose requests are stalled. Metadata also keeps them off the stream,
+// where the proxy would not see their context.
+const slowOperator = "slow-operator"
 
 func intercept(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn,
 	invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	w := theWorld
 	c := w.callingClient()
 	if c == nil {
-		if ctx.Value(slowOperator{}) != nil {
+		if md, _ := metadata.FromOutgoingContext(ctx); md[slowOperator] != nil {
 			stall(ctx)
 		}
 		return invoke(ctx, method, req, reply, conn, opts...)
@@ -227,7 +242,7 @@ func interceptStream(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.Clie
 	return stream{ClientStream: inner, ctx: ctx, client: c, opened: opened}, nil
 }
 
-// stream carries watches, or one batch of renewals.
+// stream carries watches, transactions, or one batch of renewals.
 type stream struct {
 	grpc.ClientStream
 	ctx    context.Context
