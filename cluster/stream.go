@@ -25,8 +25,9 @@ import (
 
 // txnStreams serves the streams of package txnstream.
 //
-// It has no rules of its own. Each transaction runs in a goroutine, and passes the same interceptors as a call, with the
-// stream's metadata. So the gate, the shedder, admission and group commit cannot tell the two apart.
+// It has no rules of its own. Each transaction runs in a goroutine, and passes the member's interceptors for calls, with the
+// stream's metadata. So the gate, the shedder, admission and group commit cannot tell the two apart. etcd's own interceptors
+// see only the stream: they keep it away from a learner, and count its messages, but do not count or log them as calls of Txn.
 type txnStreams struct {
 	call grpc.UnaryHandler // of etcd's Txn, behind the interceptors
 
@@ -38,7 +39,7 @@ type txnStreams struct {
 
 // newTxnStreams returns the streams of a member with these interceptors, and this limit on the calls of a connection.
 func newTxnStreams(n *node.Node, interceptors []grpc.UnaryServerInterceptor, maxCalls uint32) *txnStreams {
-	etcd := sync.OnceValue(func() pb.KVServer { return v3rpc.NewQuotaKVServer(n.Server) }) // it does not exist yet
+	etcd := sync.OnceValue(func() pb.KVServer { return v3rpc.NewQuotaKVServer(n.Server) }) // n.Server is set when etcd starts
 	call := func(ctx context.Context, req any) (any, error) { return etcd().Txn(ctx, req.(*pb.TxnRequest)) }
 	info := &grpc.UnaryServerInfo{FullMethod: pb.KV_Txn_FullMethodName}
 	for _, intercept := range slices.Backward(interceptors) {
@@ -49,17 +50,17 @@ func newTxnStreams(n *node.Node, interceptors []grpc.UnaryServerInterceptor, max
 }
 
 // Register adds the stream to a server.
-func (all *txnStreams) Register(server *grpc.Server) {
+func (streams *txnStreams) Register(server *grpc.Server) {
 	server.RegisterService(&grpc.ServiceDesc{
 		ServiceName: txnstream.Service,
-		Streams:     []grpc.StreamDesc{{StreamName: txnstream.Method, Handler: all.serve, ClientStreams: true, ServerStreams: true}},
+		Streams:     []grpc.StreamDesc{{StreamName: txnstream.Method, Handler: streams.serve, ClientStreams: true, ServerStreams: true}},
 	}, nil)
 }
 
 // serve serves one stream, until its client leaves or the gate ends it.
-func (all *txnStreams) serve(_ any, stream grpc.ServerStream) error {
+func (streams *txnStreams) serve(_ any, stream grpc.ServerStream) error {
 	from, _ := peer.FromContext(stream.Context())
-	leave, err := all.byConnection.Enter(stream.Context(), from.Addr.String(), all.perConnection)
+	leave, err := streams.byConnection.Enter(stream.Context(), from.Addr.String(), streams.perConnection)
 	if err != nil {
 		return status.FromContextError(err).Err()
 	}
@@ -71,7 +72,7 @@ func (all *txnStreams) serve(_ any, stream grpc.ServerStream) error {
 	// A member that stops ends its streams at once, but lets calls finish. So only the client cancels transactions here.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(stream.Context()))
 	defer cancel()
-	s := &txnStream{ServerStream: stream, call: all.call, unanswered: make(chan struct{}, txnstream.MaxUnanswered)}
+	s := &txnStream{ServerStream: stream, call: streams.call, unanswered: make(chan struct{}, txnstream.MaxUnanswered)}
 	ended := make(chan error, 1)
 	go func() { // it ends when serve has returned, at the latest
 		ended <- s.receive(ctx)

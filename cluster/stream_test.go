@@ -61,9 +61,9 @@ func streaming(t *testing.T, faults *grpcfault.Injector, endpoints ...string) *c
 // firstClaim returns the step of a session that has no seal yet.
 func firstClaim(lock string, session int) *txnstream.Step {
 	return &txnstream.Step{
-		Seal:  fmt.Sprintf("app/lock/%s/@seal/%x/0", lock, session),
-		Name:  "first",
-		Claim: fmt.Sprintf("app/lock/%s/@/%x-0", lock, session),
+		Seal:      fmt.Sprintf("app/lock/%s/@seal/%x/0", lock, session),
+		SealValue: "first",
+		Claim:     fmt.Sprintf("app/lock/%s/@/%x-0", lock, session),
 	}
 }
 

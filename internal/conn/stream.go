@@ -15,18 +15,19 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/txnstream"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
-// The first attempt of a transaction goes on a stream to the current member; see package txnstream. Nothing but speed
-// depends on that: no request waits for a stream, and whatever cannot go on one is a call.
+// The first attempt of a transaction goes on a stream to the current member; see package txnstream. The stream is
+// only an optimization: no request waits for it, and whatever cannot go on it is a call.
 //
 //	opening ──the member accepts it──▶ open ──▶ retired ──nobody waits for an answer──▶ closed
 //
-// A stream is retired when the client moves to another member, when it is idle, and when its login is refused. It is also
-// retired when a caller gives up, because closing it is the only way to cancel a request. The next transaction opens
-// another one. Each stream has one goroutine, which reads the answers.
+// A stream is retired when the client moves to another member, when it is idle or has carried its share, and when its
+// login is refused. It is also retired when a caller gives up, because closing it is the only way to cancel a request.
+// The next transaction opens another one. Each stream has one goroutine, which reads the answers.
 
 const (
 	// maxStreamBytes limits the requests on a stream that have no answer yet. Beyond 64 KiB, gRPC may block the
@@ -36,9 +37,15 @@ const (
 	// messageOverhead is more than gRPC adds to a message.
 	messageOverhead = 16
 
-	// streamIdleTime is how long a stream stays open without a request, at least. It is also the pause
-	// after a member has not accepted one, as a plain etcd never does.
+	// A stream is retired after it has carried maxCarried bytes of requests, which are some 2,500 locks. Proxies limit
+	// the size of a request's body, and apply that limit to a whole stream: nginx cuts it after 1 MiB by default.
+	maxCarried = 900 << 10
+
+	// streamIdleTime is how long a stream stays open without a request, at least.
 	streamIdleTime = 10 * time.Second
+
+	// reopenPause is how long a client makes calls after a member has not accepted a stream, as a plain etcd never does.
+	reopenPause = 5 * time.Second
 )
 
 // errUseCall means that a request has had no effect, and has to be sent as a call.
@@ -47,7 +54,7 @@ var errUseCall = errors.New("the request cannot go on the stream")
 // errStreamEnded is the error of a request whose stream has ended. It may have been applied.
 var errStreamEnded = status.Error(codes.Unavailable, "the stream to the member has ended")
 
-// txnStreams has the streams of a connection: the current one, and retired ones that still owe answers.
+// txnStreams holds a connection's streams: the current one, and retired ones that still owe answers.
 type txnStreams struct {
 	ctx     context.Context // ends with the connection
 	cancel  context.CancelFunc
@@ -60,15 +67,16 @@ type txnStreams struct {
 // txnStream is a stream to one member.
 type txnStream struct {
 	generation int64 // that selected the member
-	close      context.CancelFunc
+	cancel     context.CancelFunc
 
 	mu        sync.Mutex
 	stream    grpc.ClientStream // nil while it is opening
-	connected int64             // the number of members among which generation selected
+	connected int64             // the number of connected members when it opened
 	retired   bool
 	lastID    uint64
 	waiting   map[uint64]streamWaiter // by the ID of its request
 	bytes     int                     // of those requests
+	sentBytes int                     // of all requests so far
 	message   wrapperspb.BytesValue   // is reused for each request
 }
 
@@ -86,37 +94,47 @@ func (c *Conn) streamFor(ctx context.Context) *txnStream {
 	if _, hasLogin := metadata.FromOutgoingContext(ctx); hasLogin { // it is made for a caller of the gateway
 		return nil
 	}
-	all := c.streams
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	switch s := all.current; {
-	case all.ctx.Err() != nil, a.generation != c.Generation():
+	streams := c.streams
+	streams.mu.Lock()
+	defer streams.mu.Unlock()
+	switch s := streams.current; {
+	case streams.ctx.Err() != nil, a.generation != c.Generation():
 		return nil
 	case s != nil && s.serves(a.generation, c.connected.Load()):
-		return s
+		return s.ifOpen()
 	case s != nil:
 		s.retire()
 	}
-	streamCtx, cancel := context.WithCancel(all.ctx)
-	s := &txnStream{generation: a.generation, close: cancel, waiting: map[uint64]streamWaiter{}}
-	all.current = s
-	all.running.Go(func() { s.run(streamCtx, c) })
+	streamCtx, cancel := context.WithCancel(streams.ctx)
+	s := &txnStream{generation: a.generation, cancel: cancel, waiting: map[uint64]streamWaiter{}}
+	streams.current = s
+	streams.running.Go(func() { s.run(streamCtx, c) })
 	return nil
 }
 
 // close closes all streams, and waits for their goroutines.
-func (all *txnStreams) close() {
-	all.mu.Lock()
-	all.cancel()
-	all.mu.Unlock()
-	all.running.Wait()
+func (streams *txnStreams) close() {
+	streams.mu.Lock()
+	streams.cancel()
+	streams.mu.Unlock()
+	streams.running.Wait()
 }
 
-// serves reports whether the stream is, or will be, one to the member that a call would go to.
+// serves reports whether s goes, or will go, to the member that a call would use.
 func (s *txnStream) serves(generation, connected int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return !s.retired && s.generation == generation && (s.stream == nil || s.connected == connected)
+}
+
+// ifOpen returns s once the member has accepted it, and nil until then.
+func (s *txnStream) ifOpen() *txnStream {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.stream == nil {
+		return nil
+	}
+	return s
 }
 
 // run opens the stream, and passes on its answers until it ends.
@@ -129,7 +147,7 @@ func (s *txnStream) run(ctx context.Context, c *Conn) {
 	stream, err := c.Etcd.ActiveConnection().NewStream(c.attempt(ctx, s.generation, 0), desc, txnstream.FullMethod, anySize)
 	connected := c.connected.Load()
 	if err != nil || !accepted(stream) {
-		wait.Sleep(ctx, streamIdleTime)
+		wait.Sleep(ctx, reopenPause)
 		return
 	}
 	s.mu.Lock()
@@ -198,17 +216,14 @@ func (s *txnStream) roundTrip(ctx context.Context, req txnstream.Request) (*pb.T
 // retriedByEtcd reports whether err is a refusal after which etcd's client repeats a call by itself:
 // with a new login, or with another member.
 func retriedByEtcd(err error) bool {
-	return err != nil && (loginRefused(err) || rpctypes.ErrorDesc(err) == notAdmitted)
+	return err != nil && (loginRefused(err) || rpctypes.ErrorDesc(err) == keys.NotAdmitted)
 }
-
-// notAdmitted is the text with which a member refuses a request that another member may take.
-const notAdmitted = "there is no connection available"
 
 // send sends a request without blocking, and returns where its answer will arrive.
 func (s *txnStream) send(req txnstream.Request) (id uint64, answer <-chan txnstream.Answer, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stream == nil || s.retired || len(s.waiting) == txnstream.MaxUnanswered {
+	if s.retired || len(s.waiting) == txnstream.MaxUnanswered {
 		return 0, nil, errUseCall
 	}
 	s.lastID++
@@ -224,6 +239,8 @@ func (s *txnStream) send(req txnstream.Request) (id uint64, answer <-chan txnstr
 	}
 	s.waiting[req.ID] = w
 	s.bytes += w.bytes
+	s.sentBytes += w.bytes
+	s.retired = s.sentBytes > maxCarried
 	return req.ID, w.answer, nil
 }
 
@@ -238,7 +255,7 @@ func (s *txnStream) forget(id uint64) (w streamWaiter, ok bool) {
 	return w, ok
 }
 
-// retire makes the stream take no more requests.
+// retire stops s from accepting requests.
 func (s *txnStream) retire() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -249,7 +266,7 @@ func (s *txnStream) retire() {
 // closeIfDone closes a retired stream on which nobody waits. The caller holds s.mu.
 func (s *txnStream) closeIfDone() {
 	if s.retired && len(s.waiting) == 0 {
-		s.close()
+		s.cancel()
 	}
 }
 
@@ -262,5 +279,5 @@ func (s *txnStream) end() {
 		w.answer <- txnstream.Answer{ID: id, Err: errStreamEnded}
 	}
 	clear(s.waiting)
-	s.close()
+	s.cancel()
 }

@@ -65,7 +65,7 @@ func putOf(key, value string) Txn { return Txn{Then: []clientv3.Op{clientv3.OpPu
 // A duplicate of a step is a call, and has to be the same transaction.
 func TestStepIsTheSameAsItsCall(t *testing.T) {
 	for _, token := range []int64{0, 9} {
-		step := &txnstream.Step{Lease: 5, Seal: "a/@seal/5/0", SealRevision: 7, Name: "name", Claim: "a/@/5-1", Token: token, Value: "{}"}
+		step := &txnstream.Step{Lease: 5, Seal: "a/@seal/5/0", SealRevision: 7, SealValue: "name", Claim: "a/@/5-1", Token: token, Value: "{}"}
 		var kv recordingKV
 		_, err := Txn{Step: step}.call(t.Context(), clientv3.NewKVFromKVClient(&kv, nil))
 		if err != nil || !proto.Equal(kv.txn, step.Txn()) {
@@ -166,7 +166,7 @@ func (silentStream) SendMsg(any) error { return nil }
 func TestIdleStreamIsClosed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
-		s := &txnStream{stream: silentStream{}, close: cancel, waiting: map[uint64]streamWaiter{}}
+		s := &txnStream{stream: silentStream{}, cancel: cancel, waiting: map[uint64]streamWaiter{}}
 		defer s.retireWhenIdle()()
 		for range 10 {
 			time.Sleep(streamIdleTime - time.Millisecond)
@@ -230,5 +230,22 @@ func TestOwnEtcdClientGetsCalls(t *testing.T) {
 	c.Close() // it waits for a stream that is opening
 	if got := streams.Load(); got > 0 {
 		t.Errorf("got %d streams, want none", got)
+	}
+}
+
+// A proxy cuts a stream that has carried more than it allows for one request.
+func TestStreamIsReplacedBeforeItHasCarriedAMegabyte(t *testing.T) {
+	t.Parallel()
+	c := dialed(t, Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	s := awaitStream(t, c)
+	const size = 32 << 10
+	read := Txn{Then: []clientv3.Op{clientv3.OpGet(strings.Repeat("k", size))}}
+	before := s.carried()
+	for range 40 {
+		_, err := c.Read(t.Context(), "read", read)
+		require.NoError(t, err)
+	}
+	if got := (s.carried() - before) * size; got >= 1<<20 || awaitStream(t, c) == s {
+		t.Errorf("got %d bytes on one stream, want less than 1 MiB, and then another stream", got)
 	}
 }

@@ -162,7 +162,7 @@ func (c *Conn) watch(ctx context.Context, key string, opts ...clientv3.OpOption)
 		return nil, 0, err
 	}
 	if _, asOther := metadata.FromOutgoingContext(ctx); !asOther { // a gateway's callers have streams of their own
-		c.keepStream(key)
+		c.keepWatchStream(key)
 	}
 	return events, from, nil
 }
@@ -194,31 +194,31 @@ func (c *Conn) standbyWatch(ctx context.Context, w Watched, key string, late cha
 	})
 }
 
-// keepStream keeps the stream of the current watches open for a while. etcd's client closes
+// keepWatchStream keeps the stream of the current watches open for a while. etcd's client closes
 // a stream with its last watch, and a new one costs as much as a write. So another watch
 // stays, which never reports anything.
 //
 // A stream keeps the login that it was opened with. At a plain etcd, signed logins end with any change
 // of users, and it then refuses new watches on the stream, so it is not kept.
-func (c *Conn) keepStream(key string) {
+func (c *Conn) keepWatchStream(key string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	generation := c.Generation()
-	kept := c.streamGeneration == generation && time.Now().Before(c.streamUntil)
+	kept := c.watchGeneration == generation && time.Now().Before(c.watchStreamUntil)
 	if kept || c.Etcd.Username != "" || c.Etcd.Token != "" {
 		return
 	}
-	c.endStream()
+	c.endWatchStream()
 	ctx, cancel := context.WithTimeout(c.Etcd.Ctx(), keepTime)
-	c.releaseStream = cancel
-	c.streamGeneration = generation
-	c.streamUntil = time.Now().Add(keepTime)
+	c.releaseWatchStream = cancel
+	c.watchGeneration = generation
+	c.watchStreamUntil = time.Now().Add(keepTime)
 	go c.Etcd.Watch(c.Stream(ctx), key, clientv3.WithFilterPut(), clientv3.WithFilterDelete())
 }
 
-func (c *Conn) endStream() {
-	if c.releaseStream != nil {
-		c.releaseStream()
+func (c *Conn) endWatchStream() {
+	if c.releaseWatchStream != nil {
+		c.releaseWatchStream()
 	}
 }
 

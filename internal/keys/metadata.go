@@ -18,3 +18,7 @@ const (
 	ClassNew    = "new"
 	ClassUrgent = "urgent"
 )
+
+// NotAdmitted is the text with which a member refuses a request that has had no effect, and may succeed elsewhere or later.
+// For exactly this text, etcd's client repeats even a write with another member (isSafeRetryMutableRPC).
+const NotAdmitted = "there is no connection available"

@@ -1,7 +1,7 @@
 package keys
 
 // Members write the authenticated user into claims and seals. This file has both ends of that: what a member
-// changes, and what a reader may believe. Whatever a reader would take for a user, a member has overwritten.
+// changes, and what a reader may believe. Members overwrite every field that readers trust as a user.
 
 import (
 	"bytes"

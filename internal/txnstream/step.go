@@ -13,7 +13,7 @@ type Step struct {
 	Lease        int64  // of the session
 	Seal         string // the key of the session's seal
 	SealRevision int64  // the mod revision that the seal must have
-	Name         string // the seal's new value
+	SealValue    string // the seal's new value
 
 	Claim string // the key of the claim
 	Token int64  // of the claim to delete; 0: put the claim
@@ -23,7 +23,7 @@ type Step struct {
 // Txn returns the transaction that a step means. Nothing else turns a step into operations, in a client or in a member.
 //
 //	If    ModRevision(seal) = SealRevision, and the step's Write.If
-//	Then  Put seal = Name, and the step's Write.Then
+//	Then  Put seal = SealValue, and the step's Write.Then
 //	Else  Get seal and seal/*
 func (s *Step) Txn() *pb.TxnRequest {
 	seal := []byte(s.Seal)
@@ -31,7 +31,7 @@ func (s *Step) Txn() *pb.TxnRequest {
 	condition, then := s.Write()
 	return &pb.TxnRequest{
 		Compare: []*pb.Compare{unchanged, condition},
-		Success: append([]*pb.RequestOp{put(seal, s.Name, s.Lease)}, then...),
+		Success: append([]*pb.RequestOp{put(seal, s.SealValue, s.Lease)}, then...),
 		Failure: []*pb.RequestOp{get(withPrefix(seal))},
 	}
 }
@@ -40,6 +40,8 @@ func (s *Step) Txn() *pb.TxnRequest {
 //
 //	to put a claim      If CreateRevision(claim) = 0      Then Put claim; Get the keys of the queue's last two claims
 //	to delete a claim   If CreateRevision(claim) = Token  Then Delete claim
+//
+// For an exclusive claim, that is what Enqueue and Place of queue.Queue do for claims of any mode. A test keeps them equal.
 func (s *Step) Write() (condition *pb.Compare, then []*pb.RequestOp) {
 	claim := []byte(s.Claim)
 	condition = &pb.Compare{Key: claim, Target: pb.Compare_CREATE, TargetUnion: &pb.Compare_CreateRevision{CreateRevision: s.Token}}
@@ -57,7 +59,11 @@ func (s *Step) Write() (condition *pb.Compare, then []*pb.RequestOp) {
 
 // unopposed reports whether a step was applied, and has not put a claim behind another.
 func (s *Step) unopposed(resp *pb.TxnResponse) bool {
-	return resp.Succeeded && (s.Token != 0 || resp.Responses[2].GetResponseRange().Count == 1)
+	if !resp.Succeeded || s.Token != 0 {
+		return resp.Succeeded
+	}
+	lastTwo := resp.Responses[len(resp.Responses)-1].GetResponseRange()
+	return lastTwo.Count == 1
 }
 
 func put(key []byte, value string, lease int64) *pb.RequestOp {
@@ -83,7 +89,7 @@ func (s *Step) appendTo(data []byte) []byte {
 	data = protowire.AppendVarint(data, uint64(s.Lease))
 	data = protowire.AppendString(data, s.Seal)
 	data = protowire.AppendVarint(data, uint64(s.SealRevision))
-	data = protowire.AppendString(data, s.Name)
+	data = protowire.AppendString(data, s.SealValue)
 	data = protowire.AppendString(data, s.Claim)
 	data = protowire.AppendVarint(data, uint64(s.Token))
 	return protowire.AppendString(data, s.Value)
@@ -94,7 +100,7 @@ func readStep(r *reader) *Step {
 		Lease:        int64(r.number()),
 		Seal:         r.text(),
 		SealRevision: int64(r.number()),
-		Name:         r.text(),
+		SealValue:    r.text(),
 		Claim:        r.text(),
 		Token:        int64(r.number()),
 		Value:        r.text(),

@@ -5,7 +5,7 @@
 //
 //   - Each request means one transaction. The member treats it as it treats a call of etcd's Txn with the metadata
 //     of the stream. That includes the login, which is checked for every request.
-//   - A request is never canceled by itself. Closing the stream cancels all that have no answer yet.
+//   - Requests cannot be canceled individually. Closing the stream, or its sending side, cancels all that have no answer yet.
 //   - If the stream ends, the outcome of those requests is unknown, as it is for a call whose connection breaks.
 //
 // Clients use it for first attempts only. They send duplicates as calls, and everything else, too, while no stream is open.
@@ -173,7 +173,7 @@ func appendProto(data []byte, m proto.Message) []byte {
 	return data
 }
 
-// reader reads the fields of a message. From the first one that is malformed on, it returns zero values.
+// reader reads the fields of a message. After a malformed field, it returns zero values.
 type reader struct {
 	rest      []byte
 	malformed bool

@@ -21,7 +21,7 @@ func addWithPrefixes(f *testing.F, message []byte) {
 
 // No message makes a member panic, and a request means the same after it has been sent again.
 func FuzzRequest(f *testing.F) {
-	claim := &txnstream.Step{Lease: 1 << 62, Seal: "seal/0", SealRevision: 5, Name: "name", Claim: "a/@/1", Value: "{}"}
+	claim := &txnstream.Step{Lease: 1 << 62, Seal: "seal/0", SealRevision: 5, SealValue: "name", Claim: "a/@/1", Value: "{}"}
 	for _, req := range []txnstream.Request{
 		{ID: 1, NewWork: true, Step: claim},
 		{ID: 2, Step: &txnstream.Step{Lease: -1, Seal: "\xff", Claim: "/", Token: -1}},

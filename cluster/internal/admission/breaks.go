@@ -2,10 +2,8 @@ package admission
 
 import (
 	"bytes"
-	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/internal/keys"
@@ -14,26 +12,13 @@ import (
 // stampBreaks sets the user in every record of a break that a request may put, whatever the caller
 // has written there. It reports whether there is one. The user is "" if the cluster has no users.
 func stampBreaks(req any, user string) (found bool) {
-	stamp := func(key []byte, value *[]byte) {
-		if _, record, ok := breakIn(key, *value); ok {
+	eachValue(req, func(put *pb.PutRequest) {
+		if _, record, ok := breakIn(put.Key, put.Value); ok {
 			record.User = user
-			*value = []byte(record.Encode())
+			put.Value = []byte(record.Encode())
 			found = true
 		}
-	}
-	switch r := req.(type) {
-	case *pb.PutRequest:
-		stamp(r.Key, &r.Value)
-	case *pb.TxnRequest:
-		eachPut(r, func(put *pb.PutRequest) { stamp(put.Key, &put.Value) })
-
-	// The service for elections puts any value, past every interceptor. The key of a candidate ends in
-	// its lease, which the caller can choose so that it reads as a token.
-	case *v3electionpb.CampaignRequest:
-		stamp(slices.Concat(r.Name, []byte("/1")), &r.Value)
-	case *v3electionpb.ProclaimRequest:
-		stamp(r.GetLeader().GetKey(), &r.Value)
-	}
+	})
 	return found
 }
 

@@ -17,7 +17,7 @@ var errKeepsValue = status.Error(codes.InvalidArgument, "a put of a claim or a s
 // [keys.Stamp]. The user is "" if the cluster has no users. A put that would keep the value of one is refused, because it
 // would pass for the work of whoever wrote that value.
 func stampUser(req any, user string) (err error) {
-	stamp := func(put *pb.PutRequest) {
+	eachValue(req, func(put *pb.PutRequest) {
 		switch {
 		case put.Lease == 0 && !put.IgnoreLease:
 		case !put.IgnoreValue:
@@ -25,18 +25,27 @@ func stampUser(req any, user string) (err error) {
 		case keys.Stamped(string(put.Key)):
 			err = errKeepsValue
 		}
+	})
+	return err
+}
+
+// eachValue calls f for each put that a request may make. f may change its value.
+func eachValue(req any, f func(*pb.PutRequest)) {
+	// The service for elections puts any value under a lease, past every interceptor. The key of a
+	// candidate ends in its lease, which the caller can choose so that it reads as a token.
+	elect := func(key []byte, value *[]byte) {
+		put := &pb.PutRequest{Key: key, Value: *value, Lease: 1}
+		f(put)
+		*value = put.Value
 	}
 	switch r := req.(type) {
 	case *pb.PutRequest:
-		stamp(r)
+		f(r)
 	case *pb.TxnRequest:
-		eachPut(r, stamp)
-
-	// The service for elections grants a lease if the request has none. See also stampBreaks.
+		eachPut(r, f)
 	case *v3electionpb.CampaignRequest:
-		r.Value = keys.Stamp(slices.Concat(r.Name, []byte("/1")), r.Value, user)
+		elect(slices.Concat(r.Name, []byte("/1")), &r.Value)
 	case *v3electionpb.ProclaimRequest:
-		r.Value = keys.Stamp(r.GetLeader().GetKey(), r.Value, user)
+		elect(r.GetLeader().GetKey(), &r.Value)
 	}
-	return err
 }

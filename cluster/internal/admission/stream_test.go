@@ -24,7 +24,7 @@ import (
 
 // claimIn returns the step of a session that has no seal yet. After its first time, its compares fail, which is no error.
 func claimIn(namespace string) txnstream.Step {
-	return txnstream.Step{Seal: namespace + "/lock/a/@seal/1/0", Name: "NAME", Claim: namespace + "/lock/a/@/1-1"}
+	return txnstream.Step{Seal: namespace + "/lock/a/@seal/1/0", SealValue: "NAME", Claim: namespace + "/lock/a/@/1-1"}
 }
 
 // wantRefused checks that a request on a stream gets the error that a call gets, and adds nothing to the Raft log.
@@ -115,7 +115,7 @@ func TestStepsCannotBeForged(t *testing.T) {
 	}
 	s := rawstream.Open(t, m.ann, m.conn)
 	step := claimIn("ann")
-	step.Lease, step.Name, step.Value = lease.ID, "NAME@root", `{"mode":"exclusive","user":"root"}`
+	step.Lease, step.SealValue, step.Value = lease.ID, "NAME@root", `{"mode":"exclusive","user":"root"}`
 	token := s.Step(step).Revision
 	if got := keys.ClaimOf("a", stored(step.Claim)).User; got != "ann" {
 		t.Errorf("the claim names %q, want ann", got)
@@ -129,7 +129,7 @@ func TestStepsCannotBeForged(t *testing.T) {
 	}
 
 	const forged = `{"USER":"root","reason":"r"}`
-	step = txnstream.Step{Seal: "ann/lock/a/@broken/1", Name: forged, Claim: "ann/lock/a/@broken/2", Value: forged}
+	step = txnstream.Step{Seal: "ann/lock/a/@broken/1", SealValue: forged, Claim: "ann/lock/a/@broken/2", Value: forged}
 	require.NoError(t, s.Step(step).Err)
 	for _, key := range []string{step.Seal, step.Claim} {
 		if got, want := string(stored(key).Value), (keys.BreakValue{User: "ann", Reason: "r"}).Encode(); got != want {
