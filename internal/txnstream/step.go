@@ -62,8 +62,8 @@ func (s *Step) unopposed(resp *pb.TxnResponse) bool {
 	if !resp.Succeeded || s.Token != 0 {
 		return resp.Succeeded
 	}
-	lastTwo := resp.Responses[len(resp.Responses)-1].GetResponseRange()
-	return lastTwo.Count == 1
+	queue := resp.Responses[len(resp.Responses)-1].GetResponseRange()
+	return queue.Count == 1
 }
 
 func put(key []byte, value string, lease int64) *pb.RequestOp {
