@@ -131,7 +131,8 @@ func TestHungMemberBlocksNoSender(t *testing.T) {
 		}
 		waiting <- all
 	}()
-	require.Eventually(t, 15*time.Second, time.Millisecond, "all senders have returned", func() bool { return len(waiting) > 0 })
+	const limit = 8 * time.Second // after about 13 s, gRPC drops the connection, which frees any sender
+	require.Eventually(t, limit, time.Millisecond, "all senders have returned", func() bool { return len(waiting) > 0 })
 	_, err := c.Write(t.Context(), "put", putOf("key", ""))
 	require.NoError(t, err)
 
