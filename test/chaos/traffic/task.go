@@ -329,7 +329,7 @@ func (t *task) acquire(ctx context.Context, w way) *hold {
 		t.notGranted(calls, err)
 		return nil
 	}
-	if l, ok := got.(*client.Lock); ok && len(calls) > 1 { // LockAny
+	if l, ok := got.(*client.Lock); ok && len(calls) > 1 && w.mode != history.All { // LockAny
 		i := slices.Index(w.names, l.Name())
 		t.notGranted(slices.Concat(calls[:i], calls[i+1:]), errors.New("it has got another lock"))
 		calls = calls[i : i+1]
