@@ -72,33 +72,47 @@ func (streams *txnStreams) serve(_ any, stream grpc.ServerStream) error {
 	// A member that stops ends its streams at once, but lets calls finish. So only the client cancels transactions here.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(stream.Context()))
 	defer cancel()
-	s := &txnStream{ServerStream: stream, call: streams.call, unanswered: make(chan struct{}, txnstream.MaxUnanswered)}
-	ended := make(chan error, 1)
+	s := &txnStream{
+		ServerStream: stream,
+		call:         streams.call,
+		unanswered:   make(chan struct{}, txnstream.MaxUnanswered),
+		answers:      make(chan *txnstream.Answer, txnstream.MaxUnanswered),
+	}
+	receiving, stop := context.WithCancelCause(stream.Context())
 	go func() { // it ends when serve has returned, at the latest
-		ended <- s.receive(ctx)
+		stop(s.receive(ctx))
 		cancel()
 	}()
-	select {
-	case err = <-ended:
-	case <-stream.Context().Done():
-		err = status.FromContextError(stream.Context().Err()).Err()
+	s.sendAnswers(receiving.Done())
+	if err := context.Cause(receiving); !errors.Is(err, io.EOF) {
+		return err
 	}
-	for range txnstream.MaxUnanswered { // waits for the answers, and leaves no room for another request
-		s.unanswered <- struct{}{}
-	}
-	if errors.Is(err, io.EOF) {
-		return nil
-	}
-	return err
+	return nil
 }
 
 // txnStream is one stream.
 type txnStream struct {
 	grpc.ServerStream
 	call       grpc.UnaryHandler
-	unanswered chan struct{} // has an element for each request that is under way
+	unanswered chan struct{}          // has an element for each request that is under way
+	answers    chan *txnstream.Answer // to send; there is room for all
+}
 
-	sending sync.Mutex
+// sendAnswers sends answers until the stream has ended, and no request is under way. One goroutine sends them all: if each
+// sent its own, they would wait for each other, and on a busy member for a processor after every hand-over.
+func (s *txnStream) sendAnswers(ended <-chan struct{}) {
+	var fill chan<- struct{} // takes the places of requests once the stream has ended, so that no other can begin
+	for filled := 0; filled < cap(s.unanswered); {
+		select {
+		case answer := <-s.answers:
+			_ = s.SendMsg(wrapperspb.Bytes(answer.Append(nil))) // an error ends the stream
+			<-s.unanswered
+		case <-ended:
+			ended, fill = nil, s.unanswered
+		case fill <- struct{}{}:
+			filled++
+		}
+	}
 }
 
 // receive starts the transactions of the stream, with ctx. It returns when it cannot read another one.
@@ -126,17 +140,12 @@ func (s *txnStream) receive(ctx context.Context) error {
 	}
 }
 
-// answer runs the transaction of a request, and sends the answer.
+// answer runs the transaction of a request.
 func (s *txnStream) answer(ctx context.Context, req txnstream.Request) {
 	wait.GrowStack()
-	defer func() { <-s.unanswered }()
 	result, err := s.call(ctx, req.Transaction())
 	resp, _ := result.(*pb.TxnResponse)
-	message := wrapperspb.Bytes(req.Answer(resp, err).Append(nil))
-
-	s.sending.Lock()
-	defer s.sending.Unlock()
-	_ = s.SendMsg(message) // an error ends the stream
+	s.answers <- new(req.Answer(resp, err))
 }
 
 // classified returns a context whose incoming request has a class.

@@ -78,7 +78,7 @@ func validSealAt(at string) bool {
 // Seal returns the prefix of a session's seal, which its journal puts with every write.
 // It is in no queue, because no name has the segment "@".
 func (s Space) Seal(at string, lease int64) string {
-	return fmt.Sprintf("%s%x", s.seals(at), lease)
+	return s.seals(at) + strconv.FormatInt(lease, 16)
 }
 
 // SealOf returns the prefix of the seal to which a key belongs, as [Space.Seal] returns it.
