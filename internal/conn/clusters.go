@@ -154,7 +154,7 @@ func (c *clusterCheck) survey(login metadata.MD, endpoints int, ready chan struc
 	for a := range wait.Each(ctx, indexes, ask) {
 		complete = complete && a.Value != 0
 		if grace == nil && final(a.Err) {
-			c.firstAnswer.CompareAndSwap(nil, &timing{time.Now(), time.Since(began)})
+			c.firstAnswer.CompareAndSwap(nil, &timing{at: time.Now(), took: time.Since(began)})
 			grace = time.AfterFunc(surveyGrace, release)
 		}
 		switch {

@@ -152,6 +152,21 @@ func TestSlowClusterGetsNoDuplicates(t *testing.T) {
 	})
 }
 
+// A busy member answers some requests late. The client stays with it as long as it answers others.
+func TestClientStaysWithAMemberThatAnswersOthers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ways := []member{hangs, slow(10 * time.Millisecond)}
+		c, send, _ := members(ways...)
+		time.AfterFunc(minHedgeDelay+5*time.Millisecond, func() { _, _ = Hedge(t.Context(), c, answers(1)) })
+		if _, err := Hedge(t.Context(), c, send); err != nil || c.Generation() != 0 {
+			t.Errorf("got %v, and moved by %d; want the duplicate's answer, and no move", err, c.Generation())
+		}
+		if _, err := Hedge(t.Context(), c, send); err != nil || c.Generation() != 1 {
+			t.Errorf("without other answers: got %v, and moved by %d; want the next member", err, c.Generation())
+		}
+	})
+}
+
 // The slower the members have answered, the longer Hedge waits for one of them.
 func TestHedgeDelay(t *testing.T) {
 	for latency, want := range map[time.Duration]time.Duration{

@@ -58,7 +58,7 @@ const allValues = -1
 // planOf returns what a request may read and put. It counts both branches of a transaction.
 func planOf(req any) (p plan) {
 	if request := asTxn(req); request != nil {
-		p.scans = make([]scan, 0, fewRanges)
+		p.scans = make([]scan, 0, len(request.Compare)+2)
 		p.add(request)
 	}
 	return p
@@ -71,7 +71,12 @@ func (c *controller) checkCost(ctx context.Context, req any, p plan, root bool) 
 		return rpctypes.ErrGRPCRequestTooLarge
 	}
 
-	ranges := slices.DeleteFunc(slices.Clone(p.scans), scan.single)
+	ranges := make([]scan, 0, fewRanges)
+	for _, s := range p.scans {
+		if !s.single() {
+			ranges = append(ranges, s)
+		}
+	}
 	worstCase := len(p.scans) * int(c.Server().Cfg.MaxRequestBytes) // if all are single keys
 	if worstCase <= MaxRead && (len(ranges) == 0 || root && len(ranges) <= fewRanges && !isPage(req)) {
 		return nil

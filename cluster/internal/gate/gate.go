@@ -176,7 +176,7 @@ func (g *Gate) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next
 	ctx, cancel := within(ctx, calls)
 	defer cancel()
 	resp, err = g.withLeader(ctx, cancel, req, next)
-	if status.Convert(err).Message() == raft.ErrProposalDropped.Error() {
+	if err != nil && status.Convert(err).Message() == raft.ErrProposalDropped.Error() {
 		err = admission.ErrNotAdmitted // leadership is being transferred: Raft has not accepted the request
 	}
 	return resp, stoppedIf(err, calls)

@@ -70,7 +70,7 @@ func listSegments(dir string) (all []segment, _ error) {
 // appendLine appends an event as a line. Its times are cut to milliseconds.
 func appendLine(b []byte, e history.Event) []byte {
 	e.Acquired = e.Acquired.UTC().Truncate(time.Millisecond)
-	b = appendJSON(b, struct {
+	b = appendJSON(b, &struct {
 		Time string `json:"time"` // in place of the event's, whose width varies
 		history.Event
 	}{string(formatTime(e.Time)), e})
