@@ -18,6 +18,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/fencelock/fencelock/internal/txnstream"
 )
 
 // fault is what happens to a request. README.md describes each.
@@ -195,6 +197,12 @@ func (p *proxy) admit(req *request) *rule {
 }
 
 func (p *proxy) ServeHTTP(w http.ResponseWriter, in *http.Request) {
+	// The rules apply to whole requests, so the Go client has to make calls, as it does behind any proxy that
+	// knows only etcd's methods. Package grpcfault has the same faults for the requests on its stream.
+	if in.URL.Path == txnstream.FullMethod {
+		http.NotFound(w, in)
+		return
+	}
 	if in.ProtoMajor == 2 && in.URL.Path != txnPath {
 		p.pass(w, in, &request{})
 		return
