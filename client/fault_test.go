@@ -62,9 +62,10 @@ func through(t testing.TB, in *grpcfault.Injector, cluster *clustertest.Cluster)
 	return in.Client(t, clientv3.Config{Endpoints: cluster.Endpoints()})
 }
 
-// dial returns an etcd client that is closed at the end of the test.
+// dial returns an etcd client that is closed at the end of the test. Like a user's own client, it gets only calls.
 func dial(t testing.TB, endpoints []string, options ...grpc.DialOption) *clientv3.Client {
 	t.Helper()
+	options = append(options, grpc.EmptyDialOption{}) // with any option, grpcfault does not allow the stream
 	return new(grpcfault.Injector).Client(t, clientv3.Config{Endpoints: endpoints, DialOptions: options})
 }
 
