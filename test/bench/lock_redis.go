@@ -55,7 +55,11 @@ func startPair(ctx context.Context, s *deployment) {
 	startRedis(ctx, s)
 	startRedis(ctx, &replica)
 	s.cleanup(replica.stop)
-	p := &redisPair{s.servers[0].(*servers.Server), replica.servers[0].(*servers.Server), must(netfault.Listen("127.0.0.1:0", s.endpoints[0]))}
+	p := &redisPair{
+		Server:  s.servers[0].(*servers.Server),
+		replica: replica.servers[0].(*servers.Server),
+		proxy:   must(netfault.Listen("127.0.0.1:0", s.endpoints[0])),
+	}
 	s.cleanup(func() { p.proxy.Close() })
 	check(replicate(p.replica, p.Addr()))
 	s.endpoints, s.servers = []string{p.proxy.Addr()}, []server{p}
