@@ -5,6 +5,8 @@ import (
 	"errors"
 	"math/rand/v2"
 	"runtime"
+	"runtime/pprof"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -72,9 +74,23 @@ func TestCancelAtARandomMoment(t *testing.T) {
 		}
 	}()
 	eventually(t, limit, "no goroutine is left", func() bool {
-		left = goleak.Find(before)
-		return left == nil
+		left = goleak.Find(before, goleak.IgnoreAnyFunction(clientStream), goleak.IgnoreAnyFunction(memberStream+"receive"),
+			goleak.IgnoreAnyFunction(memberStream+"sendAnswers"))
+		return left == nil && goroutinesIn(clientStream) <= len(clients) && goroutinesIn(memberStream+"receive") <= len(clients)
 	})
+}
+
+// Each client keeps one stream open for its renewals. These are the functions of its goroutines.
+const (
+	clientStream = "github.com/fencelock/fencelock/internal/conn.(*txnStream).run"
+	memberStream = "github.com/fencelock/fencelock/cluster.(*txnStream)."
+)
+
+// goroutinesIn counts the goroutines that are in a function.
+func goroutinesIn(function string) int {
+	var stacks strings.Builder
+	_ = pprof.Lookup("goroutine").WriteTo(&stacks, 2) // a Builder never fails
+	return strings.Count(stacks.String(), function+"(")
 }
 
 // pingPong makes each of two clients wait for the other.

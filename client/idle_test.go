@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path"
 	"sync"
@@ -9,12 +10,14 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/namespace"
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
 )
 
 // traffic counts what an etcd client sends: calls and streams by their methods, and watches.
@@ -83,6 +86,18 @@ func TestIdleHolderOnlyRenews(t *testing.T) {
 	nextRenewal()
 	if sent := tr.take(); len(sent) != 1 || sent["LeaseKeepAlive"] == 0 {
 		t.Errorf("from one renewal to the next, the client sent %v, want only that renewal", sent)
+	}
+}
+
+// A client's own stream carries its renewals, so an idle holder opens no stream for them.
+func TestIdleHolderRenewsOnItsStream(t *testing.T) {
+	t.Parallel()
+	var faults grpcfault.Injector
+	l := hold(t, session(t, clientOf(t, faults.Client(t, clientv3.Config{Endpoints: oneMember(t).Endpoints()})), 3*time.Second), "idle")
+	faults.Deny("LeaseKeepAlive") // this does not affect a stream of renewals
+	receiveWithin(t, limit, l.Done(), "the end of a lock whose renewals are refused")
+	if err := l.Err(); !errors.Is(err, rpctypes.ErrPermissionDenied) {
+		t.Errorf("got %v, want the refusal", err)
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/fencelock/fencelock/cluster/internal/admission"
+	"github.com/fencelock/fencelock/cluster/internal/leases"
 	"github.com/fencelock/fencelock/cluster/internal/node"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/txnstream"
@@ -28,8 +29,10 @@ import (
 // It has no rules of its own. Each transaction runs in a goroutine, and passes the member's interceptors for calls, with the
 // stream's metadata. So the gate, the shedder, admission and group commit cannot tell the two apart. etcd's own interceptors
 // see only the stream: they keep it away from a learner, and count its messages, but do not count or log them as calls of Txn.
+// In the same way, each renewal passes the member's interceptors for streams, as a stream of its own.
 type txnStreams struct {
-	call grpc.UnaryHandler // of etcd's Txn, behind the interceptors
+	call  grpc.UnaryHandler  // of etcd's Txn, behind the interceptors
+	renew grpc.StreamHandler // of etcd's LeaseKeepAlive, behind the interceptors
 
 	// A connection may have as many transactions under way on streams as it may have calls. Further streams wait
 	// to be accepted, and their clients make calls meanwhile.
@@ -38,15 +41,39 @@ type txnStreams struct {
 }
 
 // newTxnStreams returns the streams of a member with these interceptors, and this limit on the calls of a connection.
-func newTxnStreams(n *node.Node, interceptors []grpc.UnaryServerInterceptor, maxCalls uint32) *txnStreams {
+func newTxnStreams(n *node.Node, forCalls []grpc.UnaryServerInterceptor, forStreams []grpc.StreamServerInterceptor,
+	maxCalls uint32) *txnStreams {
+	return &txnStreams{
+		call:          txnHandler(n, forCalls),
+		renew:         renewalHandler(n, forStreams),
+		perConnection: max(1, int(maxCalls)/txnstream.MaxUnanswered),
+	}
+}
+
+// txnHandler returns etcd's handler of Txn, behind interceptors.
+func txnHandler(n *node.Node, interceptors []grpc.UnaryServerInterceptor) grpc.UnaryHandler {
 	etcd := sync.OnceValue(func() pb.KVServer { return v3rpc.NewQuotaKVServer(n.Server) }) // n.Server is set when etcd starts
-	call := func(ctx context.Context, req any) (any, error) { return etcd().Txn(ctx, req.(*pb.TxnRequest)) }
+	handle := func(ctx context.Context, req any) (any, error) { return etcd().Txn(ctx, req.(*pb.TxnRequest)) }
 	info := &grpc.UnaryServerInfo{FullMethod: pb.KV_Txn_FullMethodName}
 	for _, intercept := range slices.Backward(interceptors) {
-		next := call
-		call = func(ctx context.Context, req any) (any, error) { return intercept(ctx, req, info, next) }
+		next := handle
+		handle = func(ctx context.Context, req any) (any, error) { return intercept(ctx, req, info, next) }
 	}
-	return &txnStreams{call: call, perConnection: max(1, int(maxCalls)/txnstream.MaxUnanswered)}
+	return handle
+}
+
+// renewalHandler returns etcd's handler of LeaseKeepAlive, behind interceptors.
+func renewalHandler(n *node.Node, interceptors []grpc.StreamServerInterceptor) grpc.StreamHandler {
+	etcd := sync.OnceValue(func() pb.LeaseServer { return v3rpc.NewLeaseServer(n.Server) })
+	handle := func(_ any, stream grpc.ServerStream) error {
+		return etcd().LeaseKeepAlive(&grpc.GenericServerStream[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]{ServerStream: stream})
+	}
+	info := &grpc.StreamServerInfo{FullMethod: pb.Lease_LeaseKeepAlive_FullMethodName, IsClientStream: true, IsServerStream: true}
+	for _, intercept := range slices.Backward(interceptors) {
+		next := handle
+		handle = func(srv any, stream grpc.ServerStream) error { return intercept(srv, stream, info, next) }
+	}
+	return handle
 }
 
 // Register adds the stream to a server.
@@ -74,7 +101,7 @@ func (streams *txnStreams) serve(_ any, stream grpc.ServerStream) error {
 	defer cancel()
 	s := &txnStream{
 		ServerStream: stream,
-		call:         streams.call,
+		member:       streams,
 		unanswered:   make(chan struct{}, txnstream.MaxUnanswered),
 		answers:      make(chan *txnstream.Answer, txnstream.MaxUnanswered),
 	}
@@ -93,7 +120,7 @@ func (streams *txnStreams) serve(_ any, stream grpc.ServerStream) error {
 // txnStream is one stream.
 type txnStream struct {
 	grpc.ServerStream
-	call       grpc.UnaryHandler
+	member     *txnStreams
 	unanswered chan struct{}          // has an element for each request that is under way
 	answers    chan *txnstream.Answer // to send; there is room for all
 }
@@ -115,7 +142,7 @@ func (s *txnStream) sendAnswers(ended <-chan struct{}) {
 	}
 }
 
-// receive starts the transactions of the stream, with ctx. It returns when it cannot read another one.
+// receive starts the requests of the stream, with ctx. It returns when it cannot read another one.
 func (s *txnStream) receive(ctx context.Context) error {
 	urgent, newWork := classified(ctx, keys.ClassUrgent), classified(ctx, keys.ClassNew)
 	var message wrapperspb.BytesValue
@@ -132,9 +159,12 @@ func (s *txnStream) receive(ctx context.Context) error {
 		case <-s.Context().Done():
 			continue // to return would cancel what has begun; if the client has left, the next read fails
 		}
-		if req.NewWork {
+		switch {
+		case req.Renewal != nil:
+			go s.answerRenewal(urgent, req)
+		case req.NewWork:
 			go s.answer(newWork, req)
-		} else {
+		default:
 			go s.answer(urgent, req)
 		}
 	}
@@ -143,9 +173,16 @@ func (s *txnStream) receive(ctx context.Context) error {
 // answer runs the transaction of a request.
 func (s *txnStream) answer(ctx context.Context, req txnstream.Request) {
 	wait.GrowStack()
-	result, err := s.call(ctx, req.Transaction())
+	result, err := s.member.call(ctx, req.Transaction())
 	resp, _ := result.(*pb.TxnResponse)
 	s.answers <- new(req.Answer(resp, err))
+}
+
+// answerRenewal renews the lease of a request.
+func (s *txnStream) answerRenewal(ctx context.Context, req txnstream.Request) {
+	wait.GrowStack()
+	resp, err := leases.RenewOne(ctx, s.member.renew, req.Renewal.ID)
+	s.answers <- &txnstream.Answer{ID: req.ID, Renewal: resp, Err: err}
 }
 
 // classified returns a context whose incoming request has a class.

@@ -122,6 +122,23 @@ func TestSteps(t *testing.T) {
 	wantFailure("a late duplicate of the claim", claim, released)
 }
 
+// Every member answers a renewal on the stream, also that of a lease which is gone.
+func TestRenewalOnAStream(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 3)
+	granted, err := c.Client(t).Grant(t.Context(), 600)
+	require.NoError(t, err)
+	for _, endpoint := range c.Endpoints() {
+		s := rawstream.Open(t, t.Context(), connection(t, endpoint))
+		for id, want := range map[int64]int64{int64(granted.ID): 600, 1: 0} {
+			answer := s.Do(txnstream.Request{Renewal: &pb.LeaseKeepAliveRequest{ID: id}})
+			if answer.Renewal.GetID() != id || answer.Renewal.GetTTL() != want {
+				t.Errorf("%s, lease %x: got %+v, want a TTL of %d", endpoint, id, answer, want)
+			}
+		}
+	}
+}
+
 func TestMalformedMessageEndsItsStream(t *testing.T) {
 	t.Parallel()
 	cc := connection(t, start(t, single(t)).ClientAddrs()[0])
@@ -138,6 +155,7 @@ func TestMalformedMessageEndsItsStream(t *testing.T) {
 		{"an unknown form", []byte{1, 0, 7}, codes.InvalidArgument},
 		{"half a step", step[:len(step)/2], codes.InvalidArgument},
 		{"a step and one more byte", slices.Concat(step, []byte{0}), codes.InvalidArgument},
+		{"a renewal without a lease", []byte{1, 0, 3}, codes.InvalidArgument},
 		{"no transaction", slices.Concat(emptyTxn, []byte{0xff}), codes.InvalidArgument},
 		{"too many operations", slices.Concat(emptyTxn, bytes.Repeat(emptyCompare, 20_000)), codes.InvalidArgument},
 		{"too many bytes", txnstream.Request{Step: &txnstream.Step{Value: strings.Repeat("x", 64<<10)}}.Append(nil), codes.Internal},

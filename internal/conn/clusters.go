@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -44,7 +43,7 @@ const (
 // compared within a survey only, so a client carries on after its cluster has been restored.
 type clusterCheck struct {
 	etcd          *clientv3.Client
-	firstAnswer   *atomic.Pointer[timing] // is set if it is nil, so that the first request knows how slow the cluster is
+	latency       *latency // gets a survey's first answer if it has no other, so that the next request knows how slow the cluster is
 	onTwoClusters func(error)
 	ctx           context.Context // ends with Conn.Close
 	cancel        context.CancelFunc
@@ -56,8 +55,8 @@ type clusterCheck struct {
 	err   error         // once set, it stays
 }
 
-func newClusterCheck(etcd *clientv3.Client, firstAnswer *atomic.Pointer[timing], onTwoClusters func(error)) *clusterCheck {
-	check := &clusterCheck{etcd: etcd, firstAnswer: firstAnswer, onTwoClusters: onTwoClusters}
+func newClusterCheck(etcd *clientv3.Client, l *latency, onTwoClusters func(error)) *clusterCheck {
+	check := &clusterCheck{etcd: etcd, latency: l, onTwoClusters: onTwoClusters}
 	check.ctx, check.cancel = context.WithCancel(context.Background())
 	return check
 }
@@ -154,7 +153,9 @@ func (c *clusterCheck) survey(login metadata.MD, endpoints int, ready chan struc
 	for a := range wait.Each(ctx, indexes, ask) {
 		complete = complete && a.Value != 0
 		if grace == nil && final(a.Err) {
-			c.firstAnswer.CompareAndSwap(nil, &timing{at: time.Now(), took: time.Since(began)})
+			if c.latency.recent() == 0 {
+				c.latency.record(time.Since(began), false)
+			}
 			grace = time.AfterFunc(surveyGrace, release)
 		}
 		switch {

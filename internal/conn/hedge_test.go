@@ -177,11 +177,26 @@ func TestHedgeDelay(t *testing.T) {
 		time.Minute:            maxSlowDelay,
 	} {
 		conn := &Conn{}
-		conn.recordLatency(latency)
+		conn.latency.record(latency, true)
 		if got := conn.hedgeDelay(t.Context()); got != want {
 			t.Errorf("after answers in %v: got %v, want %v", latency, got, want)
 		}
 	}
+}
+
+// A quick answer between slow ones does not bring the duplicates forward, but a series of them does.
+func TestSlowAnswerCountsForAWhile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		conn := &Conn{}
+		conn.latency.record(time.Second, true)
+		for _, want := range []time.Duration{slowFactor * time.Second, minHedgeDelay} {
+			time.Sleep(peakMemory * 2 / 3)
+			conn.latency.record(time.Millisecond, true)
+			if got := conn.hedgeDelay(t.Context()); got != want {
+				t.Errorf("got %v, want %v", got, want)
+			}
+		}
+	})
 }
 
 // Whatever delays a duplicate, it is sent in time. The deadline is that of a renewal with a TTL of 2 s.
@@ -197,7 +212,7 @@ func TestHedgeSendsADuplicateBeforeTheDeadline(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			conn, send, _ := members(hangs, slow(300*time.Millisecond))
-			conn.recordLatency(c.latency)
+			conn.latency.record(c.latency, true)
 			conn.noteOverload(c.refusal)
 			ctx, cancel := context.WithTimeout(WithSize(t.Context(), c.size), 833*time.Millisecond)
 			defer cancel()

@@ -71,7 +71,7 @@ func (c *Conn) NoteFailure() {
 // without asking, and that the same generation now selects another member, since one has come or gone.
 func (c *Conn) NoteMember(ctx context.Context, header *pb.ResponseHeader) {
 	a, ok := ctx.Value(attemptKey{}).(*attempt)
-	if !ok || c.config.Etcd != nil || a.n.Load() != 1 || a.generation != c.Generation() { // not a first attempt at the current member
+	if !ok || c.config.Etcd != nil || a.n.Load() > 1 || a.generation != c.Generation() { // not a first attempt at the current member
 		return
 	}
 	c.mu.Lock()

@@ -1,13 +1,13 @@
 package conn
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
 	"sync"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -20,14 +20,14 @@ import (
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
-// The first attempt of a transaction goes on a stream to the current member; see package txnstream. The stream is
-// only an optimization: no request waits for it, and whatever cannot go on it is a call.
+// The first attempt of a transaction or of a single renewal goes on a stream to the current member; see package txnstream.
+// The stream is only an optimization: no request waits for it, and whatever cannot go on it is a call.
 //
 //	opening ──the member accepts it──▶ open ──▶ retired ──nobody waits for an answer──▶ closed
 //
-// A stream is retired when the client moves to another member, when it is idle or has carried its share, and when its
+// A stream is retired when the client moves to another member, when it is idle or has a successor, and when its
 // login is refused. It is also retired when a caller gives up, because closing it is the only way to cancel a request.
-// The next transaction opens another one. Each stream has one goroutine, which reads the answers.
+// The next request opens another one. Each stream has one goroutine, which reads the answers.
 
 const (
 	// maxStreamBytes limits the requests on a stream that have no answer yet. Beyond 64 KiB, gRPC may block the
@@ -39,17 +39,22 @@ const (
 
 	// A stream is retired after it has carried maxCarried bytes of requests, which are some 2,500 locks. Proxies limit
 	// the size of a request's body, and apply that limit to a whole stream: nginx cuts it after 1 MiB by default.
+	// Its successor is opened after wornAfter bytes, so that a busy client need not make calls in between.
 	maxCarried = 900 << 10
+	wornAfter  = maxCarried * 7 / 8
 
-	// streamIdleTime is how long a stream stays open without a request, at least.
-	streamIdleTime = 10 * time.Second
+	// streamIdleTime is how long a stream stays open without a request, at least. With a TTL of up to three times
+	// as much, the renewals keep it open.
+	streamIdleTime = 30 * time.Second
 
-	// reopenPause is how long a client makes calls after a member has not accepted a stream, as a plain etcd never does.
-	reopenPause = 5 * time.Second
+	// reopenPause is how long a client makes calls after a member has not accepted a stream, and
+	// plainEtcdPause how long after it has turned out not to know such streams.
+	reopenPause    = 5 * time.Second
+	plainEtcdPause = 5 * time.Minute
 )
 
-// errUseCall means that a request has had no effect, and has to be sent as a call.
-var errUseCall = errors.New("the request cannot go on the stream")
+// ErrUseCall means that a request has had no effect, and has to be sent as a call.
+var ErrUseCall = errors.New("the request cannot go on the stream")
 
 // errStreamEnded is the error of a request whose stream has ended. It may have been applied.
 var errStreamEnded = status.Error(codes.Unavailable, "the stream to the member has ended")
@@ -62,6 +67,7 @@ type txnStreams struct {
 
 	mu      sync.Mutex
 	current *txnStream
+	worn    *txnStream // the previous one, while it stands in for the current one; see wornAfter
 }
 
 // txnStream is a stream to one member.
@@ -97,19 +103,38 @@ func (c *Conn) streamFor(ctx context.Context) *txnStream {
 	streams := c.streams
 	streams.mu.Lock()
 	defer streams.mu.Unlock()
-	switch s := streams.current; {
-	case streams.ctx.Err() != nil, a.generation != c.Generation():
+	if streams.ctx.Err() != nil || a.generation != c.Generation() {
 		return nil
-	case s != nil && s.serves(a.generation, c.connected.Load()):
-		return s.ifOpen()
-	case s != nil:
-		s.retire()
 	}
-	streamCtx, cancel := context.WithCancel(streams.ctx)
-	s := &txnStream{generation: a.generation, cancel: cancel, waiting: map[uint64]streamWaiter{}}
+	connected := c.connected.Load()
+	switch s := streams.current; {
+	case s == nil:
+		streams.open(c, a.generation)
+	case !s.serves(a.generation, connected):
+		s.retire()
+		streams.open(c, a.generation)
+	case s.isWorn():
+		streams.worn = s
+		streams.open(c, a.generation)
+	}
+
+	open := streams.current.ifOpen()
+	if worn := streams.worn; worn != nil {
+		if open == nil && worn.serves(a.generation, connected) {
+			return worn
+		}
+		worn.retire()
+		streams.worn = nil
+	}
+	return open
+}
+
+// open begins to open the next current stream. The caller holds streams.mu.
+func (streams *txnStreams) open(c *Conn, generation int64) {
+	ctx, cancel := context.WithCancel(streams.ctx)
+	s := &txnStream{generation: generation, cancel: cancel, waiting: map[uint64]streamWaiter{}}
 	streams.current = s
-	streams.running.Go(func() { s.run(streamCtx, c) })
-	return nil
+	streams.running.Go(func() { s.run(ctx, c) })
 }
 
 // close closes all streams, and waits for their goroutines.
@@ -127,6 +152,13 @@ func (s *txnStream) serves(generation, connected int64) bool {
 	return !s.retired && s.generation == generation && (s.stream == nil || s.connected == connected)
 }
 
+// isWorn reports whether s needs a successor.
+func (s *txnStream) isWorn() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.sentBytes > wornAfter
+}
+
 // ifOpen returns s once the member has accepted it, and nil until then.
 func (s *txnStream) ifOpen() *txnStream {
 	s.mu.Lock()
@@ -140,16 +172,23 @@ func (s *txnStream) ifOpen() *txnStream {
 // run opens the stream, and passes on its answers until it ends.
 func (s *txnStream) run(ctx context.Context, c *Conn) {
 	defer s.end()
-	stopWatching := s.retireWhenIdle()
-	defer stopWatching()
 	desc := &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
 	anySize := grpc.MaxCallRecvMsgSize(math.MaxInt32) // as etcd's client allows for a call
 	stream, err := c.Etcd.ActiveConnection().NewStream(c.attempt(ctx, s.generation, 0), desc, txnstream.FullMethod, anySize)
 	connected := c.connected.Load()
-	if err != nil || !accepted(stream) {
+	if err == nil {
+		err = refusal(stream)
+	}
+	switch {
+	case status.Code(err) == codes.Unimplemented:
+		wait.Sleep(ctx, plainEtcdPause)
+		return
+	case err != nil:
 		wait.Sleep(ctx, reopenPause)
 		return
 	}
+	stopWatching := s.retireWhenIdle()
+	defer stopWatching()
 	s.mu.Lock()
 	s.stream, s.connected = stream, connected
 	s.mu.Unlock()
@@ -166,10 +205,13 @@ func (s *txnStream) run(ctx context.Context, c *Conn) {
 	}
 }
 
-// accepted waits until a member has accepted or refused a stream.
-func accepted(stream grpc.ClientStream) bool {
+// refusal waits until a member has accepted a stream, and returns nil, or else the reason why it has not.
+func refusal(stream grpc.ClientStream) error {
 	header, err := stream.Header()
-	return err == nil && len(header.Get(txnstream.Accepted)) > 0
+	if err != nil || len(header.Get(txnstream.Accepted)) > 0 {
+		return err
+	}
+	return cmp.Or(stream.RecvMsg(new(wrapperspb.BytesValue)), errStreamEnded)
 }
 
 // retireWhenIdle retires the stream once it has had no request for a while, unless stop is called.
@@ -193,23 +235,23 @@ func (s *txnStream) retireWhenIdle() (stop func() bool) {
 	return timer.Stop
 }
 
-// roundTrip sends a request, and waits for its answer. Its errors are those of a call, and errUseCall.
-func (s *txnStream) roundTrip(ctx context.Context, req txnstream.Request) (*pb.TxnResponse, error) {
+// roundTrip sends a request, and waits for its answer. Its errors are those of a call, and ErrUseCall.
+func (s *txnStream) roundTrip(ctx context.Context, req txnstream.Request) (txnstream.Answer, error) {
 	id, answers, err := s.send(req)
 	if err != nil {
-		return nil, err
+		return txnstream.Answer{}, err
 	}
 	select {
 	case answer := <-answers:
 		if retriedByEtcd(answer.Err) {
 			s.retire()
-			return nil, errUseCall
+			return txnstream.Answer{}, ErrUseCall
 		}
-		return answer.Response()
+		return answer, answer.Err
 	case <-ctx.Done():
 		s.retire()
 		s.forget(id)
-		return nil, status.FromContextError(ctx.Err()).Err()
+		return txnstream.Answer{}, status.FromContextError(ctx.Err()).Err()
 	}
 }
 
@@ -224,14 +266,14 @@ func (s *txnStream) send(req txnstream.Request) (id uint64, answer <-chan txnstr
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.retired || len(s.waiting) == txnstream.MaxUnanswered {
-		return 0, nil, errUseCall
+		return 0, nil, ErrUseCall
 	}
 	s.lastID++
 	req.ID = s.lastID
 	data := req.Append(s.message.Value[:0])
 	w := streamWaiter{answer: make(chan txnstream.Answer, 1), bytes: len(data) + messageOverhead}
 	if s.bytes+w.bytes > maxStreamBytes {
-		return 0, nil, errUseCall
+		return 0, nil, ErrUseCall
 	}
 	s.message.Value = data
 	if err := s.stream.SendMsg(&s.message); err != nil {

@@ -234,6 +234,29 @@ func TestOwnEtcdClientGetsCalls(t *testing.T) {
 	}
 }
 
+// A busy client makes no calls while it replaces a stream: the worn one serves until the member has accepted the next.
+func TestWornStreamStandsIn(t *testing.T) {
+	t.Parallel()
+	proxy := netfault.New(t, clustertest.Start(t, 1).Endpoint(0))
+	c := dialed(t, Config{Endpoints: []string{proxy.Addr()}})
+	old := awaitStream(t, c)
+	old.mu.Lock()
+	old.sentBytes = wornAfter + 1
+	old.mu.Unlock()
+
+	proxy.Stall()
+	for range 2 {
+		if got := c.streamFor(c.attempt(t.Context(), c.Generation(), 0)); got != old || c.currentStream() == old {
+			t.Fatalf("got the worn stream: %t, and a successor: %t; want both", got == old, c.currentStream() != old)
+		}
+	}
+	proxy.Pass()
+	awaitStream(t, c)
+	if old.serves(c.Generation(), 1) {
+		t.Error("the worn stream serves beside its successor, want it retired")
+	}
+}
+
 // A proxy cuts a stream that has carried more than it allows for one request.
 func TestStreamIsReplacedBeforeItHasCarriedAMegabyte(t *testing.T) {
 	t.Parallel()

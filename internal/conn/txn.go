@@ -29,13 +29,24 @@ func (c *Conn) sender(t Txn) func(context.Context) (*clientv3.TxnResponse, error
 			if err := c.CheckCluster(ctx); err != nil {
 				return nil, clientv3.ContextError(ctx, err)
 			}
-			resp, err := stream.roundTrip(ctx, t.request())
-			if !errors.Is(err, errUseCall) {
+			answer, err := stream.roundTrip(ctx, t.request())
+			if !errors.Is(err, ErrUseCall) {
+				resp, _ := answer.Response() // its error is in err
 				return (*clientv3.TxnResponse)(resp), clientv3.ContextError(ctx, err)
 			}
 		}
 		return t.call(t.Class.Label(ctx), c.Etcd)
 	}
+}
+
+// RenewOnStream makes an attempt of [Hedge] at renewing a lease, if that can go on the stream. Otherwise it returns ErrUseCall.
+func (c *Conn) RenewOnStream(ctx context.Context, id clientv3.LeaseID) (*pb.LeaseKeepAliveResponse, error) {
+	stream := c.streamFor(ctx)
+	if stream == nil {
+		return nil, ErrUseCall
+	}
+	answer, err := stream.roundTrip(ctx, txnstream.Request{Renewal: &pb.LeaseKeepAliveRequest{ID: int64(id)}})
+	return answer.Renewal, err
 }
 
 // call sends the transaction through etcd's client.

@@ -2,6 +2,7 @@ package lease
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -58,8 +59,22 @@ func (b *batch) renew(ctx context.Context, ids []clientv3.LeaseID) {
 	}
 }
 
-// send sends renewals to one member, and records the answers.
+// send sends renewals to one member, and records the answers. Opening a stream costs more than a renewal does, so
+// a single one goes on the stream that the client has for its transactions, if it can.
 func (b *batch) send(ctx context.Context, ids []clientv3.LeaseID) error {
+	if len(ids) == 1 {
+		resp, err := b.conn.RenewOnStream(ctx, ids[0])
+		if err == nil {
+			b.recordAnswer(ctx, resp)
+		}
+		if !errors.Is(err, conn.ErrUseCall) {
+			return err
+		}
+	}
+	return b.sendOnNewStream(ctx, ids)
+}
+
+func (b *batch) sendOnNewStream(ctx context.Context, ids []clientv3.LeaseID) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := pb.NewLeaseClient(b.conn.Etcd.ActiveConnection()).LeaseKeepAlive(ctx, grpc.WaitForReady(true))
@@ -72,22 +87,25 @@ func (b *batch) send(ctx context.Context, ids []clientv3.LeaseID) error {
 			break // Recv returns the reason
 		}
 	}
-	for i := range ids {
+	for range ids {
 		resp, err := stream.Recv()
 		if err != nil {
 			return err
 		}
-		if i == 0 {
-			b.conn.NoteMember(ctx, resp.Header)
-		}
-		outcome := renewal{ttl: time.Duration(resp.TTL) * time.Second}
-		if resp.TTL <= 0 {
-			b.conn.NoteCluster(resp.Header.GetClusterId()) // a new cluster knows none of the old one's leases
-			outcome.err = ErrGone
-		}
-		b.record(clientv3.LeaseID(resp.ID), outcome)
+		b.recordAnswer(ctx, resp)
 	}
 	return nil
+}
+
+// recordAnswer records a member's answer to the attempt with this context.
+func (b *batch) recordAnswer(ctx context.Context, resp *pb.LeaseKeepAliveResponse) {
+	b.conn.NoteMember(ctx, resp.Header)
+	outcome := renewal{ttl: time.Duration(resp.TTL) * time.Second}
+	if resp.TTL <= 0 {
+		b.conn.NoteCluster(resp.Header.GetClusterId()) // a new cluster knows none of the old one's leases
+		outcome.err = ErrGone
+	}
+	b.record(clientv3.LeaseID(resp.ID), outcome)
 }
 
 // record records the first outcome of a lease's renewal.

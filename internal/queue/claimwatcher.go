@@ -42,15 +42,16 @@ const (
 //
 // Run has one goroutine, and two more while there is a stream. A ClaimWatcher is safe for concurrent use.
 type ClaimWatcher struct {
-	conn    *conn.Conn
-	changed chan struct{} // there is something for Run to do
-	prefix  *string       // see conn.KeyPrefix; nil until it is known; belongs to Run
+	conn   *conn.Conn
+	due    *time.Timer // fires when Run has to look for changes
+	prefix *string     // see conn.KeyPrefix; nil until it is known; belongs to Run
 
 	mu        sync.Mutex
 	lastID    int64
 	unwatched map[int64]*heldClaim // by the ID of its watch
 	watched   map[int64]*heldClaim
 	obsolete  []int64 // watches to cancel
+	scheduled bool    // due was set, and Run has not looked since
 }
 
 type heldClaim struct {
@@ -63,7 +64,7 @@ type heldClaim struct {
 
 // NewClaimWatcher returns a ClaimWatcher. The caller must call Run.
 func NewClaimWatcher(c *conn.Conn) *ClaimWatcher {
-	return &ClaimWatcher{conn: c, changed: make(chan struct{}, 1), unwatched: map[int64]*heldClaim{}, watched: map[int64]*heldClaim{}}
+	return &ClaimWatcher{conn: c, due: time.NewTimer(monitorDelay), unwatched: map[int64]*heldClaim{}, watched: map[int64]*heldClaim{}}
 }
 
 // Add monitors a claim until Remove is called with the result. If the claim is deleted, it calls gone,
@@ -73,7 +74,7 @@ func (cw *ClaimWatcher) Add(e Entry, lease clientv3.LeaseID, gone func()) (id in
 	defer cw.mu.Unlock()
 	cw.lastID++
 	cw.unwatched[cw.lastID] = &heldClaim{Entry: e, id: cw.lastID, lease: lease, since: time.Now(), gone: gone}
-	cw.signal()
+	cw.schedule()
 	return cw.lastID
 }
 
@@ -85,15 +86,21 @@ func (cw *ClaimWatcher) Remove(id int64) {
 	if cw.watched[id] != nil {
 		delete(cw.watched, id)
 		cw.obsolete = append(cw.obsolete, id)
-		cw.signal()
 	}
+	cw.schedule()
 }
 
-func (cw *ClaimWatcher) signal() {
-	select {
-	case cw.changed <- struct{}{}:
-	default:
+// schedule lets the timer run while there are changes, and only then, so that a brief lock wakes no goroutine.
+// The caller holds cw.mu.
+func (cw *ClaimWatcher) schedule() {
+	changes := len(cw.unwatched)+len(cw.obsolete) > 0
+	switch {
+	case changes && !cw.scheduled:
+		cw.due.Reset(monitorDelay)
+	case !changes:
+		cw.due.Stop()
 	}
+	cw.scheduled = changes
 }
 
 // Run monitors the claims until ctx ends.
@@ -115,23 +122,19 @@ func (cw *ClaimWatcher) Run(ctx context.Context) {
 // awaitChanges waits until there are claims to watch, or watches to cancel. It returns false if ctx ends first.
 func (cw *ClaimWatcher) awaitChanges(ctx context.Context) (fresh []*heldClaim, obsolete []int64, ok bool) {
 	for ctx.Err() == nil {
-		fresh, obsolete, young := cw.takeChanges()
-		if len(fresh)+len(obsolete) > 0 {
+		if fresh, obsolete = cw.takeChanges(); len(fresh)+len(obsolete) > 0 {
 			return fresh, obsolete, true
 		}
-		if young == 0 {
-			select {
-			case <-cw.changed:
-			case <-ctx.Done():
-			}
+		select {
+		case <-cw.due.C:
+		case <-ctx.Done():
 		}
-		wait.Sleep(ctx, monitorDelay)
 	}
 	return nil, nil, false
 }
 
-// takeChanges counts the claims that are old enough as watched, and returns how many are not.
-func (cw *ClaimWatcher) takeChanges() (fresh []*heldClaim, obsolete []int64, young int) {
+// takeChanges counts the claims that are old enough as watched, and returns them with the watches to cancel.
+func (cw *ClaimWatcher) takeChanges() (fresh []*heldClaim, obsolete []int64) {
 	cw.mu.Lock()
 	defer cw.mu.Unlock()
 	now := time.Now()
@@ -143,7 +146,9 @@ func (cw *ClaimWatcher) takeChanges() (fresh []*heldClaim, obsolete []int64, you
 		}
 	}
 	obsolete, cw.obsolete = cw.obsolete, nil
-	return fresh, obsolete, len(cw.unwatched)
+	cw.scheduled = false
+	cw.schedule()
+	return fresh, obsolete
 }
 
 // unwatchAll records that the stream has ended.

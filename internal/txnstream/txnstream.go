@@ -1,10 +1,10 @@
-// Package txnstream is the wire format of the gRPC stream on which a client sends transactions to a member.
+// Package txnstream is the wire format of the gRPC stream on which a client sends transactions and renewals to a member.
 //
 // A gRPC call costs both sides more processor time than the small transaction that it carries. A message on a stream
 // that is already open costs little, and a [Step] even less. The stream is only a transport:
 //
-//   - Each request means one transaction. The member treats it as it treats a call of etcd's Txn with the metadata
-//     of the stream. That includes the login, which is checked for every request.
+//   - Each request means one transaction, or the renewal of one lease. The member treats it as it treats a call of etcd's Txn
+//     or LeaseKeepAlive with the metadata of the stream. That includes the login, which is checked for every request.
 //   - Requests cannot be canceled individually. Closing the stream, or its sending side, cancels all that have no answer yet.
 //   - If the stream ends, the outcome of those requests is unknown, as it is for a call whose connection breaks.
 //
@@ -18,9 +18,11 @@
 //
 //	request   ID, 1 for new work or else 0, and one of   0, a TxnRequest
 //	                                                     1, a step: see [Step.appendTo]
+//	                                                     3, the ID of a lease to renew
 //	answer    ID, and one of                             0, a TxnResponse
 //	                                                     1, a revision: see [Answer.Revision]
 //	                                                     2, a gRPC code, the text of the error
+//	                                                     3, a LeaseKeepAliveResponse
 package txnstream
 
 import (
@@ -49,28 +51,33 @@ const MaxUnanswered = 128
 
 // These say what follows in a message.
 const (
-	full   = 0
-	short  = 1
-	failed = 2
+	full    = 0
+	short   = 1
+	failed  = 2
+	renewal = 3
 )
 
 var errMalformed = errors.New("malformed message on the stream of transactions")
 
-// Request is a transaction, in one of its two forms.
+// Request is a transaction, in one of its two forms, or a renewal. One of its last three fields is set.
 type Request struct {
 	ID      uint64
 	NewWork bool // its class; see keys.RequestClass
 
-	Txn  *pb.TxnRequest // nil if it is a step
-	Step *Step
+	Txn     *pb.TxnRequest
+	Step    *Step
+	Renewal *pb.LeaseKeepAliveRequest
 }
 
 // Append appends the request's message.
 func (r Request) Append(data []byte) []byte {
 	data = protowire.AppendVarint(data, r.ID)
 	data = protowire.AppendVarint(data, protowire.EncodeBool(r.NewWork))
-	if r.Step != nil {
+	switch {
+	case r.Step != nil:
 		return r.Step.appendTo(append(data, short))
+	case r.Renewal != nil:
+		return protowire.AppendVarint(append(data, renewal), uint64(r.Renewal.ID))
 	}
 	return appendProto(append(data, full), r.Txn)
 }
@@ -86,14 +93,18 @@ func ParseRequest(data []byte, unmarshal func([]byte, proto.Message) error) (Req
 		return r, unmarshal(message.rest, r.Txn)
 	case form == short:
 		r.Step = readStep(&message)
-		if !message.malformed && len(message.rest) == 0 {
-			return r, nil
-		}
+	case form == renewal:
+		r.Renewal = &pb.LeaseKeepAliveRequest{ID: int64(message.number())}
+	default:
+		return r, errMalformed
 	}
-	return r, errMalformed
+	if message.malformed || len(message.rest) > 0 {
+		return r, errMalformed
+	}
+	return r, nil
 }
 
-// Transaction returns the transaction that the request means.
+// Transaction returns the transaction that the request means, or nil for a renewal.
 func (r Request) Transaction() *pb.TxnRequest {
 	if r.Step != nil {
 		return r.Step.Txn()
@@ -112,15 +123,16 @@ func (r Request) Answer(resp *pb.TxnResponse, err error) Answer {
 	return Answer{ID: r.ID, Txn: resp}
 }
 
-// Answer is the outcome of a request. One of its last three fields is set.
+// Answer is the outcome of a request. One of its last four fields is set.
 type Answer struct {
 	ID uint64
 
 	// Revision is the whole answer to a step that was applied, unless it has put a claim behind another.
 	Revision int64
 
-	Txn *pb.TxnResponse
-	Err error // as a call would return it
+	Txn     *pb.TxnResponse
+	Renewal *pb.LeaseKeepAliveResponse
+	Err     error // as a call would return it
 }
 
 // Append appends the answer's message.
@@ -136,6 +148,8 @@ func (a Answer) Append(data []byte) []byte {
 		return protowire.AppendString(data, failure.Message())
 	case a.Txn != nil:
 		return appendProto(append(data, full), a.Txn)
+	case a.Renewal != nil:
+		return appendProto(append(data, renewal), a.Renewal)
 	}
 	return protowire.AppendVarint(append(data, short), uint64(a.Revision))
 }
@@ -149,6 +163,9 @@ func ParseAnswer(data []byte) (Answer, error) {
 	case form == full:
 		a.Txn = new(pb.TxnResponse)
 		return a, proto.Unmarshal(message.rest, a.Txn)
+	case form == renewal:
+		a.Renewal = new(pb.LeaseKeepAliveResponse)
+		return a, proto.Unmarshal(message.rest, a.Renewal)
 	case form == short:
 		a.Revision = int64(message.number())
 	case form == failed:
@@ -160,7 +177,7 @@ func ParseAnswer(data []byte) (Answer, error) {
 	return a, nil
 }
 
-// Response returns the answer as a call would. If that is only a revision, the response has no results of operations.
+// Response returns the answer to a transaction as a call would. If that is only a revision, the response has no results of operations.
 func (a Answer) Response() (*pb.TxnResponse, error) {
 	if a.Revision > 0 {
 		return &pb.TxnResponse{Header: &pb.ResponseHeader{Revision: a.Revision}, Succeeded: true}, nil
@@ -169,7 +186,7 @@ func (a Answer) Response() (*pb.TxnResponse, error) {
 }
 
 func appendProto(data []byte, m proto.Message) []byte {
-	data, _ = proto.MarshalOptions{}.MarshalAppend(data, m) // only strings can be invalid, and transactions have none
+	data, _ = proto.MarshalOptions{}.MarshalAppend(data, m) // only strings can be invalid, and these messages have none
 	return data
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"os"
 	"os/exec"
 	"slices"
@@ -20,6 +21,7 @@ type deployment struct {
 	security security // set before they start
 	tlsDir   string   // has the certificates, if there is security
 	root     login    // has all rights
+	resting  bool     // see rest
 
 	namespaces bool         // each member of a cluster gets a network namespace, if possible
 	net        *world.Hosts // those namespaces, or nil
@@ -41,6 +43,31 @@ func (s *deployment) stop() {
 	for _, undo := range slices.Backward(s.undo) {
 		undo()
 	}
+}
+
+// rest pauses members of fencelock or etcd while another service is measured. Idle members of fencelock would take
+// a twentieth of the machine from it. ZooKeeper's servers go on, since they take many seconds to recover from a pause.
+func (s *deployment) rest() {
+	if s.resting || len(s.metrics) == 0 {
+		return
+	}
+	s.resting = true
+	for _, one := range s.servers {
+		_ = one.Pause() // if it has died, its next turn fails
+	}
+}
+
+// wake undoes rest, and waits until the members serve again.
+func (s *deployment) wake(ctx context.Context) {
+	if !s.resting {
+		return
+	}
+	s.resting = false
+	for _, one := range s.servers {
+		_ = one.Resume()
+	}
+	s.settle(ctx)
+	s.await(ctx)
 }
 
 func (s *deployment) folder() string {

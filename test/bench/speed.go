@@ -140,14 +140,21 @@ func (b *bench) selected(all ...service) []service {
 	return slices.DeleteFunc(slices.Clone(all), func(s service) bool { return !b.only.MatchString(s.name) })
 }
 
-// servers returns the servers of a service. The first row of a table that needs them starts them and warms them up.
+// servers returns the servers of a service, and lets those of the others rest. The first row of a table that needs them
+// starts them and warms them up.
 func (b *bench) servers(ctx context.Context, s service) *deployment {
+	for name, other := range b.running {
+		if name != s.name {
+			other.rest()
+		}
+	}
 	if b.running[s.name] == nil {
 		d := &deployment{security: s.security}
 		b.running[s.name] = d
 		s.start(ctx, d)
 		b.warmUp(ctx, s, d)
 	}
+	b.running[s.name].wake(ctx)
 	return b.running[s.name]
 }
 

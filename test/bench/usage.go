@@ -96,7 +96,10 @@ func (s *deployment) settle(ctx context.Context) {
 	}
 }
 
-// touchHeap makes garbage until it is collected. The heap has then reached its full size. In a virtual machine, the first
+// warmCycles is how many collections it takes until a heap has reached its full size: the first one sets that size.
+const warmCycles = 2
+
+// touchHeap makes garbage until the heap has reached its full size. In a virtual machine, the first
 // touch of a page is so slow that a process whose heap still grows can take twice the processor time.
 func touchHeap() {
 	cycles := []metrics.Sample{{Name: "/gc/cycles/total:gc-cycles"}}
@@ -104,7 +107,7 @@ func touchHeap() {
 		metrics.Read(cycles)
 		return cycles[0].Value.Uint64()
 	}
-	for before := collections(); collections() == before; {
+	for before := collections(); collections() < before+warmCycles; {
 		garbage := make([]byte, 32*os.Getpagesize())
 		for i := 0; i < len(garbage); i += os.Getpagesize() {
 			garbage[i] = 1
@@ -118,7 +121,7 @@ func (s *deployment) touchHeaps(ctx context.Context) {
 	const collections = "go_gc_duration_seconds_count"
 	check(each(len(s.metrics), func(i int) {
 		before := metric(ctx, s.metrics[i], collections)
-		for metric(ctx, s.metrics[i], collections) == before {
+		for metric(ctx, s.metrics[i], collections) < before+warmCycles {
 		}
 	}))
 }

@@ -80,6 +80,25 @@ func TestStreamFollowsItsUser(t *testing.T) {
 	})
 }
 
+// A renewal on the stream is checked as one on a stream of its own is.
+func TestRenewalsOnAStreamNeedTheRight(t *testing.T) {
+	m := start(t).withUsers()
+	do := func(_ any, err error) { require.NoError(t, err) }
+	granted, err := pb.NewLeaseClient(m.conn).LeaseGrant(m.root, &pb.LeaseGrantRequest{TTL: 600})
+	require.NoError(t, err)
+	do(pb.NewKVClient(m.conn).Put(m.root, &pb.PutRequest{Key: []byte(claimIn("ann").Claim), Lease: granted.ID}))
+	do(pb.NewAuthClient(m.conn).UserAdd(m.root, &pb.AuthUserAddRequest{Name: "bob", Password: "secret"}))
+	renewal := txnstream.Request{Renewal: &pb.LeaseKeepAliveRequest{ID: granted.ID}}
+
+	ann := rawstream.Open(t, m.ann, m.conn)
+	if answer := ann.Do(renewal); answer.Renewal.GetTTL() != 600 {
+		t.Errorf("her own lease: got %+v, want its TTL", answer)
+	}
+	m.want("another's lease", rawstream.Open(t, m.logIn("bob"), m.conn).Do(renewal).Err, rpctypes.ErrPermissionDenied)
+	do(pb.NewAuthClient(m.conn).UserChangePassword(m.root, &pb.AuthUserChangePasswordRequest{Name: "ann", Password: "secret"}))
+	m.want("after a change of the password", ann.Do(renewal).Err, rpctypes.ErrInvalidAuthToken)
+}
+
 func TestLoginExpiresOnAStream(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -169,6 +169,32 @@ func (s *singleRenewal) RecvMsg(msg any) error {
 	return nil
 }
 
+// RenewOne renews a lease through a handler of LeaseKeepAlive, as if the renewal had come on a stream of its own with ctx.
+func RenewOne(ctx context.Context, handle grpc.StreamHandler, id int64) (*pb.LeaseKeepAliveResponse, error) {
+	caller := localStream{ctx: ctx, answer: make(chan *pb.LeaseKeepAliveResponse, 1)}
+	err := handle(nil, &singleRenewal{ServerStream: caller, id: id})
+	select {
+	case resp := <-caller.answer:
+		return resp, nil
+	default:
+		return nil, cmp.Or(err, rpctypes.ErrGRPCStopped) // without an error, the answer's stream has ended
+	}
+}
+
+// localStream takes the answer to one renewal. The handler may still send that after it has returned.
+type localStream struct {
+	grpc.ServerStream // nil: renewals have no headers
+	ctx               context.Context
+	answer            chan *pb.LeaseKeepAliveResponse
+}
+
+func (s localStream) Context() context.Context { return s.ctx }
+
+func (s localStream) SendMsg(msg any) error {
+	s.answer <- msg.(*pb.LeaseKeepAliveResponse)
+	return nil
+}
+
 // renewsFromMemory reports whether the member is the leader, and has a lease that has neither expired nor a checkpoint.
 func renewsFromMemory(lessor lease.Lessor, id lease.LeaseID) bool {
 	l := lessor.Lookup(id)

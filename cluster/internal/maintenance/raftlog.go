@@ -3,7 +3,6 @@ package maintenance
 import (
 	"math"
 	"reflect"
-	"slices"
 	"sync/atomic"
 	"time"
 	"unsafe"
@@ -11,7 +10,6 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.etcd.io/raft/v3"
-	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/cluster/internal/node"
@@ -58,60 +56,70 @@ func TrimLog(n *node.Node) {
 	forced := unexported[bool](server, "forceDiskSnapshot")
 
 	var (
-		counted uint64 // the index of the last entry that was measured
-		unsaved int    // the bytes up to there, since a snapshot was last requested
-		excess  bool   // entries may have to go even if no more come
+		log     logSizes
+		unsaved int // the bytes that were measured since a snapshot was last requested
 	)
 	for !wait.For(server.StoppingNotify(), logPoll) {
-		applied := server.AppliedIndex()
-		if applied == counted && !excess {
-			continue
-		}
-		entries := entriesThrough(*storage, applied)
-		for _, entry := range entries {
-			if entry.GetIndex() > counted {
-				counted = entry.GetIndex()
-				unsaved += len(entry.Data)
-			}
-		}
+		unsaved += log.update(*storage, server.AppliedIndex())
 		if unsaved >= snapshotBytes {
 			requestSnapshot(forced)
 			unsaved = 0
 		}
+		keep := catchUpBytes
 		if transfers.Load() > 0 {
-			dropOldEntries(*storage, entries, transferBytes)
-			excess = true
-		} else {
-			excess = dropOldEntries(*storage, entries, catchUpBytes)
+			keep = transferBytes
+		}
+		if through := log.excess(keep); through > 0 {
+			snapshot, _ := (*storage).Snapshot()                                    // never fails
+			_ = (*storage).Compact(min(through, snapshot.GetMetadata().GetIndex())) // fails if they are gone already
 		}
 	}
 }
 
-// entriesThrough returns the entries in memory up to an index, or none if a snapshot is replacing them.
-func entriesThrough(storage *raft.MemoryStorage, index uint64) []*raftpb.Entry {
+// logSizes has the sizes of the applied entries that are in memory, so that each is measured only once.
+type logSizes struct {
+	entries []entrySize // in the order of the log
+	bytes   int         // of all of them
+	counted uint64      // the index of the last entry that was measured
+}
+
+type entrySize struct {
+	index uint64
+	bytes int
+}
+
+// update forgets the entries that are gone, measures the new ones up to an index, and returns their bytes.
+func (l *logSizes) update(storage *raft.MemoryStorage, applied uint64) (added int) {
 	first, _ := storage.FirstIndex() // these two never fail
 	last, _ := storage.LastIndex()
-	last = min(last, index)
+	for len(l.entries) > 0 && l.entries[0].index < first {
+		l.bytes -= l.entries[0].bytes
+		l.entries = l.entries[1:]
+	}
+	first, last = max(first, l.counted+1), min(last, applied)
 	if last < first {
-		return nil
+		return 0
 	}
 	entries, _ := storage.Entries(first, last+1, math.MaxUint64) // it fails if etcd has just dropped the first
-	return entries
+	for _, entry := range entries {
+		l.counted = entry.GetIndex()
+		l.entries = append(l.entries, entrySize{l.counted, len(entry.Data)})
+		added += len(entry.Data)
+	}
+	l.bytes += added
+	return added
 }
 
-// dropOldEntries drops the entries that are followed by at least keep bytes, as far as the last snapshot covers them.
-// It reports whether there were any.
-func dropOldEntries(storage *raft.MemoryStorage, entries []*raftpb.Entry, keep int) bool {
-	for _, entry := range slices.Backward(entries) {
-		if keep <= 0 {
-			snapshot, _ := storage.Snapshot() // never fails
-			through := min(entry.GetIndex(), snapshot.GetMetadata().GetIndex())
-			_ = storage.Compact(through) // fails if they are gone already
-			return true
+// excess returns the index of the last entry that is followed by at least keep bytes, or 0 if there is none.
+func (l *logSizes) excess(keep int) (through uint64) {
+	following := l.bytes
+	for _, entry := range l.entries {
+		if following -= entry.bytes; following < keep {
+			break
 		}
-		keep -= len(entry.Data)
+		through = entry.index
 	}
-	return false
+	return through
 }
 
 // requestSnapshot does what EtcdServer.ForceSnapshot does: the apply loop takes a snapshot at the end of its next round.

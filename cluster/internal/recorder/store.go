@@ -122,6 +122,7 @@ func (r *Recorder) changesAfter(after, newest int64) (changes []change, through 
 		defer tx.RUnlock()
 		revisions, values := storedBetween(tx, after, min(after+pageRevisions, newest))
 
+		changes = make([]change, 0, len(values))
 		size := 0
 		var kv mvccpb.KeyValue
 		for i, value := range values {

@@ -203,7 +203,7 @@ type evidence struct {
 }
 
 func evidenceIn(changes []change) *evidence {
-	found := &evidence{seals: keys.SealChanges{}, breaks: map[id]keys.BreakValue{}}
+	found := &evidence{seals: make(keys.SealChanges, len(changes)/2), breaks: map[id]keys.BreakValue{}}
 	for _, c := range changes {
 		switch {
 		case c.Type == keys.SealKey:

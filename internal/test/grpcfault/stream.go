@@ -13,10 +13,10 @@ import (
 	"github.com/fencelock/fencelock/internal/txnstream"
 )
 
-// OnStream applies an interceptor for calls to the transactions on a client's stream; see package txnstream.
+// OnStream applies an interceptor for calls to the requests on a client's stream; see package txnstream.
 //
-// The interceptor sees each request as a call of Txn, whose context is that of the stream. Whenever it invokes that call,
-// the request is sent in its original form: on the client's stream while that lasts, and later on a stream of its own.
+// The interceptor sees each request as a call of Txn or LeaseKeepAlive, whose context is that of the stream. Whenever it invokes
+// that call, the request is sent in its original form: on the client's stream while that lasts, and later on a stream of its own.
 func OnStream(intercept grpc.UnaryClientInterceptor) grpc.StreamClientInterceptor {
 	return func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string,
 		streamer grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
@@ -101,21 +101,17 @@ func (r *relay) RecvMsg(m any) error {
 
 // pass passes a request through the interceptor, and hands its answer to the client.
 func (r *relay) pass(req txnstream.Request) {
-	invoke := func(ctx context.Context, _ string, _, reply any, _ *grpc.ClientConn, _ ...grpc.CallOption) error {
-		resp, err := r.deliver(ctx, req)
-		if err == nil {
-			proto.Reset(reply.(proto.Message))
-			proto.Merge(reply.(proto.Message), resp)
-		}
-		return err
-	}
-	resp := new(pb.TxnResponse)
 	ctx := context.WithValue(r.ctx, streamedKey{}, streamed{on: r, isStep: req.Step != nil})
-	err := r.intercept(ctx, pb.KV_Txn_FullMethodName, req.Transaction(), resp, r.conn, invoke)
-
-	answer := txnstream.Answer{ID: req.ID, Txn: resp, Err: err}
-	if err == nil && req.Step != nil && len(resp.Responses) == 0 { // the member has given the short answer
-		answer = txnstream.Answer{ID: req.ID, Revision: resp.Header.Revision}
+	answer := txnstream.Answer{ID: req.ID}
+	if req.Renewal != nil {
+		answer.Renewal = new(pb.LeaseKeepAliveResponse)
+		answer.Err = r.intercept(ctx, pb.Lease_LeaseKeepAlive_FullMethodName, req.Renewal, answer.Renewal, r.conn, r.invoker(req))
+	} else {
+		answer.Txn = new(pb.TxnResponse)
+		answer.Err = r.intercept(ctx, pb.KV_Txn_FullMethodName, req.Transaction(), answer.Txn, r.conn, r.invoker(req))
+	}
+	if answer.Err == nil && req.Step != nil && len(answer.Txn.Responses) == 0 { // the member has given the short answer
+		answer = txnstream.Answer{ID: req.ID, Revision: answer.Txn.Header.Revision}
 	}
 	select {
 	case r.answers <- answer:
@@ -123,8 +119,20 @@ func (r *relay) pass(req txnstream.Request) {
 	}
 }
 
+// invoker returns the function with which the interceptor delivers a request.
+func (r *relay) invoker(req txnstream.Request) grpc.UnaryInvoker {
+	return func(ctx context.Context, _ string, _, reply any, _ *grpc.ClientConn, _ ...grpc.CallOption) error {
+		resp, err := r.deliver(ctx, req)
+		if err == nil {
+			proto.Reset(reply.(proto.Message))
+			proto.Merge(reply.(proto.Message), resp)
+		}
+		return err
+	}
+}
+
 // deliver sends a request to a member, and waits for the answer.
-func (r *relay) deliver(ctx context.Context, req txnstream.Request) (*pb.TxnResponse, error) {
+func (r *relay) deliver(ctx context.Context, req txnstream.Request) (proto.Message, error) {
 	if r.ctx.Err() == nil {
 		return r.upstream.roundTrip(ctx, req)
 	}
@@ -167,7 +175,7 @@ func (u *upstream) receive() {
 	}
 }
 
-func (u *upstream) roundTrip(ctx context.Context, req txnstream.Request) (*pb.TxnResponse, error) {
+func (u *upstream) roundTrip(ctx context.Context, req txnstream.Request) (proto.Message, error) {
 	answers := make(chan txnstream.Answer, 1)
 	u.mu.Lock()
 	req.ID = uint64(len(u.waiting))
@@ -179,6 +187,9 @@ func (u *upstream) roundTrip(ctx context.Context, req txnstream.Request) (*pb.Tx
 	u.sending.Unlock()
 	select {
 	case answer := <-answers:
+		if answer.Renewal != nil {
+			return answer.Renewal, nil
+		}
 		return answer.Response()
 	case <-u.ended:
 		return nil, errBroken

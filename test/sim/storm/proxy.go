@@ -189,6 +189,14 @@ func intercept(ctx context.Context, method string, req, reply any, conn *grpc.Cl
 		return invoke(ctx, method, req, reply, conn, opts...)
 	}
 
+	if _, renewal := req.(*pb.LeaseKeepAliveRequest); renewal { // on the stream of transactions, which disturbs it
+		sent := history.Now()
+		if err := invoke(ctx, method, req, reply, conn, opts...); err != nil {
+			return err
+		}
+		return w.passRenewal(ctx, c, sent)
+	}
+
 	r := classify(req)
 	r.send = func(ctx context.Context, wanted bool) error {
 		if wanted {
@@ -231,6 +239,16 @@ func (w *world) recordRenewal(c *clientHost, sent history.Time) {
 	w.store.Renewals = append(w.store.Renewals, history.Renewal{Client: c.life(), Sent: sent, Answered: history.Now()})
 }
 
+// passRenewal is called with the answer to a renewal, which it records or holds back.
+func (w *world) passRenewal(ctx context.Context, c *clientHost, sent history.Time) error {
+	if history.Now() < c.heldUntil {
+		<-ctx.Done()
+		return status.FromContextError(ctx.Err()).Err()
+	}
+	w.recordRenewal(c, sent)
+	return nil
+}
+
 func interceptStream(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string,
 	open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 	opened := history.Now()
@@ -268,12 +286,7 @@ func (s stream) RecvMsg(m any) error {
 		theWorld.aimAt(s.client)
 		return nil
 	}
-	if history.Now() < s.client.heldUntil {
-		<-s.ctx.Done()
-		return status.FromContextError(s.ctx.Err()).Err()
-	}
-	theWorld.recordRenewal(s.client, s.opened)
-	return nil
+	return theWorld.passRenewal(s.ctx, s.client, s.opened)
 }
 
 // httpProxy is the same proxy for HTTP, where it repeats requests and loses answers. It disturbs only the numbered requests
