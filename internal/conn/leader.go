@@ -76,6 +76,9 @@ func (c *Conn) NoteMember(ctx context.Context, header *pb.ResponseHeader) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.member.id != 0 && c.member.id != header.GetMemberId() {
+		c.streams.retireCurrent() // it may lead to another member than calls do
+	}
 	if c.member != (memberInTerm{}) && c.member != memberOf(header) {
 		c.signalMove()
 	}

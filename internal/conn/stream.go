@@ -137,6 +137,15 @@ func (streams *txnStreams) open(c *Conn, generation int64) {
 	streams.running.Go(func() { s.run(ctx, c) })
 }
 
+// retireCurrent makes the next request open another stream.
+func (streams *txnStreams) retireCurrent() {
+	streams.mu.Lock()
+	defer streams.mu.Unlock()
+	if streams.current != nil {
+		streams.current.retire()
+	}
+}
+
 // close closes all streams, and waits for their goroutines.
 func (streams *txnStreams) close() {
 	streams.mu.Lock()

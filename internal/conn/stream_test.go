@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
@@ -231,6 +232,27 @@ func TestOwnEtcdClientGetsCalls(t *testing.T) {
 	c.Close() // it waits for a stream that is opening
 	if got := streams.Load(); got > 0 {
 		t.Errorf("got %d streams, want none", got)
+	}
+}
+
+// If members come and go, calls can reach another member than the stream does, without a move. A renewal shows that.
+func TestStreamToAnUnexpectedMemberIsReplaced(t *testing.T) {
+	t.Parallel()
+	c := dialed(t, Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	s := awaitStream(t, c)
+	attempt := c.attempt(t.Context(), c.Generation(), 0)
+	for _, answer := range []struct {
+		header *pb.ResponseHeader
+		stays  bool
+	}{
+		{&pb.ResponseHeader{MemberId: 1, RaftTerm: 1}, true},
+		{&pb.ResponseHeader{MemberId: 1, RaftTerm: 2}, true},
+		{&pb.ResponseHeader{MemberId: 2, RaftTerm: 2}, false},
+	} {
+		c.NoteMember(attempt, answer.header)
+		if got := c.streamFor(attempt) == s; got != answer.stays {
+			t.Errorf("after an answer with %v: the stream stays: got %t, want %t", answer.header, got, answer.stays)
+		}
 	}
 }
 

@@ -65,22 +65,23 @@ func (b *bench) clientsTable() table {
 		columns: []any{"workload", "members, of a core", "clients, of a core", "locks lost while idle", "after a grant",
 			"after a change of the leader", "after kill -9 of the leader"},
 		rows: []row{
-			{name: "5,000 idle clients without users", measure: b.idleClients(noSecurity), extra: true},
-			{name: "5,000 idle clients with passwords", measure: b.idleClients(passwords)},
-			{name: "5,000 idle clients with certificates", measure: b.idleClients(certificates), extra: true},
+			{name: "2,000 idle clients with passwords", measure: b.idleClients(2000, passwords)},
+			{name: "5,000 idle clients without users", measure: b.idleClients(5000, noSecurity), extra: true},
+			{name: "5,000 idle clients with passwords", measure: b.idleClients(5000, passwords), extra: true},
+			{name: "5,000 idle clients with certificates", measure: b.idleClients(5000, certificates), extra: true},
 		},
 	}
 }
 
 // idleClients measures holders that are each a client of their own and do nothing. Then it grants
 // another user a prefix, hands the leadership to another member, and kills that one.
-func (b *bench) idleClients(kind security) func(context.Context, string) {
+func (b *bench) idleClients(clients int, kind security) func(context.Context, string) {
 	return func(ctx context.Context, name string) {
 		defer b.stopServers()
 		s := b.fencelock()
 		s.security = kind
 		servers := b.servers(ctx, s)
-		n := b.scale(5000)
+		n := b.scale(clients)
 		holders := startHolders(ctx, servers, "held/", n, n, b.ttl)
 
 		before := servers.usage()
