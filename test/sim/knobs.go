@@ -44,7 +44,7 @@ func knobs() []patch.Knob {
 		knob("wait before a duplicate", "internal/conn/hedge.go", "minHedgeDelay", 20*ms),
 		knob("duplicates under way", "internal/conn/hedge.go", "maxDuplicates", 2),
 		knob("bytes on a stream", "internal/conn/stream.go", "maxStreamBytes", 600, 2000),
-		knob("bytes that a stream carries in all", "internal/conn/stream.go", "maxCarried", 4000, 32000),
+		knob("bytes before a stream gets a successor", "internal/conn/stream.go", "wornAfter", 2000, 16000),
 		knob("requests on a stream", "internal/txnstream/txnstream.go", "MaxUnanswered", 2, 4),
 		knob("idle time of a stream", "internal/conn/stream.go", "streamIdleTime", 200*ms, time.Second),
 		knob("length of a long queue", "internal/queue/wait.go", "longQueue", 1),
