@@ -20,7 +20,7 @@ type workload struct {
 	clients  int // how many clients the sessions share
 	step     step
 	oneLock  bool // all callers want the same lock, instead of one each
-	brief    bool // its turns are a third as long
+	brief    bool // its turns are a sixth as long
 	slowed   bool // after the warm-up, the servers run for an eighth of the time
 }
 
@@ -74,9 +74,10 @@ func (b *bench) takeTurn(ctx context.Context, w workload, s service, round int) 
 	l := b.startLoad(ctx, w, f)
 	defer l.stop()
 
-	length := b.turn + b.turn*time.Duration(min(w.callers, 8000))/2500 // with many callers, each step takes long
+	// With many callers, each step takes long, and so does each collection of the heaps. A window has to cover several.
+	length := 2*b.turn + b.turn*time.Duration(min(w.callers, 8000))/500
 	if w.brief {
-		length /= 3
+		length /= 6
 	}
 	sleep(ctx, b.turn/5)
 	if w.oneLock {
