@@ -74,17 +74,18 @@ func TestCancelAtARandomMoment(t *testing.T) {
 		}
 	}()
 	eventually(t, limit, "no goroutine is left", func() bool {
-		left = goleak.Find(before, goleak.IgnoreAnyFunction(clientStream), goleak.IgnoreAnyFunction(memberStream+"receive"),
-			goleak.IgnoreAnyFunction(memberStream+"sendAnswers"), goleak.IgnoreTopFunction(grpcStream))
-		return left == nil && max(goroutinesIn(clientStream), goroutinesIn(memberStream+"receive"), goroutinesIn(grpcStream)) <= len(clients)
+		left = goleak.Find(before, goleak.IgnoreAnyFunction(clientStream), goleak.IgnoreAnyFunction(memberReceiver),
+			goleak.IgnoreAnyFunction(memberStream), goleak.IgnoreTopFunction(grpcStream))
+		return left == nil && max(goroutinesIn(clientStream), goroutinesIn(memberReceiver), goroutinesIn(grpcStream)) <= len(clients)
 	})
 }
 
 // Each client keeps one stream open for its renewals. These are the functions of its goroutines.
 const (
-	clientStream = "github.com/fencelock/fencelock/internal/conn.(*txnStream).run"
-	grpcStream   = "google.golang.org/grpc.newClientStreamWithParams.func4"
-	memberStream = "github.com/fencelock/fencelock/cluster.(*txnStream)."
+	clientStream   = "github.com/fencelock/fencelock/internal/conn.(*txnStream).run"
+	grpcStream     = "google.golang.org/grpc.newClientStreamWithParams.func4"
+	memberStream   = "github.com/fencelock/fencelock/cluster.(*txnStreams).serve"
+	memberReceiver = "github.com/fencelock/fencelock/cluster.(*txnStream).receive"
 )
 
 // goroutinesIn counts the goroutines that are in a function.

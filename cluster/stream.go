@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/fencelock/fencelock/cluster/internal/admission"
+	"github.com/fencelock/fencelock/cluster/internal/gate"
 	"github.com/fencelock/fencelock/cluster/internal/leases"
 	"github.com/fencelock/fencelock/cluster/internal/node"
 	"github.com/fencelock/fencelock/internal/keys"
@@ -103,14 +104,16 @@ func (streams *txnStreams) serve(_ any, stream grpc.ServerStream) error {
 		ServerStream: stream,
 		member:       streams,
 		unanswered:   make(chan struct{}, txnstream.MaxUnanswered),
-		answers:      make(chan *txnstream.Answer, txnstream.MaxUnanswered),
 	}
 	receiving, stop := context.WithCancelCause(stream.Context())
 	go func() { // it ends when serve has returned, at the latest
 		stop(s.receive(ctx))
 		cancel()
 	}()
-	s.sendAnswers(receiving.Done())
+	<-receiving.Done()
+	for range cap(s.unanswered) { // takes the places of the requests as they are answered, so that no other can begin
+		s.unanswered <- struct{}{}
+	}
 	if err := context.Cause(receiving); !errors.Is(err, io.EOF) {
 		return err
 	}
@@ -121,30 +124,39 @@ func (streams *txnStreams) serve(_ any, stream grpc.ServerStream) error {
 type txnStream struct {
 	grpc.ServerStream
 	member     *txnStreams
-	unanswered chan struct{}          // has an element for each request that is under way
-	answers    chan *txnstream.Answer // to send; there is room for all
+	unanswered chan struct{} // has an element for each request that is under way
+
+	mu      sync.Mutex
+	answers []txnstream.Answer // that wait to be sent
+	sending bool
 }
 
-// sendAnswers sends answers until the stream has ended, and no request is under way. One goroutine sends them all: if each
-// sent its own, they would wait for each other, and on a busy member for a processor after every hand-over.
-func (s *txnStream) sendAnswers(ended <-chan struct{}) {
-	var fill chan<- struct{} // takes the places of requests once the stream has ended, so that no other can begin
-	for filled := 0; filled < cap(s.unanswered); {
-		select {
-		case answer := <-s.answers:
+// send sends an answer, or leaves it to the goroutine that is sending already. If each waited for its turn, it would
+// wait for a processor after every hand-over on a busy member.
+func (s *txnStream) send(answer txnstream.Answer) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.answers = append(s.answers, answer)
+	if s.sending {
+		return
+	}
+	s.sending = true
+	for len(s.answers) > 0 {
+		answers := s.answers
+		s.answers = nil
+		s.mu.Unlock()
+		for _, answer := range answers {
 			_ = s.SendMsg(wrapperspb.Bytes(answer.Append(nil))) // an error ends the stream
 			<-s.unanswered
-		case <-ended:
-			ended, fill = nil, s.unanswered
-		case fill <- struct{}{}:
-			filled++
 		}
+		s.mu.Lock()
 	}
+	s.sending = false
 }
 
 // receive starts the requests of the stream, with ctx. It returns when it cannot read another one.
 func (s *txnStream) receive(ctx context.Context) error {
-	urgent, newWork := classified(ctx, keys.ClassUrgent), classified(ctx, keys.ClassNew)
+	urgent, newWork := gate.Share(classified(ctx, keys.ClassUrgent)), gate.Share(classified(ctx, keys.ClassNew))
 	var message wrapperspb.BytesValue
 	for {
 		if err := s.RecvMsg(&message); err != nil {
@@ -161,7 +173,7 @@ func (s *txnStream) receive(ctx context.Context) error {
 		}
 		switch {
 		case req.Renewal != nil:
-			go s.answerRenewal(urgent, req)
+			go s.answerRenewal(ctx, req)
 		case req.NewWork:
 			go s.answer(newWork, req)
 		default:
@@ -175,14 +187,14 @@ func (s *txnStream) answer(ctx context.Context, req txnstream.Request) {
 	wait.GrowStack()
 	result, err := s.member.call(ctx, req.Transaction())
 	resp, _ := result.(*pb.TxnResponse)
-	s.answers <- new(req.Answer(resp, err))
+	s.send(req.Answer(resp, err))
 }
 
 // answerRenewal renews the lease of a request.
 func (s *txnStream) answerRenewal(ctx context.Context, req txnstream.Request) {
 	wait.GrowStack()
 	resp, err := leases.RenewOne(ctx, s.member.renew, req.Renewal.ID)
-	s.answers <- &txnstream.Answer{ID: req.ID, Renewal: resp, Err: err}
+	s.send(txnstream.Answer{ID: req.ID, Renewal: resp, Err: err})
 }
 
 // classified returns a context whose incoming request has a class.

@@ -2,6 +2,7 @@ package keys
 
 import (
 	"encoding/json"
+	"strings"
 	"time"
 )
 
@@ -79,8 +80,11 @@ func (v ClaimValue) Encode() string {
 // client, such as etcd's own lock recipe; its claim is exclusive. A field whose value
 // fencelock never writes is left empty.
 func DecodeClaim(value []byte) ClaimValue {
-	var v ClaimValue
-	if len(value) == 0 || json.Unmarshal(value, &v) != nil {
+	v, ok := decodePlainClaim(string(value))
+	if !ok {
+		v, ok = decodeAnyClaim(value)
+	}
+	if !ok {
 		return ClaimValue{Mode: Exclusive}
 	}
 	if !v.Mode.known() { // members leave such a value alone
@@ -104,4 +108,32 @@ func DecodeClaim(value []byte) ClaimValue {
 		v.Seal = ""
 	}
 	return v
+}
+
+func decodeAnyClaim(value []byte) (v ClaimValue, ok bool) {
+	err := json.Unmarshal(value, &v)
+	return v, err == nil
+}
+
+// decodePlainClaim is a shortcut for decodeAnyClaim. It parses only the value of an ordinary lock's claim, exactly as Encode
+// and [Stamp] write it. Every member decodes every claim for its history, and encoding/json is slow enough to show in the benchmark.
+func decodePlainClaim(text string) (v ClaimValue, ok bool) {
+	if strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r > '~' || r == '\\' }) {
+		return ClaimValue{}, false
+	}
+	field := func(beginning string) (value string, found bool) {
+		rest, found := strings.CutPrefix(text, beginning)
+		if found {
+			value, text, found = strings.Cut(rest, `"`)
+		}
+		return value, found
+	}
+	owner, hasOwner := field(`{"owner":"`)
+	mode, _ := field(`,"mode":"`)
+	since, _ := field(`,"since":"`)
+	seal, _ := field(`,"seal":"`)
+	user, _ := field(`,"user":"`)
+	v = ClaimValue{Owner: owner, Mode: Mode(mode), Seal: seal, User: user}
+	ok = hasOwner && text == "}" && v.Since.UnmarshalText([]byte(since)) == nil
+	return v, ok
 }

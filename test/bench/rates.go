@@ -77,6 +77,10 @@ func (b *bench) rateRow(name string, w workload, do step, services ...service) r
 			subjects = append(subjects, besideService(services[0], b.beside))
 		}
 
+		if !w.brief {
+			b.renewMembers()
+		}
+
 		results, failed := make([]series, len(subjects)), make([]bool, len(subjects))
 		for round, i := range interleave(b.rounds, len(subjects)) {
 			if !failed[i] {

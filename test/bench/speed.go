@@ -166,6 +166,16 @@ func (b *bench) discardServers(name string) {
 	}
 }
 
+// renewMembers discards the members of fencelock and etcd, so that a row does not depend on those before it. Members of
+// fencelock would compact the writes of earlier rows in the meantime, and etcd as it comes never compacts.
+func (b *bench) renewMembers() {
+	for name, servers := range b.running {
+		if len(servers.metrics) > 0 {
+			b.discardServers(name)
+		}
+	}
+}
+
 func (b *bench) stopServers() {
 	for name := range b.running {
 		b.discardServers(name)

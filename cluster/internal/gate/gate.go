@@ -175,7 +175,7 @@ func (g *Gate) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next
 	defer g.leave()
 	ctx, cancel := within(ctx, calls)
 	defer cancel()
-	resp, err = g.withLeader(ctx, cancel, req, next)
+	resp, err = g.withLeader(ctx, req, next)
 	if err != nil && status.Convert(err).Message() == raft.ErrProposalDropped.Error() {
 		err = admission.ErrNotAdmitted // leadership is being transferred: Raft has not accepted the request
 	}
@@ -187,8 +187,8 @@ func asksForClusterID(ctx context.Context, req any) bool {
 	return ok && len(metadata.ValueFromIncomingContext(ctx, keys.ClusterIDOnly)) > 0
 }
 
-// withLeader passes a request on. If it needs a leader, cancel ends ctx when there is none.
-func (g *Gate) withLeader(ctx context.Context, cancel context.CancelFunc, req any, next grpc.UnaryHandler) (any, error) {
+// withLeader passes a request on. If it needs a leader, it is canceled when there is none.
+func (g *Gate) withLeader(ctx context.Context, req any, next grpc.UnaryHandler) (any, error) {
 	if !needsLeader(req) {
 		return next(ctx, req)
 	}
@@ -196,8 +196,8 @@ func (g *Gate) withLeader(ctx context.Context, cancel context.CancelFunc, req an
 	if err != nil {
 		return nil, err
 	}
-	stop := context.AfterFunc(calls, cancel)
-	defer stop()
+	ctx, cancel := within(ctx, calls)
+	defer cancel()
 	resp, err := next(ctx, req)
 	if err != nil && calls.Err() != nil {
 		err = context.Cause(calls) // like ErrGRPCStopped, it leaves open whether a write took effect
@@ -236,16 +236,6 @@ type contextStream struct {
 }
 
 func (s contextStream) Context() context.Context { return s.ctx }
-
-// within returns a child of ctx that also ends with outer.
-func within(ctx, outer context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(ctx)
-	stop := context.AfterFunc(outer, cancel)
-	return ctx, func() {
-		stop()
-		cancel()
-	}
-}
 
 // stoppedIf replaces the error of a request that ended with outer.
 func stoppedIf(err error, outer context.Context) error {

@@ -42,11 +42,11 @@ func selectAll() selection {
 // selectFor returns the selection for a request, of whose events only those are wanted that the caller may see.
 func selectFor(req history.Request, visible func(history.Event) bool) selection {
 	s := selectAll()
-	s.since, s.wants = formatTime(req.Since), visible
+	s.since, s.wants = appendTime(nil, req.Since), visible
 	if req.Through > 0 {
 		s.through = req.Through
 	} else if !req.Until.IsZero() {
-		s.until = formatTime(req.Until)
+		s.until = appendTime(nil, req.Until)
 	}
 	if req.Name != "" {
 		s.mark = appendJSON(s.mark, req.Name)
@@ -145,7 +145,7 @@ func read(ctx context.Context, dir string, req history.Request, s selection, liv
 		s.recorded = live.revision
 	}
 	all = slices.DeleteFunc(all, func(seg segment) bool {
-		return seg.Revision >= s.through || bytes.Compare(formatTime(seg.Time), s.until) > 0 ||
+		return seg.Revision >= s.through || bytes.Compare(appendTime(nil, seg.Time), s.until) > 0 ||
 			live != nil && seg.compare(live.segment) > 0
 	})
 

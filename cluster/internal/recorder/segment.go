@@ -67,18 +67,62 @@ func listSegments(dir string) (all []segment, _ error) {
 	return all, nil
 }
 
-// appendLine appends an event as a line. Its times are cut to milliseconds.
+// appendLine appends an event as a line. Its times are cut to milliseconds, and the first has a fixed width.
+//
+// Apart from that, the line is what encoding/json would write, which a test checks. Every member writes two lines for
+// each lock, and with that package they took 5 % of the members' time in the benchmark.
 func appendLine(b []byte, e history.Event) []byte {
-	e.Acquired = e.Acquired.UTC().Truncate(time.Millisecond)
-	b = appendJSON(b, &struct {
-		Time string `json:"time"` // in place of the event's, whose width varies
-		history.Event
-	}{string(formatTime(e.Time)), e})
-	return append(b, '\n')
+	b = appendTime(append(b, `{"time":"`...), e.Time)
+	b = strconv.AppendInt(append(b, `","revision":"`...), e.Revision, 10)
+	b = appendString(append(b, `","kind":`...), string(e.Kind))
+	b = appendFlag(b, `,"late":true`, e.Late)
+	b = appendField(b, `,"namespace":`, e.Namespace)
+	b = appendField(b, `,"lock":`, e.Lock)
+	b = appendField(b, `,"mode":`, string(e.Mode))
+	if e.Token != 0 {
+		b = appendField(b, `,"token":`, e.Token.String())
+	}
+	b = appendField(b, `,"owner":`, e.Owner)
+	if !e.Acquired.IsZero() {
+		b = e.Acquired.UTC().Truncate(time.Millisecond).AppendFormat(append(b, `,"acquired":"`...), time.RFC3339Nano)
+		b = append(b, '"')
+	}
+	b = appendFlag(b, `,"acquired_late":true`, e.AcquiredLate)
+	b = appendField(b, `,"reason":`, e.Reason)
+	b = appendField(b, `,"user":`, e.User)
+	b = appendFlag(b, `,"waiting":true`, e.Waiting)
+	b = appendField(b, `,"by":`, e.By)
+	return append(b, "}\n"...)
 }
 
-// formatTime returns t as the lines have it.
-func formatTime(t time.Time) []byte { return t.UTC().AppendFormat(nil, timeLayout) }
+// appendFlag appends a whole field if it is set.
+func appendFlag(b []byte, field string, set bool) []byte {
+	if !set {
+		return b
+	}
+	return append(b, field...)
+}
+
+// appendField appends the beginning of a field and its value, unless that is empty.
+func appendField(b []byte, beginning, value string) []byte {
+	if value == "" {
+		return b
+	}
+	return appendString(append(b, beginning...), value)
+}
+
+// appendString appends a string in JSON.
+func appendString(b []byte, s string) []byte {
+	for _, c := range []byte(s) {
+		if c < ' ' || c > '~' || c == '"' || c == '\\' {
+			return appendJSON(b, s)
+		}
+	}
+	return append(append(append(b, '"'), s...), '"')
+}
+
+// appendTime appends t as the lines have it.
+func appendTime(b []byte, t time.Time) []byte { return t.UTC().AppendFormat(b, timeLayout) }
 
 // appendJSON appends a value of package history, or a string. It does not escape HTML, which takes six bytes for one.
 func appendJSON(b []byte, value any) []byte {

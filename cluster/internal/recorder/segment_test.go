@@ -3,6 +3,7 @@ package recorder
 import (
 	"encoding/json"
 	"fmt"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -32,6 +33,33 @@ func TestLinesAreJSON(t *testing.T) {
 			if got := strings.Contains(string(written), string(selectFor(history.Request{Subject: history.Subject{Prefix: prefix}}, nil).mark)); got != want {
 				t.Errorf("%s: selected by the prefix %q: got %v, want %v", written, prefix, got, want)
 			}
+		}
+	}
+}
+
+// appendLine writes every field that an event has, as encoding/json would.
+func TestLinesAreThoseOfEncodingJSON(t *testing.T) {
+	at := time.Date(2026, 12, 25, 14, 5, 0, 123e6, time.UTC)
+	events := []history.Event{{Time: at}}
+	for _, text := range []string{"a", `"`, `\`, "<ü\u2028\x7f", "\n", "\xff"} {
+		var e history.Event
+		for field, value := range reflect.ValueOf(&e).Elem().Fields() {
+			switch value.Kind() {
+			case reflect.String:
+				value.SetString(field.Name + text)
+			case reflect.Int64:
+				value.SetInt(7)
+			case reflect.Bool:
+				value.SetBool(true)
+			default:
+				value.Set(reflect.ValueOf(at))
+			}
+		}
+		events = append(events, e)
+	}
+	for _, e := range events {
+		if got, want := string(appendLine(nil, e)), string(appendJSON(nil, e))+"\n"; got != want {
+			t.Errorf("got %s, want %s", got, want)
 		}
 	}
 }

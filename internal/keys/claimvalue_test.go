@@ -1,0 +1,25 @@
+package keys
+
+import (
+	"reflect"
+	"testing"
+	"time"
+)
+
+// The shortcut takes the value of an ordinary claim, and never differs from encoding/json.
+func FuzzPlainClaim(f *testing.F) {
+	ordinary := ClaimValue{Owner: "host:7", Mode: Exclusive, Since: time.Unix(1e9, 5e6).UTC(), Seal: "lock/a", User: "ann"}
+	if _, ok := decodePlainClaim(ordinary.Encode()); !ok {
+		f.Errorf("%s: got no result from the shortcut, want one", ordinary.Encode())
+	}
+	f.Add(ordinary.Encode())
+	f.Add(`{"owner":"a\"","mode":"shared","since":"2026-01-01T00:00:00+01:00"}`)
+	f.Add(`{"owner":"a","since":"2026-01-01T00:00:00Z","seal":"b}`)
+	f.Add(`{"owner":"a","since":"2026-01-01T00:00:00Z","owner":"b"}`)
+	f.Fuzz(func(t *testing.T, text string) {
+		got, ok := decodePlainClaim(text)
+		if want, valid := decodeAnyClaim([]byte(text)); ok && (!valid || !reflect.DeepEqual(got, want)) {
+			t.Errorf("%s: got %+v, want %+v, which is valid: %t", text, got, want, valid)
+		}
+	})
+}
