@@ -27,7 +27,8 @@ import (
 //
 // A stream is retired when the client moves to another member, when it is idle or has a successor, and when its
 // login is refused. It is also retired when a caller gives up, because closing it is the only way to cancel a request.
-// The next request opens another one. Each stream has one goroutine, which reads the answers.
+// The next request opens another one. Only a stream that has carried its share stays open until its successor is.
+// Each stream has one goroutine, which reads the answers.
 
 const (
 	// maxStreamBytes limits the requests on a stream that have no answer yet. Beyond 64 KiB, gRPC may block the
@@ -89,6 +90,7 @@ type txnStream struct {
 type streamWaiter struct {
 	answer chan txnstream.Answer
 	bytes  int
+	full   bool // the request is a transaction in the full form, whose answer may be large
 }
 
 // streamFor returns the stream for an attempt of [Hedge], or nil if the attempt has to be a call.
@@ -186,7 +188,7 @@ func (s *txnStream) run(ctx context.Context, c *Conn) {
 	stream, err := c.Etcd.ActiveConnection().NewStream(c.attempt(ctx, s.generation, 0), desc, txnstream.FullMethod, anySize)
 	connected := c.connected.Load()
 	if err == nil {
-		err = refusal(stream)
+		err = awaitAccepted(stream)
 	}
 	switch {
 	case status.Code(err) == codes.Unimplemented:
@@ -214,8 +216,8 @@ func (s *txnStream) run(ctx context.Context, c *Conn) {
 	}
 }
 
-// refusal waits until a member has accepted a stream, and returns nil, or else the reason why it has not.
-func refusal(stream grpc.ClientStream) error {
+// awaitAccepted waits until a member has accepted a stream, and returns nil, or else the reason why it has not.
+func awaitAccepted(stream grpc.ClientStream) error {
 	header, err := stream.Header()
 	if err != nil || len(header.Get(txnstream.Accepted)) > 0 {
 		return err
@@ -274,13 +276,13 @@ func retriedByEtcd(err error) bool {
 func (s *txnStream) send(req txnstream.Request) (id uint64, answer <-chan txnstream.Answer, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.retired || len(s.waiting) == txnstream.MaxUnanswered {
+	if s.retired || len(s.waiting) == txnstream.MaxUnanswered || req.Renewal != nil && s.mayOweLargeAnswer() {
 		return 0, nil, ErrUseCall
 	}
 	s.lastID++
 	req.ID = s.lastID
 	data := req.Append(s.message.Value[:0])
-	w := streamWaiter{answer: make(chan txnstream.Answer, 1), bytes: len(data) + messageOverhead}
+	w := streamWaiter{answer: make(chan txnstream.Answer, 1), bytes: len(data) + messageOverhead, full: req.Txn != nil}
 	if s.bytes+w.bytes > maxStreamBytes {
 		return 0, nil, ErrUseCall
 	}
@@ -293,6 +295,17 @@ func (s *txnStream) send(req txnstream.Request) (id uint64, answer <-chan txnstr
 	s.sentBytes += w.bytes
 	s.retired = s.sentBytes > maxCarried
 	return req.ID, w.answer, nil
+}
+
+// mayOweLargeAnswer reports whether a renewal could be held up on a slow link. gRPC interleaves the answers of different
+// streams, but not those of one. The caller holds s.mu.
+func (s *txnStream) mayOweLargeAnswer() bool {
+	for _, w := range s.waiting {
+		if w.full {
+			return true
+		}
+	}
+	return false
 }
 
 // forget removes a request from those that wait for an answer, if it is one of them.

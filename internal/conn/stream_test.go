@@ -165,6 +165,21 @@ type silentStream struct{ grpc.ClientStream }
 
 func (silentStream) SendMsg(any) error { return nil }
 
+// A renewal must not wait behind a large answer, which only a transaction in the full form can have.
+func TestRenewalAvoidsLargeAnswers(t *testing.T) {
+	s := &txnStream{stream: silentStream{}, cancel: func() {}, waiting: map[uint64]streamWaiter{}}
+	for _, before := range []struct {
+		txn  Txn
+		want error
+	}{{Txn{Step: &txnstream.Step{}}, nil}, {putOf("key", ""), ErrUseCall}} {
+		_, _, err := s.send(before.txn.request())
+		require.NoError(t, err)
+		if _, _, err := s.send(txnstream.Request{Renewal: &pb.LeaseKeepAliveRequest{ID: 1}}); !errors.Is(err, before.want) {
+			t.Errorf("a renewal behind %+v: got %v, want %v", before.txn, err, before.want)
+		}
+	}
+}
+
 func TestIdleStreamIsClosed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())

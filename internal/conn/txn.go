@@ -30,9 +30,12 @@ func (c *Conn) sender(t Txn) func(context.Context) (*clientv3.TxnResponse, error
 				return nil, clientv3.ContextError(ctx, err)
 			}
 			answer, err := stream.roundTrip(ctx, t.request())
+			if err == nil {
+				resp, err := answer.Response()
+				return (*clientv3.TxnResponse)(resp), err
+			}
 			if !errors.Is(err, ErrUseCall) {
-				resp, _ := answer.Response() // its error is in err
-				return (*clientv3.TxnResponse)(resp), clientv3.ContextError(ctx, err)
+				return nil, clientv3.ContextError(ctx, err)
 			}
 		}
 		return t.call(t.Class.Label(ctx), c.Etcd)

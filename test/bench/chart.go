@@ -17,15 +17,22 @@ import (
 	"strings"
 )
 
+// publishedCharts is the directory of the charts in the documentation.
+const publishedCharts = "../../docs"
+
 // benchChart draws the tables that speed has printed, so that a chart needs no new run.
 func benchChart(args []string) {
 	flags := flag.NewFlagSet("chart", flag.ExitOnError)
-	dir := flags.String("dir", "../../docs", "write performance.svg and fleet.svg to this `directory`")
+	dir := flags.String("dir", publishedCharts, "write performance.svg and fleet.svg to this `directory`")
 	check(flags.Parse(args))
 	if flags.NArg() > 0 {
 		check(fmt.Errorf("unexpected argument %q, see -help", flags.Arg(0)))
 	}
-	results := parseResults(string(must(io.ReadAll(os.Stdin))))
+	report := string(must(io.ReadAll(os.Stdin)))
+	if *dir == publishedCharts && strings.Contains(report, dividedNote) {
+		check(errors.New("this report was made with -divide, so its rows are smaller than their names say; to draw it anyway, set -dir"))
+	}
+	results := parseResults(report)
 	drawn := false
 	write := func(file string, draw func([]string, rateResults) []byte, rows ...string) {
 		rows = slices.DeleteFunc(rows, func(row string) bool { return results[row]["fencelock"].rate == 0 })

@@ -20,7 +20,7 @@ type workload struct {
 	clients  int // how many clients the sessions share
 	step     step
 	oneLock  bool // all callers want the same lock, instead of one each
-	brief    bool // its turns are a sixth as long
+	brief    bool // its turns are a sixth as long, and it keeps the members of the row before
 	slowed   bool // after the warm-up, the servers run for an eighth of the time
 }
 

@@ -78,7 +78,7 @@ func (b *bench) rateRow(name string, w workload, do step, services ...service) r
 		}
 
 		if !w.brief {
-			b.renewMembers()
+			b.discardMembers()
 		}
 
 		results, failed := make([]series, len(subjects)), make([]bool, len(subjects))

@@ -45,10 +45,13 @@ func (s *deployment) stop() {
 	}
 }
 
+// isEtcd reports whether the servers are members of etcd, with or without fencelock.
+func (s *deployment) isEtcd() bool { return len(s.metrics) > 0 }
+
 // rest pauses members of fencelock or etcd while another service is measured. Idle members of fencelock would take
 // a twentieth of the machine from it. ZooKeeper's servers go on, since they take many seconds to recover from a pause.
 func (s *deployment) rest() {
-	if s.resting || len(s.metrics) == 0 {
+	if s.resting || !s.isEtcd() {
 		return
 	}
 	s.resting = true

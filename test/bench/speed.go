@@ -55,13 +55,16 @@ func (b *bench) tables() []table {
 	return append(b.rateTables(), b.onceTable(), b.hangTable(), b.killTable(), b.idleTable(), b.deathTable(), b.clientsTable())
 }
 
+// dividedNote begins the line of a report that was made with -divide.
+const dividedNote = "All numbers of callers, sessions, clients and kills are divided by"
+
 // benchSpeed prints the report, row by row. If a measurement fails, its line says so, and the others go on.
 func benchSpeed(ctx context.Context, args []string) {
 	b := parseSpeed(args)
 	defer b.stopServers()
 	fmt.Printf("Servers and clients share %d cores. Rates are medians of %d rounds.\n", runtime.NumCPU(), b.rounds)
 	if b.divide > 1 {
-		fmt.Printf("All numbers of callers, sessions, clients and kills are divided by %d.\n", b.divide)
+		fmt.Printf("%s %d.\n", dividedNote, b.divide)
 	}
 	began := time.Now()
 	var skipped []string
@@ -166,11 +169,11 @@ func (b *bench) discardServers(name string) {
 	}
 }
 
-// renewMembers discards the members of fencelock and etcd, so that a row does not depend on those before it. Members of
+// discardMembers discards the members of fencelock and etcd, so that a row does not depend on those before it. Members of
 // fencelock would compact the writes of earlier rows in the meantime, and etcd as it comes never compacts.
-func (b *bench) renewMembers() {
+func (b *bench) discardMembers() {
 	for name, servers := range b.running {
-		if len(servers.metrics) > 0 {
+		if servers.isEtcd() {
 			b.discardServers(name)
 		}
 	}
