@@ -40,7 +40,7 @@ func (l locker) TryLock(ctx context.Context, name string) (*Lock, error) {
 }
 
 // Acquire is the general form of Lock and TryLock, and has their errors. It can also take a shared lock,
-// a permit, or several locks together, and attach labels or a value to the claim.
+// a permit, or several locks together, attach labels or a value to the claim, and limit how long it is held.
 func (l locker) Acquire(ctx context.Context, r Request) (*Lock, error) {
 	req, err := r.parse()
 	if err != nil {
@@ -131,6 +131,9 @@ func (l locker) attempt(caller context.Context, req request) (_ *Lock, err error
 	lock := newLock(ctx, t)
 	if err := s.addLock(lock); err != nil {
 		return nil, err
+	}
+	if lock.watchdog != nil {
+		lock.enforceLimits()
 	}
 	return lock, nil
 }

@@ -27,6 +27,10 @@ var (
 	// new Lock with a new token.
 	ErrLost = lease.ErrLost
 
+	// ErrOverdue means that the holder has given up its lock because it had reached [Request.MaxSilence] or
+	// [Request.MaxDuration]. The error matches ErrLost, too.
+	ErrOverdue = errors.New("the work is overdue")
+
 	// ErrReentrant means that the context already carries this lock. Locks are not
 	// reentrant: the caller would wait for itself forever.
 	ErrReentrant = errors.New("lock already held by this context")
@@ -68,14 +72,16 @@ var (
 )
 
 // LossReason classifies losses for metrics. It returns "deadline" if no renewal was answered
-// in time, "lease" if the cluster had ended the lease, and "claim" if only the claim was
-// gone.
+// in time, "lease" if the cluster had ended the lease, "overdue" for [ErrOverdue], and "claim" if only
+// the claim was gone.
 func LossReason(lost error) string {
 	switch {
 	case errors.Is(lost, lease.ErrDeadline):
 		return "deadline"
 	case errors.Is(lost, lease.ErrGone):
 		return "lease"
+	case errors.Is(lost, ErrOverdue):
+		return "overdue"
 	}
 	return "claim"
 }

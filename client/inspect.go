@@ -27,6 +27,8 @@ type Claim struct {
 	Value   []byte
 	Reason  string // why a hold was taken; see package hold
 
+	MaxSilence, MaxDuration time.Duration // as in its [Request]; also supplied by the owner
+
 	Key   string // the claim's key in etcd
 	Lease int64  // the lease that it ends with; 0 if it never ends by itself
 }
@@ -44,6 +46,9 @@ func claimOf(c keys.Claim) Claim {
 		Reason:  c.Reason,
 		Key:     c.Key,
 		Lease:   c.Lease,
+
+		MaxSilence:  c.MaxSilence,
+		MaxDuration: c.MaxDuration,
 	}
 }
 

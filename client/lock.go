@@ -25,7 +25,8 @@ type Lock struct {
 	ctx     context.Context // ends with the lock
 	cancel  context.CancelCauseFunc
 
-	watched []int64 // its claims in the client's ClaimWatcher; under session.mu
+	watchdog *watchdog // nil without limits
+	watched  []int64   // its claims in the client's ClaimWatcher; under session.mu
 
 	mu  sync.Mutex
 	err error // why it ended: ErrLost or ErrNotHeld with the reason; nil while it is held
@@ -35,6 +36,7 @@ type Lock struct {
 func newLock(caller context.Context, t *ticket) *Lock {
 	l := &Lock{session: t.session, ticket: t, caller: context.WithoutCancel(caller), since: time.Now()}
 	l.ctx, l.cancel = context.WithCancelCause(l.withTokens(context.Background()))
+	l.watchdog = newWatchdog(t.request.limits, t.session.client.core.Clock)
 	for _, e := range t.entries {
 		l.stores = append(l.stores, l.newStore(e))
 	}
@@ -100,6 +102,9 @@ func (l *Lock) Done() <-chan struct{} { return l.ctx.Done() }
 // as a paused process continues. But the process can also pause right after calling Err,
 // so only a fence protects a write.
 func (l *Lock) Err() error {
+	if l.watchdog != nil {
+		l.endIfOverdue()
+	}
 	l.mu.Lock()
 	err := l.err
 	l.mu.Unlock()

@@ -27,6 +27,15 @@ type Request struct {
 	Limit int  // for the mode Permit, the limit of the semaphore; see [Client.Semaphore]
 	Try   bool // do not wait: return ErrLocked if the lock is taken
 
+	// MaxSilence is how long the work may go without progress, and MaxDuration how long the lock may be held at all. Each is
+	// at least a second, and counts from the grant; by default there is no limit. Progress is a write by this process behind
+	// one of fencelock's fences, or a call of [Lock.Progress].
+	//
+	// At a limit, the lock's context is canceled with [ErrOverdue], and the lock goes to the next holder even if the work
+	// ignores that. fencelock's store refuses the token from then on. Other fences refuse it only once the next holder has
+	// passed them, and work without a fence can overlap with that holder's.
+	MaxSilence, MaxDuration time.Duration
+
 	Purpose Purpose           // what the lock is for, if waiting for it is normal; default none
 	Labels  map[string]string // shown to people who look at the lock
 	Value   []byte            // for others to read with [Client.Holders]; cannot be changed later
@@ -69,6 +78,7 @@ func (r Request) parse() (request, error) {
 		mode:    keys.Mode(cmp.Or(r.Mode, Exclusive)),
 		limit:   r.Limit,
 		try:     r.Try,
+		limits:  keys.Limits{MaxSilence: r.MaxSilence, MaxDuration: r.MaxDuration},
 		purpose: keys.Purpose(r.Purpose),
 		labels:  r.Labels,
 		value:   r.Value,
@@ -84,6 +94,8 @@ func (r Request) parse() (request, error) {
 		return req, fmt.Errorf("%v: only exclusive locks can be taken together", req)
 	case !req.purpose.Valid():
 		return req, fmt.Errorf("%v: unknown purpose %q: use one of the constants, or a label for other information", req, r.Purpose)
+	case req.limits.Check() != nil:
+		return req, fmt.Errorf("%v: %w", req, req.limits.Check())
 	case req.mode == keys.Permit:
 		return req, checkLimit(req.names[0], req.limit)
 	case req.limit != 0:
@@ -99,6 +111,7 @@ type request struct {
 	limit   int           // of a semaphore
 	try     bool          // do not wait
 	maxWait time.Duration // 0: until the context ends
+	limits  keys.Limits   // of the holder
 	purpose keys.Purpose
 	labels  map[string]string
 	value   []byte

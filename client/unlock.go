@@ -18,6 +18,7 @@ import (
 //
 // Unlock and UnlockAsync take these steps for the holder, and lose takes them for the session. Unlock then
 // waits for the deletions. If it finds that a claim was already gone, wasLost corrects the error.
+// If the work is overdue, the second step is left to the lock's goroutine; see limits.go.
 
 // Unlock releases the lock, and waits until the cluster has answered. If you need not know when
 // the lock is free, UnlockAsync is faster.
@@ -56,6 +57,9 @@ func (l *Lock) release(when journal.Timing) {
 
 // endAndRelease ends the lock and releases its ticket. If it has already ended, it returns why.
 func (l *Lock) endAndRelease(when journal.Timing) ([]*journal.Write, error) {
+	if l.watchdog != nil {
+		l.endIfOverdue()
+	}
 	if err := l.session.enter(); err != nil {
 		l.lose(lockError(err))
 		return nil, l.Err()

@@ -37,6 +37,11 @@ type BreakRequest struct {
 
 // Break deletes a claim. The public Client.Break says what follows from that.
 func (c *Core) Break(ctx context.Context, req BreakRequest) error {
+	return c.WhileOpen(ctx, func(ctx context.Context) error { return c.BreakWhileClosing(ctx, req) })
+}
+
+// BreakWhileClosing is like Break, but Stop neither cancels it nor waits for it. The caller must keep the connection open.
+func (c *Core) BreakWhileClosing(ctx context.Context, req BreakRequest) error {
 	if err := cmp.Or(keys.CheckName(req.Name), keys.CheckBreakReason(req.Reason)); err != nil {
 		return err
 	}
@@ -52,7 +57,7 @@ func (c *Core) Break(ctx context.Context, req BreakRequest) error {
 	if !req.Token.Valid() {
 		return fmt.Errorf("%s: %w: tokens are greater than zero", b.op, fencing.ErrNotHeld)
 	}
-	return c.WhileOpen(ctx, b.run)
+	return b.run(ctx)
 }
 
 // breaker is the state of one call that breaks a claim.

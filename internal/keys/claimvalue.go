@@ -56,6 +56,9 @@ type ClaimValue struct {
 	// Purpose says what the claim is for, unless it is that of an ordinary lock.
 	Purpose Purpose `json:"purpose,omitempty"`
 
+	// Limits are those that the holder has said it keeps.
+	Limits
+
 	// Moving announces that a renewal is about to move a hold to another lease.
 	Moving bool `json:"moving,omitempty"`
 
@@ -99,6 +102,9 @@ func DecodeClaim(value []byte) ClaimValue {
 	}
 	if !v.Purpose.Valid() {
 		v.Purpose = ""
+	}
+	if v.Limits.Check() != nil {
+		v.Limits = Limits{}
 	}
 	v.Since = v.Since.UTC() // encoding/json accepts offsets and years that it refuses to encode
 	if year := v.Since.Year(); year < 1970 || year > 9999 {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/progress"
 )
 
 // write is a change of records.
@@ -70,6 +71,9 @@ func (s Set) write(ctx context.Context, writes ...write) (resp Response, err err
 		resp, err = first.delegate.write(ctx, writes[0])
 	} else {
 		resp, err = s.commit(ctx, writes)
+	}
+	if err == nil {
+		progress.Note(first.seq) // the others belong to the same holder
 	}
 	if s.reportRefusal(ctx, err) {
 		for _, kv := range s {

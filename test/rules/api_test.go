@@ -26,7 +26,7 @@ const (
 	apiHeader = `# Every exported identifier of the public packages. Fields are listed, but do not count towards the limit.
 # To update this file, run: go test ./test/rules -run TestAPI -update
 `
-	maxExports = 470
+	maxExports = 480
 )
 
 // An export is one line of the API list.

@@ -1,0 +1,116 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+// A holder that hangs loses that lock and no other, and everybody is told why.
+func TestSilentHolderGivesUp(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c, next := member(t, cluster, "silent"), member(t, cluster, "next")
+	other := hold(t, c, "other")
+	began := time.Now()
+	l := must(c.Acquire(bounded(t), client.Request{Names: []string{"job"}, MaxSilence: time.Second}))(t)
+	stored := must(next.KV(l.Sequencer()))(t)
+
+	successor := hold(t, next, "job")
+	if took := time.Since(began); took < time.Second || l.Context().Err() == nil {
+		t.Errorf("the successor started after %v, and the holder's context has %v; want it canceled first, after 1s", took, l.Context().Err())
+	}
+	l.Progress()
+	mustBe(t, "the lock", l.Err(), client.ErrLost, client.ErrOverdue)
+	mustBe(t, "Unlock", l.Unlock(bounded(t)), client.ErrLost, client.ErrOverdue)
+	_, err := stored.Put(bounded(t), "k", nil)
+	if broken, ok := errors.AsType[*fencing.BrokenError](err); !ok || !strings.Contains(broken.Reason, "after 1s without progress") {
+		t.Errorf("a write with the old token: got %v, want a refusal with the reason", err)
+	}
+	unlock(t, other)
+	unlock(t, successor)
+	unlock(t, hold(t, c, "job"))
+}
+
+// A program often ends as soon as it has lost its lock.
+func TestReasonSurvivesAnImmediateClose(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c := member(t, cluster, "silent")
+	l := must(c.Acquire(bounded(t), client.Request{Names: []string{"job"}, MaxDuration: time.Second}))(t)
+	receive(t, l.Done(), "the end of the lock")
+	require.NoError(t, c.Close())
+	err := member(t, cluster, "next").Check(bounded(t), l.Sequencer())
+	if _, ok := errors.AsType[*fencing.BrokenError](err); !ok {
+		t.Errorf("got %v, want a refusal with the reason", err)
+	}
+}
+
+func TestWhatCountsAsProgress(t *testing.T) {
+	t.Parallel()
+	const silence = 2 * time.Second
+	c := member(t, oneMember(t), "worker")
+	put := func(l *client.Lock) { _, _ = l.KV().Put(context.Background(), "k", nil) }
+	for name, test := range map[string]struct {
+		step     func(*client.Lock)
+		duration time.Duration
+		lasts    bool
+	}{
+		"call":     {step: (*client.Lock).Progress, lasts: true},
+		"write":    {step: put, lasts: true},
+		"read":     {step: func(l *client.Lock) { _, _ = l.KV().Get(context.Background(), "k") }},
+		"duration": {step: put, duration: silence * 3 / 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			l := must(c.Acquire(bounded(t), client.Request{Names: []string{name}, MaxSilence: silence, MaxDuration: test.duration}))(t)
+			for end := time.Now().Add(2 * silence); time.Now().Before(end); time.Sleep(silence / 20) {
+				test.step(l)
+			}
+			if err := l.Unlock(bounded(t)); test.lasts && err != nil || !test.lasts && !errors.Is(err, client.ErrOverdue) {
+				t.Errorf("after twice the limit on silence: got %v, want that the lock lasts: %t", err, test.lasts)
+			}
+		})
+	}
+}
+
+func TestEveryKindOfLockIsGivenUp(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c, next := member(t, cluster, "silent"), member(t, cluster, "next")
+	for name, requests := range map[string][2]client.Request{
+		"several": {{Names: []string{"a", "b"}}, {Names: []string{"b", "a"}}},
+		"shared":  {{Names: []string{"c"}, Mode: client.Shared}, {Names: []string{"c"}}},
+		"permit":  {{Names: []string{"d"}, Mode: client.Permit, Limit: 1}, {Names: []string{"d"}, Mode: client.Permit, Limit: 1}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			requests[0].MaxSilence = time.Second
+			l := must(c.Acquire(bounded(t), requests[0]))(t)
+			unlock(t, must(next.Acquire(bounded(t), requests[1]))(t))
+			mustBe(t, "the first holder", l.Err(), client.ErrOverdue)
+		})
+	}
+}
+
+func TestBadLimitsAreRefused(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c, etcd := member(t, cluster, "a"), cluster.Client(t)
+	before := revision(t, etcd)
+	for _, r := range []client.Request{{MaxSilence: 30}, {MaxSilence: -time.Hour}, {MaxDuration: time.Second - 1}} {
+		r.Names = []string{"job"}
+		_, err := c.Acquire(bounded(t), r)
+		mustBe(t, "a bad limit", err, client.ErrMalformed)
+	}
+	require.NoError(t, c.Close())
+	if got := revision(t, etcd); got != before {
+		t.Errorf("got revision %d, want %d: nothing written", got, before)
+	}
+}

@@ -1,0 +1,31 @@
+package keys
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/fencelock/fencelock/fencing"
+)
+
+// MinLimit is the shortest limit on silence or on a hold's duration. One write may take that long during an election.
+const MinLimit = time.Second
+
+// Limits say when a holder gives up its lock by itself. Zero means no limit. The holder enforces them, and members do not.
+// In JSON, they are in nanoseconds.
+type Limits struct {
+	MaxSilence  time.Duration `json:"max_silence,omitempty"`  // since the work has last advanced, or the lock was granted
+	MaxDuration time.Duration `json:"max_duration,omitempty"` // since the lock was granted
+}
+
+// Check returns an error that matches [fencing.ErrMalformed] if a limit is negative or too short.
+func (l Limits) Check() error {
+	return cmp.Or(checkLimit("silence", l.MaxSilence), checkLimit("duration", l.MaxDuration))
+}
+
+func checkLimit(on string, limit time.Duration) error {
+	if limit != 0 && limit < MinLimit {
+		return fmt.Errorf("%w: a limit on %s of %v: want at least %v, or 0 for none", fencing.ErrMalformed, on, limit, MinLimit)
+	}
+	return nil
+}
