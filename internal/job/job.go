@@ -4,14 +4,17 @@
 package job
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // MaxTickAhead is how far a tick may be ahead of the caller's clock.
@@ -23,9 +26,12 @@ var (
 
 	// ErrNotStarted means that Finish was called with a token that has started no run.
 	ErrNotStarted = errors.New("no run was started with this token")
+
+	// ErrInterrupted is matched by a result that Finish records as an interruption, and not as a failure.
+	ErrInterrupted = errors.New("interrupted")
 )
 
-// Job names one tick of a scheduled job. Its fields are those of recipe.Job.
+// Job names one tick of a scheduled job. Its fields are explained at recipe.Job.
 type Job struct {
 	Name       string
 	Tick       time.Time
@@ -81,6 +87,7 @@ func Start(ctx context.Context, records *kv.KV, job Job, owner string) (run Run,
 		if err != nil {
 			return err
 		}
+		var previous keys.Run
 		if value != nil {
 			last, skip, err := job.decide(value)
 			repeated := last.Token == token
@@ -94,14 +101,19 @@ func Start(ctx context.Context, records *kv.KV, job Job, owner string) (run Run,
 				run = Run{Run: last.SeenWith(token), Skipped: !repeated || last.Outcome != keys.Running}
 				return nil
 			}
+			previous = last
 		}
+		started := now()
 		run = Run{Run: keys.Run{
 			Tick:       job.Tick.UTC(),
 			Owner:      keys.Abridge(owner),
 			Token:      token,
 			AtMostOnce: job.AtMostOnce,
-			Started:    now(),
+			Started:    started,
 			Outcome:    keys.Running,
+
+			FirstStarted: cmp.Or(previous.FirstStarted, started),
+			LastSuccess:  previous.LastSuccess,
 		}}
 		return tx.Put(keys.RunKey, run.Encode())
 	})
@@ -111,8 +123,9 @@ func Start(ctx context.Context, records *kv.KV, job Job, owner string) (run Run,
 	return run, nil
 }
 
-// Finish records the result of the run that was started with the same token: a success if result is nil. It is safe to repeat,
-// and does not release the lock. If there is no such run, it returns [ErrNotStarted].
+// Finish records the result of the run that was started with the same token: a success if result is nil, an interruption if it
+// matches [ErrInterrupted], and otherwise a failure. It is safe to repeat, and does not release the lock. If there is no such run,
+// it returns [ErrNotStarted].
 func Finish(ctx context.Context, records *kv.KV, result error) (run Run, _ error) {
 	seq := records.Sequencer()
 	err := records.Update(ctx, func(tx *kv.Tx) error {
@@ -126,18 +139,41 @@ func Finish(ctx context.Context, records *kv.KV, result error) (run Run, _ error
 			return fmt.Errorf("finish the run of %v: %w", seq, ErrNotStarted)
 		case run.Outcome != keys.Running: // this call is a repetition
 			return nil
+		case errors.Is(result, ErrInterrupted):
+			run.Outcome, run.Error = keys.Interrupted, keys.Abridge(result.Error())
 		case result != nil:
 			run.Outcome, run.Error = keys.Failed, keys.Abridge(result.Error())
 		default:
 			run.Outcome = keys.Succeeded
 		}
 		run.Ended = now()
+		if run.Outcome == keys.Succeeded {
+			run.LastSuccess = run.Ended
+		}
 		return tx.Put(keys.RunKey, run.Encode())
 	})
 	if err != nil {
 		return Run{}, err
 	}
 	return run, nil
+}
+
+// ExcuseSilence calls a lock's Progress until stop is called. It is for the time in which [Start] or [Finish] waits for
+// the cluster: that is no silence of the job, and must not cost it its lock. A lock that is already overdue stays so.
+func ExcuseSilence(progress func()) (stop func()) {
+	progress()
+	ctx, cancel := context.WithCancel(context.Background())
+	var reporter sync.WaitGroup
+	reporter.Go(func() {
+		for wait.Sleep(ctx, keys.MinLimit/4) {
+			progress()
+		}
+	})
+	return func() {
+		cancel()
+		reporter.Wait()
+		progress()
+	}
 }
 
 func now() time.Time { return time.Now().UTC().Truncate(time.Millisecond) }

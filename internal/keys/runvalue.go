@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -12,6 +13,15 @@ import (
 // RunKey is the key of the record, behind a job's lock, that has the job's last [Run]. Lists of
 // records leave it out. Deleting it makes the job forget which ticks have run.
 const RunKey = "@run"
+
+// JobOf returns the name of the job whose last run is stored under key. For other keys, ok is false.
+func (s Space) JobOf(key string) (name string, ok bool) {
+	if !strings.HasSuffix(key, separator+RunKey) {
+		return "", false
+	}
+	k := s.Parse(key)
+	return k.Name, k.Type == RecordKey && key == s.Record(k.Name, RunKey)
+}
 
 // Outcome says how far a run has come.
 type Outcome string
@@ -22,8 +32,8 @@ const (
 	Succeeded Outcome = "succeeded"
 	Failed    Outcome = "failed"
 
-	// Interrupted is a run whose lock has ended before it recorded a result: it may have done
-	// nothing, everything, or still be at work. It is stored as Running.
+	// Interrupted is a run that was stopped from outside: it may have done nothing, everything, or still
+	// be at work. If its lock has ended before it recorded that, it is stored as Running.
 	Interrupted Outcome = "interrupted"
 )
 
@@ -36,7 +46,11 @@ type Run struct {
 	Started    time.Time     `json:"started"`
 	Ended      time.Time     `json:"ended,omitzero"`
 	Outcome    Outcome       `json:"outcome"`
-	Error      string        `json:"error,omitempty"` // why it has failed
+	Error      string        `json:"error,omitempty"` // why it has failed or was interrupted
+
+	// These are about the job, and each run takes them over from the one before.
+	FirstStarted time.Time `json:"first_started,omitzero"` // when its first run started
+	LastSuccess  time.Time `json:"last_success,omitzero"`  // when the last successful run ended; zero: none has
 }
 
 // Encode returns the value of the record.
@@ -48,8 +62,9 @@ func (r Run) Encode() []byte {
 // ParseRun parses the value of the record, and abridges its texts.
 func ParseRun(value []byte) (Run, error) {
 	var r Run
-	valid := json.Unmarshal(value, &r) == nil && r.Token.Valid() && slices.Contains([]Outcome{Running, Succeeded, Failed}, r.Outcome)
-	for _, t := range []*time.Time{&r.Tick, &r.Started, &r.Ended} {
+	outcomes := []Outcome{Running, Succeeded, Failed, Interrupted}
+	valid := json.Unmarshal(value, &r) == nil && r.Token.Valid() && slices.Contains(outcomes, r.Outcome)
+	for _, t := range []*time.Time{&r.Tick, &r.Started, &r.Ended, &r.FirstStarted, &r.LastSuccess} {
 		*t = t.UTC()
 		valid = valid && t.Year() >= 1 && t.Year() <= 9999
 	}

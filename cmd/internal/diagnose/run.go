@@ -77,9 +77,10 @@ func (r Run) WhySkipped(tick time.Time) string {
 	case keys.Running:
 		return text + "is still running"
 	case keys.Interrupted:
-		return text + "was interrupted"
+		text += "was interrupted"
+	default:
+		text += fmt.Sprintf("%s after %v", r.Outcome, r.Duration())
 	}
-	text += fmt.Sprintf("%s after %v", r.Outcome, r.Duration())
 	if r.Error != "" {
 		text += " (" + Visible(r.Error) + ")"
 	}
