@@ -28,7 +28,8 @@ type locker struct {
 // claim was broken or its lease was revoked during the wait, ErrReentrant, ErrInvalidName and ErrClosed.
 //
 // In two cases, waiting would not help. Behind a key that another tool has put without a lease, Lock
-// returns ErrLocked at once. If the TLS handshake fails, it returns ErrUnavailable after the request timeout.
+// returns ErrLocked at once. If the TLS handshake fails, and this client has never been connected, it returns
+// ErrUnavailable after the request timeout. Later, a failed handshake is logged, and waited out like any outage.
 func (l locker) Lock(ctx context.Context, name string) (*Lock, error) {
 	return l.acquire(ctx, request{names: []string{name}, mode: keys.Exclusive})
 }

@@ -45,7 +45,8 @@ func (c *Client) readHolders(ctx context.Context, name string) ([]Claim, error) 
 
 // WatchHolders yields what [Client.Holders] returns, at once and then whenever it changes, until ctx ends or the
 // loop exits. It may skip holders that are soon replaced, but not the latest ones. It waits out outages, and works
-// on a plain etcd, too. If it fails, it yields an error and stops: that of ctx, ErrClosed, or the cluster's refusal.
+// on a plain etcd, too. If it fails, it yields an error and stops: that of ctx, ErrClosed, the cluster's refusal,
+// or a failed TLS handshake of a client that has never been connected.
 func (c *Client) WatchHolders(ctx context.Context, name string) iter.Seq2[[]Claim, error] {
 	return func(yield func([]Claim, error) bool) {
 		if err := keys.CheckName(name); err != nil {

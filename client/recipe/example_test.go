@@ -37,8 +37,8 @@ func ExampleLead() {
 	}
 	defer c.Close()
 
-	address := []byte("10.0.0.7:8080")
-	err = recipe.Lead(context.Background(), c, "jobs/scheduler", address, func(ctx context.Context, l *client.Lock) error {
+	election := recipe.Election{Name: "jobs/scheduler", Value: []byte("10.0.0.7:8080")}
+	err = recipe.Lead(context.Background(), c, election, func(ctx context.Context, l *client.Lock) error {
 		fmt.Println("leading with token", l.Token())
 		<-ctx.Done() // work here until the leadership ends
 		return nil

@@ -17,9 +17,20 @@ import (
 // ErrNoLeader means that the election has no leader at the moment.
 var ErrNoLeader = errors.New("no leader")
 
+// Election describes a candidacy for [Lead]. Only Name is required.
+type Election struct {
+	Name  string // of the lock; the same for all candidates
+	Value []byte // what others see with [Leader] while this candidate leads, such as its address
+
+	// MaxSilence is how long a leader may go without progress, and MaxDuration how long one term may last. Each is at
+	// least a second; by default there is no limit. At a limit, the leadership is lost, and the next candidate leads
+	// even if the function ignores its context. [client.Request] says what counts as progress.
+	MaxSilence, MaxDuration time.Duration
+}
+
 // Lead takes part in an election until ctx ends. Whenever this process leads, it runs fn with a context
 // that carries the token. If the leadership is lost, Lead cancels that context, waits for fn to return,
-// and campaigns again. It waits out any outage. value is what others see with [Leader]; it may be nil.
+// and campaigns again. It waits out any outage.
 //
 // A leader that is paused does not see its context end, and overlaps its successor. Only a fence
 // stops its writes.
@@ -27,11 +38,18 @@ var ErrNoLeader = errors.New("no leader")
 // If fn returns while this process still leads, Lead resigns and returns fn's result, unless that
 // is ErrUnavailable or ErrUncertain: then it campaigns again. When ctx ends, Lead waits for fn, resigns,
 // and returns an error that matches ctx.Err. It also returns any error that [client.Client.Lock] does not retry,
-// such as that of a full store.
+// such as that of a full store, or of TLS settings that have never worked.
 //
 // An election is an exclusive lock with [client.PurposeElection]. For a single term, acquire that lock yourself.
-func Lead(ctx context.Context, c *client.Client, name string, value []byte, fn func(ctx context.Context, l *client.Lock) error) error {
-	return runWhileHeld(ctx, c, client.Request{Names: []string{name}, Purpose: client.PurposeElection, Value: value}, fn)
+func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context.Context, l *client.Lock) error) error {
+	req := client.Request{
+		Names:       []string{e.Name},
+		Purpose:     client.PurposeElection,
+		Value:       e.Value,
+		MaxSilence:  e.MaxSilence,
+		MaxDuration: e.MaxDuration,
+	}
+	return runWhileHeld(ctx, c, req, fn)
 }
 
 // restartDelay keeps a function that fails at once from taking its lock thousands of times a second.
@@ -81,18 +99,19 @@ func Leader(ctx context.Context, c *client.Client, name string) (client.Claim, e
 	return holders[0], nil
 }
 
-// WatchLeader yields the current leader's claim, and then that of each new leader, until ctx
-// ends or the loop exits. It may skip leaders that are soon replaced, but not the latest
-// one. If it fails, it yields an error and stops. The error is that of ctx, ErrClosed, or
-// the cluster's refusal.
+// WatchLeader yields the leader's claim, at once and then whenever the leader changes, until ctx ends or the
+// loop exits. When there is no leader, it yields the zero Claim, whose Token is 0, and no error.
+//
+// It may skip states that are soon replaced, but not the latest one. While the cluster is unavailable, it yields
+// nothing. If it fails, it yields an error of [client.Client.WatchHolders] and stops.
 func WatchLeader(ctx context.Context, c *client.Client, name string) iter.Seq2[client.Claim, error] {
 	return func(yield func(client.Claim, error) bool) {
 		for holders, err := range c.WatchHolders(ctx, name) {
-			if err != nil {
-				yield(client.Claim{}, err)
-				return
+			var leader client.Claim
+			if len(holders) > 0 {
+				leader = holders[0]
 			}
-			if len(holders) > 0 && !yield(holders[0], nil) {
+			if !yield(leader, err) {
 				return
 			}
 		}

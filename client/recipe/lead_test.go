@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"runtime"
 	"slices"
 	"strings"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -35,7 +37,9 @@ func observe(ctx context.Context, c *client.Client) (<-chan client.Claim, <-chan
 				last = err
 				continue
 			}
-			seen <- claim
+			if claim.Token != 0 {
+				seen <- claim
+			}
 		}
 		ended <- last
 	}()
@@ -261,7 +265,7 @@ func TestLeadCampaignsAgain(t *testing.T) {
 	ctx, cancel := context.WithCancel(bounded(t))
 	terms, finish := make(chan *client.Lock), make(chan struct{})
 	ended := goCall(func() error {
-		return recipe.Lead(ctx, c, "scheduler", nil, func(ctx context.Context, l *client.Lock) error {
+		return recipe.Lead(ctx, c, recipe.Election{Name: "scheduler"}, func(ctx context.Context, l *client.Lock) error {
 			terms <- l
 			<-ctx.Done()
 			<-finish
@@ -286,12 +290,52 @@ func TestLeadCampaignsAgain(t *testing.T) {
 	mustBe(t, "after the end", second(recipe.Leader(bounded(t), c, "scheduler")), recipe.ErrNoLeader)
 }
 
+func TestWatchLeaderTellsWhenNobodyLeads(t *testing.T) {
+	t.Parallel()
+	c := member(t, oneMember(t), "a")
+	next, stop := iter.Pull2(recipe.WatchLeader(bounded(t), c, "leader"))
+	defer stop()
+	expect := func(when string, want fencing.Token) {
+		t.Helper()
+		if got, err, _ := next(); err != nil || got.Token != want {
+			t.Fatalf("%s: got token %v, %v, want %v", when, got.Token, err, want)
+		}
+	}
+	expect("before the first leader", 0)
+	leader := hold(t, c, "leader")
+	expect("during its term", leader.Token())
+	unlock(t, leader)
+	expect("after its term", 0)
+}
+
+// A leader that ignores its context is replaced at either limit, and campaigns again when its function has returned.
+func TestLeadReplacesALeaderThatHangs(t *testing.T) {
+	t.Parallel()
+	c := member(t, oneMember(t), "a")
+	for _, e := range []recipe.Election{{Name: "silent", MaxSilence: time.Second}, {Name: "long", MaxDuration: time.Second}} {
+		t.Run(e.Name, func(t *testing.T) {
+			t.Parallel()
+			terms, wake := make(chan *client.Lock, 1), make(chan struct{})
+			go recipe.Lead(t.Context(), c, e, func(_ context.Context, l *client.Lock) error {
+				terms <- l
+				<-wake
+				return nil
+			})
+			first := receive(t, terms, "the first term")
+			unlock(t, hold(t, c, e.Name))
+			mustBe(t, "the leader that hangs", first.Err(), client.ErrOverdue)
+			close(wake)
+			receive(t, terms, "its next term")
+		})
+	}
+}
+
 func TestLeadEndsWithItsFunction(t *testing.T) {
 	t.Parallel()
 	c := member(t, oneMember(t), "a")
 	for _, want := range []error{nil, errors.New("no database"), client.ErrStale} {
 		results := []error{client.ErrUnavailable, client.ErrUncertain, want}
-		err := recipe.Lead(bounded(t), c, "scheduler", nil, func(context.Context, *client.Lock) (err error) {
+		err := recipe.Lead(bounded(t), c, recipe.Election{Name: "scheduler"}, func(context.Context, *client.Lock) (err error) {
 			err, results = results[0], results[1:]
 			return err
 		})
@@ -299,7 +343,7 @@ func TestLeadEndsWithItsFunction(t *testing.T) {
 			t.Errorf("got %v, want %v", err, want)
 		}
 	}
-	err := recipe.Lead(bounded(t), c, "scheduler", nil, func(ctx context.Context, _ *client.Lock) error {
+	err := recipe.Lead(bounded(t), c, recipe.Election{Name: "scheduler"}, func(ctx context.Context, _ *client.Lock) error {
 		_ = c.Close()
 		return ctx.Err()
 	})

@@ -99,8 +99,9 @@ func (kv *KV) Delete(ctx context.Context, key string) (deleted bool, err error) 
 // returns an error, Update writes nothing and returns that error. Within another update, it
 // returns client.ErrNestedUpdate.
 //
-// If somebody else writes with the same token after fn has read, Update runs fn again, and returns
-// [ErrConflict] after three runs. So it must be safe to run fn more than once.
+// If somebody else with the same token changes what fn has read, Update runs fn again, and returns
+// [ErrConflict] after three runs. So it must be safe to run fn more than once. Writes to other records do not
+// disturb it, unless fn has read more than about 90 records, or the KV was made from a sequencer.
 func (kv *KV) Update(ctx context.Context, fn func(tx *Tx) error) error {
 	return kv.store().Update(ctx, func(tx *kvstore.Tx) error { return fn((*Tx)(tx)) })
 }

@@ -95,6 +95,8 @@ type noConnection string
 
 func (e noConnection) Error() string { return string(e) }
 
+func (e noConnection) isTLS() bool { return strings.HasPrefix(string(e), tlsPrefix) }
+
 // GRPCStatus returns a code for which Hedge tries another member, but etcd's client does
 // not repeat the request itself.
 func (e noConnection) GRPCStatus() *status.Status { return status.New(codes.Aborted, string(e)) }
@@ -223,8 +225,9 @@ func (p failedPicker) Pick(info balancer.PickInfo) (balancer.PickResult, error) 
 		return result, err
 	}
 	if reason := dialError(err); reason != "" {
-		first := a.conn.unreachable.Swap(&reason) == nil
-		if report := a.conn.config.OnUnreachable; first && report != nil {
+		before := a.conn.unreachable.Swap(&reason)
+		news := before == nil || reason.isTLS() && !before.isTLS() // a member may come back with a certificate that is refused
+		if report := a.conn.config.OnUnreachable; news && report != nil {
 			report(reason)
 		}
 	}

@@ -168,11 +168,12 @@ func Refused(op string, err error) error {
 	return fmt.Errorf("%s: %w", op, err)
 }
 
-// HandshakeFailed reports whether there is no connection because one side does not accept the
-// other's certificate. Unlike an outage, that does not pass by itself.
+// HandshakeFailed reports whether there has never been a connection, because the TLS handshake fails. That is a mistake in
+// the settings, which waiting does not correct. Once the settings have worked, a failed handshake is an outage like any
+// other: a proxy may have lost its members, or a certificate may be about to be replaced.
 func (c *Conn) HandshakeFailed() bool {
 	reason := c.unreachable.Load()
-	return reason != nil && strings.HasPrefix(string(*reason), tlsPrefix)
+	return reason != nil && reason.isTLS() && c.connected.Load() == 0
 }
 
 // byLearner reports whether a learner has refused a request. etcd's client then tries

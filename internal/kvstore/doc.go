@@ -27,7 +27,8 @@
 // That one compare has four uses:
 //
 //   - [KV.PutIf] and [KV.DeleteIf] offer it to callers whose requests may be duplicated.
-//   - A [Tx] commits only if nothing was written since it first read.
+//   - A [Tx] commits only if nothing was written since it first read. That of an owned handle compares
+//     the records that it has read instead, unless they are too many; see readset.go.
 //   - [UpdateUnlocked] does the same without a claim, and compares that the queue is empty instead.
 //   - A delegated handle makes each of its writes depend on it.
 //

@@ -16,9 +16,10 @@ import (
 
 // write is a change of records.
 type write struct {
-	op      string // describes it in errors
-	ifFence int64  // the revision that the fence must have, or AnyRevision
-	ops     []clientv3.Op
+	op        string         // describes it in errors
+	ifFence   int64          // the revision that the fence must have, or AnyRevision
+	ifRecords []clientv3.Cmp // further conditions, for an owned handle
+	ops       []clientv3.Op
 }
 
 // Set is the handles of locks that one session holds together, or a single handle of any kind. Its
@@ -88,8 +89,9 @@ func (s Set) commit(ctx context.Context, writes []write) (Response, error) {
 	var req Request
 	for i, kv := range s {
 		req.add(kv.fencedWrite(writes[i]))
+		req.If = append(req.If, writes[i].ifRecords...)
 	}
-	req.Groupable = len(s) == 1 && writes[0].ifFence == AnyRevision
+	req.Groupable = len(s) == 1 && writes[0].ifFence == AnyRevision && len(writes[0].ifRecords) == 0
 	resp, err := s[0].session.Commit(ctx, req)
 	if err != nil {
 		return Response{}, err

@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -34,9 +35,14 @@ type Txs struct {
 	// source carries out reads, and then reads each fence. If it does not succeed, that is a conflict.
 	source func(gets ...clientv3.Op) (Response, error)
 
+	// byRecord says that a write behind a fence is no conflict unless it changes what the function has seen; see readset.go.
+	byRecord bool
+
 	mu       sync.Mutex       // also for the fields of all
 	revision int64            // of the store at the first read
 	used     map[string]int64 // the mod revisions of the records that the function has seen, by their keys in etcd
+	absent   map[string]bool  // the keys at which it has seen no record
+	listed   map[string]bool  // the prefixes that it has listed
 	changes  int              // how many records are changed
 	conflict bool
 
@@ -63,7 +69,7 @@ type change struct {
 }
 
 func newTxs(space keys.Space, locks []string) *Txs {
-	txs := &Txs{locks: locks, used: map[string]int64{}}
+	txs := &Txs{locks: locks, used: map[string]int64{}, absent: map[string]bool{}, listed: map[string]bool{}}
 	for _, lock := range locks {
 		r := records{prefix: space.Records(lock)}
 		txs.all = append(txs.all, &Tx{
@@ -126,12 +132,17 @@ func (txs *Txs) isBlind() bool {
 	return txs.all[0].fence == AnyRevision && txs.changes > 0 && txs.err == nil
 }
 
-// read reads records, unless anything has been written behind one of the locks since the first read.
+// read reads records as they were at the first read. If it cannot, that is a conflict.
 func (txs *Txs) read(gets ...clientv3.Op) (Response, error) {
 	if err := txs.failure(); err != nil {
 		return Response{}, err
 	}
 	resp, err := txs.source(gets...)
+	if err == nil && txs.byRecord {
+		if first, moved := txs.pin(resp.Revision, Response{Results: resp.Results[len(gets):]}); moved {
+			resp, err = txs.source(atRevision(gets, first)...)
+		}
+	}
 	txs.mu.Lock()
 	defer txs.mu.Unlock()
 	switch {
@@ -140,10 +151,12 @@ func (txs *Txs) read(gets ...clientv3.Op) (Response, error) {
 	case isRefusal(err):
 		txs.err = err
 		return Response{}, err
+	case errors.Is(err, rpctypes.ErrCompacted):
+		txs.conflict = true
 	case err != nil:
 		txs.readFailed = true
 		return Response{}, err
-	case !resp.Succeeded || !txs.sameFences(Response{Results: resp.Results[len(gets):]}):
+	case !resp.Succeeded || !txs.byRecord && !txs.sameFences(Response{Results: resp.Results[len(gets):]}):
 		txs.conflict = true
 	}
 	if txs.conflict {
@@ -201,8 +214,12 @@ func (tx *Tx) known(key string) (value []byte, known bool) {
 		return bytes.Clone(c.value), true
 	}
 	record, known := tx.fetched[key]
+	if !known {
+		return nil, false
+	}
 	if record == nil {
-		return nil, known
+		tx.txs.absent[tx.records.prefix+key] = true
+		return nil, true
 	}
 	tx.txs.used[string(record.Key)] = record.ModRevision
 	return append([]byte{}, record.Value...), true
@@ -219,6 +236,7 @@ func (tx *Tx) List(prefix string) ([]Record, error) {
 	}
 	tx.txs.mu.Lock()
 	defer tx.txs.mu.Unlock()
+	tx.txs.listed[tx.records.prefix+prefix] = true
 	for _, record := range resp.found(0) {
 		tx.txs.used[string(record.Key)] = record.ModRevision
 	}

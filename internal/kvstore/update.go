@@ -31,8 +31,9 @@ const MaxRuns = 3
 // returns an error, Update writes nothing and returns that error. Within another update, it
 // returns [ErrNestedUpdate].
 //
-// If somebody else writes with the same token after fn has read, Update runs fn again, and returns
-// [ErrConflict] after [MaxRuns] runs. So it must be safe to run fn more than once.
+// If somebody else with the same token changes what fn has read, Update runs fn again, and returns
+// [ErrConflict] after [MaxRuns] runs. So it must be safe to run fn more than once. If the handle is delegated,
+// or fn has read more than a transaction can compare, any write behind the lock has that effect.
 func (kv *KV) Update(ctx context.Context, fn func(tx *Tx) error) error {
 	return Set{kv}.Update(ctx, func(txs *Txs) error { return fn(txs.Of(kv.seq.Lock)) })
 }
@@ -57,12 +58,19 @@ func (s Set) Update(ctx context.Context, fn func(txs *Txs) error) error {
 func (s Set) TryUpdate(ctx context.Context, fn func(txs *Txs) error) (conflict bool, err error) {
 	txs := newTxs(s[0].config.Space, s.locks())
 	txs.source = func(gets ...clientv3.Op) (Response, error) { return s.read(ctx, "read records", gets...) }
+	txs.byRecord = s[0].delegate == nil
 	if conflict, err := txs.run(fn); conflict || err != nil || txs.changes == 0 {
 		return conflict, err
 	}
 	var writes []write
 	for _, tx := range txs.all {
 		writes = append(writes, write{op: "update", ifFence: tx.fence, ops: tx.ops()})
+	}
+	if unchanged, ok := txs.unchanged(); ok && txs.byRecord {
+		for i := range writes {
+			writes[i].ifFence = AnyRevision
+		}
+		writes[0].ifRecords = unchanged
 	}
 	_, err = s.write(ctx, writes...)
 	if errors.Is(err, ErrConflict) {

@@ -11,7 +11,7 @@ func TestHowTosShowTestedCode(t *testing.T) {
 	t.Chdir(root)
 	for path, sources := range map[string]map[string][]string{
 		"docs/go.md": {
-			"go": {"examples/hello/main.go", "client/readme_test.go", "examples/fences/sql.go", "examples/payments/*.go"},
+			"go": {"examples/hello/main.go", "client/readme_test.go", "examples/fences/*.go", "examples/payments/*.go"},
 		},
 		"docs/fencing.md":    {"go": {"examples/fences/*.go"}},
 		"docs/kubernetes.md": {"yaml": {"test/kubernetes/testdata/site.yaml"}},

@@ -52,7 +52,8 @@ func (t *task) lead(ctx context.Context) {
 	r := t.newStandingRequest()
 	candidate, cancel := context.WithTimeout(ctx, longWait+4*t.cfg.TTL)
 	defer cancel()
-	r.end(recipe.Lead(candidate, t.client, t.lock, []byte(t.cfg.Client), func(ctx context.Context, l *client.Lock) error {
+	election := recipe.Election{Name: t.lock, Value: []byte(t.cfg.Client)}
+	r.end(recipe.Lead(candidate, t.client, election, func(ctx context.Context, l *client.Lock) error {
 		r.serve(l, func(h *hold) { h.stay(ctx) })
 		return nil
 	}))

@@ -244,7 +244,7 @@ func TestInspectOfWhatIsNoLock(t *testing.T) {
 	})
 	leading := make(chan struct{}, 1)
 	working.Go(func() {
-		_ = recipe.Lead(ctx, ann, "scheduler", []byte("10.0.0.1"), func(ctx context.Context, _ *client.Lock) error {
+		_ = recipe.Lead(ctx, ann, recipe.Election{Name: "scheduler", Value: []byte("10.0.0.1")}, func(ctx context.Context, _ *client.Lock) error {
 			leading <- struct{}{}
 			<-ctx.Done()
 			return nil
