@@ -68,7 +68,6 @@ const (
 	PurposeElection  Purpose = "election"  // the holder leads, and the waiters stand by
 	PurposeWorkers   Purpose = "workers"   // the shared holders are the workers that divide a group's partitions
 	PurposePartition Purpose = "partition" // a waiter is the worker to which the partition is moving
-	PurposePool      Purpose = "pool"      // holder and waiters all wait for any lock of a pool
 )
 
 // parse returns the request with its defaults, or says which of its fields do not go together.

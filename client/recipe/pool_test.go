@@ -2,7 +2,9 @@ package recipe_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -21,82 +23,143 @@ func devices(n int) (names []string) {
 	return names
 }
 
+// goLockAny starts a caller, and waits until the pool's semaphore has n claims.
+func goLockAny(t *testing.T, c *client.Client, names []string, n int) <-chan result[*client.Lock] {
+	t.Helper()
+	ctx := bounded(t)
+	got := start(func() (*client.Lock, error) { return recipe.LockAny(ctx, c, recipe.Pool{Names: names}) })
+	awaitCallers(t, c, n)
+	return got
+}
+
+// awaitCallers waits until the pool's semaphore has n claims.
+func awaitCallers(t *testing.T, c *client.Client, n int) {
+	t.Helper()
+	eventually(t, limit, fmt.Sprint("the pool has callers: ", n), func() bool {
+		claims := 0
+		for info, err := range c.ListSemaphores(t.Context(), "devices/0.pool-") {
+			require.NoError(t, err)
+			claims += len(info.Holders) + len(info.Waiters)
+		}
+		return claims == n
+	})
+}
+
 func TestLockAnyTakesAFreeOne(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd, c := cluster.Client(t), member(t, cluster, "a")
-	pool := devices(3)
-	ctx, cancel := hold(t, c, pool[0]).Bind(bounded(t))
+	pool, try := recipe.Pool{Names: devices(3)}, recipe.Pool{Names: devices(3), Try: true}
+	ctx, cancel := must(recipe.LockAny(bounded(t), c, pool))(t).Bind(bounded(t))
 	defer cancel()
-	first, next := must(recipe.LockAny(ctx, c, pool...))(t), must(recipe.TryLockAny(ctx, c, pool...))(t)
-	if first.Name() == pool[0] || next.Name() == pool[0] || first.Name() == next.Name() {
-		t.Errorf("got %s and %s, want the two free ones", first.Name(), next.Name())
-	}
-	mustBe(t, "a try", second(recipe.TryLockAny(ctx, c, pool...)), client.ErrLocked)
-	err := timeOut(t, 200*time.Millisecond, func(ctx context.Context) error { return second(recipe.LockAny(ctx, c, pool...)) })
-	mustBe(t, "a wait", err, client.ErrLocked, context.DeadlineExceeded)
-	for _, name := range pool {
+	must(recipe.LockAny(ctx, c, pool))(t)
+	last := must(recipe.LockAny(ctx, c, try))(t)
+	mustBe(t, "a try", second(recipe.LockAny(ctx, c, try)), client.ErrLocked)
+	wait := func(ctx context.Context) error { return second(recipe.LockAny(ctx, c, pool)) }
+	mustBe(t, "a wait with a permit", timeOut(t, 200*time.Millisecond, wait), client.ErrLocked, context.DeadlineExceeded)
+	awaitCallers(t, c, 2)
+
+	unlock(t, last)
+	last = must(recipe.LockAny(ctx, c, pool))(t)
+	mustBe(t, "a wait without one", timeOut(t, 200*time.Millisecond, wait), client.ErrLocked, context.DeadlineExceeded)
+	for _, name := range pool.Names {
 		awaitQueue(t, etcd, name, 1)
 	}
-	mustBe(t, "its own lock alone", second(recipe.LockAny(ctx, c, pool[0])), client.ErrReentrant)
-	mustBe(t, "a name twice", second(recipe.LockAny(ctx, c, "a", "b", "a")), client.ErrInvalidName)
-	mustBe(t, "a bad name", second(recipe.LockAny(ctx, c, "a", "#")), client.ErrInvalidName)
-	if _, err := recipe.LockAny(ctx, c); err == nil {
-		t.Error("no names: got no error")
-	}
+	mustBe(t, "its own lock alone", second(recipe.LockAny(last.Context(), c, recipe.Pool{Names: last.Names()})), client.ErrReentrant)
 }
 
-// Waiters are served in order, by whichever lock is released. They have no claims on the pool's locks.
-func TestLockAnyWaitsForTheFirstThatIsFree(t *testing.T) {
+func TestLockAnyRefusesBadPools(t *testing.T) {
 	t.Parallel()
-	for _, size := range []int{3, 2 * client.MaxLocks} {
-		cluster := oneMember(t)
-		etcd, c, pool := cluster.Client(t), member(t, cluster, "holder"), devices(size)
-		var held []*client.Lock
-		for _, name := range pool {
-			held = append(held, hold(t, c, name))
+	c := connect(t, client.Config{Endpoints: []string{"127.0.0.1:1"}}) // so nothing can be written
+	for want, pool := range map[string]recipe.Pool{
+		"0 names":    {},
+		"4097 names": {Names: devices(recipe.MaxPool + 1)},
+		"twice":      {Names: []string{"a", "b", "a"}},
+		"b#":         {Names: []string{"a", "b#"}},
+		"1ms":        {Names: devices(2), MaxSilence: time.Millisecond},
+		"-1s":        {Names: devices(2), MaxDuration: -time.Second},
+	} {
+		if _, err := recipe.LockAny(bounded(t), c, pool); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want an error with %q", err, want)
 		}
-		var waiting []<-chan result[*client.Lock]
-		for i := range 2 {
-			waiter := member(t, cluster, "waiter")
-			waiting = append(waiting, start(func() (*client.Lock, error) { return recipe.LockAny(bounded(t), waiter, pool...) }))
-			eventually(t, limit, "it is in line", func() bool { return len(lineOf(t, c).Waiters)+len(lineOf(t, c).Holders) == i+1 })
-		}
-		awaitQueue(t, etcd, pool[0], 1)
-		for i, free := range []int{2, 1} {
-			unlock(t, held[free])
-			l := granted(t, waiting[i])
-			if l.Name() != pool[free] || l.Token() <= held[free].Token() || claimOf(t, etcd, l).CreateRevision != int64(l.Token()) {
-				t.Errorf("got %v after %v, want the next token of that lock", l.Sequencer(), held[free].Sequencer())
-			}
-			must(l.KV().Put(bounded(t), "k", nil))(t)
-		}
-		eventually(t, limit, "the line is empty", func() bool { return lineOf(t, c).Name == "" })
 	}
 }
 
-// lineOf returns the lock for which the waiters of a pool line up, if there are any.
-func lineOf(t *testing.T, c *client.Client) client.LockInfo {
-	for info, err := range c.List(bounded(t), "devices/0.pool-") {
-		require.NoError(t, err)
-		return info
-	}
-	return client.LockInfo{}
-}
-
-func TestLockAnyPassesADeadWaiter(t *testing.T) {
+func TestLockAnyAdmitsInOrder(t *testing.T) {
 	t.Parallel()
-	cluster, pool := oneMember(t), devices(1)
+	cluster, names := oneMember(t), devices(2)
+	clients := []*client.Client{member(t, cluster, "a"), member(t, cluster, "b")}
+	granted(t, goLockAny(t, clients[0], names, 1))
+	held := granted(t, goLockAny(t, clients[0], names, 2))
+	var waiting []<-chan result[*client.Lock]
+	for i := range 6 {
+		waiting = append(waiting, goLockAny(t, clients[i/3], names, 3+i))
+	}
+	for _, next := range waiting {
+		unlock(t, held)
+		held = granted(t, next)
+	}
+}
+
+// Callers wait for locks that were taken by name, without a claim on them and without polling. They get whichever
+// is released, and all get one if all are released together.
+func TestLockAnyWaitsForLocksTakenByName(t *testing.T) {
+	t.Parallel()
+	for _, size := range []int{3, 24} { // a watch for each lock, and one for all
+		cluster, names := oneMember(t), devices(size)
+		etcd, holder := cluster.Client(t), member(t, cluster, "holder")
+		one, rest := hold(t, holder, names[size-1]), must(holder.Acquire(bounded(t), client.Request{Names: names[:size-1]}))(t)
+		proxy := netfault.New(t, cluster.Endpoint(0))
+		c := connect(t, client.Config{Endpoints: []string{proxy.Addr()}, TTL: time.Hour, RequestTimeout: limit})
+		got := make(chan result[*client.Lock], size)
+		for range size {
+			go func() {
+				l, err := recipe.LockAny(t.Context(), c, recipe.Pool{Names: names})
+				got <- result[*client.Lock]{handle: l, err: err}
+			}()
+		}
+		awaitCallers(t, holder, size)
+		eventually(t, limit, "the callers send nothing for half a second", func() bool {
+			return errors.Is(proxy.AwaitUp(within(t, 500*time.Millisecond), proxy.BytesUp()+1), context.DeadlineExceeded)
+		})
+		awaitQueue(t, etcd, names[0], 1)
+
+		unlock(t, one)
+		if l := granted(t, got); l.Name() != one.Name() || l.Token() <= one.Token() {
+			t.Errorf("got %v after %v, want the next token of that lock", l.Sequencer(), one.Sequencer())
+		}
+		unlock(t, rest)
+		for range size - 1 {
+			granted(t, got)
+		}
+	}
+}
+
+func TestLockAnyLosesOneLockToADeadCaller(t *testing.T) {
+	t.Parallel()
+	cluster, names := oneMember(t), devices(3)
 	c := member(t, cluster, "a")
-	held := hold(t, c, pool[0])
+	all := must(c.Acquire(bounded(t), client.Request{Names: names}))(t)
 	proxy := netfault.New(t, cluster.Endpoint(0))
 	defer proxy.Pass()
-	dead := connect(t, client.Config{Endpoints: []string{proxy.Addr()}, TTL: time.Hour})
-	start(func() (*client.Lock, error) { return recipe.LockAny(t.Context(), dead, pool...) })
-	eventually(t, limit, "it is in line", func() bool { return lineOf(t, c).Name != "" })
+	goLockAny(t, connect(t, client.Config{Endpoints: []string{proxy.Addr()}, TTL: time.Hour}), names, 1)
 	proxy.Stall()
-	unlock(t, held)
-	must(recipe.LockAny(bounded(t), c, pool...))(t)
+	unlock(t, all)
+	for range 2 {
+		must(recipe.LockAny(bounded(t), c, recipe.Pool{Names: names}))(t)
+	}
+	must(recipe.LockAny(bounded(t), c, recipe.Pool{Names: names, Try: true}))(t) // which needs no permit
+}
+
+// A holder that hangs gives up its permit with its lock.
+func TestLockAnyPassesAHolderThatHangs(t *testing.T) {
+	t.Parallel()
+	c, names := member(t, oneMember(t), "a"), devices(1)
+	silent := must(recipe.LockAny(bounded(t), c, recipe.Pool{Names: names, MaxSilence: time.Second}))(t)
+	slow := must(recipe.LockAny(bounded(t), c, recipe.Pool{Names: names, MaxDuration: time.Second}))(t)
+	must(recipe.LockAny(bounded(t), c, recipe.Pool{Names: names}))(t)
+	mustBe(t, "the silent holder", silent.Err(), client.ErrOverdue)
+	mustBe(t, "the slow holder", slow.Err(), client.ErrOverdue)
 }
 
 func TestLockAnyExcludesEverybody(t *testing.T) {
@@ -106,7 +169,7 @@ func TestLockAnyExcludesEverybody(t *testing.T) {
 	var working sync.WaitGroup
 	for range 3 {
 		c, ctx := member(t, cluster, "a"), within(t, 4*limit)
-		anyOne := func() (*client.Lock, error) { return recipe.LockAny(ctx, c, pool...) }
+		anyOne := func() (*client.Lock, error) { return recipe.LockAny(ctx, c, recipe.Pool{Names: pool}) }
 		for _, lock := range []func() (*client.Lock, error){anyOne, anyOne, anyOne, func() (*client.Lock, error) { return c.Lock(ctx, pool[0]) }} {
 			working.Go(func() {
 				for range 15 {

@@ -29,12 +29,11 @@ const (
 	Election  Purpose = "election"  // the holder leads, and the waiters stand by
 	Workers   Purpose = "workers"   // the shared holders are the workers that divide a group's partitions
 	Partition Purpose = "partition" // a waiter is the worker to which the partition is moving
-	PoolLine  Purpose = "pool"      // holder and waiters all wait for any lock of a pool
 )
 
 // Valid reports whether p is one of the purposes, or "".
 func (p Purpose) Valid() bool {
-	return p == "" || p == Election || p == Workers || p == Partition || p == PoolLine
+	return p == "" || p == Election || p == Workers || p == Partition
 }
 
 // KindHold is the kind of a claim with a remote session of its own: anyone who has the sequencer

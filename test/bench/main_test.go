@@ -164,13 +164,14 @@ func TestFleet(t *testing.T) {
 		rateLine("queue of 1,024", "semaphore with a limit of 4"),
 		`1,000 hosts \| fencelock \| [\d.]+ .* \| 5 \| 1 \| 0 \|`,
 		`1,000 hosts \| etcd Mutex \| [\d.]+ .* \| 5 \| 1 \| 0 \|`,
+		`pool beside a semaphore \| after a burst \| [\d.]+/s \| [\d.]+/s \| [\d.]+ `,
 		`other follower hangs \| fencelock \| \d+ % \| [\d.]+ s `,
 		`kills of the leader \| [\d.]+ s \| [\d.]+ s \| \d of 2 \| \d+ \| [\d.]+, [\d.]+ \|`,
 		`idle holders \| [\d.]+ % \| [\d.]+ % \| \d+ MiB`,
 		`holders \| 3s \| [\d.]+ s \| [\d.]+ s \| \d of 5 `,
 		`idle clients with passwords \| [\d.]+ % `,
 	}
-	const rows = "^1,024 clients|TLS|HTTP|of 1,024|once|other follower|kills|holders|with passwords"
+	const rows = "^1,024 clients|TLS|HTTP|of 1,024|once|pool|other follower|kills|holders|with passwords"
 	report := expect(t, 0, strings.Join(lines, "(?s:.*)"), small(rows)...)
 	expectChart(t, report, "fleet.svg", "TLS and passwords")
 }

@@ -52,7 +52,8 @@ func extra(r row) row {
 
 // tables are in the order of the report.
 func (b *bench) tables() []table {
-	return append(b.rateTables(), b.onceTable(), b.hangTable(), b.killTable(), b.idleTable(), b.deathTable(), b.clientsTable())
+	return append(b.rateTables(),
+		b.onceTable(), b.poolTable(), b.hangTable(), b.killTable(), b.idleTable(), b.deathTable(), b.clientsTable())
 }
 
 // dividedNote begins the line of a report that was made with -divide.

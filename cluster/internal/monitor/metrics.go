@@ -26,7 +26,7 @@ func gauges() []gauge {
 		newGauge("oldest_claim_age_seconds", "Age of the oldest claim, by its owner's clock; 0 without one.",
 			func(s Stats) float64 { return age(s.Oldest) }),
 		newGauge("oldest_waiter_age_seconds", "How long the oldest waiter for a lock or a semaphore has waited, by its own clock; "+
-			"0 without one. Those who stand by in an election, for a partition or in a pool's line do not count.",
+			"0 without one. Those who stand by in an election or for a partition do not count.",
 			func(s Stats) float64 { return age(s.Waiting) }),
 		newGauge("revision", "Revision of the member's own data.", func(s Stats) int64 { return s.Revision }),
 		newGauge("ready", "Whether /readyz would answer 200: 1 or 0.", func(s Stats) float64 { return number(s.Ready) }),

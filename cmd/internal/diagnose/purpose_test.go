@@ -9,9 +9,9 @@ import (
 // Two processes each hold one lock, and have long waited for the other's. That is a deadlock only
 // if the locks are ordinary ones.
 func TestWaitersThatAreNormal(t *testing.T) {
-	for _, purpose := range []keys.Purpose{keys.Election, keys.Partition, keys.PoolLine, ""} {
+	for _, purpose := range []keys.Purpose{keys.Election, keys.Partition, ""} {
 		a := lockOf("mail/0", []int64{1}, []int64{2}) // names say nothing about a purpose
-		b := lockOf("gpu/0.pool-0a1b2c3d", []int64{2}, []int64{1})
+		b := lockOf("gpu/0", []int64{2}, []int64{1})
 		a.Holders[0].Purpose, b.Holders[0].Purpose = purpose, purpose
 		g := graphOf(a, b)
 		contended, why := a.Contended(), g.WhyStuck(t.Context(), a)

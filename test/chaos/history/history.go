@@ -181,7 +181,7 @@ const (
 func AllWorkloads() []string { return append(Workloads(), Accounts, Partitions) }
 
 // Unrecorded reports whether the client takes a lock on its own, so that its holds are not in the history: the
-// lock that the workers of the partitions share, or the line of a pool. Neither guards any data.
+// lock that the workers of the partitions share, or the semaphore of a pool. Neither guards any data.
 func Unrecorded(lock string) bool {
 	return lock == "kv/"+Partitions+"/workers" || strings.Contains(lock, ".pool-")
 }

@@ -53,6 +53,7 @@ func NewLockCommand(a *app.App) *cobra.Command {
 	o.addFlags(flags)
 	flags.BoolVarP(&o.shared, "shared", "s", false, "share the lock with others that use --shared")
 	flags.Var(&app.IntValue{To: &o.limit, Min: 1, Max: client.MaxLimit}, "limit", "take one of the N permits of the semaphore NAME")
+	flags.BoolVar(&o.anyOne, "any", false, "take any one of the locks that is free, and name it in FENCELOCK_LOCK")
 	flags.BoolVar(&o.noCommand, "no-command", false, "all arguments are names of locks; hold them until standard input ends")
 	return cmd
 }
@@ -127,6 +128,9 @@ Several locks are taken together or not at all, which avoids deadlocks. They sha
 token, and COMMAND has FENCELOCK_TOKEN and FENCELOCK_SEQUENCERS, with one sequencer per
 line.
 
+With --any, the names are a pool, such as the devices of a test lab. fencelock takes one
+that is free, or waits for one to become free, and FENCELOCK_LOCK tells COMMAND which.
+
 With --shared, others that use --shared can hold the lock at the same time. With
 --limit N, NAME is a semaphore that N commands can hold at once. Neither has tokens, so
 COMMAND only has FENCELOCK_LOCK.
@@ -161,6 +165,7 @@ Exit codes:
 
 const lockExample = `  fencelock lock nightly-report -- ./report.sh
   fencelock lock accounts/1 accounts/2 -- ./transfer.sh
+  fencelock lock --any phones/1 phones/2 -- sh -c './test.sh "$FENCELOCK_LOCK"'
   fencelock lock --shared catalogue -- ./export.sh
   fencelock lock --limit 3 uploads -- ./upload.sh
   fencelock lock acct -- sh -c 'fencelock kv put acct balance 10'`

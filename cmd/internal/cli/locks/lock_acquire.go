@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/fencing"
 )
@@ -79,6 +80,8 @@ func acquire(ctx context.Context, a *app.App, c *client.Client, p *lockPlan) (*h
 func (p *lockPlan) lock(ctx context.Context, c *client.Client) (*holding, error) {
 	req := client.Request{Names: p.names, Limit: p.limit, Try: p.try}
 	switch {
+	case p.anyOne:
+		return p.lockAny(ctx, c, recipe.Pool{Names: req.Names, Try: req.Try, MaxSilence: req.MaxSilence, MaxDuration: req.MaxDuration})
 	case p.limit > 0:
 		req.Mode = client.Permit
 	case p.shared:
@@ -95,6 +98,17 @@ func (p *lockPlan) lock(ctx context.Context, c *client.Client) (*holding, error)
 		}
 	}
 	return h, nil
+}
+
+// lockAny takes one lock of a pool. From then on, all is as if only that one had been named.
+func (p *lockPlan) lockAny(ctx context.Context, c *client.Client, pool recipe.Pool) (*holding, error) {
+	l, err := recipe.LockAny(ctx, c, pool)
+	if err != nil {
+		return nil, err
+	}
+	chosen := *p
+	chosen.names = l.Names()
+	return &holding{Lock: l, plan: &chosen, sequencers: []fencing.Sequencer{l.Sequencer()}}, nil
 }
 
 // release releases the lock. If the lock had been lost, it returns the reason. A release with

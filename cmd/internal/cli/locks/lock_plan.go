@@ -25,6 +25,7 @@ type lockOptions struct {
 	try          bool
 	shared       bool
 	limit        int
+	anyOne       bool
 	noCommand    bool
 	labels       []string
 	grace        time.Duration
@@ -39,7 +40,8 @@ type lockPlan struct {
 	owner        string
 	labels       map[string]string
 	shared       bool
-	limit        int // of a semaphore; 0: it is a lock
+	limit        int  // of a semaphore; 0: it is a lock
+	anyOne       bool // the names are a pool
 	try          bool
 	wait         time.Duration // 0: no limit, unless try is set
 	grace        time.Duration // negative: use the default
@@ -69,6 +71,7 @@ func (o *lockOptions) plan(a *app.App, cmd *cobra.Command, names, command []stri
 		names:        names,
 		shared:       o.shared,
 		limit:        o.limit,
+		anyOne:       o.anyOne,
 		try:          o.try || zeroWait,
 		wait:         o.wait,
 		grace:        -1,
@@ -170,6 +173,8 @@ func (o *lockOptions) check(cmd *cobra.Command, names, command []string) error {
 		return app.Usagef(cmd, "--try and --wait are mutually exclusive")
 	case o.shared && o.limit > 0:
 		return app.Usagef(cmd, "--shared and --limit are mutually exclusive: one admits any number of readers, the other N holders")
+	case (o.shared || o.limit > 0) && o.anyOne:
+		return app.Usagef(cmd, "--any takes one lock exclusively; omit --shared and --limit")
 	case (o.shared || o.limit > 0) && len(names) > 1:
 		return app.Usagef(cmd, "%d names: --shared and --limit take one; several locks are held exclusively", len(names))
 	case o.noCommand && len(command) > 0:
@@ -227,6 +232,8 @@ func (p *lockPlan) String() string {
 	switch {
 	case p.job != nil:
 		return fmt.Sprintf("job %q", p.job.Name)
+	case len(p.names) > 1 && p.anyOne:
+		return fmt.Sprintf("any of the locks %q", p.names)
 	case len(p.names) > 1:
 		return fmt.Sprintf("locks %q", p.names)
 	case p.limit > 0:

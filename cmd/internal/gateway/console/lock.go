@@ -119,8 +119,6 @@ func (l lock) Note() string {
 		return "Partition, moving to " + owner(l.Waiters[0])
 	case l.Purpose() == keys.Partition:
 		return "Partition"
-	case l.Purpose() == keys.PoolLine:
-		return "Line for a pool, " + thousands(1+len(l.Waiters)) + " in it"
 	}
 	var labels []string
 	for key, value := range l.Holder().Labels {
