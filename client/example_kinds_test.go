@@ -161,6 +161,9 @@ func Example_watchLeader() {
 		if err != nil {
 			log.Fatal(err)
 		}
+		if leader.Token == 0 { // nobody leads at the moment
+			continue
+		}
 		fmt.Printf("%s\n", leader.Value)
 		if string(leader.Value) == "host-b" {
 			break

@@ -218,6 +218,9 @@ func flowElection(t *testing.T, _ *clientv3.Client, a, b *client.Client, name st
 	var seen []string
 	for leader, err := range recipe.WatchLeader(soon(t), b, name) {
 		must(t, "observe", err)
+		if leader.Token == 0 {
+			continue
+		}
 		seen = append(seen, string(leader.Value))
 		if len(seen) == 2 {
 			break

@@ -35,9 +35,10 @@ type observer struct {
 // liveClaim is a claim that has not ended.
 type liveClaim struct {
 	history.Claim
-	key   string
-	lease clientv3.LeaseID
-	index int // in store.Claims
+	key    string
+	permit bool
+	lease  clientv3.LeaseID
+	index  int // in store.Claims
 }
 
 func newObserver(w *world) *observer {
@@ -121,7 +122,13 @@ func (o *observer) record(deleted bool, kv *mvccpb.KeyValue) {
 			From:    history.Now(),
 			Until:   history.Never,
 		}
-		o.live[key] = liveClaim{Claim: claim, key: key, lease: clientv3.LeaseID(kv.Lease), index: len(o.store.Claims)}
+		o.live[key] = liveClaim{
+			Claim:  claim,
+			key:    key,
+			permit: parsed.Type == keys.PermitKey,
+			lease:  clientv3.LeaseID(kv.Lease),
+			index:  len(o.store.Claims),
+		}
 		o.store.Claims = append(o.store.Claims, claim)
 		o.world.note(claim.Lock, "claim %d of %s (%s), lease %x", claim.Token, cmp.Or(claim.Owner, "another tool"), value.Mode, kv.Lease)
 	}

@@ -46,7 +46,7 @@ func attempt(request func(context.Context) error) {
 
 // chooseClaim returns a claim of a holder or of a waiter: of the victim, if it has one.
 func (w *world) chooseClaim(v victim) (_ liveClaim, ok bool) {
-	claims := slices.DeleteFunc(w.observer.liveClaims(), func(c liveClaim) bool { return c.Owner == "" || c.Lock == traffic.Semaphore })
+	claims := slices.DeleteFunc(w.observer.liveClaims(), func(c liveClaim) bool { return c.Owner == "" || c.permit })
 	own := slices.DeleteFunc(slices.Clone(claims), func(c liveClaim) bool { return !strings.HasPrefix(c.Owner, string(v.host().name)) })
 	if len(own) > 0 {
 		claims = own
