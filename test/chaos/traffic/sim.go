@@ -89,7 +89,9 @@ func (t *task) chooseOther() (w way, ok bool) {
 		w = t.lockAll(pair())
 	case n < 55 && t.inPair():
 		w.names = pair()
-		w.take = func(ctx context.Context) (handle, error) { return recipe.LockAny(ctx, t.client, recipe.Pool{Names: pair()}) }
+		w.take = func(ctx context.Context) (handle, error) {
+			return recipe.LockAny(ctx, t.client, recipe.Pool{Names: pair()})
+		}
 	default:
 		return w, false
 	}
