@@ -20,14 +20,16 @@ import (
 //
 //  1. It ends, and so its context is canceled. Whoever reads the clock first does that: the lock's own goroutine,
 //     or any call of Err, Progress or Unlock. So after a pause, nothing revives the lock, and no success is recorded.
-//  2. Its goroutine breaks its claims. A break closes the store's fence, and records why, for inspect and the history.
-//  3. That goroutine releases the ticket, which also deletes the claims that could not be broken.
+//  2. A new goroutine breaks its claims. A break closes the store's fence, and records why, for inspect and the history.
+//  3. That goroutine releases the ticket, which deletes the claims that could not be broken in time. So the next holder
+//     starts in any case, and only the record of the reason can be missing.
 //
 // The session and its other locks go on. The limits are the holder's own affair: if its process is paused or dead,
 // the lease ends the lock, as always.
 
-// Progress reports that the work under this lock has advanced, so that [Request.MaxSilence] begins anew. A write behind one
-// of fencelock's fences does the same. Progress sends no request, and does nothing if the lock has no such limit or has ended.
+// Progress reports that the work under this lock has advanced, so that [Request.MaxSilence] begins anew. A write with this
+// lock's token behind one of fencelock's fences does the same. Progress sends no request, and does nothing if the lock has
+// no such limit or has ended.
 func (l *Lock) Progress() {
 	if l.watchdog != nil && l.Err() == nil {
 		l.watchdog.advanced.Store(int64(l.watchdog.clock.Now()))
@@ -39,7 +41,8 @@ type watchdog struct {
 	keys.Limits
 	clock    lease.Clock
 	granted  time.Duration
-	advanced atomic.Int64 // a time.Duration, as granted is
+	advanced atomic.Int64  // a time.Duration, as granted is
+	givenUp  chan struct{} // is closed after the third step
 }
 
 // newWatchdog returns the watchdog of a lock that was just granted, or nil if it has no limits.
@@ -47,7 +50,7 @@ func newWatchdog(limits keys.Limits, clock lease.Clock) *watchdog {
 	if limits == (keys.Limits{}) {
 		return nil
 	}
-	w := &watchdog{Limits: limits, clock: clock, granted: clock.Now()}
+	w := &watchdog{Limits: limits, clock: clock, granted: clock.Now(), givenUp: make(chan struct{})}
 	w.advanced.Store(int64(w.granted))
 	return w
 }
@@ -82,11 +85,11 @@ func (e overdueError) reason() string {
 	return fmt.Sprintf("the holder gave it up after holding it for %v", e.limit)
 }
 
-// endIfOverdue ends the lock if it has reached a limit. Otherwise it returns how long that takes at least.
+// endIfOverdue gives the lock up if it has reached a limit. Otherwise it returns how long that takes at least.
 func (l *Lock) endIfOverdue() (left time.Duration) {
 	left, overdue := l.watchdog.left()
-	if left <= 0 && l.session.Err() == nil && l.end(overdue) { // after a long pause, the lease has ended first
-		l.observeEnd(time.Since(l.since))
+	if left <= 0 && l.ctx.Err() == nil {
+		l.giveUp(overdue)
 	}
 	return left
 }
@@ -101,44 +104,61 @@ func (l *Lock) enforceLimits() {
 		for left := l.endIfOverdue(); left > 0 && wait.Sleep(l.ctx, left); {
 			left = l.endIfOverdue()
 		}
-		<-l.ctx.Done()
 		for _, stop := range stops {
 			stop()
-		}
-		if overdue, ok := errors.AsType[overdueError](context.Cause(l.ctx)); ok {
-			l.giveUp(overdue.reason())
 		}
 	})
 }
 
-// giveUp breaks the claims of a lock that has ended, and releases its ticket.
-func (l *Lock) giveUp(reason string) {
+// giveUp ends the lock, unless it has already ended, and takes the other two steps in the background.
+func (l *Lock) giveUp(overdue overdueError) {
 	s := l.session
-	s.log.Warn("the work is overdue, giving up the lock", "lock", l.Name(), "reason", reason)
-	decided := s.client.core.Pending.Add(l.ticket.request.names...)
-	defer decided()
-	defer l.ticket.release(journal.Now)
-	for _, e := range l.ticket.entries {
-		req := core.BreakRequest{Name: e.Lock, Semaphore: e.Mode == keys.Permit, Token: e.Token, Reason: reason}
-		if !s.breakOwnClaim(req) {
-			return
-		}
+	if s.enter() != nil { // after a long pause, the lease has ended first
+		return
 	}
+	decided := s.client.core.Pending.Add(l.ticket.request.names...) // before the holder can learn of the end, and try again
+	if !l.end(overdue) {
+		decided()
+		s.leave()
+		return
+	}
+	go func() {
+		defer s.leave()
+		err := l.breakClaims(overdue.reason())
+		l.ticket.release(journal.Now)
+		decided()
+		close(l.watchdog.givenUp)
+
+		// The log comes last, because one that blocks may be the very reason why the work hangs.
+		s.log.Warn("the work was overdue, so the lock was given up", "lock", l.Name(), "reason", overdue.reason())
+		if err != nil {
+			s.log.Warn("the reason may not have been recorded", "lock", l.Name(), "error", err)
+		}
+	}()
+	l.observeEnd(time.Since(l.since))
 }
 
-// breakOwnClaim tries until the cluster has answered, and returns false if the session ends first. Closing the client
-// does not interrupt an attempt: a program often ends as soon as it has lost its lock, and the reason would be lost, too.
-func (s *Session) breakOwnClaim(req core.BreakRequest) (answered bool) {
-	var backoff wait.Backoff
-	for {
-		ctx, cancel := context.WithTimeout(context.Background(), closeTime)
-		err := s.client.core.BreakWhileClosing(ctx, req)
-		cancel()
-		if !errors.Is(err, ErrUnavailable) && !errors.Is(err, ErrUncertain) && !errors.Is(err, context.DeadlineExceeded) {
-			return true
-		}
-		if !backoff.Sleep(s.ctx) {
-			return false
+// breakClaims breaks the lock's own claims, for at most the request timeout. Closing the client leaves it as much time
+// as the releases get: a program often ends as soon as it has lost its lock, and the reason would be lost, too.
+func (l *Lock) breakClaims(reason string) error {
+	s := l.session
+	ctx, cancel := s.conn.WithTimeout(s.writing)
+	defer cancel()
+	var errs []error
+	for _, e := range l.ticket.entries {
+		req := core.BreakRequest{Name: e.Lock, Semaphore: e.Mode == keys.Permit, Token: e.Token, Reason: reason}
+		errs = append(errs, s.client.core.BreakWhileClosing(ctx, req))
+	}
+	return errors.Join(errs...)
+}
+
+// awaitGivenUp waits until an overdue lock has been given up, or until ctx ends for another reason than the lock's end.
+func (l *Lock) awaitGivenUp(ctx context.Context) {
+	select {
+	case <-l.watchdog.givenUp:
+	case <-ctx.Done():
+		if errors.Is(context.Cause(ctx), ErrOverdue) {
+			<-l.watchdog.givenUp
 		}
 	}
 }

@@ -3,6 +3,8 @@ package client_test
 import (
 	"context"
 	"errors"
+	"io"
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
@@ -33,6 +35,9 @@ func TestSilentHolderGivesUp(t *testing.T) {
 	if broken, ok := errors.AsType[*fencing.BrokenError](err); !ok || !strings.Contains(broken.Reason, "after 1s without progress") {
 		t.Errorf("a write with the old token: got %v, want a refusal with the reason", err)
 	}
+	if got := client.LossReason(l.Err()); got != "overdue" {
+		t.Errorf("got the reason %q for metrics, want overdue", got)
+	}
 	unlock(t, other)
 	unlock(t, successor)
 	unlock(t, hold(t, c, "job"))
@@ -50,6 +55,42 @@ func TestReasonSurvivesAnImmediateClose(t *testing.T) {
 	if _, ok := errors.AsType[*fencing.BrokenError](err); !ok {
 		t.Errorf("got %v, want a refusal with the reason", err)
 	}
+}
+
+// A program may also exit without Close, as log.Fatal does.
+func TestUnlockWaitsUntilTheLockIsGivenUp(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c, etcd := member(t, cluster, "silent"), cluster.Client(t)
+	revision(t, etcd) // it is connected from now on, and so quick to look
+	l := must(c.Acquire(bounded(t), client.Request{Names: []string{"job"}, MaxDuration: time.Second}))(t)
+	ctx, cancel := l.Bind(bounded(t))
+	defer cancel()
+	<-ctx.Done()
+	mustBe(t, "Unlock", l.Unlock(ctx), client.ErrOverdue)
+	if claims := queueOf(t, etcd, "job"); len(claims) > 0 {
+		t.Errorf("got the claims %q after Unlock, want none", keysOf(claims))
+	}
+}
+
+func TestTryDoesNotSeeALockThatWasGivenUp(t *testing.T) {
+	t.Parallel()
+	c := member(t, oneMember(t), "silent")
+	l := must(c.Acquire(bounded(t), client.Request{Names: []string{"job"}, MaxDuration: time.Second}))(t)
+	receive(t, l.Done(), "the end of the lock")
+	unlock(t, must(c.TryLock(bounded(t), "job"))(t))
+}
+
+// A process often hangs because nobody reads its output.
+func TestBlockedLogDoesNotKeepTheLock(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	unread, log := io.Pipe()
+	defer unread.Close()
+	logger := slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	c := connect(t, client.Config{Endpoints: cluster.Endpoints(), Logger: logger})
+	must(c.Acquire(bounded(t), client.Request{Names: []string{"job"}, MaxSilence: time.Second}))(t)
+	unlock(t, hold(t, member(t, cluster, "next"), "job"))
 }
 
 func TestWhatCountsAsProgress(t *testing.T) {
@@ -70,7 +111,8 @@ func TestWhatCountsAsProgress(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			l := must(c.Acquire(bounded(t), client.Request{Names: []string{name}, MaxSilence: silence, MaxDuration: test.duration}))(t)
-			for end := time.Now().Add(2 * silence); time.Now().Before(end); time.Sleep(silence / 20) {
+			steps := time.Tick(silence / 20)
+			for end := time.Now().Add(2 * silence); time.Now().Before(end); <-steps {
 				test.step(l)
 			}
 			if err := l.Unlock(bounded(t)); test.lasts && err != nil || !test.lasts && !errors.Is(err, client.ErrOverdue) {

@@ -28,8 +28,8 @@ type Request struct {
 	Try   bool // do not wait: return ErrLocked if the lock is taken
 
 	// MaxSilence is how long the work may go without progress, and MaxDuration how long the lock may be held at all. Each is
-	// at least a second, and counts from the grant; by default there is no limit. Progress is a write by this process behind
-	// one of fencelock's fences, or a call of [Lock.Progress].
+	// at least a second, and counts from the grant; by default there is no limit. Progress is a call of [Lock.Progress],
+	// or a write that this process makes with the lock's token behind one of fencelock's fences.
 	//
 	// At a limit, the lock's context is canceled with [ErrOverdue], and the lock goes to the next holder even if the work
 	// ignores that. fencelock's store refuses the token from then on. Other fences refuse it only once the next holder has

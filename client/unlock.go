@@ -18,7 +18,7 @@ import (
 //
 // Unlock and UnlockAsync take these steps for the holder, and lose takes them for the session. Unlock then
 // waits for the deletions. If it finds that a claim was already gone, wasLost corrects the error.
-// If the work is overdue, the second step is left to the lock's goroutine; see limits.go.
+// If the work is overdue, giveUp takes them, with a break in between; see limits.go.
 
 // Unlock releases the lock, and waits until the cluster has answered. If you need not know when
 // the lock is free, UnlockAsync is faster.
@@ -35,6 +35,8 @@ func (l *Lock) Unlock(ctx context.Context) error {
 		l.observeEnd(held)
 	} else if errors.Is(err, errClaimGone) { // the holder was stopped before the break's record could be read
 		err = l.wasLost(l.claimGone(context.WithoutCancel(ctx)))
+	} else if errors.Is(err, ErrOverdue) { // the program may exit next, and must not leave its claims behind
+		l.awaitGivenUp(ctx)
 	}
 	if err != nil {
 		return fmt.Errorf("release %v: %w", l.ticket.request, err)

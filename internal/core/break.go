@@ -123,7 +123,7 @@ func (b *breaker) attempt(ctx context.Context) (done bool, err error) {
 	}
 	if err == nil {
 		then = append(then, clientv3.OpPut(recordKey, b.record.Encode(), clientv3.WithLease(b.lease.ID)))
-		resp, err = c.Conn.Etcd.Txn(conn.Urgent.Label(ctx)).If(ifs...).Then(then...).Commit()
+		resp, err = c.Conn.Write(conn.Urgent.Label(ctx), b.op, conn.Txn{If: ifs, Then: then})
 	}
 	switch {
 	case err == nil:
@@ -135,13 +135,12 @@ func (b *breaker) attempt(ctx context.Context) (done bool, err error) {
 		if _, err = c.Conn.Etcd.Txn(ctx).If(ifs[0]).Then(then[0]).Commit(); err == nil {
 			return true, nil
 		}
-	case b.lease == nil:
-		return false, err
-	case conn.Transient(err):
-		b.uncertain = c.Conn.WriteError(ctx, b.op, err)
+		return false, c.Conn.WriteError(ctx, b.op, err)
+	case errors.Is(err, fencing.ErrUncertain):
+		b.uncertain = err
 		return false, nil
 	}
-	return false, c.Conn.WriteError(ctx, b.op, err)
+	return false, err
 }
 
 // grantLease grants the lease of the record. Unlike other leases, it is urgent: a break frees a lock.
