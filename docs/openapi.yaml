@@ -166,6 +166,8 @@ components:
           type: string
         mode:
           type: string
+        outcome:
+          type: string
         owner:
           type: string
         reason:
@@ -173,6 +175,9 @@ components:
         revision:
           format: int64
           type: integer
+        tick:
+          format: date-time
+          type: string
         time:
           format: date-time
           type: string
@@ -210,7 +215,7 @@ components:
       additionalProperties: false
       properties:
         events:
-          description: "Kinds: acquired, released, expired, broken, ended and refused; held for who held after a gap."
+          description: "Kinds: acquired, released, expired, broken, ended, refused and ran; held for who held after a gap."
           items:
             $ref: "#/components/schemas/Event"
           type:

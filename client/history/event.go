@@ -1,5 +1,5 @@
 // Package history reads and follows the record that the members keep of every lock and semaphore: who
-// acquired it, how each claim ended, and which writes fencelock's own store has refused.
+// acquired it, how each claim and each run of a job ended, and which writes fencelock's own store has refused.
 //
 // [Read] returns a period of the past, and [Follow] yields the same events as they happen. Each member
 // keeps a record of its own, for 30 days by default, and both calls say where it has gaps. A plain etcd
@@ -37,6 +37,7 @@ const (
 	Broken   Kind = "broken"   // somebody has taken it away, and left a record of that
 	Ended    Kind = "ended"    // the store does not show how: another tool has deleted it, or the store was full
 	Refused  Kind = "refused"  // fencelock's store has refused a write with the token
+	Ran      Kind = "ran"      // the holder's run of a scheduled job is over
 	Held     Kind = "held"     // no change: it names a holder at the beginning of a period, or after a gap
 )
 
@@ -56,7 +57,7 @@ type Event struct {
 	Kind     Kind          `json:"kind"`
 	Late     bool          `json:"late,omitempty"` // seen only while catching up: it happened at Time or any time before
 	Lock     string        `json:"lock,omitempty"` // the name of the lock or semaphore
-	Mode     string        `json:"mode,omitempty"` // "exclusive", "shared", or "permit" for a semaphore; empty for Refused
+	Mode     string        `json:"mode,omitempty"` // "exclusive", "shared", or "permit" for a semaphore; empty for Refused and Ran
 	Token    fencing.Token `json:"token,omitzero"`
 	Owner    string        `json:"owner,omitempty"` // empty if it is not known
 
@@ -64,12 +65,16 @@ type Event struct {
 	Acquired     time.Time `json:"acquired,omitzero"`
 	AcquiredLate bool      `json:"acquired_late,omitempty"` // it happened at Acquired or any time before
 
-	// Reason is why a hold was taken, for Acquired and Held, or why the claim was Broken.
+	// Reason is why a hold was taken, for Acquired and Held, why the claim was Broken, or why a run has not succeeded.
 	Reason string `json:"reason,omitempty"`
 
 	// User is the authenticated user who has taken the claim, for Acquired and Held, or who has Released or Broken it.
 	// It is empty if the cluster had no users, or another tool has written the claim.
 	User string `json:"user,omitempty"`
+
+	// These are set only for Ran.
+	Tick    time.Time `json:"tick,omitzero"`     // the time for which the run was scheduled
+	Outcome string    `json:"outcome,omitempty"` // "succeeded", "failed" or "interrupted"
 
 	// These are set only for Broken.
 	Waiting bool   `json:"waiting,omitempty"` // the claim did not hold yet
@@ -96,6 +101,8 @@ func eventOf(e wire.Event) Event {
 		Acquired:     e.Acquired,
 		AcquiredLate: e.AcquiredLate,
 		Reason:       e.Reason,
+		Tick:         e.Tick,
+		Outcome:      string(e.Outcome),
 		Waiting:      e.Waiting,
 		User:         e.User,
 		By:           e.By,

@@ -10,7 +10,7 @@ import (
 	"github.com/fencelock/fencelock/client/recipe"
 )
 
-// Every replica calls Once when its scheduler fires, and one of them builds the report.
+// Every replica calls Once on the hour, and one of them builds the report.
 func ExampleOnce() {
 	c, err := client.New(client.Config{})
 	if err != nil {
@@ -18,10 +18,15 @@ func ExampleOnce() {
 	}
 	defer c.Close()
 
-	job := recipe.Job{Name: "reports/hourly", Tick: time.Now().Truncate(time.Hour)}
+	tick := time.Now().Add(time.Second).Truncate(time.Hour) // a timer can fire a moment early
+	job := recipe.Job{Name: "reports/hourly", Tick: tick, MaxSilence: time.Minute}
 	run, err := recipe.Once(context.Background(), c, job, func(ctx context.Context, l *client.Lock) error {
-		_, err := l.KV().Put(ctx, "latest", []byte("the report"))
-		return err
+		for _, region := range []string{"north", "south"} {
+			if _, err := l.KV().Put(ctx, region, []byte("the report")); err != nil {
+				return err // also if ctx has ended: nil would say that the whole job is done
+			}
+		}
+		return nil
 	})
 	if err != nil {
 		log.Fatal(err)

@@ -1,14 +1,16 @@
 package recipe
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/job"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/wait"
@@ -29,13 +31,21 @@ type Job struct {
 	Name string // of its lock
 
 	// Tick is the time for which the run is scheduled, in whole seconds. All processes must name the
-	// same one, so take it from the schedule: for an hourly job, it is time.Now().Truncate(time.Hour).
+	// same one, so take it from the schedule: for an hourly job, it is time.Now().Add(time.Second).Truncate(time.Hour).
+	// Without that second, a start that is a moment early would name the tick before, and be skipped.
 	// It can be at most an hour ahead of this clock, because a recorded tick blocks all earlier ones.
 	Tick time.Time
 
 	// AtMostOnce says that nobody tries the tick again if its run fails or is interrupted.
 	AtMostOnce bool
+
+	// MaxSilence and MaxDuration limit a run as those of [client.Request] do; by default there is no limit. A run
+	// that reaches one is interrupted, whatever its function returns later, and the next caller gets the lock.
+	MaxSilence, MaxDuration time.Duration
 }
+
+// tick returns the part of a job that decides whether it runs.
+func (j Job) tick() job.Job { return job.Job{Name: j.Name, Tick: j.Tick, AtMostOnce: j.AtMostOnce} }
 
 // Outcome says how far a [Run] has come.
 type Outcome string
@@ -46,8 +56,8 @@ const (
 	Succeeded Outcome = "succeeded"
 	Failed    Outcome = "failed"
 
-	// Interrupted is a run whose lock ended before it recorded a result: it may have done
-	// nothing or everything, or may still be at work.
+	// Interrupted is a run whose lock ended before it recorded a result, or a command that was stopped
+	// by a signal: it may have done nothing or everything, or may still be at work.
 	Interrupted Outcome = "interrupted"
 )
 
@@ -58,9 +68,9 @@ type Run struct {
 	Owner      string // the runner's Config.Owner
 	Token      fencing.Token
 	Started    time.Time
-	Ended      time.Time // zero unless it has succeeded or failed
+	Ended      time.Time // zero unless it has recorded its outcome
 	Outcome    Outcome
-	Error      string // why it has failed
+	Error      string // why it has not succeeded, if it has recorded that
 
 	// Skipped says that the caller has not run the job. The other fields then describe the run that caused
 	// the skip: one of the same tick, or of a later one.
@@ -84,21 +94,27 @@ func runOf(r job.Run) Run {
 // Once runs fn for one tick of a job, in one of all the processes that call it. fn runs under the job's lock,
 // as with [client.Client.Do]. The other callers wait for it, and return its Run with Skipped set.
 //
+// If fn returns nil while it has the lock, it has succeeded, even if its context has ended. So a function that
+// stops early must return an error, such as context.Cause(ctx). A panic is recorded as a failure, and then goes on.
+//
 // Once a success is recorded, neither that tick nor an earlier one starts again, whatever clocks, restarts
 // and elections do. Nor does a tick start after a later one has. If fn fails, or its process dies before
 // the success is recorded, the next caller tries the same tick, unless either attempt sets AtMostOnce.
 // A runner that is paused overlaps its successor, and only a fence stops its writes.
 //
 // Once returns nil only if this very tick has succeeded, here or elsewhere. Otherwise it returns fn's error, or
-// [ErrSkipped]. A run counts as failed if ctx ends before fn returns, since fn may have stopped halfway. If the
-// lock is lost before the result is recorded, the error matches ErrLost, and the outcome is Interrupted.
-// The other errors are [ErrInvalidTick], and those of [client.Client.Lock].
+// [ErrSkipped]. It tries to record the result for as long as the lock lasts, even after ctx has ended, unless the
+// store is full. If the lock is lost first, the error matches ErrLost, and the outcome is Interrupted.
+// The other errors are [ErrInvalidTick], and those of [client.Client.Acquire].
 //
 // The last run is kept behind the job's lock, as the record "@run"; [LastRun] returns it.
 func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Context, l *client.Lock) error) (Run, error) {
-	run, err := job.Peek(ctx, c, job.Job(j))
+	if err := (keys.Limits{MaxSilence: j.MaxSilence, MaxDuration: j.MaxDuration}).Check(); err != nil { // even if the tick is skipped
+		return Run{}, fmt.Errorf("job %q: %w", j.Name, err)
+	}
+	run, err := job.Peek(ctx, c, j.tick())
 	if !run.Skipped && (err == nil || errors.Is(err, client.ErrUnavailable) && ctx.Err() == nil) { // Lock waits out an outage
-		run, err = lockAndRun(ctx, c, job.Job(j), fn)
+		run, err = lockAndRun(ctx, c, j, fn)
 	}
 	if run.Skipped && (run.Outcome != keys.Succeeded || !run.Tick.Equal(j.Tick)) {
 		err = fmt.Errorf("job %q at %s: %w: %s has started the tick %s, whose outcome is %q", j.Name,
@@ -108,9 +124,9 @@ func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Cont
 }
 
 // lockAndRun starts over if the lock is lost before a run has started.
-func lockAndRun(ctx context.Context, c *client.Client, j job.Job, fn func(context.Context, *client.Lock) error) (job.Run, error) {
+func lockAndRun(ctx context.Context, c *client.Client, j Job, fn func(context.Context, *client.Lock) error) (job.Run, error) {
 	for {
-		lock, err := c.Lock(ctx, j.Name)
+		lock, err := c.Acquire(ctx, client.Request{Names: []string{j.Name}, MaxSilence: j.MaxSilence, MaxDuration: j.MaxDuration})
 		if err != nil {
 			return job.Run{}, err
 		}
@@ -123,22 +139,44 @@ func lockAndRun(ctx context.Context, c *client.Client, j job.Job, fn func(contex
 
 // runTick records the start of a run, calls fn, records its result, and unlocks. If the start
 // cannot be recorded, it returns the zero Run.
-func runTick(ctx context.Context, l *client.Lock, j job.Job, fn func(context.Context, *client.Lock) error) (job.Run, error) {
+func runTick(ctx context.Context, l *client.Lock, j Job, fn func(context.Context, *client.Lock) error) (job.Run, error) {
 	ctx, cancel := l.Bind(ctx)
 	defer cancel()
 	defer l.Unlock(context.WithoutCancel(ctx)) // a loss after the result was recorded does not matter
 
-	run, err := retryOutages(ctx, func() (job.Run, error) { return job.Start(ctx, l.KV(), j, l.Claims()[0].Owner) })
+	run, err := record(ctx, l, isOutage, func() (job.Run, error) { return job.Start(ctx, l.KV(), j.tick(), l.Claims()[0].Owner) })
 	if err != nil || run.Skipped {
 		return run, err
 	}
-	return finishRun(l, run, cmp.Or(l.Run(ctx, fn), context.Cause(ctx)))
+
+	returned := false
+	defer func() {
+		if returned {
+			return
+		}
+		p := recover()
+		if p == nil {
+			_, _ = finishRun(ctx, l, run, errors.New("the function has called runtime.Goexit"))
+			return
+		}
+		_, _ = finishRun(ctx, l, run, fmt.Errorf("panic: %v", p))
+		panic(p) // the stack still has the frames of the first panic
+	}()
+	result := l.Run(ctx, fn)
+	returned = true
+	return finishRun(ctx, l, run, result)
 }
 
-// finishRun records the result of a run, and keeps trying for as long as the lock lasts.
-func finishRun(l *client.Lock, started job.Run, result error) (job.Run, error) {
-	ctx := l.Context()
-	run, err := retryOutages(ctx, func() (job.Run, error) { return job.Finish(ctx, l.KV(), result) })
+// finishRun records the result of a run, and keeps trying for as long as the lock lasts. A full store lasts
+// until an operator makes room, so only a success waits for that, and only until ctx ends.
+func finishRun(ctx context.Context, l *client.Lock, started job.Run, result error) (job.Run, error) {
+	passes := func(err error) bool {
+		if errors.Is(err, rpctypes.ErrNoSpace) {
+			return result == nil && ctx.Err() == nil
+		}
+		return isOutage(err) || errors.Is(err, kv.ErrConflict) // the function has left somebody writing with its token
+	}
+	run, err := record(l.Context(), l, passes, func() (job.Run, error) { return job.Finish(l.Context(), l.KV(), result) })
 	switch {
 	case err == nil:
 		return run, result
@@ -151,12 +189,17 @@ func finishRun(l *client.Lock, started job.Run, result error) (job.Run, error) {
 	return started, errors.Join(result, fmt.Errorf("job %q has run, but its result may not be recorded: %w", l.Name(), err))
 }
 
-// retryOutages repeats an idempotent step until the cluster has answered it, or ctx ends.
-func retryOutages(ctx context.Context, step func() (job.Run, error)) (job.Run, error) {
+// record repeats an idempotent step for as long as it fails with an error that passes, or until ctx ends.
+func record(ctx context.Context, l *client.Lock, passes func(error) bool, step func() (job.Run, error)) (job.Run, error) {
+	stop := job.ExcuseSilence(l.Progress)
+	defer stop()
 	var backoff wait.Backoff
 	for {
+		if err := l.Err(); err != nil { // it reads the clock, so a run past a limit records nothing
+			return job.Run{}, err
+		}
 		run, err := step()
-		if !isOutage(err) || !backoff.Sleep(ctx) {
+		if !passes(err) || !backoff.Sleep(ctx) {
 			return run, err
 		}
 	}

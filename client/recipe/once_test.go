@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -13,6 +14,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	holds "github.com/fencelock/fencelock/client/hold"
 	"github.com/fencelock/fencelock/client/recipe"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/job"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -144,38 +146,96 @@ func TestOnceAfterALoss(t *testing.T) {
 	}
 }
 
-// The cluster is away when the job ends, for longer than a request may take.
+// The cluster is away when the job ends, for longer than a request may take, and than the job may be silent.
 func TestOnceRecordsItsSuccessAfterAnOutage(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	c := connect(t, client.Config{Endpoints: cluster.Endpoints(), TTL: time.Minute, RequestTimeout: 200 * time.Millisecond})
 	stopped := make(chan struct{})
+	limited := reportAt(1)
+	limited.MaxSilence = 3 * time.Second
 	running := start(func() (recipe.Run, error) {
-		return recipe.Once(bounded(t), c, reportAt(1), func(context.Context, *client.Lock) error {
+		return recipe.Once(bounded(t), c, limited, func(_ context.Context, l *client.Lock) error {
+			defer job.ExcuseSilence(l.Progress)() // stopping a member takes its time
 			cluster.Stop(0)
 			close(stopped)
 			return nil
 		})
 	})
 	receive(t, stopped, "the run")
-	mustBe(t, "during the outage", second(c.Peek(bounded(t), "a", "b")), client.ErrUnavailable)
+	for began := time.Now(); time.Since(began) <= limited.MaxSilence; {
+		mustBe(t, "during the outage", second(c.Peek(bounded(t), "a", "b")), client.ErrUnavailable)
+	}
 	cluster.Restart(0)
 	if run := granted(t, running); run.Outcome != recipe.Succeeded {
 		t.Errorf("got %+v, want a success", run)
 	}
 }
 
-func TestCancelledRunHasNotSucceeded(t *testing.T) {
+// A deadline or a shutdown ends the context during the run. Only the function knows whether it has done its work.
+func TestOnceBelievesItsFunction(t *testing.T) {
 	t.Parallel()
 	c := member(t, oneMember(t), "a")
-	ctx, cancel := context.WithCancel(bounded(t))
-	run, err := recipe.Once(ctx, c, reportAt(1), func(context.Context, *client.Lock) error {
-		cancel()
-		return nil
-	})
-	if !errors.Is(err, context.Canceled) || run.Outcome != recipe.Failed {
-		t.Errorf("got %+v, %v, want a failure", run, err)
+	for _, want := range []struct {
+		err     error
+		outcome recipe.Outcome
+	}{{context.Canceled, recipe.Failed}, {nil, recipe.Succeeded}} {
+		ctx, cancel := context.WithCancel(bounded(t))
+		run, err := recipe.Once(ctx, c, reportAt(1), func(ctx context.Context, _ *client.Lock) error {
+			cancel()
+			<-ctx.Done()
+			return want.err
+		})
+		if !errors.Is(err, want.err) || run.Skipped || run.Outcome != want.outcome {
+			t.Errorf("got %+v, %v, want a run that has %s, and %v", run, err, want.outcome, want.err)
+		}
 	}
+	skips(t, c, reportAt(1), recipe.Succeeded)
+}
+
+func TestOnceRecordsAPanic(t *testing.T) {
+	t.Parallel()
+	c := member(t, oneMember(t), "a")
+	for want, end := range map[string]func(){"panic: nil map": func() { panic("nil map") }, "runtime.Goexit": runtime.Goexit} {
+		recovered := make(chan any, 1)
+		go func() {
+			defer func() { recovered <- recover() }()
+			_, err := recipe.Once(bounded(t), c, reportAt(1), func(context.Context, *client.Lock) error {
+				end()
+				return nil
+			})
+			t.Errorf("%s: Once has returned %v", want, err)
+		}()
+		if p := receive(t, recovered, "the end of the goroutine"); p != nil && p != "nil map" {
+			t.Errorf("recovered %v, want the function's own panic", p)
+		}
+		if got := lastRun(t, c); got.Outcome != recipe.Failed || !strings.Contains(got.Error, want) {
+			t.Errorf("got %+v, want a failure with %q", got, want)
+		}
+	}
+}
+
+// A run hangs, and ignores its context. The next caller runs the tick, and the first one's late nil counts for nothing.
+func TestOnceGivesUpARunThatHangs(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	first, next := member(t, cluster, "first"), member(t, cluster, "next")
+	silent, long := reportAt(1), reportAt(2)
+	silent.MaxSilence, long.MaxDuration = time.Second, time.Second
+	for _, limited := range []recipe.Job{silent, long} {
+		run, err := recipe.Once(bounded(t), first, limited, func(context.Context, *client.Lock) error {
+			if run, err := recipe.Once(bounded(t), next, recipe.Job{Name: limited.Name, Tick: limited.Tick}, succeed); err != nil || run.Skipped {
+				t.Errorf("the successor: got %+v, %v, want it to run", run, err)
+			}
+			return nil
+		})
+		if !errors.Is(err, client.ErrOverdue) || run.Outcome != recipe.Interrupted {
+			t.Errorf("the first runner: got %+v, %v, want ErrOverdue", run, err)
+		}
+	}
+
+	long.MaxDuration = time.Millisecond
+	mustBe(t, "a bad limit for a tick that has succeeded", second(recipe.Once(bounded(t), first, long, succeed)), fencing.ErrMalformed)
 }
 
 func TestJobThatClearsItsRecordsRunsOnce(t *testing.T) {
@@ -200,8 +260,29 @@ func TestOnceInAFullStore(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	c := connect(t, client.Config{Endpoints: cluster.Endpoints(), TTL: time.Minute})
-	_, err := recipe.Once(bounded(t), c, reportAt(1), func(context.Context, *client.Lock) error {
+	full := make(chan struct{})
+	running := start(func() (recipe.Run, error) {
+		return recipe.Once(bounded(t), c, reportAt(0), func(context.Context, *client.Lock) error {
+			cluster.SetFull(t, true)
+			close(full)
+			return nil
+		})
+	})
+	receive(t, full, "the run")
+	select {
+	case got := <-running:
+		t.Fatalf("Once has given up while its lock lasts: %v", got.err)
+	case <-time.After(300 * time.Millisecond): // enough for an attempt
+	}
+	cluster.SetFull(t, false)
+	if run := granted(t, running); run.Outcome != recipe.Succeeded {
+		t.Errorf("once there is room: got %+v, want a success", run)
+	}
+
+	ctx, cancel := context.WithCancel(bounded(t))
+	_, err := recipe.Once(ctx, c, reportAt(1), func(context.Context, *client.Lock) error {
 		cluster.SetFull(t, true)
+		cancel()
 		return nil
 	})
 	if err == nil || !strings.Contains(err.Error(), "has run, but its result may not be recorded") || !strings.Contains(err.Error(), "store is full") {
@@ -215,8 +296,7 @@ func TestStepsOfARunCanBeRepeated(t *testing.T) {
 	id := must(holds.Acquire(ctx, c, holds.Request{Name: "report", TTL: time.Minute, Owner: "script"}))(t)
 	records := must(c.KV(id.Sequencer))(t)
 	mustBe(t, "finish before the start", second(job.Finish(ctx, records, nil)), job.ErrNotStarted)
-	tick := job.Job(reportAt(1))
-	tick.AtMostOnce = true
+	tick, next := job.Job{Name: "report", Tick: reportAt(1).Tick, AtMostOnce: true}, job.Job{Name: "report", Tick: reportAt(2).Tick}
 	started := must(job.Start(ctx, records, tick, "script"))(t)
 	if again := must(job.Start(ctx, records, tick, "script"))(t); again != started || started.Skipped || started.Owner != "script" {
 		t.Errorf("got %+v and %+v, want the script's run twice", started, again)
@@ -228,9 +308,9 @@ func TestStepsOfARunCanBeRepeated(t *testing.T) {
 	if late := must(job.Start(ctx, records, tick, "script"))(t); !late.Skipped || late.Run != finished.Run {
 		t.Errorf("a late start: got %+v, want it skipped", late)
 	}
-	mustBe(t, "another tick", second(job.Start(ctx, records, job.Job(reportAt(2)), "script")), recipe.ErrInvalidTick)
+	mustBe(t, "another tick", second(job.Start(ctx, records, next, "script")), recipe.ErrInvalidTick)
 	require.NoError(t, holds.Release(ctx, c, id.Sequencer))
-	mustBe(t, "a start without the lock", second(job.Start(ctx, records, job.Job(reportAt(2)), "script")), client.ErrNotHeld)
+	mustBe(t, "a start without the lock", second(job.Start(ctx, records, next, "script")), client.ErrNotHeld)
 }
 
 func TestOnceRefusesBadTicks(t *testing.T) {

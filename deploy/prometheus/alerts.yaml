@@ -87,6 +87,15 @@ groups:
         annotations:
           summary: "A client has waited for a lock for {{ $value | humanizeDuration }}"
           description: "The holder may hang, even if it renews. fencelock locks shows which locks have waiters, and who holds them."
+      # The threshold, in seconds, suits jobs that run at least daily. For others, copy the rule, and select them
+      # with {name=~"weekly/.*"} in the copy and {name!~"weekly/.*"} here.
+      - alert: FencelockJobNotSucceeding
+        expr: min by (job, cluster, name) (fencelock_job_success_age_seconds) > 26 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The scheduled job {{ $labels.name }} has not succeeded for {{ $value | humanizeDuration }}"
+          description: "fencelock jobs shows its last run, and fencelock history the earlier ones. If the job is retired, delete its record @run."
       - alert: FencelockLockBroken
         expr: sum by (job, cluster) (increase(fencelock_breaks_total[15m])) > 0
         labels: {severity: info}

@@ -235,6 +235,22 @@ tests:
               summary: "A client has waited for a lock for 20m 0s"
               description: "The holder may hang, even if it renews. fencelock locks shows which locks have waiters, and who holds them."
       - {alertname: FencelockLongWait, eval_time: 25m, exp_alerts: []}
+  - name: FencelockJobNotSucceeding
+    interval: 1m
+    input_series:
+      - {series: 'fencelock_job_success_age_seconds{job="fencelock",instance="a:2381",name="backup"}', values: '93000+60x20 0+60x10'}
+      - {series: 'fencelock_job_success_age_seconds{job="fencelock",instance="b:2381",name="backup"}', values: '93000+60x31'} # cut off
+      - {series: 'fencelock_job_success_age_seconds{job="fencelock",instance="a:2381",name="report"}', values: '0+60x31'}
+    alert_rule_test:
+      - {alertname: FencelockJobNotSucceeding, eval_time: 10m, exp_alerts: []}
+      - alertname: FencelockJobNotSucceeding
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: "warning", job: "fencelock", name: "backup"}
+            exp_annotations:
+              summary: "The scheduled job backup has not succeeded for 1d 2h 10m 0s"
+              description: "fencelock jobs shows its last run, and fencelock history the earlier ones. If the job is retired, delete its record @run."
+      - {alertname: FencelockJobNotSucceeding, eval_time: 25m, exp_alerts: []}
   - name: FencelockLockBroken
     interval: 1m
     input_series:

@@ -5,7 +5,7 @@
 //
 // It does not use gocron's Locker. That is told neither which tick is due, so a replica that comes
 // after the first has unlocked runs the job again, nor can it pass a token to the job. Instead,
-// every replica starts the task, and the task calls client.Once.
+// every replica starts the task, and the task calls recipe.Once.
 package main
 
 import (
@@ -58,7 +58,7 @@ func run(ctx context.Context, cfg client.Config) error {
 // the job fails or its process dies, another replica tries the same tick.
 func report(ctx context.Context, tick time.Time, l *client.Lock) error {
 	if _, err := l.KV().Put(ctx, "latest", []byte("sales until "+tick.Format(time.RFC3339))); err != nil {
-		return err
+		return err // a job that stops early must return an error: nil says that the tick is done
 	}
 	fmt.Printf("wrote the report of %s with token %v\n", tick.Format(time.TimeOnly), l.Token())
 	return nil

@@ -171,6 +171,23 @@ func (c *Core) ListAfter(ctx context.Context, prefix, after string) iter.Seq2[Lo
 	}
 }
 
+// JobNames returns the names that begin with prefix and have the record of a job's last run. It reads the keys of all their records.
+func (c *Core) JobNames(ctx context.Context, prefix string) (names []string, _ error) {
+	if err := keys.CheckPrefix(prefix); err != nil {
+		return nil, err
+	}
+	r := kvstore.Scanner{Within: c.Space.RecordRanges(prefix), KeysOnly: true}
+	for found, err := range r.Keys(ctx, c.get) {
+		if err != nil {
+			return nil, fmt.Errorf("list jobs: %w", err)
+		}
+		if name, ok := c.Space.JobOf(string(found.Key)); ok {
+			names = append(names, name)
+		}
+	}
+	return names, nil
+}
+
 // OldestToken returns the lowest token that a lock in this namespace has or can still get: that of
 // the oldest holder or waiter, or the next one if there is none. No fence will be shown a lower
 // one again, except by holders that have lost their locks. It reads all locks.

@@ -25,6 +25,7 @@ const (
 	Broken   Kind = "broken"   // somebody has taken it away, and left a record of that
 	Ended    Kind = "ended"    // the store does not show how: another tool has deleted it, or the store was full
 	Refused  Kind = "refused"  // fencelock's store has refused a write with the token
+	Ran      Kind = "ran"      // the holder's run of a scheduled job is over
 
 	// Held is no change: it names a holder at the beginning of a period or a file, or after a gap.
 	Held Kind = "held"
@@ -42,7 +43,7 @@ type Event struct {
 	Late      bool          `json:"late,omitempty"`      // seen only while catching up: it happened at Time or any time before
 	Namespace string        `json:"namespace,omitempty"` // empty: keys.DefaultNamespace
 	Lock      string        `json:"lock,omitempty"`      // the name of the lock or semaphore
-	Mode      keys.Mode     `json:"mode,omitempty"`      // keys.Permit for a semaphore; empty for Refused
+	Mode      keys.Mode     `json:"mode,omitempty"`      // keys.Permit for a semaphore; empty for Refused and Ran
 	Token     fencing.Token `json:"token,omitzero"`
 	Owner     string        `json:"owner,omitempty"` // empty if it is not known
 
@@ -50,12 +51,16 @@ type Event struct {
 	Acquired     time.Time `json:"acquired,omitzero"`
 	AcquiredLate bool      `json:"acquired_late,omitempty"` // that event was Late: it happened at Acquired or any time before
 
-	// Reason is why a hold was taken, for Acquired and Held, or why the claim was Broken.
+	// Reason is why a hold was taken, for Acquired and Held, why the claim was Broken, or why a run has not succeeded.
 	Reason string `json:"reason,omitempty"`
 
 	// User is the authenticated user who has taken the claim, for Acquired and Held, or who has Released or Broken it.
 	// It is empty if the cluster had no users, or another tool has written the claim.
 	User string `json:"user,omitempty"`
+
+	// These are set only for Ran.
+	Tick    time.Time    `json:"tick,omitzero"`
+	Outcome keys.Outcome `json:"outcome,omitempty"` // never keys.Running
 
 	// The rest is set only for Broken.
 	Waiting bool   `json:"waiting,omitempty"` // the claim did not hold yet

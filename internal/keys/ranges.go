@@ -44,13 +44,17 @@ func (s Space) SemaphoreRanges(prefix string) []Range {
 	})
 }
 
+// RecordRanges is like [Space.LockRanges], for the records behind the locks' fences.
+func (s Space) RecordRanges(prefix string) []Range {
+	return rangesOf(s.prefix+"kv/", prefix, func(parent string) []Range { return []Range{PrefixRange(s.Records(parent))} })
+}
+
 // Ranges returns the ranges of all keys of the locks and semaphores whose names begin with
 // prefix, and of no others: those of records, fences, locks and semaphores, in this order.
 // They are what a user of the prefix needs permissions for.
 func (s Space) Ranges(prefix string) []Range {
-	records := rangesOf(s.prefix+"kv/", prefix, func(parent string) []Range { return []Range{PrefixRange(s.Records(parent))} })
 	fences := rangesOf(s.Fence(""), prefix, func(parent string) []Range { return []Range{PrefixRange(s.FenceNotes(parent))} })
-	return slices.Concat(records, fences, s.LockRanges(prefix), s.SemaphoreRanges(prefix))
+	return slices.Concat(s.RecordRanges(prefix), fences, s.LockRanges(prefix), s.SemaphoreRanges(prefix))
 }
 
 // PrefixOf returns the prefix of names for which r is the first of [Space.LockRanges], or

@@ -25,6 +25,7 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/certs"
+	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/skip"
 )
@@ -43,15 +44,18 @@ func scrape(t *testing.T) string {
 		cfg.ListenMetrics = "127.0.0.1:0"
 		cfg.PeerTLS = cluster.TLS{CertFile: dir + "/127.0.0.1-peer.pem", KeyFile: dir + "/127.0.0.1-peer.key", CAFile: dir + "/peer-ca.pem"}
 	}})
+	run := keys.Run{Token: 1, Outcome: keys.Succeeded}
+	_, err = c.Client(t).Put(t.Context(), "fencelock/kv/job/@/"+keys.RunKey, string(run.Encode()))
+	require.NoError(t, err)
 	defer http.DefaultClient.CloseIdleConnections()
 	var text []byte
-	require.Eventually(t, time.Minute, 100*time.Millisecond, "the member has counted its locks", func() bool {
+	require.Eventually(t, time.Minute, 100*time.Millisecond, "the member has counted its locks and jobs", func() bool {
 		resp, err := http.Get("http://" + c.Members[0].MetricsAddr() + "/metrics")
 		require.NoError(t, err)
 		defer resp.Body.Close()
 		text, err = io.ReadAll(resp.Body)
 		require.NoError(t, err)
-		return bytes.Contains(text, []byte("\nfencelock_locks_held "))
+		return bytes.Contains(text, []byte("\nfencelock_jobs 1"))
 	})
 	own := prometheus.NewRegistry()
 	own.MustRegister(metrics.New())

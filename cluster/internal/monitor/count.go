@@ -1,6 +1,7 @@
 package monitor
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"iter"
@@ -28,7 +29,7 @@ const valuePage = 32
 const searchTime = 2 * time.Second
 
 // Count counts the member's own data, and leaves Ready and At unset. It bypasses etcd's access
-// control, because the result contains no names.
+// control, because the result contains no names but those of scheduled jobs.
 func Count(ctx context.Context, n *node.Node, space keys.Space) (Stats, error) {
 	t := tally{node: n, space: space, waits: waitgraph.New()}
 	err := n.Attach(func() error {
@@ -64,6 +65,9 @@ func (t *tally) run(ctx context.Context) error {
 	}
 	t.countContended(ctx)
 	if err := t.countFences(ctx); err != nil {
+		return err
+	}
+	if err := t.countJobs(ctx); err != nil {
 		return err
 	}
 	return t.countLeases(ctx)
@@ -115,6 +119,38 @@ func (t *tally) countFences(ctx context.Context) error {
 		}
 		return nil
 	})
+}
+
+// countJobs looks for the records of runs among the keys of all records, and reads only their values. It ignores those that are no runs.
+func (t *tally) countJobs(ctx context.Context) error {
+	err := t.node.EachKey(ctx, t.space.RecordRanges("")[0], t.stats.Revision, func(key *mvccpb.KeyValue) error {
+		name, ok := t.space.JobOf(string(key.Key))
+		if !ok {
+			return nil
+		}
+		found, err := t.node.Server.KV().Range(ctx, key.Key, nil, mvcc.RangeOptions{Rev: t.stats.Revision})
+		if err != nil {
+			return fmt.Errorf("read the last run of %q: %w", name, err)
+		}
+		for _, record := range found.KVs {
+			if run, err := keys.ParseRun(record.Value); err == nil {
+				t.stats.Jobs++
+				t.stats.Stalest = append(t.stats.Stalest, Job{name, cmp.Or(run.LastSuccess, run.FirstStarted, run.Started)})
+			}
+		}
+		if len(t.stats.Stalest) >= 2*maxJobs {
+			t.keepStalest()
+		}
+		return nil
+	})
+	t.keepStalest()
+	return err
+}
+
+// keepStalest drops all jobs but those that have gone without a success for longest.
+func (t *tally) keepStalest() {
+	slices.SortStableFunc(t.stats.Stalest, func(a, b Job) int { return a.Since.Compare(b.Since) })
+	t.stats.Stalest = t.stats.Stalest[:min(len(t.stats.Stalest), maxJobs)]
 }
 
 // countLeases counts the sessions: all leases but that of a defragmentation, and those that keep the records of breaks.

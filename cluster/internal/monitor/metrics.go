@@ -1,6 +1,7 @@
 package monitor
 
 import (
+	"fmt"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -12,7 +13,7 @@ type gauge struct {
 	value func(Stats) float64
 }
 
-// gauges returns all metrics of the stats except the alarms. None has a lock's name as a
+// gauges returns all metrics of the stats except those of alarms and single jobs. None has a lock's name as a
 // label, because there may be millions of locks.
 func gauges() []gauge {
 	return []gauge{
@@ -23,6 +24,7 @@ func gauges() []gauge {
 		newGauge("permits_held", "Claims that hold a semaphore.", func(s Stats) int { return s.Permits }),
 		newGauge("sessions", "Leases, one for each session.", func(s Stats) int { return s.Leases }),
 		newGauge("fences", "Guards that have admitted a token.", func(s Stats) int { return s.Fences }),
+		newGauge("jobs", "Scheduled jobs that have run.", func(s Stats) int { return s.Jobs }),
 		newGauge("oldest_claim_age_seconds", "Age of the oldest claim, by its owner's clock; 0 without one.",
 			func(s Stats) float64 { return age(s.Oldest) }),
 		newGauge("oldest_waiter_age_seconds", "How long the oldest waiter for a lock or a semaphore has waited, by its own clock; "+
@@ -58,12 +60,17 @@ type Collector struct {
 	counter *Counter
 	gauges  []gauge
 	alarm   *prometheus.Desc
+	job     *prometheus.Desc
 }
 
 // NewCollector returns a Collector for counter.
 func NewCollector(counter *Counter) *Collector {
-	return &Collector{counter, gauges(), prometheus.NewDesc("fencelock_alarm",
-		"Whether a member has raised the alarm: NOSPACE (the store is full) or CORRUPT (members' data differ).", []string{"type"}, nil)}
+	alarm := prometheus.NewDesc("fencelock_alarm",
+		"Whether a member has raised the alarm: NOSPACE (the store is full) or CORRUPT (members' data differ).", []string{"type"}, nil)
+	job := prometheus.NewDesc("fencelock_job_success_age_seconds",
+		fmt.Sprintf("Time since a scheduled job last succeeded or, if it never has, since it first started. "+
+			"Only the %d jobs with the highest values are exported.", maxJobs), []string{"name"}, nil)
+	return &Collector{counter, gauges(), alarm, job}
 }
 
 // Describe implements prometheus.Collector.
@@ -72,6 +79,7 @@ func (c *Collector) Describe(to chan<- *prometheus.Desc) {
 		to <- g.desc
 	}
 	to <- c.alarm
+	to <- c.job
 }
 
 // Collect implements prometheus.Collector.
@@ -85,5 +93,8 @@ func (c *Collector) Collect(to chan<- prometheus.Metric) {
 	}
 	for kind, raised := range stats.Alarms {
 		to <- prometheus.MustNewConstMetric(c.alarm, prometheus.GaugeValue, number(raised), kind)
+	}
+	for _, job := range stats.Stalest { // a valid name is UTF-8, as a label must be
+		to <- prometheus.MustNewConstMetric(c.job, prometheus.GaugeValue, age(job.Since), job.Name)
 	}
 }

@@ -33,7 +33,19 @@ type Stats struct {
 	Alarms   map[string]bool // by kind: whether a member has raised it
 	Ready    bool
 
+	Jobs    int   // scheduled jobs that have run
+	Stalest []Job // at most maxJobs of them: those that have gone without a success for longest
+
 	At time.Time // when it was counted; zero: never
+}
+
+// maxJobs bounds the series of the metric that has a job's name as its label.
+const maxJobs = 500
+
+// Job is a scheduled job.
+type Job struct {
+	Name  string
+	Since time.Time // when it last succeeded or, if it never has, when it first started; by a runner's clock
 }
 
 // Counter counts in the background, on demand.

@@ -90,6 +90,11 @@ func appendLine(b []byte, e history.Event) []byte {
 	b = appendFlag(b, `,"acquired_late":true`, e.AcquiredLate)
 	b = appendField(b, `,"reason":`, e.Reason)
 	b = appendField(b, `,"user":`, e.User)
+	if !e.Tick.IsZero() {
+		b = e.Tick.UTC().Truncate(time.Millisecond).AppendFormat(append(b, `,"tick":"`...), time.RFC3339Nano)
+		b = append(b, '"')
+	}
+	b = appendField(b, `,"outcome":`, string(e.Outcome))
 	b = appendFlag(b, `,"waiting":true`, e.Waiting)
 	b = appendField(b, `,"by":`, e.By)
 	return append(b, "}\n"...)

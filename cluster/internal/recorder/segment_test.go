@@ -10,6 +10,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/history"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -112,6 +113,35 @@ func TestTracker(t *testing.T) {
 	want := "2 acquired 2, 5 ended 2, 5 acquired 4, 7 acquired 7, 10 acquired 8, 12 ended 7, 13 ended 8, 13 acquired 9"
 	if strings.Join(got, ", ") != want {
 		t.Errorf("got  %s\nwant %s", strings.Join(got, ", "), want)
+	}
+}
+
+func TestTrackerFollowsRuns(t *testing.T) {
+	const key = "kv/a/@/@run"
+	run := func(token fencing.Token, outcome keys.Outcome) string {
+		return string(keys.Run{Tick: time.Unix(int64(token), 0), Token: token, Outcome: outcome}.Encode())
+	}
+	// The member starts during a run, whose record is older than its claim.
+	state := []change{put(1, key, run(2, keys.Running)), put(2, "lock/a/@/1", "")}
+	events := newTracker(state, nil).apply([]change{
+		put(3, key, run(2, keys.Failed)),
+		put(4, key, run(2, keys.Succeeded)), // it has ended before
+		put(5, "lock/a/@/2", ""),
+		put(6, key, run(5, keys.Running)), put(7, key, run(5, keys.Succeeded)), // a waiter's
+		put(8, key, "garbage"),
+		del(9, "lock/a/@/1"),
+		put(10, key, run(5, keys.Running)),
+		del(11, "lock/a/@/2"),
+		put(12, "lock/a/@/3", ""), put(13, key, run(12, keys.Running)), del(14, key), del(15, "lock/a/@/3"),
+	}, time.Now(), neverLate)
+	var got []string
+	for _, e := range events {
+		if e.Kind == history.Ran {
+			got = append(got, fmt.Sprintf("%d: tick %d %s", e.Revision, e.Tick.Unix(), e.Outcome))
+		}
+	}
+	if want := "3: tick 2 failed, 11: tick 5 interrupted"; strings.Join(got, ", ") != want {
+		t.Errorf("got %q, want %s", got, want)
 	}
 }
 

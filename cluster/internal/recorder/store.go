@@ -71,6 +71,15 @@ func changeOf(kv *mvccpb.KeyValue) change {
 	}
 }
 
+// isRun reports whether the key is the record of a job's last run.
+func (c change) isRun() bool {
+	if c.Type != keys.RecordKey {
+		return false
+	}
+	_, ok := c.Space.JobOf(c.key)
+	return ok
+}
+
 // parseKey returns what a key is in the shortest namespace in which it means something, so that a user's
 // record cannot pass for a claim.
 func parseKey(key string) keys.Key {
@@ -92,11 +101,11 @@ func (r *Recorder) attach(f func() error) error {
 	return r.node.Attach(func() error { return r.node.Catch(f) })
 }
 
-// stateAt returns the claims and limits at a revision, as the changes that have put them.
+// stateAt returns the claims, limits and runs at a revision, as the changes that have put them.
 func (r *Recorder) stateAt(ctx context.Context, revision int64) (state []change, _ error) {
 	err := r.attach(func() error {
 		return r.node.EachKey(ctx, keys.Range{From: "\x00", To: "\xff"}, revision, func(kv *mvccpb.KeyValue) error {
-			if typ := parseKey(string(kv.Key)).Type; typ != keys.ClaimKey && typ != keys.PermitKey && typ != keys.LimitKey {
+			if c := changeOf(kv); c.Type != keys.ClaimKey && c.Type != keys.PermitKey && c.Type != keys.LimitKey && !c.isRun() {
 				return nil
 			}
 			found, err := r.node.Server.KV().Range(ctx, kv.Key, nil, mvcc.RangeOptions{Rev: revision})
@@ -135,7 +144,7 @@ func (r *Recorder) changesAfter(after, newest int64) (changes []change, through 
 			if err := proto.Unmarshal(value, &kv); err != nil { // it copies key and value
 				return fmt.Errorf("read revision %d: %w", revision, err)
 			}
-			if c := changeOf(&kv); c.Type != keys.UnknownKey && c.Type != keys.RecordKey {
+			if c := changeOf(&kv); c.Type != keys.UnknownKey && (c.Type != keys.RecordKey || c.isRun()) {
 				c.revision, c.deleted = revision, mvcc.IsTombstone(revisions[i])
 				changes = append(changes, c)
 			}

@@ -20,6 +20,10 @@ type tracker struct {
 	held    holders        // its events have the kind Held
 	lost    recent         // claims that have ended without a release
 	refused recent         // tokens whose refusal is recorded
+
+	// running has the runs that a holder has started and not finished, by the keys of their records. Each is the
+	// event that it becomes if its lock ends first.
+	running map[string]history.Event
 }
 
 // recent has the owners of the claims that were added last: the newer ones, and the older.
@@ -80,10 +84,10 @@ func (h holders) sorted() []history.Event {
 // newTracker returns a tracker for the keys of one revision. known are the holders at that or an earlier
 // revision, with the times of their grants. They still hold if they exist, even above a limit that was lowered.
 func newTracker(state []change, known holders) *tracker {
-	t := &tracker{limits: map[string]int{}, held: holders{}}
+	t := &tracker{limits: map[string]int{}, held: holders{}, running: map[string]history.Event{}}
 	slices.SortStableFunc(state, func(a, b change) int { return cmp.Compare(a.token, b.token) })
 	for _, c := range state {
-		if c.Type == keys.LimitKey {
+		if c.Type == keys.LimitKey || c.Type == keys.RecordKey {
 			continue
 		}
 		if e, ok := known[idOf(c.event(history.Held, c.claim()))]; ok {
@@ -130,6 +134,9 @@ func (t *tracker) applyRevision(events []history.Event, changes []change, now ti
 			}
 			if e, ok := t.remove(c, evidence); ok {
 				emit(e)
+				if run, ok := t.interrupt(c, e); ok {
+					emit(run)
+				}
 			}
 		case c.Type == keys.LimitKey && c.deleted:
 			delete(t.limits, c.queue())
@@ -161,7 +168,61 @@ func (t *tracker) applyRevision(events []history.Event, changes []change, now ti
 			}
 		}
 	}
+
+	for _, c := range changes {
+		if c.isRun() {
+			if e, ok := t.followRun(c); ok {
+				emit(e)
+			}
+		}
+	}
 	return events
+}
+
+// followRun notes the start of a run, or returns the event for its outcome. Anybody who may use the lock can write
+// the record, so only a run of the present holder counts, and its owner is taken from the claim.
+func (t *tracker) followRun(c change) (_ history.Event, ok bool) {
+	started := t.running[c.key]
+	delete(t.running, c.key)
+	run, err := keys.ParseRun(c.value)
+	if c.deleted || err != nil {
+		return history.Event{}, false
+	}
+	e := c.event(history.Ran, keys.Claim{Token: run.Token})
+	holder, holds := t.held[idOf(e)]
+	if !holds {
+		return history.Event{}, false
+	}
+	e.Owner, e.Tick = holder.Owner, run.Tick
+	if run.Outcome == keys.Running {
+		t.running[c.key] = e
+		return history.Event{}, false
+	}
+	e.Outcome, e.Reason = run.Outcome, abridge(run.Error)
+	return e, started.Token == run.Token
+}
+
+// interrupt returns the event for the run that a claim leaves unfinished when it ends, if there is one.
+func (t *tracker) interrupt(c change, end history.Event) (_ history.Event, ok bool) {
+	if len(t.running) == 0 {
+		return history.Event{}, false
+	}
+	key := c.Space.Record(c.Name, keys.RunKey)
+	e, ok := t.running[key]
+	if !ok || idOf(e) != idOf(end) {
+		return history.Event{}, false
+	}
+	delete(t.running, key)
+	e.Revision, e.Outcome = end.Revision, keys.Interrupted
+	switch end.Kind {
+	case history.Broken:
+		e.Reason = cmp.Or(end.Reason, "its lock was broken")
+	case history.Expired:
+		e.Reason = "its lock has expired"
+	default:
+		e.Reason = "its lock has ended before it recorded an outcome"
+	}
+	return e, true
 }
 
 // remove removes a claim that was deleted, and returns the event for that. The end of a waiter is one

@@ -63,6 +63,7 @@ holder a higher token than the last, and its store refuses lower ones.
 	)
 	addGroup(root, "Observation:",
 		locks.NewLocksCommand(a),
+		locks.NewJobsCommand(a),
 		locks.NewInspectCommand(a),
 		locks.NewWatchCommand(a),
 		locks.NewHistoryCommand(a),

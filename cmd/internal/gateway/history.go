@@ -26,7 +26,7 @@ type historyPage struct {
 	Since       time.Time       `json:"since,omitzero" doc:"The beginning of the period that this page describes."`
 	Holders     []history.Event `json:"holders" doc:"Who held at since or, if that is in a gap, when the gap began."`
 	MoreHolders bool            `json:"more_holders,omitempty" doc:"There were more than 10,000 holders."`
-	Events      []history.Event `json:"events" doc:"Kinds: acquired, released, expired, broken, ended and refused; held for who held after a gap."`
+	Events      []history.Event `json:"events" doc:"Kinds: acquired, released, expired, broken, ended, refused and ran; held for who held after a gap."`
 	Gaps        []history.Event `json:"gaps" doc:"Periods of which events may be missing."`
 	Unanswered  []string        `json:"unanswered" doc:"The members that gave no answer. They may know more about the gaps."`
 	Note        string          `json:"note,omitempty" doc:"Present if the unanswered members were not asked: why, and what to do."`

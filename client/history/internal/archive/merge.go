@@ -70,7 +70,7 @@ func (m *Merged) dateAcquisitions(pages []history.Page) {
 			switch s, ok := seen[e.Claim()]; {
 			case e.Kind == history.Acquired:
 				seen[e.Claim()] = sighting{e.Time, e.Late}
-			case e.Kind != history.Refused && ok:
+			case e.Kind != history.Refused && e.Kind != history.Ran && ok:
 				list[i].Acquired, list[i].AcquiredLate = s.time, s.late
 			}
 		}
@@ -159,15 +159,17 @@ func events(pages []history.Page, after int64) []history.Event {
 	return merged
 }
 
-// order sorts events by revision. Within one, claims end before others are acquired. It returns 0 for two
-// members' records of one event.
+// order sorts events by revision. Within one, claims and runs end before others are acquired. It returns 0
+// for two members' records of one event.
 func order(a, b history.Event) int {
 	phase := func(e history.Event) int {
 		switch e.Kind {
-		case history.Acquired:
+		case history.Ran:
 			return 1
-		case history.Refused:
+		case history.Acquired:
 			return 2
+		case history.Refused:
+			return 3
 		}
 		return 0
 	}

@@ -21,6 +21,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 		"A claim":   {diagnose.Claim{}},
 		"A run":     {diagnose.Run{}},
 		"locks":     {listedLock{}},
+		"jobs":      {listedJob{}},
 		"history":   {history.Event{}},
 		"semaphore": {struct{ Limit any }{}},
 		"break":     {broken{}},

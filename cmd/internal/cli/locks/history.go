@@ -43,6 +43,7 @@ of all. Members keep it for 30 days by default, and it needs no quorum.
   broken     somebody took it away; the line says who and why
   ended      it is gone: another tool deleted it, or the store was full
   refused    fencelock's store refused a write with this token
+  ran        a run of a scheduled job is over; the line has its tick and outcome
 
 Only "broken" says who did it. The name on every line is that of the lock's owner.
 
@@ -285,10 +286,8 @@ func (r historyResult) writeEvents(w io.Writer) {
 			held = heldFor(e)
 		}
 		rest := []string{held}
-		if e.Kind == history.Broken {
-			rest = append(rest, breakNote(e))
-		} else if e.Reason != "" {
-			rest = append(rest, fmt.Sprintf("reason: %q", e.Reason))
+		if note := eventNote(e); note != "" {
+			rest = append(rest, note)
 		}
 		row([]string{at, string(e.Kind)}, output.Visible(e.Lock), e.Token.String(), output.VisibleOr(e.Owner, "?"), e.Mode, rest...)
 	}
@@ -331,6 +330,23 @@ func heldFor(e history.Event) string {
 		return "<1s"
 	}
 	return d.Round(time.Second).String()
+}
+
+// eventNote returns what there is to say about an event besides its claim, if anything.
+func eventNote(e history.Event) string {
+	switch {
+	case e.Kind == history.Broken:
+		return breakNote(e)
+	case e.Kind == history.Ran:
+		note := fmt.Sprintf("tick %s %s", e.Tick.Format(time.RFC3339), output.Visible(e.Outcome))
+		if e.Reason != "" {
+			note += fmt.Sprintf(": %q", e.Reason)
+		}
+		return note
+	case e.Reason != "":
+		return fmt.Sprintf("reason: %q", e.Reason)
+	}
+	return ""
 }
 
 // breakNote says who broke a claim, and why.

@@ -14,6 +14,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/job"
 	"github.com/fencelock/fencelock/internal/keys"
 )
@@ -24,7 +25,7 @@ const recordRetryDelay = 200 * time.Millisecond
 // onceOptions are the flags of once.
 type onceOptions struct {
 	lockOptions
-	every      time.Duration
+	every      string
 	tick       string
 	atMostOnce bool
 	quiet      bool
@@ -34,7 +35,7 @@ type onceOptions struct {
 func NewOnceCommand(a *app.App) *cobra.Command {
 	o := &onceOptions{lockOptions: lockOptions{conflictCode: exitLocked}}
 	cmd := &cobra.Command{
-		Use:         "once NAME (--every DURATION | --tick TIME) -- COMMAND [ARGUMENT]...",
+		Use:         "once NAME (--every PERIOD | --tick TIME) -- COMMAND [ARGUMENT]...",
 		Short:       "Run a scheduled command on only one of the hosts that start it",
 		Long:        onceHelp,
 		Example:     onceExample,
@@ -44,7 +45,7 @@ func NewOnceCommand(a *app.App) *cobra.Command {
 			if len(names) != 1 || len(command) == 0 {
 				return app.Usagef(cmd, `want one NAME, then "--" and the command`)
 			}
-			tick, err := o.chooseTick(cmd, time.Now())
+			tick, period, err := o.chooseTick(cmd, time.Now())
 			if err != nil {
 				return err
 			}
@@ -54,34 +55,39 @@ func NewOnceCommand(a *app.App) *cobra.Command {
 			}
 			p.job = &job.Job{Name: names[0], Tick: tick, AtMostOnce: o.atMostOnce}
 			p.quiet = o.quiet
+			if !p.try && p.wait == 0 {
+				p.wait = period
+			}
 			return runLock(cmd.Context(), a, p)
 		},
 	}
 	flags := cmd.Flags()
 	o.addFlags(flags)
-	flags.Var(&app.DurationValue{To: &o.every}, "every", "the tick is the current time, rounded down to a multiple of this in UTC")
+	flags.Lookup("wait").Usage = "how long to wait for the lock or the cluster (default: one period, or 1h with --tick)"
+	flags.StringVar(&o.every, "every", "", `the job runs once in each `+"`PERIOD`"+`: a duration such as 5m or 1h, or "day"`)
 	flags.StringVar(&o.tick, "tick", "", "the time for which the run is scheduled, such as 2026-01-31T02:00:00Z")
 	flags.BoolVar(&o.atMostOnce, "at-most-once", false, "nobody tries the tick again if its run fails or is interrupted")
 	flags.BoolVarP(&o.quiet, "quiet", "q", false, "say nothing about waiting, or about a tick that has already succeeded")
 	return cmd
 }
 
-// chooseTick returns the tick that --every or --tick names, in UTC. The client checks its range.
-func (o *onceOptions) chooseTick(cmd *cobra.Command, now time.Time) (time.Time, error) {
+// chooseTick returns the tick that --every or --tick names, in UTC, and its period. The client checks the tick's range.
+func (o *onceOptions) chooseTick(cmd *cobra.Command, now time.Time) (tick time.Time, period time.Duration, err error) {
 	every := cmd.Flags().Changed("every")
 	switch {
 	case every == cmd.Flags().Changed("tick"):
-		return time.Time{}, app.Usagef(cmd, "give either --every, such as 1h for an hourly job, or --tick")
-	case every && (o.every == 0 || o.every%time.Second != 0):
-		return time.Time{}, app.Usagef(cmd, "--every %v: want whole seconds, and at least 1s", o.every)
+		return time.Time{}, 0, app.Usagef(cmd, "give either --every, such as 1h for an hourly job, or --tick")
 	case every:
-		return now.UTC().Truncate(o.every), nil
+		if tick, period, err = tickOfPeriod(o.every, now); err != nil {
+			return time.Time{}, 0, app.Usagef(cmd, "--every %q: %w", app.Shorten(o.every), err)
+		}
+		return tick, period, nil
 	}
-	tick, err := time.Parse(time.RFC3339, o.tick)
+	tick, err = time.Parse(time.RFC3339, o.tick)
 	if err != nil || tick.Nanosecond() != 0 {
-		return time.Time{}, app.Usagef(cmd, "--tick %q: want whole seconds and a time zone, as in 2026-01-31T02:00:00Z", app.Shorten(o.tick))
+		return time.Time{}, 0, app.Usagef(cmd, "--tick %q: want whole seconds and a time zone, as in 2026-01-31T02:00:00Z", app.Shorten(o.tick))
 	}
-	return tick.UTC(), nil
+	return tick.UTC(), unknownPeriod, nil
 }
 
 // lockJob acquires the job's lock, unless the tick is known to be skipped. If the cluster is
@@ -94,7 +100,11 @@ func (p *lockPlan) lockJob(ctx context.Context, c *client.Client) (*holding, err
 	case err != nil && (p.try || !errors.Is(err, client.ErrUnavailable)):
 		return nil, err
 	}
-	return p.lock(ctx, c)
+	h, err := p.lock(ctx, c)
+	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		err = fmt.Errorf("%v: tick %s has expired after a wait of %v, and has not run here: %w", p, p.job.Tick.Format(time.RFC3339), p.wait, err)
+	}
+	return h, err
 }
 
 // skipped returns the exit code and the message for a tick that is skipped because of run. The
@@ -157,12 +167,14 @@ func (h *holding) runJob(a *app.App, signals <-chan os.Signal) error {
 // signal only ends the pause between two attempts, so it cannot cost a run its outcome while
 // the cluster is healthy.
 func (h *holding) record(a *app.App, signals <-chan os.Signal, step func(context.Context) (job.Run, error)) (job.Run, error) {
+	stop := job.ExcuseSilence(h.Progress)
+	defer stop()
 	for first := true; ; first = false {
 		run, err := step(h.Context())
 		switch {
 		case err != nil && h.Err() != nil:
 			return run, h.Err()
-		case !app.IsAny(err, client.ErrUnavailable, client.ErrUncertain, rpctypes.ErrNoSpace):
+		case !app.IsAny(err, client.ErrUnavailable, client.ErrUncertain, kv.ErrConflict, rpctypes.ErrNoSpace):
 			return run, err
 		case first: // in a full store, this lasts until an operator makes room
 			a.Note(fmt.Sprintf("%v: record the run: %v; still trying", h.plan, err))
@@ -189,16 +201,20 @@ const onceHelp = `Run a scheduled command on only one of the hosts that start it
 
 Put the same line into the crontab of every host. They all name the same tick: the time
 for which the run is scheduled. One of them runs COMMAND under the lock NAME, and records
-the outcome. The others wait for it, and then skip the tick. "fencelock inspect NAME"
-shows the last run.
+the outcome. The others wait for it, and then skip the tick. "fencelock jobs" shows the
+last run of each job, and "fencelock history NAME" the earlier ones.
 
-With --every 1h, the tick is the current time, rounded down to a whole hour in UTC. The
-duration must not be longer than the time between two runs, and all hosts must start
-within the same one. --tick names the tick itself, at most an hour ahead.
+With --every 1h, the tick is the current time, rounded down to a whole hour in UTC. A start
+that is up to 5 s early, and at most half a period, counts for the coming tick. The period
+must not be longer than the time between two runs, and all hosts must start within the
+same one. --tick names the tick itself, at most an hour ahead.
 
-Beware of --every 24h: its days begin at midnight UTC, whatever the time zone of cron. If
-the job starts near midnight UTC, a late start or a change to summer time can put two runs
-into one day, and the second is skipped. Use --every 1h for a daily job, too.
+For a daily, weekly or monthly job, use --every day. Its tick is the last midnight in this
+machine's time zone, so a day has one tick even when summer time begins or ends. All hosts
+must be in the same zone, that of their crontab; set TZ if they are not.
+
+A tick expires: if the lock or the cluster is not to be had within one period, or within an
+hour with --tick, fencelock fails with a message. --wait changes that time.
 
 Exit code 0 of COMMAND is a success, unless fencelock has forwarded a signal such as SIGTERM
 to it: that counts as 128 plus the signal. Once a success is recorded, the tick never
@@ -226,11 +242,11 @@ Exit codes:
   121   skipped: a later tick has started, and this one may never have run
   122   skipped: the tick has failed or was interrupted, and runs at most once
   123   the lock was lost before the outcome was recorded
-  124   somebody else holds the lock (--wait, --try); -E changes this code
-  125   fencelock failed or was used incorrectly
+  124   the tick has expired, or --try has found the lock held; -E changes this code
+  125   fencelock failed, found no cluster in time, or was used incorrectly
   126   COMMAND cannot be executed
   127   COMMAND was not found`
 
 const onceExample = `  fencelock once cron/backup --every 1h --quiet -- backup
-  fencelock once cron/invoices --every 1h --at-most-once -- ./send-invoices.sh
+  fencelock once cron/invoices --every day --at-most-once -- ./send-invoices.sh
   fencelock once reports --tick 2026-01-31T02:00:00Z -- sh -c 'report $FENCELOCK_TICK'`

@@ -230,11 +230,22 @@ func TestOnceEvery(t *testing.T) {
 	c := newCron(t)
 	earliest := time.Now().Truncate(time.Hour)
 	job := clitest.Start(t, c.Endpoint(0), "once", "job", "--every", "1h", "--", "sh", "-c", "echo $FENCELOCK_TICK")
-	got, latest := job.Line(), time.Now().Truncate(time.Hour)
+	got, latest := job.Line(), time.Now().Add(maxEarly).Truncate(time.Hour)
 	if got != earliest.UTC().Format(time.RFC3339) && got != latest.UTC().Format(time.RFC3339) {
 		t.Errorf("tick %s, want %v", got, latest.UTC())
 	}
 	job.Wait(app.ExitOK)
+}
+
+// cron sends its mail only when a command has ended, so even --quiet must not wait for ever.
+func TestTickExpires(t *testing.T) {
+	t.Parallel()
+	c := newCron(t)
+	clitest.Lock(t, c.client, "job")                                                                       // a run that hangs
+	args := []string{"once", "job", "--every", "2s", "--quiet", "-E", "125", "--", "sh", "-c", mustNotRun} // a slow member is no failure
+	behindARun, withoutCluster := clitest.Start(t, c.Endpoint(0), args...), clitest.Start(t, clitest.DeadEndpoint, args...)
+	behindARun.Wait(exitLockFailure, "has expired after a wait of 2s")
+	withoutCluster.Wait(exitLockFailure, "has expired after a wait of 2s")
 }
 
 // There is no cluster, so nothing can have been written.
@@ -244,6 +255,8 @@ func TestWrongUsageOfOnce(t *testing.T) {
 		"once job -- true": "give either --every",
 		"once job --every 1h --tick " + monday + " -- true": "give either --every",
 		"once job --every 0 -- true":                        "want whole seconds",
+		"once job --every fortnight -- true":                `or "day"`,
+		"once job --every -1h -- true":                      "at least 1s",
 		"once job --every 1500ms -- true":                   "want whole seconds",
 		"once job --tick 2026-01-05T00:00:00 -- true":       "and a time zone",
 		"once job --tick 2026-01-05T00:00:00.5Z -- true":    "want whole seconds",

@@ -88,10 +88,8 @@ func eventLine(e history.Event, on output.Screen) string {
 	if e.Mode != "" && e.Mode != string(keys.Exclusive) {
 		parts = append(parts, e.Mode)
 	}
-	if e.Kind == history.Broken {
-		parts = append(parts, breakNote(e))
-	} else if e.Reason != "" {
-		parts = append(parts, fmt.Sprintf("reason: %q", e.Reason))
+	if note := eventNote(e); note != "" {
+		parts = append(parts, note)
 	}
 	if e.Late {
 		parts = append(parts, "(seen late)")

@@ -188,6 +188,8 @@ func rowOf(e history.Event, now time.Time) eventRow {
 		details = append(details, "its session ended")
 	case history.Ended:
 		details = append(details, "the store does not show how")
+	case history.Ran:
+		details = append(details, "tick "+e.Tick.Format(time.RFC3339), e.Outcome)
 	case history.Refused:
 		row.Owner = cmp.Or(e.Owner, "unknown")
 		details = append(details, "a late write to fencelock’s store")

@@ -1,0 +1,52 @@
+//go:build unix
+
+package locks
+
+import (
+	"context"
+	"errors"
+	"regexp"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+// Did Tuesday's run succeed, and where?
+func TestRunsAreListedAndInTheHistory(t *testing.T) {
+	t.Parallel()
+	c := newCron(t)
+	host, cli := owned(t, c.Endpoint(0), "host-1", time.Minute), clitest.At(c.Endpoint(0))
+	run := func(name string, date int, fn func(context.Context, *client.Lock) error) {
+		defer func() { _ = recover() }() // as schedulers do
+		_, _ = recipe.Once(clitest.Context(t), host, recipe.Job{Name: name, Tick: time.Date(2026, 1, date, 0, 0, 0, 0, time.UTC)}, fn)
+	}
+	run("cron/backup", 5, func(context.Context, *client.Lock) error { return nil })
+	run("cron/backup", 6, func(context.Context, *client.Lock) error { panic("nil map") })
+	run("cron/backup", 7, func(ctx context.Context, l *client.Lock) error {
+		return c.client.Break(clitest.Context(t), l.Claims()[0], "it hangs")
+	})
+	run("report", 6, func(context.Context, *client.Lock) error { return errors.New("no paper") })
+	require.NoError(t, clitest.PutRecord(t, c.client, "no/job", 1))
+	_, err := c.Client(t).Put(clitest.Context(t), "fencelock/kv/garbage/@/@run", "garbage")
+	require.NoError(t, err)
+
+	awaitHistory(t, cli, `(?s)ran +\d+ +host-1 +tick `+monday+` succeeded\n`+
+		`.*ran +\d+ +host-1 +tick `+tuesday+` failed: "panic: nil map"\n`+
+		`.*broken .*ran +\d+ +host-1 +tick 2026-01-07T00:00:00Z interrupted: "it hangs"\n`, "cron/backup")
+
+	const header, backup = `^NAME .*\n`, `cron/backup +2026-01-07T00:00:00Z +interrupted +host-1 +20\S+Z *\n`
+	for prefix, want := range map[string]string{
+		"":      header + backup + `report +` + tuesday + ` +failed +host-1 +never +no paper\n$`,
+		"cron/": header + backup + `$`,
+	} {
+		if got := cli.Run("jobs", prefix).Want(t, app.ExitOK).Stdout; !regexp.MustCompile(want).MatchString(got) {
+			t.Errorf("jobs %q: got\n%swant it to match %s", prefix, got, want)
+		}
+	}
+	cli.Run("jobs", "none/", "-o", "json").Prints(t, "[]\n")
+}

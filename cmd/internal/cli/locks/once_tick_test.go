@@ -1,0 +1,55 @@
+package locks
+
+import (
+	"strings"
+	"testing"
+	"time"
+	_ "time/tzdata"
+
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+func TestEarlyStartCountsForTheComingTick(t *testing.T) {
+	midnight := time.Date(2026, 1, 5, 0, 0, 0, 0, time.UTC)
+	for every, latest := range map[string]time.Duration{"2s": 900 * time.Millisecond, "10s": 4 * time.Second, "1h": 59 * time.Minute, "day": day - time.Minute} {
+		for _, late := range []time.Duration{-700 * time.Millisecond, 0, latest} {
+			if got, _, err := tickOfPeriod(every, midnight.Add(late)); err != nil || !got.Equal(midnight) {
+				t.Errorf("--every %s, started %v late: got %v, %v, want %v", every, late, got, err, midnight)
+			}
+		}
+	}
+}
+
+// Whatever its hour, a daily job has a new tick on each day of the year, and no other if cron starts it twice.
+func TestDailyJobHasOneTickADay(t *testing.T) {
+	for _, name := range []string{"UTC", "Europe/Berlin", "America/New_York", "America/Havana", "Australia/Lord_Howe"} {
+		zone, err := time.LoadLocation(name)
+		require.NoError(t, err)
+		ticks, dates := map[string]time.Time{}, map[time.Time]string{}
+		for now := time.Date(2026, 1, 1, 0, 0, 0, 0, zone); now.Year() == 2026; now = now.Add(30 * time.Minute) {
+			tick, _, err := tickOfPeriod("day", now)
+			require.NoError(t, err)
+			date := now.Format(time.DateOnly)
+			if _, seen := ticks[date]; !seen && dates[tick] == "" {
+				ticks[date], dates[tick] = tick, date
+			}
+			if dates[tick] != date || tick.After(now) {
+				t.Fatalf("at %v: got the tick %v, want one for this day alone that is not ahead", now, tick)
+			}
+		}
+	}
+}
+
+// In Berlin, 01:30 is after midnight UTC in winter, and before it in summer.
+func TestPeriodThatSummerTimeWouldBreakIsRefused(t *testing.T) {
+	zone, err := time.LoadLocation("Europe/Berlin")
+	require.NoError(t, err)
+	for _, month := range []time.Month{time.January, time.July} {
+		if _, _, err := tickOfPeriod("24h", time.Date(2026, month, 5, 1, 30, 0, 0, zone)); err == nil || !strings.Contains(err.Error(), "--every day") {
+			t.Errorf("at 01:30 in %v: got %v, want to be told of --every day", month, err)
+		}
+		if _, _, err := tickOfPeriod("24h", time.Date(2026, month, 5, 4, 0, 0, 0, zone)); err != nil {
+			t.Errorf("at 04:00 in %v: got %v, want no error", month, err)
+		}
+	}
+}
