@@ -124,6 +124,9 @@ func (l *Lock) giveUp(overdue overdueError) {
 	}
 	go func() {
 		defer s.leave()
+		if stopWork := s.client.core.BeforeGiveUp.Load(); stopWork != nil {
+			(*stopWork)()
+		}
 		err := l.breakClaims(overdue.reason())
 		l.ticket.release(journal.Now)
 		decided()

@@ -15,6 +15,7 @@ import (
 	"log/slog"
 	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -51,6 +52,10 @@ type Core struct {
 	Store       kvstore.Config
 	Pending     Pending
 	HoldRenewer *lease.Renewer // renews the leases of holds while they wait, so that they cannot delay those of sessions
+
+	// BeforeGiveUp, if set, is called when a lock has ended at one of its limits, before others can have it.
+	// The command line waits there until it has killed its command.
+	BeforeGiveUp atomic.Pointer[func()]
 
 	ctx  context.Context // ends with Stop
 	stop context.CancelFunc

@@ -63,6 +63,24 @@
 // When the command is stopped by Ctrl-Z, fencelock takes the terminal back and stops,
 // too, so that the shell sees a stopped job. The lock is not renewed in the meantime.
 //
+// # Output as progress
+//
+// With [Config.Progress], fencelock has to notice output without changing how the command
+// behaves. Programs choose their buffering by whether they write to a terminal, so there
+// are two cases.
+//
+// A terminal is only observed. The command keeps the real one, so input, modes, sizes and
+// job control are not affected. The price is that whatever appears on that terminal counts,
+// whoever has written it. A pseudo-terminal in between could tell them apart, but would
+// have to relay all of the above, too.
+//
+// Anything else is replaced by a pipe, which fencelock copies. Observing would not do here:
+// many jobs append to one log file, and /dev/null shows no trace of a write. If standard
+// output and error are the same file, they share a pipe, which keeps their order. The rest
+// of the output is copied before the lock is released.
+//
+// While output waits for its reader, the command does not count as silent.
+//
 // # Guarantees and limits
 //
 //   - While fencelock runs, the group is dead before the lease can end.

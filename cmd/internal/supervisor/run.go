@@ -3,6 +3,8 @@
 package supervisor
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"sync"
@@ -27,6 +29,8 @@ type run struct {
 	keeper  *keeper
 	gate    *gate // the process of the command after open has returned
 	tty     *terminal
+	output  output
+	started bool // see Result
 	lost    bool // the lock was lost before the command ended
 	denied  bool // the group may not be signaled
 	stopped int  // see Result
@@ -37,20 +41,26 @@ type run struct {
 // released before that. Run may be called only once in a process.
 //
 // It returns ErrNotFound, ErrNotExecutable, or another error if the command could not be
-// started. In all these cases, nothing was run.
+// started. In all these cases, nothing was run. If the result says that it has started, an
+// error means that its status or some of its output is lost.
 func Run(cfg Config) (Result, error) {
 	r := &run{cfg: cfg, watch: watch{lock: cfg.Lock, grace: cfg.Grace}, tty: openTerminal()}
 	defer r.tty.close()
+	r.output.progress = cfg.Progress
+	started := r.output.excuseStart()
+	defer started()
 	err := r.launch()
 	if err == nil {
-		err = r.supervise()
+		err = r.supervise(started)
+		r.started = err == nil
 	}
 	status, waiting := r.finish()
+	draining := r.drain()
 	switch {
 	case r.lost: // then this is the reason for any other error
 		err = nil
 	case err == nil:
-		err = waiting
+		err = cmp.Or(waiting, draining)
 	}
 	return r.result(status), err
 }
@@ -60,7 +70,11 @@ func (r *run) launch() (err error) {
 	if r.keeper, err = startKeeper(); err != nil {
 		return fmt.Errorf("start the keeper: %w", err)
 	}
-	if r.gate, err = startGate(r.cfg); err != nil {
+	observed, err := r.output.observe(r.cfg)
+	if err != nil {
+		return fmt.Errorf("observe the output of the command: %w", err)
+	}
+	if r.gate, err = startGate(observed); err != nil {
 		return fmt.Errorf("start a process: %w", err)
 	}
 	r.tty.claim()
@@ -89,8 +103,8 @@ type change struct {
 
 // supervise opens the gate and returns when the whole group has ended. It returns an
 // error if the command could not be run. Signals are held back until the gate has become
-// the command, because the gate does not handle them.
-func (r *run) supervise() (err error) {
+// the command, because the gate does not handle them. At that moment, it calls started.
+func (r *run) supervise(started func()) (err error) {
 	changes, opened := make(chan change), make(chan error, 1)
 	var waiting sync.WaitGroup
 	waiting.Go(func() { reportChanges(int(r.gate.group), changes) })
@@ -105,6 +119,7 @@ func (r *run) supervise() (err error) {
 		select {
 		case err = <-opened:
 			opened, signals = nil, r.cfg.Signals
+			started()
 		case s := <-signals:
 			r.forward(s.(syscall.Signal))
 		case <-r.tty.resizes:
@@ -129,10 +144,14 @@ func (r *run) supervise() (err error) {
 // have arrived after a suspension.
 func (r *run) forward(s unix.Signal) {
 	r.look()
-	if s != unix.SIGUSR1 && s != unix.SIGUSR2 {
+	if asksToEnd(s) && !r.rest.left() {
 		r.stopped = int(s)
 	}
 	_ = r.gate.group.signal(s)
+}
+
+func asksToEnd(s os.Signal) bool {
+	return s == unix.SIGINT || s == unix.SIGTERM || s == unix.SIGHUP || s == unix.SIGQUIT
 }
 
 // reportChanges reports changes until the command has ended.
@@ -148,6 +167,10 @@ func reportChanges(pid int, changes chan<- change) {
 
 // look checks the lock, and terminates or kills the command if necessary.
 func (r *run) look() {
+	r.output.look()
+	if r.rest.left() {
+		r.output.excuse()
+	}
 	switch r.watch.look() {
 	case terminate:
 		r.lost = r.lost || !r.rest.left()
@@ -161,7 +184,7 @@ func (r *run) look() {
 	}
 }
 
-func (r *run) next() time.Duration { return min(r.watch.next(), r.rest.next()) }
+func (r *run) next() time.Duration { return min(r.watch.next(), r.rest.next(), r.output.next()) }
 
 // changed handles a change of the command's state.
 func (r *run) changed(c change) {
@@ -198,8 +221,39 @@ func (r *run) finish() (status syscall.WaitStatus, err error) {
 	return status, err
 }
 
+// drain waits until the rest of the output has been passed on, as the command would have waited for
+// its reader. After a signal or the loss of the lock, it waits only for restTime.
+func (r *run) drain() error {
+	drained := r.output.close()
+	if len(r.output.relays) == 0 {
+		return nil
+	}
+	ticker := time.NewTicker(lookEvery)
+	defer ticker.Stop()
+	hurry := r.lost || r.stopped != 0
+	var timeout <-chan time.Time
+	for {
+		r.output.excuse()
+		if timeout == nil && (hurry || r.cfg.Lock.Err() != nil) {
+			timeout = time.After(restTime)
+		}
+		select {
+		case err := <-drained:
+			return err
+		case <-timeout:
+			r.lost = r.lost || r.cfg.Lock.Err() != nil
+			return errors.New("some of the command's output is lost: it was not read in time")
+		case s := <-r.cfg.Signals:
+			hurry = hurry || asksToEnd(s)
+		case <-r.tty.stops:
+			r.tty.suspend()
+		case <-ticker.C:
+		}
+	}
+}
+
 func (r *run) result(status syscall.WaitStatus) Result {
-	result := Result{Code: status.ExitStatus(), Stopped: r.stopped, Notes: r.rest.notes}
+	result := Result{Started: r.started, Code: status.ExitStatus(), Stopped: r.stopped, Notes: r.rest.notes}
 	if status.Signaled() {
 		result.Code = 128 + int(status.Signal())
 	}

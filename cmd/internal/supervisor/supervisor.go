@@ -47,13 +47,18 @@ type Config struct {
 	// Signals are forwarded to the command. See [Forwarded].
 	Signals <-chan os.Signal
 
-	// These become the command's standard files. They are inherited, not copied through
-	// pipes.
+	// These become the command's standard files. Unless Progress is set, they are inherited,
+	// not copied through pipes.
 	Stdin, Stdout, Stderr *os.File
+
+	// Progress, unless it is nil, is called when the command has written to Stdout or Stderr, and
+	// while it cannot. It must not block, and must be safe for concurrent use.
+	Progress func()
 }
 
 // Result describes how a command has ended.
 type Result struct {
+	Started bool     // if not, nothing was run
 	Code    int      // the exit code, or 128+n if signal n killed the command
 	Lost    error    // why the lock was lost, or counted as lost, before the command ended; else nil
 	Stopped int      // the number of the last signal that asked the command to end and was forwarded; else 0

@@ -47,3 +47,23 @@ func foregroundOf(tty int) (group, error) {
 	of, err := unix.IoctlGetInt(tty, unix.TIOCGPGRP)
 	return group(of), err
 }
+
+// screen notices output on a terminal, by its modification time.
+type screen struct {
+	fd       int
+	modified unix.Timespec
+}
+
+func watchScreen(fd int) (*screen, error) { return &screen{fd: fd}, nil }
+
+// written reports whether there was output since the last call.
+func (s *screen) written() bool {
+	var stat unix.Stat_t
+	if err := unix.Fstat(s.fd, &stat); err != nil || stat.Mtim == s.modified {
+		return false
+	}
+	s.modified = stat.Mtim
+	return true
+}
+
+func (*screen) close() {}

@@ -76,3 +76,28 @@ func foregroundOf(tty int) (group, error) {
 	of, err := unix.IoctlGetUint32(tty, unix.TIOCGPGRP)
 	return group(of), err
 }
+
+// screen notices output on a terminal. After each write, the kernel wakes those who wait for the terminal to become writable,
+// and an edge-triggered epoll remembers that. The terminal's modification time would not do, because it advances only
+// every 8 s. Nor would inotify, which needs a permission that a user does not have after su.
+type screen struct{ fd, epoll int }
+
+func watchScreen(fd int) (*screen, error) {
+	epoll, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
+	if err != nil {
+		return nil, err
+	}
+	if err := unix.EpollCtl(epoll, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLOUT | unix.EPOLLET}); err != nil {
+		unix.Close(epoll)
+		return nil, err
+	}
+	return &screen{fd: fd, epoll: epoll}, nil
+}
+
+// written reports whether there was output since the last call.
+func (s *screen) written() bool {
+	n, _ := unix.EpollWait(s.epoll, make([]unix.EpollEvent, 1), 0)
+	return n > 0
+}
+
+func (s *screen) close() { unix.Close(s.epoll) }

@@ -67,6 +67,10 @@ func (o *lockOptions) addFlags(flags *pflag.FlagSet) {
 	flags.StringArrayVar(&o.labels, "label", nil, "KEY=VALUE to show with the lock; may be repeated")
 	flags.Var(&app.DurationValue{To: &o.grace}, "grace",
 		"time between SIGTERM and SIGKILL if the lock is being lost, at most a third of the TTL (default a fifth)")
+	flags.Var(&app.DurationValue{To: &o.limits.MaxSilence}, "max-silence",
+		"kill the command and give up the lock after this long without output, at least 1s (default: no limit)")
+	flags.Var(&app.DurationValue{To: &o.limits.MaxDuration}, "max-duration",
+		"kill the command and give up the lock after holding it this long, at least 1s (default: no limit)")
 	flags.VarP(&app.IntValue{To: &o.conflictCode, Max: 255}, "conflict-exit-code", "E", "exit code if somebody else holds the lock")
 }
 
@@ -150,6 +154,21 @@ COMMAND is killed at once. Signals go to the whole process group of COMMAND, inc
 processes that it leaves running in the background. They do not reach processes that run
 under sudo: write "sudo fencelock lock …", not "fencelock lock … sudo".
 
+A command that hangs keeps its lock, unless you set a limit: --max-silence on the time
+without output, or --max-duration on the whole run. At the limit, the process group of
+COMMAND gets SIGKILL, then the lock is given up, and the exit code is 123. What COMMAND
+has started elsewhere, such as a query, can go on: only a fence stops its writes.
+
+For --max-silence, progress is output on standard output or error. Writes with
+"fencelock kv" are not. The time in which output waits for a slow reader is not silence.
+
+  On a terminal, COMMAND keeps that terminal, and whatever appears there counts.
+
+  Otherwise COMMAND writes to a pipe, which fencelock copies at once until COMMAND has
+  ended. Many programs hold back their output if it does not go to a terminal, as under
+  cron, and then look silent while they work. Make them flush each line (python -u,
+  stdbuf -oL, grep --line-buffered), or print progress on standard error.
+
 Without COMMAND, fencelock prints the sequencer, and holds the lock until standard input
 ends or a signal arrives. For several locks, confirm with --no-command that none of the
 arguments is meant as a command.
@@ -157,13 +176,14 @@ arguments is meant as a command.
 Exit codes:
 
   COMMAND's own, or 128+n if signal n ended it
-  123   the lock was lost before COMMAND ended
+  123   the lock was lost, or given up at a limit, before COMMAND ended
   124   somebody else holds the lock (--wait, --try); -E changes this code
   125   fencelock failed or was used incorrectly
   126   COMMAND cannot be executed
   127   COMMAND was not found`
 
 const lockExample = `  fencelock lock nightly-report -- ./report.sh
+  fencelock lock --max-silence 5m mirror -- rsync -av src/ dst/
   fencelock lock accounts/1 accounts/2 -- ./transfer.sh
   fencelock lock --any phones/1 phones/2 -- sh -c './test.sh "$FENCELOCK_LOCK"'
   fencelock lock --shared catalogue -- ./export.sh

@@ -78,7 +78,7 @@ func acquire(ctx context.Context, a *app.App, c *client.Client, p *lockPlan) (*h
 
 // lock takes the locks, or the permit.
 func (p *lockPlan) lock(ctx context.Context, c *client.Client) (*holding, error) {
-	req := client.Request{Names: p.names, Limit: p.limit, Try: p.try}
+	req := client.Request{Names: p.names, Limit: p.limit, Try: p.try, MaxSilence: p.limits.MaxSilence, MaxDuration: p.limits.MaxDuration}
 	switch {
 	case p.anyOne:
 		return p.lockAny(ctx, c, recipe.Pool{Names: req.Names, Try: req.Try, MaxSilence: req.MaxSilence, MaxDuration: req.MaxDuration})

@@ -29,6 +29,7 @@ type lockOptions struct {
 	noCommand    bool
 	labels       []string
 	grace        time.Duration
+	limits       keys.Limits
 	conflictCode int
 }
 
@@ -46,6 +47,7 @@ type lockPlan struct {
 	wait         time.Duration // 0: no limit, unless try is set
 	grace        time.Duration // negative: use the default
 	conflictCode int           // the exit code if somebody else holds the lock
+	limits       keys.Limits
 	command      *supervisor.Command
 
 	job   *job.Job // the tick that once runs; nil for lock
@@ -76,6 +78,7 @@ func (o *lockOptions) plan(a *app.App, cmd *cobra.Command, names, command []stri
 		wait:         o.wait,
 		grace:        -1,
 		conflictCode: o.conflictCode,
+		limits:       o.limits,
 	}
 	if cmd.Flags().Changed("grace") {
 		if err := supervisor.CheckGrace(o.grace, cfg.Client.TTL); err != nil {
@@ -179,6 +182,12 @@ func (o *lockOptions) check(cmd *cobra.Command, names, command []string) error {
 		return app.Usagef(cmd, "%d names: --shared and --limit take one; several locks are held exclusively", len(names))
 	case o.noCommand && len(command) > 0:
 		return app.Usagef(cmd, "--no-command holds locks without a command; omit either the flag or the command")
+	case o.limits.MaxSilence > 0 && len(command) == 0:
+		return app.Usagef(cmd, "--max-silence needs a command, whose output is the progress; without one, use --max-duration")
+	case o.limits.MaxSilence > 0 && o.limits.MaxSilence < keys.MinLimit:
+		return app.Usagef(cmd, "--max-silence %v: want at least %v, or 0 for no limit", o.limits.MaxSilence, keys.MinLimit)
+	case o.limits.MaxDuration > 0 && o.limits.MaxDuration < keys.MinLimit:
+		return app.Usagef(cmd, "--max-duration %v: want at least %v, or 0 for no limit", o.limits.MaxDuration, keys.MinLimit)
 	}
 	return nil
 }
@@ -225,6 +234,18 @@ func resolve(a *app.App, command []string) (*supervisor.Command, error) {
 		return nil, commandError(err)
 	}
 	return &found, nil
+}
+
+// limitFlags returns the flags that have set the limits.
+func (p *lockPlan) limitFlags() string {
+	var flags []string
+	if p.limits.MaxSilence > 0 {
+		flags = append(flags, "--max-silence")
+	}
+	if p.limits.MaxDuration > 0 {
+		flags = append(flags, "--max-duration")
+	}
+	return strings.Join(flags, " or ")
 }
 
 // String names the locks in messages.

@@ -17,8 +17,13 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/supervisor"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 )
+
+// killTime is how long a lock that has reached a limit waits for the end of the command's process group. A process
+// that hangs in the kernel, or runs under sudo, must not keep the lock for ever.
+const killTime = 3 * time.Second
 
 // runCommand runs the command, and releases the lock when the command has ended. It writes
 // nothing before that, because standard error may block.
@@ -38,7 +43,15 @@ func (h *holding) supervise(a *app.App, signals <-chan os.Signal) (supervisor.Re
 	if err != nil {
 		return supervisor.Result{}, err
 	}
-	return supervisor.Run(supervisor.Config{
+	ended := make(chan struct{})
+	defer close(ended)
+	core.Of(h.client).BeforeGiveUp.Store(new(func() {
+		select {
+		case <-ended:
+		case <-time.After(killTime):
+		}
+	}))
+	cfg := supervisor.Config{
 		Command: *h.plan.command,
 		Env:     h.environment(a.Env),
 		Lock:    h.Lock,
@@ -47,12 +60,18 @@ func (h *holding) supervise(a *app.App, signals <-chan os.Signal) (supervisor.Re
 		Stdin:   files[0],
 		Stdout:  files[1],
 		Stderr:  files[2],
-	})
+	}
+	if h.plan.limits.MaxSilence > 0 {
+		cfg.Progress = h.Progress
+	}
+	return supervisor.Run(cfg)
 }
 
 // exit returns the command's exit code, unless the lock was lost or err has kept the command from running.
 func (h *holding) exit(code int, lost, err error) error {
 	switch {
+	case errors.Is(lost, client.ErrOverdue):
+		return h.lostError(lost, "the command was killed at its limit ("+h.plan.limitFlags()+"), and its work may be incomplete")
 	case lost != nil:
 		return h.lostError(lost, "the command was terminated, and its work may be incomplete")
 	case err != nil:
@@ -87,7 +106,7 @@ func (h *holding) keep(a *app.App, signals <-chan os.Signal) error {
 }
 
 func (h *holding) lostError(lost error, consequence string) error {
-	if !errors.As(lost, new(*fencing.BrokenError)) {
+	if !errors.As(lost, new(*fencing.BrokenError)) && !errors.Is(lost, client.ErrOverdue) {
 		if broken := h.findBreak(); broken != nil {
 			lost = fmt.Errorf("%w: %w", client.ErrLost, broken)
 		}
