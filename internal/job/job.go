@@ -29,6 +29,9 @@ var (
 
 	// ErrInterrupted is matched by a result that Finish records as an interruption, and not as a failure.
 	ErrInterrupted = errors.New("interrupted")
+
+	// ErrNeverRan is matched by a result that Finish records as a failure that has not used up the tick, even with AtMostOnce.
+	ErrNeverRan = errors.New("nothing was run")
 )
 
 // Job names one tick of a scheduled job. Its fields are explained at recipe.Job.
@@ -146,6 +149,9 @@ func Finish(ctx context.Context, records *kv.KV, result error) (run Run, _ error
 		default:
 			run.Outcome = keys.Succeeded
 		}
+		if errors.Is(result, ErrNeverRan) {
+			run.NeverRan, run.AtMostOnce = true, false
+		}
 		run.Ended = now()
 		if run.Outcome == keys.Succeeded {
 			run.LastSuccess = run.Ended
@@ -188,7 +194,7 @@ func (j Job) decide(record []byte) (last keys.Run, skip bool, err error) {
 		cure := fmt.Sprintf("fencelock lock %[1]s -- fencelock kv del %[1]s %[2]s", j.Name, keys.RunKey)
 		return keys.Run{}, false, fmt.Errorf("job %q: %w: %w; if that is a mistake, run %q", j.Name, ErrInvalidTick, err, cure)
 	}
-	final := last.Outcome == keys.Succeeded || last.AtMostOnce || j.AtMostOnce
+	final := last.Outcome == keys.Succeeded || last.AtMostOnce || j.AtMostOnce && !last.NeverRan
 	return last, j.Tick.Before(last.Tick) || j.Tick.Equal(last.Tick) && final, nil
 }
 

@@ -46,7 +46,8 @@ type Run struct {
 	Started    time.Time     `json:"started"`
 	Ended      time.Time     `json:"ended,omitzero"`
 	Outcome    Outcome       `json:"outcome"`
-	Error      string        `json:"error,omitempty"` // why it has failed or was interrupted
+	Error      string        `json:"error,omitempty"`     // why it has failed or was interrupted
+	NeverRan   bool          `json:"never_ran,omitempty"` // it has failed before its work could begin
 
 	// These are about the job, and each run takes them over from the one before.
 	FirstStarted time.Time `json:"first_started,omitzero"` // when its first run started

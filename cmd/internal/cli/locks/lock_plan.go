@@ -52,6 +52,8 @@ type lockPlan struct {
 
 	job   *job.Job // the tick that once runs; nil for lock
 	quiet bool     // say nothing about the wait, or about a tick that has succeeded elsewhere
+
+	trustExitCode bool // once takes exit code 0 for a success even after a signal
 }
 
 // plan checks the arguments, the flags and the configuration.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"strconv"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -29,6 +30,7 @@ type onceOptions struct {
 	tick       string
 	atMostOnce bool
 	quiet      bool
+	trust      bool
 }
 
 // NewOnceCommand returns "fencelock once".
@@ -53,6 +55,7 @@ func NewOnceCommand(a *app.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
+			p.trustExitCode = o.trust
 			p.job = &job.Job{Name: names[0], Tick: tick, AtMostOnce: o.atMostOnce}
 			p.quiet = o.quiet
 			if !p.try && p.wait == 0 {
@@ -67,6 +70,7 @@ func NewOnceCommand(a *app.App) *cobra.Command {
 	flags.StringVar(&o.every, "every", "", `the job runs once in each `+"`PERIOD`"+`: a duration such as 5m or 1h, or "day"`)
 	flags.StringVar(&o.tick, "tick", "", "the time for which the run is scheduled, such as 2026-01-31T02:00:00Z")
 	flags.BoolVar(&o.atMostOnce, "at-most-once", false, "nobody tries the tick again if its run fails or is interrupted")
+	flags.BoolVar(&o.trust, "trust-exit-code", false, "exit code 0 is a success even after fencelock has forwarded a signal such as SIGTERM")
 	flags.BoolVarP(&o.quiet, "quiet", "q", false, "say nothing about waiting, or about a tick that has already succeeded")
 	return cmd
 }
@@ -142,16 +146,21 @@ func (h *holding) runJob(a *app.App, signals <-chan os.Signal) error {
 
 	result, failure := h.supervise(a, signals)
 	notes = result.Notes
-	if result.Code == 0 && result.Stopped != 0 { // it may have stopped halfway
-		result.Code = 128 + result.Stopped
-	}
 	exit := h.exit(result.Code, result.Lost, failure)
 	if result.Lost != nil { // the run stays interrupted: a command may well exit with 0 on SIGTERM
 		return exit
 	}
 
-	if failure == nil && result.Code != 0 {
+	switch {
+	case !result.Started:
+		failure = fmt.Errorf("%w: %w", job.ErrNeverRan, failure)
+	case failure != nil:
+	case result.Code != 0:
 		failure = fmt.Errorf("exit code %d", result.Code)
+	case result.Stopped != 0 && !h.plan.trustExitCode:
+		failure = fmt.Errorf("%w: the command exited with 0 after a signal (%v)", job.ErrInterrupted, syscall.Signal(result.Stopped))
+		const advice = "it may have done only part of its work; if it always finishes before it exits with 0, pass --trust-exit-code"
+		exit = &app.ExitError{Code: 128 + result.Stopped, Err: fmt.Errorf("%v: %w; %s", h.plan, failure, advice)}
 	}
 	_, err = h.record(a, signals, func(ctx context.Context) (job.Run, error) { return job.Finish(ctx, h.KV(), failure) })
 	switch {
@@ -216,12 +225,16 @@ must be in the same zone, that of their crontab; set TZ if they are not.
 A tick expires: if the lock or the cluster is not to be had within one period, or within an
 hour with --tick, fencelock fails with a message. --wait changes that time.
 
-Exit code 0 of COMMAND is a success, unless fencelock has forwarded a signal such as SIGTERM
-to it: that counts as 128 plus the signal. Once a success is recorded, the tick never
-starts again. Nor does a tick start after a later one has.
+Exit code 0 of COMMAND is a success. Once a success is recorded, the tick never starts
+again. Nor does a tick start after a later one has.
+
+But if fencelock has forwarded SIGTERM, SIGINT, SIGHUP or SIGQUIT, COMMAND may have stopped
+halfway: the run counts as interrupted, and the exit code is 128 plus the signal. Pass
+--trust-exit-code if COMMAND exits with 0 only when its work is done. A run that is past
+--max-silence or --max-duration never succeeds.
 
 If COMMAND fails, or its host dies before the success is recorded, the next host tries the
-same tick. With --at-most-once, none does.
+same tick. With --at-most-once, none does, unless COMMAND could not even be started.
 If the outcome cannot be recorded, because the cluster is away or its store is full,
 fencelock says so, and keeps trying while the lock lasts or until it gets a signal.
 
@@ -229,8 +242,9 @@ A runner that is paused for longer than --ttl can overlap its successor: when it
 COMMAND goes on until fencelock notices. Only a fence stops its writes, so pass
 FENCELOCK_SEQUENCER to whatever COMMAND writes to.
 
-Waiting, signals, the loss of the lock and the environment of COMMAND are as described in
+Waiting, signals, limits, the loss of the lock and the environment of COMMAND are as in
 "fencelock lock --help". COMMAND also gets FENCELOCK_TICK, such as 2026-01-31T02:00:00Z.
+Under cron, many programs buffer their output, and --max-silence sees only what they flush.
 
 A host that skips the tick says on standard error who ran it, when, and with what outcome.
 cron mails all output: with --quiet, waiting and a skip with exit code 0 print nothing.
@@ -241,7 +255,7 @@ Exit codes:
   COMMAND's own if it has failed here, or 128+n if signal n ended it
   121   skipped: a later tick has started, and this one may never have run
   122   skipped: the tick has failed or was interrupted, and runs at most once
-  123   the lock was lost before the outcome was recorded
+  123   the lock was lost or reached a limit before the outcome was recorded
   124   the tick has expired, or --try has found the lock held; -E changes this code
   125   fencelock failed, found no cluster in time, or was used incorrectly
   126   COMMAND cannot be executed

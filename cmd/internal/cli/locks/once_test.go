@@ -132,10 +132,6 @@ func TestOnceAfterAFailure(t *testing.T) {
 	c.once(monday, "exit 7").Wait(7)
 	c.wantOutcome(keys.Failed)
 	c.once(monday, "kill -9 $$").Wait(128 + 9)
-	script := t.TempDir() + "/script"
-	require.NoError(t, os.WriteFile(script, []byte("#!/no/such/shell\n"), 0o700))
-	clitest.Start(t, c.Endpoint(0), "once", "job", "--tick", monday, "--", script).Wait(exitNoSuchCommand)
-	c.wantOutcome(keys.Failed)
 	c.once(monday, "true").Wait(app.ExitOK)
 	c.wantOutcome(keys.Succeeded)
 
@@ -172,8 +168,33 @@ func TestOnceIsStopped(t *testing.T) {
 	c := newCron(t)
 	runner := c.once(monday, untilTerm)
 	runner.Line()
-	runner.Stop(syscall.SIGTERM, 128+int(syscall.SIGTERM))
+	require.NoError(t, runner.Cmd.Process.Signal(syscall.SIGTERM))
+	runner.Wait(128+int(syscall.SIGTERM), "interrupted: the command exited with 0 after a signal", "--trust-exit-code")
+	c.wantOutcome(keys.Interrupted)
+
+	runner = c.once(monday, untilTerm, "--trust-exit-code")
+	runner.Line()
+	runner.Stop(syscall.SIGTERM, app.ExitOK)
+	c.wantOutcome(keys.Succeeded)
+}
+
+func TestOncePastItsLimit(t *testing.T) {
+	t.Parallel()
+	c := newCron(t)
+	c.once(monday, untilTerm, "--max-silence", "1s", "--trust-exit-code").Wait(exitLost, "after 1s without progress")
+	c.wantOutcome(keys.Interrupted)
+}
+
+// Only exec finds out that the script's interpreter is missing, after the start of the run has been recorded.
+func TestOnceThatNeverRanKeepsItsTick(t *testing.T) {
+	t.Parallel()
+	c := newCron(t)
+	script := t.TempDir() + "/script"
+	require.NoError(t, os.WriteFile(script, []byte("#!/no/such/shell\n"), 0o700))
+	clitest.Start(t, c.Endpoint(0), "once", "job", "--tick", monday, "--at-most-once", "--", script).Wait(exitNoSuchCommand)
 	c.wantOutcome(keys.Failed)
+	c.once(monday, "exit 127", "--at-most-once").Wait(127) // this one has run
+	c.once(monday, mustNotRun, "--at-most-once").Wait(exitNotRetried)
 }
 
 func TestOnceLosesItsLock(t *testing.T) {
