@@ -162,12 +162,11 @@ has started elsewhere, such as a query, can go on: only a fence stops its writes
 For --max-silence, progress is output on standard output or error. Writes with
 "fencelock kv" are not. The time in which output waits for a slow reader is not silence.
 
-  On a terminal, COMMAND keeps that terminal, and whatever appears there counts.
-
-  Otherwise COMMAND writes to a pipe, which fencelock copies at once until COMMAND has
-  ended. Many programs hold back their output if it does not go to a terminal, as under
-  cron, and then look silent while they work. Make them flush each line (python -u,
-  stdbuf -oL, grep --line-buffered), or print progress on standard error.
+If the output goes to a terminal, COMMAND keeps that terminal, and whatever appears there
+counts. Otherwise, it writes to a pipe, which fencelock copies without delay. Many programs
+hold back their output if it does not go to a terminal, as under cron, and then look silent
+while they work. Make them flush each line (python -u, stdbuf -oL, grep --line-buffered),
+or print progress on standard error.
 
 Without COMMAND, fencelock prints the sequencer, and holds the lock until standard input
 ends or a signal arrives. For several locks, confirm with --no-command that none of the
