@@ -11,13 +11,13 @@ import (
 // Run is a run of a scheduled job.
 type Run struct {
 	Tick       time.Time     `json:"tick" doc:"The time for which the run was scheduled."`
-	Outcome    keys.Outcome  `json:"outcome" enum:"running,succeeded,failed,interrupted" doc:"A run is interrupted if its lock ends before it records an outcome."`
+	Outcome    keys.Outcome  `json:"outcome" enum:"running,succeeded,failed,interrupted" doc:"A run is interrupted if its lock ends before it records an outcome, or a signal stops its command."`
 	Owner      string        `json:"owner" doc:"The owner of the lock under which it ran."`
 	Token      fencing.Token `json:"token" doc:"The fencing token with which it ran."`
 	AtMostOnce bool          `json:"at_most_once" doc:"Whether the tick is not tried again after a failure or an interruption."`
 	Started    time.Time     `json:"started" doc:"When it started, by the clock of the process that recorded it."`
-	DurationMS *int64        `json:"duration_ms,omitempty" doc:"How long it took. Absent unless it has succeeded or failed."`
-	Error      string        `json:"error,omitempty" doc:"Why it has failed."`
+	DurationMS *int64        `json:"duration_ms,omitempty" doc:"How long it took. Absent unless it has recorded its outcome."`
+	Error      string        `json:"error,omitempty" doc:"Why it has not succeeded."`
 }
 
 // RunOf describes a run.
