@@ -437,14 +437,14 @@ components:
           description: Whether the tick is not tried again after a failure or an interruption.
           type: boolean
         duration_ms:
-          description: How long it took. Absent unless it has succeeded or failed.
+          description: How long it took. Absent unless it has recorded its outcome.
           format: int64
           type: integer
         error:
-          description: Why it has failed.
+          description: Why it has not succeeded.
           type: string
         outcome:
-          description: A run is interrupted if its lock ends before it records an outcome.
+          description: A run is interrupted if its lock ends before it records an outcome, or a signal stops its command.
           enum:
             - running
             - succeeded
