@@ -1541,6 +1541,22 @@ paths:
             type:
               - array
               - "null"
+        - description: Seconds without progress after which you will give the lock up. Only shown, not enforced.
+          explode: false
+          in: query
+          name: max_silence
+          schema:
+            description: Seconds without progress after which you will give the lock up. Only shown, not enforced.
+            format: double
+            type: number
+        - description: Seconds after which you will give the lock up in any case. Only shown, not enforced.
+          explode: false
+          in: query
+          name: max_duration
+          schema:
+            description: Seconds after which you will give the lock up in any case. Only shown, not enforced.
+            format: double
+            type: number
       responses:
         "200":
           content:

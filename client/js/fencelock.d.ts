@@ -27,6 +27,9 @@ export class LostError extends FencelockError {
   readonly completed: boolean
 }
 
+/** The lock was given up at maxSilence or maxDuration. Find out why the work hung. */
+export class OverdueError extends LostError {}
+
 /** A transaction or record operation was refused, and wrote nothing. Take the lock again. */
 export class StaleError extends FencelockError {}
 
@@ -81,6 +84,14 @@ export interface WaitOptions extends ClaimOptions {
   timeout?: number
   /** Ends the wait, and rejects with the signal's reason. It has no effect after the wait. */
   signal?: AbortSignal
+  /**
+   * Seconds that the work may go without progress, at least 1; by default, there is no limit.
+   * Progress is a write by this process behind the fence, or a call of progress. At the limit, the
+   * lock is lost with OverdueError, and goes to the next holder even if the work goes on.
+   */
+  maxSilence?: number
+  /** Like maxSilence, but the seconds count from the grant, whatever the progress. */
+  maxDuration?: number
 }
 
 export interface ExclusiveOptions extends WaitOptions {
@@ -184,6 +195,9 @@ export function acquire(name: string, options: AcquireOptions): Promise<Hold & R
  * the tick is left out, and with UncertainError if its success may not have been recorded. Inside
  * a fenced transaction, it rejects with FenceError. So it does, and records a failure, if the last
  * fenced transaction of work was rolled back.
+ *
+ * If work returns while it has the lock, it has succeeded, so work that stops early must throw. A
+ * run that has reached maxSilence or maxDuration never succeeds.
  */
 export function once<T>(
   name: string,
@@ -216,6 +230,11 @@ export interface Hold {
   readonly held: boolean
   /** Throws LostError unless the lock is held. It sends no request. */
   check(): void
+  /**
+   * Reports that the work has advanced, so that maxSilence begins anew. It sends no request, and
+   * does nothing if the lock has no such limit, or has ended.
+   */
+  progress(): void
 }
 
 export interface Releasable {

@@ -11,15 +11,16 @@
 // inside the package, all durations are in milliseconds.
 //
 // Threads. One worker thread renews all sessions of the process, on its own sockets, and writes
-// their deadlines to shared memory. It also ends them when the process exits. Everything else
-// happens in the caller's thread. No socket or timer keeps the process alive, except through
-// keepAlive, while the caller awaits something.
+// their deadlines to shared memory. It also gives up locks whose work is overdue, and ends the
+// sessions when the process exits. Everything else happens in the caller's thread. No socket or
+// timer keeps the process alive, except through keepAlive, while the caller awaits something.
 //
 //   lib/client.js     the calls that take locks
 //   lib/options.js    checks their arguments, and a client's settings
 //   lib/context.js    notices code that waits for its own lock
 //   lib/acquire.js    waits in a lock's queue
 //   lib/lock.js       a lock that is held
+//   lib/limits.js     its limits on silence and duration
 //   lib/records.js    the records behind it
 //   lib/runs.js       jobs that run once per tick
 //   lib/sql.js        the fence in a database, with block.js, guards.js, dialects.js and drivers.js

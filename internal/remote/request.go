@@ -59,6 +59,9 @@ type Request struct {
 	Owner  string // default Config.Owner
 	Reason string // of a hold, for people; empty if a running program renews it
 	Labels map[string]string
+
+	// Limits are shown with the claim. It is the caller that keeps them, by breaking its own claim.
+	Limits keys.Limits
 }
 
 // IsHold reports whether the request opens a session of its own.
@@ -85,7 +88,7 @@ func (r Request) check() error {
 	case r.Mode != keys.Permit && r.Limit != 0:
 		return fmt.Errorf("lock %q: only a semaphore has a limit: set the mode to %q", r.Name, keys.Permit)
 	}
-	return nil
+	return r.Limits.Check()
 }
 
 // request is a Request during one call.
@@ -229,6 +232,7 @@ func (r *request) claimValue() keys.ClaimValue {
 	value.Owner = cmp.Or(r.Owner, value.Owner)
 	value.Seal = r.session.sealAt
 	value.Request = r.Number
+	value.Limits = r.Limits
 	value.Tentative = r.Wait == 0 && r.repeatable()
 	if r.IsHold() {
 		value.Kind, value.Reason = keys.KindHold, r.Reason

@@ -18,6 +18,7 @@ const WITHDRAW_WAIT = 1000 // after that, the claim is withdrawn in the backgrou
  */
 export async function acquireClaim({ transport, sessions, warn, closed }, target) {
   const { name, ttl, timeout, signal, shared, owner, labels } = target
+  const limits = { max_silence: target.maxSilence, max_duration: target.maxDuration }
   const trying = new Scope([signal, closed], Math.max(timeout * 1000, MIN_TRY))
   const waiting = new Scope([signal, closed], timeout * 1000)
   const outage = reportOutage(name, warn)
@@ -33,7 +34,7 @@ export async function acquireClaim({ transport, sessions, warn, closed }, target
       const wait = locked ? POLL_SECONDS : 0
       const request = {
         method: "POST",
-        query: { ...claim.query, wait, shared: shared || undefined, owner, labels },
+        query: { ...claim.query, ...limits, wait, shared: shared || undefined, owner, labels },
         wait: wait * 1000,
         expect: (response) => response.json?.sequencer,
       }
@@ -51,7 +52,7 @@ export async function acquireClaim({ transport, sessions, warn, closed }, target
         claim = undefined // the place in the queue is lost, but nothing relied on it yet
       } else if (response.ok) {
         signal?.throwIfAborted()
-        claim.sequencer = response.json.sequencer
+        claim.granted(response.json.sequencer, target)
         return claim
       } else if (response.status === 423 && wait > 0) {
         locked = response

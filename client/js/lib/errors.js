@@ -13,6 +13,10 @@ export class LostError extends FencelockError {
   completed = false
 }
 
+export class OverdueError extends LostError {
+  name = "OverdueError"
+}
+
 export class StaleError extends FencelockError {
   name = "StaleError"
 }

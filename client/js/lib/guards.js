@@ -3,7 +3,7 @@
 import { fenceCode, isConflict } from "./dialects.js"
 import { textOf } from "./drivers.js"
 import { ConflictError, FenceError, FenceLostError, FencelockError } from "./errors.js"
-import { LostError, StaleError } from "./errors.js"
+import { StaleError } from "./errors.js"
 import { Sequencer } from "./sequencer.js"
 import { Scope, atMost, keepAlive } from "./time.js"
 
@@ -35,6 +35,7 @@ function guardOf(lock) {
 
 // Asks the cluster whether a claim holds, and reports whether it is known to have ended.
 async function isLost(claim) {
+  if (!claim.alive()) return true
   await keepAlive(atMost(EXPLAIN_WAIT, claim.verify())).catch(() => {})
   return claim.signal.aborted
 }
@@ -48,7 +49,7 @@ export async function explainFailure(claims, cause) {
   for (const claim of claims) {
     if (claim && (await isLost(claim))) {
       const message = `${claim.signal.reason.message} (the work failed: ${cause?.message ?? cause})`
-      return new LostError(message, { cause })
+      return claim.lostError(message, cause)
     }
   }
   return cause

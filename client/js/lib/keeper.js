@@ -1,5 +1,6 @@
 // The keeper renews sessions in a worker thread, so that a busy event loop does not lose its locks,
 // and so that they can be released in the "exit" event, where this thread can no longer do I/O.
+// It also gives up the locks whose work is overdue; see limits.js.
 
 import { MessageChannel, Worker, receiveMessageOnPort } from "node:worker_threads"
 import { serve } from "./renewals.js"
@@ -65,6 +66,16 @@ class Keeper {
   keep(session, listener) {
     this.#listeners.set(session.id, listener)
     this.#port.postMessage({ type: "keep", ...session })
+  }
+
+  /** Enforces the limits of a claim. Its session's listener may get overdue, and then given-up. */
+  enforce(id, claim) {
+    this.#port.postMessage({ type: "enforce", id, claim })
+  }
+
+  /** Reports that the signal of a claim with limits has been aborted. */
+  ended(id, number) {
+    this.#port.postMessage({ type: "ended", id, number })
   }
 
   /** Stops renewing a session, and ends it. */

@@ -16,6 +16,7 @@ export async function release(claim) {
 
 /** Throws unless the claim has held until now. completed says that its work is known to be done. */
 export async function confirm(claim, completed) {
+  claim.stopLimits()
   try {
     claim.check()
     await keepAlive(claim.verify())
@@ -38,11 +39,15 @@ export class Hold {
   }
 
   get held() {
-    return !this.signal.aborted && this.#claim.session.alive()
+    return this.#claim.alive()
   }
 
   check() {
     this.#claim.check()
+  }
+
+  progress() {
+    this.#claim.progress()
   }
 
   release() {

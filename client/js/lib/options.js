@@ -9,6 +9,7 @@ const DEFAULT_TTL = 15
 const MAX_TTL = 60
 const MAX_NAME = 255 // bytes
 const MAX_LIMIT = 10_000
+const MAX_SECONDS = 1_000_000_000 // of maxSilence and maxDuration
 
 // What a template makes of an object, of a Date in the local time zone, and of a missing value.
 const ACCIDENTAL_NAME =
@@ -17,7 +18,7 @@ const ACCIDENTAL_NAME =
 const ISOLATION_LEVELS = ["read committed", "repeatable read", "serializable"]
 
 const CLAIM_DEFAULTS = ["ttl", "owner", "labels"]
-export const WAIT_OPTIONS = [...CLAIM_DEFAULTS, "timeout", "signal"]
+export const WAIT_OPTIONS = [...CLAIM_DEFAULTS, "timeout", "signal", "maxSilence", "maxDuration"]
 
 /** Returns a client's settings: those of its transport, the defaults of its locks, and warn. */
 export function parseSettings(options = {}) {
@@ -120,7 +121,19 @@ export function parseTarget(name, options = {}, defaults, allowed) {
     throw new TypeError("signal must be an AbortSignal")
   }
   const labels = formatLabels(defaults.labels, options.labels)
-  return { name, ttl, owner, timeout, shared, signal, labels, limit: checkLimit(options.limit) }
+  const limit = checkLimit(options.limit)
+  const maxSilence = checkSeconds("maxSilence", options.maxSilence)
+  const maxDuration = checkSeconds("maxDuration", options.maxDuration)
+  return { name, ttl, owner, timeout, shared, signal, labels, limit, maxSilence, maxDuration }
+}
+
+function checkSeconds(option, seconds) {
+  if (seconds === undefined || seconds === 0) return undefined
+  if (typeof seconds === "number" && seconds >= 1 && seconds <= MAX_SECONDS) return seconds
+  throw new RangeError(
+    `${option} must be a number of seconds from 1 to ${MAX_SECONDS}, not ${seconds}: ` +
+      "for no limit, leave it out",
+  )
 }
 
 function checkName(name) {

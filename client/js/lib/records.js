@@ -35,12 +35,14 @@ export class Records {
       // The member may hang up on it, which would look like a lost answer.
       throw new FencelockError(`the value of ${key} is larger than 1 MiB`)
     }
-    return this.#enqueue(() => this.#write(key, body))
+    await this.#enqueue(() => this.#write(key, body))
+    this.#claim.progress()
   }
 
   async delete(key) {
     checkKey(key)
-    return this.#enqueue(() => this.#write(key, undefined))
+    await this.#enqueue(() => this.#write(key, undefined))
+    this.#claim.progress()
   }
 
   #enqueue(operation) {

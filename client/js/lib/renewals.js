@@ -1,9 +1,13 @@
-// The keeper's side of its channel: renews sessions, and ends them. See keeper.js for the other.
+// The keeper's side of its channel: renews sessions, enforces the limits of their claims, and ends
+// them. See keeper.js for the other.
 
-import { Deadline, Scope, sleep } from "./time.js"
+import { Watchdog } from "./limits.js"
+import { Deadline, Scope, WATCH_INTERVAL, atMost, sleep } from "./time.js"
 import { Transport } from "./transport.js"
 
 const CLOSE_TIMEOUT = 5000
+const ABORT_WAIT = 200 // for the event loop to abort the signal of a claim that is overdue
+const GIVE_UP_WAIT = 1500 // for the breaks of such claims, before their session is ended
 
 /** Carries out the messages that arrive at a port. */
 export function serve(port) {
@@ -12,6 +16,12 @@ export function serve(port) {
     keep(session) {
       const report = (event) => port.postMessage({ id: session.id, ...event })
       renewers.set(session.id, new Renewer(session, report))
+    },
+    enforce({ id, claim }) {
+      renewers.get(id)?.enforce(claim)
+    },
+    ended({ id, number }) {
+      renewers.get(id)?.ended(number)
     },
     async close({ id }) {
       await renewers.get(id)?.close()
@@ -35,6 +45,8 @@ class Renewer {
   #transport
   #report
   #scope = new Scope()
+  #limited = new Map() // by the number of each claim with limits: { held, enforced }
+  #breaks = new Scope() // it outlasts #scope by up to GIVE_UP_WAIT
   #closed
 
   constructor({ id, ttl, deadline, transport }, report) {
@@ -87,6 +99,38 @@ class Renewer {
     }
   }
 
+  /** Watches the limits of a claim until it has ended, and breaks it if it reaches one. */
+  enforce(claim) {
+    const held = new Scope([this.#scope.signal])
+    const enforced = this.#enforce(claim, held.signal).finally(() => {
+      held.abort()
+      this.#limited.delete(claim.number)
+    })
+    this.#limited.set(claim.number, { held, enforced })
+  }
+
+  ended(number) {
+    this.#limited.get(number)?.held.abort()
+  }
+
+  async #enforce({ number, shared, path, query }, held) {
+    const watchdog = new Watchdog(shared)
+    while (!held.aborted && watchdog.left() > 0) {
+      await sleep(Math.min(watchdog.left(), WATCH_INTERVAL), held)
+    }
+    const reason = watchdog.overdue()
+    if (!reason) return
+    this.#report({ type: "overdue", number })
+    await sleep(ABORT_WAIT, held)
+    // After a long pause, the session has ended first.
+    if (this.#deadline.remaining() > 0) {
+      const expect = (response) => response.json?.token
+      const request = { method: "POST", path, query: { ...query, reason }, expect }
+      await this.#transport.request(request, this.#breaks.signal).catch(() => {})
+    }
+    this.#report({ type: "given-up", number })
+  }
+
   /** Stops renewing, and ends the session. If no member answers, it expires. */
   close() {
     this.#scope.abort()
@@ -95,6 +139,10 @@ class Renewer {
   }
 
   async #end() {
+    // A program often ends as soon as its work is overdue: record the reason first.
+    const enforced = [...this.#limited.values()].map((claim) => claim.enforced)
+    await atMost(GIVE_UP_WAIT, Promise.all(enforced))
+    this.#breaks.abort()
     const scope = new Scope([], CLOSE_TIMEOUT)
     const request = { method: "DELETE", path: this.#path, expect: () => true }
     await this.#transport.request(request, scope.signal).catch(() => {})

@@ -29,18 +29,21 @@ export async function runOnce(claim, tick, atMostOnce, work) {
     throw new SkippedError(`${claim.name}: ${started.detail}`)
   }
   if (!started.ok) throw errorOf(claim, started)
+  claim.progress()
 
   let value
   try {
     value = await work()
   } catch (error) {
-    const text = String(error?.message ?? error).slice(0, MAX_ERROR)
+    claim.stopLimits()
+    const text = String(error?.message || error).slice(0, MAX_ERROR)
     // If this fails, the run counts as interrupted, which has the same consequences.
-    await send(claim, "PUT", { outcome: "failed", error: text }).catch(() => {})
+    if (claim.alive()) await send(claim, "PUT", { outcome: "failed", error: text }).catch(() => {})
     throw error
   }
 
-  if (!claim.session.alive() || claim.signal.aborted) throw claim.lostAfterWork()
+  claim.stopLimits()
+  if (!claim.alive()) throw claim.lostAfterWork()
   const uncertain = (cause) => {
     const message = `${claim.name} has run, but that may not be recorded, so it may run again`
     return new UncertainError(`${message}: ${cause.message}`, { cause })

@@ -1,16 +1,16 @@
 // Sessions, and the claims that are made in them.
 
-import { FencelockError, LostError, StaleError, UnavailableError } from "./errors.js"
+import { FencelockError, LostError, OverdueError, StaleError, UnavailableError } from "./errors.js"
 import { startKeeper } from "./keeper.js"
+import { Watchdog, watchWrites } from "./limits.js"
 import { Span } from "./spans.js"
-import { Deadline, Scope, sleep, untilAborted } from "./time.js"
+import { Deadline, Scope, WATCH_INTERVAL, sleep, untilAborted } from "./time.js"
 import { pathOf, refusal } from "./transport.js"
 
 const MAX_CLAIMS = 100 // in a cluster with users, larger sessions slow everybody down
 const MAX_PREFIX = 247 // bytes
 const VERIFICATIONS_PER_RENEWAL = 20
 const MAX_NAMES = 10 // in a warning
-const WATCH_INTERVAL = 1000 // timers stand still during a suspend, so none may run for long
 
 /** The sessions of one client: one for each TTL, and more if those are full. */
 export class Sessions {
@@ -87,6 +87,7 @@ class Session {
   #deadline = new Deadline()
   #scope = new Scope()
   #claims = new Set() // the one that was verified longest ago first
+  #limited = new Map() // by the number of each claim with limits: { claim, onGivenUp }
   #lastNumber = 0
   #retired = false
   #idle = false // no claim was made since the last renewal
@@ -137,6 +138,17 @@ class Session {
     if (this.#retired) this.retire()
   }
 
+  /** Has the keeper enforce a claim's limits. Resolves if it has given the claim up. */
+  enforce(claim, description) {
+    const { number } = description
+    this.#keeper.enforce(this.id, description)
+    claim.signal.addEventListener("abort", () => {
+      this.#keeper.ended(this.id, number)
+      if (!(claim.signal.reason instanceof OverdueError)) this.#limited.delete(number)
+    })
+    return new Promise((onGivenUp) => this.#limited.set(number, { claim, onGivenUp }))
+  }
+
   /** Makes the session end with its last claim. */
   retire() {
     this.#retired = true
@@ -171,7 +183,7 @@ class Session {
     }
   }
 
-  #handle({ type, message }) {
+  #handle({ type, message, number }) {
     if (type === "closed") return this.#onClosed()
     if (this.signal.aborted) return
     switch (type) {
@@ -189,6 +201,13 @@ class Session {
         break
       case "gone":
         this.#lose(message, this.#failure ?? new FencelockError(message))
+        break
+      case "overdue":
+        this.#limited.get(number)?.claim.alive()
+        break
+      case "given-up":
+        this.#limited.get(number)?.onGivenUp()
+        this.#limited.delete(number)
         break
       case "exit":
         this.end("the process is exiting")
@@ -218,6 +237,8 @@ class Claim {
   #number
   #limit
   #scope = new Scope()
+  #watchdog // of a claim that holds with limits
+  #givenUp // resolves if the keeper has given it up
   #withdrawn
 
   constructor(session, number, { name, limit }) {
@@ -232,10 +253,53 @@ class Claim {
     this.signal.addEventListener("abort", () => session.signal.removeEventListener("abort", lose))
   }
 
+  /** Notes that the claim holds. Its limits count from now. */
+  granted(sequencer, { maxSilence, maxDuration }) {
+    this.sequencer = sequencer
+    if (!maxSilence && !maxDuration) return
+    const [token] = sequencer.split("#").at(-1).split("/")
+    this.#watchdog = Watchdog.start({ maxSilence, maxDuration })
+    watchWrites({ name: this.name, token }, this.#watchdog, this.signal)
+    this.#givenUp = this.session.enforce(this, {
+      number: this.#number,
+      shared: this.#watchdog.shared,
+      path: pathOf("break", this.name),
+      query: { token, semaphore: Boolean(this.#limit) },
+    })
+  }
+
+  progress() {
+    this.#watchdog?.advance()
+  }
+
+  /** Notes that the work has ended. Its limits do not cover the requests after it. */
+  stopLimits() {
+    this.#watchdog?.stop()
+  }
+
+  /** Reports whether the claim can be relied on, and ends it if it cannot. */
+  alive() {
+    if (!this.signal.aborted && this.session.alive()) this.#endIfOverdue()
+    return !this.signal.aborted
+  }
+
   /** Throws LostError unless the claim can be relied on. */
   check() {
-    if (!this.signal.aborted) this.session.alive()
-    this.signal.throwIfAborted()
+    if (!this.alive()) throw this.signal.reason
+  }
+
+  #endIfOverdue() {
+    const reason = this.#watchdog?.overdue()
+    // After a long pause, the session has ended first.
+    if (!reason || !this.session.alive() || this.signal.aborted) return
+    this.#lose(reason, undefined, OverdueError)
+    this.withdraw()
+    this.session.warn(this.ending)
+  }
+
+  /** Returns an error of the same class as the one with which the claim has ended. */
+  lostError(message, cause) {
+    return new this.signal.reason.constructor(message, cause && { cause })
   }
 
   /** Returns the error for an operation that was not applied, because the claim has ended. */
@@ -248,8 +312,7 @@ class Claim {
   lostAfterWork() {
     const { cause } = this.signal.reason
     const message = "the work is done, and its acknowledged writes stay: do not repeat them. But"
-    const error = new LostError(`${message} ${this.ending}`, cause && { cause })
-    return Object.assign(error, { completed: true })
+    return Object.assign(this.lostError(`${message} ${this.ending}`, cause), { completed: true })
   }
 
   /** Sends a request about this claim's lock, with its sequencer if it has one. */
@@ -284,17 +347,19 @@ class Claim {
 
   /** Ends the claim, because the cluster has said that it does not hold. */
   broken(response) {
+    this.#endIfOverdue() // the break may be the keeper's
     // The detail of a break names the user and the reason.
     if (response.json?.break) this.#lose(response.json.detail)
     this.session.alive() // an expiry is the better explanation
     this.#lose("it was broken, or its session was ended")
   }
 
-  #lose(why, cause) {
+  #lose(why, cause, Class = LostError) {
     if (this.signal.aborted) return
+    this.stopLimits()
     this.ending = `lock ${this.name} was lost: ${why}`
     const advice = "Take it again and start from a fresh read; what was written before stays"
-    this.#scope.abort(new LostError(`${this.ending}. ${advice}`, cause && { cause }))
+    this.#scope.abort(new Class(`${this.ending}. ${advice}`, cause && { cause }))
   }
 
   /** Ends a claim of which nothing is left in the cluster. */
@@ -308,6 +373,8 @@ class Claim {
 
   /** Ends the claim, and resolves once it is gone from the cluster, or its session has ended. */
   withdraw() {
+    this.stopLimits()
+    this.#endIfOverdue() // a claim that is overdue is given up, not released
     this.#withdrawn ??= this.#cancel()
     return this.#withdrawn
   }
@@ -320,6 +387,9 @@ class Claim {
     const lost = !session.alive()
     this.forget()
     if (lost) return // the keeper ends the session; in an outage, that is not worth waiting for
+    if (this.signal.reason instanceof OverdueError) {
+      await untilAborted(session.signal, this.#givenUp) // or there would be nothing left to break
+    }
     while (session.alive()) {
       const response = await session.transport.request(request, session.signal).catch(() => {})
       if (response?.ok || response?.type === "gone") return

@@ -21,6 +21,7 @@ import { AsyncLocalStorage } from "node:async_hooks"
 import { isDeadlock } from "./dialects.js"
 import { WAIT, intercept, interceptPool, isPooled } from "./drivers.js"
 import { FenceError, UncertainError } from "./errors.js"
+import { noteWrite } from "./limits.js"
 import { atMost, keepAlive } from "./time.js"
 import { isTaken } from "./turns.js"
 
@@ -136,7 +137,7 @@ export class FencedTransaction {
   // What was seen on the connection: ending is "commit" or "rollback" once that was sent, over is
   // set once it has succeeded, wrote once a write was sent, and undone if the work has not
   // committed. With a refusal, the transaction may only be rolled back. user is the span that has a
-  // shared connection to itself.
+  // shared connection to itself. guards are those for which a commit is progress.
   #state = this.#watch.state
 
   constructor(guards) {
@@ -246,6 +247,13 @@ export class FencedTransaction {
     }
   }
 
+  /** Counts the commit of the caller's transaction, or this pass if that cannot be seen. */
+  countAsProgress(guards) {
+    if (!this.#connection) return noteWrite(guards)
+    this.#state.guards ??= []
+    this.#state.guards.push(...guards)
+  }
+
   /** Notes that a call of transaction has ended its transaction, on a pool or a connection. */
   finish(database) {
     this.#state.ending ??= "commit"
@@ -345,6 +353,7 @@ function observe(state, kind) {
     const turned = kind === "commit" && result?.command === "ROLLBACK"
     state.undone ||= Boolean(error) || turned || kind === "rollback"
     state.over ||= !error
+    if (state.over && !state.undone) noteWrite(state.guards ?? [])
     return turned ? turnedIntoRollback() : undefined
   }
 }

@@ -7,6 +7,7 @@ import { checkOut, close, drain, isPool, queryFunction, textOf } from "./drivers
 import { prove, proveOneSession } from "./drivers.js"
 import { ConflictError, FenceError, UncertainError } from "./errors.js"
 import { explainFailure, explainRefusal, guardsOf, noTransaction } from "./guards.js"
+import { noteWrite } from "./limits.js"
 import { checkFunction, parseFenceOptions } from "./options.js"
 import { findReceipt, keepReceipts, receiptsOf } from "./receipts.js"
 import { FencedTransaction, isInBlock, notAwaited, watchPool } from "./spans.js"
@@ -82,6 +83,7 @@ async function fenceOpenTransaction(link, guards, work) {
   fenced.doom = await dialect.mark(link.query, guards[0])
   fenced.signal.throwIfAborted()
   fenced.confine()
+  fenced.countAsProgress(guards)
   if (!work) return undefined
   try {
     return await runBlock(link, own, work)
@@ -175,6 +177,7 @@ async function transact(link, { guards, isolation, state }, work) {
       throw new UncertainError(`${message} (${cause.message})`, { cause })
     })
     keepReceipts(receipts, { committed: true })
+    noteWrite(guards)
     return result
   } catch (error) {
     try {
@@ -241,7 +244,7 @@ async function pass({ dialect, query }, guards, entering) {
   const receipts = new Map()
   for (const guard of guards) {
     const { claim } = guard
-    if (claim && (!claim.session.alive() || claim.signal.aborted)) throw claim.staleError()
+    if (claim && !claim.alive()) throw claim.staleError()
     if (claim?.span.ended) {
       throw new FenceError(`the function of lock ${guard.name} has ended: await all work inside it`)
     }

@@ -7,6 +7,9 @@ import os from "node:os"
 const UPTIME_RESOLUTION = ["linux", "win32"].includes(process.platform) ? 10 : 1000
 const MAX_TIMER = 2 ** 31 - 1 // a longer one would fire at once
 
+/** Timers stand still during a suspend, so none that watches a Deadline may run for longer. */
+export const WATCH_INTERVAL = 1000
+
 /** Reads two clocks that all threads share. The first is precise; the second counts suspend. */
 export function now() {
   return {
@@ -15,7 +18,7 @@ export function now() {
   }
 }
 
-/** The time until which a session may be trusted. One thread extends it, and another reads it. */
+/** A time, such as that until which a session is trusted. One thread sets it; others read it. */
 export class Deadline {
   #cells
 
@@ -31,9 +34,13 @@ export class Deadline {
 
   /** Records that a request, sent at a time from now(), has renewed the session. */
   extend(sent, ttl) {
-    const trusted = Deadline.trusted(ttl)
-    Atomics.store(this.#cells, 0, BigInt(sent.monotonic + trusted))
-    Atomics.store(this.#cells, 1, BigInt(sent.uptime + trusted + UPTIME_RESOLUTION))
+    this.set(sent, Deadline.trusted(ttl))
+  }
+
+  /** Sets it to a whole number of milliseconds after a time from now(). */
+  set(from, duration) {
+    Atomics.store(this.#cells, 0, BigInt(from.monotonic + duration))
+    Atomics.store(this.#cells, 1, BigInt(from.uptime + duration + UPTIME_RESOLUTION))
   }
 
   remaining() {

@@ -233,6 +233,12 @@ describe("once", { concurrency: 4 }, () => {
     await assert.rejects(client.once(strict, tick, assert.fail), SkippedError)
   })
 
+  it("records a reason for an error without a message", async (t) => {
+    const name = unique()
+    await assert.rejects(connect(t).once(name, tick, () => Promise.reject(new RangeError())))
+    assert.equal((await inspect(name)).last_run.error, "RangeError")
+  })
+
   it("records no success after a break", async (t) => {
     const name = unique()
     const broken = connect(t).once(name, tick, () => breakLock(name))

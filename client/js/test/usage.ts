@@ -34,6 +34,7 @@ const balance: number = await client.lock("a", async (l) => {
 })
 
 await lock("a", (hold) => hold.check(), { shared: true, signal: new AbortController().signal })
+await semaphore("a", 3, (permit) => permit.progress(), { maxSilence: 30, maxDuration: 3600 })
 // @ts-expect-error: a shared lock has no token
 await lock("a", (hold) => hold.sequencer, { shared: true })
 // @ts-expect-error: nor has a permit

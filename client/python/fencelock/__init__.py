@@ -20,6 +20,7 @@ How it works:
   anybody.
 * Claims. A request for a lock has a number in its session. It is released by that
   number, until a member answers or the session ends (_claim).
+* Limits. A lock whose work is overdue ends, and then breaks its own claim (_limits).
 * Transactions. A lock's block contains the whole transaction. One that is still open
   at the block's end is kept from committing (_transactions), and a write outside a
   fenced one is refused (_scopes).
@@ -35,6 +36,7 @@ from ._errors import (
     FenceLostError,
     LockedError,
     LostError,
+    OverdueError,
     ReentrantError,
     SkippedError,
     StaleError,
@@ -64,6 +66,7 @@ __all__ = [
     "LockedError",
     "LostError",
     "LostEvent",
+    "OverdueError",
     "ReentrantError",
     "Run",
     "Sequencer",

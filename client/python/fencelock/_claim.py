@@ -2,14 +2,16 @@
 
 A numbered request may hold its lock for as long as the session lasts. So every way out
 leads through Claim.release, which goes on until a member has answered the release or
-the session has ended, whether or not anybody waits for it.
+the session has ended, whether or not anybody waits for it. A claim whose work is overdue
+does not wait for that call: it ends, is broken with the reason, and is withdrawn.
 """
 
 import asyncio
 import contextlib
 import functools
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar
 
 from . import _clock
 from ._engine import Lifetime, engine, logger
@@ -17,13 +19,17 @@ from ._errors import (
     FencelockError,
     LockedError,
     LostError,
+    OverdueError,
     ReentrantError,
     UnavailableError,
     UncertainError,
 )
 from ._http import Request, Response
-from ._session import Session, Sessions
+from ._limits import Watchdog
+from ._session import TICK, Session, Sessions
 from ._settings import Options
+
+T = TypeVar("T")
 
 # All in seconds.
 # The minimum time that the cluster gets to answer, whatever the timeout.
@@ -38,7 +44,7 @@ BUSY_DELAY = 1
 
 
 class Claim:
-    """One acquisition. Other threads may call check, and read the public attributes."""
+    """One acquisition. Other threads may call check and progress, and read attributes."""
 
     def __init__(self, sessions: Sessions, options: Options) -> None:
         self.options = options
@@ -49,6 +55,9 @@ class Claim:
         self._session: Session | None = None
         self._number: int | None = None  # of the request that may have a claim
         self._refusal: str | None = None  # names the holder
+        self._watchdog: Watchdog | None = None  # of a lock that is held with limits
+        self._giving_up: asyncio.Task[None] | None = None
+        self._concluding: asyncio.Task[Any] | None = None
         self._releasing: asyncio.Task[None] | None = None
 
     @property
@@ -68,6 +77,15 @@ class Claim:
         self.life.check()
         if self._session and (expiry := self._session.expiry()):
             raise self._loss(expiry)
+        if self._watchdog and (reason := self._watchdog.overdue()):
+            raise self._overdue(reason)
+
+    def progress(self) -> None:
+        if self._watchdog:
+            self._watchdog.advance()
+
+    def _overdue(self, reason: str) -> OverdueError:
+        return OverdueError(f"the lock {self.options.name!r} is lost: {reason}")
 
     def _loss(self, reason: FencelockError) -> LostError:
         error = LostError(f"the lock {self.options.name!r} is lost: {reason}")
@@ -188,7 +206,53 @@ class Claim:
                 return
             else:
                 self.sequencer = response.field("sequencer")
+                self._start_limits()
                 return
+
+    def _start_limits(self) -> None:
+        limits = self.options.max_silence, self.options.max_duration
+        if any(limits):
+            watchdog = self._watchdog = Watchdog(*limits)
+            self.engine.spawn(self.life.run(lambda: self._enforce_limits(watchdog)))
+
+    def _stop_limits(self) -> None:
+        """Note that the work has ended. Its limits do not cover the requests after it."""
+        if self._watchdog:
+            self._watchdog.stop()
+
+    async def _enforce_limits(self, watchdog: Watchdog) -> None:
+        with watchdog.watching(self.sequencer):
+            while left := watchdog.left():
+                await asyncio.sleep(min(left, TICK))
+        self.give_up_if_overdue()
+
+    def give_up_if_overdue(self) -> asyncio.Task[None] | None:
+        """Return the task that gives the claim up, if it has reached a limit."""
+        reason = self._watchdog.overdue() if self._watchdog else None
+        # After a long pause, the session has ended first.
+        if (
+            reason
+            and not self.life.error
+            and self._session
+            and self._session.is_alive()
+        ):
+            self.life.end(self._overdue(reason))
+            self._giving_up = self.engine.spawn(self._give_up(self._session, reason))
+            logger.warning("%s", self.life.error)
+        return self._giving_up
+
+    async def _give_up(self, session: Session, reason: str) -> None:
+        """Break the claim, which records why. If that is refused, still withdraw it."""
+        name = self.options.name
+        query = {
+            "token": self.sequencer.rpartition("#")[2].partition("/")[0],
+            "semaphore": "true" if self.options.limit else "false",
+            "reason": reason,
+        }
+        request = Request(f"give up {name!r}", "POST", f"break/{name}", query)
+        with contextlib.suppress(LostError):  # the claim ends with its session
+            await session.life.run(lambda: self._sessions.cluster.send(request))
+        await self._withdraw()
 
     def _numbered(self, session: Session, verb: str, method: str) -> Request:
         name = self.options.name
@@ -231,14 +295,30 @@ class Claim:
         response = await self.send(self.holder_request("inspect", "GET", "locks"))
         return int(response.field("revision"))
 
+    def conclude(self, work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+        """Start the holder's last request, and return a coroutine that waits for it.
+
+        Only a loss stops the request. A cancellation does not, and a release waits.
+        """
+        self._stop_limits()
+        task = self._concluding = self.engine.spawn(work)
+
+        async def result() -> T:
+            return await asyncio.shield(task)
+
+        return result()
+
     def release(self) -> asyncio.Task[None]:
         """End the claim, in whatever state it is. It may be called again."""
         if self._releasing is None:
+            giving_up = self.give_up_if_overdue()
+            self._releasing = giving_up or self.engine.spawn(self._withdraw())
             name = self.options.name
-            self.life.end(
-                LostError(f"the lock {name!r} was released: its block has ended")
-            )
-            self._releasing = self.engine.spawn(self._withdraw())
+            error = LostError(f"the lock {name!r} was released: its block has ended")
+            if self._concluding:
+                self._concluding.add_done_callback(lambda _: self.life.end(error))
+            else:
+                self.life.end(error)
         return self._releasing
 
     async def finish(self, verify: bool, timeout: float | None = None) -> None:
@@ -246,6 +326,7 @@ class Claim:
 
         It can verify the claim first, for at most timeout seconds.
         """
+        self._stop_limits()
         try:
             if verify and not self.released:
                 with contextlib.suppress(TimeoutError):
@@ -258,6 +339,7 @@ class Claim:
         session = self._session
         if session is None:
             return
+        await self.life.wait()  # which conclude may delay
         try:
             if self._number:
                 with contextlib.suppress(LostError):  # the claim ends with its session

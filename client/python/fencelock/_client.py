@@ -70,6 +70,8 @@ class Client:
         name: str,
         timeout: float | None,
         ttl: int | None,
+        max_silence: float | None,
+        max_duration: float | None,
         owner: str | None,
         labels: Mapping[str, str] | None,
         shared: bool = False,
@@ -85,6 +87,8 @@ class Client:
             {**(self._defaults.labels or {}), **(labels or {})},
             shared,
             limit,
+            max_silence,
+            max_duration,
         )
 
     def lock(
@@ -93,6 +97,8 @@ class Client:
         *,
         timeout: float | None = None,
         ttl: int | None = None,
+        max_silence: float | None = None,
+        max_duration: float | None = None,
         shared: bool = False,
         owner: str | None = None,
         labels: Mapping[str, str] | None = None,
@@ -104,8 +110,16 @@ class Client:
         60, by default 15. Shared holders exclude only exclusive ones, and have no
         token. owner (by default host:pid) and labels are shown to those who inspect
         the lock.
+
+        max_silence is how many seconds the work may go without progress, and
+        max_duration how many the lock may be held at all. Each is at least 1, and counts
+        from the grant; by default there is no limit. Progress is a write by this process
+        behind the fence, or a call of ``lock.progress()``. At a limit, the lock is lost
+        with OverdueError, and goes to the next holder even if the work goes on.
         """
-        options = self._options(name, timeout, ttl, owner, labels, shared=shared)
+        options = self._options(
+            name, timeout, ttl, max_silence, max_duration, owner, labels, shared=shared
+        )
         return Acquisition(self._sessions, options)
 
     def acquire(
@@ -114,6 +128,8 @@ class Client:
         *,
         timeout: float | None = None,
         ttl: int | None = None,
+        max_silence: float | None = None,
+        max_duration: float | None = None,
         shared: bool = False,
         limit: int | None = None,
         owner: str | None = None,
@@ -125,7 +141,9 @@ class Client:
         process, even if nothing refers to it any more. With a limit, it takes a permit
         of that semaphore instead.
         """
-        options = self._options(name, timeout, ttl, owner, labels, shared, limit)
+        options = self._options(
+            name, timeout, ttl, max_silence, max_duration, owner, labels, shared, limit
+        )
         return Acquisition(self._sessions, options, is_block=False).__enter__()
 
     async def acquire_async(
@@ -134,13 +152,17 @@ class Client:
         *,
         timeout: float | None = None,
         ttl: int | None = None,
+        max_silence: float | None = None,
+        max_duration: float | None = None,
         shared: bool = False,
         limit: int | None = None,
         owner: str | None = None,
         labels: Mapping[str, str] | None = None,
     ) -> AsyncLock:
         """Like acquire, without blocking the event loop."""
-        options = self._options(name, timeout, ttl, owner, labels, shared, limit)
+        options = self._options(
+            name, timeout, ttl, max_silence, max_duration, owner, labels, shared, limit
+        )
         return await Acquisition(self._sessions, options, is_block=False).__aenter__()
 
     def semaphore(
@@ -150,6 +172,8 @@ class Client:
         *,
         timeout: float | None = None,
         ttl: int | None = None,
+        max_silence: float | None = None,
+        max_duration: float | None = None,
         owner: str | None = None,
         labels: Mapping[str, str] | None = None,
     ) -> Acquisition:
@@ -159,7 +183,9 @@ class Client:
         """
         if limit is None:
             raise TypeError("limit must be an integer, not None")
-        options = self._options(name, timeout, ttl, owner, labels, limit=limit)
+        options = self._options(
+            name, timeout, ttl, max_silence, max_duration, owner, labels, limit=limit
+        )
         return Acquisition(self._sessions, options)
 
     def once(
@@ -171,6 +197,8 @@ class Client:
         at_most_once: bool = False,
         timeout: float | None = None,
         ttl: int | None = None,
+        max_silence: float | None = None,
+        max_duration: float | None = None,
         owner: str | None = None,
         labels: Mapping[str, str] | None = None,
     ) -> Run:
@@ -180,13 +208,20 @@ class Client:
         with skipped set. If job raises, or its process dies, the next caller runs the
         same tick, unless at_most_once is set.
 
+        A job that returns while it has the lock has succeeded, even if its caller is
+        interrupted or cancelled then. So a job that stops early must raise. One that
+        has reached max_silence or max_duration never succeeds.
+
         It returns only if this tick has succeeded, here or elsewhere. Otherwise it
         raises job's error, SkippedError, or an error of lock. The job has to begin
         and commit its own transactions: otherwise it raises FenceError.
         """
         _runs.check_tick(tick)
         _scopes.refuse_enclosing()
-        taking = self.lock(name, timeout=timeout, ttl=ttl, owner=owner, labels=labels)
+        options = self._options(
+            name, timeout, ttl, max_silence, max_duration, owner, labels
+        )
+        taking = Acquisition(self._sessions, options)
         with contextlib.ExitStack() as after_block, taking as lock:
             claim = lock._claim
             call = claim.engine.call
@@ -215,13 +250,18 @@ class Client:
         at_most_once: bool = False,
         timeout: float | None = None,
         ttl: int | None = None,
+        max_silence: float | None = None,
+        max_duration: float | None = None,
         owner: str | None = None,
         labels: Mapping[str, str] | None = None,
     ) -> Run:
         """Like once, for a coroutine function."""
         _runs.check_tick(tick)
         _scopes.refuse_enclosing()
-        taking = self.lock(name, timeout=timeout, ttl=ttl, owner=owner, labels=labels)
+        options = self._options(
+            name, timeout, ttl, max_silence, max_duration, owner, labels
+        )
+        taking = Acquisition(self._sessions, options)
         async with contextlib.AsyncExitStack() as after_block, taking as lock:
             claim = lock._claim
             call = claim.engine.call_async
@@ -231,7 +271,9 @@ class Client:
                 require_finished(await job(lock))
                 await lock._scope.end_async(None)
                 _runs.require_committed(lock._scope)
-            except (Exception, asyncio.CancelledError) as error:
+            except GeneratorExit:  # what is being closed may not wait
+                raise
+            except BaseException as error:
                 with contextlib.suppress(FencelockError):  # it counts as interrupted
                     claim.check()
                     await call(functools.partial(_runs.finish, claim, error))

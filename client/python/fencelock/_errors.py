@@ -26,6 +26,10 @@ class LostError(FencelockError):
     """
 
 
+class OverdueError(LostError):
+    """The lock was given up at max_silence or max_duration. Find out why it hung."""
+
+
 class StaleError(FencelockError):
     """The fence was not passed. Roll back, and take the lock again."""
 

@@ -7,7 +7,7 @@ from collections.abc import Coroutine, Generator, Iterator, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from . import _drivers, _scopes, _sql, _transactions
+from . import _drivers, _limits, _scopes, _sql, _transactions
 from ._engine import current_caller, engine, logger
 from ._errors import FenceError, FencelockError, LostError, StaleError, UncertainError
 from ._sequencer import Sequencer
@@ -87,6 +87,8 @@ class _Fences:
         if ended := [scope.name for scope in self.scopes if scope.ended]:
             transaction.abort()
             raise StaleError(f"the lock {ended[0]!r} was released: its block has ended")
+        if transaction.source is None:  # its commit cannot be seen
+            _limits.note_write(self.sequencers)
 
     def call(self, step: _sql.Step, sequencers: list[Sequencer]) -> _sql.Call:
         return _sql.Call(step, sequencers, self._prefix)

@@ -102,6 +102,14 @@ class BaseLock:
         """
         self._claim.check()
 
+    def progress(self) -> None:
+        """Report that the work has advanced, so that max_silence begins anew.
+
+        It sends no request and never blocks. It does nothing if the lock has no such
+        limit, or has ended. A write behind the fence does the same.
+        """
+        self._claim.progress()
+
     def _held_sequencer(self) -> Sequencer:
         self.check()
         return self.sequencer

@@ -50,11 +50,13 @@ class Records:
             request.headers = {**request.headers, "Fence-Revision": str(self._revision)}
             request.body = value or b""
             if await self._write(request):
+                self._claim.progress()
                 return
             # The revision has moved: by a duplicate of this write, or by another
             # service.
             try:
                 if await self._read(key) == value:
+                    self._claim.progress()
                     return
             except FencelockError as error:
                 raise _uncertain(key, error) from error

@@ -2,6 +2,7 @@
 
 import dataclasses
 import datetime
+from collections.abc import Coroutine
 from typing import Any, Literal
 
 from ._claim import Claim
@@ -61,6 +62,7 @@ async def start(
     response = await claim.send(request)
     if response.problem != "skipped":
         response.field("tick")
+        claim.progress()
         return None
     run = _parse(response.json()["run"], skipped=True)
     if run.outcome != "succeeded" or run.tick.timestamp() != tick.timestamp():
@@ -69,8 +71,12 @@ async def start(
     return run
 
 
-async def finish(claim: Claim, error: BaseException | None) -> Run:
-    """Record how the run has ended."""
+def finish(claim: Claim, error: BaseException | None) -> Coroutine[Any, Any, Run]:
+    """Record how the run has ended, even if the caller stops waiting for that."""
+    return claim.conclude(_record(claim, error))
+
+
+async def _record(claim: Claim, error: BaseException | None) -> Run:
     request = claim.holder_request("record the run of", "PUT", "runs")
     request.query = {"outcome": "succeeded"}
     if error is not None:

@@ -36,6 +36,9 @@ class SessionClaim(Protocol):
     async def verify(self) -> None:
         """Ask whether the claim was broken."""
 
+    def give_up_if_overdue(self) -> asyncio.Task[None] | None:
+        """Return the task that gives the claim up, if it has reached a limit."""
+
 
 class Session:
     """A session, which is renewed until it is lost, closed, or unused for a TTL."""
@@ -98,11 +101,16 @@ class Session:
 
     async def close(self) -> None:
         """End the session, and release its locks. If no member answers, they expire."""
+        deadline = _clock.now() + CLOSE_TIMEOUT
+        # A program often ends as soon as its work is overdue: record the reason first.
+        tasks = [claim.give_up_if_overdue() for claim in list(self.claims)]
+        if giving_up := [task for task in tasks if task]:
+            await asyncio.wait(giving_up, timeout=CLOSE_TIMEOUT * 2 / 3)
         if self.life.error:
             return
         self._end(LostError("the client was closed, or the program is exiting"))
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(CLOSE_TIMEOUT):
+            async with asyncio.timeout(deadline - _clock.now()):
                 await self._cluster.send(self._request("end the session", "DELETE"))
         self._cluster.close_idle()
 

@@ -20,6 +20,7 @@ DEFAULT_TTL = 15
 MAX_TTL = 60
 MAX_LIMIT = 10_000
 MAX_LABELS = 20
+MAX_SECONDS = 1_000_000_000  # of max_silence and max_duration
 MAX_NAME = 255  # bytes, also of an owner
 _ACCIDENTAL_NAME = re.compile(r" at 0x[0-9a-fA-F]+|(^|[/:])None($|[/:])")
 TLS_VARIABLES = [f"FENCELOCK_CLIENT_{file}" for file in ("CACERT", "CERT", "KEY")]
@@ -169,6 +170,8 @@ class Options:
     labels: Mapping[str, str] | None
     shared: bool = False
     limit: int | None = None
+    max_silence: float | None = None
+    max_duration: float | None = None
 
     def __post_init__(self) -> None:
         _check_text("the lock's name", self.name)
@@ -182,6 +185,8 @@ class Options:
         _check_integer("ttl", self.ttl, MAX_TTL)
         if self.limit is not None:
             _check_integer("limit", self.limit, MAX_LIMIT)
+        _check_seconds("max_silence", self.max_silence)
+        _check_seconds("max_duration", self.max_duration)
         if self.owner is not None:
             _check_text("owner", self.owner)
         if self.timeout is not None:
@@ -214,6 +219,10 @@ class Options:
         }
         if self.labels:
             query["labels"] = ",".join(f"{k}={v}" for k, v in self.labels.items())
+        if self.max_silence:
+            query["max_silence"] = self.max_silence
+        if self.max_duration:
+            query["max_duration"] = self.max_duration
         return query
 
 
@@ -229,3 +238,15 @@ def _check_integer(what: str, value: int, highest: int) -> None:
         raise TypeError(f"{what} must be an integer, not {type(value).__name__}")
     if not 1 <= value <= highest:
         raise ValueError(f"{what} must be from 1 to {highest}, not {value}")
+
+
+def _check_seconds(what: str, value: float | None) -> None:
+    if value is None:
+        return
+    if type(value) is bool or not isinstance(value, (int, float)):
+        raise TypeError(f"{what} must be a number of seconds, or None")
+    if value != 0 and not 1 <= value <= MAX_SECONDS:
+        raise ValueError(
+            f"{what} must be from 1 to {MAX_SECONDS} seconds, not {value}: for no limit,"
+            " pass None"
+        )

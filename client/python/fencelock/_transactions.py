@@ -21,7 +21,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
-from . import _receipts
+from . import _limits, _receipts
 from ._engine import current_caller
 from ._errors import FenceError
 from ._statements import Kind, may_commit_in_mysql, savepoint_of
@@ -115,6 +115,7 @@ class Transaction(abc.ABC):
     def observe_success(self) -> None:
         """Take note that the statement has returned. Only now is a commit certain."""
         if self.committed:
+            _limits.note_write(self.passed)
             for receipt in self._receipts:
                 _receipts.keep(receipt, committed=True)
 

@@ -9,6 +9,7 @@ import rig
 import stacks
 
 import fencelock
+from fencelock import _clock
 
 
 def pytest_sessionstart():
@@ -43,6 +44,18 @@ def own_blocks():
     """Forget the blocks that a test has left open."""
     yield
     fencelock._scopes._entries.set(())
+
+
+@pytest.fixture
+def skip_time(monkeypatch):
+    """Return a function that moves the client's clock, as a suspend does."""
+    real = _clock.now
+
+    def skip(seconds):
+        before = _clock.now() - real()
+        monkeypatch.setattr(_clock, "now", lambda: real() + before + seconds)
+
+    return skip
 
 
 @pytest.fixture

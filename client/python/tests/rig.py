@@ -15,9 +15,9 @@ PACKAGE = pathlib.Path(__file__).parent.parent
 TIMEOUT = 60  # seconds; any process can stall on a busy machine
 
 
-def call(method, url, body=None):
+def call(method, url, body=None, headers=()):
     data = None if body is None else json.dumps(body).encode()
-    request = urllib.request.Request(url, data, method=method)
+    request = urllib.request.Request(url, data, dict(headers), method=method)
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     end = time.monotonic() + TIMEOUT
     while True:

@@ -452,6 +452,12 @@ def test_lock_without_a_block(name):
     assert held + [rig.claims(name)] == [(1, 0), (0, 0)]
 
 
+def test_limit_on_silence():
+    uploaded = []
+    load("Give up a lock whose work").export([1, 2], uploaded.append)
+    assert uploaded == [1, 2]
+
+
 def test_shared_locks():
     load("Share a lock")
 

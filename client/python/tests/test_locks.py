@@ -411,6 +411,25 @@ class TestOnce:
         else:
             assert not client.once(name, self.tick, print).skipped
 
+    def test_job_that_returns_has_succeeded_despite_a_cancellation(self, client, name):
+        async def finish_too_late(lock):
+            asyncio.current_task().cancel()  # as by a timeout, while the job blocks
+
+        with pytest.raises(asyncio.CancelledError):
+            asyncio.run(client.once_async(name, self.tick, finish_too_late))
+        assert client.once(name, self.tick, print).skipped
+
+    def test_exit_is_a_failure(self, client, name):
+        async def leave(lock):
+            raise SystemExit("no disk")
+
+        async def run():
+            with pytest.raises(SystemExit):
+                await client.once_async(name, self.tick, leave)
+
+        asyncio.run(run())
+        assert "no disk" in rig.inspect(name)["last_run"]["error"]
+
     def test_loss_and_unawaited_job_are_no_success(self, client, name):
         with pytest.raises((fencelock.LostError, fencelock.UncertainError)):
             client.once(name, self.tick, lambda lock: rig.break_lock(name))

@@ -23,18 +23,6 @@ def sessions_used(proxy):
 
 
 @pytest.fixture
-def skip_time(monkeypatch):
-    """Return a function that moves the client's clock, as a suspend does."""
-    real = _clock.now
-
-    def skip(seconds):
-        before = _clock.now() - real()
-        monkeypatch.setattr(_clock, "now", lambda: real() + before + seconds)
-
-    return skip
-
-
-@pytest.fixture
 def on_answer(monkeypatch):
     """Return a function that sets a callback for answers that are about to arrive."""
     real = _http.Pool.send

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net/http"
 	"strings"
 	"time"
@@ -81,6 +82,23 @@ type acquireInput struct {
 	Owner  string   `query:"owner" maxLength:"255" doc:"A name to show as the owner. Defaults to the user, or the address of the caller."`
 	Reason string   `query:"reason" maxLength:"255" doc:"Why the lock is taken. Shown to anyone who inspects it."`
 	Labels []string `query:"labels" maxItems:"20" doc:"Labels to show with the claim, as comma-separated key=value pairs."`
+
+	MaxSilence  float64 `query:"max_silence" doc:"Seconds without progress after which you will give the lock up. Only shown, not enforced."`
+	MaxDuration float64 `query:"max_duration" doc:"Seconds after which you will give the lock up in any case. Only shown, not enforced."`
+}
+
+// maxLimitSeconds keeps a holder's limits within the range of a time.Duration.
+const maxLimitSeconds = 1_000_000_000
+
+// limits returns the limits that the caller says it keeps, rounded to milliseconds.
+func (in *acquireInput) limits() (keys.Limits, error) {
+	valid := func(seconds float64) bool { return seconds == 0 || seconds >= keys.MinLimit.Seconds() && seconds <= maxLimitSeconds }
+	if !valid(in.MaxSilence) || !valid(in.MaxDuration) {
+		detail := fmt.Sprintf("max_silence and max_duration are %v to %d seconds, or 0 for none", keys.MinLimit.Seconds(), maxLimitSeconds)
+		return keys.Limits{}, newProblem(http.StatusBadRequest, "invalid-query", detail)
+	}
+	duration := func(seconds float64) time.Duration { return time.Duration(math.Round(seconds*1000)) * time.Millisecond }
+	return keys.Limits{MaxSilence: duration(in.MaxSilence), MaxDuration: duration(in.MaxDuration)}, nil
 }
 
 type renewInput struct {
@@ -131,6 +149,9 @@ func (a *API) acquire(ctx context.Context, in *acquireInput) (*holdOutput, error
 		r.TTL = time.Duration(cmp.Or(in.TTL, defaultTTL)) * time.Second
 	case in.TTL != 0 || in.Reason != "":
 		return nil, newProblem(http.StatusBadRequest, "sessions", "a lock in an open session has no ttl of its own, and no reason")
+	}
+	if r.Limits, err = in.limits(); err != nil {
+		return nil, err
 	}
 	r.Wait = time.Duration(in.Wait) * time.Second
 	r.Owner, r.Reason, r.Labels = cmp.Or(in.Owner, who.user, who.address), in.Reason, map[string]string{}

@@ -1,0 +1,172 @@
+import assert from "node:assert/strict"
+import { once } from "node:events"
+import { describe, it } from "node:test"
+import { LostError, OverdueError, StaleError } from "fencelock"
+import { Watchdog } from "../lib/limits.js"
+import { database } from "./databases.js"
+import { connect, eventually, inspect, members, program, proxy, unique } from "./support.js"
+
+const TICK = new Date("2026-01-31T02:00:00Z")
+const SILENT = "the holder gave it up after 1s without progress"
+
+// Waits until a lock has been broken, and returns the reason.
+async function recordedReason(name, sequencer) {
+  let response
+  await eventually("the claim is gone", async () => {
+    const headers = { "Fencing-Token": sequencer }
+    response = await fetch(`${members[1]}/v1/verify/${name}`, { headers })
+    return response.status === 409
+  })
+  return (await response.json()).break?.reason
+}
+
+const untilAborted = ({ signal }) => signal.aborted || once(signal, "abort")
+
+// The start of a program with skip(seconds), which moves the clock of its main thread only.
+const WITH_SKIP = `import os from "node:os"
+  import * as fencelock from "fencelock"
+  const { uptime } = os
+  let skipped = 0
+  os.uptime = () => uptime() + skipped
+  const skip = (seconds) => (skipped += seconds)`
+
+describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
+  it("is given up alone, although its function hangs", async (t) => {
+    const client = connect(t)
+    const [name, beside] = [unique(), await client.acquire(unique())]
+    const hang = async (lock) => {
+      await connect(t).acquire(name)
+      assert(lock.signal.reason instanceof OverdueError, "it was given up before it was told")
+      assert.equal(await recordedReason(name, lock.sequencer), SILENT)
+      await assert.rejects(lock.put("key", "late"), StaleError)
+    }
+    const error = await client.lock(name, hang, { maxSilence: 1 }).catch((error) => error)
+    assert(error instanceof OverdueError && error instanceof LostError, error)
+    assert.ifError(error.cause)
+    await beside.put("key", "still held")
+  })
+
+  it("is given up while the event loop is blocked", async (t) => {
+    const name = unique()
+    const source = `import { readSync, writeSync } from "node:fs"
+      import { acquire } from "fencelock"
+      const lock = await acquire("${name}", { ttl: 60, maxSilence: 1 })
+      writeSync(1, lock.sequencer + "\\n")
+      readSync(0, Buffer.alloc(1))
+      lock.progress()
+      console.log(lock.held, lock.signal.reason?.name)`
+    const holder = program(t, source)
+    assert.equal(await recordedReason(name, await holder.line()), SILENT)
+    holder.child.stdin.end("\n")
+    assert.equal(await holder.line(), "false OverdueError")
+  })
+
+  it("is given up by every call, in every mode", async (t) => {
+    const client = connect(t)
+    const name = unique()
+    const options = { maxDuration: 1 }
+    const calls = [
+      client.lock(unique(), untilAborted, { ...options, shared: true }),
+      client.locked(unique(), untilAborted, options)(),
+      client.semaphore(name, 1, () => connect(t).acquire(name, { limit: 1 }), options),
+      client.once(name, TICK, untilAborted, options),
+    ]
+    const overdue = { name: "OverdueError", message: /gave it up after holding it for 1s/ }
+    await Promise.all(calls.map((call) => assert.rejects(call, overdue)))
+    assert.notEqual((await inspect(name)).last_run?.outcome, "succeeded")
+  })
+
+  it("is not revived by late progress, and records why even if the program exits", async (t) => {
+    const [name, permits] = [unique(), unique()]
+    const source = `${WITH_SKIP}
+      const options = { ttl: 45, maxSilence: 20 }
+      const lock = await fencelock.acquire("${name}", options)
+      const permit = await fencelock.acquire("${permits}", { ...options, limit: 1 })
+      const inspected = await fetch("${members[1]}/v1/locks/${permits}?semaphore=true")
+      console.log(lock.sequencer)
+      console.log((await inspected.json()).holders[0].token)
+      skip(21)
+      lock.progress()
+      permit.progress()
+      process.exit(lock.held ? 1 : 0)`
+    const run = async () => {
+      const holder = program(t, source)
+      const [lock, permit] = [await holder.line(), `${permits}#${await holder.line()}/permit`]
+      await holder.exits()
+      return [await recordedReason(name, lock), await recordedReason(permits, permit)]
+    }
+    // An exit does not wait for long, so a stall of the machine can cost a reason.
+    let reasons = await run()
+    for (let retries = 3; retries > 0 && reasons.includes(undefined); retries--) {
+      reasons = await run()
+    }
+    const reason = "the holder gave it up after 20s without progress"
+    assert.deepEqual(reasons, [reason, reason])
+  })
+
+  it("counts writes and progress(), but neither reads nor rollbacks", async (t) => {
+    const db = await database(t, { dialect: "sqlite" })
+    const source = `${WITH_SKIP}
+      import { promisify } from "node:util"
+      import { createRequire } from "node:module"
+      const sqlite3 = createRequire(process.cwd() + "/test/")("sqlite3")
+      const [db, unseen] = [1, 2].map(() => new sqlite3.Database("${db.path}"))
+      const send = (db, sql) => promisify(db.all).call(db, sql)
+      const write = "UPDATE accounts SET balance = 90"
+      const own = async (lock, db, handle, end) => {
+        await send(db, "BEGIN")
+        await lock.fence("sqlite", handle)
+        await send(db, write)
+        await send(db, end)
+      }
+      const steps = {
+        progress: (lock) => lock.progress(),
+        put: (lock) => lock.put("key", "value"),
+        delete: (lock) => lock.delete("key"),
+        get: (lock) => lock.get("key"),
+        transaction: (lock) => lock.transaction("sqlite", db, (tx) => tx.query(write)),
+        sequencer: ({ name, token }) =>
+          fencelock.transaction("sqlite", db, new fencelock.Sequencer(name, token), () => {}),
+        failure: (lock) => lock.transaction("sqlite", db, () => Promise.reject(1)).catch(() => {}),
+        commit: (lock) => own(lock, db, db, "COMMIT"),
+        rollback: (lock) => own(lock, db, db, "ROLLBACK"),
+        unseen: (lock) => own(lock, unseen, (sql) => send(unseen, sql), "COMMIT"),
+      }
+      const options = { ttl: 60, maxSilence: 30 }
+      const locks = {}
+      for (const step in steps) {
+        locks[step] = await fencelock.acquire("${unique()}/" + step, options)
+      }
+      locks.duration = await fencelock.acquire("${unique()}", { ...options, maxDuration: 30 })
+      skip(15)
+      for (const step in steps) await steps[step](locks[step])
+      locks.duration.progress()
+      skip(15.1)
+      console.log(Object.keys(locks).filter((step) => !locks[step].held).join())`
+    assert.equal(await program(t, source).line(), "get,failure,rollback,duration")
+  })
+
+  it("shows its limits, and sends nothing if they are bad", async (t) => {
+    const faults = await proxy(t)
+    const client = connect(t, { endpoints: [faults.url] })
+    for (const option of ["maxSilence", "maxDuration"]) {
+      for (const bad of [-1, 0.999, NaN, Infinity, "30", null, true]) {
+        const refusal = { name: "RangeError", message: new RegExp(option) }
+        await assert.rejects(client.once(unique(), TICK, assert.fail, { [option]: bad }), refusal)
+      }
+    }
+    assert.deepEqual(await faults.requests("", ""), [])
+    await client.lock(unique(), () => {}, { maxSilence: 30.5, maxDuration: 3600 })
+    const sent = JSON.stringify(await faults.requests("POST", "/v1/locks/"))
+    assert.match(sent, /max_silence=30.5&max_duration=3600/)
+  })
+
+  it("writes its limits as Go does", () => {
+    const texts = [1.1, 59.999, 60, 90.5, 3600, 90_061].map((maxDuration) => {
+      const watchdog = Watchdog.start({ maxDuration })
+      new BigInt64Array(watchdog.shared.duration.buffer).fill(0n)
+      return watchdog.overdue().split(" ").at(-1)
+    })
+    assert.deepEqual(texts, ["1.1s", "59.999s", "1m0s", "1m30.5s", "1h0m0s", "25h1m1s"])
+  })
+})
