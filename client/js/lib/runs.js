@@ -4,6 +4,7 @@ import { LostError, SkippedError, UncertainError } from "./errors.js"
 import { refusal } from "./transport.js"
 
 const MAX_ERROR = 1024 // the member keeps no more
+const EXCUSE_INTERVAL = 250 // a quarter of the shortest limit on silence
 
 /** Returns a tick as the HTTP API takes it. */
 export function formatTick(tick) {
@@ -18,10 +19,14 @@ export function formatTick(tick) {
 
 /** Calls work unless the tick has had its run, and records the outcome. */
 export async function runOnce(claim, tick, atMostOnce, work) {
-  const started = await send(claim, "POST", { tick, at_most_once: atMostOnce }).catch((error) => {
-    claim.check()
-    throw error
-  })
+  // A wait for the cluster is no silence of the job.
+  const excusing = setInterval(() => claim.progress(), EXCUSE_INTERVAL).unref()
+  const started = await send(claim, "POST", { tick, at_most_once: atMostOnce })
+    .catch((error) => {
+      claim.check()
+      throw error
+    })
+    .finally(() => clearInterval(excusing))
   if (started.type === "skipped") {
     const { run } = started.problem
     const sameTick = Date.parse(run.tick) === Date.parse(tick)

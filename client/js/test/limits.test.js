@@ -146,6 +146,28 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
     assert.equal(await program(t, source).line(), "get,failure,rollback,duration")
   })
 
+  it("does not count a slow start of a run as silence", async (t) => {
+    const faults = await proxy(t)
+    await faults.inject("refuse", "POST", "/v1/runs/")
+    const source = `${WITH_SKIP}
+      import { once } from "node:events"
+      import { setTimeout as sleep } from "node:timers/promises"
+      const options = { ttl: 60, maxSilence: 30 }
+      const run = fencelock.once("${unique()}", new Date(${+TICK}), () => {}, options)
+      await once(process.stdin, "data")
+      skip(15)
+      await sleep(500)
+      skip(15.1)
+      console.log("skipped")
+      console.log((await run).ran)`
+    const runner = program(t, source, { env: { FENCELOCK_HTTP: faults.url } })
+    await eventually("it starts", async () => (await faults.requests("POST", "/v1/runs/")).length)
+    runner.child.stdin.end("\n")
+    await runner.line()
+    await faults.heal()
+    assert.equal(await runner.line(), "true")
+  })
+
   it("shows its limits, and sends nothing if they are bad", async (t) => {
     const faults = await proxy(t)
     const client = connect(t, { endpoints: [faults.url] })

@@ -1,5 +1,6 @@
 """The runs of a scheduled job: one for each tick."""
 
+import asyncio
 import dataclasses
 import datetime
 from collections.abc import Coroutine
@@ -10,6 +11,7 @@ from ._errors import FenceError, FencelockError, SkippedError, UncertainError
 from ._scopes import Scope
 
 MAX_ERROR = 1024  # characters that are sent; the cluster keeps as many bytes
+EXCUSE_INTERVAL = 0.25  # seconds; a quarter of the shortest limit on silence
 
 
 @dataclasses.dataclass(frozen=True)
@@ -50,6 +52,13 @@ def require_committed(scope: Scope) -> None:
         )
 
 
+async def _excuse_silence(claim: Claim) -> None:
+    """Report progress until cancelled: a wait for the cluster is not the job's fault."""
+    while True:
+        await asyncio.sleep(EXCUSE_INTERVAL)
+        claim.progress()
+
+
 async def start(
     claim: Claim, tick: datetime.datetime, at_most_once: bool
 ) -> Run | None:
@@ -59,7 +68,11 @@ async def start(
         "tick": tick.astimezone(datetime.UTC).isoformat(),
         "at_most_once": str(bool(at_most_once)).lower(),
     }
-    response = await claim.send(request)
+    excusing = claim.engine.spawn(_excuse_silence(claim))
+    try:
+        response = await claim.send(request)
+    finally:
+        excusing.cancel()
     if response.problem != "skipped":
         response.field("tick")
         claim.progress()

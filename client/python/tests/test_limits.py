@@ -155,6 +155,20 @@ def test_limits_end_with_the_work(client, other, name, skip_time, monkeypatch):
     assert not other.once(name, TICK, ended.append, max_duration=20).skipped
 
 
+def test_slow_start_of_a_run_is_no_silence(client, name, skip_time, monkeypatch):
+    real = fencelock._claim.Claim.send
+
+    async def slow(claim, request):
+        if request.purpose.startswith("start a run"):
+            for _ in range(2):
+                skip_time(15)
+                await asyncio.sleep(2 * fencelock._runs.EXCUSE_INTERVAL)
+        return await real(claim, request)
+
+    monkeypatch.setattr("fencelock._claim.Claim.send", slow)
+    assert not client.once(name, TICK, print, max_silence=30).skipped
+
+
 def test_claim_shows_its_limits(connect, proxy, name):
     connect(proxy.url).acquire(name, max_silence=30.5, max_duration=3600)
     sent = str(proxy.requests("POST", "/v1/locks/"))
