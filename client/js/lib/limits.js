@@ -8,7 +8,8 @@
 //  2. The keeper tells the caller's thread, which aborts the claim's signal, and says so.
 //  3. The keeper breaks the claim, with the reason. If the event loop is blocked, it does not wait
 //     for step 2: the work then finds out as soon as it asks, or yields.
-//  4. The caller's thread withdraws the claim, in case the break was refused.
+//  4. If the break fails, the keeper releases the claim, so only the reason is lost. The caller's
+//     thread withdraws it, too, and does not take a refusal for an answer.
 
 import { Deadline, now } from "./time.js"
 
@@ -23,6 +24,7 @@ export class Watchdog {
   #state
   #silence
   #duration
+  #passes = new Map() // the number in the last receipt of each stem
 
   /** Returns the watchdog of a lock that was just granted. The limits are in seconds; 0 is none. */
   static start({ maxSilence, maxDuration }) {
@@ -68,6 +70,11 @@ export class Watchdog {
     if (this.left() > 0) this.#silence?.set(now(), this.shared.silence.limit)
   }
 
+  advanceIfNew({ stem, number }) {
+    if (this.#passes.get(stem) !== number) this.advance()
+    this.#passes.set(stem, number)
+  }
+
   /** Lifts the limits, unless one has been reached. */
   stop() {
     if (this.left() > 0) this.#leaveRunning(STOPPED)
@@ -98,6 +105,16 @@ export function watchWrites(holder, watchdog, signal) {
 /** Reports that this process has written behind the fences of these guards. */
 export function noteWrite(guards) {
   for (const guard of guards) watchdogs.get(keyOf(guard))?.forEach((each) => each.advance())
+}
+
+/**
+ * Reports a pass of the fence, in a transaction whose commit cannot be seen. After a rollback, the
+ * next pass gets the same receipt, and that is no progress. receipts has one for each guard.
+ */
+export function notePass(receipts) {
+  for (const [guard, receipt] of receipts) {
+    watchdogs.get(keyOf(guard))?.forEach((each) => each.advanceIfNew(receipt))
+  }
 }
 
 // Writes a limit as Go does, so that all clients record the same reason.

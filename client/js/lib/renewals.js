@@ -7,7 +7,8 @@ import { Transport } from "./transport.js"
 
 const CLOSE_TIMEOUT = 5000
 const ABORT_WAIT = 200 // for the event loop to abort the signal of a claim that is overdue
-const GIVE_UP_WAIT = 1500 // for the breaks of such claims, before their session is ended
+const MIN_BREAK_TIMEOUT = 5000 // if its break takes too long, it is released without a reason
+const GIVE_UP_WAIT = 1500 // for such claims, before their session is ended
 
 /** Carries out the messages that arrive at a port. */
 export function serve(port) {
@@ -46,7 +47,7 @@ class Renewer {
   #report
   #scope = new Scope()
   #limited = new Map() // by the number of each claim with limits: { held, enforced }
-  #breaks = new Scope() // it outlasts #scope by up to GIVE_UP_WAIT
+  #givingUp = new Scope() // it outlasts #scope by up to GIVE_UP_WAIT
   #closed
 
   constructor({ id, ttl, deadline, transport }, report) {
@@ -113,7 +114,8 @@ class Renewer {
     this.#limited.get(number)?.held.abort()
   }
 
-  async #enforce({ number, shared, path, query }, held) {
+  async #enforce(claim, held) {
+    const { number, shared } = claim
     const watchdog = new Watchdog(shared)
     while (!held.aborted && watchdog.left() > 0) {
       await sleep(Math.min(watchdog.left(), WATCH_INTERVAL), held)
@@ -123,12 +125,19 @@ class Renewer {
     this.#report({ type: "overdue", number })
     await sleep(ABORT_WAIT, held)
     // After a long pause, the session has ended first.
-    if (this.#deadline.remaining() > 0) {
-      const expect = (response) => response.json?.token
-      const request = { method: "POST", path, query: { ...query, reason }, expect }
-      await this.#transport.request(request, this.#breaks.signal).catch(() => {})
-    }
+    if (this.#deadline.remaining() > 0) await this.#giveUp(claim, reason)
     this.#report({ type: "given-up", number })
+  }
+
+  async #giveUp({ breaking, releasing }, reason) {
+    const send = (request, signal) => this.#transport.request(request, signal).catch(() => {})
+    const scope = new Scope([this.#givingUp.signal], Math.max(this.#ttl / 3, MIN_BREAK_TIMEOUT))
+    const query = { ...breaking.query, reason }
+    const expect = (response) => response.json?.token
+    const broken = await send({ ...breaking, query, expect }, scope.signal)
+    scope.abort()
+    if (broken?.ok) return
+    await send({ ...releasing, expect: ({ status }) => status === 204 }, this.#givingUp.signal)
   }
 
   /** Stops renewing, and ends the session. If no member answers, it expires. */
@@ -142,7 +151,7 @@ class Renewer {
     // A program often ends as soon as its work is overdue: record the reason first.
     const enforced = [...this.#limited.values()].map((claim) => claim.enforced)
     await atMost(GIVE_UP_WAIT, Promise.all(enforced))
-    this.#breaks.abort()
+    this.#givingUp.abort()
     const scope = new Scope([], CLOSE_TIMEOUT)
     const request = { method: "DELETE", path: this.#path, expect: () => true }
     await this.#transport.request(request, scope.signal).catch(() => {})

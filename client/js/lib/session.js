@@ -263,8 +263,12 @@ class Claim {
     this.#givenUp = this.session.enforce(this, {
       number: this.#number,
       shared: this.#watchdog.shared,
-      path: pathOf("break", this.name),
-      query: { token, semaphore: Boolean(this.#limit) },
+      breaking: {
+        method: "POST",
+        path: pathOf("break", this.name),
+        query: { token, semaphore: Boolean(this.#limit) },
+      },
+      releasing: { method: "DELETE", path: pathOf("locks", this.name), query: this.query },
     })
   }
 

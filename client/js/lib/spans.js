@@ -21,7 +21,7 @@ import { AsyncLocalStorage } from "node:async_hooks"
 import { isDeadlock } from "./dialects.js"
 import { WAIT, intercept, interceptPool, isPooled } from "./drivers.js"
 import { FenceError, UncertainError } from "./errors.js"
-import { noteWrite } from "./limits.js"
+import { notePass, noteWrite } from "./limits.js"
 import { atMost, keepAlive } from "./time.js"
 import { isTaken } from "./turns.js"
 
@@ -248,10 +248,10 @@ export class FencedTransaction {
   }
 
   /** Counts the commit of the caller's transaction, or this pass if that cannot be seen. */
-  countAsProgress(guards) {
-    if (!this.#connection) return noteWrite(guards)
+  countAsProgress(receipts) {
+    if (!this.#connection) return notePass(receipts)
     this.#state.guards ??= []
-    this.#state.guards.push(...guards)
+    this.#state.guards.push(...receipts.keys())
   }
 
   /** Notes that a call of transaction has ended its transaction, on a pool or a connection. */

@@ -78,12 +78,12 @@ async function fenceOpenTransaction(link, guards, work) {
   // Blocks of one lock do not nest in the database, so only the outermost one enters and leaves.
   const entered = dialect.enterOutlastsCommit ? enteredGuards(dialect.name, connection, guards) : []
   const own = work ? guards.filter((guard) => !entered.includes(guard)) : []
-  await pass({ dialect, query }, guards, own)
+  const receipts = await pass({ dialect, query }, guards, own)
   fenced.signal.throwIfAborted()
   fenced.doom = await dialect.mark(link.query, guards[0])
   fenced.signal.throwIfAborted()
   fenced.confine()
-  fenced.countAsProgress(guards)
+  fenced.countAsProgress(receipts)
   if (!work) return undefined
   try {
     return await runBlock(link, own, work)

@@ -61,6 +61,17 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
     assert.equal(await holder.line(), "false OverdueError")
   })
 
+  it("is released if its break fails, while the event loop is blocked", async (t) => {
+    const [name, faults] = [unique(), await proxy(t)]
+    await faults.inject("refuse", "POST", "/v1/break/", { status: 404 })
+    const source = `import { readSync, writeSync } from "node:fs"
+      import { acquire } from "fencelock"
+      writeSync(1, (await acquire("${name}", { ttl: 60, maxSilence: 1 })).sequencer + "\\n")
+      readSync(0, Buffer.alloc(1))`
+    const holder = program(t, source, { env: { FENCELOCK_HTTP: faults.url } })
+    assert.equal(await recordedReason(name, await holder.line()), undefined)
+  })
+
   it("is given up by every call, in every mode", async (t) => {
     const client = connect(t)
     const name = unique()
@@ -131,6 +142,7 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
         commit: (lock) => own(lock, db, db, "COMMIT"),
         rollback: (lock) => own(lock, db, db, "ROLLBACK"),
         unseen: (lock) => own(lock, unseen, (sql) => send(unseen, sql), "COMMIT"),
+        repeated: (lock) => own(lock, unseen, (sql) => send(unseen, sql), "ROLLBACK"),
       }
       const options = { ttl: 60, maxSilence: 30 }
       const locks = {}
@@ -138,12 +150,13 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
         locks[step] = await fencelock.acquire("${unique()}/" + step, options)
       }
       locks.duration = await fencelock.acquire("${unique()}", { ...options, maxDuration: 30 })
+      await steps.repeated(locks.repeated)
       skip(15)
       for (const step in steps) await steps[step](locks[step])
       locks.duration.progress()
       skip(15.1)
       console.log(Object.keys(locks).filter((step) => !locks[step].held).join())`
-    assert.equal(await program(t, source).line(), "get,failure,rollback,duration")
+    assert.equal(await program(t, source).line(), "get,failure,rollback,repeated,duration")
   })
 
   it("does not count a slow start of a run as silence", async (t) => {

@@ -36,6 +36,8 @@ T = TypeVar("T")
 ANSWER_TIMEOUT = 5
 # How long a caller waits for a release, which then continues in the background.
 RELEASE_TIMEOUT = 5
+# How long a holder tries to record why it gives up, before it merely releases the lock.
+BREAK_TIMEOUT = 5
 FIRST_POLL = 1
 # The length of a long poll, and so the delay that a silently lost response causes.
 POLL = 10
@@ -238,11 +240,10 @@ class Claim:
         ):
             self.life.end(self._overdue(reason))
             self._giving_up = self.engine.spawn(self._give_up(self._session, reason))
-            logger.warning("%s", self.life.error)
         return self._giving_up
 
     async def _give_up(self, session: Session, reason: str) -> None:
-        """Break the claim, which records why. If that is refused, still withdraw it."""
+        """Break the claim, which records why. If that fails, still withdraw it."""
         name = self.options.name
         query = {
             "token": self.sequencer.rpartition("#")[2].partition("/")[0],
@@ -250,9 +251,11 @@ class Claim:
             "reason": reason,
         }
         request = Request(f"give up {name!r}", "POST", f"break/{name}", query)
-        with contextlib.suppress(LostError):  # the claim ends with its session
-            await session.life.run(lambda: self._sessions.cluster.send(request))
+        with contextlib.suppress(LostError, TimeoutError):
+            async with asyncio.timeout(BREAK_TIMEOUT):
+                await session.life.run(lambda: self._sessions.cluster.send(request))
         await self._withdraw()
+        logger.warning("%s", self.life.error)  # last, because a handler may block
 
     def _numbered(self, session: Session, verb: str, method: str) -> Request:
         name = self.options.name

@@ -88,7 +88,7 @@ class _Fences:
             transaction.abort()
             raise StaleError(f"the lock {ended[0]!r} was released: its block has ended")
         if transaction.source is None:  # its commit cannot be seen
-            _limits.note_write(self.sequencers)
+            _limits.note_pass(call.receipts)
 
     def call(self, step: _sql.Step, sequencers: list[Sequencer]) -> _sql.Call:
         return _sql.Call(step, sequencers, self._prefix)

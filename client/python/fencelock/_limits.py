@@ -12,6 +12,7 @@ import math
 from collections.abc import Iterable, Iterator
 
 from . import _clock
+from ._receipts import Receipt
 
 
 class Watchdog:
@@ -22,6 +23,7 @@ class Watchdog:
         self._max_duration = max_duration or math.inf
         self._granted = _clock.now()
         self._advanced = self._granted
+        self._passes: dict[str, int] = {}  # the last receipt of each stem
         self._stopped = False
         self._reason: str | None = None
 
@@ -52,6 +54,11 @@ class Watchdog:
         if not self.overdue():
             self._advanced = _clock.now()
 
+    def advance_if_new(self, receipt: Receipt) -> None:
+        if self._passes.get(receipt.stem) != receipt.number:
+            self._passes[receipt.stem] = receipt.number
+            self.advance()
+
     def stop(self) -> None:
         """Lift the limits, unless one has been reached."""
         self._stopped = not self.overdue()
@@ -79,6 +86,16 @@ def note_write(sequencers: Iterable[object]) -> None:
     for sequencer in sequencers:
         for watchdog in _watchdogs.get(str(sequencer), []):
             watchdog.advance()
+
+
+def note_pass(receipts: Iterable[Receipt]) -> None:
+    """Report a pass of the fence, in a transaction whose commit cannot be seen.
+
+    After a rollback, the next pass gets the same receipt, and that is no progress.
+    """
+    for receipt in receipts:
+        for watchdog in _watchdogs.get(str(receipt.holder), []):
+            watchdog.advance_if_new(receipt)
 
 
 def _format(limit: float) -> str:

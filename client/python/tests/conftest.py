@@ -21,6 +21,7 @@ def pytest_sessionstart():
 def long_timeouts(monkeypatch):
     """Let a busy machine stall for longer than a real caller would wait."""
     monkeypatch.setattr("fencelock._claim.ANSWER_TIMEOUT", rig.TIMEOUT)
+    monkeypatch.setattr("fencelock._claim.BREAK_TIMEOUT", rig.TIMEOUT)
     monkeypatch.setattr("fencelock._claim.RELEASE_TIMEOUT", rig.TIMEOUT)
 
 

@@ -139,6 +139,26 @@ def test_rollback_is_no_progress(client, stack, account, skip_time):
     assert lock.lost.is_set()
 
 
+@pytest.mark.parametrize("database", ["postgresql", "sqlite"])
+@pytest.mark.parametrize("kind", [stacks.DBAPI])
+def test_unseen_rollback_is_no_progress(client, stack, account, skip_time):
+    lock = client.acquire(account.name, max_silence=30)
+    for _ in range(2):
+        with pytest.raises(KeyError), stack.transaction():
+            stack.fence(lock)
+            raise KeyError
+        skip_time(15)
+    assert lock.lost.is_set()
+
+
+def test_released_if_the_break_fails(connect, proxy, name, skip_time, monkeypatch):
+    monkeypatch.setattr("fencelock._claim.BREAK_TIMEOUT", 0.1)
+    proxy.inject("refuse", "POST", "/v1/break/")
+    connect(proxy.url).acquire(name, max_silence=30)
+    skip_time(30)
+    rig.await_claims(name, 0, 0, timeout=20)
+
+
 def test_limits_end_with_the_work(client, other, name, skip_time, monkeypatch):
     real = fencelock._claim.Claim.send
 

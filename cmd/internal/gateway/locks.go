@@ -92,7 +92,9 @@ const maxLimitSeconds = 1_000_000_000
 
 // limits returns the limits that the caller says it keeps, rounded to milliseconds.
 func (in *acquireInput) limits() (keys.Limits, error) {
-	valid := func(seconds float64) bool { return seconds == 0 || seconds >= keys.MinLimit.Seconds() && seconds <= maxLimitSeconds }
+	valid := func(seconds float64) bool {
+		return seconds == 0 || seconds >= keys.MinLimit.Seconds() && seconds <= maxLimitSeconds
+	}
 	if !valid(in.MaxSilence) || !valid(in.MaxDuration) {
 		detail := fmt.Sprintf("max_silence and max_duration are %v to %d seconds, or 0 for none", keys.MinLimit.Seconds(), maxLimitSeconds)
 		return keys.Limits{}, newProblem(http.StatusBadRequest, "invalid-query", detail)
