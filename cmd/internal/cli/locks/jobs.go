@@ -84,6 +84,7 @@ func (list jobList) Table(w io.Writer) {
 			success = j.LastSuccess.Format(time.RFC3339)
 		}
 		run := j.LastRun
-		output.Row(w, output.Visible(j.Name), run.Tick.Format(time.RFC3339), string(run.Outcome), run.Who(), success, output.VisibleOr(run.Error, ""))
+		tick := run.Tick.Format(time.RFC3339)
+		output.Row(w, output.Visible(j.Name), tick, string(run.Outcome), run.Who(), success, output.VisibleOr(run.Error, ""))
 	}
 }

@@ -89,7 +89,8 @@ func (o *onceOptions) chooseTick(cmd *cobra.Command, now time.Time) (tick time.T
 	}
 	tick, err = time.Parse(time.RFC3339, o.tick)
 	if err != nil || tick.Nanosecond() != 0 {
-		return time.Time{}, 0, app.Usagef(cmd, "--tick %q: want whole seconds and a time zone, as in 2026-01-31T02:00:00Z", app.Shorten(o.tick))
+		return time.Time{}, 0, app.Usagef(cmd, "--tick %q: want whole seconds and a time zone, as in 2026-01-31T02:00:00Z",
+			app.Shorten(o.tick))
 	}
 	return tick.UTC(), unknownPeriod, nil
 }
@@ -106,7 +107,8 @@ func (p *lockPlan) lockJob(ctx context.Context, c *client.Client) (*holding, err
 	}
 	h, err := p.lock(ctx, c)
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		err = fmt.Errorf("%v: tick %s has expired after a wait of %v, and has not run here: %w", p, p.job.Tick.Format(time.RFC3339), p.wait, err)
+		err = fmt.Errorf("%v: tick %s has expired after a wait of %v, and has not run here: %w",
+			p, p.job.Tick.Format(time.RFC3339), p.wait, err)
 	}
 	return h, err
 }

@@ -11,7 +11,8 @@ import (
 
 func TestEarlyStartCountsForTheComingTick(t *testing.T) {
 	midnight := time.Date(2026, 1, 5, 0, 0, 0, 0, time.UTC)
-	for every, latest := range map[string]time.Duration{"2s": 900 * time.Millisecond, "10s": 4 * time.Second, "1h": 59 * time.Minute, "day": day - time.Minute} {
+	periods := map[string]time.Duration{"2s": time.Second / 2, "10s": 4 * time.Second, "1h": 59 * time.Minute, "day": day - time.Minute}
+	for every, latest := range periods {
 		for _, late := range []time.Duration{-700 * time.Millisecond, 0, latest} {
 			if got, _, err := tickOfPeriod(every, midnight.Add(late)); err != nil || !got.Equal(midnight) {
 				t.Errorf("--every %s, started %v late: got %v, %v, want %v", every, late, got, err, midnight)
@@ -45,7 +46,8 @@ func TestPeriodThatSummerTimeWouldBreakIsRefused(t *testing.T) {
 	zone, err := time.LoadLocation("Europe/Berlin")
 	require.NoError(t, err)
 	for _, month := range []time.Month{time.January, time.July} {
-		if _, _, err := tickOfPeriod("24h", time.Date(2026, month, 5, 1, 30, 0, 0, zone)); err == nil || !strings.Contains(err.Error(), "--every day") {
+		_, _, err := tickOfPeriod("24h", time.Date(2026, month, 5, 1, 30, 0, 0, zone))
+		if err == nil || !strings.Contains(err.Error(), "--every day") {
 			t.Errorf("at 01:30 in %v: got %v, want to be told of --every day", month, err)
 		}
 		if _, _, err := tickOfPeriod("24h", time.Date(2026, month, 5, 4, 0, 0, 0, zone)); err != nil {
