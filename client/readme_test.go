@@ -59,6 +59,22 @@ func lead(ctx context.Context, c *client.Client, schedule func(context.Context) 
 	})
 }
 
+func export(ctx context.Context, c *client.Client, writePage func(context.Context) (last bool, err error)) error {
+	l, err := c.Acquire(ctx, client.Request{Names: []string{"export"}, MaxSilence: 30 * time.Second})
+	if err != nil {
+		return err
+	}
+	defer l.UnlockAsync()
+	return l.Run(ctx, func(ctx context.Context, l *client.Lock) error {
+		for {
+			if last, err := writePage(ctx); last || err != nil {
+				return err
+			}
+			l.Progress() // a write behind a fence does this, too
+		}
+	})
+}
+
 // This example shows everyday uses of a client.
 func ExampleClient() {
 	endpoints, stop := startMember()
@@ -87,6 +103,9 @@ func ExampleClient() {
 		if err := use(ctx, c, func(ctx context.Context) error { return ctx.Err() }); err != nil {
 			log.Fatal(err)
 		}
+	}
+	if err := export(ctx, c, func(context.Context) (bool, error) { return true, nil }); err != nil {
+		log.Fatal(err)
 	}
 	// Output:
 	// not enough money

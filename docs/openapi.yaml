@@ -1,5 +1,23 @@
 components:
   schemas:
+    Break:
+      additionalProperties: false
+      properties:
+        by:
+          description: What the client that broke it calls itself. It is not verified.
+          type: string
+        reason:
+          description: Why it was broken.
+          type: string
+        token:
+          description: The token of the claim.
+          type: string
+        user:
+          description: The authenticated user who broke it.
+          type: string
+      required:
+        - token
+      type: object
     BrokenClaim:
       additionalProperties: false
       properties:
@@ -49,6 +67,14 @@ components:
         lease:
           description: The ID of the claim's lease, in hex. A claim with lease 0 never expires.
           type: string
+        max_duration_ms:
+          description: The holder gives the lock up after holding it for this long.
+          format: int64
+          type: integer
+        max_silence_ms:
+          description: The holder gives the lock up after this long without progress.
+          format: int64
+          type: integer
         mode:
           enum:
             - exclusive
@@ -395,6 +421,9 @@ components:
           type:
             - array
             - "null"
+        last_break:
+          $ref: "#/components/schemas/Break"
+          description: The last claim that was broken within an hour, or given up at a limit.
         last_run:
           $ref: "#/components/schemas/Run"
           description: The last run, if this is the lock of a scheduled job.

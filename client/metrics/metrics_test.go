@@ -329,7 +329,7 @@ func TestRefusedOperations(t *testing.T) {
 // cause an alert.
 func TestCountersBeginAtZero(t *testing.T) {
 	m := metrics.New()
-	for name, want := range map[string]int{"acquisitions_total": 6, "losses_total": 3, "refused_operations_total": 3, "renewals_total": 2} {
+	for name, want := range map[string]int{"acquisitions_total": 6, "losses_total": 4, "refused_operations_total": 3, "renewals_total": 2} {
 		if got := testutil.CollectAndCount(m, "fencelock_client_"+name); got != want {
 			t.Errorf("%s: %d series before anything has happened, want %d", name, got, want)
 		}

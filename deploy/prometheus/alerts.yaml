@@ -100,7 +100,7 @@ groups:
         expr: sum by (job, cluster) (increase(fencelock_breaks_total[15m])) > 0
         labels: {severity: info}
         annotations:
-          summary: "Somebody has broken a lock"
+          summary: "Somebody has broken a lock, or its holder has given it up at a limit"
           description: "fencelock history says which, who did it and why. Make sure that the former holder has stopped."
       - alert: FencelockHistoryStalled
         expr: fencelock_history_lag_seconds > 30
@@ -142,7 +142,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Clients of the job {{ $labels.job }} lost locks while they held them"
-          description: "They were paused, overloaded or cut off for longer than their TTL. Behind a fence no update is lost; elsewhere their work may have overlapped with the next holder's."
+          description: "They were paused, overloaded or cut off for longer than their TTL, or their work was overdue. Behind a fence no update is lost; elsewhere their work may have overlapped with the next holder's."
       - alert: FencelockClientsUnserved
         expr: sum by (job) (rate(fencelock_client_acquisitions_total{outcome="unavailable"}[5m])) > 0
         for: 5m

@@ -263,7 +263,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "info", job: "fencelock"}
             exp_annotations:
-              summary: "Somebody has broken a lock"
+              summary: "Somebody has broken a lock, or its holder has given it up at a limit"
               description: "fencelock history says which, who did it and why. Make sure that the former holder has stopped."
       - {alertname: FencelockLockBroken, eval_time: 30m, exp_alerts: []}
   - name: FencelockHistoryStalled
@@ -293,7 +293,7 @@ tests:
           - exp_labels: {severity: "warning", job: "billing"}
             exp_annotations:
               summary: "Clients of the job billing lost locks while they held them"
-              description: "They were paused, overloaded or cut off for longer than their TTL. Behind a fence no update is lost; elsewhere their work may have overlapped with the next holder's."
+              description: "They were paused, overloaded or cut off for longer than their TTL, or their work was overdue. Behind a fence no update is lost; elsewhere their work may have overlapped with the next holder's."
       - {alertname: FencelockLocksLost, eval_time: 30m, exp_alerts: []}
   - name: FencelockClientsUnserved
     interval: 1m

@@ -9,6 +9,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/work"
+	"github.com/fencelock/fencelock/internal/progress"
 )
 
 // Config configures a fence. The zero Config is ready to use.
@@ -48,7 +49,8 @@ func New(cfg Config) *Fence {
 // Enter admits work under seq behind guard. It waits until older work is done, as long as
 // ctx and [Config].MaxWait allow. The work must run with held, and must call leave when it
 // is done. held has the values of ctx, but not its deadline, and only leave cancels it.
-// leave may be called more than once.
+// leave may be called more than once. If this process holds the lock, leaving counts as progress
+// for its limit on silence, unless the work has called [MarkUncertain].
 //
 // In addition to the errors of [fencing.Sequencer.CheckGuard], Enter returns a
 // *fencing.StaleError, fencing.ErrUnavailable, the error that Verify returned, or ctx's
@@ -74,6 +76,7 @@ func (f *Fence) Enter(ctx context.Context, guard string, seq fencing.Sequencer) 
 					f.settle(seq)
 				} else {
 					f.end(seq)
+					progress.Note(seq)
 				}
 			}), nil
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/memory"
+	"github.com/fencelock/fencelock/internal/progress"
 )
 
 // operation is one run of the script.
@@ -28,6 +29,11 @@ func (op operation) script() string {
 	return script
 }
 
+// changed reports whether op has changed any data, given its result. A user's script is assumed to have.
+func (op operation) changed(result any) bool {
+	return op.writes && (op.name == "run" || result != int64(0))
+}
+
 // do performs op once no earlier write can be applied any more.
 func (h *Handle) do(ctx context.Context, op operation) (any, error) {
 	if err := h.settle(ctx); err != nil {
@@ -39,6 +45,9 @@ func (h *Handle) do(ctx context.Context, op operation) (any, error) {
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", op.label, err)
+	}
+	if op.changed(result) {
+		progress.Note(h.seq)
 	}
 	return result, nil
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/memory"
+	"github.com/fencelock/fencelock/internal/progress"
 )
 
 // version is the result of a Get. If there is no object, it is marked as deleted and has
@@ -41,6 +42,9 @@ func (o *Object) run(ctx context.Context, op operation) (version, error) {
 	found, err := o.inTurn(ctx, &op)
 	if err != nil {
 		return version{}, fmt.Errorf("%s %s: %w", op.label, o.config.Key, err)
+	}
+	if deletedNothing := op.deletes && found.Deleted; op.writes && !deletedNothing {
+		progress.Note(op.seq)
 	}
 	return found, nil
 }

@@ -41,7 +41,9 @@ var ErrNoTransaction = errors.New("not a transaction: begin one, and pass the fe
 // transactions that only read, too.
 //
 // Advance cannot see whether you commit. So if the database loses this transaction, the
-// holder does not get [fencing.ErrFenceLost], as it would after Do.
+// holder does not get [fencing.ErrFenceLost], as it would after Do. For the same reason, it is
+// Advance itself that counts as progress for the lock's limit on silence, unless the holder's
+// previous transaction was rolled back. To count from the commit, call the lock's Progress after it.
 //
 // Rolling back to a savepoint from before Advance undoes it. MySQL ends the transaction
 // after a deadlock (error 1213), and SQLite after ON CONFLICT ROLLBACK or on a full disk;
@@ -110,6 +112,9 @@ func (f *Fence) advanceOwn(ctx context.Context, tx querier, guards []string, rol
 	if err != nil {
 		rollback()
 		return err
+	}
+	if !remembered.repeats(seqs[0], receipts[0]) {
+		noteProgress(seqs)
 	}
 	remembered.add(seqs, receipts)
 	for i, seq := range seqs {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/progress"
 )
 
 // Do runs fn in a transaction that has passed the fence of guard, and commits it. It uses
@@ -21,6 +22,9 @@ import (
 // it must not run statements that commit implicitly, such as CREATE TABLE. fn runs at
 // most once. A nested Do with the same guard would deadlock. If db is a *sql.Conn, nothing
 // else may use it until Do returns.
+//
+// Each commit counts as progress for the lock's limit on silence, even if fn has only read. The statements
+// before it do not, so in a transaction that takes longer than that limit, call the lock's Progress.
 //
 // If fn fails, Do rolls back, and then raises the fence in a transaction of its own, so that
 // what fn has read stays true. If another holder has slipped in between the two, the error is
@@ -71,6 +75,9 @@ func (f *Fence) DoAll(ctx context.Context, db DB, guards []string, fn func(tx *s
 		return err
 	}
 	err = f.run(ctx, tx, seqs, fn)
+	if err == nil {
+		noteProgress(seqs)
+	}
 	if err == nil || errors.Is(err, fencing.ErrUncertain) {
 		return err
 	}
@@ -79,6 +86,13 @@ func (f *Fence) DoAll(ctx context.Context, db DB, guards []string, fn func(tx *s
 		return fmt.Errorf("%w (the transaction had failed with: %v)", refusal, err)
 	}
 	return err
+}
+
+// noteProgress tells the locks that their work has advanced.
+func noteProgress(seqs []fencing.Sequencer) {
+	for _, seq := range seqs {
+		progress.Note(seq)
+	}
 }
 
 // raise passes the fences in a transaction that does nothing else. It follows a rollback, which has

@@ -23,6 +23,7 @@ type receipts struct {
 // receipt stands for all of a holder's receipts that have the same stem.
 type receipt struct {
 	stem      string
+	last      uint64 // the highest number of any pass
 	committed uint64 // the highest number of a pass that is known to have been committed, or 0
 }
 
@@ -48,11 +49,20 @@ func (r *receipts) of(seq fencing.Sequencer) string {
 	return strings.Join(shown, " ")
 }
 
+// repeats reports whether the holder has had a receipt with this number before. A rollback undoes the
+// counting, so its previous transaction in that database was not committed.
+func (r *receipts) repeats(seq fencing.Sequencer, issued string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	stem, number := splitReceipt(issued)
+	return slices.ContainsFunc(r.recent.Get(seq), func(kept receipt) bool { return kept.stem == stem && kept.last >= number })
+}
+
 // add keeps one receipt for each of seqs, from a transaction that may yet be rolled back.
 func (r *receipts) add(seqs []fencing.Sequencer, issued []string) {
 	for i, seq := range seqs {
-		stem, _ := splitReceipt(issued[i])
-		r.keep(seq, stem, 0)
+		stem, number := splitReceipt(issued[i])
+		r.keep(seq, receipt{stem: stem, last: number})
 	}
 }
 
@@ -60,18 +70,19 @@ func (r *receipts) add(seqs []fencing.Sequencer, issued []string) {
 func (r *receipts) addCommitted(seqs []fencing.Sequencer, issued []string) {
 	for i, seq := range seqs {
 		stem, number := splitReceipt(issued[i])
-		r.keep(seq, stem, number)
+		r.keep(seq, receipt{stem: stem, last: number, committed: number})
 	}
 }
 
-func (r *receipts) keep(seq fencing.Sequencer, stem string, committed uint64) {
+func (r *receipts) keep(seq fencing.Sequencer, got receipt) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	all := r.recent.Get(seq)
-	if i := slices.IndexFunc(all, func(kept receipt) bool { return kept.stem == stem }); i >= 0 {
-		all[i].committed = max(all[i].committed, committed) // the answers to commits may arrive in any order
+	if i := slices.IndexFunc(all, func(kept receipt) bool { return kept.stem == got.stem }); i >= 0 {
+		all[i].last = max(all[i].last, got.last)
+		all[i].committed = max(all[i].committed, got.committed) // the answers to commits may arrive in any order
 	} else {
-		all = append(all, receipt{stem, committed})
+		all = append(all, got)
 	}
 	r.recent.Set(seq, all)
 }

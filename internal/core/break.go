@@ -173,6 +173,20 @@ func (b *breaker) claimGone(record *mvccpb.KeyValue) (done bool, err error) {
 
 func breakKey(e queue.Entry) string { return e.Space.Break(e.Lock, e.Mode == keys.Permit, e.Token) }
 
+// LastBreak returns the latest break of a lock or semaphore, or nil if none of the last [keys.BreakTTL] is recorded.
+func (c *Core) LastBreak(ctx context.Context, name string, semaphore bool) (*fencing.BrokenError, error) {
+	resp, err := c.get(ctx, clientv3.OpGet(c.Space.Breaks(name, semaphore), clientv3.WithLastCreate()...))
+	if err != nil || len(resp.Kvs) == 0 {
+		return nil, err
+	}
+	of, _, token, ok := c.Space.BreakOf(string(resp.Kvs[0].Key))
+	if !ok || of != name {
+		return nil, nil
+	}
+	broken, _ := errors.AsType[*fencing.BrokenError](keys.Broken(name, token, resp.Kvs[0].Value))
+	return broken, nil
+}
+
 // findBreakTimeout is how long an error waits to be explained by the record of a break.
 const findBreakTimeout = 2 * time.Second
 

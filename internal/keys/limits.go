@@ -3,6 +3,7 @@ package keys
 import (
 	"cmp"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -21,6 +22,19 @@ type Limits struct {
 // Check returns an error that matches [fencing.ErrMalformed] if a limit is negative or too short.
 func (l Limits) Check() error {
 	return cmp.Or(checkLimit("silence", l.MaxSilence), checkLimit("duration", l.MaxDuration))
+}
+
+// Describe says when the holder gives up its lock: "after 30s without progress, or after 1h0m0s in all".
+// It returns "" if there are no limits.
+func (l Limits) Describe() string {
+	var limits []string
+	if l.MaxSilence > 0 {
+		limits = append(limits, fmt.Sprintf("after %v without progress", l.MaxSilence))
+	}
+	if l.MaxDuration > 0 {
+		limits = append(limits, fmt.Sprintf("after %v in all", l.MaxDuration))
+	}
+	return strings.Join(limits, ", or ")
 }
 
 func checkLimit(on string, limit time.Duration) error {

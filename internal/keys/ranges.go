@@ -25,7 +25,7 @@ func KeyRange(key string) Range { return Range{key, key + "\x00"} }
 func (s Space) LockRanges(prefix string) []Range {
 	return rangesOf(s.Locks(""), prefix, func(parent string) []Range {
 		return []Range{
-			PrefixRange(s.Queue(parent)), PrefixRange(s.breaks(parent, false)), PrefixRange(s.seals(SealAt(parent, false))),
+			PrefixRange(s.Queue(parent)), PrefixRange(s.Breaks(parent, false)), PrefixRange(s.seals(SealAt(parent, false))),
 		}
 	})
 }
@@ -34,7 +34,7 @@ func (s Space) LockRanges(prefix string) []Range {
 func (s Space) SemaphoreRanges(prefix string) []Range {
 	return rangesOf(s.Semaphores(), prefix, func(parent string) []Range {
 		gaps := []Range{
-			PrefixRange(s.Permits(parent)), PrefixRange(s.breaks(parent, true)), PrefixRange(s.seals(SealAt(parent, true))),
+			PrefixRange(s.Permits(parent)), PrefixRange(s.Breaks(parent, true)), PrefixRange(s.seals(SealAt(parent, true))),
 			KeyRange(s.Limit(parent)), KeyRange(s.LimitAuto(parent)), KeyRange(s.LimitSet(parent)),
 		}
 		if above, ok := strings.CutSuffix(parent, "/limit"); ok { // two keys of the semaphore "a" begin with "a/limit/"

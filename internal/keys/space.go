@@ -99,11 +99,11 @@ func (s Space) seals(at string) string { return s.prefix + at + "/@seal/" }
 // Break returns the key of the record that the claim with this token, on a lock or on a
 // semaphore, was broken. Its value is a [BreakValue].
 func (s Space) Break(name string, semaphore bool, token fencing.Token) string {
-	return s.breaks(name, semaphore) + token.String()
+	return s.Breaks(name, semaphore) + token.String()
 }
 
-// breaks returns the prefix of all records of breaks on one lock or semaphore.
-func (s Space) breaks(name string, semaphore bool) string {
+// Breaks returns the prefix of all records of breaks on one lock or semaphore.
+func (s Space) Breaks(name string, semaphore bool) string {
 	return s.prefix + SealAt(name, semaphore) + BreakSegment
 }
 

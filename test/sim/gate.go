@@ -32,6 +32,8 @@ func general() (all []trial) {
 			all = append(all, trial{uint64(len(all) + 1), flags})
 		}
 	}
+	all = append(all, trials(51, 1, "-for=40s", "-dense=taken", "-faults=compaction", "-workload=hangs,hangs", "-ttl=3s")...)
+	all = append(all, trials(52, 1, "-for=40s", "-dense=taken", "-faults=^pause$|lost answers|break", "-workload=hangs", "-ttl=3s")...)
 	return append(all, trials(101, 8, "-for=40s")...)
 }
 

@@ -47,6 +47,9 @@ type Claim struct {
 	Lease  LeaseID           `json:"lease" doc:"The ID of the claim's lease, in hex. A claim with lease 0 never expires."`
 	Session
 
+	MaxSilenceMS  int64 `json:"max_silence_ms,omitempty" doc:"The holder gives the lock up after this long without progress."`
+	MaxDurationMS int64 `json:"max_duration_ms,omitempty" doc:"The holder gives the lock up after holding it for this long."`
+
 	Lock    string       `json:"-"`
 	Purpose keys.Purpose `json:"-"`
 }
@@ -113,6 +116,9 @@ func ClaimOf(c keys.Claim) Claim {
 		Lease:   LeaseID(c.Lease),
 		Lock:    c.Lock,
 		Purpose: c.Purpose,
+
+		MaxSilenceMS:  c.MaxSilence.Milliseconds(),
+		MaxDurationMS: c.MaxDuration.Milliseconds(),
 	}
 }
 
@@ -122,6 +128,14 @@ func (c Claim) Who() string {
 		return "unnamed, key " + Visible(c.Key)
 	}
 	return Visible(c.Owner)
+}
+
+// Limits says when the claim's owner gives the lock up by itself, as in "after 30s without progress". It is "" if it never does.
+func (c Claim) Limits() string {
+	return keys.Limits{
+		MaxSilence:  time.Duration(c.MaxSilenceMS) * time.Millisecond,
+		MaxDuration: time.Duration(c.MaxDurationMS) * time.Millisecond,
+	}.Describe()
 }
 
 // Manual reports whether the claim is meant to last without a process that renews it.

@@ -12,11 +12,32 @@ import (
 // Report is a lock, and what is unusual about it.
 type Report struct {
 	Lock
-	Fence    *Fence   `json:"fence" doc:"The fence of the lock's records. Null if it has not admitted a token yet."`
-	LastRun  *Run     `json:"last_run,omitempty" doc:"The last run, if this is the lock of a scheduled job."`
-	WhyStuck string   `json:"why_stuck,omitempty" doc:"Why the lock is stuck, in one sentence. Absent if it is not."`
-	Findings []string `json:"findings" doc:"What may be wrong with the lock, and what to do about it. The wording may change."`
-	Deadlock []string `json:"deadlock" doc:"The owners of sessions that wait for each other in a cycle."`
+	Fence     *Fence   `json:"fence" doc:"The fence of the lock's records. Null if it has not admitted a token yet."`
+	LastRun   *Run     `json:"last_run,omitempty" doc:"The last run, if this is the lock of a scheduled job."`
+	LastBreak *Break   `json:"last_break,omitempty" doc:"The last claim that was broken within an hour, or given up at a limit."`
+	WhyStuck  string   `json:"why_stuck,omitempty" doc:"Why the lock is stuck, in one sentence. Absent if it is not."`
+	Findings  []string `json:"findings" doc:"What may be wrong with the lock, and what to do about it. The wording may change."`
+	Deadlock  []string `json:"deadlock" doc:"The owners of sessions that wait for each other in a cycle."`
+}
+
+// Break says who has ended a claim, and why: an operator, or a holder that had reached one of its limits.
+type Break struct {
+	Token  fencing.Token `json:"token" doc:"The token of the claim."`
+	User   string        `json:"user,omitempty" doc:"The authenticated user who broke it."`
+	By     string        `json:"by,omitempty" doc:"What the client that broke it calls itself. It is not verified."`
+	Reason string        `json:"reason,omitempty" doc:"Why it was broken."`
+}
+
+// String describes the break in one line that is safe to print.
+func (b Break) String() string {
+	return (&fencing.BrokenError{Token: b.Token, User: b.User, By: b.By, Reason: b.Reason}).Error()
+}
+
+// readLastBreak adds the last break, if there is one and it can be read.
+func (r *Report) readLastBreak(ctx context.Context, c *core.Core) {
+	if b, _ := c.LastBreak(ctx, r.Name, r.Semaphore); b != nil {
+		r.LastBreak = &Break{Token: b.Token, User: b.User, By: b.By, Reason: b.Reason}
+	}
 }
 
 // Fence is the state of a lock's fence in the fenced store.
@@ -53,6 +74,7 @@ func Inspect(ctx context.Context, c *core.Core, name string) (Report, error) {
 	if info.LastRun != nil {
 		r.LastRun = new(RunOf(*info.LastRun))
 	}
+	r.readLastBreak(ctx, c)
 	graph := NewGraph()
 	if len(r.Waiters) > 0 {
 		graph = readGraph(ctx, c)
@@ -77,6 +99,7 @@ func InspectSemaphore(ctx context.Context, c *core.Core, name string) (Report, e
 	if info.Limit == 0 && len(info.Holders)+len(info.Waiters) > 0 {
 		r.addf("Its limit is missing or invalid, so nobody gets a permit. Set one with fencelock semaphore --limit.")
 	}
+	r.readLastBreak(ctx, c)
 	r.WhyStuck = NewGraph().WhyStuck(ctx, r.Lock)
 	return r, nil
 }
@@ -113,6 +136,8 @@ func (r *Report) checkClaims(contended bool) {
 			r.addf("%s holds the lock without a process, for %d s more unless it is renewed: %s; "+
 				"to take it away, run: %s --reason TEXT",
 				h.Who(), h.Left, Visible(h.Reason), breakCommand(h))
+		case h.State == Alive && contended && h.Limits() != "":
+			r.addf("%s is renewing its session, so its process is running; it gives the lock up %s", h.Who(), h.Limits())
 		case h.State == Alive && contended:
 			r.addf("%s is renewing its session, so its process is running; "+
 				"others wait until it releases the lock, or somebody breaks it", h.Who())

@@ -33,6 +33,8 @@ func exact() []check {
 			"starts twice, and none is skipped without such a reason", oncePerTick, anyJob},
 		{"a run is recorded behind the fence", "only the holder of a job's lock records its run, " +
 			"and no caller is told of a success that was not recorded", recordedRuns, anyJob},
+		{"a silent holder gives way, and no other", "a holder keeps its lock while its writes succeed within its limit on silence; " +
+			"after that limit, its claim is gone within 2.5 s, unless a fault hinders its client", silentHolders, anyLimited},
 	}
 }
 

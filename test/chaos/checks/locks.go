@@ -273,6 +273,7 @@ func sessions(r *run, result *Result) {
 			}
 			switch {
 			case r.mayHaveEnded(from, o.Call, o):
+			case gaveUp(l.granted[holdOf(o)], o): // silentHolders judges that
 			case strings.Contains(o.Reason, "seal") && r.during(0, o.Call, deletesSeals): // a session finds out only at its next write
 			case strings.Contains(o.Reason, silence):
 				if history.Timed(l.name) { // the others are held for long or together, so that one slow moment would count many times

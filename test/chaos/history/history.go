@@ -123,6 +123,8 @@ type Event struct {
 	Try  bool   `json:"try,omitempty"`  // for an Acquire: it must not wait
 	HTTP bool   `json:"http,omitempty"` // the lock is taken and used through the HTTP API
 
+	MaxSilence time.Duration `json:"max_silence,omitempty"` // for an Acquire: its limit on silence
+
 	// Claim is the create revision of the claim: like Token, but known for shared holders, too.
 	// For an Acquire that finds the lock taken, it is the holder's.
 	Claim int64 `json:"claim,string,omitempty"`

@@ -271,7 +271,7 @@ func (p *part) readAll(ctx context.Context) bool {
 		return true
 	case history.Accounts:
 		return p.audit(ctx) == nil
-	case "counter", office, history.Partitions:
+	case "counter", office, hangs, history.Partitions:
 		_, ok := p.read("n")
 		return ok
 	case "list":

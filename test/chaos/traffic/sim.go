@@ -42,10 +42,11 @@ const (
 	office  = "office"  // a counter behind an election, whose leader stays for several TTLs
 	permits = "permits" // a semaphore
 	job     = "job"     // a scheduled job, run with Once
+	hangs   = "hangs"   // a counter whose holders have a limit on silence, and often reach it
 )
 
 // SimWorkloads returns the workloads of the simulator.
-func SimWorkloads() []string { return append(history.AllWorkloads(), office, permits, job) }
+func SimWorkloads() []string { return append(history.AllWorkloads(), office, permits, job, hangs) }
 
 // Percentages of what only the simulator does.
 const (

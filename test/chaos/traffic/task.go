@@ -159,6 +159,8 @@ func (t *task) run(ctx context.Context) {
 			t.joinGroup(ctx)
 		case workload == job:
 			t.runJob(ctx)
+		case workload == hangs:
+			t.holdAndHang(ctx)
 		case workload == office && t.percent(leading):
 			t.lead(ctx)
 		default:
@@ -252,6 +254,8 @@ type way struct {
 	http  bool
 	wait  time.Duration
 	take  func(context.Context) (handle, error)
+
+	maxSilence time.Duration
 }
 
 // handle is the common interface of all kinds of locks.
@@ -339,7 +343,8 @@ func (t *task) acquire(ctx context.Context, w way) *hold {
 
 func (t *task) callAcquire(w way) (calls []history.Event) {
 	for _, name := range w.names {
-		calls = append(calls, t.log.Call(history.Event{Kind: history.Acquire, Lock: name, Mode: w.mode, Try: w.try, HTTP: w.http}))
+		e := history.Event{Kind: history.Acquire, Lock: name, Mode: w.mode, Try: w.try, HTTP: w.http, MaxSilence: w.maxSilence}
+		calls = append(calls, t.log.Call(e))
 	}
 	return calls
 }

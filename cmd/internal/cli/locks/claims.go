@@ -30,7 +30,7 @@ func claimRows(w io.Writer, holders, waiters []diagnose.Claim) {
 }
 
 // notes returns the labels, after the kind and the reason in brackets if the claim is not a
-// session's. A label with a bracket is quoted, so that it cannot pass for a kind.
+// session's, and after its limits. A label with a bracket is quoted, so that it cannot pass for a kind.
 func notes(c diagnose.Claim) string {
 	var parts []string
 	switch {
@@ -38,6 +38,9 @@ func notes(c diagnose.Claim) string {
 		parts = append(parts, "["+c.Kind+": "+output.Visible(c.Reason)+"]")
 	case c.Kind != "":
 		parts = append(parts, "["+c.Kind+"]")
+	}
+	if limits := c.Limits(); limits != "" {
+		parts = append(parts, "[gives up "+limits+"]")
 	}
 	for _, key := range slices.Sorted(maps.Keys(c.Labels)) {
 		label := key + "=" + c.Labels[key]

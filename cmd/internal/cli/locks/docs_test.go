@@ -14,6 +14,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 		Fence, Findings, Deadlock any
 		WhyStuck                  any `json:"why_stuck"`
 		LastRun                   any `json:"last_run"`
+		LastBreak                 any `json:"last_break"`
 		Semaphore                 any
 		HeldBelow                 any `json:"held_below"`
 	}
@@ -28,9 +29,9 @@ func TestFieldsAreDocumented(t *testing.T) {
 		"check":     {checked{}},
 		"kv":        {record{}, written{}, removed{}},
 		"lock":      {announced{}, announcedLock{}},
-		"inspect":   {diagnose.Fence{}, findings{}},
+		"inspect":   {diagnose.Fence{}, diagnose.Break{}, findings{}},
 	})
-	if n := reflect.TypeFor[diagnose.Report]().NumField(); n != 6 {
-		t.Errorf("inspect has %d fields, want those of locks, embedded, and five more", n)
+	if n := reflect.TypeFor[diagnose.Report]().NumField(); n != 7 {
+		t.Errorf("inspect has %d fields, want those of locks, embedded, and six more", n)
 	}
 }

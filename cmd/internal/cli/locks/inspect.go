@@ -43,6 +43,7 @@ func NewInspectCommand(a *app.App) *cobra.Command {
 order, the fence's token, and what may be blocking the lock: a holder that does not
 renew its session, a claim without a lease, a holder that waits for another lock, or a
 deadlock. For the lock of a job ("fencelock once"), it also shows the last run.
+If a claim was broken within the last hour, or given up at a limit, it says why.
 
 If NAME is a semaphore or a group of partitions, it shows that instead.`,
 		Args: app.Args(1, 1, "NAME"),
@@ -105,7 +106,7 @@ func (i inspection) Table(w io.Writer) {
 	if i.HeldBelow > 0 || i.workers > 0 {
 		parts = append(parts, i.belowRows)
 	}
-	used := len(i.Holders) > 0 || i.Fence != nil || i.LastRun != nil || len(i.Findings) > 0
+	used := len(i.Holders) > 0 || i.Fence != nil || i.LastRun != nil || i.LastBreak != nil || len(i.Findings) > 0
 	if used || len(parts) == 0 {
 		parts = append(parts, i.lockRows)
 	}
@@ -133,6 +134,7 @@ func (i inspection) belowRows(w io.Writer) {
 func (i inspection) lockRows(w io.Writer) {
 	output.Row(w, "lock "+output.Visible(i.Name)+": "+i.state())
 	output.Row(w, "fence: "+describeFence(i.Fence))
+	breakRow(w, i.LastBreak)
 	if i.LastRun != nil {
 		runRows(w, *i.LastRun)
 	}
@@ -157,6 +159,13 @@ func (i inspection) state() string {
 		return fmt.Sprintf("held, %d waiting", len(i.Waiters))
 	}
 	return "held, no waiters"
+}
+
+// breakRow writes the last break, if there is one.
+func breakRow(w io.Writer, b *diagnose.Break) {
+	if b != nil {
+		output.Row(w, "last break: "+b.String())
+	}
 }
 
 // runRows writes the last run of a job.

@@ -19,7 +19,8 @@ import (
 // semaphoreState is the result of "semaphore".
 type semaphoreState struct {
 	diagnose.Lock
-	WhyStuck string `json:"why_stuck,omitempty"`
+	LastBreak *diagnose.Break `json:"last_break,omitempty"`
+	WhyStuck  string          `json:"why_stuck,omitempty"`
 }
 
 // NewSemaphoreCommand returns "fencelock semaphore".
@@ -60,7 +61,7 @@ there are more holders than it allows until enough permits are released.`,
 
 func readSemaphore(ctx context.Context, c *client.Client, name string) (semaphoreState, error) {
 	report, err := diagnose.InspectSemaphore(ctx, core.Of(c), name)
-	return semaphoreState{Lock: report.Lock, WhyStuck: report.WhyStuck}, err
+	return semaphoreState{Lock: report.Lock, LastBreak: report.LastBreak, WhyStuck: report.WhyStuck}, err
 }
 
 // exists reports whether anything is stored about the semaphore.
@@ -73,6 +74,7 @@ func (s semaphoreState) Table(w io.Writer) {
 	}
 	state := fmt.Sprintf("%d of %d permits held, %d waiting", len(s.Holders), s.Limit, len(s.Waiters))
 	output.Row(w, "semaphore "+output.Visible(s.Name)+": "+state)
+	breakRow(w, s.LastBreak)
 	claimRows(w, s.Holders, s.Waiters)
 	if s.WhyStuck != "" {
 		output.Row(w, "")

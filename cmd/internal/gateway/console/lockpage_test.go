@@ -40,3 +40,22 @@ func TestLastRun(t *testing.T) {
 	}
 	await(t, s, "?q=cron/job", `Open <a href="/console`+page+`">`)
 }
+
+// The first holder hangs, and the second has a limit that it does not reach.
+func TestLimits(t *testing.T) {
+	t.Parallel()
+	cfg := client.Config{Endpoints: clustertest.Start(t, 1).Endpoints(), Owner: "ann"}
+	s := newConsole(t, cfg)
+	c, err := client.New(cfg)
+	require.NoError(t, err)
+	defer c.Close()
+	for _, limit := range []time.Duration{time.Second, time.Hour} {
+		_, err := c.Acquire(t.Context(), client.Request{Names: []string{"job"}, MaxSilence: limit})
+		require.NoError(t, err)
+	}
+	const why = "<q>the holder gave it up after 1s without progress</q>"
+	for _, want := range []string{why, "It gives the lock up after 1h0m0s without progress.", "Only the holder knows when it last advanced"} {
+		await(t, s, "/lock?name=job", want)
+	}
+	await(t, s, "/history?of=job", why)
+}

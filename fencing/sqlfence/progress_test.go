@@ -1,0 +1,40 @@
+package sqlfence_test
+
+import (
+	"database/sql"
+	"errors"
+	"testing"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/sqlfence"
+	"github.com/fencelock/fencelock/internal/test/progresstest"
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+func TestCommitsAreProgress(t *testing.T) {
+	const token = 7_000_001
+	each(t, func(t *testing.T, db *database) {
+		ctx, fence := as(t, token), db.fence(t, sqlfence.Config{})
+		h := progresstest.Watch(t, fencing.Sequencer{Lock: guard, Token: token})
+		write := func(tx *sql.Tx) error { return put(ctx, tx, db, guard, "k", "v") }
+		advance := func(end func(*sql.Tx) error) error {
+			tx := db.begin(t, sql.LevelDefault)
+			return errors.Join(fence.Advance(ctx, tx, guard), end(tx))
+		}
+
+		h.Advanced("the first Advance", advance((*sql.Tx).Rollback))
+		h.Silent("Advance after a rollback", advance((*sql.Tx).Rollback))
+		h.Silent("Advance after another rollback", advance((*sql.Tx).Commit))
+		h.Advanced("Advance after a commit", advance((*sql.Tx).Commit))
+
+		h.Advanced("Do", fence.Do(ctx, db, guard, func(tx *sql.Tx) error {
+			h.Silent("Do before its commit", nil)
+			return write(tx)
+		}))
+		h.Silent("Do that fails", fence.Do(ctx, db, guard, func(tx *sql.Tx) error { return errors.Join(write(tx), errors.New("no")) }))
+
+		require.NoError(t, fence.Do(as(t, token+1), db, guard, write))
+		h.Silent("a stale Do", fence.Do(ctx, db, guard, write))
+		h.Silent("a stale Advance", advance((*sql.Tx).Commit))
+	})
+}

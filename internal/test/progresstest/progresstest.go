@@ -1,0 +1,39 @@
+// Package progresstest checks which operations of a fence count as progress.
+package progresstest
+
+import (
+	"sync/atomic"
+	"testing"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/progress"
+)
+
+// Holder sees the progress that fences report for one sequencer, as a lock does.
+type Holder struct {
+	t        testing.TB
+	advanced atomic.Bool
+}
+
+// Watch returns the holder of seq. No other test of the process may use that sequencer at the same time.
+func Watch(t testing.TB, seq fencing.Sequencer) *Holder {
+	h := &Holder{t: t}
+	t.Cleanup(progress.Watch(seq, func() { h.advanced.Store(true) }))
+	return h
+}
+
+// Advanced checks that an operation has succeeded, and that there has been progress since the last check.
+func (h *Holder) Advanced(what string, err error) {
+	h.t.Helper()
+	if advanced := h.advanced.Swap(false); !advanced || err != nil {
+		h.t.Errorf("%s: got progress: %t, and the error %v; want progress", what, advanced, err)
+	}
+}
+
+// Silent checks that there has been no progress since the last check, whatever the operation has returned.
+func (h *Holder) Silent(what string, err error) {
+	h.t.Helper()
+	if h.advanced.Swap(false) {
+		h.t.Errorf("%s: got progress, and the error %v; want no progress", what, err)
+	}
+}
