@@ -67,7 +67,7 @@ func (l locker) acquire(ctx context.Context, req request) (lock *Lock, err error
 	for {
 		lock, err = l.attempt(ctx, req)
 		switch {
-		case l.needsNewSession(err):
+		case errors.Is(err, errRetired), l.needsNewSession(err):
 		case !errors.Is(err, ErrUnavailable), l.client.core.Conn.HandshakeFailed():
 			return lock, err
 		case !backoff.Sleep(ctx):
@@ -96,7 +96,7 @@ func (l locker) attempt(caller context.Context, req request) (_ *Lock, err error
 		return nil, fmt.Errorf("%v: %w: %w", req, errNoClaim, err)
 	}
 	defer done()
-	t := &ticket{session: s, request: req}
+	t := &ticket{session: s, request: req, movable: l.session == nil}
 	defer func() {
 		if err != nil {
 			err = t.withdraw(ctx, err)

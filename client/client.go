@@ -104,7 +104,7 @@ type Client struct {
 
 	current atomic.Pointer[Session] // the default session, if there is one
 	opening singleflight.Group      // of the next one
-	held    atomic.Int64            // claims of the locks that have not ended, in all sessions
+	claims  atomic.Int64            // in all sessions; see retire.go
 
 	mu       sync.Mutex
 	refused  error                 // why no session may be opened, or nil

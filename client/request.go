@@ -67,7 +67,7 @@ type Purpose string
 const (
 	PurposeElection  Purpose = "election"  // the holder leads, and the waiters stand by
 	PurposeWorkers   Purpose = "workers"   // the shared holders are the workers that divide a group's partitions
-	PurposePartition Purpose = "partition" // a waiter is the worker to which the partition is moving
+	PurposePartition Purpose = "partition" // the holder is the worker that has the partition
 )
 
 // parse returns the request with its defaults, or says which of its fields do not go together.

@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"fmt"
+	"sync"
 	"testing"
 	"time"
 
@@ -73,6 +74,28 @@ func TestShortLocksLeaveALargeSession(t *testing.T) {
 	}
 	if claimOf(t, etcd, hold(t, c, "short")).Lease == large {
 		t.Error("short locks still use the large session")
+	}
+}
+
+// Requests that begin together do not all end up in the session that is the default at that moment.
+func TestBurstIsSpreadOverSessions(t *testing.T) {
+	t.Parallel()
+	c := asUser(t, oneMember(t))
+	held := make([]*client.Lock, 4*retireThreshold)
+	var burst sync.WaitGroup
+	for i := range held {
+		burst.Go(func() { held[i], _ = c.Lock(t.Context(), fmt.Sprint("lock", i)) })
+	}
+	burst.Wait()
+	sizes := map[int64]int{}
+	for _, l := range held {
+		if l == nil {
+			t.Fatal("a lock was refused")
+		}
+		sizes[l.Claims()[0].Lease]++
+	}
+	if len(sizes) < 3 {
+		t.Errorf("got sessions with %v locks, want at least three", sizes)
 	}
 }
 

@@ -25,6 +25,8 @@ type ticket struct {
 	session   *Session
 	request   request
 	turnstile *turnstile // the one that this ticket has passed, or nil
+	movable   bool       // its caller has not chosen the session
+	reserved  int        // how many claims count towards the session's size
 
 	entries []queue.Entry   // one for each lock; their tokens are 0 until they have been put
 	value   keys.ClaimValue // of all its claims
@@ -62,6 +64,9 @@ func (t *ticket) prepare(ctx context.Context) (err error) {
 		err = t.waiter().GiveUp(ctx, s.turnstiles.hasClaim(first))
 	}
 	if err != nil {
+		return err
+	}
+	if err := t.reserve(); err != nil {
 		return err
 	}
 	t.value, err = s.claimValue(ctx, t.queue(first), t.request)
@@ -198,6 +203,7 @@ func (t *ticket) release(when journal.Timing) (deletions []*journal.Write) {
 		}
 		deletions = append(deletions, deletion)
 	}
+	t.unreserve()
 	s.turnstiles.leave(t.turnstile)
 	return deletions
 }
@@ -241,7 +247,7 @@ func (t *ticket) explain(ctx context.Context, err error) error {
 	s, req := t.session, t.request
 	unanswered := errors.Is(err, journal.ErrNotSent) || errors.Is(err, journal.ErrUnanswered) || errors.Is(err, ErrUnavailable)
 	switch lost, ended := s.Err(), conn.CallerErr(ctx); {
-	case errors.Is(err, ErrLocked):
+	case errors.Is(err, ErrLocked), errors.Is(err, errRetired):
 		return err
 	case lost != nil && t.token() == 0 && s.client.core.ErrIfClosed() == nil:
 		return fmt.Errorf("%v: %w: %w", req, errNoClaim, lost)

@@ -1,18 +1,18 @@
 package recipe
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
+	"log/slog"
 	"strconv"
 	"sync"
 	"time"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe/internal/assign"
-	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/wait"
 )
@@ -23,176 +23,246 @@ const MaxPartitions = 4096
 // ErrWrongPartitions means that the other workers of a group have another number of partitions.
 var ErrWrongPartitions = errors.New("the workers disagree on the number of partitions")
 
-// partitionPause is the pause before a partition's function is called again after it has returned nil.
-const partitionPause = time.Second
+// Group is a set of partitions that workers share; see [Partition].
+type Group struct {
+	// Name is the prefix of the group's locks: "<name>/<partition>", and "<name>/workers", which the workers share.
+	Name string
 
-// Partition makes this process one of the workers that share n partitions, until ctx ends. For each partition
-// that it gets, from 0 to n-1, it takes the lock "<group>/<partition>" and calls fn in a goroutine of its own.
-// Shares differ by at most one, and few partitions move when a worker joins, leaves or dies.
+	// Partitions is their number, from 1 to MaxPartitions. All workers must have the same; otherwise the later
+	// one gets [ErrWrongPartitions]. To change it, stop them all.
+	Partitions int
+
+	// MaxSilence and MaxDuration limit each call of the function, as in [client.Request]; by default there is no limit.
+	// A call that reaches one has failed. A function that is waiting for input must call [client.Lock.Progress], too.
+	MaxSilence, MaxDuration time.Duration
+}
+
+// Partition makes this process one of the workers of a group, until ctx ends. For each partition that it gets, counted
+// from 0, it takes that partition's lock and calls fn in a goroutine of its own. Among healthy workers, shares differ by
+// at most one, and few partitions move when a worker joins, leaves or dies. Those of a dead worker move after its TTL.
+// Until then, no new worker gets a share, so a worker in a crash loop idles only one.
 //
 // fn should work until its context ends. That happens when the partition moves, its lock is lost, or ctx ends.
 // Unless the lock was lost, the next worker starts only after fn has returned, so fn can finish its work with
 // l.Context(), which lasts as long as the lock. A worker that is paused overlaps its successor, and only a
-// fence stops its writes.
+// fence stops its writes. If fn returns nil while it has the partition, it is called again after a second.
 //
-// If fn returns nil, ErrUnavailable or ErrUncertain while it has the partition, it is called again after a pause.
-// After any other error, this worker leaves the group, and Partition returns that error; so it does if
-// [client.Client.Lock] fails, as in a full store. An error after fn's context has ended is only logged, to Config.Logger.
+// If fn returns an error, panics, or reaches a limit, the other partitions go on. The failure is logged to Config.Logger
+// or, without one, to [slog.Default]. The partition moves to another worker, and returns a minute after the failed
+// call has ended. If it has failed at all workers, each retries it with a back-off that grows from about 1 s to 30 s.
 //
-// Partition waits out any outage. When ctx ends, it returns an error that matches ctx.Err. A worker leaves
-// when all its calls of fn have returned, and the others take over its partitions only then.
+// Without a limit, a call that hangs keeps its partition. One that has lost its lock and does not return within
+// a second is abandoned: Partition does not wait for it, and may call fn again for the same partition.
 //
-// All workers must pass the same n, from 1 to MaxPartitions; otherwise the later one gets [ErrWrongPartitions].
-// To change it, stop them all. The workers are the shared holders of the lock "<group>/workers".
-func Partition(ctx context.Context, c *client.Client, group string, n int,
-	fn func(ctx context.Context, partition int, l *client.Lock) error,
-) error {
-	if n < 1 || n > MaxPartitions {
-		return fmt.Errorf("group %q: %d partitions: want 1 to %d", group, n, MaxPartitions)
+// Partition waits out any outage. When ctx ends, it hands each partition over as soon as its call has returned, and after
+// the last one returns an error that matches ctx.Err. It stops in the same way, and returns the reason, if the client
+// is closed, its TLS settings have never worked, or the cluster refuses a lock, as a full store does.
+func Partition(ctx context.Context, c *client.Client, g Group, fn func(ctx context.Context, partition int, l *client.Lock) error) error {
+	w := &worker{client: c, group: g, fn: fn, log: c.Logger(), taking: make(chan struct{}, maxTaking)}
+	if g.Partitions < 1 || g.Partitions > MaxPartitions {
+		return fmt.Errorf("group %q: %d partitions: want 1 to %d", g.Name, g.Partitions, MaxPartitions)
 	}
-	w := &worker{client: c, group: group, n: n, fn: fn}
-	if err := cmp.Or(keys.CheckName(group), keys.CheckName(w.roster())); err != nil {
-		return err
+	limits := keys.Limits{MaxSilence: g.MaxSilence, MaxDuration: g.MaxDuration}
+	if err := cmp.Or(keys.CheckName(g.Name), keys.CheckName(w.rosterName()), limits.Check()); err != nil {
+		return fmt.Errorf("group %q: %w", g.Name, err)
 	}
-	for {
-		switch again, err := w.joinAndWork(ctx); {
-		case ctx.Err() != nil:
-			return fmt.Errorf("group %q: %w", group, ctx.Err())
-		case !again:
-			return fmt.Errorf("group %q: %w", group, err)
-		}
+	if w.log.Handler() == slog.DiscardHandler { // fn's errors have no other way out
+		w.log = slog.Default()
 	}
+	for i := range g.Partitions {
+		w.partitions = append(w.partitions, newPartition(i, g.Name+"/"+strconv.Itoa(i)))
+	}
+
+	working, stop := context.WithCancelCause(ctx)
+	w.fail = stop
+	stop(w.work(working))
+	err := cmp.Or(ctx.Err(), context.Cause(working))
+	w.leave(context.WithoutCancel(ctx))
+	return fmt.Errorf("group %q: %w", g.Name, err)
 }
+
+// planInterval is how often a worker plans without news from the others, and retries what the cluster has not
+// answered. Planning sends no request unless the worker's status has changed.
+const planInterval = 200 * time.Millisecond
 
 // worker is one call of Partition.
 //
-// Safety comes from the partitions' locks alone. The list of workers only says which of them to ask for: all workers
-// compute the same assignment from it, queue for what they gain, and release what they lose. A worker's claim
-// in that list has the number of partitions as its value.
+// Safety comes from the partitions' locks alone. The roster only says which of them to ask for; package assign has
+// the rules. One goroutine follows the roster, the caller's plans, and each wanted partition has one of its own
+// (partition_run.go). The planning goroutine never waits for those, so no function can hold up another partition.
 type worker struct {
-	client *client.Client
-	group  string
-	n      int
-	fn     func(context.Context, int, *client.Lock) error
+	client     *client.Client
+	group      Group
+	fn         func(context.Context, int, *client.Lock) error
+	log        *slog.Logger
+	fail       context.CancelCauseFunc // stops the worker
+	partitions []*partition
+	taking     chan struct{} // has an element for each request for a partition that is under way
+
+	running sync.WaitGroup // all goroutines but the calls of fn
+	calls   sync.WaitGroup // the calls of fn, including the abandoned ones
+
+	// These belong to the planning goroutine.
+	place   *client.Lock  // its claim in the roster; nil while it is no member
+	status  assign.Status // what that claim says
+	planner assign.Planner
 }
 
-// roster returns the lock that all workers of the group share.
-func (w *worker) roster() string { return w.group + "/workers" }
+// rosterName returns the lock that all workers of the group share.
+func (w *worker) rosterName() string { return w.group.Name + "/workers" }
 
-// joinAndWork joins the group, and works until it cannot go on. again reports whether it has lost its
-// membership, and should rejoin.
-func (w *worker) joinAndWork(ctx context.Context) (again bool, err error) {
-	for others, err := range w.client.WatchHolders(ctx, w.roster()) { // unlike Holders, it waits out an outage
-		if err == nil && len(others) > 0 && others[0].Mode == client.Shared {
-			err = w.check(others[0]) // before anything is written
-		}
-		if err != nil {
-			return false, err
-		}
-		break
+// work keeps the worker in the group, and runs its partitions, until ctx ends or it cannot go on.
+func (w *worker) work(ctx context.Context) error {
+	rosters := make(chan assign.Roster, 1)
+	w.running.Go(func() { w.fail(w.follow(ctx, rosters)) })
+	tick := time.NewTicker(planInterval)
+	defer tick.Stop()
+	var roster assign.Roster
+	select {
+	case roster = <-rosters:
+	case <-ctx.Done():
 	}
-	place, err := w.client.Acquire(ctx, client.Request{
-		Names:   []string{w.roster()},
-		Mode:    client.Shared,
-		Purpose: client.PurposeWorkers,
-		Value:   []byte(strconv.Itoa(w.n)),
-	})
-	if err != nil {
-		return errors.Is(err, client.ErrLost), err
-	}
-	// It leaves last: a group with another number of partitions must not start while fn is running.
-	defer func() { _ = place.Unlock(context.WithoutCancel(ctx)) }()
-	bound, cancel := place.Bind(ctx)
-	defer cancel()
-	err = w.work(bound, place.Claims()[0].Token)
-	return errors.Is(place.Err(), client.ErrLost) || errors.Is(err, errNotMember), err
-}
-
-// errNotMember means that a worker's claim is gone, although its Lock does not know that yet.
-var errNotMember = errors.New("no longer among the workers")
-
-// work follows the list of workers, and runs the partitions that are assigned to this one.
-func (w *worker) work(ctx context.Context, self fencing.Token) error {
-	ctx, fail := context.WithCancelCause(ctx)
-	var running sync.WaitGroup
-	defer running.Wait()
-	defer fail(nil)
-
-	stop := map[int]context.CancelFunc{} // of the partitions that it has, or waits for
-	for workers, err := range w.client.WatchHolders(ctx, w.roster()) {
-		if err != nil {
-			return cmp.Or(context.Cause(ctx), err)
+	for ctx.Err() == nil {
+		if len(roster) > 0 && roster[0].Partitions != w.group.Partitions { // a new worker has written nothing yet
+			return fmt.Errorf("%w: %s has %d, and this one %d; to change it, stop all workers first",
+				ErrWrongPartitions, cmp.Or(roster[0].Owner, "an unnamed client"), roster[0].Partitions, w.group.Partitions)
 		}
-		assigned, err := w.assign(workers, self)
-		if err != nil {
+		if w.place != nil && w.place.Err() != nil {
+			w.place, w.status = nil, assign.Status{}
+			w.run(ctx, nil)
+		}
+		if err := w.announce(ctx, w.nextStatus(roster)); err != nil && !isPassing(err) {
 			return err
 		}
-		for partition, to := range assigned {
-			switch mine := to == int64(self); {
-			case mine && stop[partition] == nil:
-				ctx, cancel := context.WithCancel(ctx)
-				stop[partition] = cancel
-				running.Go(func() {
-					if err := w.run(ctx, partition); err != nil {
-						fail(fmt.Errorf("partition %d: %w", partition, err))
-					}
-				})
-			case !mine && stop[partition] != nil:
-				stop[partition]()
-				delete(stop, partition)
-			}
+		w.run(ctx, w.planner.Plan(roster, w.status, time.Now()))
+		select {
+		case roster = <-rosters:
+		case <-tick.C:
+		case <-ctx.Done():
 		}
 	}
 	return context.Cause(ctx)
 }
 
-// assign returns the token of each partition's worker. A worker starts only when all that came before it have
-// the same number of partitions; until then, the result is empty. A worker whose
-// number differs from the oldest one's must leave.
-func (w *worker) assign(workers []client.Claim, self fencing.Token) ([]int64, error) {
-	if !slices.ContainsFunc(workers, func(c client.Claim) bool { return c.Token == self }) {
-		return nil, errNotMember
-	}
-	if err := w.check(workers[0]); err != nil {
-		return nil, err
-	}
-	var agreed []int64
-	for _, other := range workers {
-		if w.check(other) == nil {
-			agreed = append(agreed, int64(other.Token))
-		} else if other.Token < self {
-			return nil, nil
+// follow keeps the latest roster in a channel, until ctx ends or the cluster refuses to show it.
+func (w *worker) follow(ctx context.Context, latest chan assign.Roster) error {
+	for holders, err := range w.client.WatchHolders(ctx, w.rosterName()) {
+		if err != nil {
+			return err
 		}
+		var claims []assign.Worker
+		for _, c := range holders {
+			if c.Mode == client.Shared {
+				claims = append(claims, assign.Parse(int64(c.Token), c.Owner, c.Value))
+			}
+		}
+		select {
+		case <-latest:
+		default:
+		}
+		latest <- assign.NewRoster(claims)
+		wait.Sleep(ctx, min(time.Duration(len(claims))*2*time.Millisecond, planInterval/2)) // to read many answers together
 	}
-	return assign.Partitions(w.n, agreed), nil
+	return ctx.Err()
 }
 
-// check returns an error unless another worker has the same number of partitions.
-func (w *worker) check(other client.Claim) error {
-	if n, _ := strconv.Atoi(string(other.Value)); n != w.n {
-		return fmt.Errorf("%w: %s has %d, and this one %d; to change it, stop all workers first",
-			ErrWrongPartitions, cmp.Or(other.Owner, "an unnamed client"), n, w.n)
+// isPassing reports whether a request that has failed may succeed later, without anybody's help.
+func isPassing(err error) bool {
+	return isOutage(err) || errors.Is(err, client.ErrLost) || errors.Is(err, client.ErrLocked)
+}
+
+// nextStatus returns what the worker has to tell the others.
+func (w *worker) nextStatus(roster assign.Roster) assign.Status {
+	next := w.status
+	if w.place == nil {
+		next = assign.Status{Partitions: w.group.Partitions, Role: assign.Joining}
+	} else if roster.Agrees(next) {
+		next.Seen = roster.Digest()
+		if roster.Admits(next) {
+			next.Role = assign.Working
+		}
+	}
+	next.Avoids = nil
+	now := time.Now()
+	for _, p := range w.partitions {
+		if p.avoided(now) {
+			next.Avoids.Add(p.number)
+		}
+	}
+	return next
+}
+
+// announce replaces the worker's claim if its status has changed. The new claim comes first, so the worker is
+// in the roster at every revision: a group with another number of partitions must not start while fn is running.
+func (w *worker) announce(ctx context.Context, status assign.Status) error {
+	value := status.Encode()
+	if w.place != nil && bytes.Equal(value, w.status.Encode()) {
+		return nil
+	}
+	place, err := w.client.Acquire(ctx, client.Request{
+		Names:   []string{w.rosterName()},
+		Mode:    client.Shared,
+		Try:     true, // an exclusive claim in between would wait for the old claim, and the new one for that
+		Purpose: client.PurposeWorkers,
+		Value:   value,
+	})
+	if err != nil {
+		return err
+	}
+	old := w.place
+	w.place, w.status = place, status
+	if old == nil {
+		w.status.ID = int64(place.Claims()[0].Token)
+	} else if err := old.Unlock(ctx); errors.Is(err, client.ErrLost) { // there was a gap, so it has to join anew
+		place.UnlockAsync()
+		return err
 	}
 	return nil
 }
 
-// run works on a partition until ctx ends.
-func (w *worker) run(ctx context.Context, partition int) error {
-	req := client.Request{Names: []string{w.group + "/" + strconv.Itoa(partition)}, Purpose: client.PurposePartition}
-	work := func(ctx context.Context, l *client.Lock) error {
-		err := w.fn(ctx, partition, l)
-		if err != nil && ctx.Err() != nil && !errors.Is(err, ctx.Err()) {
-			w.client.Logger().Error("the work on a partition has failed as it ended", "lock", l.Name(), "error", err)
-		}
-		return err
-	}
-	for {
-		err := runWhileHeld(ctx, w.client, req, work)
-		if err != nil && ctx.Err() == nil {
-			return err
-		}
-		if !wait.Sleep(ctx, partitionPause) {
-			return nil
+// run starts the goroutines of the wanted partitions, and tells the others to stop.
+func (w *worker) run(ctx context.Context, wanted assign.Set) {
+	for _, p := range w.partitions {
+		switch mine := wanted.Has(p.number); {
+		case mine && p.stop == nil:
+			ctx, cancel := context.WithCancel(ctx)
+			p.stop = cancel
+			w.running.Go(func() {
+				if err := w.serve(ctx, p); ctx.Err() == nil {
+					w.fail(fmt.Errorf("partition %d: %w", p.number, err))
+				}
+			})
+		case !mine && p.stop != nil:
+			p.stop()
+			p.stop = nil
 		}
 	}
+}
+
+// leave waits for the partitions, which have been told to stop. The worker gives up its share first, and its claim last.
+func (w *worker) leave(ctx context.Context) {
+	stopping, stopped := context.WithCancel(ctx)
+	go func() {
+		w.running.Wait()
+		stopped()
+	}()
+	leaving := w.status
+	leaving.Role = assign.Leaving
+	for w.place != nil && w.announce(stopping, leaving) != nil && wait.Sleep(stopping, planInterval) {
+	}
+	<-stopping.Done()
+	if w.place == nil {
+		return
+	}
+	for _, p := range w.partitions {
+		if p.hangs() { // the claim stays until that call returns, or the client is closed
+			_ = w.announce(ctx, leaving)
+			go func() {
+				w.calls.Wait()
+				w.place.UnlockAsync()
+			}()
+			return
+		}
+	}
+	_ = w.place.Unlock(ctx)
 }

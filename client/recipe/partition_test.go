@@ -24,6 +24,10 @@ type group struct {
 	cluster *clustertest.Cluster
 	n       int
 
+	// Set these before a worker joins. By default, the function waits for its context, and then writes.
+	maxSilence time.Duration
+	work       func(ctx context.Context, owner string, partition int, l *client.Lock) error
+
 	mu     sync.Mutex
 	locks  map[int]*client.Lock // by partition
 	owners map[int]string
@@ -42,9 +46,13 @@ func (g *group) join(cfg client.Config) (leave func()) {
 	c := connect(g.t, cfg)
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := goCall(func() error {
-		return recipe.Partition(ctx, c, "orders", g.n, func(ctx context.Context, partition int, l *client.Lock) error {
+		orders := recipe.Group{Name: "orders", Partitions: g.n, MaxSilence: g.maxSilence}
+		return recipe.Partition(ctx, c, orders, func(ctx context.Context, partition int, l *client.Lock) error {
 			g.begin(cfg.Owner, partition, l)
 			defer g.end(partition, l)
+			if g.work != nil {
+				return g.work(ctx, cfg.Owner, partition, l)
+			}
 			<-ctx.Done()
 			if _, err := l.KV().Put(l.Context(), "offset", nil); err != nil && !errors.Is(l.Err(), client.ErrLost) {
 				g.t.Errorf("the last write of %v: %v", l.Sequencer(), err)
@@ -58,6 +66,12 @@ func (g *group) join(cfg client.Config) (leave func()) {
 	})
 	g.t.Cleanup(leave)
 	return leave
+}
+
+// idle is a partition's function that does nothing.
+func idle(ctx context.Context, _ int, _ *client.Lock) error {
+	<-ctx.Done()
+	return nil
 }
 
 func (g *group) begin(owner string, partition int, l *client.Lock) {
@@ -164,7 +178,7 @@ func TestPartitionIsKeptUntilItsFunctionReturns(t *testing.T) {
 	ctx, leave := context.WithCancel(t.Context())
 	defer leave()
 	ended := goCall(func() error {
-		return recipe.Partition(ctx, c, "orders", 2, func(ctx context.Context, _ int, l *client.Lock) error {
+		return recipe.Partition(ctx, c, recipe.Group{Name: "orders", Partitions: 2}, func(ctx context.Context, _ int, l *client.Lock) error {
 			started <- struct{}{}
 			<-ctx.Done()
 			stopping <- l
@@ -201,8 +215,7 @@ func TestWorkerComesBack(t *testing.T) {
 	g.join(client.Config{Owner: "a"})
 	g.balanced(1)
 	for _, name := range []string{"orders/2", "orders/workers"} {
-		broken := must(recipe.Leader(bounded(t), operator, name))(t).Token
-		require.NoError(t, operator.Break(bounded(t), client.Claim{Lock: name, Token: broken}, ""))
+		require.NoError(t, operator.Break(bounded(t), must(recipe.Leader(bounded(t), operator, name))(t), ""))
 		eventually(t, limit, "it has "+name+" again", func() bool {
 			g.mu.Lock()
 			defer g.mu.Unlock()
@@ -218,17 +231,21 @@ func TestWorkersMustAgreeOnTheNumber(t *testing.T) {
 	etcd, g, c := cluster.Client(t), newGroup(t, cluster, 4), member(t, cluster, "b")
 	leave := g.join(client.Config{Owner: "a"})
 	g.balanced(1)
-	failure := errors.New("no database")
-	fail := func(context.Context, int, *client.Lock) error { return failure }
 
 	before := revision(t, etcd)
-	err := recipe.Partition(bounded(t), c, "orders", 8, fail)
+	err := recipe.Partition(bounded(t), c, recipe.Group{Name: "orders", Partitions: 8}, idle)
 	if !errors.Is(err, recipe.ErrWrongPartitions) || !strings.Contains(err.Error(), "a has 4, and this one 8") {
 		t.Errorf("got %v, want ErrWrongPartitions with both numbers", err)
 	}
-	for _, n := range []int{0, recipe.MaxPartitions + 1} {
-		if err := recipe.Partition(bounded(t), c, "other", n, fail); err == nil || errors.Is(err, failure) {
-			t.Errorf("%d partitions: got %v, want them refused", n, err)
+	for _, bad := range []recipe.Group{
+		{Name: "other"},
+		{Name: "other", Partitions: recipe.MaxPartitions + 1},
+		{Partitions: 1},
+		{Name: "other", Partitions: 1, MaxSilence: time.Millisecond},
+		{Name: "other", Partitions: 1, MaxDuration: -time.Second},
+	} {
+		if err := recipe.Partition(bounded(t), c, bad, idle); err == nil || errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("%+v: got %v, want it refused", bad, err)
 		}
 	}
 	if got := revision(t, etcd); got != before {
@@ -236,6 +253,9 @@ func TestWorkersMustAgreeOnTheNumber(t *testing.T) {
 	}
 
 	leave()
-	mustBe(t, "after all others have left", recipe.Partition(bounded(t), c, "orders", 8, fail), failure)
+	g = newGroup(t, cluster, 8)
+	leave = g.join(client.Config{Owner: "b"})
+	g.balanced(1)
+	leave()
 	awaitQueue(t, etcd, "orders/workers", 0)
 }

@@ -92,6 +92,14 @@ func TestLeadWaitsOutAPassingTLSError(t *testing.T) {
 		}
 		return errors.New("no result")
 	})
+	working, stop := context.WithCancel(bounded(t))
+	defer stop()
+	worked := goCall(func() error {
+		return recipe.Partition(working, c, recipe.Group{Name: "orders", Partitions: 1}, func(context.Context, int, *client.Lock) error {
+			stop()
+			return nil
+		})
+	})
 	for failed := 0; failed < 3; { // each takes a request timeout
 		if _, err := c.Holders(bounded(t), "scheduler"); err == nil {
 			t.Fatal("the front has not refused the client")
@@ -103,4 +111,5 @@ func TestLeadWaitsOutAPassingTLSError(t *testing.T) {
 	if err := errors.Join(receive(t, led, "Lead"), receive(t, watched, "WatchLeader")); err != nil {
 		t.Errorf("after the outage: got %v, want Lead and WatchLeader to go on", err)
 	}
+	mustBe(t, "Partition, after the outage", receive(t, worked, "Partition"), context.Canceled)
 }

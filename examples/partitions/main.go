@@ -46,7 +46,9 @@ func run(ctx context.Context, cfg client.Config) error {
 		return err
 	}
 	defer c.Close()
-	if err := recipe.Partition(ctx, c, group, partitions, consume); ctx.Err() == nil {
+	// A partition moves to another worker if consume fails, or commits nothing for a minute.
+	g := recipe.Group{Name: group, Partitions: partitions, MaxSilence: time.Minute}
+	if err := recipe.Partition(ctx, c, g, consume); ctx.Err() == nil {
 		return err
 	}
 	return nil
@@ -81,7 +83,8 @@ func consume(ctx context.Context, partition int, l *client.Lock) error {
 	}
 }
 
-// fetch stands in for your stream. It waits for the message at an offset.
+// fetch stands in for your stream. It waits for the message at an offset. If your stream can be quiet for
+// longer than MaxSilence, poll it with a timeout, and call l.Progress after each empty answer.
 func fetch(ctx context.Context, partition, offset int) (string, error) {
 	select {
 	case <-time.After(100 * time.Millisecond):

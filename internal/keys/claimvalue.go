@@ -28,7 +28,7 @@ type Purpose string
 const (
 	Election  Purpose = "election"  // the holder leads, and the waiters stand by
 	Workers   Purpose = "workers"   // the shared holders are the workers that divide a group's partitions
-	Partition Purpose = "partition" // a waiter is the worker to which the partition is moving
+	Partition Purpose = "partition" // the holder is the worker that has the partition
 )
 
 // Valid reports whether p is one of the purposes, or "".

@@ -24,6 +24,7 @@ func general() (all []trial) {
 		{"delay", "accounts,counter,permits", "5s"},
 		{"kill|restart|cut from|break", "office,partitions,job", "5s"},
 		{"break|foreign claim", "job,job", "3s"},
+		{"of a client", "partitions", "5s"},
 	}
 	for _, locks := range []string{"taken", "free"} {
 		for _, aim := range aims {

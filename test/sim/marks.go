@@ -162,9 +162,12 @@ func marks() []patch.Mark {
 	at("once: the lock is lost before the result is recorded", "started.Outcome = keys.Interrupted")
 	atIf("once: the fence refuses a success", "started.Outcome = keys.Interrupted", "result == nil")
 	in("client/recipe/partition.go")
-	at("partition: it is handed over", "case !mine && stop[partition] != nil:")
+	at("partition: it is handed over", "case !mine && p.stop != nil:")
+	in("client/recipe/partition_run.go")
+	at("partition: its function fails", "pause = p.backoff.Next()")
+	at("partition: its lock is lost", "pause = planInterval")
 	in("client/recipe/lead.go")
-	at("partition or Lead: it starts over after a loss", `c.Logger().Warn("interrupted, taking the lock again"`)
+	at("Lead: it starts over after a loss", `c.Logger().Warn("interrupted, taking the lock again"`)
 	return all
 }
 

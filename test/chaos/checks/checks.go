@@ -167,11 +167,12 @@ type op = history.Op
 // run is the input, indexed by lock.
 type run struct {
 	Input
-	locks  []*lock
-	timed  []*lock // those of them that are [history.Timed]
-	byName map[string]*lock
-	leaks  []*op
-	values map[string]*op // the write that stored an identity
+	locks   []*lock
+	timed   []*lock // those of them that are [history.Timed]
+	byName  map[string]*lock
+	leaks   []*op
+	workers []*op          // of the kind Work
+	values  map[string]*op // the write that stored an identity
 }
 
 // lock holds the operations under one lock. Each slice is in call order.
@@ -182,6 +183,7 @@ type lock struct {
 	lost, data             []*op
 	breaks, probes, audits []*op
 	ticks, runs            []*op        // the calls of Once, and those of its function
+	failures               []*op        // of a partition's function
 	granted                map[hold]*op // the Acquire of a hold
 	ends                   map[hold]*op // its first Lost
 	given                  map[hold]*op // its Release
@@ -213,6 +215,10 @@ func newRun(in Input) *run {
 		o := &r.Ops[i]
 		if o.Kind == history.Leaks {
 			r.leaks = append(r.leaks, o)
+			continue
+		}
+		if o.Kind == history.Work {
+			r.workers = append(r.workers, o)
 			continue
 		}
 		if o.Value != "" && o.Write() && o.Kind != history.Delete {
@@ -257,6 +263,8 @@ func (l *lock) add(o *op) {
 		l.ticks = append(l.ticks, o)
 	case o.Kind == history.Run:
 		l.runs = append(l.runs, o)
+	case o.Kind == history.Fail:
+		l.failures = append(l.failures, o)
 	case o.Data():
 		l.data = append(l.data, o)
 	}

@@ -35,6 +35,8 @@ func exact() []check {
 			"and no caller is told of a success that was not recorded", recordedRuns, anyJob},
 		{"a silent holder gives way, and no other", "a holder keeps its lock while its writes succeed within its limit on silence; " +
 			"after that limit, its claim is gone within 2.5 s, unless a fault hinders its client", silentHolders, anyLimited},
+		{"partitions go to workers that work", "while the cluster has a steady leader and a healthy worker exists, no partition is " +
+			"without a live holder for longer than a TTL and 2 s, except during its own back-off", partitionsAreWorked, anyWorker},
 	}
 }
 

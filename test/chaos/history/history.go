@@ -68,6 +68,8 @@ const (
 	Probe Kind = "probe" // somebody presents the token Claim, which was not granted to it, to the store's fence
 	Once  Kind = "once"  // a call for one Tick of a job; Claim is the token of the run that it reports as a success, if any
 	Run   Kind = "run"   // the job's function, called for Tick with Token
+	Work  Kind = "work"  // the client is a worker of the partitions, until it is told to stop
+	Fail  Kind = "fail"  // the function of a partition returns an error
 
 	// Leaks is the last event of a process that exited cleanly: how many more Goroutines
 	// and Files it had than at its start, after everything was closed.
@@ -182,10 +184,13 @@ const (
 // AllWorkloads adds those to Workloads.
 func AllWorkloads() []string { return append(Workloads(), Accounts, Partitions) }
 
+// Roster is the lock that the workers of the partitions share.
+const Roster = "kv/" + Partitions + "/workers"
+
 // Unrecorded reports whether the client takes a lock on its own, so that its holds are not in the history: the
 // lock that the workers of the partitions share, or the semaphore of a pool. Neither guards any data.
 func Unrecorded(lock string) bool {
-	return lock == "kv/"+Partitions+"/workers" || strings.Contains(lock, ".pool-")
+	return lock == Roster || strings.Contains(lock, ".pool-")
 }
 
 // Timed reports whether a history shows how long the waiters for a lock had to wait for it. Those for an
@@ -261,6 +266,7 @@ type Fault struct {
 // Kinds of faults that only the simulator has, and that checks know by name.
 const (
 	Revocation   = "revocation" // the lease of a claim is revoked by hand
+	CutOff       = "cut off"
 	FullStore    = "full store"
 	DeletedSeals = "deleted seals"
 )

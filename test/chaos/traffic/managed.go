@@ -19,6 +19,7 @@ import (
 const (
 	partitionLocks = 4
 	membership     = 20 * time.Second // the longest time for which a worker stays in its group
+	failingCalls   = 15               // the percentage of calls of a partition's function that fail, in a simulation
 )
 
 func allPartitions() []string { return lockNames(kvTarget, history.Partitions, partitionLocks) }
@@ -31,16 +32,36 @@ func (t *task) joinGroup(ctx context.Context) {
 	}
 	member, cancel := context.WithTimeout(ctx, t.upTo(membership))
 	defer cancel()
-	group := kvTarget + "/" + history.Partitions
-	err := recipe.Partition(member, t.client, group, len(requests), func(ctx context.Context, partition int, l *client.Lock) error {
+	var running sync.WaitGroup // Partition does not wait for a call that has lost its lock
+	if t.cfg.Sim != nil {
+		work := t.log.Call(history.Event{Kind: history.Work})
+		running.Go(func() {
+			<-member.Done()
+			work.Outcome = history.OK
+			t.log.Return(work)
+		})
+	}
+	group := recipe.Group{Name: kvTarget + "/" + history.Partitions, Partitions: len(requests)}
+	err := recipe.Partition(member, t.client, group, func(ctx context.Context, partition int, l *client.Lock) (err error) {
+		running.Add(1)
+		defer running.Done()
 		requests[partition].serve(l, func(h *hold) {
+			fails := h.cfg.Sim != nil && h.percent(failingCalls)
 			for more := true; more && !h.over; { // the last round begins after ctx has ended, and the successor waits for it
-				more = rest(ctx, h.upTo(time.Second))
+				more = rest(ctx, h.upTo(time.Second)) && !fails
 				h.parts[0].count(ctx)
 			}
+			if fails {
+				err = errors.New("the partition fails")
+				e := h.log.Call(history.Event{Kind: history.Fail, Lock: l.Name()})
+				e.Outcome = history.OK
+				h.log.Return(e)
+			}
 		})
-		return nil
+		return err
 	})
+	cancel()
+	running.Wait()
 	for _, r := range requests {
 		r.end(err)
 	}

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"hash/fnv"
+	"io"
+	"log/slog"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -34,6 +36,7 @@ func newProcess(cfg Config, log *history.Writer) (p *process, err error) {
 	own := client.Config{Endpoints: cfg.Endpoints, TTL: cfg.TTL, Owner: cfg.Client, RequestTimeout: opTimeout}
 	if cfg.Sim != nil {
 		own.Username = cfg.Sim.Username
+		own.Logger = slog.New(slog.NewTextHandler(io.Discard, nil)) // Partition would log to the default, which all processes share
 	}
 	if cfg.Locks == nil {
 		p.client, err = client.New(own)

@@ -54,7 +54,7 @@ func (w *world) allFaults() []faultKind {
 	}
 	cut := w.network.Cut
 	return []faultKind{
-		{name: "cut off", group: "network", mild: true, strike: w.onLinks(cut, touches)},
+		{name: history.CutOff, group: "network", mild: true, strike: w.onLinks(cut, touches)},
 		{name: "cut from the members", group: "network", mild: true, strike: w.onLinks(cut, toMembers)},
 		{name: "cut inbound", group: "network", strike: w.onLinks(cut, into)},
 		{name: "cut outbound", group: "network", strike: w.onLinks(cut, outOf)},
@@ -72,6 +72,7 @@ func (w *world) allFaults() []faultKind {
 		{name: "pause beyond the TTL", group: "process", mild: true, pauses: true, strike: w.onLeader(w.pauseBeyondTTL)},
 		{name: "restart", group: "process", mild: true, strike: exclusively(w.restart)},
 		{name: "kill -9", group: "process", mild: true, strike: exclusively(w.kill)},
+		{name: "kill -9 of a client", group: "process", strike: exclusively(w.killClient)},
 		{name: "break", group: "lock", brief: true, strike: w.breakClaim},
 		{name: history.Revocation, group: "lock", brief: true, strike: w.revoke},
 		{name: "foreign claim", group: "store", strike: w.putForeignClaim},
@@ -323,6 +324,11 @@ func (w *world) kill(v victim, d time.Duration, _ *history.Fault) bool {
 	time.Sleep(d)
 	<-w.startMember(m)
 	return true
+}
+
+// killClient spares the members, whose faults would excuse what the death of a client costs.
+func (w *world) killClient(v victim, d time.Duration, f *history.Fault) bool {
+	return v.client != nil && w.kill(v, d, f)
 }
 
 func copyDir(to, from string) error {

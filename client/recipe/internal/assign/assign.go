@@ -1,8 +1,21 @@
 // Package assign spreads partitions over workers. Every worker computes the same result from the same
 // list of workers, so nobody has to coordinate them.
 //
-// It is rendezvous hashing with bounded loads. Each pair of a partition and a worker has a rank that depends
-// on nothing else. The pairs are taken in the order of their ranks, unless the partition already has a worker,
+// A worker that has died stays in that list, the roster, for a TTL. So the rule is that only those count who show that they
+// are alive. Whenever a worker joins or is gone, there is a roll call: each answers by replacing its claim with one that has
+// the digest of the new roster.
+//
+//   - A new worker gets a share only when all that have one have answered. The next life of a worker in a crash
+//     loop therefore gets none until the last one's is free again.
+//   - Another worker stands in for one that does not answer, for all its partitions. So a dead worker's
+//     partitions do not go to another dead one.
+//   - In the same way, another worker stands in for one that avoids a partition because it has failed there.
+//
+// Time decides only when to stand in, and standing in takes nothing away from a holder. A worker that dies between its answer
+// and taking a partition is not noticed before its own TTL has passed, as if it had died right after taking it.
+//
+// Shares come from rendezvous hashing with bounded loads. Each pair of a partition and a worker has a rank that
+// depends on nothing else. The pairs are taken in the order of their ranks, unless the partition already has a worker,
 // or the worker has its share. So shares differ by at most one, and most partitions keep their
 // workers when one joins or leaves.
 //
@@ -24,7 +37,7 @@ func Partitions(n int, workers []int64) []int64 {
 	pairs := make([]pair, 0, n*len(workers))
 	for _, worker := range workers {
 		for partition := range n {
-			pairs = append(pairs, pair{mix(mix(uint64(worker)) + uint64(partition)), partition, worker})
+			pairs = append(pairs, pair{rank(partition, worker), partition, worker})
 		}
 	}
 	slices.SortFunc(pairs, func(a, b pair) int {
@@ -45,6 +58,8 @@ func Partitions(n int, workers []int64) []int64 {
 	}
 	return assigned
 }
+
+func rank(partition int, worker int64) uint64 { return mix(mix(uint64(worker)) + uint64(partition)) }
 
 // mix is the finalizer of SplitMix64 (Steele, Lea and Flood, 2014).
 func mix(x uint64) uint64 {

@@ -237,7 +237,7 @@ func TestInspectOfWhatIsNoLock(t *testing.T) {
 	ctx, cancel := context.WithCancel(clitest.Context(t))
 	defer cancel()
 	working.Go(func() {
-		_ = recipe.Partition(ctx, ann, "orders", 2, func(ctx context.Context, _ int, _ *client.Lock) error {
+		_ = recipe.Partition(ctx, ann, recipe.Group{Name: "orders", Partitions: 2}, func(ctx context.Context, _ int, _ *client.Lock) error {
 			<-ctx.Done()
 			return nil
 		})

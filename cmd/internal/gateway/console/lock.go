@@ -115,8 +115,6 @@ func (l lock) Note() string {
 		return "Elected, " + thousands(len(l.Waiters)) + " standing by"
 	case l.Purpose() == keys.Election:
 		return "Elected"
-	case l.Purpose() == keys.Partition && len(l.Waiters) > 0:
-		return "Partition, moving to " + owner(l.Waiters[0])
 	case l.Purpose() == keys.Partition:
 		return "Partition"
 	}

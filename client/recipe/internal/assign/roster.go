@@ -1,0 +1,170 @@
+package assign
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"slices"
+	"time"
+)
+
+// AnswerTime is how long a worker may take to answer a roll call before the others stand in for it. A worker that is only
+// slow loses nothing by that: it keeps what it holds, and gets the rest when it has answered.
+const AnswerTime = 400 * time.Millisecond
+
+// Role says whether a worker has a share.
+type Role string
+
+// A worker has these roles, in this order.
+const (
+	Joining Role = "joining" // it has no share yet, and is the last to stand in
+	Working Role = "working"
+	Leaving Role = "leaving" // it takes nothing, and stays only until its functions have returned
+)
+
+// Status is what a worker tells the others, as the value of its claim. To change it, the worker replaces the claim.
+type Status struct {
+	Partitions int    `json:"partitions"`
+	ID         int64  `json:"id,omitempty"` // the token of its first claim, which itself has 0 here
+	Role       Role   `json:"role"`
+	Seen       uint64 `json:"seen,omitempty"`   // the [Roster.Digest] that it has answered
+	Avoids     Set    `json:"avoids,omitempty"` // the partitions that have recently failed there
+}
+
+// Encode returns the value of a claim.
+func (s Status) Encode() []byte {
+	value, _ := json.Marshal(s) // these types always encode
+	return value
+}
+
+// Set is a set of partitions, with one bit for each.
+type Set []byte
+
+// Has reports whether a partition is in the set.
+func (s Set) Has(partition int) bool {
+	return partition/8 < len(s) && s[partition/8]&(1<<(partition%8)) != 0
+}
+
+// Add puts a partition into the set.
+func (s *Set) Add(partition int) {
+	for len(*s) <= partition/8 {
+		*s = append(*s, 0)
+	}
+	(*s)[partition/8] |= 1 << (partition % 8)
+}
+
+// Worker is the latest claim of a worker.
+type Worker struct {
+	Status
+	Token int64
+	Owner string
+}
+
+// Parse returns the worker that has put a claim. If the value is not valid, the worker has 0 partitions.
+func Parse(token int64, owner string, value []byte) Worker {
+	w := Worker{Token: token, Owner: owner}
+	if json.Unmarshal(value, &w.Status) != nil {
+		w.Status = Status{}
+	}
+	w.ID = cmp.Or(w.ID, token)
+	return w
+}
+
+// Roster has the workers of a group at one revision, in the order in which they have joined.
+type Roster []Worker
+
+// NewRoster returns the roster for claims in the order of their tokens. A worker has two while it replaces one.
+func NewRoster(claims []Worker) Roster {
+	latest := map[int64]Worker{}
+	for _, w := range claims {
+		latest[w.ID] = w
+	}
+	return slices.SortedFunc(maps.Values(latest), func(a, b Worker) int { return cmp.Compare(a.ID, b.ID) })
+}
+
+// Digest changes when a worker joins or is gone, and so begins a roll call.
+func (r Roster) Digest() (sum uint64) {
+	for _, w := range r {
+		sum += mix(uint64(w.ID))
+	}
+	return sum
+}
+
+// Agrees reports whether a worker is in the roster, and all that have joined before it have its number of partitions.
+func (r Roster) Agrees(self Status) bool {
+	for _, w := range r {
+		if w.Partitions != self.Partitions {
+			return false
+		}
+		if w.ID == self.ID {
+			return true
+		}
+	}
+	return false
+}
+
+// Admits reports whether a joining worker may have a share: all that have one were alive after it joined.
+func (r Roster) Admits(self Status) bool {
+	return r.Agrees(self) && !slices.ContainsFunc(r, func(w Worker) bool { return w.Role == Working && w.Token < self.ID })
+}
+
+// Planner decides which partitions one worker asks for. The zero Planner is ready to use.
+type Planner struct {
+	late    map[int64]time.Time // by token: since when a claim is known to owe an answer
+	working []int64             // the workers that have a share
+	owners  []int64             // their partitions; computing these is expensive
+}
+
+// Plan returns the partitions that a worker should hold now. self is what it has last told the others.
+func (p *Planner) Plan(r Roster, self Status, now time.Time) (wanted Set) {
+	if !r.Agrees(self) {
+		return nil
+	}
+	var working []int64
+	var present []Status
+	late, digest := map[int64]time.Time{}, r.Digest()
+	for _, w := range r {
+		if w.ID == self.ID {
+			w.Status = self
+		} else if w.Seen != digest {
+			late[w.Token] = cmp.Or(p.late[w.Token], now)
+		}
+		if w.Partitions != self.Partitions || w.Role == Leaving {
+			continue
+		}
+		if w.Role == Working {
+			working = append(working, w.ID)
+		}
+		if since, owes := late[w.Token]; !owes || now.Sub(since) < AnswerTime {
+			present = append(present, w.Status)
+		}
+	}
+	p.late = late
+	if !slices.Equal(working, p.working) {
+		p.working, p.owners = working, nil
+		if len(working) > 0 {
+			p.owners = Partitions(self.Partitions, working)
+		}
+	}
+	for partition := range self.Partitions {
+		if to, ok := p.choose(partition, present); to == self.ID || !ok { // if it has failed everywhere, all keep trying
+			wanted.Add(partition)
+		}
+	}
+	return wanted
+}
+
+// choose returns the partition's owner or, if that is not present or avoids it, the worker that stands in.
+func (p *Planner) choose(partition int, present []Status) (id int64, ok bool) {
+	var best Status
+	for _, w := range present {
+		switch {
+		case w.Avoids.Has(partition):
+		case p.owners != nil && p.owners[partition] == w.ID:
+			return w.ID, true
+		case !ok, w.Role == Working && best.Role != Working, w.Role == best.Role && rank(partition, w.ID) < rank(partition, best.ID):
+			best, ok = w, true
+		}
+	}
+	return best.ID, ok
+}

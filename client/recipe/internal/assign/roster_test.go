@@ -1,0 +1,59 @@
+package assign
+
+import (
+	"testing"
+	"time"
+)
+
+// working returns a roster of workers with the IDs 1 to n, all of which have answered.
+func working(n int) (r Roster) {
+	for id := range int64(n) {
+		r = append(r, Worker{Status: Status{Partitions: 48, ID: id + 1, Role: Working}, Token: 100 + id})
+	}
+	for i := range r {
+		r[i].Seen = r.Digest()
+	}
+	return r
+}
+
+func TestWhoWantsAPartition(t *testing.T) {
+	all := Set{255, 255, 255, 255, 255, 255}
+	for name, c := range map[string]struct {
+		change   func(Roster)
+		after    time.Duration
+		min, max int // partitions of the first worker
+	}{
+		"all are healthy":             {func(Roster) {}, time.Hour, 16, 16},
+		"an answer is on its way":     {func(r Roster) { r[2].Seen = 0 }, AnswerTime - 1, 16, 16},
+		"one does not answer":         {func(r Roster) { r[2].Seen = 0 }, AnswerTime, 17, 31},
+		"two do not answer":           {func(r Roster) { r[1].Seen, r[2].Seen = 0, 0 }, AnswerTime, 48, 48},
+		"one leaves":                  {func(r Roster) { r[2].Role = Leaving }, 0, 24, 24},
+		"a new one does not stand in": {func(r Roster) { r[0].Role, r[2].Avoids = Joining, all }, 0, 0, 0},
+		"unless nobody else can":      {func(r Roster) { r[0].Role, r[1].Avoids, r[2].Seen = Joining, all, 0 }, AnswerTime, 48, 48},
+		"all fail at this one":        {func(r Roster) { r[0].Avoids = all }, 0, 0, 0},
+		"all fail everywhere":         {func(r Roster) { r[0].Avoids, r[1].Avoids, r[2].Avoids = all, all, all }, 0, 48, 48},
+	} {
+		r, began := working(3), time.Now()
+		c.change(r)
+		var p Planner
+		p.Plan(r, r[0].Status, began)
+		wanted, got := p.Plan(r, r[0].Status, began.Add(c.after)), 0
+		for partition := range 48 {
+			if wanted.Has(partition) {
+				got++
+			}
+		}
+		if got < c.min || got > c.max {
+			t.Errorf("%s: it wants %d partitions, want %d to %d", name, got, c.min, c.max)
+		}
+	}
+}
+
+// Two workers can join at the same time, before either has seen the other's number.
+func TestWorkerWaitsForAnEarlierOneWithAnotherNumber(t *testing.T) {
+	r := working(3)
+	r[1].Partitions = 47
+	if wanted := new(Planner).Plan(r, r[2].Status, time.Now()); wanted != nil || r.Admits(r[2].Status) {
+		t.Errorf("it wants %v, and is admitted: %t; want neither", wanted, r.Admits(r[2].Status))
+	}
+}

@@ -1,0 +1,176 @@
+package recipe
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime/debug"
+	"sync"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/wait"
+)
+
+const (
+	partitionPause = time.Second      // before the function is called again after it has returned nil, and the first back-off
+	maxRetryPause  = 30 * time.Second // the longest back-off; a call that has lasted as long resets it
+	avoidTime      = time.Minute      // how long after a failed call a worker leaves the partition to others
+	abandonTime    = time.Second      // how long a call may go on without its lock before it is abandoned
+)
+
+// maxTaking is how many partitions a worker asks for at a time. Its answer to a roll call must not wait behind thousands.
+const maxTaking = 100
+
+// partition is what a worker knows about one partition.
+type partition struct {
+	number int
+	name   string             // of its lock
+	stop   context.CancelFunc // nil unless it is wanted; belongs to the planning goroutine
+
+	// turn is full while a goroutine serves the partition. The last one may still be stopping when the next one starts.
+	turn      chan struct{}
+	backoff   wait.Backoff // under turn
+	notBefore time.Time    // of the next call; under turn
+
+	mu         sync.Mutex
+	abandoned  int // calls that have not returned
+	avoidUntil time.Time
+}
+
+func newPartition(number int, name string) *partition {
+	backoff := wait.Backoff{Min: partitionPause, Max: maxRetryPause}
+	return &partition{number: number, name: name, turn: make(chan struct{}, 1), backoff: backoff}
+}
+
+// avoid notes a failure, and adds to the number of abandoned calls.
+func (p *partition) avoid(abandoned int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.abandoned += abandoned
+	p.avoidUntil = time.Now().Add(avoidTime)
+}
+
+// avoided reports whether another worker should have the partition.
+func (p *partition) avoided(now time.Time) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.abandoned > 0 || now.Before(p.avoidUntil)
+}
+
+func (p *partition) hangs() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.abandoned > 0
+}
+
+// serve works on a partition until ctx ends, or the cluster refuses its lock.
+func (w *worker) serve(ctx context.Context, p *partition) error {
+	select {
+	case p.turn <- struct{}{}:
+		defer func() { <-p.turn }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	for wait.Sleep(ctx, time.Until(p.notBefore)) {
+		lock, err := w.take(ctx, p)
+		if err != nil {
+			return err
+		}
+		began := time.Now()
+		err = w.call(ctx, p, lock)
+		if time.Since(began) >= maxRetryPause {
+			p.backoff.Reset()
+		}
+		stopped := ctx.Err() != nil
+		ended := lock.Unlock(context.WithoutCancel(ctx)) // only the answer shows whether the lock was lost
+		lost := errors.Is(ended, client.ErrLost) || errors.Is(ended, client.ErrClosed)
+
+		var pause time.Duration
+		switch {
+		case errors.Is(ended, client.ErrOverdue), err != nil && !stopped && !lost:
+			p.avoid(0)
+			pause = p.backoff.Next()
+			w.log.Error("the work on a partition has failed, and will be retried", "lock", p.name, "error", errors.Join(err, ended))
+		case lost:
+			pause = planInterval
+			w.client.Logger().Warn("the lock of a partition was lost", "lock", p.name, "error", errors.Join(err, ended))
+		case !stopped:
+			p.backoff.Reset()
+			pause = partitionPause
+		case err != nil && !errors.Is(err, ctx.Err()):
+			w.log.Error("the work on a partition has failed as it ended", "lock", p.name, "error", err)
+		}
+		p.notBefore = time.Now().Add(pause)
+	}
+	return ctx.Err()
+}
+
+// take waits for the lock of a partition without queueing: the claim of a waiter that has died would
+// keep the partition idle for another TTL, and nobody could stand in.
+func (w *worker) take(ctx context.Context, p *partition) (*client.Lock, error) {
+	req := client.Request{
+		Names:       []string{p.name},
+		Try:         true,
+		Purpose:     client.PurposePartition,
+		MaxSilence:  w.group.MaxSilence,
+		MaxDuration: w.group.MaxDuration,
+	}
+	var backoff wait.Backoff
+	for {
+		select {
+		case w.taking <- struct{}{}:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+		lock, err := w.client.Acquire(ctx, req)
+		<-w.taking
+		switch {
+		case errors.Is(err, client.ErrLocked):
+			for holders, err := range w.client.WatchHolders(ctx, p.name) {
+				if err != nil {
+					return nil, err
+				}
+				if len(holders) == 0 {
+					break
+				}
+			}
+		case !isPassing(err) || !backoff.Sleep(ctx):
+			return lock, err
+		}
+	}
+}
+
+// call runs the function in a goroutine of its own, and returns its error or panic, unless it has to abandon it.
+func (w *worker) call(ctx context.Context, p *partition, lock *client.Lock) error {
+	returned := make(chan error, 1)
+	w.calls.Go(func() {
+		err := errors.New("the function has called runtime.Goexit")
+		defer func() {
+			if value := recover(); value != nil {
+				err = fmt.Errorf("panic: %v\n\n%s", value, debug.Stack())
+			}
+			returned <- err
+		}()
+		err = lock.Run(ctx, func(ctx context.Context, l *client.Lock) error { return w.fn(ctx, p.number, l) })
+	})
+	select {
+	case err := <-returned:
+		return err
+	case <-lock.Done():
+	}
+	if errors.Is(lock.Err(), client.ErrOverdue) {
+		p.avoid(0) // the next worker need not wait for the call
+	}
+	select {
+	case err := <-returned:
+		return err
+	case <-time.After(abandonTime):
+	}
+	p.avoid(+1)
+	w.calls.Go(func() {
+		<-returned
+		p.avoid(-1)
+	})
+	return errors.New("the function has not returned, and is abandoned")
+}

@@ -1,0 +1,252 @@
+package recipe_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
+	"github.com/fencelock/fencelock/client/recipe/internal/assign"
+	"github.com/fencelock/fencelock/internal/test/netfault"
+)
+
+// longTTL outlasts a test, so what a test sees does not come from an expiry.
+const longTTL = 10 * time.Minute
+
+// crashing starts a worker, and returns a function that cuts it off until the end of the test.
+func (g *group) crashing(owner string) (crash func()) {
+	proxy := netfault.New(g.t, g.cluster.Endpoint(0))
+	g.join(client.Config{Owner: owner, Endpoints: []string{proxy.Addr()}, TTL: longTTL})
+	g.t.Cleanup(proxy.Pass)
+	return proxy.Stall
+}
+
+// awaitShare waits until the workers whose names begin with prefix work on so many partitions.
+func (g *group) awaitShare(prefix string, want int) {
+	g.t.Helper()
+	eventually(g.t, limit, fmt.Sprintf("the workers %q have %d partitions", prefix, want), func() bool {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		got := 0
+		for _, owner := range g.owners {
+			if strings.HasPrefix(owner, prefix) {
+				got++
+			}
+		}
+		return got == want
+	})
+}
+
+func TestCrashLoopCostsOneShare(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	g, observer := newGroup(t, cluster, 12), member(t, cluster, "observer")
+	for i := range 3 {
+		g.join(client.Config{Owner: fmt.Sprint("healthy", i), TTL: longTTL})
+	}
+	crash := g.crashing("life0")
+	g.balanced(4)
+	for life := 1; life <= 3; life++ {
+		crash()
+		owner := fmt.Sprint("life", life)
+		crash = g.crashing(owner)
+		for holders, err := range observer.WatchHolders(bounded(t), "orders/workers") {
+			var claims []assign.Worker
+			for _, c := range must(holders, err)(t) {
+				claims = append(claims, assign.Parse(int64(c.Token), c.Owner, c.Value))
+			}
+			roster, answers := assign.NewRoster(claims), 0
+			for _, w := range roster {
+				if w.Seen == roster.Digest() {
+					answers++
+				}
+			}
+			if last := roster[len(roster)-1]; last.Owner == owner && answers == 4 {
+				if last.Role != assign.Joining || roster.Admits(last.Status) {
+					t.Fatalf("%s gets a share while the first life still has one", owner)
+				}
+				break
+			}
+		}
+		g.awaitShare("healthy", 9)
+	}
+}
+
+// The partitions of a worker that is gone do not wait for another one that has died, and is still in the group.
+func TestPartitionsPassOverADeadWorker(t *testing.T) {
+	t.Parallel()
+	g := newGroup(t, oneMember(t), 12)
+	g.join(client.Config{Owner: "healthy", TTL: longTTL})
+	leave, crash := g.join(client.Config{Owner: "gone", TTL: longTTL}), g.crashing("dead")
+	g.balanced(3)
+	crash()
+	leave()
+	g.awaitShare("healthy", 8)
+}
+
+func TestSlowStopKeepsOnlyItsOwnPartition(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	g := newGroup(t, cluster, 8)
+	finishing, finish := context.WithCancel(t.Context())
+	defer finish()
+	slow := make(chan struct{}, 1)
+	g.work = func(ctx context.Context, owner string, _ int, _ *client.Lock) error {
+		<-ctx.Done()
+		if owner == "slow" {
+			select {
+			case slow <- struct{}{}:
+				<-finishing.Done()
+			default:
+			}
+		}
+		return nil
+	}
+	leaveNext := g.join(client.Config{Owner: "next", TTL: longTTL})
+	g.balanced(1)
+	leave := g.join(client.Config{Owner: "slow", TTL: longTTL})
+	g.balanced(2)
+	left := goCall(func() error { leave(); return nil })
+	g.awaitShare("next", 7)
+
+	leaveNext()
+	err := recipe.Partition(bounded(t), member(t, cluster, "other"), recipe.Group{Name: "orders", Partitions: 9}, idle)
+	mustBe(t, "another number, while a function is still running", err, recipe.ErrWrongPartitions)
+	finish()
+	_ = receive(t, left, "the end of the slow worker")
+}
+
+// logged collects what a logger writes.
+type logged struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (l *logged) Write(line []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.Write(line)
+}
+
+func (l *logged) has(text string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return strings.Contains(l.text.String(), text)
+}
+
+func TestPoisonedPartitionIsRetriedWhileTheRestGoOn(t *testing.T) {
+	t.Parallel()
+	g, log := newGroup(t, oneMember(t), 8), new(logged)
+	calls := map[string][]time.Time{} // for the poisoned partition; under g.mu
+	g.work = func(ctx context.Context, owner string, partition int, l *client.Lock) error {
+		if partition != 3 {
+			return idle(ctx, partition, l)
+		}
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		if ctx.Err() == nil {
+			calls[owner] = append(calls[owner], time.Now())
+		}
+		if owner == "panics" {
+			panic("message 17")
+		}
+		return errors.New("message 18")
+	}
+	for _, owner := range []string{"panics", "fails"} {
+		g.join(client.Config{Owner: owner, TTL: longTTL, Logger: slog.New(slog.NewTextHandler(log, nil))})
+	}
+	eventually(t, limit, "both workers have retried it", func() bool {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		return len(calls["panics"]) >= 3 && len(calls["fails"]) >= 3
+	})
+	g.awaitShare("", 7)
+	if !log.has("panic: message 17") || !log.has("message 18") || !log.has("lock=orders/3") {
+		t.Error("the log lacks the panic, the error or the partition")
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for owner, at := range calls {
+		if took := at[2].Sub(at[0]); took < 500*time.Millisecond {
+			t.Errorf("the worker that %s has called it three times in %v, want a back-off", owner, took)
+		}
+	}
+}
+
+func TestPartitionsLeaveAWorkerWhereTheyFail(t *testing.T) {
+	t.Parallel()
+	g := newGroup(t, oneMember(t), 8)
+	sickness, fallSick := context.WithCancel(t.Context())
+	defer fallSick()
+	g.work = func(ctx context.Context, owner string, partition int, l *client.Lock) error {
+		if owner != "sick" {
+			return idle(ctx, partition, l)
+		}
+		select {
+		case <-sickness.Done():
+		case <-ctx.Done():
+		}
+		return errors.New("disk full")
+	}
+	g.join(client.Config{Owner: "healthy", TTL: longTTL})
+	g.join(client.Config{Owner: "sick", TTL: longTTL, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
+	g.balanced(2)
+	fallSick()
+	g.awaitShare("healthy", 8)
+}
+
+func TestPartitionsLeaveAWorkerWhereTheyHang(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	g := newGroup(t, cluster, 4)
+	g.maxSilence = time.Second
+	hanging, wake := context.WithCancel(t.Context())
+	defer wake()
+	g.work = func(ctx context.Context, owner string, _ int, l *client.Lock) error {
+		if owner == "hangs" {
+			<-hanging.Done()
+		}
+		for tick := time.Tick(20 * time.Millisecond); ctx.Err() == nil; <-tick {
+			l.Progress()
+		}
+		return nil
+	}
+	log := new(logged)
+	leave := g.join(client.Config{Owner: "hangs", TTL: longTTL, Logger: slog.New(slog.NewTextHandler(log, nil))})
+	g.balanced(1)
+	leaveHealthy := g.join(client.Config{Owner: "healthy", TTL: longTTL})
+	g.awaitShare("healthy", 4)
+	eventually(t, limit, "it is reported", func() bool { return log.has("abandoned") && log.has("1s without progress") })
+	g.awaitShare("healthy", 4)
+
+	leave() // although its calls have not returned
+	leaveHealthy()
+	err := recipe.Partition(bounded(t), member(t, cluster, "other"), recipe.Group{Name: "orders", Partitions: 9}, idle)
+	mustBe(t, "another number, while a function is still running", err, recipe.ErrWrongPartitions)
+	wake()
+	awaitQueue(t, cluster.Client(t), "orders/workers", 0)
+}
+
+// A lone worker has nobody to leave the partition to.
+func TestHungCallIsReplaced(t *testing.T) {
+	t.Parallel()
+	g := newGroup(t, oneMember(t), 1)
+	g.maxSilence = time.Second
+	calls := make(chan struct{}, 100)
+	hanging, wake := context.WithCancel(t.Context())
+	defer wake()
+	g.work = func(context.Context, string, int, *client.Lock) error {
+		calls <- struct{}{}
+		<-hanging.Done()
+		return nil
+	}
+	g.join(client.Config{Owner: "alone", TTL: longTTL, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
+	receive(t, calls, "the first call")
+	receive(t, calls, "the second call")
+}

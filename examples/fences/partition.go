@@ -1,0 +1,32 @@
+package fences
+
+import (
+	"context"
+	"database/sql"
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
+	"github.com/fencelock/fencelock/fencing/sqlfence"
+)
+
+func payInterest(ctx context.Context, c *client.Client, fence *sqlfence.Fence, db *sql.DB) error {
+	group := recipe.Group{Name: "interest", Partitions: 8, MaxSilence: time.Minute}
+	return recipe.Partition(ctx, c, group, func(ctx context.Context, partition int, l *client.Lock) error {
+		for {
+			// The fence has the name of the partition's lock, such as "interest/2", and guards all its rows.
+			err := fence.Do(ctx, db, l.Name(), func(tx *sql.Tx) error {
+				_, err := tx.ExecContext(ctx, "UPDATE accounts SET balance = balance + 1 WHERE id % 8 = $1", partition)
+				return err
+			})
+			if err != nil {
+				return err
+			}
+			select {
+			case <-ctx.Done(): // the partition moves, or this worker stops
+				return nil
+			case <-time.After(10 * time.Second):
+			}
+		}
+	})
+}
