@@ -67,10 +67,15 @@ func (l *lock) spans(last map[string]history.Time) []span {
 }
 
 // excusedOverlap reports whether a fault explains why a holder took so long to learn
-// that it had a successor. If its claim was deleted, it must know by its deadline.
+// that it had a successor. If its claim was deleted, it must know by its deadline. If its network has failed
+// since then, it may have renewed its session once more before it watched its claim again.
 func (r *run) excusedOverlap(s span, late time.Duration) bool {
+	allowed := r.TTL + noticing
+	if r.during(s.to.Add(-late), s.to, func(f *history.Fault) bool { return f.Group == "network" && victim(f, s.grant.Client) }) {
+		allowed += rewatching
+	}
 	taken := r.during(s.from, s.to, func(f *history.Fault) bool {
-		return (f.Cost.Rollback == "kv" || f.Group == "lock") && late <= r.TTL+noticing
+		return (f.Cost.Rollback == "kv" || f.Group == "lock") && late <= allowed
 	})
 	return taken || r.during(s.to.Add(-noticing), s.to, func(f *history.Fault) bool {
 		if f.Group == "cpu" {
@@ -223,6 +228,8 @@ const (
 	noticing = 500 * time.Millisecond
 	// noticingStarved is the same under CPU starvation.
 	noticingStarved = 3 * time.Second
+	// rewatching is the longest pause of a client before it watches its claims again after a failure.
+	rewatching = 3 * time.Second
 )
 
 func deadlines(r *run, result *Result) {
