@@ -165,18 +165,6 @@ func awaitQueue(t testing.TB, etcd *clientv3.Client, name string, n int) {
 	})
 }
 
-// claimOf returns the claim of a lock as it is in etcd.
-func claimOf(t testing.TB, etcd *clientv3.Client, l *client.Lock) *mvccpb.KeyValue {
-	t.Helper()
-	for _, claim := range queueOf(t, etcd, l.Name()) {
-		if claim.CreateRevision == int64(l.Token()) {
-			return claim
-		}
-	}
-	t.Fatalf("lock %q: no claim with create revision %v", l.Name(), l.Token())
-	return nil
-}
-
 // revision returns the store's current revision.
 func revision(t testing.TB, etcd *clientv3.Client) int64 {
 	t.Helper()
