@@ -123,7 +123,7 @@ func (b *breaker) attempt(ctx context.Context) (done bool, err error) {
 	}
 	if err == nil {
 		then = append(then, clientv3.OpPut(recordKey, b.record.Encode(), clientv3.WithLease(b.lease.ID)))
-		resp, err = c.Conn.Write(conn.Urgent.Label(ctx), b.op, conn.Txn{If: ifs, Then: then})
+		resp, err = c.Conn.Write(ctx, b.op, conn.Txn{If: ifs, Then: then})
 	}
 	switch {
 	case err == nil:
