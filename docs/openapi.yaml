@@ -473,7 +473,7 @@ components:
           description: Why it has not succeeded.
           type: string
         outcome:
-          description: A run is interrupted if its lock ends before it records an outcome, or a signal stops its command.
+          description: Interrupted means that the lock ended first, or a signal stopped the command.
           enum:
             - running
             - succeeded

@@ -89,7 +89,8 @@ func marks() []patch.Mark {
 	in("client/limits.go")
 	at("limits: a silent holder gives up its lock", "err := l.breakClaims(")
 	in("test/chaos/traffic/hang.go")
-	atIf("limits: a holder wakes up, and writes with its old token", `p.write("n",`, "w.mode == history.Bare && h.handle.Context().Err() != nil")
+	atIf("limits: a holder wakes up, and writes with its old token", `p.write("n",`,
+		"w.mode == history.Bare && h.handle.Context().Err() != nil")
 	in("client/retire.go")
 	at("session: a retired one is closed", "s.client.core.Background(")
 	in("internal/lease/renewer.go")

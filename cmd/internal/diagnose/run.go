@@ -11,7 +11,7 @@ import (
 // Run is a run of a scheduled job.
 type Run struct {
 	Tick       time.Time     `json:"tick" doc:"The time for which the run was scheduled."`
-	Outcome    keys.Outcome  `json:"outcome" enum:"running,succeeded,failed,interrupted" doc:"A run is interrupted if its lock ends before it records an outcome, or a signal stops its command."`
+	Outcome    keys.Outcome  `json:"outcome" enum:"running,succeeded,failed,interrupted" doc:"Interrupted means that the lock ended first, or a signal stopped the command."`
 	Owner      string        `json:"owner" doc:"The owner of the lock under which it ran."`
 	Token      fencing.Token `json:"token" doc:"The fencing token with which it ran."`
 	AtMostOnce bool          `json:"at_most_once" doc:"Whether the tick is not tried again after a failure or an interruption."`

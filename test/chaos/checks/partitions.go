@@ -44,7 +44,8 @@ func partitionsAreWorked(r *run, result *Result) {
 			}
 			for _, p := range idle {
 				if p.to.Sub(p.from) > limit {
-					result.violate(p.from, l.name, "it had no live holder for %s, while %s was a healthy worker", seconds(p.to.Sub(p.from)), w.Client)
+					result.violate(p.from, l.name, "it had no live holder for %s, while %s was a healthy worker",
+						seconds(p.to.Sub(p.from)), w.Client)
 				}
 			}
 		}
