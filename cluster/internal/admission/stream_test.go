@@ -81,8 +81,10 @@ func TestStreamFollowsItsUser(t *testing.T) {
 }
 
 // A renewal on the stream is checked as one on a stream of its own is.
-func TestRenewalsOnAStreamNeedTheRight(t *testing.T) {
-	m := start(t).withUsers()
+func TestRenewalsOnAStreamNeedTheRight(t *testing.T) { forBothTokens(t, renewOnAStream) }
+
+// renewOnAStream adds a user after ann has logged in. etcd alone would refuse her JWT from then on.
+func renewOnAStream(t *testing.T, m *member) {
 	do := func(_ any, err error) { require.NoError(t, err) }
 	granted, err := pb.NewLeaseClient(m.conn).LeaseGrant(m.root, &pb.LeaseGrantRequest{TTL: 600})
 	require.NoError(t, err)
