@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"github.com/fencelock/fencelock/client/internal/journal"
@@ -24,25 +24,38 @@ import (
 //  3. That goroutine releases the ticket, which deletes the claims that could not be broken in time. So the next holder
 //     starts in any case, and only the record of the reason can be missing.
 //
-// The session and its other locks go on. The limits are the holder's own affair: if its process is paused or dead,
+// The session and its other locks go on. Only the holder enforces limits: if its process is paused or dead,
 // the lease ends the lock, as always.
 
-// Progress reports that the work under this lock has advanced, so that [Request.MaxSilence] begins anew. A write with this
+// Progress reports that the work under this lock has advanced, resetting the [Request.MaxSilence] timer. A write with this
 // lock's token behind one of fencelock's fences does the same. Progress sends no request, and does nothing if the lock has
 // no such limit or has ended.
 func (l *Lock) Progress() {
 	if l.watchdog != nil && l.Err() == nil {
-		l.watchdog.advanced.Store(int64(l.watchdog.clock.Now()))
+		l.watchdog.advance()
 	}
+}
+
+// SuspendLimits stops enforcing [Request.MaxSilence] and [Request.MaxDuration] until restart is called, which resets both
+// timers. It is for the bookkeeping before and after the work, such as recording that a job has succeeded. A lock that has
+// already reached a limit stays lost. Calls do not nest.
+func (l *Lock) SuspendLimits() (restart func()) {
+	if l.watchdog == nil || !l.watchdog.suspend() {
+		return func() {}
+	}
+	return l.watchdog.restart
 }
 
 // watchdog measures the time that a lock has left within its limits.
 type watchdog struct {
 	keys.Limits
-	clock    lease.Clock
-	granted  time.Duration
-	advanced atomic.Int64  // a time.Duration, as granted is
-	givenUp  chan struct{} // is closed after the third step
+	clock   lease.Clock
+	givenUp chan struct{} // is closed after the third step
+
+	mu        sync.Mutex
+	granted   time.Duration
+	advanced  time.Duration
+	suspended bool
 }
 
 // newWatchdog returns the watchdog of a lock that was just granted, or nil if it has no limits.
@@ -50,16 +63,52 @@ func newWatchdog(limits keys.Limits, clock lease.Clock) *watchdog {
 	if limits == (keys.Limits{}) {
 		return nil
 	}
-	w := &watchdog{Limits: limits, clock: clock, granted: clock.Now(), givenUp: make(chan struct{})}
-	w.advanced.Store(int64(w.granted))
+	w := &watchdog{Limits: limits, clock: clock, givenUp: make(chan struct{})}
+	w.restart()
 	return w
 }
 
-// left returns the time until the first limit is reached, and the error for that limit.
+func (w *watchdog) advance() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.advanced = w.clock.Now()
+}
+
+// suspend stops the timers and returns true, unless a limit has been reached.
+func (w *watchdog) suspend() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	left, _ := w.leftAt(w.clock.Now())
+	w.suspended = w.suspended || left > 0
+	return w.suspended
+}
+
+func (w *watchdog) restart() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.granted = w.clock.Now()
+	w.advanced = w.granted
+	w.suspended = false
+}
+
+// left returns the time until the first limit is reached, and the error for that limit. While the
+// timers are suspended, it returns the time that a restart would leave.
 func (w *watchdog) left() (left time.Duration, limit overdueError) {
-	left, now := math.MaxInt64, w.clock.Now()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.suspended {
+		w.granted = w.clock.Now()
+		w.advanced = w.granted
+		return w.leftAt(w.granted)
+	}
+	return w.leftAt(w.clock.Now())
+}
+
+// leftAt is like left, at a given time. The caller holds mu.
+func (w *watchdog) leftAt(now time.Duration) (left time.Duration, limit overdueError) {
+	left = math.MaxInt64
 	if w.MaxSilence > 0 {
-		left, limit = w.MaxSilence-(now-time.Duration(w.advanced.Load())), overdueError{silent: true, limit: w.MaxSilence}
+		left, limit = w.MaxSilence-(now-w.advanced), overdueError{silent: true, limit: w.MaxSilence}
 	}
 	if rest := w.MaxDuration - (now - w.granted); w.MaxDuration > 0 && rest < left {
 		left, limit = rest, overdueError{limit: w.MaxDuration}

@@ -6,14 +6,10 @@ import (
 	"fmt"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/job"
 	"github.com/fencelock/fencelock/internal/keys"
-	"github.com/fencelock/fencelock/internal/wait"
 )
 
 var (
@@ -95,16 +91,17 @@ func runOf(r job.Run) Run {
 // as with [client.Client.Do]. The other callers wait for it, and return its Run with Skipped set.
 //
 // If fn returns nil while it has the lock, it has succeeded, even if its context has ended. So a function that
-// stops early must return an error, such as context.Cause(ctx). A panic is recorded as a failure, and then goes on.
+// stops early must return an error, such as context.Cause(ctx). A panic is recorded as a failure, and then propagates.
 //
 // Once a success is recorded, neither that tick nor an earlier one starts again, whatever clocks, restarts
 // and elections do. Nor does a tick start after a later one has. If fn fails, or its process dies before
 // the success is recorded, the next caller tries the same tick, unless either attempt sets AtMostOnce.
+// If ctx ends before fn is called, the tick is not used up, even with AtMostOnce.
 // A runner that is paused overlaps its successor, and only a fence stops its writes.
 //
 // Once returns nil only if this very tick has succeeded, here or elsewhere. Otherwise it returns fn's error, or
-// [ErrSkipped]. It tries to record the result for as long as the lock lasts, even after ctx has ended, unless the
-// store is full. If the lock is lost first, the error matches ErrLost, and the outcome is Interrupted.
+// [ErrSkipped]. It tries to record the start and the result for as long as the lock lasts, even after ctx has ended,
+// unless the store is full. If the lock is lost first, the error matches ErrLost, and the outcome is Interrupted.
 // The other errors are [ErrInvalidTick], and those of [client.Client.Acquire].
 //
 // The last run is kept behind the job's lock, as the record "@run"; [LastRun] returns it.
@@ -144,9 +141,12 @@ func runTick(ctx context.Context, l *client.Lock, j Job, fn func(context.Context
 	defer cancel()
 	defer l.Unlock(context.WithoutCancel(ctx)) // a loss after the result was recorded does not matter
 
-	run, err := record(ctx, l, isOutage, func() (job.Run, error) { return job.Start(ctx, l.KV(), j.tick(), l.Claims()[0].Owner) })
+	run, err := job.Recorder{Lock: l}.Start(j.tick())
 	if err != nil || run.Skipped {
 		return run, err
+	}
+	if ctx.Err() != nil {
+		return finishRun(ctx, l, run, fmt.Errorf("job %q: %w: %w", j.Name, job.ErrNeverRan, context.Cause(ctx)))
 	}
 
 	returned := false
@@ -167,16 +167,9 @@ func runTick(ctx context.Context, l *client.Lock, j Job, fn func(context.Context
 	return finishRun(ctx, l, run, result)
 }
 
-// finishRun records the result of a run, and keeps trying for as long as the lock lasts. A full store lasts
-// until an operator makes room, so only a success waits for that, and only until ctx ends.
+// finishRun records the result of a run, and returns what Once does.
 func finishRun(ctx context.Context, l *client.Lock, started job.Run, result error) (job.Run, error) {
-	passes := func(err error) bool {
-		if errors.Is(err, rpctypes.ErrNoSpace) {
-			return result == nil && ctx.Err() == nil
-		}
-		return isOutage(err) || errors.Is(err, kv.ErrConflict) // the function has left somebody writing with its token
-	}
-	run, err := record(l.Context(), l, passes, func() (job.Run, error) { return job.Finish(l.Context(), l.KV(), result) })
+	run, err := job.Recorder{Lock: l}.Finish(ctx, result)
 	switch {
 	case err == nil:
 		return run, result
@@ -187,22 +180,6 @@ func finishRun(ctx context.Context, l *client.Lock, started job.Run, result erro
 	}
 	started.Outcome = keys.Interrupted
 	return started, errors.Join(result, fmt.Errorf("job %q has run, but its result may not be recorded: %w", l.Name(), err))
-}
-
-// record repeats an idempotent step for as long as it fails with an error that passes, or until ctx ends.
-func record(ctx context.Context, l *client.Lock, passes func(error) bool, step func() (job.Run, error)) (job.Run, error) {
-	stop := job.ExcuseSilence(l.Progress)
-	defer stop()
-	var backoff wait.Backoff
-	for {
-		if err := l.Err(); err != nil { // it reads the clock, so a run past a limit records nothing
-			return job.Run{}, err
-		}
-		run, err := step()
-		if !passes(err) || !backoff.Sleep(ctx) {
-			return run, err
-		}
-	}
 }
 
 // LastRun returns the last run of the job with this name, without taking its lock. It returns the zero Run

@@ -146,24 +146,24 @@ func TestOnceAfterALoss(t *testing.T) {
 	}
 }
 
-// The cluster is away when the job ends, for longer than a request may take, and than the job may be silent.
+// The cluster is away when the job ends, for longer than a request may take, and than the limits of the job.
 func TestOnceRecordsItsSuccessAfterAnOutage(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	c := connect(t, client.Config{Endpoints: cluster.Endpoints(), TTL: time.Minute, RequestTimeout: 200 * time.Millisecond})
 	stopped := make(chan struct{})
 	limited := reportAt(1)
-	limited.MaxSilence = 3 * time.Second
+	limited.MaxSilence, limited.MaxDuration = time.Second, time.Second
 	running := start(func() (recipe.Run, error) {
 		return recipe.Once(bounded(t), c, limited, func(_ context.Context, l *client.Lock) error {
-			defer job.ExcuseSilence(l.Progress)() // stopping a member takes its time
+			defer l.SuspendLimits()() // stopping a member takes its time
 			cluster.Stop(0)
 			close(stopped)
 			return nil
 		})
 	})
 	receive(t, stopped, "the run")
-	for began := time.Now(); time.Since(began) <= limited.MaxSilence; {
+	for began := time.Now(); time.Since(began) <= 2*limited.MaxDuration; {
 		mustBe(t, "during the outage", second(c.Peek(bounded(t), "a", "b")), client.ErrUnavailable)
 	}
 	cluster.Restart(0)
@@ -191,6 +191,31 @@ func TestOnceBelievesItsFunction(t *testing.T) {
 		}
 	}
 	skips(t, c, reportAt(1), recipe.Succeeded)
+}
+
+// The deadlines sweep over the moment at which the start is being recorded.
+func TestOnceThatNeverRanKeepsItsTick(t *testing.T) {
+	t.Parallel()
+	c := member(t, oneMember(t), "a")
+	must(recipe.Once(bounded(t), c, reportAt(0), succeed))(t) // it opens the session
+	began := time.Now()
+	must(recipe.Once(bounded(t), c, reportAt(1), succeed))(t)
+	usual := time.Since(began)
+
+	const steps = 50
+	for step := range steps {
+		strict := reportAt(2 + step)
+		strict.AtMostOnce = true
+		runs := 0
+		work := func(context.Context, *client.Lock) error {
+			runs++
+			return nil
+		}
+		_, first := recipe.Once(within(t, usual*time.Duration(step)/steps), c, strict, work)
+		if _, err := recipe.Once(bounded(t), c, strict, work); err != nil || runs != 1 {
+			t.Fatalf("after a call that returned %v: got %v and %d runs, want one run", first, err, runs)
+		}
+	}
 }
 
 func TestOnceRecordsAPanic(t *testing.T) {

@@ -131,7 +131,7 @@ func (w *worker) work(ctx context.Context) error {
 			w.place, w.status = nil, assign.Status{}
 			w.run(ctx, nil)
 		}
-		if err := w.announce(ctx, w.nextStatus(roster)); err != nil && !isPassing(err) {
+		if err := w.announce(ctx, w.nextStatus(roster)); err != nil && !isTransient(err) {
 			return err
 		}
 		w.run(ctx, w.planner.Plan(roster, w.status, time.Now()))
@@ -166,8 +166,8 @@ func (w *worker) follow(ctx context.Context, latest chan assign.Roster) error {
 	return ctx.Err()
 }
 
-// isPassing reports whether a request that has failed may succeed later, without anybody's help.
-func isPassing(err error) bool {
+// isTransient reports whether a request that has failed may succeed later, without anybody's help.
+func isTransient(err error) bool {
 	return isOutage(err) || errors.Is(err, client.ErrLost) || errors.Is(err, client.ErrLocked)
 }
 

@@ -135,7 +135,7 @@ func (w *worker) take(ctx context.Context, p *partition) (*client.Lock, error) {
 					break
 				}
 			}
-		case !isPassing(err) || !backoff.Sleep(ctx):
+		case !isTransient(err) || !backoff.Sleep(ctx):
 			return lock, err
 		}
 	}

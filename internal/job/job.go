@@ -1,6 +1,6 @@
 // Package job records the runs of scheduled jobs behind their locks, and decides which ticks may run. It has the
 // three steps of recipe.Once, so that the command line and the HTTP API can take them with a lock that is held
-// elsewhere: [Peek], [Start] and [Finish].
+// elsewhere: [Peek], [Start] and [Finish]. A process that holds the lock itself takes the last two through a [Recorder].
 package job
 
 import (
@@ -8,13 +8,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/keys"
-	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // MaxTickAhead is how far a tick may be ahead of the caller's clock.
@@ -162,24 +160,6 @@ func Finish(ctx context.Context, records *kv.KV, result error) (run Run, _ error
 		return Run{}, err
 	}
 	return run, nil
-}
-
-// ExcuseSilence calls a lock's Progress until stop is called. It is for the time in which [Start] or [Finish] waits for
-// the cluster: that is no silence of the job, and must not cost it its lock. A lock that is already overdue stays so.
-func ExcuseSilence(progress func()) (stop func()) {
-	progress()
-	ctx, cancel := context.WithCancel(context.Background())
-	var reporter sync.WaitGroup
-	reporter.Go(func() {
-		for wait.Sleep(ctx, keys.MinLimit/4) {
-			progress()
-		}
-	})
-	return func() {
-		cancel()
-		reporter.Wait()
-		progress()
-	}
 }
 
 func now() time.Time { return time.Now().UTC().Truncate(time.Millisecond) }

@@ -6,22 +6,18 @@ import (
 	"fmt"
 	"os"
 	"strconv"
+	"sync"
 	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
-	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/job"
 	"github.com/fencelock/fencelock/internal/keys"
 )
-
-// recordRetryDelay is the pause between two attempts to record the start or the outcome of a run.
-const recordRetryDelay = 200 * time.Millisecond
 
 // onceOptions are the flags of once.
 type onceOptions struct {
@@ -136,14 +132,23 @@ func (h *holding) runJob(a *app.App, signals <-chan os.Signal) error {
 		note, _ := h.release()
 		a.Note(append(notes, note)...)
 	}()
-	owner := h.Claims()[0].Owner
+	recorder := job.Recorder{Lock: h.Lock, OnRetry: func(err error) {
+		a.Note(fmt.Sprintf("%v: record the run: %v; still trying", h.plan, err))
+	}}
 
-	run, err := h.record(a, signals, func(ctx context.Context) (job.Run, error) { return job.Start(ctx, h.KV(), *h.plan.job, owner) })
+	run, err := recorder.Start(*h.plan.job)
 	switch {
 	case err != nil:
 		return h.recordError(err, "the command was not started")
 	case run.Skipped:
 		return h.plan.skipped(run)
+	}
+	select {
+	case received := <-signals:
+		failure := fmt.Errorf("%w: a signal (%v) came before the command was started", job.ErrNeverRan, received)
+		exit := &app.ExitError{Code: 128 + int(received.(syscall.Signal)), Err: fmt.Errorf("%v: %w", h.plan, failure)}
+		return h.finishRun(recorder, signals, failure, exit)
+	default:
 	}
 
 	result, failure := h.supervise(a, signals)
@@ -164,7 +169,23 @@ func (h *holding) runJob(a *app.App, signals <-chan os.Signal) error {
 		const advice = "it may have done only part of its work; if it always finishes before it exits with 0, pass --trust-exit-code"
 		exit = &app.ExitError{Code: 128 + result.Stopped, Err: fmt.Errorf("%v: %w; %s", h.plan, failure, advice)}
 	}
-	_, err = h.record(a, signals, func(ctx context.Context) (job.Run, error) { return job.Finish(ctx, h.KV(), failure) })
+	return h.finishRun(recorder, signals, failure, exit)
+}
+
+// finishRun records the outcome of a run, and returns exit unless that fails. A signal ends the wait for room in a full store.
+func (h *holding) finishRun(recorder job.Recorder, signals <-chan os.Signal, failure, exit error) error {
+	ctx, cancel := context.WithCancel(context.Background())
+	var listener sync.WaitGroup
+	listener.Go(func() {
+		select {
+		case <-signals:
+			cancel()
+		case <-ctx.Done():
+		}
+	})
+	_, err := recorder.Finish(ctx, failure)
+	cancel()
+	listener.Wait()
 	switch {
 	case err == nil:
 		return exit
@@ -174,33 +195,7 @@ func (h *holding) runJob(a *app.App, signals <-chan os.Signal) error {
 	return h.recordError(err, "the command has succeeded, but that may not be recorded, so the tick may run again")
 }
 
-// record repeats an idempotent step until the cluster has answered it, or the lock has ended. A
-// signal only ends the pause between two attempts, so it cannot cost a run its outcome while
-// the cluster is healthy.
-func (h *holding) record(a *app.App, signals <-chan os.Signal, step func(context.Context) (job.Run, error)) (job.Run, error) {
-	stop := job.ExcuseSilence(h.Progress)
-	defer stop()
-	for first := true; ; first = false {
-		run, err := step(h.Context())
-		switch {
-		case err != nil && h.Err() != nil:
-			return run, h.Err()
-		case !app.IsAny(err, client.ErrUnavailable, client.ErrUncertain, kv.ErrConflict, rpctypes.ErrNoSpace):
-			return run, err
-		case first: // in a full store, this lasts until an operator makes room
-			a.Note(fmt.Sprintf("%v: record the run: %v; still trying", h.plan, err))
-		}
-		select {
-		case <-signals:
-			return run, err
-		case <-h.Done():
-			return run, h.Err()
-		case <-time.After(recordRetryDelay):
-		}
-	}
-}
-
-// recordError adds its consequence to an error of record, and the exit code if the lock is gone.
+// recordError adds its consequence to an error of the recorder, and the exit code if the lock is gone.
 func (h *holding) recordError(err error, consequence string) error {
 	if app.IsAny(err, client.ErrLost, client.ErrStale, client.ErrNotHeld) {
 		return h.lostError(err, consequence)
@@ -237,8 +232,8 @@ halfway: the run counts as interrupted, and the exit code is 128 plus the signal
 
 If COMMAND fails, or its host dies before the success is recorded, the next host tries the
 same tick. With --at-most-once, none does, unless COMMAND could not even be started.
-If the outcome cannot be recorded, because the cluster is away or its store is full,
-fencelock says so, and keeps trying while the lock lasts or until it gets a signal.
+If the outcome cannot be recorded because the cluster is away, fencelock says so, and keeps
+trying while the lock lasts. If the store is full, a success waits for room or a signal.
 
 A runner that is paused for longer than --ttl can overlap its successor: when it wakes up,
 COMMAND goes on until fencelock notices. Only a fence stops its writes, so pass

@@ -1,0 +1,61 @@
+package job
+
+import (
+	"context"
+	"errors"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/wait"
+)
+
+// Recorder records a run under a lock that this process holds.
+//
+// It waits out an outage for as long as the lock lasts, even if its caller wants to stop: a start that is left in doubt
+// could use up the tick, and a success that is not recorded is repeated. The wait does not count against the lock's limits.
+type Recorder struct {
+	Lock    *client.Lock
+	OnRetry func(error) // is called before a step is first retried; may be nil
+}
+
+// Start is like the function [Start].
+func (r Recorder) Start(job Job) (Run, error) {
+	owner := r.Lock.Claims()[0].Owner
+	return r.record(r.Lock.Context(), false, func() (Run, error) { return Start(r.Lock.Context(), r.Lock.KV(), job, owner) })
+}
+
+// Finish is like the function [Finish]. A full store lasts until an operator makes room, so only a success waits
+// for that, and only until ctx ends.
+func (r Recorder) Finish(ctx context.Context, result error) (Run, error) {
+	return r.record(ctx, result == nil, func() (Run, error) { return Finish(r.Lock.Context(), r.Lock.KV(), result) })
+}
+
+// record repeats an idempotent step for as long as it fails with a transient error. If the lock ends first, it returns the lock's Err.
+func (r Recorder) record(ctx context.Context, waitForRoom bool, step func() (Run, error)) (Run, error) {
+	l := r.Lock
+	restart := l.SuspendLimits()
+	defer restart()
+	var backoff wait.Backoff
+	for first := true; l.Err() == nil; first = false { // Err reads the clock, so a run past a limit records nothing
+		run, err := step()
+		if err == nil {
+			return run, nil
+		}
+		if l.Err() != nil {
+			break
+		}
+		transient := errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrUncertain)
+		if errors.Is(err, rpctypes.ErrNoSpace) {
+			transient = waitForRoom && ctx.Err() == nil
+		}
+		if !transient {
+			return Run{}, err
+		}
+		if first && r.OnRetry != nil {
+			r.OnRetry(err)
+		}
+		backoff.Sleep(l.Context())
+	}
+	return Run{}, l.Err()
+}
