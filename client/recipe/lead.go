@@ -49,14 +49,6 @@ func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context
 		MaxSilence:  e.MaxSilence,
 		MaxDuration: e.MaxDuration,
 	}
-	return runWhileHeld(ctx, c, req, fn)
-}
-
-// restartDelay keeps a function that fails at once from taking its lock thousands of times a second.
-const restartDelay = 100 * time.Millisecond
-
-// runWhileHeld runs fn with a lock, and starts over after a loss or an outage.
-func runWhileHeld(ctx context.Context, c *client.Client, req client.Request, fn func(context.Context, *client.Lock) error) error {
 	for {
 		lock, err := c.Acquire(ctx, req)
 		if lock != nil {
@@ -74,6 +66,9 @@ func runWhileHeld(ctx context.Context, c *client.Client, req client.Request, fn 
 		wait.Sleep(ctx, restartDelay)
 	}
 }
+
+// restartDelay keeps a function that fails at once from taking its lock thousands of times a second.
+const restartDelay = 100 * time.Millisecond
 
 // runAndUnlock is [client.Client.Do] for a lock that is already held.
 func runAndUnlock(ctx context.Context, lock *client.Lock, fn func(context.Context, *client.Lock) error) (err error) {
