@@ -108,7 +108,10 @@ func (l locker) attempt(caller context.Context, req request) (_ *Lock, err error
 
 	// Enqueue: one transaction puts the claims, and reads what is ahead of them.
 	enqueue := t.enqueue
-	if req.try {
+	switch {
+	case req.anyOne:
+		enqueue = t.enqueueAny
+	case req.try:
 		enqueue = t.enqueueIfFree
 	}
 	at, err := enqueue(ctx)
@@ -129,8 +132,10 @@ func (l locker) attempt(caller context.Context, req request) (_ *Lock, err error
 	}
 
 	// Hold: from now on, the claims last until they are released, or their lease ends.
+	t.outer = req.outer
 	lock := newLock(ctx, t)
 	if err := s.addLock(lock); err != nil {
+		t.outer = nil
 		return nil, err
 	}
 	if lock.watchdog != nil {

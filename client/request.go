@@ -27,6 +27,14 @@ type Request struct {
 	Limit int  // for the mode Permit, the limit of the semaphore; see [Client.Semaphore]
 	Try   bool // do not wait: return ErrLocked if the lock is taken
 
+	// Any takes only one of the Names, at random among those that are free; [Lock.Name] says which. It requires Try and
+	// the mode Exclusive, and costs a write even if all are taken. To wait for one, use recipe.LockAny.
+	Any bool
+
+	// ReleaseWith is a lock or permit that the caller holds only for the sake of this one. If the request is granted, that is
+	// released when this lock ends, normally in the same commit. Otherwise it stays the caller's.
+	ReleaseWith *Lock
+
 	// MaxSilence is how long the work may go without progress, and MaxDuration how long the lock may be held at all. Each is
 	// at least a second, and counts from the grant; by default there is no limit. Progress is a call of [Lock.Progress],
 	// or a write that this process makes with the lock's token behind one of fencelock's fences.
@@ -77,6 +85,8 @@ func (r Request) parse() (request, error) {
 		mode:    keys.Mode(cmp.Or(r.Mode, Exclusive)),
 		limit:   r.Limit,
 		try:     r.Try,
+		anyOne:  r.Any,
+		outer:   r.ReleaseWith,
 		limits:  keys.Limits{MaxSilence: r.MaxSilence, MaxDuration: r.MaxDuration},
 		purpose: keys.Purpose(r.Purpose),
 		labels:  r.Labels,
@@ -91,6 +101,8 @@ func (r Request) parse() (request, error) {
 		return req, fmt.Errorf("%v: unknown mode %q: want Exclusive, Shared or Permit", req, r.Mode)
 	case n > 1 && req.mode != keys.Exclusive:
 		return req, fmt.Errorf("%v: only exclusive locks can be taken together", req)
+	case req.anyOne && (!req.try || req.mode != keys.Exclusive):
+		return req, fmt.Errorf("%v: Any requires Try and the mode Exclusive: to wait for one of several locks, use recipe.LockAny", req)
 	case !req.purpose.Valid():
 		return req, fmt.Errorf("%v: unknown purpose %q: use one of the constants, or a label for other information", req, r.Purpose)
 	case req.limits.Check() != nil:
@@ -109,6 +121,8 @@ type request struct {
 	mode    keys.Mode
 	limit   int           // of a semaphore
 	try     bool          // do not wait
+	anyOne  bool          // take only one of the locks
+	outer   *Lock         // is released with the lock, or nil
 	maxWait time.Duration // 0: until the context ends
 	limits  keys.Limits   // of the holder
 	purpose keys.Purpose

@@ -27,6 +27,7 @@ type ticket struct {
 	turnstile *turnstile // the one that this ticket has passed, or nil
 	movable   bool       // its caller has not chosen the session
 	reserved  int        // how many claims count towards the session's size
+	outer     *Lock      // is released with the claims, once they have been granted; or nil
 
 	entries []queue.Entry   // one for each lock; their tokens are 0 until they have been put
 	value   keys.ClaimValue // of all its claims
@@ -118,12 +119,7 @@ func (t *ticket) newPut(freeAt int64) *journal.Write {
 	s := t.session
 	t.put = &journal.Write{Locks: t.request.names, Enqueues: true, Independent: freeAt == 0, Optimistic: freeAt > 0}
 	for _, name := range t.request.names {
-		q := t.queue(name)
-		slot := s.slots.take(q.Prefix())
-		key := keys.ClaimIn(q.Prefix(), s.Lease(), slot)
-		t.slots = append(t.slots, slot)
-		t.entries = append(t.entries, queue.Entry{Queue: q, Key: key})
-
+		q, key := t.addEntry(name)
 		if len(t.request.names) == 1 && q.Mode == keys.Exclusive && freeAt == 0 {
 			t.put.Step = &txnstream.Step{Lease: s.Lease(), Claim: key, Value: q.Encode(t.value)}
 			break
@@ -140,6 +136,16 @@ func (t *ticket) newPut(freeAt int64) *journal.Write {
 		t.put.Then = append(t.put.Then, ops...)
 	}
 	return t.put
+}
+
+// addEntry chooses the key for a claim on one of the request's locks.
+func (t *ticket) addEntry(name string) (_ queue.Queue, key string) {
+	q := t.queue(name)
+	slot := t.session.slots.take(q.Prefix())
+	key = keys.ClaimIn(q.Prefix(), t.session.Lease(), slot)
+	t.slots = append(t.slots, slot)
+	t.entries = append(t.entries, queue.Entry{Queue: q, Key: key})
+	return q, key
 }
 
 // recordPut records the outcome of the write that puts the claims.
@@ -196,12 +202,15 @@ func (t *ticket) release(when journal.Timing) (deletions []*journal.Write) {
 			s.slots.free(e.Prefix(), t.slots[i])
 			decided()
 		})
-		if i < len(t.entries)-1 {
+		if i < len(t.entries)-1 || t.outer != nil {
 			s.journal.Submit(deletion, journal.WithNext)
 		} else {
 			s.journal.Submit(deletion, when)
 		}
 		deletions = append(deletions, deletion)
+	}
+	if t.outer != nil {
+		t.outer.release(when)
 	}
 	t.unreserve()
 	s.turnstiles.leave(t.turnstile)

@@ -34,7 +34,8 @@ type Pool struct {
 // Callers with the same names are admitted in the order of their arrival, as many as there are locks, by the
 // semaphore "<lowest name>.pool-<hash>". Those that are admitted compete for the free locks in no order. A try, and a
 // caller that takes a lock by its name, do not wait for admission. A caller that dies, whether it holds or
-// waits, keeps at most one lock from the others, until its TTL has passed.
+// waits, keeps at most one lock from the others, until its TTL has passed. Breaking its lock does not shorten that time
+// for callers that wait, unless its permit of the semaphore is broken, too.
 //
 // A name that is given twice is refused with ErrInvalidName. The other errors are those of [client.Client.Acquire].
 func LockAny(ctx context.Context, c *client.Client, pool Pool) (*client.Lock, error) {
@@ -43,7 +44,7 @@ func LockAny(ctx context.Context, c *client.Client, pool Pool) (*client.Lock, er
 		return nil, err
 	}
 	if pool.Try {
-		return pool.take(ctx, c, names)
+		return pool.take(ctx, c, names, nil)
 	}
 
 	// A caller never queues for a lock of the pool: it would miss the others, and in all queues at once, a dead caller would
@@ -55,15 +56,11 @@ func LockAny(ctx context.Context, c *client.Client, pool Pool) (*client.Lock, er
 	if err != nil {
 		return nil, fmt.Errorf("wait for a turn at %s: %w", pool.describe(), err)
 	}
-	lock, err := pool.take(ctx, c, names)
+	lock, err := pool.take(ctx, c, names, permit)
 	if err != nil {
 		permit.UnlockAsync()
-		return nil, err
 	}
-	context.AfterFunc(lock.Context(), func() {
-		_ = permit.Unlock(context.Background()) // UnlockAsync would delay the next caller; the session repeats a release that fails
-	})
-	return lock, nil
+	return lock, err
 }
 
 // candidates checks the pool, and returns the names of the locks that the caller may get.
@@ -92,23 +89,31 @@ func (p Pool) candidates(ctx context.Context) (names []string, _ error) {
 	return names, nil
 }
 
-// take takes one of the named locks. Callers that arrive together choose at random, and those that collide look again. Most
-// of them succeed in each round, so the rounds grow only with the logarithm of their number.
-func (p Pool) take(ctx context.Context, c *client.Client, names []string) (*client.Lock, error) {
-	findFree := c.WaitForFreeLocks
-	if p.Try {
-		findFree = c.FreeLocks
-	}
-	for {
-		free, err := findFree(ctx, names)
-		if err == nil && len(free) == 0 {
-			err = fmt.Errorf("all of them are %w", client.ErrLocked)
+// maxOffered is how many locks the cluster chooses from in one request. The request carries a claim for each of them.
+const maxOffered = 16
+
+// take takes one of the named locks. The permit, which a try does not have, is released with it.
+func (p Pool) take(ctx context.Context, c *client.Client, names []string, permit *client.Lock) (*client.Lock, error) {
+	// A caller with a permit can count on a free lock, so in a small pool it does not look first.
+	look := p.Try || len(names) > maxOffered
+	for ; ; look = true {
+		offered := names
+		if look {
+			free, err := p.findFree(ctx, c, names)
+			if err != nil {
+				return nil, fmt.Errorf("take a lock of %s: %w", p.describe(), err)
+			}
+			rand.Shuffle(len(free), func(i, j int) { free[i], free[j] = free[j], free[i] })
+			offered = free[:min(len(free), maxOffered)]
 		}
-		if err != nil {
-			return nil, fmt.Errorf("take a lock of %s: %w", p.describe(), err)
-		}
-		name := free[rand.IntN(len(free))]
-		lock, err := c.Acquire(ctx, client.Request{Names: []string{name}, Try: true, MaxSilence: p.MaxSilence, MaxDuration: p.MaxDuration})
+		lock, err := c.Acquire(ctx, client.Request{
+			Names:       offered,
+			Any:         true,
+			Try:         true,
+			ReleaseWith: permit,
+			MaxSilence:  p.MaxSilence,
+			MaxDuration: p.MaxDuration,
+		})
 		if again := errors.Is(err, client.ErrLocked) || errors.Is(err, client.ErrUnavailable) && !p.Try; !again {
 			return lock, err
 		}
@@ -116,6 +121,18 @@ func (p Pool) take(ctx context.Context, c *client.Client, names []string) (*clie
 			return nil, withCause(err, ctx.Err())
 		}
 	}
+}
+
+// findFree returns at least one lock that was free a moment ago.
+func (p Pool) findFree(ctx context.Context, c *client.Client, names []string) ([]string, error) {
+	if !p.Try {
+		return c.WaitForFreeLocks(ctx, names)
+	}
+	free, err := c.FreeLocks(ctx, names)
+	if err == nil && len(free) == 0 {
+		err = fmt.Errorf("all of them are %w", client.ErrLocked)
+	}
+	return free, err
 }
 
 // semaphore names the pool's semaphore after its lowest name, so that its users have the right to use it.

@@ -134,6 +134,8 @@ line.
 
 With --any, the names are a pool, such as the devices of a test lab. fencelock takes one
 that is free, or waits for one to become free, and FENCELOCK_LOCK tells COMMAND which.
+Callers queue at a semaphore, NAME.pool-HASH. A holder that has died keeps its place there
+until its TTL has passed, even if you break its lock.
 
 With --shared, others that use --shared can hold the lock at the same time. With
 --limit N, NAME is a semaphore that N commands can hold at once. Neither has tokens, so
