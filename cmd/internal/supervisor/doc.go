@@ -63,6 +63,9 @@
 // When the command is stopped by Ctrl-Z, fencelock takes the terminal back and stops,
 // too, so that the shell sees a stopped job. The lock is not renewed in the meantime.
 //
+// While the command has the terminal, Ctrl-C goes to its group alone. fencelock cannot see
+// that signal, so [Result.Stopped] does not report it.
+//
 // # Output as progress
 //
 // With [Config.Progress], fencelock has to notice output without changing how the command
@@ -77,9 +80,10 @@
 // Anything else is replaced by a pipe, which fencelock copies. Observing would not do here:
 // many jobs append to one log file, and /dev/null shows no trace of a write. If standard
 // output and error are the same file, they share a pipe, which keeps their order. The rest
-// of the output is copied before the lock is released.
+// of the output is copied before the lock is released, unless that takes more than a second.
 //
-// While output waits for its reader, the command does not count as silent.
+// Output counts when it has been passed on. A command that is blocked on a pipe that nobody
+// reads, or on a stopped terminal, hangs like any other.
 //
 // # Guarantees and limits
 //

@@ -58,7 +58,7 @@ func (k *keeper) arm(g group, still func() error) error {
 		return err
 	}
 	for {
-		if err := k.line.SetReadDeadline(time.Now().Add(lookEvery)); err != nil {
+		if err := k.line.SetReadDeadline(time.Now().Add(pollInterval)); err != nil {
 			return err
 		}
 		_, err := io.ReadFull(k.line, make([]byte, 1))

@@ -14,8 +14,8 @@ const (
 	// rest of its pipe.
 	restTime = time.Second
 
-	// restLook is the interval at which they are checked.
-	restLook = 20 * time.Millisecond
+	// restPollInterval is the interval at which they are checked.
+	restPollInterval = 20 * time.Millisecond
 )
 
 // leftovers are processes that the command has left behind in its group. They must end
@@ -59,7 +59,7 @@ func (l *leftovers) over(g group) bool {
 // next returns the time until the next check.
 func (l *leftovers) next() time.Duration {
 	if l.left() {
-		return restLook
+		return restPollInterval
 	}
-	return lookEvery
+	return pollInterval
 }

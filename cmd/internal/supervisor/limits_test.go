@@ -114,17 +114,26 @@ func TestLimits(t *testing.T) {
 			start(t, other.endpoint, redirected(limited(name, script), ">>"+log)...).ends(123, gaveUp)
 		},
 		"a slow reader is not silence": func(t *testing.T, name string) {
-			p := start(t, other.endpoint, limited(name, "echo ready; head -c 1000000 /dev/zero")...)
+			p := start(t, other.endpoint, limited(name, "echo ready; exec dd if=/dev/zero bs=100000 count=10 2>/dev/null")...)
 			p.expect("ready")
-			outlast()
-			wantRest(t, p, 1_000_000)
+			const reads, size = 16, 2048 // less than a pipe holds, in more than the limit
+			for range reads {
+				<-time.After(silence / 10)
+				_, err := io.CopyN(io.Discard, p.stdout.reader, size)
+				require.NoError(t, err)
+			}
+			wantRest(t, p, 1_000_000-reads*size)
 			p.ends(0, "")
 		},
-		"the rest of the output waits for its reader": func(t *testing.T, name string) {
-			p := start(t, other.endpoint, limited(name, "echo ready; head -c 100000 /dev/zero")...)
+		"a stalled reader is": func(t *testing.T, name string) {
+			start(t, other.endpoint, limited(name, "exec yes")...).ends(123, gaveUp)
+		},
+		"the rest of the output waits for its reader without the lock": func(t *testing.T, name string) {
+			p := start(t, other.endpoint, limited(name, "echo ready; head -c 66000 /dev/zero; head -c 20000 /dev/zero")...)
 			p.expect("ready")
+			eventually(t, "the lock is released", func() bool { return len(other.inspect(name).Holders) == 0 })
 			outlast()
-			wantRest(t, p, 100_000)
+			wantRest(t, p, 86_000)
 			p.ends(0, "")
 		},
 		"neither output nor its reader extends the duration": func(t *testing.T, name string) {
@@ -181,6 +190,11 @@ func TestRelay(t *testing.T) {
 		"the disk is full": func(t *testing.T, name string) {
 			start(t, other.endpoint, redirected(relayed(name, "echo backup"), ">/dev/full")...).ends(125, "output is lost", "no space left")
 		},
+		"a full disk does not undo the success of a job": func(t *testing.T, name string) {
+			args := []string{"fencelock", "once", name, "--tick=2026-01-05T00:00:00Z", "--max-silence=5m", "--", "echo", "done"}
+			start(t, other.endpoint, redirected(args, ">/dev/full")...).ends(0, "output is lost", "no space left")
+			start(t, other.endpoint, args...).ends(0, "is skipped", "succeeded")
+		},
 		"a daemon keeps the pipe": func(t *testing.T, name string) {
 			p := start(t, other.endpoint, relayed(name, "setsid sh -c 'echo $$; exec sleep 1000' & read line")...)
 			daemon := p.pid()
@@ -215,13 +229,13 @@ func TestSilenceOnATerminal(t *testing.T) {
 			term.shows("gave it up")
 			term.ends(123)
 		},
-		"stopped output is not silence": func(t *testing.T, name string) {
-			term := onTerminal(t, other.endpoint, limited(name, "echo ready; "+chatter)...)
+		"stopped output is silence": func(t *testing.T, name string) {
+			term := onTerminal(t, other.endpoint, limited(name, "echo ready; while sleep 0.25; do printf .; done")...)
 			term.shows("ready")
 			term.types("\x13") // Ctrl-S
-			outlast()
+			eventually(t, "the lock is given up", func() bool { return len(other.inspect(name).Holders) == 0 })
 			term.types("\x11") // Ctrl-Q
-			term.ends(0)
+			term.ends(123)
 		},
 		"job control": func(t *testing.T, name string) {
 			term := bash(t, other.endpoint)

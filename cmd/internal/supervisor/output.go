@@ -8,8 +8,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -19,14 +19,18 @@ import (
 )
 
 const (
-	// screenLook is the interval at which a terminal is checked for output.
-	screenLook = 20 * time.Millisecond
+	// screenPollInterval is the interval at which a terminal is checked for output.
+	screenPollInterval = 20 * time.Millisecond
 
 	// startTime is how long fencelock may take to start the command, on a busy machine, before that counts as silence.
 	startTime = 10 * time.Second
 
 	// pipeSize is the most that a pipe holds, unless a privileged process has enlarged it.
 	pipeSize = 1 << 20
+
+	// chunkSize is how much output a slow reader has to take for that to count as progress. A full pipe
+	// accepts no more until this much has been read.
+	chunkSize = 4096
 )
 
 // output reports the command's output as progress. The package comment says how. The zero value reports nothing.
@@ -35,6 +39,7 @@ type output struct {
 	screens  []*screen
 	relays   []*relay
 	copying  sync.WaitGroup
+	copied   chan struct{} // made by close; closed when all relays have ended
 }
 
 // observe begins to observe the output of the command, and returns the configuration with which to start it.
@@ -79,40 +84,31 @@ func (o *output) add(file *os.File) (*os.File, error) {
 	return r.input, nil
 }
 
-// excuse reports progress for a time in which the command cannot write, because it has not started or has ended.
-func (o *output) excuse() {
-	if o.progress != nil {
-		o.progress()
-	}
-}
-
 // excuseStart reports progress until started is called, because the start of the keeper and the gate is not the
 // command's silence. It stops after startTime: the exec of a file on a dead network disk hangs, too.
 func (o *output) excuseStart() (started func()) {
-	o.excuse()
+	if o.progress == nil {
+		return func() {}
+	}
+	o.progress()
 	ctx, cancel := context.WithTimeout(context.Background(), startTime)
 	var reporter sync.WaitGroup
 	reporter.Go(func() {
-		for wait.Sleep(ctx, lookEvery) {
-			o.excuse()
+		for wait.Sleep(ctx, pollInterval) {
+			o.progress()
 		}
 	})
 	return func() {
 		cancel()
 		reporter.Wait()
-		o.excuse()
+		o.progress()
 	}
 }
 
-// look reports progress if a terminal has shown something, or if output waits for its reader.
-func (o *output) look() {
+// poll reports progress if a terminal has shown something.
+func (o *output) poll() {
 	for _, s := range o.screens {
-		if s.written() || !writable(s.fd) {
-			o.progress()
-		}
-	}
-	for _, r := range o.relays {
-		if r.writing.Load() {
+		if s.written() {
 			o.progress()
 		}
 	}
@@ -121,22 +117,14 @@ func (o *output) look() {
 // next returns the time until the next check.
 func (o *output) next() time.Duration {
 	if len(o.screens) > 0 {
-		return screenLook
+		return screenPollInterval
 	}
-	return lookEvery
+	return pollInterval
 }
 
-// writable reports false if a write to the terminal would block, as after Ctrl-S. On macOS, poll does not work with terminals.
-func writable(fd int) bool {
-	var set unix.FdSet
-	set.Set(fd)
-	n, err := unix.Select(fd+1, nil, &set, nil, &unix.Timeval{})
-	return n > 0 || err != nil
-}
-
-// close is called when the group has ended. The channel receives the result when the rest of the output has been passed on.
-// That takes as long as the reader likes, so the caller may give up, and leave the goroutines to the end of the process.
-func (o *output) close() <-chan error {
+// close is called when the group has ended. It waits up to restTime for the rest of the output to be passed on,
+// so that in a shared log it comes before that of the lock's next holder.
+func (o *output) close() {
 	for _, s := range o.screens {
 		s.close()
 	}
@@ -145,25 +133,31 @@ func (o *output) close() <-chan error {
 		r.input.Close()
 		_ = r.pipe.SetReadDeadline(time.Now()) // fails if the relay has ended already
 	}
-	result := make(chan error, 1)
-	go func() {
+	o.copied = make(chan struct{})
+	go func() { // if nobody reads the output, this goroutine and the relays end with the process
 		o.copying.Wait()
-		var err error
-		for _, r := range o.relays {
-			err = cmp.Or(err, r.err)
-		}
-		result <- err
+		close(o.copied)
 	}()
-	return result
+	select {
+	case <-o.copied:
+	case <-time.After(restTime):
+	}
+}
+
+// err returns an error if some output is lost. It must not be called before copied is closed.
+func (o *output) err() (err error) {
+	for _, r := range o.relays {
+		err = cmp.Or(err, r.err)
+	}
+	return err
 }
 
 // relay is a pipe whose content is copied to one of fencelock's standard files.
 type relay struct {
-	input   *os.File // the command's end
-	pipe    *os.File // our end
-	to      *os.File
-	writing atomic.Bool
-	err     error // the result of copy
+	input *os.File // the command's end
+	pipe  *os.File // our end
+	to    *os.File
+	err   error // the result of copy
 }
 
 func newRelay(to *os.File) (*relay, error) {
@@ -194,17 +188,17 @@ func (r *relay) copy(progress func()) error {
 		if n == 0 {
 			return nil
 		}
-		r.writing.Store(true)
-		progress()
-		_, err = r.to.Write(buffer[:n])
-		progress()
-		r.writing.Store(false)
-		switch {
-		case errors.Is(err, unix.EPIPE): // the reader wants no more, like head
-			return nil
-		case err != nil:
-			return fmt.Errorf("some of the command's output is lost: %w", err)
-		case last:
+		for chunk := range slices.Chunk(buffer[:n], chunkSize) {
+			_, err := r.to.Write(chunk)
+			switch {
+			case errors.Is(err, unix.EPIPE): // the reader wants no more, like head
+				return nil
+			case err != nil:
+				return fmt.Errorf("some of the command's output is lost: %w", err)
+			}
+			progress()
+		}
+		if last {
 			return nil
 		}
 	}

@@ -3,10 +3,10 @@
 package supervisor
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"os"
+	"os/signal"
 	"sync"
 	"syscall"
 	"time"
@@ -42,10 +42,10 @@ type run struct {
 //
 // It returns ErrNotFound, ErrNotExecutable, or another error if the command could not be
 // started. In all these cases, nothing was run. If the result says that it has started, an
-// error means that its status or some of its output is lost.
+// error means that its status is lost. In any case, the caller releases the lock and then
+// calls [Result.Flush].
 func Run(cfg Config) (Result, error) {
 	r := &run{cfg: cfg, watch: watch{lock: cfg.Lock, grace: cfg.Grace}, tty: openTerminal()}
-	defer r.tty.close()
 	r.output.progress = cfg.Progress
 	started := r.output.excuseStart()
 	defer started()
@@ -54,13 +54,14 @@ func Run(cfg Config) (Result, error) {
 		err = r.supervise(started)
 		r.started = err == nil
 	}
-	status, waiting := r.finish()
-	draining := r.drain()
+	status, waitErr := r.finish()
+	r.collectSignals()
+	r.output.close()
 	switch {
 	case r.lost: // then this is the reason for any other error
 		err = nil
 	case err == nil:
-		err = cmp.Or(waiting, draining)
+		err = waitErr
 	}
 	return r.result(status), err
 }
@@ -89,7 +90,7 @@ func (r *run) launch() (err error) {
 
 // still returns an error if it is too late to start the command.
 func (r *run) still() error {
-	if r.watch.look() == hold {
+	if r.watch.poll() == hold {
 		return nil
 	}
 	r.lost = true
@@ -114,7 +115,7 @@ func (r *run) supervise(started func()) (err error) {
 	lost := r.cfg.Lock.Done()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	for r.look(); !r.rest.over(r.gate.group); r.look() {
+	for r.poll(); !r.rest.over(r.gate.group); r.poll() {
 		timer.Reset(r.next())
 		select {
 		case err = <-opened:
@@ -127,7 +128,7 @@ func (r *run) supervise(started func()) (err error) {
 		case <-r.tty.stops:
 			r.forward(unix.SIGTSTP)
 		case c := <-changes:
-			r.look()
+			r.poll()
 			r.changed(c)
 		case <-lost:
 			lost = nil
@@ -143,11 +144,36 @@ func (r *run) supervise(started func()) (err error) {
 // forward sends a signal to the group. It checks the lock first, because the signal may
 // have arrived after a suspension.
 func (r *run) forward(s unix.Signal) {
-	r.look()
-	if asksToEnd(s) && !r.rest.left() {
+	r.poll()
+	if asksToEnd(s) {
 		r.stopped = int(s)
 	}
 	_ = r.gate.group.signal(s)
+}
+
+// collectSignals counts the signals that have arrived too late to be forwarded. The command may have
+// received them all the same: systemd signals fencelock and then the rest of the service, and the
+// command's exit can overtake fencelock's signal.
+func (r *run) collectSignals() {
+	awaitPendingSignals()
+	for len(r.cfg.Signals) > 0 {
+		if s := <-r.cfg.Signals; asksToEnd(s) {
+			r.stopped = int(s.(syscall.Signal))
+		}
+	}
+}
+
+// awaitPendingSignals waits until the signals that were sent to this process have reached their channels. It
+// sends a harmless one after them. The kernel and Go both deliver the lowest number first, and that of SIGWINCH is higher.
+func awaitPendingSignals() {
+	marker := make(chan os.Signal, 1)
+	signal.Notify(marker, unix.SIGWINCH)
+	defer signal.Stop(marker)
+	_ = unix.Kill(unix.Getpid(), unix.SIGWINCH)
+	select {
+	case <-marker:
+	case <-time.After(ownSignalTime):
+	}
 }
 
 func asksToEnd(s os.Signal) bool {
@@ -165,13 +191,10 @@ func reportChanges(pid int, changes chan<- change) {
 	}
 }
 
-// look checks the lock, and terminates or kills the command if necessary.
-func (r *run) look() {
-	r.output.look()
-	if r.rest.left() {
-		r.output.excuse()
-	}
-	switch r.watch.look() {
+// poll checks the lock, and terminates or kills the command if necessary.
+func (r *run) poll() {
+	r.output.poll()
+	switch r.watch.poll() {
 	case terminate:
 		r.lost = r.lost || !r.rest.left()
 		r.gate.group.terminate()
@@ -189,6 +212,7 @@ func (r *run) next() time.Duration { return min(r.watch.next(), r.rest.next(), r
 // changed handles a change of the command's state.
 func (r *run) changed(c change) {
 	if c.stopped == 0 {
+		r.cfg.Exited()
 		r.rest.begin(r.cfg.Grace)
 		return
 	}
@@ -198,7 +222,7 @@ func (r *run) changed(c change) {
 	wants := r.tty.given || c.stopped == unix.SIGTTIN || c.stopped == unix.SIGTTOU
 	if r.tty.given || !wants || !r.tty.foreground() {
 		r.tty.suspend()
-		r.look()
+		r.poll()
 	}
 	if wants {
 		r.tty.giveTo(r.gate.group)
@@ -221,39 +245,30 @@ func (r *run) finish() (status syscall.WaitStatus, err error) {
 	return status, err
 }
 
-// drain waits until the rest of the output has been passed on, as the command would have waited for
-// its reader. After a signal or the loss of the lock, it waits only for restTime.
-func (r *run) drain() error {
-	drained := r.output.close()
-	if len(r.output.relays) == 0 {
-		return nil
-	}
-	ticker := time.NewTicker(lookEvery)
-	defer ticker.Stop()
+// flush implements [Result.Flush].
+func (r *run) flush() error {
+	defer r.tty.close()
 	hurry := r.lost || r.stopped != 0
 	var timeout <-chan time.Time
 	for {
-		r.output.excuse()
-		if timeout == nil && (hurry || r.cfg.Lock.Err() != nil) {
+		if hurry && timeout == nil {
 			timeout = time.After(restTime)
 		}
 		select {
-		case err := <-drained:
-			return err
+		case <-r.output.copied:
+			return r.output.err()
 		case <-timeout:
-			r.lost = r.lost || r.cfg.Lock.Err() != nil
 			return errors.New("some of the command's output is lost: it was not read in time")
 		case s := <-r.cfg.Signals:
 			hurry = hurry || asksToEnd(s)
 		case <-r.tty.stops:
 			r.tty.suspend()
-		case <-ticker.C:
 		}
 	}
 }
 
 func (r *run) result(status syscall.WaitStatus) Result {
-	result := Result{Started: r.started, Code: status.ExitStatus(), Stopped: r.stopped, Notes: r.rest.notes}
+	result := Result{Started: r.started, Code: status.ExitStatus(), Stopped: r.stopped, Notes: r.rest.notes, flush: r.flush}
 	if status.Signaled() {
 		result.Code = 128 + int(status.Signal())
 	}

@@ -51,9 +51,13 @@ type Config struct {
 	// not copied through pipes.
 	Stdin, Stdout, Stderr *os.File
 
-	// Progress, unless it is nil, is called when the command has written to Stdout or Stderr, and
-	// while it cannot. It must not block, and must be safe for concurrent use.
+	// Progress, unless it is nil, is called while the command is being started, and whenever output of
+	// the command has reached Stdout or Stderr. It must not block, and must be safe for concurrent use.
 	Progress func()
+
+	// Exited is called as soon as the command has ended. Run returns a few seconds plus Grace later at most,
+	// when its leftover processes have ended, too. Exited must not block.
+	Exited func()
 }
 
 // Result describes how a command has ended.
@@ -61,6 +65,18 @@ type Result struct {
 	Started bool     // if not, nothing was run
 	Code    int      // the exit code, or 128+n if signal n killed the command
 	Lost    error    // why the lock was lost, or counted as lost, before the command ended; else nil
-	Stopped int      // the number of the last signal that asked the command to end and was forwarded; else 0
+	Stopped int      // the number of the last signal that asked fencelock to end before the whole group had ended; else 0
 	Notes   []string // other messages for the user
+
+	flush func() error
+}
+
+// Flush waits until the rest of the command's output has been passed on, and returns an error if some of it is lost.
+// That takes as long as the reader likes, so release the lock first. After a signal or the loss of the lock, Flush waits
+// for only a second.
+func (r Result) Flush() error {
+	if r.flush == nil {
+		return nil
+	}
+	return r.flush()
 }

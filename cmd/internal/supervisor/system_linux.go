@@ -80,7 +80,7 @@ func foregroundOf(tty int) (group, error) {
 // screen notices output on a terminal. After each write, the kernel wakes those who wait for the terminal to become writable,
 // and an edge-triggered epoll remembers that. The terminal's modification time would not do, because it advances only
 // every 8 s. Nor would inotify, which needs a permission that a user does not have after su.
-type screen struct{ fd, epoll int }
+type screen struct{ epoll int }
 
 func watchScreen(fd int) (*screen, error) {
 	epoll, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
@@ -91,7 +91,7 @@ func watchScreen(fd int) (*screen, error) {
 		unix.Close(epoll)
 		return nil, err
 	}
-	return &screen{fd: fd, epoll: epoll}, nil
+	return &screen{epoll: epoll}, nil
 }
 
 // written reports whether there was output since the last call.

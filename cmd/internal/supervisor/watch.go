@@ -2,8 +2,8 @@ package supervisor
 
 import "time"
 
-// lookEvery is the maximum time between two checks of the lock.
-const lookEvery = 100 * time.Millisecond
+// pollInterval is the maximum time between two checks of the lock.
+const pollInterval = 100 * time.Millisecond
 
 // due says what to do with the command.
 type due int
@@ -21,9 +21,9 @@ type watch struct {
 	killAt time.Time // the deadline when terminate was returned; zero before that
 }
 
-// look checks the deadline before it calls Err, because a lock that notices its end
+// poll checks the deadline before it calls Err, because a lock that notices its end
 // notifies others first.
-func (w *watch) look() due {
+func (w *watch) poll() due {
 	left := time.Until(w.lock.Deadline())
 	switch {
 	case left <= 0, w.lock.Err() != nil:
@@ -48,5 +48,5 @@ func (w *watch) next() time.Duration {
 	} else {
 		left = min(left, time.Until(w.killAt))
 	}
-	return max(min(left, lookEvery), time.Millisecond)
+	return max(min(left, pollInterval), time.Millisecond)
 }

@@ -18,13 +18,13 @@ func (l *heldLock) Done() <-chan struct{} { return nil }
 func (l *heldLock) Deadline() time.Time   { return l.deadline }
 func (l *heldLock) Err() error            { l.asked++; return l.err }
 
-// lookAt calls look after each of the given times, and returns the results.
-func lookAt(w *watch, afters ...time.Duration) []due {
+// pollAt calls poll after each of the given times, and returns the results.
+func pollAt(w *watch, afters ...time.Duration) []due {
 	start := time.Now()
 	var all []due
 	for _, after := range afters {
 		time.Sleep(after - time.Since(start))
-		all = append(all, w.look())
+		all = append(all, w.poll())
 	}
 	return all
 }
@@ -33,7 +33,7 @@ func wantDue(t *testing.T, got, want []due) {
 	t.Helper()
 	for i := range want {
 		if got[i] != want[i] {
-			t.Errorf("look %d: %v is due, want %v (all: %v, want %v)", i, got[i], want[i], got, want)
+			t.Errorf("poll %d: %v is due, want %v (all: %v, want %v)", i, got[i], want[i], got, want)
 		}
 	}
 }
@@ -41,7 +41,7 @@ func wantDue(t *testing.T, got, want []due) {
 func TestTerminateThenKill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &watch{lock: &heldLock{deadline: time.Now().Add(10 * time.Second)}, grace: 3 * time.Second}
-		got := lookAt(w, 0, 6999*time.Millisecond, 7*time.Second, 9999*time.Millisecond, 10*time.Second, 11*time.Second)
+		got := pollAt(w, 0, 6999*time.Millisecond, 7*time.Second, 9999*time.Millisecond, 10*time.Second, 11*time.Second)
 		wantDue(t, got, []due{hold, hold, terminate, hold, kill, kill})
 	})
 }
@@ -51,9 +51,9 @@ func TestRenewalAfterTerminate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		lock := &heldLock{deadline: time.Now().Add(10 * time.Second)}
 		w := &watch{lock: lock, grace: 3 * time.Second}
-		got := lookAt(w, 7*time.Second)
+		got := pollAt(w, 7*time.Second)
 		lock.deadline = lock.deadline.Add(time.Minute)
-		got = append(got, lookAt(w, 2999*time.Millisecond, 3*time.Second)...)
+		got = append(got, pollAt(w, 2999*time.Millisecond, 3*time.Second)...)
 		wantDue(t, got, []due{terminate, hold, kill})
 	})
 }
@@ -64,14 +64,14 @@ func TestRenewalsMoveTheDeadline(t *testing.T) {
 		w := &watch{lock: lock, grace: 3 * time.Second}
 		for range 100 {
 			lock.deadline = time.Now().Add(10 * time.Second)
-			wantDue(t, lookAt(w, 6*time.Second), []due{hold})
+			wantDue(t, pollAt(w, 6*time.Second), []due{hold})
 		}
 	})
 }
 
 func TestBrokenLockKillsAtOnce(t *testing.T) {
 	lock := &heldLock{deadline: time.Now().Add(time.Hour), err: errors.New("broken")}
-	if got := (&watch{lock: lock, grace: time.Second}).look(); got != kill {
+	if got := (&watch{lock: lock, grace: time.Second}).poll(); got != kill {
 		t.Errorf("%v is due, want %v", got, kill)
 	}
 }
@@ -80,7 +80,7 @@ func TestBrokenLockKillsAtOnce(t *testing.T) {
 // example in a log, the kill would be delayed.
 func TestDeadlineComesBeforeTheError(t *testing.T) {
 	lock := &heldLock{deadline: time.Now().Add(-time.Second)}
-	if got := (&watch{lock: lock}).look(); got != kill || lock.asked != 0 {
+	if got := (&watch{lock: lock}).poll(); got != kill || lock.asked != 0 {
 		t.Errorf("%v is due and the error was asked for %d times, want %v and 0", got, lock.asked, kill)
 	}
 }
@@ -90,16 +90,16 @@ func TestNextLook(t *testing.T) {
 		lock := &heldLock{deadline: time.Now().Add(10 * time.Second)}
 		w := &watch{lock: lock, grace: 3 * time.Second}
 		for _, step := range []struct{ after, want time.Duration }{
-			{0, lookEvery},
+			{0, pollInterval},
 			{6950 * time.Millisecond, 50 * time.Millisecond}, // until SIGTERM
-			{7 * time.Second, lookEvery},
+			{7 * time.Second, pollInterval},
 			{9990 * time.Millisecond, 10 * time.Millisecond}, // until SIGKILL
 			{time.Minute, time.Millisecond},
 		} {
 			time.Sleep(step.after - (10*time.Second - time.Until(lock.deadline)))
-			w.look()
+			w.poll()
 			if got := w.next(); got != step.want {
-				t.Errorf("after %v the next look is in %v, want %v", step.after, got, step.want)
+				t.Errorf("after %v the next poll is in %v, want %v", step.after, got, step.want)
 			}
 		}
 	})

@@ -40,8 +40,9 @@ func TestRunsAreListedAndInTheHistory(t *testing.T) {
 		`.*broken .*ran +\d+ +host-1 +tick 2026-01-07T00:00:00Z interrupted: "it hangs"\n`, "cron/backup")
 
 	const header, backup = `^NAME .*\n`, `cron/backup +2026-01-07T00:00:00Z +interrupted +host-1 +20\S+Z *\n`
+	const garbage = `garbage +- +invalid +- +- +.*not a valid run.*fencelock kv del garbage @run.*\n`
 	for prefix, want := range map[string]string{
-		"":      header + backup + `report +` + tuesday + ` +failed +host-1 +never +no paper\n$`,
+		"":      header + backup + garbage + `report +` + tuesday + ` +failed +host-1 +never +no paper\n$`,
 		"cron/": header + backup + `$`,
 	} {
 		if got := cli.Run("jobs", prefix).Want(t, app.ExitOK).Stdout; !regexp.MustCompile(want).MatchString(got) {

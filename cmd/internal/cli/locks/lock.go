@@ -162,7 +162,8 @@ COMMAND gets SIGKILL, then the lock is given up, and the exit code is 123. What 
 has started elsewhere, such as a query, can go on: only a fence stops its writes.
 
 For --max-silence, progress is output on standard output or error. Writes with
-"fencelock kv" are not. The time in which output waits for a slow reader is not silence.
+"fencelock kv" are not. A command that is blocked because nobody reads its output makes no
+progress. Both limits stop counting when COMMAND exits.
 
 If the output goes to a terminal, COMMAND keeps that terminal, and whatever appears there
 counts. Otherwise, it writes to a pipe, which fencelock copies without delay. Many programs

@@ -100,7 +100,7 @@ func (p *lockPlan) lock(ctx context.Context, c *client.Client) (*holding, error)
 	return h, nil
 }
 
-// lockAny takes one lock of a pool. From then on, all is as if only that one had been named.
+// lockAny takes one lock of a pool. From then on, it behaves like a single named lock.
 func (p *lockPlan) lockAny(ctx context.Context, c *client.Client, pool recipe.Pool) (*holding, error) {
 	l, err := recipe.LockAny(ctx, c, pool)
 	if err != nil {

@@ -33,6 +33,7 @@ func (h *holding) runCommand(a *app.App, signals <-chan os.Signal) error {
 	if result.Lost != nil {
 		lost = result.Lost
 	}
+	err = cmp.Or(err, result.Flush())
 	a.Note(append(result.Notes, note)...)
 	return h.exit(result.Code, lost, err)
 }
@@ -60,6 +61,7 @@ func (h *holding) supervise(a *app.App, signals <-chan os.Signal) (supervisor.Re
 		Stdin:   files[0],
 		Stdout:  files[1],
 		Stderr:  files[2],
+		Exited:  func() { h.SuspendLimits() }, // for good: a command that has ended in time is not overdue
 	}
 	if h.plan.limits.MaxSilence > 0 {
 		cfg.Progress = h.Progress

@@ -60,20 +60,28 @@ CLAIMED is when the holder asked for the lock; TTL LEFT is how long its session 
 it is not renewed. "-o json" lists the waiters, too; "fencelock inspect NAME" explains one
 lock.`,
 		Args: app.Args(0, 1, "at most PREFIX"),
-		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
-			prefix := strings.Join(args, "")
-			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
-				list, err := readLocks(cmd.Context(), c, prefix)
-				if errors.Is(err, rpctypes.ErrPermissionDenied) && prefix == "" {
-					return errors.New("permission denied: this user may not list all locks; name its prefix, as in: fencelock locks orders/")
-				}
-				if err != nil {
-					return err
-				}
-				return a.Print(cfg.Output, list)
-			})
-		}),
+		RunE: runList(a, "orders/", readLocks),
 	}
+}
+
+// runList returns the function of a command that is named after what it lists, and whose argument is an optional prefix.
+// example is the prefix that it suggests to a user who may not list everything.
+func runList[List output.Tabular](a *app.App, example string, read func(context.Context, *client.Client, string) (List, error),
+) func(*cobra.Command, []string) error {
+	return app.Interruptible(func(cmd *cobra.Command, args []string) error {
+		prefix := strings.Join(args, "")
+		return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+			list, err := read(cmd.Context(), c, prefix)
+			if errors.Is(err, rpctypes.ErrPermissionDenied) && prefix == "" {
+				const denied = "permission denied: this user may not list all %[1]s; name its prefix, as in: fencelock %[1]s %[2]s"
+				return fmt.Errorf(denied, cmd.Name(), example)
+			}
+			if err != nil {
+				return err
+			}
+			return a.Print(cfg.Output, list)
+		})
+	})
 }
 
 func readLocks(ctx context.Context, c *client.Client, prefix string) (lockList, error) {

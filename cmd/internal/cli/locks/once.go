@@ -15,6 +15,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/cmd/internal/supervisor"
 	"github.com/fencelock/fencelock/internal/job"
 	"github.com/fencelock/fencelock/internal/keys"
 )
@@ -66,7 +67,7 @@ func NewOnceCommand(a *app.App) *cobra.Command {
 	flags.StringVar(&o.every, "every", "", `the job runs once in each `+"`PERIOD`"+`: a duration such as 5m or 1h, or "day"`)
 	flags.StringVar(&o.tick, "tick", "", "the time for which the run is scheduled, such as 2026-01-31T02:00:00Z")
 	flags.BoolVar(&o.atMostOnce, "at-most-once", false, "nobody tries the tick again if its run fails or is interrupted")
-	flags.BoolVar(&o.trust, "trust-exit-code", false, "exit code 0 is a success even after fencelock has forwarded a signal such as SIGTERM")
+	flags.BoolVar(&o.trust, "trust-exit-code", false, "exit code 0 is a success even after fencelock has received a signal such as SIGTERM")
 	flags.BoolVarP(&o.quiet, "quiet", "q", false, "say nothing about waiting, or about a tick that has already succeeded")
 	return cmd
 }
@@ -127,10 +128,14 @@ func (p *lockPlan) skipped(run job.Run) error {
 // runJob is like runCommand, but records the start and the outcome of the run. Once the outcome
 // is recorded, a loss of the lock no longer matters.
 func (h *holding) runJob(a *app.App, signals <-chan os.Signal) error {
-	var notes []string
+	var result supervisor.Result
 	defer func() {
 		note, _ := h.release()
-		a.Note(append(notes, note)...)
+		notes := append(result.Notes, note)
+		if err := result.Flush(); err != nil { // only a warning: a failure would repeat the work on every host
+			notes = append(notes, fmt.Sprintf("%v: %v", h.plan, err))
+		}
+		a.Note(notes...)
 	}()
 	recorder := job.Recorder{Lock: h.Lock, OnRetry: func(err error) {
 		a.Note(fmt.Sprintf("%v: record the run: %v; still trying", h.plan, err))
@@ -152,7 +157,6 @@ func (h *holding) runJob(a *app.App, signals <-chan os.Signal) error {
 	}
 
 	result, failure := h.supervise(a, signals)
-	notes = result.Notes
 	exit := h.exit(result.Code, result.Lost, failure)
 	if result.Lost != nil { // the run stays interrupted: a command may well exit with 0 on SIGTERM
 		return exit
@@ -210,25 +214,27 @@ for which the run is scheduled. One of them runs COMMAND under the lock NAME, an
 the outcome. The others wait for it, and then skip the tick. "fencelock jobs" shows the
 last run of each job, and "fencelock history NAME" the earlier ones.
 
-With --every 1h, the tick is the current time, rounded down to a whole hour in UTC. A start
-that is up to 5 s early, and at most half a period, counts for the coming tick. The period
-must not be longer than the time between two runs, and all hosts must start within the
-same one. --tick names the tick itself, at most an hour ahead.
+With --every 1h, the tick is the current time, rounded down to a whole hour. A start that
+is up to 5 s early, and at most half a period, counts for the coming tick. The period must
+not be longer than the time between two runs, and all hosts must start within the same
+one. For a daily, weekly or monthly job, use --every day: its tick is the last midnight.
+--tick names the tick itself, at most an hour ahead.
 
-For a daily, weekly or monthly job, use --every day. Its tick is the last midnight in this
-machine's time zone, so a day has one tick even when summer time begins or ends. All hosts
-must be in the same zone, that of their crontab; set TZ if they are not.
+Like a crontab, "day" and the shorter periods that divide a day, such as 5m or 12h, follow
+this machine's clock when summer time begins or ends. So all hosts must be in the same
+time zone, that of their schedule; set TZ if they are not. Other periods count in UTC.
 
-A tick expires: if the lock or the cluster is not to be had within one period, or within an
-hour with --tick, fencelock fails with a message. --wait changes that time.
+A tick expires: if the lock is held or the cluster is unavailable for a whole period, or
+for an hour with --tick, fencelock fails with a message. --wait changes that time.
 
 Exit code 0 of COMMAND is a success. Once a success is recorded, the tick never starts
 again. Nor does a tick start after a later one has.
 
-But if fencelock has forwarded SIGTERM, SIGINT, SIGHUP or SIGQUIT, COMMAND may have stopped
+But if fencelock has received SIGTERM, SIGINT, SIGHUP or SIGQUIT, COMMAND may have stopped
 halfway: the run counts as interrupted, and the exit code is 128 plus the signal. Pass
---trust-exit-code if COMMAND exits with 0 only when its work is done. A run that is past
---max-silence or --max-duration never succeeds.
+--trust-exit-code if COMMAND exits with 0 only when its work is done. fencelock cannot see
+a signal that goes to COMMAND alone, as Ctrl-C does while COMMAND has the terminal. A run
+that reaches --max-silence or --max-duration before COMMAND exits never succeeds.
 
 If COMMAND fails, or its host dies before the success is recorded, the next host tries the
 same tick. With --at-most-once, none does, unless COMMAND could not even be started.

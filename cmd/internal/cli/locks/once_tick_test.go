@@ -41,6 +41,42 @@ func TestDailyJobHasOneTickADay(t *testing.T) {
 	}
 }
 
+// A crontab starts a job whenever the clock shows certain times of day. Each start has a later tick than the one before.
+func TestSummerTimeLosesNoRun(t *testing.T) {
+	for _, name := range []string{"Europe/London", "Europe/Berlin", "America/Havana", "America/St_Johns", "Australia/Lord_Howe"} {
+		zone, err := time.LoadLocation(name)
+		require.NoError(t, err)
+		_, first := time.Date(2027, 1, 1, 0, 0, 0, 0, zone).ZoneBounds()
+		_, second := first.ZoneBounds()
+		for _, hours := range []time.Duration{1, 2, 3, 6, 8, 12} {
+			period := hours * time.Hour
+			for late := time.Duration(0); late < period; late += 15 * time.Minute {
+				wantNewTicks(t, first, period, late)
+				wantNewTicks(t, second, period, late)
+			}
+		}
+	}
+}
+
+// wantNewTicks follows a job through the days around a change of the clocks. It starts late after each multiple of period.
+func wantNewTicks(t *testing.T, change time.Time, period, late time.Duration) {
+	t.Helper()
+	var last, lastStart time.Time
+	for now := change.Add(-day); now.Before(change.Add(day)); now = now.Add(15 * time.Minute) {
+		timeOfDay := time.Duration(now.Hour())*time.Hour + time.Duration(now.Minute())*time.Minute
+		if timeOfDay%period != late {
+			continue
+		}
+		tick, _, err := tickOfPeriod(period.String(), now)
+		require.NoError(t, err)
+		repeated := now.Format(time.DateTime) == lastStart.Format(time.DateTime) && late > 0 // the clocks were put back
+		if !tick.After(last) && !repeated || tick.After(now) {
+			t.Fatalf("--every %v at %v: got the tick %v, want one after %v that is not ahead", period, now, tick, last)
+		}
+		last, lastStart = tick, now
+	}
+}
+
 // In Berlin, 01:30 is after midnight UTC in winter, and before it in summer.
 func TestPeriodThatSummerTimeWouldBreakIsRefused(t *testing.T) {
 	zone, err := time.LoadLocation("Europe/Berlin")
