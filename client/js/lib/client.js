@@ -2,7 +2,7 @@
 
 import { acquireClaim } from "./acquire.js"
 import { runHolding, watchReentry } from "./context.js"
-import { FencelockError, LostError } from "./errors.js"
+import { FencelockError, LostError, OverdueError, StaleError } from "./errors.js"
 import { explainFailure } from "./guards.js"
 import { Hold, Lock, confirm, release } from "./lock.js"
 import { WAIT_OPTIONS, checkFunction, checkLimit, parseSettings, parseTarget } from "./options.js"
@@ -100,6 +100,9 @@ export class Client {
       // Node's own functions wrap the reason of their signal in an AbortError.
       const lost = error?.name === "AbortError" && claim.signal.aborted
       if (lost && error.cause === claim.signal.reason) throw error.cause
+      // A late write is only the symptom.
+      const ended = error instanceof StaleError && !claim.alive() && claim.signal.reason
+      if (ended instanceof OverdueError) throw claim.lostError(ended.message, error)
       throw await explainFailure([claim], error)
     }
     await claim.span.end()

@@ -46,6 +46,18 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
     await beside.put("key", "still held")
   })
 
+  it("says that it was overdue if its function fails on a late write", async (t) => {
+    const late = async (lock) => {
+      await untilAborted(lock)
+      await lock.put("key", "late")
+    }
+    const error = await connect(t)
+      .lock(unique(), late, { maxSilence: 1 })
+      .catch((error) => error)
+    assert(error instanceof OverdueError && error.message.includes(SILENT), error)
+    assert(error.cause instanceof StaleError, error.cause)
+  })
+
   it("is given up while the event loop is blocked", async (t) => {
     const name = unique()
     const source = `import { readSync, writeSync } from "node:fs"
