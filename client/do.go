@@ -17,6 +17,8 @@ import (
 // another holder's. An unlock that gets no answer is not an error: the session repeats it.
 // If fn returns the refusal of a fence that no holder of this cluster can pass, Do returns [ErrFenceAhead].
 //
+// fn runs in the caller's goroutine, so Do does not return before it, even if the lock has been lost.
+//
 // fn must contain its SQL transactions. If one that has passed the lock's fence is still open when fn
 // returns, Do rolls it back and returns an error.
 //
@@ -35,14 +37,30 @@ func (l locker) Do(ctx context.Context, name string, fn func(ctx context.Context
 			err = errors.Join(err, ended)
 		}
 	}()
-	return lock.Run(ctx, fn)
+	return lock.run(ctx, fn)
 }
 
 // Run is the middle step of [Client.Do], for a lock that was taken in another way. It calls fn with a context
 // that is bound to the lock, and returns fn's error, or [ErrFenceAhead] in its place. If fn leaves a fenced SQL
-// transaction open, Run rolls it back and returns an error. The lock stays held. If it has already ended,
-// Run returns its Err, and does not call fn.
+// transaction open, Run rolls it back and returns an error. The lock stays held.
+//
+// If the lock has already ended, Run returns its Err, and does not call fn. If it is lost, or the client is closed,
+// before fn returns, Run returns the lock's Err, joined with fn's own error, if any. That one is often context.Canceled,
+// so test for [ErrLost] first.
 func (l *Lock) Run(ctx context.Context, fn func(ctx context.Context, l *Lock) error) error {
+	err := l.run(ctx, fn)
+	switch ended := l.Err(); {
+	case !errors.Is(ended, ErrLost) && !errors.Is(ended, ErrClosed), errors.Is(err, ended):
+		return err
+	case err == nil:
+		return ended
+	default:
+		return errors.Join(err, ended)
+	}
+}
+
+// run is Run without the report of a loss, which Do gets from Unlock.
+func (l *Lock) run(ctx context.Context, fn func(ctx context.Context, l *Lock) error) error {
 	if err := l.Err(); err != nil {
 		return err
 	}

@@ -1,8 +1,11 @@
 package client_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -260,4 +263,30 @@ func TestRunWithSeveralLocks(t *testing.T) {
 	bound, cancel := l.Bind(ctx)
 	defer cancel()
 	mustBe(t, "a context that is bound after Unlock", context.Cause(bound), client.ErrNotHeld)
+}
+
+// The end of the lock must not pass for a shutdown or a success, whatever the function makes of its canceled context.
+func TestRunSaysWhyTheLockHasEnded(t *testing.T) {
+	t.Parallel()
+	c := member(t, oneMember(t), "a")
+	for name, result := range map[string]func(context.Context) error{
+		"nil":      func(context.Context) error { return nil },
+		"canceled": context.Context.Err,
+		"cause":    context.Cause,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			l := must(c.Acquire(bounded(t), client.Request{Names: []string{name}, MaxSilence: time.Second}))(t)
+			var own error
+			err := l.Run(bounded(t), func(ctx context.Context, _ *client.Lock) error {
+				<-ctx.Done()
+				own = result(ctx)
+				return own
+			})
+			mustBe(t, "Run", err, client.ErrLost, client.ErrOverdue, cmp.Or(own, client.ErrLost))
+			if strings.Count(fmt.Sprint(err), "after 1s without progress") != 1 {
+				t.Errorf("got %v, want it to give the reason once", err)
+			}
+		})
+	}
 }

@@ -23,22 +23,26 @@ type Election struct {
 	Value []byte // what others see with [Leader] while this candidate leads, such as its address
 
 	// MaxSilence is how long a leader may go without progress, and MaxDuration how long one term may last. Each is at
-	// least a second; by default there is no limit. At a limit, the leadership is lost, and the next candidate leads
-	// even if the function ignores its context. [client.Request] says what counts as progress.
+	// least a second; by default there is no limit. A call that reaches a limit has failed, and the next candidate
+	// leads even if it ignores its context. [client.Request] says what counts as progress.
 	MaxSilence, MaxDuration time.Duration
 }
 
-// Lead takes part in an election until ctx ends. Whenever this process leads, it runs fn with a context
-// that carries the token. If the leadership is lost, Lead cancels that context, waits for fn to return,
-// and campaigns again. It waits out any outage.
-//
-// A leader that is paused does not see its context end, and overlaps its successor. Only a fence
+// Lead takes part in an election until ctx ends. Whenever this process leads, it calls fn in a goroutine of its own,
+// with a context that carries the token. If the leadership is lost, Lead cancels that context, and campaigns again.
+// It waits out any outage. A leader that is paused does not see its context end, and overlaps its successor. Only a fence
 // stops its writes.
 //
-// If fn returns while this process still leads, Lead resigns and returns fn's result, unless that
-// is ErrUnavailable or ErrUncertain: then it campaigns again. When ctx ends, Lead waits for fn, resigns,
-// and returns an error that matches ctx.Err. It also returns any error that [client.Client.Lock] does not retry,
-// such as that of a full store, or of TLS settings that have never worked.
+// If fn returns an error, panics, or reaches a limit, Lead resigns, and campaigns again after a back-off that grows from
+// about 1 s to 30 s. The failure is logged to Config.Logger or, without one, to [log/slog.Default]. To stop for good, cancel
+// ctx or return nil: if fn returns nil while this process still leads, Lead resigns and returns nil.
+//
+// Without a limit, a call that hangs stays the leader. One that has lost the leadership and does not return within
+// a second is abandoned, as in [Partition]: Lead does not wait for it, and may call fn again while it is still running.
+//
+// When ctx ends, Lead waits until fn has returned or is abandoned, resigns, and returns an error that matches ctx.Err.
+// It also returns any error that [client.Client.Lock] does not retry, such as that of a closed client, of a full store,
+// or of TLS settings that have never worked.
 //
 // An election is an exclusive lock with [client.PurposeElection]. For a single term, acquire that lock yourself.
 func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context.Context, l *client.Lock) error) error {
@@ -49,36 +53,65 @@ func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context
 		MaxSilence:  e.MaxSilence,
 		MaxDuration: e.MaxDuration,
 	}
+	backoff := wait.Backoff{Min: minRetryPause, Max: maxRetryPause}
 	for {
 		lock, err := c.Acquire(ctx, req)
-		if lock != nil {
-			err = runAndUnlock(ctx, lock, fn)
+		switch {
+		case err == nil:
+		case ctx.Err() != nil:
+			return withCause(err, ctx.Err())
+		case errors.Is(err, client.ErrLost):
+			c.Logger().Warn("the place in an election was lost", "lock", e.Name, "error", err)
+			wait.Sleep(ctx, campaignPause)
+			continue
+		default:
+			return err
 		}
+
+		began := time.Now()
+		err = runTerm(ctx, lock, fn)
+		if time.Since(began) >= maxRetryPause {
+			backoff.Reset()
+		}
+		ended := lock.Unlock(context.WithoutCancel(ctx)) // only the answer shows whether the lock was lost
+		err = withLoss(err, lock)
+
+		pause := campaignPause
 		switch {
 		case ctx.Err() != nil:
 			return withCause(cmp.Or(err, ctx.Err()), ctx.Err())
-		case lock == nil && !errors.Is(err, client.ErrLost):
-			return err
-		case lock != nil && !errors.Is(lock.Err(), client.ErrLost) && !isOutage(err):
-			return err
+		case errors.Is(ended, client.ErrClosed):
+			return withCause(cmp.Or(err, ended), client.ErrClosed)
+		case err == nil:
+			return nil
+		case errors.Is(ended, client.ErrLost) && !errors.Is(ended, client.ErrOverdue) && !errors.Is(err, errAbandoned):
+			c.Logger().Warn("the leadership was lost", "lock", e.Name, "error", err)
+		default:
+			pause = backoff.Next()
+			failureLog(c).Error("the leader has failed, and will campaign again", "lock", e.Name, "error", err)
 		}
-		c.Logger().Warn("interrupted, taking the lock again", "error", err)
-		wait.Sleep(ctx, restartDelay)
+		wait.Sleep(ctx, pause)
 	}
 }
 
-// restartDelay keeps a function that fails at once from taking its lock thousands of times a second.
-const restartDelay = 100 * time.Millisecond
+// campaignPause keeps a candidate that loses its lock at once from taking it thousands of times a second.
+const campaignPause = 100 * time.Millisecond
 
-// runAndUnlock is [client.Client.Do] for a lock that is already held.
-func runAndUnlock(ctx context.Context, lock *client.Lock, fn func(context.Context, *client.Lock) error) (err error) {
-	defer func() {
-		ended := lock.Unlock(context.WithoutCancel(ctx))
-		if errors.Is(ended, client.ErrLost) || errors.Is(ended, client.ErrClosed) {
-			err = errors.Join(err, ended)
-		}
-	}()
-	return lock.Run(ctx, fn)
+// runTerm runs fn in a goroutine of its own, and returns its error or panic, unless it has to abandon it.
+func runTerm(ctx context.Context, lock *client.Lock, fn func(context.Context, *client.Lock) error) error {
+	returned := make(chan error, 1)
+	go runAndSend(ctx, lock, fn, returned)
+	select {
+	case err := <-returned:
+		return err
+	case <-lock.Done():
+	}
+	select {
+	case err := <-returned:
+		return err
+	case <-time.After(abandonTime):
+		return errAbandoned
+	}
 }
 
 // Leader returns the leader's claim, including its value, or ErrNoLeader if there is

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"iter"
+	"log/slog"
 	"runtime"
 	"slices"
 	"strings"
@@ -257,7 +259,7 @@ func TestWatchLeaderOfABadName(t *testing.T) {
 	}
 }
 
-// Lead campaigns again after a break, and after an outage that outlasts its session. Terms never overlap.
+// Lead campaigns again after a break, and after an outage that outlasts its session.
 func TestLeadCampaignsAgain(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
@@ -308,41 +310,83 @@ func TestWatchLeaderTellsWhenNobodyLeads(t *testing.T) {
 	expect("after its term", 0)
 }
 
-// A leader that ignores its context is replaced at either limit, and campaigns again when its function has returned.
-func TestLeadReplacesALeaderThatHangs(t *testing.T) {
+// failures returns a client, and the errors that it logs at the level Error.
+func failures(t *testing.T) (*client.Client, <-chan error) {
+	logged := make(chan error, 100)
+	collect := func(_ []string, a slog.Attr) slog.Attr {
+		if err, ok := a.Value.Any().(error); ok {
+			logged <- err
+		}
+		return a
+	}
+	log := slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{Level: slog.LevelError, ReplaceAttr: collect}))
+	return connect(t, client.Config{Endpoints: oneMember(t).Endpoints(), RequestTimeout: limit, Logger: log}), logged
+}
+
+// A leader that ignores its context is replaced at either limit. Its call keeps Lead neither from campaigning nor from returning.
+func TestLeadAbandonsALeaderThatHangs(t *testing.T) {
 	t.Parallel()
-	c := member(t, oneMember(t), "a")
 	for _, e := range []recipe.Election{{Name: "silent", MaxSilence: time.Second}, {Name: "long", MaxDuration: time.Second}} {
 		t.Run(e.Name, func(t *testing.T) {
 			t.Parallel()
-			terms, wake := make(chan *client.Lock, 1), make(chan struct{})
-			go recipe.Lead(t.Context(), c, e, func(_ context.Context, l *client.Lock) error {
-				terms <- l
-				<-wake
-				return nil
+			c, logged := failures(t)
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			terms := make(chan *client.Lock, 2)
+			ended := goCall(func() error {
+				return recipe.Lead(ctx, c, e, func(_ context.Context, l *client.Lock) error {
+					terms <- l
+					<-t.Context().Done()
+					return nil
+				})
 			})
 			first := receive(t, terms, "the first term")
 			unlock(t, hold(t, c, e.Name))
 			mustBe(t, "the leader that hangs", first.Err(), client.ErrOverdue)
-			close(wake)
+			mustBe(t, "the log", receive(t, logged, "the report of the failure"), client.ErrOverdue)
 			receive(t, terms, "its next term")
+			cancel()
+			mustBe(t, "Lead", receive(t, ended, "the end of Lead"), context.Canceled, client.ErrOverdue)
 		})
 	}
 }
 
-func TestLeadEndsWithItsFunction(t *testing.T) {
+// A leader that fails resigns, reports it, and campaigns again after a back-off. One that returns nil has finished.
+func TestLeadRetriesAFunctionThatFails(t *testing.T) {
+	t.Parallel()
+	noDatabase := errors.New("no database")
+	for name, fail := range map[string]func() error{
+		"error": func() error { return noDatabase },
+		"panic": func() error { panic(noDatabase) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c, logged := failures(t)
+			var first *client.Lock
+			var failed time.Time
+			err := recipe.Lead(bounded(t), c, recipe.Election{Name: "scheduler"}, func(_ context.Context, l *client.Lock) error {
+				if first == nil {
+					first, failed = l, time.Now()
+					return fail()
+				}
+				if pause := time.Since(failed); pause < 500*time.Millisecond {
+					t.Errorf("the next term began after %v, want at least 500ms", pause)
+				}
+				return nil
+			})
+			require.NoError(t, err)
+			mustBe(t, "the first term", first.Err(), client.ErrNotHeld)
+			if got := receive(t, logged, "the report of the failure"); !strings.Contains(got.Error(), "no database") {
+				t.Errorf("the log has %v, want %v", got, noDatabase)
+			}
+			mustBe(t, "after the end", second(recipe.Leader(bounded(t), c, "scheduler")), recipe.ErrNoLeader)
+		})
+	}
+}
+
+func TestLeadEndsWithItsClient(t *testing.T) {
 	t.Parallel()
 	c := member(t, oneMember(t), "a")
-	for _, want := range []error{nil, errors.New("no database"), client.ErrStale} {
-		results := []error{client.ErrUnavailable, client.ErrUncertain, want}
-		err := recipe.Lead(bounded(t), c, recipe.Election{Name: "scheduler"}, func(context.Context, *client.Lock) (err error) {
-			err, results = results[0], results[1:]
-			return err
-		})
-		if err != want {
-			t.Errorf("got %v, want %v", err, want)
-		}
-	}
 	err := recipe.Lead(bounded(t), c, recipe.Election{Name: "scheduler"}, func(ctx context.Context, _ *client.Lock) error {
 		_ = c.Close()
 		return ctx.Err()

@@ -58,16 +58,13 @@ type Group struct {
 // the last one returns an error that matches ctx.Err. It stops in the same way, and returns the reason, if the client
 // is closed, its TLS settings have never worked, or the cluster refuses a lock, as a full store does.
 func Partition(ctx context.Context, c *client.Client, g Group, fn func(ctx context.Context, partition int, l *client.Lock) error) error {
-	w := &worker{client: c, group: g, fn: fn, log: c.Logger(), taking: make(chan struct{}, maxTaking)}
+	w := &worker{client: c, group: g, fn: fn, log: failureLog(c), taking: make(chan struct{}, maxTaking)}
 	if g.Partitions < 1 || g.Partitions > MaxPartitions {
 		return fmt.Errorf("group %q: %d partitions: want 1 to %d", g.Name, g.Partitions, MaxPartitions)
 	}
 	limits := keys.Limits{MaxSilence: g.MaxSilence, MaxDuration: g.MaxDuration}
 	if err := cmp.Or(keys.CheckName(g.Name), keys.CheckName(w.rosterName()), limits.Check()); err != nil {
 		return fmt.Errorf("group %q: %w", g.Name, err)
-	}
-	if w.log.Handler() == slog.DiscardHandler { // fn's errors have no other way out
-		w.log = slog.Default()
 	}
 	for i := range g.Partitions {
 		w.partitions = append(w.partitions, newPartition(i, g.Name+"/"+strconv.Itoa(i)))

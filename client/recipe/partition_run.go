@@ -3,8 +3,6 @@ package recipe
 import (
 	"context"
 	"errors"
-	"fmt"
-	"runtime/debug"
 	"sync"
 	"time"
 
@@ -13,10 +11,8 @@ import (
 )
 
 const (
-	partitionPause = time.Second      // before the function is called again after it has returned nil, and the first back-off
-	maxRetryPause  = 30 * time.Second // the longest back-off; a call that has lasted as long resets it
-	avoidTime      = time.Minute      // how long after a failed call a worker leaves the partition to others
-	abandonTime    = time.Second      // how long a call may go on without its lock before it is abandoned
+	partitionPause = time.Second // before the function is called again after it has returned nil
+	avoidTime      = time.Minute // how long after a failed call a worker leaves the partition to others
 )
 
 // maxTaking is how many partitions a worker asks for at a time. Its answer to a roll call must not wait behind thousands.
@@ -39,7 +35,7 @@ type partition struct {
 }
 
 func newPartition(number int, name string) *partition {
-	backoff := wait.Backoff{Min: partitionPause, Max: maxRetryPause}
+	backoff := wait.Backoff{Min: minRetryPause, Max: maxRetryPause}
 	return &partition{number: number, name: name, turn: make(chan struct{}, 1), backoff: backoff}
 }
 
@@ -91,10 +87,10 @@ func (w *worker) serve(ctx context.Context, p *partition) error {
 		case errors.Is(ended, client.ErrOverdue), err != nil && !stopped && !lost:
 			p.avoid(0)
 			pause = p.backoff.Next()
-			w.log.Error("the work on a partition has failed, and will be retried", "lock", p.name, "error", errors.Join(err, ended))
+			w.log.Error("the work on a partition has failed, and will be retried", "lock", p.name, "error", withLoss(err, lock))
 		case lost:
 			pause = planInterval
-			w.client.Logger().Warn("the lock of a partition was lost", "lock", p.name, "error", errors.Join(err, ended))
+			w.client.Logger().Warn("the lock of a partition was lost", "lock", p.name, "error", withLoss(err, lock))
 		case !stopped:
 			p.backoff.Reset()
 			pause = partitionPause
@@ -145,14 +141,7 @@ func (w *worker) take(ctx context.Context, p *partition) (*client.Lock, error) {
 func (w *worker) call(ctx context.Context, p *partition, lock *client.Lock) error {
 	returned := make(chan error, 1)
 	w.calls.Go(func() {
-		err := errors.New("the function has called runtime.Goexit")
-		defer func() {
-			if value := recover(); value != nil {
-				err = fmt.Errorf("panic: %v\n\n%s", value, debug.Stack())
-			}
-			returned <- err
-		}()
-		err = lock.Run(ctx, func(ctx context.Context, l *client.Lock) error { return w.fn(ctx, p.number, l) })
+		runAndSend(ctx, lock, func(ctx context.Context, l *client.Lock) error { return w.fn(ctx, p.number, l) }, returned)
 	})
 	select {
 	case err := <-returned:
@@ -172,5 +161,5 @@ func (w *worker) call(ctx context.Context, p *partition, lock *client.Lock) erro
 		<-returned
 		p.avoid(-1)
 	})
-	return errors.New("the function has not returned, and is abandoned")
+	return errAbandoned
 }

@@ -16,7 +16,8 @@ func payInterest(ctx context.Context, c *client.Client, fence *sqlfence.Fence, d
 		for {
 			// The fence has the name of the partition's lock, such as "interest/2", and guards all its rows.
 			err := fence.Do(ctx, db, l.Name(), func(tx *sql.Tx) error {
-				_, err := tx.ExecContext(ctx, "UPDATE accounts SET balance = balance + 1 WHERE id % 8 = $1", partition)
+				_, err := tx.ExecContext(ctx, `UPDATE accounts SET balance = balance + 1, paid_until = paid_until + 1
+					WHERE id % 8 = $1 AND paid_until < CURRENT_DATE`, partition)
 				return err
 			})
 			if err != nil {

@@ -161,14 +161,14 @@ func marks() []patch.Mark {
 	atIf("once: a tick is tried again", "repeated := last.Token == token", "!skip && last.Token != token && last.Tick.Equal(job.Tick)")
 	in("client/recipe/once.go")
 	at("once: the lock is lost before the result is recorded", "started.Outcome = keys.Interrupted")
-	atIf("once: the fence refuses a success", "started.Outcome = keys.Interrupted", "result == nil")
+	atIf("once: the fence refuses a success", "started.Outcome = keys.Interrupted", "result == nil || result == l.Err()")
 	in("client/recipe/partition.go")
 	at("partition: it is handed over", "case !mine && p.stop != nil:")
 	in("client/recipe/partition_run.go")
 	at("partition: its function fails", "pause = p.backoff.Next()")
 	at("partition: its lock is lost", "pause = planInterval")
 	in("client/recipe/lead.go")
-	at("Lead: it starts over after a loss", `c.Logger().Warn("interrupted, taking the lock again"`)
+	at("Lead: it starts over after a loss", `c.Logger().Warn("the leadership was lost"`)
 	return all
 }
 

@@ -74,10 +74,15 @@ func (t *task) lead(ctx context.Context) {
 	candidate, cancel := context.WithTimeout(ctx, longWait+4*t.cfg.TTL)
 	defer cancel()
 	election := recipe.Election{Name: t.lock, Value: []byte(t.cfg.Client)}
-	r.end(recipe.Lead(candidate, t.client, election, func(ctx context.Context, l *client.Lock) error {
+	var running sync.WaitGroup // Lead does not wait for a call that has lost its lock
+	err := recipe.Lead(candidate, t.client, election, func(ctx context.Context, l *client.Lock) error {
+		running.Add(1)
+		defer running.Done()
 		r.serve(l, func(h *hold) { h.stay(ctx) })
 		return nil
-	}))
+	})
+	running.Wait()
+	r.end(err)
 	rest(ctx, t.upTo(afterFailure))
 }
 
