@@ -46,7 +46,7 @@ func book(account *client.Tx, amount int) error {
 }
 
 func report(ctx context.Context, c *client.Client, build func(context.Context) error) error {
-	job := recipe.Job{Name: "reports/hourly", Tick: time.Now().Add(time.Second).Truncate(time.Hour)} // timers can be early
+	job := recipe.Job{Name: "reports/hourly", Every: time.Hour}
 	_, err := recipe.Once(ctx, c, job, func(ctx context.Context, _ *client.Lock) error {
 		return build(ctx) // on one replica; if it stops early, it must return an error
 	})

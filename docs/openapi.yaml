@@ -2020,6 +2020,13 @@ paths:
           schema:
             description: Why the run has failed. It is cut after 1,024 bytes.
             type: string
+        - description: "With outcome=failed: the job was not started, so the tick is not used up, even with at_most_once."
+          explode: false
+          in: query
+          name: never_ran
+          schema:
+            description: "With outcome=failed: the job was not started, so the tick is not used up, even with at_most_once."
+            type: boolean
       responses:
         "200":
           content:

@@ -108,7 +108,16 @@ export interface AcquireOptions extends LockOptions {
   limit?: number
 }
 
+/** Pass every, tick or both. The default timeout is one period, or an hour without every. */
 export interface OnceOptions extends WaitOptions {
+  /**
+   * The job's period, in whole seconds. Without tick, the tick is the current time, rounded down to
+   * a multiple of it in UTC. A start that is up to 5 s early, and at most half a period, counts for
+   * the coming tick.
+   */
+  every?: number
+  /** The time for which the run is scheduled, in whole seconds: the same in all processes. */
+  tick?: Date
   /** Nobody tries the tick again if its run fails or is interrupted. */
   atMostOnce?: boolean
 }
@@ -190,20 +199,18 @@ export function acquire(
 export function acquire(name: string, options: AcquireOptions): Promise<Hold & Releasable>
 
 /**
- * Runs work under a lock, unless it has succeeded for this tick, here or in another process. The
- * tick is the time for which the run is scheduled, in whole seconds. Rejects with SkippedError if
- * the tick is left out, and with UncertainError if its success may not have been recorded. Inside
- * a fenced transaction, it rejects with FenceError. So it does, and records a failure, if the last
- * fenced transaction of work was rolled back.
+ * Runs work under a lock, unless it has succeeded for this tick, here or in another process.
+ * Rejects with SkippedError if the tick is left out, and with UncertainError if its success may not
+ * have been recorded. Inside a fenced transaction, it rejects with FenceError. So it does, and
+ * records a failure, if the last fenced transaction of work was rolled back.
  *
  * If work returns while it has the lock, it has succeeded, so work that stops early must throw. A
  * run that has reached maxSilence or maxDuration never succeeds.
  */
 export function once<T>(
   name: string,
-  tick: Date,
   work: (lock: Lock) => T | PromiseLike<T>,
-  options?: OnceOptions,
+  options: OnceOptions,
 ): Promise<OnceResult<T>>
 
 /**

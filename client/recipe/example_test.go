@@ -18,8 +18,7 @@ func ExampleOnce() {
 	}
 	defer c.Close()
 
-	tick := time.Now().Add(time.Second).Truncate(time.Hour) // a timer can fire a moment early
-	job := recipe.Job{Name: "reports/hourly", Tick: tick, MaxSilence: time.Minute}
+	job := recipe.Job{Name: "reports/hourly", Every: time.Hour, MaxSilence: time.Minute}
 	run, err := recipe.Once(context.Background(), c, job, func(ctx context.Context, l *client.Lock) error {
 		for _, region := range []string{"north", "south"} {
 			if _, err := l.KV().Put(ctx, region, []byte("the report")); err != nil {

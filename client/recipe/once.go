@@ -13,7 +13,7 @@ import (
 )
 
 var (
-	// ErrInvalidTick means that a job's tick cannot be run as it was named, or that the recorded one is garbage or
+	// ErrInvalidTick means that a job's period or tick is invalid, or that the recorded tick is garbage or
 	// far in the future. The text says what to do.
 	ErrInvalidTick = job.ErrInvalidTick
 
@@ -22,13 +22,19 @@ var (
 	ErrSkipped = errors.New("skipped")
 )
 
-// Job names one tick of a scheduled job.
+// Job describes a scheduled job. Set Every, Tick or both.
 type Job struct {
 	Name string // of its lock
 
-	// Tick is the time for which the run is scheduled, in whole seconds. All processes must name the
-	// same one, so take it from the schedule: for an hourly job, it is time.Now().Add(time.Second).Truncate(time.Hour).
-	// Without that second, a start that is a moment early would name the tick before, and be skipped.
+	// Every is the job's period, in whole seconds. It must not be longer than the time between two runs. Unless Tick
+	// is set, the tick is the current time, rounded down to a multiple of Every in UTC. A start that is up to 5 s
+	// early, and at most half a period, counts for the coming tick.
+	//
+	// Once waits at most one period for the lock or the cluster, or an hour if only Tick is set.
+	Every time.Duration
+
+	// Tick is the time for which the run is scheduled, in whole seconds. Set it if your scheduler knows that time,
+	// or if the schedule follows a local calendar. All processes must name the same one, so it is never a plain time.Now().
 	// It can be at most an hour ahead of this clock, because a recorded tick blocks all earlier ones.
 	Tick time.Time
 
@@ -102,6 +108,7 @@ func runOf(r job.Run) Run {
 // Once returns nil only if this very tick has succeeded, here or elsewhere. Otherwise it returns fn's error, or
 // [ErrSkipped]. It tries to record the start and the result for as long as the lock lasts, even after ctx has ended,
 // unless the store is full. If the lock is lost first, the error matches ErrLost, and the outcome is Interrupted.
+// If the wait for the lock exceeds [Job.Every], the tick expires, and the error matches context.DeadlineExceeded.
 // The other errors are [ErrInvalidTick], and those of [client.Client.Acquire].
 //
 // The last run is kept behind the job's lock, as the record "@run"; [LastRun] returns it.
@@ -109,9 +116,21 @@ func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Cont
 	if err := (keys.Limits{MaxSilence: j.MaxSilence, MaxDuration: j.MaxDuration}).Check(); err != nil { // even if the tick is skipped
 		return Run{}, fmt.Errorf("job %q: %w", j.Name, err)
 	}
-	run, err := job.Peek(ctx, c, j.tick())
-	if !run.Skipped && (err == nil || errors.Is(err, client.ErrUnavailable) && ctx.Err() == nil) { // Lock waits out an outage
-		run, err = lockAndRun(ctx, c, j, fn)
+	tick, maxWait, err := job.Schedule(j.Tick, j.Every, time.Now())
+	if err != nil {
+		return Run{}, fmt.Errorf("job %q: %w", j.Name, err)
+	}
+	j.Tick = tick
+	waiting, cancel := context.WithTimeout(ctx, maxWait)
+	defer cancel()
+
+	run, err := job.Peek(waiting, c, j.tick())
+	if !run.Skipped && (err == nil || errors.Is(err, client.ErrUnavailable) && waiting.Err() == nil) { // Lock waits out an outage
+		run, err = lockAndRun(ctx, waiting, c, j, fn)
+	}
+	if started := run.Token != 0; !started && ctx.Err() == nil && errors.Is(err, context.DeadlineExceeded) && waiting.Err() != nil {
+		return Run{}, fmt.Errorf("job %q: tick %s has expired after a wait of %v, and has not run here: %w",
+			j.Name, j.Tick.UTC().Format(time.RFC3339), maxWait, err)
 	}
 	if run.Skipped && (run.Outcome != keys.Succeeded || !run.Tick.Equal(j.Tick)) {
 		err = fmt.Errorf("job %q at %s: %w: %s has started the tick %s, whose outcome is %q", j.Name,
@@ -120,10 +139,10 @@ func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Cont
 	return runOf(run), err
 }
 
-// lockAndRun starts over if the lock is lost before a run has started.
-func lockAndRun(ctx context.Context, c *client.Client, j Job, fn func(context.Context, *client.Lock) error) (job.Run, error) {
+// lockAndRun starts over if the lock is lost before a run has started. waiting limits the wait, and ctx the run.
+func lockAndRun(ctx, waiting context.Context, c *client.Client, j Job, fn func(context.Context, *client.Lock) error) (job.Run, error) {
 	for {
-		lock, err := c.Acquire(ctx, client.Request{Names: []string{j.Name}, MaxSilence: j.MaxSilence, MaxDuration: j.MaxDuration})
+		lock, err := c.Acquire(waiting, client.Request{Names: []string{j.Name}, MaxSilence: j.MaxSilence, MaxDuration: j.MaxDuration})
 		if err != nil {
 			return job.Run{}, err
 		}

@@ -218,6 +218,44 @@ func TestOnceThatNeverRanKeepsItsTick(t *testing.T) {
 	}
 }
 
+// The first run outlasts its period, which limits only the wait. The ticks behind it fail, and do not pile up.
+func TestTickExpires(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	first, next := member(t, cluster, "first"), member(t, cluster, "next")
+	must(recipe.Once(bounded(t), first, reportAt(1), succeed))(t) // it opens the session
+	frequent := recipe.Job{Name: "report", Every: 2 * time.Second}
+	began := time.Now()
+	run := must(recipe.Once(bounded(t), first, frequent, func(ctx context.Context, _ *client.Lock) error {
+		_, err := recipe.Once(bounded(t), next, frequent, succeed)
+		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "has expired after a wait of 2s") {
+			t.Errorf("behind a run that hangs: got %v, want the tick to expire", err)
+		}
+		return ctx.Err()
+	}))(t)
+	if run.Tick.Unix()%2 != 0 || run.Tick.Sub(began).Abs() > frequent.Every {
+		t.Errorf("got the tick %v, want an even second near %v", run.Tick, began)
+	}
+}
+
+func TestTickExpiresWithoutACluster(t *testing.T) {
+	t.Parallel()
+	c := connect(t, client.Config{Endpoints: []string{"127.0.0.1:1"}})
+	_, err := recipe.Once(bounded(t), c, recipe.Job{Name: "report", Every: time.Second}, succeed)
+	if !errors.Is(err, client.ErrUnavailable) || !strings.Contains(err.Error(), "has expired") {
+		t.Errorf("got %v, want the tick to expire", err)
+	}
+}
+
+func TestOnceRefusesBadPeriods(t *testing.T) {
+	t.Parallel()
+	c := connect(t, client.Config{Endpoints: []string{"127.0.0.1:1"}}) // nothing is sent
+	for _, every := range []time.Duration{0, -time.Hour, 3600, 1500 * time.Millisecond, 10000 * time.Hour} {
+		_, err := recipe.Once(bounded(t), c, recipe.Job{Name: "report", Every: every}, succeed)
+		mustBe(t, fmt.Sprint("every ", every), err, recipe.ErrInvalidTick)
+	}
+}
+
 func TestOnceRecordsAPanic(t *testing.T) {
 	t.Parallel()
 	c := member(t, oneMember(t), "a")

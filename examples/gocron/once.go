@@ -32,17 +32,10 @@ func addJob(s gocron.Scheduler, c *client.Client, name, crontab string, fn func(
 	task := func(ctx context.Context) {
 		tick = ticks.due(tick, time.Now())
 
-		// The tick expires when the next one is due. That ends the wait for the lock or the cluster, but not a run.
-		waiting, expire := context.WithCancel(ctx)
-		defer expire()
-		expiry := time.AfterFunc(time.Until(ticks.Next(tick)), expire)
-		defer expiry.Stop()
-
-		job := recipe.Job{Name: name, Tick: tick, MaxSilence: maxSilence}
-		_, err := recipe.Once(waiting, c, job, func(ctx context.Context, l *client.Lock) error {
-			expiry.Stop()
-			return fn(ctx, tick, l)
-		})
+		// The tick expires after its period, or after a day. That ends the wait for the lock or the cluster, but not a run.
+		period := min(ticks.Next(tick).Sub(tick), 24*time.Hour)
+		job := recipe.Job{Name: name, Tick: tick, Every: period, MaxSilence: maxSilence}
+		_, err := recipe.Once(ctx, c, job, func(ctx context.Context, l *client.Lock) error { return fn(ctx, tick, l) })
 		if err != nil && ctx.Err() == nil {
 			log.Printf("job %q at %v: %v", name, tick, err)
 		}

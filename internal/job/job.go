@@ -188,7 +188,7 @@ func (j Job) check() error {
 		return fmt.Errorf("job %q: %w: %s: pass the time for which the run is scheduled", j.Name, ErrInvalidTick, tick)
 	case j.Tick.Nanosecond() != 0:
 		return fmt.Errorf("job %q: %w: %s has a fraction of a second, so each process would name another one; "+
-			"take it from the schedule, as in time.Now().Truncate(time.Hour)", j.Name, ErrInvalidTick, tick)
+			"take it from the schedule, or give the job's period instead", j.Name, ErrInvalidTick, tick)
 	case time.Until(j.Tick) > MaxTickAhead:
 		return fmt.Errorf("job %q: %w: %s is more than an hour ahead, and would keep all ticks before it from running",
 			j.Name, ErrInvalidTick, tick)

@@ -73,7 +73,7 @@ const calls = {
   lock: (options) => fencelock.lock("a", work, options),
   semaphore: (options) => fencelock.semaphore("a", 1, work, options),
   acquire: (options) => fencelock.acquire("a", options),
-  once: (options) => fencelock.once("a", new Date(0), work, options),
+  once: (options) => fencelock.once("a", work, { tick: new Date(0), ...options }),
   fence: (options) => fencelock.fence("postgresql", work, lock, options),
   "Lock.fence": (options) => lock.fence("postgresql", work, options),
 }

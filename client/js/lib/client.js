@@ -6,13 +6,14 @@ import { FencelockError, LostError, OverdueError, StaleError } from "./errors.js
 import { explainFailure } from "./guards.js"
 import { Hold, Lock, confirm, release } from "./lock.js"
 import { WAIT_OPTIONS, checkFunction, checkLimit, parseSettings, parseTarget } from "./options.js"
-import { formatTick, runOnce } from "./runs.js"
+import { runOnce, schedule } from "./runs.js"
 import { Sessions } from "./session.js"
 import { mayBeInTransaction, notCommitted, refuseInsideTransaction } from "./spans.js"
 import { Scope, keepAlive } from "./time.js"
 import { Transport } from "./transport.js"
 
 const LOCK_OPTIONS = [...WAIT_OPTIONS, "shared"]
+const ONCE_OPTIONS = [...WAIT_OPTIONS, "every", "tick", "atMostOnce"]
 
 export class Client {
   #endpoints
@@ -50,19 +51,19 @@ export class Client {
     return wrap(() => this, name, work, options)
   }
 
-  async once(name, tick, work, options) {
-    const target = parseTarget(name, options, this.#defaults, [...WAIT_OPTIONS, "atMostOnce"])
-    const formatted = formatTick(tick)
+  async once(name, work, options) {
     checkFunction(work)
+    const target = parseTarget(name, options, this.#defaults, ONCE_OPTIONS)
+    const { tick, timeout } = schedule(options)
     await refuseInsideTransaction()
-    const claim = await this.#acquire(target)
+    const claim = await this.#acquire({ ...target, timeout })
     try {
       const job = async () => {
         const result = await this.#call(claim, target, work)
         if (claim.span.undone) throw notCommitted()
         return result
       }
-      return await keepAlive(runOnce(claim, formatted, Boolean(options?.atMostOnce), job))
+      return await keepAlive(runOnce(claim, tick, Boolean(options.atMostOnce), job))
     } finally {
       await release(claim)
     }
@@ -165,8 +166,8 @@ export async function acquire(name, options) {
   return defaultClient().acquire(name, options)
 }
 
-export async function once(name, tick, work, options) {
-  return defaultClient().once(name, tick, work, options)
+export async function once(name, work, options) {
+  return defaultClient().once(name, work, options)
 }
 
 export function locked(name, work, options) {

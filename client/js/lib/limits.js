@@ -70,6 +70,12 @@ export class Watchdog {
     if (this.left() > 0) this.#silence?.set(now(), this.shared.silence.limit)
   }
 
+  /** Measures both limits from now on, unless one has been reached. */
+  restart() {
+    this.advance()
+    if (this.left() > 0) this.#duration?.set(now(), this.shared.duration.limit)
+  }
+
   advanceIfNew({ stem, number }) {
     if (this.#passes.get(stem) !== number) this.advance()
     this.#passes.set(stem, number)

@@ -4,10 +4,33 @@ import { LostError, SkippedError, UncertainError } from "./errors.js"
 import { refusal } from "./transport.js"
 
 const MAX_ERROR = 1024 // the member keeps no more
-const EXCUSE_INTERVAL = 250 // a quarter of the shortest limit on silence
+const EXCUSE_INTERVAL = 250 // a quarter of the shortest limit
 
-/** Returns a tick as the HTTP API takes it. */
-export function formatTick(tick) {
+// These are in seconds, and the same as in Go and on the command line.
+const MAX_EARLY = 5 // how long before a tick a start already counts for it
+const UNKNOWN_PERIOD = 3600 // how long a caller waits if it has named a tick, but no period
+const MAX_PERIOD = 366 * 86400
+const ORIGIN = -62_135_596_800 // periods count from the year 1, which begins on a Monday
+
+/** Returns the tick of a job that starts now, formatted for the API, and how long it may wait. */
+export function schedule({ every, tick, timeout = every ?? UNKNOWN_PERIOD } = {}) {
+  if (every === undefined && tick === undefined) {
+    throw new TypeError("pass the job's period, such as { every: 3600 }, or its tick")
+  }
+  if (every !== undefined && !(Number.isInteger(every) && every >= 1 && every <= MAX_PERIOD)) {
+    throw new RangeError(
+      `every must be a whole number of seconds from 1 to ${MAX_PERIOD}, not ${every}`,
+    )
+  }
+  return { tick: formatTick(tick === undefined ? currentTick(every) : tick), timeout }
+}
+
+function currentTick(every) {
+  const start = Math.floor(Date.now() / 1000 + Math.min(MAX_EARLY, every / 2))
+  return new Date((start - ((start - ORIGIN) % every)) * 1000)
+}
+
+function formatTick(tick) {
   if (!(tick instanceof Date) || tick.getTime() % 1000 !== 0) {
     throw new TypeError(
       "tick must be a Date in whole seconds, and the same in all processes: " +
@@ -19,8 +42,8 @@ export function formatTick(tick) {
 
 /** Calls work unless the tick has had its run, and records the outcome. */
 export async function runOnce(claim, tick, atMostOnce, work) {
-  // A wait for the cluster is no silence of the job.
-  const excusing = setInterval(() => claim.progress(), EXCUSE_INTERVAL).unref()
+  // A wait for the cluster does not count against the limits of the job.
+  const excusing = setInterval(() => claim.restartLimits(), EXCUSE_INTERVAL).unref()
   const started = await send(claim, "POST", { tick, at_most_once: atMostOnce })
     .catch((error) => {
       claim.check()
@@ -34,7 +57,7 @@ export async function runOnce(claim, tick, atMostOnce, work) {
     throw new SkippedError(`${claim.name}: ${started.detail}`)
   }
   if (!started.ok) throw errorOf(claim, started)
-  claim.progress()
+  claim.restartLimits()
 
   let value
   try {
@@ -48,7 +71,7 @@ export async function runOnce(claim, tick, atMostOnce, work) {
   }
 
   claim.stopLimits()
-  if (!claim.alive()) throw claim.lostAfterWork()
+  if (!claim.alive()) throw interrupted(claim)
   const uncertain = (cause) => {
     const message = `${claim.name} has run, but that may not be recorded, so it may run again`
     return new UncertainError(`${message}: ${cause.message}`, { cause })
@@ -59,7 +82,15 @@ export async function runOnce(claim, tick, atMostOnce, work) {
   if (finished.ok) return { ran: true, value }
   const error = errorOf(claim, finished)
   if (finished.status !== 409 || finished.ambiguous) throw uncertain(error)
-  throw error instanceof LostError ? claim.lostAfterWork() : error
+  throw error instanceof LostError ? interrupted(claim) : error
+}
+
+// Returns the error for a job that has returned, but has lost its lock before that was recorded.
+function interrupted(claim) {
+  const message =
+    `${claim.name} has run, but counts as interrupted, so the tick may run again. ` +
+    `Its acknowledged writes stay, but ${claim.ending}`
+  return Object.assign(claim.lostError(message, claim.signal.reason.cause), { completed: true })
 }
 
 function send(claim, method, query) {

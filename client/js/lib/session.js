@@ -281,6 +281,10 @@ class Claim {
     this.#watchdog?.stop()
   }
 
+  restartLimits() {
+    this.#watchdog?.restart()
+  }
+
   /** Reports whether the claim can be relied on, and ends it if it cannot. */
   alive() {
     if (!this.signal.aborted && this.session.alive()) this.#endIfOverdue()

@@ -92,7 +92,7 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
       client.lock(unique(), untilAborted, { ...options, shared: true }),
       client.locked(unique(), untilAborted, options)(),
       client.semaphore(name, 1, () => connect(t).acquire(name, { limit: 1 }), options),
-      client.once(name, TICK, untilAborted, options),
+      client.once(name, untilAborted, { tick: TICK, ...options }),
     ]
     const overdue = { name: "OverdueError", message: /gave it up after holding it for 1s/ }
     await Promise.all(calls.map((call) => assert.rejects(call, overdue)))
@@ -171,14 +171,14 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
     assert.equal(await program(t, source).line(), "get,failure,rollback,repeated,duration")
   })
 
-  it("does not count a slow start of a run as silence", async (t) => {
+  it("does not count a slow start of a run against its limits", async (t) => {
     const faults = await proxy(t)
     await faults.inject("refuse", "POST", "/v1/runs/")
     const source = `${WITH_SKIP}
       import { once } from "node:events"
       import { setTimeout as sleep } from "node:timers/promises"
-      const options = { ttl: 60, maxSilence: 30 }
-      const run = fencelock.once("${unique()}", new Date(${+TICK}), () => {}, options)
+      const options = { ttl: 60, maxSilence: 30, maxDuration: 30 }
+      const run = fencelock.once("${unique()}", () => {}, { tick: new Date(${+TICK}), ...options })
       await once(process.stdin, "data")
       skip(15)
       await sleep(500)
@@ -199,7 +199,8 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
     for (const option of ["maxSilence", "maxDuration"]) {
       for (const bad of [-1, 0.999, NaN, Infinity, "30", null, true]) {
         const refusal = { name: "RangeError", message: new RegExp(option) }
-        await assert.rejects(client.once(unique(), TICK, assert.fail, { [option]: bad }), refusal)
+        const options = { tick: TICK, [option]: bad }
+        await assert.rejects(client.once(unique(), assert.fail, options), refusal)
       }
     }
     assert.deepEqual(await faults.requests("", ""), [])

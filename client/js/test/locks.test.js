@@ -4,7 +4,7 @@ import { describe, it } from "node:test"
 import { setTimeout as sleep } from "node:timers/promises"
 import { LockedError, LostError, ReentrantError, SkippedError } from "fencelock"
 import { aborted, answered, breakLock, cli, connect, deferred } from "./support.js"
-import { freed, inspect, queued, unique } from "./support.js"
+import { eventually, freed, inspect, proxy, queued, unique } from "./support.js"
 
 describe("locks", { concurrency: 4 }, () => {
   it("exclude each other, within a client and across clients", async (t) => {
@@ -216,32 +216,78 @@ describe("once", { concurrency: 4 }, () => {
 
   it("runs a tick in one of its callers", async (t) => {
     const name = unique()
-    const call = () => connect(t).once(name, tick, () => "printed")
+    const call = () => connect(t).once(name, () => "printed", { tick })
     const results = await Promise.all([call(), call(), call()])
     const ran = results.filter((result) => result.ran)
     assert.deepEqual(ran, [{ ran: true, value: "printed" }])
-    await assert.rejects(connect(t).once(name, new Date(tick - 1000), assert.fail), SkippedError)
+    const earlier = new Date(tick - 1000)
+    await assert.rejects(connect(t).once(name, assert.fail, { tick: earlier }), SkippedError)
   })
 
   it("tries a failed tick again, unless it runs at most once", async (t) => {
     const client = connect(t)
     const [name, strict] = [unique(), unique()]
-    await assert.rejects(client.once(name, tick, fail), /no paper/)
+    await assert.rejects(client.once(name, fail, { tick }), /no paper/)
     assert.equal((await inspect(name)).last_run.error, "no paper")
-    assert.equal((await client.once(name, tick, () => {})).ran, true)
-    await assert.rejects(client.once(strict, tick, fail, { atMostOnce: true }), /no paper/)
-    await assert.rejects(client.once(strict, tick, assert.fail), SkippedError)
+    assert.equal((await client.once(name, () => {}, { tick })).ran, true)
+    await assert.rejects(client.once(strict, fail, { tick, atMostOnce: true }), /no paper/)
+    await assert.rejects(client.once(strict, assert.fail, { tick }), SkippedError)
+  })
+
+  it("derives the tick from the period, and allows for an early start", async (t) => {
+    const monday = Date.parse("2026-01-05T00:00:00Z")
+    const client = connect(t)
+    for (const [every, start, want] of [
+      [3600, -0.7, 0],
+      [3600, -6, -3600],
+      [3600, 3540, 0],
+      [2, 0.9, 0],
+      [7 * 86400, 360_000, 0],
+    ]) {
+      const name = unique()
+      const clock = t.mock.method(Date, "now", () => monday + start * 1000)
+      const run = client.once(name, () => {}, { every, timeout: 60 })
+      clock.mock.restore()
+      await run
+      assert.equal(Date.parse((await inspect(name)).last_run.tick), monday + want * 1000)
+    }
+  })
+
+  it("waits for at most one period", async (t) => {
+    const name = unique()
+    const signal = AbortSignal.timeout(20_000)
+    const late = () => connect(t).once(name, assert.fail, { every: 1, signal })
+    const held = await connect(t).acquire(name)
+    await assert.rejects(late, LockedError)
+    await held.release()
+  })
+
+  it("runs a job whose start is recorded, even if the signal is aborted meanwhile", async (t) => {
+    const [name, faults, abort] = [unique(), await proxy(t), new AbortController()]
+    await faults.inject("refuse", "POST", "/v1/runs/")
+    const options = { tick, atMostOnce: true, signal: abort.signal }
+    const run = connect(t, { endpoints: [faults.url] }).once(name, () => {}, options)
+    await eventually("it starts", async () => (await faults.requests("POST", "/v1/runs/")).length)
+    abort.abort()
+    await faults.heal()
+    assert.equal((await run).ran, true)
+  })
+
+  it("says that an overdue run counts as interrupted", async (t) => {
+    const late = ({ signal }) => new Promise((done) => signal.addEventListener("abort", done))
+    const run = connect(t).once(unique(), late, { tick, maxDuration: 1 })
+    await assert.rejects(run, { name: "OverdueError", message: /counts as interrupted/ })
   })
 
   it("records a reason for an error without a message", async (t) => {
     const name = unique()
-    await assert.rejects(connect(t).once(name, tick, () => Promise.reject(new RangeError())))
+    await assert.rejects(connect(t).once(name, () => Promise.reject(new RangeError()), { tick }))
     assert.equal((await inspect(name)).last_run.error, "RangeError")
   })
 
   it("records no success after a break", async (t) => {
     const name = unique()
-    const broken = connect(t).once(name, tick, () => breakLock(name))
+    const broken = connect(t).once(name, () => breakLock(name), { tick })
     await assert.rejects(broken, (error) => error instanceof LostError || /may run/.test(error))
     assert.equal((await inspect(name)).last_run.outcome, "interrupted")
   })

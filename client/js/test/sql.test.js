@@ -330,7 +330,7 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         const name = unique()
         const ways = [
           (work) => client.lock(name, work),
-          (work) => client.once(name, TICK, work),
+          (work) => client.once(name, work, { tick: TICK }),
           (work) => byHand(name, work),
           (work) => client.lock(name, (lock) => work(lock).then(() => breakLock(name))),
         ]
@@ -343,7 +343,7 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
             assert.equal(await db.balance(), 100)
           }
         }
-        assert.equal((await client.once(name, TICK, () => {})).ran, true)
+        assert.equal((await client.once(name, () => {}, { tick: TICK })).ran, true)
 
         await query("BEGIN")
         const failing = client.lock(name, async (lock) => {
@@ -392,13 +392,13 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
       })
 
       test("refuses once inside a transaction", async ({ connection, query }) => {
-        const job = () => client.once(unique(), TICK, assert.fail)
+        const job = () => client.once(unique(), assert.fail, { tick: TICK })
         const refused = (work) => assert.rejects(client.lock(unique(), work), /FenceError: once/)
         await refused((lock) => lock.transaction(dialect, connection, job))
         await refused((lock) => ownTransaction(query, () => lock.fence(dialect, query).then(job)))
         await client.lock(unique(), async (lock) => {
           await ownTransaction(query, () => lock.fence(dialect, query))
-          await client.once(unique(), TICK, () => {})
+          await client.once(unique(), () => {}, { tick: TICK })
         })
       })
 
@@ -502,13 +502,14 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         }
         const name = unique()
         for (const job of jobs) {
-          await assert.rejects(client.once(name, TICK, job), /FenceError.*has not committed/)
+          const run = client.once(name, job, { tick: TICK })
+          await assert.rejects(run, /FenceError.*has not committed/)
           const lost = client.lock(name, (lock) => job(lock).then(() => breakLock(name)))
           await assert.rejects(lost, { name: "LostError", completed: false })
         }
         assert.equal(await db.balance(), 100)
         const retrying = (lock) => own(lock, "ROLLBACK").then(() => own(lock, "COMMIT"))
-        assert.equal((await client.once(name, TICK, retrying)).ran, true)
+        assert.equal((await client.once(name, retrying, { tick: TICK })).ran, true)
       })
 
       test("calls no inner lock's work complete in a transaction", async ({ connection }) => {
@@ -539,8 +540,8 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
           (lock) => rolledBack(lock, "WITH a AS (SELECT 'delete' AS action) SELECT * FROM a"),
         ]) {
           const name = unique()
-          assert.equal((await client.once(name, TICK, job)).ran, true)
-          assert.equal((await client.once(name, TICK, job)).ran, false)
+          assert.equal((await client.once(name, job, { tick: TICK })).ran, true)
+          assert.equal((await client.once(name, job, { tick: TICK })).ran, false)
         }
         assert.equal(await db.balance(), 110)
       })

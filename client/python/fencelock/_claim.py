@@ -217,10 +217,14 @@ class Claim:
             watchdog = self._watchdog = Watchdog(*limits)
             self.engine.spawn(self.life.run(lambda: self._enforce_limits(watchdog)))
 
-    def _stop_limits(self) -> None:
-        """Note that the work has ended. Its limits do not cover the requests after it."""
+    def stop_limits(self) -> None:
+        """Lift the limits, which do not cover the requests before and after the work."""
         if self._watchdog:
             self._watchdog.stop()
+
+    def restart_limits(self) -> None:
+        if self._watchdog:
+            self._watchdog.restart()
 
     async def _enforce_limits(self, watchdog: Watchdog) -> None:
         with watchdog.watching(self.sequencer):
@@ -303,7 +307,7 @@ class Claim:
 
         Only a loss stops the request. A cancellation does not, and a release waits.
         """
-        self._stop_limits()
+        self.stop_limits()
         task = self._concluding = self.engine.spawn(work)
 
         async def result() -> T:
@@ -329,7 +333,7 @@ class Claim:
 
         It can verify the claim first, for at most timeout seconds.
         """
-        self._stop_limits()
+        self.stop_limits()
         try:
             if verify and not self.released:
                 with contextlib.suppress(TimeoutError):

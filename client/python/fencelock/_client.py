@@ -191,9 +191,10 @@ class Client:
     def once(
         self,
         name: str,
-        tick: datetime.datetime,
         job: Callable[[Lock], object],
         *,
+        every: int | None = None,
+        tick: datetime.datetime | None = None,
         at_most_once: bool = False,
         timeout: float | None = None,
         ttl: int | None = None,
@@ -202,11 +203,16 @@ class Client:
         owner: str | None = None,
         labels: Mapping[str, str] | None = None,
     ) -> Run:
-        """Call job under the lock, in one of all the callers that pass this tick.
+        """Call job under the lock, in one of all the callers, once for each tick.
 
-        tick is the time for which the run is scheduled. The others wait, and get a Run
-        with skipped set. If job raises, or its process dies, the next caller runs the
-        same tick, unless at_most_once is set.
+        every is the job's period in seconds. The tick is then the current time, rounded
+        down to a multiple of it in UTC; a start that is up to 5 s early, and at most
+        half a period, counts for the coming tick. If your scheduler knows the time for
+        which the run is scheduled, pass that as tick.
+
+        The others wait, and get a Run with skipped set. If job raises, or its process
+        dies, the next caller runs the same tick, unless at_most_once is set. timeout
+        limits the wait: by default to one period, or to an hour without every.
 
         A job that returns while it has the lock has succeeded, even if its caller is
         interrupted or cancelled then. So a job that stops early must raise. One that
@@ -216,7 +222,7 @@ class Client:
         raises job's error, SkippedError, or an error of lock. The job has to begin
         and commit its own transactions: otherwise it raises FenceError.
         """
-        _runs.check_tick(tick)
+        due, timeout = _runs.schedule(every, tick, timeout)
         _scopes.refuse_enclosing()
         options = self._options(
             name, timeout, ttl, max_silence, max_duration, owner, labels
@@ -225,7 +231,14 @@ class Client:
         with contextlib.ExitStack() as after_block, taking as lock:
             claim = lock._claim
             call = claim.engine.call
-            if earlier := call(lambda: _runs.start(claim, tick, at_most_once)):
+            try:
+                earlier = call(lambda: _runs.start(claim, due, at_most_once))
+            except FencelockError:
+                raise
+            except BaseException as error:  # the caller was interrupted
+                _runs.abandon(claim, due, at_most_once, error)
+                raise
+            if earlier:
                 return earlier
             try:
                 require_finished(job(lock))
@@ -244,9 +257,10 @@ class Client:
     async def once_async(
         self,
         name: str,
-        tick: datetime.datetime,
         job: Callable[[AsyncLock], Awaitable[object]],
         *,
+        every: int | None = None,
+        tick: datetime.datetime | None = None,
         at_most_once: bool = False,
         timeout: float | None = None,
         ttl: int | None = None,
@@ -256,7 +270,7 @@ class Client:
         labels: Mapping[str, str] | None = None,
     ) -> Run:
         """Like once, for a coroutine function."""
-        _runs.check_tick(tick)
+        due, timeout = _runs.schedule(every, tick, timeout)
         _scopes.refuse_enclosing()
         options = self._options(
             name, timeout, ttl, max_silence, max_duration, owner, labels
@@ -265,7 +279,14 @@ class Client:
         async with contextlib.AsyncExitStack() as after_block, taking as lock:
             claim = lock._claim
             call = claim.engine.call_async
-            if earlier := await call(lambda: _runs.start(claim, tick, at_most_once)):
+            try:
+                earlier = await call(lambda: _runs.start(claim, due, at_most_once))
+            except FencelockError:
+                raise
+            except BaseException as error:  # the caller was interrupted
+                _runs.abandon(claim, due, at_most_once, error)
+                raise
+            if earlier:
                 return earlier
             try:
                 require_finished(await job(lock))

@@ -63,6 +63,12 @@ class Watchdog:
         """Lift the limits, unless one has been reached."""
         self._stopped = not self.overdue()
 
+    def restart(self) -> None:
+        """Measure both limits from now on, unless one has been reached."""
+        self._granted = _clock.now()
+        self._advanced = self._granted
+        self._stopped = False
+
     @contextlib.contextmanager
     def watching(self, sequencer: str) -> Iterator[None]:
         """Count the writes with this sequencer as progress. Only for the engine."""

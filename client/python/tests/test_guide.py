@@ -392,18 +392,18 @@ def test_celery_worker(client, account, tmp_path, monkeypatch):
             worker.terminate()
 
 
-def test_apscheduler():
-    class Frozen(datetime.datetime):
-        @classmethod
-        def now(cls, zone):
-            return moment
-
+def test_apscheduler(monkeypatch):
     moment = datetime.datetime.now(datetime.UTC)
     tokens, finished = [], []
     recipe = load("scheduler.py")
-    recipe.datetime = Frozen  # or the hour could end between two replicas
+    frozen = types.SimpleNamespace(time=moment.timestamp)
+    monkeypatch.setattr(
+        "fencelock._runs.time", frozen
+    )  # or the hour could end meanwhile
     recipe.fencelock = types.SimpleNamespace(
-        once=lambda name, *rest: fencelock.once(f"{name}/{os.getpid()}", *rest, ttl=60)
+        once=lambda name, job, every: fencelock.once(
+            f"{name}/{os.getpid()}", job, every=every, ttl=60
+        )
     )
     with contextlib.ExitStack() as running:
         for _ in range(3):

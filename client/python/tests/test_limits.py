@@ -77,10 +77,10 @@ def test_every_call_takes_limits(client, name, skip_time):
     for call in (
         lambda **limits: client.lock(name, **limits)(hang)(),
         lambda **limits: client.semaphore(name, 2, **limits)(hang)(),
-        lambda **limits: client.once(name, TICK, hang, **limits),
+        lambda **limits: client.once(name, hang, tick=TICK, **limits),
         lambda **limits: asyncio.run(release_async(name, **limits)),
         lambda **limits: asyncio.run(
-            client.once_async(name, TICK, hang_async, **limits)
+            client.once_async(name, hang_async, tick=TICK, **limits)
         ),
     ):
         with pytest.raises(fencelock.OverdueError, match="2s without progress"):
@@ -172,21 +172,20 @@ def test_limits_end_with_the_work(client, other, name, skip_time, monkeypatch):
     monkeypatch.setattr("fencelock._claim.Claim.send", slow)
     with client.lock(name, max_duration=20):
         ended.append(True)
-    assert not other.once(name, TICK, ended.append, max_duration=20).skipped
+    assert not other.once(name, ended.append, tick=TICK, max_duration=20).skipped
 
 
-def test_slow_start_of_a_run_is_no_silence(client, name, skip_time, monkeypatch):
+def test_limits_begin_with_the_job(client, name, skip_time, monkeypatch):
     real = fencelock._claim.Claim.send
 
     async def slow(claim, request):
         if request.purpose.startswith("start a run"):
-            for _ in range(2):
-                skip_time(15)
-                await asyncio.sleep(2 * fencelock._runs.EXCUSE_INTERVAL)
+            skip_time(30)
         return await real(claim, request)
 
     monkeypatch.setattr("fencelock._claim.Claim.send", slow)
-    assert not client.once(name, TICK, print, max_silence=30).skipped
+    limits = {"max_silence": 30, "max_duration": 30}
+    assert not client.once(name, print, tick=TICK, **limits).skipped
 
 
 def test_claim_shows_its_limits(connect, proxy, name):
@@ -200,7 +199,7 @@ def test_bad_limits_send_nothing(connect, proxy, name, option):
     client = connect(proxy.url)
     for bad in -1, 0.999, math.nan, math.inf, True, "30", datetime.timedelta(1):
         with pytest.raises((ValueError, TypeError), match=option):
-            client.once(name, TICK, print, **{option: bad})
+            client.once(name, print, tick=TICK, **{option: bad})
     assert not proxy.requests()
 
 

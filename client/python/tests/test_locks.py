@@ -7,6 +7,7 @@ import datetime
 import gc
 import os
 import time
+import types
 import uuid
 
 import pytest
@@ -387,14 +388,15 @@ class TestOnce:
     def test_one_of_all_callers_runs(self, client, name, threads):
         ran = []
         futures = [
-            threads.submit(client.once, name, self.tick, ran.append) for _ in range(3)
+            threads.submit(client.once, name, ran.append, tick=self.tick)
+            for _ in range(3)
         ]
         runs = [future.result(rig.TIMEOUT) for future in futures]
         assert len(ran) == 1
         assert sorted(run.skipped for run in runs) == [False, True, True]
         assert {(run.tick, run.token) for run in runs} == {(self.tick, ran[0].token)}
         with pytest.raises(fencelock.SkippedError):
-            client.once(name, self.tick - datetime.timedelta(hours=1), ran.append)
+            client.once(name, ran.append, tick=self.tick - datetime.timedelta(hours=1))
 
     @pytest.mark.parametrize("at_most_once", [False, True])
     def test_failure(self, client, name, at_most_once):
@@ -402,22 +404,24 @@ class TestOnce:
             raise KeyError("no report")
 
         with pytest.raises(KeyError):
-            once = client.once_async(name, self.tick, fail, at_most_once=at_most_once)
+            once = client.once_async(
+                name, fail, tick=self.tick, at_most_once=at_most_once
+            )
             asyncio.run(once)
         assert "no report" in rig.inspect(name)["last_run"]["error"]
         if at_most_once:
             with pytest.raises(fencelock.SkippedError):
-                client.once(name, self.tick, print)
+                client.once(name, print, tick=self.tick)
         else:
-            assert not client.once(name, self.tick, print).skipped
+            assert not client.once(name, print, tick=self.tick).skipped
 
     def test_job_that_returns_has_succeeded_despite_a_cancellation(self, client, name):
         async def finish_too_late(lock):
             asyncio.current_task().cancel()  # as by a timeout, while the job blocks
 
         with pytest.raises(asyncio.CancelledError):
-            asyncio.run(client.once_async(name, self.tick, finish_too_late))
-        assert client.once(name, self.tick, print).skipped
+            asyncio.run(client.once_async(name, finish_too_late, tick=self.tick))
+        assert client.once(name, print, tick=self.tick).skipped
 
     def test_exit_is_a_failure(self, client, name):
         async def leave(lock):
@@ -425,19 +429,62 @@ class TestOnce:
 
         async def run():
             with pytest.raises(SystemExit):
-                await client.once_async(name, self.tick, leave)
+                await client.once_async(name, leave, tick=self.tick)
 
         asyncio.run(run())
         assert "no disk" in rig.inspect(name)["last_run"]["error"]
 
     def test_loss_and_unawaited_job_are_no_success(self, client, name):
         with pytest.raises((fencelock.LostError, fencelock.UncertainError)):
-            client.once(name, self.tick, lambda lock: rig.break_lock(name))
+            client.once(name, lambda lock: rig.break_lock(name), tick=self.tick)
         with pytest.raises(TypeError, match="once_async"):
-            client.once(name, self.tick, lambda lock: asyncio.sleep(0))
-        assert not client.once(name, self.tick, print).skipped
+            client.once(name, lambda lock: asyncio.sleep(0), tick=self.tick)
+        assert not client.once(name, print, tick=self.tick).skipped
+
+    @pytest.mark.parametrize(
+        "every, start, want",
+        [
+            (3600, -0.7, 0),
+            (3600, -6, -3600),
+            (3600, 3540, 0),
+            (2, 0.9, 0),
+            (7 * 86400, 360_000, 0),
+        ],
+    )
+    def test_tick_of_a_period(self, client, name, monkeypatch, every, start, want):
+        monday = datetime.datetime(2026, 1, 5, tzinfo=datetime.UTC)
+        clock = types.SimpleNamespace(time=lambda: monday.timestamp() + start)
+        monkeypatch.setattr("fencelock._runs.time", clock)
+        run = client.once(name, print, every=every, timeout=rig.TIMEOUT)
+        assert run.tick == monday + datetime.timedelta(seconds=want)
+
+    def test_tick_expires(self, client, other, name, threads):
+        with other.lock(name), pytest.raises(fencelock.LockedError):
+            threads.submit(client.once, name, print, every=1).result(rig.TIMEOUT)
+
+    def test_job_that_never_ran_keeps_its_tick(self, connect, client, proxy, name):
+        options = {"tick": self.tick, "at_most_once": True}
+
+        async def cancel_during_the_start():
+            once = connect(proxy.url).once_async(name, pytest.fail, **options)
+            task = asyncio.create_task(once)
+            await asyncio.to_thread(
+                rig.eventually, lambda: rig.inspect(name).get("last_run")
+            )
+            task.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await task
+
+        proxy.inject("late-answer", "POST", "/v1/runs/", count=1)
+        asyncio.run(cancel_during_the_start())
+        assert not client.once(name, print, **options).skipped
+
+    def test_invalid_periods(self, client, name):
+        for every in None, 0, -1, 1.5, True, "1h", 10**9:
+            with pytest.raises((TypeError, ValueError), match="every"):
+                client.once(name, print, every=every)
 
     def test_invalid_ticks(self, client, name):
         for tick in self.tick.replace(tzinfo=None), self.tick.replace(microsecond=1):
             with pytest.raises(ValueError, match="tick"):
-                client.once(name, tick, print)
+                client.once(name, print, tick=tick)

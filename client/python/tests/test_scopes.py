@@ -340,8 +340,10 @@ class TestRolledBackWork:
                 raise KeyError
 
         with pytest.raises(FenceError, match="rolled back"):
-            client.once(account.name, TICK, lambda lock: job(lock, [True]))
-        run = client.once(account.name, TICK, lambda lock: job(lock, [False, True]))
+            client.once(account.name, lambda lock: job(lock, [True]), tick=TICK)
+        run = client.once(
+            account.name, lambda lock: job(lock, [False, True]), tick=TICK
+        )
         assert not run.skipped and account.balance == 90
 
     @pytest.mark.parametrize("kind", stacks.BY_DATABASE["postgresql"][1:])
@@ -368,7 +370,7 @@ class TestRolledBackWork:
                 stack.execute(account.set(90))
                 stack.fence(second)
 
-        assert client.once(account.name, TICK, job).outcome == "succeeded"
+        assert client.once(account.name, job, tick=TICK).outcome == "succeeded"
 
     @pytest.mark.parametrize("kind", [stacks.Psycopg, *FRAMEWORKS])
     def test_job_that_fences_only_another_lock(self, client, account, stack):
@@ -381,8 +383,8 @@ class TestRolledBackWork:
                         raise KeyError
 
         with pytest.raises(FenceError, match="rolled back"):
-            client.once(account.name, TICK, lambda _: job(fails=True))
-        client.once(account.name, TICK, lambda _: job(fails=False))
+            client.once(account.name, lambda _: job(fails=True), tick=TICK)
+        client.once(account.name, lambda _: job(fails=False), tick=TICK)
         assert account.balance == 90
 
     @pytest.mark.parametrize("kind", [stacks.AlchemySession])
@@ -394,7 +396,7 @@ class TestRolledBackWork:
                     stack.execute(sql)
                 stack.handle.rollback()
 
-            client.once(f"{account.name}/{name}", TICK, job)
+            client.once(f"{account.name}/{name}", job, tick=TICK)
 
         run(
             "reads",
@@ -436,7 +438,7 @@ class TestRolledBackWork:
             assert lock.lost.wait(rig.TIMEOUT)
 
         with pytest.raises(LostError) as lost:
-            client.once(name, TICK, job, ttl=3)
+            client.once(name, job, tick=TICK, ttl=3)
         assert lost.value.completed
 
 

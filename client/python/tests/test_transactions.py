@@ -143,23 +143,25 @@ class TestOnce:
         with pytest.raises(FenceError, match="once was called"), stack.transaction():
             if kind is not stacks.Django:  # the others are seen once they are fenced
                 stack.fence(stacks.holder(account.name, 1))
-            client.once(account.name, TICK, ran.append)
+            client.once(account.name, ran.append, tick=TICK)
         assert not ran
 
     @pytest.mark.parametrize("kind", [stacks.DBAPI, stacks.AlchemySession])
     def test_job_that_leaves_its_transaction_open(self, client, account, stack):
         with pytest.raises(FenceError, match="will not commit"):
-            client.once(account.name, TICK, stack.fence)
-        assert not client.once(account.name, TICK, repr).skipped
+            client.once(account.name, stack.fence, tick=TICK)
+        assert not client.once(account.name, repr, tick=TICK).skipped
 
     def test_asynchronous_job(self, client, account):
         async def main():
             async with await psycopg.AsyncConnection.connect(account.url) as db:
-                await client.once_async(account.name, TICK, lambda lock: lock.fence(db))
+                await client.once_async(
+                    account.name, lambda lock: lock.fence(db), tick=TICK
+                )
 
         with pytest.raises(FenceError, match="will not commit"):
             asyncio.run(main())
-        assert not client.once(account.name, TICK, repr).skipped
+        assert not client.once(account.name, repr, tick=TICK).skipped
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,6 +32,8 @@ type finishRunInput struct {
 	Holder
 	Outcome keys.Outcome `query:"outcome" required:"true" enum:"succeeded,failed" doc:"After a success, the tick never starts again."`
 	Error   string       `query:"error" doc:"Why the run has failed. It is cut after 1,024 bytes."`
+
+	NeverRan bool `query:"never_ran" doc:"With outcome=failed: the job was not started, so the tick is not used up, even with at_most_once."`
 }
 
 type runOutput struct{ Body diagnose.Run }
@@ -73,11 +76,13 @@ func (a *API) finishRun(ctx context.Context, in *finishRunInput) (*runOutput, er
 	}
 	var result error
 	switch {
+	case in.Outcome == keys.Failed && in.NeverRan:
+		result = fmt.Errorf("%w: %s", job.ErrNeverRan, cmp.Or(in.Error, "the runner has given no reason"))
 	case in.Outcome == keys.Failed:
 		result = errors.New(in.Error)
-	case in.Error != "":
+	case in.Error != "" || in.NeverRan:
 		return nil, newProblem(http.StatusBadRequest, "outcome",
-			"a run that has succeeded has no error: leave it out, or pass outcome=failed")
+			"a run that has succeeded has neither error nor never_ran: leave them out, or pass outcome=failed")
 	}
 	run, err := job.Finish(ctx, (*kv.KV)(records), result)
 	if err != nil {

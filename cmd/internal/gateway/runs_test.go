@@ -81,6 +81,7 @@ func TestBadRunRequests(t *testing.T) {
 	a.want(422, "PUT /v1/runs/job", "", held)
 	a.want(422, "PUT /v1/runs/job?outcome=running", "", held)
 	a.want(400, "PUT /v1/runs/job?outcome=succeeded&error=x", "", held)
+	a.want(400, "PUT /v1/runs/job?outcome=succeeded&never_ran=true", "", held)
 	if r := a.want(200, "GET /v1/locks/job", ""); strings.Contains(r.body, "last_run") {
 		t.Errorf("got %s, want no run", r.body)
 	}

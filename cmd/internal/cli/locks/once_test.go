@@ -215,6 +215,25 @@ func TestOnceThatNeverRanKeepsItsTick(t *testing.T) {
 	c.once(monday, mustNotRun, "--at-most-once").Wait(exitNotRetried)
 }
 
+// The signal has come while the start was being recorded.
+func TestOnceThatIsSignaledFirstKeepsItsTick(t *testing.T) {
+	t.Parallel()
+	c := newCron(t)
+	lock, err := c.client.Lock(clitest.Context(t), "job")
+	require.NoError(t, err)
+	tick, err := time.Parse(time.RFC3339, monday)
+	require.NoError(t, err)
+	plan := &lockPlan{names: []string{"job"}, job: &job.Job{Name: "job", Tick: tick, AtMostOnce: true}}
+	signals := make(chan os.Signal, 1)
+	signals <- syscall.SIGTERM
+
+	err = (&holding{Lock: lock, client: c.client, plan: plan}).runJob(&app.App{Process: app.Process{Stderr: t.Output()}}, signals)
+	if exit, ok := errors.AsType[*app.ExitError](err); !ok || exit.Code != 128+int(syscall.SIGTERM) {
+		t.Errorf("got %v, want the exit code of SIGTERM", err)
+	}
+	c.once(monday, "exit 7", "--at-most-once").Wait(7)
+}
+
 func TestOnceLosesItsLock(t *testing.T) {
 	t.Parallel()
 	c := newCron(t)
