@@ -160,7 +160,7 @@ func runTick(ctx context.Context, l *client.Lock, j Job, fn func(context.Context
 	defer cancel()
 	defer l.Unlock(context.WithoutCancel(ctx)) // a loss after the result was recorded does not matter
 
-	run, err := job.Recorder{Lock: l}.Start(j.tick())
+	run, err := job.Recorder{Lock: l}.Start(j.tick(), l.Claims()[0].Owner)
 	if err != nil || run.Skipped {
 		return run, err
 	}

@@ -6,22 +6,30 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/wait"
 )
+
+// Lock is the part of a *client.Lock that a [Recorder] needs.
+type Lock interface {
+	Context() context.Context
+	Err() error
+	KV() *kv.KV
+	SuspendLimits() (restart func())
+}
 
 // Recorder records a run under a lock that this process holds.
 //
 // It waits out an outage for as long as the lock lasts, even if its caller wants to stop: a start that is left in doubt
 // could use up the tick, and a success that is not recorded is repeated. The wait does not count against the lock's limits.
 type Recorder struct {
-	Lock    *client.Lock
+	Lock    Lock
 	OnRetry func(error) // is called before a step is first retried; may be nil
 }
 
 // Start is like the function [Start].
-func (r Recorder) Start(job Job) (Run, error) {
-	owner := r.Lock.Claims()[0].Owner
+func (r Recorder) Start(job Job, owner string) (Run, error) {
 	return r.record(r.Lock.Context(), false, func() (Run, error) { return Start(r.Lock.Context(), r.Lock.KV(), job, owner) })
 }
 
@@ -45,7 +53,7 @@ func (r Recorder) record(ctx context.Context, waitForRoom bool, step func() (Run
 		if l.Err() != nil {
 			break
 		}
-		transient := errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrUncertain)
+		transient := errors.Is(err, fencing.ErrUnavailable) || errors.Is(err, fencing.ErrUncertain)
 		if errors.Is(err, rpctypes.ErrNoSpace) {
 			transient = waitForRoom && ctx.Err() == nil
 		}
