@@ -287,7 +287,7 @@ func TestOnceGivesUpARunThatHangs(t *testing.T) {
 	silent.MaxSilence, long.MaxDuration = time.Second, time.Second
 	for _, limited := range []recipe.Job{silent, long} {
 		run, err := recipe.Once(bounded(t), first, limited, func(context.Context, *client.Lock) error {
-			run, err := recipe.Once(bounded(t), next, recipe.Job{Name: limited.Name, Tick: limited.Tick}, succeed)
+			run, err := recipe.Once(bounded(t), next, recipe.Job{Name: limited.Name, Tick: limited.Tick, Every: 15 * time.Second}, succeed)
 			if err != nil || run.Skipped {
 				t.Errorf("the successor: got %+v, %v, want it to run", run, err)
 			}

@@ -460,7 +460,7 @@ class TestOnce:
 
     def test_tick_expires(self, client, other, name, threads):
         with other.lock(name), pytest.raises(fencelock.LockedError):
-            threads.submit(client.once, name, print, every=1).result(rig.TIMEOUT)
+            threads.submit(client.once, name, print, every=1).result(20)
 
     def test_job_that_never_ran_keeps_its_tick(self, connect, client, proxy, name):
         options = {"tick": self.tick, "at_most_once": True}
