@@ -458,9 +458,11 @@ class TestOnce:
         run = client.once(name, print, every=every, timeout=rig.TIMEOUT)
         assert run.tick == monday + datetime.timedelta(seconds=want)
 
-    def test_tick_expires(self, client, other, name, threads):
-        with other.lock(name), pytest.raises(fencelock.LockedError):
-            threads.submit(client.once, name, print, every=1).result(20)
+    def test_tick_expires(self, client, other, name):
+        held = other.acquire(name, max_duration=20)  # a longer wait would get the lock
+        with pytest.raises(fencelock.LockedError):
+            client.once(name, print, every=1)
+        held.release()
 
     def test_job_that_never_ran_keeps_its_tick(self, connect, client, proxy, name):
         options = {"tick": self.tick, "at_most_once": True}
