@@ -44,7 +44,7 @@ func TestWrongUsage(t *testing.T) {
 		{"cert create --client a/b", `client "a/b": want letters`},
 		{"cert create --client a --tls-dir ", "its name is empty"},
 		{"member add a:1 --wait soon", `--wait "soon": want a number with a unit`},
-		{"member add a:1 --wait -1s", `--wait "-1s": want 0 or more`},
+		{"member add a:1 --wait -1s", `--wait "-1s": must not be negative`},
 		{"demo --html /", "--html /: it is a directory"},
 		{"demo --html .", "--html .: it is a directory"},
 		{"locks /", `invalid name: prefix "/": a segment between "/" is empty`},

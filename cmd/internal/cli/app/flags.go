@@ -67,7 +67,7 @@ func (v *DurationValue) Set(text string) error {
 	case err != nil:
 		return errors.New("want a number with a unit, such as 30s, 5m or 200ms")
 	case d < 0:
-		return errors.New("want 0 or more")
+		return errors.New("must not be negative")
 	}
 	*v.To = d
 	v.Given = true

@@ -166,6 +166,8 @@ func (h *holding) runJob(a *app.App, signals <-chan os.Signal) error {
 	case !result.Started:
 		failure = fmt.Errorf("%w: %w", job.ErrNeverRan, failure)
 	case failure != nil:
+	case result.Code != 0 && result.Stopped != 0:
+		failure = fmt.Errorf("%w: exit code %d after a signal (%v)", job.ErrInterrupted, result.Code, syscall.Signal(result.Stopped))
 	case result.Code != 0:
 		failure = fmt.Errorf("exit code %d", result.Code)
 	case result.Stopped != 0 && !h.plan.trustExitCode:

@@ -234,6 +234,16 @@ func TestOnceThatIsSignaledFirstKeepsItsTick(t *testing.T) {
 	c.once(monday, "exit 7", "--at-most-once").Wait(7)
 }
 
+func TestOnceThatDiesOfOurSignalIsInterrupted(t *testing.T) {
+	t.Parallel()
+	c := newCron(t)
+	runner := c.once(monday, "echo started; exec sleep 60")
+	runner.Line()
+	require.NoError(t, runner.Cmd.Process.Signal(syscall.SIGTERM))
+	runner.Wait(128 + int(syscall.SIGTERM))
+	c.wantOutcome(keys.Interrupted)
+}
+
 func TestOnceLosesItsLock(t *testing.T) {
 	t.Parallel()
 	c := newCron(t)
