@@ -40,7 +40,8 @@ type Group struct {
 // Partition makes this process one of the workers of a group, until ctx ends. For each partition that it gets, counted
 // from 0, it takes that partition's lock and calls fn in a goroutine of its own. Among healthy workers, shares differ by
 // at most one, and few partitions move when a worker joins, leaves or dies. Those of a dead worker move after its TTL.
-// Until then, no new worker gets a share, so a worker in a crash loop idles only one.
+// No new worker gets a share until 2 s after that, so a worker in a crash loop idles only one. A worker that dies as it takes
+// a partition cannot be told from one that holds it, so that partition waits for another TTL.
 //
 // fn should work until its context ends. That happens when the partition moves, its lock is lost, or ctx ends.
 // Unless the lock was lost, the next worker starts only after fn has returned, so fn can finish its work with
@@ -50,6 +51,7 @@ type Group struct {
 // If fn returns an error, panics, or reaches a limit, the other partitions go on. The failure is logged to Config.Logger
 // or, without one, to [slog.Default]. The partition moves to another worker, and returns a minute after the failed
 // call has ended. If it has failed at all workers, each retries it with a back-off that grows from about 1 s to 30 s.
+// Meanwhile it stays with the first worker where it works again, unless it becomes part of a new worker's share.
 //
 // Without a limit, a call that hangs keeps its partition. One that has lost its lock and does not return within
 // a second is abandoned: Partition does not wait for it, and may call fn again for the same partition.
@@ -85,8 +87,8 @@ const planInterval = 200 * time.Millisecond
 // worker is one call of Partition.
 //
 // Safety comes from the partitions' locks alone. The roster only says which of them to ask for; package assign has
-// the rules. One goroutine follows the roster, the caller's plans, and each wanted partition has one of its own
-// (partition_run.go). The planning goroutine never waits for those, so no function can hold up another partition.
+// the rules. One goroutine follows the roster, the calling goroutine plans, and each wanted partition has a goroutine of
+// its own (partition_run.go). The planning goroutine never waits for those, so no function can hold up another partition.
 type worker struct {
 	client     *client.Client
 	group      Group
@@ -100,9 +102,9 @@ type worker struct {
 	calls   sync.WaitGroup // the calls of fn, including the abandoned ones
 
 	// These belong to the planning goroutine.
-	place   *client.Lock  // its claim in the roster; nil while it is no member
-	status  assign.Status // what that claim says
-	planner assign.Planner
+	rosterClaim *client.Lock  // nil until it joins
+	status      assign.Status // what that claim says
+	planner     assign.Planner
 }
 
 // rosterName returns the lock that all workers of the group share.
@@ -124,8 +126,8 @@ func (w *worker) work(ctx context.Context) error {
 			return fmt.Errorf("%w: %s has %d, and this one %d; to change it, stop all workers first",
 				ErrWrongPartitions, cmp.Or(roster[0].Owner, "an unnamed client"), roster[0].Partitions, w.group.Partitions)
 		}
-		if w.place != nil && w.place.Err() != nil {
-			w.place, w.status = nil, assign.Status{}
+		if w.rosterClaim != nil && w.rosterClaim.Err() != nil {
+			w.rosterClaim, w.status = nil, assign.Status{}
 			w.run(ctx, nil)
 		}
 		if err := w.announce(ctx, w.nextStatus(roster)); err != nil && !isTransient(err) {
@@ -170,20 +172,23 @@ func isTransient(err error) bool {
 
 // nextStatus returns what the worker has to tell the others.
 func (w *worker) nextStatus(roster assign.Roster) assign.Status {
-	next := w.status
-	if w.place == nil {
+	next, now := w.status, time.Now()
+	settled := w.planner.Settled(roster, now)
+	if w.rosterClaim == nil {
 		next = assign.Status{Partitions: w.group.Partitions, Role: assign.Joining}
 	} else if roster.Agrees(next) {
 		next.Seen = roster.Digest()
-		if roster.Admits(next) {
+		if roster.Admits(next) && settled {
 			next.Role = assign.Working
 		}
 	}
-	next.Avoids = nil
-	now := time.Now()
+	next.Avoids, next.Keeps = nil, nil
 	for _, p := range w.partitions {
 		if p.avoided(now) {
 			next.Avoids.Add(p.number)
+		}
+		if p.working.Load() && roster.Avoids(p.number) {
+			next.Keeps.Add(p.number)
 		}
 	}
 	return next
@@ -193,10 +198,10 @@ func (w *worker) nextStatus(roster assign.Roster) assign.Status {
 // in the roster at every revision: a group with another number of partitions must not start while fn is running.
 func (w *worker) announce(ctx context.Context, status assign.Status) error {
 	value := status.Encode()
-	if w.place != nil && bytes.Equal(value, w.status.Encode()) {
+	if w.rosterClaim != nil && bytes.Equal(value, w.status.Encode()) {
 		return nil
 	}
-	place, err := w.client.Acquire(ctx, client.Request{
+	claim, err := w.client.Acquire(ctx, client.Request{
 		Names:   []string{w.rosterName()},
 		Mode:    client.Shared,
 		Try:     true, // an exclusive claim in between would wait for the old claim, and the new one for that
@@ -206,12 +211,12 @@ func (w *worker) announce(ctx context.Context, status assign.Status) error {
 	if err != nil {
 		return err
 	}
-	old := w.place
-	w.place, w.status = place, status
+	old := w.rosterClaim
+	w.rosterClaim, w.status = claim, status
 	if old == nil {
-		w.status.ID = int64(place.Claims()[0].Token)
+		w.status.ID = int64(claim.Claims()[0].Token)
 	} else if err := old.Unlock(ctx); errors.Is(err, client.ErrLost) { // there was a gap, so it has to join anew
-		place.UnlockAsync()
+		claim.UnlockAsync()
 		return err
 	}
 	return nil
@@ -245,10 +250,10 @@ func (w *worker) leave(ctx context.Context) {
 	}()
 	leaving := w.status
 	leaving.Role = assign.Leaving
-	for w.place != nil && w.announce(stopping, leaving) != nil && wait.Sleep(stopping, planInterval) {
+	for w.rosterClaim != nil && w.announce(stopping, leaving) != nil && wait.Sleep(stopping, planInterval) {
 	}
 	<-stopping.Done()
-	if w.place == nil {
+	if w.rosterClaim == nil {
 		return
 	}
 	for _, p := range w.partitions {
@@ -256,10 +261,10 @@ func (w *worker) leave(ctx context.Context) {
 			_ = w.announce(ctx, leaving)
 			go func() {
 				w.calls.Wait()
-				w.place.UnlockAsync()
+				w.rosterClaim.UnlockAsync()
 			}()
 			return
 		}
 	}
-	_ = w.place.Unlock(ctx)
+	_ = w.rosterClaim.Unlock(ctx)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/fencelock/fencelock/client"
@@ -29,6 +30,10 @@ type partition struct {
 	backoff   wait.Backoff // under turn
 	notBefore time.Time    // of the next call; under turn
 
+	// working is true from the start of a call until a call fails or is abandoned, or the partition moves.
+	// It stays true during the pause after a call that has returned nil.
+	working atomic.Bool
+
 	mu         sync.Mutex
 	abandoned  int // calls that have not returned
 	avoidUntil time.Time
@@ -39,11 +44,27 @@ func newPartition(number int, name string) *partition {
 	return &partition{number: number, name: name, turn: make(chan struct{}, 1), backoff: backoff}
 }
 
-// avoid notes a failure, and adds to the number of abandoned calls.
-func (p *partition) avoid(abandoned int) {
+// noteFailure leaves the partition to other workers for avoidTime.
+func (p *partition) noteFailure() {
+	p.working.Store(false)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.abandoned += abandoned
+	p.avoidUntil = time.Now().Add(avoidTime)
+}
+
+// noteAbandoned leaves the partition to other workers until the abandoned call returns.
+func (p *partition) noteAbandoned() {
+	p.working.Store(false)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.abandoned++
+}
+
+// noteLateReturn records that an abandoned call has returned. The partition is avoided for avoidTime more.
+func (p *partition) noteLateReturn() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.abandoned--
 	p.avoidUntil = time.Now().Add(avoidTime)
 }
 
@@ -68,12 +89,14 @@ func (w *worker) serve(ctx context.Context, p *partition) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+	defer p.working.Store(false)
 	for wait.Sleep(ctx, time.Until(p.notBefore)) {
 		lock, err := w.take(ctx, p)
 		if err != nil {
 			return err
 		}
 		began := time.Now()
+		p.working.Store(true)
 		err = w.call(ctx, p, lock)
 		if time.Since(began) >= maxRetryPause {
 			p.backoff.Reset()
@@ -85,7 +108,7 @@ func (w *worker) serve(ctx context.Context, p *partition) error {
 		var pause time.Duration
 		switch {
 		case errors.Is(ended, client.ErrOverdue), err != nil && !stopped && !lost:
-			p.avoid(0)
+			p.noteFailure()
 			pause = p.backoff.Next()
 			w.log.Error("the work on a partition has failed, and will be retried", "lock", p.name, "error", withLoss(err, lock))
 		case lost:
@@ -149,17 +172,17 @@ func (w *worker) call(ctx context.Context, p *partition, lock *client.Lock) erro
 	case <-lock.Done():
 	}
 	if errors.Is(lock.Err(), client.ErrOverdue) {
-		p.avoid(0) // the next worker need not wait for the call
+		p.noteFailure() // the next worker need not wait for the call
 	}
 	select {
 	case err := <-returned:
 		return err
 	case <-time.After(abandonTime):
 	}
-	p.avoid(+1)
+	p.noteAbandoned()
 	w.calls.Go(func() {
 		<-returned
-		p.avoid(-1)
+		p.noteLateReturn()
 	})
 	return errAbandoned
 }

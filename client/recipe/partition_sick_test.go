@@ -1,14 +1,19 @@
 package recipe_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe"
@@ -56,26 +61,106 @@ func TestCrashLoopCostsOneShare(t *testing.T) {
 		crash()
 		owner := fmt.Sprint("life", life)
 		crash = g.crashing(owner)
-		for holders, err := range observer.WatchHolders(bounded(t), "orders/workers") {
-			var claims []assign.Worker
-			for _, c := range must(holders, err)(t) {
-				claims = append(claims, assign.Parse(int64(c.Token), c.Owner, c.Value))
+		g.awaitRoster(observer, func(roster assign.Roster) bool {
+			last := roster[len(roster)-1]
+			if last.Owner != owner || answers(roster) != 4 {
+				return false
 			}
-			roster, answers := assign.NewRoster(claims), 0
-			for _, w := range roster {
-				if w.Seen == roster.Digest() {
-					answers++
-				}
+			if last.Role != assign.Joining || roster.Admits(last.Status) {
+				t.Fatalf("%s gets a share while the first life still has one", owner)
 			}
-			if last := roster[len(roster)-1]; last.Owner == owner && answers == 4 {
-				if last.Role != assign.Joining || roster.Admits(last.Status) {
-					t.Fatalf("%s gets a share while the first life still has one", owner)
-				}
-				break
-			}
-		}
+			return true
+		})
 		g.awaitShare("healthy", 9)
 	}
+}
+
+// awaitRoster waits until the roster fulfills a condition.
+func (g *group) awaitRoster(observer *client.Client, holds func(assign.Roster) bool) {
+	g.t.Helper()
+	for holders, err := range observer.WatchHolders(bounded(g.t), "orders/workers") {
+		var claims []assign.Worker
+		for _, c := range must(holders, err)(g.t) {
+			claims = append(claims, assign.Parse(int64(c.Token), c.Owner, c.Value))
+		}
+		if holds(assign.NewRoster(claims)) {
+			return
+		}
+	}
+	g.t.Fatal("the roster has not reached the expected state")
+}
+
+// answers returns how many workers have answered the latest roll call.
+func answers(roster assign.Roster) (n int) {
+	for _, w := range roster {
+		if w.Seen == roster.Digest() {
+			n++
+		}
+	}
+	return n
+}
+
+// The next life of a worker in a crash loop may die at its first call, so it must not be the next to try.
+func TestDeadWorkersPartitionsGoToTheOthersFirst(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	g, observer, etcd := newGroup(t, cluster, 32), member(t, cluster, "observer"), cluster.Client(t)
+	g.join(client.Config{Owner: "healthy", TTL: longTTL})
+	crash := g.crashing("life0")
+	g.balanced(2)
+	crash()
+	g.join(client.Config{Owner: "life1", TTL: longTTL})
+	g.awaitRoster(observer, func(roster assign.Roster) bool { return len(roster) == 3 && answers(roster) == 2 })
+
+	g.mu.Lock()
+	maps.DeleteFunc(g.locks, func(partition int, _ *client.Lock) bool { return g.owners[partition] == "life0" })
+	g.mu.Unlock()
+	expired := time.Now()
+	for _, claim := range queueOf(t, etcd, "orders/workers") {
+		if bytes.Contains(claim.Value, []byte("life0")) {
+			must(etcd.Revoke(bounded(t), clientv3.LeaseID(claim.Lease)))(t)
+		}
+	}
+	g.awaitShare("life1", 16)
+	if took := time.Since(expired); took < assign.SettleTime {
+		t.Errorf("the next life has its share after %v, want %v at the earliest", took, assign.SettleTime)
+	}
+}
+
+// The others still avoid their partitions, and a new worker avoids none. It may be in a crash loop, though.
+func TestNewWorkerGetsOneShareAfterAllHaveFailed(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	g, observer := newGroup(t, cluster, 12), member(t, cluster, "observer")
+	var down atomic.Bool
+	down.Store(true)
+	g.work = func(ctx context.Context, _ string, partition int, l *client.Lock) error {
+		if down.Load() {
+			return errors.New("the database is down")
+		}
+		return idle(ctx, partition, l)
+	}
+	for i := range 2 {
+		g.join(client.Config{Owner: fmt.Sprint("old", i), TTL: longTTL, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
+	}
+	all := assign.Set{0xff, 0x0f}
+	g.awaitRoster(observer, func(roster assign.Roster) bool {
+		return len(roster) == 2 && bytes.Equal(roster[0].Avoids, all) && bytes.Equal(roster[1].Avoids, all)
+	})
+	down.Store(false)
+	g.awaitRoster(observer, func(roster assign.Roster) bool {
+		for partition := range g.n {
+			if !roster[0].Keeps.Has(partition) && !roster[1].Keeps.Has(partition) {
+				return false
+			}
+		}
+		return true
+	})
+
+	g.join(client.Config{Owner: "new", TTL: longTTL})
+	g.awaitRoster(observer, func(roster assign.Roster) bool { return len(roster) == 3 && roster[2].Keeps != nil })
+	g.awaitShare("new", 4)
+	g.awaitShare("old", 8)
 }
 
 // The partitions of a worker that is gone do not wait for another one that has died, and is still in the group.

@@ -5,14 +5,17 @@
 // are alive. Whenever a worker joins or is gone, there is a roll call: each answers by replacing its claim with one that has
 // the digest of the new roster.
 //
-//   - A new worker gets a share only when all that have one have answered. The next life of a worker in a crash
-//     loop therefore gets none until the last one's is free again.
+//   - A new worker gets a share only when all that have one have answered, and have had time to take over from any that is
+//     gone. The next life of a worker in a crash loop therefore gets none until the last one's is being worked on again.
 //   - Another worker stands in for one that does not answer, for all its partitions. So a dead worker's
 //     partitions do not go to another dead one.
 //   - In the same way, another worker stands in for one that avoids a partition because it has failed there.
+//   - A new worker has failed nowhere, but that says nothing about its health. So it does not stand in before it has a share,
+//     unless all that have one are silent. And a partition that has failed stays with the worker where it works again, until
+//     its owner can take it.
 //
-// Time decides only when to stand in, and standing in takes nothing away from a holder. A worker that dies between its answer
-// and taking a partition is not noticed before its own TTL has passed, as if it had died right after taking it.
+// Time decides only when to stand in and when to admit, and standing in takes nothing away from a holder. A worker that dies between
+// its answer and taking a partition is not noticed before its own TTL has passed, as if it had died right after taking it.
 //
 // Shares come from rendezvous hashing with bounded loads. Each pair of a partition and a worker has a rank that
 // depends on nothing else. The pairs are taken in the order of their ranks, unless the partition already has a worker,

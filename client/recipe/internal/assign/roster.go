@@ -12,12 +12,15 @@ import (
 // slow loses nothing by that: it keeps what it holds, and gets the rest when it has answered.
 const AnswerTime = 400 * time.Millisecond
 
+// SettleTime is how long the workers have to take over the share of one that has died, before a new worker gets a share.
+const SettleTime = 2 * time.Second
+
 // Role says whether a worker has a share.
 type Role string
 
 // A worker has these roles, in this order.
 const (
-	Joining Role = "joining" // it has no share yet, and is the last to stand in
+	Joining Role = "joining" // it has no share yet, and stands in only if no worker that has one is present
 	Working Role = "working"
 	Leaving Role = "leaving" // it takes nothing, and stays only until its functions have returned
 )
@@ -29,6 +32,7 @@ type Status struct {
 	Role       Role   `json:"role"`
 	Seen       uint64 `json:"seen,omitempty"`   // the [Roster.Digest] that it has answered
 	Avoids     Set    `json:"avoids,omitempty"` // the partitions that have recently failed there
+	Keeps      Set    `json:"keeps,omitempty"`  // the partitions that work there now, although some worker avoids them
 }
 
 // Encode returns the value of a claim.
@@ -108,11 +112,40 @@ func (r Roster) Admits(self Status) bool {
 	return r.Agrees(self) && !slices.ContainsFunc(r, func(w Worker) bool { return w.Role == Working && w.Token < self.ID })
 }
 
+// Avoids reports whether any worker avoids a partition.
+func (r Roster) Avoids(partition int) bool {
+	return slices.ContainsFunc(r, func(w Worker) bool { return w.Avoids.Has(partition) })
+}
+
 // Planner decides which partitions one worker asks for. The zero Planner is ready to use.
 type Planner struct {
 	late    map[int64]time.Time // by token: since when a claim is known to owe an answer
 	working []int64             // the workers that have a share
 	owners  []int64             // their partitions; computing these is expensive
+
+	last    Roster    // of the last call of Settled
+	settles time.Time // when the latest takeover counts as finished
+}
+
+// Settled reports whether the workers that have a share have had time to take over from those that have died. Without
+// that wait, partitions would pass from one life of a worker in a crash loop straight to the next. Call it with every roster.
+func (p *Planner) Settled(r Roster, now time.Time) bool {
+	var died, survived bool
+	for _, before := range p.last {
+		if before.Role == Working {
+			i := slices.IndexFunc(r, func(w Worker) bool { return w.ID == before.ID })
+			died = died || i < 0
+			survived = survived || i >= 0 && r[i].Role == Working
+		}
+	}
+	p.last = r
+	switch {
+	case !survived: // nobody can take over
+		p.settles = now
+	case died:
+		p.settles = now.Add(SettleTime)
+	}
+	return !now.Before(p.settles)
 }
 
 // Plan returns the partitions that a worker should hold now. self is what it has last told the others.
@@ -146,6 +179,12 @@ func (p *Planner) Plan(r Roster, self Status, now time.Time) (wanted Set) {
 			p.owners = Partitions(self.Partitions, working)
 		}
 	}
+	if slices.ContainsFunc(present, func(w Status) bool { return w.Role == Working }) {
+		if self.Role != Working {
+			return nil
+		}
+		present = slices.DeleteFunc(present, func(w Status) bool { return w.Role != Working })
+	}
 	for partition := range self.Partitions {
 		if to, ok := p.choose(partition, present); to == self.ID || !ok { // if it has failed everywhere, all keep trying
 			wanted.Add(partition)
@@ -154,17 +193,19 @@ func (p *Planner) Plan(r Roster, self Status, now time.Time) (wanted Set) {
 	return wanted
 }
 
-// choose returns the partition's owner or, if that is not present or avoids it, the worker that stands in.
+// choose returns the partition's owner or, if that is not present or avoids it, the worker that stands in:
+// one that keeps the partition, or else one that does not avoid it.
 func (p *Planner) choose(partition int, present []Status) (id int64, ok bool) {
-	var best Status
+	kept := false // whether the worker chosen so far keeps it
 	for _, w := range present {
+		avoids, keeps := w.Avoids.Has(partition), w.Keeps.Has(partition)
 		switch {
-		case w.Avoids.Has(partition):
-		case p.owners != nil && p.owners[partition] == w.ID:
+		case !avoids && p.owners != nil && p.owners[partition] == w.ID:
 			return w.ID, true
-		case !ok, w.Role == Working && best.Role != Working, w.Role == best.Role && rank(partition, w.ID) < rank(partition, best.ID):
-			best, ok = w, true
+		case avoids && !keeps:
+		case !ok, keeps && !kept, keeps == kept && rank(partition, w.ID) < rank(partition, id):
+			id, kept, ok = w.ID, keeps, true
 		}
 	}
-	return best.ID, ok
+	return id, ok
 }

@@ -23,15 +23,20 @@ func TestWhoWantsAPartition(t *testing.T) {
 		after    time.Duration
 		min, max int // partitions of the first worker
 	}{
-		"all are healthy":             {func(Roster) {}, time.Hour, 16, 16},
-		"an answer is on its way":     {func(r Roster) { r[2].Seen = 0 }, AnswerTime - 1, 16, 16},
-		"one does not answer":         {func(r Roster) { r[2].Seen = 0 }, AnswerTime, 17, 31},
-		"two do not answer":           {func(r Roster) { r[1].Seen, r[2].Seen = 0, 0 }, AnswerTime, 48, 48},
-		"one leaves":                  {func(r Roster) { r[2].Role = Leaving }, 0, 24, 24},
-		"a new one does not stand in": {func(r Roster) { r[0].Role, r[2].Avoids = Joining, all }, 0, 0, 0},
-		"unless nobody else can":      {func(r Roster) { r[0].Role, r[1].Avoids, r[2].Seen = Joining, all, 0 }, AnswerTime, 48, 48},
-		"all fail at this one":        {func(r Roster) { r[0].Avoids = all }, 0, 0, 0},
-		"all fail everywhere":         {func(r Roster) { r[0].Avoids, r[1].Avoids, r[2].Avoids = all, all, all }, 0, 48, 48},
+		"all are healthy":               {func(Roster) {}, time.Hour, 16, 16},
+		"an answer is on its way":       {func(r Roster) { r[2].Seen = 0 }, AnswerTime - 1, 16, 16},
+		"one does not answer":           {func(r Roster) { r[2].Seen = 0 }, AnswerTime, 17, 31},
+		"two do not answer":             {func(r Roster) { r[1].Seen, r[2].Seen = 0, 0 }, AnswerTime, 48, 48},
+		"one leaves":                    {func(r Roster) { r[2].Role = Leaving }, 0, 24, 24},
+		"a new one does not stand in":   {func(r Roster) { r[0].Role, r[2].Avoids = Joining, all }, 0, 0, 0},
+		"even if all others fail":       {func(r Roster) { r[0].Role, r[1].Avoids, r[2].Avoids = Joining, all, all }, 0, 0, 0},
+		"unless they are silent":        {func(r Roster) { r[0].Role, r[1].Seen, r[2].Seen = Joining, 0, 0 }, AnswerTime, 48, 48},
+		"the others fail":               {func(r Roster) { r[1].Avoids, r[2].Avoids = all, all }, 0, 48, 48},
+		"another one works again":       {func(r Roster) { r[1].Avoids, r[1].Keeps, r[2].Avoids = all, all, all }, 0, 16, 16},
+		"another one already stands in": {func(r Roster) { r[1].Keeps, r[2].Avoids = all, all }, 0, 16, 16},
+		"it keeps them from the other":  {func(r Roster) { r[0].Keeps, r[2].Avoids = all, all }, 0, 32, 32},
+		"all fail at this one":          {func(r Roster) { r[0].Avoids = all }, 0, 0, 0},
+		"all fail everywhere":           {func(r Roster) { r[0].Avoids, r[1].Avoids, r[2].Avoids = all, all, all }, 0, 48, 48},
 	} {
 		r, began := working(3), time.Now()
 		c.change(r)
@@ -45,6 +50,31 @@ func TestWhoWantsAPartition(t *testing.T) {
 		}
 		if got < c.min || got > c.max {
 			t.Errorf("%s: it wants %d partitions, want %d to %d", name, got, c.min, c.max)
+		}
+	}
+}
+
+func TestNewWorkerWaitsForATakeover(t *testing.T) {
+	for name, c := range map[string]struct {
+		rosters []Roster
+		waits   bool
+	}{
+		"one has joined": {[]Roster{working(2), working(3)}, false},
+		"one has died":   {[]Roster{working(3), working(2)}, true},
+		"all have died":  {[]Roster{working(3), working(2), nil}, false},
+		"one has left":   {[]Roster{working(3), append(working(2), Worker{Status: Status{ID: 3, Role: Leaving}}), working(2)}, false},
+	} {
+		var p Planner
+		var r Roster
+		began := time.Now()
+		for _, r = range c.rosters {
+			p.Settled(r, began)
+		}
+		if waits := !p.Settled(r, began.Add(SettleTime-1)); waits != c.waits {
+			t.Errorf("%s: it waits: %t, want %t", name, waits, c.waits)
+		}
+		if !p.Settled(r, began.Add(SettleTime)) {
+			t.Errorf("%s: it still waits after %v", name, SettleTime)
 		}
 	}
 }
