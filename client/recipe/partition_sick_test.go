@@ -134,11 +134,13 @@ func TestNewWorkerGetsOneShareAfterAllHaveFailed(t *testing.T) {
 	g, observer := newGroup(t, cluster, 12), member(t, cluster, "observer")
 	var down atomic.Bool
 	down.Store(true)
-	g.work = func(ctx context.Context, _ string, partition int, l *client.Lock) error {
-		if down.Load() {
-			return errors.New("the database is down")
+	g.work = func(ctx context.Context, owner string, _ int, _ *client.Lock) error {
+		for tick := time.Tick(20 * time.Millisecond); ctx.Err() == nil; <-tick {
+			if down.Load() && owner != "new" {
+				return errors.New("the database is down")
+			}
 		}
-		return idle(ctx, partition, l)
+		return nil
 	}
 	for i := range 2 {
 		g.join(client.Config{Owner: fmt.Sprint("old", i), TTL: longTTL, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
@@ -161,6 +163,9 @@ func TestNewWorkerGetsOneShareAfterAllHaveFailed(t *testing.T) {
 	g.awaitRoster(observer, func(roster assign.Roster) bool { return len(roster) == 3 && roster[2].Keeps != nil })
 	g.awaitShare("new", 4)
 	g.awaitShare("old", 8)
+
+	down.Store(true) // the others keep only what works
+	g.awaitShare("new", 12)
 }
 
 // The partitions of a worker that is gone do not wait for another one that has died, and is still in the group.
