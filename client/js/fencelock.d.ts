@@ -111,11 +111,17 @@ export interface AcquireOptions extends LockOptions {
 /** Pass every, tick or both. The default timeout is one period, or an hour without every. */
 export interface OnceOptions extends WaitOptions {
   /**
-   * The job's period, in whole seconds. Without tick, the tick is the current time, rounded down to
-   * a multiple of it in UTC. A start that is up to 5 s early, and at most half a period, counts for
-   * the coming tick.
+   * The job's period, in whole seconds (not milliseconds), and at most 31 days. Without tick, the
+   * tick is the current time, rounded down to a multiple of it on the clock of zone. A start that is
+   * up to 5 s early, and at most half a period, counts for the coming tick.
    */
   every?: number
+  /**
+   * The zone in which the job is scheduled, such as "Europe/Berlin". The default is "UTC", and any
+   * other needs a period that divides a day. On a host that has summer time, a period longer than an
+   * hour is refused without it.
+   */
+  zone?: string
   /** The time for which the run is scheduled, in whole seconds: the same in all processes. */
   tick?: Date
   /** Nobody tries the tick again if its run fails or is interrupted. */

@@ -23,6 +23,7 @@
 //   lib/limits.js     its limits on silence and duration
 //   lib/records.js    the records behind it
 //   lib/runs.js       jobs that run once per tick
+//   lib/ticks.js      the tick of a period
 //   lib/sql.js        the fence in a database, with block.js, guards.js, dialects.js and drivers.js
 //   lib/spans.js      keeps a transaction inside the function of its lock
 //   lib/session.js    sessions and their claims

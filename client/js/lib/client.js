@@ -6,14 +6,15 @@ import { FencelockError, LostError, OverdueError, StaleError } from "./errors.js
 import { explainFailure } from "./guards.js"
 import { Hold, Lock, confirm, release } from "./lock.js"
 import { WAIT_OPTIONS, checkFunction, checkLimit, parseSettings, parseTarget } from "./options.js"
-import { runOnce, schedule } from "./runs.js"
+import { explainExpiry, runOnce } from "./runs.js"
 import { Sessions } from "./session.js"
 import { mayBeInTransaction, notCommitted, refuseInsideTransaction } from "./spans.js"
+import { schedule } from "./ticks.js"
 import { Scope, keepAlive } from "./time.js"
 import { Transport } from "./transport.js"
 
 const LOCK_OPTIONS = [...WAIT_OPTIONS, "shared"]
-const ONCE_OPTIONS = [...WAIT_OPTIONS, "every", "tick", "atMostOnce"]
+const ONCE_OPTIONS = [...WAIT_OPTIONS, "every", "zone", "tick", "atMostOnce"]
 
 export class Client {
   #endpoints
@@ -56,7 +57,9 @@ export class Client {
     const target = parseTarget(name, options, this.#defaults, ONCE_OPTIONS)
     const { tick, timeout } = schedule(options)
     await refuseInsideTransaction()
-    const claim = await this.#acquire({ ...target, timeout })
+    const claim = await this.#acquire({ ...target, timeout }).catch((error) => {
+      throw explainExpiry(error, name, tick, timeout)
+    })
     try {
       const job = async () => {
         const result = await this.#call(claim, target, work)

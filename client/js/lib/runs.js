@@ -1,43 +1,17 @@
 // Jobs that run once per tick, under their lock.
 
-import { LostError, SkippedError, UncertainError } from "./errors.js"
+import { LockedError, LostError, SkippedError, UnavailableError, UncertainError } from "./errors.js"
 import { refusal } from "./transport.js"
 
 const MAX_ERROR = 1024 // the member keeps no more
 const EXCUSE_INTERVAL = 250 // a quarter of the shortest limit
 
-// These are in seconds, and the same as in Go and on the command line.
-const MAX_EARLY = 5 // how long before a tick a start already counts for it
-const UNKNOWN_PERIOD = 3600 // how long a caller waits if it has named a tick, but no period
-const MAX_PERIOD = 366 * 86400
-const ORIGIN = -62_135_596_800 // periods count from the year 1, which begins on a Monday
-
-/** Returns the tick of a job that starts now, formatted for the API, and how long it may wait. */
-export function schedule({ every, tick, timeout = every ?? UNKNOWN_PERIOD } = {}) {
-  if (every === undefined && tick === undefined) {
-    throw new TypeError("pass the job's period, such as { every: 3600 }, or its tick")
-  }
-  if (every !== undefined && !(Number.isInteger(every) && every >= 1 && every <= MAX_PERIOD)) {
-    throw new RangeError(
-      `every must be a whole number of seconds from 1 to ${MAX_PERIOD}, not ${every}`,
-    )
-  }
-  return { tick: formatTick(tick === undefined ? currentTick(every) : tick), timeout }
-}
-
-function currentTick(every) {
-  const start = Math.floor(Date.now() / 1000 + Math.min(MAX_EARLY, every / 2))
-  return new Date((start - ((start - ORIGIN) % every)) * 1000)
-}
-
-function formatTick(tick) {
-  if (!(tick instanceof Date) || tick.getTime() % 1000 !== 0) {
-    throw new TypeError(
-      "tick must be a Date in whole seconds, and the same in all processes: " +
-        "pass the time for which the run is scheduled, not the current time",
-    )
-  }
-  return tick.toISOString().replace(".000", "")
+/** Adds to the error of a wait for the lock that the tick has expired, if that is what it means. */
+export function explainExpiry(error, name, tick, timeout) {
+  if (!(error instanceof LockedError || error instanceof UnavailableError)) return error
+  const expired = `tick ${tick} has expired after a wait of ${timeout} s, and has not run here`
+  const message = `job ${name}: ${expired}: ${error.message}`
+  return Object.assign(new error.constructor(message, { cause: error.cause }), error)
 }
 
 /** Calls work unless the tick has had its run, and records the outcome. */

@@ -242,11 +242,11 @@ describe("once", { concurrency: 4 }, () => {
       [3600, -6, -3600],
       [3600, 3540, 0],
       [2, 0.9, 0],
-      [7 * 86400, 360_000, 0],
+      [7 * 86400, 360_000, 3 * 86400],
     ]) {
       const name = unique()
       const clock = t.mock.method(Date, "now", () => monday + start * 1000)
-      const run = client.once(name, () => {}, { every, timeout: 60 })
+      const run = client.once(name, () => {}, { every, zone: "UTC", timeout: 60 })
       clock.mock.restore()
       await run
       assert.equal(Date.parse((await inspect(name)).last_run.tick), monday + want * 1000)
@@ -258,7 +258,7 @@ describe("once", { concurrency: 4 }, () => {
     const signal = AbortSignal.timeout(20_000)
     const late = () => connect(t).once(name, assert.fail, { every: 1, signal })
     const held = await connect(t).acquire(name)
-    await assert.rejects(late, LockedError)
+    await assert.rejects(late, { name: "LockedError", message: /has expired .* has not run here/ })
     await held.release()
   })
 

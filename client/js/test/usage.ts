@@ -49,7 +49,7 @@ const text: string = await transaction("postgresql", pool, holder, () => "done")
 await held.transaction("postgresql", pool, (tx) => tx.query(""), { isolation: "serializable" })
 await held.release()
 
-const result = await once("a", async () => balance, { every: 3600, atMostOnce: true })
+const result = await once("a", async () => balance, { every: 3600, zone: "UTC", atMostOnce: true })
 if (result.ran) result.value.toFixed()
 
 const rename = locked(

@@ -141,6 +141,7 @@ class Claim:
 
     async def _wait_in_cluster(self, timeout: float | None) -> None:
         name = self.options.name
+        prefix = self.options.timeout_prefix
         cluster = self._sessions.cluster
         end = math.inf if timeout is None else _clock.now() + timeout
 
@@ -152,7 +153,7 @@ class Claim:
         # answered are more likely a mistake.
         if not (self.sequencer or self._refusal or timeout is None and cluster.reached):
             raise UnavailableError(
-                f"no member has answered the request for {name!r}"
+                f"{prefix}no member has answered the request for {name!r}"
                 f" ({cluster.failure}): check the endpoints and fencelock status"
             ) from cluster.failure
 
@@ -161,7 +162,7 @@ class Claim:
             while not self.sequencer and (left := end - _clock.now()) > 0:
                 await self._request_for(left, POLL)
         if not self.sequencer:
-            raise LockedError(self._refusal)
+            raise LockedError(f"{prefix}{self._refusal}")
 
     async def _request_for(self, seconds: float, wait: int) -> None:
         """Get the lock or one refusal, in as many sessions as it takes."""

@@ -11,7 +11,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Self
 
-from . import _runs, _scopes
+from . import _runs, _scopes, _ticks
 from ._acquisition import Acquisition, completing, require_finished
 from ._engine import Engine, engine
 from ._errors import FencelockError
@@ -194,6 +194,7 @@ class Client:
         job: Callable[[Lock], object],
         *,
         every: int | None = None,
+        zone: str | None = None,
         tick: datetime.datetime | None = None,
         at_most_once: bool = False,
         timeout: float | None = None,
@@ -205,10 +206,15 @@ class Client:
     ) -> Run:
         """Call job under the lock, in one of all the callers, once for each tick.
 
-        every is the job's period in seconds. The tick is then the current time, rounded
-        down to a multiple of it in UTC; a start that is up to 5 s early, and at most
-        half a period, counts for the coming tick. If your scheduler knows the time for
-        which the run is scheduled, pass that as tick.
+        every is the job's period in seconds, at most 31 days. The tick is then the
+        current time, rounded down to a multiple of it on the clock of zone; a start
+        that is up to 5 s early, and at most half a period, counts for the coming tick.
+        If your scheduler knows the time for which the run is scheduled, pass that as
+        tick.
+
+        zone is where the job is scheduled, such as "Europe/Berlin". The default is
+        "UTC", and any other needs a period that divides a day. On a host that has
+        summer time, a period longer than an hour is refused without it.
 
         The others wait, and get a Run with skipped set. If job raises, or its process
         dies, the next caller runs the same tick, unless at_most_once is set. timeout
@@ -222,12 +228,12 @@ class Client:
         raises job's error, SkippedError, or an error of lock. The job has to begin
         and commit its own transactions: otherwise it raises FenceError.
         """
-        due, timeout = _runs.schedule(every, tick, timeout)
+        due, timeout = _ticks.schedule(every, zone, tick, timeout)
         _scopes.refuse_enclosing()
         options = self._options(
             name, timeout, ttl, max_silence, max_duration, owner, labels
         )
-        taking = Acquisition(self._sessions, options)
+        taking = Acquisition(self._sessions, _runs.explain_expiry(options, due))
         with contextlib.ExitStack() as after_block, taking as lock:
             claim = lock._claim
             call = claim.engine.call
@@ -260,6 +266,7 @@ class Client:
         job: Callable[[AsyncLock], Awaitable[object]],
         *,
         every: int | None = None,
+        zone: str | None = None,
         tick: datetime.datetime | None = None,
         at_most_once: bool = False,
         timeout: float | None = None,
@@ -270,12 +277,12 @@ class Client:
         labels: Mapping[str, str] | None = None,
     ) -> Run:
         """Like once, for a coroutine function."""
-        due, timeout = _runs.schedule(every, tick, timeout)
+        due, timeout = _ticks.schedule(every, zone, tick, timeout)
         _scopes.refuse_enclosing()
         options = self._options(
             name, timeout, ttl, max_silence, max_duration, owner, labels
         )
-        taking = Acquisition(self._sessions, options)
+        taking = Acquisition(self._sessions, _runs.explain_expiry(options, due))
         async with contextlib.AsyncExitStack() as after_block, taking as lock:
             claim = lock._claim
             call = claim.engine.call_async

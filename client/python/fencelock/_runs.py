@@ -3,7 +3,6 @@
 import contextlib
 import dataclasses
 import datetime
-import time
 from collections.abc import Coroutine
 from typing import Any, Literal
 
@@ -11,14 +10,9 @@ from ._claim import Claim
 from ._errors import FenceError, FencelockError, SkippedError, UncertainError
 from ._http import Response
 from ._scopes import Scope
+from ._settings import Options
 
 MAX_ERROR = 1024  # characters that are sent; the cluster keeps as many bytes
-
-# These are in seconds, and the same as in Go and on the command line.
-MAX_EARLY = 5  # how long before a tick a start already counts for it
-UNKNOWN_PERIOD = 3600  # how long a caller waits if it has named a tick, but no period
-MAX_PERIOD = 366 * 86400
-ORIGIN = -62_135_596_800  # periods count from the year 1, which begins on a Monday
 
 
 @dataclasses.dataclass(frozen=True)
@@ -38,39 +32,13 @@ def _parse(document: dict[str, Any], skipped: bool) -> Run:
     return Run(tick, document["outcome"], owner, int(document["token"]), skipped)
 
 
-def schedule(
-    every: int | None, tick: datetime.datetime | None, timeout: float | None
-) -> tuple[datetime.datetime, float]:
-    """Return the tick of a job that starts now, and how long it may wait."""
-    if every is not None:
-        _check_period(every)
-    if tick is not None:
-        _check_tick(tick)
-    elif every is not None:
-        start = int(time.time() + min(MAX_EARLY, every / 2))
-        seconds = start - (start - ORIGIN) % every
-        tick = datetime.datetime.fromtimestamp(seconds, datetime.UTC)
-    else:
-        raise TypeError("pass the job's period, such as every=3600, or its tick")
-    return tick, (every or UNKNOWN_PERIOD) if timeout is None else timeout
-
-
-def _check_period(every: int) -> None:
-    if type(every) is bool or not isinstance(every, int):
-        raise TypeError(f"every must be a whole number of seconds, not {every!r}")
-    if not 1 <= every <= MAX_PERIOD:
-        raise ValueError(f"every must be from 1 to {MAX_PERIOD} seconds, not {every}")
-
-
-def _check_tick(tick: datetime.datetime) -> None:
-    if not isinstance(tick, datetime.datetime):
-        raise TypeError(f"the tick must be a datetime, not {type(tick).__name__}")
-    if tick.utcoffset() is None or tick.microsecond:
-        raise ValueError(
-            "the tick must have a time zone, and be in whole seconds: it is the time"
-            " for which the run is scheduled, the same on all hosts, and never a plain"
-            " now()"
-        )
+def explain_expiry(options: Options, tick: datetime.datetime) -> Options:
+    """Return options with which a timeout says that the tick has expired."""
+    prefix = (
+        f"job {options.name!r}: tick {tick.astimezone(datetime.UTC):%Y-%m-%dT%H:%M:%SZ}"
+        f" has expired after a wait of {options.timeout} s, and has not run here: "
+    )
+    return dataclasses.replace(options, timeout_prefix=prefix)
 
 
 def require_committed(scope: Scope) -> None:

@@ -172,6 +172,7 @@ class Options:
     limit: int | None = None
     max_silence: float | None = None
     max_duration: float | None = None
+    timeout_prefix: str = ""  # begins the text of the error at the timeout
 
     def __post_init__(self) -> None:
         _check_text("the lock's name", self.name)

@@ -448,20 +448,22 @@ class TestOnce:
             (3600, -6, -3600),
             (3600, 3540, 0),
             (2, 0.9, 0),
-            (7 * 86400, 360_000, 0),
+            (7 * 86400, 360_000, 3 * 86400),
         ],
     )
     def test_tick_of_a_period(self, client, name, monkeypatch, every, start, want):
         monday = datetime.datetime(2026, 1, 5, tzinfo=datetime.UTC)
         clock = types.SimpleNamespace(time=lambda: monday.timestamp() + start)
-        monkeypatch.setattr("fencelock._runs.time", clock)
-        run = client.once(name, print, every=every, timeout=rig.TIMEOUT)
+        monkeypatch.setattr("fencelock._ticks.time", clock)
+        run = client.once(name, print, every=every, zone="UTC", timeout=rig.TIMEOUT)
         assert run.tick == monday + datetime.timedelta(seconds=want)
 
     def test_tick_expires(self, client, other, name):
         held = other.acquire(name, max_duration=20)  # a longer wait would get the lock
-        with pytest.raises(fencelock.LockedError):
+        with pytest.raises(fencelock.LockedError, match="has expired .* has not run"):
             client.once(name, print, every=1)
+        with pytest.raises(fencelock.LockedError, match="has expired .* has not run"):
+            asyncio.run(client.once_async(name, pytest.fail, every=1, timeout=0))
         held.release()
 
     def test_job_that_never_ran_keeps_its_tick(self, connect, client, proxy, name):
