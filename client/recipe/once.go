@@ -13,7 +13,7 @@ import (
 )
 
 var (
-	// ErrInvalidTick means that a job's period or tick is invalid, or that the recorded tick is garbage or
+	// ErrInvalidTick means that a job's period, zone or tick is invalid, or that the recorded tick is garbage or
 	// far in the future. The text says what to do.
 	ErrInvalidTick = job.ErrInvalidTick
 
@@ -27,14 +27,21 @@ type Job struct {
 	Name string // of its lock
 
 	// Every is the job's period, in whole seconds. It must not be longer than the time between two runs. Unless Tick
-	// is set, the tick is the current time, rounded down to a multiple of Every in UTC. A start that is up to 5 s
+	// is set, the tick is the current time, rounded down to a multiple of Every in Zone. A start that is up to 5 s
 	// early, and at most half a period, counts for the coming tick.
 	//
 	// Once waits at most one period for the lock or the cluster, or an hour if only Tick is set.
 	Every time.Duration
 
-	// Tick is the time for which the run is scheduled, in whole seconds. Set it if your scheduler knows that time,
-	// or if the schedule follows a local calendar. All processes must name the same one, so it is never a plain time.Now().
+	// Zone is the time zone in which Every counts; nil means UTC. A period of 24 hours is the zone's calendar day, and one that
+	// divides a day follows its clock, as a crontab does. Other periods count from 1970, and are refused in any zone but UTC.
+	//
+	// If this host's clock changes within a year, as for summer time, a period of more than an hour needs a Zone or a Tick, or a
+	// run could be lost. Name the zone in which the job is scheduled, or time.UTC if it is started at fixed intervals.
+	Zone *time.Location
+
+	// Tick is the time for which the run is scheduled, in whole seconds. Set it if your scheduler knows that time.
+	// All processes must name the same one, so it is never a plain time.Now().
 	// It can be at most an hour ahead of this clock, because a recorded tick blocks all earlier ones.
 	Tick time.Time
 
@@ -116,7 +123,7 @@ func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Cont
 	if err := (keys.Limits{MaxSilence: j.MaxSilence, MaxDuration: j.MaxDuration}).Check(); err != nil { // even if the tick is skipped
 		return Run{}, fmt.Errorf("job %q: %w", j.Name, err)
 	}
-	tick, maxWait, err := job.Schedule(j.Tick, j.Every, time.Now())
+	tick, maxWait, err := job.Schedule(j.Tick, j.Every, j.Zone, time.Now())
 	if err != nil {
 		return Run{}, fmt.Errorf("job %q: %w", j.Name, err)
 	}

@@ -247,6 +247,15 @@ func TestTickExpiresWithoutACluster(t *testing.T) {
 	}
 }
 
+func TestOnceCountsInItsZone(t *testing.T) {
+	t.Parallel()
+	c := member(t, oneMember(t), "first")
+	daily := recipe.Job{Name: "report", Every: 24 * time.Hour, Zone: time.FixedZone("India", 5*3600+30*60)}
+	if run := must(recipe.Once(bounded(t), c, daily, succeed))(t); run.Tick.Format(time.TimeOnly) != "18:30:00" {
+		t.Errorf("got the tick %v, want a midnight in India", run.Tick)
+	}
+}
+
 func TestOnceRefusesBadPeriods(t *testing.T) {
 	t.Parallel()
 	c := connect(t, client.Config{Endpoints: []string{"127.0.0.1:1"}}) // nothing is sent

@@ -1,6 +1,7 @@
 package locks
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"sync"
 	"syscall"
 	"time"
+	_ "time/tzdata" // --zone must work on a host without a zone database
 
 	"github.com/spf13/cobra"
 
@@ -24,6 +26,7 @@ import (
 type onceOptions struct {
 	lockOptions
 	every      string
+	zone       string
 	tick       string
 	atMostOnce bool
 	quiet      bool
@@ -34,7 +37,7 @@ type onceOptions struct {
 func NewOnceCommand(a *app.App) *cobra.Command {
 	o := &onceOptions{lockOptions: lockOptions{conflictCode: exitLocked}}
 	cmd := &cobra.Command{
-		Use:         "once NAME (--every PERIOD | --tick TIME) -- COMMAND [ARGUMENT]...",
+		Use:         "once NAME (--every PERIOD [--zone ZONE] | --tick TIME) -- COMMAND [ARGUMENT]...",
 		Short:       "Run a scheduled command on only one of the hosts that start it",
 		Long:        onceHelp,
 		Example:     onceExample,
@@ -65,6 +68,7 @@ func NewOnceCommand(a *app.App) *cobra.Command {
 	o.addFlags(flags)
 	flags.Lookup("wait").Usage = "how long to wait for the lock or the cluster (default: one period, or 1h with --tick)"
 	flags.StringVar(&o.every, "every", "", `the job runs once in each `+"`PERIOD`"+`: a duration such as 5m or 1h, or "day"`)
+	flags.StringVar(&o.zone, "zone", "", "the period counts in this time `ZONE`, such as Europe/Berlin or UTC")
 	flags.StringVar(&o.tick, "tick", "", "the time for which the run is scheduled, such as 2026-01-31T02:00:00Z")
 	flags.BoolVar(&o.atMostOnce, "at-most-once", false, "nobody tries the tick again if its run fails or is interrupted")
 	flags.BoolVar(&o.trust, "trust-exit-code", false, "exit code 0 is a success even after fencelock has received a signal such as SIGTERM")
@@ -72,24 +76,41 @@ func NewOnceCommand(a *app.App) *cobra.Command {
 	return cmd
 }
 
-// chooseTick returns the tick that --every or --tick names, in UTC, and its period. The client checks the tick's range.
+// chooseTick returns the tick that the flags name, in UTC, and its period. The client checks the tick's range.
 func (o *onceOptions) chooseTick(cmd *cobra.Command, now time.Time) (tick time.Time, period time.Duration, err error) {
+	var zone *time.Location
+	if cmd.Flags().Changed("zone") {
+		zone, err = time.LoadLocation(o.zone)
+		if err != nil || o.zone == "" || zone == time.Local {
+			return time.Time{}, 0, app.Usagef(cmd, "--zone %q: unknown zone: want a name such as Europe/Berlin or UTC", app.Shorten(o.zone))
+		}
+	}
 	every := cmd.Flags().Changed("every")
 	switch {
 	case every == cmd.Flags().Changed("tick"):
 		return time.Time{}, 0, app.Usagef(cmd, "give either --every, such as 1h for an hourly job, or --tick")
+	case o.every == "day":
+		period, zone = 24*time.Hour, cmp.Or(zone, now.Location())
 	case every:
-		if tick, period, err = tickOfPeriod(o.every, now); err != nil {
-			return time.Time{}, 0, app.Usagef(cmd, "--every %q: %w", app.Shorten(o.every), err)
+		period, err = time.ParseDuration(o.every)
+		if err != nil || period < time.Second {
+			return time.Time{}, 0, app.Usagef(cmd, `--every %q: want whole seconds, at least 1s, as in 90s, 5m or 1h; or "day"`,
+				app.Shorten(o.every))
 		}
-		return tick, period, nil
+	default:
+		tick, err = time.Parse(time.RFC3339, o.tick)
+		if err != nil || tick.Nanosecond() != 0 {
+			return time.Time{}, 0, app.Usagef(cmd, "--tick %q: want whole seconds and a time zone, as in 2026-01-31T02:00:00Z",
+				app.Shorten(o.tick))
+		}
+		if tick.IsZero() { // Schedule would take it for no tick at all
+			return time.Time{}, 0, app.Usagef(cmd, "%w: pass the time for which the run is scheduled", job.ErrInvalidTick)
+		}
 	}
-	tick, err = time.Parse(time.RFC3339, o.tick)
-	if err != nil || tick.Nanosecond() != 0 {
-		return time.Time{}, 0, app.Usagef(cmd, "--tick %q: want whole seconds and a time zone, as in 2026-01-31T02:00:00Z",
-			app.Shorten(o.tick))
+	if tick, period, err = job.Schedule(tick.UTC(), period, zone, now); err != nil {
+		return time.Time{}, 0, app.Usagef(cmd, "%w", err)
 	}
-	return tick.UTC(), unknownPeriod, nil
+	return tick, period, nil
 }
 
 // lockJob acquires the job's lock, unless the tick is known to be skipped. If the cluster is
@@ -222,9 +243,13 @@ not be longer than the time between two runs, and all hosts must start within th
 one. For a daily, weekly or monthly job, use --every day: its tick is the last midnight.
 --tick names the tick itself, at most an hour ahead.
 
-Like a crontab, "day" and the shorter periods that divide a day, such as 5m or 12h, follow
-this machine's clock when summer time begins or ends. So all hosts must be in the same
-time zone, that of their schedule; set TZ if they are not. Other periods count in UTC.
+A period counts in UTC, unless --zone names the time zone of the schedule. Like a crontab,
+24h and the periods that divide it, such as 5m or 12h, follow that zone's clock when summer
+time begins or ends. Other periods count from 1970, and only in UTC. "day" is 24h in this
+machine's zone, unless --zone is given; so give it if the hosts are in different zones.
+
+If this machine's clock changes within a year, a period of more than 1h needs --zone, or a
+run could be lost. Name the zone of the schedule, or UTC for starts at fixed intervals.
 
 A tick expires: if the lock is held or the cluster is unavailable for a whole period, or
 for an hour with --tick, fencelock fails with a message. --wait changes that time.
@@ -268,4 +293,5 @@ Exit codes:
 
 const onceExample = `  fencelock once cron/backup --every 1h --quiet -- backup
   fencelock once cron/invoices --every day --at-most-once -- ./send-invoices.sh
+  fencelock once cron/sync --every 6h --zone Europe/Berlin -- ./sync.sh
   fencelock once reports --tick 2026-01-31T02:00:00Z -- sh -c 'report $FENCELOCK_TICK'`

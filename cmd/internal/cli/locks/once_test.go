@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
@@ -298,11 +300,41 @@ func TestOnceEvery(t *testing.T) {
 	c := newCron(t)
 	earliest := time.Now().Truncate(time.Hour)
 	job := clitest.Start(t, c.Endpoint(0), "once", "job", "--every", "1h", "--", "sh", "-c", "echo $FENCELOCK_TICK")
-	got, latest := job.Line(), time.Now().Add(maxEarly).Truncate(time.Hour)
+	got, latest := job.Line(), time.Now().Add(5*time.Second).Truncate(time.Hour)
 	if got != earliest.UTC().Format(time.RFC3339) && got != latest.UTC().Format(time.RFC3339) {
 		t.Errorf("tick %s, want %v", got, latest.UTC())
 	}
 	job.Wait(app.ExitOK)
+}
+
+func TestOnceCountsInItsZone(t *testing.T) {
+	t.Parallel()
+	c := newCron(t)
+	job := clitest.Start(t, c.Endpoint(0), "once", "job", "--every", "day", "--zone", "Asia/Kolkata", "--", "printenv", tickVariable)
+	if got := job.Line(); !strings.HasSuffix(got, "T18:30:00Z") {
+		t.Errorf("tick %s, want a midnight in India", got)
+	}
+	job.Wait(app.ExitOK)
+}
+
+func TestOnceOnAHostWithSummerTime(t *testing.T) {
+	t.Parallel()
+	berlin, err := time.LoadLocation("Europe/Berlin")
+	if err != nil {
+		t.Fatal(err)
+	}
+	midnight := time.Date(2026, 1, 5, 0, 0, 0, 0, berlin)
+	cmd := &cobra.Command{}
+	o := &onceOptions{}
+	cmd.Flags().StringVar(&o.every, "every", "", "")
+	for every, want := range map[string]time.Time{"day": midnight, "1h": midnight.Add(3 * time.Hour), "24h": {}} {
+		if err := cmd.Flags().Set("every", every); err != nil {
+			t.Fatal(err)
+		}
+		if got, _, err := o.chooseTick(cmd, midnight.Add(3*time.Hour)); !got.Equal(want) || (err != nil) != want.IsZero() {
+			t.Errorf("--every %s: got %v, %v, want %v, or an error for the zero time", every, got, err, want)
+		}
+	}
 }
 
 // cron sends its mail only when a command has ended, so even --quiet must not wait for ever.
@@ -330,6 +362,10 @@ func TestWrongUsageOfOnce(t *testing.T) {
 		"once job --tick 2026-01-05T00:00:00.5Z -- true":    "want whole seconds",
 		"once job --tick 2999-01-01T00:00:00Z -- true":      "more than an hour ahead",
 		"once job --tick 0001-01-01T00:00:00Z -- true":      "invalid tick",
+		"once job --every 1h --zone Mars/Olympus -- true":   "unknown zone",
+		"once job --every 1h --zone Local -- true":          "unknown zone",
+		"once job --every 7h --zone Asia/Tokyo -- true":     "does not divide a day",
+		"once job --zone UTC --tick " + monday + " -- true": "leave the zone out",
 		"once job --every 1h true":                          `want one NAME, then "--"`,
 		"once a b --every 1h -- true":                       `want one NAME, then "--"`,
 		"once a//b --every 1h -- true":                      "invalid name",
