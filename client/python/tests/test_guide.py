@@ -398,7 +398,7 @@ def test_apscheduler(monkeypatch):
     recipe = load("scheduler.py")
     frozen = types.SimpleNamespace(time=moment.timestamp)
     monkeypatch.setattr(
-        "fencelock._runs.time", frozen
+        "fencelock._ticks.time", frozen
     )  # or the hour could end meanwhile
     recipe.fencelock = types.SimpleNamespace(
         once=lambda name, job, every: fencelock.once(
