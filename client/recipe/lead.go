@@ -79,6 +79,9 @@ func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context
 		pause := campaignPause
 		switch {
 		case ctx.Err() != nil:
+			if err != nil && !errors.Is(err, ctx.Err()) { // a caller that takes the result for a clean stop would hide it
+				failureLog(c).Error("the leader has failed while it was stopping", "lock", e.Name, "error", err)
+			}
 			return withCause(cmp.Or(err, ctx.Err()), ctx.Err())
 		case errors.Is(ended, client.ErrClosed):
 			return withCause(cmp.Or(err, ended), client.ErrClosed)

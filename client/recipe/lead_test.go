@@ -384,6 +384,20 @@ func TestLeadRetriesAFunctionThatFails(t *testing.T) {
 	}
 }
 
+func TestLeadReportsAPanicWhileItStops(t *testing.T) {
+	t.Parallel()
+	c, logged := failures(t)
+	ctx, stop := context.WithCancel(bounded(t))
+	defer stop()
+	mustBe(t, "Lead", recipe.Lead(ctx, c, recipe.Election{Name: "scheduler"}, func(context.Context, *client.Lock) error {
+		stop()
+		panic("in the cleanup")
+	}), context.Canceled)
+	if got := receive(t, logged, "the report of the failure"); !strings.Contains(got.Error(), "in the cleanup") {
+		t.Errorf("the log has %v, want the panic", got)
+	}
+}
+
 func TestLeadEndsWithItsClient(t *testing.T) {
 	t.Parallel()
 	c := member(t, oneMember(t), "a")

@@ -35,7 +35,14 @@ type run struct {
 	denied  bool // the group may not be signaled
 	stopped int  // see Result
 	rest    leftovers
+
+	exited     time.Time // when the command was seen to have ended; zero before that
+	askedToEnd bool      // a signal has asked for it, even if that came too late to stop the command
 }
+
+// lateSignalTime is how long after the command's exit a signal still counts as its possible cause. Whoever stops a
+// whole service signals its processes one by one, and may reach the command first.
+const lateSignalTime = 500 * time.Millisecond
 
 // Run runs the command and returns when its whole group has ended. The lock must not be
 // released before that. Run may be called only once in a process.
@@ -55,7 +62,7 @@ func Run(cfg Config) (Result, error) {
 		r.started = err == nil
 	}
 	status, waitErr := r.finish()
-	r.collectSignals()
+	collectSignals(r.cfg.Signals, r.note)
 	r.output.close()
 	switch {
 	case r.lost: // then this is the reason for any other error
@@ -145,21 +152,27 @@ func (r *run) supervise(started func()) (err error) {
 // have arrived after a suspension.
 func (r *run) forward(s unix.Signal) {
 	r.poll()
-	if asksToEnd(s) {
-		r.stopped = int(s)
-	}
+	r.note(s)
 	_ = r.gate.group.signal(s)
 }
 
-// collectSignals counts the signals that have arrived too late to be forwarded. The command may have
-// received them all the same: systemd signals fencelock and then the rest of the service, and the
-// command's exit can overtake fencelock's signal.
-func (r *run) collectSignals() {
+// note records a signal that asks the command to end.
+func (r *run) note(s unix.Signal) {
+	if !asksToEnd(s) {
+		return
+	}
+	r.askedToEnd = true
+	if r.exited.IsZero() || time.Since(r.exited) < lateSignalTime {
+		r.stopped = int(s)
+	}
+}
+
+// collectSignals handles all signals that have been sent to this process so far. The command's exit can
+// overtake such a signal: systemd signals fencelock, and then the rest of the service.
+func collectSignals(signals <-chan os.Signal, handle func(unix.Signal)) {
 	awaitPendingSignals()
-	for len(r.cfg.Signals) > 0 {
-		if s := <-r.cfg.Signals; asksToEnd(s) {
-			r.stopped = int(s.(syscall.Signal))
-		}
+	for len(signals) > 0 {
+		handle((<-signals).(syscall.Signal))
 	}
 }
 
@@ -214,6 +227,8 @@ func (r *run) changed(c change) {
 	if c.stopped == 0 {
 		r.cfg.Exited()
 		r.rest.begin(r.cfg.Grace)
+		collectSignals(r.cfg.Signals, r.forward)
+		r.exited = time.Now()
 		return
 	}
 	if r.tty.fd < 0 {
@@ -248,7 +263,7 @@ func (r *run) finish() (status syscall.WaitStatus, err error) {
 // flush implements [Result.Flush].
 func (r *run) flush() error {
 	defer r.tty.close()
-	hurry := r.lost || r.stopped != 0
+	hurry := r.lost || r.askedToEnd
 	var timeout <-chan time.Time
 	for {
 		if hurry && timeout == nil {

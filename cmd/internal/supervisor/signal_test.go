@@ -109,3 +109,13 @@ func TestJobIsStoppedTogetherWithItsCommand(t *testing.T) {
 		p.ends(128+int(syscall.SIGTERM), "interrupted")
 	}
 }
+
+// The signal comes while fencelock is terminating what the command has left behind, a second after its success.
+func TestLateSignalDoesNotUndoASuccess(t *testing.T) {
+	_, other := newMember(t)
+	const script = `(trap 'echo $$' TERM; while :; do sleep 0.05; done) 2>/dev/null & exit 0`
+	p := start(t, other.endpoint, "fencelock", "once", "job", "--tick=2026-01-05T00:00:00Z", "--grace=1s", "--", "sh", "-c", script)
+	p.pid()
+	p.signal(syscall.SIGTERM)
+	p.ends(0, "left processes behind")
+}
