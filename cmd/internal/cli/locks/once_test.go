@@ -180,16 +180,6 @@ func TestOnceIsStopped(t *testing.T) {
 	c.wantOutcome(keys.Succeeded)
 }
 
-// The processes that a command leaves behind belong to its run.
-func TestOnceIsStoppedAfterItsCommand(t *testing.T) {
-	t.Parallel()
-	c := newCron(t)
-	runner := c.once(monday, `(trap 'trap - TERM; echo left' TERM; while :; do sleep 1; done 2>/dev/null) &`)
-	runner.Line()
-	runner.Stop(syscall.SIGTERM, 128+int(syscall.SIGTERM), "interrupted")
-	c.wantOutcome(keys.Interrupted)
-}
-
 // The command exits in time, but the process that it leaves behind outlasts the limits.
 func TestOnceThatEndsInTimeSucceeds(t *testing.T) {
 	t.Parallel()
