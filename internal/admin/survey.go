@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -15,8 +16,10 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
@@ -36,8 +39,23 @@ type State struct {
 	DBSize   int64  // bytes on disk
 	DBInUse  int64  // bytes in use
 	Quota    int64  // maximum size of the database, in bytes
-	Version  string // of etcd
 	Errors   []string
+
+	Version     string // of fencelock; empty if the member does not report it
+	EtcdVersion string
+}
+
+// Versions returns the distinct versions of fencelock among the members that have answered, sorted. Members that do not
+// report a version count as "unknown". More than one element means that the cluster is mixed.
+func Versions(members []State) []string {
+	var versions []string
+	for _, m := range members {
+		if m.Reachable {
+			versions = append(versions, cmp.Or(m.Version, "unknown"))
+		}
+	}
+	slices.Sort(versions)
+	return slices.Compact(versions)
 }
 
 // Down reports whether the member is known not to run: its own address refuses connections. A member
@@ -196,8 +214,10 @@ func (c *Client) addresses(list List) []string {
 
 // states yields the state of each endpoint as soon as it has answered or failed.
 func (c *Client) states(ctx context.Context, endpoints []string) iter.Seq[State] {
-	status := func(ctx context.Context, conn *grpc.ClientConn) (*pb.StatusResponse, error) {
-		return pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})
+	status := func(ctx context.Context, conn *grpc.ClientConn) (statusResponse, error) {
+		var header metadata.MD
+		resp, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{}, grpc.Header(&header))
+		return statusResponse{resp, strings.Join(header.Get(keys.MemberVersion), ",")}, err
 	}
 	return func(yield func(State) bool) {
 		for a := range broadcast(ctx, c, endpoints, status) {
@@ -208,7 +228,13 @@ func (c *Client) states(ctx context.Context, endpoints []string) iter.Seq[State]
 	}
 }
 
-func stateOf(a wait.Answer[string, *pb.StatusResponse]) State {
+// statusResponse is etcd's response to Status, and the version of fencelock from its header.
+type statusResponse struct {
+	*pb.StatusResponse
+	fencelockVersion string
+}
+
+func stateOf(a wait.Answer[string, statusResponse]) State {
 	if a.Err != nil {
 		return State{Endpoint: a.From, Err: explainEndpoint(a.Err)}
 	}
@@ -226,8 +252,10 @@ func stateOf(a wait.Answer[string, *pb.StatusResponse]) State {
 		DBSize:    s.DbSize,
 		DBInUse:   s.DbSizeInUse,
 		Quota:     s.DbSizeQuota,
-		Version:   s.Version,
 		Errors:    s.Errors,
+
+		Version:     s.fencelockVersion,
+		EtcdVersion: s.Version,
 	}
 }
 

@@ -5,6 +5,10 @@ package keys
 // in one cluster only. Plain etcd ignores the key.
 const ClusterIDOnly = "fencelock-cluster-id-only"
 
+// MemberVersion is the key of the gRPC header in which a member reports its version of fencelock, in the response
+// to a Status request. Plain etcd does not send it.
+const MemberVersion = "fencelock-version"
+
 // OnBehalf is the key of the gRPC metadata with which a member's process makes requests to that member on
 // behalf of a caller. Its value contains a secret of the member, and must not be sent to any other.
 const OnBehalf = "fencelock-behalf-bin"

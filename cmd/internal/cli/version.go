@@ -10,14 +10,12 @@ import (
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	build "github.com/fencelock/fencelock/internal/version"
 )
-
-// release is the latest version in CHANGELOG.md.
-const release = "0.1.0"
 
 // version is the result of "version".
 type version struct {
-	Version  string `json:"version"`          // of the release, see CHANGELOG.md
+	Version  string `json:"version"`          // a release, with a suffix unless it was built from its tag
 	Commit   string `json:"commit,omitempty"` // of the checkout, if it was built in one
 	Modified bool   `json:"modified"`         // the checkout had changes
 	Etcd     string `json:"etcd"`
@@ -41,7 +39,7 @@ func newVersionCommand(a *app.App) *cobra.Command {
 }
 
 func thisVersion() version {
-	v := version{Version: release, Etcd: etcd.Version, Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
+	v := version{Version: build.String(), Etcd: etcd.Version, Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return v

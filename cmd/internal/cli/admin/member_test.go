@@ -41,7 +41,7 @@ func TestStatusOfALearner(t *testing.T) {
 	cluster.Kill(learner)
 	out := c.With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=3s").Run("status").Want(t, app.ExitOK).Stdout
 	lines := strings.Split(out, "\n")
-	if got, want := strings.Join(strings.Fields(lines[0]), " "), "NAME ROLE STATE BEHIND REVISION DB SIZE CLIENT PEER ID ETCD VERSION"; got != want {
+	if got, want := strings.Join(strings.Fields(lines[0]), " "), "NAME ROLE STATE VERSION BEHIND REVISION DB SIZE CLIENT PEER ID ETCD VERSION"; got != want {
 		t.Errorf("header %q, want %q", got, want)
 	}
 	if got := strings.Fields(lines[2]); got[0] != "m1" || got[1] != "learner" || got[2] != "unreachable" {

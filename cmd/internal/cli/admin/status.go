@@ -25,8 +25,8 @@ func NewStatusCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "status",
 		Short: "Show the members and their state",
-		Long: `Show the members: their roles, whether they answer, and how many log entries they are behind
-the leader. A member is asked at its own address, and at the endpoints.
+		Long: `Show the members: their roles and versions, whether they answer, and how many log entries they
+are behind the leader. A member is asked at its own address, and at the endpoints.
 
 Without a quorum, the list is one member's and may be out of date, and the exit code is 1. It is
 also 1 if the endpoints belong to different clusters, or refuse the user.`,
@@ -48,8 +48,9 @@ also 1 if the endpoints belong to different clusters, or refuse the user.`,
 
 // clusterState is the result of "status".
 type clusterState struct {
-	Quorum  bool             `json:"quorum"`     // a majority answered a read
-	Cluster string           `json:"cluster_id"` // in hex, as in etcdctl
+	Quorum  bool             `json:"quorum"`         // a majority answered a read
+	Cluster string           `json:"cluster_id"`     // in hex, as in etcdctl
+	Mixed   bool             `json:"mixed_versions"` // the members that answered run different versions of fencelock
 	Members []memberState    `json:"members"`
 	Silent  []silentEndpoint `json:"silent_endpoints"`
 }
@@ -62,7 +63,8 @@ type memberState struct {
 	Clients   []string `json:"client_urls"`
 	Role      string   `json:"role"` // "leader", "follower" or "learner"
 	Reachable bool     `json:"reachable"`
-	Version   string   `json:"version"`
+	Version   string   `json:"version"` // of fencelock; empty: unknown
+	Etcd      string   `json:"etcd_version"`
 	Revision  int64    `json:"revision,string"` // of its own data
 	Term      uint64   `json:"raft_term"`
 	Behind    uint64   `json:"raft_behind,string"` // log entries that the leader has applied and this member has not
@@ -85,6 +87,7 @@ func clusterStateOf(status admin.Status, quorum bool) clusterState {
 		}
 	}
 	state := clusterState{Quorum: quorum, Cluster: output.Hex(status.Cluster), Members: []memberState{}, Silent: []silentEndpoint{}}
+	state.Mixed = len(admin.Versions(status.Members)) > 1
 	for _, s := range status.Members {
 		m := memberState{
 			ID:        s.Hex(),
@@ -94,6 +97,7 @@ func clusterStateOf(status admin.Status, quorum bool) clusterState {
 			Role:      roleOf(s),
 			Reachable: s.Reachable,
 			Version:   s.Version,
+			Etcd:      s.EtcdVersion,
 			Revision:  s.Revision,
 			Term:      s.Term,
 			Behind:    led - min(s.Index, led),
@@ -125,7 +129,7 @@ func roleOf(s admin.State) string {
 // Table lists the members, and then what is wrong with them and with the endpoints.
 func (s clusterState) Table(w io.Writer) {
 	if len(s.Members) > 0 {
-		output.Row(w, "NAME", "ROLE", "STATE", "BEHIND", "REVISION", "DB SIZE", "CLIENT",
+		output.Row(w, "NAME", "ROLE", "STATE", "VERSION", "BEHIND", "REVISION", "DB SIZE", "CLIENT",
 			output.Optional("PEER"), output.Optional("ID"), output.Optional("ETCD VERSION"))
 	}
 	var problems []string
@@ -136,8 +140,8 @@ func (s clusterState) Table(w io.Writer) {
 			revision = strconv.FormatInt(m.Revision, 10)
 			size = output.Bytes(m.DBSize)
 		}
-		output.Row(w, output.VisibleOr(m.Name, "-"), m.Role, m.state(), behind, revision, size,
-			output.VisibleOr(strings.Join(m.Clients, ","), "-"), output.Visible(strings.Join(m.Peers, ",")), m.ID, output.VisibleOr(m.Version, "-"))
+		output.Row(w, output.VisibleOr(m.Name, "-"), m.Role, m.state(), output.VisibleOr(m.Version, "unknown"), behind, revision, size,
+			output.VisibleOr(strings.Join(m.Clients, ","), "-"), output.Visible(strings.Join(m.Peers, ",")), m.ID, output.VisibleOr(m.Etcd, "-"))
 		if m.Name == "" {
 			problems = append(problems, "member "+m.ID+": it was added at "+strings.Join(m.Peers, ",")+", and has never run")
 		} else if len(m.Errors) > 0 {
@@ -146,6 +150,9 @@ func (s clusterState) Table(w io.Writer) {
 	}
 	for _, e := range s.Silent {
 		problems = append(problems, "endpoint "+e.Endpoint+": "+e.Error)
+	}
+	if s.Mixed {
+		problems = append(problems, "The members run different versions of fencelock. Finish the upgrade, or roll it back.")
 	}
 	if len(problems) > 0 && len(s.Members) > 0 {
 		fmt.Fprintln(w)

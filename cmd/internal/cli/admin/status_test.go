@@ -43,7 +43,7 @@ func TestStatus(t *testing.T) {
 		if e["role"] == "leader" {
 			leaders++
 		}
-		if e["reachable"] != true || e["name"] != fmt.Sprintf("m%d", i) || e["version"] != "3.7.5" || e["role"] == "learner" ||
+		if e["reachable"] != true || e["name"] != fmt.Sprintf("m%d", i) || e["etcd_version"] != "3.7.5" || e["role"] == "learner" ||
 			e["revision"].(string) == "" || e["db_size"].(float64) == 0 || e["raft_term"].(float64) == 0 {
 			t.Errorf("member %d: %v", i, e)
 		}

@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/fencelock/fencelock/internal/admin"
 )
 
 // clusterPage is the data for the page about the cluster. Problems come first.
@@ -99,7 +101,24 @@ func problems(s *snapshot) []problem {
 			}},
 		})
 	}
-	return list
+	return append(list, versionProblems(s.members)...)
+}
+
+// versionProblems returns a problem if the members that have answered run different versions.
+func versionProblems(members []member) []problem {
+	var states []admin.State
+	for _, m := range members {
+		states = append(states, m.State)
+	}
+	versions := admin.Versions(states)
+	if len(versions) < 2 {
+		return nil
+	}
+	return []problem{{
+		Summary: "The members run different versions of fencelock",
+		Impact:  "This is expected only during an upgrade. The versions are: " + strings.Join(versions, ", ") + ".",
+		Steps:   []step{{"Finish the upgrade or roll it back, one member at a time.", "fencelock status"}},
+	}}
 }
 
 // outageProblem explains why the locks cannot be read. It never advises a change of members, which

@@ -1,0 +1,38 @@
+package cluster
+
+import (
+	"context"
+
+	"github.com/prometheus/client_golang/prometheus"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	etcd "go.etcd.io/etcd/api/v3/version"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/version"
+)
+
+// logVersion logs the member's version. It also fixes that version before an upgrade can replace the binary on disk.
+func logVersion(log *zap.Logger) {
+	log.Info("starting fencelock", zap.String("version", version.String()), zap.String("etcd_version", etcd.Version))
+}
+
+// reportVersion is an interceptor that adds the member's version to a successful response to Status.
+func reportVersion(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	resp, err := next(ctx, req)
+	if _, ok := req.(*pb.StatusRequest); ok && err == nil {
+		_ = grpc.SetHeader(ctx, metadata.Pairs(keys.MemberVersion, version.String())) // fails only if the caller has left
+	}
+	return resp, err
+}
+
+// buildInfo returns the metric whose labels are the member's versions.
+func buildInfo() prometheus.Collector {
+	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name:        "fencelock_build_info",
+		Help:        "Always 1. The labels are the versions of fencelock and of its embedded etcd.",
+		ConstLabels: prometheus.Labels{"version": version.String(), "etcd_version": etcd.Version},
+	}, func() float64 { return 1 })
+}
