@@ -31,7 +31,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: fencelock}
     spec:
-      # Else FENCELOCK_PORT and the like come into the environment.
+      # Otherwise Kubernetes adds its own FENCELOCK_* variables to the environment.
       enableServiceLinks: false
       automountServiceAccountToken: false
       # Time to hand leadership over.

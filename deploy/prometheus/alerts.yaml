@@ -136,7 +136,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A certificate of member {{ $labels.instance }} expires within 30 days, or has expired"
-          description: "Replace {{ $labels.file }} ({{ $labels.use }}), see the operations guide under Rotation. Once it has expired, connections fail."
+          description: "Replace {{ $labels.file }} ({{ $labels.use }}) as described in docs/operations.md#renew-certificates. Once it has expired, connections fail."
       - alert: FencelockLocksLost
         expr: sum by (job) (increase(fencelock_client_losses_total{cause!="claim"}[15m])) > 0
         labels: {severity: warning}

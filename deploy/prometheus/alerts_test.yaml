@@ -204,7 +204,7 @@ tests:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381", use: "peer", file: "/tls/tls.crt"}
             exp_annotations:
               summary: "A certificate of member a:2381 expires within 30 days, or has expired"
-              description: "Replace /tls/tls.crt (peer), see the operations guide under Rotation. Once it has expired, connections fail."
+              description: "Replace /tls/tls.crt (peer) as described in docs/operations.md#renew-certificates. Once it has expired, connections fail."
   - name: FencelockLocksStuck
     interval: 1m
     input_series:

@@ -19,7 +19,8 @@ import (
 type tree map[string]string
 
 // textExtensions are those of the files that can refer to a page.
-var textExtensions = []string{".md", ".go", ".yaml", ".yml", ".json", ".toml", ".py", ".js", ".mjs", ".ts", ".html", ".sql", ".sh"}
+var textExtensions = []string{".md", ".go", ".yaml", ".yml", ".json", ".toml", ".py", ".js", ".mjs", ".ts", ".html", ".sql", ".sh",
+	".service", ".timer", ".env"}
 
 func loadTree(t *testing.T) tree {
 	t.Helper()
@@ -59,6 +60,13 @@ func TestLinks(t *testing.T) {
 		{false, "a.go", "// See docs/b.md, and docs/b.md#twice."},
 		{true, "a.go", "// See docs/c.md."},
 		{true, "a.yaml", "runbook_url: " + repositoryURL + "docs/b.md#thrice"},
+		{false, "a.go", `// "Twice" in docs/b.md, or docs/b.md, "Twice". See "Own".` + "\n// # Own\n"},
+		{false, "docs/a.md", `See "Twice", or the guide under Twice. It runs under Linux, and says "Thrice".`},
+		{true, "a.go", `// "Thrice" in docs/b.md`},
+		{true, "a.go", `// docs/b.md, "Thrice"`},
+		{true, "docs/a.md", "# Thrice\n" + `"Thrice" in docs/b.md`},
+		{true, "docs/a.md", `See the section "Thrice".`},
+		{true, "a.yaml", "description: Replace it, see the operations guide under Rotation. Then restart."},
 	} {
 		files := tree{"docs": "", "docs/b.md": target, s.path: s.text}
 		if got := files.brokenLinks(); (len(got) > 0) != s.broken {
@@ -76,15 +84,28 @@ var (
 	mention     = regexp.MustCompile(`\bdocs/[\w-]+\.md(#[\w-]+)?`)
 	heading     = regexp.MustCompile(`(?m)^#+ (.*)`)
 	htmlAnchor  = regexp.MustCompile(`<a id="([^"]+)"`)
+	docHeading  = regexp.MustCompile(`(?m)^// # (.*)`)
+
+	// namedHeadings are the ways in which a text names a heading without linking to it.
+	namedHeadings = []*regexp.Regexp{
+		regexp.MustCompile(`"(?P<title>[A-Z][^"\n]*)" in (?P<page>docs/[\w-]+\.md)`),
+		regexp.MustCompile(`(?P<page>docs/[\w-]+\.md),? (?:under )?"(?P<title>[A-Z][^"\n]*)"`),
+		regexp.MustCompile(`\b(?:[Ss]ee|under|section|heading) "(?P<title>[A-Z][a-z][^"\n]*)"`),
+		regexp.MustCompile(`(?:guide|manual|\.md),? (?:under|section) (?P<title>[A-Z][\w ]*)`),
+	}
 )
 
-// brokenLinks checks the links of pages, and the pages that sources mention. It does not follow
-// links to other sites.
+// brokenLinks checks the links of pages, and the pages and headings that any file mentions. It does
+// not follow links to other sites.
 func (files tree) brokenLinks() (objections []string) {
 	anchorsOf := map[string][]string{}
 	for file, text := range files {
 		if path.Ext(file) == ".md" {
 			anchorsOf[file] = anchors(text)
+			anchorsOf[anyPage] = append(anchorsOf[anyPage], anchorsOf[file]...)
+		}
+		for _, match := range docHeading.FindAllStringSubmatch(text, -1) {
+			anchorsOf[anyPage] = append(anchorsOf[anyPage], strings.Map(anchorRune, match[1]))
 		}
 	}
 	for _, file := range slices.Sorted(maps.Keys(files)) {
@@ -97,8 +118,30 @@ func (files tree) brokenLinks() (objections []string) {
 				objections = append(objections, fmt.Sprintf("%s: %s has no heading #%s", file, name, anchor))
 			}
 		}
+		for _, title := range missingHeadings(files[file], anchorsOf) {
+			objections = append(objections, fmt.Sprintf("%s: there is no heading %q", file, title))
+		}
 	}
 	return objections
+}
+
+// anyPage is the key for the headings of all pages and package comments, for a text that does not name the page.
+const anyPage = ""
+
+// missingHeadings returns the headings that a text names and that do not exist.
+func missingHeadings(text string, anchorsOf map[string][]string) (missing []string) {
+	for _, pattern := range namedHeadings {
+		for _, match := range pattern.FindAllStringSubmatch(text, -1) {
+			title, page := match[pattern.SubexpIndex("title")], anyPage
+			if i := pattern.SubexpIndex("page"); i >= 0 {
+				page = match[i]
+			}
+			if !slices.Contains(anchorsOf[page], strings.Map(anchorRune, title)) {
+				missing = append(missing, title)
+			}
+		}
+	}
+	return missing
 }
 
 // targets returns what a file refers to, as paths from the top of the tree with optional anchors.

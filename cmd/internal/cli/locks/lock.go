@@ -168,7 +168,7 @@ progress. Both limits stop counting when COMMAND exits.
 If the output goes to a terminal, COMMAND keeps that terminal, and whatever appears there
 counts. Otherwise, it writes to a pipe, which fencelock copies without delay. Many programs
 hold back their output if it does not go to a terminal, as under cron, and then look silent
-while they work. Make them flush each line (python -u, stdbuf -oL, grep --line-buffered),
+while they work. Make them flush each line ("python -u", "stdbuf -oL", "grep --line-buffered"),
 or print progress on standard error.
 
 Without COMMAND, fencelock prints the sequencer, and holds the lock until standard input
