@@ -163,7 +163,8 @@ func (s *txnStream) receive(ctx context.Context) error {
 			return err
 		}
 		req, err := txnstream.ParseRequest(message.Value, admission.Unmarshal)
-		if err != nil {
+		unknown := errors.Is(err, txnstream.ErrUnknownForm) // from a newer client
+		if err != nil && !unknown {
 			return status.Error(codes.InvalidArgument, err.Error())
 		}
 		select {
@@ -172,6 +173,8 @@ func (s *txnStream) receive(ctx context.Context) error {
 			continue // to return would cancel what has begun; if the client has left, the next read fails
 		}
 		switch {
+		case unknown:
+			go s.send(txnstream.Answer{ID: req.ID, Err: err})
 		case req.Renewal != nil:
 			go s.answerRenewal(ctx, req)
 		case req.NewWork:

@@ -152,7 +152,6 @@ func TestMalformedMessageEndsItsStream(t *testing.T) {
 		want    codes.Code
 	}{
 		{"no bytes", nil, codes.InvalidArgument},
-		{"an unknown form", []byte{1, 0, 7}, codes.InvalidArgument},
 		{"half a step", step[:len(step)/2], codes.InvalidArgument},
 		{"a step and one more byte", slices.Concat(step, []byte{0}), codes.InvalidArgument},
 		{"a renewal without a lease", []byte{1, 0, 3}, codes.InvalidArgument},

@@ -258,6 +258,9 @@ func (s *txnStream) roundTrip(ctx context.Context, req txnstream.Request) (txnst
 			s.retire()
 			return txnstream.Answer{}, ErrUseCall
 		}
+		if errors.Is(answer.Err, txnstream.ErrUnknownForm) { // the member is older, but still serves the other forms
+			return txnstream.Answer{}, ErrUseCall
+		}
 		return answer, answer.Err
 	case <-ctx.Done():
 		s.retire()

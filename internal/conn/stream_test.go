@@ -17,7 +17,9 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
@@ -85,6 +87,46 @@ func TestCallersLoginKeepsARequestOffTheStream(t *testing.T) {
 	require.NoError(t, err)
 	if got := s.carried() - before; got > 0 {
 		t.Errorf("got %d requests on the stream, want none", got)
+	}
+}
+
+// futureStream gives every request a form that no member knows yet, as a client of a later version might.
+type futureStream struct{ grpc.ClientStream }
+
+func (s futureStream) SendMsg(m any) error {
+	message := m.(*wrapperspb.BytesValue).Value
+	_, idLength := protowire.ConsumeVarint(message)
+	message[idLength+1] = 99 // the form follows the ID and the class
+	return s.ClientStream.SendMsg(m)
+}
+
+// A member refuses only the request whose form it does not know. The client sends it as a call, and keeps the stream.
+func TestUnknownFormFallsBackToACall(t *testing.T) {
+	t.Parallel()
+	c := dialed(t, Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	s := awaitStream(t, c)
+	s.mu.Lock()
+	original := s.stream
+	s.stream = futureStream{original}
+	s.mu.Unlock()
+
+	if _, err := s.roundTrip(t.Context(), putOf("key", "").request()); !errors.Is(err, ErrUseCall) {
+		t.Fatalf("got %v, want %v", err, ErrUseCall)
+	}
+	before := s.carried()
+	_, err := c.Write(t.Context(), "put", putOf("key", "value"))
+	require.NoError(t, err)
+	read, err := c.Etcd.Get(t.Context(), "key")
+	require.NoError(t, err)
+	if len(read.Kvs) != 1 || s.carried() != before+1 {
+		t.Errorf("got %v after %d requests on the stream, want the key after one", read.Kvs, s.carried()-before)
+	}
+
+	s.mu.Lock()
+	s.stream = original
+	s.mu.Unlock()
+	if _, err := s.roundTrip(t.Context(), putOf("key", "").request()); err != nil {
+		t.Errorf("a known form on the same stream: got %v, want an answer", err)
 	}
 }
 

@@ -23,6 +23,9 @@
 //	                                                     1, a revision: see [Answer.Revision]
 //	                                                     2, a gRPC code, the text of the error
 //	                                                     3, a LeaseKeepAliveResponse
+//
+// A later version may add forms of requests, but must not change these. A member answers a form that it does not know
+// with [ErrUnknownForm], and the client sends that request as a call. Any other message that a member cannot parse ends the stream.
 package txnstream
 
 import (
@@ -59,6 +62,10 @@ const (
 
 var errMalformed = errors.New("malformed message on the stream of transactions")
 
+// ErrUnknownForm is a member's answer to a request whose form it does not know. The request has had no effect.
+// Clients recognize the error by its code and its text, so neither may change.
+var ErrUnknownForm = status.Error(codes.Unimplemented, "fencelock: unknown form of request on the stream; send it as a call")
+
 // Request is a transaction, in one of its two forms, or a renewal. One of its last three fields is set.
 type Request struct {
 	ID      uint64
@@ -83,6 +90,7 @@ func (r Request) Append(data []byte) []byte {
 }
 
 // ParseRequest parses a request. It calls unmarshal for a transaction in the full form.
+// If the error is [ErrUnknownForm], the request still has its ID.
 func ParseRequest(data []byte, unmarshal func([]byte, proto.Message) error) (Request, error) {
 	message := reader{rest: data}
 	r := Request{ID: message.number(), NewWork: message.number() != 0}
@@ -96,7 +104,7 @@ func ParseRequest(data []byte, unmarshal func([]byte, proto.Message) error) (Req
 	case form == renewal:
 		r.Renewal = &pb.LeaseKeepAliveRequest{ID: int64(message.number())}
 	default:
-		return r, errMalformed
+		return r, ErrUnknownForm
 	}
 	if message.malformed || len(message.rest) > 0 {
 		return r, errMalformed
