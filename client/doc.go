@@ -1,6 +1,7 @@
-// Package client takes locks in a fencelock cluster, or in any etcd cluster of version
-// 3.5 or later. It also reads and writes records behind these locks. A holder that has
-// been overtaken can neither read nor change them, so no update is lost.
+// Package client takes locks in a fencelock cluster, or in any etcd cluster of version 3.5
+// or later. It also reads and writes records that these locks protect. A holder that has
+// lost its lock to a newer holder can neither read nor change the records, so no update is
+// lost.
 //
 //	c, err := client.New(client.Config{Endpoints: []string{"127.0.0.1:2379"}})
 //	…
@@ -14,26 +15,28 @@
 //
 // # What to use
 //
-//	Do              run a function under a lock, with a fencing token; the usual call
-//	Lock, TryLock   take a lock that you release yourself, with Unlock
-//	Acquire         the same with options: shared, several together, labels, a value
-//	Update          read and change records behind a lock: safe, and the fastest way
-//	UpdateAll       the same for several locks in one commit, as in a transfer
-//	Semaphore       allow as many holders as its limit; they get no tokens
-//	Inspect, List   see who holds a lock and who waits for it
+//	Do              run a function under a lock, with a fencing token; start here
+//	Lock, TryLock   take a lock that you release yourself with Unlock
+//	Acquire         like Lock, with options: shared mode, several locks, labels, a value
+//	Update          read and change a lock's records; the fastest safe way to do so
+//	UpdateAll       like Update, for several locks in one commit, as in a transfer
+//	Semaphore       allow a limited number of holders, which get no tokens
+//	Inspect, List   see who holds a lock and who is waiting for it
 //	Break           take a lock away from its holder
 //
-// All these locks end with the process that holds them. Package hold has locks that outlast it.
-// Package recipe has scheduled jobs, elections, partitions and pools, and package history says who
-// held a lock in the past.
+// All of these locks are tied to the process that holds them. For locks that outlive a
+// process, see package hold. Package recipe provides scheduled jobs, leader election,
+// partitions and pools, and package history reports who held a lock in the past.
 //
 // # Sessions, claims, locks
 //
-// A [Session] is a lease in the cluster, its renewals, and a local deadline. A client
-// opens a session when it first needs one, and replaces it when it is lost. A claim is an
-// entry in a lock's queue: a key that is attached to the session's lease. Its create
-// revision never changes, and is the fencing token. The oldest claim in a queue holds the
-// lock, and a [Lock] stands for a claim that holds.
+// A [Session] consists of a lease in the cluster, which the client keeps renewing, and a
+// local deadline. A client opens a session when it first needs one, and opens a new one if
+// the session is lost.
+//
+// A claim is an entry in a lock's queue. It is stored as a key attached to the session's
+// lease. The key's create revision, which never changes, is the fencing token. The oldest
+// claim in the queue holds the lock, and a [Lock] represents such a claim.
 //
 //	              enqueue                    the claim ahead ends
 //	Lock(ctx) ───────────────▶ waiting ──────────────────────────▶ held ──▶ Unlock ──▶ ended
@@ -43,53 +46,60 @@
 //	ctx's error,        ctx's error, ErrLocked          lease or claim gone, or the deadline
 //	ErrUnavailable      claim broken: ErrLost           has passed: ended (ErrLost)
 //
-// A Lock that has ended stays ended. Locking again returns a new one, with a higher
-// token.
+// A Lock that has been released or lost never becomes valid again. Taking the lock again
+// returns a new Lock with a higher token.
 //
 // # How long a lock can be trusted
 //
-// A lock can be trusted until its session's deadline. This is the time at which the last
-// successful renewal was sent, plus the TTL, minus a margin of 10 % (at least 500 ms).
-// The client needs no network to notice that the deadline has passed:
-// Done is closed, Err returns [ErrLost], and every context returned by [Lock.Bind] is
-// cancelled. Err reads the clock itself, so it is right as soon as a paused process
-// continues.
+// A lock can be trusted until its session's deadline. The deadline is the time at which the
+// last successful renewal was sent, plus the TTL (time to live), minus a safety margin of
+// 10 % (at least 500 ms).
+//
+// The client does not need the network to notice that the deadline has passed. At that
+// point, Done is closed, Err returns [ErrLost], and every context returned by [Lock.Bind]
+// is canceled. Err reads the clock on each call, so its result is correct as soon as a
+// paused process resumes.
 //
 // # Guarantees
 //
-//   - A lock's tokens rise in the order in which it is acquired.
+//   - A lock's token increases each time the lock is acquired.
 //   - As long as clocks run at about the same rate, a holder learns that it has lost the
-//     lock before anyone else can get it. It notices within a second that its claim was
-//     broken or deleted, or within a third of its TTL if its member hangs at that time.
+//     lock before anyone else can get it. If its claim is broken or deleted, the holder
+//     notices within a second, or within a third of its TTL if the cluster member that it
+//     is connected to hangs at that moment.
 //   - Behind a fence (see [Lock.KV] and package fencing), an acknowledged write is never
-//     lost to an older holder, no matter what pauses, dies or is cut off.
-//   - Each write is applied once or not at all, no matter what is lost, late or repeated
-//     on the way. [ErrUncertain] means that the client does not know which.
-//   - Claims are served first come, first served. Goroutines of one session that want the
-//     same lock put their claims one after the other, so processes alternate. Users of etcd's own
-//     concurrency.Mutex and "etcdctl lock" wait in the same queue if they use the same prefix.
-//   - A call that is cancelled, times out or fails leaves no claim behind. If the claim
-//     cannot be removed at once, the session removes it later, at the latest when it
-//     ends.
+//     lost to an older holder, regardless of pauses, crashes and network partitions.
+//   - Each write is applied either once or not at all, even if messages are lost, delayed
+//     or duplicated. [ErrUncertain] means that the client does not know which happened.
+//   - Claims are served first come, first served. If several goroutines in one session want
+//     the same lock, they join the queue one at a time, so processes take turns. Users of
+//     etcd's concurrency.Mutex and "etcdctl lock" wait in the same queue if they use the
+//     same prefix.
+//   - A call that is canceled, times out or fails does not leave a claim behind. If the
+//     claim cannot be removed immediately, it is removed later, at the latest when the
+//     session ends.
 //
 // # What is not guaranteed
 //
-//   - Mutual exclusion outside a fence. A process can pause right after it has called
-//     Err, and write when it continues. No lock service can prevent that.
-//   - That a holder learns of it first if somebody else breaks its lock, deletes its claim
-//     or revokes its lease. Fences hold in all these cases.
-//   - Progress without a majority of the members.
-//   - That a dead holder's lock is free sooner than its TTL plus about a second, and a second more
-//     for every 1,000 sessions that end at the same time. A session starts over when the leader
-//     changes, so it can take up to TTL + election + TTL. (With a TTL above five minutes,
-//     fencelock's members keep the time that is left instead.)
-//   - New locks while the members are overloaded. Lock then waits, and TryLock returns
-//     [ErrUnavailable]. Renewals and releases go on.
+//   - There is no mutual exclusion without a fence. A process can pause right after calling
+//     Err, and write when it resumes. No lock service can prevent that.
+//   - If someone else breaks a lock, deletes its claim or revokes its lease, the next
+//     holder may start before the old holder finds out. Fences still work in all of these
+//     cases.
+//   - The cluster makes no progress without a majority of its members.
+//   - A dead holder's lock is not freed immediately. That can take the TTL plus about a
+//     second, and another second for every 1,000 sessions that expire at the same time. The
+//     TTL restarts when the cluster elects a new leader, so the wait can be as long as two
+//     TTLs plus the election. (If the TTL is longer than five minutes, fencelock's members
+//     preserve the remaining time instead.)
+//   - An overloaded cluster may not grant new locks. In that case, Lock waits and TryLock
+//     returns [ErrUnavailable]. Renewals and releases continue to work.
 //
 // # Goroutines
 //
-// A session runs a goroutine only while it has something to write. A client that has sessions runs
-// a few for all of them: to renew their leases, to watch the claims that they hold, and to follow
-// the leader. [Client.Close] ends them and waits for them. A long wait for a lock starts one for
-// its second watch, which ends with the wait.
+// A session runs a goroutine only while it has something to write. In addition, a client
+// with open sessions runs a few shared goroutines that renew the leases, watch the held
+// claims, and track the cluster's leader. [Client.Close] stops these goroutines and waits
+// for them to exit. A long wait for a lock starts one more goroutine for a second watch,
+// which exits when the wait is over.
 package client

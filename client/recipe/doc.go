@@ -1,11 +1,12 @@
-// Package recipe has the common jobs that are done with locks, as one call each.
+// Package recipe implements common locking patterns, each as a single call.
 //
-//	Once        run one tick of a scheduled job, in one of all the processes that try
+//	Once        run a scheduled job in only one of the processes that start it
 //	Lead        run a function whenever this process is the leader; see Leader and WatchLeader
-//	Partition   share a number of locks evenly with other workers
-//	LockAny     take whichever of some locks is free
+//	Partition   divide a set of partitions evenly among workers
+//	LockAny     take any free lock from a pool
 //
-// The recipes use the public API of package client, and return its errors. They add nothing to its guarantees:
-// a process that is paused can overlap its successor, and only a fence stops its writes. All of them work on
-// a plain etcd, too.
+// The recipes are built on the public API of package client, and they return its errors and
+// offer the same guarantees. In particular, a process that was paused can still be running
+// after its successor has started, and only a fence stops its writes. All recipes also work
+// with plain etcd.
 package recipe
