@@ -25,7 +25,7 @@ func (b *bench) rateTables() []table {
 	columns := []any{"workload", "service", "rate", "fencelock against it", "processor time per pair", "in the servers", "in the clients",
 		"allocations in the clients", "failed calls", "sessions lost", "other programs, of the machine"}
 	return []table{
-		{"Beside other locks", columns, []row{
+		{"Compared with other locks", columns, []row{
 			b.rateRow("lock and unlock, one caller", one, pair, all...),
 			b.rateRow("lock and UnlockAsync, one caller", one, pairAsync, all...),
 			b.rateRow("64 locks, one client", oneClient(64), pair, all...),

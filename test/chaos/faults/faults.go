@@ -104,7 +104,7 @@ func grouped(group string, takes, needs []string, kinds ...Kind) []Kind {
 	return kinds
 }
 
-// The bounds that costs are made of, from docs/operations.md, "When things go wrong".
+// The bounds that costs are made of.
 const (
 	// slack allows for a loaded machine. It is part of each cost.
 	slack = 3 * time.Second
