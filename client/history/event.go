@@ -22,7 +22,7 @@ var (
 	// ErrNotKept means that the members keep no history: they are plain etcd, or have it turned off.
 	ErrNotKept = archive.ErrNotKept
 
-	// ErrInvalidQuery means that a [Query] contradicts itself, or has a cursor that does not belong to it.
+	// ErrInvalidQuery means that a [Query] contradicts itself, names an unknown kind, or has a cursor from another query.
 	ErrInvalidQuery = errors.New("invalid query")
 )
 
@@ -46,6 +46,11 @@ const (
 	Gap      Kind = "gap"      // events between From and To may be missing
 	Progress Kind = "progress" // no change: [Follow] has come as far as the Cursor
 )
+
+// selectableKinds returns the kinds that a [Query] may ask for.
+func selectableKinds() []Kind {
+	return []Kind{Acquired, Released, Expired, Broken, Ended, Refused, Ran}
+}
 
 // Ends reports whether a claim is gone after an event of this kind.
 func (k Kind) Ends() bool { return wire.Kind(k).Ends() }

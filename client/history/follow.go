@@ -21,12 +21,13 @@ const positionFormat = "%x.%d.%d"
 // Follow yields the events of the query's Name or Prefix as they happen, each once and in the order of revisions.
 // It begins now or, if the query has the Cursor of an event, after that event. The other fields must be zero.
 //
-// The first event is of the kind Progress, and whatever happens after it is reported. So to keep track of who
-// holds, wait for it and then list the locks. Progress also follows each batch of events, and 15 s of silence.
-// Where no member that answers has a record, Follow yields a Gap and goes on; list the locks again then.
+// The first event has the kind Progress, and everything that happens after it is reported. To keep track of the
+// holders, wait for that event and then list the locks. Progress is also sent after each batch of events and after
+// 15 s of silence. If no reachable member recorded some period, Follow yields a Gap and continues. List the locks
+// again when that happens.
 //
-// Follow stays with one member, and turns to another when that fails, loses its quorum, or hangs for 3 s. Nothing
-// is buffered for a slow loop: it falls behind in the members' records. The user's rights are checked for each batch.
+// Follow reads from one member, and switches to another if that member fails, loses its quorum, or hangs for 3 s.
+// Events are not buffered: a slow loop simply falls behind. The user's permissions are checked for each batch.
 //
 // Follow runs until the loop exits or it yields an error. That is the error of ctx, or one of those of [Read]. It
 // is ErrUnavailable if no member with a quorum has answered for the client's request timeout; call Follow
@@ -90,8 +91,8 @@ func follow(ctx context.Context, c *core.Core, q Query, yield func(Event, error)
 
 // tailRequest checks the query, and returns the first request for it, and the cluster that its cursor is from.
 func (q Query) tailRequest(c *core.Core) (req wire.TailRequest, cluster uint64, err error) {
-	if !q.Since.IsZero() || !q.Until.IsZero() || q.Limit != 0 {
-		return req, 0, fmt.Errorf("%w: a period and a limit are only for reading", ErrInvalidQuery)
+	if !q.Since.IsZero() || !q.Until.IsZero() || q.Limit != 0 || len(q.Kinds) > 0 {
+		return req, 0, fmt.Errorf("%w: a period, kinds and a limit apply only to Read", ErrInvalidQuery)
 	}
 	if q.Cursor != "" {
 		_, err := fmt.Sscanf(q.Cursor, positionFormat, &cluster, &req.From.Revision, &req.From.Index)

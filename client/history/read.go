@@ -25,12 +25,16 @@ type Query struct {
 	Since time.Time // events after this time; zero: as far back as the history goes
 	Until time.Time // events up to this time; zero: now
 
-	// Limit is how many events to return, the newest ones; default 1,000. The events
-	// of one revision stay together, so there may be more.
+	// Kinds selects only the events of these kinds; by default, all are selected. The members apply this
+	// filter, so only matching events count toward the Limit. A filtered result names no holders.
+	Kinds []Kind
+
+	// Limit is how many of the newest events to return; default 1,000. Events that share a revision
+	// are never split, so the result may have a few more.
 	Limit int
 
-	// Cursor continues an earlier call. For Read it is the Next of a result for the same query, and selects
-	// the events before that result's. For Follow it is the Cursor of an event.
+	// Cursor continues an earlier call. For Read, pass the Next field of a result for the same query to get
+	// the events that precede that result. For Follow, pass the Cursor of an event.
 	Cursor string
 }
 
@@ -40,16 +44,16 @@ type Result struct {
 	// the limit has cut the answer, or the history does not go back that far.
 	Since time.Time
 
-	// Holders held at Since, in the order of names and tokens; their Kind is Held. If Since is in
-	// a gap, they held when the gap began. MoreHolders says that there were too many to name all.
+	// Holders are the claims that were held at Since, sorted by name and token. Their Kind is Held. If Since
+	// falls in a gap, they are the holders at the start of the gap. MoreHolders reports that the list is truncated.
 	Holders     []Event
 	MoreHolders bool
 
 	Events []Event // the oldest first; after a gap, those of the Kind Held say who held then
 
-	// Gaps are the periods, the oldest first, that no member which has answered has recorded. Claims may
-	// have been acquired, or have ended, in them. The last one reaches to the end of the period if no such
-	// member is in touch with a majority.
+	// Gaps are the periods that none of the responding members recorded, oldest first. Events from these
+	// periods may be missing. If none of those members is in touch with a majority, the last gap extends
+	// to the end of the query's period.
 	Gaps []Event
 
 	Unanswered []string // the names of the members that gave no answer; they may know more about the gaps
@@ -59,6 +63,9 @@ type Result struct {
 // Read returns the newest events of a period, and who held when it began. It asks all members, at the
 // client's endpoints and at the addresses that they advertise, and merges their answers. It needs no
 // quorum, except to log in. A member that hangs delays it by about a second.
+//
+// The members have no index. They search backward in time until they reach the limit, so a query for a rare
+// name or kind reads the whole period. Set Since to bound that work.
 //
 // The user must be allowed to read all the locks that the query selects. The error is ErrInvalidQuery,
 // ErrNotKept, the client's ErrInvalidName, ErrUnavailable or ErrClosed, or the cluster's refusal.
@@ -113,6 +120,14 @@ func (q Query) request(space keys.Space) (wire.Request, error) {
 		return wire.Request{}, err
 	}
 	req := wire.Request{Subject: subject, Since: q.Since.UTC(), Until: q.Until.UTC()}
+	for _, kind := range q.Kinds {
+		if !slices.Contains(selectableKinds(), kind) {
+			return req, fmt.Errorf("%w: cannot select events of the kind %.60q; want one of %v", ErrInvalidQuery, kind, selectableKinds())
+		}
+		if !slices.Contains(req.Kinds, wire.Kind(kind)) {
+			req.Kinds = append(req.Kinds, wire.Kind(kind))
+		}
+	}
 	if q.Cursor != "" {
 		var milliseconds int64
 		if _, err := fmt.Sscanf(q.Cursor, cursorFormat, &req.Through, &milliseconds); err != nil || req.Through <= 0 {

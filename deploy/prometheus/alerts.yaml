@@ -101,7 +101,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "Somebody has broken a lock, or its holder has given it up at a limit"
-          description: "fencelock history says which, who did it and why. Make sure that the former holder has stopped."
+          description: "Run 'fencelock history --event broken' to see which lock was broken, by whom and why. Make sure that the former holder has stopped."
       - alert: FencelockHistoryStalled
         expr: fencelock_history_lag_seconds > 30
         for: 1m

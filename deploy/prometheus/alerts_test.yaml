@@ -264,7 +264,7 @@ tests:
           - exp_labels: {severity: "info", job: "fencelock"}
             exp_annotations:
               summary: "Somebody has broken a lock, or its holder has given it up at a limit"
-              description: "fencelock history says which, who did it and why. Make sure that the former holder has stopped."
+              description: "Run 'fencelock history --event broken' to see which lock was broken, by whom and why. Make sure that the former holder has stopped."
       - {alertname: FencelockLockBroken, eval_time: 30m, exp_alerts: []}
   - name: FencelockHistoryStalled
     interval: 1m

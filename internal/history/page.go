@@ -26,6 +26,10 @@ type Request struct {
 	Until time.Time `json:"until,omitzero"` // zero: now
 	Limit int       `json:"limit"`          // 1 to MaxPage; the events of a revision stay together
 
+	// Kinds, if not empty, selects only events of these kinds. The page then names no holders, because
+	// finding them would mean decoding all other events too.
+	Kinds []Kind `json:"kinds,omitempty"`
+
 	// Through, if set, is the revision at which the period ends. Until then only says when that was.
 	Through int64 `json:"through,omitempty,string"`
 }

@@ -267,7 +267,10 @@ func TestFollowEndsWithItsRights(t *testing.T) {
 func TestFollowEnds(t *testing.T) {
 	members, ctx := start(t, 1, nil), t.Context()
 	c := connect(t, client.Config{}, members.Endpoints()...)
-	for _, q := range []history.Query{{Cursor: "x"}, {Cursor: "1.2.0"}, {Limit: 1}, {Since: time.Now()}, {Name: "a", Prefix: "b"}} {
+	for _, q := range []history.Query{
+		{Cursor: "x"}, {Cursor: "1.2.0"}, {Limit: 1}, {Kinds: []history.Kind{history.Broken}},
+		{Since: time.Now()}, {Name: "a", Prefix: "b"},
+	} {
 		for _, err := range history.Follow(ctx, c, q) {
 			if !errors.Is(err, history.ErrInvalidQuery) {
 				t.Fatalf("%+v: got %v, want ErrInvalidQuery", q, err)

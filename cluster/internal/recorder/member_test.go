@@ -331,6 +331,7 @@ func TestSizeLimitAndPages(t *testing.T) {
 	}
 	q := history.Query{Prefix: "busy/"}
 	whole := must(history.Read(t.Context(), c, q))(t).Events
+	wantFiltered(t, c, q, whole)
 	var paged []history.Event
 	for q.Limit = 7; ; {
 		page := must(history.Read(t.Context(), c, q))(t)
@@ -389,5 +390,26 @@ func TestHungMemberIsLeftOut(t *testing.T) {
 	h := await(t, c, history.Query{}, "acquired a ann")
 	if took := time.Since(began); !slices.Contains(h.Unanswered, "m2") || took >= time.Minute {
 		t.Errorf("got no answer from %q after %v, want m2 among them before the request timeout", h.Unanswered, took)
+	}
+}
+
+// wantFiltered reads only the grants of a query, in small pages, and compares them with all of its events.
+func wantFiltered(t *testing.T, c *client.Client, q history.Query, all []history.Event) {
+	t.Helper()
+	q.Kinds, q.Limit = []history.Kind{history.Acquired}, 7
+	var got []history.Event
+	for {
+		page := must(history.Read(t.Context(), c, q))(t)
+		if len(page.Holders) > 0 || page.Next != "" && len(page.Events) != q.Limit {
+			t.Fatalf("got %d holders and %d events, want none and %d", len(page.Holders), len(page.Events), q.Limit)
+		}
+		got = slices.Concat(page.Events, got)
+		if q.Cursor = page.Next; q.Cursor == "" {
+			break
+		}
+	}
+	want := slices.DeleteFunc(slices.Clone(all), func(e history.Event) bool { return e.Kind != history.Acquired })
+	if !slices.Equal(got, want) {
+		t.Errorf("got the grants %v, want %v", got, want)
 	}
 }

@@ -16,7 +16,11 @@ import (
 const (
 	// A page is cut once this many bytes of segments have been searched, or decoded: about 0.2 s of work.
 	maxSearched = 128 << 20
-	maxDecoded  = 8 << 20
+
+	maxKinds   = 64 // in a request, since each line is compared with all of them
+	maxDecoded = 8 << 20
+
+	maxKinds = 64 // in a request, since each line is compared with all of them
 )
 
 // selection says which lines a reader wants.
@@ -25,6 +29,7 @@ type selection struct {
 	through      int64  // the last revision
 	recorded     int64  // lines beyond this revision may be half written
 
+	kinds []history.Kind           // if empty, all kinds
 	mark  []byte                   // occurs in the line of each wanted event
 	wants func(history.Event) bool // decides about those lines
 }
@@ -43,6 +48,7 @@ func selectAll() selection {
 func selectFor(req history.Request, visible func(history.Event) bool) selection {
 	s := selectAll()
 	s.since, s.wants = appendTime(nil, req.Since), visible
+	s.kinds = req.Kinds
 	if req.Through > 0 {
 		s.through = req.Through
 	} else if !req.Until.IsZero() {
@@ -54,6 +60,12 @@ func selectFor(req history.Request, visible func(history.Event) bool) selection 
 		s.mark = bytes.TrimSuffix(appendJSON(s.mark, req.Prefix), []byte{'"'})
 	}
 	return s
+}
+
+// mayWant reports whether a line is worth decoding.
+func (s *selection) mayWant(l line) bool {
+	isKind := func(kind history.Kind) bool { return string(kind) == string(l.kind) }
+	return (len(s.kinds) == 0 || slices.ContainsFunc(s.kinds, isKind)) && bytes.Contains(l.text, s.mark)
 }
 
 // part is what one segment has of a selection.
@@ -87,7 +99,7 @@ func scan(text []byte, s selection) part {
 			break
 		}
 		var e *history.Event // most lines need none
-		wanted := bytes.Contains(text, s.mark)
+		wanted := s.mayWant(l)
 		if wanted {
 			p.decoded += len(text)
 			e = new(history.Event)
@@ -151,6 +163,9 @@ func read(ctx context.Context, dir string, req history.Request, s selection, liv
 
 	var oldest part
 	oldestHolders := func() []history.Event {
+		if len(s.kinds) > 0 { // the skipped events have changed the holders
+			return nil
+		}
 		list := oldest.holders.sorted()
 		if len(list) > history.MaxPage {
 			list, page.MoreHolders = list[:history.MaxPage], true

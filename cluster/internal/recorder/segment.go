@@ -165,6 +165,7 @@ type line struct {
 	text     []byte
 	time     []byte // in timeLayout, which sorts as text
 	revision int64
+	kind     []byte
 	held     bool
 	late     bool
 }
@@ -178,6 +179,7 @@ func parseLine(text []byte) (l line, ok bool) {
 	l.text, l.time = text, rest[:len(timeLayout)]
 	digits, rest, _ := bytes.Cut(bytes.TrimPrefix(rest[len(timeLayout):], []byte(`","revision":"`)), []byte{'"'})
 	kind, rest, _ := bytes.Cut(bytes.TrimPrefix(rest, []byte(`,"kind":"`)), []byte{'"'})
+	l.kind = kind
 	l.held, l.late = string(kind) == string(history.Held), bytes.HasPrefix(rest, []byte(`,"late":true`))
 	revision, err := strconv.ParseInt(string(digits), 10, 64)
 	l.revision = revision

@@ -65,6 +65,9 @@ func DelayCompaction(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next
 
 func (r *Recorder) serveRead(ctx context.Context, req history.Request) (history.Page, error) {
 	req.Limit = min(max(req.Limit, 1), history.MaxPage)
+	if len(req.Kinds) > maxKinds {
+		return history.Page{}, status.Error(codes.InvalidArgument, "too many kinds of events")
+	}
 	user := admission.User(ctx)
 	visible, err := r.authorize(&user, req.Subject)
 	if err != nil {

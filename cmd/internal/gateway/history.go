@@ -10,25 +10,27 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
 )
 
-const historyDescription = "The newest events of the period, the oldest of them first. To find out who held at some time, " +
-	"pass it as both since and until. Writes that other fences have refused are not recorded."
+const historyDescription = "Returns the newest events of the period, in chronological order. If the response has next, " +
+	"it covers only the time after its since. To find out who held a lock at some time, pass that time as both since and until. " +
+	"Writes refused by other fences are not recorded."
 
 type historyInput struct {
-	Name   string    `query:"name" doc:"Only the lock, and the semaphore, with this name."`
-	Prefix string    `query:"prefix" doc:"Only those whose names begin with this prefix."`
-	Since  time.Time `query:"since" doc:"Events after this time, in RFC 3339. Default: as far back as the history goes."`
-	Until  time.Time `query:"until" doc:"Events up to this time. Default: now."`
-	Limit  int       `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"Events per page; more if they share a revision."`
-	Before string    `query:"before" maxLength:"64" doc:"Cursor: the next value of the previous page."`
+	Name   string         `query:"name" doc:"Only the lock or semaphore with this name."`
+	Prefix string         `query:"prefix" doc:"Only locks and semaphores whose names begin with this prefix."`
+	Kinds  []history.Kind `query:"kind" doc:"Only these kinds of events, as in broken,expired. The limit counts only matching events."`
+	Since  time.Time      `query:"since" doc:"Events after this time, in RFC 3339. Default: as far back as the history goes."`
+	Until  time.Time      `query:"until" doc:"Events up to this time. Default: now."`
+	Limit  int            `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"Events per page. A page may have more, since events that share a revision stay together."`
+	Before string         `query:"before" maxLength:"64" doc:"Cursor: the next value of the previous page."`
 }
 
 type historyPage struct {
-	Since       time.Time       `json:"since,omitzero" doc:"The beginning of the period that this page describes."`
-	Holders     []history.Event `json:"holders" doc:"Who held at since or, if that is in a gap, when the gap began."`
+	Since       time.Time       `json:"since,omitzero" doc:"The start of the period that this page covers."`
+	Holders     []history.Event `json:"holders" doc:"The holders at since, or at the start of the gap that since falls in. Empty with kind."`
 	MoreHolders bool            `json:"more_holders,omitempty" doc:"There were more than 10,000 holders."`
 	Events      []history.Event `json:"events" doc:"Kinds: acquired, released, expired, broken, ended, refused and ran; held for who held after a gap."`
-	Gaps        []history.Event `json:"gaps" doc:"Periods of which events may be missing."`
-	Unanswered  []string        `json:"unanswered" doc:"The members that gave no answer. They may know more about the gaps."`
+	Gaps        []history.Event `json:"gaps" doc:"Periods from which events may be missing."`
+	Unanswered  []string        `json:"unanswered" doc:"The members that did not respond. They may have events from the gaps."`
 	Note        string          `json:"note,omitempty" doc:"Present if the unanswered members were not asked: why, and what to do."`
 	Next        string          `json:"next,omitempty" doc:"The cursor for the page with the earlier events. Absent on the last page."`
 }
@@ -37,7 +39,7 @@ type historyOutput struct{ Body historyPage }
 
 func (a *API) history(ctx context.Context, in *historyInput) (*historyOutput, error) {
 	h, err := history.Read(ctx, a.client, history.Query{
-		Name: in.Name, Prefix: in.Prefix, Since: in.Since, Until: in.Until, Limit: in.Limit, Cursor: in.Before,
+		Name: in.Name, Prefix: in.Prefix, Kinds: in.Kinds, Since: in.Since, Until: in.Until, Limit: in.Limit, Cursor: in.Before,
 	})
 	if err != nil {
 		return nil, historyProblem(err)

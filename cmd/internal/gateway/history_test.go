@@ -41,6 +41,13 @@ func TestHistory(t *testing.T) {
 		t.Errorf("got %+v, want the grant of %s on the last page", page, token)
 	}
 
+	a.take("other", "ttl=60")
+	read("kind=expired,broken&limit=1")
+	if len(page.Events) != 1 || page.Events[0].Kind != history.Broken || len(page.Holders) != 0 || page.Next != "" {
+		t.Errorf("got %+v, want only the break", page)
+	}
+
+	a.want(400, "GET /v1/history?kind=break", "")
 	a.want(400, "GET /v1/history?before=x", "")
 	a.want(400, "GET /v1/history?name=a&prefix=b", "")
 	a.want(400, "GET /v1/history?name=a//b", "")

@@ -25,6 +25,7 @@ import (
 // historyFlags are the flags of "history".
 type historyFlags struct {
 	since, until, at string
+	events           []string
 	limit            int
 }
 
@@ -34,23 +35,30 @@ func NewHistoryCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "history [NAME | PREFIX/]",
 		Short: "Show who held a lock, and who broke it",
-		Long: `Show the history of a lock or semaphore, of all whose names begin with PREFIX/, or
-of all. Members keep it for 30 days by default, and it needs no quorum.
+		Long: `Show the history of one lock or semaphore, of those whose names begin with PREFIX/,
+or of all of them. Members keep the history for 30 days by default. Reading it does
+not require a quorum, except to log in.
 
-  acquired   the owner holds the lock from then on
-  released   by the owner, or by anybody with its sequencer
-  expired    its TTL ran out, or somebody revoked its lease
-  broken     somebody took it away; the line says who and why
-  ended      it is gone: another tool deleted it, or the store was full
+  acquired   the owner was granted the lock
+  released   the owner released it, or someone else did with its sequencer
+  expired    its TTL ran out, or someone revoked its lease
+  broken     someone broke it; the line shows who and why
+  ended      another tool deleted it, or it ended while the store was full
   refused    fencelock's store refused a write with this token
-  ran        a run of a scheduled job is over; the line has its tick and outcome
+  ran        a run of a scheduled job finished; the line shows tick and outcome
 
-Only "broken" says who did it. The name on every line is that of the lock's owner.
+Only the newest --limit events are shown, which on a busy cluster may cover just a
+few seconds. To find a rare event such as a break, use --event: the limit then
+counts only the matching events.
 
-A TIME is "2026-12-25 14:05", "14:05" or "2026-12-25" in this machine's time zone,
-RFC 3339, or a time ago such as 90m or 3d. With "-o json" each event is an object on
-a line of its own.`,
+OWNER is the name that the lock's holder chose for itself. If the cluster has users,
+USER is the authenticated user who acquired, released or broke the lock.
+
+A TIME can be "2026-12-25 14:05", "14:05" or "2026-12-25" in this machine's time
+zone, an RFC 3339 timestamp, or a time ago such as 90m or 3d. With "-o json", each
+event is printed as one object per line.`,
 		Example: `  fencelock history billing
+  fencelock history --event broken --since 24h
   fencelock history billing --at "2026-12-25 14:05"
   fencelock history orders/ --since 2h -o json`,
 		Args: app.Args(0, 1, "at most NAME or PREFIX/"),
@@ -64,6 +72,9 @@ a line of its own.`,
 				if errors.Is(err, rpctypes.ErrPermissionDenied) && q.Name == "" {
 					return fmt.Errorf("%w: this user may not read the history of %s; give its prefix, as in: fencelock history orders/",
 						rpctypes.ErrPermissionDenied, historyResult{query: q}.subject())
+				}
+				if errors.Is(err, history.ErrInvalidQuery) {
+					return app.Usagef(cmd, "%v", err)
 				}
 				if err != nil {
 					return err
@@ -79,7 +90,8 @@ a line of its own.`,
 	}
 	cmd.Flags().StringVar(&flags.since, "since", "", "show only what happened after this `TIME`")
 	cmd.Flags().StringVar(&flags.until, "until", "", "show only what happened up to this `TIME`")
-	cmd.Flags().StringVar(&flags.at, "at", "", "show who held at this `TIME`")
+	cmd.Flags().StringVar(&flags.at, "at", "", "show who held the lock at this `TIME`")
+	cmd.Flags().StringSliceVar(&flags.events, "event", nil, "show only these `KINDS` of events, such as broken,expired")
 	cmd.Flags().IntVar(&flags.limit, "limit", 100, "show the newest `N` events")
 	return cmd
 }
@@ -89,6 +101,9 @@ func (f historyFlags) query(subject string, now time.Time) (q history.Query, err
 	q.Limit, q.Name = f.limit, subject
 	if strings.HasSuffix(subject, "/") {
 		q.Name, q.Prefix = "", subject
+	}
+	for _, kind := range f.events {
+		q.Kinds = append(q.Kinds, history.Kind(kind))
 	}
 	var at time.Time
 	var errs [3]error
@@ -100,8 +115,8 @@ func (f historyFlags) query(subject string, now time.Time) (q history.Query, err
 		return q, err
 	case f.limit < 1:
 		return q, fmt.Errorf("--limit %d: want at least 1", f.limit)
-	case f.at != "" && (f.since != "" || f.until != ""):
-		return q, errors.New("--at cannot be used with --since or --until")
+	case f.at != "" && (f.since != "" || f.until != "" || len(f.events) > 0):
+		return q, errors.New("--at cannot be used with --since, --until or --event")
 	case f.at != "":
 		q.Since, q.Until = at, at
 	case f.until != "" && q.Until.Before(q.Since):
@@ -181,7 +196,7 @@ func (r historyResult) Table(w io.Writer) {
 	}
 	if slices.ContainsFunc(r.Events, func(e history.Event) bool { return e.Late }) ||
 		instant && slices.ContainsFunc(r.Holders, func(e history.Event) bool { return e.AcquiredLate }) {
-		output.Row(w, `"<" marks what happened at some time before: the members saw it only later.`)
+		output.Row(w, `"<" means at or before that time: the members recorded the event late.`)
 	}
 	if !instant {
 		output.Row(w, "Writes refused by other fences (SQL, Redis, files, services) are not recorded.")
@@ -191,15 +206,33 @@ func (r historyResult) Table(w io.Writer) {
 // omissions returns a sentence for each reason, besides gaps, why the result may not be all there is.
 func (r historyResult) omissions() (notes []string) {
 	if len(r.Unanswered) > 0 {
-		notes = append(notes, "No answer from "+output.Visible(strings.Join(r.Unanswered, ", "))+"; this is what the other members know.")
+		notes = append(notes, "No answer from "+output.Visible(strings.Join(r.Unanswered, ", "))+"; showing what the other members recorded.")
 	}
 	if r.Next != "" {
-		notes = append(notes, "There are earlier events: raise --limit, or set --until.")
+		notes = append(notes, r.limitNote())
 	}
 	if r.MoreHolders {
-		notes = append(notes, "There are more holders: give a longer prefix.")
+		notes = append(notes, "Not all holders are shown. Use a longer prefix to see the rest.")
 	}
 	return notes
+}
+
+// limitNote says which period a result covers that the limit has cut, and how to see more.
+func (r historyResult) limitNote() string {
+	note := fmt.Sprintf("Stopped at --limit %d, so this only goes back to %s. ", r.query.Limit, r.format(r.Since, zonedLayout))
+	if len(r.query.Kinds) > 0 {
+		return note + "To see earlier events, raise --limit or set --until."
+	}
+	return note + "To see earlier events, raise --limit, set --until, or filter them, as in --event broken."
+}
+
+// kinds names the kinds of events that were asked for, each in quotes.
+func (r historyResult) kinds() string {
+	var names []string
+	for _, kind := range r.query.Kinds {
+		names = append(names, strconv.Quote(string(kind)))
+	}
+	return strings.Join(names, " or ")
 }
 
 // subject names the locks that were asked for.
@@ -224,7 +257,7 @@ func (r historyResult) writeHolders(w io.Writer) {
 		return
 	case len(r.Gaps) > 0:
 		output.Row(w, fmt.Sprintf("The holders of %s at %s are not known.", r.subject(), at))
-		output.Row(w, "These held before the gap:")
+		output.Row(w, "These were the holders before the gap:")
 	case len(r.Holders) == 0 && r.query.Name != "":
 		output.Row(w, fmt.Sprintf("Nobody held %s at %s.", r.subject(), at))
 		return
@@ -236,7 +269,7 @@ func (r historyResult) writeHolders(w io.Writer) {
 	}
 	output.Row(w, "")
 	row := r.rowWriter(w, r.Holders)
-	row(nil, "LOCK", "TOKEN", "OWNER", "MODE", "ACQUIRED")
+	row(nil, "LOCK", "TOKEN", "OWNER", "USER", "MODE", "ACQUIRED")
 	for _, h := range r.Holders {
 		acquired := "?"
 		if !h.Acquired.IsZero() {
@@ -245,7 +278,7 @@ func (r historyResult) writeHolders(w io.Writer) {
 		if h.AcquiredLate {
 			acquired = "<" + acquired
 		}
-		row(nil, output.Visible(h.Lock), h.Token.String(), output.VisibleOr(h.Owner, "?"), h.Mode, acquired)
+		row(nil, output.Visible(h.Lock), h.Token.String(), output.VisibleOr(h.Owner, "?"), output.Visible(h.User), h.Mode, acquired)
 	}
 }
 
@@ -255,10 +288,14 @@ func (r historyResult) writeEvents(w io.Writer) {
 	for i := range r.Holders {
 		events[i].Time = r.Since
 	}
+	what, only := "events", ""
+	if len(r.query.Kinds) > 0 {
+		what, only = r.kinds()+" events", ", only "+r.kinds()+" events"
+	}
 	if len(events) == 0 {
-		output.Row(w, fmt.Sprintf("No events of %s are recorded%s.", r.subject(), r.period()))
+		output.Row(w, fmt.Sprintf("The history of %s has no %s%s.", r.subject(), what, r.period()))
 		if r.query.Name != "" {
-			output.Row(w, fmt.Sprintf("For the locks below that name, ask for %s/", r.subject()))
+			output.Row(w, fmt.Sprintf("To see the locks under that name, add a slash: %s/", r.subject()))
 		}
 		return
 	}
@@ -272,11 +309,11 @@ func (r historyResult) writeEvents(w io.Writer) {
 	if r.format(first, "MST") != r.format(last, "MST") {
 		layout += " MST"
 	}
-	output.Row(w, fmt.Sprintf("History of %s %s:", r.subject(), title))
+	output.Row(w, fmt.Sprintf("History of %s %s%s:", r.subject(), title, only))
 	output.Row(w, "")
 
 	row := r.rowWriter(w, events)
-	row([]string{"TIME", "EVENT"}, "LOCK", "TOKEN", "OWNER", "MODE", output.Optional("HELD FOR"))
+	row([]string{"TIME", "EVENT"}, "LOCK", "TOKEN", "OWNER", "USER", "MODE", output.Optional("HELD FOR"))
 	for _, e := range events {
 		at, held := r.format(e.Time, layout), ""
 		switch {
@@ -289,7 +326,8 @@ func (r historyResult) writeEvents(w io.Writer) {
 		if note := eventNote(e); note != "" {
 			rest = append(rest, note)
 		}
-		row([]string{at, string(e.Kind)}, output.Visible(e.Lock), e.Token.String(), output.VisibleOr(e.Owner, "?"), e.Mode, rest...)
+		owner, user := output.VisibleOr(e.Owner, "?"), output.Visible(e.User)
+		row([]string{at, string(e.Kind)}, output.Visible(e.Lock), e.Token.String(), owner, user, e.Mode, rest...)
 	}
 }
 
@@ -304,15 +342,22 @@ func (r historyResult) period() (text string) {
 	return text
 }
 
-// rowWriter returns a function that writes a row about a claim. It leaves out the lock if only one was asked
-// for, and the mode if all events are about exclusive claims.
-func (r historyResult) rowWriter(w io.Writer, events []history.Event) func(before []string, lock, token, owner, mode string, after ...string) {
+// rowFunc writes a row about a claim, between other cells.
+type rowFunc func(before []string, lock, token, owner, user, mode string, after ...string)
+
+// rowWriter returns a rowFunc that leaves out the columns that the events do not need: the lock if only one was
+// asked for, the user if no event has one, and the mode if all claims are exclusive.
+func (r historyResult) rowWriter(w io.Writer, events []history.Event) rowFunc {
+	users := slices.ContainsFunc(events, func(e history.Event) bool { return e.User != "" })
 	modes := slices.ContainsFunc(events, func(e history.Event) bool { return e.Mode != "" && e.Mode != string(keys.Exclusive) })
-	return func(cells []string, lock, token, owner, mode string, after ...string) {
+	return func(cells []string, lock, token, owner, user, mode string, after ...string) {
 		if r.query.Name == "" {
 			cells = append(cells, lock)
 		}
 		cells = append(cells, token, owner)
+		if users {
+			cells = append(cells, user)
+		}
 		if modes {
 			cells = append(cells, mode)
 		}

@@ -18,6 +18,7 @@ import (
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/remote"
+	"github.com/fencelock/fencelock/internal/test/busy"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -79,7 +80,7 @@ func TestHistoryOfAnIncident(t *testing.T) {
 	newcomer := clitest.At(members.Endpoint(members.Join()))
 
 	awaitHistory(t, newcomer, `(?m)acquired +`+token+` +worker-1\n`+
-		`.* broken +`+token+` +worker-1 .*user alice \(laptop\): "hangs since 02:00"\n`+
+		`.* broken +`+token+` +worker-1 +alice .*user alice \(laptop\): "hangs since 02:00"\n`+
 		`.* acquired +\d+ +worker-2\n`+
 		`.* refused +`+token+` +worker-1\n\n[^!]*$`, "shop/billing")
 	awaitHistory(t, newcomer, `^Holders of shop/billing at .*\n\n.*\n`+token+` +worker-1 +20.*\n$`, "shop/billing", "--at", hanging)
@@ -95,10 +96,43 @@ func TestHistoryOfAnIncident(t *testing.T) {
 	}
 }
 
+// Thousands of newer events push a break beyond the limit. The output says so, and --event finds the break.
+func TestHistoryFindsABreakOnABusyCluster(t *testing.T) {
+	t.Parallel()
+	members := clustertest.Start(t, 1)
+	caller, c := clitest.At(members.Endpoints()...), clitest.NewClient(t, members.Endpoints())
+	held, err := c.Lock(t.Context(), "billing")
+	require.NoError(t, err)
+	require.NoError(t, c.Break(t.Context(), client.Claim{Lock: "billing", Token: held.Token()}, "it hangs"))
+	busy.Locks(t, members.Client(t), "orders")
+
+	const cut = `Stopped at --limit 100, so this only goes back to 20\d\d-.*--event broken`
+	if shown := awaitHistory(t, caller, cut, "--since", "10m"); strings.Contains(shown, "it hangs") {
+		t.Fatal("the break is among the newest events")
+	}
+	if notes := caller.Run("history", "-o", "json").Stderr; !regexp.MustCompile(cut).MatchString(notes) {
+		t.Errorf("got %q with JSON, want %q", notes, cut)
+	}
+	awaitHistory(t, caller, `only "broken" events:\n\nTIME.*\n.* broken +billing .*"it hangs"\n\n[^!]*$`, "--event", "broken")
+	awaitHistory(t, caller, `^The history of all locks has no "expired" or "refused" events`, "--event", "expired,refused")
+	caller.Run("history", "--event", "break").Want(t, app.ExitUsage, "want one of")
+	caller.Run("history", "--event", "broken", "--at", "1m").Want(t, app.ExitUsage, "--at cannot be used")
+}
+
+func TestWatchNamesTheUser(t *testing.T) {
+	for _, kind := range []history.Kind{history.Acquired, history.Released, history.Broken} {
+		line := eventLine(history.Event{Kind: kind, Lock: "a", User: "alice"}, output.Screen{})
+		if strings.Count(line, "by user alice") != 1 {
+			t.Errorf("got %q, want it to name alice once", line)
+		}
+	}
+}
+
 func TestHistoryAt80Columns(t *testing.T) {
 	at := func(minute int) time.Time { return time.Date(2026, 12, 25, 13, minute, 0, 0, time.UTC) }
 	const token = 1798261091234567
 	holder := history.Event{Kind: history.Held, Lock: "billing", Mode: "exclusive", Token: token, Owner: "ci-runner-7:4242", Acquired: at(-120)}
+	holder.User = "ci"
 	broken := holder
 	broken.Kind, broken.Time, broken.User, broken.By, broken.Reason = history.Broken, at(5), "alice", "laptop:77", "hangs since noon"
 	period := historyResult{zone: time.FixedZone("CET", 3600), query: history.Query{Name: "billing", Since: at(0)}, Result: history.Result{
@@ -107,7 +141,7 @@ func TestHistoryAt80Columns(t *testing.T) {
 		Events: []history.Event{
 			broken,
 			{Time: at(9), Late: true, Kind: history.Acquired, Lock: "billing", Mode: "exclusive", Token: token + 4, Owner: "ci-runner-9:17"},
-			{Time: at(11), Kind: history.Released, Token: token + 4, Owner: "ci-runner-9:17", Acquired: at(9), AcquiredLate: true},
+			{Time: at(11), Kind: history.Released, Token: token + 4, Owner: "ci-runner-9:17", User: "root", Acquired: at(9), AcquiredLate: true},
 		},
 		Gaps:       []history.Event{{From: at(6), To: at(8)}},
 		Unanswered: []string{"m2"},
@@ -120,27 +154,27 @@ func TestHistoryAt80Columns(t *testing.T) {
 	for want, result := range map[string]historyResult{
 		`History of billing on 2026-12-25 (CET):
 
-TIME       EVENT     TOKEN             OWNER             HELD FOR
-14:00:00   held      1798261091234567  ci-runner-7:4242  2h0m0s
-14:05:00   broken    1798261091234567  ci-runner-7:4242  2h5m0s
+TIME       EVENT     TOKEN             OWNER             USER   HELD FOR
+14:00:00   held      1798261091234567  ci-runner-7:4242  ci     2h0m0s
+14:05:00   broken    1798261091234567  ci-runner-7:4242  alice  2h5m0s
   broken by user alice (laptop:77): "hangs since noon"
 <14:09:00  acquired  1798261091234571  ci-runner-9:17
-14:11:00   released  1798261091234571  ci-runner-9:17    >2m0s
+14:11:00   released  1798261091234571  ci-runner-9:17    root   >2m0s
 
 ! No record from 2026-12-25 14:06:00 to 2026-12-25 14:08:00.
-! No answer from m2; this is what the other members know.
-"<" marks what happened at some time before: the members saw it only later.
+! No answer from m2; showing what the other members recorded.
+"<" means at or before that time: the members recorded the event late.
 Writes refused by other fences (SQL, Redis, files, services) are not recorded.
 `: period,
 		`The holders of all locks at 2026-12-25 14:07:00 CET are not known.
-These held before the gap:
+These were the holders before the gap:
 
-LOCK      TOKEN              OWNER              ACQUIRED
-billing   1798261091234567   ci-runner-7:4242   <2026-12-25 12:00:00
+LOCK      TOKEN              OWNER              USER   ACQUIRED
+billing   1798261091234567   ci-runner-7:4242   ci     <2026-12-25 12:00:00
 
 ! No record from 2026-12-25 14:06:00 to 2026-12-25 14:08:00.
-! No answer from m2; this is what the other members know.
-"<" marks what happened at some time before: the members saw it only later.
+! No answer from m2; showing what the other members recorded.
+"<" means at or before that time: the members recorded the event late.
 `: instant,
 	} {
 		var rows strings.Builder

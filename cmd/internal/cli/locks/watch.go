@@ -24,13 +24,16 @@ func NewWatchCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "watch [PREFIX]",
 		Short: "Follow the history: show events as they happen",
-		Long: `Show the events of all locks and semaphores, or of those whose names begin with PREFIX,
-until interrupted. They are the events of "fencelock history", which explains them.
+		Long: `Show events as they happen, until interrupted. By default the command follows all
+locks and semaphores. With PREFIX, it follows those whose names begin with PREFIX.
+See "fencelock history --help" for the kinds of events. If the cluster has users,
+a line also names the user who acquired, released or broke the lock.
 
-If a member fails, the command continues on another, and it waits through an outage. A line
-"gap" says that events may be missing. A plain etcd has no history, and so no events.
+If a member fails, the command switches to another one. If the whole cluster is
+unavailable, it keeps retrying. A "gap" line means that events may be missing.
+Plain etcd keeps no history, so this command does not work with it.
 
-With "-o json" each event is an object on a line of its own.`,
+With "-o json", each event is printed as one object per line.`,
 		Args: app.Args(0, 1, "at most PREFIX"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			prefix := strings.Join(args, "")
@@ -88,11 +91,14 @@ func eventLine(e history.Event, on output.Screen) string {
 	if e.Mode != "" && e.Mode != string(keys.Exclusive) {
 		parts = append(parts, e.Mode)
 	}
+	if e.User != "" && e.Kind != history.Broken { // the note of a break names its user
+		parts = append(parts, "by user "+output.Visible(e.User))
+	}
 	if note := eventNote(e); note != "" {
 		parts = append(parts, note)
 	}
 	if e.Late {
-		parts = append(parts, "(seen late)")
+		parts = append(parts, "(recorded late)")
 	}
 	return output.Wrap(strings.Join(parts, "  "), on.Width, len(layout)+2)
 }

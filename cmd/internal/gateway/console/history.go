@@ -24,6 +24,8 @@ const (
 	maxHistoryAge = 2 * time.Minute
 
 	maxHistoryReads = 4 // at a time, for all viewers together
+
+	maxCounted = 10_000 // the most unusual events that a page reads to count them
 )
 
 // past is what an open page has last read of the history.
@@ -62,23 +64,34 @@ func (c *Console) readHistory(ctx context.Context, p *past, q history.Query, tim
 // known reports whether the history has been read.
 func (p *past) known() bool { return !p.at.IsZero() }
 
+// whole returns the events of the given kinds in the query's whole period, possibly among others. The viewer's
+// past must already have the result of the query. The members are asked again only if that is just one page of many.
+func (c *Console) whole(v *viewer, q history.Query, kinds []history.Kind, timeout time.Duration) *past {
+	if v.past.Next == "" && q.Cursor == "" {
+		return &v.past
+	}
+	q.Kinds, q.Cursor, q.Limit = kinds, "", maxCounted
+	c.readHistory(v.Context(), &v.search, q, timeout)
+	return &v.search
+}
+
 // fault says why the history is missing, old or incomplete, or returns "".
 func (p *past) fault(now time.Time) string {
 	switch {
 	case errors.Is(p.err, history.ErrNotKept):
-		return "The members keep no history: they are plain etcd, or have it turned off."
+		return "The members keep no history: they run plain etcd, or the history is turned off."
 	case errors.Is(p.err, rpctypes.ErrPermissionDenied):
 		return "Your roles do not allow you to read this history."
 	case errors.Is(p.err, history.ErrInvalidQuery):
-		return "This address is not valid: fill in the form again."
+		return "This URL is not valid. Submit the form again."
 	case !p.known():
 		return "The history could not be read in time. If the members are up, try a shorter period."
 	case p.err != nil:
-		return "The history could not be read again. This is as of " + clock(p.at, now) + "."
+		return "The history could not be refreshed. It is shown as of " + clock(p.at, now) + "."
 	case len(p.Unanswered) > 0 && len(p.Gaps) > 0 && p.ownOnly:
 		return auth.OwnHistoryOnly
 	case len(p.Unanswered) > 0 && len(p.Gaps) > 0:
-		return strings.Join(p.Unanswered, " and ") + " did not answer, and may know more about the gaps."
+		return strings.Join(p.Unanswered, " and ") + " did not answer and may have the missing events."
 	}
 	return ""
 }
@@ -114,6 +127,7 @@ func isPermit(e history.Event) bool { return e.Mode == string(keys.Permit) }
 type eventList struct {
 	Rows      []eventRow // the newest first
 	More      int        // the number of earlier events that are not shown
+	Begins    string     // the time that the rows go back to, if a limit has cut off earlier events
 	ShowLocks bool
 	Fault     string
 }
@@ -149,9 +163,14 @@ func (p *past) list(keep func(history.Event) bool, limit int, now time.Time) eve
 			list.Rows = append(list.Rows, rowOf(e, now))
 		}
 	}
-	if list.More == 0 {
-		addGapsAfter(time.Time{})
+	if list.More > 0 {
+		list.Begins = list.Rows[len(list.Rows)-1].Time
+		return list
 	}
+	if p.Next != "" {
+		list.Begins = clock(p.Since, now)
+	}
+	addGapsAfter(time.Time{})
 	return list
 }
 
@@ -177,7 +196,16 @@ func rowOf(e history.Event, now time.Time) eventRow {
 	}
 	switch e.Kind {
 	case history.Held, history.Acquired:
-		details = append(details, map[keys.Mode]string{keys.Shared: "shared", keys.Permit: "a permit"}[keys.Mode(e.Mode)])
+		if mode, ok := map[keys.Mode]string{keys.Shared: "shared", keys.Permit: "a permit"}[keys.Mode(e.Mode)]; ok {
+			details = append(details, mode)
+		}
+		if e.User != "" {
+			details = append(details, "acquired by user "+keys.BreakValue{User: e.User}.Who())
+		}
+	case history.Released:
+		if e.User != "" {
+			details = append(details, "released by user "+keys.BreakValue{User: e.User}.Who())
+		}
 	case history.Broken:
 		if e.Waiting {
 			details = append(details, "still waiting")
@@ -185,14 +213,14 @@ func rowOf(e history.Event, now time.Time) eventRow {
 		row.By = breaker(e)
 		details = append(details, "broken by "+row.By)
 	case history.Expired:
-		details = append(details, "its session ended")
+		details = append(details, "its lease ran out or was revoked")
 	case history.Ended:
-		details = append(details, "the store does not show how")
+		details = append(details, "the cause was not recorded")
 	case history.Ran:
 		details = append(details, "tick "+e.Tick.Format(time.RFC3339), e.Outcome)
 	case history.Refused:
 		row.Owner = cmp.Or(e.Owner, "unknown")
-		details = append(details, "a late write to fencelock’s store")
+		details = append(details, "a write to fencelock’s store with a stale token")
 	}
 	row.Detail = strings.Join(details, ", ")
 	return row
@@ -214,15 +242,16 @@ func breaker(e history.Event) string {
 	case e.By != "":
 		return "client " + keys.BreakValue{By: e.By}.Who()
 	}
-	return "somebody who left no record"
+	return "an unidentified client"
 }
 
 // Label returns the kind of the event as a capitalized word.
 func (r eventRow) Label() string { return capitalize(string(r.Kind)) }
 
 // Warn reports whether the event is one that should not happen.
-func (r eventRow) Warn() bool { return unusual(r.Kind) }
+func (r eventRow) Warn() bool { return slices.Contains(unusualKinds(), r.Kind) }
 
-func unusual(kind history.Kind) bool {
-	return kind == history.Broken || kind == history.Expired || kind == history.Refused
+// unusualKinds returns the kinds of events that should not happen.
+func unusualKinds() []history.Kind {
+	return []history.Kind{history.Broken, history.Expired, history.Refused}
 }

@@ -3,6 +3,8 @@ package console
 import (
 	"bufio"
 	"cmp"
+	"context"
+	"errors"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -12,7 +14,9 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history"
+	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/test/busy"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -86,7 +90,7 @@ func TestGaps(t *testing.T) {
 	}}
 	s := &snapshot{at: now, read: now}
 	p := &lockPage{lock: s.find("a", false)}
-	p.listEvents(read)
+	p.listEvents(read, read)
 
 	var got []string
 	for _, row := range p.Events.Rows {
@@ -129,8 +133,89 @@ func TestHoldersOfAMomentSortByNumber(t *testing.T) {
 
 func TestHistoryPageRefusesNonsense(t *testing.T) {
 	s := newConsole(t, client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
-	await(t, s, "/history?at=yesterday", "Pick a moment in the past")
-	await(t, s, "/history?at=9999-01-01T00:00", "Pick a moment in the past")
+	await(t, s, "/history?at=yesterday", "Pick a time in the past")
+	await(t, s, "/history?at=9999-01-01T00:00", "Pick a time in the past")
 	await(t, s, "/history?of=a//b", "is empty")
-	await(t, s, "/history?cursor=x", "This address is not valid")
+	await(t, s, "/history?cursor=x", "This URL is not valid")
+}
+
+// breakLock takes a lock and breaks it.
+func breakLock(t *testing.T, c *client.Client, name string) {
+	t.Helper()
+	held, err := c.Lock(t.Context(), name)
+	require.NoError(t, err)
+	require.NoError(t, c.Break(t.Context(), client.Claim{Lock: name, Token: held.Token()}, "it hangs"))
+}
+
+// Thousands of newer events do not hide a break.
+func TestHeadlineCountsTheWholePeriod(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	s := newConsole(t, client.Config{Endpoints: cluster.Endpoints()})
+	breakLock(t, s.client, "billing")
+	busy.Locks(t, cluster.Client(t), "billing")
+
+	page := await(t, s, "/history", "Earlier events")
+	if want := "<h1>1 break in the last 24 hours."; !strings.Contains(page, want) {
+		_, headline, _ := strings.Cut(page, "<h1>")
+		t.Fatalf("got the headline %.150s, want %s", headline, want)
+	}
+	await(t, s, "/history", "This page goes back only to")
+	await(t, s, "/history?show=breaks", "it hangs")
+	await(t, s, "/history?show=breaks&of=busy/", "<h1>No breaks in the last 24 hours.")
+	page = await(t, s, "/lock?name=billing", "The latest events, back to")
+	if !strings.Contains(page, "it hangs") {
+		t.Errorf("the lock's page does not show its last break: %s", page)
+	}
+}
+
+func TestHeadlineSaysWhatItCovers(t *testing.T) {
+	now := time.Date(2026, 12, 25, 14, 30, 0, 0, time.UTC)
+	earlier := now.Add(-time.Minute)
+	const none = "No breaks, expiries or refused writes "
+	expiries := []history.Event{{Kind: history.Expired}, {Kind: history.Expired}}
+	for want, read := range map[string]past{
+		none + "in the last hour.":                                     {at: now},
+		none + "in the hour before 14:29:00.":                          {at: earlier},
+		none + "since 14:29:00.":                                       {at: now, Result: history.Result{Gaps: []history.Event{{To: earlier}}}},
+		none + "on record in the last hour, but the record has 1 gap.": {at: now, Result: history.Result{Gaps: []history.Event{{From: earlier}}}},
+		"2 expiries since 14:29:00.":                                   {at: now, Result: history.Result{Since: earlier, Events: expiries, Next: "more"}},
+		"The events of the last hour could not be counted in time.":    {},
+	} {
+		var page historyPage
+		page.describePeriod(&read, unusualKinds(), option{Name: "hour"}, now)
+		if page.Headline != want {
+			t.Errorf("got %q, want %q", page.Headline, want)
+		}
+	}
+}
+
+func TestRunIsListed(t *testing.T) {
+	t.Parallel()
+	s := newConsole(t, client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	failure := errors.New("no paper")
+	job := recipe.Job{Name: "report", Tick: time.Date(2026, 1, 5, 2, 0, 0, 0, time.UTC)}
+	_, err := recipe.Once(t.Context(), s.client, job, func(context.Context, *client.Lock) error { return failure })
+	if !errors.Is(err, failure) {
+		t.Fatalf("got %v, want %v", err, failure)
+	}
+	for _, path := range []string{"/history", "/lock?name=report"} {
+		page := await(t, s, path, `<td class="kind">Ran`)
+		if want := "tick 2026-01-05T02:00:00Z, failed: <q>no paper</q>"; !strings.Contains(page, want) {
+			t.Errorf("%s does not say %q: %s", path, want, page)
+		}
+	}
+}
+
+func TestRowsNameTheUser(t *testing.T) {
+	for want, e := range map[string]history.Event{
+		"acquired by user ann":         {Kind: history.Acquired, User: "ann"},
+		"shared, acquired by user ann": {Kind: history.Held, Mode: "shared", User: "ann"},
+		"released by user root":        {Kind: history.Released, User: "root"},
+		"":                             {Kind: history.Acquired},
+	} {
+		if got := rowOf(e, time.Now()).Detail; got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
 }

@@ -17,8 +17,8 @@ import (
 // historyTimeout limits each of the page's two reads. Together with maxAge it stays below the 40 s of script.js.
 const historyTimeout = 8 * time.Second
 
-// maxFiltered is how many events are read to find those of some kinds.
-const maxFiltered = 10_000
+// maxCountAge is how old a count may be for the headline to call its period "the last" hours or days.
+const maxCountAge = 5 * time.Second
 
 // historyPage is the data for the page about the past of a lock or a prefix.
 type historyPage struct {
@@ -82,12 +82,12 @@ func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 	}
 	q.Cursor = v.FormValue("cursor")
 	q.Limit = maxRows
-	keep := func(history.Event) bool { return true }
+	counted := unusualKinds()
+	if show.Value == "breaks" {
+		counted = []history.Kind{history.Broken}
+	}
 	if show.Value != "" {
-		q.Limit = maxFiltered // members do not filter by kind
-		keep = func(e history.Event) bool {
-			return e.Kind == history.Broken || show.Value != "breaks" && unusual(e.Kind)
-		}
+		q.Kinds = counted
 	}
 	c.readHistory(v.Context(), &v.past, q, historyTimeout)
 	if auth.NeedsLogin(v.past.err) {
@@ -99,17 +99,21 @@ func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 	}
 
 	p.Read = true
-	p.Events = v.past.list(keep, 2*maxRows, s.at) // the events of a revision may exceed the query's limit
+	all := func(history.Event) bool { return true }
+	p.Events = v.past.list(all, 2*maxRows, s.at) // the events of a revision may exceed the query's limit
 	p.Events.ShowLocks = q.Name == ""
 	if v.past.Next != "" {
 		earlier := v.URL.Query()
 		earlier.Set("cursor", v.past.Next)
 		p.Earlier = Path + "/history?" + earlier.Encode()
 	}
-	if p.At != "" && v.moment.known() {
+	switch {
+	case p.At == "":
+		p.describePeriod(c.whole(v, q, counted, historyTimeout), counted, period, s.at)
+	case v.moment.known():
 		p.describeMoment(&v.moment, q, s.at)
-	} else {
-		p.describePeriod(&v.past, q, period, s.at)
+	default:
+		p.Headline = "The holders at " + clock(q.Until, s.at) + " could not be read."
 	}
 	return nil
 }
@@ -130,7 +134,7 @@ func (p *historyPage) query(period option) (history.Query, error) {
 			q.Until, err = time.ParseInLocation("2006-01-02T15:04", p.At, time.Local)
 		}
 		if err != nil || q.Until.Year() < 1970 || q.Until.After(time.Now()) {
-			return q, errors.New("pick a moment in the past, or none")
+			return q, errors.New("pick a time in the past, or leave the field empty")
 		}
 	}
 	length, _ := time.ParseDuration(period.Value) // one of the page's own options
@@ -155,9 +159,9 @@ func (p *historyPage) describeMoment(moment *past, q history.Query, now time.Tim
 	at := "At " + clock(q.Until, now) + ", "
 	switch n := len(moment.Holders); {
 	case len(moment.Gaps) > 0:
-		p.Headline = "Nothing is recorded about " + clock(q.Until, now) + "."
+		p.Headline = "The holders at " + clock(q.Until, now) + " are not known."
 		if n > 0 {
-			p.Subline = "These held when the gap began."
+			p.Subline = "The record has a gap. These were the holders when it began."
 		}
 	case moment.MoreHolders:
 		p.Headline = at + "there were more than " + thousands(n) + " holders."
@@ -178,41 +182,62 @@ func below(prefix string) string {
 	if prefix == "" {
 		return ""
 	}
-	return " below " + prefix
+	return " under " + prefix
 }
 
-// describePeriod counts the events that should not happen, and says for which time that count holds.
-func (p *historyPage) describePeriod(read *past, q history.Query, period option, now time.Time) {
+// describePeriod counts the events of some kinds. The headline names the period only if the count covers all of it.
+func (p *historyPage) describePeriod(read *past, kinds []history.Kind, period option, now time.Time) {
+	if !read.known() {
+		p.Headline = "The events of the last " + period.Name + " could not be counted in time."
+		p.Subline = "Try a shorter period."
+		return
+	}
+	covered := "in the last " + period.Name
+	until := ""
+	if now.Sub(read.at) > maxCountAge {
+		covered = "in the " + period.Name + " before " + clock(read.at, now)
+		until = ", as of " + clock(read.at, now)
+	}
+	gaps := read.Gaps
+	switch {
+	case read.Next != "":
+		covered = "since " + clock(read.Since, now) + until
+		p.Subline = "There are too many to count further back."
+	case len(gaps) > 0 && gaps[0].From.IsZero():
+		covered = "since " + clock(gaps[0].To, now) + until
+		p.Subline = "Nothing is recorded before that."
+		gaps = gaps[1:]
+	}
+	if len(gaps) > 0 {
+		covered = "on record " + covered + ", but the record has " + count(len(gaps), "gap", "gaps")
+	}
+	p.Headline = summarize(read.Events, kinds) + " " + covered + "."
+}
+
+// summarize counts the events of some unusual kinds, as in "1 break, 2 expiries" or "No breaks".
+func summarize(events []history.Event, kinds []history.Kind) string {
+	nouns := map[history.Kind]struct{ one, many string }{
+		history.Broken:  {"break", "breaks"},
+		history.Expired: {"expiry", "expiries"},
+		history.Refused: {"refused write", "refused writes"},
+	}
 	counts := map[history.Kind]int{}
-	for _, e := range read.Events {
+	for _, e := range events {
 		counts[e.Kind]++
 	}
-	var found []string
-	for _, k := range []struct {
-		kind      history.Kind
-		one, many string
-	}{
-		{history.Broken, "break", "breaks"},
-		{history.Expired, "expiry", "expiries"},
-		{history.Refused, "refused write", "refused writes"},
-	} {
-		if n := counts[k.kind]; n > 0 {
-			found = append(found, count(n, k.one, k.many))
+	var found, absent []string
+	for _, kind := range kinds {
+		if n := counts[kind]; n > 0 {
+			found = append(found, count(n, nouns[kind].one, nouns[kind].many))
+		} else {
+			absent = append(absent, nouns[kind].many)
 		}
 	}
-	summary := cmp.Or(strings.Join(found, ", "), "No recorded break, expiry or refused write")
-	if n := len(read.Gaps); n == 1 && read.Gaps[0].From.IsZero() {
-		p.Subline = "The record begins at " + clock(read.Gaps[0].To, now) + "."
-	} else if n > 0 {
-		p.Subline = "The record has gaps."
+	switch last := len(absent) - 1; {
+	case len(found) > 0:
+		return strings.Join(found, ", ")
+	case last > 0:
+		return "No " + strings.Join(absent[:last], ", ") + " or " + absent[last]
 	}
-	switch {
-	case read.Next != "" || q.Cursor != "":
-		p.Headline = summary + " among " + count(len(read.Events), "event", "events") + "."
-		p.Subline = "They go back to " + clock(read.Since, now) + ". " + p.Subline
-	case p.At != "":
-		p.Headline = summary + " in the " + period.Name + " before " + clock(q.Until, now) + "."
-	default:
-		p.Headline = summary + " in the last " + period.Name + "."
-	}
+	return "No " + absent[0]
 }

@@ -67,6 +67,8 @@ func (c *Console) lockPage(v *viewer, s *snapshot, f *frame) error {
 		ShowAll:  v.FormValue("all") != "",
 		MayBreak: c.mayBreak(v.Request),
 	}
+	q := history.Query{Name: name, Since: s.at.Add(-lockHistory)}
+	breaks := &v.search
 	if !s.silent() {
 		if err := c.readStore(v.Context(), p); auth.Refused(err) {
 			return err
@@ -74,9 +76,10 @@ func (c *Console) lockPage(v *viewer, s *snapshot, f *frame) error {
 			p.Fence = "Unknown: " + err.Error()
 		}
 		p.ReadOnly = len(p.Holders) > 0 && !s.outage && c.readOnly(v.Context(), name, p.Semaphore)
-		c.readHistory(v.Context(), &v.past, history.Query{Name: name, Since: s.at.Add(-lockHistory)}, requestTimeout)
+		c.readHistory(v.Context(), &v.past, q, requestTimeout)
+		breaks = c.whole(v, q, []history.Kind{history.Broken}, requestTimeout)
 	}
-	p.listEvents(&v.past)
+	p.listEvents(&v.past, breaks)
 	p.listClaims()
 	p.HeldFor = v.past.heldSoFar(p.Holder().Token, s.at)
 	chosen := func(h diagnose.Claim) bool { return h.Token.String() == v.FormValue("break") }
@@ -149,11 +152,14 @@ func (c *Console) lastRun(ctx context.Context, p *lockPage, record []byte) *diag
 }
 
 // listEvents lists the latest events, and finds the latest break even if it is not among them.
-func (p *lockPage) listEvents(read *past) {
+func (p *lockPage) listEvents(read, breaks *past) {
 	own := func(e history.Event) bool { return isPermit(e) == p.Semaphore }
 	p.Recorded = read.known()
 	p.Events = read.list(own, shownEvents, p.snapshot.at)
-	for _, e := range slices.Backward(read.Events) {
+	if p.Events.Fault == "" && breaks.err != nil {
+		p.Events.Fault = "The search for earlier breaks did not finish in time."
+	}
+	for _, e := range slices.Backward(slices.Concat(breaks.Events, read.Events)) {
 		if own(e) && e.Kind == history.Broken && !e.Waiting {
 			p.LastBreak = new(rowOf(e, p.snapshot.at))
 			break

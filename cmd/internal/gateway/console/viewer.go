@@ -27,6 +27,7 @@ type viewer struct {
 
 	// Unlike snapshots, the history is read for each viewer, with its own rights.
 	past   past // of the period that the page shows
+	search past // the unusual events of that period, if past does not cover all of it
 	moment past // at its end, if the viewer has picked one
 }
 

@@ -1,0 +1,31 @@
+// Package busy fills a cluster's history the way a busy cluster does, but in a few requests.
+package busy
+
+import (
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+// Locks acquires and ends 2,000 shared claims on a lock, which adds 4,000 events to the history.
+func Locks(t *testing.T, etcd *clientv3.Client, name string) {
+	t.Helper()
+	const transactions, claimsEach = 20, 100
+	space, err := keys.NewSpace("")
+	require.NoError(t, err)
+	for range transactions {
+		var puts, deletes []clientv3.Op
+		for i := range claimsEach {
+			key := space.Claim(name, 1, i+1)
+			puts = append(puts, clientv3.OpPut(key, keys.ClaimValue{Owner: "worker", Mode: keys.Shared}.Encode()))
+			deletes = append(deletes, clientv3.OpDelete(key))
+		}
+		for _, ops := range [][]clientv3.Op{puts, deletes} {
+			_, err := etcd.Txn(t.Context()).Then(ops...).Commit()
+			require.NoError(t, err)
+		}
+	}
+}
