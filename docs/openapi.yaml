@@ -248,14 +248,14 @@ components:
             - array
             - "null"
         gaps:
-          description: Periods of which events may be missing.
+          description: Periods from which events may be missing.
           items:
             $ref: "#/components/schemas/Event"
           type:
             - array
             - "null"
         holders:
-          description: Who held at since or, if that is in a gap, when the gap began.
+          description: The holders at since, or at the start of the gap that since falls in. Empty with kind.
           items:
             $ref: "#/components/schemas/Event"
           type:
@@ -271,11 +271,11 @@ components:
           description: "Present if the unanswered members were not asked: why, and what to do."
           type: string
         since:
-          description: The beginning of the period that this page describes.
+          description: The start of the period that this page covers.
           format: date-time
           type: string
         unanswered:
-          description: The members that gave no answer. They may know more about the gaps.
+          description: The members that did not respond. They may have events from the gaps.
           items:
             type: string
           type:
@@ -752,23 +752,34 @@ paths:
       summary: Follow the history as server-sent events
   /v1/history:
     get:
-      description: The newest events of the period, the oldest of them first. To find out who held at some time, pass it as both since and until. Writes that other fences have refused are not recorded.
+      description: Returns the newest events of the period, in chronological order. If the response has next, it covers only the time after its since. To find out who held a lock at some time, pass that time as both since and until. Writes refused by other fences are not recorded.
       operationId: history
       parameters:
-        - description: Only the lock, and the semaphore, with this name.
+        - description: Only the lock or semaphore with this name.
           explode: false
           in: query
           name: name
           schema:
-            description: Only the lock, and the semaphore, with this name.
+            description: Only the lock or semaphore with this name.
             type: string
-        - description: Only those whose names begin with this prefix.
+        - description: Only locks and semaphores whose names begin with this prefix.
           explode: false
           in: query
           name: prefix
           schema:
-            description: Only those whose names begin with this prefix.
+            description: Only locks and semaphores whose names begin with this prefix.
             type: string
+        - description: Only these kinds of events, as in broken,expired. The limit counts only matching events.
+          explode: false
+          in: query
+          name: kind
+          schema:
+            description: Only these kinds of events, as in broken,expired. The limit counts only matching events.
+            items:
+              type: string
+            type:
+              - array
+              - "null"
         - description: "Events after this time, in RFC 3339. Default: as far back as the history goes."
           explode: false
           in: query
@@ -785,13 +796,13 @@ paths:
             description: "Events up to this time. Default: now."
             format: date-time
             type: string
-        - description: Events per page; more if they share a revision.
+        - description: Events per page. A page may have more, since events that share a revision stay together.
           explode: false
           in: query
           name: limit
           schema:
             default: 100
-            description: Events per page; more if they share a revision.
+            description: Events per page. A page may have more, since events that share a revision stay together.
             format: int64
             maximum: 1000
             minimum: 1

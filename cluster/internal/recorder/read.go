@@ -16,9 +16,7 @@ import (
 const (
 	// A page is cut once this many bytes of segments have been searched, or decoded: about 0.2 s of work.
 	maxSearched = 128 << 20
-
-	maxKinds   = 64 // in a request, since each line is compared with all of them
-	maxDecoded = 8 << 20
+	maxDecoded  = 8 << 20
 
 	maxKinds = 64 // in a request, since each line is compared with all of them
 )

@@ -2,6 +2,7 @@
 package busy
 
 import (
+	"fmt"
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -10,8 +11,8 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// Locks acquires and ends 2,000 shared claims on a lock, which adds 4,000 events to the history.
-func Locks(t *testing.T, etcd *clientv3.Client, name string) {
+// Locks acquires and ends 2,000 claims on locks under "busy/", which adds 4,000 events to the history.
+func Locks(t *testing.T, etcd *clientv3.Client) {
 	t.Helper()
 	const transactions, claimsEach = 20, 100
 	space, err := keys.NewSpace("")
@@ -19,8 +20,8 @@ func Locks(t *testing.T, etcd *clientv3.Client, name string) {
 	for range transactions {
 		var puts, deletes []clientv3.Op
 		for i := range claimsEach {
-			key := space.Claim(name, 1, i+1)
-			puts = append(puts, clientv3.OpPut(key, keys.ClaimValue{Owner: "worker", Mode: keys.Shared}.Encode()))
+			key := space.Claim(fmt.Sprint("busy/", i), 1, 1)
+			puts = append(puts, clientv3.OpPut(key, keys.ClaimValue{Owner: "worker", Mode: keys.Exclusive}.Encode()))
 			deletes = append(deletes, clientv3.OpDelete(key))
 		}
 		for _, ops := range [][]clientv3.Op{puts, deletes} {

@@ -278,7 +278,7 @@ func (r historyResult) writeHolders(w io.Writer) {
 		if h.AcquiredLate {
 			acquired = "<" + acquired
 		}
-		row(nil, output.Visible(h.Lock), h.Token.String(), output.VisibleOr(h.Owner, "?"), output.Visible(h.User), h.Mode, acquired)
+		row(nil, output.Visible(h.Lock), h.Token.String(), output.VisibleOr(h.Owner, "?"), output.VisibleOr(h.User, "-"), h.Mode, acquired)
 	}
 }
 
@@ -326,7 +326,7 @@ func (r historyResult) writeEvents(w io.Writer) {
 		if note := eventNote(e); note != "" {
 			rest = append(rest, note)
 		}
-		owner, user := output.VisibleOr(e.Owner, "?"), output.Visible(e.User)
+		owner, user := output.VisibleOr(e.Owner, "?"), output.VisibleOr(e.User, "-")
 		row([]string{at, string(e.Kind)}, output.Visible(e.Lock), e.Token.String(), owner, user, e.Mode, rest...)
 	}
 }

@@ -79,10 +79,10 @@ func TestHistoryOfAnIncident(t *testing.T) {
 	require.NoError(t, err)
 	newcomer := clitest.At(members.Endpoint(members.Join()))
 
-	awaitHistory(t, newcomer, `(?m)acquired +`+token+` +worker-1\n`+
+	awaitHistory(t, newcomer, `(?m)acquired +`+token+` +worker-1 +-\n`+
 		`.* broken +`+token+` +worker-1 +alice .*user alice \(laptop\): "hangs since 02:00"\n`+
-		`.* acquired +\d+ +worker-2\n`+
-		`.* refused +`+token+` +worker-1\n\n[^!]*$`, "shop/billing")
+		`.* acquired +\d+ +worker-2 +-\n`+
+		`.* refused +`+token+` +worker-1 +-\n\n[^!]*$`, "shop/billing")
 	awaitHistory(t, newcomer, `^Holders of shop/billing at .*\n\n.*\n`+token+` +worker-1 +20.*\n$`, "shop/billing", "--at", hanging)
 
 	var kinds []string
@@ -104,7 +104,7 @@ func TestHistoryFindsABreakOnABusyCluster(t *testing.T) {
 	held, err := c.Lock(t.Context(), "billing")
 	require.NoError(t, err)
 	require.NoError(t, c.Break(t.Context(), client.Claim{Lock: "billing", Token: held.Token()}, "it hangs"))
-	busy.Locks(t, members.Client(t), "orders")
+	busy.Locks(t, members.Client(t))
 
 	const cut = `Stopped at --limit 100, so this only goes back to 20\d\d-.*--event broken`
 	if shown := awaitHistory(t, caller, cut, "--since", "10m"); strings.Contains(shown, "it hangs") {
@@ -158,7 +158,7 @@ TIME       EVENT     TOKEN             OWNER             USER   HELD FOR
 14:00:00   held      1798261091234567  ci-runner-7:4242  ci     2h0m0s
 14:05:00   broken    1798261091234567  ci-runner-7:4242  alice  2h5m0s
   broken by user alice (laptop:77): "hangs since noon"
-<14:09:00  acquired  1798261091234571  ci-runner-9:17
+<14:09:00  acquired  1798261091234571  ci-runner-9:17    -
 14:11:00   released  1798261091234571  ci-runner-9:17    root   >2m0s
 
 ! No record from 2026-12-25 14:06:00 to 2026-12-25 14:08:00.

@@ -153,7 +153,12 @@ func TestHeadlineCountsTheWholePeriod(t *testing.T) {
 	cluster := clustertest.Start(t, 1)
 	s := newConsole(t, client.Config{Endpoints: cluster.Endpoints()})
 	breakLock(t, s.client, "billing")
-	busy.Locks(t, cluster.Client(t), "billing")
+	for range maxRows/2 + 1 { // more events than the lock's own page reads
+		held, err := s.client.Lock(t.Context(), "billing")
+		require.NoError(t, err)
+		require.NoError(t, held.Unlock(t.Context()))
+	}
+	busy.Locks(t, cluster.Client(t))
 
 	page := await(t, s, "/history", "Earlier events")
 	if want := "<h1>1 break in the last 24 hours."; !strings.Contains(page, want) {

@@ -67,7 +67,7 @@ func (c *Console) lockPage(v *viewer, s *snapshot, f *frame) error {
 		ShowAll:  v.FormValue("all") != "",
 		MayBreak: c.mayBreak(v.Request),
 	}
-	q := history.Query{Name: name, Since: s.at.Add(-lockHistory)}
+	q := history.Query{Name: name, Since: s.at.Add(-lockHistory), Limit: maxRows}
 	breaks := &v.search
 	if !s.silent() {
 		if err := c.readStore(v.Context(), p); auth.Refused(err) {
