@@ -15,6 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/singleflight"
 
+	"github.com/fencelock/fencelock/internal/certs"
 	"github.com/fencelock/fencelock/internal/conn"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
@@ -76,20 +77,31 @@ func (f TLSFiles) Check() error { return conn.TLSFiles(f).Check() }
 //
 //	FENCELOCK_CLIENT_ENDPOINTS   separated by commas
 //	FENCELOCK_CLIENT_NAMESPACE
-//	FENCELOCK_CLIENT_CACERT, FENCELOCK_CLIENT_CERT, FENCELOCK_CLIENT_KEY
+//	FENCELOCK_TLS_DIR            a directory with the files of "fencelock cert create"
+//	FENCELOCK_CLIENT_CACERT, FENCELOCK_CLIENT_CERT, FENCELOCK_CLIENT_KEY   take precedence over its files
 //	FENCELOCK_CLIENT_USER, FENCELOCK_CLIENT_PASSWORD   or "name:password" in the first
+//
+// From the directory, it takes the same certificate as the command line: the user's, or else the only client's, or else root's.
 func ConfigFromEnv() (Config, error) {
 	env := func(name string) string { return os.Getenv("FENCELOCK_CLIENT_" + name) }
 	if file := os.Getenv("FENCELOCK_CONFIG"); file != "" && env("ENDPOINTS") == "" {
 		return Config{}, fmt.Errorf("the settings are in the file %s: read it with package config, or set FENCELOCK_CLIENT_ENDPOINTS", file)
 	}
 	user, password, _ := strings.Cut(env("USER"), ":")
+	login, err := certs.Login{
+		Files:    certs.Files{CA: env("CACERT"), Cert: env("CERT"), Key: env("KEY")},
+		User:     user,
+		Password: cmp.Or(password, env("PASSWORD")),
+	}.WithDir(os.Getenv("FENCELOCK_TLS_DIR"))
+	if err != nil {
+		return Config{}, fmt.Errorf("FENCELOCK_TLS_DIR: %w", err)
+	}
 	return Config{
 		Endpoints: strings.FieldsFunc(env("ENDPOINTS"), func(r rune) bool { return r == ',' || r == ' ' }),
 		Namespace: env("NAMESPACE"),
-		TLSFiles:  TLSFiles{CACert: env("CACERT"), Cert: env("CERT"), Key: env("KEY")},
-		Username:  user,
-		Password:  cmp.Or(password, env("PASSWORD")),
+		TLSFiles:  TLSFiles{CACert: login.CA, Cert: login.Cert, Key: login.Key},
+		Username:  login.User,
+		Password:  login.Password,
 	}, nil
 }
 

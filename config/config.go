@@ -122,7 +122,7 @@ func (c Config) ConnectionEnv() []string {
 			env = append(env, FileVariable+"="+absolute(s.From))
 		}
 	}
-	if found, err := c.Client.withTLSDir(); err == nil && found.TLSDir != "" { // the libraries know only the files
+	if found, err := c.Client.withTLSDir(); err == nil && found.TLSDir != "" { // Python and JavaScript know only the files
 		env = append(env,
 			c.setting("tls-dir").Variable+"="+absolute(found.TLSDir),
 			c.setting("client.cacert").Variable+"="+absolute(found.CACert),

@@ -3,30 +3,19 @@ package config
 import (
 	"cmp"
 	"fmt"
-	"path/filepath"
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/internal/certs"
 )
 
-// withTLSDir returns c with the files of TLSDir in place of those that are not set. A User without a
-// password only chooses the certificate, and is cleared.
+// withTLSDir returns c with the files of TLSDir in place of those that are not set.
 func (c Client) withTLSDir() (Client, error) {
-	if c.TLSDir == "" {
-		return c, nil
-	}
-	c.CACert = cmp.Or(c.CACert, filepath.Join(c.TLSDir, "ca.pem"))
-	if c.Cert != "" || c.Key != "" {
-		return c, nil
-	}
-	files, name, err := certs.FindClient(c.TLSDir, c.User)
+	given := certs.Login{Files: certs.Files{CA: c.CACert, Cert: c.Cert, Key: c.Key}, User: c.User, Password: c.Password}
+	login, err := given.WithDir(c.TLSDir)
 	if err != nil {
 		return c, fmt.Errorf("--tls-dir: %w", err)
 	}
-	c.Cert, c.Key = files.Cert, files.Key
-	if c.User == name && c.Password == "" {
-		c.User = ""
-	}
+	c.CACert, c.Cert, c.Key, c.User = login.CA, login.Cert, login.Key, login.User
 	return c, nil
 }
 

@@ -1,6 +1,7 @@
 package certs
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -39,6 +40,33 @@ func FindMember(dir, host string) (MemberFiles, error) {
 	return found, nil
 }
 
+// Login is what a client proves its identity with.
+type Login struct {
+	Files
+	User, Password string
+}
+
+// WithDir returns l with the files of a directory, unless that is "", in place of those that are not set. A User without a
+// password only chooses the certificate, and is cleared.
+func (l Login) WithDir(dir string) (Login, error) {
+	if dir == "" {
+		return l, nil
+	}
+	l.CA = cmp.Or(l.CA, filepath.Join(dir, "ca.pem"))
+	if l.Cert != "" || l.Key != "" {
+		return l, nil
+	}
+	files, name, err := FindClient(dir, l.User)
+	if err != nil {
+		return l, err
+	}
+	l.Cert, l.Key = files.Cert, files.Key
+	if l.User == name && l.Password == "" {
+		l.User = ""
+	}
+	return l, nil
+}
+
 // FindClient returns a client's files in such a directory, and the name of its certificate. That is
 // the first of these that is there: user's, the only client's, root's. In a directory without clients
 // it is a member's, which is no user, or none, and the name is empty.
@@ -54,7 +82,8 @@ func FindClient(dir, user string) (files Files, name string, err error) {
 	case slices.Contains(clients, "root"):
 		name = "root"
 	case len(clients) > 0:
-		return Files{}, "", fmt.Errorf("%s has the certificates of %s; choose one with --user", dir, strings.Join(clients, ", "))
+		const advice = "choose one with --user or FENCELOCK_CLIENT_USER"
+		return Files{}, "", fmt.Errorf("%s has the certificates of %s; "+advice, dir, strings.Join(clients, ", "))
 	case len(members) > 0:
 		return filesOf(dir, "ca", members[0]), "", nil
 	default:

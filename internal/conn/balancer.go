@@ -97,6 +97,14 @@ func (e noConnection) Error() string { return string(e) }
 
 func (e noConnection) isTLS() bool { return strings.HasPrefix(string(e), tlsPrefix) }
 
+// errHungUp is the reason if a connection without TLS ends during the preface of HTTP/2. A member with TLS does that, but
+// so does a proxy whose members are down, and so the client keeps trying.
+const errHungUp noConnection = "the connection was closed without an answer; if the cluster uses TLS, this client needs certificates: " +
+	"set FENCELOCK_TLS_DIR and use client.ConfigFromEnv, or set Config.TLSFiles"
+
+// needsOperator reports whether the reason may well be a mistake in the settings.
+func (e noConnection) needsOperator() bool { return e.isTLS() || e == errHungUp }
+
 // GRPCStatus returns a code for which Hedge tries another member, but etcd's client does
 // not repeat the request itself.
 func (e noConnection) GRPCStatus() *status.Status { return status.New(codes.Aborted, string(e)) }
@@ -224,9 +232,13 @@ func (p failedPicker) Pick(info balancer.PickInfo) (balancer.PickResult, error) 
 	if !ours || a.conn == nil || err == nil {
 		return result, err
 	}
-	if reason := dialError(err); reason != "" {
+	reason := dialError(err)
+	if reason == "" && strings.Contains(err.Error(), " preface") && !a.conn.usesTLS() {
+		reason = errHungUp
+	}
+	if reason != "" {
 		before := a.conn.unreachable.Swap(&reason)
-		news := before == nil || reason.isTLS() && !before.isTLS() // a member may come back with a certificate that is refused
+		news := before == nil || reason.needsOperator() && !before.needsOperator() // a member may come back with other settings
 		if report := a.conn.config.OnUnreachable; news && report != nil {
 			report(reason)
 		}

@@ -89,7 +89,9 @@ func (c *Conn) ReadError(ctx context.Context, op string, err error) error {
 		noAnswer := errors.New("no answer")
 		if errors.As(err, new(noConnection)) {
 			ended = fmt.Errorf("%v: %w", err, ended)
-		} else if ranOut(err) && c.unreachable.Load() == nil {
+		} else if reason := c.unreachable.Load(); reason != nil {
+			ended = fmt.Errorf("%v: %w", *reason, ended)
+		} else if ranOut(err) {
 			noAnswer = ErrSilent
 		}
 		return fmt.Errorf("%s: %w: %w from %s in time: %w", op, fencing.ErrUnavailable, noAnswer, c.endpoints(), ended)

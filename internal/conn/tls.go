@@ -5,6 +5,8 @@ import (
 	"crypto/tls"
 	"errors"
 	"net"
+	"slices"
+	"strings"
 
 	"google.golang.org/grpc/credentials"
 
@@ -39,6 +41,11 @@ func (f TLSFiles) config() (*tls.Config, error) {
 		cfg.Certificates = []tls.Certificate{pair}
 	}
 	return cfg, nil
+}
+
+func (c *Conn) usesTLS() bool {
+	isHTTPS := func(endpoint string) bool { return strings.HasPrefix(endpoint, "https://") }
+	return c.config.TLS != nil || c.config.TLSFiles != (TLSFiles{}) || slices.ContainsFunc(c.config.Endpoints, isHTTPS)
 }
 
 // fileCredentials implements gRPC's credentials with TLSFiles.
