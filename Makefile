@@ -1,8 +1,8 @@
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 
-# The linter's version is pinned in a module of its own.
-STATICCHECK := go tool -modfile=test/internal/tools/lint/go.mod staticcheck
+# The linters' versions are pinned in a module of their own.
+LINT := go tool -modfile=test/internal/tools/lint/go.mod
 
 # There are three sets of tests: "make test" needs Go and databases, "make test-all" is the rest of what
 # every change must pass, and "make test-release" has what takes a large foreign build or depends on real time.
@@ -51,12 +51,13 @@ demo: build ## show both failures that a fence prevents, on a cluster of three
 	bin/fencelock demo
 
 check: export GOGC = 400
-check: ## format, vet, staticcheck, house rules and models of the protocol, without any other test
+check: ## format, vet, linters, house rules and models of the protocol, without any other test
 	@test/setup.sh --check "make check takes up to ten minutes"
 	@unformatted=$$(gofmt -l .); [[ -z $$unformatted ]] || { echo "not formatted, see make fmt:"; echo "$$unformatted"; exit 1; }
 	go vet ./...
 	@for module in $(MODULES) test/bench; do go vet -C $$module ./... || exit 1; done
-	$(STATICCHECK) ./...
+	$(LINT) staticcheck ./...
+	$(LINT) actionlint .github/workflows/*.yaml
 	go test $(TESTFLAGS) $(CHECKS)
 
 # Tests mostly wait, so six packages run at a time. Within a package, only tests that wait call t.Parallel:

@@ -12,7 +12,7 @@ import (
 	"github.com/fencelock/fencelock/client/recipe"
 )
 
-// README.md and docs/go.md show these functions, and withdraw of examples/fences/sql.go.
+// README.md and docs/go.md show these functions, and chargeFee of examples/fences/sql.go.
 // Tests compare them.
 
 func deposit(ctx context.Context, c *client.Client, amount int) error {
@@ -48,7 +48,7 @@ func book(account *client.Tx, amount int) error {
 func report(ctx context.Context, c *client.Client, build func(context.Context) error) error {
 	job := recipe.Job{Name: "reports/hourly", Every: time.Hour}
 	_, err := recipe.Once(ctx, c, job, func(ctx context.Context, _ *client.Lock) error {
-		return build(ctx) // on one replica; if it stops early, it must return an error
+		return build(ctx) // must return an error if it stops early
 	})
 	return err // nil if this hour's run has succeeded, here or elsewhere
 }

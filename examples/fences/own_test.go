@@ -314,3 +314,30 @@ func TestWithdraw(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, withdraw(t.Context(), c, fence, db))
 }
+
+// The first holder loses its lock during the slow call, and another one charges a fee in the meantime.
+func TestChargeFeeLosesNoUpdate(t *testing.T) {
+	db, _ := fencedBank(t, servers.Postgres(t))
+	cfg := client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()}
+	c, err := client.New(cfg)
+	require.NoError(t, err)
+	defer c.Close()
+	fence, err := openFence(t.Context(), c, db, sqlfence.PostgreSQL)
+	require.NoError(t, err)
+	other, err := client.New(cfg)
+	require.NoError(t, err)
+	defer other.Close()
+
+	err = chargeFee(t.Context(), c, fence, db, func(int) int {
+		holders, err := other.Holders(t.Context(), "accounts/42")
+		require.NoError(t, err)
+		require.NoError(t, other.Break(t.Context(), holders[0], "too slow"))
+		require.NoError(t, chargeFee(t.Context(), other, fence, db, func(int) int { return 7 }))
+		return 10
+	})
+	var balance int
+	require.NoError(t, db.QueryRow("SELECT balance FROM accounts WHERE id = 42").Scan(&balance))
+	if err == nil || balance != 93 {
+		t.Errorf("got the error %v and the balance %d, want an error and 93", err, balance)
+	}
+}

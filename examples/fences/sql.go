@@ -16,6 +16,26 @@ func openFence(ctx context.Context, c *client.Client, db *sql.DB, dialect sqlfen
 	return fence, fence.Install(ctx, db)
 }
 
+// chargeFee is the README's first example. Its placeholder is PostgreSQL's.
+func chargeFee(ctx context.Context, c *client.Client, fence *sqlfence.Fence, db *sql.DB, askForFee func(balance int) int) error {
+	return c.Do(ctx, "accounts/42", func(ctx context.Context, _ *client.Lock) error {
+		var balance int
+		err := fence.Do(ctx, db, "accounts/42", func(tx *sql.Tx) error {
+			return tx.QueryRowContext(ctx, "SELECT balance FROM accounts WHERE id = 42").Scan(&balance)
+		})
+		if err != nil {
+			return err
+		}
+
+		balance -= askForFee(balance) // a slow call, during which the lock can be lost
+
+		return fence.Do(ctx, db, "accounts/42", func(tx *sql.Tx) error { // fails if a newer holder has been here
+			_, err := tx.ExecContext(ctx, "UPDATE accounts SET balance = $1 WHERE id = 42", balance)
+			return err
+		})
+	})
+}
+
 func withdraw(ctx context.Context, c *client.Client, fence *sqlfence.Fence, db *sql.DB) error {
 	return c.Do(ctx, "accounts/42", func(ctx context.Context, _ *client.Lock) error {
 		// ctx carries the token, and the database refuses an old one.

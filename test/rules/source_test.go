@@ -193,7 +193,7 @@ func undocumentedPackages(sources []source) (objections []string) {
 var topLevel = []string{
 	"client", "cluster", "cmd", "config", "deploy", "docs", "examples", "fencing", "internal", "test",
 	"CHANGELOG.md", "CONTRIBUTING.md", "Dockerfile", "LICENSE", "Makefile", "README.md", "SECURITY.md", "go.mod", "go.sum",
-	".ci", ".dockerignore", ".git", ".gitignore",
+	".ci", ".dockerignore", ".git", ".github", ".gitignore",
 }
 
 func TestTree(t *testing.T) {

@@ -21,7 +21,7 @@ const (
 
 	// These are distances from the middle.
 	toBalance = 28
-	toFence   = 31
+	toCross   = 41
 	toLabel   = 104
 	toWorker  = 168
 )
@@ -50,7 +50,7 @@ type row struct {
 	Head         int    // the arrowhead's length; negative if it points to the right
 	Above, Below string // the labels
 	Balance      int    // of the account afterwards; 0: not shown
-	Fence        string // says why the write was refused
+	Fence        string // says why the write was refused; its line then ends in a cross, outside the fence
 }
 
 // WriteHTML draws the runs on an HTML page without external resources.
@@ -152,8 +152,8 @@ func (r Result) row(i int, e event) row {
 			drawn.Below = "erases " + r.lost()
 		}
 	case eventRefused:
-		drawn.To, drawn.Balance = middle+out*(toFence), 0
-		drawn.Above, drawn.Below = fmt.Sprintf("writes %d", e.Balance), token
+		drawn.Class, drawn.To, drawn.Balance = "stopped", middle+out*toCross, 0
+		drawn.Above, drawn.Below = fmt.Sprintf("tries %d", e.Balance), token
 		drawn.Fence = fmt.Sprintf("fence is at %v", e.Highest)
 	case eventGranted, eventResumed:
 	}

@@ -1,0 +1,48 @@
+# Runs the project's gate for every change, and builds the release files for a tag. See docs/releasing.md.
+name: CI
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    # .ci/run expects to be root on Debian. Its tests start a Docker engine, and create network namespaces and loop devices.
+    container:
+      image: golang:1.26-bookworm
+      options: --privileged --init
+      volumes:
+        - /var/lib/docker
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/run
+
+  dist:
+    if: github.ref_type == 'tag'
+    needs: test
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    container: golang:1.26-bookworm
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: make dist
+      - name: Check that the tag is the version in CHANGELOG.md
+        run: test -f "dist/fencelock-${GITHUB_REF_NAME#v}-linux-amd64"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: fencelock-${{ github.ref_name }}
+          path: dist/
+          if-no-files-found: error
