@@ -13,7 +13,7 @@ func TestFindClient(t *testing.T) {
 		{"a", "root billing", "billing", "billing.pem"},
 		{"a", "root billing", "", "root.pem"},
 		{"a", "billing", "alice", "billing.pem"},
-		{"a", "billing shop", "", "billing, shop; choose one with --user"},
+		{"a", "billing shop", "", "billing, shop; choose one with --user or FENCELOCK_CLIENT_USER"},
 		{"a", "", "", "a.pem"},
 	} {
 		dir := t.TempDir()
