@@ -1,6 +1,6 @@
-# Three members on one host, for a try or a small installation: a host that fails
-# takes all of them along. Members use TLS among themselves, clients do not: keep
-# the network to yourself, or see the operations guide.
+# Three members on one host, for a trial or a small installation. If the host fails, all
+# of them fail. Members use TLS with each other, but clients do not, so keep the network
+# private, or see docs/operations.md#tls-and-users.
 #
 #   docker compose up --detach --wait
 #   fencelock status --endpoints 127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379
@@ -29,10 +29,10 @@ x-member: &member
     - --peer-key=/tls/m1-peer.key
     - --peer-cacert=/tls/peer-ca.pem
   restart: unless-stopped
-  # Time to hand leadership over.
+  # Leave time to hand over leadership.
   stop_grace_period: 30s
-  # Ready, while the image's own check is alive: "up --wait" waits for it, and Compose
-  # restarts nothing for it.
+  # This checks readiness, whereas the image checks liveness. "up --wait" waits for it, and
+  # Compose does not restart a container that fails it.
   healthcheck:
     test: [CMD, /fencelock, health]
     interval: 5s

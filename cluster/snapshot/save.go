@@ -134,10 +134,11 @@ func receive(ctx context.Context, member *clientv3.Client, w io.Writer, progress
 		if err != nil {
 			return sourceError(ctx, err)
 		}
-		watchdog.Reset(silence)
+		watchdog.Stop() // a slow writer is not the member's fault
 		if _, err := w.Write(piece.GetBlob()); err != nil {
 			return err
 		}
+		watchdog.Reset(silence)
 		done += int64(len(piece.GetBlob()))
 		if progress != nil && done > 0 { // a member sends empty chunks while it copies its database
 			progress(done, done+int64(piece.GetRemainingBytes()))

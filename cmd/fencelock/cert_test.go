@@ -10,7 +10,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 )
 
-// The commands that "cert create" prints run unmodified, and its certificates are all
+// The commands that "cert create" prints work, and its certificates are all
 // that root and a service need: no password anywhere.
 func TestCertificatesAlone(t *testing.T) {
 	dir, peer, client := t.TempDir(), clustertest.FreeAddress(t), clustertest.FreeAddress(t)
@@ -22,7 +22,7 @@ func TestCertificatesAlone(t *testing.T) {
 	if err := json.Unmarshal([]byte(made.stdout), &files); err != nil {
 		t.Fatalf("%s: %v", made.stdout, err)
 	}
-	args := strings.Fields(strings.TrimPrefix(files.Server, "fencelock "))
+	args := onHost(files.Server, dir)
 	server := start(t, append(args, "--listen-client", client, "--data-dir", t.TempDir())...)
 	server.await(t, "ready ")
 	as := func(user string, args ...string) result {
@@ -58,7 +58,7 @@ func TestCertificatesAlone(t *testing.T) {
 	}
 	run(t, "lock", "--endpoints", client, "--tls-dir", ".", "--user", "billing", "orders/1", "--", "sh", "-c",
 		`cd / && "$0" kv put orders/1 a 2 && test "$FENCELOCK_CLIENT_CERT" -ef "$1"`, os.Getenv(binaryVariable), dir+"/billing.pem").want(t, 0)
-	joinAsPrinted(t, run(t, "member", "add", clustertest.FreeAddress(t), "-o", "json", "--endpoints", client,
+	joinAsPrinted(t, dir, run(t, "member", "add", clustertest.FreeAddress(t), "-o", "json", "--endpoints", client,
 		"--cacert", dir+"/ca.pem", "--cert", dir+"/root.pem", "--key", dir+"/root.key").want(t, 0))
 	for line := ""; !strings.Contains(line, "no majority"); { // the second of two members has stopped
 		line, _ = server.await(t, "")
@@ -73,18 +73,23 @@ func TestCertificatesAlone(t *testing.T) {
 	server.end(t, syscall.SIGTERM)
 }
 
+// onHost returns the arguments of a command that was printed for a member's host, whose certificates are in tlsDir.
+func onHost(command, tlsDir string) []string {
+	return strings.Fields(strings.Replace(command, "/etc/fencelock/tls", tlsDir, 1))[1:]
+}
+
 // joinAsPrinted runs the command that "member add" printed, which includes everything
 // needed for TLS and users except a directory.
-func joinAsPrinted(t *testing.T, added result) {
+func joinAsPrinted(t *testing.T, tlsDir string, added result) {
 	t.Helper()
 	var learner struct{ Command string }
 	if err := json.Unmarshal([]byte(added.stdout), &learner); err != nil {
 		t.Fatalf("%s: %v", added.stdout, err)
 	}
-	if !strings.Contains(learner.Command, " --auth-jwt-key ") {
-		t.Errorf("command %q, want --auth-jwt-key in it", learner.Command)
+	if strings.Contains(learner.Command, tlsDir) {
+		t.Errorf("command %q, want none of the operator's paths in it", learner.Command)
 	}
-	args := strings.Fields(strings.TrimPrefix(learner.Command, "fencelock "))
+	args := onHost(learner.Command, tlsDir)
 	joined := start(t, append(args, "--listen-client", clustertest.FreeAddress(t), "--data-dir", t.TempDir())...)
 	joined.await(t, "ready ")
 	joined.end(t, syscall.SIGTERM)

@@ -25,7 +25,7 @@ func TestOperationsPage(t *testing.T) {
 	page := docpage.Read(t, "../../docs/operations.md")
 	runPlainCluster(t, page)
 	runSecureCluster(t, page)
-	for _, block := range page.Unused("Run in containers", "Restore with systemd", "Restore with Compose") {
+	for _, block := range page.Unused("Run in containers", "Run with systemd", "Schedule backups", "Restore with systemd", "Restore with Compose") {
 		t.Errorf("no test runs this block:\n%s", block)
 	}
 }
@@ -48,21 +48,20 @@ func runPlainCluster(t *testing.T, page *docpage.Page) {
 	s.shell("a", "! fencelock store usage orders/ | grep 2025/")
 
 	s.lose("c")
-	s.serve(printed(t, s.shell("a", page.Blocks(t, "Replace a dead member", 1)[0]), "server"), "c")
+	s.serve(printed(t, s.shell("a", page.Blocks(t, "Replace a dead member", 2)[0]), "server"), "c")
 
 	moving := page.Blocks(t, "Add, move or remove", 2)
 	s.serve(moving[0], "d")
 	s.shell("a", moving[1], "removed")
 	s.shell("a", "fencelock status", s.address("d"))
 
-	backup := page.Blocks(t, "Backup and restore", 2)
-	s.shell("a", backup[0])
+	s.shell("a", strings.Join(page.Blocks(t, "Take a snapshot", 3), ""), "backups/fencelock-", "copy.db")
 	before := s.token()
 	s.lose("a", "b", "c", "d")
-	restore := printed(t, s.shell("a", backup[1]), "snapshot restore")
+	restore := printed(t, s.shell("a", page.Blocks(t, "Restore a snapshot", 1)[0]), "snapshot restore")
 	for _, host := range []string{"b", "c"} {
 		s.copy("backup.db", host, "")
-		s.shell(host, restore)
+		s.shell(host, strings.Replace(restore, "FILE", "backup.db", 1))
 	}
 	s.serve(starting[0], "a", "b", "c")
 	s.shell("a", "fencelock lock orders/2026/1 -- fencelock kv get orders/2026/1 state", "open")
@@ -78,9 +77,9 @@ func runPlainCluster(t *testing.T, page *docpage.Page) {
 
 func runSecureCluster(t *testing.T, page *docpage.Page) {
 	s := newSite(t)
-	distribute := func(host string, more ...string) {
+	distribute := func(host string) {
 		own := s.address(host)
-		for _, file := range append(more, "ca.pem", "peer-ca.pem", "jwt.key", own+".pem", own+".key", own+"-peer.pem", own+"-peer.key") {
+		for _, file := range []string{"ca.pem", "peer-ca.pem", "jwt.key", own + ".pem", own + ".key", own + "-peer.pem", own + "-peer.key"} {
 			s.copy("fencelock-certs/"+file, host, "tls")
 		}
 	}
@@ -100,9 +99,10 @@ func runSecureCluster(t *testing.T, page *docpage.Page) {
 	s.shell("a", "fencelock lock orders/1 --user billing -- true")
 
 	s.lose("c")
-	distribute("c", "root.pem", "root.key")
-	join := printed(t, s.shell("a", page.Blocks(t, "Replace a dead member", 1)[0]), "server")
-	s.serve(strings.Replace(join, "fencelock-certs", "/etc/fencelock/tls", 1), "c")
+	if out := s.shell("a", page.Blocks(t, "Replace a dead member", 2)[0]); strings.Contains(out, "fencelock-certs") {
+		t.Errorf("got %s, want none of the operator's paths", out)
+	}
+	s.serve(certificates[1], "c") // its usual command, without root's certificate
 	s.lose("a", "b", "c")
 }
 

@@ -47,7 +47,7 @@ func TestRestoreAfterTheLossOfAMajority(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, dir := range dirs[1:] {
-		words := strings.Fields(strings.ReplaceAll(strings.ReplaceAll(first.Others, dirs[0], dir), filepath.Base(file), file))
+		words := strings.Fields(strings.NewReplacer("DIR", dir, "FILE", file).Replace(first.Others))
 		run(t, words[1:]...).want(t, 0)
 	}
 	servers = startAll(dirs)

@@ -1,5 +1,5 @@
-# Three members in the namespace that it is applied to, and what guards them.
-# Before it: the image under a name that the nodes can pull (below: fencelock:1), and
+# Three members, with their services, a disruption budget and a network policy.
+# This file requires an image that the nodes can pull (fencelock:1 below), and
 # the Secrets fencelock-tls, fencelock-peer-tls and fencelock-root-tls, each with ca.crt,
 # tls.crt and tls.key. The component cert-manager creates them; see docs/kubernetes.md. By hand:
 #
@@ -23,7 +23,7 @@ spec:
   replicas: 3
   # The first start needs all members at once.
   podManagementPolicy: Parallel
-  # One at a time, the next when the last is ready.
+  # Restart one pod at a time, and wait until it is ready.
   updateStrategy: {type: RollingUpdate}
   selector:
     matchLabels: {app.kubernetes.io/name: fencelock}
@@ -34,7 +34,7 @@ spec:
       # Otherwise Kubernetes adds its own FENCELOCK_* variables to the environment.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # Time to hand leadership over.
+      # Leave time to hand over leadership.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -44,8 +44,8 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
-        # Never two members on one node; zones as far as there are any. Without minDomains,
-        # members share a node as long as there are fewer than three.
+        # Never put two members on one node, and spread them over zones if possible. Without
+        # minDomains, members would share a node if there were fewer than three nodes.
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           minDomains: 3
@@ -66,7 +66,7 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            # Which of the peers this one is, even before its name can be looked up.
+            # Tell the member which peer it is, because its name may not resolve yet.
             - {name: FENCELOCK_SERVER_NAME, value: "$(POD_NAME).fencelock-peers:2380"}
             - {name: FENCELOCK_SERVER_ADVERTISE_PEER, value: "$(POD_NAME).fencelock-peers:2380"}
             - {name: FENCELOCK_SERVER_ADVERTISE_CLIENT, value: "$(POD_NAME).fencelock-peers:2379"}
@@ -84,7 +84,7 @@ spec:
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
             - {name: https, containerPort: 2382}
-          # Alive needs no majority: a restart would not bring one back.
+          # Liveness does not depend on a majority, because a restart would not restore it.
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 10
@@ -97,8 +97,8 @@ spec:
             failureThreshold: 2
           resources:
             requests: {cpu: 250m, memory: 256Mi}
-            # The database is mapped: room for the quota, 2 GiB, and the program. No
-            # limit of processors: a throttled leader loses elections.
+            # The database is memory-mapped, so allow for the quota (2 GiB) plus the program.
+            # There is no CPU limit, because a throttled leader causes elections.
             limits: {memory: 3Gi}
           securityContext:
             allowPrivilegeEscalation: false
@@ -124,7 +124,7 @@ spec:
               - secret:
                   name: fencelock-root-tls
                   items: [{key: tls.crt, path: root.pem}, {key: tls.key, path: root.key}]
-  # A member's disk outlives it: one that comes back empty is refused.
+  # Keep the volumes, because a member that comes back without its data is rejected.
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   volumeClaimTemplates:
     - metadata: {name: data}
@@ -133,8 +133,8 @@ spec:
         resources:
           requests: {storage: 8Gi}
 ---
-# Names for the members, for each other. They must find each other before any of
-# them can be ready.
+# DNS names for the members. They must find each other before any of them can
+# become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -149,9 +149,9 @@ spec:
     - {name: client, port: 2379, targetPort: client}
     - {name: https, port: 2382, targetPort: https}
 ---
-# For programs that look around, not for those that hold locks: give them the three names
-# above. A connection to this one leads to a single member, and if that one hangs, the
-# client cannot turn to another in time: its locks are lost.
+# Use this Service only for programs that do not hold locks. A connection to it reaches a
+# single member. If that member hangs, the client cannot switch to another in time, and
+# loses its locks. Give lock holders the three names above.
 apiVersion: v1
 kind: Service
 metadata:
@@ -173,9 +173,9 @@ spec:
   selector:
     matchLabels: {app.kubernetes.io/name: fencelock}
 ---
-# Members talk to members; pods with the label fencelock/client: "true", and all pods of
-# other namespaces with that label, to members; Prometheus, in the namespace monitoring, to
-# the metrics. Probes come from the node, which no policy stops.
+# Members accept connections from each other, from pods with the label fencelock/client: "true",
+# and from all pods in namespaces with that label. The namespace monitoring can reach the
+# metrics. Probes come from the node, which policies do not restrict.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

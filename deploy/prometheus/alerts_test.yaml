@@ -16,8 +16,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
-              summary: "Member a:2381 does not answer"
-              description: "Look at its log. A majority of the members keeps the cluster going; with one more down it may stop."
+              summary: "Prometheus cannot scrape member a:2381"
+              description: "Run 'fencelock status', and check the member's log. The cluster needs a majority of its members, so another failure may stop it."
+              runbook: "docs/operations.md#a-member-is-down"
   - name: FencelockNoLeader
     interval: 1m
     input_series:
@@ -31,7 +32,8 @@ tests:
           - exp_labels: {severity: "critical", job: "fencelock", instance: "a:2381"}
             exp_annotations:
               summary: "Member a:2381 has no leader"
-              description: "Either it is cut off from the others, or a majority is gone: no lock can be taken through it. An election takes about a second."
+              description: "Either the member is cut off from the others, or the cluster has lost its majority. No locks can be acquired through this member."
+              runbook: "docs/operations.md#the-cluster-has-no-majority"
   - name: FencelockNotReady
     interval: 1m
     input_series:
@@ -45,7 +47,8 @@ tests:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
               summary: "Member a:2381 is not ready"
-              description: "Its /readyz says why."
+              description: "The response of its /readyz endpoint gives the reason."
+              runbook: "docs/operations.md#health-metrics-logs"
   - name: FencelockStoreFull
     interval: 1m
     input_series:
@@ -58,8 +61,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "critical", job: "fencelock", instance: "a:2381", type: "NOSPACE"}
             exp_annotations:
-              summary: "The store is full: no lock can be taken"
-              description: "Locks can still be released and renewed. Make room with fencelock store usage and purge, or raise --quota, then run: fencelock alarm clear"
+              summary: "The store is full, so no locks can be acquired"
+              description: "Held locks can still be renewed and released. Free space with 'fencelock store purge', or raise --quota. Then run 'fencelock alarm clear'."
+              runbook: "docs/operations.md#when-the-store-is-full"
   - name: FencelockDataDiffers
     interval: 1m
     input_series:
@@ -72,8 +76,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "critical", job: "fencelock", instance: "a:2381", type: "CORRUPT"}
             exp_annotations:
-              summary: "The data of two members differ"
-              description: "Start all members, and replace the one that then stops. If no majority agrees, restore a snapshot."
+              summary: "The members do not have the same data"
+              description: "Start all members, and replace the one that exits. If no majority agrees on the data, restore a snapshot."
+              runbook: "docs/operations.md#damaged-files"
   - name: FencelockStoreFilling
     interval: 1m
     input_series:
@@ -89,7 +94,8 @@ tests:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
               summary: "Member a:2381 uses more than 80 % of its quota"
-              description: "Make room with fencelock store usage and purge, or raise --quota on every member."
+              description: "Run 'fencelock store usage' to see what fills the store. Purge what you no longer need, or raise --quota on every member."
+              runbook: "docs/operations.md#when-the-store-is-full"
   - name: FencelockManyElections
     interval: 1m
     input_series:
@@ -102,8 +108,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
-              summary: "Leadership changes often"
-              description: "Each change costs about a second without service. Usual causes are a slow disk or network, or too short an --election."
+              summary: "The leader changes frequently"
+              description: "Each election interrupts service briefly. The usual causes are a slow disk, a slow network, or an --election timeout that is too short."
+              runbook: "docs/operations.md#sizing-disks-clocks-ttls"
   - name: FencelockSlowDisk
     interval: 1m
     input_series:
@@ -121,7 +128,8 @@ tests:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
               summary: "The disk of member a:2381 takes more than 0.1 s to sync"
-              description: "Every lock waits for it."
+              description: "Acquiring or releasing a lock requires a disk sync on a majority of the members, so a slow disk can delay every client."
+              runbook: "docs/operations.md#sizing-disks-clocks-ttls"
   - name: FencelockMemberBehind
     interval: 1m
     input_series:
@@ -136,7 +144,8 @@ tests:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
               summary: "Member a:2381 is far behind"
-              description: "It is overloaded, or cut off from the others."
+              description: "The member may be overloaded, or cut off from the others. Check its log, its disk and its network."
+              runbook: "docs/operations.md#a-member-is-down"
   - name: FencelockOverloaded
     interval: 1m
     input_series:
@@ -149,8 +158,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
-              summary: "Member a:2381 refuses new locks"
-              description: "Its writes wait for too long. Holders keep their locks. Reduce the load, or give the members more processors or faster disks."
+              summary: "Member a:2381 is rejecting new locks"
+              description: "Its writes are queuing for too long. It still serves current holders. Reduce the load, or give the members more CPU or faster disks."
+              runbook: "docs/metrics.md#overload"
   - name: FencelockOldClaim
     interval: 1m
     input_series:
@@ -162,8 +172,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "info", job: "fencelock", instance: "a:2381"}
             exp_annotations:
-              summary: "A claim is more than a week old"
-              description: "fencelock locks shows whose it is. A claim without a lease never ends by itself."
+              summary: "A client has held or waited for a lock for more than a week"
+              description: "Run 'fencelock locks' to see who it is. A claim without a lease never expires."
+              runbook: "docs/operations.md#a-holder-hangs"
   - name: FencelockStatsOld
     interval: 1m
     input_series:
@@ -176,7 +187,8 @@ tests:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
               summary: "Member a:2381 has not counted its locks for 5 minutes"
-              description: "Its fencelock_* metrics are out of date. Its log, at --log-level debug, may say more."
+              description: "Its fencelock_* metrics are out of date. Its log may show why if you set --log-level debug."
+              runbook: "docs/operations.md#health-metrics-logs"
   - name: FencelockOtherJob
     interval: 1m
     input_series:
@@ -190,7 +202,8 @@ tests:
           - exp_labels: {severity: "warning", job: "kubernetes-pods", instance: "b:2381"}
             exp_annotations:
               summary: "Member b:2381 is scraped as the job kubernetes-pods"
-              description: "Some of these alerts only apply to the job fencelock, and do not cover this member."
+              description: "Some of these alerts do not cover this member, because they select job='fencelock'. Rename the job in Prometheus."
+              runbook: "docs/metrics.md#set-up-prometheus"
   - name: FencelockCertificateExpires
     interval: 1m
     input_series: # at the time 0 they have 5 minutes and 5 days more than 30 days
@@ -204,7 +217,8 @@ tests:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381", use: "peer", file: "/tls/tls.crt"}
             exp_annotations:
               summary: "A certificate of member a:2381 expires within 30 days, or has expired"
-              description: "Replace /tls/tls.crt (peer) as described in docs/operations.md#renew-certificates. Once it has expired, connections fail."
+              description: "Replace /tls/tls.crt (peer). New connections fail after it expires."
+              runbook: "docs/operations.md#renew-certificates"
   - name: FencelockLocksStuck
     interval: 1m
     input_series:
@@ -217,8 +231,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "warning", job: "fencelock"}
             exp_annotations:
-              summary: "Clients wait for a lock that is stuck"
-              description: "Its holder does not renew, or sessions wait for each other. fencelock locks marks it, and fencelock inspect says why."
+              summary: "Clients are waiting for a lock that is stuck"
+              description: "Either its holder has stopped renewing, or there is a deadlock. Run 'fencelock locks' to find the lock, and 'fencelock inspect' to see why."
+              runbook: "docs/operations.md#a-holder-hangs"
       - {alertname: FencelockLocksStuck, eval_time: 25m, exp_alerts: []}
   - name: FencelockLongWait
     interval: 1m
@@ -233,7 +248,8 @@ tests:
           - exp_labels: {severity: "warning", job: "fencelock"}
             exp_annotations:
               summary: "A client has waited for a lock for 20m 0s"
-              description: "The holder may hang, even if it renews. fencelock locks shows which locks have waiters, and who holds them."
+              description: "The holder may be hung, even if it is still renewing. Run 'fencelock locks' to see which locks have waiters, and who holds them."
+              runbook: "docs/operations.md#a-holder-hangs"
       - {alertname: FencelockLongWait, eval_time: 25m, exp_alerts: []}
   - name: FencelockJobNotSucceeding
     interval: 1m
@@ -249,7 +265,8 @@ tests:
           - exp_labels: {severity: "warning", job: "fencelock", name: "backup"}
             exp_annotations:
               summary: "The scheduled job backup has not succeeded for 1d 2h 10m 0s"
-              description: "fencelock jobs shows its last run, and fencelock history the earlier ones. If the job is retired, delete its record @run."
+              description: "Run 'fencelock jobs' to see its last run, and 'fencelock history' for earlier runs. If the job is retired, delete its record @run."
+              runbook: "docs/operations.md#jobs-that-run-once-for-all-hosts"
       - {alertname: FencelockJobNotSucceeding, eval_time: 25m, exp_alerts: []}
   - name: FencelockLockBroken
     interval: 1m
@@ -265,6 +282,7 @@ tests:
             exp_annotations:
               summary: "Somebody has broken a lock, or its holder has given it up at a limit"
               description: "Run 'fencelock history --event broken' to see which lock was broken, by whom and why. Make sure that the former holder has stopped."
+              runbook: "docs/operations.md#a-holder-hangs"
       - {alertname: FencelockLockBroken, eval_time: 30m, exp_alerts: []}
   - name: FencelockHistoryStalled
     interval: 1m
@@ -278,7 +296,8 @@ tests:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
               summary: "Member a:2381 is not recording its history"
-              description: "Locks are not affected. Its disk is nearly full or hangs, or it is overloaded: see its log. What no member records within --retention is lost."
+              description: "Check its log: its disk may be nearly full or hung, or it may be overloaded. Events that no member records within --retention are lost."
+              runbook: "docs/operations.md#sizing-disks-clocks-ttls"
       - {alertname: FencelockHistoryStalled, eval_time: 25m, exp_alerts: []}
   - name: FencelockLocksLost
     interval: 1m
@@ -293,7 +312,8 @@ tests:
           - exp_labels: {severity: "warning", job: "billing"}
             exp_annotations:
               summary: "Clients of the job billing lost locks while they held them"
-              description: "They were paused, overloaded or cut off for longer than their TTL, or their work was overdue. Behind a fence no update is lost; elsewhere their work may have overlapped with the next holder's."
+              description: "They were paused, overloaded or cut off for longer than their TTL, or their work exceeded a time limit. Work that is not behind a fence may have overlapped with the next holder's."
+              runbook: "docs/operations.md#sizing-disks-clocks-ttls"
       - {alertname: FencelockLocksLost, eval_time: 30m, exp_alerts: []}
   - name: FencelockClientsUnserved
     interval: 1m
@@ -307,5 +327,38 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "critical", job: "billing"}
             exp_annotations:
-              summary: "Clients of the job billing cannot take locks because they cannot reach a majority of the members"
+              summary: "Clients of the job billing cannot acquire locks because they cannot reach a majority of the members"
               description: "If the members are healthy, check the network and the clients' endpoints."
+              runbook: "docs/operations.md#the-cluster-has-no-majority"
+  - name: FencelockBackupFailing
+    interval: 1m
+    input_series:
+      - {series: 'fencelock_job_success_age_seconds{job="fencelock",instance="a:2381",name="fencelock/backup"}', values: '0+60x119 0+60x20'}
+      - {series: 'fencelock_job_success_age_seconds{job="fencelock",instance="a:2381",name="report"}', values: '9000+60x140'}
+    alert_rule_test:
+      - {alertname: FencelockBackupFailing, eval_time: 89m, exp_alerts: []}
+      - alertname: FencelockBackupFailing
+        eval_time: 100m
+        exp_alerts:
+          - exp_labels: {severity: "warning", job: "fencelock"}
+            exp_annotations:
+              summary: "The backup job has not succeeded for 1h 40m 0s"
+              description: "The job is failing, is hung, or is no longer being started. Run 'fencelock jobs' to see its last run, and check the log of the backup service or pod."
+              runbook: "docs/operations.md#if-a-backup-alert-fires"
+      - {alertname: FencelockBackupFailing, eval_time: 125m, exp_alerts: []}
+  - name: FencelockBackupMissing
+    interval: 1m
+    input_series:
+      - {series: 'fencelock_jobs{job="fencelock",cluster="safe",instance="a:2381"}', values: '1x100'}
+      - {series: 'fencelock_job_success_age_seconds{job="fencelock",cluster="safe",instance="a:2381",name="fencelock/backup"}', values: '60x100'}
+      - {series: 'fencelock_jobs{job="fencelock",cluster="forgotten",instance="b:2381"}', values: '0x100'}
+    alert_rule_test:
+      - {alertname: FencelockBackupMissing, eval_time: 80m, exp_alerts: []}
+      - alertname: FencelockBackupMissing
+        eval_time: 95m
+        exp_alerts:
+          - exp_labels: {severity: "warning", job: "fencelock", cluster: "forgotten"}
+            exp_annotations:
+              summary: "No backup job is reporting to this cluster"
+              description: "The cluster's metrics show no job named fencelock/backup. Set up scheduled backups, or find out why the job has never started."
+              runbook: "docs/operations.md#if-a-backup-alert-fires"

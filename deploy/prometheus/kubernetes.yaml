@@ -1,5 +1,6 @@
-# Scrapes the pods of deploy/kubernetes/fencelock.yaml, in every namespace. The alert
-# rules are for the job "fencelock", so leave its name as it is.
+# Scrapes the pods of deploy/kubernetes/fencelock.yaml in every namespace. Keep the job
+# name "fencelock", because the alert rules depend on it.
+global: {scrape_interval: 15s, evaluation_interval: 15s}
 rule_files: [alerts.yaml]
 
 scrape_configs:

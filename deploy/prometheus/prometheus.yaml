@@ -1,6 +1,7 @@
-# Scrapes members on hosts; kubernetes.yaml has the same for pods. The alert rules are
-# for the job "fencelock", so leave its name as it is. If one Prometheus watches several
-# clusters, give each a label "cluster".
+# Scrapes members that run with the files in deploy/systemd. For pods, use kubernetes.yaml.
+# Keep the job name "fencelock", because the alert rules depend on it. If one Prometheus
+# monitors several clusters, give each cluster's targets a "cluster" label.
+global: {scrape_interval: 15s, evaluation_interval: 15s}
 rule_files: [alerts.yaml]
 
 scrape_configs:

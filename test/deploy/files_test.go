@@ -173,26 +173,28 @@ func (c container) environment(pod string) []string {
 }
 
 // verify has systemd read a unit whose program and user exist.
-func verify(t *testing.T, unit string) error {
+func verify(t *testing.T, name, unit string) error {
 	t.Helper()
 	unit = strings.ReplaceAll(unit, "/usr/local/bin/fencelock", "/bin/true")
-	path := filepath.Join(t.TempDir(), "fencelock.service")
+	path := filepath.Join(t.TempDir(), name)
 	require.NoError(t, os.WriteFile(path, []byte(unit), 0o600))
 	_, err := run(t.Context(), limit, nil, "sh", "-c", `out=$(systemd-analyze verify --recursive-errors=no "$0" 2>&1) && test -z "$out" || { echo "$out"; exit 1; }`, path)
 	return err
 }
 
 func TestSystemdUnit(t *testing.T) {
-	unit := require.File(t, top, "deploy/systemd/fencelock.service")
-	if err := verify(t, unit); err != nil {
-		t.Error(err)
+	for _, name := range []string{"fencelock.service", "fencelock-backup.service", "fencelock-backup.timer"} {
+		if err := verify(t, name, require.File(t, top, "deploy/systemd", name)); err != nil {
+			t.Error(err)
+		}
 	}
+	unit := require.File(t, top, "deploy/systemd/fencelock.service")
 	for right, wrong := range map[string]string{
 		"ProtectSystem=strict": "ProtectSystem=strickt",
 		"TimeoutStopSec=":      "TimeoutStopSecs=",
 		"ExecStart=/":          "ExecStart=",
 	} {
-		if err := verify(t, strings.Replace(unit, right, wrong, 1)); err == nil {
+		if err := verify(t, "fencelock.service", strings.Replace(unit, right, wrong, 1)); err == nil {
 			t.Errorf("%q for %q is not noticed", wrong, right)
 		}
 	}
@@ -203,7 +205,10 @@ func TestSystemdUnit(t *testing.T) {
 const exposure = "20"
 
 func TestSystemdExposure(t *testing.T) {
-	mustRun(t, "systemd-analyze", "security", "--offline=true", "--threshold="+exposure, "--no-pager", filepath.Join(top, "deploy/systemd/fencelock.service"))
+	for _, name := range []string{"fencelock.service", "fencelock-backup.service"} {
+		unit := filepath.Join(top, "deploy/systemd", name)
+		mustRun(t, "systemd-analyze", "security", "--offline=true", "--threshold="+exposure, "--no-pager", unit)
+	}
 }
 
 // The example settings are parsed like any other environment.
@@ -219,6 +224,9 @@ func TestSystemdSettings(t *testing.T) {
 		t.Errorf("got member %q of %v, want b.example of three", member.Name, member.InitialCluster)
 	}
 	wantOwnPeerCA(t, member)
+	if member.ListenMetrics != "0.0.0.0:2381" {
+		t.Errorf("the metrics are at %q, want 0.0.0.0:2381, where Prometheus looks for them", member.ListenMetrics)
+	}
 	cfg, err := config.Load(config.Sources{Env: env})
 	require.NoError(t, err)
 	known := slices.DeleteFunc(cfg.Settings, func(s config.Setting) bool { return s.Source != "environment" })

@@ -54,7 +54,7 @@ func (p *pods) callAPI(t *testing.T) {
 	}
 }
 
-// backUp runs the pod of the CronJob twice: the second snapshot replaces the first.
+// backUp runs the pod of the CronJob twice. The second run may find that this hour already has its snapshot.
 func (p *pods) backUp(t *testing.T) {
 	t.Helper()
 	first, _, _ := strings.Cut(require.File(t, top, "deploy/kubernetes/backup/backup.yaml"), "\n---\n")
@@ -84,7 +84,14 @@ func (p *pods) backUp(t *testing.T) {
 	for range 2 {
 		mustRun(t, slices.Concat(args, c.Args)...)
 	}
-	mustRun(t, slices.Concat(args, []string{"snapshot", "verify", c.Args[2]})...)
+	saved, err := os.ReadDir(backup)
+	if err != nil || len(saved) == 0 {
+		t.Fatalf("got %v, %v; want a snapshot", saved, err)
+	}
+	mustRun(t, slices.Concat(args, []string{"snapshot", "verify", "/backup/" + saved[0].Name()})...)
+	if out := mustRun(t, append(args, "jobs")...); !strings.Contains(out, "fencelock/backup") || !strings.Contains(out, "succeeded") {
+		t.Errorf("got the jobs\n%s\nwant a success of fencelock/backup, which the alerts look for", out)
+	}
 }
 
 // replace deletes a pod's volume and brings the pod back as the operations guide says,

@@ -1,9 +1,7 @@
 package deploy
 
 import (
-	"context"
 	"fmt"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -102,7 +100,7 @@ func TestRestoreWithCompose(t *testing.T) {
 	}
 	wantRestored(t,
 		func(args string) string { return shell("fencelock " + args) },
-		func() { shell(page.Blocks(t, "Backup and restore", 2)[0]) },
+		func() { shell(page.Blocks(t, "Take a snapshot", 3)[0]) },
 		func() { shell(strings.Join(page.Blocks(t, "Restore with Compose", 2), "")) },
 		func() (logs []string) {
 			for _, member := range members {
@@ -226,121 +224,4 @@ func TestRestoreInPods(t *testing.T) {
 	if got := inPod("lock orders -- fencelock kv get orders state"); got != "saved" {
 		t.Errorf("after a restart: got the record %q, want the one in the snapshot", got)
 	}
-}
-
-// boot makes an empty container a host: it installs the files of deploy/systemd as they say, and starts
-// systemd. That knows no other service, and sees only the container's own control group. Without a
-// journal, the member logs to a file.
-const boot = `
-mkdir -p /etc/systemd/system/fencelock.service.d /etc/fencelock/tls /var/log /var/tmp /tmp /root /run
-printf 'root:x:0:0::/root:/bin/sh\nfencelock:x:900:900::/:/bin/false\n' >/etc/passwd
-printf 'root:x:0:\nfencelock:x:900:\n' >/etc/group
-: >/etc/machine-id
-cp /deploy/fencelock.env /etc/fencelock
-(cd /certs && install -o fencelock -m 600 ca.pem peer-ca.pem $0.pem $0.key $0-peer.pem $0-peer.key /etc/fencelock/tls)
-cd /etc/systemd/system
-cp /deploy/fencelock.service .
-printf '[Service]\nStandardOutput=append:/var/log/fencelock\n' >fencelock.service.d/log.conf
-for target in default sysinit basic; do printf '[Unit]\nDefaultDependencies=no\n' >$target.target; done
-mount -t tmpfs tmpfs /run
-mount -t tmpfs tmpfs /sys/fs/cgroup
-mkdir /sys/fs/cgroup/systemd
-mount -t cgroup -o none,name=systemd cgroup /sys/fs/cgroup/systemd || mount -t cgroup2 cgroup2 /sys/fs/cgroup
-mount -o remount,ro /sys/fs/cgroup 2>/dev/null || true
-exec env container=docker SYSTEMD_UNIT_PATH=/etc/systemd/system /lib/systemd/systemd
-`
-
-// systemdHosts are containers by host name. They have this machine's /usr, and systemd as their first process.
-type systemdHosts map[string]string
-
-var hostNames = []string{"a.example", "b.example", "c.example"}
-
-func startSystemdHosts(t *testing.T) systemdHosts {
-	t.Helper()
-	program, _ := compile(t)
-	require.NoError(t, os.Chmod(filepath.Dir(program), 0o755))
-	certs, name := t.TempDir(), fmt.Sprintf("fencelock-systemd-%d", os.Getpid())
-	mustRun(t, program, "cert", "create", "--tls-dir="+certs, "--peers=a.example:2380,b.example:2380,c.example:2380", "--client=root")
-	files, err := filepath.Abs(filepath.Join(top, "deploy/systemd"))
-	require.NoError(t, err)
-	const links = `cd "$0" && for dir in bin sbin lib lib64; do ln -s usr/$dir; done && tar -c * | docker import - "$1"`
-	mustRun(t, "sh", "-c", links, t.TempDir(), name)
-	t.Cleanup(func() { cleanUp(t, "docker", "rmi", "--force", name) })
-	mustRun(t, "docker", "network", "create", name)
-	t.Cleanup(func() { cleanUp(t, "docker", "network", "rm", name) })
-
-	hosts := systemdHosts{}
-	for _, host := range hostNames {
-		args := []string{"docker", "run", "--detach", "--tty", "--network=" + name, "--network-alias=" + host,
-			"--cap-add=SYS_ADMIN", "--cap-add=SYS_PTRACE", "--cgroupns=private", // for the unit's sandbox
-			"--volume=/usr:/usr:ro", "--volume=" + filepath.Dir(program) + ":/usr/local/bin:ro",
-			"--volume=" + files + ":/deploy:ro", "--volume=" + certs + ":/certs:ro"}
-		if host == "c.example" {
-			args = append(args, "--volume="+dataDir) // a mount point
-		}
-		id := mustRun(t, append(args, name, "sh", "-ec", boot, host)...)
-		hosts[host] = id
-		t.Cleanup(func() {
-			if t.Failed() {
-				const logs = `docker logs "$0" 2>&1; docker exec "$0" sh -c 'systemctl status fencelock; tail -n 20 /var/log/fencelock'`
-				t.Log(run(context.Background(), limit, nil, "sh", "-c", logs, id))
-			}
-			cleanUp(t, "docker", "rm", "--force", "--volumes", id)
-		})
-	}
-	for _, id := range hosts {
-		require.Eventually(t, limit, poll, "systemd is running", func() bool {
-			return second(run(t.Context(), limit, nil, "docker", "exec", id, "systemctl", "is-system-running")) == nil
-		})
-	}
-	return hosts
-}
-
-// shell runs commands as root, in root's home directory.
-func (h systemdHosts) shell(t *testing.T, host, script string) string {
-	t.Helper()
-	return mustRun(t, "docker", "exec", "--workdir=/root", "--env=FENCELOCK_TLS_DIR=/certs", "--env=FENCELOCK_CLIENT_REQUEST_TIMEOUT=50s",
-		"--env=FENCELOCK_CLIENT_ENDPOINTS=a.example:2379,b.example:2379,c.example:2379", h[host], "sh", "-ec", script)
-}
-
-// start runs a script that starts the member on every host, and waits until all are ready.
-func (h systemdHosts) start(t *testing.T, script string) {
-	t.Helper()
-	for _, host := range hostNames {
-		h.shell(t, host, "rm -f /var/log/fencelock\n"+script)
-	}
-	for _, host := range hostNames {
-		h.shell(t, host, "until fencelock health; do sleep 0.2; done")
-	}
-}
-
-func TestRestoreWithSystemd(t *testing.T) {
-	forRelease(t)
-	page := docpage.Read(t, filepath.Join(top, "docs/operations.md"))
-	general, own := page.Blocks(t, "Backup and restore", 2), page.Blocks(t, "Restore with systemd", 2)
-	h := startSystemdHosts(t)
-	h.shell(t, "c.example", "mkdir -m 700 "+dataDir+"/lost+found")
-	h.start(t, "systemctl start fencelock")
-
-	restore := func() {
-		h.shell(t, "a.example", own[0])
-		h.shell(t, "b.example", own[0])
-		h.shell(t, "c.example", "systemctl stop fencelock; mkdir old; mv $(ls -d "+dataDir+"/* | grep -v lost+found) old")
-		printed := regexp.MustCompile(`fencelock snapshot restore .*`).FindString(h.shell(t, "a.example", general[1]))
-		for _, host := range hostNames[1:] {
-			mustRun(t, "sh", "-c", `docker cp "$0":/root/backup.db - | docker cp - "$1":/root`, h["a.example"], h[host])
-			h.shell(t, host, printed)
-		}
-		h.start(t, own[1])
-	}
-	wantRestored(t,
-		func(args string) string { return h.shell(t, "a.example", "fencelock "+args) },
-		func() { h.shell(t, "a.example", general[0]) },
-		restore,
-		func() (logs []string) {
-			for _, host := range hostNames {
-				logs = append(logs, h.shell(t, host, "cat /var/log/fencelock"))
-			}
-			return logs
-		})
 }

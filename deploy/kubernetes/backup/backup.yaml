@@ -1,5 +1,5 @@
-# Replaces one file, once the new one has been checked: have the volume's storage, or a
-# backup tool, keep older ones, and another place have a copy.
+# Saves a dated snapshot every hour, and keeps the last 24. Copy them to storage outside
+# this Kubernetes cluster, too.
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -27,7 +27,8 @@ spec:
           containers:
             - name: backup
               image: fencelock:1
-              args: [snapshot, save, /backup/fencelock.db, --force]
+              # "once" records the outcome in the cluster. The backup alerts look for the name fencelock/backup.
+              args: [once, fencelock/backup, --every=1h, --wait=10m, --, /fencelock, snapshot, save, --keep=24, /backup]
               env:
                 - name: FENCELOCK_CLIENT_ENDPOINTS
                   value: fencelock-0.fencelock-peers:2379,fencelock-1.fencelock-peers:2379,fencelock-2.fencelock-peers:2379
@@ -58,4 +59,5 @@ metadata:
 spec:
   accessModes: [ReadWriteOnce]
   resources:
-    requests: {storage: 8Gi}
+    # Room for 25 snapshots of a store that is at the default quota of 2 GiB.
+    requests: {storage: 56Gi}

@@ -17,6 +17,9 @@ import (
 	"github.com/fencelock/fencelock/internal/certs"
 )
 
+// memberTLSDir is where the manual and the files in deploy/ keep a member's certificates.
+const memberTLSDir = "/etc/fencelock/tls"
+
 func NewCertCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "cert",
@@ -51,16 +54,21 @@ func newCertCreateCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "create",
 		Short: "Create CAs, and certificates signed by them",
-		Long: `Create a CA for the client port, and certificates signed by it: one for each member in
---peers, valid for its address there and for localhost, and one for each --client, whose
-common name is the user's name. For the peer port, each member gets a second certificate
-from a CA that signs no clients. The files go into --tls-dir, or ./fencelock-certs; give
-members and commands that directory as --tls-dir.
-Every client has full access until you create users and run "fencelock auth enable".
+		Long: `Create the certificates for a cluster and its clients. The files are written to --tls-dir,
+or to ./fencelock-certs by default.
 
-Existing files are kept. Run it with --renew before the certificates expire: members
-and clients use the new files for new connections, without a restart. Only this command
-needs ca.key and peer-ca.key; keep them off the members.`,
+There are two certificate authorities (CAs). The first is for the client port. It signs a
+certificate for each member in --peers, valid for that address and for localhost, and a
+certificate for each --client, with the user's name as its common name. The second CA is
+for the peer port. It signs another certificate for each member, and never signs clients.
+
+Copy each member's files to its host, make the user that runs the member their owner, and
+pass their directory as --tls-dir. Only this command needs ca.key and peer-ca.key, so do
+not copy those. Every client has full access until you create users and run "fencelock
+auth enable".
+
+Existing files are kept. Run the command with --renew before the certificates expire.
+Members and clients use the new files for new connections, without a restart.`,
 		Example: `  fencelock cert create --peers a.example:2380,b.example:2380,c.example:2380 --client root --client billing
   fencelock cert create --peers a.example:2380,b.example:2380,c.example:2380 --renew`,
 		Args: app.Args(0, 0, "no arguments"),
@@ -94,15 +102,14 @@ needs ca.key and peer-ca.key; keep them off the members.`,
 	cmd.Flags().Var(&app.IntValue{To: &made.Days, Min: 1, Max: certs.MaxDays}, "days", "how long certificates are valid")
 	cmd.Flags().StringSliceVar(&made.Clients, "client", nil, "name of a client's user; may be given more than once")
 	cmd.Flags().StringSliceVar(&made.Also, "also", nil, "additional host name or address of the members")
-	cmd.Flags().BoolVar(&made.JWT, "jwt", false, "create a key pair that members sign logins with")
+	cmd.Flags().BoolVar(&made.JWT, "jwt", false, "create a key pair with which members sign login tokens")
 	cmd.Flags().BoolVar(&made.Renew, "renew", false, "replace certificates that these CAs have signed")
-	cmd.Flags().BoolVar(&made.Force, "force", false, "replace all files but those of the CAs")
+	cmd.Flags().BoolVar(&made.Force, "force", false, "replace all files except those of the CAs")
 	return cmd
 }
 
 func describeCerts(files []certs.Made, dir string, peers []string) certFiles {
 	out := certFiles{Files: []certFile{}}
-	tlsDir := " --tls-dir " + shellWord(dir)
 	var clients []string
 	for _, f := range files {
 		out.Files = append(out.Files, certFile(f))
@@ -111,10 +118,10 @@ func describeCerts(files []certs.Made, dir string, peers []string) certFiles {
 		}
 	}
 	if len(peers) > 0 {
-		out.Server = "fencelock server --peers " + shellWord(strings.Join(peers, ",")) + tlsDir
+		out.Server = "fencelock server --peers " + shellWord(strings.Join(peers, ",")) + " --tls-dir " + memberTLSDir
 	}
 	if len(clients) > 0 {
-		out.Client = "fencelock status" + tlsDir + " --user " + shellWord(clients[0])
+		out.Client = "fencelock status --tls-dir " + shellWord(dir) + " --user " + shellWord(clients[0])
 		out.Auth = authCommands(clients, dir)
 	}
 	return out
@@ -163,13 +170,14 @@ func (c certFiles) Table(w io.Writer) {
 		output.Row(w, f.Kind, output.VisibleOr(f.Name, "-"), f.Cert, f.Key, expires, note)
 	}
 	if c.Server != "" {
-		fmt.Fprintf(w, "\nCopy %s and each member's own four files to that directory on its host, and run there:\n\n%s\n",
-			shared, c.Server)
+		fmt.Fprintf(w, "\nCopy %s and each member's own four files to %s on its host.\n"+
+			"The user that runs the member must own them. Then run this on each host:\n\n%s\n", shared, memberTLSDir, c.Server)
 	}
 	if c.Client != "" {
-		fmt.Fprintf(w, "\nA client needs ca.pem and its own certificate and key:\n\n%s\n", c.Client)
-		fmt.Fprintf(w, "\nUntil authentication is on, every certificate has full access. Once the members run, create the users, "+
-			"each with the prefix of its locks, and turn it on. If it is on already, only \"auth grant\" is needed:\n\n%s\n",
+		fmt.Fprintf(w, "\nA client needs ca.pem and its own certificate and key. To connect from this machine:\n\n%s\n", c.Client)
+		fmt.Fprintf(w, "\nEvery certificate has full access until authentication is enabled. When the members are running,\n"+
+			"run these commands on this machine to give each user a prefix and enable authentication.\n"+
+			"If it is already enabled, you only need \"auth grant\":\n\n%s\n",
 			strings.Join(c.Auth, "\n"))
 	}
 }

@@ -33,7 +33,7 @@ func TestCertCreate(t *testing.T) {
 			t.Errorf("key %s: %v, %v; want mode 0600", f.Key, info, err)
 		}
 	}
-	if want := "fencelock server --peers '" + peers + "' --tls-dir " + dir; files.Server != want {
+	if want := "fencelock server --peers '" + peers + "' --tls-dir /etc/fencelock/tls"; files.Server != want {
 		t.Errorf("got the command %q, want %q", files.Server, want)
 	}
 	again := createCerts(t, "--tls-dir", dir, "--peers", peers, "--client", "later")

@@ -21,8 +21,8 @@ func NewMemberCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "member",
 		Short: "Add, remove and replace members",
-		Long: `Add, remove and replace members. A member is given by its name, its ID or its peer
-address, which "fencelock status" shows. If authentication is on, only root may change members.
+		Long: `Add, remove and replace members. Identify a member by its name, ID or peer address, as shown
+by "fencelock status". If authentication is enabled, only root can change the membership.
 
 To add a member, run "fencelock server --join" on its host.`,
 		Args: app.NoSuchCommand,
@@ -92,8 +92,8 @@ func newMemberPromoteCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "promote NAME|ID",
 		Short: "Make a learner a voting member",
-		Long: `Make a learner a voting member, as soon as it has caught up with the leader. Members
-started with "fencelock server --join" do this by themselves.`,
+		Long: `Make a learner a voting member as soon as it has caught up with the leader. A member that
+was started with "fencelock server --join" does this automatically.`,
 		Args: app.Args(1, 1, "NAME or ID"),
 		RunE: o.action(a, func(ctx context.Context, op operator, args []string) error { return op.promote(ctx, args[0]) }),
 	}
@@ -122,10 +122,11 @@ func newMemberRemoveCommand(a *app.App) *cobra.Command {
 	var o changeOptions
 	cmd := &cobra.Command{
 		Use:   "remove NAME|ID",
-		Short: "Remove a member for good",
-		Long: `Remove a member for good, whether or not it is running. This is refused if the other members
-would have no quorum. A leader hands over leadership first. The process of the removed
-member exits by itself, and its data directory can be moved away.`,
+		Short: "Remove a member permanently",
+		Long: `Remove a member permanently, whether or not it is running. The command fails if the
+remaining members would not have a quorum. If the member is the leader, it hands over
+leadership first. The removed member exits automatically, and you can then move its data
+directory away.`,
 		Args: app.Args(1, 1, "NAME or ID"),
 		RunE: o.action(a, func(ctx context.Context, op operator, args []string) error { return op.remove(ctx, args[0], o) }),
 	}

@@ -8,8 +8,6 @@ import (
 	"net"
 	"net/netip"
 	"net/url"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -19,7 +17,6 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/internal/admin"
-	"github.com/fencelock/fencelock/internal/certs"
 )
 
 // added is the result of adding a learner, which has not been started yet.
@@ -27,6 +24,8 @@ type added struct {
 	ID      string   `json:"id"`
 	Peers   []string `json:"peer_urls"`
 	Command string   `json:"command"` // to run on the new host
+
+	sameAddress bool // it replaces a member at that member's address, so its usual command starts it
 }
 
 func newMemberAddCommand(a *app.App) *cobra.Command {
@@ -34,8 +33,8 @@ func newMemberAddCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "add PEER-ADDRESS",
 		Short: "Add a learner, and print the command that starts it",
-		Long: `Add a learner, and print the command that starts it on its host. Usually "fencelock
-server --join" on that host is enough, because it also adds the member.`,
+		Long: `Add a learner (a member that does not vote yet), and print the command that starts it on
+its host. You rarely need this command, because "fencelock server --join" also adds the member.`,
 		Args: app.Args(1, 1, "PEER-ADDRESS"),
 		RunE: o.action(a, func(ctx context.Context, op operator, args []string) error {
 			list, err := op.cluster.Members(ctx)
@@ -85,7 +84,7 @@ func (op operator) add(ctx context.Context, list admin.List, peers []string, bef
 		return err
 	}
 	command := joinCommand(op.cluster.Survey(ctx, list), m, before) + secureFlags(op.cfg.Client, m)
-	return op.print(added{ID: m.Hex(), Peers: m.Peers, Command: command})
+	return op.print(added{ID: m.Hex(), Peers: m.Peers, Command: command, sameAddress: slices.Equal(before.Peers, peers)})
 }
 
 // joinCommand returns the command that starts an added learner.
@@ -106,49 +105,15 @@ func joinCommand(states []admin.State, m, before admin.Member) string {
 	return strings.Join(words, " ")
 }
 
-// secureFlags returns the flags for a cluster with TLS or users: this command's own for the
-// connection to the cluster, and the files that "cert create" made for the new member.
+// secureFlags returns the flags for a cluster with TLS or users. The command runs on another host, where
+// this one's paths mean nothing, so it names the directory that the manual uses.
 func secureFlags(c config.Client, m admin.Member) string {
 	flags := ""
-	for _, f := range [][2]string{{"user", c.User}, {"cacert", c.CACert}, {"cert", c.Cert}, {"key", c.Key}} {
-		if f[1] != "" {
-			flags += " --" + f[0] + " " + shellWord(f[1])
-		}
+	if c.User != "" {
+		flags += " --user " + shellWord(c.User)
 	}
-	peer, err := url.Parse(m.Peers[0])
-	if err != nil {
-		return flags
-	}
-	if c.TLSDir != "" {
-		return flags + " --tls-dir " + shellWord(c.TLSDir)
-	}
-	dir := filepath.Dir(c.CACert)
-	file := filepath.Join(dir, strings.ReplaceAll(peer.Hostname(), ":", "-"))
-	own := certs.Made{Cert: file + ".pem", Key: file + ".key"}
-	if c.CACert != "" {
-		asked := c.CACert
-		if c.Cert == "" {
-			asked = "" // the members do not require client certificates
-		}
-		flags += sideFlags("client", own, asked)
-	}
-	if peer.Scheme == "https" {
-		asPeer := certs.Made{Cert: file + "-peer.pem", Key: file + "-peer.key"}
-		flags += sideFlags("peer", asPeer, filepath.Join(dir, "peer-ca.pem"))
-	}
-	jwt := filepath.Join(dir, "jwt.key") // members do not report whether they use one
-	if _, err := os.Stat(jwt); err == nil && c.CACert != "" {
-		flags += " --auth-jwt-key " + shellWord(jwt)
-	}
-	return flags
-}
-
-// sideFlags returns a member's TLS flags for "client" or "peer". Without a CA, that side
-// does not need a certificate.
-func sideFlags(side string, f certs.Made, ca string) string {
-	flags := fmt.Sprintf(" --%s-cert %s --%s-key %s", side, shellWord(f.Cert), side, shellWord(f.Key))
-	if ca != "" {
-		flags += fmt.Sprintf(" --%s-cacert %s --%s-cert-auth", side, shellWord(ca), side)
+	if (c.TLSDir != "" || c.CACert != "") && strings.HasPrefix(m.Peers[0], "https:") {
+		flags += " --tls-dir " + memberTLSDir
 	}
 	return flags
 }
@@ -172,9 +137,14 @@ func listenable(urls []string) string {
 
 func (a added) Table(w io.Writer) {
 	output.Row(w, "added learner "+a.ID+" at "+strings.Join(a.Peers, ","))
-	output.Row(w, `Run this on the new member's host, with an empty DIR and that host's certificates. `+
-		`It prints "ready" once the member can vote.`)
-	output.Row(w, "Make sure that its settings match the other members', especially --auth-jwt-key, --heartbeat and --election.")
+	if a.sameAddress {
+		fmt.Fprint(w, "\nNow start the member on its host as usual, but with an empty data directory. With systemd:\n\n"+
+			"  systemctl reset-failed 'fencelock*'; systemctl restart fencelock\n\n"+
+			"If you have no such service, use the command below instead.\n")
+	}
+	fmt.Fprint(w, "\nThis command starts the new member on its host. Replace DIR with an empty directory. The member\n"+
+		"needs its own certificates, if any, and the same settings as the other members, especially for TLS,\n"+
+		"--auth-jwt-key, --heartbeat and --election. It prints \"ready\" when it can vote.\n\n")
 	output.Row(w, a.Command+" --data-dir DIR")
 }
 
@@ -190,12 +160,15 @@ func newMemberReplaceCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "replace NAME|ID",
 		Short: "Replace a dead member whose data is lost",
-		Long: `Replace a dead member whose data is lost: remove it, add a new one as a learner, and
-print the command that starts the new one, with an empty data directory. The new member has
-the peer address of the old one, unless --peer is given.
+		Long: `Replace a dead member whose data is lost. This removes the old member, and adds a new one
+at the same peer address. Then start the member on its host as usual, for example with
+systemctl, but with an empty data directory. It copies the data from the other members.
 
-The old member's history goes with it: only the other members still know the time before
-the replacement (docs/history.md).
+To give the new member a different address, pass --peer, and start the member with the
+command that is printed.
+
+The old member's history is lost. Events from before the replacement remain available only
+from the other members (docs/history.md).
 
 If the command is interrupted, run it again.`,
 		Args: app.Args(1, 1, "NAME or ID"),

@@ -8,6 +8,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/internal/admin"
 )
 
@@ -153,6 +154,7 @@ func TestMemberReplace(t *testing.T) {
 	r := c.Run("member", "replace", "m2")
 	want := "--advertise-peer http://" + cluster.Config(2).ListenPeer[0] + " --name m2 --listen-client " + cluster.Endpoint(2)
 	if r.Code != app.ExitOK || !strings.Contains(r.Stdout, want) || !strings.Contains(r.Stdout, " --data-dir DIR") ||
+		!strings.Contains(r.Stdout, "systemctl restart fencelock") ||
 		!strings.Contains(r.Stderr, "if this is interrupted, finish it with: fencelock member replace m2 --peer http://"+cluster.Config(2).ListenPeer[0]) {
 		t.Fatalf("replace: %+v, want the command to have %q", r, want)
 	}
@@ -164,6 +166,19 @@ func TestMemberReplace(t *testing.T) {
 		t.Errorf("members %v, want m0, m1 and a learner without a name", list)
 	}
 	c.Run("member", "add", cluster.Config(0).ListenPeer[0]).Want(t, app.ExitFailure, "is the address of member")
+}
+
+// The command for a new member runs on another host, so it has none of the operator's paths.
+func TestJoinCommandHasNoLocalPaths(t *testing.T) {
+	learner := admin.Member{Peers: []string{"https://c:2380"}}
+	for _, operator := range []config.Client{
+		{TLSDir: "/home/ann/certs"},
+		{CACert: "/home/ann/ca.pem", Cert: "/home/ann/root.pem", Key: "/home/ann/root.key"},
+	} {
+		if got, want := secureFlags(operator, learner), " --tls-dir /etc/fencelock/tls"; got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
 }
 
 // A member that was added with an unusable address would remain in the list until it is

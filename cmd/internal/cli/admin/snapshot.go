@@ -7,11 +7,11 @@ import (
 	"io"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/cluster/snapshot"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
@@ -65,78 +65,121 @@ func (s snapshotState) Table(w io.Writer) {
 	}
 }
 
-func newSnapshotSaveCommand(a *app.App) *cobra.Command {
-	force := false
-	cmd := &cobra.Command{
-		Use:   "save FILE",
-		Short: "Save a snapshot of the cluster to a file",
-		Long: `Save a snapshot of the cluster to a file, and check it. Members that are behind the
-cluster are skipped. If authentication is on, only root may do this.
+const snapshotSaveHelp = `Save a snapshot of the cluster to a file, and verify it. Members that have fallen behind
+are skipped. If authentication is enabled, only root can take a snapshot. It contains all
+data, including password hashes, so the file's mode is 0600.
 
-The file contains all data and the hashes of passwords. Its mode is 0600.`,
+With --keep N, the argument is an existing directory. The snapshot is saved there under a
+name with the time in UTC, such as fencelock-20260131T020000.000Z.db. After it has been
+verified and stored, older files with names of exactly that form are deleted until N are
+left. If the snapshot fails, nothing is deleted. Use a separate directory for each cluster.
+
+If FILE is -, the snapshot is written to standard output, and only its checksum is
+verified. Discard the output unless the exit code is 0, and run "fencelock snapshot verify"
+on the stored copy.`
+
+func newSnapshotSaveCommand(a *app.App) *cobra.Command {
+	var (
+		force bool
+		keep  int
+	)
+	cmd := &cobra.Command{
+		Use:   "save (FILE | --keep N DIRECTORY)",
+		Short: "Save a snapshot of the cluster",
+		Long:  snapshotSaveHelp,
+		Example: `  fencelock snapshot save backup.db
+  fencelock snapshot save --keep 24 /var/lib/fencelock-backup
+  fencelock snapshot save - | gzip >backup.db.gz`,
 		Args: app.Args(1, 1, "FILE"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
+			ctx, path := cmd.Context(), args[0]
+			switch {
+			case keep > 0 && (force || path == "-" || path == ""):
+				return app.Usagef(cmd, "--keep needs a directory, and cannot be combined with --force")
+			case path == "-" && output.IsTerminal(a.Stdout):
+				return app.Usagef(cmd, "standard output is a terminal; redirect it, or name a file")
+			case keep > 0:
+				path = filepath.Join(path, time.Now().UTC().Format(datedName))
+			}
 			cfg, err := a.LoadConfig(cmd)
 			if err != nil {
 				return err
 			}
-			defer a.ReportRefused(cmd.Context())()
-			info, err := saveFromAny(cmd.Context(), a, cfg, snapshot.SaveConfig{
-				Path: args[0], Force: force, Namespaces: []string{cfg.Client.Namespace},
+			defer a.ReportRefused(ctx)()
+
+			var info snapshot.Info
+			err = fromAnyMember(ctx, a, cfg, func(member *clientv3.Client, endpoint string, revision int64) (err error) {
+				if path == "-" {
+					return snapshot.Stream(ctx, member, cancelableWriter{ctx, a.Stdout})
+				}
+				show, end := progress(a, endpoint)
+				defer end()
+				info, err = snapshot.Save(ctx, member, snapshot.SaveConfig{
+					Path: path, Force: force, AtLeast: revision, Namespaces: []string{cfg.Client.Namespace}, Progress: show,
+				})
+				return err
 			})
 			if err != nil {
 				return fmt.Errorf("%s: %w", app.CommandName(cmd), err)
+			}
+			if path == "-" {
+				return nil
+			}
+			if keep > 0 {
+				if err := pruneSnapshots(path, keep); err != nil {
+					return fmt.Errorf("%s: saved %s, but could not delete the old snapshots: %w", app.CommandName(cmd), path, err)
+				}
 			}
 			return a.Print(cfg.Output, snapshotStateOf(info))
 		}),
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "replace FILE if it exists")
+	cmd.Flags().Var(&app.IntValue{To: &keep, Min: 1, Max: 100000}, "keep", "save a dated file in DIRECTORY, and keep this many there")
 	return cmd
 }
 
-// saveFromAny tries one endpoint after the other.
-func saveFromAny(ctx context.Context, a *app.App, cfg config.Config, save snapshot.SaveConfig) (snapshot.Info, error) {
+// download takes a snapshot from one member, which has just confirmed the cluster's revision.
+type download func(member *clientv3.Client, endpoint string, revision int64) error
+
+// fromAnyMember tries the endpoints in order, for as long as a failure is the member's fault.
+func fromAnyMember(ctx context.Context, a *app.App, cfg config.Config, take download) error {
 	var refused []error
 	for _, endpoint := range cfg.Client.Endpoints {
-		info, err := saveFrom(ctx, a, cfg, endpoint, save)
+		err := fromMember(ctx, a, cfg, endpoint, take)
 		if !errors.Is(err, snapshot.ErrSource) {
-			return info, err
+			return err
 		}
 		refused = append(refused, fmt.Errorf("%s: %w", endpoint, err))
 	}
-	return snapshot.Info{}, errors.Join(refused...)
+	return errors.Join(refused...)
 }
 
-// saveFrom saves a snapshot of one member. It fails if the member is cut off from the
+// fromMember calls take for one member. It fails if the member is cut off from the
 // majority and therefore cannot return the cluster's revision.
-func saveFrom(ctx context.Context, a *app.App, cfg config.Config, endpoint string, save snapshot.SaveConfig) (snapshot.Info, error) {
+func fromMember(ctx context.Context, a *app.App, cfg config.Config, endpoint string, take download) error {
 	cfg.Client.Endpoints = []string{endpoint}
 	c, err := a.Connect(ctx, cfg)
 	if err != nil {
-		return snapshot.Info{}, err
+		return err
 	}
 	asking, cancel := context.WithTimeout(ctx, cfg.Client.RequestTimeout)
-	save.AtLeast, err = snapshot.Revision(asking, core.Of(c).Etcd())
+	revision, err := snapshot.Revision(asking, core.Of(c).Etcd())
 	cancel()
 	switch {
 	case err == nil:
 	case ctx.Err() != nil:
-		return snapshot.Info{}, errors.Join(ctx.Err(), c.Close())
+		return errors.Join(ctx.Err(), c.Close())
 	case app.IsAny(err, rpctypes.ErrPermissionDenied, rpctypes.ErrUserEmpty):
-		return snapshot.Info{}, errors.Join(fmt.Errorf("%w; "+
+		return errors.Join(fmt.Errorf("%w; "+
 			"only root may take a snapshot: log in with --user root, or with root's certificate", err), c.Close())
 	case errors.Is(err, rpctypes.ErrCorrupt):
-		return snapshot.Info{}, errors.Join(fmt.Errorf("%w; the members' data differ (alarm CORRUPT), so a snapshot could be damaged: "+
+		return errors.Join(fmt.Errorf("%w; the members' data differ (alarm CORRUPT), so a snapshot could be damaged: "+
 			`keep your earlier snapshots, and see "fencelock alarm --help"`, err), c.Close())
 	default:
-		return snapshot.Info{}, errors.Join(fmt.Errorf("%w: %w; "+
+		return errors.Join(fmt.Errorf("%w: %w; "+
 			"are a majority of the members running and reachable?", snapshot.ErrSource, err), c.Close())
 	}
-	show, end := progress(a, endpoint)
-	defer end()
-	save.Progress = show
-	info, err := snapshot.Save(ctx, core.Of(c).Etcd(), save)
-	return info, errors.Join(err, c.Close())
+	return errors.Join(take(core.Of(c).Etcd(), endpoint, revision), c.Close())
 }
 
 // progress shows on a terminal how much of a snapshot has been received.
@@ -157,8 +200,8 @@ func newSnapshotVerifyCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "verify FILE",
 		Short: "Check a snapshot file",
-		Long: `Check a snapshot file: its checksum, every page of the database and every key. Prints a
-summary. Needs no cluster.`,
+		Long: `Check a snapshot file's checksum, every page of its database and every key, and print a
+summary. This command does not need a running cluster.`,
 		Args: app.Args(1, 1, "FILE"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			cfg, err := a.LoadConfig(cmd)
@@ -179,14 +222,15 @@ func newSnapshotRestoreCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
 		Short: "Start a new cluster from a snapshot",
-		Long: `Start a new cluster from a snapshot: prepare an empty data directory for "fencelock server".
-All locks are free in the new cluster, and its tokens are higher than all earlier ones,
-so that fences refuse every old holder.
+		Long: `Restore a snapshot into an empty data directory, from which "fencelock server" then starts
+a new cluster. All locks are free in the new cluster. Its tokens are higher than all earlier
+ones, so fences can reject the old holders.
 
-First stop all members of the old cluster. Then run this on every host of the new one,
-with the same file and the same --token-floor; the command prints what to run on the others.
+First stop all members of the old cluster. Then run this command on one host of the new
+cluster. It prints the command for the other hosts, which must use the same snapshot and
+the same --token-floor.
 
-If FILE is -, the snapshot is read from standard input, as in a container.`,
+If FILE is -, the snapshot is read from standard input, which is useful in a container.`,
 		Args: app.Args(1, 1, "FILE"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			if floor < 0 || (floor == 0 && cmd.Flags().Changed("token-floor")) {
@@ -210,15 +254,15 @@ If FILE is -, the snapshot is read from standard input, as in a container.`,
 			if restored.ClockBehind {
 				fmt.Fprintf(a.Stderr, "fencelock: %s: warning: this host's clock, %s, is behind the tokens of the snapshot, or wrong; "+
 					"if it is wrong, set it and restore again. "+
-					"Tokens will be ahead of clocks from here on: "+
-					"give a later cluster a higher number with --token-floor\n", app.CommandName(cmd), time.Now().UTC().Format(time.RFC3339))
+					"From now on, tokens are ahead of the clock, "+
+					"so any later cluster needs a higher --token-floor\n", app.CommandName(cmd), time.Now().UTC().Format(time.RFC3339))
 			}
 			return a.Print(cfg.Output, restoredState(restored, cfg))
 		}),
 	}
 	cmd.Flags().Int64Var(&floor, "token-floor", 0,
 		"issue only tokens above this number (default: the microseconds since 1970)")
-	config.AddFlags(cmd.Flags(), "server.data-dir", "server.name", "server.peers")
+	config.AddFlags(cmd.Flags(), "server.data-dir")
 	return cmd
 }
 
@@ -235,7 +279,17 @@ func (r cancelableReader) Read(p []byte) (int, error) {
 	return app.RunCancelable(r.ctx, func() (int, error) { return r.from.Read(p) })
 }
 
-// restored is the result of "snapshot restore", with the commands to run next.
+// cancelableWriter is a writer whose Write returns when ctx ends. It must not be used after that.
+type cancelableWriter struct {
+	ctx context.Context
+	to  io.Writer
+}
+
+func (w cancelableWriter) Write(p []byte) (int, error) {
+	return app.RunCancelable(w.ctx, func() (int, error) { return w.to.Write(p) })
+}
+
+// restored is the result of "snapshot restore", with the command to run next.
 type restored struct {
 	Snapshot   snapshotState `json:"snapshot"`
 	DataDir    string        `json:"data_dir"`
@@ -245,63 +299,35 @@ type restored struct {
 	Dropped    int           `json:"dropped"` // number of deleted keys of locks and leases
 	Namespaces []string      `json:"namespaces"`
 	Others     string        `json:"others"` // command for all other hosts
-	Start      string        `json:"start"`  // command for all hosts
 }
 
 func restoredState(r snapshot.Restored, cfg config.Config) restored {
 	return restored{
 		Snapshot: snapshotStateOf(r.Snapshot), DataDir: cfg.Server.DataDir, SHA256: r.SHA256,
 		Floor: r.Floor, Fences: r.Snapshot.Fences, Dropped: r.Dropped, Namespaces: r.Namespaces,
-		Others: restoreCommand(r, cfg), Start: startCommand(cfg.Server),
+		Others: restoreCommand(r, cfg),
 	}
 }
 
-// restoreCommand returns the command for the other hosts. It has no --name, because that
-// is this member's.
+// restoreCommand returns the command for the other hosts. Their paths are unknown, so it has placeholders.
 func restoreCommand(r snapshot.Restored, cfg config.Config) string {
-	file := filepath.Base(r.Snapshot.Path)
+	file := "FILE"
 	if r.Snapshot.Path == standardInput {
 		file = "-"
 	}
-	words := []string{"fencelock", "snapshot", "restore", file,
-		"--data-dir", cfg.Server.DataDir, "--token-floor", strconv.FormatInt(r.Floor, 10)}
+	command := fmt.Sprintf("fencelock snapshot restore %s --data-dir DIR --token-floor %d", file, r.Floor)
 	if cfg.Client.Namespace != keys.DefaultNamespace {
-		words = append(words, "--namespace", cfg.Client.Namespace)
+		command += " --namespace " + shellWord(cfg.Client.Namespace)
 	}
-	return shell(words)
-}
-
-func startCommand(s config.Server) string {
-	words := []string{"fencelock", "server", "--data-dir", s.DataDir}
-	if s.Name != "" {
-		words = append(words, "--name", s.Name)
-	}
-	if len(s.Peers) > 0 {
-		words = append(words, "--peers", strings.Join(s.Peers, ","))
-	}
-	return shell(words)
-}
-
-// shell quotes words for a POSIX shell and joins them.
-func shell(words []string) string {
-	plain := func(r rune) bool {
-		return !strings.ContainsRune("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_./:,@%+=", r)
-	}
-	quoted := make([]string, len(words))
-	for i, word := range words {
-		quoted[i] = word
-		if word == "" || strings.ContainsFunc(word, plain) {
-			quoted[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
-		}
-	}
-	return strings.Join(quoted, " ")
+	return command
 }
 
 func (r restored) Table(w io.Writer) {
-	fmt.Fprintf(w, "Staged in %s: revision %d of %s, %s of locks and leases left out, %s closed.\n",
-		r.DataDir, r.Snapshot.Revision, r.Snapshot.Path, output.Count(r.Dropped, "key"), output.Count(r.Fences, "fence"))
-	fmt.Fprintf(w, "Every token will be above %d.\n\n", r.Floor)
-	fmt.Fprintf(w, "On every other host of the new cluster, with a copy of the file:\n\n  %s\n\n", r.Others)
-	fmt.Fprintf(w, "If the member runs as another user, give it the directory with chown -R. Then start it on every\n"+
-		"host as usual: with systemctl, Compose or Kubernetes, or with its usual flags added to\n\n  %s\n", r.Start)
+	fmt.Fprintf(w, "Restored revision %d from %s into %s.\n", r.Snapshot.Revision, r.Snapshot.Path, r.DataDir)
+	fmt.Fprintf(w, "Dropped %s of locks and leases, and closed %s. Every new token will be above %d.\n\n",
+		output.Count(r.Dropped, "key"), output.Count(r.Fences, "fence"), r.Floor)
+	fmt.Fprintf(w, "Run this on every other host of the new cluster, with that host's copy of the snapshot\n"+
+		"and its member's data directory:\n\n  %s\n\n", r.Others)
+	fmt.Fprint(w, "If the member runs as another user, make that user the owner of the directory (chown -R).\n"+
+		"Then start all members as usual.\n")
 }

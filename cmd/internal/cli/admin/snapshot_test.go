@@ -92,14 +92,8 @@ func TestSnapshotRestorePrintsTheOtherCommands(t *testing.T) {
 	c, dir := clitest.At(cluster.Endpoints()...), t.TempDir()
 	t.Chdir(dir)
 	c.Run("snapshot", "save", "s.db").Want(t, app.ExitOK)
-	first := clitest.Decode(t, c.Run("snapshot", "restore", "s.db", "--data-dir", "m 1", "-o", "json", "--peers", "a:1,b:1,c:1").Want(t, app.ExitOK).Stdout).(map[string]any)
-	if want := "fencelock server --data-dir 'm 1' --peers a:1,b:1,c:1"; first["start"] != want {
-		t.Errorf("got %q to start with, want %q", first["start"], want)
-	}
-	words := strings.Fields(strings.ReplaceAll(first["others"].(string), "'m 1'", "m2"))
-	if words[0] != "fencelock" || !strings.Contains(first["others"].(string), "'m 1'") {
-		t.Errorf("got the command %q", first["others"])
-	}
+	first := clitest.Decode(t, c.Run("snapshot", "restore", "s.db", "--data-dir", "m 1", "-o", "json").Want(t, app.ExitOK).Stdout).(map[string]any)
+	words := strings.Fields(strings.NewReplacer("FILE", "s.db", "DIR", "m2").Replace(first["others"].(string)))
 	second := clitest.Decode(t, c.Run(append(words[1:], "-o", "json")...).Want(t, app.ExitOK).Stdout).(map[string]any)
 	if first["sha256"] != second["sha256"] || first["floor"] != second["floor"] {
 		t.Errorf("got %v and %v, want the same", first, second)
@@ -108,8 +102,7 @@ func TestSnapshotRestorePrintsTheOtherCommands(t *testing.T) {
 	text := c.Run("snapshot", "restore", "s.db", "--data-dir", "m3", "--token-floor", floor).Want(t, app.ExitOK).Stdout
 	for _, want := range []string{
 		"above " + floor,
-		"snapshot restore s.db --data-dir m3 --token-floor " + floor,
-		"fencelock server --data-dir m3",
+		"snapshot restore FILE --data-dir DIR --token-floor " + floor,
 	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("got %q, want it to contain %q", text, want)

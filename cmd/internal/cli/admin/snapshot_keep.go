@@ -1,0 +1,48 @@
+package admin
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+)
+
+// datedName is the time layout of the file names that "snapshot save --keep" uses. The names sort by time.
+const datedName = "fencelock-20060102T150405.000Z.db"
+
+func isDatedName(name string) bool {
+	at, err := time.Parse(datedName, name)
+	return err == nil && at.Format(datedName) == name
+}
+
+// pruneSnapshots deletes old dated snapshots from the directory of saved, which is the snapshot that has just been
+// stored, until keep of them are left. It also deletes the partial files of earlier saves that were killed.
+//
+// Files that are dated later than saved are neither counted nor deleted. Otherwise, after the clock has been set
+// back, they would crowd out every new snapshot.
+func pruneSnapshots(saved string, keep int) error {
+	dir := filepath.Dir(saved)
+	entries, err := os.ReadDir(dir) // sorted by name
+	if err != nil {
+		return err
+	}
+	var older, partial []string
+	for _, entry := range entries {
+		name, isPartial := strings.CutSuffix(entry.Name(), ".part")
+		if !entry.Type().IsRegular() || !isDatedName(name) || name >= filepath.Base(saved) {
+			continue
+		}
+		if isPartial {
+			partial = append(partial, entry.Name())
+		} else {
+			older = append(older, name)
+		}
+	}
+	excess := max(0, len(older)+1-keep)
+	for _, name := range append(partial, older[:excess]...) {
+		if err := os.Remove(filepath.Join(dir, name)); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,68 @@
+package admin
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+func TestSnapshotKeep(t *testing.T) {
+	t.Parallel()
+	c, dir := clitest.At(clustertest.Start(t, 1).Endpoints()...), t.TempDir()
+	untouched := []string{
+		"backup.db", "backup.db.part", "fencelock-20200101T000000Z.db", "fencelock-20200101T000000,000Z.db",
+		"fencelock-20200101T000000.000Z.db.gz", "fencelock-29990101T000000.000Z.db",
+	}
+	for _, name := range append(untouched, "fencelock-20200102T000000.000Z.db", "fencelock-20200103T000000.000Z.db.part") {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), nil, 0o600))
+	}
+	const link = "fencelock-20200104T000000.000Z.db"
+	require.NoError(t, os.Symlink("backup.db", filepath.Join(dir, link)))
+
+	var saved []string
+	for range 3 {
+		made := clitest.Decode(t, c.Run("snapshot", "save", "--keep", "2", dir, "-o", "json").Want(t, app.ExitOK).Stdout)
+		saved = append(saved, filepath.Base(made.(map[string]any)["path"].(string)))
+	}
+	names := slices.Concat(untouched, saved[1:], []string{link})
+	slices.Sort(names)
+	want := strings.Join(names, " ")
+	if got := left(t, dir); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+
+	down := clitest.At(clitest.DeadEndpoint).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=200ms")
+	down.Run("snapshot", "save", "--keep", "1", dir).Want(t, app.ExitFailure, "majority")
+	if got := left(t, dir); got != want {
+		t.Errorf("after a failure: got %s, want %s", got, want)
+	}
+	c.Run("snapshot", "save", "--keep", "1", filepath.Join(dir, "unmounted")).Want(t, app.ExitFailure, "create it first")
+	c.Run("snapshot", "save", "--keep", "0", dir).Want(t, app.ExitUsage, "--keep")
+	c.Run("snapshot", "save", "--keep", "1", "-").Want(t, app.ExitUsage, "needs a directory")
+}
+
+func TestSnapshotToStandardOutput(t *testing.T) {
+	t.Parallel()
+	endpoint := clustertest.Start(t, 1).Endpoint(0)
+	c, file := clitest.At(endpoint), filepath.Join(t.TempDir(), "s.db")
+	require.NoError(t, os.WriteFile(file, []byte(c.Run("snapshot", "save", "-").Want(t, app.ExitOK).Stdout), 0o600))
+	c.Run("snapshot", "verify", file).Want(t, app.ExitOK)
+
+	// A snapshot that cannot be stored is a failure, and no second one is appended to its beginning.
+	readOnly, err := os.Open(file)
+	require.NoError(t, err)
+	defer readOnly.Close()
+	var stderr strings.Builder
+	cmd := asProcess(t.Context(), t, nil, "snapshot", "save", "-", "--endpoints", endpoint+","+endpoint)
+	cmd.Stdout, cmd.Stderr = readOnly, &stderr
+	if err := cmd.Run(); err == nil || strings.Count(stderr.String(), "write /dev/stdout") != 1 {
+		t.Errorf("got %v and %q, want one failure", err, stderr.String())
+	}
+}

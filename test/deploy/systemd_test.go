@@ -1,0 +1,191 @@
+package deploy
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/fencelock/fencelock/internal/test/docpage"
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+// boot makes an empty container a host, and starts systemd. That knows no other service, and sees only
+// the container's own control group. Without a journal, the services log to files.
+const boot = `
+mkdir -p /etc/systemd/system /var/log /var/tmp /tmp /root /run
+echo 'root:x:0:0::/root:/bin/sh' >/etc/passwd
+echo 'root:x:0:' >/etc/group
+: >/etc/machine-id
+cd /etc/systemd/system
+for unit in fencelock fencelock-backup; do
+	mkdir $unit.service.d
+	printf '[Service]\nStandardOutput=append:/var/log/%s\n' $unit >$unit.service.d/log.conf
+done
+for target in default sysinit basic multi-user timers; do printf '[Unit]\nDefaultDependencies=no\n' >$target.target; done
+mount -t tmpfs tmpfs /run
+mount -t tmpfs tmpfs /sys/fs/cgroup
+mkdir /sys/fs/cgroup/systemd
+mount -t cgroup -o none,name=systemd cgroup /sys/fs/cgroup/systemd || mount -t cgroup2 cgroup2 /sys/fs/cgroup
+mount -o remount,ro /sys/fs/cgroup 2>/dev/null || true
+exec env container=docker SYSTEMD_UNIT_PATH=/etc/systemd/system /lib/systemd/systemd
+`
+
+// systemdHosts are containers by host name. They have this machine's /usr, and systemd as their first process.
+type systemdHosts map[string]string
+
+var hostNames = []string{"a.example", "b.example", "c.example"}
+
+// operator is the host that is not a member. It runs commands, backups and Prometheus.
+const operator = "operator.example"
+
+func startSystemdHosts(t *testing.T, createCerts string) systemdHosts {
+	t.Helper()
+	program, _ := compile(t)
+	require.NoError(t, os.Chmod(filepath.Dir(program), 0o755))
+	certs, name := t.TempDir(), fmt.Sprintf("fencelock-systemd-%d", os.Getpid())
+	mustRun(t, "sh", "-ec", `cd "$0"; PATH=$1:$PATH; `+createCerts, certs, filepath.Dir(program))
+	files, err := filepath.Abs(filepath.Join(top, "deploy"))
+	require.NoError(t, err)
+	const links = `cd "$0" && for dir in bin sbin lib lib64; do ln -s usr/$dir; done && tar -c * | docker import - "$1"`
+	mustRun(t, "sh", "-c", links, t.TempDir(), name)
+	t.Cleanup(func() { cleanUp(t, "docker", "rmi", "--force", name) })
+	mustRun(t, "docker", "network", "create", name)
+	t.Cleanup(func() { cleanUp(t, "docker", "network", "rm", name) })
+
+	hosts := systemdHosts{}
+	for _, host := range append([]string{operator}, hostNames...) {
+		args := []string{"docker", "run", "--detach", "--tty", "--network=" + name, "--network-alias=" + host,
+			"--cap-add=SYS_ADMIN", "--cap-add=SYS_PTRACE", "--cgroupns=private", // for the unit's sandbox
+			"--volume=/usr:/usr:ro", "--volume=" + filepath.Dir(program) + ":/usr/local/bin:ro",
+			"--volume=" + files + ":/root/deploy:ro", "--volume=" + certs + "/fencelock-certs:/root/fencelock-certs:ro"}
+		if host == "c.example" {
+			args = append(args, "--volume="+dataDir) // a mount point
+		}
+		id := mustRun(t, append(args, name, "sh", "-ec", boot)...)
+		hosts[host] = id
+		t.Cleanup(func() {
+			if t.Failed() {
+				const logs = `docker logs "$0" 2>&1; docker exec "$0" sh -c 'systemctl status fencelock; tail -n 20 /var/log/*'`
+				t.Log(run(context.Background(), limit, nil, "sh", "-c", logs, id))
+			}
+			cleanUp(t, "docker", "rm", "--force", "--volumes", id)
+		})
+	}
+	for _, id := range hosts {
+		require.Eventually(t, limit, poll, "systemd is running", func() bool {
+			return second(run(t.Context(), limit, nil, "docker", "exec", id, "systemctl", "is-system-running")) == nil
+		})
+	}
+	return hosts
+}
+
+// shell runs commands as root, in root's home directory.
+func (h systemdHosts) shell(t *testing.T, host, script string) string {
+	t.Helper()
+	return mustRun(t, "docker", "exec", "--workdir=/root", "--env=FENCELOCK_TLS_DIR=/root/fencelock-certs",
+		"--env=FENCELOCK_CLIENT_REQUEST_TIMEOUT=50s",
+		"--env=FENCELOCK_CLIENT_ENDPOINTS=a.example:2379,b.example:2379,c.example:2379", h[host], "sh", "-ec", script)
+}
+
+// start runs a script that starts the member on every host, and waits until all are ready.
+func (h systemdHosts) start(t *testing.T, script string) {
+	t.Helper()
+	for _, host := range hostNames {
+		h.shell(t, host, "rm -f /var/log/fencelock\n"+script)
+	}
+	for _, host := range hostNames {
+		h.shell(t, host, "until fencelock health; do sleep 0.2; done")
+	}
+}
+
+// TestSystemd follows the manual on real systemd, with the unchanged files of deploy/, TLS and users.
+func TestSystemd(t *testing.T) {
+	forRelease(t)
+	page := docpage.Read(t, filepath.Join(top, "docs/operations.md"))
+	h := startSystemdHosts(t, page.Blocks(t, "Certificates", 2)[0])
+	install := page.Blocks(t, "Run with systemd", 2)
+	for _, host := range hostNames {
+		h.shell(t, host, strings.Replace(install[0], "a.example", host, 1))
+	}
+	h.shell(t, "c.example", "mkdir -m 700 "+dataDir+"/lost+found")
+	h.start(t, install[1])
+	h.shell(t, operator, page.Blocks(t, "Users", 1)[0])
+
+	t.Run("Prometheus", h.startPrometheus)
+	t.Run("backup", func(t *testing.T) { h.backUp(t, page) })
+	t.Run("replace", func(t *testing.T) { h.replace(t, page) })
+	t.Run("restore", func(t *testing.T) { h.restore(t, page) })
+}
+
+func (h systemdHosts) startPrometheus(t *testing.T) {
+	h.shell(t, operator, "prometheus --config.file=deploy/prometheus/prometheus.yaml --storage.tsdb.path=/tmp/tsdb >/var/log/prometheus 2>&1 &")
+	h.awaitSeries(t, `count(fencelock_ready{job="fencelock"} == 1) == 3`)
+}
+
+// awaitSeries waits until a query has a result in Prometheus.
+func (h systemdHosts) awaitSeries(t *testing.T, query string) {
+	t.Helper()
+	require.Eventually(t, limit, 5*poll, "Prometheus has "+query, func() bool {
+		out, err := run(t.Context(), limit, nil, "docker", "exec", h[operator], "promtool", "query", "instant", "http://127.0.0.1:9090", query)
+		return err == nil && strings.Contains(out, "=>")
+	})
+}
+
+// backUp installs the timer. The first backup has no room for its snapshot, and the second succeeds.
+func (h systemdHosts) backUp(t *testing.T, page *docpage.Page) {
+	const dir = "/var/lib/fencelock-backup"
+	blocks := page.Blocks(t, "Schedule backups", 2)
+	h.shell(t, operator, blocks[0]+"mkdir -p "+dir+"; mount -t tmpfs -o size=4k tmpfs "+dir)
+	h.shell(t, operator, "systemctl daemon-reload; ! systemctl start fencelock-backup")
+	h.shell(t, operator, "grep 'no space left' /var/log/fencelock-backup; fencelock jobs | grep failed; umount "+dir)
+	h.awaitSeries(t, `fencelock_job_success_age_seconds{name="fencelock/backup"}`)
+
+	if out := h.shell(t, operator, blocks[1]); !strings.Contains(out, "succeeded") {
+		t.Errorf("got the jobs\n%s\nwant a backup that has succeeded", out)
+	}
+	h.shell(t, operator, "systemctl is-active fencelock-backup.timer; fencelock snapshot verify $(ls "+dir+"/fencelock-*.db | tail -n 1)")
+}
+
+// replace loses a member's data, and brings the member back with its unit, which has no certificate of root.
+func (h systemdHosts) replace(t *testing.T, page *docpage.Page) {
+	blocks := page.Blocks(t, "Replace a dead member", 2)
+	h.shell(t, "b.example", "systemctl stop fencelock; rm -r "+dataDir+" /var/log/fencelock; systemctl start fencelock")
+	h.shell(t, "b.example", "until grep -q 'member replace' /var/log/fencelock; do sleep 0.2; done")
+	h.shell(t, operator, strings.Replace(blocks[0], "c.example", "b.example", 1))
+	h.shell(t, "b.example", blocks[1]+"until grep -q 'ready name=' /var/log/fencelock; do sleep 0.2; done")
+	if out := h.shell(t, operator, "fencelock status"); strings.Count(out, "follower") != 2 {
+		t.Errorf("got\n%s\nwant two followers", out)
+	}
+}
+
+func (h systemdHosts) restore(t *testing.T, page *docpage.Page) {
+	own := page.Blocks(t, "Restore with systemd", 2)
+	restore := func() {
+		for _, host := range hostNames {
+			mustRun(t, "sh", "-c", `docker cp "$0":/root/backup.db - | docker cp - "$1":/root`, h[operator], h[host])
+		}
+		h.shell(t, "a.example", own[0])
+		h.shell(t, "b.example", own[0])
+		h.shell(t, "c.example", "systemctl stop fencelock; mkdir old; mv $(ls -d "+dataDir+"/* | grep -v lost+found) old")
+		out := h.shell(t, "a.example", page.Blocks(t, "Restore a snapshot", 1)[0])
+		printed := regexp.MustCompile(`fencelock snapshot restore .*`).FindString(out)
+		for _, host := range hostNames[1:] {
+			h.shell(t, host, strings.NewReplacer("FILE", "backup.db", "DIR", dataDir).Replace(printed))
+		}
+		h.start(t, own[1])
+	}
+	wantRestored(t,
+		func(args string) string { return h.shell(t, operator, "fencelock "+args) },
+		func() { h.shell(t, operator, page.Blocks(t, "Take a snapshot", 3)[0]) },
+		restore,
+		func() (logs []string) {
+			for _, host := range hostNames {
+				logs = append(logs, h.shell(t, host, "cat /var/log/fencelock"))
+			}
+			return logs
+		})
+}
