@@ -28,7 +28,8 @@ spec:
             - name: backup
               image: fencelock:1
               # "once" records the outcome in the cluster. The backup alerts look for the name fencelock/backup.
-              args: [once, fencelock/backup, --every=1h, --wait=10m, --, /fencelock, snapshot, save, --keep=24, /backup]
+              args: [once, fencelock/backup, --every=1h, --wait=10m, "--",
+                /fencelock, snapshot, save, --keep=24, /backup]
               env:
                 - name: FENCELOCK_CLIENT_ENDPOINTS
                   value: fencelock-0.fencelock-peers:2379,fencelock-1.fencelock-peers:2379,fencelock-2.fencelock-peers:2379
