@@ -43,7 +43,7 @@ func (c Client) check() error {
 	case c.User != "" && c.Password == "":
 		return fmt.Errorf("user %q: no password; set %sCLIENT_PASSWORD, or client.password in the file", c.User, prefix)
 	case c.User == "" && c.Password != "":
-		return errors.New("a password without a user; set --user as well")
+		return errors.New("a password is set without a user; set --user as well")
 	case (c.Cert == "") != (c.Key == ""):
 		return errors.New("--cert and --key must be given together")
 	}
@@ -64,9 +64,9 @@ func (c Client) checkSchemes() error {
 	}
 	switch {
 	case plain != "" && c.hasTLS():
-		return fmt.Errorf("endpoint %s: http, but TLS files are given; write https, or leave the scheme out", plain)
+		return fmt.Errorf("endpoint %s uses http, but TLS files are given; use https, or omit the scheme", plain)
 	case plain != "" && secure != "":
-		return fmt.Errorf("endpoints %s and %s: one with TLS, one without; use the same scheme for all", secure, plain)
+		return fmt.Errorf("endpoints %s and %s: one uses TLS and the other does not; use the same scheme for all", secure, plain)
 	}
 	return nil
 }

@@ -237,7 +237,7 @@ func (s Server) withJoin(ctx context.Context, cfg cluster.Config, here host) (cl
 	case len(s.Peers) > 0:
 		return cluster.Config{}, errors.New("--join and --peers are mutually exclusive: one joins a cluster, the other creates one")
 	case s.TokenFloor != 0:
-		return cluster.Config{}, errors.New("--token-floor is for a new cluster, and --join joins a running one; leave one of them out")
+		return cluster.Config{}, errors.New("--token-floor is for a new cluster, and --join joins a running one; omit one of the two flags")
 	}
 	address, err := s.ownPeerAddress(ctx, here)
 	if err != nil {

@@ -69,13 +69,13 @@ func TestMemberConfig(t *testing.T) {
 func TestSettingsTogether(t *testing.T) {
 	for env, want := range map[string]string{
 		"CLIENT_USER=u":                                                "set FENCELOCK_CLIENT_PASSWORD",
-		"CLIENT_PASSWORD=p":                                            "a password without a user",
+		"CLIENT_PASSWORD=p":                                            "a password is set without a user",
 		"CLIENT_CERT=x":                                                "--cert and --key must be given together",
 		"CLIENT_CACERT=/none":                                          "read CA: open /none",
 		"CLIENT_CACERT=server_test.go":                                 "no certificate in server_test.go",
 		"CLIENT_CACERT=x CLIENT_ENDPOINTS=http://a:1":                  "http, but TLS files are given",
-		"CLIENT_ENDPOINTS=http://a:1,https://b:1":                      "one with TLS, one without",
-		"CLIENT_ENDPOINTS=a:1,https://b:1":                             "one with TLS, one without",
+		"CLIENT_ENDPOINTS=http://a:1,https://b:1":                      "one uses TLS and the other does not",
+		"CLIENT_ENDPOINTS=a:1,https://b:1":                             "one uses TLS and the other does not",
 		"SERVER_CLIENT_CERT=x":                                         "must be given together (--client-cert, --client-key)",
 		"SERVER_PEER_CERT=x SERVER_PEER_KEY=y":                         "(--peer-cacert)",
 		"SERVER_PEER_CACERT=x":                                         "(--peer-cert) has no effect",

@@ -42,7 +42,7 @@ func (s setting) variable() string {
 // settings returns all settings, bound to c.
 func settings(c *Config) []setting {
 	output := setting{key: "output", value: oneOf(&c.Output, "table", "json", "yaml"), def: "table", usage: "output format", shorthand: "o"}
-	tlsDir := setting{key: "tls-dir", value: text(&c.Client.TLSDir), usage: `directory with the TLS files of "fencelock cert create"`}
+	tlsDir := setting{key: "tls-dir", value: text(&c.Client.TLSDir), usage: `directory of TLS files, as written by "fencelock cert create"`}
 	return slices.Concat(
 		[]setting{output, tlsDir},
 		clientSettings(&c.Client),
@@ -56,17 +56,17 @@ func settings(c *Config) []setting {
 func clientSettings(c *Client) []setting {
 	return []setting{
 		{key: "client.endpoints", value: list(&c.Endpoints, checkAddress), def: client.DefaultEndpoint,
-			usage: "members to connect to, host:port or URLs, comma-separated"},
+			usage: "comma-separated members to connect to, as host:port or URLs"},
 		{key: "client.namespace", value: checked(&c.Namespace, checkNamespace), def: keys.DefaultNamespace,
 			usage: "prefix of all keys in etcd"},
 		{key: "client.request-timeout", value: atLeast(&c.RequestTimeout, time.Millisecond), def: client.DefaultRequestTimeout.String(),
-			usage: "how long to wait for an answer to a request"},
+			usage: "how long to wait for a response to each request"},
 		{key: "client.ttl", value: between(&c.TTL, client.MinTTL, client.MaxTTL), def: client.DefaultTTL.String(),
-			usage: "how long a lock stays taken after its holder has died"},
+			usage: "time to live: how long a lock stays held after its holder dies"},
 		{key: "client.owner", value: checked(&c.Owner, checkOwner),
 			usage: "name shown as the lock's holder (default host:pid)"},
 		{key: "client.user", value: checked(&c.User, checkUser),
-			usage: "user, with a certificate in --tls-dir, or a password in " + prefix + "CLIENT_PASSWORD"},
+			usage: "user to log in as, with a certificate in --tls-dir or a password in " + prefix + "CLIENT_PASSWORD"},
 		{key: "client.password", value: text(&c.Password), secret: true},
 		{key: "client.cacert", value: text(&c.CACert), usage: "PEM file of the CA that signed the members' certificates"},
 		{key: "client.cert", value: text(&c.Cert), usage: "PEM file of the client's certificate"},
@@ -77,46 +77,46 @@ func clientSettings(c *Client) []setting {
 func serverSettings(s *Server) []setting {
 	return []setting{
 		{key: "server.name", value: checked(&s.Name, checkNotEmpty),
-			usage: `the member's name (default "default"; with --peers or --join its peer address)`},
+			usage: `the member's name (default "default", or its peer address with --peers or --join)`},
 		{key: "server.data-dir", value: checked(&s.DataDir, checkNotEmpty), def: defaults.DataDir, usage: "data directory"},
 		{key: "server.listen-client", value: list(&s.ListenClient, checkAddress),
-			usage: "addresses for clients (default 127.0.0.1:2379; with --peers also this host's address, port 2379)"},
+			usage: "addresses to listen on for clients (default 127.0.0.1:2379; with --peers, also port 2379 of this host's address)"},
 		{key: "server.listen-peer", value: list(&s.ListenPeer, checkAddress),
-			usage: "address for other members (default 127.0.0.1:2380; with --peers this host's address there)"},
+			usage: "address to listen on for other members (default 127.0.0.1:2380, or this host's address in --peers)"},
 		{key: "server.advertise-client", value: list(&s.AdvertiseClient, checkAddress),
 			usage: "addresses that clients are told to connect to (default: --listen-client)"},
 		{key: "server.advertise-peer", value: list(&s.AdvertisePeer, checkAddress),
-			usage: "address that other members connect to (default: the one in --peers, or --listen-peer)"},
+			usage: "address that other members connect to (default: this host's address in --peers, or --listen-peer)"},
 		{key: "server.peers", value: list(&s.Peers, checkAddress),
-			usage: "peer addresses of all members, including this one; the same on every host"},
+			usage: "peer addresses of all members, including this one; must be the same on every host"},
 		{key: "server.join", value: list(&s.Join, checkAddress),
 			usage: "client addresses of a running cluster to join"},
 		{key: "server.token-floor", value: value{field: (*tokenFloor)(&s.TokenFloor), kind: "N"},
-			usage: "make a new cluster issue tokens above N (default: the microseconds since 1970)"},
+			usage: "make a new cluster issue tokens above N (default: the current Unix time in microseconds)"},
 		{key: "server.listen-metrics", value: addressOrOff(&s.ListenMetrics),
 			usage: "address for /livez, /readyz and /metrics, without TLS (default 127.0.0.1:2381, if it is free)"},
 		{key: "server.listen-http", value: addressOrOff(&s.ListenHTTP),
 			usage: "address for the HTTP API, which uses the client port's TLS files (default 127.0.0.1:2382, if it is free)"},
 		{key: "server.http-hosts", value: list(&s.HTTPHosts, checkHostName),
-			usage: "host names that the HTTP API accepts without TLS, besides localhost, IP addresses and its own"},
+			usage: "extra host names that the HTTP API accepts without TLS; localhost, IP addresses and its own name always work"},
 		{key: "server.console-break", value: boolean(&s.Break), def: "false",
-			usage: "let people break locks in the console without logging in"},
+			usage: "allow breaking locks from the console without logging in"},
 		{key: "server.heartbeat", value: positive(&s.Heartbeat), def: durationText(defaults.Heartbeat),
 			usage: "interval between the leader's heartbeats"},
 		{key: "server.election", value: positive(&s.Election), def: durationText(defaults.Election),
-			usage: "time without a heartbeat until a new leader is elected; TTLs are at least 1.5 times as long"},
+			usage: "how long to wait for a heartbeat before electing a new leader; TTLs are at least 1.5 times this"},
 		{key: "server.quota", value: value{field: (*byteSize)(&s.Quota), kind: "size"}, def: sizeText(defaults.Quota),
 			usage: "maximum size of the database"},
 		{key: "server.retention", value: positive(&s.Retention), def: durationText(defaults.Retention),
-			usage: "how long the store keeps old revisions of keys, if it has room"},
+			usage: "how long the store keeps old revisions of keys, space permitting"},
 		{key: "server.history-age", value: value{field: (*interval)(&s.HistoryAge), kind: "duration|off"},
 			def: durationText(defaults.HistoryAge), usage: "how long to keep the history of who held which lock"},
 		{key: "server.history-size", value: value{field: (*byteSize)(&s.HistorySize), kind: "size"}, def: sizeText(defaults.HistorySize),
-			usage: "maximum size of that history on disk"},
+			usage: "maximum size of the lock history on disk"},
 		{key: "server.defrag", value: value{field: (*interval)(&s.Defrag), kind: "duration|off"},
-			def: durationText(defaults.Defrag), usage: "how often to check whether to defragment the database"},
+			def: durationText(defaults.Defrag), usage: "how often to check whether the database needs defragmenting"},
 		{key: "server.start-timeout", value: atLeast(&s.StartTimeout, time.Second),
-			usage: "how long to wait for the other members at the start (default 1m, with --join 10m)"},
+			usage: "how long to wait for the other members at startup (default 1m, or 10m with --join)"},
 		{key: "server.log-level", value: oneOf(&s.LogLevel, "debug", "info", "warn", "error"), def: "info",
 			usage: "lowest level to log; debug adds all of etcd's and Raft's messages"},
 		{key: "server.log-format", value: oneOf(&s.LogFormat, "console", "json"), def: "console", usage: "log format"},
@@ -126,23 +126,23 @@ func serverSettings(s *Server) []setting {
 func tokenSettings(t *cluster.Tokens) []setting {
 	return []setting{
 		{key: "server.auth-jwt-key", value: text(&t.KeyFile),
-			usage: "PEM file of the private key that signs logins, the same on all members (default: etcd's simple tokens)"},
-		{key: "server.auth-jwt-pub-key", value: text(&t.PublicKeyFile), usage: "PEM file of its public key, to check that they match"},
+			usage: "PEM file of the private key that signs login tokens; must be the same on all members (default: etcd's simple tokens)"},
+		{key: "server.auth-jwt-pub-key", value: text(&t.PublicKeyFile), usage: "PEM file of the public key, checked against --auth-jwt-key"},
 		{key: "server.auth-jwt-ttl", value: positive(&t.TTL), def: durationText(defaults.LoginTTL),
-			usage: "how long a signed login is valid"},
+			usage: "how long a signed login token is valid"},
 	}
 }
 
 // tlsSettings returns the TLS settings of one side of a member. Their flags begin with
 // the name of the side, to distinguish them from those of a client.
 func tlsSettings(side string, t *cluster.TLS) []setting {
-	certAuth := "refuse clients without a certificate, and take its common name for the user (default with --tls-dir)"
+	certAuth := "require a client certificate, and use its common name as the user (on by default with --tls-dir)"
 	if side == "peer" {
-		certAuth = "refuse peers without a certificate; always on with --peer-cert"
+		certAuth = "require a certificate from peers; always on with --peer-cert"
 	}
 	return []setting{
-		{key: "server." + side + "-cert", value: text(&t.CertFile), usage: "PEM file of the certificate shown to " + side + "s"},
-		{key: "server." + side + "-key", value: text(&t.KeyFile), usage: "PEM file of its key"},
+		{key: "server." + side + "-cert", value: text(&t.CertFile), usage: "PEM file of the certificate presented to " + side + "s"},
+		{key: "server." + side + "-key", value: text(&t.KeyFile), usage: "PEM file of the key for --" + side + "-cert"},
 		{key: "server." + side + "-cacert", value: text(&t.CAFile),
 			usage: "PEM file of the CA that signed the certificates of " + side + "s"},
 		{key: "server." + side + "-cert-auth", value: boolean(&t.ClientCertAuth), def: "false", usage: certAuth},

@@ -20,9 +20,9 @@ func newConfigCommand(a *app.App) *cobra.Command {
 		Short: "Show the settings, or check a configuration file",
 		Long: `Show the settings, or check a configuration file.
 
-Settings come from flags, then from the environment, then from a YAML file (--config or
-FENCELOCK_CONFIG), then from defaults. The setting client.ttl is the flag --ttl, the
-variable FENCELOCK_CLIENT_TTL, and in a file
+Flags take precedence over environment variables, which take precedence over the YAML file
+(--config or FENCELOCK_CONFIG). For example, you can set client.ttl with the --ttl flag,
+with the FENCELOCK_CLIENT_TTL variable, or in the file:
 
   client:
     ttl: 15s`,
@@ -41,7 +41,7 @@ func newConfigShowCommand(a *app.App) *cobra.Command {
 		Use:   "show",
 		Short: "Show each setting, and where its value comes from",
 		Long: `Show each setting, and whether its value comes from a flag, the environment, the file or
-its default. Settings without a value are not set, or follow from others. Passwords are
+its default. A setting with no value is either unset or derived from other settings. Passwords are
 hidden.`,
 		Example: `  fencelock config show
   fencelock config show --config /etc/fencelock.yaml -o yaml`,
@@ -78,11 +78,11 @@ func newConfigValidateCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "validate [FILE]",
 		Short: "Check a configuration file",
-		Long: `Check a configuration file: FILE, or the one that --config or ` + config.FileVariable + ` names.
-It reports unknown keys and invalid values, settings that exclude each other, and TLS
-files that cannot be read. If there are any, the exit code is 1.`,
+		Long: `Check FILE, or the configuration file named by --config or ` + config.FileVariable + `.
+The command reports unknown keys, invalid values, conflicting settings, and TLS
+files that cannot be read. If it finds any, the exit code is 1.`,
 		Example: `  fencelock config validate /etc/fencelock.yaml`,
-		Args:    app.Args(0, 1, "at most FILE"),
+		Args:    app.Args(0, 1, "an optional FILE"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			file := cmp.Or(strings.Join(args, ""), a.ConfigFile, a.Getenv(config.FileVariable))
 			return validate(cmd.Context(), a, file, outputFormat(a, cmd))
@@ -135,7 +135,7 @@ func outputFormat(a *app.App, cmd *cobra.Command) string {
 // Table describes a valid configuration.
 func (v validity) Table(w io.Writer) {
 	if v.File == "" {
-		output.Row(w, "no file; the environment is valid")
+		output.Row(w, "no configuration file; the settings in the environment are valid")
 	} else {
 		output.Row(w, output.Visible(v.File)+" is valid")
 	}

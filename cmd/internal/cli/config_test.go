@@ -61,7 +61,7 @@ func TestConfigValidate(t *testing.T) {
 	good, bad := fileOf(t, "client:\n  ttl: 7s\n"), fileOf(t, "client:\n  ttl: 1ms\n\n  colour: red\n")
 	c := clitest.Caller{}
 	c.Run("config", "validate", good).Want(t, app.ExitOK).Prints(t, good+" is valid\n")
-	c.Run("config", "validate").Want(t, app.ExitOK).Prints(t, "no file; the environment is valid\n")
+	c.Run("config", "validate").Want(t, app.ExitOK).Prints(t, "no configuration file; the settings in the environment are valid\n")
 	for _, r := range []clitest.Result{
 		c.Run("config", "validate", bad), c.Run("config", "validate", "--config", bad),
 		c.With("FENCELOCK_CONFIG="+bad).Run("config", "validate"),

@@ -23,26 +23,25 @@ func newDemoCommand(a *app.App) *cobra.Command {
 	var html string
 	cmd := &cobra.Command{
 		Use:   "demo",
-		Short: "Show what a pause does to a lock, and what a fence does about it",
-		Long: `Show what a pause does to a lock, and what a fence does about it.
+		Short: "Show how a pause loses an update, and how a fence prevents it",
+		Long: `Show how a pause loses an update, and how a fence prevents it.
 
-Starts a cluster of three members in this process, on free ports of 127.0.0.1,
-and two workers, A and B, that add to an account. A is stopped with SIGSTOP just
-before it writes, until its lock has expired and B has got it. There are two
-cases, each with a file that only the lock protects, and with the balance behind
-the lock's fence:
+The demo starts a three-member cluster in this process, on free ports of 127.0.0.1. Two
+workers, A and B, each add money to an account. Just before A writes, it is paused with
+SIGSTOP until its lock has expired and B has acquired it.
+
+There are two cases. Each runs twice: first with the balance in a file that only the lock
+protects, and then with the balance behind the lock's fence.
 
   late-writer   A writes after B has written
-  crossing      A writes after B has read, and before B writes
+  crossing      A writes between B's read and B's write
 
-It takes about ten seconds and leaves nothing behind. The exit code is 1 unless an
-update is lost without the fence, and none with it.
-
---html writes a self-contained page that shows the runs.`,
+The demo takes about ten seconds and leaves no files behind. The exit code is 0 if an
+update is lost without the fence and none is lost with it, and 1 otherwise.`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error { return runDemo(a, cmd, html) }),
 	}
-	cmd.Flags().StringVar(&html, "html", "", "write a self-contained page that shows the runs to this file")
+	cmd.Flags().StringVar(&html, "html", "", "draw the runs as a self-contained HTML page in `FILE`")
 	cmd.AddCommand(newDemoWorkerCommand(a))
 	return cmd
 }
@@ -72,7 +71,7 @@ func runDemo(a *app.App, cmd *cobra.Command, html string) error {
 	}
 	program, err := os.Executable()
 	if err != nil {
-		return fmt.Errorf("demo: find this program, to start the workers: %w", err)
+		return fmt.Errorf("demo: locate the fencelock executable to start the workers: %w", err)
 	}
 	// The demo must also remove its directory if the terminal is closed or the reader of its
 	// output exits. The latter shows as a failed write. SIGPIPE cannot be used for it, because

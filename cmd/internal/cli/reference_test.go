@@ -34,9 +34,10 @@ func TestReferenceIsCurrent(t *testing.T) {
 
 const referenceHead = `# The commands
 
-<!-- Made from the program's help. Do not edit: go test ./cmd/internal/cli -run Reference -update -->
+<!-- Generated from the program's help. Do not edit: go test ./cmd/internal/cli -run Reference -update -->
 
-What ` + "`fencelock COMMAND --help`" + ` prints, for all commands. [output.md](output.md) has the fields that ` + "`-o json`" + ` prints, and the exit codes.
+This page shows ` + "`fencelock COMMAND --help`" + ` for every command.
+[output.md](output.md) describes the fields that ` + "`-o json`" + ` prints, and the exit codes.
 
 `
 
@@ -77,7 +78,7 @@ func section(cmd *cobra.Command) string {
 	}
 	if flags := flagText(cmd); flags != "" {
 		if !cmd.HasParent() {
-			text.WriteString("\nThe flags of every command:\n\n")
+			text.WriteString("\nFlags that apply to every command:\n\n")
 		} else {
 			text.WriteString("\nFlags:\n\n")
 		}

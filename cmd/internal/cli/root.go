@@ -31,12 +31,13 @@ func newRootCommand(a *app.App) *cobra.Command {
 		Short: "A distributed lock service with fencing tokens",
 		Long: `A distributed lock service with fencing tokens.
 
-A process that pauses for longer than its lock lasts still believes that it holds the
-lock when it wakes up, and overwrites the next holder's work. fencelock gives every
-holder a higher token than the last, and its store refuses lower ones.
+If a process pauses until its lock expires, it may wake up, assume that it still holds
+the lock, and overwrite the next holder's work. fencelock gives each holder a higher
+number than the previous one, called a token. A fence, in your database or in fencelock's
+own store, rejects writes that carry an older token.
 
-  fencelock demo                    see it happen, on a real cluster
-  fencelock server                  start a cluster of one member
+  fencelock demo                    watch a fence prevent a lost update
+  fencelock server                  start a single-member cluster
   fencelock lock NAME -- COMMAND    run a command while holding a lock`,
 		Args:              app.NoSuchCommand,
 		RunE:              func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
@@ -46,7 +47,7 @@ holder a higher token than the last, and its store refuses lower ones.
 	}
 	root.SetHelpFunc(printHelp)
 	root.SetFlagErrorFunc(app.ExplainFlag)
-	root.PersistentFlags().StringVar(&a.ConfigFile, "config", "", "configuration file in YAML (also "+config.FileVariable+")")
+	root.PersistentFlags().StringVar(&a.ConfigFile, "config", "", "YAML configuration file (or set "+config.FileVariable+")")
 	config.AddFlags(root.PersistentFlags(), config.GlobalKeys()...)
 
 	addGroup(root, "Locks and records:",
@@ -61,7 +62,7 @@ holder a higher token than the last, and its store refuses lower ones.
 		locks.NewKVCommand(a),
 		admin.NewSQLCommand(a),
 	)
-	addGroup(root, "Observation:",
+	addGroup(root, "Monitoring:",
 		locks.NewLocksCommand(a),
 		locks.NewJobsCommand(a),
 		locks.NewInspectCommand(a),

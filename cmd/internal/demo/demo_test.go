@@ -71,8 +71,8 @@ func TestText(t *testing.T) {
 		t.Errorf("%d lines, want no more than a screen has", len(lines))
 	}
 	for _, line := range lines {
-		if n := utf8.RuneCountInString(line); n > 100 {
-			t.Errorf("%d columns, want 100 at most: %s", n, line)
+		if n := utf8.RuneCountInString(line); n > 80 {
+			t.Errorf("%d columns, want 80 at most: %s", n, line)
 		}
 	}
 	want := regexp.MustCompile(`(?s)LOST  lock alone  .* holds 110 instead of 130: B's 20 is gone\n` +

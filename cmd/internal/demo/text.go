@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// text writes the report for people, in lines of at most 100 columns.
+// text writes the report for people, in lines of at most 80 columns.
 type text struct {
 	w     io.Writer
 	color bool
@@ -42,19 +42,21 @@ func (t *text) paint(color, s string) string {
 }
 
 func (t *text) introduction() {
-	t.line(`An account holds %d. Worker A adds %d and worker B adds %d, each while it holds the same lock.
-A checks its lock, and is paused just before it writes. It wakes up once B has the lock.
-What happens to A's late write? Four runs on a real cluster, about ten seconds:
+	t.line(`An account has a balance of %d. Worker A adds %d and worker B adds %d, each
+while holding the same lock. A checks its lock, but is paused just before it
+writes, and wakes up after B has taken the lock. What happens to A's late write?
+
+Here are four runs on a real cluster, which take about ten seconds in total.
 `, openingBalance, addA, addB)
 }
 
 // outcome writes one line when a run has ended.
 func (t *text) outcome(r Result) {
 	verdict := t.paint(green, "KEPT")
-	detail := fmt.Sprintf("the account holds %d, as it should: A was refused and started over", r.Balance)
+	detail := fmt.Sprintf("balance is %d, as expected: A was refused and retried", r.Balance)
 	if r.UpdateLost {
 		verdict = t.paint(red, "LOST")
-		detail = fmt.Sprintf("the account holds %d instead of %d: %s is gone", r.Balance, r.Due, r.lost())
+		detail = fmt.Sprintf("balance is %d instead of %d: %s is gone", r.Balance, r.Due, r.lost())
 	}
 	if !r.Fenced {
 		t.line("%s:", scenario{r.Case, r.Fenced}.description())
@@ -83,8 +85,8 @@ func (s scenario) description() string {
 func (t *text) details(r Report) {
 	if r.Check() == nil {
 		t.line(`
-No lock can prevent this: a process can pause after any check. %s can,
-because it refuses the late write where the data is.`, t.paint(bold, "A fence"))
+No lock can prevent this, because a process can pause after any check.
+%s can, because it refuses the late write where the data is stored.`, t.paint(bold, "A fence"))
 	}
 	for _, result := range r.Cases[:2] {
 		t.line("\n%s", t.paint(bold, "With a "+scenario{result.Case, result.Fenced}.protection()))
@@ -103,7 +105,8 @@ because it refuses the late write where the data is.`, t.paint(bold, "A fence"))
 			t.line("  %s  %s", seconds(e.At), words)
 		}
 	}
-	t.line("\n\"demo --html FILE\" draws all four runs. Next: docs/tutorial.md.")
+	t.line("\nTo see all four runs as a picture, run \"fencelock demo --html FILE\".")
+	t.line("To try this with your own database, follow docs/tutorial.md.")
 }
 
 func seconds(d time.Duration) string { return fmt.Sprintf("%.2f s", d.Seconds()) }
@@ -118,7 +121,7 @@ func (e event) describe(fenced bool) string {
 	case eventRead:
 		return fmt.Sprintf("%s gets the lock%s and reads %d", e.Who, token, e.Balance)
 	case eventPaused:
-		return fmt.Sprintf("%s still holds the lock, and is paused (SIGSTOP) just before it writes %d", e.Who, e.Balance)
+		return fmt.Sprintf("%s still holds the lock, but is paused (SIGSTOP) before writing %d", e.Who, e.Balance)
 	case eventWritten:
 		return fmt.Sprintf("%s writes %d%s", e.Who, e.Balance, token)
 	case eventRefused:

@@ -24,7 +24,7 @@ type Report struct {
 type Break struct {
 	Token  fencing.Token `json:"token" doc:"The token of the claim."`
 	User   string        `json:"user,omitempty" doc:"The authenticated user who broke it."`
-	By     string        `json:"by,omitempty" doc:"What the client that broke it calls itself. It is not verified."`
+	By     string        `json:"by,omitempty" doc:"The name supplied by the client that broke it. It is not verified."`
 	Reason string        `json:"reason,omitempty" doc:"Why it was broken."`
 }
 
@@ -43,7 +43,7 @@ func (r *Report) readLastBreak(ctx context.Context, c *core.Core) {
 // Fence is the state of a lock's fence in the fenced store.
 type Fence struct {
 	Token fencing.Token `json:"token" doc:"The highest token that the fence has admitted. Older ones are refused."`
-	State string        `json:"state" enum:"claimed,closed" doc:"A closed fence refuses this token, too: after a break or a restore."`
+	State string        `json:"state" enum:"claimed,closed" doc:"A break or a restore closes the fence, which then refuses this token too."`
 
 	_ struct{} `nullable:"true"`
 }

@@ -14,10 +14,10 @@ type Run struct {
 	Outcome    keys.Outcome  `json:"outcome" enum:"running,succeeded,failed,interrupted" doc:"Interrupted means that the lock ended first, or a signal stopped the command."`
 	Owner      string        `json:"owner" doc:"The owner of the lock under which it ran."`
 	Token      fencing.Token `json:"token" doc:"The fencing token with which it ran."`
-	AtMostOnce bool          `json:"at_most_once" doc:"Whether the tick is not tried again after a failure or an interruption."`
+	AtMostOnce bool          `json:"at_most_once" doc:"If true, the tick is not retried after a failure or an interruption."`
 	Started    time.Time     `json:"started" doc:"When it started, by the clock of the process that recorded it."`
-	DurationMS *int64        `json:"duration_ms,omitempty" doc:"How long it took. Absent unless it has recorded its outcome."`
-	Error      string        `json:"error,omitempty" doc:"Why it has not succeeded."`
+	DurationMS *int64        `json:"duration_ms,omitempty" doc:"How long the run took. Absent until its outcome is recorded."`
+	Error      string        `json:"error,omitempty" doc:"Why the run did not succeed."`
 }
 
 // RunOf describes a run.

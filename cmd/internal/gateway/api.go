@@ -165,34 +165,38 @@ func (a *API) Close() error {
 // OpenAPI returns the OpenAPI 3.1 description of the API, in YAML.
 func (a *API) OpenAPI() ([]byte, error) { return a.doc.YAML() }
 
-const acquireDescription = "Only a 200 means that you hold the lock. A 423 names the current holder. " +
-	"A request that names its session is safe to retry on any member. To name one without opening it first, pass hold- and a random " +
-	"name: the request then opens a session of its own, which ends with the lock, and is renewed with the lock's Fencing-Token. " +
-	"After a 423, such a request keeps its place in the queue for ttl seconds if it waited, and one in an open session until you " +
-	"cancel it. A request that does not wait, or names no session, leaves nothing. " +
-	"All users of a semaphore must pass the same limit. A retry keeps the ttl of the first attempt."
+const acquireDescription = "You hold the lock only if the response is 200. A 423 response names the current holder.\n\n" +
+	"A request that names a session is safe to retry on any member, and a retry keeps the ttl of the first attempt. " +
+	"To avoid opening a session first, pass hold- followed by a random name. The request then opens its own session, " +
+	"which ends when the lock does. Renew it with the lock's Fencing-Token.\n\n" +
+	"After a 423, a request that waited keeps its place in the queue: for ttl seconds with a hold- session, or until you cancel it " +
+	"with an open session. A request that does not wait, or that names no session, does not stay in the queue.\n\n" +
+	"All users of a semaphore must pass the same limit."
 
-const renewDescription = "It never acquires a lock that was lost. If a renewal with a different ttl gets no response, or a 500, " +
-	"the lock may have either ttl: renew it again. An overloaded cluster refuses a different ttl with 503, and renews the one " +
-	"that the lock has. A lock in an open session is renewed only with that session."
+const renewDescription = "Renewing never reacquires a lock that was lost. " +
+	"A lock in an open session can be renewed only by renewing that session.\n\n" +
+	"If you pass a different ttl and get a 500 or no response, the lock may have either the old or the new ttl, so renew it again. " +
+	"An overloaded cluster rejects a different ttl with a 503, but still renews the lock with its current ttl."
 
-const verifyDescription = "It answers 204 for every holder, whether that took its lock over HTTP, in Go or on the command line, " +
-	"and 409 for a waiter or a former holder. The sequencer of a shared lock ends in /shared, and that of a permit in /permit. " +
-	"The answer may be out of date when it arrives: only a fence protects data."
+const verifyDescription = "Returns 204 for a current holder, whether it took the lock over HTTP, from Go or on the command line. " +
+	"Returns 409 for a waiter or a former holder. The sequencer of a shared lock ends in /shared, and that of a permit in /permit. " +
+	"The answer may already be out of date when it arrives, so use a fence, not this request, to protect data."
 
-const releaseDescription = "Name the lock by its Fencing-Token, or by its hold- session, or repeat the open session, request, " +
-	"shared and limit with which it was requested. A request that still waits ends with a 409. " +
-	"Without a Fencing-Token, the response is 204 whether or not the request had arrived, and a wrong name or mode is not " +
-	"always noticed. A duplicate that arrives later takes nothing in an open session. With a hold- session, it can take the lock " +
-	"for its ttl."
+const releaseDescription = "Identify the lock in one of three ways: by its Fencing-Token, by its hold- session, or by repeating " +
+	"the session, request, shared and limit parameters that you acquired it with in an open session. " +
+	"If the acquire request is still waiting, it fails with a 409.\n\n" +
+	"Without a Fencing-Token, the response is 204 whether or not the acquire request had arrived, and a wrong name or mode is not " +
+	"always detected. In an open session, a duplicate acquire request that arrives after the release has no effect. " +
+	"With a hold- session, the duplicate can take the lock until its ttl expires."
 
-const sessionDescription = "Only a renewal of the session extends it. Threads may share it, and their requests may arrive out of order: " +
-	"one gets a 409 only if a number that is higher by a multiple of 128 came first. " +
-	"If the cluster has users, pass a prefix that the user was granted, or the name of one of its locks, and keep a session below " +
-	"about 100 locks: etcd checks the user's right to all of them with each new one, which slows down the whole cluster."
+const sessionDescription = "A session is extended only by renewing it. Threads may share a session, and their requests may arrive " +
+	"out of order. A request gets a 409 only if it arrives after one whose number is higher by a multiple of 128.\n\n" +
+	"If authentication is enabled, pass a prefix that the user was granted, or the name of one of the user's locks. " +
+	"In that case, also keep each session below about 100 locks. For every new lock, etcd checks the user's permission " +
+	"for all locks in the session, which slows down the whole cluster."
 
-const writeDescription = "With a Fence-Revision header, the request is applied only if nothing has been written since, " +
-	"so a delayed duplicate changes nothing. Without it, a proxy that retries the request can undo a later write."
+const writeDescription = "With a Fence-Revision header, the request is applied only if nothing has been written since that revision, " +
+	"so a delayed duplicate has no effect. Without the header, a proxy that retries the request can undo a later write."
 
 // routes returns a handler for all operations and the console.
 func (a *API) routes(cfg Config) http.Handler {
@@ -218,7 +222,7 @@ func (a *API) routes(cfg Config) http.Handler {
 	route(a, api, "renew", "PUT /v1/locks/{lock...}", "Renew a lock", a.renew, 409, 428, 507)
 	route(a, api, "verify", "GET /v1/verify/{lock...}", "Verify that a lock or permit is still held", a.verify, 409, 428)
 	route(a, api, "release", "DELETE /v1/locks/{lock...}", "Release a lock, or stop waiting for it", a.release, 409, 410, 428, 507)
-	route(a, api, "open-session", "POST /v1/sessions", "Open a session: one renewal for many locks", a.openSession, 507)
+	route(a, api, "open-session", "POST /v1/sessions", "Open a session, to renew many locks together", a.openSession, 507)
 	route(a, api, "renew-session", "PUT /v1/sessions/{session}", "Renew a session and all its locks", a.renewSession, 410)
 	route(a, api, "close-session", "DELETE /v1/sessions/{session}", "End a session, and release its locks", a.closeSession, 410)
 	route(a, api, "inspect", "GET /v1/locks/{lock...}", "Inspect a lock: its holders, its waiters, and why it is stuck", a.inspect)
@@ -231,7 +235,7 @@ func (a *API) routes(cfg Config) http.Handler {
 	route(a, api, "delete", "DELETE /v1/kv/{lock...}", "Delete a record that a lock guards", a.delete, 404, 409, 412, 428, 500, 507)
 	route(a, api, "start-run", "POST /v1/runs/{lock...}", "Start the run of a scheduled job, once per tick", a.startRun, 409, 428, 500, 507)
 	route(a, api, "finish-run", "PUT /v1/runs/{lock...}", "Record the outcome of a run", a.finishRun, 409, 428, 500, 507)
-	route(a, api, "cluster", "GET /v1/cluster", "Get the ID of the cluster; needs no login", a.cluster)
+	route(a, api, "cluster", "GET /v1/cluster", "Get the cluster's ID (no login required)", a.cluster)
 	route(a, api, "events", "GET /v1/events", "Follow the history as server-sent events", a.events, 501)
 
 	locks := a.doc.Paths["/v1/locks/{lock...}"]

@@ -19,17 +19,18 @@ import (
 // descriptors. Each has a connection to a member, and one batch of events in memory. One caller gets half.
 const maxFollowers = 1000
 
-const eventsDescription = "Server-sent events. The data of each is an event of the history, and its id is the event's cursor. " +
-	"The first has the kind progress, and nothing after it is missed, unless an event of the kind gap says so. " +
-	"Progress is repeated after 15 seconds of silence. If the stream cannot go on, it ends with an event named failed, " +
-	"whose data is a problem. To continue, on any member, pass the last id as Last-Event-ID. " +
-	"Such a request gets no 503, but a stream with only the event failed, so that a browser tries again. " +
-	"A reader that accepts no bytes for a minute is disconnected."
+const eventsDescription = "Streams the history as server-sent events. Each event's data is a history event, and its id is a cursor. " +
+	"The stream begins with an event of kind progress, which is repeated after 15 seconds of silence. " +
+	"No later event is missed, unless an event of kind gap reports it.\n\n" +
+	"If the stream cannot continue, it ends with an event named failed, whose data is a problem object. " +
+	"To resume on any member, pass the last id as Last-Event-ID. A request to resume never gets a 503. " +
+	"Instead, it gets a stream with a single failed event, so that a browser retries. " +
+	"A client that reads nothing for a minute is disconnected."
 
 type eventsInput struct {
-	Name   string `query:"name" doc:"Only the lock, and the semaphore, with this name."`
-	Prefix string `query:"prefix" doc:"Only those whose names begin with this prefix."`
-	Cursor string `header:"Last-Event-ID" maxLength:"64" doc:"Continue after the event with this id. Default: begin now."`
+	Name   string `query:"name" doc:"Include only the lock or semaphore with this name."`
+	Prefix string `query:"prefix" doc:"Include only locks and semaphores whose names begin with this prefix."`
+	Cursor string `header:"Last-Event-ID" maxLength:"64" doc:"Continue after the event with this id. By default, the stream starts now."`
 }
 
 // describeEvents documents the stream, of which huma knows nothing.
@@ -44,7 +45,7 @@ func describeEvents(doc *huma.OpenAPI) {
 func (a *API) events(ctx context.Context, in *eventsInput) (*huma.StreamResponse, error) {
 	leave, ok := a.following.enter(callerOf(ctx))
 	if !ok {
-		return nil, unavailable("too many streams of events are open: close some, or use another member")
+		return nil, unavailable("too many event streams are open: close some, or use another member")
 	}
 	next, stop := iter.Pull2(history.Follow(ctx, a.client, history.Query{Name: in.Name, Prefix: in.Prefix, Cursor: in.Cursor}))
 	first, err, _ := next()

@@ -85,7 +85,7 @@ func (a *API) listLocks(ctx context.Context, in *locksInput) (*locksOutput, erro
 type breakInput struct {
 	LockPath
 	Token     string `query:"token" required:"true" doc:"The token of the claim to break."`
-	Reason    string `query:"reason" doc:"Why, for the victim and the history: one line of at most 512 bytes."`
+	Reason    string `query:"reason" doc:"The reason, shown to the holder and in the history. One line of at most 512 bytes."`
 	Semaphore bool   `query:"semaphore" doc:"Break a claim on the semaphore with this name instead of the lock."`
 }
 

@@ -49,11 +49,11 @@ func (in Holder) sequencer(lock string) (fencing.Sequencer, error) {
 
 // Claimed identifies one of the claims that a caller may have on a lock.
 type Claimed struct {
-	Shared bool `query:"shared" doc:"Acquire in shared mode: with other shared holders, but not with an exclusive one."`
+	Shared bool `query:"shared" doc:"Acquire in shared mode, which allows other shared holders but no exclusive one."`
 	Limit  int  `query:"limit" minimum:"0" maximum:"10000" doc:"Acquire a permit of a semaphore with this limit instead of a lock."`
 
-	Session string `query:"session" maxLength:"400" doc:"The ID of an open session, or hold- and a random name for one of the lock's own."`
-	Request int64  `query:"request" minimum:"1" doc:"In an open session, a number that rises with each new request. A retry repeats it."`
+	Session string `query:"session" maxLength:"400" doc:"The ID of an open session, or hold- plus a random name to open one for this lock."`
+	Request int64  `query:"request" minimum:"1" doc:"In an open session, a number that increases with each request. Reuse it to retry."`
 }
 
 func (in Claimed) request(ctx context.Context, lock string) (remote.Request, error) {
@@ -124,8 +124,8 @@ type releaseInput struct {
 type hold struct {
 	Lock      string        `json:"lock"`
 	Token     fencing.Token `json:"token,omitempty" doc:"The fencing token, higher with every acquisition. Absent for shared locks and permits."`
-	Sequencer string        `json:"sequencer" doc:"For the Fencing-Token header. Fences refuse those of shared locks and permits."`
-	TTL       int64         `json:"ttl,omitempty" doc:"Seconds, from when the request was sent. Renew after a wait. Absent in a session."`
+	Sequencer string        `json:"sequencer" doc:"Send it as the Fencing-Token header. Fences reject it for shared locks and permits."`
+	TTL       int64         `json:"ttl,omitempty" doc:"Seconds from sending the request, so renew after a wait. Absent in a session."`
 }
 
 type holdOutput struct {

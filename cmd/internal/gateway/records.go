@@ -45,7 +45,7 @@ type listInput struct {
 	Holder
 	Prefix string `query:"prefix" doc:"Read only the records whose keys begin with this prefix."`
 	After  string `query:"after" maxLength:"2048" pattern:"^([0-9a-f]{2})*$" doc:"Cursor: the next value of the previous page."`
-	Limit  int    `query:"limit" minimum:"0" maximum:"10000" doc:"Records per page of up to 4 MiB. 0 returns all records, or a 413."`
+	Limit  int    `query:"limit" minimum:"0" maximum:"10000" doc:"Records per page of up to 4 MiB. 0 returns all, or 413 if too large."`
 }
 
 type record struct {

@@ -14,24 +14,25 @@ import (
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
-const startRunDescription = "Acquire the job's lock first, anew for each tick. Only a 200 means that you run the job. " +
-	"A 409 of the type skipped has the run that is the reason: one of the same tick, or of a later one. The request is safe to retry."
+const startRunDescription = "Acquire the job's lock before this request, separately for each tick. " +
+	"Run the job only if the response is 200. A 409 of type skipped includes the run that caused the skip, " +
+	"which belongs to the same tick or a later one. The request is safe to retry."
 
-const finishRunDescription = "The first outcome that is recorded stays, and is returned, so the request is safe to retry. " +
+const finishRunDescription = "Only the first outcome is recorded. Later requests return that outcome, so the request is safe to retry. " +
 	"It does not release the lock."
 
 type startRunInput struct {
 	LockPath
 	Holder
 	Tick       string `query:"tick" required:"true" doc:"The time for which the run is scheduled: RFC 3339, in whole seconds."`
-	AtMostOnce bool   `query:"at_most_once" doc:"Nobody tries the tick again if its run fails or is interrupted."`
+	AtMostOnce bool   `query:"at_most_once" doc:"Do not retry the tick if its run fails or is interrupted."`
 }
 
 type finishRunInput struct {
 	LockPath
 	Holder
 	Outcome keys.Outcome `query:"outcome" required:"true" enum:"succeeded,failed" doc:"After a success, the tick never starts again."`
-	Error   string       `query:"error" doc:"Why the run has failed. It is cut after 1,024 bytes."`
+	Error   string       `query:"error" doc:"Why the run failed. It is truncated to 1,024 bytes."`
 
 	NeverRan bool `query:"never_ran" doc:"With outcome=failed: the job was not started, so the tick is not used up, even with at_most_once."`
 }
@@ -77,12 +78,12 @@ func (a *API) finishRun(ctx context.Context, in *finishRunInput) (*runOutput, er
 	var result error
 	switch {
 	case in.Outcome == keys.Failed && in.NeverRan:
-		result = fmt.Errorf("%w: %s", job.ErrNeverRan, cmp.Or(in.Error, "the runner has given no reason"))
+		result = fmt.Errorf("%w: %s", job.ErrNeverRan, cmp.Or(in.Error, "the runner gave no reason"))
 	case in.Outcome == keys.Failed:
 		result = errors.New(in.Error)
 	case in.Error != "" || in.NeverRan:
 		return nil, newProblem(http.StatusBadRequest, "outcome",
-			"a run that has succeeded has neither error nor never_ran: leave them out, or pass outcome=failed")
+			"a successful run cannot have error or never_ran: omit them, or pass outcome=failed")
 	}
 	run, err := job.Finish(ctx, (*kv.KV)(records), result)
 	if err != nil {

@@ -20,9 +20,9 @@ type sessionInput struct {
 // session is the response to a caller that has opened or renewed a session.
 type session struct {
 	ID  string `json:"session" doc:"The ID of the session. It needs no escaping in a URL."`
-	TTL int64  `json:"ttl" doc:"Seconds until the session and its locks expire, from when the request was sent."`
+	TTL int64  `json:"ttl" doc:"Seconds until the session and its locks expire, counted from when the request was sent."`
 
-	Cluster string `json:"cluster,omitempty" doc:"The cluster's ID, when a session is opened. A new or restored cluster has another one."`
+	Cluster string `json:"cluster,omitempty" doc:"The cluster's ID, returned on opening. A new or restored cluster has a different ID."`
 }
 
 type sessionOutput struct {

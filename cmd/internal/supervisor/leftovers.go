@@ -50,7 +50,7 @@ func (l *leftovers) over(g group) bool {
 		l.killed = true
 	case now.After(l.termAt) && !l.asked:
 		l.asked = true
-		l.notes = append(l.notes, "the command left processes behind in its process group; they are terminated before the lock is released")
+		l.notes = append(l.notes, "the command left processes behind in its process group; terminating them before the lock is released")
 		g.terminate()
 	}
 	return false

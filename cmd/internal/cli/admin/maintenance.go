@@ -18,12 +18,14 @@ func NewDefragCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "defrag",
 		Short: "Defragment the members' databases",
-		Long: `Defragment the members' databases, to give unused space back to the disk. Members do
-this by themselves (server --defrag); this command does it now. It goes from member to
-member, followers first, and the leader hands over leadership before its turn. A member
-does not answer while it is defragmented, and clients use the others meanwhile.
+		Long: `Defragment the members' databases to return unused space to the file system. Members do
+this automatically (see "fencelock server --defrag"), but this command does it right away.
 
-Members whose database is at least half full are skipped, unless --now is given.`,
+Members are defragmented one at a time, followers first. The leader transfers leadership
+before its turn. A member does not respond while it is being defragmented, so clients use
+the other members during that time.
+
+A member whose database is at least half full is skipped, unless you pass --now.`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: operate(a, func(ctx context.Context, op operator, _ []string) error {
 			results, err := op.cluster.Defragment(ctx, now)
@@ -33,7 +35,7 @@ Members whose database is at least half full are skipped, unless --now is given.
 			return errors.Join(op.print(defragmentedOf(results)), err)
 		}),
 	}
-	cmd.Flags().BoolVar(&now, "now", false, "defragment every member, however little space that frees")
+	cmd.Flags().BoolVar(&now, "now", false, "defragment every member, even if that frees little space")
 	return cmd
 }
 
@@ -70,14 +72,15 @@ func (d defragmented) Table(w io.Writer) {
 func NewAlarmCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "alarm",
-		Short: "List and clear the alarms of members",
-		Long: `List and clear the alarms of members.
+		Short: "List and clear the members' alarms",
+		Long: `List and clear the members' alarms.
 
-  NOSPACE   the store is full (server --quota). Locks can still be released, and
-            renewed with the TTL they have, but nothing can be written.
-            "fencelock store" shows what fills it, and deletes that.
-  CORRUPT   members have different data, and no majority says which is right.
-            Start all members: the damaged one then stops, and the alarm ends.`,
+  NOSPACE   The store has reached the members' --quota. Nothing can be written,
+            but locks can still be released, or renewed with their current TTL.
+            Use "fencelock store" to find and delete what is using the space.
+  CORRUPT   The members have different data, and no majority agrees on which is
+            correct. Start all members. The damaged member then stops, and the
+            alarm clears.`,
 		Args: app.NoSuchCommand,
 		RunE: app.CommandMissing,
 	}
@@ -110,10 +113,12 @@ func newAlarmClearCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "clear",
 		Short: "Free space in a full store and clear its alarm",
-		Long: `Free space in a full store and clear its alarm: compact the history, and defragment the
-members one by one, the leader last. The alarm stays if less than a tenth of the quota
-is free after that, since it would soon be raised again. It also stays until an
-interrupted "fencelock store purge" has been finished.`,
+		Long: `Free space in a full store and clear its alarm. This command discards old revisions, and
+then defragments the members one at a time, with the leader last.
+
+The alarm stays active if less than a tenth of the quota is free afterwards, because it
+would soon be raised again. It also stays active if a "fencelock store purge" was
+interrupted, until you run that purge again.`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: operate(a, func(ctx context.Context, op operator, _ []string) error {
 			results, err := op.cluster.ClearAlarms(ctx)

@@ -32,26 +32,28 @@ func NewSQLCommand(a *app.App) *cobra.Command {
 	var allowEmpty bool
 	cmd := &cobra.Command{
 		Use:   "sql postgresql|mysql|sqlite",
-		Short: "Print the SQL that puts a fence into a database",
-		Long: `Print the SQL that puts a fence into a database, for its shell or a migration tool.
-It can be run again, and upgrades an earlier version. With --output json, the
-statements come one by one, as drivers want them. Use mysql for MariaDB.
+		Short: "Print the SQL that installs a fence in a database",
+		Long: `Print the SQL that installs a fence in a database. Pipe it to the database's shell, or add
+it to a migration. The SQL is safe to run again, and it upgrades an earlier version of the
+fence. With --output json, the statements are listed separately, as database drivers
+require. For MariaDB, use the mysql dialect.
 
-In PostgreSQL, the fence gets the schema "fencelock" to itself; if you cannot create
-schemas, name an existing one with --schema. Only the role that installs it can use
-it, and those that you name with --grant, now or in an earlier installation.
+In PostgreSQL, the fence is installed in its own schema, "fencelock". If you cannot create
+schemas, name an existing one with --schema. The fence can be used only by the role that
+installs it and by the roles that you name with --grant, now or in an earlier installation.
 
-With --protect, the schema is followed by triggers that refuse writes to a table
-which have not passed the fence.
+With --protect, the output also creates triggers on a table. They reject any write from a
+transaction that has not passed the fence.
 
-With --prune, the only statement is one that deletes the rows of unused locks under a
-prefix; this asks the cluster for its oldest live token. All those locks must belong
-to this cluster and namespace, or the database will refuse their holders. So the
-command fails if nobody holds a lock under the prefix. The prefix "" means all locks.
+With --prune, the output is a single statement that deletes the fence's rows for unused
+locks under a prefix. The prefix "" means all locks. To build the statement, fencelock asks
+the cluster for its oldest live token. Every lock under the prefix must belong to this
+cluster and namespace, or the database will reject its holders. As a safeguard, the command
+fails if nobody holds a lock under the prefix.
 
-If a number that was never issued has raised a fence, lower it to the token of the
-lock's current holder, which "fencelock inspect" shows. Outside the schema
-"fencelock", the table is called fencelock_fence.
+If a fence was raised to a token that was never issued, lower it to the token of the lock's
+current holder, which "fencelock inspect" shows. If the fence is not in the "fencelock"
+schema, its table is called fencelock_fence.
 
   UPDATE fencelock.fence SET token = 1234 WHERE guard = 'a/b' AND token = 999999999;`,
 		Example: `  fencelock sql postgresql --grant app | psql -1 -v ON_ERROR_STOP=1 "$ADMIN_URL"
@@ -92,11 +94,11 @@ lock's current holder, which "fencelock inspect" shows. Outside the schema
 		}),
 	}
 	flags := cmd.Flags()
-	flags.StringArrayVar(&roles, "grant", nil, "let this `ROLE` of PostgreSQL pass the fence; can be repeated")
+	flags.StringArrayVar(&roles, "grant", nil, "allow this PostgreSQL `ROLE` to use the fence; may be repeated")
 	flags.StringVar(&schema, "schema", "", "the `NAME` of the fence's schema in PostgreSQL (default $"+schemaVariable+", or fencelock)")
 	flags.StringVar(&protection.Table, "protect", "", "add the triggers that protect `TABLE`")
-	flags.StringVar(&protection.Guard, "guard", "", "the lock that guards the table, or with --column the first part of its `NAME`")
-	flags.StringVar(&protection.Column, "column", "", "the `COLUMN` that has the rest of the lock's name")
+	flags.StringVar(&protection.Guard, "guard", "", "the `NAME` of the lock that guards the table; with --column, the name's prefix")
+	flags.StringVar(&protection.Column, "column", "", "the `COLUMN` that contains the rest of the lock's name")
 	flags.StringVar(&prefix, "prune", "", "print the statement that deletes the rows of unused locks under `PREFIX`")
 	flags.BoolVar(&allowEmpty, "allow-empty", false, "with --prune, accept a prefix under which nobody holds a lock")
 	return cmd

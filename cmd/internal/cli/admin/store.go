@@ -22,8 +22,8 @@ import (
 func NewStoreCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "store",
-		Short: "See what fills the store, and delete it",
-		Long:  `See what fills the store, and delete it. Both commands also work when the store is full.`,
+		Short: "Find and delete what is using space in the store",
+		Long:  `Find and delete what is using space in the store. Both commands work even when the store is full.`,
 		Example: `  fencelock store usage
   fencelock store purge --prefix orders/2025/
   fencelock alarm clear`,
@@ -110,7 +110,7 @@ func (u storeUsage) Table(w io.Writer) {
 	}
 	line("(total)", u.Total)
 	if outside {
-		output.Row(w, "(*) keys outside the namespace; if they are locks, look again with --namespace")
+		output.Row(w, "(*) keys outside the namespace; if they are locks, run this again with their --namespace")
 	}
 }
 
@@ -165,9 +165,9 @@ It asks for confirmation on a terminal, and needs -y otherwise.`,
 			return operate(a, o.run)(cmd, args)
 		},
 	}
-	cmd.Flags().StringVar(&prefix, "prefix", "", "purge all names that begin with this; without a final slash, orders matches orders2, too")
+	cmd.Flags().StringVar(&prefix, "prefix", "", "purge all names with this prefix; orders also matches orders2, but orders/ does not")
 	cmd.Flags().BoolVar(&o.Force, "force", false, "also purge locks that are in use, and take them from their holders")
-	cmd.Flags().StringVar(&o.Break.Reason, "reason", "the lock was purged", "with --force: why, for the holders and the history")
+	cmd.Flags().StringVar(&o.Break.Reason, "reason", "the lock was purged", "with --force, the reason shown to holders and in the history")
 	cmd.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
 	return cmd
 }
@@ -175,12 +175,12 @@ It asks for confirmation on a terminal, and needs -y otherwise.`,
 func (o *purgeOptions) run(ctx context.Context, op operator, _ []string) error {
 	o.Space = op.space
 	o.Break.By = op.owner
-	question := fmt.Sprintf("Delete all records of the lock %q for good?", o.Name)
+	question := fmt.Sprintf("Permanently delete all records of the lock %q?", o.Name)
 	if o.Prefix {
-		question = fmt.Sprintf("Delete the records of all locks that begin with %q for good?", o.Name)
+		question = fmt.Sprintf("Permanently delete the records of all locks that begin with %q?", o.Name)
 	}
 	if o.Force {
-		question += " Holders lose their locks."
+		question += " Current holders will lose their locks."
 	}
 	if err := op.Confirm(ctx, o.yes, question); err != nil {
 		return err
@@ -198,7 +198,7 @@ func (o *purgeOptions) run(ctx context.Context, op operator, _ []string) error {
 	case len(done.InUse) == 0:
 		return nil
 	case o.Force:
-		return errors.New("skipped locks that were taken again and again during the purge; stop their users, and run it again")
+		return errors.New("skipped locks that kept changing hands during the purge; stop their clients, then run it again")
 	}
 	return errors.New("skipped locks that are in use; run it again later, or with --force")
 }
@@ -224,6 +224,6 @@ func (p purged) Table(w io.Writer) {
 		output.Row(w, fmt.Sprintf("in use: %d more", more))
 	}
 	if p.full {
-		output.Row(w, `the alarm NOSPACE is still on: no lock can be taken until you run "fencelock alarm clear"`)
+		output.Row(w, `the NOSPACE alarm is still active: no lock can be taken until you run "fencelock alarm clear"`)
 	}
 }

@@ -56,7 +56,7 @@ func TestPurgeFullStore(t *testing.T) {
 	}
 	c.Run("store", "purge", "logs/held", "--force", "-y").Want(t, app.ExitOK).
 		Prints(t, "deleted: 1 record, 3 keys in all\n"+
-			"the alarm NOSPACE is still on: no lock can be taken until you run \"fencelock alarm clear\"\n")
+			"the NOSPACE alarm is still active: no lock can be taken until you run \"fencelock alarm clear\"\n")
 	c.Run("alarm", "clear").Want(t, app.ExitOK)
 
 	if _, err := held.KV().Put(clitest.Context(t), "k", nil); !errors.Is(err, fencing.ErrNotHeld) && !errors.Is(err, client.ErrLost) {
@@ -127,7 +127,7 @@ a/           303.0 KiB   99%     300       303
 a            3.0 KiB     1%      1         3
 other/ (*)   1.0 KiB     0%      0         1
 (total)      307.0 KiB   100%    301       307
-(*) keys outside the namespace; if they are locks, look again with --namespace
+(*) keys outside the namespace; if they are locks, run this again with their --namespace
 `)
 	c.Run("store", "usage", "a/", "--top", "1").Want(t, app.ExitOK).Prints(t, `NAME       SIZE        SHARE   RECORDS   KEYS
 a/b/       302.0 KiB   100%    300       302

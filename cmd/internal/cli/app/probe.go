@@ -54,7 +54,7 @@ func (a *App) ReportRefused(ctx context.Context) (stop func()) {
 		}
 		a.probed = true
 		a.Note(faultsOf(states)...)
-		a.Note("still trying, in case they restart")
+		a.Note("still trying, in case the members are restarting")
 	})
 	return func() {
 		cancel()

@@ -47,20 +47,26 @@ func NewAcquireCommand(a *app.App) *cobra.Command {
 	var reason string
 	cmd := &cobra.Command{
 		Use:   "acquire NAME --ttl DURATION --reason TEXT",
-		Short: "Take a lock that outlives the command",
-		Long: `Take a lock, print its sequencer and exit. The lock is held until its time runs out.
-Anyone who has the sequencer can renew or release it: the next step of a pipeline, or a
-person. "fencelock locks" shows it with its reason and the time left. An election or a restart
-of the cluster never shortens that time, and adds up to 10 s plus the time without a leader.
+		Short: "Take a lock and keep it after this command exits",
+		Long: `Take a lock, print its sequencer, and exit. The sequencer is the lock's name and fencing
+token, written as NAME#TOKEN. The lock stays held until it is released or its --ttl runs out.
 
-To hold a lock while a command runs, use "fencelock lock", which releases it as soon as
-the command ends. If somebody else holds the lock, the exit code is 3. If the sequencer
-cannot be written, as to a closed pipe or a full disk, the lock is released and the exit
-code is 1. Output that is discarded, with >/dev/null or >&-, counts as written: the lock
-is held, and "fencelock locks" shows its name and token.
+Anyone who has the sequencer, such as the next step of a pipeline, can renew or release
+the lock. "fencelock locks" shows the lock with its reason and remaining time. A leader
+election or a cluster restart never shortens that time, but can extend it by up to 10 s
+plus the time that the cluster had no leader.
 
-If the cluster stops answering, the exit code is 5, and the lock may be taken all the same:
-for at most a minute or, if the error names its sequencer, until you release it or --ttl ends.`,
+To hold a lock only while a command runs, use "fencelock lock" instead, which releases the
+lock as soon as the command exits.
+
+If someone else holds the lock, the exit code is 3. If the sequencer cannot be written, for
+example to a closed pipe or a full disk, the lock is released and the exit code is 1.
+Discarding the output with >/dev/null or >&- is not an error: the lock is still held, and
+"fencelock locks" shows its name and token.
+
+If the cluster stops responding, the exit code is 5, and the lock may have been taken anyway.
+In that case, the lock stays held for at most a minute. However, if the error message
+includes a sequencer, the lock may stay held until you release it or --ttl runs out.`,
 		Example: `  held=$(fencelock acquire deploy/prod --ttl 2h --reason "database migration")
   fencelock renew "$held" --ttl 30m
   fencelock release "$held"`,
@@ -73,7 +79,7 @@ for at most a minute or, if the error names its sequencer, until you release it 
 				return err
 			}
 			if reason == "" {
-				return app.Usagef(cmd, "--reason is missing: it tells others why the lock is taken")
+				return app.Usagef(cmd, "--reason is missing: use it to tell others why you are taking the lock")
 			}
 
 			// By default, a write to a closed pipe ends the process, which could then not release the lock.
@@ -94,8 +100,8 @@ for at most a minute or, if the error names its sequencer, until you release it 
 			})
 		}),
 	}
-	cmd.Flags().DurationVar(&ttl, "ttl", 0, "how long the lock is held unless it is renewed, up to 168h")
-	cmd.Flags().StringVar(&reason, "reason", "", "why the lock is taken, for anyone who looks at it")
+	cmd.Flags().DurationVar(&ttl, "ttl", 0, "how long to hold the lock unless it is renewed, up to 168h")
+	cmd.Flags().StringVar(&reason, "reason", "", "why you are taking the lock; shown to anyone who inspects it")
 	cmd.Flags().DurationVar(&wait, "wait", 0, "how long to wait for the lock")
 	return cmd
 }
@@ -107,7 +113,7 @@ func handOver(ctx context.Context, a *app.App, c *client.Client, format string, 
 		return nil
 	}
 	if failure := remote.Release(ctx, core.Of(c), h.ID); failure != nil && !errors.Is(failure, client.ErrNotHeld) {
-		return fmt.Errorf("acquire %q: %w; the lock may stay taken for up to %v (%w); to release it, run: fencelock release %s",
+		return fmt.Errorf("acquire %q: %w; the lock may stay held for up to %v (%w); to release it, run: fencelock release %s",
 			h.Lock, err, h.TTL, failure, h.ID)
 	}
 	return fmt.Errorf("acquire %q: %w; the lock was released", h.Lock, err)
@@ -140,12 +146,12 @@ func NewRenewCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "renew SEQUENCER",
 		Short: "Renew a lock that was taken with acquire",
-		Long: `Renew a lock that was taken with "fencelock acquire" or over HTTP: from now on it is
-held for --ttl, or for as long as it was before. If the lock is no longer held, the exit
-code is 3.
+		Long: `Renew a lock that was taken with "fencelock acquire" or over HTTP. The lock's time to live
+(TTL) starts again, with the new value if you pass --ttl. If the lock is no longer held,
+the exit code is 3.
 
-A full store and an overloaded cluster refuse another --ttl. The lock is then renewed for
-as long as before, and the exit code is 1.`,
+The TTL cannot be changed while the store is full or the cluster is overloaded. In that
+case the lock is renewed with its previous TTL, and the exit code is 1.`,
 		Example: `  fencelock renew deploy/prod#1234 --ttl 30m`,
 		Args:    app.Args(1, 1, "SEQUENCER"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
@@ -161,7 +167,7 @@ as long as before, and the exit code is 1.`,
 			})
 		}),
 	}
-	cmd.Flags().DurationVar(&ttl, "ttl", 0, "how long the lock is held from now on, up to 168h (default as before)")
+	cmd.Flags().DurationVar(&ttl, "ttl", 0, "how long to hold the lock from now on, up to 168h (default: its current TTL)")
 	return cmd
 }
 
@@ -170,7 +176,7 @@ func NewReleaseCommand(a *app.App) *cobra.Command {
 		Use:   "release SEQUENCER",
 		Short: "Release a lock that was taken with acquire",
 		Long: `Release a lock that was taken with "fencelock acquire" or over HTTP. If the lock is no
-longer held, the exit code is 3. To take a lock away from somebody else, use
+longer held, the exit code is 3. To take a lock away from someone else, use
 "fencelock break".`,
 		Example: `  fencelock release deploy/prod#1234`,
 		Args:    app.Args(1, 1, "SEQUENCER"),

@@ -29,11 +29,12 @@ type checked struct {
 func NewCheckCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "check SEQUENCER",
-		Short: "Check whether a sequencer is the current holder's",
-		Long: `Check whether a sequencer is the current holder's. The exit code is 0 if it is, and 3
-if not. The answer may be out of date when it arrives: only a fence protects data.
+		Short: "Check whether a sequencer still holds its lock",
+		Long: `Check whether a sequencer (NAME#TOKEN) belongs to the lock's current holder. The exit code
+is 0 if it does, and 3 if it does not. The answer may already be out of date when it
+arrives, so use a fence, not this command, to protect data.
 
-For a shared lock, add "/shared" to NAME#TOKEN, and for a semaphore's permit, "/permit".`,
+Append "/shared" to the sequencer for a shared lock, or "/permit" for a semaphore permit.`,
 		Args: app.Args(1, 1, "SEQUENCER"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			id, err := remote.ParseID(args[0])

@@ -32,14 +32,17 @@ type jobList []listedJob
 func NewJobsCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "jobs [PREFIX]",
-		Short: "List the scheduled jobs with their last runs",
-		Long: `List all scheduled jobs that have run, or those whose names begin with PREFIX: those of
-"fencelock once", and of the clients' Once. Each line has the tick, outcome and owner of
-the last run, and when the last successful run ended. "fencelock history NAME" shows the
-earlier runs. A job whose record is "invalid" cannot run; its line says what to do.
+		Short: "List scheduled jobs and their last runs",
+		Long: `List the scheduled jobs that have run through "fencelock once" or a client library's Once.
+With PREFIX, list only the jobs whose names begin with it.
 
-It reads the keys of all records below PREFIX, so give one if the store has millions.`,
-		Args: app.Args(0, 1, "at most PREFIX"),
+Each line shows the last run's tick (its scheduled time), outcome and owner, and when the
+last successful run finished. Use "fencelock history NAME" to see earlier runs. A job that
+is marked "invalid" cannot run, and its line explains how to fix it.
+
+This command reads the key of every record under PREFIX, so pass a prefix if the store
+holds millions of records.`,
+		Args: app.Args(0, 1, "an optional PREFIX"),
 		RunE: runList(a, "cron/", readJobs),
 	}
 }

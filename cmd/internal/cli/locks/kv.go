@@ -25,10 +25,10 @@ func NewKVCommand(a *app.App) *cobra.Command {
 		Short: "Read and write the records behind a lock's fence",
 		Long: `Read and write the records behind a lock's fence.
 
-GUARD is the lock that guards the records. Each command needs the holder's sequencer:
-"fencelock lock GUARD -- COMMAND" puts it in ` + sequencerVariable + `, or for several
-locks in ` + sequencersVariable + `. Once the lock has been released or lost, the store
-refuses its sequencer, with exit code 3.`,
+GUARD is the name of the lock that guards the records. Each command requires the holder's
+sequencer (NAME#TOKEN). "fencelock lock GUARD -- COMMAND" passes it to COMMAND in
+` + sequencerVariable + `, or in ` + sequencersVariable + ` if it takes several locks. After the lock is
+released or lost, the store rejects its sequencer, and the exit code is 3.`,
 		Example: `  fencelock lock acct -- sh -c 'fencelock kv put acct balance 10'
   fencelock kv get acct balance --sequencer acct#33
   fencelock kv list acct --peek`,
@@ -50,11 +50,11 @@ type kvOptions struct {
 
 func (o *kvOptions) addSequencerFlag(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&o.sequencer, "sequencer", "",
-		"the holder's sequencer, LOCK#TOKEN (default "+sequencerVariable+", or the one of GUARD in "+sequencersVariable+")")
+		"the holder's sequencer, NAME#TOKEN (default: "+sequencerVariable+", or GUARD's line in "+sequencersVariable+")")
 }
 
 func (o *kvOptions) addPeekFlag(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&o.peek, "peek", false, "read without a sequencer; do not base writes on the result, since no fence protects them")
+	cmd.Flags().BoolVar(&o.peek, "peek", false, "read without a sequencer; the read is not fenced, so do not base a write on it")
 }
 
 // kvAccess gives access to a guard's records.
@@ -139,12 +139,12 @@ func newKVGetCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "get GUARD KEY",
 		Short: "Print one record",
-		Long: `Print one record's value, byte for byte. On a terminal, text ends with a newline and
-binary values are quoted, unless --raw is given.
+		Long: `Print one record's value, byte for byte. On a terminal, a newline is added to text and
+binary values are quoted, unless you pass --raw. If the key does not exist, the exit code
+is 4.
 
-"-o json" and "-o yaml" print the key, the value and its revision. Values that are not
-UTF-8 are in base64, as the field "encoding" says. If there is no such key, the exit code
-is 4.`,
+With "-o json" or "-o yaml", the output contains the key, the value and its revision. A
+value that is not valid UTF-8 is encoded in base64, and the "encoding" field shows this.`,
 		Args: app.Args(2, 2, "GUARD and KEY"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			o.guard, o.key = args[0], args[1]
@@ -156,7 +156,7 @@ is 4.`,
 			}
 			return o.open(cmd, func(store kvAccess) error {
 				if o.raw && store.config.Output != "table" {
-					return app.Usagef(cmd, "--raw prints bytes; leave -o %s out", store.config.Output)
+					return app.Usagef(cmd, "--raw prints bytes; omit -o %s", store.config.Output)
 				}
 				return o.get(cmd.Context(), store)
 			})
@@ -165,7 +165,7 @@ is 4.`,
 	o.addSequencerFlag(cmd)
 	o.addPeekFlag(cmd)
 	cmd.Flags().BoolVar(&o.base64, "base64", false, "print the value in base64")
-	cmd.Flags().BoolVar(&o.raw, "raw", false, "print the value unchanged on a terminal, too")
+	cmd.Flags().BoolVar(&o.raw, "raw", false, "print the value unchanged, even on a terminal")
 	return cmd
 }
 
@@ -202,7 +202,7 @@ func newKVListCommand(a *app.App) *cobra.Command {
 		Short: "Print several records",
 		Long: `Print all records, or those whose keys begin with PREFIX, sorted by key. Unprintable
 text is quoted. With "-o json" and "-o yaml", keys and values that are not UTF-8 are in
-base64, as the fields "key_encoding" and "encoding" say.`,
+base64, and the "key_encoding" and "encoding" fields show this.`,
 		Args: app.Args(1, 2, "GUARD and an optional PREFIX"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			o.guard = args[0]
@@ -252,9 +252,10 @@ func newKVPutCommand(a *app.App) *cobra.Command {
 		Long: `Write one record. If VALUE is "-", the value is read from standard input. Write "--"
 before a value that begins with "-": fencelock kv put acct balance -- -5
 
-Exit code 5 means that there was no answer, and the write may have been applied, or
-may still be. Repeat the same command until it succeeds, or take the lock again and read
-the record. A read with the same sequencer may come before the write.`,
+Exit code 5 means that the cluster did not respond. The write may have been applied, or
+may still be applied later. Retry the same command until it succeeds, or take the lock
+again and then read the record. Do not rely on a read with the same sequencer, because it
+can overtake the pending write.`,
 		Args: app.Args(3, 3, "GUARD, KEY and VALUE"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			o.guard, o.key = args[0], args[1]
@@ -265,7 +266,7 @@ the record. A read with the same sequencer may come before the write.`,
 		}),
 	}
 	o.addSequencerFlag(cmd)
-	cmd.Flags().BoolVar(&o.base64, "base64", false, "VALUE, or standard input, is base64")
+	cmd.Flags().BoolVar(&o.base64, "base64", false, "decode VALUE or standard input from base64")
 	return cmd
 }
 
@@ -297,7 +298,7 @@ func readValue(ctx context.Context, in io.Reader) ([]byte, error) {
 	case err != nil:
 		return nil, fmt.Errorf("read the value: %w", err)
 	case len(read) > maxValueSize:
-		return nil, &app.UsageError{Err: fmt.Errorf("the value has more than %d bytes, which no member accepts", maxValueSize)}
+		return nil, &app.UsageError{Err: fmt.Errorf("the value is larger than the limit of %d bytes", maxValueSize)}
 	}
 	return read, nil
 }
@@ -307,8 +308,8 @@ func newKVDelCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "del GUARD KEY",
 		Short: "Delete one record",
-		Long: `Delete one record. The exit code is 4 if there is no such key, and 5 if there was no
-answer: the record may or may not have been deleted.`,
+		Long: `Delete one record. The exit code is 4 if the key does not exist. It is 5 if the cluster
+did not respond, in which case the record may or may not have been deleted.`,
 		Args: app.Args(2, 2, "GUARD and KEY"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			o.guard, o.key = args[0], args[1]

@@ -51,10 +51,11 @@ func NewLockCommand(a *app.App) *cobra.Command {
 	}
 	flags := cmd.Flags()
 	o.addFlags(flags)
-	flags.BoolVarP(&o.shared, "shared", "s", false, "share the lock with others that use --shared")
-	flags.Var(&app.IntValue{To: &o.limit, Min: 1, Max: client.MaxLimit}, "limit", "take one of the N permits of the semaphore NAME")
-	flags.BoolVar(&o.anyOne, "any", false, "take any one of the locks that is free, and name it in FENCELOCK_LOCK")
-	flags.BoolVar(&o.noCommand, "no-command", false, "all arguments are names of locks; hold them until standard input ends")
+	flags.BoolVarP(&o.shared, "shared", "s", false, "share the lock with other commands that use --shared")
+	flags.Var(&app.IntValue{To: &o.limit, Min: 1, Max: client.MaxLimit}, "limit",
+		"treat NAME as a semaphore with this many permits, and take one")
+	flags.BoolVar(&o.anyOne, "any", false, "take any one free lock, and pass its name in FENCELOCK_LOCK")
+	flags.BoolVar(&o.noCommand, "no-command", false, "treat all arguments as lock names, and hold until standard input closes")
 	return cmd
 }
 
@@ -62,16 +63,16 @@ func NewLockCommand(a *app.App) *cobra.Command {
 func (o *lockOptions) addFlags(flags *pflag.FlagSet) {
 	config.AddFlags(flags, "client.ttl", "client.owner")
 	flags.VarP(&app.DurationValue{To: &o.wait}, "wait", "w",
-		"how long to wait for the lock, such as 30s or 5m (default: as long as it takes)")
-	flags.BoolVarP(&o.try, "try", "n", false, "do not wait")
+		"how long to wait for the lock, such as 30s or 5m (default: no limit)")
+	flags.BoolVarP(&o.try, "try", "n", false, "fail immediately if the lock is held")
 	flags.StringArrayVar(&o.labels, "label", nil, "KEY=VALUE to show with the lock; may be repeated")
 	flags.Var(&app.DurationValue{To: &o.grace}, "grace",
-		"time between SIGTERM and SIGKILL if the lock is being lost, at most a third of the TTL (default a fifth)")
+		"time between SIGTERM and SIGKILL if the lock cannot be renewed, at most a third of the TTL (default: a fifth)")
 	flags.Var(&app.DurationValue{To: &o.limits.MaxSilence}, "max-silence",
 		"kill the command and give up the lock after this long without output, at least 1s (default: no limit)")
 	flags.Var(&app.DurationValue{To: &o.limits.MaxDuration}, "max-duration",
 		"kill the command and give up the lock after holding it this long, at least 1s (default: no limit)")
-	flags.VarP(&app.IntValue{To: &o.conflictCode, Max: 255}, "conflict-exit-code", "E", "exit code if somebody else holds the lock")
+	flags.VarP(&app.IntValue{To: &o.conflictCode, Max: 255}, "conflict-exit-code", "E", "exit code if someone else holds the lock")
 }
 
 // runLock acquires the lock, runs the command or waits in its place, and releases the lock.
@@ -116,70 +117,82 @@ func notifySignals() chan os.Signal {
 
 const lockHelp = `Run a command while holding a lock.
 
-Waits for the lock, runs COMMAND, releases the lock and exits with the exit code of
-COMMAND. COMMAND gets these environment variables:
+This waits for the lock, runs COMMAND, releases the lock, and exits with COMMAND's
+exit code. COMMAND uses fencelock's standard input, output, error and terminal, and
+receives any signals that are sent to fencelock. For a cron job that starts on every host
+but should run on only one, use "fencelock once" instead.
+
+Environment:
 
   FENCELOCK_LOCK         the lock's name
-  FENCELOCK_TOKEN        its fencing token, higher than every earlier holder's
-  FENCELOCK_SEQUENCER    both as NAME#TOKEN, for "fencelock kv" and other fences
+  FENCELOCK_TOKEN        its fencing token, which is higher than that of any earlier holder
+  FENCELOCK_SEQUENCER    NAME#TOKEN, for "fencelock kv" and other fences
 
-Endpoints, namespace and TLS files are passed on as FENCELOCK_CLIENT_ENDPOINTS and so on,
-or as FENCELOCK_CONFIG if they come from a file, so fencelock commands inside COMMAND
-reach the same cluster. A password is never added to the environment; --user is passed on
-if FENCELOCK_CLIENT_PASSWORD is already set.
+The endpoints, namespace and TLS files are passed on too, so that fencelock commands inside
+COMMAND reach the same cluster. They are passed as FENCELOCK_CLIENT_ENDPOINTS and related
+variables, or as FENCELOCK_CONFIG if they come from a file. A password is never added to
+the environment. --user is passed on if FENCELOCK_CLIENT_PASSWORD is already set.
 
-Several locks are taken together or not at all, which avoids deadlocks. They share one
-token, and COMMAND has FENCELOCK_TOKEN and FENCELOCK_SEQUENCERS, with one sequencer per
-line.
+Waiting:
 
-With --any, the names are a pool, such as the devices of a test lab. fencelock takes one
-that is free, or waits for one to become free, and FENCELOCK_LOCK tells COMMAND which.
-Callers queue at a semaphore, NAME.pool-HASH. A holder that has died keeps its place there
-until its TTL has passed, even if you break its lock.
+While it waits, fencelock reports on standard error who holds the lock. If the cluster
+does not respond, fencelock reports that too, and keeps retrying until --wait runs out.
+With --try, and during the first login with --user, it gives up after --request-timeout.
 
-With --shared, others that use --shared can hold the lock at the same time. With
---limit N, NAME is a semaphore that N commands can hold at once. Neither has tokens, so
-COMMAND only has FENCELOCK_LOCK.
+Several locks, pools and semaphores:
 
-For a cron job that every host starts and only one should run, use "fencelock once".
+If you name several locks, fencelock takes either all of them or none, which avoids
+deadlocks. The locks share one token. COMMAND gets FENCELOCK_TOKEN, and
+FENCELOCK_SEQUENCERS with one sequencer per line.
 
-While it waits, fencelock says on standard error who holds the lock. If the cluster does
-not answer, it says so and keeps trying until --wait is over; --try, and the first login
-with --user, give up after --request-timeout.
+With --any, the names form a pool, such as the devices in a test lab. fencelock takes one
+free lock, waiting if necessary, and passes its name in FENCELOCK_LOCK. Callers queue on a
+semaphore named NAME.pool-HASH. A holder that crashes keeps its permit in that semaphore
+until its time to live (TTL) expires, even if you break its lock.
 
-COMMAND uses fencelock's standard input, output, error and terminal, and receives the
-signals sent to fencelock.
+With --shared, other commands that use --shared can hold the lock at the same time. With
+--limit N, NAME is a semaphore that up to N commands can hold at the same time. Neither
+mode has tokens, so COMMAND gets only FENCELOCK_LOCK.
 
-If the lock cannot be renewed, COMMAND gets SIGTERM before others can hold the lock
-(--grace), and then SIGKILL. If somebody breaks the lock, or fencelock itself is killed,
-COMMAND is killed at once. Signals go to the whole process group of COMMAND, including
-processes that it leaves running in the background. They do not reach processes that run
-under sudo: write "sudo fencelock lock …", not "fencelock lock … sudo".
+Losing the lock:
 
-A command that hangs keeps its lock, unless you set a limit: --max-silence on the time
-without output, or --max-duration on the whole run. At the limit, the process group of
-COMMAND gets SIGKILL, then the lock is given up, and the exit code is 123. What COMMAND
-has started elsewhere, such as a query, can go on: only a fence stops its writes.
+If the lock cannot be renewed, COMMAND receives SIGTERM and then, after --grace, SIGKILL,
+before anyone else can take the lock. If someone breaks the lock, or fencelock itself is
+killed, COMMAND is killed immediately.
 
-For --max-silence, progress is output on standard output or error. Writes with
-"fencelock kv" are not. A command that is blocked because nobody reads its output makes no
-progress. Both limits stop counting when COMMAND exits.
+Signals go to COMMAND's whole process group, including any background processes. They do
+not reach processes that run under sudo, so write "sudo fencelock lock …" rather than
+"fencelock lock … sudo".
 
-If the output goes to a terminal, COMMAND keeps that terminal, and whatever appears there
-counts. Otherwise, it writes to a pipe, which fencelock copies without delay. Many programs
-hold back their output if it does not go to a terminal, as under cron, and then look silent
-while they work. Make them flush each line ("python -u", "stdbuf -oL", "grep --line-buffered"),
-or print progress on standard error.
+Commands that hang:
 
-Without COMMAND, fencelock prints the sequencer, and holds the lock until standard input
-ends or a signal arrives. For several locks, confirm with --no-command that none of the
-arguments is meant as a command.
+By default, a command that hangs keeps its lock. To prevent this, limit the time without
+output (--max-silence) or the total running time (--max-duration). When a limit is reached,
+fencelock sends SIGKILL to COMMAND's process group, gives up the lock, and exits with 123.
+Work that COMMAND started elsewhere, such as a database query, may continue, and only a
+fence can stop its writes. Both limits stop counting when COMMAND exits.
+
+For --max-silence, only output on standard output or standard error counts as progress.
+Writes with "fencelock kv" do not count. A command that is blocked because nobody reads its
+output is considered silent.
+
+If the output goes to a terminal, COMMAND writes to it directly, and anything that appears
+on that terminal counts. Otherwise, COMMAND writes to a pipe that fencelock copies without
+delay. Many programs buffer their output when it does not go to a terminal, as under cron,
+so they appear silent while they are working. Make them flush each line ("python -u",
+"stdbuf -oL", "grep --line-buffered"), or print progress on standard error.
+
+Holding a lock without a command:
+
+Without COMMAND, fencelock prints the sequencer and holds the lock until standard input is
+closed or a signal arrives. To hold several locks this way, pass --no-command to confirm
+that none of the arguments is a command.
 
 Exit codes:
 
-  COMMAND's own, or 128+n if signal n ended it
-  123   the lock was lost, or given up at a limit, before COMMAND ended
-  124   somebody else holds the lock (--wait, --try); -E changes this code
+  any   COMMAND's own exit code, or 128+n if it was killed by signal n
+  123   the lock was lost, or given up at a limit, before COMMAND exited
+  124   someone else holds the lock (--wait, --try); -E changes this code
   125   fencelock failed or was used incorrectly
   126   COMMAND cannot be executed
   127   COMMAND was not found`

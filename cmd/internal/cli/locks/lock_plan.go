@@ -166,7 +166,7 @@ func distinctNames(cmd *cobra.Command, names []string) ([]string, error) {
 		}
 	}
 	if len(distinct) > client.MaxLocks {
-		return nil, app.Usagef(cmd, "%d locks together; want at most %d", len(distinct), client.MaxLocks)
+		return nil, app.Usagef(cmd, "%d locks requested; want at most %d", len(distinct), client.MaxLocks)
 	}
 	return distinct, nil
 }
@@ -177,15 +177,15 @@ func (o *lockOptions) check(cmd *cobra.Command, names, command []string) error {
 	case o.try && o.wait > 0:
 		return app.Usagef(cmd, "--try and --wait are mutually exclusive")
 	case o.shared && o.limit > 0:
-		return app.Usagef(cmd, "--shared and --limit are mutually exclusive: one admits any number of readers, the other N holders")
+		return app.Usagef(cmd, "--shared and --limit are mutually exclusive: use --shared for any number of readers, --limit for N holders")
 	case (o.shared || o.limit > 0) && o.anyOne:
 		return app.Usagef(cmd, "--any takes one lock exclusively; omit --shared and --limit")
 	case (o.shared || o.limit > 0) && len(names) > 1:
-		return app.Usagef(cmd, "%d names: --shared and --limit take one; several locks are held exclusively", len(names))
+		return app.Usagef(cmd, "%d names: --shared and --limit take one name; several locks can only be held exclusively", len(names))
 	case o.noCommand && len(command) > 0:
 		return app.Usagef(cmd, "--no-command holds locks without a command; omit either the flag or the command")
 	case o.limits.MaxSilence > 0 && len(command) == 0:
-		return app.Usagef(cmd, "--max-silence needs a command, whose output is the progress; without one, use --max-duration")
+		return app.Usagef(cmd, "--max-silence needs a command, because it watches its output; otherwise use --max-duration")
 	case o.limits.MaxSilence > 0 && o.limits.MaxSilence < keys.MinLimit:
 		return app.Usagef(cmd, "--max-silence %v: want at least %v, or 0 for no limit", o.limits.MaxSilence, keys.MinLimit)
 	case o.limits.MaxDuration > 0 && o.limits.MaxDuration < keys.MinLimit:
@@ -214,7 +214,7 @@ func parseLabels(texts []string) (map[string]string, error) {
 		case len(key) > maxLabelKey:
 			return nil, fmt.Errorf("--label %q: the key has %d bytes; want at most %d", app.Shorten(text), len(key), maxLabelKey)
 		case twice:
-			return nil, fmt.Errorf("--label %q: the key %q was given before, with the value %q", app.Shorten(text), key,
+			return nil, fmt.Errorf("--label %q: the key %q was already given, with the value %q", app.Shorten(text), key,
 				app.Shorten(earlier))
 		}
 		labels[key] = value

@@ -102,7 +102,7 @@ func (h *holding) keep(a *app.App, signals <-chan os.Signal) error {
 	note, lost := h.release()
 	a.Note(note)
 	if lost != nil {
-		return h.lostError(lost, "what it guards may have been changed since")
+		return h.lostError(lost, "the data that it guards may have changed since then")
 	}
 	return err
 }
@@ -224,7 +224,7 @@ func standardFiles(a *app.App) ([]*os.File, error) {
 func NewGateCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:                supervisor.GateCommand,
-		Short:              "Become the command of a lock, when told to",
+		Short:              "Wait for the go-ahead, then execute a lock's command",
 		Hidden:             true,
 		DisableFlagParsing: true,
 		RunE:               func(_ *cobra.Command, args []string) error { return supervisor.Gate(args) },
@@ -236,7 +236,7 @@ func NewGateCommand() *cobra.Command {
 func NewKeeperCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:    supervisor.KeeperCommand,
-		Short:  "End the command of a lock when its fencelock has died",
+		Short:  "Kill a lock's command if its fencelock process dies",
 		Hidden: true,
 		Args:   app.Args(0, 0, "no arguments"),
 		RunE: func(*cobra.Command, []string) error {

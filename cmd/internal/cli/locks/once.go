@@ -67,12 +67,12 @@ func NewOnceCommand(a *app.App) *cobra.Command {
 	flags := cmd.Flags()
 	o.addFlags(flags)
 	flags.Lookup("wait").Usage = "how long to wait for the lock or the cluster (default: one period, or 1h with --tick)"
-	flags.StringVar(&o.every, "every", "", `the job runs once in each `+"`PERIOD`"+`: a duration such as 5m or 1h, or "day"`)
-	flags.StringVar(&o.zone, "zone", "", "the period counts in this time `ZONE`, such as Europe/Berlin or UTC")
+	flags.StringVar(&o.every, "every", "", `run the job once per `+"`PERIOD`"+`: a duration such as 5m or 1h, or "day"`)
+	flags.StringVar(&o.zone, "zone", "", "count the period in this time `ZONE`, such as Europe/Berlin or UTC")
 	flags.StringVar(&o.tick, "tick", "", "the time for which the run is scheduled, such as 2026-01-31T02:00:00Z")
-	flags.BoolVar(&o.atMostOnce, "at-most-once", false, "nobody tries the tick again if its run fails or is interrupted")
-	flags.BoolVar(&o.trust, "trust-exit-code", false, "exit code 0 is a success even after fencelock has received a signal such as SIGTERM")
-	flags.BoolVarP(&o.quiet, "quiet", "q", false, "say nothing about waiting, or about a tick that has already succeeded")
+	flags.BoolVar(&o.atMostOnce, "at-most-once", false, "do not retry the tick if its run fails or is interrupted")
+	flags.BoolVar(&o.trust, "trust-exit-code", false, "treat exit code 0 as success even if fencelock received a signal such as SIGTERM")
+	flags.BoolVarP(&o.quiet, "quiet", "q", false, "print nothing while waiting, or if the tick has already succeeded")
 	return cmd
 }
 
@@ -125,7 +125,7 @@ func (p *lockPlan) lockJob(ctx context.Context, c *client.Client) (*holding, err
 	}
 	h, err := p.lock(ctx, c)
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		err = fmt.Errorf("%v: tick %s has expired after a wait of %v, and has not run here: %w",
+		err = fmt.Errorf("%v: tick %s expired after a wait of %v, and did not run on this host: %w",
 			p, p.job.Tick.Format(time.RFC3339), p.wait, err)
 	}
 	return h, err
@@ -171,7 +171,7 @@ func (h *holding) runJob(a *app.App, signals <-chan os.Signal) error {
 	}
 	select {
 	case received := <-signals:
-		failure := fmt.Errorf("%w: a signal (%v) came before the command was started", job.ErrNeverRan, received)
+		failure := fmt.Errorf("%w: a signal (%v) arrived before the command was started", job.ErrNeverRan, received)
 		exit := &app.ExitError{Code: 128 + int(received.(syscall.Signal)), Err: fmt.Errorf("%v: %w", h.plan, failure)}
 		return h.finishRun(recorder, signals, failure, exit)
 	default:
@@ -217,9 +217,9 @@ func (h *holding) finishRun(recorder job.Recorder, signals <-chan os.Signal, fai
 	case err == nil:
 		return exit
 	case failure != nil:
-		return h.recordError(err, fmt.Sprintf("the command has failed (%v), but that may not be recorded", failure))
+		return h.recordError(err, fmt.Sprintf("the command failed (%v), but the failure may not have been recorded", failure))
 	}
-	return h.recordError(err, "the command has succeeded, but that may not be recorded, so the tick may run again")
+	return h.recordError(err, "the command succeeded, but this may not have been recorded, so the tick may run again")
 }
 
 // recordError adds its consequence to an error of the recorder, and the exit code if the lock is gone.
@@ -232,62 +232,82 @@ func (h *holding) recordError(err error, consequence string) error {
 
 const onceHelp = `Run a scheduled command on only one of the hosts that start it.
 
-Put the same line into the crontab of every host. They all name the same tick: the time
-for which the run is scheduled. One of them runs COMMAND under the lock NAME, and records
-the outcome. The others wait for it, and then skip the tick. "fencelock jobs" shows the
-last run of each job, and "fencelock history NAME" the earlier ones.
+Put the same line in the crontab of every host. Each host computes the same tick, which is
+the time for which the run is scheduled. One host runs COMMAND under the lock NAME and
+records the outcome. The other hosts wait for it, and then skip the tick. "fencelock jobs"
+shows the last run of each job, and "fencelock history NAME" shows earlier runs.
 
-With --every 1h, the tick is the current time, rounded down to a whole hour. A start that
-is up to 5 s early, and at most half a period, counts for the coming tick. The period must
-not be longer than the time between two runs, and all hosts must start within the same
-one. For a daily, weekly or monthly job, use --every day: its tick is the last midnight.
---tick names the tick itself, at most an hour ahead.
+Choosing the tick:
 
-A period counts in UTC, unless --zone names the time zone of the schedule. Like a crontab,
-24h and the periods that divide it, such as 5m or 12h, follow that zone's clock when summer
-time begins or ends. Other periods count from 1970, and only in UTC. "day" is 24h in this
-machine's zone, unless --zone is given; so give it if the hosts are in different zones.
+With --every 1h, the tick is the current time, rounded down to the hour. A host that starts
+up to 5 s early (and at most half a period) gets the upcoming tick. The period must not be
+longer than the time between two runs, and all hosts must start within the same period.
 
-If this machine's clock changes within a year, a period of more than 1h needs --zone, or a
-run could be lost. Name the zone of the schedule, or UTC for starts at fixed intervals.
+For a daily, weekly or monthly job, use --every day, which makes the tick the most recent
+midnight. To set the tick yourself, use --tick. It can be at most an hour in the future.
 
-A tick expires: if the lock is held or the cluster is unavailable for a whole period, or
-for an hour with --tick, fencelock fails with a message. --wait changes that time.
+Time zones:
 
-Exit code 0 of COMMAND is a success. Once a success is recorded, the tick never starts
-again. Nor does a tick start after a later one has.
+Periods are counted in UTC, unless you pass the schedule's time zone with --zone. A period
+of 24h, or one that divides 24h evenly, such as 5m or 12h, follows that zone's clock across
+daylight saving changes, as cron does. Other periods are counted from 1970, and only in UTC.
 
-But if fencelock has received SIGTERM, SIGINT, SIGHUP or SIGQUIT, COMMAND may have stopped
-halfway: the run counts as interrupted, and the exit code is 128 plus the signal. Pass
---trust-exit-code if COMMAND exits with 0 only when its work is done. fencelock cannot see
-a signal that goes to COMMAND alone, as Ctrl-C does while COMMAND has the terminal. A run
-that reaches --max-silence or --max-duration before COMMAND exits never succeeds.
+"day" means 24h in this machine's time zone by default, so pass --zone if the hosts are in
+different zones.
 
-If COMMAND fails, or its host dies before the success is recorded, the next host tries the
-same tick. With --at-most-once, none does, unless COMMAND could not even be started.
-If the outcome cannot be recorded because the cluster is away, fencelock says so, and keeps
-trying while the lock lasts. If the store is full, a success waits for room or a signal.
+If this machine's time zone changes its UTC offset within a year, a period longer than 1h
+requires --zone, because a run could otherwise be lost. Pass the schedule's zone, or UTC if
+the job starts at fixed intervals.
 
-A runner that is paused for longer than --ttl can overlap its successor: when it wakes up,
-COMMAND goes on until fencelock notices. Only a fence stops its writes, so pass
-FENCELOCK_SEQUENCER to whatever COMMAND writes to.
+Success and failure:
 
-Waiting, signals, limits, the loss of the lock and the environment of COMMAND are as in
-"fencelock lock --help". COMMAND also gets FENCELOCK_TICK, such as 2026-01-31T02:00:00Z.
-Under cron, many programs buffer their output, and --max-silence sees only what they flush.
+A run succeeds if COMMAND exits with 0. After a success is recorded, that tick never starts
+again. A tick also never starts after a later tick has started.
 
-A host that skips the tick says on standard error who ran it, when, and with what outcome.
-cron mails all output: with --quiet, waiting and a skip with exit code 0 print nothing.
+If COMMAND fails, or its host crashes before the success is recorded, the next host retries
+the same tick. With --at-most-once there is no retry, unless COMMAND could not be started.
+
+If the lock stays held or the cluster stays unavailable for a whole period (an hour with
+--tick), the tick expires and fencelock exits with an error. --wait changes this timeout.
+
+If the cluster is unavailable when COMMAND exits, fencelock reports that it cannot record
+the outcome, and keeps retrying for as long as it holds the lock. If the store is full,
+fencelock waits to record a success until there is space or it receives a signal.
+
+Signals and pauses:
+
+If fencelock receives SIGTERM, SIGINT, SIGHUP or SIGQUIT, COMMAND may have stopped halfway
+even if it exits with 0. The run therefore counts as interrupted, and the exit code is 128
+plus the signal number. Pass --trust-exit-code if COMMAND exits with 0 only when its work
+is complete. fencelock cannot see a signal that is sent only to COMMAND, such as Ctrl-C
+while COMMAND controls the terminal.
+
+A run that reaches --max-silence or --max-duration before COMMAND exits never counts as a
+success. Under cron, many programs buffer their output, and --max-silence sees only the
+output that they flush.
+
+A host that is paused for longer than --ttl can overlap with the next one, because COMMAND
+keeps running after the pause until fencelock notices the loss. Only a fence can stop its
+writes, so pass FENCELOCK_SEQUENCER to whatever COMMAND writes to.
+
+Environment and output:
+
+COMMAND gets FENCELOCK_TICK, such as 2026-01-31T02:00:00Z. See "fencelock lock --help" for
+the other variables, and for more about waiting, signals, limits and losing the lock.
+
+A host that skips the tick reports on standard error who ran it, when, and with what
+outcome. Because cron mails all output, you may want --quiet, which prints nothing while
+waiting or when skipping a tick that has succeeded.
 
 Exit codes:
 
-  0     the tick has succeeded, here or elsewhere
-  COMMAND's own if it has failed here, or 128+n if signal n ended it
+  0     the tick succeeded, on this host or another
+  any   COMMAND's own exit code if it failed on this host, or 128+n if it was killed by signal n
   121   skipped: a later tick has started, and this one may never have run
-  122   skipped: the tick has failed or was interrupted, and runs at most once
+  122   skipped: the tick failed or was interrupted, and may run at most once
   123   the lock was lost or reached a limit before the outcome was recorded
-  124   the tick has expired, or --try has found the lock held; -E changes this code
-  125   fencelock failed, found no cluster in time, or was used incorrectly
+  124   the tick expired, or the lock was held (--try); -E changes this code
+  125   fencelock failed, could not reach the cluster in time, or was used incorrectly
   126   COMMAND cannot be executed
   127   COMMAND was not found`
 

@@ -282,7 +282,7 @@ func TestOnceInAFullStore(t *testing.T) {
 		_ = runner.Cmd.Process.Signal(syscall.SIGUSR1)
 		return len(clitest.Inspect(t, c.client, "job").Holders) == 0
 	})
-	runner.Wait(exitLockFailure, "still trying", "the command has succeeded, but that may not be recorded")
+	runner.Wait(exitLockFailure, "still trying", "the command succeeded, but this may not have been recorded")
 }
 
 func TestOnceEvery(t *testing.T) {
@@ -334,8 +334,8 @@ func TestTickExpires(t *testing.T) {
 	clitest.Lock(t, c.client, "job")                                                                       // a run that hangs
 	args := []string{"once", "job", "--every", "2s", "--quiet", "-E", "125", "--", "sh", "-c", mustNotRun} // a slow member is no failure
 	behindARun, withoutCluster := clitest.Start(t, c.Endpoint(0), args...), clitest.Start(t, clitest.DeadEndpoint, args...)
-	behindARun.Wait(exitLockFailure, "has expired after a wait of 2s")
-	withoutCluster.Wait(exitLockFailure, "has expired after a wait of 2s")
+	behindARun.Wait(exitLockFailure, "expired after a wait of 2s")
+	withoutCluster.Wait(exitLockFailure, "expired after a wait of 2s")
 }
 
 // There is no cluster, so nothing can have been written.

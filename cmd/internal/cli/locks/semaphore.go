@@ -29,11 +29,11 @@ func NewSemaphoreCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "semaphore NAME",
 		Short: "Show who holds a semaphore, or change its limit",
-		Long: `Show who holds a semaphore's permits, and who waits for one. Whoever uses a semaphore
-first sets its limit, with "fencelock lock --limit N NAME" or in Go.
+		Long: `Show who holds a semaphore's permits and who is waiting for one. The first client to use
+a semaphore sets its limit, either with "fencelock lock --limit N NAME" or from Go.
 
---limit changes the limit for all users. Nobody loses a permit: if the limit is lowered,
-there are more holders than it allows until enough permits are released.`,
+--limit changes the limit for everyone. Lowering the limit does not revoke any permits, so
+the semaphore can have more holders than the new limit until enough of them release theirs.`,
 		Example: `  fencelock semaphore uploads
   fencelock semaphore uploads --limit 5`,
 		Args: app.Args(1, 1, "NAME"),

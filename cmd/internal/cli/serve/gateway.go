@@ -21,12 +21,11 @@ func NewGatewayCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "gateway",
 		Short: "Serve the HTTP API and the console for a remote cluster",
-		Long: `Serve the HTTP API and the console for a cluster that runs elsewhere, or for an etcd without
-fencelock's members, until SIGINT or SIGTERM. Members of fencelock serve it
-themselves, at 127.0.0.1:2382.
+		Long: `Serve the HTTP API and the console for a remote cluster or a plain etcd cluster, until
+SIGINT or SIGTERM. fencelock's own members already serve both, by default at 127.0.0.1:2382.
 
-It has no user: callers log in as themselves. With --client-cert and --client-key
-it is served over TLS.`,
+The gateway has no user of its own, so each caller logs in with its own credentials. To
+serve over TLS, pass --client-cert and --client-key.`,
 		Example: `  fencelock gateway --endpoints a.example:2379,b.example:2379 --listen-http 127.0.0.1:8080`,
 		Args:    app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {
@@ -38,7 +37,7 @@ it is served over TLS.`,
 			}
 			address, _ := cfg.Server.HTTP()
 			if address == "" {
-				return app.Usagef(cmd, `--listen-http is "off"`)
+				return app.Usagef(cmd, `--listen-http is "off", but a gateway needs an address to listen on`)
 			}
 			settings, err := cfg.Client.Config()
 			if err != nil {

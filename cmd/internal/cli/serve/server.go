@@ -29,21 +29,21 @@ func NewServerCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "server",
 		Short: "Run one member of a cluster",
-		Long: `Run one member of a cluster, until SIGINT or SIGTERM. Without flags it is the only member,
-on 127.0.0.1:2379, with its data in ./fencelock-data.
+		Long: `Run one member of a cluster, until SIGINT or SIGTERM. Without flags, this starts a
+single-member cluster on 127.0.0.1:2379 that keeps its data in ./fencelock-data.
 
-Run the same command on three hosts to start a cluster. Each host finds its own address
-in the list, or is told with --name:
+To start a three-member cluster, run the same command on three hosts. Each host finds its
+own address in the list. If it cannot, pass that address as --name.
 
   fencelock server --peers a.example:2380,b.example:2380,c.example:2380
 
-The first start waits for all members, for a minute (--start-timeout). Later the same
-command restarts a member. A member whose data is lost has to be replaced ("fencelock
-member replace"). The log says whether a start is that of a new and empty cluster, of a
-restored one, or a restart.
+On the first start, each member waits up to a minute for the others (--start-timeout). To
+restart a member, run the same command again. The log shows whether the member is starting
+a new, empty cluster, starting a restored cluster, or restarting. If a member has lost its
+data, replace it with "fencelock member replace".
 
-For TLS on all ports, pass the directory of "fencelock cert create" as --tls-dir. Clients
-then need a certificate, unless you add --client-cert-auth=false.
+To use TLS on all ports, set --tls-dir to the directory that "fencelock cert create" wrote.
+Clients then need a certificate, unless you add --client-cert-auth=false.
 ` + joinHelp + `
 The log goes to standard error, and so do the lines "ready name=NAME client=URL
 console=URL" and "stopped name=NAME".`,
@@ -151,10 +151,11 @@ func runMember(ctx context.Context, all config.Config, start starter, log *zap.L
 
 // joinHelp is the part of the server command's help about --join.
 const joinHelp = `
-To add a member to a running cluster, give it the client address of any member. It
-becomes a learner, copies the data, and then votes. Later the same command restarts it.
-If the cluster uses TLS, pass --tls-dir. If it has users, root's certificate must be in
-that directory, or pass a --user who has the role root.
+To add a member to a running cluster, pass the client address of any existing member as
+--join. The new member starts as a non-voting learner, copies the data, and then becomes a
+voting member. To restart it, run the same command again. If the cluster uses TLS, pass
+--tls-dir. If authentication is enabled, either put root's certificate in that directory, or
+pass a --user that has the root role.
 
   fencelock server --join http://a.example:2379
 `
