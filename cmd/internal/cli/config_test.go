@@ -82,7 +82,7 @@ func TestConfigValidate(t *testing.T) {
 	c.Run("config", "validate", twice).Want(t, app.ExitFailure, twice, `line 3: mapping key "ttl" already defined`)
 	c.Run("config", "validate", fileOf(t, "client: {cert: x}\n")).Want(t, app.ExitFailure, "--cert and --key must be given together")
 	c.With("FENCELOCK_CLIENT_KEY=/none", "FENCELOCK_CLIENT_CERT=/none").Run("config", "validate", good).Want(t, app.ExitFailure, "/none")
-	c.Run("config", "validate", "a", "b").Want(t, app.ExitUsage, "at most FILE")
+	c.Run("config", "validate", "a", "b").Want(t, app.ExitUsage, "an optional FILE")
 	c.Run("config").Want(t, app.ExitUsage, "want one of show, validate")
 }
 

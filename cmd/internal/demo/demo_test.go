@@ -75,8 +75,8 @@ func TestText(t *testing.T) {
 			t.Errorf("%d columns, want 80 at most: %s", n, line)
 		}
 	}
-	want := regexp.MustCompile(`(?s)LOST  lock alone  .* holds 110 instead of 130: B's 20 is gone\n` +
-		`  KEPT  lock and fence .* holds 130.*\n  LOST  lock alone .* holds 120 instead of 130: A's 10 is gone\n  KEPT .*` +
+	want := regexp.MustCompile(`(?s)LOST  lock alone  .* is 110 instead of 130: B's 20 is gone\n` +
+		`  KEPT  lock and fence .* is 130.*\n  LOST  lock alone .* is 120 instead of 130: A's 10 is gone\n  KEPT .*` +
 		`With a lock alone\n.*A writes 110: B's 20 is gone\n.*With a lock and fence\n.*A writes 110 with token \d+: REFUSED`)
 	if !want.Match(out) {
 		t.Errorf("got\n%s\nwant what %s matches", out, want)

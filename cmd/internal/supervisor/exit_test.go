@@ -97,7 +97,7 @@ func TestWrongUsage(t *testing.T) {
 		"lock -E 256 x -- true":              "0 to 255",
 		"lock -E -1 x -- true":               "0 to 255",
 		"lock -E abc x -- true":              "0 to 255",
-		"lock --label a=1 --label a=1 x":     "was given before",
+		"lock --label a=1 --label a=1 x":     "was already given",
 		"lock --label =1 x -- true":          "KEY=VALUE",
 		"lock --label color x -- true":       "KEY=VALUE",
 		"lock --endpoints 127.0.0.1:1 x y z": `write "--" before the command`,
