@@ -4,7 +4,7 @@ components:
       additionalProperties: false
       properties:
         by:
-          description: What the client that broke it calls itself. It is not verified.
+          description: The name supplied by the client that broke it. It is not verified.
           type: string
         reason:
           description: Why it was broken.
@@ -223,7 +223,7 @@ components:
       additionalProperties: false
       properties:
         state:
-          description: "A closed fence refuses this token, too: after a break or a restore."
+          description: A break or a restore closes the fence, which then refuses this token too.
           enum:
             - claimed
             - closed
@@ -293,13 +293,13 @@ components:
         lock:
           type: string
         sequencer:
-          description: For the Fencing-Token header. Fences refuse those of shared locks and permits.
+          description: Send it as the Fencing-Token header. Fences reject it for shared locks and permits.
           type: string
         token:
           description: The fencing token, higher with every acquisition. Absent for shared locks and permits.
           type: string
         ttl:
-          description: Seconds, from when the request was sent. Renew after a wait. Absent in a session.
+          description: Seconds from sending the request, so renew after a wait. Absent in a session.
           format: int64
           type: integer
       required:
@@ -463,14 +463,14 @@ components:
       additionalProperties: false
       properties:
         at_most_once:
-          description: Whether the tick is not tried again after a failure or an interruption.
+          description: If true, the tick is not retried after a failure or an interruption.
           type: boolean
         duration_ms:
-          description: How long it took. Absent unless it has recorded its outcome.
+          description: How long the run took. Absent until its outcome is recorded.
           format: int64
           type: integer
         error:
-          description: Why it has not succeeded.
+          description: Why the run did not succeed.
           type: string
         outcome:
           description: Interrupted means that the lock ended first, or a signal stopped the command.
@@ -506,13 +506,13 @@ components:
       additionalProperties: false
       properties:
         cluster:
-          description: The cluster's ID, when a session is opened. A new or restored cluster has another one.
+          description: The cluster's ID, returned on opening. A new or restored cluster has a different ID.
           type: string
         session:
           description: The ID of the session. It needs no escaping in a URL.
           type: string
         ttl:
-          description: Seconds until the session and its locks expire, from when the request was sent.
+          description: Seconds until the session and its locks expire, counted from when the request was sent.
           format: int64
           type: integer
       required:
@@ -545,12 +545,12 @@ paths:
           schema:
             description: The token of the claim to break.
             type: string
-        - description: "Why, for the victim and the history: one line of at most 512 bytes."
+        - description: The reason, shown to the holder and in the history. One line of at most 512 bytes.
           explode: false
           in: query
           name: reason
           schema:
-            description: "Why, for the victim and the history: one line of at most 512 bytes."
+            description: The reason, shown to the holder and in the history. One line of at most 512 bytes.
             type: string
         - description: Break a claim on the semaphore with this name instead of the lock.
           explode: false
@@ -667,31 +667,34 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Service Unavailable
-      summary: Get the ID of the cluster; needs no login
+      summary: Get the cluster's ID (no login required)
   /v1/events:
     get:
-      description: Server-sent events. The data of each is an event of the history, and its id is the event's cursor. The first has the kind progress, and nothing after it is missed, unless an event of the kind gap says so. Progress is repeated after 15 seconds of silence. If the stream cannot go on, it ends with an event named failed, whose data is a problem. To continue, on any member, pass the last id as Last-Event-ID. Such a request gets no 503, but a stream with only the event failed, so that a browser tries again. A reader that accepts no bytes for a minute is disconnected.
+      description: |-
+        Streams the history as server-sent events. Each event's data is a history event, and its id is a cursor. The stream begins with an event of kind progress, which is repeated after 15 seconds of silence. No later event is missed, unless an event of kind gap reports it.
+
+        If the stream cannot continue, it ends with an event named failed, whose data is a problem object. To resume on any member, pass the last id as Last-Event-ID. A request to resume never gets a 503. Instead, it gets a stream with a single failed event, so that a browser retries. A client that reads nothing for a minute is disconnected.
       operationId: events
       parameters:
-        - description: Only the lock, and the semaphore, with this name.
+        - description: Include only the lock or semaphore with this name.
           explode: false
           in: query
           name: name
           schema:
-            description: Only the lock, and the semaphore, with this name.
+            description: Include only the lock or semaphore with this name.
             type: string
-        - description: Only those whose names begin with this prefix.
+        - description: Include only locks and semaphores whose names begin with this prefix.
           explode: false
           in: query
           name: prefix
           schema:
-            description: Only those whose names begin with this prefix.
+            description: Include only locks and semaphores whose names begin with this prefix.
             type: string
-        - description: "Continue after the event with this id. Default: begin now."
+        - description: Continue after the event with this id. By default, the stream starts now.
           in: header
           name: Last-Event-ID
           schema:
-            description: "Continue after the event with this id. Default: begin now."
+            description: Continue after the event with this id. By default, the stream starts now.
             maxLength: 64
             type: string
       responses:
@@ -873,7 +876,7 @@ paths:
       summary: Read who held which lock, and who broke it
   /v1/kv/{lock}:
     delete:
-      description: With a Fence-Revision header, the request is applied only if nothing has been written since, so a delayed duplicate changes nothing. Without it, a proxy that retries the request can undo a later write.
+      description: With a Fence-Revision header, the request is applied only if nothing has been written since that revision, so a delayed duplicate has no effect. Without the header, a proxy that retries the request can undo a later write.
       operationId: delete
       parameters:
         - description: The name of the lock. It may contain slashes.
@@ -1094,7 +1097,7 @@ paths:
           description: Service Unavailable
       summary: Read a record that a lock guards
     put:
-      description: With a Fence-Revision header, the request is applied only if nothing has been written since, so a delayed duplicate changes nothing. Without it, a proxy that retries the request can undo a later write.
+      description: With a Fence-Revision header, the request is applied only if nothing has been written since that revision, so a delayed duplicate has no effect. Without the header, a proxy that retries the request can undo a later write.
       operationId: put
       parameters:
         - description: The name of the lock. It may contain slashes.
@@ -1297,7 +1300,10 @@ paths:
       summary: List the locks that are held
   /v1/locks/{lock}:
     delete:
-      description: Name the lock by its Fencing-Token, or by its hold- session, or repeat the open session, request, shared and limit with which it was requested. A request that still waits ends with a 409. Without a Fencing-Token, the response is 204 whether or not the request had arrived, and a wrong name or mode is not always noticed. A duplicate that arrives later takes nothing in an open session. With a hold- session, it can take the lock for its ttl.
+      description: |-
+        Identify the lock in one of three ways: by its Fencing-Token, by its hold- session, or by repeating the session, request, shared and limit parameters that you acquired it with in an open session. If the acquire request is still waiting, it fails with a 409.
+
+        Without a Fencing-Token, the response is 204 whether or not the acquire request had arrived, and a wrong name or mode is not always detected. In an open session, a duplicate acquire request that arrives after the release has no effect. With a hold- session, the duplicate can take the lock until its ttl expires.
       operationId: release
       parameters:
         - description: The name of the lock. It may contain slashes.
@@ -1314,12 +1320,12 @@ paths:
           schema:
             description: The sequencer returned when the lock was acquired.
             type: string
-        - description: "Acquire in shared mode: with other shared holders, but not with an exclusive one."
+        - description: Acquire in shared mode, which allows other shared holders but no exclusive one.
           explode: false
           in: query
           name: shared
           schema:
-            description: "Acquire in shared mode: with other shared holders, but not with an exclusive one."
+            description: Acquire in shared mode, which allows other shared holders but no exclusive one.
             type: boolean
         - description: Acquire a permit of a semaphore with this limit instead of a lock.
           explode: false
@@ -1331,20 +1337,20 @@ paths:
             maximum: 10000
             minimum: 0
             type: integer
-        - description: The ID of an open session, or hold- and a random name for one of the lock's own.
+        - description: The ID of an open session, or hold- plus a random name to open one for this lock.
           explode: false
           in: query
           name: session
           schema:
-            description: The ID of an open session, or hold- and a random name for one of the lock's own.
+            description: The ID of an open session, or hold- plus a random name to open one for this lock.
             maxLength: 400
             type: string
-        - description: In an open session, a number that rises with each new request. A retry repeats it.
+        - description: In an open session, a number that increases with each request. Reuse it to retry.
           explode: false
           in: query
           name: request
           schema:
-            description: In an open session, a number that rises with each new request. A retry repeats it.
+            description: In an open session, a number that increases with each request. Reuse it to retry.
             format: int64
             minimum: 1
             type: integer
@@ -1487,7 +1493,14 @@ paths:
           description: Service Unavailable
       summary: "Inspect a lock: its holders, its waiters, and why it is stuck"
     post:
-      description: "Only a 200 means that you hold the lock. A 423 names the current holder. A request that names its session is safe to retry on any member. To name one without opening it first, pass hold- and a random name: the request then opens a session of its own, which ends with the lock, and is renewed with the lock's Fencing-Token. After a 423, such a request keeps its place in the queue for ttl seconds if it waited, and one in an open session until you cancel it. A request that does not wait, or names no session, leaves nothing. All users of a semaphore must pass the same limit. A retry keeps the ttl of the first attempt."
+      description: |-
+        You hold the lock only if the response is 200. A 423 response names the current holder.
+
+        A request that names a session is safe to retry on any member, and a retry keeps the ttl of the first attempt. To avoid opening a session first, pass hold- followed by a random name. The request then opens its own session, which ends when the lock does. Renew it with the lock's Fencing-Token.
+
+        After a 423, a request that waited keeps its place in the queue: for ttl seconds with a hold- session, or until you cancel it with an open session. A request that does not wait, or that names no session, does not stay in the queue.
+
+        All users of a semaphore must pass the same limit.
       operationId: acquire
       parameters:
         - description: The name of the lock. It may contain slashes.
@@ -1498,12 +1511,12 @@ paths:
             description: The name of the lock. It may contain slashes.
             maxLength: 255
             type: string
-        - description: "Acquire in shared mode: with other shared holders, but not with an exclusive one."
+        - description: Acquire in shared mode, which allows other shared holders but no exclusive one.
           explode: false
           in: query
           name: shared
           schema:
-            description: "Acquire in shared mode: with other shared holders, but not with an exclusive one."
+            description: Acquire in shared mode, which allows other shared holders but no exclusive one.
             type: boolean
         - description: Acquire a permit of a semaphore with this limit instead of a lock.
           explode: false
@@ -1515,20 +1528,20 @@ paths:
             maximum: 10000
             minimum: 0
             type: integer
-        - description: The ID of an open session, or hold- and a random name for one of the lock's own.
+        - description: The ID of an open session, or hold- plus a random name to open one for this lock.
           explode: false
           in: query
           name: session
           schema:
-            description: The ID of an open session, or hold- and a random name for one of the lock's own.
+            description: The ID of an open session, or hold- plus a random name to open one for this lock.
             maxLength: 400
             type: string
-        - description: In an open session, a number that rises with each new request. A retry repeats it.
+        - description: In an open session, a number that increases with each request. Reuse it to retry.
           explode: false
           in: query
           name: request
           schema:
-            description: In an open session, a number that rises with each new request. A retry repeats it.
+            description: In an open session, a number that increases with each request. Reuse it to retry.
             format: int64
             minimum: 1
             type: integer
@@ -1676,7 +1689,10 @@ paths:
           description: Insufficient Storage
       summary: Acquire a lock, or a permit of a semaphore
     put:
-      description: "It never acquires a lock that was lost. If a renewal with a different ttl gets no response, or a 500, the lock may have either ttl: renew it again. An overloaded cluster refuses a different ttl with 503, and renews the one that the lock has. A lock in an open session is renewed only with that session."
+      description: |-
+        Renewing never reacquires a lock that was lost. A lock in an open session can be renewed only by renewing that session.
+
+        If you pass a different ttl and get a 500 or no response, the lock may have either the old or the new ttl, so renew it again. An overloaded cluster rejects a different ttl with a 503, but still renews the lock with its current ttl.
       operationId: renew
       parameters:
         - description: The name of the lock. It may contain slashes.
@@ -1809,12 +1825,12 @@ paths:
             maxLength: 2048
             pattern: ^([0-9a-f]{2})*$
             type: string
-        - description: Records per page of up to 4 MiB. 0 returns all records, or a 413.
+        - description: Records per page of up to 4 MiB. 0 returns all, or 413 if too large.
           explode: false
           in: query
           name: limit
           schema:
-            description: Records per page of up to 4 MiB. 0 returns all records, or a 413.
+            description: Records per page of up to 4 MiB. 0 returns all, or 413 if too large.
             format: int64
             maximum: 10000
             minimum: 0
@@ -1895,7 +1911,7 @@ paths:
       summary: Read several records at one revision
   /v1/runs/{lock}:
     post:
-      description: "Acquire the job's lock first, anew for each tick. Only a 200 means that you run the job. A 409 of the type skipped has the run that is the reason: one of the same tick, or of a later one. The request is safe to retry."
+      description: Acquire the job's lock before this request, separately for each tick. Run the job only if the response is 200. A 409 of type skipped includes the run that caused the skip, which belongs to the same tick or a later one. The request is safe to retry.
       operationId: start-run
       parameters:
         - description: The name of the lock. It may contain slashes.
@@ -1920,12 +1936,12 @@ paths:
           schema:
             description: "The time for which the run is scheduled: RFC 3339, in whole seconds."
             type: string
-        - description: Nobody tries the tick again if its run fails or is interrupted.
+        - description: Do not retry the tick if its run fails or is interrupted.
           explode: false
           in: query
           name: at_most_once
           schema:
-            description: Nobody tries the tick again if its run fails or is interrupted.
+            description: Do not retry the tick if its run fails or is interrupted.
             type: boolean
       responses:
         "200":
@@ -1996,7 +2012,7 @@ paths:
           description: Insufficient Storage
       summary: Start the run of a scheduled job, once per tick
     put:
-      description: The first outcome that is recorded stays, and is returned, so the request is safe to retry. It does not release the lock.
+      description: Only the first outcome is recorded. Later requests return that outcome, so the request is safe to retry. It does not release the lock.
       operationId: finish-run
       parameters:
         - description: The name of the lock. It may contain slashes.
@@ -2024,12 +2040,12 @@ paths:
               - succeeded
               - failed
             type: string
-        - description: Why the run has failed. It is cut after 1,024 bytes.
+        - description: Why the run failed. It is truncated to 1,024 bytes.
           explode: false
           in: query
           name: error
           schema:
-            description: Why the run has failed. It is cut after 1,024 bytes.
+            description: Why the run failed. It is truncated to 1,024 bytes.
             type: string
         - description: "With outcome=failed: the job was not started, so the tick is not used up, even with at_most_once."
           explode: false
@@ -2108,7 +2124,10 @@ paths:
       summary: Record the outcome of a run
   /v1/sessions:
     post:
-      description: "Only a renewal of the session extends it. Threads may share it, and their requests may arrive out of order: one gets a 409 only if a number that is higher by a multiple of 128 came first. If the cluster has users, pass a prefix that the user was granted, or the name of one of its locks, and keep a session below about 100 locks: etcd checks the user's right to all of them with each new one, which slows down the whole cluster."
+      description: |-
+        A session is extended only by renewing it. Threads may share a session, and their requests may arrive out of order. A request gets a 409 only if it arrives after one whose number is higher by a multiple of 128.
+
+        If authentication is enabled, pass a prefix that the user was granted, or the name of one of the user's locks. In that case, also keep each session below about 100 locks. For every new lock, etcd checks the user's permission for all locks in the session, which slows down the whole cluster.
       operationId: open-session
       parameters:
         - description: Seconds until the session expires, unless it is renewed.
@@ -2189,7 +2208,7 @@ paths:
               schema:
                 $ref: "#/components/schemas/ErrorModel"
           description: Insufficient Storage
-      summary: "Open a session: one renewal for many locks"
+      summary: Open a session, to renew many locks together
   /v1/sessions/{session}:
     delete:
       operationId: close-session
@@ -2327,7 +2346,7 @@ paths:
       summary: Renew a session and all its locks
   /v1/verify/{lock}:
     get:
-      description: "It answers 204 for every holder, whether that took its lock over HTTP, in Go or on the command line, and 409 for a waiter or a former holder. The sequencer of a shared lock ends in /shared, and that of a permit in /permit. The answer may be out of date when it arrives: only a fence protects data."
+      description: Returns 204 for a current holder, whether it took the lock over HTTP, from Go or on the command line. Returns 409 for a waiter or a former holder. The sequencer of a shared lock ends in /shared, and that of a permit in /permit. The answer may already be out of date when it arrives, so use a fence, not this request, to protect data.
       operationId: verify
       parameters:
         - description: The name of the lock. It may contain slashes.

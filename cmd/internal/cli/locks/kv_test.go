@@ -193,7 +193,7 @@ func TestInterruptedInput(t *testing.T) {
 func TestValueTooLarge(t *testing.T) {
 	c := clitest.At(clitest.DeadEndpoint)
 	c.Stdin = strings.Repeat("x", maxValueSize+1)
-	c.Run("kv", "put", "g", "k", "-", "--sequencer", "g#1").Want(t, app.ExitUsage, "more than 10485760 bytes")
+	c.Run("kv", "put", "g", "k", "-", "--sequencer", "g#1").Want(t, app.ExitUsage, "limit of 10485760 bytes")
 
 	cluster := clustertest.Start(t, 1)
 	held := clitest.Lock(t, clitest.NewClient(t, cluster.Endpoints()), "g")
