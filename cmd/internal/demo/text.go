@@ -42,12 +42,10 @@ func (t *text) paint(color, s string) string {
 }
 
 func (t *text) introduction() {
-	t.line(`An account has a balance of %d. Worker A adds %d and worker B adds %d, each
-while holding the same lock. A checks its lock, but is paused just before it
-writes, and wakes up after B has taken the lock. What happens to A's late write?
-
-Here are four runs on a real cluster, which take about ten seconds in total.
-`, openingBalance, addA, addB)
+	t.line(`Workers A and B add %d and %d to a balance of %d, each under the same lock.
+A checks its lock, but is paused just before it writes. It wakes up after B has
+taken the lock. Here are four runs on a real cluster (about ten seconds):
+`, addA, addB, openingBalance)
 }
 
 // outcome writes one line when a run has ended.
@@ -105,8 +103,7 @@ No lock can prevent this, because a process can pause after any check.
 			t.line("  %s  %s", seconds(e.At), words)
 		}
 	}
-	t.line("\nTo see all four runs as a picture, run \"fencelock demo --html FILE\".")
-	t.line("To try this with your own database, follow docs/tutorial.md.")
+	t.line("\nNext, run \"fencelock demo --html FILE\" for a picture, or read docs/tutorial.md.")
 }
 
 func seconds(d time.Duration) string { return fmt.Sprintf("%.2f s", d.Seconds()) }
