@@ -177,9 +177,13 @@ components:
           type: string
         acquired_late:
           type: boolean
+        action:
+          type: string
         by:
           type: string
         cursor:
+          type: string
+        detail:
           type: string
         from:
           format: date-time
@@ -241,7 +245,7 @@ components:
       additionalProperties: false
       properties:
         events:
-          description: "Kinds: acquired, released, expired, broken, ended, refused and ran; held for who held after a gap."
+          description: "Kinds: acquired, released, expired, broken, ended, refused, ran and admin; held for who held after a gap."
           items:
             $ref: "#/components/schemas/Event"
           type:

@@ -41,6 +41,10 @@ const (
 	Held     Kind = "held"     // no change: it names a holder at the beginning of a period, or after a gap
 )
 
+// Admin is the kind of an administrative action: a change of users, roles or members, a snapshot, or a purge. It names
+// no lock. Only a query for all locks returns these events, and only to a user who may read all locks.
+const Admin Kind = "admin"
+
 // The kinds of events that are about the history itself.
 const (
 	Gap      Kind = "gap"      // events between From and To may be missing
@@ -49,7 +53,7 @@ const (
 
 // selectableKinds returns the kinds that a [Query] may ask for.
 func selectableKinds() []Kind {
-	return []Kind{Acquired, Released, Expired, Broken, Ended, Refused, Ran}
+	return []Kind{Acquired, Released, Expired, Broken, Ended, Refused, Ran, Admin}
 }
 
 // Ends reports whether a claim is gone after an event of this kind.
@@ -85,6 +89,10 @@ type Event struct {
 	Waiting bool   `json:"waiting,omitempty"` // the claim did not hold yet
 	By      string `json:"by,omitempty"`      // who broke it, in the breaker's own words
 
+	// These are set only for Admin, whose User is the one who acted.
+	Action string `json:"action,omitempty"` // such as "user-add", "member-remove", "snapshot" or "purge"
+	Detail string `json:"detail,omitempty"` // what the user did, in words
+
 	// These are set only for Gap. From is zero if there is no record of any time before To.
 	From time.Time `json:"from,omitzero"`
 	To   time.Time `json:"to,omitzero"`
@@ -111,6 +119,8 @@ func eventOf(e wire.Event) Event {
 		Waiting:      e.Waiting,
 		User:         e.User,
 		By:           e.By,
+		Action:       e.Action,
+		Detail:       e.Detail,
 	}
 }
 

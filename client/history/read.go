@@ -124,6 +124,9 @@ func (q Query) request(space keys.Space) (wire.Request, error) {
 		if !slices.Contains(selectableKinds(), kind) {
 			return req, fmt.Errorf("%w: cannot select events of the kind %.60q; want one of %v", ErrInvalidQuery, kind, selectableKinds())
 		}
+		if kind == Admin && (q.Name != "" || q.Prefix != "") {
+			return req, fmt.Errorf("%w: administrative actions do not belong to a lock; leave out the name or prefix", ErrInvalidQuery)
+		}
 		if !slices.Contains(req.Kinds, wire.Kind(kind)) {
 			req.Kinds = append(req.Kinds, wire.Kind(kind))
 		}

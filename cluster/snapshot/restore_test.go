@@ -93,8 +93,8 @@ func TestVerifyTellsWhatIsIn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got.Revision != d.revision || got.Keys != 11 || got.Locks != 3 || got.Fences != 2 || got.Leases != 1 {
-		t.Errorf("got %+v, want revision %d, 11 keys, 3 locks, 2 fences, 1 lease", got, d.revision)
+	if got.Revision != d.revision || got.Keys != 12 || got.Locks != 3 || got.Fences != 2 || got.Leases != 1 {
+		t.Errorf("got %+v, want revision %d, 12 keys, 3 locks, 2 fences, 1 lease", got, d.revision)
 	}
 	if got.SHA256 != d.info.SHA256 || got.Size != d.info.Size || time.Since(got.Modified) > time.Hour {
 		t.Errorf("got %+v, want what was saved: %+v", got, d.info)
@@ -150,6 +150,9 @@ func checkEdited(t *testing.T, etcd *clientv3.Client, d day) {
 	}
 	var got []string
 	for _, kv := range resp.Kvs {
+		if string(kv.Key) == keys.AuditKey { // its value is random
+			continue
+		}
 		at := kv.ModRevision
 		if at < d.kept || at > d.kept && at < floor {
 			at = 0
@@ -274,8 +277,9 @@ func TestEmptyCluster(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "empty.db")
 	c := clustertest.Start(t, 1)
+	want := c.Members[0].Revision()
 	info := saved(t, c.Client(t), file)
-	if want := c.Members[0].Revision(); info.Revision != want || info.Keys != 0 {
+	if info.Revision != want || info.Keys != 0 {
 		t.Errorf("got revision %d and %d keys, want %d and none", info.Revision, info.Keys, want)
 	}
 	restored(t, file, t.TempDir(), info.Revision+1)

@@ -37,8 +37,9 @@ func TestSaveRefusesACutOffMember(t *testing.T) {
 	if got := folderOf(t, dir); got != "[]" {
 		t.Errorf("left %s", got)
 	}
-	c.WaitHealthy() // the follower has the last put, too
+	c.WaitHealthy()
 	for _, i := range []int{1, 2} {
+		last := put(t, c.MemberClient(t, i), "k", "again") // the record of a snapshot is a write too
 		cfg.Force = true
 		if info, err := snapshot.Save(t.Context(), c.MemberClient(t, i), cfg); err != nil || info.Revision != last {
 			t.Errorf("member %d: got revision %d, %v, want %d", i, info.Revision, err, last)

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"slices"
 	"time"
@@ -87,7 +88,9 @@ type Purged struct {
 // Purge deletes the records, fences and limits of locks and semaphores, even if the store is
 // full. If it fails, it also returns what it is known to have deleted; it can be run again.
 func (c *Client) Purge(ctx context.Context, p Purge) (Purged, error) {
-	now, err := read(ctx, c, "read the revision", func(ctx context.Context) (*clientv3.GetResponse, error) {
+	announcement, _ := json.Marshal(keys.Purge{Namespace: p.Space.String(), Name: p.Name, Prefix: p.Prefix, Force: p.Force}) // cannot fail
+	now, err := read(ctx, c, "start the purge", func(ctx context.Context) (*clientv3.GetResponse, error) {
+		ctx = metadata.AppendToOutgoingContext(ctx, keys.PurgeHeader, string(announcement)) // for the history
 		return c.etcd.Get(ctx, p.Space.Fence(p.Name), clientv3.WithCountOnly())
 	})
 	if err != nil {

@@ -36,7 +36,7 @@ func rightsOf(permissions []Permission, space keys.Space) Rights {
 	covered := map[Permission]bool{}
 	for _, p := range permissions {
 		prefix, ok := space.PrefixOf(p.Range)
-		if !ok || !strings.HasSuffix(prefix, "/") || covered[p] || p.Type == WriteOnly {
+		if !ok || checkPrefix(prefix) != nil || covered[p] || p.Type == WriteOnly {
 			continue
 		}
 		ranges := space.Ranges(prefix)
@@ -86,6 +86,7 @@ func (c *Client) deleteRole(ctx context.Context, name string) error {
 
 // grantPrefix gives a role access to the queues, fences, records and semaphores under a prefix, in place of the
 // access that it had. The prefix must end with a slash: "orders/" does not include the lock "orders".
+// The empty prefix includes all locks.
 func (c *Client) grantPrefix(ctx context.Context, role string, space keys.Space, prefix string, access Access) error {
 	permission, err := clientv3.StrToPermissionType(string(access))
 	if err != nil {
@@ -128,7 +129,7 @@ func checkPrefix(prefix string) error {
 	if err := keys.CheckPrefix(prefix); err != nil {
 		return err
 	}
-	if !strings.HasSuffix(prefix, "/") {
+	if prefix != "" && !strings.HasSuffix(prefix, "/") {
 		return fmt.Errorf("%w: prefix %q: want one that ends with a slash, such as orders/; without one, orders2 would match as well",
 			fencing.ErrInvalidName, prefix)
 	}

@@ -44,6 +44,9 @@ func (c *Client) Usage(ctx context.Context, space keys.Space, prefix string) ([]
 	groups := map[Usage]Usage{} // by Name and Outside
 	for _, r := range ranges {
 		err := c.eachKey(ctx, r, false, func(kv *mvccpb.KeyValue) error {
+			if string(kv.Key) == keys.AuditKey { // the members' own, and nothing to purge
+				return nil
+			}
 			parsed := space.Parse(string(kv.Key))
 			id := groupOf(parsed, string(kv.Key), prefix)
 			group := cmp.Or(groups[id], id)

@@ -98,8 +98,8 @@ func (c *Client) grantRole(ctx context.Context, user, role string) error {
 // OwnRole returns the name of the role that [Client.Grant] creates for a user.
 func OwnRole(user string) string { return user + ".locks" }
 
-// Grant gives a user access to the locks under a prefix, through its [OwnRole]. If the user does not
-// exist, Grant calls password and adds it, as [Client.AddUser] does.
+// Grant gives a user access to the locks under a prefix, or to all if it is empty, through its [OwnRole]. If the user
+// does not exist, Grant calls password and adds it, as [Client.AddUser] does.
 func (c *Client) Grant(ctx context.Context, user string, space keys.Space, prefix string, access Access,
 	password func() (string, error)) error {
 	if err := errors.Join(checkPrefix(prefix), CheckName(user)); err != nil {
@@ -135,7 +135,7 @@ func (c *Client) Revoke(ctx context.Context, user string, space keys.Space, pref
 // Rights is what a user may do, through all its roles.
 type Rights struct {
 	Root                bool
-	ReadWrite, ReadOnly []string     // prefixes of names, sorted
+	ReadWrite, ReadOnly []string     // prefixes of names, sorted; "" stands for all locks
 	Others              []Permission // in other namespaces, or granted by other tools
 }
 

@@ -27,6 +27,9 @@ const (
 	Refused  Kind = "refused"  // fencelock's store has refused a write with the token
 	Ran      Kind = "ran"      // the holder's run of a scheduled job is over
 
+	// Admin is an administrative action, such as a change of users or members. It names no lock.
+	Admin Kind = "admin"
+
 	// Held is no change: it names a holder at the beginning of a period or a file, or after a gap.
 	Held Kind = "held"
 )
@@ -65,6 +68,10 @@ type Event struct {
 	// The rest is set only for Broken.
 	Waiting bool   `json:"waiting,omitempty"` // the claim did not hold yet
 	By      string `json:"by,omitempty"`      // who broke it, in the breaker's own words
+
+	// These are set only for Admin, whose User is the one who acted.
+	Action string `json:"action,omitempty"` // such as "user-add", "member-remove", "snapshot" or "purge"
+	Detail string `json:"detail,omitempty"` // what the user did, in words
 }
 
 // ClaimID identifies a claim within a namespace.

@@ -37,6 +37,14 @@ func (who identity) name() string {
 
 type userKey struct{}
 
+// remember returns a context for which [User] returns this caller.
+func (who identity) remember(ctx context.Context) context.Context {
+	if who.user == nil {
+		return ctx
+	}
+	return context.WithValue(ctx, userKey{}, who.user)
+}
+
 // User returns the user whose rights a call has been checked against. It is the zero value if the
 // cluster had no users then.
 func User(ctx context.Context) auth.AuthInfo {

@@ -13,12 +13,16 @@ import (
 
 var errKeepsValue = status.Error(codes.InvalidArgument, "a put of a claim or a seal must have a value, since that says who has put it")
 
+var errAuditKey = status.Error(codes.InvalidArgument, "the key "+keys.AuditKey+" is reserved for the audit trail")
+
 // stampUser sets the user in every claim and seal that a request may put, whatever the caller has written there: see
 // [keys.Stamp]. The user is "" if the cluster has no users. A put that would keep the value of one is refused, because it
-// would pass for the work of whoever wrote that value.
+// would pass for the work of whoever wrote that value. So is any put of [keys.AuditKey].
 func stampUser(req any, user string) (err error) {
 	eachValue(req, func(put *pb.PutRequest) {
 		switch {
+		case string(put.Key) == keys.AuditKey:
+			err = errAuditKey
 		case put.Lease == 0 && !put.IgnoreLease:
 		case !put.IgnoreValue:
 			put.Value = keys.Stamp(put.Key, put.Value, user)

@@ -198,7 +198,7 @@ func loginToken(ctx context.Context) string {
 // user deleted, or has lost the right to it. The expiry of a token does not end it.
 func (c *controller) whileLoggedIn(who identity, info *grpc.StreamServerInfo, ss grpc.ServerStream,
 	serve func(grpc.ServerStream) error) error {
-	ctx, end := context.WithCancelCause(who.forEtcd(ss.Context()))
+	ctx, end := context.WithCancelCause(who.remember(who.forEtcd(ss.Context())))
 	defer end(nil)
 	err := serve(&loginStream{ServerStream: ss, ctx: ctx, end: end, controller: c, who: who, info: info})
 	if errors.Is(context.Cause(ctx), errLoginEnded) {

@@ -50,5 +50,5 @@ func TestFilesAreCopiedIntoARestoredMember(t *testing.T) {
 	c = connect(t, client.Config{}, members.Endpoints()...)
 	hold(t, c, "b", "bob")
 	// The restored member does not know at which revision the old cluster began.
-	await(t, c, history.Query{}, "acquired a ann", "released a ann", "acquired b bob", "no record before", "gap")
+	await(t, c, history.Query{}, "acquired a ann", "released a ann", "admin", "acquired b bob", "no record before", "gap")
 }

@@ -371,7 +371,7 @@ func TestRights(t *testing.T) {
 		t.Errorf("without a login: got %v, want a refusal", err)
 	}
 	root := connect(t, client.Config{Username: "root", Password: "secret"}, members.Endpoints()...)
-	await(t, root, history.Query{}, "acquired ann x", "acquired ann/a x", "acquired bob/b x")
+	await(t, root, history.Query{Kinds: []history.Kind{history.Acquired}}, "acquired ann x", "acquired ann/a x", "acquired bob/b x")
 }
 
 func TestHungMemberIsLeftOut(t *testing.T) {

@@ -28,7 +28,7 @@ type selection struct {
 	recorded     int64  // lines beyond this revision may be half written
 
 	kinds []history.Kind           // if empty, all kinds
-	mark  []byte                   // occurs in the line of each wanted event
+	mark  []byte                   // occurs in the line of each wanted event that names a lock
 	wants func(history.Event) bool // decides about those lines
 }
 
@@ -63,7 +63,7 @@ func selectFor(req history.Request, visible func(history.Event) bool) selection 
 // mayWant reports whether a line is worth decoding.
 func (s *selection) mayWant(l line) bool {
 	isKind := func(kind history.Kind) bool { return string(kind) == string(l.kind) }
-	return (len(s.kinds) == 0 || slices.ContainsFunc(s.kinds, isKind)) && bytes.Contains(l.text, s.mark)
+	return (len(s.kinds) == 0 || slices.ContainsFunc(s.kinds, isKind)) && (isKind(history.Admin) || bytes.Contains(l.text, s.mark))
 }
 
 // part is what one segment has of a selection.

@@ -1,5 +1,6 @@
 // Package recorder keeps a member's history: who acquired which lock, how each claim ended, and
 // which writes were refused. It writes them to files outside of etcd's store, and hands them to clients.
+// Administrative actions reach it through the store too: see package audit.
 //
 //		store ──changes by revision──▶ tracker ──events──▶ writer ──▶ segments ──▶ reader ──▶ gRPC
 //		       (store.go)            (tracker.go)        (writer.go)  (segment.go)  (read.go,  (service.go)
@@ -28,6 +29,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/node"
 	"github.com/fencelock/fencelock/internal/history"
+	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
@@ -56,6 +58,9 @@ type Config struct {
 	Store string // the file of etcd's database, for which the history leaves room
 	Age   time.Duration
 	Size  int64 // in bytes
+
+	// Space is the member's namespace. Whoever may read all its locks may also read the administrative actions.
+	Space keys.Space
 }
 
 // Recorder records the history of one member, and serves it.

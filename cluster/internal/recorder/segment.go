@@ -97,6 +97,8 @@ func appendLine(b []byte, e history.Event) []byte {
 	b = appendField(b, `,"outcome":`, string(e.Outcome))
 	b = appendFlag(b, `,"waiting":true`, e.Waiting)
 	b = appendField(b, `,"by":`, e.By)
+	b = appendField(b, `,"action":`, e.Action)
+	b = appendField(b, `,"detail":`, e.Detail)
 	return append(b, "}\n"...)
 }
 

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"hash/maphash"
+	"slices"
 	"strings"
 	"time"
 
@@ -73,6 +74,9 @@ func (r *Recorder) serveRead(ctx context.Context, req history.Request) (history.
 	if err != nil {
 		return history.Page{}, err
 	}
+	if slices.Contains(req.Kinds, history.Admin) && !visible(history.Event{Kind: history.Admin}) {
+		return history.Page{}, rpctypes.ErrGRPCPermissionDenied // an empty page would say that there were none
+	}
 	upToDate := r.catchUp(ctx, req.Until)
 
 	done, err := r.readTurns.take(ctx, user.Username)
@@ -108,6 +112,7 @@ func checkSubject(req history.Subject) (keys.Space, error) {
 
 // authorize returns a function that reports whether an event belongs to a request, and the user may see it. It
 // takes the right to read the claims of all the locks that the request names, or of all its semaphores.
+// Administrative actions belong only to a request for all locks.
 func (r *Recorder) authorize(user *auth.AuthInfo, req history.Subject) (func(history.Event) bool, error) {
 	space, err := checkSubject(req)
 	if err != nil {
@@ -127,13 +132,17 @@ func (r *Recorder) authorize(user *auth.AuthInfo, req history.Subject) (func(his
 	} else {
 		locks, semaphores = mayRead(space.LockRanges(req.Prefix)...), mayRead(space.SemaphoreRanges(req.Prefix)...)
 	}
+	actions := mayRead(r.cfg.Space.LockRanges("")...)
 	switch {
-	case errors.Is(errors.Join(locks, semaphores), auth.ErrAuthOldRevision):
+	case errors.Is(errors.Join(locks, semaphores, actions), auth.ErrAuthOldRevision):
 		return nil, rpctypes.ErrGRPCAuthOldRevision
 	case locks != nil && semaphores != nil:
 		return nil, rpctypes.ErrGRPCPermissionDenied
 	}
 	return func(e history.Event) bool {
+		if e.Kind == history.Admin {
+			return req.Name == "" && req.Prefix == "" && actions == nil
+		}
 		named := e.Lock == req.Name || req.Name == "" && strings.HasPrefix(e.Lock, req.Prefix)
 		allowed := e.Mode == keys.Permit && semaphores == nil || e.Mode != keys.Permit && locks == nil
 		return named && allowed && e.Namespace == namespaceOf(space)

@@ -80,6 +80,9 @@ func (c change) isRun() bool {
 	return ok
 }
 
+// isAudit reports whether the key is the one with which members report administrative actions.
+func (c change) isAudit() bool { return c.key == keys.AuditKey }
+
 // parseKey returns what a key is in the shortest namespace in which it means something, so that a user's
 // record cannot pass for a claim.
 func parseKey(key string) keys.Key {
@@ -144,7 +147,7 @@ func (r *Recorder) changesAfter(after, newest int64) (changes []change, through 
 			if err := proto.Unmarshal(value, &kv); err != nil { // it copies key and value
 				return fmt.Errorf("read revision %d: %w", revision, err)
 			}
-			if c := changeOf(&kv); c.Type != keys.UnknownKey && (c.Type != keys.RecordKey || c.isRun()) {
+			if c := changeOf(&kv); c.Type != keys.UnknownKey && (c.Type != keys.RecordKey || c.isRun()) || c.isAudit() {
 				c.revision, c.deleted = revision, mvcc.IsTombstone(revisions[i])
 				changes = append(changes, c)
 			}

@@ -6,7 +6,6 @@ package recorder
 
 import (
 	"bufio"
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -198,7 +197,7 @@ func scanTail(path string, size int64, s selection, through int64, tail *history
 		}
 
 		searched += len(text)
-		if bytes.Contains(text, s.mark) {
+		if s.mayWant(l) {
 			decoded += len(text)
 			var e history.Event
 			if json.Unmarshal(text, &e) != nil {

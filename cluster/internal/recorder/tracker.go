@@ -156,6 +156,12 @@ func (t *tracker) applyRevision(events []history.Event, changes []change, now ti
 					emit(e)
 				}
 			}
+		case c.isAudit() && !c.deleted:
+			if v, err := keys.DecodeAudit(c.value); err == nil {
+				emit(history.Event{
+					Revision: c.revision, Kind: history.Admin, User: abridge(v.User), Action: abridge(v.Action), Detail: abridge(v.Detail),
+				})
+			}
 		case c.Type == keys.NoteKey && !c.deleted && c.key == c.Space.Refused(c.Name):
 			if token, err := keys.ParseRefused(c.value); err == nil {
 				e := c.event(history.Refused, keys.Claim{Token: token})

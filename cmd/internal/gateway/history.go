@@ -28,7 +28,7 @@ type historyPage struct {
 	Since       time.Time       `json:"since,omitzero" doc:"The start of the period that this page covers."`
 	Holders     []history.Event `json:"holders" doc:"The holders at since, or at the start of the gap that since falls in. Empty with kind."`
 	MoreHolders bool            `json:"more_holders,omitempty" doc:"There were more than 10,000 holders."`
-	Events      []history.Event `json:"events" doc:"Kinds: acquired, released, expired, broken, ended, refused and ran; held for who held after a gap."`
+	Events      []history.Event `json:"events" doc:"Kinds: acquired, released, expired, broken, ended, refused, ran and admin; held for who held after a gap."`
 	Gaps        []history.Event `json:"gaps" doc:"Periods from which events may be missing."`
 	Unanswered  []string        `json:"unanswered" doc:"The members that did not respond. They may have events from the gaps."`
 	Note        string          `json:"note,omitempty" doc:"Present if the unanswered members were not asked: why, and what to do."`

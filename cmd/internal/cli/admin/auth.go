@@ -19,15 +19,15 @@ func NewAuthCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "auth",
 		Short: "Manage users and their rights",
-		Long: `Manage users and their rights. Users log in with a password (--user, and the variable
-FENCELOCK_CLIENT_PASSWORD), or with a certificate whose common name is the user's name.
+		Long: `Manage users and their rights. A user logs in either with a password (--user and the
+variable FENCELOCK_CLIENT_PASSWORD) or with a certificate whose common name is the user name.
 
-"auth grant" gives a user everything a client needs for the locks under a prefix, and
-nothing else. Rights are enforced from "auth enable" on; then only root may use these
-commands.
+"auth grant" gives a user everything that a client needs for the locks under a prefix, and
+nothing else. Rights are not enforced until you run "auth enable". After that, only root
+can use these commands. Changes are recorded in "fencelock history".
 
-A user's rights are kept in the etcd role USER.locks. To share a role among users, or to give
-another user the role root, use etcdctl.`,
+A user's rights are stored in the etcd role USER.locks. Use etcdctl to share a role between
+users, or to give another user the root role.`,
 		Example: `  fencelock auth user add root
   fencelock auth grant billing --prefix orders/
   fencelock auth enable`,
@@ -39,10 +39,9 @@ another user the role root, use etcdctl.`,
 	return cmd
 }
 
-// authCommand returns a subcommand whose arguments are the words of use between its name and its flags.
+// authCommand returns a subcommand whose arguments are the words of use after its name.
 func authCommand(a *app.App, use, short string, run operation) *cobra.Command {
-	positional, _, _ := strings.Cut(use, " --")
-	names := strings.Fields(positional)[1:]
+	names := strings.Fields(use)[1:]
 	return &cobra.Command{
 		Use:   use,
 		Short: short,
@@ -52,25 +51,29 @@ func authCommand(a *app.App, use, short string, run operation) *cobra.Command {
 }
 
 func newAuthGrantCommand(a *app.App) *cobra.Command {
-	var prefix string
+	var locks scope
 	var readOnly bool
 	var secret password
 	cmd := &cobra.Command{
-		Use:   "grant USER --prefix PREFIX/",
-		Short: "Let a user work with the locks under a prefix",
-		Long: `Let a user work with the locks under a prefix: read and write their queues, fences,
-records and semaphores in the namespace, and nothing else. The user is created if it
-does not exist. The prefix orders/ does not include the
-lock orders. The command prints all prefixes that the user has afterwards.
+		Use:   "grant USER {--prefix PREFIX/ | --all}",
+		Short: "Give a user access to the locks under a prefix, or to all locks",
+		Long: `Give a user access to the locks under a prefix, or to all locks in the namespace. This
+covers their queues, fences and records, and the semaphores with those names. The prefix
+orders/ does not include the lock named orders.
 
-With --read-only the user may look at these locks, their history and their records, but
-not take, break or write them. A grant replaces an earlier one for the same prefix.
+The user is created if it does not exist. A grant replaces an earlier one for the same
+prefix. Afterwards, the command prints all the user's prefixes.
+
+With --read-only, the user can see the locks, their history and their records, but cannot
+take, break or write them. Use --all --read-only for on-call staff and auditors. A user
+who can read all locks also sees the administrative actions in the history.
 
 ` + passwordHelp,
 		Example: `  fencelock auth grant billing --prefix orders/                  # asks for its password
   fencelock auth grant billing --prefix orders/ --no-password    # its certificate's common name is billing
-  fencelock auth grant support --prefix orders/ --read-only      # may look, but not break`,
-		Args: app.Args(1, 1, "USER"),
+  fencelock auth grant oncall --all --read-only                  # sees every lock, but changes nothing`,
+		Args:    app.Args(1, 1, "USER"),
+		PreRunE: locks.check,
 		RunE: operate(a, func(ctx context.Context, op operator, args []string) error {
 			user := args[0]
 			ask := func() (string, error) { return secret.read(ctx, a, user) }
@@ -78,40 +81,69 @@ not take, break or write them. A grant replaces an earlier one for the same pref
 			if readOnly {
 				access = admin.ReadOnly
 			}
-			if err := op.cluster.Grant(ctx, user, op.space, prefix, access, ask); err != nil {
+			if err := op.cluster.Grant(ctx, user, op.space, locks.prefix, access, ask); err != nil {
 				return err
 			}
-			return op.printPrefixes(ctx, user, "")
+			return op.printPrefixes(ctx, user)
 		}),
 	}
-	addPrefixFlag(cmd, &prefix)
-	cmd.Flags().BoolVar(&readOnly, "read-only", false, "allow looking at the locks, but not taking, breaking or writing them")
+	locks.addFlags(cmd)
+	cmd.Flags().BoolVar(&readOnly, "read-only", false, "allow reading the locks, but not taking, breaking or writing them")
 	secret.addFlag(cmd)
 	return cmd
 }
 
 func newAuthRevokeCommand(a *app.App) *cobra.Command {
-	var prefix string
-	cmd := authCommand(a, "revoke USER --prefix PREFIX/", "Take a prefix away from a user",
-		func(ctx context.Context, op operator, args []string) error {
-			if err := op.cluster.Revoke(ctx, args[0], op.space, prefix); err != nil {
+	var locks scope
+	cmd := &cobra.Command{
+		Use:   "revoke USER {--prefix PREFIX/ | --all}",
+		Short: "Undo a grant",
+		Long: `Undo one "auth grant", and print the prefixes that the user still has. Grants of wider or
+narrower prefixes are not affected, so --all undoes only a grant that was made with --all.
+If there was no such grant, the exit code is 4.`,
+		Args:    app.Args(1, 1, "USER"),
+		PreRunE: locks.check,
+		RunE: operate(a, func(ctx context.Context, op operator, args []string) error {
+			if err := op.cluster.Revoke(ctx, args[0], op.space, locks.prefix); err != nil {
 				return err
 			}
-			return op.printPrefixes(ctx, args[0], prefix)
-		})
-	cmd.Long = `Take a prefix that "auth grant" has given away from a user, and print the prefixes that are
-left. Wider and narrower prefixes stay. If the user was not granted this one, the exit code is 4.`
-	addPrefixFlag(cmd, &prefix)
+			return op.printPrefixes(ctx, args[0], locks.prefix)
+		}),
+	}
+	locks.addFlags(cmd)
 	return cmd
 }
 
-func addPrefixFlag(cmd *cobra.Command, prefix *string) {
-	cmd.Flags().StringVar(prefix, "prefix", "", "prefix of the locks' names, ending with a slash: orders/")
+// scope is the flags that select the locks of a grant.
+type scope struct {
+	prefix string // empty with all
+	all    bool
 }
 
-// printPrefixes prints all prefixes that a user has. It warns of those that only seem to be read-only, and if the user
-// still has the prefix that was revoked, which may be empty.
-func (op operator) printPrefixes(ctx context.Context, name, revoked string) error {
+func (s *scope) addFlags(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&s.prefix, "prefix", "", "the prefix of the lock names, which must end with a slash, such as orders/")
+	cmd.Flags().BoolVar(&s.all, "all", false, "all locks in the namespace")
+}
+
+// check requires one of the flags, so that an empty variable in a script does not grant everything.
+func (s *scope) check(cmd *cobra.Command, _ []string) error {
+	if s.all == (s.prefix != "") {
+		return app.Usagef(cmd, "want either --prefix, such as --prefix orders/, or --all")
+	}
+	return nil
+}
+
+// locksUnder describes the locks with a prefix, which may be empty.
+func locksUnder(prefix string) string {
+	if prefix == "" {
+		return "all locks"
+	}
+	return "locks under " + output.Visible(prefix)
+}
+
+// printPrefixes prints all prefixes that a user has. It warns of those that only seem to be read-only, and of
+// revoked ones to which the user still has access.
+func (op operator) printPrefixes(ctx context.Context, name string, revoked ...string) error {
 	has, err := op.cluster.Rights(ctx, name, op.space)
 	if err != nil {
 		return err
@@ -121,18 +153,23 @@ func (op operator) printPrefixes(ctx context.Context, name, revoked string) erro
 	}
 	for _, prefix := range has.ReadOnly {
 		if i := covering(has.ReadWrite, prefix); i >= 0 {
-			op.Note(fmt.Sprintf("warning: rights add up: %s may still take, break and write under %s, through the right to %s",
-				name, output.Visible(prefix), output.Visible(has.ReadWrite[i])))
+			op.Note(fmt.Sprintf("warning: rights add up: %s may still take, break and write %s, through the right to %s",
+				name, locksUnder(prefix), locksUnder(has.ReadWrite[i])))
 		}
 	}
 	all := slices.Concat(has.ReadWrite, has.ReadOnly)
-	if i := covering(all, revoked); i >= 0 {
-		op.Note(fmt.Sprintf("warning: rights add up: %s still has access under %s, through the right to %s",
-			name, output.Visible(revoked), output.Visible(all[i])))
+	for _, prefix := range revoked {
+		if i := covering(all, prefix); i >= 0 {
+			op.Note(fmt.Sprintf("warning: rights add up: %s still has access to %s, through the right to %s",
+				name, locksUnder(prefix), locksUnder(all[i])))
+		}
 	}
 	var rights []string
 	describe := func(verb string, prefixes []string) {
-		if len(prefixes) > 0 {
+		switch {
+		case slices.Contains(prefixes, ""):
+			rights = append(rights, verb+" all locks, records and semaphores")
+		case len(prefixes) > 0:
 			rights = append(rights, verb+" the locks, records and semaphores under "+output.Visible(strings.Join(prefixes, ", ")))
 		}
 	}
@@ -163,8 +200,8 @@ func newAuthEnableCommand(a *app.App) *cobra.Command {
 		}
 		return op.printText("authentication is on")
 	})
-	cmd.Long = `Turn authentication on. The user root must exist, and is given the role root. From then
-on every request needs a user, by password or certificate.`
+	cmd.Long = `Turn authentication on. The user root must already exist, and is given the root role.
+Afterwards, every client must log in with a password or a certificate.`
 	return cmd
 }
 

@@ -16,7 +16,7 @@ import (
 func newAuthListCommand(a *app.App) *cobra.Command {
 	cmd := authCommand(a, "list", "List users and their rights", listUsers)
 	cmd.Long = `List users and their rights, and show whether authentication is on. Rights in other
-namespaces, and those that other tools have granted, are shown as ranges of keys.`
+namespaces and rights granted by other tools are shown as key ranges.`
 	return cmd
 }
 
@@ -95,10 +95,10 @@ func (s authState) Table(w io.Writer) {
 			continue
 		}
 		for _, prefix := range u.Prefixes {
-			output.Row(w, name, string(admin.ReadWrite), "locks under "+output.Visible(prefix))
+			output.Row(w, name, string(admin.ReadWrite), locksUnder(prefix))
 		}
 		for _, prefix := range u.ReadOnly {
-			output.Row(w, name, string(admin.ReadOnly), "locks under "+output.Visible(prefix))
+			output.Row(w, name, string(admin.ReadOnly), locksUnder(prefix))
 		}
 		for _, right := range u.Others {
 			output.Row(w, name, right.Type, right.keys())

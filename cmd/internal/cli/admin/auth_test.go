@@ -190,7 +190,9 @@ func TestAuthWrongUsage(t *testing.T) {
 		"auth":                                     "want one of disable, enable, grant, list, revoke, user",
 		"auth enabel":                              `did you mean "enable"?`,
 		"auth grant":                               "want USER",
-		"auth grant u":                             "want one that ends with a slash",
+		"auth grant u":                             "want either --prefix",
+		"auth grant u --all --prefix a/":           "want either --prefix",
+		"auth revoke u":                            "want either --prefix",
 		"auth grant u --prefix orders":             "orders2 would match as well",
 		"auth grant u --prefix a//":                "invalid name",
 		"auth grant root --prefix a/":              "root already has full access",
@@ -380,11 +382,48 @@ func TestChangeBelowAWiderRightWarns(t *testing.T) {
 	c.Run("auth", "grant", "alice", "--prefix", "orders/", "--no-password").Want(t, app.ExitOK)
 	c.Run("auth", "grant", "alice", "--prefix", "logs/", "--read-only").Want(t, app.ExitOK) // without a warning
 	r := c.Run("auth", "grant", "alice", "--prefix", "orders/prod/", "--read-only")
-	if want := "may still take, break and write under orders/prod/"; r.Code != app.ExitOK || !strings.Contains(r.Stderr, want) {
+	if want := "may still take, break and write locks under orders/prod/"; r.Code != app.ExitOK || !strings.Contains(r.Stderr, want) {
 		t.Errorf("got code %d, %q; want success, and a warning that alice %s", r.Code, r.Stderr, want)
 	}
 	r = c.Run("auth", "revoke", "alice", "--prefix", "orders/prod/")
-	if want := "still has access under orders/prod/"; r.Code != app.ExitOK || !strings.Contains(r.Stderr, want) {
+	if want := "still has access to locks under orders/prod/"; r.Code != app.ExitOK || !strings.Contains(r.Stderr, want) {
 		t.Errorf("got code %d, %q; want success, and a warning that alice %s", r.Code, r.Stderr, want)
 	}
+}
+
+// On-call staff see everything, including who gave them that right, and can change nothing.
+func TestAuthGrantAllReadOnly(t *testing.T) {
+	t.Parallel()
+	cluster, root := secured(t)
+	root.With("FENCELOCK_NEW_PASSWORD=oncall").Run("auth", "grant", "oncall", "--all", "--read-only").Want(t, app.ExitOK).
+		Prints(t, "user oncall may look at all locks, records and semaphores\n")
+	oncall := loggedInAs(root, "oncall")
+	owner, err := client.New(client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "secret"})
+	require.NoError(t, err)
+	defer owner.Close()
+	require.NoError(t, clitest.PutRecord(t, owner, "billing", 1))
+	token := clitest.Lock(t, owner, "billing").Token().String()
+
+	for command, want := range map[string]string{
+		"locks": "billing", "inspect billing": "billing", "history billing": "acquired", "jobs": "", "status": "leader",
+		"history": `added the user "oncall"`, "history --event admin": `root   added the user "oncall"`,
+	} {
+		if got := oncall.Run(strings.Fields(command)...).Want(t, app.ExitOK).Stdout; !strings.Contains(got, want) {
+			t.Errorf("%s: got %q, want %q in it", command, got, want)
+		}
+	}
+	for _, command := range []string{"acquire a --ttl 1m --reason r", "break billing -y --token " + token, "store purge billing --force -y"} {
+		oncall.Run(strings.Fields(command)...).Want(t, app.ExitFailure, "permission denied")
+	}
+	space, _ := keys.NewSpace("")
+	_, err = core.Of(loggedIn(t, cluster.Endpoints(), "oncall")).Etcd().Put(clitest.Context(t), space.Record("billing", "k"), "")
+	if !errors.Is(err, rpctypes.ErrPermissionDenied) {
+		t.Errorf("a write: got %v, want it denied", err)
+	}
+
+	if got := root.Run("auth", "list").Want(t, app.ExitOK).Stdout; !strings.Contains(got, "oncall   read         all locks\n") {
+		t.Errorf("got %q, want that oncall may read all locks", got)
+	}
+	root.Run("auth", "revoke", "oncall", "--all").Want(t, app.ExitOK).Prints(t, "user oncall has no prefixes\n")
+	oncall.Run("locks").Want(t, app.ExitFailure, "permission denied")
 }

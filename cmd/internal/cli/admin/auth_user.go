@@ -30,7 +30,8 @@ func newUserAddCommand(a *app.App) *cobra.Command {
 		}
 		return op.cluster.AddUser(ctx, args[0], text)
 	})
-	cmd.Long = `Add a user without rights. This is how root is created; "auth grant" adds other users by itself.` + "\n\n" + passwordHelp
+	cmd.Long = `Add a user that has no rights. Use this to create root. You do not need it for other
+users, because "auth grant" creates them.` + "\n\n" + passwordHelp
 	secret.addFlag(cmd)
 	return cmd
 }
@@ -43,7 +44,7 @@ func newUserPasswordCommand(a *app.App) *cobra.Command {
 		}
 		return op.cluster.SetPassword(ctx, args[0], text)
 	})
-	cmd.Long = "Change a user's password, and log the user out everywhere.\n\n" + passwordSources
+	cmd.Long = "Change a user's password and log the user out everywhere.\n\n" + passwordSources
 	return cmd
 }
 
@@ -57,7 +58,7 @@ func newUserDeleteCommand(a *app.App) *cobra.Command {
 		}
 		return err
 	})
-	cmd.Long = `Delete a user, and the role USER.locks that "auth grant" has created for it. If other
-users have that role, it is kept, and there is a warning.`
+	cmd.Long = `Delete a user and the role USER.locks that "auth grant" created for it. If other users
+have that role too, the command keeps the role and prints a warning.`
 	return cmd
 }

@@ -143,8 +143,8 @@ a/b/       302.0 KiB   100%    300       302
 	for _, kv := range resp.Kvs {
 		left = append(left, string(kv.Key))
 	}
-	if !slices.Equal(left, kept) {
-		t.Errorf("got keys %q, want %q", left, kept)
+	if want := append([]string{keys.AuditKey}, kept...); !slices.Equal(left, want) {
+		t.Errorf("got keys %q, want %q", left, want)
 	}
 }
 

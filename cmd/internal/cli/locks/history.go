@@ -46,6 +46,8 @@ not require a quorum, except to log in.
   ended      another tool deleted it, or it ended while the store was full
   refused    fencelock's store refused a write with this token
   ran        a run of a scheduled job finished; the line shows tick and outcome
+  admin      a change of users, roles or members, a snapshot, or a purge; shown only
+             without NAME or PREFIX/
 
 Only the newest --limit events are shown, which on a busy cluster may cover just a
 few seconds. To find a rare event such as a break, use --event: the limit then
@@ -59,6 +61,7 @@ zone, an RFC 3339 timestamp, or a time ago such as 90m or 3d. With "-o json", ea
 event is printed as one object per line.`,
 		Example: `  fencelock history billing
   fencelock history --event broken --since 24h
+  fencelock history --event admin --since 30d
   fencelock history billing --at "2026-12-25 14:05"
   fencelock history orders/ --since 2h -o json`,
 		Args: app.Args(0, 1, "at most NAME or PREFIX/"),
@@ -313,7 +316,12 @@ func (r historyResult) writeEvents(w io.Writer) {
 	output.Row(w, "")
 
 	row := r.rowWriter(w, events)
-	row([]string{"TIME", "EVENT"}, "LOCK", "TOKEN", "OWNER", "USER", "MODE", output.Optional("HELD FOR"))
+	onlyActions := !slices.ContainsFunc(events, func(e history.Event) bool { return e.Kind != history.Admin })
+	if onlyActions {
+		output.Row(w, "TIME", "USER", "ACTION")
+	} else {
+		row([]string{"TIME", "EVENT"}, "LOCK", "TOKEN", "OWNER", "USER", "MODE", output.Optional("HELD FOR"))
+	}
 	for _, e := range events {
 		at, held := r.format(e.Time, layout), ""
 		switch {
@@ -327,7 +335,14 @@ func (r historyResult) writeEvents(w io.Writer) {
 			rest = append(rest, note)
 		}
 		owner, user := output.VisibleOr(e.Owner, "?"), output.VisibleOr(e.User, "-")
-		row([]string{at, string(e.Kind)}, output.Visible(e.Lock), e.Token.String(), owner, user, e.Mode, rest...)
+		switch {
+		case onlyActions:
+			output.Row(w, at, user, eventNote(e))
+		case e.Kind == history.Admin:
+			row([]string{at, string(e.Kind)}, "-", "-", "-", user, "-", rest...)
+		default:
+			row([]string{at, string(e.Kind)}, output.Visible(e.Lock), e.Token.String(), owner, user, e.Mode, rest...)
+		}
 	}
 }
 
@@ -382,6 +397,8 @@ func eventNote(e history.Event) string {
 	switch {
 	case e.Kind == history.Broken:
 		return breakNote(e)
+	case e.Kind == history.Admin:
+		return output.Visible(e.Detail)
 	case e.Kind == history.Ran:
 		note := fmt.Sprintf("tick %s %s", e.Tick.Format(time.RFC3339), output.Visible(e.Outcome))
 		if e.Reason != "" {

@@ -88,6 +88,9 @@ func eventLine(e history.Event, on output.Screen) string {
 		return fmt.Sprintf("%s  %s  events before this time may be missing", e.To.Local().Format(layout), kind)
 	}
 	parts := []string{e.Time.Local().Format(layout), kind, output.Visible(e.Lock), "token " + e.Token.String(), output.VisibleOr(e.Owner, "?")}
+	if e.Kind == history.Admin { // it names no claim
+		parts = parts[:2]
+	}
 	if e.Mode != "" && e.Mode != string(keys.Exclusive) {
 		parts = append(parts, e.Mode)
 	}

@@ -216,6 +216,13 @@ func rowOf(e history.Event, now time.Time) eventRow {
 		details = append(details, "its lease ran out or was revoked")
 	case history.Ended:
 		details = append(details, "the cause was not recorded")
+	case history.Admin:
+		row.Owner, row.Token = "", ""
+		who := "an anonymous client"
+		if e.User != "" {
+			who = "user " + keys.BreakValue{User: e.User}.Who()
+		}
+		details = append(details, who+" "+e.Detail)
 	case history.Ran:
 		details = append(details, "tick "+e.Tick.Format(time.RFC3339), e.Outcome)
 	case history.Refused:

@@ -68,6 +68,9 @@ func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 			p.Prefixes = append(p.Prefixes, filter{Name: prefix, Link: historyLink(prefix)})
 		}
 	}
+	if p.Of == "" { // they belong to no lock
+		p.Shows = append(p.Shows, option{Value: "admin", Name: "Administrative actions"})
+	}
 	period, show := choose(p.Periods, v.FormValue("period")), choose(p.Shows, v.FormValue("show"))
 	q, err := p.query(period)
 	if err != nil {
@@ -83,8 +86,11 @@ func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 	q.Cursor = v.FormValue("cursor")
 	q.Limit = maxRows
 	counted := unusualKinds()
-	if show.Value == "breaks" {
+	switch show.Value {
+	case "breaks":
 		counted = []history.Kind{history.Broken}
+	case "admin":
+		counted = []history.Kind{history.Admin}
 	}
 	if show.Value != "" {
 		q.Kinds = counted
@@ -214,12 +220,13 @@ func (p *historyPage) describePeriod(read *past, kinds []history.Kind, period op
 	p.Headline = summarize(read.Events, kinds) + " " + covered + "."
 }
 
-// summarize counts the events of some unusual kinds, as in "1 break, 2 expiries" or "No breaks".
+// summarize counts the events of some kinds, as in "1 break, 2 expiries" or "No breaks".
 func summarize(events []history.Event, kinds []history.Kind) string {
 	nouns := map[history.Kind]struct{ one, many string }{
 		history.Broken:  {"break", "breaks"},
 		history.Expired: {"expiry", "expiries"},
 		history.Refused: {"refused write", "refused writes"},
+		history.Admin:   {"administrative action", "administrative actions"},
 	}
 	counts := map[history.Kind]int{}
 	for _, e := range events {

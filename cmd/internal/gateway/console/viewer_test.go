@@ -15,6 +15,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -123,6 +124,41 @@ func TestReadOnlyViewer(t *testing.T) {
 			s.ServeHTTP(w, r)
 			says := func(text string) bool { return strings.Contains(w.Body.String(), text) }
 			return says("Holding") && says("break=") == want && says("ask someone who may break locks") != want
+		})
+	}
+}
+
+// On-call staff can open every page, and see who has administered the cluster.
+func TestViewerOfAllLocks(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	etcd, ctx := cluster.Client(t), t.Context()
+	space, _ := keys.NewSpace("")
+	operator := admin.New(admin.Config{Etcd: etcd, Timeout: time.Minute})
+	require.NoError(t, operator.AddUser(ctx, "root", "secret"))
+	require.NoError(t, operator.Grant(ctx, "oncall", space, "", admin.ReadOnly, func() (string, error) { return "secret", nil }))
+	putClaim(t, etcd, space.Queue("billing"), "somebody", 0)
+	require.NoError(t, operator.EnableAuth(ctx))
+	s := newConsole(t, client.Config{Endpoints: cluster.Endpoints()})
+	login, err := etcd.Authenticate(ctx, "oncall", "secret")
+	require.NoError(t, err)
+	asUser := metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, login.Token)
+
+	for path, want := range map[string]string{
+		"":                    "billing",
+		"/lock?name=billing":  "somebody",
+		"/cluster":            cluster.Members[0].Name(),
+		"/history":            "an anonymous client turned authentication on",
+		"/history?show=admin": " administrative actions ",
+	} {
+		require.Eventually(t, 20*time.Second, 50*time.Millisecond, want+" on the page "+Path+path, func() bool {
+			r, w := httptest.NewRequestWithContext(asUser, "GET", Path+path, nil), httptest.NewRecorder()
+			r.SetBasicAuth("oncall", "secret")
+			s.ServeHTTP(w, r)
+			if w.Code != http.StatusOK || strings.Contains(w.Body.String(), "break=") {
+				t.Fatalf("%s: got %d, want 200 and no link to break a lock: %s", path, w.Code, w.Body)
+			}
+			return strings.Contains(w.Body.String(), want)
 		})
 	}
 }

@@ -1,0 +1,38 @@
+package keys
+
+import "encoding/json"
+
+// AuditKey is the key that a member puts to report an administrative action to all members' histories. Its value is
+// an [AuditValue]. It is outside of every namespace, because no namespace has the segment "@".
+const AuditKey = "@/audit"
+
+// AuditValue describes an administrative action.
+type AuditValue struct {
+	ID     string `json:"id"`             // random, so that two equal actions have different values
+	User   string `json:"user,omitempty"` // authenticated; empty if the cluster had no users
+	Action string `json:"action"`         // such as "user-add"
+	Detail string `json:"detail"`         // for people, such as `added the user "alice"`
+}
+
+// Encode returns the value as it is stored.
+func (v AuditValue) Encode() []byte {
+	text, _ := json.Marshal(v) // cannot fail for strings
+	return text
+}
+
+// DecodeAudit is the inverse of [AuditValue.Encode].
+func DecodeAudit(value []byte) (v AuditValue, err error) {
+	err = json.Unmarshal(value, &v)
+	return v, err
+}
+
+// PurgeHeader is the gRPC metadata key with which a read announces a purge. Its value is a [Purge] in JSON.
+const PurgeHeader = "fencelock-purge-bin"
+
+// Purge says what a purge is about to delete.
+type Purge struct {
+	Namespace string `json:"namespace"`
+	Name      string `json:"name"`
+	Prefix    bool   `json:"prefix,omitempty"` // Name is the beginning of names
+	Force     bool   `json:"force,omitempty"`  // locks that are in use are purged too
+}
