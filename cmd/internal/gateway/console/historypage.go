@@ -54,7 +54,7 @@ func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 		Zone: s.at.Format("MST"),
 		Periods: []option{
 			{Value: "24h", Name: "24 hours"},
-			{Value: "1h", Name: "hour"},
+			{Value: "1h", Name: "60 minutes"},
 			{Value: "168h", Name: "7 days"},
 			{Value: "720h", Name: "30 days"},
 		},
