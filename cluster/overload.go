@@ -55,7 +55,7 @@ type shedder struct {
 func newShedder(compactionBehind func() bool) *shedder {
 	return &shedder{compactionBehind: compactionBehind, refused: prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "fencelock_overload_refusals_total",
-		Help: "Requests for new leases and claims that this member has refused because it was behind.",
+		Help: "Requests for new sessions and locks that this member has rejected because it was overloaded.",
 	})}
 }
 
@@ -63,14 +63,14 @@ func newShedder(compactionBehind func() bool) *shedder {
 func (s *shedder) Metrics() []prometheus.Collector {
 	pending := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "fencelock_pending_writes",
-		Help: "Writes that this member has taken and not yet answered.",
+		Help: "Writes that this member has accepted but not yet answered.",
 	}, func() float64 {
 		n, _ := s.queue()
 		return float64(n)
 	})
 	delay := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "fencelock_queue_delay_seconds",
-		Help: "How long the oldest of the pending writes has waited; 0 without one.",
+		Help: "How long the oldest pending write has waited, or 0 if there is none.",
 	}, func() float64 {
 		_, delay := s.queue()
 		return delay.Seconds()

@@ -37,21 +37,21 @@ func seconds() []float64 {
 	return []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 15, 60, 300}
 }
 
-const lossesHelp = "Locks that ended without being given back, by cause: deadline (no renewal in time), lease (ended by the cluster), " +
+const lossesHelp = "Locks that were lost before being released, by cause: deadline (no renewal in time), lease (ended by the cluster), " +
 	"claim (broken), or overdue (given up at a limit on silence or duration)."
 
 // New returns a Collector. The caller has to register it.
 func New() *Collector {
 	return &Collector{
-		acquisitions: counters("acquisitions_total", "Locks asked for, by outcome.", "outcome", append(failures(), "acquired")...),
-		wait:         histogram("wait_seconds", "Time from asking for a lock to holding it."),
-		hold:         histogram("hold_seconds", "Time for which a lock was held."),
-		updates:      counters("updates_total", "Calls of Update, by outcome.", "outcome", append(failures(), "updated")...),
-		update:       histogram("update_seconds", "Time that a call of Update took, with its function."),
+		acquisitions: counters("acquisitions_total", "Lock attempts, by outcome.", "outcome", append(failures(), "acquired")...),
+		wait:         histogram("wait_seconds", "Time from requesting a lock to acquiring it."),
+		hold:         histogram("hold_seconds", "How long locks were held."),
+		updates:      counters("updates_total", "Calls to Update, by outcome.", "outcome", append(failures(), "updated")...),
+		update:       histogram("update_seconds", "Duration of calls to Update, including the callback."),
 		losses:       counters("losses_total", lossesHelp, "cause", "deadline", "lease", "claim", "overdue"),
 		refusals:     counters("refused_operations_total", "Operations that a fenced store refused, by reason.", "reason", "stale", "not_held", "not_issued"),
-		renewals:     counters("renewals_total", "Renewals of sessions asked for, by outcome.", "outcome", "renewed", "failed"),
-		renewal:      histogram("renewal_seconds", "Time until a renewal was answered."),
+		renewals:     counters("renewals_total", "Attempts to renew a session, by outcome.", "outcome", "renewed", "failed"),
+		renewal:      histogram("renewal_seconds", "Latency of session renewals."),
 	}
 }
 

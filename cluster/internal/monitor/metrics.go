@@ -17,22 +17,22 @@ type gauge struct {
 // label, because there may be millions of locks.
 func gauges() []gauge {
 	return []gauge{
-		newGauge("locks_held", "Locks that somebody holds.", func(s Stats) int { return s.Held }),
-		newGauge("waiters", "Claims that wait for a lock or a semaphore.", func(s Stats) int { return s.Waiters }),
-		newGauge("locks_stuck", "Locks and semaphores whose waiters are behind a holder that does not renew, or a deadlock. "+
-			"Only the leader sees missed renewals: take the maximum of the members.", func(s Stats) int { return s.Stuck }),
-		newGauge("permits_held", "Claims that hold a semaphore.", func(s Stats) int { return s.Permits }),
-		newGauge("sessions", "Leases, one for each session.", func(s Stats) int { return s.Leases }),
-		newGauge("fences", "Guards that have admitted a token.", func(s Stats) int { return s.Fences }),
+		newGauge("locks_held", "Locks that are currently held.", func(s Stats) int { return s.Held }),
+		newGauge("waiters", "Requests that are waiting for a lock or a semaphore.", func(s Stats) int { return s.Waiters }),
+		newGauge("locks_stuck", "Locks and semaphores whose waiters are blocked by a deadlock or by a holder that is not renewing. "+
+			"Only the leader sees missed renewals, so use the maximum across members.", func(s Stats) int { return s.Stuck }),
+		newGauge("permits_held", "Requests that currently hold a semaphore.", func(s Stats) int { return s.Permits }),
+		newGauge("sessions", "Open sessions. Each has one etcd lease.", func(s Stats) int { return s.Leases }),
+		newGauge("fences", "Fences in the store that have accepted a token.", func(s Stats) int { return s.Fences }),
 		newGauge("jobs", "Scheduled jobs that have run.", func(s Stats) int { return s.Jobs }),
-		newGauge("oldest_claim_age_seconds", "Age of the oldest claim, by its owner's clock; 0 without one.",
+		newGauge("oldest_claim_age_seconds", "Age of the oldest holder or waiter, by its own clock, or 0 if there is none.",
 			func(s Stats) float64 { return age(s.Oldest) }),
-		newGauge("oldest_waiter_age_seconds", "How long the oldest waiter for a lock or a semaphore has waited, by its own clock; "+
-			"0 without one. Those who stand by in an election or for a partition do not count.",
+		newGauge("oldest_waiter_age_seconds", "How long the oldest waiter for a lock or a semaphore has waited, by its own clock, "+
+			"or 0 if there is none. Standbys for an election or a partition are not counted.",
 			func(s Stats) float64 { return age(s.Waiting) }),
 		newGauge("revision", "Revision of the member's own data.", func(s Stats) int64 { return s.Revision }),
-		newGauge("ready", "Whether /readyz would answer 200: 1 or 0.", func(s Stats) float64 { return number(s.Ready) }),
-		newGauge("stats_age_seconds", "How old these numbers are; they are counted when scraped, at most every 5 s.",
+		newGauge("ready", "1 if /readyz would return 200, otherwise 0.", func(s Stats) float64 { return number(s.Ready) }),
+		newGauge("stats_age_seconds", "Age of these statistics. They are recomputed when scraped, at most every 5 s.",
 			func(s Stats) float64 { return time.Since(s.At).Seconds() }),
 	}
 }
