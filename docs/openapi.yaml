@@ -452,7 +452,7 @@ components:
             - array
             - "null"
         why_stuck:
-          description: Why the lock is stuck, in one sentence. Absent if it is not.
+          description: Why the lock is stuck. Absent if no cause is known, as with a holder that hangs.
           type: string
       required:
         - fence

@@ -23,7 +23,7 @@ type Member struct {
 // String returns the member's name, or its addresses if it has no name yet.
 func (m Member) String() string {
 	if m.Name == "" {
-		return strings.Join(m.Peers, ",") + " (not started, id " + m.Hex() + ")"
+		return strings.Join(m.Peers, ",") + " (not joined, id " + m.Hex() + ")"
 	}
 	return m.Name
 }

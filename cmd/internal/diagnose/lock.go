@@ -7,7 +7,10 @@
 //
 // A lock is stuck if somebody waits for it, and either its holder does not renew its session or
 // sessions wait for each other in a cycle. See [Graph.WhyStuck]. It is contended if somebody
-// waits for it, unless waiting is what it is for, as in an election. See [Use].
+// waits for it, unless waiting is what it is for, as in an election. See [Lock.Contended].
+//
+// The texts state only what the cluster has observed. It sees renewals, but neither processes nor
+// fences outside its own store, so no text says that a holder is alive or that a lock is not stuck.
 package diagnose
 
 import (
@@ -92,6 +95,17 @@ func (l Lock) Purpose() keys.Purpose {
 // Contended reports whether somebody waits for an ordinary lock or a semaphore.
 func (l Lock) Contended() bool { return len(l.Waiters) > 0 && l.Purpose() == "" }
 
+// LongestWait returns the waiter that asked for the lock first, and how long ago that was. The start of the wait
+// is by the waiter's clock. ok is false if no waiter has recorded one, as with other etcd clients.
+func (l Lock) LongestWait(now time.Time) (waiter Claim, wait time.Duration, ok bool) {
+	for _, w := range l.Waiters {
+		if !w.Since.IsZero() && (!ok || w.Since.Before(waiter.Since)) {
+			waiter, wait, ok = w, max(now.Sub(w.Since), 0), true
+		}
+	}
+	return waiter, wait, ok
+}
+
 // claimsOf never returns nil, which would be null in JSON.
 func claimsOf(claims []keys.Claim, sessions map[int64]Session) []Claim {
 	list := make([]Claim, len(claims))
@@ -165,6 +179,14 @@ func (id *LeaseID) UnmarshalText(text []byte) error {
 	n, err := strconv.ParseInt(string(text), 16, 64)
 	*id = LeaseID(n)
 	return err
+}
+
+// ShellQuote quotes a lock's name for a shell, if necessary.
+func ShellQuote(name string) string {
+	if !strings.ContainsAny(name, " '\"$`\\*?&;<>()|!~{}[]") {
+		return name
+	}
+	return "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
 }
 
 // Visible quotes a string that could disturb a table or a terminal, since other users choose

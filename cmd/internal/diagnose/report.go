@@ -15,7 +15,7 @@ type Report struct {
 	Fence     *Fence   `json:"fence" doc:"The fence of the lock's records. Null if it has not admitted a token yet."`
 	LastRun   *Run     `json:"last_run,omitempty" doc:"The last run, if this is the lock of a scheduled job."`
 	LastBreak *Break   `json:"last_break,omitempty" doc:"The last claim that was broken within an hour, or given up at a limit."`
-	WhyStuck  string   `json:"why_stuck,omitempty" doc:"Why the lock is stuck, in one sentence. Absent if it is not."`
+	WhyStuck  string   `json:"why_stuck,omitempty" doc:"Why the lock is stuck. Absent if no cause is known, as with a holder that hangs."`
 	Findings  []string `json:"findings" doc:"What may be wrong with the lock, and what to do about it. The wording may change."`
 	Deadlock  []string `json:"deadlock" doc:"The owners of sessions that wait for each other in a cycle."`
 }
@@ -48,6 +48,21 @@ type Fence struct {
 	_ struct{} `nullable:"true"`
 }
 
+// Describe says which tokens the fenced store refuses. f is nil if the store has no fence for the lock.
+func (f *Fence) Describe() string {
+	switch {
+	case f == nil:
+		return "has no token on record for this lock"
+	case f.State == FenceClosed:
+		return "refuses token " + f.Token.String() + " and older"
+	}
+	return "refuses tokens older than " + f.Token.String()
+}
+
+// OtherFences is the caveat that belongs with everything that is said about a fence after a break.
+const OtherFences = "Fences in databases, Redis, files and services are not visible from here. " +
+	"Each one accepts a previous holder's writes until a newer holder has used it. A resource without a fence always accepts them."
+
 // The states of a fence.
 const (
 	FenceClaimed = "claimed"
@@ -77,7 +92,7 @@ func Inspect(ctx context.Context, c *core.Core, name string) (Report, error) {
 	r.readLastBreak(ctx, c)
 	graph := NewGraph()
 	if len(r.Waiters) > 0 {
-		graph = readGraph(ctx, c)
+		graph = r.readGraph(ctx, c)
 	}
 	contended := r.Lock.Contended()
 	r.checkClaims(contended)
@@ -97,7 +112,8 @@ func InspectSemaphore(ctx context.Context, c *core.Core, name string) (Report, e
 	}
 	r := newReport(SemaphoreOf(info, Sessions(ctx, c, info.Holders, info.Waiters)))
 	if info.Limit == 0 && len(info.Holders)+len(info.Waiters) > 0 {
-		r.addf("Its limit is missing or invalid, so nobody gets a permit. Set one with fencelock semaphore --limit.")
+		r.addf("The limit is missing or invalid, so no permits are granted. To set it, run: fencelock semaphore %s --limit N",
+			Visible(ShellQuote(name)))
 	}
 	r.readLastBreak(ctx, c)
 	r.WhyStuck = NewGraph().WhyStuck(ctx, r.Lock)
@@ -108,11 +124,12 @@ func newReport(l Lock) Report {
 	return Report{Lock: l, Findings: []string{}, Deadlock: []string{}}
 }
 
-// readGraph returns the graph of all locks, or an empty one if the user may not read them.
-func readGraph(ctx context.Context, c *core.Core) *Graph {
+// readGraph returns the graph of all locks. If they cannot be read, it adds a finding and returns an empty graph.
+func (r *Report) readGraph(ctx context.Context, c *core.Core) *Graph {
 	graph := NewGraph()
 	for info, err := range c.List(ctx, "") {
 		if err != nil {
+			r.addf("Deadlocks were not checked, because the other locks could not be read: %v", err)
 			return NewGraph()
 		}
 		graph.Add(LockOf(info, nil))
@@ -129,35 +146,45 @@ func (r *Report) checkClaims(contended bool) {
 	for _, h := range r.Holders {
 		switch {
 		case h.Lease == 0:
-			r.addf("%s; if nobody uses it, run: %s", r.describeStale(h), breakCommand(h))
-		case h.Stale():
-			r.addf("%s", r.describeStale(h))
+			r.addf("%s If it is no longer in use, run: %s", h.DescribeSession(), breakCommand(h))
 		case h.State == Alive && h.Manual():
-			r.addf("%s holds the lock without a process, for %d s more unless it is renewed: %s; "+
-				"to take it away, run: %s --reason TEXT",
-				h.Who(), h.Left, Visible(h.Reason), breakCommand(h))
-		case h.State == Alive && contended && h.Limits() != "":
-			r.addf("%s is renewing its session, so its process is running; it gives the lock up %s", h.Who(), h.Limits())
-		case h.State == Alive && contended:
-			r.addf("%s is renewing its session, so its process is running; "+
-				"others wait until it releases the lock, or somebody breaks it", h.Who())
+			r.addf("%s holds the lock without a process, for this reason: %s. The hold expires in %d s unless it is renewed. "+
+				"To end it sooner, run: %s --reason TEXT", h.Who(), Visible(h.Reason), h.Left, breakCommand(h))
+		case h.Stale() || contended:
+			r.addf("%s", h.DescribeSession())
+			if !h.Stale() && h.Limits() != "" {
+				r.addf("%s is configured to give up the lock %s.", h.Who(), h.Limits())
+			}
+		}
+	}
+	if contended && len(r.Holders) > 0 {
+		switch h := r.Blocker(); {
+		case h.Lease == 0 || h.State == Ended || h.Manual(): // the finding above says what to do
+		case len(r.Holders) == 1 || h.Stale():
+			r.addf("Check on %s. If it is hung or dead, stop it and run: %s --reason TEXT", h.Who(), breakCommand(h))
+		default:
+			r.addf("Check on the holders. If one is hung or dead, stop it and run: fencelock break %s --token N --reason TEXT",
+				Visible(ShellQuote(r.Name)))
 		}
 	}
 	for _, w := range r.Waiters {
 		if w.Lease == 0 {
-			r.addf("the waiting claim %s has no lease, so it never expires; if nobody uses it, run: %s", Visible(w.Key), breakCommand(w))
+			r.addf("The waiting claim %s has no lease, so it never expires. If it is no longer in use, run: %s", Visible(w.Key), breakCommand(w))
 		}
 	}
 }
 
-// checkFence adds a finding if the fence refuses the holder.
+// checkFence adds findings about a previous holder that may still write, and about a holder that the fence refuses.
 func (r *Report) checkFence() {
+	if r.LastBreak != nil || r.Fence != nil && r.Fence.State == FenceClosed {
+		r.addf("A previous holder may still be running, so make sure that it has stopped. %s", OtherFences)
+	}
 	if r.Fence == nil || len(r.Holders) == 0 {
 		return
 	}
 	token := r.Holders[0].Token
 	if r.Fence.Token > token || r.Fence.Token == token && r.Fence.State == FenceClosed {
-		r.addf("the fence is above the holder's token %v: its reads and writes in the fenced store are refused", token)
+		r.addf("The fenced store refuses reads and writes with the holder's token %v. The holder must acquire the lock again.", token)
 	}
 }
 
@@ -165,7 +192,7 @@ func (r *Report) checkFence() {
 func (r *Report) addChain(chain []waitgraph.Wait) {
 	for _, w := range chain[:min(len(chain), maxReportedWaits)] {
 		waiter, holder := ClaimOf(w.Waiter), ClaimOf(w.Holder)
-		r.addf("%s waits for %s, which %s holds with token %v", waiter.Who(), Visible(waiter.Lock), holder.Who(), holder.Token)
+		r.addf("%s is waiting for %s, which %s holds with token %v.", waiter.Who(), Visible(waiter.Lock), holder.Who(), holder.Token)
 	}
 	cycle := waitgraph.CycleIn(chain)
 	if len(cycle) == 0 {
@@ -174,9 +201,10 @@ func (r *Report) addChain(chain []waitgraph.Wait) {
 	for _, w := range cycle {
 		r.Deadlock = append(r.Deadlock, ClaimOf(w.Waiter).Who())
 	}
-	r.addf("these sessions wait for each other; %s; run: %s", maybeDeadlock, breakCommand(ClaimOf(cycle[len(cycle)-1].Holder)))
+	last := ClaimOf(cycle[len(cycle)-1].Holder)
+	r.addf("These sessions are waiting for each other. %s To resolve it, run: %s", maybeDeadlock, breakCommand(last))
 }
 
 func breakCommand(c Claim) string {
-	return fmt.Sprintf("fencelock break %s --token %v", Visible(c.Lock), c.Token)
+	return fmt.Sprintf("fencelock break %s --token %v", Visible(ShellQuote(c.Lock)), c.Token)
 }

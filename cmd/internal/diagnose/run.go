@@ -40,7 +40,7 @@ func RunOf(r keys.Run) Run {
 // Who returns the name of the run's owner. It is safe to print.
 func (r Run) Who() string {
 	if r.Owner == "" {
-		return "somebody unnamed"
+		return "an unnamed client"
 	}
 	return Visible(r.Owner)
 }

@@ -8,14 +8,14 @@ import (
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
-// WhyStuck returns why a lock is stuck, as a sentence without a full stop, or "" if it is not
+// WhyStuck returns why a lock is stuck, in whole sentences, or "" if it is not
 // known to be. If ctx ends, WhyStuck stops searching for a deadlock.
 func (g *Graph) WhyStuck(ctx context.Context, l Lock) string {
 	if len(l.Holders) == 0 || len(l.Waiters) == 0 {
 		return ""
 	}
 	if blocker := l.Blocker(); blocker.Stale() {
-		return l.describeStale(blocker)
+		return blocker.DescribeSession()
 	}
 	if l.Semaphore {
 		return ""
@@ -26,31 +26,36 @@ func (g *Graph) WhyStuck(ctx context.Context, l Lock) string {
 	}
 	var waits []string
 	for _, w := range cycle[:min(len(cycle), maxReportedWaits)] {
-		waits = append(waits, ClaimOf(w.Waiter).Who()+" waits for "+Visible(w.Waiter.Lock))
+		waits = append(waits, ClaimOf(w.Waiter).Who()+" is waiting for "+Visible(w.Waiter.Lock))
 	}
-	return strings.Join(waits, ", ") + "; " + maybeDeadlock
+	return strings.Join(waits, ", ") + ". " + maybeDeadlock
 }
 
-const maybeDeadlock = "if each holds and waits in the same task, this is a deadlock"
+const maybeDeadlock = "This is a deadlock, unless one of them holds its lock in one task and waits in another."
 
-// Blocker returns the holder that decides whether the waiters will get on. The lock must have one.
+// Blocker returns the holder that decides whether the waiters can proceed. The lock must have one.
 func (l Lock) Blocker() Claim {
 	stale := func(i int) bool { return l.Holders[i].Stale() }
 	return l.Holders[keys.Rule{Semaphore: l.Semaphore}.Blocker(len(l.Holders), stale)]
 }
 
-// describeStale says what is wrong with a stale holder, and what will happen next.
-func (l Lock) describeStale(h Claim) string {
-	outcome := "the lock will be free"
-	if l.Semaphore || len(l.Holders) > 1 {
-		outcome = "its claim will end"
-	}
+// DescribeSession says what the cluster knows about a holder's session, and what does not follow from that.
+//
+// The TTL that is left shows when the session was last extended. That is usually a renewal, but a new leader
+// extends sessions too, so the last renewal may be older.
+func (c Claim) DescribeSession() string {
 	switch {
-	case h.Lease == 0:
-		return h.Who() + " has a claim that has no lease, so it never expires"
-	case h.State == Ended:
-		return fmt.Sprintf("%s has lost its session; %s within about a second", h.Who(), outcome)
+	case c.Lease == 0:
+		return c.Who() + " has a claim that has no lease, so it never expires."
+	case c.State == Ended:
+		return c.Who() + " has lost its session, so its claim is about to be removed."
+	case c.Unchecked():
+		return "The session of " + c.Who() + " could not be checked, so it is not known whether it is being renewed."
+	case c.Overdue() > 0:
+		return fmt.Sprintf("%s has not renewed its session for about %.0f s. Its process may be paused, dead or disconnected. "+
+			"Unless it renews, its claim expires in about %d s.", c.Who(), c.Overdue().Seconds(), c.Left)
 	}
-	return fmt.Sprintf("%s has not renewed its session for about %.0f s: its process is paused, dead or cut off; "+
-		"if this continues, %s in about %d s", h.Who(), h.Overdue().Seconds(), outcome, h.Left)
+	return fmt.Sprintf("The session of %s was last extended about %d s ago, and expires in %d s unless it is renewed. "+
+		"No renewal is overdue, but a hung process can keep renewing, and a crash takes up to %d s to show here.",
+		c.Who(), c.TTL-c.Left, c.Left, c.TTL/3+2) // see [keys.ClaimValue.Overdue]
 }

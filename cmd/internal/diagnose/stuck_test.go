@@ -8,7 +8,8 @@ import (
 
 // Two clients that wait for each other's locks for a moment may do so in different tasks.
 func TestStuckInACycle(t *testing.T) {
-	for waited, want := range map[time.Duration]string{time.Second: "", time.Minute: "p1 waits for b, p2 waits for a; " + maybeDeadlock} {
+	const cycle = "p1 is waiting for b, p2 is waiting for a. " + maybeDeadlock
+	for waited, want := range map[time.Duration]string{time.Second: "", time.Minute: cycle} {
 		a := lockOf("a", []int64{1}, []int64{2})
 		b := lockOf("b", []int64{2}, []int64{1})
 		a.Waiters[0].Since = time.Now().Add(-waited)

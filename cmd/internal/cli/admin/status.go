@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/core"
@@ -25,11 +27,18 @@ func NewStatusCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "status",
 		Short: "Show the members and their state",
-		Long: `Show the members: their roles and versions, whether they answer, and how many log entries they
-are behind the leader. A member is asked at its own address, and at the endpoints.
+		Long: `Show each member's role and state, how many log entries it is behind the leader, and how
+many more members the cluster can lose. Members are queried at their own addresses and
+at --endpoints. STATE is one of:
 
-Without a quorum, the list is one member's and may be out of date, and the exit code is 1. It is
-also 1 if the endpoints belong to different clusters, or refuse the user.`,
+  ok            it responded, has a leader, and reports no alarm
+  unhealthy     it responded, but has no leader or reports an alarm
+  unreachable   it did not respond; it may be down, or only unreachable from here
+  not joined    it was added to the cluster, but has not joined yet
+
+The exit code is 0 if the cluster has a quorum, even if some members are not ok. Without
+a quorum it is 1, and the list comes from a single member and may be out of date. It is
+also 1 if the endpoints belong to different clusters or reject the user.`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
@@ -53,15 +62,19 @@ type clusterState struct {
 	Mixed   bool             `json:"mixed_versions"` // the members that answered run different versions of fencelock
 	Members []memberState    `json:"members"`
 	Silent  []silentEndpoint `json:"silent_endpoints"`
+
+	voters    diagnose.Voters
+	hasLeader bool // the leader has answered, so the members can be compared with it
+	alarmed   bool
 }
 
 // memberState is the state of one member.
 type memberState struct {
 	ID        string   `json:"id"`   // in hex, as in etcdctl
-	Name      string   `json:"name"` // empty: the member was added but has never run
+	Name      string   `json:"name"` // empty: the member was added but has not joined yet
 	Peers     []string `json:"peer_urls"`
 	Clients   []string `json:"client_urls"`
-	Role      string   `json:"role"` // "leader", "follower" or "learner"
+	Role      string   `json:"role"` // "leader", "follower", "learner" or "unknown"
 	Reachable bool     `json:"reachable"`
 	Version   string   `json:"version"` // of fencelock; empty: unknown
 	Etcd      string   `json:"etcd_version"`
@@ -109,11 +122,28 @@ func clusterStateOf(status admin.Status, quorum bool) clusterState {
 			m.Errors = append(m.Errors, s.Err.Error())
 		}
 		state.Members = append(state.Members, m)
+		state.count(s)
 	}
 	for _, s := range status.Silent {
 		state.Silent = append(state.Silent, silentEndpoint{Endpoint: s.Endpoint, Error: s.Err.Error()})
 	}
 	return state
+}
+
+// count adds a member to the summary.
+func (s *clusterState) count(m admin.State) {
+	s.hasLeader = s.hasLeader || m.Leader
+	s.alarmed = s.alarmed || slices.ContainsFunc(m.Errors, func(text string) bool { return strings.Contains(text, "alarm:") })
+	if m.Learner {
+		return
+	}
+	s.voters.All++
+	switch {
+	case m.Reachable && m.LeaderID != 0:
+		s.voters.Available++
+	case !m.Reachable && !m.Down():
+		s.voters.Unknown++
+	}
 }
 
 func roleOf(s admin.State) string {
@@ -122,6 +152,8 @@ func roleOf(s admin.State) string {
 		return "learner"
 	case s.Leader:
 		return "leader"
+	case !s.Reachable:
+		return "unknown"
 	}
 	return "follower"
 }
@@ -135,15 +167,17 @@ func (s clusterState) Table(w io.Writer) {
 	var problems []string
 	for _, m := range s.Members {
 		behind, revision, size := "-", "-", "-"
-		if m.Reachable {
+		if m.Reachable && s.hasLeader {
 			behind = strconv.FormatUint(m.Behind, 10)
+		}
+		if m.Reachable {
 			revision = strconv.FormatInt(m.Revision, 10)
 			size = output.Bytes(m.DBSize)
 		}
 		output.Row(w, output.VisibleOr(m.Name, "-"), m.Role, m.state(), output.VisibleOr(m.Version, "unknown"), behind, revision, size,
 			output.VisibleOr(strings.Join(m.Clients, ","), "-"), output.Visible(strings.Join(m.Peers, ",")), m.ID, output.VisibleOr(m.Etcd, "-"))
 		if m.Name == "" {
-			problems = append(problems, "member "+m.ID+": it was added at "+strings.Join(m.Peers, ",")+", and has never run")
+			problems = append(problems, "member "+m.ID+": it was added at "+strings.Join(m.Peers, ",")+", but has not joined yet")
 		} else if len(m.Errors) > 0 {
 			problems = append(problems, "member "+m.Name+": "+strings.Join(m.Errors, "; "))
 		}
@@ -154,21 +188,24 @@ func (s clusterState) Table(w io.Writer) {
 	if s.Mixed {
 		problems = append(problems, "The members run different versions of fencelock. Finish the upgrade, or roll it back.")
 	}
-	if len(problems) > 0 && len(s.Members) > 0 {
+	if len(s.Members) > 0 && (len(problems) > 0 || s.Quorum) {
 		fmt.Fprintln(w)
 	}
 	for _, problem := range problems {
 		fmt.Fprintln(w, output.Visible(problem))
 	}
-	if len(problems) > 0 && s.Quorum { // without a quorum, the error is the summary
-		fmt.Fprintln(w, "The cluster has a quorum.")
+	if s.alarmed {
+		fmt.Fprintln(w, "No lock can be acquired while an alarm is active. For details, run: fencelock alarm list")
+	}
+	if s.Quorum { // without a quorum, the error is the summary
+		fmt.Fprintln(w, "The cluster has a quorum. "+s.voters.Tolerance())
 	}
 }
 
 func (m memberState) state() string {
 	switch {
 	case m.Name == "":
-		return "not started"
+		return "not joined"
 	case !m.Reachable:
 		return "unreachable"
 	case len(m.Errors) > 0:

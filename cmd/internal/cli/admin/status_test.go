@@ -54,15 +54,19 @@ func TestStatus(t *testing.T) {
 
 	patient, began := c.With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=20s"), time.Now()
 	out := patient.Run("status").Want(t, app.ExitOK).Stdout
-	for _, want := range []string{"ETCD VERSION", "endpoint " + dead + ": connection refused", "has a quorum"} {
+	for _, want := range []string{"ETCD VERSION", "endpoint " + dead + ": connection refused", "can tolerate losing 1."} {
 		if !strings.Contains(out, want) {
 			t.Errorf("table %q, want %q in it", out, want)
 		}
 	}
 	cluster.Kill(0)
 	cluster.Leader(clitest.Context(t))
-	if out := patient.Run("status").Want(t, app.ExitOK).Stdout; strings.Count(out, "connection refused") != 2 {
+	out = patient.Run("status").Want(t, app.ExitOK).Stdout
+	if strings.Count(out, "connection refused") != 2 {
 		t.Errorf("table %q, want the dead member and the dead endpoint explained once each", out)
+	}
+	if !strings.Contains(out, "one more would stop the cluster") || !strings.Contains(out, "unknown") {
+		t.Errorf("table %q, want a warning about the next failure, and no role for the dead member", out)
 	}
 	if took := time.Since(began); took >= 20*time.Second {
 		t.Errorf("status took %v, want no wait for a closed port", took)

@@ -11,6 +11,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/core"
@@ -44,17 +45,19 @@ func NewBreakCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "break NAME --token N [--reason TEXT]",
 		Short: "Take a lock away from its holder",
-		Long: `Take a lock away from the holder or waiter with this token; "fencelock inspect NAME"
-shows the tokens. From now on the fenced store ("fencelock kv") refuses the old holder.
-Fences in databases, Redis, files and services refuse it only after the next holder's
-first operation. Until then it can still write there, so stop it if you can.
+		Long: `Remove the holder or waiter that has this token. "fencelock inspect NAME" shows the
+tokens. If NAME is a semaphore, remove the permit that has this token.
 
-The old holder's error, "fencelock watch" and "fencelock history" name your user and the
-reason. If NAME is a semaphore, the permit with this token is taken away.
+A break does not stop the holder's process, so stop it first if you can. The fenced store
+("fencelock kv") refuses the old holder immediately. A fence in a database, Redis, a file
+or a service keeps accepting its writes until a newer holder has used that fence.
 
-On a terminal it asks for confirmation, unless -y is given. If nobody has the token,
-the exit code is 3.`,
-		Example: `  fencelock break nightly-report --token 33 --reason "hangs since 02:00"`,
+Your user name and the reason appear in the old holder's error, in "fencelock watch" and
+in "fencelock history".
+
+On a terminal, the command asks for confirmation unless you pass -y. If no claim has the
+token, the exit code is 3.`,
+		Example: `  fencelock break nightly-report --token 33 --reason "hung since 02:00"`,
 		Args:    app.Args(1, 1, "NAME"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) (err error) {
 			o.name = args[0]
@@ -74,7 +77,7 @@ the exit code is 3.`,
 		}),
 	}
 	cmd.Flags().StringVar(&token, "token", "", "the token of the claim to break")
-	cmd.Flags().StringVar(&o.reason, "reason", "", "why, for the holder and the history: one line of at most 512 bytes")
+	cmd.Flags().StringVar(&o.reason, "reason", "", "the reason to give the holder and the history (one line, at most 512 bytes)")
 	cmd.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
 	return cmd
 }
@@ -134,10 +137,17 @@ func (v broken) who() string {
 func (v broken) Table(w io.Writer) {
 	output.Row(w, fmt.Sprintf("broken: %s, token %v, whose %s was %s", output.Visible(v.Name), v.Token, v.Was, v.who()))
 	if v.Fenced {
-		output.Row(w, "fenced: the store behind the lock's fence (fencelock kv) refuses it from now on")
+		output.Row(w, "fenced: the fenced store (fencelock kv) refuses this token from now on")
 	}
-	if v.Was == "holder" && v.Mode != string(keys.Permit) {
-		output.Row(w, "not fenced: SQL, Redis, files and services refuse it only after the next holder's first operation; "+
-			"until then it can write there")
+	const stillRunning = "A break does not stop the process, so make sure that it has stopped. "
+	switch {
+	case v.Mode == string(keys.Permit):
+		output.Row(w, "! "+stillRunning+"Fences do not check permits.")
+	case v.Mode == string(keys.Shared):
+		output.Row(w, "! "+stillRunning+"Fences in databases, Redis, files and services do not track shared holders.")
+	case v.Was == "holder":
+		output.Row(w, "! "+stillRunning+diagnose.OtherFences)
+	default: // the queue was read before the confirmation
+		output.Row(w, "! If it acquired the lock just before the break, make sure that its process has stopped. "+diagnose.OtherFences)
 	}
 }

@@ -29,6 +29,15 @@ func claimRows(w io.Writer, holders, waiters []diagnose.Claim) {
 	}
 }
 
+// waiting returns the number of waiters, and the longest wait if that is known.
+func waiting(l diagnose.Lock) string {
+	text := strconv.Itoa(len(l.Waiters)) + " waiting"
+	if _, wait, ok := l.LongestWait(time.Now()); ok {
+		text += " (longest wait: " + wait.Round(time.Second).String() + ")"
+	}
+	return text
+}
+
 // notes returns the labels, after the kind and the reason in brackets if the claim is not a
 // session's, and after its limits. A label with a bracket is quoted, so that it cannot pass for a kind.
 func notes(c diagnose.Claim) string {
@@ -68,7 +77,7 @@ func timeLeft(c diagnose.Claim) string {
 	case diagnose.Alive:
 		return strconv.FormatInt(c.Left, 10) + "s of " + strconv.FormatInt(c.TTL, 10) + "s"
 	case diagnose.None:
-		return "for ever"
+		return "forever"
 	case diagnose.Ended:
 		return "ended"
 	}

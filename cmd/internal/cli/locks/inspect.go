@@ -38,14 +38,20 @@ const maxBelow = 1000
 func NewInspectCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "inspect NAME",
-		Short: "Show everything about one lock, and why it is stuck",
-		Long: `Show everything about one lock: who holds it and with which token, who waits in which
-order, the fence's token, and what may be blocking the lock: a holder that does not
-renew its session, a claim without a lease, a holder that waits for another lock, or a
-deadlock. For the lock of a job ("fencelock once"), it also shows the last run.
-If a claim was broken within the last hour, or given up at a limit, it says why.
+		Short: "Show who holds a lock, who is waiting, and what may be blocking it",
+		Long: `Show the holders of a lock and their tokens, the waiters in queue order, and the longest
+wait. If a claim was broken or given up at a limit within the last hour, show why. For the
+lock of a job ("fencelock once"), also show the last run.
 
-If NAME is a semaphore or a group of partitions, it shows that instead.`,
+Lines that begin with "!" point out what may be blocking the lock: a holder that has stopped
+renewing its session, a claim without a lease, a holder that is waiting for another lock,
+or a deadlock.
+
+The cluster sees renewals, not processes. A hung holder can keep renewing, and a crashed
+one looks normal for about a third of its TTL. The only fence that the cluster can see is
+the one in its own store ("fencelock kv").
+
+If NAME is a semaphore or a group of partitions, show that instead.`,
 		Args: app.Args(1, 1, "NAME"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			if err := keys.CheckName(args[0]); err != nil {
@@ -128,12 +134,12 @@ func (i inspection) belowRows(w io.Writer) {
 		what += " or more"
 	}
 	output.Row(w, output.Visible(i.Name)+": "+what)
-	output.Row(w, "to list them, run: fencelock locks "+output.Visible(i.Name+"/"))
+	output.Row(w, "to list them, run: fencelock locks "+output.Visible(diagnose.ShellQuote(i.Name+"/")))
 }
 
 func (i inspection) lockRows(w io.Writer) {
 	output.Row(w, "lock "+output.Visible(i.Name)+": "+i.state())
-	output.Row(w, "fence: "+describeFence(i.Fence))
+	output.Row(w, "fence: the fenced store (fencelock kv) "+i.Fence.Describe())
 	breakRow(w, i.LastBreak)
 	if i.LastRun != nil {
 		runRows(w, *i.LastRun)
@@ -152,11 +158,11 @@ func (i inspection) state() string {
 	case len(i.Holders) == 0:
 		return "free"
 	case i.WhyStuck != "":
-		return fmt.Sprintf("STUCK, %d waiting", len(i.Waiters))
+		return "STUCK, " + waiting(i.Lock)
 	case i.Lock.Purpose() == keys.Election:
 		return fmt.Sprintf("an election; %s leads, %d standing by", i.Holders[0].Who(), len(i.Waiters))
 	case len(i.Waiters) > 0:
-		return fmt.Sprintf("held, %d waiting", len(i.Waiters))
+		return "held, " + waiting(i.Lock)
 	}
 	return "held, no waiters"
 }
@@ -182,14 +188,4 @@ func runRows(w io.Writer, r diagnose.Run) {
 	if r.Error != "" {
 		output.Row(w, "error", output.Visible(r.Error))
 	}
-}
-
-func describeFence(f *diagnose.Fence) string {
-	switch {
-	case f == nil:
-		return "none yet in the fenced store (fencelock kv)"
-	case f.State == diagnose.FenceClosed:
-		return "refuses token " + f.Token.String() + " and older"
-	}
-	return "last used by token " + f.Token.String() + "; older ones are refused"
 }

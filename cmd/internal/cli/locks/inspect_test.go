@@ -79,11 +79,11 @@ func TestInspectFollowsWaits(t *testing.T) {
 	waitIn(t, ann, "b", 1)
 	waitIn(t, cid, "a", 1)
 	findings, deadlock := inspected(t, clitest.At(endpoint), "a")
-	want := "ann waits for b, which ben holds with token " + held.Token().String()
+	want := "ann is waiting for b, which ben holds with token " + held.Token().String()
 	if !strings.Contains(findings, want) || len(deadlock) > 0 {
 		t.Errorf("findings %s, deadlock %v, want %q and none", findings, deadlock, want)
 	}
-	if findings, deadlock = inspected(t, clitest.At(endpoint), "b"); strings.Contains(findings, "waits for") || len(deadlock) > 0 {
+	if findings, deadlock = inspected(t, clitest.At(endpoint), "b"); strings.Contains(findings, "is waiting for") || len(deadlock) > 0 {
 		t.Errorf("findings %s, deadlock %v, want no waits of ben", findings, deadlock)
 	}
 
@@ -92,8 +92,8 @@ func TestInspectFollowsWaits(t *testing.T) {
 	if want := []any{"ann", "ben", "cid"}; !reflect.DeepEqual(deadlock, want) {
 		t.Errorf("deadlock %v, want %v", deadlock, want)
 	}
-	for _, want := range []string{"ann waits for b, which ben holds", "ben waits for c, which cid holds",
-		"cid waits for a, which ann holds", "wait for each other", "fencelock break a --token "} {
+	for _, want := range []string{"ann is waiting for b, which ben holds", "ben is waiting for c, which cid holds",
+		"cid is waiting for a, which ann holds", "waiting for each other", "fencelock break a --token "} {
 		if !strings.Contains(findings, want) {
 			t.Errorf("findings %s, want %q", findings, want)
 		}
@@ -128,7 +128,7 @@ func TestInspectOfForeignClaims(t *testing.T) {
 	}
 	token := fmt.Sprint(put.Header.Revision)
 	r := clitest.At(cluster.Endpoint(0)).Run("inspect", "a").Want(t, app.ExitOK)
-	for _, want := range []string{"unnamed, key fencelock/lock/a/@/1", "for ever", "has no lease, so it never expires",
+	for _, want := range []string{"unnamed, key fencelock/lock/a/@/1", "forever", "has no lease, so it never expires",
 		"fencelock break a --token " + token} {
 		if !strings.Contains(r.Stdout, want) {
 			t.Errorf("%q does not contain %q", r.Stdout, want)
@@ -186,7 +186,7 @@ func TestInspectOfAFencedHolder(t *testing.T) {
 		t.Fatal(err)
 	}
 	r := clitest.At(cluster.Endpoint(0)).Run("inspect", "a").Want(t, app.ExitOK)
-	if !strings.Contains(r.Stdout, "! the fence is above the holder's token "+held.Token().String()) {
+	if !strings.Contains(r.Stdout, "! The fenced store refuses reads and writes with the holder's token "+held.Token().String()) {
 		t.Errorf("%q does not say that the holder is refused", r.Stdout)
 	}
 }
@@ -211,7 +211,8 @@ func TestLocksMarksWhatIsStuck(t *testing.T) {
 
 	c := clitest.At(cluster.Endpoint(0))
 	out := c.Run("locks").Want(t, app.ExitOK).Stdout
-	want := regexp.MustCompile(`\na/2 +held .*\na/3 +permit .*\na/10 +STUCK .*\n\n! a/10 is stuck: .* never expires\n$`)
+	want := regexp.MustCompile(`\na/2 +held .*\na/3 +permit .*\na/10 +STUCK .*\n\n` +
+		`longest wait: \w+, by ben for a/2\n! a/10 is stuck: .* never expires\.\n$`)
 	if !want.MatchString(out) {
 		t.Errorf("got\n%s\nwant it to match %q", out, want)
 	}

@@ -33,7 +33,7 @@ type listedLock struct {
 type lockList []listedLock
 
 const (
-	// searchTimeout bounds the search for deadlocks, which starts anew from each lock that has waiters.
+	// searchTimeout bounds the search for deadlocks, which starts again from each lock that has waiters.
 	searchTimeout = 2 * time.Second
 
 	// maxExplained is for how many stuck locks the list gives the reason.
@@ -51,14 +51,17 @@ STATE is one of:
   held      an exclusive lock
   shared    a shared lock
   permit    a permit of a semaphore
-  leader    an election; its waiters stand by
-  worker    a worker that shares a group of partitions
-  STUCK     others wait, and the holder does not renew its session, or the
-            listed locks are in a deadlock; the reason follows the list
+  leader    the leader of an election; its waiters are on standby
+  worker    a worker in a group that shares partitions
+  STUCK     others are waiting, and either the holder has stopped renewing its
+            session or the listed locks are in a deadlock
 
-CLAIMED is when the holder asked for the lock; TTL LEFT is how long its session lives if
-it is not renewed. "-o json" lists the waiters, too; "fencelock inspect NAME" explains one
-lock.`,
+The longest wait, and the reason for each STUCK, are shown below the list. A holder that
+hangs but keeps renewing is not marked STUCK, so check any wait that seems too long.
+
+CLAIMED is when the holder asked for the lock. TTL LEFT is the time until its session
+expires, unless it is renewed. Use "-o json" to list the waiters too, and "fencelock
+inspect NAME" for the details of one lock.`,
 		Args: app.Args(0, 1, "at most PREFIX"),
 		RunE: runList(a, "orders/", readLocks),
 	}
@@ -143,8 +146,12 @@ func (list lockList) Table(w io.Writer) {
 			stuck = append(stuck, l)
 		}
 	}
-	if len(stuck) > 0 {
+	longest := list.longestWait(now)
+	if longest != "" || len(stuck) > 0 {
 		output.Row(w, "")
+	}
+	if longest != "" {
+		output.Row(w, longest)
 	}
 	for _, l := range stuck[:min(len(stuck), maxExplained)] {
 		output.Row(w, "! "+output.Visible(l.Name)+" is stuck: "+l.WhyStuck)
@@ -152,6 +159,19 @@ func (list lockList) Table(w io.Writer) {
 	if more := len(stuck) - maxExplained; more > 0 {
 		output.Row(w, fmt.Sprintf(`! and %d more; "fencelock inspect NAME" explains each`, more))
 	}
+}
+
+// longestWait describes the longest wait for any contended lock. It returns "" if none is known.
+func (list lockList) longestWait(now time.Time) string {
+	var text string
+	var longest time.Duration
+	for _, l := range list {
+		if waiter, wait, ok := l.LongestWait(now); ok && l.Contended() && (text == "" || wait > longest) {
+			longest = wait
+			text = fmt.Sprintf("longest wait: %v, by %s for %s", wait.Round(time.Second), waiter.Who(), output.Visible(l.Name))
+		}
+	}
+	return text
 }
 
 func (l listedLock) state(holder diagnose.Claim) string {

@@ -72,12 +72,12 @@ func (s semaphoreState) Table(w io.Writer) {
 		output.Row(w, fmt.Sprintf("semaphore %s: nobody has used it yet", output.Visible(s.Name)))
 		return
 	}
-	state := fmt.Sprintf("%d of %d permits held, %d waiting", len(s.Holders), s.Limit, len(s.Waiters))
+	state := fmt.Sprintf("%d of %d permits held, %s", len(s.Holders), s.Limit, waiting(s.Lock))
 	output.Row(w, "semaphore "+output.Visible(s.Name)+": "+state)
 	breakRow(w, s.LastBreak)
 	claimRows(w, s.Holders, s.Waiters)
 	if s.WhyStuck != "" {
 		output.Row(w, "")
-		output.Row(w, "! it is stuck: "+s.WhyStuck)
+		output.Row(w, "! The semaphore is stuck: "+s.WhyStuck)
 	}
 }

@@ -26,15 +26,18 @@ import (
 func NewConsoleCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "console",
-		Short: "See locks and members in a browser",
-		Long: `Open the console: who holds what, who is waiting, what is stuck, and the state of the
-members. The member on this host serves it at 127.0.0.1:2382. With --endpoints, or
-without such a member, this command serves it until SIGINT or SIGTERM, on a free port of
-this host.
+		Short: "View locks and members in a browser",
+		Long: `Open the web console, which shows who holds each lock, who is waiting, and the state of
+the members.
 
-If the cluster has users, the page asks for a name and a password; --cert does not log
-you in. If your users only have certificates, create one with a password ("fencelock auth
-grant"), or import your certificate into the browser and open a member's own console.`,
+If a member is running on this host, the command opens that member's console at
+127.0.0.1:2382. Otherwise, or if you pass --endpoints, it serves the console itself on a
+free local port until it receives SIGINT or SIGTERM.
+
+If the cluster has users, the page asks for a user name and password. --cert does not log
+you in. If your users only have certificates, either create a user with a password
+("fencelock auth grant"), or import your certificate into the browser and open a member's
+own console.`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {
 			cfg, err := a.LoadConfig(cmd)

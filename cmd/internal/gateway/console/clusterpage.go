@@ -7,6 +7,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/internal/admin"
 )
 
@@ -15,6 +16,9 @@ type clusterPage struct {
 	Headline, Subline string
 	Problems          []problem
 	Members           []member
+	Surveyed          string // when the members were queried
+	Tolerance         string // how many more of them may fail; "" in an outage
+	Unasked           bool   // some have only accepted a connection
 }
 
 // problem is something that is wrong, and how to fix it.
@@ -27,28 +31,44 @@ type problem struct {
 type step struct{ Advice, Command string }
 
 func newClusterPage(_ *viewer, s *snapshot, f *frame) error {
-	p := &clusterPage{Members: s.members, Problems: problems(s)}
+	p := &clusterPage{Members: s.members, Problems: problems(s), Surveyed: clock(s.surveyed, s.at)}
 	f.Template = "cluster"
 	f.Title = "Cluster"
 	f.Page = p
 
-	p.Headline = "The cluster is healthy."
-	voting, _ := voters(p.Members)
-	switch spare := (voting - 1) / 2; {
+	p.Unasked = slices.ContainsFunc(s.members, func(m member) bool { return m.Up && !m.Reachable })
+	if !s.outage && len(s.members) > 0 {
+		p.Tolerance = countVoters(s.members).Tolerance()
+	}
+	p.Headline = "The cluster has a quorum."
+	switch {
 	case len(p.Problems) > 0:
 		p.Headline = p.Problems[0].Summary + "."
 		if more := len(p.Problems) - 1; more > 0 {
-			p.Subline = count(more, "more problem is", "more problems are") + " below."
+			p.Subline = count(more, "more problem is", "more problems are") + " listed below."
 		}
 	case len(p.Members) == 0:
-		p.Headline = "The cluster is reachable."
-		p.Subline = "The state of its members is not available here: see fencelock status."
-	case spare == 0:
-		p.Subline = "It has no member to spare: if one fails, locking stops."
-	default:
-		p.Subline = fmt.Sprintf("It can lose %d of its %d voting members and keep working.", spare, voting)
+		p.Subline = "The members could not be queried. Try fencelock status."
 	}
 	return nil
+}
+
+// countVoters counts the voting members by what is known about them.
+func countVoters(members []member) diagnose.Voters {
+	var v diagnose.Voters
+	for _, m := range members {
+		if m.Learner {
+			continue
+		}
+		v.All++
+		switch {
+		case !m.Troubled():
+			v.Available++
+		case !m.Up && !m.Down():
+			v.Unknown++
+		}
+	}
+	return v
 }
 
 // problems returns what is wrong with the cluster, the worst first.
@@ -60,14 +80,14 @@ func problems(s *snapshot) []problem {
 	if corrupt := alarmed(s.members, etcdserverpb.AlarmType_CORRUPT); len(corrupt) > 0 && !s.outage {
 		list = append(list, problem{
 			Summary: "The data of " + strings.Join(corrupt, ", ") + " differs from the other members’",
-			Impact:  "Until this is fixed, no lock can be taken.",
+			Impact:  "Until this is fixed, no lock can be acquired.",
 			Steps:   []step{{"Start all members, and replace any that stops or is named here.", "fencelock member replace --help"}},
 		})
 	}
 	full := len(alarmed(s.members, etcdserverpb.AlarmType_NOSPACE)) > 0
 	if full {
 		list = append(list, problem{
-			Summary: "The store is full: no lock can be taken",
+			Summary: "The store is full: no lock can be acquired",
 			Impact:  "No record can be written either. Holders can still renew and release their locks.",
 			Steps: []step{{
 				"Purge what you no longer need, or give the members a larger --quota. Then run fencelock alarm clear.",
@@ -81,9 +101,13 @@ func problems(s *snapshot) []problem {
 			list = append(list, memberProblem(m, s.members))
 		}
 		if m.ExpiresSoon() {
+			expires := " expires on "
+			if m.Expires.Before(s.at) {
+				expires = " expired on "
+			}
 			list = append(list, problem{
-				Summary: "The certificate of " + m.Name + " expires on " + m.Expires.Format("2 January"),
-				Impact:  "After that, nobody can connect to it.",
+				Summary: "The certificate of " + m.Name + expires + m.Expires.Format("2 January"),
+				Impact:  "Clients cannot connect to a member whose certificate has expired.",
 				Steps:   []step{{"Replace the certificate. The member reloads it automatically.", "fencelock cert create --help"}},
 			})
 		}
@@ -94,9 +118,9 @@ func problems(s *snapshot) []problem {
 	if len(nearlyFull) > 0 && !full {
 		list = append(list, problem{
 			Summary: "The store of " + strings.Join(nearlyFull, ", ") + " is nearly full",
-			Impact:  "While a store is full, no lock can be taken.",
+			Impact:  "While a store is full, no lock can be acquired.",
 			Steps: []step{{
-				"Purge what you no longer need, then run fencelock alarm clear; or give the members a larger --quota.",
+				"Purge what you no longer need and run fencelock alarm clear, or give the members a larger --quota.",
 				"fencelock store usage",
 			}},
 		})
@@ -135,9 +159,9 @@ func outageProblem(members []member) problem {
 			down++
 		}
 	}
-	const stopped = "No lock can be taken, renewed or released. Holders give up their locks when their TTL has passed."
+	const stopped = "No lock can be acquired, renewed or released. Running clients treat their locks as lost when their TTL runs out."
 	restore := step{
-		"Only if a majority has lost its disks for good: stop the other members, and restore the latest snapshot on all hosts. " +
+		"Only if a majority has lost its disks permanently: stop the other members, and restore the latest snapshot on all hosts. " +
 			"Members cannot be replaced without a quorum.",
 		"fencelock snapshot restore --help",
 	}
@@ -151,13 +175,21 @@ func outageProblem(members []member) problem {
 	case slices.ContainsFunc(members, func(m member) bool { return m.LeaderID != 0 }):
 		return problem{
 			Summary: "This console cannot read the locks",
-			Impact:  "The cluster has a leader, so locking may work. The member that this console asks may be overloaded or cut off.",
-			Steps:   []step{{"Ask all members, or open the console of another one.", "fencelock status"}},
+			Impact: "A member still reports a leader, so other clients may be unaffected. " +
+				"The quorum may also have just been lost, or the member that this console uses may be overloaded or disconnected.",
+			Steps: []step{{"Check all members, or open the console of another member.", "fencelock status"}},
+		}
+	case up > all/2 && slices.ContainsFunc(members, func(m member) bool { return m.Up && !m.Reachable }):
+		return problem{
+			Summary: "This console cannot read the locks",
+			Impact:  "Its own member has no leader. Other members accept connections, but whether they have a quorum is not known.",
+			Steps:   []step{{"Check all members, or open the console of another member.", "fencelock status"}},
 		}
 	case up <= all/2 && all-up-down > all/2:
 		return problem{
 			Summary: fmt.Sprintf("No quorum here: %d of %d members %s, and %d are needed", up, all, answer(up), all/2+1),
-			Impact:  "The others may be down. Or they have a quorum among themselves, and this console is cut off from them.",
+			Impact: "If the others are down, no lock can be acquired, renewed or released. " +
+				"They may also be running with a quorum of their own, out of this console’s reach.",
 			Steps: []step{
 				{"Check " + strings.Join(silent, " and ") + " on their own hosts. Start them, or repair the network.", "fencelock status"},
 				restore,
@@ -176,7 +208,7 @@ func outageProblem(members []member) problem {
 	return problem{
 		Summary: "No quorum: the members have no leader",
 		Impact:  stopped,
-		Steps:   []step{{"An election takes a few seconds. If this lasts, repair the network between the members.", "fencelock status"}},
+		Steps:   []step{{"An election takes a few seconds. If this persists, repair the network between the members.", "fencelock status"}},
 	}
 }
 
@@ -191,29 +223,32 @@ func answer(members int) string {
 func memberProblem(m member, members []member) problem {
 	p := problem{
 		Summary: m.String() + " is down",
-		Impact:  "The cluster tolerates fewer failures until this member is back.",
+		Impact:  "Its address refuses connections.",
 		Steps:   []step{{"Start it with its usual command.", ""}},
 	}
 	switch all, up := voters(members); {
 	case m.Up:
 		p.Summary = m.String() + " has no leader"
-		p.Impact = "It serves no requests. If this lasts, it is cut off from the other members."
+		p.Impact = "It cannot serve lock requests. Unless an election is in progress, it is probably cut off from the other members."
 		p.Steps = []step{{"Check the network between the members.", "fencelock status"}}
 	case m.Name == "":
-		p.Summary = "The new member at " + strings.Join(m.Peers, ",") + " has not been started"
-		p.Impact = "It was added to the cluster, but has never run. The cluster does not gain from it until it has joined."
+		p.Summary = "The new member at " + strings.Join(m.Peers, ",") + " has not joined yet"
+		p.Impact = "It was added to the cluster, but either it has not been started or it cannot reach the other members."
 		p.Steps = []step{
 			{"Start it on its own host, with an empty data directory and the command that was printed when it was added.", ""},
 			{"If you no longer want it, remove it.", "fencelock member remove " + m.Hex()},
 		}
 	case !m.Down():
 		p.Summary = m.String() + " cannot be reached from here"
-		p.Impact = "It may be healthy: a firewall or a container network can hide its address."
-		p.Steps = []step{{"Add an address at which it answers to --endpoints, or check it on its own host.", "fencelock status"}}
+		p.Impact = "Treat it as down until you have checked. It may have crashed or hung, or the network may hide it from this console."
+		p.Steps = []step{
+			{"Check it on its own host, and restart it if it is not responding there.", "fencelock status"},
+			{"If it responds at another address, as in a container network, add that address to --endpoints.", ""},
+		}
 	case m.Learner:
-		p.Impact = "It is a learner, so the quorum does not depend on it."
+		p.Impact = "Its address refuses connections. It is a learner, so the quorum does not depend on it."
 	case up > all/2: // otherwise the quorum has just been lost, or only this console is cut off
-		p.Steps = append(p.Steps, step{"Only if its disk is lost, replace it.", "fencelock member replace " + m.Name})
+		p.Steps = append(p.Steps, step{"Replace it only if its disk is lost.", "fencelock member replace " + m.Name})
 	}
 	return p
 }

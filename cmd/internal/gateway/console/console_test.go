@@ -40,11 +40,11 @@ func TestFullStoreIsOnEveryPage(t *testing.T) {
 	cluster.SetFull(t, true)
 	s := newConsole(t, client.Config{Endpoints: cluster.Endpoints()})
 	for _, path := range []string{"", "/lock?name=held", "/lock?name=free", "/cluster"} {
-		page := await(t, s, path, "The store is full: no lock can be taken")
+		page := await(t, s, path, "The store is full: no lock can be acquired")
 		if !strings.Contains(page, "fencelock alarm clear") {
 			t.Errorf("%q does not say what to do: %s", path, page)
 		}
-		for _, wrong := range []string{"No lock is stuck", "nearly full"} {
+		for _, wrong := range []string{"Nobody is waiting", "nearly full"} {
 			if strings.Contains(page, wrong) {
 				t.Errorf("%q says %q", path, wrong)
 			}

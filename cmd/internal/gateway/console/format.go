@@ -10,7 +10,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 )
 
-const unnamed = "somebody unnamed"
+const unnamed = "an unnamed client"
 
 // owner returns the name of a claim's owner.
 func owner(c diagnose.Claim) string { return cmp.Or(c.Owner, unnamed) }

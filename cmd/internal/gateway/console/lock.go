@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"fmt"
 	"net/url"
 	"slices"
@@ -69,11 +70,32 @@ func (l lock) Dir() string { return l.Name[:strings.LastIndexByte(l.Name, '/')+1
 func (l lock) Base() string { return l.Name[len(l.Dir()):] }
 
 // Quoted returns the name, quoted for a shell if necessary.
-func (l lock) Quoted() string {
-	if !strings.ContainsAny(l.Name, " '\"$`\\*?&;<>()|!~{}[]") {
-		return l.Name
+func (l lock) Quoted() string { return diagnose.ShellQuote(l.Name) }
+
+// longestWait is the waiter that has waited longest for a lock.
+type longestWait struct {
+	Owner string
+	For   time.Duration
+}
+
+// Wait returns the longest wait for a contended lock, or nil if none is known.
+func (l lock) Wait() *longestWait {
+	waiter, wait, ok := l.LongestWait(l.snapshot.read)
+	if !ok || !l.Contended() || l.Outage() {
+		return nil
 	}
-	return "'" + strings.ReplaceAll(l.Name, "'", `'\''`) + "'"
+	return &longestWait{Owner: owner(waiter), For: wait}
+}
+
+// longerWaitFirst orders locks by their longest waits. Locks without one come last.
+func longerWaitFirst(a, b *lock) int {
+	waited := func(l *lock) time.Duration {
+		if wait := l.Wait(); wait != nil {
+			return wait.For
+		}
+		return -1
+	}
+	return cmp.Compare(waited(b), waited(a))
 }
 
 // HeldBy returns the name of the holder, or the number of holders.
@@ -112,7 +134,7 @@ func (l lock) Reason() string {
 func (l lock) Note() string {
 	switch {
 	case l.Purpose() == keys.Election && len(l.Waiters) > 0:
-		return "Elected, " + thousands(len(l.Waiters)) + " standing by"
+		return "Elected, " + thousands(len(l.Waiters)) + " on standby"
 	case l.Purpose() == keys.Election:
 		return "Elected"
 	case l.Purpose() == keys.Partition:

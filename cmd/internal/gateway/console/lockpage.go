@@ -3,7 +3,6 @@ package console
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -30,19 +29,20 @@ var errNoLock = errors.New("no lock has this name")
 // lockPage is the data for the page about one lock.
 type lockPage struct {
 	lock
-	Claims    []claimRow
-	HeldFor   string // "" unless the history knows the holder
-	Events    eventList
-	Recorded  bool      // the history has been read
-	LastBreak *eventRow // in that history
-	Fence     string
-	Refused   string        // the last write that the fence has refused, if any
-	LastRun   *diagnose.Run // if this is the lock of a job
-	ShowAll   bool          // the viewer has asked for more claims
-	Hidden    int           // the number of claims that are not shown
-	MayBreak  bool
-	ReadOnly  bool            // the viewer's user may only look
-	Victim    *diagnose.Claim // the holder to break, while the page asks for confirmation
+	Claims      []claimRow
+	HeldFor     string // "" unless the history knows the holder
+	Events      eventList
+	Recorded    bool      // the history has been read
+	LastBreak   *eventRow // in that history
+	Fence       string
+	FenceClosed bool          // by a break or a restore
+	Refused     string        // the last write that the fence has refused, if any
+	LastRun     *diagnose.Run // if this is the lock of a job
+	ShowAll     bool          // the viewer has asked for more claims
+	Hidden      int           // the number of claims that are not shown
+	MayBreak    bool
+	ReadOnly    bool            // the viewer's user may only look
+	Victim      *diagnose.Claim // the holder to break, while the page asks for confirmation
 }
 
 // claimRow is a holder or a waiter.
@@ -95,6 +95,23 @@ func (c *Console) lockPage(v *viewer, s *snapshot, f *frame) error {
 	return nil
 }
 
+// OtherFences returns the caveat about the fences that the console cannot see.
+func (p *lockPage) OtherFences() string { return diagnose.OtherFences }
+
+// Session says why the lock is stuck, or else what is known about the holder's session, if anybody depends on that.
+func (p *lockPage) Session() string {
+	h := p.Holder()
+	switch {
+	case p.Why != "":
+		return p.Why
+	case p.Outage() || len(p.Holders) == 0 || h.Manual():
+		return ""
+	case p.Contended() || h.Stale():
+		return h.DescribeSession()
+	}
+	return ""
+}
+
 // HistoryLink returns the address of the lock's whole history.
 func (p *lockPage) HistoryLink() string { return historyLink(p.Name) }
 
@@ -120,18 +137,21 @@ func (c *Console) readStore(ctx context.Context, p *lockPage) error {
 	if len(record) > 0 && !p.Semaphore {
 		p.LastRun = c.lastRun(ctx, p, record[0].Value)
 	}
-	if len(stored) == 0 {
-		p.Fence = "None in fencelock’s own store. Other fences are not shown"
-		return nil
+	var fence *diagnose.Fence
+	if len(stored) > 0 {
+		parsed, err := keys.ParseFence(string(stored[0].Value))
+		if err != nil {
+			return err
+		}
+		fence = &diagnose.Fence{Token: parsed.Token(), State: diagnose.FenceClaimed}
+		if parsed.IsClosed() {
+			fence.State = diagnose.FenceClosed
+			p.FenceClosed = true
+		}
 	}
-	fence, err := keys.ParseFence(string(stored[0].Value))
-	switch {
-	case err != nil:
-		return err
-	case fence.IsClosed():
-		p.Fence = fmt.Sprintf("Closed: token %v and all older ones are refused", fence.Token())
-	default:
-		p.Fence = fmt.Sprintf("%v. Older tokens are refused", fence.Token())
+	p.Fence = "fencelock’s own store " + fence.Describe() + "."
+	if p.Outage() {
+		p.Fence += " This is one member’s view, and may be out of date."
 	}
 	return nil
 }
@@ -193,11 +213,11 @@ func (p *lockPage) holderState(h diagnose.Claim) string {
 	case p.Outage():
 		return "Was holding"
 	case h.Overdue() > 0:
-		return "Not renewing"
+		return "Renewal overdue"
 	case h.Manual() && h.State == diagnose.Alive:
 		return "Until " + p.until(h)
 	case p.Purpose() == keys.Election:
-		return "Leading"
+		return "Leader"
 	}
 	return "Holding"
 }
@@ -206,10 +226,8 @@ func (p *lockPage) waiterState(next bool) string {
 	switch {
 	case p.Outage():
 		return "Was waiting"
-	case next && len(p.Holders) == 1 && p.Holder().Overdue() > 0:
-		return "Next, in " + longDuration(p.Left())
 	case p.Purpose() == keys.Election:
-		return "Standing by"
+		return "On standby"
 	case next:
 		return "Next"
 	}

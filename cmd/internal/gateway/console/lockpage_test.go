@@ -41,6 +41,27 @@ func TestLastRun(t *testing.T) {
 	await(t, s, "?q=cron/job", `Open <a href="/console`+page+`">`)
 }
 
+// The holder renews, or has just crashed: the cluster cannot tell. The pages lead with the wait, and
+// after the break they do not suggest that the holder is shut out everywhere.
+func TestHungHolder(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	s := newConsole(t, client.Config{Endpoints: cluster.Endpoints()})
+	for _, name := range []string{"a", "b"} {
+		putClaim(t, cluster.Client(t), s.space.Queue(name), "ann", 5*time.Hour)
+	}
+	putClaim(t, cluster.Client(t), s.space.Queue("a"), "ben", time.Minute)
+	putClaim(t, cluster.Client(t), s.space.Queue("b"), "cid", 2*time.Hour)
+	await(t, s, "", `<h1>The longest wait is 2 h, for <a href="/console/lock?name=b">`)
+	await(t, s, "/lock?name=b", "cid has been waiting for 2 h.")
+	await(t, s, "/lock?name=b", "a hung process can keep renewing")
+
+	info, err := s.client.Inspect(t.Context(), "b")
+	require.NoError(t, err)
+	require.NoError(t, s.client.Break(t.Context(), client.Claim{Lock: "b", Token: info.Holders[0].Token}, "hung"))
+	await(t, s, "/lock?name=b", "A previous holder may still be running.</span> Fences in databases")
+}
+
 // The first holder hangs, and the second has a limit that it does not reach.
 func TestLimits(t *testing.T) {
 	t.Parallel()
@@ -54,7 +75,8 @@ func TestLimits(t *testing.T) {
 		require.NoError(t, err)
 	}
 	const why = "<q>the holder gave it up after 1s without progress</q>"
-	for _, want := range []string{why, "It gives the lock up after 1h0m0s without progress.", "Only the holder knows when it last advanced"} {
+	const limit = "It is configured to give up the lock after 1h0m0s without progress."
+	for _, want := range []string{why, limit, "only it knows when it last made progress"} {
 		await(t, s, "/lock?name=job", want)
 	}
 	await(t, s, "/history?of=job", why)

@@ -27,6 +27,9 @@ type locksPage struct {
 	Total, Contended    int // of all locks, shown or not
 	Unchecked           int // locks with waiters that may be stuck
 	FirstStuck          *lock
+	Longest             *lock // the lock with the longest wait, if any is known
+	Waiters             bool  // some lock has waiters, even if it is an election
+	Partial             bool  // the viewer may not read all locks
 	Matches             int   // the number of locks that pass the search and the filters
 	Unlisted            *lock // the lock that the search names, if it has found nothing
 }
@@ -62,7 +65,9 @@ func (c *Console) locksPage(v *viewer, s *snapshot, f *frame) error {
 		return v.Context().Err()
 	}
 	f.Template = "locks"
-	f.Page = newLocksPage(s, v.URL.Query())
+	p := newLocksPage(s, v.URL.Query())
+	p.Partial = !slices.Contains(v.prefixes, "")
+	f.Page = p
 	switch {
 	case s.outage:
 		f.Title = "Not live"
@@ -85,6 +90,10 @@ func newLocksPage(s *snapshot, query url.Values) *locksPage {
 		if l.Contended() {
 			p.Contended++
 		}
+		if l.Wait() != nil && (p.Longest == nil || longerWaitFirst(l, p.Longest) < 0) {
+			p.Longest = l
+		}
+		p.Waiters = p.Waiters || len(l.Waiters) > 0
 		kinds[l.Kind()]++
 		if l.Why != "" && p.FirstStuck == nil {
 			p.FirstStuck = l
@@ -101,7 +110,7 @@ func newLocksPage(s *snapshot, query url.Values) *locksPage {
 		{kindSemaphore, "Semaphores"},
 		{kindElection, "Elections"},
 		{kindPartition, "Partitions"},
-		{kindManual, "Held by hand"},
+		{kindManual, "Manual holds"},
 	} {
 		if n := kinds[kind.id]; n > 0 {
 			p.Kinds = append(p.Kinds, filter{Name: kind.name, Link: link("kind", kind.id), Count: n, Chosen: p.Kind == kind.id})
@@ -115,19 +124,6 @@ func newLocksPage(s *snapshot, query url.Values) *locksPage {
 
 // link returns the address of the list with one parameter.
 func link(key, value string) string { return Path + "?" + url.Values{key: {value}}.Encode() }
-
-// Others describes the locks that are not known to be stuck.
-func (p locksPage) Others(stuck int) string {
-	switch n := p.Total - stuck; {
-	case p.Unchecked > 0:
-		return thousands(p.Unchecked) + " with waiters could not be checked."
-	case n > 1:
-		return "The other " + thousands(n) + " are not."
-	case n == 1:
-		return "The other one is not."
-	}
-	return ""
-}
 
 // matches reports whether a text in lower case is part of the lock's name or of an owner's.
 func (l *lock) matches(text string) bool {
@@ -208,6 +204,9 @@ func (p *locksPage) addSection(title string, locks []*lock) {
 	}
 	s := section{Title: title, Count: len(locks)}
 	fold := len(locks) > maxRows && p.Query == ""
+	if !fold { // folding needs the order of the names
+		slices.SortStableFunc(locks, longerWaitFirst)
+	}
 	for prefix, below := range byPrefix(locks, p.Prefix) {
 		if fold && len(below) > maxUnfolded {
 			oldest := *slices.MinFunc(below, func(a, b *lock) int { return a.Holder().Since.Compare(b.Holder().Since) })

@@ -168,11 +168,11 @@ func (m member) Role() string {
 	case m.Down():
 		return "Down"
 	case !m.Up && m.Name == "":
-		return "Not started"
+		return "Not joined"
 	case !m.Up:
 		return "Unreachable"
 	case m.leaderless():
-		return "Has no leader"
+		return "No leader"
 	case m.Learner:
 		return "Learner"
 	case m.Leader:

@@ -52,6 +52,7 @@ func TestMembersWithHiddenAddresses(t *testing.T) {
 	if text := fmt.Sprint(found); !strings.Contains(text, "m2 cannot be reached from here") || strings.Contains(text, "replace") {
 		t.Errorf("got %s, want m2 out of reach, and no advice to replace it", text)
 	}
+	await(t, s, "/cluster", "Assume that losing one more would stop the cluster.")
 }
 
 // A member can be replaced only while there is a quorum.
@@ -74,6 +75,7 @@ func TestAdviceAboutMembers(t *testing.T) {
 		{true, []member{alone, alone, down}, "No quorum: the members have no leader", false},
 		{true, []member{leader, follower, down}, "This console cannot read the locks", false},
 		{true, []member{follower, {}, {}}, "This console cannot read the locks", false},
+		{true, []member{alone, {Up: true}, {Up: true}}, "This console cannot read the locks", false},
 		{true, []member{down, down, down}, "No member answers", false},
 	} {
 		list := problems(&snapshot{outage: c.outage, members: c.members})

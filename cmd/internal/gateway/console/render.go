@@ -198,19 +198,19 @@ func (w gzipResponse) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // writeError responds with a page that explains an error.
 func writeError(w http.ResponseWriter, err error) {
-	status, text := http.StatusServiceUnavailable, "The cluster has no quorum, or is unreachable."
+	status, text := http.StatusServiceUnavailable, "The cluster did not respond. It may have lost its quorum, or be unreachable from here."
 	switch {
 	case errors.Is(err, errMayNotBreak):
 		status, text = http.StatusForbidden, "Your roles do not allow you to break this lock."
 	case errors.Is(err, client.ErrUncertain):
-		text = "The cluster has not confirmed the break. Go back, and see who holds the lock now."
+		text = "The break may or may not have taken effect. Go back and check who holds the lock now."
 	case errors.Is(err, rpctypes.ErrPermissionDenied):
-		status, text = http.StatusForbidden, "Your roles do not give you access to this page: see fencelock auth grant."
+		status, text = http.StatusForbidden, "Your roles do not give you access to this page. Root can grant it with fencelock auth grant."
 	case auth.NeedsLogin(err):
-		status, text = http.StatusUnauthorized, "This cluster has users: log in as one of them."
+		status, text = http.StatusUnauthorized, "This cluster requires you to log in."
 		w.Header().Set("WWW-Authenticate", `Basic realm="fencelock"`)
 	case errors.Is(err, rpctypes.ErrNoSpace):
-		status, text = http.StatusInsufficientStorage, "The store is full: only holders can be broken. See the cluster page for what to do."
+		status, text = http.StatusInsufficientStorage, "The store is full, so only holders can be broken. The cluster page says what to do."
 	case errors.Is(err, errNoLock):
 		status, text = http.StatusNotFound, "Choose a lock from the list."
 	}

@@ -47,7 +47,7 @@ func TestUsersWithoutAQuorum(t *testing.T) {
 	b.click("#outage a")
 	b.says(".todo", "Start m1 and m2")
 	for _, page := range []struct{ name, path, selector, text string }{
-		{"locks", "/", "h1", "1 lock was held. Its present state is unknown."},
+		{"locks", "/", "h1", "1 lock was held. Its current state is unknown."},
 		{"lock", "/lock?name=orders/1", "h1", "was held"},
 		{"history", "/history", "#events", "payments:1"},
 		{"cluster", "/cluster", "h1", "No quorum: 1 of 3 members answers"},

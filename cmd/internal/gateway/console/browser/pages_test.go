@@ -152,7 +152,7 @@ func TestNoQuorum(t *testing.T) {
 	b.emulate(1280, "light")
 	warm := s.serve(true)
 	b.open(warm + "/console/lock?name=leaders/billing")
-	b.says(".reason", "1 other candidate stands by")
+	b.says(".reason", "1 other candidate is on standby")
 	b.lacks("hung", "waiting", "What you can do")
 	b.open(warm + "/console/lock?name=deploy/search")
 	b.says(".reason", "expires at")
@@ -163,7 +163,7 @@ func TestNoQuorum(t *testing.T) {
 	cold := s.serve(true)
 	for _, page := range []struct{ name, path, selector, text string }{
 		{"locks", "", ".locks", "3 of 5 permits"},
-		{"hold", "/lock?name=deploy/search", "h1", "was held by hand"},
+		{"hold", "/lock?name=deploy/search", "h1", "was held manually"},
 		{"semaphore", "/lock?name=search/import&kind=semaphore", ".reason", "3 of 5 permits were taken"},
 	} {
 		b.open(warm + "/console" + page.path)

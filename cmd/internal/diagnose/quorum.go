@@ -1,0 +1,34 @@
+package diagnose
+
+import "fmt"
+
+// Voters counts the voting members of a cluster.
+type Voters struct {
+	All       int
+	Available int // they respond, and are not known to lack a leader
+	Unknown   int // they cannot be reached from here, but are not known to be down
+}
+
+// Tolerance says how many more members a cluster that has a quorum can lose.
+func (v Voters) Tolerance() string {
+	if v.All == 1 {
+		return "There is only one voting member. Losing it would stop the cluster."
+	}
+	quorum := v.All/2 + 1
+	verb := "are"
+	if v.Available == 1 {
+		verb = "is"
+	}
+	counts := fmt.Sprintf("%d of %d voting members %s available, and a quorum needs %d.", v.Available, v.All, verb, quorum)
+	switch spare := v.Available - quorum; {
+	case v.Available == v.All && spare > 0:
+		return fmt.Sprintf("%s The cluster can tolerate losing %d.", counts, spare)
+	case v.Available == v.All:
+		return counts + " Losing either would stop the cluster."
+	case spare > 0:
+		return fmt.Sprintf("%s The cluster can tolerate losing %d more.", counts, spare)
+	case spare < 0 || v.Unknown > 0:
+		return counts + " Assume that losing one more would stop the cluster."
+	}
+	return counts + " Losing one more would stop the cluster."
+}
