@@ -49,8 +49,8 @@ func TestGarbageInTheStore(t *testing.T) {
 	s := newConsole(t, client.Config{Endpoints: cluster.Endpoints()})
 	for path, want := range map[string]string{
 		"":                                   "0 of 0 permits",
-		"/lock?kind=semaphore&name=negative": "It has no permits",
-		"/lock?kind=semaphore&name=large":    "It has no permits",
+		"/lock?kind=semaphore&name=negative": "It has no valid limit",
+		"/lock?kind=semaphore&name=large":    "It has no valid limit",
 		"/lock?name=old":                     "is held",
 		"/lock?name=huge":                    "no fence value",
 		"/lock?name=job":                     `\x1b&lt;b&gt;xxx`,
@@ -64,7 +64,7 @@ func TestGarbageInTheStore(t *testing.T) {
 
 	_, err := etcd.Delete(t.Context(), "fencelock/lock/long/", clientv3.WithPrefix())
 	require.NoError(t, err)
-	await(t, s, "/lock?name=long", "Nobody holds it, or waits for it")
+	await(t, s, "/lock?name=long", "Nobody holds it or is waiting for it")
 }
 
 // A browser ends a line of a stream at a carriage return, too, and would drop the rest of the page.

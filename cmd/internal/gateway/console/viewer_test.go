@@ -123,7 +123,7 @@ func TestReadOnlyViewer(t *testing.T) {
 			r.SetBasicAuth(user, "secret")
 			s.ServeHTTP(w, r)
 			says := func(text string) bool { return strings.Contains(w.Body.String(), text) }
-			return says("Holding") && says("break=") == want && says("ask someone who may break locks") != want
+			return says("Holding") && says("break=") == want && says("ask someone who can break locks") != want
 		})
 	}
 }
