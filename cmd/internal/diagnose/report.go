@@ -61,7 +61,8 @@ func (f *Fence) Describe() string {
 
 // OtherFences is the caveat that belongs with everything that is said about a fence after a break.
 const OtherFences = "Fences in databases, Redis, files and services are not visible from here. " +
-	"Each one accepts a previous holder's writes until a newer holder has used it. A resource without a fence always accepts them."
+	"Each one accepts writes from a previous holder until a newer holder has used it. " +
+	"A resource without a fence always accepts them."
 
 // The states of a fence.
 const (

@@ -55,7 +55,8 @@ func (c Claim) DescribeSession() string {
 		return fmt.Sprintf("%s has not renewed its session for about %.0f s. Its process may be paused, dead or disconnected. "+
 			"Unless it renews, its claim expires in about %d s.", c.Who(), c.Overdue().Seconds(), c.Left)
 	}
-	return fmt.Sprintf("The session of %s was last extended about %d s ago, and expires in %d s unless it is renewed. "+
-		"No renewal is overdue, but a hung process can keep renewing, and a crash takes up to %d s to show here.",
+	return fmt.Sprintf("The session of %s was last extended about %d s ago, by a renewal or a leader election. "+
+		"It expires in %d s unless it is renewed. "+
+		"No renewal is overdue, but a hung process can keep renewing, and a crash can take about %d s to show here.",
 		c.Who(), c.TTL-c.Left, c.Left, c.TTL/3+2) // see [keys.ClaimValue.Overdue]
 }
