@@ -53,7 +53,7 @@ func (c Claim) DescribeSession() string {
 		return "The session of " + c.Who() + " could not be checked, so it is not known whether it is being renewed."
 	case c.Overdue() > 0:
 		return fmt.Sprintf("%s has not renewed its session for about %.0f s. Its process may be paused, dead or disconnected. "+
-			"Unless it renews, its claim expires in about %d s.", c.Who(), c.Overdue().Seconds(), c.Left)
+			"Unless renewed, its claim expires in %d s.", c.Who(), c.Overdue().Seconds(), c.Left)
 	}
 	return fmt.Sprintf("The session of %s was last extended about %d s ago, by a renewal or a leader election. "+
 		"It expires in %d s unless it is renewed. "+
