@@ -86,7 +86,7 @@ func TestHistoryOfAnIncident(t *testing.T) {
 	awaitHistory(t, newcomer, `^Holders of shop/billing at .*\n\n.*\n`+token+` +worker-1 +20.*\n$`, "shop/billing", "--at", hanging)
 
 	var kinds []string
-	for line := range strings.Lines(awaitHistory(t, newcomer, `^(.*"revision".*\n){4}$`, "--since", "1h", "-o", "json")) {
+	for line := range strings.Lines(awaitHistory(t, newcomer, `^(.*"revision".*\n){4}$`, "shop/", "--since", "1h", "-o", "json")) {
 		var e history.Event
 		require.NoError(t, json.Unmarshal([]byte(line), &e))
 		kinds = append(kinds, strings.TrimSpace(string(e.Kind)+" "+e.User))
