@@ -19,10 +19,13 @@ CHECKS := ./test/rules ./test/protocol
 # Packages that need more than Go and databases.
 SUITES := ./test/clients ./test/deploy ./test/interop ./test/monitoring ./test/chaos/...
 
+# The upgrade from the last release, which builds two versions and needs the Git history.
+UPGRADE := ./test/upgrade
+
 # The packages of "make test". The slowest start first.
 SLOW := ./client ./cmd/fencelock ./cmd/internal/cli/locks ./cmd/internal/cli/admin ./fencing/sqlfence ./cmd/internal/supervisor \
 	./cluster ./cmd/internal/gateway ./test/security ./internal/kvstore ./client/recipe ./fencing/redisfence
-PACKAGES = $(SLOW) $$(go list -e ./... | grep -vxFf <(go list -e $(CHECKS) $(SUITES) ./test/sim))
+PACKAGES = $(SLOW) $$(go list -e ./... | grep -vxFf <(go list -e $(CHECKS) $(SUITES) $(UPGRADE) ./test/sim))
 
 # Packages in which goroutines share data. The race detector needs a C compiler.
 CONCURRENT := ./client/... ./cluster/... ./fencing/... ./internal/...
@@ -85,10 +88,10 @@ test-all: ## the simulator, Python, JavaScript, containers, a browser, the examp
 	wait $$! || status=1; \
 	exit $$status
 
-test-release: ## before a release: chaos, restores, etcd 3.5, etcd's own checker, S3 servers, Kubernetes, the benchmarks' tests
+test-release: ## before a release: chaos, restores, an upgrade, etcd 3.5, etcd's own checker, S3 servers, Kubernetes, the benchmarks' tests
 	@test/setup.sh --release "make test-release takes about an hour the first time"
 	@status=0; set -x; \
-	$(TEST) $(TESTFLAGS) -p 1 ./test/chaos/... ./test/interop ./test/deploy || status=1; \
+	$(TEST) $(TESTFLAGS) -p 1 ./test/chaos/... ./test/interop ./test/deploy $(UPGRADE) || status=1; \
 	$(TEST) $(TESTFLAGS) ./test/protocol -full || status=1; \
 	$(TEST) $(TESTFLAGS) ./cluster -run TestEveryFileDamaged -full || status=1; \
 	for module in $(RELEASE_MODULES); do \
