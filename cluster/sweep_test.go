@@ -19,13 +19,15 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// storedKeys returns all keys of the store, sorted.
+// storedKeys returns all keys of the store, sorted, except the one for administrative actions.
 func storedKeys(t *testing.T, etcd *clientv3.Client) (all []string) {
 	t.Helper()
 	resp, err := etcd.Get(t.Context(), "", clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	require.NoError(t, err)
 	for _, kv := range resp.Kvs {
-		all = append(all, string(kv.Key))
+		if string(kv.Key) != keys.AuditKey {
+			all = append(all, string(kv.Key))
+		}
 	}
 	return all
 }

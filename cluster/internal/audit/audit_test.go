@@ -101,7 +101,9 @@ func (s *secured) actions(c *client.Client, q history.Query) (lines []string) {
 // wantLast waits until the recorded actions end with these.
 func (s *secured) wantLast(c *client.Client, want ...string) {
 	s.t.Helper()
-	for began := time.Now(); ; time.Sleep(20 * time.Millisecond) {
+	ticker := time.NewTicker(20 * time.Millisecond)
+	defer ticker.Stop()
+	for began := time.Now(); ; <-ticker.C {
 		got := s.actions(c, history.Query{})
 		if slices.Equal(got[max(len(got)-len(want), 0):], want) {
 			return

@@ -94,6 +94,8 @@ func TestHistoryOfAnIncident(t *testing.T) {
 	if got, want := strings.Join(kinds, ", "), "acquired, broken alice, acquired, refused"; got != want {
 		t.Errorf("got the JSON lines %q, want %q", got, want)
 	}
+	awaitHistory(t, newcomer, `(?s)root +turned authentication off\n.*removed the member .*added a learner .*promoted the member`,
+		"--event", "admin")
 }
 
 // Thousands of newer events push a break beyond the limit. The output says so, and --event finds the break.
