@@ -169,7 +169,10 @@ func TestNoQuorum(t *testing.T) {
 		b.open(warm + "/console" + page.path)
 		b.says("#outage", fault+" This is the last known state, from ")
 		b.says(page.selector, page.text)
-		b.lacks("expires at", "until ", "Until ", "Break…", "is stuck")
+		b.lacks("expires at", "expires in", "What you can do", "Break…", "is stuck")
+		if do(b, chromedp.Evaluate[bool](`/until \d/i.test(document.body.innerText)`)) {
+			t.Errorf("%s says until when a lock is held, want no time of expiry", page.name)
+		}
 		b.checkLayout(page.name, 1280)
 		b.screenshot("no-quorum-warm-" + page.name)
 
