@@ -8,13 +8,17 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 const (
 	holdTTL = 45 * time.Second
 
-	// renewAfter is long enough for the leader to write three checkpoints of a hold, each lower than the last.
-	renewAfter = 20 * time.Second
+	// renewAt is the time left at which holds are renewed. By then, the leader has written three checkpoints, each lower than the last.
+	renewAt = 25 * time.Second
 )
 
 // hold is a lock from "fencelock acquire", and a rival who waits for it.
@@ -43,7 +47,7 @@ func checkRenewedHolds(t *testing.T, c *cluster, previous, current *build) {
 	}
 	term := c.moveLeader(t, first)
 
-	ctx, cancel := context.WithTimeout(t.Context(), renewAfter+holdTTL+timeout)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*holdTTL+timeout)
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer cancel()
@@ -84,7 +88,14 @@ func checkRenewedHolds(t *testing.T, c *cluster, previous, current *build) {
 			})
 		}
 	}
-	time.Sleep(time.Until(began.Add(renewAfter))) // the holds have to run down in real time
+	claims, err := c.etcd.Get(ctx, "fencelock/lock/renewed/before-old/@/", clientv3.WithFirstCreate()...)
+	if err != nil || len(claims.Kvs) == 0 {
+		t.Fatalf("got %v, %v; want the claim of a hold", claims, err)
+	}
+	require.Eventually(t, timeout, 200*time.Millisecond, "the holds have run down", func() bool {
+		lease, err := c.etcd.TimeToLive(ctx, clientv3.LeaseID(claims.Kvs[0].Lease))
+		return err == nil && time.Duration(lease.TTL)*time.Second < renewAt
+	})
 
 	startRenewals("before")
 	renewing.Wait()

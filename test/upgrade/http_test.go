@@ -35,16 +35,17 @@ type httpLoad struct {
 
 func startHTTPLoad(t *testing.T, c *cluster) *httpLoad {
 	l := &httpLoad{cluster: c}
+	pace := time.Tick(20 * time.Millisecond) // leaves processor time for the other clients
 	for range 3 {
 		l.workers.Go(func() {
 			for !l.stopping.Load() {
+				<-pace
 				if err := l.increment(t.Context()); err != nil {
 					if t.Context().Err() == nil {
 						t.Errorf("over HTTP: %v", err)
 					}
 					l.stopping.Store(true)
 				}
-				time.Sleep(20 * time.Millisecond) // leaves processor time for the other clients
 			}
 		})
 	}
