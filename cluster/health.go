@@ -27,7 +27,7 @@ func (m *Member) startMonitor() error {
 	m.stats = monitor.NewCounter(m.count)
 	m.breaks = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "fencelock_breaks_total",
-		Help: "Locks broken through this member, including by holders that hit a limit. Sum across members. " +
+		Help: "Locks broken through this member, including by holders that exceeded a time limit. Sum across members. " +
 			"Breaks in a full store are not counted.",
 	})
 	m.expiry = monitor.NewExpiry(m.certFiles(), m.log)

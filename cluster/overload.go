@@ -55,7 +55,7 @@ type shedder struct {
 func newShedder(compactionBehind func() bool) *shedder {
 	return &shedder{compactionBehind: compactionBehind, refused: prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "fencelock_overload_refusals_total",
-		Help: "Requests for new sessions and locks that this member has rejected because it was overloaded.",
+		Help: "Requests for new sessions and locks that this member has refused because it was overloaded.",
 	})}
 }
 

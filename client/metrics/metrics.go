@@ -38,7 +38,7 @@ func seconds() []float64 {
 }
 
 const lossesHelp = "Locks that were lost before being released, by cause: deadline (no renewal in time), lease (ended by the cluster), " +
-	"claim (broken), or overdue (given up at a limit on silence or duration)."
+	"claim (broken), or overdue (the holder exceeded a time limit)."
 
 // New returns a Collector. The caller has to register it.
 func New() *Collector {

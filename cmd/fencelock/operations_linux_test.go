@@ -37,7 +37,7 @@ func runPlainCluster(t *testing.T, page *docpage.Page) {
 	s.shell("a", starting[1], "leader")
 	s.shell("a", page.Blocks(t, "Health", 1)[0], "ready", "alive", "fencelock_locks_held")
 
-	once := page.Blocks(t, "Jobs that run once", 2)
+	once := page.Blocks(t, "Run a scheduled job", 2)
 	s.shell("a", once[0], "backed up")
 	s.shell("a", once[1], "succeeded")
 	s.shell("b", once[0], "backed up")

@@ -10,7 +10,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Prometheus cannot scrape member {{ $labels.instance }}"
-          description: "Run 'fencelock status', and check the member's log. The cluster needs a majority of its members, so another failure may stop it."
+          description: "Run 'fencelock status', and check the member's log. Another failure could cost the cluster its quorum (a majority of the members)."
           runbook: "docs/operations.md#a-member-is-down"
       - alert: FencelockNoLeader
         expr: etcd_server_has_leader{job="fencelock"} == 0
@@ -18,15 +18,15 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Member {{ $labels.instance }} has no leader"
-          description: "Either the member is cut off from the others, or the cluster has lost its majority. No locks can be acquired through this member."
-          runbook: "docs/operations.md#the-cluster-has-no-majority"
+          description: "Either the member is cut off from the others, or the cluster has lost its quorum. No locks can be acquired through this member."
+          runbook: "docs/operations.md#the-cluster-has-no-quorum"
       - alert: FencelockNotReady
         expr: fencelock_ready == 0
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "Member {{ $labels.instance }} is not ready"
-          description: "The response of its /readyz endpoint gives the reason."
+          description: "Query the member's /readyz endpoint to see why."
           runbook: "docs/operations.md#health-metrics-logs"
       - alert: FencelockStoreFull
         expr: fencelock_alarm{type="NOSPACE"} == 1
@@ -47,14 +47,14 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Member {{ $labels.instance }} uses more than 80 % of its quota"
-          description: "Run 'fencelock store usage' to see what fills the store. Purge what you no longer need, or raise --quota on every member."
+          summary: "Member {{ $labels.instance }} is using more than 80% of its quota"
+          description: "Run 'fencelock store usage' to see what is using the space. Purge what you no longer need, or raise --quota on every member."
           runbook: "docs/operations.md#when-the-store-is-full"
       - alert: FencelockManyElections
         expr: increase(etcd_server_leader_changes_seen_total{job="fencelock"}[15m]) > 5
         labels: {severity: warning}
         annotations:
-          summary: "The leader changes frequently"
+          summary: "The leader is changing frequently"
           description: "Each election interrupts service briefly. The usual causes are a slow disk, a slow network, or an --election timeout that is too short."
           runbook: "docs/operations.md#sizing-disks-clocks-ttls"
       - alert: FencelockSlowDisk
@@ -62,7 +62,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of member {{ $labels.instance }} takes more than 0.1 s to sync"
+          summary: "Disk syncs on member {{ $labels.instance }} are taking more than 0.1 s"
           description: "Acquiring or releasing a lock requires a disk sync on a majority of the members, so a slow disk can delay every client."
           runbook: "docs/operations.md#sizing-disks-clocks-ttls"
       - alert: FencelockMemberBehind
@@ -78,8 +78,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Member {{ $labels.instance }} is rejecting new locks"
-          description: "Its writes are queuing for too long. It still serves current holders. Reduce the load, or give the members more CPU or faster disks."
+          summary: "Member {{ $labels.instance }} is refusing new locks"
+          description: "Writes are queuing for too long on this member, although it is still serving current holders. Reduce the load, or give the members more CPU or faster disks."
           runbook: "docs/metrics.md#overload"
       - alert: FencelockLocksStuck
         expr: max by (job, cluster) (fencelock_locks_stuck) > 0
@@ -87,7 +87,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Clients are waiting for a lock that is stuck"
-          description: "Either its holder has stopped renewing, or there is a deadlock. Run 'fencelock locks' to find the lock, and 'fencelock inspect' to see why."
+          description: "The holder has stopped renewing or has no lease, or there is a deadlock. Run 'fencelock locks' to find the lock, and 'fencelock inspect' to see why."
           runbook: "docs/operations.md#a-holder-hangs"
       # A hung holder that keeps renewing looks the same as a busy one. Set the threshold, in seconds, above
       # your longest normal wait, including the time that replicas wait for a scheduled job to finish.
@@ -99,7 +99,7 @@ groups:
           summary: "A client has waited for a lock for {{ $value | humanizeDuration }}"
           description: "The holder may be hung, even if it is still renewing. Run 'fencelock locks' to see which locks have waiters, and who holds them."
           runbook: "docs/operations.md#a-holder-hangs"
-      # The backups in deploy/ run hourly, so this fires half an hour after the first one that is missed. If the job has
+      # The backups in deploy/ run hourly, so this fires half an hour after the first missed backup. If the job has
       # never succeeded, the age counts from its first start.
       - alert: FencelockBackupFailing
         expr: min by (job, cluster) (fencelock_job_success_age_seconds{name="fencelock/backup"}) > 90 * 60
@@ -118,7 +118,7 @@ groups:
           summary: "No backup job is reporting to this cluster"
           description: "The cluster's metrics show no job named fencelock/backup. Set up scheduled backups, or find out why the job has never started."
           runbook: "docs/operations.md#if-a-backup-alert-fires"
-      # The threshold, in seconds, suits jobs that run at least daily. For others, copy the rule, and select them
+      # The threshold, in seconds, suits jobs that run at least daily. For other jobs, copy the rule and select them
       # with {name=~"weekly/.*"} in the copy and {name!~"weekly/.*"} here.
       - alert: FencelockJobNotSucceeding
         expr: min by (job, cluster, name) (fencelock_job_success_age_seconds{name!="fencelock/backup"}) > 26 * 3600
@@ -126,13 +126,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The scheduled job {{ $labels.name }} has not succeeded for {{ $value | humanizeDuration }}"
-          description: "Run 'fencelock jobs' to see its last run, and 'fencelock history' for earlier runs. If the job is retired, delete its record @run."
-          runbook: "docs/operations.md#jobs-that-run-once-for-all-hosts"
+          description: "Run 'fencelock jobs' to see its last run, and 'fencelock history' for earlier runs. If the job is retired, delete its @run record."
+          runbook: "docs/operations.md#run-a-scheduled-job-on-only-one-host"
       - alert: FencelockLockBroken
         expr: sum by (job, cluster) (increase(fencelock_breaks_total[15m])) > 0
         labels: {severity: info}
         annotations:
-          summary: "Somebody has broken a lock, or its holder has given it up at a limit"
+          summary: "A lock was broken, or its holder exceeded a time limit and gave it up"
           description: "Run 'fencelock history --event broken' to see which lock was broken, by whom and why. Make sure that the former holder has stopped."
           runbook: "docs/operations.md#a-holder-hangs"
       - alert: FencelockHistoryStalled
@@ -149,15 +149,15 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "A client has held or waited for a lock for more than a week"
-          description: "Run 'fencelock locks' to see who it is. A claim without a lease never expires."
+          description: "Run 'fencelock locks' to see who it is. If the holder or waiter has no lease, it will never expire."
           runbook: "docs/operations.md#a-holder-hangs"
       - alert: FencelockStatsOld
         expr: fencelock_stats_age_seconds > 300
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Member {{ $labels.instance }} has not counted its locks for 5 minutes"
-          description: "Its fencelock_* metrics are out of date. Its log may show why if you set --log-level debug."
+          summary: "Member {{ $labels.instance }} has not updated its lock statistics for 5 minutes"
+          description: "Its fencelock_* metrics are out of date. To find out why, restart the member with --log-level debug and check its log."
           runbook: "docs/operations.md#health-metrics-logs"
       - alert: FencelockOtherJob
         expr: fencelock_ready{job!="fencelock"}
@@ -172,21 +172,21 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A certificate of member {{ $labels.instance }} expires within 30 days, or has expired"
-          description: "Replace {{ $labels.file }} ({{ $labels.use }}). New connections fail after it expires."
+          summary: "A certificate on member {{ $labels.instance }} expires within 30 days, or has expired"
+          description: "Replace {{ $labels.file }} ({{ $labels.use }}). New connections will fail after the certificate expires."
           runbook: "docs/operations.md#renew-certificates"
       - alert: FencelockLocksLost
         expr: sum by (job) (increase(fencelock_client_losses_total{cause!="claim"}[15m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "Clients of the job {{ $labels.job }} lost locks while they held them"
-          description: "They were paused, overloaded or cut off for longer than their TTL, or their work exceeded a time limit. Work that is not behind a fence may have overlapped with the next holder's."
+          summary: "Clients in the Prometheus job {{ $labels.job }} have lost locks"
+          description: "The clients were paused, overloaded or cut off for longer than their TTL, or their work exceeded a time limit. Any work that is not protected by a fence may have overlapped with the next holder's work."
           runbook: "docs/operations.md#sizing-disks-clocks-ttls"
       - alert: FencelockClientsUnserved
         expr: sum by (job) (rate(fencelock_client_acquisitions_total{outcome="unavailable"}[5m])) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Clients of the job {{ $labels.job }} cannot acquire locks because they cannot reach a majority of the members"
+          summary: "Clients in the Prometheus job {{ $labels.job }} cannot acquire locks because they cannot reach a quorum"
           description: "If the members are healthy, check the network and the clients' endpoints."
-          runbook: "docs/operations.md#the-cluster-has-no-majority"
+          runbook: "docs/operations.md#the-cluster-has-no-quorum"

@@ -17,7 +17,7 @@ tests:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
               summary: "Prometheus cannot scrape member a:2381"
-              description: "Run 'fencelock status', and check the member's log. The cluster needs a majority of its members, so another failure may stop it."
+              description: "Run 'fencelock status', and check the member's log. Another failure could cost the cluster its quorum (a majority of the members)."
               runbook: "docs/operations.md#a-member-is-down"
   - name: FencelockNoLeader
     interval: 1m
@@ -32,8 +32,8 @@ tests:
           - exp_labels: {severity: "critical", job: "fencelock", instance: "a:2381"}
             exp_annotations:
               summary: "Member a:2381 has no leader"
-              description: "Either the member is cut off from the others, or the cluster has lost its majority. No locks can be acquired through this member."
-              runbook: "docs/operations.md#the-cluster-has-no-majority"
+              description: "Either the member is cut off from the others, or the cluster has lost its quorum. No locks can be acquired through this member."
+              runbook: "docs/operations.md#the-cluster-has-no-quorum"
   - name: FencelockNotReady
     interval: 1m
     input_series:
@@ -47,7 +47,7 @@ tests:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
               summary: "Member a:2381 is not ready"
-              description: "The response of its /readyz endpoint gives the reason."
+              description: "Query the member's /readyz endpoint to see why."
               runbook: "docs/operations.md#health-metrics-logs"
   - name: FencelockStoreFull
     interval: 1m
@@ -93,8 +93,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
-              summary: "Member a:2381 uses more than 80 % of its quota"
-              description: "Run 'fencelock store usage' to see what fills the store. Purge what you no longer need, or raise --quota on every member."
+              summary: "Member a:2381 is using more than 80% of its quota"
+              description: "Run 'fencelock store usage' to see what is using the space. Purge what you no longer need, or raise --quota on every member."
               runbook: "docs/operations.md#when-the-store-is-full"
   - name: FencelockManyElections
     interval: 1m
@@ -108,7 +108,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
-              summary: "The leader changes frequently"
+              summary: "The leader is changing frequently"
               description: "Each election interrupts service briefly. The usual causes are a slow disk, a slow network, or an --election timeout that is too short."
               runbook: "docs/operations.md#sizing-disks-clocks-ttls"
   - name: FencelockSlowDisk
@@ -127,7 +127,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
-              summary: "The disk of member a:2381 takes more than 0.1 s to sync"
+              summary: "Disk syncs on member a:2381 are taking more than 0.1 s"
               description: "Acquiring or releasing a lock requires a disk sync on a majority of the members, so a slow disk can delay every client."
               runbook: "docs/operations.md#sizing-disks-clocks-ttls"
   - name: FencelockMemberBehind
@@ -158,8 +158,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
-              summary: "Member a:2381 is rejecting new locks"
-              description: "Its writes are queuing for too long. It still serves current holders. Reduce the load, or give the members more CPU or faster disks."
+              summary: "Member a:2381 is refusing new locks"
+              description: "Writes are queuing for too long on this member, although it is still serving current holders. Reduce the load, or give the members more CPU or faster disks."
               runbook: "docs/metrics.md#overload"
   - name: FencelockOldClaim
     interval: 1m
@@ -173,7 +173,7 @@ tests:
           - exp_labels: {severity: "info", job: "fencelock", instance: "a:2381"}
             exp_annotations:
               summary: "A client has held or waited for a lock for more than a week"
-              description: "Run 'fencelock locks' to see who it is. A claim without a lease never expires."
+              description: "Run 'fencelock locks' to see who it is. If the holder or waiter has no lease, it will never expire."
               runbook: "docs/operations.md#a-holder-hangs"
   - name: FencelockStatsOld
     interval: 1m
@@ -186,8 +186,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
-              summary: "Member a:2381 has not counted its locks for 5 minutes"
-              description: "Its fencelock_* metrics are out of date. Its log may show why if you set --log-level debug."
+              summary: "Member a:2381 has not updated its lock statistics for 5 minutes"
+              description: "Its fencelock_* metrics are out of date. To find out why, restart the member with --log-level debug and check its log."
               runbook: "docs/operations.md#health-metrics-logs"
   - name: FencelockOtherJob
     interval: 1m
@@ -216,8 +216,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381", use: "peer", file: "/tls/tls.crt"}
             exp_annotations:
-              summary: "A certificate of member a:2381 expires within 30 days, or has expired"
-              description: "Replace /tls/tls.crt (peer). New connections fail after it expires."
+              summary: "A certificate on member a:2381 expires within 30 days, or has expired"
+              description: "Replace /tls/tls.crt (peer). New connections will fail after the certificate expires."
               runbook: "docs/operations.md#renew-certificates"
   - name: FencelockLocksStuck
     interval: 1m
@@ -232,7 +232,7 @@ tests:
           - exp_labels: {severity: "warning", job: "fencelock"}
             exp_annotations:
               summary: "Clients are waiting for a lock that is stuck"
-              description: "Either its holder has stopped renewing, or there is a deadlock. Run 'fencelock locks' to find the lock, and 'fencelock inspect' to see why."
+              description: "The holder has stopped renewing or has no lease, or there is a deadlock. Run 'fencelock locks' to find the lock, and 'fencelock inspect' to see why."
               runbook: "docs/operations.md#a-holder-hangs"
       - {alertname: FencelockLocksStuck, eval_time: 25m, exp_alerts: []}
   - name: FencelockLongWait
@@ -265,8 +265,8 @@ tests:
           - exp_labels: {severity: "warning", job: "fencelock", name: "backup"}
             exp_annotations:
               summary: "The scheduled job backup has not succeeded for 1d 2h 10m 0s"
-              description: "Run 'fencelock jobs' to see its last run, and 'fencelock history' for earlier runs. If the job is retired, delete its record @run."
-              runbook: "docs/operations.md#jobs-that-run-once-for-all-hosts"
+              description: "Run 'fencelock jobs' to see its last run, and 'fencelock history' for earlier runs. If the job is retired, delete its @run record."
+              runbook: "docs/operations.md#run-a-scheduled-job-on-only-one-host"
       - {alertname: FencelockJobNotSucceeding, eval_time: 25m, exp_alerts: []}
   - name: FencelockLockBroken
     interval: 1m
@@ -280,7 +280,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "info", job: "fencelock"}
             exp_annotations:
-              summary: "Somebody has broken a lock, or its holder has given it up at a limit"
+              summary: "A lock was broken, or its holder exceeded a time limit and gave it up"
               description: "Run 'fencelock history --event broken' to see which lock was broken, by whom and why. Make sure that the former holder has stopped."
               runbook: "docs/operations.md#a-holder-hangs"
       - {alertname: FencelockLockBroken, eval_time: 30m, exp_alerts: []}
@@ -311,8 +311,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "warning", job: "billing"}
             exp_annotations:
-              summary: "Clients of the job billing lost locks while they held them"
-              description: "They were paused, overloaded or cut off for longer than their TTL, or their work exceeded a time limit. Work that is not behind a fence may have overlapped with the next holder's."
+              summary: "Clients in the Prometheus job billing have lost locks"
+              description: "The clients were paused, overloaded or cut off for longer than their TTL, or their work exceeded a time limit. Any work that is not protected by a fence may have overlapped with the next holder's work."
               runbook: "docs/operations.md#sizing-disks-clocks-ttls"
       - {alertname: FencelockLocksLost, eval_time: 30m, exp_alerts: []}
   - name: FencelockClientsUnserved
@@ -327,9 +327,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "critical", job: "billing"}
             exp_annotations:
-              summary: "Clients of the job billing cannot acquire locks because they cannot reach a majority of the members"
+              summary: "Clients in the Prometheus job billing cannot acquire locks because they cannot reach a quorum"
               description: "If the members are healthy, check the network and the clients' endpoints."
-              runbook: "docs/operations.md#the-cluster-has-no-majority"
+              runbook: "docs/operations.md#the-cluster-has-no-quorum"
   - name: FencelockBackupFailing
     interval: 1m
     input_series:
