@@ -55,7 +55,7 @@ func report(ctx context.Context, c *client.Client, build func(context.Context) e
 
 func lead(ctx context.Context, c *client.Client, schedule func(context.Context) error) error {
 	return recipe.Lead(ctx, c, recipe.Election{Name: "jobs/scheduler"}, func(ctx context.Context, _ *client.Lock) error {
-		return schedule(ctx) // runs until ctx ends, which it does with the leadership
+		return schedule(ctx) // runs until ctx is canceled, which happens when leadership is lost
 	})
 }
 

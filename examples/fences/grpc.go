@@ -15,7 +15,7 @@ import (
 )
 
 func overGRPC(ctx context.Context, locks *client.Client, listener net.Listener) error {
-	guard := func(_ context.Context, _ string, req any) string { // names the lock of a call
+	guard := func(_ context.Context, _ string, req any) string { // returns the lock name for a call
 		return req.(*healthpb.HealthCheckRequest).GetService() // stands in for your request
 	}
 	fence := memfence.New(memfence.Config{Verify: locks.Check})

@@ -23,7 +23,7 @@ func chargeFees(ctx context.Context, c *client.Client, fence *sqlfence.Fence, db
 				return err // Lead logs it, and campaigns again
 			}
 			select {
-			case <-ctx.Done(): // the leadership is lost, or this process stops
+			case <-ctx.Done(): // leadership was lost, or this process is shutting down
 				return ctx.Err()
 			case <-time.After(10 * time.Second):
 			}

@@ -26,7 +26,7 @@ func inObjectStore(ctx context.Context, locks *client.Client, bucket s3fence.Sto
 		if err != nil {
 			return err
 		}
-		dump := fmt.Sprintf("db/%v.dump", seq.Token) // upload it here: no other holder has this name
+		dump := fmt.Sprintf("db/%v.dump", seq.Token) // upload to this key, which no other holder uses
 		return latest.Write(ctx, seq, []byte(dump))
 	}
 	return overtaken(ctx, locks, "backups/db", backUp) // a *fencing.StaleError

@@ -24,7 +24,7 @@ func payInterest(ctx context.Context, c *client.Client, fence *sqlfence.Fence, d
 				return err
 			}
 			select {
-			case <-ctx.Done(): // the partition moves, or this worker stops
+			case <-ctx.Done(): // the partition is moving, or this worker is shutting down
 				return nil
 			case <-time.After(10 * time.Second):
 			}

@@ -23,7 +23,7 @@ func inRedis(ctx context.Context, locks *client.Client, eval redisfence.Eval) er
 		return err
 	}
 	setBalance := func(ctx context.Context) error {
-		handle, err := fence.Open(ctx, "accounts/42") // one for as long as the work takes
+		handle, err := fence.Open(ctx, "accounts/42") // use the same handle for all of the work
 		if err != nil {
 			return err
 		}

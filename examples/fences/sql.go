@@ -29,7 +29,7 @@ func chargeFee(ctx context.Context, c *client.Client, fence *sqlfence.Fence, db 
 
 		balance -= askForFee(balance) // a slow call, during which the lock can be lost
 
-		return fence.Do(ctx, db, "accounts/42", func(tx *sql.Tx) error { // fails if a newer holder has been here
+		return fence.Do(ctx, db, "accounts/42", func(tx *sql.Tx) error { // fails if a newer holder has used the fence
 			_, err := tx.ExecContext(ctx, "UPDATE accounts SET balance = $1 WHERE id = 42", balance)
 			return err
 		})

@@ -21,7 +21,7 @@ func main() {
 	defer c.Close()
 	err = c.Do(context.Background(), "hello", func(ctx context.Context, l *client.Lock) error {
 		fmt.Println("I have the lock, with token", l.Token())
-		return nil // work here, with ctx: it ends if the lock is lost
+		return nil // do your work here; ctx is canceled if the lock is lost
 	})
 	if err != nil {
 		log.Fatal(err)

@@ -30,7 +30,7 @@ func TestHTTPGuide(t *testing.T) {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o700))
 	}
 	write(".curlrc", "retry = 6\n") // a stalled member answers 503
-	address, _, _ := strings.Cut(block("Take a lock"), "\n")
+	address, _, _ := strings.Cut(block("Acquire a lock"), "\n")
 	prelude := fmt.Sprintf("%s\ndate() { command date -d @%d \"$@\"; }\n", address, time.Now().Unix()) // or the hour could end
 
 	// run runs commands, which must all succeed, and print each of the texts in want.
@@ -57,7 +57,7 @@ func TestHTTPGuide(t *testing.T) {
 		echo "balance $(curl -fsS -H "$T" "$F/kv/accounts/42?key=balance")."
 		curl -fsS -H "$T" -X DELETE "$F/locks/accounts/42"`
 
-	run(block("Take a lock")+readBalance, `"sequencer":"accounts/42#`, `"status":409`, "balance 100.")
+	run(block("Acquire a lock")+readBalance, `"sequencer":"accounts/42#`, `"status":409`, "balance 100.")
 	run(block("Retry safely")+readBalance, `"sequencer":"accounts/42#`, "balance 100.")
 	run(block("Writing behind the fence")+`echo "$R" | grep -E ': [0-9]+$'`+readBalance, "balance 110.")
 

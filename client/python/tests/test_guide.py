@@ -435,7 +435,7 @@ def test_other_services(client, other, account):
 
 def test_records(client, name, capsys):
     readme = BLOCK.search((rig.PACKAGE / "README.md").read_text()).group(1)
-    for program in source("Take a lock"), readme:
+    for program in source("Acquire a lock"), readme:
         exec(program.replace("accounts/42", name), {})
     with client.lock(name) as lock:
         assert lock.get("balance") == b"20"

@@ -42,7 +42,7 @@ func withEtcd(ctx context.Context, s *concurrency.Session, work func(context.Con
 
 func withFencelock(ctx context.Context, c *client.Client, work func(context.Context) error) error {
 	return c.Do(ctx, "accounts/42", func(ctx context.Context, _ *client.Lock) error {
-		return work(ctx) // ctx carries the token to a fence, and ends if the lock is lost
+		return work(ctx) // ctx carries the token to a fence and is canceled if the lock is lost
 	})
 }
 
