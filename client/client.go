@@ -82,6 +82,7 @@ func (f TLSFiles) Check() error { return conn.TLSFiles(f).Check() }
 //	FENCELOCK_CLIENT_USER, FENCELOCK_CLIENT_PASSWORD   or "name:password" in the first
 //
 // From the directory, it takes the same certificate as the command line: the user's, or else the only client's, or else root's.
+// A user who has neither a password nor a certificate in that directory is an error.
 func ConfigFromEnv() (Config, error) {
 	env := func(name string) string { return os.Getenv("FENCELOCK_CLIENT_" + name) }
 	if file := os.Getenv("FENCELOCK_CONFIG"); file != "" && env("ENDPOINTS") == "" {
@@ -95,6 +96,10 @@ func ConfigFromEnv() (Config, error) {
 	}.WithDir(os.Getenv("FENCELOCK_TLS_DIR"))
 	if err != nil {
 		return Config{}, fmt.Errorf("FENCELOCK_TLS_DIR: %w", err)
+	}
+	if login.User != "" && login.Password == "" { // otherwise a misspelled user would act with another one's certificate
+		return Config{}, fmt.Errorf("FENCELOCK_CLIENT_USER: %q has neither a password in FENCELOCK_CLIENT_PASSWORD "+
+			"nor a certificate in FENCELOCK_TLS_DIR", login.User)
 	}
 	return Config{
 		Endpoints: strings.FieldsFunc(env("ENDPOINTS"), func(r rune) bool { return r == ',' || r == ' ' }),

@@ -46,6 +46,13 @@ func TestClientWithoutTLSSaysWhatIsMissing(t *testing.T) {
 }
 
 func TestClientUsesTheDirectoryInTheEnvironment(t *testing.T) {
+	t.Setenv("FENCELOCK_TLS_DIR", newFolder(t, "root", "billing").dir)
+	t.Setenv("FENCELOCK_CLIENT_USER", "biling")
+	if cfg, err := client.ConfigFromEnv(); err == nil {
+		t.Errorf("a misspelled user: got the files %+v, want an error", cfg.TLSFiles)
+	}
+	t.Setenv("FENCELOCK_CLIENT_USER", "")
+
 	files := newFolder(t, "billing", "shipping")
 	members := withTLS(t, 1, files)
 	t.Setenv("FENCELOCK_TLS_DIR", files.dir)

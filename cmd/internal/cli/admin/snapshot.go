@@ -89,7 +89,7 @@ func newSnapshotSaveCommand(a *app.App) *cobra.Command {
 		Long:  snapshotSaveHelp,
 		Example: `  fencelock snapshot save backup.db
   fencelock snapshot save --keep 24 /var/lib/fencelock-backup
-  fencelock snapshot save - | gzip >backup.db.gz`,
+  set -o pipefail; fencelock snapshot save - | gzip >backup.db.gz`,
 		Args: app.Args(1, 1, "FILE"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			ctx, path := cmd.Context(), args[0]

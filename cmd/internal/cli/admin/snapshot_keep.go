@@ -10,6 +10,10 @@ import (
 // datedName is the time layout of the file names that "snapshot save --keep" uses. The names sort by time.
 const datedName = "fencelock-20060102T150405.000Z.db"
 
+// abandonedAfter is how long a partial file must have been left alone before it is deleted. Until then, another
+// save may still be writing it.
+const abandonedAfter = time.Hour
+
 func isDatedName(name string) bool {
 	at, err := time.Parse(datedName, name)
 	return err == nil && at.Format(datedName) == name
@@ -32,10 +36,10 @@ func pruneSnapshots(saved string, keep int) error {
 		if !entry.Type().IsRegular() || !isDatedName(name) || name >= filepath.Base(saved) {
 			continue
 		}
-		if isPartial {
-			partial = append(partial, entry.Name())
-		} else {
+		if !isPartial {
 			older = append(older, name)
+		} else if info, err := entry.Info(); err == nil && time.Since(info.ModTime()) > abandonedAfter {
+			partial = append(partial, entry.Name())
 		}
 	}
 	excess := max(0, len(older)+1-keep)

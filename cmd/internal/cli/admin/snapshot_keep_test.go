@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
@@ -19,10 +20,13 @@ func TestSnapshotKeep(t *testing.T) {
 	untouched := []string{
 		"backup.db", "backup.db.part", "fencelock-20200101T000000Z.db", "fencelock-20200101T000000,000Z.db",
 		"fencelock-20200101T000000.000Z.db.gz", "fencelock-29990101T000000.000Z.db",
+		"fencelock-20200105T000000.000Z.db.part", // another save is writing it
 	}
-	for _, name := range append(untouched, "fencelock-20200102T000000.000Z.db", "fencelock-20200103T000000.000Z.db.part") {
+	const abandoned = "fencelock-20200103T000000.000Z.db.part"
+	for _, name := range append(untouched, "fencelock-20200102T000000.000Z.db", abandoned) {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), nil, 0o600))
 	}
+	require.NoError(t, os.Chtimes(filepath.Join(dir, abandoned), time.Time{}, time.Now().Add(-2*time.Hour)))
 	const link = "fencelock-20200104T000000.000Z.db"
 	require.NoError(t, os.Symlink("backup.db", filepath.Join(dir, link)))
 
